@@ -14,11 +14,16 @@ fn main() -> std::io::Result<()> {
         if directory.is_dir() {
             add(&directory, &directory, &mut list)?;
         } else if let Err(error) = create_empty(&directory) {
-            println!("cargo:warning=cannot create {}: {error}", directory.display());
+            println!(
+                "cargo:warning=cannot create {}: {error}",
+                directory.display()
+            );
         }
     }
     list.push(']');
-    let out = std::env::var_os("OUT_DIR").map(PathBuf::from).unwrap_or_default();
+    let out = std::env::var_os("OUT_DIR")
+        .map(PathBuf::from)
+        .unwrap_or_default();
     std::fs::write(out.join("chat.rs"), list)
 }
 
@@ -34,7 +39,11 @@ fn add(root: &Path, directory: &Path, list: &mut String) -> std::io::Result<()> 
         if path.is_dir() {
             add(root, &path, list)?;
         } else if let Ok(name) = path.strip_prefix(root) {
-            let _ = writeln!(list, "({:?}, include_bytes!({path:?}) as &[u8]),", name.display().to_string());
+            let _ = writeln!(
+                list,
+                "({:?}, include_bytes!({path:?}) as &[u8]),",
+                name.display().to_string()
+            );
         }
     }
     Ok(())

@@ -25,8 +25,9 @@ fn envelope(c: &mut Criterion) {
     });
     frame.clear();
     bench::encode_into(&stanza, &mut frame);
-    let begin =
-        (0..frame.len()).find(|at| bench::decode::<Stanza>(&frame[*at..]).as_ref() == Some(&stanza)).unwrap();
+    let begin = (0..frame.len())
+        .find(|at| bench::decode::<Stanza>(&frame[*at..]).as_ref() == Some(&stanza))
+        .unwrap();
     c.bench_function("envelope: out of a frame", |b| {
         b.iter(|| bench::decode::<Stanza>(black_box(&frame[begin..])));
     });

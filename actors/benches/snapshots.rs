@@ -19,7 +19,10 @@ use muster_proto::sm_queue::{SmQueue, UnackedStanza};
 use muster_proto::stanza::Stanza;
 
 const RUNS: usize = 7;
-const SOCKET: SocketId = SocketId { node: Incarnation(1), number: 1 };
+const SOCKET: SocketId = SocketId {
+    node: Incarnation(1),
+    number: 1,
+};
 
 fn stanza(name: &str, bytes: usize) -> Stanza {
     let text = format!(
@@ -30,7 +33,13 @@ fn stanza(name: &str, bytes: usize) -> Stanza {
 }
 
 /// An account with so many contacts and clients; each client has so many messages of this size to acknowledge.
-fn account(contacts: usize, name_bytes: usize, clients: u64, messages: usize, bytes: usize) -> Session {
+fn account(
+    contacts: usize,
+    name_bytes: usize,
+    clients: u64,
+    messages: usize,
+    bytes: usize,
+) -> Session {
     let mut session = Session::new(BareJid::new("juliet@capulet.example").unwrap());
     for number in 0..contacts {
         let item = roster::Item {
@@ -81,7 +90,10 @@ fn room(occupants: usize, bytes: usize) -> Room {
             user: user.to_bare(),
             affiliation: Affiliation::None,
             role: Role::Participant,
-            sessions: vec![OccupantSession { jid: user, presence: stanza("presence", bytes) }],
+            sessions: vec![OccupantSession {
+                jid: user,
+                presence: stanza("presence", bytes),
+            }],
         }));
     }
     room
@@ -97,7 +109,9 @@ fn best<T>(run: impl Fn() -> T) -> Duration {
 }
 
 fn measure<M: Machine + Clone>(name: &str, machine: &M) {
-    let Some(frames) = bench::encode_frames(machine) else { return println!("{name}: too large for a link") };
+    let Some(frames) = bench::encode_frames(machine) else {
+        return println!("{name}: too large for a link");
+    };
     let millis = |time: Duration| time.as_secs_f64() * 1_000.0;
     println!(
         "{name}: {:.1} MB; clone {:.1} ms, into frames {:.1} ms, out of frames {:.1} ms",
@@ -110,11 +124,29 @@ fn measure<M: Machine + Clone>(name: &str, machine: &M) {
 
 fn main() {
     measure("account with 5,000 contacts", &account(5_000, 10, 1, 0, 0));
-    measure("account with a contact list of 4 MB", &account(5_000, 700, 1, 0, 0));
-    measure("client with 1,000 messages to acknowledge", &account(100, 10, 1, 1_000, 4_000));
-    measure("client with 8,000 messages to acknowledge", &account(100, 10, 1, 8_000, 100));
-    measure("32 clients with 4 MB to acknowledge each", &account(100, 10, 32, 40, 100_000));
-    measure("12 clients with 4 MB to acknowledge each", &account(100, 10, 12, 40, 100_000));
+    measure(
+        "account with a contact list of 4 MB",
+        &account(5_000, 700, 1, 0, 0),
+    );
+    measure(
+        "client with 1,000 messages to acknowledge",
+        &account(100, 10, 1, 1_000, 4_000),
+    );
+    measure(
+        "client with 8,000 messages to acknowledge",
+        &account(100, 10, 1, 8_000, 100),
+    );
+    measure(
+        "32 clients with 4 MB to acknowledge each",
+        &account(100, 10, 32, 40, 100_000),
+    );
+    measure(
+        "12 clients with 4 MB to acknowledge each",
+        &account(100, 10, 12, 40, 100_000),
+    );
     measure("room with 2,000 occupants", &room(2_000, 300));
-    measure("room with 2,000 occupants and presences of 16 kB", &room(2_000, 16_000));
+    measure(
+        "room with 2,000 occupants and presences of 16 kB",
+        &room(2_000, 16_000),
+    );
 }

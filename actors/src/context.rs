@@ -210,15 +210,27 @@ pub struct ContextParts {
 
 impl NodeContext {
     /// A node that has not joined a cluster yet.
-    pub fn new(parts: ContextParts, kinds: impl FnOnce(&Weak<Self>, &[Executor]) -> Kinds) -> Arc<Self> {
-        let panic_guard = PanicGuard::new((!parts.log_jids).then(|| parts.options.sasl_secret.clone()));
+    pub fn new(
+        parts: ContextParts,
+        kinds: impl FnOnce(&Weak<Self>, &[Executor]) -> Kinds,
+    ) -> Arc<Self> {
+        let panic_guard =
+            PanicGuard::new((!parts.log_jids).then(|| parts.options.sasl_secret.clone()));
         Arc::new_cyclic(|context: &Weak<Self>| {
             let membership = Arc::new(Membership::default());
-            let requests =
-                Arc::new(Requests::new(context.clone(), membership.clone(), parts.executors.clone()));
+            let requests = Arc::new(Requests::new(
+                context.clone(),
+                membership.clone(),
+                parts.executors.clone(),
+            ));
             Self {
                 sites: SiteHandle::new(parts.options.sites.clone(), requests.clone()),
-                overload: Overload::new(&parts.options.limits, &parts.executors, &membership, &requests),
+                overload: Overload::new(
+                    &parts.options.limits,
+                    &parts.executors,
+                    &membership,
+                    &requests,
+                ),
                 diagnostics: Diagnostics::new(&membership, &requests, parts.executors.len()),
                 membership,
                 requests,
@@ -276,7 +288,9 @@ impl NodeContext {
     }
 
     fn lacks_lease(&self) -> bool {
-        self.cluster.get().is_some_and(|cluster| !cluster.holds_lease())
+        self.cluster
+            .get()
+            .is_some_and(|cluster| !cluster.holds_lease())
     }
 
     /// The role and the slot of the entity that serves an address.
@@ -289,18 +303,26 @@ impl NodeContext {
 
     /// The time for limits and timers. A node without a cluster uses the monotonic clock of its machine.
     pub fn now(&self) -> ClusterTime {
-        let time = self.cluster().map_or_else(muster_cluster::clock::now, Cluster::time);
+        let time = self
+            .cluster()
+            .map_or_else(muster_cluster::clock::now, Cluster::time);
         ClusterTime::from_millis(time.as_secs() * 1_000 + u64::from(time.subsec_millis()))
     }
 
     /// The cluster time and the date.
     pub fn clocks(&self) -> Clocks {
-        Clocks { now: self.now(), date: now() }
+        Clocks {
+            now: self.now(),
+            date: now(),
+        }
     }
 
     /// The time at which a tracker records an input now.
     pub(crate) fn tracker_time(&self) -> TrackerTime {
-        TrackerTime { retention_seconds: self.deliveries.retention.seconds(), ..self.now().into() }
+        TrackerTime {
+            retention_seconds: self.deliveries.retention.seconds(),
+            ..self.now().into()
+        }
     }
 
     /// Time, randomness and settings for one step of a machine.
@@ -318,14 +340,19 @@ impl NodeContext {
 
     /// A JID for a log line, hidden if logs may not contain JIDs.
     pub fn redacted<'a>(&'a self, jid: &'a Jid) -> Redacted<'a> {
-        Redacted { jid, secret: (!self.log_jids).then(|| self.options.load().sasl_secret.clone()) }
+        Redacted {
+            jid,
+            secret: (!self.log_jids).then(|| self.options.load().sasl_secret.clone()),
+        }
     }
 
     /// From now on, informs other nodes when credentials change, because they may have cached old ones.
     pub fn broadcast_credential_changes(self: &Arc<Self>) {
         let context = Arc::downgrade(self);
         self.providers.cache.on_change(move |account| {
-            let Some(context) = context.upgrade() else { return };
+            let Some(context) = context.upgrade() else {
+                return;
+            };
             for node in context.membership.others() {
                 if !context.send_keys_changed(node, account) {
                     context.providers.missed_notices.add(node);
@@ -336,12 +363,19 @@ impl NodeContext {
 
     /// Informs the nodes that have missed a change of credentials. Returns those whose link is still full.
     pub(crate) fn send_missed_notices(&self) -> Vec<Incarnation> {
-        self.providers.missed_notices.flush(|node| self.send_keys_changed(node, ALL_ACCOUNTS))
+        self.providers
+            .missed_notices
+            .flush(|node| self.send_keys_changed(node, ALL_ACCOUNTS))
     }
 
     /// Returns `false` if the link is full.
     fn send_keys_changed(&self, to: Incarnation, account: &str) -> bool {
-        let sent = self.send(to, NodeMessage::KeysChanged { account: account.to_owned() });
+        let sent = self.send(
+            to,
+            NodeMessage::KeysChanged {
+                account: account.to_owned(),
+            },
+        );
         !matches!(sent, Err((_, Condition::ResourceConstraint)))
     }
 
@@ -357,7 +391,10 @@ impl NodeContext {
 
     /// The link to another node.
     pub(crate) fn link(&self, node: Incarnation) -> Link<'_> {
-        Link { cluster: self.cluster(), node }
+        Link {
+            cluster: self.cluster(),
+            node,
+        }
     }
 
     /// Sends a message to another node.
@@ -366,9 +403,17 @@ impl NodeContext {
     /// Gives the message back with the reason. `resource-constraint`: the link is full. `recipient-unavailable`: there
     /// is no link. `feature-not-implemented`: the node runs a version that does not know the message.
     /// `policy-violation`: the message is too large.
-    pub fn send(&self, to: Incarnation, message: NodeMessage) -> Result<(), (NodeMessage, Condition)> {
-        let Some(cluster) = self.cluster() else { return Err((message, Condition::RecipientUnavailable)) };
-        let Some(message) = self.link(to).merge(message) else { return Ok(()) };
+    pub fn send(
+        &self,
+        to: Incarnation,
+        message: NodeMessage,
+    ) -> Result<(), (NodeMessage, Condition)> {
+        let Some(cluster) = self.cluster() else {
+            return Err((message, Condition::RecipientUnavailable));
+        };
+        let Some(message) = self.link(to).merge(message) else {
+            return Ok(());
+        };
         let sent = match message.is_new_work() {
             true => cluster.offer(to, message),
             false => cluster.send(to, message),
@@ -393,7 +438,9 @@ impl NodeContext {
         body: &impl Serialize,
     ) -> Result<(), Condition> {
         let cluster = self.cluster().ok_or(Condition::RecipientUnavailable)?;
-        cluster.send_with(to, message, body).map_err(|error| with_condition(error).1)
+        cluster
+            .send_with(to, message, body)
+            .map_err(|error| with_condition(error).1)
     }
 
     /// Encodes a message with its body for that node.
@@ -407,7 +454,9 @@ impl NodeContext {
         body: &impl Serialize,
     ) -> Result<Encoded, Condition> {
         let cluster = self.cluster().ok_or(Condition::RecipientUnavailable)?;
-        cluster.encode(to, message, body).map_err(|error| with_condition(error).1)
+        cluster
+            .encode(to, message, body)
+            .map_err(|error| with_condition(error).1)
     }
 
     /// Calls an entity if it is running on this node.
@@ -450,14 +499,19 @@ impl GroupReloads {
 
     pub(crate) fn set_oversized(&self, groups: usize) {
         if groups > self.oversized.swap(groups, Ordering::Relaxed) {
-            tracing::warn!(groups, "groups with more members than limits.roster_items_max share no contacts");
+            tracing::warn!(
+                groups,
+                "groups with more members than limits.roster_items_max share no contacts"
+            );
         }
     }
 }
 
 impl NodeLinks for NodeContext {
     fn rtt(&self, node: Incarnation) -> Duration {
-        self.cluster().and_then(|cluster| cluster.rtt(node)).unwrap_or_default()
+        self.cluster()
+            .and_then(|cluster| cluster.rtt(node))
+            .unwrap_or_default()
     }
 
     fn site(&self) -> SiteId {
@@ -466,7 +520,9 @@ impl NodeLinks for NodeContext {
 
     fn deliver(&self, to: Incarnation, message: RequestMessage) -> Result<(), RequestError> {
         if to != self.membership.me() {
-            return self.send(to, NodeMessage::Request(message)).map_err(|_| RequestError::Unreachable);
+            return self
+                .send(to, NodeMessage::Request(message))
+                .map_err(|_| RequestError::Unreachable);
         }
         self.requests.receive(to, message);
         Ok(())

@@ -44,21 +44,25 @@ pub use federation::name_servers::NameServers;
 pub use kinds::{EntityInput, EntityKind, KindId};
 pub use muster_storage::{self as storage, redis_stream};
 pub use overload::address_limits::{AddressLimit, LimitedAddress, network};
-pub use overload::admission::{AdmissionQueue, LoginTurn, NotAdmitted, PeerClass, network_and_address};
+pub use overload::admission::{
+    AdmissionQueue, LoginTurn, NotAdmitted, PeerClass, network_and_address,
+};
 pub use overload::failed_logins::{Attempt, LoginSource, Secret};
 pub use overload::json;
 pub use overload::planned::pause_after;
 pub use overload::rate_limits::Admission;
 pub use overload::{
-    FairPermit, FairSemaphore, KeyedSemaphore, NetworkLimit, NetworkPermit, Permit, PermitHolder, Priority,
-    RefusalCause, ShareKey, Shares,
+    FairPermit, FairSemaphore, KeyedSemaphore, NetworkLimit, NetworkPermit, Permit, PermitHolder,
+    Priority, RefusalCause, ShareKey, Shares,
 };
 pub use runtime::clock::{local_clocks, now};
 pub use runtime::sabotage;
 pub use services::accounts::AccountService;
 pub use services::accounts::api_tokens::{NodeHasToken, TokenLookup};
 pub use state::maintenance::{DELAY_FIELD, MAINTENANCE_REQUESTS, MaintenanceRequest, RequestState};
-pub use state::stops::{invalidate_snapshots, is_batch_of_stop, is_record_of_stop, without_entity_state};
+pub use state::stops::{
+    invalidate_snapshots, is_batch_of_stop, is_record_of_stop, without_entity_state,
+};
 pub use system::assembly::KindSpec;
 pub use system::queued_messages::keep_longest;
 pub use system::sites::SiteSupport;

@@ -184,11 +184,13 @@ pub enum SiteError {
 impl From<SiteError> for StanzaError {
     fn from(error: SiteError) -> Self {
         match error {
-            SiteError::Unreachable(_) => {
-                Condition::RemoteServerTimeout.text(error.to_string()).of_type(ErrorType::Wait)
-            }
+            SiteError::Unreachable(_) => Condition::RemoteServerTimeout
+                .text(error.to_string())
+                .of_type(ErrorType::Wait),
             SiteError::Unsupported(_) => Condition::FeatureNotImplemented.text(error.to_string()),
-            SiteError::Failed(text) => Condition::InternalServerError.text(text).of_type(ErrorType::Wait),
+            SiteError::Failed(text) => Condition::InternalServerError
+                .text(text)
+                .of_type(ErrorType::Wait),
         }
     }
 }
@@ -216,7 +218,12 @@ pub struct SiteHandle {
 
 impl SiteHandle {
     pub(crate) fn new(table: Sites, requests: Arc<Requests>) -> Self {
-        Self { implementation: OnceLock::new(), table, requests, retries_full: Arc::default() }
+        Self {
+            implementation: OnceLock::new(),
+            table,
+            requests,
+            retries_full: Arc::default(),
+        }
     }
 
     /// Uses this implementation for as long as the caller keeps it alive. Only the first call has an effect.
@@ -227,7 +234,11 @@ impl SiteHandle {
     /// The other sites. `None`: this cluster is no site, which costs one load.
     #[inline]
     pub(crate) fn others(&self) -> Option<Arc<dyn OtherSites>> {
-        if self.table.is_enabled() { self.attached() } else { None }
+        if self.table.is_enabled() {
+            self.attached()
+        } else {
+            None
+        }
     }
 
     /// The implementation, also before this node learns that its cluster has become a site.
@@ -237,7 +248,8 @@ impl SiteHandle {
 
     /// The implementation, for a call that names another site.
     pub(crate) fn required(&self) -> Result<Arc<dyn OtherSites>, SiteError> {
-        self.attached().ok_or_else(|| SiteError::Failed("This node has no links to other sites.".into()))
+        self.attached()
+            .ok_or_else(|| SiteError::Failed("This node has no links to other sites.".into()))
     }
 
     pub(crate) fn notify(&self, event: NodeEvent<'_>) {
@@ -253,7 +265,9 @@ impl SiteHandle {
     }
 
     pub(crate) async fn change_name(&self, account: &BareJid, change: NameChange) -> Outcome {
-        let Some(sites) = self.others() else { return Ok(()) };
+        let Some(sites) = self.others() else {
+            return Ok(());
+        };
         sites.change_name(account, change).await
     }
 
@@ -277,7 +291,11 @@ impl SiteHandle {
     ///
     /// # Errors
     /// See [`SiteError`]. During a cut, the request fails at once.
-    pub async fn ask<R: Request>(&self, site: SiteId, request: R) -> Result<R::Response, SiteError> {
+    pub async fn ask<R: Request>(
+        &self,
+        site: SiteId,
+        request: R,
+    ) -> Result<R::Response, SiteError> {
         const { assert!(R::SENDERS.is_some(), "only nodes may send this request") };
         if site == self.table.me() {
             let response = self.requests.answer_here(request).await;
@@ -285,7 +303,10 @@ impl SiteHandle {
         }
         let invalid = |error: serde_json::Error| SiteError::Failed(format!("{}: {error}", R::NAME));
         let request = serde_json::to_value(request).map_err(invalid)?;
-        let response = self.required()?.exchange(site, R::NAME, request, R::TIME_MAX).await?;
+        let response = self
+            .required()?
+            .exchange(site, R::NAME, request, R::TIME_MAX)
+            .await?;
         jid::untrusted(|| serde_json::from_value(response)).map_err(invalid)
     }
 }

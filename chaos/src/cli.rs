@@ -129,10 +129,15 @@ struct Prove {
 pub fn harness() -> ExitCode {
     let done = match Cli::parse().command {
         Command::Run(run) => run_plan(&run.plan(), run.place),
-        Command::Replay(replay) => plan_of(&replay.what).and_then(|plan| run_plan(&plan, replay.place)),
-        Command::Prove(Prove { seed, minutes, sites, place }) => {
-            self_test::prove(&place.muster, &place.out, seed, minutes, sites)
+        Command::Replay(replay) => {
+            plan_of(&replay.what).and_then(|plan| run_plan(&plan, replay.place))
         }
+        Command::Prove(Prove {
+            seed,
+            minutes,
+            sites,
+            place,
+        }) => self_test::prove(&place.muster, &place.out, seed, minutes, sites),
         Command::Attach(attach) => run_attached(&attach),
         Command::List => {
             // A closed pipe is not an error.
@@ -166,13 +171,23 @@ fn run_plan(plan: &Plan, place: PathArgs) -> anyhow::Result<bool> {
         plan.overload.is_none() || plan.sites == 1 && !(plan.federated || plan.directory),
         "a run with overload has one cluster and no LDAP directory"
     );
-    let place = TrialPaths { muster: place.muster, other: place.other, out: place.out };
+    let place = TrialPaths {
+        muster: place.muster,
+        other: place.other,
+        out: place.out,
+    };
     std::fs::create_dir_all(&place.out).with_context(|| place.out.display().to_string())?;
     let history = trial::run(plan, &place)?;
     Ok(verdict::judge_and_report(plan, &history, &place.out)?.is_empty())
 }
 
-fn run_attached(Attach { target, domain, run }: &Attach) -> anyhow::Result<bool> {
+fn run_attached(
+    Attach {
+        target,
+        domain,
+        run,
+    }: &Attach,
+) -> anyhow::Result<bool> {
     let (plan, out) = (run.plan(), &run.place.out);
     let history = trial::external::run(&plan, domain, *target, out)?;
     Ok(verdict::judge_and_report(&plan, &history, out)?.is_empty())
@@ -180,16 +195,25 @@ fn run_attached(Attach { target, domain, run }: &Attach) -> anyhow::Result<bool>
 
 impl Run {
     fn plan(&self) -> Plan {
-        let has_overload = self.fault.iter().any(|fault| fault.starts_with(faults::OVERLOAD_PREFIX));
+        let has_overload = self
+            .fault
+            .iter()
+            .any(|fault| fault.starts_with(faults::OVERLOAD_PREFIX));
         let all = traffic::ALL.iter().filter(|kind| match has_overload {
             true => traffic::OF_OVERLOAD.contains(&kind.name),
             false => !kind.by_name || self.sites > 1 && traffic::OF_SITES.contains(&kind.name),
         });
-        let has_usage = self.fault.iter().any(|fault| fault == faults::IMPORT_RESTORE.name);
+        let has_usage = self
+            .fault
+            .iter()
+            .any(|fault| fault == faults::IMPORT_RESTORE.name);
         let all = all.filter(|kind| !has_usage || !traffic::UNRECORDED.contains(&kind.name));
         let has_all = self.load.iter().any(|load| load == "all");
         let all = Vec::from_iter(all.filter(|_| has_all).map(|kind| kind.name.to_owned()));
-        let named = self.load.iter().filter(|load| *load != "all" && !all.contains(load));
+        let named = self
+            .load
+            .iter()
+            .filter(|load| *load != "all" && !all.contains(load));
         let mut loads = Vec::from_iter(all.iter().chain(named).cloned());
         if self.federated {
             loads.push("domains".to_owned());
@@ -199,12 +223,21 @@ impl Run {
             loads.push("poison".to_owned());
             environment.push(("MUSTER_SABOTAGE".to_owned(), "poison".to_owned()));
         }
-        if self.fault.iter().any(|fault| fault == faults::OUTBOX_FULL.name) {
-            environment.push((faults::SMALL_OUTBOX.0.to_owned(), faults::SMALL_OUTBOX.1.to_owned()));
+        if self
+            .fault
+            .iter()
+            .any(|fault| fault == faults::OUTBOX_FULL.name)
+        {
+            environment.push((
+                faults::SMALL_OUTBOX.0.to_owned(),
+                faults::SMALL_OUTBOX.1.to_owned(),
+            ));
         }
         Plan {
             sites: self.sites.into(),
-            seed: self.seed.unwrap_or_else(|| u64::from(rand::random::<u32>())),
+            seed: self
+                .seed
+                .unwrap_or_else(|| u64::from(rand::random::<u32>())),
             nodes: self.nodes,
             minutes: self.minutes,
             store: self.store,
@@ -217,7 +250,10 @@ impl Run {
             overload: has_overload.then_some(self.overload),
             federated: self.federated,
             directory: self.directory
-                || self.fault.iter().any(|fault| fault.starts_with(faults::DIRECTORY_PREFIX)),
+                || self
+                    .fault
+                    .iter()
+                    .any(|fault| fault.starts_with(faults::DIRECTORY_PREFIX)),
         }
     }
 }
@@ -234,7 +270,11 @@ fn plan_of(what: &str) -> anyhow::Result<Plan> {
 
 impl Run {
     fn parse_default(seed: u64) -> Self {
-        let line = ["muster-chaos".to_owned(), "run".to_owned(), format!("--seed={seed}")];
+        let line = [
+            "muster-chaos".to_owned(),
+            "run".to_owned(),
+            format!("--seed={seed}"),
+        ];
         match Cli::parse_from(line).command {
             Command::Run(run) => run,
             _ => unreachable!("the line says run"),

@@ -26,7 +26,11 @@ const ALL: [Sabotage; 5] = [
         what: "the wall only counts, the journal's receiver loses records, and read markers are lost",
         fault: "calm",
         loads: &["pairs", "platform"],
-        caught_by: &["wall-holds", "journal-is-complete", "unread-counts-are-right"],
+        caught_by: &[
+            "wall-holds",
+            "journal-is-complete",
+            "unread-counts-are-right",
+        ],
     },
     Sabotage {
         name: "acks-before-backup",
@@ -128,7 +132,13 @@ const OF_SITES: [Sabotage; 8] = [
 ///
 /// # Errors
 /// A run could not be made.
-pub fn prove(muster: &Path, out: &Path, seed: u64, minutes: f64, of_sites: bool) -> anyhow::Result<bool> {
+pub fn prove(
+    muster: &Path,
+    out: &Path,
+    seed: u64,
+    minutes: f64,
+    of_sites: bool,
+) -> anyhow::Result<bool> {
     let mut all = true;
     for sabotage in if of_sites { &OF_SITES[..] } else { &ALL[..] } {
         eprintln!("{}: {}", sabotage.name, sabotage.what);
@@ -150,12 +160,28 @@ pub fn prove(muster: &Path, out: &Path, seed: u64, minutes: f64, of_sites: bool)
             overload: None,
         };
         let plan = if of_sites { with_sites(plan) } else { plan };
-        let plan = if plan.has_defects() { Plan { minutes: 0.0, factor: 0.2, ..plan } } else { plan };
-        let place = TrialPaths { muster: muster.to_owned(), other: None, out: out.join(sabotage.name) };
+        let plan = if plan.has_defects() {
+            Plan {
+                minutes: 0.0,
+                factor: 0.2,
+                ..plan
+            }
+        } else {
+            plan
+        };
+        let place = TrialPaths {
+            muster: muster.to_owned(),
+            other: None,
+            out: out.join(sabotage.name),
+        };
         std::fs::create_dir_all(&place.out).with_context(|| place.out.display().to_string())?;
         let history = trial::run(&plan, &place)?;
         let broken = verdict::judge_and_report(&plan, &history, &place.out)?;
-        let caught: Vec<_> = sabotage.caught_by.iter().filter(|name| broken.contains(name)).collect();
+        let caught: Vec<_> = sabotage
+            .caught_by
+            .iter()
+            .filter(|name| broken.contains(name))
+            .collect();
         if caught.is_empty() || plan.has_defects() && caught.len() < sabotage.caught_by.len() {
             eprintln!("NOT CAUGHT: {}", sabotage.name);
             all = false;
@@ -168,6 +194,18 @@ pub fn prove(muster: &Path, out: &Path, seed: u64, minutes: f64, of_sites: bool)
 
 /// The same plan for three small sites. A fault between sites happens once. A crash must hit a short moment, so it is repeated.
 fn with_sites(plan: Plan) -> Plan {
-    let (minutes, factor) = if plan.faults == ["crash"] { (plan.minutes * 3.0, 3.0) } else { (0.01, 0.4) };
-    Plan { sites: 3, nodes: 2, minutes, factor, latency_ms_max: 10_000, outage_seconds: 60.0, ..plan }
+    let (minutes, factor) = if plan.faults == ["crash"] {
+        (plan.minutes * 3.0, 3.0)
+    } else {
+        (0.01, 0.4)
+    };
+    Plan {
+        sites: 3,
+        nodes: 2,
+        minutes,
+        factor,
+        latency_ms_max: 10_000,
+        outage_seconds: 60.0,
+        ..plan
+    }
 }

@@ -6,7 +6,9 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use muster_cluster::{Incarnation, Member, NodeId, ReplicaSet, Role, Roles, RoutingTable, Slot, State, View};
+use muster_cluster::{
+    Incarnation, Member, NodeId, ReplicaSet, Role, Roles, RoutingTable, Slot, State, View,
+};
 
 fn view(nodes: u64) -> View {
     let member = |n: u64| Member {
@@ -30,7 +32,9 @@ fn look_up(c: &mut Criterion) {
     let table = RoutingTable::new(view(5));
     c.bench_function("ring: from an address to its owner", |b| {
         b.iter(|| {
-            table.owner(Role::Sessions, Slot::of(black_box(b"juliet@capulet.lit"))).map(|m| m.incarnation)
+            table
+                .owner(Role::Sessions, Slot::of(black_box(b"juliet@capulet.lit")))
+                .map(|m| m.incarnation)
         });
     });
     for nodes in [3, 54] {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::tls::Tls;
 use crate::{
-    Config, Conflict, Epoch, Identity, Member, NodeId, ProcessLock, RecoverError, RegisterError, StartError,
-    State, View, ViewRegister,
+    Config, Conflict, Epoch, Identity, Member, NodeId, ProcessLock, RecoverError, RegisterError,
+    StartError, State, View, ViewRegister,
 };
 
 // queue: Reads of the view by a starting node | one | – | every {RETRY_AFTER} | –
@@ -49,11 +49,15 @@ pub async fn admit(config: &Config, register: &dyn ViewRegister) -> Result<(), S
 async fn try_admit(config: &Config, register: &dyn ViewRegister) -> Result<bool, StartError> {
     let view = checked_view(config, register, load(register).await?).await?;
     let is_obsolete = |member: &Member| member.link.is_none() || config.network.is_none();
-    let members = view.members.iter().cloned().filter_map(|member| match is_obsolete(&member) {
-        // The node's own entry stays, because the next incarnation must be higher.
-        true => (member.node == config.node).then(|| member.in_state(State::Down)),
-        false => Some(member),
-    });
+    let members = view
+        .members
+        .iter()
+        .cloned()
+        .filter_map(|member| match is_obsolete(&member) {
+            // The node's own entry stays, because the next incarnation must be higher.
+            true => (member.node == config.node).then(|| member.in_state(State::Down)),
+            false => Some(member),
+        });
     let next = view.next(members.collect());
     Ok(next.members == view.members || replace(register, &view, &next).await?)
 }
@@ -85,7 +89,10 @@ async fn checked_view(
     } else if let Some(member) = &running {
         tracing::info!(member = %member.node, "a stand-alone node has used this store; this node checks whether it still runs");
         let found = probe::ask(register, |_| true).await?;
-        (view, running) = (found.view, found.alive.into_iter().find(|member| member.link.is_none()));
+        (view, running) = (
+            found.view,
+            found.alive.into_iter().find(|member| member.link.is_none()),
+        );
     }
     if let Some(member) = running {
         return Err(Conflict::StandAlone(member.node).into());
@@ -134,23 +141,35 @@ pub async fn recover_with(
     is_copy: bool,
     prepare: impl Future<Output = Result<(), RegisterError>>,
 ) -> Result<Vec<NodeId>, RecoverError> {
-    let names = |members: &[Member]| members.iter().map(|member| member.node.clone()).collect::<Vec<_>>();
+    let names = |members: &[Member]| {
+        members
+            .iter()
+            .map(|member| member.node.clone())
+            .collect::<Vec<_>>()
+    };
     let identity = Identity::of(config);
     let probe::ProbeResult { view, alive } = probe::ask(register, Member::is_active).await?;
     if let Some(paused) = view.stand_alone().filter(|_| is_locked(config, &view)) {
         return Err(RecoverError::Alive(vec![paused.node.clone()]));
     }
     let may_stay = Conflict::find(config, &view).is_none();
-    let (waiting, old): (Vec<_>, Vec<_>) =
-        alive.into_iter().partition(|member| may_stay && !member.is_active());
+    let (waiting, old): (Vec<_>, Vec<_>) = alive
+        .into_iter()
+        .partition(|member| may_stay && !member.is_active());
     if !old.is_empty() {
         return Err(RecoverError::Alive(names(&old)));
     }
-    let gone: Vec<_> = view.members.iter().filter(|member| !waiting.contains(member)).cloned().collect();
+    let gone: Vec<_> = view
+        .members
+        .iter()
+        .filter(|member| !waiting.contains(member))
+        .cloned()
+        .collect();
     if !is_copy {
         // A new node may have the address of an old member.
-        let may_listen =
-            |member: &&Member| member.is_active() && waiting.iter().all(|new| new.link != member.link);
+        let may_listen = |member: &&Member| {
+            member.is_active() && waiting.iter().all(|new| new.link != member.link)
+        };
         let listening = probe::listening(gone.iter().filter(may_listen).cloned().collect()).await;
         if !listening.is_empty() {
             return Err(RecoverError::Listening(names(&listening)));
@@ -159,11 +178,21 @@ pub async fn recover_with(
     prepare.await?;
     let next = View {
         epoch: Epoch(view.epoch.0 + RECOVERY_EPOCHS),
-        members: waiting.into_iter().map(|member| Member { voter: false, ..member }).collect(),
+        members: waiting
+            .into_iter()
+            .map(|member| Member {
+                voter: false,
+                ..member
+            })
+            .collect(),
         trail: Vec::new(),
         identity: Some(identity),
     };
-    if replace(register, &view, &next).await? { Ok(names(&gone)) } else { Err(RecoverError::Changed) }
+    if replace(register, &view, &next).await? {
+        Ok(names(&gone))
+    } else {
+        Err(RecoverError::Changed)
+    }
 }
 
 /// The members that are alive, or may be paused. Writes nothing if all members have left the view.
@@ -175,7 +204,12 @@ pub async fn running(
     lock: Option<&ProcessLock>,
 ) -> Result<Vec<NodeId>, RegisterError> {
     let view = load(register).await?;
-    let present: Vec<_> = view.members.iter().filter(|member| member.state != State::Down).cloned().collect();
+    let present: Vec<_> = view
+        .members
+        .iter()
+        .filter(|member| member.state != State::Down)
+        .cloned()
+        .collect();
     let found = match (&view.identity, lock) {
         _ if present.is_empty() => present,
         (Some(Identity::StandAlone { lock: Some(id) }), Some(lock)) if *id == lock.id => {
@@ -207,14 +241,26 @@ pub async fn needs_recovery(
     nodes: &[&str],
 ) -> Result<bool, RegisterError> {
     let view = load(register).await?;
-    let has_others = view.members.iter().any(|member| !nodes.contains(&member.node.as_str()));
+    let has_others = view
+        .members
+        .iter()
+        .any(|member| !nodes.contains(&member.node.as_str()));
     Ok(has_others || Conflict::find(config, &view).is_some())
 }
 
 async fn load(register: &dyn ViewRegister) -> Result<View, RegisterError> {
-    Ok(probe::Record::load(register).await?.map(|record| record.view).unwrap_or_default())
+    Ok(probe::Record::load(register)
+        .await?
+        .map(|record| record.view)
+        .unwrap_or_default())
 }
 
-async fn replace(register: &dyn ViewRegister, view: &View, next: &View) -> Result<bool, RegisterError> {
-    register.compare_and_set(view.epoch, next.epoch, next.to_bytes()).await
+async fn replace(
+    register: &dyn ViewRegister,
+    view: &View,
+    next: &View,
+) -> Result<bool, RegisterError> {
+    register
+        .compare_and_set(view.epoch, next.epoch, next.to_bytes())
+        .await
 }

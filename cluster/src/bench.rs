@@ -21,7 +21,9 @@ pub fn payload<M: Serialize>(message: &M) -> Option<Vec<u8>> {
 /// A message as frames, however many it takes. `None`: it is too large for a link.
 pub fn encode_frames<M: Serialize>(message: &M) -> Option<Vec<u8>> {
     let mut frames = Vec::new();
-    codec::encode_message(&mut frames, 1, message, codec::MESSAGE_MAX).ok().map(|_| frames)
+    codec::encode_message(&mut frames, 1, message, codec::MESSAGE_MAX)
+        .ok()
+        .map(|_| frames)
 }
 
 /// Reads a message from all of its frames.
@@ -40,7 +42,9 @@ pub fn decode<M: DeserializeOwned>(payload: &[u8]) -> Option<M> {
 
 /// Describes a payload that a receiver cannot decode. `None`: the payload can be decoded.
 pub fn unreadable<M: DeserializeOwned>(payload: &[u8]) -> Option<Unreadable<'_>> {
-    codec::decode::<M>(payload).err().map(|error| Unreadable::new::<M>(payload, error))
+    codec::decode::<M>(payload)
+        .err()
+        .map(|error| Unreadable::new::<M>(payload, error))
 }
 
 /// The names of an enum's variants, in order.

@@ -21,8 +21,9 @@ use crate::tls::Tls;
 use crate::wire::codec::{self, CodecError};
 use crate::wire::{Body, BodyError, Unreadable};
 use crate::{
-    Config, Conflict, Fitness, Incarnation, Liveness, Load, NodeId, RoutingTable, SendError, StartError,
-    State, Status, TlsMaterial, TransitionError, View, ViewRegister, clock, metrics, thread,
+    Config, Conflict, Fitness, Incarnation, Liveness, Load, NodeId, RoutingTable, SendError,
+    StartError, State, Status, TlsMaterial, TransitionError, View, ViewRegister, clock, metrics,
+    thread,
 };
 
 /// A message between nodes.
@@ -115,7 +116,9 @@ impl<M> Clone for Cluster<M> {
 
 impl<M> fmt::Debug for Cluster<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cluster").field("node", &self.shared.node).finish_non_exhaustive()
+        f.debug_struct("Cluster")
+            .field("node", &self.shared.node)
+            .finish_non_exhaustive()
     }
 }
 
@@ -126,14 +129,21 @@ impl<M: Message> DecodingSink<M> {
     fn message(&self, version: u8, payload: &[u8]) -> Result<M, CodecError> {
         M::with_version(version, || {
             let (mut message, length) = codec::decode_prefix(payload)?;
-            self.0.decode_body(&mut message, Body(&payload[length..])).map_err(|error| error.0)?;
+            self.0
+                .decode_body(&mut message, Body(&payload[length..]))
+                .map_err(|error| error.0)?;
             Ok(message)
         })
     }
 }
 
 impl<M: Message> Sink for DecodingSink<M> {
-    fn deliver(&self, from: &Peer, version: u8, payload: &[u8]) -> Result<(), (&'static str, String)> {
+    fn deliver(
+        &self,
+        from: &Peer,
+        version: u8,
+        payload: &[u8],
+    ) -> Result<(), (&'static str, String)> {
         crate::simulation::receives(payload, crate::wire::variants::<M>);
         let message = self.message(version, payload).map_err(|error| {
             let unreadable = Unreadable::new::<M>(payload, error);
@@ -172,10 +182,18 @@ impl<M: Message> Cluster<M> {
         let config = config.with_messages::<M>();
         let shared = Arc::new(Shared::new(&config)?);
         let (commands, receiver) = mpsc::unbounded_channel();
-        let receivers =
-            Receivers { sink: Arc::new(DecodingSink(inbox)), lanes: Arc::new(Lanes::new(threads)) };
-        let addresses = thread::start(config, shared.clone(), register, receivers, receiver).await?;
-        Ok(Cluster { shared, commands, addresses, message: std::marker::PhantomData })
+        let receivers = Receivers {
+            sink: Arc::new(DecodingSink(inbox)),
+            lanes: Arc::new(Lanes::new(threads)),
+        };
+        let addresses =
+            thread::start(config, shared.clone(), register, receivers, receiver).await?;
+        Ok(Cluster {
+            shared,
+            commands,
+            addresses,
+            message: std::marker::PhantomData,
+        })
     }
 
     /// As [`Cluster::start`], for a simulation. The node runs in the caller's local task set.
@@ -191,10 +209,24 @@ impl<M: Message> Cluster<M> {
         let config = config.with_messages::<M>();
         let shared = Arc::new(Shared::new(&config)?);
         let (commands, receiver) = mpsc::unbounded_channel();
-        let receivers =
-            Receivers { sink: Arc::new(DecodingSink(inbox)), lanes: Arc::new(Lanes::new(Vec::new())) };
-        thread::simulate(config, shared.clone(), register, receivers, receiver, environment);
-        Ok(Cluster { shared, commands, addresses: None, message: std::marker::PhantomData })
+        let receivers = Receivers {
+            sink: Arc::new(DecodingSink(inbox)),
+            lanes: Arc::new(Lanes::new(Vec::new())),
+        };
+        thread::simulate(
+            config,
+            shared.clone(),
+            register,
+            receivers,
+            receiver,
+            environment,
+        );
+        Ok(Cluster {
+            shared,
+            commands,
+            addresses: None,
+            message: std::marker::PhantomData,
+        })
     }
 
     /// The node's stable name.
@@ -234,7 +266,10 @@ impl<M: Message> Cluster<M> {
 
     /// Sets the cluster time to at least this value. The other nodes catch up.
     pub fn advance_time(&self, time: Duration) {
-        self.shared.time.advance(time.saturating_sub(crate::simulation::skipped_time()), crate::clock::now());
+        self.shared.time.advance(
+            time.saturating_sub(crate::simulation::skipped_time()),
+            crate::clock::now(),
+        );
     }
 
     /// Notifies when this incarnation was removed from the cluster, or stopped.
@@ -261,8 +296,17 @@ impl<M: Message> Cluster<M> {
     ///
     /// # Errors
     /// As [`Cluster::send`].
-    pub fn send_with(&self, to: Incarnation, message: M, body: &impl Serialize) -> Result<(), SendError<M>> {
-        let push = if message.is_essential() { Outbox::push_essential } else { Outbox::push };
+    pub fn send_with(
+        &self,
+        to: Incarnation,
+        message: M,
+        body: &impl Serialize,
+    ) -> Result<(), SendError<M>> {
+        let push = if message.is_essential() {
+            Outbox::push_essential
+        } else {
+            Outbox::push
+        };
         self.push(to, message, body, push)
     }
 
@@ -295,11 +339,22 @@ impl<M: Message> Cluster<M> {
         message: M,
         body: &impl Serialize,
     ) -> Result<Encoded, SendError<M>> {
-        let version = self.shared.remotes.load().get(&to).and_then(|remote| remote.version);
-        let Some(version) = version else { return Err(SendError::Unreachable(message)) };
+        let version = self
+            .shared
+            .remotes
+            .load()
+            .get(&to)
+            .and_then(|remote| remote.version);
+        let Some(version) = version else {
+            return Err(SendError::Unreachable(message));
+        };
         let (mut frames, bytes_max) = (Vec::new(), self.shared.message_bytes_max);
         match codec::encode_with_body(&mut frames, version, (&message, body), bytes_max) {
-            Ok(count) => Ok(Encoded { version, frames, count }),
+            Ok(count) => Ok(Encoded {
+                version,
+                frames,
+                count,
+            }),
             Err(CodecError::Oversized(_)) => Err(SendError::TooLarge(message)),
             Err(_) => Err(SendError::Unknown(message)),
         }
@@ -309,9 +364,15 @@ impl<M: Message> Cluster<M> {
     ///
     /// # Errors
     /// As [`Cluster::send`]. [`SendError::Unknown`]: the peer has another version now.
-    pub fn send_encoded(&self, to: Incarnation, message: Encoded) -> Result<(), SendError<Encoded>> {
+    pub fn send_encoded(
+        &self,
+        to: Incarnation,
+        message: Encoded,
+    ) -> Result<(), SendError<Encoded>> {
         let remotes = self.shared.remotes.load();
-        let Some((remote, version)) = remotes.get(&to).and_then(|remote| Some((remote, remote.version?)))
+        let Some((remote, version)) = remotes
+            .get(&to)
+            .and_then(|remote| Some((remote, remote.version?)))
         else {
             return Err(SendError::Unreachable(message));
         };
@@ -339,7 +400,9 @@ impl<M: Message> Cluster<M> {
             static FRAME: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
         }
         let remotes = self.shared.remotes.load();
-        let Some((remote, version)) = remotes.get(&to).and_then(|remote| Some((remote, remote.version?)))
+        let Some((remote, version)) = remotes
+            .get(&to)
+            .and_then(|remote| Some((remote, remote.version?)))
         else {
             return Err(SendError::Unreachable(message));
         };
@@ -366,7 +429,11 @@ impl<M: Message> Cluster<M> {
 
     /// Whether [`Cluster::offer`] to that incarnation would fail with [`SendError::Full`] now.
     pub fn is_full(&self, to: Incarnation) -> bool {
-        self.shared.remotes.load().get(&to).is_some_and(|remote| remote.outbox.is_nearly_full())
+        self.shared
+            .remotes
+            .load()
+            .get(&to)
+            .is_some_and(|remote| remote.outbox.is_nearly_full())
     }
 
     /// See [`Limits::message_bytes_max`](crate::Limits::message_bytes_max).
@@ -381,12 +448,20 @@ impl<M: Message> Cluster<M> {
 
     /// Whether any outbox would be half full with so many more bytes. Senders of many messages should wait then.
     pub fn is_congested(&self, more: usize) -> bool {
-        self.shared.remotes.load().values().any(|remote| remote.outbox.is_half_full(more))
+        self.shared
+            .remotes
+            .load()
+            .values()
+            .any(|remote| remote.outbox.is_half_full(more))
     }
 
     /// As [`Cluster::is_congested`], for the outbox to one incarnation.
     pub fn is_link_congested(&self, to: Incarnation, more: usize) -> bool {
-        self.shared.remotes.load().get(&to).is_some_and(|remote| remote.outbox.is_half_full(more))
+        self.shared
+            .remotes
+            .load()
+            .get(&to)
+            .is_some_and(|remote| remote.outbox.is_half_full(more))
     }
 
     /// Waits until this node is up and owns slots. There is no time limit.
@@ -396,7 +471,8 @@ impl<M: Message> Cluster<M> {
     pub async fn join(&self) -> Result<(), TransitionError> {
         self.shared.steps.lock().is_leaving = false;
         self.send_command(Command::DesiredState(DesiredState::Up))?;
-        self.wait(|view, me| view.member_of(me).is_some_and(|m| m.state == State::Up)).await
+        self.wait(|view, me| view.member_of(me).is_some_and(|m| m.state == State::Up))
+            .await
     }
 
     /// Begins to hand many slots over in steps, of which [`Cluster::drain`] is the last. [`Cluster::join`] reverses it.
@@ -408,7 +484,9 @@ impl<M: Message> Cluster<M> {
     /// `None`: the node does not [reduce its share](Cluster::reduce_share).
     pub fn share_to_reduce(&self) -> Option<u8> {
         let steps = self.shared.steps.lock();
-        steps.is_leaving.then(|| steps.remaining(&self.shared.status(), crate::clock::now()))
+        steps
+            .is_leaving
+            .then(|| steps.remaining(&self.shared.status(), crate::clock::now()))
     }
 
     /// Asks for the state [`State::Draining`], in which other nodes take over this node's slots, and waits for a view
@@ -418,8 +496,11 @@ impl<M: Message> Cluster<M> {
     /// The node was removed or stopped, or no view came in time.
     pub async fn drain(&self) -> Result<(), TransitionError> {
         self.send_command(Command::DesiredState(DesiredState::Draining))?;
-        self.wait_with_timeout(|view, me| view.member_of(me).is_some_and(|m| m.state == State::Draining))
-            .await
+        self.wait_with_timeout(|view, me| {
+            view.member_of(me)
+                .is_some_and(|m| m.state == State::Draining)
+        })
+        .await
     }
 
     /// Leaves the cluster: waits until the peers have confirmed all messages, sets this member to [`State::Down`],
@@ -444,14 +525,21 @@ impl<M: Message> Cluster<M> {
 
     async fn leave_as(&self, gone: DesiredState) -> Result<(), TransitionError> {
         let mut liveness = self.liveness();
-        self.shared.remotes.load().values().for_each(|remote| remote.flush_draft(true));
+        self.shared
+            .remotes
+            .load()
+            .values()
+            .for_each(|remote| remote.flush_draft(true));
         self.send_command(Command::DesiredState(gone))?;
         let mut views = self.watch();
         let until = Instant::now() + Self::LEAVING_TIME_MAX;
         loop {
             views.mark_unchanged();
-            let time_max = Self::AGREEMENT_TIME_MAX.min(until.saturating_duration_since(Instant::now()));
-            let has_left = timeout(time_max, liveness.wait_for(|f| *f == Liveness::Stopped)).await.is_ok();
+            let time_max =
+                Self::AGREEMENT_TIME_MAX.min(until.saturating_duration_since(Instant::now()));
+            let has_left = timeout(time_max, liveness.wait_for(|f| *f == Liveness::Stopped))
+                .await
+                .is_ok();
             if has_left {
                 return Ok(());
             }
@@ -484,15 +572,27 @@ impl<M: Message> Cluster<M> {
     /// # Errors
     /// The node is no such member, or no view came in time.
     pub async fn forget(&self, node: &NodeId) -> Result<(), TransitionError> {
-        match self.status().members.iter().find(|seen| seen.member.node == *node) {
+        match self
+            .status()
+            .members
+            .iter()
+            .find(|seen| seen.member.node == *node)
+        {
             None => return Err(TransitionError::NoMember(node.clone())),
-            Some(seen) if !seen.is_removable() => return Err(TransitionError::NotDown(node.clone())),
+            Some(seen) if !seen.is_removable() => {
+                return Err(TransitionError::NotDown(node.clone()));
+            }
             Some(_) => {}
         }
         let until = Instant::now() + Self::AGREEMENT_TIME_MAX;
         while Instant::now() < until {
             self.send_command(Command::Forget(node.clone()))?;
-            if let Ok(done) = timeout(FORGET_EVERY, self.wait(|view, _| view.member(node).is_none())).await {
+            if let Ok(done) = timeout(
+                FORGET_EVERY,
+                self.wait(|view, _| view.member(node).is_none()),
+            )
+            .await
+            {
                 return done;
             }
         }
@@ -519,12 +619,20 @@ impl<M: Message> Cluster<M> {
     /// A larger cluster nearly always has a busy node, which gets little of the work that this figure slows down.
     pub fn peer_delay(&self) -> Duration {
         let (table, reports) = (self.shared.table.load(), self.shared.reports.load());
-        let is_up = |incarnation| table.member_of(incarnation).is_some_and(|it| it.state == State::Up);
-        let peers =
-            reports.values().filter(|it| it.incarnation != self.incarnation() && is_up(it.incarnation));
+        let is_up = |incarnation| {
+            table
+                .member_of(incarnation)
+                .is_some_and(|it| it.state == State::Up)
+        };
+        let peers = reports
+            .values()
+            .filter(|it| it.incarnation != self.incarnation() && is_up(it.incarnation));
         let mut delays = Vec::from_iter(peers.map(|report| report.load.delay()));
         delays.sort_unstable();
-        delays.get(delays.len() * 3 / 4).copied().unwrap_or_default()
+        delays
+            .get(delays.len() * 3 / 4)
+            .copied()
+            .unwrap_or_default()
     }
 
     /// The additional time that the removal of a silent member can take. It is zero unless a member has lacked processor time lately.
@@ -544,15 +652,22 @@ impl<M: Message> Cluster<M> {
         // A node that does not keep up takes no slots from a slow one, so an overload adds no writes.
         let load = *self.shared.load.lock();
         let takes_slots = load.has_headroom() || load.keeps_up();
-        let relevant = reports.values().filter(|it| takes_slots || it.fitness != Fitness::Slow);
+        let relevant = reports
+            .values()
+            .filter(|it| takes_slots || it.fitness != Fitness::Slow);
         let mut members = relevant.filter_map(|it| Some((it, table.member_of(it.incarnation)?)));
-        members.any(|(report, member)| report.alive && report.fitness.next_state(member.state).is_some())
-            || self.shared.meter.lock().fitness == Fitness::NoStore
+        members.any(|(report, member)| {
+            report.alive && report.fitness.next_state(member.state).is_some()
+        }) || self.shared.meter.lock().fitness == Fitness::NoStore
     }
 
     /// The impairment because of which this node is not ready. It stays until the node returns.
     pub fn withdrawn_for(&self) -> Option<Fitness> {
-        if self.is_ready() { None } else { self.shared.health.lock().withdrawn_for }
+        if self.is_ready() {
+            None
+        } else {
+            self.shared.health.lock().withdrawn_for
+        }
     }
 
     /// Whether this node is up in the view, has read the register, has links to a majority, and holds its lease.
@@ -578,17 +693,24 @@ impl<M: Message> Cluster<M> {
     }
 
     fn send_command(&self, command: Command) -> Result<(), TransitionError> {
-        self.commands.send(command).map_err(|_| TransitionError::Stopped)
+        self.commands
+            .send(command)
+            .map_err(|_| TransitionError::Stopped)
     }
 
     async fn wait_with_timeout(
         &self,
         condition: impl Fn(&View, Incarnation) -> bool,
     ) -> Result<(), TransitionError> {
-        timeout(Self::AGREEMENT_TIME_MAX, self.wait(condition)).await.unwrap_or(Err(TransitionError::Timeout))
+        timeout(Self::AGREEMENT_TIME_MAX, self.wait(condition))
+            .await
+            .unwrap_or(Err(TransitionError::Timeout))
     }
 
-    async fn wait(&self, condition: impl Fn(&View, Incarnation) -> bool) -> Result<(), TransitionError> {
+    async fn wait(
+        &self,
+        condition: impl Fn(&View, Incarnation) -> bool,
+    ) -> Result<(), TransitionError> {
         let (mut watch, mut liveness) = (self.watch(), self.liveness());
         tokio::select! {
             biased;

@@ -24,11 +24,18 @@ fn micros(time: Duration) -> i64 {
 
 impl ClusterClock {
     pub(crate) fn new(local: Duration) -> Self {
-        Self { offset: AtomicI64::new(micros(START) - micros(local)), is_set: AtomicBool::new(false) }
+        Self {
+            offset: AtomicI64::new(micros(START) - micros(local)),
+            is_set: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn time(&self, local: Duration) -> Duration {
-        Duration::from_micros(micros(local).saturating_add(self.offset.load(Relaxed)).unsigned_abs())
+        Duration::from_micros(
+            micros(local)
+                .saturating_add(self.offset.load(Relaxed))
+                .unsigned_abs(),
+        )
     }
 
     /// A new incarnation begins, which has no deadlines yet.
@@ -43,12 +50,16 @@ impl ClusterClock {
 
     /// The time in milliseconds, for a ping. `None`: the time is not set.
     pub(crate) fn time_millis(&self, local: Duration) -> Option<u64> {
-        self.is_set.load(Relaxed).then(|| micros(self.time(local)).unsigned_abs() / 1_000)
+        self.is_set
+            .load(Relaxed)
+            .then(|| micros(self.time(local)).unsigned_abs() / 1_000)
     }
 
     /// Takes the [`ClusterClock::time_millis`] of a peer. A delayed ping is behind, and changes nothing.
     pub(crate) fn receive(&self, time_millis: Option<u64>, local: Duration) {
-        let Some(time) = time_millis.map(Duration::from_millis) else { return };
+        let Some(time) = time_millis.map(Duration::from_millis) else {
+            return;
+        };
         let offset = micros(time) - micros(local);
         if self.is_set.swap(true, Relaxed) {
             self.offset.fetch_max(offset, Relaxed);
@@ -77,10 +88,17 @@ mod tests {
         member.confirm();
         member.receive(new.time_millis(at(5_000)), at(910));
         new.receive(member.time_millis(at(910)), at(5_000));
-        assert_eq!([member.time(at(911)), new.time(at(5_001))], [START + at(11); 2]);
+        assert_eq!(
+            [member.time(at(911)), new.time(at(5_001))],
+            [START + at(11); 2]
+        );
         new.receive(member.time_millis(at(911)), at(5_005));
         assert_eq!(new.time(at(5_005)), START + at(15), "a delayed ping");
         new.receive(member.time_millis(at(960)), at(5_006));
-        assert_eq!(new.time(at(5_006)), START + at(60), "the local clock stood still");
+        assert_eq!(
+            new.time(at(5_006)),
+            START + at(60),
+            "the local clock stood still"
+        );
     }
 }

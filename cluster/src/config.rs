@@ -74,7 +74,10 @@ impl Config {
     }
 
     pub(crate) fn with_messages<M: Message>(self) -> Config {
-        Config { messages: self.messages.min(M::VERSION), ..self }
+        Config {
+            messages: self.messages.min(M::VERSION),
+            ..self
+        }
     }
 }
 
@@ -110,7 +113,10 @@ pub struct Endpoint {
 impl Endpoint {
     /// Binds the address and announces the same.
     pub fn at(bind: SocketAddr) -> Endpoint {
-        Endpoint { bind, advertise: None }
+        Endpoint {
+            bind,
+            advertise: None,
+        }
     }
 }
 

@@ -17,7 +17,11 @@ pub async fn task<T>(name: &str, work: impl Future<Output = T>) -> T {
 /// The thread cannot be started.
 pub fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<Thread> {
     let name = name.to_owned();
-    Ok(Builder::new().name(name.clone()).spawn(move || abort_on_panic(&name, work))?.thread().clone())
+    Ok(Builder::new()
+        .name(name.clone())
+        .spawn(move || abort_on_panic(&name, work))?
+        .thread()
+        .clone())
 }
 
 fn abort_on_panic<T>(task: &str, work: impl FnOnce() -> T) -> T {

@@ -24,8 +24,8 @@ use crate::shared::Shared;
 use crate::simulation::Environment;
 use crate::wire::Control;
 use crate::{
-    Config, Epoch, Fitness, GossipReport, Incarnation, Liveness, Member, NodeId, Peer, Roles, RoutingTable,
-    State, View, ViewRegister, metrics,
+    Config, Epoch, Fitness, GossipReport, Incarnation, Liveness, Member, NodeId, Peer, Roles,
+    RoutingTable, State, View, ViewRegister, metrics,
 };
 use gossiping::{gossip, simulated_gossip};
 use register_calls::{claim, load, propose};
@@ -139,7 +139,10 @@ impl<'a> MembershipDriver<'a> {
         let (sender, events) = mpsc::unbounded_channel();
         let network = resources.config.network.as_ref();
         let context = Arc::new(LinkContext {
-            me: Peer { node: me.node.clone(), incarnation: me.incarnation },
+            me: Peer {
+                node: me.node.clone(),
+                incarnation: me.incarnation,
+            },
             cluster: network.map(|n| n.cluster_id.clone()).unwrap_or_default(),
             limits: resources.config.limits.clone(),
             tls: shared.tls.clone(),
@@ -163,7 +166,11 @@ impl<'a> MembershipDriver<'a> {
         }
         if let Some(bound) = &resources.bound {
             let join_requests = network.and_then(|network| network.join_requests.clone());
-            tasks.spawn_local(link::listen(context.clone(), bound.links.clone(), join_requests));
+            tasks.spawn_local(link::listen(
+                context.clone(),
+                bound.links.clone(),
+                join_requests,
+            ));
             tasks.spawn_local(gossip(resources, bound, &me, context.clone()));
         }
         if let Some(environment) = &resources.environment {
@@ -182,7 +189,12 @@ impl<'a> MembershipDriver<'a> {
                 resources.is_stand_alone(),
                 &resources.config.limits,
             )
-            .with_identity(resources.environment.is_none().then(|| resources.config.clone())),
+            .with_identity(
+                resources
+                    .environment
+                    .is_none()
+                    .then(|| resources.config.clone()),
+            ),
             resources,
             context,
             events,
@@ -199,8 +211,15 @@ impl<'a> MembershipDriver<'a> {
     }
 
     /// Runs until a command or a new view ends the incarnation.
-    pub(crate) async fn run(mut self, commands: &mut mpsc::UnboundedReceiver<Command>) -> ExitReason {
-        let mut tick = interval(if self.resources.is_stand_alone() { TICK_STAND_ALONE } else { TICK });
+    pub(crate) async fn run(
+        mut self,
+        commands: &mut mpsc::UnboundedReceiver<Command>,
+    ) -> ExitReason {
+        let mut tick = interval(if self.resources.is_stand_alone() {
+            TICK_STAND_ALONE
+        } else {
+            TICK
+        });
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.check_health();
         loop {
@@ -260,7 +279,10 @@ impl<'a> MembershipDriver<'a> {
     }
 
     fn is_member(&self) -> bool {
-        self.membership.view().member_of(self.context.me.incarnation).is_some()
+        self.membership
+            .view()
+            .member_of(self.context.me.incarnation)
+            .is_some()
     }
 
     /// Measures this node, and tells [`Membership`] whether it withdraws, and which share of slots it takes.
@@ -270,24 +292,49 @@ impl<'a> MembershipDriver<'a> {
         }
         let (NodeResources { shared, config, .. }, now) = (self.resources, crate::clock::now());
         let remotes = self.context.remotes.load();
-        let rtts = || remotes.values().filter(|remote| remote.is_up()).filter_map(|remote| remote.rtt());
+        let rtts = || {
+            remotes
+                .values()
+                .filter(|remote| remote.is_up())
+                .filter_map(|remote| remote.rtt())
+        };
         // A single link does not show which of its ends is slow.
-        let rtt = rtts().min().filter(|_| rtts().count() > 1).unwrap_or_default();
-        let lacks_register = self.membership.view().epoch > Epoch::ZERO && !self.membership.is_register_up();
+        let rtt = rtts()
+            .min()
+            .filter(|_| rtts().count() > 1)
+            .unwrap_or_default();
+        let lacks_register =
+            self.membership.view().epoch > Epoch::ZERO && !self.membership.is_register_up();
         let mut load = *shared.load.lock();
         load.delay_millis = load.delay_millis.max(rtt.as_millis() as u64 / 2);
-        let own = self.membership.view().member_of(self.context.me.incarnation);
+        let own = self
+            .membership
+            .view()
+            .member_of(self.context.me.incarnation);
         let is_draining = own.is_some_and(|own| own.state == State::Draining);
-        let fitness = shared.meter.lock().tick(lacks_register, is_draining, load.delay(), now);
-        let roles = if config.weight == 0 { Roles::EDGE } else { config.roles };
+        let fitness = shared
+            .meter
+            .lock()
+            .tick(lacks_register, is_draining, load.delay(), now);
+        let roles = if config.weight == 0 {
+            Roles::EDGE
+        } else {
+            config.roles
+        };
         let advice = match self.desired_state {
             DesiredState::Draining => Advice::Serve(shared.health.lock().share()),
-            _ => shared.health.lock().advise(roles, fitness, load, || shared.status(), now),
+            _ => shared
+                .health
+                .lock()
+                .advise(roles, fitness, load, || shared.status(), now),
         };
         let advice = match advice {
-            Advice::Serve(share) => {
-                Advice::Serve(shared.steps.lock().next(share, own, || shared.status(), now))
-            }
+            Advice::Serve(share) => Advice::Serve(shared.steps.lock().next(
+                share,
+                own,
+                || shared.status(),
+                now,
+            )),
             Advice::Wait | Advice::Withdraw(_) => advice,
         };
         if let Advice::Withdraw(state) = advice
@@ -305,10 +352,15 @@ impl<'a> MembershipDriver<'a> {
         let is_slow = |it: &GossipReport| {
             it.alive
                 && it.fitness >= Fitness::Slow
-                && view.member_of(it.incarnation).is_some_and(Member::is_active)
+                && view
+                    .member_of(it.incarnation)
+                    .is_some_and(Member::is_active)
         };
-        let grace =
-            if shared.reports.load().values().any(is_slow) { GRACE_MAX } else { self.membership.grace() };
+        let grace = if shared.reports.load().values().any(is_slow) {
+            GRACE_MAX
+        } else {
+            self.membership.grace()
+        };
         let mut until = shared.grace_until.lock();
         *until = (crate::clock::now() + grace).max(*until);
     }
@@ -320,9 +372,13 @@ impl<'a> MembershipDriver<'a> {
 
     fn step(&mut self, input: Input) {
         let mut effects = Vec::new();
-        self.membership.handle(input, self.context.now(), &mut effects);
+        self.membership
+            .handle(input, self.context.now(), &mut effects);
         // Readiness is updated before the table is published, because a waiting caller may check it at once.
-        self.resources.shared.ready.store(self.membership.is_ready(), Ordering::Relaxed);
+        self.resources
+            .shared
+            .ready
+            .store(self.membership.is_ready(), Ordering::Relaxed);
         self.resources.shared.set_lease(self.membership.lease());
         for (peer, remote) in self.context.remotes.load().iter() {
             remote.set_promises(self.membership.promises(*peer, self.context.now()));
@@ -331,7 +387,13 @@ impl<'a> MembershipDriver<'a> {
             self.perform(effect);
         }
         let register = self.membership.is_register_up();
-        if self.resources.shared.is_register_up.swap(register, Ordering::Relaxed) != register {
+        if self
+            .resources
+            .shared
+            .is_register_up
+            .swap(register, Ordering::Relaxed)
+            != register
+        {
             tracing::debug!(reached = register, "the view register");
             metrics::muster_cluster_register_up().set(f64::from(u8::from(register)));
         }
@@ -349,22 +411,42 @@ impl<'a> MembershipDriver<'a> {
             }
             Effect::Propose { expected, view } => {
                 let register = self.resources.register.clone();
-                self.calls.spawn_local(async move { propose(&*register, expected, view).await });
+                self.calls
+                    .spawn_local(async move { propose(&*register, expected, view).await });
             }
-            Effect::ForwardProposal { to, view } => {
-                self.send_control(to, &Control::Propose { bytes: view.to_bytes() })
-            }
+            Effect::ForwardProposal { to, view } => self.send_control(
+                to,
+                &Control::Propose {
+                    bytes: view.to_bytes(),
+                },
+            ),
             Effect::Adopt { view, broadcast } => self.adopt(view, broadcast),
             Effect::RequestVotes { suspect } => {
                 let epoch = self.membership.view().epoch;
                 self.broadcast_control(&Control::RequestVote { epoch, suspect });
             }
-            Effect::Claim { epoch, requested_at } => {
+            Effect::Claim {
+                epoch,
+                requested_at,
+            } => {
                 let (register, me) = (self.resources.register.clone(), self.context.me.incarnation);
-                self.calls.spawn_local(async move { claim(&*register, me, epoch, requested_at).await });
+                self.calls
+                    .spawn_local(async move { claim(&*register, me, epoch, requested_at).await });
             }
-            Effect::Vote { to, epoch, suspect, agree } => {
-                self.send_control(to, &Control::Vote { epoch, suspect, agree });
+            Effect::Vote {
+                to,
+                epoch,
+                suspect,
+                agree,
+            } => {
+                self.send_control(
+                    to,
+                    &Control::Vote {
+                        epoch,
+                        suspect,
+                        agree,
+                    },
+                );
             }
             Effect::Reset(peer) => {
                 if let Some(remote) = self.context.remotes.load().get(&peer) {
@@ -375,19 +457,33 @@ impl<'a> MembershipDriver<'a> {
             Effect::Evicted => {
                 tracing::debug!(incarnation = %self.context.me.incarnation, "this node was removed from the cluster");
                 self.close_links();
-                self.resources.shared.liveness.send_replace(Liveness::Evicted);
+                self.resources
+                    .shared
+                    .liveness
+                    .send_replace(Liveness::Evicted);
             }
             Effect::Replaced => {
                 let view = self.membership.view();
-                let address = view.member(&self.context.me.node).and_then(|other| other.link);
-                tracing::error!(?address, "another process, which started later, has this node's name");
+                let address = view
+                    .member(&self.context.me.node)
+                    .and_then(|other| other.link);
+                tracing::error!(
+                    ?address,
+                    "another process, which started later, has this node's name"
+                );
                 self.close_links();
-                self.resources.shared.liveness.send_replace(Liveness::Replaced);
+                self.resources
+                    .shared
+                    .liveness
+                    .send_replace(Liveness::Replaced);
             }
             Effect::Refused(conflict) => {
                 self.close_links();
                 self.resources.shared.conflict.get_or_init(|| conflict);
-                self.resources.shared.liveness.send_replace(Liveness::Refused);
+                self.resources
+                    .shared
+                    .liveness
+                    .send_replace(Liveness::Refused);
             }
         }
     }
@@ -399,11 +495,18 @@ impl<'a> MembershipDriver<'a> {
         self.context.epoch.store(view.epoch.0, Ordering::Relaxed);
         self.update_links(&view);
         if broadcast {
-            self.broadcast_control(&Control::View { bytes: view.to_bytes() });
+            self.broadcast_control(&Control::View {
+                bytes: view.to_bytes(),
+            });
         }
-        self.broadcast_control(&Control::Known { epoch: self.context.epoch() });
-        let table =
-            Arc::new(if before.epoch() == Epoch::ZERO { RoutingTable::new(view) } else { before.next(view) });
+        self.broadcast_control(&Control::Known {
+            epoch: self.context.epoch(),
+        });
+        let table = Arc::new(if before.epoch() == Epoch::ZERO {
+            RoutingTable::new(view)
+        } else {
+            before.next(view)
+        });
         report(&table, self.context.me.incarnation);
         shared.table.store(table.clone());
         shared.watch.send_replace(table);
@@ -413,9 +516,11 @@ impl<'a> MembershipDriver<'a> {
     fn update_links(&mut self, view: &View) {
         let mine = self.context.me.incarnation;
         let me = self.resources.member(mine);
-        let own_end = view.member_of(mine).is_some_and(|m| m.state == State::Down) && !self.membership.left();
+        let own_end =
+            view.member_of(mine).is_some_and(|m| m.state == State::Down) && !self.membership.left();
         let mut remotes = HashMap::clone(&self.context.remotes.load());
-        let wanted = |m: &Member| m.state != State::Down && m.node != self.context.me.node && !own_end;
+        let wanted =
+            |m: &Member| m.state != State::Down && m.node != self.context.me.node && !own_end;
         remotes.retain(|incarnation, remote| {
             let keep = view.member_of(*incarnation).is_some_and(wanted);
             if !keep {
@@ -444,7 +549,9 @@ impl<'a> MembershipDriver<'a> {
         if !self.resources.is_stand_alone() {
             for remote in fresh {
                 let incarnation = remote.peer.incarnation;
-                let task = self.tasks.spawn_local(link::maintain(self.context.clone(), remote));
+                let task = self
+                    .tasks
+                    .spawn_local(link::maintain(self.context.clone(), remote));
                 self.dials.insert(incarnation, task);
             }
         }
@@ -463,7 +570,13 @@ impl<'a> MembershipDriver<'a> {
     /// Waits until the last view has reached the peers.
     async fn flush_control_frames(&self) {
         let told = async {
-            while self.context.remotes.load().values().any(|r| r.is_up() && r.control_outbox.has_control()) {
+            while self
+                .context
+                .remotes
+                .load()
+                .values()
+                .any(|r| r.is_up() && r.control_outbox.has_control())
+            {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
@@ -471,7 +584,11 @@ impl<'a> MembershipDriver<'a> {
     }
 
     fn is_flushed(&self) -> bool {
-        self.context.remotes.load().values().all(|r| r.outbox.bytes() == 0)
+        self.context
+            .remotes
+            .load()
+            .values()
+            .all(|r| r.outbox.bytes() == 0)
     }
 
     fn send_control(&self, to: Incarnation, control: &Control) {
@@ -492,7 +609,12 @@ impl<'a> MembershipDriver<'a> {
             Event::Up(peer, epoch) => {
                 let view = self.membership.view();
                 if view.epoch > epoch {
-                    self.send_control(peer, &Control::View { bytes: view.to_bytes() });
+                    self.send_control(
+                        peer,
+                        &Control::View {
+                            bytes: view.to_bytes(),
+                        },
+                    );
                 }
                 Some(Input::Up(peer))
             }
@@ -509,9 +631,19 @@ impl<'a> MembershipDriver<'a> {
             Event::Control(by, Control::RequestVote { suspect, .. }) => {
                 Some(Input::VoteRequested { by, suspect })
             }
-            Event::Control(by, Control::Vote { epoch, suspect, agree }) => {
-                Some(Input::Voted { by, epoch, suspect, agree })
-            }
+            Event::Control(
+                by,
+                Control::Vote {
+                    epoch,
+                    suspect,
+                    agree,
+                },
+            ) => Some(Input::Voted {
+                by,
+                epoch,
+                suspect,
+                agree,
+            }),
             Event::Control(by, Control::Known { epoch }) => Some(Input::EpochKnown(by, epoch)),
             Event::Control(..) => None,
         }
@@ -533,12 +665,16 @@ impl<'a> MembershipDriver<'a> {
         for (peer, remote) in self.context.remotes.load_full().iter() {
             self.refresh_peer(*peer, remote);
         }
-        self.resources.shared.missing.store(self.membership.missing(self.context.now()), Ordering::Relaxed);
+        self.resources.shared.missing.store(
+            self.membership.missing(self.context.now()),
+            Ordering::Relaxed,
+        );
     }
 
     /// Refreshes the status of the peer that an event concerns, before the event is handled.
     fn refresh_peer_of(&mut self, event: &Event) {
-        if let Event::Lost(peer) | Event::Control(_, Control::RequestVote { suspect: peer, .. }) = event
+        if let Event::Lost(peer) | Event::Control(_, Control::RequestVote { suspect: peer, .. }) =
+            event
             && let Some(remote) = self.context.remotes.load().get(peer)
         {
             self.refresh_peer(*peer, remote);
@@ -548,11 +684,23 @@ impl<'a> MembershipDriver<'a> {
     /// [`Membership`] only stores this input, and uses it when it handles the next one.
     fn refresh_peer(&mut self, peer: Incarnation, remote: &Remote) {
         let facts = self.resources.shared.reports.load();
-        let fact = facts.get(&remote.peer.node).filter(|f| f.incarnation == peer);
-        let gossiped = fact.map(|f| GossipEntry { alive: f.alive, missing: f.missing, register: f.register });
-        let signs = Input::PeerStatus { peer, heard: remote.heard(), answered: remote.answered(), gossiped };
+        let fact = facts
+            .get(&remote.peer.node)
+            .filter(|f| f.incarnation == peer);
+        let gossiped = fact.map(|f| GossipEntry {
+            alive: f.alive,
+            missing: f.missing,
+            register: f.register,
+        });
+        let signs = Input::PeerStatus {
+            peer,
+            heard: remote.heard(),
+            answered: remote.answered(),
+            gossiped,
+        };
         let mut effects = Vec::new();
-        self.membership.handle(signs, self.context.now(), &mut effects);
+        self.membership
+            .handle(signs, self.context.now(), &mut effects);
         effects.into_iter().for_each(|effect| self.perform(effect));
     }
 }

@@ -98,8 +98,13 @@ impl Gossip {
         keys.extend(me.link.map(|link| (LINK.to_owned(), link.to_string())));
         let transport =
             encryption::EncryptedSocket::new(setting.socket, setting.cipher, setting.log_throttle);
-        let handle = spawn_chitchat(config, keys, &transport).await.map_err(std::io::Error::other)?;
-        Ok(Gossip { handle, fanout: transport.fanout })
+        let handle = spawn_chitchat(config, keys, &transport)
+            .await
+            .map_err(std::io::Error::other)?;
+        Ok(Gossip {
+            handle,
+            fanout: transport.fanout,
+        })
     }
 
     /// Adapts the number of exchanges to a cluster with so many members.
@@ -129,8 +134,10 @@ impl Gossip {
                 let state = chitchat.self_node_state();
                 state.set(EPOCH, epoch);
                 if is_load_due || state.get(LOAD).is_none() {
-                    state
-                        .set(LOAD, serde_json::to_string(&load).expect("a load has only numbers and a name"));
+                    state.set(
+                        LOAD,
+                        serde_json::to_string(&load).expect("a load has only numbers and a name"),
+                    );
                 }
                 state.set(MISSING, missing);
                 state.set(REGISTER, register);
@@ -146,10 +153,15 @@ impl Gossip {
                 let mut facts = NodeReports::default();
                 let alive: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
                 for (id, state) in chitchat.node_states() {
-                    let Ok(node) = NodeId::new(&id.node_id) else { continue };
+                    let Ok(node) = NodeId::new(&id.node_id) else {
+                        continue;
+                    };
                     let incarnation = Incarnation(id.generation_id);
                     // Gossip still lists older incarnations of the same node.
-                    if facts.get(&node).is_none_or(|f: &GossipReport| f.incarnation < incarnation) {
+                    if facts
+                        .get(&node)
+                        .is_none_or(|f: &GossipReport| f.incarnation < incarnation)
+                    {
                         facts.insert(node, read(state, incarnation, alive.contains(id)));
                     }
                 }
@@ -170,11 +182,24 @@ fn read(state: &NodeState, incarnation: Incarnation, alive: bool) -> GossipRepor
         alive,
         incarnation,
         version: state.get(VERSION).unwrap_or_default().to_owned(),
-        epoch: state.get(EPOCH).and_then(|e| e.parse().ok()).map(Epoch).unwrap_or_default(),
+        epoch: state
+            .get(EPOCH)
+            .and_then(|e| e.parse().ok())
+            .map(Epoch)
+            .unwrap_or_default(),
         link: state.get(LINK).and_then(|l| l.parse().ok()),
-        load: state.get(LOAD).and_then(|l| serde_json::from_str(l).ok()).unwrap_or_default(),
-        missing: state.get(MISSING).and_then(|m| m.parse().ok()).unwrap_or_default(),
+        load: state
+            .get(LOAD)
+            .and_then(|l| serde_json::from_str(l).ok())
+            .unwrap_or_default(),
+        missing: state
+            .get(MISSING)
+            .and_then(|m| m.parse().ok())
+            .unwrap_or_default(),
         register: state.get(REGISTER).and_then(|r| r.parse().ok()),
-        fitness: state.get(FITNESS).and_then(|f| serde_json::from_str(f).ok()).unwrap_or_default(),
+        fitness: state
+            .get(FITNESS)
+            .and_then(|f| serde_json::from_str(f).ok())
+            .unwrap_or_default(),
     }
 }

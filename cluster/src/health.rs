@@ -89,7 +89,8 @@ impl Fitness {
 
     /// The state that a member with this fitness wants in place of `state`.
     pub(crate) fn next_state(self, state: State) -> Option<State> {
-        self.withdraws_to().filter(|next| *next != state && matches!(state, State::Up | State::Draining))
+        self.withdraws_to()
+            .filter(|next| *next != state && matches!(state, State::Up | State::Draining))
     }
 }
 
@@ -122,9 +123,15 @@ impl FitnessMeter {
         delay: Duration,
         now: Duration,
     ) -> Fitness {
-        let Some((reported, at)) = self.report else { return self.fitness };
+        let Some((reported, at)) = self.report else {
+            return self.fitness;
+        };
         let age = now.saturating_sub(at);
-        let age_max = if is_draining { DRAINING_REPORT_AGE_MAX } else { REPORT_AGE_MAX };
+        let age_max = if is_draining {
+            DRAINING_REPORT_AGE_MAX
+        } else {
+            REPORT_AGE_MAX
+        };
         self.fitness = if age >= age_max || (is_draining && delay >= DELAY_STALLED) {
             Fitness::Stalled
         } else if delay >= DELAY_SLOW {
@@ -174,19 +181,28 @@ struct SlowStart {
 }
 
 impl SlowStart {
-    const FIRST: Self = Self { share: SHARE_MIN, ready_for: Duration::ZERO };
+    const FIRST: Self = Self {
+        share: SHARE_MIN,
+        ready_for: Duration::ZERO,
+    };
 }
 
 /// Counts the time for which a condition holds. Returns whether that time suffices for a withdrawal.
 fn persists(total: &mut Duration, holds: bool, passed: Duration) -> bool {
-    *total = if holds { WITHDRAW_AFTER.min(*total + passed) } else { total.saturating_sub(passed / 2) };
+    *total = if holds {
+        WITHDRAW_AFTER.min(*total + passed)
+    } else {
+        total.saturating_sub(passed / 2)
+    };
     *total == WITHDRAW_AFTER
 }
 
 impl Health {
     /// The share of its slots that this node wants while it is up, in percent.
     pub(crate) fn share(&self) -> u8 {
-        self.slow_start.as_ref().map_or(Member::SHARE_FULL, |start| start.share)
+        self.slow_start
+            .as_ref()
+            .map_or(Member::SHARE_FULL, |start| start.share)
     }
 
     /// Decides for a node with these roles, this fitness and this load. A healthy node with all its slots does not call `status`.
@@ -198,20 +214,27 @@ impl Health {
         status: impl FnOnce() -> Status,
         now: Duration,
     ) -> Advice {
-        let passed = now.saturating_sub(std::mem::replace(&mut self.advised_at, now)).min(WINDOW);
+        let passed = now
+            .saturating_sub(std::mem::replace(&mut self.advised_at, now))
+            .min(WINDOW);
         let is_impaired = fitness > Fitness::Normal;
         if !is_impaired && self.withdrawn_for.is_none() && self.slow_start.is_none() {
             self.due_state(None, passed);
             return Advice::Serve(Member::SHARE_FULL);
         }
-        let peers = Peers { status: status(), roles };
+        let peers = Peers {
+            status: status(),
+            roles,
+        };
         if peers.are_heard() {
             self.heard_at = now;
         }
         if is_impaired {
             self.impaired_at = now;
             let differs = |seen: &MemberStatus| {
-                seen.gossip.as_ref().is_none_or(|it| it.fitness.cause() != fitness.cause())
+                seen.gossip
+                    .as_ref()
+                    .is_none_or(|it| it.fitness.cause() != fitness.cause())
             };
             if !peers.suffice(differs) {
                 self.stays_until = now + COMMON_FAULT_GRACE;
@@ -229,10 +252,15 @@ impl Health {
         if std::mem::replace(&mut self.epoch, peers.status.epoch) != self.epoch {
             (self.worse_for, self.unable_for) = (Duration::ZERO, Duration::ZERO);
         }
-        let may_withdraw = |_: &State| now >= self.stays_until && peers.can_take_over(fitness, load);
+        let may_withdraw =
+            |_: &State| now >= self.stays_until && peers.can_take_over(fitness, load);
         let cannot_forward =
             fitness == Fitness::Slow && state == State::Up && peers.have_too_much_work_for(load);
-        let next = if cannot_forward { Some(State::Down) } else { fitness.next_state(state) };
+        let next = if cannot_forward {
+            Some(State::Down)
+        } else {
+            fitness.next_state(state)
+        };
         let wanted = next.filter(may_withdraw);
         if let Some(next) = self.due_state(wanted, passed) {
             return self.withdraw(fitness, next, now);
@@ -248,15 +276,28 @@ impl Health {
     fn due_state(&mut self, wanted: Option<State>, passed: Duration) -> Option<State> {
         let is_worse = persists(&mut self.worse_for, wanted.is_some(), passed);
         let is_unable = persists(&mut self.unable_for, wanted == Some(State::Down), passed);
-        wanted.filter(|state| if *state == State::Down { is_unable } else { is_worse })
+        wanted.filter(|state| {
+            if *state == State::Down {
+                is_unable
+            } else {
+                is_worse
+            }
+        })
     }
 
     /// A slow node that has coped with the smallest share falls back to it. Each other node withdraws.
     fn withdraw(&mut self, fitness: Fitness, next: State, now: Duration) -> Advice {
         let (last, ended) = self.last_return;
-        let hold = if now < ended + BACKOFF_MAX { last * 3 } else { Duration::ZERO };
+        let hold = if now < ended + BACKOFF_MAX {
+            last * 3
+        } else {
+            Duration::ZERO
+        };
         let hold = hold.max(self.hold).clamp(BACKOFF_MIN, BACKOFF_MAX);
-        let has_grown = self.slow_start.as_ref().is_some_and(|start| start.share > SHARE_MIN);
+        let has_grown = self
+            .slow_start
+            .as_ref()
+            .is_some_and(|start| start.share > SHARE_MIN);
         if fitness.cause() == Fitness::Slow {
             self.slow_start = Some(SlowStart::FIRST);
         }
@@ -277,15 +318,23 @@ impl Health {
         if self.slow_start.is_some() {
             self.last_return.1 = now;
         }
-        let is_needed =
-            peers.suffice(|seen| seen.load().is_some_and(|it| of_online_users(it).is_overloaded()));
-        let step_time = if is_needed { BACKOFF_MIN } else { self.last_return.0 };
+        let is_needed = peers.suffice(|seen| {
+            seen.load()
+                .is_some_and(|it| of_online_users(it).is_overloaded())
+        });
+        let step_time = if is_needed {
+            BACKOFF_MIN
+        } else {
+            self.last_return.0
+        };
         match &mut self.slow_start {
             Some(start) if state != State::Up => start.ready_for = Duration::ZERO,
             Some(start) if start.ready_for >= step_time => {
                 let share = start.share * 2;
-                self.slow_start =
-                    (share < Member::SHARE_FULL).then_some(SlowStart { share, ..SlowStart::FIRST });
+                self.slow_start = (share < Member::SHARE_FULL).then_some(SlowStart {
+                    share,
+                    ..SlowStart::FIRST
+                });
             }
             _ => {}
         }
@@ -295,13 +344,21 @@ impl Health {
     /// Whether a node without slots takes none. It takes them early if its peers need it.
     fn stays_out(&self, fitness: Fitness, peers: &Peers, now: Duration) -> bool {
         // A node that lacks processor time can miss gossip even while it has no delay.
-        let is_held = now < self.impaired_at + self.hold || self.slow_start.is_some() && !self.hold.is_zero();
+        let is_held =
+            now < self.impaired_at + self.hold || self.slow_start.is_some() && !self.hold.is_zero();
         if is_held && !peers.are_heard() && now < self.heard_at + SILENCE_MAX {
             return true;
         }
         let is_alive = |seen: &MemberStatus| fitness_of(seen).is_some();
-        match (fitness.withdraws_to().filter(|_| !self.hold.is_zero()), &self.slow_start) {
-            (Some(State::Down), _) => peers.status.members.iter().any(|it| peers.is_up(it) && is_alive(it)),
+        match (
+            fitness.withdraws_to().filter(|_| !self.hold.is_zero()),
+            &self.slow_start,
+        ) {
+            (Some(State::Down), _) => peers
+                .status
+                .members
+                .iter()
+                .any(|it| peers.is_up(it) && is_alive(it)),
             (Some(_), _) => peers.suffice(is_alive),
             // The peers may be slow for a moment because they receive the slots of this node.
             (None, Some(start)) if !self.hold.is_zero() => {
@@ -309,7 +366,8 @@ impl Health {
             }
             (None, _) => {
                 (fitness > Fitness::Normal || now < self.impaired_at + self.hold)
-                    && peers.suffice(|seen| fitness_of(seen).is_some_and(|it| it <= Fitness::Normal))
+                    && peers
+                        .suffice(|seen| fitness_of(seen).is_some_and(|it| it <= Fitness::Normal))
             }
         }
     }
@@ -317,7 +375,10 @@ impl Health {
 
 /// A load without the wait of new clients. They wait at all nodes while the users of some nodes wait.
 fn of_online_users(load: Load) -> Load {
-    Load { admission_wait_millis: 0, ..load }
+    Load {
+        admission_wait_millis: 0,
+        ..load
+    }
 }
 
 /// The fitness of a member that gossip considers alive.
@@ -333,7 +394,10 @@ struct Peers {
 
 impl Peers {
     fn own(&self) -> Option<&MemberStatus> {
-        self.status.members.iter().find(|seen| seen.member.incarnation == self.status.incarnation)
+        self.status
+            .members
+            .iter()
+            .find(|seen| seen.member.incarnation == self.status.incarnation)
     }
 
     fn is_up(&self, seen: &MemberStatus) -> bool {
@@ -343,7 +407,10 @@ impl Peers {
     /// Whether this node knows a view, and gossip reports all peers that are up in it.
     fn are_heard(&self) -> bool {
         let members = &self.status.members;
-        !members.is_empty() && members.iter().all(|seen| !self.is_up(seen) || fitness_of(seen).is_some())
+        !members.is_empty()
+            && members
+                .iter()
+                .all(|seen| !self.is_up(seen) || fitness_of(seen).is_some())
     }
 
     /// Whether, for each role, the accepted peers that are up make at least half of the running nodes. Withdrawn nodes still gossip.
@@ -356,7 +423,10 @@ impl Peers {
                     && (seen.member.is_active() || seen.gossip.as_ref().is_some_and(|it| it.alive))
             };
             let others = || self.status.members.iter().filter(counts);
-            2 * others().filter(|seen| self.is_up(seen) && accepts(seen)).count() > others().count()
+            2 * others()
+                .filter(|seen| self.is_up(seen) && accepts(seen))
+                .count()
+                > others().count()
         })
     }
 
@@ -370,17 +440,22 @@ impl Peers {
 
     /// Whether the work that most peers do would need over [`DEMAND_MAX`] times the processor time of a node with this load.
     fn have_too_much_work_for(&self, load: Load) -> bool {
-        let millicores =
-            |peer: Load| f64::from(peer.thread_millicores) * f64::from(peer.utilization_percent) / 100.0;
+        let millicores = |peer: Load| {
+            f64::from(peer.thread_millicores) * f64::from(peer.utilization_percent) / 100.0
+        };
         let millicores_max = DEMAND_MAX * f64::from(load.thread_millicores);
         load.thread_millicores > 0
-            && self.suffice(|seen| seen.load().is_some_and(|it| millicores(it) > millicores_max))
+            && self.suffice(|seen| {
+                seen.load()
+                    .is_some_and(|it| millicores(it) > millicores_max)
+            })
     }
 
     /// Whether enough peers are better off than a node with this fitness and this load, and a failover would be a single fault.
     fn can_take_over(&self, fitness: Fitness, load: Load) -> bool {
         let is_faster = |peer: Load| {
-            let speed = f64::from(peer.thread_millicores) / f64::from(load.thread_millicores.max(1));
+            let speed =
+                f64::from(peer.thread_millicores) / f64::from(load.thread_millicores.max(1));
             peer.delay().saturating_mul(DELAY_RATIO) <= load.delay()
                 && (peer.has_headroom() && (speed >= 1.5 || load.thread_millicores == 0)
                     || peer.keeps_up() && speed >= 2.5)
@@ -390,7 +465,14 @@ impl Peers {
                 && (fitness != Fitness::Slow || is_faster(seen.load().unwrap_or_default()))
         };
         self.suffice(is_better_off)
-            && self.status.members.iter().all(|seen| !seen.member.voter || seen.link != LinkStatus::Lost)
-            && self.own().and_then(|own| own.gossip.as_ref()).is_some_and(|own| own.load.lacking == 0)
+            && self
+                .status
+                .members
+                .iter()
+                .all(|seen| !seen.member.voter || seen.link != LinkStatus::Lost)
+            && self
+                .own()
+                .and_then(|own| own.gossip.as_ref())
+                .is_some_and(|own| own.load.lacking == 0)
     }
 }

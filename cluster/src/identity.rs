@@ -65,10 +65,15 @@ impl Identity {
     pub(crate) fn of(config: &Config) -> Identity {
         let Some(network) = &config.network else {
             let held = config.lock.as_ref().filter(|lock| lock.is_held);
-            return Identity::StandAlone { lock: held.map(|lock| lock.id.clone()) };
+            return Identity::StandAlone {
+                lock: held.map(|lock| lock.id.clone()),
+            };
         };
         let key_fingerprint = Keyring::fingerprint(&network.keys.primary());
-        Identity::Cluster { name: network.cluster_id.clone(), key_fingerprint }
+        Identity::Cluster {
+            name: network.cluster_id.clone(),
+            key_fingerprint,
+        }
     }
 
     /// The identity that a running node must store, because its primary key has changed. Only the first member that is up
@@ -80,9 +85,12 @@ impl Identity {
             .filter(|first| first.incarnation == me)?;
         let own = Identity::of(config);
         match (&own, view.identity.as_ref()?) {
-            (Identity::Cluster { name, .. }, stored @ Identity::Cluster { name: stored_name, .. }) => {
-                (name == stored_name && own != *stored).then_some(own)
-            }
+            (
+                Identity::Cluster { name, .. },
+                stored @ Identity::Cluster {
+                    name: stored_name, ..
+                },
+            ) => (name == stored_name && own != *stored).then_some(own),
             _ => None,
         }
     }
@@ -93,18 +101,31 @@ impl Conflict {
     pub(crate) fn find(config: &Config, view: &View) -> Option<Conflict> {
         use Identity::{Cluster, StandAlone};
         let has_key = |fingerprint: &String| {
-            let keys = config.network.as_ref().map(|network| network.keys.keys()).unwrap_or_default();
-            keys.iter().any(|key| Keyring::fingerprint(key) == *fingerprint)
+            let keys = config
+                .network
+                .as_ref()
+                .map(|network| network.keys.keys())
+                .unwrap_or_default();
+            keys.iter()
+                .any(|key| Keyring::fingerprint(key) == *fingerprint)
         };
         match (&Identity::of(config), &view.identity) {
             (Cluster { name, .. }, Some(Cluster { name: stored, .. })) if name != stored => {
-                Some(Conflict::Name { stored: stored.clone(), configured: name.clone() })
+                Some(Conflict::Name {
+                    stored: stored.clone(),
+                    configured: name.clone(),
+                })
             }
-            (Cluster { .. }, Some(Cluster { key_fingerprint, .. })) => {
-                (!has_key(key_fingerprint)).then_some(Conflict::Key)
-            }
+            (
+                Cluster { .. },
+                Some(Cluster {
+                    key_fingerprint, ..
+                }),
+            ) => (!has_key(key_fingerprint)).then_some(Conflict::Key),
             (StandAlone { .. }, Some(Cluster { .. })) => Some(Conflict::NoNetwork),
-            _ => view.stand_alone().map(|member| Conflict::StandAlone(member.node.clone())),
+            _ => view
+                .stand_alone()
+                .map(|member| Conflict::StandAlone(member.node.clone())),
         }
     }
 }

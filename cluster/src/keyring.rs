@@ -19,7 +19,9 @@ impl Keyring {
 
     /// A keyring with a primary key and further accepted keys.
     pub fn new(primary: Secret, accepted: Vec<Secret>) -> Keyring {
-        Keyring(Arc::new(ArcSwap::from_pointee([vec![primary], accepted].concat())))
+        Keyring(Arc::new(ArcSwap::from_pointee(
+            [vec![primary], accepted].concat(),
+        )))
     }
 
     /// Takes the keys of another keyring. A running node uses them at once.

@@ -76,15 +76,18 @@ impl Lease {
     /// The current view has changed.
     pub(crate) fn set_view(&mut self, view: &View) {
         let voters: Vec<_> = view.voters().map(|m| m.incarnation).collect();
-        if self.epoch > Epoch::ZERO && voters.len() != self.voters.len() || self.may_have_missed_removal(view)
+        if self.epoch > Epoch::ZERO && voters.len() != self.voters.len()
+            || self.may_have_missed_removal(view)
         {
             self.resized_in_epoch = Some(view.epoch);
         }
         (self.epoch, self.voters) = (view.epoch, voters);
         self.peers.retain(|peer, _| view.member_of(*peer).is_some());
 
-        let future_voters =
-            view.members.iter().filter(|it| !it.voter && it.can_own() && it.state != State::Down);
+        let future_voters = view
+            .members
+            .iter()
+            .filter(|it| !it.voter && it.can_own() && it.state != State::Down);
         self.future_voters = future_voters.map(|it| it.incarnation).collect();
     }
 
@@ -97,7 +100,10 @@ impl Lease {
         view.epoch > self.epoch.next()
             && voters > 2
             && voters.is_multiple_of(2)
-            && view.members.iter().any(|it| it.state == State::Down && it.can_own())
+            && view
+                .members
+                .iter()
+                .any(|it| it.state == State::Down && it.can_own())
     }
 
     /// A call that has begun at that time has found no newer view in the store.
@@ -140,8 +146,12 @@ impl Lease {
             return Duration::MAX;
         }
         let key_counts = self.key_extends_lease && self.is_even() && self.is_settled();
-        let key = self.key_granted_at.filter(|_| key_counts).map(|asked| asked + LEASE);
-        self.nth_vote(self.peers_votes().chain(key).collect()).min(self.limit_of_growth())
+        let key = self
+            .key_granted_at
+            .filter(|_| key_counts)
+            .map(|asked| asked + LEASE);
+        self.nth_vote(self.peers_votes().chain(key).collect())
+            .min(self.limit_of_growth())
     }
 
     /// The time until which an unknown further voter cannot help to remove this node.
@@ -153,21 +163,38 @@ impl Lease {
             return Duration::MAX;
         }
 
-        let answered = self.future_voters.iter().map(|node| self.peers.get(node)?.answered).min().flatten();
-        let proof = answered.max(self.view_confirmed_at).map_or(Duration::ZERO, |at| at + LEASE);
+        let answered = self
+            .future_voters
+            .iter()
+            .map(|node| self.peers.get(node)?.answered)
+            .min()
+            .flatten();
+        let proof = answered
+            .max(self.view_confirmed_at)
+            .map_or(Duration::ZERO, |at| at + LEASE);
         // Without its own vote, this node needs one more from its peers.
-        proof.max(self.nth_vote(self.peers_votes().filter(|until| *until != Duration::MAX).collect()))
+        proof.max(
+            self.nth_vote(
+                self.peers_votes()
+                    .filter(|until| *until != Duration::MAX)
+                    .collect(),
+            ),
+        )
     }
 
     /// Whether this node holds the store's key, and its vote counts.
     pub(crate) fn has_key(&self, now: Duration) -> bool {
-        self.is_even() && self.is_settled() && self.key_granted_at.is_some_and(|asked| now < asked + LEASE)
+        self.is_even()
+            && self.is_settled()
+            && self.key_granted_at.is_some_and(|asked| now < asked + LEASE)
     }
 
     /// Whether to ask the store for its key now: this node will soon need the key for its lease, or needs it to remove
     /// a peer. If so, the request counts as made.
     pub(crate) fn should_claim(&mut self, needs: bool, now: Duration) -> bool {
-        let recently = self.key_requested_at.is_some_and(|asked| now < asked + KEY_CLAIM_EVERY);
+        let recently = self
+            .key_requested_at
+            .is_some_and(|asked| now < asked + KEY_CLAIM_EVERY);
         if self.is_stand_alone
             || recently
             || !self.is_even()
@@ -178,8 +205,9 @@ impl Lease {
         }
         let fresh = self.peers_votes().filter(|until| *until > now).count();
         let key_decides = fresh + 1 >= self.majority();
-        let claims =
-            needs || (key_decides && self.nth_vote(self.peers_votes().collect()) < now + KEY_CLAIM_MARGIN);
+        let claims = needs
+            || (key_decides
+                && self.nth_vote(self.peers_votes().collect()) < now + KEY_CLAIM_MARGIN);
         if claims {
             self.key_requested_at = Some(now);
         }
@@ -189,7 +217,9 @@ impl Lease {
     /// Whether a majority of the voters knows the current number of voters. Before that, others may still count by the
     /// previous view, and two majorities might share no member.
     pub(crate) fn is_settled(&self) -> bool {
-        let Some(resized) = self.resized_in_epoch else { return true };
+        let Some(resized) = self.resized_in_epoch else {
+            return true;
+        };
         let knows = |voter: &&Incarnation| {
             let peer = self.peers.get(voter);
             **voter == self.me
@@ -214,10 +244,12 @@ impl Lease {
 
     /// For each voter that has voted: the time until which the vote counts. This node's own vote always counts.
     fn peers_votes(&self) -> impl Iterator<Item = Duration> {
-        self.voters.iter().filter_map(|voter| match self.peers.get(voter) {
-            _ if *voter == self.me => Some(Duration::MAX),
-            peer => peer?.answered.map(|sent| sent + LEASE),
-        })
+        self.voters
+            .iter()
+            .filter_map(|voter| match self.peers.get(voter) {
+                _ if *voter == self.me => Some(Duration::MAX),
+                peer => peer?.answered.map(|sent| sent + LEASE),
+            })
     }
 
     /// Until when the required number of these votes counts.
@@ -249,7 +281,11 @@ mod tests {
             gossip: None,
             messages: 1,
         };
-        View { epoch: Epoch(epoch), members: (1..=voters).map(member).collect(), ..View::default() }
+        View {
+            epoch: Epoch(epoch),
+            members: (1..=voters).map(member).collect(),
+            ..View::default()
+        }
     }
 
     fn lease(voters: u64) -> Lease {
@@ -270,11 +306,19 @@ mod tests {
         }
         assert_eq!(lease.until(), at(2200));
         lease.answered(Incarnation(4), at(150));
-        assert_eq!(lease.until(), at(2200), "an older answer takes nothing back");
+        assert_eq!(
+            lease.until(),
+            at(2200),
+            "an older answer takes nothing back"
+        );
         lease.gone(Incarnation(3), at(400));
         assert_eq!(lease.until(), at(2100));
         lease.answered(Incarnation(3), at(350));
-        assert_eq!(lease.until(), at(2100), "what was sent before it died is void");
+        assert_eq!(
+            lease.until(),
+            at(2100),
+            "what was sent before it died is void"
+        );
     }
 
     #[test]
@@ -295,7 +339,11 @@ mod tests {
         edge.answered(Incarnation(2), at(100));
         assert_eq!(edge.until(), at(2100));
         edge.set_view(&view(2, 3));
-        assert_eq!(edge.until(), Duration::ZERO, "one of three is less than half");
+        assert_eq!(
+            edge.until(),
+            Duration::ZERO,
+            "one of three is less than half"
+        );
     }
 
     #[test]
@@ -304,7 +352,10 @@ mod tests {
         lease.answered(Incarnation(2), at(1000));
         assert!(!lease.should_claim(false, at(1500)), "there is time");
         assert!(lease.should_claim(false, at(2001)));
-        assert!(!lease.should_claim(false, at(2100)), "it has just been asked");
+        assert!(
+            !lease.should_claim(false, at(2100)),
+            "it has just been asked"
+        );
         lease.claimed(at(2001), true, at(2002));
         assert_eq!(lease.until(), at(4001));
         assert!(lease.has_key(at(4000)) && !lease.has_key(at(4001)));
@@ -319,13 +370,20 @@ mod tests {
         lease.claimed(at(2900), true, at(3000));
 
         assert_eq!(lease.until(), at(3000));
-        assert!(lease.has_key(at(3000)), "this node can still remove the other one");
+        assert!(
+            lease.has_key(at(3000)),
+            "this node can still remove the other one"
+        );
     }
 
     #[test]
     fn the_only_voter_needs_news_of_a_joining_member() {
         let mut view = view(2, 2);
-        view.members[1] = Member { state: State::Joining, voter: false, ..view.members[1].clone() };
+        view.members[1] = Member {
+            state: State::Joining,
+            voter: false,
+            ..view.members[1].clone()
+        };
         let mut lease = lease(1);
         lease.set_view(&view);
 
@@ -338,7 +396,10 @@ mod tests {
     #[test]
     fn the_key_is_not_taken_by_one_whom_it_does_not_help() {
         let mut lease = lease(4);
-        assert!(!lease.should_claim(false, at(1000)), "two votes of five are none");
+        assert!(
+            !lease.should_claim(false, at(1000)),
+            "two votes of five are none"
+        );
         lease.answered(Incarnation(2), at(900));
         assert!(lease.should_claim(false, at(1000)));
     }
@@ -381,7 +442,10 @@ mod tests {
         let without_last = |voters| view(8, voters).with_down(|member| member.0 == voters);
 
         let mut lease = restarted(without_last(5));
-        assert!(!lease.has_key(at(1000)), "the other three can still count five voters");
+        assert!(
+            !lease.has_key(at(1000)),
+            "the other three can still count five voters"
+        );
         lease.set_known_epoch(Incarnation(3), Epoch(9));
         assert!(lease.has_key(at(1000)));
 

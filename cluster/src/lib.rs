@@ -40,7 +40,9 @@ mod view_history;
 mod wire;
 
 pub use cluster::{Cluster, Encoded, Inbox, Message, Peer};
-pub use config::{Config, Endpoint, JOIN_PREAMBLE, Limits, Network, ProcessLock, Secret, TlsMaterial};
+pub use config::{
+    Config, Endpoint, JOIN_PREAMBLE, Limits, Network, ProcessLock, Secret, TlsMaterial,
+};
 pub use epoch::Epoch;
 pub use error::{RecoverError, SendError, StartError, TransitionError};
 pub use health::Fitness;

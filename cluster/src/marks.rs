@@ -29,5 +29,7 @@ inventory::collect!(Mark);
 
 /// Returns all marks of the program. Each has the number of times that this thread has reached it since the last call.
 pub fn take_counts() -> BTreeMap<&'static str, u64> {
-    inventory::iter::<Mark>().map(|Mark(name, count)| (*name, count.take())).collect()
+    inventory::iter::<Mark>()
+        .map(|Mark(name, count)| (*name, count.take()))
+        .collect()
 }

@@ -92,13 +92,24 @@ pub enum Input {
     /// A peer reported that it knows the view of that epoch.
     EpochKnown(Incarnation, Epoch),
     /// The store was asked for its key at that time, and gave it or refused.
-    Claimed { requested_at: Duration, granted: bool },
+    Claimed {
+        requested_at: Duration,
+        granted: bool,
+    },
     /// A peer asks whether this node has lost the suspect, too.
-    VoteRequested { by: Incarnation, suspect: Incarnation },
+    VoteRequested {
+        by: Incarnation,
+        suspect: Incarnation,
+    },
     /// A peer that cannot reach the register asks this node to write a view.
     ProposalForwarded(View),
     /// A peer voted on a suspect. The vote is valid for the view of that epoch.
-    Voted { by: Incarnation, epoch: Epoch, suspect: Incarnation, agree: bool },
+    Voted {
+        by: Incarnation,
+        epoch: Epoch,
+        suspect: Incarnation,
+        agree: bool,
+    },
     /// The desired state of this node changed.
     DesiredState(DesiredState),
     /// An operator removes a member from the view.
@@ -126,7 +137,10 @@ pub enum Effect {
     /// Read the register.
     Load,
     /// Ask the store for its key, for the view of that epoch.
-    Claim { epoch: Epoch, requested_at: Duration },
+    Claim {
+        epoch: Epoch,
+        requested_at: Duration,
+    },
     /// Compare-and-set the register.
     Propose { expected: Epoch, view: View },
     /// Ask a peer to write the view, because this node cannot reach the register.
@@ -136,7 +150,12 @@ pub enum Effect {
     /// Ask all linked voters about a suspect.
     RequestVotes { suspect: Incarnation },
     /// Send a vote on a suspect.
-    Vote { to: Incarnation, epoch: Epoch, suspect: Incarnation, agree: bool },
+    Vote {
+        to: Incarnation,
+        epoch: Epoch,
+        suspect: Incarnation,
+        agree: bool,
+    },
     /// Replace a silent link.
     Reset(Incarnation),
     /// This incarnation was removed from the cluster.
@@ -192,7 +211,12 @@ pub struct Membership {
 
 impl Membership {
     /// A node that has not read the register yet.
-    pub fn new(me: Member, desired_state: DesiredState, is_stand_alone: bool, limits: &Limits) -> Membership {
+    pub fn new(
+        me: Member,
+        desired_state: DesiredState,
+        is_stand_alone: bool,
+        limits: &Limits,
+    ) -> Membership {
         Membership {
             suspicion: Suspicion::new(limits.silence_max),
             lease: Lease::new(me.incarnation, is_stand_alone),
@@ -253,7 +277,9 @@ impl Membership {
     /// of the view without knowing it, so its promises soon end. Other nodes remove no member for
     /// [`crate::lease::PROMISE`] after the voters have changed; that is longer than a lease plus this delay.
     pub fn promises(&self, peer: Incarnation, now: Duration) -> bool {
-        let may_be_out = self.resigned.is_some_and(|at| now.saturating_sub(at) >= RESIGNED_FOR);
+        let may_be_out = self
+            .resigned
+            .is_some_and(|at| now.saturating_sub(at) >= RESIGNED_FOR);
         !self.voted_against.contains(&peer) && !may_be_out
     }
 
@@ -275,7 +301,10 @@ impl Membership {
 
     /// Whether it is up, knows the register, and has links to a majority.
     pub(crate) fn is_ready(&self) -> bool {
-        let up = self.view.member_of(self.me.incarnation).is_some_and(|m| m.state == State::Up);
+        let up = self
+            .view
+            .member_of(self.me.incarnation)
+            .is_some_and(|m| m.state == State::Up);
         let (linked, voters) = self.linked();
         // With an even number of voters the register counts as one more.
         up && self.loaded && (2 * linked > voters || (2 * linked == voters && self.is_register_up))
@@ -293,7 +322,9 @@ impl Membership {
                 self.is_register_up = false;
                 self.load_at = now + RETRY_AFTER;
             }
-            Input::ViewReported(view) if view.epoch > self.view.epoch => self.adopt(view, false, now, out),
+            Input::ViewReported(view) if view.epoch > self.view.epoch => {
+                self.adopt(view, false, now, out)
+            }
             Input::ViewReported(_) => {}
             Input::Epoch(epoch) => self.note_epoch(epoch, now),
             Input::UnknownNode => self.load_at = now,
@@ -304,7 +335,12 @@ impl Membership {
                     self.lease.gone(peer, now);
                 }
             }
-            Input::PeerStatus { peer, heard, answered, gossiped } => {
+            Input::PeerStatus {
+                peer,
+                heard,
+                answered,
+                gossiped,
+            } => {
                 self.suspicion.update_peer(peer, heard, gossiped, now, out);
                 // This node has voted against the peer, which may be out of the view. Its answers do not count.
                 if answered > Duration::ZERO && !self.voted_against.contains(&peer) {
@@ -317,10 +353,18 @@ impl Membership {
                 self.lease.set_known_epoch(peer, epoch);
                 self.note_epoch(epoch, now);
             }
-            Input::Claimed { requested_at, granted } => self.claimed(requested_at, granted, now),
+            Input::Claimed {
+                requested_at,
+                granted,
+            } => self.claimed(requested_at, granted, now),
             Input::VoteRequested { by, suspect } => self.vote(by, suspect, now, out),
             Input::ProposalForwarded(view) => self.forwarded_proposal = Some(view),
-            Input::Voted { by, epoch, suspect, agree } if epoch == self.view.epoch => {
+            Input::Voted {
+                by,
+                epoch,
+                suspect,
+                agree,
+            } if epoch == self.view.epoch => {
                 self.suspicion.voted(by, suspect, agree, now);
             }
             Input::Voted { .. } => {}
@@ -338,13 +382,24 @@ impl Membership {
         }
     }
 
-    fn vote(&mut self, by: Incarnation, suspect: Incarnation, now: Duration, out: &mut Vec<Effect>) {
+    fn vote(
+        &mut self,
+        by: Incarnation,
+        suspect: Incarnation,
+        now: Duration,
+        out: &mut Vec<Effect>,
+    ) {
         // A peer that asks about this node has not heard yet that it is back.
         let agree = suspect != self.me.incarnation && self.suspicion.agrees(suspect, now);
         if agree {
             self.voted_against.insert(suspect);
         }
-        out.push(Effect::Vote { to: by, epoch: self.view.epoch, suspect, agree });
+        out.push(Effect::Vote {
+            to: by,
+            epoch: self.view.epoch,
+            suspect,
+            agree,
+        });
     }
 
     fn claimed(&mut self, asked: Duration, granted: bool, now: Duration) {
@@ -361,7 +416,10 @@ impl Membership {
         self.load_at = now + POLL_EVERY;
         let view = view.unwrap_or_default();
         if let Some(next) = self.repair_of(&view) {
-            out.push(Effect::Propose { expected: view.epoch, view: next.clone() });
+            out.push(Effect::Propose {
+                expected: view.epoch,
+                view: next.clone(),
+            });
             return self.call(Some(next), now);
         }
 
@@ -407,18 +465,28 @@ impl Membership {
     }
 
     fn adopt(&mut self, view: View, broadcast: bool, now: Duration, out: &mut Vec<Effect>) {
-        if view.member_of(self.me.incarnation).is_some_and(|m| m.node != self.me.node) {
+        if view
+            .member_of(self.me.incarnation)
+            .is_some_and(|m| m.node != self.me.node)
+        {
             // Another node started in the same microsecond, and both have the same incarnation.
             return self.end(Effect::Evicted, out);
         }
         let is_absent = view.member_of(self.me.incarnation).is_none();
-        if is_absent && let Some(conflict) = self.config.as_ref().and_then(|mine| Conflict::find(mine, &view))
+        if is_absent
+            && let Some(conflict) = self
+                .config
+                .as_ref()
+                .and_then(|mine| Conflict::find(mine, &view))
         {
             return self.end(Effect::Refused(conflict), out);
         }
         // A paused node can miss the view in which it was down. Its state is outdated all the same.
-        let was_removed =
-            is_absent && self.view.member_of(self.me.incarnation).is_some_and(Member::is_active);
+        let was_removed = is_absent
+            && self
+                .view
+                .member_of(self.me.incarnation)
+                .is_some_and(Member::is_active);
         (self.view, self.view_received_at) = (view, now);
         self.suspicion.members(&self.view, self.me.incarnation, now);
         self.lease.set_view(&self.view);
@@ -428,7 +496,10 @@ impl Membership {
             // Another node may have withdrawn first.
             self.advice = Advice::Wait;
         }
-        out.push(Effect::Adopt { view: self.view.clone(), broadcast });
+        out.push(Effect::Adopt {
+            view: self.view.clone(),
+            broadcast,
+        });
         let end = self.view.member(&self.me.node).and_then(|mine| {
             if mine.replaces(&self.me) {
                 return Some(Effect::Replaced);
@@ -461,8 +532,12 @@ impl Membership {
 
     /// How many voters this node reaches, including itself if it is one, and how many there are.
     fn linked(&self) -> (usize, usize) {
-        let reached =
-            |m: &Member| m.incarnation == self.me.incarnation || self.suspicion.is_linked(m.incarnation);
-        (self.view.voters().filter(|m| reached(m)).count(), self.view.voters().count())
+        let reached = |m: &Member| {
+            m.incarnation == self.me.incarnation || self.suspicion.is_linked(m.incarnation)
+        };
+        (
+            self.view.voters().filter(|m| reached(m)).count(),
+            self.view.voters().count(),
+        )
     }
 }

@@ -26,7 +26,10 @@ impl NodeId {
         if name.is_empty() || name.len() > Self::BYTES_MAX {
             return Err(NodeIdError::Length(name.len()));
         }
-        match name.chars().find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '.' | '-')) {
+        match name
+            .chars()
+            .find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '.' | '-'))
+        {
             Some(c) => Err(NodeIdError::Character(c)),
             None => Ok(NodeId(name.into())),
         }

@@ -24,7 +24,11 @@ pub fn lower_priority() {
     let nice = getpriority_process(None);
     let policy = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Batch);
     let done = ThreadPriorityValue::try_from(NICE_0).map(|priority| {
-        set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Crossplatform(priority), policy)
+        set_thread_priority_and_policy(
+            thread_native_id(),
+            ThreadPriority::Crossplatform(priority),
+            policy,
+        )
     });
     if !matches!(done, Ok(Ok(()))) {
         tracing::debug!(?done, "the priority of this thread cannot be lowered");
@@ -48,7 +52,10 @@ mod tests {
             (thread_schedule_policy(), getpriority_process(None))
         });
         let (policy, nice) = found.join().unwrap();
-        assert_eq!(policy.unwrap(), ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Batch));
+        assert_eq!(
+            policy.unwrap(),
+            ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Batch)
+        );
         assert_eq!(nice.unwrap(), 3);
     }
 }

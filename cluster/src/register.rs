@@ -34,7 +34,12 @@ pub trait ViewRegister: Send + Sync + 'static {
     ///
     /// # Errors
     /// The store cannot be reached; whether the key was taken is not known.
-    async fn claim(&self, holder: Incarnation, epoch: Epoch, time: Duration) -> Result<bool, RegisterError>;
+    async fn claim(
+        &self,
+        holder: Incarnation,
+        epoch: Epoch,
+        time: Duration,
+    ) -> Result<bool, RegisterError>;
 }
 
 /// The store cannot be reached.
@@ -72,7 +77,11 @@ impl MemoryRegister {
 
     fn reached(&self) -> Result<parking_lot::MutexGuard<'_, RegisterState>, RegisterError> {
         let held = self.state.lock();
-        if held.is_unavailable { Err(RegisterError("unavailable".into())) } else { Ok(held) }
+        if held.is_unavailable {
+            Err(RegisterError("unavailable".into()))
+        } else {
+            Ok(held)
+        }
     }
 }
 
@@ -97,10 +106,17 @@ impl ViewRegister for MemoryRegister {
         Ok(true)
     }
 
-    async fn claim(&self, holder: Incarnation, epoch: Epoch, time: Duration) -> Result<bool, RegisterError> {
+    async fn claim(
+        &self,
+        holder: Incarnation,
+        epoch: Epoch,
+        time: Duration,
+    ) -> Result<bool, RegisterError> {
         let mut held = self.reached()?;
         let now = clock::now();
-        let is_taken = held.key.is_some_and(|(by, until)| by != holder && now < until);
+        let is_taken = held
+            .key
+            .is_some_and(|(by, until)| by != holder && now < until);
         if held.epoch != epoch || is_taken {
             return Ok(false);
         }

@@ -59,21 +59,34 @@ impl RoutingTable {
     }
 
     fn build(view: View, before: Option<&RoutingTable>) -> RoutingTable {
-        let by_incarnation =
-            view.members.iter().enumerate().map(|(i, m)| (m.incarnation, i as u16)).collect();
+        let by_incarnation = view
+            .members
+            .iter()
+            .enumerate()
+            .map(|(i, m)| (m.incarnation, i as u16))
+            .collect();
         let sessions = Owners::build(&view, Role::Sessions, before, None);
         let rooms = Owners::build(&view, Role::Rooms, before, Some(&sessions));
-        RoutingTable { view, by_incarnation, sessions, rooms }
+        RoutingTable {
+            view,
+            by_incarnation,
+            sessions,
+            rooms,
+        }
     }
 
     /// The owner of a slot: the first member on its preference list that is up. None if no member can own it.
     pub fn owner(&self, role: Role, slot: Slot) -> Option<&Member> {
-        self.view.members.get(usize::from(self.owners(role).pairs[slot.index()].0))
+        self.view
+            .members
+            .get(usize::from(self.owners(role).pairs[slot.index()].0))
     }
 
     /// The backup of a slot, which owns it if its owner dies: the second member on its preference list that is up.
     pub fn backup(&self, role: Role, slot: Slot) -> Option<&Member> {
-        self.view.members.get(usize::from(self.owners(role).pairs[slot.index()].1))
+        self.view
+            .members
+            .get(usize::from(self.owners(role).pairs[slot.index()].1))
     }
 
     /// All members with the role, including those that are down, in the order in which they would own the slot.
@@ -95,7 +108,9 @@ impl RoutingTable {
 
     /// The member of that incarnation.
     pub fn member_of(&self, incarnation: Incarnation) -> Option<&Member> {
-        self.by_incarnation.get(&incarnation).map(|i| &self.view.members[usize::from(*i)])
+        self.by_incarnation
+            .get(&incarnation)
+            .map(|i| &self.view.members[usize::from(*i)])
     }
 
     /// The member of that name.
@@ -105,7 +120,9 @@ impl RoutingTable {
 
     /// How many slots a member owns and backs in a role.
     pub fn share(&self, role: Role, incarnation: Incarnation) -> Share {
-        let Some(me) = self.by_incarnation.get(&incarnation) else { return Share::default() };
+        let Some(me) = self.by_incarnation.get(&incarnation) else {
+            return Share::default();
+        };
         let pairs = &self.owners(role).pairs;
         Share {
             owned: pairs.iter().filter(|p| p.0 == *me).count() as u16,
@@ -123,7 +140,12 @@ impl RoutingTable {
 
 impl Owners {
     /// `alike` is the result for another role. It is reused if the same members have both roles.
-    fn build(view: &View, role: Role, before: Option<&RoutingTable>, alike: Option<&Owners>) -> Owners {
+    fn build(
+        view: &View,
+        role: Role,
+        before: Option<&RoutingTable>,
+        alike: Option<&Owners>,
+    ) -> Owners {
         let seeds = MemberSeed::all(view, role);
         let pairs = match alike.filter(|other| other.seeds == seeds) {
             Some(other) => other.pairs.clone(),
@@ -139,26 +161,40 @@ impl Owners {
         seeds: &[MemberSeed],
     ) -> Box<[(u16, u16)]> {
         // Nobody owns a slot while all members are joining.
-        if !view.members.iter().any(|member| matches!(member.state, State::Up | State::Draining)) {
+        if !view
+            .members
+            .iter()
+            .any(|member| matches!(member.state, State::Up | State::Draining))
+        {
             return Slot::all().map(|_| (NO_MEMBER, NO_MEMBER)).collect();
         }
         if !MemberSeed::are_uniform(seeds) {
-            return Slot::all().map(|slot| Owners::pick(view, seeds, slot)).collect();
+            return Slot::all()
+                .map(|slot| Owners::pick(view, seeds, slot))
+                .collect();
         }
         match before.and_then(|before| ViewDiff::between(before, role, view, seeds)) {
             Some(step) => Slot::all().map(|slot| step.pick(slot)).collect(),
-            None => Slot::all().map(|slot| Owners::pick_uniform(view, seeds, slot)).collect(),
+            None => Slot::all()
+                .map(|slot| Owners::pick_uniform(view, seeds, slot))
+                .collect(),
         }
     }
 
     fn pick(view: &View, seeds: &[MemberSeed], slot: Slot) -> (u16, u16) {
         let state = |i: u16| view.members[usize::from(i)].state;
         // A member that drains before it has been up has no vote. Alone, it would get no lease.
-        let is_last_resort = |i: &u16| state(*i) == State::Draining && view.members[usize::from(*i)].voter;
+        let is_last_resort =
+            |i: &u16| state(*i) == State::Draining && view.members[usize::from(*i)].voter;
         let mut up = PreferenceIter::new(seeds, slot).filter(|i| state(*i) == State::Up);
         match up.next() {
             Some(owner) => (owner, up.next().unwrap_or(NO_MEMBER)),
-            None => (PreferenceIter::new(seeds, slot).find(is_last_resort).unwrap_or(NO_MEMBER), NO_MEMBER),
+            None => (
+                PreferenceIter::new(seeds, slot)
+                    .find(is_last_resort)
+                    .unwrap_or(NO_MEMBER),
+                NO_MEMBER,
+            ),
         }
     }
 
@@ -226,10 +262,16 @@ impl MemberSeed {
             })
             .collect();
         let mut zone_weights = vec![0.0_f64; zones.len()];
-        seeds.iter().for_each(|seed| zone_weights[usize::from(seed.zone)] += seed.weight);
+        seeds
+            .iter()
+            .for_each(|seed| zone_weights[usize::from(seed.zone)] += seed.weight);
         let total: f64 = zone_weights.iter().sum();
         for seed in &mut seeds {
-            let weight = if zones.len() > 1 { zone_weights[usize::from(seed.zone)] } else { seed.weight };
+            let weight = if zones.len() > 1 {
+                zone_weights[usize::from(seed.zone)]
+            } else {
+                seed.weight
+            };
             seed.correction = 1.0 / (1.0 - 2.0 * weight / total).max(DIVISOR_MIN);
         }
         seeds
@@ -242,8 +284,12 @@ impl MemberSeed {
     /// Whether all members have the same weight and zone, and their full share. Then the highest hash is the lowest score,
     /// and zones do not matter.
     fn are_uniform(seeds: &[MemberSeed]) -> bool {
-        seeds.windows(2).all(|pair| pair[0].zone == pair[1].zone && pair[0].weight == pair[1].weight)
-            && seeds.iter().all(|seed| seed.share_percent >= Member::SHARE_FULL)
+        seeds
+            .windows(2)
+            .all(|pair| pair[0].zone == pair[1].zone && pair[0].weight == pair[1].weight)
+            && seeds
+                .iter()
+                .all(|seed| seed.share_percent >= Member::SHARE_FULL)
     }
 
     /// The member's score for a slot. It is exponentially distributed with the weight as its rate, so a member wins
@@ -285,8 +331,15 @@ struct PreferenceIter {
 
 impl PreferenceIter {
     fn new(seeds: &[MemberSeed], slot: Slot) -> PreferenceIter {
-        let mut left: Vec<_> = seeds.iter().map(|d| (d.score(slot), d.member, d.zone)).collect();
-        let first = left.iter().map(|entry| entry.0).zip(seeds).min_by(|a, b| a.0.total_cmp(&b.0));
+        let mut left: Vec<_> = seeds
+            .iter()
+            .map(|d| (d.score(slot), d.member, d.zone))
+            .collect();
+        let first = left
+            .iter()
+            .map(|entry| entry.0)
+            .zip(seeds)
+            .min_by(|a, b| a.0.total_cmp(&b.0));
         if let Some((lowest, first)) = first {
             // The excess over the lowest score has the same exponential distribution as the score itself.
             for (entry, seed) in left.iter_mut().zip(seeds) {
@@ -306,10 +359,17 @@ impl Iterator for PreferenceIter {
     fn next(&mut self) -> Option<u16> {
         let last = self.zone;
         let lowest = |other_zone: bool| {
-            let left = self.left.iter().enumerate().filter(move |(_, d)| !other_zone || Some(d.2) != last);
-            left.min_by(|(_, a), (_, b)| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1))).map(|(i, _)| i)
+            let left = self
+                .left
+                .iter()
+                .enumerate()
+                .filter(move |(_, d)| !other_zone || Some(d.2) != last);
+            left.min_by(|(_, a), (_, b)| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)))
+                .map(|(i, _)| i)
         };
-        let (_, member, zone) = self.left.swap_remove(lowest(true).or_else(|| lowest(false))?);
+        let (_, member, zone) = self
+            .left
+            .swap_remove(lowest(true).or_else(|| lowest(false))?);
         self.zone = Some(zone);
         Some(member)
     }

@@ -34,7 +34,11 @@ pub(crate) struct ShareSteps {
 
 impl ShareSteps {
     pub(crate) fn new(step_entities: u64) -> Self {
-        Self { step_entities: step_entities.max(1), is_leaving: false, share: None }
+        Self {
+            step_entities: step_entities.max(1),
+            is_leaving: false,
+            share: None,
+        }
     }
 
     /// The share that the node takes now, in percent. `wanted` is the share that its health permits. Zero: it does not go up yet.
@@ -46,7 +50,9 @@ impl ShareSteps {
         status: impl FnOnce() -> Status,
         now: Duration,
     ) -> u8 {
-        let share = own.filter(|it| it.state == State::Up).map_or(0, |it| it.share_percent);
+        let share = own
+            .filter(|it| it.state == State::Up)
+            .map_or(0, |it| it.share_percent);
         if self.share.is_none_or(|(before, _)| before != share) {
             self.share = Some((share, now));
         }
@@ -71,28 +77,43 @@ impl ShareSteps {
     /// The share that a leaving node has before its last step, in percent. Zero: the last step is due, or the store is away.
     pub(crate) fn remaining(&self, status: &Status, now: Duration) -> u8 {
         let is_own = |seen: &&MemberStatus| seen.member.incarnation == status.incarnation;
-        let share = owners(status).find(is_own).map_or(0, |seen| seen.member.share_percent);
+        let share = owners(status)
+            .find(is_own)
+            .map_or(0, |seen| seen.member.share_percent);
         let step = self.step(status).unwrap_or(Member::SHARE_FULL);
         let is_last = share <= step && self.is_due(share, step, status, now);
-        if is_last || !status.register { 0 } else { share }
+        if is_last || !status.register {
+            0
+        } else {
+            share
+        }
     }
 
     /// The size of a step in percent. `None`: gossip has no report of another owner yet.
     fn step(&self, status: &Status) -> Option<u8> {
-        let (own, others): (Vec<_>, Vec<_>) =
-            status.members.iter().partition(|seen| seen.member.incarnation == status.incarnation);
+        let (own, others): (Vec<_>, Vec<_>) = status
+            .members
+            .iter()
+            .partition(|seen| seen.member.incarnation == status.incarnation);
         let others = Vec::from_iter(others.into_iter().filter(|seen| is_owner(seen)));
         // Nodes that all leave at once would only pass their slots around.
-        let takes_slots =
-            |seen: &&MemberStatus| !self.is_leaving || seen.member.share_percent >= Member::SHARE_FULL;
+        let takes_slots = |seen: &&MemberStatus| {
+            !self.is_leaving || seen.member.share_percent >= Member::SHARE_FULL
+        };
         if !others.iter().any(takes_slots) {
             return Some(Member::SHARE_FULL);
         }
         others.iter().find_map(|seen| seen.load())?;
-        let weight =
-            |members: &[&MemberStatus]| members.iter().map(|seen| u64::from(seen.member.weight)).sum::<u64>();
+        let weight = |members: &[&MemberStatus]| {
+            members
+                .iter()
+                .map(|seen| u64::from(seen.member.weight))
+                .sum::<u64>()
+        };
         let loads = others.iter().chain(&own).filter_map(|seen| seen.load());
-        let all = loads.fold(0_u64, |sum, load| sum.saturating_add(load.sessions).saturating_add(load.rooms));
+        let all = loads.fold(0_u64, |sum, load| {
+            sum.saturating_add(load.sessions).saturating_add(load.rooms)
+        });
         let entities = all.saturating_mul(weight(&own)) / (weight(&own) + weight(&others));
         let steps = entities.div_ceil(self.step_entities).clamp(1, STEPS_MAX);
         u8::try_from(u64::from(Member::SHARE_FULL).div_ceil(steps)).ok()
@@ -103,7 +124,9 @@ impl ShareSteps {
         if share == 0 || share >= Member::SHARE_FULL || step >= Member::SHARE_FULL {
             return true;
         }
-        let all = |holds: &dyn Fn(Load) -> bool| owners(status).all(|seen| seen.load().is_some_and(holds));
+        let all = |holds: &dyn Fn(Load) -> bool| {
+            owners(status).all(|seen| seen.load().is_some_and(holds))
+        };
         let is_complete = all(&|load| load.is_replicated(status.epoch) && load.arriving == 0);
         let age = self.age(share, now);
         age >= STEP_TIME_MAX || (is_complete && (age >= PAUSE_MAX || all(&|load| load.keeps_up())))

@@ -58,15 +58,22 @@ impl Shared {
     /// # Errors
     /// The certificates cannot be used.
     pub(crate) fn new(config: &Config) -> Result<Shared, StartError> {
-        let tls =
-            config.network.as_ref().map(|n| Tls::new(&n.tls, &config.node, &n.cluster_id)).transpose()?;
+        let tls = config
+            .network
+            .as_ref()
+            .map(|n| Tls::new(&n.tls, &config.node, &n.cluster_id))
+            .transpose()?;
         let incarnation = config.incarnation.unwrap_or_else(incarnation_now);
         let nothing = Arc::new(RoutingTable::default());
         Ok(Shared {
             node: config.node.clone(),
             incarnation: AtomicU64::new(incarnation.0),
             started: config.started.unwrap_or(incarnation),
-            cluster: config.network.as_ref().map(|n| n.cluster_id.clone()).unwrap_or_default(),
+            cluster: config
+                .network
+                .as_ref()
+                .map(|n| n.cluster_id.clone())
+                .unwrap_or_default(),
             message_bytes_max: config.limits.message_bytes_max,
             table: ArcSwap::new(nothing.clone()),
             watch: watch::Sender::new(nothing),
@@ -83,7 +90,11 @@ impl Shared {
             ready: AtomicBool::new(false),
             is_register_up: AtomicBool::new(false),
             // A single node has an unlimited lease.
-            lease: AtomicU64::new(if config.network.is_none() { u64::MAX } else { 0 }),
+            lease: AtomicU64::new(if config.network.is_none() {
+                u64::MAX
+            } else {
+                0
+            }),
             time: Arc::new(ClusterClock::new(clock::now())),
             missing: AtomicU16::new(0),
             grace_until: Mutex::default(),

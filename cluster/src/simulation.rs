@@ -36,7 +36,11 @@ pub struct CpuUsage {
 
 impl CpuUsage {
     /// A node whose work takes no time has a whole core, and uses none of it.
-    pub const IDLE: Self = Self { cores: 1.0, busy: Duration::ZERO, running: Duration::ZERO };
+    pub const IDLE: Self = Self {
+        cores: 1.0,
+        busy: Duration::ZERO,
+        running: Duration::ZERO,
+    };
 }
 
 /// Everything outside of a simulated node, except for its register.
@@ -136,7 +140,9 @@ pub fn adopts(kind: &'static str, address: &str) {
 pub(crate) fn receives(payload: &[u8], kinds: impl FnOnce() -> &'static [&'static str]) {
     node(|node| {
         if node.counts_messages() {
-            let kind = payload.first().and_then(|index| kinds().get(usize::from(*index)));
+            let kind = payload
+                .first()
+                .and_then(|index| kinds().get(usize::from(*index)));
             node.receives(kind.copied().unwrap_or("unknown"), payload.len());
         }
     });
@@ -169,8 +175,11 @@ pub fn sequence_step() -> u32 {
 
 /// The time since 1970: the simulated node's, or the system's.
 pub fn wall_clock() -> Duration {
-    node(Environment::wall_clock)
-        .unwrap_or_else(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+    node(Environment::wall_clock).unwrap_or_else(|| {
+        SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+    })
 }
 
 /// An unpredictable number. A simulation can repeat it.

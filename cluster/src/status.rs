@@ -135,9 +135,15 @@ impl Status {
     /// The voters that do not answer this node, if they are more than half of all voters. Otherwise the list is empty.
     pub fn missing_majority(&self) -> Vec<NodeId> {
         let voters = || self.members.iter().filter(|seen| seen.member.voter);
-        let missing: Vec<_> =
-            voters().filter(|seen| seen.is_missing()).map(|seen| seen.member.node.clone()).collect();
-        if 2 * missing.len() > voters().count() { missing } else { Vec::new() }
+        let missing: Vec<_> = voters()
+            .filter(|seen| seen.is_missing())
+            .map(|seen| seen.member.node.clone())
+            .collect();
+        if 2 * missing.len() > voters().count() {
+            missing
+        } else {
+            Vec::new()
+        }
     }
 }
 
@@ -162,7 +168,9 @@ pub struct MemberStatus {
 impl MemberStatus {
     /// The entry in gossip, unless it belongs to another incarnation of the node.
     pub(crate) fn report(&self) -> Option<&GossipReport> {
-        self.gossip.as_ref().filter(|it| it.incarnation == self.member.incarnation)
+        self.gossip
+            .as_ref()
+            .filter(|it| it.incarnation == self.member.incarnation)
     }
 
     fn is_missing(&self) -> bool {
@@ -223,18 +231,33 @@ mod tests {
 
     #[test]
     fn nodes_that_have_not_checked_a_view_may_lack_replicas() {
-        let load = |epoch, lacking| Load { epoch: Epoch(epoch), lacking, ..Load::default() };
+        let load = |epoch, lacking| Load {
+            epoch: Epoch(epoch),
+            lacking,
+            ..Load::default()
+        };
         assert!(load(7, 0).is_replicated(Epoch(7)) && load(8, 0).is_replicated(Epoch(7)));
         assert!(!load(7, 1).is_replicated(Epoch(7)));
-        assert!(!load(6, 0).is_replicated(Epoch(7)), "by the view before it lacked none");
+        assert!(
+            !load(6, 0).is_replicated(Epoch(7)),
+            "by the view before it lacked none"
+        );
     }
 
     #[test]
     fn a_voter_behind_a_stalled_link_is_not_missing() {
-        let lost =
-            MemberStatus { link: LinkStatus::Lost, ..crate::health::tests::member((1, &Fitness::Normal)) };
+        let lost = MemberStatus {
+            link: LinkStatus::Lost,
+            ..crate::health::tests::member((1, &Fitness::Normal))
+        };
 
         assert!(lost.is_missing());
-        assert!(!MemberStatus { is_link_stalled: true, ..lost }.is_missing());
+        assert!(
+            !MemberStatus {
+                is_link_stalled: true,
+                ..lost
+            }
+            .is_missing()
+        );
     }
 }

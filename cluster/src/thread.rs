@@ -30,7 +30,9 @@ pub(crate) async fn start(
     mut commands: mpsc::UnboundedReceiver<Command>,
 ) -> Result<Option<Addresses>, StartError> {
     let (started, answer) = oneshot::channel();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     let body = move || {
         // The thread has little work, but a node with late pings is considered dead.
         priority::raise_priority();
@@ -42,12 +44,21 @@ pub(crate) async fn start(
                 Ok(bound) => bound,
                 Err(error) => return drop(started.send(Err(error))),
             };
-            let addresses =
-                bound.as_ref().map(|b| Addresses { gossip: b.gossip_address, link: b.link_address });
+            let addresses = bound.as_ref().map(|b| Addresses {
+                gossip: b.gossip_address,
+                link: b.link_address,
+            });
             let _ = started.send(Ok(addresses));
             let log_throttle = Arc::new(LogThrottle::default());
-            let resources =
-                NodeResources { config, shared, register, receivers, bound, environment: None, log_throttle };
+            let resources = NodeResources {
+                config,
+                shared,
+                register,
+                receivers,
+                bound,
+                environment: None,
+                log_throttle,
+            };
             run_incarnations(&resources, &mut commands).await;
             drop(resources);
             drop(end);
@@ -55,8 +66,12 @@ pub(crate) async fn start(
         // A name that is being resolved must not delay the shutdown.
         runtime.shutdown_background();
     };
-    std::thread::Builder::new().name("muster-cluster".into()).spawn(body)?;
-    answer.await.unwrap_or_else(|_| Err(StartError::Io(std::io::Error::other("its thread ended"))))
+    std::thread::Builder::new()
+        .name("muster-cluster".into())
+        .spawn(body)?;
+    answer
+        .await
+        .unwrap_or_else(|_| Err(StartError::Io(std::io::Error::other("its thread ended"))))
 }
 
 /// Runs a simulated node in the caller's local task set, until that set is dropped.
@@ -95,10 +110,14 @@ impl Drop for StopGuard {
     }
 }
 
-async fn run_incarnations(resources: &NodeResources, commands: &mut mpsc::UnboundedReceiver<Command>) {
+async fn run_incarnations(
+    resources: &NodeResources,
+    commands: &mut mpsc::UnboundedReceiver<Command>,
+) {
     let mut desired_state = DesiredState::Joining;
     loop {
-        let driver = MembershipDriver::begin(resources, resources.shared.incarnation(), desired_state);
+        let driver =
+            MembershipDriver::begin(resources, resources.shared.incarnation(), desired_state);
         match driver.run(commands).await {
             ExitReason::Stop => return,
             ExitReason::Rejoin(reply, same) => {
@@ -106,9 +125,14 @@ async fn run_incarnations(resources: &NodeResources, commands: &mut mpsc::Unboun
                 // The clock may have gone back since an earlier run of this node.
                 let own = resources.shared.incarnation();
                 let table = resources.shared.table.load();
-                let known = table.member(&resources.config.node).map_or(own, |member| member.incarnation);
+                let known = table
+                    .member(&resources.config.node)
+                    .map_or(own, |member| member.incarnation);
                 let next = incarnation_after(own.max(known));
-                resources.shared.incarnation.store(next.0, Ordering::Release);
+                resources
+                    .shared
+                    .incarnation
+                    .store(next.0, Ordering::Release);
                 resources.shared.liveness.send_replace(Liveness::Member);
                 // The caller may no longer wait.
                 let _ = reply.send(next);
@@ -118,11 +142,17 @@ async fn run_incarnations(resources: &NodeResources, commands: &mut mpsc::Unboun
 }
 
 async fn bind(config: &Config) -> Result<Option<BoundSockets>, StartError> {
-    let Some(network) = &config.network else { return Ok(None) };
+    let Some(network) = &config.network else {
+        return Ok(None);
+    };
     let cipher = DatagramCipher::new(&network.keys, &network.cluster_id)?;
     let Network { link, gossip, .. } = network;
-    let links = TcpListener::bind(link.bind).await.map_err(|error| refused("links", link.bind, error))?;
-    let socket = UdpSocket::bind(gossip.bind).await.map_err(|error| refused("gossip", gossip.bind, error))?;
+    let links = TcpListener::bind(link.bind)
+        .await
+        .map_err(|error| refused("links", link.bind, error))?;
+    let socket = UdpSocket::bind(gossip.bind)
+        .await
+        .map_err(|error| refused("gossip", gossip.bind, error))?;
     Ok(Some(BoundSockets {
         link_address: advertised("links", link, links.local_addr()?)?,
         gossip_address: advertised("gossip", gossip, socket.local_addr()?)?,
@@ -133,7 +163,11 @@ async fn bind(config: &Config) -> Result<Option<BoundSockets>, StartError> {
 }
 
 fn refused(purpose: &'static str, address: SocketAddr, error: std::io::Error) -> StartError {
-    StartError::Bind { purpose, address, error }
+    StartError::Bind {
+        purpose,
+        address,
+        error,
+    }
 }
 
 fn advertised(

@@ -7,8 +7,8 @@ use std::task::{Context, Poll, ready};
 use openssl::error::ErrorStack;
 use openssl::pkey::PKey;
 use openssl::ssl::{
-    Ssl, SslContext, SslContextBuilder, SslMethod, SslMode, SslRef, SslSessionCacheMode, SslVerifyMode,
-    SslVersion,
+    Ssl, SslContext, SslContextBuilder, SslMethod, SslMode, SslRef, SslSessionCacheMode,
+    SslVerifyMode, SslVersion,
 };
 use openssl::x509::store::X509StoreBuilder;
 use openssl::x509::{X509, X509Ref};
@@ -35,28 +35,47 @@ impl Tls {
     ///
     /// # Errors
     /// A part cannot be read, the key is not the certificate's, or the certificate has another name.
-    pub(crate) fn new(material: &TlsMaterial, node: &NodeId, cluster: &str) -> Result<Tls, StartError> {
+    pub(crate) fn new(
+        material: &TlsMaterial,
+        node: &NodeId,
+        cluster: &str,
+    ) -> Result<Tls, StartError> {
         let chain = certificates("certificate chain", &material.chain)?;
         let own = chain.first().expect("certificates() returns at least one");
         if !is_valid_for(own, node, cluster) {
-            return Err(StartError::CertificateName(node.clone(), cluster.to_owned()));
+            return Err(StartError::CertificateName(
+                node.clone(),
+                cluster.to_owned(),
+            ));
         }
         let authorities = certificates("certificate authority", &material.ca)?;
         let key = PKey::private_key_from_pem(&material.key.0).map_err(tls_error("private key"))?;
 
         let mut store = X509StoreBuilder::new().map_err(tls_error("certificate authority"))?;
         for authority in authorities {
-            store.add_cert(authority).map_err(tls_error("certificate authority"))?;
+            store
+                .add_cert(authority)
+                .map_err(tls_error("certificate authority"))?;
         }
         let mut builder = link_context_builder().map_err(tls_error("settings"))?;
         builder.set_cert_store(store.build());
-        builder.set_certificate(own).map_err(tls_error("certificate chain"))?;
+        builder
+            .set_certificate(own)
+            .map_err(tls_error("certificate chain"))?;
         for issuer in &chain[1..] {
-            builder.add_extra_chain_cert(issuer.clone()).map_err(tls_error("certificate chain"))?;
+            builder
+                .add_extra_chain_cert(issuer.clone())
+                .map_err(tls_error("certificate chain"))?;
         }
-        builder.set_private_key(&key).map_err(tls_error("private key"))?;
-        builder.check_private_key().map_err(tls_error("private key does not fit the certificate"))?;
-        Ok(Tls { context: builder.build() })
+        builder
+            .set_private_key(&key)
+            .map_err(tls_error("private key"))?;
+        builder
+            .check_private_key()
+            .map_err(tls_error("private key does not fit the certificate"))?;
+        Ok(Tls {
+            context: builder.build(),
+        })
     }
 
     /// One connection's TLS.
@@ -113,21 +132,27 @@ impl TlsReader {
         let read = Pin::new(&mut *stream).poll_read(cx, buffer);
         // During a handshake a write can read records, too. Before version 1.3 a write can also begin a renegotiation.
         let ssl = stream.ssl();
-        self.is_drained =
-            read.is_pending() && ssl.is_init_finished() && ssl.version2() == Some(SslVersion::TLS1_3);
+        self.is_drained = read.is_pending()
+            && ssl.is_init_finished()
+            && ssl.version2() == Some(SslVersion::TLS1_3);
         read
     }
 }
 
 /// Whether the verified certificate of the peer is valid for the node.
 pub(crate) fn peer_is(ssl: &SslRef, node: &NodeId, cluster: &str) -> bool {
-    ssl.peer_certificate().is_some_and(|certificate| is_valid_for(&certificate, node, cluster))
+    ssl.peer_certificate()
+        .is_some_and(|certificate| is_valid_for(&certificate, node, cluster))
 }
 
 /// A certificate names its node, or the cluster. All nodes can share one that names the cluster. Only exact DNS names in the
 /// subjectAltName count. Wildcards and common names do not.
 fn is_valid_for(certificate: &X509Ref, node: &NodeId, cluster: &str) -> bool {
-    let is_valid = |name: &str| [node.as_str(), cluster].iter().any(|own| name.eq_ignore_ascii_case(own));
+    let is_valid = |name: &str| {
+        [node.as_str(), cluster]
+            .iter()
+            .any(|own| name.eq_ignore_ascii_case(own))
+    };
     certificate
         .subject_alt_names()
         .is_some_and(|names| names.iter().filter_map(|n| n.dnsname()).any(is_valid))
@@ -136,11 +161,17 @@ fn is_valid_for(certificate: &X509Ref, node: &NodeId, cluster: &str) -> bool {
 fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<X509>, StartError> {
     let chain = X509::stack_from_pem(pem).map_err(tls_error(what))?;
     if chain.is_empty() {
-        return Err(StartError::Tls { what, reason: "holds no certificate in PEM form".to_owned() });
+        return Err(StartError::Tls {
+            what,
+            reason: "holds no certificate in PEM form".to_owned(),
+        });
     }
     Ok(chain)
 }
 
 fn tls_error(what: &'static str) -> impl Fn(ErrorStack) -> StartError {
-    move |error| StartError::Tls { what, reason: error.to_string() }
+    move |error| StartError::Tls {
+        what,
+        reason: error.to_string(),
+    }
 }

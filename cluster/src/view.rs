@@ -78,7 +78,10 @@ pub struct Member {
     #[serde(default = "Member::weight_default")]
     pub weight: u16,
     /// The part of those slots that it takes, in percent. It is below 100 only during a large handover, and while a slow node returns.
-    #[serde(default = "Member::share_default", skip_serializing_if = "Member::is_full_share")]
+    #[serde(
+        default = "Member::share_default",
+        skip_serializing_if = "Member::is_full_share"
+    )]
     pub share_percent: u8,
     /// The roles of the node. Unknown roles of newer versions are ignored.
     #[serde(deserialize_with = "known_roles")]
@@ -138,7 +141,12 @@ impl Member {
             State::Down => false,
             State::Joining | State::Draining => self.voter,
         };
-        Member { state, voter, share_percent: Self::SHARE_FULL, ..self }
+        Member {
+            state,
+            voter,
+            share_percent: Self::SHARE_FULL,
+            ..self
+        }
     }
 
     /// Whether the member is up or draining.
@@ -153,14 +161,20 @@ impl Member {
 
     /// The version of messages that both members support, if there is one.
     pub fn common_version(&self, other: &Member) -> Option<u8> {
-        let (older, newer) = (self.messages.min(other.messages), self.messages.max(other.messages));
+        let (older, newer) = (
+            self.messages.min(other.messages),
+            self.messages.max(other.messages),
+        );
         (newer - older <= 1).then_some(older)
     }
 }
 
 fn known_roles<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Roles, D::Error> {
     let text = String::deserialize(deserializer)?;
-    Ok(text.split('|').filter_map(|name| Roles::from_name(name.trim())).collect())
+    Ok(text
+        .split('|')
+        .filter_map(|name| Roles::from_name(name.trim()))
+        .collect())
 }
 
 /// The members of the cluster. Views are ordered by epoch, and every node computes the same owners from the same view.
@@ -181,7 +195,10 @@ pub struct View {
 impl View {
     /// The member of that name.
     pub fn member(&self, node: &NodeId) -> Option<&Member> {
-        self.members.binary_search_by(|m| m.node.cmp(node)).ok().map(|i| &self.members[i])
+        self.members
+            .binary_search_by(|m| m.node.cmp(node))
+            .ok()
+            .map(|i| &self.members[i])
     }
 
     /// The member of that incarnation.
@@ -207,22 +224,43 @@ impl View {
     /// The next view, in which these incarnations are down.
     pub fn with_down(&self, lost: impl Fn(Incarnation) -> bool) -> View {
         let members = self.members.iter().cloned();
-        self.next(members.map(|m| if lost(m.incarnation) { m.in_state(State::Down) } else { m }).collect())
+        self.next(
+            members
+                .map(|m| {
+                    if lost(m.incarnation) {
+                        m.in_state(State::Down)
+                    } else {
+                        m
+                    }
+                })
+                .collect(),
+        )
     }
 
     /// The next view, without that node.
     pub fn without(&self, node: &NodeId) -> View {
-        self.next(self.members.iter().filter(|m| m.node != *node).cloned().collect())
+        self.next(
+            self.members
+                .iter()
+                .filter(|m| m.node != *node)
+                .cloned()
+                .collect(),
+        )
     }
 
     /// The member that has no network and is not down.
     pub(crate) fn stand_alone(&self) -> Option<&Member> {
-        self.members.iter().find(|m| m.link.is_none() && m.state != State::Down)
+        self.members
+            .iter()
+            .find(|m| m.link.is_none() && m.state != State::Down)
     }
 
     /// Whether that member owns slots, and no other member is up that could take them.
     pub fn is_last_owner(&self, incarnation: Incarnation) -> bool {
-        let Some(member) = self.member_of(incarnation).filter(|it| it.is_active() && it.voter) else {
+        let Some(member) = self
+            .member_of(incarnation)
+            .filter(|it| it.is_active() && it.voter)
+        else {
             return false;
         };
         Role::ALL.into_iter().any(|role| {
@@ -264,7 +302,10 @@ mod tests {
         let json = br#"{"epoch":3,"members":[{"node":"b","incarnation":2,"roles":"ROOMS | ORBIT","state":"up","more":1},
             {"node":"a","incarnation":1,"roles":"","state":"down"}],"moves":[]}"#;
         let view = View::from_bytes(json).unwrap();
-        assert_eq!(view.member(&NodeId::new("b").unwrap()).unwrap().roles, Roles::ROOMS);
+        assert_eq!(
+            view.member(&NodeId::new("b").unwrap()).unwrap().roles,
+            Roles::ROOMS
+        );
         assert_eq!(view.members[0].node.as_str(), "a");
         assert_eq!(View::from_bytes(&view.to_bytes()).unwrap(), view);
     }
@@ -291,7 +332,14 @@ mod tests {
             );
             let view = View::from_bytes(json.as_bytes()).unwrap();
             assert_eq!(view.voters().count(), 1);
-            assert_eq!(view.with_state(Incarnation(1), State::Up).unwrap().voters().count(), 0, "{entry}");
+            assert_eq!(
+                view.with_state(Incarnation(1), State::Up)
+                    .unwrap()
+                    .voters()
+                    .count(),
+                0,
+                "{entry}"
+            );
         }
     }
 }

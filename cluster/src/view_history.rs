@@ -24,18 +24,38 @@ impl View {
         let changed = |m: &&Member| !members.contains(m);
         let was = self.members.iter().filter(changed).cloned().collect();
         let is_new = |m: &&Member| self.member(&m.node).is_none();
-        let came = members.iter().filter(is_new).map(|m| m.node.clone()).collect();
+        let came = members
+            .iter()
+            .filter(is_new)
+            .map(|m| m.node.clone())
+            .collect();
         let before = self.trail.iter().take(HISTORY_MAX - 1).cloned();
-        let trail = std::iter::once(ViewChange { was, came }).chain(before).collect();
-        View { epoch: self.epoch.next(), members, trail, identity: self.identity.clone() }
+        let trail = std::iter::once(ViewChange { was, came })
+            .chain(before)
+            .collect();
+        View {
+            epoch: self.epoch.next(),
+            members,
+            trail,
+            identity: self.identity.clone(),
+        }
     }
 
     /// The view before this one, if it is known.
     pub fn before(&self) -> Option<View> {
-        let (step, trail) = self.trail.split_first().filter(|_| self.epoch > Epoch::ZERO)?;
-        let is_same = |m: &&Member| !step.came.contains(&m.node) && step.was.iter().all(|w| w.node != m.node);
-        let mut members: Vec<Member> =
-            self.members.iter().filter(is_same).chain(&step.was).cloned().collect();
+        let (step, trail) = self
+            .trail
+            .split_first()
+            .filter(|_| self.epoch > Epoch::ZERO)?;
+        let is_same =
+            |m: &&Member| !step.came.contains(&m.node) && step.was.iter().all(|w| w.node != m.node);
+        let mut members: Vec<Member> = self
+            .members
+            .iter()
+            .filter(is_same)
+            .chain(&step.was)
+            .cloned()
+            .collect();
         members.sort_by(|a, b| a.node.cmp(&b.node));
         Some(View {
             epoch: self.epoch.previous(),
@@ -50,7 +70,9 @@ impl View {
     pub(crate) fn is_forked_by_new_nodes(&self, other: &View) -> bool {
         let history = |view: &View| std::iter::successors(Some(view.clone()), View::before);
         let theirs = history(other).skip_while(|view| view.epoch > self.epoch);
-        let mut pairs = history(self).zip(theirs).take_while(|(ours, theirs)| ours.epoch == theirs.epoch);
+        let mut pairs = history(self)
+            .zip(theirs)
+            .take_while(|(ours, theirs)| ours.epoch == theirs.epoch);
         let Some((common, _)) = pairs.find(|(ours, theirs)| ours.members == theirs.members) else {
             return false;
         };
@@ -102,22 +124,43 @@ mod tests {
         then(&|view| view.without(&NodeId::new("a").unwrap()));
         let last = View::from_bytes(&views.last().unwrap().to_bytes()).unwrap();
         let known: Vec<View> = std::iter::successors(Some(last), View::before).collect();
-        assert_eq!(known.len(), views.len() + 1, "and the one before all, which is empty");
-        assert!(known.iter().zip(views.iter().rev()).all(|(known, view)| known == view));
+        assert_eq!(
+            known.len(),
+            views.len() + 1,
+            "and the one before all, which is empty"
+        );
+        assert!(
+            known
+                .iter()
+                .zip(views.iter().rev())
+                .all(|(known, view)| known == view)
+        );
     }
 
     #[test]
     fn only_the_members_replace_a_fork_of_a_new_node() {
-        let up = |view: &View, incarnation| view.with_state(Incarnation(incarnation), State::Up).unwrap();
+        let up = |view: &View, incarnation| {
+            view.with_state(Incarnation(incarnation), State::Up)
+                .unwrap()
+        };
         let stored = View::default().with(member("a", 1));
         let lost = up(&stored, 1);
         let fork = up(&stored.with(member("b", 2)), 2);
         let repaired = lost.continued_beyond(fork.epoch);
 
         assert!(lost.is_forked_by_new_nodes(&fork));
-        assert!(!fork.is_forked_by_new_nodes(&repaired), "the new node accepts the repair");
-        assert!(!stored.is_forked_by_new_nodes(&fork), "a later view is no fork");
-        assert_eq!((repaired.epoch, repaired.members), (fork.epoch.next(), lost.members));
+        assert!(
+            !fork.is_forked_by_new_nodes(&repaired),
+            "the new node accepts the repair"
+        );
+        assert!(
+            !stored.is_forked_by_new_nodes(&fork),
+            "a later view is no fork"
+        );
+        assert_eq!(
+            (repaired.epoch, repaired.members),
+            (fork.epoch.next(), lost.members)
+        );
     }
 
     #[test]
@@ -126,6 +169,9 @@ mod tests {
         for incarnation in 2..100 {
             view = view.with(member("a", incarnation));
         }
-        assert_eq!(std::iter::successors(Some(view), View::before).count(), HISTORY_MAX + 1);
+        assert_eq!(
+            std::iter::successors(Some(view), View::before).count(),
+            HISTORY_MAX + 1
+        );
     }
 }

@@ -125,10 +125,14 @@ mod tests {
     fn every_file_that_is_imported_is_there() {
         for (name, text) in FILES {
             let text = std::str::from_utf8(text).unwrap();
-            let imported =
-                text.lines().filter_map(|line| line.split_once(" from \"./")?.1.strip_suffix("\";"));
+            let imported = text
+                .lines()
+                .filter_map(|line| line.split_once(" from \"./")?.1.strip_suffix("\";"));
             for file in imported {
-                assert!(FILES.iter().any(|(known, _)| *known == file), "{name} imports {file}");
+                assert!(
+                    FILES.iter().any(|(known, _)| *known == file),
+                    "{name} imports {file}"
+                );
             }
         }
     }

@@ -19,8 +19,10 @@ const HEADER: &str = "<stream:stream to='capulet.lit' version='1.0' xmlns='jabbe
 
 /// A chat message of 260 bytes.
 fn message() -> String {
-    let (head, tail) =
-        ("<message to='juliet@capulet.lit/balcony' type='chat' id='m1'><body>", "</body></message>");
+    let (head, tail) = (
+        "<message to='juliet@capulet.lit/balcony' type='chat' id='m1'><body>",
+        "</body></message>",
+    );
     format!("{head}{}{tail}", "x".repeat(260 - head.len() - tail.len()))
 }
 
@@ -46,7 +48,9 @@ fn parse(c: &mut Criterion) {
     });
     let presence = "<presence><show>away</show><status>asleep</status></presence>";
     group.throughput(Throughput::Bytes(presence.len() as u64));
-    group.bench_function("presence", |b| b.iter(|| read(&mut reader, black_box(presence.as_bytes()))));
+    group.bench_function("presence", |b| {
+        b.iter(|| read(&mut reader, black_box(presence.as_bytes())))
+    });
     group.finish();
 }
 
@@ -70,8 +74,13 @@ fn decide(c: &mut Criterion) {
     let resource = |n: u64| Resource {
         sid: SessionId(n),
         jid: format!("juliet@capulet.lit/{n}").parse().unwrap(),
-        socket: SocketId { node: Incarnation(1), number: n },
-        presence: Some(Stanza::presence(muster_proto::stanza::PresenceType::Available)),
+        socket: SocketId {
+            node: Incarnation(1),
+            number: n,
+        },
+        presence: Some(Stanza::presence(
+            muster_proto::stanza::PresenceType::Available,
+        )),
         priority: 0,
         interested: true,
         features: muster_proto::hooks::States::default(),

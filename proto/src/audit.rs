@@ -24,6 +24,9 @@ impl Registries {
     /// The name of a site, or of this site for `None`. A cluster without sites has the name `local`.
     pub fn site_name(&self, site: impl Into<Option<SiteId>>) -> String {
         let table = self.sites.table();
-        table.as_ref().map_or("local", |table| table.name(site.into().unwrap_or(table.me))).to_owned()
+        table
+            .as_ref()
+            .map_or("local", |table| table.name(site.into().unwrap_or(table.me)))
+            .to_owned()
     }
 }

@@ -46,7 +46,10 @@ pub fn add_inviter(stanza: &mut Stanza, inviter: &Jid) {
 
 /// Removes and returns the address of [`add_inviter`], whose element follows all other authors. The stanza is not parsed.
 pub fn take_inviter(stanza: &mut Stanza) -> Option<Jid> {
-    let inner = stanza.facts.contains(Facts::AUTHOR).then_some(&stanza.inner)?;
+    let inner = stanza
+        .facts
+        .contains(Facts::AUTHOR)
+        .then_some(&stanza.inner)?;
     let (before, rest) = inner.split_at(memmem::rfind(inner, b"<author ")?);
     let (element, after) = rest.split_at(memmem::find(rest, b"/>")? + 2);
     // The resource of an author can contain text that looks like the attribute.
@@ -83,15 +86,23 @@ pub fn all(stanza: &Stanza, registries: &Registries) -> Vec<Jid> {
     if !stanza.facts.contains(Facts::AUTHOR) {
         return foreign_authors::of(stanza, registries);
     }
-    let authors = stanza.children().into_iter().filter(|child| child.has_ns(ns::AUTHOR));
-    authors.filter_map(|author| Jid::stored(author.attr("jid")?).ok()).collect()
+    let authors = stanza
+        .children()
+        .into_iter()
+        .filter(|child| child.has_ns(ns::AUTHOR));
+    authors
+        .filter_map(|author| Jid::stored(author.attr("jid")?).ok())
+        .collect()
 }
 
 /// The last address of [`add`]. The events of the stanza count for that user's share.
 pub(crate) fn known(stanza: &Stanza) -> Option<Jid> {
     let children =
         (stanza.facts.contains(Facts::AUTHOR) && !stanza.is_answer()).then(|| stanza.children())?;
-    let mut authors = children.iter().rev().filter(|child| child.has_ns(ns::AUTHOR) && !is_once(child));
+    let mut authors = children
+        .iter()
+        .rev()
+        .filter(|child| child.has_ns(ns::AUTHOR) && !is_once(child));
     authors.find_map(|author| Jid::stored(author.attr("jid")?).ok())
 }
 
@@ -109,9 +120,13 @@ mod tests {
     #[test]
     fn no_resource_turns_an_author_into_an_inviter() {
         let [author, inviter] = ["a@b/x inviter=", "c@d"].map(|it| it.parse::<Jid>().unwrap());
-        let mut stanza = Stanza::message(MessageType::Chat).with(&element(&author).with("once", "true"));
+        let mut stanza =
+            Stanza::message(MessageType::Chat).with(&element(&author).with("once", "true"));
         add_inviter(&mut stanza, &inviter);
-        assert_eq!([(); 2].map(|()| take_inviter(&mut stanza)), [Some(inviter), None]);
+        assert_eq!(
+            [(); 2].map(|()| take_inviter(&mut stanza)),
+            [Some(inviter), None]
+        );
         assert!(is_anonymous(&stanza));
     }
 }

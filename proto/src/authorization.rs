@@ -118,7 +118,9 @@ impl<'a> Principal<'a> {
     /// The site that has taken an HTTP request.
     pub fn site(self) -> Option<SiteId> {
         match self {
-            Self::Token(_, site) | Self::DomainToken(_, _, site) | Self::Account(_, site) => Some(site),
+            Self::Token(_, site) | Self::DomainToken(_, _, site) | Self::Account(_, site) => {
+                Some(site)
+            }
             Self::Client(_) => None,
         }
     }
@@ -169,20 +171,29 @@ impl Options {
     /// The rights of a sender, if it is the domain of a component.
     pub fn component_rights(&self, from: Option<&Jid>) -> Option<&Rights> {
         let from = from.filter(|from| from.node().is_none())?;
-        self.component(from.domain().as_str()).map(|component| &component.rights)
+        self.component(from.domain().as_str())
+            .map(|component| &component.rights)
     }
 
     /// Whether a principal may perform an operation of this scope on a target.
     pub fn allows(&self, principal: Principal<'_>, scope: Scope, target: Target<'_>) -> bool {
-        self.role_allows(principal, scope, target) && self.site_limit(principal, scope, target).is_none()
+        self.role_allows(principal, scope, target)
+            && self.site_limit(principal, scope, target).is_none()
     }
 
     /// Why the site of a principal may not perform an operation, and where to run it. `None`: the site may.
     ///
     /// A request has only the rights of the sites that could forge it: the one that has taken it, and the home of its account.
-    pub fn site_limit(&self, principal: Principal<'_>, scope: Scope, target: Target<'_>) -> Option<String> {
-        let sites =
-            principal.site().into_iter().chain(principal.account().map(|it| self.authenticating_site(it)));
+    pub fn site_limit(
+        &self,
+        principal: Principal<'_>,
+        scope: Scope,
+        target: Target<'_>,
+    ) -> Option<String> {
+        let sites = principal
+            .site()
+            .into_iter()
+            .chain(principal.account().map(|it| self.authenticating_site(it)));
         let (me, name) = (self.sites.me(), |site: SiteId| self.site_name(site));
         let limit = |site: SiteId| match target {
             Target::Address(address) if address.node().is_some() => {
@@ -190,18 +201,29 @@ impl Options {
                 if home != site {
                     return Some(format!("{address} belongs to the site {}", name(home)));
                 }
-                if scope != Scope::Read && self.unavailability(address.domain().as_str()).is_some() {
+                if scope != Scope::Read && self.unavailability(address.domain().as_str()).is_some()
+                {
                     return Some(format!("the domain of {address} is suspended"));
                 }
-                (scope != Scope::Read && principal.account() != Some(address) && self.has_role(address))
-                    .then(|| format!("{address} has an administrative role"))
+                (scope != Scope::Read
+                    && principal.account() != Some(address)
+                    && self.has_role(address))
+                .then(|| format!("{address} has an administrative role"))
             }
             // All sites see the lists and the state of the others, and write to their users.
             _ if site == me || scope == Scope::Read => None,
-            Target::Domain(domain) if scope == Scope::Messages && self.domain(domain).is_some() => None,
-            _ => Some(format!("the site {} does not administer the site {}", name(site), name(me))),
+            Target::Domain(domain) if scope == Scope::Messages && self.domain(domain).is_some() => {
+                None
+            }
+            _ => Some(format!(
+                "the site {} does not administer the site {}",
+                name(site),
+                name(me)
+            )),
         };
-        let why = sites.filter(|site| *site != SiteId::PRIMARY).find_map(limit)?;
+        let why = sites
+            .filter(|site| *site != SiteId::PRIMARY)
+            .find_map(limit)?;
         let primary = name(SiteId::PRIMARY);
         Some(format!(
             "{why}. Run this at the primary site {primary}, with a token or an administrator of that site"
@@ -214,44 +236,66 @@ impl Options {
     /// setting the password.
     pub fn role_allows(&self, principal: Principal<'_>, scope: Scope, target: Target<'_>) -> bool {
         let (is_cluster_admin, has_scope) = match principal {
-            Principal::Token(scopes, _) => {
-                (Scope::ALL.iter().all(|scope| scopes.contains(scope)), scopes.contains(&scope))
-            }
+            Principal::Token(scopes, _) => (
+                Scope::ALL.iter().all(|scope| scopes.contains(scope)),
+                scopes.contains(&scope),
+            ),
             Principal::DomainToken(scopes, own, _) => {
                 let name = match target {
                     Target::Cluster => return false,
                     Target::Domain(name) => name,
                     Target::Address(address) => address.domain().as_str(),
                 };
-                let is_own = self.domains.find(name).is_some_and(|(domain, _)| domain.name == own);
+                let is_own = self
+                    .domains
+                    .find(name)
+                    .is_some_and(|(domain, _)| domain.name == own);
                 // A tenant must not raise its own quota.
                 let is_for_operator = matches!(scope, Scope::Nodes | Scope::Domains);
                 let is_usable = is_own && !is_for_operator && self.unavailability(own).is_none();
                 (false, is_usable && scopes.contains(&scope))
             }
-            Principal::Client(Requester { has_main_login: false, .. }) => return false,
+            Principal::Client(Requester {
+                has_main_login: false,
+                ..
+            }) => return false,
             // A login by XMPP has no second factor.
             Principal::Client(_) if self.roles.totp_required => return false,
-            Principal::Account(account, _) | Principal::Client(Requester { account, .. }) => {
-                (self.is_cluster_admin(account), scope == Scope::Read && self.is_viewer(account))
-            }
+            Principal::Account(account, _) | Principal::Client(Requester { account, .. }) => (
+                self.is_cluster_admin(account),
+                scope == Scope::Read && self.is_viewer(account),
+            ),
         };
         let account = principal.account();
-        let is_admin_of = |domain: &Domain| account.is_some_and(|it| self.is_domain_admin(it, domain));
-        let is_admin_at = |name| self.domains.find(name).is_some_and(|(domain, _)| is_admin_of(&domain));
+        let is_admin_of =
+            |domain: &Domain| account.is_some_and(|it| self.is_domain_admin(it, domain));
+        let is_admin_at = |name| {
+            self.domains
+                .find(name)
+                .is_some_and(|(domain, _)| is_admin_of(&domain))
+        };
         let has_scope_in = |name| has_scope || (scope.is_for_domain_admins() && is_admin_at(name));
-        let is_inactive = |account: &BareJid| self.unavailability(account.domain().as_str()).is_some();
+        let is_inactive =
+            |account: &BareJid| self.unavailability(account.domain().as_str()).is_some();
         match target {
             _ if account.is_some_and(is_inactive) => false,
             _ if is_cluster_admin => true,
-            _ if scope == Scope::Support && account.is_some_and(|it| self.is_helpdesk_for(it, target)) => {
+            _ if scope == Scope::Support
+                && account.is_some_and(|it| self.is_helpdesk_for(it, target)) =>
+            {
                 true
             }
             Target::Cluster => has_scope,
             Target::Domain(name) => has_scope_in(name),
-            Target::Address(address) if scope == Scope::Read => has_scope_in(address.domain().as_str()),
+            Target::Address(address) if scope == Scope::Read => {
+                has_scope_in(address.domain().as_str())
+            }
             // The groups of an inactive domain are not in memory, so the roles of the address are unknown.
-            Target::Address(address) if self.unavailability(address.domain().as_str()).is_some() => false,
+            Target::Address(address)
+                if self.unavailability(address.domain().as_str()).is_some() =>
+            {
+                false
+            }
             Target::Address(address) => {
                 let views_too = account.is_some_and(|it| self.is_viewer(it));
                 has_scope_in(address.domain().as_str())
@@ -260,7 +304,10 @@ impl Options {
                     && !self.groups.has_role(address, Role::ClusterHelpdesk)
                     && (!self.groups.has_role(address, Role::DomainHelpdesk)
                         || is_admin_at(address.domain().as_str()))
-                    && self.administered_by(address).iter().all(|domain| is_admin_of(domain))
+                    && self
+                        .administered_by(address)
+                        .iter()
+                        .all(|domain| is_admin_of(domain))
             }
         }
     }
@@ -269,7 +316,9 @@ impl Options {
     fn is_helpdesk_for(&self, account: &BareJid, target: Target<'_>) -> bool {
         let is_for_cluster = self.groups.has_role(account, Role::ClusterHelpdesk);
         let is_own = |name: &str| {
-            self.domains.find(name).is_some_and(|(domain, _)| domain.name == account.domain().as_str())
+            self.domains
+                .find(name)
+                .is_some_and(|(domain, _)| domain.name == account.domain().as_str())
         };
         let serves = |name: &str| {
             is_for_cluster || (is_own(name) && self.groups.has_role(account, Role::DomainHelpdesk))
@@ -288,24 +337,38 @@ impl Options {
 
     /// Whether the sender of a stanza administers a domain at this site. `name` is that of the domain or of one of its services.
     pub fn administers(&self, requester: &Requester, name: &str) -> bool {
-        self.allows(Principal::Client(requester), Scope::Accounts, Target::Domain(name))
+        self.allows(
+            Principal::Client(requester),
+            Scope::Accounts,
+            Target::Domain(name),
+        )
     }
 
     /// Whether the roles of a stanza's sender permit reading the private rooms and nodes of a service.
     pub(crate) fn reads_content(&self, requester: &Requester, service: &str) -> bool {
-        self.allows(Principal::Client(requester), Scope::Content, Target::Domain(service))
+        self.allows(
+            Principal::Client(requester),
+            Scope::Content,
+            Target::Domain(service),
+        )
     }
 
     /// Writes the audit log of an administrator's request to a private room or node that does not admit this account.
     pub(crate) fn audit_access(&self, requester: &Requester, owner: &BareJid, request: &str) {
-        let (may_read, requester) =
-            (self.reads_content(requester, owner.domain().as_str()), &requester.account);
+        let (may_read, requester) = (
+            self.reads_content(requester, owner.domain().as_str()),
+            &requester.account,
+        );
         crate::audit!(self, None, crate::audit::MAIN_LOGIN, %requester, subject = %owner, request, may_read, "access to content");
     }
 
     /// Whether an account would administer a domain with its main login. A request needs [`Options::administers`].
     pub fn is_administrator(&self, account: &BareJid, name: &str) -> bool {
-        self.allows(Principal::Account(account, SiteId::PRIMARY), Scope::Accounts, Target::Domain(name))
+        self.allows(
+            Principal::Account(account, SiteId::PRIMARY),
+            Scope::Accounts,
+            Target::Domain(name),
+        )
     }
 
     /// Whether only an administrator can create this account. Registrations, invitations and sources of accounts cannot.
@@ -317,18 +380,32 @@ impl Options {
     /// Only the contacts of its own domain and of configured domains count.
     pub fn is_named_in_settings(&self, account: &BareJid) -> bool {
         let names_account = |uri: &String| {
-            let address = uri.strip_prefix("xmpp:").and_then(|rest| rest.split('?').next());
+            let address = uri
+                .strip_prefix("xmpp:")
+                .and_then(|rest| rest.split('?').next());
             address
                 .and_then(|address| Jid::new(&crate::uri::decode(address)?).ok())
                 .is_some_and(|jid| jid.to_bare() == *account)
         };
-        let mut domains = self.domains.configured().chain(self.domain(account.domain().as_str()));
+        let mut domains = self
+            .domains
+            .configured()
+            .chain(self.domain(account.domain().as_str()));
         self.roles.admins.contains(account)
             || self.roles.viewers.contains(account)
             || self.limits.exempt_accounts.contains(account)
             || !self.domains.administered_by(account).is_empty()
-            || !self.runtime_settings.administered_by(account.as_str()).is_empty()
-            || domains.any(|domain| domain.contacts.iter().flat_map(|(_, uris)| uris).any(names_account))
+            || !self
+                .runtime_settings
+                .administered_by(account.as_str())
+                .is_empty()
+            || domains.any(|domain| {
+                domain
+                    .contacts
+                    .iter()
+                    .flat_map(|(_, uris)| uris)
+                    .any(names_account)
+            })
     }
 
     /// Whether an address is that of an administrator, a viewer or a member of a helpdesk. The account need not exist.
@@ -359,10 +436,17 @@ impl Options {
     /// All accounts that administer a domain, including the administrators of the cluster.
     pub fn administrators(&self, domain: &Domain) -> BTreeSet<BareJid> {
         let settings = self.runtime_settings.for_domain(&domain.name);
-        let by_command = settings.admins.iter().filter_map(|admin| BareJid::stored(admin).ok());
+        let by_command = settings
+            .admins
+            .iter()
+            .filter_map(|admin| BareJid::stored(admin).ok());
         let configured = self.roles.admins.iter().chain(&domain.admins).cloned();
-        let named = configured.chain(by_command).chain(self.groups.role_holders());
-        named.filter(|it| self.is_cluster_admin(it) || self.is_domain_admin(it, domain)).collect()
+        let named = configured
+            .chain(by_command)
+            .chain(self.groups.role_holders());
+        named
+            .filter(|it| self.is_cluster_admin(it) || self.is_domain_admin(it, domain))
+            .collect()
     }
 
     fn is_cluster_admin(&self, account: &BareJid) -> bool {
@@ -375,7 +459,10 @@ impl Options {
 
     fn is_domain_admin(&self, account: &BareJid, domain: &Domain) -> bool {
         domain.admins.contains(account)
-            || self.runtime_settings.is_admin(&domain.name, account.as_str())
-            || (account.domain().as_str() == domain.name && self.groups.has_role(account, Role::DomainAdmin))
+            || self
+                .runtime_settings
+                .is_admin(&domain.name, account.as_str())
+            || (account.domain().as_str() == domain.name
+                && self.groups.has_role(account, Role::DomainAdmin))
     }
 }

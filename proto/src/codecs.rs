@@ -10,16 +10,27 @@ use crate::store::catalogue::Table;
 use crate::xml::{parse, writer};
 
 /// A whole stanza with its namespace.
-pub const STANZA: Codec<Stanza> =
-    Codec { encode: Stanza::to_xml, decode: |bytes| Stanza::parse(&bytes).ok() };
+pub const STANZA: Codec<Stanza> = Codec {
+    encode: Stanza::to_xml,
+    decode: |bytes| Stanza::parse(&bytes).ok(),
+};
 
 /// An element with its namespace.
-pub const ELEMENT: Codec<Element> = Codec { encode: to_xml, decode: |bytes| parse(&bytes) };
+pub const ELEMENT: Codec<Element> = Codec {
+    encode: to_xml,
+    decode: |bytes| parse(&bytes),
+};
 
 /// As [`ELEMENT`]. `None` has no bytes.
 pub const OPTIONAL_ELEMENT: Codec<Option<Element>> = Codec {
     encode: |element| element.as_ref().map(to_xml).unwrap_or_default(),
-    decode: |bytes| if bytes.is_empty() { Some(None) } else { parse(&bytes).map(Some) },
+    decode: |bytes| {
+        if bytes.is_empty() {
+            Some(None)
+        } else {
+            parse(&bytes).map(Some)
+        }
+    },
 };
 
 /// The bytes that [`ELEMENT`] stores.
@@ -32,11 +43,25 @@ pub fn to_xml(element: &Element) -> Vec<u8> {
 /// Parses an element that was read as bytes. `None`: it is damaged, which is reported.
 ///
 /// A reader of many values parses them one by one, because a tree takes many times the memory of its XML.
-pub fn element(table: &Table, owner: impl AsRef<str>, field: impl Display, xml: &[u8]) -> Option<Element> {
-    parse(xml).ok_or_else(|| table.report_damage(owner.as_ref(), &field.to_string())).ok()
+pub fn element(
+    table: &Table,
+    owner: impl AsRef<str>,
+    field: impl Display,
+    xml: &[u8],
+) -> Option<Element> {
+    parse(xml)
+        .ok_or_else(|| table.report_damage(owner.as_ref(), &field.to_string()))
+        .ok()
 }
 
 /// As [`element`], for a stanza.
-pub fn stanza(table: &Table, owner: impl AsRef<str>, field: impl Display, xml: &[u8]) -> Option<Stanza> {
-    Stanza::parse(xml).map_err(|_| table.report_damage(owner.as_ref(), &field.to_string())).ok()
+pub fn stanza(
+    table: &Table,
+    owner: impl AsRef<str>,
+    field: impl Display,
+    xml: &[u8],
+) -> Option<Stanza> {
+    Stanza::parse(xml)
+        .map_err(|_| table.report_damage(owner.as_ref(), &field.to_string()))
+        .ok()
 }

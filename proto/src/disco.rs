@@ -35,8 +35,15 @@ pub struct Identity {
 impl Info {
     /// An entity with one identity.
     pub fn new(category: &'static str, kind: &'static str, name: impl Into<String>) -> Self {
-        let identity = Identity { category, kind, name: name.into() };
-        Self { identities: vec![identity], ..Self::default() }
+        let identity = Identity {
+            category,
+            kind,
+            name: name.into(),
+        };
+        Self {
+            identities: vec![identity],
+            ..Self::default()
+        }
     }
 
     /// Adds features.
@@ -57,22 +64,33 @@ impl Info {
             el("identity", ns::DISCO_INFO)
                 .with("category", identity.category)
                 .with("type", identity.kind)
-                .with_some("name", (!identity.name.is_empty()).then_some(&identity.name))
+                .with_some(
+                    "name",
+                    (!identity.name.is_empty()).then_some(&identity.name),
+                )
         };
         el("query", ns::DISCO_INFO)
             .with_some("node", node)
             .children_of(self.identities.iter().map(identity))
             .children_of(
-                self.features.iter().map(|feature| el("feature", ns::DISCO_INFO).with("var", feature)),
+                self.features
+                    .iter()
+                    .map(|feature| el("feature", ns::DISCO_INFO).with("var", feature)),
             )
             .children_of(self.forms.iter().map(Form::to_element))
     }
 
     /// The verification string (XEP-0115 §5.1), by SHA-1.
     pub fn ver(&self) -> String {
-        let identities = self.identities.iter().map(|it| [it.category, it.kind, "", &it.name]).collect();
+        let identities = self
+            .identities
+            .iter()
+            .map(|it| [it.category, it.kind, "", &it.name])
+            .collect();
         let features = self.features.iter().map(String::as_str).collect();
-        STANDARD.encode(Sha1::digest(hashed_parts(identities, features, &self.forms).join("<") + "<"))
+        STANDARD.encode(Sha1::digest(
+            hashed_parts(identities, features, &self.forms).join("<") + "<",
+        ))
     }
 }
 
@@ -84,13 +102,20 @@ pub(crate) fn hashed_parts<'a>(
 ) -> Vec<Cow<'a, str>> {
     identities.sort_unstable();
     features.sort_unstable();
-    let mut parts: Vec<_> = identities.iter().map(|identity| Cow::from(identity.join("/"))).collect();
+    let mut parts: Vec<_> = identities
+        .iter()
+        .map(|identity| Cow::from(identity.join("/")))
+        .collect();
     parts.extend(features.into_iter().map(Cow::from));
     let mut forms: Vec<&Form> = forms.iter().collect();
     forms.sort_by_key(|form| form.form_type());
     for form in forms {
         parts.push(form.form_type().unwrap_or_default().into());
-        let mut fields: Vec<_> = form.fields.iter().filter(|field| field.var != "FORM_TYPE").collect();
+        let mut fields: Vec<_> = form
+            .fields
+            .iter()
+            .filter(|field| field.var != "FORM_TYPE")
+            .collect();
         fields.sort_by_key(|field| &field.var);
         for field in fields {
             parts.push(Cow::from(&field.var));
@@ -112,9 +137,14 @@ pub type Item<'a> = (&'a str, Option<&'a str>, Option<&'a str>);
 /// A `<query/>` with items.
 pub fn items<'a>(node: Option<&str>, items: impl IntoIterator<Item = Item<'a>>) -> Element {
     let item = |(jid, node, name): (&str, Option<&str>, Option<&str>)| {
-        el("item", ns::DISCO_ITEMS).with("jid", jid).with_some("node", node).with_some("name", name)
+        el("item", ns::DISCO_ITEMS)
+            .with("jid", jid)
+            .with_some("node", node)
+            .with_some("name", name)
     };
-    el("query", ns::DISCO_ITEMS).with_some("node", node).children_of(items.into_iter().map(item))
+    el("query", ns::DISCO_ITEMS)
+        .with_some("node", node)
+        .children_of(items.into_iter().map(item))
 }
 
 #[cfg(test)]
@@ -145,7 +175,12 @@ mod tests {
             .with_features(FEATURES)
             .with_form(form([os, ip(["ipv6", "ipv4"])]));
         assert_eq!(one.ver(), other.ver());
-        assert_ne!(one.ver(), Info::new("client", "pc", "Psi").with_features(FEATURES).ver());
+        assert_ne!(
+            one.ver(),
+            Info::new("client", "pc", "Psi")
+                .with_features(FEATURES)
+                .ver()
+        );
         // From the string that §5.3 prints, without its languages.
         let text = "client/pc//Psi<http://jabber.org/protocol/caps<http://jabber.org/protocol/disco#info<\
                     http://jabber.org/protocol/disco#items<http://jabber.org/protocol/muc<\

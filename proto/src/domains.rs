@@ -27,9 +27,22 @@ table! {
 }
 
 /// The domains that entries of [`DOMAIN_CHANGES`] name. `None`: an entry is damaged, so any domain can have changed.
-pub fn changed_names<'a>(entries: impl Iterator<Item = &'a (u64, Vec<u8>)>) -> Option<BTreeSet<String>> {
-    let changes = entries.map(|(id, json)| DOMAIN_CHANGES.decode_value(CLUSTER, id, json.clone()).ok()?);
-    Some(changes.collect::<Option<Vec<_>>>()?.into_iter().flatten().map(|(name, _)| name).collect())
+pub fn changed_names<'a>(
+    entries: impl Iterator<Item = &'a (u64, Vec<u8>)>,
+) -> Option<BTreeSet<String>> {
+    let changes = entries.map(|(id, json)| {
+        DOMAIN_CHANGES
+            .decode_value(CLUSTER, id, json.clone())
+            .ok()?
+    });
+    Some(
+        changes
+            .collect::<Option<Vec<_>>>()?
+            .into_iter()
+            .flatten()
+            .map(|(name, _)| name)
+            .collect(),
+    )
 }
 
 /// The stage of a domain's life. A domain of the configuration file is always active.
@@ -112,7 +125,9 @@ impl Domain {
 impl Registries {
     /// Why the domain or service of this name serves no user. `None`: it is active, or not hosted here.
     pub fn unavailability(&self, name: &str) -> Option<String> {
-        self.domains.has_inactive().then(|| self.domains.find(name)?.0.unavailability())?
+        self.domains
+            .has_inactive()
+            .then(|| self.domains.find(name)?.0.unavailability())?
     }
 
     /// As [`Self::unavailability`], with the administrator's reason. Only authenticated users of the domain get this text.
@@ -127,12 +142,16 @@ impl Registries {
     /// The text with which a domain refuses logins without a check of the credentials.
     /// `None`: the domain is active, or has a reason that only correct credentials reveal.
     pub fn refusal_before_login(&self, name: &str) -> Option<String> {
-        self.unavailability(name).filter(|_| self.suspension_reason(name).is_none())
+        self.unavailability(name)
+            .filter(|_| self.suspension_reason(name).is_none())
     }
 
     fn suspension_reason(&self, name: &str) -> Option<SuspensionReason> {
         let (domain, _) = self.domains.find(name)?;
-        domain.reason.clone().filter(|_| domain.state == DomainState::Suspended)
+        domain
+            .reason
+            .clone()
+            .filter(|_| domain.state == DomainState::Suspended)
     }
 
     /// The error for a stanza to an inactive domain, or for a message from one.
@@ -146,7 +165,14 @@ impl Registries {
         let of = |jid: &Option<Jid>| self.unavailability(jid.as_ref()?.domain().as_str());
         let text = match stanza.kind {
             Kind::Presence(Unavailable | Unsubscribe | Unsubscribed) => None,
-            Kind::Iq(_) if stanza.from.as_ref().is_some_and(|from| self.is_host_address(from)) => None,
+            Kind::Iq(_)
+                if stanza
+                    .from
+                    .as_ref()
+                    .is_some_and(|from| self.is_host_address(from)) =>
+            {
+                None
+            }
             Kind::Iq(_) | Kind::Presence(_) => of(&stanza.to),
             Kind::Message(_) => of(&stanza.to).or_else(|| of(&stanza.from)),
         };
@@ -180,10 +206,17 @@ impl Table {
                 table.hosts.entry(name.into()).or_insert((position, kind));
             }
             for host in &domain.web_hosts {
-                table.by_web_host.entry(host.as_str().into()).or_insert(position);
+                table
+                    .by_web_host
+                    .entry(host.as_str().into())
+                    .or_insert(position);
             }
             for admin in &domain.admins {
-                table.by_admin.entry(admin.clone()).or_default().push(position);
+                table
+                    .by_admin
+                    .entry(admin.clone())
+                    .or_default()
+                    .push(position);
             }
             table.has_inactive |= domain.state != DomainState::Active;
         }
@@ -200,7 +233,10 @@ pub struct DomainRef {
 
 impl DomainRef {
     fn at(table: &Arc<Table>, position: usize) -> Self {
-        Self { table: Guard::from_inner(table.clone()), position }
+        Self {
+            table: Guard::from_inner(table.clone()),
+            position,
+        }
     }
 }
 
@@ -220,7 +256,9 @@ impl Clone for DomainRef {
 
 impl FromIterator<Domain> for Domains {
     fn from_iter<I: IntoIterator<Item = Domain>>(domains: I) -> Self {
-        Self(Arc::new(ArcSwap::from_pointee(Table::new(domains.into_iter().map(Arc::new).collect()))))
+        Self(Arc::new(ArcSwap::from_pointee(Table::new(
+            domains.into_iter().map(Arc::new).collect(),
+        ))))
     }
 }
 
@@ -271,7 +309,9 @@ impl Domains {
     pub fn administered_by(&self, account: &BareJid) -> Vec<DomainRef> {
         let table = self.0.load();
         let positions = table.by_admin.get(account).into_iter().flatten();
-        positions.map(|position| DomainRef::at(&table, *position)).collect()
+        positions
+            .map(|position| DomainRef::at(&table, *position))
+            .collect()
     }
 
     /// Whether any domain is suspended or being removed.
@@ -281,24 +321,36 @@ impl Domains {
 
     /// Adds, replaces and removes (`None`) domains by name. All readers see the changes at once.
     pub fn apply(&self, changes: impl IntoIterator<Item = (String, Option<Domain>)>) {
-        let changes: BTreeMap<_, _> =
-            changes.into_iter().map(|(name, new)| (name, new.map(Arc::new))).collect();
+        let changes: BTreeMap<_, _> = changes
+            .into_iter()
+            .map(|(name, new)| (name, new.map(Arc::new)))
+            .collect();
         if changes.is_empty() {
             return;
         }
         self.0.rcu(|table| {
             let mut changes = changes.clone();
-            let replace = |old: &Arc<Domain>| changes.remove(&old.name).unwrap_or_else(|| Some(old.clone()));
+            let replace = |old: &Arc<Domain>| {
+                changes
+                    .remove(&old.name)
+                    .unwrap_or_else(|| Some(old.clone()))
+            };
             let mut list: Vec<_> = table.list.iter().filter_map(replace).collect();
             list.extend(changes.into_values().flatten());
-            list.sort_by(|a, b| a.is_stored.then_some(&a.name).cmp(&b.is_stored.then_some(&b.name)));
+            list.sort_by(|a, b| {
+                a.is_stored
+                    .then_some(&a.name)
+                    .cmp(&b.is_stored.then_some(&b.name))
+            });
             Table::new(list)
         });
     }
 
     /// Changes one domain, if it exists. Of simultaneous calls for one domain, only one may take effect.
     pub fn update(&self, name: &str, change: impl FnOnce(&mut Domain)) {
-        let Some((found, HostKind::Users)) = self.find(name) else { return };
+        let Some((found, HostKind::Users)) = self.find(name) else {
+            return;
+        };
         let mut domain = Domain::clone(&found);
         change(&mut domain);
         self.apply([(name.to_owned(), Some(domain))]);
@@ -312,7 +364,16 @@ mod tests {
     fn stored(name: &str) -> (String, Option<Domain>) {
         let admins = vec![BareJid::new("admin@capulet.lit").unwrap()];
         let (name, conference) = (name.to_owned(), format!("conference.{name}"));
-        (name.clone(), Some(Domain { name, conference, admins, is_stored: true, ..Domain::default() }))
+        (
+            name.clone(),
+            Some(Domain {
+                name,
+                conference,
+                admins,
+                is_stored: true,
+                ..Domain::default()
+            }),
+        )
     }
 
     #[test]
@@ -320,17 +381,34 @@ mod tests {
         let options = crate::testing::options();
         let domains = options.domains.clone();
         domains.apply([stored("b.lit"), stored("a.lit")]);
-        let names = || options.domains.iter().map(|domain| domain.name.clone()).collect::<Vec<_>>();
+        let names = || {
+            options
+                .domains
+                .iter()
+                .map(|domain| domain.name.clone())
+                .collect::<Vec<_>>()
+        };
         assert_eq!(names(), ["montague.lit", "capulet.lit", "a.lit", "b.lit"]);
         assert_eq!(options.domains.configured().count(), 2);
-        assert_eq!(options.conference("conference.b.lit").unwrap().name, "b.lit");
+        assert_eq!(
+            options.conference("conference.b.lit").unwrap().name,
+            "b.lit"
+        );
         assert!(options.domain("conference.b.lit").is_none() && options.host("").is_none());
 
-        let (before, admin) = (options.domain("a.lit").unwrap(), BareJid::new("admin@capulet.lit").unwrap());
+        let (before, admin) = (
+            options.domain("a.lit").unwrap(),
+            BareJid::new("admin@capulet.lit").unwrap(),
+        );
         assert!(options.is_administrator(&admin, "conference.a.lit"));
         domains.apply([("a.lit".to_owned(), None)]);
-        assert_eq!((before.name.as_str(), options.host("conference.a.lit")), ("a.lit", None));
-        assert!(!options.is_administrator(&admin, "a.lit") && options.is_administrator(&admin, "b.lit"));
+        assert_eq!(
+            (before.name.as_str(), options.host("conference.a.lit")),
+            ("a.lit", None)
+        );
+        assert!(
+            !options.is_administrator(&admin, "a.lit") && options.is_administrator(&admin, "b.lit")
+        );
 
         assert!(!domains.has_inactive());
         domains.update("b.lit", |domain| domain.state = DomainState::Suspended);

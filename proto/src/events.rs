@@ -99,12 +99,24 @@ pub struct Events;
 
 impl Feature for Events {
     fn spec(&self) -> Spec {
-        Spec { name: "Muster events", version: "1", title: "Events for programs" }
+        Spec {
+            name: "Muster events",
+            version: "1",
+            title: "Events for programs",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
         use HookPoint::{Available, Bound, Closed, Delivered, Sent, Subscription, Unavailable};
-        for point in [Sent, Delivered, Bound, Closed, Available, Unavailable, Subscription] {
+        for point in [
+            Sent,
+            Delivered,
+            Bound,
+            Closed,
+            Available,
+            Unavailable,
+            Subscription,
+        ] {
             hooks.on(point, |cx, event| {
                 if !cx.step.options.receivers.is_empty() {
                     accounts::on_event(cx, event);
@@ -140,7 +152,10 @@ impl State for LastEvent {
 /// The states that remain after the removal of an account or a room.
 pub(crate) fn surviving(states: &States) -> States {
     let mut kept = States::default();
-    states.get().into_iter().for_each(|last| kept.apply(FeatureChange::new::<LastEvent>(last)));
+    states
+        .get()
+        .into_iter()
+        .for_each(|last| kept.apply(FeatureChange::new::<LastEvent>(last)));
     kept
 }
 
@@ -151,7 +166,9 @@ pub(crate) fn records_received_message(write: &Write) -> bool {
         event: EventKind,
     }
 
-    let Write::SetField(key, _, json) = write else { return false };
+    let Write::SetField(key, _, json) = write else {
+        return false;
+    };
     key.collection == EVENTS.name
         && serde_json::from_slice::<Event>(json).is_ok_and(|it| it.event == EventKind::Message)
 }
@@ -177,7 +194,9 @@ impl Receiver {
         let host = address.domain().as_str();
         let matches = |name: &String| name == "*" || name == address.as_str() || name == host;
         self.addresses.iter().any(matches)
-            || options.conference(host).is_some_and(|domain| self.addresses.contains(&domain.name))
+            || options
+                .conference(host)
+                .is_some_and(|domain| self.addresses.contains(&domain.name))
     }
 
     fn wants(&self, kind: EventKind, address: &BareJid, options: &Options) -> bool {
@@ -192,7 +211,9 @@ impl Receiver {
 
     /// Whether this message causes an event. A sender chooses the class of a message, so a journal does not rely on it.
     fn takes(&self, message: &Stanza) -> bool {
-        use Content::{Amendment, Call, CallUpdate, Error, Invitation, Other, Receipt, Subject, Text};
+        use Content::{
+            Amendment, Call, CallUpdate, Error, Invitation, Other, Receipt, Subject, Text,
+        };
         if !matches!(message.kind, Kind::Message(_)) || message.facts.only_chat_state() {
             return false;
         }
@@ -201,7 +222,9 @@ impl Receiver {
                 Text | Amendment | Subject | Invitation | Call | CallUpdate | Other => true,
                 Error => false,
                 Receipt if message.facts.contains(Facts::OTHER) => true,
-                _ => message.child_text("body").is_some_and(|body| !body.is_empty()),
+                _ => message
+                    .child_text("body")
+                    .is_some_and(|body| !body.is_empty()),
             }
     }
 
@@ -218,12 +241,18 @@ impl Receiver {
         let field = format!("{} {address} {id}{sender}", address.domain());
         event.insert("event_id".into(), event_id(&self.name, &field).into());
         complete(&mut event);
-        EVENTS.with(Codec::JSON).set(queue(&self.name, queue_of(address)), &field, &event)
+        EVENTS
+            .with(Codec::JSON)
+            .set(queue(&self.name, queue_of(address)), &field, &event)
     }
 }
 
 fn members(object: Value) -> Members {
-    if let Value::Object(members) = object { members.into_iter().collect() } else { Members::new() }
+    if let Value::Object(members) = object {
+        members.into_iter().collect()
+    } else {
+        Members::new()
+    }
 }
 
 fn event(kind: EventKind, address: &BareJid, at: Timestamp, details: Value) -> Members {
@@ -254,22 +283,29 @@ fn prepare<M: Machine>(
     step: &Step<'_, M>,
 ) -> Option<(FeatureChange, Vec<Write>)> {
     let options = step.env.options;
-    let mut receivers =
-        options.receivers.iter().filter(|it| it.wants(kind, address, options) && filter(it)).peekable();
+    let mut receivers = options
+        .receivers
+        .iter()
+        .filter(|it| it.wants(kind, address, options) && filter(it))
+        .peekable();
     receivers.peek()?;
     let (event, mut writes) = (event(kind, address, step.date, details()), vec![]);
     let mut last = states.get::<LastEvent>().cloned().unwrap_or_default();
     last.id = archive::next_id(last.id, step.date);
     for receiver in receivers {
-        let write =
-            receiver.enqueue((address, options), &format!("{:016}", last.id), event.clone(), |record| {
+        let write = receiver.enqueue(
+            (address, options),
+            &format!("{:016}", last.id),
+            event.clone(),
+            |record| {
                 if receiver.journal_max.is_some() {
                     let head = last.heads.entry(receiver.name.clone()).or_default();
                     let key = journal::SigningKey::of(&options.server_secret.current());
                     head.append(&receiver.name, address.as_str(), last.id, key, record);
                     writes.push(journal::JOURNAL_HEADS.set(address, &receiver.name, head));
                 }
-            });
+            },
+        );
         writes.push(write);
     }
     Some((FeatureChange::new::<LastEvent>(&last), writes))
@@ -285,10 +321,24 @@ pub(crate) fn of_operation(
     let options = host.options();
     let write = |receiver: &Receiver| {
         // The entity can use the same time, so the id has a random end.
-        let id = format!("{:016}-{:x}", archive::next_id(0, host.now()), host.random());
-        receiver.enqueue((account, options), &id, event(kind, account, host.now(), details()), |_| ())
+        let id = format!(
+            "{:016}-{:x}",
+            archive::next_id(0, host.now()),
+            host.random()
+        );
+        receiver.enqueue(
+            (account, options),
+            &id,
+            event(kind, account, host.now(), details()),
+            |_| (),
+        )
     };
-    options.receivers.iter().filter(|it| it.wants(kind, account, options)).map(write).collect()
+    options
+        .receivers
+        .iter()
+        .filter(|it| it.wants(kind, account, options))
+        .map(write)
+        .collect()
 }
 
 /// The members that all events of messages have.

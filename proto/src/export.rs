@@ -40,7 +40,10 @@ impl Stored {
     ///
     /// # Errors
     /// The store failed, or the state of a feature is damaged.
-    pub async fn read(store: &(impl Store + ?Sized), account: &BareJid) -> Result<Self, StoreError> {
+    pub async fn read(
+        store: &(impl Store + ?Sized),
+        account: &BareJid,
+    ) -> Result<Self, StoreError> {
         Ok(Self {
             account: account.clone(),
             roster: ROSTER.all(account).read(store).await?,
@@ -54,8 +57,10 @@ impl Stored {
 }
 
 /// The beginning and the end of the document (§4).
-pub const DOCUMENT: [&[u8]; 2] =
-    [b"<?xml version='1.0' encoding='UTF-8'?>\n<server-data xmlns='urn:xmpp:pie:0'>", b"</server-data>\n"];
+pub const DOCUMENT: [&[u8]; 2] = [
+    b"<?xml version='1.0' encoding='UTF-8'?>\n<server-data xmlns='urn:xmpp:pie:0'>",
+    b"</server-data>\n",
+];
 
 /// The beginning and the end of a domain (§4.1).
 pub fn host(domain: &str) -> [Vec<u8>; 2] {
@@ -64,7 +69,11 @@ pub fn host(domain: &str) -> [Vec<u8>; 2] {
 
 /// The beginning and the end of an account (§4.2).
 pub fn user(account: &BareJid) -> [Vec<u8>; 2] {
-    tags("user", "name", account.node().map_or("", |node| node.as_str()))
+    tags(
+        "user",
+        "name",
+        account.node().map_or("", |node| node.as_str()),
+    )
 }
 
 fn tags(name: &str, attribute: &str, value: &str) -> [Vec<u8>; 2] {
@@ -90,18 +99,29 @@ pub fn keys(credentials: &Credentials, encoding: KeyEncoding) -> Vec<u8> {
         (text, KeyEncoding::Standard) => el(name, SCRAM).text_of(text),
         (text, KeyEncoding::Twice) => el(name, SCRAM).text_of(STANDARD.encode(text)),
     };
-    let mechanisms =
-        [(Hash::Sha1, "SCRAM-SHA-1"), (Hash::Sha256, "SCRAM-SHA-256"), (Hash::Sha512, "SCRAM-SHA-512")];
+    let mechanisms = [
+        (Hash::Sha1, "SCRAM-SHA-1"),
+        (Hash::Sha256, "SCRAM-SHA-256"),
+        (Hash::Sha512, "SCRAM-SHA-512"),
+    ];
     let of_hash = |(hash, mechanism): (Hash, &str)| {
         let keys = credentials.keys(hash)?;
-        Some(el("scram-credentials", SCRAM).with("mechanism", mechanism).children_of([
-            el("iter-count", SCRAM).text_of(keys.iterations.to_string()),
-            encoded("salt", &keys.salt),
-            encoded("server-key", &keys.server_key),
-            encoded("stored-key", &keys.stored_key),
-        ]))
+        Some(
+            el("scram-credentials", SCRAM)
+                .with("mechanism", mechanism)
+                .children_of([
+                    el("iter-count", SCRAM).text_of(keys.iterations.to_string()),
+                    encoded("salt", &keys.salt),
+                    encoded("server-key", &keys.server_key),
+                    encoded("stored-key", &keys.stored_key),
+                ]),
+        )
     };
-    mechanisms.into_iter().filter_map(of_hash).flat_map(|keys| line(&keys, ns::PIE)).collect()
+    mechanisms
+        .into_iter()
+        .filter_map(of_hash)
+        .flat_map(|keys| line(&keys, ns::PIE))
+        .collect()
 }
 
 /// The beginning and the end of the waiting messages. [`waiting`] writes each message.
@@ -112,19 +132,37 @@ pub const ARCHIVE: [&[u8]; 2] = [b"<archive xmlns='urn:xmpp:pie:0#mam'>\n", b"</
 
 /// Everything except messages: contacts, subscription requests, private XML, the vCard, personal events, and `more`.
 pub fn contents(stored: Stored, nodes: &PersonalNodes, more: Option<Element>) -> Vec<u8> {
-    let Stored { account, roster, private, vcard, requests, .. } = &stored;
-    let contacts = roster.iter().map(|(jid, item)| roster::element(jid, Some(item)));
-    let requests = requests.iter().filter_map(|(jid, xml)| codecs::element(&REQUESTS, account, jid, xml));
+    let Stored {
+        account,
+        roster,
+        private,
+        vcard,
+        requests,
+        ..
+    } = &stored;
+    let contacts = roster
+        .iter()
+        .map(|(jid, item)| roster::element(jid, Some(item)));
+    let requests = requests
+        .iter()
+        .filter_map(|(jid, xml)| codecs::element(&REQUESTS, account, jid, xml));
     let parts = vec![el("query", ns::ROSTER).children_of(contacts)];
     let parts = parts.into_iter().chain(requests);
     let mut out: Vec<u8> = parts.flat_map(|part| line(&part, ns::PIE)).collect();
     // An empty element ends the import of ejabberd.
     if !private.is_empty() {
-        let private = private.iter().filter_map(|(name, xml)| codecs::element(&PRIVATE, account, name, xml));
+        let private = private
+            .iter()
+            .filter_map(|(name, xml)| codecs::element(&PRIVATE, account, name, xml));
         writer::list(&el("query", ns::PRIVATE), ns::PIE, private, &mut out);
         out.push(b'\n');
     }
-    out.extend(vcard.iter().chain(&more).flat_map(|element| line(element, ns::PIE)));
+    out.extend(
+        vcard
+            .iter()
+            .chain(&more)
+            .flat_map(|element| line(element, ns::PIE)),
+    );
     nodes.write(&mut out);
     out
 }
@@ -132,13 +170,19 @@ pub fn contents(stored: Stored, nodes: &PersonalNodes, more: Option<Element>) ->
 /// A waiting message.
 pub fn waiting(account: &BareJid, id: u64, xml: &[u8]) -> Vec<u8> {
     let message = codecs::element(&OFFLINE, account, id, xml).map(crate::author::removed_from);
-    message.map(|message| line(&message, ns::PIE)).unwrap_or_default()
+    message
+        .map(|message| line(&message, ns::PIE))
+        .unwrap_or_default()
 }
 
 /// A message of the archive.
 pub fn archived(account: &BareJid, id: u64, xml: &[u8]) -> Vec<u8> {
-    let message = codecs::element(&archive::ARCHIVE, account, id, xml).map(crate::author::removed_from);
-    line(&archive::result(account.as_str(), id, message), "urn:xmpp:pie:0#mam")
+    let message =
+        codecs::element(&archive::ARCHIVE, account, id, xml).map(crate::author::removed_from);
+    line(
+        &archive::result(account.as_str(), id, message),
+        "urn:xmpp:pie:0#mam",
+    )
 }
 
 fn line(element: &Element, inherited: &str) -> Vec<u8> {
@@ -160,7 +204,12 @@ impl PersonalNodes {
     /// Reads the nodes, and takes the content of their items. Items that have expired by `now` count as missing.
     pub fn take(stored: &mut Stored, now: Timestamp) -> Self {
         let nodes = stored.states.get::<Nodes>().cloned().unwrap_or_default();
-        Self { account: stored.account.clone(), nodes, contents: stored.payloads.drain(..).collect(), now }
+        Self {
+            account: stored.account.clone(),
+            nodes,
+            contents: stored.payloads.drain(..).collect(),
+            now,
+        }
     }
 
     /// A node.
@@ -170,7 +219,12 @@ impl PersonalNodes {
 
     /// The payload of an item.
     pub fn payload(&self, node: &str, id: &str) -> Option<Element> {
-        parse_payload(&self.account, node, id, self.contents.get(&content_field(node, id))?)
+        parse_payload(
+            &self.account,
+            node,
+            id,
+            self.contents.get(&content_field(node, id))?,
+        )
     }
 
     /// The payload of the newest item of a node.
@@ -183,7 +237,10 @@ impl PersonalNodes {
         if self.nodes.iter().next().is_none() {
             return;
         }
-        let settings = self.nodes.iter().flat_map(|(name, node)| settings(name, node));
+        let settings = self
+            .nodes
+            .iter()
+            .flat_map(|(name, node)| settings(name, node));
         writer::list(&el("pubsub", ns::PUBSUB_OWNER), ns::PIE, settings, out);
         out.push(b'\n');
         writer::enclosing(&el("pubsub", ns::PUBSUB), ns::PIE, out, |inherited, out| {
@@ -195,7 +252,12 @@ impl PersonalNodes {
                             .child(self.payload(name, &item.id)?),
                     )
                 });
-                writer::list(&el("items", ns::PUBSUB).with("node", name), inherited, items, out);
+                writer::list(
+                    &el("items", ns::PUBSUB).with("node", name),
+                    inherited,
+                    items,
+                    out,
+                );
             }
         });
         out.push(b'\n');
@@ -205,18 +267,30 @@ impl PersonalNodes {
 /// The configuration of a node, and its affiliations and subscriptions if it has any (§4.10.1).
 fn settings(name: &str, node: &Node) -> impl Iterator<Item = Element> + use<> {
     let of_node = |element| el(element, ns::PUBSUB_OWNER).with("node", name);
-    let entry =
-        |element, jid: &str, value: &str| el(element, ns::PUBSUB_OWNER).with("jid", jid).with(element, value);
+    let entry = |element, jid: &str, value: &str| {
+        el(element, ns::PUBSUB_OWNER)
+            .with("jid", jid)
+            .with(element, value)
+    };
     let mut form = node.config.form();
     // Labels and options take most of the form, and an empty value is no value.
     form.fields.retain(|field| !field.is_empty());
-    form.fields.iter_mut().for_each(|field| (field.label, field.options) = (None, vec![]));
-    let members = node.members.iter().map(|(jid, role)| entry("affiliation", jid.as_str(), role.name()));
+    form.fields
+        .iter_mut()
+        .for_each(|field| (field.label, field.options) = (None, vec![]));
+    let members = node
+        .members
+        .iter()
+        .map(|(jid, role)| entry("affiliation", jid.as_str(), role.name()));
     let subscribers = node.subscribers.iter().map(|(jid, state)| {
         entry(
             "subscription",
             jid.as_str(),
-            if *state == Subscription::Pending { "pending" } else { "subscribed" },
+            if *state == Subscription::Pending {
+                "pending"
+            } else {
+                "subscribed"
+            },
         )
     });
     let parts = [
@@ -224,5 +298,7 @@ fn settings(name: &str, node: &Node) -> impl Iterator<Item = Element> + use<> {
         of_node("affiliations").children_of(members),
         of_node("subscriptions").children_of(subscribers),
     ];
-    parts.into_iter().filter(|part| part.children().next().is_some())
+    parts
+        .into_iter()
+        .filter(|part| part.children().next().is_some())
 }

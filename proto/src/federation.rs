@@ -77,12 +77,18 @@ crate::with_defaults! {
 impl Rule {
     /// The rate of stanzas.
     pub(crate) fn stanzas(&self) -> Rate {
-        Rate { tokens: self.stanzas_per_minute_max, period: MINUTE }
+        Rate {
+            tokens: self.stanzas_per_minute_max,
+            period: MINUTE,
+        }
     }
 
     /// The rate of bytes.
     pub(crate) fn bytes(&self) -> Rate {
-        Rate { tokens: self.bytes_per_minute_max, period: MINUTE }
+        Rate {
+            tokens: self.bytes_per_minute_max,
+            period: MINUTE,
+        }
     }
 }
 
@@ -106,13 +112,17 @@ impl Federation {
 impl Rules {
     /// The entry for a domain: the one with the longest name.
     pub fn peer(&self, domain: &str) -> Option<&Peer> {
-        let entries = self.peers.iter().filter(|peer| is_at_or_below(domain, &peer.name));
+        let entries = self
+            .peers
+            .iter()
+            .filter(|peer| is_at_or_below(domain, &peer.name));
         entries.max_by_key(|peer| peer.name.len())
     }
 
     /// The rule for a domain.
     pub fn rule_for(&self, domain: &str) -> &Rule {
-        self.peer(domain).map_or(&self.default_rule, |peer| &peer.rule)
+        self.peer(domain)
+            .map_or(&self.default_rule, |peer| &peer.rule)
     }
 
     /// Whether the lists allow a domain.
@@ -124,40 +134,56 @@ impl Rules {
     /// Whether this node may connect to an address that DNS has named. The owner of any domain chooses such addresses.
     pub fn allows_address(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
-        is_public(address) || self.private_networks.iter().any(|network| network.contains(&address))
+        is_public(address)
+            || self
+                .private_networks
+                .iter()
+                .any(|network| network.contains(&address))
     }
 
     /// Whether a domain is allowed and its server can be found.
     pub fn reaches(&self, domain: &str) -> bool {
-        (self.dns || self.peer(domain).is_some_and(|peer| peer.route.is_some())) && self.allows(domain)
+        (self.dns || self.peer(domain).is_some_and(|peer| peer.route.is_some()))
+            && self.allows(domain)
     }
 
     /// The error for a local sender, if [`Rules::reaches`] is false.
     pub fn refusal(&self, domain: &str) -> StanzaError {
         if !self.allows(domain) {
-            let text =
-                format!("This was not delivered: {domain} is not allowed by the rules of this server.");
+            let text = format!(
+                "This was not delivered: {domain} is not allowed by the rules of this server."
+            );
             return Condition::NotAllowed.text(text);
         }
-        let text = format!("This was not delivered: this server does not know how to reach {domain}.");
+        let text =
+            format!("This was not delivered: this server does not know how to reach {domain}.");
         Condition::RemoteServerNotFound.text(text)
     }
 }
 
 /// Common suffixes under which registries sell names. A pattern would also match domains that one person owns.
 const PUBLIC_SUFFIXES: &[&str] = &[
-    "ac.uk", "co.uk", "me.uk", "org.uk", "com.au", "edu.au", "id.au", "net.au", "org.au", "co.nz", "net.nz",
-    "org.nz", "ac.jp", "co.jp", "ne.jp", "or.jp", "com.br", "net.br", "org.br", "ac.at", "co.at", "or.at",
-    "co.id", "co.il", "co.in", "co.kr", "co.za", "org.za", "com.ar", "com.cn", "com.mx", "com.pl", "com.tr",
-    "com.tw", "com.ua", "org.ua",
+    "ac.uk", "co.uk", "me.uk", "org.uk", "com.au", "edu.au", "id.au", "net.au", "org.au", "co.nz",
+    "net.nz", "org.nz", "ac.jp", "co.jp", "ne.jp", "or.jp", "com.br", "net.br", "org.br", "ac.at",
+    "co.at", "or.at", "co.id", "co.il", "co.in", "co.kr", "co.za", "org.za", "com.ar", "com.cn",
+    "com.mx", "com.pl", "com.tr", "com.tw", "com.ua", "org.ua",
 ];
 
 /// The last two labels of a name, or three with a suffix like `co.uk`. For most domains they are the registered name, whose owner can
 /// create any number of subdomains.
 pub fn parent_domain(domain: &str) -> &str {
-    let start = |labels: usize| domain.rmatch_indices('.').nth(labels - 1).map_or(0, |(dot, _)| dot + 1);
+    let start = |labels: usize| {
+        domain
+            .rmatch_indices('.')
+            .nth(labels - 1)
+            .map_or(0, |(dot, _)| dot + 1)
+    };
     let two = &domain[start(2)..];
-    if PUBLIC_SUFFIXES.contains(&two) { &domain[start(3)..] } else { two }
+    if PUBLIC_SUFFIXES.contains(&two) {
+        &domain[start(3)..]
+    } else {
+        two
+    }
 }
 
 /// Whether an address is a unicast address of the Internet (RFC 6890).
@@ -190,20 +216,37 @@ mod tests {
     use super::*;
 
     fn peer(name: &str, address: Option<&str>, stanzas_per_minute_max: u64) -> Peer {
-        let route = address.map(|address| Route { address: address.into(), direct_tls: false });
-        Peer { name: name.into(), route, rule: Rule { stanzas_per_minute_max, ..Rule::default() } }
+        let route = address.map(|address| Route {
+            address: address.into(),
+            direct_tls: false,
+        });
+        Peer {
+            name: name.into(),
+            route,
+            rule: Rule {
+                stanzas_per_minute_max,
+                ..Rule::default()
+            },
+        }
     }
 
     #[test]
     fn private_addresses_need_the_configuration() {
-        let rules = Rules { private_networks: vec!["10.1.0.0/16".parse().unwrap()], ..Rules::default() };
+        let rules = Rules {
+            private_networks: vec!["10.1.0.0/16".parse().unwrap()],
+            ..Rules::default()
+        };
         let refused = "0.0.0.0 127.0.0.2 10.2.0.1 172.16.0.1 192.168.0.1 169.254.169.254 100.100.100.200 192.0.0.192 \
             198.18.0.1 224.0.0.1 255.255.255.255 :: ::1 ::127.0.0.1 ::ffff:127.0.0.1 fe80::1 fec0::1 fd00::1 ff02::1 \
             64:ff9b::a00:1 64:ff9b:1::1 2002:7f00:1:: 2001::1";
         let allowed = "10.1.2.3 ::ffff:10.1.2.3 9.9.9.9 172.32.0.1 2620:fe::fe 64:ff9b::909:909";
         for (addresses, expected) in [(refused, false), (allowed, true)] {
             for address in addresses.split_whitespace() {
-                assert_eq!(rules.allows_address(address.parse().unwrap()), expected, "{address}");
+                assert_eq!(
+                    rules.allows_address(address.parse().unwrap()),
+                    expected,
+                    "{address}"
+                );
             }
         }
     }
@@ -211,7 +254,10 @@ mod tests {
     #[test]
     fn the_entry_with_the_longest_name_applies() {
         let rules = Rules {
-            peers: vec![peer("example", None, 1), peer("b.example", Some("127.0.0.1:1"), 2)],
+            peers: vec![
+                peer("example", None, 1),
+                peer("b.example", Some("127.0.0.1:1"), 2),
+            ],
             ..Rules::default()
         };
         for (domain, stanzas) in [
@@ -221,25 +267,40 @@ mod tests {
             ("bb.example", 1),
             ("other", 120_000),
         ] {
-            assert_eq!(rules.rule_for(domain).stanzas_per_minute_max, stanzas, "{domain}");
+            assert_eq!(
+                rules.rule_for(domain).stanzas_per_minute_max,
+                stanzas,
+                "{domain}"
+            );
         }
         assert!(rules.reaches("rooms.b.example") && !rules.reaches("a.example"));
     }
 
     #[test]
     fn lists_allow_and_deny_domains_and_senders_are_told_why() {
-        let federation = Federation::new(Rules { dns: true, ..Rules::default() });
+        let federation = Federation::new(Rules {
+            dns: true,
+            ..Rules::default()
+        });
         let shared = federation.clone();
         assert!(shared.rules().reaches("b.example"));
         let (allow, deny) = (vec!["example".to_owned()], vec!["evil.example".to_owned()]);
-        federation.replace(Rules { dns: true, allow, deny, ..Rules::default() });
+        federation.replace(Rules {
+            dns: true,
+            allow,
+            deny,
+            ..Rules::default()
+        });
         let rules = shared.rules();
         assert!(rules.reaches("b.example"));
         for domain in ["evil.example", "rooms.evil.example", "b.test"] {
             assert!(!rules.reaches(domain), "{domain}");
             assert_eq!(rules.refusal(domain).condition, Condition::NotAllowed);
         }
-        assert_eq!(Rules::default().refusal("b.example").condition, Condition::RemoteServerNotFound);
+        assert_eq!(
+            Rules::default().refusal("b.example").condition,
+            Condition::RemoteServerNotFound
+        );
     }
 
     #[test]

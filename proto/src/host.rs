@@ -51,7 +51,11 @@ impl Machine for Host {
     }
 
     fn handle(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
-        let Some(address_kind) = step.options.host(self.address.as_str()).map(AddressKind::from) else {
+        let Some(address_kind) = step
+            .options
+            .host(self.address.as_str())
+            .map(AddressKind::from)
+        else {
             return step.refuse(&stanza, step.options.refusal(self.address.as_str()));
         };
         if let Some(event) = ListEvent::of(&stanza, step.options) {
@@ -60,10 +64,13 @@ impl Machine for Host {
         let mut cx = Cx::new(address_kind, self, None, step);
         match stanza.kind {
             Kind::Iq(_) if stanza.is_answer() => self.handle_response(&stanza, step),
-            Kind::Iq(_) if !hooks::is_well_formed(&stanza) => step.refuse(&stanza, Condition::BadRequest),
+            Kind::Iq(_) if !hooks::is_well_formed(&stanza) => {
+                step.refuse(&stanza, Condition::BadRequest)
+            }
             Kind::Iq(_) => step.serve(step.running(&stanza), |step| {
-                let answer =
-                    step.features.answer_at_host(&mut Cx::new(address_kind, self, None, step), &stanza);
+                let answer = step
+                    .features
+                    .answer_at_host(&mut Cx::new(address_kind, self, None, step), &stanza);
                 hooks::respond(answer, &stanza, step);
             }),
             kind => match (cx.step.features.filter_at_host(&mut cx, &mut stanza), kind) {
@@ -73,12 +80,14 @@ impl Machine for Host {
                 {
                     pubsub::service::forget_sender(stanza, QUERY_RETRIES_MAX, step);
                 }
-                (Verdict::Pass, Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
-                    if address_kind == AddressKind::PubSub =>
-                {
+                (
+                    Verdict::Pass,
+                    Kind::Presence(PresenceType::Available | PresenceType::Unavailable),
+                ) if address_kind == AddressKind::PubSub => {
                     pubsub::watch::at_service(&stanza, step);
                 }
-                (Verdict::Drop, _) | (_, Kind::Message(MessageType::Headline) | Kind::Presence(_)) => {}
+                (Verdict::Drop, _)
+                | (_, Kind::Message(MessageType::Headline) | Kind::Presence(_)) => {}
                 (Verdict::Pass, _) => step.refuse(&stanza, Condition::ServiceUnavailable),
             },
         }
@@ -91,7 +100,11 @@ impl Machine for Host {
     }
 
     fn next_timer(&self) -> Option<ClusterTime> {
-        self.requests.next_timeout().into_iter().chain(self.budgets.full_at).min()
+        self.requests
+            .next_timeout()
+            .into_iter()
+            .chain(self.budgets.full_at)
+            .min()
     }
 
     fn on_timer(&mut self, step: &mut Step<'_, Self>) {

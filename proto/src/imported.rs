@@ -55,7 +55,11 @@ impl KeyParameters {
     /// The parameters of these keys.
     pub fn of(keys: &Keys) -> Self {
         let is_uuid = keys.salt.len() == UUID.len() && keys.salt[8] == b'-' && keys.salt.is_ascii();
-        Self { iterations: keys.iterations, salt_bytes: keys.salt.len(), is_uuid }
+        Self {
+            iterations: keys.iterations,
+            salt_bytes: keys.salt.len(),
+            is_uuid,
+        }
     }
 
     /// A salt of this form, derived from a secret seed. It has at most 64 bytes.
@@ -66,14 +70,21 @@ impl KeyParameters {
             b'y' => b"89ab"[usize::from(byte % 4)],
             fixed => *fixed,
         };
-        if self.is_uuid { random.zip(UUID).map(character).collect() } else { random.collect() }
+        if self.is_uuid {
+            random.zip(UUID).map(character).collect()
+        } else {
+            random.collect()
+        }
     }
 }
 
 impl Imported {
     /// The stored rules of a domain.
     pub fn select(domain: &str) -> Select<Self> {
-        SETTINGS.with(Codec::JSON).get(domain, FIELD).map(Option::unwrap_or_default)
+        SETTINGS
+            .with(Codec::JSON)
+            .get(domain, FIELD)
+            .map(Option::unwrap_or_default)
     }
 
     /// The write that stores the rules. Running nodes read it within a minute.
@@ -83,7 +94,11 @@ impl Imported {
 
     /// The message with which running nodes apply the stored rules at once.
     pub fn broadcast(&self, domain: &str) -> NodeBroadcast {
-        NodeBroadcast::Changed(domain.into(), FIELD.into(), serde_json::to_string(self).ok().map(Into::into))
+        NodeBroadcast::Changed(
+            domain.into(),
+            FIELD.into(),
+            serde_json::to_string(self).ok().map(Into::into),
+        )
     }
 
     /// The address that `name@domain` means, if the old server spelled the name differently.
@@ -92,7 +107,10 @@ impl Imported {
             return None;
         }
         let written = BareJid::of(name, domain).ok();
-        if written.as_ref().is_some_and(|written| self.unfolded.contains(written.as_str())) {
+        if written
+            .as_ref()
+            .is_some_and(|written| self.unfolded.contains(written.as_str()))
+        {
             return None;
         }
         let folded = BareJid::of(&stringprep::nodeprep(name).ok()?, domain).ok();
@@ -111,9 +129,16 @@ impl Registries {
         address.node().filter(|name| !name.as_str().is_ascii())?;
         let host = address.domain().as_str();
         let domain = self.domain(host).or_else(|| self.conference(host))?;
-        let bare = self.runtime_settings.for_domain(&domain.name).imported.respell_address(address)?;
+        let bare = self
+            .runtime_settings
+            .for_domain(&domain.name)
+            .imported
+            .respell_address(address)?;
         match address.resource() {
-            Some(resource) => bare.with_resource_str(resource.as_str()).ok().map(Jid::from),
+            Some(resource) => bare
+                .with_resource_str(resource.as_str())
+                .ok()
+                .map(Jid::from),
             None => Some(bare.into()),
         }
     }
@@ -130,10 +155,15 @@ mod tests {
 
     #[test]
     fn names_are_folded_only_after_an_import_and_not_for_older_accounts() {
-        let respell = |rules: &Imported, name| rules.respell(name, "a.lit").map(|jid| jid.to_string());
+        let respell =
+            |rules: &Imported, name| rules.respell(name, "a.lit").map(|jid| jid.to_string());
         assert_eq!(respell(&Imported::default(), "straße"), None);
         let unfolded = ["weiß@a.lit".to_owned()].into();
-        let rules = Imported { folds_names: true, unfolded, ..Imported::default() };
+        let rules = Imported {
+            folds_names: true,
+            unfolded,
+            ..Imported::default()
+        };
         assert_eq!(respell(&rules, "Straße").unwrap(), "strasse@a.lit");
         assert_eq!(respell(&rules, "οδυσσευς").unwrap(), "οδυσσευσ@a.lit");
         assert_eq!(respell(&rules, "ﬁsh").unwrap(), "fish@a.lit");
@@ -145,10 +175,20 @@ mod tests {
     #[test]
     fn the_salt_of_an_unknown_user_has_the_form_of_imported_salts() {
         for salt in [&b"0b5f6c1e-77a2-4c58-9d0e-3f2a61b7c9d4"[..], &[7; 24]] {
-            let keys =
-                Keys { salt: salt.to_vec(), iterations: 4_096, stored_key: vec![], server_key: vec![] };
+            let keys = Keys {
+                salt: salt.to_vec(),
+                iterations: 4_096,
+                stored_key: vec![],
+                server_key: vec![],
+            };
             let parameters = KeyParameters::of(&keys);
-            assert_eq!(KeyParameters::of(&Keys { salt: parameters.salt(b"seed"), ..keys }), parameters);
+            assert_eq!(
+                KeyParameters::of(&Keys {
+                    salt: parameters.salt(b"seed"),
+                    ..keys
+                }),
+                parameters
+            );
             assert_ne!(parameters.salt(b"seed"), parameters.salt(b"other"));
         }
     }

@@ -94,12 +94,20 @@ pub struct Reservation {
 impl Token {
     /// A new token. `random` must come from a cryptographic generator.
     pub fn new(owner: BareJid, random: [u8; SECRET_DIGITS / 2]) -> Self {
-        Self { owner, id: HEXLOWER.encode(&Hash::Sha256.digest(&random)[..ID_BYTES]), secret: Some(random) }
+        Self {
+            owner,
+            id: HEXLOWER.encode(&Hash::Sha256.digest(&random)[..ID_BYTES]),
+            secret: Some(random),
+        }
     }
 
     /// The token of a stored invitation. Its text names the invitation for administrators, and gives no working link.
     pub fn stored(owner: BareJid, id: String) -> Self {
-        Self { owner, id, secret: None }
+        Self {
+            owner,
+            id,
+            secret: None,
+        }
     }
 
     /// Reads the token of an invitation to this domain. `None` if it cannot be one.
@@ -116,12 +124,20 @@ impl Token {
     pub fn parse_stored(text: &str, domain: &str) -> Option<Self> {
         let (id, name) = text.split_once('-')?;
         HEXLOWER.decode(id.as_bytes()).ok()?;
-        Some(Self::stored(Self::parse_owner(name, domain)?, id.to_owned()))
+        Some(Self::stored(
+            Self::parse_owner(name, domain)?,
+            id.to_owned(),
+        ))
     }
 
     fn parse_owner(digits: &str, domain: &str) -> Option<BareJid> {
         let name = String::from_utf8(HEXLOWER.decode(digits.as_bytes()).ok()?).ok()?;
-        if name.is_empty() { BareJid::new(domain) } else { BareJid::of(&name, domain) }.ok()
+        if name.is_empty() {
+            BareJid::new(domain)
+        } else {
+            BareJid::of(&name, domain)
+        }
+        .ok()
     }
 
     /// The owner and the id, which are unique in all domains together.
@@ -138,16 +154,27 @@ impl Token {
     /// The web page that explains the invitation, if the domain has one.
     pub fn web_page(&self, domain: &Domain) -> Option<String> {
         // The page searches only the domains of the configuration file for a token without a domain.
-        let suffix =
-            if domain.is_stored { format!("@{}", jid::dns_name(&domain.name)) } else { String::new() };
-        (!domain.web_url.is_empty())
-            .then(|| format!("{}/invite/{self}{suffix}", domain.web_url.trim_end_matches('/')))
+        let suffix = if domain.is_stored {
+            format!("@{}", jid::dns_name(&domain.name))
+        } else {
+            String::new()
+        };
+        (!domain.web_url.is_empty()).then(|| {
+            format!(
+                "{}/invite/{self}{suffix}",
+                domain.web_url.trim_end_matches('/')
+            )
+        })
     }
 }
 
 impl Display for Token {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let name = self.owner.node().map(|name| name.as_str()).unwrap_or_default();
+        let name = self
+            .owner
+            .node()
+            .map(|name| name.as_str())
+            .unwrap_or_default();
         let name = HEXLOWER.encode(name.as_bytes());
         match &self.secret {
             Some(secret) => write!(f, "{}{name}", HEXLOWER.encode(secret)),
@@ -166,7 +193,10 @@ impl Invitation {
     /// The writes that create it.
     pub fn creation_writes(&self, token: &Token) -> Vec<Write> {
         let reservation = self.name.as_ref().map(|name| {
-            let reservation = Reservation { id: token.id.clone(), expires: self.expires };
+            let reservation = Reservation {
+                id: token.id.clone(),
+                expires: self.expires,
+            };
             RESERVATIONS.set(token.owner.domain().as_str(), name, &reservation)
         });
         let invitation = INVITATIONS.set(&token.owner, &token.id, self);
@@ -175,9 +205,15 @@ impl Invitation {
 
     /// The writes that mark it as used.
     pub fn usage_writes(&self, token: &Token, by: &BareJid) -> Vec<Write> {
-        let used = Self { used_by: Some(by.to_string()), ..self.clone() };
+        let used = Self {
+            used_by: Some(by.to_string()),
+            ..self.clone()
+        };
         let domain = token.owner.domain().as_str();
-        let reservation = self.name.iter().map(|name| RESERVATIONS.remove(domain, name));
+        let reservation = self
+            .name
+            .iter()
+            .map(|name| RESERVATIONS.remove(domain, name));
         let used = INVITATIONS.set(&token.owner, &token.id, &used);
         [used].into_iter().chain(reservation).collect()
     }
@@ -185,8 +221,14 @@ impl Invitation {
     /// The writes after its owner or an administrator has revoked it.
     pub fn removal_writes(&self, token: &Token) -> Vec<Write> {
         let domain = token.owner.domain().as_str();
-        let reservation = self.name.iter().map(|name| RESERVATIONS.remove(domain, name));
-        [INVITATIONS.remove(&token.owner, &token.id)].into_iter().chain(reservation).collect()
+        let reservation = self
+            .name
+            .iter()
+            .map(|name| RESERVATIONS.remove(domain, name));
+        [INVITATIONS.remove(&token.owner, &token.id)]
+            .into_iter()
+            .chain(reservation)
+            .collect()
     }
 
     /// Whether it is unused and has not expired.
@@ -206,7 +248,10 @@ impl Invitation {
             (Some(name), _) => format!("xmpp:{}?register;preauth={token}", escaped(name)),
             (None, true) => {
                 let makes_account = if self.account { ";ibr=y" } else { "" };
-                format!("xmpp:{}?roster;preauth={token}{makes_account}", escaped(token.owner.as_str()))
+                format!(
+                    "xmpp:{}?roster;preauth={token}{makes_account}",
+                    escaped(token.owner.as_str())
+                )
             }
             (None, false) => format!("xmpp:{}?register;preauth={token}", escaped(domain)),
         }
@@ -227,11 +272,19 @@ mod tests {
     fn a_token_names_its_owner() {
         for owner in ["juliet@capulet.lit", "capulet.lit", "jülia@capulet.lit"] {
             let token = Token::new(BareJid::new(owner).unwrap(), [7; 12]);
-            assert_eq!(Token::parse(&token.to_string(), "capulet.lit"), Some(token.clone()), "{owner}");
+            assert_eq!(
+                Token::parse(&token.to_string(), "capulet.lit"),
+                Some(token.clone()),
+                "{owner}"
+            );
         }
-        for text in
-            ["", "0707", "zz0707070707070707070707", "07070707070707070707070700", "ü70707070707070707070707"]
-        {
+        for text in [
+            "",
+            "0707",
+            "zz0707070707070707070707",
+            "07070707070707070707070700",
+            "ü70707070707070707070707",
+        ] {
             assert_eq!(Token::parse(text, "capulet.lit"), None, "{text}");
         }
     }
@@ -242,9 +295,15 @@ mod tests {
         let stored = Token::from_path(&token.path()).unwrap();
         assert!(!token.path().contains(&token.to_string()));
         for text in [&stored.to_string(), &stored.id, &stored.id[..SECRET_DIGITS]] {
-            assert!(Token::parse(text, "capulet.lit").is_none_or(|parsed| parsed.id != token.id), "{text}");
+            assert!(
+                Token::parse(text, "capulet.lit").is_none_or(|parsed| parsed.id != token.id),
+                "{text}"
+            );
         }
-        assert_eq!(Token::parse_stored(&stored.to_string(), "capulet.lit"), Some(stored));
+        assert_eq!(
+            Token::parse_stored(&stored.to_string(), "capulet.lit"),
+            Some(stored)
+        );
     }
 
     #[test]
@@ -252,12 +311,30 @@ mod tests {
         let token = Token::new(BareJid::new("juliet@capulet.lit").unwrap(), [7; 12]);
         let uri = |account, contact, name: Option<&str>| {
             let name = name.map(ToOwned::to_owned);
-            let uri = Invitation { account, contact, name, ..Invitation::default() }.uri(&token);
+            let uri = Invitation {
+                account,
+                contact,
+                name,
+                ..Invitation::default()
+            }
+            .uri(&token);
             uri.replace(&token.to_string(), "TOKEN")
         };
-        assert_eq!(uri(false, true, None), "xmpp:juliet@capulet.lit?roster;preauth=TOKEN");
-        assert_eq!(uri(true, true, None), "xmpp:juliet@capulet.lit?roster;preauth=TOKEN;ibr=y");
-        assert_eq!(uri(true, false, None), "xmpp:capulet.lit?register;preauth=TOKEN");
-        assert_eq!(uri(true, true, Some("a'b@capulet.lit")), "xmpp:a%27b@capulet.lit?register;preauth=TOKEN");
+        assert_eq!(
+            uri(false, true, None),
+            "xmpp:juliet@capulet.lit?roster;preauth=TOKEN"
+        );
+        assert_eq!(
+            uri(true, true, None),
+            "xmpp:juliet@capulet.lit?roster;preauth=TOKEN;ibr=y"
+        );
+        assert_eq!(
+            uri(true, false, None),
+            "xmpp:capulet.lit?register;preauth=TOKEN"
+        );
+        assert_eq!(
+            uri(true, true, Some("a'b@capulet.lit")),
+            "xmpp:a%27b@capulet.lit?register;preauth=TOKEN"
+        );
     }
 }

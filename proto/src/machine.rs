@@ -28,9 +28,13 @@ pub use ask::{Answer, Ask, Read, ReplyTo};
 pub use input::{Arrival, Input, LostAddresses, Order, SessionRequest, Unreachable};
 pub use muster_ids::Incarnation;
 pub(crate) use requests::Suspension;
-pub use requests::{CurrentRequest, OpenRequest, ReplicaEntry, ReplicaUpdate, RunningRequest, Undo};
+pub use requests::{
+    CurrentRequest, OpenRequest, ReplicaEntry, ReplicaUpdate, RunningRequest, Undo,
+};
 pub use session_id::SessionId;
-pub use socket::{Connect, Resumption, SocketCopy, SocketId, StanzaKey, ToSocket, UnreplicatedOutput};
+pub use socket::{
+    Connect, Resumption, SocketCopy, SocketId, StanzaKey, ToSocket, UnreplicatedOutput,
+};
 pub use time::{Clocks, ClusterTime, SKEW_MILLIS_MAX, Timestamp};
 
 /// The environment of a step: time, random numbers and settings.
@@ -56,12 +60,17 @@ impl Env<'_> {
     /// The time at which the input entered the backlog of another site, if it has waited there. Rate limits use this time.
     #[inline]
     pub fn backlog_time(&self) -> Option<ClusterTime> {
-        self.arrival.filter(|it| it.is_backlog).map(|it| self.clocks().time_of(it.written_at))
+        self.arrival
+            .filter(|it| it.is_backlog)
+            .map(|it| self.clocks().time_of(it.written_at))
     }
 
     /// Both clocks, which convert between dates and cluster times.
     pub fn clocks(&self) -> Clocks {
-        Clocks { now: self.now, date: self.date }
+        Clocks {
+            now: self.now,
+            date: self.date,
+        }
     }
 }
 
@@ -122,7 +131,13 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     }
 
     /// Serves such a request again, without the checks that it has passed on its arrival.
-    fn repeat_request(&mut self, _request: RunningRequest, _stanza: Stanza, _step: &mut Step<'_, Self>) {}
+    fn repeat_request(
+        &mut self,
+        _request: RunningRequest,
+        _stanza: Stanza,
+        _step: &mut Step<'_, Self>,
+    ) {
+    }
 
     /// Whether the machine can be unloaded and built again from the store without a difference.
     fn is_idle(&self) -> bool;
@@ -267,7 +282,10 @@ impl<M: Machine> Default for Out<M> {
 impl<'a, M: Machine> Step<'a, M> {
     /// Begins a step.
     pub fn new(env: Env<'a>) -> Self {
-        Self { env, out: Out::default() }
+        Self {
+            env,
+            out: Out::default(),
+        }
     }
 
     /// Appends a change to the log.
@@ -334,7 +352,11 @@ impl<'a, M: Machine> Step<'a, M> {
             return self.persist_then(writes, |machine, step| then(machine, Ok(()), step));
         }
         let then = self.continuation(|machine, reply: Result<Reply, _>, step| {
-            then(machine, reply.map(drop).map_err(|_| unknown_outcome()), step)
+            then(
+                machine,
+                reply.map(drop).map_err(|_| unknown_outcome()),
+                step,
+            )
         });
         self.out.effects.push(Effect::Store(writes, then));
     }
@@ -342,7 +364,9 @@ impl<'a, M: Machine> Step<'a, M> {
 
 /// The answers to [`Machine::load`] as an array. Another number of answers is an error.
 pub(crate) fn answers<const N: usize>(replies: Vec<Reply>) -> Result<[Reply; N], StoreError> {
-    replies.try_into().map_err(|_| StoreError::Failed("the replies do not fit the queries".into()))
+    replies
+        .try_into()
+        .map_err(|_| StoreError::Failed("the replies do not fit the queries".into()))
 }
 
 /// The error for a client when a query of the store has failed: it should try again.
@@ -351,12 +375,15 @@ pub fn store_error(error: &StoreError) -> StanzaError {
         StoreError::Unavailable(_) | StoreError::Stale => Condition::ResourceConstraint,
         StoreError::Failed(_) | StoreError::Damaged(_) => Condition::InternalServerError,
     };
-    condition.text("The database has failed. Please try again later.").of_type(ErrorType::Wait)
+    condition
+        .text("The database has failed. Please try again later.")
+        .of_type(ErrorType::Wait)
 }
 
 /// The error for a change that the store may have, or may still commit.
 ///
 /// Only the condition of RFC 6120 §8.3.3.17 does not say that the request was refused. XEP-0086 equates it with HTTP status 504.
 pub fn unknown_outcome() -> StanzaError {
-    Condition::RemoteServerTimeout.text("This change may or may not be saved. Please try again later.")
+    Condition::RemoteServerTimeout
+        .text("This change may or may not be saved. Please try again later.")
 }

@@ -41,7 +41,10 @@ impl Mark {
 
     /// The mark of an address, if it has one.
     pub fn select(address: &BareJid) -> Select<Option<Self>> {
-        FEATURES.raw().get(address, FIELD).map(|json| json.as_deref().map(Self::decode))
+        FEATURES
+            .raw()
+            .get(address, FIELD)
+            .map(|json| json.as_deref().map(Self::decode))
     }
 
     /// The write that stores the mark.
@@ -57,7 +60,9 @@ impl Mark {
 
 /// The error for a login or a stanza while its address is in maintenance.
 pub fn refusal() -> StanzaError {
-    Condition::ResourceConstraint.text(AccountError::InMaintenance.to_string()).of_type(ErrorType::Wait)
+    Condition::ResourceConstraint
+        .text(AccountError::InMaintenance.to_string())
+        .of_type(ErrorType::Wait)
 }
 
 /// Fails if an account is in maintenance. The caller holds the lock of the name, and the writer of a new mark waits for that lock.

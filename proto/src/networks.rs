@@ -12,9 +12,16 @@ use serde::{Deserialize, Deserializer};
 /// An entry is neither an address nor a network. The error names that entry.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>, D::Error> {
     let parse = |text: &String| {
-        text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).map_err(|_| {
-            D::Error::custom(format!("{text:?} is neither an IP address nor a network such as 10.0.0.0/24"))
-        })
+        text.parse()
+            .or_else(|_| text.parse::<IpAddr>().map(IpNet::from))
+            .map_err(|_| {
+                D::Error::custom(format!(
+                    "{text:?} is neither an IP address nor a network such as 10.0.0.0/24"
+                ))
+            })
     };
-    Vec::<String>::deserialize(deserializer)?.iter().map(parse).collect()
+    Vec::<String>::deserialize(deserializer)?
+        .iter()
+        .map(parse)
+        .collect()
 }

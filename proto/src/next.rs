@@ -52,13 +52,26 @@ pub(crate) fn session(session: &mut Session, step: &mut Step<'_, Session>) {
     for effect in &mut step.out.effects {
         if let Effect::Route(stanza) = effect {
             stanza.steps = steps;
-            let to = stanza.to.as_ref().filter(|to| options.domain(to.domain().as_str()).is_some());
+            let to = stanza
+                .to
+                .as_ref()
+                .filter(|to| options.domain(to.domain().as_str()).is_some());
             orders.extend(to.filter(|to| to.node().is_some()).map(Jid::to_bare));
         }
     }
-    step.out.effects.extend(orders.into_iter().map(|to| Effect::Order(to, Order::Steps(steps))));
-    let sockets: Vec<_> = session.resources.iter().map(|resource| resource.socket).collect();
-    sockets.into_iter().for_each(|socket| step.socket(socket, ToSocket::Steps(steps)));
+    step.out.effects.extend(
+        orders
+            .into_iter()
+            .map(|to| Effect::Order(to, Order::Steps(steps))),
+    );
+    let sockets: Vec<_> = session
+        .resources
+        .iter()
+        .map(|resource| resource.socket)
+        .collect();
+    sockets
+        .into_iter()
+        .for_each(|socket| step.socket(socket, ToSocket::Steps(steps)));
 }
 
 /// After a step of a room.

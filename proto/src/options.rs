@@ -250,13 +250,16 @@ impl Access {
 
 impl std::fmt::Debug for Component {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Component").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("Component")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
     }
 }
 
 /// Whether `name` is the domain `other` or one of its subdomains.
 pub fn is_at_or_below(name: &str, other: &str) -> bool {
-    name.strip_suffix(other).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    name.strip_suffix(other)
+        .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 /// The kind of a remote domain. It is not hosted here, but can be reached.
@@ -346,12 +349,22 @@ impl Limits {
     /// The factor for the limits of an IP address: 20 in the shared networks, and otherwise 1.
     pub fn address_factor(&self, address: IpAddr) -> u64 {
         let address = address.to_canonical();
-        if self.shared_networks.iter().any(|network| network.contains(&address)) { 20 } else { 1 }
+        if self
+            .shared_networks
+            .iter()
+            .any(|network| network.contains(&address))
+        {
+            20
+        } else {
+            1
+        }
     }
 
     /// The limits that the XML reader applies.
     pub fn xml(&self) -> XmlLimits {
-        XmlLimits { stanza_bytes_max: self.stanza_bytes_max }
+        XmlLimits {
+            stanza_bytes_max: self.stanza_bytes_max,
+        }
     }
 
     /// Time from connecting to a bound or resumed session.
@@ -363,7 +376,9 @@ impl Limits {
 impl Options {
     /// The component with this domain name.
     pub fn component(&self, name: &str) -> Option<&Component> {
-        self.components.iter().find(|component| component.name == name)
+        self.components
+            .iter()
+            .find(|component| component.name == name)
     }
 
     /// The kind of a domain that is not hosted here, if it can be reached.
@@ -371,7 +386,8 @@ impl Options {
         if self.component(name).is_some() {
             return Some(RemoteKind::Component);
         }
-        (self.host(name).is_none() && self.federation.rules().reaches(name)).then_some(RemoteKind::Server)
+        (self.host(name).is_none() && self.federation.rules().reaches(name))
+            .then_some(RemoteKind::Server)
     }
 
     /// Whether an address belongs to another server.
@@ -392,7 +408,9 @@ impl Options {
     pub fn refusal(&self, domain: &str) -> StanzaError {
         match self.host(domain) {
             // RFC 6121 §8.5.1.
-            Some(_) => Condition::ServiceUnavailable.text("This address does not exist at this service."),
+            Some(_) => {
+                Condition::ServiceUnavailable.text("This address does not exist at this service.")
+            }
             None => self.federation.rules().refusal(domain),
         }
     }
@@ -405,7 +423,10 @@ mod tests {
     #[test]
     fn a_service_is_known_although_nobody_lives_there() {
         let refusal = |domain| crate::testing::options().refusal(domain).condition;
-        assert_eq!(refusal("pubsub.montague.lit"), Condition::ServiceUnavailable);
+        assert_eq!(
+            refusal("pubsub.montague.lit"),
+            Condition::ServiceUnavailable
+        );
         assert_eq!(refusal("mantua.lit"), Condition::RemoteServerNotFound);
     }
 }

@@ -128,13 +128,21 @@ pub struct Provider {
 
 impl std::fmt::Debug for Provider {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Provider").field("service", &self.service).finish_non_exhaustive()
+        formatter
+            .debug_struct("Provider")
+            .field("service", &self.service)
+            .finish_non_exhaustive()
     }
 }
 
 /// The settings of a hosted domain for a service, if it has any.
 pub fn provider(options: &Options, domain: &str, service: Service) -> Option<Arc<Provider>> {
-    options.domain(domain)?.push.iter().find(|provider| provider.service == service).cloned()
+    options
+        .domain(domain)?
+        .push
+        .iter()
+        .find(|provider| provider.service == service)
+        .cloned()
 }
 
 /// The address of an app at a service.
@@ -197,7 +205,11 @@ pub struct PushError {
 
 impl From<PushFailure> for PushError {
     fn from(reason: PushFailure) -> Self {
-        Self { reason, retry_seconds: 0, invalid_at: None }
+        Self {
+            reason,
+            retry_seconds: 0,
+            invalid_at: None,
+        }
     }
 }
 
@@ -211,9 +223,13 @@ impl PushError {
 impl DirectPush {
     /// The stanza that reports the outcome to the account. It comes from the account itself, so no block list drops it.
     pub fn response(&self, outcome: Result<(), PushError>) -> Stanza {
-        let failure = outcome.err().map(|error| serde_json::json!(error).to_string());
+        let failure = outcome
+            .err()
+            .map(|error| serde_json::json!(error).to_string());
         let failure = failure.map(|json| el("failure", ns::DIRECT_PUSH).text_of(json));
         let response = Stanza::iq(IqType::Result, &self.id, failure.as_ref());
-        response.with_from(self.account.clone()).with_to(self.account.clone())
+        response
+            .with_from(self.account.clone())
+            .with_to(self.account.clone())
     }
 }

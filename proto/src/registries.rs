@@ -35,7 +35,10 @@ pub struct Registries {
 impl Registries {
     /// Registries that contain only these domains.
     pub fn new(domains: Domains) -> Self {
-        Self { domains, ..Self::default() }
+        Self {
+            domains,
+            ..Self::default()
+        }
     }
 
     /// A number that rises with each change of the groups or the rules.
@@ -56,16 +59,24 @@ impl Registries {
 
     /// Whether a node has sent this request for its administration. Only such a request comes from a resource of a host.
     pub fn is_node_request(&self, iq: &Stanza) -> bool {
-        iq.is_request() && iq.from.as_ref().is_some_and(|from| from.is_full() && self.is_host_address(from))
+        iq.is_request()
+            && iq
+                .from
+                .as_ref()
+                .is_some_and(|from| from.is_full() && self.is_host_address(from))
     }
 
     /// The domain of this name.
     pub fn domain(&self, name: &str) -> Option<DomainRef> {
-        self.domains.find(name).and_then(|(domain, kind)| (kind == HostKind::Users).then_some(domain))
+        self.domains
+            .find(name)
+            .and_then(|(domain, kind)| (kind == HostKind::Users).then_some(domain))
     }
 
     /// The domain whose conference service has this name.
     pub fn conference(&self, name: &str) -> Option<DomainRef> {
-        self.domains.find(name).and_then(|(domain, kind)| (kind == HostKind::Rooms).then_some(domain))
+        self.domains
+            .find(name)
+            .and_then(|(domain, kind)| (kind == HostKind::Rooms).then_some(domain))
     }
 }

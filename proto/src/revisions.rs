@@ -105,7 +105,10 @@ impl Stored {
 impl Revision {
     /// A draft of this author.
     pub fn by(author: &str) -> Self {
-        Self { author: author.to_owned(), ..Self::default() }
+        Self {
+            author: author.to_owned(),
+            ..Self::default()
+        }
     }
 
     /// The values after this revision. The error names a key that no longer has its old value.
@@ -129,39 +132,72 @@ impl Revision {
         owner: &str,
         [old, new]: [Snapshot; 2],
     ) -> Result<Vec<Write>, AccountError> {
-        if self.undoes.is_some() && self.applied_to(old.clone()).map_err(AccountError::Domain)? != new {
-            return Err(AccountError::Domain("the settings have changed meanwhile".into()));
+        if self.undoes.is_some()
+            && self.applied_to(old.clone()).map_err(AccountError::Domain)? != new
+        {
+            return Err(AccountError::Domain(
+                "the settings have changed meanwhile".into(),
+            ));
         }
-        let changed = old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key));
-        self.values = changed.map(|key| (key.clone(), [&old, &new].map(|it| it.get(key).cloned()))).collect();
+        let changed = old
+            .keys()
+            .chain(new.keys())
+            .filter(|key| old.get(*key) != new.get(*key));
+        self.values = changed
+            .map(|key| (key.clone(), [&old, &new].map(|it| it.get(key).cloned())))
+            .collect();
         if self.values.is_empty() {
             return Ok(vec![]);
         }
-        let (kind, bytes_max) =
-            if self.is_tenant { (TENANT, TENANT_BYTES_MAX) } else { (OPERATOR, HISTORY_BYTES_MAX) };
+        let (kind, bytes_max) = if self.is_tenant {
+            (TENANT, TENANT_BYTES_MAX)
+        } else {
+            (OPERATOR, HISTORY_BYTES_MAX)
+        };
         let (mut kept, mut expired) = newest(host, owner, kind, bytes_max).await?;
-        let last = kept.first().and_then(|name| name.split(' ').nth(1)?.parse().ok()).unwrap_or(0);
+        let last = kept
+            .first()
+            .and_then(|name| name.split(' ').nth(1)?.parse().ok())
+            .unwrap_or(0);
         expired.extend(kept.drain(..).skip(REVISIONS_MAX - 1));
         (self.id, self.at) = (host.random(), host.now().0);
         self.number = next_number(host, last, self.id).await?;
         let name = format!("{kind}{:020} {}", self.number, REVISIONS.encode(self).len());
         let last = LAST_REVISIONS.set(CLUSTER, &format!("{kind}{owner}"), &self.number);
         let removals = expired.iter().map(|name| REVISIONS.remove(owner, name));
-        Ok([REVISIONS.set(owner, &name, self), last].into_iter().chain(removals).collect())
+        Ok([REVISIONS.set(owner, &name, self), last]
+            .into_iter()
+            .chain(removals)
+            .collect())
     }
 }
 
 /// Takes an unused number above `last`.
-pub async fn next_number(store: &(impl Store + ?Sized), last: u64, id: u64) -> Result<u64, StoreError> {
-    let next =
-        |old: Option<&(u64, u64)>| Ok(Some((old.map_or(0, |it| it.0).max(last).saturating_add(1), id)));
-    REVISION_NUMBER.update(store, CLUSTER, next).await.map(|taken| taken.unwrap_or_default().0)
+pub async fn next_number(
+    store: &(impl Store + ?Sized),
+    last: u64,
+    id: u64,
+) -> Result<u64, StoreError> {
+    let next = |old: Option<&(u64, u64)>| {
+        Ok(Some((
+            old.map_or(0, |it| it.0).max(last).saturating_add(1),
+            id,
+        )))
+    };
+    REVISION_NUMBER
+        .update(store, CLUSTER, next)
+        .await
+        .map(|taken| taken.unwrap_or_default().0)
 }
 
 /// Marks the numbers up to `last` as used. A backup can have revisions without the counter.
 pub async fn reserve(store: &(impl Store + ?Sized), last: u64) -> Result<(), StoreError> {
-    let raise = |old: Option<&(u64, u64)>| Ok((old.map_or(0, |it| it.0) < last).then_some((last, 0)));
-    REVISION_NUMBER.update(store, CLUSTER, raise).await.map(drop)
+    let raise =
+        |old: Option<&(u64, u64)>| Ok((old.map_or(0, |it| it.0) < last).then_some((last, 0)));
+    REVISION_NUMBER
+        .update(store, CLUSTER, raise)
+        .await
+        .map(drop)
 }
 
 /// The names of the newest revisions that fit into a size, and those of the others.
@@ -171,37 +207,74 @@ async fn newest(
     kind: &str,
     bytes_max: usize,
 ) -> Result<(Vec<String>, Vec<String>), StoreError> {
-    let (names, mut bytes) = (BTreeSet::from_iter(REVISIONS.all_names(owner).read(store).await?), 0_usize);
-    Ok(names.into_iter().rev().filter(|name| name.starts_with(kind)).partition(|name| {
-        bytes = bytes.saturating_add(name.rsplit(' ').next().and_then(|it| it.parse().ok()).unwrap_or(0));
-        bytes <= bytes_max
-    }))
+    let (names, mut bytes) = (
+        BTreeSet::from_iter(REVISIONS.all_names(owner).read(store).await?),
+        0_usize,
+    );
+    Ok(names
+        .into_iter()
+        .rev()
+        .filter(|name| name.starts_with(kind))
+        .partition(|name| {
+            bytes = bytes.saturating_add(
+                name.rsplit(' ')
+                    .next()
+                    .and_then(|it| it.parse().ok())
+                    .unwrap_or(0),
+            );
+            bytes <= bytes_max
+        }))
 }
 
 /// All revisions of a record owner.
 pub async fn of(store: &(impl Store + ?Sized), owner: &str) -> Result<Vec<Revision>, StoreError> {
-    Ok(REVISIONS.all(owner).read(store).await?.into_iter().map(|(_, revision)| revision).collect())
+    Ok(REVISIONS
+        .all(owner)
+        .read(store)
+        .await?
+        .into_iter()
+        .map(|(_, revision)| revision)
+        .collect())
 }
 
 /// The revisions of the cluster and of the domains that changed last. Those of operators are complete above the returned number.
 pub async fn overview(store: &(impl Store + ?Sized)) -> Result<(Vec<Revision>, u64), StoreError> {
-    let (mut all, mut last) = (of(store, CLUSTER).await?, LAST_REVISIONS.all(CLUSTER).read(store).await?);
+    let (mut all, mut last) = (
+        of(store, CLUSTER).await?,
+        LAST_REVISIONS.all(CLUSTER).read(store).await?,
+    );
     last.sort_by_key(|(_, number)| Reverse(*number));
     let domains = |kind: &'static str| {
-        last.iter().filter_map(move |it| Some((it.0.strip_prefix(kind)?, it.1))).filter(|it| it.0 != CLUSTER)
+        last.iter()
+            .filter_map(move |it| Some((it.0.strip_prefix(kind)?, it.1)))
+            .filter(|it| it.0 != CLUSTER)
     };
     for (kind, bytes_max) in [(OPERATOR, usize::MAX), (TENANT, LISTED_BYTES_MAX)] {
         for (domain, _) in domains(kind).take(LISTED_DOMAINS_MAX) {
             let (names, _) = newest(store, domain, kind, bytes_max).await?;
-            all.extend(REVISIONS.get_many(domain, names).read(store).await?.into_iter().map(|it| it.1));
+            all.extend(
+                REVISIONS
+                    .get_many(domain, names)
+                    .read(store)
+                    .await?
+                    .into_iter()
+                    .map(|it| it.1),
+            );
         }
     }
-    Ok((all, domains(OPERATOR).nth(LISTED_DOMAINS_MAX).map_or(0, |(_, number)| number)))
+    Ok((
+        all,
+        domains(OPERATOR)
+            .nth(LISTED_DOMAINS_MAX)
+            .map_or(0, |(_, number)| number),
+    ))
 }
 
 /// The writes that remove an erased domain from the [`overview`].
 pub fn forget(domain: &str) -> Vec<Write> {
-    [OPERATOR, TENANT].map(|kind| LAST_REVISIONS.remove(CLUSTER, &format!("{kind}{domain}"))).into()
+    [OPERATOR, TENANT]
+        .map(|kind| LAST_REVISIONS.remove(CLUSTER, &format!("{kind}{domain}")))
+        .into()
 }
 
 #[cfg(test)]
@@ -214,14 +287,26 @@ mod tests {
     fn a_tenant_keeps_a_smaller_history_and_displaces_no_revision_of_an_operator() {
         let mut world = World::new(options());
         let host = world.host();
-        let large = Snapshot::from([("key".to_owned(), Stored::Plain("x".repeat(100 << 10).into()))]);
+        let large = Snapshot::from([(
+            "key".to_owned(),
+            Stored::Plain("x".repeat(100 << 10).into()),
+        )]);
         for is_tenant in [[false; 10], [true; 10]].concat() {
-            let mut draft = Revision { is_tenant, ..Revision::by("test") };
-            let writes = finish(draft.writes(&host, "a.test", [Snapshot::new(), large.clone()])).unwrap();
+            let mut draft = Revision {
+                is_tenant,
+                ..Revision::by("test")
+            };
+            let writes =
+                finish(draft.writes(&host, "a.test", [Snapshot::new(), large.clone()])).unwrap();
             finish(Store::write(&host, writes)).unwrap();
         }
         // The tenant keeps its last revision, and the five earlier ones that fit into 512 KiB.
-        let kept = BTreeSet::from_iter(finish(of(&host, "a.test")).unwrap().iter().map(|it| it.number));
+        let kept = BTreeSet::from_iter(
+            finish(of(&host, "a.test"))
+                .unwrap()
+                .iter()
+                .map(|it| it.number),
+        );
         assert_eq!(kept, (1..=10).chain(15..=20).collect::<BTreeSet<u64>>());
     }
 }

@@ -83,7 +83,11 @@ pub struct OnlineUsers {
 impl OnlineUsers {
     /// Counts an account.
     pub fn add(&mut self, account: &str, is_active: bool) {
-        *(if is_active { &mut self.active } else { &mut self.idle }) += 1;
+        *(if is_active {
+            &mut self.active
+        } else {
+            &mut self.idle
+        }) += 1;
         if self.accounts.len() < LIST_MAX {
             self.accounts.push((account.to_owned(), is_active));
         }
@@ -107,7 +111,9 @@ impl Settings {
     pub fn forbids(&self, jid: &Jid) -> bool {
         let bare = jid.to_bare();
         let is_in = |list: &BTreeSet<String>| {
-            [jid.as_str(), bare.as_str(), jid.domain().as_str()].iter().any(|name| list.contains(*name))
+            [jid.as_str(), bare.as_str(), jid.domain().as_str()]
+                .iter()
+                .any(|name| list.contains(*name))
         };
         let has_allowed = !self.allowed.is_empty() || self.damaged.contains("allowed");
         self.blocks_all() || is_in(&self.blocked) || (has_allowed && !is_in(&self.allowed))
@@ -146,7 +152,8 @@ struct DomainEntry {
 fn decode(domain: &str, name: &str, json: &[u8]) -> Option<Value> {
     let is_address = |text: &String| jid::untrusted(|| Jid::stored(text)).is_ok();
     let fits = |value: &Value| {
-        Settings::deserialize(json!({ name: value })).is_ok_and(|it| it.blocked.iter().all(is_address))
+        Settings::deserialize(json!({ name: value }))
+            .is_ok_and(|it| it.blocked.iter().all(is_address))
     };
     let value = serde_json::from_slice(json).ok().filter(fits);
     if value.is_none() {
@@ -160,7 +167,10 @@ impl LiveSettings {
     pub fn for_domain(&self, domain: &str) -> Arc<Settings> {
         static NONE: LazyLock<Arc<Settings>> = LazyLock::new(Arc::default);
         let domains = self.0.domains.read();
-        domains.get(domain).map_or(&*NONE, |known| &known.settings).clone()
+        domains
+            .get(domain)
+            .map_or(&*NONE, |known| &known.settings)
+            .clone()
     }
 
     /// Whether any domain has a list of addresses.
@@ -170,13 +180,16 @@ impl LiveSettings {
 
     /// Whether a command has made this account an administrator of the domain.
     pub(crate) fn is_admin(&self, domain: &str, account: &str) -> bool {
-        self.0.with_admins.load(Ordering::Relaxed) > 0 && self.for_domain(domain).admins.contains(account)
+        self.0.with_admins.load(Ordering::Relaxed) > 0
+            && self.for_domain(domain).admins.contains(account)
     }
 
     /// The domains of which a command has made this account an administrator, sorted.
     pub(crate) fn administered_by(&self, account: &str) -> BTreeSet<Box<str>> {
         let domains = self.0.domains.read();
-        let found = domains.iter().filter(|(_, known)| known.settings.admins.contains(account));
+        let found = domains
+            .iter()
+            .filter(|(_, known)| known.settings.admins.contains(account));
         found.map(|(name, _)| name.clone()).collect()
     }
 
@@ -196,9 +209,12 @@ impl LiveSettings {
         self.update(domain, |known| {
             known.revision += 1;
             let old = known.fields.remove(name).flatten();
-            known
-                .fields
-                .extend(json.map(|json| (name.to_owned(), decode(domain, name, json.as_bytes()).or(old))));
+            known.fields.extend(json.map(|json| {
+                (
+                    name.to_owned(),
+                    decode(domain, name, json.as_bytes()).or(old),
+                )
+            }));
         });
     }
 
@@ -224,16 +240,28 @@ impl LiveSettings {
         let known = domains.entry(domain.into()).or_default();
         let before = known.settings.clone();
         change(known);
-        let fields = known.fields.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
-        let damaged = known.fields.iter().filter(|(_, value)| value.is_none()).map(|(name, _)| name.clone());
+        let fields = known
+            .fields
+            .iter()
+            .filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
+        let damaged = known
+            .fields
+            .iter()
+            .filter(|(_, value)| value.is_none())
+            .map(|(name, _)| name.clone());
         let intact = serde_json::from_value(Value::Object(fields.collect())).unwrap_or_default();
-        known.settings = Arc::new(Settings { damaged: damaged.collect(), ..intact });
+        known.settings = Arc::new(Settings {
+            damaged: damaged.collect(),
+            ..intact
+        });
         let recount = |count: &AtomicUsize, has: fn(&Settings) -> bool| {
             count.fetch_add(has(&known.settings).into(), Ordering::Relaxed);
             count.fetch_sub(has(&before).into(), Ordering::Relaxed);
         };
         recount(&self.0.with_lists, |it| {
-            [&it.blocked, &it.allowed, &it.damaged].iter().any(|set| !set.is_empty())
+            [&it.blocked, &it.allowed, &it.damaged]
+                .iter()
+                .any(|set| !set.is_empty())
         });
         recount(&self.0.with_admins, |settings| !settings.admins.is_empty());
         if known.revision == 0 && known.fields.is_empty() {
@@ -251,11 +279,20 @@ mod tests {
         let live = LiveSettings::default();
         let forbidden = |json: &str| {
             live.replace("capulet.lit", 0, vec![("blocked".into(), json.into())]);
-            ["d.e", "f.g"].map(|name| live.for_domain("capulet.lit").forbids(&Jid::new(name).unwrap()))
+            ["d.e", "f.g"].map(|name| {
+                live.for_domain("capulet.lit")
+                    .forbids(&Jid::new(name).unwrap())
+            })
         };
-        assert_eq!(["7", r#"["d.e"]"#, "["].map(forbidden), [[true, true], [true, false], [true, false]]);
+        assert_eq!(
+            ["7", r#"["d.e"]"#, "["].map(forbidden),
+            [[true, true], [true, false], [true, false]]
+        );
         live.set("capulet.lit", "allowed", Some("["));
-        assert!(live.for_domain("capulet.lit").forbids(&Jid::new("f.g").unwrap()));
+        assert!(
+            live.for_domain("capulet.lit")
+                .forbids(&Jid::new("f.g").unwrap())
+        );
     }
 
     #[test]
@@ -272,13 +309,23 @@ mod tests {
     #[test]
     fn lists_hold_for_addresses_accounts_and_domains() {
         let live = LiveSettings::default();
-        assert!(!live.has_lists() && !live.for_domain("capulet.lit").forbids(&Jid::new("a@b.c").unwrap()));
+        assert!(
+            !live.has_lists()
+                && !live
+                    .for_domain("capulet.lit")
+                    .forbids(&Jid::new("a@b.c").unwrap())
+        );
         live.set("capulet.lit", "blocked", Some(r#"["tybalt@b.c","d.e"]"#));
         live.set("capulet.lit", "motd", Some(r#"{"text":"Hello","since":5}"#));
         let settings = live.for_domain("capulet.lit");
         let forbids = |settings: &Settings, jid| settings.forbids(&Jid::new(jid).unwrap());
-        assert!(live.has_lists() && forbids(&settings, "tybalt@b.c/x") && forbids(&settings, "x@d.e"));
-        assert!(!forbids(&settings, "juliet@b.c") && !forbids(&live.for_domain("montague.lit"), "x@d.e"));
+        assert!(
+            live.has_lists() && forbids(&settings, "tybalt@b.c/x") && forbids(&settings, "x@d.e")
+        );
+        assert!(
+            !forbids(&settings, "juliet@b.c")
+                && !forbids(&live.for_domain("montague.lit"), "x@d.e")
+        );
         live.set("capulet.lit", "blocked", None);
         assert!(!live.has_lists() && live.for_domain("capulet.lit").motd.is_some());
         live.set("capulet.lit", "allowed", Some(r#"["b.c"]"#));
@@ -290,8 +337,16 @@ mod tests {
 
     #[test]
     fn the_counts_of_another_site_cannot_overflow() {
-        let mut users = OnlineUsers { active: 1, idle: 1, ..OnlineUsers::default() };
-        users.merge(OnlineUsers { active: u64::MAX, idle: u64::MAX, ..OnlineUsers::default() });
+        let mut users = OnlineUsers {
+            active: 1,
+            idle: 1,
+            ..OnlineUsers::default()
+        };
+        users.merge(OnlineUsers {
+            active: u64::MAX,
+            idle: u64::MAX,
+            ..OnlineUsers::default()
+        });
         assert_eq!([users.active, users.idle, users.total()], [u64::MAX; 3]);
     }
 }

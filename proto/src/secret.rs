@@ -49,5 +49,9 @@ impl<T> fmt::Debug for LiveSecret<T> {
 
 /// Derives the key for one purpose from the server secret.
 pub fn derive(server_secret: &[u8], purpose: &str) -> [u8; 32] {
-    Sha256::new().chain_update(format!("muster {purpose} ")).chain_update(server_secret).finalize().into()
+    Sha256::new()
+        .chain_update(format!("muster {purpose} "))
+        .chain_update(server_secret)
+        .finalize()
+        .into()
 }

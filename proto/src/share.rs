@@ -25,13 +25,23 @@ impl<'a> Share<'a> {
     /// The share of a bare address. Guests and other servers can invent addresses, so each of the two counts as one domain.
     pub fn of(address: &'a str, options: &Options) -> Self {
         let (name, host) = address.split_once('@').unwrap_or(("", address));
-        let is_random = name.bytes().rev().take_while(u8::is_ascii_hexdigit).count() >= GUEST_DIGITS;
+        let is_random =
+            name.bytes().rev().take_while(u8::is_ascii_hexdigit).count() >= GUEST_DIGITS;
         if is_random && options.domain(host).is_some_and(|domain| domain.anonymous) {
-            Self { domain: GUESTS, account: address }
+            Self {
+                domain: GUESTS,
+                account: address,
+            }
         } else if options.host(host).is_some() || options.component(host).is_some() {
-            Self { domain: host, account: address }
+            Self {
+                domain: host,
+                account: address,
+            }
         } else {
-            Self { domain: OTHER_SERVERS, account: parent_domain(host) }
+            Self {
+                domain: OTHER_SERVERS,
+                account: parent_domain(host),
+            }
         }
     }
 }
@@ -39,6 +49,9 @@ impl<'a> Share<'a> {
 /// Work that belongs to no known account of the domain.
 impl<'a> From<&'a str> for Share<'a> {
     fn from(domain: &'a str) -> Self {
-        Self { domain, account: "" }
+        Self {
+            domain,
+            account: "",
+        }
     }
 }

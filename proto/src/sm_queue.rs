@@ -147,7 +147,8 @@ impl SmQueue {
 
     /// The number of the last acknowledged stanza.
     pub fn acked(&self) -> u32 {
-        self.sent.wrapping_sub(u32::try_from(self.queue.len()).unwrap_or(u32::MAX))
+        self.sent
+            .wrapping_sub(u32::try_from(self.queue.len()).unwrap_or(u32::MAX))
     }
 
     /// The number of queued stanzas that an acknowledgement of `h` covers. Numbers wrap at 2^32, so a number less than
@@ -167,12 +168,18 @@ impl SmQueue {
     /// Whether a failover may lose a client's acknowledgement of the oldest `count` stanzas. The connection or the resumption
     /// repeats it. If the client never returns, no other client must get these stanzas.
     pub(crate) fn may_lose_ack(&self, count: usize) -> bool {
-        self.queue.iter().take(count).all(UnackedStanza::ends_with_session)
+        self.queue
+            .iter()
+            .take(count)
+            .all(UnackedStanza::ends_with_session)
     }
 
     /// Records that the stanzas of the client up to `number` are handled.
     pub(crate) fn set_inbound_handled(&mut self, number: u32) {
-        debug_assert!(!is_ahead(self.inbound_handled, number), "no acknowledgement is undone");
+        debug_assert!(
+            !is_ahead(self.inbound_handled, number),
+            "no acknowledgement is undone"
+        );
         self.inbound_handled = number;
         self.pending.last.take_if(|last| *last == number);
     }
@@ -190,23 +197,34 @@ impl SmQueue {
             self.sent = h;
             self.queue.len()
         });
-        let AckResult { mut copy_groups, mut offline_id } = AckResult::default();
+        let AckResult {
+            mut copy_groups,
+            mut offline_id,
+        } = AckResult::default();
         for queued in self.queue.drain(..count) {
             self.bytes = self.bytes.saturating_sub(queued.stanza.bytes());
             offline_id = offline_id.max(queued.offline_id);
-            copy_groups
-                .extend(Some(queued.copy_group).filter(|share| *share != 0 && *share != DELIVERED_ELSEWHERE));
+            copy_groups.extend(
+                Some(queued.copy_group)
+                    .filter(|share| *share != 0 && *share != DELIVERED_ELSEWHERE),
+            );
         }
         // A client that acknowledged many stanzas at once will soon have many again, so the queue keeps its capacity.
         if self.queue.is_empty() && count <= CAPACITY_MIN {
             self.queue.shrink_to(CAPACITY_MIN);
         }
-        AckResult { copy_groups, offline_id }
+        AckResult {
+            copy_groups,
+            offline_id,
+        }
     }
 
     /// Resumes with a client that has handled stanzas up to `h`.
     pub(crate) fn resume(&mut self, h: u32) -> AckResult {
-        debug_assert!(!is_ahead(self.acked(), h), "a resumption undoes no acknowledgement");
+        debug_assert!(
+            !is_ahead(self.acked(), h),
+            "a resumption undoes no acknowledgement"
+        );
         let has = self.trim(h);
         (self.detached, self.pending.is_repeat_requested) = (None, false);
         has
@@ -239,7 +257,9 @@ impl SmQueue {
 
     /// Whether stanzas are missing before an event. `earlier` is the number of the stanza before it, if the event tells it.
     pub fn has_gap(&self, earlier: Option<u32>) -> bool {
-        earlier.map_or(self.pending.is_repeat_requested, |earlier| is_ahead(earlier, self.received()))
+        earlier.map_or(self.pending.is_repeat_requested, |earlier| {
+            is_ahead(earlier, self.received())
+        })
     }
 
     /// Whether this is the next stanza. A repeated stanza is not handled again. After a gap no stanza is handled, and
@@ -253,7 +273,10 @@ impl SmQueue {
         let next = self.received().wrapping_add(1);
         if number == next {
             // The stanza is noted before it is handled: if it causes a panic, it is not repeated.
-            self.pending = PendingInbound { last: Some(number), is_repeat_requested: false };
+            self.pending = PendingInbound {
+                last: Some(number),
+                is_repeat_requested: false,
+            };
         } else if is_ahead(number, next) && !self.pending.is_repeat_requested {
             self.request_repeat(socket, step);
         }
@@ -261,7 +284,12 @@ impl SmQueue {
     }
 
     /// Answers a request for an acknowledgement. The connection has read `number` stanzas.
-    pub(crate) fn acknowledge<M: Machine>(&mut self, number: u32, socket: SocketId, step: &mut Step<'_, M>) {
+    pub(crate) fn acknowledge<M: Machine>(
+        &mut self,
+        number: u32,
+        socket: SocketId,
+        step: &mut Step<'_, M>,
+    ) {
         step.socket(socket, ToSocket::Ack(self.inbound_handled));
         if is_ahead(number, self.received()) {
             // The former request for a repetition may have been lost.
@@ -283,9 +311,17 @@ impl SmQueue {
 /// Stanzas to the peer.
 impl SmQueue {
     /// Sends the next stanza to the connection, if there is one. The caller then commits it to the queue.
-    pub(crate) fn send<M: Machine>(&self, stanza: &Stanza, socket: SocketId, step: &mut Step<'_, M>) {
+    pub(crate) fn send<M: Machine>(
+        &self,
+        stanza: &Stanza,
+        socket: SocketId,
+        step: &mut Step<'_, M>,
+    ) {
         if self.is_attached() {
-            step.socket(socket, ToSocket::SmStanza(self.sent.wrapping_add(1), stanza.clone()));
+            step.socket(
+                socket,
+                ToSocket::SmStanza(self.sent.wrapping_add(1), stanza.clone()),
+            );
         }
     }
 
@@ -297,8 +333,13 @@ impl SmQueue {
         stanza: impl Fn(&UnackedStanza) -> Stanza,
         step: &mut Step<'_, M>,
     ) {
-        let resumption =
-            Resumption { sid, jid, handled: self.inbound_handled, sent: self.acked(), bytes: self.bytes };
+        let resumption = Resumption {
+            sid,
+            jid,
+            handled: self.inbound_handled,
+            sent: self.acked(),
+            bytes: self.bytes,
+        };
         step.socket(socket, ToSocket::Resumed(Box::new(resumption)));
         self.resend(self.acked(), socket, stanza, step);
     }
@@ -311,7 +352,8 @@ impl SmQueue {
         step: &mut Step<'_, M>,
     ) -> bool {
         // Without a number, the answer to the request for management is still on its way.
-        let continues = self.is_attached() && wrote.is_none_or(|wrote| self.newly_acked(wrote).is_ok());
+        let continues =
+            self.is_attached() && wrote.is_none_or(|wrote| self.newly_acked(wrote).is_ok());
         if let Some(wrote) = wrote.filter(|_| continues) {
             self.resend(wrote, socket, |queued| queued.stanza.clone(), step);
         }
@@ -337,7 +379,12 @@ impl SmQueue {
 
     /// Whether the queue exceeds its limits. A disconnected peer is allowed `count` more stanzas, and a disconnected or
     /// stalled peer `bytes` more bytes. See [`bytes_max`].
-    pub(crate) fn overflows(&self, bytes_max: usize, (count, bytes): (usize, usize), env: &Env<'_>) -> bool {
+    pub(crate) fn overflows(
+        &self,
+        bytes_max: usize,
+        (count, bytes): (usize, usize),
+        env: &Env<'_>,
+    ) -> bool {
         let count_max = env.options.limits.resume_queue_max;
         let is_long = match self.missed() {
             Some(missed) => missed.saturating_sub(count) > count_max,
@@ -356,7 +403,12 @@ impl SmQueue {
 /// The bytes that each queue may hold without a connection, in an entity with this number of queues.
 pub(crate) fn bytes_max(queues: usize, limits: &Limits) -> usize {
     match queues > QUEUES_WITH_OWN_LIMIT {
-        true => limits.resume_queue_bytes_max.saturating_mul(QUEUES_WITH_OWN_LIMIT) / queues,
+        true => {
+            limits
+                .resume_queue_bytes_max
+                .saturating_mul(QUEUES_WITH_OWN_LIMIT)
+                / queues
+        }
         false => limits.resume_queue_bytes_max,
     }
 }
@@ -369,7 +421,10 @@ pub(crate) fn interruption() -> ToSocket {
 
 /// Ends a connection whose queue exceeds its limits.
 pub(crate) fn overflow() -> ToSocket {
-    ToSocket::End(StreamError::with_text(StreamCondition::PolicyViolation, "too many unacknowledged stanzas"))
+    ToSocket::End(StreamError::with_text(
+        StreamCondition::PolicyViolation,
+        "too many unacknowledged stanzas",
+    ))
 }
 
 /// Whether a number is higher than another; numbers wrap at 2^32.
@@ -383,10 +438,18 @@ mod tests {
     use crate::stanza::{IqType, PresenceType};
 
     fn managed(sent: u32, queued: usize) -> SmQueue {
-        let mut managed = SmQueue { sent, ..SmQueue::default() };
+        let mut managed = SmQueue {
+            sent,
+            ..SmQueue::default()
+        };
         for _ in 0..queued {
             let stanza = Stanza::message(MessageType::Chat);
-            managed.push(UnackedStanza { stanza, at: ClusterTime(1), copy_group: 0, offline_id: 0 });
+            managed.push(UnackedStanza {
+                stanza,
+                at: ClusterTime(1),
+                copy_group: 0,
+                offline_id: 0,
+            });
         }
         managed
     }
@@ -395,9 +458,19 @@ mod tests {
     fn an_acknowledgement_counts_from_what_is_known() {
         let managed = managed(7, 3);
         assert_eq!((managed.acked(), managed.sent), (7, 10));
-        assert_eq!([7, 8, 10].map(|h| managed.newly_acked(h)), [Ok(0), Ok(1), Ok(3)]);
-        assert_eq!([0, 6].map(|h| managed.newly_acked(h)), [Ok(0), Ok(0)], "old news");
-        assert_eq!([11, 1_000_000].map(|h| managed.newly_acked(h)), [Err(AckTooHigh), Err(AckTooHigh)]);
+        assert_eq!(
+            [7, 8, 10].map(|h| managed.newly_acked(h)),
+            [Ok(0), Ok(1), Ok(3)]
+        );
+        assert_eq!(
+            [0, 6].map(|h| managed.newly_acked(h)),
+            [Ok(0), Ok(0)],
+            "old news"
+        );
+        assert_eq!(
+            [11, 1_000_000].map(|h| managed.newly_acked(h)),
+            [Err(AckTooHigh), Err(AckTooHigh)]
+        );
     }
 
     #[test]
@@ -405,15 +478,24 @@ mod tests {
         let is_deferrable = |kinds: &[Kind], offline_id: u64, count: usize| {
             let mut managed = SmQueue::default();
             for stanza in kinds.iter().copied().map(Stanza::new) {
-                managed.push(UnackedStanza { stanza, at: ClusterTime(1), copy_group: 0, offline_id });
+                managed.push(UnackedStanza {
+                    stanza,
+                    at: ClusterTime(1),
+                    copy_group: 0,
+                    offline_id,
+                });
             }
             managed.may_lose_ack(count)
         };
-        let (presence, room) =
-            (Kind::Presence(PresenceType::Available), Kind::Message(MessageType::Groupchat));
-        for kept in
-            [Kind::Message(MessageType::Chat), Kind::Message(MessageType::Error), Kind::Iq(IqType::Get)]
-        {
+        let (presence, room) = (
+            Kind::Presence(PresenceType::Available),
+            Kind::Message(MessageType::Groupchat),
+        );
+        for kept in [
+            Kind::Message(MessageType::Chat),
+            Kind::Message(MessageType::Error),
+            Kind::Iq(IqType::Get),
+        ] {
             let kinds = [presence, room, Kind::Iq(IqType::Result), kept];
             assert!(is_deferrable(&kinds, 0, 3) && !is_deferrable(&kinds, 0, 4));
         }
@@ -424,7 +506,10 @@ mod tests {
     fn numbers_go_round() {
         let mut managed = managed(u32::MAX - 1, 4);
         assert_eq!((managed.acked(), managed.sent), (u32::MAX - 1, 2));
-        assert_eq!([u32::MAX, 0, 2].map(|h| managed.newly_acked(h)), [Ok(1), Ok(2), Ok(4)]);
+        assert_eq!(
+            [u32::MAX, 0, 2].map(|h| managed.newly_acked(h)),
+            [Ok(1), Ok(2), Ok(4)]
+        );
         assert_eq!(managed.newly_acked(3), Err(AckTooHigh));
         managed.trim(1);
         assert_eq!((managed.queue.len(), managed.acked()), (1, 1));

@@ -29,7 +29,10 @@ impl<K: Ord, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.0.binary_search_by(|entry| entry.0.borrow().cmp(key)).ok().map(|index| &self.0[index].1)
+        self.0
+            .binary_search_by(|entry| entry.0.borrow().cmp(key))
+            .ok()
+            .map(|index| &self.0[index].1)
     }
 
     /// Returns the replaced value.
@@ -53,7 +56,9 @@ impl<K: Ord, V> SortedMap<K, V> {
 
     /// Removes the values of the selected keys, while the result is iterated.
     pub fn extract_if(&mut self, is_selected: impl Fn(&K) -> bool) -> impl Iterator<Item = V> {
-        self.0.extract_if(.., move |(key, _)| is_selected(key)).map(|(_, value)| value)
+        self.0
+            .extract_if(.., move |(key, _)| is_selected(key))
+            .map(|(_, value)| value)
     }
 
     fn index_of(&self, key: &K) -> Result<usize, usize> {
@@ -103,12 +108,18 @@ mod tests {
             assert_eq!(map.get(&key), tree.get(&key));
             assert_eq!(map.after(Some(&key)).len(), tree.range(key + 1..).count());
         }
-        assert_eq!(serde_json::to_string(&map).unwrap(), serde_json::to_string(&tree).unwrap());
+        assert_eq!(
+            serde_json::to_string(&map).unwrap(),
+            serde_json::to_string(&tree).unwrap()
+        );
     }
 
     #[test]
     fn a_decoded_map_is_sorted_and_has_no_spare_capacity() {
         let map: SortedMap<u32, u32> = serde_json::from_str(r#"{"2":0,"1":0,"2":5}"#).unwrap();
-        assert_eq!((map.after(None), map.0.capacity()), (&[(1, 0), (2, 5)][..], 2));
+        assert_eq!(
+            (map.after(None), map.0.capacity()),
+            (&[(1, 0), (2, 5)][..], 2)
+        );
     }
 }

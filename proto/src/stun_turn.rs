@@ -13,7 +13,10 @@ pub struct CallServers {
 
 impl std::fmt::Debug for CallServers {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("CallServers").field("servers", &self.servers).finish_non_exhaustive()
+        formatter
+            .debug_struct("CallServers")
+            .field("servers", &self.servers)
+            .finish_non_exhaustive()
     }
 }
 
@@ -45,14 +48,27 @@ impl CallServer {
             None => (rest, transport),
         };
         // The colons of an IPv6 address are inside brackets.
-        let (host, port) = match address.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {
+        let (host, port) = match address
+            .rsplit_once(':')
+            .filter(|(_, port)| !port.ends_with(']'))
+        {
             Some((host, port)) => (host, port.parse().ok()?),
             None => (address, port),
         };
-        let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        let host = host
+            .strip_prefix('[')
+            .and_then(|host| host.strip_suffix(']'))
+            .unwrap_or(host);
         let is_host = !host.is_empty()
-            && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".:-".contains(&byte));
-        is_host.then(|| Self { kind: kind.into(), host: host.into(), port, transport: transport.into() })
+            && host
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b".:-".contains(&byte));
+        is_host.then(|| Self {
+            kind: kind.into(),
+            host: host.into(),
+            port,
+            transport: transport.into(),
+        })
     }
 
     /// Whether the server relays data, and so needs credentials.
@@ -68,11 +84,18 @@ mod tests {
     #[test]
     fn a_uri_names_a_server() {
         let read = |uri: &str| {
-            CallServer::parse(uri).map(|it| format!("{} {} {} {}", it.kind, it.host, it.port, it.transport))
+            CallServer::parse(uri)
+                .map(|it| format!("{} {} {} {}", it.kind, it.host, it.port, it.transport))
         };
         for (uri, expected) in [
-            ("stun:stun.example.org", Some("stun stun.example.org 3478 udp")),
-            ("turns:example.org:443?transport=tcp", Some("turns example.org 443 tcp")),
+            (
+                "stun:stun.example.org",
+                Some("stun stun.example.org 3478 udp"),
+            ),
+            (
+                "turns:example.org:443?transport=tcp",
+                Some("turns example.org 443 tcp"),
+            ),
             ("turn:[2001:db8::1]", Some("turn 2001:db8::1 3478 udp")),
             ("turn:[2001:db8::1]:99", Some("turn 2001:db8::1 99 udp")),
             ("https://example.org", None),

@@ -22,14 +22,17 @@ pub struct TokenBucket {
 
 #[inline]
 fn micros(time: Duration) -> u64 {
-    time.as_secs().saturating_mul(1_000_000).saturating_add(time.subsec_micros().into())
+    time.as_secs()
+        .saturating_mul(1_000_000)
+        .saturating_add(time.subsec_micros().into())
 }
 
 impl Rate {
     /// The refill time for `tokens`, in microseconds.
     #[inline]
     fn micros(&self, tokens: u64) -> u64 {
-        let micros = u128::from(micros(self.period)) * u128::from(tokens) / u128::from(self.tokens.max(1));
+        let micros =
+            u128::from(micros(self.period)) * u128::from(tokens) / u128::from(self.tokens.max(1));
         u64::try_from(micros).unwrap_or(u64::MAX)
     }
 }
@@ -40,13 +43,20 @@ impl TokenBucket {
     #[inline]
     pub fn wait_time(&self, tokens: u64, rate: &Rate, now: Duration) -> Duration {
         let spare = micros(rate.period).saturating_sub(rate.micros(tokens));
-        Duration::from_micros(self.full_at.saturating_sub(micros(now)).saturating_sub(spare))
+        Duration::from_micros(
+            self.full_at
+                .saturating_sub(micros(now))
+                .saturating_sub(spare),
+        )
     }
 
     /// Takes `tokens`, even if the bucket goes into debt.
     #[inline]
     pub fn charge(&mut self, tokens: u64, rate: &Rate, now: Duration) {
-        self.full_at = self.full_at.max(micros(now)).saturating_add(rate.micros(tokens));
+        self.full_at = self
+            .full_at
+            .max(micros(now))
+            .saturating_add(rate.micros(tokens));
     }
 
     /// Takes `tokens` if they are available now.
@@ -79,7 +89,10 @@ impl TokenBucket {
 mod tests {
     use super::*;
 
-    const RATE: Rate = Rate { tokens: 10, period: Duration::from_secs(60) };
+    const RATE: Rate = Rate {
+        tokens: 10,
+        period: Duration::from_secs(60),
+    };
 
     #[test]
     fn a_bucket_gives_what_it_holds_and_then_what_comes_back() {

@@ -6,7 +6,9 @@
 use jid::Jid;
 pub use muster_store::QueueState;
 
-use crate::stanza::{Condition, ErrorType, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError};
+use crate::stanza::{
+    Condition, ErrorType, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError,
+};
 
 /// The bytes of two bare addresses that form a key in the store. An index of PostgreSQL takes 2,704.
 const PAIR_BYTES_MAX: usize = 2_600;
@@ -23,9 +25,16 @@ pub(crate) fn check(
         record_refusal();
         return Err(refusal());
     }
-    let bare_bytes = |jid: &Jid| jid.as_str().len() - jid.resource().map_or(0, |name| name.as_str().len());
+    let bare_bytes =
+        |jid: &Jid| jid.as_str().len() - jid.resource().map_or(0, |name| name.as_str().len());
     if matches!(stanza.kind, Kind::Presence(_))
-        && stanza.from.iter().chain(&stanza.to).map(bare_bytes).sum::<usize>() > PAIR_BYTES_MAX
+        && stanza
+            .from
+            .iter()
+            .chain(&stanza.to)
+            .map(bare_bytes)
+            .sum::<usize>()
+            > PAIR_BYTES_MAX
     {
         return Err(Condition::PolicyViolation.text("This address is too long."));
     }
@@ -37,7 +46,9 @@ pub(crate) fn refuses(queue: QueueState, stanza: &Stanza) -> bool {
     match stanza.kind {
         _ if queue < QueueState::Full => false,
         Kind::Message(kind) => kind != MessageType::Error && !stanza.facts.only_chat_state(),
-        Kind::Presence(PresenceType::Unavailable | PresenceType::Error | PresenceType::Probe) => false,
+        Kind::Presence(PresenceType::Unavailable | PresenceType::Error | PresenceType::Probe) => {
+            false
+        }
         Kind::Presence(_) | Kind::Iq(IqType::Set) => queue == QueueState::Overfull,
         Kind::Iq(_) => false,
     }
@@ -46,5 +57,7 @@ pub(crate) fn refuses(queue: QueueState, stanza: &Stanza) -> bool {
 /// The error for a refused stanza (RFC 6120 §8.3.3.18).
 pub(crate) fn refusal() -> StanzaError {
     let text = "This was not sent, because the server cannot save it now. Please try again later.";
-    Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait)
+    Condition::ResourceConstraint
+        .text(text)
+        .of_type(ErrorType::Wait)
 }

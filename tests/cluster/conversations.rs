@@ -17,12 +17,22 @@ fn write(author: &Player, to: &str, kind: &str, count: usize, reader: &Player) {
             "<message to='{to}' type='{kind}' id='{kind}{number}'><body>{number}</body></message>"
         ));
     }
-    listen_for(reader, |heard| heard.attr("id") == Some(&format!("{kind}{count}")));
+    listen_for(reader, |heard| {
+        heard.attr("id") == Some(&format!("{kind}{count}"))
+    });
 }
 
 /// The first complete answer of the API.
 fn list(nodes: &Nodes, account: &str, query: &str) -> Value {
-    let ask = || nodes.api("GET", &format!("accounts/{account}/conversations{query}"), &Value::Null).1;
+    let ask = || {
+        nodes
+            .api(
+                "GET",
+                &format!("accounts/{account}/conversations{query}"),
+                &Value::Null,
+            )
+            .1
+    };
     poll_until("all rooms answer", ask, |page| page["complete"] == true)
 }
 
@@ -33,9 +43,13 @@ fn unread_counts_survive_a_failover_and_the_api_reads_for_all_devices() {
     let mut stage = Stage::at(&nodes, vec![0, 1]);
     let [account, hall] = ["capulet.lit", "conference.capulet.lit"].map(|domain| {
         let mut all = (0..).map(|number| format!("juliet{number}@{domain}"));
-        all.find(|address| nodes.owner_of(&stage.real(address)) == "node-2").unwrap()
+        all.find(|address| nodes.owner_of(&stage.real(address)) == "node-2")
+            .unwrap()
     });
-    let (juliet, romeo) = (stage.enter(&format!("{account}/r")), stage.enter("romeo@capulet.lit/r"));
+    let (juliet, romeo) = (
+        stage.enter(&format!("{account}/r")),
+        stage.enter("romeo@capulet.lit/r"),
+    );
     stage.group(&[&account, "romeo@capulet.lit"], &[&hall]);
     enter_room(&romeo, &format!("{hall}/Romeo"));
     write(&romeo, &hall, "groupchat", 3, &romeo);
@@ -43,17 +57,38 @@ fn unread_counts_survive_a_failover_and_the_api_reads_for_all_devices() {
     nodes.take(2).kill();
     write(&romeo, &account, "chat", 5, &juliet);
 
-    let [account, hall, peer] = [account.as_str(), &hall, "romeo@capulet.lit"].map(|jid| stage.real(jid));
+    let [account, hall, peer] =
+        [account.as_str(), &hall, "romeo@capulet.lit"].map(|jid| stage.real(jid));
     let first = list(&nodes, &account, "?limit=1");
-    assert_eq!((&first["total"], &first["unread_messages"]), (&json!(2), &json!(78)), "{first}");
+    assert_eq!(
+        (&first["total"], &first["unread_messages"]),
+        (&json!(2), &json!(78)),
+        "{first}"
+    );
     assert_eq!(first["conversations"][0]["message"]["body"], "5");
-    let second = list(&nodes, &account, &format!("?after={}", first["next"].as_str().unwrap()));
-    assert_eq!((&second["conversations"][0]["kind"], &second["next"]), (&json!("room"), &Value::Null));
+    let second = list(
+        &nodes,
+        &account,
+        &format!("?after={}", first["next"].as_str().unwrap()),
+    );
+    assert_eq!(
+        (&second["conversations"][0]["kind"], &second["next"]),
+        (&json!("room"), &Value::Null)
+    );
 
     let read = |with: &str| {
-        nodes.api("POST", &format!("accounts/{account}/conversations/{with}/read"), &json!({})).0
+        nodes
+            .api(
+                "POST",
+                &format!("accounts/{account}/conversations/{with}/read"),
+                &json!({}),
+            )
+            .0
     };
-    assert_eq!([read(&peer), read(&peer), read("nobody@capulet.lit")], [200, 200, 404]);
+    assert_eq!(
+        [read(&peer), read(&peer), read("nobody@capulet.lit")],
+        [200, 200, 404]
+    );
     let ask = |request: &str| {
         juliet.says(&format!("<iq type='get' id='q'>{request}</iq>"));
         String::from(&listen_for(&juliet, |heard| heard.attr("id") == Some("q")))
@@ -67,10 +102,25 @@ fn unread_counts_survive_a_failover_and_the_api_reads_for_all_devices() {
     let items = ask(
         "<pubsub xmlns='http://jabber.org/protocol/pubsub'><items node='urn:xmpp:mds:displayed:0'/></pubsub>",
     );
-    assert!(items.contains(first["conversations"][0]["archive_id"].as_str().unwrap()), "{items}");
+    assert!(
+        items.contains(first["conversations"][0]["archive_id"].as_str().unwrap()),
+        "{items}"
+    );
     assert_eq!(read(&hall), 200);
-    assert_eq!(list(&nodes, &account, "?unread_only=true")["conversations"], json!([]));
-    assert_eq!(nodes.api("DELETE", &format!("accounts/{account}/archive"), &Value::Null).0, 200);
+    assert_eq!(
+        list(&nodes, &account, "?unread_only=true")["conversations"],
+        json!([])
+    );
+    assert_eq!(
+        nodes
+            .api(
+                "DELETE",
+                &format!("accounts/{account}/archive"),
+                &Value::Null
+            )
+            .0,
+        200
+    );
     assert_eq!(list(&nodes, &account, "")["total"], 1);
 }
 
@@ -81,9 +131,19 @@ fn the_list_moves_with_its_account_and_includes_rooms_of_another_site() {
     let sites = Nodes::sites(&[1, 1], SETTINGS);
     let (verona, mantua) = (sites.site(0), sites.site(1));
     verona.account(juliet);
-    assert_eq!(verona.api("POST", "rooms", &json!({ "jid": hall, "owner": juliet })).0, 201);
+    assert_eq!(
+        verona
+            .api("POST", "rooms", &json!({ "jid": hall, "owner": juliet }))
+            .0,
+        201
+    );
     for to in [juliet, hall, hall] {
-        assert!(verona.api("POST", "messages", &json!({ "to": to, "body": "Hist" })).0 < 300);
+        assert!(
+            verona
+                .api("POST", "messages", &json!({ "to": to, "body": "Hist" }))
+                .0
+                < 300
+        );
     }
     let before = list(verona, juliet, "");
     assert_eq!(before["unread_messages"], 3, "{before}");
@@ -101,12 +161,15 @@ fn an_absent_member_gets_each_message_once_through_a_failover() {
     let mut stage = Stage::at(&nodes, vec![0]);
     let [account, hall] = ["capulet.lit", "conference.capulet.lit"].map(|domain| {
         let mut all = (0..).map(|number| format!("juliet{number}@{domain}"));
-        all.find(|address| nodes.owner_of(&stage.real(address)) == "node-2").unwrap()
+        all.find(|address| nodes.owner_of(&stage.real(address)) == "node-2")
+            .unwrap()
     });
     let juliet = stage.enter(&format!("{account}/r"));
-    let room = json!({ "jid": stage.real(&hall), "owner": stage.real(&account), "members_only": true });
+    let room =
+        json!({ "jid": stage.real(&hall), "owner": stage.real(&account), "members_only": true });
     assert_eq!(nodes.api("POST", "rooms", &room).0, 201);
-    let message = |number| format!("<message to='{hall}' type='groupchat'><body>{number}</body></message>");
+    let message =
+        |number| format!("<message to='{hall}' type='groupchat'><body>{number}</body></message>");
     juliet.says(&(0..100).map(message).collect::<String>());
     for number in 0..=100 {
         let notice = listen_for(&juliet, |heard| heard.attr("type") == Some("headline"));

@@ -29,23 +29,41 @@ fn the_others_take_over_and_who_is_connected_elsewhere_notices_nothing() {
     fixture.find_each_item_once();
     fixture.goes_on();
 
-    fixture.stage.scene("In the room of the dead node they go on talking");
+    fixture
+        .stage
+        .scene("In the room of the dead node they go on talking");
     let stay = fixture.those_who_stay();
     stay[0].says(&format!(
         "<message to='{room}' type='groupchat' id='on'><body>On with the feast</body></message>"
     ));
     for person in &stay[..2] {
         listen_for(person, |heard| {
-            assert_ne!(heard.attr("type"), Some("unavailable"), "nobody has left: {heard:?}");
+            assert_ne!(
+                heard.attr("type"),
+                Some("unavailable"),
+                "nobody has left: {heard:?}"
+            );
             heard.attr("id") == Some("on")
         });
     }
 
     fixture.stage.scene("Rooms that stay are there");
-    let newcomer = fixture.people.iter().find(|person| person.name() != stay[0].name()).unwrap();
+    let newcomer = fixture
+        .people
+        .iter()
+        .find(|person| person.name() != stay[0].name())
+        .unwrap();
     for number in 0..ROOMS {
-        let heard = enter_room(newcomer, &format!("hall{number}@conference.verona.lit/Newcomer"));
-        assert!(!heard.iter().any(|heard| String::from(heard).contains("code='201'")), "{heard:?}");
+        let heard = enter_room(
+            newcomer,
+            &format!("hall{number}@conference.verona.lit/Newcomer"),
+        );
+        assert!(
+            !heard
+                .iter()
+                .any(|heard| String::from(heard).contains("code='201'")),
+            "{heard:?}"
+        );
     }
 
     fixture.stage.scene("The node comes again");
@@ -64,17 +82,32 @@ impl FailoverFixture {
     fn begins() -> Self {
         let nodes = SimulatedNodes::start(module_path!(), 3);
         let mut stage = nodes.stage([0, 1]);
-        let people: Vec<Player> =
-            (0..GUESTS).map(|number| stage.enter(&format!("guest{number}@verona.lit/feast"))).collect();
+        let people: Vec<Player> = (0..GUESTS)
+            .map(|number| stage.enter(&format!("guest{number}@verona.lit/feast")))
+            .collect();
         let accounts: Vec<String> = people.iter().map(Player::account).collect();
         let is_orphan = |account: &String| nodes.owner_of(account) == 2;
         let orphans: Vec<bool> = accounts.iter().map(is_orphan).collect();
-        assert!(orphans.contains(&true) && orphans.contains(&false), "{orphans:?}");
-        Self { nodes, stage, people, accounts, orphans }
+        assert!(
+            orphans.contains(&true) && orphans.contains(&false),
+            "{orphans:?}"
+        );
+        Self {
+            nodes,
+            stage,
+            people,
+            accounts,
+            orphans,
+        }
     }
 
     fn those_who_stay(&self) -> Vec<Player> {
-        self.people.iter().zip(&self.orphans).filter(|(_, orphan)| !**orphan).map(|it| it.0.clone()).collect()
+        self.people
+            .iter()
+            .zip(&self.orphans)
+            .filter(|(_, orphan)| !**orphan)
+            .map(|it| it.0.clone())
+            .collect()
     }
 
     /// Persistent rooms, wherever they are, and a temporary one of the node that will die, with two who will stay.
@@ -94,14 +127,21 @@ impl FailoverFixture {
 
     /// People whose accounts are on the node that will die.
     fn orphans(&self) -> impl Iterator<Item = &Player> {
-        self.people.iter().zip(&self.orphans).filter(|(_, orphan)| **orphan).map(|(person, _)| person)
+        self.people
+            .iter()
+            .zip(&self.orphans)
+            .filter(|(_, orphan)| **orphan)
+            .map(|(person, _)| person)
     }
 
     fn publishes(&self, id: &str) {
         let max = "<field var='pubsub#max_items'><value>max</value></field>";
-        let options =
-            format!("<publish-options><x xmlns='jabber:x:data' type='submit'>{max}</x></publish-options>");
-        let item = format!("<publish node='songs'><item id='{id}'><song xmlns='urn:song'/></item></publish>");
+        let options = format!(
+            "<publish-options><x xmlns='jabber:x:data' type='submit'>{max}</x></publish-options>"
+        );
+        let item = format!(
+            "<publish node='songs'><item id='{id}'><song xmlns='urn:song'/></item></publish>"
+        );
         for person in self.orphans() {
             person.says(&format!(
                 "<iq type='set' id='{id}'><pubsub xmlns='{PUBSUB}'>{item}{options}</pubsub></iq>"
@@ -128,7 +168,10 @@ impl FailoverFixture {
                 let text = String::from(heard);
                 let count = |id: &str| text.matches(&format!("id='{id}'")).count();
                 let is_answer = heard.attr("id") == Some("songs");
-                assert!(!is_answer || (count("before"), count("meanwhile")) == (1, 1), "{text}");
+                assert!(
+                    !is_answer || (count("before"), count("meanwhile")) == (1, 1),
+                    "{text}"
+                );
                 is_answer
             });
         }
@@ -139,7 +182,9 @@ impl FailoverFixture {
         self.nodes.kill(2);
         self.nodes.wait_for(2);
         for number in [0, 1] {
-            let status = self.nodes.on_node(number, async |system| serde_json::json!(system.status()));
+            let status = self
+                .nodes
+                .on_node(number, async |system| serde_json::json!(system.status()));
             assert_eq!(status["nodes"][2]["member"]["state"], "down", "{status}");
         }
     }
@@ -156,7 +201,10 @@ impl FailoverFixture {
         }
         for person in &self.people {
             listen_for(person, |heard| {
-                assert!(heard.is("message", "jabber:client"), "nothing has happened: {heard:?}");
+                assert!(
+                    heard.is("message", "jabber:client"),
+                    "nothing has happened: {heard:?}"
+                );
                 heard.attr("id") == Some("self")
             });
         }

@@ -22,22 +22,38 @@ fn place(player: &Player) -> (String, String) {
     let answer = player.hears_something();
     let slot = answer.children().next().expect("a slot");
     let path = |name: &str| {
-        let url = slot.get_child(name, "urn:xmpp:http:upload:0").and_then(|url| url.attr("url"));
-        url.and_then(|url| url.strip_prefix("http://localhost")).expect("an address").to_owned()
+        let url = slot
+            .get_child(name, "urn:xmpp:http:upload:0")
+            .and_then(|url| url.attr("url"));
+        url.and_then(|url| url.strip_prefix("http://localhost"))
+            .expect("an address")
+            .to_owned()
     };
     (path("put"), path("get"))
 }
 
 fn agent() -> ureq::Agent {
-    ureq::Agent::config_builder().http_status_as_error(false).proxy(None).build().into()
+    ureq::Agent::config_builder()
+        .http_status_as_error(false)
+        .proxy(None)
+        .build()
+        .into()
 }
 
 fn put(url: &str, content_type: &str, body: &[u8]) -> u16 {
-    agent().put(url).header("Content-Type", content_type).send(body).unwrap().status().as_u16()
+    agent()
+        .put(url)
+        .header("Content-Type", content_type)
+        .send(body)
+        .unwrap()
+        .status()
+        .as_u16()
 }
 
 fn get(url: &str, range: Option<&str>) -> (Answer, Vec<u8>) {
-    let request = range.into_iter().fold(agent().get(url), |request, range| request.header("Range", range));
+    let request = range.into_iter().fold(agent().get(url), |request, range| {
+        request.header("Range", range)
+    });
     let mut answer = request.call().unwrap();
     let body = answer.body_mut().read_to_vec().unwrap();
     (answer, body)
@@ -47,18 +63,29 @@ fn get(url: &str, range: Option<&str>) -> (Answer, Vec<u8>) {
 #[ignore = "slow: make test-all"]
 fn a_picture_is_sent_though_the_node_that_promised_its_place_has_died() {
     let nodes = Arc::new(Nodes::start(2, SETTINGS));
-    let at = |number: usize, path: &str| format!("http://{}{path}", nodes.addresses(number, Kind::Upload)[0]);
+    let at = |number: usize, path: &str| {
+        format!("http://{}{path}", nodes.addresses(number, Kind::Upload)[0])
+    };
     let mut stage = Stage::at(&nodes, vec![0]);
     let owned_by_the_other = (0..).map(|number| format!("romeo{number}@verona.lit"));
-    let account =
-        owned_by_the_other.take(100).find(|jid| nodes.owner_of(&stage.real(jid)) == "node-1").unwrap();
+    let account = owned_by_the_other
+        .take(100)
+        .find(|jid| nodes.owner_of(&stage.real(jid)) == "node-1")
+        .unwrap();
     let romeo = stage.enter(&format!("{account}/orchard"));
 
     stage.scene("A picture is uploaded at one node and downloaded at the other");
     let (upload, picture) = place(&romeo);
     assert_eq!(get(&at(0, &picture), None).0.status(), 404);
     assert_eq!(put(&at(1, &upload), "text/html", PICTURE), 400);
-    assert_eq!(put(&at(1, &upload), "image/jpeg", b"longer than what was agreed"), 400);
+    assert_eq!(
+        put(
+            &at(1, &upload),
+            "image/jpeg",
+            b"longer than what was agreed"
+        ),
+        400
+    );
     assert_eq!(put(&at(1, &picture), "image/jpeg", PICTURE), 403);
     assert_eq!(put(&at(1, &upload), "image/jpeg", PICTURE), 201);
     let (answer, body) = get(&at(0, &picture), None);
@@ -72,9 +99,15 @@ fn a_picture_is_sent_though_the_node_that_promised_its_place_has_died() {
         assert_eq!(answer.headers()[name], value);
     }
     let (answer, body) = get(&at(0, &picture), Some("bytes=4-9"));
-    assert_eq!((answer.status().as_u16(), body.as_slice()), (206, &PICTURE[4..10]));
+    assert_eq!(
+        (answer.status().as_u16(), body.as_slice()),
+        (206, &PICTURE[4..10])
+    );
     let head = agent().head(at(0, &picture)).call().unwrap();
-    assert_eq!(head.headers()["content-length"], PICTURE.len().to_string().as_str());
+    assert_eq!(
+        head.headers()["content-length"],
+        PICTURE.len().to_string().as_str()
+    );
 
     stage.scene("The node that has promised a place dies before the upload");
     let (upload, second) = place(&romeo);

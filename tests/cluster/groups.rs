@@ -9,10 +9,15 @@ fn the_new_owner_of_a_member_withdraws_the_contacts_that_the_dead_owner_has_push
     let nodes = SimulatedNodes::start(module_path!(), 3);
     let mut stage = nodes.stage([0, 1]);
     let name = nodes.address_at(2, "guest", "capulet.lit");
-    let players = [stage.enter("juliet@capulet.lit/balcony"), stage.enter(&format!("{name}/feast"))];
+    let players = [
+        stage.enter("juliet@capulet.lit/balcony"),
+        stage.enter(&format!("{name}/feast")),
+    ];
     players.iter().for_each(ask_for_roster);
     stage.group(&["juliet@capulet.lit", &name], &[]);
-    players.iter().for_each(|player| drop(listen_for(player, |heard| heard.name() == "presence")));
+    players
+        .iter()
+        .for_each(|player| drop(listen_for(player, |heard| heard.name() == "presence")));
 
     nodes.kill(2);
     nodes.wait_for(2);

@@ -10,7 +10,12 @@ fn play(seeds: u64, lasts_ms: u64, fault: Fault) {
     let faults = [(1_200, lasts_ms, fault)];
     for seed in 0..seeds {
         let outcome = play_script(seed, script(3, &faults), false);
-        assert!(outcome.violations.is_empty(), "{}\nseed {seed}: {:#?}", outcome.history, outcome.violations);
+        assert!(
+            outcome.violations.is_empty(),
+            "{}\nseed {seed}: {:#?}",
+            outcome.history,
+            outcome.violations
+        );
     }
 }
 

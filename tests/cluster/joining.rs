@@ -19,7 +19,10 @@ fn what_is_said_while_a_node_joins_arrives() {
     }
 
     stage.scene("The new ones own some of what they talk by");
-    let owners: Vec<_> = addresses.iter().map(|address| nodes.owner_of(address)).collect();
+    let owners: Vec<_> = addresses
+        .iter()
+        .map(|address| nodes.owner_of(address))
+        .collect();
     for number in 0..3 {
         assert!(owners.contains(&number), "{owners:?}");
     }

@@ -10,7 +10,10 @@ fn sessions_and_rooms_of_others_go_on_when_a_node_leaves() {
     let mut stage = nodes.stage([0, 1]);
     let mut couples = UserPair::some(&mut stage, 6);
     let addresses = Vec::from_iter(couples.iter().flat_map(UserPair::addresses));
-    assert!(addresses.iter().any(|address| nodes.owner_of(address) == 2), "it owns some of them");
+    assert!(
+        addresses.iter().any(|address| nodes.owner_of(address) == 2),
+        "it owns some of them"
+    );
 
     let mut guests = nodes.stage([2]);
     let guest = guests.enter("paris@verona.lit/street");
@@ -21,7 +24,10 @@ fn sessions_and_rooms_of_others_go_on_when_a_node_leaves() {
     guest.hears_the_end("system-shutdown");
     let mut guests = nodes.stage([0, 1]);
     let paris = guests.enter("paris@verona.lit/street");
-    paris.asks("<iq id='p1' type='get'><ping xmlns='urn:xmpp:ping'/></iq>", "<iq id='p1' type='result'/>");
+    paris.asks(
+        "<iq id='p1' type='get'><ping xmlns='urn:xmpp:ping'/></iq>",
+        "<iq id='p1' type='result'/>",
+    );
 
     stage.scene("All is with those who stayed");
     for address in &addresses {

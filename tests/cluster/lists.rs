@@ -14,10 +14,13 @@ fn a_long_list_is_counted_whichever_node_changes_it() {
     let nodes = Nodes::start(2, "");
     for (node, numbers) in [(0, 0..10_001), (1, 10_001..10_002), (0, 10_002..10_003)] {
         let store = nodes.system(node).accounts();
-        let writes = numbers.map(|number| ACCOUNTS.set(DOMAIN, &format!("u{number}@{DOMAIN}"), &()));
+        let writes =
+            numbers.map(|number| ACCOUNTS.set(DOMAIN, &format!("u{number}@{DOMAIN}"), &()));
         block_on(store.write(writes.collect())).unwrap();
         let count = block_on(ACCOUNTS.count(DOMAIN).read(&store)).unwrap();
         let stored = || block_on(LIST_STATE.get(DOMAIN, ACCOUNTS.name).read(&store)).unwrap();
-        poll_until("the owner counts the list", stored, |stored| *stored == Some(count));
+        poll_until("the owner counts the list", stored, |stored| {
+            *stored == Some(count)
+        });
     }
 }

@@ -54,14 +54,23 @@ impl UserPair {
                 let juliet = stage.enter(&format!("juliet{number}@capulet.lit/balcony"));
                 let room = format!("hall{number}@conference.capulet.lit");
                 gather(&room, &[(&juliet, "Juliet"), (&romeo, "Romeo")]);
-                Self { romeo, juliet, room, said: 0 }
+                Self {
+                    romeo,
+                    juliet,
+                    room,
+                    said: 0,
+                }
             })
             .collect()
     }
 
     /// The addresses that have an owner.
     fn addresses(&self) -> [String; 3] {
-        [self.romeo.account(), self.juliet.account(), self.room.clone()]
+        [
+            self.romeo.account(),
+            self.juliet.account(),
+            self.room.clone(),
+        ]
     }
 
     /// Both say something, to each other and in the room.
@@ -84,16 +93,36 @@ impl UserPair {
 
     /// Both hear all that has been said since the given number, in order.
     fn listen(&self, since: usize) {
-        let all: Vec<String> = (since..self.said).map(|number| number.to_string()).collect();
+        let all: Vec<String> = (since..self.said)
+            .map(|number| number.to_string())
+            .collect();
         for player in [&self.romeo, &self.juliet] {
             let (mut private, mut public) = (vec![], vec![]);
             while private.len() + public.len() < 2 * all.len() {
                 let heard = player.hears_something();
-                assert_eq!(heard.name(), "message", "{}: nobody goes anywhere: {heard:?}", player.name());
-                let said = if heard.attr("type") == Some("groupchat") { &mut public } else { &mut private };
-                said.extend(heard.get_child("body", "jabber:client").map(|body| body.text()));
+                assert_eq!(
+                    heard.name(),
+                    "message",
+                    "{}: nobody goes anywhere: {heard:?}",
+                    player.name()
+                );
+                let said = if heard.attr("type") == Some("groupchat") {
+                    &mut public
+                } else {
+                    &mut private
+                };
+                said.extend(
+                    heard
+                        .get_child("body", "jabber:client")
+                        .map(|body| body.text()),
+                );
             }
-            assert_eq!((&private, &public), (&all, &all), "{}: in order, each once", player.name());
+            assert_eq!(
+                (&private, &public),
+                (&all, &all),
+                "{}: in order, each once",
+                player.name()
+            );
         }
     }
 }

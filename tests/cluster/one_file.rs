@@ -23,8 +23,11 @@ table! {
 }
 
 const DAY: Duration = Duration::from_secs(86_400);
-const TASK: Singleton =
-    Singleton { name: "daily-note", interval: Duration::from_secs(1), takes_turns: false };
+const TASK: Singleton = Singleton {
+    name: "daily-note",
+    interval: Duration::from_secs(1),
+    takes_turns: false,
+};
 
 /// Asks how many notes a node has written.
 #[derive(Serialize, Deserialize)]
@@ -48,7 +51,10 @@ fn start(system: &System) {
     system.on_owner_of_each(TASK, accounts, move |system, account| {
         let written = written.clone();
         async move || {
-            system.accounts().write(vec![NOTES.set(&account, "today", &"Ay me!".to_owned())]).await?;
+            system
+                .accounts()
+                .write(vec![NOTES.set(&account, "today", &"Ay me!".to_owned())])
+                .await?;
             written.fetch_add(1, Ordering::Relaxed);
             Ok(Next::After(DAY))
         }
@@ -71,19 +77,38 @@ fn a_new_table_task_and_request_need_no_other_edit() {
     let counts = block_on(tokio::task::LocalSet::new().run_until(async {
         systems.iter().for_each(start);
         let ask = move || block_on(async { systems[0].requests().ask_all(&CountNotes).await });
-        let wait =
-            move || poll_until("the task runs", ask, |counts| counts.iter().flatten().any(|it| *it > 0));
+        let wait = move || {
+            poll_until("the task runs", ask, |counts| {
+                counts.iter().flatten().any(|it| *it > 0)
+            })
+        };
         tokio::task::spawn_blocking(wait).await.unwrap()
     }));
-    assert!(matches!(counts[..], [Ok(0), Ok(1)] | [Ok(1), Ok(0)]), "one node runs the task: {counts:?}");
+    assert!(
+        matches!(counts[..], [Ok(0), Ok(1)] | [Ok(1), Ok(0)]),
+        "one node runs the task: {counts:?}"
+    );
 
     assert_eq!(note(&verona.restored_copy()).as_deref(), Some("Ay me!"));
 
     verona.begin_move(JULIET, "mantua");
     mantua.wait_for_home(JULIET, "mantua");
     assert_eq!(note(mantua).as_deref(), Some("Ay me!"));
-    poll_until("the old home erases the note", || note(verona), Option::is_none);
+    poll_until(
+        "the old home erases the note",
+        || note(verona),
+        Option::is_none,
+    );
 
-    assert_eq!(mantua.api("DELETE", &format!("accounts/{JULIET}"), &Value::Null).0, 200);
-    poll_until("the removal erases the note", || note(mantua), Option::is_none);
+    assert_eq!(
+        mantua
+            .api("DELETE", &format!("accounts/{JULIET}"), &Value::Null)
+            .0,
+        200
+    );
+    poll_until(
+        "the removal erases the note",
+        || note(mantua),
+        Option::is_none,
+    );
 }

@@ -20,25 +20,48 @@ fn a_node_completes_the_orders_of_an_older_backup() {
     let old = Nodes::start(1, "");
     old.account(JULIET);
     old.account(ROMEO);
-    let item = Item { name: Some("Sun".into()), ..Item::default() };
+    let item = Item {
+        name: Some("Sun".into()),
+        ..Item::default()
+    };
     let contact = |receiver: &str, item: &Item| {
         let found = old.with_store(async |store| CREDENTIALS.get(receiver).read(&*store).await);
         let generation = found.unwrap().unwrap().generation;
         json!({ "account": JULIET, "receiver_generation": generation, "item": item }).to_string()
     };
     let records = [
-        ("revocations", JULIET.to_owned(), r#"{"device":null,"except":null,"until":7}"#.to_owned()),
-        ("revocations", format!("{JULIET}/phone"), "damaged".to_owned()),
+        (
+            "revocations",
+            JULIET.to_owned(),
+            r#"{"device":null,"except":null,"until":7}"#.to_owned(),
+        ),
+        (
+            "revocations",
+            format!("{JULIET}/phone"),
+            "damaged".to_owned(),
+        ),
         ("state-changes", format!("{JULIET}/7"), String::new()),
-        ("restored-contacts", JULIET.to_owned(), contact(JULIET, &Item::default())),
-        ("restored-contacts", format!("{JULIET}\n{ROMEO}"), contact(ROMEO, &item)),
+        (
+            "restored-contacts",
+            JULIET.to_owned(),
+            contact(JULIET, &Item::default()),
+        ),
+        (
+            "restored-contacts",
+            format!("{JULIET}\n{ROMEO}"),
+            contact(ROMEO, &item),
+        ),
     ];
-    let writes =
-        records.map(|(table, field, value)| Write::SetField(Key::new(table, DOMAIN), field, value.into()));
-    old.with_store(async |store| Store::write(&*store, writes.into()).await).unwrap();
+    let writes = records
+        .map(|(table, field, value)| Write::SetField(Key::new(table, DOMAIN), field, value.into()));
+    old.with_store(async |store| Store::write(&*store, writes.into()).await)
+        .unwrap();
 
     let new = old.restored_copy();
-    let orders = || new.with_store(async |store| ORDERS.all(DOMAIN).read(&*store).await).unwrap();
+    let orders = || {
+        new.with_store(async |store| ORDERS.all(DOMAIN).read(&*store).await)
+            .unwrap()
+    };
     let mut fields = Vec::from_iter(orders().into_iter().map(|(field, _)| field));
     fields.sort();
     assert_eq!(

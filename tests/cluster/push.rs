@@ -16,13 +16,18 @@ fn a_frozen_phone_is_notified_once_after_a_failover_or_a_handover() {
     let phones = [enter_at("juliet", 2).0, enter_at("nurse", 3).0];
     for phone in &phones {
         let enable = format!("<enable xmlns='urn:xmpp:push:0' jid='{service}/r' node='phone'/>");
-        phone.asks(&format!("<iq id='e' type='set'>{enable}</iq>"), "<iq id='e' type='result'/>");
+        phone.asks(
+            &format!("<iq id='e' type='set'>{enable}</iq>"),
+            "<iq id='e' type='result'/>",
+        );
         phone.asks(
             "<enable xmlns='urn:xmpp:sm:3' resume='true'/>",
             "<enabled xmlns='urn:xmpp:sm:3' _='{any}'/>",
         );
     }
-    phones.iter().for_each(|phone| drop(chat(&romeo, phone, "Hist!")));
+    phones
+        .iter()
+        .for_each(|phone| drop(chat(&romeo, phone, "Hist!")));
 
     stage.scene("One owner dies, and the other one leaves");
     nodes.kill(2);

@@ -11,7 +11,10 @@ use serde_json::{Value, json};
 
 #[track_caller]
 fn assert_refused((status, answer): (u16, Value), part: &str) {
-    assert!(status == 409 && answer["error"].as_str().unwrap().contains(part), "{status} {answer}");
+    assert!(
+        status == 409 && answer["error"].as_str().unwrap().contains(part),
+        "{status} {answer}"
+    );
 }
 
 #[test]
@@ -19,7 +22,11 @@ fn assert_refused((status, answer): (u16, Value), part: &str) {
 fn a_cluster_joins_only_with_a_valid_token_the_same_domains_and_no_addresses() {
     let sites = SiteNodes::start(&[(1, ""), (1, ""), (1, "[[domain]]\nname = \"rome.lit\"\n")]);
     let add = |name: &str| {
-        sites.site(0).api("POST", "sites/tokens", &json!({ "name": name, "addresses": ["a:1"] }))
+        sites.site(0).api(
+            "POST",
+            "sites/tokens",
+            &json!({ "name": name, "addresses": ["a:1"] }),
+        )
     };
     assert_refused(add("mantua"), "muster site init NAME");
     sites.site(0).account("rome-caesar@capulet.lit");
@@ -35,16 +42,35 @@ fn a_cluster_joins_only_with_a_valid_token_the_same_domains_and_no_addresses() {
     sites.site(1).account(&administrator);
     sites.site(1).account("romeo@montague.lit");
     assert_refused(sites.join(1, &token), "romeo@montague.lit");
-    assert_eq!(sites.site(1).with_node(0, Running::site_address), Some(None));
-    assert_eq!(sites.site(1).api("DELETE", "accounts/romeo@montague.lit", &Value::Null).0, 200);
-    assert_eq!(sites.join(1, &token), (200, json!({ "removed_accounts": [administrator] })));
+    assert_eq!(
+        sites.site(1).with_node(0, Running::site_address),
+        Some(None)
+    );
+    assert_eq!(
+        sites
+            .site(1)
+            .api("DELETE", "accounts/romeo@montague.lit", &Value::Null)
+            .0,
+        200
+    );
+    assert_eq!(
+        sites.join(1, &token),
+        (200, json!({ "removed_accounts": [administrator] }))
+    );
     assert_refused(sites.join(2, &token), "already used");
     assert!(sites.wait_for_link(0, 1, "up")["round_trip_ms"].is_number());
     sites.site(1).account("pisa-galileo@capulet.lit");
     assert_refused(add("pisa"), "pisa-galileo@capulet.lit");
-    assert_refused(sites.site(0).api("DELETE", "sites/members/mantua", &Value::Null), "home of 1 accounts");
     assert_refused(
-        sites.site(1).api("POST", "sites/tokens", &json!({ "name": "rome" })),
+        sites
+            .site(0)
+            .api("DELETE", "sites/members/mantua", &Value::Null),
+        "home of 1 accounts",
+    );
+    assert_refused(
+        sites
+            .site(1)
+            .api("POST", "sites/tokens", &json!({ "name": "rome" })),
         "at the primary site, verona",
     );
 }
@@ -61,18 +87,46 @@ fn a_foreign_certificate_is_refused_until_the_site_joins_again_and_a_removed_sit
     sites.heal(0, 1);
     for (from, to) in [(0, 1), (1, 0)] {
         let link = sites.wait_for_link(from, to, "refused");
-        assert!(link["reason"].as_str().unwrap().contains("certificate: "), "{link}");
+        assert!(
+            link["reason"].as_str().unwrap().contains("certificate: "),
+            "{link}"
+        );
     }
-    assert_refused(sites.join(1, &old_token), "not the one that the token names");
+    assert_refused(
+        sites.join(1, &old_token),
+        "not the one that the token names",
+    );
     assert_eq!(sites.join(1, &sites.token(1)).0, 200);
     assert_eq!(sites.wait_for_link(0, 1, "up")["generation"], 0);
     sites.wait_for_link(1, 0, "up");
 
-    assert_eq!(sites.site(0).api("DELETE", "sites/members/mantua", &Value::Null).0, 200);
+    assert_eq!(
+        sites
+            .site(0)
+            .api("DELETE", "sites/members/mantua", &Value::Null)
+            .0,
+        200
+    );
     let removed = sites.site(1).take(0);
-    poll_until("the removed site stops", || removed.has_ended(), |has_ended| *has_ended);
-    assert!(removed.wait().unwrap_err().to_string().contains("was removed"));
+    poll_until(
+        "the removed site stops",
+        || removed.has_ended(),
+        |has_ended| *has_ended,
+    );
+    assert!(
+        removed
+            .wait()
+            .unwrap_err()
+            .to_string()
+            .contains("was removed")
+    );
     let restarted = Node::start(sites.site(1).config(0)).unwrap();
     assert!(!restarted.wait_until_ready(Duration::from_secs(30)) && restarted.has_ended());
-    assert!(restarted.wait().unwrap_err().to_string().contains("was removed"));
+    assert!(
+        restarted
+            .wait()
+            .unwrap_err()
+            .to_string()
+            .contains("was removed")
+    );
 }

@@ -19,7 +19,12 @@ fn a_room_moves_with_its_occupants_and_an_account_with_its_messages() {
     let juliet = at_verona.enter("juliet@capulet.lit/balcony");
     let romeo = at_mantua.enter("romeo@montague.lit/orchard");
     gather(HALL, &[(&juliet, "Juliet"), (&romeo, "Romeo")]);
-    let mut couple = UserPair { romeo, juliet, room: HALL.to_owned(), said: 0 };
+    let mut couple = UserPair {
+        romeo,
+        juliet,
+        room: HALL.to_owned(),
+        said: 0,
+    };
     let (room, account) = (at_verona.real(HALL), at_verona.real(ROMEO));
 
     at_verona.scene("The room moves while its occupants talk");
@@ -33,7 +38,9 @@ fn a_room_moves_with_its_occupants_and_an_account_with_its_messages() {
     at_verona.scene("Romeo moves, and Juliet writes to him meanwhile");
     verona.begin_move(&account, "verona");
     couple.romeo.hears_the_end("reset");
-    couple.juliet.says(&format!("<message to='{ROMEO}' type='chat'><body>Welcome</body></message>"));
+    couple.juliet.says(&format!(
+        "<message to='{ROMEO}' type='chat'><body>Welcome</body></message>"
+    ));
     verona.wait_for_home(&account, "verona");
     let romeo = at_verona.bind("romeo@montague.lit/orchard");
     romeo.says("<presence/>");

@@ -32,7 +32,11 @@ impl Login<'_> {
         let authority = self.site.authority();
         let (certificate, mechanism, response) = match self.proof {
             Proof::Password(password) => (None, "PLAIN", format!("\0{}\0{password}", self.user)),
-            Proof::Certificate => (Some(authority.sign_client(&self.account())), "EXTERNAL", String::new()),
+            Proof::Certificate => (
+                Some(authority.sign_client(&self.account())),
+                "EXTERNAL",
+                String::new(),
+            ),
         };
 
         let mut client = Client::connect(self.site.address(0, ListenerKind::Direct));
@@ -46,7 +50,12 @@ impl Login<'_> {
     /// Logs in and binds a resource.
     fn enter(&self) -> Client {
         let (mut client, answer) = self.authenticate();
-        assert!(answer.contains("<success"), "{} with {:?}: {answer}", self.account(), self.proof);
+        assert!(
+            answer.contains("<success"),
+            "{} with {:?}: {answer}",
+            self.account(),
+            self.proof
+        );
 
         client.features(&format!("to='{}'", self.domain));
         let bind = format!("<iq type='set' id='bind'><bind xmlns='{}'/></iq>", ns::BIND);
@@ -64,7 +73,8 @@ fn call(site: &Nodes, method: &str, path: &str, body: &Value) {
 /// Creates Juliet at Verona and Romeo at Mantua. Returns their logins at both sites.
 fn add_users<'a>(verona: &'a Nodes, mantua: &'a Nodes, domain: &'static str) -> Vec<Login<'a>> {
     for (user, home) in [("juliet", "verona"), ("romeo", "mantua")] {
-        let account = json!({ "jid": format!("{user}@{domain}"), "password": PASSWORD, "site": home });
+        let account =
+            json!({ "jid": format!("{user}@{domain}"), "password": PASSWORD, "site": home });
         call(verona, "POST", "accounts", &account);
     }
 
@@ -76,7 +86,14 @@ fn add_users<'a>(verona: &'a Nodes, mantua: &'a Nodes, domain: &'static str) -> 
         (verona, "romeo", Proof::Certificate),
         (verona, "romeo", Proof::Password(PASSWORD)),
     ];
-    logins.map(|(site, user, proof)| Login { site, user, domain, proof }).into()
+    logins
+        .map(|(site, user, proof)| Login {
+            site,
+            user,
+            domain,
+            proof,
+        })
+        .into()
 }
 
 /// Checks that `suspend` ends the sessions and refuses the logins with the reason. A wrong password does not reveal the reason.
@@ -86,15 +103,30 @@ fn assert_suspends(logins: &[Login<'_>], suspend: impl FnOnce()) {
 
     for mut session in sessions {
         let end = session.until("</stream:error>");
-        assert!(end.contains("<policy-violation") && end.contains(REASON), "{end}");
+        assert!(
+            end.contains("<policy-violation") && end.contains(REASON),
+            "{end}"
+        );
     }
     for login in logins {
         let (_, answer) = login.authenticate();
         let is_explained = answer.contains("<account-disabled") && answer.contains(REASON);
-        assert!(is_explained, "{} with {:?}: {answer}", login.account(), login.proof);
+        assert!(
+            is_explained,
+            "{} with {:?}: {answer}",
+            login.account(),
+            login.proof
+        );
 
-        let (_, answer) = Login { proof: Proof::Password("a guess"), ..*login }.authenticate();
-        assert!(answer.contains("<failure") && !answer.contains(REASON), "{answer}");
+        let (_, answer) = Login {
+            proof: Proof::Password("a guess"),
+            ..*login
+        }
+        .authenticate();
+        assert!(
+            answer.contains("<failure") && !answer.contains(REASON),
+            "{answer}"
+        );
     }
 }
 
@@ -106,11 +138,18 @@ fn a_disabled_account_learns_the_reason_at_each_site_and_with_a_certificate() {
     let logins = add_users(verona, mantua, "capulet.lit");
     let change = |body: Value| {
         for user in ["juliet", "romeo"] {
-            call(verona, "PATCH", &format!("accounts/{user}@capulet.lit"), &body);
+            call(
+                verona,
+                "PATCH",
+                &format!("accounts/{user}@capulet.lit"),
+                &body,
+            );
         }
     };
 
-    assert_suspends(&logins, || change(json!({ "enabled": false, "reason": REASON })));
+    assert_suspends(&logins, || {
+        change(json!({ "enabled": false, "reason": REASON }))
+    });
 
     change(json!({ "enabled": true }));
     for login in &logins {
@@ -123,15 +162,31 @@ fn a_disabled_account_learns_the_reason_at_each_site_and_with_a_certificate() {
 fn the_users_of_a_suspended_domain_learn_the_reason_at_each_site_and_with_a_certificate() {
     let sites = Nodes::sites(&[1, 1], "");
     let (verona, mantua) = (&**sites.site(0), &**sites.site(1));
-    call(verona, "POST", "domains", &json!({ "name": "friars.example" }));
+    call(
+        verona,
+        "POST",
+        "domains",
+        &json!({ "name": "friars.example" }),
+    );
     let logins = add_users(verona, mantua, "friars.example");
-    let act = |action: &str| call(verona, "POST", &format!("domains/friars.example/{action}"), &Value::Null);
+    let act = |action: &str| {
+        call(
+            verona,
+            "POST",
+            &format!("domains/friars.example/{action}"),
+            &Value::Null,
+        )
+    };
 
     assert_suspends(&logins, || act("suspend?reason=Unpaid%20invoice"));
 
     act("resume");
     let copy = || mantua.api("GET", "domains/friars.example", &Value::Null).1;
-    poll_until("the branch knows that the domain is active", copy, |domain| domain["state"] == "active");
+    poll_until(
+        "the branch knows that the domain is active",
+        copy,
+        |domain| domain["state"] == "active",
+    );
     for login in &logins {
         login.enter();
     }

@@ -17,7 +17,10 @@ fn a_client_that_does_not_read_is_cut_off_and_slows_nobody() {
     let romeo = stage.enter("romeo@verona.lit/orchard");
     let juliet = stage.enter("juliet@verona.lit/balcony");
     let sloth = stage.enter("sloth@verona.lit/bed");
-    gather(HALL, &[(&romeo, "Romeo"), (&juliet, "Juliet"), (&sloth, "Sloth")]);
+    gather(
+        HALL,
+        &[(&romeo, "Romeo"), (&juliet, "Juliet"), (&sloth, "Sloth")],
+    );
 
     stage.scene("He talks on and on, and Sloth does not listen");
     let body = "a".repeat(16 << 10);

@@ -21,7 +21,11 @@ const JANUARY: &str = "2027-01";
 fn time_until(nodes: &SimulatedNodes, date: &str) -> Duration {
     let date = datetime::parse(date).unwrap();
     let present = nodes.on_node(0, async |_| now());
-    Duration::from_millis(date.0.checked_sub(present.0).expect("the date is in the future"))
+    Duration::from_millis(
+        date.0
+            .checked_sub(present.0)
+            .expect("the date is in the future"),
+    )
 }
 
 /// Starts the tasks of the usage. They store the counts now, and then once a minute.
@@ -29,8 +33,17 @@ fn start_recorder(nodes: &SimulatedNodes) {
     nodes.on_node(0, async |system| {
         let text = "[node]\ndata = 'absent'\n[[domain]]\nname = 'capulet.lit'\n";
         let config = Config::parse("muster.toml".as_ref(), text, &[]).unwrap();
-        let domains = Arc::new(StoredDomains::new(&config, Certificates::load(&config).unwrap()));
-        UsageRecorder { system, admin: Arc::default(), domains, node: "n0".into() }.start();
+        let domains = Arc::new(StoredDomains::new(
+            &config,
+            Certificates::load(&config).unwrap(),
+        ));
+        UsageRecorder {
+            system,
+            admin: Arc::default(),
+            domains,
+            node: "n0".into(),
+        }
+        .start();
     });
 }
 
@@ -38,9 +51,18 @@ fn start_recorder(nodes: &SimulatedNodes) {
 fn stored(nodes: &SimulatedNodes, month: &'static str) -> Value {
     nodes.on_node(0, async move |system| {
         let selection = Selection::Domain("capulet.lit".into());
-        let page = usage::read(&system.accounts(), month.parse().unwrap(), &selection, "", 10).await.unwrap();
+        let page = usage::read(
+            &system.accounts(),
+            month.parse().unwrap(),
+            &selection,
+            "",
+            10,
+        )
+        .await
+        .unwrap();
         let rows = page.rows.iter().map(|row| json!(row));
-        rows.map(|row| json!([row["active_accounts"], row["messages"]])).collect()
+        rows.map(|row| json!([row["active_accounts"], row["messages"]]))
+            .collect()
     })
 }
 

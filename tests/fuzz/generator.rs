@@ -91,7 +91,11 @@ const CONTENTS: [&str; 40] = [
 pub fn stanza(chance: &mut Rng) -> Vec<u8> {
     let name = chance.pick(&["message", "presence", "iq"]);
     let mut text = format!("<{name}");
-    for (attribute, values) in [("to", &ADDRESSES[..]), ("type", &TYPES[..]), ("id", &["1", "2", ""][..])] {
+    for (attribute, values) in [
+        ("to", &ADDRESSES[..]),
+        ("type", &TYPES[..]),
+        ("id", &["1", "2", ""][..]),
+    ] {
         let value = chance.pick(values);
         if !value.is_empty() && !chance.one_in(5) {
             text.push_str(&format!(" {attribute}='{value}'"));
@@ -132,14 +136,23 @@ pub fn address(chance: &mut Rng) -> String {
 /// A data form (XEP-0004).
 pub fn form(chance: &mut Rng) -> String {
     const KINDS: [&str; 5] = ["form", "submit", "cancel", "result", "other"];
-    const FIELDS: [&str; 8] =
-        ["boolean", "fixed", "hidden", "jid-multi", "list-single", "text-multi", "text-single", "other"];
+    const FIELDS: [&str; 8] = [
+        "boolean",
+        "fixed",
+        "hidden",
+        "jid-multi",
+        "list-single",
+        "text-multi",
+        "text-single",
+        "other",
+    ];
     const VALUES: [&str; 6] = ["1", "true", "", "juliet@capulet.lit", "@@", "a&#10;b"];
     let mut fields = String::new();
     for number in 0..chance.below(6) {
         let kind = chance.pick(&FIELDS);
-        let values: String =
-            (0..chance.below(4)).map(|_| format!("<value>{}</value>", chance.pick(&VALUES))).collect();
+        let values: String = (0..chance.below(4))
+            .map(|_| format!("<value>{}</value>", chance.pick(&VALUES)))
+            .collect();
         fields += &format!("<field var='v{number}' type='{kind}'>{values}<required/></field>");
     }
     let kind = chance.pick(&KINDS);

@@ -18,7 +18,11 @@ use rng::Rng;
 
 /// Tries seeds until the time is over.
 fn try_for_a_moment(play: impl Fn(&mut Rng) + std::panic::RefUnwindSafe) {
-    let number = |name: &str| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
+    let number = |name: &str| {
+        std::env::var(name)
+            .ok()
+            .and_then(|value| value.parse::<u64>().ok())
+    };
     let seconds = number("FUZZ_SECONDS").unwrap_or(1);
     let deadline = Instant::now() + Duration::from_secs(seconds);
     let mut seed = number("FUZZ_SEED").unwrap_or(1);
@@ -39,7 +43,11 @@ fn whatever_people_say_those_who_say_nothing_wrong_are_served() {
     try_for_a_moment(|chance| {
         let mut stage = Stage::memory();
         let witness = stage.enter("benvolio@montague.lit/street");
-        let names = ["romeo@montague.lit/orchard", "juliet@capulet.lit/balcony", "juliet@capulet.lit/phone"];
+        let names = [
+            "romeo@montague.lit/orchard",
+            "juliet@capulet.lit/balcony",
+            "juliet@capulet.lit/phone",
+        ];
         let enter = |stage: &mut Stage, name: &str| {
             // Not `Stage::enter`: it asks things of everybody, and some are in the middle of a word.
             let player = stage.bind(name);
@@ -62,8 +70,10 @@ fn whatever_people_say_those_who_say_nothing_wrong_are_served() {
         for player in &players {
             player.client(hears_the_end);
         }
-        witness
-            .asks("<iq id='p1' type='get'><ping xmlns='urn:xmpp:ping'/></iq>", "<iq id='p1' type='result'/>");
+        witness.asks(
+            "<iq id='p1' type='get'><ping xmlns='urn:xmpp:ping'/></iq>",
+            "<iq id='p1' type='result'/>",
+        );
     });
 }
 
@@ -77,15 +87,21 @@ fn whatever_strangers_say_those_who_are_in_are_served() {
             let stranger = stage.visit();
             for _ in 0..chance.below(6) + 1 {
                 let said = generator::knock(chance);
-                let said = if chance.one_in(3) { chance.spoil(said) } else { said };
+                let said = if chance.one_in(3) {
+                    chance.spoil(said)
+                } else {
+                    said
+                };
                 for piece in said.chunks(chance.below(said.len().max(1)) + 1) {
                     stranger.client(|client| client.send(piece));
                 }
             }
             stranger.client(hears_the_end);
         }
-        witness
-            .asks("<iq id='p1' type='get'><ping xmlns='urn:xmpp:ping'/></iq>", "<iq id='p1' type='result'/>");
+        witness.asks(
+            "<iq id='p1' type='get'><ping xmlns='urn:xmpp:ping'/></iq>",
+            "<iq id='p1' type='result'/>",
+        );
     });
 }
 
@@ -99,7 +115,10 @@ fn a_prepared_address_stays_as_it_is() {
             let Ok(jid) = Jid::new(&text) else { continue };
             assert_eq!(Jid::new(jid.as_str()).as_ref(), Ok(&jid), "{text:?}");
             assert!(jid.as_str().starts_with(jid.to_bare().as_str()), "{text:?}");
-            assert!(jid.domain().as_str().len() <= 1023 && !jid.domain().as_str().is_empty(), "{text:?}");
+            assert!(
+                jid.domain().as_str().len() <= 1023 && !jid.domain().as_str().is_empty(),
+                "{text:?}"
+            );
         }
     });
 }
@@ -111,8 +130,12 @@ fn a_form_that_was_read_is_written_and_read_alike() {
         for _ in 0..200 {
             let written = generator::form(chance).into_bytes();
             let text = chance.spoil(written);
-            let Ok(element) = String::from_utf8_lossy(&text).parse::<minidom::Element>() else { continue };
-            let Ok(form) = Form::parse(&element) else { continue };
+            let Ok(element) = String::from_utf8_lossy(&text).parse::<minidom::Element>() else {
+                continue;
+            };
+            let Ok(form) = Form::parse(&element) else {
+                continue;
+            };
             let again = Form::parse(&form.to_element()).expect("the server reads its own forms");
             assert_eq!(again.to_element(), form.to_element());
         }

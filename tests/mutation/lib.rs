@@ -13,15 +13,25 @@ const INPUTS_MIN: u64 = 200;
 pub fn within<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T {
     let mut result = None;
     let peak = allocation_counter::measure(|| result = Some(work())).bytes_max;
-    assert!(peak <= bytes_max as u64, "{peak} bytes were allocated, and the limit is {bytes_max}");
+    assert!(
+        peak <= bytes_max as u64,
+        "{peak} bytes were allocated, and the limit is {bytes_max}"
+    );
     result.expect("the work has run")
 }
 
 /// Calls `read` with the index of a sample and a mutation of it, for a second or for `FUZZ_SECONDS`.
 ///
 /// `read` returns whether it has accepted the input. It must accept some inputs, refuse others, and stay [`within`] `bytes_max`.
-pub fn fuzz(samples: &[impl AsRef<[u8]>], bytes_max: usize, mut read: impl FnMut(usize, &[u8]) -> bool) {
-    let seconds = std::env::var("FUZZ_SECONDS").ok().and_then(|value| value.parse().ok()).unwrap_or(1);
+pub fn fuzz(
+    samples: &[impl AsRef<[u8]>],
+    bytes_max: usize,
+    mut read: impl FnMut(usize, &[u8]) -> bool,
+) {
+    let seconds = std::env::var("FUZZ_SECONDS")
+        .ok()
+        .and_then(|value| value.parse().ok())
+        .unwrap_or(1);
     let deadline = Instant::now() + Duration::from_secs(seconds);
     let mut counts = [0_u64; 2];
     for seed in (0..).take_while(|seed| *seed < INPUTS_MIN || Instant::now() < deadline) {
@@ -32,26 +42,46 @@ pub fn fuzz(samples: &[impl AsRef<[u8]>], bytes_max: usize, mut read: impl FnMut
         if seed % 50 != 0 {
             (0..random.random_range(1..4)).for_each(|_| mutate(&mut random, &mut input));
         }
-        match catch_unwind(AssertUnwindSafe(|| within(bytes_max, || read(index, &input)))) {
+        match catch_unwind(AssertUnwindSafe(|| {
+            within(bytes_max, || read(index, &input))
+        })) {
             Ok(is_accepted) => counts[usize::from(is_accepted)] += 1,
-            Err(_) => panic!("seed {seed} fails: {}", input[..input.len().min(1024)].escape_ascii()),
+            Err(_) => panic!(
+                "seed {seed} fails: {}",
+                input[..input.len().min(1024)].escape_ascii()
+            ),
         }
     }
-    println!("{} inputs were refused, and {} were accepted", counts[0], counts[1]);
+    println!(
+        "{} inputs were refused, and {} were accepted",
+        counts[0], counts[1]
+    );
     assert!(!counts.contains(&0), "the reader treats all inputs alike");
 }
 
 /// Replaces, inserts, removes or repeats some bytes. A repetition adds up to 512 KiB, and produces long lists and deep nesting.
 fn mutate(random: &mut StdRng, bytes: &mut Vec<u8>) {
-    const EXTREMES: [&[u8]; 5] = [b"\0", b"\x80", b"\x84\x7f\xff\xff\xff", &[0xff; 8], b"9999999999"];
+    const EXTREMES: [&[u8]; 5] = [
+        b"\0",
+        b"\x80",
+        b"\x84\x7f\xff\xff\xff",
+        &[0xff; 8],
+        b"9999999999",
+    ];
     let at = random.random_range(0..=bytes.len());
-    let (one, some) = (at..bytes.len().min(at + 1), at..bytes.len().min(at + random.random_range(1..=16)));
+    let (one, some) = (
+        at..bytes.len().min(at + 1),
+        at..bytes.len().min(at + random.random_range(1..=16)),
+    );
     let (range, replacement) = match random.random_range(0..8) {
         0 => (at..bytes.len(), vec![]),
         1 => (at..at, vec![random.random()]),
         2 => (some, vec![]),
         3 => (at..at, bytes[some].repeat(1 << random.random_range(0..16))),
-        4 => (one, EXTREMES[random.random_range(0..EXTREMES.len())].to_vec()),
+        4 => (
+            one,
+            EXTREMES[random.random_range(0..EXTREMES.len())].to_vec(),
+        ),
         _ => (one, vec![random.random()]),
     };
     *bytes = [&bytes[..range.start], &replacement, &bytes[range.end..]].concat();

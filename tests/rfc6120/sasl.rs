@@ -21,7 +21,10 @@ fn logs_in(stage: &mut Stage, mechanism: &str) {
     let jid = visitor.client(|client| {
         client.restart();
         let features = client.open("montague.lit");
-        assert!(features.has_child("bind", "urn:ietf:params:xml:ns:xmpp-bind"), "{features:?}");
+        assert!(
+            features.has_child("bind", "urn:ietf:params:xml:ns:xmpp-bind"),
+            "{features:?}"
+        );
         assert!(!features.has_child("mechanisms", SASL), "{features:?}");
         client.bind(Some("orchard"))
     });

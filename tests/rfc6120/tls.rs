@@ -17,16 +17,25 @@ fn knocks(stage: &Stage, door: ListenerKind) -> Client {
 }
 
 /// A client whose TLS stands, perhaps with a certificate, and the features it is offered.
-fn comes_in(stage: &Stage, door: ListenerKind, certificate: Option<&Certificate>) -> (Client, Element) {
+fn comes_in(
+    stage: &Stage,
+    door: ListenerKind,
+    certificate: Option<&Certificate>,
+) -> (Client, Element) {
     let mut client = knocks(stage, door);
     let connector = Nodes::one().authority().connector(certificate);
     if door == ListenerKind::StartTls {
         let features = client.open("montague.lit");
         assert!(
-            features.get_child("starttls", TLS).is_some_and(|it| it.has_child("required", TLS)),
+            features
+                .get_child("starttls", TLS)
+                .is_some_and(|it| it.has_child("required", TLS)),
             "{features:?}"
         );
-        assert!(!features.has_child("mechanisms", SASL), "nothing before TLS: {features:?}");
+        assert!(
+            !features.has_child("mechanisms", SASL),
+            "nothing before TLS: {features:?}"
+        );
         client.say(&format!("<starttls xmlns='{TLS}'/>"));
         assert!(client.element().is("proceed", TLS));
     }
@@ -45,12 +54,21 @@ fn logs_in(door: ListenerKind, mechanism: &str, binding: Option<&str>, outcome: 
     let mut stage = Stage::on(&Nodes::one());
     stage.account("romeo@montague.lit");
     let (mut client, features) = comes_in(&stage, door, None);
-    assert!(mechanisms(&features).iter().any(|name| name == mechanism), "{features:?}");
-    assert_eq!(client.log_in(mechanism, "romeo", PASSWORD, binding), *outcome);
+    assert!(
+        mechanisms(&features).iter().any(|name| name == mechanism),
+        "{features:?}"
+    );
+    assert_eq!(
+        client.log_in(mechanism, "romeo", PASSWORD, binding),
+        *outcome
+    );
     if *outcome == Outcome::Success {
         client.restart();
         client.open("montague.lit");
-        assert_eq!(client.bind(Some("orchard")).as_deref(), Ok("romeo@montague.lit/orchard"));
+        assert_eq!(
+            client.bind(Some("orchard")).as_deref(),
+            Ok("romeo@montague.lit/orchard")
+        );
     }
 }
 
@@ -82,8 +100,12 @@ fn a_log_in_bound_to_another_channel_fails() {
     let (mut client, _) = comes_in(&stage, ListenerKind::Direct, None);
     let (other, _) = comes_in(&stage, ListenerKind::Direct, None);
     for name in ["tls-exporter", "tls-unique"] {
-        let outcome =
-            client.log_in_bound("SCRAM-SHA-256-PLUS", "romeo", PASSWORD, (name, other.channel(name)));
+        let outcome = client.log_in_bound(
+            "SCRAM-SHA-256-PLUS",
+            "romeo",
+            PASSWORD,
+            (name, other.channel(name)),
+        );
         assert_eq!(outcome, Outcome::Failure("not-authorized".to_owned()));
     }
 }
@@ -105,9 +127,17 @@ fn a_client_that_was_lied_to_about_bindings_is_not_let_in() {
 fn bindings_are_announced() {
     let stage = Stage::on(&Nodes::one());
     let (_, features) = comes_in(&stage, ListenerKind::StartTls, None);
-    let bindings = features.get_child("sasl-channel-binding", "urn:xmpp:sasl-cb:0").expect("XEP-0440");
-    let types: Vec<_> = bindings.children().filter_map(|child| child.attr("type")).collect();
-    assert!(types.contains(&"tls-exporter") && types.contains(&"tls-server-end-point"), "{types:?}");
+    let bindings = features
+        .get_child("sasl-channel-binding", "urn:xmpp:sasl-cb:0")
+        .expect("XEP-0440");
+    let types: Vec<_> = bindings
+        .children()
+        .filter_map(|child| child.attr("type"))
+        .collect();
+    assert!(
+        types.contains(&"tls-exporter") && types.contains(&"tls-server-end-point"),
+        "{types:?}"
+    );
 }
 
 #[test]
@@ -115,7 +145,10 @@ fn bindings_are_announced() {
 fn direct_tls_speaks_xmpp_by_name() {
     let stage = Stage::on(&Nodes::one());
     let (client, features) = comes_in(&stage, ListenerKind::Direct, None);
-    assert_eq!(client.tls().and_then(|tls| tls.selected_alpn_protocol()), Some(&b"xmpp-client"[..]));
+    assert_eq!(
+        client.tls().and_then(|tls| tls.selected_alpn_protocol()),
+        Some(&b"xmpp-client"[..])
+    );
     assert!(!mechanisms(&features).contains(&"EXTERNAL".to_owned()));
 }
 
@@ -124,13 +157,24 @@ fn direct_tls_speaks_xmpp_by_name() {
 fn a_certificate_logs_its_owner_in() {
     let mut stage = Stage::on(&Nodes::one());
     stage.account("romeo@montague.lit");
-    let certificate = Nodes::one().authority().sign_client(&stage.real("romeo@montague.lit"));
+    let certificate = Nodes::one()
+        .authority()
+        .sign_client(&stage.real("romeo@montague.lit"));
     let (mut client, features) = comes_in(&stage, ListenerKind::StartTls, Some(&certificate));
-    assert_eq!(mechanisms(&features).first().map(String::as_str), Some("EXTERNAL"));
-    assert_eq!(client.log_in("EXTERNAL", "romeo", "", None), Outcome::Success);
+    assert_eq!(
+        mechanisms(&features).first().map(String::as_str),
+        Some("EXTERNAL")
+    );
+    assert_eq!(
+        client.log_in("EXTERNAL", "romeo", "", None),
+        Outcome::Success
+    );
     client.restart();
     client.open("montague.lit");
-    assert_eq!(client.bind(Some("orchard")).as_deref(), Ok("romeo@montague.lit/orchard"));
+    assert_eq!(
+        client.bind(Some("orchard")).as_deref(),
+        Ok("romeo@montague.lit/orchard")
+    );
 }
 
 #[test]
@@ -154,12 +198,17 @@ fn what_was_slipped_in_before_tls_is_not_heard() {
     let stage = Stage::on(&Nodes::one());
     let mut client = knocks(&stage, ListenerKind::StartTls);
     client.open("montague.lit");
-    client.say(&format!("<starttls xmlns='{TLS}'/><auth xmlns='{SASL}' mechanism='PLAIN'>AHIAcA==</auth>"));
+    client.say(&format!(
+        "<starttls xmlns='{TLS}'/><auth xmlns='{SASL}' mechanism='PLAIN'>AHIAcA==</auth>"
+    ));
     assert!(client.element().is("proceed", TLS));
     client.secure(&Nodes::one().authority().connector(None), "montague.lit");
     client.open("montague.lit");
     client.say_auth("SHIBBOLETH", Some(""));
-    assert_eq!(client.outcome(), Outcome::Failure("invalid-mechanism".to_owned()));
+    assert_eq!(
+        client.outcome(),
+        Outcome::Failure("invalid-mechanism".to_owned())
+    );
 }
 
 #[test]

@@ -20,9 +20,14 @@ fn ends_with(player: &Player, conditions: &[&str]) {
         assert_ne!(heard.name(), "message", "it must not come back: {heard:?}");
         heard = player.hears_something();
     }
-    let condition = heard.children().next().map(|condition| condition.name().to_owned());
+    let condition = heard
+        .children()
+        .next()
+        .map(|condition| condition.name().to_owned());
     assert!(
-        conditions.iter().any(|wanted| condition.as_deref() == Some(wanted)),
+        conditions
+            .iter()
+            .any(|wanted| condition.as_deref() == Some(wanted)),
         "{conditions:?}, not {condition:?}"
     );
     player.hears_it_close();

@@ -6,7 +6,9 @@ use muster_tests::setup::{ask_for_roster, enter_room, listen_for};
 const HALL: &str = "hall@conference.capulet.lit";
 
 fn push(item: &str) -> String {
-    format!("<iq type='set' id='{{any}}'><query xmlns='jabber:iq:roster' ver='{{any}}'>{item}</query></iq>")
+    format!(
+        "<iq type='set' id='{{any}}'><query xmlns='jabber:iq:roster' ver='{{any}}'>{item}</query></iq>"
+    )
 }
 
 on_every_stage! {

@@ -23,7 +23,9 @@ pub fn mismatch(pattern: &Element, heard: &Element, me: Option<&Jid>) -> Option<
     heard.attrs_mut().retain(|ns, name, value| {
         let is_listed = pattern.attrs().iter().any(|(key, _)| key == (ns, name));
         let may_be_left_out = match (ns.as_str(), name.as_str()) {
-            ("", "to") => me.is_some_and(|me| value == me.as_str() || value == me.to_bare().as_str()),
+            ("", "to") => {
+                me.is_some_and(|me| value == me.as_str() || value == me.to_bare().as_str())
+            }
             ("", "from") => is_answer && me.is_some_and(|me| is_mine(value, &me.to_bare())),
             _ => false,
         };
@@ -40,7 +42,12 @@ fn is_mine(from: &str, me: &BareJid) -> bool {
 fn differ(pattern: &Element, heard: &Element) -> Option<String> {
     let name = pattern.name();
     if (name, pattern.ns()) != (heard.name(), heard.ns()) {
-        return Some(format!("<{name}/> of {} is <{}/> of {}", pattern.ns(), heard.name(), heard.ns()));
+        return Some(format!(
+            "<{name}/> of {} is <{}/> of {}",
+            pattern.ns(),
+            heard.name(),
+            heard.ns()
+        ));
     }
     let wrong = differ_in_attributes(pattern, heard).or_else(|| differ_inside(pattern, heard));
     wrong.map(|wrong| format!("<{name}/>: {wrong}"))
@@ -64,11 +71,15 @@ fn differ_in_attributes(pattern: &Element, heard: &Element) -> Option<String> {
         return None;
     }
     let listed = |key: &_| pattern.attrs().iter().any(|(other, _)| other == *key);
-    let is_stanza = heard.ns() == ns::CLIENT && matches!(heard.name(), "message" | "presence" | "iq");
+    let is_stanza =
+        heard.ns() == ns::CLIENT && matches!(heard.name(), "message" | "presence" | "iq");
     let is_stanza = is_stanza || heard.is("stream", ns::STREAM);
     // The server names the language of what does not (RFC 6120 §4.7.4, §8.1.5).
     let is_added = |key: (&_, &_)| is_stanza && key_is_lang(key);
-    let extra = heard.attrs().iter().find(|(key, _)| !listed(key) && !is_added(*key));
+    let extra = heard
+        .attrs()
+        .iter()
+        .find(|(key, _)| !listed(key) && !is_added(*key));
     extra.map(|((_, name), value)| format!("{name}='{value}' is too many"))
 }
 
@@ -90,7 +101,10 @@ fn differ_inside(pattern: &Element, heard: &Element) -> Option<String> {
     }
     let mut left: Vec<&Element> = heard.children().collect();
     for wanted in pattern.children() {
-        match left.iter().position(|child| differ(wanted, child).is_none()) {
+        match left
+            .iter()
+            .position(|child| differ(wanted, child).is_none())
+        {
             Some(at) => {
                 left.remove(at);
             }
@@ -98,27 +112,37 @@ fn differ_inside(pattern: &Element, heard: &Element) -> Option<String> {
         }
     }
     // An archive names the message (XEP-0359), and a room its author (XEP-0421).
-    left.retain(|child| !child.is("stanza-id", ns::SID) && !child.is("occupant-id", ns::OCCUPANT_ID));
+    left.retain(|child| {
+        !child.is("stanza-id", ns::SID) && !child.is("occupant-id", ns::OCCUPANT_ID)
+    });
     match left.first() {
-        Some(extra) if !is_open => Some(format!("<{}/> of {} is too many", extra.name(), extra.ns())),
+        Some(extra) if !is_open => {
+            Some(format!("<{}/> of {} is too many", extra.name(), extra.ns()))
+        }
         _ => None,
     }
 }
 
 /// Why no child is the wanted one: the one of the same name says it best.
 fn nearest(wanted: &Element, children: &[&Element]) -> String {
-    let alike = children.iter().find(|child| child.is(wanted.name(), wanted.ns().as_str()));
+    let alike = children
+        .iter()
+        .find(|child| child.is(wanted.name(), wanted.ns().as_str()));
     let why = alike.and_then(|child| differ(wanted, child));
     why.unwrap_or_else(|| format!("<{}/> of {} is missing", wanted.name(), wanted.ns()))
 }
 
 /// Writes out the errors that the pattern names.
 pub fn with_errors(text: &str) -> String {
-    let Some((before, rest)) = text.split_once("{error ") else { return text.to_owned() };
+    let Some((before, rest)) = text.split_once("{error ") else {
+        return text.to_owned();
+    };
     let (error, after) = rest.split_once('}').expect("{error type condition}");
     let (kind, condition) = error.split_once(' ').expect("{error type condition}");
-    let error =
-        format!("<error type='{kind}' _='{ANY}'><{condition} xmlns='{}'/>{ANY}</error>{ANY}", ns::STANZAS);
+    let error = format!(
+        "<error type='{kind}' _='{ANY}'><{condition} xmlns='{}'/>{ANY}</error>{ANY}",
+        ns::STANZAS
+    );
     format!("{before}{error}{}", with_errors(after))
 }
 
@@ -127,10 +151,19 @@ pub fn with_errors(text: &str) -> String {
 /// # Panics
 /// It is not XML.
 pub fn parse(text: &str) -> Element {
-    let stream =
-        format!("<stream:stream xmlns='{}' xmlns:stream='{}'>{text}</stream:stream>", ns::CLIENT, ns::STREAM);
-    let stream: Element = stream.parse().unwrap_or_else(|error| panic!("the scene says {text}: {error}"));
-    stream.children().next().unwrap_or_else(|| panic!("the scene says {text}")).clone()
+    let stream = format!(
+        "<stream:stream xmlns='{}' xmlns:stream='{}'>{text}</stream:stream>",
+        ns::CLIENT,
+        ns::STREAM
+    );
+    let stream: Element = stream
+        .parse()
+        .unwrap_or_else(|error| panic!("the scene says {text}: {error}"));
+    stream
+        .children()
+        .next()
+        .unwrap_or_else(|| panic!("the scene says {text}"))
+        .clone()
 }
 
 #[cfg(test)]
@@ -145,27 +178,57 @@ mod tests {
     #[test]
     fn order_does_not_matter_but_every_part_does() {
         assert_eq!(
-            wrong("<message a='1' b='2'><x/><y/></message>", "<message b='2' a='1'><y/><x/></message>"),
+            wrong(
+                "<message a='1' b='2'><x/><y/></message>",
+                "<message b='2' a='1'><y/><x/></message>"
+            ),
             None
         );
-        assert!(wrong("<message a='1'/>", "<message/>").unwrap().contains("a is missing"));
-        assert!(wrong("<message/>", "<message a='1'/>").unwrap().contains("too many"));
         assert!(
-            wrong("<message><x/></message>", "<message><x xmlns='y'/></message>")
+            wrong("<message a='1'/>", "<message/>")
+                .unwrap()
+                .contains("a is missing")
+        );
+        assert!(
+            wrong("<message/>", "<message a='1'/>")
+                .unwrap()
+                .contains("too many")
+        );
+        assert!(
+            wrong(
+                "<message><x/></message>",
+                "<message><x xmlns='y'/></message>"
+            )
+            .unwrap()
+            .contains("missing")
+        );
+        assert!(
+            wrong("<message><x/></message>", "<message><x/><x/></message>")
+                .unwrap()
+                .contains("too many")
+        );
+        assert!(
+            wrong("<message><x/><x/></message>", "<message><x/></message>")
                 .unwrap()
                 .contains("missing")
         );
         assert!(
-            wrong("<message><x/></message>", "<message><x/><x/></message>").unwrap().contains("too many")
+            wrong("<body>Hist!</body>", "<body>Hist</body>")
+                .unwrap()
+                .contains("'Hist'")
         );
-        assert!(wrong("<message><x/><x/></message>", "<message><x/></message>").unwrap().contains("missing"));
-        assert!(wrong("<body>Hist!</body>", "<body>Hist</body>").unwrap().contains("'Hist'"));
         assert!(wrong("<message/>", "<presence/>").is_some());
     }
 
     #[test]
     fn any_stands_for_values_and_content() {
-        assert_eq!(wrong("<message id='{any}'>{any}</message>", "<message id='7'><x/>text</message>"), None);
+        assert_eq!(
+            wrong(
+                "<message id='{any}'>{any}</message>",
+                "<message id='7'><x/>text</message>"
+            ),
+            None
+        );
         assert!(wrong("<message id='{any}'/>", "<message/>").is_some());
         assert!(wrong("<message><x/>{any}</message>", "<message><y/></message>").is_some());
         assert_eq!(wrong("<message _='{any}'/>", "<message id='7'/>"), None);
@@ -173,14 +236,35 @@ mod tests {
 
     #[test]
     fn own_addresses_may_be_left_out() {
-        assert_eq!(wrong("<message/>", "<message to='juliet@capulet.lit/balcony' xml:lang='en'/>"), None);
         assert_eq!(
-            wrong("<message/>", "<message><stanza-id xmlns='urn:xmpp:sid:0' id='1'/></message>"),
+            wrong(
+                "<message/>",
+                "<message to='juliet@capulet.lit/balcony' xml:lang='en'/>"
+            ),
+            None
+        );
+        assert_eq!(
+            wrong(
+                "<message/>",
+                "<message><stanza-id xmlns='urn:xmpp:sid:0' id='1'/></message>"
+            ),
             None
         );
         assert!(wrong("<message/>", "<message to='romeo@montague.lit'/>").is_some());
-        assert_eq!(wrong("<iq type='result'/>", "<iq type='result' from='capulet.lit'/>"), None);
-        assert!(wrong("<iq type='result'/>", "<iq type='result' from='montague.lit'/>").is_some());
+        assert_eq!(
+            wrong(
+                "<iq type='result'/>",
+                "<iq type='result' from='capulet.lit'/>"
+            ),
+            None
+        );
+        assert!(
+            wrong(
+                "<iq type='result'/>",
+                "<iq type='result' from='montague.lit'/>"
+            )
+            .is_some()
+        );
         assert!(wrong("<presence/>", "<presence from='juliet@capulet.lit'/>").is_some());
     }
 }

@@ -55,7 +55,9 @@ impl Player {
 
     /// The account.
     pub fn account(&self) -> String {
-        self.jid().map(|jid| jid.to_bare().to_string()).unwrap_or_default()
+        self.jid()
+            .map(|jid| jid.to_bare().to_string())
+            .unwrap_or_default()
     }
 
     /// Name and resource: how the script calls this player.
@@ -77,7 +79,10 @@ impl Player {
 
     /// Sends bytes as they are.
     pub fn says_bytes(&self, bytes: &[u8]) {
-        self.0.play.script().says(&self.name(), &String::from_utf8_lossy(bytes));
+        self.0
+            .play
+            .script()
+            .says(&self.name(), &String::from_utf8_lossy(bytes));
         self.0.client.borrow_mut().send(bytes);
     }
 
@@ -90,19 +95,23 @@ impl Player {
         };
         let wrong = self.mismatch(&filled, &heard);
         if let Some(wrong) = wrong {
-            self.fails(&filled, &format!("{}\nbecause in {wrong}", String::from(&heard)));
+            self.fails(
+                &filled,
+                &format!("{}\nbecause in {wrong}", String::from(&heard)),
+            );
         }
         heard
     }
 
     /// How a received element differs from a pattern.
     fn mismatch(&self, pattern: &str, heard: &Element) -> Option<String> {
-        let compare =
-            |heard: &Element| pattern::mismatch(&pattern::parse(pattern), heard, self.jid().as_ref());
+        let compare = |heard: &Element| {
+            pattern::mismatch(&pattern::parse(pattern), heard, self.jid().as_ref())
+        };
         let wrong = compare(heard)?;
         let mut prompt = heard.clone();
-        let is_late =
-            self.0.play.backend().has_resumptions() && prompt.remove_child("delay", ns::DELAY).is_some();
+        let is_late = self.0.play.backend().has_resumptions()
+            && prompt.remove_child("delay", ns::DELAY).is_some();
         (!is_late || compare(&prompt).is_some()).then_some(wrong)
     }
 
@@ -112,7 +121,11 @@ impl Player {
         let mut left: Vec<usize> = (0..filled.len()).collect();
         let mut found: Vec<Option<Element>> = vec![None; filled.len()];
         while !left.is_empty() {
-            let wanted = left.iter().map(|at| filled[*at].as_str()).collect::<Vec<_>>().join("\nand ");
+            let wanted = left
+                .iter()
+                .map(|at| filled[*at].as_str())
+                .collect::<Vec<_>>()
+                .join("\nand ");
             let heard = match self.next() {
                 Some(StreamEvent::Element(element)) => element,
                 other => self.fails(&wanted, &describe(other.as_ref())),
@@ -177,7 +190,11 @@ impl Player {
                 continue;
             }
             let id = format!("{FENCE}{}", self.0.play.number());
-            player.0.client.borrow_mut().say(&format!("<iq type='result' id='{id}' to='{jid}'/>"));
+            player
+                .0
+                .client
+                .borrow_mut()
+                .say(&format!("<iq type='result' id='{id}' to='{jid}'/>"));
             awaited.insert(id);
         }
         self.awaits(awaited);
@@ -243,10 +260,16 @@ impl Player {
     pub fn hears_the_end(&self, condition: &str) {
         let error = match self.next() {
             Some(StreamEvent::Element(element)) if element.is("error", ns::STREAM) => element,
-            other => self.fails(&format!("the stream error {condition}"), &describe(other.as_ref())),
+            other => self.fails(
+                &format!("the stream error {condition}"),
+                &describe(other.as_ref()),
+            ),
         };
         if !error.has_child(condition, ns::STREAMS) {
-            self.fails(&format!("the stream error {condition}"), &String::from(&error));
+            self.fails(
+                &format!("the stream error {condition}"),
+                &String::from(&error),
+            );
         }
         self.hears_it_close();
     }
@@ -277,7 +300,10 @@ impl Player {
 
     /// The connection breaks.
     pub fn vanishes(&self) {
-        self.0.play.script().says(&self.name(), "(the connection breaks)");
+        self.0
+            .play
+            .script()
+            .says(&self.name(), "(the connection breaks)");
         *self.0.jid.borrow_mut() = None;
         self.0.client.borrow_mut().hang_up();
     }
@@ -307,9 +333,16 @@ impl Player {
                 if element.is("r", ns::SM) {
                     return None;
                 }
-                self.0.play.script().hears(&self.name(), &String::from(element));
+                self.0
+                    .play
+                    .script()
+                    .hears(&self.name(), &String::from(element));
             }
-            Some(other) => self.0.play.script().hears(&self.name(), &describe(Some(other))),
+            Some(other) => self
+                .0
+                .play
+                .script()
+                .hears(&self.name(), &describe(Some(other))),
             None => {}
         }
         Some(heard)

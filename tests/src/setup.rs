@@ -17,7 +17,9 @@ pub fn listen_for(player: &Player, mut what: impl FnMut(&Element) -> bool) -> El
 /// Asks for the roster, so that it is pushed from now on (RFC 6121 §2.2).
 pub fn ask_for_roster(player: &Player) {
     player.says("<iq type='get' id='roster'><query xmlns='jabber:iq:roster'/></iq>");
-    listen_for(player, |heard| heard.name() == "iq" && heard.attr("id") == Some("roster"));
+    listen_for(player, |heard| {
+        heard.name() == "iq" && heard.attr("id") == Some("roster")
+    });
 }
 
 /// Two players subscribe to each other's presence, and forget all that they heard of it.
@@ -27,12 +29,24 @@ pub fn befriend(one: &Player, other: &Player) {
     };
     ask_for_roster(one);
     ask_for_roster(other);
-    one.says(&format!("<presence to='{}' type='subscribe'/>", other.account()));
+    one.says(&format!(
+        "<presence to='{}' type='subscribe'/>",
+        other.account()
+    ));
     listen_for(other, presence("subscribe"));
-    other.says(&format!("<presence to='{}' type='subscribed'/>", one.account()));
-    other.says(&format!("<presence to='{}' type='subscribe'/>", one.account()));
+    other.says(&format!(
+        "<presence to='{}' type='subscribed'/>",
+        one.account()
+    ));
+    other.says(&format!(
+        "<presence to='{}' type='subscribe'/>",
+        one.account()
+    ));
     listen_for(one, presence("subscribe"));
-    one.says(&format!("<presence to='{}' type='subscribed'/>", other.account()));
+    one.says(&format!(
+        "<presence to='{}' type='subscribed'/>",
+        other.account()
+    ));
     // One user has received the other's presence already, before the request.
     waits_for_friend(one, None);
     waits_for_friend(other, one.jid());
@@ -45,7 +59,9 @@ fn waits_for_friend(player: &Player, presence: Option<Jid>) {
     let mut is_seen = presence.is_none();
     let mut is_pushed = false;
     listen_for(player, |heard| {
-        let item = heard.get_child("query", "jabber:iq:roster").and_then(|query| query.children().next());
+        let item = heard
+            .get_child("query", "jabber:iq:roster")
+            .and_then(|query| query.children().next());
         is_pushed |= item.is_some_and(|item| item.attr("subscription") == Some("both"));
         let is_presence = heard.name() == "presence" && heard.attr("type").is_none();
         is_seen |= is_presence && heard.attr("from") == presence.as_ref().map(Jid::as_str);
@@ -56,14 +72,15 @@ fn waits_for_friend(player: &Player, presence: Option<Jid>) {
 /// Enters a room that is there and is open; `seat` is the room's address, a slash and a nickname. All that is heard up to
 /// the subject (XEP-0045 §7.1) is returned.
 pub fn enter_room(player: &Player, seat: &str) -> Vec<Element> {
-    player.says(&format!("<presence to='{seat}'><x xmlns='http://jabber.org/protocol/muc'/></presence>"));
+    player.says(&format!(
+        "<presence to='{seat}'><x xmlns='http://jabber.org/protocol/muc'/></presence>"
+    ));
     let mut heard = vec![];
     loop {
         heard.push(player.hears_something());
-        if heard
-            .last()
-            .is_some_and(|last| last.name() == "message" && last.has_child("subject", "jabber:client"))
-        {
+        if heard.last().is_some_and(|last| {
+            last.name() == "message" && last.has_child("subject", "jabber:client")
+        }) {
             return heard;
         }
     }
@@ -78,7 +95,9 @@ pub fn gather(room: &str, occupants: &[(&Player, &str)]) {
             configure(player, room, &[]);
         }
         for (earlier, _) in &occupants[..index] {
-            earlier.hears(&format!("<presence from='{room}/{nick}' _='{{any}}'>{{any}}</presence>"));
+            earlier.hears(&format!(
+                "<presence from='{room}/{nick}' _='{{any}}'>{{any}}</presence>"
+            ));
         }
     }
 }
@@ -87,26 +106,42 @@ pub fn gather(room: &str, occupants: &[(&Player, &str)]) {
 pub fn configure(owner: &Player, room: &str, fields: &[(&str, &str)]) {
     let fields: String = fields
         .iter()
-        .map(|(name, value)| format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>"))
+        .map(|(name, value)| {
+            format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>")
+        })
         .collect();
     let form_type = match fields.is_empty() {
         true => "",
-        false => "<field var='FORM_TYPE'><value>http://jabber.org/protocol/muc#roomconfig</value></field>",
+        false => {
+            "<field var='FORM_TYPE'><value>http://jabber.org/protocol/muc#roomconfig</value></field>"
+        }
     };
     owner.says(&format!(
         "<iq to='{room}' type='set' id='configure'><query xmlns='http://jabber.org/protocol/muc#owner'>\
          <x xmlns='jabber:x:data' type='submit'>{form_type}{fields}</x></query></iq>"
     ));
-    let answer = listen_for(owner, |heard| heard.name() == "iq" && heard.attr("id") == Some("configure"));
-    assert_eq!(answer.attr("type"), Some("result"), "the room can be configured: {answer:?}");
+    let answer = listen_for(owner, |heard| {
+        heard.name() == "iq" && heard.attr("id") == Some("configure")
+    });
+    assert_eq!(
+        answer.attr("type"),
+        Some("result"),
+        "the room can be configured: {answer:?}"
+    );
     owner.forgets();
 }
 
 /// Sends a chat message, and waits until the receiver has it.
 pub fn chat(from: &Player, to: &Player, body: &str) -> Element {
     let address = |player: &Player| player.jid().expect("the player is bound");
-    from.says(&format!("<message to='{}' type='chat'><body>{body}</body></message>", address(to)));
-    to.hears(&format!("<message from='{}' type='chat'><body>{body}</body></message>", address(from)))
+    from.says(&format!(
+        "<message to='{}' type='chat'><body>{body}</body></message>",
+        address(to)
+    ));
+    to.hears(&format!(
+        "<message from='{}' type='chat'><body>{body}</body></message>",
+        address(from)
+    ))
 }
 
 /// A submitted data form (XEP-0004) with one value for each field.

@@ -18,31 +18,65 @@ fn read(path: &str) -> String {
 
 #[test]
 fn a_workflow_has_a_job_for_each_long_test_that_fits_a_hosted_runner() {
-    let (tests, ci, nightly) =
-        (read("tests/long.mk"), read(".github/workflows/ci.yml"), read(".github/workflows/nightly.yml"));
-    let listed = nightly.lines().filter_map(|line| line.trim().strip_prefix("- "));
+    let (tests, ci, nightly) = (
+        read("tests/long.mk"),
+        read(".github/workflows/ci.yml"),
+        read(".github/workflows/nightly.yml"),
+    );
+    let listed = nightly
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- "));
     let called = ci.split(" T=").skip(1).chain(nightly.split(" T=").skip(1));
-    let jobs: BTreeSet<_> = listed.chain(called).filter_map(|rest| rest.split_whitespace().next()).collect();
-    let names = tests.lines().filter_map(|line| line.strip_prefix(".PHONY: long-"));
-    let missing =
-        names.filter(|name| !jobs.contains(name) && !NOT_HOSTED.iter().any(|(test, _)| name == test));
-    assert_none(missing.map(|name| format!("nightly.yml has no job for the long test {name}")).collect());
+    let jobs: BTreeSet<_> = listed
+        .chain(called)
+        .filter_map(|rest| rest.split_whitespace().next())
+        .collect();
+    let names = tests
+        .lines()
+        .filter_map(|line| line.strip_prefix(".PHONY: long-"));
+    let missing = names
+        .filter(|name| !jobs.contains(name) && !NOT_HOSTED.iter().any(|(test, _)| name == test));
+    assert_none(
+        missing
+            .map(|name| format!("nightly.yml has no job for the long test {name}"))
+            .collect(),
+    );
 }
 
 /// The crates that these arguments of cargo select, each with its features.
 fn crates_with_features(selection: &str) -> BTreeSet<String> {
     let arguments = "tree --locked --no-default-features --prefix none --format {p}[{f}]";
     let mut cargo = Command::new(env!("CARGO"));
-    let output = cargo.args(arguments.split(' ')).arg(selection).current_dir(root()).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap().lines().map(|line| line.replace(" (*)", "")).collect()
+    let output = cargo
+        .args(arguments.split(' '))
+        .arg(selection)
+        .current_dir(root())
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8(output.stdout)
+        .unwrap()
+        .lines()
+        .map(|line| line.replace(" (*)", ""))
+        .collect()
 }
 
 #[test]
 fn the_tests_of_one_crate_use_the_dependencies_of_the_whole_workspace() {
-    let (all, pinned) = (crates_with_features("--workspace"), crates_with_features("-pmuster-dependencies"));
-    let missing = all.difference(&pinned).filter(|line| !line.is_empty() && !line.starts_with("muster"));
+    let (all, pinned) = (
+        crates_with_features("--workspace"),
+        crates_with_features("-pmuster-dependencies"),
+    );
+    let missing = all
+        .difference(&pinned)
+        .filter(|line| !line.is_empty() && !line.starts_with("muster"));
     assert_none(
-        missing.map(|line| format!("tests/dependencies/Cargo.toml does not enable {line}")).collect(),
+        missing
+            .map(|line| format!("tests/dependencies/Cargo.toml does not enable {line}"))
+            .collect(),
     );
 }

@@ -12,7 +12,11 @@ const COMMON_WORDS: &str = "archive blocking caps client_state delay disco inbox
 
 /// The beginning of a path, what its files may name, and the reason. An empty path stands for the whole core.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
-    ("", "DISCO_INFO DISCO_ITEMS PING DELAY", "XEP-0045, XEP-0060, XEP-0160 and keep-alives build on them"),
+    (
+        "",
+        "DISCO_INFO DISCO_ITEMS PING DELAY",
+        "XEP-0045, XEP-0060, XEP-0160 and keep-alives build on them",
+    ),
     (
         "",
         "REGISTER REGISTER_FEATURE",
@@ -23,25 +27,81 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "MAM PUBSUB*",
         "nodes are a kind of entity, and accounts and rooms share the archive code and limit its queries",
     ),
-    ("proto/src/room/stored_names.rs", "slow_mode mentions occupant_id", "the format of stored rooms"),
-    ("proto/src/room/disco.rs", "COMMANDS", "lists the commands that features have registered"),
-    ("proto/src/options.rs", "*", "the settings of the operator, also those of features"),
-    ("proto/src/authorization.rs", "privileges", "one function decides all rights"),
+    (
+        "proto/src/room/stored_names.rs",
+        "slow_mode mentions occupant_id",
+        "the format of stored rooms",
+    ),
+    (
+        "proto/src/room/disco.rs",
+        "COMMANDS",
+        "lists the commands that features have registered",
+    ),
+    (
+        "proto/src/options.rs",
+        "*",
+        "the settings of the operator, also those of features",
+    ),
+    (
+        "proto/src/authorization.rs",
+        "privileges",
+        "one function decides all rights",
+    ),
     (
         "proto/src/session/roster/query.rs",
         "privileges",
         "asks that function whether a component may read a roster",
     ),
-    ("proto/src/classify/", "*", "one table says what each kind of payload means to a user"),
-    ("proto/src/export.rs", "PRIVATE vcard", "the format of XEP-0227 has a place for each"),
-    ("proto/src/profile.rs", "vcard", "declares the table, which exports and imports also use"),
-    ("proto/src/room/persist.rs", "vcard", "a room that becomes temporary keeps its avatar"),
-    ("proto/src/", "user_search", "lists index its table, groups read it, and removals change it"),
-    ("proto/src/stream/transitions.rs", "CSI", "its elements are no stanzas, so the stream reads them"),
-    ("proto/src/session/", "CARBONS carbons", "an unacknowledged copy is delivered again as its original"),
-    ("proto/src/sm_queue.rs", "carbons", "so the queue must keep such a copy through a failover"),
-    ("proto/src/rules/ask.rs", "carbons", "a filter must not forge such a copy"),
-    ("proto/src/session/guests.rs", "PUSH", "guests must not reach other servers through an app server"),
+    (
+        "proto/src/classify/",
+        "*",
+        "one table says what each kind of payload means to a user",
+    ),
+    (
+        "proto/src/export.rs",
+        "PRIVATE vcard",
+        "the format of XEP-0227 has a place for each",
+    ),
+    (
+        "proto/src/profile.rs",
+        "vcard",
+        "declares the table, which exports and imports also use",
+    ),
+    (
+        "proto/src/room/persist.rs",
+        "vcard",
+        "a room that becomes temporary keeps its avatar",
+    ),
+    (
+        "proto/src/",
+        "user_search",
+        "lists index its table, groups read it, and removals change it",
+    ),
+    (
+        "proto/src/stream/transitions.rs",
+        "CSI",
+        "its elements are no stanzas, so the stream reads them",
+    ),
+    (
+        "proto/src/session/",
+        "CARBONS carbons",
+        "an unacknowledged copy is delivered again as its original",
+    ),
+    (
+        "proto/src/sm_queue.rs",
+        "carbons",
+        "so the queue must keep such a copy through a failover",
+    ),
+    (
+        "proto/src/rules/ask.rs",
+        "carbons",
+        "a filter must not forge such a copy",
+    ),
+    (
+        "proto/src/session/guests.rs",
+        "PUSH",
+        "guests must not reach other servers through an app server",
+    ),
     (
         "proto/src/pubsub/private.rs",
         "BOOKMARKS STORAGE_BOOKMARKS bookmarks",
@@ -69,9 +129,17 @@ fn namespaces(features: &str) -> Vec<String> {
     let declares = |line: &&str| line.contains("Spec::xep(") || line.contains("name: \"XEP-");
     let xeps: Vec<_> = features.lines().filter(declares).filter_map(xep).collect();
     let (mut found, mut cited) = (Vec::new(), None);
-    for line in std::fs::read_to_string(root().join("proto/xml/src/ns.rs")).unwrap().lines() {
-        match line.strip_prefix("pub const ").and_then(|rest| rest.split_once(':')) {
-            Some((name, _)) if cited.is_some_and(|it| xeps.contains(&it)) && !line.contains("muster:") => {
+    for line in std::fs::read_to_string(root().join("proto/xml/src/ns.rs"))
+        .unwrap()
+        .lines()
+    {
+        match line
+            .strip_prefix("pub const ")
+            .and_then(|rest| rest.split_once(':'))
+        {
+            Some((name, _))
+                if cited.is_some_and(|it| xeps.contains(&it)) && !line.contains("muster:") =>
+            {
                 found.push(name.to_owned());
             }
             None if line.contains("XEP-") || line.contains("RFC ") => cited = xep(line),
@@ -89,11 +157,19 @@ fn names_in<'a>(line: &str, features: &[&'a str]) -> Vec<&'a str> {
         if before.is_lowercase() && char.is_uppercase() {
             words.push('_');
         }
-        words.push(if char.is_alphanumeric() { char.to_ascii_lowercase() } else { '_' });
+        words.push(if char.is_alphanumeric() {
+            char.to_ascii_lowercase()
+        } else {
+            '_'
+        });
     }
     let words = words.replace("v_card", "vcard");
     let begins_word = |name: &str| words.contains(name) && words.contains(&format!("_{name}"));
-    features.iter().copied().filter(|name| begins_word(name.trim_end_matches('s'))).collect()
+    features
+        .iter()
+        .copied()
+        .filter(|name| begins_word(name.trim_end_matches('s')))
+        .collect()
 }
 
 fn has_constant(line: &str, constant: &str) -> bool {
@@ -102,25 +178,43 @@ fn has_constant(line: &str, constant: &str) -> bool {
 }
 
 fn is_excepted(path: &str, name: &str) -> bool {
-    let covers = |it: &str| it.strip_suffix('*').map_or(it == name, |prefix| name.starts_with(prefix));
-    EXCEPTIONS.iter().any(|(files, names, _)| path.starts_with(files) && names.split(' ').any(covers))
+    let covers = |it: &str| {
+        it.strip_suffix('*')
+            .map_or(it == name, |prefix| name.starts_with(prefix))
+    };
+    EXCEPTIONS
+        .iter()
+        .any(|(files, names, _)| path.starts_with(files) && names.split(' ').any(covers))
 }
 
 #[test]
 fn no_core_file_names_a_feature() {
     let sample = ["slow_mode", "hats", "occupant_id", "vcard"];
-    assert_eq!(names_in("RoomHat(slow_mode_seconds, \"occupant-id\", VCARD)", &sample), sample);
+    assert_eq!(
+        names_in(
+            "RoomHat(slow_mode_seconds, \"occupant-id\", VCARD)",
+            &sample
+        ),
+        sample
+    );
     assert!(names_in("let what = 1;", &sample).is_empty() && !has_constant("ns::VCARD4", "VCARD"));
     let (all, mut features, mut names) = (sources(), String::new(), Vec::new());
-    for (path, text) in all.iter().filter(|(_, text)| text.contains("impl Feature for")) {
+    for (path, text) in all
+        .iter()
+        .filter(|(_, text)| text.contains("impl Feature for"))
+    {
         // The files beside `lib.rs` describe what the core implements.
-        let Some((_, file)) = path.strip_prefix("proto/features/src/").and_then(|it| it.split_once('/'))
+        let Some((_, file)) = path
+            .strip_prefix("proto/features/src/")
+            .and_then(|it| it.split_once('/'))
         else {
             continue;
         };
         features.push_str(text);
         names.extend(
-            file.split(['/', '.']).next().filter(|name| !COMMON_WORDS.split(' ').any(|it| it == *name)),
+            file.split(['/', '.'])
+                .next()
+                .filter(|name| !COMMON_WORDS.split(' ').any(|it| it == *name)),
         );
     }
     let constants = namespaces(&features);
@@ -130,16 +224,32 @@ fn no_core_file_names_a_feature() {
     );
     let mut faults = Vec::new();
     for (path, text) in &all {
-        let is_core =
-            ["proto/src/", "actors/src/", "actors/sites/src/"].iter().any(|it| path.starts_with(it));
+        let is_core = ["proto/src/", "actors/src/", "actors/sites/src/"]
+            .iter()
+            .any(|it| path.starts_with(it));
         if !is_core || path.contains("test") || path.contains("golden") {
             continue;
         }
-        for (index, line) in text.split("#[cfg(test)]\nmod tests {").next().unwrap().lines().enumerate() {
-            let code = if line.trim_start().starts_with("//") { "" } else { line };
+        for (index, line) in text
+            .split("#[cfg(test)]\nmod tests {")
+            .next()
+            .unwrap()
+            .lines()
+            .enumerate()
+        {
+            let code = if line.trim_start().starts_with("//") {
+                ""
+            } else {
+                line
+            };
             let mut found = names_in(code, &names);
             if code.contains("ns::") {
-                found.extend(constants.iter().map(String::as_str).filter(|name| has_constant(code, name)));
+                found.extend(
+                    constants
+                        .iter()
+                        .map(String::as_str)
+                        .filter(|name| has_constant(code, name)),
+                );
             }
             // A node builds the feature `Events` from its configuration.
             found.extend(
@@ -147,8 +257,18 @@ fn no_core_file_names_a_feature() {
                     .into_iter()
                     .filter(|it| code.contains(it) && path != "proto/src/events.rs"),
             );
-            let advice = |name| format!("{path}:{}: {name} belongs in proto/features; use a hook", index + 1);
-            faults.extend(found.into_iter().filter(|name| !is_excepted(path, name)).map(advice));
+            let advice = |name| {
+                format!(
+                    "{path}:{}: {name} belongs in proto/features; use a hook",
+                    index + 1
+                )
+            };
+            faults.extend(
+                found
+                    .into_iter()
+                    .filter(|name| !is_excepted(path, name))
+                    .map(advice),
+            );
         }
     }
     assert_none(faults);

@@ -15,5 +15,10 @@ fn the_paths_of_the_architecture_exist() {
     assert_eq!(missing_paths(sample), ["proto/gone/", "gone.rs"]);
     let text = std::fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
     let missing = missing_paths(&text);
-    assert_none(missing.iter().map(|path| format!("ARCHITECTURE.md: {path} does not exist")).collect());
+    assert_none(
+        missing
+            .iter()
+            .map(|path| format!("ARCHITECTURE.md: {path} does not exist"))
+            .collect(),
+    );
 }

@@ -23,7 +23,10 @@ fn settings(file: &str) -> Facts {
         if keys.is_empty() {
             facts.extend(enclosed(line, &['"']).map(|value| format!("{header} value {value:?}")));
         }
-        facts.extend(line.split_once("Default: ").map(|(_, default)| format!("{header} default {default}")));
+        facts.extend(
+            line.split_once("Default: ")
+                .map(|(_, default)| format!("{header} default {default}")),
+        );
         for (key, value) in keys {
             if line.starts_with('[') {
                 header = line;
@@ -41,20 +44,39 @@ fn reference(page: &str) -> Facts {
     let fact = |line: &str| match line.rsplit_once(" | ") {
         Some((cells, help)) if line.starts_with("| `") => {
             let values = help.find(". One of `").or(help.find(". Default: `"));
-            let values = if help.contains("default") { Some(0) } else { values };
-            Some(format!("{cells} | {}", values.map_or("", |at| help[at..].trim_start_matches(". "))))
+            let values = if help.contains("default") {
+                Some(0)
+            } else {
+                values
+            };
+            Some(format!(
+                "{cells} | {}",
+                values.map_or("", |at| help[at..].trim_start_matches(". "))
+            ))
         }
         _ => {
             let labels = ["- Scope: ", "- Request: ", "- Response ", "Value: "];
-            labels.iter().any(|label| line.starts_with(label)).then(|| line.to_owned())
+            labels
+                .iter()
+                .any(|label| line.starts_with(label))
+                .then(|| line.to_owned())
         }
     };
 
     let mut facts = Facts::new();
     for section in page.split("\n#") {
-        let heading = section.lines().next().unwrap().trim_start_matches(['#', ' ']);
+        let heading = section
+            .lines()
+            .next()
+            .unwrap()
+            .trim_start_matches(['#', ' ']);
         facts.insert(heading.to_owned());
-        facts.extend(section.lines().filter_map(fact).map(|fact| format!("{heading}: {fact}")));
+        facts.extend(
+            section
+                .lines()
+                .filter_map(fact)
+                .map(|fact| format!("{heading}: {fact}")),
+        );
     }
     facts
 }
@@ -62,7 +84,10 @@ fn reference(page: &str) -> Facts {
 /// The commands, and the introduction of their page, which has the common options and the exit codes.
 fn commands(page: &str) -> Facts {
     let introduction = page.split("\n## ").next().unwrap();
-    reference(page).into_iter().chain(introduction.lines().map(str::to_owned)).collect()
+    reference(page)
+        .into_iter()
+        .chain(introduction.lines().map(str::to_owned))
+        .collect()
 }
 
 /// The metrics, and the values of labels that their descriptions list.
@@ -78,8 +103,14 @@ fn metrics(page: &str) -> Facts {
 
 /// The names of events, fields and values, for each line of a section.
 fn events(page: &str, heading: &str) -> Facts {
-    let section = page.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
-    section.lines().map(|line| enclosed(line, &['`']).collect::<Vec<_>>().join(" ")).collect()
+    let section = page
+        .split("\n## ")
+        .find(|section| section.starts_with(heading))
+        .unwrap();
+    section
+        .lines()
+        .map(|line| enclosed(line, &['`']).collect::<Vec<_>>().join(" "))
+        .collect()
 }
 
 /// The lines of the chart's values or of their schema. Each line follows the keys that enclose it.
@@ -95,7 +126,12 @@ fn chart_values(file: &str) -> Facts {
         let indent = line.len() - line.trim_start().len();
         path.retain(|(outer, _)| *outer < indent);
         path.push((indent, text));
-        facts.insert(path.iter().map(|(_, text)| *text).collect::<Vec<_>>().join(" "));
+        facts.insert(
+            path.iter()
+                .map(|(_, text)| *text)
+                .collect::<Vec<_>>()
+                .join(" "),
+        );
     }
     facts
 }
@@ -105,18 +141,29 @@ fn stored_data() -> Facts {
     let mut facts = Facts::new();
     for (_, text) in sources().iter().filter(|(path, _)| !path.contains("test")) {
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-        let tables =
-            code.lines().filter(|line| !line.contains("//")).filter_map(|line| line.split_once("> = \""));
-        facts.extend(tables.filter_map(|(_, rest)| Some(format!("table {}", rest.split_once("\",")?.0))));
+        let tables = code
+            .lines()
+            .filter(|line| !line.contains("//"))
+            .filter_map(|line| line.split_once("> = \""));
+        facts.extend(
+            tables.filter_map(|(_, rest)| Some(format!("table {}", rest.split_once("\",")?.0))),
+        );
     }
-    assert!(facts.contains("table cluster-settings"), "the declarations of tables have another form");
+    assert!(
+        facts.contains("table cluster-settings"),
+        "the declarations of tables have another form"
+    );
     for path in [
         "actors/storage/src/postgres/schema.rs",
         "actors/storage/src/sqlite/schema.rs",
         "node/admin/src/backup/format.rs",
     ] {
         let code = read(path);
-        let version = code.lines().find_map(|line| line.split_once("const VERSION:")).unwrap().1;
+        let version = code
+            .lines()
+            .find_map(|line| line.split_once("const VERSION:"))
+            .unwrap()
+            .1;
         facts.insert(format!("{path}: VERSION:{version}"));
     }
     facts
@@ -125,8 +172,11 @@ fn stored_data() -> Facts {
 /// The facts that differ from the snapshot, in the form of a diff. `MUSTER_BLESS=1` first rewrites the snapshot.
 fn differences(name: &str, facts: &Facts) -> Vec<String> {
     let path = format!("tests/tidy/snapshots/{name}.txt");
-    let current: BTreeSet<&str> =
-        facts.iter().map(|fact| fact.trim()).filter(|fact| !fact.is_empty()).collect();
+    let current: BTreeSet<&str> = facts
+        .iter()
+        .map(|fact| fact.trim())
+        .filter(|fact| !fact.is_empty())
+        .collect();
     if std::env::var_os("MUSTER_BLESS").is_some() {
         let text: String = current.iter().flat_map(|fact| [fact, "\n"]).collect();
         std::fs::write(root().join(&path), text).unwrap();
@@ -134,8 +184,12 @@ fn differences(name: &str, facts: &Facts) -> Vec<String> {
 
     let snapshot = read(&path);
     let recorded: BTreeSet<&str> = snapshot.lines().collect();
-    let removed = recorded.difference(&current).map(|fact| format!("{path}: - {fact}"));
-    let added = current.difference(&recorded).map(|fact| format!("{path}: + {fact}"));
+    let removed = recorded
+        .difference(&current)
+        .map(|fact| format!("{path}: - {fact}"));
+    let added = current
+        .difference(&recorded)
+        .map(|fact| format!("{path}: + {fact}"));
     removed.chain(added).collect()
 }
 
@@ -145,19 +199,30 @@ fn each_interface_equals_its_snapshot() {
     for (name, facts) in [
         ("settings", settings(&read("muster.toml"))),
         ("chart", chart_values(&read("k8s/chart/values.yaml"))),
-        ("chart-schema", chart_values(&read("k8s/chart/values.schema.json"))),
+        (
+            "chart-schema",
+            chart_values(&read("k8s/chart/values.schema.json")),
+        ),
         ("commands", commands(&read("docs/commands.md"))),
         ("api", reference(&read("docs/api-reference.md"))),
         ("events", events(&read("docs/events.md"), "Events")),
-        ("journal", events(&read("docs/journal.md"), "The form of a record")),
+        (
+            "journal",
+            events(&read("docs/journal.md"), "The form of a record"),
+        ),
         ("metrics", metrics(&read("docs/metrics.md"))),
         ("data", stored_data()),
     ] {
         changes.extend(differences(name, &facts));
     }
 
-    let advice = "Describe the change in CHANGELOG.md, and run: MUSTER_BLESS=1 make t IN=tests/tidy";
-    assert!(changes.is_empty(), "a stable interface has changed:\n{}\n{advice}", changes.join("\n"));
+    let advice =
+        "Describe the change in CHANGELOG.md, and run: MUSTER_BLESS=1 make t IN=tests/tidy";
+    assert!(
+        changes.is_empty(),
+        "a stable interface has changed:\n{}\n{advice}",
+        changes.join("\n")
+    );
 }
 
 #[test]
@@ -165,15 +230,41 @@ fn only_prose_can_change_without_a_new_snapshot() {
     let check = |facts: fn(&str) -> Facts, text: &str, words: &str| {
         let changes = |word: &str| facts(&text.replace(word, "9")) != facts(text);
         assert!(!changes("prose"), "{text}");
-        words.split(' ').for_each(|word| assert!(changes(word), "{word}"));
+        words
+            .split(' ')
+            .for_each(|word| assert!(changes(word), "{word}"));
     };
-    check(settings, "[node]\n# prose\nweight = 100\n# retries = 3\n", "node weight 100 retries 3");
-    check(settings, "# prose, or \"direct\". Default: 1024.\n", "direct 1024");
-    check(metrics, "# A\n| `pushes` | prose (sent, delayed) (see prose) |\n", "pushes sent delayed");
-    check(|page| events(page, "A"), "\n## A\n| `left` | prose | `nick` |\n## B\n`prose`", "left nick");
-    check(chart_values, "core:\n  # prose\n  replicas: 3\n", "core replicas 3");
+    check(
+        settings,
+        "[node]\n# prose\nweight = 100\n# retries = 3\n",
+        "node weight 100 retries 3",
+    );
+    check(
+        settings,
+        "# prose, or \"direct\". Default: 1024.\n",
+        "direct 1024",
+    );
+    check(
+        metrics,
+        "# A\n| `pushes` | prose (sent, delayed) (see prose) |\n",
+        "pushes sent delayed",
+    );
+    check(
+        |page| events(page, "A"),
+        "\n## A\n| `left` | prose | `nick` |\n## B\n`prose`",
+        "left nick",
+    );
+    check(
+        chart_values,
+        "core:\n  # prose\n  replicas: 3\n",
+        "core replicas 3",
+    );
     check(commands, "# A\nexit code 64\n## init\nprose\n", "64 init");
     let page = "# A\n## init\nprose\n- Scope: read\n| `port` | integer | prose. Default: `80` |\n";
     check(reference, page, "init read port integer 80");
-    check(reference, "# A\n| `limit` | integer | 50 by default |\n", "50");
+    check(
+        reference,
+        "# A\n| `limit` | integer | 50 by default |\n",
+        "50",
+    );
 }

@@ -71,13 +71,21 @@ fn begins_function(line: &str) -> bool {
 }
 
 fn first_name(text: &str) -> &str {
-    text.split(|char: char| !char.is_alphanumeric() && char != '_').next().unwrap()
+    text.split(|char: char| !char.is_alphanumeric() && char != '_')
+        .next()
+        .unwrap()
 }
 
 /// The position of the layer that contains a path, whose names are separated by `/` or `::`.
 fn layer_of(layers: &[&str], path: &str) -> Option<usize> {
-    let names = || path.split(['/', ':']).filter(|name| !name.is_empty()).map(first_name);
-    layers.iter().position(|layer| layer.split('/').eq(names().take(layer.split('/').count())))
+    let names = || {
+        path.split(['/', ':'])
+            .filter(|name| !name.is_empty())
+            .map(first_name)
+    };
+    layers
+        .iter()
+        .position(|layer| layer.split('/').eq(names().take(layer.split('/').count())))
 }
 
 /// The imports of a file that name no permitted layer. `path` is relative to the `src` of its crate.
@@ -85,10 +93,16 @@ fn upward_imports(layers: &[&str], path: &str, text: &str) -> Vec<String> {
     let permitted = &layers[..layer_of(layers, path).map_or(0, |own| own + 1)];
     // So many `super` lead from this file to the root of the crate.
     let to_root = "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());
-    let code =
-        text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
+    let code = text
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("//"))
+        .collect::<Vec<_>>()
+        .join("\n");
     let before_tests = code.split("\nmod tests {").next().unwrap();
-    let targets = code.split("crate::").skip(1).chain(before_tests.split(&to_root).skip(1));
+    let targets = code
+        .split("crate::")
+        .skip(1)
+        .chain(before_tests.split(&to_root).skip(1));
     targets
         .filter(|rest| layer_of(permitted, rest).is_none())
         .map(|rest| first_name(rest).to_owned())
@@ -98,13 +112,23 @@ fn upward_imports(layers: &[&str], path: &str, text: &str) -> Vec<String> {
 fn check_layers(files: &[(String, String)], directory: &str, layers: &[&str], exempt: &[&str]) {
     let mut faults = Vec::new();
     for (name, text) in files {
-        let Some(path) = name.strip_prefix(directory).filter(|path| !exempt.contains(path)) else { continue };
+        let Some(path) = name
+            .strip_prefix(directory)
+            .filter(|path| !exempt.contains(path))
+        else {
+            continue;
+        };
         if layer_of(layers, path).is_none() {
-            faults.push(format!("{name}: it belongs to no layer of tests/tidy/layers.rs"));
+            faults.push(format!(
+                "{name}: it belongs to no layer of tests/tidy/layers.rs"
+            ));
         }
-        let advice = "import one module at a time, and only from the earlier layers of tests/tidy/layers.rs";
+        let advice =
+            "import one module at a time, and only from the earlier layers of tests/tidy/layers.rs";
         faults.extend(
-            upward_imports(layers, path, text).iter().map(|it| format!("{name}: crate::{it}: {advice}")),
+            upward_imports(layers, path, text)
+                .iter()
+                .map(|it| format!("{name}: crate::{it}: {advice}")),
         );
     }
     assert_none(faults);
@@ -113,26 +137,46 @@ fn check_layers(files: &[(String, String)], directory: &str, layers: &[&str], ex
 #[test]
 fn the_layers_of_actors_import_in_one_direction() {
     let text = "use crate::context::NodeContext; use crate::connection::Socket;";
-    assert_eq!(upward_imports(ACTORS_LAYERS, "router.rs", text), ["connection"]);
-    assert_eq!(upward_imports(ACTORS_LAYERS, "overload/mod.rs", text), ["context", "connection"]);
+    assert_eq!(
+        upward_imports(ACTORS_LAYERS, "router.rs", text),
+        ["connection"]
+    );
+    assert_eq!(
+        upward_imports(ACTORS_LAYERS, "overload/mod.rs", text),
+        ["context", "connection"]
+    );
     let text = "use super::super::system; use crate::System; pub(in crate::connection) struct A;";
-    assert_eq!(upward_imports(ACTORS_LAYERS, "entity/a.rs", text), ["System", "connection", "system"]);
+    assert_eq!(
+        upward_imports(ACTORS_LAYERS, "entity/a.rs", text),
+        ["System", "connection", "system"]
+    );
     check_layers(&server_sources(), "actors/src/", ACTORS_LAYERS, &["lib.rs"]);
     let text = "use crate::state::replicas::Replicas; use crate::state::registry::Kinds;";
-    assert_eq!(upward_imports(ACTORS_LAYERS, "state/replicas.rs", text), ["state"]);
+    assert_eq!(
+        upward_imports(ACTORS_LAYERS, "state/replicas.rs", text),
+        ["state"]
+    );
 }
 
 /// The bodies of the inherent `impl` blocks of `NodeContext` in a file.
 fn context_blocks(text: &str) -> String {
-    text.split("\nimpl NodeContext {").skip(1).filter_map(|rest| rest.split("\n}").next()).collect()
+    text.split("\nimpl NodeContext {")
+        .skip(1)
+        .filter_map(|rest| rest.split("\n}").next())
+        .collect()
 }
 
 /// The names of the methods that a file calls on a `NodeContext`.
 fn context_calls(text: &str) -> Vec<String> {
     let code = format!("{text}{}", context_blocks(text).replace("self", "context"));
-    let code = code.split_whitespace().collect::<String>().replace(".clone()", "").replace("?.", ".");
-    let uses =
-        ["context.", "node.", "node().", "NodeContext::"].into_iter().flat_map(|it| code.split(it).skip(1));
+    let code = code
+        .split_whitespace()
+        .collect::<String>()
+        .replace(".clone()", "")
+        .replace("?.", ".");
+    let uses = ["context.", "node.", "node().", "NodeContext::"]
+        .into_iter()
+        .flat_map(|it| code.split(it).skip(1));
     let calls = uses.filter(|rest| rest[first_name(rest).len()..].starts_with(['(', ':']));
     calls.map(|rest| first_name(rest).to_owned()).collect()
 }
@@ -140,7 +184,8 @@ fn context_calls(text: &str) -> Vec<String> {
 /// The call of a method needs no import, so the check of imports does not find it.
 #[test]
 fn no_layer_of_actors_calls_a_method_that_a_later_one_adds_to_the_context() {
-    let text = "context.clone()\n.a(); context.field; self.b();\nimpl NodeContext {\n self.c::<M>()\n}";
+    let text =
+        "context.clone()\n.a(); context.field; self.b();\nimpl NodeContext {\n self.c::<M>()\n}";
     assert_eq!(context_calls(text), ["a", "c"]);
     let (files, mut methods, mut faults) = (server_sources(), HashMap::new(), Vec::new());
     for (name, text) in &files {
@@ -148,12 +193,18 @@ fn no_layer_of_actors_calls_a_method_that_a_later_one_adds_to_the_context() {
             methods.insert(first_name(rest).to_owned(), actors_layer(name));
         }
     }
-    for (name, text) in
-        files.iter().filter(|(name, _)| actors_layer(name) >= layer_of(ACTORS_LAYERS, "context"))
+    for (name, text) in files
+        .iter()
+        .filter(|(name, _)| actors_layer(name) >= layer_of(ACTORS_LAYERS, "context"))
     {
-        let is_later = |call: &String| methods.get(call).is_some_and(|layer| *layer > actors_layer(name));
+        let is_later = |call: &String| {
+            methods
+                .get(call)
+                .is_some_and(|layer| *layer > actors_layer(name))
+        };
         let calls = context_calls(text).into_iter().filter(is_later);
-        faults.extend(calls.map(|call| format!("{name}: a later layer defines NodeContext::{call}")));
+        faults
+            .extend(calls.map(|call| format!("{name}: a later layer defines NodeContext::{call}")));
     }
     assert_none(faults);
 }
@@ -168,19 +219,31 @@ fn inherent_blocks(text: &str) -> Vec<(&str, usize)> {
         let (head, body) = rest.split("\n}").next()?.split_once('{')?;
         let mut depth = 0;
         let (after_generics, _) = head.char_indices().find(|(at, char)| {
-            depth += i32::from(*char == '<') - i32::from(*char == '>' && !head[..*at].ends_with('-'));
+            depth +=
+                i32::from(*char == '<') - i32::from(*char == '>' && !head[..*at].ends_with('-'));
             depth == 0 && char.is_whitespace()
         })?;
-        let name = first_name(head[after_generics..].trim().split('<').next()?.rsplit("::").next()?);
+        let name = first_name(
+            head[after_generics..]
+                .trim()
+                .split('<')
+                .next()?
+                .rsplit("::")
+                .next()?,
+        );
         let functions = body.lines().filter(|line| begins_function(line)).count();
-        head.split_whitespace().all(|word| word != "for").then_some((name, functions))
+        head.split_whitespace()
+            .all(|word| word != "for")
+            .then_some((name, functions))
     });
     blocks.collect()
 }
 
 fn declares(text: &str, name: &str) -> bool {
     text.match_indices(name).any(|(at, _)| {
-        ["struct ", "enum ", "type "].iter().any(|word| text[..at].ends_with(word))
+        ["struct ", "enum ", "type "]
+            .iter()
+            .any(|word| text[..at].ends_with(word))
             && first_name(&text[at..]) == name
     })
 }
@@ -188,25 +251,42 @@ fn declares(text: &str, name: &str) -> bool {
 /// The directory of a file's module: `system/` for `system.rs` if it exists, and otherwise the directory of the file.
 fn own_directory(name: &str) -> String {
     let module = name.trim_end_matches(".rs");
-    format!("{}/", if root().join(module).is_dir() { module } else { name.rsplit_once('/').unwrap().0 })
+    format!(
+        "{}/",
+        if root().join(module).is_dir() {
+            module
+        } else {
+            name.rsplit_once('/').unwrap().0
+        }
+    )
 }
 
 #[test]
 fn a_type_has_inherent_methods_only_in_its_own_directory() {
-    let text = "\nimpl<F: Fn() -> A<B>> a::Room<F> {\n    fn a() {}\n}\nimpl Drop\n    for Room {\n}";
+    let text =
+        "\nimpl<F: Fn() -> A<B>> a::Room<F> {\n    fn a() {}\n}\nimpl Drop\n    for Room {\n}";
     assert_eq!(inherent_blocks(text), [("Room", 1)]);
     let (files, mut faults) = (server_sources(), Vec::new());
     for (name, text) in &files {
-        let of_crate =
-            || files.iter().filter(|(other, _)| other.split("/src/").next() == name.split("/src/").next());
-        for (owner, _) in inherent_blocks(text).into_iter().filter(|(owner, _)| !declares(text, owner)) {
+        let of_crate = || {
+            files
+                .iter()
+                .filter(|(other, _)| other.split("/src/").next() == name.split("/src/").next())
+        };
+        for (owner, _) in inherent_blocks(text)
+            .into_iter()
+            .filter(|(owner, _)| !declares(text, owner))
+        {
             let homes: Vec<_> = of_crate()
                 .filter(|(_, text)| declares(text, owner))
                 .map(|(it, _)| own_directory(it))
                 .collect();
             // A type that a macro declares is not found.
             if !homes.is_empty() && !homes.iter().any(|home| name.starts_with(home)) {
-                faults.push(format!("{name}: move the methods of {owner} to {}", homes.join(" or ")));
+                faults.push(format!(
+                    "{name}: move the methods of {owner} to {}",
+                    homes.join(" or ")
+                ));
             }
         }
     }
@@ -219,15 +299,28 @@ fn the_context_of_a_node_stays_small() {
     for (name, text) in server_sources() {
         if let Some((_, rest)) = text.split_once("pub struct NodeContext {") {
             let lines = rest.lines().take_while(|line| *line != "}");
-            fields = lines.filter(|line| line.ends_with(',') && !line.contains("//")).count();
+            fields = lines
+                .filter(|line| line.ends_with(',') && !line.contains("//"))
+                .count();
         }
-        let blocks = inherent_blocks(&text).into_iter().filter(|(owner, _)| *owner == "NodeContext");
+        let blocks = inherent_blocks(&text)
+            .into_iter()
+            .filter(|(owner, _)| *owner == "NodeContext");
         let count: usize = blocks.map(|(_, functions)| functions).sum();
         let may_add = actors_layer(&name) <= layer_of(ACTORS_LAYERS, "entity");
-        assert!(count == 0 || may_add, "{name}: the layers after `entity` add no methods to NodeContext");
+        assert!(
+            count == 0 || may_add,
+            "{name}: the layers after `entity` add no methods to NodeContext"
+        );
         (methods, files) = (methods + count, files + usize::from(count > 0));
     }
     println!("NodeContext: {fields} fields, {methods} methods, {files} files");
-    let fits = [fields, methods, files].iter().zip(CONTEXT_MAX).all(|(count, max)| (1..=max).contains(count));
-    assert!(fits, "the limits are {CONTEXT_MAX:?}: give the new part a type with its own methods");
+    let fits = [fields, methods, files]
+        .iter()
+        .zip(CONTEXT_MAX)
+        .all(|(count, max)| (1..=max).contains(count));
+    assert!(
+        fits,
+        "the limits are {CONTEXT_MAX:?}: give the new part a type with its own methods"
+    );
 }

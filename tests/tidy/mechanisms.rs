@@ -45,11 +45,19 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     // Tables.
     (" Reply::", REPLY_PRODUCERS, "the `Select` of a table"),
     ("(Reply::", REPLY_PRODUCERS, "the `Select` of a table"),
-    ("collection::", &["proto/store/", "actors/storage/"], "a `table!`"),
+    (
+        "collection::",
+        &["proto/store/", "actors/storage/"],
+        "a `table!`",
+    ),
     (".with(Codec::BYTES)", &["proto/store/"], "`Typed::raw`"),
     ("Write::swap(", SINGLE_SWAPS, "`Document::update`"),
     // Tasks.
-    ("time::interval(", &["cluster/", "actors/src/system", "node/cli/src/"], "`Tasks::every`"),
+    (
+        "time::interval(",
+        &["cluster/", "actors/src/system", "node/cli/src/"],
+        "`Tasks::every`",
+    ),
     ("system.ring(", &[], "`System::on_owner`"),
     // These tasks check the ownership inside a step, which is long or covers many domains.
     (
@@ -62,32 +70,75 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
         ],
         "`System::on_owner`",
     ),
-    (".owns_name_among(", &["node/runtime/src/acme/"], "`Tasks::on_owner`"),
+    (
+        ".owns_name_among(",
+        &["node/runtime/src/acme/"],
+        "`Tasks::on_owner`",
+    ),
     // The view register has no owner. Its slot only places its keys in the store.
-    ("Slot = Slot(0)", &["actors/storage/src/remote/register.rs"], "`Membership::owner_of_name`"),
+    (
+        "Slot = Slot(0)",
+        &["actors/storage/src/remote/register.rs"],
+        "`Membership::owner_of_name`",
+    ),
     (".inject_panic(", &[], "it only in tests"),
     // Requests.
-    ("RequestMessage::", &["actors/src/requests/", "actors/src/router/entity_requests.rs"], "a `Request`"),
+    (
+        "RequestMessage::",
+        &[
+            "actors/src/requests/",
+            "actors/src/router/entity_requests.rs",
+        ],
+        "a `Request`",
+    ),
     (
         ".expect_response(",
-        &["actors/src/requests/", "actors/src/router/entity_requests.rs", "actors/src/system/requests.rs"],
+        &[
+            "actors/src/requests/",
+            "actors/src/router/entity_requests.rs",
+            "actors/src/system/requests.rs",
+        ],
         "`Requests::ask`",
     ),
-    ("NodeMessage::Request(", &["actors/src/context.rs", "actors/src/dispatcher/"], "`Requests::ask`"),
+    (
+        "NodeMessage::Request(",
+        &["actors/src/context.rs", "actors/src/dispatcher/"],
+        "`Requests::ask`",
+    ),
     // Sites.
     (
         "NodeContext",
-        &["actors/src/", "actors/sites/src/parts.rs", "actors/sites/src/local_site.rs"],
+        &[
+            "actors/src/",
+            "actors/sites/src/parts.rs",
+            "actors/sites/src/local_site.rs",
+        ],
         "the handles of `part!`",
     ),
-    (" for NodeContext", &["actors/src/"], "a type that has its own state"),
+    (
+        " for NodeContext",
+        &["actors/src/"],
+        "a type that has its own state",
+    ),
     ("muster_actors::extension", &["actors/sites/"], "`System`"),
     // Steps.
     ("&mut Out<", &["actors/src/entity/"], "`Step`"),
-    ("&Env<'_>, step:", &[], "`Step`, which contains the environment"),
-    ("Effect::Ask(Box", &["proto/src/machine/ask.rs"], "`Step::ask`"),
+    (
+        "&Env<'_>, step:",
+        &[],
+        "`Step`, which contains the environment",
+    ),
+    (
+        "Effect::Ask(Box",
+        &["proto/src/machine/ask.rs"],
+        "`Step::ask`",
+    ),
     // Clocks.
-    ("SystemTime::now", DATE_READERS, "`Instant` for a duration, or `muster_actors::now` for a date"),
+    (
+        "SystemTime::now",
+        DATE_READERS,
+        "`Instant` for a duration, or `muster_actors::now` for a date",
+    ),
     (
         "wall_clock()",
         &[
@@ -98,28 +149,72 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
         ],
         "`muster_cluster::clock::now`",
     ),
-    ("from_millis(env.date", &["proto/src/session/daily_quota.rs"], "`Env::now` for a rate limit"),
-    ("from_millis(step.date", &["proto/src/session/daily_quota.rs"], "`Env::now` for a rate limit"),
+    (
+        "from_millis(env.date",
+        &["proto/src/session/daily_quota.rs"],
+        "`Env::now` for a rate limit",
+    ),
+    (
+        "from_millis(step.date",
+        &["proto/src/session/daily_quota.rs"],
+        "`Env::now` for a rate limit",
+    ),
     // Retries.
     ("pause * 2", &["actors/storage/"], "`Backoff`"),
     ("backoff * 2", &["actors/storage/"], "`Backoff`"),
     // Small tools.
-    ("counter!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
-    ("gauge!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
-    ("histogram!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
-    ("ureq::", &["node/runtime/src/http_client/"], "`muster_runtime::http_client`"),
-    ("HttpServer::new", &["node/routes/src/lib.rs"], "`muster_http::serve`"),
-    ("HttpService::build", &["node/http/src/server.rs"], "`muster_http::serve`"),
+    (
+        "counter!(",
+        &["cluster/metrics/"],
+        "`muster_metrics::declare!`",
+    ),
+    (
+        "gauge!(",
+        &["cluster/metrics/"],
+        "`muster_metrics::declare!`",
+    ),
+    (
+        "histogram!(",
+        &["cluster/metrics/"],
+        "`muster_metrics::declare!`",
+    ),
+    (
+        "ureq::",
+        &["node/runtime/src/http_client/"],
+        "`muster_runtime::http_client`",
+    ),
+    (
+        "HttpServer::new",
+        &["node/routes/src/lib.rs"],
+        "`muster_http::serve`",
+    ),
+    (
+        "HttpService::build",
+        &["node/http/src/server.rs"],
+        "`muster_http::serve`",
+    ),
     ("struct SiteToken", &[], "`JoinToken` with a `Purpose`"),
-    ("field.values.first()", &[], "the readers of `Form`, or `Field::first`"),
-    ("field.values[0]", &[], "the readers of `Form`, or `Field::first`"),
+    (
+        "field.values.first()",
+        &[],
+        "the readers of `Form`, or `Field::first`",
+    ),
+    (
+        "field.values[0]",
+        &[],
+        "the readers of `Form`, or `Field::first`",
+    ),
     ("PoisonError", &[], "the locks of parking_lot"),
     // Older builds.
     ("Since::<8>", &[], "no mark, because no release is older"),
     ("Since::<9>", &[], "no mark, because no release is older"),
     ("Since::<10>", &[], "no mark, because no release is older"),
     ("Since::<11>", &[], "no mark, because no release is older"),
-    ("ADD COLUMN", &[], "`StartError::OlderLayout` until the first release"),
+    (
+        "ADD COLUMN",
+        &[],
+        "`StartError::OlderLayout` until the first release",
+    ),
 ];
 
 /// The limit of tasks and threads that start without `Tasks` and `critical`, by the beginning of the path. The first match counts.
@@ -149,26 +244,49 @@ pub fn server_sources() -> Vec<(String, String)> {
     const NOT_SERVER: [&str; 6] = ["test", "bench", "golden", "fuzz", "contract", "chaos/"];
     let without_tests = |(name, text): (String, String)| {
         let is_inline = |at: &usize| {
-            text[*at..].lines().nth(1).is_some_and(|line| line.contains("mod ") && line.ends_with('{'))
+            text[*at..]
+                .lines()
+                .nth(1)
+                .is_some_and(|line| line.contains("mod ") && line.ends_with('{'))
         };
-        let end = text.match_indices("\n#[cfg(test)]\n").map(|(at, _)| at + 1).find(is_inline);
+        let end = text
+            .match_indices("\n#[cfg(test)]\n")
+            .map(|(at, _)| at + 1)
+            .find(is_inline);
         (name, text[..end.unwrap_or(text.len())].to_owned())
     };
     let is_server = |name: &str| !NOT_SERVER.iter().any(|word| name.contains(word));
-    sources().into_iter().filter(|(name, _)| is_server(name)).map(without_tests).collect()
+    sources()
+        .into_iter()
+        .filter(|(name, _)| is_server(name))
+        .map(without_tests)
+        .collect()
 }
 
 #[test]
 fn each_job_has_one_mechanism() {
     let (files, mut faults) = (server_sources(), Vec::new());
-    let lines =
-        |files: &[(String, String)]| files.iter().map(|(_, text)| text.lines().count()).sum::<usize>();
-    println!("{} lines of the server, {} lines of Rust", lines(&files), lines(&sources()));
+    let lines = |files: &[(String, String)]| {
+        files
+            .iter()
+            .map(|(_, text)| text.lines().count())
+            .sum::<usize>()
+    };
+    println!(
+        "{} lines of the server, {} lines of Rust",
+        lines(&files),
+        lines(&sources())
+    );
     for (word, places, mechanism) in MECHANISMS {
         let is_use = |line: &str| line.contains(word) && !line.trim_start().starts_with("//");
-        let users: Vec<_> = files.iter().filter(|(_, text)| text.lines().any(is_use)).collect();
+        let users: Vec<_> = files
+            .iter()
+            .filter(|(_, text)| text.lines().any(is_use))
+            .collect();
         println!("{:3} files contain {word}", users.len());
-        let others = users.iter().filter(|(name, _)| !places.iter().any(|place| name.starts_with(place)));
+        let others = users
+            .iter()
+            .filter(|(name, _)| !places.iter().any(|place| name.starts_with(place)));
         faults.extend(others.map(|(name, _)| format!("{name}: {word}: use {mechanism}")));
     }
     assert_none(faults);
@@ -179,8 +297,16 @@ fn only_clocks_converts_between_dates_and_cluster_times() {
     let mut faults = vec![];
     for (name, text) in server_sources() {
         for env in ["env", "step", "cx.step"] {
-            let casts = [format!("Timestamp({env}.now"), format!("ClusterTime({env}.date")];
-            faults.extend(casts.iter().filter(|it| text.contains(*it)).map(|it| format!("{name}: {it}")));
+            let casts = [
+                format!("Timestamp({env}.now"),
+                format!("ClusterTime({env}.date"),
+            ];
+            faults.extend(
+                casts
+                    .iter()
+                    .filter(|it| text.contains(*it))
+                    .map(|it| format!("{name}: {it}")),
+            );
         }
     }
     assert_none(faults);
@@ -188,8 +314,14 @@ fn only_clocks_converts_between_dates_and_cluster_times() {
 
 #[test]
 fn every_permanent_task_is_supervised() {
-    const CALLS: [&str; 6] =
-        ["::spawn(", ".spawn(", "spawn_local(", "spawn_on(", "spawn_fn(", "run_interval("];
+    const CALLS: [&str; 6] = [
+        "::spawn(",
+        ".spawn(",
+        "spawn_local(",
+        "spawn_on(",
+        "spawn_fn(",
+        "run_interval(",
+    ];
     // A future of an actor ends with that actor.
     const EXEMPT: [&str; 2] = ["ctx.spawn(", "critical::task("];
     let is_spawn = |line: &&str| {
@@ -197,21 +329,40 @@ fn every_permanent_task_is_supervised() {
         CALLS.iter().any(has) && !EXEMPT.iter().any(has) && !line.trim_start().starts_with("//")
     };
     let mut found = vec![vec![]; SPAWNS.len()];
-    for (name, text) in server_sources().into_iter().filter(|(name, _)| !name.starts_with("node/dev/")) {
-        let row = SPAWNS.iter().position(|(place, _)| name.starts_with(place)).unwrap();
+    for (name, text) in server_sources()
+        .into_iter()
+        .filter(|(name, _)| !name.starts_with("node/dev/"))
+    {
+        let row = SPAWNS
+            .iter()
+            .position(|(place, _)| name.starts_with(place))
+            .unwrap();
         found[row].extend(text.lines().filter(is_spawn).map(|_| name.clone()));
     }
     let advice = "use `Tasks` or `critical` for permanent work, and count other work in `SPAWNS`";
-    let wrong = SPAWNS.iter().zip(found).filter(|((_, count), files)| files.len() > *count);
+    let wrong = SPAWNS
+        .iter()
+        .zip(found)
+        .filter(|((_, count), files)| files.len() > *count);
     assert_none(
-        wrong.map(|(row, files)| format!("{row:?}: found {} in {files:?}: {advice}", files.len())).collect(),
+        wrong
+            .map(|(row, files)| format!("{row:?}: found {} in {files:?}: {advice}", files.len()))
+            .collect(),
     );
 }
 
 #[test]
 fn the_interface_of_machines_names_no_machine() {
-    let (_, text) = sources().into_iter().find(|(name, _)| name == "proto/src/machine.rs").unwrap();
-    let named =
-        ["session::", "room::", "site::", "accounts::"].into_iter().filter(|path| text.contains(path));
-    assert_none(named.map(|path| format!("proto/src/machine.rs names {path}")).collect::<Vec<_>>());
+    let (_, text) = sources()
+        .into_iter()
+        .find(|(name, _)| name == "proto/src/machine.rs")
+        .unwrap();
+    let named = ["session::", "room::", "site::", "accounts::"]
+        .into_iter()
+        .filter(|path| text.contains(path));
+    assert_none(
+        named
+            .map(|path| format!("proto/src/machine.rs names {path}"))
+            .collect::<Vec<_>>(),
+    );
 }

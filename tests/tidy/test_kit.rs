@@ -15,7 +15,11 @@ const TOOLS: &[(&str, &str, &str)] = &[
     ("sbin/slapd", "", "node/dev/src/slapd.rs"),
     ("fn free_port()", "", "tests/kit/src/lib.rs"),
     ("fn eventually", "", "tests/kit/src/lib.rs"),
-    ("struct Client", "node/tests/", "tests/kit/src/client/mod.rs"),
+    (
+        "struct Client",
+        "node/tests/",
+        "tests/kit/src/client/mod.rs",
+    ),
     ("struct Peer", "node/tests/", "tests/kit/src/client/mod.rs"),
     ("\ndef until(", "", "tests/kit/kit.py"),
     ("\nasync def until", "", "tests/kit/kit.py"),
@@ -25,17 +29,31 @@ const TOOLS: &[(&str, &str, &str)] = &[
 
 /// The Python files in the directories of `tests`: path and text.
 fn scripts() -> impl Iterator<Item = (String, String)> {
-    let entries = |path| std::fs::read_dir(path).into_iter().flatten().map(|entry| entry.unwrap().path());
+    let entries = |path| {
+        std::fs::read_dir(path)
+            .into_iter()
+            .flatten()
+            .map(|entry| entry.unwrap().path())
+    };
     let files = entries(root().join("tests")).flat_map(entries);
-    files.filter(|path| path.extension().is_some_and(|it| it == "py") && !path.is_symlink()).map(|path| {
-        (path.strip_prefix(root()).unwrap().display().to_string(), std::fs::read_to_string(path).unwrap())
-    })
+    files
+        .filter(|path| path.extension().is_some_and(|it| it == "py") && !path.is_symlink())
+        .map(|path| {
+            (
+                path.strip_prefix(root()).unwrap().display().to_string(),
+                std::fs::read_to_string(path).unwrap(),
+            )
+        })
 }
 
 #[test]
 fn tests_share_their_tools() {
     let mut faults = Vec::new();
-    for (name, text) in sources().into_iter().chain(scripts()).filter(|it| !it.0.starts_with("tests/tidy/")) {
+    for (name, text) in sources()
+        .into_iter()
+        .chain(scripts())
+        .filter(|it| !it.0.starts_with("tests/tidy/"))
+    {
         for (word, scope, home) in TOOLS {
             if text.contains(word) && name.starts_with(scope) && name != *home {
                 faults.push(format!("{name}: {word:?}: use {home}"));

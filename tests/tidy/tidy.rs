@@ -18,7 +18,11 @@ const FILE_LINES_MAX: usize = 1_000;
 const CRATES: [&str; 6] = ["proto", "cluster", "actors", "node", "tests", "chaos"];
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap().to_path_buf()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .unwrap()
+        .to_path_buf()
 }
 
 /// The parts of a text between two of these marks.
@@ -34,17 +38,28 @@ fn sources() -> Vec<(String, String)> {
             match path.is_dir() {
                 true if path.ends_with("target") => {}
                 true => walk(&path, found),
-                false if path.extension().is_some_and(|extension| extension == "rs") => found.push(path),
+                false if path.extension().is_some_and(|extension| extension == "rs") => {
+                    found.push(path)
+                }
                 false => {}
             }
         }
     }
     let (root, mut found) = (root(), Vec::new());
-    CRATES.iter().for_each(|name| walk(&root.join(name), &mut found));
+    CRATES
+        .iter()
+        .for_each(|name| walk(&root.join(name), &mut found));
     found.sort();
-    assert!(found.len() > 50, "the sources are not where this test looks");
+    assert!(
+        found.len() > 50,
+        "the sources are not where this test looks"
+    );
     let named = |path: PathBuf| {
-        let name = path.strip_prefix(&root).unwrap().to_string_lossy().into_owned();
+        let name = path
+            .strip_prefix(&root)
+            .unwrap()
+            .to_string_lossy()
+            .into_owned();
         (name, std::fs::read_to_string(&path).unwrap())
     };
     found.into_iter().map(named).collect()
@@ -74,11 +89,26 @@ fn every_file_says_what_it_is() {
 }
 
 /// The crates for I/O and for databases, which the pure crates must not import.
-const IO: &[&str] =
-    &["tokio", "actix", "actix-rt", "openssl", "tokio-openssl", "redis", "rusqlite", "tokio-postgres"];
+const IO: &[&str] = &[
+    "tokio",
+    "actix",
+    "actix-rt",
+    "openssl",
+    "tokio-openssl",
+    "redis",
+    "rusqlite",
+    "tokio-postgres",
+];
 
 /// The libraries that the crates of a node reach only through other crates.
-const BACK_ENDS: &[&str] = &["chitchat", "bincode", "redis", "rusqlite", "tokio-postgres", "ldap3"];
+const BACK_ENDS: &[&str] = &[
+    "chitchat",
+    "bincode",
+    "redis",
+    "rusqlite",
+    "tokio-postgres",
+    "ldap3",
+];
 
 /// The crates that each crate may import, and those that it must not.
 const ARROWS: &[(&str, &[&str], &[&str])] = &[
@@ -91,20 +121,64 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("proto", &["muster-wire", "muster-xml", "muster-store"], IO),
     ("proto/features", &["muster-proto"], IO),
     ("cluster/metrics", &[], IO),
-    ("cluster", &["muster-metrics"], &["actix", "actix-rt", "jid", "minidom", "rxml", "xmpp-parsers"]),
+    (
+        "cluster",
+        &["muster-metrics"],
+        &[
+            "actix",
+            "actix-rt",
+            "jid",
+            "minidom",
+            "rxml",
+            "xmpp-parsers",
+        ],
+    ),
     (
         "actors/sites",
-        &["muster-metrics", "muster-proto", "muster-cluster", "muster-actors"],
+        &[
+            "muster-metrics",
+            "muster-proto",
+            "muster-cluster",
+            "muster-actors",
+        ],
         &["actix-web", "bincode", "chitchat"],
     ),
     ("actors/openssl", &[], &["tokio"]),
-    ("actors/storage", &["muster-metrics", "muster-store", "muster-cluster"], &["actix", "jid", "minidom"]),
+    (
+        "actors/storage",
+        &["muster-metrics", "muster-store", "muster-cluster"],
+        &["actix", "jid", "minidom"],
+    ),
     (
         "actors",
-        &["muster-metrics", "muster-openssl", "muster-proto", "muster-cluster", "muster-storage"],
-        &["chitchat", "bincode", "actix-web", "clap", "toml", "redis", "rusqlite", "tokio-postgres"],
+        &[
+            "muster-metrics",
+            "muster-openssl",
+            "muster-proto",
+            "muster-cluster",
+            "muster-storage",
+        ],
+        &[
+            "chitchat",
+            "bincode",
+            "actix-web",
+            "clap",
+            "toml",
+            "redis",
+            "rusqlite",
+            "tokio-postgres",
+        ],
     ),
-    ("node", &["muster-actors", "muster-features", "muster-cli", "muster-routes"], BACK_ENDS),
+    (
+        "node",
+        &[
+            "muster-actors",
+            "muster-features",
+            "muster-cli",
+            "muster-routes",
+        ],
+        BACK_ENDS,
+    ),
     (
         "node/config",
         &[
@@ -203,13 +277,27 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("node/import", &[], &["actix", "actix-rt", "redis"]),
     (
         "node/import/writer",
-        &["muster-proto", "muster-features", "muster-cluster", "muster-actors", "muster-import"],
+        &[
+            "muster-proto",
+            "muster-features",
+            "muster-cluster",
+            "muster-actors",
+            "muster-import",
+        ],
         &[],
     ),
     ("node/dev", &[], &["actix", "actix-rt"]),
     ("node/secret", &[], IO),
-    ("node/directory/ldap", &["muster-metrics", "muster-secret"], &["actix", "actix-rt", "minidom"]),
-    ("node/directory/sync", &["muster-proto", "muster-features", "muster-ldap"], IO),
+    (
+        "node/directory/ldap",
+        &["muster-metrics", "muster-secret"],
+        &["actix", "actix-rt", "minidom"],
+    ),
+    (
+        "node/directory/sync",
+        &["muster-proto", "muster-features", "muster-ldap"],
+        IO,
+    ),
     (
         "tests",
         &[
@@ -245,7 +333,11 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("tests/tidy", &[], &[]),
     ("tests/kit", &["muster-xml", "muster-dev"], &[]),
     ("tests/testbed", &["muster-xml", "muster-dev"], &[]),
-    ("tests/bench", &["muster-xml", "muster-store", "muster-dev", "muster-testbed"], &[]),
+    (
+        "tests/bench",
+        &["muster-xml", "muster-store", "muster-dev", "muster-testbed"],
+        &[],
+    ),
     ("chaos", &["muster-kit", "muster-testbed"], &[]),
 ];
 
@@ -255,16 +347,18 @@ fn crates_import_only_what_the_arrows_allow() {
     for (name, ours, never) in ARROWS.iter().copied() {
         let manifest = std::fs::read_to_string(root().join(name).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = manifest.parse().unwrap();
-        let Some(dependencies) = manifest.get("dependencies").and_then(toml::Value::as_table) else {
+        let Some(dependencies) = manifest.get("dependencies").and_then(toml::Value::as_table)
+        else {
             continue;
         };
         for dependency in dependencies.keys().map(String::as_str) {
             // Each crate may import the backoff and the identifiers, which import none of our crates.
-            let is_ours =
-                dependency.starts_with("muster") && !matches!(dependency, "muster-backoff" | "muster-ids");
+            let is_ours = dependency.starts_with("muster")
+                && !matches!(dependency, "muster-backoff" | "muster-ids");
             if (is_ours && !ours.contains(&dependency)) || never.contains(&dependency) {
-                faults
-                    .push(format!("{name}/Cargo.toml: {dependency} is against the arrows (ARCHITECTURE.md)"));
+                faults.push(format!(
+                    "{name}/Cargo.toml: {dependency} is against the arrows (ARCHITECTURE.md)"
+                ));
             }
         }
     }
@@ -280,20 +374,42 @@ const PLACES: [(&str, &[&str], &str); 5] = [
     ),
     (
         "ureq::",
-        &["node/runtime/src/http_client", "node/tests/", "tests/", "chaos/"],
+        &[
+            "node/runtime/src/http_client",
+            "node/tests/",
+            "tests/",
+            "chaos/",
+        ],
         "every answer needs limits",
     ),
-    ("chitchat::", &["cluster/src/gossip"], "its messages must not leak: it is pinned and may be replaced"),
-    ("bincode::", &["cluster/src/wire/codec.rs"], "it has no maintainer and needs its decode limit"),
-    (".do_send(", &["actors/src/runtime/mailbox.rs"], "it ignores the bound of a mailbox"),
+    (
+        "chitchat::",
+        &["cluster/src/gossip"],
+        "its messages must not leak: it is pinned and may be replaced",
+    ),
+    (
+        "bincode::",
+        &["cluster/src/wire/codec.rs"],
+        "it has no maintainer and needs its decode limit",
+    ),
+    (
+        ".do_send(",
+        &["actors/src/runtime/mailbox.rs"],
+        "it ignores the bound of a mailbox",
+    ),
 ];
 
 #[test]
 fn what_is_dangerous_stays_in_its_place() {
     let mut faults = Vec::new();
-    for (name, text) in sources().into_iter().filter(|(name, _)| name != "tests/tidy/tidy.rs") {
-        for (number, line) in
-            text.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//"))
+    for (name, text) in sources()
+        .into_iter()
+        .filter(|(name, _)| name != "tests/tidy/tidy.rs")
+    {
+        for (number, line) in text
+            .lines()
+            .enumerate()
+            .filter(|(_, line)| !line.trim_start().starts_with("//"))
         {
             for (word, places, why) in PLACES {
                 if line.contains(word) && !places.iter().any(|place| name.starts_with(place)) {
@@ -311,8 +427,14 @@ fn what_is_dangerous_stays_in_its_place() {
 
 #[test]
 fn only_the_provider_reads_and_writes_stored_accounts() {
-    const WORDS: [&str; 6] =
-        ["stored::look_up", "stored::apply", "stored::query", "CREDENTIALS.", "ACCOUNTS.", "DISABLED."];
+    const WORDS: [&str; 6] = [
+        "stored::look_up",
+        "stored::apply",
+        "stored::query",
+        "CREDENTIALS.",
+        "ACCOUNTS.",
+        "DISABLED.",
+    ];
     const ALLOWED: [&str; 11] = [
         "accounts/stored.rs",
         "account_providers/stored.rs",
@@ -332,13 +454,17 @@ fn only_the_provider_reads_and_writes_stored_accounts() {
     ];
     let mut faults = Vec::new();
     for (name, text) in sources() {
-        if name.contains("test") || name.contains("golden") || ALLOWED.iter().any(|file| name.contains(file))
+        if name.contains("test")
+            || name.contains("golden")
+            || ALLOWED.iter().any(|file| name.contains(file))
         {
             continue;
         }
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-        for (number, line) in
-            code.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//"))
+        for (number, line) in code
+            .lines()
+            .enumerate()
+            .filter(|(_, line)| !line.trim_start().starts_with("//"))
         {
             if WORDS.iter().any(|word| line.contains(word)) {
                 faults.push(format!(
@@ -363,8 +489,13 @@ fn arguments(text: &str) -> &str {
 
 /// The lines with writes that can fail and whose errors reach nobody.
 fn ignored_writes(text: &str) -> Vec<usize> {
-    const REPORTS: [&str; 5] =
-        ["refuse(", "answer(", "then(session, Err(", ".or(reply.err())", ".resume(reply"];
+    const REPORTS: [&str; 5] = [
+        "refuse(",
+        "answer(",
+        "then(session, Err(",
+        ".or(reply.err())",
+        ".resume(reply",
+    ];
     let of_machines = ["step.store(", ".save(", ".save::<", ".save_with::<"]
         .into_iter()
         .flat_map(|call| text.match_indices(call))
@@ -374,11 +505,21 @@ fn ignored_writes(text: &str) -> Vec<usize> {
         });
     let of_tasks = text.match_indices(".write(Batch").filter(|(at, _)| {
         let before = text[..*at].rsplit([';', '{', '}']).next().unwrap();
-        let after = text[*at + arguments(&text[*at..]).len()..].split([';', '{', '}']).next().unwrap();
-        ["_ =", "drop(", "if let Err"].iter().any(|word| before.contains(word))
-            || [".ok()", ".is_ok()", ".is_err()", ".unwrap_or"].iter().any(|word| after.contains(word))
+        let after = text[*at + arguments(&text[*at..]).len()..]
+            .split([';', '{', '}'])
+            .next()
+            .unwrap();
+        ["_ =", "drop(", "if let Err"]
+            .iter()
+            .any(|word| before.contains(word))
+            || [".ok()", ".is_ok()", ".is_err()", ".unwrap_or"]
+                .iter()
+                .any(|word| after.contains(word))
     });
-    of_machines.chain(of_tasks).map(|(at, _)| text[..=at].lines().count()).collect()
+    of_machines
+        .chain(of_tasks)
+        .map(|(at, _)| text[..=at].lines().count())
+        .collect()
 }
 
 #[test]
@@ -391,11 +532,16 @@ fn no_failed_write_is_ignored() {
         assert_eq!(ignored_writes(wrong), [1], "{wrong}");
     }
     let mut faults = Vec::new();
-    for (name, text) in
-        sources().into_iter().filter(|(name, _)| !name.contains("test") && !name.contains("/contract/"))
+    for (name, text) in sources()
+        .into_iter()
+        .filter(|(name, _)| !name.contains("test") && !name.contains("/contract/"))
     {
         let advice = "return the error to the requester, or use `persist`, which cannot fail";
-        faults.extend(ignored_writes(&text).iter().map(|line| format!("{name}:{line}: {advice}")));
+        faults.extend(
+            ignored_writes(&text)
+                .iter()
+                .map(|line| format!("{name}:{line}: {advice}")),
+        );
     }
     assert_none(faults);
 }
@@ -406,16 +552,23 @@ fn every_feature_is_in_the_list() {
     let listed: Vec<_> = list.split(|char: char| !char.is_alphanumeric()).collect();
     let (mut faults, mut found) = (Vec::new(), 0);
     for (name, text) in sources() {
-        if !name.strip_prefix("proto/features/src/").is_some_and(|file| file.contains('/'))
+        if !name
+            .strip_prefix("proto/features/src/")
+            .is_some_and(|file| file.contains('/'))
             || name.ends_with("/tests.rs")
         {
             continue;
         }
-        for line in text.lines().filter_map(|line| line.strip_prefix("impl Feature for ")) {
+        for line in text
+            .lines()
+            .filter_map(|line| line.strip_prefix("impl Feature for "))
+        {
             let feature = line.split([' ', '<']).next().unwrap();
             found += 1;
             if !listed.contains(&feature) {
-                faults.push(format!("{name}: {feature} is not in the list in proto/features/src/lib.rs"));
+                faults.push(format!(
+                    "{name}: {feature} is not in the list in proto/features/src/lib.rs"
+                ));
             }
         }
     }

@@ -19,10 +19,17 @@ const PAGES: [&str; 9] = [
     "sso.rs",
 ];
 /// Other files all of whose errors can reach a page.
-const ERROR_FILES: [&str; 3] =
-    ["proto/src/accounts/mod.rs", "proto/src/accounts/quota.rs", "actors/src/services/registration.rs"];
+const ERROR_FILES: [&str; 3] = [
+    "proto/src/accounts/mod.rs",
+    "proto/src/accounts/quota.rs",
+    "actors/src/services/registration.rs",
+];
 /// HTML that contains one of these texts stays in English: the names of apps, a command, and a note for developers.
-const UNTRANSLATED: [&str; 3] = ["conversations.im", "muster user reset-link", "This build has no chat"];
+const UNTRANSLATED: [&str; 3] = [
+    "conversations.im",
+    "muster user reset-link",
+    "This build has no chat",
+];
 
 /// An English text, with the `msgctxt` of its entry: `error`, `chat`, or an empty one for the text of a page.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,8 +41,15 @@ struct Text {
 impl Text {
     /// The placeholders of an error lose their names, because the code and the catalogue need not agree on them.
     fn new(context: &str, english: &str) -> Self {
-        let english = if context == "error" { fixed_parts(english).join("{}") } else { english.to_owned() };
-        Self { context: context.to_owned(), english }
+        let english = if context == "error" {
+            fixed_parts(english).join("{}")
+        } else {
+            english.to_owned()
+        };
+        Self {
+            context: context.to_owned(),
+            english,
+        }
     }
 }
 
@@ -68,10 +82,21 @@ fn literals(code: &str) -> Vec<Literal<'_>> {
         } else if char == '"' {
             let mut value = String::new();
             while let Some((_, char)) = chars.next().filter(|(_, char)| *char != '"') {
-                let escaped = if char == '\\' { chars.next().map(|(_, char)| char) } else { None };
-                value.push(if escaped == Some('n') { '\n' } else { escaped.unwrap_or(char) });
+                let escaped = if char == '\\' {
+                    chars.next().map(|(_, char)| char)
+                } else {
+                    None
+                };
+                value.push(if escaped == Some('n') {
+                    '\n'
+                } else {
+                    escaped.unwrap_or(char)
+                });
             }
-            found.push(Literal { before: code[..at].trim_end(), value });
+            found.push(Literal {
+                before: code[..at].trim_end(),
+                value,
+            });
         }
     }
     found
@@ -79,14 +104,23 @@ fn literals(code: &str) -> Vec<Literal<'_>> {
 
 /// The sentences of a literal that has the form of an error for users.
 fn error_sentences(value: &str) -> Vec<Text> {
-    let is_error = value.starts_with(|it: char| it.is_uppercase() || it == '{') && value.ends_with('.');
-    let sentences = value.split_inclusive(". ").filter(|_| is_error && value.contains(' '));
-    sentences.map(|sentence| Text::new("error", sentence.trim_end())).collect()
+    let is_error =
+        value.starts_with(|it: char| it.is_uppercase() || it == '{') && value.ends_with('.');
+    let sentences = value
+        .split_inclusive(". ")
+        .filter(|_| is_error && value.contains(' '));
+    sentences
+        .map(|sentence| Text::new("error", sentence.trim_end()))
+        .collect()
 }
 
 /// Whether HTML has words outside its tags and its placeholders.
 fn has_words(html: &str) -> bool {
-    let outside_tags = html.split(['<', '>']).step_by(2).flat_map(fixed_parts).collect::<String>();
+    let outside_tags = html
+        .split(['<', '>'])
+        .step_by(2)
+        .flat_map(fixed_parts)
+        .collect::<String>();
     html.contains("</") && outside_tags.contains(char::is_alphabetic)
 }
 
@@ -104,7 +138,9 @@ fn texts_of_server(sources: &[(String, String)], faults: &mut Vec<String>) -> BT
             if is_page && (before.ends_with(".text(") || before.ends_with(".format(")) {
                 texts.insert(Text::new("", &value));
             } else if has_words(&value) && !UNTRANSLATED.iter().any(|text| value.contains(text)) {
-                faults.push(format!("{name}: {value:?}: get its words from `Language::text`"));
+                faults.push(format!(
+                    "{name}: {value:?}: get its words from `Language::text`"
+                ));
             } else {
                 texts.extend(error_sentences(&value));
             }
@@ -120,7 +156,9 @@ fn texts_of_chat() -> BTreeSet<Text> {
         let code = std::fs::read_to_string(path).unwrap();
         for (before, after) in [("text(\"", '"'), (" data-text>", '<')] {
             texts.extend(
-                code.split(before).skip(1).map(|rest| Text::new("chat", rest.split(after).next().unwrap())),
+                code.split(before)
+                    .skip(1)
+                    .map(|rest| Text::new("chat", rest.split(after).next().unwrap())),
             );
         }
     }
@@ -128,18 +166,26 @@ fn texts_of_chat() -> BTreeSet<Text> {
 }
 
 fn files(directory: &str) -> Vec<PathBuf> {
-    std::fs::read_dir(root().join(directory)).unwrap().map(|entry| entry.unwrap().path()).collect()
+    std::fs::read_dir(root().join(directory))
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect()
 }
 
 /// The faults of single entries of a catalogue, and the texts that it has.
 fn read_catalogue(file: &str, faults: &mut Vec<String>) -> BTreeSet<Text> {
     let mut texts = BTreeSet::new();
-    for message in polib::po_file::parse_from_reader(file.as_bytes()).unwrap().messages() {
+    for message in polib::po_file::parse_from_reader(file.as_bytes())
+        .unwrap()
+        .messages()
+    {
         let (english, translation) = (message.msgid(), message.msgstr().unwrap());
         if translation.is_empty() || message.is_fuzzy() {
             faults.push(format!("{english:?} has no final translation"));
         } else if placeholders(english) != placeholders(translation) {
-            faults.push(format!("{english:?} and its translation have different placeholders"));
+            faults.push(format!(
+                "{english:?} and its translation have different placeholders"
+            ));
         }
         texts.insert(Text::new(message.msgctxt().unwrap_or_default(), english));
     }
@@ -148,8 +194,11 @@ fn read_catalogue(file: &str, faults: &mut Vec<String>) -> BTreeSet<Text> {
 
 #[test]
 fn each_catalogue_has_exactly_the_texts_of_the_pages() {
-    let sources =
-        Vec::from_iter(server_sources().into_iter().map(|(name, code)| (name, joined_lines(&code))));
+    let sources = Vec::from_iter(
+        server_sources()
+            .into_iter()
+            .map(|(name, code)| (name, joined_lines(&code))),
+    );
     let mut faults = Vec::new();
     let mut needed = texts_of_server(&sources, &mut faults);
     needed.extend(texts_of_chat());
@@ -159,7 +208,9 @@ fn each_catalogue_has_exactly_the_texts_of_the_pages() {
     for path in files("node/web/locales") {
         let name = path.file_name().unwrap().display().to_string();
         if !list.contains(&format!("locales/{name}")) {
-            faults.push(format!("{name} is not in the list in node/routes/src/language.rs"));
+            faults.push(format!(
+                "{name} is not in the list in node/routes/src/language.rs"
+            ));
         }
         let mut of_entries = Vec::new();
         let texts = read_catalogue(&std::fs::read_to_string(path).unwrap(), &mut of_entries);
@@ -172,15 +223,24 @@ fn each_catalogue_has_exactly_the_texts_of_the_pages() {
     let is_error_of_server = |text: &&Text| {
         let english = text.english.trim_end_matches('.').to_lowercase();
         text.context == "error"
-            && in_lower_case.iter().any(|code| fixed_parts(&english).iter().all(|part| code.contains(part)))
+            && in_lower_case
+                .iter()
+                .any(|code| fixed_parts(&english).iter().all(|part| code.contains(part)))
     };
     let all: BTreeSet<_> = catalogues.iter().flat_map(|(_, texts)| texts).collect();
     needed.extend(all.into_iter().filter(is_error_of_server).cloned());
 
     for (name, texts) in &catalogues {
-        faults.extend(needed.difference(texts).map(|text| format!("{name} lacks {text:?}")));
-        faults
-            .extend(texts.difference(&needed).map(|text| format!("{name}: the code no longer has {text:?}")));
+        faults.extend(
+            needed
+                .difference(texts)
+                .map(|text| format!("{name} lacks {text:?}")),
+        );
+        faults.extend(
+            texts
+                .difference(&needed)
+                .map(|text| format!("{name}: the code no longer has {text:?}")),
+        );
     }
     assert_none(faults);
 }
@@ -190,14 +250,29 @@ fn the_check_finds_each_kind_of_fault() {
     let code = r#"// "No text."
         (language.text("Log in"), refuse("It is {0} o'clock. Go."), "<p class=\"a\">{text}</p>\n", "<p>Words</p>")"#;
     let mut faults = Vec::new();
-    let texts = texts_of_server(&[("node/routes/src/page.rs".into(), code.into())], &mut faults);
-    let expected =
-        [Text::new("", "Log in"), Text::new("error", "It is {hour} o'clock."), Text::new("error", "Go.")];
+    let texts = texts_of_server(
+        &[("node/routes/src/page.rs".into(), code.into())],
+        &mut faults,
+    );
+    let expected = [
+        Text::new("", "Log in"),
+        Text::new("error", "It is {hour} o'clock."),
+        Text::new("error", "Go."),
+    ];
     assert_eq!((texts, faults.len()), (expected.into(), 1));
 
-    let entries =
-        [("", "Language: de"), ("Good {a}", "{a} gut"), ("Empty", ""), ("Renamed {a}", "Umbenannt {b}")];
-    let file = entries.map(|(english, text)| format!("msgid \"{english}\"\nmsgstr \"{text}\"\n\n")).concat();
+    let entries = [
+        ("", "Language: de"),
+        ("Good {a}", "{a} gut"),
+        ("Empty", ""),
+        ("Renamed {a}", "Umbenannt {b}"),
+    ];
+    let file = entries
+        .map(|(english, text)| format!("msgid \"{english}\"\nmsgstr \"{text}\"\n\n"))
+        .concat();
     let mut faults = Vec::new();
-    assert_eq!((read_catalogue(&file, &mut faults).len(), faults.len()), (3, 2));
+    assert_eq!(
+        (read_catalogue(&file, &mut faults).len(), faults.len()),
+        (3, 2)
+    );
 }

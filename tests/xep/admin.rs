@@ -12,8 +12,12 @@ fn run(admin: &Player, command: &str, fields: &[(&str, &str)]) -> bool {
     let form = admin.hears(&format!(
         "<iq from='montague.lit' id='a1' type='result'><command xmlns='{COMMANDS}' node='{ADMIN}#{command}' sessionid='{{any}}' status='executing'><x xmlns='jabber:x:data' type='form'>{{any}}</x>{{any}}</command></iq>"
     ));
-    let session =
-        form.children().next().and_then(|command| command.attr("sessionid")).expect("a session").to_owned();
+    let session = form
+        .children()
+        .next()
+        .and_then(|command| command.attr("sessionid"))
+        .expect("a session")
+        .to_owned();
     let fields: String = fields
         .iter()
         .map(|(name, value)| format!("<field var='{name}'><value>{value}</value></field>"))
@@ -24,8 +28,9 @@ fn run(admin: &Player, command: &str, fields: &[(&str, &str)]) -> bool {
     ));
     let end = admin.hears("<iq from='montague.lit' id='a2' _='{any}'>{any}</iq>");
     let command = end.children().next().expect("a command or an error");
-    let is_error =
-        |child: &muster_proto::Element| child.name() == "note" && child.attr("type") == Some("error");
+    let is_error = |child: &muster_proto::Element| {
+        child.name() == "note" && child.attr("type") == Some("error")
+    };
     command.attr("status") == Some("completed") && !command.children().any(is_error)
 }
 

@@ -18,7 +18,9 @@ struct Page {
 }
 
 fn request(archive: &str, content: &str) -> String {
-    format!("<iq to='{archive}' id='q' type='set'><query xmlns='{MAM}' queryid='f27'>{content}</query></iq>")
+    format!(
+        "<iq to='{archive}' id='q' type='set'><query xmlns='{MAM}' queryid='f27'>{content}</query></iq>"
+    )
 }
 
 /// Queries an archive. The results must precede `<fin/>`, which must name the first and the last of them (§4.3).
@@ -28,17 +30,28 @@ fn query(player: &Player, archive: &str, content: &str) -> Page {
     loop {
         let heard = player.hears_something();
         if let Some(fin) = heard.get_child("fin", MAM) {
-            let end = |name| fin.get_child("set", RSM).unwrap().get_child(name, RSM).map(Element::text);
-            assert_eq!((end("first").as_ref(), end("last").as_ref()), (page.ids.first(), page.ids.last()));
+            let end = |name| {
+                fin.get_child("set", RSM)
+                    .unwrap()
+                    .get_child(name, RSM)
+                    .map(Element::text)
+            };
+            assert_eq!(
+                (end("first").as_ref(), end("last").as_ref()),
+                (page.ids.first(), page.ids.last())
+            );
             page.is_complete = fin.attr("complete") == Some("true");
             return page;
         }
-        let result = heard.get_child("result", MAM).unwrap_or_else(|| panic!("not a result: {heard:?}"));
+        let result = heard
+            .get_child("result", MAM)
+            .unwrap_or_else(|| panic!("not a result: {heard:?}"));
         assert_eq!(result.attr("queryid"), Some("f27"));
         let forwarded = result.get_child("forwarded", "urn:xmpp:forward:0").unwrap();
         let message = forwarded.get_child("message", "jabber:client").unwrap();
         page.ids.push(result.attr("id").unwrap().to_owned());
-        page.bodies.push(message.get_child("body", "jabber:client").unwrap().text());
+        page.bodies
+            .push(message.get_child("body", "jabber:client").unwrap().text());
     }
 }
 
@@ -48,7 +61,8 @@ fn set(content: &str) -> String {
 
 /// The id of a message in an archive (§3.5).
 fn stanza_id(message: &Element, archive: &str) -> String {
-    let is_of_archive = |child: &&Element| child.name() == "stanza-id" && child.attr("by") == Some(archive);
+    let is_of_archive =
+        |child: &&Element| child.name() == "stanza-id" && child.attr("by") == Some(archive);
     let ids: Vec<_> = message.children().filter(is_of_archive).collect();
     assert_eq!(ids.len(), 1, "{message:?}");
     ids[0].attr("id").unwrap().to_owned()

@@ -6,7 +6,10 @@ use muster_tests::{Player, on_every_stage};
 const DONE: &str = "<iq id='b' type='result'/>";
 
 fn element(name: &str, jids: &[&str]) -> String {
-    let items: String = jids.iter().map(|jid| format!("<item jid='{jid}'/>")).collect();
+    let items: String = jids
+        .iter()
+        .map(|jid| format!("<item jid='{jid}'/>"))
+        .collect();
     format!("<{name} xmlns='urn:xmpp:blocking'>{items}</{name}>")
 }
 
@@ -17,7 +20,10 @@ fn request(name: &str, jids: &[&str]) -> String {
 fn has_list(player: &Player, jids: &[&str]) {
     player.asks(
         "<iq id='l' type='get'><blocklist xmlns='urn:xmpp:blocking'/></iq>",
-        &format!("<iq id='l' type='result'>{}</iq>", element("blocklist", jids)),
+        &format!(
+            "<iq id='l' type='result'>{}</iq>",
+            element("blocklist", jids)
+        ),
     );
 }
 

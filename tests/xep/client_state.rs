@@ -4,8 +4,7 @@ use muster_tests::on_every_stage;
 use muster_tests::setup::{chat, gather, listen_for};
 
 const HALL: &str = "hall@conference.capulet.lit";
-const TYPING: &str =
-    "<composing xmlns='http://jabber.org/protocol/chatstates'/><origin-id xmlns='urn:xmpp:sid:0' id='1'/>";
+const TYPING: &str = "<composing xmlns='http://jabber.org/protocol/chatstates'/><origin-id xmlns='urn:xmpp:sid:0' id='1'/>";
 
 on_every_stage! {
     fn typing_never_reaches_an_inactive_phone(stage: &mut Stage) {

@@ -10,39 +10,72 @@ const GET_VCARD: &str = "<vCard xmlns='vcard-temp'/>";
 
 /// The answer of Juliet's account to a request.
 fn ask(player: &Player, kind: &str, payload: &str) -> String {
-    player.says(&format!("<iq to='juliet@capulet.lit' id='c' type='{kind}'>{payload}</iq>"));
+    player.says(&format!(
+        "<iq to='juliet@capulet.lit' id='c' type='{kind}'>{payload}</iq>"
+    ));
     let answer = listen_for(player, |heard| heard.attr("id") == Some("c"));
-    assert!(kind == "get" || answer.attr("type") == Some("result"), "{answer:?}");
+    assert!(
+        kind == "get" || answer.attr("type") == Some("result"),
+        "{answer:?}"
+    );
     String::from(&answer)
 }
 
 fn publish(player: &Player, node: &str, id: &str, content: &str, access: Option<&str>) {
-    let options =
-        access.map(|access| form(&format!("{PUBSUB}#publish-options"), &[("pubsub#access_model", access)]));
-    let options =
-        options.map(|form| format!("<publish-options>{form}</publish-options>")).unwrap_or_default();
+    let options = access.map(|access| {
+        form(
+            &format!("{PUBSUB}#publish-options"),
+            &[("pubsub#access_model", access)],
+        )
+    });
+    let options = options
+        .map(|form| format!("<publish-options>{form}</publish-options>"))
+        .unwrap_or_default();
     let item = format!("<publish node='{node}'><item id='{id}'>{content}</item></publish>");
-    ask(player, "set", &format!("<pubsub xmlns='{PUBSUB}'>{item}{options}</pubsub>"));
+    ask(
+        player,
+        "set",
+        &format!("<pubsub xmlns='{PUBSUB}'>{item}{options}</pubsub>"),
+    );
 }
 
 fn items(player: &Player, node: &str) -> String {
-    ask(player, "get", &format!("<pubsub xmlns='{PUBSUB}'><items node='{node}'/></pubsub>"))
+    ask(
+        player,
+        "get",
+        &format!("<pubsub xmlns='{PUBSUB}'><items node='{node}'/></pubsub>"),
+    )
 }
 
 fn as_owner(player: &Player, request: &str) {
-    ask(player, "set", &format!("<pubsub xmlns='{PUBSUB}#owner'>{request}</pubsub>"));
+    ask(
+        player,
+        "set",
+        &format!("<pubsub xmlns='{PUBSUB}#owner'>{request}</pubsub>"),
+    );
 }
 
 fn private(player: &Player, kind: &str, content: &str) -> String {
     let storage = format!("<storage xmlns='storage:bookmarks'>{content}</storage>");
-    ask(player, kind, &format!("<query xmlns='jabber:iq:private'>{storage}</query>"))
+    ask(
+        player,
+        kind,
+        &format!("<query xmlns='jabber:iq:private'>{storage}</query>"),
+    )
 }
 
 /// An older client reads the vCard, adds a title and saves it.
 fn save_again(player: &Player) {
     let answer = ask(player, "get", GET_VCARD);
-    let (start, end) = answer.find("<vCard").zip(answer.find("</vCard>")).expect("a vCard");
-    ask(player, "set", &format!("{}<TITLE>Lady</TITLE></vCard>", &answer[start..end]));
+    let (start, end) = answer
+        .find("<vCard")
+        .zip(answer.find("</vCard>"))
+        .expect("a vCard");
+    ask(
+        player,
+        "set",
+        &format!("{}<TITLE>Lady</TITLE></vCard>", &answer[start..end]),
+    );
 }
 
 on_every_stage! {

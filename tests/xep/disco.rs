@@ -14,12 +14,19 @@ fn features(player: &Player, to: &str, identity: &str) -> Vec<String> {
     ));
     let query = answer.children().next().expect("a query");
     let named = |child: &Element| child.attr("var").map(ToOwned::to_owned);
-    query.children().filter(|child| child.name() == "feature").filter_map(named).collect()
+    query
+        .children()
+        .filter(|child| child.name() == "feature")
+        .filter_map(named)
+        .collect()
 }
 
 fn has(features: &[String], wanted: &[&str]) {
     for name in wanted {
-        assert!(features.iter().any(|feature| feature == name), "{name} is missing in {features:?}");
+        assert!(
+            features.iter().any(|feature| feature == name),
+            "{name} is missing in {features:?}"
+        );
     }
 }
 

@@ -6,7 +6,10 @@ use muster_tests::{Player, on_every_stage};
 
 use super::pubsub::{Node, item};
 
-const POEMS: Node = Node { service: "juliet@capulet.lit", name: "urn:example:poems" };
+const POEMS: Node = Node {
+    service: "juliet@capulet.lit",
+    name: "urn:example:poems",
+};
 const DISCO: &str = "http://jabber.org/protocol/disco#info";
 
 /// The features of a client that wants the events of [`POEMS`] (§4.2).
@@ -20,11 +23,18 @@ fn announces(player: &Player, ver: &str) -> String {
         "<presence><c xmlns='http://jabber.org/protocol/caps' hash='sha-1' node='urn:example:client' ver='{ver}'/></presence>",
     ));
     let query = listen_for(player, |heard| heard.has_child("query", DISCO));
-    format!("<iq to='{}' id='{}'", query.attr("from").unwrap(), query.attr("id").unwrap())
+    format!(
+        "<iq to='{}' id='{}'",
+        query.attr("from").unwrap(),
+        query.attr("id").unwrap()
+    )
 }
 
 fn answers(player: &Player, iq: &str) {
-    player.says(&format!("{iq} type='result'>{}</iq>", String::from(&features().to_element(None))));
+    player.says(&format!(
+        "{iq} type='result'>{}</iq>",
+        String::from(&features().to_element(None))
+    ));
 }
 
 fn requests_events(player: &Player) {
@@ -35,7 +45,10 @@ fn requests_events(player: &Player) {
 fn gets_last_item(player: &Player, id: &str) {
     let event = listen_for(player, |heard| heard.name() == "message");
     let expected = muster_tests::pattern::parse(&POEMS.items_event(&item(id)));
-    assert_eq!(muster_tests::pattern::mismatch(&expected, &event, None), None);
+    assert_eq!(
+        muster_tests::pattern::mismatch(&expected, &event, None),
+        None
+    );
     assert!(event.has_child("delay", "urn:xmpp:delay"));
 }
 

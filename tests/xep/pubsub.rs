@@ -6,7 +6,10 @@ use muster_tests::{Player, on_every_stage};
 pub const PUBSUB: &str = "http://jabber.org/protocol/pubsub";
 const OWNER: &str = "http://jabber.org/protocol/pubsub#owner";
 /// Scenes share the service. The name has the form of an address, so the mask makes it unique.
-const MUSINGS: Node = Node { service: "pubsub.capulet.lit", name: "musings@capulet.lit" };
+const MUSINGS: Node = Node {
+    service: "pubsub.capulet.lit",
+    name: "musings@capulet.lit",
+};
 
 /// A node at a service or at an account.
 pub struct Node {
@@ -21,7 +24,14 @@ pub fn item(id: &str) -> String {
 
 impl Node {
     /// A request with the element `action` for this node, followed by `more`.
-    fn request(&self, ns: &str, action: &str, attributes: &str, content: &str, more: &str) -> String {
+    fn request(
+        &self,
+        ns: &str,
+        action: &str,
+        attributes: &str,
+        content: &str,
+        more: &str,
+    ) -> String {
         let Self { service, name } = self;
         let kind = if action == "items" { "get" } else { "set" };
         format!(
@@ -31,7 +41,10 @@ impl Node {
     }
 
     fn create(&self, config: &[(&str, &str)]) -> String {
-        let config = format!("<configure>{}</configure>", form(&format!("{PUBSUB}#node_config"), config));
+        let config = format!(
+            "<configure>{}</configure>",
+            form(&format!("{PUBSUB}#node_config"), config)
+        );
         self.request(PUBSUB, "create", "", "", &config)
     }
 
@@ -44,12 +57,24 @@ impl Node {
                 form(&format!("{PUBSUB}#publish-options"), options)
             ),
         };
-        self.request(PUBSUB, "publish", "", &item(id).replace(" _='{any}'", ""), &options)
+        self.request(
+            PUBSUB,
+            "publish",
+            "",
+            &item(id).replace(" _='{any}'", ""),
+            &options,
+        )
     }
 
     /// A request that retracts an item.
     pub fn retract(&self, id: &str) -> String {
-        self.request(PUBSUB, "retract", "notify='true'", &format!("<item id='{id}'/>"), "")
+        self.request(
+            PUBSUB,
+            "retract",
+            "notify='true'",
+            &format!("<item id='{id}'/>"),
+            "",
+        )
     }
 
     fn subscribe(&self, jid: &str) -> String {
@@ -70,18 +95,26 @@ impl Node {
 
     /// The pattern of any result.
     pub fn done(&self) -> String {
-        format!("<iq from='{}' id='p' type='result'>{{any}}</iq>", self.service)
+        format!(
+            "<iq from='{}' id='p' type='result'>{{any}}</iq>",
+            self.service
+        )
     }
 
     fn subscription(&self, jid: &str, state: &str) -> String {
-        format!("<subscription node='{}' jid='{jid}' subscription='{state}' _='{{any}}'/>", self.name)
+        format!(
+            "<subscription node='{}' jid='{jid}' subscription='{state}' _='{{any}}'/>",
+            self.name
+        )
     }
 
     /// The pattern of an error. `error` is its type, its condition and optionally a condition of XEP-0060.
     pub fn refusal(&self, error: &str) -> String {
         let words: Vec<_> = error.split(' ').collect();
-        let detail =
-            words.get(2).map(|name| format!("<{name} xmlns='{PUBSUB}#errors'/>")).unwrap_or_default();
+        let detail = words
+            .get(2)
+            .map(|name| format!("<{name} xmlns='{PUBSUB}#errors'/>"))
+            .unwrap_or_default();
         format!(
             "<iq from='{}' id='p' type='error'><error type='{}' _='{{any}}'>\
              <{} xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/>{detail}{{any}}</error>{{any}}</iq>",
@@ -104,12 +137,18 @@ impl Node {
     /// Asserts that the player reads exactly these items (§6.5).
     pub fn has_items(&self, player: &Player, ids: &[&str]) {
         let items: String = ids.iter().map(|id| item(id)).collect();
-        player.asks(&self.items(), &self.result(&format!("<items node='{}'>{items}</items>", self.name)));
+        player.asks(
+            &self.items(),
+            &self.result(&format!("<items node='{}'>{items}</items>", self.name)),
+        );
     }
 }
 
 fn subscribes(player: &Player, jid: &str) {
-    player.asks(&MUSINGS.subscribe(jid), &MUSINGS.result(&MUSINGS.subscription(jid, "subscribed")));
+    player.asks(
+        &MUSINGS.subscribe(jid),
+        &MUSINGS.result(&MUSINGS.subscription(jid, "subscribed")),
+    );
 }
 
 on_every_stage! {

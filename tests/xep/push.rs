@@ -17,12 +17,17 @@ fn cast(stage: &mut Stage) -> (Player, Player, Player) {
 }
 
 fn options() -> String {
-    form(&format!("{PUBSUB}#publish-options"), &[("secret", "eruio234vzxc2kla-91")])
+    form(
+        &format!("{PUBSUB}#publish-options"),
+        &[("secret", "eruio234vzxc2kla-91")],
+    )
 }
 
 fn enable(player: &Player, node: &str) {
-    let enable =
-        format!("<enable xmlns='urn:xmpp:push:0' jid='{{app}}' node='{node}'>{}</enable>", options());
+    let enable = format!(
+        "<enable xmlns='urn:xmpp:push:0' jid='{{app}}' node='{node}'>{}</enable>",
+        options()
+    );
     player.asks(&format!("<iq id='e' type='set'>{enable}</iq>"), DONE);
 }
 
@@ -34,14 +39,19 @@ fn becomes(player: &Player, state: &str) {
 
 /// Answers the ping that follows a message to an active client without stream management.
 fn confirms(phone: &Player) {
-    let ping = phone.hears("<iq from='capulet.lit' id='{any}' type='get'><ping xmlns='urn:xmpp:ping'/></iq>");
-    phone.says(&format!("<iq to='capulet.lit' id='{}' type='result'/>", ping.attr("id").unwrap()));
+    let ping = phone
+        .hears("<iq from='capulet.lit' id='{any}' type='get'><ping xmlns='urn:xmpp:ping'/></iq>");
+    phone.says(&format!(
+        "<iq to='capulet.lit' id='{}' type='result'/>",
+        ping.attr("id").unwrap()
+    ));
     phone.reaches(&phone.account());
 }
 
 /// Expects one notification with the publish options, and without sender or text (§7). Returns its id.
 fn is_notified(app: &Player, node: &str) -> String {
-    let field = |name, value| format!("<field var='{name}' _='{{any}}'><value>{value}</value></field>");
+    let field =
+        |name, value| format!("<field var='{name}' _='{{any}}'><value>{value}</value></field>");
     let summary = [
         ("FORM_TYPE", "urn:xmpp:push:summary"),
         ("message-count", "1"),

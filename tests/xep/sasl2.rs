@@ -39,7 +39,12 @@ fn authenticate(player: &Player, mechanism: &str, response: &[u8], inline: &[&st
 
 fn with_password(stage: &mut Stage, password: &str, inline: &[&str]) -> Player {
     let (player, user) = connect(stage);
-    authenticate(&player, "PLAIN", format!("\0{user}\0{password}").as_bytes(), inline);
+    authenticate(
+        &player,
+        "PLAIN",
+        format!("\0{user}\0{password}").as_bytes(),
+        inline,
+    );
     player
 }
 
@@ -56,13 +61,23 @@ fn with_token(stage: &mut Stage, token: &str, inline: &[&str]) -> Player {
 
 fn hmac(token: &str, text: &str) -> Vec<u8> {
     let key = PKey::hmac(token.as_bytes()).unwrap();
-    Signer::new(MessageDigest::sha256(), &key).unwrap().sign_oneshot_to_vec(text.as_bytes()).unwrap()
+    Signer::new(MessageDigest::sha256(), &key)
+        .unwrap()
+        .sign_oneshot_to_vec(text.as_bytes())
+        .unwrap()
 }
 
 /// Expects `<success/>` with these answers and a full JID. Stream features follow, unless a session was resumed.
 fn succeeds(player: &Player, answers: &str) -> Element {
-    let success = player.hears(&format!("<success xmlns='{SASL2}'>{answers}{{any}}</success>"));
-    player.bound(&success.get_child("authorization-identifier", SASL2).unwrap().text());
+    let success = player.hears(&format!(
+        "<success xmlns='{SASL2}'>{answers}{{any}}</success>"
+    ));
+    player.bound(
+        &success
+            .get_child("authorization-identifier", SASL2)
+            .unwrap()
+            .text(),
+    );
     assert_eq!(player.account(), "juliet@capulet.lit");
     if !success.has_child("resumed", SM) {
         player.hears("<stream:features>{any}</stream:features>");
@@ -77,15 +92,25 @@ fn fails(player: &Player, condition: &str) {
 }
 
 fn additional_data(success: &Element) -> Vec<u8> {
-    STANDARD.decode(success.get_child("additional-data", SASL2).unwrap().text()).unwrap()
+    STANDARD
+        .decode(success.get_child("additional-data", SASL2).unwrap().text())
+        .unwrap()
 }
 
 /// Logs a device in with the password, and out again. Returns its token.
 fn obtain_token(stage: &mut Stage, device: &str) -> String {
     let player = with_password(stage, PASSWORD, &[device, BIND, REQUEST_TOKEN]);
-    let success = succeeds(&player, "<token xmlns='urn:xmpp:fast:0' token='{any}' expiry='{any}'/>");
+    let success = succeeds(
+        &player,
+        "<token xmlns='urn:xmpp:fast:0' token='{any}' expiry='{any}'/>",
+    );
     player.leaves();
-    success.get_child("token", "urn:xmpp:fast:0").unwrap().attr("token").unwrap().to_owned()
+    success
+        .get_child("token", "urn:xmpp:fast:0")
+        .unwrap()
+        .attr("token")
+        .unwrap()
+        .to_owned()
 }
 
 on_every_stage! {

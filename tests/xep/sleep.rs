@@ -8,7 +8,9 @@ const SQUARE: &str = "square@conference.capulet.lit";
 
 /// Writes to a room, and waits for the reflection.
 fn writes(romeo: &Player, room: &str, text: &str) {
-    romeo.says(&format!("<message to='{room}' type='groupchat'><body>{text}</body></message>"));
+    romeo.says(&format!(
+        "<message to='{room}' type='groupchat'><body>{text}</body></message>"
+    ));
     listen_for(romeo, |heard| heard.name() == "message");
 }
 

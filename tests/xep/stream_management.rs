@@ -6,8 +6,7 @@ use muster_tests::{Player, Stage, on_every_stage};
 
 const ENABLED: &str = "<enabled xmlns='urn:xmpp:sm:3' id='{any}' max='600' resume='true'/>";
 const FAILED: &str = "<failed xmlns='urn:xmpp:sm:3'><unexpected-request xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></failed>";
-const UNKNOWN: &str =
-    "<failed xmlns='urn:xmpp:sm:3'><item-not-found xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></failed>";
+const UNKNOWN: &str = "<failed xmlns='urn:xmpp:sm:3'><item-not-found xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></failed>";
 
 /// Wants to be managed; the id by which the session can be resumed.
 fn enable(player: &Player) -> String {
@@ -26,14 +25,26 @@ fn come_back(stage: &mut Stage, user: &str, domain: &str) -> Player {
 }
 
 fn resume(player: &Player, id: &str, h: u32, answer: &str) {
-    player.asks(&format!("<resume xmlns='urn:xmpp:sm:3' previd='{id}' h='{h}'/>"), answer);
+    player.asks(
+        &format!("<resume xmlns='urn:xmpp:sm:3' previd='{id}' h='{h}'/>"),
+        answer,
+    );
 }
 
 /// Hears that `h` stanzas are acknowledged. A real node first acknowledges fewer if its store is slow.
 fn hears_ack(stage: &Stage, player: &Player, h: u32) {
-    let next = || player.hears("<a xmlns='urn:xmpp:sm:3' h='{any}'/>").attr("h")?.parse::<u32>().ok();
+    let next = || {
+        player
+            .hears("<a xmlns='urn:xmpp:sm:3' h='{any}'/>")
+            .attr("h")?
+            .parse::<u32>()
+            .ok()
+    };
     let is_early = |heard: &u32| stage.has_real_time() && *heard < h;
-    assert_eq!(std::iter::from_fn(next).find(|heard| !is_early(heard)), Some(h));
+    assert_eq!(
+        std::iter::from_fn(next).find(|heard| !is_early(heard)),
+        Some(h)
+    );
 }
 
 fn resumed(id: &str, h: u32) -> String {

@@ -2,7 +2,8 @@
 
 use muster_tests::on_every_stage;
 
-const CARD: &str = "<vCard xmlns='vcard-temp'><FN>Juliet Capulet</FN><N><FAMILY>Capulet</FAMILY></N></vCard>";
+const CARD: &str =
+    "<vCard xmlns='vcard-temp'><FN>Juliet Capulet</FN><N><FAMILY>Capulet</FAMILY></N></vCard>";
 
 on_every_stage! {
     fn a_card_is_kept_and_shown_to_others(stage: &mut Stage) {

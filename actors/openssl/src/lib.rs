@@ -51,8 +51,11 @@ type KeyCallback = unsafe extern "C" fn(
 type DataCallback = unsafe extern "C" fn(*mut SSL, *mut c_void) -> c_int;
 
 unsafe extern "C" {
-    fn OSSL_PARAM_construct_utf8_string(key: *const c_char, text: *const c_char, length: usize)
-    -> OSSL_PARAM;
+    fn OSSL_PARAM_construct_utf8_string(
+        key: *const c_char,
+        text: *const c_char,
+        length: usize,
+    ) -> OSSL_PARAM;
     fn SSL_CTX_set_session_ticket_cb(
         context: *mut SSL_CTX,
         generate: DataCallback,
@@ -66,7 +69,11 @@ unsafe extern "C" {
         data: *mut *const u8,
         length: *mut usize,
     ) -> c_int;
-    fn SSL_SESSION_set1_ticket_appdata(session: *mut SSL_SESSION, data: *const u8, length: usize) -> c_int;
+    fn SSL_SESSION_set1_ticket_appdata(
+        session: *mut SSL_SESSION,
+        data: *const u8,
+        length: usize,
+    ) -> c_int;
     fn SSL_set_session_id_context(ssl: *mut SSL, id: *const u8, length: c_uint) -> c_int;
 }
 
@@ -87,9 +94,20 @@ pub fn set_tickets(
     builder.set_ex_data(INDEX.clone()?, tickets);
     // SAFETY: The builder owns the context, and the callbacks have the types that OpenSSL declares.
     unsafe {
-        SSL_CTX_set_timeout(builder.as_ptr(), lifetime.as_secs().try_into().unwrap_or(c_long::MAX));
-        check(SSL_CTX_set_session_ticket_cb(builder.as_ptr(), on_new_ticket, None, null_mut()))?;
-        check(SSL_CTX_set_tlsext_ticket_key_evp_cb(builder.as_ptr(), on_key_needed))
+        SSL_CTX_set_timeout(
+            builder.as_ptr(),
+            lifetime.as_secs().try_into().unwrap_or(c_long::MAX),
+        );
+        check(SSL_CTX_set_session_ticket_cb(
+            builder.as_ptr(),
+            on_new_ticket,
+            None,
+            null_mut(),
+        ))?;
+        check(SSL_CTX_set_tlsext_ticket_key_evp_cb(
+            builder.as_ptr(),
+            on_key_needed,
+        ))
     }
 }
 
@@ -134,7 +152,11 @@ pub fn offer_session(ssl: &mut SslRef, der: &[u8]) -> Result<(), ErrorStack> {
 }
 
 fn check(result: c_int) -> Result<(), ErrorStack> {
-    if result == 1 { Ok(()) } else { Err(ErrorStack::get()) }
+    if result == 1 {
+        Ok(())
+    } else {
+        Err(ErrorStack::get())
+    }
 }
 
 fn tickets_of(ssl: &SslRef) -> Option<&Arc<dyn Tickets>> {
@@ -145,7 +167,9 @@ fn tickets_of(ssl: &SslRef) -> Option<&Arc<dyn Tickets>> {
 unsafe extern "C" fn on_new_ticket(ssl: *mut SSL, _: *mut c_void) -> c_int {
     // SAFETY: OpenSSL passes a valid connection.
     let ssl = unsafe { SslRef::from_ptr(ssl) };
-    let Some((tickets, session)) = tickets_of(ssl).zip(ssl.session()) else { return 0 };
+    let Some((tickets, session)) = tickets_of(ssl).zip(ssl.session()) else {
+        return 0;
+    };
     let data = tickets.data(ssl);
     // SAFETY: OpenSSL copies the data. It permits this change of the session in this callback.
     unsafe { SSL_SESSION_set1_ticket_appdata(session.as_ptr(), data.as_ptr(), data.len()) }
@@ -162,7 +186,9 @@ unsafe extern "C" fn on_key_needed(
 ) -> c_int {
     // SAFETY: OpenSSL passes a valid connection.
     let ssl = unsafe { SslRef::from_ptr(ssl) };
-    let Some(tickets) = tickets_of(ssl) else { return -1 };
+    let Some(tickets) = tickets_of(ssl) else {
+        return -1;
+    };
     let [cipher_key, mac_key] = if encrypts == 1 {
         let ((key_name, secret), mut random) = (tickets.issuing_key(ssl), [0; 16]);
         if openssl::rand::rand_bytes(&mut random).is_err() {
@@ -176,16 +202,28 @@ unsafe extern "C" fn on_key_needed(
         secret
     } else {
         // SAFETY: OpenSSL refuses a ticket that is shorter than a name and an initialisation vector.
-        let Some(secret) = tickets.accepted_key(&unsafe { name.read() }) else { return 0 };
+        let Some(secret) = tickets.accepted_key(&unsafe { name.read() }) else {
+            return 0;
+        };
         secret
     };
     // SAFETY: OpenSSL passes valid contexts. The keys and the vector have the lengths of the cipher, and OpenSSL copies them.
     let is_ready = unsafe {
         let digest = OSSL_PARAM_construct_utf8_string(c"digest".as_ptr(), c"SHA256".as_ptr(), 0);
-        let (parameters, aes) =
-            ([digest, openssl_sys::OSSL_PARAM_construct_end()], openssl_sys::EVP_aes_256_cbc());
-        openssl_sys::EVP_CipherInit_ex(cipher, aes, null_mut(), cipher_key.as_ptr(), iv.cast(), encrypts) == 1
-            && openssl_sys::EVP_MAC_init(mac, mac_key.as_ptr(), mac_key.len(), parameters.as_ptr()) == 1
+        let (parameters, aes) = (
+            [digest, openssl_sys::OSSL_PARAM_construct_end()],
+            openssl_sys::EVP_aes_256_cbc(),
+        );
+        openssl_sys::EVP_CipherInit_ex(
+            cipher,
+            aes,
+            null_mut(),
+            cipher_key.as_ptr(),
+            iv.cast(),
+            encrypts,
+        ) == 1
+            && openssl_sys::EVP_MAC_init(mac, mac_key.as_ptr(), mac_key.len(), parameters.as_ptr())
+                == 1
     };
     match (is_ready, encrypts) {
         (false, _) => -1,

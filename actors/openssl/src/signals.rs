@@ -7,7 +7,13 @@ use std::ptr::null_mut;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-const SIGNALS: [c_int; 5] = [libc::SIGABRT, libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SIGFPE];
+const SIGNALS: [c_int; 5] = [
+    libc::SIGABRT,
+    libc::SIGSEGV,
+    libc::SIGBUS,
+    libc::SIGILL,
+    libc::SIGFPE,
+];
 
 /// The record, and the former action of each of the [`SIGNALS`].
 static STATE: OnceLock<(Arc<CrashRecord>, [libc::sigaction; SIGNALS.len()])> = OnceLock::new();
@@ -47,7 +53,9 @@ pub fn record_fatal_signals(record: Arc<CrashRecord>) {
 
 /// After the return, the instruction that has caused a fault runs again and meets the former action.
 extern "C" fn on_signal(signal: c_int) {
-    let Some(((record, former), index)) = STATE.get().zip(SIGNALS.iter().position(|it| *it == signal)) else {
+    let Some(((record, former), index)) =
+        STATE.get().zip(SIGNALS.iter().position(|it| *it == signal))
+    else {
         return;
     };
     record.numbers[0].store(signal as u64, Ordering::SeqCst);

@@ -38,8 +38,12 @@ impl Request for Announce {
     type Response = usize;
 
     async fn answer(self, local: Arc<LocalSite>, _: SiteId) -> Result<usize, String> {
-        let message = Stanza::parse(self.xml.as_bytes()).map_err(|_| "The announcement is not a stanza.")?;
-        Ok(local.cluster.broadcast(NodeBroadcast::Announce(self.domain, message)).await)
+        let message =
+            Stanza::parse(self.xml.as_bytes()).map_err(|_| "The announcement is not a stanza.")?;
+        Ok(local
+            .cluster
+            .broadcast(NodeBroadcast::Announce(self.domain, message))
+            .await)
     }
 }
 
@@ -76,8 +80,16 @@ impl Request for IsNamedHome {
 
     async fn answer(self, local: Arc<LocalSite>, _: SiteId) -> Result<bool, String> {
         for source in local.providers.sources(self.account.domain().as_str()) {
-            if let Some(name) = source.site_of(&self.account).await.map_err(|it| it.reason.to_string())? {
-                return Ok(local.options.sites.table().is_some_and(|table| table.name(table.me) == name));
+            if let Some(name) = source
+                .site_of(&self.account)
+                .await
+                .map_err(|it| it.reason.to_string())?
+            {
+                return Ok(local
+                    .options
+                    .sites
+                    .table()
+                    .is_some_and(|table| table.name(table.me) == name));
             }
         }
         Ok(false)
@@ -103,8 +115,15 @@ impl Request for CallApi {
     async fn answer(self, local: Arc<LocalSite>, from: SiteId) -> Result<Value, String> {
         let (sender, result) = oneshot::channel();
         // A call that is not queued drops its sender.
-        drop(local.calls.get().map(|queue| queue.try_send((from, self.0, sender))));
-        result.await.map_err(|_| "The other site is starting or busy. Please try again.")?
+        drop(
+            local
+                .calls
+                .get()
+                .map(|queue| queue.try_send((from, self.0, sender))),
+        );
+        result
+            .await
+            .map_err(|_| "The other site is starting or busy. Please try again.")?
     }
 }
 
@@ -113,16 +132,35 @@ impl LocalSite {
     pub(crate) async fn announce(&self, domain: &str, message: &Stanza) -> usize {
         let ask = |site| {
             let xml = String::from_utf8_lossy(&message.to_xml()).into_owned();
-            let announced = self.sites.ask(site, Announce { domain: domain.into(), xml });
-            announced.map(|unconfirmed| (unconfirmed == Ok(0)).then_some(())).boxed_local()
+            let announced = self.sites.ask(
+                site,
+                Announce {
+                    domain: domain.into(),
+                    xml,
+                },
+            );
+            announced
+                .map(|unconfirmed| (unconfirmed == Ok(0)).then_some(()))
+                .boxed_local()
         };
         self.links.ask_peers(ANNOUNCE_TIME_MAX, ask).await.1.len()
     }
 
     /// The online users of a domain at each other site, and the names of the sites that have not answered in time.
     pub(crate) async fn count_online_users(&self, domain: &str) -> (Vec<OnlineUsers>, Vec<String>) {
-        let ask = |site| self.sites.ask(site, CountOnlineUsers { domain: domain.into() });
-        self.links.ask_peers(LIST_TIME_MAX, |site| ask(site).map(Result::ok).boxed_local()).await
+        let ask = |site| {
+            self.sites.ask(
+                site,
+                CountOnlineUsers {
+                    domain: domain.into(),
+                },
+            )
+        };
+        self.links
+            .ask_peers(LIST_TIME_MAX, |site| {
+                ask(site).map(Result::ok).boxed_local()
+            })
+            .await
     }
 
     /// The calls that other sites send by [`call_site`]. Only the first caller gets them.
@@ -136,9 +174,22 @@ impl LocalSite {
     ///
     /// # Errors
     /// That site cannot be reached, its own directory server disagrees, or the move was refused.
-    pub async fn move_to_named_site(&self, account: &BareJid, site: SiteId) -> Result<(), SiteError> {
+    pub async fn move_to_named_site(
+        &self,
+        account: &BareJid,
+        site: SiteId,
+    ) -> Result<(), SiteError> {
         // Otherwise two sites whose servers differ would pass the account back and forth.
-        if !self.sites.ask(site, IsNamedHome { account: account.clone() }).await? {
+        if !self
+            .sites
+            .ask(
+                site,
+                IsNamedHome {
+                    account: account.clone(),
+                },
+            )
+            .await?
+        {
             return Err(SiteError::Failed(
                 "The directory of that site does not name it as the home yet.".into(),
             ));
@@ -151,7 +202,14 @@ impl LocalSite {
 ///
 /// # Errors
 /// The site has refused the call or has not answered, or no node runs. The text is for users.
-pub async fn call_site(accounts: &AccountService, site: SiteId, call: Value) -> Result<Value, String> {
+pub async fn call_site(
+    accounts: &AccountService,
+    site: SiteId,
+    call: Value,
+) -> Result<Value, String> {
     let node = accounts.node().map_err(|error| error.to_string())?;
-    node.sites.ask(site, CallApi(call)).await.map_err(|error| error.to_string())
+    node.sites
+        .ask(site, CallApi(call))
+        .await
+        .map_err(|error| error.to_string())
 }

@@ -88,7 +88,10 @@ impl Keeper {
     fn of(copy: &Arc<PrimaryCopy>) -> Option<Self> {
         let table = copy.membership.table();
         let is_owner = copy.membership.owner_of_name(TASK)? == copy.membership.me();
-        (is_owner && !copy.cluster.is_fenced()).then(|| Self { copy: copy.clone(), epoch: table.epoch() })
+        (is_owner && !copy.cluster.is_fenced()).then(|| Self {
+            copy: copy.clone(),
+            epoch: table.epoch(),
+        })
     }
 
     async fn pass(&self, settings: BTreeSet<String>) -> Result<(), StoreError> {
@@ -106,14 +109,24 @@ impl Store for Keeper {
 
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
         // Another node can have kept the copy in between, so a pass ends with its view.
-        Self::of(&self.copy).filter(|now| now.epoch == self.epoch).ok_or(StoreError::Stale)?;
-        self.copy.storage.write(Batch::fenced(slot_of_name(TASK).1, self.epoch, writes)).await
+        Self::of(&self.copy)
+            .filter(|now| now.epoch == self.epoch)
+            .ok_or(StoreError::Stale)?;
+        self.copy
+            .storage
+            .write(Batch::fenced(slot_of_name(TASK).1, self.epoch, writes))
+            .await
     }
 }
 
 impl CopyEnvironment for Keeper {
     async fn query_primary(&self, queries: Vec<Query>) -> Result<Vec<Reply>, StoreError> {
-        let read = async |query| self.copy.links.read_at(SiteId::PRIMARY, &Read::Store(query)).await;
+        let read = async |query| {
+            self.copy
+                .links
+                .read_at(SiteId::PRIMARY, &Read::Store(query))
+                .await
+        };
         try_join_all(queries.into_iter().map(&read)).await
     }
 
@@ -136,22 +149,36 @@ impl PrimaryCopy {
 
     /// Lets the keeper of the copy run a pass. Returns whether the pass has succeeded in time.
     pub(crate) async fn copy_now(self: &Arc<Self>, settings: Box<str>) -> bool {
-        let Some(owner) = self.membership.owner_of_name(TASK) else { return false };
+        let Some(owner) = self.membership.owner_of_name(TASK) else {
+            return false;
+        };
         self.requests.ask(owner, &RunPass(settings)).await == Ok(true)
     }
 
     /// Reports a change of the settings to the other sites. Returns the number of sites that have not copied it in time.
     pub(crate) async fn share_settings(self: &Arc<Self>, domain: &str) -> usize {
         let ask = |site| {
-            let copied = self.sites.ask(site, CopyChanges { settings: domain.into() });
-            copied.map(|copied| (copied == Ok(true)).then_some(())).boxed_local()
+            let copied = self.sites.ask(
+                site,
+                CopyChanges {
+                    settings: domain.into(),
+                },
+            );
+            copied
+                .map(|copied| (copied == Ok(true)).then_some(()))
+                .boxed_local()
         };
         self.links.ask_peers(COPY_TIME_MAX, ask).await.1.len()
     }
 
     /// Reports a change of the groups to the other sites, without waiting for them.
     pub(crate) fn share_groups(self: &Arc<Self>) {
-        let Some(table) = self.options.sites.table().filter(|table| table.me == SiteId::PRIMARY) else {
+        let Some(table) = self
+            .options
+            .sites
+            .table()
+            .filter(|table| table.me == SiteId::PRIMARY)
+        else {
             return;
         };
         let copy = self.clone();
@@ -195,27 +222,49 @@ fn follow_primary(node: &Arc<PrimaryCopy>) {
     let mut behind_since = None;
     let owner = node.clone();
     let task = node.tasks.on_owner(move |_| Keeper::of(&owner).is_some());
-    task.follow(TASK, POLL_INTERVAL, &node.refresher, async move |Changes { keys, is_all }| {
-        let keeper = Keeper::of(&copy).ok_or(StoreError::Stale)?;
-        let named = keys.into_iter().map(String::from).filter(|domain| !domain.is_empty());
-        let polled = if is_all { next_domains(&copy, &last_compared) } else { vec![] };
-        let generation = copy.options.groups.generation();
-        let copied = keeper.pass(named.chain(polled.clone()).collect()).await;
-        copied.inspect_err(|_| _ = behind_since.get_or_insert(generation))?;
-        if behind_since.take().is_some_and(|before| before != copy.options.groups.generation()) {
-            // This site has refused the probes of new members, so their sites must ask for its presence again.
-            copy.repairs.report_lost_state();
-        }
-        if is_all {
-            last_compared = polled.into_iter().nth(DOMAINS_PER_POLL - 1).unwrap_or_default();
-        }
-        Ok(Next::Interval)
-    });
+    task.follow(
+        TASK,
+        POLL_INTERVAL,
+        &node.refresher,
+        async move |Changes { keys, is_all }| {
+            let keeper = Keeper::of(&copy).ok_or(StoreError::Stale)?;
+            let named = keys
+                .into_iter()
+                .map(String::from)
+                .filter(|domain| !domain.is_empty());
+            let polled = if is_all {
+                next_domains(&copy, &last_compared)
+            } else {
+                vec![]
+            };
+            let generation = copy.options.groups.generation();
+            let copied = keeper.pass(named.chain(polled.clone()).collect()).await;
+            copied.inspect_err(|_| _ = behind_since.get_or_insert(generation))?;
+            if behind_since
+                .take()
+                .is_some_and(|before| before != copy.options.groups.generation())
+            {
+                // This site has refused the probes of new members, so their sites must ask for its presence again.
+                copy.repairs.report_lost_state();
+            }
+            if is_all {
+                last_compared = polled
+                    .into_iter()
+                    .nth(DOMAINS_PER_POLL - 1)
+                    .unwrap_or_default();
+            }
+            Ok(Next::Interval)
+        },
+    );
 }
 
 /// The names of the next domains whose settings are compared, in order.
 fn next_domains(copy: &PrimaryCopy, after: &str) -> Vec<String> {
-    let following = copy.options.domains.iter().filter(|domain| domain.name.as_str() > after);
+    let following = copy
+        .options
+        .domains
+        .iter()
+        .filter(|domain| domain.name.as_str() > after);
     let names: BTreeSet<_> = following.map(|domain| domain.name.clone()).collect();
     names.into_iter().take(DOMAINS_PER_POLL).collect()
 }

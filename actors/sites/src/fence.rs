@@ -10,6 +10,8 @@ pub(crate) async fn store_token(storage: &dyn Storage, name: &str) -> Result<Wri
     let tokens = LOCK.with(Codec::JSON);
     let token: u64 = simulation::random();
 
-    storage.write(Batch::unfenced(vec![tokens.put(name, &token)])).await?;
+    storage
+        .write(Batch::unfenced(vec![tokens.put(name, &token)]))
+        .await?;
     Ok(tokens.require(name, &token))
 }

@@ -20,14 +20,23 @@ pub type NoticeWork = LocalBoxFuture<'static, Result<(), HomeError>>;
 /// A [`SiteNotice`] without its type.
 pub struct NoticeHandler {
     /// Decodes a notice and returns the work that applies it.
-    pub apply: fn(Arc<LocalSite>, SiteId, Partition, Write, Value) -> serde_json::Result<NoticeWork>,
+    pub apply:
+        fn(Arc<LocalSite>, SiteId, Partition, Write, Value) -> serde_json::Result<NoticeWork>,
     /// Decodes a notice and calls [`SiteNotice::refuse`].
     pub refuse: fn(&Arc<LocalSite>, Value, &DeliveryContext),
 }
 
 /// Registers the requests of other sites, and those that the nodes of a site send to each other.
 pub fn register_requests(local: &Arc<LocalSite>) {
-    let LocalSite { requests, links, logs, repairs, copy, homes, .. } = &**local;
+    let LocalSite {
+        requests,
+        links,
+        logs,
+        repairs,
+        copy,
+        homes,
+        ..
+    } = &**local;
     requests.register::<crate::homes::claims::Claim>(homes);
     requests.register::<crate::homes::records::NewRecord>(homes);
     requests.register::<crate::homes::upkeep::ForgetRecord>(homes);
@@ -75,7 +84,11 @@ pub const NOTICES: &[(&str, NoticeHandler)] = &[
 
 impl LocalSite {
     /// Passes on a connection that another site has opened, on the thread that will run it.
-    pub(crate) fn on_site_connection(self: &Arc<Self>, purpose: Purpose, connection: SiteConnection) {
+    pub(crate) fn on_site_connection(
+        self: &Arc<Self>,
+        purpose: Purpose,
+        connection: SiteConnection,
+    ) {
         match purpose {
             Purpose::Requests => self.links.answer_site_requests(connection),
             Purpose::Log(partition) => crate::inbox::run_inbox(self, partition, connection),
@@ -102,7 +115,11 @@ const fn notice<N: SiteNotice>() -> (&'static str, NoticeHandler) {
         apply: |local, from, partition, fence, notice| {
             let notice = jid::untrusted(|| serde_json::from_value::<N>(notice))?;
             Ok(Box::pin(async move {
-                match local.homes.check_sender(from, N::NAME, notice.senders()).await {
+                match local
+                    .homes
+                    .check_sender(from, N::NAME, notice.senders())
+                    .await
+                {
                     Ok(()) => notice.apply(local, from, partition, fence).await,
                     // The audit log has the refusal, and later entries must not wait.
                     Err(_) => Ok(()),

@@ -71,7 +71,9 @@ pub trait HasSite {
 
 impl HasSite for System {
     fn site(&self) -> &LocalSite {
-        let site = self.other_sites().and_then(|sites| (sites as &dyn Any).downcast_ref());
+        let site = self
+            .other_sites()
+            .and_then(|sites| (sites as &dyn Any).downcast_ref());
         site.expect("the node was started with support for sites")
     }
 }
@@ -84,8 +86,13 @@ impl LocalSite {
             let logs = Arc::new(Logs::new(context, links.clone(), retries));
             let repairs = Arc::new(Repairs::new(context, logs.clone()));
             let copy = Arc::new(PrimaryCopy::new(context, links.clone(), repairs.clone()));
-            let homes =
-                Arc::new(Homes::new(context, links.clone(), logs.clone(), repairs.clone(), copy.clone()));
+            let homes = Arc::new(Homes::new(
+                context,
+                links.clone(),
+                logs.clone(),
+                repairs.clone(),
+                copy.clone(),
+            ));
             Self::new(context, links, logs, repairs, copy, homes)
         });
         crate::handlers::register_requests(&site);
@@ -116,10 +123,14 @@ impl OtherSites for LocalSite {
             }
             NodeEvent::StateLost => self.repairs.report_lost_state(),
             NodeEvent::GroupChanged => self.copy.share_groups(),
-            NodeEvent::Writing(room, writes, done) => self.homes.share_memberships(room, writes, done),
+            NodeEvent::Writing(room, writes, done) => {
+                self.homes.share_memberships(room, writes, done)
+            }
             NodeEvent::OutboxChanged(outbox) => self.logs.publish_outbox(outbox),
             NodeEvent::OutboxBusy(input, delivery) => self.logs.refuse_log_input(*input, delivery),
-            NodeEvent::OutboxRefused(input, delivery) => self.logs.report_log_refusal(input, delivery),
+            NodeEvent::OutboxRefused(input, delivery) => {
+                self.logs.report_log_refusal(input, delivery)
+            }
         }
     }
 
@@ -138,18 +149,28 @@ impl OtherSites for LocalSite {
     async fn locate(&self, address: &BareJid, lookup: Lookup) -> Result<Residence, StanzaError> {
         let found = match lookup {
             Lookup::Registrar { creates } => self.homes.locate_room(address, creates).await?,
-            _ => self.homes.residence(address, lookup == Lookup::Room).await?,
+            _ => {
+                self.homes
+                    .residence(address, lookup == Lookup::Room)
+                    .await?
+            }
         };
         if !matches!(found, Residence::Here) || lookup == Lookup::Account {
             return Ok(found);
         }
-        Ok(self.homes.moved_room(address).await?.map_or(found, |room| Residence::Moved(room)))
+        Ok(self
+            .homes
+            .moved_room(address)
+            .await?
+            .map_or(found, |room| Residence::Moved(room)))
     }
 
     async fn change_name(&self, account: &BareJid, change: NameChange) -> Outcome {
         match change {
             NameChange::Claim => self.homes.claim_account(account).await,
-            NameChange::Maintain { is_room } => self.homes.claim_for_maintenance(account, is_room).await,
+            NameChange::Maintain { is_room } => {
+                self.homes.claim_for_maintenance(account, is_room).await
+            }
             NameChange::Removed(at) => {
                 let is_logged = self.homes.announce_removal(account.clone(), at).await;
                 is_logged.then_some(()).ok_or(AccountError::Unconfirmed)
@@ -197,7 +218,11 @@ impl OtherSites for LocalSite {
         token: &Token,
     ) -> Result<(), StanzaError> {
         let (site, _) = self.homes.find_invitation(token).await?;
-        let request = RegisterInvited { account, credentials, token: token.to_string() };
+        let request = RegisterInvited {
+            account,
+            credentials,
+            token: token.to_string(),
+        };
         self.sites.ask(site, request).await?.map_or(Ok(()), Err)
     }
 

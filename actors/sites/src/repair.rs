@@ -107,7 +107,10 @@ impl Request for IsRepaired {
 
     async fn answer(self, repairs: Arc<Repairs>, _: SiteId) -> Result<bool, String> {
         let state = repairs.state.lock();
-        let is_requested = state.requested.get(&self.0).is_some_and(|work| *work != NodeWork::default());
+        let is_requested = state
+            .requested
+            .get(&self.0)
+            .is_some_and(|work| *work != NodeWork::default());
         Ok(!is_requested && !state.visiting.contains(&self.0))
     }
 }
@@ -126,7 +129,10 @@ impl NodeWork {
     /// The work after this site may have dropped presence, or lost sessions and rooms.
     fn both_ways() -> Self {
         Self {
-            asked: RepairWork { doubt: Partitions::ALL, ..RepairWork::default() },
+            asked: RepairWork {
+                doubt: Partitions::ALL,
+                ..RepairWork::default()
+            },
             resyncs: true,
             ..Self::default()
         }
@@ -187,7 +193,10 @@ impl SiteNotice for Resync {
         partition: Partition,
         _: Write,
     ) -> Result<(), HomeError> {
-        let work = RepairWork { doubt: Partitions::of(partition), ..RepairWork::default() };
+        let work = RepairWork {
+            doubt: Partitions::of(partition),
+            ..RepairWork::default()
+        };
         if self.lost_senders.is_empty() {
             return local.repairs.request_repair_everywhere(from, work).await;
         }
@@ -195,9 +204,18 @@ impl SiteNotice for Resync {
         // A client may have left a room without effect. Only the checks of all rooms find such an occupant.
         local
             .repairs
-            .request_repair_everywhere(from, RepairWork { refresh: Partitions::ALL, ..work })
+            .request_repair_everywhere(
+                from,
+                RepairWork {
+                    refresh: Partitions::ALL,
+                    ..work
+                },
+            )
             .await?;
-        local.repairs.leave_rooms_everywhere(from, LostRooms::InSlots(self.lost_senders)).await
+        local
+            .repairs
+            .leave_rooms_everywhere(from, LostRooms::InSlots(self.lost_senders))
+            .await
     }
 }
 
@@ -217,7 +235,13 @@ impl SiteNotice for Refresh {
     ) -> Result<(), HomeError> {
         local
             .repairs
-            .request_repair_everywhere(from, RepairWork { refresh: self.partitions, ..RepairWork::default() })
+            .request_repair_everywhere(
+                from,
+                RepairWork {
+                    refresh: self.partitions,
+                    ..RepairWork::default()
+                },
+            )
             .await
     }
 }
@@ -225,17 +249,34 @@ impl SiteNotice for Refresh {
 impl Repairs {
     /// Hides the contacts at a site whose link is down, and repairs both sides when it is up again.
     pub(crate) fn repair_after_link_change(self: &Arc<Self>, site: SiteId, is_down: bool) {
-        self.add_repair(site, NodeWork { resyncs: !is_down, ..NodeWork::both_ways() });
+        self.add_repair(
+            site,
+            NodeWork {
+                resyncs: !is_down,
+                ..NodeWork::both_ways()
+            },
+        );
     }
 
     /// Forgets removed sites, and repairs with recovered ones. A recovered site gets old presence again from the replayed logs.
     pub(crate) fn repair_after_site_table(self: &Arc<Self>) {
-        let Some(table) = self.options.sites.table() else { return };
-        let generations: BTreeMap<_, _> = table.peers().map(|(id, site)| (id, site.generation)).collect();
+        let Some(table) = self.options.sites.table() else {
+            return;
+        };
+        let generations: BTreeMap<_, _> = table
+            .peers()
+            .map(|(id, site)| (id, site.generation))
+            .collect();
         let before = std::mem::replace(&mut self.state.lock().generations, generations.clone());
         for (site, old) in before {
             match generations.get(&site) {
-                None => self.add_repair(site, NodeWork { forgets: true, ..NodeWork::default() }),
+                None => self.add_repair(
+                    site,
+                    NodeWork {
+                        forgets: true,
+                        ..NodeWork::default()
+                    },
+                ),
                 Some(new) if *new > old => {
                     self.leave_rooms_after_recovery(site, *new);
                     self.add_repair(site, NodeWork::both_ways());
@@ -255,9 +296,17 @@ impl Repairs {
 
     /// Lets a room of this node check its occupants of all sites. No repair visits a room while a move copies it.
     pub(crate) fn check_occupants(&self, room: &BareJid) {
-        let Some(table) = self.options.sites.table() else { return };
+        let Some(table) = self.options.sites.table() else {
+            return;
+        };
         for (site, _) in table.iter() {
-            call(self, site, &mut Visits::from([(Room::ID, room.clone())]), 1, RepairStep::Refresh);
+            call(
+                self,
+                site,
+                &mut Visits::from([(Room::ID, room.clone())]),
+                1,
+                RepairStep::Refresh,
+            );
         }
     }
 
@@ -273,13 +322,22 @@ impl Repairs {
     }
 
     async fn have_others_repaired(&self, site: SiteId) -> bool {
-        let answers = self.requests.ask_each(self.membership.active_others(), &IsRepaired(site)).await;
+        let answers = self
+            .requests
+            .ask_each(self.membership.active_others(), &IsRepaired(site))
+            .await;
         answers.into_iter().all(|answer| answer == Ok(true))
     }
 
     /// Begins the part of this node.
     pub(crate) fn request_repair(self: &Arc<Self>, site: SiteId, asked: RepairWork) {
-        self.add_repair(site, NodeWork { asked, ..NodeWork::default() });
+        self.add_repair(
+            site,
+            NodeWork {
+                asked,
+                ..NodeWork::default()
+            },
+        );
     }
 
     fn add_repair(self: &Arc<Self>, site: SiteId, work: NodeWork) {
@@ -293,7 +351,9 @@ impl Repairs {
         if !is_running {
             let (repairs, tasks) = (Arc::downgrade(self), self.tasks.clone());
             self.executors[0].run(move || {
-                tasks.serve("site-repair", async move || RepairTask::new(site).run(repairs.clone()).await)
+                tasks.serve("site-repair", async move || {
+                    RepairTask::new(site).run(repairs.clone()).await
+                })
             });
         }
     }
@@ -302,7 +362,11 @@ impl Repairs {
     fn senders_in<M: EntityKind>(&self, partitions: Partitions) -> Vec<(KindId, BareJid)> {
         let mut found = vec![];
         self.kinds.of::<M>().call_each(|address| {
-            found.extend(partitions.has_sender(address).then(|| (M::ID, address.clone())));
+            found.extend(
+                partitions
+                    .has_sender(address)
+                    .then(|| (M::ID, address.clone())),
+            );
             None
         });
         found
@@ -311,7 +375,9 @@ impl Repairs {
     /// Selects the accounts and rooms of a removed site.
     fn addresses_of_removed(self: &Arc<Self>, site: SiteId) -> LostAddresses {
         let (sites, table) = (self.options.sites.clone(), self.options.sites.table());
-        let Site { prefix, .. } = table.and_then(|table| table.get(site).cloned()).unwrap_or_default();
+        let Site { prefix, .. } = table
+            .and_then(|table| table.get(site).cloned())
+            .unwrap_or_default();
         Arc::new(move |address| match sites.homes().get(address.as_str()) {
             Some(record) => record.home == site,
             // Anonymous accounts have no record.
@@ -352,16 +418,23 @@ impl RepairTask {
         let mut busy_at = Instant::now();
         for tick in (0..COLLECTING_TICKS).rev().cycle() {
             sleep(TICK).await;
-            let Some(repairs) = repairs.upgrade() else { return };
-            let may_end =
-                tick == 0 && busy_at.elapsed() > REPEAT_TIME && repairs.have_others_repaired(self.site).await;
+            let Some(repairs) = repairs.upgrade() else {
+                return;
+            };
+            let may_end = tick == 0
+                && busy_at.elapsed() > REPEAT_TIME
+                && repairs.have_others_repaired(self.site).await;
             // An entity that is moving would miss its visit.
             let is_settled = repairs.membership.epoch() > Epoch::ZERO
                 && !repairs.cluster.is_fenced()
                 && repairs.handovers.arriving_count() == 0;
             if tick == 0 && is_settled && !repairs.sites.are_retries_full() {
                 let mut state = repairs.state.lock();
-                let mut work = state.requested.get_mut(&self.site).map(std::mem::take).unwrap_or_default();
+                let mut work = state
+                    .requested
+                    .get_mut(&self.site)
+                    .map(std::mem::take)
+                    .unwrap_or_default();
                 if std::mem::replace(&mut self.begun.1, repairs.membership.epoch())
                     != repairs.membership.epoch()
                 {
@@ -389,20 +462,29 @@ impl RepairTask {
         let site = self.site;
         self.begun.0.merge(work.clone());
         if work.forgets {
-            let all =
-                [repairs.senders_in::<Session>(Partitions::ALL), repairs.senders_in::<Room>(Partitions::ALL)];
+            let all = [
+                repairs.senders_in::<Session>(Partitions::ALL),
+                repairs.senders_in::<Room>(Partitions::ALL),
+            ];
             let step = RepairStep::Forget(repairs.addresses_of_removed(site));
             return call(repairs, site, &mut all.concat().into(), usize::MAX, step);
         }
         for partition in Partition::all().filter(|_| work.resyncs) {
-            repairs.logs.notify_site(site, partition, &Resync::default(), DeliveryContext::default());
+            repairs.logs.notify_site(
+                site,
+                partition,
+                &Resync::default(),
+                DeliveryContext::default(),
+            );
         }
         self.doubted.1.0 |= work.asked.doubt.0;
         let refresh = work.asked.refresh;
         if refresh != Partitions::default() {
-            self.refreshes.retain(|(_, address)| !refresh.has_sender(address));
+            self.refreshes
+                .retain(|(_, address)| !refresh.has_sender(address));
             self.refreshes.extend(repairs.senders_in::<Room>(refresh));
-            self.refreshes.extend(repairs.senders_in::<Session>(refresh));
+            self.refreshes
+                .extend(repairs.senders_in::<Session>(refresh));
             repairs.kinds.of::<Session>().request_check();
         }
         // A session can have skipped its probes on another node. The end of that node's cut causes a refresh here.
@@ -410,9 +492,11 @@ impl RepairTask {
             self.probes = Arc::default();
             let probes = self.probes.clone();
             let add = move |session: &Session| {
-                probes
-                    .lock()
-                    .extend(session.has_skipped_probes(site).then(|| (Session::ID, session.address.clone())));
+                probes.lock().extend(
+                    session
+                        .has_skipped_probes(site)
+                        .then(|| (Session::ID, session.address.clone())),
+                );
             };
             repairs.router.inspect_all(add);
         }
@@ -420,7 +504,8 @@ impl RepairTask {
 
     /// Visits the next entities. Returns whether there were any.
     fn visit(&mut self, repairs: &Arc<Repairs>) -> bool {
-        let is_busy = !(self.doubts.is_empty() && self.refreshes.is_empty() && self.probes.lock().is_empty());
+        let is_busy =
+            !(self.doubts.is_empty() && self.refreshes.is_empty() && self.probes.lock().is_empty());
         if self.doubted.0 == Partitions::default() && self.doubted.1 != Partitions::default() {
             self.doubted = (self.doubted.1, Partitions::default());
             self.doubts = repairs.senders_in::<Session>(Partitions::ALL).into();
@@ -428,7 +513,13 @@ impl RepairTask {
         let is_down = repairs.options.sites.is_down(self.site);
         let (site, partitions) = (self.site, self.doubted.0);
         let is_doubted = move |account: &BareJid| partitions.has_sender(account);
-        call(repairs, site, &mut self.doubts, DOUBTS_PER_TICK, RepairStep::Doubt(Arc::new(is_doubted)));
+        call(
+            repairs,
+            site,
+            &mut self.doubts,
+            DOUBTS_PER_TICK,
+            RepairStep::Doubt(Arc::new(is_doubted)),
+        );
         if let Some(partition) = partitions.first().filter(|_| self.doubts.is_empty()) {
             self.doubted.0 = Partitions::default();
             if !is_down {
@@ -446,8 +537,20 @@ impl RepairTask {
             self.probes.lock().clear();
         }
         let share = |of_site: usize| of_site.div_ceil(repairs.membership.others().len() + 1);
-        call(repairs, site, &mut self.refreshes, share(REFRESHES_PER_TICK), RepairStep::Refresh);
-        call(repairs, site, &mut self.probes.lock(), share(PROBES_PER_TICK), RepairStep::Probe);
+        call(
+            repairs,
+            site,
+            &mut self.refreshes,
+            share(REFRESHES_PER_TICK),
+            RepairStep::Refresh,
+        );
+        call(
+            repairs,
+            site,
+            &mut self.probes.lock(),
+            share(PROBES_PER_TICK),
+            RepairStep::Probe,
+        );
         is_busy
     }
 }

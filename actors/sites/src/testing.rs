@@ -12,15 +12,29 @@ use crate::{LocalSite, SITES};
 pub async fn node() -> Arc<LocalSite> {
     let (storage, features) = (Arc::new(Memory::default()), Features::new(vec![]));
     LocalSite::attach(
-        &muster_actors::testing::context_with_kinds(storage, features, Default::default(), SITES.kinds).await,
+        &muster_actors::testing::context_with_kinds(
+            storage,
+            features,
+            Default::default(),
+            SITES.kinds,
+        )
+        .await,
     )
 }
 
 /// As [`node`], at the first of two sites. The node has not loaded the home registry, and reaches no other site.
 pub async fn site() -> Arc<LocalSite> {
     let local = node().await;
-    let site = |name: &str| Site { name: name.into(), prefix: format!("{name}-"), ..Site::default() };
+    let site = |name: &str| Site {
+        name: name.into(),
+        prefix: format!("{name}-"),
+        ..Site::default()
+    };
     let sites = vec![site("verona"), site("mantua")];
-    local.options.sites.set_table(SiteTable { me: SiteId::PRIMARY, version: 1, sites });
+    local.options.sites.set_table(SiteTable {
+        me: SiteId::PRIMARY,
+        version: 1,
+        sites,
+    });
     local
 }

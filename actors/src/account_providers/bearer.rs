@@ -56,6 +56,8 @@ impl AccountProviders {
 
     /// See [`TokenVerifier::discovery_url`].
     pub fn discovery_url(&self, domain: &str) -> Option<String> {
-        self.sources(domain).iter().find_map(|source| source.token_verifier()?.discovery_url())
+        self.sources(domain)
+            .iter()
+            .find_map(|source| source.token_verifier()?.discovery_url())
     }
 }

@@ -55,13 +55,20 @@ impl Drop for Invalidation<'_> {
     fn drop(&mut self) {
         let Self(cache, account) = self;
         cache.evict(account);
-        cache.listener.get().into_iter().for_each(|changed| changed(account));
+        cache
+            .listener
+            .get()
+            .into_iter()
+            .for_each(|changed| changed(account));
     }
 }
 
 impl CredentialCache {
     pub(super) fn new(limits: CacheLimits) -> Self {
-        Self { limits, ..Self::default() }
+        Self {
+            limits,
+            ..Self::default()
+        }
     }
 
     /// Calls `changed` from now on with each account that this node changes. Only the first call has an effect.
@@ -104,7 +111,8 @@ impl CredentialCache {
             Ok(found) => self.record(account, found.as_ref(), revision, is_complete),
             Err(StoreError::Unavailable(_)) => {
                 let cached = self.entries.lock().accounts.get(account).cloned();
-                if let Some((json, ..)) = cached.filter(|(_, at, _)| at.elapsed() < self.limits.time_max)
+                if let Some((json, ..)) =
+                    cached.filter(|(_, at, _)| at.elapsed() < self.limits.time_max)
                     && let Ok(found) = serde_json::from_slice::<Credentials>(&json)
                 {
                     crate::runtime::metrics::muster_logins_with_cached_keys_total().increment(1);
@@ -145,7 +153,8 @@ impl CacheEntries {
         self.confirmations += 1;
         let name = Arc::<str>::from(account);
         self.order.insert(name.clone(), self.confirmations, 1);
-        self.accounts.insert(name, (json, Instant::now(), self.confirmations));
+        self.accounts
+            .insert(name, (json, Instant::now(), self.confirmations));
         if self.accounts.len() > accounts_max
             && let Some(oldest) = self.order.first()
         {

@@ -43,7 +43,10 @@ pub async fn is_password(
     share: ShareKey,
 ) -> Result<bool, StoreError> {
     let password = password.to_owned();
-    offload_login(share, move || sasl::is_password(&password, found.as_ref(), iterations)).await
+    offload_login(share, move || {
+        sasl::is_password(&password, found.as_ref(), iterations)
+    })
+    .await
 }
 
 /// As [`offload`], for a login. The login fails if it gets no turn in time.
@@ -53,11 +56,15 @@ pub(crate) async fn offload_login<T: Send + 'static>(
 ) -> Result<T, StoreError> {
     let permit = match simulation::is_active() {
         true => Ok(None),
-        false => tokio::time::timeout(LOGIN_WAIT_MAX, PERMITS.acquire(share)).await.map(Some),
+        false => tokio::time::timeout(LOGIN_WAIT_MAX, PERMITS.acquire(share))
+            .await
+            .map(Some),
     };
-    let permit =
-        permit.map_err(|_| StoreError::Unavailable("too many passwords wait for their check".into()))?;
-    offload_with(async { permit }, work).await.map_err(|error| StoreError::Failed(error.to_string()))
+    let permit = permit
+        .map_err(|_| StoreError::Unavailable("too many passwords wait for their check".into()))?;
+    offload_with(async { permit }, work)
+        .await
+        .map_err(|error| StoreError::Failed(error.to_string()))
 }
 
 /// Runs the work of a login, unless its domain stops checking logins meanwhile. A derivation that waits then gives up its turn.
@@ -118,10 +125,15 @@ pub async fn offload_with<T: Send + 'static>(
 fn a_login_that_waits_does_no_work_after_a_suspension() {
     use futures_util::FutureExt;
 
-    let (options, (give_turn, turn)) = (muster_proto::testing::options(), tokio::sync::oneshot::channel());
+    let (options, (give_turn, turn)) = (
+        muster_proto::testing::options(),
+        tokio::sync::oneshot::channel(),
+    );
     let mut login = Box::pin(while_active(&options, "capulet.lit", turn));
     assert!((&mut login).now_or_never().is_none());
-    options.domains.update("capulet.lit", |it| it.state = muster_proto::domains::DomainState::Suspended);
+    options.domains.update("capulet.lit", |it| {
+        it.state = muster_proto::domains::DomainState::Suspended
+    });
     give_turn.send(()).unwrap();
     assert!(login.now_or_never().unwrap().is_err());
 }
@@ -155,7 +167,11 @@ async fn networks_take_turns_in_the_queue_of_password_hashes() {
         let share = ShareKey::of_network("busy.lit", std::net::IpAddr::from([10, 0, network, 1]));
         Box::pin(is_password("wrong", None, 2, share))
     });
-    assert!(checks.iter_mut().all(|check| check.now_or_never().is_none()));
+    assert!(
+        checks
+            .iter_mut()
+            .all(|check| check.now_or_never().is_none())
+    );
 
     // The second check is not polled again, so it would keep the only free permit.
     drop(permits.pop());

@@ -36,7 +36,10 @@ mod tests {
             missed.add(Incarnation(node));
         }
 
-        assert_eq!(missed.flush(|node| node == Incarnation(1)), [Incarnation(2)]);
+        assert_eq!(
+            missed.flush(|node| node == Incarnation(1)),
+            [Incarnation(2)]
+        );
         assert_eq!(missed.flush(|_| false), [Incarnation(2)]);
         assert!(missed.flush(|_| true).is_empty());
     }

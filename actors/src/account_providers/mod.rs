@@ -86,12 +86,20 @@ pub trait Accounts: Send + Sync + 'static {
 
     /// The number of accounts.
     async fn count(&self, domain: &str, selection: Selection) -> Result<u64, StoreError> {
-        let all = FieldRange { limit: usize::MAX, ..FieldRange::default() };
+        let all = FieldRange {
+            limit: usize::MAX,
+            ..FieldRange::default()
+        };
         Ok(self.list(domain, selection, all).await?.len() as u64)
     }
 
     /// Creates an account. Of simultaneous attempts, all but one fail with [`AccountError::Exists`] or [`AccountError::Busy`].
-    async fn create(&self, _address: &BareJid, _new: &Credentials, _related: &mut Vec<Write>) -> Outcome {
+    async fn create(
+        &self,
+        _address: &BareJid,
+        _new: &Credentials,
+        _related: &mut Vec<Write>,
+    ) -> Outcome {
         Err(AccountError::ReadOnly)
     }
 

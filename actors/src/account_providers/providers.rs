@@ -7,7 +7,9 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, try_join};
 use jid::BareJid;
 use muster_proto::accounts::stored::ACCOUNTS;
-use muster_proto::accounts::{AccountError, AccountQuery, Capabilities, Change, Outcome, Selection, stored};
+use muster_proto::accounts::{
+    AccountError, AccountQuery, Capabilities, Change, Outcome, Selection, stored,
+};
 use muster_proto::lists;
 use muster_proto::machine::Read;
 use muster_proto::sasl::{Credentials, tokens::TOKENS};
@@ -74,7 +76,9 @@ impl AccountProviders {
 
     /// Waits until this process creates no other account in the domain. So it competes only once for the lock of the quota.
     pub(crate) async fn creation_turn(&self, address: &BareJid) -> FairPermit {
-        self.creations.acquire(address.domain().as_str().into()).await
+        self.creations
+            .acquire(address.domain().as_str().into())
+            .await
     }
 
     /// The abilities of the provider of a domain.
@@ -90,7 +94,9 @@ impl AccountProviders {
     /// See [`Accounts::exists`]. The cache answers while the provider is unavailable.
     pub async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
         let provider = self.provider_of(address.domain().as_str());
-        self.cache.read(address.as_str(), provider.exists(address), can_serve_login).await
+        self.cache
+            .read(address.as_str(), provider.exists(address), can_serve_login)
+            .await
     }
 
     /// The answer to [`AccountQuery::Exists`], followed by the replies to queries of the store about the same account.
@@ -103,7 +109,8 @@ impl AccountProviders {
         let (found, mut replies) = if self.provider_of(address.domain().as_str()).is_stored() {
             let revision = self.cache.revision();
             let (found, replies) = self.stored.exists_with(address, queries).await?;
-            self.cache.record(address.as_str(), found.as_ref(), revision, can_serve_login);
+            self.cache
+                .record(address.as_str(), found.as_ref(), revision, can_serve_login);
             (found, replies)
         } else {
             try_join(self.exists(address), self.storage().query_all(queries)).await?
@@ -115,17 +122,24 @@ impl AccountProviders {
     /// See [`Accounts::scram_keys`]. The cache answers while the provider is unavailable.
     pub async fn scram_keys(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
         let provider = self.provider_of(address.domain().as_str());
-        self.cache.read(address.as_str(), provider.scram_keys(address), |_| true).await
+        self.cache
+            .read(address.as_str(), provider.scram_keys(address), |_| true)
+            .await
     }
 
     /// As [`AccountProviders::exists`]. This bypasses the cache, so that long lists do not displace active accounts.
     pub async fn uncached(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
-        self.provider_of(address.domain().as_str()).exists(address).await
+        self.provider_of(address.domain().as_str())
+            .exists(address)
+            .await
     }
 
     /// Whether the account is disabled, without the cache.
     pub async fn is_disabled(&self, address: &BareJid) -> Result<bool, StoreError> {
-        Ok(self.uncached(address).await?.is_some_and(|found| found.disabled))
+        Ok(self
+            .uncached(address)
+            .await?
+            .is_some_and(|found| found.disabled))
     }
 
     /// See [`Accounts::verify_password`]. An empty password is wrong, because LDAP would accept it (RFC 4513 §5.1.2).
@@ -136,7 +150,10 @@ impl AccountProviders {
         share: ShareKey,
     ) -> Result<bool, StoreError> {
         Ok(!password.is_empty()
-            && self.provider_of(address.domain().as_str()).verify_password(address, password, share).await?)
+            && self
+                .provider_of(address.domain().as_str())
+                .verify_password(address, password, share)
+                .await?)
     }
 
     /// The credentials of an account if it exists, and whether this is its password. An unknown account costs `iterations` of PBKDF2.
@@ -148,9 +165,14 @@ impl AccountProviders {
         share: ShareKey,
     ) -> Result<(Option<Credentials>, bool), StoreError> {
         let found = self.scram_keys(address).await?;
-        let is_right = match self.capabilities(address.domain().as_str()).verifies(found.as_ref()) {
+        let is_right = match self
+            .capabilities(address.domain().as_str())
+            .verifies(found.as_ref())
+        {
             true => self.verify_password(address, password, share).await?,
-            false => key_derivation::is_password(password, found.clone(), iterations, share).await?,
+            false => {
+                key_derivation::is_password(password, found.clone(), iterations, share).await?
+            }
         };
         Ok((found, is_right))
     }
@@ -158,7 +180,14 @@ impl AccountProviders {
     /// The addresses of all accounts of a domain, sorted.
     pub async fn all(&self, domain: &str) -> Result<Vec<String>, StoreError> {
         self.provider_of(domain)
-            .list(domain, Selection::All, FieldRange { limit: usize::MAX, ..FieldRange::default() })
+            .list(
+                domain,
+                Selection::All,
+                FieldRange {
+                    limit: usize::MAX,
+                    ..FieldRange::default()
+                },
+            )
             .await
     }
 
@@ -171,10 +200,16 @@ impl AccountProviders {
         domain: &str,
         range: &mut FieldRange,
     ) -> Result<Option<Vec<BareJid>>, StoreError> {
-        let page = self.provider_of(domain).list(domain, Selection::All, range.clone()).await?;
-        let Some(last) = page.last() else { return Ok(None) };
+        let page = self
+            .provider_of(domain)
+            .list(domain, Selection::All, range.clone())
+            .await?;
+        let Some(last) = page.last() else {
+            return Ok(None);
+        };
         range.after.clone_from(last);
-        let address = |name: &String| BareJid::stored(name).map_err(|_| ACCOUNTS.report_damage(domain, name));
+        let address =
+            |name: &String| BareJid::stored(name).map_err(|_| ACCOUNTS.report_damage(domain, name));
         Ok(Some(page.iter().flat_map(address).collect()))
     }
 
@@ -182,7 +217,10 @@ impl AccountProviders {
     ///
     /// # Errors
     /// The store or the provider failed, or a value is damaged.
-    pub async fn select<T>(self: &Arc<Self>, select: Select<T, impl Into<Read>>) -> Result<T, StoreError> {
+    pub async fn select<T>(
+        self: &Arc<Self>,
+        select: Select<T, impl Into<Read>>,
+    ) -> Result<T, StoreError> {
         (select.decode)(self.read(select.query.into()).await?)
     }
 
@@ -209,7 +247,11 @@ impl AccountProviders {
     }
 
     /// The exact number of accounts. [`AccountQuery::Count`] can be outdated, so a quota must not use it.
-    pub(crate) async fn count(&self, domain: &str, selection: Selection) -> Result<u64, StoreError> {
+    pub(crate) async fn count(
+        &self,
+        domain: &str,
+        selection: Selection,
+    ) -> Result<u64, StoreError> {
         self.provider_of(domain).count(domain, selection).await
     }
 
@@ -217,8 +259,16 @@ impl AccountProviders {
         Ok(match query {
             AccountQuery::Exists(address) => state_reply(self.exists(&address).await?),
             AccountQuery::List(domain, selection, names) => {
-                let addresses = self.provider_of(&domain).list(&domain, selection, names).await?;
-                Reply::Map(addresses.into_iter().map(|address| (address, vec![])).collect())
+                let addresses = self
+                    .provider_of(&domain)
+                    .list(&domain, selection, names)
+                    .await?;
+                Reply::Map(
+                    addresses
+                        .into_iter()
+                        .map(|address| (address, vec![]))
+                        .collect(),
+                )
             }
             AccountQuery::Count(domain, selection) => {
                 match lists::stored_count(self, &stored::list(selection).key(&domain)).await? {
@@ -237,18 +287,25 @@ impl AccountProviders {
         mut related: Vec<Write>,
     ) -> Outcome {
         let provider = self.provider_of(address.domain().as_str());
-        if provider.is_read_only() && !matches!(change, Change::Mirror(..) | Change::SetLogins(..)) {
+        if provider.is_read_only() && !matches!(change, Change::Mirror(..) | Change::SetLogins(..))
+        {
             return Err(AccountError::ReadOnly);
         }
         let _invalidation = self.cache.invalidate(address.as_str());
         match change {
             Change::Create(new) => provider.create(address, new, &mut related).await?,
-            Change::SetPassword(new, old) => provider.set_password(address, new, old, &mut related).await?,
+            Change::SetPassword(new, old) => {
+                provider
+                    .set_password(address, new, old, &mut related)
+                    .await?
+            }
             Change::AddKeys(keys) => provider.add_keys(address, keys).await?,
             Change::Disable(reason) => provider.disable(address, reason, &mut related).await?,
             Change::Enable => provider.enable(address, &mut related).await?,
             Change::Mirror(..) | Change::SetLogins(..) => {
-                self.stored.apply(address, change, std::mem::take(&mut related)).await?
+                self.stored
+                    .apply(address, change, std::mem::take(&mut related))
+                    .await?
             }
             Change::Remove => provider.remove(address, &mut related).await?,
         }
@@ -268,7 +325,9 @@ impl AccountProviders {
         mut writes: Vec<Write>,
     ) -> Result<(), StoreError> {
         let credentials = stored::CREDENTIALS.raw();
-        let Some(found) = credentials.get(address).read(self).await? else { return Ok(()) };
+        let Some(found) = credentials.get(address).read(self).await? else {
+            return Ok(());
+        };
 
         writes.insert(0, credentials.require(address, &found));
         self.storage().write(Batch::unfenced(writes)).await
@@ -304,8 +363,20 @@ fn can_serve_login(found: &Credentials) -> bool {
 
 /// The answer to [`AccountQuery::Exists`]. It has no keys.
 fn state_reply(found: Option<Credentials>) -> Reply {
-    Reply::Document(found.map(|Credentials { disabled, reason, generation, .. }| {
-        let state = Credentials { disabled, reason, generation, ..Credentials::default() };
-        serde_json::to_vec(&state).expect("the state of an account is plain data")
-    }))
+    Reply::Document(found.map(
+        |Credentials {
+             disabled,
+             reason,
+             generation,
+             ..
+         }| {
+            let state = Credentials {
+                disabled,
+                reason,
+                generation,
+                ..Credentials::default()
+            };
+            serde_json::to_vec(&state).expect("the state of an account is plain data")
+        },
+    ))
 }

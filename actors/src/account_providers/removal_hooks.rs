@@ -24,7 +24,9 @@ pub struct RemovalHooks {
 impl RemovalHooks {
     /// Removes an account from the administrators of the stored domains. Returns whether that is stored.
     pub(crate) async fn remove_administrator(&self, account: BareJid) -> bool {
-        let Some(requests) = self.administrator_removals.get() else { return false };
+        let Some(requests) = self.administrator_removals.get() else {
+            return false;
+        };
         let (answer, answered) = oneshot::channel();
         requests.send((account, answer)).await.is_ok() && answered.await == Ok(true)
     }

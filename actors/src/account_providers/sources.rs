@@ -70,10 +70,19 @@ pub trait AccountSource: Send + Sync + 'static {
 /// The hashes that all sources serve.
 pub(crate) fn common_hashes(sources: &[Arc<dyn AccountSource>]) -> &'static [Hash] {
     use Hash::{Sha1, Sha256, Sha512};
-    const SETS: [&[Hash]; 7] =
-        [&Hash::ALL, &[Sha256, Sha1], &[Sha256, Sha512], &[Sha1, Sha512], &[Sha256], &[Sha1], &[Sha512]];
+    const SETS: [&[Hash]; 7] = [
+        &Hash::ALL,
+        &[Sha256, Sha1],
+        &[Sha256, Sha512],
+        &[Sha1, Sha512],
+        &[Sha256],
+        &[Sha1],
+        &[Sha512],
+    ];
     let is_served = |hash: &Hash| sources.iter().all(|source| source.serves(*hash));
-    SETS.into_iter().find(|set| set.iter().all(is_served)).unwrap_or_default()
+    SETS.into_iter()
+        .find(|set| set.iter().all(is_served))
+        .unwrap_or_default()
 }
 
 impl AccountProviders {
@@ -88,11 +97,15 @@ impl AccountProviders {
         address: &BareJid,
         found: Option<&Credentials>,
     ) -> Vec<Arc<dyn AccountSource>> {
-        let claimed = found.filter(|found| !found.external.as_ref().is_some_and(External::is_unclaimed));
+        let claimed =
+            found.filter(|found| !found.external.as_ref().is_some_and(External::is_unclaimed));
         let owner = claimed.map(|found| found.external.as_ref().map(|external| external.source));
         let provider = self.provider_of(address.domain().as_str());
         let sources = provider.sources().iter();
-        sources.filter(|source| owner.is_none_or(|owner| owner == Some(source.kind()))).cloned().collect()
+        sources
+            .filter(|source| owner.is_none_or(|owner| owner == Some(source.kind())))
+            .cloned()
+            .collect()
     }
 
     /// Whether an account has this name, or a source has a user of this name who is not mirrored yet.

@@ -40,10 +40,20 @@ impl StoredAccounts {
     ) -> Result<(Option<Credentials>, Vec<Reply>), StoreError> {
         queries.push(stored::look_up(address));
         let mut replies = self.0.query_all(queries).await?;
-        Ok((replies.pop().and_then(|reply| stored::account(address, &reply)), replies))
+        Ok((
+            replies
+                .pop()
+                .and_then(|reply| stored::account(address, &reply)),
+            replies,
+        ))
     }
 
-    pub(super) async fn apply(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
+    pub(super) async fn apply(
+        &self,
+        address: &BareJid,
+        change: Change<'_>,
+        related: Vec<Write>,
+    ) -> Outcome {
         stored::apply(&*self.0, address, change, related).await
     }
 }
@@ -67,7 +77,10 @@ impl Accounts for StoredAccounts {
     }
 
     async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
-        Ok(stored::account(address, &self.0.query(stored::look_up(address)).await?))
+        Ok(stored::account(
+            address,
+            &self.0.query(stored::look_up(address)).await?,
+        ))
     }
 
     async fn scram_keys(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
@@ -80,7 +93,13 @@ impl Accounts for StoredAccounts {
         password: &str,
         share: ShareKey,
     ) -> Result<bool, StoreError> {
-        key_derivation::is_password(password, self.scram_keys(address).await?, sasl::ITERATIONS, share).await
+        key_derivation::is_password(
+            password,
+            self.scram_keys(address).await?,
+            sasl::ITERATIONS,
+            share,
+        )
+        .await
     }
 
     async fn list(
@@ -89,15 +108,24 @@ impl Accounts for StoredAccounts {
         selection: Selection,
         names: FieldRange,
     ) -> Result<Vec<String>, StoreError> {
-        stored::list(selection).names(domain, names).read(&*self.0).await
+        stored::list(selection)
+            .names(domain, names)
+            .read(&*self.0)
+            .await
     }
 
     async fn count(&self, domain: &str, selection: Selection) -> Result<u64, StoreError> {
         stored::list(selection).count(domain).read(&*self.0).await
     }
 
-    async fn create(&self, address: &BareJid, new: &Credentials, related: &mut Vec<Write>) -> Outcome {
-        self.apply(address, Change::Create(new), take(related)).await
+    async fn create(
+        &self,
+        address: &BareJid,
+        new: &Credentials,
+        related: &mut Vec<Write>,
+    ) -> Outcome {
+        self.apply(address, Change::Create(new), take(related))
+            .await
     }
 
     async fn set_password(
@@ -107,7 +135,8 @@ impl Accounts for StoredAccounts {
         old: &Credentials,
         related: &mut Vec<Write>,
     ) -> Outcome {
-        self.apply(address, Change::SetPassword(new, old), take(related)).await
+        self.apply(address, Change::SetPassword(new, old), take(related))
+            .await
     }
 
     async fn add_keys(&self, address: &BareJid, keys: &NewKeys) -> Outcome {
@@ -120,7 +149,8 @@ impl Accounts for StoredAccounts {
         reason: Option<&SuspensionReason>,
         related: &mut Vec<Write>,
     ) -> Outcome {
-        self.apply(address, Change::Disable(reason), take(related)).await
+        self.apply(address, Change::Disable(reason), take(related))
+            .await
     }
 
     async fn enable(&self, address: &BareJid, related: &mut Vec<Write>) -> Outcome {

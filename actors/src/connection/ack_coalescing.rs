@@ -56,8 +56,9 @@ impl QueuePosition {
     /// The acknowledgement has left with other data.
     pub fn cancel(&mut self) {
         if self.0 > 0 {
-            COALESCER
-                .with_borrow_mut(|coalescer| coalescer.entry(self.0).map(|waiting| waiting.waker.take()));
+            COALESCER.with_borrow_mut(|coalescer| {
+                coalescer.entry(self.0).map(|waiting| waiting.waker.take())
+            });
             self.0 = 0;
         }
     }
@@ -65,33 +66,56 @@ impl QueuePosition {
 
 impl AckCoalescer {
     const fn new() -> Self {
-        Self { waiting: VecDeque::new(), first: 1, is_busy: false, is_task_running: false }
+        Self {
+            waiting: VecDeque::new(),
+            first: 1,
+            is_busy: false,
+            is_task_running: false,
+        }
     }
 
     /// Continues to wait. Returns the new number, or 0 if the delay is over.
     fn wait(&mut self, number: u64, waker: &Waker) -> u64 {
         if number != QueuePosition::WANTED.0 {
-            let waiting = self.entry(number).map(|waiting| waiting.waker = Some(waker.clone()));
+            let waiting = self
+                .entry(number)
+                .map(|waiting| waiting.waker = Some(waker.clone()));
             return waiting.map_or(0, |()| number);
         }
         if !std::mem::replace(&mut self.is_task_running, true) {
-            actix_rt::spawn(muster_cluster::critical::task("acks", flush_due_acks(FlushTaskGuard)));
+            actix_rt::spawn(muster_cluster::critical::task(
+                "acks",
+                flush_due_acks(FlushTaskGuard),
+            ));
         }
-        self.waiting.push_back(DelayedAck { since: Instant::now(), waker: Some(waker.clone()) });
+        self.waiting.push_back(DelayedAck {
+            since: Instant::now(),
+            waker: Some(waker.clone()),
+        });
         self.first + self.waiting.len() as u64 - 1
     }
 
     fn entry(&mut self, number: u64) -> Option<&mut DelayedAck> {
-        self.waiting.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
+        self.waiting
+            .get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
     /// The connections whose delay is over; all of them if no connection was read since the last pass.
     fn take_due(&mut self, now: Instant) -> Vec<Waker> {
         let is_busy = std::mem::take(&mut self.is_busy);
-        let waits = |waiting: &DelayedAck| is_busy && now.saturating_duration_since(waiting.since) < WAIT_MAX;
-        let count = self.waiting.iter().take_while(|waiting| !waits(waiting)).count();
+        let waits = |waiting: &DelayedAck| {
+            is_busy && now.saturating_duration_since(waiting.since) < WAIT_MAX
+        };
+        let count = self
+            .waiting
+            .iter()
+            .take_while(|waiting| !waits(waiting))
+            .count();
         self.first += count as u64;
-        self.waiting.drain(..count).filter_map(|waiting| waiting.waker).collect()
+        self.waiting
+            .drain(..count)
+            .filter_map(|waiting| waiting.waker)
+            .collect()
     }
 }
 
@@ -149,18 +173,26 @@ mod tests {
         coalescer.is_task_running = true;
         let wait = |_| {
             let count = Arc::<WakeCounter>::default();
-            (coalescer.wait(QueuePosition::WANTED.0, &Waker::from(count.clone())), count)
+            (
+                coalescer.wait(QueuePosition::WANTED.0, &Waker::from(count.clone())),
+                count,
+            )
         };
         (0..count).map(wait).collect()
     }
 
     fn turn(coalescer: &mut AckCoalescer, is_busy: bool, after: Duration) {
         coalescer.is_busy = is_busy;
-        coalescer.take_due(coalescer.waiting[0].since + after).into_iter().for_each(Waker::wake);
+        coalescer
+            .take_due(coalescer.waiting[0].since + after)
+            .into_iter()
+            .for_each(Waker::wake);
     }
 
     fn woken(all: &[(u64, Arc<WakeCounter>)]) -> Vec<usize> {
-        all.iter().map(|(_, count)| count.0.load(Ordering::Relaxed)).collect()
+        all.iter()
+            .map(|(_, count)| count.0.load(Ordering::Relaxed))
+            .collect()
     }
 
     #[test]
@@ -169,13 +201,21 @@ mod tests {
         let first = waiting(&mut coalescer, 2);
         turn(&mut coalescer, true, Duration::ZERO);
         assert_eq!(woken(&first), [0, 0], "others are read");
-        assert_eq!(coalescer.wait(first[0].0, Waker::noop()), first[0].0, "it waits on");
+        assert_eq!(
+            coalescer.wait(first[0].0, Waker::noop()),
+            first[0].0,
+            "it waits on"
+        );
         turn(&mut coalescer, false, Duration::ZERO);
         assert_eq!(woken(&first), [0, 1], "the first has another waker now");
         let second = waiting(&mut coalescer, 1);
         turn(&mut coalescer, true, WAIT_MAX);
         assert_eq!(woken(&second), [1]);
-        assert_eq!(coalescer.wait(second[0].0, Waker::noop()), 0, "it has waited");
+        assert_eq!(
+            coalescer.wait(second[0].0, Waker::noop()),
+            0,
+            "it has waited"
+        );
     }
 
     #[test]

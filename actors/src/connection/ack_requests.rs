@@ -81,7 +81,11 @@ impl Socket {
         }
         self.ack_requests.insert(AckRequests::TIMER);
 
-        let delay = if self.listener.profile == Profile::Component { COMPONENT_DELAY } else { DELAY };
+        let delay = if self.listener.profile == Profile::Component {
+            COMPONENT_DELAY
+        } else {
+            DELAY
+        };
         later(ctx, delay, |socket, ctx| {
             socket.ack_requests.remove(AckRequests::TIMER);
             if socket.ack_requests.contains(AckRequests::DUE) {
@@ -107,7 +111,8 @@ impl Socket {
     /// Writes a request, if a stanza was written since the last one.
     fn write_ack_request(&mut self, ctx: &mut Context<Self>) {
         self.ack_requests.remove(AckRequests::DUE);
-        self.ack_requests.set(AckRequests::QUIET, self.stream.needs_ack_request());
+        self.ack_requests
+            .set(AckRequests::QUIET, self.stream.needs_ack_request());
         self.feed(Input::Timeout(Timeout::Ack), ctx);
     }
 }

@@ -27,12 +27,16 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
     // A site that relays a client has applied the rate of its address.
     let is_relayed = matches!(connection.transport, AcceptedStream::Relay(..));
     let is_rate_limited = connection.listener.rate_limited && !is_relayed;
-    connection.admission.login.take_if(|turn| is_rate_limited && !turn.take_token());
+    connection
+        .admission
+        .login
+        .take_if(|turn| is_rate_limited && !turn.take_token());
     if let Some(turn) = connection.admission.login.take() {
         return open(context, connection, turn);
     }
 
-    let executor = context.executors[simulation::random() as usize % context.executors.len()].clone();
+    let executor =
+        context.executors[simulation::random() as usize % context.executors.len()].clone();
     let mut guard = has_input(&connection.transport).then(|| context.lifecycle.connection_guard());
     let context = context.clone();
     let admitted = async move {
@@ -43,10 +47,19 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
         let turn = async {
             if guard.is_none() {
                 let time_max = context.options.load().limits.login_time();
-                queue.wait_for_input(time_max, first_input(&mut connection.transport)).await?;
+                queue
+                    .wait_for_input(time_max, first_input(&mut connection.transport))
+                    .await?;
                 guard = Some(context.lifecycle.connection_guard());
             }
-            queue.acquire(class, address, is_rate_limited, closed(&mut connection.transport)).await
+            queue
+                .acquire(
+                    class,
+                    address,
+                    is_rate_limited,
+                    closed(&mut connection.transport),
+                )
+                .await
         };
         let outcome = match connection.admission.evictable() {
             Some(holder) => holder.run(turn).await,
@@ -56,7 +69,9 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
         match outcome {
             Ok(Ok(turn)) => open(&context, connection, Box::new(turn)),
             Ok(Err(NotAdmitted::Left)) => {}
-            Ok(Err(NotAdmitted::Silent)) => refuse(&context, connection, Input::Timeout(Timeout::Login)),
+            Ok(Err(NotAdmitted::Silent)) => {
+                refuse(&context, connection, Input::Timeout(Timeout::Login))
+            }
             Ok(Err(NotAdmitted::TimedOut)) | Err(_) => {
                 refuse(&context, connection, Input::End(too_many_logins()))
             }
@@ -100,7 +115,10 @@ async fn first_input(transport: &mut AcceptedStream) {
 
 /// Registers a socket with this runtime, until the result is dropped.
 fn watch_input(tcp: &std::net::TcpStream) -> Option<AsyncFd<BorrowedFd<'_>>> {
-    #[expect(deprecated, reason = "the borrowed descriptor stays open, and the successor is unsafe")]
+    #[expect(
+        deprecated,
+        reason = "the borrowed descriptor stays open, and the successor is unsafe"
+    )]
     AsyncFd::with_interest(tcp.as_fd(), Interest::READABLE).ok()
 }
 
@@ -109,7 +127,9 @@ async fn closed(transport: &mut AcceptedStream) {
     loop {
         match transport {
             AcceptedStream::Tcp(tcp) => return closed_by_peer(tcp).await,
-            AcceptedStream::Simulated(pipe) | AcceptedStream::Bosh(pipe) if pipe.is_closed_by_peer() => {
+            AcceptedStream::Simulated(pipe) | AcceptedStream::Bosh(pipe)
+                if pipe.is_closed_by_peer() =>
+            {
                 return;
             }
             AcceptedStream::Relay(link, _) if link.is_closed_by_peer() => return,
@@ -120,7 +140,9 @@ async fn closed(transport: &mut AcceptedStream) {
 
 /// Completes when the peer has closed a connection, without reading from it. The socket must not be registered with this runtime.
 pub async fn closed_by_peer(tcp: &std::net::TcpStream) {
-    let Some(events) = watch_input(tcp) else { return };
+    let Some(events) = watch_input(tcp) else {
+        return;
+    };
     while let Ok(mut event) = events.readable().await
         && !event.ready().is_read_closed()
     {
@@ -129,13 +151,24 @@ pub async fn closed_by_peer(tcp: &std::net::TcpStream) {
 }
 
 /// Tells a peer that expects XML why its connection ends (RFC 6120 §4.9). Other peers would need a TLS handshake for that.
-fn refuse(context: &NodeContext, Connection { transport, listener, .. }: Connection, end: Input<'_>) {
-    let (AcceptedStream::Tcp(mut tcp), ListenerTls::StartTls | ListenerTls::None) = (transport, listener.tls)
+fn refuse(
+    context: &NodeContext,
+    Connection {
+        transport,
+        listener,
+        ..
+    }: Connection,
+    end: Input<'_>,
+) {
+    let (AcceptedStream::Tcp(mut tcp), ListenerTls::StartTls | ListenerTls::None) =
+        (transport, listener.tls)
     else {
         return;
     };
-    let (mut stream, mut effects) =
-        (new_stream(&listener, None, muster_proto::stream::Channel::Clear), Vec::new());
+    let (mut stream, mut effects) = (
+        new_stream(&listener, None, muster_proto::stream::Channel::Clear),
+        Vec::new(),
+    );
     stream.handle(end, &context.env(&context.options.load()), &mut effects);
     for effect in effects {
         if let muster_proto::stream::Effect::Write(bytes) = effect {
@@ -146,21 +179,28 @@ fn refuse(context: &NodeContext, Connection { transport, listener, .. }: Connect
 }
 
 fn too_many_logins() -> StreamError {
-    StreamError::with_text(StreamCondition::ResourceConstraint, "too many logins; please try again later")
+    StreamError::with_text(
+        StreamCondition::ResourceConstraint,
+        "too many logins; please try again later",
+    )
 }
 
 impl Socket {
     /// Closes the connection if another one evicts it before it has a session.
     pub(super) fn watch_eviction(&mut self, ctx: &mut Context<Self>) {
-        let Some(holder) = self.admission.evictable() else { return };
-        ctx.spawn(holder.evicted().into_actor(self).map(|eviction, socket, ctx| match socket.state {
-            _ if eviction.is_none() || socket.admission.evictable().is_none() => {}
-            State::Open => {
-                socket.end(too_many_logins(), ctx);
-                socket.wake();
-            }
-            _ => socket.close_now(ctx),
-        }));
+        let Some(holder) = self.admission.evictable() else {
+            return;
+        };
+        ctx.spawn(holder.evicted().into_actor(self).map(
+            |eviction, socket, ctx| match socket.state {
+                _ if eviction.is_none() || socket.admission.evictable().is_none() => {}
+                State::Open => {
+                    socket.end(too_many_logins(), ctx);
+                    socket.wake();
+                }
+                _ => socket.close_now(ctx),
+            },
+        ));
     }
 
     /// Calls a function with the turn, while the connection logs in.
@@ -175,7 +215,12 @@ impl Socket {
         cx: &mut std::task::Context<'_>,
         ctx: &mut Context<Self>,
     ) -> bool {
-        let Some(turn) = self.admission.login.as_deref_mut().filter(|turn| !covers_step(turn)) else {
+        let Some(turn) = self
+            .admission
+            .login
+            .as_deref_mut()
+            .filter(|turn| !covers_step(turn))
+        else {
             return true;
         };
         if turn.poll_next_turn(cx).is_pending() {
@@ -198,10 +243,18 @@ impl Socket {
     }
 
     /// Requests a session from the owner. A new session of a client first waits for its turn.
-    pub(super) fn request_session_in_turn(&mut self, request: SessionRequest, ctx: &mut Context<Self>) {
+    pub(super) fn request_session_in_turn(
+        &mut self,
+        request: SessionRequest,
+        ctx: &mut Context<Self>,
+    ) {
         self.begin_wait_for_server();
 
-        let turn = self.admission.login.as_ref().filter(|_| matches!(request, SessionRequest::Bind { .. }));
+        let turn = self
+            .admission
+            .login
+            .as_ref()
+            .filter(|_| matches!(request, SessionRequest::Bind { .. }));
         let Some(paced) = turn.and_then(|turn| turn.pace_session()) else {
             return self.request_session_if_valid(request, ctx);
         };

@@ -86,7 +86,11 @@ fn is_in_order(message: &ToSocket) -> bool {
 
 impl Socket {
     /// Keeps a message for later if the client has much to read. Returns the message if it can be written now.
-    pub(super) fn hold_back(&mut self, message: ToSocket, ctx: &mut Context<Self>) -> Option<ToSocket> {
+    pub(super) fn hold_back(
+        &mut self,
+        message: ToSocket,
+        ctx: &mut Context<Self>,
+    ) -> Option<ToSocket> {
         let reports = matches!(message, ToSocket::ReportWritten(_));
         let is_busy = self.backlog.is_some() || self.unsent.len() >= AHEAD_BYTES;
         if !(is_busy || reports && self.unsent.len() > 0) || !is_in_order(&message) {
@@ -146,17 +150,24 @@ impl Socket {
         if waiting <= bytes_max {
             return;
         }
-        let times =
-            if NODE_BYTES.load(Ordering::Relaxed) > NODE_BYTES_MAX { 1 } else { OVERSHOOT_FACTOR_MAX };
+        let times = if NODE_BYTES.load(Ordering::Relaxed) > NODE_BYTES_MAX {
+            1
+        } else {
+            OVERSHOOT_FACTOR_MAX
+        };
         if waiting > bytes_max.saturating_mul(times) {
             return self.close_slow_client(ctx);
         }
-        let Some(backlog) = &mut self.backlog else { return };
+        let Some(backlog) = &mut self.backlog else {
+            return;
+        };
         if !std::mem::replace(&mut backlog.is_timer_set, true) {
             let before = (backlog.written, self.unsent.progress());
             ctx.run_later(PROGRESS_TIME, move |socket, ctx| {
                 let progress = socket.unsent.progress();
-                let Some(backlog) = &mut socket.backlog else { return };
+                let Some(backlog) = &mut socket.backlog else {
+                    return;
+                };
                 backlog.is_timer_set = false;
                 match (backlog.written, progress) == before {
                     true => socket.close_slow_client(ctx),
@@ -171,7 +182,10 @@ impl Socket {
             return;
         }
         crate::runtime::metrics::muster_slow_clients_total().increment(1);
-        let jid = self.stream.account().map(|account| self.context.redacted(account).to_string());
+        let jid = self
+            .stream
+            .account()
+            .map(|account| self.context.redacted(account).to_string());
         let (bytes, stream) = (self.unsent_bytes(), self.stream.id());
         tracing::info!(peer = %self.peer(), jid, bytes, %stream, "a client does not read; its connection was closed");
         self.detach(true);

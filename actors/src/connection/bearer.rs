@@ -16,7 +16,8 @@ impl Socket {
         // The stream header can have named an account, whose password is not tested.
         self.cancel_attempt();
 
-        let is_counted = self.listener.rate_limited && !check.token.is_empty() && !is_jwt(&check.token);
+        let is_counted =
+            self.listener.rate_limited && !check.token.is_empty() && !is_jwt(&check.token);
         if !is_counted {
             return self.check_bearer_token(check, None, ctx);
         }
@@ -26,33 +27,45 @@ impl Socket {
         let secret = Secret::OpaqueToken(hash64(check.token.as_bytes()));
         let allowed = async move { login_limits::attempt(&context, source, &secret).await };
 
-        let on_result =
-            move |allowed: Result<Attempt, TooManyFailures>, socket: &mut Self, ctx: &mut Context<Self>| {
-                if socket.state != State::Open {
-                    return;
-                }
+        let on_result = move |allowed: Result<Attempt, TooManyFailures>,
+                              socket: &mut Self,
+                              ctx: &mut Context<Self>| {
+            if socket.state != State::Open {
+                return;
+            }
 
-                match allowed {
-                    Ok(attempt) => socket.check_bearer_token(check, Some(attempt), ctx),
-                    Err(TooManyFailures) => {
-                        let outcome = Err(BearerError::Unavailable(RATE_LIMITED.into()));
-                        let verdict = BearerVerdict { outcome, discovery_url: None };
-                        socket.feed(Input::BearerVerified(Box::new(verdict)), ctx);
-                    }
+            match allowed {
+                Ok(attempt) => socket.check_bearer_token(check, Some(attempt), ctx),
+                Err(TooManyFailures) => {
+                    let outcome = Err(BearerError::Unavailable(RATE_LIMITED.into()));
+                    let verdict = BearerVerdict {
+                        outcome,
+                        discovery_url: None,
+                    };
+                    socket.feed(Input::BearerVerified(Box::new(verdict)), ctx);
                 }
-            };
+            }
+        };
         self.await_for_client(allowed, |_| (), ctx, on_result);
     }
 
     /// Lets the issuer check the token. An invalid token makes the attempt a failure.
-    fn check_bearer_token(&self, check: BearerCheck, attempt: Option<Attempt>, ctx: &mut Context<Self>) {
+    fn check_bearer_token(
+        &self,
+        check: BearerCheck,
+        attempt: Option<Attempt>,
+        ctx: &mut Context<Self>,
+    ) {
         let revision = self.context.providers.cache.revision();
         let context = self.context.clone();
         let share = self.login_share();
 
         // The check has its own task. Otherwise a client that leaves could stop the creation of its account halfway.
         let verdict = actix_rt::spawn(async move {
-            let verdict = context.accounts().verify_bearer(check, &context.options.load_full(), share).await;
+            let verdict = context
+                .accounts()
+                .verify_bearer(check, &context.options.load_full(), share)
+                .await;
             if let Some(mut attempt) = attempt {
                 attempt.is_failure = matches!(verdict.outcome, Err(BearerError::Invalid(_)));
             }

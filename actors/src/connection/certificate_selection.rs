@@ -42,5 +42,7 @@ pub fn select_certificates(
 /// Gives a connection the certificate of a local domain, if its context has a selector.
 pub(super) fn select(ssl: &mut SslRef, domain: &str) -> Result<(), ErrorStack> {
     let selector = ssl.ssl_context().ex_data(INDEX.clone()?).cloned();
-    selector.map_or(Ok(()), |selector| selector(ssl, Some(&jid::dns_name(domain))))
+    selector.map_or(Ok(()), |selector| {
+        selector(ssl, Some(&jid::dns_name(domain)))
+    })
 }

@@ -22,7 +22,10 @@ const SAFE_WAIT_MAX: Duration = Duration::from_secs(30);
 impl Socket {
     /// Begins to wait for the unconfirmed events. Returns `false` if there are none.
     pub(super) fn await_safe(&mut self, ctx: &mut Context<Self>) -> bool {
-        if self.state != State::Open || self.sid.is_none() || self.events_handled == self.events_sent {
+        if self.state != State::Open
+            || self.sid.is_none()
+            || self.events_handled == self.events_sent
+        {
             return false;
         }
         self.send_event(SessionEvent::SmEvent(SmEvent::Closing));
@@ -56,6 +59,7 @@ impl Socket {
     /// Whether the socket still takes input after a write has failed. A peer that has left can have sent further stanzas.
     pub(super) fn reads_after_write_error(&self) -> bool {
         let has_session = self.sid.is_some() || self.stream.is_relayed();
-        self.stream.has_unparsed() || self.state == State::Open && has_session && !self.is_output_full()
+        self.stream.has_unparsed()
+            || self.state == State::Open && has_session && !self.is_output_full()
     }
 }

@@ -42,20 +42,42 @@ pub(super) struct KeptCopy {
 
 impl KeptCopy {
     /// Adds an output of that owner. Returns `false` if its successor may have given the numbers to other stanzas.
-    pub(super) fn add(&mut self, owner: Incarnation, output: &UnreplicatedOutput, now: ClusterTime) -> bool {
+    pub(super) fn add(
+        &mut self,
+        owner: Incarnation,
+        output: &UnreplicatedOutput,
+        now: ClusterTime,
+    ) -> bool {
         if self.is_sealed(owner) {
             return false;
         }
-        let SocketCopy { keys, stanzas, handled, .. } = &mut self.copy;
-        *handled = output.handled.filter(|new| is_newer(*new, *handled)).or(*handled);
+        let SocketCopy {
+            keys,
+            stanzas,
+            handled,
+            ..
+        } = &mut self.copy;
+        *handled = output
+            .handled
+            .filter(|new| is_newer(*new, *handled))
+            .or(*handled);
         // After a handover, the outputs of the new owner can overtake those of the old one.
-        if let Some(&(last, _)) = output.stanzas.last().filter(|(last, _)| is_newer(*last, self.newest)) {
+        if let Some(&(last, _)) = output
+            .stanzas
+            .last()
+            .filter(|(last, _)| is_newer(*last, self.newest))
+        {
             if std::mem::replace(&mut self.replicated, output.replicated) != output.replicated {
                 (*keys, *stanzas) = Default::default();
             }
             self.newest = Some(last);
             keys.extend(output.key);
-            stanzas.extend(output.stanzas.iter().map(|(number, stanza)| (*number, now, stanza.clone())));
+            stanzas.extend(
+                output
+                    .stanzas
+                    .iter()
+                    .map(|(number, stanza)| (*number, now, stanza.clone())),
+            );
         }
         true
     }
@@ -76,8 +98,12 @@ impl KeptCopy {
             return false;
         }
         let mut covered = self.copy.acked.replace(h);
-        while let Some((number, _, stanza)) = self.copy.stanzas.pop_front_if(|it| !is_ahead(it.0, h)) {
-            covered = covered.map(|last| last.wrapping_add(1)).filter(|next| *next == number);
+        while let Some((number, _, stanza)) =
+            self.copy.stanzas.pop_front_if(|it| !is_ahead(it.0, h))
+        {
+            covered = covered
+                .map(|last| last.wrapping_add(1))
+                .filter(|next| *next == number);
             self.delayed = (self.delayed.0 + 1, self.delayed.1 + stanza.bytes());
         }
         if self.copy.stanzas.is_empty() {
@@ -100,8 +126,9 @@ fn is_newer(number: u32, known: Option<u32>) -> bool {
 
 impl Socket {
     fn with_copy<R>(&self, edit: impl FnOnce(&mut KeptCopy) -> R) -> Option<R> {
-        let has_copy =
-            self.stream.is_client() && self.stream.is_managed() && !self.context.membership.is_alone();
+        let has_copy = self.stream.is_client()
+            && self.stream.is_managed()
+            && !self.context.membership.is_alone();
         has_copy.then(|| SocketRegistry::of(&self.context).with_copy(self.id.number, edit))?
     }
 
@@ -112,9 +139,12 @@ impl Socket {
         }
         let limits = &self.context.options.load().limits;
         let delay = |kept: &mut KeptCopy| {
-            kept.acknowledge(h, limits).then(|| std::mem::replace(&mut kept.is_timer_set, true))
+            kept.acknowledge(h, limits)
+                .then(|| std::mem::replace(&mut kept.is_timer_set, true))
         };
-        let Some(is_timer_set) = self.with_copy(delay).flatten() else { return false };
+        let Some(is_timer_set) = self.with_copy(delay).flatten() else {
+            return false;
+        };
         self.read_rate.element(clock::now());
         if !is_timer_set {
             later(ctx, ACK_DELAY_MAX, |socket: &mut Self, _| {
@@ -132,7 +162,9 @@ impl Socket {
     pub(super) fn send_delayed_ack(&self, may_wait: bool, edit: fn(&mut KeptCopy)) {
         let h = self.with_copy(|kept| {
             edit(kept);
-            kept.copy.acked.filter(|_| std::mem::take(&mut kept.delayed).0 > 0)
+            kept.copy
+                .acked
+                .filter(|_| std::mem::take(&mut kept.delayed).0 > 0)
         });
         self.send_ack(h.flatten(), may_wait);
     }
@@ -161,7 +193,10 @@ mod tests {
         let mut kept = KeptCopy::default();
         assert!(add(&mut kept, 1, 9, 1) && add(&mut kept, 2, 1, 3) && add(&mut kept, 1, 9, 2));
         let copy = kept.seal(Incarnation(2));
-        assert_eq!((&copy.keys[..], copy.stanzas.len(), copy.handled), (&[(1, 3)][..], 1, Some(3)));
+        assert_eq!(
+            (&copy.keys[..], copy.stanzas.len(), copy.handled),
+            (&[(1, 3)][..], 1, Some(3))
+        );
         assert!(!add(&mut kept, 2, 1, 4));
         assert_eq!(kept.seal(Incarnation(2)), copy);
     }
@@ -169,7 +204,11 @@ mod tests {
     #[test]
     fn the_acknowledgement_of_a_replicated_stanza_is_not_delayed() {
         let mut kept = KeptCopy::default();
-        assert!([2, 4, 5].into_iter().all(|number| add(&mut kept, 1, 1, number)));
+        assert!(
+            [2, 4, 5]
+                .into_iter()
+                .all(|number| add(&mut kept, 1, 1, number))
+        );
         assert_eq!(
             [1, 2, 4, 5, 6].map(|h| kept.acknowledge(h, &Limits::default())),
             [false, true, false, true, false]

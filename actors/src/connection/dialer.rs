@@ -112,30 +112,44 @@ impl Dialer {
 
     /// A dialer that reaches the configured routes through the network of a simulation.
     pub(crate) fn simulated(environment: Arc<dyn Environment>) -> Self {
-        let plain =
-            Arc::new(ClientListener::new(ListenerTls::None, false, None).with_profile(Profile::Server));
+        let plain = Arc::new(
+            ClientListener::new(ListenerTls::None, false, None).with_profile(Profile::Server),
+        );
         Self {
             simulated: Some(environment),
-            ..Self::new(Federation { starttls: plain.clone(), direct: plain })
+            ..Self::new(Federation {
+                starttls: plain.clone(),
+                direct: plain,
+            })
         }
     }
 
     /// A permit for one attempt to reach this domain. `None`: too many attempts are in progress.
     fn permit(&self, domain: &str, is_claim: bool) -> Option<Permit<String>> {
-        let permits = if is_claim { &self.claim_permits } else { &self.permits };
+        let permits = if is_claim {
+            &self.claim_permits
+        } else {
+            &self.permits
+        };
         permits.try_acquire(parent_domain(domain).to_owned())
     }
 
     /// Waits for the share of a sender. `None`: the share has stayed full.
     async fn share(&self, sender: ShareKey) -> Option<FairPermit> {
         let _place = self.waiting.try_acquire(sender)?;
-        tokio::time::timeout(WAIT_TIME_MAX, self.shares.acquire(sender)).await.ok()
+        tokio::time::timeout(WAIT_TIME_MAX, self.shares.acquire(sender))
+            .await
+            .ok()
     }
 }
 
 /// Connects to another server for the entity of its domain.
 pub(super) fn connect_to_server(context: &Arc<NodeContext>, connect: Connect) {
-    let outgoing = Outgoing { from: connect.from, to: connect.to.to_domain(), claim: None };
+    let outgoing = Outgoing {
+        from: connect.from,
+        to: connect.to.to_domain(),
+        claim: None,
+    };
     let pause = if connect.is_reconnect {
         RECONNECT.pause(0, muster_cluster::simulation::random())
     } else {
@@ -143,7 +157,12 @@ pub(super) fn connect_to_server(context: &Arc<NodeContext>, connect: Connect) {
     };
     let sender = Share::of(&connect.sender, &context.options.load()).into();
     let receiver = ResultReceiver::Domain(partition::number(&connect.to), sender);
-    dial_after(context, pause, new_attempt(context, outgoing, receiver), None);
+    dial_after(
+        context,
+        pause,
+        new_attempt(context, outgoing, receiver),
+        None,
+    );
 }
 
 /// Whether a connection comes from the domain that it claims. Either a TLSA record matches its certificate, or the server
@@ -170,7 +189,11 @@ pub(super) fn verify(
             Err(LookupFailed) => return Err(Condition::RemoteServerTimeout),
         }
         let (sender, verdict) = oneshot::channel();
-        let outgoing = Outgoing { from: claim.to.clone(), to: claim.from.clone(), claim: Some(claim) };
+        let outgoing = Outgoing {
+            from: claim.to.clone(),
+            to: claim.from.clone(),
+            claim: Some(claim),
+        };
         let attempt = new_attempt(&context, outgoing, ResultReceiver::Claim(sender));
         dial_after(&context, Duration::ZERO, attempt, None);
         verdict.await.map_err(|_| Condition::RemoteServerTimeout)
@@ -185,18 +208,35 @@ async fn is_pinned(
 ) -> Result<bool, LookupFailed> {
     let rules = context.options.load().federation.rules();
     let has_route = rules.peer(domain).is_some_and(|peer| peer.route.is_some());
-    let Some(dialer) = SocketRegistry::of(context).dialer.get().filter(|_| !has_route) else {
+    let Some(dialer) = SocketRegistry::of(context)
+        .dialer
+        .get()
+        .filter(|_| !has_route)
+    else {
         return Ok(false);
     };
     let _permit = dialer.permit(domain, true).ok_or(LookupFailed)?;
-    let (resolver, name) = (Resolver::new(&rules, dialer.dns_cache.clone()), jid::dns_name(domain));
-    let found =
-        tokio::time::timeout(dial::TIME_MAX, Pins::match_domain(&resolver, certificates, &name)).await;
+    let (resolver, name) = (
+        Resolver::new(&rules, dialer.dns_cache.clone()),
+        jid::dns_name(domain),
+    );
+    let found = tokio::time::timeout(
+        dial::TIME_MAX,
+        Pins::match_domain(&resolver, certificates, &name),
+    )
+    .await;
     found.unwrap_or(Err(LookupFailed))
 }
 
-fn new_attempt(context: &Arc<NodeContext>, outgoing: Outgoing, receiver: ResultReceiver) -> Attempt {
-    let text = format!("This was not delivered: the server of {} cannot be reached.", outgoing.to);
+fn new_attempt(
+    context: &Arc<NodeContext>,
+    outgoing: Outgoing,
+    receiver: ResultReceiver,
+) -> Attempt {
+    let text = format!(
+        "This was not delivered: the server of {} cannot be reached.",
+        outgoing.to
+    );
     Attempt {
         context: context.clone(),
         outgoing,
@@ -208,7 +248,12 @@ fn new_attempt(context: &Arc<NodeContext>, outgoing: Outgoing, receiver: ResultR
     }
 }
 
-fn dial_after(context: &Arc<NodeContext>, pause: Duration, attempt: Attempt, targets: Option<Targets>) {
+fn dial_after(
+    context: &Arc<NodeContext>,
+    pause: Duration,
+    attempt: Attempt,
+    targets: Option<Targets>,
+) {
     let node = context.clone();
     context.executors[0].run(move || {
         actix_rt::spawn(async move {
@@ -222,7 +267,9 @@ fn dial_after(context: &Arc<NodeContext>, pause: Duration, attempt: Attempt, tar
 }
 
 async fn dial_now(context: Arc<NodeContext>, mut attempt: Attempt, targets: Option<Targets>) {
-    let Some(dialer) = SocketRegistry::of(&context).dialer.get() else { return };
+    let Some(dialer) = SocketRegistry::of(&context).dialer.get() else {
+        return;
+    };
     if attempt.permit.is_none() {
         let mut share = None;
         if let ResultReceiver::Domain(_, sender) = attempt.receiver {
@@ -243,7 +290,9 @@ async fn dial_now(context: Arc<NodeContext>, mut attempt: Attempt, targets: Opti
     let rules = context.options.load().federation.rules();
     if let Some(environment) = &dialer.simulated {
         let route = rules.peer(to).and_then(|peer| peer.route.as_ref());
-        let Some(address) = route.and_then(|route| route.address.parse().ok()) else { return };
+        let Some(address) = route.and_then(|route| route.address.parse().ok()) else {
+            return;
+        };
         match tokio::time::timeout(dial::TIME_MAX, environment.dial(address)).await {
             Ok(Ok(pipe)) => open_dialled(
                 &context,
@@ -265,13 +314,28 @@ async fn dial_now(context: Arc<NodeContext>, mut attempt: Attempt, targets: Opti
         Ok((targets.connect(&resolver, &rules).await?, targets))
     };
     match connected.await {
-        Ok((dial::DialedConnection { tcp, peer, direct, pins }, targets)) => {
+        Ok((
+            dial::DialedConnection {
+                tcp,
+                peer,
+                direct,
+                pins,
+            },
+            targets,
+        )) => {
             (attempt.pins, attempt.fallback) = (pins, Some(targets));
-            let listener = if direct { &federation.direct } else { &federation.starttls };
+            let listener = if direct {
+                &federation.direct
+            } else {
+                &federation.starttls
+            };
             open_dialled(&context, AcceptedStream::Tcp(tcp), peer, listener, attempt);
         }
         Err(Failure::NotFound(why)) => {
-            let text = format!("This was not delivered: there is no server for {}.", attempt.outgoing.to);
+            let text = format!(
+                "This was not delivered: there is no server for {}.",
+                attempt.outgoing.to
+            );
             attempt.error = Condition::RemoteServerNotFound.text(text);
             attempt.failed(&why);
         }
@@ -288,13 +352,25 @@ fn open_dialled(
 ) {
     let admission = Admission::unlimited(peer.ip());
     let (listener, attempt) = (listener.clone(), Some(Box::new(attempt)));
-    SocketRegistry::open(context, Connection { transport, listener, admission, attempt });
+    SocketRegistry::open(
+        context,
+        Connection {
+            transport,
+            listener,
+            admission,
+            attempt,
+        },
+    );
 }
 
 impl Attempt {
     /// The partition that waits for the connection.
     pub(super) fn partition(&self) -> Option<u8> {
-        if let ResultReceiver::Domain(number, _) = self.receiver { Some(number) } else { None }
+        if let ResultReceiver::Domain(number, _) = self.receiver {
+            Some(number)
+        } else {
+            None
+        }
     }
 
     /// Whether a drain closes the connections. Dialback fails then, which must not return the stanzas of the domain.
@@ -310,7 +386,9 @@ impl Attempt {
 
     /// The other server has confirmed or rejected the dialback key.
     pub fn verified(&mut self, is_valid: bool) {
-        if let ResultReceiver::Claim(sender) = std::mem::replace(&mut self.receiver, ResultReceiver::Nobody) {
+        if let ResultReceiver::Claim(sender) =
+            std::mem::replace(&mut self.receiver, ResultReceiver::Nobody)
+        {
             // The connection that asked may be gone.
             let _ = sender.send(is_valid);
         }
@@ -331,14 +409,20 @@ impl Attempt {
     /// Whether a TLSA record matches the certificate of the other server. `None`: there are no records.
     pub(crate) fn is_pinned(&self, ssl: &SslRef) -> Option<bool> {
         let name = jid::dns_name(self.outgoing.to.as_str());
-        let covers =
-            || PeerCertificates::of(ssl).is_some_and(|certificates| self.pins.matches(&certificates, &name));
+        let covers = || {
+            PeerCertificates::of(ssl)
+                .is_some_and(|certificates| self.pins.matches(&certificates, &name))
+        };
         (!self.pins.is_empty()).then(covers)
     }
 
     /// Explains a failure of the other server to the senders of the stanzas.
     pub(crate) fn explain(&mut self, why: &str) {
-        let text = format!("This was not delivered to {}: {}.", self.outgoing.to, why.trim_end());
+        let text = format!(
+            "This was not delivered to {}: {}.",
+            self.outgoing.to,
+            why.trim_end()
+        );
         self.error = Condition::RemoteServerTimeout.text(text);
     }
 
@@ -349,7 +433,10 @@ impl Attempt {
             peer_metrics::failed(to);
             // Anybody can send a dialback key for any domain, and could displace the errors that concern our users.
             if let ResultReceiver::Domain(..) = self.receiver {
-                self.context.diagnostics.peer_errors.record(&self.context.options.load(), to, why);
+                self.context
+                    .diagnostics
+                    .peer_errors
+                    .record(&self.context.options.load(), to, why);
             }
             tracing::info!(%from, to, why, "another server could not be reached");
         }
@@ -371,7 +458,10 @@ impl Drop for Attempt {
             dial_after(&self.context, Duration::ZERO, next, self.fallback.take());
         }
         if let Some(number) = self.partition().filter(|_| !self.is_suspended()) {
-            let why = Unreachable { from: self.outgoing.from.clone(), error: self.error.clone() };
+            let why = Unreachable {
+                from: self.outgoing.from.clone(),
+                error: self.error.clone(),
+            };
             let order = Order::Unreachable(why);
             self.context.order(
                 &partition::address(&self.outgoing.to, number),

@@ -36,7 +36,8 @@ impl Socket {
         if self.login.is_some() && !self.resume_attempt() {
             self.stream.withdraw_credentials();
         }
-        self.stream.handle(input, &context.env(&context.options.load()), &mut effects);
+        self.stream
+            .handle(input, &context.env(&context.options.load()), &mut effects);
         for effect in effects {
             self.perform(effect, ctx);
         }
@@ -53,15 +54,25 @@ impl Socket {
             Effect::FetchKeys(account) => self.fetch_source_keys(account, ctx),
             Effect::Claim(account) => self.claim_account(account, ctx),
             Effect::FindTokens { account, client } => self.find_tokens(&account, client, ctx),
-            Effect::SaveTokens { account, client, tokens } => self.save_tokens(account, client, tokens, ctx),
-            Effect::Order(account, order) => self.context.order(&account, order, Default::default()),
+            Effect::SaveTokens {
+                account,
+                client,
+                tokens,
+            } => self.save_tokens(account, client, tokens, ctx),
+            Effect::Order(account, order) => {
+                self.context.order(&account, order, Default::default())
+            }
             Effect::SaveKeys { account, keys } => self.save_keys(account, keys, ctx),
             Effect::Derive(derivation) => self.derive(derivation, ctx),
             Effect::VerifyPassword(check) => self.verify_password(check, ctx),
             Effect::FindVerifier(account, query) => self.find_verifier(account, *query, ctx),
             Effect::VerifyBearer(check) => self.verify_bearer(check, ctx),
             Effect::LoggedIn(account, method) => self.on_logged_in(&account, method),
-            Effect::LoginFailed { account, method, refusal } => {
+            Effect::LoginFailed {
+                account,
+                method,
+                refusal,
+            } => {
                 self.on_login_failed(account.as_ref(), method, &refusal);
             }
             Effect::VerifyDialback(claim) => {
@@ -76,7 +87,9 @@ impl Socket {
                 }));
             }
             Effect::Verified(is_valid) => {
-                self.attempt.iter_mut().for_each(|attempt| attempt.verified(is_valid));
+                self.attempt
+                    .iter_mut()
+                    .for_each(|attempt| attempt.verified(is_valid));
             }
             Effect::CheckInvitation(token) => self.check_invitation(token, ctx),
             Effect::Register(registrant) => self.register(registrant, ctx),
@@ -92,10 +105,16 @@ impl Socket {
                 }
                 self.send_event(SessionEvent::SmEvent(event));
             }
-            Effect::TooLarge { stanza, bytes, reason } => self.report_over_limit(&stanza, bytes, &reason),
-            Effect::Refused { stanza, invalid, reason } => {
-                self.log_refusal(&stanza, invalid.as_deref(), &reason)
-            }
+            Effect::TooLarge {
+                stanza,
+                bytes,
+                reason,
+            } => self.report_over_limit(&stanza, bytes, &reason),
+            Effect::Refused {
+                stanza,
+                invalid,
+                reason,
+            } => self.log_refusal(&stanza, invalid.as_deref(), &reason),
             Effect::Relay(effect) => self.perform_relay(effect, ctx),
             Effect::AwaitSafe if self.await_safe(ctx) => {}
             Effect::AwaitSafe => self.feed(Input::Safe, ctx),
@@ -105,8 +124,14 @@ impl Socket {
 
     /// Logs why the stream has ended, and closes the connection.
     fn on_stream_closed(&mut self, ending: &CloseReason, ctx: &mut Context<Self>) {
-        let (jid, stream, why) = (self.redacted_jid(), self.stream.id(), close_reason_text(ending));
-        self.attempt.iter_mut().for_each(|attempt| attempt.failed(&why));
+        let (jid, stream, why) = (
+            self.redacted_jid(),
+            self.stream.id(),
+            close_reason_text(ending),
+        );
+        self.attempt
+            .iter_mut()
+            .for_each(|attempt| attempt.failed(&why));
         self.record_peer_error(ending);
         if let CloseReason::Failed(StreamError {
             condition: StreamCondition::RemoteConnectionFailed,
@@ -114,13 +139,16 @@ impl Socket {
             ..
         }) = ending
         {
-            self.attempt.iter_mut().for_each(|attempt| attempt.explain(text.as_deref().unwrap_or_default()));
+            self.attempt
+                .iter_mut()
+                .for_each(|attempt| attempt.explain(text.as_deref().unwrap_or_default()));
         }
         match ending {
             // The user may ask the operator for the reason.
-            CloseReason::Failed(StreamError { condition: StreamCondition::PolicyViolation, .. })
-                if jid.is_some() =>
-            {
+            CloseReason::Failed(StreamError {
+                condition: StreamCondition::PolicyViolation,
+                ..
+            }) if jid.is_some() => {
                 tracing::info!(peer = %self.peer(), jid, why, %stream, "a stream was closed because of a limit, a rule or a suspension");
             }
             _ => {
@@ -132,7 +160,8 @@ impl Socket {
         }
         if *ending == CloseReason::Closed && !self.stream.has_sent_end() {
             // A peer that has closed first still reads the remaining output (RFC 6120 §4.4), if that can be written.
-            let mut task = std::task::Context::from_waker(self.waker.as_ref().unwrap_or(Waker::noop()));
+            let mut task =
+                std::task::Context::from_waker(self.waker.as_ref().unwrap_or(Waker::noop()));
             if let Poll::Ready(Ok(())) = self.unsent.poll_flush(&mut self.io, &mut task) {
                 self.on_flushed();
             }
@@ -147,19 +176,31 @@ impl Socket {
     fn record_peer_error(&self, ending: &CloseReason) {
         let why = match (self.listener.profile, ending) {
             _ if self.stream.has_sent_end() => return,
-            (Profile::Client, _) | (_, CloseReason::Closed) | (Profile::Server, CloseReason::Lost) => return,
+            (Profile::Client, _)
+            | (_, CloseReason::Closed)
+            | (Profile::Server, CloseReason::Lost) => return,
             (Profile::Component, CloseReason::Lost) => "the connection was lost".to_owned(),
-            (_, CloseReason::Failed(error)) if error.condition == StreamCondition::SystemShutdown => return,
+            (_, CloseReason::Failed(error))
+                if error.condition == StreamCondition::SystemShutdown =>
+            {
+                return;
+            }
             (_, CloseReason::Failed(error)) => error.to_string(),
         };
         self.stream.account().inspect(|domain| {
-            self.context.diagnostics.peer_errors.record(&self.context.options.load(), domain.as_str(), &why)
+            self.context.diagnostics.peer_errors.record(
+                &self.context.options.load(),
+                domain.as_str(),
+                &why,
+            )
         });
     }
 
     /// The account for a log line, if one has logged in.
     pub(super) fn redacted_jid(&self) -> Option<String> {
-        self.stream.account().map(|account| self.context.redacted(account).to_string())
+        self.stream
+            .account()
+            .map(|account| self.context.redacted(account).to_string())
     }
 
     fn on_logged_in(&mut self, account: &BareJid, method: LoginMethod) {
@@ -168,10 +209,19 @@ impl Socket {
         self.record_login(account, method);
     }
 
-    fn on_login_failed(&mut self, account: Option<&BareJid>, method: LoginMethod, refusal: &Refusal) {
-        let (jid, stream) =
-            (account.map(|account| self.context.redacted(account).to_string()), self.stream.id());
-        let limit = self.take_limit().filter(|_| refusal.failure == Failure::TemporaryAuthFailure);
+    fn on_login_failed(
+        &mut self,
+        account: Option<&BareJid>,
+        method: LoginMethod,
+        refusal: &Refusal,
+    ) {
+        let (jid, stream) = (
+            account.map(|account| self.context.redacted(account).to_string()),
+            self.stream.id(),
+        );
+        let limit = self
+            .take_limit()
+            .filter(|_| refusal.failure == Failure::TemporaryAuthFailure);
         let (mechanism, reason) = (&*method.mechanism, limit.unwrap_or(&*refusal.reason));
         tracing::info!(peer = %self.peer(), jid, mechanism, reason, %stream, "login failed");
         if let (Profile::Component, Some(domain)) = (self.listener.profile, account) {
@@ -190,23 +240,34 @@ impl Socket {
     fn derive(&mut self, derivation: Derivation, ctx: &mut Context<Self>) {
         self.note_password_test();
         self.with_turn(LoginTurn::begin_wait_for_hash);
-        let (options, domain) =
-            (self.context.options.load_full(), self.stream.domain().unwrap_or_default().to_owned());
+        let (options, domain) = (
+            self.context.options.load_full(),
+            self.stream.domain().unwrap_or_default().to_owned(),
+        );
         let share = self.login_share();
         let derived = async move {
-            Ok(while_active(&options, &domain, offload_login(share, move || timed(|| derivation.run())))
-                .await??)
+            Ok(while_active(
+                &options,
+                &domain,
+                offload_login(share, move || timed(|| derivation.run())),
+            )
+            .await??)
         };
-        self.await_for_client(derived, Self::cancel_attempt, ctx, |derived, socket, ctx| {
-            socket.with_turn(LoginTurn::end_wait);
-            match derived {
-                Ok((derived, work)) => {
-                    socket.with_turn(|turn| turn.count_hash(work));
-                    socket.feed(Input::Derived(derived), ctx);
+        self.await_for_client(
+            derived,
+            Self::cancel_attempt,
+            ctx,
+            |derived, socket, ctx| {
+                socket.with_turn(LoginTurn::end_wait);
+                match derived {
+                    Ok((derived, work)) => {
+                        socket.with_turn(|turn| turn.count_hash(work));
+                        socket.feed(Input::Derived(derived), ctx);
+                    }
+                    Err(refusal) => socket.feed(Input::PasswordVerified(Err(refusal)), ctx),
                 }
-                Err(refusal) => socket.feed(Input::PasswordVerified(Err(refusal)), ctx),
-            }
-        });
+            },
+        );
     }
 
     /// Looks up the keys of the account.
@@ -215,19 +276,25 @@ impl Socket {
         let providers = self.context.providers.clone();
         let revision = providers.cache.revision();
         let answer = async move { (providers.scram_keys(&account).await, account) };
-        ctx.spawn(answer.into_actor(self).map(move |(found, account), socket, ctx| {
-            socket.with_turn(LoginTurn::end_wait);
-            if let Ok(Some(credentials)) = &found {
-                socket.note_credentials(revision, account, credentials);
-            }
-            let input = match found {
-                // The stream header has named the account, and a limit blocks its password. The stream only learns the mechanisms.
-                Ok(found) if !socket.resume_attempt() => Input::Hashes(Some(offered_hashes(found.as_ref()))),
-                found => Input::Credentials(found),
-            };
-            socket.feed(input, ctx);
-            socket.wake();
-        }));
+        ctx.spawn(
+            answer
+                .into_actor(self)
+                .map(move |(found, account), socket, ctx| {
+                    socket.with_turn(LoginTurn::end_wait);
+                    if let Ok(Some(credentials)) = &found {
+                        socket.note_credentials(revision, account, credentials);
+                    }
+                    let input = match found {
+                        // The stream header has named the account, and a limit blocks its password. The stream only learns the mechanisms.
+                        Ok(found) if !socket.resume_attempt() => {
+                            Input::Hashes(Some(offered_hashes(found.as_ref())))
+                        }
+                        found => Input::Credentials(found),
+                    };
+                    socket.feed(input, ctx);
+                    socket.wake();
+                }),
+        );
     }
 
     /// Requests a session from the owner.
@@ -247,7 +314,10 @@ impl Socket {
         let is_refused = self.listener.rate_limited && !self.count_failed_attempt(&Secret::Unnamed);
         if is_refused {
             let text = "Too many attempts. Please try again in a minute.";
-            self.feed(Input::Registered(Err(Condition::ResourceConstraint.text(text))), ctx);
+            self.feed(
+                Input::Registered(Err(Condition::ResourceConstraint.text(text))),
+                ctx,
+            );
         }
         is_refused
     }
@@ -256,7 +326,10 @@ impl Socket {
         if self.throttle_registration(ctx) {
             return;
         }
-        let (context, from) = (self.context.clone(), self.listener.rate_limited.then(|| self.peer()));
+        let (context, from) = (
+            self.context.clone(),
+            self.listener.rate_limited.then(|| self.peer()),
+        );
         let made = async move { context.register(registrant, from).await };
         ctx.spawn(made.into_actor(self).map(move |made, socket, ctx| {
             socket.feed(Input::Registered(made), ctx);
@@ -285,7 +358,11 @@ impl Socket {
     /// Gives a received stanza its trace id, logs it, and counts it.
     fn trace_received(&self, stanza: &mut Stanza) {
         let source = self.id.node.0.wrapping_add(self.id.number << 32);
-        stanza.trace = Trace::of_connection(source.wrapping_mul(SPREAD).wrapping_add(self.events_sent + 1));
+        stanza.trace = Trace::of_connection(
+            source
+                .wrapping_mul(SPREAD)
+                .wrapping_add(self.events_sent + 1),
+        );
         let account = self.stream.account();
         tracing::trace!(
             trace = stanza.trace.0,
@@ -297,7 +374,10 @@ impl Socket {
             "read"
         );
         if let Some(account) = account {
-            self.context.diagnostics.top.count_stanza(account, self.peer());
+            self.context
+                .diagnostics
+                .top
+                .count_stanza(account, self.peer());
         }
         match &self.peer_metrics {
             Some(measured) => measured.received(),

@@ -24,8 +24,13 @@ pub struct Failover {
 impl Failover {
     /// The following failover.
     pub(super) fn next(&self, lost: Vec<bool>) -> Self {
-        let count = |(slot, is_lost): (Slot, &bool)| self.count(slot).wrapping_add(u8::from(*is_lost));
-        Self { counts: Slot::all().zip(&lost).map(count).collect(), lost, is_finished: false.into() }
+        let count =
+            |(slot, is_lost): (Slot, &bool)| self.count(slot).wrapping_add(u8::from(*is_lost));
+        Self {
+            counts: Slot::all().zip(&lost).map(count).collect(),
+            lost,
+            is_finished: false.into(),
+        }
     }
 
     fn count(&self, slot: Slot) -> u8 {
@@ -35,12 +40,18 @@ impl Failover {
 
 impl Socket {
     fn slot(&self) -> Option<Slot> {
-        Some(Slot::of(self.entity_address(self.stream.account()?).as_str().as_bytes()))
+        Some(Slot::of(
+            self.entity_address(self.stream.account()?)
+                .as_str()
+                .as_bytes(),
+        ))
     }
 
     /// Registers for the failovers of the session's slot. Ignores those that have finished before the request for the session.
     pub(super) fn follow_failovers(&mut self) {
-        let (registry, Some(slot)) = (SocketRegistry::of(&self.context), self.slot()) else { return };
+        let (registry, Some(slot)) = (SocketRegistry::of(&self.context), self.slot()) else {
+            return;
+        };
         registry.set_slot(self.id.number, slot);
         let last = registry.last_failover(self.id.number);
         let is_running =
@@ -51,7 +62,9 @@ impl Socket {
     /// Repeats the events now if a failover holds them back. A socket that closes cannot wait.
     pub(super) fn release_events(&mut self) {
         let Some(slot) = self.slot() else { return };
-        let count = SocketRegistry::of(&self.context).last_failover(self.id.number).count(slot);
+        let count = SocketRegistry::of(&self.context)
+            .last_failover(self.id.number)
+            .count(slot);
         if std::mem::replace(&mut self.failovers, count) != count && self.sid.is_some() {
             self.resend_kept();
         }
@@ -60,7 +73,11 @@ impl Socket {
     /// Calls `send`, unless this socket has yet to handle a failover of its slot. No failover begins during the call.
     pub(super) fn unless_failing_over(&self, send: impl FnOnce()) {
         let last = SocketRegistry::of(&self.context).last_failover(self.id.number);
-        if last.counts.is_empty() || self.slot().is_none_or(|slot| last.count(slot) == self.failovers) {
+        if last.counts.is_empty()
+            || self
+                .slot()
+                .is_none_or(|slot| last.count(slot) == self.failovers)
+        {
             send();
         }
     }

@@ -44,11 +44,20 @@ impl SocketRegistry {
         if since.get_or_insert_with(Instant::now).elapsed() < FENCED_TIME_MAX + context.grace() {
             return;
         }
-        let (clients, is_first) = (self.count(), !self.fence.closed.swap(true, Ordering::Relaxed));
+        let (clients, is_first) = (
+            self.count(),
+            !self.fence.closed.swap(true, Ordering::Relaxed),
+        );
         if is_first && clients > 0 {
-            tracing::warn!(clients, "this node is still cut off, and closes its client connections");
+            tracing::warn!(
+                clients,
+                "this node is still cut off, and closes its client connections"
+            );
         }
-        let why = StreamError::with_text(StreamCondition::SystemShutdown, "this node is cut off from others");
+        let why = StreamError::with_text(
+            StreamCondition::SystemShutdown,
+            "this node is cut off from others",
+        );
         // Later calls are for connections that were accepted meanwhile. They must not fill the mailboxes of a slow node.
         self.close_all(&why, if is_first { usize::MAX } else { 1 });
     }

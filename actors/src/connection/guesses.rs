@@ -28,7 +28,10 @@ impl Socket {
         self.take_limit();
         // The stream header can have named another account.
         self.cancel_attempt();
-        let is_token = self.stream.login_mechanism().is_some_and(|mechanism| !mechanism.tests_password());
+        let is_token = self
+            .stream
+            .login_mechanism()
+            .is_some_and(|mechanism| !mechanism.tests_password());
         if is_token || !self.listener.rate_limited {
             return self.fetch_keys(account, ctx);
         }
@@ -53,7 +56,9 @@ impl Socket {
             return true;
         }
 
-        let Some(account) = self.open_attempt().map(|attempt| attempt.account.clone()) else { return true };
+        let Some(account) = self.open_attempt().map(|attempt| attempt.account.clone()) else {
+            return true;
+        };
         self.gate.pause(WaitReason::Login);
         self.await_attempt(account, ctx, |socket, _, _| socket.gate.resume());
         false
@@ -71,23 +76,24 @@ impl Socket {
         let secret = Secret::Password(account.clone());
         let allowed = async move { login_limits::attempt(&context, source, &secret).await };
 
-        let on_result =
-            move |allowed: Result<Attempt, TooManyFailures>, socket: &mut Self, ctx: &mut Context<Self>| {
-                if socket.state != State::Open {
-                    return;
-                }
+        let on_result = move |allowed: Result<Attempt, TooManyFailures>,
+                              socket: &mut Self,
+                              ctx: &mut Context<Self>| {
+            if socket.state != State::Open {
+                return;
+            }
 
-                let is_allowed = allowed.is_ok();
-                match allowed {
-                    Ok(attempt) => socket.set_attempt(account, Some(attempt)),
-                    Err(TooManyFailures) => {
-                        socket.note_limit(RATE_LIMITED);
-                        socket.stream.withdraw_credentials();
-                        socket.cancel_attempt();
-                    }
+            let is_allowed = allowed.is_ok();
+            match allowed {
+                Ok(attempt) => socket.set_attempt(account, Some(attempt)),
+                Err(TooManyFailures) => {
+                    socket.note_limit(RATE_LIMITED);
+                    socket.stream.withdraw_credentials();
+                    socket.cancel_attempt();
                 }
-                then(socket, is_allowed, ctx);
-            };
+            }
+            then(socket, is_allowed, ctx);
+        };
         self.await_for_client(allowed, |_| (), ctx, on_result);
     }
 
@@ -95,10 +101,17 @@ impl Socket {
     pub(super) fn resume_attempt(&mut self) -> bool {
         let source = self.login_source();
         let attempt = self.login.as_mut().and_then(|login| login.attempt.as_mut());
-        let Some(attempt) = attempt.filter(|it| it.reserved.is_none()) else { return true };
+        let Some(attempt) = attempt.filter(|it| it.reserved.is_none()) else {
+            return true;
+        };
 
         let secret = Secret::Password(attempt.account.clone());
-        attempt.reserved = self.context.overload.failed_logins.try_attempt(source, &secret).ok();
+        attempt.reserved = self
+            .context
+            .overload
+            .failed_logins
+            .try_attempt(source, &secret)
+            .ok();
         attempt.reserved.is_some()
     }
 
@@ -115,7 +128,10 @@ impl Socket {
 
     /// A key derivation or a provider tests the password. So the attempt counts as a failure even if the client leaves.
     pub(super) fn note_password_test(&mut self) {
-        if let Some(reserved) = self.open_attempt().and_then(|attempt| attempt.reserved.as_mut()) {
+        if let Some(reserved) = self
+            .open_attempt()
+            .and_then(|attempt| attempt.reserved.as_mut())
+        {
             reserved.is_failure = true;
         }
     }
@@ -129,14 +145,23 @@ impl Socket {
 
         self.with_turn(|turn| turn.note_login(Some(account)));
         if self.listener.rate_limited {
-            self.context.overload.failed_logins.note_login(self.login_source(), account);
+            self.context
+                .overload
+                .failed_logins
+                .note_login(self.login_source(), account);
         }
     }
 
     /// Ends a failed attempt.
-    pub(super) fn count_failure(&mut self, account: Option<&BareJid>, mechanism: &str, refusal: &Refusal) {
+    pub(super) fn count_failure(
+        &mut self,
+        account: Option<&BareJid>,
+        mechanism: &str,
+        refusal: &Refusal,
+    ) {
         let has_verifier = self.note_guess(false);
-        let is_guess = refusal.is_guess || (has_verifier && refusal.failure == Failure::TemporaryAuthFailure);
+        let is_guess =
+            refusal.is_guess || (has_verifier && refusal.failure == Failure::TemporaryAuthFailure);
         if is_guess {
             crate::runtime::metrics::muster_login_failures_total().increment(1);
             self.with_turn(|turn| turn.note_failure());
@@ -147,7 +172,10 @@ impl Socket {
         }
 
         // A component, or a name that no account can have, fails without a lookup.
-        if self.open_attempt().is_none_or(|attempt| attempt.reserved.is_none()) {
+        if self
+            .open_attempt()
+            .is_none_or(|attempt| attempt.reserved.is_none())
+        {
             self.count_failed_attempt(&account.cloned().map_or(Secret::Unnamed, Secret::Password));
         }
         self.note_password_test();
@@ -180,7 +208,9 @@ impl Socket {
 
     /// Whether a login with a password is in progress.
     fn tests_password(&self) -> bool {
-        self.stream.login_mechanism().is_some_and(Mechanism::tests_password)
+        self.stream
+            .login_mechanism()
+            .is_some_and(Mechanism::tests_password)
     }
 
     fn open_attempt(&mut self) -> Option<&mut OpenAttempt> {

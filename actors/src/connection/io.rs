@@ -114,7 +114,12 @@ impl Io {
     ///
     /// # Errors
     /// As [`Io::accept_tls`].
-    pub fn connect_tls(&mut self, context: &SslContextRef, local: &str, domain: &str) -> io::Result<()> {
+    pub fn connect_tls(
+        &mut self,
+        context: &SslContextRef,
+        local: &str,
+        domain: &str,
+    ) -> io::Result<()> {
         let mut ssl = Ssl::new(context)?;
         super::certificate_selection::select(&mut ssl, local)?;
         ssl.set_connect_state();
@@ -157,10 +162,15 @@ impl Io {
     }
 
     /// Continues the handshake.
-    pub fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), openssl::ssl::Error>> {
+    pub fn poll_handshake(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), openssl::ssl::Error>> {
         match self {
             Self::Tls(stream, _) => Pin::new(stream.as_mut()).poll_do_handshake(cx),
-            Self::New(_) | Self::Tcp(_) | Self::Pipe(_) | Self::Relay(_) | Self::Taken => Poll::Ready(Ok(())),
+            Self::New(_) | Self::Tcp(_) | Self::Pipe(_) | Self::Relay(_) | Self::Taken => {
+                Poll::Ready(Ok(()))
+            }
         }
     }
 
@@ -180,7 +190,8 @@ impl Io {
         take: impl FnOnce(&[u8]),
     ) -> Poll<io::Result<usize>> {
         with_read_buffer(|buffer| {
-            let buffer = &mut ReadBuf::new(buffer.initialize_unfilled_to(bytes_max.min(READ_BYTES)));
+            let buffer =
+                &mut ReadBuf::new(buffer.initialize_unfilled_to(bytes_max.min(READ_BYTES)));
             ready!(match self {
                 Self::Tcp(tcp) => Pin::new(tcp).poll_read(cx, buffer),
                 Self::Tls(stream, reader) => reader.poll_read(stream, cx, buffer),
@@ -224,7 +235,10 @@ impl Io {
 
     /// Closes the sending side gracefully.
     pub fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        #[expect(deprecated, reason = "a time to linger would block the thread; this removes it")]
+        #[expect(
+            deprecated,
+            reason = "a time to linger would block the thread; this removes it"
+        )]
         let _ = self.tcp().map(|tcp| tcp.set_linger(None));
         match self {
             Self::Tcp(tcp) => Pin::new(tcp).poll_shutdown(cx),
@@ -285,7 +299,9 @@ impl WriteBuffer {
     /// Removes the waiting bytes.
     pub fn take(&mut self) -> Vec<u8> {
         self.ack_position.cancel();
-        let Self { mut bytes, sent, .. } = std::mem::take(self);
+        let Self {
+            mut bytes, sent, ..
+        } = std::mem::take(self);
         bytes.split_off(sent)
     }
 

@@ -13,7 +13,10 @@ impl Socket {
     pub(super) fn save_keys(&self, account: BareJid, keys: NewKeys, ctx: &mut Context<Self>) {
         let providers = self.context.providers.clone();
         let saved = async move {
-            match providers.change(&account, Change::AddKeys(&keys), vec![]).await {
+            match providers
+                .change(&account, Change::AddKeys(&keys), vec![])
+                .await
+            {
                 Err(AccountError::Store(error)) => Err(error),
                 // Another error means that the password has changed since the login.
                 outcome => Ok(outcome.is_ok()),

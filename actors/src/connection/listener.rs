@@ -37,7 +37,13 @@ impl ClientListener {
     /// Creates a listener. `context` is required unless the listener never uses TLS.
     pub fn new(tls: ListenerTls, rate_limited: bool, context: Option<SslContext>) -> Self {
         let context = ArcSwapOption::from(context.map(Arc::new));
-        Self { profile: Profile::Client, tls, rate_limited, is_open: AtomicBool::new(false), context }
+        Self {
+            profile: Profile::Client,
+            tls,
+            rate_limited,
+            is_open: AtomicBool::new(false),
+            context,
+        }
     }
 
     /// The same listener for another kind of peer.

@@ -49,7 +49,9 @@ pub(super) struct LoginState {
 impl Socket {
     /// Notes whether the current attempt tests a password against a verifier. Returns the previous value.
     pub(super) fn note_guess(&mut self, is_guess: bool) -> bool {
-        self.login.as_mut().is_some_and(|login| std::mem::replace(&mut login.is_guess, is_guess))
+        self.login
+            .as_mut()
+            .is_some_and(|login| std::mem::replace(&mut login.is_guess, is_guess))
     }
 
     /// Notes the name of the client's stored tokens. Returns the previous name.
@@ -60,10 +62,14 @@ impl Socket {
     /// Applies the limits for failed logins to a component that has sent its secret. Other peers pass.
     pub(super) fn admits_component(&self) -> bool {
         let is_limited = self.listener.rate_limited && self.listener.profile == Profile::Component;
-        let Some(domain) = self.stream.account().filter(|_| is_limited) else { return true };
+        let Some(domain) = self.stream.account().filter(|_| is_limited) else {
+            return true;
+        };
         let logins = &self.context.overload.failed_logins;
 
-        let is_admitted = logins.try_attempt(self.login_source(), &Secret::Password(domain.clone())).is_ok();
+        let is_admitted = logins
+            .try_attempt(self.login_source(), &Secret::Password(domain.clone()))
+            .is_ok();
         if is_admitted {
             logins.note_login(self.login_source(), domain);
         }
@@ -76,7 +82,12 @@ impl Socket {
     }
 
     /// Notes the result of a look-up that began at this revision.
-    pub(super) fn note_credentials(&mut self, revision: u64, account: BareJid, found: &Credentials) {
+    pub(super) fn note_credentials(
+        &mut self,
+        revision: u64,
+        account: BareJid,
+        found: &Credentials,
+    ) {
         if let Some(login) = &mut self.login {
             login.revision.get_or_insert(revision);
             login.keys = Some(found.fingerprint());
@@ -111,9 +122,15 @@ impl Socket {
     pub(super) fn verify_password(&mut self, check: PasswordCheck, ctx: &mut Context<Self>) {
         self.note_password_test();
         let host = self.context.accounts();
-        let (account, iterations) = (check.account.clone(), self.context.options.load().sasl_iterations);
+        let (account, iterations) = (
+            check.account.clone(),
+            self.context.options.load().sasl_iterations,
+        );
         let share = self.login_share();
-        let verdict = async move { host.log_in(&check.account, &check.password, iterations, share).await };
+        let verdict = async move {
+            host.log_in(&check.account, &check.password, iterations, share)
+                .await
+        };
         self.await_verdict(account, verdict, ctx);
     }
 
@@ -122,7 +139,10 @@ impl Socket {
         let (host, address) = (self.context.accounts(), account.clone());
         let user = self.login.as_mut().and_then(|login| login.new_user.take());
         let share = self.login_share();
-        let verdict = async move { host.claim(&address, &*user.ok_or(Failure::NotAuthorized)?, share).await };
+        let verdict = async move {
+            host.claim(&address, &*user.ok_or(Failure::NotAuthorized)?, share)
+                .await
+        };
         self.await_verdict(account, verdict, ctx);
     }
 
@@ -149,7 +169,10 @@ impl Socket {
 
     /// Asks the source of the account for its SCRAM keys.
     pub(super) fn fetch_source_keys(&self, account: BareJid, ctx: &mut Context<Self>) {
-        let (host, revision) = (self.context.accounts(), self.context.providers.cache.revision());
+        let (host, revision) = (
+            self.context.accounts(),
+            self.context.providers.cache.revision(),
+        );
         let address = account.clone();
         let share = self.login_share();
         let found = async move { host.with_source_keys(&address, share).await };
@@ -174,24 +197,38 @@ impl Socket {
     }
 
     /// Requests a session, unless the password, the token, the account or the domain was revoked since the lookup.
-    pub(super) fn request_session_if_valid(&mut self, request: SessionRequest, ctx: &mut Context<Self>) {
-        let domain = self.stream.account().map(|account| account.domain().as_str());
+    pub(super) fn request_session_if_valid(
+        &mut self,
+        request: SessionRequest,
+        ctx: &mut Context<Self>,
+    ) {
+        let domain = self
+            .stream
+            .account()
+            .map(|account| account.domain().as_str());
         if let Some(text) = domain.and_then(|domain| self.context.options.unavailability(domain)) {
-            return self.end(StreamError::with_text(StreamCondition::PolicyViolation, text), ctx);
+            return self.end(
+                StreamError::with_text(StreamCondition::PolicyViolation, text),
+                ctx,
+            );
         }
         let outdated = self
             .login
             .as_ref()
             .filter(|login| login.revision != Some(self.context.providers.cache.revision()));
-        let (Some(keys), Some(account)) =
-            (outdated.and_then(|login| login.keys.clone()), self.stream.account())
-        else {
+        let (Some(keys), Some(account)) = (
+            outdated.and_then(|login| login.keys.clone()),
+            self.stream.account(),
+        ) else {
             return self.request_session(request);
         };
         let (providers, address) = (self.context.providers.clone(), account.clone());
         let token = outdated.and_then(|login| login.token.clone());
-        let token =
-            token.map(|client| self.context.storage.query(tokens::TOKENS.contains(account, &client).query));
+        let token = token.map(|client| {
+            self.context
+                .storage
+                .query(tokens::TOKENS.contains(account, &client).query)
+        });
         let device = self.stream.device_password().map(str::to_owned);
         let is_valid = async move {
             let stored = providers.scram_keys(&address).await?;
@@ -203,7 +240,9 @@ impl Socket {
                 |it: &Credentials| device.is_none_or(|id| it.devices.iter().any(|it| it.id == id));
             Ok::<_, StoreError>(
                 !is_revoked
-                    && stored.is_some_and(|it| !it.disabled && it.fingerprint() == keys && has_device(&it)),
+                    && stored.is_some_and(|it| {
+                        !it.disabled && it.fingerprint() == keys && has_device(&it)
+                    }),
             )
         };
         ctx.spawn(is_valid.into_actor(self).map(move |is_valid, socket, ctx| {

@@ -21,7 +21,9 @@ pub(super) struct LoginNotes {
 impl Socket {
     /// Notes that a limit of this node refuses the lookup. The stream would name the store as the reason.
     pub(super) fn note_limit(&mut self, reason: &'static str) {
-        self.login.iter_mut().for_each(|login| login.notes.limit = Some(reason));
+        self.login
+            .iter_mut()
+            .for_each(|login| login.notes.limit = Some(reason));
     }
 
     /// The limit that has refused the last lookup.
@@ -33,14 +35,28 @@ impl Socket {
     pub(super) fn record_login(&mut self, account: &BareJid, method: LoginMethod) {
         if self.has_found(account) {
             self.record(account, &method, LoginResult::Succeeded);
-            self.login.iter_mut().for_each(|login| login.notes.method = Some(method.clone()));
+            self.login
+                .iter_mut()
+                .for_each(|login| login.notes.method = Some(method.clone()));
         }
     }
 
     /// The client could not authenticate.
-    pub(super) fn record_login_failure(&self, account: Option<&BareJid>, method: &LoginMethod, reason: &str) {
+    pub(super) fn record_login_failure(
+        &self,
+        account: Option<&BareJid>,
+        method: &LoginMethod,
+        reason: &str,
+    ) {
         if let Some(account) = account {
-            self.record(account, method, LoginResult::Failed { reason, exists: self.has_found(account) });
+            self.record(
+                account,
+                method,
+                LoginResult::Failed {
+                    reason,
+                    exists: self.has_found(account),
+                },
+            );
         }
     }
 
@@ -52,7 +68,10 @@ impl Socket {
     /// The client that has authenticated gets no session. `text` is the error that the client gets.
     pub(super) fn record_no_session(&self, text: &str) {
         let reason = format!("the client got no session: {text}");
-        self.record_after_login(LoginResult::Failed { reason: &reason, exists: true });
+        self.record_after_login(LoginResult::Failed {
+            reason: &reason,
+            exists: true,
+        });
     }
 
     /// The client that has authenticated cannot resume its session.
@@ -61,18 +80,26 @@ impl Socket {
             true => "the resumption failed: the session has expired",
             false => "the resumption failed: the session has ended or is unknown",
         };
-        self.record_after_login(LoginResult::Failed { reason, exists: true });
+        self.record_after_login(LoginResult::Failed {
+            reason,
+            exists: true,
+        });
     }
 
     fn record_after_login(&self, result: LoginResult<'_>) {
-        let method = self.login.as_ref().and_then(|login| login.notes.method.as_ref());
+        let method = self
+            .login
+            .as_ref()
+            .and_then(|login| login.notes.method.as_ref());
         if let Some((account, method)) = self.stream.account().zip(method) {
             self.record(account, method, result);
         }
     }
 
     pub(super) fn has_found(&self, account: &BareJid) -> bool {
-        self.login.as_ref().is_some_and(|login| login.notes.found.as_ref() == Some(account))
+        self.login
+            .as_ref()
+            .is_some_and(|login| login.notes.found.as_ref() == Some(account))
     }
 
     fn record(&self, account: &BareJid, method: &LoginMethod, result: LoginResult<'_>) {
@@ -84,7 +111,15 @@ impl Socket {
             _ => "direct TLS",
         };
         let (mechanism, client) = (&*method.mechanism, method.software.as_deref());
-        let attempt = LoginAttempt { account, address: self.peer(), transport, mechanism, client };
-        self.context.diagnostics.record_login(&self.context.options, &attempt, result);
+        let attempt = LoginAttempt {
+            account,
+            address: self.peer(),
+            transport,
+            mechanism,
+            client,
+        };
+        self.context
+            .diagnostics
+            .record_login(&self.context.options, &attempt, result);
     }
 }

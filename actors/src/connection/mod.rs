@@ -42,7 +42,9 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler};
 use muster_cluster::clock;
 use muster_proto::machine::{Input as SessionInput, SocketId};
-use muster_proto::stream::{Channel, CloseReason, Framing, Input, Profile, Stream, StreamError, Timeout};
+use muster_proto::stream::{
+    Channel, CloseReason, Framing, Input, Profile, Stream, StreamError, Timeout,
+};
 
 use crate::account_providers::key_derivation;
 use crate::connection::backlog::Backlog;
@@ -164,7 +166,8 @@ impl Socket {
         let (io, stream) = match connection.transport {
             AcceptedStream::Relay(link, stream) => (Io::Relay(link), *stream),
             transport => {
-                let stream = new_stream(&connection.listener, connection.attempt.as_deref(), channel);
+                let stream =
+                    new_stream(&connection.listener, connection.attempt.as_deref(), channel);
                 (Io::New(transport), stream.framed(framing))
             }
         };
@@ -222,9 +225,15 @@ impl Socket {
 
     /// Starts TLS.
     fn start_tls(&mut self) -> std::io::Result<()> {
-        let context = self.listener.context().ok_or(std::io::ErrorKind::NotFound)?;
+        let context = self
+            .listener
+            .context()
+            .ok_or(std::io::ErrorKind::NotFound)?;
         match self.attempt.as_ref().map(|attempt| &attempt.outgoing) {
-            Some(ends) => self.io.connect_tls(&context, &ends.from, &jid::dns_name(ends.to.as_str())),
+            Some(ends) => {
+                self.io
+                    .connect_tls(&context, &ends.from, &jid::dns_name(ends.to.as_str()))
+            }
             None => self.io.accept_tls(&context, self.stream.domain()),
         }
     }
@@ -237,9 +246,17 @@ impl Socket {
 
     /// Passes the TLS details to the stream, if the connection uses TLS.
     fn on_tls_established(&mut self, ctx: &mut Context<Self>) {
-        let Some(mut facts) = self.io.ssl().map(tls_info::of) else { return };
-        if let Some(attempt) = self.attempt.as_ref().filter(|_| self.is_pinned() == Some(true)) {
-            facts.server_names.push(jid::dns_name(attempt.outgoing.to.as_str()).into_owned());
+        let Some(mut facts) = self.io.ssl().map(tls_info::of) else {
+            return;
+        };
+        if let Some(attempt) = self
+            .attempt
+            .as_ref()
+            .filter(|_| self.is_pinned() == Some(true))
+        {
+            facts
+                .server_names
+                .push(jid::dns_name(attempt.outgoing.to.as_str()).into_owned());
         }
         if self.listener.tls == ListenerTls::StartTls {
             self.feed(Input::Encrypted(facts), ctx);
@@ -254,7 +271,11 @@ impl Socket {
     /// Runs when the network, a message or a timer wakes the actor. Messages are handled first, so all their output leaves in
     /// one write.
     fn poll_io(&mut self, ctx: &mut Context<Self>, cx: &mut std::task::Context<'_>) -> Poll<()> {
-        if self.waker.as_ref().is_none_or(|waker| !waker.will_wake(cx.waker())) {
+        if self
+            .waker
+            .as_ref()
+            .is_none_or(|waker| !waker.will_wake(cx.waker()))
+        {
             self.waker = Some(cx.waker().clone());
         }
         let time_before = self.admission.login.is_some().then(clock::now);
@@ -265,7 +286,11 @@ impl Socket {
         if let Some(before) = time_before {
             self.with_turn(|turn| turn.count_step(clock::now().saturating_sub(before)));
         }
-        if self.state == State::Closed { Poll::Ready(()) } else { Poll::Pending }
+        if self.state == State::Closed {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     }
 
     /// Moves bytes both ways until nothing more can be done now.
@@ -286,7 +311,9 @@ impl Socket {
                     let _ = self.io.poll_shutdown(cx);
                     return self.close_now(ctx);
                 }
-                Poll::Ready(Ok(())) if self.backlog.is_some() && self.write_waiting(ctx) => continue,
+                Poll::Ready(Ok(())) if self.backlog.is_some() && self.write_waiting(ctx) => {
+                    continue;
+                }
                 Poll::Ready(Ok(())) if self.state != State::AwaitingSafe => self.on_flushed(),
                 Poll::Ready(Ok(())) | Poll::Pending => {}
                 Poll::Ready(Err(_)) if self.reads_after_write_error() => {}
@@ -301,7 +328,11 @@ impl Socket {
     }
 
     /// Continues the TLS handshake. Returns whether it has succeeded.
-    fn continue_handshake(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
+    fn continue_handshake(
+        &mut self,
+        cx: &mut std::task::Context<'_>,
+        ctx: &mut Context<Self>,
+    ) -> bool {
         if !self.has_turn(LoginTurn::covers_handshake, cx, ctx) {
             return false;
         }
@@ -388,8 +419,15 @@ impl Socket {
         self.admission.login = None;
         self.suspend_attempt();
         if let (true, Some(account)) = (std::mem::take(&mut self.attached), self.stream.account()) {
-            let resumable = if self.stream.is_client() { resumable } else { !self.stream.is_settled() };
-            let gone = SessionInput::Closed { socket: self.id, resumable };
+            let resumable = if self.stream.is_client() {
+                resumable
+            } else {
+                !self.stream.is_settled()
+            };
+            let gone = SessionInput::Closed {
+                socket: self.id,
+                resumable,
+            };
             let completion = self.context.sockets.retain_copy(&self.context, self.id);
             self.call_entity(account, gone, DeliveryContext::new(completion, None));
         }

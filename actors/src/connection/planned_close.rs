@@ -23,7 +23,11 @@ impl Socket {
             let is_server = self.listener.profile == Profile::Server;
             self.close_after_login(
                 why,
-                if is_server { SERVER_LOGIN_SECONDS_MAX } else { LOGIN_SECONDS_MAX },
+                if is_server {
+                    SERVER_LOGIN_SECONDS_MAX
+                } else {
+                    LOGIN_SECONDS_MAX
+                },
                 ctx,
             );
         }
@@ -37,7 +41,10 @@ impl Socket {
             });
             return;
         }
-        if !matches!(self.state, State::Open | State::Handshake | State::Upgrading) {
+        if !matches!(
+            self.state,
+            State::Open | State::Handshake | State::Upgrading
+        ) {
             // The connection ends by itself.
             return;
         }

@@ -24,13 +24,19 @@ const SLOW_NODE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Whether this node has withdrawn for slowness, and has handed its slots over.
 fn is_slow_without_slots(context: &NodeContext) -> bool {
-    let cause = context.cluster().and_then(|cluster| cluster.withdrawn_for());
+    let cause = context
+        .cluster()
+        .and_then(|cluster| cluster.withdrawn_for());
     cause == Some(Fitness::Slow) && !context.handovers.has_moves()
 }
 
 impl Socket {
     /// Parses the rest of the last read, or reads once. Returns whether more input may follow at once.
-    pub(super) fn take_input(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
+    pub(super) fn take_input(
+        &mut self,
+        cx: &mut std::task::Context<'_>,
+        ctx: &mut Context<Self>,
+    ) -> bool {
         if !self.stream.has_unparsed() {
             return self.may_take_input(cx, ctx)
                 && if self.login.is_some() {
@@ -52,7 +58,12 @@ impl Socket {
     fn parse(&mut self, bytes: &[u8], ctx: &mut Context<Self>) {
         let acked = self.stream.last_acked();
         self.feed(Input::Bytes(bytes), ctx);
-        if self.stream.last_acked().zip(acked).is_some_and(|(now, before)| is_ahead(now, before)) {
+        if self
+            .stream
+            .last_acked()
+            .zip(acked)
+            .is_some_and(|(now, before)| is_ahead(now, before))
+        {
             self.gate.note_ack();
         }
     }
@@ -77,19 +88,32 @@ impl Socket {
             needs_read_credit: !has_unparsed && self.sid.is_some() && self.io.is_readable(cx),
         };
         if status.needs_read_credit && self.stream.last_acked() != self.stream.last_written() {
-            self.gate.admit_acks(|| self.io.unread_bytes().is_some_and(|bytes| bytes <= ACKS_BYTES_MAX));
+            self.gate.admit_acks(|| {
+                self.io
+                    .unread_bytes()
+                    .is_some_and(|bytes| bytes <= ACKS_BYTES_MAX)
+            });
         }
-        let wait = self.gate.check(status, &self.context.overload.pacer, |admitted| {
-            let deadline =
-                clock::now() + SLOW_NODE_WAIT_MAX * if is_slow_without_slots(&self.context) { 1 } else { 2 };
-            ctx.spawn(fut::wrap_future::<_, Self>(admitted).map(move |(), socket, ctx| {
-                socket.gate.admit();
-                socket.wake();
-                if clock::now() >= deadline {
-                    socket.leave_slow_node(ctx);
-                }
-            }));
-        });
+        let wait = self
+            .gate
+            .check(status, &self.context.overload.pacer, |admitted| {
+                let deadline = clock::now()
+                    + SLOW_NODE_WAIT_MAX
+                        * if is_slow_without_slots(&self.context) {
+                            1
+                        } else {
+                            2
+                        };
+                ctx.spawn(
+                    fut::wrap_future::<_, Self>(admitted).map(move |(), socket, ctx| {
+                        socket.gate.admit();
+                        socket.wake();
+                        if clock::now() >= deadline {
+                            socket.leave_slow_node(ctx);
+                        }
+                    }),
+                );
+            });
         wait.is_none()
     }
 
@@ -102,26 +126,46 @@ impl Socket {
     /// Only a managed client knows which stanzas it must send again.
     fn leave_slow_node(&mut self, ctx: &mut Context<Self>) {
         let is_slow = is_slow_without_slots(&self.context);
-        if is_slow && self.state == State::Open && self.stream.is_client() && self.stream.is_managed() {
+        if is_slow
+            && self.state == State::Open
+            && self.stream.is_client()
+            && self.stream.is_managed()
+        {
             let why = "this node is too slow; please connect again";
-            self.end(StreamError::with_text(StreamCondition::SystemShutdown, why), ctx);
+            self.end(
+                StreamError::with_text(StreamCondition::SystemShutdown, why),
+                ctx,
+            );
         }
     }
 
     /// As [`Self::read`], within the bytes that the last turn covers, and within the limits for failed logins.
-    fn read_before_session(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
+    fn read_before_session(
+        &mut self,
+        cx: &mut std::task::Context<'_>,
+        ctx: &mut Context<Self>,
+    ) -> bool {
         if !self.has_turn(LoginTurn::covers_read, cx, ctx) || !self.may_read_response(ctx) {
             return false;
         }
 
-        let bytes_max = self.admission.login.as_ref().map_or(READ_BYTES, |turn| turn.bytes_left());
+        let bytes_max = self
+            .admission
+            .login
+            .as_ref()
+            .map_or(READ_BYTES, |turn| turn.bytes_left());
         let has_more = self.read(bytes_max, cx, ctx);
         self.suspend_attempt();
         has_more
     }
 
     /// Reads once. Returns whether more input may follow at once.
-    fn read(&mut self, bytes_max: usize, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
+    fn read(
+        &mut self,
+        bytes_max: usize,
+        cx: &mut std::task::Context<'_>,
+        ctx: &mut Context<Self>,
+    ) -> bool {
         if let Io::Relay(_) = self.io {
             return self.read_relayed(cx, ctx);
         }
@@ -152,7 +196,9 @@ impl Socket {
         ack_coalescing::note_read();
         self.with_turn(|turn| turn.count_input(bytes.len()));
         let wait = match self.listener.profile == Profile::Client && !self.stream.is_relayed() {
-            true => self.read_rate.read(bytes.len(), self.sid.is_some(), clock::now()),
+            true => self
+                .read_rate
+                .read(bytes.len(), self.sid.is_some(), clock::now()),
             false => Duration::ZERO,
         };
         self.parse(bytes, ctx);
@@ -176,13 +222,20 @@ impl Socket {
         if bytes <= CLIENT_BYTES || !self.stream.is_client() || self.stream.is_closed() {
             return;
         }
-        let Some(account) = self.stream.account() else { return };
-        let Some(mut share) = share.or_else(|| MemoryShare::new(&self.context, account)) else { return };
+        let Some(account) = self.stream.account() else {
+            return;
+        };
+        let Some(mut share) = share.or_else(|| MemoryShare::new(&self.context, account)) else {
+            return;
+        };
         if share.update(bytes - CLIENT_BYTES, &self.context, account) {
             self.memory = Some(share);
         } else {
             let why = "this domain has no memory left for a large stanza (quota.memory_bytes_max)";
-            self.end(StreamError::with_text(StreamCondition::ResourceConstraint, why), ctx);
+            self.end(
+                StreamError::with_text(StreamCondition::ResourceConstraint, why),
+                ctx,
+            );
         }
     }
 

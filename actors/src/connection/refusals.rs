@@ -10,7 +10,10 @@ use super::Socket;
 
 /// The lines at info level that the clients of a node can cause. Components and servers together have the same number.
 /// Further lines have the debug level, because a peer could fill the disk with them.
-const LINE_RATE: Rate = Rate { tokens: 600, period: Duration::from_secs(600) };
+const LINE_RATE: Rate = Rate {
+    tokens: 600,
+    period: Duration::from_secs(600),
+};
 /// A line shows this number of characters of each address.
 const ADDRESS_CHARS_MAX: usize = 200;
 
@@ -28,10 +31,18 @@ impl Socket {
 
     /// Logs a refused stanza. `invalid` is the text of `from` or `to` that is not an address.
     pub(super) fn log_refusal(&self, stanza: &Stanza, invalid: Option<&str>, reason: &str) {
-        let (from, to) = (self.logged_address(stanza.from.as_ref()), self.logged_address(stanza.to.as_ref()));
-        let (jid, invalid) = (self.redacted_jid(), invalid.filter(|_| self.context.log_jids).map(printable));
+        let (from, to) = (
+            self.logged_address(stanza.from.as_ref()),
+            self.logged_address(stanza.to.as_ref()),
+        );
+        let (jid, invalid) = (
+            self.redacted_jid(),
+            invalid.filter(|_| self.context.log_jids).map(printable),
+        );
         let lines = &self.context.overload.refusal_lines[usize::from(self.stream.is_client())];
-        let is_within_rate = lines.lock().take(1, &LINE_RATE, self.context.now().since_origin());
+        let is_within_rate = lines
+            .lock()
+            .take(1, &LINE_RATE, self.context.now().since_origin());
         if is_within_rate {
             tracing::info!(peer = %self.peer(), jid, from, to, invalid, reason, "a stanza was refused");
         } else {
@@ -48,6 +59,12 @@ impl Socket {
 fn printable(text: &str) -> String {
     text.chars()
         .take(ADDRESS_CHARS_MAX)
-        .map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c })
+        .map(|c| {
+            if c.is_control() {
+                char::REPLACEMENT_CHARACTER
+            } else {
+                c
+            }
+        })
         .collect()
 }

@@ -100,7 +100,9 @@ struct CopyGuard(Weak<NodeContext>, u64);
 
 impl Drop for CopyGuard {
     fn drop(&mut self) {
-        let Some(context) = self.0.upgrade() else { return };
+        let Some(context) = self.0.upgrade() else {
+            return;
+        };
         let registry = SocketRegistry::of(&context);
         registry.with_copy(self.1, |kept| kept.open_reports -= 1);
         registry.drop_unused_copy(self.1);
@@ -140,7 +142,9 @@ impl SocketRegistry {
 
     /// The connections of a node.
     pub fn of(context: &NodeContext) -> &Self {
-        (&*context.sockets as &dyn Any).downcast_ref().expect("each node is built with a registry of sockets")
+        (&*context.sockets as &dyn Any)
+            .downcast_ref()
+            .expect("each node is built with a registry of sockets")
     }
 
     pub(crate) fn set_limits(&self, limits: &Limits) {
@@ -161,8 +165,10 @@ impl SocketRegistry {
             schedule.next += every;
             schedule.bucket = (schedule.bucket + 1) % BUCKETS;
             for shard in &self.shards {
-                for (_, OpenSocket { mailbox, .. }) in
-                    shard.sockets().iter().filter(|(number, _)| *number % BUCKETS == schedule.bucket)
+                for (_, OpenSocket { mailbox, .. }) in shard
+                    .sockets()
+                    .iter()
+                    .filter(|(number, _)| *number % BUCKETS == schedule.bucket)
                 {
                     drop(mailbox.send(SocketCall::CheckIdle, usize::MAX));
                 }
@@ -176,10 +182,21 @@ impl SocketRegistry {
         let number = registry.last.fetch_add(1, Ordering::Relaxed) + 1;
         let shard = registry.shard(number);
         let mut sockets = shard.sockets();
-        let id = SocketId { node: context.membership.me(), number };
+        let id = SocketId {
+            node: context.membership.me(),
+            number,
+        };
         let context = context.clone();
-        let mailbox = Mailbox::start(&shard.executor, move |_| Socket::new(context, id, connection));
-        sockets.insert(number, OpenSocket { mailbox, slot: None });
+        let mailbox = Mailbox::start(&shard.executor, move |_| {
+            Socket::new(context, id, connection)
+        });
+        sockets.insert(
+            number,
+            OpenSocket {
+                mailbox,
+                slot: None,
+            },
+        );
         registry.count.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -192,7 +209,11 @@ impl SocketRegistry {
     }
 
     /// Edits the copy of a connection. `None`: the connection has ended, and its session needs no copy.
-    pub(super) fn with_copy<R>(&self, number: u64, edit: impl FnOnce(&mut KeptCopy) -> R) -> Option<R> {
+    pub(super) fn with_copy<R>(
+        &self,
+        number: u64,
+        edit: impl FnOnce(&mut KeptCopy) -> R,
+    ) -> Option<R> {
         let shard = self.shard(number);
         let mut copies = shard.copies.lock();
         let exists = copies.contains_key(&number) || shard.sockets().contains_key(&number);
@@ -202,7 +223,9 @@ impl SocketRegistry {
     fn drop_unused_copy(&self, number: u64) {
         let shard = self.shard(number);
         let mut copies = shard.copies.lock();
-        if copies.get(&number).is_some_and(|kept| kept.open_reports == 0)
+        if copies
+            .get(&number)
+            .is_some_and(|kept| kept.open_reports == 0)
             && !shard.sockets().contains_key(&number)
         {
             copies.remove(&number);
@@ -216,11 +239,18 @@ impl SocketRegistry {
 
     /// From now on, the connection with this number is told of the failovers of that slot.
     pub(super) fn set_slot(&self, number: u64, slot: Slot) {
-        self.shard(number).sockets().entry(number).and_modify(|socket| socket.slot = Some(slot));
+        self.shard(number)
+            .sockets()
+            .entry(number)
+            .and_modify(|socket| socket.slot = Some(slot));
     }
 
     /// Sends a message to the connections for whose slot the function returns one, unless `waiting_max` messages wait.
-    pub(super) fn broadcast(&self, waiting_max: usize, call: impl Fn(Option<Slot>) -> Option<SocketCall>) {
+    pub(super) fn broadcast(
+        &self,
+        waiting_max: usize,
+        call: impl Fn(Option<Slot>) -> Option<SocketCall>,
+    ) {
         for shard in &self.shards {
             for OpenSocket { mailbox, slot } in shard.sockets().values() {
                 if let Some(call) = call(*slot) {
@@ -269,14 +299,21 @@ impl SocketRegistry {
 
 impl Sockets for SocketRegistry {
     fn send(&self, context: &Arc<NodeContext>, socket: SocketId, message: ToSocket) {
-        let sent = match self.shard(socket.number).sockets().get(&socket.number).map(|it| &it.mailbox) {
+        let sent = match self
+            .shard(socket.number)
+            .sockets()
+            .get(&socket.number)
+            .map(|it| &it.mailbox)
+        {
             // A client must not miss a stanza without notice. The mailbox has room for one more message, which ends the stream.
-            Some(mailbox) => mailbox.send(SocketCall::Owner(message), MAILBOX_MAX).inspect_err(|_| {
-                drop(
-                    mailbox
-                        .send(SocketCall::End(StreamCondition::ResourceConstraint.into()), MAILBOX_MAX + 1),
-                );
-            }),
+            Some(mailbox) => mailbox
+                .send(SocketCall::Owner(message), MAILBOX_MAX)
+                .inspect_err(|_| {
+                    drop(mailbox.send(
+                        SocketCall::End(StreamCondition::ResourceConstraint.into()),
+                        MAILBOX_MAX + 1,
+                    ));
+                }),
             None => Err(SocketCall::Owner(message)),
         };
         if let Err(SocketCall::Owner(message)) = sent {
@@ -304,18 +341,28 @@ impl Sockets for SocketRegistry {
     }
 
     fn seal_copy(&self, socket: SocketId, dead_owner: Incarnation) -> SocketCopy {
-        self.with_copy(socket.number, |kept| kept.seal(dead_owner)).unwrap_or_default()
+        self.with_copy(socket.number, |kept| kept.seal(dead_owner))
+            .unwrap_or_default()
     }
 
     fn is_sealed(&self, socket: SocketId, owner: Incarnation) -> bool {
-        self.shard(socket.number).copies.lock().get(&socket.number).is_some_and(|kept| kept.is_sealed(owner))
+        self.shard(socket.number)
+            .copies
+            .lock()
+            .get(&socket.number)
+            .is_some_and(|kept| kept.is_sealed(owner))
     }
 
     fn retain_copy(&self, context: &Arc<NodeContext>, socket: SocketId) -> Completion {
         if context.membership.is_alone() || socket.node != context.membership.me() {
             return Completion::default();
         }
-        self.shard(socket.number).copies.lock().entry(socket.number).or_default().open_reports += 1;
+        self.shard(socket.number)
+            .copies
+            .lock()
+            .entry(socket.number)
+            .or_default()
+            .open_reports += 1;
         let guard = CopyGuard(Arc::downgrade(context), socket.number);
         Completion::new(move || drop(guard))
     }

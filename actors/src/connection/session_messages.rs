@@ -21,7 +21,13 @@ impl Socket {
         self.sid.map(|sid| SessionId(sid.get()))
     }
 
-    fn open_session(&mut self, sid: SessionId, jid: &FullJid, how: &'static str, ctx: &mut Context<Self>) {
+    fn open_session(
+        &mut self,
+        sid: SessionId,
+        jid: &FullJid,
+        how: &'static str,
+        ctx: &mut Context<Self>,
+    ) {
         self.sid = NonZeroU64::new(sid.0);
         self.keep_verifier(sid);
         self.admission.release_permit();
@@ -46,20 +52,29 @@ impl Socket {
 
     /// Writes a numbered stanza, and asks for acknowledgements now and then.
     fn write_counted(&mut self, number: u32, stanza: &Stanza, ctx: &mut Context<Self>) {
-        match self.stream.write_counted(number, stanza, self.unsent.buffer()) {
+        match self
+            .stream
+            .write_counted(number, stanza, self.unsent.buffer())
+        {
             WriteOutcome::Written => {
                 self.is_resend_requested = false;
-                self.peer_metrics.iter().for_each(|measured| measured.sent());
+                self.peer_metrics
+                    .iter()
+                    .for_each(|measured| measured.sent());
             }
             WriteOutcome::Refused(error) => {
                 self.is_resend_requested = false;
                 crate::runtime::metrics::muster_stanzas_over_limit_total("out").increment(1);
                 tracing::debug!(peer = %self.peer(), trace = stanza.trace.0, "a stanza over a limit of the peer was not sent");
-                error.into_iter().for_each(|error| self.send_event(SessionEvent::Client(error)));
+                error
+                    .into_iter()
+                    .for_each(|error| self.send_event(SessionEvent::Client(error)));
             }
             WriteOutcome::Duplicate => return,
             // The missing stanzas arrive first, and then this message again.
-            WriteOutcome::OutOfOrder if std::mem::replace(&mut self.is_resend_requested, true) => return,
+            WriteOutcome::OutOfOrder if std::mem::replace(&mut self.is_resend_requested, true) => {
+                return;
+            }
             WriteOutcome::OutOfOrder => return self.reattach(),
         }
         self.request_ack_for(stanza, ctx);
@@ -163,18 +178,26 @@ impl Socket {
 
     /// Pauses the reads. If the account still exceeds its rate limit afterwards, the session asks for another pause.
     fn slow_down(&mut self, millis: u32, ctx: &mut Context<Self>) {
-        self.pause(WaitReason::AccountRateLimit, Duration::from_millis(millis.into()), ctx);
+        self.pause(
+            WaitReason::AccountRateLimit,
+            Duration::from_millis(millis.into()),
+            ctx,
+        );
     }
 
     /// The session continues on this connection.
     fn resumed(&mut self, how: Resumption, ctx: &mut Context<Self>) {
-        self.attempt.take().into_iter().for_each(|mut attempt| attempt.dismiss());
+        self.attempt
+            .take()
+            .into_iter()
+            .for_each(|mut attempt| attempt.dismiss());
         if self.stream.is_client() {
             crate::runtime::metrics::muster_resumptions_total().increment(1);
             self.open_session(how.sid, &how.jid, "resumed", ctx);
         } else {
             if self.listener.profile == Profile::Server {
-                self.peer_metrics = Some(Box::new(ConnectionMetrics::new(how.jid.domain().as_str())));
+                self.peer_metrics =
+                    Some(Box::new(ConnectionMetrics::new(how.jid.domain().as_str())));
             }
             // Many users share this connection.
             self.open_session(how.sid, &how.jid, "serves a remote domain", ctx);
@@ -187,7 +210,9 @@ impl Socket {
     fn refused(&mut self, error: StanzaError, ctx: &mut Context<Self>) {
         if error.condition == Condition::Conflict {
             // The remote domain has another connection, for example one that its former owner has made.
-            self.attempt.iter_mut().for_each(|attempt| attempt.dismiss());
+            self.attempt
+                .iter_mut()
+                .for_each(|attempt| attempt.dismiss());
         }
         self.record_no_session(error.text.as_deref().unwrap_or(error.condition.name()));
         self.clear_session();

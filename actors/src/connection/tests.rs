@@ -57,7 +57,8 @@ async fn newcomer(context: &Arc<NodeContext>) -> TcpStream {
 fn words() -> String {
     let header = "<stream:stream to='capulet.lit' version='1.0' xmlns='jabber:client' \
                   xmlns:stream='http://etherx.jabber.org/streams'>";
-    let auth = "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>AHJvbWVvAHIwbTMw</auth>";
+    let auth =
+        "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>AHJvbWVvAHIwbTMw</auth>";
     let bind = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>orchard</resource></bind>";
     format!("{header}{auth}{header}<iq type='set' id='b'>{bind}</iq>")
 }
@@ -73,7 +74,9 @@ async fn hurried(context: &Arc<NodeContext>) {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, gone).await.expect("its connection is given up");
+    timeout(PATIENCE, gone)
+        .await
+        .expect("its connection is given up");
 }
 
 /// A client that has a session.
@@ -88,10 +91,15 @@ pub(crate) async fn hears(client: &mut TcpStream, what: &str) -> String {
     let mut all = Vec::new();
     let read = async {
         while !String::from_utf8_lossy(&all).contains(what) {
-            assert!(client.read_buf(&mut all).await.unwrap() > 0, "the connection stands");
+            assert!(
+                client.read_buf(&mut all).await.unwrap() > 0,
+                "the connection stands"
+            );
         }
     };
-    timeout(PATIENCE, read).await.unwrap_or_else(|_| panic!("{what} comes"));
+    timeout(PATIENCE, read)
+        .await
+        .unwrap_or_else(|_| panic!("{what} comes"));
     String::from_utf8(all).unwrap()
 }
 
@@ -111,29 +119,49 @@ fn silent_clients_are_pinged_and_then_disconnected() {
         for _ in 0..3 {
             look(&context).await;
         }
-        assert!(hears(&mut client, "</stream:stream>").await.contains("<connection-timeout"));
+        assert!(
+            hears(&mut client, "</stream:stream>")
+                .await
+                .contains("<connection-timeout")
+        );
     });
 }
 
 #[actix::test]
 async fn a_burst_arrives_in_order_and_does_not_hold_up_another_client() {
-    let context = context(Limits { stanza_bytes_max: 10_000, ..Limits::default() }).await;
+    let context = context(Limits {
+        stanza_bytes_max: 10_000,
+        ..Limits::default()
+    })
+    .await;
     let mut receiver = client(&context).await;
     let (mut flooder, mut other) = (stranger(&context), stranger(&context));
     for (client, resource) in [(&mut flooder, "flooder"), (&mut other, "other")] {
-        client.write_all(words().replace("orchard", resource).as_bytes()).await.unwrap();
+        client
+            .write_all(words().replace("orchard", resource).as_bytes())
+            .await
+            .unwrap();
         hears(client, "<jid>").await;
     }
     let message = |number| format!("<message to='romeo@capulet.lit/orchard' id='m{number}'/>");
-    flooder.write_all((1..=300).map(message).collect::<String>().as_bytes()).await.unwrap();
+    flooder
+        .write_all((1..=300).map(message).collect::<String>().as_bytes())
+        .await
+        .unwrap();
     other.write_all(message(0).as_bytes()).await.unwrap();
     let mut numbers = numbers_until(&mut receiver, 300).await;
-    let position = numbers.iter().position(|number| *number == 0).expect("the single message comes first");
+    let position = numbers
+        .iter()
+        .position(|number| *number == 0)
+        .expect("the single message comes first");
     numbers.remove(position);
     assert_eq!(numbers, (1..=300).collect::<Vec<_>>());
 
     // The sender leaves while most of a burst is not parsed.
-    flooder.write_all((1..=300).map(message).collect::<String>().as_bytes()).await.unwrap();
+    flooder
+        .write_all((1..=300).map(message).collect::<String>().as_bytes())
+        .await
+        .unwrap();
     drop(flooder);
     hears(&mut receiver, "id='m300'").await;
 }
@@ -141,20 +169,34 @@ async fn a_burst_arrives_in_order_and_does_not_hold_up_another_client() {
 /// A client of a node that has a peer, so that its socket keeps unconfirmed events. The peer is down.
 async fn client_in_cluster(is_managed: bool) -> (Arc<NodeContext>, TcpStream) {
     let context = context(Limits::default()).await;
-    context.membership.set_table(testing::table(2, &[("alone", 7, Up), ("dead", 8, Down)]).into());
+    context
+        .membership
+        .set_table(testing::table(2, &[("alone", 7, Up), ("dead", 8, Down)]).into());
     let mut client = client(&context).await;
     if is_managed {
-        client.write_all(b"<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+        client
+            .write_all(b"<enable xmlns='urn:xmpp:sm:3'/>")
+            .await
+            .unwrap();
         hears(&mut client, "<enabled").await;
     }
     (context, client)
 }
 
 /// Sends messages to the client itself, and lets the node handle them.
-async fn send_numbers(context: &NodeContext, client: &mut TcpStream, numbers: Range<usize>, suffix: &str) {
-    let message = |number| format!("<message to='romeo@capulet.lit/orchard' id='m{number}'/>{suffix}");
+async fn send_numbers(
+    context: &NodeContext,
+    client: &mut TcpStream,
+    numbers: Range<usize>,
+    suffix: &str,
+) {
+    let message =
+        |number| format!("<message to='romeo@capulet.lit/orchard' id='m{number}'/>{suffix}");
     client.set_nodelay(true).unwrap();
-    client.write_all(numbers.map(message).collect::<String>().as_bytes()).await.unwrap();
+    client
+        .write_all(numbers.map(message).collect::<String>().as_bytes())
+        .await
+        .unwrap();
     for _ in 0..100 {
         tokio::task::yield_now().await;
         context.executors[0].barrier().await;
@@ -164,13 +206,20 @@ async fn send_numbers(context: &NodeContext, client: &mut TcpStream, numbers: Ra
 /// The numbers of the messages that arrive up to `last`.
 async fn numbers_until(client: &mut TcpStream, last: usize) -> Vec<usize> {
     let number = |rest: &str| rest.split('\'').next().unwrap().parse().unwrap();
-    hears(client, &format!("id='m{last}'")).await.split("id='m").skip(1).map(number).collect()
+    hears(client, &format!("id='m{last}'"))
+        .await
+        .split("id='m")
+        .skip(1)
+        .map(number)
+        .collect()
 }
 
 /// The first two messages go to a node that is dead.
 async fn lose_two_messages(context: &NodeContext, client: &mut TcpStream) {
     let table = context.membership.table();
-    context.membership.set_table(testing::table(2, &[("alone", 7, Joining), ("dead", 8, Up)]).into());
+    context
+        .membership
+        .set_table(testing::table(2, &[("alone", 7, Joining), ("dead", 8, Up)]).into());
     send_numbers(context, client, 0..2, "").await;
     context.membership.set_table(table);
 }
@@ -179,7 +228,9 @@ async fn lose_two_messages(context: &NodeContext, client: &mut TcpStream) {
 async fn a_new_stanza_does_not_overtake_those_that_a_dead_owner_has_lost() {
     let (context, mut client) = client_in_cluster(false).await;
     lose_two_messages(&context, &mut client).await;
-    context.sockets.begin_failover(vec![true; Slot::COUNT.into()]);
+    context
+        .sockets
+        .begin_failover(vec![true; Slot::COUNT.into()]);
     send_numbers(&context, &mut client, 2..20, "").await;
     context.sockets.finish_failover();
     assert_eq!(numbers_until(&mut client, 19).await, Vec::from_iter(0..20));
@@ -190,9 +241,14 @@ async fn a_failover_wakes_only_the_sockets_of_its_slots() {
     let (context, _client) = client_in_cluster(false).await;
     let romeo = Slot::of(b"romeo@capulet.lit");
     for is_lost in [false, true] {
-        context.sockets.begin_failover(Slot::all().map(|slot| (slot == romeo) == is_lost).collect());
+        context
+            .sockets
+            .begin_failover(Slot::all().map(|slot| (slot == romeo) == is_lost).collect());
         context.sockets.finish_failover();
-        assert_eq!(context.sockets.failovers_handled().now_or_never().is_none(), is_lost);
+        assert_eq!(
+            context.sockets.failovers_handled().now_or_never().is_none(),
+            is_lost
+        );
     }
 }
 
@@ -200,10 +256,15 @@ async fn a_failover_wakes_only_the_sockets_of_its_slots() {
 async fn a_stream_that_fails_during_a_failover_loses_no_message() {
     let (context, mut receiver) = client_in_cluster(false).await;
     let mut sender = stranger(&context);
-    sender.write_all(words().replace("orchard", "wall").as_bytes()).await.unwrap();
+    sender
+        .write_all(words().replace("orchard", "wall").as_bytes())
+        .await
+        .unwrap();
     hears(&mut sender, "<jid>").await;
     lose_two_messages(&context, &mut sender).await;
-    context.sockets.begin_failover(vec![true; Slot::COUNT.into()]);
+    context
+        .sockets
+        .begin_failover(vec![true; Slot::COUNT.into()]);
     send_numbers(&context, &mut sender, 2..3, "</malformed>").await;
     assert_eq!(numbers_until(&mut receiver, 2).await, [0, 1, 2]);
 }
@@ -212,17 +273,28 @@ async fn a_stream_that_fails_during_a_failover_loses_no_message() {
 async fn events_after_a_gap_do_not_confirm_the_missing_stanzas() {
     let (context, mut client) = client_in_cluster(true).await;
     lose_two_messages(&context, &mut client).await;
-    send_numbers(&context, &mut client, 2..20, &"<r xmlns='urn:xmpp:sm:3'/>".repeat(3)).await;
+    send_numbers(
+        &context,
+        &mut client,
+        2..20,
+        &"<r xmlns='urn:xmpp:sm:3'/>".repeat(3),
+    )
+    .await;
     assert_eq!(numbers_until(&mut client, 19).await, Vec::from_iter(0..20));
 }
 
 #[actix::test]
 async fn a_client_that_authenticated_before_its_credentials_changed_gets_no_session() {
     let keys = |password| Credentials::derive(password, [1; 32], 16).unwrap();
-    let disabled = Credentials { disabled: true, ..keys("r0m30") };
-    for (stored, answer) in
-        [(keys("r0m30"), "<jid>"), (keys("new"), "<not-authorized"), (disabled, "<not-authorized")]
-    {
+    let disabled = Credentials {
+        disabled: true,
+        ..keys("r0m30")
+    };
+    for (stored, answer) in [
+        (keys("r0m30"), "<jid>"),
+        (keys("new"), "<not-authorized"),
+        (disabled, "<not-authorized"),
+    ] {
         let (context, words) = (context(Limits::default()).await, words());
         let (login, bind) = words.split_at(words.find("<iq").unwrap());
         let mut client = stranger(&context);
@@ -231,7 +303,11 @@ async fn a_client_that_authenticated_before_its_credentials_changed_gets_no_sess
         let romeo = jid::BareJid::new("romeo@capulet.lit").unwrap();
         let key = look_up(&romeo).key().clone();
         let write = muster_proto::store::Write::Put(key, serde_json::to_vec(&stored).unwrap());
-        context.storage.write(Batch::unfenced(vec![write])).await.unwrap();
+        context
+            .storage
+            .write(Batch::unfenced(vec![write]))
+            .await
+            .unwrap();
         context.providers.cache.evict(romeo.as_str());
         client.write_all(bind.as_bytes()).await.unwrap();
         hears(&mut client, answer).await;
@@ -242,15 +318,23 @@ async fn a_client_that_authenticated_before_its_credentials_changed_gets_no_sess
 async fn an_unknown_mechanism_gives_no_further_guess() {
     for named in ["romeo", "juliet"] {
         let (context, words) = (context(Limits::default()).await, words());
-        let (header, auth) = words[..words.rfind("<stream:").unwrap()].split_at(words.find("<auth").unwrap());
+        let (header, auth) =
+            words[..words.rfind("<stream:").unwrap()].split_at(words.find("<auth").unwrap());
         let listener = crate::ClientListener::new(crate::ListenerTls::None, true, None);
         let (_, client) = testing::connection_to(&context, listener);
         client.set_nonblocking(true).unwrap();
         let mut client = TcpStream::from_std(client).unwrap();
-        let (peer, romeo) = (client.local_addr().unwrap().ip(), "romeo@capulet.lit".parse().unwrap());
+        let (peer, romeo) = (
+            client.local_addr().unwrap().ip(),
+            "romeo@capulet.lit".parse().unwrap(),
+        );
         let secret = crate::Secret::Password(romeo);
         let use_up = || {
-            while let Ok(mut attempt) = context.overload.failed_logins.try_attempt(peer.into(), &secret) {
+            while let Ok(mut attempt) = context
+                .overload
+                .failed_logins
+                .try_attempt(peer.into(), &secret)
+            {
                 attempt.is_failure = true;
             }
         };
@@ -258,7 +342,10 @@ async fn an_unknown_mechanism_gives_no_further_guess() {
         client.write_all(header.as_bytes()).await.unwrap();
         hears(&mut client, "</stream:features>").await;
         use_up();
-        client.write_all(auth.replace("PLAIN", "NONE").as_bytes()).await.unwrap();
+        client
+            .write_all(auth.replace("PLAIN", "NONE").as_bytes())
+            .await
+            .unwrap();
         hears(&mut client, "<invalid-mechanism").await;
         if named == "romeo" {
             use_up();
@@ -274,12 +361,24 @@ async fn a_client_whose_token_is_revoked_during_its_login_gets_no_session() {
     let auth = "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='PLAIN'><user-agent id='phone'/>\
                 <initial-response>AHJvbWVvAHIwbTMw</initial-response>\
                 <request-token xmlns='urn:xmpp:fast:0' mechanism='HT-SHA-256-NONE'/></authenticate>";
-    let (header, bind) = (&words[..words.find("<auth").unwrap()], &words[words.find("<iq").unwrap()..]);
+    let (header, bind) = (
+        &words[..words.find("<auth").unwrap()],
+        &words[words.find("<iq").unwrap()..],
+    );
     let mut client = stranger(&context);
-    client.write_all(format!("{header}{auth}").as_bytes()).await.unwrap();
+    client
+        .write_all(format!("{header}{auth}").as_bytes())
+        .await
+        .unwrap();
     hears(&mut client, "<token").await;
     let tokens = muster_proto::sasl::tokens::TOKENS.key("romeo@capulet.lit");
-    context.storage.write(Batch::unfenced(vec![muster_proto::store::Write::Remove(tokens)])).await.unwrap();
+    context
+        .storage
+        .write(Batch::unfenced(vec![muster_proto::store::Write::Remove(
+            tokens,
+        )]))
+        .await
+        .unwrap();
     context.providers.cache.evict("romeo@capulet.lit");
     client.write_all(bind.as_bytes()).await.unwrap();
     hears(&mut client, "<not-authorized").await;
@@ -292,13 +391,19 @@ fn clients_are_not_silent_while_their_data_is_unread() {
             let context = context(Limits::default()).await;
             let mut client = client(&context).await;
             pacer::stop_reads();
-            client.write_all(b"<iq type='result' id='pong'/>").await.unwrap();
+            client
+                .write_all(b"<iq type='result' id='pong'/>")
+                .await
+                .unwrap();
             until_a_read_waits().await;
             for _ in 0..8 {
                 look(&context).await;
             }
             let unread = timeout(Duration::from_millis(50), client.read_u8()).await;
-            assert!(unread.is_err(), "it is neither asked nor sent away: {unread:?}");
+            assert!(
+                unread.is_err(),
+                "it is neither asked nor sent away: {unread:?}"
+            );
         })
     });
     on_a_thread_of_its_own.join().unwrap();
@@ -310,14 +415,19 @@ async fn client_in_overload() -> (Arc<NodeContext>, TcpStream) {
     send_numbers(&context, &mut client, 0..100, "").await;
     numbers_until(&mut client, 99).await;
     // The answer follows the last read of the burst.
-    client.write_all(b"<r xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+    client
+        .write_all(b"<r xmlns='urn:xmpp:sm:3'/>")
+        .await
+        .unwrap();
     hears(&mut client, "h='100'").await;
     pacer::stop_reads();
     (context, client)
 }
 
 fn acks(numbers: Range<usize>) -> String {
-    numbers.map(|h| format!("<a xmlns='urn:xmpp:sm:3' h='{h}'/>")).collect()
+    numbers
+        .map(|h| format!("<a xmlns='urn:xmpp:sm:3' h='{h}'/>"))
+        .collect()
 }
 
 async fn until_a_read_waits() {
@@ -326,14 +436,19 @@ async fn until_a_read_waits() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, waits).await.expect("the input waits for a turn");
+    timeout(PATIENCE, waits)
+        .await
+        .expect("the input waits for a turn");
 }
 
 #[actix::test]
 async fn an_overloaded_thread_reads_acknowledgements_at_once_while_they_advance() {
     let (_context, mut client) = client_in_overload().await;
     for h in [1, 2, 3, 3] {
-        client.write_all((acks(h..h + 1) + "<r xmlns='urn:xmpp:sm:3'/>").as_bytes()).await.unwrap();
+        client
+            .write_all((acks(h..h + 1) + "<r xmlns='urn:xmpp:sm:3'/>").as_bytes())
+            .await
+            .unwrap();
         hears(&mut client, "h='100'").await;
     }
     client.write_all(acks(4..5).as_bytes()).await.unwrap();
@@ -356,7 +471,10 @@ async fn a_waiting_connection_is_not_read_and_ends_when_its_client_leaves_or_its
     let context = context(Limits::default()).await;
     let queue = &context.overload.admission;
     crate::overload::admission::tests::close(queue);
-    let mut clients = vec![queued_client(&context, &words()).await, queued_client(&context, &words()).await];
+    let mut clients = vec![
+        queued_client(&context, &words()).await,
+        queued_client(&context, &words()).await,
+    ];
     for waiting in [2, 1] {
         clients.truncate(waiting);
         let is_seen = async {
@@ -370,23 +488,47 @@ async fn a_waiting_connection_is_not_read_and_ends_when_its_client_leaves_or_its
     tokio::time::pause();
     tokio::time::advance(crate::overload::admission::WAIT_MAX).await;
     tokio::time::resume();
-    assert!(hears(&mut clients[0], "</stream:stream>").await.contains("<resource-constraint"));
+    assert!(
+        hears(&mut clients[0], "</stream:stream>")
+            .await
+            .contains("<resource-constraint")
+    );
 }
 
 /// A client that has sent this input. Its connection passes the admission queue.
 async fn queued_client(context: &Arc<NodeContext>, input: &str) -> TcpStream {
-    limited_client(context, crate::Admission::unlimited([127, 0, 0, 1].into()), input).await
+    limited_client(
+        context,
+        crate::Admission::unlimited([127, 0, 0, 1].into()),
+        input,
+    )
+    .await
 }
 
 /// As [`queued_client`], for a connection that counts for the limits of its address.
-async fn limited_client(context: &Arc<NodeContext>, admission: crate::Admission, input: &str) -> TcpStream {
+async fn limited_client(
+    context: &Arc<NodeContext>,
+    admission: crate::Admission,
+    input: &str,
+) -> TcpStream {
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
+    let mut client = TcpStream::connect(port.local_addr().unwrap())
+        .await
+        .unwrap();
     client.write_all(input.as_bytes()).await.unwrap();
 
     let (tcp, _) = port.accept().unwrap();
-    let listener = Arc::new(super::ClientListener::new(super::ListenerTls::None, false, None));
-    let connection = super::Connection { transport: tcp.into(), listener, admission, attempt: None };
+    let listener = Arc::new(super::ClientListener::new(
+        super::ListenerTls::None,
+        false,
+        None,
+    ));
+    let connection = super::Connection {
+        transport: tcp.into(),
+        listener,
+        admission,
+        attempt: None,
+    };
     super::admission::admit(context, connection);
     client
 }
@@ -413,7 +555,10 @@ async fn a_new_session_waits_for_its_turn_and_a_client_that_leaves_gives_up_its_
     let queue = &context.overload.admission;
     close_sessions(queue);
 
-    let mut clients = vec![queued_client(&context, &words()).await, queued_client(&context, &words()).await];
+    let mut clients = vec![
+        queued_client(&context, &words()).await,
+        queued_client(&context, &words()).await,
+    ];
 
     for waiting in [2, 1] {
         clients.truncate(waiting);
@@ -436,20 +581,35 @@ async fn a_full_node_evicts_a_connection_without_a_session_before_and_after_its_
         if waits {
             crate::overload::admission::tests::close(&context.overload.admission);
         }
-        let admit = |host: u8, free| context.overload.rate_limits.admit([192, 0, host, 1].into(), free);
+        let admit = |host: u8, free| {
+            context
+                .overload
+                .rate_limits
+                .admit([192, 0, host, 1].into(), free)
+        };
         let older = [(); 7].map(|()| admit(1, 9).unwrap());
-        older
-            .iter()
-            .for_each(|admission| admission.evictable().unwrap().set_priority(crate::Priority::Protected));
+        older.iter().for_each(|admission| {
+            admission
+                .evictable()
+                .unwrap()
+                .set_priority(crate::Priority::Protected)
+        });
 
         let mut client = limited_client(&context, admit(1, 2).unwrap(), &header()).await;
         if !waits {
             hears(&mut client, "</stream:features>").await;
-            assert!(admit(1, 1).is_none(), "all connections of this address are logging in");
+            assert!(
+                admit(1, 1).is_none(),
+                "all connections of this address are logging in"
+            );
         }
 
         assert!(admit(2, 1).is_some());
-        assert!(hears(&mut client, "</stream:stream>").await.contains("too many logins"));
+        assert!(
+            hears(&mut client, "</stream:stream>")
+                .await
+                .contains("too many logins")
+        );
     }
 }
 
@@ -460,8 +620,17 @@ fn header() -> String {
 
 #[actix::test]
 async fn a_new_connection_replaces_a_silent_one_of_its_address_and_no_login() {
-    let context = context(Limits { connections_per_address_max: 2, ..Limits::default() }).await;
-    let admit = || context.overload.rate_limits.admit([192, 0, 2, 1].into(), usize::MAX);
+    let context = context(Limits {
+        connections_per_address_max: 2,
+        ..Limits::default()
+    })
+    .await;
+    let admit = || {
+        context
+            .overload
+            .rate_limits
+            .admit([192, 0, 2, 1].into(), usize::MAX)
+    };
     let mut oldest = limited_client(&context, admit().unwrap(), &header()).await;
     hears(&mut oldest, "</stream:features>").await;
     let mut silent = limited_client(&context, admit().unwrap(), "").await;
@@ -469,8 +638,19 @@ async fn a_new_connection_replaces_a_silent_one_of_its_address_and_no_login() {
     let mut newest = limited_client(&context, admit().unwrap(), &header()).await;
 
     hears(&mut newest, "</stream:features>").await;
-    assert!(hears(&mut silent, "</stream:stream>").await.contains("too many logins"));
-    assert_eq!(context.overload.address_limits.list(muster_cluster::clock::now()).len(), 1);
+    assert!(
+        hears(&mut silent, "</stream:stream>")
+            .await
+            .contains("too many logins")
+    );
+    assert_eq!(
+        context
+            .overload
+            .address_limits
+            .list(muster_cluster::clock::now())
+            .len(),
+        1
+    );
     assert!(admit().is_none(), "both connections are logging in");
 }
 
@@ -496,7 +676,10 @@ fn closed_connections_do_not_block_handshakes() {
         let context = context(Limits::default()).await;
         let mut client = client(&context).await;
         hurried(&context).await;
-        client.write_all(b"<iq type='get' id='here'><ping xmlns='urn:xmpp:ping'/></iq>").await.unwrap();
+        client
+            .write_all(b"<iq type='get' id='here'><ping xmlns='urn:xmpp:ping'/></iq>")
+            .await
+            .unwrap();
         let all = hears(&mut client, "id='here'").await;
         assert!(!all.contains("<conflict"), "{all}");
     });
@@ -507,8 +690,19 @@ fn an_owner_that_lacks_stanzas_lets_the_client_resume() {
     actix::System::new().block_on(async {
         let context = context(Limits::default()).await;
         let mut client = client(&context).await;
-        context.sockets.send(&context, SocketId { node: Incarnation(7), number: 1 }, ToSocket::Repeat(1));
-        assert!(hears(&mut client, "</stream:stream>").await.contains("<resource-constraint"));
+        context.sockets.send(
+            &context,
+            SocketId {
+                node: Incarnation(7),
+                number: 1,
+            },
+            ToSocket::Repeat(1),
+        );
+        assert!(
+            hears(&mut client, "</stream:stream>")
+                .await
+                .contains("<resource-constraint")
+        );
     });
 }
 
@@ -518,14 +712,26 @@ fn no_data_follows_the_end_of_a_stream() {
     actix::System::new().block_on(async {
         let context = context(Limits::default()).await;
         let mut client = client(&context).await;
-        let socket = SocketId { node: Incarnation(7), number: 1 };
+        let socket = SocketId {
+            node: Incarnation(7),
+            number: 1,
+        };
         SocketRegistry::of(&context).close_all(&StreamCondition::SystemShutdown.into(), usize::MAX);
-        for late in [ToSocket::Stanza(Stanza::message(MessageType::Chat)), ToSocket::Ack(1)] {
+        for late in [
+            ToSocket::Stanza(Stanza::message(MessageType::Chat)),
+            ToSocket::Ack(1),
+        ] {
             context.sockets.send(&context, socket, late);
         }
         let mut all = String::new();
-        timeout(PATIENCE, client.read_to_string(&mut all)).await.expect("it is closed").unwrap();
-        assert!(all.contains("<system-shutdown") && all.ends_with("</stream:stream>"), "{all}");
+        timeout(PATIENCE, client.read_to_string(&mut all))
+            .await
+            .expect("it is closed")
+            .unwrap();
+        assert!(
+            all.contains("<system-shutdown") && all.ends_with("</stream:stream>"),
+            "{all}"
+        );
     });
 }
 
@@ -535,15 +741,32 @@ fn a_slow_client_gets_everything_in_order() {
     actix::System::new().block_on(async {
         let context = context(Limits::default()).await;
         let mut client = client(&context).await;
-        let socket = SocketId { node: Incarnation(7), number: 1 };
+        let socket = SocketId {
+            node: Incarnation(7),
+            number: 1,
+        };
         for number in 0..100 {
             let mut stanza = Stanza::message(MessageType::Chat);
-            (stanza.id, stanza.lang) = (Some(format!("n{number}").into()), Some("x".repeat(100_000).into()));
-            context.sockets.send(&context, socket, ToSocket::Stanza(stanza));
+            (stanza.id, stanza.lang) = (
+                Some(format!("n{number}").into()),
+                Some("x".repeat(100_000).into()),
+            );
+            context
+                .sockets
+                .send(&context, socket, ToSocket::Stanza(stanza));
         }
         let all = hears(&mut client, "id='n99'").await;
-        let ids: Vec<_> = all.split(" id='n").skip(1).map(|rest| rest.split('\'').next().unwrap()).collect();
-        assert_eq!(ids, (0..100).map(|number| number.to_string()).collect::<Vec<_>>());
+        let ids: Vec<_> = all
+            .split(" id='n")
+            .skip(1)
+            .map(|rest| rest.split('\'').next().unwrap())
+            .collect();
+        assert_eq!(
+            ids,
+            (0..100)
+                .map(|number| number.to_string())
+                .collect::<Vec<_>>()
+        );
     });
 }
 
@@ -551,14 +774,23 @@ fn a_slow_client_gets_everything_in_order() {
 #[test]
 fn a_client_with_too_large_a_backlog_is_disconnected() {
     actix::System::new().block_on(async {
-        let context = context(Limits { unsent_bytes_max: 100_000, ..Limits::default() }).await;
+        let context = context(Limits {
+            unsent_bytes_max: 100_000,
+            ..Limits::default()
+        })
+        .await;
         let _client = client(&context).await;
-        let socket = SocketId { node: Incarnation(7), number: 1 };
+        let socket = SocketId {
+            node: Incarnation(7),
+            number: 1,
+        };
         let sent = async {
             while SocketRegistry::of(&context).count() > 0 {
                 let mut stanza = Stanza::message(MessageType::Chat);
                 stanza.lang = Some("x".repeat(100_000).into());
-                context.sockets.send(&context, socket, ToSocket::Stanza(stanza));
+                context
+                    .sockets
+                    .send(&context, socket, ToSocket::Stanza(stanza));
                 tokio::task::yield_now().await;
             }
         };
@@ -580,12 +812,16 @@ fn the_size_of_a_connection_and_a_session_is_limited() {
 async fn a_client_notices_that_its_node_was_killed() {
     for is_shut_down in [false, true] {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
         let mut io = Io::New(listener.accept().unwrap().0.into());
         io.open().unwrap();
         io.reset_unless_shut_down();
         if is_shut_down {
-            std::future::poll_fn(|cx| io.poll_shutdown(cx)).await.unwrap();
+            std::future::poll_fn(|cx| io.poll_shutdown(cx))
+                .await
+                .unwrap();
         }
         drop(io);
         let end = timeout(PATIENCE, client.read(&mut [0])).await.unwrap();
@@ -602,19 +838,29 @@ fn limited(context: &Arc<NodeContext>, text: &str) -> TcpStream {
     let (_, mut client) = testing::connection_to(context, listener);
     let header = "<stream:stream from='romeo@capulet.lit' to='capulet.lit' version='1.0' xmlns='jabber:client' \
                   xmlns:stream='http://etherx.jabber.org/streams'>";
-    client.write_all(format!("{header}{text}").as_bytes()).unwrap();
+    client
+        .write_all(format!("{header}{text}").as_bytes())
+        .unwrap();
     client.set_nonblocking(true).unwrap();
     TcpStream::from_std(client).unwrap()
 }
 
 #[actix::test]
 async fn only_tested_passwords_count_and_parallel_attempts_get_no_more_tests() {
-    let context = context(Limits { failures_per_account_max: 1, ..Limits::default() }).await;
+    let context = context(Limits {
+        failures_per_account_max: 1,
+        ..Limits::default()
+    })
+    .await;
     let sasl = "xmlns='urn:ietf:params:xml:ns:xmpp-sasl'";
-    let auth = |mechanism: &str, text: &str| format!("<auth {sasl} mechanism='{mechanism}'>{text}</auth>");
+    let auth =
+        |mechanism: &str, text: &str| format!("<auth {sasl} mechanism='{mechanism}'>{text}</auth>");
     // `n,,n=romeo,r=abc`, the right password, and a wrong one.
     let scram = auth("SCRAM-SHA-1", "biwsbj1yb21lbyxyPWFiYw==");
-    let (right, wrong) = (auth("PLAIN", "AHJvbWVvAHIwbTMw"), auth("PLAIN", "AHJvbWVvAHg="));
+    let (right, wrong) = (
+        auth("PLAIN", "AHJvbWVvAHIwbTMw"),
+        auth("PLAIN", "AHJvbWVvAHg="),
+    );
     let mut named = limited(&context, "");
     hears(&mut named, "</stream:features>").await;
     let mut challenged = limited(&context, &scram);
@@ -627,7 +873,10 @@ async fn only_tested_passwords_count_and_parallel_attempts_get_no_more_tests() {
         answers += &hears(&mut client, "</failure>").await;
     }
     assert_eq!(answers.matches("<not-authorized").count(), 1, "{answers}");
-    for (mut client, text) in [(named, right), (challenged, format!("<response {sasl}>=</response>"))] {
+    for (mut client, text) in [
+        (named, right),
+        (challenged, format!("<response {sasl}>=</response>")),
+    ] {
         client.write_all(text.as_bytes()).await.unwrap();
         hears(&mut client, "<temporary-auth-failure").await;
     }
@@ -646,7 +895,13 @@ async fn a_valid_token_logs_in_while_each_limit_for_failed_logins_is_reached() {
     let request = "<request-token xmlns='urn:xmpp:fast:0' mechanism='HT-SHA-256-NONE'/>";
     let with_password = authenticate("PLAIN", b"\0romeo\0r0m30", request);
     let success = hears(&mut limited(&context, &with_password), "</success>").await;
-    let token = success.split(" token='").nth(1).unwrap().split('\'').next().unwrap();
+    let token = success
+        .split(" token='")
+        .nth(1)
+        .unwrap()
+        .split('\'')
+        .next()
+        .unwrap();
 
     let guess = |address: [u8; 4], name: &str| {
         let secret = crate::Secret::Password(format!("{name}@capulet.lit").parse().unwrap());
@@ -660,10 +915,18 @@ async fn a_valid_token_logs_in_while_each_limit_for_failed_logins_is_reached() {
         guess([127, 0, 0, 1], "romeo");
         guess([198, 51, 100, number], "romeo");
     }
-    hears(&mut limited(&context, &with_password), "<temporary-auth-failure").await;
+    hears(
+        &mut limited(&context, &with_password),
+        "<temporary-auth-failure",
+    )
+    .await;
 
     let proof = muster_proto::sasl::Hash::Sha256.hmac(token.as_bytes(), b"Initiator");
     let message = [b"romeo\0".as_slice(), &proof].concat();
-    let with_token = authenticate("HT-SHA-256-NONE", &message, "<fast xmlns='urn:xmpp:fast:0'/>");
+    let with_token = authenticate(
+        "HT-SHA-256-NONE",
+        &message,
+        "<fast xmlns='urn:xmpp:fast:0'/>",
+    );
     hears(&mut limited(&context, &with_token), "</success>").await;
 }

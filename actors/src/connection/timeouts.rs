@@ -34,7 +34,8 @@ impl Socket {
                 false => socket.on_login_timeout(ctx),
                 true => {
                     let more = limit * (LOGIN_TIME_FACTOR - 1);
-                    socket.login.get_or_insert_default().timer = ctx.run_later(more, Self::on_login_timeout);
+                    socket.login.get_or_insert_default().timer =
+                        ctx.run_later(more, Self::on_login_timeout);
                 }
             }
         });
@@ -71,7 +72,10 @@ impl Socket {
     }
 
     fn has_unread(&self) -> bool {
-        let is_readable = |waker| self.io.is_readable(&mut std::task::Context::from_waker(waker));
+        let is_readable = |waker| {
+            self.io
+                .is_readable(&mut std::task::Context::from_waker(waker))
+        };
         self.waker.as_ref().is_some_and(is_readable)
     }
 

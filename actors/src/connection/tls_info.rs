@@ -25,7 +25,12 @@ muster_metrics::declare! {
 
 /// Reads the facts after the handshake.
 pub fn of(ssl: &SslRef) -> TlsInfo {
-    muster_tls_handshakes_total(if ssl.session_reused() { "resumed" } else { "full" }).increment(1);
+    muster_tls_handshakes_total(if ssl.session_reused() {
+        "resumed"
+    } else {
+        "full"
+    })
+    .increment(1);
     let facts = TlsInfo {
         exporter: exporter(ssl),
         unique: unique(ssl),
@@ -45,7 +50,8 @@ fn exporter(ssl: &SslRef) -> Option<Vec<u8>> {
         return None;
     }
     let mut bytes = vec![0; EXPORTER_BYTES];
-    ssl.export_keying_material(&mut bytes, EXPORTER_LABEL, Some(&[])).ok()?;
+    ssl.export_keying_material(&mut bytes, EXPORTER_LABEL, Some(&[]))
+        .ok()?;
     Some(bytes)
 }
 
@@ -60,7 +66,10 @@ fn unique(ssl: &SslRef) -> Option<Vec<u8>> {
         // An attacker can give two resumed sessions the same messages (RFC 7627 §5.4).
         true => 0,
     };
-    bytes.get(..length).filter(|bytes| !bytes.is_empty()).map(<[u8]>::to_vec)
+    bytes
+        .get(..length)
+        .filter(|bytes| !bytes.is_empty())
+        .map(<[u8]>::to_vec)
 }
 
 /// The channel binding `tls-server-end-point`. A client that resumes a session knows only the certificate of its full
@@ -97,17 +106,33 @@ fn server_names(ssl: &SslRef) -> Vec<String> {
     if ssl.verify_result() != X509VerifyResult::OK {
         return Vec::new();
     }
-    let names = ssl.peer_certificate().and_then(|certificate| certificate.subject_alt_names());
-    names.iter().flatten().filter_map(|name| name.dnsname().map(ToOwned::to_owned)).collect()
+    let names = ssl
+        .peer_certificate()
+        .and_then(|certificate| certificate.subject_alt_names());
+    names
+        .iter()
+        .flatten()
+        .filter_map(|name| name.dnsname().map(ToOwned::to_owned))
+        .collect()
 }
 
 fn xmpp_addrs(der: &[u8]) -> Vec<BareJid> {
-    let Ok((_, certificate)) = X509Certificate::from_der(der) else { return Vec::new() };
-    let Ok(Some(names)) = certificate.subject_alternative_name() else { return Vec::new() };
-    let addresses = names.value.general_names.iter().filter_map(|name| match name {
-        GeneralName::OtherName(oid, value) if oid.to_id_string() == XMPP_ADDR => xmpp_addr(value),
-        _ => None,
-    });
+    let Ok((_, certificate)) = X509Certificate::from_der(der) else {
+        return Vec::new();
+    };
+    let Ok(Some(names)) = certificate.subject_alternative_name() else {
+        return Vec::new();
+    };
+    let addresses = names
+        .value
+        .general_names
+        .iter()
+        .filter_map(|name| match name {
+            GeneralName::OtherName(oid, value) if oid.to_id_string() == XMPP_ADDR => {
+                xmpp_addr(value)
+            }
+            _ => None,
+        });
     addresses.collect()
 }
 
@@ -118,5 +143,7 @@ fn xmpp_addr(value: &[u8]) -> Option<BareJid> {
     if any.tag() != Tag::Utf8String {
         (_, any) = Any::from_der(any.data).ok()?;
     }
-    std::str::from_utf8(any.data).ok().and_then(|text| BareJid::strict(text).ok())
+    std::str::from_utf8(any.data)
+        .ok()
+        .and_then(|text| BareJid::strict(text).ok())
 }

@@ -16,7 +16,12 @@ use crate::runtime::sabotage;
 
 impl Socket {
     /// Reads the tokens of a client that logs in with one.
-    pub(super) fn find_tokens(&mut self, account: &BareJid, client: String, ctx: &mut Context<Self>) {
+    pub(super) fn find_tokens(
+        &mut self,
+        account: &BareJid,
+        client: String,
+        ctx: &mut Context<Self>,
+    ) {
         self.note_token(Some(client.clone()));
         let Select { query, decode } = TOKENS.get(account, &client);
         let found = self.context.storage.query(query);
@@ -34,9 +39,19 @@ impl Socket {
         tokens: Option<ClientTokens>,
         ctx: &mut Context<Self>,
     ) {
-        let (used, kept) = (self.note_token(None), tokens.as_ref().map(|_| client.clone()));
+        let (used, kept) = (
+            self.note_token(None),
+            tokens.as_ref().map(|_| client.clone()),
+        );
         let now = self.context.clocks().date;
-        let saved = save(self.context.providers.clone(), account, client, tokens, used.is_some(), now);
+        let saved = save(
+            self.context.providers.clone(),
+            account,
+            client,
+            tokens,
+            used.is_some(),
+            now,
+        );
         ctx.spawn(saved.into_actor(self).map(|saved, socket, ctx| {
             socket.note_token(if saved.is_ok() { kept } else { used });
             socket.feed(Input::TokensSaved(saved), ctx);

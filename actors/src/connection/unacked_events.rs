@@ -49,7 +49,9 @@ impl SessionEvent {
     /// The number among the stanzas of a managed client.
     fn number(&self) -> Option<u32> {
         match self {
-            Self::SmEvent(SmEvent::Stanza(number, _) | SmEvent::Answered(number, _)) => Some(*number),
+            Self::SmEvent(SmEvent::Stanza(number, _) | SmEvent::Answered(number, _)) => {
+                Some(*number)
+            }
             Self::SmEvent(_) | Self::Client(_) => None,
         }
     }
@@ -76,7 +78,11 @@ pub(super) struct UnackedEvents {
 impl UnackedEvents {
     /// The session has handled the events up to that number.
     pub(super) fn handled(&mut self, number: u64) {
-        while self.events.pop_front_if(|unacked| unacked.number <= number).is_some() {}
+        while self
+            .events
+            .pop_front_if(|unacked| unacked.number <= number)
+            .is_some()
+        {}
         if self.events.is_empty() {
             self.events.shrink_to(IDLE_CAPACITY);
         }
@@ -85,7 +91,9 @@ impl UnackedEvents {
     /// The sizes of all stanzas in the window, except for the first.
     pub(super) fn bytes(&self) -> u32 {
         let total = |unacked: Option<&UnackedEvent>| unacked.map_or(0, |unacked| unacked.bytes);
-        let first = self.events.partition_point(|unacked| unacked.number <= self.received);
+        let first = self
+            .events
+            .partition_point(|unacked| unacked.number <= self.received);
         total(self.events.back()).wrapping_sub(total(self.events.get(first).or(self.events.back())))
     }
 
@@ -93,17 +101,25 @@ impl UnackedEvents {
         let size = event.stanza().map_or(0, Stanza::content_bytes);
         let before = self.events.back().map_or(0, |unacked| unacked.bytes);
         let bytes = before.wrapping_add(u32::try_from(size).unwrap_or(u32::MAX));
-        self.events.push_back(UnackedEvent { number, bytes, event });
+        self.events.push_back(UnackedEvent {
+            number,
+            bytes,
+            event,
+        });
     }
 
     /// Replaces the request that this response completes by an event without content, so that no owner answers it again.
     pub(super) fn answered(&mut self, account: &BareJid, response: &Stanza) {
         let mut events = self.events.iter_mut().map(|unacked| &mut unacked.event);
-        if let Some(event) =
-            events.find(|event| event.stanza().is_some_and(|it| completes(response, it, account)))
-        {
+        if let Some(event) = events.find(|event| {
+            event
+                .stanza()
+                .is_some_and(|it| completes(response, it, account))
+        }) {
             // No stored message has the id 0.
-            let empty = event.number().map_or(SmEvent::Written(0), |number| SmEvent::Answered(number, None));
+            let empty = event.number().map_or(SmEvent::Written(0), |number| {
+                SmEvent::Answered(number, None)
+            });
             *event = SessionEvent::SmEvent(empty);
         }
     }
@@ -113,8 +129,8 @@ impl UnackedEvents {
 ///
 /// Another entity may still need the repetition of a `set` for its other effects. Its second response has the same idempotency key.
 fn completes(response: &Stanza, request: &Stanza, account: &BareJid) -> bool {
-    let [to, from] =
-        [&request.to, &response.from].map(|jid| jid.as_ref().map_or(account.as_str(), |jid| jid.as_str()));
+    let [to, from] = [&request.to, &response.from]
+        .map(|jid| jid.as_ref().map_or(account.as_str(), |jid| jid.as_str()));
     request.is_request()
         && request.id == response.id
         && to == from
@@ -139,15 +155,23 @@ impl Socket {
             Profile::Server => RemoteDomain::ID,
             Profile::Component => Component::ID,
         };
-        self.context.call(kind, &self.entity_address(address), Call::Input(input, delivery));
+        self.context.call(
+            kind,
+            &self.entity_address(address),
+            Call::Input(input, delivery),
+        );
     }
 
     /// Requests a session.
     pub(super) fn request_session(&mut self, request: SessionRequest) {
         if let Some(domain) = self.stream.account().filter(|_| !self.stream.is_client()) {
-            let dialled = self.attempt.as_ref().and_then(|attempt| attempt.partition());
-            self.partition = dialled
-                .unwrap_or_else(|| partition::of_socket(domain, self.id, &self.context.options.load()));
+            let dialled = self
+                .attempt
+                .as_ref()
+                .and_then(|attempt| attempt.partition());
+            self.partition = dialled.unwrap_or_else(|| {
+                partition::of_socket(domain, self.id, &self.context.options.load())
+            });
         }
         self.follow_failovers();
         self.attached = true;
@@ -164,17 +188,30 @@ impl Socket {
                 socket.send_session_request(Some(holder));
             }
         };
-        match self.login.as_mut().is_some_and(|login| login.holder.replace(holder) == Some(holder)) {
+        match self
+            .login
+            .as_mut()
+            .is_some_and(|login| login.holder.replace(holder) == Some(holder))
+        {
             true => drop(ctx.run_later(HOLDER_PAUSE, ask)),
             false => ask(self, ctx),
         }
     }
 
     fn send_session_request(&self, instead_of: Option<SocketId>) {
-        let request = self.login.as_ref().and_then(|login| login.session_request.as_ref());
+        let request = self
+            .login
+            .as_ref()
+            .and_then(|login| login.session_request.as_ref());
         if let (Some(request), Some(account)) = (request, self.stream.account()) {
-            let input = Input::Login { socket: self.id, request: SessionRequest::clone(request), instead_of };
-            self.unless_failing_over(|| self.call_entity(account, input, DeliveryContext::default()));
+            let input = Input::Login {
+                socket: self.id,
+                request: SessionRequest::clone(request),
+                instead_of,
+            };
+            self.unless_failing_over(|| {
+                self.call_entity(account, input, DeliveryContext::default())
+            });
         }
     }
 
@@ -191,8 +228,19 @@ impl Socket {
     /// Sends an acknowledgement of the client that the session does not confirm. See [`DeliveryContext::may_wait`].
     pub(super) fn send_ack(&self, h: Option<u32>, may_wait: bool) {
         if let (Some(h), Some(sid), Some(account)) = (h, self.sid(), self.stream.account()) {
-            let input = Input::SmEvent { sid, socket: self.id, event: SmEvent::Acked(h) };
-            self.call_entity(account, input, DeliveryContext { may_wait, ..DeliveryContext::default() });
+            let input = Input::SmEvent {
+                sid,
+                socket: self.id,
+                event: SmEvent::Acked(h),
+            };
+            self.call_entity(
+                account,
+                input,
+                DeliveryContext {
+                    may_wait,
+                    ..DeliveryContext::default()
+                },
+            );
         }
     }
 
@@ -200,11 +248,19 @@ impl Socket {
     pub(super) fn send_event(&mut self, event: SessionEvent) {
         if self.is_complete_ack(&event) && !self.context.membership.is_alone() {
             self.read_rate.element(clock::now());
-            return self.send_ack(self.stream.last_written(), self.ack_requests.contains(AckRequests::QUIET));
+            return self.send_ack(
+                self.stream.last_written(),
+                self.ack_requests.contains(AckRequests::QUIET),
+            );
         }
-        let (Some(sid), Some(account)) = (self.sid(), self.stream.account()) else { return };
+        let (Some(sid), Some(account)) = (self.sid(), self.stream.account()) else {
+            return;
+        };
         // The event can cause a replicated step, which would carry the stanzas that the client has acknowledged.
-        if matches!(event, SessionEvent::SmEvent(SmEvent::Stanza(..) | SmEvent::Active(_))) {
+        if matches!(
+            event,
+            SessionEvent::SmEvent(SmEvent::Stanza(..) | SmEvent::Active(_))
+        ) {
             self.send_delayed_ack(false, |_| ());
         }
         self.events_sent += 1;
@@ -224,7 +280,11 @@ impl Socket {
     fn deliver_event(&self, account: &BareJid, sid: SessionId, number: u64, said: SessionEvent) {
         let input = match said {
             SessionEvent::Client(stanza) => Input::Client { sid, stanza },
-            SessionEvent::SmEvent(event) => Input::SmEvent { sid, socket: self.id, event },
+            SessionEvent::SmEvent(event) => Input::SmEvent {
+                sid,
+                socket: self.id,
+                event,
+            },
         };
         self.unless_failing_over(|| {
             self.call_entity(account, input, DeliveryContext::of_socket(self.id, number))
@@ -234,7 +294,11 @@ impl Socket {
     /// The session misses a stanza: repeats it and all later unconfirmed events. If a dead owner without a replica had
     /// handled the stanza, only the client still has it.
     pub(super) fn repeat(&mut self, next: u32, ctx: &mut Context<Self>) {
-        let first = self.unacked.events.iter().find_map(|unacked| unacked.event.number());
+        let first = self
+            .unacked
+            .events
+            .iter()
+            .find_map(|unacked| unacked.event.number());
         match first.is_some_and(|first| !is_ahead(first, next)) {
             true => self.resend(ctx),
             false => self.end_after_loss(ctx),
@@ -243,7 +307,10 @@ impl Socket {
 
     fn end_after_loss(&mut self, ctx: &mut Context<Self>) {
         let why = "a stanza was lost; please resume";
-        self.end(StreamError::with_text(StreamCondition::ResourceConstraint, why), ctx);
+        self.end(
+            StreamError::with_text(StreamCondition::ResourceConstraint, why),
+            ctx,
+        );
     }
 
     /// Repeats all unconfirmed events, or ends the stream if some were not kept.
@@ -256,7 +323,9 @@ impl Socket {
     }
 
     pub(super) fn resend_kept(&self) {
-        let (Some(sid), Some(account)) = (self.sid(), self.stream.account()) else { return };
+        let (Some(sid), Some(account)) = (self.sid(), self.stream.account()) else {
+            return;
+        };
         for UnackedEvent { number, event, .. } in self.unacked.events.clone() {
             self.deliver_event(account, sid, number, event);
         }
@@ -264,8 +333,14 @@ impl Socket {
 
     /// The session has another owner, or a message of the session was lost.
     pub(super) fn reattach(&mut self) {
-        let (Some(sid), Some(account)) = (self.sid(), self.stream.account().cloned()) else { return };
-        let input = Input::Reattach { sid, socket: self.id, last_written: self.stream.last_written() };
+        let (Some(sid), Some(account)) = (self.sid(), self.stream.account().cloned()) else {
+            return;
+        };
+        let input = Input::Reattach {
+            sid,
+            socket: self.id,
+            last_written: self.stream.last_written(),
+        };
         self.call_entity(&account, input, DeliveryContext::default());
     }
 
@@ -274,7 +349,10 @@ impl Socket {
         if self.sid.is_some() {
             self.reattach();
             self.resend(ctx);
-            return self.send_ack(self.stream.last_acked().filter(|_| self.stream.is_client()), false);
+            return self.send_ack(
+                self.stream.last_acked().filter(|_| self.stream.is_client()),
+                false,
+            );
         }
         if self.attached {
             self.send_session_request(None);

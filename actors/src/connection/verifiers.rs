@@ -24,29 +24,47 @@ impl Socket {
     pub(super) fn keep_verifier(&mut self, sid: SessionId) {
         if let Some((verifier, account)) = self.stream.take_verifier().zip(self.stream.account()) {
             // The request leaves at once, and its result is of no use.
-            drop(self.context.request_entity(VerifierRequest::Keep(sid, verifier).to_stanza(account)));
+            drop(
+                self.context
+                    .request_entity(VerifierRequest::Keep(sid, verifier).to_stanza(account)),
+            );
         }
     }
 
     /// Asks the sessions of the account for a verifier. This wait does not count for the backlog of logins.
-    pub(super) fn find_verifier(&self, account: BareJid, query: VerifierQuery, ctx: &mut Context<Self>) {
+    pub(super) fn find_verifier(
+        &self,
+        account: BareJid,
+        query: VerifierQuery,
+        ctx: &mut Context<Self>,
+    ) {
         let answer = find(self.context.clone(), account, VerifierRequest::Find(query));
         ctx.spawn(answer.into_actor(self).map(|answer, socket, ctx| {
             socket.note_guess(answer.tests_password());
-            let found = if let VerifierAnswer::Found(found) = answer { Some(Box::new(found)) } else { None };
+            let found = if let VerifierAnswer::Found(found) = answer {
+                Some(Box::new(found))
+            } else {
+                None
+            };
             socket.feed(Input::Verifier(found), ctx);
             socket.wake();
         }));
     }
 }
 
-async fn find(context: Arc<NodeContext>, account: BareJid, request: VerifierRequest) -> VerifierAnswer {
+async fn find(
+    context: Arc<NodeContext>,
+    account: BareJid,
+    request: VerifierRequest,
+) -> VerifierAnswer {
     let deadline = Instant::now() + DETACH_WAIT_MAX;
     loop {
         let answer = context.request_entity(request.to_stanza(&account)).await;
         match answer.ok().as_ref().and_then(read_answer) {
             // An owner can refuse requests while it takes over.
-            Some(VerifierAnswer::Connected) | None if Instant::now() < deadline => sleep(QUERY_PAUSE).await,
+            Some(VerifierAnswer::Connected) | None if Instant::now() < deadline => {
+                sleep(QUERY_PAUSE).await
+            }
             answer => return answer.unwrap_or(VerifierAnswer::Absent),
         }
     }

@@ -32,7 +32,11 @@ impl WrittenKeys {
         }
         // The last stanzas of a dead owner can arrive after the first ones of its successor.
         let is_late = is_repeated || failovers < self.failovers;
-        let others = if is_late { &self.all } else { &self.before_failover };
+        let others = if is_late {
+            &self.all
+        } else {
+            &self.before_failover
+        };
         let is_duplicate = others.contains(key);
         if is_late {
             self.before_failover.record(key, time);
@@ -53,7 +57,12 @@ impl Socket {
 
     /// Frees the keys when no sender can repeat their inputs any more.
     pub(super) fn expire_written(&mut self) {
-        self.written.take_if(|written| self.context.tracker_time().remaining(written.last_write).is_zero());
+        self.written.take_if(|written| {
+            self.context
+                .tracker_time()
+                .remaining(written.last_write)
+                .is_zero()
+        });
     }
 }
 
@@ -65,29 +74,71 @@ mod tests {
     fn only_a_stanza_that_another_owner_has_sent_is_a_duplicate() {
         let (mut keys, time) = (
             WrittenKeys::default(),
-            TrackerTime { now: Default::default(), retention_seconds: 660, fans_out: false },
+            TrackerTime {
+                now: Default::default(),
+                retention_seconds: 660,
+                fans_out: false,
+            },
         );
-        let key = |failovers, number| StanzaKey { source: 1, number, watermark: number, failovers };
+        let key = |failovers, number| StanzaKey {
+            source: 1,
+            number,
+            watermark: number,
+            failovers,
+        };
         let mut record = |(failovers, number)| keys.record(key(failovers, number), time);
-        assert_eq!([(0, 1), (0, 100), (0, 100), (0, 2)].map(&mut record), [false; 4], "one owner");
-        assert_eq!([(1, 1), (1, 100), (1, 101), (1, 101)].map(&mut record), [true, true, false, false]);
-        assert_eq!([(0, 101), (0, 102), (1, 102)].map(&mut record), [true, false, true], "late stanzas");
-        assert_eq!([(2, 101), (2, 103)].map(&mut record), [true, false], "a second failover");
-        let repeated = [(StanzaKey::REPEATED, 103), (StanzaKey::REPEATED, 104), (2, 104)];
-        assert_eq!(repeated.map(&mut record), [true, false, true], "a repetition without a failover");
+        assert_eq!(
+            [(0, 1), (0, 100), (0, 100), (0, 2)].map(&mut record),
+            [false; 4],
+            "one owner"
+        );
+        assert_eq!(
+            [(1, 1), (1, 100), (1, 101), (1, 101)].map(&mut record),
+            [true, true, false, false]
+        );
+        assert_eq!(
+            [(0, 101), (0, 102), (1, 102)].map(&mut record),
+            [true, false, true],
+            "late stanzas"
+        );
+        assert_eq!(
+            [(2, 101), (2, 103)].map(&mut record),
+            [true, false],
+            "a second failover"
+        );
+        let repeated = [
+            (StanzaKey::REPEATED, 103),
+            (StanzaKey::REPEATED, 104),
+            (2, 104),
+        ];
+        assert_eq!(
+            repeated.map(&mut record),
+            [true, false, true],
+            "a repetition without a failover"
+        );
     }
 
     #[test]
     fn the_watermark_tells_a_slow_response_from_a_repeated_one() {
         let time = TrackerTime::from(muster_proto::machine::ClusterTime::default());
-        let key =
-            |number, watermark| StanzaKey { source: 1, number, watermark, failovers: StanzaKey::REPEATED };
+        let key = |number, watermark| StanzaKey {
+            source: 1,
+            number,
+            watermark,
+            failovers: StanzaKey::REPEATED,
+        };
         let mut keys = WrittenKeys::default();
 
         assert!(!keys.record(key(500, 1), time));
-        assert!(!keys.record(key(1, 1), time), "many responses have overtaken this one");
+        assert!(
+            !keys.record(key(1, 1), time),
+            "many responses have overtaken this one"
+        );
 
         assert!(!keys.record(key(501, 501), time));
-        assert!(keys.record(key(1, 1), time), "a replica has not learned of the confirmation");
+        assert!(
+            keys.record(key(1, 1), time),
+            "a replica has not learned of the confirmation"
+        );
     }
 }

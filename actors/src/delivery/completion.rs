@@ -52,12 +52,20 @@ impl IdempotencyKey {
 
     /// A key that says nothing about the earlier messages of its source.
     pub const fn from_parts(source: u64, number: u32) -> Self {
-        Self { source, number, unconfirmed: UNCONFIRMED_MAX, first_sent: None }
+        Self {
+            source,
+            number,
+            unconfirmed: UNCONFIRMED_MAX,
+            first_sent: None,
+        }
     }
 
     /// This key with another watermark. A watermark above the number counts as unknown.
     pub fn with_watermark(self, watermark: u32) -> Self {
-        Self { unconfirmed: self.number.wrapping_sub(watermark).min(UNCONFIRMED_MAX), ..self }
+        Self {
+            unconfirmed: self.number.wrapping_sub(watermark).min(UNCONFIRMED_MAX),
+            ..self
+        }
     }
 
     /// All messages of the source with lower numbers are safe, so a receiver need not keep their numbers.
@@ -67,7 +75,12 @@ impl IdempotencyKey {
 
     /// The key for a repetition of a message that was sent at this cluster time, in seconds.
     pub fn repeated(self, sent: u32) -> Self {
-        Self { first_sent: self.first_sent.or(Some(sent.saturating_sub(CLOCK_MARGIN_SECONDS))), ..self }
+        Self {
+            first_sent: self
+                .first_sent
+                .or(Some(sent.saturating_sub(CLOCK_MARGIN_SECONDS))),
+            ..self
+        }
     }
 
     /// The earliest time at which a receiver can have got the message, in seconds. `None`: this is the first attempt.
@@ -77,7 +90,12 @@ impl IdempotencyKey {
 
     /// The form of this key that a socket gets: see [`StanzaKey::failovers`].
     pub fn for_socket(self, failovers: u32) -> StanzaKey {
-        StanzaKey { source: self.source, number: self.number, watermark: self.watermark(), failovers }
+        StanzaKey {
+            source: self.source,
+            number: self.number,
+            watermark: self.watermark(),
+            failovers,
+        }
     }
 
     /// The key of a message that is the only one of its source.
@@ -107,7 +125,10 @@ impl IdempotencyKey {
         let (actor, name) = source.numbers();
         // Actors can differ only in their lowest bits too. The rotation keeps both differences apart.
         let hash = mix(self.source.rotate_left(32) ^ actor, name / ADJACENT_SOURCES);
-        Self { source: hash ^ (name % ADJACENT_SOURCES), ..self }
+        Self {
+            source: hash ^ (name % ADJACENT_SOURCES),
+            ..self
+        }
     }
 }
 
@@ -166,17 +187,26 @@ pub struct DeliveryContext {
 impl DeliveryContext {
     /// The context of a client's input.
     pub fn of_socket(socket: SocketId, number: u64) -> Self {
-        Self { origin: Some((socket, number)), ..Self::default() }
+        Self {
+            origin: Some((socket, number)),
+            ..Self::default()
+        }
     }
 
     /// The context of a message that can be repeated, or that its sender waits for.
     pub fn new(completion: Completion, key: Option<IdempotencyKey>) -> Self {
-        Self { completion, key, ..Self::default() }
+        Self {
+            completion,
+            key,
+            ..Self::default()
+        }
     }
 
     /// Whether the input was delivered before, so that its sender must get no error: see [`muster_proto::site::replay`].
     pub fn is_replay(&self) -> bool {
-        self.arrival.as_ref().is_some_and(|arrival| arrival.is_replay)
+        self.arrival
+            .as_ref()
+            .is_some_and(|arrival| arrival.is_replay)
     }
 
     /// The context of an effect of the input.
@@ -186,7 +216,11 @@ impl DeliveryContext {
 
     /// The context of a response. The key of the first one does not depend on the number of queries, which can differ in a repetition.
     pub fn for_response(&self, source: KeySource, is_first: bool) -> Self {
-        Self { replies: if is_first { 0 } else { self.replies }, ..self.clone() }.into_effect(source)
+        Self {
+            replies: if is_first { 0 } else { self.replies },
+            ..self.clone()
+        }
+        .into_effect(source)
     }
 
     /// The context of the only or last effect. It takes over the completion.
@@ -199,7 +233,11 @@ impl DeliveryContext {
             name = name.wrapping_add(*count << 48);
             *count += 1;
         }
-        Self::new(self.completion, self.key.map(|key| key.derive(KeySource::Effect { actor, name })))
+        Self::new(
+            self.completion,
+            self.key
+                .map(|key| key.derive(KeySource::Effect { actor, name })),
+        )
     }
 
     /// The context of a copy for one of many receivers.
@@ -223,7 +261,11 @@ impl DeliveryContext {
 
     /// The context of the answer to a query that the input caused.
     pub fn for_reply(&self) -> Self {
-        Self { replies: self.replies + 1, origin: None, ..self.clone() }
+        Self {
+            replies: self.replies + 1,
+            origin: None,
+            ..self.clone()
+        }
     }
 }
 
@@ -247,14 +289,19 @@ const WATCHED: usize = LOST >> 1;
 
 impl std::fmt::Debug for CompletionState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("CompletionState").field("state", &self.state).finish_non_exhaustive()
+        f.debug_struct("CompletionState")
+            .field("state", &self.state)
+            .finish_non_exhaustive()
     }
 }
 
 impl CompletionState {
     /// A completion and its shared state.
     pub fn new() -> (Completion, Arc<Self>) {
-        let open = Arc::new(Self { state: AtomicUsize::new(1), callback: Mutex::default() });
+        let open = Arc::new(Self {
+            state: AtomicUsize::new(1),
+            callback: Mutex::default(),
+        });
         (Completion(Some(open.clone())), open)
     }
 
@@ -353,7 +400,11 @@ mod tests {
         replicas.0.settle();
         assert_eq!(told.load(Ordering::Relaxed), 1);
         drop(replicas.1);
-        assert_eq!(told.load(Ordering::Relaxed), 1, "what was dropped is not safe");
+        assert_eq!(
+            told.load(Ordering::Relaxed),
+            1,
+            "what was dropped is not safe"
+        );
         Completion::default().settle();
     }
 
@@ -392,7 +443,10 @@ mod tests {
         );
         assert_eq!(key.derive(effect(3, 0)).number, 9);
         let delivery = DeliveryContext::new(Completion::default(), Some(key));
-        assert_ne!(delivery.for_effect(effect(3, 0)).key, delivery.for_reply().for_effect(effect(3, 0)).key);
+        assert_ne!(
+            delivery.for_effect(effect(3, 0)).key,
+            delivery.for_reply().for_effect(effect(3, 0)).key
+        );
     }
 
     #[test]

@@ -37,19 +37,32 @@ impl ClientInput {
     /// Classifies an input.
     pub fn of(input: &Input) -> Self {
         match input {
-            Input::Client { sid, .. } => Self::Event { sid: *sid, number: None, needs_dedup: true },
+            Input::Client { sid, .. } => Self::Event {
+                sid: *sid,
+                number: None,
+                needs_dedup: true,
+            },
             Input::SmEvent { sid, event, .. } => match event {
-                SmEvent::Stanza(number, _) | SmEvent::Answered(number, _) => {
-                    Self::Event { sid: *sid, number: Some(*number), needs_dedup: true }
-                }
+                SmEvent::Stanza(number, _) | SmEvent::Answered(number, _) => Self::Event {
+                    sid: *sid,
+                    number: Some(*number),
+                    needs_dedup: true,
+                },
                 SmEvent::AckRequested(_) => Self::AckRequest { sid: *sid },
                 SmEvent::Enable { .. }
                 | SmEvent::Acked(_)
                 | SmEvent::Active(_)
                 | SmEvent::Written(_)
-                | SmEvent::Closing => Self::Event { sid: *sid, number: None, needs_dedup: false },
+                | SmEvent::Closing => Self::Event {
+                    sid: *sid,
+                    number: None,
+                    needs_dedup: false,
+                },
             },
-            Input::Login { request: SessionRequest::Resume { .. }, .. } => Self::Resumption,
+            Input::Login {
+                request: SessionRequest::Resume { .. },
+                ..
+            } => Self::Resumption,
             _ => Self::Other,
         }
     }
@@ -59,10 +72,17 @@ impl ClientInput {
 pub fn stanza(input: &Input) -> Option<&Stanza> {
     match input {
         Input::Stanza(stanza) | Input::Client { stanza, .. } => Some(stanza),
-        Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Some(stanza),
+        Input::SmEvent {
+            event: SmEvent::Stanza(_, stanza),
+            ..
+        } => Some(stanza),
         Input::Bundle(stanzas) => stanzas.last(),
-        Input::Login { .. } | Input::SmEvent { .. } | Input::Closed { .. } | Input::Shutdown => None,
-        Input::Reattach { .. } | Input::NodeLost(_) | Input::AddressesLost(_) | Input::Order(_) => None,
+        Input::Login { .. } | Input::SmEvent { .. } | Input::Closed { .. } | Input::Shutdown => {
+            None
+        }
+        Input::Reattach { .. } | Input::NodeLost(_) | Input::AddressesLost(_) | Input::Order(_) => {
+            None
+        }
         Input::GroupsChanged | Input::Repair(_) | Input::Outbox(_) | Input::Undelivered(_) => None,
     }
 }
@@ -85,7 +105,10 @@ pub fn is_owed(input: &Input) -> bool {
 pub(crate) fn stanza_mut(input: &mut Input) -> Option<&mut Stanza> {
     match input {
         Input::Stanza(stanza) | Input::Client { stanza, .. } => Some(stanza),
-        Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Some(stanza),
+        Input::SmEvent {
+            event: SmEvent::Stanza(_, stanza),
+            ..
+        } => Some(stanza),
         _ => None,
     }
 }
@@ -97,16 +120,28 @@ pub(crate) fn is_relocation(input: &Input) -> bool {
 
 /// Whether the input is the last event of a connection, which waits for its confirmation.
 pub(crate) fn is_closing(input: &Input) -> bool {
-    matches!(input, Input::SmEvent { event: SmEvent::Closing, .. })
+    matches!(
+        input,
+        Input::SmEvent {
+            event: SmEvent::Closing,
+            ..
+        }
+    )
 }
 
 /// Whether the input reports a loss. No sender repeats such an input after a refusal.
 pub(crate) fn is_loss(input: &Input) -> bool {
     match input {
         Input::Repair(repair) => {
-            matches!(repair.step, RepairStep::LeaveRooms(_) | RepairStep::Recovered | RepairStep::Forget(_))
+            matches!(
+                repair.step,
+                RepairStep::LeaveRooms(_) | RepairStep::Recovered | RepairStep::Forget(_)
+            )
         }
-        _ => matches!(input, Input::Closed { .. } | Input::NodeLost(_) | Input::AddressesLost(_)),
+        _ => matches!(
+            input,
+            Input::Closed { .. } | Input::NodeLost(_) | Input::AddressesLost(_)
+        ),
     }
 }
 
@@ -141,7 +176,10 @@ pub fn is_response(stanza: &Stanza) -> bool {
 
 /// Whether the stanza is a private message or a request of one client or occupant.
 pub fn is_direct(stanza: &Stanza) -> bool {
-    (matches!(stanza.kind, Kind::Message(MessageType::Chat | MessageType::Normal)) || stanza.is_request())
+    (matches!(
+        stanza.kind,
+        Kind::Message(MessageType::Chat | MessageType::Normal)
+    ) || stanza.is_request())
         && stanza.from.as_ref().is_some_and(|from| from.is_full())
 }
 
@@ -149,7 +187,9 @@ pub fn is_direct(stanza: &Stanza) -> bool {
 /// an answer, a notification, a result from an archive, or a copy that a room sends.
 pub fn must_be_delivered(stanza: &Stanza) -> bool {
     match stanza.kind {
-        Kind::Message(MessageType::Chat | MessageType::Normal) => stanza.facts.contains(Facts::RESULT),
+        Kind::Message(MessageType::Chat | MessageType::Normal) => {
+            stanza.facts.contains(Facts::RESULT)
+        }
         Kind::Message(_) | Kind::Presence(_) => true,
         Kind::Iq(_) => stanza.is_answer(),
     }
@@ -160,7 +200,10 @@ pub fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
     Some(match input {
         Input::Stanza(stanza)
         | Input::Client { stanza, .. }
-        | Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Fingerprint::of_stanza(address, stanza),
+        | Input::SmEvent {
+            event: SmEvent::Stanza(_, stanza),
+            ..
+        } => Fingerprint::of_stanza(address, stanza),
         Input::Bundle(stanzas) => Fingerprint::of_event(address, stanzas),
         Input::Login { request, .. } => Fingerprint::of_event(address, request),
         Input::SmEvent { sid, event, .. } => Fingerprint::of_event(address, &(sid, event)),
@@ -177,16 +220,29 @@ pub fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
 pub fn without_stanza(input: Input) -> Option<Input> {
     match input {
         // The stanza was handled, but its number must still be counted.
-        Input::SmEvent { sid, socket, event: SmEvent::Stanza(number, _) | SmEvent::Answered(number, _) } => {
-            Some(Input::SmEvent { sid, socket, event: SmEvent::Answered(number, None) })
-        }
+        Input::SmEvent {
+            sid,
+            socket,
+            event: SmEvent::Stanza(number, _) | SmEvent::Answered(number, _),
+        } => Some(Input::SmEvent {
+            sid,
+            socket,
+            event: SmEvent::Answered(number, None),
+        }),
         _ => None,
     }
 }
 
 /// A copy of a request for an acknowledgement, to handle it a second time.
 pub fn copy_ack_request(input: &Input) -> Option<Input> {
-    matches!(input, Input::SmEvent { event: SmEvent::AckRequested(_), .. }).then(|| input.clone())
+    matches!(
+        input,
+        Input::SmEvent {
+            event: SmEvent::AckRequested(_),
+            ..
+        }
+    )
+    .then(|| input.clone())
 }
 
 /// Ends the process if [`sabotage::POISON`] is on and the input is marked for this entity.
@@ -194,10 +250,16 @@ pub(crate) fn abort_if_marked(kind: &str, input: &Input) {
     if sabotage::is_on(sabotage::POISON)
         && let Some(stanza) = stanza(input)
     {
-        let place = if ClientInput::of(input) == ClientInput::Other { kind } else { "sender" };
+        let place = if ClientInput::of(input) == ClientInput::Other {
+            kind
+        } else {
+            "sender"
+        };
         if String::from_utf8_lossy(&stanza.inner).contains(&format!("abort-at-{place}")) {
             // This avoids a core dump.
-            let _ = rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable);
+            let _ = rustix::process::set_dumpable_behavior(
+                rustix::process::DumpableBehavior::NotDumpable,
+            );
             std::process::abort();
         }
     }

@@ -41,7 +41,10 @@ pub enum KeySource {
 impl KeySource {
     /// The only effect of an input at this address.
     pub fn at(address: &str) -> Self {
-        Self::Effect { actor: hash64(address.as_bytes()), name: 0 }
+        Self::Effect {
+            actor: hash64(address.as_bytes()),
+            name: 0,
+        }
     }
 
     /// The two numbers from which a key is hashed.

@@ -19,7 +19,9 @@ const UPDATE_SECONDS_MAX: u32 = 2;
 /// The retention without faults, for that value of `limits.resume_seconds_max`.
 pub fn key_retention_seconds(resume_seconds_max: u64) -> u32 {
     let for_clients = resume_seconds_max.saturating_add(RESUMPTION_SECONDS);
-    u32::try_from(for_clients).unwrap_or(u32::MAX).max(RETENTION_SECONDS_MIN)
+    u32::try_from(for_clients)
+        .unwrap_or(u32::MAX)
+        .max(RETENTION_SECONDS_MIN)
 }
 
 /// Whether this member can have messages that it or its successor will repeat after a fault.
@@ -56,7 +58,9 @@ struct History {
 impl KeyRetention {
     /// The retention in seconds.
     pub fn seconds(&self) -> u32 {
-        self.seconds.load(Ordering::Relaxed).max(RETENTION_SECONDS_MIN)
+        self.seconds
+            .load(Ordering::Relaxed)
+            .max(RETENTION_SECONDS_MIN)
     }
 
     /// Called at least once a second. `has_fault`: messages can be waiting for the store, a lease, a handover or a member.
@@ -67,7 +71,9 @@ impl KeyRetention {
         let last = history.last_update.replace(now).unwrap_or(now);
         if last < now && (has_fault || now - last > UPDATE_SECONDS_MAX) {
             let ongoing = history.faults.pop_back_if(|fault| fault.end == last);
-            history.faults.push_back(ongoing.map_or(last, |fault| fault.start)..now);
+            history
+                .faults
+                .push_back(ongoing.map_or(last, |fault| fault.start)..now);
         }
 
         let mut seconds = key_retention_seconds(history.resume_seconds_max);
@@ -77,7 +83,9 @@ impl KeyRetention {
             }
         }
 
-        history.faults.retain(|fault| now.saturating_sub(fault.end) < seconds);
+        history
+            .faults
+            .retain(|fault| now.saturating_sub(fault.end) < seconds);
         self.seconds.store(seconds, Ordering::Relaxed);
     }
 }
@@ -89,7 +97,12 @@ mod tests {
     #[test]
     fn keys_outlast_the_longest_resumption() {
         let retention = KeyRetention::default();
-        for (setting, expected) in [(10, 660), (86_400, 86_490), (10, 86_490), (u64::MAX, u32::MAX)] {
+        for (setting, expected) in [
+            (10, 660),
+            (86_400, 86_490),
+            (10, 86_490),
+            (u64::MAX, u32::MAX),
+        ] {
             retention.update(0, setting, false);
             assert_eq!(retention.seconds(), expected);
         }

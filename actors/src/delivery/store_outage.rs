@@ -45,8 +45,11 @@ impl StoreOutage {
     pub fn report(&self, node: Incarnation, state: QueueState) -> bool {
         let mut reports = self.reports();
         let before = reports.insert(node, (state, Instant::now()));
-        reports.retain(|_, (state, at)| *state != QueueState::Normal && at.elapsed() < REPORT_TIME_MAX);
-        self.has_reports.store(!reports.is_empty(), Ordering::Relaxed);
+        reports.retain(|_, (state, at)| {
+            *state != QueueState::Normal && at.elapsed() < REPORT_TIME_MAX
+        });
+        self.has_reports
+            .store(!reports.is_empty(), Ordering::Relaxed);
         before.is_some()
     }
 
@@ -77,7 +80,8 @@ impl StoreOutage {
     pub fn tick(&self) {
         let ticks = self.ticks.load(Ordering::Relaxed);
         if self.is_ongoing() {
-            self.ticks.store(RECENT_TICKS_MAX.min(ticks + 1), Ordering::Relaxed);
+            self.ticks
+                .store(RECENT_TICKS_MAX.min(ticks + 1), Ordering::Relaxed);
         } else {
             self.ticks.store(ticks.saturating_sub(1), Ordering::Relaxed);
             self.read_ahead_bytes.store(0, Ordering::Relaxed);

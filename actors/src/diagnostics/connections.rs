@@ -79,10 +79,14 @@ impl OnlineIndex {
         let (mut total, mut page) = (0, Vec::new());
         for domain in &range.domains {
             let domains = self.0.lock();
-            let Some(accounts) = domains.get(domain) else { continue };
+            let Some(accounts) = domains.get(domain) else {
+                continue;
+            };
             total += accounts.len();
             let found = accounts.range::<str, _>((start, Bound::Unbounded));
-            let found = found.take_while(|(address, _)| range.contains(address)).take(range.limit);
+            let found = found
+                .take_while(|(address, _)| range.contains(address))
+                .take(range.limit);
             page.extend(found.map(|(address, sessions)| (address.to_string(), *sessions)));
         }
         page.sort_unstable();
@@ -116,20 +120,32 @@ pub struct PeerStatus {
 }
 
 impl PeerStatus {
-    pub(crate) fn of<P: Protocol>(domain: &ExternalDomain<P>, clocks: Clocks) -> Option<(String, Self)> {
+    pub(crate) fn of<P: Protocol>(
+        domain: &ExternalDomain<P>,
+        clocks: Clocks,
+    ) -> Option<(String, Self)> {
         // The holder of a socket counts its connection and the relayed stanzas.
-        let counted = domain.connections.iter().filter(|it| it.has_socket() || !it.queue.is_attached());
+        let counted = domain
+            .connections
+            .iter()
+            .filter(|it| it.has_socket() || !it.queue.is_attached());
         let queues = || counted.clone().map(|connection| &connection.queue);
         let connections = queues().filter(|queue| queue.is_attached()).count();
         let status = Self {
             connections,
             waiting: queues().count() - connections,
             queued: queues().map(|queue| queue.queue.len()).sum(),
-            oldest: queues().filter_map(|queue| Some(clocks.date_of(queue.queue.front()?.at))).min(),
+            oldest: queues()
+                .filter_map(|queue| Some(clocks.date_of(queue.queue.front()?.at)))
+                .min(),
             error: None,
         };
-        (!domain.connections.is_empty())
-            .then(|| (partition::address(&domain.address, domain.partition).to_string(), status))
+        (!domain.connections.is_empty()).then(|| {
+            (
+                partition::address(&domain.address, domain.partition).to_string(),
+                status,
+            )
+        })
     }
 
     /// Adds the state of a further partition.
@@ -152,7 +168,10 @@ pub struct PeerErrors {
 impl PeerErrors {
     /// Remembers why a connection to another server or a component has failed.
     pub(crate) fn record(&self, options: &Options, domain: &str, why: &str) {
-        let error = PeerError { at: now(), text: why.trim().chars().take(ERROR_CHARS_MAX).collect() };
+        let error = PeerError {
+            at: now(),
+            text: why.trim().chars().take(ERROR_CHARS_MAX).collect(),
+        };
         if options.component(domain).is_some() {
             self.components.lock().insert(domain.to_owned(), error);
             return;
@@ -160,7 +179,10 @@ impl PeerErrors {
         let mut servers = self.servers.lock();
         servers.insert(domain.to_owned(), error);
         if servers.len() > SERVER_ERRORS_MAX
-            && let Some(oldest) = servers.iter().min_by_key(|(_, it)| it.at).map(|(name, _)| name.clone())
+            && let Some(oldest) = servers
+                .iter()
+                .min_by_key(|(_, it)| it.at)
+                .map(|(name, _)| name.clone())
         {
             servers.remove(&oldest);
         }

@@ -114,14 +114,30 @@ pub struct LoginRecord {
 impl LoginRecord {
     /// Whether two records describe equal attempts.
     fn is_like(&self, other: &Self) -> bool {
-        (&self.node, self.address, &self.transport, &self.mechanism, &self.client, &self.failure)
-            == (&other.node, other.address, &other.transport, &other.mechanism, &other.client, &other.failure)
+        (
+            &self.node,
+            self.address,
+            &self.transport,
+            &self.mechanism,
+            &self.client,
+            &self.failure,
+        ) == (
+            &other.node,
+            other.address,
+            &other.transport,
+            &other.mechanism,
+            &other.client,
+            &other.failure,
+        )
     }
 
     /// Adds this record to a list. Of two copies of one record, the list keeps the later one.
     pub fn merge_into(self, records: &mut Vec<Self>) {
         let progress = |it: &Self| (it.count, it.resource.is_some());
-        match records.iter_mut().find(|known| known.since == self.since && known.is_like(&self)) {
+        match records
+            .iter_mut()
+            .find(|known| known.since == self.since && known.is_like(&self))
+        {
             Some(known) if progress(known) > progress(&self) => {}
             Some(known) => *known = self,
             None => records.push(self),
@@ -153,7 +169,12 @@ impl AccountRecords {
     /// `None`: the list is empty.
     fn new(records: &[LoginRecord], uncopied_since: Option<u64>) -> Option<Self> {
         let (oldest, newest) = (records.first()?.at, records.last()?.at);
-        Some(Self { encoded: to_bytes(&records)?.as_slice().into(), oldest, newest, uncopied_since })
+        Some(Self {
+            encoded: to_bytes(&records)?.as_slice().into(),
+            oldest,
+            newest,
+            uncopied_since,
+        })
     }
 
     fn records(&self) -> Vec<LoginRecord> {
@@ -193,20 +214,28 @@ impl LoginTable {
     fn remove(&mut self, account: &str) -> Option<(Arc<str>, Vec<LoginRecord>, Option<u64>)> {
         let (name, entry) = self.accounts.remove_entry(account)?;
         let records = entry.records();
-        self.by_age.remove(name.clone(), entry.newest, records.len());
+        self.by_age
+            .remove(name.clone(), entry.newest, records.len());
         self.len -= records.len();
         Some((name, records, entry.uncopied_since))
     }
 
     /// Changes the records of an account, and applies the limits. Returns the name of the account.
-    fn change(&mut self, account: &str, max: usize, change: impl FnOnce(&mut Vec<LoginRecord>)) -> Arc<str> {
-        let (name, mut records, uncopied_since) =
-            self.remove(account).unwrap_or_else(|| (account.into(), Vec::new(), None));
+    fn change(
+        &mut self,
+        account: &str,
+        max: usize,
+        change: impl FnOnce(&mut Vec<LoginRecord>),
+    ) -> Arc<str> {
+        let (name, mut records, uncopied_since) = self
+            .remove(account)
+            .unwrap_or_else(|| (account.into(), Vec::new(), None));
         change(&mut records);
         trim(&mut records);
         if let Some(entry) = AccountRecords::new(&records, uncopied_since) {
             self.len += records.len();
-            self.by_age.insert(name.clone(), entry.newest, records.len());
+            self.by_age
+                .insert(name.clone(), entry.newest, records.len());
             self.accounts.insert(name.clone(), entry);
         }
         while self.len > max
@@ -221,8 +250,9 @@ impl LoginTable {
     fn add(&mut self, account: &str, max: usize, new: LoginRecord) {
         let at = new.at;
         let name = self.change(account, max, |records| {
-            let is_repeated =
-                |old: &&mut LoginRecord| old.at.abs_diff(new.at) < REPETITION_MILLIS && old.is_like(&new);
+            let is_repeated = |old: &&mut LoginRecord| {
+                old.at.abs_diff(new.at) < REPETITION_MILLIS && old.is_like(&new)
+            };
             match records.iter_mut().rfind(is_repeated) {
                 Some(old) => {
                     (old.at, old.count) = (new.at, old.count.saturating_add(new.count));
@@ -232,8 +262,13 @@ impl LoginTable {
                 None => {}
             }
         });
-        let Some(AccountRecords { uncopied_since, .. }) = self.accounts.get_mut(account) else { return };
-        if uncopied_since.replace(uncopied_since.map_or(at, |since| since.min(at))).is_none() {
+        let Some(AccountRecords { uncopied_since, .. }) = self.accounts.get_mut(account) else {
+            return;
+        };
+        if uncopied_since
+            .replace(uncopied_since.map_or(at, |since| since.min(at)))
+            .is_none()
+        {
             self.uncopied.push_front(name);
             self.uncopied.truncate(max);
         }
@@ -247,9 +282,17 @@ impl LoginTable {
             if let Some(entry) = self.accounts.get_mut(&account)
                 && let Some(since) = entry.uncopied_since.take()
             {
-                let records: Vec<_> = entry.records().into_iter().filter(|it| it.at >= since).collect();
+                let records: Vec<_> = entry
+                    .records()
+                    .into_iter()
+                    .filter(|it| it.at >= since)
+                    .collect();
                 count += records.len();
-                copies.push(LoginCopy { account: account.to_string(), category, records });
+                copies.push(LoginCopy {
+                    account: account.to_string(),
+                    category,
+                    records,
+                });
             }
         }
     }
@@ -266,7 +309,8 @@ pub struct LoginHistory {
 impl LoginHistory {
     pub(crate) fn turn_on(&self, node: &str, days: u16) {
         if days > 0 {
-            self.settings.get_or_init(|| (node.to_owned(), u64::from(days) * DAY_MILLIS));
+            self.settings
+                .get_or_init(|| (node.to_owned(), u64::from(days) * DAY_MILLIS));
         }
     }
 
@@ -275,8 +319,15 @@ impl LoginHistory {
     }
 
     /// Adds an attempt. The work is the same whether the account exists or not.
-    pub(super) fn record(&self, attempt: &LoginAttempt<'_>, result: LoginResult<'_>, now: Timestamp) {
-        let Some((node, _)) = self.settings.get() else { return };
+    pub(super) fn record(
+        &self,
+        attempt: &LoginAttempt<'_>,
+        result: LoginResult<'_>,
+        now: Timestamp,
+    ) {
+        let Some((node, _)) = self.settings.get() else {
+            return;
+        };
         let (count, resource, failure) = match result {
             LoginResult::Succeeded => (1, None, None),
             LoginResult::Bound(resource) => (0, Some(printable(resource)), None),
@@ -310,9 +361,17 @@ impl LoginHistory {
 
     /// The records of an account that this node has.
     pub fn of(&self, account: &str) -> Vec<LoginRecord> {
-        let (oldest, tables) = (self.oldest(crate::runtime::clock::now()), self.tables.lock());
-        let entries = tables.iter().filter_map(|table| table.accounts.get(account));
-        entries.flat_map(AccountRecords::records).filter(|record| record.at >= oldest).collect()
+        let (oldest, tables) = (
+            self.oldest(crate::runtime::clock::now()),
+            self.tables.lock(),
+        );
+        let entries = tables
+            .iter()
+            .filter_map(|table| table.accounts.get(account));
+        entries
+            .flat_map(AccountRecords::records)
+            .filter(|record| record.at >= oldest)
+            .collect()
     }
 
     /// All records.
@@ -320,7 +379,11 @@ impl LoginHistory {
         let mut copies = Vec::new();
         for (category, table) in Category::ALL.into_iter().zip(self.tables.lock().iter()) {
             for (account, entry) in &table.accounts {
-                copies.push(LoginCopy { account: account.to_string(), category, records: entry.records() });
+                copies.push(LoginCopy {
+                    account: account.to_string(),
+                    category,
+                    records: entry.records(),
+                });
             }
         }
         copies
@@ -328,10 +391,21 @@ impl LoginHistory {
 
     /// Adds records of another node, or of an earlier process.
     pub fn merge(&self, copies: Vec<LoginCopy>) {
-        for LoginCopy { account, category, records } in copies.into_iter().filter(|_| self.is_on()) {
-            self.tables.lock()[category as usize].change(&account, category.records_max(), |known| {
-                records.into_iter().for_each(|record| record.merge_into(known));
-            });
+        for LoginCopy {
+            account,
+            category,
+            records,
+        } in copies.into_iter().filter(|_| self.is_on())
+        {
+            self.tables.lock()[category as usize].change(
+                &account,
+                category.records_max(),
+                |known| {
+                    records
+                        .into_iter()
+                        .for_each(|record| record.merge_into(known));
+                },
+            );
         }
     }
 
@@ -347,11 +421,22 @@ impl LoginHistory {
     /// Marks all records as not copied.
     pub(super) fn copy_again(&self) {
         for table in self.tables.lock().iter_mut() {
-            table.accounts.values_mut().for_each(|entry| entry.uncopied_since = Some(0));
-            let mut accounts =
-                Vec::from_iter(table.accounts.iter().map(|(name, it)| (it.newest, name.clone())));
+            table
+                .accounts
+                .values_mut()
+                .for_each(|entry| entry.uncopied_since = Some(0));
+            let mut accounts = Vec::from_iter(
+                table
+                    .accounts
+                    .iter()
+                    .map(|(name, it)| (it.newest, name.clone())),
+            );
             accounts.sort_unstable();
-            table.uncopied = accounts.into_iter().rev().map(|(_, account)| account).collect();
+            table.uncopied = accounts
+                .into_iter()
+                .rev()
+                .map(|(_, account)| account)
+                .collect();
         }
     }
 
@@ -360,16 +445,25 @@ impl LoginHistory {
         let oldest = self.oldest(now);
         for table in self.tables.lock().iter_mut() {
             let has_old = |(_, it): &(_, &AccountRecords)| it.oldest < oldest;
-            let due: Vec<_> =
-                table.accounts.iter().filter(has_old).map(|(name, _)| Arc::clone(name)).collect();
+            let due: Vec<_> = table
+                .accounts
+                .iter()
+                .filter(has_old)
+                .map(|(name, _)| Arc::clone(name))
+                .collect();
             for account in due {
-                table.change(&account, usize::MAX, |records| records.retain(|it| it.at >= oldest));
+                table.change(&account, usize::MAX, |records| {
+                    records.retain(|it| it.at >= oldest)
+                });
             }
         }
     }
 
     pub(super) fn erase(&self, account: &str) {
-        self.tables.lock().iter_mut().for_each(|table| drop(table.remove(account)));
+        self.tables
+            .lock()
+            .iter_mut()
+            .for_each(|table| drop(table.remove(account)));
     }
 
     /// Forgets all records. A node that was cut off may have missed the removal of accounts.
@@ -378,7 +472,9 @@ impl LoginHistory {
     }
 
     fn oldest(&self, now: Timestamp) -> u64 {
-        self.settings.get().map_or(0, |(_, lifetime)| now.0.saturating_sub(*lifetime))
+        self.settings
+            .get()
+            .map_or(0, |(_, lifetime)| now.0.saturating_sub(*lifetime))
     }
 }
 
@@ -387,7 +483,10 @@ mod tests {
     use super::*;
 
     const JULIET: &str = "juliet@capulet.lit";
-    const WRONG: LoginResult<'_> = LoginResult::Failed { reason: "wrong", exists: true };
+    const WRONG: LoginResult<'_> = LoginResult::Failed {
+        reason: "wrong",
+        exists: true,
+    };
 
     fn history(node: &str) -> LoginHistory {
         let history = LoginHistory::default();
@@ -403,8 +502,17 @@ mod tests {
         mechanism: &str,
         result: LoginResult<'_>,
     ) {
-        let (account, address) = (&BareJid::new(account).unwrap(), IpAddr::from(address.to_be_bytes()));
-        let attempt = LoginAttempt { account, address, transport: "BOSH", mechanism, client: None };
+        let (account, address) = (
+            &BareJid::new(account).unwrap(),
+            IpAddr::from(address.to_be_bytes()),
+        );
+        let attempt = LoginAttempt {
+            account,
+            address,
+            transport: "BOSH",
+            mechanism,
+            client: None,
+        };
         history.record(&attempt, result, crate::runtime::clock::now());
     }
 
@@ -415,30 +523,62 @@ mod tests {
         attempt(&history, JULIET, 1, "PLAIN", WRONG);
         for number in 0..2_500 {
             attempt(&history, JULIET, 2, &format!("M{number}"), WRONG);
-            let unknown = LoginResult::Failed { reason: "unknown", exists: false };
-            attempt(&history, &format!("u{number}@capulet.lit"), 2, "PLAIN", unknown);
+            let unknown = LoginResult::Failed {
+                reason: "unknown",
+                exists: false,
+            };
+            attempt(
+                &history,
+                &format!("u{number}@capulet.lit"),
+                2,
+                "PLAIN",
+                unknown,
+            );
         }
         assert_eq!(
             history.tables.lock().each_ref().map(|it| it.len),
             [1, 1 + FAILURES_PER_ADDRESS_MAX, 2_000]
         );
-        assert_eq!(history.tables.lock().each_ref().map(|it| it.uncopied.len()), [1, 1, 2_000]);
-        assert_eq!(history.of(JULIET).iter().filter(|record| record.mechanism == "PLAIN").count(), 2);
+        assert_eq!(
+            history.tables.lock().each_ref().map(|it| it.uncopied.len()),
+            [1, 1, 2_000]
+        );
+        assert_eq!(
+            history
+                .of(JULIET)
+                .iter()
+                .filter(|record| record.mechanism == "PLAIN")
+                .count(),
+            2
+        );
         (0..100).for_each(|address| attempt(&history, JULIET, address, "PLAIN", WRONG));
         assert_eq!(history.of(JULIET).len(), 1 + PER_ACCOUNT_MAX);
         history.expire(Timestamp(crate::runtime::clock::now().0 + DAY_MILLIS + 1));
-        assert!(history.tables.lock().iter().all(|table| table.len == 0 && table.by_age.first().is_none()));
+        assert!(
+            history
+                .tables
+                .lock()
+                .iter()
+                .all(|table| table.len == 0 && table.by_age.first().is_none())
+        );
     }
 
     #[test]
     fn equal_attempts_share_a_record_also_in_its_copy() {
         let (one, other) = (history("a"), history("b"));
-        for result in [LoginResult::Succeeded, LoginResult::Succeeded, LoginResult::Bound("phone")] {
+        for result in [
+            LoginResult::Succeeded,
+            LoginResult::Succeeded,
+            LoginResult::Bound("phone"),
+        ] {
             attempt(&one, JULIET, 1, "PLAIN", result);
             other.merge(one.take_uncopied());
         }
         let copies = other.of(JULIET);
-        assert_eq!((copies.len(), copies[0].count, copies[0].resource.as_deref()), (1, 2, Some("phone")));
+        assert_eq!(
+            (copies.len(), copies[0].count, copies[0].resource.as_deref()),
+            (1, 2, Some("phone"))
+        );
         assert!(one.take_uncopied().is_empty() && other.take_uncopied().is_empty());
         other.copy_again();
         assert_eq!(other.take_uncopied()[0].records, copies);
@@ -446,10 +586,26 @@ mod tests {
 
     #[test]
     fn a_domain_displaces_only_its_own_records() {
-        let (history, unknown) = (history("a"), LoginResult::Failed { reason: "unknown", exists: false });
+        let (history, unknown) = (
+            history("a"),
+            LoginResult::Failed {
+                reason: "unknown",
+                exists: false,
+            },
+        );
         attempt(&history, JULIET, 1, "PLAIN", unknown);
-        (0..2_500)
-            .for_each(|number| attempt(&history, &format!("u{number}@montague.lit"), 2, "PLAIN", unknown));
-        assert_eq!([JULIET, "u0@montague.lit"].map(|account| history.of(account).len()), [1, 0]);
+        (0..2_500).for_each(|number| {
+            attempt(
+                &history,
+                &format!("u{number}@montague.lit"),
+                2,
+                "PLAIN",
+                unknown,
+            )
+        });
+        assert_eq!(
+            [JULIET, "u0@montague.lit"].map(|account| history.of(account).len()),
+            [1, 0]
+        );
     }
 }

@@ -34,7 +34,9 @@ pub(crate) use observation::Observation;
 pub use observation::Peer;
 use push_failures::PushFailures;
 pub use top::{TopCounters, TopCounts, TopLists};
-pub use trace::{TooManyTraces, Trace, TraceDirection, TraceEvent, TraceOutcome, TracePage, Tracer};
+pub use trace::{
+    TooManyTraces, Trace, TraceDirection, TraceEvent, TraceOutcome, TracePage, Tracer,
+};
 pub use usage::{CountedUsage, UsageCounters};
 
 /// The interval at which a node copies logins and repeats its traces.
@@ -106,7 +108,11 @@ pub struct Diagnostics {
 
 impl Diagnostics {
     /// `threads` is the number of threads on which actors run.
-    pub(crate) fn new(membership: &Arc<Membership>, requests: &Arc<Requests>, threads: usize) -> Arc<Self> {
+    pub(crate) fn new(
+        membership: &Arc<Membership>,
+        requests: &Arc<Requests>,
+        threads: usize,
+    ) -> Arc<Self> {
         let diagnostics = Arc::new(Self {
             logins: LoginHistory::default(),
             tracer: Tracer::default(),
@@ -150,8 +156,15 @@ impl Diagnostics {
             return;
         }
         let update = Update::Traces(traces);
-        let members = table.view().members.iter().filter(|member| member.state != State::Down);
-        for node in members.map(|member| member.incarnation).filter(|node| *node != self.membership.me()) {
+        let members = table
+            .view()
+            .members
+            .iter()
+            .filter(|member| member.state != State::Down);
+        for node in members
+            .map(|member| member.incarnation)
+            .filter(|node| *node != self.membership.me())
+        {
             // The next tick repeats the message.
             drop(self.requests.tell(node, &update));
         }
@@ -160,15 +173,36 @@ impl Diagnostics {
     /// Ends the traces that have expired, and those of inactive domains.
     fn end_traces(&self, registries: &Registries) {
         let is_inactive = |trace: &Trace| {
-            trace.jid.rsplit('@').next().is_some_and(|domain| registries.unavailability(domain).is_some())
+            trace
+                .jid
+                .rsplit('@')
+                .next()
+                .is_some_and(|domain| registries.unavailability(domain).is_some())
         };
         let (ended, now) = (self.tracer.all().into_iter().filter(is_inactive), now());
-        self.tracer.merge(ended.map(|trace| Trace { until: now.0, stopped: true, ..trace }).collect(), now);
+        self.tracer.merge(
+            ended
+                .map(|trace| Trace {
+                    until: now.0,
+                    stopped: true,
+                    ..trace
+                })
+                .collect(),
+            now,
+        );
     }
 
     /// Adds an attempt to the login history, if it names an account of a hosted domain.
-    pub fn record_login(&self, registries: &Registries, attempt: &LoginAttempt<'_>, result: LoginResult<'_>) {
-        if attempt.account.node().is_some() && registries.domain(attempt.account.domain().as_str()).is_some()
+    pub fn record_login(
+        &self,
+        registries: &Registries,
+        attempt: &LoginAttempt<'_>,
+        result: LoginResult<'_>,
+    ) {
+        if attempt.account.node().is_some()
+            && registries
+                .domain(attempt.account.domain().as_str())
+                .is_some()
         {
             self.logins.record(attempt, result, now());
         }
@@ -182,19 +216,35 @@ impl Diagnostics {
         self.logins.erase(account.as_str());
         for node in self.membership.others() {
             // A node that cannot be reached leaves the cluster, and then forgets all logins.
-            drop(self.requests.tell(node, &Update::Removed(account.to_string())));
+            drop(
+                self.requests
+                    .tell(node, &Update::Removed(account.to_string())),
+            );
         }
     }
 
     /// The other members in the order of their names, beginning after this node.
     fn successors(&self) -> Vec<Incarnation> {
         let table = self.membership.table();
-        let members = table.view().members.iter().filter(|member| member.state != State::Down);
-        let mut members: Vec<_> = members.map(|it| (it.node.to_string(), it.incarnation)).collect();
+        let members = table
+            .view()
+            .members
+            .iter()
+            .filter(|member| member.state != State::Down);
+        let mut members: Vec<_> = members
+            .map(|it| (it.node.to_string(), it.incarnation))
+            .collect();
         members.sort();
-        let own = members.iter().position(|(_, node)| *node == self.membership.me()).unwrap_or_default();
+        let own = members
+            .iter()
+            .position(|(_, node)| *node == self.membership.me())
+            .unwrap_or_default();
         members.rotate_left(own);
-        members.into_iter().map(|(_, node)| node).filter(|node| *node != self.membership.me()).collect()
+        members
+            .into_iter()
+            .map(|(_, node)| node)
+            .filter(|node| *node != self.membership.me())
+            .collect()
     }
 
     /// Copies records to the first successor that takes them.
@@ -202,7 +252,10 @@ impl Diagnostics {
         let copies = self.logins.take_uncopied();
         if !copies.is_empty() && !successors.is_empty() {
             let update = Update::Logins(copies);
-            if !successors.iter().any(|node| self.requests.tell(*node, &update).is_ok()) {
+            if !successors
+                .iter()
+                .any(|node| self.requests.tell(*node, &update).is_ok())
+            {
                 count_dropped("diagnostics");
             }
         }
@@ -215,7 +268,13 @@ mod tests {
 
     #[test]
     fn texts_of_peers_are_short_and_cannot_control_a_terminal() {
-        assert_eq!(printable("a\u{1b}[2J\n\u{9b}\u{202e}'ж\"नमस्ते"), "a\\u{1b}[2J\\n\\u{9b}\\u{202e}'ж\"नमस्ते");
-        assert_eq!(printable(&"\u{7f}".repeat(1_000)).chars().count(), TEXT_CHARS_MAX + 1);
+        assert_eq!(
+            printable("a\u{1b}[2J\n\u{9b}\u{202e}'ж\"नमस्ते"),
+            "a\\u{1b}[2J\\n\\u{9b}\\u{202e}'ж\"नमस्ते"
+        );
+        assert_eq!(
+            printable(&"\u{7f}".repeat(1_000)).chars().count(),
+            TEXT_CHARS_MAX + 1
+        );
     }
 }

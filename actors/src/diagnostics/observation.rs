@@ -37,11 +37,21 @@ pub struct Peer<'a> {
 
 impl<'a> Peer<'a> {
     pub(crate) fn client(it: &'a Resource) -> Self {
-        Self { sid: it.sid, socket: it.socket, client: Some(&it.jid), queue: it.managed.as_deref() }
+        Self {
+            sid: it.sid,
+            socket: it.socket,
+            client: Some(&it.jid),
+            queue: it.managed.as_deref(),
+        }
     }
 
     pub(crate) fn external<P>(it: &'a Connection<P>) -> Self {
-        Self { sid: it.sid, socket: it.socket, client: None, queue: Some(&it.queue) }
+        Self {
+            sid: it.sid,
+            socket: it.socket,
+            client: None,
+            queue: Some(&it.queue),
+        }
     }
 
     /// The address of this peer, if it is the client of that session.
@@ -50,7 +60,8 @@ impl<'a> Peer<'a> {
     }
 
     fn device(&self) -> Option<String> {
-        self.client.map(|client| format!("device {}", client.resource().as_str()))
+        self.client
+            .map(|client| format!("device {}", client.resource().as_str()))
     }
 }
 
@@ -89,7 +100,9 @@ fn is_error(stanza: &Stanza) -> bool {
 /// The condition of an error stanza. Other names could be content of the sender.
 fn condition(stanza: &Stanza) -> Option<Condition> {
     let error = is_error(stanza).then(|| stanza.child("error", ns::CLIENT))??;
-    error.children().find_map(|child| Condition::parse(child.name()))
+    error
+        .children()
+        .find_map(|child| Condition::parse(child.name()))
 }
 
 /// The text of an error that this server has written for a message. Errors for requests can quote their payload.
@@ -102,10 +115,15 @@ fn own_text(error: &Stanza) -> Option<String> {
 /// The connection and the number of the acknowledgement in an input.
 fn acknowledgement(input: &Input) -> Option<(SessionId, u32)> {
     match input {
-        Input::SmEvent { sid, event: SmEvent::Acked(h), .. } => Some((*sid, *h)),
-        Input::Login { request: SessionRequest::Resume { id, h }, .. } => {
-            Some((parse_resumption_id(id)?.0, *h))
-        }
+        Input::SmEvent {
+            sid,
+            event: SmEvent::Acked(h),
+            ..
+        } => Some((*sid, *h)),
+        Input::Login {
+            request: SessionRequest::Resume { id, h },
+            ..
+        } => Some((parse_resumption_id(id)?.0, *h)),
         _ => None,
     }
 }
@@ -126,7 +144,15 @@ impl Tracer {
 impl Observation {
     fn new(tracer: &Tracer, entity: BareJid, input: Option<Stanza>) -> Self {
         let (traces, sent, findings) = (tracer.running(), Vec::new(), Vec::new());
-        Self { traces, entity, input, expects_delivery: false, sent, acknowledged: None, findings }
+        Self {
+            traces,
+            entity,
+            input,
+            expects_delivery: false,
+            sent,
+            acknowledged: None,
+            findings,
+        }
     }
 
     /// Begins before a step. `None`: the step handles a stanza that concerns no trace.
@@ -162,15 +188,32 @@ impl Observation {
         let peer = |sid: SessionId| peers.iter().find(|peer| peer.sid == sid);
         // The session sets the sender of a client's stanza only during the step.
         if let Some(Input::Client { sid, .. } | Input::SmEvent { sid, .. }) = input
-            && let Some((stanza, client)) = self.input.as_mut().zip(peer(*sid).and_then(|peer| peer.client))
+            && let Some((stanza, client)) = self
+                .input
+                .as_mut()
+                .zip(peer(*sid).and_then(|peer| peer.client))
         {
             stanza.from = Some(client.clone().into());
         }
-        self.sent = peers.iter().filter_map(|peer| Some((peer.sid, peer.queue?.sent))).collect();
+        self.sent = peers
+            .iter()
+            .filter_map(|peer| Some((peer.sid, peer.queue?.sent)))
+            .collect();
         self.acknowledged = input.and_then(acknowledgement).and_then(|(sid, h)| {
             let queue = peer(sid)?.queue?;
-            let covered = queue.queue.iter().take(queue.newly_acked(h).ok()?).map(|queued| &queued.stanza);
-            Some((sid, h, covered.filter(|stanza| self.is_traced(stanza)).cloned().collect()))
+            let covered = queue
+                .queue
+                .iter()
+                .take(queue.newly_acked(h).ok()?)
+                .map(|queued| &queued.stanza);
+            Some((
+                sid,
+                h,
+                covered
+                    .filter(|stanza| self.is_traced(stanza))
+                    .cloned()
+                    .collect(),
+            ))
         });
     }
 
@@ -185,8 +228,15 @@ impl Observation {
     ) {
         self.add_acknowledged(peers);
         if let Some(excess) = &out.budget_excess {
-            let action = if excess.is_refused { "refused" } else { "the sender is slowed down" };
-            self.add_of_input(TraceOutcome::RateLimited, format!("{}: {action}", excess.limit));
+            let action = if excess.is_refused {
+                "refused"
+            } else {
+                "the sender is slowed down"
+            };
+            self.add_of_input(
+                TraceOutcome::RateLimited,
+                format!("{}: {action}", excess.limit),
+            );
         }
         // A delayed stanza still has an outcome of its own.
         let earlier = self.findings.len();
@@ -194,15 +244,27 @@ impl Observation {
             match effect {
                 Effect::Route(stanza) => self.add_routed(stanza, is_unknown_account),
                 Effect::Fanout { stanza, to } => self.add_fanout(stanza, to),
-                Effect::Socket(socket, ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza)) => {
-                    let device = peers.iter().find(|peer| peer.socket == *socket).and_then(Peer::device);
+                Effect::Socket(
+                    socket,
+                    ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza),
+                ) => {
+                    let device = peers
+                        .iter()
+                        .find(|peer| peer.socket == *socket)
+                        .and_then(Peer::device);
                     let is_client = self.entity.node().is_some();
-                    let outcome = if is_client { TraceOutcome::Delivered } else { TraceOutcome::Sent };
+                    let outcome = if is_client {
+                        TraceOutcome::Delivered
+                    } else {
+                        TraceOutcome::Sent
+                    };
                     self.add_for_peer(stanza, outcome, device);
                 }
                 Effect::Persist(writes, _) => self.add_stored(writes, queue),
                 // The step that gets the answer, or the relayed stanza, has the outcome.
-                Effect::Query(..) | Effect::Order(_, Order::Partition(_)) => self.expects_delivery = false,
+                Effect::Query(..) | Effect::Order(_, Order::Partition(_)) => {
+                    self.expects_delivery = false
+                }
                 _ => {}
             }
         }
@@ -213,8 +275,14 @@ impl Observation {
     }
 
     fn is_traced(&self, stanza: &Stanza) -> bool {
-        let addresses = [Some(&*self.entity), stanza.from.as_ref(), stanza.to.as_ref()];
-        self.traces.iter().any(|trace| addresses.iter().any(|jid| trace.covers(*jid)))
+        let addresses = [
+            Some(&*self.entity),
+            stanza.from.as_ref(),
+            stanza.to.as_ref(),
+        ];
+        self.traces
+            .iter()
+            .any(|trace| addresses.iter().any(|jid| trace.covers(*jid)))
     }
 
     /// The stanza of the input, if this stanza is the same, a copy of it, or its answer.
@@ -231,7 +299,12 @@ impl Observation {
     fn add(&mut self, stanza: &Stanza, outcome: TraceOutcome, detail: Option<String>) {
         let is_of_input = self.origin(stanza).is_some();
         if is_of_input || self.is_traced(stanza) {
-            self.findings.push(Finding { stanza: Some(stanza.clone()), outcome, detail, is_of_input });
+            self.findings.push(Finding {
+                stanza: Some(stanza.clone()),
+                outcome,
+                detail,
+                is_of_input,
+            });
         }
     }
 
@@ -247,15 +320,26 @@ impl Observation {
     fn add_routed(&mut self, stanza: &Stanza, is_unknown_account: bool) {
         let is_relayed = self.origin(stanza).is_some_and(Stanza::is_answer);
         let is_external = self.entity.node().is_none() && !self.sent.is_empty();
-        let is_from_peer =
-            is_external && stanza.from.as_ref().is_some_and(|it| it.domain() == self.entity.domain());
+        let is_from_peer = is_external
+            && stanza
+                .from
+                .as_ref()
+                .is_some_and(|it| it.domain() == self.entity.domain());
         match (is_error(stanza), is_relayed) {
             (true, false) if is_unknown_account => {
-                self.add(stanza, TraceOutcome::Refused, Some("there is no such account".into()));
+                self.add(
+                    stanza,
+                    TraceOutcome::Refused,
+                    Some("there is no such account".into()),
+                );
             }
             (true, false) => {
                 let may_be_foreign = self.input.as_ref().is_some_and(Stanza::is_answer);
-                self.add(stanza, TraceOutcome::Refused, own_text(stanza).filter(|_| !may_be_foreign));
+                self.add(
+                    stanza,
+                    TraceOutcome::Refused,
+                    own_text(stanza).filter(|_| !may_be_foreign),
+                );
             }
             (true, true) if is_from_peer => self.add(stanza, TraceOutcome::Bounced, None),
             _ => self.add(stanza, TraceOutcome::Routed, None),
@@ -264,8 +348,16 @@ impl Observation {
 
     fn add_fanout(&mut self, stanza: &Stanza, to: &[Jid]) {
         match to {
-            [only] => self.add(&stanza.clone().with_to(only.clone()), TraceOutcome::Routed, None),
-            _ => self.add(stanza, TraceOutcome::Routed, Some(format!("{} receivers", to.len()))),
+            [only] => self.add(
+                &stanza.clone().with_to(only.clone()),
+                TraceOutcome::Routed,
+                None,
+            ),
+            _ => self.add(
+                stanza,
+                TraceOutcome::Routed,
+                Some(format!("{} receivers", to.len())),
+            ),
         }
     }
 
@@ -285,14 +377,22 @@ impl Observation {
 
     fn add_stored(&mut self, writes: &[Write], queue: QueueState) {
         for write in writes {
-            let Write::Append(key, _, xml) = write else { continue };
+            let Write::Append(key, _, xml) = write else {
+                continue;
+            };
             let outcome = match key.collection {
                 name if name == OFFLINE.name => TraceOutcome::StoredOffline,
                 name if name == ARCHIVE.name || name == HISTORY.name => TraceOutcome::Archived,
                 _ => continue,
             };
-            let Ok(stanza) = Stanza::parse(xml) else { continue };
-            let note = if queue == QueueState::Normal { "" } else { "; the write waits for the store" };
+            let Ok(stanza) = Stanza::parse(xml) else {
+                continue;
+            };
+            let note = if queue == QueueState::Normal {
+                ""
+            } else {
+                "; the write waits for the store"
+            };
             let detail = format!("for {}{note}", key.owner);
             // A room archives the message with another sender.
             match outcome == TraceOutcome::Archived && self.input.as_ref().is_some_and(is_message) {
@@ -305,26 +405,44 @@ impl Observation {
     /// A connection that is lost, or not made yet, gets no effect: only its queue grows.
     fn add_queued(&mut self, peers: &[Peer<'_>]) {
         for peer in peers {
-            let Some(queue) = peer.queue.filter(|queue| !queue.is_attached()) else { continue };
-            let before = self.sent.iter().find(|(sid, _)| *sid == peer.sid).map_or(0, |(_, sent)| *sent);
+            let Some(queue) = peer.queue.filter(|queue| !queue.is_attached()) else {
+                continue;
+            };
+            let before = self
+                .sent
+                .iter()
+                .find(|(sid, _)| *sid == peer.sid)
+                .map_or(0, |(_, sent)| *sent);
             let new = usize::try_from(queue.sent.wrapping_sub(before)).unwrap_or(usize::MAX);
-            for queued in queue.queue.iter().skip(queue.queue.len().saturating_sub(new)) {
+            for queued in queue
+                .queue
+                .iter()
+                .skip(queue.queue.len().saturating_sub(new))
+            {
                 self.add_for_peer(&queued.stanza, TraceOutcome::Queued, peer.device());
             }
         }
     }
 
     fn add_acknowledged(&mut self, peers: &[Peer<'_>]) {
-        let Some((sid, h, stanzas)) = self.acknowledged.take() else { return };
-        let is_accepted = |peer: &&Peer<'_>| peer.sid == sid && peer.queue.is_some_and(|it| it.acked() == h);
-        let Some(peer) = peers.iter().find(is_accepted) else { return };
+        let Some((sid, h, stanzas)) = self.acknowledged.take() else {
+            return;
+        };
+        let is_accepted =
+            |peer: &&Peer<'_>| peer.sid == sid && peer.queue.is_some_and(|it| it.acked() == h);
+        let Some(peer) = peers.iter().find(is_accepted) else {
+            return;
+        };
         let (outcome, detail) = match peer.device() {
             Some(device) => (TraceOutcome::Acknowledged, device),
-            None => {
-                (TraceOutcome::Confirmed, "only written, if the peer cannot acknowledge (XEP-0198)".into())
-            }
+            None => (
+                TraceOutcome::Confirmed,
+                "only written, if the peer cannot acknowledge (XEP-0198)".into(),
+            ),
         };
-        stanzas.iter().for_each(|stanza| self.add(stanza, outcome, Some(detail.clone())));
+        stanzas
+            .iter()
+            .for_each(|stanza| self.add(stanza, outcome, Some(detail.clone())));
     }
 
     fn add_push(&mut self, PushReport { domain, outcome }: &PushReport) {
@@ -339,16 +457,34 @@ impl Observation {
 
     /// Reports the input itself, unless the findings after the `earlier` ones do.
     fn add_unanswered(&mut self, earlier: usize) {
-        let Some(input) = self.input.clone() else { return };
-        let is_result =
-            |it: &Finding| it.stanza.as_ref().is_some_and(|it| it.kind == Kind::Iq(IqType::Result));
+        let Some(input) = self.input.clone() else {
+            return;
+        };
+        let is_result = |it: &Finding| {
+            it.stanza
+                .as_ref()
+                .is_some_and(|it| it.kind == Kind::Iq(IqType::Result))
+        };
         let reports_input = |it: &Finding| it.is_of_input && !(input.is_request() && is_result(it));
-        let is_blocked = self.findings.first().is_some_and(|it| it.outcome == TraceOutcome::Blocked);
+        let is_blocked = self
+            .findings
+            .first()
+            .is_some_and(|it| it.outcome == TraceOutcome::Blocked);
         if !is_blocked && !self.findings.iter().skip(earlier).any(reports_input) {
-            let outcome =
-                if self.expects_delivery { TraceOutcome::NotDelivered } else { TraceOutcome::Handled };
-            self.findings
-                .insert(0, Finding { stanza: Some(input), outcome, detail: None, is_of_input: true });
+            let outcome = if self.expects_delivery {
+                TraceOutcome::NotDelivered
+            } else {
+                TraceOutcome::Handled
+            };
+            self.findings.insert(
+                0,
+                Finding {
+                    stanza: Some(input),
+                    outcome,
+                    detail: None,
+                    is_of_input: true,
+                },
+            );
         }
     }
 
@@ -357,9 +493,13 @@ impl Observation {
         for finding in &self.findings {
             let input = self.input.as_ref().filter(|_| finding.is_of_input);
             let stanza = finding.stanza.as_ref();
-            let (mut from, mut to) = stanza.map_or((None, None), |it| (it.from.as_ref(), it.to.as_ref()));
+            let (mut from, mut to) =
+                stanza.map_or((None, None), |it| (it.from.as_ref(), it.to.as_ref()));
             // These events describe the original stanza, and not its error.
-            if matches!(finding.outcome, TraceOutcome::Refused | TraceOutcome::Bounced) {
+            if matches!(
+                finding.outcome,
+                TraceOutcome::Refused | TraceOutcome::Bounced
+            ) {
                 std::mem::swap(&mut from, &mut to);
             }
             for trace in self.traces.iter() {
@@ -384,7 +524,9 @@ impl Observation {
     ) -> TraceEvent {
         let stanza = finding.stanza.as_ref();
         let kind = match finding.outcome {
-            TraceOutcome::Refused => stanza.and_then(|it| self.origin(it)).and_then(|it| it.kind.type_name()),
+            TraceOutcome::Refused => stanza
+                .and_then(|it| self.origin(it))
+                .and_then(|it| it.kind.type_name()),
             TraceOutcome::Bounced => None,
             _ => stanza.and_then(|it| it.kind.type_name()),
         };
@@ -393,12 +535,20 @@ impl Observation {
             node: String::new(),
             entity: self.entity.clone(),
             direction,
-            kind: stanza.map(|it| [it.kind.name()].into_iter().chain(kind).collect::<Vec<_>>().join(" ")),
+            kind: stanza.map(|it| {
+                [it.kind.name()]
+                    .into_iter()
+                    .chain(kind)
+                    .collect::<Vec<_>>()
+                    .join(" ")
+            }),
             from: from.map(|jid| printable(jid.as_str())),
             to: to.map(|jid| printable(jid.as_str())),
             id: stanza.and_then(|it| it.id.as_deref()).map(printable),
             outcome: finding.outcome,
-            error: stanza.and_then(condition).map(|condition| condition.name().to_owned()),
+            error: stanza
+                .and_then(condition)
+                .map(|condition| condition.name().to_owned()),
             detail: finding.detail.as_deref().map(printable),
         }
     }

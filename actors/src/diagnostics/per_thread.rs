@@ -22,7 +22,11 @@ fn thread_number() -> usize {
 
 impl<T: Default> PerThread<T> {
     pub(super) fn new(threads: usize) -> Self {
-        Self((0..threads.max(1)).map(|_| Shard(Mutex::default())).collect())
+        Self(
+            (0..threads.max(1))
+                .map(|_| Shard(Mutex::default()))
+                .collect(),
+        )
     }
 
     /// The value of the calling thread, which must be a thread of actors.

@@ -59,14 +59,26 @@ impl PushFailures {
         };
         let mut servers = servers();
         servers.retain(|_, server| server.is_recent(now));
-        let failures = servers.remove(&**domain).map_or(0, |server| server.failures) + 1;
+        let failures = servers
+            .remove(&**domain)
+            .map_or(0, |server| server.failures)
+            + 1;
         if servers.len() >= SERVERS_MAX
-            && let Some(least) =
-                servers.iter().min_by_key(|(_, it)| it.failures).map(|(name, _)| name.clone())
+            && let Some(least) = servers
+                .iter()
+                .min_by_key(|(_, it)| it.failures)
+                .map(|(name, _)| name.clone())
         {
             servers.remove(&least);
         }
-        servers.insert(domain.to_string(), FailingAppServer { reason, failures, at: now });
+        servers.insert(
+            domain.to_string(),
+            FailingAppServer {
+                reason,
+                failures,
+                at: now,
+            },
+        );
     }
 
     pub(crate) fn recent(&self, now: Timestamp) -> BTreeMap<String, FailingAppServer> {
@@ -89,15 +101,25 @@ mod tests {
     #[test]
     fn an_app_server_is_listed_until_it_accepts_a_notification_or_an_hour_passes() {
         let (servers, now) = (PushFailures::default(), Timestamp(1));
-        let report =
-            |domain: &str, outcome| servers.record(&PushReport { domain: domain.into(), outcome }, now);
+        let report = |domain: &str, outcome| {
+            servers.record(
+                &PushReport {
+                    domain: domain.into(),
+                    outcome,
+                },
+                now,
+            )
+        };
         let failed = PushOutcome::Failed(PushFailure::Timeout);
         for outcome in [failed, PushOutcome::Sent, failed] {
             report("push.example", outcome);
         }
         (0..100).for_each(|number| report(&format!("x{number}.example"), failed));
         assert_eq!(
-            (servers.recent(now).len(), servers.recent(now)["push.example"].failures),
+            (
+                servers.recent(now).len(),
+                servers.recent(now)["push.example"].failures
+            ),
             (SERVERS_MAX, 2)
         );
         assert!(servers.recent(Timestamp(1 + MEMORY_MILLIS)).is_empty());

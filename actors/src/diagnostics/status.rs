@@ -90,15 +90,24 @@ impl RingSample {
     pub(crate) fn of(table: &RoutingTable, slots: u16) -> Self {
         let members = &table.view().members;
         let index = |node: Option<&muster_cluster::Member>| {
-            members.iter().position(|member| node.is_some_and(|node| node.node == member.node))
+            members
+                .iter()
+                .position(|member| node.is_some_and(|node| node.node == member.node))
         };
         let step = usize::from((Slot::COUNT / slots.clamp(1, Slot::COUNT)).max(1));
         let sample = || Slot::all().step_by(step);
         Self {
             epoch: table.epoch(),
-            nodes: members.iter().map(|member| member.node.to_string()).collect(),
-            owners: sample().map(|slot| index(table.owner(Role::Sessions, slot))).collect(),
-            backups: sample().map(|slot| index(table.backup(Role::Sessions, slot))).collect(),
+            nodes: members
+                .iter()
+                .map(|member| member.node.to_string())
+                .collect(),
+            owners: sample()
+                .map(|slot| index(table.owner(Role::Sessions, slot)))
+                .collect(),
+            backups: sample()
+                .map(|slot| index(table.backup(Role::Sessions, slot)))
+                .collect(),
         }
     }
 }

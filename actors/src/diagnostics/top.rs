@@ -52,7 +52,9 @@ impl TopCounts {
     pub fn truncate(&mut self) {
         let mut counts = Vec::from_iter(self.counts.values().copied());
         counts.sort_unstable();
-        let Some(largest_removed) = counts.into_iter().nth_back(COUNTERS) else { return };
+        let Some(largest_removed) = counts.into_iter().nth_back(COUNTERS) else {
+            return;
+        };
 
         self.counts.retain(|_, count| *count > largest_removed);
         self.error_max += largest_removed;
@@ -74,7 +76,12 @@ pub struct TopLists<T> {
 
 impl<T> TopLists<T> {
     fn each_mut(&mut self) -> [&mut T; 4] {
-        [&mut self.accounts, &mut self.rooms, &mut self.domains, &mut self.addresses]
+        [
+            &mut self.accounts,
+            &mut self.rooms,
+            &mut self.domains,
+            &mut self.addresses,
+        ]
     }
 }
 
@@ -89,7 +96,9 @@ impl TopLists<TopCounts> {
 
     /// [`TopCounts::rename`] for each list.
     pub fn rename(&mut self, new_name: impl Fn(&str) -> Option<String>) {
-        self.each_mut().into_iter().for_each(|list| list.rename(&new_name));
+        self.each_mut()
+            .into_iter()
+            .for_each(|list| list.rename(&new_name));
     }
 
     /// [`TopCounts::truncate`] for each list.
@@ -117,15 +126,24 @@ struct Summary {
 
 impl Default for Summary {
     fn default() -> Self {
-        let counters = (0..COUNTERS).map(|_| Counter { name: Vec::with_capacity(NAME_BYTES), count: 0 });
-        Self { counters: counters.collect(), used: 0, error_max: 0, total: 0 }
+        let counters = (0..COUNTERS).map(|_| Counter {
+            name: Vec::with_capacity(NAME_BYTES),
+            count: 0,
+        });
+        Self {
+            counters: counters.collect(),
+            used: 0,
+            error_max: 0,
+            total: 0,
+        }
     }
 }
 
 impl Summary {
     fn add(&mut self, name: &[u8], count: u64) {
         self.total += count;
-        let found = self.counters[..self.used].binary_search_by(|counter| counter.name.as_slice().cmp(name));
+        let found = self.counters[..self.used]
+            .binary_search_by(|counter| counter.name.as_slice().cmp(name));
         match found {
             Ok(position) => self.counters[position].count += count,
             Err(position) => self.insert(position, name, count),
@@ -148,7 +166,8 @@ impl Summary {
 
     /// Frees at least half of the counters of a full summary. The others keep their order.
     fn subtract_median(&mut self) {
-        let mut counts: [u64; COUNTERS] = std::array::from_fn(|position| self.counters[position].count);
+        let mut counts: [u64; COUNTERS] =
+            std::array::from_fn(|position| self.counters[position].count);
         let median = *counts.select_nth_unstable(COUNTERS / 2).1;
         self.error_max += median;
 
@@ -169,8 +188,14 @@ impl Summary {
     }
 
     fn to_counts(&self, text_of: fn(&[u8]) -> String) -> TopCounts {
-        let counts = self.counters[..self.used].iter().map(|counter| (text_of(&counter.name), counter.count));
-        TopCounts { counts: counts.collect(), error_max: self.error_max, total: self.total }
+        let counts = self.counters[..self.used]
+            .iter()
+            .map(|counter| (text_of(&counter.name), counter.count));
+        TopCounts {
+            counts: counts.collect(),
+            error_max: self.error_max,
+            total: self.total,
+        }
     }
 }
 
@@ -212,7 +237,10 @@ impl TopCounters {
     /// Counts the stanzas of one step of a room, one for each receiver.
     pub(crate) fn count_deliveries(&self, room: &BareJid, deliveries: usize) {
         if deliveries > 0 {
-            self.0.own().rooms.add(room.as_str().as_bytes(), deliveries as u64);
+            self.0
+                .own()
+                .rooms
+                .add(room.as_str().as_bytes(), deliveries as u64);
         }
     }
 
@@ -250,7 +278,10 @@ mod tests {
         assert_eq!(found.total, exact.values().sum::<u64>());
         for (name, exact) in exact {
             let count = found.counts.get(name).copied().unwrap_or(0);
-            assert!(count <= *exact && *exact <= count + found.error_max, "{name}: {count} for {exact}");
+            assert!(
+                count <= *exact && *exact <= count + found.error_max,
+                "{name}: {count} for {exact}"
+            );
         }
     }
 
@@ -273,7 +304,11 @@ mod tests {
             summary.clear();
         }
         assert_bounds(&sum, &exact);
-        assert!(sum.error_max > 0 && sum.error_max <= sum.total / 100, "{}", sum.error_max);
+        assert!(
+            sum.error_max > 0 && sum.error_max <= sum.total / 100,
+            "{}",
+            sum.error_max
+        );
         assert!(sum.counts.len() > COUNTERS);
 
         sum.truncate();

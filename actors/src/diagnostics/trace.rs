@@ -150,7 +150,8 @@ impl EventBuffer {
     /// Whether an address is the traced one, one of its resources, or an address of the traced domain.
     pub(super) fn covers(&self, jid: Option<&Jid>) -> bool {
         jid.is_some_and(|jid| {
-            jid.as_str().split('/').next() == Some(self.jid.as_str()) || jid.domain().as_str() == self.jid
+            jid.as_str().split('/').next() == Some(self.jid.as_str())
+                || jid.domain().as_str() == self.jid
         })
     }
 
@@ -185,7 +186,11 @@ impl Tracer {
     }
 
     pub(crate) fn all(&self) -> Vec<Trace> {
-        self.all.lock().iter().map(|(trace, _)| trace.clone()).collect()
+        self.all
+            .lock()
+            .iter()
+            .map(|(trace, _)| trace.clone())
+            .collect()
     }
 
     pub(crate) fn start(
@@ -196,9 +201,11 @@ impl Tracer {
         now: Timestamp,
     ) -> Result<Trace, TooManyTraces> {
         let mut all = self.all.lock();
-        let competes = |trace: &&Trace| trace.is_running(now) && trace.tenant.is_some() == tenant.is_some();
+        let competes =
+            |trace: &&Trace| trace.is_running(now) && trace.tenant.is_some() == tenant.is_some();
         let running = || all.iter().map(|(trace, _)| trace).filter(competes);
-        let is_own = |trace: &&Trace| trace.tenant.as_deref().unwrap_or(&trace.who) == tenant.unwrap_or(who);
+        let is_own =
+            |trace: &&Trace| trace.tenant.as_deref().unwrap_or(&trace.who) == tenant.unwrap_or(who);
         let free = RUNNING_MAX.saturating_sub(running().count());
         // A tenant leaves the last traces to the other tenants.
         let own_max = RUNNING_PER_CALLER_MAX.min(tenant.map_or(usize::MAX, |_| free));
@@ -232,7 +239,14 @@ impl Tracer {
                 }
                 None => {
                     let (jid, number) = (trace.jid.clone(), rand::random());
-                    all.push((trace, Arc::new(EventBuffer { jid, number, events: Mutex::default() })));
+                    all.push((
+                        trace,
+                        Arc::new(EventBuffer {
+                            jid,
+                            number,
+                            events: Mutex::default(),
+                        }),
+                    ));
                 }
             }
         }
@@ -245,8 +259,11 @@ impl Tracer {
             trace.tenant.is_none() || *count <= KEPT_PER_TENANT_MAX
         });
         all.truncate(KEPT_MAX);
-        let running: Vec<_> =
-            all.iter().filter(|(it, _)| it.is_running(now)).map(|(_, it)| it.clone()).collect();
+        let running: Vec<_> = all
+            .iter()
+            .filter(|(it, _)| it.is_running(now))
+            .map(|(_, it)| it.clone())
+            .collect();
         if self.is_on() || !running.is_empty() {
             self.is_on.store(!running.is_empty(), Ordering::Relaxed);
             self.running.store(Arc::new(running));
@@ -255,15 +272,37 @@ impl Tracer {
 
     /// `None`: this node does not know the trace.
     pub(crate) fn page(&self, id: &str, positions: &HashMap<u32, u64>) -> Option<TracePage> {
-        let buffer = self.all.lock().iter().find(|(trace, _)| trace.id == id)?.1.clone();
+        let buffer = self
+            .all
+            .lock()
+            .iter()
+            .find(|(trace, _)| trace.id == id)?
+            .1
+            .clone();
         let (replaced, all) = &*buffer.events.lock();
-        let (position, end) = (positions.get(&buffer.number).copied(), replaced + all.len() as u64);
+        let (position, end) = (
+            positions.get(&buffer.number).copied(),
+            replaced + all.len() as u64,
+        );
         let first = position.unwrap_or_default().clamp(*replaced, end);
         let skipped = usize::try_from(first - replaced).unwrap_or(usize::MAX);
-        let events: Vec<_> = all.iter().skip(skipped).take(PAGE_EVENTS_MAX).cloned().collect();
-        let (next, lost) =
-            (first + events.len() as u64, replaced.saturating_sub(position.unwrap_or_default()));
-        Some(TracePage { buffer: buffer.number, next, lost, has_more: next < end, events })
+        let events: Vec<_> = all
+            .iter()
+            .skip(skipped)
+            .take(PAGE_EVENTS_MAX)
+            .cloned()
+            .collect();
+        let (next, lost) = (
+            first + events.len() as u64,
+            replaced.saturating_sub(position.unwrap_or_default()),
+        );
+        Some(TracePage {
+            buffer: buffer.number,
+            next,
+            lost,
+            has_more: next < end,
+            events,
+        })
     }
 }
 
@@ -273,14 +312,38 @@ mod tests {
 
     #[test]
     fn traces_are_limited_and_expire_and_an_old_message_does_not_restart_one() {
-        let (tracer, jid) = (Tracer::default(), BareJid::new("juliet@capulet.lit").unwrap());
-        let start =
-            |who: usize| tracer.start(&jid, (&who.to_string(), None), Duration::from_secs(1), Timestamp(0));
+        let (tracer, jid) = (
+            Tracer::default(),
+            BareJid::new("juliet@capulet.lit").unwrap(),
+        );
+        let start = |who: usize| {
+            tracer.start(
+                &jid,
+                (&who.to_string(), None),
+                Duration::from_secs(1),
+                Timestamp(0),
+            )
+        };
         let first = start(0).unwrap();
-        tracer.merge(vec![Trace { stopped: true, ..first.clone() }, first], Timestamp(0));
+        tracer.merge(
+            vec![
+                Trace {
+                    stopped: true,
+                    ..first.clone()
+                },
+                first,
+            ],
+            Timestamp(0),
+        );
         assert!(!tracer.is_on());
-        assert_eq!((0..9).filter(|_| start(0).is_ok()).count(), RUNNING_PER_CALLER_MAX);
-        assert_eq!((1..99).filter(|who| start(*who).is_ok()).count(), RUNNING_MAX - RUNNING_PER_CALLER_MAX);
+        assert_eq!(
+            (0..9).filter(|_| start(0).is_ok()).count(),
+            RUNNING_PER_CALLER_MAX
+        );
+        assert_eq!(
+            (1..99).filter(|who| start(*who).is_ok()).count(),
+            RUNNING_MAX - RUNNING_PER_CALLER_MAX
+        );
         assert!(tracer.is_on());
         tracer.merge(vec![], Timestamp(1_000));
         assert!(!tracer.is_on() && !tracer.all().is_empty());
@@ -290,20 +353,39 @@ mod tests {
 
     #[test]
     fn the_administrators_of_a_domain_share_a_limit_and_leave_the_traces_of_the_operator() {
-        let (tracer, jid) = (Tracer::default(), BareJid::new("juliet@capulet.lit").unwrap());
+        let (tracer, jid) = (
+            Tracer::default(),
+            BareJid::new("juliet@capulet.lit").unwrap(),
+        );
         let start_all = |tenant| {
-            let start =
-                |who: &u8| tracer.start(&jid, (&who.to_string(), tenant), Duration::MAX, Timestamp(0));
+            let start = |who: &u8| {
+                tracer.start(
+                    &jid,
+                    (&who.to_string(), tenant),
+                    Duration::MAX,
+                    Timestamp(0),
+                )
+            };
             (0..99).filter(|who| start(who).is_ok()).count()
         };
-        assert_eq!(["a", "b", "c", "d", "e", "f"].map(Some).map(start_all), [4, 4, 4, 2, 1, 1]);
+        assert_eq!(
+            ["a", "b", "c", "d", "e", "f"].map(Some).map(start_all),
+            [4, 4, 4, 2, 1, 1]
+        );
         assert_eq!(start_all(None), RUNNING_MAX);
     }
 
     #[test]
     fn the_traces_that_a_domain_starts_at_many_nodes_at_once_are_bounded() {
-        let (tracer, jid) = (Tracer::default(), BareJid::new("juliet@capulet.lit").unwrap());
-        let start = |_| Tracer::default().start(&jid, ("", Some("a")), Duration::MAX, Timestamp(0)).unwrap();
+        let (tracer, jid) = (
+            Tracer::default(),
+            BareJid::new("juliet@capulet.lit").unwrap(),
+        );
+        let start = |_| {
+            Tracer::default()
+                .start(&jid, ("", Some("a")), Duration::MAX, Timestamp(0))
+                .unwrap()
+        };
         tracer.merge((0..99).map(start).collect(), Timestamp(0));
         assert_eq!(tracer.all().len(), KEPT_PER_TENANT_MAX);
     }

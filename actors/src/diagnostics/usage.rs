@@ -48,7 +48,11 @@ impl Counts {
             return change(usage);
         }
 
-        let new = CountedUsage { domain: domain.to_owned(), day, ..CountedUsage::default() };
+        let new = CountedUsage {
+            domain: domain.to_owned(),
+            day,
+            ..CountedUsage::default()
+        };
         change(domains.entry(domain.to_owned()).or_insert(new))
     }
 }
@@ -77,12 +81,16 @@ impl UsageCounters {
 
     /// Counts a message that a client of this account has sent.
     pub(crate) fn count_message(&self, account: &BareJid) {
-        self.of_actors.own().change_today(account.domain().as_str(), |usage| usage.messages += 1);
+        self.of_actors
+            .own()
+            .change_today(account.domain().as_str(), |usage| usage.messages += 1);
     }
 
     /// Counts a message that a program has sent through the API, in the name of this domain or of one of its accounts.
     pub fn count_api_message(&self, domain: &str) {
-        self.of_api.lock().change_today(domain, |usage| usage.messages += 1);
+        self.of_api
+            .lock()
+            .change_today(domain, |usage| usage.messages += 1);
     }
 
     /// Notes that an account has a session today.
@@ -94,16 +102,20 @@ impl UsageCounters {
         let mut counts = self.of_actors.own();
         if counts.accounts >= ACCOUNTS_MAX {
             counts.omitted += 1;
-        } else if counts
-            .change_today(account.domain().as_str(), |usage| usage.accounts.insert(account.clone()))
-        {
+        } else if counts.change_today(account.domain().as_str(), |usage| {
+            usage.accounts.insert(account.clone())
+        }) {
             counts.accounts += 1;
         }
     }
 
     /// Returns the counts, and begins again at zero. Several entries can have the same domain and day.
     pub fn take(&self) -> Vec<CountedUsage> {
-        let mut all = Vec::from_iter(self.of_actors.each().map(|mut counts| std::mem::take(&mut *counts)));
+        let mut all = Vec::from_iter(
+            self.of_actors
+                .each()
+                .map(|mut counts| std::mem::take(&mut *counts)),
+        );
         all.push(std::mem::take(&mut *self.of_api.lock()));
 
         let omitted: u64 = all.iter().map(|counts| counts.omitted).sum();

@@ -39,13 +39,19 @@ impl Dispatcher {
 
 impl Inbox<NodeMessage> for Dispatcher {
     fn receive(&self, from: &Peer, message: NodeMessage) {
-        let Some(context) = self.0.get().and_then(Weak::upgrade) else { return };
+        let Some(context) = self.0.get().and_then(Weak::upgrade) else {
+            return;
+        };
         handle_or_defer(&context, from.incarnation, message);
     }
 
     fn decode_body(&self, message: &mut NodeMessage, body: Body<'_>) -> Result<(), BodyError> {
-        let Some((kind, _)) = message.body_mut() else { return body.decode() };
-        let Some(context) = self.0.get().and_then(Weak::upgrade) else { return Ok(()) };
+        let Some((kind, _)) = message.body_mut() else {
+            return body.decode();
+        };
+        let Some(context) = self.0.get().and_then(Weak::upgrade) else {
+            return Ok(());
+        };
         let registry = context.kinds.get(kind).ok_or(BodyError::UNKNOWN_TYPE)?;
         let decoded = (registry.kind.decode)(message, body)?;
         if let Some((_, body)) = message.body_mut() {
@@ -55,7 +61,9 @@ impl Inbox<NodeMessage> for Dispatcher {
     }
 
     fn unreadable(&self, from: &Peer, message: &Unreadable<'_>) {
-        let Some(context) = self.0.get().and_then(Weak::upgrade) else { return };
+        let Some(context) = self.0.get().and_then(Weak::upgrade) else {
+            return;
+        };
         context.refuse_unreadable(from.incarnation, message);
     }
 }
@@ -63,7 +71,9 @@ impl Inbox<NodeMessage> for Dispatcher {
 /// Handles a message, unless it must wait for a view.
 fn handle_or_defer(context: &Arc<NodeContext>, from: Incarnation, message: NodeMessage) {
     let now = match message.epoch() {
-        Some(epoch) => context.handovers.defer_if_early(&context.membership, epoch, from, message),
+        Some(epoch) => context
+            .handovers
+            .defer_if_early(&context.membership, epoch, from, message),
         None => Some(message),
     };
     if let Some(message) = now {
@@ -72,7 +82,10 @@ fn handle_or_defer(context: &Arc<NodeContext>, from: Incarnation, message: NodeM
 }
 
 fn handle_batch(context: &Arc<NodeContext>, from: Incarnation, mut batch: Batch) {
-    if batch.unpack(|message| handle_or_defer(context, from, message)).is_none() {
+    if batch
+        .unpack(|message| handle_or_defer(context, from, message))
+        .is_none()
+    {
         count_dropped("unreadable");
     }
     handle_acks(context, from, &batch.acks);
@@ -91,49 +104,123 @@ impl NodeContext {
     /// Handles one message of another node. If this node no longer owns its address, the message goes to the new owner.
     pub fn handle_message(self: &Arc<Self>, from: Incarnation, message: NodeMessage) {
         match message {
-            NodeMessage::Input { epoch, origin, first_epoch, kind, address, input } => {
+            NodeMessage::Input {
+                epoch,
+                origin,
+                first_epoch,
+                kind,
+                address,
+                input,
+            } => {
                 let first_epoch = first_epoch.or(Some(epoch));
-                let delivery = DeliveryContext { origin, first_epoch, ..DeliveryContext::default() };
+                let delivery = DeliveryContext {
+                    origin,
+                    first_epoch,
+                    ..DeliveryContext::default()
+                };
                 self.call(kind, &address, Call::Input(input, delivery));
             }
-            NodeMessage::Delivery { epoch, number, key, first_epoch, routed, arrival } => {
-                self.receive(from, number, key, first_epoch.unwrap_or(epoch), routed, arrival);
+            NodeMessage::Delivery {
+                epoch,
+                number,
+                key,
+                first_epoch,
+                routed,
+                arrival,
+            } => {
+                self.receive(
+                    from,
+                    number,
+                    key,
+                    first_epoch.unwrap_or(epoch),
+                    routed,
+                    arrival,
+                );
             }
             NodeMessage::Batch(batch) => handle_batch(self, from, batch),
-            NodeMessage::Socket { socket, message } if socket.node == self.membership.me() => match message {
-                ToSocket::Unreplicated(output) => self.sockets.receive_output(self, from, socket, *output),
-                // They could confirm an output that the copy has refused.
-                ToSocket::Ack(_) | ToSocket::Handled(_) if self.sockets.is_sealed(socket, from) => {}
-                message => self.sockets.send(self, socket, message),
-            },
-            NodeMessage::RequestCopy { kind, address, socket, dead_owner } => {
+            NodeMessage::Socket { socket, message } if socket.node == self.membership.me() => {
+                match message {
+                    ToSocket::Unreplicated(output) => {
+                        self.sockets.receive_output(self, from, socket, *output)
+                    }
+                    // They could confirm an output that the copy has refused.
+                    ToSocket::Ack(_) | ToSocket::Handled(_)
+                        if self.sockets.is_sealed(socket, from) => {}
+                    message => self.sockets.send(self, socket, message),
+                }
+            }
+            NodeMessage::RequestCopy {
+                kind,
+                address,
+                socket,
+                dead_owner,
+            } => {
                 let copy = Box::new(self.sockets.seal_copy(socket, dead_owner));
                 // The new owner repeats its request after an error.
-                drop(self.send(from, NodeMessage::SocketCopy { kind, address, socket, copy }));
+                drop(self.send(
+                    from,
+                    NodeMessage::SocketCopy {
+                        kind,
+                        address,
+                        socket,
+                        copy,
+                    },
+                ));
             }
-            NodeMessage::SocketCopy { kind, address, socket, copy } => {
+            NodeMessage::SocketCopy {
+                kind,
+                address,
+                socket,
+                copy,
+            } => {
                 self.call_if_running(kind, &address, Call::SocketCopy(socket, copy));
             }
             NodeMessage::Socket { .. } => {}
-            NodeMessage::Snapshot { epoch, lsn, kind, body } => {
-                self.receive_snapshot(from, (epoch, lsn), kind, body)
-            }
-            NodeMessage::Changes { lsn, kind, body, .. } => receive_changes(self, from, lsn, kind, body),
-            NodeMessage::Handover { holders, kind, body, .. } => {
-                self.receive_handover(from, holders, kind, body)
-            }
+            NodeMessage::Snapshot {
+                epoch,
+                lsn,
+                kind,
+                body,
+            } => self.receive_snapshot(from, (epoch, lsn), kind, body),
+            NodeMessage::Changes {
+                lsn, kind, body, ..
+            } => receive_changes(self, from, lsn, kind, body),
+            NodeMessage::Handover {
+                holders,
+                kind,
+                body,
+                ..
+            } => self.receive_handover(from, holders, kind, body),
             NodeMessage::Orphan { kind, body } => self.receive_orphan(kind, body),
-            NodeMessage::RequestSlots { role, slots, transfer, .. } => {
-                self.handover().handle_slot_request(from, role, slots, transfer)
-            }
-            NodeMessage::SlotsMoved { role, slots, transfer, may_lack_state, .. } => {
-                self.handover().handle_slots_moved(from, role, &slots, transfer, may_lack_state)
-            }
+            NodeMessage::RequestSlots {
+                role,
+                slots,
+                transfer,
+                ..
+            } => self
+                .handover()
+                .handle_slot_request(from, role, slots, transfer),
+            NodeMessage::SlotsMoved {
+                role,
+                slots,
+                transfer,
+                may_lack_state,
+                ..
+            } => self
+                .handover()
+                .handle_slots_moved(from, role, &slots, transfer, may_lack_state),
             NodeMessage::Flush { .. } => self.send_essential(from, NodeMessage::Flushed),
             NodeMessage::Flushed => self.handover().handle_flushed(from),
-            NodeMessage::RevokeReplica { kind, address, .. } => self.handle_revocation(from, kind, &address),
+            NodeMessage::RevokeReplica { kind, address, .. } => {
+                self.handle_revocation(from, kind, &address)
+            }
             NodeMessage::ReplicaRevoked => self.handle_revoked(from),
-            NodeMessage::ReplicaNack { kind, address, lsn, why } => {
+            NodeMessage::ReplicaNack {
+                kind,
+                address,
+                lsn,
+                why,
+            } => {
                 self.call_if_running(kind, &address, Call::ReplicaNack(from, Lsn(lsn), why));
             }
             NodeMessage::Unreadable { number } => self.undelivered(from, number),
@@ -169,7 +256,9 @@ impl NodeContext {
             return;
         }
 
-        let Some((registry, (ref address, mut snapshot))) = self.unpack(kind, body) else { return };
+        let Some((registry, (ref address, mut snapshot))) = self.unpack(kind, body) else {
+            return;
+        };
         let slot = Slot::of(address.as_str().as_bytes());
         // A slot starts after all its entities have arrived, unless the store has lost views. The slot has newer state then.
         if !self.handovers.awaits(registry.kind.role, slot) {
@@ -197,8 +286,11 @@ impl NodeContext {
 
     /// Receives the replica of a dead owner from another node.
     fn receive_orphan(self: &Arc<Self>, kind: KindId, body: DecodedBody) {
-        let Some((registry, (address, snapshot))) = self.unpack(kind, body) else { return };
-        self.handover().keep_orphan(registry.kind.role, (kind, address), snapshot);
+        let Some((registry, (address, snapshot))) = self.unpack(kind, body) else {
+            return;
+        };
+        self.handover()
+            .keep_orphan(registry.kind.role, (kind, address), snapshot);
     }
 
     /// Receives a snapshot from the owner `of`, and keeps it as a replica.
@@ -209,12 +301,17 @@ impl NodeContext {
         kind: KindId,
         body: DecodedBody,
     ) {
-        let Some((registry, (address, snapshot))) = self.unpack(kind, body) else { return };
+        let Some((registry, (address, snapshot))) = self.unpack(kind, body) else {
+            return;
+        };
         // A removed owner must never commit again, because its replicas belong to its successor now.
         if self.membership.is_dead(owner) {
             return;
         }
-        if registry.replicas.insert(owner, (epoch, lsn), address.clone(), snapshot) {
+        if registry
+            .replicas
+            .insert(owner, (epoch, lsn), address.clone(), snapshot)
+        {
             self.link(owner).confirm_replica(kind, address, lsn);
         } else {
             self.send_replica_error(owner, kind, address, lsn, ReplicaError::Outdated);
@@ -235,8 +332,16 @@ fn receive_changes(
     }
     let (slot, time) = (body.slot, context.tracker_time());
     let apply = move |context: &NodeContext| {
-        let Some(registry) = context.kinds.get(kind) else { return };
-        match (registry.kind.apply)(&registry.replicas, &context.panic_guard, (owner, lsn), body, time) {
+        let Some(registry) = context.kinds.get(kind) else {
+            return;
+        };
+        match (registry.kind.apply)(
+            &registry.replicas,
+            &context.panic_guard,
+            (owner, lsn),
+            body,
+            time,
+        ) {
             None => {}
             Some((address, true)) => context.link(owner).confirm_replica(kind, address, lsn),
             // Without an answer the owner would wait without end.

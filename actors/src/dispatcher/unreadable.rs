@@ -26,25 +26,35 @@ impl NodeContext {
             "Changes" => self.refuse_replica(from, message, ReplicaError::Changes),
             "Snapshot" => self.refuse_replica(from, message, ReplicaError::Unreadable),
             "Delivery" => {
-                let Some((_epoch, number)) = message.head::<(Epoch, u64)>() else { return };
+                let Some((_epoch, number)) = message.head::<(Epoch, u64)>() else {
+                    return;
+                };
                 refuse_delivery(number);
             }
             "Batch" => {
-                let Some((mut acks, sockets, numbers)) = message.head::<BatchHead>() else { return };
-                acks.take_inputs().for_each(|input| super::handle_or_defer(self, from, input));
-                sockets.into_iter().for_each(|socket| self.interrupt(socket));
+                let Some((mut acks, sockets, numbers)) = message.head::<BatchHead>() else {
+                    return;
+                };
+                acks.take_inputs()
+                    .for_each(|input| super::handle_or_defer(self, from, input));
+                sockets
+                    .into_iter()
+                    .for_each(|socket| self.interrupt(socket));
                 numbers.into_iter().for_each(refuse_delivery);
                 super::handle_acks(self, from, &acks);
             }
             "Input" => {
-                let Some((_epoch, Some((socket, _)))) = message.head::<(Epoch, Option<(SocketId, u64)>)>()
+                let Some((_epoch, Some((socket, _)))) =
+                    message.head::<(Epoch, Option<(SocketId, u64)>)>()
                 else {
                     return;
                 };
                 self.interrupt(socket);
             }
             "Socket" => {
-                let Some(socket) = message.head::<SocketId>() else { return };
+                let Some(socket) = message.head::<SocketId>() else {
+                    return;
+                };
                 self.interrupt(socket);
             }
             // The remaining kinds need no answer: they are counters, or machines that are loaded from the store again.
@@ -53,7 +63,8 @@ impl NodeContext {
     }
 
     fn refuse_replica(&self, from: Incarnation, message: &Unreadable<'_>, why: ReplicaError) {
-        let Some((_epoch, lsn, kind, address)) = message.head::<(Epoch, u64, KindId, BareJid)>() else {
+        let Some((_epoch, lsn, kind, address)) = message.head::<(Epoch, u64, KindId, BareJid)>()
+        else {
             return;
         };
         // A removed owner must not get an answer, because it could commit again.
@@ -92,19 +103,35 @@ mod tests {
             context.executors[0].barrier().await;
             let routed = RoutedMessage::Fanout(Stanza::presence(PresenceType::Available), vec![]);
             let mut batch = Batch::default();
-            batch
-                .acks
-                .deliveries
-                .push((context.deliveries.of(Incarnation(8)).lock().push(routed, Default::default()), 1));
-            assert!(batch.add(NodeMessage::Socket { socket, message: ToSocket::Ack(1) }).is_none());
+            batch.acks.deliveries.push((
+                context
+                    .deliveries
+                    .of(Incarnation(8))
+                    .lock()
+                    .push(routed, Default::default()),
+                1,
+            ));
+            assert!(
+                batch
+                    .add(NodeMessage::Socket {
+                        socket,
+                        message: ToSocket::Ack(1)
+                    })
+                    .is_none()
+            );
             let mut payload = bench::payload(&NodeMessage::Batch(batch)).unwrap();
             payload.pop();
 
-            context.refuse_unreadable(Incarnation(8), &bench::unreadable::<NodeMessage>(&payload).unwrap());
+            context.refuse_unreadable(
+                Incarnation(8),
+                &bench::unreadable::<NodeMessage>(&payload).unwrap(),
+            );
             assert_eq!(context.deliveries.count(), 0);
             let read = tokio::task::spawn_blocking(move || {
                 let mut text = String::new();
-                client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+                client
+                    .set_read_timeout(Some(Duration::from_secs(60)))
+                    .unwrap();
                 client.read_to_string(&mut text).map(|_| text)
             });
             assert!(read.await.unwrap().unwrap().contains("please resume"));

@@ -33,15 +33,25 @@ impl<M: EntityKind> EntityActor<M> {
         if self.timers.acks.0.is_empty() {
             later(ctx, ACK_WAIT_MAX, Self::answer_overdue);
         }
-        self.timers.acks.0.push_back(Deadline { at: Instant::now() + ACK_WAIT_MAX, sid, index });
+        self.timers.acks.0.push_back(Deadline {
+            at: Instant::now() + ACK_WAIT_MAX,
+            sid,
+            index,
+        });
     }
 
     fn answer_overdue(&mut self, ctx: &mut Context<Self>) {
         let now = Instant::now();
-        while let Some(Deadline { sid, index, .. }) =
-            self.timers.acks.0.pop_front_if(|it| it.at <= now || !self.unacked.is_waiting(it.sid, it.index))
+        while let Some(Deadline { sid, index, .. }) = self
+            .timers
+            .acks
+            .0
+            .pop_front_if(|it| it.at <= now || !self.unacked.is_waiting(it.sid, it.index))
         {
-            if let Some(input) = self.unacked.release_overdue(sid, index, input::copy_ack_request) {
+            if let Some(input) = self
+                .unacked
+                .release_overdue(sid, index, input::copy_ack_request)
+            {
                 self.feed(input, DeliveryContext::default(), false, ctx);
             }
         }

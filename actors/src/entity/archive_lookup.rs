@@ -35,7 +35,9 @@ impl<M: EntityKind> EntityActor<M> {
         input: &'a Input,
         delivery: &DeliveryContext,
     ) -> Option<(&'a Stanza, u32)> {
-        let key = delivery.key.filter(|key| M::IS_ACCOUNT && self.tracker.is_before_records(*key))?;
+        let key = delivery
+            .key
+            .filter(|key| M::IS_ACCOUNT && self.tracker.is_before_records(*key))?;
         let is_uncertain = self.tracker.may_have_missed(key)
             || self.duplicates.is_unverified(key.source) && !self.tracker.contains(key);
         if !is_uncertain || !matches!(self.state, State::Ready(_)) {
@@ -65,9 +67,19 @@ impl<M: EntityKind> EntityActor<M> {
         first_sent: u32,
     ) -> impl Future<Output = Option<bool>> + use<M> {
         let clocks = self.context.clocks();
-        let age = clocks.now.since_origin().saturating_sub(Duration::from_secs(first_sent.into()));
-        let after =
-            next_id(0, Timestamp(clocks.date.0.saturating_sub(age.as_millis() as u64 + SKEW_MILLIS_MAX)));
+        let age = clocks
+            .now
+            .since_origin()
+            .saturating_sub(Duration::from_secs(first_sent.into()));
+        let after = next_id(
+            0,
+            Timestamp(
+                clocks
+                    .date
+                    .0
+                    .saturating_sub(age.as_millis() as u64 + SKEW_MILLIS_MAX),
+            ),
+        );
 
         // After this write, the store refuses the late writes of the former owner.
         // No entry has the id 0. The write names the archive, because a separate store for archives has its own fence.
@@ -88,7 +100,9 @@ impl<M: EntityKind> EntityActor<M> {
 
 /// The message of an input, if a search can find it. A message without an id cannot be told from an equal one, so it counts as new.
 fn searchable(input: &Input) -> Option<&Stanza> {
-    let Input::Stanza(message) = input else { return None };
+    let Input::Stanza(message) = input else {
+        return None;
+    };
     (message.id.is_some() && classify(message).is_for_account_archive()).then_some(message)
 }
 
@@ -99,11 +113,22 @@ async fn is_archived(
     message: &Stanza,
     mut after: u64,
 ) -> Result<bool, StoreError> {
-    let tag = conversation::with(message.from.as_ref().map_or(account.as_str(), |from| from.as_bare_str()));
+    let tag = conversation::with(
+        message
+            .from
+            .as_ref()
+            .map_or(account.as_str(), |from| from.as_bare_str()),
+    );
     loop {
-        let page = Page { after: Some(after), limit: PAGE_ENTRIES, ..Page::default() };
+        let page = Page {
+            after: Some(after),
+            limit: PAGE_ENTRIES,
+            ..Page::default()
+        };
         let entries = ARCHIVE.tagged(account, page, tag).read(store).await?;
-        let Some((last, _)) = entries.last() else { return Ok(false) };
+        let Some((last, _)) = entries.last() else {
+            return Ok(false);
+        };
 
         if entries.iter().any(|(_, entry)| is_entry_of(entry, message)) {
             return Ok(true);

@@ -16,7 +16,9 @@ pub(super) fn finish_step<M: EntityKind>(
     delivery: &mut DeliveryContext,
     context: &NodeContext,
 ) {
-    let Some(arrival) = delivery.arrival.as_deref().copied() else { return };
+    let Some(arrival) = delivery.arrival.as_deref().copied() else {
+        return;
+    };
     if receipts::record(&mut out.effects, address.as_str(), &arrival) {
         // The steps that follow the write concern other messages.
         delivery.arrival = None;

@@ -64,14 +64,20 @@ struct UsedLinks {
 
 impl UsedLinks {
     fn record<M: Machine>(&mut self, context: &NodeContext, effects: &[Effect<M>]) {
-        let (table, is_fanout) =
-            (context.membership.table(), effects.iter().any(|it| matches!(it, Effect::Fanout { .. })));
-        self.nodes.retain(|node| !is_fanout && !context.membership.is_dead(*node));
+        let (table, is_fanout) = (
+            context.membership.table(),
+            effects.iter().any(|it| matches!(it, Effect::Fanout { .. })),
+        );
+        self.nodes
+            .retain(|node| !is_fanout && !context.membership.is_dead(*node));
         let owner_of = |to: &Jid, stanza| {
             if context.is_account(to) {
                 return table.owner(Role::Sessions, Slot::of(to.as_bare_str().as_bytes()));
             }
-            let (registry, address) = context.kinds.entity_for(to, Some(stanza), &context.options.load())?;
+            let (registry, address) =
+                context
+                    .kinds
+                    .entity_for(to, Some(stanza), &context.options.load())?;
             table.owner(registry.kind.role, Slot::of(address.as_str().as_bytes()))
         };
         for effect in effects {
@@ -89,10 +95,17 @@ impl UsedLinks {
     }
 
     /// Whether one of the links, or that to the backup node, would be half full with so many more bytes.
-    fn is_congested(&self, context: &NodeContext, backup: Option<Incarnation>, more: usize) -> bool {
+    fn is_congested(
+        &self,
+        context: &NodeContext,
+        backup: Option<Incarnation>,
+        more: usize,
+    ) -> bool {
         self.nodes.iter().copied().chain(backup).any(|node| {
             context.deliveries.is_half_full(node)
-                || context.cluster().is_some_and(|cluster| cluster.is_link_congested(node, more))
+                || context
+                    .cluster()
+                    .is_some_and(|cluster| cluster.is_link_congested(node, more))
         })
     }
 }
@@ -109,26 +122,40 @@ impl NodeContext {
     /// Identifies the session that sent a stanza: an account, or a whole remote domain.
     fn sender_of(&self, stanza: &Stanza) -> Option<u64> {
         let from = stanza.from.as_ref()?;
-        let session = if self.is_account(from) { from.to_bare() } else { from.to_domain() };
+        let session = if self.is_account(from) {
+            from.to_bare()
+        } else {
+            from.to_domain()
+        };
         Some(hash64(session.as_str().as_bytes()))
     }
 
     /// Whether the load of the links forbids new inputs.
     pub fn is_congested(&self) -> bool {
-        let Some(cluster) = self.cluster() else { return false };
+        let Some(cluster) = self.cluster() else {
+            return false;
+        };
         let held = self.backpressure.0.load(Ordering::Relaxed);
-        !self.membership.is_alone() && (cluster.is_congested(held) || self.deliveries.is_any_half_full())
+        !self.membership.is_alone()
+            && (cluster.is_congested(held) || self.deliveries.is_any_half_full())
     }
 }
 
 impl<M: EntityKind> EntityActor<M> {
     /// Adds an input to the queue of its sender.
     pub(super) fn postpone(&mut self, envelope: Envelope<Call>) {
-        let Call::Input(input, delivery) = &envelope.body else { unreachable!("only inputs are postponed") };
+        let Call::Input(input, delivery) = &envelope.body else {
+            unreachable!("only inputs are postponed")
+        };
         // The entries of a partition must keep their order, because the room stores only the id of the last one.
-        let partition = delivery.arrival.as_ref().map(|arrival| arrival.cursor.producer);
+        let partition = delivery
+            .arrival
+            .as_ref()
+            .map(|arrival| arrival.cursor.producer);
         let sender = partition.or_else(|| self.context.sender_of(input::stanza(input)?));
-        self.postponed().calls.push(sender, (Instant::now(), envelope));
+        self.postponed()
+            .calls
+            .push(sender, (Instant::now(), envelope));
     }
 
     /// Charges the stanzas of a step to the pacer. Later inputs wait if the pacer has no credit.
@@ -139,7 +166,10 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let deliveries: usize = effects.iter().map(copies).sum();
         if M::ID == Room::ID {
-            self.context.diagnostics.top.count_deliveries(&self.address, deliveries);
+            self.context
+                .diagnostics
+                .top
+                .count_deliveries(&self.address, deliveries);
         }
         postponed.copies += deliveries;
         if postponed.copies < COPIES_AT_ONCE || postponed.is_waiting {
@@ -151,7 +181,12 @@ impl<M: EntityKind> EntityActor<M> {
             pacer.pace(cost).map(Either::Left)
         } else {
             let mut nodes = postponed.links.nodes.clone();
-            nodes.extend(membership.backup(M::ROLE, self.slot).into_iter().chain([membership.me()]));
+            nodes.extend(
+                membership
+                    .backup(M::ROLE, self.slot)
+                    .into_iter()
+                    .chain([membership.me()]),
+            );
             nodes.sort_unstable();
             nodes.dedup();
             pacer.pace_on(&nodes, cost).map(Either::Right)
@@ -170,7 +205,8 @@ impl<M: EntityKind> EntityActor<M> {
                 Call::Input(input, delivery)
                     if input::is_groupchat(&input) && since.elapsed() > POSTPONED_TIME_MAX =>
                 {
-                    self.context.refuse(input, Condition::ResourceConstraint, delivery);
+                    self.context
+                        .refuse(input, Condition::ResourceConstraint, delivery);
                 }
                 call => self.dispatch(call, ctx),
             }
@@ -187,10 +223,16 @@ impl<M: EntityKind> EntityActor<M> {
             return context.is_congested();
         }
         // Rooms with a slow backup node can reserve all bytes. Other rooms then continue with one step at a time.
-        let reserved =
-            if self.commits.is_empty() { 0 } else { context.backpressure.0.load(Ordering::Relaxed) };
+        let reserved = if self.commits.is_empty() {
+            0
+        } else {
+            context.backpressure.0.load(Ordering::Relaxed)
+        };
         let backup = context.membership.backup(M::ROLE, self.slot);
-        self.inbox.for_capacity.as_ref().is_some_and(|it| it.links.is_congested(context, backup, reserved))
+        self.inbox
+            .for_capacity
+            .as_ref()
+            .is_some_and(|it| it.links.is_congested(context, backup, reserved))
     }
 
     fn postponed(&mut self) -> &mut PostponedInputs {
@@ -202,7 +244,8 @@ impl<M: EntityKind> EntityActor<M> {
         if matches!(self.state, State::Gone) {
             return false;
         }
-        if !self.postponed().is_waiting && (self.is_congested() || M::FANS_OUT && self.waits_at_size_limit())
+        if !self.postponed().is_waiting
+            && (self.is_congested() || M::FANS_OUT && self.waits_at_size_limit())
         {
             crate::runtime::metrics::muster_rooms_delayed_total().increment(1);
             self.wait_for(tokio::time::sleep(CONGESTION_CHECK_INTERVAL), ctx);
@@ -236,9 +279,9 @@ mod tests {
     fn a_full_link_delays_only_the_rooms_that_use_it() {
         actix::System::new().block_on(async {
             let context = testing::context(Features::new(vec![]), Default::default()).await;
-            context
-                .membership
-                .set_table(testing::table(2, &[("alone", 7, Up), ("slow", 8, Up), ("fast", 9, Up)]).into());
+            context.membership.set_table(
+                testing::table(2, &[("alone", 7, Up), ("slow", 8, Up), ("fast", 9, Up)]).into(),
+            );
             let (slow, fast) = (Incarnation(8), Incarnation(9));
             context
                 .deliveries
@@ -246,17 +289,25 @@ mod tests {
                 .lock()
                 .unsent
                 .push_back(crate::state::unconfirmed::Unsent::Delivery(0));
-            context.options.load().federation.replace(Rules { dns: true, ..Rules::default() });
+            context.options.load().federation.replace(Rules {
+                dns: true,
+                ..Rules::default()
+            });
             let mut links = UsedLinks::default();
             let cases = [(slow, fast, true), (fast, fast, false), (fast, slow, true)];
             let receivers = ["user#@capulet.lit", "server#.example"];
-            for (receiver, (owner, backup, waits)) in
-                receivers.into_iter().flat_map(|it| cases.map(|case| (it, case)))
+            for (receiver, (owner, backup, waits)) in receivers
+                .into_iter()
+                .flat_map(|it| cases.map(|case| (it, case)))
             {
                 let mut names = (0..).map(|number| receiver.replace('#', &number.to_string()));
-                let name = names.find(|name| context.membership.owner_of_name(name) == Some(owner)).unwrap();
-                let (stanza, to) =
-                    (Stanza::presence(PresenceType::Available), vec![Jid::new(&name).unwrap()]);
+                let name = names
+                    .find(|name| context.membership.owner_of_name(name) == Some(owner))
+                    .unwrap();
+                let (stanza, to) = (
+                    Stanza::presence(PresenceType::Available),
+                    vec![Jid::new(&name).unwrap()],
+                );
                 links.record::<Room>(&context, &[Effect::Fanout { stanza, to }]);
                 assert_eq!(links.is_congested(&context, Some(backup), 0), waits);
             }

@@ -28,19 +28,30 @@ const REPORT_DELAY: Duration = Duration::from_secs(2);
 
 impl<M: EntityKind> EntityActor<M> {
     /// Handles an input once, in its order.
-    pub(super) fn handle_input(&mut self, input: Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
+    pub(super) fn handle_input(
+        &mut self,
+        input: Input,
+        delivery: DeliveryContext,
+        ctx: &mut Context<Self>,
+    ) {
         if input::is_relocation(&input) {
             return self.relocate(input, delivery, ctx);
         }
-        let (kind, connection) = (ClientInput::of(&input), self.connection_of(&input, &delivery));
-        let turn =
-            exactly_once::turn(kind, connection, self.inbox.has_relocation(), || self.unacked.is_clear());
+        let (kind, connection) = (
+            ClientInput::of(&input),
+            self.connection_of(&input, &delivery),
+        );
+        let turn = exactly_once::turn(kind, connection, self.inbox.has_relocation(), || {
+            self.unacked.is_clear()
+        });
         match (turn, kind, delivery.origin) {
             (Turn::AfterRelocation, ..) => self.inbox.for_turn.push((input, delivery)),
             (Turn::Never, _, Some((socket, _))) => {
                 // The step that has ended the session can still wait for the backup node. Its stream error tells the reason.
                 let end = ToSocket::Interrupt(StreamError::session_ended());
-                self.step(ctx, DeliveryContext::default(), |_, step| step.socket(socket, end));
+                self.step(ctx, DeliveryContext::default(), |_, step| {
+                    step.socket(socket, end)
+                });
             }
             (Turn::AfterRepetition, ..) => {
                 reached!("client-event-after-gap");
@@ -74,15 +85,20 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Returns the state of the connection that has sent an input.
     fn connection_of(&self, input: &Input, delivery: &DeliveryContext) -> Connection {
-        let (Some(_), Input::Client { sid, .. } | Input::SmEvent { sid, .. }) = (delivery.origin, input)
+        let (Some(_), Input::Client { sid, .. } | Input::SmEvent { sid, .. }) =
+            (delivery.origin, input)
         else {
             return Connection::None;
         };
-        let State::Ready(machine) = &self.state else { return Connection::InOrder };
+        let State::Ready(machine) = &self.state else {
+            return Connection::InOrder;
+        };
         match input {
             _ if !machine.has_connection(*sid) => Connection::Unknown,
             Input::SmEvent { event, .. }
-                if machine.queue(*sid).is_some_and(|queue| queue.has_gap(event.earlier_stanza())) =>
+                if machine
+                    .queue(*sid)
+                    .is_some_and(|queue| queue.has_gap(event.earlier_stanza())) =>
             {
                 Connection::AfterGap
             }
@@ -91,8 +107,15 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Handles an input that no socket has numbered.
-    fn handle_routed(&mut self, input: Input, mut delivery: DeliveryContext, ctx: &mut Context<Self>) {
-        let Some(key) = delivery.key else { return self.feed(input, delivery, true, ctx) };
+    fn handle_routed(
+        &mut self,
+        input: Input,
+        mut delivery: DeliveryContext,
+        ctx: &mut Context<Self>,
+    ) {
+        let Some(key) = delivery.key else {
+            return self.feed(input, delivery, true, ctx);
+        };
         let time = tracker_time::<M>(&self.context);
         if self.was_handled_before_maintenance(&input, key) {
             return self.confirm_duplicate(delivery, ctx);
@@ -112,7 +135,9 @@ impl<M: EntityKind> EntityActor<M> {
         let owner = passing.map(|_| self.context.membership.me());
         let (treatment, record) =
             exactly_once::treat_routed(key, owner, (&self.tracker, time), is_new_attempt);
-        record.into_iter().for_each(|key| _ = self.tracker.record(key, time));
+        record
+            .into_iter()
+            .for_each(|key| _ = self.tracker.record(key, time));
         if treatment != Treatment::Skip {
             if let Some(stanza) = passing {
                 delivery.routed = exactly_once::routed_input(stanza, M::IS_ACCOUNT);
@@ -128,20 +153,24 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Whether the step of this stanza can pass it on or answer it without a change. Only this node has that effect then.
     fn may_pass_on(&self, stanza: &Stanza) -> bool {
-        let State::Ready(machine) = &self.state else { return false };
+        let State::Ready(machine) = &self.state else {
+            return false;
+        };
         match stanza.kind {
             // An external domain replicates each stanza.
             _ if M::SHARES_CONNECTIONS => false,
-            Kind::Iq(IqType::Result | IqType::Error) if M::IS_ACCOUNT => {
-                machine.session_ids().any(|sid| machine.queue(sid).is_none())
-            }
+            Kind::Iq(IqType::Result | IqType::Error) if M::IS_ACCOUNT => machine
+                .session_ids()
+                .any(|sid| machine.queue(sid).is_none()),
             Kind::Iq(_) => true,
             // The client of the API repeats its own message.
             Kind::Message(MessageType::Chat | MessageType::Normal) => {
                 M::FANS_OUT && !stanza.trace.is_awaited()
             }
             // A room changes nothing for a message that its history does not keep.
-            Kind::Message(MessageType::Groupchat) => M::FANS_OUT && !classify(stanza).is_for_room_archive(),
+            Kind::Message(MessageType::Groupchat) => {
+                M::FANS_OUT && !classify(stanza).is_for_room_archive()
+            }
             Kind::Message(_) | Kind::Presence(_) => false,
         }
     }
@@ -162,8 +191,10 @@ impl<M: EntityKind> EntityActor<M> {
             self.await_all();
             ctx.run_later(RELOCATION_WAIT_MAX, |owner, ctx| {
                 // The sender of the order finds that the account still has sessions, and tries again.
-                for (_, order) in
-                    owner.inbox.for_turn.extract_if(.., |(waiting, _)| input::is_relocation(waiting))
+                for (_, order) in owner
+                    .inbox
+                    .for_turn
+                    .extract_if(.., |(waiting, _)| input::is_relocation(waiting))
                 {
                     order.completion.settle();
                 }
@@ -183,10 +214,21 @@ impl<M: EntityKind> EntityActor<M> {
     ) {
         let is_alone = self.context.membership.is_alone();
         let is_closing = input::is_closing(&input);
-        if is_alone && number.is_none() && !is_closing && !self.can_wait(&input) && self.unacked.is_clear() {
-            self.feed(input, DeliveryContext::of_socket(origin.0, origin.1), false, ctx);
+        if is_alone
+            && number.is_none()
+            && !is_closing
+            && !self.can_wait(&input)
+            && self.unacked.is_clear()
+        {
+            self.feed(
+                input,
+                DeliveryContext::of_socket(origin.0, origin.1),
+                false,
+                ctx,
+            );
             if is_due(origin.1) {
-                self.context.send_to_socket(origin.0, ToSocket::Handled(origin.1));
+                self.context
+                    .send_to_socket(origin.0, ToSocket::Handled(origin.1));
             }
             return;
         }
@@ -197,11 +239,15 @@ impl<M: EntityKind> EntityActor<M> {
             self.unacked.report_promptly(sid);
         }
         if let Some((number, stanza)) = number.zip(input::stanza(&input)) {
-            self.unacked.set_last_digest(sid, resumptions::digest(stanza));
+            self.unacked
+                .set_last_digest(sid, resumptions::digest(stanza));
             self.refuse_unless_repeated(sid, number, stanza, &completion);
         }
 
-        let mut delivery = DeliveryContext { origin: Some(origin), ..DeliveryContext::new(completion, None) };
+        let mut delivery = DeliveryContext {
+            origin: Some(origin),
+            ..DeliveryContext::new(completion, None)
+        };
         let mut treatment = Treatment::Run;
         if !is_alone
             && let Some(oldest) = self.unacked.oldest(sid, number.is_some())
@@ -211,16 +257,23 @@ impl<M: EntityKind> EntityActor<M> {
             let key = self.limit_watermark(key);
             delivery.key = Some(key);
             delivery.is_request = input::stanza(&input).is_some_and(Stanza::is_request);
-            delivery.is_query = input::stanza(&input).is_some_and(|it| it.kind == Kind::Iq(IqType::Get));
+            delivery.is_query =
+                input::stanza(&input).is_some_and(|it| it.kind == Kind::Iq(IqType::Get));
             let record;
             (treatment, record) = exactly_once::treat_event(&input, key, &self.tracker);
-            record.into_iter().for_each(|key| _ = self.tracker.record(key, tracker_time::<M>(&self.context)));
+            record
+                .into_iter()
+                .for_each(|key| _ = self.tracker.record(key, tracker_time::<M>(&self.context)));
         }
         delivery.is_repeated = treatment != Treatment::Run;
         if delivery.is_repeated {
             self.await_first_attempt(sid, &delivery.completion);
         }
-        match if treatment != Treatment::Skip { Some(input) } else { input::without_stanza(input) } {
+        match if treatment != Treatment::Skip {
+            Some(input)
+        } else {
+            input::without_stanza(input)
+        } {
             Some(input) => self.feed(input, delivery, false, ctx),
             None => self.confirm_duplicate(delivery, ctx),
         }
@@ -242,22 +295,31 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Whether the machine has taken the stanza of that number. It ignores those of a replaced connection, and gets no refused ones.
     pub(super) fn has_accepted(&self, sid: SessionId, number: u32) -> bool {
-        let State::Ready(machine) = &self.state else { return false };
-        machine.queue(sid).is_some_and(|queue| !queue.has_gap(Some(number)))
+        let State::Ready(machine) = &self.state else {
+            return false;
+        };
+        machine
+            .queue(sid)
+            .is_some_and(|queue| !queue.has_gap(Some(number)))
     }
 
     /// Whether an input can wait for a room or for an archive. Then its sender must wait, too.
     fn can_wait(&self, input: &Input) -> bool {
-        let is_archived = self.context.options.load().archive != Preference::Never || self.writes.is_some();
+        let is_archived =
+            self.context.options.load().archive != Preference::Never || self.writes.is_some();
         input::is_groupchat(input)
-            || is_archived && input::stanza(input).is_some_and(|it| classify(it).is_for_account_archive())
+            || is_archived
+                && input::stanza(input).is_some_and(|it| classify(it).is_for_account_archive())
     }
 
     /// During an outage of the store no input becomes safe. The socket may read more inputs all the same.
     fn extend_window(&mut self, sid: SessionId, ctx: &mut Context<Self>) {
         if self.context.store_outage.is_ongoing()
             && let Some(((socket, origin), bytes)) = self.unacked.take_new(sid)
-            && self.context.store_outage.read_ahead(self.unacked.bytes(), bytes)
+            && self
+                .context
+                .store_outage
+                .read_ahead(self.unacked.bytes(), bytes)
         {
             self.step(ctx, DeliveryContext::default(), |_, step| {
                 step.socket(socket, ToSocket::Received(origin))
@@ -283,11 +345,17 @@ impl<M: EntityKind> EntityActor<M> {
                     let (completion, open) = CompletionState::new();
                     self.unacked.begin(sid, index, open);
                     // The report shares a frame with the acknowledgement.
-                    self.unacked.hasten_report(sid, index, self.context.membership.me());
-                    self.step(ctx, DeliveryContext::new(completion, None), |machine, step| {
-                        done.into_iter().for_each(|done| report(machine, done, false, step));
-                        super::handle(machine, input, step);
-                    });
+                    self.unacked
+                        .hasten_report(sid, index, self.context.membership.me());
+                    self.step(
+                        ctx,
+                        DeliveryContext::new(completion, None),
+                        |machine, step| {
+                            done.into_iter()
+                                .for_each(|done| report(machine, done, false, step));
+                            super::handle(machine, input, step);
+                        },
+                    );
                 }
             }
         }
@@ -315,7 +383,11 @@ impl<M: EntityKind> EntityActor<M> {
             owner.report_all(true, ctx);
             owner.unacked.shrink();
             // A window can have filled up before the outage was noticed.
-            owner.unacked.sids().into_iter().for_each(|sid| owner.extend_window(sid, ctx));
+            owner
+                .unacked
+                .sids()
+                .into_iter()
+                .for_each(|sid| owner.extend_window(sid, ctx));
             owner.start_report_timer(ctx);
             owner.after_step(ctx);
         });

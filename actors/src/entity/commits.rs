@@ -52,8 +52,19 @@ pub(super) struct UncommittedEffects<M: EntityKind> {
 
 impl<M: EntityKind> UncommittedEffects<M> {
     /// Effects that wait only for the earlier changes, up to `lsn`.
-    pub(super) fn without_change(lsn: Lsn, effects: Vec<Effect<M>>, delivery: DeliveryContext) -> Self {
-        Self { lsn, effects, delivery, pending: None, commits: false, _reserved: None }
+    pub(super) fn without_change(
+        lsn: Lsn,
+        effects: Vec<Effect<M>>,
+        delivery: DeliveryContext,
+    ) -> Self {
+        Self {
+            lsn,
+            effects,
+            delivery,
+            pending: None,
+            commits: false,
+            _reserved: None,
+        }
     }
 }
 
@@ -68,7 +79,11 @@ pub(super) struct CommitPipeline<M: EntityKind> {
 
 impl<M: EntityKind> Default for CommitPipeline<M> {
     fn default() -> Self {
-        Self { steps: VecDeque::new(), is_blocked: false, blocked_checks: 0 }
+        Self {
+            steps: VecDeque::new(),
+            is_blocked: false,
+            blocked_checks: 0,
+        }
     }
 }
 
@@ -87,7 +102,10 @@ impl<M: EntityKind> EntityActor<M> {
     /// Performs the effects of the newest step, or lets them wait.
     pub(super) fn submit(&mut self, held: UncommittedEffects<M>, ctx: &mut Context<Self>) {
         debug_assert!(
-            self.commits.steps.back().is_none_or(|last| last.lsn <= held.lsn),
+            self.commits
+                .steps
+                .back()
+                .is_none_or(|last| last.lsn <= held.lsn),
             "steps commit in order"
         );
         if self.commits.is_empty() && self.may_release(&held, ctx) {
@@ -116,7 +134,8 @@ impl<M: EntityKind> EntityActor<M> {
         if !self.context.ignores_fence() && !self.replica.is_committed(held.lsn) {
             return false;
         }
-        let is_full = |effect: &_| matches!(effect, Effect::Socket(to, _) if self.context.is_full(to.node));
+        let is_full =
+            |effect: &_| matches!(effect, Effect::Socket(to, _) if self.context.is_full(to.node));
         let waits = self.context.is_fenced() || held.effects.iter().any(is_full);
         if waits {
             reached!("effects-wait-for-lease-or-link");
@@ -128,7 +147,8 @@ impl<M: EntityKind> EntityActor<M> {
     /// Checks again soon whether effects can be performed, and whether the entity can move.
     pub(super) fn release_later(&mut self, ctx: &mut Context<Self>) {
         if !std::mem::replace(&mut self.commits.is_blocked, true) {
-            let pause = RELEASE_RETRY.pause(self.commits.blocked_checks.into(), simulation::random());
+            let pause =
+                RELEASE_RETRY.pause(self.commits.blocked_checks.into(), simulation::random());
             self.commits.blocked_checks = self.commits.blocked_checks.saturating_add(1);
             ctx.run_later(pause, |owner, ctx| {
                 owner.commits.is_blocked = false;

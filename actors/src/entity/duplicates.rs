@@ -54,7 +54,9 @@ impl Duplicates {
 
     /// Stored keys verify no source, because a lost entity can have handled later inputs.
     pub(super) fn is_unverified(&self, source: u64) -> bool {
-        self.0.as_ref().is_some_and(|it| it.former_owner.is_some() || it.unverified_sources.contains(&source))
+        self.0
+            .as_ref()
+            .is_some_and(|it| it.former_owner.is_some() || it.unverified_sources.contains(&source))
     }
 
     pub(super) fn set_unverified(&mut self, source: u64) {
@@ -84,28 +86,48 @@ impl<M: EntityKind> EntityActor<M> {
     /// The key of an input, with a watermark that passes no pending effects of its source.
     /// Only the effects of a former owner matter, because this owner keeps their inputs unsafe.
     pub(super) fn limit_watermark(&self, key: IdempotencyKey) -> IdempotencyKey {
-        let last_inherited = self.duplicates.0.as_ref().and_then(|waiting| waiting.last_inherited);
+        let last_inherited = self
+            .duplicates
+            .0
+            .as_ref()
+            .and_then(|waiting| waiting.last_inherited);
         last_inherited.map_or(key, |last| self.tracker.limit_watermark(key, last))
     }
 
     /// Keeps a repeated input of a client unsafe until all effects that are pending now are safe.
     pub(super) fn await_first_attempt(&mut self, sid: SessionId, completion: &Completion) {
-        let Some(last_effects) = self.tracker.all_pending().next_back().map(|it| it.number) else { return };
+        let Some(last_effects) = self.tracker.all_pending().next_back().map(|it| it.number) else {
+            return;
+        };
         reached!("repeated-client-event-waits-for-effects");
 
         // Inputs are acknowledged in order, so the first one holds back the others.
         let events = &mut self.duplicates.0.get_or_insert_default().for_effects;
-        if events.back().is_none_or(|last| last.sid != sid || last.last_effects != last_effects) {
-            events.push_back(RepeatedEvent { sid, last_effects, completion: completion.clone() });
+        if events
+            .back()
+            .is_none_or(|last| last.sid != sid || last.last_effects != last_effects)
+        {
+            events.push_back(RepeatedEvent {
+                sid,
+                last_effects,
+                completion: completion.clone(),
+            });
         }
     }
 
     /// Some pending effects are safe.
     pub(super) fn settle_repeated(&mut self) {
-        let Some(waiting) = &mut self.duplicates.0 else { return };
-        let oldest = self.tracker.all_pending().next().map(|pending| pending.number);
-        let is_safe =
-            |event: &mut RepeatedEvent| oldest.is_none_or(|oldest| is_ahead(oldest, event.last_effects));
+        let Some(waiting) = &mut self.duplicates.0 else {
+            return;
+        };
+        let oldest = self
+            .tracker
+            .all_pending()
+            .next()
+            .map(|pending| pending.number);
+        let is_safe = |event: &mut RepeatedEvent| {
+            oldest.is_none_or(|oldest| is_ahead(oldest, event.last_effects))
+        };
 
         while let Some(event) = waiting.for_effects.pop_front_if(is_safe) {
             event.completion.settle();
@@ -117,16 +139,24 @@ impl<M: EntityKind> EntityActor<M> {
         self.flush_changes();
         if self.continuations.is_empty() {
             // An empty write passes the commit pipeline and the queue of writes.
-            self.step(ctx, delivery, |_, step| step.persist_then(vec![], |_, _| {}));
+            self.step(ctx, delivery, |_, step| {
+                step.persist_then(vec![], |_, _| {})
+            });
         } else {
             reached!("duplicate-waits-for-query");
-            self.duplicates.0.get_or_insert_default().for_continuations.push(delivery);
+            self.duplicates
+                .0
+                .get_or_insert_default()
+                .for_continuations
+                .push(delivery);
         }
     }
 
     /// No continuation is left.
     pub(super) fn confirm_duplicates(&mut self, ctx: &mut Context<Self>) {
-        let Some(waiting) = &mut self.duplicates.0 else { return };
+        let Some(waiting) = &mut self.duplicates.0 else {
+            return;
+        };
         for delivery in std::mem::take(&mut waiting.for_continuations) {
             self.confirm_duplicate(delivery, ctx);
         }

@@ -72,11 +72,17 @@ fn answer(
     }
 
     match ask {
-        Ask::Operate(account, operation, to) => {
-            reply(to, context.clone().run_operation(address.clone(), account, operation))
-        }
+        Ask::Operate(account, operation, to) => reply(
+            to,
+            context
+                .clone()
+                .run_operation(address.clone(), account, operation),
+        ),
         Ask::Broadcast(what, to) => reply(to, context.broadcast_to_sites(what)),
-        Ask::ChangeList(event, to) => reply(to, crate::services::block_lists::share(context.clone(), event)),
+        Ask::ChangeList(event, to) => reply(
+            to,
+            crate::services::block_lists::share(context.clone(), event),
+        ),
         Ask::CountOnlineUsers(domain, to) => reply(to, context.online_users_of_sites(domain)),
         Ask::Gather(read, to) => reply(to, context.clone().gather(read)),
         Ask::Push(push, to) => {
@@ -98,7 +104,9 @@ fn answer(
                 match derived.await {
                     Ok(Ok(credentials)) => return Some(to.answer(credentials)),
                     // Machines check a password before they request its keys.
-                    Ok(Err(error)) => tracing::error!(%error, "a password could not be turned into keys"),
+                    Ok(Err(error)) => {
+                        tracing::error!(%error, "a password could not be turned into keys")
+                    }
                     Err(error) => tracing::error!(%error, "a key derivation did not finish"),
                 }
                 None
@@ -114,12 +122,25 @@ impl<M: EntityKind> EntityActor<M> {
             self.replica.is_committed(held.lsn) || sabotage::is_on(sabotage::FENCE_OFF),
             "released effects are committed"
         );
-        let UncommittedEffects { effects, mut delivery, pending, commits, .. } = held;
-        if effects.iter().filter(|effect| has_continuation(effect)).nth(1).is_some() {
+        let UncommittedEffects {
+            effects,
+            mut delivery,
+            pending,
+            commits,
+            ..
+        } = held;
+        if effects
+            .iter()
+            .filter(|effect| has_continuation(effect))
+            .nth(1)
+            .is_some()
+        {
             delivery.fork();
         }
         if commits {
-            simulation::commits(M::NAME, self.address.as_str(), || self.context.membership.epoch());
+            simulation::commits(M::NAME, self.address.as_str(), || {
+                self.context.membership.epoch()
+            });
         }
         if pending.is_some() {
             // `muster-chaos` reads this line and checks that no slot has two writers.
@@ -130,12 +151,16 @@ impl<M: EntityKind> EntityActor<M> {
         let pending = pending.map(|step| step.number);
         let mut writes = StepWrites {
             held_bytes: pending.map_or(0, |_| effects.iter().map(tracker_bytes).sum()),
-            number: pending.filter(|_| effects.iter().any(overwrites)).map(Rc::new),
+            number: pending
+                .filter(|_| effects.iter().any(overwrites))
+                .map(Rc::new),
         };
         let mut fanouts = None;
         let mut names = EffectNumbering::default();
         let is_first_response = !delivery.has_responded;
-        delivery.has_responded |= effects.iter().any(|it| matches!(it, Effect::Route(it) if is_response(it)));
+        delivery.has_responded |= effects
+            .iter()
+            .any(|it| matches!(it, Effect::Route(it) if is_response(it)));
         let mut bundler = Bundler::default();
         let mut effects = effects.into_iter();
         while let Some(effect) = effects.next() {
@@ -152,7 +177,11 @@ impl<M: EntityKind> EntityActor<M> {
             let source = names.next(self.name_hash, effect_delivery, Item::receiver_of(&effect));
             match effect {
                 Effect::Route(stanza) if own.is_none() && is_response(&stanza) => {
-                    bundler.route(&self.context, stanza, delivery.for_response(source, is_first_response));
+                    bundler.route(
+                        &self.context,
+                        stanza,
+                        delivery.for_response(source, is_first_response),
+                    );
                 }
                 // This is the only effect, so it takes over the responsibility.
                 Effect::Route(stanza) if own.is_none() && effects.as_slice().is_empty() => {
@@ -166,12 +195,21 @@ impl<M: EntityKind> EntityActor<M> {
                     if Item::receiver_of(&effect).is_some() {
                         bundler.flush(&self.context);
                     }
-                    self.perform(effect, effect_delivery.for_effect(source), &delivery, &mut writes, ctx)
+                    self.perform(
+                        effect,
+                        effect_delivery.for_effect(source),
+                        &delivery,
+                        &mut writes,
+                        ctx,
+                    )
                 }
             }
         }
         bundler.flush(&self.context);
-        fanouts.into_iter().chain(own).for_each(|own| own.completion.settle());
+        fanouts
+            .into_iter()
+            .chain(own)
+            .for_each(|own| own.completion.settle());
         delivery.completion.settle();
     }
 
@@ -193,13 +231,23 @@ impl<M: EntityKind> EntityActor<M> {
             ToSocket::Stanza(stanza) if !self.context.membership.is_alone() => {
                 // The confirmation of a client's own request follows the response on the same link.
                 let is_passed_on = is_response(&stanza) && !delivery.is_request;
-                match names.stanza_key(self.name_hash, delivery, (socket, &stanza), self.tracker.failovers())
-                {
-                    Some(key) if is_passed_on => {
-                        self.send_response(socket, ToSocket::KeyedStanza(key, stanza), &delivery.completion)
-                    }
-                    Some(key) => self.context.send_to_socket(socket, ToSocket::KeyedStanza(key, stanza)),
-                    None => self.context.send_to_socket(socket, ToSocket::Stanza(stanza)),
+                match names.stanza_key(
+                    self.name_hash,
+                    delivery,
+                    (socket, &stanza),
+                    self.tracker.failovers(),
+                ) {
+                    Some(key) if is_passed_on => self.send_response(
+                        socket,
+                        ToSocket::KeyedStanza(key, stanza),
+                        &delivery.completion,
+                    ),
+                    Some(key) => self
+                        .context
+                        .send_to_socket(socket, ToSocket::KeyedStanza(key, stanza)),
+                    None => self
+                        .context
+                        .send_to_socket(socket, ToSocket::Stanza(stanza)),
                 }
             }
             message => self.context.send_to_socket(socket, message),
@@ -213,7 +261,10 @@ impl<M: EntityKind> EntityActor<M> {
         delivery: &DeliveryContext,
         effects: &[Effect<M>],
     ) -> DeliveryContext {
-        let sender = Sender { is_account: M::IS_ACCOUNT, shares_connections: M::SHARES_CONNECTIONS };
+        let sender = Sender {
+            is_account: M::IS_ACCOUNT,
+            shares_connections: M::SHARES_CONNECTIONS,
+        };
         let is_local = |to: &BareJid| is_local(to, &self.context.options);
         let waits = exactly_once::awaits_effects(sender, delivery, (step.key, effects), is_local);
 
@@ -253,27 +304,54 @@ impl<M: EntityKind> EntityActor<M> {
     ) {
         match effect {
             Effect::Route(stanza) => return self.context.route(stanza, effect_delivery),
-            Effect::Fanout { stanza, to } => return self.context.fanout(stanza, to, effect_delivery),
-            Effect::Order(account, order) => return self.context.order(&account, order, effect_delivery),
+            Effect::Fanout { stanza, to } => {
+                return self.context.fanout(stanza, to, effect_delivery);
+            }
+            Effect::Order(account, order) => {
+                return self.context.order(&account, order, effect_delivery);
+            }
             Effect::Socket(socket, message) => self.context.send_to_socket(socket, message),
-            Effect::Connect(connect) => self.context.sockets.connect_to_server(&self.context, connect),
+            Effect::Connect(connect) => self
+                .context
+                .sockets
+                .connect_to_server(&self.context, connect),
             Effect::Query(query, then) => {
                 let answer = self.context.read_for_entity(query);
-                self.continue_in_order(answer, then, WriteCompletion::default(), delivery.for_reply(), ctx);
+                self.continue_in_order(
+                    answer,
+                    then,
+                    WriteCompletion::default(),
+                    delivery.for_reply(),
+                    ctx,
+                );
             }
             Effect::Store(writes, then) => {
-                self.context.sites.share_memberships(&self.address, &writes, &effect_delivery.completion);
+                self.context.sites.share_memberships(
+                    &self.address,
+                    &writes,
+                    &effect_delivery.completion,
+                );
                 let written = self.write(writes, Retry::UntilTimeout);
                 let written = async move { written.await.map(|()| Reply::Done) };
-                let completion =
-                    WriteCompletion { effect: effect_delivery.completion, step: step.number.clone() };
-                return self.continue_in_order(written, then, completion, delivery.for_reply(), ctx);
+                let completion = WriteCompletion {
+                    effect: effect_delivery.completion,
+                    step: step.number.clone(),
+                };
+                return self.continue_in_order(
+                    written,
+                    then,
+                    completion,
+                    delivery.for_reply(),
+                    ctx,
+                );
             }
             Effect::Persist(writes, then) => {
                 let next = AfterWrite::Input(delivery.for_reply(), then);
                 let bytes = std::mem::take(&mut step.held_bytes);
-                let completion =
-                    WriteCompletion { effect: effect_delivery.completion, step: step.number.clone() };
+                let completion = WriteCompletion {
+                    effect: effect_delivery.completion,
+                    step: step.number.clone(),
+                };
                 return self.persist(writes, bytes, completion, next, ctx);
             }
             Effect::Ask(ask, then) => {
@@ -292,11 +370,19 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let is_requested = !self.context.is_fenced() && self.request_copies();
         // At a fixed interval, the attempts of many entities would delay the answers more and more.
-        let retry = if is_requested { REQUEST_RETRY } else { RELEASE_RETRY };
-        later(ctx, retry.pause_after(since.elapsed(), simulation::random()), move |owner: &mut Self, ctx| {
-            owner.take_over(since, ctx);
-            owner.after_step(ctx);
-        });
+        let retry = if is_requested {
+            REQUEST_RETRY
+        } else {
+            RELEASE_RETRY
+        };
+        later(
+            ctx,
+            retry.pause_after(since.elapsed(), simulation::random()),
+            move |owner: &mut Self, ctx| {
+                owner.take_over(since, ctx);
+                owner.after_step(ctx);
+            },
+        );
     }
 
     /// Starts an inherited machine, unless it must wait.
@@ -308,7 +394,9 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         }
         let recovered = self.apply_copies();
-        if let State::Inherited(machine, envelopes) = std::mem::replace(&mut self.state, State::Gone) {
+        if let State::Inherited(machine, envelopes) =
+            std::mem::replace(&mut self.state, State::Gone)
+        {
             self.state = State::Ready(machine);
             self.replicate();
             reached!("inputs-wait-for-pending-effects", if !self.tracker.is_settled() && envelopes.iter().any(|it| matches!(it.body, Call::Input(..))));
@@ -318,7 +406,9 @@ impl<M: EntityKind> EntityActor<M> {
             {
                 self.step(ctx, delivery, |machine, step| then(machine, (), step));
             }
-            envelopes.into_iter().for_each(|envelope| self.receive(envelope, ctx));
+            envelopes
+                .into_iter()
+                .for_each(|envelope| self.receive(envelope, ctx));
             self.report_dead_socket_nodes(ctx);
             // The slot has moved on. Otherwise each node on its way would wait for the same effects.
             if let Exit::Handover(departure) = &mut self.exit {
@@ -330,12 +420,17 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// A machine that was between two owners has missed the deaths of that time. It would keep their connections for ever.
     fn report_dead_socket_nodes(&mut self, ctx: &mut Context<Self>) {
-        let (State::Ready(machine), context) = (&self.state, &self.context) else { return };
+        let (State::Ready(machine), context) = (&self.state, &self.context) else {
+            return;
+        };
         // A machine can arrive before the view that has added a node. Its slot arrives after that view.
-        let has_view =
-            context.membership.owns(M::ROLE, self.slot) && !context.handovers.awaits(M::ROLE, self.slot);
+        let has_view = context.membership.owns(M::ROLE, self.slot)
+            && !context.handovers.awaits(M::ROLE, self.slot);
         let nodes = BTreeSet::from_iter(machine.socket_nodes());
-        for node in nodes.into_iter().filter(|node| context.membership.is_dead(*node)) {
+        for node in nodes
+            .into_iter()
+            .filter(|node| context.membership.is_dead(*node))
+        {
             if !has_view {
                 return later(ctx, VIEW_WAIT, Self::report_dead_socket_nodes);
             }
@@ -347,7 +442,13 @@ impl<M: EntityKind> EntityActor<M> {
     /// Repeats the pending effects of a previous owner.
     fn replay_pending(&mut self, ctx: &mut Context<Self>) {
         let (context, mut requests) = (self.context.clone(), Vec::new());
-        for PendingEffects { number, at, key, items } in self.tracker.to_repeat() {
+        for PendingEffects {
+            number,
+            at,
+            key,
+            items,
+        } in self.tracker.to_repeat()
+        {
             if let [Item::Request(request)] = &items[..] {
                 requests.push(((**request).clone(), number));
                 continue;
@@ -383,25 +484,41 @@ impl<M: EntityKind> EntityActor<M> {
                     Item::Fanout(stanza, to) => self.context.fanout(stanza, to, effect_delivery),
                     Item::LongFanout(..) | Item::Request(_) => effect_delivery.completion.settle(),
                     Item::Response(socket, key, stanza) => {
-                        let key = StanzaKey { failovers: StanzaKey::REPEATED, ..key };
-                        self.send_response(socket, ToSocket::KeyedStanza(key, stanza), &delivery.completion);
+                        let key = StanzaKey {
+                            failovers: StanzaKey::REPEATED,
+                            ..key
+                        };
+                        self.send_response(
+                            socket,
+                            ToSocket::KeyedStanza(key, stanza),
+                            &delivery.completion,
+                        );
                         effect_delivery.completion.settle();
                     }
-                    Item::Order(account, order) => self.context.order(&account, order, effect_delivery),
+                    Item::Order(account, order) => {
+                        self.context.order(&account, order, effect_delivery)
+                    }
                     Item::Store(writes) => {
                         reached!("new-owner-repeats-write");
-                        let completion =
-                            WriteCompletion { effect: effect_delivery.completion, step: Some(step.clone()) };
+                        let completion = WriteCompletion {
+                            effect: effect_delivery.completion,
+                            step: Some(step.clone()),
+                        };
                         self.persist(writes, 0, completion, AfterWrite::Takeover, ctx);
                     }
                 }
             }
             bundler.flush(&context);
-            fanouts.into_iter().chain([delivery]).for_each(|it| it.completion.settle());
+            fanouts
+                .into_iter()
+                .chain([delivery])
+                .for_each(|it| it.completion.settle());
         }
         let writes = self.replayed_writes();
         if let Some(delivery) = self.takeover_delivery("takeover") {
-            self.step(ctx, delivery, |machine, step| machine.on_takeover(writes, step));
+            self.step(ctx, delivery, |machine, step| {
+                machine.on_takeover(writes, step)
+            });
         }
         self.repeat_requests(requests, ctx);
     }

@@ -37,12 +37,20 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// See [`Call::EvictForMaintenance`].
     pub(super) fn evict_for_maintenance(&mut self, ctx: &mut Context<Self>) {
-        let Some(machine) = self.at_rest().filter(|machine| !machine.has_state_to_move()) else { return };
+        let Some(machine) = self
+            .at_rest()
+            .filter(|machine| !machine.has_state_to_move())
+        else {
+            return;
+        };
         let expects_new_attempts = machine.expects_new_attempts();
 
         let context = &self.context;
-        let mut keys =
-            self.tracker.stored_keys(context.membership.me(), context.tracker_time(), context.clocks().date);
+        let mut keys = self.tracker.stored_keys(
+            context.membership.me(),
+            context.tracker_time(),
+            context.clocks().date,
+        );
         // Only this machine knows which messages of the API were refused. Its successor would drop their next attempts.
         if expects_new_attempts {
             keys.remove_single();
@@ -61,12 +69,17 @@ impl<M: EntityKind> EntityActor<M> {
         self.state = State::Gone;
         self.commits = CommitPipeline::default();
         self.detach_writes();
-        self.exit = Exit::Eviction(Box::new(Eviction { calls: self.inbox.take_all(), is_revoking: false }));
+        self.exit = Exit::Eviction(Box::new(Eviction {
+            calls: self.inbox.take_all(),
+            is_revoking: false,
+        }));
     }
 
     /// Revokes the replicas of an evicted entity, and then ends it.
     pub(super) fn revoke_for_eviction(&mut self, ctx: &mut Context<Self>) {
-        let Exit::Eviction(eviction) = &mut self.exit else { return };
+        let Exit::Eviction(eviction) = &mut self.exit else {
+            return;
+        };
         eviction.is_revoking = true;
 
         // The next entity at this address knows of no replica, and would commit without revoking it.
@@ -76,7 +89,9 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Keeps a call until the replicas are revoked.
     pub(super) fn hold_during_eviction(&mut self, call: Call, ctx: &mut Context<Self>) {
-        let Exit::Eviction(eviction) = &mut self.exit else { return };
+        let Exit::Eviction(eviction) = &mut self.exit else {
+            return;
+        };
         match call {
             // The last node applies no further view, so it would wait for a dead holder of a replica for ever.
             Call::Leave(STORE) => {
@@ -87,7 +102,8 @@ impl<M: EntityKind> EntityActor<M> {
             Call::Input(input @ (Input::Stanza(_) | Input::Bundle(_)), delivery)
                 if eviction.calls.len() >= MUST_DELIVER_MAX =>
             {
-                self.context.refuse(input, Condition::ResourceConstraint, delivery);
+                self.context
+                    .refuse(input, Condition::ResourceConstraint, delivery);
             }
             call => eviction.calls.push(call),
         }
@@ -96,24 +112,42 @@ impl<M: EntityKind> EntityActor<M> {
     /// The replicas are revoked. Ends the entity when it has emptied its mailbox.
     pub(super) fn finish_eviction(ctx: &Context<Self>) {
         after_mailbox(ctx, |owner: &mut Self, ctx| {
-            if owner.start_successor() { owner.forward_held_calls(ctx) } else { Self::finish_eviction(ctx) }
+            if owner.start_successor() {
+                owner.forward_held_calls(ctx)
+            } else {
+                Self::finish_eviction(ctx)
+            }
         });
     }
 
     /// Gives the waiting inputs to the next entity on this node. Returns `false` if the mailbox has further calls.
     fn start_successor(&mut self) -> bool {
-        let Exit::Eviction(eviction) = &mut self.exit else { return true };
+        let Exit::Eviction(eviction) = &mut self.exit else {
+            return true;
+        };
 
         // The next owner of a leaving slot parks all inputs, and restores their order.
-        let is_leaving = eviction.calls.iter().any(|call| matches!(call, Call::Leave(_)));
-        let inputs = eviction.calls.extract_if(.., |call| matches!(call, Call::Input(..)));
+        let is_leaving = eviction
+            .calls
+            .iter()
+            .any(|call| matches!(call, Call::Leave(_)));
+        let inputs = eviction
+            .calls
+            .extract_if(.., |call| matches!(call, Call::Input(..)));
         is_leaving
-            || self.context.kinds.of::<M>().replace_if_quiet(self.slot, &self.address, &self.mailbox, inputs)
+            || self.context.kinds.of::<M>().replace_if_quiet(
+                self.slot,
+                &self.address,
+                &self.mailbox,
+                inputs,
+            )
     }
 
     /// Ends an evicted entity, and routes its remaining inputs again.
     fn forward_held_calls(&mut self, ctx: &mut Context<Self>) {
-        let Exit::Eviction(eviction) = std::mem::replace(&mut self.exit, Exit::None) else { return };
+        let Exit::Eviction(eviction) = std::mem::replace(&mut self.exit, Exit::None) else {
+            return;
+        };
 
         self.retire(ctx);
         for call in eviction.calls {
@@ -155,21 +189,35 @@ mod tests {
     }
 
     fn route(context: &Arc<NodeContext>, id: &str, done: Completion) {
-        let head = "xmlns='jabber:client' from='romeo@capulet.lit/a' to='juliet@capulet.lit' type='chat'";
+        let head =
+            "xmlns='jabber:client' from='romeo@capulet.lit/a' to='juliet@capulet.lit' type='chat'";
         let xml = format!("<message {head} id='{id}'><body>Hist!</body></message>");
-        context.route(Stanza::parse(xml.as_bytes()).unwrap(), DeliveryContext::new(done, None));
+        context.route(
+            Stanza::parse(xml.as_bytes()).unwrap(),
+            DeliveryContext::new(done, None),
+        );
     }
 
     #[actix::test]
     async fn an_evicted_entity_keeps_its_inputs_in_order_until_its_replica_is_revoked() {
         let context = testing::context(Features::new(vec![]), Default::default()).await;
-        context.membership.set_table(testing::table(2, &[("me", 7, Up), ("holder", 8, Joining)]).into());
+        context
+            .membership
+            .set_table(testing::table(2, &[("me", 7, Up), ("holder", 8, Joining)]).into());
         let juliet = BareJid::new("juliet@capulet.lit").unwrap();
         let slot = crate::state::replicas::slot_of(&juliet);
         let registry = context.kinds.of::<Session>();
         let machine = Box::new(<Session as Machine>::new(juliet.clone()));
         let tracker = DeliveryTracker::new(context.now(), 1);
-        registry.adopt(slot, &juliet, EntitySnapshot { machine, tracker, old_holders: vec![Incarnation(8)] });
+        registry.adopt(
+            slot,
+            &juliet,
+            EntitySnapshot {
+                machine,
+                tracker,
+                old_holders: vec![Incarnation(8)],
+            },
+        );
 
         // The last call shows that the entity has handled the others.
         let (answer, handled) = oneshot::channel();
@@ -191,9 +239,19 @@ mod tests {
         });
         delivered.await.unwrap();
 
-        let page = Page { limit: 10, ..Page::default() };
-        let stored = OFFLINE.page(&juliet, page).read(&*context.storage).await.unwrap();
-        let ids: Vec<_> = stored.iter().filter_map(|(_, message)| message.id.as_deref()).collect();
+        let page = Page {
+            limit: 10,
+            ..Page::default()
+        };
+        let stored = OFFLINE
+            .page(&juliet, page)
+            .read(&*context.storage)
+            .await
+            .unwrap();
+        let ids: Vec<_> = stored
+            .iter()
+            .filter_map(|(_, message)| message.id.as_deref())
+            .collect();
         assert_eq!(ids, ["1", "2", "3"]);
     }
 }

@@ -39,14 +39,19 @@ impl<M: EntityKind> EntityActor<M> {
         }
 
         let wait = simulation::time_limit(LEAVE_WAIT_MAX);
-        self.exit = Exit::Handover(Box::new(Departure { to, deadline: Instant::now() + wait }));
+        self.exit = Exit::Handover(Box::new(Departure {
+            to,
+            deadline: Instant::now() + wait,
+        }));
         self.await_all();
         ctx.run_later(wait, |owner, ctx| owner.after_step(ctx));
     }
 
     /// Leaves, unless the entity must still wait. All its queries are answered.
     pub(super) fn try_leave(&mut self, ctx: &mut Context<Self>) {
-        let Exit::Handover(departure) = &self.exit else { return };
+        let Exit::Handover(departure) = &self.exit else {
+            return;
+        };
         let Departure { to, deadline } = **departure;
         // The last node applies no further view, so it would wait for a dead holder of a replica for ever.
         // A snapshot with uncommitted changes is like a replica whose confirmation was lost.
@@ -73,7 +78,9 @@ impl<M: EntityKind> EntityActor<M> {
         self.report_all_safe(ctx);
         if self.awaits_writes(to) || self.holds_local_input() {
             self.release_later(ctx);
-        } else if skips_commits || self.commits.is_empty() && (to == STORE || self.replica.is_quiet()) {
+        } else if skips_commits
+            || self.commits.is_empty() && (to == STORE || self.replica.is_quiet())
+        {
             reached!("entity-leaves-with-unsafe-work", if !is_safe);
             self.leave(to, ctx);
         }
@@ -85,9 +92,17 @@ impl<M: EntityKind> EntityActor<M> {
         if self.commits.blocked_steps().is_some() && self.context.is_full(to) {
             return;
         }
-        let State::Ready(machine) = std::mem::replace(&mut self.state, State::Gone) else { return };
-        debug_assert!(to == STORE || self.commits.is_empty(), "an entity moves only with committed changes");
-        debug_assert!(self.continuations.is_empty(), "an entity moves only without open queries");
+        let State::Ready(machine) = std::mem::replace(&mut self.state, State::Gone) else {
+            return;
+        };
+        debug_assert!(
+            to == STORE || self.commits.is_empty(),
+            "an entity moves only with committed changes"
+        );
+        debug_assert!(
+            self.continuations.is_empty(),
+            "an entity moves only without open queries"
+        );
         let mut tracker = self.tracker_with_writes();
         // The machine contains all deferred changes.
         tracker.copies = None;
@@ -96,10 +111,23 @@ impl<M: EntityKind> EntityActor<M> {
         // The flush of the slot follows the removal of the replicas, so the next owner starts after it.
         if is_nothing || to == STORE {
             if !is_nothing && M::SURVIVES_STOP {
-                let value =
-                    stops::encode(self.context.membership.me(), machine, &tracker, self.context.clocks());
-                let name = SnapshotName { kind: M::ID, address: self.address.clone(), is_replica: false };
-                self.context.lifecycle.stops.unwritten.lock().push((name, value));
+                let value = stops::encode(
+                    self.context.membership.me(),
+                    machine,
+                    &tracker,
+                    self.context.clocks(),
+                );
+                let name = SnapshotName {
+                    kind: M::ID,
+                    address: self.address.clone(),
+                    is_replica: false,
+                };
+                self.context
+                    .lifecycle
+                    .stops
+                    .unwritten
+                    .lock()
+                    .push((name, value));
             }
             self.commits = CommitPipeline::default();
             self.replica.end::<M>(&self.context, &self.address);
@@ -110,7 +138,8 @@ impl<M: EntityKind> EntityActor<M> {
             Ok(()) => {
                 // The new owner lacks the unsafe stanzas. Its first report would make their sockets discard them.
                 for (socket, number) in self.unacked.newest_stanzas().filter(|_| M::IS_ACCOUNT) {
-                    self.context.send_to_socket(socket, ToSocket::Repeat(number));
+                    self.context
+                        .send_to_socket(socket, ToSocket::Repeat(number));
                 }
                 self.retire_and_forward(ctx);
             }
@@ -124,7 +153,9 @@ impl<M: EntityKind> EntityActor<M> {
                 tracing::error!(%jid, cause = condition.name(), "a session or room cannot be sent to its next owner; its clients must log in or join again");
                 self.context
                     .handovers
-                    .with_slot((M::ROLE, self.slot), |moving| moving.handover.suspect_loss());
+                    .with_slot((M::ROLE, self.slot), |moving| {
+                        moving.handover.suspect_loss()
+                    });
                 self.replica.end::<M>(&self.context, &self.address);
                 self.retire_and_forward(ctx);
             }
@@ -133,7 +164,12 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// This node keeps a replica, because the new owner could die before it has a backup node.
     /// The replica must exist before the new owner can revoke it.
-    fn send_machine(&self, to: Incarnation, machine: &M, tracker: &DeliveryTracker) -> Result<(), Condition> {
+    fn send_machine(
+        &self,
+        to: Incarnation,
+        machine: &M,
+        tracker: &DeliveryTracker,
+    ) -> Result<(), Condition> {
         let replicas = &self.context.kinds.of::<M>().replicas;
         let epoch = self.context.membership.epoch();
         let holders = self.replica.replica_holders();
@@ -144,8 +180,15 @@ impl<M: EntityKind> EntityActor<M> {
         };
         replicas.insert(to, (epoch, 0), self.address.clone(), snapshot);
 
-        let message = NodeMessage::Handover { epoch, holders, kind: M::ID, body: DecodedBody::default() };
-        let sent = self.context.send_with(to, message, &(&self.address, machine, tracker));
+        let message = NodeMessage::Handover {
+            epoch,
+            holders,
+            kind: M::ID,
+            body: DecodedBody::default(),
+        };
+        let sent = self
+            .context
+            .send_with(to, message, &(&self.address, machine, tracker));
         if sent.is_err() {
             replicas.forget(to, &self.address);
         }
@@ -154,12 +197,18 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Routes an input that this entity has received, and will not handle. It precedes all inputs that are still on their way.
     pub(super) fn forward_input(&self, input: Input, delivery: DeliveryContext) {
-        let delivery = DeliveryContext { first_epoch: Some(Epoch::ZERO), ..delivery };
-        self.context.call(M::ID, &self.address, Call::Input(input, delivery));
+        let delivery = DeliveryContext {
+            first_epoch: Some(Epoch::ZERO),
+            ..delivery
+        };
+        self.context
+            .call(M::ID, &self.address, Call::Input(input, delivery));
     }
 
     /// Tells the handover of the slot that it need not wait for this entity.
     pub(super) fn report_left(&self) {
-        self.context.handover().entity_left((M::ROLE, self.slot), (M::ID, self.address.clone()));
+        self.context
+            .handover()
+            .entity_left((M::ROLE, self.slot), (M::ID, self.address.clone()));
     }
 }

@@ -16,7 +16,9 @@ use muster_proto::store::StoreError;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects, input, maintenance};
+use super::{
+    Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects, input, maintenance,
+};
 use crate::other_sites::{Lookup, Residence};
 use crate::runtime::mailbox::Envelope;
 
@@ -29,7 +31,11 @@ const LOAD_RETRY: Backoff = Backoff::millis(2_000, 8_000);
 
 impl<M: EntityKind> EntityActor<M> {
     pub(super) fn begin_loading(&mut self, ctx: &mut Context<Self>) {
-        if let Some(machine) = self.context.kinds.of::<M>().take_sleeping(self.slot, &self.address)
+        if let Some(machine) = self
+            .context
+            .kinds
+            .of::<M>()
+            .take_sleeping(self.slot, &self.address)
             && !self.context.options.load().may_be_elsewhere(&self.address)
         {
             return self.load_moved(machine.decompress(), ctx);
@@ -37,13 +43,25 @@ impl<M: EntityKind> EntityActor<M> {
         if !self.context.options.sites.is_enabled() || !M::HAS_HOME {
             return self.load(ctx);
         }
-        self.locate(if M::CLAIMS_NAME { Lookup::Room } else { Lookup::Account }, 0, ctx);
+        self.locate(
+            if M::CLAIMS_NAME {
+                Lookup::Room
+            } else {
+                Lookup::Account
+            },
+            0,
+            ctx,
+        );
     }
 
     fn locate(&mut self, lookup: Lookup, asked: usize, ctx: &mut Context<Self>) {
         let (sites, address) = (self.context.sites.required(), self.address.clone());
         let found = async move { sites?.locate(&address, lookup).await };
-        ctx.spawn(found.into_actor(self).map(move |found, owner, ctx| owner.on_residence(found, asked, ctx)));
+        ctx.spawn(
+            found
+                .into_actor(self)
+                .map(move |found, owner, ctx| owner.on_residence(found, asked, ctx)),
+        );
     }
 
     fn load(&mut self, ctx: &mut Context<Self>) {
@@ -59,41 +77,55 @@ impl<M: EntityKind> EntityActor<M> {
                 return providers.read_account(&address, queries).await;
             }
             let requests = queries.chunk_by(|one, next| one.key().owner == next.key().owner);
-            let parts = try_join_all(requests.map(|queries| providers.storage().query_all(queries.to_vec())));
+            let parts = try_join_all(
+                requests.map(|queries| providers.storage().query_all(queries.to_vec())),
+            );
             Ok(parts.await?.into_iter().flatten().collect())
         };
-        ctx.spawn(replies.into_actor(self).map(move |mut replies, owner, ctx| {
-            let states = replies.as_mut().ok().zip(states).and_then(|(replies, at)| replies.get_mut(at));
-            if let Some(states) = states {
-                let keys = owner.take_stored_keys(states);
-                if let Some(mark) = maintenance::mark_in(states) {
-                    return owner.refuse_in_maintenance(mark, keys, ctx);
-                }
-                if let Some(keys) = keys {
-                    owner.restore_keys(keys);
-                }
-            }
+        ctx.spawn(
+            replies
+                .into_actor(self)
+                .map(move |mut replies, owner, ctx| {
+                    let states = replies
+                        .as_mut()
+                        .ok()
+                        .zip(states)
+                        .and_then(|(replies, at)| replies.get_mut(at));
+                    if let Some(states) = states {
+                        let keys = owner.take_stored_keys(states);
+                        if let Some(mark) = maintenance::mark_in(states) {
+                            return owner.refuse_in_maintenance(mark, keys, ctx);
+                        }
+                        if let Some(keys) = keys {
+                            owner.restore_keys(keys);
+                        }
+                    }
 
-            let may_retry =
-                matches!(replies, Err(StoreError::Unavailable(_))) && since.elapsed() < LOAD_TIME_MAX;
-            if M::IS_ACCOUNT && may_retry && owner.keep_room_messages() {
-                let pause = LOAD_RETRY.pause_after(since.elapsed(), simulation::random());
-                ctx.run_later(pause, move |owner, ctx| owner.load_since(since, ctx));
-            } else {
-                owner.loaded(replies, ctx);
-            }
-        }));
+                    let may_retry = matches!(replies, Err(StoreError::Unavailable(_)))
+                        && since.elapsed() < LOAD_TIME_MAX;
+                    if M::IS_ACCOUNT && may_retry && owner.keep_room_messages() {
+                        let pause = LOAD_RETRY.pause_after(since.elapsed(), simulation::random());
+                        ctx.run_later(pause, move |owner, ctx| owner.load_since(since, ctx));
+                    } else {
+                        owner.loaded(replies, ctx);
+                    }
+                }),
+        );
     }
 
     /// A load has failed. No room repeats its message to a sleeping device, so such messages wait, and other calls are refused.
     /// Returns `false`, and does nothing, if no such message waits or the entity must end.
     fn keep_room_messages(&mut self) -> bool {
-        let State::Loading(envelopes) = &mut self.state else { return false };
+        let State::Loading(envelopes) = &mut self.state else {
+            return false;
+        };
         let is_kept = |it: &Envelope<Call>| match &it.body {
             Call::Input(input @ Input::Stanza(_), _) => input::is_groupchat(input),
             _ => false,
         };
-        let ends = |it: &Envelope<Call>| matches!(it.body, Call::Leave(_) | Call::Discard(_) | Call::Evict);
+        let ends = |it: &Envelope<Call>| {
+            matches!(it.body, Call::Leave(_) | Call::Discard(_) | Call::Evict)
+        };
         if !envelopes.iter().any(is_kept) || envelopes.iter().any(ends) {
             return false;
         }
@@ -105,8 +137,12 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// A room that has just moved continues with its occupants, and a sleeping account with its compressed state.
     fn load_moved(&mut self, machine: Box<dyn Any>, ctx: &mut Context<Self>) {
-        let Ok(machine) = machine.downcast() else { return self.load(ctx) };
-        let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
+        let Ok(machine) = machine.downcast() else {
+            return self.load(ctx);
+        };
+        let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
+            return;
+        };
         self.state = State::Inherited(machine, envelopes);
         self.take_over(tokio::time::Instant::now(), ctx);
         self.after_step(ctx);
@@ -126,13 +162,18 @@ impl<M: EntityKind> EntityActor<M> {
     /// The machine, if it has no sessions and no unfinished work.
     pub(super) fn at_rest(&mut self) -> Option<&M> {
         let has_work = self.has_work();
-        let State::Ready(machine) = &self.state else { return None };
+        let State::Ready(machine) = &self.state else {
+            return None;
+        };
         (machine.sessions() == 0 && !has_work).then_some(&**machine)
     }
 
     /// See [`Call::EvictAtRest`].
     pub(super) fn evict_at_rest(&mut self, answer: oneshot::Sender<()>, ctx: &mut Context<Self>) {
-        if self.at_rest().is_some_and(|machine| !machine.has_state_to_move()) {
+        if self
+            .at_rest()
+            .is_some_and(|machine| !machine.has_state_to_move())
+        {
             self.evict(ctx);
             // The asking task can have ended.
             _ = answer.send(());
@@ -142,17 +183,31 @@ impl<M: EntityKind> EntityActor<M> {
     /// See [`Call::ReportRest`].
     pub(super) fn report_rest(&mut self, answer: oneshot::Sender<serde_json::Result<Vec<u8>>>) {
         if let Some(machine) = self.at_rest() {
-            let json = if machine.has_state_to_move() { serde_json::to_vec(machine) } else { Ok(vec![]) };
+            let json = if machine.has_state_to_move() {
+                serde_json::to_vec(machine)
+            } else {
+                Ok(vec![])
+            };
             // The asking task can have ended.
             _ = answer.send(json);
         }
     }
 
     /// `asked` is the number of calls that waited when the registrar was asked.
-    fn on_residence(&mut self, found: Result<Residence, StanzaError>, asked: usize, ctx: &mut Context<Self>) {
-        let State::Loading(envelopes) = &self.state else { return };
+    fn on_residence(
+        &mut self,
+        found: Result<Residence, StanzaError>,
+        asked: usize,
+        ctx: &mut Context<Self>,
+    ) {
+        let State::Loading(envelopes) = &self.state else {
+            return;
+        };
         let may_be_guest = |it: &Envelope<Call>| {
-            matches!(it.body, Call::Input(Input::Login { .. } | Input::Order(Order::CheckSessions), _))
+            matches!(
+                it.body,
+                Call::Input(Input::Login { .. } | Input::Order(Order::CheckSessions), _)
+            )
         };
         match found {
             Ok(Residence::Moved(machine)) => self.load_moved(machine, ctx),
@@ -163,7 +218,14 @@ impl<M: EntityKind> EntityActor<M> {
             Ok(Residence::Unknown) if envelopes.iter().any(may_be_guest) => self.load(ctx),
             Ok(Residence::Unknown) => {
                 let text = "This site does not know yet whether the account exists. Please try again later.";
-                self.pass_on(Some(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait)), ctx);
+                self.pass_on(
+                    Some(
+                        Condition::ResourceConstraint
+                            .text(text)
+                            .of_type(ErrorType::Wait),
+                    ),
+                    ctx,
+                );
             }
             Err(error) => self.pass_on(Some(error), ctx),
         }
@@ -171,9 +233,13 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Answers the first calls as a room that does not exist. Asks the registrar again for the others.
     fn answer_as_missing(&mut self, count: usize, ctx: &mut Context<Self>) {
-        let State::Loading(mut envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
+        let State::Loading(mut envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
+            return;
+        };
         for _ in 0..count {
-            let Some(envelope) = envelopes.pop_front() else { break };
+            let Some(envelope) = envelopes.pop_front() else {
+                break;
+            };
             match (self.effects_if_missing(&envelope.body), envelope.body) {
                 (effects, Call::Input(_, delivery)) => {
                     let held = UncommittedEffects::without_change(
@@ -187,13 +253,19 @@ impl<M: EntityKind> EntityActor<M> {
                 _ => {}
             }
         }
-        let (asked, creates) =
-            (envelopes.len(), envelopes.iter().any(|it| self.effects_if_missing(&it.body).is_none()));
+        let (asked, creates) = (
+            envelopes.len(),
+            envelopes
+                .iter()
+                .any(|it| self.effects_if_missing(&it.body).is_none()),
+        );
         self.state = State::Loading(envelopes);
         if asked > 0 {
             self.locate(Lookup::Registrar { creates }, asked, ctx);
         } else if self.writes.is_some() {
-            ctx.run_later(RELEASE_RETRY.first, |owner, ctx| owner.answer_as_missing(0, ctx));
+            ctx.run_later(RELEASE_RETRY.first, |owner, ctx| {
+                owner.answer_as_missing(0, ctx)
+            });
         } else if self.context.membership.owns(M::ROLE, self.slot) {
             self.retire_or_reload(VecDeque::new(), ctx);
         } else {
@@ -204,7 +276,9 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The effects of a call on an entity that does not exist. `None`: the call can create it.
     fn effects_if_missing(&self, call: &Call) -> Option<Vec<Effect<M>>> {
-        let Call::Input(input, delivery) = call else { return Some(vec![]) };
+        let Call::Input(input, delivery) = call else {
+            return Some(vec![]);
+        };
         let options = self.context.options.load();
         let mut step = Step::new(self.context.env(&options));
         step.env.arrival = delivery.arrival.as_deref();
@@ -217,18 +291,25 @@ impl<M: EntityKind> EntityActor<M> {
         let continues = |effect: &Effect<M>| {
             !matches!(
                 effect,
-                Effect::Route(_) | Effect::Fanout { .. } | Effect::Order(..) | Effect::Persist(_, None)
+                Effect::Route(_)
+                    | Effect::Fanout { .. }
+                    | Effect::Order(..)
+                    | Effect::Persist(_, None)
             )
         };
-        (!exists.unwrap_or(false) && !step.out.effects.iter().any(continues)).then_some(step.out.effects)
+        (!exists.unwrap_or(false) && !step.out.effects.iter().any(continues))
+            .then_some(step.out.effects)
     }
 
     /// Ends the entity. Its stanzas and orders go to their home in order, or are refused with this error.
     fn pass_on(&mut self, error: Option<StanzaError>, ctx: &mut Context<Self>) {
-        let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
+        let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
+            return;
+        };
         for envelope in self.retire_or_reload(envelopes, ctx) {
             match (&envelope.body, &error) {
-                (Call::Input(Input::Stanza(_), _), _) | (Call::Input(Input::Order(_), _), None) => {}
+                (Call::Input(Input::Stanza(_), _), _) | (Call::Input(Input::Order(_), _), None) => {
+                }
                 _ => {
                     self.refuse_all(VecDeque::from([envelope]), Condition::ResourceConstraint);
                     continue;

@@ -26,8 +26,9 @@ pub(super) struct NeededKeys {
 impl NeededKeys {
     /// All keys of an inherited tracker.
     pub(super) fn of(tracker: &DeliveryTracker, now: ClusterTime) -> Self {
-        let age =
-            tracker.last_input_at().map(|at| Duration::from_secs(seconds(now).saturating_sub(at).into()));
+        let age = tracker
+            .last_input_at()
+            .map(|at| Duration::from_secs(seconds(now).saturating_sub(at).into()));
         Self {
             newest_at: age.and_then(|age| Instant::now().checked_sub(age)),
             outlast_sessions: !tracker.is_empty(),
@@ -65,12 +66,15 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn remaining_retention(&self) -> Duration {
         let retention = Duration::from_secs(self.context.deliveries.retention.seconds().into());
-        self.keys.newest_at.map_or(Duration::ZERO, |at| retention.saturating_sub(at.elapsed()))
+        self.keys
+            .newest_at
+            .map_or(Duration::ZERO, |at| retention.saturating_sub(at.elapsed()))
     }
 
     /// Ends the entity if that loses nothing and no call waits. Returns whether it did.
     pub(super) fn try_end(&mut self, ctx: &mut Context<Self>) -> bool {
-        let is_busy = !self.continuations.is_empty() || !self.commits.is_empty() || self.exit.is_handover();
+        let is_busy =
+            !self.continuations.is_empty() || !self.commits.is_empty() || self.exit.is_handover();
         // While the slot arrives, the absence of the entity would let a replica take its place.
         if is_busy
             || !self.inbox.is_empty()
@@ -102,7 +106,9 @@ impl<M: EntityKind> EntityActor<M> {
             self.exit = Exit::None;
             // The mailbox counts the present call until it is handled.
             ctx.run_later(Duration::ZERO, |owner, ctx| _ = owner.try_end(ctx));
-        } else if matches!(&self.exit, Exit::Eviction(it) if it.is_revoking) && self.replica.is_quiet() {
+        } else if matches!(&self.exit, Exit::Eviction(it) if it.is_revoking)
+            && self.replica.is_quiet()
+        {
             Self::finish_eviction(ctx);
         }
     }
@@ -117,17 +123,27 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Removes the entity from the registry, unless a call waits. A sleeping account stays there as data.
     fn retire_if_quiet(&self) -> bool {
-        let State::Ready(machine) = &self.state else { return false };
+        let State::Ready(machine) = &self.state else {
+            return false;
+        };
         let (context, address) = (&self.context, &self.address);
         let session = (machine.as_ref() as &dyn Any).downcast_ref();
         let account = session.and_then(|session| SleepingAccount::of(session, &context.features));
         let still_ours = || context.membership.owns(M::ROLE, self.slot);
-        context.kinds.of::<M>().retire_if_quiet(self.slot, address, || account.filter(|_| still_ours()))
+        context
+            .kinds
+            .of::<M>()
+            .retire_if_quiet(self.slot, address, || account.filter(|_| still_ours()))
     }
 
     /// Whether the entity can be removed from memory without a loss.
     pub(super) fn is_idle(&mut self) -> bool {
-        let State::Ready(machine) = &self.state else { return false };
-        machine.is_idle() && self.writes.is_none() && self.tracker.is_settled() && self.unacked.is_clear()
+        let State::Ready(machine) = &self.state else {
+            return false;
+        };
+        machine.is_idle()
+            && self.writes.is_none()
+            && self.tracker.is_settled()
+            && self.unacked.is_clear()
     }
 }

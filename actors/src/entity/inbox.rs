@@ -46,15 +46,24 @@ impl Inbox {
 
     /// Whether the order that ends the streams of a moving account waits.
     pub(super) fn has_relocation(&self) -> bool {
-        self.for_turn.iter().any(|(waiting, _)| input::is_relocation(waiting))
+        self.for_turn
+            .iter()
+            .any(|(waiting, _)| input::is_relocation(waiting))
     }
 
     /// Removes all inputs. The result has those of each sender in their order.
     pub(super) fn take_all(&mut self) -> Vec<Call> {
-        let Self { for_answer, for_capacity, for_turn } = std::mem::take(self);
+        let Self {
+            for_answer,
+            for_capacity,
+            for_turn,
+        } = std::mem::take(self);
 
-        let mut calls =
-            Vec::from_iter(for_turn.into_iter().map(|(input, delivery)| Call::Input(input, delivery)));
+        let mut calls = Vec::from_iter(
+            for_turn
+                .into_iter()
+                .map(|(input, delivery)| Call::Input(input, delivery)),
+        );
         calls.extend(for_capacity.into_iter().flat_map(|it| it.into_calls()));
         calls.extend(for_answer.into_iter().flat_map(|it| it.into_calls()));
         calls
@@ -75,7 +84,9 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
                 self.try_take_over(ctx);
                 return self.after_step(ctx);
             }
-            State::Inherited(_, envelopes) if !matches!(envelope.body, Call::Resume | Call::Discard(_)) => {
+            State::Inherited(_, envelopes)
+                if !matches!(envelope.body, Call::Resume | Call::Discard(_)) =>
+            {
                 return envelopes.push_back(envelope);
             }
             State::Inherited(..) | State::Ready(_) | State::Gone => {}

@@ -55,7 +55,10 @@ impl<M: EntityKind> EntityActor<M> {
     /// Removes the entity from the registry. Calls that came before are routed again; none can come afterwards.
     pub(super) fn retire(&mut self, ctx: &mut Context<Self>) {
         self.state = State::Gone;
-        self.context.kinds.of::<M>().retire(self.slot, &self.address, &self.mailbox);
+        self.context
+            .kinds
+            .of::<M>()
+            .retire(self.slot, &self.address, &self.mailbox);
         ctx.run_later(Duration::ZERO, |_, ctx| ctx.stop());
     }
 
@@ -67,8 +70,12 @@ impl<M: EntityKind> EntityActor<M> {
         envelopes: VecDeque<Envelope<Call>>,
         ctx: &mut Context<Self>,
     ) -> VecDeque<Envelope<Call>> {
-        if !self.context.kinds.of::<M>().try_retire(self.slot, &self.address, &self.mailbox, envelopes.len())
-        {
+        if !self.context.kinds.of::<M>().try_retire(
+            self.slot,
+            &self.address,
+            &self.mailbox,
+            envelopes.len(),
+        ) {
             self.state = State::Loading(envelopes);
             self.begin_loading(ctx);
             return VecDeque::new();

@@ -11,8 +11,12 @@ muster_metrics::declare! {
 
 /// Reports the limits that a step of the entity at `address` has reached.
 pub fn report<M: Machine>(context: &NodeContext, address: &BareJid, out: &Out<M>) {
-    out.budget_excess.iter().for_each(|excess| over_budget(context, excess));
-    out.expired.iter().for_each(|expired| archive_expired(context, expired));
+    out.budget_excess
+        .iter()
+        .for_each(|excess| over_budget(context, excess));
+    out.expired
+        .iter()
+        .for_each(|expired| archive_expired(context, expired));
     if out.is_partition_busy {
         busy_partition(address.domain().as_str());
     }
@@ -20,7 +24,10 @@ pub fn report<M: Machine>(context: &NodeContext, address: &BareJid, out: &Out<M>
 
 fn busy_partition(domain: &str) {
     muster_partitions_busy_total().increment(1);
-    tracing::warn!(domain, "the queue for a server or component is busy; raise its `partitions`");
+    tracing::warn!(
+        domain,
+        "the queue for a server or component is busy; raise its `partitions`"
+    );
 }
 
 /// An account is over one of its budgets.
@@ -28,7 +35,11 @@ fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
     if excess.account.node().is_none() {
         return crate::federation::peer_metrics::limited(excess);
     }
-    let action = if excess.is_refused { "refused" } else { "delayed" };
+    let action = if excess.is_refused {
+        "refused"
+    } else {
+        "delayed"
+    };
     crate::runtime::metrics::muster_over_budget_total(excess.limit, action).increment(1);
     if excess.is_logged {
         let (jid, limit) = (context.redacted(&excess.account), excess.limit);
@@ -40,7 +51,9 @@ fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
 fn archive_expired(context: &NodeContext, expired: &ExpiredEntries) {
     let (messages, bytes) = (expired.size.entries, expired.size.bytes);
     crate::runtime::metrics::muster_archive_removed_total().increment(messages);
-    let Ok(jid) = BareJid::new(&expired.archive.owner) else { return };
+    let Ok(jid) = BareJid::new(&expired.archive.owner) else {
+        return;
+    };
     let jid = context.redacted(&jid);
     match expired.is_first_time {
         true => {

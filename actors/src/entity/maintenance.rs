@@ -21,14 +21,20 @@ use crate::storage::Retry;
 
 /// The position of the reply that can have the mark, among the replies to the load of an entity.
 pub(super) fn position<M: EntityKind>(queries: &[Query]) -> Option<usize> {
-    let is_states = |query: &Query| matches!(query, Query::Map(key) if key.collection == FEATURES.name);
+    let is_states =
+        |query: &Query| matches!(query, Query::Map(key) if key.collection == FEATURES.name);
     Some(queries.iter().position(is_states)? + usize::from(M::IS_ACCOUNT))
 }
 
 /// The mark among the stored states of an entity.
 pub(super) fn mark_in(states: &Reply) -> Option<Mark> {
-    let Reply::Map(fields) = states else { return None };
-    fields.iter().find(|(name, _)| name == maintenance::FIELD).map(|(_, json)| Mark::decode(json))
+    let Reply::Map(fields) = states else {
+        return None;
+    };
+    fields
+        .iter()
+        .find(|(name, _)| name == maintenance::FIELD)
+        .map(|(_, json)| Mark::decode(json))
 }
 
 impl<M: EntityKind> EntityActor<M> {
@@ -39,18 +45,25 @@ impl<M: EntityKind> EntityActor<M> {
         keys: Option<StoredKeys>,
         ctx: &mut Context<Self>,
     ) {
-        let State::Loading(envelopes) = &self.state else { return };
+        let State::Loading(envelopes) = &self.state else {
+            return;
+        };
 
         let is_asked = envelopes
             .iter()
             .any(|it| matches!(&it.body, Call::Input(input, _) if input::is_relocation(input)));
         if is_asked && self.is_only_owner() {
-            let request = MaintenanceRequest { address: self.address.clone(), id: mark.id };
+            let request = MaintenanceRequest {
+                address: self.address.clone(),
+                id: mark.id,
+            };
             // The fence of this write stops the late writes of earlier owners. After a failure, the order is repeated.
             drop(self.write(vec![request.removal()], Retry::UntilTimeout));
         }
 
-        let former_owner = keys.as_ref().map_or_else(|| self.context.membership.me(), |keys| keys.owner);
+        let former_owner = keys
+            .as_ref()
+            .map_or_else(|| self.context.membership.me(), |keys| keys.owner);
         let mut tracker = DeliveryTracker::default();
         if let Some(keys) = keys {
             tracker.restore_keys(keys);
@@ -59,10 +72,16 @@ impl<M: EntityKind> EntityActor<M> {
         let time = self.context.tracker_time();
         let (mut are_handled, mut has_new_refusal) = (Vec::new(), false);
         for envelope in envelopes {
-            let Call::Input(input, delivery) = &envelope.body else { continue };
-            let is_handled = delivery.key.is_some_and(|key| is_handled(&tracker, former_owner, input, key));
-            if let Some(refusal) =
-                delivery.key.filter(|_| !is_handled).and_then(|key| refusal_key(input, key))
+            let Call::Input(input, delivery) = &envelope.body else {
+                continue;
+            };
+            let is_handled = delivery
+                .key
+                .is_some_and(|key| is_handled(&tracker, former_owner, input, key));
+            if let Some(refusal) = delivery
+                .key
+                .filter(|_| !is_handled)
+                .and_then(|key| refusal_key(input, key))
             {
                 has_new_refusal |= !tracker.record(refusal, time);
             }
@@ -76,19 +95,27 @@ impl<M: EntityKind> EntityActor<M> {
         let keys = tracker.stored_keys(former_owner, time, self.context.clocks().date);
         let written = self.write(vec![self.keys_write(&keys)], Retry::UntilTimeout);
         ctx.spawn(
-            written.into_actor(self).map(move |_, owner, ctx| owner.answer_in_maintenance(are_handled, ctx)),
+            written
+                .into_actor(self)
+                .map(move |_, owner, ctx| owner.answer_in_maintenance(are_handled, ctx)),
         );
     }
 
     /// Answers the oldest inputs. `are_handled` tells for each whether it is a duplicate. Later inputs need another load.
     fn answer_in_maintenance(&mut self, are_handled: Vec<bool>, ctx: &mut Context<Self>) {
-        let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
+        let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
+            return;
+        };
         let is_input = |envelope: &Envelope<Call>| matches!(envelope.body, Call::Input(..));
 
         let mut are_handled = are_handled.into_iter();
         let mut rest = VecDeque::new();
         for envelope in envelopes {
-            let is_handled = if is_input(&envelope) { are_handled.next() } else { None };
+            let is_handled = if is_input(&envelope) {
+                are_handled.next()
+            } else {
+                None
+            };
             let Some(is_handled) = is_handled else {
                 rest.push_back(envelope);
                 continue;
@@ -112,8 +139,13 @@ impl<M: EntityKind> EntityActor<M> {
     fn refuse_input(&self, input: Input, delivery: DeliveryContext) {
         let error = maintenance::refusal();
         match &input {
-            Input::Login { socket, request: SessionRequest::Bind { .. }, .. } => {
-                self.context.send_to_socket(*socket, ToSocket::Refused(error));
+            Input::Login {
+                socket,
+                request: SessionRequest::Bind { .. },
+                ..
+            } => {
+                self.context
+                    .send_to_socket(*socket, ToSocket::Refused(error));
             }
             Input::Stanza(stanza) | Input::Undelivered(stanza) => {
                 self.context.route_error(stanza, error, &delivery);

@@ -52,14 +52,20 @@ impl MemoryShare {
         let (domain, _) = context.options.domains.find(address.domain().as_str())?;
         domain.quota.memory_bytes_max?;
         let total = context.overload.memory_of(&domain.name);
-        Some(Box::new(Self { total, bytes: 0, is_timer_set: false }))
+        Some(Box::new(Self {
+            total,
+            bytes: 0,
+            is_timer_set: false,
+        }))
     }
 
     /// Writes a batch, and counts it until the store answers.
     pub(super) fn write(&self, storage: &dyn Storage, batch: Batch) -> Pending<()> {
         let bytes = BATCH_BYTES_MIN.max(batch.bytes() as u64);
         self.total.writes.fetch_add(bytes, Ordering::Relaxed);
-        storage.write(batch).holding(WaitingBatch(self.total.clone(), bytes))
+        storage
+            .write(batch)
+            .holding(WaitingBatch(self.total.clone(), bytes))
     }
 
     /// The state of the domain's share in the queue of writes.
@@ -72,7 +78,12 @@ impl MemoryShare {
     }
 
     /// Changes the size of this part. Returns whether the domain of the address still has memory for stanzas.
-    pub(crate) fn update(&mut self, bytes: usize, context: &NodeContext, address: &BareJid) -> bool {
+    pub(crate) fn update(
+        &mut self,
+        bytes: usize,
+        context: &NodeContext,
+        address: &BareJid,
+    ) -> bool {
         let (max, (before, after)) = (quota(context, address), self.set(bytes as u64));
         if before <= max && after > max {
             let domain = address.domain().as_str();
@@ -102,7 +113,9 @@ impl Drop for MemoryShare {
 /// The `quota.memory_bytes_max` of the domain of an address.
 fn quota(context: &NodeContext, address: &BareJid) -> u64 {
     let domain = context.options.domains.find(address.domain().as_str());
-    domain.and_then(|(domain, _)| domain.quota.memory_bytes_max).unwrap_or(u64::MAX)
+    domain
+        .and_then(|(domain, _)| domain.quota.memory_bytes_max)
+        .unwrap_or(u64::MAX)
 }
 
 impl<M: EntityKind> EntityActor<M> {
@@ -110,25 +123,36 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn measure_later(&mut self, ctx: &mut Context<Self>) {
         if let Some(share) = self.memory.as_mut().filter(|share| !share.is_timer_set) {
             share.is_timer_set = true;
-            ctx.run_later(DELAY + Duration::from_micros(share.bytes), |owner, _| owner.measure());
+            ctx.run_later(DELAY + Duration::from_micros(share.bytes), |owner, _| {
+                owner.measure()
+            });
         }
     }
 
     fn measure(&mut self) {
-        let Some(share) = &mut self.memory else { return };
+        let Some(share) = &mut self.memory else {
+            return;
+        };
         share.is_timer_set = false;
-        let State::Ready(machine) = &self.state else { return };
+        let State::Ready(machine) = &self.state else {
+            return;
+        };
         let bytes = ENTITY_BYTES + machine.sessions() * CLIENT_BYTES + machine.bytes();
         share.update(bytes, &self.context, &self.address);
     }
 
     /// Whether the domain has no memory left for this input.
     pub(super) fn lacks_memory_for(&self, input: &Input) -> bool {
-        let Some(share) = &self.memory else { return false };
+        let Some(share) = &self.memory else {
+            return false;
+        };
         let total = share.total.entities.load(Ordering::Relaxed);
         let max = || quota(&self.context, &self.address);
         match input {
-            Input::Login { request: SessionRequest::Bind { .. }, .. } => total > max(),
+            Input::Login {
+                request: SessionRequest::Bind { .. },
+                ..
+            } => total > max(),
             _ => input::stanza(input).is_some() && total / STANZA_FACTOR > max(),
         }
     }

@@ -130,14 +130,26 @@ impl<M: EntityKind> EntityActor<M> {
         Mailbox::start(executor, actor).recipient()
     }
 
-    fn inherit(&mut self, EntitySnapshot { machine, tracker, old_holders }: EntitySnapshot) {
+    fn inherit(
+        &mut self,
+        EntitySnapshot {
+            machine,
+            tracker,
+            old_holders,
+        }: EntitySnapshot,
+    ) {
         let machine = machine.unpacked().unwrap_or(machine);
         self.state = State::Inherited(of_kind(machine), VecDeque::new());
         self.keys = idle::NeededKeys::of(&tracker, self.context.now());
         (self.tracker, self.replica) = (tracker, ReplicaSender::new(old_holders));
     }
 
-    fn new(context: Arc<NodeContext>, address: BareJid, slot: Slot, mailbox: EntityMailbox<M>) -> Self {
+    fn new(
+        context: Arc<NodeContext>,
+        address: BareJid,
+        slot: Slot,
+        mailbox: EntityMailbox<M>,
+    ) -> Self {
         Self {
             replica: ReplicaSender::new(vec![]),
             name_hash: hash64(address.as_str().as_bytes()) ^ u64::from(M::ID.0),
@@ -163,19 +175,28 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn loaded(&mut self, replies: Result<Vec<Reply>, StoreError>, ctx: &mut Context<Self>) {
-        let State::Loading(mut envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
+        let State::Loading(mut envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
+            return;
+        };
         let condition = match replies {
             Ok(replies) => {
                 let mut machine = M::new(self.address.clone());
                 let restored = self.span("load").in_scope(|| {
-                    self.context.panic_guard.guard(self.address.as_str(), || machine.restore(replies))
+                    self.context
+                        .panic_guard
+                        .guard(self.address.as_str(), || machine.restore(replies))
                 });
                 // An administrator can remove an entity with a damaged value.
                 if let Ok(Err(_)) = restored {
                     let is_refused = |envelope: &Envelope<Call>| match &envelope.body {
-                        Call::Input(input, _) => M::Input::from_input(input.clone()).is_none_or(|input| {
-                            !machine.is_removal(&input, &self.context.env(&self.context.options.load()))
-                        }),
+                        Call::Input(input, _) => {
+                            M::Input::from_input(input.clone()).is_none_or(|input| {
+                                !machine.is_removal(
+                                    &input,
+                                    &self.context.env(&self.context.options.load()),
+                                )
+                            })
+                        }
                         call => !matches!(call, Call::Leave(_)),
                     };
                     let (refused, kept) = envelopes.into_iter().partition(is_refused);
@@ -183,10 +204,15 @@ impl<M: EntityKind> EntityActor<M> {
                     envelopes = kept;
                 }
                 if restored.is_ok_and(|restored| {
-                    restored.is_ok() || envelopes.iter().any(|it| matches!(it.body, Call::Input(..)))
+                    restored.is_ok()
+                        || envelopes
+                            .iter()
+                            .any(|it| matches!(it.body, Call::Input(..)))
                 }) {
                     self.state = State::Ready(Box::new(machine));
-                    envelopes.into_iter().for_each(|envelope| self.receive(envelope, ctx));
+                    envelopes
+                        .into_iter()
+                        .for_each(|envelope| self.receive(envelope, ctx));
                     return self.after_step(ctx);
                 }
                 Condition::InternalServerError
@@ -213,8 +239,14 @@ impl<M: EntityKind> EntityActor<M> {
             match envelope.body {
                 Call::Input(input, delivery) => self.context.refuse(input, condition, delivery),
                 Call::Leave(_) => self.report_left(),
-                Call::InputSafe(..) | Call::EffectsSafe(_) | Call::Resume | Call::SocketCopy(..) => {}
-                Call::ReplicaAck(..) | Call::ReplicaNack(..) | Call::Replicate | Call::Encoded(..) => {}
+                Call::InputSafe(..)
+                | Call::EffectsSafe(_)
+                | Call::Resume
+                | Call::SocketCopy(..) => {}
+                Call::ReplicaAck(..)
+                | Call::ReplicaNack(..)
+                | Call::Replicate
+                | Call::Encoded(..) => {}
                 Call::Inspect(_)
                 | Call::ReplicaRevoked(_)
                 | Call::Discard(_)
@@ -249,14 +281,16 @@ impl<M: EntityKind> EntityActor<M> {
                 self.continue_ending(ctx);
             }
             Call::ReplicaAck(by, lsn) => {
-                self.replica.on_ack::<M>(&self.context, &self.address, by, lsn);
+                self.replica
+                    .on_ack::<M>(&self.context, &self.address, by, lsn);
                 self.send_batch();
                 self.release(ctx);
             }
             Call::ReplicaNack(by, lsn, why) => {
                 if let State::Ready(machine) = &self.state {
                     let state = (&self.address, machine.as_ref(), &self.tracker);
-                    self.replica.on_nack(&self.context, self.slot, state, by, (lsn, why));
+                    self.replica
+                        .on_nack(&self.context, self.slot, state, by, (lsn, why));
                 }
                 self.release(ctx);
             }
@@ -268,7 +302,8 @@ impl<M: EntityKind> EntityActor<M> {
             Call::Encoded(number, encoded) => {
                 if let State::Ready(machine) = &self.state {
                     let state = (&self.address, machine.as_ref(), &self.tracker);
-                    self.replica.encoded(&self.context, self.slot, state, number, encoded);
+                    self.replica
+                        .encoded(&self.context, self.slot, state, number, encoded);
                 }
                 self.release(ctx);
             }
@@ -293,13 +328,25 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Returns the input, unless this entity must refuse it now.
     fn admit(&self, input: Input, delivery: DeliveryContext) -> Option<(Input, DeliveryContext)> {
-        let held_max =
-            || if !M::FANS_OUT && input::is_owed(&input) { MUST_DELIVER_MAX } else { BLOCKED_STEPS_MAX };
+        let held_max = || {
+            if !M::FANS_OUT && input::is_owed(&input) {
+                MUST_DELIVER_MAX
+            } else {
+                BLOCKED_STEPS_MAX
+            }
+        };
         let condition = if input::is_loss(&input) {
             return self.check_quarantine(input, delivery);
-        } else if self.context.panic_guard.is_over_budget(self.address.as_str()) {
+        } else if self
+            .context
+            .panic_guard
+            .is_over_budget(self.address.as_str())
+        {
             Condition::InternalServerError
-        } else if self.commits.blocked_steps().is_some_and(|steps| steps >= held_max())
+        } else if self
+            .commits
+            .blocked_steps()
+            .is_some_and(|steps| steps >= held_max())
             || self.replica.is_replica_overdue()
         {
             Condition::ResourceConstraint
@@ -312,7 +359,13 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Passes an input to the machine. With `counts_safe`, the same step first counts the safe inputs of clients, before this
     /// input changes their sessions.
-    fn feed(&mut self, input: Input, delivery: DeliveryContext, counts_safe: bool, ctx: &mut Context<Self>) {
+    fn feed(
+        &mut self,
+        input: Input,
+        delivery: DeliveryContext,
+        counts_safe: bool,
+        ctx: &mut Context<Self>,
+    ) {
         let is_awaited = input::stanza(&input).is_some_and(|stanza| stanza.trace.is_awaited());
         // The confirmation of a submitted message passes this node, and could overtake the report of the receiver's node.
         if let Some(error) =
@@ -322,19 +375,24 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let retry_key = exactly_once::retry_key(&delivery).filter(|_| is_awaited);
         let Some((input, delivery)) = self.admit(input, delivery) else {
-            return retry_key.into_iter().for_each(|key| self.tracker.forget(key));
+            return retry_key
+                .into_iter()
+                .for_each(|key| self.tracker.forget(key));
         };
-        let request = input::stanza(&input).filter(|stanza| is_awaited || stanza.is_request()).cloned();
+        let request = input::stanza(&input)
+            .filter(|stanza| is_awaited || stanza.is_request())
+            .cloned();
         let queue = self.queue_state(&input, delivery.origin.is_some());
         // The error for a failed step must be reported before the waiting request is confirmed.
         let unconfirmed = is_awaited.then(|| delivery.completion.clone());
         let done = counts_safe.then(|| self.unacked.take_reports());
         let delivered = match &self.state {
-            State::Ready(it) => {
-                exactly_once::delivered_before(delivery.key, &self.tracker, it.session_ids(), || {
-                    self.context.tracker_time()
-                })
-            }
+            State::Ready(it) => exactly_once::delivered_before(
+                delivery.key,
+                &self.tracker,
+                it.session_ids(),
+                || self.context.tracker_time(),
+            ),
             _ => Vec::new(),
         };
         reached!("input-skips-served-session", if !delivered.is_empty());
@@ -355,11 +413,17 @@ impl<M: EntityKind> EntityActor<M> {
             self.count_message(message);
         }
         if let (false, Some(request)) = (stepped, request) {
-            retry_key.into_iter().for_each(|key| self.tracker.forget(key));
+            retry_key
+                .into_iter()
+                .for_each(|key| self.tracker.forget(key));
             let error = request.error(Condition::InternalServerError);
-            error.into_iter().for_each(|error| self.context.route(error, DeliveryContext::default()));
+            error
+                .into_iter()
+                .for_each(|error| self.context.route(error, DeliveryContext::default()));
         }
-        unconfirmed.into_iter().for_each(|completion| completion.settle());
+        unconfirmed
+            .into_iter()
+            .for_each(|completion| completion.settle());
     }
 
     /// Runs one step of the machine, replicates its changes and performs its effects.
@@ -370,20 +434,38 @@ impl<M: EntityKind> EntityActor<M> {
         observation: Option<Box<Observation>>,
         run: impl FnOnce(&mut M, &mut Step<'_, M>),
     ) -> bool {
-        let State::Ready(machine) = &mut self.state else { return false };
+        let State::Ready(machine) = &mut self.state else {
+            return false;
+        };
         let context = self.context.clone();
         let _in_progress = context.quarantine.record(delivery.fingerprint);
-        let out = Out { is_unrecorded: self.replica.is_unreplicated(&context), ..Out::default() };
+        let out = Out {
+            is_unrecorded: self.replica.is_unreplicated(&context),
+            ..Out::default()
+        };
         let options = context.options.load();
-        let mut step =
-            Step { env: Env { arrival: delivery.arrival.as_deref(), ..context.env(&options) }, out };
-        let stepped = context.panic_guard.guard(self.address.as_str(), || run(machine, &mut step)).is_ok();
+        let mut step = Step {
+            env: Env {
+                arrival: delivery.arrival.as_deref(),
+                ..context.env(&options)
+            },
+            out,
+        };
+        let stepped = context
+            .panic_guard
+            .guard(self.address.as_str(), || run(machine, &mut step))
+            .is_ok();
         let updates = if stepped {
             requests::finish_step(machine.as_mut(), &delivery, &mut step)
         } else {
             Default::default()
         };
-        let Step { env: Env { now, date, random, .. }, mut out } = step;
+        let Step {
+            env: Env {
+                now, date, random, ..
+            },
+            mut out,
+        } = step;
         if !stepped {
             self.send_batch();
             // The step may have changed the machine without recording the changes.
@@ -396,16 +478,27 @@ impl<M: EntityKind> EntityActor<M> {
             observation.finish(&machine.peers(), machine.is_unknown_account(), &out, queue);
         }
         limits::report(&context, &self.address, &out);
-        out.pushes.iter().for_each(|report| context.diagnostics.push_failures.record(report, date));
+        out.pushes
+            .iter()
+            .for_each(|report| context.diagnostics.push_failures.record(report, date));
         if delivery.arrival.is_some() {
             if out.changed {
                 // Other sites repeat inputs even to a single node.
                 self.keys.add();
             }
-            arrival::finish_step(machine.as_mut(), &self.address, &mut out, &mut delivery, &context);
+            arrival::finish_step(
+                machine.as_mut(),
+                &self.address,
+                &mut out,
+                &mut delivery,
+                &context,
+            );
         }
-        let is_refusal = |it: &Effect<M>| matches!(it, Effect::Route(it) if context.is_awaited_refusal(it));
-        if let Some(key) = exactly_once::retry_key(&delivery).filter(|_| out.effects.iter().any(is_refusal)) {
+        let is_refusal =
+            |it: &Effect<M>| matches!(it, Effect::Route(it) if context.is_awaited_refusal(it));
+        if let Some(key) =
+            exactly_once::retry_key(&delivery).filter(|_| out.effects.iter().any(is_refusal))
+        {
             self.tracker.forget(key);
             delivery.key = None;
         }
@@ -416,7 +509,14 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let _reserved = (M::FANS_OUT && !context.membership.is_alone())
             .then(|| context.backpressure.reserve(&out.effects));
-        let held = UncommittedEffects { lsn, effects: out.effects, delivery, pending, commits, _reserved };
+        let held = UncommittedEffects {
+            lsn,
+            effects: out.effects,
+            delivery,
+            pending,
+            commits,
+            _reserved,
+        };
         self.submit(held, ctx);
         true
     }
@@ -445,7 +545,9 @@ impl<M: EntityKind> EntityActor<M> {
 }
 
 fn of_kind<T: Any>(state: Box<dyn Any>) -> Box<T> {
-    state.downcast().expect("a registry has entities of one kind")
+    state
+        .downcast()
+        .expect("a registry has entities of one kind")
 }
 
 /// Passes an input to the machine, unless its kind ignores such inputs.
@@ -473,7 +575,10 @@ impl<M: EntityKind> Drop for EntityActor<M> {
         self.state = State::Gone;
         self.count_sessions();
         if std::thread::panicking() {
-            self.context.kinds.of::<M>().retire(self.slot, &self.address, &self.mailbox);
+            self.context
+                .kinds
+                .of::<M>()
+                .retire(self.slot, &self.address, &self.mailbox);
             self.report_left();
         }
     }

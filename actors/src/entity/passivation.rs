@@ -49,19 +49,24 @@ impl<M: EntityKind> EntityActor<M> {
             self.timers.quiet = QuietTimer::Disturbed;
             return;
         }
-        let State::Ready(machine) = &self.state else { return };
+        let State::Ready(machine) = &self.state else {
+            return;
+        };
         // An idle entity without idempotency keys ends soon.
-        if compressed::is_candidate(machine.as_ref()) && (!self.keys.is_empty() || !machine.is_idle()) {
+        if compressed::is_candidate(machine.as_ref())
+            && (!self.keys.is_empty() || !machine.is_idle())
+        {
             self.timers.quiet = QuietTimer::Quiet;
             later(ctx, QUIET_TIME, Self::on_quiet_timer);
         }
     }
 
     fn on_quiet_timer(&mut self, ctx: &mut Context<Self>) {
-        let is_quiet = std::mem::replace(&mut self.timers.quiet, QuietTimer::Off) == QuietTimer::Quiet;
+        let is_quiet =
+            std::mem::replace(&mut self.timers.quiet, QuietTimer::Off) == QuietTimer::Quiet;
         // A sleeping account in a busy room is never quiet. Its summary drops most of these stanzas.
-        let is_due =
-            is_quiet || self.keys.outlast_sessions && self.sessions.sleeping_devices > 0 && self.is_idle();
+        let is_due = is_quiet
+            || self.keys.outlast_sessions && self.sessions.sleeping_devices > 0 && self.is_idle();
         if !is_due || self.at_rest().is_none() {
             self.passivate_later(ctx);
         } else if !self.try_end(ctx) {
@@ -71,18 +76,24 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The time at which the entity needs an actor without a call: for its timer, for its end, or to shrink its tracker.
     fn next_activation(&mut self) -> Option<Instant> {
-        let State::Ready(machine) = &self.state else { return None };
+        let State::Ready(machine) = &self.state else {
+            return None;
+        };
         let now = self.context.now();
         let timer = machine.next_timer().map(|due| due.since(now));
         let timer = timer.map(|wait| wait.saturating_sub(TIMER_LEAD));
         let end = machine.is_idle().then(|| self.linger_time());
-        let shrink = self.tracker.shrink(self.context.tracker_time().with_fanout(M::FANS_OUT));
+        let shrink = self
+            .tracker
+            .shrink(self.context.tracker_time().with_fanout(M::FANS_OUT));
         Instant::now().checked_add([timer, end, shrink].into_iter().flatten().min()?)
     }
 
     fn passivate(&mut self, ctx: &mut Context<Self>) {
         let (context, due) = (self.context.clone(), self.next_activation());
-        let State::Ready(machine) = &mut self.state else { return };
+        let State::Ready(machine) = &mut self.state else {
+            return;
+        };
         let is_ready = self.replica.is_at_rest()
             && !self.timers.reports
             && compressed::is_candidate(machine.as_ref())
@@ -91,26 +102,36 @@ impl<M: EntityKind> EntityActor<M> {
             return self.passivate_later(ctx);
         }
         // The summary reads the transient state, so it comes first.
-        let session = (machine.as_ref() as &dyn Any).downcast_ref().filter(|_| machine.is_idle());
-        let summary = session.and_then(|session| (context.features.sleep_hooks()?.summary)(session));
+        let session = (machine.as_ref() as &dyn Any)
+            .downcast_ref()
+            .filter(|_| machine.is_idle());
+        let summary =
+            session.and_then(|session| (context.features.sleep_hooks()?.summary)(session));
         let mut transient = machine.take_transient(context.now());
         if transient.is_none() {
             return self.passivate_later(ctx);
         }
         let compressed = Compressed::new(machine.as_ref()).zip(Compressed::new(&self.tracker));
-        context.kinds.of::<M>().passivate_if_quiet(self.slot, &self.address, &self.mailbox, || {
-            let (machine, tracker) = compressed?;
-            let state = PassiveState {
-                machine,
-                transient: transient.take()?,
-                tracker,
-                replica: std::mem::replace(&mut self.replica, ReplicaSender::new(vec![])),
-                keys: self.keys,
-                sessions: std::mem::take(&mut self.sessions),
-                memory: self.memory.take(),
-            };
-            Some(PassiveEntity { state: Box::new(state), summary, due })
-        });
+        context
+            .kinds
+            .of::<M>()
+            .passivate_if_quiet(self.slot, &self.address, &self.mailbox, || {
+                let (machine, tracker) = compressed?;
+                let state = PassiveState {
+                    machine,
+                    transient: transient.take()?,
+                    tracker,
+                    replica: std::mem::replace(&mut self.replica, ReplicaSender::new(vec![])),
+                    keys: self.keys,
+                    sessions: std::mem::take(&mut self.sessions),
+                    memory: self.memory.take(),
+                };
+                Some(PassiveEntity {
+                    state: Box::new(state),
+                    summary,
+                    due,
+                })
+            });
         match transient {
             Some(restore) => restore(machine.as_mut()),
             None => {
@@ -127,6 +148,8 @@ impl<M: EntityKind> EntityActor<M> {
         (self.state, self.tracker) = (State::Ready(machine), *state.tracker.decompress());
         (self.replica, self.sessions, self.memory) = (state.replica, state.sessions, state.memory);
         self.keys = state.keys;
-        self.memory.iter_mut().for_each(|share| share.is_timer_set = false);
+        self.memory
+            .iter_mut()
+            .for_each(|share| share.is_timer_set = false);
     }
 }

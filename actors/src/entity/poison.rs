@@ -22,7 +22,10 @@ impl<M: EntityKind> EntityActor<M> {
             delivery.fingerprint = fingerprint;
             return Some((input, delivery));
         }
-        let Some(replacement) = self.context.refuse_quarantined(&self.address, input, &delivery) else {
+        let Some(replacement) = self
+            .context
+            .refuse_quarantined(&self.address, input, &delivery)
+        else {
             delivery.completion.settle();
             return None;
         };
@@ -30,17 +33,29 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Performs the effects of one step, which count as work on its input.
-    pub(super) fn perform_recorded(&mut self, held: UncommittedEffects<M>, ctx: &mut Context<Self>) {
+    pub(super) fn perform_recorded(
+        &mut self,
+        held: UncommittedEffects<M>,
+        ctx: &mut Context<Self>,
+    ) {
         let fingerprint = held.delivery.fingerprint;
         let context = fingerprint.map(|_| self.context.clone());
-        let _in_progress = context.as_ref().and_then(|context| context.quarantine.record(fingerprint));
+        let _in_progress = context
+            .as_ref()
+            .and_then(|context| context.quarantine.record(fingerprint));
         self.perform_all(held, ctx);
     }
 
     /// The fingerprint of a pending effect. `place` is the number of its step in the tracker, and its index in that step.
-    pub(super) fn effect_fingerprint(&self, item: &Item, place: (u32, usize)) -> Option<Fingerprint> {
+    pub(super) fn effect_fingerprint(
+        &self,
+        item: &Item,
+        place: (u32, usize),
+    ) -> Option<Fingerprint> {
         self.context.quarantine.fingerprint(|| match item {
-            Item::Route(stanza) | Item::Fanout(stanza, _) => Fingerprint::of_stanza(&self.address, stanza),
+            Item::Route(stanza) | Item::Fanout(stanza, _) => {
+                Fingerprint::of_stanza(&self.address, stanza)
+            }
             _ => Fingerprint::of_event(&self.address, &place),
         })
     }
@@ -49,7 +64,9 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn refuse_effect(&self, item: &Item, delivery: DeliveryContext) {
         match item {
             Item::Route(stanza) => self.context.refuse_poison(stanza, &delivery),
-            Item::Fanout(stanza, _) => self.context.report_poison(stanza.from.as_ref(), Some(stanza)),
+            Item::Fanout(stanza, _) => self
+                .context
+                .report_poison(stanza.from.as_ref(), Some(stanza)),
             _ => self.context.report_poison(Some(&self.address), None),
         }
         delivery.completion.settle();
@@ -57,11 +74,17 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The context of a step that each new owner runs. `None`: that step is in quarantine.
     pub(super) fn takeover_delivery(&self, step: &str) -> Option<DeliveryContext> {
-        let fingerprint = self.context.quarantine.fingerprint(|| Fingerprint::of_event(&self.address, &step));
+        let fingerprint = self
+            .context
+            .quarantine
+            .fingerprint(|| Fingerprint::of_event(&self.address, &step));
         if self.context.quarantine.contains(fingerprint) {
             self.context.report_poison(Some(&self.address), None);
             return None;
         }
-        Some(DeliveryContext { fingerprint, ..DeliveryContext::default() })
+        Some(DeliveryContext {
+            fingerprint,
+            ..DeliveryContext::default()
+        })
     }
 }

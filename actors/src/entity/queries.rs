@@ -27,7 +27,10 @@ pub(super) struct Continuations<M: EntityKind> {
 
 impl<M: EntityKind> Default for Continuations<M> {
     fn default() -> Self {
-        Self { count: 0, queries: None }
+        Self {
+            count: 0,
+            queries: None,
+        }
     }
 }
 
@@ -58,14 +61,20 @@ impl<M: EntityKind> EntityActor<M> {
         F: Future<Output = Result<Reply, StoreError>> + 'static,
     {
         self.continuations.count += 1;
-        let on_reply = move |reply: Result<Reply, StoreError>, owner: &mut Self, ctx: &mut Context<Self>| {
+        let on_reply = move |reply: Result<Reply, StoreError>,
+                             owner: &mut Self,
+                             ctx: &mut Context<Self>| {
             owner.continuations.count -= 1;
             if reply == Err(StoreError::Stale) {
                 tracing::debug!(slot = owner.slot.0, jid = %owner.context.redacted(&owner.address), "another node owns this slot now");
             }
 
             owner.finish_write(done.step, ctx);
-            let span = if reply.is_err() { owner.span("store") } else { tracing::Span::none() };
+            let span = if reply.is_err() {
+                owner.span("store")
+            } else {
+                tracing::Span::none()
+            };
             span.in_scope(|| owner.step(ctx, delivery, |machine, step| then(machine, reply, step)));
             done.effect.settle();
             owner.after_step(ctx);
@@ -103,7 +112,10 @@ impl<M: EntityKind> EntityActor<M> {
             ctx.spawn(PollFn(Self::poll_queries));
             Box::new(PendingQueries(VecDeque::new()))
         });
-        queries.0.push_back(PendingQuery { answer: Box::pin(answer), then: Box::new(then) });
+        queries.0.push_back(PendingQuery {
+            answer: Box::pin(answer),
+            then: Box::new(then),
+        });
     }
 
     fn poll_queries(&mut self, ctx: &mut Context<Self>, task: &mut task::Context<'_>) -> Poll<()> {

@@ -40,7 +40,10 @@ pub(super) struct HeldInputs {
 impl HeldInputs {
     /// The calls as they have arrived.
     pub(super) fn into_calls(self) -> impl Iterator<Item = Call> {
-        self.queues.into_values().flatten().map(|held| held.envelope.body)
+        self.queues
+            .into_values()
+            .flatten()
+            .map(|held| held.envelope.body)
     }
 }
 
@@ -65,9 +68,13 @@ fn queue_of(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
     match input {
         // An entity stores only the id of the last entry from each partition of another site.
         _ if delivery.arrival.is_some() => delivery.arrival.as_ref().map(|it| it.cursor.producer),
-        Input::Stanza(_) | Input::Bundle(_) => {
-            Some(hash64(input::stanza(input)?.from.as_ref()?.as_bare_str().as_bytes()))
-        }
+        Input::Stanza(_) | Input::Bundle(_) => Some(hash64(
+            input::stanza(input)?
+                .from
+                .as_ref()?
+                .as_bare_str()
+                .as_bytes(),
+        )),
         Input::Login { .. }
         | Input::Client { .. }
         | Input::SmEvent { .. }
@@ -108,7 +115,9 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The queue of an input that needs an answer, or that must follow a held input.
     pub(super) fn queue_to_wait_in(&self, call: &Call) -> Option<u64> {
-        let Call::Input(input, delivery) = call else { return None };
+        let Call::Input(input, delivery) = call else {
+            return None;
+        };
         let needs_answer = self.uncertain_message(input, delivery).is_some()
             || self.context.options.rules.asks() && self.question(input, delivery, &[]).is_some();
         if needs_answer {
@@ -119,29 +128,48 @@ impl<M: EntityKind> EntityActor<M> {
         queue_of(input, delivery).filter(|sender| held.queues.contains_key(sender))
     }
 
-    fn question(&self, input: &Input, delivery: &DeliveryContext, asked: &[String]) -> Option<Question> {
-        let State::Ready(machine) = &self.state else { return None };
+    fn question(
+        &self,
+        input: &Input,
+        delivery: &DeliveryContext,
+        asked: &[String],
+    ) -> Option<Question> {
+        let State::Ready(machine) = &self.state else {
+            return None;
+        };
         machine.question(
             input,
             asked,
-            &Env { arrival: delivery.arrival.as_deref(), ..self.context.env(&self.context.options.load()) },
+            &Env {
+                arrival: delivery.arrival.as_deref(),
+                ..self.context.env(&self.context.options.load())
+            },
         )
     }
 
     /// Sends the next question about an input, if there is one.
     fn ask(&self, sender: u64, held: &mut HeldInput, open: &mut Shares, ctx: &mut Context<Self>) {
-        let (Call::Input(_, delivery), false) = (&held.envelope.body, held.is_open) else { return };
+        let (Call::Input(_, delivery), false) = (&held.envelope.body, held.is_open) else {
+            return;
+        };
         if held.is_archived.is_none()
             && let Some((message, first_sent)) = self.uncertain_message(&held.answered, delivery)
         {
             let answer = self.search_archive(message.clone(), first_sent);
-            return self
-                .await_answer(sender, held, answer, ctx, |_, held, _, found| held.is_archived = found);
+            return self.await_answer(sender, held, answer, ctx, |_, held, _, found| {
+                held.is_archived = found
+            });
         }
 
-        let Some(question) = self.question(&held.answered, delivery, &held.asked) else { return };
+        let Some(question) = self.question(&held.answered, delivery, &held.asked) else {
+            return;
+        };
         held.asked.push(question.filter.clone());
-        let from = question.message.from.as_ref().map_or("", |from| from.as_bare_str());
+        let from = question
+            .message
+            .from
+            .as_ref()
+            .map_or("", |from| from.as_bare_str());
         let share = ShareKey::from(Share::of(from, &self.context.options.load()));
         if !open.admits(share, OPEN_MAX) {
             RefusalCause::Filter.report(&question.filter);
@@ -153,13 +181,21 @@ impl<M: EntityKind> EntityActor<M> {
         let identity = held.identity;
         let answer = async move {
             let client = tokio::time::timeout(START_WAIT_MAX, context.clients.filters.wait()).await;
-            let Ok(client) = client else { return FilterAnswer::Unavailable };
+            let Ok(client) = client else {
+                return FilterAnswer::Unavailable;
+            };
             client(identity, question).await
         };
-        self.await_answer(sender, held, answer, ctx, move |owner, held, open, answer| {
-            open.add(share, -1);
-            owner.apply_answer(held, &answer);
-        });
+        self.await_answer(
+            sender,
+            held,
+            answer,
+            ctx,
+            move |owner, held, open, answer| {
+                open.add(share, -1);
+                owner.apply_answer(held, &answer);
+            },
+        );
     }
 
     /// Holds an input until the answer has come, and then asks the next question.
@@ -174,9 +210,15 @@ impl<M: EntityKind> EntityActor<M> {
         held.is_open = true;
         let number = held.number;
         ctx.spawn(answer.into_actor(self).map(move |answer, owner, ctx| {
-            let Some(mut all) = owner.inbox.for_answer.take() else { return };
-            if let Some(held) =
-                all.queues.get_mut(&sender).into_iter().flatten().find(|it| it.number == number)
+            let Some(mut all) = owner.inbox.for_answer.take() else {
+                return;
+            };
+            if let Some(held) = all
+                .queues
+                .get_mut(&sender)
+                .into_iter()
+                .flatten()
+                .find(|it| it.number == number)
             {
                 held.is_open = false;
                 apply(owner, held, &mut all.open, answer);
@@ -222,7 +264,14 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Whether a held input cannot be forwarded to another node.
     pub(super) fn holds_local_input(&self) -> bool {
-        let queue = self.inbox.for_answer.as_ref().and_then(|all| all.queues.get(&CONNECTIONS));
-        queue.into_iter().flatten().any(|it| matches!(it.answered, Input::NodeLost(_)))
+        let queue = self
+            .inbox
+            .for_answer
+            .as_ref()
+            .and_then(|all| all.queues.get(&CONNECTIONS));
+        queue
+            .into_iter()
+            .flatten()
+            .any(|it| matches!(it.answered, Input::NodeLost(_)))
     }
 }

@@ -50,16 +50,30 @@ impl<M: EntityKind> EntityActor<M> {
         if !out.changed {
             self.unreplicated.add(delivery, &out.effects);
         } else if !self.context.membership.is_alone() {
-            let keyed =
-                exactly_once::keyed_responses(self.name_hash, delivery, (has_requests, random), &out.effects);
-            keyed.into_iter().for_each(|(index, response)| out.effects[index] = response);
-            delta.seen = exactly_once::step_key(delivery, &out.effects, !delta.pending_earlier.is_empty());
+            let keyed = exactly_once::keyed_responses(
+                self.name_hash,
+                delivery,
+                (has_requests, random),
+                &out.effects,
+            );
+            keyed
+                .into_iter()
+                .for_each(|(index, response)| out.effects[index] = response);
+            delta.seen =
+                exactly_once::step_key(delivery, &out.effects, !delta.pending_earlier.is_empty());
             if let Some(key) = delta.seen {
-                self.tracker.record(key, self.context.tracker_time().with_fanout(M::FANS_OUT));
+                self.tracker
+                    .record(key, self.context.tracker_time().with_fanout(M::FANS_OUT));
                 self.keys.add();
             }
-            if out.effects.iter().any(|effect| Item::receiver_of(effect).is_some()) {
-                delta.pending_earlier.extend(self.replicate_open_steps(now, ctx));
+            if out
+                .effects
+                .iter()
+                .any(|effect| Item::receiver_of(effect).is_some())
+            {
+                delta
+                    .pending_earlier
+                    .extend(self.replicate_open_steps(now, ctx));
             }
 
             let key = exactly_once::inherited_key(delivery, &out.effects);
@@ -77,13 +91,21 @@ impl<M: EntityKind> EntityActor<M> {
             || !has_requests && self.defer_step(out, delivery, delta.seen).is_some()
         {
             if !was_stale && self.replica.is_stale() {
-                later(ctx, STALE_WAIT, |owner: &mut Self, ctx| owner.flush_if(owner.replica.is_stale(), ctx));
+                later(ctx, STALE_WAIT, |owner: &mut Self, ctx| {
+                    owner.flush_if(owner.replica.is_stale(), ctx)
+                });
             }
             return (appended, None);
         }
         delta.copies = self.update_copy_holders();
-        let pending = delta.pending.as_ref().map(|it| PendingStep { number: it.number, key: it.key });
-        (self.append(std::mem::take(&mut out.changes), delta, ctx), pending)
+        let pending = delta.pending.as_ref().map(|it| PendingStep {
+            number: it.number,
+            key: it.key,
+        });
+        (
+            self.append(std::mem::take(&mut out.changes), delta, ctx),
+            pending,
+        )
     }
 
     /// Removes the writes of that step from the tracker. The removal is an entry of the log, so later effects wait for its commit.
@@ -93,21 +115,35 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Replicates the changes of a step. Returns the number that its effects wait for.
-    fn append(&mut self, changes: Vec<M::Change>, delta: TrackerDelta, ctx: &mut Context<Self>) -> Lsn {
+    fn append(
+        &mut self,
+        changes: Vec<M::Change>,
+        delta: TrackerDelta,
+        ctx: &mut Context<Self>,
+    ) -> Lsn {
         if M::FANS_OUT {
             self.count_growth(&changes, &delta);
         }
-        let State::Ready(machine) = &self.state else { return self.replica.appended() };
+        let State::Ready(machine) = &self.state else {
+            return self.replica.appended();
+        };
         let (had_batch, is_in_flight) = (self.replica.has_batch(), self.replica.is_in_flight());
         // An entity moves only while no effects wait, and a batch makes them wait longer.
-        let may_wait =
-            !self.exit.is_handover() && (self.mailbox.has_more() || is_in_flight && delta.pending.is_none());
+        let may_wait = !self.exit.is_handover()
+            && (self.mailbox.has_more() || is_in_flight && delta.pending.is_none());
         let state = (&self.address, machine.as_ref(), &self.tracker);
-        let lsn = self.replica.append(&self.context, self.slot, state, changes, delta, may_wait);
+        let lsn = self
+            .replica
+            .append(&self.context, self.slot, state, changes, delta, may_wait);
         if !had_batch && self.replica.has_batch() {
-            let flush =
-                |owner: &mut Self, ctx: &mut Context<Self>| owner.flush_if(owner.replica.has_batch(), ctx);
-            if is_in_flight { later(ctx, BATCH_WAIT_MAX, flush) } else { after_mailbox(ctx, flush) }
+            let flush = |owner: &mut Self, ctx: &mut Context<Self>| {
+                owner.flush_if(owner.replica.has_batch(), ctx)
+            };
+            if is_in_flight {
+                later(ctx, BATCH_WAIT_MAX, flush)
+            } else {
+                after_mailbox(ctx, flush)
+            }
         }
         lsn
     }
@@ -121,7 +157,9 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Sends all unsent changes.
     pub(super) fn flush_changes(&mut self) {
-        let State::Ready(machine) = &self.state else { return };
+        let State::Ready(machine) = &self.state else {
+            return;
+        };
         let state = (&self.address, machine.as_ref(), &self.tracker);
         self.replica.flush(&self.context, self.slot, state);
     }
@@ -139,7 +177,9 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Sends a snapshot to the slot's backup if the backup has no replica.
     pub(super) fn replicate(&mut self) {
-        let State::Ready(machine) = &self.state else { return };
+        let State::Ready(machine) = &self.state else {
+            return;
+        };
         let nobody_waits = self.commits.is_empty();
         if nobody_waits && machine.is_idle() && self.tracker.is_empty() {
             // Nothing needs a replica, and the node that keeps one may be about to leave.
@@ -151,7 +191,8 @@ impl<M: EntityKind> EntityActor<M> {
             && !self.exit.is_handover()
             && self.replica.is_behind(&self.context, M::ROLE, self.slot);
         if may_wait && !self.context.repair.has_room() {
-            self.replica.mark_missing::<M>(&self.context, self.slot, &self.address);
+            self.replica
+                .mark_missing::<M>(&self.context, self.slot, &self.address);
             return self.context.queue_snapshot(M::ID, self.address.clone());
         }
         self.replica.refresh(&self.context, self.slot, state);

@@ -2,8 +2,8 @@
 
 use actix::Context;
 use muster_proto::machine::{
-    ClusterTime, OpenRequest, ReplicaEntry, ReplicaUpdate, RunningRequest, SocketId, Step, ToSocket,
-    UnreplicatedOutput,
+    ClusterTime, OpenRequest, ReplicaEntry, ReplicaUpdate, RunningRequest, SocketId, Step,
+    ToSocket, UnreplicatedOutput,
 };
 use muster_proto::stanza::Stanza;
 
@@ -33,16 +33,21 @@ pub(super) fn finish_step<M: EntityKind>(
     let exists = || M::HAS_HOME && machine.exists() && !machine.is_unknown_account();
     let is_ignored =
         || exactly_once::ignores_site_entry(delivery, &step.out.effects) && machine.sessions() > 0;
-    if !has_own_changes && (exactly_once::must_replicate(delivery, &step.out.effects, exists) || is_ignored())
+    if !has_own_changes
+        && (exactly_once::must_replicate(delivery, &step.out.effects, exists) || is_ignored())
     {
         machine.record_input(step);
     }
     let (requests, mut updates) = (std::mem::take(&mut step.out.requests), Vec::new());
     // One request can cause the change for which another one needs its record.
     for _ in 0..2 {
-        let update = |request: &RunningRequest| Some((request.clone(), request.update(step.out.changed)?));
+        let update =
+            |request: &RunningRequest| Some((request.clone(), request.update(step.out.changed)?));
         for request in &requests {
-            if !updates.iter().any(|(known, _): &(RunningRequest, _)| known.is(request)) {
+            if !updates
+                .iter()
+                .any(|(known, _): &(RunningRequest, _)| known.is(request))
+            {
                 updates.extend(update(request));
             }
         }
@@ -51,8 +56,12 @@ pub(super) fn finish_step<M: EntityKind>(
         }
         machine.record_input(step);
     }
-    let is_only_change = !has_own_changes && updates.iter().any(|(_, update)| update.added.is_some());
-    RequestUpdates { all: updates, is_only_change }
+    let is_only_change =
+        !has_own_changes && updates.iter().any(|(_, update)| update.added.is_some());
+    RequestUpdates {
+        all: updates,
+        is_only_change,
+    }
 }
 
 impl<M: EntityKind> EntityActor<M> {
@@ -84,12 +93,18 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Runs the open requests of a former owner again. Each has its number in the tracker.
-    pub(super) fn repeat_requests(&mut self, requests: Vec<(OpenRequest, u32)>, ctx: &mut Context<Self>) {
+    pub(super) fn repeat_requests(
+        &mut self,
+        requests: Vec<(OpenRequest, u32)>,
+        ctx: &mut Context<Self>,
+    ) {
         let (context, address) = (self.context.clone(), self.address.clone());
         let quarantine = &context.quarantine;
-        let of_stanza = |stanza: &Stanza| quarantine.fingerprint(|| Fingerprint::of_stanza(&address, stanza));
-        let (mut refused, mut requests): (Vec<_>, Vec<_>) =
-            requests.into_iter().partition(|(request, _)| quarantine.contains(of_stanza(&request.stanza)));
+        let of_stanza =
+            |stanza: &Stanza| quarantine.fingerprint(|| Fingerprint::of_stanza(&address, stanza));
+        let (mut refused, mut requests): (Vec<_>, Vec<_>) = requests
+            .into_iter()
+            .partition(|(request, _)| quarantine.contains(of_stanza(&request.stanza)));
         // The requests run in one step, so their continuations share one fingerprint.
         let stanzas = Vec::from_iter(requests.iter().map(|(request, _)| &request.stanza));
         let fingerprint = quarantine.fingerprint(|| Fingerprint::of_event(&address, &stanzas));
@@ -103,26 +118,44 @@ impl<M: EntityKind> EntityActor<M> {
         if requests.is_empty() {
             return;
         }
-        let requests = requests.into_iter().map(|(it, number)| (it, self.replica_entry(number))).collect();
-        let delivery = DeliveryContext { fingerprint, ..DeliveryContext::default() };
+        let requests = requests
+            .into_iter()
+            .map(|(it, number)| (it, self.replica_entry(number)))
+            .collect();
+        let delivery = DeliveryContext {
+            fingerprint,
+            ..DeliveryContext::default()
+        };
         let record = |stanza: &Stanza| quarantine.record(of_stanza(stanza));
-        self.step(ctx, delivery, |machine, step| step.repeat_requests(machine, requests, record));
+        self.step(ctx, delivery, |machine, step| {
+            step.repeat_requests(machine, requests, record)
+        });
     }
 
     /// Sends a response with a key. The completion stays open until the node of the socket has the response.
-    pub(super) fn send_response(&self, socket: SocketId, response: ToSocket, completion: &Completion) {
+    pub(super) fn send_response(
+        &self,
+        socket: SocketId,
+        response: ToSocket,
+        completion: &Completion,
+    ) {
         let context = &self.context;
         let receipt = match &response {
-            ToSocket::KeyedStanza(_, stanza) if socket.node != context.membership.me() => {
-                context.deliveries.expect_receipt(&context.membership, socket.node, stanza, completion)
-            }
+            ToSocket::KeyedStanza(_, stanza) if socket.node != context.membership.me() => context
+                .deliveries
+                .expect_receipt(&context.membership, socket.node, stanza, completion),
             _ => None,
         };
         context.send_to_socket(socket, response);
         if let Some(number) = receipt {
-            let output =
-                UnreplicatedOutput { receipt: Some((number, false)), ..UnreplicatedOutput::default() };
-            let message = NodeMessage::Socket { socket, message: ToSocket::Unreplicated(Box::new(output)) };
+            let output = UnreplicatedOutput {
+                receipt: Some((number, false)),
+                ..UnreplicatedOutput::default()
+            };
+            let message = NodeMessage::Socket {
+                socket,
+                message: ToSocket::Unreplicated(Box::new(output)),
+            };
             if context.send(socket.node, message).is_err() {
                 context.confirmed(socket.node, std::iter::once(number));
             }

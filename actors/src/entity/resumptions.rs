@@ -25,7 +25,11 @@ impl ExpectedRepetitions {
     /// Whether the session would ignore this stanza, although it has accepted no equal one.
     fn would_lose(&self, number: u32, digest: u64) -> bool {
         let has_used_number = !is_ahead(self.first, number) && !is_ahead(number, self.last);
-        let is_known = self.digests.range((digest, 0)..=(digest, u32::MAX)).next().is_some();
+        let is_known = self
+            .digests
+            .range((digest, 0)..=(digest, u32::MAX))
+            .next()
+            .is_some();
 
         has_used_number && !is_known && !self.digests.contains(&(0, number))
     }
@@ -33,7 +37,10 @@ impl ExpectedRepetitions {
 
 /// A number that a repetition of the stanza has too. A client can add a delay (XEP-0203), so the content counts only without an id.
 pub(super) fn digest(stanza: &Stanza) -> u64 {
-    let identity = stanza.id.as_ref().map_or(&stanza.inner[..], |id| id.as_bytes());
+    let identity = stanza
+        .id
+        .as_ref()
+        .map_or(&stanza.inner[..], |id| id.as_bytes());
     let to = stanza.to.as_ref().map_or("", |to| to.as_str());
     hash64(identity) ^ hash64(to.as_bytes()).rotate_left(1)
 }
@@ -41,11 +48,17 @@ pub(super) fn digest(stanza: &Stanza) -> u64 {
 impl<M: EntityKind> EntityActor<M> {
     /// Records the stanzas that the count of a resumption omits. Forgets those of ended sessions.
     pub(super) fn expect_repetitions(&mut self) {
-        let State::Ready(machine) = &self.state else { return };
+        let State::Ready(machine) = &self.state else {
+            return;
+        };
         let sessions = self.duplicates.expected_repetitions();
 
         for (sid, number, digest) in self.unacked.stanzas() {
-            let new = || ExpectedRepetitions { first: number, last: number, digests: BTreeSet::new() };
+            let new = || ExpectedRepetitions {
+                first: number,
+                last: number,
+                digests: BTreeSet::new(),
+            };
             let expected = sessions.entry(sid).or_insert_with(new);
             if is_ahead(number, expected.last) {
                 expected.last = number;
@@ -69,13 +82,23 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         }
 
-        let State::Ready(machine) = &self.state else { return };
-        let Some(client) = machine.peers().iter().find_map(|peer| peer.client_of(sid)).cloned() else {
+        let State::Ready(machine) = &self.state else {
+            return;
+        };
+        let Some(client) = machine
+            .peers()
+            .iter()
+            .find_map(|peer| peer.client_of(sid))
+            .cloned()
+        else {
             return;
         };
         let text = "The server expected the repetition of an unacknowledged stanza. Send this stanza again.";
         if let Some(error) = stanza.error(Condition::UnexpectedRequest.text(text)) {
-            self.context.route(error.with_to(client), DeliveryContext::new(completion.clone(), None));
+            self.context.route(
+                error.with_to(client),
+                DeliveryContext::new(completion.clone(), None),
+            );
         }
     }
 

@@ -8,7 +8,10 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn count_sessions(&mut self) {
         let now = if let State::Ready(machine) = &self.state {
             let sleeping_devices = machine.sleeping_devices(&self.context.features) as u32;
-            SessionCount { sessions: machine.sessions() as u32, sleeping_devices }
+            SessionCount {
+                sessions: machine.sessions() as u32,
+                sleeping_devices,
+            }
         } else {
             SessionCount::default()
         };

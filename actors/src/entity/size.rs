@@ -40,7 +40,10 @@ pub(super) struct SnapshotSize {
 impl<M: EntityKind> EntityActor<M> {
     /// One eighth of the largest message of a link, in bytes. `None`: no other node needs a snapshot.
     fn eighth_bytes(&self) -> Option<usize> {
-        let cluster = self.context.cluster().filter(|_| !self.context.membership.is_alone())?;
+        let cluster = self
+            .context
+            .cluster()
+            .filter(|_| !self.context.membership.is_alone())?;
         Some(cluster.message_bytes_max() / 8)
     }
 
@@ -55,25 +58,46 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Measures the entity if necessary. Returns whether inputs must wait.
     pub(super) fn waits_at_size_limit(&mut self) -> bool {
-        let (Some(eighth), State::Ready(machine)) = (self.eighth_bytes(), &self.state) else { return false };
-        let (size, max) = (&mut self.inbox.for_capacity.get_or_insert_default().size, FULL_EIGHTHS * eighth);
-        let is_outdated = |at: Instant| size.growth > eighth / 2 || at.elapsed() >= MEASURE_INTERVAL;
-        if size.measured_at.is_none_or(|at| size.bytes + size.growth > max && is_outdated(at)) {
+        let (Some(eighth), State::Ready(machine)) = (self.eighth_bytes(), &self.state) else {
+            return false;
+        };
+        let (size, max) = (
+            &mut self.inbox.for_capacity.get_or_insert_default().size,
+            FULL_EIGHTHS * eighth,
+        );
+        let is_outdated =
+            |at: Instant| size.growth > eighth / 2 || at.elapsed() >= MEASURE_INTERVAL;
+        if size
+            .measured_at
+            .is_none_or(|at| size.bytes + size.growth > max && is_outdated(at))
+        {
             size.bytes = encoded_len(&(machine, &self.tracker));
             (size.measured_at, size.growth) = (Some(Instant::now()), 0);
         }
         let is_full = size.bytes > max || self.tracker.pending_receivers() > PENDING_RECEIVERS_MAX;
         size.full_since = is_full.then(|| size.full_since.unwrap_or_else(Instant::now));
-        size.full_since.is_some_and(|since| since.elapsed() < WAIT_MAX + self.context.grace())
+        size.full_since
+            .is_some_and(|since| since.elapsed() < WAIT_MAX + self.context.grace())
     }
 
     /// Whether the entity is too large for this input.
     pub(super) fn is_too_large_for(&self, input: &Input) -> bool {
-        let Some(full) = self.inbox.for_capacity.as_ref().filter(|it| it.size.full_since.is_some()) else {
+        let Some(full) = self
+            .inbox
+            .for_capacity
+            .as_ref()
+            .filter(|it| it.size.full_since.is_some())
+        else {
             return false;
         };
-        let (Some(stanza), Some(eighth)) = (input::stanza(input), self.eighth_bytes()) else { return false };
-        let eighths = if matches!(stanza.kind, Kind::Iq(_)) { REQUESTS_EIGHTHS } else { FULL_EIGHTHS };
+        let (Some(stanza), Some(eighth)) = (input::stanza(input), self.eighth_bytes()) else {
+            return false;
+        };
+        let eighths = if matches!(stanza.kind, Kind::Iq(_)) {
+            REQUESTS_EIGHTHS
+        } else {
+            FULL_EIGHTHS
+        };
         input::is_groupchat(input) || full.size.bytes > eighths * eighth
     }
 }

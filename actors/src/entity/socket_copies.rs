@@ -7,7 +7,9 @@
 use actix::Context;
 use muster_backoff::Backoff;
 use muster_cluster::reached;
-use muster_proto::machine::{Effect, Out, SocketCopy, SocketId, Then, ToSocket, UnreplicatedOutput};
+use muster_proto::machine::{
+    Effect, Out, SocketCopy, SocketId, Then, ToSocket, UnreplicatedOutput,
+};
 use muster_proto::session::unreplicated::Client;
 
 use super::{Call, EntityActor, EntityKind, State};
@@ -34,32 +36,55 @@ impl<M: EntityKind> EntityActor<M> {
         let here = zone(membership.me());
         socket.node != membership.me()
             && !membership.is_dead(socket.node)
-            && (zone(socket.node) != here || membership.backup(M::ROLE, self.slot).and_then(zone) == here)
+            && (zone(socket.node) != here
+                || membership.backup(M::ROLE, self.slot).and_then(zone) == here)
     }
 
     /// Chooses the holders for the following steps. Returns them if they have changed.
     pub(super) fn update_copy_holders(&mut self) -> Option<Option<Box<CopyHolders>>> {
-        let State::Ready(machine) = &self.state else { return None };
+        let State::Ready(machine) = &self.state else {
+            return None;
+        };
         // The list also tells the next owner that held presence can be missing. So it stays until the last session ends.
         let is_needed = match self.tracker.copies {
             Some(_) => machine.sessions() > 0,
-            None => !self.context.membership.is_alone() && machine.managed_clients().next().is_some(),
+            None => {
+                !self.context.membership.is_alone() && machine.managed_clients().next().is_some()
+            }
         };
         if !is_needed {
             return self.tracker.copies.take().map(|_| None);
         }
-        let clients = || machine.managed_clients().filter(|client| self.can_hold_copy(client));
-        if self.tracker.copies.as_ref().is_some_and(|known| clients().eq(known.clients.iter().copied())) {
+        let clients = || {
+            machine
+                .managed_clients()
+                .filter(|client| self.can_hold_copy(client))
+        };
+        if self
+            .tracker
+            .copies
+            .as_ref()
+            .is_some_and(|known| clients().eq(known.clients.iter().copied()))
+        {
             return None;
         }
-        let holders = CopyHolders { owner: self.context.membership.me(), clients: clients().collect() };
+        let holders = CopyHolders {
+            owner: self.context.membership.me(),
+            clients: clients().collect(),
+        };
         self.tracker.copies = Some(Box::new(holders));
         Some(self.tracker.copies.clone())
     }
 
     /// Replicates the deferred changes if a new backup node is safer than one of the holders.
     pub(super) fn check_copy_holders(&mut self, ctx: &mut Context<Self>) {
-        if !self.tracker.copies.iter().flat_map(|it| &it.clients).all(|client| self.can_hold_copy(client)) {
+        if !self
+            .tracker
+            .copies
+            .iter()
+            .flat_map(|it| &it.clients)
+            .all(|client| self.can_hold_copy(client))
+        {
             self.step(ctx, DeliveryContext::default(), M::record_input);
         }
     }
@@ -71,23 +96,34 @@ impl<M: EntityKind> EntityActor<M> {
         delivery: &DeliveryContext,
         seen: Option<IdempotencyKey>,
     ) -> Option<()> {
-        let (State::Ready(machine), Some(holders)) = (&self.state, &self.tracker.copies) else { return None };
+        let (State::Ready(machine), Some(holders)) = (&self.state, &self.tracker.copies) else {
+            return None;
+        };
         if self.exit.is_handover() || !exactly_once::may_defer(out.changed, &out.effects) {
             return None;
         }
         let mut outputs = machine.unreplicated_outputs(out, &holders.clients)?;
         let is_only_output = outputs.len() == 1;
-        for ((sid, _), output) in outputs.iter_mut().filter(|(_, output)| !output.stanzas.is_empty()) {
-            let is_whole_response = || is_only_output && output.stanzas.iter().any(|it| is_response(&it.1));
+        for ((sid, _), output) in outputs
+            .iter_mut()
+            .filter(|(_, output)| !output.stanzas.is_empty())
+        {
+            let is_whole_response =
+                || is_only_output && output.stanzas.iter().any(|it| is_response(&it.1));
             let key = exactly_once::copy_key(delivery, seen, *sid, is_whole_response)?;
             output.key = Some((key.source, key.number));
         }
         let bytes: Option<usize> = out.changes.iter().map(M::batch_bytes).sum();
-        let (bytes, replicated) =
-            (bytes.filter(|bytes| *bytes <= DEFERRED_BYTES_MAX)?, self.replica.appended().0);
+        let (bytes, replicated) = (
+            bytes.filter(|bytes| *bytes <= DEFERRED_BYTES_MAX)?,
+            self.replica.appended().0,
+        );
         let unsent = self.replica.room_to_defer()?;
         unsent.defer(seen, bytes, |deferred| {
-            let removed = out.changes.drain(..).map(|change| machine.defer_change(deferred, change));
+            let removed = out
+                .changes
+                .drain(..)
+                .map(|change| machine.defer_change(deferred, change));
             out.acked_bytes.saturating_sub(removed.sum())
         });
         if unsent.is_full() {
@@ -95,11 +131,16 @@ impl<M: EntityKind> EntityActor<M> {
         }
         for ((_, socket), output) in outputs {
             if !output.stanzas.is_empty() {
-                out.effects
-                    .retain(|it| !matches!(it, Effect::Socket(to, ToSocket::SmStanza(..)) if *to == socket));
+                out.effects.retain(
+                    |it| !matches!(it, Effect::Socket(to, ToSocket::SmStanza(..)) if *to == socket),
+                );
             }
-            let output = Box::new(UnreplicatedOutput { replicated, ..output });
-            out.effects.insert(0, Effect::Socket(socket, ToSocket::Unreplicated(output)));
+            let output = Box::new(UnreplicatedOutput {
+                replicated,
+                ..output
+            });
+            out.effects
+                .insert(0, Effect::Socket(socket, ToSocket::Unreplicated(output)));
         }
         Some(())
     }
@@ -121,11 +162,20 @@ impl<M: EntityKind> EntityActor<M> {
                 &delivery.completion,
             );
             output.receipt = number.map(|number| {
-                (number, !is_broadcast(stanza, &context.options.load()) || delivery.arrival.is_some())
+                (
+                    number,
+                    !is_broadcast(stanza, &context.options.load()) || delivery.arrival.is_some(),
+                )
             });
         }
         if context
-            .send(socket.node, NodeMessage::Socket { socket, message: ToSocket::Unreplicated(output) })
+            .send(
+                socket.node,
+                NodeMessage::Socket {
+                    socket,
+                    message: ToSocket::Unreplicated(output),
+                },
+            )
             .is_err()
         {
             count_dropped("client_output");
@@ -137,7 +187,9 @@ impl<M: EntityKind> EntityActor<M> {
 /// The work of the next owner.
 impl<M: EntityKind> EntityActor<M> {
     fn received_copy(&self, socket: SocketId) -> Option<&SocketCopy> {
-        let State::Inherited(_, envelopes) = &self.state else { return None };
+        let State::Inherited(_, envelopes) = &self.state else {
+            return None;
+        };
         envelopes.iter().find_map(|envelope| match &envelope.body {
             Call::SocketCopy(of, copy) if *of == socket => Some(&**copy),
             _ => None,
@@ -147,19 +199,33 @@ impl<M: EntityKind> EntityActor<M> {
     /// The sockets whose nodes must still answer.
     pub(super) fn missing_copies(&self) -> impl Iterator<Item = SocketId> {
         let membership = &self.context.membership;
-        let sockets = self.tracker.copies.iter().flat_map(|it| &it.clients).map(|client| client.1);
+        let sockets = self
+            .tracker
+            .copies
+            .iter()
+            .flat_map(|it| &it.clients)
+            .map(|client| client.1);
         sockets.filter(|it| {
-            it.node != membership.me() && !membership.is_dead(it.node) && self.received_copy(*it).is_none()
+            it.node != membership.me()
+                && !membership.is_dead(it.node)
+                && self.received_copy(*it).is_none()
         })
     }
 
     /// Requests the missing copies. Returns whether the links have taken all requests.
     pub(super) fn request_copies(&mut self) -> bool {
-        let Some(dead_owner) = self.tracker.copies.as_ref().map(|it| it.owner) else { return false };
-        self.replica.mark_missing::<M>(&self.context, self.slot, &self.address);
+        let Some(dead_owner) = self.tracker.copies.as_ref().map(|it| it.owner) else {
+            return false;
+        };
+        self.replica
+            .mark_missing::<M>(&self.context, self.slot, &self.address);
         self.missing_copies().all(|socket| {
-            let request =
-                NodeMessage::RequestCopy { kind: M::ID, address: self.address.clone(), socket, dead_owner };
+            let request = NodeMessage::RequestCopy {
+                kind: M::ID,
+                address: self.address.clone(),
+                socket,
+                dead_owner,
+            };
             self.context.send(socket.node, request).is_ok()
         })
     }
@@ -172,13 +238,24 @@ impl<M: EntityKind> EntityActor<M> {
             true => Some(context.sockets.seal_copy(socket, holders.owner)),
             false => self.received_copy(socket).cloned(),
         };
-        let copies: Vec<_> = holders.clients.iter().map(|&(sid, socket)| (sid, copy_of(socket))).collect();
+        let copies: Vec<_> = holders
+            .clients
+            .iter()
+            .map(|&(sid, socket)| (sid, copy_of(socket)))
+            .collect();
         let time = context.tracker_time();
-        for &(source, number) in copies.iter().flat_map(|(_, copy)| copy).flat_map(|copy| &copy.keys) {
+        for &(source, number) in copies
+            .iter()
+            .flat_map(|(_, copy)| copy)
+            .flat_map(|copy| &copy.keys)
+        {
             reached!("socket-copy-has-keys");
-            self.tracker.record(IdempotencyKey::from_parts(source, number), time);
+            self.tracker
+                .record(IdempotencyKey::from_parts(source, number), time);
         }
-        let State::Inherited(machine, _) = &mut self.state else { return None };
+        let State::Inherited(machine, _) = &mut self.state else {
+            return None;
+        };
         Some(machine.recover(copies, &context.features))
     }
 }

@@ -37,13 +37,17 @@ pub(super) fn is_handled(
     input: &Input,
     key: IdempotencyKey,
 ) -> bool {
-    let is_message = matches!(input, Input::Stanza(stanza) if matches!(stanza.kind, Kind::Message(_)));
-    tracker.contains(key) || is_message && tracker.contains(key.derive(KeySource::Received { owner }))
+    let is_message =
+        matches!(input, Input::Stanza(stanza) if matches!(stanza.kind, Kind::Message(_)));
+    tracker.contains(key)
+        || is_message && tracker.contains(key.derive(KeySource::Received { owner }))
 }
 
 /// The key that records the refusal of a message or a change in a maintenance. `None`: a repetition may be accepted.
 pub(super) fn refusal_key(input: &Input, key: IdempotencyKey) -> Option<IdempotencyKey> {
-    let Input::Stanza(stanza) = input else { return None };
+    let Input::Stanza(stanza) = input else {
+        return None;
+    };
     let is_final = match stanza.kind {
         Kind::Message(MessageType::Error) => false,
         // The client of the API tries again with the same key.
@@ -57,7 +61,9 @@ pub(super) fn refusal_key(input: &Input, key: IdempotencyKey) -> Option<Idempote
 impl<M: EntityKind> EntityActor<M> {
     /// Removes the field with the keys from the stored states, and returns the keys that have not expired.
     pub(super) fn take_stored_keys(&self, states: &mut Reply) -> Option<StoredKeys> {
-        let Reply::Map(fields) = states else { return None };
+        let Reply::Map(fields) = states else {
+            return None;
+        };
         let (_, json) = fields.remove(fields.iter().position(|(name, _)| name == KEYS_FIELD)?);
 
         let mut keys = serde_json::from_slice::<StoredKeys>(&json).ok();
@@ -69,7 +75,10 @@ impl<M: EntityKind> EntityActor<M> {
         let keys = keys.filter(|keys| !keys.is_empty());
         if keys.is_none() {
             // After a failure, the next load tries again.
-            drop(self.write(vec![FEATURES.remove(&self.address, KEYS_FIELD)], Retry::UntilTimeout));
+            drop(self.write(
+                vec![FEATURES.remove(&self.address, KEYS_FIELD)],
+                Retry::UntilTimeout,
+            ));
         }
         keys.filter(|_| !sabotage::is_on(sabotage::MAINTENANCE_FORGETS_KEYS))
     }
@@ -83,7 +92,9 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The write that replaces the stored keys.
     pub(super) fn keys_write(&self, keys: &StoredKeys) -> Write {
-        FEATURES.with(Codec::JSON).set(&self.address, KEYS_FIELD, keys)
+        FEATURES
+            .with(Codec::JSON)
+            .set(&self.address, KEYS_FIELD, keys)
     }
 
     /// Repeats this write of keys until the store accepts it, and then continues the eviction.
@@ -95,14 +106,22 @@ impl<M: EntityKind> EntityActor<M> {
                 return owner.revoke_for_eviction(ctx);
             }
             let pause = RETRY.pause(failures, simulation::random());
-            ctx.run_later(pause, move |owner, ctx| owner.store_keys(write, failures.saturating_add(1), ctx));
+            ctx.run_later(pause, move |owner, ctx| {
+                owner.store_keys(write, failures.saturating_add(1), ctx)
+            });
         }));
     }
 
     /// Whether the node that has stored the keys has passed this message on.
-    pub(super) fn was_handled_before_maintenance(&self, input: &Input, key: IdempotencyKey) -> bool {
+    pub(super) fn was_handled_before_maintenance(
+        &self,
+        input: &Input,
+        key: IdempotencyKey,
+    ) -> bool {
         let owner = self.duplicates.former_owner();
-        owner.is_some_and(|owner| !self.tracker.contains(key) && is_handled(&self.tracker, owner, input, key))
+        owner.is_some_and(|owner| {
+            !self.tracker.contains(key) && is_handled(&self.tracker, owner, input, key)
+        })
     }
 
     /// Repeats the error, if a maintenance has refused the first attempt of this input. Otherwise returns `false`.
@@ -115,11 +134,14 @@ impl<M: EntityKind> EntityActor<M> {
         delivery: &DeliveryContext,
         time: TrackerTime,
     ) -> bool {
-        let (Input::Stanza(stanza), Some(refusal)) = (input, refusal_key(input, key)) else { return false };
+        let (Input::Stanza(stanza), Some(refusal)) = (input, refusal_key(input, key)) else {
+            return false;
+        };
         let is_refused = self.tracker.contains_at(refusal, time) && !self.tracker.contains(key);
 
         if is_refused {
-            self.context.route_error(stanza, maintenance::refusal(), delivery);
+            self.context
+                .route_error(stanza, maintenance::refusal(), delivery);
         }
         is_refused
     }

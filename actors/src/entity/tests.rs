@@ -33,7 +33,11 @@ struct PanickingFeature(Arc<AtomicBool>);
 
 impl Feature for PanickingFeature {
     fn spec(&self) -> Spec {
-        Spec { name: "clumsy", version: "", title: "" }
+        Spec {
+            name: "clumsy",
+            version: "",
+            title: "",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
@@ -53,22 +57,35 @@ impl Feature for PanickingFeature {
 }
 
 async fn clumsy_world(clumsy: Arc<AtomicBool>) -> Arc<NodeContext> {
-    testing::context(Features::new(vec![Box::new(PanickingFeature(clumsy))]), Limits::default()).await
+    testing::context(
+        Features::new(vec![Box::new(PanickingFeature(clumsy))]),
+        Limits::default(),
+    )
+    .await
 }
 
 fn says(context: &Arc<NodeContext>, xml: &str) {
     let xml = xml.replacen(' ', " xmlns='jabber:client' ", 1);
-    context.route(Stanza::parse(xml.as_bytes()).unwrap(), DeliveryContext::default());
+    context.route(
+        Stanza::parse(xml.as_bytes()).unwrap(),
+        DeliveryContext::default(),
+    );
 }
 
 /// Waits until the store gives the expected answer.
-async fn stored<T>(context: &Arc<NodeContext>, select: impl Fn() -> Select<T>, is: impl Fn(T) -> bool) {
+async fn stored<T>(
+    context: &Arc<NodeContext>,
+    select: impl Fn() -> Select<T>,
+    is: impl Fn(T) -> bool,
+) {
     let inspect = async {
         while !is(select().read(&*context.storage).await.unwrap()) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(muster_kit::WAIT_TIME_MAX, inspect).await.expect("the store hears of it");
+    tokio::time::timeout(muster_kit::WAIT_TIME_MAX, inspect)
+        .await
+        .expect("the store hears of it");
 }
 
 #[test]
@@ -77,7 +94,10 @@ fn a_session_that_panics_goes_on_with_the_next_stanza() {
         let context = clumsy_world(Arc::default()).await;
         for id in ["fall", "stands"] {
             let to = "to='juliet@capulet.lit' from='romeo@capulet.lit/a' type='chat'";
-            says(&context, &format!("<message {to} id='{id}'><body>Hist!</body></message>"));
+            says(
+                &context,
+                &format!("<message {to} id='{id}'><body>Hist!</body></message>"),
+            );
         }
         let kept = || OFFLINE.count("juliet@capulet.lit");
         stored(&context, kept, |count| count == 1).await;
@@ -91,14 +111,22 @@ async fn an_account_without_its_tracker_finds_a_repeated_message_in_its_archive(
 
     // Each attempt has another key, as if the tracker had been lost in between.
     for (attempt, body, entries) in [(1, "Hist!", 1), (2, "Hist!", 1), (3, "Another text", 2)] {
-        let head =
-            "xmlns='jabber:client' to='juliet@capulet.lit' from='romeo@capulet.lit/a' type='chat' id='m'";
+        let head = "xmlns='jabber:client' to='juliet@capulet.lit' from='romeo@capulet.lit/a' type='chat' id='m'";
         let message =
-            Stanza::parse(format!("<message {head}><body>{body}</body></message>").as_bytes()).unwrap();
+            Stanza::parse(format!("<message {head}><body>{body}</body></message>").as_bytes())
+                .unwrap();
         let key = Some(IdempotencyKey::single(attempt).repeated(0));
-        until_safe(|done| context.route(message, DeliveryContext::new(done, key))).await.unwrap();
+        until_safe(|done| context.route(message, DeliveryContext::new(done, key)))
+            .await
+            .unwrap();
 
-        assert_eq!(ARCHIVE.count("juliet@capulet.lit").read(&*context.storage).await, Ok(entries));
+        assert_eq!(
+            ARCHIVE
+                .count("juliet@capulet.lit")
+                .read(&*context.storage)
+                .await,
+            Ok(entries)
+        );
     }
 }
 
@@ -107,16 +135,31 @@ async fn only_a_message_that_the_archive_lacks_ends_the_searches_for_its_source(
     let context = testing::context(Features::new(muster_features::all()), Limits::default()).await;
 
     // The second source repeats the message of the first, after one that no search can find. Then it sends two equal messages.
-    let attempts =
-        [(1, 3, "id='m'", 1), (2, 2, "", 2), (2, 3, "id='m'", 2), (2, 4, "id='n'", 3), (2, 5, "id='n'", 4)];
+    let attempts = [
+        (1, 3, "id='m'", 1),
+        (2, 2, "", 2),
+        (2, 3, "id='m'", 2),
+        (2, 4, "id='n'", 3),
+        (2, 5, "id='n'", 4),
+    ];
     for (source, number, id, entries) in attempts {
-        let head = "xmlns='jabber:client' to='juliet@capulet.lit' from='romeo@capulet.lit/a' type='chat'";
+        let head =
+            "xmlns='jabber:client' to='juliet@capulet.lit' from='romeo@capulet.lit/a' type='chat'";
         let message =
-            Stanza::parse(format!("<message {head} {id}><body>Hist!</body></message>").as_bytes()).unwrap();
+            Stanza::parse(format!("<message {head} {id}><body>Hist!</body></message>").as_bytes())
+                .unwrap();
         let key = Some(IdempotencyKey::from_parts(source, number).repeated(0));
-        until_safe(|done| context.route(message, DeliveryContext::new(done, key))).await.unwrap();
+        until_safe(|done| context.route(message, DeliveryContext::new(done, key)))
+            .await
+            .unwrap();
 
-        assert_eq!(ARCHIVE.count("juliet@capulet.lit").read(&*context.storage).await, Ok(entries));
+        assert_eq!(
+            ARCHIVE
+                .count("juliet@capulet.lit")
+                .read(&*context.storage)
+                .await,
+            Ok(entries)
+        );
     }
 }
 
@@ -125,14 +168,20 @@ struct AnswerRecorder(Arc<Mutex<Vec<String>>>);
 
 impl Feature for AnswerRecorder {
     fn spec(&self) -> Spec {
-        Spec { name: "answered", version: "", title: "" }
+        Spec {
+            name: "answered",
+            version: "",
+            title: "",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
         let heard = self.0.clone();
         hooks.filter(Filter::ToAccount, move |_, stanza| {
             if stanza.is_answer() {
-                heard.lock().extend(stanza.id.as_deref().map(ToOwned::to_owned));
+                heard
+                    .lock()
+                    .extend(stanza.id.as_deref().map(ToOwned::to_owned));
             }
             Verdict::Pass
         });
@@ -149,14 +198,19 @@ fn requests_that_wait_for_the_store_are_answered_in_their_order() {
         let ids: Vec<String> = (0..200).map(|number| number.to_string()).collect();
         for id in &ids {
             let to = "to='juliet@capulet.lit' from='romeo@capulet.lit/a' type='get'";
-            says(&context, &format!("<iq {to} id='{id}'><vCard xmlns='vcard-temp'/></iq>"));
+            says(
+                &context,
+                &format!("<iq {to} id='{id}'><vCard xmlns='vcard-temp'/></iq>"),
+            );
         }
         let all = async {
             while heard.lock().len() < ids.len() {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(muster_kit::WAIT_TIME_MAX, all).await.expect("all are answered");
+        tokio::time::timeout(muster_kit::WAIT_TIME_MAX, all)
+            .await
+            .expect("all are answered");
         assert_eq!(*heard.lock(), ids);
     });
 }
@@ -234,13 +288,26 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
                     tokio::task::yield_now().await;
                 }
             };
-            tokio::time::timeout(muster_kit::WAIT_TIME_MAX, reached).await.expect("the count changes");
+            tokio::time::timeout(muster_kit::WAIT_TIME_MAX, reached)
+                .await
+                .expect("the count changes");
         };
         let clients = [testing::connection(&context), testing::connection(&context)];
         for number in [1, 2] {
-            let request = SessionRequest::Bind { resource: None, anonymous: false, inline: None };
-            let socket = SocketId { node: Incarnation(7), number };
-            let bind = Input::Login { socket, request, instead_of: None };
+            let request = SessionRequest::Bind {
+                resource: None,
+                anonymous: false,
+                inline: None,
+            };
+            let socket = SocketId {
+                node: Incarnation(7),
+                number,
+            };
+            let bind = Input::Login {
+                socket,
+                request,
+                instead_of: None,
+            };
             context.call(
                 Session::ID,
                 &"romeo@capulet.lit".parse().unwrap(),
@@ -254,7 +321,10 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
         let inspect = Call::Inspect(Arc::new(move |_| flag.store(true, Ordering::Relaxed)));
         context.call_if_running(Session::ID, &"romeo@capulet.lit".parse().unwrap(), inspect);
         context.kinds.of::<Session>().discard_all().await;
-        assert!(is_inspected.load(Ordering::Relaxed), "no earlier call runs after the end");
+        assert!(
+            is_inspected.load(Ordering::Relaxed),
+            "no earlier call runs after the end"
+        );
         until(0).await;
         drop(clients);
     });
@@ -264,14 +334,20 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
 fn a_call_for_an_unknown_kind_is_refused_on_every_way() {
     actix::System::new().block_on(async {
         let context = clumsy_world(Arc::default()).await;
-        let after_waiting = |context: &std::sync::Arc<NodeContext>, kind, address: &jid::BareJid, call| {
-            context.call_after_waiting(kind, address, call, None)
-        };
+        let after_waiting =
+            |context: &std::sync::Arc<NodeContext>, kind, address: &jid::BareJid, call| {
+                context.call_after_waiting(kind, address, call, None)
+            };
         for call in [NodeContext::call, NodeContext::call_local, after_waiting] {
             let (completion, state) = CompletionState::new();
             let input = Input::Stanza(Stanza::presence(PresenceType::Available));
             let input = Call::Input(input, DeliveryContext::new(completion, None));
-            call(&context, KindId(200), &"romeo@capulet.lit".parse().unwrap(), input);
+            call(
+                &context,
+                KindId(200),
+                &"romeo@capulet.lit".parse().unwrap(),
+                input,
+            );
             assert!(state.is_safe(), "its sender does not wait without end");
         }
     });
@@ -287,9 +363,16 @@ fn a_mailbox_holds_the_presence_of_all_contacts_of_several_logins() {
             let call = Call::Input(Input::Stanza(Stanza::new(kind)), DeliveryContext::default());
             let options = context.options.load_full();
             let checks = Some((&*options, &context.store_outage));
-            context.kinds.of::<Session>().call(Slot(0), &romeo, call, checks, || true).is_ok()
+            context
+                .kinds
+                .of::<Session>()
+                .call(Slot(0), &romeo, call, checks, || true)
+                .is_ok()
         };
-        let (presence, chat) = (Kind::Presence(PresenceType::Available), Kind::Message(MessageType::Chat));
+        let (presence, chat) = (
+            Kind::Presence(PresenceType::Available),
+            Kind::Message(MessageType::Chat),
+        );
         assert!((0..4 * Limits::default().roster_items_max).all(|_| takes(presence)));
         assert!((0..100_000).any(|_| !takes(chat)) && takes(presence));
         assert!((0..100_000).any(|_| !takes(presence)));
@@ -310,11 +393,22 @@ fn a_connection_that_its_session_does_not_know_is_closed() {
         let stanza = Stanza::parse(
             b"<message xmlns='jabber:client' to='juliet@capulet.lit'><body>Hist!</body></message>",
         );
-        let input = Input::Client { sid: SessionId(1), stanza: stanza.unwrap() };
+        let input = Input::Client {
+            sid: SessionId(1),
+            stanza: stanza.unwrap(),
+        };
         let romeo = "romeo@capulet.lit".parse().unwrap();
-        context.call(Session::ID, &romeo, Call::Input(input, DeliveryContext::of_socket(socket, 1)));
+        context.call(
+            Session::ID,
+            &romeo,
+            Call::Input(input, DeliveryContext::of_socket(socket, 1)),
+        );
         let mut written = String::new();
-        let end = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, client.read_to_string(&mut written)).await;
+        let end = tokio::time::timeout(
+            muster_kit::WAIT_TIME_MAX,
+            client.read_to_string(&mut written),
+        )
+        .await;
         end.expect("the connection is closed").unwrap();
         assert!(written.contains("system-shutdown"), "{written}");
     });
@@ -325,8 +419,15 @@ async fn refused(from: &str) -> (Arc<NodeContext>, tokio::net::TcpStream) {
     let context = clumsy_world(Arc::default()).await;
     let (socket, client) = open(&context);
     let xml = format!("<message xmlns='jabber:client' {from} to='juliet@capulet.lit' id='m1'/>");
-    let input = Input::Client { sid: SessionId(1), stanza: Stanza::parse(xml.as_bytes()).unwrap() };
-    context.refuse(input, Condition::ResourceConstraint, DeliveryContext::of_socket(socket, 1));
+    let input = Input::Client {
+        sid: SessionId(1),
+        stanza: Stanza::parse(xml.as_bytes()).unwrap(),
+    };
+    context.refuse(
+        input,
+        Condition::ResourceConstraint,
+        DeliveryContext::of_socket(socket, 1),
+    );
     (context, client)
 }
 
@@ -335,10 +436,14 @@ fn a_client_is_told_which_stanza_was_refused() {
     actix::System::new().block_on(async {
         let (_context, mut client) = refused("").await;
         let mut written = vec![0; 1_024];
-        let answer = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, client.read(&mut written)).await;
+        let answer =
+            tokio::time::timeout(muster_kit::WAIT_TIME_MAX, client.read(&mut written)).await;
         written.truncate(answer.expect("the client gets an answer").unwrap());
         let written = String::from_utf8(written).unwrap();
-        assert!(written.contains("id='m1'") && written.contains("<resource-constraint"), "{written}");
+        assert!(
+            written.contains("id='m1'") && written.contains("<resource-constraint"),
+            "{written}"
+        );
     });
 }
 
@@ -348,7 +453,11 @@ fn a_refused_stanza_ends_the_connection_of_another_server() {
     actix::System::new().block_on(async {
         let (_context, mut client) = refused("from='benvolio@montague.lit/a'").await;
         let mut written = String::new();
-        let end = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, client.read_to_string(&mut written)).await;
+        let end = tokio::time::timeout(
+            muster_kit::WAIT_TIME_MAX,
+            client.read_to_string(&mut written),
+        )
+        .await;
         end.expect("the connection is closed").unwrap();
         assert!(written.contains("resource-constraint"), "{written}");
     });

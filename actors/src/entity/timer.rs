@@ -30,7 +30,9 @@ pub(super) struct Timers {
 impl<M: EntityKind> EntityActor<M> {
     /// Sets the timer that the machine requests.
     pub(super) fn set_timer(&mut self, ctx: &mut Context<Self>) {
-        let State::Ready(machine) = &self.state else { return };
+        let State::Ready(machine) = &self.state else {
+            return;
+        };
         let timer_due = machine.next_timer();
         // A timer that is too early is set again when it fires. So nothing needs to be done when the machine postpones
         // it.
@@ -52,17 +54,32 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn on_timer(&mut self, ctx: &mut Context<Self>) {
-        let State::Ready(machine) = &self.state else { return };
+        let State::Ready(machine) = &self.state else {
+            return;
+        };
         // The presences that a room sends in steps wait for a loaded link. The timer is set again.
         // A stop waits for the work of entities, so their timers continue after the restart.
-        if M::FANS_OUT && self.is_congested() || self.context.lifecycle.stops.has_reached(Stage::Closed) {
+        if M::FANS_OUT && self.is_congested()
+            || self.context.lifecycle.stops.has_reached(Stage::Closed)
+        {
             return;
         }
-        let Some(due) = machine.next_timer().filter(|due| *due <= self.context.now()) else { return };
+        let Some(due) = machine
+            .next_timer()
+            .filter(|due| *due <= self.context.now())
+        else {
+            return;
+        };
         // Each successor inherits the timer. A timer in quarantine is postponed.
-        let fingerprint = self.context.quarantine.fingerprint(|| Fingerprint::of_event(&self.address, &due));
+        let fingerprint = self
+            .context
+            .quarantine
+            .fingerprint(|| Fingerprint::of_event(&self.address, &due));
         if !self.context.quarantine.contains(fingerprint) {
-            let delivery = DeliveryContext { fingerprint, ..DeliveryContext::default() };
+            let delivery = DeliveryContext {
+                fingerprint,
+                ..DeliveryContext::default()
+            };
             self.report_all_safe(ctx);
             self.step(ctx, delivery, |machine, step| machine.on_timer(step));
         }

@@ -104,7 +104,14 @@ impl<I> UnackedInputs<I> {
         let is_due = is_due(origin.1) || bytes >= LARGE_STANZA_BYTES;
         self.push(
             sid,
-            Entry { origin, number, digest: 0, is_due, bytes: INPUT_BYTES + bytes, state: State::Open(open) },
+            Entry {
+                origin,
+                number,
+                digest: 0,
+                is_due,
+                bytes: INPUT_BYTES + bytes,
+                state: State::Open(open),
+            },
         );
     }
 
@@ -118,7 +125,10 @@ impl<I> UnackedInputs<I> {
     /// The session, the number and the digest of each stanza that does not count as handled yet.
     pub fn stanzas(&self) -> impl Iterator<Item = (SessionId, u32, u64)> {
         self.queues.iter().flat_map(|queue| {
-            queue.entries.iter().filter_map(|entry| Some((queue.sid, entry.number?, entry.digest)))
+            queue
+                .entries
+                .iter()
+                .filter_map(|entry| Some((queue.sid, entry.number?, entry.digest)))
         })
     }
 
@@ -146,21 +156,28 @@ impl<I> UnackedInputs<I> {
     }
 
     fn push(&mut self, sid: SessionId, entry: Entry<I>) -> u64 {
-        let index = self.queues.iter().position(|queue| queue.sid == sid).unwrap_or_else(|| {
-            self.queues.push(ClientQueue {
-                sid,
-                first: 0,
-                entries: VecDeque::new(),
-                done: None,
-                bytes: 0,
-                new_bytes: 0,
+        let index = self
+            .queues
+            .iter()
+            .position(|queue| queue.sid == sid)
+            .unwrap_or_else(|| {
+                self.queues.push(ClientQueue {
+                    sid,
+                    first: 0,
+                    entries: VecDeque::new(),
+                    done: None,
+                    bytes: 0,
+                    new_bytes: 0,
+                });
+                self.queues.len() - 1
             });
-            self.queues.len() - 1
-        });
         let queue = &mut self.queues[index];
         // A client repeats all unacknowledged stanzas with each resumption. During an outage these can be thousands.
         if queue.entries.len() > LONG_QUEUE
-            && queue.entries.back().is_some_and(|last| last.origin.0 != entry.origin.0)
+            && queue
+                .entries
+                .back()
+                .is_some_and(|last| last.origin.0 != entry.origin.0)
         {
             queue.forget_repeated();
         }
@@ -193,12 +210,17 @@ impl<I> UnackedInputs<I> {
     }
 
     fn last_entry(&mut self, sid: SessionId) -> Option<&mut Entry<I>> {
-        self.queues.iter_mut().find(|queue| queue.sid == sid)?.entries.back_mut()
+        self.queues
+            .iter_mut()
+            .find(|queue| queue.sid == sid)?
+            .entries
+            .back_mut()
     }
 
     /// Whether that input still waits.
     pub fn is_waiting(&mut self, sid: SessionId, index: u64) -> bool {
-        self.entry(sid, index).is_some_and(|entry| matches!(entry.state, State::Waits(_)))
+        self.entry(sid, index)
+            .is_some_and(|entry| matches!(entry.state, State::Waits(_)))
     }
 
     /// Returns a waiting input although earlier ones are not safe. A copy continues to wait.
@@ -221,7 +243,11 @@ impl<I> UnackedInputs<I> {
     }
 
     /// The next action for a session. Called until there is none.
-    pub fn next(&mut self, sid: SessionId, again: impl FnOnce(&I) -> Option<I>) -> Option<NextAction<I>> {
+    pub fn next(
+        &mut self,
+        sid: SessionId,
+        again: impl FnOnce(&I) -> Option<I>,
+    ) -> Option<NextAction<I>> {
         let queue = self.queues.iter_mut().find(|queue| queue.sid == sid)?;
         queue.next(again)
     }
@@ -229,10 +255,13 @@ impl<I> UnackedInputs<I> {
     /// The number of the oldest unsafe input of a session: in its managed stream, or else at its socket.
     pub fn oldest(&self, sid: SessionId, is_managed: bool) -> Option<u32> {
         let queue = self.queues.iter().find(|queue| queue.sid == sid)?;
-        queue
-            .entries
-            .iter()
-            .find_map(|entry| if is_managed { entry.number } else { Some(entry.origin.1 as u32) })
+        queue.entries.iter().find_map(|entry| {
+            if is_managed {
+                entry.number
+            } else {
+                Some(entry.origin.1 as u32)
+            }
+        })
     }
 
     /// The sessions that have inputs.
@@ -243,7 +272,9 @@ impl<I> UnackedInputs<I> {
     /// The socket and the number of the newest stanza of each managed stream that has unsafe stanzas.
     pub fn newest_stanzas(&self) -> impl Iterator<Item = (SocketId, u32)> {
         let numbered = |entry: &Entry<I>| Some((entry.origin.0, entry.number?));
-        self.queues.iter().filter_map(move |queue| queue.entries.iter().rev().find_map(numbered))
+        self.queues
+            .iter()
+            .filter_map(move |queue| queue.entries.iter().rev().find_map(numbered))
     }
 
     /// The approximate memory of all inputs.
@@ -255,7 +286,10 @@ impl<I> UnackedInputs<I> {
     pub fn take_new(&mut self, sid: SessionId) -> Option<((SocketId, u64), usize)> {
         let queue = self.queues.iter_mut().find(|queue| queue.sid == sid)?;
         let is_due = queue.new_bytes > 0 && queue.entries.iter().any(|entry| entry.is_due);
-        Some((queue.entries.back().filter(|_| is_due)?.origin, std::mem::take(&mut queue.new_bytes)))
+        Some((
+            queue.entries.back().filter(|_| is_due)?.origin,
+            std::mem::take(&mut queue.new_bytes),
+        ))
     }
 
     /// All inputs whose effects are not safe, with their sessions.
@@ -266,7 +300,13 @@ impl<I> UnackedInputs<I> {
         };
         self.queues
             .iter()
-            .flat_map(|queue| queue.entries.iter().filter_map(of).map(|open| (queue.sid, open)))
+            .flat_map(|queue| {
+                queue
+                    .entries
+                    .iter()
+                    .filter_map(of)
+                    .map(|open| (queue.sid, open))
+            })
             .collect()
     }
 
@@ -283,7 +323,8 @@ impl<I> UnackedInputs<I> {
 
     /// Removes clients without inputs and releases memory.
     pub fn shrink(&mut self) {
-        self.queues.retain(|queue| !queue.entries.is_empty() || queue.done.is_some());
+        self.queues
+            .retain(|queue| !queue.entries.is_empty() || queue.done.is_some());
         self.queues.shrink_to_fit();
     }
 
@@ -308,8 +349,9 @@ impl<I> ClientQueue<I> {
         self.first += self.entries.len() as u64;
         let mut highest = None;
         self.entries.retain(|entry| {
-            let is_new =
-                entry.number.is_some_and(|number| highest.is_none_or(|highest| is_ahead(number, highest)));
+            let is_new = entry
+                .number
+                .is_some_and(|number| highest.is_none_or(|highest| is_ahead(number, highest)));
             if is_new {
                 highest = entry.number;
             }
@@ -327,9 +369,16 @@ impl<I> ClientQueue<I> {
         while let Some(entry) = self.entries.pop_front_if(is_safe) {
             self.first += 1;
             self.bytes -= entry.bytes;
-            let number = entry.number.or_else(|| self.done.and_then(|done| done.number));
+            let number = entry
+                .number
+                .or_else(|| self.done.and_then(|done| done.number));
             let is_due = entry.is_due || self.done.is_some_and(|done| done.is_due);
-            self.done = Some(SafePrefix { sid: self.sid, number, origin: entry.origin, is_due });
+            self.done = Some(SafePrefix {
+                sid: self.sid,
+                number,
+                origin: entry.origin,
+                is_due,
+            });
         }
     }
 
@@ -338,13 +387,20 @@ impl<I> ClientQueue<I> {
         if let Some(done) = self.done.take_if(|done| done.is_due) {
             return Some(NextAction::Report(done));
         }
-        let somebody_waits = self.entries.iter().any(|entry| entry.is_due || entry.waits());
+        let somebody_waits = self
+            .entries
+            .iter()
+            .any(|entry| entry.is_due || entry.waits());
         match &self.entries.front()?.state {
             State::Open(open) if somebody_waits && !open.is_watched() => {
                 Some(NextAction::Await(open.clone()))
             }
             State::Open(_) => None,
-            State::Waits(input) => Some(NextAction::Handle(self.first, again(input)?, self.done.take())),
+            State::Waits(input) => Some(NextAction::Handle(
+                self.first,
+                again(input)?,
+                self.done.take(),
+            )),
         }
     }
 }
@@ -362,7 +418,10 @@ mod tests {
 
     const SID: SessionId = SessionId(5);
     const OTHER: SessionId = SessionId(6);
-    const SOCKET: SocketId = SocketId { node: Incarnation(1), number: 1 };
+    const SOCKET: SocketId = SocketId {
+        node: Incarnation(1),
+        number: 1,
+    };
 
     fn done(sid: SessionId, origin: u64) -> SafePrefix {
         SafePrefix {
@@ -379,17 +438,24 @@ mod tests {
         completion
     }
 
-    fn next(unacked: &mut UnackedInputs<&'static str>, sid: SessionId) -> Option<NextAction<&'static str>> {
+    fn next(
+        unacked: &mut UnackedInputs<&'static str>,
+        sid: SessionId,
+    ) -> Option<NextAction<&'static str>> {
         unacked.next(sid, |input| Some(*input))
     }
 
     #[test]
     fn safe_inputs_are_reported_in_order_and_in_batches() {
         let mut unacked = UnackedInputs::default();
-        let mut receipts: Vec<Completion> = (1..=20).map(|number| said(&mut unacked, SID, number)).collect();
+        let mut receipts: Vec<Completion> = (1..=20)
+            .map(|number| said(&mut unacked, SID, number))
+            .collect();
         let first = receipts.remove(0);
         receipts.into_iter().rev().for_each(Completion::settle);
-        assert!(matches!(next(&mut unacked, SID), Some(NextAction::Await(open)) if !open.is_safe()));
+        assert!(
+            matches!(next(&mut unacked, SID), Some(NextAction::Await(open)) if !open.is_safe())
+        );
         first.settle();
         assert!(
             matches!(next(&mut unacked, SID), Some(NextAction::Report(told)) if told == SafePrefix { is_due: true, ..done(SID, 20) })
@@ -404,21 +470,37 @@ mod tests {
     #[test]
     fn silence_and_resumptions_during_an_outage_take_no_more_memory() {
         let mut unacked = UnackedInputs::default();
-        let unstored: Vec<_> = (1..=300).map(|number| said(&mut unacked, SID, number)).collect();
+        let unstored: Vec<_> = (1..=300)
+            .map(|number| said(&mut unacked, SID, number))
+            .collect();
         let bytes = unacked.bytes();
-        assert_eq!([unacked.take_new(SID), unacked.take_new(SID)], [Some(((SOCKET, 300), bytes)), None]);
-        for (socket, number) in (2..9).flat_map(|socket| (1..=300).map(move |number| (socket, number))) {
+        assert_eq!(
+            [unacked.take_new(SID), unacked.take_new(SID)],
+            [Some(((SOCKET, 300), bytes)), None]
+        );
+        for (socket, number) in
+            (2..9).flat_map(|socket| (1..=300).map(move |number| (socket, number)))
+        {
             let (completion, open) = CompletionState::new();
             unacked.open(
                 SID,
-                (SocketId { node: Incarnation(1), number: socket }, number.into()),
+                (
+                    SocketId {
+                        node: Incarnation(1),
+                        number: socket,
+                    },
+                    number.into(),
+                ),
                 Some(number),
                 100,
                 open,
             );
             completion.settle();
         }
-        assert_eq!((unacked.bytes(), unacked.take_reports().count()), (2 * bytes, 0));
+        assert_eq!(
+            (unacked.bytes(), unacked.take_reports().count()),
+            (2 * bytes, 0)
+        );
         unstored.into_iter().for_each(Completion::settle);
         assert_eq!(unacked.take_reports().next().unwrap().number, Some(300));
     }
@@ -428,7 +510,10 @@ mod tests {
         let mut unacked = UnackedInputs::<&str>::default();
         let (completion, open) = CompletionState::new();
         unacked.open(SID, (SOCKET, 1), None, LARGE_STANZA_BYTES, open);
-        assert!(matches!(next(&mut unacked, SID), Some(NextAction::Await(_))));
+        assert!(matches!(
+            next(&mut unacked, SID),
+            Some(NextAction::Await(_))
+        ));
         completion.settle();
         assert!(
             matches!(next(&mut unacked, SID), Some(NextAction::Report(told)) if told.origin == (SOCKET, 1))
@@ -442,11 +527,16 @@ mod tests {
         assert!(next(&mut unacked, SID).is_none(), "nobody waits");
         let asks = unacked.wait(SID, (SOCKET, 2), "asks");
         let three = said(&mut unacked, SID, 3);
-        assert!(matches!(next(&mut unacked, SID), Some(NextAction::Await(_))));
+        assert!(matches!(
+            next(&mut unacked, SID),
+            Some(NextAction::Await(_))
+        ));
         three.settle();
         one.settle();
         let (completion, open) = CompletionState::new();
-        let Some(NextAction::Handle(index, "asks", Some(told))) = next(&mut unacked, SID) else { panic!() };
+        let Some(NextAction::Handle(index, "asks", Some(told))) = next(&mut unacked, SID) else {
+            panic!()
+        };
         assert_eq!((index, told), (asks, done(SID, 1)));
         unacked.begin(SID, index, open);
         completion.settle();
@@ -463,9 +553,15 @@ mod tests {
         assert!(
             matches!(next(&mut unacked, OTHER), Some(NextAction::Report(told)) if told == done(OTHER, 16))
         );
-        assert_eq!(unacked.release_overdue(SID, asks, |input| Some(*input)), Some("asks"));
+        assert_eq!(
+            unacked.release_overdue(SID, asks, |input| Some(*input)),
+            Some("asks")
+        );
         assert!(unacked.is_waiting(SID, asks), "it hears the rest later");
-        assert_eq!(unacked.release_overdue(SID, asks + 1, |input| Some(*input)), None);
+        assert_eq!(
+            unacked.release_overdue(SID, asks + 1, |input| Some(*input)),
+            None
+        );
         assert!(!unacked.is_clear());
     }
 }

@@ -45,20 +45,31 @@ struct LocalStep {
 impl UnreplicatedSteps {
     /// Whether a stanza that only this node knows can still be on its way.
     pub(super) fn has_open_input(&self) -> bool {
-        self.0.iter().flat_map(|steps| &steps.local).any(|step| step.input.is_open())
+        self.0
+            .iter()
+            .flat_map(|steps| &steps.local)
+            .any(|step| step.input.is_open())
     }
 
     /// Remembers a step without changes, if later stanzas must not overtake its own.
     pub(super) fn add<M: EntityKind>(&mut self, delivery: &DeliveryContext, effects: &[Effect<M>]) {
-        let Some(key) = exactly_once::ordered_key(delivery, effects) else { return };
-        let Some(input) = delivery.completion.state() else { return };
+        let Some(key) = exactly_once::ordered_key(delivery, effects) else {
+            return;
+        };
+        let Some(input) = delivery.completion.state() else {
+            return;
+        };
         let local = &mut self.0.get_or_insert_default().local;
 
         // One slow receiver must not keep the later steps in memory.
         if local.len() == local.capacity() {
             local.retain(|step| step.input.is_open());
         }
-        local.push_back(LocalStep { key, items: Item::routed(effects), input });
+        local.push_back(LocalStep {
+            key,
+            items: Item::routed(effects),
+            input,
+        });
     }
 }
 
@@ -69,7 +80,9 @@ impl<M: EntityKind> EntityActor<M> {
         now: ClusterTime,
         ctx: &mut Context<Self>,
     ) -> Vec<PendingEffects> {
-        let Some(steps) = &mut self.unreplicated.0 else { return Vec::new() };
+        let Some(steps) = &mut self.unreplicated.0 else {
+            return Vec::new();
+        };
 
         let mut added = Vec::new();
         for step in steps.local.drain(..).filter(|step| step.input.is_open()) {
@@ -85,9 +98,15 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Forgets the oldest steps, as far as their inputs are no longer open.
     pub(super) fn remove_finished_steps(&mut self, ctx: &mut Context<Self>) {
-        let Some(mut steps) = self.unreplicated.0.take() else { return };
+        let Some(mut steps) = self.unreplicated.0.take() else {
+            return;
+        };
 
-        while steps.local.pop_front_if(|step| !step.input.is_open()).is_some() {}
+        while steps
+            .local
+            .pop_front_if(|step| !step.input.is_open())
+            .is_some()
+        {}
         while let Some((number, _)) = steps.pending.pop_front_if(|(_, input)| !input.is_open()) {
             self.on_effects_safe(number, ctx);
         }
@@ -98,7 +117,9 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn check_open_steps_later(&mut self, ctx: &mut Context<Self>) {
-        let Some(steps) = &mut self.unreplicated.0 else { return };
+        let Some(steps) = &mut self.unreplicated.0 else {
+            return;
+        };
         if steps.pending.is_empty() || steps.has_timer {
             return;
         }

@@ -19,11 +19,17 @@ pub(super) struct NewMessage {
 
 impl<M: EntityKind> EntityActor<M> {
     /// Examines an input before its step. Receipts, chat states and the like are no messages here.
-    pub(super) fn new_message(&self, input: &Input, delivery: &DeliveryContext) -> Option<NewMessage> {
+    pub(super) fn new_message(
+        &self,
+        input: &Input,
+        delivery: &DeliveryContext,
+    ) -> Option<NewMessage> {
         if !M::IS_ACCOUNT || delivery.is_repeated {
             return None;
         }
-        let ClientInput::Event { sid, number, .. } = ClientInput::of(input) else { return None };
+        let ClientInput::Event { sid, number, .. } = ClientInput::of(input) else {
+            return None;
+        };
         let stanza = input::stanza(input)?;
 
         let is_counted = matches!(stanza.kind, Kind::Message(_)) && has_content(stanza);
@@ -33,7 +39,10 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Counts the message after its step, unless the machine has ignored it. The client then sends it again.
     pub(super) fn count_message(&self, message: NewMessage) {
-        if message.number.is_none_or(|number| self.has_accepted(message.sid, number)) {
+        if message
+            .number
+            .is_none_or(|number| self.has_accepted(message.sid, number))
+        {
             self.context.diagnostics.usage.count_message(&self.address);
         }
     }
@@ -55,8 +64,13 @@ fn has_content(message: &Stanza) -> bool {
 
 /// Some clients add an empty body or an encryption marker (XEP-0380) to these signals. With a text, a message has another class.
 fn is_only_signal(message: &Stanza) -> bool {
-    message.facts.intersects(Facts::CHAT_STATE | Facts::RECEIPT | Facts::MARKER | Facts::KEY_TRANSPORT)
-        && matches!(classify(message).content, Content::Typing | Content::Receipt | Content::KeyTransport)
+    message
+        .facts
+        .intersects(Facts::CHAT_STATE | Facts::RECEIPT | Facts::MARKER | Facts::KEY_TRANSPORT)
+        && matches!(
+            classify(message).content,
+            Content::Typing | Content::Receipt | Content::KeyTransport
+        )
 }
 
 /// Whether an OMEMO element without a payload accompanies the payload of XEP-0384, XEP-0373 or XEP-0027.

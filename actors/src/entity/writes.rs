@@ -84,8 +84,14 @@ impl<M: EntityKind> EntityActor<M> {
         next: AfterWrite<M>,
         ctx: &mut Context<Self>,
     ) {
-        self.context.sites.share_memberships(&self.address, &writes, &done.effect);
-        let epoch = if writes.is_empty() { Epoch::ZERO } else { self.write_epoch() };
+        self.context
+            .sites
+            .share_memberships(&self.address, &writes, &done.effect);
+        let epoch = if writes.is_empty() {
+            Epoch::ZERO
+        } else {
+            self.write_epoch()
+        };
         let answer = match writes.is_empty() {
             true => Pending::ready(Ok(())),
             false => self.write_in(epoch, writes.clone(), Retry::UntilWritten { held_bytes }),
@@ -105,7 +111,12 @@ impl<M: EntityKind> EntityActor<M> {
         });
         accepted.epoch = accepted.epoch.max(epoch);
         accepted.replayed += usize::from(matches!(next, AfterWrite::Takeover));
-        accepted.queue.push_back(AcceptedWrite { writes, answer, done, next });
+        accepted.queue.push_back(AcceptedWrite {
+            writes,
+            answer,
+            done,
+            next,
+        });
     }
 
     /// The number of unconfirmed writes that this entity repeats for a previous owner.
@@ -128,7 +139,10 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn write_in(&self, epoch: Epoch, writes: Vec<Write>, retry: Retry) -> Pending<()> {
-        let batch = Batch { retry, ..Batch::fenced(self.slot, epoch, writes) };
+        let batch = Batch {
+            retry,
+            ..Batch::fenced(self.slot, epoch, writes)
+        };
         match &self.memory {
             Some(share) => share.write(&*self.context.storage, batch),
             None => self.context.storage.write(batch),
@@ -137,7 +151,9 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Whether the handover to that node waits for writes. While the store fails, it waits only for those that no fence would stop.
     pub(super) fn awaits_writes(&self, to: Incarnation) -> bool {
-        let Some(writes) = self.writes.as_ref().filter(|writes| !writes.is_rejected) else { return false };
+        let Some(writes) = self.writes.as_ref().filter(|writes| !writes.is_rejected) else {
+            return false;
+        };
         // The owner after a stop needs a new view.
         let is_fenced = to == STORE || writes.epoch < self.context.membership.epoch();
         !is_fenced || self.context.storage.queue_state() == QueueState::Normal
@@ -148,23 +164,38 @@ impl<M: EntityKind> EntityActor<M> {
         let (state, cause) = match () {
             () if self.lacks_memory_for(input) => (QueueState::Overfull, RefusalCause::Memory),
             () if self.is_too_large_for(input) => (QueueState::Overfull, RefusalCause::Overload),
-            () => (self.write_queue_state(input, is_of_client), RefusalCause::Store),
+            () => (
+                self.write_queue_state(input, is_of_client),
+                RefusalCause::Store,
+            ),
         };
         if state >= QueueState::Full && input::stanza(input).is_some() {
-            cause.report(if cause == RefusalCause::Memory { self.address.domain().as_str() } else { "" });
+            cause.report(if cause == RefusalCause::Memory {
+                self.address.domain().as_str()
+            } else {
+                ""
+            });
         }
         state
     }
 
     fn write_queue_state(&self, input: &Input, is_of_client: bool) -> QueueState {
         let own = self.context.storage.queue_state();
-        let own = self.memory.as_ref().map_or(own, |share| own.max(share.queue_state()));
-        if self.writes.as_ref().is_some_and(|writes| writes.is_rejected)
+        let own = self
+            .memory
+            .as_ref()
+            .map_or(own, |share| own.max(share.queue_state()));
+        if self
+            .writes
+            .as_ref()
+            .is_some_and(|writes| writes.is_rejected)
             && (input::stanza(input).is_some() || matches!(input, Input::Outbox(_)))
         {
             return QueueState::Overfull;
         }
-        let Some(stanza) = input::stanza(input) else { return own };
+        let Some(stanza) = input::stanza(input) else {
+            return own;
+        };
         // These stanzas can cause orders, or change the members of a room.
         if self.context.sites.are_retries_full()
             && (stanza.kind == Kind::Iq(IqType::Set) || M::FANS_OUT && !input::is_groupchat(input))
@@ -175,9 +206,9 @@ impl<M: EntityKind> EntityActor<M> {
         match &stanza.to {
             _ if !is_of_client || !outage.is_ongoing() => own,
             _ if outage.is_share_spent(self.unacked.bytes()) => own.max(QueueState::Full),
-            receiver => {
-                receiver.as_ref().map_or(own, |receiver| own.max(self.context.queue_state_of(receiver)))
-            }
+            receiver => receiver.as_ref().map_or(own, |receiver| {
+                own.max(self.context.queue_state_of(receiver))
+            }),
         }
     }
 
@@ -186,7 +217,8 @@ impl<M: EntityKind> EntityActor<M> {
         let mut tracker = self.tracker.clone();
         if let Some(accepted) = &mut self.writes {
             reached!("entity-leaves-with-unconfirmed-writes");
-            let effect = |write: &AcceptedWrite<M>| Effect::<M>::Persist(write.writes.clone(), None);
+            let effect =
+                |write: &AcceptedWrite<M>| Effect::<M>::Persist(write.writes.clone(), None);
             tracker.add_pending(
                 &accepted.queue.iter().map(effect).collect::<Vec<_>>(),
                 None,
@@ -205,12 +237,17 @@ impl<M: EntityKind> EntityActor<M> {
     /// A refused attempt does not show that the next owner has repeated the write. So that owner gets an order with a key that
     /// it knows already. It confirms such a duplicate only after its writes.
     pub(super) fn detach_writes(&mut self) {
-        let Some(accepted) = self.writes.take() else { return };
+        let Some(accepted) = self.writes.take() else {
+            return;
+        };
         let context = self.context.clone();
         let address = self.address.clone();
 
         actix_rt::spawn(async move {
-            for AcceptedWrite { answer, done, next, .. } in accepted.queue {
+            for AcceptedWrite {
+                answer, done, next, ..
+            } in accepted.queue
+            {
                 let input = match next {
                     AfterWrite::Input(delivery, _) => delivery.completion,
                     AfterWrite::Takeover => Completion::default(),
@@ -240,7 +277,10 @@ impl<M: EntityKind> EntityActor<M> {
     /// The store has answered a write of this step. After the last one, removes them all from the replica, and returns `true`.
     /// Later effects wait for the commit of that removal.
     pub(super) fn finish_write(&mut self, step: Option<Rc<u32>>, ctx: &mut Context<Self>) -> bool {
-        let Some(number) = step.and_then(Rc::into_inner).filter(|it| self.tracker.has_writes(*it)) else {
+        let Some(number) = step
+            .and_then(Rc::into_inner)
+            .filter(|it| self.tracker.has_writes(*it))
+        else {
             return false;
         };
 
@@ -248,12 +288,20 @@ impl<M: EntityKind> EntityActor<M> {
         true
     }
 
-    fn written(&mut self, AcceptedWrite { done, next, .. }: AcceptedWrite<M>, ctx: &mut Context<Self>) {
+    fn written(
+        &mut self,
+        AcceptedWrite { done, next, .. }: AcceptedWrite<M>,
+        ctx: &mut Context<Self>,
+    ) {
         let (delivery, then): (_, OnReply<M>) = match next {
             AfterWrite::Input(delivery, None) => {
                 if self.finish_write(done.step, ctx) {
                     self.submit(
-                        UncommittedEffects::without_change(self.replica.appended(), vec![], delivery),
+                        UncommittedEffects::without_change(
+                            self.replica.appended(),
+                            vec![],
+                            delivery,
+                        ),
                         ctx,
                     );
                 } else {
@@ -261,26 +309,44 @@ impl<M: EntityKind> EntityActor<M> {
                 }
                 return done.effect.settle();
             }
-            AfterWrite::Input(delivery, Some(then)) => {
-                (delivery, Box::new(|machine, _, step| then(machine, (), step)))
-            }
+            AfterWrite::Input(delivery, Some(then)) => (
+                delivery,
+                Box::new(|machine, _, step| then(machine, (), step)),
+            ),
             AfterWrite::Takeover => {
                 let left = self.replayed_writes();
-                let Some(delivery) = self.takeover_delivery("takeover") else { return done.effect.settle() };
-                (delivery, Box::new(move |machine, _, step| machine.on_takeover(left, step)))
+                let Some(delivery) = self.takeover_delivery("takeover") else {
+                    return done.effect.settle();
+                };
+                (
+                    delivery,
+                    Box::new(move |machine, _, step| machine.on_takeover(left, step)),
+                )
             }
         };
         // The machine first gets the answers to its earlier queries, which did not see this write.
-        self.continue_in_order(std::future::ready(Ok(Reply::Done)), then, done, delivery, ctx);
+        self.continue_in_order(
+            std::future::ready(Ok(Reply::Done)),
+            then,
+            done,
+            delivery,
+            ctx,
+        );
     }
 
     /// Repeats the first write and all later ones, so that they take effect in their order.
     fn repeat_writes(&mut self) {
-        let Some(mut accepted) = self.writes.take() else { return };
+        let Some(mut accepted) = self.writes.take() else {
+            return;
+        };
         let epoch = self.write_epoch();
         accepted.epoch = accepted.epoch.max(epoch);
         for write in &mut accepted.queue {
-            write.answer = self.write_in(epoch, write.writes.clone(), Retry::UntilWritten { held_bytes: 0 });
+            write.answer = self.write_in(
+                epoch,
+                write.writes.clone(),
+                Retry::UntilWritten { held_bytes: 0 },
+            );
         }
         self.writes = Some(accepted);
     }
@@ -291,22 +357,31 @@ impl<M: EntityKind> EntityActor<M> {
             if let Some(pause) = &mut accepted.pause {
                 ready!(pause.as_mut().poll(task));
                 // A node without a lease may have lost the slot. Then its successor repeats the writes.
-                accepted.pause =
-                    self.context.is_fenced().then(|| Box::pin(sleep(RETRY.pause(0, simulation::random()))));
+                accepted.pause = self
+                    .context
+                    .is_fenced()
+                    .then(|| Box::pin(sleep(RETRY.pause(0, simulation::random()))));
                 if accepted.pause.is_none() {
                     self.repeat_writes();
                 }
                 continue;
             }
-            let Some(first) = accepted.queue.front_mut() else { break };
+            let Some(first) = accepted.queue.front_mut() else {
+                break;
+            };
             if let Err(error) = ready!(Pin::new(&mut first.answer).poll(task)) {
                 first.answer = Pending::ready(Err(error.clone()));
-                accepted.pause = Some(Box::pin(sleep(RETRY.pause(accepted.failures, simulation::random()))));
+                accepted.pause = Some(Box::pin(sleep(
+                    RETRY.pause(accepted.failures, simulation::random()),
+                )));
                 accepted.failures += 1;
                 accepted.is_rejected = error != StoreError::Stale;
                 // Work such as the trim of an archive has no sender who would get an error.
                 if accepted.is_rejected && accepted.failures >= FAILURES_FOR_REPORT {
-                    let table = first.writes.first().map_or("", |write| write.key().collection);
+                    let table = first
+                        .writes
+                        .first()
+                        .map_or("", |write| write.key().collection);
                     RefusalCause::RejectedWrite.report(table);
                 }
                 if accepted.failures == 1 && accepted.is_rejected && !crate::storage::has_outage() {

@@ -31,8 +31,14 @@ impl Pins {
     ///
     /// # Errors
     /// DNS does not answer. It is not safe to continue without the records, because an attacker may hide them.
-    pub(crate) async fn look_up(resolver: &Resolver, host: &str, port: u16) -> Result<Self, LookupFailed> {
-        let answer = resolver.lookup(&format!("_{port}._tcp.{host}"), RecordType::TLSA).await?;
+    pub(crate) async fn look_up(
+        resolver: &Resolver,
+        host: &str,
+        port: u16,
+    ) -> Result<Self, LookupFailed> {
+        let answer = resolver
+            .lookup(&format!("_{port}._tcp.{host}"), RecordType::TLSA)
+            .await?;
         Ok(match answer.is_validated {
             true => Self::new(answer.records),
             false => Self::default(),
@@ -52,8 +58,15 @@ impl Pins {
         let validated = targets.iter().filter(|target| target.is_validated);
         let pins = validated.map(|target| Self::look_up(resolver, &target.host, target.port));
         let pins = futures_util::future::join_all(pins).await;
-        let is_covered = pins.iter().flatten().any(|pins| pins.matches(certificates, domain));
-        if is_covered || pins.iter().all(Result::is_ok) { Ok(is_covered) } else { Err(LookupFailed) }
+        let is_covered = pins
+            .iter()
+            .flatten()
+            .any(|pins| pins.matches(certificates, domain));
+        if is_covered || pins.iter().all(Result::is_ok) {
+            Ok(is_covered)
+        } else {
+            Err(LookupFailed)
+        }
     }
 
     /// Ignores the certificate usages 0 and 1. They require a certificate that is valid without DANE, so they add nothing.
@@ -62,7 +75,11 @@ impl Pins {
             RData::TLSA(pin) => Some(pin),
             _ => None,
         });
-        Self(usable.filter(|pin| matches!(pin.cert_usage, CertUsage::DaneEe | CertUsage::DaneTa)).collect())
+        Self(
+            usable
+                .filter(|pin| matches!(pin.cert_usage, CertUsage::DaneEe | CertUsage::DaneTa))
+                .collect(),
+        )
     }
 
     /// Whether DNS names any certificate.
@@ -75,7 +92,10 @@ impl Pins {
         let covers = |pin: &TLSA| match pin.cert_usage {
             CertUsage::DaneEe => is_pinned(pin, &certificates.leaf),
             CertUsage::DaneTa => {
-                let mut issuers = certificates.chain.iter().filter(|issuer| is_pinned(pin, issuer));
+                let mut issuers = certificates
+                    .chain
+                    .iter()
+                    .filter(|issuer| is_pinned(pin, issuer));
                 issuers.any(|issuer| certificates.is_issued_by(issuer, domain).unwrap_or(false))
             }
             _ => false,
@@ -94,7 +114,10 @@ impl PeerCertificates {
         for certificate in ssl.peer_cert_chain().into_iter().flatten() {
             chain.push(certificate.to_owned()).ok()?;
         }
-        Some(Self { leaf: ssl.peer_certificate()?, chain })
+        Some(Self {
+            leaf: ssl.peer_certificate()?,
+            chain,
+        })
     }
 
     fn is_issued_by(&self, issuer: &X509Ref, domain: &str) -> Result<bool, ErrorStack> {
@@ -104,8 +127,9 @@ impl PeerCertificates {
         let mut store = X509StoreBuilder::new()?;
         store.add_cert(issuer.to_owned())?;
         store.set_param(&parameters)?;
-        X509StoreContext::new()?
-            .init(&store.build(), &self.leaf, &self.chain, |context| context.verify_cert())
+        X509StoreContext::new()?.init(&store.build(), &self.leaf, &self.chain, |context| {
+            context.verify_cert()
+        })
     }
 }
 
@@ -113,7 +137,9 @@ impl PeerCertificates {
 fn is_pinned(pin: &TLSA, certificate: &X509Ref) -> bool {
     let data = match pin.selector {
         Selector::Full => certificate.to_der(),
-        Selector::Spki => certificate.public_key().and_then(|key| key.public_key_to_der()),
+        Selector::Spki => certificate
+            .public_key()
+            .and_then(|key| key.public_key_to_der()),
         _ => return false,
     };
     let Ok(data) = data else { return false };
@@ -137,13 +163,23 @@ mod tests {
     fn shown() -> PeerCertificates {
         let mut authority = CertificateParams::new(vec![]).unwrap();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        authority.distinguished_name.push(DnType::CommonName, "authority");
-        let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().unwrap()).unwrap();
+        authority
+            .distinguished_name
+            .push(DnType::CommonName, "authority");
+        let authority =
+            CertifiedIssuer::self_signed(authority, KeyPair::generate().unwrap()).unwrap();
         let own = CertificateParams::new(vec!["b.example".into()]).unwrap();
-        let own = own.signed_by(&KeyPair::generate().unwrap(), &authority).unwrap();
+        let own = own
+            .signed_by(&KeyPair::generate().unwrap(), &authority)
+            .unwrap();
         let mut chain = Stack::new().unwrap();
-        chain.push(X509::from_der(authority.der()).unwrap()).unwrap();
-        PeerCertificates { leaf: X509::from_der(own.der()).unwrap(), chain }
+        chain
+            .push(X509::from_der(authority.der()).unwrap())
+            .unwrap();
+        PeerCertificates {
+            leaf: X509::from_der(own.der()).unwrap(),
+            chain,
+        }
     }
 
     fn pins(usage: CertUsage, certificate: &X509Ref) -> Pins {
@@ -159,8 +195,17 @@ mod tests {
         let own = pins(CertUsage::DaneEe, &certificates.leaf);
         assert!(own.matches(&certificates, "b.example") && !own.matches(&other, "b.example"));
         let authority = pins(CertUsage::DaneTa, &certificates.chain[0]);
-        assert!(authority.matches(&certificates, "b.example") && !authority.matches(&other, "b.example"));
-        assert!(!authority.matches(&certificates, "c.example"), "it was issued for another domain");
-        assert!(pins(CertUsage::PkixEe, &certificates.leaf).is_empty(), "it must be valid in any case");
+        assert!(
+            authority.matches(&certificates, "b.example")
+                && !authority.matches(&other, "b.example")
+        );
+        assert!(
+            !authority.matches(&certificates, "c.example"),
+            "it was issued for another domain"
+        );
+        assert!(
+            pins(CertUsage::PkixEe, &certificates.leaf).is_empty(),
+            "it must be valid in any case"
+        );
     }
 }

@@ -66,7 +66,11 @@ pub(crate) struct Targets {
 
 impl Targets {
     /// The configured address of a domain, or the targets that DNS names.
-    pub(crate) async fn find(resolver: &Resolver, rules: &Rules, domain: &str) -> Result<Self, Failure> {
+    pub(crate) async fn find(
+        resolver: &Resolver,
+        rules: &Rules,
+        domain: &str,
+    ) -> Result<Self, Failure> {
         let deadline = Instant::now() + TIME_MAX;
         let route = rules.peer(domain).and_then(|peer| peer.route.as_ref());
         let targets = match route {
@@ -76,7 +80,12 @@ impl Targets {
                 found.unwrap_or(Err(LookupFailed))?
             }
         };
-        Ok(Self { remaining: targets.into(), is_configured: route.is_some(), temporary: None, deadline })
+        Ok(Self {
+            remaining: targets.into(),
+            is_configured: route.is_some(),
+            temporary: None,
+            deadline,
+        })
     }
 
     /// Whether another target can be tried.
@@ -104,7 +113,10 @@ impl Targets {
                 Err(_) => return Err(Failure::Temporary("no server answers in time".into())),
             }
         }
-        Err(self.temporary.take().map_or(Failure::NotFound(not_found), Failure::Temporary))
+        Err(self
+            .temporary
+            .take()
+            .map_or(Failure::NotFound(not_found), Failure::Temporary))
     }
 
     async fn connect_to(
@@ -116,12 +128,19 @@ impl Targets {
         let temporary = |error: std::io::Error| Failure::Temporary(error.to_string());
         let (addresses, pins) = match self.is_configured {
             true => (
-                lookup_host((&*target.host, target.port)).await.map_err(temporary)?.collect(),
+                lookup_host((&*target.host, target.port))
+                    .await
+                    .map_err(temporary)?
+                    .collect(),
                 Pins::default(),
             ),
             false => resolve(target, resolver, rules).await?,
         };
-        let time_max = if self.remaining.is_empty() { LAST_TARGET_TIME_MAX } else { TARGET_TIME_MAX };
+        let time_max = if self.remaining.is_empty() {
+            LAST_TARGET_TIME_MAX
+        } else {
+            TARGET_TIME_MAX
+        };
         let (tcp, peer) = match timeout(time_max, race(alternate(addresses))).await {
             Ok(Ok(connected)) => connected,
             Ok(Err(None)) => return Err(Failure::NotFound("the host has no address".into())),
@@ -129,7 +148,12 @@ impl Targets {
             Err(late) => return Err(temporary(late.into())),
         };
         set_keepalive(&tcp);
-        Ok(DialedConnection { tcp: tcp.into_std().map_err(temporary)?, peer, direct: target.direct, pins })
+        Ok(DialedConnection {
+            tcp: tcp.into_std().map_err(temporary)?,
+            peer,
+            direct: target.direct,
+            pins,
+        })
     }
 }
 
@@ -146,25 +170,46 @@ async fn resolve(
         }
     };
     let (addresses, pins) = try_join(resolver.addresses(&target.host), pins).await?;
-    let (allowed, refused): (Vec<_>, Vec<_>) =
-        addresses.into_iter().partition(|ip| rules.allows_address(*ip));
+    let (allowed, refused): (Vec<_>, Vec<_>) = addresses
+        .into_iter()
+        .partition(|ip| rules.allows_address(*ip));
     if let (None, Some(ip)) = (allowed.first(), refused.first()) {
-        return Err(Failure::NotFound(format!("{ip} is not public, and not in federation.private_networks")));
+        return Err(Failure::NotFound(format!(
+            "{ip} is not public, and not in federation.private_networks"
+        )));
     }
-    Ok((allowed.into_iter().map(|ip| SocketAddr::new(ip, target.port)).collect(), pins))
+    Ok((
+        allowed
+            .into_iter()
+            .map(|ip| SocketAddr::new(ip, target.port))
+            .collect(),
+        pins,
+    ))
 }
 
 fn configured(route: &Route) -> Target {
-    let (host, port) = route.address.rsplit_once(':').unwrap_or((&route.address, "5269"));
-    let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or(PORT));
-    Target { host, port, direct: route.direct_tls, is_validated: false }
+    let (host, port) = route
+        .address
+        .rsplit_once(':')
+        .unwrap_or((&route.address, "5269"));
+    let (host, port) = (
+        host.trim_matches(['[', ']']).to_owned(),
+        port.parse().unwrap_or(PORT),
+    );
+    Target {
+        host,
+        port,
+        direct: route.direct_tls,
+        is_validated: false,
+    }
 }
 
 /// IPv6 and IPv4 in turn, in the order of the resolver (RFC 8305 §4).
 fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let first = addresses.first().is_some_and(SocketAddr::is_ipv6);
-    let (one, other): (Vec<_>, Vec<_>) =
-        addresses.into_iter().partition(|address| address.is_ipv6() == first);
+    let (one, other): (Vec<_>, Vec<_>) = addresses
+        .into_iter()
+        .partition(|address| address.is_ipv6() == first);
     let (mut one, mut other) = (one.into_iter(), other.into_iter());
     let mut mixed = Vec::new();
     loop {
@@ -177,11 +222,18 @@ fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
 }
 
 /// Connects to the address that answers first. `None` if there is no address.
-async fn race(addresses: Vec<SocketAddr>) -> Result<(TcpStream, SocketAddr), Option<std::io::Error>> {
-    let attempts = addresses.into_iter().take(ADDRESSES_MAX).zip(0..).map(|(address, number)| async move {
-        sleep(NEXT_ADDRESS_DELAY * number).await;
-        TcpStream::connect(address).await.map(|tcp| (tcp, address))
-    });
+async fn race(
+    addresses: Vec<SocketAddr>,
+) -> Result<(TcpStream, SocketAddr), Option<std::io::Error>> {
+    let attempts =
+        addresses
+            .into_iter()
+            .take(ADDRESSES_MAX)
+            .zip(0..)
+            .map(|(address, number)| async move {
+                sleep(NEXT_ADDRESS_DELAY * number).await;
+                TcpStream::connect(address).await.map(|tcp| (tcp, address))
+            });
     let mut attempts: FuturesUnordered<_> = attempts.collect();
     let mut last = None;
     while let Some(result) = attempts.next().await {
@@ -211,7 +263,8 @@ mod tests {
 
     #[test]
     fn addresses_of_both_families_take_turns() {
-        let all = ["[2001:db8::1]:1", "[2001:db8::2]:1", "192.0.2.1:1"].map(|text| text.parse().unwrap());
+        let all =
+            ["[2001:db8::1]:1", "[2001:db8::2]:1", "192.0.2.1:1"].map(|text| text.parse().unwrap());
         assert_eq!(alternate(all.to_vec()), [all[0], all[2], all[1]]);
         assert!(alternate(vec![]).is_empty());
     }
@@ -219,8 +272,16 @@ mod tests {
     #[test]
     fn a_route_needs_no_dns() {
         for (address, host, port) in [("127.0.0.1:1", "127.0.0.1", 1), ("[::1]:2", "::1", 2)] {
-            let route = Route { address: address.into(), direct_tls: true };
-            let expected = Target { host: host.into(), port, direct: true, is_validated: false };
+            let route = Route {
+                address: address.into(),
+                direct_tls: true,
+            };
+            let expected = Target {
+                host: host.into(),
+                port,
+                direct: true,
+                is_validated: false,
+            };
             assert_eq!(configured(&route), expected);
         }
     }

@@ -41,7 +41,11 @@ impl ConnectionMetrics {
         let stanzas = |direction| muster_federation_stanzas_total(domain.clone(), direction);
         let connections = muster_federation_connections(domain.clone());
         connections.increment(1.0);
-        Self { received: stanzas("in"), sent: stanzas("out"), connections }
+        Self {
+            received: stanzas("in"),
+            sent: stanzas("out"),
+            connections,
+        }
     }
 
     /// The other server sent a stanza.
@@ -69,10 +73,18 @@ pub(crate) fn failed(domain: &str) {
 /// A domain is over one of its limits.
 pub(crate) fn limited(excess: &BudgetExcess) {
     let (domain, limit) = (excess.account.as_str(), excess.limit);
-    let action = if excess.is_refused { "refused" } else { "delayed" };
+    let action = if excess.is_refused {
+        "refused"
+    } else {
+        "delayed"
+    };
     muster_federation_limited_total(label(domain), limit, action).increment(1);
     if excess.is_logged {
-        tracing::info!(domain, limit, "a domain exceeds a rate limit; its stanzas are refused for a while");
+        tracing::info!(
+            domain,
+            limit,
+            "a domain exceeds a rate limit; its stanzas are refused for a while"
+        );
     }
 }
 
@@ -95,7 +107,9 @@ mod tests {
 
     #[test]
     fn the_number_of_labels_is_limited() {
-        let labels: HashSet<_> = (0..10_000).map(|number| label(&format!("x{number}.example"))).collect();
+        let labels: HashSet<_> = (0..10_000)
+            .map(|number| label(&format!("x{number}.example")))
+            .collect();
         assert!(labels.len() <= NAMES_MAX + 1 && labels.contains("other"));
         assert_eq!(label("x0.example"), "x0.example");
     }

@@ -14,7 +14,9 @@ use hickory_resolver::net::xfer::{DnsHandle, FirstAnswer};
 use hickory_resolver::proto::op::{DnsRequest, DnsRequestOptions, Message, Query, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use hickory_resolver::system_conf::parse_resolv_conf;
-use hickory_resolver::{ConnectionProvider, Hosts, PoolContext, ResponseCache, TlsConfig, TtlConfig};
+use hickory_resolver::{
+    ConnectionProvider, Hosts, PoolContext, ResponseCache, TlsConfig, TtlConfig,
+};
 use muster_proto::federation::Rules;
 
 /// The timeout of one name server. The library sends a datagram three times within it.
@@ -68,32 +70,65 @@ impl Resolver {
     /// Uses the configured name server, or those of this machine.
     pub(crate) fn new(rules: &Rules, cache: ResponseCache) -> Self {
         match rules.name_server {
-            Some(server) => Self { servers: vec![server], are_trusted: true, cache },
-            None => Self::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default(), cache),
+            Some(server) => Self {
+                servers: vec![server],
+                are_trusted: true,
+                cache,
+            },
+            None => Self::parse(
+                &std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default(),
+                cache,
+            ),
         }
     }
 
     /// Reads resolv.conf(5).
     fn parse(text: &str, cache: ResponseCache) -> Self {
         let addresses = match parse_resolv_conf(text) {
-            Ok((config, _)) => config.name_servers().iter().map(|server| server.ip).collect(),
+            Ok((config, _)) => config
+                .name_servers()
+                .iter()
+                .map(|server| server.ip)
+                .collect(),
             Err(_) => vec![Ipv4Addr::LOCALHOST.into()],
         };
-        let servers = addresses.into_iter().take(SERVERS_MAX).map(|ip| SocketAddr::new(ip, PORT)).collect();
+        let servers = addresses
+            .into_iter()
+            .take(SERVERS_MAX)
+            .map(|ip| SocketAddr::new(ip, PORT))
+            .collect();
         let mut options = text.lines().filter_map(|line| line.strip_prefix("options"));
-        let are_trusted = options.any(|line| line.split_whitespace().any(|option| option == "trust-ad"));
-        Self { servers, are_trusted, cache }
+        let are_trusted =
+            options.any(|line| line.split_whitespace().any(|option| option == "trust-ad"));
+        Self {
+            servers,
+            are_trusted,
+            cache,
+        }
     }
 
     /// The records of a name. A text that is no valid name has none.
-    pub(crate) async fn lookup(&self, name: &str, kind: RecordType) -> Result<Answer, LookupFailed> {
-        let Some(query) = query(name, kind) else { return Ok(Answer::default()) };
+    pub(crate) async fn lookup(
+        &self,
+        name: &str,
+        kind: RecordType,
+    ) -> Result<Answer, LookupFailed> {
+        let Some(query) = query(name, kind) else {
+            return Ok(Answer::default());
+        };
         let message = match self.cache.get(&query, Instant::now()) {
             Some(Ok(message)) => message,
             _ => self.fetch(query).await?,
         };
-        let records = message.answers.into_iter().map(|record| record.data).collect();
-        Ok(Answer { records, is_validated: message.metadata.authentic_data })
+        let records = message
+            .answers
+            .into_iter()
+            .map(|record| record.data)
+            .collect();
+        Ok(Answer {
+            records,
+            is_validated: message.metadata.authentic_data,
+        })
     }
 
     /// The addresses of a host, from /etc/hosts or from DNS.
@@ -102,11 +137,22 @@ impl Resolver {
         if !known.is_empty() {
             return Ok(known);
         }
-        let (six, four) = join(self.lookup(host, RecordType::AAAA), self.lookup(host, RecordType::A)).await;
+        let (six, four) = join(
+            self.lookup(host, RecordType::AAAA),
+            self.lookup(host, RecordType::A),
+        )
+        .await;
         let has_failed = six.is_err() || four.is_err();
-        let records = six.into_iter().chain(four).flat_map(|answer| answer.records);
+        let records = six
+            .into_iter()
+            .chain(four)
+            .flat_map(|answer| answer.records);
         let found: Vec<_> = records.filter_map(|data| data.ip_addr()).collect();
-        if found.is_empty() && has_failed { Err(LookupFailed) } else { Ok(found) }
+        if found.is_empty() && has_failed {
+            Err(LookupFailed)
+        } else {
+            Ok(found)
+        }
     }
 
     /// Whether the DNSSEC validation of this server counts.
@@ -116,10 +162,17 @@ impl Resolver {
 
     /// The name servers for a type of record. A fallback from a trusted server to an untrusted one would switch DANE off.
     fn servers_for(&self, kind: RecordType) -> Vec<SocketAddr> {
-        let is_first_trusted = self.servers.first().is_some_and(|server| self.trusts(server));
+        let is_first_trusted = self
+            .servers
+            .first()
+            .is_some_and(|server| self.trusts(server));
         // TLSA records are only requested after a validated answer, so a trusted server exists.
         let needs_trust = kind == RecordType::TLSA || (kind == RecordType::SRV && is_first_trusted);
-        self.servers.iter().copied().filter(|server| !needs_trust || self.trusts(server)).collect()
+        self.servers
+            .iter()
+            .copied()
+            .filter(|server| !needs_trust || self.trusts(server))
+            .collect()
     }
 
     /// Queries the name servers in turn, and caches the first answer.
@@ -127,16 +180,25 @@ impl Resolver {
         let kind = query.query_type();
         for server in self.servers_for(kind).repeat(ROUNDS) {
             let mut result = send(server, ConnectionConfig::udp(), &query).await;
-            if result.as_ref().is_ok_and(|message| message.metadata.truncation) {
+            if result
+                .as_ref()
+                .is_ok_and(|message| message.metadata.truncation)
+            {
                 result = send(server, ConnectionConfig::tcp(), &query).await;
             }
-            let Some(mut message) = result.ok().filter(is_complete) else { continue };
+            let Some(mut message) = result.ok().filter(is_complete) else {
+                continue;
+            };
             message.metadata.authentic_data &= self.trusts(&server);
-            message.answers.retain(|record| record.record_type() == kind);
+            message
+                .answers
+                .retain(|record| record.record_type() == kind);
             (message.authorities, message.additionals) = (vec![], vec![]);
             // TLSA records are not cached, so that a replaced certificate counts at once.
-            if kind != RecordType::TLSA && (1..=CACHED_RECORDS_MAX).contains(&message.answers.len()) {
-                self.cache.insert(query, Ok(message.clone()), Instant::now());
+            if kind != RecordType::TLSA && (1..=CACHED_RECORDS_MAX).contains(&message.answers.len())
+            {
+                self.cache
+                    .insert(query, Ok(message.clone()), Instant::now());
             }
             return Ok(message);
         }
@@ -158,7 +220,8 @@ pub(crate) fn static_addresses(host: &str) -> Vec<IpAddr> {
         return vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
     }
     let hosts = Hosts::from_system().unwrap_or_default();
-    let found = [RecordType::AAAA, RecordType::A].map(|kind| hosts.lookup_static_host(&query(host, kind)?));
+    let found =
+        [RecordType::AAAA, RecordType::A].map(|kind| hosts.lookup_static_host(&query(host, kind)?));
     let records = found.iter().flatten().flat_map(|lookup| lookup.answers());
     records.filter_map(|record| record.data.ip_addr()).collect()
 }
@@ -172,7 +235,10 @@ fn query(name: &str, kind: RecordType) -> Option<Query> {
 /// Whether an answer has all records that exist.
 fn is_complete(message: &Message) -> bool {
     !message.metadata.truncation
-        && matches!(message.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
+        && matches!(
+            message.metadata.response_code,
+            ResponseCode::NoError | ResponseCode::NXDomain
+        )
 }
 
 async fn send(
@@ -186,8 +252,14 @@ async fn send(
     // The provider owns the task of the connection, so it must outlive the answer.
     let provider = TokioRuntimeProvider::default();
     let context = PoolContext::new(options(), TlsConfig::new()?);
-    let connection = provider.new_connection(server.ip(), &transport, &context)?.await?;
-    Ok(connection.send(request).first_answer().await?.into_message())
+    let connection = provider
+        .new_connection(server.ip(), &transport, &context)?
+        .await?;
+    Ok(connection
+        .send(request)
+        .first_answer()
+        .await?
+        .into_message())
 }
 
 #[cfg(test)]
@@ -196,23 +268,40 @@ mod tests {
 
     #[test]
     fn name_servers_are_trusted_if_resolv_conf_says_so() {
-        let text = "search b.example\nnameserver 192.0.2.1\nnameserver 2001:db8::1 # other\noptions edns0";
-        let servers = vec!["192.0.2.1:53".parse().unwrap(), "[2001:db8::1]:53".parse().unwrap()];
+        let text =
+            "search b.example\nnameserver 192.0.2.1\nnameserver 2001:db8::1 # other\noptions edns0";
+        let servers = vec![
+            "192.0.2.1:53".parse().unwrap(),
+            "[2001:db8::1]:53".parse().unwrap(),
+        ];
         let read = Resolver::parse(text, cache());
         assert_eq!((read.servers, read.are_trusted), (servers, false));
         assert!(Resolver::parse(&format!("{text} trust-ad"), cache()).are_trusted);
-        assert_eq!(Resolver::parse("", cache()).servers, [(Ipv4Addr::LOCALHOST, PORT).into()]);
+        assert_eq!(
+            Resolver::parse("", cache()).servers,
+            [(Ipv4Addr::LOCALHOST, PORT).into()]
+        );
     }
 
     #[test]
     fn lookups_for_dane_do_not_fall_back_to_an_untrusted_server() {
         let counts = |text: &str| {
             let resolver = Resolver::parse(text, cache());
-            [RecordType::SRV, RecordType::TLSA, RecordType::A].map(|kind| resolver.servers_for(kind).len())
+            [RecordType::SRV, RecordType::TLSA, RecordType::A]
+                .map(|kind| resolver.servers_for(kind).len())
         };
-        assert_eq!(counts("nameserver 127.0.0.1\nnameserver 192.0.2.1"), [1, 1, 2]);
-        assert_eq!(counts("nameserver 192.0.2.1\nnameserver 127.0.0.1"), [2, 1, 2]);
-        assert_eq!(counts("nameserver 127.0.0.1\nnameserver 192.0.2.1\noptions trust-ad"), [2, 2, 2]);
+        assert_eq!(
+            counts("nameserver 127.0.0.1\nnameserver 192.0.2.1"),
+            [1, 1, 2]
+        );
+        assert_eq!(
+            counts("nameserver 192.0.2.1\nnameserver 127.0.0.1"),
+            [2, 1, 2]
+        );
+        assert_eq!(
+            counts("nameserver 127.0.0.1\nnameserver 192.0.2.1\noptions trust-ad"),
+            [2, 2, 2]
+        );
     }
 
     #[test]

@@ -29,25 +29,40 @@ pub(crate) async fn find(resolver: &Resolver, domain: &str) -> Result<Vec<Target
     if ip_literal(domain).is_some() {
         return Ok(order(domain, Answer::default(), Answer::default()));
     }
-    let (direct, starttls) = (format!("_xmpps-server._tcp.{domain}"), format!("_xmpp-server._tcp.{domain}"));
+    let (direct, starttls) = (
+        format!("_xmpps-server._tcp.{domain}"),
+        format!("_xmpp-server._tcp.{domain}"),
+    );
     let lookup = |name| resolver.lookup(name, RecordType::SRV);
-    let (direct, starttls) = futures_util::future::try_join(lookup(&direct), lookup(&starttls)).await?;
+    let (direct, starttls) =
+        futures_util::future::try_join(lookup(&direct), lookup(&starttls)).await?;
     Ok(order(domain, direct, starttls))
 }
 
 fn order(domain: &str, direct: Answer, starttls: Answer) -> Vec<Target> {
     let is_validated = starttls.is_validated;
     let of = |answer: Answer, direct: bool| {
-        let Answer { records, is_validated } = answer;
+        let Answer {
+            records,
+            is_validated,
+        } = answer;
         records.into_iter().filter_map(move |data| match data {
             RData::SRV(record) => Some((record, direct, is_validated)),
             _ => None,
         })
     };
-    let mut all: Vec<_> = of(direct, true).chain(of(starttls, false)).take(RECORDS_MAX).collect();
+    let mut all: Vec<_> = of(direct, true)
+        .chain(of(starttls, false))
+        .take(RECORDS_MAX)
+        .collect();
     if all.is_empty() {
         // RFC 6120 §3.2.2.
-        return vec![Target { host: domain.to_owned(), port: PORT, direct: false, is_validated }];
+        return vec![Target {
+            host: domain.to_owned(),
+            port: PORT,
+            direct: false,
+            is_validated,
+        }];
     }
     // Within a priority, the probability that a record comes first is proportional to its weight.
     all.sort_by_cached_key(|(record, ..)| {
@@ -56,10 +71,17 @@ fn order(domain: &str, direct: Answer, starttls: Answer) -> Vec<Target> {
         (record.priority, (place * 1e9) as u64)
     });
     // "." says that there is no such service.
-    let there = all.into_iter().filter(|(record, ..)| !record.target.is_root());
+    let there = all
+        .into_iter()
+        .filter(|(record, ..)| !record.target.is_root());
     let target = |(SRV { target, port, .. }, direct, is_validated)| {
         let host = target.to_ascii().trim_end_matches('.').to_owned();
-        Target { host, port, direct, is_validated }
+        Target {
+            host,
+            port,
+            direct,
+            is_validated,
+        }
     };
     there.map(target).collect()
 }
@@ -72,22 +94,42 @@ mod tests {
         let record = |(priority, port, host): &(u16, u16, &str)| {
             RData::SRV(SRV::new(*priority, 0, *port, host.parse().unwrap()))
         };
-        Answer { records: records.iter().map(record).collect(), is_validated: true }
+        Answer {
+            records: records.iter().map(record).collect(),
+            is_validated: true,
+        }
     }
 
     #[test]
     fn servers_are_tried_by_priority() {
         let starttls = answer(&[(9, 5269, "one.b.example."), (5, 5269, "two.b.example.")]);
         let targets = order("b.example", answer(&[(7, 443, "tls.b.example.")]), starttls);
-        let hosts: Vec<_> =
-            targets.iter().map(|target| (&*target.host, target.port, target.direct)).collect();
+        let hosts: Vec<_> = targets
+            .iter()
+            .map(|target| (&*target.host, target.port, target.direct))
+            .collect();
         assert_eq!(
             hosts,
-            [("two.b.example", 5269, false), ("tls.b.example", 443, true), ("one.b.example", 5269, false)]
+            [
+                ("two.b.example", 5269, false),
+                ("tls.b.example", 443, true),
+                ("one.b.example", 5269, false)
+            ]
         );
-        assert!(order("b.example", Answer::default(), answer(&[(0, 0, ".")])).is_empty(), "there is none");
+        assert!(
+            order("b.example", Answer::default(), answer(&[(0, 0, ".")])).is_empty(),
+            "there is none"
+        );
         let host = "b.example".to_owned();
-        let itself = Target { host, port: PORT, direct: false, is_validated: false };
-        assert_eq!(order("b.example", Answer::default(), Answer::default()), [itself]);
+        let itself = Target {
+            host,
+            port: PORT,
+            direct: false,
+            is_validated: false,
+        };
+        assert_eq!(
+            order("b.example", Answer::default(), Answer::default()),
+            [itself]
+        );
     }
 }

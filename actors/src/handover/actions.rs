@@ -16,7 +16,10 @@ type Actions = BTreeMap<Action, Vec<SlotKey>>;
 impl HandoverDriver<'_> {
     /// As [`Self::advance_slots`], after an event that can concern any slot.
     pub(super) fn advance_all_slots(&self) {
-        self.advance_slots(self.handovers.select(|handover| handover.running().is_none()));
+        self.advance_slots(
+            self.handovers
+                .select(|handover| handover.running().is_none()),
+        );
     }
 
     /// Performs the actions of these slots until each slot waits or has finished. Any thread may call this at any time.
@@ -27,7 +30,9 @@ impl HandoverDriver<'_> {
                 return;
             }
 
-            let actions = self.handovers.with(|moves| self.begin_actions(moves, std::mem::take(&mut slots)));
+            let actions = self
+                .handovers
+                .with(|moves| self.begin_actions(moves, std::mem::take(&mut slots)));
             for (action, acting) in actions {
                 if self.perform_action(action, &acting) {
                     self.handovers.with(|moves| moves.finish(action, &acting));
@@ -39,7 +44,8 @@ impl HandoverDriver<'_> {
 
     /// The store has no further snapshots for these slots.
     pub(crate) fn snapshots_restored(&self, slots: Vec<SlotKey>) {
-        self.handovers.with(|moves| moves.finish(Action::RestoreSnapshots, &slots));
+        self.handovers
+            .with(|moves| moves.finish(Action::RestoreSnapshots, &slots));
         self.advance_slots(slots);
     }
 
@@ -50,7 +56,9 @@ impl HandoverDriver<'_> {
         let mut actions = Actions::default();
 
         for slot_key in slots {
-            let Some(moving) = moves.slots.get_mut(slot_key) else { continue };
+            let Some(moving) = moves.slots.get_mut(slot_key) else {
+                continue;
+            };
             if let Some(action) = moving.next(applied_epoch, acknowledged_epoch) {
                 actions.entry(action).or_default().push(slot_key);
             } else if moving.handover.is_finished() {
@@ -65,7 +73,8 @@ impl HandoverDriver<'_> {
     fn perform_action(&self, action: Action, slots: &[SlotKey]) -> bool {
         match action {
             Action::Promote(owner) => {
-                let promoted = self.promote(&slots.iter().map(|slot_key| (*slot_key, owner)).collect());
+                let promoted =
+                    self.promote(&slots.iter().map(|slot_key| (*slot_key, owner)).collect());
                 self.resume_promoted(&promoted);
             }
             Action::RestoreSnapshots => {
@@ -74,22 +83,35 @@ impl HandoverDriver<'_> {
             }
             Action::ReportLoss => {
                 self.report_lost_state(slots);
-                self.handovers.with(|moves| moves.barriers.queue_flush(slots));
+                self.handovers
+                    .with(|moves| moves.barriers.queue_flush(slots));
                 return false;
             }
             Action::Release { before, to } => self.release_parked(slots, before, to),
             Action::Flush => {
-                self.handovers.with(|moves| moves.barriers.queue_flush(slots));
+                self.handovers
+                    .with(|moves| moves.barriers.queue_flush(slots));
                 return false;
             }
-            Action::Report { to, epoch, may_lack_state } => {
+            Action::Report {
+                to,
+                epoch,
+                may_lack_state,
+            } => {
                 for role in Role::ALL {
-                    let slots = slots.iter().filter(|it| it.0 == role).map(|it| it.1).collect();
+                    let slots = slots
+                        .iter()
+                        .filter(|it| it.0 == role)
+                        .map(|it| it.1)
+                        .collect();
                     self.send_slots_moved(
                         to,
                         role,
                         slots,
-                        Transfer { epoch, replicas_of: None },
+                        Transfer {
+                            epoch,
+                            replicas_of: None,
+                        },
                         may_lack_state,
                     );
                 }
@@ -100,8 +122,15 @@ impl HandoverDriver<'_> {
 
     fn release_parked(&self, slots: &[SlotKey], before: Epoch, to: Option<Incarnation>) {
         for slot_key in slots {
-            let calls = self.handovers.with_slot(*slot_key, |moving| moving.parked.take_before(before));
-            for ParkedCall { kind, address, call } in calls.unwrap_or_default() {
+            let calls = self
+                .handovers
+                .with_slot(*slot_key, |moving| moving.parked.take_before(before));
+            for ParkedCall {
+                kind,
+                address,
+                call,
+            } in calls.unwrap_or_default()
+            {
                 self.context.call_after_waiting(kind, &address, call, to);
             }
         }
@@ -120,7 +149,13 @@ impl HandoverDriver<'_> {
             let epoch = self.membership.epoch();
             self.context.send_after_deliveries(
                 to,
-                NodeMessage::SlotsMoved { epoch, role, slots, transfer, may_lack_state },
+                NodeMessage::SlotsMoved {
+                    epoch,
+                    role,
+                    slots,
+                    transfer,
+                    may_lack_state,
+                },
             );
         }
     }
@@ -137,7 +172,9 @@ impl HandoverDriver<'_> {
         let slots = Vec::from_iter(slots.iter().map(|slot| (role, *slot)));
         self.handovers.with(|moves| {
             for slot_key in &slots {
-                let Some(moving) = moves.slots.get_mut(*slot_key) else { continue };
+                let Some(moving) = moves.slots.get_mut(*slot_key) else {
+                    continue;
+                };
                 moving.handover.receive(from, transfer);
                 if may_lack_state {
                     moving.handover.suspect_loss();

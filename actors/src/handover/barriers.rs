@@ -26,7 +26,9 @@ impl HandoverDriver<'_> {
                 drop(context.send(node, NodeMessage::Steps(epoch)));
                 context.send_after_deliveries(node, NodeMessage::ViewAck { epoch });
             }
-            context.handover().handle_view_ack(context.membership.me(), epoch);
+            context
+                .handover()
+                .handle_view_ack(context.membership.me(), epoch);
         }));
     }
 
@@ -45,19 +47,24 @@ impl HandoverDriver<'_> {
 
     /// The last epoch that this node and all active members have acknowledged.
     pub(super) fn acknowledged_epoch(&self, moves: &Moves) -> Epoch {
-        moves
-            .barriers
-            .acknowledged_by(self.membership.active_others().into_iter().chain([self.membership.me()]))
+        moves.barriers.acknowledged_by(
+            self.membership
+                .active_others()
+                .into_iter()
+                .chain([self.membership.me()]),
+        )
     }
 
     /// Whether this node and all active members have applied the view of this epoch.
     pub(crate) fn is_acknowledged(&self, epoch: Epoch) -> bool {
-        self.handovers.with(|moves| self.acknowledged_epoch(moves) >= epoch)
+        self.handovers
+            .with(|moves| self.acknowledged_epoch(moves) >= epoch)
     }
 
     /// That node has answered the running flush.
     pub fn handle_flushed(&self, node: Incarnation) {
-        self.handovers.with(|moves| moves.barriers.answer_flush(node));
+        self.handovers
+            .with(|moves| moves.barriers.answer_flush(node));
         self.advance_slots(Vec::new());
     }
 
@@ -66,7 +73,11 @@ impl HandoverDriver<'_> {
         let (asked, flushed) = self.handovers.with(|moves| {
             // The members are read under the lock, so that the flush does not miss their removal.
             let members = self.membership.active_others();
-            let asked = if moves.barriers.begin_flush(&members) { members } else { Vec::new() };
+            let asked = if moves.barriers.begin_flush(&members) {
+                members
+            } else {
+                Vec::new()
+            };
             let flushed = moves.barriers.end_flush();
             moves.finish(Action::Flush, &flushed);
             moves.finish(Action::ReportLoss, &flushed);
@@ -74,7 +85,12 @@ impl HandoverDriver<'_> {
         });
 
         for node in asked {
-            self.context.send_after_deliveries(node, NodeMessage::Flush { epoch: self.membership.epoch() });
+            self.context.send_after_deliveries(
+                node,
+                NodeMessage::Flush {
+                    epoch: self.membership.epoch(),
+                },
+            );
         }
         flushed
     }

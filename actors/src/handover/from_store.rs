@@ -12,14 +12,20 @@ use crate::context::NodeContext;
 /// Whether members own slots that no other member can take. These members can store their entities at any time.
 pub(crate) fn has_draining_owner(table: &RoutingTable) -> bool {
     // A draining member owns slots only if no member of its role is up, so one slot stands for all.
-    let is_draining = |role| table.owner(role, Slot(0)).is_some_and(|owner| owner.state == State::Draining);
+    let is_draining = |role| {
+        table
+            .owner(role, Slot(0))
+            .is_some_and(|owner| owner.state == State::Draining)
+    };
     Role::ALL.into_iter().any(is_draining)
 }
 
 /// Returns whether the slots that this table gives to this node must wait for the store.
 pub(super) fn expect(context: &NodeContext, [old, new]: [&RoutingTable; 2]) -> bool {
     let stops = &context.lifecycle.stops;
-    let was_active = old.member_of(context.membership.me()).is_some_and(Member::is_active);
+    let was_active = old
+        .member_of(context.membership.me())
+        .is_some_and(Member::is_active);
     if !was_active && context.options.sites.is_enabled() {
         stops.lacks_site_changes.store(true, Ordering::Release);
     }

@@ -36,7 +36,11 @@ impl HandoverDriver<'_> {
     /// Whether a view removes another node that is an owner, or whose handover is unfinished.
     pub(super) fn removes_owner(&self, diff: &TableDiff) -> bool {
         !diff.dead.is_empty() && !diff.owner_died.is_empty()
-            || self.handovers.with(|moves| diff.dead.iter().any(|node| moves.old_owners.contains_key(node)))
+            || self.handovers.with(|moves| {
+                diff.dead
+                    .iter()
+                    .any(|node| moves.old_owners.contains_key(node))
+            })
     }
 
     /// Records the replicas that a view removes. Returns whether a node that it removes can have had the last copy of an entity.
@@ -64,18 +68,23 @@ impl HandoverDriver<'_> {
     /// Records full redundancy when all active members have reported it for the applied view. `own` is this node's report.
     pub fn check_redundancy(&self, own: Load) {
         let table = self.membership.table();
-        let is_active = table.member_of(self.membership.me()).is_some_and(Member::is_active);
+        let is_active = table
+            .member_of(self.membership.me())
+            .is_some_and(Member::is_active);
         if !is_active
             || !is_settled(own, table.epoch())
             || lacks_backup_nodes(&table)
-            || self.handovers.with(|moves| moves.redundancy == Redundancy::Full)
+            || self
+                .handovers
+                .with(|moves| moves.redundancy == Redundancy::Full)
         {
             return;
         }
 
         let others = self.membership.active_others().into_iter().collect();
         if self.settled_nodes(&others, table.epoch()) == others {
-            self.handovers.with(|moves| moves.redundancy = Redundancy::Full);
+            self.handovers
+                .with(|moves| moves.redundancy = Redundancy::Full);
         }
     }
 
@@ -94,17 +103,23 @@ impl HandoverDriver<'_> {
             });
         }
 
-        let lost =
-            LostState { epoch: self.membership.epoch(), slots: slots.into_iter().collect(), survivors };
+        let lost = LostState {
+            epoch: self.membership.epoch(),
+            slots: slots.into_iter().collect(),
+            survivors,
+        };
         for node in self.membership.others() {
-            self.context.send_essential(node, NodeMessage::LostState(lost.clone()));
+            self.context
+                .send_essential(node, NodeMessage::LostState(lost.clone()));
         }
         self.handle_lost_state(lost);
     }
 
     /// Tells an entity that has just started here about the losses that it can have missed on its way.
     pub(crate) fn repeat_losses(&self, registry: &EntityRegistry, slot: Slot, address: &BareJid) {
-        let losses = self.handovers.with_slot((registry.kind.role, slot), |moving| moving.losses.clone());
+        let losses = self
+            .handovers
+            .with_slot((registry.kind.role, slot), |moving| moving.losses.clone());
         for is_lost in losses.unwrap_or_default() {
             registry.call_if_running(
                 slot,
@@ -118,17 +133,31 @@ impl HandoverDriver<'_> {
     /// Such an owner can have handled the report before it knew of the handover, and before the sessions arrived.
     fn forward_lost_rooms(&self, lost: &LostState) {
         let epoch = self.membership.epoch();
-        let slots = Vec::from_iter(lost.slots.iter().copied().filter(|(role, _)| *role == Role::Rooms));
+        let slots = Vec::from_iter(
+            lost.slots
+                .iter()
+                .copied()
+                .filter(|(role, _)| *role == Role::Rooms),
+        );
         if lost.epoch >= epoch || slots.is_empty() {
             return;
         }
 
-        let next_owners: BTreeSet<_> = self
-            .handovers
-            .with(|moves| moves.slots.values().filter_map(|moving| moving.handover.destination()).collect());
-        let lost = LostState { epoch, slots, survivors: lost.survivors.clone() };
+        let next_owners: BTreeSet<_> = self.handovers.with(|moves| {
+            moves
+                .slots
+                .values()
+                .filter_map(|moving| moving.handover.destination())
+                .collect()
+        });
+        let lost = LostState {
+            epoch,
+            slots,
+            survivors: lost.survivors.clone(),
+        };
         for node in next_owners {
-            self.context.send_essential(node, NodeMessage::LostState(lost.clone()));
+            self.context
+                .send_essential(node, NodeMessage::LostState(lost.clone()));
         }
     }
 
@@ -152,12 +181,23 @@ impl HandoverDriver<'_> {
         });
 
         self.handovers.with(|moves| {
-            for (_, moving) in moves.slots.iter_mut().filter(|(_, it)| it.handover.is_arriving()) {
+            for (_, moving) in moves
+                .slots
+                .iter_mut()
+                .filter(|(_, it)| it.handover.is_arriving())
+            {
                 moving.losses.push(is_lost.clone());
             }
         });
-        let call =
-            |_: &_| Some(Call::Input(Input::AddressesLost(is_lost.clone()), DeliveryContext::default()));
-        self.context.kinds.iter().for_each(|registry| registry.call_each(call));
+        let call = |_: &_| {
+            Some(Call::Input(
+                Input::AddressesLost(is_lost.clone()),
+                DeliveryContext::default(),
+            ))
+        };
+        self.context
+            .kinds
+            .iter()
+            .for_each(|registry| registry.call_each(call));
     }
 }

@@ -45,7 +45,11 @@ pub struct HandoverDriver<'a> {
 impl NodeContext {
     /// The driver of this node's handovers.
     pub fn handover(self: &Arc<Self>) -> HandoverDriver<'_> {
-        HandoverDriver { context: self, handovers: &self.handovers, membership: &self.membership }
+        HandoverDriver {
+            context: self,
+            handovers: &self.handovers,
+            membership: &self.membership,
+        }
     }
 }
 
@@ -70,16 +74,17 @@ impl HandoverDriver<'_> {
             if !is_active(new.view()) {
                 return self.apply_next_table(new, handle);
             }
-            tracing::warn!("this node has missed too many views; it leaves the cluster and joins again");
+            tracing::warn!(
+                "this node has missed too many views; it leaves the cluster and joins again"
+            );
             self.context.cluster().inspect(|cluster| cluster.resign(me));
             return;
         }
 
         reached!("missed-view", if acted > Epoch::ZERO && !missed.is_empty());
-        missed
-            .into_iter()
-            .rev()
-            .for_each(|view| self.apply_next_table(Arc::new(self.membership.table().next(view)), handle));
+        missed.into_iter().rev().for_each(|view| {
+            self.apply_next_table(Arc::new(self.membership.table().next(view)), handle)
+        });
         self.apply_next_table(new, handle);
     }
 
@@ -119,7 +124,9 @@ impl HandoverDriver<'_> {
         }
 
         // Only now do the state machines know all effects of the view.
-        self.handovers.applied_epoch.store(new.epoch().0, Ordering::Release);
+        self.handovers
+            .applied_epoch
+            .store(new.epoch().0, Ordering::Release);
         if !diff.dead.is_empty() {
             self.request_slots();
         }
@@ -132,7 +139,8 @@ impl HandoverDriver<'_> {
     fn update_replicas(&self, old: &RoutingTable, new: &RoutingTable) {
         let me = self.membership.me();
         let pair = |table: &RoutingTable, role, slot| {
-            let of = |member: Option<&muster_cluster::Member>| member.map(|member| member.incarnation);
+            let of =
+                |member: Option<&muster_cluster::Member>| member.map(|member| member.incarnation);
             (of(table.owner(role, slot)), of(table.backup(role, slot)))
         };
         self.context.replicate_to_new_backups(|role, slot| {
@@ -160,17 +168,26 @@ impl HandoverDriver<'_> {
         let mut taken = HashMap::default();
 
         self.handovers.with(|moves| {
-            for &GainedSlot { slot_key, previous_owner, previous_backup } in &diff.gained {
+            for &GainedSlot {
+                slot_key,
+                previous_owner,
+                previous_backup,
+            } in &diff.gained
+            {
                 let can_start = !needs_snapshots && !moves.slots.contains(slot_key);
                 let (source, asked) = match previous_owner {
                     None if can_start => continue,
                     None => (Source::Nobody, vec![]),
                     Some(owner) if diff.is_alive(owner) => (Source::Owner(owner), vec![]),
-                    Some(owner) if can_start && previous_backup == Some(me) && settled.contains(&owner) => {
+                    Some(owner)
+                        if can_start && previous_backup == Some(me) && settled.contains(&owner) =>
+                    {
                         taken.insert(slot_key, owner);
                         continue;
                     }
-                    Some(_) if diff.state_lost.contains(&slot_key) => (Source::Nobody, others.clone()),
+                    Some(_) if diff.state_lost.contains(&slot_key) => {
+                        (Source::Nobody, others.clone())
+                    }
                     Some(owner) => (Source::ReplicasOf(owner), others.clone()),
                 };
 
@@ -222,7 +239,9 @@ impl HandoverDriver<'_> {
             }
         });
 
-        let leaving: SlotSet = self.handovers.select(|handover| handover.destination().is_some());
+        let leaving: SlotSet = self
+            .handovers
+            .select(|handover| handover.destination().is_some());
         for registry in self.context.kinds.iter() {
             registry.forget_sleeping_in(|slot| !self.membership.owns(registry.kind.role, slot));
             if leaving.is_empty() || diff.leaving.is_empty() && diff.dead.is_empty() {
@@ -231,7 +250,9 @@ impl HandoverDriver<'_> {
             registry.call_in_slots(
                 |slot_key| leaving.contains(slot_key),
                 |slot_key, address| {
-                    self.handovers.add_leaving(slot_key, (registry.kind.id, address.clone())).map(Call::Leave)
+                    self.handovers
+                        .add_leaving(slot_key, (registry.kind.id, address.clone()))
+                        .map(Call::Leave)
                 },
             );
         }
@@ -239,7 +260,10 @@ impl HandoverDriver<'_> {
 
     /// Tells a received entity to leave again if its slot is leaving.
     pub fn forward_entity(&self, registry: &EntityRegistry, slot: Slot, address: &BareJid) {
-        let to = self.handovers.add_leaving((registry.kind.role, slot), (registry.kind.id, address.clone()));
+        let to = self.handovers.add_leaving(
+            (registry.kind.role, slot),
+            (registry.kind.id, address.clone()),
+        );
         if self.context.lifecycle.stops.has_reached(Stage::Frozen) {
             registry.call_if_running(slot, address, Call::Leave(STORE));
         } else if let Some(to) = to {
@@ -252,7 +276,9 @@ impl HandoverDriver<'_> {
     pub(crate) fn entity_left(&self, slot_key: SlotKey, entity: EntityName) {
         let is_last = self.handovers.with(|moves| {
             moves.stalled_since = None;
-            let Some(moving) = moves.slots.get_mut(slot_key) else { return false };
+            let Some(moving) = moves.slots.get_mut(slot_key) else {
+                return false;
+            };
             moving.leaving.retain(|it| *it != entity);
             moving.passed.push(entity);
             moving.leaving.is_empty()
@@ -270,7 +296,10 @@ impl HandoverDriver<'_> {
                 incarnation = node.0,
                 "a node is gone; the sessions of its connections were told"
             );
-            self.context.kinds.iter().for_each(|registry| registry.report_death(*node));
+            self.context
+                .kinds
+                .iter()
+                .for_each(|registry| registry.report_death(*node));
             self.context.requests.report_death(*node);
             self.context.end_revocations(*node);
         }
@@ -279,7 +308,11 @@ impl HandoverDriver<'_> {
         }
         if !diff.state_lost.is_empty() {
             let slots = diff.state_lost.iter().copied().collect();
-            self.handle_lost_state(LostState { epoch: self.membership.epoch(), slots, survivors: vec![] });
+            self.handle_lost_state(LostState {
+                epoch: self.membership.epoch(),
+                slots,
+                survivors: vec![],
+            });
         }
     }
 
@@ -291,7 +324,9 @@ impl HandoverDriver<'_> {
         loop {
             let mut ahead = self.handovers.early.lock();
             if ahead.waiting.is_empty() {
-                self.handovers.has_early.store(!later.is_empty(), Ordering::Release);
+                self.handovers
+                    .has_early
+                    .store(!later.is_empty(), Ordering::Release);
                 ahead.waiting = later;
                 ahead.is_catching_up = false;
                 return;
@@ -300,7 +335,9 @@ impl HandoverDriver<'_> {
             drop(ahead);
             for (from, message) in waiting {
                 match message.epoch() {
-                    Some(epoch) if epoch > self.handovers.handled_epoch_max(self.membership, &message) => {
+                    Some(epoch)
+                        if epoch > self.handovers.handled_epoch_max(self.membership, &message) =>
+                    {
                         later.push_back((from, message))
                     }
                     Some(_) | None => handle(self.context, from, message),

@@ -27,9 +27,11 @@ impl Request for HandoverEnd {
     type Response = ();
 
     async fn answer(self, context: Arc<NodeContext>, _from: SiteId) -> Result<(), String> {
-        context
-            .handovers
-            .with(|moves| moves.old_owners.retain(|node, it| *node != self.node || it.epoch > self.epoch));
+        context.handovers.with(|moves| {
+            moves
+                .old_owners
+                .retain(|node, it| *node != self.node || it.epoch > self.epoch)
+        });
         Ok(())
     }
 }
@@ -45,7 +47,10 @@ impl HandoverDriver<'_> {
                 given.slots.add(*slot);
             }
 
-            for (_, given) in moves.old_owners.extract_if(.., |node, _| !diff.is_alive(*node)) {
+            for (_, given) in moves
+                .old_owners
+                .extract_if(.., |node, _| !diff.is_alive(*node))
+            {
                 interrupted.extend(given.slots.keys());
             }
         });
@@ -60,7 +65,9 @@ impl HandoverDriver<'_> {
     /// Tells all nodes that the slots of this node have left. `None`: some have not left, or all nodes know it.
     pub fn announce_handover_end(&self) -> Option<impl Future<Output = ()> + use<>> {
         let (node, epoch) = (self.membership.me(), self.handovers.applied_epoch());
-        let is_old_owner = self.handovers.with(|moves| moves.old_owners.contains_key(&node));
+        let is_old_owner = self
+            .handovers
+            .with(|moves| moves.old_owners.contains_key(&node));
         if !is_old_owner || self.handovers.leaving_count() > 0 {
             return None;
         }
@@ -85,13 +92,22 @@ mod tests {
     #[actix::test]
     async fn an_announcement_is_repeated_for_a_silent_member_but_not_for_a_removed_one() {
         let context = testing::context(Features::new(vec![]), Default::default()).await;
-        context.membership.set_table(testing::table(2, &[("me", 7, Up), ("peer", 8, Up)]).into());
-        context.handovers.with(|moves| moves.old_owners.insert(Incarnation(7), Default::default()));
+        context
+            .membership
+            .set_table(testing::table(2, &[("me", 7, Up), ("peer", 8, Up)]).into());
+        context
+            .handovers
+            .with(|moves| moves.old_owners.insert(Incarnation(7), Default::default()));
 
         context.handover().announce_handover_end().unwrap().await;
-        let repetition = context.handover().announce_handover_end().expect("the peer has not answered");
+        let repetition = context
+            .handover()
+            .announce_handover_end()
+            .expect("the peer has not answered");
 
-        context.membership.set_table(testing::table(3, &[("me", 7, Up), ("peer", 8, Down)]).into());
+        context
+            .membership
+            .set_table(testing::table(3, &[("me", 7, Up), ("peer", 8, Down)]).into());
         repetition.await;
         assert!(context.handover().announce_handover_end().is_none());
     }

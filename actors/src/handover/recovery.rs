@@ -31,13 +31,24 @@ pub(crate) fn is_settled(load: Load, epoch: Epoch) -> bool {
 
 impl HandoverDriver<'_> {
     /// Those of these nodes whose last gossip satisfies [`is_settled`].
-    pub(super) fn settled_nodes(&self, nodes: &HashSet<Incarnation>, epoch: Epoch) -> HashSet<Incarnation> {
+    pub(super) fn settled_nodes(
+        &self,
+        nodes: &HashSet<Incarnation>,
+        epoch: Epoch,
+    ) -> HashSet<Incarnation> {
         let Some(cluster) = self.context.cluster().filter(|_| !nodes.is_empty()) else {
             return HashSet::default();
         };
-        let reports = cluster.status().members.into_iter().filter_map(|member| member.gossip);
+        let reports = cluster
+            .status()
+            .members
+            .into_iter()
+            .filter_map(|member| member.gossip);
         let settled = reports.filter(|it| is_settled(it.load, epoch));
-        settled.map(|it| it.incarnation).filter(|node| nodes.contains(node)).collect()
+        settled
+            .map(|it| it.incarnation)
+            .filter(|node| nodes.contains(node))
+            .collect()
     }
 
     /// Drops old replicas that the view does not need. Called periodically.
@@ -46,11 +57,16 @@ impl HandoverDriver<'_> {
     /// So it stays while a slot moves here, and until all other active members have reported their slots and replicas.
     pub fn drop_unclaimed_replicas(&self) {
         let others = self.membership.active_others().into_iter().collect();
-        if self.handovers.has_moves() || self.settled_nodes(&others, self.membership.epoch()) != others {
+        if self.handovers.has_moves()
+            || self.settled_nodes(&others, self.membership.epoch()) != others
+        {
             return;
         }
 
-        self.context.kinds.iter().for_each(|registry| registry.replicas.drop_stale(UNCLAIMED_TIME_MAX));
+        self.context
+            .kinds
+            .iter()
+            .for_each(|registry| registry.replicas.drop_stale(UNCLAIMED_TIME_MAX));
     }
 
     /// Asks each node for the slots that wait for it. Called after a death, and periodically.
@@ -59,14 +75,29 @@ impl HandoverDriver<'_> {
         self.handovers.with(|moves| {
             for ((role, slot), moving) in moves.slots.iter() {
                 for (node, transfer) in moving.handover.requests() {
-                    requests.entry((node, role, transfer)).or_default().push(slot);
+                    requests
+                        .entry((node, role, transfer))
+                        .or_default()
+                        .push(slot);
                 }
             }
         });
 
         let epoch = self.membership.epoch();
         for ((node, role, transfer), slots) in requests {
-            if self.context.send(node, NodeMessage::RequestSlots { epoch, role, slots, transfer }).is_err() {
+            if self
+                .context
+                .send(
+                    node,
+                    NodeMessage::RequestSlots {
+                        epoch,
+                        role,
+                        slots,
+                        transfer,
+                    },
+                )
+                .is_err()
+            {
                 count_dropped("slot_request"); // the request is repeated later
             }
         }
@@ -88,14 +119,23 @@ impl HandoverDriver<'_> {
         // A leaving entity adds a replica here, so the departures are checked first.
         let count = slots.len();
         self.handovers.with(|moves| {
-            let handover = |slot: &Slot| moves.slots.get((role, *slot)).map(|moving| &moving.handover);
+            let handover = |slot: &Slot| {
+                moves
+                    .slots
+                    .get((role, *slot))
+                    .map(|moving| &moving.handover)
+            };
             slots.retain(|slot| handover(slot).is_none_or(|it| it.has_handed_over(transfer.epoch)));
         });
         reached!("slot-waits-for-earlier-owner", if transfer.replicas_of.is_some() && slots.len() < count);
 
         if let Some(dead_owner) = transfer.replicas_of {
-            let failed =
-                self.context.send_orphans(dead_owner, new_owner, role, &slots.iter().copied().collect());
+            let failed = self.context.send_orphans(
+                dead_owner,
+                new_owner,
+                role,
+                &slots.iter().copied().collect(),
+            );
             slots.retain(|slot| !failed.contains(slot));
         }
         self.send_slots_moved(new_owner, role, slots, transfer, false);
@@ -103,11 +143,16 @@ impl HandoverDriver<'_> {
 
     /// Keeps the replica of a dead owner until all members have answered. The entity itself can still arrive before that.
     pub fn keep_orphan(&self, role: Role, entity: EntityName, snapshot: EntitySnapshot) {
-        self.handovers.with_slot((role, slot_of(&entity.1)), |moving| {
-            if moving.handover.requests().any(|(_, transfer)| transfer.replicas_of.is_some()) {
-                moving.orphans.push((entity, snapshot));
-            }
-        });
+        self.handovers
+            .with_slot((role, slot_of(&entity.1)), |moving| {
+                if moving
+                    .handover
+                    .requests()
+                    .any(|(_, transfer)| transfer.replicas_of.is_some())
+                {
+                    moving.orphans.push((entity, snapshot));
+                }
+            });
     }
 
     /// Turns the replicas of these slots into entities. Each slot comes with its dead owner.
@@ -130,7 +175,8 @@ impl HandoverDriver<'_> {
             }
         }
         for slot_key in slots.keys() {
-            self.handovers.with_slot(*slot_key, |moving| replicas.append(&mut moving.orphans));
+            self.handovers
+                .with_slot(*slot_key, |moving| replicas.append(&mut moving.orphans));
         }
 
         let mut promoted = Vec::new();
@@ -150,7 +196,9 @@ impl HandoverDriver<'_> {
 
     /// Returns `false` if the entity runs here already, or has moved on.
     fn promote_replica(&self, kind: KindId, address: &BareJid, snapshot: EntitySnapshot) -> bool {
-        let Some(registry) = self.context.kinds.get(kind) else { return false };
+        let Some(registry) = self.context.kinds.get(kind) else {
+            return false;
+        };
         let slot = slot_of(address);
         if self.has_moved_on(registry, address) || registry.is_running(slot, address) {
             reached!("replica-of-surviving-entity");
@@ -165,16 +213,20 @@ impl HandoverDriver<'_> {
         let entity = (registry.kind.id, address.clone());
 
         // A leaving entity is in one of both lists at any moment.
-        let has_moved = self.handovers.with_slot((registry.kind.role, slot_of(address)), |moving| {
-            moving.leaving.contains(&entity) || moving.passed.contains(&entity)
-        });
+        let has_moved = self
+            .handovers
+            .with_slot((registry.kind.role, slot_of(address)), |moving| {
+                moving.leaving.contains(&entity) || moving.passed.contains(&entity)
+            });
         has_moved == Some(true)
     }
 
     /// Lets promoted entities repeat the pending effects of their previous owner, by the current table.
     pub(super) fn resume_promoted(&self, promoted: &[EntityName]) {
         for (kind, address) in promoted {
-            let Some(registry) = self.context.kinds.get(*kind) else { continue };
+            let Some(registry) = self.context.kinds.get(*kind) else {
+                continue;
+            };
             let slot = slot_of(address);
             self.repeat_losses(registry, slot, address);
             self.forward_entity(registry, slot, address);
@@ -197,12 +249,20 @@ mod tests {
     #[actix::test]
     async fn the_replica_of_a_dead_owner_stays_while_a_late_member_can_ask_for_it() {
         let context = testing::context(Features::new(vec![]), Default::default()).await;
-        let table =
-            |epoch, late| testing::table(epoch, &[("me", 7, Up), ("dead", 8, Down), ("late", 9, late)]);
+        let table = |epoch, late| {
+            testing::table(
+                epoch,
+                &[("me", 7, Up), ("dead", 8, Down), ("late", 9, late)],
+            )
+        };
         let replicas = &context.kinds.of::<Session>().replicas;
         let address = BareJid::new("juliet@capulet.lit").unwrap();
         let machine = Box::new(Session::new(address.clone()));
-        let snapshot = EntitySnapshot { machine, tracker: DeliveryTracker::default(), old_holders: vec![] };
+        let snapshot = EntitySnapshot {
+            machine,
+            tracker: DeliveryTracker::default(),
+            old_holders: vec![],
+        };
         replicas.insert(Incarnation(8), (Epoch(1), 1), address, snapshot);
 
         context.membership.set_table(table(2, Up).into());

@@ -40,19 +40,30 @@ impl HandoverDriver<'_> {
     fn awaited_nodes(&self, moves: &Moves) -> Vec<String> {
         let table = self.membership.table();
         let is_asked = |node: Incarnation| {
-            moves.slots.values().any(|it| it.handover.requests().any(|(asked, _)| asked == node))
+            moves
+                .slots
+                .values()
+                .any(|it| it.handover.requests().any(|(asked, _)| asked == node))
         };
 
         let mut nodes = self.membership.active_others();
         nodes.retain(|node| moves.barriers.waits_for(*node, table.epoch()) || is_asked(*node));
-        nodes.into_iter().filter_map(|node| Some(table.member_of(node)?.node.to_string())).collect()
+        nodes
+            .into_iter()
+            .filter_map(|node| Some(table.member_of(node)?.node.to_string()))
+            .collect()
     }
 
     /// Whether entities of this node block a handover. The node then withdraws, so that their replicas take over.
     pub(crate) fn blocks_handover(&self) -> bool {
         self.handovers.with(|moves| {
-            moves.stalled_since.is_some_and(|since| since.elapsed() >= LEAVE_TIME_MAX)
-                && moves.slots.values().any(|moving| !moving.leaving.is_empty())
+            moves
+                .stalled_since
+                .is_some_and(|since| since.elapsed() >= LEAVE_TIME_MAX)
+                && moves
+                    .slots
+                    .values()
+                    .any(|moving| !moving.leaving.is_empty())
         })
     }
 }

@@ -17,7 +17,9 @@ impl EntityKind for Component {
     const SHARES_CONNECTIONS: bool = true;
 
     fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid> {
-        options.component(to.domain().as_str()).map(|_| partition::entity_for(to, stanza, options))
+        options
+            .component(to.domain().as_str())
+            .map(|_| partition::entity_for(to, stanza, options))
     }
 
     fn records(&self) -> usize {

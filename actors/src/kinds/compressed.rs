@@ -28,8 +28,12 @@ pub fn is_candidate<M: EntityKind>(machine: &M) -> bool {
 impl<M: Serialize + DeserializeOwned> Compressed<M> {
     /// `None`: the snapshot is too large, or could not be read again.
     pub fn new(machine: &M) -> Option<Self> {
-        let bytes = to_bytes(machine).filter(|it| it.len() <= BYTES_MAX && from_bytes::<M>(it).is_some())?;
-        Some(Self(compress_frame(&bytes).ok()?.as_slice().into(), PhantomData))
+        let bytes = to_bytes(machine)
+            .filter(|it| it.len() <= BYTES_MAX && from_bytes::<M>(it).is_some())?;
+        Some(Self(
+            compress_frame(&bytes).ok()?.as_slice().into(),
+            PhantomData,
+        ))
     }
 
     /// The compressed size.
@@ -39,7 +43,9 @@ impl<M: Serialize + DeserializeOwned> Compressed<M> {
 
     /// The machine as a replica has it.
     pub fn decompress(&self) -> Box<M> {
-        let machine = decompress_frame(&self.0).ok().and_then(|bytes| from_bytes::<M>(&bytes));
+        let machine = decompress_frame(&self.0)
+            .ok()
+            .and_then(|bytes| from_bytes::<M>(&bytes));
         Box::new(machine.expect("the snapshot was decoded when it was compressed"))
     }
 }

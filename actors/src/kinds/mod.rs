@@ -19,7 +19,8 @@ use jid::{BareJid, Jid};
 use muster_cluster::Role;
 use muster_proto::hooks::Features;
 use muster_proto::machine::{
-    Clocks, ClusterTime, Env, Input, Machine, Out, SessionId, SocketCopy, Step, Then, UnreplicatedOutput,
+    Clocks, ClusterTime, Env, Input, Machine, Out, SessionId, SocketCopy, Step, Then,
+    UnreplicatedOutput,
 };
 use muster_proto::options::Options;
 use muster_proto::rules::ask::Question;
@@ -90,7 +91,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     }
 
     /// Divides the changes of a step among the nodes of these clients. `None`: the backup node needs the changes now.
-    fn unreplicated_outputs(&self, _: &Out<Self>, _: &[Client]) -> Option<Vec<(Client, UnreplicatedOutput)>> {
+    fn unreplicated_outputs(
+        &self,
+        _: &Out<Self>,
+        _: &[Client],
+    ) -> Option<Vec<(Client, UnreplicatedOutput)>> {
         None
     }
 
@@ -101,7 +106,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     }
 
     /// Completes a replica with the copy of each session. Returns the work for a later step.
-    fn recover(&mut self, _copies: Vec<(SessionId, Option<SocketCopy>)>, _: &Features) -> Then<Self, ()> {
+    fn recover(
+        &mut self,
+        _copies: Vec<(SessionId, Option<SocketCopy>)>,
+        _: &Features,
+    ) -> Then<Self, ()> {
         Box::new(|_, (), _| {})
     }
 
@@ -216,6 +225,10 @@ impl EntityInput for Input {
 
 impl EntityInput for Stanza {
     fn from_input(input: Input) -> Option<Self> {
-        if let Input::Stanza(stanza) = input { Some(stanza) } else { None }
+        if let Input::Stanza(stanza) = input {
+            Some(stanza)
+        } else {
+            None
+        }
     }
 }

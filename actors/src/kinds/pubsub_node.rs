@@ -23,6 +23,8 @@ impl EntityKind for PubsubNode {
 
     fn records(&self) -> usize {
         let nodes = self.nodes().into_iter().flat_map(|nodes| nodes.iter());
-        nodes.map(|(_, node)| node.items.len() + node.members.len() + node.subscribers.len()).sum()
+        nodes
+            .map(|(_, node)| node.items.len() + node.members.len() + node.subscribers.len())
+            .sum()
     }
 }

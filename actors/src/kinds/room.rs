@@ -21,7 +21,8 @@ impl EntityKind for Room {
     const CLAIMS_NAME: bool = true;
 
     fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
-        (to.node().is_some() && options.conference(to.domain().as_str()).is_some()).then(|| to.to_bare())
+        (to.node().is_some() && options.conference(to.domain().as_str()).is_some())
+            .then(|| to.to_bare())
     }
 
     fn exists(&self) -> bool {

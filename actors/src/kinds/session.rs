@@ -5,7 +5,8 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{
-    Clocks, ClusterTime, Env, Input, Machine, Out, SessionId, SocketCopy, Step, Then, UnreplicatedOutput,
+    Clocks, ClusterTime, Env, Input, Machine, Out, SessionId, SocketCopy, Step, Then,
+    UnreplicatedOutput,
 };
 use muster_proto::options::Options;
 use muster_proto::rules::ask::Question;
@@ -24,7 +25,8 @@ impl EntityKind for Session {
     const HAS_HOME: bool = true;
 
     fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
-        (to.node().is_some() && options.domain(to.domain().as_str()).is_some()).then(|| to.to_bare())
+        (to.node().is_some() && options.domain(to.domain().as_str()).is_some())
+            .then(|| to.to_bare())
     }
 
     fn is_new_attempt(&self, stanza: &Stanza) -> bool {
@@ -45,7 +47,8 @@ impl EntityKind for Session {
 
     /// The lists of shared groups do not count, because all sessions share one copy.
     fn bytes(&self) -> usize {
-        self.roster.bytes() + muster_cluster::encoded_len(&(&self.resources, &self.requests, &self.features))
+        self.roster.bytes()
+            + muster_cluster::encoded_len(&(&self.resources, &self.requests, &self.features))
     }
 
     fn batch_bytes(change: &Change) -> Option<usize> {

@@ -27,6 +27,10 @@ impl EntityKind for Outbox {
 
 impl EntityInput for outbox::Input {
     fn from_input(input: Input) -> Option<Self> {
-        if let Input::Outbox(input) = input { Some(*input) } else { None }
+        if let Input::Outbox(input) = input {
+            Some(*input)
+        } else {
+            None
+        }
     }
 }

@@ -44,7 +44,9 @@ pub struct ClientAck {
 impl Acks {
     pub(super) fn add_delivery(&mut self, number: u64) {
         match self.deliveries.last_mut() {
-            Some((first, count)) if *count < u8::MAX && first.wrapping_add(u64::from(*count)) == number => {
+            Some((first, count))
+                if *count < u8::MAX && first.wrapping_add(u64::from(*count)) == number =>
+            {
                 *count += 1
             }
             _ => self.deliveries.push((number, 1)),
@@ -52,7 +54,11 @@ impl Acks {
     }
 
     pub(super) fn add_replica(&mut self, kind: KindId, address: BareJid, lsn: u64) {
-        match self.replicas.iter_mut().rfind(|known| known.0 == kind && known.1 == address) {
+        match self
+            .replicas
+            .iter_mut()
+            .rfind(|known| known.0 == kind && known.1 == address)
+        {
             Some(known) => known.2 = lsn,
             None => self.replicas.push((kind, address, lsn)),
         }
@@ -60,15 +66,36 @@ impl Acks {
 
     /// Removes the acknowledgements of clients, as single messages.
     pub(crate) fn take_inputs(&mut self) -> impl Iterator<Item = NodeMessage> {
-        self.clients.drain(..).map(|ClientAck { epoch, address, sid, socket, h }| {
-            let input = Input::SmEvent { sid, socket, event: SmEvent::Acked(h) };
-            NodeMessage::Input { epoch, origin: None, first_epoch: None, kind: Session::ID, address, input }
-        })
+        self.clients.drain(..).map(
+            |ClientAck {
+                 epoch,
+                 address,
+                 sid,
+                 socket,
+                 h,
+             }| {
+                let input = Input::SmEvent {
+                    sid,
+                    socket,
+                    event: SmEvent::Acked(h),
+                };
+                NodeMessage::Input {
+                    epoch,
+                    origin: None,
+                    first_epoch: None,
+                    kind: Session::ID,
+                    address,
+                    input,
+                }
+            },
+        )
     }
 
     /// The numbers of the deliveries that are safe.
     pub fn numbers(&self) -> impl Iterator<Item = u64> {
-        self.deliveries.iter().flat_map(|&(first, count)| first..first.saturating_add(u64::from(count)))
+        self.deliveries
+            .iter()
+            .flat_map(|&(first, count)| first..first.saturating_add(u64::from(count)))
     }
 }
 
@@ -102,9 +129,9 @@ struct Output {
 /// The stanza of an output.
 fn stanza_of(message: &mut ToSocket) -> Option<&mut Stanza> {
     match message {
-        ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza) | ToSocket::KeyedStanza(_, stanza) => {
-            Some(stanza)
-        }
+        ToSocket::Stanza(stanza)
+        | ToSocket::SmStanza(_, stanza)
+        | ToSocket::KeyedStanza(_, stanza) => Some(stanza),
         ToSocket::Unreplicated(output) => output.stanzas.last_mut().map(|(_, stanza)| stanza),
         _ => None,
     }
@@ -113,7 +140,13 @@ fn stanza_of(message: &mut ToSocket) -> Option<&mut Stanza> {
 /// Whether the stanzas differ at most in `to`.
 fn is_copy(one: &Stanza, other: &Stanza) -> bool {
     (one.trace.0, &one.kind, &one.id, &one.from, &one.inner)
-        == (other.trace.0, &other.kind, &other.id, &other.from, &other.inner)
+        == (
+            other.trace.0,
+            &other.kind,
+            &other.id,
+            &other.from,
+            &other.inner,
+        )
         && (&one.lang, &one.extra, &one.facts, &one.payload)
             == (&other.lang, &other.extra, &other.facts, &other.payload)
 }
@@ -122,10 +155,20 @@ impl Batch {
     /// The approximate bytes of a message. `None`: no batch takes the message, because its sender must learn of an error.
     pub(super) fn bytes_of(message: &mut NodeMessage) -> Option<usize> {
         match message {
-            NodeMessage::Socket { message: ToSocket::Ack(_) | ToSocket::Handled(_), .. } => Some(0),
-            NodeMessage::Socket { message: ToSocket::Unreplicated(output), .. } => {
-                Some(output.stanzas.iter().map(|(_, stanza)| stanza.bytes()).sum())
-            }
+            NodeMessage::Socket {
+                message: ToSocket::Ack(_) | ToSocket::Handled(_),
+                ..
+            } => Some(0),
+            NodeMessage::Socket {
+                message: ToSocket::Unreplicated(output),
+                ..
+            } => Some(
+                output
+                    .stanzas
+                    .iter()
+                    .map(|(_, stanza)| stanza.bytes())
+                    .sum(),
+            ),
             NodeMessage::Socket { message, .. } => stanza_of(message).map(|stanza| stanza.bytes()),
             NodeMessage::Delivery {
                 first_epoch: None,
@@ -145,7 +188,9 @@ impl Batch {
     /// Adds a message. Gives the message back if it shares nothing with the others.
     pub(crate) fn add(&mut self, message: NodeMessage) -> Option<NodeMessage> {
         let is_for = |epoch: Epoch, kind: KindId, address: &BareJid| {
-            self.entity.as_ref().is_none_or(|it| it.0 == epoch && it.1 == kind && it.2 == *address)
+            self.entity
+                .as_ref()
+                .is_none_or(|it| it.0 == epoch && it.1 == kind && it.2 == *address)
         };
         match message {
             NodeMessage::Socket { socket, message } if self.entity.is_none() => {
@@ -156,7 +201,8 @@ impl Batch {
                 number,
                 key,
                 first_epoch: None,
-                routed: RoutedMessage::Input(kind, address, input @ (Input::Stanza(_) | Input::Bundle(_))),
+                routed:
+                    RoutedMessage::Input(kind, address, input @ (Input::Stanza(_) | Input::Bundle(_))),
                 arrival: None,
             } if self.sockets.is_empty() && is_for(epoch, kind, &address) => {
                 self.entity = Some((epoch, kind, address));
@@ -186,7 +232,11 @@ impl Batch {
             }
             self.sockets.push(socket);
         }
-        self.outputs.push(Output { socket: known.unwrap_or(self.sockets.len() - 1), original, message });
+        self.outputs.push(Output {
+            socket: known.unwrap_or(self.sockets.len() - 1),
+            original,
+            message,
+        });
         None
     }
 
@@ -195,7 +245,9 @@ impl Batch {
         self.acks.take_inputs().for_each(&mut take);
         for index in 0..self.outputs.len() {
             let (earlier, rest) = self.outputs.split_at_mut(index);
-            let Some(original) = rest[0].original else { continue };
+            let Some(original) = rest[0].original else {
+                continue;
+            };
             let mut whole = stanza_of(&mut earlier.get_mut(original)?.message)?.clone();
             let copy = stanza_of(&mut rest[0].message)?;
             if whole.to != copy.to {
@@ -203,14 +255,27 @@ impl Batch {
             }
             *copy = whole;
         }
-        for Output { socket, message, .. } in self.outputs.drain(..) {
-            take(NodeMessage::Socket { socket: *self.sockets.get(socket)?, message });
+        for Output {
+            socket, message, ..
+        } in self.outputs.drain(..)
+        {
+            take(NodeMessage::Socket {
+                socket: *self.sockets.get(socket)?,
+                message,
+            });
         }
         let entities = std::iter::repeat_n(self.entity.take(), self.stanzas.len());
         for (index, ((key, input), entity)) in self.stanzas.drain(..).zip(entities).enumerate() {
             let ((epoch, kind, address), number) = (entity?, *self.numbers.get(index)?);
             let routed = RoutedMessage::Input(kind, address, input);
-            take(NodeMessage::Delivery { epoch, number, key, first_epoch: None, routed, arrival: None });
+            take(NodeMessage::Delivery {
+                epoch,
+                number,
+                key,
+                first_epoch: None,
+                routed,
+                arrival: None,
+            });
         }
         Some(())
     }
@@ -235,32 +300,52 @@ mod tests {
     use super::*;
 
     fn stanza(to: u64, body: &str) -> Stanza {
-        let xml =
-            format!("<message xmlns='jabber:client' to='u{to}@capulet.lit'><body>{body}</body></message>");
+        let xml = format!(
+            "<message xmlns='jabber:client' to='u{to}@capulet.lit'><body>{body}</body></message>"
+        );
         Stanza::parse(xml.as_bytes()).unwrap()
     }
 
     fn output(number: u64, body: &str) -> NodeMessage {
         NodeMessage::Socket {
-            socket: SocketId { node: Incarnation(7), number },
+            socket: SocketId {
+                node: Incarnation(7),
+                number,
+            },
             message: ToSocket::SmStanza(3, stanza(number, body)),
         }
     }
 
     fn delivery(epoch: Epoch, number: u64, to: &str) -> NodeMessage {
-        let routed =
-            RoutedMessage::Input(KindId(0), BareJid::new(to).unwrap(), Input::Stanza(stanza(number, "a")));
+        let routed = RoutedMessage::Input(
+            KindId(0),
+            BareJid::new(to).unwrap(),
+            Input::Stanza(stanza(number, "a")),
+        );
         let key = Some(IdempotencyKey::single(number));
-        NodeMessage::Delivery { epoch, number, key, first_epoch: None, routed, arrival: None }
+        NodeMessage::Delivery {
+            epoch,
+            number,
+            key,
+            first_epoch: None,
+            routed,
+            arrival: None,
+        }
     }
 
     /// Merges the messages, and checks that a receiver restores them.
     fn merged(messages: Vec<NodeMessage>) -> Batch {
         let sent: Vec<_> = messages.iter().map(bench::payload).collect();
         let (mut batch, mut received) = (Batch::default(), Vec::new());
-        assert!(messages.into_iter().all(|message| batch.add(message).is_none()));
+        assert!(
+            messages
+                .into_iter()
+                .all(|message| batch.add(message).is_none())
+        );
         let mut decoded: Batch = bench::decode(&bench::payload(&batch).unwrap()).unwrap();
-        decoded.unpack(|message| received.push(bench::payload(&message))).unwrap();
+        decoded
+            .unpack(|message| received.push(bench::payload(&message)))
+            .unwrap();
         assert_eq!(received, sent);
         batch
     }
@@ -268,10 +353,16 @@ mod tests {
     #[test]
     fn a_stanza_for_many_sockets_is_encoded_once() {
         let long = "x".repeat(1_000);
-        let mut batch = merged(vec![output(1, &long), output(1, "b"), output(2, &long), output(3, &long)]);
+        let mut batch = merged(vec![
+            output(1, &long),
+            output(1, "b"),
+            output(2, &long),
+            output(3, &long),
+        ]);
         assert!(encoded_len(&batch) < 2_000);
         assert!(
-            batch.add(output(4, "unrelated")).is_some() && batch.add(delivery(Epoch(1), 1, "a@b")).is_some()
+            batch.add(output(4, "unrelated")).is_some()
+                && batch.add(delivery(Epoch(1), 1, "a@b")).is_some()
         );
         batch.outputs[2].original = Some(2);
         assert!(batch.unpack(drop).is_none());
@@ -279,10 +370,21 @@ mod tests {
 
     #[test]
     fn deliveries_are_merged_only_for_one_entity_and_one_view() {
-        let mut batch = merged(vec![delivery(Epoch(1), 5, "a@b"), delivery(Epoch(1), 7, "a@b")]);
+        let mut batch = merged(vec![
+            delivery(Epoch(1), 5, "a@b"),
+            delivery(Epoch(1), 7, "a@b"),
+        ]);
         let head: BatchHead = (Acks::default(), vec![], vec![5, 7]);
-        assert!(bench::payload(&batch).unwrap().starts_with(&bench::payload(&head).unwrap()));
-        for other in [delivery(Epoch(2), 8, "a@b"), delivery(Epoch(1), 8, "c@b"), output(1, "a")] {
+        assert!(
+            bench::payload(&batch)
+                .unwrap()
+                .starts_with(&bench::payload(&head).unwrap())
+        );
+        for other in [
+            delivery(Epoch(2), 8, "a@b"),
+            delivery(Epoch(1), 8, "c@b"),
+            output(1, "a"),
+        ] {
             assert!(batch.add(other).is_some());
         }
     }

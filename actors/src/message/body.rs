@@ -5,7 +5,9 @@
 use std::any::Any;
 
 use jid::BareJid;
-use muster_cluster::{Body, BodyError, Cluster, Incarnation, SendError, Slot, from_bytes, to_bytes};
+use muster_cluster::{
+    Body, BodyError, Cluster, Incarnation, SendError, Slot, from_bytes, to_bytes,
+};
 
 use crate::delivery::tracker::{DeliveryTracker, TrackerDelta};
 use crate::kinds::compressed::{self, Compressed};
@@ -33,7 +35,12 @@ impl DecodedBody {
     /// # Panics
     /// [`decode`] gives the body of this message another type.
     pub fn take<T: Any>(self) -> Option<T> {
-        Some(*self.content?.downcast().expect("a message determines the type of its body"))
+        Some(
+            *self
+                .content?
+                .downcast()
+                .expect("a message determines the type of its body"),
+        )
     }
 }
 
@@ -77,7 +84,10 @@ impl<M: EntityKind> AnyMachine for M {
         address: &BareJid,
         tracker: &DeliveryTracker,
     ) -> bool {
-        let message = NodeMessage::Orphan { kind: M::ID, body: DecodedBody::default() };
+        let message = NodeMessage::Orphan {
+            kind: M::ID,
+            body: DecodedBody::default(),
+        };
         let sent = cluster.send_with(to, message, &(address, self, tracker));
         !matches!(sent, Err(SendError::Full(_) | SendError::Unreachable(_)))
     }
@@ -91,7 +101,9 @@ impl<M: EntityKind> AnyMachine for M {
     }
 
     fn compressed(&self) -> Option<Box<dyn AnyMachine>> {
-        Some(Box::new(compressed::is_candidate(self).then(|| Compressed::new(self))??))
+        Some(Box::new(
+            compressed::is_candidate(self).then(|| Compressed::new(self))??,
+        ))
     }
 }
 
@@ -138,7 +150,10 @@ impl<M: EntityKind> AnyMachine for HandedOver<M> {
     fn unpacked(&self) -> Option<Box<dyn AnyMachine>> {
         let replica = to_bytes(&self.0).and_then(|bytes| from_bytes::<M>(&bytes));
         if replica.is_none() {
-            tracing::error!("{} cannot be read from its own snapshot; report this bug", M::NAME);
+            tracing::error!(
+                "{} cannot be read from its own snapshot; report this bug",
+                M::NAME
+            );
         }
 
         Some(Box::new(replica.unwrap_or_else(|| self.0.clone())))
@@ -162,15 +177,28 @@ impl NodeMessage {
 ///
 /// # Errors
 /// The bytes do not have the type of that kind.
-pub fn decode<M: EntityKind>(message: &NodeMessage, body: Body<'_>) -> Result<DecodedBody, BodyError> {
+pub fn decode<M: EntityKind>(
+    message: &NodeMessage,
+    body: Body<'_>,
+) -> Result<DecodedBody, BodyError> {
     let slot_of = |address: &BareJid| Slot::of(address.as_str().as_bytes());
     if let NodeMessage::Changes { .. } = message {
         let changes: ChangesBody<M::Change> = body.decode()?;
-        return Ok(DecodedBody { slot: slot_of(&changes.0), content: Some(Box::new(changes)) });
+        return Ok(DecodedBody {
+            slot: slot_of(&changes.0),
+            content: Some(Box::new(changes)),
+        });
     }
     let (address, machine, tracker): MachineBody<M> = body.decode()?;
-    let snapshot = EntitySnapshot { machine, tracker, old_holders: vec![] };
-    Ok(DecodedBody { slot: slot_of(&address), content: Some(Box::new((address, snapshot))) })
+    let snapshot = EntitySnapshot {
+        machine,
+        tracker,
+        old_holders: vec![],
+    };
+    Ok(DecodedBody {
+        slot: slot_of(&address),
+        content: Some(Box::new((address, snapshot))),
+    })
 }
 
 /// A machine that was received from another node, or restored from a replica.

@@ -45,7 +45,11 @@ impl BatchDraft {
             }
         }
         if !is_sent {
-            count_dropped(if self.batch.acks.replicas.is_empty() { "delivery_ack" } else { "replica_ack" });
+            count_dropped(if self.batch.acks.replicas.is_empty() {
+                "delivery_ack"
+            } else {
+                "replica_ack"
+            });
         }
         self.batch.clear();
         (self.bytes, self.is_urgent) = (0, false);

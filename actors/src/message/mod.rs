@@ -263,11 +263,14 @@ impl NodeMessage {
         match self {
             // An order has no sender who could be told of a refusal.
             Self::Delivery {
-                routed: RoutedMessage::Input(_, _, Input::Order(_) | Input::Outbox(_)), ..
+                routed: RoutedMessage::Input(_, _, Input::Order(_) | Input::Outbox(_)),
+                ..
             } => false,
-            Self::Delivery { first_epoch, routed, .. } => {
-                first_epoch.is_none() && !matches!(routed, RoutedMessage::Fanout(..))
-            }
+            Self::Delivery {
+                first_epoch,
+                routed,
+                ..
+            } => first_epoch.is_none() && !matches!(routed, RoutedMessage::Fanout(..)),
             Self::Input { input, .. } => {
                 matches!(input, Input::Login { .. } | Input::Client { .. })
             }
@@ -295,7 +298,10 @@ impl NodeMessage {
             // These need no view, but earlier messages must be handled first.
             Self::Orphan { .. } | Self::DropReplica { .. } => Some(Epoch::ZERO),
             Self::Socket { .. } | Self::KeysChanged { .. } | Self::WriteQueue(_) => None,
-            Self::ReplicaNack { .. } | Self::Unreadable { .. } | Self::ReplicaRevoked | Self::Flushed => None,
+            Self::ReplicaNack { .. }
+            | Self::Unreadable { .. }
+            | Self::ReplicaRevoked
+            | Self::Flushed => None,
             Self::Request(_) | Self::RequestCopy { .. } | Self::SocketCopy { .. } => None,
             // Each message of a batch has its own epoch.
             Self::Batch(_) => None,
@@ -307,7 +313,9 @@ impl NodeMessage {
 
 /// Whether an entity of this cluster keeps the stanza in its tracker. Otherwise its confirmation opens the window of a connection.
 pub(crate) fn is_broadcast(stanza: &Stanza, options: &Options) -> bool {
-    let Some(from) = &stanza.from else { return false };
+    let Some(from) = &stanza.from else {
+        return false;
+    };
     let is_for_many = match stanza.kind {
         Kind::Presence(_) => true,
         Kind::Message(MessageType::Groupchat) => !stanza.facts.only_chat_state(),
@@ -360,7 +368,8 @@ impl RoutedMessage {
     pub(crate) fn is_awaited(&self, options: &Options) -> bool {
         match self {
             Self::Input(_, _, input) => input::routed(input).last().is_none_or(|stanza| {
-                stanza.kind == Kind::Message(MessageType::Groupchat) || !is_broadcast(stanza, options)
+                stanza.kind == Kind::Message(MessageType::Groupchat)
+                    || !is_broadcast(stanza, options)
             }),
             Self::Fanout(stanza, _) => !is_broadcast(stanza, options),
         }

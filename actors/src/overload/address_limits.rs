@@ -68,7 +68,10 @@ pub fn network(address: IpAddr) -> IpAddr {
 impl AddressLimits {
     /// Limits that no address has reached.
     pub fn new(limits: Limits) -> Arc<Self> {
-        Arc::new(Self { limits: ArcSwap::from_pointee(limits), reached: Mutex::default() })
+        Arc::new(Self {
+            limits: ArcSwap::from_pointee(limits),
+            reached: Mutex::default(),
+        })
     }
 
     /// Changes the limits. The counters stay.
@@ -110,7 +113,11 @@ impl AddressLimits {
         account: Option<String>,
         now: Duration,
     ) -> bool {
-        let entry = LimitedAddress { address: network(address), limit, account };
+        let entry = LimitedAddress {
+            address: network(address),
+            limit,
+            account,
+        };
         let mut reached = self.reached.lock();
         let entries = reached.entry(limit).or_default();
         if let Some(at) = entries.get_mut(&entry) {
@@ -128,7 +135,10 @@ impl AddressLimits {
     /// The limits that have delayed or refused an address in the last minute.
     pub(crate) fn list(&self, now: Duration) -> Vec<LimitedAddress> {
         let reached = self.reached.lock();
-        let recent = reached.values().flatten().filter(|(_, at)| now < **at + LISTED_FOR);
+        let recent = reached
+            .values()
+            .flatten()
+            .filter(|(_, at)| now < **at + LISTED_FOR);
         recent.map(|(entry, _)| entry.clone()).collect()
     }
 
@@ -147,13 +157,22 @@ mod tests {
     #[test]
     fn a_shared_network_raises_only_the_limits_of_its_addresses() {
         let shared_networks = vec!["100.64.0.0/10".parse().unwrap()];
-        let limits = AddressLimits::new(Limits { shared_networks, ..Limits::default() });
+        let limits = AddressLimits::new(Limits {
+            shared_networks,
+            ..Limits::default()
+        });
         let value = |limit, address: &str| limits.value(limit, address.parse().unwrap());
 
         assert_eq!(value(AddressLimit::FailuresPerAddressMax, "192.0.2.1"), 60);
-        assert_eq!(value(AddressLimit::FailuresPerAddressMax, "::ffff:100.64.3.4"), 1_200);
+        assert_eq!(
+            value(AddressLimit::FailuresPerAddressMax, "::ffff:100.64.3.4"),
+            1_200
+        );
         assert_eq!(value(AddressLimit::FailuresPerAccountMax, "100.64.3.4"), 10);
-        assert_eq!(value(AddressLimit::FailuresFromNewAddressesMax, "100.64.3.4"), 20);
+        assert_eq!(
+            value(AddressLimit::FailuresFromNewAddressesMax, "100.64.3.4"),
+            20
+        );
     }
 
     #[test]
@@ -163,7 +182,9 @@ mod tests {
             limits.note_reached(limit, number.to_be_bytes().into(), None, Duration::ZERO)
         };
 
-        let listed = (0..1_000).filter(|number| note(AddressLimit::FailuresPerAddressMax, *number)).count();
+        let listed = (0..1_000)
+            .filter(|number| note(AddressLimit::FailuresPerAddressMax, *number))
+            .count();
 
         assert_eq!(listed, LISTED_MAX);
         assert!(note(AddressLimit::ConnectionsPerAddressMax, 1));

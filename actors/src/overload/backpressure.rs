@@ -23,7 +23,10 @@ impl Backpressure {
     pub fn reserve<M: Machine>(&self, effects: &[Effect<M>]) -> ByteReservation {
         let bytes = effects.iter().map(bytes).sum();
         self.0.fetch_add(bytes, Ordering::Relaxed);
-        ByteReservation { total: self.0.clone(), bytes }
+        ByteReservation {
+            total: self.0.clone(),
+            bytes,
+        }
     }
 }
 

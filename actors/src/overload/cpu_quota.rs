@@ -66,17 +66,28 @@ fn quota(groups: &str, mount: &Path) -> f64 {
         // In a container, only the root of the path may exist.
         let quotas = Path::new(path).ancestors().filter_map(|group| {
             let read = |name| read_to_string(mount.join(controllers).join(group).join(name)).ok();
-            let number = |text: &str| text.trim().parse::<u32>().ok().filter(|it| *it > 0).map(f64::from);
+            let number = |text: &str| {
+                text.trim()
+                    .parse::<u32>()
+                    .ok()
+                    .filter(|it| *it > 0)
+                    .map(f64::from)
+            };
             match is_v2 {
-                true => {
-                    read("cpu.max")?.split_once(' ').and_then(|(max, of)| Some(number(max)? / number(of)?))
+                true => read("cpu.max")?
+                    .split_once(' ')
+                    .and_then(|(max, of)| Some(number(max)? / number(of)?)),
+                false => {
+                    Some(number(&read("cpu.cfs_quota_us")?)? / number(&read("cpu.cfs_period_us")?)?)
                 }
-                false => Some(number(&read("cpu.cfs_quota_us")?)? / number(&read("cpu.cfs_period_us")?)?),
             }
         });
         quotas.reduce(f64::min)
     };
-    groups.lines().filter_map(of_group).fold(f64::INFINITY, f64::min)
+    groups
+        .lines()
+        .filter_map(of_group)
+        .fold(f64::INFINITY, f64::min)
 }
 
 #[cfg(test)]
@@ -102,7 +113,10 @@ mod tests {
         for (groups, cores) in [
             ("0::/pod/free\n", 1.5),
             ("0::/pod/small\n", 0.25),
-            ("3:memory:/pod\n2:cpu,cpuacct:/docker/unmounted\n0::/\n", 2.0),
+            (
+                "3:memory:/pod\n2:cpu,cpuacct:/docker/unmounted\n0::/\n",
+                2.0,
+            ),
             ("1:cpu:/\n", f64::INFINITY),
             ("", f64::INFINITY),
         ] {

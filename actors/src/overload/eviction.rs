@@ -19,11 +19,17 @@ pub(super) struct Ranking {
 
 impl Ranking {
     pub(super) fn size(&self, parent: u64, holder: u64) -> usize {
-        self.sizes.get(&(parent, holder)).copied().unwrap_or_default()
+        self.sizes
+            .get(&(parent, holder))
+            .copied()
+            .unwrap_or_default()
     }
 
     pub(super) fn largest(&self, parent: u64) -> Option<u64> {
-        self.by_size.range((parent, 0, 0)..=(parent, usize::MAX, u64::MAX)).next_back().map(|it| it.2)
+        self.by_size
+            .range((parent, 0, 0)..=(parent, usize::MAX, u64::MAX))
+            .next_back()
+            .map(|it| it.2)
     }
 
     pub(super) fn resize(&mut self, parent: u64, holder: u64, change: impl FnOnce(usize) -> usize) {
@@ -66,6 +72,9 @@ impl EvictionOrder {
     /// The account that goes first: the oldest one of the largest domain.
     pub fn first(&self) -> Option<Arc<str>> {
         let largest = self.domains.largest(ROOT)?;
-        self.by_age.range((largest, 0, Arc::default())..).next().map(|(.., account)| account.clone())
+        self.by_age
+            .range((largest, 0, Arc::default())..)
+            .next()
+            .map(|(.., account)| account.clone())
     }
 }

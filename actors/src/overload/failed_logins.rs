@@ -50,7 +50,10 @@ pub struct LoginSource {
 impl LoginSource {
     /// A client at this address. `site` is the other site that has named the address, if any.
     pub fn new(address: IpAddr, site: Option<SiteId>) -> Self {
-        Self { address: network(address), branch: site.filter(|site| *site != SiteId::PRIMARY) }
+        Self {
+            address: network(address),
+            branch: site.filter(|site| *site != SiteId::PRIMARY),
+        }
     }
 }
 
@@ -159,20 +162,32 @@ impl Key {
 
 impl Counter {
     fn recent_failures(&self, now: Duration) -> u64 {
-        if now < self.failed_at + FAILURES_KEPT_FOR { self.failures } else { 0 }
+        if now < self.failed_at + FAILURES_KEPT_FOR {
+            self.failures
+        } else {
+            0
+        }
     }
 }
 
 impl FailedLogins {
     pub(super) fn new(limits: Arc<AddressLimits>) -> Arc<Self> {
-        Arc::new(Self { limits, state: Mutex::default(), has_unstored: Notify::new() })
+        Arc::new(Self {
+            limits,
+            state: Mutex::default(),
+            has_unstored: Notify::new(),
+        })
     }
 
     /// Begins an attempt.
     ///
     /// # Errors
     /// The secret must not be tested now. No counter has changed.
-    pub fn try_attempt(self: &Arc<Self>, source: LoginSource, secret: &Secret) -> Result<Attempt, Blocked> {
+    pub fn try_attempt(
+        self: &Arc<Self>,
+        source: LoginSource,
+        secret: &Secret,
+    ) -> Result<Attempt, Blocked> {
         self.try_attempt_at(source, secret, clock::now())
     }
 
@@ -222,7 +237,11 @@ impl FailedLogins {
         for (key, _) in &counters {
             state.counters.entry(key.clone()).or_default().reserved += 1;
         }
-        Ok(Attempt { logins: self.clone(), counters, is_failure: false })
+        Ok(Attempt {
+            logins: self.clone(),
+            counters,
+            is_failure: false,
+        })
     }
 
     fn rate(&self, key: &Key, source: LoginSource) -> Rate {
@@ -230,7 +249,10 @@ impl FailedLogins {
             Key::Branch(_) => self.limits.failures_per_address_max() * ADDRESSES_PER_BRANCH,
             _ => self.limits.value(key.limit(), source.address),
         };
-        Rate { tokens: tokens.max(1), period: WINDOW }
+        Rate {
+            tokens: tokens.max(1),
+            period: WINDOW,
+        }
     }
 
     /// Lists the address of a blocked attempt for the operator.
@@ -247,17 +269,23 @@ impl FailedLogins {
             _ => None,
         };
 
-        self.limits.note_reached(limit, source.address, account, clock::now());
+        self.limits
+            .note_reached(limit, source.address, account, clock::now());
     }
 
     /// Whether this node knows that the account has logged in from there.
     pub(crate) fn is_familiar(&self, source: LoginSource, account: &BareJid) -> bool {
-        self.state.lock().renewal_of(&(source, account.clone())).is_some()
+        self.state
+            .lock()
+            .renewal_of(&(source, account.clone()))
+            .is_some()
     }
 
     /// The store says that the account has logged in from there.
     pub(crate) fn add_familiar(&self, source: LoginSource, account: &BareJid) {
-        self.state.lock().set_familiar((source, account.clone()), Duration::ZERO);
+        self.state
+            .lock()
+            .set_familiar((source, account.clone()), Duration::ZERO);
     }
 
     /// The account has logged in from there. [`Self::next_unstored`] returns the address, unless it has done so lately.
@@ -281,8 +309,9 @@ impl FailedLogins {
     /// Waits for familiar addresses that the store may lack.
     pub(crate) async fn next_unstored(&self, count_max: usize) -> Vec<(LoginSource, BareJid)> {
         loop {
-            let next =
-                Vec::from_iter(std::iter::from_fn(|| self.state.lock().unstored.pop_front()).take(count_max));
+            let next = Vec::from_iter(
+                std::iter::from_fn(|| self.state.lock().unstored.pop_front()).take(count_max),
+            );
             if !next.is_empty() {
                 return next;
             }
@@ -314,7 +343,10 @@ impl FailedLogins {
                 Key::Branch(_) => false,
             };
             if is_released {
-                *counter = Counter { reserved: counter.reserved, ..Counter::default() };
+                *counter = Counter {
+                    reserved: counter.reserved,
+                    ..Counter::default()
+                };
             }
         }
     }
@@ -326,7 +358,9 @@ impl Drop for Attempt {
         let mut state = self.logins.state.lock();
 
         for (key, rate) in &self.counters {
-            let Some(counter) = state.counters.get_mut(key) else { continue };
+            let Some(counter) = state.counters.get_mut(key) else {
+                continue;
+            };
             counter.reserved -= 1;
             if self.is_failure {
                 counter.tokens.charge(1, rate, now);
@@ -348,9 +382,15 @@ impl State {
                 return vec![device];
             }
             Secret::Password(domain) if domain.node().is_none() => {
-                vec![device, Key::OtherSecrets(source), Key::Account(domain.clone())]
+                vec![
+                    device,
+                    Key::OtherSecrets(source),
+                    Key::Account(domain.clone()),
+                ]
             }
-            Secret::Password(account) => vec![device, Key::Address(source), Key::Account(account.clone())],
+            Secret::Password(account) => {
+                vec![device, Key::Address(source), Key::Account(account.clone())]
+            }
             Secret::OpaqueToken(_) => vec![device, Key::OpaqueTokens(source)],
             Secret::Unnamed => vec![Key::OtherSecrets(source)],
         };
@@ -360,7 +400,10 @@ impl State {
     }
 
     fn renewal_of(&self, pair: &(LoginSource, BareJid)) -> Option<Duration> {
-        self.familiar.get(pair).or_else(|| self.earlier_familiar.get(pair)).copied()
+        self.familiar
+            .get(pair)
+            .or_else(|| self.earlier_familiar.get(pair))
+            .copied()
     }
 
     fn set_familiar(&mut self, pair: (LoginSource, BareJid), renewal: Duration) {
@@ -377,7 +420,8 @@ impl State {
         }
 
         for later in [Duration::ZERO, WINDOW / 4, WINDOW / 2, WINDOW * 2] {
-            self.counters.retain(|_, counter| counter.reserved > 0 || !counter.tokens.is_full(now + later));
+            self.counters
+                .retain(|_, counter| counter.reserved > 0 || !counter.tokens.is_full(now + later));
             if self.counters.len() <= ENTRIES_MAX / 4 * 3 {
                 return;
             }
@@ -411,7 +455,9 @@ mod tests {
 
     /// Tries a wrong password. Returns whether it was tested.
     fn guess(logins: &Arc<FailedLogins>, source: impl Into<LoginSource>, name: &str) -> bool {
-        attempt(logins, source, name).map(|mut attempt| attempt.is_failure = true).is_ok()
+        attempt(logins, source, name)
+            .map(|mut attempt| attempt.is_failure = true)
+            .is_ok()
     }
 
     /// The same for a number of wrong passwords. Returns the number of tests.
@@ -424,7 +470,10 @@ mod tests {
         let logins = logins();
 
         let running = Vec::from_iter((0..10).map(|_| attempt(&logins, HOME, "juliet").unwrap()));
-        assert_eq!(attempt(&logins, HOME, "juliet").err(), Some(Blocked::Undecided));
+        assert_eq!(
+            attempt(&logins, HOME, "juliet").err(),
+            Some(Blocked::Undecided)
+        );
 
         drop(running);
         assert!(logins.state.lock().counters.is_empty());
@@ -434,15 +483,24 @@ mod tests {
     fn each_limit_recovers_within_a_minute_however_many_attempts_it_has_refused() {
         let logins = logins();
         assert_eq!(guesses(&logins, HOME, "juliet", 1_000), 10);
-        assert_eq!((0..1_000).filter(|number| guess(&logins, HOME, &format!("n{number}"))).count(), 50);
+        assert_eq!(
+            (0..1_000)
+                .filter(|number| guess(&logins, HOME, &format!("n{number}")))
+                .count(),
+            50
+        );
 
         let nurse = attempt(&logins, HOME, "nurse").err();
-        assert!(matches!(nurse, Some(Blocked::Delayed(wait)) if wait <= Duration::from_secs(1)), "{nurse:?}");
+        assert!(
+            matches!(nurse, Some(Blocked::Delayed(wait)) if wait <= Duration::from_secs(1)),
+            "{nurse:?}"
+        );
 
         let juliet = Secret::Password(account("juliet"));
         let later = clock::now() + WINDOW;
-        let running =
-            Vec::from_iter((0..20).flat_map(|_| logins.try_attempt_at(HOME.into(), &juliet, later)));
+        let running = Vec::from_iter(
+            (0..20).flat_map(|_| logins.try_attempt_at(HOME.into(), &juliet, later)),
+        );
         assert_eq!(running.len(), 10);
     }
 
@@ -455,7 +513,10 @@ mod tests {
             }
         }
 
-        assert!(guess(&logins, HOME, "nurse"), "a neighbour can mistype her password");
+        assert!(
+            guess(&logins, HOME, "nurse"),
+            "a neighbour can mistype her password"
+        );
         assert!(attempt(&logins, HOME, "juliet").is_ok());
     }
 
@@ -464,7 +525,9 @@ mod tests {
         let logins = logins();
         let strangers = (0..3).map(|host| IpAddr::from([198, 51, 100, host]));
 
-        let tested: usize = strangers.map(|address| guesses(&logins, address, "juliet", 100)).sum();
+        let tested: usize = strangers
+            .map(|address| guesses(&logins, address, "juliet", 100))
+            .sum();
 
         assert!(tested < 20, "{tested}");
         assert!(attempt(&logins, HOME, "juliet").is_ok());
@@ -478,8 +541,18 @@ mod tests {
         assert_eq!(logins.state.lock().unstored.len(), 1);
 
         let strangers = (0..100).map(|host| IpAddr::from([198, 51, 100, host]));
-        assert_eq!(strangers.map(|address| guesses(&logins, address, "juliet", 3)).sum::<usize>(), 20);
-        assert_eq!((0..100).filter(|number| guess(&logins, HOME, &format!("n{number}"))).count(), 60);
+        assert_eq!(
+            strangers
+                .map(|address| guesses(&logins, address, "juliet", 3))
+                .sum::<usize>(),
+            20
+        );
+        assert_eq!(
+            (0..100)
+                .filter(|number| guess(&logins, HOME, &format!("n{number}")))
+                .count(),
+            60
+        );
         while guess(&logins, LoginSource::new(HOME, Some(SiteId(1))), "juliet") {}
 
         assert_eq!(guesses(&logins, HOME, "juliet", 100), 10);
@@ -506,17 +579,36 @@ mod tests {
             attempt.is_failure = true;
         }
 
-        assert_eq!((0..100).filter(|number| guess(&logins, HOME, &format!("n{number}"))).count(), 60);
+        assert_eq!(
+            (0..100)
+                .filter(|number| guess(&logins, HOME, &format!("n{number}")))
+                .count(),
+            60
+        );
     }
 
     #[test]
     fn a_branch_that_invents_addresses_has_finite_guesses() {
-        let limits = Limits { failures_per_address_max: 1, ..Limits::default() };
+        let limits = Limits {
+            failures_per_address_max: 1,
+            ..Limits::default()
+        };
         let logins = FailedLogins::new(AddressLimits::new(limits));
-        let source = |site, number: u32| LoginSource::new(number.to_be_bytes().into(), Some(SiteId(site)));
+        let source =
+            |site, number: u32| LoginSource::new(number.to_be_bytes().into(), Some(SiteId(site)));
 
-        assert_eq!((0..100).filter(|it| guess(&logins, source(1, *it), &format!("n{it}"))).count(), 50);
-        assert_eq!((0..100).filter(|it| guess(&logins, source(2, *it), "juliet")).count(), 20);
+        assert_eq!(
+            (0..100)
+                .filter(|it| guess(&logins, source(1, *it), &format!("n{it}")))
+                .count(),
+            50
+        );
+        assert_eq!(
+            (0..100)
+                .filter(|it| guess(&logins, source(2, *it), "juliet"))
+                .count(),
+            20
+        );
     }
 
     #[test]

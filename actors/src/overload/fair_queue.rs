@@ -15,7 +15,12 @@ pub(crate) struct FairQueue<T> {
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        Self { items: BTreeMap::new(), last: BTreeMap::new(), round: 0, number: 0 }
+        Self {
+            items: BTreeMap::new(),
+            last: BTreeMap::new(),
+            round: 0,
+            number: 0,
+        }
     }
 }
 
@@ -28,12 +33,20 @@ impl<T> FairQueue<T> {
     pub(crate) fn push(&mut self, sender: Option<u64>, item: T) {
         let round = match sender {
             Some(sender) => {
-                let round = self.last.get(&sender).map_or(0, |last| last + 1).max(self.round);
+                let round = self
+                    .last
+                    .get(&sender)
+                    .map_or(0, |last| last + 1)
+                    .max(self.round);
                 self.last.insert(sender, round);
                 round
             }
             None => {
-                self.round = self.items.last_key_value().map_or(0, |((round, _), _)| *round).max(self.round);
+                self.round = self
+                    .items
+                    .last_key_value()
+                    .map_or(0, |((round, _), _)| *round)
+                    .max(self.round);
                 self.round
             }
         };

@@ -20,7 +20,9 @@ pub fn check(text: &[u8], tree_bytes_max: usize) -> io::Result<usize> {
         match byte {
             b'"' => rest = after_string(rest),
             b'{' | b'[' if depth == DEPTH_MAX => {
-                return Err(io::Error::other(format!("the JSON has more than {DEPTH_MAX} levels")));
+                return Err(io::Error::other(format!(
+                    "the JSON has more than {DEPTH_MAX} levels"
+                )));
             }
             b'{' => (depth, bytes) = (depth + 1, bytes + OBJECT_BYTES),
             b'[' => (depth, bytes) = (depth + 1, bytes + ARRAY_BYTES),
@@ -30,7 +32,9 @@ pub fn check(text: &[u8], tree_bytes_max: usize) -> io::Result<usize> {
         }
     }
     if bytes > tree_bytes_max {
-        return Err(io::Error::other(format!("the JSON needs more than {tree_bytes_max} bytes of memory")));
+        return Err(io::Error::other(format!(
+            "the JSON needs more than {tree_bytes_max} bytes of memory"
+        )));
     }
     Ok(bytes)
 }
@@ -54,8 +58,13 @@ mod tests {
 
     #[test]
     fn brackets_count_only_outside_of_strings() {
-        let is_accepted =
-            |start: &str| check(format!("{start}{}", "[".repeat(DEPTH_MAX)).as_bytes(), 1 << 20).is_ok();
+        let is_accepted = |start: &str| {
+            check(
+                format!("{start}{}", "[".repeat(DEPTH_MAX)).as_bytes(),
+                1 << 20,
+            )
+            .is_ok()
+        };
         assert_eq!(
             ["", "[", r#"["\""#, r#"["\\","#, r#"["]","#].map(is_accepted),
             [true, false, true, false, false]
@@ -64,11 +73,16 @@ mod tests {
 
     #[test]
     fn fuzz_estimates_of_memory() {
-        let samples = [r#"[{"":0},{"":0},{"a":{"b":1,"c":2}}]"#, r#"[[0],[0],0,0,"a","a","\"\\"]"#];
+        let samples = [
+            r#"[{"":0},{"":0},{"a":{"b":1,"c":2}}]"#,
+            r#"[[0],[0],0,0,"a","a","\"\\"]"#,
+        ];
         fuzz(&samples, 4 << 20, |_, text| {
             // A growing vector briefly has two buffers, and a text with escapes is copied.
             let parse = |bytes| {
-                within(4 * bytes + 1024, || serde_json::from_slice::<serde_json::Value>(text).is_ok())
+                within(4 * bytes + 1024, || {
+                    serde_json::from_slice::<serde_json::Value>(text).is_ok()
+                })
             };
             check(text, 1 << 20).is_ok_and(parse)
         });

@@ -41,7 +41,10 @@ impl WorkTime {
             Some(usage) => usage.busy,
             None => Handle::current().metrics().worker_total_busy_duration(0),
         };
-        Self { busy, running: cpu_quota::thread_time() }
+        Self {
+            busy,
+            running: cpu_quota::thread_time(),
+        }
     }
 
     fn since(self, before: Self) -> Self {
@@ -64,16 +67,24 @@ struct ThreadLoad {
 
 impl ThreadLoad {
     fn idle() -> Self {
-        Self { sampled_at: Instant::now(), delay: Duration::ZERO, utilization: 0.0, cores: 0.0 }
+        Self {
+            sampled_at: Instant::now(),
+            delay: Duration::ZERO,
+            utilization: 0.0,
+            cores: 0.0,
+        }
     }
 
     /// The averages after a sample. `work` is that since the last sample. A late thread was not idle, either.
     fn with_sample(self, read_wait: Duration, work: WorkTime, now: Instant) -> Self {
         let passed = now.saturating_duration_since(self.sampled_at);
-        let (lateness, weight) =
-            (passed.saturating_sub(SAMPLE_EVERY), passed.div_duration_f64(WINDOW).min(1.0));
+        let (lateness, weight) = (
+            passed.saturating_sub(SAMPLE_EVERY),
+            passed.div_duration_f64(WINDOW).min(1.0),
+        );
         let average = |before: f64, time: Duration| {
-            before * (1.0 - weight) + time.div_duration_f64(passed.max(SAMPLE_EVERY)).min(1.0) * weight
+            before * (1.0 - weight)
+                + time.div_duration_f64(passed.max(SAMPLE_EVERY)).min(1.0) * weight
         };
         let delay = lateness + read_wait;
         Self {
@@ -113,7 +124,11 @@ pub struct LoadMeter(Mutex<Readings>);
 
 impl LoadMeter {
     /// Starts the measurement of these threads and of the process.
-    pub(crate) fn start<'a>(self: &Arc<Self>, executors: impl Iterator<Item = &'a Executor>, tasks: &Tasks) {
+    pub(crate) fn start<'a>(
+        self: &Arc<Self>,
+        executors: impl Iterator<Item = &'a Executor>,
+        tasks: &Tasks,
+    ) {
         for executor in executors {
             let (meter, tasks) = (self.clone(), tasks.clone());
             executor.run(move || meter.sample_thread(&tasks));
@@ -143,7 +158,9 @@ impl LoadMeter {
         tasks.every("load", WINDOW, async move || {
             let (used, now) = (cpu_quota::process_time(), Instant::now());
             let (used_before, since) = std::mem::replace(&mut before, (used, now));
-            let cores = used.saturating_sub(used_before).div_duration_f64(WINDOW.max(now - since));
+            let cores = used
+                .saturating_sub(used_before)
+                .div_duration_f64(WINDOW.max(now - since));
             let (quota, mut readings) = (cpu_quota::cores(), self.0.lock());
             (readings.quota, readings.quota_used) = (quota, (cores / quota).min(1.0));
             Ok(Next::Interval)
@@ -153,13 +170,23 @@ impl LoadMeter {
     /// How long the work of online users waits at the slowest thread: in its queue, and for read credit.
     pub fn delay(&self) -> Duration {
         let now = Instant::now();
-        self.0.lock().threads.iter().map(|thread| thread.at(now).delay).max().unwrap_or_default()
+        self.0
+            .lock()
+            .threads
+            .iter()
+            .map(|thread| thread.at(now).delay)
+            .max()
+            .unwrap_or_default()
     }
 
     /// From 0 to 1: the busy share of the busiest thread, or the used share of the CPU quota if that is higher.
     pub fn utilization(&self) -> f64 {
         let (readings, now) = (self.0.lock(), Instant::now());
-        readings.threads.iter().map(|thread| thread.at(now).utilization).fold(readings.quota_used, f64::max)
+        readings
+            .threads
+            .iter()
+            .map(|thread| thread.at(now).utilization)
+            .fold(readings.quota_used, f64::max)
     }
 
     /// From 0 to 1: the part of their busy time in which the threads run. In the rest, they wait for a core or for the quota.
@@ -167,7 +194,11 @@ impl LoadMeter {
     pub(crate) fn running_part(&self) -> f64 {
         let readings = self.0.lock();
         let running: f64 = readings.threads.iter().map(|thread| thread.cores).sum();
-        let busy: f64 = readings.threads.iter().map(|thread| thread.utilization).sum();
+        let busy: f64 = readings
+            .threads
+            .iter()
+            .map(|thread| thread.utilization)
+            .sum();
 
         (running / busy.max(UTILIZATION_MIN)).min(1.0)
     }
@@ -175,13 +206,19 @@ impl LoadMeter {
     /// From 0 to 1: the share of a core that the slowest thread gets while it has work. More work does not reduce it.
     pub(crate) fn thread_cores(&self) -> f64 {
         let readings = self.0.lock();
-        let busy = readings.threads.iter().filter(|thread| thread.utilization >= UTILIZATION_MIN);
-        busy.map(|thread| thread.cores / thread.utilization).fold(readings.quota.min(1.0), f64::min)
+        let busy = readings
+            .threads
+            .iter()
+            .filter(|thread| thread.utilization >= UTILIZATION_MIN);
+        busy.map(|thread| thread.cores / thread.utilization)
+            .fold(readings.quota.min(1.0), f64::min)
     }
 
     /// The cores that this number of busy threads would get, within the CPU quota and beside other processes.
     pub(crate) fn cores(&self, threads: usize) -> f64 {
-        let Readings { quota, quota_used, .. } = *self.0.lock();
+        let Readings {
+            quota, quota_used, ..
+        } = *self.0.lock();
         if quota == 0.0 {
             return threads as f64;
         }
@@ -234,15 +271,30 @@ mod tests {
             ([2_900, 0, 3_000], 1, (2_900, 100)),
         ] {
             let [late, read_wait, busy] = millis.map(Duration::from_millis);
-            let (mut load, work) = (ThreadLoad::idle(), WorkTime { busy, running: busy / 4 });
+            let (mut load, work) = (
+                ThreadLoad::idle(),
+                WorkTime {
+                    busy,
+                    running: busy / 4,
+                },
+            );
             for _ in 0..samples {
                 load = load.with_sample(read_wait, work, load.sampled_at + SAMPLE_EVERY + late);
             }
-            let found = ((load.delay.as_micros() + 500) / 1_000, (load.utilization * 100.0).round() as u8);
+            let found = (
+                (load.delay.as_micros() + 500) / 1_000,
+                (load.utilization * 100.0).round() as u8,
+            );
             assert_eq!(found, expected, "{millis:?}");
-            let meter =
-                LoadMeter(Mutex::new(Readings { threads: vec![load], quota: 2.0, ..Readings::default() }));
-            assert_eq!((meter.thread_cores() * 100.0).round(), if busy.is_zero() { 0.0 } else { 25.0 });
+            let meter = LoadMeter(Mutex::new(Readings {
+                threads: vec![load],
+                quota: 2.0,
+                ..Readings::default()
+            }));
+            assert_eq!(
+                (meter.thread_cores() * 100.0).round(),
+                if busy.is_zero() { 0.0 } else { 25.0 }
+            );
         }
     }
 
@@ -257,7 +309,11 @@ mod tests {
 
         let thread = meter.0.lock().threads[0];
         let hanging = thread.at(thread.sampled_at + SAMPLE_EVERY + 5 * WINDOW);
-        assert_eq!(hanging.delay, 5 * WINDOW, "the thread takes no sample while it hangs");
+        assert_eq!(
+            hanging.delay,
+            5 * WINDOW,
+            "the thread takes no sample while it hangs"
+        );
         advance(5 * WINDOW).await;
         assert!(meter.delay() > 4 * WINDOW && meter.utilization() > 0.9);
         sleep(2 * WINDOW).await;

@@ -95,7 +95,11 @@ impl Overload {
         let address_limits = AddressLimits::new(limits.clone());
         let load = Arc::<LoadMeter>::default();
         Self {
-            pacer: Arc::new(Pacer::new(executors.to_vec(), membership.clone(), requests.clone())),
+            pacer: Arc::new(Pacer::new(
+                executors.to_vec(),
+                membership.clone(),
+                requests.clone(),
+            )),
             rate_limits: RateLimits::new(address_limits.clone()),
             failed_logins: FailedLogins::new(address_limits.clone()),
             admission: AdmissionQueue::new(executors, address_limits.clone(), load.clone()),

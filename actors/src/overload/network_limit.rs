@@ -83,12 +83,22 @@ impl NetworkLimit {
     /// A limit on connections. It calls `count_eviction` once for each holder that it evicts.
     /// That holder may finish its work in `grace_period`, unless a sixteenth of all permits are evicted already.
     pub fn of_connections(grace_period: Duration, count_eviction: fn()) -> Self {
-        Self { state: Arc::default(), replaces: true, grace_period, count_eviction }
+        Self {
+            state: Arc::default(),
+            replaces: true,
+            grace_period,
+            count_eviction,
+        }
     }
 
     /// A limit on memory. It has no grace period. A holder has many permits, so a new one replaces none.
     pub fn of_memory(count_eviction: fn()) -> Self {
-        Self { state: Arc::default(), replaces: false, grace_period: Duration::ZERO, count_eviction }
+        Self {
+            state: Arc::default(),
+            replaces: false,
+            grace_period: Duration::ZERO,
+            count_eviction,
+        }
     }
 
     /// A permit for a holder at this address.
@@ -119,16 +129,23 @@ impl NetworkLimit {
             }
 
             let is_first_of_network = state.ranking.size(ROOT, network) == 0;
-            let may_use_reserve = is_first_of_network && !is_at_address_max && state.active.len() < total_max;
+            let may_use_reserve =
+                is_first_of_network && !is_at_address_max && state.active.len() < total_max;
             if victim.is_none() && !may_use_reserve {
                 return None;
             }
         }
 
         if let Some(key) = victim {
-            let grace_period =
-                if state.evicted < total_max / 16 { self.grace_period } else { Duration::ZERO };
-            state.remove(key)?.evict(grace_period).then(self.count_eviction);
+            let grace_period = if state.evicted < total_max / 16 {
+                self.grace_period
+            } else {
+                Duration::ZERO
+            };
+            state
+                .remove(key)?
+                .evict(grace_period)
+                .then(self.count_eviction);
             state.evicted += 1;
         }
 
@@ -138,7 +155,11 @@ impl NetworkLimit {
         state.resize(key, |count| count + 1);
 
         let has_replaced_own = victim.is_some_and(|it| (it.0, it.1) == (network, address));
-        Some(NetworkPermit { limit: self.clone(), key, has_replaced_own })
+        Some(NetworkPermit {
+            limit: self.clone(),
+            key,
+            has_replaced_own,
+        })
     }
 
     /// The number of permits.
@@ -154,7 +175,8 @@ impl State {
 
     /// The permits of an address, oldest first.
     fn permits_of(&self, network: u64, address: u64) -> Range<'_, Key, PermitHolder> {
-        self.active.range((network, address, 0)..=(network, address, u64::MAX))
+        self.active
+            .range((network, address, 0)..=(network, address, u64::MAX))
     }
 
     /// The permit of a larger network or address that gives way to a new one.
@@ -162,7 +184,9 @@ impl State {
     fn permit_of_larger(&self, network: u64, address: u64) -> Option<Key> {
         let ranking = &self.ranking;
         let larger = |parent, own| {
-            ranking.largest(parent).filter(|it| ranking.size(parent, *it) > ranking.size(parent, own) + 1)
+            ranking
+                .largest(parent)
+                .filter(|it| ranking.size(parent, *it) > ranking.size(parent, own) + 1)
         };
         let (network, address) = match larger(ROOT, network) {
             Some(other) => (other, ranking.largest(other)?),
@@ -187,7 +211,9 @@ impl State {
     }
 
     fn remove(&mut self, key: Key) -> Option<PermitHolder> {
-        self.active.remove(&key).inspect(|_| self.resize(key, |count| count - 1))
+        self.active
+            .remove(&key)
+            .inspect(|_| self.resize(key, |count| count - 1))
     }
 
     fn resize(&mut self, (network, address, _): Key, change: fn(usize) -> usize) {
@@ -200,8 +226,11 @@ impl State {
 ///
 /// The newer half is spared. A new connection is idle at first, and would otherwise be the next victim beside slow requests.
 fn choose_replaced<'a>(permits: impl Iterator<Item = (&'a Key, &'a PermitHolder)>) -> Option<Key> {
-    let searched = permits.take(SEARCHED_MAX).map(|(key, holder)| (*key, holder.priority()));
-    let mut candidates = Vec::from_iter(searched.filter(|(_, priority)| *priority < Priority::Protected));
+    let searched = permits
+        .take(SEARCHED_MAX)
+        .map(|(key, holder)| (*key, holder.priority()));
+    let mut candidates =
+        Vec::from_iter(searched.filter(|(_, priority)| *priority < Priority::Protected));
 
     candidates.sort_unstable_by_key(|((.., number), _)| *number);
     candidates.truncate(candidates.len().div_ceil(2));
@@ -243,7 +272,13 @@ impl PermitHolder {
     /// Completes with the grace period at the eviction, and with `None` when the holder and its permits are dropped before.
     pub fn evicted(&self) -> impl Future<Output = Option<Duration>> + use<> {
         let mut state = self.0.subscribe();
-        async move { state.wait_for(|it| it.grace_period.is_some()).await.ok()?.grace_period }
+        async move {
+            state
+                .wait_for(|it| it.grace_period.is_some())
+                .await
+                .ok()?
+                .grace_period
+        }
     }
 
     /// Whether a permit was evicted.
@@ -283,20 +318,31 @@ mod tests {
     const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
     /// A permit with a protected holder of its own.
-    fn acquire(limit: &NetworkLimit, address: [u8; 4], max: usize) -> Option<(NetworkPermit, PermitHolder)> {
+    fn acquire(
+        limit: &NetworkLimit,
+        address: [u8; 4],
+        max: usize,
+    ) -> Option<(NetworkPermit, PermitHolder)> {
         let holder = PermitHolder::default();
         holder.set_priority(Priority::Protected);
-        Some((limit.try_acquire((address.into(), &holder), max / 2, max)?, holder))
+        Some((
+            limit.try_acquire((address.into(), &holder), max / 2, max)?,
+            holder,
+        ))
     }
 
     /// Each address in turn takes all permits that it gets. Returns the number that each has kept.
     fn kept(addresses: impl IntoIterator<Item = [u8; 4]>, total_max: usize) -> Vec<usize> {
-        let (limit, mut all) = (NetworkLimit::of_connections(GRACE_PERIOD, || ()), Vec::<Vec<_>>::new());
+        let (limit, mut all) = (
+            NetworkLimit::of_connections(GRACE_PERIOD, || ()),
+            Vec::<Vec<_>>::new(),
+        );
         for address in addresses {
             all.push(Vec::new());
             while let Some(permit) = acquire(&limit, address, total_max) {
                 all.last_mut().unwrap().push(permit);
-                all.iter_mut().for_each(|own| drop(own.pop_if(|(_, holder)| holder.is_evicted())));
+                all.iter_mut()
+                    .for_each(|own| drop(own.pop_if(|(_, holder)| holder.is_evicted())));
             }
         }
         let kept = all.into_iter().map(|own| own.len()).collect();
@@ -308,30 +354,52 @@ mod tests {
     fn networks_and_their_addresses_get_equal_shares_near_the_limit() {
         assert_eq!(kept([[10, 0, 0, 1]], 1_024), [512]);
         assert_eq!(kept((0..14).map(|host| [10, 0, 0, host]), 1_024), [64; 14]);
-        assert_eq!(kept((0..14).map(|network| [10, 0, network, 1]), 1_024), [64; 14]);
+        assert_eq!(
+            kept((0..14).map(|network| [10, 0, network, 1]), 1_024),
+            [64; 14]
+        );
         let flood = (0..250).map(|host| [10, 0, 0, host]);
-        let users = kept([[10, 0, 1, 1]].into_iter().chain(flood).chain([[10, 0, 2, 1]]), 1_024);
+        let users = kept(
+            [[10, 0, 1, 1]]
+                .into_iter()
+                .chain(flood)
+                .chain([[10, 0, 2, 1]]),
+            1_024,
+        );
         assert!(users[0].min(users[251]) >= 298, "{users:?}");
     }
 
     #[test]
     fn a_limit_without_a_reserve_evicts_too() {
         assert_eq!(kept((0..3).map(|network| [10, 0, network, 1]), 6), [2; 3]);
-        assert_eq!(kept((0..7).map(|network| [10, 0, network, 1]), 6), [1, 1, 1, 1, 1, 1, 0]);
+        assert_eq!(
+            kept((0..7).map(|network| [10, 0, network, 1]), 6),
+            [1, 1, 1, 1, 1, 1, 0]
+        );
     }
 
     #[test]
     fn an_evicted_holder_gets_no_further_permit() {
-        let (limit, holder) = (NetworkLimit::of_connections(GRACE_PERIOD, || ()), PermitHolder::default());
+        let (limit, holder) = (
+            NetworkLimit::of_connections(GRACE_PERIOD, || ()),
+            PermitHolder::default(),
+        );
         holder.evict(GRACE_PERIOD);
-        assert!(limit.try_acquire(([10, 0, 0, 1].into(), &holder), 8, 16).is_none());
+        assert!(
+            limit
+                .try_acquire(([10, 0, 0, 1].into(), &holder), 8, 16)
+                .is_none()
+        );
     }
 
     #[test]
     fn the_only_permit_of_a_network_is_not_evicted_if_it_is_protected() {
         let mut expected = vec![1; 16];
         expected.push(0);
-        assert_eq!(kept((0..17).map(|network| [10, 0, network, 1]), 16), expected);
+        assert_eq!(
+            kept((0..17).map(|network| [10, 0, network, 1]), 16),
+            expected
+        );
     }
 
     #[test]
@@ -344,14 +412,18 @@ mod tests {
         largest[0].1.set_priority(Priority::Idle);
         assert_eq!(take(3, 3).len(), 2);
         let grace_period = |index: usize| largest[index].1.evicted().now_or_never().flatten();
-        assert_eq!([0, 6, 7].map(grace_period), [Some(GRACE_PERIOD), None, Some(Duration::ZERO)]);
+        assert_eq!(
+            [0, 6, 7].map(grace_period),
+            [Some(GRACE_PERIOD), None, Some(Duration::ZERO)]
+        );
     }
 
     #[test]
     fn an_address_at_its_limit_replaces_its_oldest_idle_permit() {
         let limit = NetworkLimit::of_connections(GRACE_PERIOD, || ());
         let held = Vec::from_iter((0..32).map_while(|_| acquire(&limit, [10, 0, 0, 1], 64)));
-        let evicted = || Vec::from_iter((0..held.len()).filter(|index| held[*index].1.is_evicted()));
+        let evicted =
+            || Vec::from_iter((0..held.len()).filter(|index| held[*index].1.is_evicted()));
         held[7].1.set_priority(Priority::Idle);
         held[20].1.set_priority(Priority::Idle);
 
@@ -381,14 +453,23 @@ mod tests {
         use Priority::{Anonymous, Idle, Protected};
         let limit = NetworkLimit::of_connections(GRACE_PERIOD, || ());
 
-        assert_eq!(replaced(&limit, &[Protected, Anonymous, Idle, Anonymous, Idle]), Some(2));
-        assert_eq!(replaced(&limit, &[Protected, Anonymous, Anonymous, Idle, Idle]), Some(1));
+        assert_eq!(
+            replaced(&limit, &[Protected, Anonymous, Idle, Anonymous, Idle]),
+            Some(2)
+        );
+        assert_eq!(
+            replaced(&limit, &[Protected, Anonymous, Anonymous, Idle, Idle]),
+            Some(1)
+        );
         assert_eq!(replaced(&limit, &[Protected; 4]), None);
 
         let behind_logins = [vec![Protected; 2 * SEARCHED_MAX], vec![Idle; 2]].concat();
         assert_eq!(replaced(&limit, &behind_logins), Some(2 * SEARCHED_MAX));
 
-        assert_eq!(replaced(&NetworkLimit::of_memory(|| ()), &[Anonymous; 4]), None);
+        assert_eq!(
+            replaced(&NetworkLimit::of_memory(|| ()), &[Anonymous; 4]),
+            None
+        );
     }
 
     #[test]

@@ -39,8 +39,12 @@ struct WorkClass {
 }
 
 /// One unit is one batch of a client's stanzas.
-const BULK: WorkClass =
-    WorkClass { credit_min: 1, credit_max: 256, delay_target: Duration::from_millis(25), growth_percent: 25 };
+const BULK: WorkClass = WorkClass {
+    credit_min: 1,
+    credit_max: 256,
+    delay_target: Duration::from_millis(25),
+    growth_percent: 25,
+};
 // queue: Sockets with input, on an overloaded thread | one entry for each socket | FIFO; acknowledgements at once | – | Input waits in the kernel.
 /// One unit is one turn of a socket. Unread data stays in the kernel, where it delays nobody else.
 const READS: WorkClass = WorkClass {
@@ -81,7 +85,13 @@ struct Round {
 
 impl Round {
     const fn new(class: WorkClass, credit: usize) -> Self {
-        Self { class, credit, spent: 0, waiting: VecDeque::new(), is_running: false }
+        Self {
+            class,
+            credit,
+            spent: 0,
+            waiting: VecDeque::new(),
+            is_running: false,
+        }
     }
 
     /// Takes credit, or joins the queue.
@@ -97,7 +107,12 @@ impl Round {
 
     /// Begins the next round after a barrier with this delay, and admits waiting producers.
     fn next(&mut self, delay: Duration) {
-        let WorkClass { credit_min, credit_max, delay_target, growth_percent } = self.class;
+        let WorkClass {
+            credit_min,
+            credit_max,
+            delay_target,
+            growth_percent,
+        } = self.class;
         let credit = match delay <= delay_target {
             true => self.credit + (self.credit * growth_percent).div_ceil(100),
             false => (self.credit as f64 * delay_target.div_duration_f64(delay)) as usize,
@@ -123,7 +138,9 @@ impl Round {
     }
 
     fn longest_wait(&self, now: Instant) -> Duration {
-        self.waiting.front().map_or(Duration::ZERO, |(_, since, _)| now - *since)
+        self.waiting
+            .front()
+            .map_or(Duration::ZERO, |(_, since, _)| now - *since)
     }
 
     fn is_half_spent(&self) -> bool {
@@ -147,8 +164,17 @@ struct BulkRound {
 
 impl BulkRound {
     fn new(threads: usize) -> Self {
-        let round = Round::new(WorkClass { credit_max: BULK.credit_max * threads, ..BULK }, CREDIT_INITIAL);
-        Self { round, began: Instant::now() }
+        let round = Round::new(
+            WorkClass {
+                credit_max: BULK.credit_max * threads,
+                ..BULK
+            },
+            CREDIT_INITIAL,
+        );
+        Self {
+            round,
+            began: Instant::now(),
+        }
     }
 
     /// Replaces old credit first, because the next burst may cost more for each stanza than the last one did.
@@ -175,7 +201,12 @@ impl Pacer {
         membership: Arc<Membership>,
         requests: Arc<Requests>,
     ) -> Self {
-        Self { bulk: Mutex::default(), executors, membership, requests }
+        Self {
+            bulk: Mutex::default(),
+            executors,
+            membership,
+            requests,
+        }
     }
 
     /// Takes credit for bulk work. `None`: the caller may continue at once. Otherwise it waits for the future.
@@ -190,17 +221,28 @@ impl Pacer {
         nodes: &[Incarnation],
         cost: usize,
     ) -> Option<impl Future<Output = ()> + use<>> {
-        let admitted: Vec<_> = nodes.iter().filter_map(|node| self.acquire(Some(*node), cost)).collect();
-        (!admitted.is_empty()).then_some(async { drop(timeout(WAIT_MAX, join_all(admitted)).await) })
+        let admitted: Vec<_> = nodes
+            .iter()
+            .filter_map(|node| self.acquire(Some(*node), cost))
+            .collect();
+        (!admitted.is_empty())
+            .then_some(async { drop(timeout(WAIT_MAX, join_all(admitted)).await) })
     }
 
-    fn acquire(self: &Arc<Self>, node: Option<Incarnation>, cost: usize) -> Option<oneshot::Receiver<()>> {
+    fn acquire(
+        self: &Arc<Self>,
+        node: Option<Incarnation>,
+        cost: usize,
+    ) -> Option<oneshot::Receiver<()>> {
         let mut rounds = self.bulk.lock();
         if !rounds.contains_key(&node) {
-            rounds
-                .retain(|node, it| it.round.is_running || node.is_none_or(|it| !self.membership.is_dead(it)));
+            rounds.retain(|node, it| {
+                it.round.is_running || node.is_none_or(|it| !self.membership.is_dead(it))
+            });
         }
-        let bulk = rounds.entry(node).or_insert_with(|| BulkRound::new(self.executors.len()));
+        let bulk = rounds
+            .entry(node)
+            .or_insert_with(|| BulkRound::new(self.executors.len()));
         let admitted = bulk.acquire(cost, Instant::now())?;
         if !std::mem::replace(&mut bulk.round.is_running, true) {
             actix_rt::spawn(critical::task("pacer", self.clone().run_bulk_rounds(node)));
@@ -256,13 +298,22 @@ impl Pacer {
     async fn run_bulk_rounds(self: Arc<Self>, node: Option<Incarnation>) {
         loop {
             let nodes = node.map_or_else(|| self.sample_nodes(), |node| vec![node]);
-            let delays =
-                join_all(nodes.into_iter().map(|node| self.requests.queueing_delay(node, DELAY_MAX))).await;
+            let delays = join_all(
+                nodes
+                    .into_iter()
+                    .map(|node| self.requests.queueing_delay(node, DELAY_MAX)),
+            )
+            .await;
             let delay = delays.into_iter().max().unwrap_or_default();
             if delay > BULK.delay_target {
                 crate::runtime::metrics::muster_bursts_slowed_total().increment(1);
             }
-            if !self.bulk.lock().get_mut(&node).is_some_and(|bulk| bulk.next(delay, Instant::now())) {
+            if !self
+                .bulk
+                .lock()
+                .get_mut(&node)
+                .is_some_and(|bulk| bulk.next(delay, Instant::now()))
+            {
                 return;
             }
         }
@@ -318,7 +369,10 @@ mod tests {
         round.next(Duration::ZERO, now);
         assert_eq!(spend(round, now + CREDIT_LIFETIME), 80);
         round.next(Duration::ZERO, now);
-        assert_eq!(spend(round, now + Duration::from_secs(3_600)), CREDIT_INITIAL);
+        assert_eq!(
+            spend(round, now + Duration::from_secs(3_600)),
+            CREDIT_INITIAL
+        );
     }
 
     #[test]
@@ -329,7 +383,9 @@ mod tests {
         let mut producers = [1_000, 1, 1].map(|cost| round.acquire(cost, now + WAIT_MAX).unwrap());
         for next in 0..3 {
             assert_eq!(round.next(DELAY_MAX, now), next < 2);
-            let admitted: Vec<_> = (0..3).filter(|at| producers[*at].try_recv().is_ok()).collect();
+            let admitted: Vec<_> = (0..3)
+                .filter(|at| producers[*at].try_recv().is_ok())
+                .collect();
             assert_eq!(admitted, [next]);
         }
     }
@@ -339,7 +395,10 @@ mod tests {
 
     impl BusyReaders {
         fn new(count: usize) -> Self {
-            Self(Round::new(READS, READS.credit_max), (0..count).map(|_| None).collect())
+            Self(
+                Round::new(READS, READS.credit_max),
+                (0..count).map(|_| None).collect(),
+            )
         }
 
         /// The sockets that read in each round, for rounds with these delays.
@@ -372,7 +431,10 @@ mod tests {
         let mut readers = BusyReaders::new(5000);
         assert_eq!(readers.counts(&[100; 5]), [1024, 512, 256, 128, 64]);
         assert_eq!(readers.counts(&[5000; 3]), [32, 8, 8]);
-        assert_eq!(readers.counts(&[10; 9]), [8, 16, 32, 64, 128, 256, 512, 1024, 1024]);
+        assert_eq!(
+            readers.counts(&[10; 9]),
+            [8, 16, 32, 64, 128, 256, 512, 1024, 1024]
+        );
     }
 
     #[tokio::test(start_paused = true)]

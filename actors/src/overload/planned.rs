@@ -11,7 +11,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The pause after a step of planned work that took `work`. `delay` is the delay of users' work in the cluster.
 pub fn pause_after(work: Duration, delay: Duration) -> Duration {
-    work.mul_f64((delay.div_duration_f64(Load::DELAY_TARGET) - 1.0).clamp(0.0, FACTOR_MAX)).min(PAUSE_MAX)
+    work.mul_f64((delay.div_duration_f64(Load::DELAY_TARGET) - 1.0).clamp(0.0, FACTOR_MAX))
+        .min(PAUSE_MAX)
 }
 
 #[cfg(test)]
@@ -21,7 +22,10 @@ mod tests {
     #[test]
     fn the_pause_grows_with_the_delay_up_to_a_limit() {
         for (delay, seconds) in [(0, 0), (125, 0), (250, 1), (625, 4), (60_000, 9)] {
-            assert_eq!(pause_after(Duration::from_secs(1), Duration::from_millis(delay)).as_secs(), seconds);
+            assert_eq!(
+                pause_after(Duration::from_secs(1), Duration::from_millis(delay)).as_secs(),
+                seconds
+            );
         }
     }
 }

@@ -24,8 +24,13 @@ const RELAYED_CONNECTIONS_MAX: usize = 10_000;
 
 /// The permit of a connection without a session.
 enum PendingPermit {
-    Direct { _permit: NetworkPermit, holder: PermitHolder },
-    Relayed { _permit: Permit<SiteId> },
+    Direct {
+        _permit: NetworkPermit,
+        holder: PermitHolder,
+    },
+    Relayed {
+        _permit: Permit<SiteId>,
+    },
 }
 
 /// The counters.
@@ -51,11 +56,19 @@ pub struct Admission {
 impl Admission {
     /// A connection to which no limit of its address applies.
     pub fn unlimited(address: IpAddr) -> Self {
-        Self { address, permit: None, login: None }
+        Self {
+            address,
+            permit: None,
+            login: None,
+        }
     }
 
     fn limited(address: IpAddr, permit: PendingPermit) -> Self {
-        Self { address, permit: Some(Box::new(permit)), login: None }
+        Self {
+            address,
+            permit: Some(Box::new(permit)),
+            login: None,
+        }
     }
 
     /// Set while another connection can evict this one, which is until it has a session.
@@ -99,18 +112,31 @@ impl RateLimits {
         let total_max = free.saturating_add(self.connections.count());
         let holder = PermitHolder::default();
 
-        let permit = self.connections.try_acquire((address, &holder), address_max, total_max);
+        let permit = self
+            .connections
+            .try_acquire((address, &holder), address_max, total_max);
         let is_at_limit = permit.as_ref().is_none_or(NetworkPermit::has_replaced_own);
         if is_at_limit && self.limits.note_reached(limit, address, None, clock::now()) {
             tracing::info!(peer = %address, "an address has too many connections without a session; some are closed");
         }
 
-        Some(Admission::limited(address, PendingPermit::Direct { _permit: permit?, holder }))
+        Some(Admission::limited(
+            address,
+            PendingPermit::Direct {
+                _permit: permit?,
+                holder,
+            },
+        ))
     }
 
     /// Counts a connection that a site relays. That site has applied the limits of the address. `None` refuses the connection.
     pub fn admit_relayed(&self, address: IpAddr, site: SiteId) -> Option<Admission> {
-        Some(Admission::limited(address, PendingPermit::Relayed { _permit: self.relayed.try_acquire(site)? }))
+        Some(Admission::limited(
+            address,
+            PendingPermit::Relayed {
+                _permit: self.relayed.try_acquire(site)?,
+            },
+        ))
     }
 
     /// Counts a new account. Returns whether the address can have another one today.
@@ -128,10 +154,14 @@ impl RateLimits {
         }
 
         let rate = self.registration_rate(address);
-        let is_allowed =
-            rate.tokens > 0 && registrations.entry(network(address)).or_default().take(1, &rate, now);
+        let is_allowed = rate.tokens > 0
+            && registrations
+                .entry(network(address))
+                .or_default()
+                .take(1, &rate, now);
         if !is_allowed {
-            self.limits.note_reached(AddressLimit::RegistrationsPerAddressMax, address, None, now);
+            self.limits
+                .note_reached(AddressLimit::RegistrationsPerAddressMax, address, None, now);
         }
         is_allowed
     }
@@ -144,8 +174,13 @@ impl RateLimits {
     }
 
     fn registration_rate(&self, address: IpAddr) -> Rate {
-        let tokens = self.limits.value(AddressLimit::RegistrationsPerAddressMax, address);
-        Rate { tokens, period: REGISTRATION_WINDOW }
+        let tokens = self
+            .limits
+            .value(AddressLimit::RegistrationsPerAddressMax, address);
+        Rate {
+            tokens,
+            period: REGISTRATION_WINDOW,
+        }
     }
 
     /// Forgets the registrations of an address.
@@ -169,14 +204,20 @@ mod tests {
 
     /// A connection whose login has begun.
     fn logging_in(limits: &RateLimits, address: IpAddr) -> Option<Admission> {
-        limits
-            .admit(address, usize::MAX)
-            .inspect(|admission| admission.evictable().unwrap().set_priority(Priority::Protected))
+        limits.admit(address, usize::MAX).inspect(|admission| {
+            admission
+                .evictable()
+                .unwrap()
+                .set_priority(Priority::Protected)
+        })
     }
 
     #[test]
     fn the_connections_of_an_address_are_limited_and_released_once() {
-        let limits = with_limits(Limits { connections_per_address_max: 2, ..Limits::default() });
+        let limits = with_limits(Limits {
+            connections_per_address_max: 2,
+            ..Limits::default()
+        });
         let first = logging_in(&limits, HOME).unwrap();
         let _second = logging_in(&limits, HOME).unwrap();
         assert!(logging_in(&limits, HOME).is_none());
@@ -186,12 +227,18 @@ mod tests {
         third.release_permit();
         let _fourth = logging_in(&limits, HOME).unwrap();
         drop(third);
-        assert!(logging_in(&limits, HOME).is_none(), "each connection is subtracted once");
+        assert!(
+            logging_in(&limits, HOME).is_none(),
+            "each connection is subtracted once"
+        );
     }
 
     #[test]
     fn an_address_registers_so_many_accounts_in_a_day() {
-        let limits = with_limits(Limits { registrations_per_address_max: 3, ..Limits::default() });
+        let limits = with_limits(Limits {
+            registrations_per_address_max: 3,
+            ..Limits::default()
+        });
         let registered = |at: Duration| (0..5).filter(|_| limits.register_at(HOME, at)).count();
         assert_eq!(registered(NOW), 3);
         limits.refund_registration(HOME);
@@ -202,12 +249,21 @@ mod tests {
 
     #[test]
     fn an_ipv6_network_of_64_bits_is_one_address() {
-        let limits = with_limits(Limits { connections_per_address_max: 2, ..Limits::default() });
+        let limits = with_limits(Limits {
+            connections_per_address_max: 2,
+            ..Limits::default()
+        });
         let admit = |address: &str| logging_in(&limits, address.parse().unwrap());
-        let _two = (admit("2001:db8::1").unwrap(), admit("2001:db8::2:3:4:5").unwrap());
+        let _two = (
+            admit("2001:db8::1").unwrap(),
+            admit("2001:db8::2:3:4:5").unwrap(),
+        );
         assert!(admit("2001:db8::ffff").is_none());
         assert!(admit("2001:db8:0:1::1").is_some());
-        let _mapped = (admit("::ffff:192.0.2.9").unwrap(), admit("192.0.2.9").unwrap());
+        let _mapped = (
+            admit("::ffff:192.0.2.9").unwrap(),
+            admit("192.0.2.9").unwrap(),
+        );
         assert!(admit("::ffff:192.0.2.9").is_none());
         assert!(admit("::ffff:192.0.2.10").is_some());
     }

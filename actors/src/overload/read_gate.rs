@@ -103,8 +103,9 @@ impl ReadGate {
             () => self.take_credit(reads && socket.needs_read_credit, pacer, spawn),
         };
         if let Some(reason) = reason.filter(|_| reason != self.last) {
-            static WAITS: LazyLock<[Counter; WAIT_REASONS.len()]> =
-                LazyLock::new(|| WAIT_REASONS.map(crate::runtime::metrics::muster_read_waits_total));
+            static WAITS: LazyLock<[Counter; WAIT_REASONS.len()]> = LazyLock::new(|| {
+                WAIT_REASONS.map(crate::runtime::metrics::muster_read_waits_total)
+            });
             WAITS[reason as usize].increment(1);
         }
         self.last = reason;
@@ -207,7 +208,10 @@ impl ReadGate {
 }
 
 /// 1 MiB in a second, and twice as much at once.
-const READ_RATE: Rate = Rate { tokens: 2 * 1024 * 1024, period: Duration::from_secs(2) };
+const READ_RATE: Rate = Rate {
+    tokens: 2 * 1024 * 1024,
+    period: Duration::from_secs(2),
+};
 /// The cost of a byte before login.
 const UNAUTHENTICATED_FACTOR: u64 = 16;
 /// The cost of an element that is no stanza, in bytes. The session has to handle it.
@@ -221,7 +225,16 @@ pub struct ReadRate(TokenBucket);
 impl ReadRate {
     /// Charges bytes that were read. Returns the time for which the socket must pause.
     pub fn read(&mut self, bytes: usize, has_session: bool, now: Duration) -> Duration {
-        self.0.charge(bytes as u64 * if has_session { 1 } else { UNAUTHENTICATED_FACTOR }, &READ_RATE, now);
+        self.0.charge(
+            bytes as u64
+                * if has_session {
+                    1
+                } else {
+                    UNAUTHENTICATED_FACTOR
+                },
+            &READ_RATE,
+            now,
+        );
         self.0.wait_time(0, &READ_RATE, now)
     }
 
@@ -250,28 +263,67 @@ mod tests {
         let context = testing::context(Features::new(vec![]), Limits::default()).await;
         let check = |gate: &mut ReadGate, socket| gate.check(socket, &context.overload.pacer, drop);
         let (gate, idle) = (&mut ReadGate::default(), SocketStatus::default());
-        let batch = SocketStatus { has_unparsed: true, is_output_full: true, ..idle };
+        let batch = SocketStatus {
+            has_unparsed: true,
+            is_output_full: true,
+            ..idle
+        };
         for (socket, reason) in [
-            (SocketStatus { awaits_login: true, ..idle }, WaitReason::Login),
-            (SocketStatus { is_output_full: true, ..idle }, WaitReason::SlowReader),
-            (SocketStatus { is_window_full: true, ..batch }, WaitReason::SessionBacklog),
+            (
+                SocketStatus {
+                    awaits_login: true,
+                    ..idle
+                },
+                WaitReason::Login,
+            ),
+            (
+                SocketStatus {
+                    is_output_full: true,
+                    ..idle
+                },
+                WaitReason::SlowReader,
+            ),
+            (
+                SocketStatus {
+                    is_window_full: true,
+                    ..batch
+                },
+                WaitReason::SessionBacklog,
+            ),
         ] {
             assert_eq!(check(gate, socket), Some(reason));
         }
-        assert!(gate.pause(WaitReason::AccountRateLimit) && !gate.pause(WaitReason::ConnectionRateLimit));
-        assert_eq!([check(gate, idle), check(gate, batch)], [Some(WaitReason::AccountRateLimit), None]);
+        assert!(
+            gate.pause(WaitReason::AccountRateLimit)
+                && !gate.pause(WaitReason::ConnectionRateLimit)
+        );
+        assert_eq!(
+            [check(gate, idle), check(gate, batch)],
+            [Some(WaitReason::AccountRateLimit), None]
+        );
         gate.resume();
 
         // No barrier runs, because this test does not yield. Credit does not expire while a producer waits.
         while context.overload.pacer.pace(1).is_none() {}
-        let session = SocketStatus { needs_read_credit: true, ..idle };
-        assert_eq!(check(gate, session), None, "an ordinary read does not wait for bulk credit");
+        let session = SocketStatus {
+            needs_read_credit: true,
+            ..idle
+        };
+        assert_eq!(
+            check(gate, session),
+            None,
+            "an ordinary read does not wait for bulk credit"
+        );
         gate.end_turn();
         gate.note_burst();
         assert_eq!(check(gate, batch), Some(WaitReason::Burst));
         gate.admit();
         stop_reads();
-        assert_eq!(check(gate, idle), None, "a login does not wait for read credit");
+        assert_eq!(
+            check(gate, idle),
+            None,
+            "a login does not wait for read credit"
+        );
         assert_eq!(check(gate, session), Some(WaitReason::NodeOverload));
         gate.admit();
         (0..TURN_UNITS).for_each(|_| assert_eq!(check(gate, session), None));
@@ -290,7 +342,11 @@ mod tests {
         }
         let mut rate = ReadRate::default();
         for _ in 0..100 {
-            assert_eq!(rate.read(250_000, true, start), Duration::ZERO, "stanzas do not count");
+            assert_eq!(
+                rate.read(250_000, true, start),
+                Duration::ZERO,
+                "stanzas do not count"
+            );
             rate.stanza(250_000);
         }
         (0..8_000).for_each(|_| rate.element(start));

@@ -13,7 +13,8 @@ const LISTED_TIME: Duration = Duration::from_secs(20);
 const SUBJECTS_MAX: usize = 16;
 
 /// The time of the last report, by cause and subject.
-static REPORTS: Mutex<BTreeMap<RefusalCause, BTreeMap<String, Instant>>> = Mutex::new(BTreeMap::new());
+static REPORTS: Mutex<BTreeMap<RefusalCause, BTreeMap<String, Instant>>> =
+    Mutex::new(BTreeMap::new());
 
 muster_metrics::declare! {
     Counter muster_delivery_faults_total(cause = ["filter", "journal", "store", "rejected-write", "memory", "overload", "site"]):
@@ -42,8 +43,15 @@ pub enum RefusalCause {
 impl RefusalCause {
     /// Records that the fault exists now. `subject` names the filter, journal, table, domain or site.
     pub fn report(self, subject: &str) {
-        let label =
-            ["filter", "journal", "store", "rejected-write", "memory", "overload", "site"][self as usize];
+        let label = [
+            "filter",
+            "journal",
+            "store",
+            "rejected-write",
+            "memory",
+            "overload",
+            "site",
+        ][self as usize];
         muster_delivery_faults_total(label).increment(1);
         let (mut reports, now) = (REPORTS.lock(), Instant::now());
         let subjects = reports.entry(self).or_default();
@@ -54,7 +62,9 @@ impl RefusalCause {
     /// The recent faults with their subjects.
     pub fn recent() -> Vec<(Self, String)> {
         let reports = REPORTS.lock();
-        let all = reports.iter().flat_map(|(cause, subjects)| subjects.iter().map(|it| (*cause, it)));
+        let all = reports
+            .iter()
+            .flat_map(|(cause, subjects)| subjects.iter().map(|it| (*cause, it)));
         all.filter(|(_, (_, at))| at.elapsed() < LISTED_TIME)
             .map(|(cause, it)| (cause, it.0.clone()))
             .collect()

@@ -29,7 +29,11 @@ pub struct Permit<K: Eq + Hash> {
 impl<K: Clone + Eq + Hash> KeyedSemaphore<K> {
     /// A semaphore with these limits.
     pub fn new(total_max: usize, per_key_max: usize) -> Self {
-        Self(Arc::new(Mutex::new(Counts { available: total_max, per_key_max, held: HashMap::new() })))
+        Self(Arc::new(Mutex::new(Counts {
+            available: total_max,
+            per_key_max,
+            held: HashMap::new(),
+        })))
     }
 
     /// Whether this key has a permit.
@@ -46,7 +50,10 @@ impl<K: Clone + Eq + Hash> KeyedSemaphore<K> {
         }
         counts.available -= 1;
         counts.held.insert(key.clone(), held + 1);
-        Some(Permit { semaphore: self.clone(), key })
+        Some(Permit {
+            semaphore: self.clone(),
+            key,
+        })
     }
 }
 
@@ -84,18 +91,29 @@ pub struct FairPermit(Arc<Mutex<Pool>>, ShareKey);
 impl FairSemaphore {
     /// A semaphore with the limits of [`Shares`].
     pub fn shared(max: usize) -> Self {
-        Self(Arc::new(Mutex::new(Pool { max, ..Pool::default() })))
+        Self(Arc::new(Mutex::new(Pool {
+            max,
+            ..Pool::default()
+        })))
     }
 
     /// A semaphore for few permits, with a fixed limit for each domain. One account can use all of that limit.
     pub fn new(max: usize, per_domain_max: usize) -> Self {
-        Self(Arc::new(Mutex::new(Pool { max, per_domain_max: Some(per_domain_max), ..Pool::default() })))
+        Self(Arc::new(Mutex::new(Pool {
+            max,
+            per_domain_max: Some(per_domain_max),
+            ..Pool::default()
+        })))
     }
 
     /// Waits for a permit. The caller must limit the number of requests that wait.
     pub fn acquire(&self, key: ShareKey) -> impl Future<Output = FairPermit> + Send + use<> {
         let permit = self.acquire_bounded(key, usize::MAX);
-        async move { permit.await.expect("an unbounded queue keeps each open request") }
+        async move {
+            permit
+                .await
+                .expect("an unbounded queue keeps each open request")
+        }
     }
 
     /// Waits for a permit among at most `waiting_max` requests. All requests of a semaphore must have the same bound.
@@ -120,14 +138,18 @@ impl FairSemaphore {
     /// A permit, if the account is within its limits.
     pub fn try_acquire(&self, key: ShareKey) -> Option<FairPermit> {
         let mut pool = self.0.lock();
-        pool.admits(key).then(|| pool.shares.add(key, 1)).map(|()| FairPermit(self.0.clone(), key))
+        pool.admits(key)
+            .then(|| pool.shares.add(key, 1))
+            .map(|()| FairPermit(self.0.clone(), key))
     }
 }
 
 impl Pool {
     /// The permits of a domain. `None`: it is at its limit.
     fn held_below_limit(&self, key: ShareKey) -> Option<usize> {
-        let limit = self.per_domain_max.unwrap_or_else(|| self.shares.limits(key, self.max)[0]);
+        let limit = self
+            .per_domain_max
+            .unwrap_or_else(|| self.shares.limits(key, self.max)[0]);
         Some(self.shares.held(key)[0]).filter(|held| *held < limit && self.shares.total < self.max)
     }
 
@@ -149,8 +171,13 @@ impl Pool {
         if self.waiting_count <= waiting_max {
             return;
         }
-        let longest = self.waiting.iter_mut().max_by_key(|(key, requests)| (requests.len(), **key == latest));
-        let Some((&key, requests)) = longest else { return };
+        let longest = self
+            .waiting
+            .iter_mut()
+            .max_by_key(|(key, requests)| (requests.len(), **key == latest));
+        let Some((&key, requests)) = longest else {
+            return;
+        };
 
         // If the oldest request is cancelled, no open one has to be refused.
         if requests[0].is_closed() {
@@ -164,17 +191,26 @@ impl Pool {
             self.waiting.remove(&key);
             let mut keys = self.turns.remove(&key.0).unwrap_or_default();
             keys.retain(|other| *other != key);
-            self.turns.extend((!keys.is_empty()).then_some((key.0, keys)));
+            self.turns
+                .extend((!keys.is_empty()).then_some((key.0, keys)));
         }
     }
 
     /// Removes the request that gets the next permit. Among equal domains, the one after `changed` is first.
     fn pop(&mut self, changed: u64) -> Option<(ShareKey, oneshot::Sender<FairPermit>)> {
         // Without a total limit, a change concerns no other domain.
-        let domains = self.turns.range(if self.max == usize::MAX { changed..=changed } else { 0..=u64::MAX });
+        let domains = self.turns.range(if self.max == usize::MAX {
+            changed..=changed
+        } else {
+            0..=u64::MAX
+        });
         let candidates = domains.filter_map(|(domain, keys)| {
             let rank = (self.held_below_limit(keys[0])?, *domain <= changed);
-            Some((rank, *domain, keys.iter().position(|key| self.admits(*key))?))
+            Some((
+                rank,
+                *domain,
+                keys.iter().position(|key| self.admits(*key))?,
+            ))
         });
         let (_, domain, position) = candidates.min()?;
         let mut keys = self.turns.remove(&domain)?;
@@ -192,7 +228,8 @@ impl Pool {
             keys.push_back(key);
             self.waiting.insert(key, requests);
         }
-        self.turns.extend((!keys.is_empty()).then_some((domain, keys)));
+        self.turns
+            .extend((!keys.is_empty()).then_some((domain, keys)));
         Some((key, request))
     }
 }
@@ -201,7 +238,9 @@ impl Pool {
 fn grant(shared: &Arc<Mutex<Pool>>, changed: u64) {
     loop {
         let mut pool = shared.lock();
-        let Some((key, request)) = pool.pop(changed) else { return };
+        let Some((key, request)) = pool.pop(changed) else {
+            return;
+        };
         if !request.is_closed() {
             pool.shares.add(key, 1);
             // A request can still be cancelled, and its permit then needs the lock.
@@ -243,7 +282,10 @@ mod tests {
         let semaphore = FairSemaphore::shared(512);
         let take = |key| Vec::from_iter(std::iter::from_fn(|| semaphore.try_acquire(key)));
         let mut held = Vec::from_iter((0..500).map(|account| take(ShareKey(1, account))));
-        assert_eq!([0, 1, 90, 499].map(|account| held[account].len()), [96, 48, 2, 0]);
+        assert_eq!(
+            [0, 1, 90, 499].map(|account| held[account].len()),
+            [96, 48, 2, 0]
+        );
         assert_eq!(take(ShareKey(2, 0)).len(), 24);
 
         // The first account is over its share, the second cancels, and the others take turns.
@@ -253,10 +295,16 @@ mod tests {
         drop(waiting.remove(1));
         held[0].truncate(94);
         let granted = Vec::from_iter(waiting.iter_mut().map(|it| it.now_or_never()));
-        assert_eq!(Vec::from_iter(granted.iter().map(Option::is_some)), [false, true, false, true]);
+        assert_eq!(
+            Vec::from_iter(granted.iter().map(Option::is_some)),
+            [false, true, false, true]
+        );
         drop((granted, waiting, held));
         let pool = semaphore.0.lock();
-        assert_eq!((pool.shares.total, pool.waiting.len(), pool.turns.len()), (0, 0, 0));
+        assert_eq!(
+            (pool.shares.total, pool.waiting.len(), pool.turns.len()),
+            (0, 0, 0)
+        );
     }
 
     #[test]
@@ -264,17 +312,31 @@ mod tests {
         let semaphore = FairSemaphore::new(1, 1);
         let held = semaphore.try_acquire(ShareKey(1, 0)).unwrap();
 
-        let mut waiting = [1, 1, 2, 3, 4].map(|it| semaphore.acquire_bounded(ShareKey(1, it), 3).boxed());
-        assert!(waiting[..4].iter_mut().all(|it| it.now_or_never().is_none()));
+        let mut waiting =
+            [1, 1, 2, 3, 4].map(|it| semaphore.acquire_bounded(ShareKey(1, it), 3).boxed());
+        assert!(
+            waiting[..4]
+                .iter_mut()
+                .all(|it| it.now_or_never().is_none())
+        );
         assert!(matches!((&mut waiting[1]).now_or_never(), Some(None)));
-        assert!(matches!((&mut waiting[4]).now_or_never(), Some(None)), "all keys have one request");
+        assert!(
+            matches!((&mut waiting[4]).now_or_never(), Some(None)),
+            "all keys have one request"
+        );
 
         drop(held);
         for index in [0, 2, 3] {
-            assert!(matches!((&mut waiting[index]).now_or_never(), Some(Some(_))), "{index}");
+            assert!(
+                matches!((&mut waiting[index]).now_or_never(), Some(Some(_))),
+                "{index}"
+            );
         }
         let pool = semaphore.0.lock();
-        assert_eq!((pool.waiting_count, pool.waiting.len(), pool.turns.len()), (0, 0, 0));
+        assert_eq!(
+            (pool.waiting_count, pool.waiting.len(), pool.turns.len()),
+            (0, 0, 0)
+        );
     }
 
     #[test]

@@ -51,7 +51,10 @@ impl Shares {
 
     /// The units of the domain and of the account.
     pub fn held(&self, ShareKey(domain, account): ShareKey) -> [usize; 2] {
-        [self.ranking.size(ROOT, domain), self.ranking.size(domain, account)]
+        [
+            self.ranking.size(ROOT, domain),
+            self.ranking.size(domain, account),
+        ]
     }
 
     /// The present limits of the domain and of the account, in a pool of `max` units.
@@ -59,12 +62,18 @@ impl Shares {
         let [domain, account] = self.held(key);
         let left = max.saturating_sub(self.total - domain);
         let limit = left - left / 4;
-        [limit, ((limit / 2).saturating_sub(domain - account) / 2).max(max.div_ceil(RESERVES))]
+        [
+            limit,
+            ((limit / 2).saturating_sub(domain - account) / 2).max(max.div_ceil(RESERVES)),
+        ]
     }
 
     /// Whether the account may take a further unit.
     pub fn admits(&self, key: ShareKey, max: usize) -> bool {
-        self.held(key).into_iter().zip(self.limits(key, max)).all(|(held, limit)| held < limit)
+        self.held(key)
+            .into_iter()
+            .zip(self.limits(key, max))
+            .all(|(held, limit)| held < limit)
     }
 
     /// The largest account of the largest domain. A full pool that cannot refuse removes a unit of this account.

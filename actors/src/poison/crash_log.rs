@@ -45,8 +45,15 @@ pub(super) struct Crash {
 
 impl Crash {
     fn new(at: Timestamp, entries: impl Iterator<Item = (u64, u64)>) -> Self {
-        let inputs = entries.filter_map(|(input, _)| NonZeroU64::new(input)).map(Fingerprint).collect();
-        Self { id: format!("{:016x}", rand::random::<u64>()), at, inputs }
+        let inputs = entries
+            .filter_map(|(input, _)| NonZeroU64::new(input))
+            .map(Fingerprint)
+            .collect();
+        Self {
+            id: format!("{:016x}", rand::random::<u64>()),
+            at,
+            inputs,
+        }
     }
 }
 
@@ -64,7 +71,10 @@ pub(super) struct CrashLog {
 /// The number of processes that the kernel has killed for lack of memory since its start. 0 if it is unknown.
 pub(super) fn memory_kills() -> u64 {
     let counters = fs::read_to_string("/proc/vmstat").unwrap_or_default();
-    counters.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok()).unwrap_or(0)
+    counters
+        .lines()
+        .find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
+        .unwrap_or(0)
 }
 
 fn entries(mut numbers: impl Iterator<Item = u64>) -> impl Iterator<Item = (u64, u64)> {
@@ -74,13 +84,19 @@ fn entries(mut numbers: impl Iterator<Item = u64>) -> impl Iterator<Item = (u64,
 impl CrashLog {
     /// Reads the files of the previous process, and begins an empty record.
     pub(super) fn open(directory: &Path, now: Timestamp, memory_kills: u64) -> io::Result<Self> {
-        let (path, list) = (directory.join("in-progress"), directory.join("crashes.json"));
-        let listed = fs::read(&list).ok().and_then(|json| serde_json::from_slice(&json).ok());
+        let (path, list) = (
+            directory.join("in-progress"),
+            directory.join("crashes.json"),
+        );
+        let listed = fs::read(&list)
+            .ok()
+            .and_then(|json| serde_json::from_slice(&json).ok());
         let mut crashes: Vec<Crash> = listed.unwrap_or_default();
         if let Ok(bytes) = fs::read(&path) {
             let mut entries = entries(bytes.as_chunks().0.iter().copied().map(u64::from_ne_bytes));
-            let is_by_itself =
-                entries.next().is_some_and(|(signal, kills)| signal != 0 || memory_kills > kills);
+            let is_by_itself = entries
+                .next()
+                .is_some_and(|(signal, kills)| signal != 0 || memory_kills > kills);
             crashes.push(Crash::new(now, entries.filter(|_| is_by_itself)));
             crashes.drain(..crashes.len().saturating_sub(CRASHES_MAX));
             if let Err(error) = fs::write(&list, serde_json::to_vec(&crashes)?) {
@@ -88,7 +104,11 @@ impl CrashLog {
             }
         }
         // The file keeps its blocks, so it also works on a full disk.
-        let file = File::options().write(true).create(true).truncate(false).open(&path)?;
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(&path)?;
         let numbers = [const { AtomicU64::new(0) }; 2 * (1 + THREADS_MAX)];
         numbers[1].store(memory_kills, Ordering::Relaxed);
         let in_progress = Arc::new(CrashRecord { file, numbers });
@@ -96,7 +116,12 @@ impl CrashLog {
             return Err(io::Error::last_os_error());
         }
         muster_openssl::record_fatal_signals(in_progress.clone());
-        Ok(Self { path, in_progress, crashes: crashes.into(), checked: Mutex::default() })
+        Ok(Self {
+            path,
+            in_progress,
+            crashes: crashes.into(),
+            checked: Mutex::default(),
+        })
     }
 
     /// Records the input that this thread is handling, and returns the previous one.
@@ -128,8 +153,13 @@ impl CrashLog {
         self.save();
         let numbers = numbers.iter().map(|number| number.load(Ordering::Relaxed));
         let busy = entries(numbers).skip(1).filter(|(input, _)| *input != 0);
-        *checked = busy.map(|entry| (entry, checked.get(&entry).map_or(1, |count| count + 1))).collect();
-        let hung = checked.iter().filter(|(_, count)| **count == HANG_CHECKS).map(|(entry, _)| *entry);
+        *checked = busy
+            .map(|entry| (entry, checked.get(&entry).map_or(1, |count| count + 1)))
+            .collect();
+        let hung = checked
+            .iter()
+            .filter(|(_, count)| **count == HANG_CHECKS)
+            .map(|(entry, _)| *entry);
         let (crash, mut crashes) = (Crash::new(now, hung), self.crashes.lock());
         if !crash.inputs.is_empty() {
             crashes.push(crash);

@@ -14,31 +14,50 @@ pub struct Fingerprint(pub(super) NonZeroU64);
 impl Fingerprint {
     /// The fingerprint of a stanza at the entity with this address. All copies of a message or a presence have the same one.
     pub fn of_stanza(address: &BareJid, stanza: &Stanza) -> Self {
-        let sender = stanza.from.as_ref().map_or_else(|| address.clone(), Jid::to_bare);
-        let (sender, kind) =
-            (sender.as_str().as_bytes(), stanza.kind.type_name().unwrap_or_default().as_bytes());
+        let sender = stanza
+            .from
+            .as_ref()
+            .map_or_else(|| address.clone(), Jid::to_bare);
+        let (sender, kind) = (
+            sender.as_str().as_bytes(),
+            stanza.kind.type_name().unwrap_or_default().as_bytes(),
+        );
         let extra = stanza.extra.as_deref().unwrap_or_default().as_bytes();
         match (stanza.kind, &stanza.id) {
             // A room adds another archive id to the content each time.
-            (Kind::Message(_), Some(id)) => {
-                Self::of(&[sender, kind, id.as_bytes(), &(stanza.inner.len() as u64).to_le_bytes()])
-            }
+            (Kind::Message(_), Some(id)) => Self::of(&[
+                sender,
+                kind,
+                id.as_bytes(),
+                &(stanza.inner.len() as u64).to_le_bytes(),
+            ]),
             // Clients repeat requests and presence with new ids after each login.
             (Kind::Iq(_), _) => {
                 let to = stanza.to.as_ref().map_or("", Jid::as_str);
                 Self::of(&[sender, kind, to.as_bytes(), extra, &stanza.inner])
             }
-            _ => Self::of(&[sender, kind, stanza.kind.name().as_bytes(), extra, &stanza.inner]),
+            _ => Self::of(&[
+                sender,
+                kind,
+                stanza.kind.name().as_bytes(),
+                extra,
+                &stanza.inner,
+            ]),
         }
     }
 
     /// The fingerprint of an event without a stanza at the entity with this address.
     pub fn of_event(address: &BareJid, event: &impl Serialize) -> Self {
-        Self::of(&[address.as_str().as_bytes(), &serde_json::to_vec(event).unwrap_or_default()])
+        Self::of(&[
+            address.as_str().as_bytes(),
+            &serde_json::to_vec(event).unwrap_or_default(),
+        ])
     }
 
     fn of(parts: &[&[u8]]) -> Self {
-        let add = |hash: u64, part: &&[u8]| hash64([hash, hash64(part)].map(u64::to_le_bytes).as_flattened());
+        let add = |hash: u64, part: &&[u8]| {
+            hash64([hash, hash64(part)].map(u64::to_le_bytes).as_flattened())
+        };
         Self(NonZeroU64::new(parts.iter().fold(0, add)).unwrap_or(NonZeroU64::MIN))
     }
 }

@@ -19,7 +19,8 @@ pub(crate) fn answer(stanza: &Stanza) -> Option<Stanza> {
     let mut head = stanza.clone();
     head.set_children([]);
     head.error(
-        Condition::PolicyViolation.text("The server cannot process this. Please do not send it again."),
+        Condition::PolicyViolation
+            .text("The server cannot process this. Please do not send it again."),
     )
 }
 

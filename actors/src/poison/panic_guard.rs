@@ -36,12 +36,21 @@ pub struct Panicked;
 impl PanicGuard {
     /// With a secret, log lines do not contain addresses.
     pub fn new(secret: Option<LiveSecret<[u8; 32]>>) -> Self {
-        Self { secret, ..Self::default() }
+        Self {
+            secret,
+            ..Self::default()
+        }
     }
 
     fn redacted(&self, address: &str) -> Option<String> {
         let jid = Jid::new(address).ok()?;
-        Some(Redacted { jid: &jid, secret: self.secret.clone() }.to_string())
+        Some(
+            Redacted {
+                jid: &jid,
+                secret: self.secret.clone(),
+            }
+            .to_string(),
+        )
     }
 
     /// Runs one step of the entity at `address`.
@@ -72,9 +81,9 @@ impl PanicGuard {
         if panics.is_empty() {
             return false;
         }
-        panics
-            .get(address)
-            .is_some_and(|times| times.iter().filter(|at| at.elapsed() < WINDOW).count() >= PANICS_MAX)
+        panics.get(address).is_some_and(|times| {
+            times.iter().filter(|at| at.elapsed() < WINDOW).count() >= PANICS_MAX
+        })
     }
 
     fn record(&self, address: &str, now: Instant) {
@@ -97,10 +106,17 @@ mod tests {
         let panic_guard = PanicGuard::default();
         for _ in 0..PANICS_MAX {
             assert!(!panic_guard.is_over_budget("room@conference.example"));
-            assert!(panic_guard.guard("room@conference.example", || panic!("on purpose")).is_err());
+            assert!(
+                panic_guard
+                    .guard("room@conference.example", || panic!("on purpose"))
+                    .is_err()
+            );
         }
         assert!(panic_guard.is_over_budget("room@conference.example"));
         assert!(!panic_guard.is_over_budget("other@conference.example"));
-        assert_eq!(panic_guard.guard("other@conference.example", || 7).ok(), Some(7));
+        assert_eq!(
+            panic_guard.guard("other@conference.example", || 7).ok(),
+            Some(7)
+        );
     }
 }

@@ -81,9 +81,13 @@ impl Quarantine {
     /// found.
     pub fn open(&self, directory: &Path) {
         match CrashLog::open(directory, now(), memory_kills()) {
-            Ok(log) => {
-                self.log.get_or_init(|| log).crashes.lock().iter().for_each(|crash| self.note_death(crash.at))
-            }
+            Ok(log) => self
+                .log
+                .get_or_init(|| log)
+                .crashes
+                .lock()
+                .iter()
+                .for_each(|crash| self.note_death(crash.at)),
             Err(error) => {
                 tracing::error!(folder = %directory.display(), %error, "this node cannot record which messages cause a crash");
             }
@@ -99,23 +103,40 @@ impl Quarantine {
     ///
     /// Returns the pause before the new table is applied. Without it, poison would end many nodes before the first has restarted.
     pub fn note_table(&self, old: &RoutingTable, new: &RoutingTable) -> Option<Duration> {
-        let mut were_up = old.view().members.iter().filter(|member| member.state == State::Up);
-        let has_died =
-            were_up.any(|member| new.member_of(member.incarnation).is_none_or(|it| it.state == State::Down));
+        let mut were_up = old
+            .view()
+            .members
+            .iter()
+            .filter(|member| member.state == State::Up);
+        let has_died = were_up.any(|member| {
+            new.member_of(member.incarnation)
+                .is_none_or(|it| it.state == State::Down)
+        });
         if !has_died || self.log.get().is_none() {
             return None;
         }
         self.note_death(now());
         let failover = &mut self.deaths.lock().failover;
-        let pause = failover.filter(|at| at.elapsed() < CASCADE_TIME).map(|_| CASCADE_PAUSE);
+        let pause = failover
+            .filter(|at| at.elapsed() < CASCADE_TIME)
+            .map(|_| CASCADE_PAUSE);
         *failover = Some(Instant::now() + pause.unwrap_or_default());
         pause
     }
 
     fn note_death(&self, at: Timestamp) {
         let mut deaths = self.deaths.lock();
-        let is_repeated = deaths.last.replace(at).is_some_and(|last| is_recent(last, at));
-        deaths.recording_until = Timestamp(at.0 + if is_repeated { RETENTION_MS } else { RECORDING_MS });
+        let is_repeated = deaths
+            .last
+            .replace(at)
+            .is_some_and(|last| is_recent(last, at));
+        deaths.recording_until = Timestamp(
+            at.0 + if is_repeated {
+                RETENTION_MS
+            } else {
+                RECORDING_MS
+            },
+        );
         self.is_active.store(true, Ordering::Relaxed);
         self.activated.notify_one();
     }
@@ -157,10 +178,15 @@ impl Quarantine {
     /// # Errors
     /// The store has failed or has not answered, so the crashes of other nodes can be missing.
     pub async fn refresh(&self, storage: &dyn Storage, now: Timestamp) -> Result<(), StoreError> {
-        self.log.get().into_iter().for_each(|log| log.check(now, memory_kills()));
+        self.log
+            .get()
+            .into_iter()
+            .for_each(|log| log.check(now, memory_kills()));
         let exchanged = tokio::time::timeout(STORE_TIME_MAX, self.exchange(storage, now)).await;
         let mut deaths = self.deaths.lock();
-        deaths.crashes.extend(self.own_crashes(now).map(|crash| (crash.id.clone(), crash)));
+        deaths
+            .crashes
+            .extend(self.own_crashes(now).map(|crash| (crash.id.clone(), crash)));
         deaths.crashes.retain(|_, crash| is_recent(crash.at, now));
         let mut counts: HashMap<Fingerprint, usize> = HashMap::new();
         for crash in deaths.crashes.values() {
@@ -181,19 +207,33 @@ impl Quarantine {
     /// Reads the crashes of all nodes, adds missing ones of this node, and removes old ones.
     async fn exchange(&self, storage: &dyn Storage, now: Timestamp) -> Result<(), StoreError> {
         let fields = CRASHES.raw().all(CLUSTER).read(storage).await?;
-        let missing = self.own_crashes(now).filter(|crash| fields.iter().all(|(id, _)| *id != crash.id));
-        let mut writes: Vec<_> = missing.map(|crash| CRASHES.set(CLUSTER, &crash.id, &crash)).collect();
+        let missing = self
+            .own_crashes(now)
+            .filter(|crash| fields.iter().all(|(id, _)| *id != crash.id));
+        let mut writes: Vec<_> = missing
+            .map(|crash| CRASHES.set(CLUSTER, &crash.id, &crash))
+            .collect();
         for (id, json) in fields {
             match CRASHES.decode_value(CLUSTER, &id, json)? {
-                Some(crash) if is_recent(crash.at, now) => drop(self.deaths.lock().crashes.insert(id, crash)),
+                Some(crash) if is_recent(crash.at, now) => {
+                    drop(self.deaths.lock().crashes.insert(id, crash))
+                }
                 _ => writes.push(CRASHES.remove(CLUSTER, &id)),
             }
         }
-        if writes.is_empty() { Ok(()) } else { storage.write(Batch::unfenced(writes)).await }
+        if writes.is_empty() {
+            Ok(())
+        } else {
+            storage.write(Batch::unfenced(writes)).await
+        }
     }
 
     fn own_crashes(&self, now: Timestamp) -> impl Iterator<Item = Crash> {
-        let all = self.log.get().into_iter().flat_map(|log| log.crashes.lock().clone());
+        let all = self
+            .log
+            .get()
+            .into_iter()
+            .flat_map(|log| log.crashes.lock().clone());
         all.filter(move |crash| !crash.inputs.is_empty() && is_recent(crash.at, now))
     }
 }

@@ -41,7 +41,9 @@ fn slot(address: &str) -> Slot {
 }
 
 fn xml(to: &str, id: &str) -> String {
-    format!("<message xmlns='jabber:client' from='{ROMEO}' to='{to}' id='{id}'><body>{id}!</body></message>")
+    format!(
+        "<message xmlns='jabber:client' from='{ROMEO}' to='{to}' id='{id}'><body>{id}!</body></message>"
+    )
 }
 
 fn message(to: &str, id: &str) -> Stanza {
@@ -64,21 +66,37 @@ async fn crash(directory: &Path, storage: &dyn Storage) -> Quarantine {
     crash_during(fingerprint("poison"), directory, storage).await
 }
 
-async fn crash_during(input: Option<Fingerprint>, directory: &Path, storage: &dyn Storage) -> Quarantine {
+async fn crash_during(
+    input: Option<Fingerprint>,
+    directory: &Path,
+    storage: &dyn Storage,
+) -> Quarantine {
     let process = start(directory, storage).await;
     std::mem::forget(process.record(input));
     drop(process.record(fingerprint("honest")));
     process.refresh(storage, now()).await.unwrap();
-    let file = std::fs::File::options().write(true).open(directory.join("in-progress")).unwrap();
+    let file = std::fs::File::options()
+        .write(true)
+        .open(directory.join("in-progress"))
+        .unwrap();
     file.write_all_at(&[6], 0).unwrap();
     start(directory, storage).await
 }
 
 async fn quarantine(context: &NodeContext, input: Option<Fingerprint>) {
     for _ in 0..2 {
-        crash_during(input, tempfile::tempdir().unwrap().path(), context.storage.as_ref()).await;
+        crash_during(
+            input,
+            tempfile::tempdir().unwrap().path(),
+            context.storage.as_ref(),
+        )
+        .await;
     }
-    context.quarantine.refresh(context.storage.as_ref(), now()).await.unwrap();
+    context
+        .quarantine
+        .refresh(context.storage.as_ref(), now())
+        .await
+        .unwrap();
 }
 
 fn juliet() -> BareJid {
@@ -87,8 +105,15 @@ fn juliet() -> BareJid {
 
 /// The node takes over the account of Juliet.
 fn inherit(context: &Arc<NodeContext>, tracker: DeliveryTracker) {
-    let replica = EntitySnapshot { machine: Box::new(Session::new(juliet())), tracker, old_holders: vec![] };
-    context.kinds.of::<Session>().inherit(slot(juliet().as_str()), &juliet(), replica);
+    let replica = EntitySnapshot {
+        machine: Box::new(Session::new(juliet())),
+        tracker,
+        old_holders: vec![],
+    };
+    context
+        .kinds
+        .of::<Session>()
+        .inherit(slot(juliet().as_str()), &juliet(), replica);
     context.call_if_running(Session::ID, &juliet(), crate::message::call::Call::Resume);
 }
 
@@ -98,7 +123,9 @@ async fn exchange(client: &mut TcpStream, text: &str, expected: &str) -> String 
     let mut read = String::new();
     while !read.ends_with(expected) {
         let byte = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, client.read_u8()).await;
-        let Ok(Ok(byte)) = byte else { panic!("{expected} is missing in {read}") };
+        let Ok(Ok(byte)) = byte else {
+            panic!("{expected} is missing in {read}")
+        };
         read.push(byte.into());
     }
     read
@@ -111,9 +138,15 @@ async fn node_with_romeo(is_managed: bool) -> (Arc<NodeContext>, TcpStream) {
     let mut client = TcpStream::from_std(client).unwrap();
     let header = "<stream:stream to='capulet.lit' version='1.0' xmlns='jabber:client' \
                   xmlns:stream='http://etherx.jabber.org/streams'>";
-    let auth = "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>AHJvbWVvAHIwbTMw</auth>";
+    let auth =
+        "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>AHJvbWVvAHIwbTMw</auth>";
     let bind = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>orchard</resource></bind>";
-    exchange(&mut client, &format!("{header}{auth}{header}<iq type='set' id='b'>{bind}</iq>"), "</iq>").await;
+    exchange(
+        &mut client,
+        &format!("{header}{auth}{header}<iq type='set' id='b'>{bind}</iq>"),
+        "</iq>",
+    )
+    .await;
     if is_managed {
         exchange(&mut client, "<enable xmlns='urn:xmpp:sm:3'/>", "<enabled").await;
     }
@@ -122,13 +155,19 @@ async fn node_with_romeo(is_managed: bool) -> (Arc<NodeContext>, TcpStream) {
 
 #[tokio::test]
 async fn an_input_is_in_quarantine_after_two_crashes_on_any_nodes_until_they_expire() {
-    let (storage, folders) = (Memory::default(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let (storage, folders) = (
+        Memory::default(),
+        [(); 2].map(|()| tempfile::tempdir().unwrap()),
+    );
     let first = crash(folders[0].path(), &storage).await;
     assert!(first.is_active() && !first.contains(fingerprint("poison")));
     crash(folders[1].path(), &storage).await;
     first.refresh(&storage, now()).await.unwrap();
     assert!(first.contains(fingerprint("poison")) && !first.contains(fingerprint("honest")));
-    first.refresh(&storage, Timestamp(now().0 + RETENTION_MS)).await.unwrap();
+    first
+        .refresh(&storage, Timestamp(now().0 + RETENTION_MS))
+        .await
+        .unwrap();
     assert!(!first.is_active() && !first.contains(fingerprint("poison")));
 }
 
@@ -136,7 +175,11 @@ async fn an_input_is_in_quarantine_after_two_crashes_on_any_nodes_until_they_exp
 async fn a_node_counts_its_own_crashes_without_the_store() {
     let directory = tempfile::tempdir().unwrap();
     crash(directory.path(), &Memory::default()).await;
-    assert!(crash(directory.path(), &Memory::default()).await.contains(fingerprint("poison")));
+    assert!(
+        crash(directory.path(), &Memory::default())
+            .await
+            .contains(fingerprint("poison"))
+    );
 }
 
 #[tokio::test]
@@ -152,7 +195,11 @@ async fn inputs_are_recorded_after_a_death_but_not_after_a_planned_stop() {
 }
 
 fn overflow_stack(depth: u64) -> u64 {
-    if std::hint::black_box(true) { overflow_stack(depth + 1) + depth } else { 0 }
+    if std::hint::black_box(true) {
+        overflow_stack(depth + 1) + depth
+    } else {
+        0
+    }
 }
 
 /// The test runs itself in processes that end in different ways.
@@ -160,7 +207,8 @@ fn overflow_stack(depth: u64) -> u64 {
 fn only_a_process_that_ends_by_itself_blames_its_input() {
     const NAME: &str = "poison::tests::only_a_process_that_ends_by_itself_blames_its_input";
     if let Ok(how) = std::env::var("ENDS_BY") {
-        rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable).unwrap();
+        rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)
+            .unwrap();
         let log = CrashLog::open(Path::new("."), now(), 0).unwrap();
         log.record(fingerprint("input"));
         match how.as_str() {
@@ -168,17 +216,39 @@ fn only_a_process_that_ends_by_itself_blames_its_input() {
             "overflow" => drop(overflow_stack(0)),
             _ => log.save(),
         }
-        rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL).unwrap();
+        rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL)
+            .unwrap();
     }
-    for (how, memory_kills, is_blamed) in
-        [("abort", 0, true), ("overflow", 0, true), ("kill", 1, true), ("kill", 0, false)]
-    {
+    for (how, memory_kills, is_blamed) in [
+        ("abort", 0, true),
+        ("overflow", 0, true),
+        ("kill", 1, true),
+        ("kill", 0, false),
+    ] {
         let directory = tempfile::tempdir().unwrap();
         let mut process = Command::new(std::env::current_exe().unwrap());
-        process.args(["--exact", NAME]).env("ENDS_BY", how).current_dir(&directory);
-        assert_eq!(process.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().code(), None);
-        let crashes = CrashLog::open(directory.path(), now(), memory_kills).unwrap().crashes.into_inner();
-        assert_eq!(crashes[0].inputs.first().copied(), fingerprint("input").filter(|_| is_blamed), "{how}");
+        process
+            .args(["--exact", NAME])
+            .env("ENDS_BY", how)
+            .current_dir(&directory);
+        assert_eq!(
+            process
+                .stdout(Stdio::null())
+                .stderr(Stdio::null())
+                .status()
+                .unwrap()
+                .code(),
+            None
+        );
+        let crashes = CrashLog::open(directory.path(), now(), memory_kills)
+            .unwrap()
+            .crashes
+            .into_inner();
+        assert_eq!(
+            crashes[0].inputs.first().copied(),
+            fingerprint("input").filter(|_| is_blamed),
+            "{how}"
+        );
     }
 }
 
@@ -198,8 +268,14 @@ async fn a_step_that_exhausts_the_memory_is_saved_by_a_task_and_not_by_its_threa
             () = quarantine.save_inputs() => unreachable!(),
             () = step => {}
         }
-        let crashes = CrashLog::open(directory.path(), now(), u64::MAX).unwrap().crashes.into_inner();
-        assert_eq!(crashes[0].inputs.first().copied(), fingerprint("input").filter(|_| is_saved));
+        let crashes = CrashLog::open(directory.path(), now(), u64::MAX)
+            .unwrap()
+            .crashes
+            .into_inner();
+        assert_eq!(
+            crashes[0].inputs.first().copied(),
+            fingerprint("input").filter(|_| is_saved)
+        );
     }
 }
 
@@ -225,7 +301,12 @@ async fn only_a_death_directly_after_a_failover_pauses_the_next_one() {
     let table = |state| testing::table(1, &[("other", 8, state)]);
     for (seconds, pauses) in [(0, false), (1, true), (4, true), (6, false), (3, false)] {
         tokio::time::advance(std::time::Duration::from_secs(seconds)).await;
-        assert_eq!(quarantine.note_table(&table(State::Up), &table(State::Down)).is_some(), pauses);
+        assert_eq!(
+            quarantine
+                .note_table(&table(State::Up), &table(State::Down))
+                .is_some(),
+            pauses
+        );
     }
 }
 
@@ -235,9 +316,16 @@ fn a_stanza_in_quarantine_is_refused_and_counted_and_the_next_one_is_delivered()
         actix::System::new().block_on(async {
             let (context, mut client) = node_with_romeo(is_managed).await;
             quarantine(&context, fingerprint("poison")).await;
-            let read =
-                exchange(&mut client, &(xml(ROMEO, "poison") + &xml(ROMEO, "honest")), "honest!").await;
-            assert!(read.contains("policy-violation") && !read.contains("poison!"), "{read}");
+            let read = exchange(
+                &mut client,
+                &(xml(ROMEO, "poison") + &xml(ROMEO, "honest")),
+                "honest!",
+            )
+            .await;
+            assert!(
+                read.contains("policy-violation") && !read.contains("poison!"),
+                "{read}"
+            );
             if is_managed {
                 exchange(&mut client, "<r xmlns='urn:xmpp:sm:3'/>", "h='2'").await;
             }
@@ -253,12 +341,20 @@ fn a_stanza_in_quarantine_is_refused_and_counted_and_the_next_one_is_delivered()
 fn an_unconfirmed_delivery_outlasts_many_deaths_of_its_owner() {
     actix::System::new().block_on(async {
         let (context, _client) = node_with_romeo(false).await;
-        let table =
-            |other| Arc::new(testing::table(other, &[("alone", 7, State::Up), ("other", other, State::Up)]));
+        let table = |other| {
+            Arc::new(testing::table(
+                other,
+                &[("alone", 7, State::Up), ("other", other, State::Up)],
+            ))
+        };
         let first = table(10);
-        let is_remote =
-            |to: &String| first.owner(Role::Sessions, slot(to)).unwrap().incarnation != Incarnation(7);
-        let to = (0..).map(|number| format!("user{number}@capulet.lit")).find(is_remote).unwrap();
+        let is_remote = |to: &String| {
+            first.owner(Role::Sessions, slot(to)).unwrap().incarnation != Incarnation(7)
+        };
+        let to = (0..)
+            .map(|number| format!("user{number}@capulet.lit"))
+            .find(is_remote)
+            .unwrap();
         context.membership.set_table(first);
         context.route(message(&to, "honest"), DeliveryContext::default());
         for dead in 10..10 + DEATHS {
@@ -300,7 +396,11 @@ fn a_pending_effect_is_repeated_after_many_deaths() {
     actix::System::new().block_on(async {
         let (context, mut client) = node_with_romeo(false).await;
         let mut tracker = DeliveryTracker::default();
-        tracker.add_pending(&[Effect::<Session>::Route(message(ROMEO, "effect"))], None, Default::default());
+        tracker.add_pending(
+            &[Effect::<Session>::Route(message(ROMEO, "effect"))],
+            None,
+            Default::default(),
+        );
         (1..DEATHS).for_each(|_| tracker.count_death());
         inherit(&context, tracker);
         exchange(&mut client, "", "effect!").await;
@@ -316,8 +416,15 @@ fn a_new_owner_drops_only_the_pending_effect_that_is_in_quarantine() {
             Effect::<Session>::Order(romeo(), Order::EndResource("orchard".into())),
             Effect::Route(message(ROMEO, "effect")),
         ];
-        let number = tracker.add_pending(&effects, None, Default::default()).unwrap().number;
-        quarantine(&context, Some(Fingerprint::of_event(&juliet(), &(number, 0)))).await;
+        let number = tracker
+            .add_pending(&effects, None, Default::default())
+            .unwrap()
+            .number;
+        quarantine(
+            &context,
+            Some(Fingerprint::of_event(&juliet(), &(number, 0))),
+        )
+        .await;
         inherit(&context, tracker);
         exchange(&mut client, "", "effect!").await;
     });
@@ -328,19 +435,38 @@ fn a_new_owner_refuses_only_the_open_request_that_is_in_quarantine() {
     actix::System::new().block_on(async {
         let (context, mut client) = node_with_romeo(false).await;
         let request = |id| {
-            let head = format!("xmlns='jabber:client' from='{ROMEO}' to='{}' type='get' id='{id}'", juliet());
-            Stanza::parse(format!("<iq {head}><vCard xmlns='vcard-temp'>{id}</vCard></iq>").as_bytes())
-                .unwrap()
+            let head = format!(
+                "xmlns='jabber:client' from='{ROMEO}' to='{}' type='get' id='{id}'",
+                juliet()
+            );
+            Stanza::parse(
+                format!("<iq {head}><vCard xmlns='vcard-temp'>{id}</vCard></iq>").as_bytes(),
+            )
+            .unwrap()
         };
         let mut tracker = DeliveryTracker::default();
         for stanza in ["poison", "honest"].map(request) {
-            tracker.add_request(OpenRequest { stanza, first_write: None, undo: vec![] }, Default::default());
+            tracker.add_request(
+                OpenRequest {
+                    stanza,
+                    first_write: None,
+                    undo: vec![],
+                },
+                Default::default(),
+            );
         }
-        quarantine(&context, Some(Fingerprint::of_stanza(&juliet(), &request("poison")))).await;
+        quarantine(
+            &context,
+            Some(Fingerprint::of_stanza(&juliet(), &request("poison"))),
+        )
+        .await;
         inherit(&context, tracker);
         for (id, is_refused) in [("poison", true), ("honest", false)] {
             let read = exchange(&mut client, "", "</iq>").await;
-            assert!(read.contains(id) && read.contains("policy-violation") == is_refused, "{read}");
+            assert!(
+                read.contains(id) && read.contains("policy-violation") == is_refused,
+                "{read}"
+            );
         }
     });
 }

@@ -20,17 +20,28 @@ impl NodeContext {
         slots: &HashSet<Slot>,
     ) -> HashSet<Slot> {
         let mut failed = HashSet::default();
-        for registry in self.kinds.iter().filter(|registry| registry.kind.role == role) {
-            let orphans = registry.replicas.take(|owner, slot| owner == dead_owner && slots.contains(&slot));
+        for registry in self
+            .kinds
+            .iter()
+            .filter(|registry| registry.kind.role == role)
+        {
+            let orphans = registry
+                .replicas
+                .take(|owner, slot| owner == dead_owner && slots.contains(&slot));
             for (address, Replica { lsn, snapshot, .. }) in orphans {
                 reached!("backup-sends-replica-to-new-owner");
-                let send =
-                    |cluster| snapshot.machine.send_orphan(cluster, new_owner, &address, &snapshot.tracker);
+                let send = |cluster| {
+                    snapshot
+                        .machine
+                        .send_orphan(cluster, new_owner, &address, &snapshot.tracker)
+                };
                 if self.cluster().is_some_and(send) {
                     self.send_drop_replica(snapshot.old_holders, registry.kind.id, &address);
                 } else {
                     failed.insert(slot_of(&address));
-                    registry.replicas.insert(dead_owner, (Epoch::ZERO, lsn), address, snapshot);
+                    registry
+                        .replicas
+                        .insert(dead_owner, (Epoch::ZERO, lsn), address, snapshot);
                 }
             }
         }
@@ -46,17 +57,19 @@ impl NodeContext {
     pub fn drop_replicas_of_returning_owners(&self, old: &RoutingTable, new: &RoutingTable) {
         for registry in self.kinds.iter() {
             let owns = |table: &RoutingTable, node, slot| {
-                table.owner(registry.kind.role, slot).is_some_and(|owner| owner.incarnation == node)
+                table
+                    .owner(registry.kind.role, slot)
+                    .is_some_and(|owner| owner.incarnation == node)
             };
             let is_awaited = |owner, slot| {
-                self.handovers.with_slot((registry.kind.role, slot), |it| it.handover.awaits_owner(owner))
-                    == Some(true)
+                self.handovers.with_slot((registry.kind.role, slot), |it| {
+                    it.handover.awaits_owner(owner)
+                }) == Some(true)
             };
 
-            for (address, replica) in registry
-                .replicas
-                .take(|of, slot| !owns(old, of, slot) && owns(new, of, slot) && !is_awaited(of, slot))
-            {
+            for (address, replica) in registry.replicas.take(|of, slot| {
+                !owns(old, of, slot) && owns(new, of, slot) && !is_awaited(of, slot)
+            }) {
                 self.send_replica_error(
                     replica.owner,
                     registry.kind.id,
@@ -73,8 +86,12 @@ impl NodeContext {
         let (table, me) = (self.membership.table(), self.membership.me());
         for registry in self.kinds.iter() {
             registry.replicas.mark_stale(|of, slot| {
-                let owner = table.owner(registry.kind.role, slot).map(|member| member.incarnation);
-                let backup = table.backup(registry.kind.role, slot).map(|member| member.incarnation);
+                let owner = table
+                    .owner(registry.kind.role, slot)
+                    .map(|member| member.incarnation);
+                let backup = table
+                    .backup(registry.kind.role, slot)
+                    .map(|member| member.incarnation);
                 backup != Some(me) || owner != Some(of)
             });
         }
@@ -89,13 +106,27 @@ impl NodeContext {
         lsn: u64,
         why: ReplicaError,
     ) {
-        self.send_essential(of, NodeMessage::ReplicaNack { kind, address, lsn, why });
+        self.send_essential(
+            of,
+            NodeMessage::ReplicaNack {
+                kind,
+                address,
+                lsn,
+                why,
+            },
+        );
     }
 
     /// Tells these nodes that their replicas are no longer needed.
     pub fn send_drop_replica(&self, holders: Vec<Incarnation>, kind: KindId, address: &BareJid) {
         for holder in holders {
-            self.send_essential(holder, NodeMessage::DropReplica { kind, address: address.clone() });
+            self.send_essential(
+                holder,
+                NodeMessage::DropReplica {
+                    kind,
+                    address: address.clone(),
+                },
+            );
         }
     }
 
@@ -109,7 +140,10 @@ impl NodeContext {
     /// Sends snapshots of all entities whose slot has another backup now.
     pub fn replicate_to_new_backups(&self, moved: impl Fn(Role, Slot) -> bool) {
         for registry in self.kinds.iter() {
-            registry.call_in_slots(|(role, slot)| moved(role, slot), |_, _| Some(Call::Replicate));
+            registry.call_in_slots(
+                |(role, slot)| moved(role, slot),
+                |_, _| Some(Call::Replicate),
+            );
         }
     }
 }

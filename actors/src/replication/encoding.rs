@@ -43,7 +43,8 @@ pub struct Encoding {
 
 /// Whether encoding a snapshot of the machine would delay the other entities of its thread.
 pub fn is_needed<M: EntityKind>(machine: &M, slot: Slot) -> bool {
-    machine.records() > LARGE_RECORDS || simulation::is_active() && slot.0.is_multiple_of(SIMULATED.0)
+    machine.records() > LARGE_RECORDS
+        || simulation::is_active() && slot.0.is_multiple_of(SIMULATED.0)
 }
 
 impl Encoding {
@@ -64,11 +65,17 @@ impl Encoding {
             }
             let encoder = context.clone();
             let work = move || encoder.encode(to, message, &body);
-            let encoded =
-                offload_with(PERMITS.acquire(), work).await.unwrap_or(Err(Condition::InternalServerError));
+            let encoded = offload_with(PERMITS.acquire(), work)
+                .await
+                .unwrap_or(Err(Condition::InternalServerError));
             context.call_if_running(M::ID, &address, Call::Encoded(number, encoded));
         });
-        Self { number, epoch, began: Instant::now(), queued: vec![] }
+        Self {
+            number,
+            epoch,
+            began: Instant::now(),
+            queued: vec![],
+        }
     }
 
     /// Whether the result of that number belongs to this snapshot.
@@ -86,10 +93,21 @@ impl Encoding {
     ///
     /// # Errors
     /// As [`NodeContext::send`].
-    pub fn send(self, context: &NodeContext, to: Incarnation, encoded: Encoded) -> Result<(), Condition> {
+    pub fn send(
+        self,
+        context: &NodeContext,
+        to: Incarnation,
+        encoded: Encoded,
+    ) -> Result<(), Condition> {
         let cluster = context.cluster().ok_or(Condition::RecipientUnavailable)?;
-        let send = |message| cluster.send_encoded(to, message).map_err(|error| with_condition(error).1);
+        let send = |message| {
+            cluster
+                .send_encoded(to, message)
+                .map_err(|error| with_condition(error).1)
+        };
         send(encoded)?;
-        self.queued.into_iter().try_for_each(|message| send(message?))
+        self.queued
+            .into_iter()
+            .try_for_each(|message| send(message?))
     }
 }

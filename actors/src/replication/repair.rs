@@ -24,8 +24,19 @@ impl MissingReplica {
     /// An entity of this slot has no replica.
     pub fn new<M: EntityKind>(context: &Arc<NodeContext>, slot: Slot, address: &BareJid) -> Self {
         let (slot, entity) = ((M::ROLE, slot), (M::ID, address.clone()));
-        context.repair.missing.lock().entry(slot).or_default().push(entity.clone());
-        Self { context: context.clone(), slot, entity, in_flight: false }
+        context
+            .repair
+            .missing
+            .lock()
+            .entry(slot)
+            .or_default()
+            .push(entity.clone());
+        Self {
+            context: context.clone(),
+            slot,
+            entity,
+            in_flight: false,
+        }
     }
 
     /// Sets whether the snapshot was sent.
@@ -73,8 +84,17 @@ impl NodeContext {
         if !stuck || !self.repair.waiting.lock().is_empty() {
             return;
         }
-        let missing: Vec<_> = self.repair.missing.lock().values().flatten().cloned().collect();
-        missing.into_iter().for_each(|(kind, address)| self.call_if_running(kind, &address, Call::Replicate));
+        let missing: Vec<_> = self
+            .repair
+            .missing
+            .lock()
+            .values()
+            .flatten()
+            .cloned()
+            .collect();
+        missing
+            .into_iter()
+            .for_each(|(kind, address)| self.call_if_running(kind, &address, Call::Replicate));
     }
 
     /// Lets at most so many waiting entities send their snapshots, if there is room.
@@ -84,9 +104,16 @@ impl NodeContext {
         let room = IN_FLIGHT_MAX.saturating_sub(self.repair.in_flight.load(Ordering::Acquire));
         // A change sends the snapshot without waiting.
         let is_missing = |entity: &EntityName| {
-            let slot = self.kinds.get(entity.0).map(|it| (it.kind.role, slot_of(&entity.1)));
+            let slot = self
+                .kinds
+                .get(entity.0)
+                .map(|it| (it.kind.role, slot_of(&entity.1)));
             slot.is_some_and(|slot| {
-                self.repair.missing.lock().get(&slot).is_some_and(|all| all.contains(entity))
+                self.repair
+                    .missing
+                    .lock()
+                    .get(&slot)
+                    .is_some_and(|all| all.contains(entity))
             })
         };
         let waiting = std::iter::from_fn(|| self.repair.waiting.lock().pop_front());
@@ -113,7 +140,9 @@ mod tests {
         let mut waiting: Vec<_> = (0..110).map(missing).collect();
         let mut sent = waiting.split_off(100);
         sent.iter_mut().for_each(|it| it.set_in_flight(true));
-        waiting.iter().for_each(|it| context.queue_snapshot(Session::ID, it.entity.1.clone()));
+        waiting
+            .iter()
+            .for_each(|it| context.queue_snapshot(Session::ID, it.entity.1.clone()));
         waiting.drain(..5);
         drop(sent);
         assert_eq!(context.repair.waiting.lock().len(), 100 - 5 - 10);

@@ -11,7 +11,12 @@ use crate::message::call::Call;
 impl NodeContext {
     /// Asks a node to drop its replica. The entity gets [`Call::ReplicaRevoked`] later.
     /// Returns `false`, and does nothing, if the node is no longer a member.
-    pub(super) fn revoke_replica(&self, holder: Incarnation, kind: KindId, address: &BareJid) -> bool {
+    pub(super) fn revoke_replica(
+        &self,
+        holder: Incarnation,
+        kind: KindId,
+        address: &BareJid,
+    ) -> bool {
         // The lock gives the queue the order of the link. It also keeps this call from missing the death of the holder.
         let mut revocations = self.repair.revocations.lock();
         if self.membership.is_dead(holder) {
@@ -19,8 +24,18 @@ impl NodeContext {
         }
 
         let epoch = self.membership.epoch();
-        revocations.entry(holder).or_default().push_back((kind, address.clone()));
-        self.send_essential(holder, NodeMessage::RevokeReplica { epoch, kind, address: address.clone() });
+        revocations
+            .entry(holder)
+            .or_default()
+            .push_back((kind, address.clone()));
+        self.send_essential(
+            holder,
+            NodeMessage::RevokeReplica {
+                epoch,
+                kind,
+                address: address.clone(),
+            },
+        );
         true
     }
 
@@ -40,7 +55,9 @@ impl NodeContext {
     /// See `NodeMessage::ReplicaRevoked`.
     pub fn handle_revoked(&self, holder: Incarnation) {
         let mut revocations = self.repair.revocations.lock();
-        let entity = revocations.get_mut(&holder).and_then(|queue| queue.pop_front());
+        let entity = revocations
+            .get_mut(&holder)
+            .and_then(|queue| queue.pop_front());
         revocations.retain(|_, queue| !queue.is_empty());
         drop(revocations);
 

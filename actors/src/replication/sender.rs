@@ -62,7 +62,13 @@ struct ReplicaFailure {
 impl<C: Serialize> ReplicaSender<C> {
     /// No replica yet, except for those of previous owners and their backups.
     pub fn new(old_holders: Vec<Incarnation>) -> Self {
-        Self { log: ReplicaSet::new(old_holders), missing: None, encoding: None, failure: None, unsent: None }
+        Self {
+            log: ReplicaSet::new(old_holders),
+            missing: None,
+            encoding: None,
+            failure: None,
+            unsent: None,
+        }
     }
 
     /// The node that gets the changes.
@@ -83,7 +89,9 @@ impl<C: Serialize> ReplicaSender<C> {
 
         let next_owner = || Some(membership.table().owner(role, slot)?.incarnation);
         let present = self.holder().filter(|node| !membership.is_dead(*node));
-        present.or_else(next_owner).filter(|node| *node != membership.me())
+        present
+            .or_else(next_owner)
+            .filter(|node| *node != membership.me())
     }
 
     /// Whether no node has a replica or could have one. Then changes need not be recorded. If a node joins before they
@@ -125,13 +133,19 @@ impl<C: Serialize> ReplicaSender<C> {
 
     /// Whether effects wait for changes that were not sent yet.
     pub fn has_batch(&self) -> bool {
-        self.unsent.as_ref().is_some_and(|unsent| unsent.has_batch())
+        self.unsent
+            .as_ref()
+            .is_some_and(|unsent| unsent.has_batch())
     }
 
     /// Numbers the deferred changes and `count` further ones. Returns the last number.
     fn extend_log(&mut self, count: usize) -> Lsn {
-        let deferred = self.unsent.as_mut().map_or(0, |unsent| unsent.count_deferred());
-        self.log.append(u64::try_from(deferred + count).unwrap_or(u64::MAX))
+        let deferred = self
+            .unsent
+            .as_mut()
+            .map_or(0, |unsent| unsent.count_deferred());
+        self.log
+            .append(u64::try_from(deferred + count).unwrap_or(u64::MAX))
     }
 
     /// Whether the backup has not confirmed all numbered changes.
@@ -140,13 +154,23 @@ impl<C: Serialize> ReplicaSender<C> {
     }
 
     /// Moves the changes and the pending effects of a step to the batch, if they may wait there.
-    fn batch<M: EntityKind<Change = C>>(&mut self, changes: &mut Vec<C>, delta: &mut TrackerDelta) -> bool {
+    fn batch<M: EntityKind<Change = C>>(
+        &mut self,
+        changes: &mut Vec<C>,
+        delta: &mut TrackerDelta,
+    ) -> bool {
         // A later step of the batch could close an open request, and a replica removes entries before it adds any.
         if !self.log.is_in_sync() || delta.copies.is_some() || !delta.pending_earlier.is_empty() {
             return false;
         }
-        let Some(bytes) = changes.iter().map(M::batch_bytes).sum::<Option<usize>>() else { return false };
-        let bytes = bytes + delta.pending.as_ref().map_or(0, muster_cluster::encoded_len);
+        let Some(bytes) = changes.iter().map(M::batch_bytes).sum::<Option<usize>>() else {
+            return false;
+        };
+        let bytes = bytes
+            + delta
+                .pending
+                .as_ref()
+                .map_or(0, muster_cluster::encoded_len);
         let unsent = self.unsent.get_or_insert_default();
         let fits = unsent.batch(changes, delta.seen, bytes);
         unsent.pending.extend(delta.pending.take_if(|_| fits));
@@ -199,12 +223,20 @@ impl<C: Serialize> ReplicaSender<C> {
         if self.unsent.is_none() {
             return;
         }
-        let Some(at) = self.holder().filter(|at| self.replica_holder(context, M::ROLE, slot) == Some(*at))
+        let Some(at) = self
+            .holder()
+            .filter(|at| self.replica_holder(context, M::ROLE, slot) == Some(*at))
         else {
             return;
         };
         let lsn = self.extend_log(0);
-        self.send_changes(context, slot, at, state, (lsn, vec![], TrackerDelta::default()));
+        self.send_changes(
+            context,
+            slot,
+            at,
+            state,
+            (lsn, vec![], TrackerDelta::default()),
+        );
     }
 
     /// Reports safe effects. Deferred changes stay, so the backup need not answer.
@@ -221,7 +253,11 @@ impl<C: Serialize> ReplicaSender<C> {
         self.flush(context, slot, state);
         // Otherwise the next snapshot contains the changes.
         if self.log.is_in_sync() {
-            deferred.done = self.unsent.take().map(|unsent| unsent.done).unwrap_or_default();
+            deferred.done = self
+                .unsent
+                .take()
+                .map(|unsent| unsent.done)
+                .unwrap_or_default();
             self.unsent = Some(deferred);
         }
     }
@@ -284,8 +320,14 @@ impl<C: Serialize> ReplicaSender<C> {
     }
 
     /// Marks the entity as lacking a replica, until it has one or needs none.
-    pub fn mark_missing<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: Slot, address: &BareJid) {
-        self.missing.get_or_insert_with(|| Box::new(MissingReplica::new::<M>(context, slot, address)));
+    pub fn mark_missing<M: EntityKind>(
+        &mut self,
+        context: &Arc<NodeContext>,
+        slot: Slot,
+        address: &BareJid,
+    ) {
+        self.missing
+            .get_or_insert_with(|| Box::new(MissingReplica::new::<M>(context, slot, address)));
     }
 
     fn send_snapshot<M: EntityKind<Change = C>>(
@@ -295,7 +337,13 @@ impl<C: Serialize> ReplicaSender<C> {
         backup: Incarnation,
         state: MachineRef<'_, M>,
     ) {
-        self.send_snapshot_with(context, slot, backup, state, encoding::is_needed(state.1, slot));
+        self.send_snapshot_with(
+            context,
+            slot,
+            backup,
+            state,
+            encoding::is_needed(state.1, slot),
+        );
     }
 
     /// Sends a snapshot. It is encoded on another thread if `in_background` is set.
@@ -308,7 +356,10 @@ impl<C: Serialize> ReplicaSender<C> {
         in_background: bool,
     ) {
         let (lsn, began) = (self.log.appended(), Instant::now());
-        let paused_until = self.failure.as_ref().and_then(|failure| failure.paused_until);
+        let paused_until = self
+            .failure
+            .as_ref()
+            .and_then(|failure| failure.paused_until);
         if paused_until.is_some_and(|until| until > began) {
             return self.fail::<M>(context, slot, state.0);
         }
@@ -330,7 +381,9 @@ impl<C: Serialize> ReplicaSender<C> {
         self.log.set_backup(backup);
         self.failure = None;
         self.encoding = begun;
-        self.missing.iter_mut().for_each(|lack| lack.set_in_flight(true));
+        self.missing
+            .iter_mut()
+            .for_each(|lack| lack.set_in_flight(true));
     }
 
     /// A large snapshot was encoded. It goes to the backup before all later changes.
@@ -343,7 +396,9 @@ impl<C: Serialize> ReplicaSender<C> {
         encoded: Result<Encoded, Condition>,
     ) {
         let encoding = self.encoding.take_if(|encoding| encoding.is(number));
-        let (Some(encoding), Some(at)) = (encoding, self.holder()) else { return };
+        let (Some(encoding), Some(at)) = (encoding, self.holder()) else {
+            return;
+        };
         // Other nodes assume that everything of former epochs has arrived.
         if encoding.epoch != context.membership.epoch() {
             reached!("view-changes-during-snapshot");
@@ -376,20 +431,31 @@ impl<C: Serialize> ReplicaSender<C> {
         crate::runtime::metrics::muster_replicas_failed_total().increment(1);
         let failure = self.failure.get_or_insert_default();
         failure.paused_until = Some(Instant::now() + began.elapsed() * PAUSE_FACTOR);
-        failure.is_permanent =
-            !matches!(condition, Condition::ResourceConstraint | Condition::RecipientUnavailable);
+        failure.is_permanent = !matches!(
+            condition,
+            Condition::ResourceConstraint | Condition::RecipientUnavailable
+        );
         self.fail::<M>(context, slot, address);
     }
 
     /// The backup node lacks a change. The next change or the repair sends a snapshot.
-    pub fn fail<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: Slot, address: &BareJid) {
+    pub fn fail<M: EntityKind>(
+        &mut self,
+        context: &Arc<NodeContext>,
+        slot: Slot,
+        address: &BareJid,
+    ) {
         if self.is_unreplicated(context) {
             return self.drop_backup::<M>(context, address);
         }
 
         self.retire_holder();
         self.missing = None;
-        if self.failure.as_ref().is_some_and(|failure| failure.is_permanent) {
+        if self
+            .failure
+            .as_ref()
+            .is_some_and(|failure| failure.is_permanent)
+        {
             self.drop_backup::<M>(context, address);
         }
         self.mark_missing::<M>(context, slot, address);
@@ -403,7 +469,10 @@ impl<C: Serialize> ReplicaSender<C> {
 
         self.retire_holder();
         self.missing = None;
-        self.failure.get_or_insert_default().alone_since.get_or_insert_with(Instant::now);
+        self.failure
+            .get_or_insert_default()
+            .alone_since
+            .get_or_insert_with(Instant::now);
     }
 
     /// Revokes all replicas. The changes so far are committed when none is left.
@@ -414,9 +483,16 @@ impl<C: Serialize> ReplicaSender<C> {
         self.revoke::<M>(context, address, holders);
     }
 
-    fn revoke<M: EntityKind>(&mut self, context: &NodeContext, address: &BareJid, holders: Vec<Incarnation>) {
+    fn revoke<M: EntityKind>(
+        &mut self,
+        context: &NodeContext,
+        address: &BareJid,
+        holders: Vec<Incarnation>,
+    ) {
         for holder in holders {
-            if sabotage::is_on(sabotage::REPLICAS_STAY) || !context.revoke_replica(holder, M::ID, address) {
+            if sabotage::is_on(sabotage::REPLICAS_STAY)
+                || !context.revoke_replica(holder, M::ID, address)
+            {
                 self.log.revoked(holder);
             }
         }
@@ -434,7 +510,10 @@ impl<C: Serialize> ReplicaSender<C> {
 
     /// Whether changes have waited too long for a replica that cannot be made.
     pub fn is_replica_overdue(&self) -> bool {
-        let alone_since = self.failure.as_ref().and_then(|failure| failure.alone_since);
+        let alone_since = self
+            .failure
+            .as_ref()
+            .and_then(|failure| failure.alone_since);
         alone_since.is_some_and(|since| since.elapsed() > ALONE_TIME_MAX)
     }
 
@@ -449,7 +528,10 @@ impl<C: Serialize> ReplicaSender<C> {
         let former_holders = self.log.confirm(by, lsn);
         self.revoke::<M>(context, address, former_holders);
 
-        if self.missing.is_some() && self.holder() == Some(by) && self.log.unconfirmed_snapshot().is_none() {
+        if self.missing.is_some()
+            && self.holder() == Some(by)
+            && self.log.unconfirmed_snapshot().is_none()
+        {
             self.missing = None;
         }
     }
@@ -469,7 +551,10 @@ impl<C: Serialize> ReplicaSender<C> {
         match why {
             // The snapshot that was sent since contains that change.
             ReplicaError::Changes
-                if self.log.unconfirmed_snapshot().is_some_and(|snapshot| lsn <= snapshot) => {}
+                if self
+                    .log
+                    .unconfirmed_snapshot()
+                    .is_some_and(|snapshot| lsn <= snapshot) => {}
             ReplicaError::Changes | ReplicaError::Outdated => self.replace(context, slot, state),
             // The node could not decode another snapshot either. The repair tries again from time to time.
             ReplicaError::Unreadable => {
@@ -511,7 +596,11 @@ impl<C: Serialize> ReplicaSender<C> {
     }
 
     /// The entity ends at once, and does not wait until its replicas are gone.
-    pub fn end<M: EntityKind<Change = C>>(&mut self, context: &Arc<NodeContext>, address: &BareJid) {
+    pub fn end<M: EntityKind<Change = C>>(
+        &mut self,
+        context: &Arc<NodeContext>,
+        address: &BareJid,
+    ) {
         self.retire_holder();
         self.missing = None;
         context.send_drop_replica(self.replica_holders(), M::ID, address);

@@ -75,7 +75,10 @@ impl<C> Unsent<C> {
 
     /// Whether there are deferred changes, and nothing needs them now.
     pub(super) fn can_wait(&self) -> bool {
-        !self.deferred.is_empty() && self.changes.is_empty() && !self.has_batch() && !self.is_stale()
+        !self.deferred.is_empty()
+            && self.changes.is_empty()
+            && !self.has_batch()
+            && !self.is_stale()
     }
 
     /// Puts the deferred changes into the next frame, and returns their number.
@@ -86,7 +89,12 @@ impl<C> Unsent<C> {
     }
 
     /// Moves the changes of a step to the batch, if their bytes fit. Returns whether they fit.
-    pub(super) fn batch(&mut self, changes: &mut Vec<C>, seen: Option<IdempotencyKey>, bytes: usize) -> bool {
+    pub(super) fn batch(
+        &mut self,
+        changes: &mut Vec<C>,
+        seen: Option<IdempotencyKey>,
+        bytes: usize,
+    ) -> bool {
         let total = self.batch_bytes + bytes.max(1);
         if total > BATCH_BYTES_MAX {
             return false;
@@ -128,14 +136,25 @@ mod tests {
         });
         assert_eq!(unsent.count_deferred(), 1);
         unsent.done.push(7);
-        unsent.pending.push(PendingEffects { number: 8, at: 0, key: None, items: vec![] });
+        unsent.pending.push(PendingEffects {
+            number: 8,
+            at: 0,
+            key: None,
+            items: vec![],
+        });
         assert!(!unsent.has_batch());
         assert!(unsent.batch(&mut vec![2, 3], Some(keys[0]), 1) && unsent.has_batch());
         assert!(unsent.batch(&mut vec![4], Some(keys[1]), BATCH_BYTES_MAX - 1));
         let mut changes = vec![5];
-        assert!(!unsent.batch(&mut changes, Some(keys[2]), 1), "the batch is full");
+        assert!(
+            !unsent.batch(&mut changes, Some(keys[2]), 1),
+            "the batch is full"
+        );
 
-        let mut delta = TrackerDelta { seen: Some(keys[2]), ..TrackerDelta::default() };
+        let mut delta = TrackerDelta {
+            seen: Some(keys[2]),
+            ..TrackerDelta::default()
+        };
         unsent.prepend_to(&mut changes, &mut delta);
         assert_eq!(changes, [1, 2, 3, 4, 5]);
         assert_eq!(delta.done, [7]);

@@ -24,7 +24,8 @@ const CONFIRM_TIME_MAX: Duration = Duration::from_secs(10);
 /// The JSON of a response, or the XML of a stanza.
 type Response = Result<String, RequestError>;
 /// The requests by id. Each names the asked node, unless any node can answer.
-pub(super) type PendingTable = Arc<Mutex<HashMap<u64, (Option<Incarnation>, oneshot::Sender<Response>)>>>;
+pub(super) type PendingTable =
+    Arc<Mutex<HashMap<u64, (Option<Incarnation>, oneshot::Sender<Response>)>>>;
 
 /// A request or a response on a link. The asking node chooses the id at random.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -50,7 +51,8 @@ pub(crate) trait NodeLinks: Send + Sync {
 
     /// Sends a response. If that fails, the asking node reports a timeout.
     fn respond(&self, to: Incarnation, response: RequestMessage) {
-        self.deliver(to, response).unwrap_or_else(|_| count_dropped("response"));
+        self.deliver(to, response)
+            .unwrap_or_else(|_| count_dropped("response"));
     }
 }
 
@@ -64,7 +66,10 @@ pub(crate) struct PendingRequest {
 impl PendingRequest {
     pub(crate) async fn wait(mut self, time_max: Duration) -> Response {
         let response = tokio::time::timeout(time_max, &mut self.response).await;
-        response.ok().and_then(Result::ok).ok_or(RequestError::Timeout)?
+        response
+            .ok()
+            .and_then(Result::ok)
+            .ok_or(RequestError::Timeout)?
     }
 }
 
@@ -105,16 +110,25 @@ impl Requests {
         request: &R,
     ) -> Vec<Incarnation> {
         let answers = self.ask_each(nodes.clone(), request).await;
-        let failed = nodes.into_iter().zip(answers).filter(|(_, answer)| answer.is_err());
+        let failed = nodes
+            .into_iter()
+            .zip(answers)
+            .filter(|(_, answer)| answer.is_err());
 
-        failed.map(|(node, _)| node).filter(|node| !self.membership.is_dead(*node)).collect()
+        failed
+            .map(|(node, _)| node)
+            .filter(|node| !self.membership.is_dead(*node))
+            .collect()
     }
 
     /// Repeats an idempotent request until each other active member has carried it out. A joining member is asked once.
     ///
     /// # Errors
     /// An active member has neither confirmed the request nor left the view in time.
-    pub async fn confirm<R: Request<Response = ()>>(&self, request: &R) -> Result<(), RequestError> {
+    pub async fn confirm<R: Request<Response = ()>>(
+        &self,
+        request: &R,
+    ) -> Result<(), RequestError> {
         let began = tokio::time::Instant::now();
         let mut nodes = self.membership.others();
 
@@ -138,7 +152,13 @@ impl Requests {
         &self,
         request: &R,
     ) -> impl Future<Output = Vec<Result<R::Response, RequestError>>> + use<R> {
-        self.ask_each([self.membership.me()].into_iter().chain(self.membership.others()).collect(), request)
+        self.ask_each(
+            [self.membership.me()]
+                .into_iter()
+                .chain(self.membership.others())
+                .collect(),
+            request,
+        )
     }
 
     /// Sends a request to which the node sends no response. That node counts a failure.
@@ -157,7 +177,9 @@ impl Requests {
         time_max: Duration,
     ) -> impl Future<Output = Result<(), RequestError>> + use<> {
         let pending = self.expect_response(Some(node));
-        let sent = self.links().and_then(|links| links.deliver(node, RequestMessage::Barrier(pending.id)));
+        let sent = self
+            .links()
+            .and_then(|links| links.deliver(node, RequestMessage::Barrier(pending.id)));
         async move {
             sent?;
             pending.wait(time_max).await.map(drop)
@@ -166,7 +188,10 @@ impl Requests {
 
     /// The time that a barrier to a node spends in queues, up to `delay_max`. The distance to the node does not count.
     pub(crate) async fn queueing_delay(&self, node: Incarnation, delay_max: Duration) -> Duration {
-        let rtt = self.links().map(|links| links.rtt(node)).unwrap_or_default();
+        let rtt = self
+            .links()
+            .map(|links| links.rtt(node))
+            .unwrap_or_default();
         // The additional half covers jitter.
         let (distance, since) = (rtt * 3 / 2, tokio::time::Instant::now());
         drop(self.barrier(node, distance + delay_max).await);
@@ -178,12 +203,18 @@ impl Requests {
         let id = Trace::awaited(simulation::random()).0;
         let (sender, response) = oneshot::channel();
         self.pending.lock().insert(id, (from, sender));
-        PendingRequest { table: self.pending.clone(), id, response }
+        PendingRequest {
+            table: self.pending.clone(),
+            id,
+            response,
+        }
     }
 
     /// Ends the requests to a node that has left the view, with [`RequestError::Timeout`].
     pub(crate) fn report_death(&self, node: Incarnation) {
-        self.pending.lock().retain(|_, (asked, _)| *asked != Some(node));
+        self.pending
+            .lock()
+            .retain(|_, (asked, _)| *asked != Some(node));
     }
 
     /// Handles a message of a node.
@@ -191,7 +222,8 @@ impl Requests {
         let Ok(links) = self.links() else { return };
         match message {
             RequestMessage::Barrier(id) => {
-                let passed = Completion::new(move || links.respond(from, RequestMessage::Passed(id)));
+                let passed =
+                    Completion::new(move || links.respond(from, RequestMessage::Passed(id)));
                 for executor in &self.executors {
                     let passed = passed.clone();
                     executor.run(move || passed.settle());
@@ -209,16 +241,34 @@ impl Requests {
         }
     }
 
-    fn send<R: Request>(&self, node: Incarnation, id: Option<u64>, request: &R) -> Result<(), RequestError> {
+    fn send<R: Request>(
+        &self,
+        node: Incarnation,
+        id: Option<u64>,
+        request: &R,
+    ) -> Result<(), RequestError> {
         let json = serde_json::to_string(request)?;
-        self.links()?.deliver(node, RequestMessage::Request(id, R::NAME.into(), json.into()))
+        self.links()?.deliver(
+            node,
+            RequestMessage::Request(id, R::NAME.into(), json.into()),
+        )
     }
 
-    fn answer(&self, name: &str, json: &str, site: SiteId, respond: impl FnOnce(Response) + Send + 'static) {
+    fn answer(
+        &self,
+        name: &str,
+        json: &str,
+        site: SiteId,
+        respond: impl FnOnce(Response) + Send + 'static,
+    ) {
         let admitted = self.handler(name).and_then(|handler| {
             // The part that depends on the order of messages also runs on a busy node.
             let answer = (handler.from_node)(self, json)?;
-            let permit = self.answers.clone().try_acquire_owned().map_err(|_| RequestError::Busy)?;
+            let permit = self
+                .answers
+                .clone()
+                .try_acquire_owned()
+                .map_err(|_| RequestError::Busy)?;
             Ok((handler.executor, answer, permit))
         });
         match admitted {

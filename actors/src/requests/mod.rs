@@ -118,16 +118,25 @@ async fn answer_in_time<R: Request>(
     from: SiteId,
     arrival: Instant,
 ) -> Result<R::Response, String> {
-    let (deadline, late) = (arrival + R::TIME_MAX, || Err(RequestError::Timeout.to_string()));
+    let (deadline, late) = (arrival + R::TIME_MAX, || {
+        Err(RequestError::Timeout.to_string())
+    });
     if R::IS_READ && deadline <= Instant::now() {
         return late();
     }
     let answer = request.answer(state, from);
-    if R::IS_READ { timeout_at(deadline, answer).await.unwrap_or_else(|_| late()) } else { answer.await }
+    if R::IS_READ {
+        timeout_at(deadline, answer)
+            .await
+            .unwrap_or_else(|_| late())
+    } else {
+        answer.await
+    }
 }
 
 /// Starts the answer to a node, which gives JSON. The future cannot change its thread, but this function can.
-type Answer = Box<dyn FnOnce(SiteId) -> LocalBoxFuture<'static, Result<String, RequestError>> + Send>;
+type Answer =
+    Box<dyn FnOnce(SiteId) -> LocalBoxFuture<'static, Result<String, RequestError>> + Send>;
 type SiteDecoder = fn(&Requests, Value) -> Result<Box<dyn Received>, RequestError>;
 
 /// A registered [`Request`] without its type.
@@ -158,7 +167,14 @@ impl Requests {
         executors: Vec<Executor>,
     ) -> Self {
         let answers = Arc::new(Semaphore::new(ANSWERS_MAX));
-        Self { links, membership, executors, handlers: RwLock::default(), pending: Arc::default(), answers }
+        Self {
+            links,
+            membership,
+            executors,
+            handlers: RwLock::default(),
+            pending: Arc::default(),
+            answers,
+        }
     }
 
     /// Answers a request for as long as the caller keeps `state` alive. The first thread of the actors answers nodes.
@@ -195,14 +211,23 @@ impl Requests {
 
     /// The names of the requests that other sites may send, sorted.
     pub fn site_names(&self) -> Vec<&'static str> {
-        self.handlers.read().iter().filter(|(_, it)| it.is_for_sites).map(|(name, _)| *name).collect()
+        self.handlers
+            .read()
+            .iter()
+            .filter(|(_, it)| it.is_for_sites)
+            .map(|(name, _)| *name)
+            .collect()
     }
 
     /// Decodes a request of another site.
     ///
     /// # Errors
     /// [`RequestError::Unknown`], also for a request without [`Request::SENDERS`]; or the JSON does not fit.
-    pub fn decode_from_site(&self, name: &str, json: Value) -> Result<Box<dyn Received>, RequestError> {
+    pub fn decode_from_site(
+        &self,
+        name: &str,
+        json: Value,
+    ) -> Result<Box<dyn Received>, RequestError> {
         (self.handler(name)?.from_site)(self, json)
     }
 
@@ -213,7 +238,10 @@ impl Requests {
     pub async fn answer_here<R: Request>(&self, request: R) -> Result<R::Response, RequestError> {
         let (state, site) = (self.state::<R>()?, self.links()?.site());
         request.on_arrival(&state);
-        request.answer(state, site).await.map_err(RequestError::Failed)
+        request
+            .answer(state, site)
+            .await
+            .map_err(RequestError::Failed)
     }
 
     fn arrive<R: Request>(&self, json: &str) -> Result<Answer, RequestError> {
@@ -223,17 +251,27 @@ impl Requests {
         Ok(Box::new(move |site| {
             Box::pin(async move {
                 let response = answer_in_time(request, state, site, arrival).await;
-                Ok(serde_json::to_string(&response.map_err(RequestError::Failed)?)?)
+                Ok(serde_json::to_string(
+                    &response.map_err(RequestError::Failed)?,
+                )?)
             })
         }))
     }
 
     fn handler(&self, name: &str) -> Result<Handler, RequestError> {
-        self.handlers.read().get(name).cloned().ok_or_else(|| RequestError::Unknown(name.into()))
+        self.handlers
+            .read()
+            .get(name)
+            .cloned()
+            .ok_or_else(|| RequestError::Unknown(name.into()))
     }
 
     fn state<R: Request>(&self) -> Result<Arc<R::State>, RequestError> {
-        let state = self.handler(R::NAME)?.state.upgrade().and_then(|state| state.downcast().ok());
+        let state = self
+            .handler(R::NAME)?
+            .state
+            .upgrade()
+            .and_then(|state| state.downcast().ok());
         state.ok_or_else(|| RequestError::Unknown(R::NAME.into()))
     }
 

@@ -21,7 +21,11 @@ impl Request for Add {
     }
 
     async fn answer(self, sum: Arc<AtomicU32>, _: SiteId) -> Result<u32, String> {
-        if self.0 == 0 { Err("zero".into()) } else { Ok(sum.load(Ordering::Relaxed)) }
+        if self.0 == 0 {
+            Err("zero".into())
+        } else {
+            Ok(sum.load(Ordering::Relaxed))
+        }
     }
 }
 
@@ -43,7 +47,10 @@ impl Request for Endless {
 fn with_node(test: impl AsyncFnOnce(&Requests, Incarnation, Arc<AtomicU32>)) {
     actix::System::new().block_on(async {
         let features = muster_proto::hooks::Features::new(vec![]);
-        let (context, sum) = (crate::testing::context(features, Default::default()).await, Arc::default());
+        let (context, sum) = (
+            crate::testing::context(features, Default::default()).await,
+            Arc::default(),
+        );
         context.requests.register::<Add>(&sum);
         test(&context.requests, context.membership.me(), sum).await;
         assert!(context.requests.pending.lock().is_empty());
@@ -65,9 +72,18 @@ fn a_request_arrives_at_once_and_is_answered_with_its_state() {
 #[test]
 fn each_failure_has_its_own_error() {
     with_node(async |requests, me, sum| {
-        assert_eq!(requests.ask(me, &Endless).await, Err(RequestError::Unknown("endless".into())));
-        assert_eq!(requests.ask(me, &Add(0)).await, Err(RequestError::Failed("zero".into())));
-        assert_eq!(requests.ask(Incarnation(me.0 + 1), &Add(1)).await, Err(RequestError::Unreachable));
+        assert_eq!(
+            requests.ask(me, &Endless).await,
+            Err(RequestError::Unknown("endless".into()))
+        );
+        assert_eq!(
+            requests.ask(me, &Add(0)).await,
+            Err(RequestError::Failed("zero".into()))
+        );
+        assert_eq!(
+            requests.ask(Incarnation(me.0 + 1), &Add(1)).await,
+            Err(RequestError::Unreachable)
+        );
         requests.register::<Endless>(&sum);
         requests.answers.forget_permits(ANSWERS_MAX - 1);
         assert_eq!(requests.ask(me, &Endless).await, Err(RequestError::Timeout));
@@ -78,7 +94,10 @@ fn each_failure_has_its_own_error() {
 #[test]
 fn a_request_ends_with_the_asked_node() {
     with_node(async |requests, me, _| {
-        for (dead, expected) in [(Incarnation(me.0 + 1), Ok(1)), (me, Err(RequestError::Timeout))] {
+        for (dead, expected) in [
+            (Incarnation(me.0 + 1), Ok(1)),
+            (me, Err(RequestError::Timeout)),
+        ] {
             let response = requests.ask(me, &Add(1));
             requests.report_death(dead);
             assert_eq!(response.await, expected);
@@ -95,10 +114,15 @@ fn a_request_without_senders_is_unknown_to_other_sites() {
             Some(RequestError::Unknown("add".into()))
         );
         assert!(matches!(
-            requests.decode_from_site("endless", json!(null)).unwrap().senders(),
+            requests
+                .decode_from_site("endless", json!(null))
+                .unwrap()
+                .senders(),
             Senders::Primary
         ));
-        assert!(requests.site_names().contains(&"endless") && !requests.site_names().contains(&"add"));
+        assert!(
+            requests.site_names().contains(&"endless") && !requests.site_names().contains(&"add")
+        );
         assert_eq!(sum.load(Ordering::Relaxed), 0);
     });
 }

@@ -38,11 +38,15 @@ enum Part {
 impl Part {
     fn of(stanza: &Stanza) -> Option<Self> {
         match stanza.kind {
-            Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => Some(Self::Notification),
+            Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => {
+                Some(Self::Notification)
+            }
             Kind::Message(MessageType::Headline) if stanza.facts.contains(Facts::PUBSUB_EVENT) => {
                 Some(Self::Notification)
             }
-            Kind::Message(MessageType::Normal) if stanza.facts == Facts::RESULT => Some(Self::ArchiveResult),
+            Kind::Message(MessageType::Normal) if stanza.facts == Facts::RESULT => {
+                Some(Self::ArchiveResult)
+            }
             Kind::Iq(IqType::Result) => Some(Self::Response),
             Kind::Presence(_) | Kind::Message(_) | Kind::Iq(_) => None,
         }
@@ -77,7 +81,12 @@ fn sender(stanza: &Stanza) -> Option<&str> {
 
 impl Bundler {
     /// Routes a stanza, or keeps it for the open bundle.
-    pub(crate) fn route(&mut self, context: &Arc<NodeContext>, stanza: Stanza, delivery: DeliveryContext) {
+    pub(crate) fn route(
+        &mut self,
+        context: &Arc<NodeContext>,
+        stanza: Stanza,
+        delivery: DeliveryContext,
+    ) {
         let part = Part::of(&stanza).filter(|_| is_for_local_client(&stanza, context));
 
         if let Some(part) = part
@@ -88,7 +97,9 @@ impl Bundler {
             if part != Part::Response {
                 return delivery.completion.settle();
             }
-            std::mem::replace(&mut open.delivery, delivery).completion.settle();
+            std::mem::replace(&mut open.delivery, delivery)
+                .completion
+                .settle();
             return self.flush(context);
         }
 
@@ -96,7 +107,12 @@ impl Bundler {
         match part {
             Some(Part::Notification | Part::ArchiveResult) => {
                 let bytes = stanza.bytes();
-                self.0 = Some(OpenBundle { first: stanza, further: Vec::new(), bytes, delivery });
+                self.0 = Some(OpenBundle {
+                    first: stanza,
+                    further: Vec::new(),
+                    bytes,
+                    delivery,
+                });
             }
             Some(Part::Response) | None => context.route(stanza, delivery),
         }
@@ -104,20 +120,39 @@ impl Bundler {
 
     /// Routes the open bundle.
     pub(crate) fn flush(&mut self, context: &Arc<NodeContext>) {
-        let Some(OpenBundle { first, further: mut stanzas, delivery, .. }) = self.0.take() else { return };
-        let Some(account) = first.to.as_ref().filter(|_| !stanzas.is_empty()).map(|to| to.to_bare()) else {
+        let Some(OpenBundle {
+            first,
+            further: mut stanzas,
+            delivery,
+            ..
+        }) = self.0.take()
+        else {
+            return;
+        };
+        let Some(account) = first
+            .to
+            .as_ref()
+            .filter(|_| !stanzas.is_empty())
+            .map(|to| to.to_bare())
+        else {
             return context.route(first, delivery);
         };
 
         reached!("answer-is-bundled");
         stanzas.insert(0, first);
-        context.call(Session::ID, &account, Call::Input(Input::Bundle(stanzas), delivery));
+        context.call(
+            Session::ID,
+            &account,
+            Call::Input(Input::Bundle(stanzas), delivery),
+        );
     }
 }
 
 /// Whether the stanza goes from a local account or room to a local client. No outside filter examines such a stanza on its arrival.
 fn is_for_local_client(stanza: &Stanza, context: &NodeContext) -> bool {
-    let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return false };
+    let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
+        return false;
+    };
     to.is_full()
         && from.node().is_some()
         && context.sites.others().is_none()

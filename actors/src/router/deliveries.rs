@@ -17,7 +17,9 @@ use crate::message::call::Call;
 use crate::message::{NodeMessage, RoutedMessage};
 use crate::runtime::metrics::count_dropped;
 use crate::state::registry::Kinds;
-use crate::state::unconfirmed::{DeliveryId, InFlight, RESEND, UNCONFIRMED_MAX, UnconfirmedMessages, Unsent};
+use crate::state::unconfirmed::{
+    DeliveryId, InFlight, RESEND, UNCONFIRMED_MAX, UnconfirmedMessages, Unsent,
+};
 
 /// Why a message was not sent.
 enum DeliveryError {
@@ -37,7 +39,9 @@ impl OpenDelivery {
     fn confirm(self, is_urgent: bool) {
         // The links of the next incarnation use the same numbers for other messages.
         if self.context.membership.me() == self.id.to {
-            self.context.link(self.id.from).confirm(self.id.number, is_urgent);
+            self.context
+                .link(self.id.from)
+                .confirm(self.id.number, is_urgent);
         }
     }
 }
@@ -75,7 +79,11 @@ impl NodeContext {
             let mut unconfirmed = messages.lock();
             let is_link_full = !unconfirmed.unsent.is_empty();
             if unconfirmed.count >= UNCONFIRMED_MAX || is_link_full && !routed.must_be_delivered() {
-                return Err(DeliveryError::Refused(routed, delivery, Condition::ResourceConstraint));
+                return Err(DeliveryError::Refused(
+                    routed,
+                    delivery,
+                    Condition::ResourceConstraint,
+                ));
             }
             delivery.first_epoch.get_or_insert(epoch);
             let number = unconfirmed.push(routed.clone(), delivery);
@@ -85,7 +93,14 @@ impl NodeContext {
             }
             number
         };
-        let message = NodeMessage::Delivery { epoch, number, key, first_epoch, routed, arrival };
+        let message = NodeMessage::Delivery {
+            epoch,
+            number,
+            key,
+            first_epoch,
+            routed,
+            arrival,
+        };
         match self.send(to, message) {
             // The node is dead, and its messages go to the new owners with the next table. Or this node was removed
             // from the cluster, and drops them when it joins again.
@@ -94,14 +109,19 @@ impl NodeContext {
                 if routed.must_be_delivered() =>
             {
                 if let Some(unconfirmed) = self.deliveries.unconfirmed.read().get(&to) {
-                    unconfirmed.lock().unsent.push_back(Unsent::Delivery(number));
+                    unconfirmed
+                        .lock()
+                        .unsent
+                        .push_back(Unsent::Delivery(number));
                 }
                 Ok(())
             }
             Err((_, condition)) => match self.take_back(to, number) {
-                Some(in_flight) => {
-                    Err(DeliveryError::Refused(in_flight.routed, in_flight.delivery, condition))
-                }
+                Some(in_flight) => Err(DeliveryError::Refused(
+                    in_flight.routed,
+                    in_flight.delivery,
+                    condition,
+                )),
                 None => Ok(()),
             },
         }
@@ -130,13 +150,19 @@ impl NodeContext {
             epoch,
             number,
             key: in_flight.delivery.key,
-            first_epoch: in_flight.delivery.first_epoch.filter(|first| *first != epoch),
+            first_epoch: in_flight
+                .delivery
+                .first_epoch
+                .filter(|first| *first != epoch),
             routed: in_flight.routed.clone(),
             arrival: in_flight.delivery.arrival.clone(),
         };
 
         in_flight.since = Instant::now();
-        !matches!(self.send(to, message), Err((_, Condition::ResourceConstraint)))
+        !matches!(
+            self.send(to, message),
+            Err((_, Condition::ResourceConstraint))
+        )
     }
 
     /// Sends an essential message after all deliveries that wait for room on the link.
@@ -144,7 +170,9 @@ impl NodeContext {
         let nodes = self.deliveries.unconfirmed.read();
         let mut unconfirmed = nodes.get(&to).map(|it| it.lock());
         match unconfirmed.as_mut().filter(|it| !it.unsent.is_empty()) {
-            Some(unconfirmed) => unconfirmed.unsent.push_back(Unsent::Barrier(Box::new(message))),
+            Some(unconfirmed) => unconfirmed
+                .unsent
+                .push_back(Unsent::Barrier(Box::new(message))),
             None => self.send_essential(to, message),
         }
     }
@@ -172,7 +200,11 @@ impl NodeContext {
     }
 
     fn take_back(&self, from: Incarnation, number: u64) -> Option<InFlight> {
-        self.deliveries.unconfirmed.read().get(&from).and_then(|unconfirmed| unconfirmed.lock().take(number))
+        self.deliveries
+            .unconfirmed
+            .read()
+            .get(&from)
+            .and_then(|unconfirmed| unconfirmed.lock().take(number))
     }
 
     /// Answers a message that cannot be delivered with an error.
@@ -194,7 +226,10 @@ impl NodeContext {
 
     /// That node cannot decode a message. Repeating it would not help.
     pub fn undelivered(self: &Arc<Self>, by: Incarnation, number: u64) {
-        if let Some(InFlight { routed, delivery, .. }) = self.take_back(by, number) {
+        if let Some(InFlight {
+            routed, delivery, ..
+        }) = self.take_back(by, number)
+        {
             self.refuse_routed(routed, delivery, Condition::FeatureNotImplemented);
         }
     }
@@ -209,13 +244,20 @@ impl NodeContext {
         routed: RoutedMessage,
         arrival: Option<Box<Arrival>>,
     ) {
-        let id = DeliveryId { number, from, to: self.membership.me() };
+        let id = DeliveryId {
+            number,
+            from,
+            to: self.membership.me(),
+        };
         if !self.deliveries.open.insert(id) {
             reached!("repetition-of-open-delivery");
             return;
         }
 
-        let open = OpenDelivery { context: self.clone(), id };
+        let open = OpenDelivery {
+            context: self.clone(),
+            id,
+        };
         let is_urgent = routed.is_awaited(&self.options.load()) || arrival.is_some();
         let completion = Completion::new(move || open.confirm(is_urgent));
         self.route_message(
@@ -230,7 +272,11 @@ impl NodeContext {
     }
 
     /// Routes a received message on this node.
-    pub(super) fn route_message(self: &Arc<Self>, routed: RoutedMessage, delivery: DeliveryContext) {
+    pub(super) fn route_message(
+        self: &Arc<Self>,
+        routed: RoutedMessage,
+        delivery: DeliveryContext,
+    ) {
         match routed {
             RoutedMessage::Input(kind, address, input) => {
                 self.call(kind, &address, Call::Input(input, delivery))
@@ -250,17 +296,28 @@ impl NodeContext {
     pub fn confirmed(&self, by: Incarnation, numbers: impl Iterator<Item = u64>) {
         let messages: Vec<InFlight> = {
             let nodes = self.deliveries.unconfirmed.read();
-            let Some(unconfirmed) = nodes.get(&by) else { return };
+            let Some(unconfirmed) = nodes.get(&by) else {
+                return;
+            };
             let mut unconfirmed = unconfirmed.lock();
             self.send_unsent(by, &mut unconfirmed);
-            numbers.filter_map(|number| unconfirmed.take(number)).collect()
+            numbers
+                .filter_map(|number| unconfirmed.take(number))
+                .collect()
         };
-        messages.into_iter().for_each(|in_flight| in_flight.delivery.completion.settle());
+        messages
+            .into_iter()
+            .for_each(|in_flight| in_flight.delivery.completion.settle());
     }
 
     /// Applies a new table. Messages to dead nodes go to the new owners before any message that is routed with the new table.
     pub fn change_table(self: &Arc<Self>, new: &Arc<RoutingTable>, dead: &HashSet<Incarnation>) {
-        let is_new_here = self.membership.table().view().member_of(self.membership.me()).is_none();
+        let is_new_here = self
+            .membership
+            .table()
+            .view()
+            .member_of(self.membership.me())
+            .is_none();
         let (mut refused, mut void) = (Vec::new(), Vec::new());
         {
             let mut unconfirmed = self.deliveries.unconfirmed.write();
@@ -281,7 +338,10 @@ impl NodeContext {
                 self.deliver_locally(in_flight);
             }
             self.membership.set_table(new.clone());
-            for InFlight { routed, delivery, .. } in elsewhere {
+            for InFlight {
+                routed, delivery, ..
+            } in elsewhere
+            {
                 // A receipt has no owner. It is settled after the lock is released.
                 let Some(owner) = owner_of(&routed, &self.kinds, new) else {
                     refused.push((routed, delivery));
@@ -330,13 +390,20 @@ impl NodeContext {
             self.send_unsent(*to, &mut unconfirmed);
         }
         if count > 0 {
-            tracing::warn!(count, "another node has not confirmed messages in time; they are sent again");
+            tracing::warn!(
+                count,
+                "another node has not confirmed messages in time; they are sent again"
+            );
         }
     }
 }
 
 fn owner_of(routed: &RoutedMessage, kinds: &Kinds, table: &RoutingTable) -> Option<Incarnation> {
-    let RoutedMessage::Input(kind, address, _) = routed else { return None };
+    let RoutedMessage::Input(kind, address, _) = routed else {
+        return None;
+    };
     let role = kinds.get(*kind)?.kind.role;
-    table.owner(role, Slot::of(address.as_str().as_bytes())).map(|member| member.incarnation)
+    table
+        .owner(role, Slot::of(address.as_str().as_bytes()))
+        .map(|member| member.incarnation)
 }

@@ -26,12 +26,17 @@ fn response(id: u64, stanza: &Stanza) -> RequestMessage {
 }
 
 pub(crate) fn parse_response(xml: &str) -> Result<Stanza, RequestError> {
-    Stanza::parse(xml.as_bytes()).map_err(|_| RequestError::Failed("the response is no stanza".into()))
+    Stanza::parse(xml.as_bytes())
+        .map_err(|_| RequestError::Failed("the response is no stanza".into()))
 }
 
 /// The node and the id of the request in this address.
 fn parse_request_address(jid: &Jid) -> Option<(Incarnation, u64)> {
-    let (node, number) = jid.resource()?.as_str().strip_prefix(RESOURCE_PREFIX)?.split_once('-')?;
+    let (node, number) = jid
+        .resource()?
+        .as_str()
+        .strip_prefix(RESOURCE_PREFIX)?
+        .split_once('-')?;
     Some((Incarnation(node.parse().ok()?), number.parse().ok()?))
 }
 
@@ -41,8 +46,13 @@ impl NodeContext {
     /// # Errors
     /// Returns the stanza if it has another receiver.
     pub fn take_response(self: &Arc<Self>, stanza: Stanza) -> Result<(), Stanza> {
-        let ours = stanza.to.as_ref().filter(|to| self.options.host(to.domain().as_str()).is_some());
-        let Some((node, id)) = ours.and_then(parse_request_address) else { return Err(stanza) };
+        let ours = stanza
+            .to
+            .as_ref()
+            .filter(|to| self.options.host(to.domain().as_str()).is_some());
+        let Some((node, id)) = ours.and_then(parse_request_address) else {
+            return Err(stanza);
+        };
         if stanza.is_answer() {
             self.respond(node, response(id, &stanza));
         }
@@ -53,12 +63,20 @@ impl NodeContext {
     pub(crate) fn is_awaited_refusal(&self, stanza: &Stanza) -> bool {
         stanza.trace.is_awaited()
             && stanza.is_answer()
-            && stanza.to.as_ref().is_some_and(|to| self.options.domain(to.domain().as_str()).is_some())
+            && stanza
+                .to
+                .as_ref()
+                .is_some_and(|to| self.options.domain(to.domain().as_str()).is_some())
     }
 
     /// Reports a refusal to the node that waits for it.
     pub(crate) fn report_awaited_refusal(&self, error: &Stanza) {
-        for node in self.membership.others().into_iter().chain([self.membership.me()]) {
+        for node in self
+            .membership
+            .others()
+            .into_iter()
+            .chain([self.membership.me()])
+        {
             self.respond(node, response(error.trace.0, error));
         }
     }
@@ -70,12 +88,20 @@ impl NodeContext {
     ) -> impl Future<Output = Result<Stanza, RequestError>> + use<> {
         let pending = self.requests.expect_response(None);
         let from = self.options.domains.first().and_then(|domain| {
-            Jid::new(&format!("{}/{RESOURCE_PREFIX}{}-{}", domain.name, self.membership.me(), pending.id))
-                .ok()
+            Jid::new(&format!(
+                "{}/{RESOURCE_PREFIX}{}-{}",
+                domain.name,
+                self.membership.me(),
+                pending.id
+            ))
+            .ok()
         });
         let sent = from.map(|from| {
             let id = self.options.host_request_id(pending.id.to_string());
-            self.route(request.with_from(from).with_id(&id), DeliveryContext::default());
+            self.route(
+                request.with_from(from).with_id(&id),
+                DeliveryContext::default(),
+            );
         });
         async move {
             sent.ok_or(RequestError::Unreachable)?;

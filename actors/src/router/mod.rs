@@ -46,7 +46,11 @@ impl NodeContext {
         let stanza = match stanza.to.as_ref().is_some_and(|to| to.node().is_none()) {
             true => {
                 if let Some(site) = self.options.asking_site(&stanza) {
-                    return self.route_elsewhere(Location::At(site), Content::Stanza(stanza), delivery);
+                    return self.route_elsewhere(
+                        Location::At(site),
+                        Content::Stanza(stanza),
+                        delivery,
+                    );
                 }
                 match self.take_response(stanza) {
                     Ok(()) => return delivery.completion.settle(),
@@ -63,12 +67,20 @@ impl NodeContext {
 
     /// Routes a stanza that has waited on its way. The stanza passes those that wait behind it.
     pub fn route_again(self: &Arc<Self>, stanza: Stanza, delivery: DeliveryContext) {
-        let location = stanza.to.as_ref().map_or(Location::Here, |to| self.options.load().location(to));
+        let location = stanza
+            .to
+            .as_ref()
+            .map_or(Location::Here, |to| self.options.load().location(to));
         self.route_to(location, stanza, delivery);
     }
 
     /// Routes a stanza whose receiver has this location.
-    pub fn route_to(self: &Arc<Self>, location: Location, stanza: Stanza, delivery: DeliveryContext) {
+    pub fn route_to(
+        self: &Arc<Self>,
+        location: Location,
+        stanza: Stanza,
+        delivery: DeliveryContext,
+    ) {
         if location == Location::Here || self.options.refusal_while_inactive(&stanza).is_some() {
             return self.route_here(stanza, delivery);
         }
@@ -85,7 +97,9 @@ impl NodeContext {
 
     /// Routes a stanza to an entity of this site, whichever home its receiver has.
     pub fn route_here(self: &Arc<Self>, stanza: Stanza, delivery: DeliveryContext) {
-        let Some(to) = &stanza.to else { return delivery.completion.settle() };
+        let Some(to) = &stanza.to else {
+            return delivery.completion.settle();
+        };
         tracing::trace!(
             trace = stanza.trace.0,
             slot = Slot::of(to.to_bare().as_str().as_bytes()).0,
@@ -95,9 +109,15 @@ impl NodeContext {
         );
         let refusal = self.options.refusal_while_inactive(&stanza);
         if refusal.is_none()
-            && let Some((registry, address)) = self.kinds.entity_for(to, Some(&stanza), &self.options.load())
+            && let Some((registry, address)) =
+                self.kinds
+                    .entity_for(to, Some(&stanza), &self.options.load())
         {
-            return self.call_in(registry, &address, Call::Input(Input::Stanza(stanza), delivery));
+            return self.call_in(
+                registry,
+                &address,
+                Call::Input(Input::Stanza(stanza), delivery),
+            );
         }
         let refusal = refusal.unwrap_or_else(|| self.options.load().refusal(to.domain().as_str()));
         self.route_error(&stanza, refusal, &delivery);
@@ -119,15 +139,23 @@ impl NodeContext {
 
     /// Routes one stanza to many accounts. Its payload crosses each link once.
     pub fn fanout(self: &Arc<Self>, stanza: Stanza, to: Vec<Jid>, delivery: DeliveryContext) {
-        let to =
-            if let Some(sites) = self.sites.others() { sites.fanout(&stanza, to, &delivery) } else { to };
+        let to = if let Some(sites) = self.sites.others() {
+            sites.fanout(&stanza, to, &delivery)
+        } else {
+            to
+        };
         let table = self.membership.table();
         let mut elsewhere: HashMap<Incarnation, Vec<Jid>> = HashMap::default();
         for receiver in to {
             let slot = Slot::of(receiver.as_bare_str().as_bytes());
             match table.owner(Session::ROLE, slot) {
-                Some(owner) if owner.incarnation != self.membership.me() && self.is_account(&receiver) => {
-                    elsewhere.entry(owner.incarnation).or_default().push(receiver);
+                Some(owner)
+                    if owner.incarnation != self.membership.me() && self.is_account(&receiver) =>
+                {
+                    elsewhere
+                        .entry(owner.incarnation)
+                        .or_default()
+                        .push(receiver);
                 }
                 _ => {
                     let delivery = delivery.copy_for(&receiver);
@@ -137,7 +165,9 @@ impl NodeContext {
         }
         for (node, to) in elsewhere {
             let routed = RoutedMessage::Fanout(stanza.clone(), to);
-            if let Err((routed, delivery)) = self.deliver_or_refuse(node, &table, routed, delivery.clone()) {
+            if let Err((routed, delivery)) =
+                self.deliver_or_refuse(node, &table, routed, delivery.clone())
+            {
                 self.route_message(routed, delivery);
             }
         }
@@ -148,9 +178,14 @@ impl NodeContext {
     pub fn order(self: &Arc<Self>, address: &BareJid, order: Order, delivery: DeliveryContext) {
         match self.options.load().location(address) {
             Location::Here => self.order_here(address, order, delivery),
-            location => {
-                self.route_elsewhere(location, Content::Order { to: address.clone(), order }, delivery)
-            }
+            location => self.route_elsewhere(
+                location,
+                Content::Order {
+                    to: address.clone(),
+                    order,
+                },
+                delivery,
+            ),
         }
     }
 
@@ -163,9 +198,16 @@ impl NodeContext {
     ) -> Result<(), RequestError> {
         // An account that waits for its own operation cannot leave, so the order must not wait for it at the next owner.
         let (registry, slot) = (self.kind_at(account), Slot::of(account.as_str().as_bytes()));
-        if self.handovers.with_slot((registry.kind.role, slot), |it| it.handover.is_leaving()) == Some(true) {
+        if self
+            .handovers
+            .with_slot((registry.kind.role, slot), |it| it.handover.is_leaving())
+            == Some(true)
+        {
             let call = |done| Call::Input(Input::Order(order.clone()), delivery(done));
-            if until_safe(|done| registry.call_if_running(slot, account, call(done))).await.is_ok() {
+            if until_safe(|done| registry.call_if_running(slot, account, call(done)))
+                .await
+                .is_ok()
+            {
                 return Ok(());
             }
         }
@@ -177,8 +219,17 @@ impl NodeContext {
     }
 
     /// Sends an order to an entity of this site, whichever home its address has.
-    pub fn order_here(self: &Arc<Self>, address: &BareJid, order: Order, delivery: DeliveryContext) {
-        self.call_in(self.kind_at(address), address, Call::Input(Input::Order(order), delivery));
+    pub fn order_here(
+        self: &Arc<Self>,
+        address: &BareJid,
+        order: Order,
+        delivery: DeliveryContext,
+    ) {
+        self.call_in(
+            self.kind_at(address),
+            address,
+            Call::Input(Input::Order(order), delivery),
+        );
     }
 
     /// The kind of the entity that has this address. The configuration may no longer have its domain.
@@ -208,10 +259,21 @@ impl NodeContext {
             let mut receiver = table.owner(kind.role, slot).map(|owner| owner.incarnation);
 
             // A new call for another owner is newer than all that wait here, and goes straight to that owner.
-            if self.handovers.has_moves() && (receiver == Some(self.membership.me()) || was_routed(&call)) {
-                call = match self.handovers.park(&self.membership, kind, slot, address, table.epoch(), call) {
+            if self.handovers.has_moves()
+                && (receiver == Some(self.membership.me()) || was_routed(&call))
+            {
+                call = match self.handovers.park(
+                    &self.membership,
+                    kind,
+                    slot,
+                    address,
+                    table.epoch(),
+                    call,
+                ) {
                     ParkResult::Waits => return,
-                    ParkResult::Full(call) => return self.refuse_call(call, Condition::ResourceConstraint),
+                    ParkResult::Full(call) => {
+                        return self.refuse_call(call, Condition::ResourceConstraint);
+                    }
                     ParkResult::ToOwner(call) => call,
                     ParkResult::Forward(next_owner, call) => {
                         reached!("message-follows-its-slot", if receiver != Some(next_owner));
@@ -225,16 +287,22 @@ impl NodeContext {
                 return self.refuse_call(call, Condition::ResourceConstraint);
             };
             if receiver != self.membership.me() {
-                let Err(again) = self.call_remote(receiver, &table, kind.id, address, call) else { return };
+                let Err(again) = self.call_remote(receiver, &table, kind.id, address, call) else {
+                    return;
+                };
                 call = again;
                 continue;
             }
 
             let options = self.options.load();
             let checks = Some((&**options, &self.store_outage));
-            match registry.call(slot, address, call, checks, || self.membership.is_current_table(&table)) {
+            match registry.call(slot, address, call, checks, || {
+                self.membership.is_current_table(&table)
+            }) {
                 Ok(()) => return,
-                Err(Undelivered::Full(full)) => return self.refuse_call(full, Condition::ResourceConstraint),
+                Err(Undelivered::Full(full)) => {
+                    return self.refuse_call(full, Condition::ResourceConstraint);
+                }
                 Err(Undelivered::Frozen(unconfirmed)) => return drop(unconfirmed),
                 Err(Undelivered::Moved(again)) => call = again,
                 Err(Undelivered::Skipped(answer, delivery)) => {
@@ -264,17 +332,27 @@ impl NodeContext {
             return self.call_in(registry, address, call);
         }
 
-        let owner = table.owner(registry.kind.role, slot).map(|owner| owner.incarnation);
-        let delivered = match next_owner.or(owner).filter(|node| *node != self.membership.me()) {
+        let owner = table
+            .owner(registry.kind.role, slot)
+            .map(|owner| owner.incarnation);
+        let delivered = match next_owner
+            .or(owner)
+            .filter(|node| *node != self.membership.me())
+        {
             Some(other) => {
                 reached!("parked-message-moves-on");
-                self.call_remote(other, &table, kind, address, call).map_err(Undelivered::Moved)
+                self.call_remote(other, &table, kind, address, call)
+                    .map_err(Undelivered::Moved)
             }
-            None => registry.call(slot, address, call, None, || self.membership.is_current_table(&table)),
+            None => registry.call(slot, address, call, None, || {
+                self.membership.is_current_table(&table)
+            }),
         };
         match delivered {
             Ok(()) => {}
-            Err(Undelivered::Moved(call)) => self.call_after_waiting(kind, address, call, next_owner),
+            Err(Undelivered::Moved(call)) => {
+                self.call_after_waiting(kind, address, call, next_owner)
+            }
             Err(_) => count_dropped("parked_call"),
         }
     }
@@ -285,7 +363,12 @@ impl NodeContext {
             return self.refuse_call(call, Condition::FeatureNotImplemented);
         };
         let slot = Slot::of(address.as_str().as_bytes());
-        let Some(call) = self.handovers.park_repetition(&registry.kind, slot, address, call) else { return };
+        let Some(call) = self
+            .handovers
+            .park_repetition(&registry.kind, slot, address, call)
+        else {
+            return;
+        };
         if registry.call(slot, address, call, None, || true).is_err() {
             count_dropped("delivery");
         }
@@ -303,7 +386,9 @@ impl NodeContext {
         if !self.membership.is_current_table(table) {
             return Err(call);
         }
-        let Call::Input(input, delivery) = call else { return Ok(()) };
+        let Call::Input(input, delivery) = call else {
+            return Ok(());
+        };
         let address = address.clone();
         let epoch = table.epoch();
 
@@ -330,12 +415,24 @@ impl NodeContext {
                     RoutedMessage::Input(kind, address, input),
                     delivery,
                 ) {
-                    Err((RoutedMessage::Input(_, _, input), delivery)) => Err(Call::Input(input, delivery)),
+                    Err((RoutedMessage::Input(_, _, input), delivery)) => {
+                        Err(Call::Input(input, delivery))
+                    }
                     _ => Ok(()),
                 };
             }
-            Input::SmEvent { sid, socket, event: SmEvent::Acked(h) } if delivery.may_wait => {
-                self.link(owner).forward_ack(ClientAck { epoch, address, sid, socket, h });
+            Input::SmEvent {
+                sid,
+                socket,
+                event: SmEvent::Acked(h),
+            } if delivery.may_wait => {
+                self.link(owner).forward_ack(ClientAck {
+                    epoch,
+                    address,
+                    sid,
+                    socket,
+                    h,
+                });
                 return Ok(());
             }
             // Each node tells its own entities.
@@ -343,7 +440,14 @@ impl NodeContext {
             Input::GroupsChanged | Input::Repair(_) => return Ok(()),
             input => {
                 let first_epoch = delivery.first_epoch.filter(|first| *first != epoch);
-                NodeMessage::Input { epoch, origin: delivery.origin, first_epoch, kind, address, input }
+                NodeMessage::Input {
+                    epoch,
+                    origin: delivery.origin,
+                    first_epoch,
+                    kind,
+                    address,
+                    input,
+                }
             }
         };
 
@@ -360,7 +464,9 @@ impl NodeContext {
     }
 
     fn refuse_call(self: &Arc<Self>, call: Call, condition: Condition) {
-        let Call::Input(input, delivery) = call else { return };
+        let Call::Input(input, delivery) = call else {
+            return;
+        };
         let origin = delivery.origin;
         self.refuse(input, condition, delivery);
         if let Some((socket, handled)) = origin {
@@ -388,8 +494,15 @@ impl NodeContext {
             ToSocket::Resumed(how) => how.jid.to_bare(),
             _ => return,
         };
-        let gone = Input::Closed { socket, resumable: true };
+        let gone = Input::Closed {
+            socket,
+            resumable: true,
+        };
         let delivery = DeliveryContext::new(self.sockets.retain_copy(self, socket), None);
-        self.call_in(self.kind_at(&account), &account, Call::Input(gone, delivery));
+        self.call_in(
+            self.kind_at(&account),
+            &account,
+            Call::Input(gone, delivery),
+        );
     }
 }

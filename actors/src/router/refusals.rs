@@ -22,7 +22,9 @@ impl NodeContext {
         crate::runtime::metrics::muster_poison_refused_total().increment(1);
         tracing::error!(
             from = sender.map(|jid| display(self.redacted(jid))),
-            to = stanza.and_then(|stanza| stanza.to.as_ref()).map(|jid| display(self.redacted(jid))),
+            to = stanza
+                .and_then(|stanza| stanza.to.as_ref())
+                .map(|jid| display(self.redacted(jid))),
             kind = stanza.map(|stanza| stanza.kind.name()),
             bytes = stanza.map(Stanza::content_bytes),
             "a poison message was refused; two processes have crashed or hung while they handled it"
@@ -67,7 +69,10 @@ impl NodeContext {
     /// Refuses an input on behalf of an owner that cannot take it.
     pub fn refuse(self: &Arc<Self>, input: Input, condition: Condition, delivery: DeliveryContext) {
         crate::runtime::metrics::muster_refused_total(condition.name()).increment(1);
-        if matches!(condition, Condition::ResourceConstraint | Condition::InternalServerError) {
+        if matches!(
+            condition,
+            Condition::ResourceConstraint | Condition::InternalServerError
+        ) {
             RefusalCause::Overload.report("");
         }
         if let Input::Outbox(input) = input {
@@ -78,7 +83,12 @@ impl NodeContext {
     }
 
     /// Informs the sender of an input that it was refused.
-    fn report_refusal(self: &Arc<Self>, input: Input, condition: Condition, delivery: &DeliveryContext) {
+    fn report_refusal(
+        self: &Arc<Self>,
+        input: Input,
+        condition: Condition,
+        delivery: &DeliveryContext,
+    ) {
         match input {
             Input::Stanza(stanza) | Input::Undelivered(stanza) => {
                 self.route_error(&stanza, condition, delivery)
@@ -93,14 +103,22 @@ impl NodeContext {
                     self.route_error(&stanza, condition, delivery);
                 }
             }
-            Input::Login { socket, request, .. } if !matches!(request, SessionRequest::Resume { .. }) => {
+            Input::Login {
+                socket, request, ..
+            } if !matches!(request, SessionRequest::Resume { .. }) => {
                 self.send_to_socket(socket, ToSocket::Refused(condition.into()))
             }
-            Input::SmEvent { socket, event: SmEvent::Enable { .. }, .. } => {
+            Input::SmEvent {
+                socket,
+                event: SmEvent::Enable { .. },
+                ..
+            } => {
                 self.send_to_socket(socket, ToSocket::NotEnabled(condition));
             }
             Input::Client { stanza, .. } => {
-                let Some((socket, _)) = delivery.origin else { return };
+                let Some((socket, _)) = delivery.origin else {
+                    return;
+                };
                 match stanza.from {
                     None => stanza
                         .error(condition)
@@ -110,11 +128,18 @@ impl NodeContext {
                     Some(_) => self.send_to_socket(socket, too_busy()),
                 }
             }
-            Input::Outbox(input) => self.sites.notify(NodeEvent::OutboxRefused(&input, delivery)),
+            Input::Outbox(input) => self
+                .sites
+                .notify(NodeEvent::OutboxRefused(&input, delivery)),
             // The next acknowledgement includes this one.
-            Input::SmEvent { event: SmEvent::Acked(_), .. } => {}
+            Input::SmEvent {
+                event: SmEvent::Acked(_),
+                ..
+            } => {}
             // A stanza that was not handled must not be counted. The client resumes and repeats it.
-            Input::SmEvent { socket, .. } | Input::Login { socket, .. } | Input::Reattach { socket, .. } => {
+            Input::SmEvent { socket, .. }
+            | Input::Login { socket, .. }
+            | Input::Reattach { socket, .. } => {
                 self.send_to_socket(socket, too_busy());
             }
             Input::Closed { .. }
@@ -135,9 +160,14 @@ impl NodeContext {
         delivery: &DeliveryContext,
     ) -> Option<Input> {
         let (sid, socket, number, stanza) = match (input, delivery.origin) {
-            (Input::SmEvent { sid, socket, event: SmEvent::Stanza(number, stanza) }, _) => {
-                (sid, socket, Some(number), stanza)
-            }
+            (
+                Input::SmEvent {
+                    sid,
+                    socket,
+                    event: SmEvent::Stanza(number, stanza),
+                },
+                _,
+            ) => (sid, socket, Some(number), stanza),
             (Input::Client { sid, stanza }, Some((socket, _))) => (sid, socket, None, stanza),
             (Input::Stanza(stanza), _) => {
                 self.refuse_poison(&stanza, delivery);
@@ -156,5 +186,8 @@ impl NodeContext {
 
 fn too_busy() -> ToSocket {
     let why = "too busy; please resume in a while";
-    ToSocket::Interrupt(StreamError::with_text(StreamCondition::ResourceConstraint, why))
+    ToSocket::Interrupt(StreamError::with_text(
+        StreamCondition::ResourceConstraint,
+        why,
+    ))
 }

@@ -6,7 +6,10 @@ use muster_proto::machine::{Clocks, ClusterTime, Timestamp};
 /// The date and the monotonic clock of this machine, for work without a cluster.
 pub fn local_clocks() -> Clocks {
     let millis = u64::try_from(muster_cluster::clock::now().as_millis()).unwrap_or(u64::MAX);
-    Clocks { now: ClusterTime::from_millis(millis), date: now() }
+    Clocks {
+        now: ClusterTime::from_millis(millis),
+        date: now(),
+    }
 }
 
 /// The wall clock, for dates. It can jump, so it measures no limit and no timer.

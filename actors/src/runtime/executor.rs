@@ -38,7 +38,9 @@ impl Executor {
 
     /// The runtime of its thread, if it has its own.
     pub async fn thread(&self) -> Option<Handle> {
-        let Self::Arbiter(arbiter) = self else { return None };
+        let Self::Arbiter(arbiter) = self else {
+            return None;
+        };
         let (sender, receiver) = oneshot::channel();
         arbiter.spawn_fn(move || drop(sender.send(Handle::current())));
         receiver.await.ok()

@@ -15,7 +15,10 @@ pub struct LiveOptions {
 
 impl LiveOptions {
     pub(crate) fn new(first: Options) -> Self {
-        Self { registries: first.registries.clone(), newest: ArcSwap::from_pointee(first) }
+        Self {
+            registries: first.registries.clone(),
+            newest: ArcSwap::from_pointee(first),
+        }
     }
 
     /// The options for one step. This changes no reference count that threads share.
@@ -48,8 +51,14 @@ pub(crate) struct BorrowedOptions(OnceLock<Box<(Arc<Options>, Self)>>);
 
 impl BorrowedOptions {
     pub(crate) fn newest(&self, live: &LiveOptions) -> &Options {
-        let (options, later) = &**self.0.get_or_init(|| Box::new((live.load_full(), Self::default())));
-        if Arc::ptr_eq(options, &live.load()) { options } else { later.newest(live) }
+        let (options, later) = &**self
+            .0
+            .get_or_init(|| Box::new((live.load_full(), Self::default())));
+        if Arc::ptr_eq(options, &live.load()) {
+            options
+        } else {
+            later.newest(live)
+        }
     }
 }
 
@@ -59,10 +68,16 @@ mod tests {
 
     #[test]
     fn options_change_any_number_of_times_and_unused_ones_are_freed() {
-        let (live, operation) = (LiveOptions::new(Options::default()), BorrowedOptions::default());
+        let (live, operation) = (
+            LiveOptions::new(Options::default()),
+            BorrowedOptions::default(),
+        );
         let (first, borrowed) = (Arc::downgrade(&live.load()), operation.newest(&live));
         for archive_days_max in 1..=20_000 {
-            live.replace(Options { archive_days_max, ..borrowed.clone() });
+            live.replace(Options {
+                archive_days_max,
+                ..borrowed.clone()
+            });
         }
         assert_eq!(operation.newest(&live).archive_days_max, 20_000);
         drop(operation);

@@ -75,23 +75,32 @@ impl<A: Actor> Message for DeferredCall<A> {
 ///
 /// A delay of a second or more ends up to 100 ms early, together with others. So many timers wake a thread once, and their frames
 /// leave in one write.
-pub fn later<A>(ctx: &Context<A>, wait: Duration, then: impl FnOnce(&mut A, &mut Context<A>) + Send + 'static)
-where
+pub fn later<A>(
+    ctx: &Context<A>,
+    wait: Duration,
+    then: impl FnOnce(&mut A, &mut Context<A>) + Send + 'static,
+) where
     A: Actor<Context = Context<A>> + Handler<DeferredCall<A>>,
 {
-    let (actor, wait) = (ctx.address().downgrade(), aligned(wait, simulation::wall_clock()));
+    let (actor, wait) = (
+        ctx.address().downgrade(),
+        aligned(wait, simulation::wall_clock()),
+    );
     actix_rt::spawn(async move {
         tokio::time::sleep(wait).await;
         if let Some(actor) = actor.upgrade() {
-            #[allow(clippy::disallowed_methods)] // bounded: each caller has at most one timer of a kind
+            #[allow(clippy::disallowed_methods)]
+            // bounded: each caller has at most one timer of a kind
             actor.do_send(DeferredCall(Box::new(then)));
         }
     });
 }
 
 /// Runs a function in an actor after the messages that wait now.
-pub fn after_mailbox<A>(ctx: &Context<A>, then: impl FnOnce(&mut A, &mut Context<A>) + Send + 'static)
-where
+pub fn after_mailbox<A>(
+    ctx: &Context<A>,
+    then: impl FnOnce(&mut A, &mut Context<A>) + Send + 'static,
+) where
     A: Actor<Context = Context<A>> + Handler<DeferredCall<A>>,
 {
     #[allow(clippy::disallowed_methods)] // bounded: a counted message causes each call
@@ -103,7 +112,10 @@ fn aligned(wait: Duration, now: Duration) -> Duration {
     if wait < ALIGNED_WAIT_MIN {
         return wait;
     }
-    wait.saturating_sub(Duration::new(0, (now + wait).subsec_nanos() % TIMER_GRID.subsec_nanos()))
+    wait.saturating_sub(Duration::new(
+        0,
+        (now + wait).subsec_nanos() % TIMER_GRID.subsec_nanos(),
+    ))
 }
 
 impl<B: Send> Message for Envelope<B> {
@@ -112,7 +124,10 @@ impl<B: Send> Message for Envelope<B> {
 
 impl<A: Actor> Clone for Mailbox<A> {
     fn clone(&self) -> Self {
-        Self { addr: self.addr.clone(), waiting: self.waiting.clone() }
+        Self {
+            addr: self.addr.clone(),
+            waiting: self.waiting.clone(),
+        }
     }
 }
 
@@ -125,7 +140,10 @@ impl<A: Actor> Mailbox<A> {
         let waiting = Arc::<AtomicUsize>::default();
         let (own, count) = (waiting.clone(), waiting);
         let addr = executor.start(move |addr| actor(Self { addr, waiting: own }));
-        Self { addr, waiting: count }
+        Self {
+            addr,
+            waiting: count,
+        }
     }
 
     /// Sends a message, unless `bound` messages are waiting or the actor has ended.
@@ -137,7 +155,8 @@ impl<A: Actor> Mailbox<A> {
         A: Handler<Envelope<B>, Context = actix::Context<A>>,
         B: Send + 'static,
     {
-        let Some(_permit) = Permit::take(&self.waiting, bound).filter(|_| self.addr.connected()) else {
+        let Some(_permit) = Permit::take(&self.waiting, bound).filter(|_| self.addr.connected())
+        else {
             return Err(body);
         };
         #[allow(clippy::disallowed_methods)] // bounded above
@@ -155,7 +174,10 @@ impl<A: Actor> Mailbox<A> {
     where
         A: Handler<Envelope<B>, Context = actix::Context<A>>,
     {
-        Recipient { to: self.addr.recipient(), waiting: self.waiting }
+        Recipient {
+            to: self.addr.recipient(),
+            waiting: self.waiting,
+        }
     }
 }
 
@@ -204,7 +226,10 @@ mod tests {
             let now = Duration::from_millis(now);
             (now + aligned(Duration::from_millis(wait), now)).as_millis()
         };
-        assert_eq!([end(1_000, 5_300), end(1_000, 5_399), end(2_000, 4_350)], [6_300; 3]);
+        assert_eq!(
+            [end(1_000, 5_300), end(1_000, 5_399), end(2_000, 4_350)],
+            [6_300; 3]
+        );
         assert_eq!([end(1_000, 5_400), end(250, 5_399)], [6_400, 5_649]);
     }
 }

@@ -16,7 +16,11 @@ pub struct Membership {
 
 impl Default for Membership {
     fn default() -> Self {
-        Self { table: ArcSwap::default(), alone: AtomicBool::new(true), me: AtomicU64::new(0) }
+        Self {
+            table: ArcSwap::default(),
+            alone: AtomicBool::new(true),
+            me: AtomicU64::new(0),
+        }
     }
 }
 
@@ -27,8 +31,15 @@ pub fn slot_of_name(name: &str) -> (Role, Slot) {
 
 /// The members of a table that are up or draining, without the node `me`.
 pub fn active_others(table: &RoutingTable, me: Incarnation) -> Vec<Incarnation> {
-    let active = table.view().members.iter().filter(|member| member.is_active());
-    active.map(|member| member.incarnation).filter(|node| *node != me).collect()
+    let active = table
+        .view()
+        .members
+        .iter()
+        .filter(|member| member.is_active());
+    active
+        .map(|member| member.incarnation)
+        .filter(|node| *node != me)
+        .collect()
 }
 
 impl Membership {
@@ -50,7 +61,8 @@ impl Membership {
     /// Replaces the table of owners.
     pub fn set_table(&self, table: Arc<RoutingTable>) {
         let others = |member: &Member| member.incarnation != self.me();
-        self.alone.store(!table.view().members.iter().any(others), Ordering::Release);
+        self.alone
+            .store(!table.view().members.iter().any(others), Ordering::Release);
         self.table.store(table);
     }
 
@@ -75,19 +87,28 @@ impl Membership {
         if self.is_alone() {
             return None;
         }
-        let backup = self.table.load().backup(role, slot).map(|member| member.incarnation);
+        let backup = self
+            .table
+            .load()
+            .backup(role, slot)
+            .map(|member| member.incarnation);
         backup.filter(|backup| *backup != self.me())
     }
 
     /// Whether this node owns a slot by its current table.
     pub fn owns(&self, role: Role, slot: Slot) -> bool {
-        self.table().owner(role, slot).is_some_and(|owner| owner.incarnation == self.me())
+        self.table()
+            .owner(role, slot)
+            .is_some_and(|owner| owner.incarnation == self.me())
     }
 
     /// The node that does the background work for a name.
     pub fn owner_of_name(&self, name: &str) -> Option<Incarnation> {
         let (role, slot) = slot_of_name(name);
-        self.table.load().owner(role, slot).map(|owner| owner.incarnation)
+        self.table
+            .load()
+            .owner(role, slot)
+            .map(|owner| owner.incarnation)
     }
 
     /// The same for one partition of that work. The partitions go round-robin to the nodes, beginning at the owner of the name.
@@ -100,7 +121,10 @@ impl Membership {
             |it: &&Member| it.state == State::Up && it.roles.contains(role.flag()) && it.can_own();
         let nodes = table.view().members.iter().filter(is_eligible);
         let first = nodes.clone().position(|it| it.node == owner.node)?;
-        nodes.cycle().nth(first + usize::from(partition)).map(|it| it.incarnation)
+        nodes
+            .cycle()
+            .nth(first + usize::from(partition))
+            .map(|it| it.incarnation)
     }
 
     /// The other members that are up or draining.
@@ -110,13 +134,22 @@ impl Membership {
 
     /// The other members that are not down.
     pub fn others(&self) -> Vec<Incarnation> {
-        let is_there = |member: &&Member| member.state != State::Down && member.incarnation != self.me();
-        self.table().view().members.iter().filter(is_there).map(|member| member.incarnation).collect()
+        let is_there =
+            |member: &&Member| member.state != State::Down && member.incarnation != self.me();
+        self.table()
+            .view()
+            .members
+            .iter()
+            .filter(is_there)
+            .map(|member| member.incarnation)
+            .collect()
     }
 
     /// Whether that node is no member any more, by the current table.
     pub fn is_dead(&self, node: Incarnation) -> bool {
-        self.table().member_of(node).is_none_or(|member| member.state == State::Down)
+        self.table()
+            .member_of(node)
+            .is_none_or(|member| member.state == State::Down)
     }
 }
 
@@ -128,16 +161,33 @@ mod tests {
     #[test]
     fn the_nodes_that_are_up_share_the_partitions_of_each_name_evenly() {
         let membership = Membership::default();
-        let mut members = vec![("a", 1, State::Down), ("b", 2, State::Draining), ("c", 3, State::Joining)];
-        for (node, incarnation) in ["d", "e", "f", "g", "h", "i", "j", "k", "l"].into_iter().zip(4..) {
+        let mut members = vec![
+            ("a", 1, State::Down),
+            ("b", 2, State::Draining),
+            ("c", 3, State::Joining),
+        ];
+        for (node, incarnation) in ["d", "e", "f", "g", "h", "i", "j", "k", "l"]
+            .into_iter()
+            .zip(4..)
+        {
             members.push((node, incarnation, State::Up));
             membership.set_table(testing::table(incarnation, &members).into());
             for name in ["w", "app", "journal"] {
-                let owners =
-                    Vec::from_iter((0..8).map(|it| membership.owner_of_partition(name, it).unwrap()));
-                let counts = owners.iter().map(|owner| owners.iter().filter(|it| *it == owner).count());
-                assert_eq!(counts.max(), Some(8_usize.div_ceil(members.len() - 3)), "{owners:?}");
-                assert!(owners.iter().all(|owner| *owner > Incarnation(3)), "{owners:?}");
+                let owners = Vec::from_iter(
+                    (0..8).map(|it| membership.owner_of_partition(name, it).unwrap()),
+                );
+                let counts = owners
+                    .iter()
+                    .map(|owner| owners.iter().filter(|it| *it == owner).count());
+                assert_eq!(
+                    counts.max(),
+                    Some(8_usize.div_ceil(members.len() - 3)),
+                    "{owners:?}"
+                );
+                assert!(
+                    owners.iter().all(|owner| *owner > Incarnation(3)),
+                    "{owners:?}"
+                );
             }
         }
     }

@@ -68,7 +68,8 @@ pub(crate) const WAIT_REASONS: [&str; 7] = [
 /// A client sent a stanza.
 pub fn stanza(kind: Kind) {
     // The counters are looked up once, because a look-up costs more than the count.
-    static STANZAS: LazyLock<[Counter; 3]> = LazyLock::new(|| STANZA_KINDS.map(muster_stanzas_total));
+    static STANZAS: LazyLock<[Counter; 3]> =
+        LazyLock::new(|| STANZA_KINDS.map(muster_stanzas_total));
     let index = match kind {
         Kind::Message(_) => 0,
         Kind::Presence(_) => 1,

@@ -23,7 +23,9 @@ pub struct Redacted<'a> {
 
 impl fmt::Display for Redacted<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(secret) = &self.secret else { return out.write_str(self.jid.as_str()) };
+        let Some(secret) = &self.secret else {
+            return out.write_str(self.jid.as_str());
+        };
         let Ok(hash) = hash(&secret.current(), self.jid.to_bare().as_str()) else {
             return out.write_str("(hidden)");
         };
@@ -46,9 +48,17 @@ mod tests {
     #[test]
     fn a_hidden_account_is_the_same_in_every_line_and_on_every_node() {
         let jid = |text| Jid::new(text).unwrap();
-        let redacted =
-            |jid: &Jid, key: Option<[u8; 32]>| Redacted { jid, secret: key.map(Into::into) }.to_string();
-        let (phone, laptop) = (jid("juliet@capulet.lit/phone"), jid("juliet@capulet.lit/laptop"));
+        let redacted = |jid: &Jid, key: Option<[u8; 32]>| {
+            Redacted {
+                jid,
+                secret: key.map(Into::into),
+            }
+            .to_string()
+        };
+        let (phone, laptop) = (
+            jid("juliet@capulet.lit/phone"),
+            jid("juliet@capulet.lit/laptop"),
+        );
         assert_eq!(redacted(&phone, None), "juliet@capulet.lit/phone");
         let hidden = redacted(&phone, Some([7; 32]));
         assert!(hidden.starts_with('#') && hidden.len() == 13, "{hidden}");

@@ -82,8 +82,13 @@ impl Request for ChangeList {
 }
 
 fn tell_subscriber(context: &NodeContext, event: ListEvent) {
-    let (owner, request) =
-        (context.membership.owner_of_name(&event.source), ChangeList { event, is_of_site: false });
+    let (owner, request) = (
+        context.membership.owner_of_name(&event.source),
+        ChangeList {
+            event,
+            is_of_site: false,
+        },
+    );
     if owner.is_none_or(|node| context.requests.tell(node, &request).is_err()) {
         crate::runtime::metrics::count_dropped("delivery");
     }
@@ -93,27 +98,63 @@ fn tell_subscriber(context: &NodeContext, event: ListEvent) {
 pub(crate) fn share(context: Arc<NodeContext>, event: ListEvent) -> impl Future<Output = ()> {
     tell_subscriber(&context, event.clone());
     async move {
-        let Some(table) = context.options.sites.table() else { return };
-        let request = || ChangeList { event: event.clone(), is_of_site: true };
-        join_all(table.peers().map(|(site, _)| context.sites.ask(site, request()))).await;
+        let Some(table) = context.options.sites.table() else {
+            return;
+        };
+        let request = || ChangeList {
+            event: event.clone(),
+            is_of_site: true,
+        };
+        join_all(
+            table
+                .peers()
+                .map(|(site, _)| context.sites.ask(site, request())),
+        )
+        .await;
     }
 }
 
 /// Starts the tasks. Without a configured list they do not read the store.
 pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
-    let state = Arc::new(Subscriptions { context: context.clone(), pending: Mutex::default() });
+    let state = Arc::new(Subscriptions {
+        context: context.clone(),
+        pending: Mutex::default(),
+    });
     context.requests.register::<ChangeList>(&state);
-    let (node, task) =
-        (context.clone(), Singleton { name: "block-list", interval: INTERVAL, takes_turns: false });
-    let sources = move || node.options.load().block_lists.iter().map(BlockList::source).collect::<Vec<_>>();
+    let (node, task) = (
+        context.clone(),
+        Singleton {
+            name: "block-list",
+            interval: INTERVAL,
+            takes_turns: false,
+        },
+    );
+    let sources = move || {
+        node.options
+            .load()
+            .block_lists
+            .iter()
+            .map(BlockList::source)
+            .collect::<Vec<_>>()
+    };
     on_owner.for_each(task, Arc::default(), sources, move |assignment| {
         let (state, source) = (state.clone(), assignment.work.clone());
-        let mut subscriber =
-            Subscriber { state, source, due: Instant::now(), failures: 0, failure: None, epoch: Epoch::ZERO };
+        let mut subscriber = Subscriber {
+            state,
+            source,
+            due: Instant::now(),
+            failures: 0,
+            failure: None,
+            epoch: Epoch::ZERO,
+        };
         async move || subscriber.step().await
     });
     let (node, mut copies) = (context.clone(), Copies::new());
-    context.tasks.every("block-list-copies", INTERVAL, async move || refresh(&node, &mut copies).await);
+    context
+        .tasks
+        .every("block-list-copies", INTERVAL, async move || {
+            refresh(&node, &mut copies).await
+        });
 }
 
 /// The revision and the hashes of each source.
@@ -121,7 +162,10 @@ type Copies = BTreeMap<String, (Option<u64>, Arc<Hashes>)>;
 
 /// Reads the lists that have changed. Their former subscribers erase those that the settings no longer have.
 async fn refresh(context: &NodeContext, copies: &mut Copies) -> Outcome {
-    let (lists, store) = (&context.options.load_full().block_lists, &*context.providers);
+    let (lists, store) = (
+        &context.options.load_full().block_lists,
+        &*context.providers,
+    );
     if lists.is_empty() && copies.is_empty() {
         return Ok(Next::Interval);
     }
@@ -177,7 +221,11 @@ impl Subscriber {
     async fn step(&mut self) -> Outcome {
         let context = self.state.context.clone();
         let options = context.options.load_full();
-        let Some(list) = options.block_lists.iter().find(|it| it.source() == self.source) else {
+        let Some(list) = options
+            .block_lists
+            .iter()
+            .find(|it| it.source() == self.source)
+        else {
             return Ok(Next::End);
         };
         // A node that has left can have lost a notification.
@@ -185,29 +233,50 @@ impl Subscriber {
             self.due = self.due.min(Instant::now() + VIEW_DELAY);
         }
         if let Err(error) = self.update(list).await {
-            self.failure = Some(format!("the block list {} is not up to date: {error}", list.name));
+            self.failure = Some(format!(
+                "the block list {} is not up to date: {error}",
+                list.name
+            ));
             self.due = Instant::now() + RETRY.pause(self.failures, simulation::random());
             self.failures += 1;
         }
-        self.failure.clone().map_or(Ok(Next::Interval), |failure| Err(failure.into()))
+        self.failure
+            .clone()
+            .map_or(Ok(Next::Interval), |failure| Err(failure.into()))
     }
 
     /// Stores the pending changes, and then fetches the list if that is due. Changes during the fetch apply after it.
     async fn update(&mut self, list: &BlockList) -> Result<(), Box<dyn Error>> {
-        let changes = std::mem::take(self.state.pending.lock().entry(self.source.clone()).or_default());
+        let changes = std::mem::take(
+            self.state
+                .pending
+                .lock()
+                .entry(self.source.clone())
+                .or_default(),
+        );
         let store = &*self.state.context.providers;
         match changes.len() {
             0 => {}
             ENTRIES_MAX => return Err("too many notifications have arrived".into()),
             _ => {
-                write(store, &self.source, |hashes| changes.into_iter().for_each(|it| it.apply(hashes)))
-                    .await?
+                write(store, &self.source, |hashes| {
+                    changes.into_iter().for_each(|it| it.apply(hashes))
+                })
+                .await?
             }
         }
         if self.due <= Instant::now() {
-            let domain = self.state.context.options.domains.first().map(|it| it.name.clone());
+            let domain = self
+                .state
+                .context
+                .options
+                .domains
+                .first()
+                .map(|it| it.name.clone());
             // A list is useful even if the service refuses subscriptions.
-            let subscribed = self.request(list, list.subscription(&domain.unwrap_or_default())).await;
+            let subscribed = self
+                .request(list, list.subscription(&domain.unwrap_or_default()))
+                .await;
             let fetched = self.fetch(list).await?;
             write(store, &self.source, |hashes| *hashes = fetched).await?;
             subscribed?;
@@ -231,13 +300,24 @@ impl Subscriber {
     }
 
     async fn request(&self, list: &BlockList, request: Stanza) -> Result<Stanza, Box<dyn Error>> {
-        let answer = self.state.context.request_entity(request.with_to(Jid::new(&list.service)?)).await?;
+        let answer = self
+            .state
+            .context
+            .request_entity(request.with_to(Jid::new(&list.service)?))
+            .await?;
         if answer.kind == Kind::Iq(IqType::Result) && list.is_sender_of(&answer) {
             return Ok(answer);
         }
         let error = answer.child("error", muster_proto::ns::CLIENT);
-        let condition = error.as_ref().and_then(|it| it.children().next()).map_or("none", |it| it.name());
-        Err(format!("the request to {} has failed with the condition {condition:.40}", list.service).into())
+        let condition = error
+            .as_ref()
+            .and_then(|it| it.children().next())
+            .map_or("none", |it| it.name());
+        Err(format!(
+            "the request to {} has failed with the condition {condition:.40}",
+            list.service
+        )
+        .into())
     }
 }
 
@@ -259,9 +339,16 @@ async fn write(
     if new.len() > ENTRIES_MAX {
         return Err(format!("it has more than {ENTRIES_MAX} entries").into());
     }
-    let to_write = |hash: &String| BLOCK_LIST.set_or_remove(source, hash, new.contains(hash).then_some(&()));
+    let to_write =
+        |hash: &String| BLOCK_LIST.set_or_remove(source, hash, new.contains(hash).then_some(&()));
     for batch in Vec::from_iter(old.symmetric_difference(&new).map(to_write)).chunks(BATCH_MAX) {
         store.write(batch.to_vec()).await?;
     }
-    Ok(store.write(vec![BLOCK_LIST_REVISIONS.set(CLUSTER, source, &simulation::random())]).await?)
+    Ok(store
+        .write(vec![BLOCK_LIST_REVISIONS.set(
+            CLUSTER,
+            source,
+            &simulation::random(),
+        )])
+        .await?)
 }

@@ -63,12 +63,19 @@ impl Request for Broadcast {
                 };
                 context.kinds.of::<Session>().call_each(|address| {
                     let message = || message.clone().with_to(address.clone());
-                    (address.domain().as_str() == &**domain)
-                        .then(|| Call::Input(machine::Input::Stanza(message()), DeliveryContext::default()))
+                    (address.domain().as_str() == &**domain).then(|| {
+                        Call::Input(
+                            machine::Input::Stanza(message()),
+                            DeliveryContext::default(),
+                        )
+                    })
                 });
             }
             Self::Changed(domain, name, json) => {
-                context.options.runtime_settings.set(domain, name, json.as_deref());
+                context
+                    .options
+                    .runtime_settings
+                    .set(domain, name, json.as_deref());
                 // Changes by two administrators can arrive in any order. The store knows the last one.
                 context.settings_outdated.request(Some(domain.to_string()));
             }
@@ -125,7 +132,13 @@ impl NodeContext {
         };
         let responses = self.requests.ask_each(self.membership.others(), &request);
         request.on_arrival(self);
-        async { responses.await.iter().filter(|response| response.is_err()).count() }
+        async {
+            responses
+                .await
+                .iter()
+                .filter(|response| response.is_err())
+                .count()
+        }
     }
 
     /// Waits until the other nodes have handled all earlier messages of this node, or until the timeout.
@@ -137,18 +150,24 @@ impl NodeContext {
         let answers = join_all(nodes.iter().copied().map(barrier)).await;
 
         let active = self.membership.active_others();
-        nodes
-            .iter()
-            .zip(answers)
-            .all(|(node, answer)| answer.is_ok() && !uninformed.contains(node) || !active.contains(node))
+        nodes.iter().zip(answers).all(|(node, answer)| {
+            answer.is_ok() && !uninformed.contains(node) || !active.contains(node)
+        })
     }
 
     /// The online users of a domain on all nodes that answer in time.
-    pub fn online_users(self: &Arc<Self>, domain: &str) -> impl Future<Output = OnlineUsers> + use<> {
+    pub fn online_users(
+        self: &Arc<Self>,
+        domain: &str,
+    ) -> impl Future<Output = OnlineUsers> + use<> {
         let responses = self.requests.ask_all(&CountSessions(domain.into()));
         async {
             let mut all = OnlineUsers::default();
-            responses.await.into_iter().flatten().for_each(|users| all.merge(users));
+            responses
+                .await
+                .into_iter()
+                .flatten()
+                .for_each(|users| all.merge(users));
             all
         }
     }
@@ -156,7 +175,9 @@ impl NodeContext {
     async fn read_settings(&self, domain: &str) -> Result<(), StoreError> {
         let revision = self.options.runtime_settings.revision(domain);
         let fields = SETTINGS.raw().all(domain).read(&*self.storage).await?;
-        self.options.runtime_settings.replace(domain, revision, fields);
+        self.options
+            .runtime_settings
+            .replace(domain, revision, fields);
         Ok(())
     }
 
@@ -166,9 +187,13 @@ impl NodeContext {
         what: NodeBroadcast,
     ) -> LocalBoxFuture<'static, usize> {
         let here = self.broadcast(what.clone());
-        let Some(sites) = self.sites.others() else { return here.boxed_local() };
+        let Some(sites) = self.sites.others() else {
+            return here.boxed_local();
+        };
         let elsewhere = async move { sites.broadcast(what).await };
-        join(here, elsewhere).map(|(nodes, sites)| nodes + sites).boxed_local()
+        join(here, elsewhere)
+            .map(|(nodes, sites)| nodes + sites)
+            .boxed_local()
     }
 
     /// The online users of a domain at all sites that answer in time.
@@ -177,7 +202,9 @@ impl NodeContext {
         domain: Box<str>,
     ) -> LocalBoxFuture<'static, OnlineUsers> {
         let here = self.online_users(&domain);
-        let Some(sites) = self.sites.others() else { return here.boxed_local() };
+        let Some(sites) = self.sites.others() else {
+            return here.boxed_local();
+        };
         Box::pin(async move {
             let (mut all, (others, unanswered)) = join(here, sites.online_users(domain)).await;
             others.into_iter().for_each(|users| all.merge(users));
@@ -204,8 +231,9 @@ impl NodeContext {
                     && self.options.load().home(account) != self.options.sites.me() =>
             {
                 let record = self.options.sites.homes().get(account.as_str());
-                let in_use =
-                    record.zip(self.options.sites.table()).filter(|(record, table)| record.is_in_use(table));
+                let in_use = record
+                    .zip(self.options.sites.table())
+                    .filter(|(record, table)| record.is_in_use(table));
                 let credentials = in_use.map(|_| b"{}".to_vec());
                 Either::Left(std::future::ready(Ok(Reply::Document(credentials))))
             }
@@ -226,8 +254,14 @@ impl NodeContext {
     pub fn report_queue_state(&self) {
         // No message waits for the writes of a node that has not gone up.
         let (outage, table) = (&self.store_outage, self.membership.table());
-        let is_active = table.member_of(self.membership.me()).is_some_and(Member::is_active);
-        let state = if is_active { self.storage.queue_state() } else { QueueState::Normal };
+        let is_active = table
+            .member_of(self.membership.me())
+            .is_some_and(Member::is_active);
+        let state = if is_active {
+            self.storage.queue_state()
+        } else {
+            QueueState::Normal
+        };
         if outage.report(self.membership.me(), state) || state != QueueState::Normal {
             for node in self.membership.others() {
                 if self.send(node, NodeMessage::WriteQueue(state)).is_err() {
@@ -245,7 +279,8 @@ impl NodeContext {
         }
         let (table, account) = (self.membership.table(), account.to_bare());
         let owner = table.owner(Role::Sessions, Slot::of(account.as_str().as_bytes()));
-        let report = owner.and_then(|owner| self.store_outage.reports().get(&owner.incarnation).copied());
+        let report =
+            owner.and_then(|owner| self.store_outage.reports().get(&owner.incarnation).copied());
         report.map_or(QueueState::Normal, |(state, _)| state)
     }
 }
@@ -253,12 +288,21 @@ impl NodeContext {
 /// Keeps the settings of administrators up to date while the node runs.
 pub fn follow_settings(node: &Arc<NodeContext>) {
     let context = node.clone();
-    let read = async move |Changes { keys: mut names, is_all }: Changes<String>| {
+    let read = async move |Changes {
+                               keys: mut names,
+                               is_all,
+                           }: Changes<String>| {
         if is_all {
             context.sites.load(SiteData::TableOnce).await;
-            names = context.options.domains.iter().map(|domain| domain.name.clone()).collect();
+            names = context
+                .options
+                .domains
+                .iter()
+                .map(|domain| domain.name.clone())
+                .collect();
         }
-        let interval = SETTINGS_INTERVAL_PER_DOMAIN * u32::try_from(names.len()).unwrap_or(u32::MAX);
+        let interval =
+            SETTINGS_INTERVAL_PER_DOMAIN * u32::try_from(names.len()).unwrap_or(u32::MAX);
         let mut outcome = Ok(Next::After(interval.max(SETTINGS_INTERVAL)));
         for some in names.chunks(READS_AT_ONCE) {
             let reads = join_all(some.iter().map(|name| context.read_settings(name))).await;
@@ -266,7 +310,8 @@ pub fn follow_settings(node: &Arc<NodeContext>) {
         }
         Ok(outcome?)
     };
-    node.tasks.follow("settings", SETTINGS_INTERVAL, &node.settings_outdated, read);
+    node.tasks
+        .follow("settings", SETTINGS_INTERVAL, &node.settings_outdated, read);
 }
 
 /// The node reads this group from the store, and responds when it acts by it.

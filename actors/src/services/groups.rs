@@ -35,13 +35,18 @@ impl NodeContext {
     pub(crate) async fn load_groups(self: &Arc<Self>) {
         let (context, refresher) = (self.clone(), &self.group_reloads.refresher);
         if !self.group_reloads.is_started.swap(true, Ordering::Relaxed) {
-            self.tasks.follow("groups", POLL_INTERVAL, refresher, async move |Changes { keys, is_all }| {
-                let mut outcome = Ok(Next::Interval);
-                for id in keys.into_iter().map(Some).chain(is_all.then_some(None)) {
-                    outcome = context.reload_groups(id).await.and(outcome);
-                }
-                Ok(outcome?)
-            });
+            self.tasks.follow(
+                "groups",
+                POLL_INTERVAL,
+                refresher,
+                async move |Changes { keys, is_all }| {
+                    let mut outcome = Ok(Next::Interval);
+                    for id in keys.into_iter().map(Some).chain(is_all.then_some(None)) {
+                        outcome = context.reload_groups(id).await.and(outcome);
+                    }
+                    Ok(outcome?)
+                },
+            );
             // Telling all entities takes seconds, which must not delay the next read.
             let (context, changes) = (self.clone(), &self.group_reloads.rule_changes);
             self.tasks.follow(
@@ -68,13 +73,19 @@ impl NodeContext {
             Some(id) => groups::reload(&host, &id, &mut affected).await,
             None => {
                 let read = groups::reload_all(&host, &mut affected).await;
-                self.group_reloads.set_oversized(self.options.groups.count_oversized(&self.options.load()));
+                self.group_reloads
+                    .set_oversized(self.options.groups.count_oversized(&self.options.load()));
                 read
             }
         };
-        affected.rule_owners.iter().for_each(|it| self.group_reloads.rule_changes.request(Some(it.clone())));
-        self.wake(self.kinds.of::<Room>(), affected.rooms.iter()).await;
-        self.wake(self.kinds.of::<Session>(), affected.accounts().into_iter()).await;
+        affected
+            .rule_owners
+            .iter()
+            .for_each(|it| self.group_reloads.rule_changes.request(Some(it.clone())));
+        self.wake(self.kinds.of::<Room>(), affected.rooms.iter())
+            .await;
+        self.wake(self.kinds.of::<Session>(), affected.accounts().into_iter())
+            .await;
         read
     }
 
@@ -82,7 +93,11 @@ impl NodeContext {
     async fn wake_domains(&self, owners: &[String]) {
         let is_concerned = |address: &BareJid| {
             let found = self.options.domains.find(address.domain().as_str());
-            found.is_some_and(|(domain, _)| owners.iter().any(|it| it == ALL_DOMAINS || *it == domain.name))
+            found.is_some_and(|(domain, _)| {
+                owners
+                    .iter()
+                    .any(|it| it == ALL_DOMAINS || *it == domain.name)
+            })
         };
         for registry in [self.kinds.of::<Room>(), self.kinds.of::<Session>()] {
             let mut addresses = vec![];

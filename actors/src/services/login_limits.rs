@@ -88,12 +88,20 @@ pub(crate) fn start(context: &Arc<NodeContext>) {
     let node = context.clone();
     context.tasks.serve("familiar-addresses", async move || {
         loop {
-            let mut logins = node.overload.failed_logins.next_unstored(STORED_AT_ONCE).await;
+            let mut logins = node
+                .overload
+                .failed_logins
+                .next_unstored(STORED_AT_ONCE)
+                .await;
             let began = Instant::now();
 
             loop {
-                let results =
-                    join_all(logins.iter().map(|(source, account)| store(&node, *source, account))).await;
+                let results = join_all(
+                    logins
+                        .iter()
+                        .map(|(source, account)| store(&node, *source, account)),
+                )
+                .await;
                 let mut results = results.into_iter();
                 logins.retain(|_| match results.next() {
                     Some(Err(StoreError::Unavailable(_))) => true,
@@ -112,26 +120,47 @@ pub(crate) fn start(context: &Arc<NodeContext>) {
 
             // A storm of logins leaves a long queue. Work that slows down only for waiting users would keep them waiting.
             let is_busy = node.overload.load.utilization() >= UTILIZATION_MAX;
-            let delay = if is_busy { Duration::MAX } else { node.overload.users_delay(&*node.storage) };
+            let delay = if is_busy {
+                Duration::MAX
+            } else {
+                node.overload.users_delay(&*node.storage)
+            };
             sleep(pause_after(began.elapsed(), delay)).await;
         }
     });
 }
 
 fn field(context: &NodeContext, source: LoginSource, account: &BareJid) -> String {
-    familiar_addresses::field(account, source, &context.options.load().sasl_secret.current())
+    familiar_addresses::field(
+        account,
+        source,
+        &context.options.load().sasl_secret.current(),
+    )
 }
 
 /// Whether the store has a recent login of the account from there. Without the store, the address is unfamiliar.
 async fn is_stored(context: &NodeContext, source: LoginSource, account: &BareJid) -> bool {
-    let stored =
-        FAMILIAR_ADDRESSES.get(account, &field(context, source, account)).read(&*context.storage).await;
-    stored.ok().flatten().is_some_and(|at| familiar_addresses::is_valid(at, now()))
+    let stored = FAMILIAR_ADDRESSES
+        .get(account, &field(context, source, account))
+        .read(&*context.storage)
+        .await;
+    stored
+        .ok()
+        .flatten()
+        .is_some_and(|at| familiar_addresses::is_valid(at, now()))
 }
 
-async fn store(context: &NodeContext, source: LoginSource, account: &BareJid) -> Result<(), StoreError> {
-    let stored = FAMILIAR_ADDRESSES.all(account).read(&*context.storage).await?;
-    let writes = familiar_addresses::writes(account, &field(context, source, account), stored, now());
+async fn store(
+    context: &NodeContext,
+    source: LoginSource,
+    account: &BareJid,
+) -> Result<(), StoreError> {
+    let stored = FAMILIAR_ADDRESSES
+        .all(account)
+        .read(&*context.storage)
+        .await?;
+    let writes =
+        familiar_addresses::writes(account, &field(context, source, account), stored, now());
     if writes.is_empty() {
         return Ok(());
     }

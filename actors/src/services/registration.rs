@@ -27,7 +27,9 @@ impl NodeContext {
     pub async fn invitation(self: &Arc<Self>, token: &Token) -> Result<Invitation, StanzaError> {
         if let Some(sites) = self.sites.others() {
             let invitation = sites.invitation(token).await?;
-            return Ok(Some(invitation).filter(|it| it.is_open(now())).ok_or(AccountError::NoInvitation)?);
+            return Ok(Some(invitation)
+                .filter(|it| it.is_open(now()))
+                .ok_or(AccountError::NoInvitation)?);
         }
         Ok(accounts::invitation(&self.accounts(), token, now()).await?)
     }
@@ -42,16 +44,24 @@ impl NodeContext {
         registrant: Registrant,
         from: Option<IpAddr>,
     ) -> Result<(), StanzaError> {
-        if let Some(text) = self.options.unavailability(registrant.account.domain().as_str()) {
+        if let Some(text) = self
+            .options
+            .unavailability(registrant.account.domain().as_str())
+        {
             return Err(Condition::NotAllowed.text(text));
         }
         // An administrator may invite a whole school, which has one address.
-        let from =
-            from.filter(|_| !registrant.invitation.as_ref().is_some_and(|token| self.is_official(token)));
+        let from = from.filter(|_| {
+            !registrant
+                .invitation
+                .as_ref()
+                .is_some_and(|token| self.is_official(token))
+        });
         if let Some(peer) = from.filter(|peer| !self.overload.rate_limits.register(*peer)) {
             crate::runtime::metrics::muster_registrations_refused_total().increment(1);
             tracing::info!(%peer, "too many accounts were registered from one address");
-            let text = "Too many accounts were created from your address. Please try again tomorrow.";
+            let text =
+                "Too many accounts were created from your address. Please try again tomorrow.";
             return Err(Condition::ResourceConstraint.text(text));
         }
         let made = self.create_account(registrant).await;
@@ -64,14 +74,27 @@ impl NodeContext {
     /// Whether the server itself or an administrator has made the invitation.
     fn is_official(&self, token: &Token) -> bool {
         token.owner.node().is_none()
-            || self.options.load().is_administrator(&token.owner, token.owner.domain().as_str())
+            || self
+                .options
+                .load()
+                .is_administrator(&token.owner, token.owner.domain().as_str())
     }
 
     async fn create_account(self: &Arc<Self>, registrant: Registrant) -> Result<(), StanzaError> {
-        let Registrant { account, password, invitation } = registrant;
-        self.check_reservation(&account, invitation.as_ref()).await?;
+        let Registrant {
+            account,
+            password,
+            invitation,
+        } = registrant;
+        self.check_reservation(&account, invitation.as_ref())
+            .await?;
         // The creation checks the accounts again under a lock, but it does not ask their sources.
-        if self.providers.is_taken(&account).await.map_err(|error| store_error(&error))? {
+        if self
+            .providers
+            .is_taken(&account)
+            .await
+            .map_err(|error| store_error(&error))?
+        {
             return Err(AccountError::Exists.into());
         }
         let rounds = self.options.load().sasl_iterations;
@@ -79,15 +102,21 @@ impl NodeContext {
             key_derivation::derive(&password, rounds)
         })
         .await;
-        let credentials =
-            derived.map_err(|_| Condition::InternalServerError)?.map_err(|_| Condition::NotAcceptable)?;
+        let credentials = derived
+            .map_err(|_| Condition::InternalServerError)?
+            .map_err(|_| Condition::NotAcceptable)?;
         let invitation = match (invitation, self.sites.others()) {
-            (Some(token), Some(sites)) => return sites.register(account, credentials, &token).await,
-            (Some(token), None) => {
-                Some((accounts::register(&self.accounts(), &account, &credentials, &token).await?, token))
+            (Some(token), Some(sites)) => {
+                return sites.register(account, credentials, &token).await;
             }
+            (Some(token), None) => Some((
+                accounts::register(&self.accounts(), &account, &credentials, &token).await?,
+                token,
+            )),
             (None, _) => {
-                Operation::Create(Box::new(credentials)).run(&self.accounts(), &account).await?;
+                Operation::Create(Box::new(credentials))
+                    .run(&self.accounts(), &account)
+                    .await?;
                 None
             }
         };
@@ -102,11 +131,18 @@ impl NodeContext {
         account: &BareJid,
         invitation: Option<(bool, Token)>,
     ) {
-        let credential = if invitation.is_some() { "invitation" } else { "none" };
+        let credential = if invitation.is_some() {
+            "invitation"
+        } else {
+            "none"
+        };
         if let Some((true, token)) = invitation {
             let preauth = Element::bare("preauth", ns::PARS).with("token", token.to_string());
             let request = Stanza::presence(PresenceType::Subscribe).with_from(account.clone());
-            self.route(request.with_to(token.owner).with(&preauth), DeliveryContext::default());
+            self.route(
+                request.with_to(token.owner).with(&preauth),
+                DeliveryContext::default(),
+            );
         }
         let account = self.redacted(account);
         audit!(self.options, from, credential, %account, change = "register", confirmed = true, "change of an account");
@@ -123,7 +159,10 @@ impl NodeContext {
         token: Option<&Token>,
     ) -> Result<(), StanzaError> {
         let reserved = RESERVATIONS.get(account.domain().as_str(), account.as_str());
-        let reserved = reserved.read(&*self.storage).await.map_err(|error| store_error(&error))?;
+        let reserved = reserved
+            .read(&*self.storage)
+            .await
+            .map_err(|error| store_error(&error))?;
         let is_for_another =
             |it: &Reservation| it.expires > now() && token.is_none_or(|token| token.id != it.id);
         match reserved.is_some_and(|it| is_for_another(&it)) {

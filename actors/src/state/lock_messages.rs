@@ -24,6 +24,9 @@ impl LockMessages {
     }
 
     pub(crate) fn has_open(&self, lock: &str) -> bool {
-        self.0.lock().get(lock).is_some_and(|messages| messages.strong_count() > 0)
+        self.0
+            .lock()
+            .get(lock)
+            .is_some_and(|messages| messages.strong_count() > 0)
     }
 }

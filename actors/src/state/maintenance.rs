@@ -51,7 +51,10 @@ pub struct MaintenanceRequest {
 impl MaintenanceRequest {
     pub(crate) fn parse(field: &str) -> Option<Self> {
         let (id, address) = field.split_once(' ')?;
-        Some(Self { address: BareJid::stored(address).ok()?, id: id.parse().ok()? })
+        Some(Self {
+            address: BareJid::stored(address).ok()?,
+            id: id.parse().ok()?,
+        })
     }
 
     /// The write that stores the request, or the answer to it.

@@ -48,8 +48,13 @@ const OUTAGE_MAILBOX_MAX: usize = 65_536;
 /// Starts the actor for an address and its slot.
 type Start = Box<dyn Fn(&Executor, BareJid, Slot, InitialState) -> Recipient<Call> + Send + Sync>;
 /// [`Replicas::apply`] for a received body. It also returns the address in the body. `None`: the owner needs no answer.
-type Apply =
-    fn(&Replicas, &PanicGuard, (Incarnation, u64), DecodedBody, TrackerTime) -> Option<(BareJid, bool)>;
+type Apply = fn(
+    &Replicas,
+    &PanicGuard,
+    (Incarnation, u64),
+    DecodedBody,
+    TrackerTime,
+) -> Option<(BareJid, bool)>;
 
 /// The state with which an actor starts.
 pub enum InitialState {
@@ -134,7 +139,11 @@ enum Activity {
 
 impl RunningEntity {
     fn mailbox(&self) -> Option<&Recipient<Call>> {
-        if let Activity::Actor(mailbox) = &self.activity { Some(mailbox) } else { None }
+        if let Activity::Actor(mailbox) = &self.activity {
+            Some(mailbox)
+        } else {
+            None
+        }
     }
 
     fn is_alive(&self) -> bool {
@@ -168,9 +177,13 @@ impl Shard {
         stanzas: &[Stanza],
         options: &Options,
     ) -> Option<Unloaded> {
-        let mut decisions = stanzas.iter().map(|stanza| self.decide(account, entity, stanza, options));
+        let mut decisions = stanzas
+            .iter()
+            .map(|stanza| self.decide(account, entity, stanza, options));
         let first = decisions.next()??;
-        decisions.all(|decision| decision.as_ref() == Some(&first)).then_some(first)
+        decisions
+            .all(|decision| decision.as_ref() == Some(&first))
+            .then_some(first)
     }
 
     /// Decides for a stanza to an account, which can have this entity. `None`: the entity gets the stanza.
@@ -182,14 +195,18 @@ impl Shard {
         options: &Options,
     ) -> Option<Unloaded> {
         let skip = |summary: &dyn Summary| {
-            (summary.ignores(stanza) && !options.may_be_elsewhere(address)).then_some(Unloaded::Skip(None))
+            (summary.ignores(stanza) && !options.may_be_elsewhere(address))
+                .then_some(Unloaded::Skip(None))
         };
         match entity.map(|it| &it.activity) {
             Some(Activity::Actor(_)) => None,
             Some(Activity::Passive(passive)) => skip(passive.summary.as_deref()?),
             None => {
-                let skipped =
-                    self.sleeping.lock().get(&slot).and_then(|all| skip(&*all.get(address)?.summary));
+                let skipped = self
+                    .sleeping
+                    .lock()
+                    .get(&slot)
+                    .and_then(|all| skip(&*all.get(address)?.summary));
                 skipped.or_else(|| Some(Unloaded::decide(stanza, options)))
             }
         }
@@ -238,7 +255,9 @@ impl EntityRegistry {
             return Err(Undelivered::Moved(call));
         }
         // No sender repeats an undelivered message.
-        if self.is_frozen.load(Ordering::Relaxed) && !matches!(call, Call::Input(Input::Undelivered(_), _)) {
+        if self.is_frozen.load(Ordering::Relaxed)
+            && !matches!(call, Call::Input(Input::Undelivered(_), _))
+        {
             return Err(Undelivered::Frozen(call));
         }
         let bound = match (&call, checks) {
@@ -249,7 +268,11 @@ impl EntityRegistry {
                     false if input::is_owed(input) => MAILBOX_MAX + MUST_DELIVER_MAX,
                     false => MAILBOX_MAX,
                 };
-                if outage.is_recent() { bound + OUTAGE_MAILBOX_MAX } else { bound }
+                if outage.is_recent() {
+                    bound + OUTAGE_MAILBOX_MAX
+                } else {
+                    bound
+                }
             }
             (Call::Input(Input::Outbox(_), _), Some(_)) => MAILBOX_MAX + OUTAGE_MAILBOX_MAX,
             _ => usize::MAX,
@@ -259,8 +282,12 @@ impl EntityRegistry {
         if let Call::Input(input, _) = &call
             && let Some((options, _)) = checks
             && self.kind.id == Session::ID
-            && let Some(Unloaded::Skip(answer)) =
-                shard.decide_all((slot, address), entity.as_deref(), input::routed(input), options)
+            && let Some(Unloaded::Skip(answer)) = shard.decide_all(
+                (slot, address),
+                entity.as_deref(),
+                input::routed(input),
+                options,
+            )
             && let Call::Input(_, delivery) = call
         {
             return Err(Undelivered::Skipped(answer, delivery));
@@ -283,22 +310,33 @@ impl EntityRegistry {
         call: Call,
         bound: usize,
     ) -> Result<(), Undelivered> {
-        if let Call::Input(Input::Login { socket, .. } | Input::Reattach { socket, .. }, _) = &call {
+        if let Call::Input(Input::Login { socket, .. } | Input::Reattach { socket, .. }, _) = &call
+        {
             entity.socket_nodes |= node_bit(socket.node);
         }
-        self.activate(address, entity).send(call, bound).map_err(Undelivered::Full)
+        self.activate(address, entity)
+            .send(call, bound)
+            .map_err(Undelivered::Full)
     }
 
     /// The mailbox of an entity. A passive entity gets a new actor.
-    fn activate<'a>(&self, address: &BareJid, entity: &'a mut RunningEntity) -> &'a Recipient<Call> {
+    fn activate<'a>(
+        &self,
+        address: &BareJid,
+        entity: &'a mut RunningEntity,
+    ) -> &'a Recipient<Call> {
         if let Activity::Passive(passive) = &mut entity.activity {
             let shard = self.shard(entity.slot);
             if let Some(due) = passive.due {
                 shard.timers.lock().remove(&(due, address.clone()));
             }
             let state = InitialState::Passive(std::mem::replace(&mut passive.state, Box::new(())));
-            entity.activity =
-                Activity::Actor((self.start)(&shard.executor, address.clone(), entity.slot, state));
+            entity.activity = Activity::Actor((self.start)(
+                &shard.executor,
+                address.clone(),
+                entity.slot,
+                state,
+            ));
         }
         entity.mailbox().expect("the entity has an actor now")
     }
@@ -309,7 +347,11 @@ impl EntityRegistry {
         for shard in &self.shards {
             let next = || {
                 let mut timers = shard.timers.lock();
-                if timers.first()?.0 <= now { timers.pop_first() } else { None }
+                if timers.first()?.0 <= now {
+                    timers.pop_first()
+                } else {
+                    None
+                }
             };
             while let Some((_, address)) = next() {
                 if let Some(entity) = shard.actors().get_mut(&address) {
@@ -329,26 +371,51 @@ impl EntityRegistry {
     ) {
         let shard = self.shard(slot);
         if let Some(entity) = shard.actors().get_mut(address)
-            && entity.mailbox().is_some_and(|it| it.is(mailbox) && it.is_empty())
+            && entity
+                .mailbox()
+                .is_some_and(|it| it.is(mailbox) && it.is_empty())
             && let Some(passive) = passive()
         {
-            shard.timers.lock().extend(passive.due.map(|due| (due, address.clone())));
-            *entity = RunningEntity { activity: Activity::Passive(Box::new(passive)), slot, socket_nodes: 0 };
+            shard
+                .timers
+                .lock()
+                .extend(passive.due.map(|due| (due, address.clone())));
+            *entity = RunningEntity {
+                activity: Activity::Passive(Box::new(passive)),
+                slot,
+                socket_nodes: 0,
+            };
         }
     }
 
     /// Whether the entity at this address is in memory, and is not passive.
     pub fn has_actor(&self, slot: Slot, address: &BareJid) -> bool {
-        self.shard(slot).actors().get(address).is_some_and(|it| it.mailbox().is_some())
+        self.shard(slot)
+            .actors()
+            .get(address)
+            .is_some_and(|it| it.mailbox().is_some())
     }
 
-    fn start(&self, slot: Slot, address: &BareJid, snapshot: Option<EntitySnapshot>) -> RunningEntity {
-        tracing::trace!(slot = slot.0, has_snapshot = snapshot.is_some(), "an entity starts");
+    fn start(
+        &self,
+        slot: Slot,
+        address: &BareJid,
+        snapshot: Option<EntitySnapshot>,
+    ) -> RunningEntity {
+        tracing::trace!(
+            slot = slot.0,
+            has_snapshot = snapshot.is_some(),
+            "an entity starts"
+        );
         let nodes = snapshot.iter().flat_map(|it| it.machine.socket_nodes());
         let socket_nodes = nodes.fold(0, |filter, node| filter | node_bit(node));
         let initial = snapshot.map_or(InitialState::Stored, InitialState::Snapshot);
         let mailbox = (self.start)(&self.shard(slot).executor, address.clone(), slot, initial);
-        RunningEntity { activity: Activity::Actor(mailbox), slot, socket_nodes }
+        RunningEntity {
+            activity: Activity::Actor(mailbox),
+            slot,
+            socket_nodes,
+        }
     }
 
     /// Whether the entity at this address is in memory, or is being loaded.
@@ -370,7 +437,10 @@ impl EntityRegistry {
         let mut actors = shard.actors();
         if !actors.get(address).is_some_and(RunningEntity::is_alive) {
             self.forget_sleeping(slot, address);
-            if actors.insert(address.clone(), self.start(slot, address, Some(snapshot))).is_none() {
+            if actors
+                .insert(address.clone(), self.start(slot, address, Some(snapshot)))
+                .is_none()
+            {
                 self.count.fetch_add(1, Ordering::Relaxed);
             }
         }
@@ -402,7 +472,10 @@ impl EntityRegistry {
         waiting_max: usize,
     ) -> bool {
         let mut actors = self.shard(slot).actors();
-        let own = actors.get(address).and_then(RunningEntity::mailbox).filter(|it| it.is(mailbox));
+        let own = actors
+            .get(address)
+            .and_then(RunningEntity::mailbox)
+            .filter(|it| it.is(mailbox));
         let Some(own) = own else { return true };
         if own.len() > waiting_max {
             return false;
@@ -424,15 +497,22 @@ impl EntityRegistry {
         inputs: impl Iterator<Item = Call>,
     ) -> bool {
         let mut actors = self.shard(slot).actors();
-        let own = actors.get(address).and_then(RunningEntity::mailbox).filter(|it| it.is(mailbox));
-        let Some(own) = own.filter(|_| !self.is_frozen.load(Ordering::Relaxed)) else { return true };
+        let own = actors
+            .get(address)
+            .and_then(RunningEntity::mailbox)
+            .filter(|it| it.is(mailbox));
+        let Some(own) = own.filter(|_| !self.is_frozen.load(Ordering::Relaxed)) else {
+            return true;
+        };
         if !own.is_empty() {
             return false;
         }
 
         actors.remove(address);
         for input in inputs {
-            let successor = actors.entry(address.clone()).or_insert_with(|| self.start(slot, address, None));
+            let successor = actors
+                .entry(address.clone())
+                .or_insert_with(|| self.start(slot, address, None));
             drop(self.send(address, successor, input, usize::MAX));
         }
 
@@ -450,23 +530,39 @@ impl EntityRegistry {
         account: impl FnOnce() -> Option<SleepingAccount>,
     ) -> bool {
         let mut actors = self.shard(slot).actors();
-        if !actors.get(address).is_none_or(|it| it.mailbox().is_some_and(Recipient::is_empty)) {
+        if !actors
+            .get(address)
+            .is_none_or(|it| it.mailbox().is_some_and(Recipient::is_empty))
+        {
             return false;
         }
         if actors.remove(address).is_some() {
             self.count.fetch_sub(1, Ordering::Relaxed);
             let mut sleeping = self.shard(slot).sleeping.lock();
             if let Some(account) = account() {
-                self.sleeping_devices.fetch_add(account.summary.devices(), Ordering::Relaxed);
-                sleeping.entry(slot).or_default().insert(address.clone(), account);
+                self.sleeping_devices
+                    .fetch_add(account.summary.devices(), Ordering::Relaxed);
+                sleeping
+                    .entry(slot)
+                    .or_default()
+                    .insert(address.clone(), account);
             }
         }
         true
     }
 
     /// Removes a sleeping account, and returns its state.
-    pub(crate) fn take_sleeping(&self, slot: Slot, address: &BareJid) -> Option<Compressed<Session>> {
-        let account = self.shard(slot).sleeping.lock().get_mut(&slot)?.remove(address)?;
+    pub(crate) fn take_sleeping(
+        &self,
+        slot: Slot,
+        address: &BareJid,
+    ) -> Option<Compressed<Session>> {
+        let account = self
+            .shard(slot)
+            .sleeping
+            .lock()
+            .get_mut(&slot)?
+            .remove(address)?;
         self.uncount(&account);
         account.machine
     }
@@ -479,9 +575,14 @@ impl EntityRegistry {
     /// Removes the sleeping accounts of the slots that this node has lost.
     pub(crate) fn forget_sleeping_in(&self, is_lost: impl Fn(Slot) -> bool) {
         for shard in &self.shards {
-            let lost: Vec<_> = shard.sleeping.lock().extract_if(.., |slot, _| is_lost(*slot)).collect();
+            let lost: Vec<_> = shard
+                .sleeping
+                .lock()
+                .extract_if(.., |slot, _| is_lost(*slot))
+                .collect();
             for (_, mut all) in lost {
-                all.extract_if(|_| true).for_each(|account| self.uncount(&account));
+                all.extract_if(|_| true)
+                    .for_each(|account| self.uncount(&account));
             }
         }
     }
@@ -489,7 +590,12 @@ impl EntityRegistry {
     /// Removes these sleeping accounts, and requests the check that loads them.
     pub(crate) fn reload_sleeping(&self, is_selected: impl Fn(&BareJid) -> bool) {
         for shard in &self.shards {
-            for account in shard.sleeping.lock().values_mut().flat_map(|all| all.extract_if(&is_selected)) {
+            for account in shard
+                .sleeping
+                .lock()
+                .values_mut()
+                .flat_map(|all| all.extract_if(&is_selected))
+            {
                 self.uncount(&account);
                 self.request_check();
             }
@@ -497,7 +603,8 @@ impl EntityRegistry {
     }
 
     fn uncount(&self, account: &SleepingAccount) {
-        self.sleeping_devices.fetch_sub(account.summary.devices(), Ordering::Relaxed);
+        self.sleeping_devices
+            .fetch_sub(account.summary.devices(), Ordering::Relaxed);
     }
 
     /// Makes the hourly checks of this node's accounts due now.
@@ -511,8 +618,19 @@ impl EntityRegistry {
     }
 
     /// See [`Summary::pings`]. An account without a summary gives `None`, too.
-    pub(crate) fn pings(&self, slot: Slot, address: &BareJid, date: Timestamp) -> Option<Vec<Stanza>> {
-        self.shard(slot).sleeping.lock().get(&slot)?.get(address)?.summary.pings(date)
+    pub(crate) fn pings(
+        &self,
+        slot: Slot,
+        address: &BareJid,
+        date: Timestamp,
+    ) -> Option<Vec<Stanza>> {
+        self.shard(slot)
+            .sleeping
+            .lock()
+            .get(&slot)?
+            .get(address)?
+            .summary
+            .pings(date)
     }
 
     /// Calls every entity for which the function returns a call.
@@ -532,8 +650,12 @@ impl EntityRegistry {
 
     /// Tells the entities that can have connections on a dead node.
     pub(crate) fn report_death(&self, node: Incarnation) {
-        let (bit, call) = (node_bit(node), || Call::Input(Input::NodeLost(node), DeliveryContext::default()));
-        self.call_matching(|_, it| (self.kind.shares_connections || it.socket_nodes & bit != 0).then(call));
+        let (bit, call) = (node_bit(node), || {
+            Call::Input(Input::NodeLost(node), DeliveryContext::default())
+        });
+        self.call_matching(|_, it| {
+            (self.kind.shares_connections || it.socket_nodes & bit != 0).then(call)
+        });
     }
 
     fn call_matching(&self, mut call: impl FnMut(&BareJid, &RunningEntity) -> Option<Call>) {
@@ -562,10 +684,14 @@ impl EntityRegistry {
     ) {
         for shard in &self.shards {
             let mut actors = shard.actors();
-            let mut selected: Vec<_> =
-                actors.iter_mut().filter(|(_, it)| is_selected((self.kind.role, it.slot))).collect();
+            let mut selected: Vec<_> = actors
+                .iter_mut()
+                .filter(|(_, it)| is_selected((self.kind.role, it.slot)))
+                .collect();
             selected.sort_unstable_by_key(|(_, entity)| entity.slot);
-            self.call_all(selected.into_iter(), |address, it| call((self.kind.role, it.slot), address));
+            self.call_all(selected.into_iter(), |address, it| {
+                call((self.kind.role, it.slot), address)
+            });
         }
     }
 
@@ -576,7 +702,12 @@ impl EntityRegistry {
         for shard in &self.shards {
             for (address, mut entity) in shard.actors().drain() {
                 self.count.fetch_sub(1, Ordering::Relaxed);
-                drop(self.send(&address, &mut entity, Call::Discard(Some(running.clone())), usize::MAX));
+                drop(self.send(
+                    &address,
+                    &mut entity,
+                    Call::Discard(Some(running.clone())),
+                    usize::MAX,
+                ));
             }
         }
         self.forget_sleeping_in(|_| true);
@@ -602,9 +733,12 @@ impl EntityRegistry {
     pub(crate) fn recount_sessions(&self, before: SessionCount, now: SessionCount) {
         // The sum wraps around if `now` is smaller, which subtracts the difference.
         let difference = |now: u32, before: u32| (now as usize).wrapping_sub(before as usize);
-        self.sessions.fetch_add(difference(now.sessions, before.sessions), Ordering::Relaxed);
-        self.sleeping_devices
-            .fetch_add(difference(now.sleeping_devices, before.sleeping_devices), Ordering::Relaxed);
+        self.sessions
+            .fetch_add(difference(now.sessions, before.sessions), Ordering::Relaxed);
+        self.sleeping_devices.fetch_add(
+            difference(now.sleeping_devices, before.sleeping_devices),
+            Ordering::Relaxed,
+        );
     }
 
     fn shard(&self, slot: Slot) -> &Shard {
@@ -643,20 +777,28 @@ impl KindInfo {
             entity_for: M::entity_for,
             apply: |replicas, panic_guard, (owner, lsn), body, time| {
                 let (address, changes, delta): ChangesBody<M::Change> = body.take()?;
-                let entries = replicas.apply::<M>(panic_guard, owner, &address, lsn, changes, (delta, time));
+                let entries =
+                    replicas.apply::<M>(panic_guard, owner, &address, lsn, changes, (delta, time));
                 // Without new entries, the owner has an acknowledgement of this number already.
                 (entries != Some(0)).then_some((address, entries.is_some()))
             },
             decode: body::decode::<M>,
             decode_stored: |bytes| {
                 let (machine, tracker): (Box<M>, _) = muster_cluster::from_bytes(bytes)?;
-                Some(EntitySnapshot { machine, tracker, old_holders: vec![] })
+                Some(EntitySnapshot {
+                    machine,
+                    tracker,
+                    old_holders: vec![],
+                })
             },
             undelivered: |replica, clocks| {
                 let unpacked = replica.unpacked();
-                let machine = (unpacked.as_deref().unwrap_or(replica) as &dyn Any).downcast_ref::<M>();
+                let machine =
+                    (unpacked.as_deref().unwrap_or(replica) as &dyn Any).downcast_ref::<M>();
                 let machine = machine.filter(|_| M::SURVIVES_STOP);
-                machine.map(|machine| machine.clone().prepare_stop(clocks)).unwrap_or_default()
+                machine
+                    .map(|machine| machine.clone().prepare_stop(clocks))
+                    .unwrap_or_default()
             },
         }
     }
@@ -674,7 +816,11 @@ impl Kinds {
         let mut kinds = Self(Vec::new());
         for registry in registries {
             let kind = registry.kind;
-            assert!(kinds.get(kind.id).is_none(), "the kind {} has the number of another kind", kind.name);
+            assert!(
+                kinds.get(kind.id).is_none(),
+                "the kind {} has the number of another kind",
+                kind.name
+            );
             kinds.0.push(registry);
         }
         kinds
@@ -695,7 +841,8 @@ impl Kinds {
     /// # Panics
     /// The kind is not in the table.
     pub fn of<M: EntityKind>(&self) -> &EntityRegistry {
-        self.get(M::ID).expect("a kind that is in use is in the table")
+        self.get(M::ID)
+            .expect("a kind that is in use is in the table")
     }
 
     /// The kind and the address of the entity that serves `to`: see [`EntityKind::entity_for`].
@@ -705,7 +852,8 @@ impl Kinds {
         stanza: Option<&Stanza>,
         options: &Options,
     ) -> Option<(&EntityRegistry, BareJid)> {
-        self.iter().find_map(|registry| Some((registry, (registry.kind.entity_for)(to, stanza, options)?)))
+        self.iter()
+            .find_map(|registry| Some((registry, (registry.kind.entity_for)(to, stanza, options)?)))
     }
 }
 
@@ -729,7 +877,10 @@ mod tests {
         for (node, is_told) in [(Incarnation(8), false), (context.membership.me(), true)] {
             registry.report_death(node);
             assert_eq!(
-                registry.shards[0].actors().values().any(|it| !it.mailbox().unwrap().is_empty()),
+                registry.shards[0]
+                    .actors()
+                    .values()
+                    .any(|it| !it.mailbox().unwrap().is_empty()),
                 is_told
             );
         }
@@ -741,7 +892,11 @@ mod tests {
         let (registry, mut called) = (context.kinds.of::<Session>(), Vec::new());
         for slot in Slot::all().take(20) {
             let address = BareJid::new(&format!("u{slot}@capulet.lit")).unwrap();
-            assert!(registry.call(slot, &address, Call::Replicate, None, || true).is_ok());
+            assert!(
+                registry
+                    .call(slot, &address, Call::Replicate, None, || true)
+                    .is_ok()
+            );
         }
         registry.call_in_slots(
             |(_, slot)| slot >= Slot(5),

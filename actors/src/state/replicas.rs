@@ -76,7 +76,10 @@ impl Shard {
                     snapshot.machine = compressed;
                 }
                 if let Some(wait) = snapshot.tracker.shrink(time) {
-                    self.to_compress.lock().entry(address).or_insert(Instant::now() + wait);
+                    self.to_compress
+                        .lock()
+                        .entry(address)
+                        .or_insert(Instant::now() + wait);
                 }
             }
             tokio::task::yield_now().await;
@@ -99,7 +102,9 @@ impl Shard {
 impl Replicas {
     /// No replicas, on a node with so many actor threads.
     pub fn new(threads: usize) -> Self {
-        Self { shards: (0..threads).map(|_| Arc::default()).collect() }
+        Self {
+            shards: (0..threads).map(|_| Arc::default()).collect(),
+        }
     }
 
     /// Runs `apply` on the thread of the slot, or earlier on a thread that needs the replicas.
@@ -128,14 +133,27 @@ impl Replicas {
         snapshot: EntitySnapshot,
     ) -> bool {
         let mut machines = self.machines(&address);
-        if machines.get(&address).is_some_and(|replica| replica.owner != owner && replica.epoch > epoch) {
+        if machines
+            .get(&address)
+            .is_some_and(|replica| replica.owner != owner && replica.epoch > epoch)
+        {
             return false;
         }
         let slot = slot_of(&address);
         if snapshot.machine.is_candidate() {
             self.shard(slot).compress_later(&address);
         }
-        machines.insert(address, Replica { owner, slot, epoch, lsn, snapshot, stale: None });
+        machines.insert(
+            address,
+            Replica {
+                owner,
+                slot,
+                epoch,
+                lsn,
+                snapshot,
+                stale: None,
+            },
+        );
         true
     }
 
@@ -158,7 +176,9 @@ impl Replicas {
     ) -> Option<u64> {
         let shard = self.shard(slot_of(address));
         let mut machines = shard.machines.lock();
-        let replica = machines.get_mut(address).filter(|replica| replica.owner == of)?;
+        let replica = machines
+            .get_mut(address)
+            .filter(|replica| replica.owner == of)?;
 
         let entries = lsn.checked_sub(replica.lsn)?;
         let removals = entries.checked_sub(changes.len() as u64)?;
@@ -170,15 +190,19 @@ impl Replicas {
             replica.snapshot.machine = machine;
         }
         let machine = (replica.snapshot.machine.as_mut() as &mut dyn Any).downcast_mut::<M>()?;
-        let applied = panic_guard
-            .guard(address.as_str(), || changes.into_iter().for_each(|change| machine.apply(change)));
+        let applied = panic_guard.guard(address.as_str(), || {
+            changes.into_iter().for_each(|change| machine.apply(change))
+        });
         match applied {
             Ok(()) => {
                 if replica.snapshot.machine.is_candidate() {
                     shard.compress_later(address);
                 }
                 replica.lsn = lsn;
-                replica.snapshot.tracker.apply(delta, time.with_fanout(M::FANS_OUT));
+                replica
+                    .snapshot
+                    .tracker
+                    .apply(delta, time.with_fanout(M::FANS_OUT));
             }
             Err(_) => drop(machines.remove(address)),
         }
@@ -188,17 +212,24 @@ impl Replicas {
     /// The replica is no longer needed. Returns the nodes that can drop older ones.
     pub fn forget(&self, of: Incarnation, address: &BareJid) -> Vec<Incarnation> {
         let mut machines = self.machines(address);
-        let is_its = machines.get(address).is_some_and(|replica| replica.owner == of);
+        let is_its = machines
+            .get(address)
+            .is_some_and(|replica| replica.owner == of);
         let removed = is_its.then(|| machines.remove(address)).flatten();
-        removed.map(|replica| replica.snapshot.old_holders).unwrap_or_default()
+        removed
+            .map(|replica| replica.snapshot.old_holders)
+            .unwrap_or_default()
     }
 
     /// Compresses the replicas that have become quiet, each on the thread of its slot. Called periodically.
     pub fn compress_quiet(&self, executors: &[Executor], time: TrackerTime) {
         let now = Instant::now();
         for (shard, executor) in self.shards.iter().zip(executors) {
-            let quiet: Vec<_> =
-                shard.to_compress.lock().extract_if(|_, at| *at + QUIET_TIME <= now).collect();
+            let quiet: Vec<_> = shard
+                .to_compress
+                .lock()
+                .extract_if(|_, at| *at + QUIET_TIME <= now)
+                .collect();
             if !quiet.is_empty() {
                 let shard = shard.clone();
                 executor.run(move || drop(actix_rt::spawn(shard.compress(quiet, time))));
@@ -208,11 +239,16 @@ impl Replicas {
 
     /// Drops all replicas.
     pub fn clear(&self) {
-        self.shards.iter().for_each(|shard| shard.machines().clear());
+        self.shards
+            .iter()
+            .for_each(|shard| shard.machines().clear());
     }
 
     /// Removes and returns replicas, selected by owner and slot.
-    pub(crate) fn take(&self, mut wanted: impl FnMut(Incarnation, Slot) -> bool) -> Vec<(BareJid, Replica)> {
+    pub(crate) fn take(
+        &self,
+        mut wanted: impl FnMut(Incarnation, Slot) -> bool,
+    ) -> Vec<(BareJid, Replica)> {
         self.take_if(|_, replica| wanted(replica.owner, replica.slot))
     }
 
@@ -223,7 +259,11 @@ impl Replicas {
     ) -> Vec<(BareJid, Replica)> {
         let mut taken = Vec::new();
         for shard in &self.shards {
-            taken.extend(shard.machines().extract_if(|address, replica| wanted(address, replica)));
+            taken.extend(
+                shard
+                    .machines()
+                    .extract_if(|address, replica| wanted(address, replica)),
+            );
         }
         taken
     }
@@ -243,7 +283,8 @@ impl Replicas {
         for shard in &self.shards {
             let mut machines = shard.machines();
             for replica in machines.values_mut() {
-                replica.stale = is_stale(replica.owner, replica.slot).then(|| replica.stale.unwrap_or(now));
+                replica.stale =
+                    is_stale(replica.owner, replica.slot).then(|| replica.stale.unwrap_or(now));
             }
             *shard.stale_since.lock() = machines.values().filter_map(|it| it.stale).min();
         }
@@ -251,8 +292,13 @@ impl Replicas {
 
     /// Drops replicas that have been stale for that time.
     pub fn drop_stale(&self, after: Duration) {
-        let is_expired = |stale: Option<Instant>| stale.is_some_and(|since| since.elapsed() > after);
-        for shard in self.shards.iter().filter(|shard| is_expired(*shard.stale_since.lock())) {
+        let is_expired =
+            |stale: Option<Instant>| stale.is_some_and(|since| since.elapsed() > after);
+        for shard in self
+            .shards
+            .iter()
+            .filter(|shard| is_expired(*shard.stale_since.lock()))
+        {
             let mut machines = shard.machines();
             machines.retain(|_, replica| !is_expired(replica.stale));
             *shard.stale_since.lock() = machines.values().filter_map(|it| it.stale).min();
@@ -263,13 +309,22 @@ impl Replicas {
     pub fn count_of(&self, is_selected: impl Fn(Incarnation) -> bool) -> usize {
         self.shards
             .iter()
-            .map(|shard| shard.machines().values().filter(|replica| is_selected(replica.owner)).count())
+            .map(|shard| {
+                shard
+                    .machines()
+                    .values()
+                    .filter(|replica| is_selected(replica.owner))
+                    .count()
+            })
             .sum()
     }
 
     /// The number of replicas.
     pub fn count(&self) -> usize {
-        self.shards.iter().map(|shard| shard.machines.lock().len()).sum()
+        self.shards
+            .iter()
+            .map(|shard| shard.machines.lock().len())
+            .sum()
     }
 
     fn shard(&self, slot: Slot) -> &Arc<Shard> {
@@ -342,7 +397,11 @@ mod tests {
             Incarnation(1),
             (Epoch(1), 5),
             address.clone(),
-            EntitySnapshot { machine, tracker: DeliveryTracker::default(), old_holders: vec![] },
+            EntitySnapshot {
+                machine,
+                tracker: DeliveryTracker::default(),
+                old_holders: vec![],
+            },
         );
         let apply = |of, lsn, count| {
             replicas
@@ -352,7 +411,10 @@ mod tests {
                     &address,
                     lsn,
                     vec![Change::OfflineStored(lsn); count],
-                    (TrackerDelta::default(), muster_proto::machine::ClusterTime::from_millis(1).into()),
+                    (
+                        TrackerDelta::default(),
+                        muster_proto::machine::ClusterTime::from_millis(1).into(),
+                    ),
                 )
                 .is_some()
         };
@@ -360,7 +422,12 @@ mod tests {
         assert!(!apply(1, 10, 1) && !apply(1, 9, 0) && !apply(1, 8, 1) && !apply(2, 9, 1));
         let kept = |machine: &dyn Any| machine.downcast_ref::<Session>().unwrap().offline.count;
         assert_eq!(
-            kept(replicas.machines(&address)[&address].snapshot.machine.as_ref()),
+            kept(
+                replicas.machines(&address)[&address]
+                    .snapshot
+                    .machine
+                    .as_ref()
+            ),
             3,
             "it stays as it was"
         );
@@ -373,15 +440,34 @@ mod tests {
         let address = BareJid::new("juliet@capulet.lit").unwrap();
         let now = muster_proto::machine::ClusterTime::from_millis(1);
         let mut tracker = DeliveryTracker::default();
-        let step =
-            tracker.add_pending(&[Effect::<Session>::Persist(vec![], None)], None, now).unwrap().number;
+        let step = tracker
+            .add_pending(&[Effect::<Session>::Persist(vec![], None)], None, now)
+            .unwrap()
+            .number;
         let machine = Box::new(Session::new(address.clone()));
-        let snapshot = EntitySnapshot { machine, tracker, old_holders: vec![] };
+        let snapshot = EntitySnapshot {
+            machine,
+            tracker,
+            old_holders: vec![],
+        };
         replicas.insert(Incarnation(1), (Epoch(1), 5), address.clone(), snapshot);
 
         let apply = |lsn, done| {
-            let delta = (TrackerDelta { done, ..TrackerDelta::default() }, now.into());
-            replicas.apply::<Session>(&PanicGuard::new(None), Incarnation(1), &address, lsn, vec![], delta)
+            let delta = (
+                TrackerDelta {
+                    done,
+                    ..TrackerDelta::default()
+                },
+                now.into(),
+            );
+            replicas.apply::<Session>(
+                &PanicGuard::new(None),
+                Incarnation(1),
+                &address,
+                lsn,
+                vec![],
+                delta,
+            )
         };
 
         assert_eq!(apply(6, vec![step]), None);
@@ -412,7 +498,10 @@ mod tests {
 
     #[test]
     fn a_compressed_replica_takes_the_next_change() {
-        let (replicas, address) = (Replicas::new(1), BareJid::new("juliet@capulet.lit").unwrap());
+        let (replicas, address) = (
+            Replicas::new(1),
+            BareJid::new("juliet@capulet.lit").unwrap(),
+        );
         let mut session = Session::new(address.clone());
         session.apply(Change::OfflineStored(1));
         let (machine, tracker) = (Box::new(session.clone()), DeliveryTracker::default());
@@ -420,11 +509,17 @@ mod tests {
             Incarnation(1),
             (Epoch(1), 1),
             address.clone(),
-            EntitySnapshot { machine, tracker, old_holders: vec![] },
+            EntitySnapshot {
+                machine,
+                tracker,
+                old_holders: vec![],
+            },
         );
         let read = || {
             let machines = replicas.machines(&address);
-            (machines[&address].snapshot.machine.as_ref() as &dyn Any).downcast_ref::<Session>().cloned()
+            (machines[&address].snapshot.machine.as_ref() as &dyn Any)
+                .downcast_ref::<Session>()
+                .cloned()
         };
         for lsn in [2, 3] {
             let quiet = replicas.shards[0].to_compress.lock().drain().collect();
@@ -435,7 +530,14 @@ mod tests {
             let changes = vec![Change::OfflineStored(lsn)];
             assert!(
                 replicas
-                    .apply::<Session>(&PanicGuard::new(None), Incarnation(1), &address, lsn, changes, tracker)
+                    .apply::<Session>(
+                        &PanicGuard::new(None),
+                        Incarnation(1),
+                        &address,
+                        lsn,
+                        changes,
+                        tracker
+                    )
                     .is_some()
             );
             session.apply(Change::OfflineStored(lsn));
@@ -449,8 +551,11 @@ mod tests {
         for name in ["romeo@montague.lit", "juliet@capulet.lit"] {
             let address = BareJid::new(name).unwrap();
             let machine = Box::new(Session::new(address.clone()));
-            let snapshot =
-                EntitySnapshot { machine, tracker: DeliveryTracker::default(), old_holders: vec![] };
+            let snapshot = EntitySnapshot {
+                machine,
+                tracker: DeliveryTracker::default(),
+                old_holders: vec![],
+            };
             replicas.insert(Incarnation(1), (Epoch(1), 1), address, snapshot);
         }
         let romeo = slot_of(&BareJid::new("romeo@montague.lit").unwrap());
@@ -465,7 +570,11 @@ mod tests {
         replicas.mark_stale(|_, _| false);
         assert_eq!(counts([Duration::ZERO; 2]), [2, 2], "wanted again");
         replicas.mark_stale(|_, slot| slot == romeo);
-        assert_eq!(counts([Duration::MAX, Duration::ZERO]), [2, 1], "its time comes");
+        assert_eq!(
+            counts([Duration::MAX, Duration::ZERO]),
+            [2, 1],
+            "its time comes"
+        );
         replicas.mark_stale(|_, _| true);
         assert_eq!(counts([Duration::ZERO; 2]), [0, 0]);
     }

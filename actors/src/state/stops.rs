@@ -117,7 +117,8 @@ pub(crate) struct Stop {
 impl Stop {
     /// The cluster time at this date, if the clock had continued.
     pub(crate) fn time_at(&self, date: Timestamp) -> ClusterTime {
-        self.time.after_millis(date.0.saturating_sub(self.date.0).min(DOWNTIME_MILLIS_MAX))
+        self.time
+            .after_millis(date.0.saturating_sub(self.date.0).min(DOWNTIME_MILLIS_MAX))
     }
 }
 
@@ -137,21 +138,30 @@ pub fn is_record_of_stop(record: &Record<'_>) -> bool {
 
 /// Whether any member may write this fenced batch: it changes only records of stops, or raises the fence of one.
 pub fn is_batch_of_stop(batch: &Batch) -> bool {
-    let has_fence_of =
-        |owner: &str| batch.fence.is_some_and(|fence| fence.slot == Slot::of(owner.as_bytes()));
+    let has_fence_of = |owner: &str| {
+        batch
+            .fence
+            .is_some_and(|fence| fence.slot == Slot::of(owner.as_bytes()))
+    };
     if batch.writes.is_empty() {
-        return has_fence_of(CLUSTER) || (0..PARTITIONS).any(|it| has_fence_of(&partition_name(it)));
+        return has_fence_of(CLUSTER)
+            || (0..PARTITIONS).any(|it| has_fence_of(&partition_name(it)));
     }
 
     let mut keys = batch.writes.iter().map(Write::key);
-    keys.all(|key| [STOPS.name, SNAPSHOTS.name].contains(&key.collection) && has_fence_of(&key.owner))
+    keys.all(|key| {
+        [STOPS.name, SNAPSHOTS.name].contains(&key.collection) && has_fence_of(&key.owner)
+    })
 }
 
 /// The part of a record that belongs in a backup. A snapshot keeps only its waiting messages, because its clients can have
 /// seen newer state before the backup is restored.
 pub fn without_entity_state(record: Record<'_>) -> Record<'_> {
     match record.collection == SNAPSHOTS.name {
-        true => Record { value: split(record.value).0, ..record },
+        true => Record {
+            value: split(record.value).0,
+            ..record
+        },
         false => record,
     }
 }
@@ -162,7 +172,11 @@ pub(crate) fn fenced_batch(owner: &str, epoch: Epoch, writes: Vec<Write>) -> Bat
 }
 
 /// Makes the store refuse writes of older epochs to the record of this owner.
-pub(crate) async fn raise_fence(store: &dyn Storage, owner: &str, epoch: Epoch) -> Result<(), StoreError> {
+pub(crate) async fn raise_fence(
+    store: &dyn Storage,
+    owner: &str,
+    epoch: Epoch,
+) -> Result<(), StoreError> {
     match store.write(fenced_batch(owner, epoch, Vec::new())).await {
         // The fence is higher already.
         Err(StoreError::Stale) => Ok(()),
@@ -171,11 +185,22 @@ pub(crate) async fn raise_fence(store: &dyn Storage, owner: &str, epoch: Epoch) 
 }
 
 /// A command removes or creates this account. The sessions of a removed account must not continue.
-pub(crate) async fn discard_snapshot(store: &dyn Storage, account: &BareJid) -> Result<(), StoreError> {
+pub(crate) async fn discard_snapshot(
+    store: &dyn Storage,
+    account: &BareJid,
+) -> Result<(), StoreError> {
     for is_replica in [false, true] {
-        let name = SnapshotName { kind: Session::ID, address: account.clone(), is_replica };
+        let name = SnapshotName {
+            kind: Session::ID,
+            address: account.clone(),
+            is_replica,
+        };
         let owner = partition_name(name.partition());
-        if SNAPSHOTS.contains(&owner, &name.field()).read(store).await? {
+        if SNAPSHOTS
+            .contains(&owner, &name.field())
+            .read(store)
+            .await?
+        {
             change_stops(store, |stop| stop.is_complete = false).await?;
             Store::write(store, vec![SNAPSHOTS.remove(&owner, &name.field())]).await?;
         }
@@ -206,7 +231,9 @@ pub(crate) struct SnapshotName {
 
 impl SnapshotName {
     pub(crate) fn parse(field: &str) -> Option<Self> {
-        let of_replica = field.strip_suffix(REPLICA_SUFFIX).filter(|entity| entity.contains(' '));
+        let of_replica = field
+            .strip_suffix(REPLICA_SUFFIX)
+            .filter(|entity| entity.contains(' '));
         let (kind, address) = of_replica.unwrap_or(field).split_once(' ')?;
 
         Some(Self {
@@ -246,7 +273,8 @@ pub(crate) fn encode<M: EntityKind>(
     clocks: Clocks,
 ) -> Vec<u8> {
     let mut value = encode_header(node, &machine.prepare_stop(clocks));
-    let body = muster_cluster::to_bytes(&(machine, tracker)).and_then(|body| compress_frame(&body).ok());
+    let body =
+        muster_cluster::to_bytes(&(machine, tracker)).and_then(|body| compress_frame(&body).ok());
     value.extend(body.unwrap_or_default());
     value
 }
@@ -254,8 +282,11 @@ pub(crate) fn encode<M: EntityKind>(
 /// A stored form that has only these undelivered messages.
 pub(crate) fn encode_header(node: Incarnation, undelivered: &[Stanza]) -> Vec<u8> {
     let xml = |stanza: &Stanza| String::from_utf8_lossy(&stanza.to_xml()).into_owned();
-    let header =
-        Header { node, version: wire::version(), undelivered: undelivered.iter().map(xml).collect() };
+    let header = Header {
+        node,
+        version: wire::version(),
+        undelivered: undelivered.iter().map(xml).collect(),
+    };
 
     let mut value = serde_json::to_vec(&header).expect("a header is plain data");
     value.push(b'\n');
@@ -282,13 +313,26 @@ pub(crate) fn decode(
     is_valid: impl Fn(Incarnation) -> bool,
 ) -> Result<EntitySnapshot, Vec<Stanza>> {
     let (header, body) = split(value);
-    let Header { node, version, undelivered } = serde_json::from_slice(header).unwrap_or_default();
-    let is_readable = wire::version().checked_sub(version).is_some_and(|age| age <= 1);
-    let snapshot = kind.filter(|_| is_readable && !body.is_empty() && is_valid(node)).and_then(|kind| {
-        let _version = VersionGuard::new(version);
-        (kind.decode_stored)(&decompress_frame(body).ok()?)
-    });
-    snapshot.ok_or_else(|| undelivered.iter().filter_map(|xml| Stanza::parse(xml.as_bytes()).ok()).collect())
+    let Header {
+        node,
+        version,
+        undelivered,
+    } = serde_json::from_slice(header).unwrap_or_default();
+    let is_readable = wire::version()
+        .checked_sub(version)
+        .is_some_and(|age| age <= 1);
+    let snapshot = kind
+        .filter(|_| is_readable && !body.is_empty() && is_valid(node))
+        .and_then(|kind| {
+            let _version = VersionGuard::new(version);
+            (kind.decode_stored)(&decompress_frame(body).ok()?)
+        });
+    snapshot.ok_or_else(|| {
+        undelivered
+            .iter()
+            .filter_map(|xml| Stanza::parse(xml.as_bytes()).ok())
+            .collect()
+    })
 }
 
 #[cfg(test)]
@@ -306,38 +350,69 @@ mod tests {
             world.leaves(client);
         }
         let romeo = world.enter("romeo@capulet.lit/orchard");
-        world.says(romeo, "<message to='juliet@capulet.lit' type='chat'><body>Hist!\n</body></message>");
+        world.says(
+            romeo,
+            "<message to='juliet@capulet.lit' type='chat'><body>Hist!\n</body></message>",
+        );
         let session = Box::new(world.session("juliet@capulet.lit").unwrap().clone());
-        let clocks = Clocks { now: ClusterTime::from_millis(0), date: Timestamp(0) };
+        let clocks = Clocks {
+            now: ClusterTime::from_millis(0),
+            date: Timestamp(0),
+        };
         let value = encode(Incarnation(7), session, &DeliveryTracker::default(), clocks);
         let (kind, own) = (Some(KindInfo::of::<Session>()), wire::VERSION);
         let messages = |value: &[u8], kind, reader, node| {
             let _version = VersionGuard::new(reader);
-            decode(value, kind, |it| it == Incarnation(node)).err().map(|messages| messages.len())
+            decode(value, kind, |it| it == Incarnation(node))
+                .err()
+                .map(|messages| messages.len())
         };
-        assert_eq!([own, own + 1].map(|reader| messages(&value, kind, reader, 7)), [None; 2]);
-        assert_eq!([own - 1, own + 2].map(|reader| messages(&value, kind, reader, 7)), [Some(1); 2]);
-        assert_eq!([messages(&value, kind, own, 8), messages(&value, None, own, 7)], [Some(1); 2]);
+        assert_eq!(
+            [own, own + 1].map(|reader| messages(&value, kind, reader, 7)),
+            [None; 2]
+        );
+        assert_eq!(
+            [own - 1, own + 2].map(|reader| messages(&value, kind, reader, 7)),
+            [Some(1); 2]
+        );
+        assert_eq!(
+            [
+                messages(&value, kind, own, 8),
+                messages(&value, None, own, 7)
+            ],
+            [Some(1); 2]
+        );
         assert_eq!(messages(&value[..value.len() - 9], kind, own, 7), Some(1));
         assert_eq!(messages(b"{", kind, own, 7), Some(0));
     }
 
     #[test]
     fn a_wrong_wall_clock_does_not_set_the_cluster_time_back_or_make_it_overflow() {
-        let stop = Stop { time: ClusterTime::from_millis(500), date: Timestamp(9_000), ..Stop::default() };
+        let stop = Stop {
+            time: ClusterTime::from_millis(500),
+            date: Timestamp(9_000),
+            ..Stop::default()
+        };
         let times = [0, 9_100, u64::MAX].map(|date| stop.time_at(Timestamp(date)));
-        assert_eq!(times, [500, 600, 500 + DOWNTIME_MILLIS_MAX].map(ClusterTime::from_millis));
+        assert_eq!(
+            times,
+            [500, 600, 500 + DOWNTIME_MILLIS_MAX].map(ClusterTime::from_millis)
+        );
     }
 
     #[test]
     fn a_batch_of_a_stop_has_only_its_tables_and_their_fence() {
-        let is_of_stop = |owner: &str, writes| is_batch_of_stop(&fenced_batch(owner, Epoch(1), writes));
+        let is_of_stop =
+            |owner: &str, writes| is_batch_of_stop(&fenced_batch(owner, Epoch(1), writes));
         let similar = Write::Remove(muster_proto::store::Key::new("stop-words", CLUSTER));
 
         assert!(is_of_stop(CLUSTER, vec![STOPS.clear(CLUSTER)]));
         assert!(is_of_stop(&partition_name(3), vec![]));
         assert!(!is_of_stop(CLUSTER, vec![similar]));
         assert!(!is_of_stop("juliet@capulet.lit", vec![]));
-        assert!(!is_of_stop("juliet@capulet.lit", vec![STOPS.clear(CLUSTER)]));
+        assert!(!is_of_stop(
+            "juliet@capulet.lit",
+            vec![STOPS.clear(CLUSTER)]
+        ));
     }
 }

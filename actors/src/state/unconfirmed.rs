@@ -103,13 +103,19 @@ impl UnconfirmedMessages {
 
     /// Adds a message, and returns its number.
     pub(crate) fn push(&mut self, routed: RoutedMessage, delivery: DeliveryContext) -> u64 {
-        self.messages.push_back(Some(InFlight { routed, delivery, since: Instant::now(), repetitions: 0 }));
+        self.messages.push_back(Some(InFlight {
+            routed,
+            delivery,
+            since: Instant::now(),
+            repetitions: 0,
+        }));
         self.count += 1;
         self.first + self.messages.len() as u64 - 1
     }
 
     pub(crate) fn entry(&mut self, number: u64) -> Option<&mut Option<InFlight>> {
-        self.messages.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
+        self.messages
+            .get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
     pub(crate) fn take(&mut self, number: u64) -> Option<InFlight> {
@@ -136,10 +142,12 @@ impl UnconfirmedMessages {
             return 0;
         }
 
-        let wait =
-            |it: &InFlight| simulation::time_limit(RESEND.limit(it.repetitions.max(self.last_repetitions)));
-        let numbered =
-            (self.first..).zip(&mut self.messages).filter_map(|(number, it)| Some((number, it.as_mut()?)));
+        let wait = |it: &InFlight| {
+            simulation::time_limit(RESEND.limit(it.repetitions.max(self.last_repetitions)))
+        };
+        let numbered = (self.first..)
+            .zip(&mut self.messages)
+            .filter_map(|(number, it)| Some((number, it.as_mut()?)));
         for (number, in_flight) in numbered.take_while(|(_, it)| it.since.elapsed() > wait(it)) {
             in_flight.repeat(now);
             self.unsent.push_back(Unsent::Delivery(number));
@@ -149,10 +157,13 @@ impl UnconfirmedMessages {
 
     /// The repetitions of all messages, in the order in which they were first sent.
     pub(crate) fn into_repetitions(self, now: ClusterTime) -> impl Iterator<Item = InFlight> {
-        self.messages.into_iter().flatten().flat_map(move |mut in_flight| {
-            in_flight.repeat(now);
-            in_flight.for_each_receiver()
-        })
+        self.messages
+            .into_iter()
+            .flatten()
+            .flat_map(move |mut in_flight| {
+                in_flight.repeat(now);
+                in_flight.for_each_receiver()
+            })
     }
 
     /// Removes all messages. Their numbers are not used again, so a late confirmation cannot match another message.
@@ -166,13 +177,18 @@ impl UnconfirmedMessages {
 
 impl Deliveries {
     /// The messages to one node. The table does not change while the guard exists.
-    pub(crate) fn of(&self, node: Incarnation) -> MappedRwLockReadGuard<'_, Mutex<UnconfirmedMessages>> {
-        RwLockReadGuard::try_map(self.unconfirmed.read(), |nodes| nodes.get(&node)).unwrap_or_else(|guard| {
-            drop(guard);
-            let mut nodes = self.unconfirmed.write();
-            nodes.entry(node).or_default();
-            RwLockReadGuard::map(RwLockWriteGuard::downgrade(nodes), |nodes| &nodes[&node])
-        })
+    pub(crate) fn of(
+        &self,
+        node: Incarnation,
+    ) -> MappedRwLockReadGuard<'_, Mutex<UnconfirmedMessages>> {
+        RwLockReadGuard::try_map(self.unconfirmed.read(), |nodes| nodes.get(&node)).unwrap_or_else(
+            |guard| {
+                drop(guard);
+                let mut nodes = self.unconfirmed.write();
+                nodes.entry(node).or_default();
+                RwLockReadGuard::map(RwLockWriteGuard::downgrade(nodes), |nodes| &nodes[&node])
+            },
+        )
     }
 
     /// Returns the number of a delivery without receivers. Its confirmation, or the death of the node, settles the completion.
@@ -194,17 +210,27 @@ impl Deliveries {
 
     /// Whether any node has half of its limit of unconfirmed messages, or messages that wait for its link.
     pub fn is_any_half_full(&self) -> bool {
-        self.unconfirmed.read().values().any(|it| it.lock().is_half_full())
+        self.unconfirmed
+            .read()
+            .values()
+            .any(|it| it.lock().is_half_full())
     }
 
     /// As [`Self::is_any_half_full`], for one node.
     pub fn is_half_full(&self, node: Incarnation) -> bool {
-        self.unconfirmed.read().get(&node).is_some_and(|it| it.lock().is_half_full())
+        self.unconfirmed
+            .read()
+            .get(&node)
+            .is_some_and(|it| it.lock().is_half_full())
     }
 
     /// The number of unconfirmed messages.
     pub fn count(&self) -> usize {
-        self.unconfirmed.read().values().map(|unconfirmed| unconfirmed.lock().count).sum()
+        self.unconfirmed
+            .read()
+            .values()
+            .map(|unconfirmed| unconfirmed.lock().count)
+            .sum()
     }
 
     /// Drops all messages, after the node was removed from the cluster.
@@ -233,7 +259,9 @@ impl InFlight {
         if self.is_receipt() {
             return vec![self];
         }
-        let RoutedMessage::Fanout(stanza, to) = self.routed else { return vec![self] };
+        let RoutedMessage::Fanout(stanza, to) = self.routed else {
+            return vec![self];
+        };
         let one = |receiver: Jid| {
             let (address, delivery) = (receiver.to_bare(), self.delivery.copy_for(&receiver));
             let input = Input::Stanza(stanza.clone().with_to(receiver));
@@ -288,7 +316,10 @@ mod tests {
         assert_eq!(exchange(1).await, (1, 0));
         for (delay, repeated_max) in [(35, 20), (45, 50), (120, 300)] {
             let (repeated, unconfirmed) = exchange(delay).await;
-            assert!(repeated <= repeated_max && unconfirmed == 0, "{delay} s: {repeated}, {unconfirmed}");
+            assert!(
+                repeated <= repeated_max && unconfirmed == 0,
+                "{delay} s: {repeated}, {unconfirmed}"
+            );
         }
     }
 
@@ -301,9 +332,15 @@ mod tests {
         link.push(routed, DeliveryContext::default());
 
         assert_eq!(link.queue_late(ClusterTime::default()), 1);
-        assert!(matches!(link.unsent.pop_front(), Some(Unsent::Delivery(number)) if number == late));
+        assert!(
+            matches!(link.unsent.pop_front(), Some(Unsent::Delivery(number)) if number == late)
+        );
         tokio::time::advance(2 * RESEND.first).await;
-        assert_eq!(link.queue_late(ClusterTime::default()), 0, "a slow node gets more time");
+        assert_eq!(
+            link.queue_late(ClusterTime::default()),
+            0,
+            "a slow node gets more time"
+        );
         assert!(link.take(late).is_some());
     }
 }

@@ -50,18 +50,26 @@ struct Lagging(Mutex<BTreeMap<Incarnation, Option<Instant>>>);
 
 impl Lagging {
     fn add(&self, node: Incarnation, since: Option<Instant>) {
-        self.0.lock().entry(node).and_modify(|known| *known = since.min(*known)).or_insert(since);
+        self.0
+            .lock()
+            .entry(node)
+            .and_modify(|known| *known = since.min(*known))
+            .or_insert(since);
     }
 }
 
 /// Starts to exchange the changes, if the store can lose any.
 pub(super) fn start(node: &Arc<NodeContext>) {
-    let Some(log) = node.storage.access_log() else { return };
+    let Some(log) = node.storage.access_log() else {
+        return;
+    };
     node.requests.register::<KeepAccessChanges>(node);
     let lagging = Arc::new(Lagging::default());
     let (context, unreached) = (Arc::downgrade(node), lagging.clone());
     log.on_write(move |changes| {
-        let (Some(context), request) = (context.upgrade(), KeepAccessChanges(changes)) else { return };
+        let (Some(context), request) = (context.upgrade(), KeepAccessChanges(changes)) else {
+            return;
+        };
         for node in context.membership.others() {
             if context.requests.tell(node, &request).is_err() {
                 unreached.add(node, Instant::now().checked_sub(INTERVAL));
@@ -72,11 +80,20 @@ pub(super) fn start(node: &Arc<NodeContext>) {
     node.tasks.every("access-changes", INTERVAL, async move || {
         let (me, others) = (context.membership.me(), context.membership.others());
         // The oldest member has the most changes. It sends them after one interval, when all writers know the new member.
-        let is_sender = |node: &&Incarnation| others.iter().all(|other| me < *other || other == *node);
-        new.iter().filter(is_sender).for_each(|node| lagging.add(*node, None));
-        new = others.iter().copied().filter(|node| !known.contains(node)).collect();
+        let is_sender =
+            |node: &&Incarnation| others.iter().all(|other| me < *other || other == *node);
+        new.iter()
+            .filter(is_sender)
+            .for_each(|node| lagging.add(*node, None));
+        new = others
+            .iter()
+            .copied()
+            .filter(|node| !known.contains(node))
+            .collect();
         known = others;
-        let due = std::mem::take(&mut *lagging.0.lock()).into_iter().filter(|(node, _)| known.contains(node));
+        let due = std::mem::take(&mut *lagging.0.lock())
+            .into_iter()
+            .filter(|(node, _)| known.contains(node));
         let catch_up = async |(node, since): (Incarnation, Option<Instant>)| {
             if send_recent(&context, &log, node, since).await.is_err() {
                 lagging.add(node, since);
@@ -94,8 +111,14 @@ async fn send_recent(
     since: Option<Instant>,
 ) -> Result<(), RequestError> {
     // A node without a link causes no copy of the changes.
-    context.requests.ask(node, &KeepAccessChanges(Vec::new())).await?;
-    let mut changes = log.recent(since.map_or(Duration::MAX, |since| since.elapsed())).into_iter().peekable();
+    context
+        .requests
+        .ask(node, &KeepAccessChanges(Vec::new()))
+        .await?;
+    let mut changes = log
+        .recent(since.map_or(Duration::MAX, |since| since.elapsed()))
+        .into_iter()
+        .peekable();
     while changes.peek().is_some() {
         let (mut request, mut bytes) = (KeepAccessChanges(Vec::new()), 0);
         while let Some(change) = changes.next_if(|_| bytes < REQUEST_BYTES) {

@@ -23,7 +23,10 @@ impl System {
 
     /// Sets who removes accounts from the administrators of the stored domains. Only the first call has an effect.
     pub fn remove_administrators_with(&self, requests: mpsc::Sender<AdministratorRemoval>) {
-        self.context().removal_hooks.administrator_removals.get_or_init(|| requests);
+        self.context()
+            .removal_hooks
+            .administrator_removals
+            .get_or_init(|| requests);
     }
 
     /// Sets how accounts reach APNs, FCM and Web Push. Only the first call has an effect.
@@ -33,6 +36,9 @@ impl System {
 
     /// Sets how the files of removed accounts are deleted. Only the first call has an effect.
     pub fn delete_files_with(&self, deleter: FileDeleter) {
-        self.context().removal_hooks.file_deleter.get_or_init(|| deleter);
+        self.context()
+            .removal_hooks
+            .file_deleter
+            .get_or_init(|| deleter);
     }
 }

@@ -46,7 +46,9 @@ impl KindSpec {
 
     fn registry(self, context: Weak<NodeContext>, executors: &[Executor]) -> EntityRegistry {
         let start = move |executor: &Executor, address, slot, initial| {
-            let context = context.upgrade().expect("a caller reaches a registry through its context");
+            let context = context
+                .upgrade()
+                .expect("a caller reaches a registry through its context");
             (self.1)(executor, context, address, slot, initial)
         };
         EntityRegistry::new(self.0, Box::new(start), executors)
@@ -54,19 +56,44 @@ impl KindSpec {
 }
 
 /// A node with the built-in kinds, those of sites, and `more`. The router asks `more` first.
-pub fn assemble(parts: ContextParts, more: Vec<KindSpec>, of_sites: &[KindSpec]) -> Arc<NodeContext> {
-    let kinds = more.into_iter().chain(built_in()).chain(of_sites.iter().copied());
+pub fn assemble(
+    parts: ContextParts,
+    more: Vec<KindSpec>,
+    of_sites: &[KindSpec],
+) -> Arc<NodeContext> {
+    let kinds = more
+        .into_iter()
+        .chain(built_in())
+        .chain(of_sites.iter().copied());
     let context = NodeContext::new(parts, |context, executors| {
         Kinds::new(kinds.map(|kind| kind.registry(context.clone(), executors)))
     });
-    context.requests.register::<crate::handover::old_owners::HandoverEnd>(&context);
-    context.requests.register::<super::stop::StopProgress>(&context);
-    context.requests.register::<crate::services::broadcasts::Broadcast>(&context);
-    context.requests.register::<crate::services::broadcasts::CountSessions>(&context);
-    context.requests.register::<crate::services::broadcasts::ReloadGroup>(&context);
-    context.requests.register::<crate::services::accounts::api_tokens::SiteHasToken>(&context);
-    context.requests.register::<crate::services::accounts::locks::HasLockMessages>(&context);
-    context.requests.register::<crate::services::accounts::operate::Operate>(&context);
-    context.requests.register::<crate::services::accounts::sweep::SweepPages>(&context);
+    context
+        .requests
+        .register::<crate::handover::old_owners::HandoverEnd>(&context);
+    context
+        .requests
+        .register::<super::stop::StopProgress>(&context);
+    context
+        .requests
+        .register::<crate::services::broadcasts::Broadcast>(&context);
+    context
+        .requests
+        .register::<crate::services::broadcasts::CountSessions>(&context);
+    context
+        .requests
+        .register::<crate::services::broadcasts::ReloadGroup>(&context);
+    context
+        .requests
+        .register::<crate::services::accounts::api_tokens::SiteHasToken>(&context);
+    context
+        .requests
+        .register::<crate::services::accounts::locks::HasLockMessages>(&context);
+    context
+        .requests
+        .register::<crate::services::accounts::operate::Operate>(&context);
+    context
+        .requests
+        .register::<crate::services::accounts::sweep::SweepPages>(&context);
     context
 }

@@ -69,7 +69,13 @@ impl CloseQueue {
         if self.numbers.is_empty() {
             let (numbers, peer_connections) = (open(), peers.map_or(0, |it| it.connections));
             let (total, due) = (numbers.len(), WINDOW_INITIAL as f64);
-            *self = Self { numbers, total, due, peer_connections, history: VecDeque::new() };
+            *self = Self {
+                numbers,
+                total,
+                due,
+                peer_connections,
+                history: VecDeque::new(),
+            };
         }
         let [slowest, fastest] =
             [SLOWEST, FASTEST].map(|(least, steps)| least.max(self.total as f64 / steps));
@@ -83,15 +89,22 @@ impl CloseQueue {
     /// Records a step. Returns the number of further clients that may be absent.
     fn free_window(&mut self, own: usize, peers: Peers) -> usize {
         let closed = self.total.saturating_sub(own);
-        let arrived = (self.before(Duration::ZERO).returned + peers.connections)
-            .saturating_sub(std::mem::replace(&mut self.peer_connections, peers.connections));
-        let overdue = self.before(RETURN_TIME_MAX).closed.saturating_sub(peers.waiting);
+        let arrived = (self.before(Duration::ZERO).returned + peers.connections).saturating_sub(
+            std::mem::replace(&mut self.peer_connections, peers.connections),
+        );
+        let overdue = self
+            .before(RETURN_TIME_MAX)
+            .closed
+            .saturating_sub(peers.waiting);
         let returned = arrived.max(overdue).min(closed);
-        let earlier = self.before(WINDOW_TIME.saturating_sub(2 * peers.wait)).returned;
+        let earlier = self
+            .before(WINDOW_TIME.saturating_sub(2 * peers.wait))
+            .returned;
         self.history.truncate(steps(WINDOW_TIME));
         self.history.push_front(Counts { closed, returned });
         let absent = (self.total - self.numbers.len()).saturating_sub(returned);
-        let base = WINDOW_INITIAL as f64 * (2.0 - peers.wait.div_duration_f64(WINDOW_TIME)).clamp(0.0, 1.0);
+        let base = WINDOW_INITIAL as f64
+            * (2.0 - peers.wait.div_duration_f64(WINDOW_TIME)).clamp(0.0, 1.0);
         (base as usize + returned.saturating_sub(earlier)).saturating_sub(absent.max(peers.waiting))
     }
 
@@ -111,9 +124,19 @@ mod tests {
 
     /// Drains a node. This percentage of its clients returns after `delay` steps, and the peers admit so many in each step. Gossip
     /// reports once a second, and a second late. Returns the seconds of the drain, and the longest wait of a client.
-    fn drain(connections: u64, percent: u64, delay: usize, admitted_per_step: usize) -> (usize, usize) {
-        let (mut queue, mut arrivals, mut closed) = (CloseQueue::default(), VecDeque::new(), Vec::new());
-        let mut peers = Peers { connections: 70_000, waiting: 0, wait: Duration::ZERO };
+    fn drain(
+        connections: u64,
+        percent: u64,
+        delay: usize,
+        admitted_per_step: usize,
+    ) -> (usize, usize) {
+        let (mut queue, mut arrivals, mut closed) =
+            (CloseQueue::default(), VecDeque::new(), Vec::new());
+        let mut peers = Peers {
+            connections: 70_000,
+            waiting: 0,
+            wait: Duration::ZERO,
+        };
         let (mut reports, mut steps, mut wait_max) = ([peers; 2], 0_usize, 0);
         while steps == 0 || !queue.numbers.is_empty() {
             if steps % 10 == 0 {
@@ -121,29 +144,50 @@ mod tests {
             }
             let own = usize::try_from(connections).unwrap() - closed.len();
             let batch = queue.next_batch(|| (0..connections).collect(), own, Some(reports[0]));
-            arrivals.extend(batch.iter().filter(|number| *number % 100 < percent).map(|_| steps + delay));
+            arrivals.extend(
+                batch
+                    .iter()
+                    .filter(|number| *number % 100 < percent)
+                    .map(|_| steps + delay),
+            );
             closed.extend(batch);
-            peers.connections +=
-                (0..admitted_per_step).filter_map(|_| arrivals.pop_front_if(|at| *at <= steps)).count();
+            peers.connections += (0..admitted_per_step)
+                .filter_map(|_| arrivals.pop_front_if(|at| *at <= steps))
+                .count();
             let wait = arrivals.front().map_or(0, |at| steps.saturating_sub(*at));
             peers.wait = STEP * u32::try_from(wait).unwrap();
             peers.waiting = arrivals.partition_point(|at| *at <= steps);
-            (steps, wait_max) = (steps + 1, wait_max.max(wait).max(peers.waiting / admitted_per_step));
+            (steps, wait_max) = (
+                steps + 1,
+                wait_max.max(wait).max(peers.waiting / admitted_per_step),
+            );
         }
         closed.sort_unstable();
-        assert!(closed.into_iter().eq(0..connections), "each connection is closed once");
+        assert!(
+            closed.into_iter().eq(0..connections),
+            "each connection is closed once"
+        );
         (steps / 10, wait_max / 10)
     }
 
     #[test]
     fn a_drain_follows_the_rate_of_admissions() {
-        for (connections, per_step) in [(2_500, 1), (2_500, 2), (2_500, 6), (20_000, 30), (200_000, 200)] {
+        for (connections, per_step) in [
+            (2_500, 1),
+            (2_500, 2),
+            (2_500, 6),
+            (20_000, 30),
+            (200_000, 200),
+        ] {
             for (percent, delay) in [(100, 2), (100, 20), (70, 2), (70, 20), (100, 50)] {
                 let (seconds, wait_max) = drain(connections, percent, delay, per_step);
                 let least = usize::try_from(connections).unwrap() / per_step / 10;
                 let case = format!("{connections} {per_step} {percent} {delay}");
                 assert!(seconds <= 30 + least * 3 / 2, "{case}: {seconds} s");
-                assert!(wait_max <= if delay > 40 { 12 } else { 6 }, "{case}: {wait_max} s");
+                assert!(
+                    wait_max <= if delay > 40 { 12 } else { 6 },
+                    "{case}: {wait_max} s"
+                );
             }
         }
     }
@@ -159,8 +203,11 @@ mod tests {
             let (mut queue, mut closed) = (CloseQueue::default(), vec![0; 20]);
             for step in 0..600 {
                 // Each client returns after two seconds.
-                let peers =
-                    Peers { connections: closed[step], waiting: 0, wait: Duration::from_secs(seconds) };
+                let peers = Peers {
+                    connections: closed[step],
+                    waiting: 0,
+                    wait: Duration::from_secs(seconds),
+                };
                 let before = closed[step + 19];
                 let batch = queue.next_batch(|| (0..5_000).collect(), 5_000 - before, Some(peers));
                 closed.push(before + batch.len());
@@ -176,10 +223,16 @@ mod tests {
     #[test]
     fn a_drain_ends_at_the_lowest_rate_while_the_peers_are_overloaded_or_its_node_closes_nothing() {
         for (waiting, closes) in [(0, false), (1_000, true)] {
-            let peers = Some(Peers { connections: 0, waiting, wait: WINDOW_TIME });
+            let peers = Some(Peers {
+                connections: 0,
+                waiting,
+                wait: WINDOW_TIME,
+            });
             let (mut queue, mut own) = (CloseQueue::default(), 180_000);
             let mut step = |_| {
-                let count = queue.next_batch(|| (0..180_000).collect(), own, peers).len();
+                let count = queue
+                    .next_batch(|| (0..180_000).collect(), own, peers)
+                    .len();
                 own -= if closes { count } else { 0 };
                 count
             };

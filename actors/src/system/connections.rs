@@ -30,7 +30,10 @@ const ERROR_MILLIS_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// A function for entities to call, and what they have reported when all copies of the function are dropped.
 fn collect<M: EntityKind, T: Send + 'static>(
     describe: impl Fn(&M) -> Option<(String, T)> + Send + Sync + 'static,
-) -> (impl Fn(&M) + Send + Sync + 'static, impl Future<Output = BTreeMap<String, T>>) {
+) -> (
+    impl Fn(&M) + Send + Sync + 'static,
+    impl Future<Output = BTreeMap<String, T>>,
+) {
     let (sender, mut reports) = mpsc::unbounded_channel();
     // The receiver may have gone after the time limit.
     let report = move |machine: &M| drop(describe(machine).map(|found| sender.send(found)));
@@ -45,14 +48,23 @@ fn collect<M: EntityKind, T: Send + 'static>(
 }
 
 fn describe_session(session: &Session) -> Option<(String, OnlineAccount)> {
-    let connected = session.resources.iter().filter(|resource| resource.is_attached());
+    let connected = session
+        .resources
+        .iter()
+        .filter(|resource| resource.is_attached());
     let nodes: Vec<_> = connected.map(|resource| resource.socket.node).collect();
     let account = OnlineAccount {
         sessions: session.resources.len(),
         resumable: session.resources.len() - nodes.len(),
         nodes,
         // The number of a session is its start in microseconds.
-        since: Some(session.resources.iter().map(|resource| resource.sid.started_at().0 / 1_000).min()?),
+        since: Some(
+            session
+                .resources
+                .iter()
+                .map(|resource| resource.sid.started_at().0 / 1_000)
+                .min()?,
+        ),
         is_guest: session.anonymous,
     };
     Some((session.address.to_string(), account))
@@ -60,12 +72,23 @@ fn describe_session(session: &Session) -> Option<(String, OnlineAccount)> {
 
 impl System {
     /// The number of online accounts that this node owns, and a page of them. Only the accounts on the page are asked.
-    pub async fn online_accounts(&self, range: &PageRange) -> (usize, BTreeMap<String, OnlineAccount>) {
+    pub async fn online_accounts(
+        &self,
+        range: &PageRange,
+    ) -> (usize, BTreeMap<String, OnlineAccount>) {
         let (total, page) = self.context().diagnostics.online.page(range);
-        let mut details = self.sessions_of(page.iter().map(|(address, _)| address)).await;
+        let mut details = self
+            .sessions_of(page.iter().map(|(address, _)| address))
+            .await;
         let detailed = |(address, sessions): (String, usize)| {
             let account = details.remove(&address);
-            (address, account.unwrap_or(OnlineAccount { sessions, ..OnlineAccount::default() }))
+            (
+                address,
+                account.unwrap_or(OnlineAccount {
+                    sessions,
+                    ..OnlineAccount::default()
+                }),
+            )
         };
         (total, page.into_iter().map(detailed).collect())
     }
@@ -79,8 +102,14 @@ impl System {
         let inspect: Inspector =
             Arc::new(move |machine| machine.downcast_ref().into_iter().for_each(&report));
         for address in accounts.filter_map(|address| BareJid::stored(address).ok()) {
-            let (slot, call) = (Slot::of(address.as_str().as_bytes()), Call::Inspect(inspect.clone()));
-            self.context().kinds.of::<Session>().call_if_running(slot, &address, call);
+            let (slot, call) = (
+                Slot::of(address.as_str().as_bytes()),
+                Call::Inspect(inspect.clone()),
+            );
+            self.context()
+                .kinds
+                .of::<Session>()
+                .call_if_running(slot, &address, call);
         }
         drop(inspect);
         details.await
@@ -105,22 +134,37 @@ impl System {
         });
 
         // The channel closes when the call is dropped.
-        self.context().call_if_running(M::ID, address, Call::Inspect(inspect));
-        timeout_at(Instant::now() + INSPECT_TIME_MAX, results.recv()).await.map_err(|_| RequestError::Timeout)
+        self.context()
+            .call_if_running(M::ID, address, Call::Inspect(inspect));
+        timeout_at(Instant::now() + INSPECT_TIME_MAX, results.recv())
+            .await
+            .map_err(|_| RequestError::Timeout)
     }
 
     /// A page of the other servers that this node owns or has had an error with.
     pub async fn servers(&self, range: &PageRange) -> BTreeMap<String, PeerStatus> {
-        self.peers::<Direction>(range, &self.context().diagnostics.peer_errors.servers, BTreeMap::new()).await
+        self.peers::<Direction>(
+            range,
+            &self.context().diagnostics.peer_errors.servers,
+            BTreeMap::new(),
+        )
+        .await
     }
 
     /// A page of the configured components.
     pub async fn components(&self, range: &PageRange) -> BTreeMap<String, PeerStatus> {
         let options = self.options();
-        let names = options.components.iter().map(|component| component.name.clone());
+        let names = options
+            .components
+            .iter()
+            .map(|component| component.name.clone());
         let known = names.map(|name| (name, PeerStatus::default())).collect();
-        self.peers::<ComponentConnection>(range, &self.context().diagnostics.peer_errors.components, known)
-            .await
+        self.peers::<ComponentConnection>(
+            range,
+            &self.context().diagnostics.peer_errors.components,
+            known,
+        )
+        .await
     }
 
     async fn peers<P: Protocol>(
@@ -133,16 +177,26 @@ impl System {
         ExternalDomain<P>: EntityKind,
     {
         let clocks = self.context().clocks();
-        let (report, found) = collect(move |domain: &ExternalDomain<P>| PeerStatus::of(domain, clocks));
-        self.context().inspect(|address| range.contains(address.domain().as_str()), report);
+        let (report, found) =
+            collect(move |domain: &ExternalDomain<P>| PeerStatus::of(domain, clocks));
+        self.context()
+            .inspect(|address| range.contains(address.domain().as_str()), report);
         for (entity, status) in found.await {
             let domain = entity.rsplit('@').next().unwrap_or_default();
             peers.entry(domain.to_owned()).or_default().merge(&status);
         }
         let now = now();
-        for (domain, error) in errors.lock().iter().filter(|(_, it)| now.0 < it.at.0 + ERROR_MILLIS_MAX) {
+        for (domain, error) in errors
+            .lock()
+            .iter()
+            .filter(|(_, it)| now.0 < it.at.0 + ERROR_MILLIS_MAX)
+        {
             peers.entry(domain.clone()).or_default().error = Some(error.clone());
         }
-        peers.into_iter().filter(|(domain, _)| range.contains(domain)).take(range.limit).collect()
+        peers
+            .into_iter()
+            .filter(|(domain, _)| range.contains(domain))
+            .take(range.limit)
+            .collect()
     }
 }

@@ -9,7 +9,8 @@ use super::System;
 use crate::diagnostics::connections::PageRange;
 use crate::diagnostics::push_failures::FailingAppServer;
 use crate::diagnostics::{
-    LoginAttempt, LoginHistory, LoginResult, TooManyTraces, TopCounters, Trace, TracePage, UsageCounters,
+    LoginAttempt, LoginHistory, LoginResult, TooManyTraces, TopCounters, Trace, TracePage,
+    UsageCounters,
 };
 use crate::runtime::clock::now;
 
@@ -17,7 +18,10 @@ impl System {
     /// Starts the login history of the node with this name, and the expiry of traces. With 0 days no login is recorded.
     pub fn start_diagnostics(&self, node: &str, login_days: u16) {
         self.context.diagnostics.logins.turn_on(node, login_days);
-        self.context.diagnostics.clone().start(self.tasks(), (*self.options()).clone());
+        self.context
+            .diagnostics
+            .clone()
+            .start(self.tasks(), (*self.options()).clone());
     }
 
     /// This node's part of the login history.
@@ -27,7 +31,9 @@ impl System {
 
     /// Adds an attempt that did not come over XMPP to the login history.
     pub fn record_login(&self, attempt: &LoginAttempt<'_>, result: LoginResult<'_>) {
-        self.context.diagnostics.record_login(&self.context.options, attempt, result);
+        self.context
+            .diagnostics
+            .record_login(&self.context.options, attempt, result);
     }
 
     /// The accounts, rooms, domains and IP addresses that cause the most stanzas on this node.
@@ -43,7 +49,9 @@ impl System {
     /// A page of the accounts and guests of this node that have a session. It asks no entity.
     pub fn online_addresses(&self, range: &PageRange) -> Vec<BareJid> {
         let (_, page) = self.context.diagnostics.online.page(range);
-        page.iter().filter_map(|(address, _)| BareJid::stored(address).ok()).collect()
+        page.iter()
+            .filter_map(|(address, _)| BareJid::stored(address).ok())
+            .collect()
     }
 
     /// The traces that run, and those that have ended recently.
@@ -61,7 +69,11 @@ impl System {
         who: (&str, Option<&str>),
         time: Duration,
     ) -> Result<Trace, TooManyTraces> {
-        let trace = self.context.diagnostics.tracer.start(jid, who, time, now())?;
+        let trace = self
+            .context
+            .diagnostics
+            .tracer
+            .start(jid, who, time, now())?;
         self.publish_traces().await;
         Ok(trace)
     }
@@ -69,7 +81,14 @@ impl System {
     /// Ends a trace on all nodes. Its events stay readable for some minutes.
     pub async fn stop_trace(&self, trace: Trace) {
         let now = now();
-        self.context.diagnostics.tracer.merge(vec![Trace { until: now.0, stopped: true, ..trace }], now);
+        self.context.diagnostics.tracer.merge(
+            vec![Trace {
+                until: now.0,
+                stopped: true,
+                ..trace
+            }],
+            now,
+        );
         self.publish_traces().await;
     }
 
@@ -79,12 +98,17 @@ impl System {
     }
 
     async fn publish_traces(&self) {
-        self.context.diagnostics.share_traces(&self.context.membership.table());
+        self.context
+            .diagnostics
+            .share_traces(&self.context.membership.table());
         self.context.await_nodes().await;
     }
 
     /// The app servers to which notifications of this node have failed in the last hour, by domain.
     pub fn failing_app_servers(&self) -> BTreeMap<String, FailingAppServer> {
-        self.context.diagnostics.push_failures.recent(crate::runtime::clock::now())
+        self.context
+            .diagnostics
+            .push_failures
+            .recent(crate::runtime::clock::now())
     }
 }

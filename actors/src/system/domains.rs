@@ -24,7 +24,10 @@ impl System {
                 .then(|| Call::Input(Input::Shutdown, DeliveryContext::default()))
         };
         self.context.kinds.of::<Session>().call_each(close);
-        self.context.kinds.of::<Session>().reload_sleeping(|address| close(address).is_some());
+        self.context
+            .kinds
+            .of::<Session>()
+            .reload_sleeping(|address| close(address).is_some());
         self.context.kinds.of::<Room>().call_each(close);
     }
 
@@ -36,7 +39,9 @@ impl System {
 
     /// Reads the stored settings of a domain soon. A domain that returns from a backup has some already.
     pub fn reload_settings(&self, domain: &str) {
-        self.context.settings_outdated.request(Some(domain.to_owned()));
+        self.context
+            .settings_outdated
+            .request(Some(domain.to_owned()));
     }
 
     /// The epoch of the view by which this node acts. It rises when a node joins or leaves.

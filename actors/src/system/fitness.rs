@@ -38,15 +38,21 @@ impl WriteProbe {
     /// Removes entries that do not exist, from the main store and from that of archives. The store still writes the batch's number.
     fn start(&mut self, storage: &dyn Storage) {
         let owners = (0..PROBE_OWNERS).map(|number| format!("probe {number}"));
-        let writes =
-            owners.flat_map(|owner| [OFFLINE.remove(&owner, 1), ARCHIVE.remove(&owner, 1)]).collect();
-        let batch = Batch { retry: Retry::UntilWritten { held_bytes: 0 }, ..Batch::unfenced(writes) };
+        let writes = owners
+            .flat_map(|owner| [OFFLINE.remove(&owner, 1), ARCHIVE.remove(&owner, 1)])
+            .collect();
+        let batch = Batch {
+            retry: Retry::UntilWritten { held_bytes: 0 },
+            ..Batch::unfenced(writes)
+        };
         self.running = Some((Instant::now(), storage.write(batch)));
     }
 
     /// Waits briefly for the running write.
     async fn result(&mut self, members: usize) -> Fitness {
-        let Some((since, answer)) = &mut self.running else { return self.repeated.pop().unwrap_or_default() };
+        let Some((since, answer)) = &mut self.running else {
+            return self.repeated.pop().unwrap_or_default();
+        };
         let (answer, took) = (timeout(PROVEN_WITHIN, answer).await, since.elapsed());
         let fitness = match answer {
             _ if took >= LATE_AFTER => Fitness::NoStore,
@@ -72,7 +78,11 @@ impl System {
         let (system, mut probe) = (self.clone(), WriteProbe::default());
         self.tasks().every("fitness", TICK, async move || {
             let is_alone = system.context.membership.is_alone();
-            let fitness = if is_alone { Fitness::Normal } else { system.measure_fitness(&mut probe).await };
+            let fitness = if is_alone {
+                Fitness::Normal
+            } else {
+                system.measure_fitness(&mut probe).await
+            };
             system.cluster.report_fitness(fitness);
             Ok(Next::Interval)
         });
@@ -80,14 +90,22 @@ impl System {
 
     async fn measure_fitness(&self, probe: &mut WriteProbe) -> Fitness {
         let (began, storage) = (Instant::now(), &*self.context.storage);
-        for executor in self.context.executors.iter().chain(&self.context.link_executors) {
+        for executor in self
+            .context
+            .executors
+            .iter()
+            .chain(&self.context.link_executors)
+        {
             executor.barrier().await;
         }
         if self.cluster.needs_write_probe() || storage.queue_state() != QueueState::Normal {
             probe.needed_at = Some(Instant::now());
         }
         let is_needed = probe.needed_at.is_some_and(|at| at.elapsed() < PROBE_FOR);
-        if is_needed && probe.running.is_none() && probe.repeated.is_empty() && self.cluster.status().register
+        if is_needed
+            && probe.running.is_none()
+            && probe.repeated.is_empty()
+            && self.cluster.status().register
         {
             probe.start(storage);
         }
@@ -95,17 +113,30 @@ impl System {
         let fitness = match probe.result(members).await {
             _ if !storage.is_reachable() => Fitness::NoStore,
             _ if self.context.handover().blocks_handover() => Fitness::Stalled,
-            Fitness::Proven if began.elapsed() >= PROVEN_WITHIN || self.needs_all_owners() => Fitness::Normal,
+            Fitness::Proven if began.elapsed() >= PROVEN_WITHIN || self.needs_all_owners() => {
+                Fitness::Normal
+            }
             fitness => fitness,
         };
-        fitness.max(self.context.lifecycle.resources.lock().unwrap_or(Fitness::Proven))
+        fitness.max(
+            self.context
+                .lifecycle
+                .resources
+                .lock()
+                .unwrap_or(Fitness::Proven),
+        )
     }
 
     /// Whether changes would lack their required second copy if an owner withdrew.
     fn needs_all_owners(&self) -> bool {
         let table = self.cluster.table();
         self.context.repair.copies_min > 1
-            && table.view().voters().filter(|it| it.state == State::Up).count() <= 2
+            && table
+                .view()
+                .voters()
+                .filter(|it| it.state == State::Up)
+                .count()
+                <= 2
     }
 
     /// Why this node has no slots, if an impairment is the reason.
@@ -114,9 +145,13 @@ impl System {
             Fitness::Proven | Fitness::Normal => None,
             Fitness::NoDisk => Some("withdrawn: this node could not write to node.data"),
             Fitness::NoDescriptors => Some("withdrawn: this node ran out of file descriptors"),
-            Fitness::NoStore => Some("withdrawn: this node could not use the store, and other nodes could"),
+            Fitness::NoStore => {
+                Some("withdrawn: this node could not use the store, and other nodes could")
+            }
             Fitness::Slow => Some("withdrawn: this node was much slower than other nodes"),
-            Fitness::Stalled => Some("withdrawn: this node hung, or was too slow to serve its clients"),
+            Fitness::Stalled => {
+                Some("withdrawn: this node hung, or was too slow to serve its clients")
+            }
         }
     }
 }
@@ -128,7 +163,12 @@ mod tests {
 
     #[tokio::test]
     async fn only_large_clusters_repeat_the_result_of_a_probe() {
-        let storage = storage::open(&Config { kind: Kind::Memory, ..Config::default() }).await.unwrap();
+        let storage = storage::open(&Config {
+            kind: Kind::Memory,
+            ..Config::default()
+        })
+        .await
+        .unwrap();
         for (members, repeats) in [(10, 0), (16, 1), (200, REPEATS_MAX)] {
             let mut probe = WriteProbe::default();
             probe.start(&*storage);

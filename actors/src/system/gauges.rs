@@ -48,6 +48,11 @@ pub(super) fn set(context: &NodeContext, load: Load) {
     muster_slots_leaving().set(context.handovers.leaving_count() as f64);
     muster_logins_waiting().set(load.waiting_logins as f64);
     muster_load().set(load.level());
-    muster_users_delay_seconds().set(context.overload.users_delay(&*context.storage).as_secs_f64());
+    muster_users_delay_seconds().set(
+        context
+            .overload
+            .users_delay(&*context.storage)
+            .as_secs_f64(),
+    );
     muster_epoch().set(context.membership.epoch().0 as f64);
 }

@@ -37,7 +37,10 @@ impl System {
             seconds = delay.as_secs(),
             "this node is not ready any more; it drains after node.drain_delay_seconds"
         );
-        self.context.lifecycle.leaving.store(true, Ordering::Relaxed);
+        self.context
+            .lifecycle
+            .leaving
+            .store(true, Ordering::Relaxed);
         tokio::time::sleep(delay).await;
     }
 
@@ -57,21 +60,33 @@ impl System {
         let mut progress = Progress::new(stall_time_max);
         match tokio::time::timeout(stall_time_max, self.cluster.drain()).await {
             Ok(Ok(_)) => progress.last = Instant::now(),
-            Ok(Err(error)) => tracing::warn!(%error, "other nodes could not be told of the drain in time"),
-            Err(error) => tracing::warn!(%error, "other nodes could not be told of the drain in time"),
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "other nodes could not be told of the drain in time")
+            }
+            Err(error) => {
+                tracing::warn!(%error, "other nodes could not be told of the drain in time")
+            }
         }
         let context = &self.context;
-        progress.wait_while("slots", || self.slots_to_hand_over()).await;
+        progress
+            .wait_while("slots", || self.slots_to_hand_over())
+            .await;
         let why = shutdown_error();
         let is_cancelled = || !context.lifecycle.draining.load(Ordering::Acquire);
-        context.lifecycle.closing.store(!is_cancelled(), Ordering::Release);
+        context
+            .lifecycle
+            .closing
+            .store(!is_cancelled(), Ordering::Release);
         let (sockets, mut queue) = (SocketRegistry::of(context), CloseQueue::default());
         let close_some = || {
             if is_cancelled() {
                 return 0;
             }
-            let batch = queue.next_batch(|| sockets.numbers(), sockets.count(), self.state_of_peers());
-            batch.into_iter().for_each(|number| sockets.close(number, &why));
+            let batch =
+                queue.next_batch(|| sockets.numbers(), sockets.count(), self.state_of_peers());
+            batch
+                .into_iter()
+                .for_each(|number| sockets.close(number, &why));
             // A connection passes these in this order, so the sum misses none.
             self.lagging_listeners() + context.lifecycle.guarded_connections() + sockets.count()
         };
@@ -82,9 +97,13 @@ impl System {
             return false;
         }
         // Reports of closed connections may still be on their way to other nodes.
-        is_empty &= progress.wait_while("slots", || context.handovers.leaving_count()).await;
+        is_empty &= progress
+            .wait_while("slots", || context.handovers.leaving_count())
+            .await;
         // Unconfirmed messages may be lost when this node has ended.
-        is_empty &= progress.wait_while("deliveries", || context.deliveries.count()).await;
+        is_empty &= progress
+            .wait_while("deliveries", || context.deliveries.count())
+            .await;
         // The new owners may not have replicas yet.
         is_empty &= self.wait_for_replicas(&mut progress).await;
         // Otherwise the other nodes would take the end of this one for a death during a handover.
@@ -100,10 +119,15 @@ impl System {
     /// Hands over all steps of a large handover but the last. Meanwhile the node is not ready, and still does all its work.
     /// Returns `false` if the drain was cancelled.
     async fn reduce_share(&self, stall_time_max: Duration) -> bool {
-        self.context.lifecycle.leaving.store(true, Ordering::Relaxed);
+        self.context
+            .lifecycle
+            .leaving
+            .store(true, Ordering::Relaxed);
         self.cluster.reduce_share();
         let percent = || usize::from(self.cluster.share_to_reduce().unwrap_or_default());
-        Progress::new(stall_time_max).wait_while("the remaining percent of its slots", percent).await;
+        Progress::new(stall_time_max)
+            .wait_while("the remaining percent of its slots", percent)
+            .await;
         self.wait_for_redundancy(stall_time_max).await;
         self.cluster.share_to_reduce().is_some()
     }
@@ -111,7 +135,10 @@ impl System {
     /// Waits while this node [must stay up](Self::must_stay_up). The time limit applies only without a lease or without the store.
     async fn wait_for_redundancy(&self, stall_time_max: Duration) {
         let count = || usize::from(self.must_stay_up() && self.cluster.share_to_reduce().is_some());
-        while !Progress::new(stall_time_max).wait_while("the repair of replicas", count).await {
+        while !Progress::new(stall_time_max)
+            .wait_while("the repair of replicas", count)
+            .await
+        {
             if self.context.is_fenced() || !self.cluster.status().register {
                 return;
             }
@@ -127,9 +154,14 @@ impl System {
     /// In a cluster of over two nodes, a draining node with a broken link leaves the view in place of its peer. That would lose the copy.
     fn must_stay_up(&self) -> bool {
         let table = self.context.membership.table();
-        let is_up = table.member_of(self.context.membership.me()).is_some_and(|it| it.state == State::Up);
+        let is_up = table
+            .member_of(self.context.membership.me())
+            .is_some_and(|it| it.state == State::Up);
 
-        is_up && table.view().members.len() > 2 && !lacks_backup_nodes(&table) && self.may_have_last_copies()
+        is_up
+            && table.view().members.len() > 2
+            && !lacks_backup_nodes(&table)
+            && self.may_have_last_copies()
     }
 
     /// Ends a drain: the node takes slots and connections again.
@@ -138,10 +170,23 @@ impl System {
     /// The node was removed from the cluster or stopped meanwhile.
     pub async fn cancel_drain(&self) -> Result<(), muster_cluster::TransitionError> {
         self.cluster.join().await?;
-        self.context.lifecycle.stops.has_lost_entities.store(false, Ordering::Relaxed);
-        self.context.lifecycle.leaving.store(false, Ordering::Relaxed);
-        self.context.lifecycle.draining.store(false, Ordering::Release);
-        self.context.lifecycle.closing.store(false, Ordering::Release);
+        self.context
+            .lifecycle
+            .stops
+            .has_lost_entities
+            .store(false, Ordering::Relaxed);
+        self.context
+            .lifecycle
+            .leaving
+            .store(false, Ordering::Relaxed);
+        self.context
+            .lifecycle
+            .draining
+            .store(false, Ordering::Release);
+        self.context
+            .lifecycle
+            .closing
+            .store(false, Ordering::Release);
         tracing::info!("the drain was cancelled; this node takes sessions and rooms again");
         Ok(())
     }
@@ -150,20 +195,32 @@ impl System {
     /// `None`: no node could take a client.
     fn state_of_peers(&self) -> Option<Peers> {
         let status = self.cluster.status();
-        let others =
-            status.members.iter().filter(|it| it.member.node != status.me && it.member.state != State::Down);
+        let others = status
+            .members
+            .iter()
+            .filter(|it| it.member.node != status.me && it.member.state != State::Down);
         let loads = others.filter_map(|it| Some(it.gossip.as_ref()?.load));
         let loads = Vec::from_iter(loads.filter(|it| it.connections + it.waiting_logins > 0));
-        let connections = usize::try_from(loads.iter().map(|it| it.connections).sum::<u64>()).ok()?;
+        let connections =
+            usize::try_from(loads.iter().map(|it| it.connections).sum::<u64>()).ok()?;
         let quartile = |number: usize, of: fn(&Load) -> u64| {
             let mut values = Vec::from_iter(loads.iter().map(of));
             values.sort_unstable();
-            values.get(values.len() * number / 4).copied().unwrap_or_default()
+            values
+                .get(values.len() * number / 4)
+                .copied()
+                .unwrap_or_default()
         };
-        let waiting = usize::try_from(quartile(2, |it| it.waiting_logins)).ok()?.saturating_mul(loads.len());
+        let waiting = usize::try_from(quartile(2, |it| it.waiting_logins))
+            .ok()?
+            .saturating_mul(loads.len());
         let admission_wait = Duration::from_millis(quartile(3, |it| it.admission_wait_millis));
         let wait = admission_wait.max(self.cluster.peer_delay());
-        (!self.is_last()).then_some(Peers { connections, waiting, wait })
+        (!self.is_last()).then_some(Peers {
+            connections,
+            waiting,
+            wait,
+        })
     }
 
     /// Waits until no node needs a replica of this one. Returns `false` if the wait has made no progress.
@@ -171,9 +228,15 @@ impl System {
     /// The time limit does not apply while this node can have the only replica of an entity.
     /// That wait ends when the owner has another replica, or when a view removes one of the nodes.
     async fn wait_for_replicas(&self, progress: &mut Progress) -> bool {
-        while !progress.wait_while("copies", || self.needed_replicas() + self.needed_orphans()).await {
+        while !progress
+            .wait_while("copies", || self.needed_replicas() + self.needed_orphans())
+            .await
+        {
             let membership = &self.context.membership;
-            let state = membership.table().member_of(membership.me()).map(|member| member.state);
+            let state = membership
+                .table()
+                .member_of(membership.me())
+                .map(|member| member.state);
             let is_needed = !self.all_owners_report(|load| is_settled(load, membership.epoch()));
             if !is_needed || state != Some(State::Draining) || self.context.is_fenced() {
                 return false;
@@ -190,8 +253,16 @@ impl System {
     /// Whether the last gossip of each other node that is up satisfies the condition.
     fn all_owners_report(&self, condition: impl Fn(Load) -> bool) -> bool {
         let status = self.cluster.status();
-        let mut owners = status.members.iter().filter(|it| self.is_other_up_member(&it.member));
-        owners.all(|owner| owner.gossip.as_ref().is_some_and(|gossip| condition(gossip.load)))
+        let mut owners = status
+            .members
+            .iter()
+            .filter(|it| self.is_other_up_member(&it.member));
+        owners.all(|owner| {
+            owner
+                .gossip
+                .as_ref()
+                .is_some_and(|gossip| condition(gossip.load))
+        })
     }
 
     /// The number of replicas on this node that others may need until they have their own.
@@ -210,7 +281,11 @@ impl System {
             return 0;
         }
         let is_alive = |of| !context.membership.is_dead(of);
-        context.kinds.iter().map(|registry| registry.replicas.count_of(is_alive)).sum()
+        context
+            .kinds
+            .iter()
+            .map(|registry| registry.replicas.count_of(is_alive))
+            .sum()
     }
 
     /// The number of replicas of dead owners for which their successors can still ask. Such a replica can be the only copy.
@@ -221,7 +296,11 @@ impl System {
         }
 
         let is_dead = |owner| membership.is_dead(owner);
-        self.context.kinds.iter().map(|registry| registry.replicas.count_of(is_dead)).sum()
+        self.context
+            .kinds
+            .iter()
+            .map(|registry| registry.replicas.count_of(is_dead))
+            .sum()
     }
 
     /// Whether the member is another node and up.
@@ -231,7 +310,13 @@ impl System {
 
     /// Whether no other node is up that could take over from this one.
     pub(super) fn is_last(&self) -> bool {
-        !self.cluster.table().view().members.iter().any(|member| self.is_other_up_member(member))
+        !self
+            .cluster
+            .table()
+            .view()
+            .members
+            .iter()
+            .any(|member| self.is_other_up_member(member))
     }
 
     /// The number of slots that must move away. All slots, as long as the view of the drain is not applied.
@@ -263,7 +348,9 @@ impl System {
         while SocketRegistry::of(&self.context).count() > 0 && Instant::now() < until {
             tokio::time::sleep(STEP).await;
         }
-        self.cluster.conflict().map_or(Ok(self.cluster.started()), Err)
+        self.cluster
+            .conflict()
+            .map_or(Ok(self.cluster.started()), Err)
     }
 }
 
@@ -275,16 +362,27 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn new(stall_time_max: Duration) -> Self {
-        Self { last: Instant::now(), stall_time_max }
+        Self {
+            last: Instant::now(),
+            stall_time_max,
+        }
     }
 
     /// Waits until the count is zero, and logs the reason. Returns `false` if the count has stopped falling.
-    pub(super) async fn wait_while(&mut self, what: &str, mut count: impl FnMut() -> usize) -> bool {
+    pub(super) async fn wait_while(
+        &mut self,
+        what: &str,
+        mut count: impl FnMut() -> usize,
+    ) -> bool {
         self.wait_for_zero(what, async move || count()).await
     }
 
     /// As [`Self::wait_while`], for a count that takes time.
-    pub(super) async fn wait_for_zero(&mut self, what: &str, mut count: impl AsyncFnMut() -> usize) -> bool {
+    pub(super) async fn wait_for_zero(
+        &mut self,
+        what: &str,
+        mut count: impl AsyncFnMut() -> usize,
+    ) -> bool {
         let (mut lowest, mut logged_at) = (count().await, Instant::now());
         while lowest > 0 {
             tokio::time::sleep(STEP).await;
@@ -311,8 +409,16 @@ mod tests {
     async fn a_drain_continues_only_while_it_makes_progress() {
         let mut progress = Progress::new(STEP * 10);
         let mut falling = (0..5_000_usize).rev().map(|step| step / 5);
-        assert!(progress.wait_while("slots", || falling.next().unwrap()).await);
+        assert!(
+            progress
+                .wait_while("slots", || falling.next().unwrap())
+                .await
+        );
         let mut alternating = (0..20_usize).map(|step| 1 + step % 2);
-        assert!(!progress.wait_while("slots", || alternating.next().unwrap()).await);
+        assert!(
+            !progress
+                .wait_while("slots", || alternating.next().unwrap())
+                .await
+        );
     }
 }

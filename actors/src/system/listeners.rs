@@ -26,10 +26,16 @@ impl System {
             lifecycle.started.store(true, Ordering::Relaxed);
         }
         // Dialback needs incoming connections while this node still opens outgoing ones (XEP-0220 §2.2).
-        let ends = if profile == Profile::Server { &lifecycle.closing } else { &lifecycle.draining };
+        let ends = if profile == Profile::Server {
+            &lifecycle.closing
+        } else {
+            &lifecycle.draining
+        };
         // A slow node needs its time for its present clients.
-        let is_impaired =
-            matches!(self.cluster.withdrawn_for(), Some(Fitness::Slow | Fitness::Stalled | Fitness::NoStore));
+        let is_impaired = matches!(
+            self.cluster.withdrawn_for(),
+            Some(Fitness::Slow | Fitness::Stalled | Fitness::NoStore)
+        );
         lifecycle.started.load(Ordering::Relaxed)
             && !ends.load(Ordering::Acquire)
             && !is_impaired
@@ -39,7 +45,10 @@ impl System {
 
     /// Registers a listener whose port follows [`Self::takes_connections`]. Readiness and drains wait until it has followed.
     pub fn add_listener(&self, listener: Arc<ClientListener>) {
-        SocketRegistry::of(&self.context).listeners.lock().push(listener);
+        SocketRegistry::of(&self.context)
+            .listeners
+            .lock()
+            .push(listener);
     }
 
     /// The number of listeners that have yet to open or to close.

@@ -67,50 +67,68 @@ impl System {
         let (due, mut schedule) = (Rc::<DueLists>::default(), CountSchedule::default());
         self.clone().check_lists(due.clone());
         let providers = self.providers().clone();
-        let (context, reported) = (self.context.clone(), Arc::new(Mutex::new(HashSet::<Key>::new())));
+        let (context, reported) = (
+            self.context.clone(),
+            Arc::new(Mutex::new(HashSet::<Key>::new())),
+        );
         context.requests.register::<CountList>(&reported);
-        self.tasks().every("list-updates", UPDATE_INTERVAL, async move || {
-            schedule.changed.extend(reported.lock().drain());
-            let tell_owner = |list: &Key| {
-                let owner =
-                    context.membership.owner_of_name(&list.owner).filter(|it| *it != context.membership.me());
-                owner.is_some_and(|owner| context.requests.tell(owner, &CountList(list.clone())).is_ok())
-            };
-            apply_writes(&providers, &due, &mut schedule, tell_owner).await;
-            Ok(Next::Interval)
-        });
+        self.tasks()
+            .every("list-updates", UPDATE_INTERVAL, async move || {
+                schedule.changed.extend(reported.lock().drain());
+                let tell_owner = |list: &Key| {
+                    let owner = context
+                        .membership
+                        .owner_of_name(&list.owner)
+                        .filter(|it| *it != context.membership.me());
+                    owner.is_some_and(|owner| {
+                        context
+                            .requests
+                            .tell(owner, &CountList(list.clone()))
+                            .is_ok()
+                    })
+                };
+                apply_writes(&providers, &due, &mut schedule, tell_owner).await;
+                Ok(Next::Interval)
+            });
     }
 
     fn check_lists(self, due: Rc<DueLists>) {
         let (mut epoch, mut next) = (Epoch::ZERO, Instant::now());
-        self.tasks().clone().every("list-checks", UPDATE_INTERVAL, async move || {
-            let mut outcome = Ok(Next::Interval);
-            if self.is_ready().is_err() {
-                return outcome;
-            }
-            let is_hourly = next <= Instant::now();
-            if is_hourly {
-                next = Instant::now() + CHECK_INTERVAL;
-            }
-            if std::mem::replace(&mut epoch, self.epoch()) != epoch || is_hourly {
-                for domain in self.options().domains.iter().filter(|it| self.owns_name(&it.name)) {
-                    for list in index::lists_of(&domain.name, &domain.conference) {
-                        if is_hourly || !index::is_very_long(&**self.providers(), &list).await {
-                            due.borrow_mut().insert(list);
+        self.tasks()
+            .clone()
+            .every("list-checks", UPDATE_INTERVAL, async move || {
+                let mut outcome = Ok(Next::Interval);
+                if self.is_ready().is_err() {
+                    return outcome;
+                }
+                let is_hourly = next <= Instant::now();
+                if is_hourly {
+                    next = Instant::now() + CHECK_INTERVAL;
+                }
+                if std::mem::replace(&mut epoch, self.epoch()) != epoch || is_hourly {
+                    for domain in self
+                        .options()
+                        .domains
+                        .iter()
+                        .filter(|it| self.owns_name(&it.name))
+                    {
+                        for list in index::lists_of(&domain.name, &domain.conference) {
+                            if is_hourly || !index::is_very_long(&**self.providers(), &list).await {
+                                due.borrow_mut().insert(list);
+                            }
                         }
                     }
                 }
-            }
-            for list in due.take() {
-                if let Err(error) = index::check(&**self.providers(), &list).await {
-                    outcome = Err(error.into());
-                    due.borrow_mut().insert(list);
-                    sleep(RETRY_DELAY).await;
+                for list in due.take() {
+                    if let Err(error) = index::check(&**self.providers(), &list).await {
+                        outcome = Err(error.into());
+                        due.borrow_mut().insert(list);
+                        sleep(RETRY_DELAY).await;
+                    }
+                    report_progress();
                 }
-                report_progress();
-            }
-            outcome
-        });
+                outcome
+            });
     }
 }
 
@@ -141,7 +159,9 @@ async fn apply_writes(
         due.borrow_mut().extend((!is_updated).then_some(list));
     }
     pauses.retain(|_, end| *end > Instant::now());
-    let ready: Vec<_> = changed.extract_if(|list| !pauses.contains_key(list)).collect();
+    let ready: Vec<_> = changed
+        .extract_if(|list| !pauses.contains_key(list))
+        .collect();
     for list in ready {
         match index::recount(store, &list).await {
             Ok(recount) if !recount.lacks_index => {
@@ -166,22 +186,45 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_follows_its_own_writes() {
-        let storage = storage::open(&Config { kind: Kind::Memory, ..Config::default() }).await.unwrap();
+        let storage = storage::open(&Config {
+            kind: Kind::Memory,
+            ..Config::default()
+        })
+        .await
+        .unwrap();
         let (store, due) = (AccountProviders::of_store(storage), DueLists::default());
         let list = muster_proto::profile::USER_SEARCH.key("x");
-        let user = |number| Write::SetField(list.clone(), format!("u{number}@x"), br#"{"nick":"n"}"#.into());
-        let terms = async || store.query(Query::Count(muster_proto::lists::LIST_TERMS.key("x"))).await;
-        let follow = async || apply_writes(&store, &due, &mut CountSchedule::default(), |_| false).await;
+        let user = |number| {
+            Write::SetField(
+                list.clone(),
+                format!("u{number}@x"),
+                br#"{"nick":"n"}"#.into(),
+            )
+        };
+        let terms = async || {
+            store
+                .query(Query::Count(muster_proto::lists::LIST_TERMS.key("x")))
+                .await
+        };
+        let follow =
+            async || apply_writes(&store, &due, &mut CountSchedule::default(), |_| false).await;
 
         store.write((0..1_001).map(user).collect()).await.unwrap();
         apply_writes(&store, &due, &mut CountSchedule::default(), |_| true).await;
         assert!(due.take().is_empty(), "another node counts the list");
         store.write(vec![user(0)]).await.unwrap();
         follow().await;
-        assert_eq!(due.take(), [list.clone()].into(), "the list has become long");
+        assert_eq!(
+            due.take(),
+            [list.clone()].into(),
+            "the list has become long"
+        );
         index::check(&*store, &list).await.unwrap();
         store.write(vec![user(1_001)]).await.unwrap();
         follow().await;
-        assert_eq!((terms().await, due.take().len()), (Ok(Reply::Count(1_002)), 0));
+        assert_eq!(
+            (terms().await, due.take().len()),
+            (Ok(Reply::Count(1_002)), 0)
+        );
     }
 }

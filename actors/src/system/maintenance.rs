@@ -22,7 +22,9 @@ use crate::delivery::completion::DeliveryContext;
 use crate::message::call::Call;
 use crate::other_sites::NameChange;
 use crate::router::entity_requests::until_safe;
-use crate::state::maintenance::{DELAY_FIELD, MAINTENANCE_REQUESTS, MaintenanceRequest, RequestState};
+use crate::state::maintenance::{
+    DELAY_FIELD, MAINTENANCE_REQUESTS, MaintenanceRequest, RequestState,
+};
 use crate::state::replicas::slot_of;
 use crate::tasks::Next;
 
@@ -45,39 +47,51 @@ impl System {
     pub fn serve_maintenance_requests(&self) {
         let system = self.clone();
         let mut busy_until = Instant::now();
-        self.tasks().every("maintenance-requests", INTERVAL, async move || {
-            let context = &system.context;
-            if context.is_fenced() || !context.storage.is_reachable() {
-                return Ok(Next::Interval);
-            }
-
-            // A command has a few hundred open requests at most, and removes those of earlier commands.
-            let fields = MAINTENANCE_REQUESTS.all(CLUSTER).read(&*context.storage).await?;
-            let mut requests = Vec::new();
-            for (field, state) in fields {
-                match state {
-                    RequestState::Begin | RequestState::End => {
-                        requests.extend(MaintenanceRequest::parse(&field).map(|request| (request, state)));
-                    }
-                    RequestState::DelayWanted => report_delay(context).await?,
-                    _ => {}
+        self.tasks()
+            .every("maintenance-requests", INTERVAL, async move || {
+                let context = &system.context;
+                if context.is_fenced() || !context.storage.is_reachable() {
+                    return Ok(Next::Interval);
                 }
-            }
 
-            let mut answers = Vec::new();
-            for some in requests.chunks(AT_ONCE) {
-                let served = some.iter().map(|(request, state)| serve(&system, request, state));
-                answers.extend(try_join_all(served).await?.into_iter().flatten());
-            }
-            if !answers.is_empty() {
-                Store::write(&*context.storage, answers).await?;
-            }
+                // A command has a few hundred open requests at most, and removes those of earlier commands.
+                let fields = MAINTENANCE_REQUESTS
+                    .all(CLUSTER)
+                    .read(&*context.storage)
+                    .await?;
+                let mut requests = Vec::new();
+                for (field, state) in fields {
+                    match state {
+                        RequestState::Begin | RequestState::End => {
+                            requests.extend(
+                                MaintenanceRequest::parse(&field).map(|request| (request, state)),
+                            );
+                        }
+                        RequestState::DelayWanted => report_delay(context).await?,
+                        _ => {}
+                    }
+                }
 
-            if !requests.is_empty() {
-                busy_until = Instant::now() + BUSY_TIME;
-            }
-            Ok(if Instant::now() < busy_until { Next::After(BUSY_INTERVAL) } else { Next::Interval })
-        });
+                let mut answers = Vec::new();
+                for some in requests.chunks(AT_ONCE) {
+                    let served = some
+                        .iter()
+                        .map(|(request, state)| serve(&system, request, state));
+                    answers.extend(try_join_all(served).await?.into_iter().flatten());
+                }
+                if !answers.is_empty() {
+                    Store::write(&*context.storage, answers).await?;
+                }
+
+                if !requests.is_empty() {
+                    busy_until = Instant::now() + BUSY_TIME;
+                }
+                Ok(if Instant::now() < busy_until {
+                    Next::After(BUSY_INTERVAL)
+                } else {
+                    Next::Interval
+                })
+            });
     }
 }
 
@@ -86,14 +100,20 @@ async fn report_delay(context: &NodeContext) -> Result<(), StoreError> {
     let delay = context.overload.users_delay(&*context.storage);
     let answer = RequestState::DelayMillis(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
 
-    Store::write(&*context.storage, vec![MAINTENANCE_REQUESTS.set(CLUSTER, DELAY_FIELD, &answer)]).await
+    Store::write(
+        &*context.storage,
+        vec![MAINTENANCE_REQUESTS.set(CLUSTER, DELAY_FIELD, &answer)],
+    )
+    .await
 }
 
 /// Works on a request if this node is responsible for it.
 async fn serve(system: &System, request: &MaintenanceRequest, state: &RequestState) -> Answer {
     match request.address.node() {
         Some(_) => end_entity(&system.context, request, state).await,
-        None if system.owns_name(request.address.as_str()) => announce_rules(&system.context, request).await,
+        None if system.owns_name(request.address.as_str()) => {
+            announce_rules(&system.context, request).await
+        }
         None => Ok(None),
     }
 }
@@ -107,7 +127,10 @@ async fn end_entity(
 ) -> Answer {
     let address = &request.address;
     let slot = slot_of(address);
-    let registry = context.kinds.entity_for(address, None, &context.options.load()).map(|(found, _)| found);
+    let registry = context
+        .kinds
+        .entity_for(address, None, &context.options.load())
+        .map(|(found, _)| found);
     let Some(registry) = registry.filter(|it| context.membership.owns(it.kind.role, slot)) else {
         return Ok(None);
     };
@@ -132,8 +155,9 @@ async fn end_entity(
         return Ok(None);
     }
 
-    let handled =
-        until_safe(|done| context.order_here(address, Order::Relocate, DeliveryContext::new(done, None)));
+    let handled = until_safe(|done| {
+        context.order_here(address, Order::Relocate, DeliveryContext::new(done, None))
+    });
     // The request stays open in any case, so the outcomes do not matter.
     _ = timeout(ANSWER_TIME_MAX, handled).await;
     registry.call_if_running(slot, address, Call::EvictForMaintenance);
@@ -148,7 +172,11 @@ async fn claim_name(context: &NodeContext, address: &BareJid) -> Option<RequestS
         HostKind::PubSub | HostKind::Upload => return None,
     };
 
-    let error = context.sites.change_name(address, NameChange::Maintain { is_room }).await.err()?;
+    let error = context
+        .sites
+        .change_name(address, NameChange::Maintain { is_room })
+        .await
+        .err()?;
     Some(match error {
         AccountError::Elsewhere(_) => RequestState::Elsewhere,
         AccountError::NotPurged => RequestState::NotPurged,
@@ -162,6 +190,8 @@ async fn announce_rules(context: &Arc<NodeContext>, request: &MaintenanceRequest
     let domain = request.address.as_str();
     let rules = Imported::select(domain).read(&host).await?;
 
-    let is_known = host.deliver(vec![Message::Broadcast(rules.broadcast(domain))]).await;
+    let is_known = host
+        .deliver(vec![Message::Broadcast(rules.broadcast(domain))])
+        .await;
     Ok(is_known.then(|| request.removal()))
 }

@@ -36,8 +36,8 @@ use actix_rt::task::JoinHandle;
 use futures_util::future::{LocalBoxFuture, join_all};
 use muster_cluster::simulation::{Environment, Pipe};
 use muster_cluster::{
-    Cluster, Epoch, Fitness, Liveness, Load, Member, MemberStatus, Phase, Role, RoutingTable, Slot, State,
-    TlsMaterial, TransitionError,
+    Cluster, Epoch, Fitness, Liveness, Load, Member, MemberStatus, Phase, Role, RoutingTable, Slot,
+    State, TlsMaterial, TransitionError,
 };
 use muster_proto::domains::DomainRef;
 use muster_proto::hooks::{Feature, Features};
@@ -49,7 +49,9 @@ use muster_proto::stream::{Profile, Registrant, StreamCondition, StreamError};
 use tokio::time::Instant;
 
 use self::sites::SiteSupport;
-use crate::account_providers::{AccountProviders, AccountSource, Accounts, CacheLimits, StoredAccounts};
+use crate::account_providers::{
+    AccountProviders, AccountSource, Accounts, CacheLimits, StoredAccounts,
+};
 use crate::connection::dialer::{Dialer, Federation};
 use crate::connection::listener::ClientListener;
 use crate::connection::registry::SocketRegistry;
@@ -156,22 +158,41 @@ impl System {
         prepare: impl AsyncFnOnce(Arc<dyn Storage>, Arc<AccountProviders>, &mut Options),
     ) -> Result<Self, StartError> {
         let storage = storage::open_when_reachable(&setup.storage).await?;
-        storage::restore_marker::RestoreMarker::admit(&*storage, &setup.options.server_secret.current())
-            .await?;
-        let mirrors =
-            std::mem::take(&mut setup.sources).into_iter().filter(|(_, sources)| !sources.is_empty());
-        let mirrors =
-            mirrors.map(|(domain, sources)| (domain, StoredAccounts::with_sources(storage.clone(), sources)));
+        storage::restore_marker::RestoreMarker::admit(
+            &*storage,
+            &setup.options.server_secret.current(),
+        )
+        .await?;
+        let mirrors = std::mem::take(&mut setup.sources)
+            .into_iter()
+            .filter(|(_, sources)| !sources.is_empty());
+        let mirrors = mirrors.map(|(domain, sources)| {
+            (
+                domain,
+                StoredAccounts::with_sources(storage.clone(), sources),
+            )
+        });
         let providers = AccountProviders::new(
             storage.clone(),
-            mirrors.chain(std::mem::take(&mut setup.providers)).collect(),
+            mirrors
+                .chain(std::mem::take(&mut setup.providers))
+                .collect(),
             setup.credential_cache,
         );
         let with_provider = |domain: DomainRef| {
             let provider = providers.capabilities(&domain.name);
-            (domain.name.clone(), Some(Domain { provider, ..Domain::clone(&domain) }))
+            (
+                domain.name.clone(),
+                Some(Domain {
+                    provider,
+                    ..Domain::clone(&domain)
+                }),
+            )
         };
-        setup.options.domains.apply(setup.options.domains.iter().map(with_provider));
+        setup
+            .options
+            .domains
+            .apply(setup.options.domains.iter().map(with_provider));
         if let Some(sites) = setup.sites {
             (sites.admit)(&*storage, &setup.options.sites).await?;
         }
@@ -188,9 +209,18 @@ impl System {
     ) -> LocalBoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             let workers = setup.arbiters.max(1);
-            let links = if workers >= LINK_THREADS_WORKERS_MIN { workers / 2 } else { 0 };
-            let arbiters = (0..workers + links).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
-            let mut executors: Vec<_> = arbiters.iter().map(|it| Executor::Arbiter(it.handle())).collect();
+            let links = if workers >= LINK_THREADS_WORKERS_MIN {
+                workers / 2
+            } else {
+                0
+            };
+            let arbiters = (0..workers + links)
+                .map(|_| Arbiter::try_new())
+                .collect::<Result<Vec<_>, _>>()?;
+            let mut executors: Vec<_> = arbiters
+                .iter()
+                .map(|it| Executor::Arbiter(it.handle()))
+                .collect();
             let link_executors = executors.split_off(workers);
             let parts = ContextParts {
                 sockets: Box::new(SocketRegistry::new(&executors, &setup.options.limits)),
@@ -204,29 +234,49 @@ impl System {
                 log_jids: setup.log_jids,
                 tasks: setup.tasks,
             };
-            let context = assemble(parts, setup.more_kinds, setup.sites.map_or(&[], |sites| sites.kinds));
+            let context = assemble(
+                parts,
+                setup.more_kinds,
+                setup.sites.map_or(&[], |sites| sites.kinds),
+            );
             context.requests.register::<ScramHashes>(&context);
             let sites = setup.sites.map(|sites| (sites.attach)(&context));
             context.quarantine.open(&setup.data);
             // The task repeats this at once, and reports a failure.
-            let _ = context.quarantine.refresh(storage.as_ref(), crate::runtime::clock::now()).await;
+            let _ = context
+                .quarantine
+                .refresh(storage.as_ref(), crate::runtime::clock::now())
+                .await;
             tasks::follow_quarantine(&context);
             tasks::follow_wall_clock(&context);
             if let Some(federation) = setup.federation {
                 // The context is new: nothing is set yet.
-                let _ = SocketRegistry::of(&context).dialer.set(Dialer::new(federation));
+                let _ = SocketRegistry::of(&context)
+                    .dialer
+                    .set(Dialer::new(federation));
             }
             let dispatcher = Arc::new(Dispatcher::default());
             dispatcher.open(&context);
             context.broadcast_credential_changes();
             let mut threads = Vec::new();
-            for executor in if links == 0 { &context.executors } else { &context.link_executors } {
+            for executor in if links == 0 {
+                &context.executors
+            } else {
+                &context.link_executors
+            } {
                 threads.extend(executor.thread().await);
             }
-            let cluster = Cluster::start(setup.cluster, storage.register(), dispatcher, threads).await?;
+            let cluster =
+                Cluster::start(setup.cluster, storage.register(), dispatcher, threads).await?;
             context.connect(cluster.clone());
-            Ok(Self { sites, context, cluster, arbiters: Arc::new(arbiters), since: Instant::now() }
-                .spawn_tasks())
+            Ok(Self {
+                sites,
+                context,
+                cluster,
+                arbiters: Arc::new(arbiters),
+                since: Instant::now(),
+            }
+            .spawn_tasks())
         })
     }
 
@@ -243,7 +293,10 @@ impl System {
         storage: Arc<dyn Storage>,
         environment: Arc<dyn Environment>,
     ) -> Result<Self, StartError> {
-        let limits = CacheLimits { accounts_max: 1_000, time_max: Duration::MAX };
+        let limits = CacheLimits {
+            accounts_max: 1_000,
+            time_max: Duration::MAX,
+        };
         let executors = vec![Executor::Local];
         let parts = ContextParts {
             sockets: Box::new(SocketRegistry::new(&executors, &options.limits)),
@@ -259,13 +312,22 @@ impl System {
         };
         let context = assemble(parts, more_kinds, sites.kinds);
         context.requests.register::<ScramHashes>(&context);
-        SocketRegistry::of(&context).dialer.get_or_init(|| Dialer::simulated(environment.clone()));
+        SocketRegistry::of(&context)
+            .dialer
+            .get_or_init(|| Dialer::simulated(environment.clone()));
         let sites = Some((sites.attach)(&context));
         let dispatcher = Arc::new(Dispatcher::default());
         dispatcher.open(&context);
         let cluster = Cluster::simulate(config, storage.register(), dispatcher, environment)?;
         context.connect(cluster.clone());
-        Ok(Self { sites, context, cluster, arbiters: Arc::default(), since: Instant::now() }.spawn_tasks())
+        Ok(Self {
+            sites,
+            context,
+            cluster,
+            arbiters: Arc::default(),
+            since: Instant::now(),
+        }
+        .spawn_tasks())
     }
 
     pub(crate) fn context(&self) -> &Arc<NodeContext> {
@@ -280,7 +342,11 @@ impl System {
         tasks.critical("timers", self.clone().run_periodic_tasks());
         tasks.serve("join", async move || system.join().await);
         follow_settings(&self.context);
-        let threads = self.context.executors.iter().chain(&self.context.link_executors);
+        let threads = self
+            .context
+            .executors
+            .iter()
+            .chain(&self.context.link_executors);
         self.context.overload.load.start(threads, tasks);
         self.report_fitness();
         reload::start(&self.context);
@@ -300,7 +366,12 @@ impl System {
     }
 
     /// Admits a connection from this address. The node has room for `free` more. `None`: the address has too many connections.
-    pub fn admit(&self, peer: SocketAddr, listener: &ClientListener, free: usize) -> Option<Admission> {
+    pub fn admit(
+        &self,
+        peer: SocketAddr,
+        listener: &ClientListener,
+        free: usize,
+    ) -> Option<Admission> {
         if !listener.rate_limited {
             return Some(Admission::unlimited(peer.ip()));
         }
@@ -318,8 +389,12 @@ impl System {
         admission: Admission,
         listener: &Arc<ClientListener>,
     ) {
-        let connection =
-            Connection { transport: transport.into(), listener: listener.clone(), admission, attempt: None };
+        let connection = Connection {
+            transport: transport.into(),
+            listener: listener.clone(),
+            admission,
+            attempt: None,
+        };
         crate::connection::admission::admit(&self.context, connection);
     }
 
@@ -357,7 +432,10 @@ impl System {
     /// Calls must not overlap.
     pub fn replace_options(&self, options: Options) {
         self.context.options.replace(options);
-        self.context.overload.address_limits.replace(self.options().limits.clone());
+        self.context
+            .overload
+            .address_limits
+            .replace(self.options().limits.clone());
         SocketRegistry::of(&self.context).set_limits(&self.options().limits);
     }
 
@@ -374,7 +452,11 @@ impl System {
     ///
     /// # Errors
     /// The reason, for the new user.
-    pub async fn register(&self, registrant: Registrant, from: Option<IpAddr>) -> Result<(), StanzaError> {
+    pub async fn register(
+        &self,
+        registrant: Registrant,
+        from: Option<IpAddr>,
+    ) -> Result<(), StanzaError> {
         self.context.register(registrant, from).await
     }
 
@@ -408,7 +490,13 @@ impl System {
             return Err("not a member of the view, or isolated from most of its members");
         }
         // The current table may be older than the view.
-        if self.context.membership.table().owner(Role::Sessions, Slot(0)).is_none() {
+        if self
+            .context
+            .membership
+            .table()
+            .owner(Role::Sessions, Slot(0))
+            .is_none()
+        {
             return Err("no node owns accounts yet");
         }
         if !self.knows_homes() {
@@ -418,7 +506,10 @@ impl System {
             if !self.is_settled() {
                 return Err("starting: receiving slots and building replicas");
             }
-            self.context.lifecycle.settled.store(true, Ordering::Relaxed);
+            self.context
+                .lifecycle
+                .settled
+                .store(true, Ordering::Relaxed);
         }
         if !self.takes_connections(Profile::Client) || self.lagging_listeners() > 0 {
             return Err("opening the ports for clients, servers and components");
@@ -431,12 +522,18 @@ impl System {
     fn is_settled(&self) -> bool {
         let status = self.cluster.status();
         let has_copies = |seen: &MemberStatus| {
-            seen.gossip.as_ref().is_some_and(|facts| facts.load.is_replicated(status.epoch))
+            seen.gossip
+                .as_ref()
+                .is_some_and(|facts| facts.load.is_replicated(status.epoch))
         };
-        let others_have =
-            status.members.iter().filter(|seen| self.is_other_up_member(&seen.member)).all(has_copies);
+        let others_have = status
+            .members
+            .iter()
+            .filter(|seen| self.is_other_up_member(&seen.member))
+            .all(has_copies);
         let is_behind = self.context.membership.epoch() < status.epoch;
-        let missing = self.context.handovers.arriving_count() + self.context.repair.under_replicated_slots();
+        let missing =
+            self.context.handovers.arriving_count() + self.context.repair.under_replicated_slots();
         let is_done = !is_behind && others_have && missing == 0 && !self.has_partial_share();
         is_done || self.since.elapsed() > SETTLE_TIME_MAX
     }
@@ -463,9 +560,12 @@ impl System {
         self.stop_outdated_site();
         self.context.sites.load(SiteData::Homes).await;
         self.context.load_groups().await;
-        let is_member = |table: &Arc<RoutingTable>| table.member_of(self.cluster.incarnation()).is_some();
+        let is_member =
+            |table: &Arc<RoutingTable>| table.member_of(self.cluster.incarnation()).is_some();
         drop(self.cluster.watch().wait_for(is_member).await);
-        self.context.handover().apply_table(self.cluster.table(), NodeContext::handle_message);
+        self.context
+            .handover()
+            .apply_table(self.cluster.table(), NodeContext::handle_message);
         // The first node continues the cluster time now. If this fails, the slots wait for the next attempt.
         drop(self.restore().await);
         if self.context.lifecycle.draining.load(Ordering::Acquire) {
@@ -481,12 +581,17 @@ impl System {
         let mut tables = self.cluster.watch();
         loop {
             let table = tables.borrow_and_update().clone();
-            if let Some(pause) = self.context.quarantine.note_table(&self.context.membership.table(), &table)
+            if let Some(pause) = self
+                .context
+                .quarantine
+                .note_table(&self.context.membership.table(), &table)
             {
                 tokio::time::sleep(pause).await;
             }
             self.context.diagnostics.share_traces(&table);
-            self.context.handover().apply_table(table, NodeContext::handle_message);
+            self.context
+                .handover()
+                .apply_table(table, NodeContext::handle_message);
             // Only members are told of a change, and a node that died may have told only some of them.
             self.context.settings_outdated.request(None);
             self.context.group_reloads.refresher.request(None);
@@ -507,8 +612,13 @@ impl System {
                 Liveness::Stopped => return,
                 Liveness::Replaced | Liveness::Refused => {
                     self.tasks().stop();
-                    self.context.lifecycle.draining.store(true, Ordering::Relaxed);
-                    return drop(self.discard_state("this node was replaced; please connect again"));
+                    self.context
+                        .lifecycle
+                        .draining
+                        .store(true, Ordering::Relaxed);
+                    return drop(
+                        self.discard_state("this node was replaced; please connect again"),
+                    );
                 }
                 Liveness::Evicted => {
                     tracing::warn!(
@@ -530,7 +640,12 @@ impl System {
 
     /// Closes the client connections and ends all entities. The future completes when they have ended.
     fn discard_state(&self, why: &str) -> impl Future<Output = Vec<()>> + use<> {
-        let ended = join_all(self.context.kinds.iter().map(|registry| registry.discard_all()));
+        let ended = join_all(
+            self.context
+                .kinds
+                .iter()
+                .map(|registry| registry.discard_all()),
+        );
         let why = StreamError::with_text(StreamCondition::SystemShutdown, why);
         SocketRegistry::of(&self.context).close_all(&why, usize::MAX);
         ended
@@ -541,17 +656,25 @@ impl System {
     /// A busy entity can have seconds of work in its mailbox. On the links of the next incarnation, its handover would replace newer state.
     async fn end_incarnation(&self) {
         let context = &self.context;
-        context.handover().apply_table(self.cluster.table(), NodeContext::handle_message);
+        context
+            .handover()
+            .apply_table(self.cluster.table(), NodeContext::handle_message);
         context.lifecycle.started.store(false, Ordering::Relaxed);
         if context.lifecycle.leaving.load(Ordering::Relaxed) && self.may_have_last_copies() {
-            context.lifecycle.stops.has_lost_entities.store(true, Ordering::Relaxed);
+            context
+                .lifecycle
+                .stops
+                .has_lost_entities
+                .store(true, Ordering::Relaxed);
         }
 
         let why = "this node was cut off; please connect again";
         // A slow node needs many seconds to end all connections. So active users reach the other nodes before idle devices do.
         if self.cluster.withdrawn_for() == Some(Fitness::Slow) {
-            SocketRegistry::of(context)
-                .close_waiting(&StreamError::with_text(StreamCondition::SystemShutdown, why));
+            SocketRegistry::of(context).close_waiting(&StreamError::with_text(
+                StreamCondition::SystemShutdown,
+                why,
+            ));
             self.wait_for_executors().await;
         }
         // During the first round, a call by the previous table or a promoted replica can still start an entity.
@@ -561,7 +684,10 @@ impl System {
             context.deliveries.clear();
             context.handovers.clear();
             context.repair.revocations.lock().clear();
-            context.kinds.iter().for_each(|registry| registry.replicas.clear());
+            context
+                .kinds
+                .iter()
+                .for_each(|registry| registry.replicas.clear());
         }
         context.diagnostics.logins.clear();
         // All other nodes can have stopped meanwhile.
@@ -570,7 +696,11 @@ impl System {
 
     /// Waits until all executors, also those of the links, have run the work that is queued now.
     async fn wait_for_executors(&self) {
-        let executors = self.context.link_executors.iter().chain(&self.context.executors);
+        let executors = self
+            .context
+            .link_executors
+            .iter()
+            .chain(&self.context.executors);
         join_all(executors.map(Executor::barrier)).await;
     }
 
@@ -588,7 +718,11 @@ impl System {
                 || context.handovers.has_moves()
                 || self.cluster.status().members.iter().any(delays_repetitions);
             let resume_seconds_max = context.options.load().limits.resume_seconds_max;
-            context.deliveries.retention.update(seconds(context.now()), resume_seconds_max, has_fault);
+            context.deliveries.retention.update(
+                seconds(context.now()),
+                resume_seconds_max,
+                has_fault,
+            );
         }
     }
 
@@ -602,7 +736,9 @@ impl System {
             self.stop_outdated_site();
             self.context.send_missed_notices();
             self.context.handover().request_slots();
-            self.context.handover().check_handover_progress(&handover_stall);
+            self.context
+                .handover()
+                .check_handover_progress(&handover_stall);
             // An announcement asks all nodes. Overlapping ones would delay each other beyond their time limit.
             if announcing.as_ref().is_none_or(JoinHandle::is_finished) {
                 let announcement = self.context.handover().announce_handover_end();
@@ -614,9 +750,10 @@ impl System {
             let time = self.context.tracker_time();
             for registry in self.context.kinds.iter() {
                 registry.activate_due();
-                registry
-                    .replicas
-                    .compress_quiet(&self.context.executors, time.with_fanout(registry.kind.fans_out));
+                registry.replicas.compress_quiet(
+                    &self.context.executors,
+                    time.with_fanout(registry.kind.fans_out),
+                );
             }
             self.context.report_queue_state();
             self.context.resend_unconfirmed();
@@ -625,7 +762,10 @@ impl System {
             SocketRegistry::of(&self.context).check_idle();
             self.context.send_missing_snapshots();
             // Missing replicas are reported for the new view after all entities have applied it.
-            let load = Load { epoch: before, ..self.load() };
+            let load = Load {
+                epoch: before,
+                ..self.load()
+            };
             before = self.context.membership.epoch();
             self.context.overload.tick(self.cluster.peer_delay());
             gauges::set(&self.context, load);
@@ -645,7 +785,10 @@ impl System {
 
     /// The load of this node.
     pub fn load(&self) -> Load {
-        let (meter, admission) = (&self.context.overload.load, &self.context.overload.admission);
+        let (meter, admission) = (
+            &self.context.overload.load,
+            &self.context.overload.admission,
+        );
         // With steps of 10 ms, gossip need not spread the jitter of an idle node.
         let millis = |time: Duration| u64::try_from(time.as_millis() / 10 * 10).unwrap_or(u64::MAX);
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
@@ -660,7 +803,13 @@ impl System {
         Load {
             connections: number(SocketRegistry::of(&self.context).count()),
             waiting_logins: number(admission.waiting_users()),
-            sessions: number(self.context.kinds.iter().map(|registry| registry.sessions()).sum()),
+            sessions: number(
+                self.context
+                    .kinds
+                    .iter()
+                    .map(|registry| registry.sessions())
+                    .sum(),
+            ),
             rooms: number(self.context.kinds.of::<Room>().count()),
             lacking: number(self.context.repair.under_replicated_slots()),
             epoch: self.context.membership.epoch(),

@@ -9,7 +9,12 @@ use crate::system::System;
 
 /// Keeps only the sessions with the most messages.
 pub fn keep_longest(found: &mut Vec<QueuedMessages>, limit: usize) {
-    found.sort_by(|one, other| other.messages.cmp(&one.messages).then_with(|| one.jid.cmp(&other.jid)));
+    found.sort_by(|one, other| {
+        other
+            .messages
+            .cmp(&one.messages)
+            .then_with(|| one.jid.cmp(&other.jid))
+    });
     found.truncate(limit);
 }
 

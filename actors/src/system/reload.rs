@@ -53,7 +53,10 @@ impl Request for ReloadEntities {
     type Response = ();
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
-        context.store_outage.needs_reload.store(true, Ordering::Relaxed);
+        context
+            .store_outage
+            .needs_reload
+            .store(true, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -85,14 +88,19 @@ impl StoppedWriters {
             self.rollback = Some(since..now + REMOVAL_TIME_MAX + grace);
         }
         let period = self.rollback.as_ref();
-        self.left_at.take_if(|at| period.is_some_and(|period| period.contains(&*at))).is_some()
+        self.left_at
+            .take_if(|at| period.is_some_and(|period| period.contains(&*at)))
+            .is_some()
     }
 }
 
 impl System {
     /// Whether this process has found that the store lacks writes that no node can repeat.
     pub fn has_found_lost_writes(&self) -> bool {
-        self.context.store_outage.has_found_loss.load(Ordering::Relaxed)
+        self.context
+            .store_outage
+            .has_found_loss
+            .load(Ordering::Relaxed)
     }
 }
 
@@ -116,18 +124,32 @@ pub(super) fn start(node: &Arc<NodeContext>) {
             );
         }
         if std::mem::replace(&mut losses, context.storage.losses()) != losses || lacks_writer {
-            context.store_outage.has_found_loss.store(true, Ordering::Relaxed);
-            context.store_outage.needs_reload.store(true, Ordering::Relaxed);
+            context
+                .store_outage
+                .has_found_loss
+                .store(true, Ordering::Relaxed);
+            context
+                .store_outage
+                .needs_reload
+                .store(true, Ordering::Relaxed);
             untold = context.membership.others();
         }
-        untold = context.requests.unconfirmed(untold.clone(), &ReloadEntities).await;
+        untold = context
+            .requests
+            .unconfirmed(untold.clone(), &ReloadEntities)
+            .await;
         Ok(Next::Interval)
     });
     let context = node.clone();
     node.tasks.every("reload", INTERVAL, async move || {
-        if context.store_outage.needs_reload.load(Ordering::Relaxed) && context.storage.is_reachable() {
+        if context.store_outage.needs_reload.load(Ordering::Relaxed)
+            && context.storage.is_reachable()
+        {
             sleep(DELAY).await;
-            context.store_outage.needs_reload.store(false, Ordering::Relaxed);
+            context
+                .store_outage
+                .needs_reload
+                .store(false, Ordering::Relaxed);
             tracing::warn!("accounts and rooms are reloaded, because the store has lost writes");
             reload_all::<PubsubNode>(&context).await;
             reload_all::<Room>(&context).await;
@@ -155,12 +177,18 @@ async fn reload_all<M: EntityKind>(context: &Arc<NodeContext>) {
 
 /// Ends the sessions or removes the occupants, and then ends the entity. Its next input loads it from the store.
 async fn reload<M: EntityKind>(context: &Arc<NodeContext>, address: &BareJid) {
-    let (registry, slot) = (context.kinds.of::<M>(), crate::state::replicas::slot_of(address));
+    let (registry, slot) = (
+        context.kinds.of::<M>(),
+        crate::state::replicas::slot_of(address),
+    );
     let call = |call| registry.call_if_running(slot, address, call);
     let ended = async {
         while registry.is_running(slot, address) {
             if M::HAS_HOME {
-                call(Call::Input(Input::Order(Order::Relocate), DeliveryContext::default()));
+                call(Call::Input(
+                    Input::Order(Order::Relocate),
+                    DeliveryContext::default(),
+                ));
             }
             sleep(POLL).await;
             let (answer, answered) = oneshot::channel();
@@ -194,9 +222,18 @@ mod tests {
                 } else {
                     vec![Incarnation(1)]
                 };
-                stopped.observe(members, (*second == 20).then(|| at(10)), Duration::ZERO, at(*second))
+                stopped.observe(
+                    members,
+                    (*second == 20).then(|| at(10)),
+                    Duration::ZERO,
+                    at(*second),
+                )
             };
-            assert_eq!(Vec::from_iter((0..40).filter(is_loss)), reported, "{leaves}");
+            assert_eq!(
+                Vec::from_iter((0..40).filter(is_loss)),
+                reported,
+                "{leaves}"
+            );
         }
     }
 }

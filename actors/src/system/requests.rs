@@ -35,16 +35,26 @@ impl System {
     ///
     /// # Errors
     /// It is not known whether the message was accepted.
-    pub async fn send(&self, mut message: Stanza, key: Option<&str>) -> Result<Option<Stanza>, RequestError> {
+    pub async fn send(
+        &self,
+        mut message: Stanza,
+        key: Option<&str>,
+    ) -> Result<Option<Stanza>, RequestError> {
         let context = self.context();
         super::sites::await_current_homes(context).await?;
 
         let mut pending = context.requests.expect_response(None);
         message.trace = Trace(pending.id);
         let key = key.map(|key| IdempotencyKey::single(hash64(key.as_bytes())));
-        until_safe(|completion| context.route(message, DeliveryContext::new(completion, key))).await?;
+        until_safe(|completion| context.route(message, DeliveryContext::new(completion, key)))
+            .await?;
         // A node reports a refusal before it confirms the message, and links keep the order.
-        pending.response.try_recv().ok().map(|xml| parse_response(&xml?)).transpose()
+        pending
+            .response
+            .try_recv()
+            .ok()
+            .map(|xml| parse_response(&xml?))
+            .transpose()
     }
 
     /// Sets the client with which delivery rules ask their filters. Only the first call has an effect.
@@ -57,21 +67,28 @@ impl System {
     /// # Errors
     /// It is not known whether the order was carried out.
     pub async fn order(&self, account: &BareJid, order: Order) -> Result<(), RequestError> {
-        self.context().order_until_safe(account, order, |done| DeliveryContext::new(done, None)).await
+        self.context()
+            .order_until_safe(account, order, |done| DeliveryContext::new(done, None))
+            .await
     }
 
     /// Waits until the limits for failed logins allow an attempt over HTTP. `None`: too many attempts have failed.
     ///
     /// The attempt counts as a failure until the caller says otherwise, so also if its client leaves.
     pub async fn login_attempt(&self, source: LoginSource, secret: &Secret) -> Option<Attempt> {
-        let mut attempt = login_limits::attempt(self.context(), source, secret).await.ok()?;
+        let mut attempt = login_limits::attempt(self.context(), source, secret)
+            .await
+            .ok()?;
         attempt.is_failure = true;
         Some(attempt)
     }
 
     /// The account has logged in from this address, which becomes familiar.
     pub fn login_succeeded(&self, source: LoginSource, account: &BareJid) {
-        self.context().overload.failed_logins.note_login(source, account);
+        self.context()
+            .overload
+            .failed_logins
+            .note_login(source, account);
     }
 
     /// The limits that have delayed or refused an address at this node in the last minute; at most 1,000.
@@ -81,7 +98,10 @@ impl System {
 
     /// Adds an entry to [`Self::limited_addresses`].
     pub fn note_limited(&self, address: IpAddr, limit: AddressLimit) {
-        self.context().overload.address_limits.note_reached(limit, address, None, clock::now());
+        self.context()
+            .overload
+            .address_limits
+            .note_reached(limit, address, None, clock::now());
     }
 
     /// Resets the counters of this address at this node. Its open connections still count.

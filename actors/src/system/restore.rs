@@ -89,13 +89,23 @@ impl System {
             super::sites::read_site_changes(context).await;
         }
         let records = read_stops(context, table.epoch()).await?;
-        let stops =
-            records.iter().filter_map(|(field, stop)| Some((Incarnation(field.parse().ok()?), stop.clone())));
-        let restorers = records
+        let stops = records
             .iter()
-            .filter_map(|(field, _)| field.strip_prefix(RESTORER_PREFIX)?.parse().ok().map(Incarnation));
-        let restore =
-            Restore { context, me, slots, stops: Arc::new(stops.collect()), restorers: restorers.collect() };
+            .filter_map(|(field, stop)| Some((Incarnation(field.parse().ok()?), stop.clone())));
+        let restorers = records.iter().filter_map(|(field, _)| {
+            field
+                .strip_prefix(RESTORER_PREFIX)?
+                .parse()
+                .ok()
+                .map(Incarnation)
+        });
+        let restore = Restore {
+            context,
+            me,
+            slots,
+            stops: Arc::new(stops.collect()),
+            restorers: restorers.collect(),
+        };
         let have_ended = restore.stops.keys().all(|node| has_ended(&table, *node));
 
         let mut counts = Counts::default();
@@ -127,15 +137,23 @@ impl System {
         restore.start(|_| true);
         if counts.remaining == 0 && have_ended {
             if !records.is_empty() {
-                let fields = records.into_iter().map(|(field, _)| field).chain([restore.restorer_field()]);
+                let fields = records
+                    .into_iter()
+                    .map(|(field, _)| field)
+                    .chain([restore.restorer_field()]);
                 let removals = fields.map(|field| STOPS.remove(CLUSTER, &field)).collect();
-                match context.storage.write(stops::fenced_batch(CLUSTER, table.epoch(), removals)).await {
+                match context
+                    .storage
+                    .write(stops::fenced_batch(CLUSTER, table.epoch(), removals))
+                    .await
+                {
                     // A stop can belong to a node of a newer view. The pass for that view decides again.
                     Err(StoreError::Stale) => return Ok(()),
                     removed => removed?,
                 }
             }
-            let is_needed = !context.membership.is_current_table(&table) || has_draining_owner(&table);
+            let is_needed =
+                !context.membership.is_current_table(&table) || has_draining_owner(&table);
             state.expects_snapshots.store(is_needed, Ordering::Release);
         }
         Ok(())
@@ -143,7 +161,10 @@ impl System {
 }
 
 /// Reads the stops. Afterwards, a node that is no member in this epoch cannot add or complete one.
-async fn read_stops(context: &NodeContext, epoch: Epoch) -> Result<Vec<(String, Stop)>, StoreError> {
+async fn read_stops(
+    context: &NodeContext,
+    epoch: Epoch,
+) -> Result<Vec<(String, Stop)>, StoreError> {
     let fenced_epoch = &context.lifecycle.stops.fenced_epoch;
     if fenced_epoch.load(Ordering::Relaxed) < epoch.0 {
         stops::raise_fence(&*context.storage, CLUSTER, epoch).await?;
@@ -154,7 +175,9 @@ async fn read_stops(context: &NodeContext, epoch: Epoch) -> Result<Vec<(String, 
 }
 
 fn has_ended(table: &RoutingTable, node: Incarnation) -> bool {
-    table.member_of(node).is_none_or(|member| member.state == State::Down)
+    table
+        .member_of(node)
+        .is_none_or(|member| member.state == State::Down)
 }
 
 /// An entity that can continue, or else its undelivered messages.
@@ -188,17 +211,27 @@ impl Restore<'_> {
     /// Fences the nodes that have ended during a stop or a restore, and records that this node removes snapshots.
     async fn prepare(&self, table: &RoutingTable) -> Result<(), StoreError> {
         let is_stored = |node| self.stops.get(node).is_some_and(|stop| stop.is_complete);
-        let are_complete =
-            self.stops.iter().all(|(node, stop)| stop.peers.iter().chain([node]).all(is_stored));
-        let has_failed_writer =
-            self.stops.keys().chain(&self.restorers).any(|node| has_ended(table, *node) && !is_stored(node));
+        let are_complete = self
+            .stops
+            .iter()
+            .all(|(node, stop)| stop.peers.iter().chain([node]).all(is_stored));
+        let has_failed_writer = self
+            .stops
+            .keys()
+            .chain(&self.restorers)
+            .any(|node| has_ended(table, *node) && !is_stored(node));
         if has_failed_writer || !are_complete {
             self.slots.iter().for_each(|key| self.mark_incomplete(*key));
         }
 
         if has_failed_writer {
             let raise = async |partition| {
-                stops::raise_fence(&*self.context.storage, &partition_name(partition), table.epoch()).await
+                stops::raise_fence(
+                    &*self.context.storage,
+                    &partition_name(partition),
+                    table.epoch(),
+                )
+                .await
             };
             try_join_all((0..PARTITIONS).map(raise)).await?;
         }
@@ -215,10 +248,25 @@ impl Restore<'_> {
     /// The deadlines in the snapshots need the cluster time of the stop. The first node adds the downtime by its wall clock.
     fn continue_time(&self) {
         let table = self.context.membership.table();
-        let is_first = table.view().members.iter().all(|it| it.incarnation == self.me || !it.is_active());
-        let date = if is_first { self.context.clocks().date } else { Timestamp(0) };
-        let time = self.stops.values().map(|stop| stop.time_at(date)).max().unwrap_or_default();
-        self.context.cluster().inspect(|cluster| cluster.advance_time(time.since_origin()));
+        let is_first = table
+            .view()
+            .members
+            .iter()
+            .all(|it| it.incarnation == self.me || !it.is_active());
+        let date = if is_first {
+            self.context.clocks().date
+        } else {
+            Timestamp(0)
+        };
+        let time = self
+            .stops
+            .values()
+            .map(|stop| stop.time_at(date))
+            .max()
+            .unwrap_or_default();
+        self.context
+            .cluster()
+            .inspect(|cluster| cluster.advance_time(time.since_origin()));
     }
 
     fn owns(&self, (role, slot): SlotKey) -> bool {
@@ -227,14 +275,21 @@ impl Restore<'_> {
 
     /// The slot of a snapshot. Any owner of sessions can deliver the messages of an unknown kind.
     fn slot_key(&self, name: &SnapshotName) -> SlotKey {
-        (self.context.kinds.get(name.kind).map_or(Role::Sessions, |it| it.kind.role), slot_of(&name.address))
+        (
+            self.context
+                .kinds
+                .get(name.kind)
+                .map_or(Role::Sessions, |it| it.kind.role),
+            slot_of(&name.address),
+        )
     }
 
     /// Whether this pass removes the field. A snapshot in a slot that has started is outdated.
     fn takes(&self, field: &str) -> bool {
         SnapshotName::parse(field).is_none_or(|name| {
             let key = self.slot_key(&name);
-            self.owns(key) && (self.slots.contains(&key) || !self.context.handovers.awaits(key.0, key.1))
+            self.owns(key)
+                && (self.slots.contains(&key) || !self.context.handovers.awaits(key.0, key.1))
         })
     }
 
@@ -244,9 +299,14 @@ impl Restore<'_> {
             // The next owner of a slot reads its snapshots. So the first node of a cluster need not restore them all.
             self.start(|key| !self.owns(key));
             for counts in
-                join_all((first..first + PARTITIONS_AT_ONCE).map(|it| self.read_partition(it))).await
+                join_all((first..first + PARTITIONS_AT_ONCE).map(|it| self.read_partition(it)))
+                    .await
             {
-                let Counts { restored, unused, remaining } = counts?;
+                let Counts {
+                    restored,
+                    unused,
+                    remaining,
+                } = counts?;
                 total.restored += restored;
                 total.unused += unused;
                 total.remaining += remaining;
@@ -262,7 +322,8 @@ impl Restore<'_> {
         let mut found = HashSet::default();
         let mut of_replicas = Vec::new();
 
-        let is_replica = |field: &mut String| SnapshotName::parse(field).is_some_and(|name| name.is_replica);
+        let is_replica =
+            |field: &mut String| SnapshotName::parse(field).is_some_and(|name| name.is_replica);
         while let Some(mut fields) = pages.next_names(&*self.context.storage).await? {
             of_replicas.extend(fields.extract_if(.., is_replica));
             for (name, snapshot) in self.take_page(partition, &fields, &mut counts).await? {
@@ -300,7 +361,10 @@ impl Restore<'_> {
     ) -> Result<Vec<Decoded>, StoreError> {
         let owner = partition_name(partition);
         let own = fields.iter().filter(|field| self.takes(field));
-        let mut values = SNAPSHOTS.get_many(&owner, own).read(&*self.context.storage).await?;
+        let mut values = SNAPSHOTS
+            .get_many(&owner, own)
+            .read(&*self.context.storage)
+            .await?;
         if !values.is_empty() {
             self.wait_for_lease().await?;
         }
@@ -311,7 +375,10 @@ impl Restore<'_> {
             return Ok(Vec::new());
         }
 
-        let removals = values.iter().map(|(field, _)| SNAPSHOTS.remove(&owner, field)).collect();
+        let removals = values
+            .iter()
+            .map(|(field, _)| SNAPSHOTS.remove(&owner, field))
+            .collect();
         let decoded = self.decode(partition, values).await;
         write_as_member(self.context, self.me, removals).await?;
         Ok(decoded)
@@ -334,7 +401,9 @@ impl Restore<'_> {
             sleep(STEP).await;
         }
         match self.context.is_fenced() || self.context.lifecycle.stops.has_reached(Stage::Frozen) {
-            true => Err(StoreError::Unavailable("this node has no lease, or is stopping".into())),
+            true => Err(StoreError::Unavailable(
+                "this node has no lease, or is stopping".into(),
+            )),
             false => Ok(()),
         }
     }
@@ -347,29 +416,44 @@ impl Restore<'_> {
             let is_current = self.slots.contains(&self.slot_key(&name));
             let kind = context.kinds.get(name.kind).map(|registry| registry.kind);
             // Another site can have adopted the address meanwhile.
-            let kind = kind
-                .filter(|it| is_current && (!it.has_home || context.options.load().is_here(&name.address)));
+            let kind = kind.filter(|it| {
+                is_current && (!it.has_home || context.options.load().is_here(&name.address))
+            });
             Some((name, kind, value))
         };
         let values = Vec::from_iter(values.into_iter().filter_map(with_kind));
         let (sender, decoded) = oneshot::channel();
         context.executors[usize::from(partition) % context.executors.len()].run(move || {
-            let is_valid = |node: Incarnation| stops.get(&node).is_some_and(|stop| !stop.is_outdated);
-            let all =
-                values.into_iter().map(|(name, kind, value)| (name, stops::decode(&value, kind, is_valid)));
+            let is_valid =
+                |node: Incarnation| stops.get(&node).is_some_and(|stop| !stop.is_outdated);
+            let all = values
+                .into_iter()
+                .map(|(name, kind, value)| (name, stops::decode(&value, kind, is_valid)));
             // The task can have ended with its node.
             _ = sender.send(all.collect());
         });
         decoded.await.unwrap_or_default()
     }
 
-    fn start_entity(&self, SnapshotName { kind, address, .. }: &SnapshotName, mut snapshot: EntitySnapshot) {
+    fn start_entity(
+        &self,
+        SnapshotName { kind, address, .. }: &SnapshotName,
+        mut snapshot: EntitySnapshot,
+    ) {
         // If this node was removed meanwhile, the next owner has found no snapshot and has started without it.
-        let registry = self.context.kinds.get(*kind).filter(|_| self.context.membership.me() == self.me);
-        let (Some(registry), slot) = (registry, slot_of(address)) else { return };
+        let registry = self
+            .context
+            .kinds
+            .get(*kind)
+            .filter(|_| self.context.membership.me() == self.me);
+        let (Some(registry), slot) = (registry, slot_of(address)) else {
+            return;
+        };
         reached!("entity-is-restored-from-store");
         if let Some(stopped_at) = self.stops.values().map(|stop| stop.time).max() {
-            snapshot.tracker.exclude_downtime(self.context.now().since(stopped_at));
+            snapshot
+                .tracker
+                .exclude_downtime(self.context.now().since(stopped_at));
         }
 
         let nodes = BTreeSet::from_iter(snapshot.machine.socket_nodes());
@@ -382,8 +466,12 @@ impl Restore<'_> {
                 Call::Input(Input::NodeLost(node), DeliveryContext::default()),
             );
         }
-        self.context.handover().repeat_losses(registry, slot, address);
-        self.context.handover().forward_entity(registry, slot, address);
+        self.context
+            .handover()
+            .repeat_losses(registry, slot, address);
+        self.context
+            .handover()
+            .forward_entity(registry, slot, address);
     }
 
     /// Delivers the messages of an entity that does not continue.
@@ -404,19 +492,25 @@ impl Restore<'_> {
             }
         }
         if let Some(registry) = registry.filter(|it| it.is_running(key.1, &name.address)) {
-            context.handover().forward_entity(registry, key.1, &name.address);
+            context
+                .handover()
+                .forward_entity(registry, key.1, &name.address);
         }
     }
 
     /// Contacts and rooms will learn which entities of the slot are lost.
     fn mark_incomplete(&self, key: SlotKey) {
-        self.context.handovers.with_slot(key, |moving| moving.handover.suspect_loss());
+        self.context
+            .handovers
+            .with_slot(key, |moving| moving.handover.suspect_loss());
     }
 
     /// Starts the selected slots, unless a later view has made them wait for a node again.
     fn start(&self, is_selected: impl Fn(SlotKey) -> bool) {
         let mut slots = self.context.handovers.awaiting_snapshots();
         slots.retain(|key| self.slots.contains(key) && is_selected(*key));
-        self.context.handover().snapshots_restored(slots.into_iter().collect());
+        self.context
+            .handover()
+            .snapshots_restored(slots.into_iter().collect());
     }
 }

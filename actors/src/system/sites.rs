@@ -46,15 +46,30 @@ impl System {
     /// The members, also those that are down, whose version does not know sites.
     pub fn nodes_without_sites(&self) -> Vec<String> {
         let table = self.context.membership.table();
-        let old = table.view().members.iter().filter(|member| member.messages < SITES_SINCE);
+        let old = table
+            .view()
+            .members
+            .iter()
+            .filter(|member| member.messages < SITES_SINCE);
         old.map(|member| member.node.to_string()).collect()
     }
 
     /// Ends all service of a site that is outdated or removed.
     pub fn stop_outdated_site(&self) {
         let sites = &self.context.options.sites;
-        let Some(reason) = sites.is_enabled().then(|| sites.table()?.stop_reason()).flatten() else { return };
-        if !self.context.lifecycle.draining.swap(true, Ordering::Relaxed) {
+        let Some(reason) = sites
+            .is_enabled()
+            .then(|| sites.table()?.stop_reason())
+            .flatten()
+        else {
+            return;
+        };
+        if !self
+            .context
+            .lifecycle
+            .draining
+            .swap(true, Ordering::Relaxed)
+        {
             tracing::error!("{reason}");
         }
         drop(self.discard_state("this site no longer serves the domain; please connect again"));
@@ -99,8 +114,16 @@ pub(super) async fn await_current_homes(context: &Arc<NodeContext>) -> Result<()
     let current = async {
         while context.options.sites.is_enabled() {
             let table = context.membership.table();
-            let is_active = table.member_of(context.membership.me()).is_some_and(Member::is_active);
-            if is_active && !context.lifecycle.stops.lacks_site_changes.load(Ordering::Acquire) {
+            let is_active = table
+                .member_of(context.membership.me())
+                .is_some_and(Member::is_active);
+            if is_active
+                && !context
+                    .lifecycle
+                    .stops
+                    .lacks_site_changes
+                    .load(Ordering::Acquire)
+            {
                 return;
             }
 
@@ -111,7 +134,9 @@ pub(super) async fn await_current_homes(context: &Arc<NodeContext>) -> Result<()
             }
         }
     };
-    tokio::time::timeout(JOIN_TIME_MAX, current).await.map_err(|_| RequestError::Unreachable)
+    tokio::time::timeout(JOIN_TIME_MAX, current)
+        .await
+        .map_err(|_| RequestError::Unreachable)
 }
 
 #[cfg(test)]
@@ -128,16 +153,30 @@ mod tests {
     async fn a_node_sends_no_message_until_all_members_know_that_it_is_active() {
         let context = testing::context(Features::new(vec![]), Default::default()).await;
         let sites = vec![Site::default()];
-        context.options.sites.set_table(SiteTable { me: SiteId::PRIMARY, version: 1, sites });
-        context.lifecycle.stops.lacks_site_changes.store(true, Ordering::Release);
+        context.options.sites.set_table(SiteTable {
+            me: SiteId::PRIMARY,
+            version: 1,
+            sites,
+        });
+        context
+            .lifecycle
+            .stops
+            .lacks_site_changes
+            .store(true, Ordering::Release);
         tokio::time::pause();
 
         for (epoch, state) in [(2, Joining), (3, Up)] {
-            context.membership.set_table(testing::table(epoch, &[("me", 7, state), ("other", 8, Up)]).into());
-            context.handover().handle_view_ack(Incarnation(7), Epoch(epoch));
+            context
+                .membership
+                .set_table(testing::table(epoch, &[("me", 7, state), ("other", 8, Up)]).into());
+            context
+                .handover()
+                .handle_view_ack(Incarnation(7), Epoch(epoch));
             assert!(await_current_homes(&context).await.is_err());
 
-            context.handover().handle_view_ack(Incarnation(8), Epoch(epoch));
+            context
+                .handover()
+                .handle_view_ack(Incarnation(8), Epoch(epoch));
             assert_eq!(await_current_homes(&context).await.is_ok(), state == Up);
         }
     }

@@ -60,18 +60,27 @@ struct LastCheck {
 impl System {
     /// Whether this node runs an entity for the account. A sleeping account needs none.
     pub fn has_entity(&self, account: &BareJid) -> bool {
-        self.context.kinds.of::<Session>().is_running(crate::state::replicas::slot_of(account), account)
+        self.context
+            .kinds
+            .of::<Session>()
+            .is_running(crate::state::replicas::slot_of(account), account)
     }
 
     /// The numbers of entities and of replicas on this node.
     pub fn entity_counts(&self) -> (usize, usize) {
         let kinds = || self.context.kinds.iter();
-        (kinds().map(|it| it.count()).sum(), kinds().map(|it| it.replicas.count()).sum())
+        (
+            kinds().map(|it| it.count()).sum(),
+            kinds().map(|it| it.replicas.count()).sum(),
+        )
     }
 
     /// Whether that entity has an actor.
     pub fn has_actor(&self, account: &BareJid) -> bool {
-        self.context.kinds.of::<Session>().has_actor(crate::state::replicas::slot_of(account), account)
+        self.context
+            .kinds
+            .of::<Session>()
+            .has_actor(crate::state::replicas::slot_of(account), account)
     }
 
     /// Starts the task that checks the rooms and the deadlines of sleeping devices.
@@ -116,9 +125,22 @@ async fn index_old_entries(context: &NodeContext) -> Result<(), StoreError> {
     for domain in context.options.domains.iter() {
         let mut pages = UNINDEXED.pages(&domain.name, 16 * PAGE_SIZE);
         while let Some(accounts) = pages.next_names(store).await? {
-            Store::write(store, accounts.iter().map(|it| sleeping::index_write(it, true)).collect()).await?;
-            Store::write(store, accounts.iter().map(|it| UNINDEXED.remove(&domain.name, it)).collect())
-                .await?;
+            Store::write(
+                store,
+                accounts
+                    .iter()
+                    .map(|it| sleeping::index_write(it, true))
+                    .collect(),
+            )
+            .await?;
+            Store::write(
+                store,
+                accounts
+                    .iter()
+                    .map(|it| UNINDEXED.remove(&domain.name, it))
+                    .collect(),
+            )
+            .await?;
             report_progress();
         }
     }
@@ -132,29 +154,51 @@ async fn check_partition(
     partition: u16,
     last: &mut LastCheck,
 ) -> Result<(), StoreError> {
-    let (now, node, epoch) = (context.now(), context.membership.me(), context.membership.epoch());
+    let (now, node, epoch) = (
+        context.now(),
+        context.membership.me(),
+        context.membership.epoch(),
+    );
     if last.expires <= now || last.node != node {
-        *last = LastCheck { expires: now.after_millis(CHECK_MILLIS), node, ..LastCheck::default() };
+        *last = LastCheck {
+            expires: now.after_millis(CHECK_MILLIS),
+            node,
+            ..LastCheck::default()
+        };
     }
     if last.epoch == epoch {
         return Ok(());
     }
     let owns = |slot: Slot| context.membership.owns(Role::Sessions, slot);
-    let own: BTreeSet<Slot> = sleeping::partition_slots(partition).filter(|slot| owns(*slot)).collect();
+    let own: BTreeSet<Slot> = sleeping::partition_slots(partition)
+        .filter(|slot| owns(*slot))
+        .collect();
     let mut due = &own - &last.slots;
-    let table = if index == Index::Sleeping { &SLEEPING } else { &ANNOUNCED };
+    let table = if index == Index::Sleeping {
+        &SLEEPING
+    } else {
+        &ANNOUNCED
+    };
     let mut pages = table.pages(sleeping::partition_name(partition), PAGE_SIZE);
     while let Some(first) = due.first().copied() {
         // A page begins in a due slot, so a node skips the long lists of other nodes.
-        pages.range.after = std::mem::take(&mut pages.range.after).max(sleeping::slot_prefix(first));
-        let Some(fields) = pages.next_names(&*context.storage).await? else { break };
+        pages.range.after =
+            std::mem::take(&mut pages.range.after).max(sleeping::slot_prefix(first));
+        let Some(fields) = pages.next_names(&*context.storage).await? else {
+            break;
+        };
         let (mut pause, mut stanzas, mut announced) = (Duration::ZERO, Vec::new(), Vec::new());
-        for (slot, account) in fields.iter().filter_map(|field| sleeping::read_field(field)) {
+        for (slot, account) in fields
+            .iter()
+            .filter_map(|field| sleeping::read_field(field))
+        {
             due = due.split_off(&slot);
             if due.contains(&slot) && owns(slot) {
                 pause += match index {
                     Index::Sleeping => check_account(context, slot, &account, &mut stanzas).await?,
-                    Index::Announced => check_sessions(context, slot, account, &mut announced).await?,
+                    Index::Announced => {
+                        check_sessions(context, slot, account, &mut announced).await?
+                    }
                 };
             }
         }
@@ -173,7 +217,11 @@ async fn route_and_wait(context: &Arc<NodeContext>, stanzas: Vec<Stanza>, announ
             context.route(stanza, DeliveryContext::new(done.clone(), None));
         }
         for account in announced {
-            context.order_here(&account, Order::CheckSessions, DeliveryContext::new(done.clone(), None));
+            context.order_here(
+                &account,
+                Order::CheckSessions,
+                DeliveryContext::new(done.clone(), None),
+            );
         }
         done.settle();
     });
@@ -195,7 +243,11 @@ async fn check_sessions(
     if context.is_account(&account) && context.options.load().is_here(&account) {
         announced.push(account);
     } else if !context.options.load().is_moving(&account) {
-        Store::write(&*context.storage, vec![sessions::index_write(&account, false)]).await?;
+        Store::write(
+            &*context.storage,
+            vec![sessions::index_write(&account, false)],
+        )
+        .await?;
     }
     Ok(LOAD_PAUSE)
 }
@@ -212,7 +264,10 @@ async fn check_account(
         registry.forget_sleeping(slot, account);
         // A move to another site or the removal of the domain erases the account, but not its entry.
         if !context.options.load().is_moving(account)
-            && !FEATURES.contains(account, sleeping::STATE_NAME).read(store).await?
+            && !FEATURES
+                .contains(account, sleeping::STATE_NAME)
+                .read(store)
+                .await?
         {
             Store::write(store, vec![sleeping::index_write(account, false)]).await?;
         }
@@ -234,8 +289,9 @@ mod tests {
         for number in 0..100 {
             let account: BareJid = format!("u{number}@capulet.lit").parse().unwrap();
             let slot = Slot::of(account.as_str().as_bytes());
-            let partition =
-                (0..PARTITIONS).find(|it| sleeping::partition_slots(*it).any(|other| other == slot)).unwrap();
+            let partition = (0..PARTITIONS)
+                .find(|it| sleeping::partition_slots(*it).any(|other| other == slot))
+                .unwrap();
             let field = sleeping::slot_prefix(slot) + account.as_str();
             let expected = SLEEPING.set(sleeping::partition_name(partition), field.as_str(), &());
             assert_eq!(sleeping::index_write(&account, true), expected);

@@ -11,8 +11,16 @@ impl System {
     pub fn status(&self) -> Status {
         let table = self.context.membership.table();
         let cluster = self.cluster.status();
-        let missing_majority = cluster.missing_majority().iter().map(ToString::to_string).collect();
-        let nodes = cluster.members.iter().map(|seen| NodeStatus::of(seen, &table)).collect();
+        let missing_majority = cluster
+            .missing_majority()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        let nodes = cluster
+            .members
+            .iter()
+            .map(|seen| NodeStatus::of(seen, &table))
+            .collect();
         let users_delay = self.context.overload.users_delay(&*self.context.storage);
 
         Status {
@@ -34,9 +42,20 @@ impl System {
     pub fn ring(&self, jid: &Jid) -> RingStatus {
         let table = self.context.membership.table();
         let (role, slot) = self.context.slot_of(&jid.to_bare());
-        let preference = table.preference(role, slot).iter().map(|member| member.node.to_string()).collect();
-        let owner = table.owner(role, slot).map(|member| member.node.to_string());
-        RingStatus { jid: jid.to_bare().to_string(), slot, owner, preference }
+        let preference = table
+            .preference(role, slot)
+            .iter()
+            .map(|member| member.node.to_string())
+            .collect();
+        let owner = table
+            .owner(role, slot)
+            .map(|member| member.node.to_string());
+        RingStatus {
+            jid: jid.to_bare().to_string(),
+            slot,
+            owner,
+            preference,
+        }
     }
 
     /// The owners and backups of this number of slots, evenly spread.

@@ -107,7 +107,9 @@ fn entities(context: &NodeContext) -> usize {
 }
 
 fn moving_slots(context: &NodeContext) -> usize {
-    let is_behind = context.cluster().is_some_and(|it| it.table().epoch() > context.membership.epoch());
+    let is_behind = context
+        .cluster()
+        .is_some_and(|it| it.table().epoch() > context.membership.epoch());
     context.handovers.arriving_count() + context.handovers.leaving_count() + usize::from(is_behind)
 }
 
@@ -132,14 +134,23 @@ pub(super) async fn write_as_member(
     me: Incarnation,
     writes: Vec<Write>,
 ) -> Result<(), StoreError> {
-    let Some(first) = writes.first() else { return Ok(()) };
+    let Some(first) = writes.first() else {
+        return Ok(());
+    };
     let newest = || epoch_as_member(context, me).ok_or(StoreError::Stale);
     // Entities in the record's slot write with the applied epoch. A higher fence would refuse their last writes.
     let mut epoch = newest()?.min(context.membership.epoch());
 
     loop {
         let batch = fenced_batch(&first.key().owner, epoch, writes.clone());
-        match context.storage.write(Batch { retry: Retry::UntilWritten { held_bytes: 0 }, ..batch }).await {
+        match context
+            .storage
+            .write(Batch {
+                retry: Retry::UntilWritten { held_bytes: 0 },
+                ..batch
+            })
+            .await
+        {
             Err(StoreError::Stale) => {}
             written => return written,
         }
@@ -167,7 +178,10 @@ fn batches(mut snapshots: Vec<(SnapshotName, Vec<u8>)>) -> Vec<Vec<Write>> {
         let partition = name.partition();
         let write = SNAPSHOTS.set(partition_name(partition), &name.field(), &value);
         let is_same = last.replace(partition) == Some(partition);
-        match batches.last_mut().filter(|it| is_same && it.len() < BATCH_MAX.0 && bytes < BATCH_MAX.1) {
+        match batches
+            .last_mut()
+            .filter(|it| is_same && it.len() < BATCH_MAX.0 && bytes < BATCH_MAX.1)
+        {
             Some(batch) => batch.push(write),
             None => {
                 bytes = 0;
@@ -191,7 +205,9 @@ impl System {
         self.tasks().stop();
 
         let (mut saved, left) = match self.cluster.leave_unless_last().await {
-            Some(Err(error)) if entities(&self.context) > 0 => (Err(IncompleteStop::NoSuccessor), Err(error)),
+            Some(Err(error)) if entities(&self.context) > 0 => {
+                (Err(IncompleteStop::NoSuccessor), Err(error))
+            }
             Some(left) if self.may_have_last_copies() => (Err(IncompleteStop::Handover), left),
             Some(left) => (Ok(()), left),
             None => (self.store_entities(hurry).await, self.cluster.leave().await),
@@ -211,7 +227,10 @@ impl System {
             tracing::warn!(%error, "this node could not announce its stop; other nodes will report it as failed");
         }
 
-        if timeout(STALL_TIME_MAX, self.context.storage.close()).await.is_err() {
+        if timeout(STALL_TIME_MAX, self.context.storage.close())
+            .await
+            .is_err()
+        {
             tracing::warn!("the store was not closed in time; its last writes can be missing");
         }
         self.context.quarantine.close();
@@ -242,7 +261,9 @@ impl System {
             while self.cluster.drain().await == Err(TransitionError::Timeout) {}
             self.write_stop(me, false).await
         };
-        timeout(STORE_TIME_MAX, announced).await.map_err(|_| IncompleteStop::Store)??;
+        timeout(STORE_TIME_MAX, announced)
+            .await
+            .map_err(|_| IncompleteStop::Store)??;
 
         let is_settled = tokio::select! {
             biased;
@@ -254,7 +275,10 @@ impl System {
 
         stops.stage.store(Stage::Frozen as u8, Ordering::Release);
         context.kinds.iter().for_each(|registry| registry.freeze());
-        context.kinds.iter().for_each(|registry| registry.call_each(|_| Some(Call::Leave(STORE))));
+        context
+            .kinds
+            .iter()
+            .for_each(|registry| registry.call_each(|_| Some(Call::Leave(STORE))));
         let count = self.write_snapshots(me).await?;
         if !has_all_entities {
             self.write_messages_of_replicas(me).await?;
@@ -263,8 +287,11 @@ impl System {
         stops.stage.store(Stage::Stored as u8, Ordering::Release);
 
         // Otherwise this node could start again, and take slots whose snapshots are not written yet.
-        let storing =
-            async || self.work_of_peers(Stage::Closed as u8..Stage::Stored as u8).await.unwrap_or(0);
+        let storing = async || {
+            self.work_of_peers(Stage::Closed as u8..Stage::Stored as u8)
+                .await
+                .unwrap_or(0)
+        };
         Progress::new(STORE_TIME_MAX)
             .wait_for_zero("other nodes that store sessions and rooms", storing)
             .await;
@@ -280,11 +307,17 @@ impl System {
     /// Waits until no slot moves and no input is on its way. Returns `false` if slots still move.
     async fn settle(&self) -> bool {
         let slots = || moving_slots(&self.context);
-        Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await;
+        Progress::new(STALL_TIME_MAX)
+            .wait_while("slots", slots)
+            .await;
         let has_peers = self.reach(Stage::Closed, true).await;
-        Progress::new(WORK_TIME_MAX).wait_for_zero("unfinished work", async || self.open_work().await).await;
+        Progress::new(WORK_TIME_MAX)
+            .wait_for_zero("unfinished work", async || self.open_work().await)
+            .await;
         self.reach(Stage::Quiet, has_peers).await;
-        Progress::new(STALL_TIME_MAX).wait_while("slots", slots).await
+        Progress::new(STALL_TIME_MAX)
+            .wait_while("slots", slots)
+            .await
     }
 
     /// Completes after [`SETTLE_TIME_MAX`]. An unfinished handover that has made progress gets that time again.
@@ -302,9 +335,20 @@ impl System {
 
     /// Enters a stage. With `has_peers`, waits until the other draining nodes have entered it. Returns whether they have.
     async fn reach(&self, stage: Stage, has_peers: bool) -> bool {
-        self.context.lifecycle.stops.stage.store(stage as u8, Ordering::Release);
-        let remaining = async || self.work_of_peers(0..stage as u8).await.unwrap_or(usize::MAX);
-        has_peers && Progress::new(STALL_TIME_MAX).wait_for_zero("other nodes that stop", remaining).await
+        self.context
+            .lifecycle
+            .stops
+            .stage
+            .store(stage as u8, Ordering::Release);
+        let remaining = async || {
+            self.work_of_peers(0..stage as u8)
+                .await
+                .unwrap_or(usize::MAX)
+        };
+        has_peers
+            && Progress::new(STALL_TIME_MAX)
+                .wait_for_zero("other nodes that stop", remaining)
+                .await
     }
 
     /// The remaining work of the other draining nodes in these stages. `None`: a node has not answered in time.
@@ -315,8 +359,16 @@ impl System {
         };
         let sum = async {
             loop {
-                let answers = self.context.requests.ask_each(self.draining_peers(), &StopProgress).await;
-                match answers.into_iter().map(|answer| answer.map(work)).sum::<Result<usize, _>>() {
+                let answers = self
+                    .context
+                    .requests
+                    .ask_each(self.draining_peers(), &StopProgress)
+                    .await;
+                match answers
+                    .into_iter()
+                    .map(|answer| answer.map(work))
+                    .sum::<Result<usize, _>>()
+                {
                     Ok(sum) => return sum,
                     // A slow node answers later, and a dead one leaves the view.
                     Err(_) => sleep(STEP).await,
@@ -331,7 +383,9 @@ impl System {
     /// A frozen node acknowledges no newer view, such as that of a node that has just joined.
     fn blocks(&self, peer: &PeerProgress) -> bool {
         self.context.lifecycle.stops.has_reached(Stage::Frozen)
-            && peer.handover_epoch.is_some_and(|epoch| epoch > self.context.membership.epoch())
+            && peer
+                .handover_epoch
+                .is_some_and(|epoch| epoch > self.context.membership.epoch())
     }
 
     /// The other nodes that own slots without a successor by the applied view, and have not left since.
@@ -344,10 +398,15 @@ impl System {
 
     /// The other nodes that own slots without a successor, by the applied view.
     fn last_owners(&self) -> Vec<Incarnation> {
-        let (table, mut others) = (self.context.membership.table(), self.context.membership.others());
+        let (table, mut others) = (
+            self.context.membership.table(),
+            self.context.membership.others(),
+        );
         others.retain(|node| {
             table.view().is_last_owner(*node)
-                && table.member_of(*node).is_some_and(|it| !self.is_other_up_member(it))
+                && table
+                    .member_of(*node)
+                    .is_some_and(|it| !self.is_other_up_member(it))
         });
         others
     }
@@ -356,7 +415,10 @@ impl System {
     async fn open_work(&self) -> usize {
         for _ in 0..QUIET_ROUNDS {
             let (sender, mut reports) = mpsc::unbounded_channel();
-            self.context.kinds.iter().for_each(|it| it.call_actors(|| Call::ReportWork(sender.clone())));
+            self.context
+                .kinds
+                .iter()
+                .for_each(|it| it.call_actors(|| Call::ReportWork(sender.clone())));
             drop(sender);
             let mut count = 0;
             // The channel closes when the last entity has handled the call. One that loads can take long.
@@ -402,15 +464,23 @@ impl System {
             }
             if outcome.is_err() { 0 } else { running }
         };
-        let is_empty = Progress::new(STORE_TIME_MAX).wait_for_zero("sessions and rooms", write_some).await;
+        let is_empty = Progress::new(STORE_TIME_MAX)
+            .wait_for_zero("sessions and rooms", write_some)
+            .await;
 
         outcome?;
-        (is_empty && are_encoded).then_some(count).ok_or(IncompleteStop::Entity)
+        (is_empty && are_encoded)
+            .then_some(count)
+            .ok_or(IncompleteStop::Entity)
     }
 
     /// Stores the entities that have arrived after the first snapshots. Their senders have dropped their replicas.
     async fn write_late_snapshots(&self, me: Incarnation) -> Result<(), IncompleteStop> {
-        self.context.lifecycle.stops.stage.store(Stage::Ending as u8, Ordering::Release);
+        self.context
+            .lifecycle
+            .stops
+            .stage
+            .store(Stage::Ending as u8, Ordering::Release);
         self.wait_for_executors().await;
 
         self.write_snapshots(me).await.map(drop)
@@ -426,8 +496,11 @@ impl System {
             registry.replicas.for_each(|address, replica| {
                 let undelivered = (registry.kind.undelivered)(&*replica.snapshot.machine, clocks);
                 if !undelivered.is_empty() {
-                    let name =
-                        SnapshotName { kind: registry.kind.id, address: address.clone(), is_replica: true };
+                    let name = SnapshotName {
+                        kind: registry.kind.id,
+                        address: address.clone(),
+                        is_replica: true,
+                    };
                     headers.push((name, encode_header(me, &undelivered)));
                 }
             });
@@ -442,13 +515,24 @@ impl System {
     async fn write_stop(&self, me: Incarnation, is_complete: bool) -> Result<(), IncompleteStop> {
         let clocks = self.context.clocks();
         let peers = self.last_owners();
-        let stop = Stop { time: clocks.now, date: clocks.date, peers, is_complete, is_outdated: false };
+        let stop = Stop {
+            time: clocks.now,
+            date: clocks.date,
+            peers,
+            is_complete,
+            is_outdated: false,
+        };
 
-        self.write_in_time(me, vec![STOPS.set(CLUSTER, &me.to_string(), &stop)]).await
+        self.write_in_time(me, vec![STOPS.set(CLUSTER, &me.to_string(), &stop)])
+            .await
     }
 
     /// A write that exceeds the time limit takes effect before the next owner reads, or never.
-    async fn write_in_time(&self, me: Incarnation, writes: Vec<Write>) -> Result<(), IncompleteStop> {
+    async fn write_in_time(
+        &self,
+        me: Incarnation,
+        writes: Vec<Write>,
+    ) -> Result<(), IncompleteStop> {
         match timeout(STORE_TIME_MAX, write_as_member(&self.context, me, writes)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(StoreError::Stale)) => Err(IncompleteStop::Removed),
@@ -472,12 +556,23 @@ mod tests {
     fn a_batch_has_one_record_and_a_limited_size() {
         let snapshot = |number: usize, bytes| {
             let address = BareJid::new(&format!("u{number}@capulet.lit")).unwrap();
-            (SnapshotName { kind: KindId(0), address, is_replica: false }, vec![0; bytes])
+            (
+                SnapshotName {
+                    kind: KindId(0),
+                    address,
+                    is_replica: false,
+                },
+                vec![0; bytes],
+            )
         };
         let small = batches((0..20_000).map(|number| snapshot(number, 1)).collect());
         assert_eq!(small.iter().map(Vec::len).sum::<usize>(), 20_000);
         assert_eq!(small.iter().map(Vec::len).max(), Some(BATCH_MAX.0));
-        assert!(small.iter().all(|batch| batch.iter().all(|write| write.key() == batch[0].key())));
+        assert!(
+            small
+                .iter()
+                .all(|batch| batch.iter().all(|write| write.key() == batch[0].key()))
+        );
         let large = batches((0..5).map(|_| snapshot(0, BATCH_MAX.1 / 2)).collect());
         assert_eq!(Vec::from_iter(large.iter().map(Vec::len)), [2, 2, 1]);
     }

@@ -27,9 +27,11 @@ impl System {
         let system = self.clone();
         self.tasks().on_owner(move |partition| {
             let membership = &system.context.membership;
-            let owner =
-                |(name, number): (&str, &str)| membership.owner_of_partition(name, number.parse().ok()?);
-            partition.rsplit_once('.').and_then(owner) == Some(membership.me()) && system.can_run_singletons()
+            let owner = |(name, number): (&str, &str)| {
+                membership.owner_of_partition(name, number.parse().ok()?)
+            };
+            partition.rsplit_once('.').and_then(owner) == Some(membership.me())
+                && system.can_run_singletons()
         })
     }
 
@@ -43,7 +45,9 @@ impl System {
         let (listing, system) = (self.clone(), self.clone());
         let list = move || names(&listing);
         self.on_owner()
-            .for_each(task, Arc::default(), list, move |it| start(system.clone(), it.work.clone()));
+            .for_each(task, Arc::default(), list, move |it| {
+                start(system.clone(), it.work.clone())
+            });
     }
 
     /// Whether this node does the background work for a name.
@@ -56,10 +60,20 @@ impl System {
     pub fn owns_name_among(&self, name: &str, is_eligible: impl Fn(&Member) -> bool) -> bool {
         let (table, (role, slot)) = (self.context.membership.table(), slot_of_name(name));
         let preference = table.preference(role, slot);
-        let rank = |member: &Member| preference.iter().take_while(|it| it.node != member.node).count();
-        let eligible = table.view().members.iter().filter(|it| it.state == State::Up && is_eligible(it));
+        let rank = |member: &Member| {
+            preference
+                .iter()
+                .take_while(|it| it.node != member.node)
+                .count()
+        };
+        let eligible = table
+            .view()
+            .members
+            .iter()
+            .filter(|it| it.state == State::Up && is_eligible(it));
         let owner = eligible.min_by_key(|member| (rank(member), member.node.as_str()));
-        owner.is_some_and(|it| it.incarnation == self.context.membership.me()) && self.can_run_singletons()
+        owner.is_some_and(|it| it.incarnation == self.context.membership.me())
+            && self.can_run_singletons()
     }
 
     /// A node is not ready during a handover in steps, but the work of its slots must continue.
@@ -70,25 +84,38 @@ impl System {
 
 pub(super) fn follow_wall_clock(context: &Arc<NodeContext>) {
     let node = context.clone();
-    context.tasks.every("wall-clock", std::time::Duration::from_secs(1), async move || {
-        node.options.retention_clock.observe(node.clocks());
-        Ok(Next::Interval)
-    });
+    context.tasks.every(
+        "wall-clock",
+        std::time::Duration::from_secs(1),
+        async move || {
+            node.options.retention_clock.observe(node.clocks());
+            Ok(Next::Interval)
+        },
+    );
 }
 
 pub(super) fn follow_quarantine(context: &Arc<NodeContext>) {
     let node = context.clone();
-    context.tasks.serve("quarantine", async move || node.quarantine.save_inputs().await);
-    let (node, mut epoch) = (context.clone(), Epoch::ZERO);
-    context.tasks.every("quarantine", Quarantine::REFRESH_INTERVAL, async move || {
-        // A restarted node changes the view after it has published its crash.
-        let current = node.membership.epoch();
-        if (current != epoch || node.quarantine.is_active())
-            && let Err(error) = node.quarantine.refresh(&*node.storage, crate::runtime::clock::now()).await
-        {
-            return Ok(Next::Retry(Quarantine::REFRESH_INTERVAL, error.to_string()));
-        }
-        epoch = current;
-        Ok(Next::Interval)
+    context.tasks.serve("quarantine", async move || {
+        node.quarantine.save_inputs().await
     });
+    let (node, mut epoch) = (context.clone(), Epoch::ZERO);
+    context.tasks.every(
+        "quarantine",
+        Quarantine::REFRESH_INTERVAL,
+        async move || {
+            // A restarted node changes the view after it has published its crash.
+            let current = node.membership.epoch();
+            if (current != epoch || node.quarantine.is_active())
+                && let Err(error) = node
+                    .quarantine
+                    .refresh(&*node.storage, crate::runtime::clock::now())
+                    .await
+            {
+                return Ok(Next::Retry(Quarantine::REFRESH_INTERVAL, error.to_string()));
+            }
+            epoch = current;
+            Ok(Next::Interval)
+        },
+    );
 }

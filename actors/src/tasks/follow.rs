@@ -26,7 +26,13 @@ pub struct Changes<K> {
 type Pending<K> = (Changes<K>, Option<watch::Sender<()>>);
 
 fn nothing<K>() -> Pending<K> {
-    (Changes { keys: Vec::new(), is_all: false }, None)
+    (
+        Changes {
+            keys: Vec::new(),
+            is_all: false,
+        },
+        None,
+    )
 }
 
 /// Tells a task of [`Tasks::follow`] about changes. Requests wait until the task has started.
@@ -37,7 +43,10 @@ pub struct Refresher<K> {
 
 impl<K> Default for Refresher<K> {
     fn default() -> Self {
-        Self { pending: Arc::new(Mutex::new(nothing())), wake: Arc::default() }
+        Self {
+            pending: Arc::new(Mutex::new(nothing())),
+            wake: Arc::default(),
+        }
     }
 }
 
@@ -76,7 +85,8 @@ impl Tasks {
         refresher: &Refresher<K>,
         read: impl AsyncFnMut(Changes<K>) -> Outcome + 'static,
     ) {
-        self.on_owner(|_| true).follow(name, interval, refresher, read);
+        self.on_owner(|_| true)
+            .follow(name, interval, refresher, read);
     }
 }
 
@@ -89,19 +99,24 @@ impl OnOwner {
         refresher: &Refresher<K>,
         mut read: impl AsyncFnMut(Changes<K>) -> Outcome + 'static,
     ) {
-        let (pending, wake, mut next_comparison) = (refresher.pending.clone(), refresher.wake.clone(), None);
+        let (pending, wake, mut next_comparison) =
+            (refresher.pending.clone(), refresher.wake.clone(), None);
         let step = async move || {
             // This step covers all earlier requests, so none of them may end the next pause.
             _ = wake.notified().now_or_never();
             let (mut changes, success) = std::mem::replace(&mut *pending.lock(), nothing());
             // A failure leaves `None`, so the next step compares all data.
-            let planned = next_comparison.take().filter(|at| !changes.is_all && *at > Instant::now());
+            let planned = next_comparison
+                .take()
+                .filter(|at| !changes.is_all && *at > Instant::now());
             changes.is_all = planned.is_none();
             if !(self.owns)(name) {
                 return Ok(Next::Interval);
             }
             let next = read(changes).await?;
-            success.filter(|_| !matches!(next, Next::Retry(..))).inspect(|success| success.send_replace(()));
+            success
+                .filter(|_| !matches!(next, Next::Retry(..)))
+                .inspect(|success| success.send_replace(()));
             let pause = match next {
                 Next::Interval => interval,
                 Next::After(pause) => pause,
@@ -110,6 +125,7 @@ impl OnOwner {
             let at = *next_comparison.insert(planned.unwrap_or(Instant::now() + pause));
             Ok(Next::After(at.duration_since(Instant::now())))
         };
-        self.tasks.repeat(name, interval, refresher.wake.clone(), Box::new(step));
+        self.tasks
+            .repeat(name, interval, refresher.wake.clone(), Box::new(step));
     }
 }

@@ -134,17 +134,31 @@ impl Tasks {
 
     /// The status of each task that has ever started, in the order of their names.
     pub fn status(&self) -> Vec<TaskStatus> {
-        self.0.records.lock().values().map(|record| record.status.lock().clone()).collect()
+        self.0
+            .records
+            .lock()
+            .values()
+            .map(|record| record.status.lock().clone())
+            .collect()
     }
 
     /// For tests: one instance of this task panics once, at the place where it waits.
     pub fn inject_panic(&self, name: &str) {
-        self.0.records.lock().get(name).inspect(|record| record.injected_panic.notify_one());
+        self.0
+            .records
+            .lock()
+            .get(name)
+            .inspect(|record| record.injected_panic.notify_one());
     }
 
     fn register(&self, name: &'static str, is_critical: bool) -> Instance {
         let mut records = self.0.records.lock();
-        Instance::new(records.entry(name).or_insert_with(|| Record::new(name, is_critical)).clone())
+        Instance::new(
+            records
+                .entry(name)
+                .or_insert_with(|| Record::new(name, is_critical))
+                .clone(),
+        )
     }
 
     /// As [`Tasks::every`]. `wake` ends a pause early.
@@ -177,7 +191,11 @@ impl Tasks {
                     Some(Err(error)) => {
                         instance.report_error(&error.to_string());
                         instance.record_error(error.to_string());
-                        Backoff { max: interval, ..RESTART }.pause(failures, simulation::random())
+                        Backoff {
+                            max: interval,
+                            ..RESTART
+                        }
+                        .pause(failures, simulation::random())
                     }
                     Some(Ok(next)) => {
                         match &next {

@@ -35,7 +35,11 @@ pub(super) async fn wait_for_turn<T>(turn: impl Future<Output = T>) -> T {
 }
 
 /// Runs a step, and counts it in the `record` while it is overdue. `interval` is that of its task.
-pub(super) async fn watch<T>(record: &Record, interval: Duration, step: impl Future<Output = T>) -> T {
+pub(super) async fn watch<T>(
+    record: &Record,
+    interval: Duration,
+    step: impl Future<Output = T>,
+) -> T {
     let watched = async {
         tokio::select! {
             biased;
@@ -43,11 +47,17 @@ pub(super) async fn watch<T>(record: &Record, interval: Duration, step: impl Fut
             never = check(record, interval.max(OVERDUE_TIME_MIN)) => match never {},
         }
     };
-    LAST_PROGRESS.scope(Cell::new(Some(Instant::now())), watched).await
+    LAST_PROGRESS
+        .scope(Cell::new(Some(Instant::now())), watched)
+        .await
 }
 
 async fn check(record: &Record, time_max: Duration) -> std::convert::Infallible {
-    let is_overdue = || LAST_PROGRESS.with(Cell::get).is_some_and(|last| last.elapsed() >= time_max);
+    let is_overdue = || {
+        LAST_PROGRESS
+            .with(Cell::get)
+            .is_some_and(|last| last.elapsed() >= time_max)
+    };
     loop {
         while !is_overdue() {
             sleep(CHECK_INTERVAL).await;

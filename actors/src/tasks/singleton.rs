@@ -50,7 +50,10 @@ pub struct OnOwner {
 impl Tasks {
     /// Restricts a task to the names that this node `owns`. `System::on_owner` supplies the usual rule.
     pub fn on_owner(&self, owns: impl Fn(&str) -> bool + 'static) -> OnOwner {
-        OnOwner { tasks: self.clone(), owns: Rc::new(owns) }
+        OnOwner {
+            tasks: self.clone(),
+            owns: Rc::new(owns),
+        }
     }
 }
 
@@ -63,7 +66,11 @@ impl OnOwner {
         mut step: impl AsyncFnMut() -> Outcome + 'static,
     ) {
         self.tasks.every(name, interval, async move || {
-            if (self.owns)(name) { step().await } else { Ok(Next::After(TAKEOVER_INTERVAL)) }
+            if (self.owns)(name) {
+                step().await
+            } else {
+                Ok(Next::After(TAKEOVER_INTERVAL))
+            }
         });
     }
 
@@ -80,37 +87,56 @@ impl OnOwner {
     ) {
         let (Self { tasks, owns }, turn) = (self, Rc::new(Semaphore::new(1)));
         let mut running = BTreeSet::<Rc<str>>::new();
-        tasks.clone().every(task.name, task.interval, async move || {
-            let own = list().into_iter().filter(|work| owns(work.as_ref()));
-            let own: BTreeMap<_, _> = own.map(|work| (work.as_ref().to_owned(), work)).collect();
-            let mut assignments = assignments.lock();
-            for (_, lost) in assignments.extract_if(.., |name, it| own.get(name) != Some(&it.work)) {
-                lost.is_revoked.store(true, Ordering::Relaxed);
-                lost.wake.notify_one();
-            }
-            // An instance that has ended has dropped its reference.
-            running.retain(|name| Rc::strong_count(name) > 1);
-            for (name, work) in own {
-                let new = || Arc::new(Assignment { work, is_revoked: Arc::default(), wake: Arc::default() });
-                let (name, assignment) =
-                    (Rc::<str>::from(&*name), assignments.entry(name).or_insert_with(new).clone());
-                if !running.insert(name.clone()) {
-                    continue;
+        tasks
+            .clone()
+            .every(task.name, task.interval, async move || {
+                let own = list().into_iter().filter(|work| owns(work.as_ref()));
+                let own: BTreeMap<_, _> =
+                    own.map(|work| (work.as_ref().to_owned(), work)).collect();
+                let mut assignments = assignments.lock();
+                for (_, lost) in
+                    assignments.extract_if(.., |name, it| own.get(name) != Some(&it.work))
+                {
+                    lost.is_revoked.store(true, Ordering::Relaxed);
+                    lost.wake.notify_one();
                 }
-                let (mut step, owns, turn) = (start(assignment.clone()), owns.clone(), turn.clone());
-                let wake = assignment.wake.clone();
-                let step = async move || {
-                    let _turn =
-                        if task.takes_turns { Some(wait_for_turn(turn.acquire()).await?) } else { None };
-                    if assignment.is_revoked.load(Ordering::Relaxed) || !owns(&name) {
-                        return Ok(Next::End);
+                // An instance that has ended has dropped its reference.
+                running.retain(|name| Rc::strong_count(name) > 1);
+                for (name, work) in own {
+                    let new = || {
+                        Arc::new(Assignment {
+                            work,
+                            is_revoked: Arc::default(),
+                            wake: Arc::default(),
+                        })
+                    };
+                    let (name, assignment) = (
+                        Rc::<str>::from(&*name),
+                        assignments.entry(name).or_insert_with(new).clone(),
+                    );
+                    if !running.insert(name.clone()) {
+                        continue;
                     }
-                    // The box keeps thousands of instances small while they wait for their turn.
-                    Box::pin(step()).await.map_err(|error| format!("{name}: {error}").into())
-                };
-                tasks.repeat(task.name, task.interval, wake, Box::new(step));
-            }
-            Ok(Next::Interval)
-        });
+                    let (mut step, owns, turn) =
+                        (start(assignment.clone()), owns.clone(), turn.clone());
+                    let wake = assignment.wake.clone();
+                    let step = async move || {
+                        let _turn = if task.takes_turns {
+                            Some(wait_for_turn(turn.acquire()).await?)
+                        } else {
+                            None
+                        };
+                        if assignment.is_revoked.load(Ordering::Relaxed) || !owns(&name) {
+                            return Ok(Next::End);
+                        }
+                        // The box keeps thousands of instances small while they wait for their turn.
+                        Box::pin(step())
+                            .await
+                            .map_err(|error| format!("{name}: {error}").into())
+                    };
+                    tasks.repeat(task.name, task.interval, wake, Box::new(step));
+                }
+                Ok(Next::Interval)
+            });
     }
 }

@@ -65,9 +65,18 @@ impl Record {
         muster_task_overdue(name).set(0);
         muster_task_errors_total(name).increment(0);
         muster_task_panics_total(name).increment(0);
-        let status = Mutex::new(TaskStatus { name: name.into(), critical, ..TaskStatus::default() });
+        let status = Mutex::new(TaskStatus {
+            name: name.into(),
+            critical,
+            ..TaskStatus::default()
+        });
         let last_success = muster_task_last_success_seconds(name);
-        Arc::new(Self { name, status, injected_panic: Notify::new(), last_success })
+        Arc::new(Self {
+            name,
+            status,
+            injected_panic: Notify::new(),
+            last_success,
+        })
     }
 
     /// Counts a step as overdue until the result is dropped.
@@ -103,7 +112,11 @@ pub(super) struct Instance {
 impl Instance {
     pub(super) fn new(record: Arc<Record>) -> Self {
         record.status.lock().running += 1;
-        Self { outage: Outage::of("task", record.name), record, failures: 0 }
+        Self {
+            outage: Outage::of("task", record.name),
+            record,
+            failures: 0,
+        }
     }
 
     /// The output of `work`. `None`: a panic was caught and recorded.
@@ -119,9 +132,15 @@ impl Instance {
             Ok(output) => return Some(output),
             Err(panic) => panic,
         };
-        let why =
-            panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        tracing::error!(task = self.record.name, why, "a background task has panicked");
+        let why = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or(panic.downcast_ref::<&str>().copied());
+        tracing::error!(
+            task = self.record.name,
+            why,
+            "a background task has panicked"
+        );
         self.record_failure(format!("panic: {}", why.unwrap_or_default()));
         muster_task_panics_total(self.record.name).increment(1);
         self.record.status.lock().panics += 1;
@@ -131,13 +150,18 @@ impl Instance {
     /// Warns in the log and in the status if an error persists, and no outage of the store explains it.
     pub(super) fn report_error(&self, error: &str) {
         let task = self.record.name;
-        let keeps_failing = self.failures >= FAILURES_FOR_WARNING - 1 && !crate::storage::has_outage();
+        let keeps_failing =
+            self.failures >= FAILURES_FOR_WARNING - 1 && !crate::storage::has_outage();
         self.record.status.lock().keeps_failing |= keeps_failing;
 
         if keeps_failing && self.outage.begins() {
             tracing::warn!(task, error, "a background task keeps failing");
         } else {
-            tracing::debug!(task, error, "a background task has failed and will be repeated");
+            tracing::debug!(
+                task,
+                error,
+                "a background task has failed and will be repeated"
+            );
         }
     }
 
@@ -157,7 +181,11 @@ impl Instance {
 
     pub(super) fn record_success(&mut self) {
         if let Some(seconds) = self.outage.ends() {
-            tracing::info!(task = self.record.name, seconds, "a background task works again");
+            tracing::info!(
+                task = self.record.name,
+                seconds,
+                "a background task works again"
+            );
         }
         self.record.status.lock().last_success_at = Some(now().0);
         self.record.last_success.set((now().0 / 1_000) as f64);

@@ -13,9 +13,15 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs a test with a supervisor and two handles of one list.
 fn run<T>(test: impl AsyncFnOnce(Tasks, Rc<RefCell<Vec<T>>>, &RefCell<Vec<T>>)) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build();
     let log = Rc::default();
-    tokio::task::LocalSet::new().block_on(&runtime.unwrap(), test(Tasks::default(), Rc::clone(&log), &log));
+    tokio::task::LocalSet::new().block_on(
+        &runtime.unwrap(),
+        test(Tasks::default(), Rc::clone(&log), &log),
+    );
 }
 
 #[test]
@@ -35,7 +41,13 @@ fn errors_and_panics_are_repeated_with_backoff() {
             }
         };
         steps(4).await;
-        let TaskStatus { failing, panics, last_error, last_success_at, .. } = &tasks.status()[0];
+        let TaskStatus {
+            failing,
+            panics,
+            last_error,
+            last_success_at,
+            ..
+        } = &tasks.status()[0];
         assert_eq!(
             (*failing, *panics, last_error.as_deref(), *last_success_at),
             (1, 1, Some("panic: a bug"), None)
@@ -46,7 +58,10 @@ fn errors_and_panics_are_repeated_with_backoff() {
         sleep(60 * SECOND).await;
         assert_eq!((seen.borrow().len(), tasks.status()[0].running), (7, 0));
         for (steps, limit) in seen.take().windows(2).zip([1, 2, 3, 8, 3, 1]) {
-            assert!((limit * SECOND / 2..=limit * SECOND).contains(&(steps[1] - steps[0])), "{steps:?}");
+            assert!(
+                (limit * SECOND / 2..=limit * SECOND).contains(&(steps[1] - steps[0])),
+                "{steps:?}"
+            );
         }
     });
 }
@@ -78,7 +93,10 @@ fn the_end_of_a_critical_task_is_a_failure_until_the_node_stops() {
                 tasks.stop();
             }
             sleep(SECOND).await;
-            assert_eq!(tasks.failure().now_or_never(), (!is_stopped).then_some("ends"));
+            assert_eq!(
+                tasks.failure().now_or_never(),
+                (!is_stopped).then_some("ends")
+            );
         });
     }
 }
@@ -87,10 +105,19 @@ fn the_end_of_a_critical_task_is_a_failure_until_the_node_stops() {
 fn a_follower_compares_all_data_after_the_interval_a_failure_or_too_many_keys() {
     run(async |tasks, log, seen| {
         let refresher = Refresher::<usize>::default();
-        tasks.follow("a", 10 * SECOND, &refresher, async move |Changes { keys, is_all }| {
-            log.borrow_mut().push((keys.len(), is_all));
-            if keys == [0] { Err("no store".into()) } else { Ok(Next::Interval) }
-        });
+        tasks.follow(
+            "a",
+            10 * SECOND,
+            &refresher,
+            async move |Changes { keys, is_all }| {
+                log.borrow_mut().push((keys.len(), is_all));
+                if keys == [0] {
+                    Err("no store".into())
+                } else {
+                    Ok(Next::Interval)
+                }
+            },
+        );
         sleep(9 * SECOND).await;
         refresher.request(Some(1));
         assert!(refresher.refresh(Some(1)).await);
@@ -101,25 +128,41 @@ fn a_follower_compares_all_data_after_the_interval_a_failure_or_too_many_keys() 
         sleep(SECOND).await;
         assert_eq!(
             seen.take(),
-            [(0, true), (1, false), (0, true), (1, false), (0, true), (follow::KEYS_MAX, true)]
+            [
+                (0, true),
+                (1, false),
+                (0, true),
+                (1, false),
+                (0, true),
+                (follow::KEYS_MAX, true)
+            ]
         );
     });
 }
 
 #[test]
 fn a_singleton_ends_between_steps_when_it_loses_its_name() {
-    for (takes_turns, expected) in
-        [(true, ["a10", "b20", "a30"].as_slice()), (false, &["a10", "a20", "a30", "b10", "b20"])]
-    {
+    for (takes_turns, expected) in [
+        (true, ["a10", "b20", "a30"].as_slice()),
+        (false, &["a10", "a20", "a30", "b10", "b20"]),
+    ] {
         run(async |tasks, log, seen| {
             let start = Instant::now();
             let seconds = move || start.elapsed().as_secs();
             let owns = move |name: &str| name != "foreign" && seconds() < 25;
             let names = move || {
-                ["a", "foreign"].into_iter().chain((seconds() < 15).then_some("b")).map(Into::into).collect()
+                ["a", "foreign"]
+                    .into_iter()
+                    .chain((seconds() < 15).then_some("b"))
+                    .map(Into::into)
+                    .collect()
             };
             tasks.on_owner(owns).for_each::<String, _>(
-                Singleton { name: "a", interval: SECOND, takes_turns },
+                Singleton {
+                    name: "a",
+                    interval: SECOND,
+                    takes_turns,
+                },
                 Arc::default(),
                 names,
                 move |assignment| {
@@ -147,7 +190,9 @@ fn only_the_owner_runs_steps_and_confirms_a_refresh() {
     run::<()>(async |tasks, log, seen| {
         let (start, refresher) = (Instant::now(), Refresher::<()>::default());
         let owns = move |_: &str| start.elapsed() >= 2 * SECOND;
-        tasks.on_owner(owns).follow("a", 60 * SECOND, &refresher, async |_| Ok(Next::Interval));
+        tasks
+            .on_owner(owns)
+            .follow("a", 60 * SECOND, &refresher, async |_| Ok(Next::Interval));
         tasks.on_owner(owns).every("b", 60 * SECOND, async move || {
             log.borrow_mut().push(());
             Ok(Next::Interval)
@@ -164,7 +209,11 @@ fn only_the_owner_runs_steps_and_confirms_a_refresh() {
 fn a_step_can_fail_with_its_own_pause_which_its_assignment_can_end() {
     run(async |tasks, log, seen| {
         let (start, assignments) = (Instant::now(), Assignments::<&str>::default());
-        let task = Singleton { name: "a", interval: SECOND, takes_turns: false };
+        let task = Singleton {
+            name: "a",
+            interval: SECOND,
+            takes_turns: false,
+        };
         tasks.on_owner(|_| true).for_each(
             task,
             assignments.clone(),
@@ -180,6 +229,9 @@ fn a_step_can_fail_with_its_own_pause_which_its_assignment_can_end() {
         sleep(40 * SECOND).await;
         assignments.lock()["x"].wake.notify_one();
         sleep(SECOND).await;
-        assert_eq!((seen.take(), tasks.status()[0].failing), (vec![0, 30, 40], 1));
+        assert_eq!(
+            (seen.take(), tasks.status()[0].failing),
+            (vec![0, 30, 40], 1)
+        );
     });
 }

@@ -82,7 +82,11 @@ pub async fn context_with_kinds(
     let parts = ContextParts {
         tasks: Default::default(),
         sockets: Box::new(SocketRegistry::new(&executors, &limits)),
-        options: Options { registries: Registries::new(vec![domain].into()), limits, ..Options::default() },
+        options: Options {
+            registries: Registries::new(vec![domain].into()),
+            limits,
+            ..Options::default()
+        },
         features,
         providers: crate::AccountProviders::of_store(storage.clone()),
         storage,
@@ -93,7 +97,9 @@ pub async fn context_with_kinds(
     };
     let context = assemble(parts, vec![], site_kinds);
     context.membership.set_me(Incarnation(7));
-    context.membership.set_table(Arc::new(table(1, &[("alone", 7, State::Up)])));
+    context
+        .membership
+        .set_table(Arc::new(table(1, &[("alone", 7, State::Up)])));
     context
 }
 
@@ -103,7 +109,10 @@ pub fn connection(context: &Arc<NodeContext>) -> (SocketId, TcpStream) {
 }
 
 /// The same at a listener with other settings.
-pub fn connection_to(context: &Arc<NodeContext>, listener: ClientListener) -> (SocketId, TcpStream) {
+pub fn connection_to(
+    context: &Arc<NodeContext>,
+    listener: ClientListener,
+) -> (SocketId, TcpStream) {
     let port = TcpListener::bind("127.0.0.1:0").unwrap();
     let client = TcpStream::connect(port.local_addr().unwrap()).unwrap();
     let (tcp, address) = port.accept().unwrap();
@@ -111,7 +120,18 @@ pub fn connection_to(context: &Arc<NodeContext>, listener: ClientListener) -> (S
     let listener = Arc::new(listener);
     SocketRegistry::open(
         context,
-        Connection { transport: AcceptedStream::Tcp(tcp), listener, admission, attempt: None },
+        Connection {
+            transport: AcceptedStream::Tcp(tcp),
+            listener,
+            admission,
+            attempt: None,
+        },
     );
-    (SocketId { node: Incarnation(7), number: 1 }, client)
+    (
+        SocketId {
+            node: Incarnation(7),
+            number: 1,
+        },
+        client,
+    )
 }

@@ -16,7 +16,12 @@ const TIME: Duration = Duration::from_secs(3);
 /// CPU seconds that a process has used.
 fn cpu(process: &str) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
-    let fields: Vec<_> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
+    let fields: Vec<_> = stat
+        .rsplit_once(')')
+        .unwrap()
+        .1
+        .split_whitespace()
+        .collect();
     (fields[11].parse::<f64>().unwrap() + fields[12].parse::<f64>().unwrap()) / 100.0
 }
 
@@ -31,9 +36,17 @@ fn document(number: u64) -> Key {
 }
 
 /// Runs so many tasks, each with one request at a time. Prints requests per second and CPU time for each.
-async fn measure(name: &str, stores: &[Arc<dyn Storage>], tasks: usize, write: bool, server: Option<u32>) {
-    let processes: Vec<_> =
-        ["self".to_owned()].into_iter().chain(server.map(|pid| pid.to_string())).collect();
+async fn measure(
+    name: &str,
+    stores: &[Arc<dyn Storage>],
+    tasks: usize,
+    write: bool,
+    server: Option<u32>,
+) {
+    let processes: Vec<_> = ["self".to_owned()]
+        .into_iter()
+        .chain(server.map(|pid| pid.to_string()))
+        .collect();
     let before: Vec<_> = processes.iter().map(|process| cpu(process)).collect();
     let began = Instant::now();
     let each = (0..tasks).map(|task| async move {
@@ -44,7 +57,10 @@ async fn measure(name: &str, stores: &[Arc<dyn Storage>], tasks: usize, write: b
                 let id = began.elapsed().as_nanos() as u64 * 1_000 + task as u64;
                 store.write(append(task, id % (1 << 53))).await.unwrap();
             } else {
-                store.query(Query::Document(document(count % 1_000))).await.unwrap();
+                store
+                    .query(Query::Document(document(count % 1_000)))
+                    .await
+                    .unwrap();
             }
             count += 1;
         }
@@ -59,12 +75,17 @@ async fn measure(name: &str, stores: &[Arc<dyn Storage>], tasks: usize, write: b
         .collect();
     let rate = count as f64 / seconds;
     let latency = tasks as f64 / rate * 1e3;
-    println!("{name}: {tasks} at once: {rate:.0}/s, {latency:.2} ms each, CPU {}", spent.join(" + "));
+    println!(
+        "{name}: {tasks} at once: {rate:.0}/s, {latency:.2} ms each, CPU {}",
+        spent.join(" + ")
+    );
 }
 
 /// Measures writes and queries with few and with many tasks. `server` is the process of the store, if it has one.
 async fn measure_store(name: &str, stores: &[Arc<dyn Storage>], server: Option<u32>) {
-    let writes = (0..1_000).map(|number| Write::Put(document(number), vec![7; 400])).collect();
+    let writes = (0..1_000)
+        .map(|number| Write::Put(document(number), vec![7; 400]))
+        .collect();
     stores[0].write(Batch::unfenced(writes)).await.unwrap();
     for tasks in [1, 20, 500] {
         measure(&format!("{name}, write"), stores, tasks, true, server).await;
@@ -75,23 +96,43 @@ async fn measure_store(name: &str, stores: &[Arc<dyn Storage>], server: Option<u
 }
 
 async fn sqlite(synchronous: Synchronous) {
-    let directory = tempfile::tempdir_in(std::env::var_os("STORE_DIR").unwrap_or("/var/tmp".into())).unwrap();
-    let config = Config { path: directory.path().join("db"), synchronous, ..Config::default() };
+    let directory =
+        tempfile::tempdir_in(std::env::var_os("STORE_DIR").unwrap_or("/var/tmp".into())).unwrap();
+    let config = Config {
+        path: directory.path().join("db"),
+        synchronous,
+        ..Config::default()
+    };
     let mut stores = vec![];
     for _ in 0..3 {
         stores.push(open(&config).await.unwrap());
     }
     let name = format!("SQLite {synchronous:?}");
     measure_store(&name, &stores[..1], None).await;
-    measure(&format!("{name}, write by three stores"), &stores, 300, true, None).await;
+    measure(
+        &format!("{name}, write by three stores"),
+        &stores,
+        300,
+        true,
+        None,
+    )
+    .await;
 }
 
 async fn redis(fsync: &str) {
     let mut server = muster_dev::redis::Redis::temporary(&format!("appendfsync {fsync}")).unwrap();
     server.start().unwrap();
-    let config =
-        Config { kind: Kind::Redis, addresses: vec![server.address.to_string()], ..Config::default() };
-    measure_store(&format!("Redis {fsync}"), &[open(&config).await.unwrap()], server.pid()).await;
+    let config = Config {
+        kind: Kind::Redis,
+        addresses: vec![server.address.to_string()],
+        ..Config::default()
+    };
+    measure_store(
+        &format!("Redis {fsync}"),
+        &[open(&config).await.unwrap()],
+        server.pid(),
+    )
+    .await;
 }
 
 #[tokio::main(flavor = "current_thread")]

@@ -25,14 +25,21 @@ pub(super) struct Permit {
 impl Budget {
     /// A budget of `bytes_max` bytes.
     pub(super) fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { bytes_max, requests: AtomicUsize::new(0), bytes: AtomicUsize::new(0) })
+        Arc::new(Self {
+            bytes_max,
+            requests: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
+        })
     }
 
     /// Reserves capacity for a request of this size.
     pub(super) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Permit, StoreError> {
         let requests = self.requests.fetch_add(1, Ordering::Relaxed);
         let waiting = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let permit = Permit { budget: Arc::clone(self), bytes };
+        let permit = Permit {
+            budget: Arc::clone(self),
+            bytes,
+        };
         // A single large request is accepted if no other one waits.
         if requests >= REQUESTS_MAX || (waiting > 0 && waiting + bytes > self.bytes_max) {
             return Err(StoreError::Unavailable("its queue is full".to_owned()));
@@ -67,7 +74,10 @@ pub(super) fn bytes_of_query(query: &Query) -> usize {
 
 /// The approximate size of these writes in memory.
 pub(super) fn bytes_of(writes: &[Write]) -> usize {
-    writes.iter().map(|write| 64 + write.key().owner.len() + payload(write)).sum()
+    writes
+        .iter()
+        .map(|write| 64 + write.key().owner.len() + payload(write))
+        .sum()
 }
 
 fn payload(write: &Write) -> usize {
@@ -98,7 +108,9 @@ mod tests {
     #[test]
     fn the_number_of_requests_is_bounded_too() {
         let budget = Budget::new(1_000);
-        let all: Vec<_> = (0..REQUESTS_MAX).map(|_| budget.reserve(0).unwrap()).collect();
+        let all: Vec<_> = (0..REQUESTS_MAX)
+            .map(|_| budget.reserve(0).unwrap())
+            .collect();
         assert!(budget.reserve(0).is_err());
         drop(all);
         assert!(budget.reserve(0).is_ok());

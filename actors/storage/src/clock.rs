@@ -23,8 +23,13 @@ impl ClockOffset {
         let (started, before) = (Instant::now(), SystemTime::now());
         let other = reading.await?;
         let round_trip = started.elapsed();
-        let own = (before + round_trip / 2).duration_since(UNIX_EPOCH).unwrap_or_default();
-        Ok(Self { seconds: other - own.as_secs_f64(), round_trip })
+        let own = (before + round_trip / 2)
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        Ok(Self {
+            seconds: other - own.as_secs_f64(),
+            round_trip,
+        })
     }
 }
 

@@ -35,7 +35,8 @@ const DICTIONARY: &[u8] = include_bytes!("dictionary.txt");
 
 static ENCODER: LazyLock<EncoderDictionary<'static>> =
     LazyLock::new(|| EncoderDictionary::copy(DICTIONARY, LEVEL));
-static DECODER: LazyLock<DecoderDictionary<'static>> = LazyLock::new(|| DecoderDictionary::copy(DICTIONARY));
+static DECODER: LazyLock<DecoderDictionary<'static>> =
+    LazyLock::new(|| DecoderDictionary::copy(DICTIONARY));
 
 thread_local! {
     static COMPRESSOR: RefCell<Option<Compressor<'static>>> = const { RefCell::new(None) };
@@ -76,21 +77,33 @@ fn is_compressed(entry: &[u8]) -> bool {
 
 /// The entry in the shorter format.
 fn compress(log: &Key, id: u64, xml: &[u8]) -> io::Result<Vec<u8>> {
-    let packed = match packing::pack(&log.owner, id, xml).map(|packed| [&[PACKED], &packed[..]].concat()) {
-        Some(packed) if packed.len() <= SHORT_BYTES_MAX => return Ok(packed),
-        packed => packed,
-    };
+    let packed =
+        match packing::pack(&log.owner, id, xml).map(|packed| [&[PACKED], &packed[..]].concat()) {
+            Some(packed) if packed.len() <= SHORT_BYTES_MAX => return Ok(packed),
+            packed => packed,
+        };
     let frame = compress_frame(xml)?;
     Ok(match packed {
         Some(packed) if packed.len() < HEADER_BYTES + frame.len() => packed,
-        _ => [&[ZSTANDARD][..], &log.tag(xml).unwrap_or_default().to_be_bytes(), &frame].concat(),
+        _ => [
+            &[ZSTANDARD][..],
+            &log.tag(xml).unwrap_or_default().to_be_bytes(),
+            &frame,
+        ]
+        .concat(),
     })
 }
 
 fn decompress(owner: &str, id: u64, entry: &[u8]) -> io::Result<Vec<u8>> {
     match entry {
-        [PACKED, packed @ ..] => Ok(packing::unpack(owner, id, packed).ok_or(io::ErrorKind::InvalidData)?),
-        _ => decompress_frame(entry.get(HEADER_BYTES..).ok_or(io::ErrorKind::InvalidData)?),
+        [PACKED, packed @ ..] => {
+            Ok(packing::unpack(owner, id, packed).ok_or(io::ErrorKind::InvalidData)?)
+        }
+        _ => decompress_frame(
+            entry
+                .get(HEADER_BYTES..)
+                .ok_or(io::ErrorKind::InvalidData)?,
+        ),
     }
 }
 
@@ -101,7 +114,9 @@ fn decompress(owner: &str, id: u64, entry: &[u8]) -> io::Result<Vec<u8>> {
 pub fn compress_frame(bytes: &[u8]) -> io::Result<Vec<u8>> {
     COMPRESSOR.with_borrow_mut(|compressor| match compressor {
         Some(compressor) => compressor.compress(bytes),
-        None => compressor.insert(Compressor::with_prepared_dictionary(&ENCODER)?).compress(bytes),
+        None => compressor
+            .insert(Compressor::with_prepared_dictionary(&ENCODER)?)
+            .compress(bytes),
     })
 }
 
@@ -110,31 +125,43 @@ pub fn compress_frame(bytes: &[u8]) -> io::Result<Vec<u8>> {
 /// # Errors
 /// The frame is damaged, or its content exceeds 64 MiB.
 pub fn decompress_frame(frame: &[u8]) -> io::Result<Vec<u8>> {
-    let bytes = get_frame_content_size(frame).ok().flatten().and_then(|bytes| usize::try_from(bytes).ok());
-    let bytes = bytes.filter(|bytes| *bytes <= DECOMPRESSED_BYTES_MAX).ok_or(io::ErrorKind::InvalidData)?;
+    let bytes = get_frame_content_size(frame)
+        .ok()
+        .flatten()
+        .and_then(|bytes| usize::try_from(bytes).ok());
+    let bytes = bytes
+        .filter(|bytes| *bytes <= DECOMPRESSED_BYTES_MAX)
+        .ok_or(io::ErrorKind::InvalidData)?;
     DECOMPRESSOR.with_borrow_mut(|decompressor| match decompressor {
         Some(decompressor) => decompressor.decompress(frame, bytes),
-        None => {
-            decompressor.insert(Decompressor::with_prepared_dictionary(&DECODER)?).decompress(frame, bytes)
-        }
+        None => decompressor
+            .insert(Decompressor::with_prepared_dictionary(&DECODER)?)
+            .decompress(frame, bytes),
     })
 }
 
 /// The XML of a compressed message. `None`: the value is not compressed, or is damaged.
 pub(super) fn expanded(collection: &str, owner: &str, id: u64, value: &[u8]) -> Option<Vec<u8>> {
-    (is_compressed(value) && ARCHIVES.contains(&collection)).then(|| decompress(owner, id, value).ok())?
+    (is_compressed(value) && ARCHIVES.contains(&collection))
+        .then(|| decompress(owner, id, value).ok())?
 }
 
 /// The owner of the archive whose messages a query reads.
 fn archive_owner(query: &Query) -> Option<Box<str>> {
-    let reads_entries = matches!(query, Query::Page(..) | Query::Tagged(..) | Query::Search(..));
+    let reads_entries = matches!(
+        query,
+        Query::Page(..) | Query::Tagged(..) | Query::Search(..)
+    );
     (reads_entries && ARCHIVES.contains(&query.key().collection)).then(|| query.key().owner.clone())
 }
 
 fn decompress_page(owner: &str, reply: Reply) -> Result<Reply, StoreError> {
-    let Reply::Page(mut entries) = reply else { return Ok(reply) };
+    let Reply::Page(mut entries) = reply else {
+        return Ok(reply);
+    };
     for (id, entry) in entries.iter_mut().filter(|(_, entry)| is_compressed(entry)) {
-        let damaged = |error| StoreError::Failed(format!("the archived message {id} is damaged: {error}"));
+        let damaged =
+            |error| StoreError::Failed(format!("the archived message {id} is damaged: {error}"));
         *entry = decompress(owner, *id, entry).map_err(damaged)?;
     }
     Ok(Reply::Page(entries))
@@ -143,8 +170,12 @@ fn decompress_page(owner: &str, reply: Reply) -> Result<Reply, StoreError> {
 #[async_trait]
 impl Storage for CompressedArchives {
     fn query(&self, query: Query) -> Pending<Reply> {
-        let Some(owner) = archive_owner(&query) else { return self.store.query(query) };
-        self.store.query(query).and_then(move |reply| decompress_page(&owner, reply))
+        let Some(owner) = archive_owner(&query) else {
+            return self.store.query(query);
+        };
+        self.store
+            .query(query)
+            .and_then(move |reply| decompress_page(&owner, reply))
     }
 
     fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
@@ -234,10 +265,22 @@ mod tests {
         contract::run(async {
             for (id, compresses) in [(1, false), (2, true), (3, false)] {
                 let store = CompressedArchives::new(memory.clone(), compresses);
-                store.write(Batch::unfenced(vec![Write::Append(log(), id, XML.to_vec())])).await.unwrap();
+                store
+                    .write(Batch::unfenced(vec![Write::Append(
+                        log(),
+                        id,
+                        XML.to_vec(),
+                    )]))
+                    .await
+                    .unwrap();
             }
-            let all = || Page { limit: 9, ..Page::default() };
-            let Ok(Reply::Page(stored)) = memory.query(Query::Page(log(), all())).await else { panic!() };
+            let all = || Page {
+                limit: 9,
+                ..Page::default()
+            };
+            let Ok(Reply::Page(stored)) = memory.query(Query::Page(log(), all())).await else {
+                panic!()
+            };
             assert_eq!((&stored[0].1[..], stored[1].1[0]), (XML, PACKED));
             assert_eq!(tag(&log(), &stored[1].1), log().tag(XML));
             assert!(stored[1].1.len() < XML.len() / 2, "{}", stored[1].1.len());
@@ -259,10 +302,22 @@ mod tests {
                 let entry = compress(&log, 1, &XML.repeat(repeats)).unwrap();
                 assert_eq!(entry[0], format);
                 store
-                    .write(Batch::unfenced(vec![Write::Append(log.clone(), 1, entry.clone())]))
+                    .write(Batch::unfenced(vec![Write::Append(
+                        log.clone(),
+                        1,
+                        entry.clone(),
+                    )]))
                     .await
                     .unwrap();
-                let read = store.query(Query::Page(log.clone(), Page { limit: 1, ..Page::default() })).await;
+                let read = store
+                    .query(Query::Page(
+                        log.clone(),
+                        Page {
+                            limit: 1,
+                            ..Page::default()
+                        },
+                    ))
+                    .await;
                 assert_eq!(read, Ok(Reply::Page(vec![(1, entry)])));
             }
         });

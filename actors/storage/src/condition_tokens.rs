@@ -26,16 +26,26 @@ pub fn lock_in_slot(slot: Slot, name: &str) -> String {
 /// The table does not matter, because the replay of a batch replaces it.
 pub(super) fn named_slot(key: &Key) -> Option<(Slot, &str)> {
     let (slot, name) = key.owner.strip_prefix('/')?.split_once('/')?;
-    let slot = slot.parse().ok().filter(|number| *number < Slot::COUNT).map(Slot)?;
+    let slot = slot
+        .parse()
+        .ok()
+        .filter(|number| *number < Slot::COUNT)
+        .map(Slot)?;
 
     Some((slot, name))
 }
 
 /// The documents of the conditions that are no tokens.
 pub(super) fn locks_of(batch: &Batch) -> Vec<Key> {
-    let is_token = |key: &Key| named_slot(key).is_some_and(|(_, name)| name.starts_with(TOKEN_PREFIX));
+    let is_token =
+        |key: &Key| named_slot(key).is_some_and(|(_, name)| name.starts_with(TOKEN_PREFIX));
 
-    batch.conditions().map(|(key, _)| key).filter(|key| !is_token(key)).cloned().collect()
+    batch
+        .conditions()
+        .map(|(key, _)| key)
+        .filter(|key| !is_token(key))
+        .cloned()
+        .collect()
 }
 
 /// Lets the batch require and remove a token of each lock, in each slot that does not check the lock itself.
@@ -43,22 +53,41 @@ pub(super) fn locks_of(batch: &Batch) -> Vec<Key> {
 pub(super) fn require_tokens(locks: &[Key], batch: &mut Batch) -> Batch {
     let checked = locks_of(batch);
     let count = batch.conditions().count();
-    let written: BTreeSet<_> = batch.writes[count..].iter().map(|write| slots::slot(write.key())).collect();
+    let written: BTreeSet<_> = batch.writes[count..]
+        .iter()
+        .map(|write| slots::slot(write.key()))
+        .collect();
 
     let mut keys = Vec::new();
     for lock in locks {
-        let others = written.iter().filter(|slot| **slot != slots::slot(lock) || !checked.contains(lock));
+        let others = written
+            .iter()
+            .filter(|slot| **slot != slots::slot(lock) || !checked.contains(lock));
         keys.extend(others.map(|slot| {
-            Key::new(collection::LOCK, format!("/{slot}/{TOKEN_PREFIX}{}", lock.owner).as_str())
+            Key::new(
+                collection::LOCK,
+                format!("/{slot}/{TOKEN_PREFIX}{}", lock.owner).as_str(),
+            )
         }));
     }
 
     let token = simulation::random().to_string().into_bytes();
-    batch.writes.splice(count..count, keys.iter().map(|key| Write::Require(key.clone(), token.clone())));
+    batch.writes.splice(
+        count..count,
+        keys.iter()
+            .map(|key| Write::Require(key.clone(), token.clone())),
+    );
     batch.writes.extend(keys.iter().cloned().map(Write::Remove));
 
-    let writes = keys.into_iter().map(|key| Write::Put(key, token.clone())).collect();
-    Batch { fence: None, writes, retry: batch.retry }
+    let writes = keys
+        .into_iter()
+        .map(|key| Write::Put(key, token.clone()))
+        .collect();
+    Batch {
+        fence: None,
+        writes,
+        retry: batch.retry,
+    }
 }
 
 /// Removes the `tokens` of [`require_tokens`] if the store refuses their batch. A token of the next holder stays.
@@ -72,8 +101,13 @@ pub(super) fn remove_if_refused(
         // A closing queue reports `Unavailable` under its lock, so `write` must not be called then.
         if !matches!(outcome, Ok(()) | Err(StoreError::Unavailable(_))) {
             for token in tokens {
-                let Write::Put(key, value) = token else { continue };
-                write(Batch::unfenced(vec![Write::Require(key.clone(), value), Write::Remove(key)]));
+                let Write::Put(key, value) = token else {
+                    continue;
+                };
+                write(Batch::unfenced(vec![
+                    Write::Require(key.clone(), value),
+                    Write::Remove(key),
+                ]));
             }
         }
         answer.send(outcome);
@@ -96,7 +130,10 @@ mod tests {
         let record = Key::new("vcard", "capulet.lit");
         let prepare = async |value: u8| {
             let mut part = Batch::unfenced(vec![Write::Put(record.clone(), vec![value])]);
-            let tokens = require_tokens(&[Key::new(collection::LOCK, "juliet@capulet.lit")], &mut part);
+            let tokens = require_tokens(
+                &[Key::new(collection::LOCK, "juliet@capulet.lit")],
+                &mut part,
+            );
             assert_eq!(slots::of_batch(&part), [slots::slot(&record)]);
             other_server.write(tokens).await.unwrap();
             part
@@ -117,8 +154,10 @@ mod tests {
     fn a_lock_in_a_named_slot_also_guards_the_other_parts() {
         let lock = Key::new(collection::LOCK, lock_in_slot(Slot(7), "pause").as_str());
         let record = Key::new("vcard", "capulet.lit");
-        let mut batch =
-            Batch::unfenced(vec![Write::Require(lock.clone(), vec![1]), Write::Remove(record.clone())]);
+        let mut batch = Batch::unfenced(vec![
+            Write::Require(lock.clone(), vec![1]),
+            Write::Remove(record.clone()),
+        ]);
 
         let tokens = require_tokens(&locks_of(&batch), &mut batch);
 
@@ -136,12 +175,22 @@ mod tests {
         let write = move |batch| drop(writer.write(batch));
 
         contract::run(async {
-            store.write(Batch::unfenced(vec![token(0, 1), token(1, 2)])).await.unwrap();
+            store
+                .write(Batch::unfenced(vec![token(0, 1), token(1, 2)]))
+                .await
+                .unwrap();
             let refused = Pending::ready(Err(StoreError::Stale));
-            remove_if_refused(refused, vec![token(0, 1), token(1, 1)], write).await.unwrap_err();
+            remove_if_refused(refused, vec![token(0, 1), token(1, 1)], write)
+                .await
+                .unwrap_err();
 
-            let left = store.query_all(keys.iter().cloned().map(Query::Document).collect()).await;
-            assert_eq!(left, Ok(vec![Reply::Document(None), Reply::Document(Some(vec![2]))]));
+            let left = store
+                .query_all(keys.iter().cloned().map(Query::Document).collect())
+                .await;
+            assert_eq!(
+                left,
+                Ok(vec![Reply::Document(None), Reply::Document(Some(vec![2]))])
+            );
         });
     }
 }

@@ -20,7 +20,9 @@ pub enum StartError {
         reason: String,
     },
     /// The disk is full.
-    #[error("storage.path: no space is left on the disk of {0}; free some, or name a file on another disk")]
+    #[error(
+        "storage.path: no space is left on the disk of {0}; free some, or name a file on another disk"
+    )]
     DiskFull(PathBuf),
     /// The file is not an SQLite database, or is damaged.
     #[error(
@@ -116,7 +118,9 @@ pub enum StartError {
     #[error("storage.url: {0}; an example is postgres://muster@db1:5432,db2:5432/muster")]
     Url(String),
     /// PostgreSQL refuses the user, the password or the database.
-    #[error("storage.url: PostgreSQL refuses the login: {0}; check user, database and storage.password_file")]
+    #[error(
+        "storage.url: PostgreSQL refuses the login: {0}; check user, database and storage.password_file"
+    )]
     PostgresLoginRefused(String),
     /// PostgreSQL cannot be reached.
     #[error("storage.url: no PostgreSQL server that accepts writes can be reached: {0}")]
@@ -151,6 +155,9 @@ pub enum StartError {
 impl StartError {
     /// Whether the same configuration may work later without a change.
     pub fn is_temporary(&self) -> bool {
-        matches!(self, Self::RedisUnreachable { .. } | Self::Locked(_) | Self::PostgresUnreachable(_))
+        matches!(
+            self,
+            Self::RedisUnreachable { .. } | Self::Locked(_) | Self::PostgresUnreachable(_)
+        )
     }
 }

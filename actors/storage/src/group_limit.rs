@@ -18,7 +18,11 @@ pub(super) struct GroupLimit {
 impl GroupLimit {
     /// A limit for groups that should take at most `target`.
     pub(super) fn new(target: Duration) -> Self {
-        Self { target, bytes: BYTES_MAX, too_slow: None }
+        Self {
+            target,
+            bytes: BYTES_MAX,
+            too_slow: None,
+        }
     }
 
     /// The limit in bytes. It is at least 1, so a group has at least one request.
@@ -58,7 +62,10 @@ mod tests {
     fn sizes(limit: &mut GroupLimit, commit_ms: u64, byte_us: u64) -> Vec<usize> {
         let group = |_| {
             let bytes = limit.bytes().clamp(100, 1_000_000);
-            limit.record_success(bytes, Duration::from_micros(1_000 * commit_ms + byte_us * bytes as u64));
+            limit.record_success(
+                bytes,
+                Duration::from_micros(1_000 * commit_ms + byte_us * bytes as u64),
+            );
             bytes
         };
         (0..20).map(group).collect()
@@ -68,7 +75,12 @@ mod tests {
     fn the_limit_follows_the_speed_of_the_store() {
         let mut limit = GroupLimit::new(TARGET);
         let slow = sizes(&mut limit, 100, 100);
-        assert!(slow[1..].iter().all(|bytes| (9_000..=20_000).contains(bytes)), "{slow:?}");
+        assert!(
+            slow[1..]
+                .iter()
+                .all(|bytes| (9_000..=20_000).contains(bytes)),
+            "{slow:?}"
+        );
         assert_eq!(sizes(&mut limit, 1, 0)[1], 1_000_000);
     }
 
@@ -79,6 +91,9 @@ mod tests {
         assert_eq!(limit.bytes(), 1);
         sizes(&mut limit, 3_000, 0);
         let later = sizes(&mut limit, 3_000, 0);
-        assert!(later[10..].iter().all(|bytes| *bytes >= 500_000), "{later:?}");
+        assert!(
+            later[10..].iter().all(|bytes| *bytes >= 500_000),
+            "{later:?}"
+        );
     }
 }

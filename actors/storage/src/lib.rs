@@ -138,7 +138,12 @@ impl muster_store::Store for dyn Storage + '_ {
 
 /// Runs each query as a request of its own.
 fn query_each(store: &(impl Storage + ?Sized), queries: Vec<Query>) -> Pending<Vec<Reply>> {
-    Pending::all(queries.into_iter().map(|query| store.query(query)).collect())
+    Pending::all(
+        queries
+            .into_iter()
+            .map(|query| store.query(query))
+            .collect(),
+    )
 }
 
 /// A store that recognises repeated batches. [`RetryingStorage`] needs this to repeat them.
@@ -185,7 +190,11 @@ pub struct BatchId {
 impl BatchId {
     /// The id for all attempts to write a batch.
     pub fn new(writer: u64, number: u64) -> Self {
-        Self { writer, number, created_at: std::time::Instant::now() }
+        Self {
+            writer,
+            number,
+            created_at: std::time::Instant::now(),
+        }
     }
 }
 
@@ -216,23 +225,42 @@ pub enum Retry {
 impl Batch {
     /// About how many bytes the batch keeps in memory while it waits.
     pub fn bytes(&self) -> usize {
-        let held_bytes = if let Retry::UntilWritten { held_bytes } = self.retry { held_bytes } else { 0 };
+        let held_bytes = if let Retry::UntilWritten { held_bytes } = self.retry {
+            held_bytes
+        } else {
+            0
+        };
         64 + held_bytes + budget::bytes_of(&self.writes)
     }
 
     /// Writes of the owner of a slot.
     pub fn fenced(slot: Slot, epoch: Epoch, writes: Vec<Write>) -> Self {
-        Self { fence: Some(FencingToken { slot, epoch, source: None }), writes, retry: Retry::UntilTimeout }
+        Self {
+            fence: Some(FencingToken {
+                slot,
+                epoch,
+                source: None,
+            }),
+            writes,
+            retry: Retry::UntilTimeout,
+        }
     }
 
     /// Writes of an administrator.
     pub fn unfenced(writes: Vec<Write>) -> Self {
-        Self { fence: None, writes, retry: Retry::UntilTimeout }
+        Self {
+            fence: None,
+            writes,
+            retry: Retry::UntilTimeout,
+        }
     }
 
     /// The document and the value of each [`Write::Require`].
     fn conditions(&self) -> impl Iterator<Item = (&muster_store::Key, &Vec<u8>)> {
-        debug_assert!(self.writes.is_sorted_by_key(|write| !write.is_condition()), "conditions come first");
+        debug_assert!(
+            self.writes.is_sorted_by_key(|write| !write.is_condition()),
+            "conditions come first"
+        );
         self.writes.iter().map_while(|write| match write {
             Write::Require(key, value) => Some((key, value)),
             _ => None,
@@ -246,7 +274,9 @@ impl Batch {
     /// Whether the batch only archives accepted messages. Their delivery does not wait for it.
     fn only_archives_messages(&self) -> bool {
         let is_message = |write: &Write| matches!(write, Write::Append(log, ..) if compression::ARCHIVES.contains(&log.collection));
-        self.fence.is_some() && self.retry != Retry::UntilTimeout && self.writes.iter().all(is_message)
+        self.fence.is_some()
+            && self.retry != Retry::UntilTimeout
+            && self.writes.iter().all(is_message)
     }
 }
 
@@ -277,12 +307,23 @@ async fn open_all(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
     let store = match config.archive.as_deref() {
         None => open_one(config).await?,
         Some(archive) => {
-            let main = Config { indexes_archives: false, ..config.clone() };
-            let archive = Config { indexes_archives: config.indexes_archives, ..archive.clone() };
-            Arc::new(SplitStorage::new(open_one(&main).await?, open_one(&archive).await?))
+            let main = Config {
+                indexes_archives: false,
+                ..config.clone()
+            };
+            let archive = Config {
+                indexes_archives: config.indexes_archives,
+                ..archive.clone()
+            };
+            Arc::new(SplitStorage::new(
+                open_one(&main).await?,
+                open_one(&archive).await?,
+            ))
         }
     };
-    Ok(Arc::new(watched::WatchedLists::new(CompressedArchives::new(store, config.compresses_archives))))
+    Ok(Arc::new(watched::WatchedLists::new(
+        CompressedArchives::new(store, config.compresses_archives),
+    )))
 }
 
 async fn open_one(config: &Config) -> Result<Arc<dyn Storage>, StartError> {

@@ -38,14 +38,19 @@ struct Meters {
 impl MeteredStorage {
     /// Measures this store. The metrics recorder must be installed already.
     pub fn new(store: Arc<dyn Storage>) -> Self {
-        let measured = Self { store, meters: Meters::shared() };
+        let measured = Self {
+            store,
+            meters: Meters::shared(),
+        };
         measured.update_gauges();
         measured
     }
 
     fn update_gauges(&self) {
         self.meters.waiting.set(self.store.waiting() as f64);
-        self.meters.reachable.set(if self.store.is_reachable() { 1.0 } else { 0.0 });
+        self.meters
+            .reachable
+            .set(if self.store.is_reachable() { 1.0 } else { 0.0 });
     }
 }
 
@@ -154,6 +159,8 @@ mod tests {
 
     #[test]
     fn a_metered_store_holds_the_contract() {
-        contract::run(contract::holds(Arc::new(MeteredStorage::new(Arc::new(Memory::default())))));
+        contract::run(contract::holds(Arc::new(MeteredStorage::new(Arc::new(
+            Memory::default(),
+        )))));
     }
 }

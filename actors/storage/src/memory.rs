@@ -63,7 +63,9 @@ impl Backend for Memory {
     fn write_once(&self, batch_id: BatchId, batch: Arc<Batch>) -> Pending<()> {
         let mut state = self.state();
         Pending::ready(
-            state.check_open().and_then(|()| state.write(Some(batch_id), Arc::unwrap_or_clone(batch))),
+            state
+                .check_open()
+                .and_then(|()| state.write(Some(batch_id), Arc::unwrap_or_clone(batch))),
         )
     }
 }
@@ -79,14 +81,24 @@ impl Memory {
     pub fn scan(&self, visit: &mut dyn FnMut(Record<'_>)) {
         let state = self.state();
         let mut visit = |(collection, owner): &RecordKey, position: Position<'_>, value: &[u8]| {
-            visit(Record { collection, owner, position, value });
+            visit(Record {
+                collection,
+                owner,
+                position,
+                value,
+            });
         };
-        state.documents.iter().for_each(|(key, value)| visit(key, Position::Document, value));
+        state
+            .documents
+            .iter()
+            .for_each(|(key, value)| visit(key, Position::Document, value));
         for (key, map) in &state.maps {
-            map.iter().for_each(|(name, value)| visit(key, Position::Field(name), value));
+            map.iter()
+                .for_each(|(name, value)| visit(key, Position::Field(name), value));
         }
         for (key, log) in &state.logs {
-            log.iter().for_each(|(id, value)| visit(key, Position::Entry(*id), value));
+            log.iter()
+                .for_each(|(id, value)| visit(key, Position::Entry(*id), value));
         }
     }
 
@@ -97,15 +109,22 @@ impl Memory {
 
 impl State {
     fn check_open(&self) -> Result<(), StoreError> {
-        if self.closed { Err(StoreError::Unavailable("it was closed".to_owned())) } else { Ok(()) }
+        if self.closed {
+            Err(StoreError::Unavailable("it was closed".to_owned()))
+        } else {
+            Ok(())
+        }
     }
 
     fn query(&self, query: Query) -> Reply {
         match query {
             Query::Document(key) => Reply::Document(self.documents.get(&record_key(key)).cloned()),
-            Query::Field(key, field) => {
-                Reply::Document(self.maps.get(&record_key(key)).and_then(|map| map.get(&field)).cloned())
-            }
+            Query::Field(key, field) => Reply::Document(
+                self.maps
+                    .get(&record_key(key))
+                    .and_then(|map| map.get(&field))
+                    .cloned(),
+            ),
             Query::Fields(key, names) => {
                 let map = self.maps.get(&record_key(key));
                 let field = |name: String| map?.get(&name).cloned().map(|value| (name, value));
@@ -125,12 +144,15 @@ impl State {
                 Reply::Page(self.page(&record_key(key), &page, |_| true))
             }
             Query::Tagged(key, page, tag) => {
-                let is_wanted = |value: &[u8]| compression::tag(&key, value).is_none_or(|found| found == tag);
+                let is_wanted =
+                    |value: &[u8]| compression::tag(&key, value).is_none_or(|found| found == tag);
                 Reply::Page(self.page(&record_key(key.clone()), &page, is_wanted))
             }
             Query::Size(key, page) => {
                 let entries = self.page(&record_key(key), &page, |_| true);
-                Reply::Size(Size::of(entries.iter().map(|(id, value)| (*id, value.len()))))
+                Reply::Size(Size::of(
+                    entries.iter().map(|(id, value)| (*id, value.len())),
+                ))
             }
             Query::Count(key) => {
                 let place = record_key(key);
@@ -142,10 +164,17 @@ impl State {
     }
 
     fn names(&self, key: Key, names: &FieldRange, is_backwards: bool) -> Reply {
-        self.maps.get(&record_key(key)).map_or(Reply::Map(vec![]), |map| names.select(map, is_backwards))
+        self.maps
+            .get(&record_key(key))
+            .map_or(Reply::Map(vec![]), |map| names.select(map, is_backwards))
     }
 
-    fn page(&self, place: &RecordKey, page: &Page, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<(u64, Vec<u8>)> {
+    fn page(
+        &self,
+        place: &RecordKey,
+        page: &Page,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Vec<(u64, Vec<u8>)> {
         let within = self
             .logs
             .get(place)
@@ -180,13 +209,19 @@ impl State {
             }
             *seen = fence.epoch;
         }
-        if batch.conditions().any(|(key, value)| self.documents.get(&record_key(key.clone())) != Some(value))
+        if batch
+            .conditions()
+            .any(|(key, value)| self.documents.get(&record_key(key.clone())) != Some(value))
         {
             return Err(StoreError::Stale);
         }
         batch.writes.into_iter().for_each(|write| self.apply(write));
         if let Some(batch_id) = batch_id {
-            self.batch_numbers.extend(touched.iter().map(|slot| ((*slot, batch_id.writer), batch_id.number)));
+            self.batch_numbers.extend(
+                touched
+                    .iter()
+                    .map(|slot| ((*slot, batch_id.writer), batch_id.number)),
+            );
         }
         Ok(())
     }
@@ -203,16 +238,25 @@ impl State {
                 }
             }
             Write::SetField(key, field, value) => {
-                self.maps.entry(record_key(key)).or_default().insert(field, value);
+                self.maps
+                    .entry(record_key(key))
+                    .or_default()
+                    .insert(field, value);
             }
             Write::RemoveField(key, field) => {
                 self.maps.entry(record_key(key)).or_default().remove(&field);
             }
             Write::Append(key, id, value) => {
-                self.logs.entry(record_key(key)).or_default().insert(id, value);
+                self.logs
+                    .entry(record_key(key))
+                    .or_default()
+                    .insert(id, value);
             }
             Write::Trim(key, id) => {
-                self.logs.entry(record_key(key)).or_default().retain(|entry, _| *entry > id);
+                self.logs
+                    .entry(record_key(key))
+                    .or_default()
+                    .retain(|entry, _| *entry > id);
             }
             Write::RemoveEntry(key, id) => {
                 self.logs.entry(record_key(key)).or_default().remove(&id);

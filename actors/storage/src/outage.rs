@@ -15,7 +15,10 @@ pub fn has_outage() -> bool {
 
 /// A new observer of this store.
 pub(crate) fn observer(config: &Config) -> Outage {
-    Outage::of(KIND, format!("{:?}", (&config.path, &config.url, &config.addresses)))
+    Outage::of(
+        KIND,
+        format!("{:?}", (&config.path, &config.url, &config.addresses)),
+    )
 }
 
 pub(crate) fn record_failure(outage: &Outage, error: impl Display) {
@@ -38,7 +41,9 @@ pub(crate) fn record<T>(outage: &Outage, outcome: &Result<T, impl Display>) {
 }
 
 /// Repeats an attempt of a starting node each second, until it succeeds.
-pub async fn wait_for_store<T, E: Display, F: Future<Output = Result<T, E>>>(attempt: impl Fn() -> F) -> T {
+pub async fn wait_for_store<T, E: Display, F: Future<Output = Result<T, E>>>(
+    attempt: impl Fn() -> F,
+) -> T {
     let outage = Outage::of("start", "");
     loop {
         match attempt().await {

@@ -14,14 +14,27 @@ use crate::remote::{Request, worker};
 pub(crate) fn assert_aborts<T>(start: impl FnOnce() -> T) {
     const CHILD: &str = "MUSTER_TEST_ABORTS";
     if std::env::var_os(CHILD).is_some() {
-        setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }).unwrap();
+        setrlimit(
+            Resource::Core,
+            Rlimit {
+                current: Some(0),
+                maximum: Some(0),
+            },
+        )
+        .unwrap();
         let _running = start();
         return std::thread::sleep(WAIT_TIME_MAX);
     }
     let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["--exact", std::thread::current().name().unwrap()]).env(CHILD, "1");
+    child
+        .args(["--exact", std::thread::current().name().unwrap()])
+        .env(CHILD, "1");
     let output = child.output().unwrap();
-    assert_eq!(output.status.signal(), Some(Signal::ABORT.as_raw()), "{output:?}");
+    assert_eq!(
+        output.status.signal(),
+        Some(Signal::ABORT.as_raw()),
+        "{output:?}"
+    );
 }
 
 struct FaultyWorker;
@@ -51,8 +64,13 @@ impl worker::Worker for FaultyWorker {
 
 #[test]
 fn the_panic_of_a_remote_worker_ends_the_process() {
-    let workers =
-        worker::Workers { of_slots: vec![FaultyWorker], register: FaultyWorker, allows_multi_slot: true };
+    let workers = worker::Workers {
+        of_slots: vec![FaultyWorker],
+        register: FaultyWorker,
+        allows_multi_slot: true,
+    };
     let connect = || async { Ok(workers) };
-    assert_aborts(|| crate::contract::run(worker::open(&Config::default(), "store", |_, _| 0, connect)));
+    assert_aborts(|| {
+        crate::contract::run(worker::open(&Config::default(), "store", |_, _| 0, connect))
+    });
 }

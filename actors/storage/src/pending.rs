@@ -23,7 +23,9 @@ trait Callback<T>: Send {
 /// A function that completes a further answer.
 struct Forward<U, F>(AnswerSender<U>, F);
 
-impl<T, U: Send, F: FnOnce(Result<T, StoreError>, AnswerSender<U>) + Send> Callback<T> for Forward<U, F> {
+impl<T, U: Send, F: FnOnce(Result<T, StoreError>, AnswerSender<U>) + Send> Callback<T>
+    for Forward<U, F>
+{
     fn call(self: Box<Self>, answer: Result<T, StoreError>) {
         (self.1)(answer, self.0);
     }
@@ -113,13 +115,22 @@ impl<T> Drop for AnswerSender<T> {
 impl<T> Pending<T> {
     /// An answer that is already known.
     pub fn ready(answer: Result<T, StoreError>) -> Self {
-        Self { state: State::Ready(Some(answer)), observer: None }
+        Self {
+            state: State::Ready(Some(answer)),
+            observer: None,
+        }
     }
 
     /// Both sides of an answer.
     pub(super) fn channel() -> (AnswerSender<T>, Self) {
         let place = Arc::new(AnswerCell(Mutex::new(CellState::Open(None))));
-        (AnswerSender(Some(place.clone())), Self { state: State::Waiting(place), observer: None })
+        (
+            AnswerSender(Some(place.clone())),
+            Self {
+                state: State::Waiting(place),
+                observer: None,
+            },
+        )
     }
 
     /// A pending answer, and the function that completes it.
@@ -199,7 +210,9 @@ impl<T: Send + 'static> Pending<T> {
         convert: impl FnOnce(T) -> Result<U, StoreError> + Send + 'static,
     ) -> Pending<U> {
         let (answer, pending) = Pending::channel();
-        self.forward(answer, move |result, answer| answer.send(result.and_then(convert)));
+        self.forward(answer, move |result, answer| {
+            answer.send(result.and_then(convert))
+        });
         pending
     }
 
@@ -210,8 +223,14 @@ impl<T: Send + 'static> Pending<T> {
         pending
     }
 
-    fn collect(mut values: Vec<T>, mut rest: std::vec::IntoIter<Self>, answer: AnswerSender<Vec<T>>) {
-        let Some(next) = rest.next() else { return answer.send(Ok(values)) };
+    fn collect(
+        mut values: Vec<T>,
+        mut rest: std::vec::IntoIter<Self>,
+        answer: AnswerSender<Vec<T>>,
+    ) {
+        let Some(next) = rest.next() else {
+            return answer.send(Ok(values));
+        };
         next.forward(answer, move |result, answer| match result {
             Ok(value) => {
                 values.push(value);
@@ -268,7 +287,10 @@ mod tests {
         drop(sender);
         contract::run(async {
             assert_eq!(answered.observed(Instant::now(), seen).await, Ok(()));
-            assert_eq!(Pending::ready(Ok(())).observed(Instant::now(), seen).await, Ok(()));
+            assert_eq!(
+                Pending::ready(Ok(())).observed(Instant::now(), seen).await,
+                Ok(())
+            );
             assert!(matches!(
                 forgotten.observed(Instant::now(), seen).await,
                 Err(StoreError::Unavailable(_))
@@ -299,6 +321,9 @@ mod tests {
         let (sender, pending) = Pending::<u32>::channel();
         pending.then(move |answer| told.send(answer).unwrap());
         drop(sender);
-        assert!(matches!(hears.try_recv(), Ok(Err(StoreError::Unavailable(_)))));
+        assert!(matches!(
+            hears.try_recv(),
+            Ok(Err(StoreError::Unavailable(_)))
+        ));
     }
 }

@@ -9,7 +9,9 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisError, Value};
+use redis::{
+    AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisError, Value,
+};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time;
@@ -47,13 +49,25 @@ impl RedisStream {
     ///
     /// # Errors
     /// The URL cannot be read. The text does not contain the password.
-    pub fn new(url: &str, password: Option<&str>, key: &str, length_max: u64) -> Result<Self, String> {
-        let mut info = url.into_connection_info().map_err(|error| error.to_string())?;
+    pub fn new(
+        url: &str,
+        password: Option<&str>,
+        key: &str,
+        length_max: u64,
+    ) -> Result<Self, String> {
+        let mut info = url
+            .into_connection_info()
+            .map_err(|error| error.to_string())?;
         if let Some(password) = password {
             let redis = info.redis_settings().clone().set_password(password);
             info = info.set_redis_settings(redis);
         }
-        Ok(Self { key: key.to_owned(), length_max, info, idle: Mutex::default() })
+        Ok(Self {
+            key: key.to_owned(),
+            length_max,
+            info,
+            idle: Mutex::default(),
+        })
     }
 
     /// Adds all entries, in this order, or none.
@@ -62,7 +76,12 @@ impl RedisStream {
     /// A consumer group is far behind, or Redis refuses the entries or does not answer in time. After a timeout the entries may have been added.
     pub async fn add(&self, entries: &[Entry<'_>], time_max: Duration) -> Result<(), String> {
         // `redis` can panic on an unexpected answer, such as an error for MULTI.
-        match time::timeout(time_max, AssertUnwindSafe(self.try_add(entries)).catch_unwind()).await {
+        match time::timeout(
+            time_max,
+            AssertUnwindSafe(self.try_add(entries)).catch_unwind(),
+        )
+        .await
+        {
             Ok(Ok(added)) => added.map_err(|error| error.to_string()),
             Ok(Err(_)) => Err("the answer is invalid".to_owned()),
             Err(_) => Err("the server does not answer".to_owned()),
@@ -80,8 +99,13 @@ impl RedisStream {
         commands.atomic();
         for entry in entries {
             // Without ~, Redis would trim the stream to the exact length each time.
-            let add =
-                commands.cmd("XADD").arg(&self.key).arg("MAXLEN").arg("~").arg(self.length_max).arg("*");
+            let add = commands
+                .cmd("XADD")
+                .arg(&self.key)
+                .arg("MAXLEN")
+                .arg("~")
+                .arg(self.length_max)
+                .arg("*");
             for (name, value) in entry {
                 add.arg(name).arg(value);
             }
@@ -99,8 +123,14 @@ impl RedisStream {
             // A flood must not displace unread entries. The second half of the stream remains for concurrent requests.
             let is_behind =
                 |lag: &Value| matches!(lag, Value::Int(lag) if *lag > (self.length_max / 2) as i64);
-            if groups.iter().filter_map(|group| group.get("lag")).any(is_behind) {
-                return Err(io::Error::other("a consumer group has not read half of the stream").into());
+            if groups
+                .iter()
+                .filter_map(|group| group.get("lag"))
+                .any(is_behind)
+            {
+                return Err(
+                    io::Error::other("a consumer group has not read half of the stream").into(),
+                );
             }
             commands.query_async::<()>(&mut connection.commands).await
         };
@@ -124,11 +154,21 @@ impl RedisStream {
         };
         match self.info.addr().clone() {
             ConnectionAddr::Tcp(host, port) => self.log_in(tcp(host, port).await?).await,
-            ConnectionAddr::TcpTls { host, port, insecure, .. } => {
-                let tls =
-                    native_tls::TlsConnector::builder().danger_accept_invalid_certs(insecure).build()?;
-                self.log_in(TlsConnector::from(tls).connect(&host, tcp(host.clone(), port).await?).await?)
-                    .await
+            ConnectionAddr::TcpTls {
+                host,
+                port,
+                insecure,
+                ..
+            } => {
+                let tls = native_tls::TlsConnector::builder()
+                    .danger_accept_invalid_certs(insecure)
+                    .build()?;
+                self.log_in(
+                    TlsConnector::from(tls)
+                        .connect(&host, tcp(host.clone(), port).await?)
+                        .await?,
+                )
+                .await
             }
             ConnectionAddr::Unix(path) => self.log_in(UnixStream::connect(path).await?).await,
             _ => Err(io::Error::from(io::ErrorKind::Unsupported).into()),
@@ -143,8 +183,13 @@ impl RedisStream {
         let stream = tokio::io::join(reader.take(READ_BYTES_MAX), writer);
         let config = AsyncConnectionConfig::new().set_response_timeout(None);
         let (commands, driver) =
-            MultiplexedConnection::new_with_config(self.info.redis_settings(), stream, config).await?;
-        Ok(Connection { commands, driver: Box::pin(driver), entries: 0 })
+            MultiplexedConnection::new_with_config(self.info.redis_settings(), stream, config)
+                .await?;
+        Ok(Connection {
+            commands,
+            driver: Box::pin(driver),
+            entries: 0,
+        })
     }
 }
 
@@ -175,9 +220,14 @@ mod tests {
             let stream = RedisStream::new("redis://a", None, "events", 1).unwrap();
             let connection = stream.log_in(near).await.unwrap();
             stream.idle.lock().push(connection);
-            stream.add(&[vec![("id", b"1")]], Duration::from_secs(60)).await
+            stream
+                .add(&[vec![("id", b"1")]], Duration::from_secs(60))
+                .await
         };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build()
+            .unwrap();
         runtime.block_on(futures_util::future::join(client, server).map(|(added, ())| added))
     }
 
@@ -185,7 +235,10 @@ mod tests {
     fn an_unexpected_large_or_deep_answer_fails() {
         add(ACCEPTED.as_bytes()).unwrap();
         assert!(add(b"-ERR a\r\n").is_err());
-        for answer in [format!("$999999999\r\n{}", "a".repeat(8 << 20)), "*1\r\n".repeat(20_000)] {
+        for answer in [
+            format!("$999999999\r\n{}", "a".repeat(8 << 20)),
+            "*1\r\n".repeat(20_000),
+        ] {
             assert!(within(2 << 20, || add(answer.as_bytes())).is_err());
         }
     }
@@ -194,15 +247,20 @@ mod tests {
     fn no_entry_displaces_one_that_a_group_has_not_read() {
         for (lag, is_added) in [(":0", true), ("$-1", true), (":1", false)] {
             let groups = format!("*1\r\n*2\r\n$3\r\nlag\r\n{lag}\r\n");
-            assert_eq!(add_with_groups(groups.as_bytes(), ACCEPTED.as_bytes()).is_ok(), is_added);
+            assert_eq!(
+                add_with_groups(groups.as_bytes(), ACCEPTED.as_bytes()).is_ok(),
+                is_added
+            );
         }
     }
 
     #[test]
     fn fuzz_answers_of_redis() {
         // The limit includes the backtrace of a caught panic.
-        fuzz(&[ACCEPTED, "+OK\r\n-ERR a\r\n%1\r\n:1\r\n_\r\n*-1\r\n"], 128 << 20, |_, answer| {
-            add(answer).is_ok()
-        });
+        fuzz(
+            &[ACCEPTED, "+OK\r\n-ERR a\r\n%1\r\n:1\r\n_\r\n*-1\r\n"],
+            128 << 20,
+            |_, answer| add(answer).is_ok(),
+        );
     }
 }

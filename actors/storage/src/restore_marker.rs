@@ -27,7 +27,10 @@ impl RestoreMarker {
     /// # Errors
     /// The store has failed.
     pub async fn load(storage: &dyn Storage) -> Result<Self, StoreError> {
-        match storage.query(Query::Document(Key::new(collection::LOCK, OWNER))).await? {
+        match storage
+            .query(Query::Document(Key::new(collection::LOCK, OWNER)))
+            .await?
+        {
             Reply::Document(Some(stored)) => Ok(Self::read(&stored)),
             _ => Ok(Self::default()),
         }
@@ -35,8 +38,18 @@ impl RestoreMarker {
 
     /// Reads the stored value: both hashes, with zeros in place of a missing one.
     pub fn read(stored: &[u8]) -> Self {
-        let hash = |index| stored.as_chunks().0.get(index).copied().filter(|hash| *hash != [0; 32]);
-        Self { incomplete: hash(0), replaced_secret: hash(1) }
+        let hash = |index| {
+            stored
+                .as_chunks()
+                .0
+                .get(index)
+                .copied()
+                .filter(|hash| *hash != [0; 32])
+        };
+        Self {
+            incomplete: hash(0),
+            replaced_secret: hash(1),
+        }
     }
 
     /// The write that stores the marker.
@@ -52,7 +65,10 @@ impl RestoreMarker {
     pub async fn admit(storage: &dyn Storage, server_secret: &[u8]) -> Result<(), StartError> {
         let marker = crate::wait_for_store(|| Self::load(storage)).await;
         match marker {
-            Self { incomplete: Some(_), .. } => Err(StartError::IncompleteRestore),
+            Self {
+                incomplete: Some(_),
+                ..
+            } => Err(StartError::IncompleteRestore),
             _ if marker.replaced_secret == Some(fingerprint(server_secret)) => {
                 Err(StartError::ReplacedSecret)
             }

@@ -53,11 +53,15 @@ pub enum ScanError {
 /// # Errors
 /// The store cannot be opened, or has failed. Some records may have been visited.
 pub async fn scan(config: &Config, visit: Visitor<'_>) -> Result<(), ScanError> {
-    let stores = [(config, false)].into_iter().chain(config.archive.as_deref().map(|store| (store, true)));
+    let stores = [(config, false)]
+        .into_iter()
+        .chain(config.archive.as_deref().map(|store| (store, true)));
     for (store, has_archives) in stores {
         let mut visit = |record: Record<'_>| {
             // Archives that were written before the second store was configured are still in the first, and unused.
-            if config.archive.is_some() && has_flag(record.collection, Flag::WithArchives) != has_archives {
+            if config.archive.is_some()
+                && has_flag(record.collection, Flag::WithArchives) != has_archives
+            {
                 return ControlFlow::Continue(());
             }
             let expanded = match record.position {
@@ -66,7 +70,10 @@ pub async fn scan(config: &Config, visit: Visitor<'_>) -> Result<(), ScanError> 
                 }
                 Position::Document | Position::Field(_) => None,
             };
-            visit(Record { value: expanded.as_deref().unwrap_or(record.value), ..record })
+            visit(Record {
+                value: expanded.as_deref().unwrap_or(record.value),
+                ..record
+            })
         };
         let flow = match store.kind {
             Kind::Memory => ControlFlow::Continue(()),

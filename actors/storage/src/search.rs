@@ -62,12 +62,18 @@ fn grams(text: &str) -> impl Iterator<Item = &str> {
 
 /// Continues a hash with more bytes (FNV-1a).
 fn hash(state: u64, bytes: &[u8]) -> u64 {
-    bytes.iter().fold(state, |state, byte| (state ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+    bytes.iter().fold(state, |state, byte| {
+        (state ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 /// The hash of one period of an archive.
 fn scope(archive: &Key, period: u64) -> u64 {
-    let parts = [archive.collection.as_bytes(), archive.owner.as_bytes(), &period.to_be_bytes()];
+    let parts = [
+        archive.collection.as_bytes(),
+        archive.owner.as_bytes(),
+        &period.to_be_bytes(),
+    ];
     parts.into_iter().fold(0xcbf2_9ce4_8422_2325, hash)
 }
 
@@ -107,7 +113,11 @@ pub(super) fn tokens(archive: &Key, search: &Search, entries: &[(u64, Vec<u8>)])
         let text = (search.text_of)(expanded.as_deref().unwrap_or(stored));
         let grams: BTreeSet<_> = grams(&text).collect();
         count += grams.len();
-        let grams = if grams.len() > ENTRY_GRAMS_MAX { BTreeSet::from([ANY]) } else { grams };
+        let grams = if grams.len() > ENTRY_GRAMS_MAX {
+            BTreeSet::from([ANY])
+        } else {
+            grams
+        };
         Some(join(scope(archive, id >> PERIOD_BITS), grams, " "))
     };
     entries.iter().map_while(of_entry).collect()
@@ -115,7 +125,10 @@ pub(super) fn tokens(archive: &Key, search: &Search, entries: &[(u64, Vec<u8>)])
 
 /// The part of a page that lies after the `indexed` ids.
 pub(super) fn unindexed(page: &Page, indexed: &RangeInclusive<u64>) -> Page {
-    Page { after: page.after.max(Some(*indexed.end())), ..page.clone() }
+    Page {
+        after: page.after.max(Some(*indexed.end())),
+        ..page.clone()
+    }
 }
 
 /// The expressions that find the entries of a page among the `indexed` ids, in the direction of the page. Each covers twice as many
@@ -127,14 +140,27 @@ pub(super) fn lookups<'a>(
     indexed: &RangeInclusive<u64>,
     operators: Operators,
 ) -> impl Iterator<Item = String> + use<'a> {
-    let all = Vec::from_iter(search.terms.iter().flat_map(|term| grams(term)).collect::<BTreeSet<_>>());
+    let all = Vec::from_iter(
+        search
+            .terms
+            .iter()
+            .flat_map(|term| grams(term))
+            .collect::<BTreeSet<_>>(),
+    );
     let stride = all.len().div_ceil(SEARCH_GRAMS_MAX).max(1);
     let wanted: Vec<_> = all.into_iter().step_by(stride).collect();
     let first = page.after.unwrap_or_default().max(*indexed.start());
     let last = page.before.unwrap_or(u64::MAX).min(*indexed.end());
-    let (mut periods, newest, mut count) = (first >> PERIOD_BITS..=last >> PERIOD_BITS, page.newest, 1);
+    let (mut periods, newest, mut count) =
+        (first >> PERIOD_BITS..=last >> PERIOD_BITS, page.newest, 1);
     std::iter::from_fn(move || {
-        let next = std::iter::from_fn(|| if newest { periods.next_back() } else { periods.next() });
+        let next = std::iter::from_fn(|| {
+            if newest {
+                periods.next_back()
+            } else {
+                periods.next()
+            }
+        });
         let alternatives = next.take(count).map(|period| {
             let scope = scope(archive, period);
             let all = join(scope, wanted.iter().copied(), operators.and);
@@ -172,7 +198,8 @@ mod tests {
 
     #[test]
     fn stored_tokens_never_change_and_differ_between_archives_and_periods() {
-        let of = |owner, id| tokens(&archive(owner), &search(""), &[(id, b"lark".to_vec())]).concat();
+        let of =
+            |owner, id| tokens(&archive(owner), &search(""), &[(id, b"lark".to_vec())]).concat();
         assert_eq!(of("romeo@x", 1), "w7zkd566 ph5fp6bt");
         assert_eq!(of("romeo@x", 1), of("romeo@x", 2));
         assert_ne!(of("romeo@x", 1), of("juliet@x", 1));

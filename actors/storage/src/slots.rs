@@ -22,7 +22,9 @@ pub(super) fn of_query(query: &Query) -> Slot {
 /// The slot of these queries. `None`: they have several slots, or none.
 pub(super) fn of_queries(queries: &[Query]) -> Option<Slot> {
     let mut slots = queries.iter().map(of_query);
-    slots.next().filter(|first| slots.all(|slot| slot == *first))
+    slots
+        .next()
+        .filter(|first| slots.all(|slot| slot == *first))
 }
 
 /// The slots of a batch, without duplicates. The slot of its fence comes first.

@@ -30,7 +30,9 @@ impl SplitStorage {
         let written = write_after(checked, self.archive.clone(), archive);
 
         let store = self.archive.clone();
-        remove_if_refused(written, tokens.writes, move |removal| drop(store.write(removal)))
+        remove_if_refused(written, tokens.writes, move |removal| {
+            drop(store.write(removal))
+        })
     }
 }
 
@@ -63,17 +65,25 @@ impl Storage for SplitStorage {
 
     /// Each store gets its part as one request.
     fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
-        let sources: Vec<_> = queries.iter().map(|query| usize::from(reads_archive(query))).collect();
+        let sources: Vec<_> = queries
+            .iter()
+            .map(|query| usize::from(reads_archive(query)))
+            .collect();
         if !sources.contains(&1) {
             return self.main.query_all(queries);
         }
         let (archive, main) = queries.into_iter().partition(reads_archive);
-        Pending::all(vec![self.main.query_all(main), self.archive.query_all(archive)]).and_then(
-            move |parts| {
-                let mut parts: Vec<_> = parts.into_iter().map(Vec::into_iter).collect();
-                Ok(sources.into_iter().filter_map(|source| parts[source].next()).collect())
-            },
-        )
+        Pending::all(vec![
+            self.main.query_all(main),
+            self.archive.query_all(archive),
+        ])
+        .and_then(move |parts| {
+            let mut parts: Vec<_> = parts.into_iter().map(Vec::into_iter).collect();
+            Ok(sources
+                .into_iter()
+                .filter_map(|source| parts[source].next())
+                .collect())
+        })
     }
 
     /// A batch is atomic within each store. It is written when both stores have confirmed their parts. If one part fails, the
@@ -84,15 +94,31 @@ impl Storage for SplitStorage {
         }
         let (archive, main): (Vec<_>, Vec<_>) = batch.writes.into_iter().partition(is_archive);
         if main.first().is_some_and(Write::is_condition) {
-            return self.write_in_turn(Batch { writes: main, ..batch }, Batch { writes: archive, ..batch });
+            return self.write_in_turn(
+                Batch {
+                    writes: main,
+                    ..batch
+                },
+                Batch {
+                    writes: archive,
+                    ..batch
+                },
+            );
         }
-        let archived = self.archive.write(Batch { writes: archive, ..batch });
+        let archived = self.archive.write(Batch {
+            writes: archive,
+            ..batch
+        });
         if main.is_empty() {
             return archived;
         }
-        let written = self.main.write(Batch { writes: main, ..batch });
+        let written = self.main.write(Batch {
+            writes: main,
+            ..batch
+        });
         let (answer, pending) = Pending::channel();
-        written.then(move |written| archived.then(move |archived| answer.send(written.and(archived))));
+        written
+            .then(move |written| archived.then(move |archived| answer.send(written.and(archived))));
         pending
     }
 
@@ -109,7 +135,11 @@ impl Storage for SplitStorage {
     }
 
     fn take_rollback(&self) -> Option<std::time::Instant> {
-        self.main.take_rollback().into_iter().chain(self.archive.take_rollback()).min()
+        self.main
+            .take_rollback()
+            .into_iter()
+            .chain(self.archive.take_rollback())
+            .min()
     }
 
     fn access_log(&self) -> Option<crate::AccessLog> {
@@ -151,14 +181,27 @@ mod tests {
         let count = async |store: &dyn Storage, key| store.query(Query::Count(key)).await;
         let document = async |store: &dyn Storage| store.query(Query::Document(vcard())).await;
         contract::run(async {
-            let writes = vec![Write::Append(archive(), 1, vec![1]), Write::Put(vcard(), vec![2])];
-            assert_eq!(split.write(Batch::fenced(Slot(3), Epoch(5), writes.clone())).await, Ok(()));
+            let writes = vec![
+                Write::Append(archive(), 1, vec![1]),
+                Write::Put(vcard(), vec![2]),
+            ];
+            assert_eq!(
+                split
+                    .write(Batch::fenced(Slot(3), Epoch(5), writes.clone()))
+                    .await,
+                Ok(())
+            );
             assert_eq!(count(&split, archive()).await, Ok(Reply::Count(1)));
             assert_eq!(count(&*stores[0], archive()).await, Ok(Reply::Count(0)));
-            assert_eq!(document(&*stores[0]).await, Ok(Reply::Document(Some(vec![2]))));
+            assert_eq!(
+                document(&*stores[0]).await,
+                Ok(Reply::Document(Some(vec![2])))
+            );
             assert_eq!(document(&*stores[1]).await, Ok(Reply::Document(None)));
             assert_eq!(
-                split.write(Batch::fenced(Slot(3), Epoch(4), writes.clone())).await,
+                split
+                    .write(Batch::fenced(Slot(3), Epoch(4), writes.clone()))
+                    .await,
                 Err(StoreError::Stale)
             );
             stores[1].close().await;
@@ -185,9 +228,18 @@ mod tests {
         let token = lock(&format!("/{}/token/romeo", crate::slots::slot(&archive)));
 
         contract::run(async {
-            let writes = vec![Write::Require(lock("romeo"), vec![1]), Write::Remove(archive)];
-            assert_eq!(split.write(Batch::unfenced(writes)).await, Err(StoreError::Stale));
-            assert_eq!(second.query(Query::Document(token)).await, Ok(Reply::Document(None)));
+            let writes = vec![
+                Write::Require(lock("romeo"), vec![1]),
+                Write::Remove(archive),
+            ];
+            assert_eq!(
+                split.write(Batch::unfenced(writes)).await,
+                Err(StoreError::Stale)
+            );
+            assert_eq!(
+                second.query(Query::Document(token)).await,
+                Ok(Reply::Document(None))
+            );
         });
     }
 }

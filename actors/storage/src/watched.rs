@@ -25,12 +25,17 @@ pub(super) struct WatchedLists<S> {
 
 impl<S> WatchedLists<S> {
     pub(super) fn new(store: S) -> Self {
-        Self { store, changes: Arc::default() }
+        Self {
+            store,
+            changes: Arc::default(),
+        }
     }
 }
 
 fn list_field(write: &Write) -> Option<(Key, String)> {
-    let (Write::SetField(key, name, _) | Write::RemoveField(key, name)) = write else { return None };
+    let (Write::SetField(key, name, _) | Write::RemoveField(key, name)) = write else {
+        return None;
+    };
     has_flag(key.collection, Flag::Indexed).then(|| (key.clone(), name.clone()))
 }
 
@@ -117,7 +122,8 @@ mod tests {
     #[test]
     fn only_fields_of_lists_are_noted_and_their_number_is_limited() {
         let (store, rooms) = (WatchedLists::new(Memory::default()), Key::new("rooms", "x"));
-        let write = |writes| contract::run(async { store.write(Batch::unfenced(writes)).await.unwrap() });
+        let write =
+            |writes| contract::run(async { store.write(Batch::unfenced(writes)).await.unwrap() });
         write(vec![
             Write::SetField(rooms.clone(), "a".into(), vec![]),
             Write::RemoveField(rooms.clone(), "b".into()),
@@ -129,7 +135,9 @@ mod tests {
         );
         assert!(store.take_list_changes().is_empty());
         write(
-            (0..NAMES_MAX + 2).map(|number| Write::RemoveField(rooms.clone(), number.to_string())).collect(),
+            (0..NAMES_MAX + 2)
+                .map(|number| Write::RemoveField(rooms.clone(), number.to_string()))
+                .collect(),
         );
         assert_eq!(store.take_list_changes(), [(rooms.clone(), None)].into());
     }

@@ -6,7 +6,8 @@ use rand::Rng;
 use super::session::{SessionState, WrongCount};
 use super::{ASK_EVERY, TrafficDriver};
 use crate::history::{
-    ClientCommand, ClientCounts, Disconnection, FailedResumption, SessionRecord, Violation, second_of,
+    ClientCommand, ClientCounts, Disconnection, FailedResumption, SessionRecord, Violation,
+    second_of,
 };
 use crate::invariants::record_failed_login;
 
@@ -17,8 +18,12 @@ impl TrafficDriver {
     /// Handles a completed login, which has resumed a session or bound a new one.
     pub(super) fn on_login(&mut self, id: ClientId, clients: &mut Clients) {
         let (now, login_result) = (self.shared_history.now(), clients.login_result(id).clone());
-        if let Some(counts) =
-            self.shared_history.write().overload.as_mut().and_then(|it| it.seconds.last_mut())
+        if let Some(counts) = self
+            .shared_history
+            .write()
+            .overload
+            .as_mut()
+            .and_then(|it| it.seconds.last_mut())
         {
             counts.logins += 1;
         }
@@ -29,7 +34,16 @@ impl TrafficDriver {
             let (session_id, left, found) = (session.id, session.previous_node, session.node);
             if let (Some(session_id), Some(from)) = (session_id, lost_at) {
                 let why = session.disconnect_reason.clone();
-                let absence = Disconnection { life: session_id, from, to: now, left, why, tried, found, h };
+                let absence = Disconnection {
+                    life: session_id,
+                    from,
+                    to: now,
+                    left,
+                    why,
+                    tried,
+                    found,
+                    h,
+                };
                 self.shared_history.write().disconnections.push(absence);
             }
             self.handled(id, h);
@@ -51,10 +65,17 @@ impl TrafficDriver {
             }
             let mut history = self.shared_history.write();
             let session_id = history.sessions.len();
-            history.sessions.push(SessionRecord { client: id, from: now, to: None, room: None });
+            history.sessions.push(SessionRecord {
+                client: id,
+                from: now,
+                to: None,
+                room: None,
+            });
             drop(history);
             self.sessions[id].begin(session_id, login_result.id);
-            self.with(self.owner[id], clients, |traffic, context| traffic.bound(id, context));
+            self.with(self.owner[id], clients, |traffic, context| {
+                traffic.bound(id, context)
+            });
             for message in &login_result.early_messages {
                 self.with(self.owner[id], clients, |traffic, context| {
                     traffic.on_stanza(id, message, context)
@@ -74,12 +95,18 @@ impl TrafficDriver {
             }),
             Err(wrong) => {
                 let what = match wrong {
-                    WrongCount::Falls { from, to } => format!("client {id}: h fell from {from} to {to}"),
+                    WrongCount::Falls { from, to } => {
+                        format!("client {id}: h fell from {from} to {to}")
+                    }
                     WrongCount::Exceeds { sent, h } => {
                         format!("client {id}: h is {h}, but only {sent} stanzas were sent")
                     }
                 };
-                history.violations.push(Violation { at: now, invariant: "h-is-exact", what });
+                history.violations.push(Violation {
+                    at: now,
+                    invariant: "h-is-exact",
+                    what,
+                });
             }
         }
     }
@@ -105,9 +132,15 @@ impl TrafficDriver {
         }
         if why.contains("handled-count-too-high") {
             let what = format!("client {id}: {why}");
-            self.shared_history.write().violations.push(Violation { at: now, invariant: "h-is-exact", what });
+            self.shared_history.write().violations.push(Violation {
+                at: now,
+                invariant: "h-is-exact",
+                what,
+            });
         }
-        let pause = self.habits.pause(self.sessions[id].tried.len(), why, &mut self.rng);
+        let pause = self
+            .habits
+            .pause(self.sessions[id].tried.len(), why, &mut self.rng);
         let session = &mut self.sessions[id];
         session.state = SessionState::Disconnected { next: now + pause };
         session.asked_at = None;
@@ -129,13 +162,19 @@ impl TrafficDriver {
                         self.on_disconnect(id, "no answer");
                         continue;
                     }
-                    let pause = if session.has_unacked() { ASK_EVERY } else { self.habits.idle_interval() };
+                    let pause = if session.has_unacked() {
+                        ASK_EVERY
+                    } else {
+                        self.habits.idle_interval()
+                    };
                     if session.asked_at.is_none() && now > session.last_ask + pause {
                         (session.asked_at, session.last_ask) = (Some(now), now);
                         clients.send_raw(id, b"<r xmlns='urn:xmpp:sm:3'/>");
                     }
                 }
-                SessionState::LoggingIn { since } if self.habits.gives_up(since, session.heard_at, now) => {
+                SessionState::LoggingIn { since }
+                    if self.habits.gives_up(since, session.heard_at, now) =>
+                {
                     clients.drop_connection(id);
                     self.on_disconnect(id, "no answer to a log-in");
                 }
@@ -155,20 +194,29 @@ impl TrafficDriver {
     /// In a run with overload: counts the clients once a second, and drops all connections when a fault commands it.
     pub(super) fn follow_overload(&mut self, clients: &mut Clients) {
         let mut history = self.shared_history.write();
-        let Some(overload) = &mut history.overload else { return };
+        let Some(overload) = &mut history.overload else {
+            return;
+        };
         let second = second_of(self.shared_history.now());
         if overload.seconds.len() <= second {
-            let mut counts =
-                ClientCounts { online: vec![0; clients.addresses().len()], ..ClientCounts::default() };
+            let mut counts = ClientCounts {
+                online: vec![0; clients.addresses().len()],
+                ..ClientCounts::default()
+            };
             for session in &self.sessions {
                 match session.state {
                     SessionState::Closed => {}
                     SessionState::Online => counts.online[session.node] += 1,
-                    SessionState::Disconnected { .. } | SessionState::LoggingIn { .. } => counts.waiting += 1,
+                    SessionState::Disconnected { .. } | SessionState::LoggingIn { .. } => {
+                        counts.waiting += 1
+                    }
                 }
             }
             if second.is_multiple_of(PRINT_EVERY_SECONDS) {
-                eprintln!("{second:5}     online {:?}, waiting {}", counts.online, counts.waiting);
+                eprintln!(
+                    "{second:5}     online {:?}, waiting {}",
+                    counts.online, counts.waiting
+                );
             }
             overload.seconds.resize(second + 1, counts);
         }

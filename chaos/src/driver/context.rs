@@ -8,7 +8,8 @@ use muster_testbed::client::{ClientId, Clients};
 
 use super::session::{Session, SessionState};
 use crate::history::{
-    ClientCommand, History, Kind, Message, MessageId, ReceivedMessage, SessionId, SharedHistory, Violation,
+    ClientCommand, History, Kind, Message, MessageId, ReceivedMessage, SessionId, SharedHistory,
+    Violation,
 };
 use crate::invariants::POISON_CONTAINED;
 
@@ -82,7 +83,13 @@ impl TrafficContext<'_> {
     }
 
     /// Creates a message, records it in the history, and sends it.
-    pub(crate) fn compose(&mut self, kind: Kind, id: ClientId, to: usize, template: &mut MessageTemplate) {
+    pub(crate) fn compose(
+        &mut self,
+        kind: Kind,
+        id: ClientId,
+        to: usize,
+        template: &mut MessageTemplate,
+    ) {
         let message = self.history().messages.len();
         let stanza = template.write(self.now, message as u64).to_vec();
         self.history().messages.push(Message {
@@ -112,7 +119,9 @@ impl TrafficContext<'_> {
         for (stanza, message) in self.sessions[id].write() {
             self.clients.send(id, stanza);
             if let (Some(message), Some(session_id)) = (message, session_id) {
-                history.messages[message].written.get_or_insert((session_id, self.now));
+                history.messages[message]
+                    .written
+                    .get_or_insert((session_id, self.now));
             }
         }
     }
@@ -122,7 +131,10 @@ impl TrafficContext<'_> {
         let session = self.sessions[id].id?;
         let refused = muster_testbed::client::attribute(stanza, "type").as_deref() == Some("error");
         let message = if refused {
-            muster_testbed::client::attribute(stanza, "id")?.strip_prefix('m')?.parse().ok()?
+            muster_testbed::client::attribute(stanza, "id")?
+                .strip_prefix('m')?
+                .parse()
+                .ok()?
         } else {
             usize::try_from(self.reader.read(stanza)?.1).ok()?
         };
@@ -133,27 +145,44 @@ impl TrafficContext<'_> {
             found.refused_at.get_or_insert(at);
             if find(stanza, b"do not send it again").is_some() {
                 let what = format!("the honest message {message} is in quarantine");
-                history.violations.push(Violation { at, invariant: POISON_CONTAINED, what });
+                history.violations.push(Violation {
+                    at,
+                    invariant: POISON_CONTAINED,
+                    what,
+                });
             }
             return None;
         }
         found.arrived_at.get_or_insert(at);
-        let archive_id =
-            find(stanza, b"<stanza-id").and_then(|at| muster_testbed::client::attribute(&stanza[at..], "id"));
-        history.archive_ids.extend(archive_id.map(|id| (message, id)));
-        history.receipts.push(ReceivedMessage { message, session, at });
+        let archive_id = find(stanza, b"<stanza-id")
+            .and_then(|at| muster_testbed::client::attribute(&stanza[at..], "id"));
+        history
+            .archive_ids
+            .extend(archive_id.map(|id| (message, id)));
+        history.receipts.push(ReceivedMessage {
+            message,
+            session,
+            at,
+        });
         Some(message)
     }
 
     /// Whether a fault has begun and was not removed yet, and clients may act.
     pub(crate) fn is_fault_active(&self) -> bool {
         self.composing
-            && self.history().incidents.last().is_some_and(|it| !it.steps.is_empty() && it.healed.is_none())
+            && self
+                .history()
+                .incidents
+                .last()
+                .is_some_and(|it| !it.steps.is_empty() && it.healed.is_none())
     }
 
     /// Whether a fault has given this command. Only one call returns true.
     pub(crate) fn take_command(&self, command: ClientCommand) -> bool {
-        self.history().overload.as_mut().is_some_and(|it| it.take_command(command))
+        self.history()
+            .overload
+            .as_mut()
+            .is_some_and(|it| it.take_command(command))
     }
 
     /// Tells the faults whether the clients of a kind of traffic have a wrong picture of each other now.
@@ -165,6 +194,10 @@ impl TrafficContext<'_> {
 
     /// Records a violation of an invariant.
     pub(crate) fn record_violation(&self, invariant: &'static str, what: String) {
-        self.history().violations.push(Violation { at: self.now, invariant, what });
+        self.history().violations.push(Violation {
+            at: self.now,
+            invariant,
+            what,
+        });
     }
 }

@@ -37,9 +37,9 @@ impl Habits {
             Self::Prompt => short * if failures > 10 { 4 } else { 1 },
             // A load balancer would have skipped a node that does not listen.
             Self::WebChat if failures == 0 || why.contains("Connection refused") => short,
-            Self::WebChat => {
-                Duration::from_secs_f64((failures as f64 / 2.0).min(5.0) * rng.random_range(0.5..1.0))
-            }
+            Self::WebChat => Duration::from_secs_f64(
+                (failures as f64 / 2.0).min(5.0) * rng.random_range(0.5..1.0),
+            ),
         }
     }
 }

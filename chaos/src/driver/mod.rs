@@ -97,7 +97,11 @@ impl TrafficDriver {
             shared_history,
             signals,
             rng: StdRng::seed_from_u64(plan.seed),
-            habits: if plan.overload.is_some() { Habits::WebChat } else { Habits::Prompt },
+            habits: if plan.overload.is_some() {
+                Habits::WebChat
+            } else {
+                Habits::Prompt
+            },
             next_tick: Duration::ZERO,
             sessions: owner.iter().map(|_| Session::new()).collect(),
             reader: StampReader::default(),
@@ -119,7 +123,11 @@ impl TrafficDriver {
     /// Clients that have their accounts at the second cluster.
     #[must_use]
     pub fn remote_clients(&self) -> std::ops::Range<ClientId> {
-        let far = self.traffic.iter().map(|traffic| traffic.remote_clients()).find(|far| !far.is_empty());
+        let far = self
+            .traffic
+            .iter()
+            .map(|traffic| traffic.remote_clients())
+            .find(|far| !far.is_empty());
         far.unwrap_or_default()
     }
 
@@ -127,8 +135,10 @@ impl TrafficDriver {
     #[must_use]
     pub fn placements(&self, sites: usize) -> Vec<Placement> {
         let all = self.traffic.iter();
-        all.flat_map(|traffic| (0..traffic.clients()).map(move |index| traffic.placement(index, sites)))
-            .collect()
+        all.flat_map(|traffic| {
+            (0..traffic.clients()).map(move |index| traffic.placement(index, sites))
+        })
+        .collect()
     }
 
     /// Names the targets to which each client connects.
@@ -149,7 +159,8 @@ impl TrafficDriver {
             shared_history: &self.shared_history,
             reader: &self.reader,
             now: self.shared_history.now(),
-            composing: !self.is_paused && matches!(self.phase, Phase::Running | Phase::Serving { .. }),
+            composing: !self.is_paused
+                && matches!(self.phase, Phase::Running | Phase::Serving { .. }),
         };
         act(&mut *self.traffic[index], &mut context)
     }
@@ -167,19 +178,27 @@ impl TrafficDriver {
             }
             Phase::Running if self.signals.healed.load(Ordering::Relaxed) => {
                 self.shared_history.write().final_state.healed_at = now;
-                Phase::Serving { until: now + SERVICE }
+                Phase::Serving {
+                    until: now + SERVICE,
+                }
             }
             Phase::Serving { until } if now > until => {
                 for index in 0..self.traffic.len() {
                     self.with(index, clients, |traffic, context| traffic.drain(context));
                 }
-                Phase::Draining { until: now + DRAIN_TIME_MAX }
+                Phase::Draining {
+                    until: now + DRAIN_TIME_MAX,
+                }
             }
             Phase::Draining { until } if now > until || self.is_quiet() => {
                 for index in 0..self.traffic.len() {
-                    self.with(index, clients, |traffic, context| traffic.query_final_state(context));
+                    self.with(index, clients, |traffic, context| {
+                        traffic.query_final_state(context)
+                    });
                 }
-                Phase::Querying { until: now + DRAIN_TIME_MAX }
+                Phase::Querying {
+                    until: now + DRAIN_TIME_MAX,
+                }
             }
             Phase::Querying { until } if now > until || self.is_answered() => {
                 self.record_final_state();
@@ -210,10 +229,12 @@ impl TrafficDriver {
                 && !history.may_be_rolled_back(message)
         });
         // A room's last messages reach the occupants at other sites after their acknowledgement.
-        let since_receipt = self
-            .shared_history
-            .now()
-            .saturating_sub(history.receipts.last().map_or(Duration::ZERO, |last| last.at));
+        let since_receipt = self.shared_history.now().saturating_sub(
+            history
+                .receipts
+                .last()
+                .map_or(Duration::ZERO, |last| last.at),
+        );
         let is_reflected = |message: &Message| {
             message.composed_at < history.final_state.healed_at
                 || message.arrived_at.or(message.refused_at).is_some()
@@ -223,17 +244,27 @@ impl TrafficDriver {
     }
 
     fn is_answered(&self) -> bool {
-        let owed = self.sessions.iter().any(|session| session.is_online() && session.has_unacked());
+        let owed = self
+            .sessions
+            .iter()
+            .any(|session| session.is_online() && session.has_unacked());
         !owed && self.traffic.iter().all(|traffic| traffic.is_answered())
     }
 
     /// Counts the stanzas that each live session has sent, and those that the server has handled.
     fn record_final_state(&self) {
         let of = |session: &Session| Some((session.id?, session.sent(), session.acked()));
-        let counts = self.sessions.iter().filter(|session| session.is_online()).filter_map(of).collect();
+        let counts = self
+            .sessions
+            .iter()
+            .filter(|session| session.is_online())
+            .filter_map(of)
+            .collect();
         let mut history = self.shared_history.write();
         history.final_state.counts = counts;
-        self.traffic.iter().for_each(|traffic| traffic.conclude(&mut history));
+        self.traffic
+            .iter()
+            .for_each(|traffic| traffic.conclude(&mut history));
     }
 }
 
@@ -243,7 +274,9 @@ impl Load for TrafficDriver {
     }
 
     fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
-        self.with(self.owner[id], clients, |traffic, context| traffic.on_stanza(id, stanza, context));
+        self.with(self.owner[id], clients, |traffic, context| {
+            traffic.on_stanza(id, stanza, context)
+        });
     }
 
     fn handle_sm_element(&mut self, id: ClientId, element: &[u8], _: &mut Clients) {
@@ -251,7 +284,9 @@ impl Load for TrafficDriver {
             return;
         }
         self.sessions[id].asked_at = None;
-        if let Some(h) = muster_testbed::client::attribute(element, "h").and_then(|h| h.parse().ok()) {
+        if let Some(h) =
+            muster_testbed::client::attribute(element, "h").and_then(|h| h.parse().ok())
+        {
             self.handled(id, h);
         }
     }

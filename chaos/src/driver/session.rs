@@ -83,7 +83,9 @@ impl Session {
 
     /// The resumption request, if there is a session to resume.
     pub(super) fn resume_state(&self, taken: u32) -> Option<ResumeState> {
-        self.previd.clone().map(|previd| ResumeState { previd, h: taken })
+        self.previd
+            .clone()
+            .map(|previd| ResumeState { previd, h: taken })
     }
 
     /// Queues a stanza.
@@ -94,7 +96,10 @@ impl Session {
     /// Returns the unwritten stanzas and marks them as written.
     pub(super) fn write(&mut self) -> impl Iterator<Item = (&[u8], Option<MessageId>)> {
         let from = std::mem::replace(&mut self.written, self.queue.len());
-        self.queue.iter().skip(from).map(|entry| (entry.stanza.as_slice(), entry.message))
+        self.queue
+            .iter()
+            .skip(from)
+            .map(|entry| (entry.stanza.as_slice(), entry.message))
     }
 
     /// A new session begins. Stanzas that the old one had written are dropped, because the server may have handled
@@ -115,7 +120,10 @@ impl Session {
         let sent = self.sent();
         let more = h.wrapping_sub(self.acked);
         if more > u32::MAX / 2 {
-            return Err(WrongCount::Falls { from: self.acked, to: h });
+            return Err(WrongCount::Falls {
+                from: self.acked,
+                to: h,
+            });
         }
         let more = usize::try_from(more).unwrap_or(usize::MAX);
         if more > self.written {
@@ -123,7 +131,11 @@ impl Session {
         }
         self.acked = h;
         self.written -= more;
-        Ok(self.queue.drain(..more).filter_map(|entry| entry.message).collect())
+        Ok(self
+            .queue
+            .drain(..more)
+            .filter_map(|entry| entry.message)
+            .collect())
     }
 
     /// The session was resumed. Unhandled stanzas are sent again.
@@ -134,7 +146,8 @@ impl Session {
 
     /// How many stanzas of this session were written.
     pub(super) fn sent(&self) -> u32 {
-        self.acked.wrapping_add(u32::try_from(self.written).unwrap_or(u32::MAX))
+        self.acked
+            .wrapping_add(u32::try_from(self.written).unwrap_or(u32::MAX))
     }
 
     /// How many the server has handled.
@@ -176,15 +189,24 @@ mod tests {
         session.resend();
         let again: Vec<_> = session.write().map(|(_, message)| message).collect();
         assert_eq!(again, [Some(2), Some(3), Some(4)]);
-        assert_eq!((session.handled(5), session.has_unacked()), (Ok(vec![2, 3, 4]), false));
+        assert_eq!(
+            (session.handled(5), session.has_unacked()),
+            (Ok(vec![2, 3, 4]), false)
+        );
     }
 
     #[test]
     fn a_count_that_cannot_be_is_noticed() {
         let mut session = session(3);
         session.handled(2).unwrap();
-        assert_eq!(session.handled(1), Err(WrongCount::Falls { from: 2, to: 1 }));
-        assert_eq!(session.handled(4), Err(WrongCount::Exceeds { sent: 3, h: 4 }));
+        assert_eq!(
+            session.handled(1),
+            Err(WrongCount::Falls { from: 2, to: 1 })
+        );
+        assert_eq!(
+            session.handled(4),
+            Err(WrongCount::Exceeds { sent: 3, h: 4 })
+        );
     }
 
     #[test]

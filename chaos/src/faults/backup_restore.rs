@@ -29,13 +29,23 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 
     injection.step("the store is saved, emptied and restored");
     let backup = injection.testbed.directory().join("chaos.backup");
-    let backup = backup.to_str().context("the directory of the run has no name in UTF-8")?;
+    let backup = backup
+        .to_str()
+        .context("the directory of the run has no name in UTF-8")?;
     injection.testbed.nodes[node].run(&["backup", backup])?;
     injection.testbed.remove_sqlite_store()?;
     injection.testbed.nodes[node].run(&["restore", backup])?;
 
-    let last_commit_at = injection.testbed.commits().pop().map(|commit| commit.at).unwrap_or_default();
-    injection.history().restores.push(Restore { last_commit_at });
+    let last_commit_at = injection
+        .testbed
+        .commits()
+        .pop()
+        .map(|commit| commit.at)
+        .unwrap_or_default();
+    injection
+        .history()
+        .restores
+        .push(Restore { last_commit_at });
 
     injection.start_all(&all)?;
     injection.testbed.wait_until_ready(&all)?;
@@ -44,8 +54,10 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let mut client = injection.log_in_at_node(node, &phone)?;
     client.send("<presence/>")?;
     if let Err(error) = client.expect(|stanza| stanza.contains(BODY)) {
-        injection
-            .record_violation("offline-is-kept", format!("{phone} lacks its waiting message: {error:#}"));
+        injection.record_violation(
+            "offline-is-kept",
+            format!("{phone} lacks its waiting message: {error:#}"),
+        );
     }
     Ok(())
 }
@@ -53,8 +65,8 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 /// Creates an account whose session has a message that its client never acknowledges. Returns that account.
 fn leave_waiting_message(injection: &mut Injection<'_>, node: usize) -> anyhow::Result<String> {
     let prefix = format!("backup-{:08x}", injection.rng.random::<u32>());
-    let [phone, sender] =
-        ["phone", "sender"].map(|name| format!("{prefix}-{name}@{}", injection.testbed.config.domain));
+    let [phone, sender] = ["phone", "sender"]
+        .map(|name| format!("{prefix}-{name}@{}", injection.testbed.config.domain));
     let mut receiver = injection.create_session(node, &phone)?;
     let mut sender = injection.create_session(node, &sender)?;
 

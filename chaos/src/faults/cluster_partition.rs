@@ -11,11 +11,22 @@ pub(super) const APART: Fault = Fault {
 };
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
-    injection.step(format!("nothing passes to {}", injection.testbed.config.domain));
-    injection.testbed.balancer.iter().for_each(|balancer| balancer.hold(true));
+    injection.step(format!(
+        "nothing passes to {}",
+        injection.testbed.config.domain
+    ));
+    injection
+        .testbed
+        .balancer
+        .iter()
+        .for_each(|balancer| balancer.hold(true));
     injection.wait_fault_duration()?;
     injection.step("it does again");
-    injection.testbed.balancer.iter().for_each(|balancer| balancer.hold(false));
+    injection
+        .testbed
+        .balancer
+        .iter()
+        .for_each(|balancer| balancer.hold(false));
     injection.healed();
     Ok(())
 }

@@ -23,20 +23,29 @@ impl Injection<'_> {
     pub(super) fn kill_all(&mut self) -> anyhow::Result<Vec<usize>> {
         let all = self.testbed.running();
         all.iter().for_each(|node| self.record_affected(*node));
-        self.step(format!("all nodes{} are killed", self.testbed.name_suffix()));
+        self.step(format!(
+            "all nodes{} are killed",
+            self.testbed.name_suffix()
+        ));
         // A suspended node cannot take over from one that is killed before it.
-        all.iter().try_for_each(|node| self.testbed.nodes[*node].pause())?;
+        all.iter()
+            .try_for_each(|node| self.testbed.nodes[*node].pause())?;
         match &self.testbed.config.site {
             Some(site) => self.record(|incident, at| incident.site_death = Some((site.index, at))),
             None => self.mark_multiple(),
         }
-        all.iter().try_for_each(|node| self.testbed.kill_node(*node))?;
+        all.iter()
+            .try_for_each(|node| self.testbed.kill_node(*node))?;
         Ok(all)
     }
 
     /// Starts the nodes that [`Self::kill_all`] has killed.
     pub(super) fn start_all(&mut self, all: &[usize]) -> anyhow::Result<()> {
-        self.step(format!("all nodes{} are started again", self.testbed.name_suffix()));
-        all.iter().try_for_each(|node| self.testbed.start_node(*node))
+        self.step(format!(
+            "all nodes{} are started again",
+            self.testbed.name_suffix()
+        ));
+        all.iter()
+            .try_for_each(|node| self.testbed.start_node(*node))
     }
 }

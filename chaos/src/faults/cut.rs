@@ -17,7 +17,11 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let other = injection.another(one);
     injection.record_affected(one);
     injection.record_affected(other);
-    injection.step(format!("{} and {} do not reach each other", injection.name(one), injection.name(other)));
+    injection.step(format!(
+        "{} and {} do not reach each other",
+        injection.name(one),
+        injection.name(other)
+    ));
     injection.testbed.set_link(one, other, LinkState::Held);
     injection.wait_fault_duration()?;
     injection.step("they do again");

@@ -26,7 +26,11 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.record_affected(node);
     injection.record_affected(peer);
 
-    injection.step(format!("{} and {} do not reach each other", injection.name(node), injection.name(peer)));
+    injection.step(format!(
+        "{} and {} do not reach each other",
+        injection.name(node),
+        injection.name(peer)
+    ));
     injection.testbed.set_link(node, peer, LinkState::Held);
     injection.wait(delay)?;
 
@@ -35,7 +39,10 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
         injection.record_violation("ends-when-asked", format!("{error:#}"));
     }
 
-    injection.step(format!("the cut ends, and {} is started again", injection.name(node)));
+    injection.step(format!(
+        "the cut ends, and {} is started again",
+        injection.name(node)
+    ));
     injection.testbed.network.heal();
     injection.testbed.start_node(node)?;
     injection.healed();

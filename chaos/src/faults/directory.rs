@@ -33,7 +33,11 @@ pub(super) const PAUSED: Fault = Fault {
     description: "each of two LDAP servers is suspended (SIGSTOP) in turn, and continues",
     nodes_min: 1,
     stores: &[],
-    injection: |injection| in_turn(injection, "suspended", |directory, server| directory.pause(server)),
+    injection: |injection| {
+        in_turn(injection, "suspended", |directory, server| {
+            directory.pause(server)
+        })
+    },
 };
 
 pub(super) const LOST: Fault = Fault {
@@ -43,7 +47,9 @@ pub(super) const LOST: Fault = Fault {
     stores: &[],
     injection: |injection| {
         let killed = injection.rng.random_range(0..DIRECTORY_SERVERS);
-        injection.step(format!("LDAP server {killed} is killed, and the other one is suspended"));
+        injection.step(format!(
+            "LDAP server {killed} is killed, and the other one is suspended"
+        ));
         directory(injection)?.kill(killed);
         directory(injection)?.pause(1 - killed)?;
         expect_logins(injection, "temporary-auth-failure", DURATION)?;
@@ -55,7 +61,11 @@ pub(super) const LOST: Fault = Fault {
 };
 
 fn directory<'a>(injection: &'a mut Injection<'_>) -> anyhow::Result<&'a mut Directory> {
-    injection.testbed.directory.as_mut().context("the run has no directory")
+    injection
+        .testbed
+        .directory
+        .as_mut()
+        .context("the run has no directory")
 }
 
 /// Breaks one server after the other. So the preferred server fails, and later the one that replaced it.
@@ -76,17 +86,26 @@ fn in_turn(
 }
 
 /// Logs in at each node in turn, at least once and for this time. Each other answer is a violation.
-fn expect_logins(injection: &mut Injection<'_>, expected: &str, duration: Duration) -> anyhow::Result<()> {
+fn expect_logins(
+    injection: &mut Injection<'_>,
+    expected: &str,
+    duration: Duration,
+) -> anyhow::Result<()> {
     let end = Instant::now() + duration;
     loop {
         for node in injection.testbed.running() {
             let address = injection.testbed.nodes[node].clients;
             let directory = directory(injection)?;
-            let answer =
-                directory.authenticate(address, directory.users.first().context("there is no user")?);
+            let answer = directory.authenticate(
+                address,
+                directory.users.first().context("there is no user")?,
+            );
             let answer = answer.unwrap_or_else(|error| format!("no answer ({error})"));
             if answer != expected {
-                let what = format!("a login at {} got {answer} in place of {expected}", injection.name(node));
+                let what = format!(
+                    "a login at {} got {answer} in place of {expected}",
+                    injection.name(node)
+                );
                 injection.record_violation(DIRECTORY_LOGINS, what);
             }
         }

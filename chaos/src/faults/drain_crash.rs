@@ -26,16 +26,24 @@ pub(super) const DRAIN_CRASH: Fault = Fault {
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let last = injection.victim();
     let mut drained = injection.testbed.running();
-    drained.iter().for_each(|node| injection.record_affected(*node));
+    drained
+        .iter()
+        .for_each(|node| injection.record_affected(*node));
     drained.retain(|node| *node != last);
 
     let prefix = format!("drain-{:08x}", injection.rng.random::<u32>());
     let domain = &injection.testbed.config.domain;
-    let accounts = Vec::from_iter((0..ACCOUNTS).map(|number| format!("{prefix}-{number}@{domain}")));
-    let clients = accounts.iter().map(|account| injection.create_session(last, account));
+    let accounts =
+        Vec::from_iter((0..ACCOUNTS).map(|number| format!("{prefix}-{number}@{domain}")));
+    let clients = accounts
+        .iter()
+        .map(|account| injection.create_session(last, account));
     let mut clients = clients.collect::<anyhow::Result<Vec<_>>>()?;
 
-    injection.step(format!("all nodes but {} are drained", injection.name(last)));
+    injection.step(format!(
+        "all nodes but {} are drained",
+        injection.name(last)
+    ));
     for node in &drained {
         if let Err(error) = injection.testbed.nodes[*node].run(&["node", "drain"]) {
             injection.record_violation("ends-when-asked", format!("{error:#}"));
@@ -46,7 +54,10 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     }
     injection.wait(3.0)?;
 
-    injection.step(format!("{} is killed, and started again", injection.name(last)));
+    injection.step(format!(
+        "{} is killed, and started again",
+        injection.name(last)
+    ));
     injection.mark_multiple();
     injection.testbed.kill_node(last)?;
     injection.wait(1.0)?;
@@ -54,8 +65,12 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.testbed.wait_until_ready(&[last])?;
 
     for account in &accounts {
-        if !ask_roster(&mut injection.log_in_at_node(last, account)?, "get", "")?.contains(CONTACT) {
-            injection.record_violation("rosters-are-kept", format!("{account} has lost a confirmed contact"));
+        if !ask_roster(&mut injection.log_in_at_node(last, account)?, "get", "")?.contains(CONTACT)
+        {
+            injection.record_violation(
+                "rosters-are-kept",
+                format!("{account} has lost a confirmed contact"),
+            );
         }
     }
 
@@ -77,6 +92,10 @@ fn ask_roster(client: &mut BlockingClient, kind: &str, items: &str) -> anyhow::R
     ))?;
     let answer = client.expect(|stanza| stanza.contains("id='roster'"))?;
 
-    ensure!(answer.contains("type='result'"), "{} got {answer}", client.address);
+    ensure!(
+        answer.contains("type='result'"),
+        "{} got {answer}",
+        client.address
+    );
     Ok(answer)
 }

@@ -24,7 +24,9 @@ pub(super) const DISK_FULL: Fault = Fault {
     injection: |injection| {
         let node = begin(injection, "has a full disk");
         injection.testbed.nodes[node].limit_files(Some(FILE_BYTES_MAX))?;
-        observe(injection, node, Duration::ZERO, |injection| injection.wait(0.2))
+        observe(injection, node, Duration::ZERO, |injection| {
+            injection.wait(0.2)
+        })
     },
 };
 
@@ -36,7 +38,9 @@ pub(super) const NO_DESCRIPTORS: Fault = Fault {
     injection: |injection| {
         let node = begin(injection, "has no descriptors");
         injection.testbed.nodes[node].limit_descriptors(Some(DESCRIPTORS_MAX))?;
-        observe(injection, node, Duration::ZERO, |injection| injection.wait(0.2))
+        observe(injection, node, Duration::ZERO, |injection| {
+            injection.wait(0.2)
+        })
     },
 };
 
@@ -52,7 +56,9 @@ pub(super) const NO_STORE: Fault = Fault {
             server.kill()?;
             server.heal()?;
         }
-        observe(injection, node, OUTAGE_GRACE, |injection| injection.wait(0.2))
+        observe(injection, node, OUTAGE_GRACE, |injection| {
+            injection.wait(0.2)
+        })
     },
 };
 
@@ -87,7 +93,10 @@ fn observe(
     grace: Duration,
     step: impl Fn(&mut Injection<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let (peer, name) = (injection.another(node), injection.testbed.nodes[node].name.clone());
+    let (peer, name) = (
+        injection.another(node),
+        injection.testbed.nodes[node].name.clone(),
+    );
     let observer = injection.testbed.nodes[peer].observer.clone();
     let is_up = || observer.status().ok().map(|status| status.has(&name, "up"));
     let deadline = injection.now() + WITHDRAWAL_TIME_MAX + grace + injection.latency_max;
@@ -101,7 +110,8 @@ fn observe(
                 injection.step(format!("{name} has withdrawn"));
             }
             Some(true) if has_withdrawn || injection.now() > deadline => {
-                injection.record_violation("becomes-whole", format!("{name} is impaired and has slots"));
+                injection
+                    .record_violation("becomes-whole", format!("{name} is impaired and has slots"));
                 break;
             }
             _ => {}

@@ -57,7 +57,12 @@ impl<'a> Injection<'a> {
         settings: &'a RunSettings,
     ) -> Self {
         let mut others: Vec<_> = testbeds.iter_mut().collect();
-        let RunSettings { outage_seconds, latency_max, share, ref accounts } = *settings;
+        let RunSettings {
+            outage_seconds,
+            latency_max,
+            share,
+            ref accounts,
+        } = *settings;
         Self {
             testbed: others.remove(at),
             others,
@@ -73,7 +78,11 @@ impl<'a> Injection<'a> {
     /// Begins the record of a fault, and ends that of the previous one if it is open.
     pub(crate) fn begin_next(&self, fault: &'static str) {
         self.record(|incident, at| incident.whole = incident.whole.or(Some(at)));
-        self.history().incidents.push(Incident { fault, from: self.now(), ..Incident::default() });
+        self.history().incidents.push(Incident {
+            fault,
+            from: self.now(),
+            ..Incident::default()
+        });
     }
 
     /// The time since the start of the run.
@@ -109,7 +118,10 @@ impl<'a> Injection<'a> {
     }
 
     fn is_first_step(&self) -> bool {
-        self.history().incidents.last().is_some_and(|incident| incident.steps.is_empty())
+        self.history()
+            .incidents
+            .last()
+            .is_some_and(|incident| incident.steps.is_empty())
     }
 
     /// Locks the record of the run.
@@ -155,7 +167,12 @@ impl<'a> Injection<'a> {
 
     /// Another random running node.
     pub fn another(&mut self, than: usize) -> usize {
-        let others: Vec<_> = self.testbed.running().into_iter().filter(|node| *node != than).collect();
+        let others: Vec<_> = self
+            .testbed
+            .running()
+            .into_iter()
+            .filter(|node| *node != than)
+            .collect();
         others[self.rng.random_range(0..others.len())]
     }
 
@@ -178,7 +195,10 @@ impl<'a> Injection<'a> {
         let deadline = self.shared_history.now() + RECOVERY_TIME_MAX;
         while let Some(why) = self.testbed.why_not_recovered() {
             if self.shared_history.now() > deadline {
-                let what = format!("{} s after the last fault: {why}", RECOVERY_TIME_MAX.as_secs());
+                let what = format!(
+                    "{} s after the last fault: {why}",
+                    RECOVERY_TIME_MAX.as_secs()
+                );
                 self.record_violation("becomes-whole", what);
                 break;
             }
@@ -194,14 +214,31 @@ impl<'a> Injection<'a> {
     }
 
     /// Logs in to an account at a node.
-    pub(super) fn log_in_at_node(&self, node: usize, account: &str) -> anyhow::Result<BlockingClient> {
-        BlockingClient::log_in(self.testbed.nodes[node].clients, account, &self.accounts.password)
+    pub(super) fn log_in_at_node(
+        &self,
+        node: usize,
+        account: &str,
+    ) -> anyhow::Result<BlockingClient> {
+        BlockingClient::log_in(
+            self.testbed.nodes[node].clients,
+            account,
+            &self.accounts.password,
+        )
     }
 
     /// Creates an account with a resumable session. Such a session keeps its entity in memory after a failover.
-    pub(super) fn create_session(&self, node: usize, account: &str) -> anyhow::Result<BlockingClient> {
-        let status = self.testbed.nodes[node].observer.create_account(account, &self.accounts.password)?;
-        ensure!((200..300).contains(&status), "the creation of {account} got the status {status}");
+    pub(super) fn create_session(
+        &self,
+        node: usize,
+        account: &str,
+    ) -> anyhow::Result<BlockingClient> {
+        let status = self.testbed.nodes[node]
+            .observer
+            .create_account(account, &self.accounts.password)?;
+        ensure!(
+            (200..300).contains(&status),
+            "the creation of {account} got the status {status}"
+        );
 
         let mut client = self.log_in_at_node(node, account)?;
         client.send("<enable xmlns='urn:xmpp:sm:3' resume='true'/>")?;

@@ -15,7 +15,10 @@ pub(super) const ISOLATE: Fault = Fault {
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let node = injection.victim();
     injection.record_affected(node);
-    injection.step(format!("{} is cut off from all others", injection.name(node)));
+    injection.step(format!(
+        "{} is cut off from all others",
+        injection.name(node)
+    ));
     injection.testbed.set_links_of(node, LinkState::Held);
     injection.wait_fault_duration()?;
     injection.step(format!("{} is reached again", injection.name(node)));

@@ -135,7 +135,12 @@ const BY_NAME: &[Fault] = &[
 
 /// All faults.
 pub fn all() -> impl Iterator<Item = &'static Fault> {
-    MIXED.iter().chain(BY_NAME).chain(sites::MIXED).chain(sites::BY_NAME).chain(overload::ALL)
+    MIXED
+        .iter()
+        .chain(BY_NAME)
+        .chain(sites::MIXED)
+        .chain(sites::BY_NAME)
+        .chain(overload::ALL)
 }
 
 /// The faults from which `mix` selects those that fit.

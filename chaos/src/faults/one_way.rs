@@ -17,7 +17,11 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let node = injection.victim();
     let deaf = injection.rng.random_bool(0.5);
     injection.record_affected(node);
-    let how = if deaf { "hears no other node" } else { "is heard by no other node" };
+    let how = if deaf {
+        "hears no other node"
+    } else {
+        "is heard by no other node"
+    };
     injection.step(format!("{} {how}", injection.name(node)));
     for other in (0..injection.testbed.nodes.len()).filter(|other| *other != node) {
         let (from, to) = if deaf { (other, node) } else { (node, other) };

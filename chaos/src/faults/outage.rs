@@ -4,14 +4,23 @@ use muster_testbed::Store;
 
 use super::{Fault, Injection, crash, crash_all, disk_full, store_killed, store_locked};
 
-const STORES: &[Store] = &[Store::Sqlite, Store::Redis, Store::RedisCluster, Store::Postgres];
+const STORES: &[Store] = &[
+    Store::Sqlite,
+    Store::Redis,
+    Store::RedisCluster,
+    Store::Postgres,
+];
 
 pub(super) const STORE_OUTAGE: Fault = Fault {
     name: "store-outage",
     description: "the store is killed, or its SQLite file is locked, for --outage-seconds",
     nodes_min: 1,
     stores: STORES,
-    injection: |injection| without_store(injection, |injection| injection.wait(injection.outage_seconds)),
+    injection: |injection| {
+        without_store(injection, |injection| {
+            injection.wait(injection.outage_seconds)
+        })
+    },
 };
 
 pub(super) const DISK_OUTAGE: Fault = Fault {
@@ -19,7 +28,11 @@ pub(super) const DISK_OUTAGE: Fault = Fault {
     description: "the disk is full for --outage-seconds",
     nodes_min: 1,
     stores: &[Store::Sqlite],
-    injection: |injection| disk_full::during(injection, |injection| injection.wait(injection.outage_seconds)),
+    injection: |injection| {
+        disk_full::during(injection, |injection| {
+            injection.wait(injection.outage_seconds)
+        })
+    },
 };
 
 pub(super) const OUTAGE_CRASH: Fault = Fault {

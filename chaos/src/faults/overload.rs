@@ -29,14 +29,36 @@ const ADAPTATION: Duration = Duration::from_secs(15);
 type Play = fn(&mut Injection<'_>) -> anyhow::Result<()>;
 
 const fn fault(name: &'static str, description: &'static str, injection: Play) -> Fault {
-    Fault { name, description, nodes_min: 3, stores: &[], injection }
+    Fault {
+        name,
+        description,
+        nodes_min: 3,
+        stores: &[],
+        injection,
+    }
 }
 
 pub(super) const ALL: &[Fault] = &[
-    fault("overload-kill", "with CPU quotas and many connections, a node is killed", kill),
-    fault("overload-drain", "likewise, a node is stopped (SIGTERM)", drain),
-    fault("overload-slow", "likewise, a node has a quarter of its quota for --outage-seconds", slow_node),
-    fault("overload-pause", "likewise, that slow node is suspended during a handover, and returns", pause),
+    fault(
+        "overload-kill",
+        "with CPU quotas and many connections, a node is killed",
+        kill,
+    ),
+    fault(
+        "overload-drain",
+        "likewise, a node is stopped (SIGTERM)",
+        drain,
+    ),
+    fault(
+        "overload-slow",
+        "likewise, a node has a quarter of its quota for --outage-seconds",
+        slow_node,
+    ),
+    fault(
+        "overload-pause",
+        "likewise, that slow node is suspended during a handover, and returns",
+        pause,
+    ),
     Fault {
         stores: &[Store::Postgres],
         ..fault(
@@ -45,8 +67,16 @@ pub(super) const ALL: &[Fault] = &[
             slow_store,
         )
     },
-    fault("overload-logins", "likewise, a quarter of the idle clients log in at once", logins),
-    fault("overload-resume", "likewise, all clients lose their connections and resume", resume),
+    fault(
+        "overload-logins",
+        "likewise, a quarter of the idle clients log in at once",
+        logins,
+    ),
+    fault(
+        "overload-resume",
+        "likewise, all clients lose their connections and resume",
+        resume,
+    ),
 ];
 
 fn kill(injection: &mut Injection<'_>) -> anyhow::Result<()> {
@@ -77,8 +107,10 @@ fn drain(injection: &mut Injection<'_>) -> anyhow::Result<()> {
         .map(|it| it.to - it.from)
         .max();
     if let Some(longest) = absences.filter(|longest| *longest > DRAIN_ABSENCE_MAX) {
-        injection
-            .record_violation(SERVICE_CONTINUES, format!("the drain kept a client away for {longest:.1?}"));
+        injection.record_violation(
+            SERVICE_CONTINUES,
+            format!("the drain kept a client away for {longest:.1?}"),
+        );
     }
     end(injection)
 }
@@ -86,7 +118,10 @@ fn drain(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 fn slow_node(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let share = begin(injection)?;
     let node = affect_fullest_node(injection);
-    injection.step(format!("{} has a quarter of its quota", injection.name(node)));
+    injection.step(format!(
+        "{} has a quarter of its quota",
+        injection.name(node)
+    ));
     injection.testbed.nodes[node].limit_cpu(Some(share / 4.0))?;
     expect_goodput(injection, 80)?;
     injection.step(format!("{} has its whole quota", injection.name(node)));
@@ -104,16 +139,23 @@ fn slow_node(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 fn pause(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let share = begin(injection)?;
     let node = affect_fullest_node(injection);
-    let (name, peer) = (injection.testbed.nodes[node].name.clone(), injection.another(node));
+    let (name, peer) = (
+        injection.testbed.nodes[node].name.clone(),
+        injection.another(node),
+    );
     let wait_for = |injection: &mut Injection<'_>, name: &str, state: &str| {
         let violation = format!("{name} is not {state}");
-        wait_for_view(injection, peer, 2 * RECOVERY_TIME, violation, |status| status.has(name, state))
+        wait_for_view(injection, peer, 2 * RECOVERY_TIME, violation, |status| {
+            status.has(name, state)
+        })
     };
     // A join causes the handover, because a node this slow would cause its own failover instead.
     let spare = injection.testbed.config.nodes;
     let spare_name = injection.testbed.nodes[spare].name.clone();
     injection.record_affected(spare);
-    injection.step(format!("{name} has a quarter of its quota, and {spare_name} joins"));
+    injection.step(format!(
+        "{name} has a quarter of its quota, and {spare_name} joins"
+    ));
     injection.testbed.nodes[node].limit_cpu(Some(share / 4.0))?;
     injection.testbed.start_node(spare)?;
     wait_for(injection, &spare_name, "up")?;
@@ -138,7 +180,11 @@ fn slow_store(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     begin(injection)?;
     let before = store(injection)?.cpu();
     injection.wait(NORMAL_FOR.as_secs_f64())?;
-    let share = store(injection)?.cpu().saturating_sub(before).div_duration_f64(NORMAL_FOR) / 5.0;
+    let share = store(injection)?
+        .cpu()
+        .saturating_sub(before)
+        .div_duration_f64(NORMAL_FOR)
+        / 5.0;
     injection.step(format!("the store has {:.1} % of a core", 100.0 * share));
     store(injection)?.limit_cpu(Some(share))?;
     expect_goodput(injection, 10)?;
@@ -206,7 +252,12 @@ fn wait_for_full_shares(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let is_full = |member: &Member| member.state == "up" && member.share_percent.is_none();
     let violation = "a node has not taken all its slots back".into();
     wait_for_view(injection, running[0], RECOVERY_TIME, violation, |status| {
-        status.nodes.iter().filter(|seen| is_full(&seen.member)).count() == running.len()
+        status
+            .nodes
+            .iter()
+            .filter(|seen| is_full(&seen.member))
+            .count()
+            == running.len()
     })
 }
 
@@ -219,7 +270,11 @@ fn wait_for_view(
     check: impl Fn(&Status) -> bool,
 ) -> anyhow::Result<()> {
     let deadline = injection.now() + time_max;
-    while !injection.testbed.nodes[node].observer.status().is_ok_and(|status| check(&status)) {
+    while !injection.testbed.nodes[node]
+        .observer
+        .status()
+        .is_ok_and(|status| check(&status))
+    {
         if injection.now() > deadline {
             injection.record_violation(OVERLOAD_ENDS, violation);
             break;
@@ -230,11 +285,19 @@ fn wait_for_view(
 }
 
 fn limit_nodes(injection: &mut Injection<'_>, share: Option<f64>) -> anyhow::Result<()> {
-    injection.testbed.nodes.iter_mut().try_for_each(|node| node.limit_cpu(share))
+    injection
+        .testbed
+        .nodes
+        .iter_mut()
+        .try_for_each(|node| node.limit_cpu(share))
 }
 
 fn store<'a>(injection: &'a mut Injection<'_>) -> anyhow::Result<&'a mut Box<dyn StoreServer>> {
-    injection.testbed.server.as_mut().context("the store has no server")
+    injection
+        .testbed
+        .server
+        .as_mut()
+        .context("the store has no server")
 }
 
 fn command(injection: &Injection<'_>, command: ClientCommand) {
@@ -243,9 +306,15 @@ fn command(injection: &Injection<'_>, command: ClientCommand) {
 
 /// Chooses the node with the most clients, because an earlier fault may have emptied another one.
 fn affect_fullest_node(injection: &Injection<'_>) -> usize {
-    let counts = injection.history().overload.as_ref().and_then(|it| it.seconds.last().cloned());
+    let counts = injection
+        .history()
+        .overload
+        .as_ref()
+        .and_then(|it| it.seconds.last().cloned());
     let online = counts.unwrap_or_default().online;
-    let node = (0..online.len()).max_by_key(|node| online[*node]).unwrap_or_default();
+    let node = (0..online.len())
+        .max_by_key(|node| online[*node])
+        .unwrap_or_default();
     injection.record_affected(node);
     node
 }
@@ -253,13 +322,21 @@ fn affect_fullest_node(injection: &Injection<'_>) -> usize {
 /// Lets the fault last. After [`ADAPTATION`], the goodput must be this percentage of that before the fault.
 fn expect_goodput(injection: &mut Injection<'_>, percent_min: usize) -> anyhow::Result<()> {
     let began = injection.now();
-    injection.wait(injection.outage_seconds.max((ADAPTATION + NORMAL_FOR).as_secs_f64()))?;
+    injection.wait(
+        injection
+            .outage_seconds
+            .max((ADAPTATION + NORMAL_FOR).as_secs_f64()),
+    )?;
     let seconds = injection.history().service();
     let mean = |from: Duration, to: Duration| {
-        let period = seconds.get(second_of(from)..second_of(to).min(seconds.len())).unwrap_or_default();
-        period.iter().map(|second| second.goodput).sum::<usize>() as f64 / period.len().max(1) as f64
+        let period = seconds
+            .get(second_of(from)..second_of(to).min(seconds.len()))
+            .unwrap_or_default();
+        period.iter().map(|second| second.goodput).sum::<usize>() as f64
+            / period.len().max(1) as f64
     };
-    let percent = 100.0 * mean(began + ADAPTATION, injection.now()) / mean(began - NORMAL_FOR, began);
+    let percent =
+        100.0 * mean(began + ADAPTATION, injection.now()) / mean(began - NORMAL_FOR, began);
     if percent < percent_min as f64 {
         let what = format!("{percent:.0} % of the goodput remained, and {percent_min} % must");
         injection.record_violation(SERVICE_CONTINUES, what);
@@ -298,17 +375,34 @@ fn wait_until_normal(injection: &mut Injection<'_>) -> anyhow::Result<Result<Dur
 /// The time from `began` until the service became normal, or why it has not. `None`: it may still become normal.
 fn judge(history: &History, began: Duration, now: Duration) -> Option<Result<Duration, String>> {
     // The newest messages are not late yet.
-    let from = now.checked_sub(NORMAL_FOR + LATENCY_MAX).filter(|from| *from >= began)?;
+    let from = now
+        .checked_sub(NORMAL_FOR + LATENCY_MAX)
+        .filter(|from| *from >= began)?;
     let seconds = history.service();
     let since = |time: Duration| seconds.iter().skip(second_of(time));
-    let is_prompt = history.latency_p95(from..from + NORMAL_FOR).is_some_and(|p95| p95 <= LATENCY_MAX);
+    let is_prompt = history
+        .latency_p95(from..from + NORMAL_FOR)
+        .is_some_and(|p95| p95 <= LATENCY_MAX);
     if is_prompt && since(from).all(|second| second.waiting == 0) {
         return Some(Ok(from - began));
     }
-    let ServiceSecond { online, waiting, offered, goodput, .. } = seconds.iter().nth_back(1).cloned()?;
-    let fewest = since(from.saturating_sub(RECOVERY_TIME)).map(|second| second.online).min()?;
+    let ServiceSecond {
+        online,
+        waiting,
+        offered,
+        goodput,
+        ..
+    } = seconds.iter().nth_back(1).cloned()?;
+    let fewest = since(from.saturating_sub(RECOVERY_TIME))
+        .map(|second| second.online)
+        .min()?;
     let are_returning = 100 * online.saturating_sub(fewest) > online + waiting;
-    let is_over = from - began > if are_returning { RECOVERY_TIME_MAX } else { RECOVERY_TIME };
+    let is_over = from - began
+        > if are_returning {
+            RECOVERY_TIME_MAX
+        } else {
+            RECOVERY_TIME
+        };
     let took = now - began;
     is_over.then(|| {
         Err(format!(
@@ -325,16 +419,32 @@ mod tests {
 
     /// Judges 1,000 clients that send one message a second. Returns the second of the verdict, and the time of the recovery.
     fn verdict(waiting: fn(u64) -> u64, latency: u64) -> (u64, Option<u64>) {
-        let mut history = History { overload: Some(OverloadHistory::default()), ..History::default() };
+        let mut history = History {
+            overload: Some(OverloadHistory::default()),
+            ..History::default()
+        };
         let next = |second: u64| {
             let waiting = usize::try_from(waiting(second)).unwrap();
-            let counts = ClientCounts { online: vec![1000 - waiting], waiting, logins: 0 };
+            let counts = ClientCounts {
+                online: vec![1000 - waiting],
+                waiting,
+                logins: 0,
+            };
             history.overload.as_mut().unwrap().seconds.push(counts);
             let done = Some(at(second + latency));
-            let sent =
-                Message { composed_at: at(second), acked_at: done, arrived_at: done, ..message(Kind::Pair) };
+            let sent = Message {
+                composed_at: at(second),
+                acked_at: done,
+                arrived_at: done,
+                ..message(Kind::Pair)
+            };
             history.messages.push(sent);
-            Some((second, judge(&history, at(0), at(second))?.ok().map(|took| took.as_secs())))
+            Some((
+                second,
+                judge(&history, at(0), at(second))?
+                    .ok()
+                    .map(|took| took.as_secs()),
+            ))
         };
         (0..1000).find_map(next).unwrap()
     }
@@ -342,8 +452,14 @@ mod tests {
     #[test]
     fn a_recovery_may_take_long_only_while_clients_return() {
         assert_eq!(verdict(|_| 0, 2), (12, Some(0)));
-        assert_eq!(verdict(|second| 200u64.saturating_sub(second), 0), (212, Some(200)));
-        assert_eq!(verdict(|second| 900u64.saturating_sub(second), 0), (613, None));
+        assert_eq!(
+            verdict(|second| 200u64.saturating_sub(second), 0),
+            (212, Some(200))
+        );
+        assert_eq!(
+            verdict(|second| 900u64.saturating_sub(second), 0),
+            (613, None)
+        );
         assert_eq!(verdict(|_| 1, 0), (73, None));
         assert_eq!(verdict(|_| 0, 3), (73, None));
     }

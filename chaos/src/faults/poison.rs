@@ -24,11 +24,22 @@ const CONTAIN_TIME_MAX: Duration = Duration::from_secs(120);
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.mark_multiple();
-    for target in [Target::Sender, Target::Receiver, Target::Room, Target::Occupant] {
-        injection.step(format!("a client sends poison for the owner of the {target:?}"));
+    for target in [
+        Target::Sender,
+        Target::Receiver,
+        Target::Room,
+        Target::Occupant,
+    ] {
+        injection.step(format!(
+            "a client sends poison for the owner of the {target:?}"
+        ));
         let logged = refusals_in_logs(injection);
         let id = injection.rng.random();
-        injection.history().poison = Some(Poison { target, id, is_refused: false });
+        injection.history().poison = Some(Poison {
+            target,
+            id,
+            is_refused: false,
+        });
         let violation = supervise(injection, logged)?;
         injection.history().poison = None;
         if let Some(violation) = violation {
@@ -80,18 +91,25 @@ fn supervise(injection: &mut Injection<'_>, logged: usize) -> anyhow::Result<Opt
 
 /// Whether the refusal was answered, logged and counted. The error for an occupant's copy goes to the room.
 fn is_refused(injection: &Injection<'_>, logged: usize) -> bool {
-    let is_answered =
-        injection.history().poison.is_some_and(|it| it.is_refused || it.target == Target::Occupant);
-    let mut counts = injection
-        .testbed
-        .nodes
-        .iter()
-        .filter_map(|node| node.observer.metrics().ok()?.sum("muster_poison_refused_total"));
+    let is_answered = injection
+        .history()
+        .poison
+        .is_some_and(|it| it.is_refused || it.target == Target::Occupant);
+    let mut counts = injection.testbed.nodes.iter().filter_map(|node| {
+        node.observer
+            .metrics()
+            .ok()?
+            .sum("muster_poison_refused_total")
+    });
     is_answered && refusals_in_logs(injection) > logged && counts.any(|count| count > 0.0)
 }
 
 fn refusals_in_logs(injection: &Injection<'_>) -> usize {
-    let logs = injection.testbed.nodes.iter().filter_map(|node| std::fs::read_to_string(node.log()).ok());
+    let logs = injection
+        .testbed
+        .nodes
+        .iter()
+        .filter_map(|node| std::fs::read_to_string(node.log()).ok());
     let is_refusal = |line: &&str| line.contains("poison message was refused");
     logs.map(|log| log.lines().filter(is_refusal).count()).sum()
 }

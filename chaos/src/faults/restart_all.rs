@@ -32,10 +32,18 @@ impl Injection<'_> {
         let all = self.testbed.running();
         all.iter().for_each(|node| self.record_affected(*node));
         let how = if is_at_once { "at once" } else { "in turn" };
-        self.step(format!("all nodes{} are asked to end {how}", self.testbed.name_suffix()));
+        self.step(format!(
+            "all nodes{} are asked to end {how}",
+            self.testbed.name_suffix()
+        ));
 
         for nodes in all.chunks(if is_at_once { usize::MAX } else { 1 }) {
-            for error in self.testbed.stop_nodes(nodes, END_TIME_MAX).into_iter().filter_map(Result::err) {
+            for error in self
+                .testbed
+                .stop_nodes(nodes, END_TIME_MAX)
+                .into_iter()
+                .filter_map(Result::err)
+            {
                 self.record_violation("ends-when-asked", format!("{error:#}"));
             }
         }

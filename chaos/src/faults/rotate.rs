@@ -13,12 +13,18 @@ pub(super) const ROTATE: Fault = Fault {
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let (node, before) = (injection.victim(), epochs(injection)?);
     for command in ["rotate-key", "rotate-certificates"] {
-        injection.step(format!("{} runs `muster cluster {command}`", injection.name(node)));
+        injection.step(format!(
+            "{} runs `muster cluster {command}`",
+            injection.name(node)
+        ));
         injection.testbed.nodes[node].run(&["cluster", command])?;
     }
     injection.wait_fault_duration()?;
     let after = epochs(injection)?;
-    anyhow::ensure!(after == before, "a rotation has changed the epochs from {before:?} to {after:?}");
+    anyhow::ensure!(
+        after == before,
+        "a rotation has changed the epochs from {before:?} to {after:?}"
+    );
     let other = injection.another(node);
     injection.record_affected(other);
     injection.step(format!("{} is killed", injection.name(other)));

@@ -19,7 +19,11 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let node = injection.victim();
     let late = Duration::from_millis(injection.rng.random_range(20..150));
     injection.record_affected(node);
-    injection.step(format!("the wires of {} are {} ms late", injection.name(node), late.as_millis()));
+    injection.step(format!(
+        "the wires of {} are {} ms late",
+        injection.name(node),
+        late.as_millis()
+    ));
     injection.testbed.set_links_of(node, LinkState::Slow(late));
     injection.wait_fault_duration()?;
     injection.step("they are as before");

@@ -27,11 +27,18 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.record_affected(node);
     injection.record_affected(sender);
 
-    injection.step(format!("messages from {} to {} stall", injection.name(sender), injection.name(node)));
+    injection.step(format!(
+        "messages from {} to {} stall",
+        injection.name(sender),
+        injection.name(node)
+    ));
     injection.testbed.network.stall_messages(sender, node)?;
     injection.wait(1.0)?;
 
-    injection.step(format!("{} is asked to end; the stall lasts {seconds:.1} s more", injection.name(node)));
+    injection.step(format!(
+        "{} is asked to end; the stall lasts {seconds:.1} s more",
+        injection.name(node)
+    ));
     let network = &injection.testbed.network;
     let process = &mut injection.testbed.nodes[node];
     let stopped = std::thread::scope(|scope| {

@@ -19,23 +19,37 @@ pub(super) const ALL_STARVED: Fault = Fault {
 
 fn starve(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let running = injection.testbed.running();
-    running.iter().for_each(|node| injection.record_affected(*node));
+    running
+        .iter()
+        .for_each(|node| injection.record_affected(*node));
     injection.step("all nodes lack processor time");
     let end = injection.now() + Duration::from_secs_f64(injection.outage_seconds);
     let mut paused_until = vec![Duration::ZERO; injection.testbed.nodes.len()];
     while injection.now() < end {
-        let due = Vec::from_iter(running.iter().copied().filter(|it| paused_until[*it] <= injection.now()));
-        due.iter().try_for_each(|node| injection.testbed.nodes[*node].resume())?;
+        let due = Vec::from_iter(
+            running
+                .iter()
+                .copied()
+                .filter(|it| paused_until[*it] <= injection.now()),
+        );
+        due.iter()
+            .try_for_each(|node| injection.testbed.nodes[*node].resume())?;
         injection.wait(SLICE)?;
         for node in due {
             injection.testbed.nodes[node].pause()?;
-            let seconds = if injection.rng.random_ratio(1, 10) { 0.6..4.0 } else { 0.2..0.6 };
+            let seconds = if injection.rng.random_ratio(1, 10) {
+                0.6..4.0
+            } else {
+                0.2..0.6
+            };
             paused_until[node] =
                 injection.now() + Duration::from_secs_f64(injection.rng.random_range(seconds));
         }
     }
     injection.step("all nodes have processor time again");
-    running.iter().try_for_each(|node| injection.testbed.nodes[*node].resume())?;
+    running
+        .iter()
+        .try_for_each(|node| injection.testbed.nodes[*node].resume())?;
     injection.healed();
     Ok(())
 }

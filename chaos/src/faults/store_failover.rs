@@ -20,11 +20,18 @@ pub(super) const STORE_FAILOVER: Fault = Fault {
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let takeover = Takeover::of(injection)?;
-    let Takeover { master, replica, old, new } = &takeover;
+    let Takeover {
+        master,
+        replica,
+        old,
+        new,
+    } = &takeover;
     server_of(injection, *replica)?.pause()?;
     server_of(injection, *master)?.disconnect_replicas()?;
     let shared = server_of(injection, *master)?.write_count()?;
-    injection.step(format!("{new} stands still: what {old} answers from now on it does not get"));
+    injection.step(format!(
+        "{new} stands still: what {old} answers from now on it does not get"
+    ));
     let seconds = injection.rng.random_range(LAG);
     injection.wait(seconds)?;
     let answered = server_of(injection, *master)?.write_count()?;
@@ -33,8 +40,12 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.step(format!("{old} is killed, {new} goes on"));
     takeover.wait(injection)?;
     let writes = answered.scripts - shared.scripts;
-    let bytes = answered.bytes.saturating_sub(server_of(injection, *replica)?.offset_at_promotion()?);
-    injection.step(format!("{new} is the master, without the last {writes} writes ({bytes} bytes) of {old}"));
+    let bytes = answered
+        .bytes
+        .saturating_sub(server_of(injection, *replica)?.offset_at_promotion()?);
+    injection.step(format!(
+        "{new} is the master, without the last {writes} writes ({bytes} bytes) of {old}"
+    ));
     takeover.wake(injection)?;
     injection.step(format!("{old} is started again"));
     takeover.end(injection)

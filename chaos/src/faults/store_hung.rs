@@ -17,13 +17,17 @@ pub(super) const STORE_HUNG: Fault = Fault {
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let takeover = Takeover::of(injection)?;
-    let Takeover { master, old, new, .. } = &takeover;
+    let Takeover {
+        master, old, new, ..
+    } = &takeover;
     server_of(injection, *master)?.pause()?;
     injection.step(format!("{old} stands still"));
     takeover.wait(injection)?;
     injection.step(format!("{new} is the master"));
     takeover.wake(injection)?;
-    let believes = server_of(injection, *master)?.info("replication", "role:").unwrap_or_default();
+    let believes = server_of(injection, *master)?
+        .info("replication", "role:")
+        .unwrap_or_default();
     injection.step(format!("{old} goes on as {believes}"));
     takeover.end(injection)
 }

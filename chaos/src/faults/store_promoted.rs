@@ -38,5 +38,9 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 }
 
 fn server<'s>(injection: &'s mut Injection<'_>) -> anyhow::Result<&'s mut Box<dyn StoreServer>> {
-    injection.testbed.server.as_mut().context("this cluster's store has no server")
+    injection
+        .testbed
+        .server
+        .as_mut()
+        .context("this cluster's store has no server")
 }

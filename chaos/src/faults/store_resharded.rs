@@ -23,7 +23,9 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let one = Takeover::of(injection)?.master;
     let group = group_of(injection)?;
     let pairs = group.servers().len() / 2;
-    let other = group.master((one / 2 + 1) % pairs).context("a shard has no master")?;
+    let other = group
+        .master((one / 2 + 1) % pairs)
+        .context("a shard has no master")?;
     reshard(injection, one, other)?;
     injection.wait_fault_duration()?;
     reshard(injection, other, one)?;
@@ -34,19 +36,35 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 fn reshard(injection: &mut Injection<'_>, from: usize, to: usize) -> anyhow::Result<()> {
     let servers = group_of(injection)?.servers();
     let (from, to) = (&servers[from], &servers[to]);
-    let step = format!("{HASH_SLOTS} hash slots move from {} to {}", from.name, to.name);
+    let step = format!(
+        "{HASH_SLOTS} hash slots move from {} to {}",
+        from.name, to.name
+    );
     let mut command = Command::new("redis-cli");
-    command.args(["--cluster", "reshard", &from.address.to_string(), "--cluster-yes"]);
+    command.args([
+        "--cluster",
+        "reshard",
+        &from.address.to_string(),
+        "--cluster-yes",
+    ]);
     command.args([
         "--cluster-from",
         &from.command("CLUSTER MYID")?,
         "--cluster-to",
         &to.command("CLUSTER MYID")?,
     ]);
-    command.args(["--cluster-slots", &HASH_SLOTS.to_string()]).stdin(Stdio::null());
+    command
+        .args(["--cluster-slots", &HASH_SLOTS.to_string()])
+        .stdin(Stdio::null());
     injection.step(step);
-    let output = command.output().context("redis-cli cannot be run: is it installed?")?;
+    let output = command
+        .output()
+        .context("redis-cli cannot be run: is it installed?")?;
     let text = String::from_utf8_lossy(&output.stdout);
-    ensure!(output.status.success(), "the resharding failed: {}", text.lines().last().unwrap_or_default());
+    ensure!(
+        output.status.success(),
+        "the resharding failed: {}",
+        text.lines().last().unwrap_or_default()
+    );
     Ok(())
 }

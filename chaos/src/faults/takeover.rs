@@ -25,13 +25,22 @@ pub(super) struct Takeover {
 impl Takeover {
     /// A random master and its replica, as soon as the group has recovered from earlier faults.
     pub(super) fn of(injection: &mut Injection<'_>) -> anyhow::Result<Self> {
-        wait_until(injection, "the Redis servers do not recover", |group| group.is_healthy())?;
+        wait_until(injection, "the Redis servers do not recover", |group| {
+            group.is_healthy()
+        })?;
         let pairs = group_of(injection)?.servers().len() / 2;
         let pair = injection.rng.random_range(0..pairs);
         let group = group_of(injection)?;
-        let master = group.master(pair).context("the Redis servers do not agree on a master")?;
+        let master = group
+            .master(pair)
+            .context("the Redis servers do not agree on a master")?;
         let (replica, servers) = (partner(master), group.servers());
-        Ok(Self { master, replica, old: servers[master].name.clone(), new: servers[replica].name.clone() })
+        Ok(Self {
+            master,
+            replica,
+            old: servers[master].name.clone(),
+            new: servers[replica].name.clone(),
+        })
     }
 
     /// Waits until the replica has taken over.
@@ -51,7 +60,11 @@ impl Takeover {
 
     /// Waits until the former master follows the new one.
     pub(super) fn end(&self, injection: &mut Injection<'_>) -> anyhow::Result<()> {
-        wait_until(injection, "the former master does not follow the new one", |group| group.is_healthy())?;
+        wait_until(
+            injection,
+            "the former master does not follow the new one",
+            |group| group.is_healthy(),
+        )?;
         injection.step(format!("{} follows {}", self.old, self.new));
         injection.healed();
         Ok(())
@@ -59,8 +72,14 @@ impl Takeover {
 }
 
 /// The masters and their replicas.
-pub(super) fn group_of<'s>(injection: &'s mut Injection<'_>) -> anyhow::Result<&'s mut dyn RedisGroup> {
-    let group = injection.testbed.server.as_mut().and_then(|server| server.redis_group());
+pub(super) fn group_of<'s>(
+    injection: &'s mut Injection<'_>,
+) -> anyhow::Result<&'s mut dyn RedisGroup> {
+    let group = injection
+        .testbed
+        .server
+        .as_mut()
+        .and_then(|server| server.redis_group());
     group.context("this cluster's store has no Redis replicas")
 }
 

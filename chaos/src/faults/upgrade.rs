@@ -37,7 +37,10 @@ fn replace(injection: &mut Injection<'_>, node: usize, what: &str) -> anyhow::Re
         injection.step(format!("{} crashes and is {what}", injection.name(node)));
         injection.testbed.kill_node(node)?;
     } else {
-        injection.step(format!("{} is asked to end and {what}", injection.name(node)));
+        injection.step(format!(
+            "{} is asked to end and {what}",
+            injection.name(node)
+        ));
         if let Err(error) = injection.testbed.stop_node(node, END_TIME_MAX) {
             injection.record_violation("ends-when-asked", format!("{error:#}"));
         }

@@ -39,7 +39,10 @@ pub struct Incident {
 impl Incident {
     /// Whether this fault can be the cause of a temporary failure of a login that began at `since`.
     pub(crate) fn may_refuse_login(&self, since: Duration) -> bool {
-        self.fault != "calm" && self.whole.is_none_or(|whole| since < whole + RECONNECT_TIME_MAX)
+        self.fault != "calm"
+            && self
+                .whole
+                .is_none_or(|whole| since < whole + RECONNECT_TIME_MAX)
     }
 }
 

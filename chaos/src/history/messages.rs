@@ -68,7 +68,11 @@ impl Message {
     /// The archive of the receiving account or room.
     #[must_use]
     pub fn receiver_archive(&self) -> Archive {
-        if self.kind == Kind::Room { Archive::Room(self.to) } else { Archive::Account(self.to) }
+        if self.kind == Kind::Room {
+            Archive::Room(self.to)
+        } else {
+            Archive::Account(self.to)
+        }
     }
 }
 
@@ -77,8 +81,12 @@ impl History {
     #[must_use]
     pub fn archives_of(&self, message: &Message) -> Vec<Archive> {
         match message.kind {
-            Kind::Pair | Kind::Offline => vec![Archive::Account(message.from), message.receiver_archive()],
-            Kind::Room if self.persistent_rooms.contains_key(&message.to) => vec![message.receiver_archive()],
+            Kind::Pair | Kind::Offline => {
+                vec![Archive::Account(message.from), message.receiver_archive()]
+            }
+            Kind::Room if self.persistent_rooms.contains_key(&message.to) => {
+                vec![message.receiver_archive()]
+            }
             Kind::Room | Kind::Federated => vec![],
         }
     }
@@ -98,16 +106,22 @@ impl History {
     pub fn may_be_handled_twice(&self, message: &Message) -> bool {
         /// Sockets and replicas keep a message for this time after its acknowledgement.
         const KEPT: Duration = Duration::from_secs(3);
-        let Some((_, written)) = message.written else { return false };
+        let Some((_, written)) = message.written else {
+            return false;
+        };
         let in_flight = written..message.acked_at.map_or(Duration::MAX, |acked| acked + KEPT);
-        self.poison_deaths.iter().any(|death| in_flight.contains(death))
+        self.poison_deaths
+            .iter()
+            .any(|death| in_flight.contains(death))
     }
 
     /// Whether multiple faults have ended a session of the receiver that may have held the message. Its client then queries the archive.
     #[must_use]
     pub fn needs_catch_up(&self, message: &Message) -> bool {
-        let mut lost =
-            self.failed_resumptions.iter().map(|refusal| (&self.sessions[refusal.life], refusal.at));
+        let mut lost = self
+            .failed_resumptions
+            .iter()
+            .map(|refusal| (&self.sessions[refusal.life], refusal.at));
         self.has_multiple_faults
             && lost.any(|(life, at)| life.client == message.to && at > message.composed_at)
             || self.may_be_in_dead_session(message)

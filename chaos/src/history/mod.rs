@@ -207,7 +207,10 @@ pub struct SharedHistory {
 
 impl Default for SharedHistory {
     fn default() -> Self {
-        Self { begin: Instant::now(), history: Arc::default() }
+        Self {
+            begin: Instant::now(),
+            history: Arc::default(),
+        }
     }
 }
 
@@ -215,7 +218,10 @@ impl SharedHistory {
     /// An empty history with the same beginning.
     #[must_use]
     pub fn sibling(&self) -> Self {
-        Self { begin: self.begin, history: Arc::default() }
+        Self {
+            begin: self.begin,
+            history: Arc::default(),
+        }
     }
 
     /// Time since the beginning.
@@ -235,6 +241,8 @@ impl SharedHistory {
     /// # Panics
     /// Another thread panicked while it held the lock.
     pub fn write(&self) -> MutexGuard<'_, History> {
-        self.history.lock().expect("no thread panics while it holds the lock")
+        self.history
+            .lock()
+            .expect("no thread panics while it holds the lock")
     }
 }

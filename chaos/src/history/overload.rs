@@ -80,15 +80,26 @@ impl History {
             logins: counts.logins,
             ..ServiceSecond::default()
         };
-        let mut seconds: Vec<_> = self.overload.iter().flat_map(|it| &it.seconds).map(of).collect();
+        let mut seconds: Vec<_> = self
+            .overload
+            .iter()
+            .flat_map(|it| &it.seconds)
+            .map(of)
+            .collect();
         let mut latencies = vec![Vec::new(); seconds.len()];
-        let resumptions: BTreeSet<_> =
-            self.disconnections.iter().map(|it| (self.sessions[it.life].client, it.to)).collect();
+        let resumptions: BTreeSet<_> = self
+            .disconnections
+            .iter()
+            .map(|it| (self.sessions[it.life].client, it.to))
+            .collect();
         for message in self.chat_messages() {
             if let Some(second) = seconds.get_mut(second_of(message.composed_at)) {
                 second.offered += 1;
             }
-            let Some(at) = message.completed_at().filter(|at| second_of(*at) < seconds.len()) else {
+            let Some(at) = message
+                .completed_at()
+                .filter(|at| second_of(*at) < seconds.len())
+            else {
                 continue;
             };
             seconds[second_of(at)].goodput += 1;
@@ -113,7 +124,9 @@ impl History {
     #[must_use]
     pub fn latency_p95(&self, period: Range<Duration>) -> Option<Duration> {
         let latency = |message: &Message| {
-            message.completed_at().map_or(Duration::MAX, |at| at.saturating_sub(message.composed_at))
+            message
+                .completed_at()
+                .map_or(Duration::MAX, |at| at.saturating_sub(message.composed_at))
         };
         p95(self
             .chat_messages()
@@ -123,7 +136,9 @@ impl History {
     }
 
     fn chat_messages(&self) -> impl Iterator<Item = &Message> {
-        self.messages.iter().filter(|message| message.kind == Kind::Pair)
+        self.messages
+            .iter()
+            .filter(|message| message.kind == Kind::Pair)
     }
 }
 
@@ -153,13 +168,22 @@ mod tests {
         };
         let mut history = History {
             messages: vec![sent(Some(1), Some(2)), sent(Some(2), Some(0))],
-            overload: Some(OverloadHistory { seconds: vec![ClientCounts::default(); 3], command: None }),
+            overload: Some(OverloadHistory {
+                seconds: vec![ClientCounts::default(); 3],
+                command: None,
+            }),
             ..History::default()
         };
         assert_eq!(history.latency_p95(at(0)..at(1)), Some(at(2)));
-        history.messages.extend([sent(Some(1), None), sent(None, Some(1))]);
+        history
+            .messages
+            .extend([sent(Some(1), None), sent(None, Some(1))]);
         assert_eq!(history.latency_p95(at(0)..at(1)), Some(Duration::MAX));
-        let rows: Vec<_> = history.service().iter().map(|it| (it.offered, it.goodput, it.p95)).collect();
+        let rows: Vec<_> = history
+            .service()
+            .iter()
+            .map(|it| (it.offered, it.goodput, it.p95))
+            .collect();
         assert_eq!(rows, [(4, 0, None), (0, 0, None), (0, 2, Some(at(2)))]);
         let (why, tried) = (String::new(), Vec::new());
         history.sessions.push(life(1));
@@ -173,6 +197,9 @@ mod tests {
             found: 1,
             h: 0,
         });
-        assert_eq!((history.service()[2].goodput, history.service()[2].p95), (2, None));
+        assert_eq!(
+            (history.service()[2].goodput, history.service()[2].p95),
+            (2, None)
+        );
     }
 }

@@ -30,13 +30,20 @@ impl Placement {
     /// A client that connects to its home.
     #[must_use]
     pub fn at(home: usize) -> Self {
-        Self { home, visited: home, may_move: false }
+        Self {
+            home,
+            visited: home,
+            may_move: false,
+        }
     }
 
     /// The same client with an account that faults may move.
     #[must_use]
     pub fn movable(self) -> Self {
-        Self { may_move: true, ..self }
+        Self {
+            may_move: true,
+            ..self
+        }
     }
 
     /// The site of a client that always connects to its home.
@@ -134,20 +141,38 @@ impl History {
     /// The name of a node, by its number among the nodes of all clusters.
     #[must_use]
     pub fn node_name(&self, node: usize) -> String {
-        let Some(sites) = &self.sites else { return format!("node-{node}") };
+        let Some(sites) = &self.sites else {
+            return format!("node-{node}");
+        };
         let site = sites.site_of_node[node];
-        format!("node-{} of {}", node - sites.site_of_node.partition_point(|it| *it < site), SITE_NAMES[site])
+        format!(
+            "node-{} of {}",
+            node - sites.site_of_node.partition_point(|it| *it < site),
+            SITE_NAMES[site]
+        )
     }
 
     /// The home of a client's account at a time, or of a room. A move counts from the end of its incident.
     #[must_use]
     pub fn home_at(&self, subject: Movable, at: Duration) -> Option<usize> {
         let sites = self.sites.as_ref()?;
-        let moves = self.incidents.iter().rev().filter(|incident| incident.time().end <= at);
-        let moved = moves.filter_map(|incident| incident.moved).find(|(moved, _)| *moved == subject);
+        let moves = self
+            .incidents
+            .iter()
+            .rev()
+            .filter(|incident| incident.time().end <= at);
+        let moved = moves
+            .filter_map(|incident| incident.moved)
+            .find(|(moved, _)| *moved == subject);
         moved.map(|(_, home)| home).or(match subject {
-            Movable::Account(client) => sites.placements.get(client).map(|placement| placement.home),
-            Movable::Room(room) => sites.room_creations.iter().find(|it| it.0 == room).map(|it| it.2),
+            Movable::Account(client) => {
+                sites.placements.get(client).map(|placement| placement.home)
+            }
+            Movable::Room(room) => sites
+                .room_creations
+                .iter()
+                .find(|it| it.0 == room)
+                .map(|it| it.2),
         })
     }
 
@@ -155,8 +180,9 @@ impl History {
     fn death_of_home(&self, incident: &Incident, subject: Movable) -> Option<Duration> {
         let (site, at) = incident.site_death?;
         // A temporary room is created again after its loss, and then has the home of any of its creators.
-        let has_created =
-            |it: &(usize, Duration, usize)| Movable::Room(it.0) == subject && it.1 < at && it.2 == site;
+        let has_created = |it: &(usize, Duration, usize)| {
+            Movable::Room(it.0) == subject && it.1 < at && it.2 == site
+        };
         let is_temporary =
             matches!(subject, Movable::Room(room) if !self.persistent_rooms.contains_key(&room));
         let is_home = self.home_at(subject, at) == Some(site)
@@ -168,16 +194,22 @@ impl History {
     /// Whether the death of its home, a move, or a very long cut explains the end of a session.
     #[must_use]
     pub fn may_lose_session(&self, failure: &FailedResumption) -> bool {
-        let Some(sites) = &self.sites else { return false };
+        let Some(sites) = &self.sites else {
+            return false;
+        };
         let session = &self.sessions[failure.life];
         let account = Movable::Account(session.client);
         let is_traveller = sites.placements[session.client].fixed_site().is_none();
         let lost_at = failure.lost.as_ref().map_or(failure.at, |(at, _)| *at);
-        let mut incidents =
-            self.incidents.iter().filter(|it| it.from <= failure.at && lost_at <= it.time().end);
+        let mut incidents = self
+            .incidents
+            .iter()
+            .filter(|it| it.from <= failure.at && lost_at <= it.time().end);
         incidents.any(|incident| {
-            let is_long =
-                incident.holds.iter().any(|hold| hold.time.end - hold.time.start > TRAVELLER_CUT_MAX);
+            let is_long = incident
+                .holds
+                .iter()
+                .any(|hold| hold.time.end - hold.time.start > TRAVELLER_CUT_MAX);
             self.death_of_home(incident, account).is_some()
                 || incident.moved.is_some_and(|(moved, _)| moved == account)
                 || is_traveller && is_long
@@ -195,13 +227,18 @@ impl History {
     /// Whether a room may have handled a message both before and after the death of its site.
     #[must_use]
     pub fn may_be_repeated_by_room(&self, message: &Message) -> bool {
-        message.kind == Kind::Room && self.precedes_death_of_home(message, Movable::Room(message.to))
+        message.kind == Kind::Room
+            && self.precedes_death_of_home(message, Movable::Room(message.to))
     }
 
     fn precedes_death_of_home(&self, message: &Message, subject: Movable) -> bool {
-        let mut near = self.incidents.iter().filter(|it| it.from <= message.composed_at + IN_FLIGHT);
+        let mut near = self
+            .incidents
+            .iter()
+            .filter(|it| it.from <= message.composed_at + IN_FLIGHT);
         near.any(|it| {
-            it.site_death.is_some_and(|(_, at)| message.composed_at <= at)
+            it.site_death
+                .is_some_and(|(_, at)| message.composed_at <= at)
                 && self.death_of_home(it, subject).is_some()
         })
     }
@@ -210,7 +247,10 @@ impl History {
     #[must_use]
     pub fn replaces_lost_session(&self, session: SessionId) -> bool {
         let session = &self.sessions[session];
-        let mut failures = self.failed_resumptions.iter().filter(|failure| failure.at == session.from);
+        let mut failures = self
+            .failed_resumptions
+            .iter()
+            .filter(|failure| failure.at == session.from);
         failures.any(|failure| self.sessions[failure.life].client == session.client)
     }
 
@@ -218,29 +258,44 @@ impl History {
     fn loss_of_room(&self, incident: &Incident, room: usize) -> Option<Duration> {
         let is_local = self.sites.as_ref()?.local_rooms.contains_key(&room);
         let overflow = (incident.has_overflow && !is_local).then_some(incident.from);
-        self.death_of_home(incident, Movable::Room(room)).or(overflow)
+        self.death_of_home(incident, Movable::Room(room))
+            .or(overflow)
     }
 
     /// Whether the current incident may put the occupants out of a room.
     #[must_use]
     pub fn may_lose_occupants(&self, room: usize) -> bool {
-        self.incidents.last().is_some_and(|it| it.whole.is_none() && self.loss_of_room(it, room).is_some())
+        self.incidents
+            .last()
+            .is_some_and(|it| it.whole.is_none() && self.loss_of_room(it, room).is_some())
     }
 
     /// The periods whose messages a session in a room may miss, because the room or the session was lost.
     #[must_use]
     pub fn gaps_of_occupant(&self, session: SessionId, room: usize) -> Vec<Range<Duration>> {
-        let Some(sites) = &self.sites else { return Vec::new() };
+        let Some(sites) = &self.sites else {
+            return Vec::new();
+        };
         let account = Movable::Account(self.sessions[session].client);
         let gap = |incident: &Incident| {
             let from = incident.from.saturating_sub(IN_FLIGHT);
-            if self.death_of_home(incident, account).is_some_and(|at| self.sessions[session].from < at) {
+            if self
+                .death_of_home(incident, account)
+                .is_some_and(|at| self.sessions[session].from < at)
+            {
                 return Some(from..Duration::MAX);
             }
             let lost = self.loss_of_room(incident, room)?..incident.time().end;
-            let reentry = sites.reentries.iter().rfind(|(of, at)| *of == session && lost.contains(at));
+            let reentry = sites
+                .reentries
+                .iter()
+                .rfind(|(of, at)| *of == session && lost.contains(at));
             // A room that has overflowed can miss messages without a new entry.
-            Some(from..reentry.filter(|_| !incident.has_overflow).map_or(lost.end, |(_, at)| *at))
+            Some(
+                from..reentry
+                    .filter(|_| !incident.has_overflow)
+                    .map_or(lost.end, |(_, at)| *at),
+            )
         };
         self.incidents.iter().filter_map(gap).collect()
     }
@@ -248,7 +303,10 @@ impl History {
     /// Whether a message may have been only in the part of a store that was lost with its site.
     #[must_use]
     pub fn may_be_rolled_back(&self, message: &Message) -> bool {
-        let Some(Rollback { site, lag }) = self.sites.as_ref().and_then(|sites| sites.rollback.as_ref())
+        let Some(Rollback { site, lag }) = self
+            .sites
+            .as_ref()
+            .and_then(|sites| sites.rollback.as_ref())
         else {
             return false;
         };
@@ -264,8 +322,11 @@ impl History {
     /// The homes of a message's sender and of its receiver or room, at the time of its composition.
     #[must_use]
     pub fn homes_of(&self, message: &Message) -> Option<(usize, usize)> {
-        let to =
-            if message.kind == Kind::Room { Movable::Room(message.to) } else { Movable::Account(message.to) };
+        let to = if message.kind == Kind::Room {
+            Movable::Room(message.to)
+        } else {
+            Movable::Account(message.to)
+        };
         let home = |subject| self.home_at(subject, message.composed_at);
         home(Movable::Account(message.from)).zip(home(to))
     }
@@ -289,7 +350,14 @@ mod tests {
     use crate::invariants::testing::{at, life, message, with_sites};
 
     fn failure(life: SessionId, seconds: u64) -> FailedResumption {
-        FailedResumption { life, at: at(seconds), left: 0, lost: None, node: 0, why: String::new() }
+        FailedResumption {
+            life,
+            at: at(seconds),
+            left: 0,
+            lost: None,
+            node: 0,
+            why: String::new(),
+        }
     }
 
     #[test]
@@ -300,12 +368,19 @@ mod tests {
             site_death: Some((1, at(100))),
             ..Incident::default()
         };
-        let history =
-            History { incidents: vec![death], sessions: vec![life(0), life(1)], ..with_sites(&[0, 1]) };
-        let excused =
-            [(1, 110), (0, 110), (1, 130)].map(|(life, at)| history.may_lose_session(&failure(life, at)));
+        let history = History {
+            incidents: vec![death],
+            sessions: vec![life(0), life(1)],
+            ..with_sites(&[0, 1])
+        };
+        let excused = [(1, 110), (0, 110), (1, 130)]
+            .map(|(life, at)| history.may_lose_session(&failure(life, at)));
         assert_eq!(excused, [true, false, false]);
-        let sent = |to, seconds| Message { to, composed_at: at(seconds), ..message(Kind::Pair) };
+        let sent = |to, seconds| Message {
+            to,
+            composed_at: at(seconds),
+            ..message(Kind::Pair)
+        };
         let queued = [(1, 99), (0, 99), (1, 101), (1, 50)]
             .map(|(to, at)| history.may_be_in_dead_session(&sent(to, at)));
         assert_eq!(queued, [true, false, false, false]);
@@ -314,8 +389,16 @@ mod tests {
     #[test]
     fn a_move_changes_the_home_when_it_has_ended() {
         let moved = Some((Movable::Account(1), 0));
-        let incidents = vec![Incident { from: at(10), whole: Some(at(20)), moved, ..Incident::default() }];
-        let history = History { incidents, ..with_sites(&[0, 1]) };
+        let incidents = vec![Incident {
+            from: at(10),
+            whole: Some(at(20)),
+            moved,
+            ..Incident::default()
+        }];
+        let history = History {
+            incidents,
+            ..with_sites(&[0, 1])
+        };
         assert_eq!(
             [15, 25].map(|seconds| history.home_at(Movable::Account(1), at(seconds))),
             [Some(1), Some(0)]

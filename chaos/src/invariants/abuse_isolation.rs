@@ -16,27 +16,45 @@ fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
     if history.hostile.is_empty() {
         return vec![];
     }
-    let calm: Vec<&Incident> = history.incidents.iter().filter(|incident| incident.fault == "calm").collect();
+    let calm: Vec<&Incident> = history
+        .incidents
+        .iter()
+        .filter(|incident| incident.fault == "calm")
+        .collect();
     let is_calm = |at: Duration| {
-        calm.iter().any(|incident| incident.from <= at && incident.healed.is_some_and(|healed| at < healed))
+        calm.iter().any(|incident| {
+            incident.from <= at && incident.healed.is_some_and(|healed| at < healed)
+        })
     };
-    let messages =
-        history.messages.iter().filter(|message| message.kind == Kind::Pair && is_calm(message.composed_at));
+    let messages = history
+        .messages
+        .iter()
+        .filter(|message| message.kind == Kind::Pair && is_calm(message.composed_at));
     // Another invariant reports messages that never arrived.
     let mut latencies: Vec<Duration> = messages
         .filter_map(|message| Some(message.arrived_at?.saturating_sub(message.composed_at)))
         .collect();
     latencies.sort_unstable();
     let mut found = vec![];
-    if let Some(p99) = latencies.get(latencies.len() * 99 / 100).filter(|p99| **p99 > conditions.latency_max)
+    if let Some(p99) = latencies
+        .get(latencies.len() * 99 / 100)
+        .filter(|p99| **p99 > conditions.latency_max)
     {
-        found.push(format!("one in a hundred messages took {} ms or more", p99.as_millis()));
+        found.push(format!(
+            "one in a hundred messages took {} ms or more",
+            p99.as_millis()
+        ));
     }
     let is_ordinary = |life: usize| !history.hostile.contains(&history.sessions[life].client);
-    let cut =
-        history.disconnections.iter().filter(|absence| is_calm(absence.from) && is_ordinary(absence.life));
+    let cut = history
+        .disconnections
+        .iter()
+        .filter(|absence| is_calm(absence.from) && is_ordinary(absence.life));
     found.extend(cut.map(|absence| {
-        format!("client {} lost its connection: {}", history.sessions[absence.life].client, absence.why)
+        format!(
+            "client {} lost its connection: {}",
+            history.sessions[absence.life].client, absence.why
+        )
     }));
     found
 }
@@ -48,10 +66,16 @@ mod tests {
     use crate::invariants::testing::{life, message, terms};
 
     fn history(latency: u64) -> History {
-        let calm = Incident { fault: "calm", healed: Some(Duration::from_secs(10)), ..Incident::default() };
+        let calm = Incident {
+            fault: "calm",
+            healed: Some(Duration::from_secs(10)),
+            ..Incident::default()
+        };
         let sent = |number: u64| Message {
             composed_at: Duration::from_millis(number),
-            arrived_at: Some(Duration::from_millis(number + if number < 195 { 5 } else { latency })),
+            arrived_at: Some(Duration::from_millis(
+                number + if number < 195 { 5 } else { latency },
+            )),
             ..message(Kind::Pair)
         };
         History {
@@ -66,7 +90,10 @@ mod tests {
     #[test]
     fn late_messages_are_noticed() {
         assert_eq!(check(&history(200), &terms()), [""; 0]);
-        assert_eq!(check(&history(300), &terms()), ["one in a hundred messages took 300 ms or more"]);
+        assert_eq!(
+            check(&history(300), &terms()),
+            ["one in a hundred messages took 300 ms or more"]
+        );
     }
 
     #[test]
@@ -82,7 +109,13 @@ mod tests {
             h: 0,
         };
         let disconnections = vec![absence(1, 5), absence(0, 15), absence(0, 5)];
-        let history = History { disconnections, ..history(5) };
-        assert_eq!(check(&history, &terms()), ["client 1 lost its connection: closed"]);
+        let history = History {
+            disconnections,
+            ..history(5)
+        };
+        assert_eq!(
+            check(&history, &terms()),
+            ["client 1 lost its connection: closed"]
+        );
     }
 }

@@ -24,12 +24,18 @@ fn ids_work(history: &History, _: &RunConditions) -> Vec<String> {
         return vec!["no message had an archive id".to_owned()];
     }
     let refused = history.final_state.refused_ids.iter();
-    refused.map(|(archive, id)| format!("the archive of {archive:?} does not accept the id {id}")).collect()
+    refused
+        .map(|(archive, id)| format!("the archive of {archive:?} does not accept the id {id}"))
+        .collect()
 }
 
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
     // `delivered-across-sites` checks the others.
-    errors(history, |message| history.homes_of(message).is_none_or(|(from, to)| from == to))
+    errors(history, |message| {
+        history
+            .homes_of(message)
+            .is_none_or(|(from, to)| from == to)
+    })
 }
 
 /// The selected messages that are missing, repeated or misplaced in an archive.
@@ -37,8 +43,12 @@ pub(super) fn errors(history: &History, is_selected: impl Fn(&Message) -> bool) 
     if !history.final_state.restarted {
         return Vec::new();
     }
-    let archives: HashMap<_, HashSet<_>> =
-        history.final_state.archives.iter().map(|(owner, found)| (*owner, found.iter().collect())).collect();
+    let archives: HashMap<_, HashSet<_>> = history
+        .final_state
+        .archives
+        .iter()
+        .map(|(owner, found)| (*owner, found.iter().collect()))
+        .collect();
     let mut found: Vec<String> = history
         .final_state
         .archives
@@ -56,8 +66,9 @@ pub(super) fn errors(history: &History, is_selected: impl Fn(&Message) -> bool) 
         for owner in history.archives_of(message) {
             match archives.get(&owner) {
                 Some(archive) if archive.contains(&number) => {}
-                Some(_) => found
-                    .push(format!("message {number} was acknowledged, and is not archived for {owner:?}")),
+                Some(_) => found.push(format!(
+                    "message {number} was acknowledged, and is not archived for {owner:?}"
+                )),
                 None => found.push(format!("the archive of {owner:?} could not be read")),
             }
         }
@@ -76,15 +87,20 @@ fn disorder(
 ) -> Vec<String> {
     let (mut last, mut found) = (HashMap::new(), Vec::new());
     for number in archive {
-        let Some(message) =
-            history.messages.get(*number).filter(|message| !history.may_be_handled_twice(message))
+        let Some(message) = history
+            .messages
+            .get(*number)
+            .filter(|message| !history.may_be_handled_twice(message))
         else {
             continue;
         };
-        if let Some(before) =
-            last.insert(message.from, *number).filter(|before| *before >= *number && is_selected(message))
+        if let Some(before) = last
+            .insert(message.from, *number)
+            .filter(|before| *before >= *number && is_selected(message))
         {
-            found.push(format!("message {number} comes after {before} in the archive of {owner:?}"));
+            found.push(format!(
+                "message {number} comes after {before} in the archive of {owner:?}"
+            ));
         }
     }
     found
@@ -99,17 +115,31 @@ mod tests {
 
     #[test]
     fn missing_repeated_and_swapped_messages_are_found() {
-        let mut history = History { messages: vec![message(Kind::Pair); 3], ..History::default() };
-        history.messages.iter_mut().for_each(|message| message.acked_at = Some(Duration::ZERO));
+        let mut history = History {
+            messages: vec![message(Kind::Pair); 3],
+            ..History::default()
+        };
+        history
+            .messages
+            .iter_mut()
+            .for_each(|message| message.acked_at = Some(Duration::ZERO));
         history.final_state.restarted = true;
-        for (archive, wrong) in
-            [(vec![0, 1, 2], 0), (vec![0, 2], 1), (vec![0, 1, 1, 2], 1), (vec![1, 0, 2], 1)]
-        {
-            history.final_state.archives =
-                vec![(Archive::Account(0), vec![0, 1, 2]), (Archive::Account(1), archive.clone())];
+        for (archive, wrong) in [
+            (vec![0, 1, 2], 0),
+            (vec![0, 2], 1),
+            (vec![0, 1, 1, 2], 1),
+            (vec![1, 0, 2], 1),
+        ] {
+            history.final_state.archives = vec![
+                (Archive::Account(0), vec![0, 1, 2]),
+                (Archive::Account(1), archive.clone()),
+            ];
             assert_eq!(check(&history, &terms()).len(), wrong, "{archive:?}");
         }
         history.final_state.archives.pop();
-        assert_eq!(check(&history, &terms()), ["the archive of Account(1) could not be read"]);
+        assert_eq!(
+            check(&history, &terms()),
+            ["the archive of Account(1) could not be read"]
+        );
     }
 }

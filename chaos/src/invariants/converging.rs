@@ -25,48 +25,83 @@ const SAMPLING_TOLERANCE: Duration = Duration::from_millis(600);
 const REPLICATED_WITHIN: Duration = Duration::from_secs(30);
 
 fn soon(history: &History, conditions: &RunConditions) -> Vec<String> {
-    let Some(healed) = history.incidents.last().and_then(|incident| incident.healed) else {
+    let Some(healed) = history
+        .incidents
+        .last()
+        .and_then(|incident| incident.healed)
+    else {
         return Vec::new();
     };
-    let after: Vec<_> = history.samples.iter().filter(|sample| sample.at >= healed).collect();
-    let Some(last) = after.last() else { return Vec::new() };
+    let after: Vec<_> = history
+        .samples
+        .iter()
+        .filter(|sample| sample.at >= healed)
+        .collect();
+    let Some(last) = after.last() else {
+        return Vec::new();
+    };
     // A node that answers at the end must have answered at the beginning as well.
     let answers = |sample: &&&Sample| {
         let mut both = sample.nodes.iter().zip(&last.nodes);
         both.all(|(now, then)| now.is_some() == then.is_some())
     };
-    let Some(begin) = after.iter().find(answers).map(|sample| sample.at) else { return Vec::new() };
+    let Some(begin) = after.iter().find(answers).map(|sample| sample.at) else {
+        return Vec::new();
+    };
     let settled = after
         .iter()
         .rposition(|sample| !agrees(sample))
-        .map_or(begin, |at| after.get(at + 1).map_or(Duration::MAX, |sample| sample.at));
+        .map_or(begin, |at| {
+            after.get(at + 1).map_or(Duration::MAX, |sample| sample.at)
+        });
     let took = settled.saturating_sub(begin);
     if took <= CONVERGED_WITHIN.max(conditions.latency_max) + SAMPLING_TOLERANCE {
         return Vec::new();
     }
-    let how =
-        if settled == Duration::MAX { "never".into() } else { format!("after {:.2} s", took.as_secs_f64()) };
-    vec![format!("the last fault was gone at {:.2} s; nodes agreed {how}", healed.as_secs_f64())]
+    let how = if settled == Duration::MAX {
+        "never".into()
+    } else {
+        format!("after {:.2} s", took.as_secs_f64())
+    };
+    vec![format!(
+        "the last fault was gone at {:.2} s; nodes agreed {how}",
+        healed.as_secs_f64()
+    )]
 }
 
 fn agrees(sample: &Sample) -> bool {
     let mut seen = sample.nodes.iter().flatten();
-    let Some(first) = seen.next() else { return false };
-    let is_up = first.members.iter().filter(|member| member.state == "up").count();
+    let Some(first) = seen.next() else {
+        return false;
+    };
+    let is_up = first
+        .members
+        .iter()
+        .filter(|member| member.state == "up")
+        .count();
     is_up == sample.nodes.iter().flatten().count()
         && seen.all(|other| (other.epoch, &other.members) == (first.epoch, &first.members))
 }
 
 fn replicated(history: &History, _: &RunConditions) -> Vec<String> {
-    let Some(healed) = history.incidents.last().and_then(|incident| incident.healed) else {
+    let Some(healed) = history
+        .incidents
+        .last()
+        .and_then(|incident| incident.healed)
+    else {
         return Vec::new();
     };
     let due = healed + REPLICATED_WITHIN;
     // The last sample before the deadline. A run may end earlier.
-    let Some(sample) = history.samples.iter().rfind(|sample| sample.at <= due) else { return Vec::new() };
+    let Some(sample) = history.samples.iter().rfind(|sample| sample.at <= due) else {
+        return Vec::new();
+    };
     let bare = |(node, seen): (usize, &Option<crate::history::NodeSample>)| {
         let slots = seen.as_ref()?.under_replicated.filter(|slots| *slots > 0)?;
-        Some(format!("{:.2} s: {slots} slots of node {node} have one copy", sample.at.as_secs_f64()))
+        Some(format!(
+            "{:.2} s: {slots} slots of node {node} have one copy",
+            sample.at.as_secs_f64()
+        ))
     };
     sample.nodes.iter().enumerate().filter_map(bare).collect()
 }
@@ -87,21 +122,46 @@ mod tests {
         };
         let seen = |epoch| {
             let members = vec![member("a"), member("b")];
-            Some(NodeSample { epoch, members, under_replicated: Some(0), ..NodeSample::default() })
+            Some(NodeSample {
+                epoch,
+                members,
+                under_replicated: Some(0),
+                ..NodeSample::default()
+            })
         };
-        Sample { at: Duration::from_secs(seconds), nodes: epochs.map(seen).to_vec() }
+        Sample {
+            at: Duration::from_secs(seconds),
+            nodes: epochs.map(seen).to_vec(),
+        }
     }
 
     fn history(samples: Vec<Sample>) -> History {
-        let incident = Incident { healed: Some(Duration::from_secs(10)), ..Incident::default() };
-        History { samples, incidents: vec![incident], ..History::default() }
+        let incident = Incident {
+            healed: Some(Duration::from_secs(10)),
+            ..Incident::default()
+        };
+        History {
+            samples,
+            incidents: vec![incident],
+            ..History::default()
+        }
     }
 
     #[test]
     fn nodes_that_disagree_for_long_are_noticed() {
         assert!(soon(&history(vec![at(10, [1, 2]), at(11, [2, 2])]), &terms()).is_empty());
-        assert_eq!(soon(&history(vec![at(10, [1, 2]), at(14, [1, 2]), at(15, [2, 2])]), &terms()).len(), 1);
-        assert_eq!(soon(&history(vec![at(10, [2, 2]), at(15, [1, 2])]), &terms()).len(), 1);
+        assert_eq!(
+            soon(
+                &history(vec![at(10, [1, 2]), at(14, [1, 2]), at(15, [2, 2])]),
+                &terms()
+            )
+            .len(),
+            1
+        );
+        assert_eq!(
+            soon(&history(vec![at(10, [2, 2]), at(15, [1, 2])]), &terms()).len(),
+            1
+        );
     }
 
     #[test]
@@ -110,7 +170,10 @@ mod tests {
         if let Some(seen) = &mut late.nodes[1] {
             seen.under_replicated = Some(7);
         }
-        assert_eq!(replicated(&history(vec![at(11, [2, 2]), late]), &terms()).len(), 1);
+        assert_eq!(
+            replicated(&history(vec![at(11, [2, 2]), late]), &terms()).len(),
+            1
+        );
         assert!(replicated(&history(vec![at(11, [2, 2])]), &terms()).is_empty());
     }
 }

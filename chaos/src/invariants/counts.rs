@@ -15,7 +15,9 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
     for (life, sent, h) in &history.final_state.counts {
         if sent != h {
             let client = history.sessions[*life].client;
-            found.push(format!("at rest: client {client} sent {sent} stanzas in its session, h is {h}"));
+            found.push(format!(
+                "at rest: client {client} sent {sent} stanzas in its session, h is {h}"
+            ));
         }
     }
     found
@@ -28,7 +30,10 @@ mod tests {
 
     #[test]
     fn at_rest_all_that_was_sent_is_counted() {
-        let mut history = History { sessions: vec![life(0), life(1)], ..History::default() };
+        let mut history = History {
+            sessions: vec![life(0), life(1)],
+            ..History::default()
+        };
         history.final_state.counts = vec![(0, 7, 7), (1, 7, 6)];
         assert_eq!(check(&history, &terms()).len(), 1);
     }

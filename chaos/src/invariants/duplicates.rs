@@ -19,7 +19,9 @@ pub(super) const NONE_OF_ANY_KIND: Invariant = Invariant {
     name: NOTHING_TWICE,
     description: "with or without stream management, no stanza comes twice, and each request gets one true response",
     source: "RFC 6120 §8.2.3; docs/faults.md",
-    check: |history, conditions| match conditions.has_only_single_faults && history.poison_deaths.is_empty() {
+    check: |history, conditions| match conditions.has_only_single_faults
+        && history.poison_deaths.is_empty()
+    {
         true => recorded_violations(history, NOTHING_TWICE),
         false => Vec::new(),
     },
@@ -30,7 +32,11 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut found = Vec::new();
     // Between domains, a server resends unacknowledged stanzas after a lost connection, so duplicates are allowed.
     let is_within = |message: usize| history.messages[message].kind != Kind::Federated;
-    for receipt in history.receipts.iter().filter(|receipt| is_within(receipt.message)) {
+    for receipt in history
+        .receipts
+        .iter()
+        .filter(|receipt| is_within(receipt.message))
+    {
         if let Some(before) = seen.insert((receipt.session, receipt.message), receipt.at) {
             let message = &history.messages[receipt.message];
             if history.may_be_handled_twice(message) || history.may_be_repeated_by_room(message) {

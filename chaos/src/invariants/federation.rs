@@ -24,16 +24,27 @@ const STREAMS_MAX: usize = 30;
 const LATENCY_MAX: Duration = Duration::from_secs(1);
 
 fn few_streams(history: &History, _: &RunConditions) -> Vec<String> {
-    let storms = history.streams.windows(STREAMS_MAX + 1).find(|some| some[STREAMS_MAX] - some[0] < WINDOW);
+    let storms = history
+        .streams
+        .windows(STREAMS_MAX + 1)
+        .find(|some| some[STREAMS_MAX] - some[0] < WINDOW);
     let say = |some: &[Duration]| {
-        format!("more than {STREAMS_MAX} connections were opened from {:.2} s on", some[0].as_secs_f64())
+        format!(
+            "more than {STREAMS_MAX} connections were opened from {:.2} s on",
+            some[0].as_secs_f64()
+        )
     };
     storms.map(say).into_iter().collect()
 }
 
 fn others_unharmed(history: &History, conditions: &RunConditions) -> Vec<String> {
-    let apart = history.incidents.iter().filter(|incident| incident.fault == "apart");
-    let apart: Vec<_> = apart.filter_map(|incident| Some(incident.from..incident.healed?)).collect();
+    let apart = history
+        .incidents
+        .iter()
+        .filter(|incident| incident.fault == "apart");
+    let apart: Vec<_> = apart
+        .filter_map(|incident| Some(incident.from..incident.healed?))
+        .collect();
     let messages = history.messages.iter().filter(|message| {
         message.kind == Kind::Pair && apart.iter().any(|time| time.contains(&message.composed_at))
     });
@@ -43,9 +54,15 @@ fn others_unharmed(history: &History, conditions: &RunConditions) -> Vec<String>
         .collect();
     latencies.sort_unstable();
     let limit = LATENCY_MAX.max(conditions.latency_max);
-    let late = latencies.get(latencies.len() * 99 / 100).filter(|latency| **latency > limit);
-    let say =
-        |latency: &Duration| format!("one in a hundred messages took {} ms or more", latency.as_millis());
+    let late = latencies
+        .get(latencies.len() * 99 / 100)
+        .filter(|latency| **latency > limit);
+    let say = |latency: &Duration| {
+        format!(
+            "one in a hundred messages took {} ms or more",
+            latency.as_millis()
+        )
+    };
     late.map(say).into_iter().collect()
 }
 
@@ -58,7 +75,9 @@ mod tests {
     #[test]
     fn a_storm_is_noticed_and_slow_repetition_is_not() {
         let every = |millis: u64| History {
-            streams: (0..40).map(|number| Duration::from_millis(number * millis)).collect(),
+            streams: (0..40)
+                .map(|number| Duration::from_millis(number * millis))
+                .collect(),
             ..History::default()
         };
         assert_eq!(few_streams(&every(400), &terms()), [""; 0]);
@@ -73,11 +92,18 @@ mod tests {
             ..message(kind)
         };
         let history = |kind| History {
-            incidents: vec![Incident { fault: "apart", healed, ..Incident::default() }],
+            incidents: vec![Incident {
+                fault: "apart",
+                healed,
+                ..Incident::default()
+            }],
             messages: vec![sent(Kind::Pair, 5), sent(kind, 3_000)],
             ..History::default()
         };
-        assert_eq!(others_unharmed(&history(Kind::Federated), &terms()), [""; 0]);
+        assert_eq!(
+            others_unharmed(&history(Kind::Federated), &terms()),
+            [""; 0]
+        );
         assert_eq!(
             others_unharmed(&history(Kind::Pair), &terms()),
             ["one in a hundred messages took 3000 ms or more"]

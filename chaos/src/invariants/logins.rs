@@ -26,9 +26,18 @@ pub(crate) fn record_failed_login(
     why: &str,
 ) {
     let is_refusal = why.contains("temporary-auth-failure");
-    if is_refusal && !history.incidents.iter().any(|incident| incident.may_refuse_login(since)) {
+    if is_refusal
+        && !history
+            .incidents
+            .iter()
+            .any(|incident| incident.may_refuse_login(since))
+    {
         let what = format!("{node} refused the correct password of client {id}: {why}");
-        history.violations.push(Violation { at: since, invariant: NO_LOCKOUT, what });
+        history.violations.push(Violation {
+            at: since,
+            invariant: NO_LOCKOUT,
+            what,
+        });
     }
 }
 
@@ -41,8 +50,16 @@ mod tests {
     #[test]
     fn a_refused_login_is_a_violation_unless_a_fault_explains_it() {
         let violations = |fault: &'static str, second: u64, why: &str| {
-            let incident = Incident { fault, from: at(10), whole: Some(at(20)), ..Incident::default() };
-            let mut history = History { incidents: vec![incident], ..History::default() };
+            let incident = Incident {
+                fault,
+                from: at(10),
+                whole: Some(at(20)),
+                ..Incident::default()
+            };
+            let mut history = History {
+                incidents: vec![incident],
+                ..History::default()
+            };
 
             record_failed_login(&mut history, 0, at(second), "node 1", why);
             (ACCEPTED.check)(&history, &terms()).len()

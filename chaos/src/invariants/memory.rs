@@ -20,8 +20,12 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
             *most = (*most).max(seen.as_ref().map_or(0, |seen| seen.rss_kib));
         }
     }
-    let over = most.iter().enumerate().filter(|(_, most)| **most > RSS_KIB_MAX);
-    over.map(|(node, most)| format!("node {node} held {} MiB", most / 1024)).collect()
+    let over = most
+        .iter()
+        .enumerate()
+        .filter(|(_, most)| **most > RSS_KIB_MAX);
+    over.map(|(node, most)| format!("node {node} held {} MiB", most / 1024))
+        .collect()
 }
 
 #[cfg(test)]
@@ -33,9 +37,20 @@ mod tests {
 
     #[test]
     fn a_node_that_grows_is_noticed_once() {
-        let node = |rss_kib| Some(NodeSample { rss_kib, ..NodeSample::default() });
-        let sample = |rss| Sample { at: Duration::ZERO, nodes: vec![node(1000), node(rss)] };
-        let history = History { samples: vec![sample(900_000), sample(2000)], ..History::default() };
+        let node = |rss_kib| {
+            Some(NodeSample {
+                rss_kib,
+                ..NodeSample::default()
+            })
+        };
+        let sample = |rss| Sample {
+            at: Duration::ZERO,
+            nodes: vec![node(1000), node(rss)],
+        };
+        let history = History {
+            samples: vec![sample(900_000), sample(2000)],
+            ..History::default()
+        };
         assert_eq!(check(&history, &terms()), ["node 1 held 878 MiB"]);
     }
 }

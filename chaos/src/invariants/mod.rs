@@ -105,8 +105,12 @@ pub const ALL: &[Invariant] = &[
 
 /// Violations that were noticed during the run.
 fn recorded_violations(history: &History, about: &str) -> Vec<String> {
-    let ours = history.violations.iter().filter(|violation| violation.invariant == about);
-    ours.map(|violation| format!("{:.2} s: {}", violation.at.as_secs_f64(), violation.what)).collect()
+    let ours = history
+        .violations
+        .iter()
+        .filter(|violation| violation.invariant == about);
+    ours.map(|violation| format!("{:.2} s: {}", violation.at.as_secs_f64(), violation.what))
+        .collect()
 }
 
 #[cfg(test)]
@@ -116,7 +120,9 @@ pub(crate) mod testing {
     use std::time::Duration;
 
     use super::RunConditions;
-    use crate::history::{History, Kind, Message, Placement, ReceivedMessage, SessionRecord, SiteHistory};
+    use crate::history::{
+        History, Kind, Message, Placement, ReceivedMessage, SessionRecord, SiteHistory,
+    };
 
     pub(crate) fn at(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
@@ -126,13 +132,20 @@ pub(crate) mod testing {
     pub(crate) fn with_sites(homes: &[usize]) -> History {
         let placements = homes.iter().copied().map(Placement::at).collect();
         History {
-            sites: Some(SiteHistory { count: 3, placements, ..SiteHistory::default() }),
+            sites: Some(SiteHistory {
+                count: 3,
+                placements,
+                ..SiteHistory::default()
+            }),
             ..History::default()
         }
     }
 
     pub(super) fn terms() -> RunConditions {
-        RunConditions { has_only_single_faults: true, latency_max: Duration::from_millis(250) }
+        RunConditions {
+            has_only_single_faults: true,
+            latency_max: Duration::from_millis(250),
+        }
     }
 
     pub(crate) fn message(kind: Kind) -> Message {
@@ -149,10 +162,19 @@ pub(crate) mod testing {
     }
 
     pub(crate) fn life(client: usize) -> SessionRecord {
-        SessionRecord { client, from: Duration::ZERO, to: None, room: None }
+        SessionRecord {
+            client,
+            from: Duration::ZERO,
+            to: None,
+            room: None,
+        }
     }
 
     pub(super) fn receipt(message: usize, session: usize) -> ReceivedMessage {
-        ReceivedMessage { message, session, at: Duration::ZERO }
+        ReceivedMessage {
+            message,
+            session,
+            at: Duration::ZERO,
+        }
     }
 }

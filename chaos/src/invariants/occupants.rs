@@ -13,8 +13,11 @@ pub(super) const KEPT: Invariant = Invariant {
 };
 
 fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
-    let mut found =
-        if conditions.has_only_single_faults { recorded_violations(history, KEPT.name) } else { Vec::new() };
+    let mut found = if conditions.has_only_single_faults {
+        recorded_violations(history, KEPT.name)
+    } else {
+        Vec::new()
+    };
     for room in &history.final_state.rooms {
         let Some(are) = &room.actual else {
             if !room.expected.is_empty() {
@@ -49,6 +52,9 @@ mod tests {
             expected: names(&["a", "b"]),
             actual: Some(names(&["b", "c"])),
         });
-        assert_eq!(check(&history, &terms()), ["room: c is a ghost", "room: a is missing"]);
+        assert_eq!(
+            check(&history, &terms()),
+            ["room: c is a ghost", "room: a is missing"]
+        );
     }
 }

@@ -16,7 +16,9 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let (mut last, mut seen, mut found) = (HashMap::new(), HashSet::new(), Vec::new());
     for receipt in &history.receipts {
         let message = &history.messages[receipt.message];
-        let Some((said_in, _)) = message.written else { continue };
+        let Some((said_in, _)) = message.written else {
+            continue;
+        };
         // A repeated message is a violation of another invariant.
         if message.kind == Kind::Room || !seen.insert((receipt.session, receipt.message)) {
             continue;
@@ -57,7 +59,10 @@ mod tests {
             receipts: vec![receipt(0, 1), receipt(2, 1), receipt(1, 1), receipt(1, 1)],
             ..History::default()
         };
-        history.messages.iter_mut().for_each(|message| message.written = Some((0, Duration::ZERO)));
+        history
+            .messages
+            .iter_mut()
+            .for_each(|message| message.written = Some((0, Duration::ZERO)));
         let found = check(&history, &terms());
         assert_eq!(found.len(), 1);
         assert!(found[0].contains("after 2"), "{found:?}");

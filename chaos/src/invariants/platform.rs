@@ -10,7 +10,12 @@ pub const ALL: &[Invariant] = &[
         description: "no message, presence, request, invitation, call or profile crosses a wall, directly or through a room",
         source: "docs/rules.md",
         check: |history, _| {
-            history.final_state.platform.iter().flat_map(|it| it.wall_violations.clone()).collect()
+            history
+                .final_state
+                .platform
+                .iter()
+                .flat_map(|it| it.wall_violations.clone())
+                .collect()
         },
     },
     Invariant {
@@ -24,7 +29,12 @@ pub const ALL: &[Invariant] = &[
         description: "each list of conversations counts exactly the archived texts after the read position",
         source: "XEP-0430; docs/conversations.md",
         check: |history, _| {
-            history.final_state.platform.iter().flat_map(|it| it.unread_violations.clone()).collect()
+            history
+                .final_state
+                .platform
+                .iter()
+                .flat_map(|it| it.unread_violations.clone())
+                .collect()
         },
     },
 ];
@@ -45,7 +55,9 @@ pub(crate) fn required_records(history: &History) -> Vec<(MessageId, String)> {
 }
 
 fn journal(history: &History, _: &RunConditions) -> Vec<String> {
-    let Some(state) = &history.final_state.platform else { return vec![] };
+    let Some(state) = &history.final_state.platform else {
+        return vec![];
+    };
     let mut found = state.chain_violations.clone();
     for (message, event, count) in &state.records {
         if *count == 0 || *count > 1 && !history.may_be_handled_twice(&history.messages[*message]) {
@@ -55,7 +67,10 @@ fn journal(history: &History, _: &RunConditions) -> Vec<String> {
         }
     }
     found.extend(
-        state.records.is_empty().then(|| "no message needs a record: add the load `pairs`".to_owned()),
+        state
+            .records
+            .is_empty()
+            .then(|| "no message needs a record: add the load `pairs`".to_owned()),
     );
     found
 }

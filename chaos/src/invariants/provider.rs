@@ -35,7 +35,9 @@ pub const ALL: &[Invariant] = &[
         name: "suspension-holds",
         description: "a disabled account has no session and no login at any node, and its password and token work again afterwards",
         source: "docs/accounts.md: disable an account",
-        check: |history, _| wrong_accesses(history, &[AccessState::Suspended, AccessState::Resumed]),
+        check: |history, _| {
+            wrong_accesses(history, &[AccessState::Suspended, AccessState::Resumed])
+        },
     },
     Invariant {
         name: "usage-is-bounded",
@@ -46,13 +48,26 @@ pub const ALL: &[Invariant] = &[
 ];
 
 fn wrong_readings(history: &History, job: Job) -> Vec<String> {
-    let readings = history.provider.iter().flat_map(|provider| &provider.readings);
+    let readings = history
+        .provider
+        .iter()
+        .flat_map(|provider| &provider.readings);
     let describe = |reading: &Reading| {
-        let period = if reading.has_job_ended { "after" } else { "during" };
+        let period = if reading.has_job_ended {
+            "after"
+        } else {
+            "during"
+        };
         let (seconds, account) = (reading.at.as_secs_f64(), &reading.account);
-        Some(format!("{seconds:.2} s, {period} the command: {account} {}", defect(reading)?))
+        Some(format!(
+            "{seconds:.2} s, {period} the command: {account} {}",
+            defect(reading)?
+        ))
     };
-    readings.filter(|reading| reading.job == job).filter_map(describe).collect()
+    readings
+        .filter(|reading| reading.job == job)
+        .filter_map(describe)
+        .collect()
 }
 
 /// The first difference between a reading and the source.
@@ -60,26 +75,45 @@ fn defect(reading: &Reading) -> Option<String> {
     let expected = &reading.expected;
     let found = match &reading.found {
         Ok(found) => found,
-        Err(refusal) => return reading.has_job_ended.then(|| format!("is refused: {refusal}")),
+        Err(refusal) => {
+            return reading
+                .has_job_ended
+                .then(|| format!("is refused: {refusal}"));
+        }
     };
 
     // The nodes restore subscriptions after the command.
     let has_subscriptions = reading.has_job_ended || reading.job == Job::Import;
     if found.contacts != expected.contacts {
-        Some(format!("has the contacts {:?} in place of {:?}", found.contacts, expected.contacts))
+        Some(format!(
+            "has the contacts {:?} in place of {:?}",
+            found.contacts, expected.contacts
+        ))
     } else if has_subscriptions && found.subscriptions != expected.subscriptions {
-        Some(format!("is subscribed to {:?} in place of {:?}", found.subscriptions, expected.subscriptions))
+        Some(format!(
+            "is subscribed to {:?} in place of {:?}",
+            found.subscriptions, expected.subscriptions
+        ))
     } else if found.archive != expected.archive {
-        Some(format!("has the archive {:?} in place of {:?}", found.archive, expected.archive))
+        Some(format!(
+            "has the archive {:?} in place of {:?}",
+            found.archive, expected.archive
+        ))
     } else if found.waiting != expected.waiting {
-        Some(format!("has {} waiting messages in place of {}", found.waiting, expected.waiting))
+        Some(format!(
+            "has {} waiting messages in place of {}",
+            found.waiting, expected.waiting
+        ))
     } else {
         None
     }
 }
 
 fn wrong_accesses(history: &History, states: &[AccessState]) -> Vec<String> {
-    let accesses = history.provider.iter().flat_map(|provider| &provider.accesses);
+    let accesses = history
+        .provider
+        .iter()
+        .flat_map(|provider| &provider.accesses);
     let describe = |access: &Access| {
         let defect = match (access.state, access.is_granted) {
             (AccessState::Suspended, true) => "works during the suspension",
@@ -87,18 +121,31 @@ fn wrong_accesses(history: &History, states: &[AccessState]) -> Vec<String> {
             (AccessState::Revoked, true) => "was revoked, and works after the restore",
             _ => return None,
         };
-        Some(format!("{:.2} s: {} {defect}", access.at.as_secs_f64(), access.what))
+        Some(format!(
+            "{:.2} s: {} {defect}",
+            access.at.as_secs_f64(),
+            access.what
+        ))
     };
-    accesses.filter(|access| states.contains(&access.state)).filter_map(describe).collect()
+    accesses
+        .filter(|access| states.contains(&access.state))
+        .filter_map(describe)
+        .collect()
 }
 
 fn usage(history: &History, _: &RunConditions) -> Vec<String> {
-    let Some(provider) = &history.provider else { return vec![] };
+    let Some(provider) = &history.provider else {
+        return vec![];
+    };
     let (counted, permitted) = (provider.counted_messages, permitted_usage(history));
     if permitted.contains(&counted) {
         return vec![];
     }
-    vec![format!("the usage has {counted} messages in place of {} to {}", permitted.start(), permitted.end())]
+    vec![format!(
+        "the usage has {counted} messages in place of {} to {}",
+        permitted.start(),
+        permitted.end()
+    )]
 }
 
 /// The numbers of messages that the usage may show for a run.
@@ -106,10 +153,18 @@ pub(crate) fn permitted_usage(history: &History) -> RangeInclusive<u64> {
     let mut least = (MESSAGES_PER_PROBE * history.final_state.left_for_absent) as u64;
     let mut most = (MESSAGES_PER_PROBE * history.final_state.probes.len()) as u64;
 
-    for message in history.messages.iter().filter(|message| message.written.is_some()) {
+    for message in history
+        .messages
+        .iter()
+        .filter(|message| message.written.is_some())
+    {
         let kills = history.provider.iter().flat_map(|provider| &provider.kills);
-        let may_be_lost = kills.clone().any(|kill| may_have_handled(kill, message, UNSTORED_TIME_MAX));
-        let repetitions = kills.filter(|kill| may_have_handled(kill, message, Duration::ZERO)).count();
+        let may_be_lost = kills
+            .clone()
+            .any(|kill| may_have_handled(kill, message, UNSTORED_TIME_MAX));
+        let repetitions = kills
+            .filter(|kill| may_have_handled(kill, message, Duration::ZERO))
+            .count();
 
         least += u64::from(message.acked_at.is_some() && !may_be_lost);
         most += 1 + repetitions as u64;
@@ -119,9 +174,13 @@ pub(crate) fn permitted_usage(history: &History) -> RangeInclusive<u64> {
 
 /// Whether a node can have handled a message at most `period` before its death.
 fn may_have_handled(kill: &Kill, message: &Message, period: Duration) -> bool {
-    let Some((_, written_at)) = message.written else { return false };
+    let Some((_, written_at)) = message.written else {
+        return false;
+    };
     let may_be_owner = written_at < kill.stable_since || kill.clients.contains(&message.from);
-    let is_recent = message.acked_at.is_none_or(|acked_at| acked_at + period >= kill.time.start);
+    let is_recent = message
+        .acked_at
+        .is_none_or(|acked_at| acked_at + period >= kill.time.start);
     may_be_owner && is_recent && written_at <= kill.time.end
 }
 
@@ -133,8 +192,14 @@ mod tests {
 
     /// The names of the invariants that a history violates.
     fn violated(provider: ProviderHistory, messages: Vec<Message>) -> Vec<&'static str> {
-        let history = History { provider: Some(provider), messages, ..History::default() };
-        let violated = ALL.iter().filter(|invariant| !(invariant.check)(&history, &terms()).is_empty());
+        let history = History {
+            provider: Some(provider),
+            messages,
+            ..History::default()
+        };
+        let violated = ALL
+            .iter()
+            .filter(|invariant| !(invariant.check)(&history, &terms()).is_empty());
         violated.map(|invariant| invariant.name).collect()
     }
 
@@ -147,10 +212,26 @@ mod tests {
         }
     }
 
-    fn violated_by(job: Job, has_job_ended: bool, found: Result<AccountData, String>) -> Vec<&'static str> {
-        let reading =
-            Reading { at: at(1), job, has_job_ended, account: "c@b".into(), expected: whole(), found };
-        violated(ProviderHistory { readings: vec![reading], ..ProviderHistory::default() }, vec![])
+    fn violated_by(
+        job: Job,
+        has_job_ended: bool,
+        found: Result<AccountData, String>,
+    ) -> Vec<&'static str> {
+        let reading = Reading {
+            at: at(1),
+            job,
+            has_job_ended,
+            account: "c@b".into(),
+            expected: whole(),
+            found,
+        };
+        violated(
+            ProviderHistory {
+                readings: vec![reading],
+                ..ProviderHistory::default()
+            },
+            vec![],
+        )
     }
 
     #[test]
@@ -164,7 +245,10 @@ mod tests {
             |data| data.waiting = 2,
         ];
 
-        for (job, name) in [(Job::Import, "import-is-exact"), (Job::Restore, "restore-is-exact")] {
+        for (job, name) in [
+            (Job::Import, "import-is-exact"),
+            (Job::Restore, "restore-is-exact"),
+        ] {
             for has_job_ended in [false, true] {
                 assert!(violated_by(job, has_job_ended, Ok(whole())).is_empty());
                 for defect in defects {
@@ -179,23 +263,48 @@ mod tests {
     #[test]
     fn a_refusal_is_permitted_only_during_a_command() {
         assert!(violated_by(Job::Import, false, Err("wait".into())).is_empty());
-        assert_eq!(violated_by(Job::Import, true, Err("wait".into())), ["import-is-exact"]);
+        assert_eq!(
+            violated_by(Job::Import, true, Err("wait".into())),
+            ["import-is-exact"]
+        );
     }
 
     #[test]
     fn a_subscription_may_be_missing_only_during_a_restore() {
-        let found = || Ok(AccountData { subscriptions: vec![], ..whole() });
+        let found = || {
+            Ok(AccountData {
+                subscriptions: vec![],
+                ..whole()
+            })
+        };
 
         assert!(violated_by(Job::Restore, false, found()).is_empty());
-        assert_eq!(violated_by(Job::Restore, true, found()), ["restore-is-exact"]);
-        assert_eq!(violated_by(Job::Import, false, found()), ["import-is-exact"]);
+        assert_eq!(
+            violated_by(Job::Restore, true, found()),
+            ["restore-is-exact"]
+        );
+        assert_eq!(
+            violated_by(Job::Import, false, found()),
+            ["import-is-exact"]
+        );
     }
 
     #[test]
     fn only_the_credentials_of_a_resumed_account_work() {
         let violated_by = |state, is_granted| {
-            let accesses = vec![Access { at: at(1), state, what: "a token".into(), is_granted }];
-            violated(ProviderHistory { accesses, ..ProviderHistory::default() }, vec![])
+            let accesses = vec![Access {
+                at: at(1),
+                state,
+                what: "a token".into(),
+                is_granted,
+            }];
+            violated(
+                ProviderHistory {
+                    accesses,
+                    ..ProviderHistory::default()
+                },
+                vec![],
+            )
         };
 
         for (state, is_permitted, name) in [
@@ -212,12 +321,25 @@ mod tests {
     fn only_the_last_minute_of_a_killed_node_may_be_missing_from_the_usage() {
         // The node owns client 0, and dies after 100 seconds. Returns the counts that one message permits.
         let permitted = |from, written, acked: Option<u64>| {
-            let kill = Kill { time: at(100)..at(101), clients: [0].into(), stable_since: at(50) };
+            let kill = Kill {
+                time: at(100)..at(101),
+                clients: [0].into(),
+                stable_since: at(50),
+            };
             let written = Some((0, at(written)));
-            let message = Message { from, written, acked_at: acked.map(at), ..message(Kind::Pair) };
+            let message = Message {
+                from,
+                written,
+                acked_at: acked.map(at),
+                ..message(Kind::Pair)
+            };
             let is_permitted = |counted_messages: &u64| {
                 let (kills, counted_messages) = (vec![kill.clone()], *counted_messages);
-                let provider = ProviderHistory { kills, counted_messages, ..ProviderHistory::default() };
+                let provider = ProviderHistory {
+                    kills,
+                    counted_messages,
+                    ..ProviderHistory::default()
+                };
                 violated(provider, vec![message.clone()]).is_empty()
             };
             Vec::from_iter((0..4).filter(is_permitted))
@@ -227,7 +349,11 @@ mod tests {
         assert_eq!(permitted(0, 90, Some(91)), [0, 1], "in the last minute");
         assert_eq!(permitted(1, 90, Some(91)), [1], "at another node");
         assert_eq!(permitted(1, 45, Some(46)), [0, 1], "at an unknown node");
-        assert_eq!(permitted(0, 99, Some(102)), [0, 1, 2], "at the moment of the death");
+        assert_eq!(
+            permitted(0, 99, Some(102)),
+            [0, 1, 2],
+            "at the moment of the death"
+        );
         assert_eq!(permitted(0, 102, Some(103)), [1], "after the death");
         assert_eq!(permitted(1, 102, None), [0, 1], "not acknowledged");
     }

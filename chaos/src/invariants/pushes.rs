@@ -24,22 +24,32 @@ fn is_countable(history: &History, message: &Message) -> bool {
     !history.may_be_rolled_back(message)
         && history.incidents.iter().filter(is_severe).all(|incident| {
             message.composed_at + IN_FLIGHT < incident.from
-                || incident.whole.is_some_and(|whole| whole < message.composed_at)
+                || incident
+                    .whole
+                    .is_some_and(|whole| whole < message.composed_at)
         })
 }
 
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
-    let wrong = history.final_state.sleeper_pushes.iter().filter(|(_, count)| *count != 1);
+    let wrong = history
+        .final_state
+        .sleeper_pushes
+        .iter()
+        .filter(|(_, count)| *count != 1);
     let mut found: Vec<_> = wrong
         .map(|(phone, count)| format!("the sleeping client {phone} got {count} notifications"))
         .collect();
     for (phone, count) in &history.final_state.pushes {
         let to_phone = || {
-            history.messages.iter().filter(|message| message.kind == Kind::Offline && message.to == *phone)
+            history
+                .messages
+                .iter()
+                .filter(|message| message.kind == Kind::Offline && message.to == *phone)
         };
         let written = to_phone().filter(|message| message.written.is_some());
-        let acked =
-            written.clone().filter(|message| message.acked_at.is_some() && message.refused_at.is_none());
+        let acked = written
+            .clone()
+            .filter(|message| message.acked_at.is_some() && message.refused_at.is_none());
         let acked = acked.filter(|message| is_countable(history, message));
         let (least, most) = (acked.count() as u64, written.count() as u64);
         match count {
@@ -63,10 +73,23 @@ mod tests {
     #[test]
     fn missing_and_repeated_notifications_are_found() {
         let mut messages = vec![message(Kind::Offline); 4];
-        messages[..3].iter_mut().for_each(|message| message.written = Some((0, Duration::ZERO)));
-        messages[..2].iter_mut().for_each(|message| message.acked_at = Some(Duration::ZERO));
-        let mut history = History { messages, ..History::default() };
-        for (count, wrong) in [(Some(1), 1), (Some(2), 0), (Some(3), 0), (Some(4), 1), (None, 1)] {
+        messages[..3]
+            .iter_mut()
+            .for_each(|message| message.written = Some((0, Duration::ZERO)));
+        messages[..2]
+            .iter_mut()
+            .for_each(|message| message.acked_at = Some(Duration::ZERO));
+        let mut history = History {
+            messages,
+            ..History::default()
+        };
+        for (count, wrong) in [
+            (Some(1), 1),
+            (Some(2), 0),
+            (Some(3), 0),
+            (Some(4), 1),
+            (None, 1),
+        ] {
             history.final_state.pushes = vec![(1, count)];
             assert_eq!(check(&history, &terms()).len(), wrong, "{count:?}");
         }

@@ -21,16 +21,20 @@ pub(super) const CONTAINED: Invariant = Invariant {
 };
 
 fn reach_nobody(history: &History, _: &RunConditions) -> Vec<String> {
-    let wrong = history.messages.iter().enumerate().filter(|(number, message)| {
-        // A server cannot know what another server has read from a connection that was lost.
-        let is_known = message.kind != Kind::Federated;
-        message.refused_at.is_some()
-            && is_known
-            && !history.may_be_handled_twice(message)
-            && !history.may_be_rolled_back(message)
-            && (message.arrived_at.is_some() && !history.may_be_repeated_by_room(message)
-                || history.is_archived_for_receiver(*number))
-    });
+    let wrong = history
+        .messages
+        .iter()
+        .enumerate()
+        .filter(|(number, message)| {
+            // A server cannot know what another server has read from a connection that was lost.
+            let is_known = message.kind != Kind::Federated;
+            message.refused_at.is_some()
+                && is_known
+                && !history.may_be_handled_twice(message)
+                && !history.may_be_rolled_back(message)
+                && (message.arrived_at.is_some() && !history.may_be_repeated_by_room(message)
+                    || history.is_archived_for_receiver(*number))
+        });
     wrong
         .map(|(number, message)| {
             format!("message {number} was refused, and reached its receiver: {message:?}")
@@ -48,8 +52,14 @@ mod tests {
 
     #[test]
     fn a_refused_message_that_arrived_or_was_archived_is_found() {
-        let mut history = History { messages: vec![message(Kind::Pair); 3], ..History::default() };
-        history.messages.iter_mut().for_each(|message| message.refused_at = Some(Duration::ZERO));
+        let mut history = History {
+            messages: vec![message(Kind::Pair); 3],
+            ..History::default()
+        };
+        history
+            .messages
+            .iter_mut()
+            .for_each(|message| message.refused_at = Some(Duration::ZERO));
         history.messages[0].arrived_at = Some(Duration::ZERO);
         history.final_state.archives = vec![(Archive::Account(1), vec![1])];
         assert_eq!(reach_nobody(&history, &terms()).len(), 2);

@@ -20,8 +20,11 @@ fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
     if !conditions.has_only_single_faults {
         return Vec::new();
     }
-    let receipts: HashSet<_> =
-        history.receipts.iter().map(|receipt| (receipt.message, receipt.session)).collect();
+    let receipts: HashSet<_> = history
+        .receipts
+        .iter()
+        .map(|receipt| (receipt.message, receipt.session))
+        .collect();
     let stays: Vec<_> = history
         .sessions
         .iter()
@@ -41,7 +44,9 @@ fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
         .collect();
     let mut found = Vec::new();
     for (number, message) in history.messages.iter().enumerate() {
-        let Some(acked) = message.acked_at.filter(|_| message.kind == Kind::Room) else { continue };
+        let Some(acked) = message.acked_at.filter(|_| message.kind == Kind::Room) else {
+            continue;
+        };
         if message.refused_at.is_some() || history.may_be_rolled_back(message) {
             continue;
         }
@@ -74,14 +79,20 @@ mod tests {
         let mut said = message(Kind::Room);
         (said.to, said.composed_at, said.acked_at) =
             (4, Duration::from_secs(9), Some(Duration::from_secs(9)));
-        let there =
-            |since| crate::history::SessionRecord { room: Some((4, Duration::from_secs(since))), ..life(0) };
+        let there = |since| crate::history::SessionRecord {
+            room: Some((4, Duration::from_secs(since))),
+            ..life(0)
+        };
         let history = History {
             messages: vec![said],
             sessions: vec![there(1), there(1), there(10)],
             receipts: vec![receipt(0, 0)],
             ..History::default()
         };
-        assert_eq!(check(&history, &terms()).len(), 1, "the second; the third entered later");
+        assert_eq!(
+            check(&history, &terms()).len(),
+            1,
+            "the second; the third entered later"
+        );
     }
 }

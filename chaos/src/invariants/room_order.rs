@@ -19,7 +19,11 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
     for receipt in &history.receipts {
         let message = &history.messages[receipt.message];
         if message.kind == Kind::Room && counted.insert((receipt.session, receipt.message)) {
-            let seen = rooms.entry(message.to).or_default().entry(receipt.session).or_default();
+            let seen = rooms
+                .entry(message.to)
+                .or_default()
+                .entry(receipt.session)
+                .or_default();
             seen.push(receipt.message);
         }
     }
@@ -29,12 +33,16 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
         // Each session is compared with all that saw more. A single one is not enough, because sessions end with their site.
         sights.sort_by_key(|(life, seen)| (std::cmp::Reverse(seen.len()), **life));
         for (at, (_, longer)) in sights.iter().enumerate() {
-            let places: HashMap<_, _> =
-                longer.iter().enumerate().map(|(place, message)| (*message, place)).collect();
+            let places: HashMap<_, _> = longer
+                .iter()
+                .enumerate()
+                .map(|(place, message)| (*message, place))
+                .collect();
             for (life, seen) in &sights[at + 1..] {
                 let mut last = None;
-                for (message, place) in
-                    seen.iter().filter_map(|message| Some((message, places.get(message)?)))
+                for (message, place) in seen
+                    .iter()
+                    .filter_map(|message| Some((message, places.get(message)?)))
                 {
                     if last.is_some_and(|last| last > place) {
                         let client = history.sessions[**life].client;
@@ -67,7 +75,10 @@ mod tests {
         history.receipts = [(0, 0), (1, 0), (2, 0), (0, 1), (2, 1), (0, 2)]
             .map(|(message, life)| receipt(message, life))
             .to_vec();
-        assert!(check(&history, &terms()).is_empty(), "who misses some sees the others in order");
+        assert!(
+            check(&history, &terms()).is_empty(),
+            "who misses some sees the others in order"
+        );
         history.receipts.push(receipt(1, 1));
         assert_eq!(check(&history, &terms()).len(), 1);
     }

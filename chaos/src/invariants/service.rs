@@ -15,8 +15,8 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
     found.extend(recorded_violations(history, "becomes-whole"));
     let late = history.messages.iter().enumerate().filter(|(_, message)| {
         let healed = message.composed_at > history.final_state.healed_at;
-        let served =
-            message.acked_at.is_some() && (message.kind == Kind::Room || message.arrived_at.is_some());
+        let served = message.acked_at.is_some()
+            && (message.kind == Kind::Room || message.arrived_at.is_some());
         // After a failed connection to another domain, messages for it are refused for ten seconds.
         let served = served || message.kind == Kind::Federated && message.refused_at.is_some();
         healed && !served
@@ -25,11 +25,18 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
         format!(
             "message {number} from client {}, said after all was healed, {}",
             message.from,
-            if message.acked_at.is_none() { "was not acknowledged" } else { "did not arrive" }
+            if message.acked_at.is_none() {
+                "was not acknowledged"
+            } else {
+                "did not arrive"
+            }
         )
     }));
-    let failed =
-        history.final_state.probes.iter().filter_map(|(node, done)| Some((node, done.as_ref().err()?)));
+    let failed = history
+        .final_state
+        .probes
+        .iter()
+        .filter_map(|(node, done)| Some((node, done.as_ref().err()?)));
     found.extend(failed.map(|(node, why)| format!("a newcomer at node {node}: {why}")));
     found
 }

@@ -15,7 +15,10 @@ fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
         return Vec::new();
     }
     let say = |refusal: &crate::history::FailedResumption| {
-        let lost = refusal.lost.as_ref().map(|(at, why)| format!(" at {:.2} s ({why})", at.as_secs_f64()));
+        let lost = refusal
+            .lost
+            .as_ref()
+            .map(|(at, why)| format!(" at {:.2} s ({why})", at.as_secs_f64()));
         format!(
             "client {}, lost at {}{}, was refused by {} at {:.2} s: {}",
             history.sessions[refusal.life].client,
@@ -26,5 +29,10 @@ fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
             refusal.why
         )
     };
-    history.failed_resumptions.iter().filter(|refusal| !history.may_lose_session(refusal)).map(say).collect()
+    history
+        .failed_resumptions
+        .iter()
+        .filter(|refusal| !history.may_lose_session(refusal))
+        .map(say)
+        .collect()
 }

@@ -39,14 +39,22 @@ fn rosters(history: &History, _: &RunConditions) -> Vec<String> {
     let rest = &history.final_state;
     let mut found = recorded_violations(history, ROSTERS.name);
     if rest.restarted {
-        found.extend(last_wins(&history.changes, &rest.rosters, &rest.rosters_read));
+        found.extend(last_wins(
+            &history.changes,
+            &rest.rosters,
+            &rest.rosters_read,
+        ));
     }
     found
 }
 
 fn items(history: &History, _: &RunConditions) -> Vec<String> {
     let rest = &history.final_state;
-    if rest.restarted { last_wins(&history.publications, &rest.items, &rest.items_read) } else { vec![] }
+    if rest.restarted {
+        last_wins(&history.publications, &rest.items, &rest.items_read)
+    } else {
+        vec![]
+    }
 }
 
 /// Each entry must have its last acknowledged change, or a later one. `now` are the entries of the clients that were `read`.
@@ -58,18 +66,22 @@ fn last_wins(changes: &[Change], now: &[(ClientId, usize, u64)], read: &[ClientI
     }
     let mut found = Vec::new();
     for ((client, entry), number) in done {
-        let entries = now.iter().filter(|(owner, place, _)| (*owner, *place) == (client, entry));
+        let entries = now
+            .iter()
+            .filter(|(owner, place, _)| (*owner, *place) == (client, entry));
         let there: Vec<_> = entries.map(|(_, _, number)| *number).collect();
         match there[..] {
             _ if !read.contains(&client) => {
                 found.push(format!("the data of client {client} could not be read"))
             }
             [last] if last >= number => {}
-            [last] => {
-                found.push(format!("client {client}: entry {entry} is {last}, and {number} was acknowledged"))
-            }
+            [last] => found.push(format!(
+                "client {client}: entry {entry} is {last}, and {number} was acknowledged"
+            )),
             [] => found.push(format!("client {client}: entry {entry} is gone")),
-            _ => found.push(format!("client {client}: entry {entry} is there more than once: {there:?}")),
+            _ => found.push(format!(
+                "client {client}: entry {entry} is there more than once: {there:?}"
+            )),
         }
     }
     found.sort();
@@ -78,11 +90,16 @@ fn last_wins(changes: &[Change], now: &[(ClientId, usize, u64)], read: &[ClientI
 }
 
 fn offline(history: &History, _: &RunConditions) -> Vec<String> {
-    let (left, read) = (history.final_state.left_for_absent, history.final_state.read_by_absent);
+    let (left, read) = (
+        history.final_state.left_for_absent,
+        history.final_state.read_by_absent,
+    );
     if !history.final_state.restarted || read >= left {
         return Vec::new();
     }
-    vec![format!("{left} messages were left and acknowledged, {read} were there after the restart")]
+    vec![format!(
+        "{left} messages were left and acknowledged, {read} were there after the restart"
+    )]
 }
 
 #[cfg(test)]
@@ -99,7 +116,10 @@ mod tests {
             number,
             done_at: done.then_some(Duration::ZERO),
         };
-        let mut history = History { changes: vec![change(5, true), change(6, false)], ..History::default() };
+        let mut history = History {
+            changes: vec![change(5, true), change(6, false)],
+            ..History::default()
+        };
         history.final_state.restarted = true;
         history.final_state.rosters_read = vec![1];
         for (name, wrong) in [(5, 0), (6, 0), (4, 1)] {

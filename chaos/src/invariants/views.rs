@@ -24,9 +24,12 @@ fn one_per_epoch(history: &History, _: &RunConditions) -> Vec<String> {
     let mut found = Vec::new();
     for sample in &history.samples {
         for (node, seen) in sample.nodes.iter().enumerate() {
-            let Some(seen) = seen.as_ref().filter(|seen| seen.view_epoch > 0) else { continue };
-            let (first, members) =
-                views.entry((seen.restores, seen.view_epoch)).or_insert_with(|| (node, seen.members.clone()));
+            let Some(seen) = seen.as_ref().filter(|seen| seen.view_epoch > 0) else {
+                continue;
+            };
+            let (first, members) = views
+                .entry((seen.restores, seen.view_epoch))
+                .or_insert_with(|| (node, seen.members.clone()));
             if *members != seen.members {
                 found.push(format!(
                     "{:.2} s: nodes {first} and {node} both know epoch {}, with other members",
@@ -68,24 +71,49 @@ mod tests {
     use std::time::Duration;
 
     fn seen(epoch: u64, state: &str) -> Option<NodeSample> {
-        let member = Member { node: "a".into(), incarnation: 1, state: state.into(), share_percent: None };
-        Some(NodeSample { pid: 1, epoch, view_epoch: epoch, members: vec![member], ..NodeSample::default() })
+        let member = Member {
+            node: "a".into(),
+            incarnation: 1,
+            state: state.into(),
+            share_percent: None,
+        };
+        Some(NodeSample {
+            pid: 1,
+            epoch,
+            view_epoch: epoch,
+            members: vec![member],
+            ..NodeSample::default()
+        })
     }
 
     fn samples(nodes: Vec<Vec<Option<NodeSample>>>) -> History {
-        let sample = |nodes| Sample { at: Duration::ZERO, nodes };
-        History { samples: nodes.into_iter().map(sample).collect(), ..History::default() }
+        let sample = |nodes| Sample {
+            at: Duration::ZERO,
+            nodes,
+        };
+        History {
+            samples: nodes.into_iter().map(sample).collect(),
+            ..History::default()
+        }
     }
 
     #[test]
     fn two_views_of_one_epoch_are_noticed() {
-        let history = samples(vec![vec![seen(4, "up"), seen(4, "up")], vec![seen(5, "up"), seen(4, "down")]]);
+        let history = samples(vec![
+            vec![seen(4, "up"), seen(4, "up")],
+            vec![seen(5, "up"), seen(4, "down")],
+        ]);
         assert_eq!(one_per_epoch(&history, &terms()).len(), 1);
     }
 
     #[test]
     fn the_epochs_of_a_restored_store_are_checked_separately() {
-        let restored = |state| seen(4, state).map(|seen| NodeSample { restores: 1, ..seen });
+        let restored = |state| {
+            seen(4, state).map(|seen| NodeSample {
+                restores: 1,
+                ..seen
+            })
+        };
 
         let history = samples(vec![vec![seen(4, "down"), restored("up")]]);
         assert_eq!(one_per_epoch(&history, &terms()).len(), 0);

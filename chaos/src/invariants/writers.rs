@@ -15,9 +15,14 @@ pub(super) const ONE: Invariant = Invariant {
 };
 
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
-    let restores_before =
-        |write: &Commit| history.restores.partition_point(|it| it.last_commit_at < write.at);
-    let by_store = history.writes.chunk_by(|one, next| restores_before(one) == restores_before(next));
+    let restores_before = |write: &Commit| {
+        history
+            .restores
+            .partition_point(|it| it.last_commit_at < write.at)
+    };
+    let by_store = history
+        .writes
+        .chunk_by(|one, next| restores_before(one) == restores_before(next));
     by_store.flat_map(check_store).collect()
 }
 
@@ -28,7 +33,9 @@ fn check_store(writes: &[Commit]) -> Vec<String> {
     let mut found = Vec::new();
     for write in writes {
         let slot = write.slot.as_str();
-        let known = last.entry(slot).or_insert((write.epoch, write.node, &write.at));
+        let known = last
+            .entry(slot)
+            .or_insert((write.epoch, write.node, &write.at));
         let (epoch, node, at) = *known;
         if write.epoch == epoch && write.node != node {
             former.insert((slot, epoch, node));
@@ -58,7 +65,14 @@ mod tests {
             epoch: *epoch,
         };
         let writes = writes.iter().enumerate().map(write).collect();
-        check(&History { writes, ..History::default() }, &terms()).len()
+        check(
+            &History {
+                writes,
+                ..History::default()
+            },
+            &terms(),
+        )
+        .len()
     }
 
     #[test]

@@ -61,14 +61,29 @@ pub(super) struct Abuse {
 }
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let hostile = HOSTILE.iter().cycle().take(HOSTILE.len() * size.scale(1)).copied();
-    let kinds = std::iter::repeat_n(AbuseKind::Sit, size.scale(CROWD)).chain(hostile).collect();
-    Box::new(Abuse { first, kinds, conference: size.conference.clone(), sent: 0, opened: false })
+    let hostile = HOSTILE
+        .iter()
+        .cycle()
+        .take(HOSTILE.len() * size.scale(1))
+        .copied();
+    let kinds = std::iter::repeat_n(AbuseKind::Sit, size.scale(CROWD))
+        .chain(hostile)
+        .collect();
+    Box::new(Abuse {
+        first,
+        kinds,
+        conference: size.conference.clone(),
+        sent: 0,
+        opened: false,
+    })
 }
 
 impl Abuse {
     fn enter(&self, id: ClientId) -> String {
-        format!("<presence to='crowd@{}/v{id}'>{MUC}</presence>", self.conference)
+        format!(
+            "<presence to='crowd@{}/v{id}'>{MUC}</presence>",
+            self.conference
+        )
     }
 
     /// The next stanza of a client.
@@ -87,19 +102,28 @@ impl Abuse {
             }
             AbuseKind::Visit | AbuseKind::Sit => self.enter(id),
             AbuseKind::Flood => {
-                format!("<message type='groupchat' to='crowd@{conference}'><body>x</body></message>")
+                format!(
+                    "<message type='groupchat' to='crowd@{conference}'><body>x</body></message>"
+                )
             }
             AbuseKind::Fill => {
-                let (to, text) = (context.bare(self.first + self.kinds.len()), "x".repeat(MESSAGE_BYTES));
+                let (to, text) = (
+                    context.bare(self.first + self.kinds.len()),
+                    "x".repeat(MESSAGE_BYTES),
+                );
                 format!("<message type='chat' to='{to}'><body>{text}</body></message>")
             }
             AbuseKind::Retract => {
-                let (to, retract) =
-                    (context.bare(self.first), "<retract xmlns='urn:xmpp:message-retract:1' id='none'/>");
+                let (to, retract) = (
+                    context.bare(self.first),
+                    "<retract xmlns='urn:xmpp:message-retract:1' id='none'/>",
+                );
                 format!("<message type='chat' to='{to}' id='x{number}'>{retract}</message>")
             }
             AbuseKind::Flicker => format!("<presence><status>{number}</status></presence>"),
-            AbuseKind::Build => format!("<presence to='room-{number}@{conference}/v{id}'>{MUC}</presence>"),
+            AbuseKind::Build => {
+                format!("<presence to='room-{number}@{conference}/v{id}'>{MUC}</presence>")
+            }
             AbuseKind::Rename => format!(
                 "<iq type='set' id='x{number}'><query xmlns='jabber:iq:roster'><item jid='other@{conference}' name='{number}'/></query></iq>"
             ),
@@ -114,7 +138,10 @@ impl Traffic for Abuse {
     }
 
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
-        if matches!(self.kinds[id - self.first], AbuseKind::Sit | AbuseKind::Flood) {
+        if matches!(
+            self.kinds[id - self.first],
+            AbuseKind::Sit | AbuseKind::Flood
+        ) {
             context.send(id, self.enter(id));
         }
     }

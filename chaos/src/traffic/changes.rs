@@ -26,10 +26,18 @@ struct DataKind {
     request: fn(&str, &Change) -> (String, Option<String>),
 }
 
-const ROSTERS: DataKind =
-    DataKind { clients: 3, name: "roster", log: |history| &mut history.changes, request: roster_item };
-const ITEMS: DataKind =
-    DataKind { clients: 4, name: "item", log: |history| &mut history.publications, request: published_item };
+const ROSTERS: DataKind = DataKind {
+    clients: 3,
+    name: "roster",
+    log: |history| &mut history.changes,
+    request: roster_item,
+};
+const ITEMS: DataKind = DataKind {
+    clients: 4,
+    name: "item",
+    log: |history| &mut history.publications,
+    request: published_item,
+};
 
 /// Stored data under change.
 struct StoredDataTraffic {
@@ -63,8 +71,14 @@ fn make(what: &'static DataKind, first: ClientId, size: &Size) -> Box<dyn Traffi
 }
 
 fn roster_item(domain: &str, change: &Change) -> (String, Option<String>) {
-    let item = format!("<item jid='contact-{}@{domain}' name='{}'/>", change.contact, change.number);
-    (format!("<query xmlns='jabber:iq:roster'>{item}</query>"), None)
+    let item = format!(
+        "<item jid='contact-{}@{domain}' name='{}'/>",
+        change.contact, change.number
+    );
+    (
+        format!("<query xmlns='jabber:iq:roster'>{item}</query>"),
+        None,
+    )
 }
 
 /// Where a client publishes: the service, if it is not the account itself, and the node.
@@ -77,20 +91,33 @@ pub(crate) fn node_of(client: ClientId, domain: &str) -> (Option<String>, String
 
 fn published_item(domain: &str, change: &Change) -> (String, Option<String>) {
     let (service, node) = node_of(change.client, domain);
-    let field = |name: &str, value: &str| format!("<field var='{name}'><value>{value}</value></field>");
+    let field =
+        |name: &str, value: &str| format!("<field var='{name}'><value>{value}</value></field>");
     let options = [
-        field("FORM_TYPE", "http://jabber.org/protocol/pubsub#publish-options"),
+        field(
+            "FORM_TYPE",
+            "http://jabber.org/protocol/pubsub#publish-options",
+        ),
         field("pubsub#persist_items", "true"),
         field("pubsub#max_items", "10"),
         field("pubsub#access_model", "whitelist"),
     ];
-    let payload = format!("<number xmlns='urn:example:chaos'>{}</number>", change.number);
-    let publish = format!("<publish node='{node}'><item id='{}'>{payload}</item></publish>", change.contact);
+    let payload = format!(
+        "<number xmlns='urn:example:chaos'>{}</number>",
+        change.number
+    );
+    let publish = format!(
+        "<publish node='{node}'><item id='{}'>{payload}</item></publish>",
+        change.contact
+    );
     let options = format!(
         "<publish-options><x xmlns='jabber:x:data' type='submit'>{}</x></publish-options>",
         options.concat()
     );
-    (format!("<pubsub xmlns='http://jabber.org/protocol/pubsub'>{publish}{options}</pubsub>"), service)
+    (
+        format!("<pubsub xmlns='http://jabber.org/protocol/pubsub'>{publish}{options}</pubsub>"),
+        service,
+    )
 }
 
 impl Traffic for StoredDataTraffic {
@@ -99,7 +126,10 @@ impl Traffic for StoredDataTraffic {
     }
 
     fn placement(&self, index: usize, sites: usize) -> Placement {
-        Placement { may_move: index == 0, ..Placement::at((index + 1) % sites) }
+        Placement {
+            may_move: index == 0,
+            ..Placement::at((index + 1) % sites)
+        }
     }
 
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
@@ -109,10 +139,12 @@ impl Traffic for StoredDataTraffic {
     }
 
     fn on_stanza(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
-        let number =
-            attribute(stanza, "id").and_then(|id| id.strip_prefix(self.what.name)?.parse::<usize>().ok());
+        let number = attribute(stanza, "id")
+            .and_then(|id| id.strip_prefix(self.what.name)?.parse::<usize>().ok());
         let index = id - self.first;
-        let (Some(number), true) = (number, stanza.starts_with(b"<iq")) else { return };
+        let (Some(number), true) = (number, stanza.starts_with(b"<iq")) else {
+            return;
+        };
         if self.open[index] != Some(number) {
             return;
         }
@@ -142,8 +174,12 @@ impl Traffic for StoredDataTraffic {
                 let mut history = context.history();
                 let log = (self.what.log)(&mut history);
                 let number = log.len();
-                let change =
-                    Change { client: id, contact: number % ENTRIES, number: number as u64, done_at: None };
+                let change = Change {
+                    client: id,
+                    contact: number % ENTRIES,
+                    number: number as u64,
+                    done_at: None,
+                };
                 log.push(change.clone());
                 change
             };
@@ -151,7 +187,10 @@ impl Traffic for StoredDataTraffic {
             let (payload, to) = (self.what.request)(&self.domain, &change);
             let to = to.map(|to| format!(" to='{to}'")).unwrap_or_default();
             let id_of = format!("{}{}", self.what.name, change.number);
-            context.send(id, format!("<iq type='set' id='{id_of}'{to}>{payload}</iq>"));
+            context.send(
+                id,
+                format!("<iq type='set' id='{id_of}'{to}>{payload}</iq>"),
+            );
         }
     }
 }

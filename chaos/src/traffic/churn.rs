@@ -29,7 +29,15 @@ pub(super) struct Churn {
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
     let count = size.scale(CLIENTS).max(size.sites);
-    Box::new(Churn { first, states: vec![State::Out { until: Duration::ZERO }; count] })
+    Box::new(Churn {
+        first,
+        states: vec![
+            State::Out {
+                until: Duration::ZERO
+            };
+            count
+        ],
+    })
 }
 
 impl Traffic for Churn {
@@ -40,8 +48,14 @@ impl Traffic for Churn {
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
         let state = &mut self.states[id - self.first];
         if let State::Entering { since } = *state {
-            *state = State::In { until: context.now + STAY };
-            let login = LoginAttempt { at: since, node: context.node(id), took: Some(context.now - since) };
+            *state = State::In {
+                until: context.now + STAY,
+            };
+            let login = LoginAttempt {
+                at: since,
+                node: context.node(id),
+                took: Some(context.now - since),
+            };
             context.history().logins.push(login);
         }
         context.send(id, "<presence/>");
@@ -56,7 +70,11 @@ impl Traffic for Churn {
                     context.open(id);
                 }
                 State::Entering { since } if context.now > since + LOGIN_TIME_MAX => {
-                    let login = LoginAttempt { at: since, node: context.node(id), took: None };
+                    let login = LoginAttempt {
+                        at: since,
+                        node: context.node(id),
+                        took: None,
+                    };
                     context.history().logins.push(login);
                     self.leave(index, context);
                 }
@@ -73,6 +91,8 @@ impl Traffic for Churn {
 impl Churn {
     fn leave(&mut self, index: usize, context: &mut TrafficContext<'_>) {
         context.close(self.first + index);
-        self.states[index] = State::Out { until: context.now + REST };
+        self.states[index] = State::Out {
+            until: context.now + REST,
+        };
     }
 }

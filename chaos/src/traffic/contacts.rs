@@ -36,8 +36,18 @@ struct Contacts {
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
     let count = size.sites + 1;
     let (seen, is_mutual) = (vec![None; count], vec![false; count]);
-    let contact = Contact { status: Some(0), seen, is_mutual, awaits_roster: false };
-    Box::new(Contacts { first, all: vec![contact; count], changes: 0, next: Duration::ZERO })
+    let contact = Contact {
+        status: Some(0),
+        seen,
+        is_mutual,
+        awaits_roster: false,
+    };
+    Box::new(Contacts {
+        first,
+        all: vec![contact; count],
+        changes: 0,
+        next: Duration::ZERO,
+    })
 }
 
 impl Contacts {
@@ -52,12 +62,17 @@ impl Contacts {
     fn presence(&mut self, index: usize, stanza: &str, context: &mut TrafficContext<'_>) {
         let from = attribute(stanza.as_bytes(), "from").unwrap_or_default();
         let is_sender = |other: &usize| from.starts_with(&context.bare(self.first + other));
-        let Some(other) = (0..self.all.len()).find(is_sender) else { return };
-        let status = stanza.split_once("<status>").and_then(|(_, rest)| rest.split('<').next()?.parse().ok());
+        let Some(other) = (0..self.all.len()).find(is_sender) else {
+            return;
+        };
+        let status = stanza
+            .split_once("<status>")
+            .and_then(|(_, rest)| rest.split('<').next()?.parse().ok());
         match attribute(stanza.as_bytes(), "type").as_deref() {
-            Some("subscribe") => {
-                context.send(self.first + index, format!("<presence to='{from}' type='subscribed'/>"))
-            }
+            Some("subscribe") => context.send(
+                self.first + index,
+                format!("<presence to='{from}' type='subscribed'/>"),
+            ),
             Some("unavailable") => self.all[index].seen[other] = None,
             None => self.all[index].seen[other] = status,
             Some(_) => {}
@@ -73,17 +88,26 @@ impl Contacts {
         self.all[index].awaits_roster &= !is_whole;
         for other in (0..self.all.len()).filter(|other| *other != index) {
             let address = context.bare(self.first + other);
-            let item = stanza.split("<item").skip(1).find(|item| item.contains(&address));
+            let item = stanza
+                .split("<item")
+                .skip(1)
+                .find(|item| item.contains(&address));
             if item.is_none() && !is_whole {
                 continue;
             }
             if item.is_some_and(|item| item.contains("subscription='both'")) {
                 self.all[index].is_mutual[other] = true;
             } else if self.all[index].is_mutual[other] {
-                let what = format!("client {} has lost its subscription with {address}", self.first + index);
+                let what = format!(
+                    "client {} has lost its subscription with {address}",
+                    self.first + index
+                );
                 context.record_violation(STATE_KEPT, what);
             } else if is_whole {
-                context.send(self.first + index, format!("<presence to='{address}' type='subscribe'/>"));
+                context.send(
+                    self.first + index,
+                    format!("<presence to='{address}' type='subscribe'/>"),
+                );
             }
         }
     }
@@ -97,9 +121,12 @@ impl Contacts {
             }
             // An unavailable client receives no presence.
             contact.status?;
-            let is_wrong =
-                |other: &usize| !contact.is_mutual[*other] || contact.seen[*other] != self.all[*other].status;
-            let other = (0..self.all.len()).filter(|other| *other != index).find(is_wrong)?;
+            let is_wrong = |other: &usize| {
+                !contact.is_mutual[*other] || contact.seen[*other] != self.all[*other].status
+            };
+            let other = (0..self.all.len())
+                .filter(|other| *other != index)
+                .find(is_wrong)?;
             let (seen, status) = (contact.seen[other], self.all[other].status);
             Some(format!(
                 "client {id} sees the status {seen:?} of client {}, which has {status:?}",
@@ -115,7 +142,11 @@ impl Traffic for Contacts {
     }
 
     fn placement(&self, index: usize, sites: usize) -> Placement {
-        if index < sites { Placement::at(index) } else { Placement::at(0).movable() }
+        if index < sites {
+            Placement::at(index)
+        } else {
+            Placement::at(0).movable()
+        }
     }
 
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {

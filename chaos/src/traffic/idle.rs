@@ -11,7 +11,10 @@ const FIRST_LOGINS_MAX: usize = 64;
 /// The requests of a client after a fresh login, as type and payload.
 const FIRST_REQUESTS: [(&str, &str); 5] = [
     ("get", "<query xmlns='jabber:iq:roster'/>"),
-    ("get", "<query xmlns='http://jabber.org/protocol/disco#info'/>"),
+    (
+        "get",
+        "<query xmlns='http://jabber.org/protocol/disco#info'/>",
+    ),
     ("get", "<blocklist xmlns='urn:xmpp:blocking'/>"),
     ("set", "<enable xmlns='urn:xmpp:carbons:2'/>"),
     (
@@ -30,8 +33,15 @@ struct IdleClients {
 }
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let count = size.connections.saturating_sub(2 * pairs::talking_pairs(size));
-    Box::new(IdleClients { first, count, opened: 0, bound: 0 })
+    let count = size
+        .connections
+        .saturating_sub(2 * pairs::talking_pairs(size));
+    Box::new(IdleClients {
+        first,
+        count,
+        opened: 0,
+        bound: 0,
+    })
 }
 
 impl Traffic for IdleClients {
@@ -45,7 +55,10 @@ impl Traffic for IdleClients {
         if self.bound > self.count {
             context.send(id, "<presence/>");
             for (number, (kind, payload)) in FIRST_REQUESTS.iter().enumerate() {
-                context.send(id, format!("<iq type='{kind}' id='first-{number}'>{payload}</iq>"));
+                context.send(
+                    id,
+                    format!("<iq type='{kind}' id='first-{number}'>{payload}</iq>"),
+                );
             }
         }
     }

@@ -104,7 +104,11 @@ impl Size {
     /// Scales a number of senders with this interval. If each site needs more of them, their interval grows instead.
     fn scale_senders(&self, number: usize, per_site: usize, every: Duration) -> (usize, Duration) {
         let scaled = self.scale(number);
-        let count = if self.sites > 1 { scaled.max(per_site * self.sites) } else { scaled };
+        let count = if self.sites > 1 {
+            scaled.max(per_site * self.sites)
+        } else {
+            scaled
+        };
         (count, every.mul_f64(count as f64 / scaled as f64))
     }
 }
@@ -138,14 +142,24 @@ pub const ALL: [Kind; 20] = [
         make: pairs::make_far,
         by_name: true,
     },
-    Kind { name: "rooms", description: "rooms of five who speak in turn", make: rooms::make, by_name: false },
+    Kind {
+        name: "rooms",
+        description: "rooms of five who speak in turn",
+        make: rooms::make,
+        by_name: false,
+    },
     Kind {
         name: "rosters",
         description: "clients that change their rosters",
         make: changes::rosters,
         by_name: false,
     },
-    Kind { name: "items", description: "clients that publish items", make: changes::items, by_name: false },
+    Kind {
+        name: "items",
+        description: "clients that publish items",
+        make: changes::items,
+        by_name: false,
+    },
     Kind {
         name: "phones",
         description: "messages to phones that are away and get push notifications",

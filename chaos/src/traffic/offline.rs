@@ -59,8 +59,12 @@ impl Offline {
                 self.readers[pair] = Reader::Coming;
                 context.open(id);
             }
-            Reader::Here { until } if !self.resting && context.now >= until && context.is_online(id) => {
-                self.readers[pair] = Reader::Away { until: context.now + AWAY };
+            Reader::Here { until }
+                if !self.resting && context.now >= until && context.is_online(id) =>
+            {
+                self.readers[pair] = Reader::Away {
+                    until: context.now + AWAY,
+                };
                 context.close(id);
             }
             Reader::Away { .. } | Reader::Coming | Reader::Here { .. } => {}
@@ -74,13 +78,18 @@ impl Traffic for Offline {
     }
 
     fn placement(&self, index: usize, sites: usize) -> Placement {
-        Placement { may_move: index == 1, ..Placement::at(index % sites) }
+        Placement {
+            may_move: index == 1,
+            ..Placement::at(index % sites)
+        }
     }
 
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
         let index = id - self.first;
         if index % 2 == 1 {
-            self.readers[index / 2] = Reader::Here { until: context.now + HERE };
+            self.readers[index / 2] = Reader::Here {
+                until: context.now + HERE,
+            };
         }
         context.send(id, "<presence/>");
     }
@@ -90,7 +99,8 @@ impl Traffic for Offline {
             for pair in 0..self.next.len() {
                 context.open(self.first + 2 * pair);
                 let to = context.bare(self.first + 2 * pair + 1);
-                self.templates.push(MessageTemplate::new(&to, "chat", MESSAGE_BYTES));
+                self.templates
+                    .push(MessageTemplate::new(&to, "chat", MESSAGE_BYTES));
             }
         }
         for pair in 0..self.next.len() {

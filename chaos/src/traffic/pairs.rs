@@ -43,13 +43,22 @@ pub(super) fn make_far(first: ClientId, size: &Size) -> Box<dyn Traffic> {
 
 /// A pair with a traveller, and a pair with an account that may move.
 pub(super) fn make_travellers(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    Box::new(Pairs { count: 4, are_travellers: true, ..Pairs::new(Kind::Pair, first, size) })
+    Box::new(Pairs {
+        count: 4,
+        are_travellers: true,
+        ..Pairs::new(Kind::Pair, first, size)
+    })
 }
 
 /// The clients that talk in a run with overload.
 pub(super) fn make_talkers(first: ClientId, size: &Size) -> Box<dyn Traffic> {
     let (count, every) = (2 * talking_pairs(size), TALKER_EVERY.div_f64(size.factor));
-    Box::new(Pairs { count, every, needs_both_online: true, ..Pairs::new(Kind::Pair, first, size) })
+    Box::new(Pairs {
+        count,
+        every,
+        needs_both_online: true,
+        ..Pairs::new(Kind::Pair, first, size)
+    })
 }
 
 /// The number of their pairs.
@@ -77,7 +86,12 @@ impl Pairs {
 
     fn partner(&self, index: usize) -> ClientId {
         let half = self.count / 2;
-        self.first + if self.kind == Kind::Federated { (index + half) % self.count } else { index ^ 1 }
+        self.first
+            + if self.kind == Kind::Federated {
+                (index + half) % self.count
+            } else {
+                index ^ 1
+            }
     }
 }
 
@@ -88,12 +102,19 @@ impl Traffic for Pairs {
 
     fn remote_clients(&self) -> std::ops::Range<ClientId> {
         let end = self.first + self.count;
-        if self.kind == Kind::Federated { end - self.count / 2..end } else { end..end }
+        if self.kind == Kind::Federated {
+            end - self.count / 2..end
+        } else {
+            end..end
+        }
     }
 
     fn placement(&self, index: usize, sites: usize) -> Placement {
         match (self.are_travellers, index % 4) {
-            (true, 0) => Placement { visited: 0, ..Placement::at(1 % sites) },
+            (true, 0) => Placement {
+                visited: 0,
+                ..Placement::at(1 % sites)
+            },
             (true, 1) => Placement::at(0),
             (true, 2) => Placement::at(0).movable(),
             (true, _) => Placement::at(sites - 1),
@@ -112,13 +133,15 @@ impl Traffic for Pairs {
             for index in 0..self.count {
                 context.open(self.first + index);
                 let to = context.full(self.partner(index));
-                self.templates.push(MessageTemplate::new(&to, "chat", MESSAGE_BYTES));
+                self.templates
+                    .push(MessageTemplate::new(&to, "chat", MESSAGE_BYTES));
             }
         }
         if context.composing && self.next.is_empty() {
             // The first message waits until presence has been handled. Start times are staggered over the interval.
-            let at =
-                |index: usize| context.now + EVERY + self.every.mul_f64(index as f64 / self.count as f64);
+            let at = |index: usize| {
+                context.now + EVERY + self.every.mul_f64(index as f64 / self.count as f64)
+            };
             self.next = (0..self.count).map(at).collect();
         }
         for index in 0..self.next.len() {

@@ -57,21 +57,40 @@ pub(super) fn register(id: ClientId, service: &str, context: &mut TrafficContext
     let max = "<field var='pubsub#max_items'><value>1000</value></field>";
     let form = format!("<configure><x xmlns='jabber:x:data' type='submit'>{max}</x></configure>");
     let node = format!("<pubsub xmlns='{PUBSUB}'><create node='push-{id}'/>{form}</pubsub>");
-    context.send(id, format!("<iq type='set' id='node' to='{service}'>{node}</iq>"));
+    context.send(
+        id,
+        format!("<iq type='set' id='node' to='{service}'>{node}</iq>"),
+    );
     let enable = format!("<enable xmlns='urn:xmpp:push:0' jid='{service}' node='push-{id}'/>");
     context.send(id, format!("<iq type='set' id='enable'>{enable}</iq>"));
 }
 
 /// Lets a client ask for the number of a phone's notifications.
-pub(super) fn ask_count(id: ClientId, phone: ClientId, service: &str, context: &mut TrafficContext<'_>) {
-    let query = format!("<query xmlns='http://jabber.org/protocol/disco#info' node='push-{phone}'/>");
-    context.send(id, format!("<iq type='get' id='count' to='{service}'>{query}</iq>"));
+pub(super) fn ask_count(
+    id: ClientId,
+    phone: ClientId,
+    service: &str,
+    context: &mut TrafficContext<'_>,
+) {
+    let query =
+        format!("<query xmlns='http://jabber.org/protocol/disco#info' node='push-{phone}'/>");
+    context.send(
+        id,
+        format!("<iq type='get' id='count' to='{service}'>{query}</iq>"),
+    );
 }
 
 /// Reads the answer to [`ask_count`].
 pub(super) fn read_count(stanza: &[u8]) -> Option<u64> {
     let text = String::from_utf8_lossy(stanza);
-    text.split_once("pubsub#num_items")?.1.split_once("<value>")?.1.split('<').next()?.parse().ok()
+    text.split_once("pubsub#num_items")?
+        .1
+        .split_once("<value>")?
+        .1
+        .split('<')
+        .next()?
+        .parse()
+        .ok()
 }
 
 impl Phones {
@@ -81,7 +100,9 @@ impl Phones {
     }
 
     fn registered(&mut self, pair: usize, stanza: &[u8], context: &mut TrafficContext<'_>) {
-        let Phone::Registering(answers) = self.phones[pair] else { return };
+        let Phone::Registering(answers) = self.phones[pair] else {
+            return;
+        };
         let text = String::from_utf8_lossy(stanza);
         // The node may exist from a try that was interrupted.
         if !text.contains("type='result'") && !text.contains("<conflict") {
@@ -91,7 +112,10 @@ impl Phones {
             0 => Phone::Registering(1),
             _ => {
                 context.close(self.first + 2 * pair + 1);
-                Phone::Away { next: context.now + PAUSE, messages: 0 }
+                Phone::Away {
+                    next: context.now + PAUSE,
+                    messages: 0,
+                }
             }
         };
     }
@@ -104,7 +128,11 @@ impl Traffic for Phones {
 
     /// The app server runs at the primary site, so phones of other sites could not reach it during a cut.
     fn placement(&self, index: usize, sites: usize) -> Placement {
-        Placement::at(if index % 2 == 1 { 0 } else { (index / 2 + 1) % sites })
+        Placement::at(if index % 2 == 1 {
+            0
+        } else {
+            (index / 2 + 1) % sites
+        })
     }
 
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
@@ -117,7 +145,10 @@ impl Traffic for Phones {
 
     fn on_stanza(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
         let pair = (id - self.first) / 2;
-        match attribute(stanza, "id").as_deref().filter(|_| stanza.starts_with(b"<iq")) {
+        match attribute(stanza, "id")
+            .as_deref()
+            .filter(|_| stanza.starts_with(b"<iq"))
+        {
             Some("node" | "enable") => self.registered(pair, stanza, context),
             Some("count") => self.counted[pair] = read_count(stanza),
             _ => drop(context.receive(id, stanza)),
@@ -130,7 +161,11 @@ impl Traffic for Phones {
                 let (writer, phone) = (self.first + 2 * pair, self.first + 2 * pair + 1);
                 context.open(writer);
                 context.open(phone);
-                self.templates.push(MessageTemplate::new(&context.bare(phone), "chat", MESSAGE_BYTES));
+                self.templates.push(MessageTemplate::new(
+                    &context.bare(phone),
+                    "chat",
+                    MESSAGE_BYTES,
+                ));
             }
         }
         for pair in 0..self.phones.len() {
@@ -139,10 +174,14 @@ impl Traffic for Phones {
                 self.phones[pair] = Phone::Reading;
                 context.open(writer + 1);
             }
-            let Phone::Away { next, messages } = self.phones[pair] else { continue };
+            let Phone::Away { next, messages } = self.phones[pair] else {
+                continue;
+            };
             if context.composing && context.now >= next && messages < MESSAGES_MAX {
-                self.phones[pair] =
-                    Phone::Away { next: context.now.max(next + EVERY), messages: messages + 1 };
+                self.phones[pair] = Phone::Away {
+                    next: context.now.max(next + EVERY),
+                    messages: messages + 1,
+                };
                 context.compose(Kind::Offline, writer, writer + 1, &mut self.templates[pair]);
             }
         }
@@ -166,7 +205,8 @@ impl Traffic for Phones {
 
     fn conclude(&self, history: &mut History) {
         let counted = self.counted.iter().enumerate();
-        history.final_state.pushes =
-            counted.map(|(pair, count)| (self.first + 2 * pair + 1, *count)).collect();
+        history.final_state.pushes = counted
+            .map(|(pair, count)| (self.first + 2 * pair + 1, *count))
+            .collect();
     }
 }

@@ -24,7 +24,13 @@ struct Platform {
 }
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    Box::new(Platform { first, size: size.clone(), probes: vec![], next: Duration::ZERO, is_querying: false })
+    Box::new(Platform {
+        first,
+        size: size.clone(),
+        probes: vec![],
+        next: Duration::ZERO,
+        is_querying: false,
+    })
 }
 
 impl Traffic for Platform {
@@ -33,11 +39,15 @@ impl Traffic for Platform {
     }
 
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
-        self.probes[id - self.first].begin_session().into_iter().for_each(|stanza| context.send(id, stanza));
+        self.probes[id - self.first]
+            .begin_session()
+            .into_iter()
+            .for_each(|stanza| context.send(id, stanza));
     }
 
     fn on_stanza(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
-        if let Some(answer) = self.probes[id - self.first].receive(&String::from_utf8_lossy(stanza)) {
+        if let Some(answer) = self.probes[id - self.first].receive(&String::from_utf8_lossy(stanza))
+        {
             context.send(id, answer);
         }
     }
@@ -45,22 +55,34 @@ impl Traffic for Platform {
     fn tick(&mut self, context: &mut TrafficContext<'_>) {
         for user in self.probes.len()..USERS {
             let addresses = std::array::from_fn(|user| context.full(self.first + user));
-            self.probes.push(PlatformProbe::new(user, &addresses, &self.size.conference));
+            self.probes
+                .push(PlatformProbe::new(user, &addresses, &self.size.conference));
             self.probes[user].loses_markers = self.size.has_defects;
             context.open(self.first + user);
         }
         if context.now < self.next {
             return;
         }
-        self.next = context.now + if self.is_querying { QUERY_INTERVAL } else { INTERVAL };
+        self.next = context.now
+            + if self.is_querying {
+                QUERY_INTERVAL
+            } else {
+                INTERVAL
+            };
         for (id, probe) in (self.first..).zip(&mut self.probes) {
             if !context.is_online(id) || context.in_flight(id) >= IN_FLIGHT_MAX {
                 continue;
             }
             if self.is_querying {
-                probe.query_final_state().into_iter().for_each(|stanza| context.send(id, stanza));
+                probe
+                    .query_final_state()
+                    .into_iter()
+                    .for_each(|stanza| context.send(id, stanza));
             } else if context.composing {
-                probe.compose().into_iter().for_each(|stanza| context.send(id, stanza));
+                probe
+                    .compose()
+                    .into_iter()
+                    .for_each(|stanza| context.send(id, stanza));
             }
         }
     }
@@ -75,7 +97,15 @@ impl Traffic for Platform {
 
     fn conclude(&self, history: &mut History) {
         let state = history.final_state.platform.get_or_insert_default();
-        state.wall_violations = self.probes.iter().flat_map(PlatformProbe::wall_violations).collect();
-        state.unread_violations = self.probes.iter().flat_map(PlatformProbe::unread_violations).collect();
+        state.wall_violations = self
+            .probes
+            .iter()
+            .flat_map(PlatformProbe::wall_violations)
+            .collect();
+        state.unread_violations = self
+            .probes
+            .iter()
+            .flat_map(PlatformProbe::unread_violations)
+            .collect();
     }
 }

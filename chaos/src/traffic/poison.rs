@@ -21,7 +21,11 @@ struct Poisoner {
 }
 
 pub(super) fn make(sender: ClientId, size: &Size) -> Box<dyn Traffic> {
-    Box::new(Poisoner { sender, room: format!("poison@{}", size.conference), next: Duration::ZERO })
+    Box::new(Poisoner {
+        sender,
+        room: format!("poison@{}", size.conference),
+        next: Duration::ZERO,
+    })
 }
 
 impl Poisoner {
@@ -36,10 +40,14 @@ impl Poisoner {
         if target == Target::Occupant {
             // The room may have been lost since the last attempt.
             let muc = "<x xmlns='http://jabber.org/protocol/muc'><history maxstanzas='0'/></x>";
-            context.send(self.sender, format!("<presence to='{to}/poisoner'>{muc}</presence>"));
+            context.send(
+                self.sender,
+                format!("<presence to='{to}/poisoner'>{muc}</presence>"),
+            );
         }
-        let poison =
-            format!("<message to='{to}' type='{kind}' id='{id}'><body>abort-at-{place}</body></message>");
+        let poison = format!(
+            "<message to='{to}' type='{kind}' id='{id}'><body>abort-at-{place}</body></message>"
+        );
         let mut honest = MessageTemplate::new(&receiver, "chat", MESSAGE_BYTES);
         context.compose(Kind::Pair, self.sender, self.sender + 1, &mut honest);
         context.send(self.sender, poison);
@@ -67,8 +75,13 @@ impl Traffic for Poisoner {
     fn tick(&mut self, context: &mut TrafficContext<'_>) {
         context.open(self.sender);
         context.open(self.sender + 1);
-        let Some(poison) = context.history().poison.filter(|poison| !poison.is_refused) else { return };
-        if context.now >= self.next && context.is_online(self.sender) && context.in_flight(self.sender) == 0 {
+        let Some(poison) = context.history().poison.filter(|poison| !poison.is_refused) else {
+            return;
+        };
+        if context.now >= self.next
+            && context.is_online(self.sender)
+            && context.in_flight(self.sender) == 0
+        {
             self.next = context.now + EVERY;
             self.send(poison, context);
         }

@@ -56,10 +56,16 @@ impl Probes {
 
     /// Connects a client without stream management to the node of the managed one.
     fn spawn_unmanaged(&self, id: ClientId, context: &TrafficContext<'_>) -> JoinHandle<()> {
-        let (node, account) = (context.clients.addresses()[context.node(id)], context.bare(id));
+        let (node, account) = (
+            context.clients.addresses()[context.node(id)],
+            context.bare(id),
+        );
         let password = context.clients.settings().accounts.password.clone();
-        let (name, peer, room) =
-            (format!("u{id}-{}", context.now.as_millis()), self.peer(id, context), self.room.clone());
+        let (name, peer, room) = (
+            format!("u{id}-{}", context.now.as_millis()),
+            self.peer(id, context),
+            self.room.clone(),
+        );
         let (history, is_composing) = (context.shared_history.clone(), self.is_composing.clone());
         let connect = move || -> anyhow::Result<()> {
             let mut client = BlockingClient::log_in(node, &account, &password)?;
@@ -71,7 +77,11 @@ impl Probes {
                     match probe.receive(&stanza) {
                         Ok(answer) => answer.iter().try_for_each(|answer| client.send(answer))?,
                         Err(what) => {
-                            let violation = Violation { at: history.now(), invariant: NOTHING_TWICE, what };
+                            let violation = Violation {
+                                at: history.now(),
+                                invariant: NOTHING_TWICE,
+                                what,
+                            };
                             history.write().violations.push(violation);
                         }
                     }
@@ -94,20 +104,30 @@ impl Traffic for Probes {
 
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
         let name = format!("m{id}-{}", context.now.as_millis());
-        let probe = DuplicateProbe::new(name, context.full(id), self.peer(id, context), self.room.clone());
+        let probe = DuplicateProbe::new(
+            name,
+            context.full(id),
+            self.peer(id, context),
+            self.room.clone(),
+        );
         self.accounts[id - self.first].managed = Some(probe);
     }
 
     fn on_stanza(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
-        let Some(probe) = &mut self.accounts[id - self.first].managed else { return };
+        let Some(probe) = &mut self.accounts[id - self.first].managed else {
+            return;
+        };
         match probe.receive(&String::from_utf8_lossy(stanza)) {
-            Ok(answer) => answer.into_iter().for_each(|answer| context.send(id, answer)),
+            Ok(answer) => answer
+                .into_iter()
+                .for_each(|answer| context.send(id, answer)),
             Err(what) => context.record_violation(NOTHING_TWICE, what),
         }
     }
 
     fn tick(&mut self, context: &mut TrafficContext<'_>) {
-        self.is_composing.store(context.composing, Ordering::Relaxed);
+        self.is_composing
+            .store(context.composing, Ordering::Relaxed);
         if context.now < self.next {
             return;
         }
@@ -115,13 +135,20 @@ impl Traffic for Probes {
         for index in 0..self.accounts.len() {
             let id = self.first + index;
             context.open(id);
-            if !context.composing || !context.is_online(id) || context.in_flight(id) >= IN_FLIGHT_MAX {
+            if !context.composing
+                || !context.is_online(id)
+                || context.in_flight(id) >= IN_FLIGHT_MAX
+            {
                 continue;
             }
             if let Some(probe) = &mut self.accounts[index].managed {
                 context.send(id, probe.compose());
             }
-            if self.accounts[index].unmanaged.as_ref().is_none_or(JoinHandle::is_finished) {
+            if self.accounts[index]
+                .unmanaged
+                .as_ref()
+                .is_none_or(JoinHandle::is_finished)
+            {
                 self.accounts[index].unmanaged = Some(self.spawn_unmanaged(id, context));
             }
         }

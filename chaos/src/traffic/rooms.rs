@@ -70,50 +70,103 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
     let room = |number: usize| {
         let site = number.checked_sub(shared);
         // A site can create a room with its prefix during a cut.
-        let prefix = site.map(|site| format!("{}-", SITE_NAMES[site])).unwrap_or_default();
+        let prefix = site
+            .map(|site| format!("{}-", SITE_NAMES[site]))
+            .unwrap_or_default();
         let address = format!("{prefix}room-{number}@{}", size.conference);
         let template = MessageTemplate::new(&address, "groupchat", MESSAGE_BYTES);
         let (next, expected) = (Duration::ZERO, Vec::new());
-        Room { address, site, creator: None, template, next, turn: 0, expected, reported: None, asked: false }
+        Room {
+            address,
+            site,
+            creator: None,
+            template,
+            next,
+            turn: 0,
+            expected,
+            reported: None,
+            asked: false,
+        }
     };
-    let (local, visitors) = if has_sites { (size.sites, shared) } else { (0, 0) };
+    let (local, visitors) = if has_sites {
+        (size.sites, shared)
+    } else {
+        (0, 0)
+    };
     let rooms: Vec<_> = (0..shared + local).map(room).collect();
     let speakers = (0..rooms.len() * SPEAKERS).map(|index| index / SPEAKERS);
-    let occupants =
-        speakers.chain(0..visitors).map(|room| Occupant { room, ..Occupant::default() }).collect();
-    Box::new(Rooms { first, rooms, occupants, every, has_sites, next_visit: Duration::ZERO, opened: false })
+    let occupants = speakers
+        .chain(0..visitors)
+        .map(|room| Occupant {
+            room,
+            ..Occupant::default()
+        })
+        .collect();
+    Box::new(Rooms {
+        first,
+        rooms,
+        occupants,
+        every,
+        has_sites,
+        next_visit: Duration::ZERO,
+        opened: false,
+    })
 }
 
 impl Rooms {
     fn enter(&mut self, index: usize, context: &mut TrafficContext<'_>) {
         let (id, room) = (self.first + index, self.occupants[index].room);
-        self.occupants[index] = Occupant { room, ..Occupant::default() };
+        self.occupants[index] = Occupant {
+            room,
+            ..Occupant::default()
+        };
         // The first speaker creates the room, so that the harness chooses its home.
         if self.has_sites && self.rooms[room].creator.is_none() && index != room * SPEAKERS {
             self.occupants[index].retry_at = Some(context.now + RETRY_AFTER);
             return;
         }
         let muc = "<x xmlns='http://jabber.org/protocol/muc'><history maxstanzas='0'/></x>";
-        context.send(id, format!("<presence to='{}/n{id}'>{muc}</presence>", self.rooms[room].address));
+        context.send(
+            id,
+            format!(
+                "<presence to='{}/n{id}'>{muc}</presence>",
+                self.rooms[room].address
+            ),
+        );
     }
 
     fn presence(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
-        let (occupant, text) = (&mut self.occupants[id - self.first], String::from_utf8_lossy(stanza));
+        let (occupant, text) = (
+            &mut self.occupants[id - self.first],
+            String::from_utf8_lossy(stanza),
+        );
         let (number, room) = (occupant.room, &self.rooms[occupant.room]);
-        let nick =
-            |from: String| from.strip_prefix(&room.address)?.strip_prefix("/n")?.parse::<ClientId>().ok();
-        let Some(from) = attribute(stanza, "from").and_then(nick).filter(|_| !occupant.has_left) else {
+        let nick = |from: String| {
+            from.strip_prefix(&room.address)?
+                .strip_prefix("/n")?
+                .parse::<ClientId>()
+                .ok()
+        };
+        let Some(from) = attribute(stanza, "from")
+            .and_then(nick)
+            .filter(|_| !occupant.has_left)
+        else {
             return;
         };
-        let (kind, is_persistent) =
-            (attribute(stanza, "type"), context.history().persistent_rooms.contains_key(&number));
+        let (kind, is_persistent) = (
+            attribute(stanza, "type"),
+            context.history().persistent_rooms.contains_key(&number),
+        );
         if kind.is_none()
             && self.has_sites
             && is_persistent
             && room.creator == Some(from)
             && !text.contains("affiliation='owner'")
         {
-            context.record_violation(STATE_KEPT, format!("{} has lost its owner: {text}", room.address));
+            context.record_violation(
+                STATE_KEPT,
+                format!("{} has lost its owner: {text}", room.address),
+            );
         }
         match (kind.as_deref(), from == id) {
             (None, false) => drop(occupant.seen.insert(from)),
@@ -128,7 +181,10 @@ impl Rooms {
             (Some("unavailable"), true)
                 if occupant.is_inside && attribute(stanza, "id").as_deref() == Some(LEAVE_ID) =>
             {
-                *occupant = Occupant { room: number, ..Occupant::default() };
+                *occupant = Occupant {
+                    room: number,
+                    ..Occupant::default()
+                };
             }
             (Some("unavailable"), true) => {
                 if occupant.is_inside && !context.history().may_lose_occupants(number) {
@@ -169,15 +225,22 @@ impl Rooms {
         let room = &mut self.rooms[number];
         room.creator = Some(id);
         if let Some(sites) = &mut context.history().sites {
-            sites.room_creations.push((number, context.now, sites.placements[id].home));
-            sites.local_rooms.extend(room.site.map(|site| (number, site)));
+            sites
+                .room_creations
+                .push((number, context.now, sites.placements[id].home));
+            sites
+                .local_rooms
+                .extend(room.site.map(|site| (number, site)));
         }
         // Only a persistent room has an archive that survives a restart. Every second room is temporary.
         let mut fields = "";
         if number.is_multiple_of(2) {
             fields = "<field var='muc#roomconfig_persistentroom'><value>1</value></field>";
-            let has_existed =
-                context.history().persistent_rooms.insert(number, room.address.clone()).is_some();
+            let has_existed = context
+                .history()
+                .persistent_rooms
+                .insert(number, room.address.clone())
+                .is_some();
             if has_existed && self.has_sites {
                 context.record_violation(
                     STATE_KEPT,
@@ -187,22 +250,41 @@ impl Rooms {
         }
         let form = format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>");
         let query = format!("<query xmlns='http://jabber.org/protocol/muc#owner'>{form}</query>");
-        context.send(id, format!("<iq type='set' id='open' to='{}'>{query}</iq>", room.address));
+        context.send(
+            id,
+            format!(
+                "<iq type='set' id='open' to='{}'>{query}</iq>",
+                room.address
+            ),
+        );
     }
 
     /// Each visitor that is inside leaves, and each that has left enters.
     fn visit(&mut self, context: &mut TrafficContext<'_>) {
         self.next_visit = context.now + VISIT;
         for index in self.rooms.len() * SPEAKERS..self.occupants.len() {
-            let (id, Occupant { room, is_inside, has_left, .. }) =
-                (self.first + index, &self.occupants[index]);
+            let (
+                id,
+                Occupant {
+                    room,
+                    is_inside,
+                    has_left,
+                    ..
+                },
+            ) = (self.first + index, &self.occupants[index]);
             if *has_left {
                 self.enter(index, context);
             } else if *is_inside {
                 let address = &self.rooms[*room].address;
-                context
-                    .send(id, format!("<presence to='{address}/n{id}' id='{LEAVE_ID}' type='unavailable'/>"));
-                self.occupants[index] = Occupant { room: *room, has_left: true, ..Occupant::default() };
+                context.send(
+                    id,
+                    format!("<presence to='{address}/n{id}' id='{LEAVE_ID}' type='unavailable'/>"),
+                );
+                self.occupants[index] = Occupant {
+                    room: *room,
+                    has_left: true,
+                    ..Occupant::default()
+                };
             }
         }
     }
@@ -210,7 +292,8 @@ impl Rooms {
     /// The clients that want to be in a room.
     fn members(&self, room: usize) -> impl Iterator<Item = ClientId> {
         let all = self.occupants.iter().enumerate();
-        all.filter(move |(_, it)| it.room == room && !it.has_left).map(|(index, _)| self.first + index)
+        all.filter(move |(_, it)| it.room == room && !it.has_left)
+            .map(|(index, _)| self.first + index)
     }
 
     /// A client that is not in its room, or whose list of occupants is wrong.
@@ -218,17 +301,26 @@ impl Rooms {
         (0..self.rooms.len()).find_map(|room| {
             let members: BTreeSet<_> = self.members(room).collect();
             let seen = |id: ClientId| &self.occupants[id - self.first].seen;
-            let id = members.iter().find(|id| !context.is_online(**id) || *seen(**id) != members)?;
-            Some(format!("client {id} sees {:?} in room {room}, in place of {members:?}", seen(*id)))
+            let id = members
+                .iter()
+                .find(|id| !context.is_online(**id) || *seen(**id) != members)?;
+            Some(format!(
+                "client {id} sees {:?} in room {room}, in place of {members:?}",
+                seen(*id)
+            ))
         })
     }
 
     /// Reads the nicknames from a room's answer (XEP-0045 §6.5).
     fn answer(&mut self, stanza: &[u8]) {
-        let Some(number) = attribute(stanza, "id").and_then(|id| id.strip_prefix("who")?.parse().ok()) else {
+        let Some(number) =
+            attribute(stanza, "id").and_then(|id| id.strip_prefix("who")?.parse().ok())
+        else {
             return;
         };
-        let Some(room): Option<&mut Room> = self.rooms.get_mut::<usize>(number) else { return };
+        let Some(room): Option<&mut Room> = self.rooms.get_mut::<usize>(number) else {
+            return;
+        };
         let text = String::from_utf8_lossy(stanza);
         let items = text.split("<item").skip(1);
         let nick = |item: &str| {
@@ -248,7 +340,11 @@ impl Traffic for Rooms {
 
     fn placement(&self, index: usize, sites: usize) -> Placement {
         let room = self.occupants[index].room;
-        let seat = if index < self.rooms.len() * SPEAKERS { index % SPEAKERS } else { 1 };
+        let seat = if index < self.rooms.len() * SPEAKERS {
+            index % SPEAKERS
+        } else {
+            1
+        };
         Placement::at(self.rooms[room].site.unwrap_or((room + seat) % sites))
     }
 
@@ -271,7 +367,9 @@ impl Traffic for Rooms {
             (0..self.occupants.len()).for_each(|index| context.open(self.first + index));
         }
         for index in 0..self.occupants.len() {
-            if self.occupants[index].retry_at.is_some_and(|at| context.now >= at)
+            if self.occupants[index]
+                .retry_at
+                .is_some_and(|at| context.now >= at)
                 && context.is_online(self.first + index)
             {
                 self.enter(index, context);
@@ -298,13 +396,19 @@ impl Traffic for Rooms {
 
     fn query_final_state(&mut self, context: &mut TrafficContext<'_>) {
         for number in 0..self.rooms.len() {
-            let in_it = |id: &ClientId| self.occupants[id - self.first].is_inside && context.is_online(*id);
+            let in_it =
+                |id: &ClientId| self.occupants[id - self.first].is_inside && context.is_online(*id);
             let should: Vec<_> = self.members(number).filter(in_it).collect();
             let room = &mut self.rooms[number];
             if let Some(id) = should.first() {
                 let query = "<query xmlns='http://jabber.org/protocol/disco#items'/>";
-                context
-                    .send(*id, format!("<iq type='get' id='who{number}' to='{}'>{query}</iq>", room.address));
+                context.send(
+                    *id,
+                    format!(
+                        "<iq type='get' id='who{number}' to='{}'>{query}</iq>",
+                        room.address
+                    ),
+                );
                 room.asked = true;
             }
             room.expected = should.into_iter().map(|id| format!("n{id}")).collect();
@@ -317,9 +421,16 @@ impl Traffic for Rooms {
 
     fn conclude(&self, history: &mut History) {
         for room in &self.rooms {
-            let (address, expected, actual) =
-                (room.address.clone(), room.expected.clone(), room.reported.clone());
-            history.final_state.rooms.push(FinalRoomState { address, expected, actual });
+            let (address, expected, actual) = (
+                room.address.clone(),
+                room.expected.clone(),
+                room.reported.clone(),
+            );
+            history.final_state.rooms.push(FinalRoomState {
+                address,
+                expected,
+                actual,
+            });
         }
     }
 }

@@ -27,18 +27,32 @@ struct Scripts {
 
 /// A run with sites has no scripts, because it kills whole clusters.
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let running = (0..if size.sites > 1 { 0 } else { ACCOUNTS }).map(|_| None).collect();
-    Box::new(Scripts { first, running, started: 0, confirmed: BTreeSet::new(), arrived: BTreeSet::new() })
+    let running = (0..if size.sites > 1 { 0 } else { ACCOUNTS })
+        .map(|_| None)
+        .collect();
+    Box::new(Scripts {
+        first,
+        running,
+        started: 0,
+        confirmed: BTreeSet::new(),
+        arrived: BTreeSet::new(),
+    })
 }
 
 fn spawn(id: ClientId, number: usize, context: &TrafficContext<'_>) -> JoinHandle<Option<String>> {
-    let (node, account) = (context.clients.addresses()[context.node(id)], context.bare(id));
+    let (node, account) = (
+        context.clients.addresses()[context.node(id)],
+        context.bare(id),
+    );
     let password = context.clients.settings().accounts.password.clone();
     std::thread::spawn(move || {
-        let (client, id) =
-            (BlockingClient::log_in(node, &account, &password), format!("{ID_PREFIX}{number}"));
+        let (client, id) = (
+            BlockingClient::log_in(node, &account, &password),
+            format!("{ID_PREFIX}{number}"),
+        );
         std::thread::sleep(PAUSE);
-        let message = format!("<message to='{account}' type='chat' id='{id}'><body>alarm</body></message>");
+        let message =
+            format!("<message to='{account}' type='chat' id='{id}'><body>alarm</body></message>");
         client.ok()?.send_and_close(&message).then_some(id)
     })
 }
@@ -53,14 +67,16 @@ impl Traffic for Scripts {
     }
 
     fn on_stanza(&mut self, _: ClientId, stanza: &[u8], _: &mut TrafficContext<'_>) {
-        self.arrived.extend(attribute(stanza, "id").filter(|id| id.starts_with(ID_PREFIX)));
+        self.arrived
+            .extend(attribute(stanza, "id").filter(|id| id.starts_with(ID_PREFIX)));
     }
 
     fn tick(&mut self, context: &mut TrafficContext<'_>) {
         for (id, script) in (self.first..).zip(&mut self.running) {
             context.open(id);
             if let Some(script) = script.take_if(|script| script.is_finished()) {
-                self.confirmed.extend(script.join().expect("a script does not panic"));
+                self.confirmed
+                    .extend(script.join().expect("a script does not panic"));
             }
             if script.is_none() && context.composing && context.is_online(id) {
                 self.started += 1;
@@ -74,6 +90,7 @@ impl Traffic for Scripts {
     }
 
     fn conclude(&self, history: &mut History) {
-        history.final_state.lost_by_scripts = self.confirmed.difference(&self.arrived).cloned().collect();
+        history.final_state.lost_by_scripts =
+            self.confirmed.difference(&self.arrived).cloned().collect();
     }
 }

@@ -23,8 +23,18 @@ struct Sleepers {
 }
 
 pub(super) fn make(writer: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let (service, room) = (format!("pubsub.{}", size.domain), format!("sleepers@{}", size.conference));
-    Box::new(Sleepers { writer, service, room, is_opened: false, is_configured: false, counted: [0; PHONES] })
+    let (service, room) = (
+        format!("pubsub.{}", size.domain),
+        format!("sleepers@{}", size.conference),
+    );
+    Box::new(Sleepers {
+        writer,
+        service,
+        room,
+        is_opened: false,
+        is_configured: false,
+        counted: [0; PHONES],
+    })
 }
 
 impl Sleepers {
@@ -33,7 +43,13 @@ impl Sleepers {
     }
 
     fn enter(&self, id: ClientId, context: &mut TrafficContext<'_>) {
-        context.send(id, format!("<presence to='{}/n{id}'><x xmlns='{MUC}'/></presence>", self.room));
+        context.send(
+            id,
+            format!(
+                "<presence to='{}/n{id}'><x xmlns='{MUC}'/></presence>",
+                self.room
+            ),
+        );
     }
 }
 
@@ -49,9 +65,13 @@ impl Traffic for Sleepers {
         self.enter(id, context);
         let fields = "<field var='muc#roomconfig_persistentroom'><value>1</value></field>\
                       <field var='muc#roomconfig_whois'><value>anyone</value></field>";
-        let query =
-            format!("<query xmlns='{MUC}#owner'><x xmlns='jabber:x:data' type='submit'>{fields}</x></query>");
-        context.send(id, format!("<iq type='set' id='room' to='{}'>{query}</iq>", self.room));
+        let query = format!(
+            "<query xmlns='{MUC}#owner'><x xmlns='jabber:x:data' type='submit'>{fields}</x></query>"
+        );
+        context.send(
+            id,
+            format!("<iq type='set' id='room' to='{}'>{query}</iq>", self.room),
+        );
     }
 
     fn on_stanza(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
@@ -63,7 +83,10 @@ impl Traffic for Sleepers {
             }
             Some("enable") => self.enter(id, context),
             Some("count") => {
-                let Some(phone) = self.phones().find(|it| text.contains(&format!("'push-{it}'"))) else {
+                let Some(phone) = self
+                    .phones()
+                    .find(|it| text.contains(&format!("'push-{it}'")))
+                else {
                     return;
                 };
                 match read_count(stanza) {
@@ -84,9 +107,13 @@ impl Traffic for Sleepers {
 
     fn query_final_state(&mut self, context: &mut TrafficContext<'_>) {
         self.enter(self.writer, context);
-        let message = format!("<message to='{}' type='groupchat'><body>supper</body></message>", self.room);
+        let message = format!(
+            "<message to='{}' type='groupchat'><body>supper</body></message>",
+            self.room
+        );
         context.send(self.writer, message);
-        self.phones().for_each(|phone| ask_count(self.writer, phone, &self.service, context));
+        self.phones()
+            .for_each(|phone| ask_count(self.writer, phone, &self.service, context));
     }
 
     fn is_answered(&self) -> bool {

@@ -48,7 +48,13 @@ struct Tokens {
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
     let count = size.sites.min(2);
-    Box::new(Tokens { first, count, thread: None, ends: Arc::default(), result: TokenLogins::default() })
+    Box::new(Tokens {
+        first,
+        count,
+        thread: None,
+        ends: Arc::default(),
+        result: TokenLogins::default(),
+    })
 }
 
 /// One client at a time, with its token.
@@ -86,13 +92,18 @@ impl TokenClient {
 
     /// Whether a login with this token succeeds.
     pub(crate) fn is_accepted(&mut self, token: &str) -> bool {
-        matches!(self.log_in(Some(token), "<fast xmlns='urn:xmpp:fast:0'/>"), Outcome::Accepted(_))
+        matches!(
+            self.log_in(Some(token), "<fast xmlns='urn:xmpp:fast:0'/>"),
+            Outcome::Accepted(_)
+        )
     }
 
     /// Logs in with the password, and returns a new token.
     pub(crate) fn request_token(&mut self) -> Option<String> {
-        match self.log_in(None, &format!("<request-token xmlns='urn:xmpp:fast:0' mechanism='{MECHANISM}'/>"))
-        {
+        match self.log_in(
+            None,
+            &format!("<request-token xmlns='urn:xmpp:fast:0' mechanism='{MECHANISM}'/>"),
+        ) {
             Outcome::Accepted(token) => token,
             Outcome::Refused | Outcome::Unknown => None,
         }
@@ -102,10 +113,16 @@ impl TokenClient {
     fn use_lasting_token(&mut self, token: &mut Option<String>) {
         if token.is_none() {
             *token = self.request_token();
-        } else if self.log_in(token.as_deref(), "<fast xmlns='urn:xmpp:fast:0'/>") == Outcome::Refused {
+        } else if self.log_in(token.as_deref(), "<fast xmlns='urn:xmpp:fast:0'/>")
+            == Outcome::Refused
+        {
             *token = None;
             let what = format!("the token of {} is no longer valid", self.user);
-            let violation = Violation { at: self.shared_history.now(), invariant: STATE_KEPT, what };
+            let violation = Violation {
+                at: self.shared_history.now(),
+                invariant: STATE_KEPT,
+                what,
+            };
             self.shared_history.write().violations.push(violation);
         }
     }
@@ -113,7 +130,9 @@ impl TokenClient {
     /// Gets a token, uses it and revokes it.
     fn use_one_token(&mut self, ends: &AtomicBool) {
         self.client += 1;
-        let Some(token) = self.request_token() else { return };
+        let Some(token) = self.request_token() else {
+            return;
+        };
         for _ in 0..USES {
             if ends.load(Ordering::Relaxed) || self.shared_history.write().is_paused() {
                 return;
@@ -126,9 +145,10 @@ impl TokenClient {
             }
         }
         // Without an answer the token may be valid or not.
-        let Outcome::Accepted(_) =
-            self.log_in(Some(&token), "<fast xmlns='urn:xmpp:fast:0' invalidate='true'/>")
-        else {
+        let Outcome::Accepted(_) = self.log_in(
+            Some(&token),
+            "<fast xmlns='urn:xmpp:fast:0' invalidate='true'/>",
+        ) else {
             return;
         };
         for _ in 0..self.nodes.len() {
@@ -147,7 +167,11 @@ impl TokenClient {
         let node = (self.node + self.nodes.len() - 1) % self.nodes.len();
         let node = self.shared_history.write().node_name(node);
         let what = format!("{node} {what} of client {}", self.client);
-        let violation = Violation { at: self.shared_history.now(), invariant: TOKENS, what };
+        let violation = Violation {
+            at: self.shared_history.now(),
+            invariant: TOKENS,
+            what,
+        };
         self.shared_history.write().violations.push(violation);
     }
 
@@ -157,7 +181,9 @@ impl TokenClient {
             let address = self.nodes[self.node];
             self.node = (self.node + 1) % self.nodes.len();
             if let Ok(stream) = TcpStream::connect_timeout(&address, CONNECT_MAX) {
-                return self.authenticate(stream, token, extension).unwrap_or(Outcome::Unknown);
+                return self
+                    .authenticate(stream, token, extension)
+                    .unwrap_or(Outcome::Unknown);
             }
         }
         Outcome::Unknown
@@ -174,7 +200,10 @@ impl TokenClient {
             None => ("PLAIN", plain(&self.user, &self.password)),
             Some(token) => {
                 let proof = hmac_sha256(token.as_bytes(), b"Initiator")?;
-                (MECHANISM, STANDARD.encode([self.user.as_bytes(), &[0], &proof].concat()))
+                (
+                    MECHANISM,
+                    STANDARD.encode([self.user.as_bytes(), &[0], &proof].concat()),
+                )
             }
         };
         let domain = &self.domain;
@@ -209,8 +238,13 @@ fn outcome(heard: &str) -> Option<Outcome> {
         return Some(Outcome::Accepted(token));
     }
     let (failure, _) = heard.split_once("</failure>")?;
-    let is_refused = failure.contains("<not-authorized") || failure.contains("<credentials-expired");
-    Some(if is_refused { Outcome::Refused } else { Outcome::Unknown })
+    let is_refused =
+        failure.contains("<not-authorized") || failure.contains("<credentials-expired");
+    Some(if is_refused {
+        Outcome::Refused
+    } else {
+        Outcome::Unknown
+    })
 }
 
 impl Traffic for Tokens {
@@ -219,7 +253,11 @@ impl Traffic for Tokens {
     }
 
     fn placement(&self, index: usize, sites: usize) -> Placement {
-        if index == 0 { Placement::at(0) } else { Placement::at(sites - 1).movable() }
+        if index == 0 {
+            Placement::at(0)
+        } else {
+            Placement::at(sites - 1).movable()
+        }
     }
 
     fn bound(&mut self, _: ClientId, _: &mut TrafficContext<'_>) {}
@@ -241,19 +279,32 @@ impl Traffic for Tokens {
             answer_time_max: ANSWER_MAX,
         };
         let user = accounts.account(self.first + 1).name;
-        let mut lasting = (self.count > 1).then(|| (TokenClient { user, ..holder.clone() }, None));
+        let mut lasting = (self.count > 1).then(|| {
+            (
+                TokenClient {
+                    user,
+                    ..holder.clone()
+                },
+                None,
+            )
+        });
         let ends = self.ends.clone();
         let live = move || {
             while !ends.load(Ordering::Relaxed) {
                 if !holder.shared_history.write().is_paused() {
-                    lasting.iter_mut().for_each(|(client, token)| client.use_lasting_token(token));
+                    lasting
+                        .iter_mut()
+                        .for_each(|(client, token)| client.use_lasting_token(token));
                     holder.use_one_token(&ends);
                 }
                 std::thread::sleep(PAUSE);
             }
             holder.result
         };
-        self.thread = std::thread::Builder::new().name("tokens".into()).spawn(live).ok();
+        self.thread = std::thread::Builder::new()
+            .name("tokens".into())
+            .spawn(live)
+            .ok();
     }
 
     fn query_final_state(&mut self, _: &mut TrafficContext<'_>) {
@@ -280,14 +331,20 @@ mod tests {
 
     #[test]
     fn answers_are_told_apart() {
-        let success =
-            "<success xmlns='urn:xmpp:sasl:2'><authorization-identifier>a@b</authorization-identifier>";
+        let success = "<success xmlns='urn:xmpp:sasl:2'><authorization-identifier>a@b</authorization-identifier>";
         assert_eq!(outcome(success), None);
-        assert_eq!(outcome(&format!("{success}</success>")), Some(Outcome::Accepted(None)));
-        let token = format!("{success}<token xmlns='urn:xmpp:fast:0' expiry='x' token='abc'/></success>");
+        assert_eq!(
+            outcome(&format!("{success}</success>")),
+            Some(Outcome::Accepted(None))
+        );
+        let token =
+            format!("{success}<token xmlns='urn:xmpp:fast:0' expiry='x' token='abc'/></success>");
         assert_eq!(outcome(&token), Some(Outcome::Accepted(Some("abc".into()))));
-        let failure =
-            |what: &str| outcome(&format!("<failure xmlns='urn:xmpp:sasl:2'><{what} xmlns='x'/></failure>"));
+        let failure = |what: &str| {
+            outcome(&format!(
+                "<failure xmlns='urn:xmpp:sasl:2'><{what} xmlns='x'/></failure>"
+            ))
+        };
         assert_eq!(failure("not-authorized"), Some(Outcome::Refused));
         assert_eq!(failure("temporary-auth-failure"), Some(Outcome::Unknown));
     }

@@ -52,7 +52,10 @@ impl Traffic for WrongPasswords {
         let domain = context.clients.settings().accounts.domain.clone();
         let user = format!("old{}", self.attempts % DEVICES);
         std::thread::spawn(move || {
-            if let Some(stream) = nodes.iter().find_map(|node| connect_from(source, *node).ok()) {
+            if let Some(stream) = nodes
+                .iter()
+                .find_map(|node| connect_from(source, *node).ok())
+            {
                 // A device tries again later, whatever the result is.
                 let _ = fail_login(stream, &domain, &user);
             }
@@ -61,9 +64,16 @@ impl Traffic for WrongPasswords {
 }
 
 fn connect_from(source: Option<SocketAddr>, node: SocketAddr) -> std::io::Result<TcpStream> {
-    let Some(source) = source else { return TcpStream::connect(node) };
+    let Some(source) = source else {
+        return TcpStream::connect(node);
+    };
 
-    let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    let socket = socket_with(
+        AddressFamily::INET,
+        SocketType::STREAM,
+        SocketFlags::CLOEXEC,
+        None,
+    )?;
     bind(&socket, &source)?;
     connect(&socket, &node)?;
     Ok(TcpStream::from(socket))
@@ -81,7 +91,10 @@ fn fail_login(mut stream: TcpStream, domain: &str, user: &str) -> anyhow::Result
 
     let challenge = read_content(&mut stream, "</challenge>")?;
     let challenge = String::from_utf8(STANDARD.decode(challenge)?)?;
-    let nonce = challenge.split(',').find(|field| field.starts_with("r=")).context("no nonce")?;
+    let nonce = challenge
+        .split(',')
+        .find(|field| field.starts_with("r="))
+        .context("no nonce")?;
 
     let last = STANDARD.encode(format!("c=biws,{nonce},p={}", STANDARD.encode(WRONG_PROOF)));
     stream.write_all(format!("<response xmlns='{SASL}'>{last}</response>").as_bytes())?;
@@ -98,6 +111,9 @@ fn read_content(stream: &mut TcpStream, closing_tag: &str) -> anyhow::Result<Str
         if let Some((before, _)) = received.split_once(closing_tag) {
             return Ok(before.rsplit('>').next().unwrap_or_default().to_owned());
         }
-        ensure!(length > 0 && !received.contains("</failure>"), "the login ended with {received}");
+        ensure!(
+            length > 0 && !received.contains("</failure>"),
+            "the login ended with {received}"
+        );
     }
 }

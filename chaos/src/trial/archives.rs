@@ -39,16 +39,20 @@ impl ArchiveReader {
             for archive in history.archives_of(message) {
                 let (client, is_near) = match archive {
                     Archive::Account(owner) => (owner, true),
-                    Archive::Room(room) => {
-                        (message.from, home(Movable::Account(message.from)) == home(Movable::Room(room)))
-                    }
+                    Archive::Room(room) => (
+                        message.from,
+                        home(Movable::Account(message.from)) == home(Movable::Room(room)),
+                    ),
                 };
                 if is_near || !clients.contains_key(&archive) {
                     clients.insert(archive, client);
                 }
             }
         }
-        clients.into_iter().map(|(archive, client)| (client, Self::new(archive, history))).collect()
+        clients
+            .into_iter()
+            .map(|(archive, client)| (client, Self::new(archive, history)))
+            .collect()
     }
 
     fn new(archive: Archive, history: &History) -> Self {
@@ -56,8 +60,10 @@ impl ArchiveReader {
             Archive::Account(_) => String::new(),
             Archive::Room(room) => format!(" to='{}'", history.persistent_rooms[&room]),
         };
-        let received =
-            history.archive_ids.iter().filter(|(of, _)| history.messages[*of].receiver_archive() == archive);
+        let received = history
+            .archive_ids
+            .iter()
+            .filter(|(of, _)| history.messages[*of].receiver_archive() == archive);
         let received: Vec<(MessageId, String)> = received.cloned().collect();
         let untried = received.iter().map(|(_, id)| id.clone()).collect();
         Self {
@@ -84,7 +90,11 @@ impl ArchiveReader {
             return;
         }
         self.page.clear();
-        let after = self.after.as_ref().map(|id| format!("<after>{id}</after>")).unwrap_or_default();
+        let after = self
+            .after
+            .as_ref()
+            .map(|id| format!("<after>{id}</after>"))
+            .unwrap_or_default();
         let (to, max) = (&self.to, if self.is_read { 1 } else { 100 });
         let query = format!(
             "<iq type='set' id='archive'{to}><query xmlns='urn:xmpp:mam:2'>\
@@ -95,11 +105,15 @@ impl ArchiveReader {
 
     /// An entry of the archive has arrived.
     pub(super) fn entry(&mut self, stanza: &[u8], bodies: &body::StampReader) {
-        let Some(message) = bodies.read(stanza).and_then(|(_, number)| usize::try_from(number).ok()) else {
+        let Some(message) = bodies
+            .read(stanza)
+            .and_then(|(_, number)| usize::try_from(number).ok())
+        else {
             return;
         };
         self.page.push(message);
-        let id = memchr::memmem::find(stanza, b"<result").and_then(|at| attribute(&stanza[at..], "id"));
+        let id =
+            memchr::memmem::find(stanza, b"<result").and_then(|at| attribute(&stanza[at..], "id"));
         self.listed.extend(id.map(|id| (message, id)));
     }
 
@@ -114,7 +128,9 @@ impl ArchiveReader {
         }
         if !self.is_read {
             self.messages.append(&mut self.page);
-            let last = text.split_once("<last>").and_then(|(_, rest)| rest.split_once("</last>"));
+            let last = text
+                .split_once("<last>")
+                .and_then(|(_, rest)| rest.split_once("</last>"));
             self.after = last.map(|(last, _)| last.to_owned());
             self.is_read = self.after.is_none() || text.contains("complete='true'");
         }
@@ -130,10 +146,12 @@ impl ArchiveReader {
             .received
             .iter()
             .filter(|(message, id)| self.listed.get(message).is_some_and(|now| now != id));
-        rest.changed_ids.extend(changed.map(|(message, _)| *message));
+        rest.changed_ids
+            .extend(changed.map(|(message, _)| *message));
         if self.is_done() {
             rest.archives.push((self.archive, self.messages));
         }
-        rest.refused_ids.extend(self.refused.into_iter().map(|id| (self.archive, id)));
+        rest.refused_ids
+            .extend(self.refused.into_iter().map(|id| (self.archive, id)));
     }
 }

@@ -32,14 +32,21 @@ pub fn run(plan: &Plan, domain: &str, target: SocketAddr, out: &Path) -> anyhow:
     accounts.write(&out.join("accounts"), count, &accounts.password)?;
     step("import")?;
 
-    let settings = ClientSettings { security: Security::Starttls, ..settings(accounts) };
+    let settings = ClientSettings {
+        security: Security::Starttls,
+        ..settings(accounts)
+    };
     let targets = Targets::of(&vec![target; plan.nodes]);
     let mut engine = Engine::new(&targets, settings.clone(), count)?;
     std::thread::spawn(move || {
         while !signals.began.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_millis(50));
         }
-        let signal = if step("faults").is_ok() { &signals.healed } else { &signals.broken };
+        let signal = if step("faults").is_ok() {
+            &signals.healed
+        } else {
+            &signals.broken
+        };
         signal.store(true, Ordering::Relaxed);
     });
     engine.run(&mut driver)?;

@@ -18,13 +18,21 @@ pub(super) fn start(
     let far_order = TestbedConfig {
         directory: config.directory.with_extension("far"),
         domain: REMOTE_DOMAIN,
-        peer: Some(Peer { domain: DOMAIN, address: near.address, authority }),
+        peer: Some(Peer {
+            domain: DOMAIN,
+            address: near.address,
+            authority,
+        }),
         ..config.clone()
     };
     if far_order.directory.exists() {
         std::fs::remove_dir_all(&far_order.directory)?;
     }
-    let peer = Some(Peer { domain: REMOTE_DOMAIN, address: far.address, authority: None });
+    let peer = Some(Peer {
+        domain: REMOTE_DOMAIN,
+        address: far.address,
+        authority: None,
+    });
     let first = Testbed::start(TestbedConfig { peer, ..config }, accounts, numbers)?;
     let second = Testbed::start(far_order, accounts, numbers)?;
     let join = |(mut testbed, balancer): (Testbed, Balancer)| {
@@ -32,14 +40,21 @@ pub(super) fn start(
         testbed.balancer = Some(balancer);
         testbed
     };
-    Ok([(first, near), (second, far)].into_iter().map(join).collect())
+    Ok([(first, near), (second, far)]
+        .into_iter()
+        .map(join)
+        .collect())
 }
 
 /// When connections between the two clusters were opened, in order.
 pub(super) fn streams(testbeds: &[Testbed], shared_history: &SharedHistory) -> Vec<Duration> {
-    let balancers = testbeds.iter().filter_map(|testbed| testbed.balancer.as_ref());
-    let mut streams: Vec<_> =
-        balancers.flat_map(Balancer::opened).map(|moment| shared_history.at(moment)).collect();
+    let balancers = testbeds
+        .iter()
+        .filter_map(|testbed| testbed.balancer.as_ref());
+    let mut streams: Vec<_> = balancers
+        .flat_map(Balancer::opened)
+        .map(|moment| shared_history.at(moment))
+        .collect();
     streams.sort_unstable();
     streams
 }

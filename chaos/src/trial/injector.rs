@@ -33,13 +33,27 @@ pub(super) fn begin(
     let faults = chosen(&plan, &testbeds)?;
     let latency_max = Duration::from_millis(plan.latency_ms_max);
     let share = plan.overload.map(|overload| overload.share);
-    let settings = RunSettings { outage_seconds: plan.outage_seconds, latency_max, share, accounts };
-    let thread = std::thread::Builder::new().name("faults".into()).spawn(move || {
-        let done = work(testbeds, &plan, &settings, &faults, &shared_history, &signals);
-        signals.broken.fetch_or(done.is_err(), Ordering::Relaxed);
-        signals.healed.store(true, Ordering::Relaxed);
-        done
-    })?;
+    let settings = RunSettings {
+        outage_seconds: plan.outage_seconds,
+        latency_max,
+        share,
+        accounts,
+    };
+    let thread = std::thread::Builder::new()
+        .name("faults".into())
+        .spawn(move || {
+            let done = work(
+                testbeds,
+                &plan,
+                &settings,
+                &faults,
+                &shared_history,
+                &signals,
+            );
+            signals.broken.fetch_or(done.is_err(), Ordering::Relaxed);
+            signals.healed.store(true, Ordering::Relaxed);
+            done
+        })?;
     Ok(thread)
 }
 
@@ -79,11 +93,16 @@ fn work(
             return Ok(testbeds);
         }
     }
-    Injection::new(&mut testbeds, 0, &mut rng, shared_history, settings).wait_until_sites_converge()?;
+    Injection::new(&mut testbeds, 0, &mut rng, shared_history, settings)
+        .wait_until_sites_converge()?;
     let end = Instant::now() + Duration::from_secs_f64(plan.minutes * 60.0);
     let mut bag: Vec<&Fault> = Vec::new();
     // Each named fault happens once, even if the time is over.
-    let mut required = if plan.faults.iter().any(|name| name == "mix") { 0 } else { faults.len() };
+    let mut required = if plan.faults.iter().any(|name| name == "mix") {
+        0
+    } else {
+        faults.len()
+    };
     while !faults.is_empty()
         && (required > 0 || Instant::now() < end)
         && !signals.broken.load(Ordering::Relaxed)
@@ -95,12 +114,21 @@ fn work(
             bag = faults.to_vec();
         }
         let fault = bag.swap_remove(rng.random_range(0..bag.len()));
-        let fitting: Vec<_> = (0..testbeds.len()).filter(|at| fault.fits(&testbeds[*at].config)).collect();
-        let at = if fitting.len() > 1 { fitting[rng.random_range(0..fitting.len())] } else { fitting[0] };
+        let fitting: Vec<_> = (0..testbeds.len())
+            .filter(|at| fault.fits(&testbeds[*at].config))
+            .collect();
+        let at = if fitting.len() > 1 {
+            fitting[rng.random_range(0..fitting.len())]
+        } else {
+            fitting[0]
+        };
         let mut injection = Injection::new(&mut testbeds, at, &mut rng, shared_history, settings);
         injection.begin_next(fault.name);
-        match (fault.injection)(&mut injection).with_context(|| format!("the fault {}", fault.name)) {
-            Err(error) if plan.sites > 1 && !interrupt::is_interrupted() => injection.give_up(&error)?,
+        match (fault.injection)(&mut injection).with_context(|| format!("the fault {}", fault.name))
+        {
+            Err(error) if plan.sites > 1 && !interrupt::is_interrupted() => {
+                injection.give_up(&error)?
+            }
             done => done?,
         }
         injection.wait_until_recovered()?;

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use muster_testbed::client::{
-    Accounts, ClientSettings, Engine, Mechanism, Purpose, RemoteAccounts, Security, SourceAddresses, Targets,
-    scram_keys,
+    Accounts, ClientSettings, Engine, Mechanism, Purpose, RemoteAccounts, Security,
+    SourceAddresses, Targets, scram_keys,
 };
 use muster_testbed::interrupt;
 use muster_testbed::{DOMAIN, Node, REMOTE_DOMAIN, SITE_NAMES, Store, Testbed, TestbedConfig};
@@ -86,7 +86,9 @@ pub(crate) const PLATFORM_DEFECTS: &str = "platform-defects";
 
 impl Plan {
     pub(crate) fn has_defects(&self) -> bool {
-        self.environment.iter().any(|(_, value)| value == PLATFORM_DEFECTS)
+        self.environment
+            .iter()
+            .any(|(_, value)| value == PLATFORM_DEFECTS)
     }
 }
 
@@ -125,8 +127,11 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     let (shared_history, signals) = (SharedHistory::default(), Arc::new(Signals::default()));
     let traffic = traffic_of(plan, DOMAIN)?;
     let mut driver = TrafficDriver::new(traffic, plan, shared_history.clone(), signals.clone());
-    accounts.remote =
-        RemoteAccounts { domain: REMOTE_DOMAIN.into(), numbers: driver.remote_clients(), odd: false };
+    accounts.remote = RemoteAccounts {
+        domain: REMOTE_DOMAIN.into(),
+        numbers: driver.remote_clients(),
+        odd: false,
+    };
     let population = Population::new(plan, &driver);
     let testbeds = start(plan, place, directory, &accounts, &population);
     let testbeds = testbeds.context("the cluster could not be started")?;
@@ -136,42 +141,76 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     shared_history.write().overload = plan.overload.map(|_| OverloadHistory::default());
     let mut engine = engine_of(plan, &testbeds, &accounts, &population)?;
     // The views of different clusters have nothing to do with each other, so each has a history of its nodes.
-    let others: Vec<_> = testbeds.iter().skip(1).map(|_| shared_history.sibling()).collect();
-    let monitors = testbeds.iter().zip([&shared_history].into_iter().chain(&others));
+    let others: Vec<_> = testbeds
+        .iter()
+        .skip(1)
+        .map(|_| shared_history.sibling())
+        .collect();
+    let monitors = testbeds
+        .iter()
+        .zip([&shared_history].into_iter().chain(&others));
     let monitors = monitors.map(|(testbed, history)| Monitor::begin(testbed, history.clone()));
     let monitors = monitors.collect::<anyhow::Result<Vec<_>>>()?;
-    let breaking =
-        injector::begin(testbeds, plan.clone(), accounts.clone(), shared_history.clone(), signals.clone())?;
+    let breaking = injector::begin(
+        testbeds,
+        plan.clone(),
+        accounts.clone(),
+        shared_history.clone(),
+        signals.clone(),
+    )?;
     let played = engine.run(&mut driver);
-    signals.broken.store(played.is_err(), std::sync::atomic::Ordering::Relaxed);
-    let broke = breaking.join().map_err(|_| anyhow::anyhow!("the thread of faults panicked"))?;
+    signals
+        .broken
+        .store(played.is_err(), std::sync::atomic::Ordering::Relaxed);
+    let broke = breaking
+        .join()
+        .map_err(|_| anyhow::anyhow!("the thread of faults panicked"))?;
     drop(monitors);
     played?;
     let mut testbeds = broke?;
     shared_history.write().streams = federation::streams(&testbeds, &shared_history);
-    let mut newcomers =
-        ProbeClients::new(population.newcomers, population.probed_nodes(&testbeds), population.absent);
+    let mut newcomers = ProbeClients::new(
+        population.newcomers,
+        population.probed_nodes(&testbeds),
+        population.absent,
+    );
     engine.run(&mut newcomers)?;
     newcomers.conclude(&mut shared_history.write());
     drop(engine);
-    eprintln!("{:8.2}  everything is restarted", shared_history.now().as_secs_f64());
+    eprintln!(
+        "{:8.2}  everything is restarted",
+        shared_history.now().as_secs_f64()
+    );
     restart(&mut testbeds[..plan.sites], &shared_history)?;
     let targets = population.targets_at_home(&testbeds, &shared_history.write());
     let mut readers = Readers::new(&shared_history.write(), targets, population.absent);
     engine_of(plan, &testbeds, &accounts, &population)?.run(&mut readers)?;
     let mut history = std::mem::take(&mut *shared_history.write());
     readers.conclude(&mut history);
-    journal.iter().try_for_each(|journal| journal.conclude(&testbeds, &mut history))?;
+    journal
+        .iter()
+        .try_for_each(|journal| journal.conclude(&testbeds, &mut history))?;
     provider::read_usage(&testbeds[0].nodes[0], &mut history)?;
     sites::search_stores(&testbeds, &accounts, &mut history);
     history.writes = testbeds[0].commits();
     for (testbed, other) in testbeds.iter().skip(1).zip(others) {
-        let (samples, writes) = (std::mem::take(&mut other.write().samples), testbed.commits());
+        let (samples, writes) = (
+            std::mem::take(&mut other.write().samples),
+            testbed.commits(),
+        );
         let (name, incidents) = match &testbed.config.site {
             Some(site) => (SITE_NAMES[site.index], history.incidents.clone()),
             None => ("second cluster", Vec::new()),
         };
-        history.others.push((name.to_owned(), History { samples, writes, incidents, ..History::default() }));
+        history.others.push((
+            name.to_owned(),
+            History {
+                samples,
+                writes,
+                incidents,
+                ..History::default()
+            },
+        ));
     }
     Ok(history)
 }
@@ -223,11 +262,20 @@ fn engine_of(
 ) -> anyhow::Result<Engine> {
     let nodes = testbeds.iter().flat_map(|testbed| &testbed.nodes);
     let (security, addresses): (_, Vec<_>) = match plan.overload {
-        Some(_) => (Security::Starttls, nodes.map(Node::starttls_address).collect()),
+        Some(_) => (
+            Security::Starttls,
+            nodes.map(Node::starttls_address).collect(),
+        ),
         None => (Security::Plain, nodes.map(|node| node.clients).collect()),
     };
-    let targets = Targets { sources: SourceAddresses::Shared, ..Targets::of(&addresses) };
-    let settings = ClientSettings { security, ..settings(accounts.clone()) };
+    let targets = Targets {
+        sources: SourceAddresses::Shared,
+        ..Targets::of(&addresses)
+    };
+    let settings = ClientSettings {
+        security,
+        ..settings(accounts.clone())
+    };
     Engine::new(&targets, settings, population.placements.len())
 }
 
@@ -261,9 +309,11 @@ fn restart(testbeds: &mut [Testbed], shared_history: &SharedHistory) -> anyhow::
             .iter_mut()
             .map(|testbed| scope.spawn(|| restart_cluster(testbed, shared_history)))
             .collect();
-        threads
-            .into_iter()
-            .try_for_each(|thread| thread.join().map_err(|_| anyhow::anyhow!("a restart panicked"))?)
+        threads.into_iter().try_for_each(|thread| {
+            thread
+                .join()
+                .map_err(|_| anyhow::anyhow!("a restart panicked"))?
+        })
     })
 }
 
@@ -297,13 +347,16 @@ fn traffic_of(plan: &Plan, domain: &str) -> anyhow::Result<Vec<Box<dyn Traffic>>
         domain: domain.into(),
         factor: plan.factor,
         sites: plan.sites,
-        connections: plan.overload.map_or(0, |overload| overload.connections(plan.nodes)),
+        connections: plan
+            .overload
+            .map_or(0, |overload| overload.connections(plan.nodes)),
         has_defects: plan.has_defects(),
     };
     let (mut all, mut first) = (Vec::new(), 0);
     for name in &plan.loads {
         let kind = traffic::ALL.iter().find(|kind| kind.name == name);
-        let kind = kind.with_context(|| format!("there is no load {name:?}: see `muster-chaos list`"))?;
+        let kind =
+            kind.with_context(|| format!("there is no load {name:?}: see `muster-chaos list`"))?;
         let made = (kind.make)(first, &size);
         first += made.clients();
         all.push(made);

@@ -59,7 +59,10 @@ impl Monitor {
         threads.push(thread("samples", move || {
             while !ended.load(Ordering::Relaxed) {
                 let nodes = last.lock().expect("the lock is not poisoned").clone();
-                let sample = Sample { at: shared_history.now(), nodes };
+                let sample = Sample {
+                    at: shared_history.now(),
+                    nodes,
+                };
                 shared_history.write().samples.push(sample);
                 std::thread::sleep(every);
             }
@@ -72,7 +75,11 @@ fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<J
     std::thread::Builder::new().name(name.into()).spawn(work)
 }
 
-fn sample(observer: &StatusClient, metrics: Option<&Metrics>, history: &SharedHistory) -> Option<NodeSample> {
+fn sample(
+    observer: &StatusClient,
+    metrics: Option<&Metrics>,
+    history: &SharedHistory,
+) -> Option<NodeSample> {
     let pid = observer.pid()?;
     let restores = history.write().restores.len();
     let status = observer.status().ok()?;

@@ -32,10 +32,20 @@ impl Overload {
     pub(super) fn prepare(self, out: &Path) -> anyhow::Result<Vec<(String, String)>> {
         Quota::new()?.set(Some(self.share))?;
         let maximum = getrlimit(Resource::Nofile).maximum;
-        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
-        let mut environment = vec![("MUSTER_NODE__THREADS".to_owned(), self.share.ceil().to_string())];
+        setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: maximum,
+                maximum,
+            },
+        )?;
+        let mut environment = vec![(
+            "MUSTER_NODE__THREADS".to_owned(),
+            self.share.ceil().to_string(),
+        )];
         if self.rsa {
-            let file = |name| anyhow::Ok(std::path::absolute(out.join(name))?.display().to_string());
+            let file =
+                |name| anyhow::Ok(std::path::absolute(out.join(name))?.display().to_string());
             let (certificate, key) = (file("rsa.pem")?, file("rsa.key")?);
             let mut openssl = Command::new("openssl");
             openssl.args([
@@ -55,8 +65,14 @@ impl Overload {
                 "-addext",
                 &format!("subjectAltName=DNS:{DOMAIN}"),
             ]);
-            let done = openssl.output().context("--rsa needs the program openssl")?;
-            ensure!(done.status.success(), "openssl failed: {}", String::from_utf8_lossy(&done.stderr));
+            let done = openssl
+                .output()
+                .context("--rsa needs the program openssl")?;
+            ensure!(
+                done.status.success(),
+                "openssl failed: {}",
+                String::from_utf8_lossy(&done.stderr)
+            );
             environment.push(("MUSTER_TLS__CERTIFICATE".to_owned(), certificate));
             environment.push(("MUSTER_TLS__KEY".to_owned(), key));
         }

@@ -47,14 +47,27 @@ pub(super) fn start(
     accounts: &Accounts,
     out: &Path,
 ) -> anyhow::Result<Option<Arc<JournalReceiver>>> {
-    let Some(position) = plan.loads.iter().position(|load| load == PLATFORM) else { return Ok(None) };
-    let first: usize = traffic_of(plan, DOMAIN)?[..position].iter().map(|traffic| traffic.clients()).sum();
-    let run = |testbed: &Testbed, line: &str| testbed.nodes[0].run(&Vec::from_iter(line.split(' ')));
+    let Some(position) = plan.loads.iter().position(|load| load == PLATFORM) else {
+        return Ok(None);
+    };
+    let first: usize = traffic_of(plan, DOMAIN)?[..position]
+        .iter()
+        .map(|traffic| traffic.clients())
+        .sum();
+    let run =
+        |testbed: &Testbed, line: &str| testbed.nodes[0].run(&Vec::from_iter(line.split(' ')));
     let (listener, path) = (TcpListener::bind("127.0.0.1:0")?, out.join("journal.json"));
     let url = format!("http://{}", listener.local_addr()?);
-    let records =
-        Mutex::new(Records { file: File::create(&path)?, ids: BTreeMap::new(), numbers: BTreeMap::new() });
-    let receiver = Arc::new(JournalReceiver { path, loses_records: plan.has_defects(), records });
+    let records = Mutex::new(Records {
+        file: File::create(&path)?,
+        ids: BTreeMap::new(),
+        numbers: BTreeMap::new(),
+    });
+    let receiver = Arc::new(JournalReceiver {
+        path,
+        loses_records: plan.has_defects(),
+        records,
+    });
     let shared = receiver.clone();
     std::thread::spawn(move || {
         for (stream, receiver) in listener.incoming().flatten().zip(std::iter::repeat(shared)) {
@@ -63,12 +76,20 @@ pub(super) fn start(
     });
     for testbed in testbeds {
         run(testbed, "config set archive.inbox=true")?;
-        run(testbed, &format!("webhook add {JOURNAL} {url} --journal --batch-max 100 --addresses *"))?;
+        run(
+            testbed,
+            &format!("webhook add {JOURNAL} {url} --journal --batch-max 100 --addresses *"),
+        )?;
     }
     let (primary, [east, west]) = (&testbeds[0], GROUPS);
     for (index, group) in GROUPS.iter().enumerate() {
-        let members = [0, 1].map(|it| accounts.bare(first + 2 * index + it)).join(" ");
-        run(primary, &format!("group add {group} --name {group} --rooms {group}@conference.{DOMAIN}"))?;
+        let members = [0, 1]
+            .map(|it| accounts.bare(first + 2 * index + it))
+            .join(" ");
+        run(
+            primary,
+            &format!("group add {group} --name {group} --rooms {group}@conference.{DOMAIN}"),
+        )?;
         run(primary, &format!("group add-member {group} {members}"))?;
     }
     run(primary, &format!("group set {east} --sees {west}"))?;
@@ -80,8 +101,14 @@ pub(super) fn start(
     std::fs::write(&file, wall)?;
     primary.nodes[0].run(&["rules", "set", &file.to_string_lossy()])?;
     let (from, to) = (accounts.bare(first + 1), accounts.bare(first + 3));
-    for node in testbeds[1..plan.sites].iter().flat_map(|site| &site.nodes[..site.config.nodes]) {
-        let has_wall = || node.run(&["rules", "explain", &from, &to]).is_ok_and(|text| text.contains("wall"));
+    for node in testbeds[1..plan.sites]
+        .iter()
+        .flat_map(|site| &site.nodes[..site.config.nodes])
+    {
+        let has_wall = || {
+            node.run(&["rules", "explain", &from, &to])
+                .is_ok_and(|text| text.contains("wall"))
+        };
         anyhow::ensure!(wait_until(has_wall)?, "the wall does not reach all sites");
     }
     Ok(Some(receiver))
@@ -98,25 +125,40 @@ fn wait_until(holds: impl Fn() -> bool) -> anyhow::Result<bool> {
 
 impl JournalReceiver {
     fn records(&self) -> MutexGuard<'_, Records> {
-        self.records.lock().expect("no thread panics while it holds the lock")
+        self.records
+            .lock()
+            .expect("no thread panics while it holds the lock")
     }
 
     /// Answers the requests of one connection, until it ends.
     fn serve(&self, mut stream: &TcpStream) -> io::Result<()> {
         let mut reader = BufReader::new(stream);
         loop {
-            let headers = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty());
-            let length =
-                |line: String| line.to_lowercase().strip_prefix("content-length: ")?.parse::<usize>().ok();
+            let headers = reader
+                .by_ref()
+                .lines()
+                .map_while(Result::ok)
+                .take_while(|line| !line.is_empty());
+            let length = |line: String| {
+                line.to_lowercase()
+                    .strip_prefix("content-length: ")?
+                    .parse::<usize>()
+                    .ok()
+            };
             let mut body = vec![0; headers.filter_map(length).sum()];
             reader.read_exact(&mut body)?;
-            serde_json::from_slice::<Vec<Value>>(&body)?.iter().try_for_each(|record| self.keep(record))?;
+            serde_json::from_slice::<Vec<Value>>(&body)?
+                .iter()
+                .try_for_each(|record| self.keep(record))?;
             stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n")?;
         }
     }
 
     fn keep(&self, record: &Value) -> io::Result<()> {
-        let is_lost = self.loses_records && record["number"].as_u64().is_some_and(|number| number % 10 == 5);
+        let is_lost = self.loses_records
+            && record["number"]
+                .as_u64()
+                .is_some_and(|number| number % 10 == 5);
         let [id, event, event_id] =
             ["id", "event", "event_id"].map(|name| record[name].as_str().unwrap_or_default());
         let message = id.strip_prefix('m').and_then(|number| number.parse().ok());
@@ -130,15 +172,30 @@ impl JournalReceiver {
                 .or_default()
                 .extend((!is_lost).then(|| event_id.to_owned()));
         }
-        if is_lost { Ok(()) } else { records.file.write_all(format!("{record}\n").as_bytes()) }
+        if is_lost {
+            Ok(())
+        } else {
+            records.file.write_all(format!("{record}\n").as_bytes())
+        }
     }
 
     /// Waits for the required records, counts them, and verifies the chains.
-    pub(super) fn conclude(&self, testbeds: &[Testbed], history: &mut History) -> anyhow::Result<()> {
+    pub(super) fn conclude(
+        &self,
+        testbeds: &[Testbed],
+        history: &mut History,
+    ) -> anyhow::Result<()> {
         let required = required_records(history);
-        wait_until(|| required.iter().all(|key| self.records().ids.contains_key(key)))?;
+        wait_until(|| {
+            required
+                .iter()
+                .all(|key| self.records().ids.contains_key(key))
+        })?;
         // A recovered site continues its chains from an older store (docs/journal.md).
-        let is_recovered = history.sites.as_ref().is_some_and(|sites| sites.rollback.is_some());
+        let is_recovered = history
+            .sites
+            .as_ref()
+            .is_some_and(|sites| sites.rollback.is_some());
         let state = history.final_state.platform.get_or_insert_default();
         for key in required {
             let count = self.records().ids.get(&key).map_or(0, BTreeSet::len);
@@ -156,7 +213,10 @@ impl JournalReceiver {
         verify.arg(&self.path);
         for (site, testbed) in testbeds.iter().enumerate() {
             let file = self.path.with_file_name(format!("heads-{site}.json"));
-            let heads = testbed.nodes[0].command(&["journal", "heads", JOURNAL]).output()?.stdout;
+            let heads = testbed.nodes[0]
+                .command(&["journal", "heads", JOURNAL])
+                .output()?
+                .stdout;
             std::fs::write(&file, &heads)?;
             verify.arg("--heads").arg(file);
             let snapshot: Value = serde_json::from_slice(&heads)?;
@@ -166,14 +226,18 @@ impl JournalReceiver {
         }
         // The lock keeps the file unchanged.
         let done = (self.records(), verify.output()?).1;
-        let output = String::from_utf8_lossy(&[done.stderr, done.stdout].concat()).replace('\n', "; ");
+        let output =
+            String::from_utf8_lossy(&[done.stderr, done.stdout].concat()).replace('\n', "; ");
         Ok((!done.status.success()).then_some(output))
     }
 
     /// Whether all records of a chain up to this head have arrived.
     fn has_received(&self, address: &str, head: &Value) -> bool {
         let (records, (chain, last)) = (self.records(), position(address, head));
-        records.numbers.get(&chain).is_some_and(|numbers| numbers.range(..=last).count() as u64 == last)
+        records
+            .numbers
+            .get(&chain)
+            .is_some_and(|numbers| numbers.range(..=last).count() as u64 == last)
     }
 }
 

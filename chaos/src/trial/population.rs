@@ -24,10 +24,16 @@ pub(super) struct Population {
 impl Population {
     pub(super) fn new(plan: &Plan, driver: &TrafficDriver) -> Self {
         let mut placements = driver.placements(plan.sites);
-        driver.remote_clients().for_each(|id| placements[id].visited = 1);
+        driver
+            .remote_clients()
+            .for_each(|id| placements[id].visited = 1);
         let newcomers = placements.len();
         for site in 0..plan.sites {
-            let nodes = if site > 0 && site + 1 == plan.sites { 1 } else { plan.nodes };
+            let nodes = if site > 0 && site + 1 == plan.sites {
+                1
+            } else {
+                plan.nodes
+            };
             placements.extend(std::iter::repeat_n(Placement::at(site), nodes));
         }
         let absent = placements.len();
@@ -35,25 +41,43 @@ impl Population {
         if plan.sites > 1 {
             placements.extend(sites::spare_accounts(plan.sites));
         }
-        Self { placements, newcomers, absent, sites: plan.sites }
+        Self {
+            placements,
+            newcomers,
+            absent,
+            sites: plan.sites,
+        }
     }
 
     /// For each client: the numbers of its nodes, among the nodes of all clusters.
     pub(super) fn targets(&self, testbeds: &[Testbed]) -> Vec<Range<usize>> {
-        self.placements.iter().map(|placement| nodes_of(testbeds, placement.visited)).collect()
+        self.placements
+            .iter()
+            .map(|placement| nodes_of(testbeds, placement.visited))
+            .collect()
     }
 
     /// As [`Self::targets`], but each client of a run with sites connects to the last home of its account.
-    pub(super) fn targets_at_home(&self, testbeds: &[Testbed], history: &History) -> Vec<Range<usize>> {
+    pub(super) fn targets_at_home(
+        &self,
+        testbeds: &[Testbed],
+        history: &History,
+    ) -> Vec<Range<usize>> {
         let site = |id: ClientId| {
-            history.home_at(Movable::Account(id), Duration::MAX).unwrap_or(self.placements[id].visited)
+            history
+                .home_at(Movable::Account(id), Duration::MAX)
+                .unwrap_or(self.placements[id].visited)
         };
-        (0..self.placements.len()).map(|id| nodes_of(testbeds, site(id))).collect()
+        (0..self.placements.len())
+            .map(|id| nodes_of(testbeds, site(id)))
+            .collect()
     }
 
     /// The node of each new user.
     pub(super) fn probed_nodes(&self, testbeds: &[Testbed]) -> Vec<usize> {
-        (0..self.sites).flat_map(|site| nodes_of(testbeds, site)).collect()
+        (0..self.sites)
+            .flat_map(|site| nodes_of(testbeds, site))
+            .collect()
     }
 
     /// The facts that a run with sites begins with.
@@ -61,7 +85,10 @@ impl Population {
         (self.sites > 1).then(|| SiteHistory {
             count: self.sites,
             placements: self.placements.clone(),
-            site_of_node: testbeds.iter().flat_map(|site| site.nodes.iter().map(|_| site.site())).collect(),
+            site_of_node: testbeds
+                .iter()
+                .flat_map(|site| site.nodes.iter().map(|_| site.site()))
+                .collect(),
             spare_accounts: self.absent + 1..self.placements.len(),
             ..SiteHistory::default()
         })
@@ -70,6 +97,9 @@ impl Population {
 
 /// The numbers of a cluster's nodes without the spare ones, among the nodes of all clusters.
 fn nodes_of(testbeds: &[Testbed], cluster: usize) -> Range<usize> {
-    let first = testbeds[..cluster].iter().map(|testbed| testbed.nodes.len()).sum();
+    let first = testbeds[..cluster]
+        .iter()
+        .map(|testbed| testbed.nodes.len())
+        .sum();
     first..first + testbeds[cluster].config.nodes
 }

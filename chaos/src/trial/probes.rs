@@ -32,7 +32,13 @@ pub(super) struct ProbeClients {
 impl ProbeClients {
     /// Uses the accounts from `first` on, one for each node. Their messages go to `absent`.
     pub(super) fn new(first: ClientId, nodes: Vec<usize>, absent: ClientId) -> Self {
-        Self { first, absent, all: vec![ProbeClient::default(); nodes.len()], nodes, until: None }
+        Self {
+            first,
+            absent,
+            all: vec![ProbeClient::default(); nodes.len()],
+            nodes,
+            until: None,
+        }
     }
 
     /// Records the results in the history.
@@ -40,11 +46,17 @@ impl ProbeClients {
         for (node, newcomer) in self.nodes.iter().copied().zip(&self.all) {
             let done = match newcomer {
                 ProbeClient { why: Some(why), .. } => Err(why.clone()),
-                ProbeClient { received: false, .. } => {
-                    Err("it did not hear what it said to itself".to_owned())
+                ProbeClient {
+                    received: false, ..
+                } => Err("it did not hear what it said to itself".to_owned()),
+                ProbeClient { acked: false, .. } => {
+                    Err("what it said was not acknowledged".to_owned())
                 }
-                ProbeClient { acked: false, .. } => Err("what it said was not acknowledged".to_owned()),
-                ProbeClient { received: true, acked: true, why: None } => Ok(()),
+                ProbeClient {
+                    received: true,
+                    acked: true,
+                    why: None,
+                } => Ok(()),
             };
             history.final_state.left_for_absent += usize::from(newcomer.acked);
             history.final_state.probes.push((node, done));
@@ -58,11 +70,17 @@ impl ProbeClients {
 
 impl Load for ProbeClients {
     fn ready(&mut self, id: ClientId, clients: &mut Clients) {
-        let (own, absent) =
-            (clients.settings().accounts.full(id), clients.settings().accounts.bare(self.absent));
+        let (own, absent) = (
+            clients.settings().accounts.full(id),
+            clients.settings().accounts.bare(self.absent),
+        );
         clients.send(id, b"<presence/>");
-        clients.send(id, format!("<message to='{own}' type='chat'><body>myself</body></message>").as_bytes());
-        let element = format!("<message to='{absent}' type='chat'><body>left by {id}</body></message>");
+        clients.send(
+            id,
+            format!("<message to='{own}' type='chat'><body>myself</body></message>").as_bytes(),
+        );
+        let element =
+            format!("<message to='{absent}' type='chat'><body>left by {id}</body></message>");
         clients.send(id, element.as_bytes());
         clients.send_raw(id, b"<r xmlns='urn:xmpp:sm:3'/>");
     }
@@ -91,10 +109,16 @@ impl Load for ProbeClients {
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
         let now = clients.now();
         let until = *self.until.get_or_insert_with(|| {
-            self.nodes.iter().zip(self.first..).for_each(|(node, id)| clients.open_at(id, *node, None));
+            self.nodes
+                .iter()
+                .zip(self.first..)
+                .for_each(|(node, id)| clients.open_at(id, *node, None));
             now + TIME_MAX
         });
-        let over = self.all.iter().all(|one| one.why.is_some() || (one.received && one.acked));
+        let over = self
+            .all
+            .iter()
+            .all(|one| one.why.is_some() || (one.received && one.acked));
         if over || now > until {
             (0..self.all.len()).for_each(|node| clients.close(self.first + node));
             return None;

@@ -19,7 +19,11 @@ pub(super) fn check_plan(plan: &Plan) -> anyhow::Result<()> {
 
     let is_alone = plan.faults.len() == 1 && plan.sites == 1 && !plan.federated;
     ensure!(is_alone, "{name} needs a run of its own, with one cluster");
-    let unrecorded = Vec::from_iter(plan.loads.iter().filter(|load| UNRECORDED.contains(&load.as_str())));
+    let unrecorded = Vec::from_iter(
+        plan.loads
+            .iter()
+            .filter(|load| UNRECORDED.contains(&load.as_str())),
+    );
     ensure!(
         unrecorded.is_empty(),
         "{name} must know each message of the run: remove the loads {unrecorded:?}"
@@ -30,7 +34,9 @@ pub(super) fn check_plan(plan: &Plan) -> anyhow::Result<()> {
 /// Records the usage of the load's domain, if the run has the fault. The nodes have stored their counts when they stopped.
 pub(super) fn read_usage(node: &Node, history: &mut History) -> anyhow::Result<()> {
     let permitted = permitted_usage(history);
-    let Some(provider) = &mut history.provider else { return Ok(()) };
+    let Some(provider) = &mut history.provider else {
+        return Ok(());
+    };
     let usage = |options: &[&str]| -> anyhow::Result<Value> {
         let words = [&["usage", "list", "--json", "--domain", DOMAIN], options].concat();
         Ok(serde_json::from_str(&node.run(&words)?)?)
@@ -39,12 +45,21 @@ pub(super) fn read_usage(node: &Node, history: &mut History) -> anyhow::Result<(
     // A run can include the end of a month.
     let months: Vec<String> = serde_json::from_value(usage(&[])?["months"].take())?;
     for month in months {
-        for row in usage(&["--month", &month])?["domains"].as_array().context("the usage has no rows")? {
-            provider.counted_messages += row["messages"].as_u64().context("the usage has no messages")?;
+        for row in usage(&["--month", &month])?["domains"]
+            .as_array()
+            .context("the usage has no rows")?
+        {
+            provider.counted_messages += row["messages"]
+                .as_u64()
+                .context("the usage has no messages")?;
         }
     }
 
-    let (counted, least, most) = (provider.counted_messages, permitted.start(), permitted.end());
+    let (counted, least, most) = (
+        provider.counted_messages,
+        permitted.start(),
+        permitted.end(),
+    );
     eprintln!("          the usage has {counted} messages, and may have {least} to {most}");
     Ok(())
 }

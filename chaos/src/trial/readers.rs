@@ -49,7 +49,11 @@ impl Readers {
             expected: history.final_state.left_for_absent,
             found: Vec::new(),
             read: Vec::new(),
-            unread_items: history.publications.iter().map(|change| change.client).collect(),
+            unread_items: history
+                .publications
+                .iter()
+                .map(|change| change.client)
+                .collect(),
             items: Vec::new(),
             read_items: Vec::new(),
             archives: ArchiveReader::all(history),
@@ -68,7 +72,9 @@ impl Readers {
         rest.read_by_absent = self.for_absent.len();
         (rest.rosters, rest.rosters_read) = (self.found, self.read);
         (rest.items, rest.items_read) = (self.items, self.read_items);
-        self.archives.into_values().for_each(|archive| archive.conclude(rest));
+        self.archives
+            .into_values()
+            .for_each(|archive| archive.conclude(rest));
     }
 
     fn read_archive(&mut self, id: ClientId, clients: &mut Clients) {
@@ -79,7 +85,11 @@ impl Readers {
 
     /// A page of an archive has ended. Progress extends the time limit, because archives grow with the run.
     fn archive_page(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
-        if self.archives.get_mut(&id).is_some_and(|archive| archive.answered(stanza)) {
+        if self
+            .archives
+            .get_mut(&id)
+            .is_some_and(|archive| archive.answered(stanza))
+        {
             self.until = Some(clients.now() + TIME_MAX);
             self.read_archive(id, clients);
         } else {
@@ -90,7 +100,9 @@ impl Readers {
     /// Requests the published items of a client.
     fn request_items(id: ClientId, clients: &mut Clients) {
         let (service, node) = changes::node_of(id, &clients.settings().accounts.domain);
-        let to = service.map(|service| format!(" to='{service}'")).unwrap_or_default();
+        let to = service
+            .map(|service| format!(" to='{service}'"))
+            .unwrap_or_default();
         let request = format!(
             "<iq type='get' id='items'{to}><pubsub xmlns='http://jabber.org/protocol/pubsub'><items node='{node}'/>\
              </pubsub></iq>"
@@ -104,10 +116,14 @@ impl Readers {
         }
         self.read_items.push(id);
         for item in String::from_utf8_lossy(stanza).split("<item ").skip(1) {
-            let place = attribute(format!("<item {item}").as_bytes(), "id").and_then(|id| id.parse().ok());
-            let number = item.split_once("<number").and_then(|(_, rest)| rest.split_once('>'));
+            let place =
+                attribute(format!("<item {item}").as_bytes(), "id").and_then(|id| id.parse().ok());
+            let number = item
+                .split_once("<number")
+                .and_then(|(_, rest)| rest.split_once('>'));
             let number = number.and_then(|(_, rest)| rest.split('<').next()?.parse().ok());
-            self.items.extend(place.zip(number).map(|(place, number)| (id, place, number)));
+            self.items
+                .extend(place.zip(number).map(|(place, number)| (id, place, number)));
         }
     }
 
@@ -119,9 +135,16 @@ impl Readers {
         for item in String::from_utf8_lossy(stanza).split("<item").skip(1) {
             let item = format!("<item{item}");
             let of = |name| attribute(item.as_bytes(), name);
-            let contact =
-                of("jid").and_then(|jid| jid.strip_prefix("contact-")?.split('@').next()?.parse().ok());
-            if let (Some(contact), Some(name)) = (contact, of("name").and_then(|name| name.parse().ok())) {
+            let contact = of("jid").and_then(|jid| {
+                jid.strip_prefix("contact-")?
+                    .split('@')
+                    .next()?
+                    .parse()
+                    .ok()
+            });
+            if let (Some(contact), Some(name)) =
+                (contact, of("name").and_then(|name| name.parse().ok()))
+            {
                 self.found.push((id, contact, name));
             }
         }
@@ -135,7 +158,10 @@ impl Load for Readers {
             return;
         }
         if self.unread.contains(&id) {
-            clients.send(id, b"<iq type='get' id='roster'><query xmlns='jabber:iq:roster'/></iq>");
+            clients.send(
+                id,
+                b"<iq type='get' id='roster'><query xmlns='jabber:iq:roster'/></iq>",
+            );
         }
         if self.unread_items.contains(&id) {
             Self::request_items(id, clients);
@@ -148,12 +174,17 @@ impl Load for Readers {
             Some(b'i') if attribute(stanza, "id").as_deref() == Some("archive") => {
                 self.archive_page(id, stanza, clients);
             }
-            Some(b'i') if attribute(stanza, "id").as_deref() == Some("items") => self.published(id, stanza),
+            Some(b'i') if attribute(stanza, "id").as_deref() == Some("items") => {
+                self.published(id, stanza)
+            }
             Some(b'i') => self.roster(id, stanza),
             Some(b'm') if id == self.absent => {
                 let text = String::from_utf8_lossy(stanza);
-                let body = text.split_once("<body>").and_then(|(_, rest)| rest.split_once("</body>"));
-                self.for_absent.extend(body.map(|(body, _)| body.to_owned()));
+                let body = text
+                    .split_once("<body>")
+                    .and_then(|(_, rest)| rest.split_once("</body>"));
+                self.for_absent
+                    .extend(body.map(|(body, _)| body.to_owned()));
             }
             Some(b'm') => {
                 if let Some(archive) = self.archives.get_mut(&id) {
@@ -171,21 +202,34 @@ impl Load for Readers {
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
         let now = clients.now();
         if self.until.is_none() {
-            let readers = self.unread.iter().chain(&self.unread_items).chain(self.archives.keys());
+            let readers = self
+                .unread
+                .iter()
+                .chain(&self.unread_items)
+                .chain(self.archives.keys());
             let all: BTreeSet<_> = readers.copied().chain([self.absent]).collect();
             self.reconnect_at = all.into_iter().map(|id| (now, id)).collect();
         }
         let until = *self.until.get_or_insert(now + TIME_MAX);
-        let (due, later) = std::mem::take(&mut self.reconnect_at).into_iter().partition(|(at, _)| *at <= now);
+        let (due, later) = std::mem::take(&mut self.reconnect_at)
+            .into_iter()
+            .partition(|(at, _)| *at <= now);
         self.reconnect_at = later;
         let due: Vec<(Duration, ClientId)> = due;
         due.into_iter().for_each(|(_, id)| {
-            clients.open_at(id, self.targets[id].start + id % self.targets[id].len(), None)
+            clients.open_at(
+                id,
+                self.targets[id].start + id % self.targets[id].len(),
+                None,
+            )
         });
-        let (due, later) = std::mem::take(&mut self.busy).into_iter().partition(|(at, _)| *at <= now);
+        let (due, later) = std::mem::take(&mut self.busy)
+            .into_iter()
+            .partition(|(at, _)| *at <= now);
         self.busy = later;
         let due: Vec<(Duration, ClientId)> = due;
-        due.into_iter().for_each(|(_, id)| self.read_archive(id, clients));
+        due.into_iter()
+            .for_each(|(_, id)| self.read_archive(id, clients));
         let over = self.unread.is_empty()
             && self.unread_items.is_empty()
             && self.archives.values().all(ArchiveReader::is_done)

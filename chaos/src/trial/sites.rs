@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_testbed::client::{Accounts, scram_keys};
-use muster_testbed::{DOMAIN, Testbed, TestbedConfig, Wan, join_sites, round_trip, wait_until_linked};
+use muster_testbed::{
+    DOMAIN, Testbed, TestbedConfig, Wan, join_sites, round_trip, wait_until_linked,
+};
 
 use crate::history::{History, Kind, Placement};
 
@@ -19,7 +21,13 @@ const RECORDS_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The placements of the accounts that faults use for their own clients.
 pub(super) fn spare_accounts(sites: usize) -> impl Iterator<Item = Placement> {
-    let count = move |site| if site + 1 == sites { SPARE_ACCOUNTS_OF_LAST_SITE } else { SPARE_ACCOUNTS };
+    let count = move |site| {
+        if site + 1 == sites {
+            SPARE_ACCOUNTS_OF_LAST_SITE
+        } else {
+            SPARE_ACCOUNTS
+        }
+    };
     (0..sites).flat_map(move |site| std::iter::repeat_n(Placement::at(site), count(site)))
 }
 
@@ -31,18 +39,34 @@ pub(super) fn start(
     placements: &[Placement],
 ) -> anyhow::Result<Vec<Testbed>> {
     // With ready keys the nodes derive none, so the start takes seconds less.
-    let accounts = &Accounts { password: scram_keys(&accounts.password, SCRAM_ROUNDS)?, ..accounts.clone() };
+    let accounts = &Accounts {
+        password: scram_keys(&accounts.password, SCRAM_ROUNDS)?,
+        ..accounts.clone()
+    };
     let wan = Arc::new(Wan::open(sites)?);
-    let numbers_at =
-        |site| (0..placements.len()).filter(|id| placements[*id].home == site).collect::<Vec<_>>();
+    let numbers_at = |site| {
+        (0..placements.len())
+            .filter(|id| placements[*id].home == site)
+            .collect::<Vec<_>>()
+    };
     let mut testbeds = Vec::new();
     for site in 0..sites {
         let mut config = config.for_site(site, &wan)?;
         // `search_stores` cannot read compressed messages.
-        config.environment.push(("MUSTER_ARCHIVE__COMPRESSED".to_owned(), "false".to_owned()));
-        let config = if site + 1 == sites { config.single_node() } else { config };
+        config
+            .environment
+            .push(("MUSTER_ARCHIVE__COMPRESSED".to_owned(), "false".to_owned()));
+        let config = if site + 1 == sites {
+            config.single_node()
+        } else {
+            config
+        };
         // The primary site has its accounts before it becomes a site. A joining cluster must be empty.
-        let numbers = if site == 0 { numbers_at(site) } else { Vec::new() };
+        let numbers = if site == 0 {
+            numbers_at(site)
+        } else {
+            Vec::new()
+        };
         let mut testbed = Testbed::start(config, accounts, &numbers)?;
         testbed.wan = Some(wan.clone());
         testbeds.push(testbed);
@@ -66,11 +90,21 @@ pub(super) fn search_stores(testbeds: &[Testbed], accounts: &Accounts, history: 
             .then_some((message.from, from))
     };
     let senders: BTreeSet<_> = history.messages.iter().filter_map(local_sender).collect();
-    let Some(sites) = &mut history.sites else { return };
-    let addresses: Vec<_> = senders.iter().map(|(client, _)| accounts.full(*client)).collect();
-    let found: Vec<_> = testbeds.iter().map(|testbed| testbed.find_in_store(&addresses)).collect();
+    let Some(sites) = &mut history.sites else {
+        return;
+    };
+    let addresses: Vec<_> = senders
+        .iter()
+        .map(|(client, _)| accounts.full(*client))
+        .collect();
+    let found: Vec<_> = testbeds
+        .iter()
+        .map(|testbed| testbed.find_in_store(&addresses))
+        .collect();
     for (address, (_, home)) in addresses.into_iter().zip(senders) {
-        let stores = (0..found.len()).filter(|site| found[*site].contains(&address)).collect();
+        let stores = (0..found.len())
+            .filter(|site| found[*site].contains(&address))
+            .collect();
         sites.stored_at.push((address, home, stores));
     }
 }

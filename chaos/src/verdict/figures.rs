@@ -31,14 +31,21 @@ pub struct FaultImpact {
 /// Whether a message belongs to a pair whose clients are in the same cluster, and at home there.
 fn is_local_chat(history: &History, message: &Message) -> bool {
     message.kind == Kind::Pair
-        && (history.sites.is_none() || history.fixed_sites_of(message).is_some_and(|(from, to)| from == to))
+        && (history.sites.is_none()
+            || history
+                .fixed_sites_of(message)
+                .is_some_and(|(from, to)| from == to))
 }
 
 /// Messages between local pairs by the second in which they were composed: how many, and how many arrived within one.
 #[must_use]
 pub fn availability(history: &History) -> Vec<(f64, usize, usize)> {
     let mut seconds: Vec<(usize, usize)> = Vec::new();
-    for message in history.messages.iter().filter(|message| is_local_chat(history, message)) {
+    for message in history
+        .messages
+        .iter()
+        .filter(|message| is_local_chat(history, message))
+    {
         let second = usize::try_from(message.composed_at.as_secs()).unwrap_or(usize::MAX);
         seconds.resize(seconds.len().max(second + 1), (0, 0));
         let prompt = message
@@ -47,31 +54,49 @@ pub fn availability(history: &History) -> Vec<(f64, usize, usize)> {
         seconds[second].0 += 1;
         seconds[second].1 += usize::from(prompt);
     }
-    let numbered = seconds.into_iter().enumerate().filter(|(_, (all, _))| *all > 0);
-    numbered.map(|(second, (all, prompt))| (second as f64, all, prompt)).collect()
+    let numbered = seconds
+        .into_iter()
+        .enumerate()
+        .filter(|(_, (all, _))| *all > 0);
+    numbered
+        .map(|(second, (all, prompt))| (second as f64, all, prompt))
+        .collect()
 }
 
 /// The impact of each kind of fault.
 #[must_use]
 pub fn impacts(history: &History) -> BTreeMap<&'static str, FaultImpact> {
     let mut all: BTreeMap<&'static str, FaultImpact> = BTreeMap::new();
-    let next = history.incidents.iter().skip(1).map(|next| next.from).chain([Duration::MAX]);
+    let next = history
+        .incidents
+        .iter()
+        .skip(1)
+        .map(|next| next.from)
+        .chain([Duration::MAX]);
     for (incident, next) in history.incidents.iter().zip(next) {
         let impact = all.entry(incident.fault).or_default();
         impact.times += 1;
         let end = incident.whole.unwrap_or(Duration::MAX);
         for absence in &history.disconnections {
             if (incident.from..=end).contains(&absence.from) {
-                impact.resumed_after.push((absence.to - absence.from).as_secs_f64());
+                impact
+                    .resumed_after
+                    .push((absence.to - absence.from).as_secs_f64());
             }
         }
         impact.waited.extend(waits(history, incident.from, next));
         if let (Some(healed), Some(whole)) = (incident.healed, incident.whole) {
-            impact.whole_after.push(whole.saturating_sub(healed).as_secs_f64());
+            impact
+                .whole_after
+                .push(whole.saturating_sub(healed).as_secs_f64());
         }
     }
     for impact in all.values_mut() {
-        for values in [&mut impact.resumed_after, &mut impact.waited, &mut impact.whole_after] {
+        for values in [
+            &mut impact.resumed_after,
+            &mut impact.waited,
+            &mut impact.whole_after,
+        ] {
             values.sort_by(f64::total_cmp);
         }
     }
@@ -127,7 +152,10 @@ mod tests {
     #[test]
     fn quantiles_are_values_that_there_are() {
         let sorted: Vec<_> = (0..=100).map(f64::from).collect();
-        assert_eq!((quantile(&sorted, 0.5), quantile(&sorted, 0.99)), (Some(50.0), Some(99.0)));
+        assert_eq!(
+            (quantile(&sorted, 0.5), quantile(&sorted, 0.99)),
+            (Some(50.0), Some(99.0))
+        );
         assert_eq!(quantile(&[], 0.5), None);
     }
 }

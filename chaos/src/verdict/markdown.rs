@@ -38,10 +38,16 @@ pub(super) fn page(
     if let Some(sites) = &history.sites {
         describe_sites(&mut page, history, sites);
     }
-    let acked = history.messages.iter().filter(|message| message.acked_at.is_some()).count();
+    let acked = history
+        .messages
+        .iter()
+        .filter(|message| message.acked_at.is_some())
+        .count();
     let (all, prompt) = availability(history)
         .iter()
-        .fold((0, 0), |(all, prompt), (_, more, more_prompt)| (all + more, prompt + more_prompt));
+        .fold((0, 0), |(all, prompt), (_, more, more_prompt)| {
+            (all + more, prompt + more_prompt)
+        });
     let _ = writeln!(
         page,
         "{} messages, {acked} acknowledged; {} arrivals. {} sessions were resumed, {} were not. Of the messages between {}pairs \
@@ -50,7 +56,11 @@ pub(super) fn page(
         history.receipts.len(),
         history.disconnections.len(),
         history.failed_resumptions.len(),
-        if history.sites.is_some() { "local " } else { "" },
+        if history.sites.is_some() {
+            "local "
+        } else {
+            ""
+        },
         100.0 * prompt as f64 / (all as f64).max(1.0)
     );
     page.push_str("![Availability](availability.svg)\n\n## What was promised\n\n| | promise | source |\n|---|---|---|\n");
@@ -59,26 +69,48 @@ pub(super) fn page(
             0 => "held".to_owned(),
             count => format!("**broken {count} times**"),
         };
-        let _ = writeln!(page, "| {mark} | {}: {} | {} |", finding.invariant, finding.what, finding.source);
+        let _ = writeln!(
+            page,
+            "| {mark} | {}: {} | {} |",
+            finding.invariant, finding.what, finding.source
+        );
     }
     page.push_str("\n## What was felt\n\nSeconds. *Served after*: users who stayed connected, the longest that a message took. \
         *Resumed after*: from the loss of a connection.\n\n\
         | fault | times | served after p50 / p99 / max | resumed after p50 / p99 / max | whole again p50 / max |\n|---|---|---|---|---|\n");
     for (fault, impact) in impact {
-        let three = |values: &[f64]| [0.5, 0.99, 1.0].map(|part| seconds(quantile(values, part))).join(" / ");
-        let two = [0.5, 1.0].map(|part| seconds(quantile(&impact.whole_after, part))).join(" / ");
+        let three = |values: &[f64]| {
+            [0.5, 0.99, 1.0]
+                .map(|part| seconds(quantile(values, part)))
+                .join(" / ")
+        };
+        let two = [0.5, 1.0]
+            .map(|part| seconds(quantile(&impact.whole_after, part)))
+            .join(" / ");
         let (waited, resumed) = (three(&impact.waited), three(&impact.resumed_after));
-        let _ = writeln!(page, "| {fault} | {} | {waited} | {resumed} | {two} |", impact.times);
+        let _ = writeln!(
+            page,
+            "| {fault} | {} | {waited} | {resumed} | {two} |",
+            impact.times
+        );
     }
     page.push_str("\n![Time to resume](resumption.svg)\n");
     waited_longest(&mut page, history, longest);
     broken(&mut page, findings);
     page.push_str("\n## What was done\n\n| from | fault | what |\n|---|---|---|\n");
     for incident in &history.incidents {
-        let steps: Vec<_> =
-            incident.steps.iter().map(|step| format!("{:.2} {}", step.at.as_secs_f64(), step.what)).collect();
+        let steps: Vec<_> = incident
+            .steps
+            .iter()
+            .map(|step| format!("{:.2} {}", step.at.as_secs_f64(), step.what))
+            .collect();
         let from = incident.from.as_secs_f64();
-        let _ = writeln!(page, "| {from:.2} | {} | {} |", incident.fault, steps.join("; "));
+        let _ = writeln!(
+            page,
+            "| {from:.2} | {} | {} |",
+            incident.fault,
+            steps.join("; ")
+        );
     }
     page
 }
@@ -88,7 +120,11 @@ fn describe_sites(page: &mut String, history: &History, sites: &SiteHistory) {
     let names = &SITE_NAMES[..sites.count];
     let trip = |to: usize| format!("{} ms to {}", round_trip(0, to).as_millis(), names[to]);
     let trips: Vec<_> = (1..sites.count).map(trip).collect();
-    let is_remote = |message: &&Message| history.homes_of(message).is_some_and(|(from, to)| from != to);
+    let is_remote = |message: &&Message| {
+        history
+            .homes_of(message)
+            .is_some_and(|(from, to)| from != to)
+    };
     let count = |is: fn(&&Incident) -> bool| history.incidents.iter().filter(is).count();
     let _ = writeln!(
         page,
@@ -98,32 +134,57 @@ fn describe_sites(page: &mut String, history: &History, sites: &SiteHistory) {
         names.join(", "),
         trips.join(" and "),
         history.messages.iter().filter(is_remote).count(),
-        history.messages.iter().filter(|message| message.refused_at.is_some()).count(),
+        history
+            .messages
+            .iter()
+            .filter(|message| message.refused_at.is_some())
+            .count(),
         history.incidents.len(),
         count(|incident| incident.site_death.is_some()),
         count(|incident| incident.moved.is_some()),
-        history.failed_resumptions.iter().filter(|failure| history.may_lose_session(failure)).count(),
+        history
+            .failed_resumptions
+            .iter()
+            .filter(|failure| history.may_lose_session(failure))
+            .count(),
     );
 }
 
 fn waited_longest(page: &mut String, history: &History, longest: &[&Disconnection]) {
     page.push_str("\n## Who was away longest\n\n| from | seconds | client | left | why | found | tried before |\n|---|---|---|---|---|---|---|\n");
     for absence in longest {
-        let (from, took) = (absence.from.as_secs_f64(), (absence.to - absence.from).as_secs_f64());
+        let (from, took) = (
+            absence.from.as_secs_f64(),
+            (absence.to - absence.from).as_secs_f64(),
+        );
         let client = history.sessions[absence.life].client;
-        let Disconnection { left, found, why, tried, .. } = absence;
-        let more =
-            tried.len().checked_sub(SHOWN_MAX).filter(|more| *more > 0).map(|more| format!("{more} more"));
+        let Disconnection {
+            left,
+            found,
+            why,
+            tried,
+            ..
+        } = absence;
+        let more = tried
+            .len()
+            .checked_sub(SHOWN_MAX)
+            .filter(|more| *more > 0)
+            .map(|more| format!("{more} more"));
         let tried: Vec<_> = tried.iter().take(SHOWN_MAX).cloned().chain(more).collect();
         let (why, tried) = (without_tags(why), without_tags(&tried.join("; ")));
         let (left, found) = (history.node_name(*left), history.node_name(*found));
-        let _ = writeln!(page, "| {from:.2} | {took:.2} | {client} | {left} | {why} | {found} | {tried} |");
+        let _ = writeln!(
+            page,
+            "| {from:.2} | {took:.2} | {client} | {left} | {why} | {found} | {tried} |"
+        );
     }
 }
 
 /// The text of an element without its markup.
 fn without_tags(text: &str) -> String {
-    text.split('<').map(|part| part.split_once('>').map_or(part, |(_, text)| text)).collect()
+    text.split('<')
+        .map(|part| part.split_once('>').map_or(part, |(_, text)| text))
+        .collect()
 }
 
 fn broken(page: &mut String, findings: &[Finding]) {

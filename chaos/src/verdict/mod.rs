@@ -51,7 +51,11 @@ struct Report<'a> {
 ///
 /// # Errors
 /// A file cannot be written.
-pub fn judge_and_report(plan: &Plan, history: &History, out: &Path) -> anyhow::Result<Vec<&'static str>> {
+pub fn judge_and_report(
+    plan: &Plan,
+    history: &History,
+    out: &Path,
+) -> anyhow::Result<Vec<&'static str>> {
     let findings = judge(plan, history);
     let (impact, longest) = (figures::impacts(history), figures::longest(history));
     let report = Report {
@@ -59,7 +63,11 @@ pub fn judge_and_report(plan: &Plan, history: &History, out: &Path) -> anyhow::R
         held: findings.iter().all(|finding| finding.count == 0),
         findings: &findings,
         messages: history.messages.len(),
-        acknowledged: history.messages.iter().filter(|message| message.acked_at.is_some()).count(),
+        acknowledged: history
+            .messages
+            .iter()
+            .filter(|message| message.acked_at.is_some())
+            .count(),
         arrivals: history.receipts.len(),
         sessions_resumed: history.disconnections.len(),
         sessions_lost: history.failed_resumptions.len(),
@@ -67,8 +75,14 @@ pub fn judge_and_report(plan: &Plan, history: &History, out: &Path) -> anyhow::R
         felt: &impact,
         incidents: &history.incidents,
     };
-    std::fs::write(out.join("report.json"), serde_json::to_string_pretty(&report)?)?;
-    std::fs::write(out.join("report.md"), markdown::page(plan, history, &findings, &impact, &longest))?;
+    std::fs::write(
+        out.join("report.json"),
+        serde_json::to_string_pretty(&report)?,
+    )?;
+    std::fs::write(
+        out.join("report.md"),
+        markdown::page(plan, history, &findings, &impact, &longest),
+    )?;
     std::fs::write(out.join("availability.svg"), charts::timeline(history))?;
     std::fs::write(out.join("resumption.svg"), charts::resumption(&impact))?;
     if history.overload.is_some() {
@@ -76,7 +90,11 @@ pub fn judge_and_report(plan: &Plan, history: &History, out: &Path) -> anyhow::R
         std::fs::write(out.join("recovery.svg"), recovery::picture(history))?;
     }
     print_summary(&report, out);
-    Ok(findings.iter().filter(|finding| finding.count > 0).map(|finding| finding.invariant).collect())
+    Ok(findings
+        .iter()
+        .filter(|finding| finding.count > 0)
+        .map(|finding| finding.invariant)
+        .collect())
 }
 
 fn judge(plan: &Plan, history: &History) -> Vec<Finding> {
@@ -88,7 +106,11 @@ fn judge(plan: &Plan, history: &History) -> Vec<Finding> {
         let mut violations = (invariant.check)(history, &conditions);
         for (name, other) in &history.others {
             let found = (invariant.check)(other, &conditions);
-            violations.extend(found.into_iter().map(|violation| format!("{name}: {violation}")));
+            violations.extend(
+                found
+                    .into_iter()
+                    .map(|violation| format!("{name}: {violation}")),
+            );
         }
         let count = violations.len();
         violations.truncate(REPORTED_MAX);
@@ -100,10 +122,18 @@ fn judge(plan: &Plan, history: &History) -> Vec<Finding> {
             violations,
         }
     };
-    let of_sites = invariants::OF_SITES.iter().filter(|_| history.sites.is_some());
-    let of_platform = invariants::OF_PLATFORM.iter().filter(|_| history.final_state.platform.is_some());
-    let of_overload = invariants::OF_OVERLOAD.iter().filter(|_| history.overload.is_some());
-    let of_provider = invariants::OF_PROVIDER.iter().filter(|_| history.provider.is_some());
+    let of_sites = invariants::OF_SITES
+        .iter()
+        .filter(|_| history.sites.is_some());
+    let of_platform = invariants::OF_PLATFORM
+        .iter()
+        .filter(|_| history.final_state.platform.is_some());
+    let of_overload = invariants::OF_OVERLOAD
+        .iter()
+        .filter(|_| history.overload.is_some());
+    let of_provider = invariants::OF_PROVIDER
+        .iter()
+        .filter(|_| history.provider.is_some());
     of_sites
         .chain(of_overload)
         .chain(invariants::ALL)
@@ -116,7 +146,11 @@ fn judge(plan: &Plan, history: &History) -> Vec<Finding> {
 fn print_summary(report: &Report<'_>, out: &Path) {
     for finding in report.findings.iter().filter(|finding| finding.count > 0) {
         eprintln!("BROKEN: {} ({} times)", finding.invariant, finding.count);
-        finding.violations.iter().take(SHOWN_MAX).for_each(|violation| eprintln!("    {violation}"));
+        finding
+            .violations
+            .iter()
+            .take(SHOWN_MAX)
+            .for_each(|violation| eprintln!("    {violation}"));
     }
     eprintln!(
         "{}: {} messages, {} acknowledged, {} arrivals; {} sessions resumed, {} lost. See {}",

@@ -96,7 +96,9 @@ pub fn register() {
         match metric.kind {
             Kind::Counter => metrics::describe_counter!(metric.name, metric.unit(), metric.help),
             Kind::Gauge => metrics::describe_gauge!(metric.name, metric.unit(), metric.help),
-            Kind::Histogram => metrics::describe_histogram!(metric.name, metric.unit(), metric.help),
+            Kind::Histogram => {
+                metrics::describe_histogram!(metric.name, metric.unit(), metric.help)
+            }
         }
         if metric.starts_at_zero {
             create_series(metric, Vec::new());
@@ -119,7 +121,11 @@ fn create_series(metric: &Metric, labels: Vec<Label>) {
 }
 
 #[doc(hidden)]
-pub fn series<T>(name: &'static Key, labels: Vec<Label>, find: fn(&dyn Recorder, &Key, &Metadata) -> T) -> T {
+pub fn series<T>(
+    name: &'static Key,
+    labels: Vec<Label>,
+    find: fn(&dyn Recorder, &Key, &Metadata) -> T,
+) -> T {
     static SOURCE: Metadata = Metadata::new("muster", Level::INFO, None);
     let labelled = (!labels.is_empty()).then(|| Key::from_parts(name.name(), labels));
     metrics::with_recorder(|recorder| find(recorder, labelled.as_ref().unwrap_or(name), &SOURCE))

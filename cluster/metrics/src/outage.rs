@@ -43,12 +43,17 @@ pub struct Outage {
 impl Outage {
     /// An observer of the service with this kind and name. Neither appears in the log.
     pub fn of(kind: &'static str, name: impl Into<String>) -> Self {
-        Self { service: (kind, name.into()), is_failing: AtomicBool::new(false) }
+        Self {
+            service: (kind, name.into()),
+            is_failing: AtomicBool::new(false),
+        }
     }
 
     /// Whether any service of this kind has an outage.
     pub fn affects(kind: &str) -> bool {
-        services().iter().any(|(service, state)| service.0 == kind && state.failing > 0)
+        services()
+            .iter()
+            .any(|(service, state)| service.0 == kind && state.failing > 0)
     }
 
     /// Whether the last attempt of this observer has failed.
@@ -58,7 +63,9 @@ impl Outage {
 
     /// Whether the last attempt of another observer has failed.
     pub fn is_seen_by_others(&self) -> bool {
-        services().get(&self.service).is_some_and(|state| state.failing > usize::from(self.is_failing()))
+        services()
+            .get(&self.service)
+            .is_some_and(|state| state.failing > usize::from(self.is_failing()))
     }
 
     /// Records a failure. Returns whether the caller must log the warning.
@@ -68,7 +75,13 @@ impl Outage {
 
     fn begins_at(&self, now: Instant) -> bool {
         let mut services = services();
-        let new = State { failing: 0, since: now, is_logged: false, period_end: now, warnings: 0 };
+        let new = State {
+            failing: 0,
+            since: now,
+            is_logged: false,
+            period_end: now,
+            warnings: 0,
+        };
         let state = services.entry(self.service.clone()).or_insert(new);
         if state.failing == 0 {
             (state.since, state.is_logged) = (now, false);
@@ -106,10 +119,13 @@ mod tests {
 
     #[test]
     fn the_observers_of_a_service_share_one_warning_and_one_end() {
-        let [first, second, dropped, other] = ["a", "a", "a", "b"].map(|name| Outage::of("shared", name));
+        let [first, second, dropped, other] =
+            ["a", "a", "a", "b"].map(|name| Outage::of("shared", name));
         let warnings = [&first, &first, &second, &dropped, &other].map(Outage::begins);
         assert_eq!(warnings, [true, false, false, false, true]);
-        assert!(Outage::affects("shared") && first.is_seen_by_others() && !other.is_seen_by_others());
+        assert!(
+            Outage::affects("shared") && first.is_seen_by_others() && !other.is_seen_by_others()
+        );
         drop(dropped);
         let ends = [&first, &second, &second, &other].map(|it| it.ends().is_some());
         assert_eq!(ends, [false, true, false, true]);
@@ -120,8 +136,14 @@ mod tests {
     fn an_unsteady_service_causes_few_lines_and_its_lasting_outage_is_logged() {
         let (outage, now) = (Outage::of("unsteady", ""), Instant::now() + 60 * PERIOD);
         for round in 0..100 {
-            assert_eq!([outage.begins_at(now), outage.ends().is_some()], [round < WARNINGS_MAX; 2]);
+            assert_eq!(
+                [outage.begins_at(now), outage.ends().is_some()],
+                [round < WARNINGS_MAX; 2]
+            );
         }
-        assert_eq!([0, 1, 2].map(|periods| outage.begins_at(now + periods * PERIOD)), [false, true, false]);
+        assert_eq!(
+            [0, 1, 2].map(|periods| outage.begins_at(now + periods * PERIOD)),
+            [false, true, false]
+        );
     }
 }

@@ -61,7 +61,9 @@ impl Record {
             #[serde(default)]
             probe: Probe,
         }
-        let Some(bytes) = register.load().await? else { return Ok(None) };
+        let Some(bytes) = register.load().await? else {
+            return Ok(None);
+        };
         let Stored { probe } = serde_json::from_slice(&bytes).map_err(malformed)?;
         Ok(Some(Record {
             view: View::from_bytes(&bytes).map_err(malformed)?,
@@ -83,13 +85,22 @@ impl Record {
 
     /// Writes the probe and a new identity, and keeps all other fields, also those of newer versions. False if the view has changed.
     pub(crate) async fn write(&self, register: &dyn ViewRegister) -> Result<bool, RegisterError> {
-        let mut fields: Map<String, Value> = serde_json::from_slice(&self.bytes).map_err(malformed)?;
-        fields.insert("probe".to_owned(), serde_json::to_value(&self.probe).map_err(malformed)?);
+        let mut fields: Map<String, Value> =
+            serde_json::from_slice(&self.bytes).map_err(malformed)?;
+        fields.insert(
+            "probe".to_owned(),
+            serde_json::to_value(&self.probe).map_err(malformed)?,
+        );
         if let Some(identity) = &self.new_identity {
-            fields.insert("identity".to_owned(), serde_json::to_value(identity).map_err(malformed)?);
+            fields.insert(
+                "identity".to_owned(),
+                serde_json::to_value(identity).map_err(malformed)?,
+            );
         }
         let epoch = self.view.epoch;
-        register.compare_and_set(epoch, epoch, Value::Object(fields).to_string().into_bytes()).await
+        register
+            .compare_and_set(epoch, epoch, Value::Object(fields).to_string().into_bytes())
+            .await
     }
 }
 
@@ -107,18 +118,28 @@ pub(super) async fn ask(
 ) -> Result<ProbeResult, RegisterError> {
     let (mut epoch, mut request, mut reads) = (None, 0, 0);
     for _ in 0..READS_MAX {
-        let Some(mut record) = Record::load(register).await? else { return Ok(ProbeResult::default()) };
+        let Some(mut record) = Record::load(register).await? else {
+            return Ok(ProbeResult::default());
+        };
         if epoch != Some(record.view.epoch) || record.probe.request < request {
             record.probe.request += 1;
             (request, reads) = (record.probe.request, 0);
             epoch = record.write(register).await?.then_some(record.view.epoch);
         }
         reads += 1;
-        let members = record.view.members.iter().filter(|member| member.state != State::Down).cloned();
+        let members = record
+            .view
+            .members
+            .iter()
+            .filter(|member| member.state != State::Down)
+            .cloned();
         let (alive, silent): (Vec<_>, Vec<_>) =
             members.partition(|member| record.probe.has_answered(member.incarnation, request));
         if silent.is_empty() || alive.iter().any(&is_enough) || reads > READS_PER_VIEW {
-            return Ok(ProbeResult { view: record.view, alive });
+            return Ok(ProbeResult {
+                view: record.view,
+                alive,
+            });
         }
         sleep(READ_EVERY).await;
     }
@@ -128,7 +149,10 @@ pub(super) async fn ask(
 /// The members whose link address accepts connections. This finds members that are paused or cannot reach the store.
 pub(super) async fn listening(members: Vec<Member>) -> Vec<Member> {
     let connect = |member: Member| async move {
-        timeout(CONNECT_TIME_MAX, TcpStream::connect(member.link?)).await.ok()?.ok()?;
+        timeout(CONNECT_TIME_MAX, TcpStream::connect(member.link?))
+            .await
+            .ok()?
+            .ok()?;
         Some(member)
     };
     let attempts: JoinSet<_> = members.into_iter().map(connect).collect();

@@ -30,8 +30,16 @@ pub(super) fn gossip(
     me: &Member,
     context: Arc<LinkContext>,
 ) -> impl Future<Output = ()> + use<> {
-    let network = resources.config.network.clone().expect("a node with bound sockets has a network");
-    let (shared, log_throttle, me) = (resources.shared.clone(), resources.log_throttle.clone(), me.clone());
+    let network = resources
+        .config
+        .network
+        .clone()
+        .expect("a node with bound sockets has a network");
+    let (shared, log_throttle, me) = (
+        resources.shared.clone(),
+        resources.log_throttle.clone(),
+        me.clone(),
+    );
     let (version, advertise) = (resources.config.version.clone(), bound.gossip_address);
     let (socket, cipher) = (bound.gossip.clone(), bound.cipher.clone());
     async move {
@@ -73,7 +81,15 @@ async fn exchange_reports(gossip: &Gossip, shared: &Shared, context: &LinkContex
         let missing = shared.missing.load(Ordering::Relaxed);
         let fitness = shared.meter.lock().fitness;
         gossip.set_members(context.remotes.load().len() + 1);
-        gossip.publish(known, load, missing, shared.is_register_up.load(Ordering::Relaxed), fitness).await;
+        gossip
+            .publish(
+                known,
+                load,
+                missing,
+                shared.is_register_up.load(Ordering::Relaxed),
+                fitness,
+            )
+            .await;
         handle_received(gossip.reports().await, known, shared, context);
     }
 }
@@ -85,10 +101,19 @@ async fn contact_members(shared: &Shared, me: &Member, greet: impl Fn(SocketAddr
         ticks.tick().await;
         let (table, facts) = (shared.table.load(), shared.reports.load());
         let is_heard = |member: &Member| {
-            facts.get(&member.node).is_some_and(|f| f.alive && f.incarnation == member.incarnation)
+            facts
+                .get(&member.node)
+                .is_some_and(|f| f.alive && f.incarnation == member.incarnation)
         };
-        let others = table.view().members.iter().filter(|m| m.state != State::Down && m.node != me.node);
-        let mut silent: Vec<_> = others.filter(|m| !is_heard(m)).filter_map(|m| m.gossip).collect();
+        let others = table
+            .view()
+            .members
+            .iter()
+            .filter(|m| m.state != State::Down && m.node != me.node);
+        let mut silent: Vec<_> = others
+            .filter(|m| !is_heard(m))
+            .filter_map(|m| m.gossip)
+            .collect();
         silent.sort_by_cached_key(|_| crate::simulation::random());
         silent.into_iter().take(CONTACTS_MAX).for_each(&greet);
     }
@@ -106,7 +131,12 @@ async fn contact_seeds(
     let mut ticks = ticker(CONTACT_EVERY);
     loop {
         ticks.tick().await;
-        if shared.reports.load().iter().any(|(node, fact)| *node != me.node && fact.alive) {
+        if shared
+            .reports
+            .load()
+            .iter()
+            .any(|(node, fact)| *node != me.node && fact.alive)
+        {
             continue;
         }
         for seed in seeds {
@@ -147,9 +177,23 @@ pub(super) async fn simulated_gossip(
         let missing = shared.missing.load(Ordering::Relaxed);
         let register = Some(shared.is_register_up.load(Ordering::Relaxed));
         let fitness = shared.meter.lock().fitness;
-        let mine =
-            GossipReport { alive: true, incarnation, version, epoch, link, load, missing, register, fitness };
-        handle_received(environment.gossip(mine).into_iter().collect(), epoch, &shared, &context);
+        let mine = GossipReport {
+            alive: true,
+            incarnation,
+            version,
+            epoch,
+            link,
+            load,
+            missing,
+            register,
+            fitness,
+        };
+        handle_received(
+            environment.gossip(mine).into_iter().collect(),
+            epoch,
+            &shared,
+            &context,
+        );
     }
 }
 

@@ -14,7 +14,11 @@ use crate::{Config, Epoch, Identity, Incarnation, RegisterError, View, ViewRegis
 const REGISTER_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Reads the view, answers a process that asks which members are alive, and stores the fingerprint of a new primary key.
-pub(super) async fn load(register: Arc<dyn ViewRegister>, me: Incarnation, config: Config) -> Input {
+pub(super) async fn load(
+    register: Arc<dyn ViewRegister>,
+    me: Incarnation,
+    config: Config,
+) -> Input {
     let mut record = match timeout(REGISTER_TIME_MAX, Record::load(&*register)).await {
         Ok(Ok(Some(record))) => record,
         Ok(Ok(None)) => return Input::Loaded(None),
@@ -57,7 +61,10 @@ pub(super) async fn claim(
         }
         Err(_) => false,
     };
-    Input::Claimed { requested_at, granted }
+    Input::Claimed {
+        requested_at,
+        granted,
+    }
 }
 
 fn unavailable(error: &RegisterError) -> Input {

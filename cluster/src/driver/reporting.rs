@@ -35,15 +35,24 @@ impl MembershipDriver<'_> {
         // A slow or withdrawn node lacks its links by its own fault, so it must not advise a recovery.
         let is_slow = shared.meter.lock().fitness >= Fitness::Slow;
         let is_explained = holds || is_slow || shared.health.lock().withdrawn_for.is_some();
-        self.ticks_without_lease = if is_explained { 0 } else { self.ticks_without_lease.saturating_add(1) };
+        self.ticks_without_lease = if is_explained {
+            0
+        } else {
+            self.ticks_without_lease.saturating_add(1)
+        };
         if std::mem::replace(&mut self.had_lease, holds) && !holds {
             metrics::muster_cluster_fenced_total().increment(1);
             // The other nodes can learn first that this one has left.
             if !self.desired_state.is_gone() && self.lease_outage.begins() {
-                tracing::warn!("this node has lost contact with the majority of nodes; its users wait");
+                tracing::warn!(
+                    "this node has lost contact with the majority of nodes; its users wait"
+                );
             }
         } else if holds && let Some(seconds) = self.lease_outage.ends() {
-            tracing::info!(seconds, "this node has contact with the majority of nodes again");
+            tracing::info!(
+                seconds,
+                "this node has contact with the majority of nodes again"
+            );
         }
         metrics::muster_cluster_lease_held().set(f64::from(u8::from(holds)));
     }
@@ -63,9 +72,16 @@ impl MembershipDriver<'_> {
 
 /// Logs the changes of the other members. The first view of a process has none.
 pub(super) fn log_changes(before: &View, view: &View, me: &NodeId) {
-    for new in view.members.iter().filter(|new| before.epoch > Epoch::ZERO && new.node != *me) {
-        let (old, member, epoch) =
-            (before.member(&new.node), tracing::field::display(&new.node), view.epoch.0);
+    for new in view
+        .members
+        .iter()
+        .filter(|new| before.epoch > Epoch::ZERO && new.node != *me)
+    {
+        let (old, member, epoch) = (
+            before.member(&new.node),
+            tracing::field::display(&new.node),
+            view.epoch.0,
+        );
         let is_same_run = old.is_some_and(|old| old.incarnation == new.incarnation);
         let was = old.map_or(State::Down, |old| old.state);
         match was {
@@ -90,10 +106,18 @@ pub(super) fn log_changes(before: &View, view: &View, me: &NodeId) {
 /// Sets the gauges of a new table.
 pub(super) fn report(table: &RoutingTable, me: Incarnation) {
     metrics::muster_cluster_epoch().set(table.epoch().0 as f64);
-    for (label, state) in
-        [("joining", State::Joining), ("up", State::Up), ("draining", State::Draining), ("down", State::Down)]
-    {
-        let count = table.view().members.iter().filter(|m| m.state == state).count();
+    for (label, state) in [
+        ("joining", State::Joining),
+        ("up", State::Up),
+        ("draining", State::Draining),
+        ("down", State::Down),
+    ] {
+        let count = table
+            .view()
+            .members
+            .iter()
+            .filter(|m| m.state == state)
+            .count();
         metrics::muster_cluster_members(label).set(count as f64);
     }
     for (label, role) in [("sessions", Role::Sessions), ("rooms", Role::Rooms)] {

@@ -55,7 +55,10 @@ impl DatagramCipher {
     /// A key is too short.
     pub(crate) fn new(keyring: &Keyring, cluster: &str) -> Result<DatagramCipher, StartError> {
         let secrets = keyring.keys();
-        if let Some(short) = secrets.iter().find(|secret| secret.0.len() < Keyring::KEY_BYTES_MIN) {
+        if let Some(short) = secrets
+            .iter()
+            .find(|secret| secret.0.len() < Keyring::KEY_BYTES_MIN)
+        {
             return Err(StartError::KeyTooShort(short.0.len()));
         }
         let fresh = || -> Result<DatagramCipher, ErrorStack> {
@@ -70,7 +73,10 @@ impl DatagramCipher {
                 keys: HashMap::default(),
             })
         };
-        fresh().map_err(|error| StartError::Tls { what: "gossip key", reason: error.to_string() })
+        fresh().map_err(|error| StartError::Tls {
+            what: "gossip key",
+            reason: error.to_string(),
+        })
     }
 
     /// Discards the derived keys if the keyring has changed.
@@ -113,12 +119,32 @@ impl DatagramCipher {
         self.follow_keyring().map_err(|_| "decryption")?;
         let decrypt = |key: [u8; 32]| {
             let cluster = self.cluster.as_bytes();
-            Some((key, decrypt_aead(Cipher::aes_256_gcm(), &key, Some(nonce), cluster, cipher, tag).ok()?))
+            Some((
+                key,
+                decrypt_aead(
+                    Cipher::aes_256_gcm(),
+                    &key,
+                    Some(nonce),
+                    cluster,
+                    cipher,
+                    tag,
+                )
+                .ok()?,
+            ))
         };
         // A known key fails after the sender has changed its primary key.
-        let derived = self.secrets.iter().filter_map(|secret| derive(secret, salt).ok());
-        let (key, plain) =
-            self.keys.get(salt).copied().into_iter().chain(derived).find_map(decrypt).ok_or("decryption")?;
+        let derived = self
+            .secrets
+            .iter()
+            .filter_map(|secret| derive(secret, salt).ok());
+        let (key, plain) = self
+            .keys
+            .get(salt)
+            .copied()
+            .into_iter()
+            .chain(derived)
+            .find_map(decrypt)
+            .ok_or("decryption")?;
         // The key is kept only after it has decrypted a datagram. So an attacker's salts cost no memory.
         if self.keys.len() == KEYS_MAX {
             self.keys.clear();
@@ -154,7 +180,13 @@ impl EncryptedSocket {
         cipher: DatagramCipher,
         log_throttle: Arc<LogThrottle>,
     ) -> EncryptedSocket {
-        EncryptedSocket { socket, cipher, log_throttle, buffer: Vec::new(), fanout: Arc::default() }
+        EncryptedSocket {
+            socket,
+            cipher,
+            log_throttle,
+            buffer: Vec::new(),
+            fanout: Arc::default(),
+        }
     }
 
     fn dropped(&self, reason: &'static str, peer: SocketAddr) {
@@ -168,7 +200,10 @@ impl EncryptedSocket {
 #[async_trait]
 impl Transport for EncryptedSocket {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        Ok(Box::new(EncryptedSocket { buffer: vec![0; DATAGRAM_MAX], ..self.clone() }))
+        Ok(Box::new(EncryptedSocket {
+            buffer: vec![0; DATAGRAM_MAX],
+            ..self.clone()
+        }))
     }
 }
 
@@ -227,14 +262,19 @@ mod tests {
     fn a_receiver_follows_each_step_of_a_rotation() {
         let key = |byte| Secret(vec![byte; 32]);
         let (mut sender, mut old, mut receiver) = (seal(1, "c"), seal(1, "c"), seal(1, "c"));
-        receiver.keyring.replace(&Keyring::new(key(1), vec![key(2)]));
+        receiver
+            .keyring
+            .replace(&Keyring::new(key(1), vec![key(2)]));
         assert!(receiver.open(&sender.seal(b"before").unwrap()).is_ok());
         sender.keyring.replace(&Keyring::new(key(2), vec![key(1)]));
         assert_eq!(old.open(&sender.seal(b"after").unwrap()), Err("decryption"));
         assert!(receiver.open(&sender.seal(b"after").unwrap()).is_ok());
         assert!(receiver.open(&old.seal(b"accepted").unwrap()).is_ok());
         receiver.keyring.replace(&key(2).into());
-        assert_eq!(receiver.open(&old.seal(b"retired").unwrap()), Err("decryption"));
+        assert_eq!(
+            receiver.open(&old.seal(b"retired").unwrap()),
+            Err("decryption")
+        );
     }
 
     #[test]

@@ -41,9 +41,20 @@ mod tests {
     #[test]
     fn only_large_clusters_skip_exchanges() {
         for (members, expected) in [(3, 60), (17, 60), (18, 30), (54, 10), (200, 10)] {
-            let mut fanout = Fanout { members, ..Fanout::default() };
-            assert_eq!((0..60).filter(|_| fanout.admits()).count(), expected, "{members}");
-            assert_eq!((0..60).filter(|_| fanout.admits_load()).count(), expected, "{members}");
+            let mut fanout = Fanout {
+                members,
+                ..Fanout::default()
+            };
+            assert_eq!(
+                (0..60).filter(|_| fanout.admits()).count(),
+                expected,
+                "{members}"
+            );
+            assert_eq!(
+                (0..60).filter(|_| fanout.admits_load()).count(),
+                expected,
+                "{members}"
+            );
         }
     }
 }

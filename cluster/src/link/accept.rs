@@ -77,11 +77,15 @@ pub(crate) async fn listen_simulated(context: Arc<LinkContext>, environment: Arc
             pipe = environment.accept() => pipe,
             Some(_) = connections.join_next() => continue,
         };
-        let Ok(permit) = handshakes.clone().try_acquire_owned() else { continue };
+        let Ok(permit) = handshakes.clone().try_acquire_owned() else {
+            continue;
+        };
         let (context, from) = (context.clone(), environment.address());
         connections.spawn_local(async move {
-            let handshake =
-                timeout(context.limits.handshake_time_max, authenticate(&context, Stream::Simulated(pipe)));
+            let handshake = timeout(
+                context.limits.handshake_time_max,
+                authenticate(&context, Stream::Simulated(pipe)),
+            );
             let authenticated = handshake.await.unwrap_or(Err(LinkError::Timeout));
             drop(permit);
             serve(&context, authenticated, from).await;
@@ -108,7 +112,11 @@ async fn serve_tcp(
         permit.has_sent_data();
         if let Some(requests) = join_requests.filter(|_| JOIN_PREAMBLE.starts_with(&first)) {
             if let Err(error) = requests.try_send(tcp.into_std()?) {
-                context.refused("busy", from, &format_args!("a request to join cannot wait: {error}"));
+                context.refused(
+                    "busy",
+                    from,
+                    &format_args!("a request to join cannot wait: {error}"),
+                );
             }
             return Ok(None);
         }
@@ -135,11 +143,17 @@ async fn serve(
     authenticated: Result<Option<AuthenticatedPeer>, LinkError>,
     from: SocketAddr,
 ) {
-    let AuthenticatedPeer { mut control_stream, hello, remote, version } = match authenticated {
+    let AuthenticatedPeer {
+        mut control_stream,
+        hello,
+        remote,
+        version,
+    } = match authenticated {
         Ok(Some(authenticated)) => authenticated,
         Ok(None)
         | Err(
-            LinkError::UnexpectedLane | LinkError::RefusedHere(Refusal::WrongDirection | Refusal::NotMember),
+            LinkError::UnexpectedLane
+            | LinkError::RefusedHere(Refusal::WrongDirection | Refusal::NotMember),
         ) => return,
         Err(error) => return context.refused(error.label(), from, &error),
     };
@@ -150,7 +164,10 @@ async fn serve(
     // An older link of the same pair is dead, even if this side has not noticed. It must have ended before this side
     // reports the number of received messages. Otherwise messages would arrive twice.
     remote.reset();
-    let turn = timeout(context.limits.handshake_time_max, remote.link_lock.clone().lock_owned());
+    let turn = timeout(
+        context.limits.handshake_time_max,
+        remote.link_lock.clone().lock_owned(),
+    );
     let Ok(turn) = turn.await else { return };
     let reset = remote.reset.notified();
     let welcoming = async {
@@ -162,7 +179,9 @@ async fn serve(
         let mut awaiting = context.expected_lanes.expect(&hello.node);
         let ask = Control::Lane { key: awaiting.key };
         connection::write_control(&mut control_stream.stream, &[welcome, ask]).await?;
-        let lane = (&mut awaiting.lane).await.map_err(|_| LinkError::UnexpectedLane)?;
+        let lane = (&mut awaiting.lane)
+            .await
+            .map_err(|_| LinkError::UnexpectedLane)?;
         connection::test_lane(context, &remote, lane).await
     };
     let lane = tokio::select! {
@@ -173,8 +192,15 @@ async fn serve(
     match lane {
         Ok(lane) => {
             context.report(Event::Epoch(hello.epoch));
-            connection::run(context, &remote, control_stream, lane, (hello.received, hello.epoch), turn)
-                .await;
+            connection::run(
+                context,
+                &remote,
+                control_stream,
+                lane,
+                (hello.received, hello.epoch),
+                turn,
+            )
+            .await;
         }
         Err(error) => tracing::debug!(peer = %hello.node, %error, "no lane came after the welcome"),
     }
@@ -189,29 +215,52 @@ struct AuthenticatedPeer {
 }
 
 /// Authenticates the peer. None: the connection is the lane of an existing link and was passed to that.
-async fn authenticate(context: &LinkContext, stream: Stream) -> Result<Option<AuthenticatedPeer>, LinkError> {
-    let mut control_stream = BufferedStream { stream, buffer: BytesMut::new() };
+async fn authenticate(
+    context: &LinkContext,
+    stream: Stream,
+) -> Result<Option<AuthenticatedPeer>, LinkError> {
+    let mut control_stream = BufferedStream {
+        stream,
+        buffer: BytesMut::new(),
+    };
     let hello = match connection::read_control(&mut control_stream, HANDSHAKE_BYTES_MAX).await? {
         Control::Hello(hello) => hello,
         Control::Lane { key } => {
-            return context.expected_lanes.hand_over(key, control_stream, &context.cluster).map(|()| None);
+            return context
+                .expected_lanes
+                .hand_over(key, control_stream, &context.cluster)
+                .map(|()| None);
         }
         _ => return Err(LinkError::UnexpectedFrame),
     };
-    let remote =
-        context.remotes.load().get(&hello.incarnation).filter(|r| r.peer.node == hello.node).cloned();
-    let own = LocalNode { me: &context.me, cluster: &context.cluster };
+    let remote = context
+        .remotes
+        .load()
+        .get(&hello.incarnation)
+        .filter(|r| r.peer.node == hello.node)
+        .cloned();
+    let own = LocalNode {
+        me: &context.me,
+        cluster: &context.cluster,
+    };
     let named = control_stream.stream.peer_is(&hello.node, &context.cluster);
     let is_readable = |version| match &remote {
         Some(remote) if remote.version.is_none() => Err(Refusal::Version),
         _ => Ok(version),
     };
-    let checked = handshake::check_hello(&own, &hello, named, |_| remote.is_some()).and_then(is_readable);
+    let checked =
+        handshake::check_hello(&own, &hello, named, |_| remote.is_some()).and_then(is_readable);
     match (checked, remote) {
-        (Ok(version), Some(remote)) => Ok(Some(AuthenticatedPeer { control_stream, hello, remote, version })),
+        (Ok(version), Some(remote)) => Ok(Some(AuthenticatedPeer {
+            control_stream,
+            hello,
+            remote,
+            version,
+        })),
         (Err(refusal), remote) => {
             handle_refusal(context, &hello, refusal, remote.as_deref());
-            connection::write_control(&mut control_stream.stream, &[Control::Refuse(refusal)]).await?;
+            connection::write_control(&mut control_stream.stream, &[Control::Refuse(refusal)])
+                .await?;
             Err(LinkError::RefusedHere(refusal))
         }
         (Ok(_), None) => Err(LinkError::RefusedHere(Refusal::NotMember)),

@@ -34,7 +34,8 @@ impl Closures {
     /// The closure of the link to that node. Forgets the former members whose closures no longer count.
     pub(crate) fn of(&self, node: &NodeId, now: Duration) -> Arc<Mutex<Closure>> {
         let mut closures = self.0.lock();
-        closures.retain(|_, closure| Arc::strong_count(closure) > 1 || closure.lock().is_recent(now));
+        closures
+            .retain(|_, closure| Arc::strong_count(closure) > 1 || closure.lock().is_recent(now));
         closures.entry(node.clone()).or_default().clone()
     }
 }
@@ -45,7 +46,10 @@ impl Closure {
         let earlier = if self.is_recent(now) { self.count } else { 0 };
         let time = LINK_CLOSURE.limit(earlier);
 
-        *self = Self { until: now + time, count: earlier.saturating_add(1) };
+        *self = Self {
+            until: now + time,
+            count: earlier.saturating_add(1),
+        };
         time
     }
 
@@ -66,7 +70,8 @@ mod tests {
     #[test]
     fn each_relapse_doubles_the_closure_until_the_link_has_worked_for_a_while() {
         let mut closure = Closure::default();
-        let times = [0, 60, 150, 300, 550, 1_100].map(|at| closure.begin(Duration::from_secs(at)).as_secs());
+        let times = [0, 60, 150, 300, 550, 1_100]
+            .map(|at| closure.begin(Duration::from_secs(at)).as_secs());
 
         assert_eq!(times, [25, 50, 100, 200, 240, 25]);
     }

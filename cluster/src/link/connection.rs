@@ -35,7 +35,10 @@ pub(super) struct BufferedStream {
 }
 
 /// Reads one control frame of the handshake, before the peer is known.
-pub(super) async fn read_control(begun: &mut BufferedStream, max: usize) -> Result<Control, LinkError> {
+pub(super) async fn read_control(
+    begun: &mut BufferedStream,
+    max: usize,
+) -> Result<Control, LinkError> {
     loop {
         match frame::split(&mut begun.buffer, max)? {
             Some((Kind::Control, payload)) => return Ok(codec::decode(&payload)?),
@@ -106,7 +109,10 @@ async fn exchange_padding(mut lane: BufferedStream) -> Result<BufferedStream, Li
 }
 
 /// Writes control frames.
-pub(super) async fn write_control(stream: &mut Stream, controls: &[Control]) -> Result<(), LinkError> {
+pub(super) async fn write_control(
+    stream: &mut Stream,
+    controls: &[Control],
+) -> Result<(), LinkError> {
     for control in controls {
         stream.write_all(&codec::control(control)?).await?;
     }
@@ -146,9 +152,13 @@ pub(super) async fn run(
     remote.outbox.rewind(peer_received);
     remote.control_outbox.rewind(0);
     // The epoch goes first, because it determines the meaning of the following answers.
-    let known = Control::Known { epoch: context.epoch() };
+    let known = Control::Known {
+        epoch: context.epoch(),
+    };
     remote.known_epoch.store(0, Ordering::Relaxed);
-    remote.control_outbox.push_control(&codec::control(&known).expect("a number fits into a frame"));
+    remote
+        .control_outbox
+        .push_control(&codec::control(&known).expect("a number fits into a frame"));
     let guard = LinkGuard::begin(context, remote, peer_epoch);
     heartbeat::begin(context, remote);
 
@@ -197,7 +207,8 @@ impl Drop for LinkGuard<'_> {
         self.remote.up.send_replace(false);
         metrics::muster_link_up().decrement(1);
         metrics::muster_link_lost_total().increment(1);
-        self.context.report(Event::Lost(self.remote.peer.incarnation));
+        self.context
+            .report(Event::Lost(self.remote.peer.incarnation));
     }
 }
 
@@ -221,9 +232,17 @@ async fn read(
 }
 
 /// Handles a control frame.
-fn handle_received(context: &LinkContext, remote: &Remote, control: Control) -> Result<(), LinkError> {
+fn handle_received(
+    context: &LinkContext,
+    remote: &Remote,
+    control: Control,
+) -> Result<(), LinkError> {
     match control {
-        Control::Ping { sent, received, time_millis } => {
+        Control::Ping {
+            sent,
+            received,
+            time_millis,
+        } => {
             context.time.receive(time_millis, context.now());
             remote.outbox.confirm(received);
             heartbeat::handle_ping(context, remote, sent);

@@ -62,7 +62,10 @@ pub(crate) async fn maintain(context: Arc<LinkContext>, remote: Arc<Remote>) {
                 failures = failures.max(NON_MEMBER_FAILURES);
             }
             Err(
-                error @ (LinkError::Tls(_) | LinkError::Name | LinkError::Frame(_) | LinkError::Codec(_)),
+                error @ (LinkError::Tls(_)
+                | LinkError::Name
+                | LinkError::Frame(_)
+                | LinkError::Codec(_)),
             ) => {
                 context.refused(error.label(), remote.address, &error);
             }
@@ -78,26 +81,50 @@ pub(crate) async fn maintain(context: Arc<LinkContext>, remote: Arc<Remote>) {
 }
 
 /// Establishes one link and runs it until it ends.
-async fn attempt(context: &LinkContext, remote: &Arc<Remote>, dials: bool) -> Result<(), LinkError> {
+async fn attempt(
+    context: &LinkContext,
+    remote: &Arc<Remote>,
+    dials: bool,
+) -> Result<(), LinkError> {
     // A probe must not wait for the link that it requests.
-    let turn = if dials { Some(remote.link_lock.clone().lock_owned().await) } else { None };
+    let turn = if dials {
+        Some(remote.link_lock.clone().lock_owned().await)
+    } else {
+        None
+    };
     let opened = open(context, remote).await?;
     let handshakes = async {
-        let handshake = timeout(context.limits.handshake_time_max, send_hello(context, remote, opened));
+        let handshake = timeout(
+            context.limits.handshake_time_max,
+            send_hello(context, remote, opened),
+        );
         let (mut control_stream, welcome) = handshake.await.map_err(|_| LinkError::Timeout)??;
-        let Some(turn) = turn else { return Err(LinkError::UnexpectedFrame) };
+        let Some(turn) = turn else {
+            return Err(LinkError::UnexpectedFrame);
+        };
         context.report(Event::Epoch(welcome.epoch));
         // The attempt has come this far, so that this node still notices the death of the peer.
         if remote.stays_closed() {
             return Err(LinkError::Reset);
         }
-        let lane =
-            timeout(context.limits.handshake_time_max, open_lane(context, remote, &mut control_stream));
+        let lane = timeout(
+            context.limits.handshake_time_max,
+            open_lane(context, remote, &mut control_stream),
+        );
         let lane = lane.await.map_err(|_| LinkError::Timeout)??;
         Ok((control_stream, lane, welcome, turn))
     };
-    let (control_stream, lane, welcome, turn) = with_permit(&context.handshakes, handshakes).await?;
-    connection::run(context, remote, control_stream, lane, (welcome.received, welcome.epoch), turn).await;
+    let (control_stream, lane, welcome, turn) =
+        with_permit(&context.handshakes, handshakes).await?;
+    connection::run(
+        context,
+        remote,
+        control_stream,
+        lane,
+        (welcome.received, welcome.epoch),
+        turn,
+    )
+    .await;
     Ok(())
 }
 
@@ -106,7 +133,9 @@ async fn with_permit<T>(
     permits: &Semaphore,
     handshakes: impl Future<Output = Result<T, LinkError>>,
 ) -> Result<T, LinkError> {
-    let permit = timeout(PERMIT_WAIT_MAX, permits.acquire()).await.map_err(|_| LinkError::Timeout)?;
+    let permit = timeout(PERMIT_WAIT_MAX, permits.acquire())
+        .await
+        .map_err(|_| LinkError::Timeout)?;
     let mut handshakes = pin!(handshakes);
     if let Ok(result) = timeout(PERMIT_HOLD_MAX, &mut handshakes).await {
         return result;
@@ -124,13 +153,20 @@ enum FreshConnection {
 async fn open(context: &LinkContext, remote: &Remote) -> Result<FreshConnection, LinkError> {
     let opening = async {
         match &context.environment {
-            None => TcpStream::connect(remote.address).await.map(FreshConnection::Tcp),
-            Some(environment) => environment.dial(remote.address).await.map(FreshConnection::Simulated),
+            None => TcpStream::connect(remote.address)
+                .await
+                .map(FreshConnection::Tcp),
+            Some(environment) => environment
+                .dial(remote.address)
+                .await
+                .map(FreshConnection::Simulated),
         }
     };
     match timeout(CONNECT_TIME_MAX, opening).await {
         Ok(Ok(opened)) => Ok(opened),
-        Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => Err(LinkError::Closed),
+        Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
+            Err(LinkError::Closed)
+        }
         Ok(Err(error)) => Err(error.into()),
         Err(_) => Err(LinkError::Timeout),
     }
@@ -147,7 +183,10 @@ async fn verify_peer(
         FreshConnection::Simulated(pipe) => Stream::Simulated(pipe),
     };
     match stream.peer_is(&remote.peer.node, &context.cluster) {
-        true => Ok(BufferedStream { stream, buffer: BytesMut::new() }),
+        true => Ok(BufferedStream {
+            stream,
+            buffer: BytesMut::new(),
+        }),
         false => Err(LinkError::Name),
     }
 }
@@ -158,7 +197,8 @@ async fn open_lane(
     remote: &Remote,
     control_stream: &mut BufferedStream,
 ) -> Result<BufferedStream, LinkError> {
-    let asked @ Control::Lane { .. } = connection::read_control(control_stream, HANDSHAKE_BYTES_MAX).await?
+    let asked @ Control::Lane { .. } =
+        connection::read_control(control_stream, HANDSHAKE_BYTES_MAX).await?
     else {
         return Err(LinkError::UnexpectedFrame);
     };

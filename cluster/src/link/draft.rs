@@ -69,8 +69,10 @@ impl DraftLink<'_> {
     /// Queues a message, even if the outbox is full, because its senders can no longer get an error.
     /// False: the message cannot be encoded.
     pub fn send<M: Message>(&mut self, message: &M) -> bool {
-        let encoded = codec::encode_with_body(self.buffer, self.version, (message, &()), usize::MAX);
-        let is_sent = encoded.is_ok_and(|count| self.outbox.push_essential(self.buffer.as_slice(), count));
+        let encoded =
+            codec::encode_with_body(self.buffer, self.version, (message, &()), usize::MAX);
+        let is_sent =
+            encoded.is_ok_and(|count| self.outbox.push_essential(self.buffer.as_slice(), count));
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES_MAX);
         is_sent
@@ -93,8 +95,16 @@ impl Remote {
     /// See [`Draft::flush`].
     pub(crate) fn flush_draft(&self, is_forced: bool) {
         let mut state = self.draft.state.lock();
-        let DraftState { draft: Some(draft), buffer } = &mut *state else { return };
-        let Some(mut link) = self.draft_link(buffer) else { return };
+        let DraftState {
+            draft: Some(draft),
+            buffer,
+        } = &mut *state
+        else {
+            return;
+        };
+        let Some(mut link) = self.draft_link(buffer) else {
+            return;
+        };
         draft.flush(&mut link, is_forced);
     }
 
@@ -108,7 +118,12 @@ impl Remote {
     }
 
     fn draft_link<'a>(&'a self, buffer: &'a mut Vec<u8>) -> Option<DraftLink<'a>> {
-        Some(DraftLink { outbox: &self.outbox, delayed: &self.draft.delayed, version: self.version?, buffer })
+        Some(DraftLink {
+            outbox: &self.outbox,
+            delayed: &self.draft.delayed,
+            version: self.version?,
+            buffer,
+        })
     }
 }
 
@@ -133,7 +148,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_waiting_lane_writes_an_urgent_or_delayed_draft_as_one_frame() {
-        let peer = Peer { node: NodeId::new("peer").unwrap(), incarnation: Incarnation(1) };
+        let peer = Peer {
+            node: NodeId::new("peer").unwrap(),
+            incarnation: Incarnation(1),
+        };
         let remote = Remote::new(
             peer,
             ([127, 0, 0, 1], 1).into(),
@@ -145,8 +163,15 @@ mod tests {
             let add = async {
                 for value in [3, 4] {
                     remote.with_draft(|sum: &mut Sum, link| {
-                        *sum = Sum { value: sum.value + value, is_urgent };
-                        if is_urgent { link.flush_soon() } else { link.flush_later() }
+                        *sum = Sum {
+                            value: sum.value + value,
+                            is_urgent,
+                        };
+                        if is_urgent {
+                            link.flush_soon()
+                        } else {
+                            link.flush_later()
+                        }
                     });
                 }
                 tokio::time::sleep(Duration::from_secs(30)).await;

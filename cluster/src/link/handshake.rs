@@ -58,7 +58,11 @@ pub(crate) fn check_hello(
 /// # Errors
 /// The version is none that this side offered.
 pub(crate) fn check_welcome(answer: &Welcome) -> Result<(), Refusal> {
-    if (VERSION_MIN..=VERSION_MAX).contains(&answer.version) { Ok(()) } else { Err(Refusal::Version) }
+    if (VERSION_MIN..=VERSION_MAX).contains(&answer.version) {
+        Ok(())
+    } else {
+        Err(Refusal::Version)
+    }
 }
 
 #[cfg(test)]
@@ -86,16 +90,28 @@ mod tests {
     fn judged(change: impl FnOnce(&mut Hello)) -> Result<u16, Refusal> {
         let mut hello = hello();
         change(&mut hello);
-        let me = Peer { node: id("b"), incarnation: Incarnation(2) };
-        check_hello(&LocalNode { me: &me, cluster: "c" }, &hello, hello.node != id("false"), |i| {
-            i == Incarnation(1)
-        })
+        let me = Peer {
+            node: id("b"),
+            incarnation: Incarnation(2),
+        };
+        check_hello(
+            &LocalNode {
+                me: &me,
+                cluster: "c",
+            },
+            &hello,
+            hello.node != id("false"),
+            |i| i == Incarnation(1),
+        )
     }
 
     #[test]
     fn the_newest_version_that_both_speak_is_taken() {
         assert_eq!(judged(|_| ()), Ok(VERSION_MAX));
-        assert_eq!(judged(|h| h.version_min = VERSION_MAX + 1), Err(Refusal::Version));
+        assert_eq!(
+            judged(|h| h.version_min = VERSION_MAX + 1),
+            Err(Refusal::Version)
+        );
         assert_eq!(judged(|h| h.version_max = 0), Err(Refusal::Version));
     }
 
@@ -103,8 +119,14 @@ mod tests {
     fn only_the_right_peer_in_the_right_order_is_welcome() {
         assert_eq!(judged(|h| h.cluster = "d".into()), Err(Refusal::Cluster));
         assert_eq!(judged(|h| h.node = id("false")), Err(Refusal::Name));
-        assert_eq!(judged(|h| h.expects = Incarnation(1)), Err(Refusal::Incarnation));
-        assert_eq!(judged(|h| h.incarnation = Incarnation(3)), Err(Refusal::NotMember));
+        assert_eq!(
+            judged(|h| h.expects = Incarnation(1)),
+            Err(Refusal::Incarnation)
+        );
+        assert_eq!(
+            judged(|h| h.incarnation = Incarnation(3)),
+            Err(Refusal::NotMember)
+        );
         assert_eq!(judged(|h| h.node = id("c")), Err(Refusal::WrongDirection));
     }
 }

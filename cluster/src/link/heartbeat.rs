@@ -32,7 +32,10 @@ const STUCK_LANES_MAX: u32 = 3;
 pub(crate) async fn send_pings(context: Arc<LinkContext>) {
     loop {
         let (every, stuck_time_max) = match is_large_cluster(&context) {
-            true => (LARGE_CLUSTER_PING_INTERVAL_MICROS, LARGE_CLUSTER_STUCK_TIME_MAX),
+            true => (
+                LARGE_CLUSTER_PING_INTERVAL_MICROS,
+                LARGE_CLUSTER_STUCK_TIME_MAX,
+            ),
             false => (PING_INTERVAL_MICROS, STUCK_TIME_MAX),
         };
         tokio::time::sleep(Duration::from_micros(every - now(&context) % every)).await;
@@ -40,7 +43,11 @@ pub(crate) async fn send_pings(context: Arc<LinkContext>) {
             send_pong(&context, remote);
             ping(&context, remote);
             let answers = remote.is_up() && !ignores_pings(&context, remote);
-            if remote.outbox.is_stuck(answers, context.now(), simulation::time_limit(stuck_time_max)) {
+            if remote.outbox.is_stuck(
+                answers,
+                context.now(),
+                simulation::time_limit(stuck_time_max),
+            ) {
                 replace_stuck_link(&context, remote);
             }
         }
@@ -82,7 +89,9 @@ pub(super) fn record_activity(context: &LinkContext, remote: &Remote) {
 /// Answers a ping at once, or with the next ping if there are many peers.
 pub(super) fn handle_ping(context: &LinkContext, remote: &Remote, sent: u64) {
     record_activity(context, remote);
-    remote.pending_pong.store(now(context).wrapping_sub(sent).max(1), Ordering::Relaxed);
+    remote
+        .pending_pong
+        .store(now(context).wrapping_sub(sent).max(1), Ordering::Relaxed);
     if !is_large_cluster(context) {
         send_pong(context, remote);
     }
@@ -120,9 +129,17 @@ fn send_pong(context: &LinkContext, remote: &Remote) {
     if behind == 0 {
         return;
     }
-    let promises = !remote.withholds_promise.load(Ordering::Relaxed) && !ignores_pings(context, remote);
-    let sent = if promises { now(context).wrapping_sub(behind) } else { NO_PROMISE };
-    remote.send_control(&Control::Pong { sent, received: remote.received.load(Ordering::Relaxed) });
+    let promises =
+        !remote.withholds_promise.load(Ordering::Relaxed) && !ignores_pings(context, remote);
+    let sent = if promises {
+        now(context).wrapping_sub(behind)
+    } else {
+        NO_PROMISE
+    };
+    remote.send_control(&Control::Pong {
+        sent,
+        received: remote.received.load(Ordering::Relaxed),
+    });
 }
 
 /// Whether the peer leaves pings unanswered. Such a peer does not receive what others send, and must be removed as fast

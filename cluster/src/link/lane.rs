@@ -38,7 +38,10 @@ pub(crate) struct Lanes {
 impl Lanes {
     /// Uses the threads in turn. Without threads, lanes run on the caller's.
     pub(crate) fn new(runtimes: Vec<Handle>) -> Lanes {
-        Lanes { runtimes, next: AtomicUsize::new(0) }
+        Lanes {
+            runtimes,
+            next: AtomicUsize::new(0),
+        }
     }
 
     /// Runs a lane until it or the set of tasks ends. `turn` is released at the end.
@@ -52,7 +55,9 @@ impl Lanes {
         let mut alone = JoinSet::new();
         let (context, remote) = (context.clone(), remote.clone());
         let reading = self.next_thread();
-        let writing = (self.runtimes.len() >= SPLIT_THREADS_MIN).then(|| self.next_thread()).flatten();
+        let writing = (self.runtimes.len() >= SPLIT_THREADS_MIN)
+            .then(|| self.next_thread())
+            .flatten();
         let body = async move { run(&context, &remote, lane, Arc::new(turn), writing).await };
         match reading {
             None => alone.spawn_local(body),
@@ -62,7 +67,10 @@ impl Lanes {
     }
 
     fn next_thread(&self) -> Option<Handle> {
-        let index = self.next.fetch_add(1, Ordering::Relaxed).checked_rem(self.runtimes.len())?;
+        let index = self
+            .next
+            .fetch_add(1, Ordering::Relaxed)
+            .checked_rem(self.runtimes.len())?;
         Some(self.runtimes[index].clone())
     }
 }
@@ -79,10 +87,16 @@ async fn run(
     let (reader, writer) = tokio::io::split(lane.stream);
     let written = async {
         let body = write(remote.clone(), writer, turn.clone());
-        let Some(thread) = writing else { return body.await };
+        let Some(thread) = writing else {
+            return body.await;
+        };
         let mut alone = JoinSet::new();
         alone.spawn_on(body, &thread);
-        alone.join_next().await.and_then(Result::ok).unwrap_or(Err(LinkError::Reset))
+        alone
+            .join_next()
+            .await
+            .and_then(Result::ok)
+            .unwrap_or(Err(LinkError::Reset))
     };
     tokio::select! {
         biased;
@@ -154,7 +168,9 @@ async fn read(
         if unconfirmed.0 >= CONFIRM_MESSAGES || unconfirmed.1 >= CONFIRM_BYTES {
             unconfirmed = (0, 0);
             let received = remote.received.load(Ordering::Relaxed);
-            remote.outbox.push_control(&codec::control(&Control::Ack { received })?);
+            remote
+                .outbox
+                .push_control(&codec::control(&Control::Ack { received })?);
         }
         bytes.increment(connection::fill(&mut reader, &mut buffer, READ_BYTES).await?);
     }
@@ -162,7 +178,13 @@ async fn read(
 
 /// Delivers one message. A message that cannot be decoded is counted and logged with its kind.
 fn deliver_message(context: &LinkContext, remote: &Remote, version: u8, payload: &[u8]) {
-    let Err((kind, error)) = context.receivers.sink.deliver(&remote.peer, version, payload) else { return };
+    let Err((kind, error)) = context
+        .receivers
+        .sink
+        .deliver(&remote.peer, version, payload)
+    else {
+        return;
+    };
     metrics::muster_link_unreadable_total(kind).increment(1);
     if let Some(times) = context.log_throttle.due(kind) {
         let peer = &remote.peer.node;
@@ -179,7 +201,10 @@ struct PartialMessage<'a> {
 impl<'a> PartialMessage<'a> {
     fn of(remote: &'a Remote) -> PartialMessage<'a> {
         let mut parts = remote.parts.lock();
-        PartialMessage { remote, bytes: std::mem::take(&mut *parts) }
+        PartialMessage {
+            remote,
+            bytes: std::mem::take(&mut *parts),
+        }
     }
 
     fn add(&mut self, part: &[u8]) -> Result<(), FrameError> {
@@ -247,15 +272,26 @@ impl ExpectedLanes {
         let (sender, lane) = oneshot::channel();
         let key = simulation::random();
         self.lock().insert(key, (from.clone(), sender));
-        ExpectedLaneGuard { lanes: self, key, lane }
+        ExpectedLaneGuard {
+            lanes: self,
+            key,
+            lane,
+        }
     }
 
     /// Passes a connection that began with that key to the task that waits for it.
     ///
     /// # Errors
     /// No task waits for the key, or the connection belongs to another node.
-    pub(super) fn hand_over(&self, key: u64, lane: BufferedStream, cluster: &str) -> Result<(), LinkError> {
-        let Some((node, sender)) = self.lock().remove(&key) else { return Err(LinkError::UnexpectedLane) };
+    pub(super) fn hand_over(
+        &self,
+        key: u64,
+        lane: BufferedStream,
+        cluster: &str,
+    ) -> Result<(), LinkError> {
+        let Some((node, sender)) = self.lock().remove(&key) else {
+            return Err(LinkError::UnexpectedLane);
+        };
         if !lane.stream.peer_is(&node, cluster) {
             return Err(LinkError::Name);
         }

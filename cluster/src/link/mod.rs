@@ -49,7 +49,12 @@ pub(crate) trait Sink: Send + Sync {
     ///
     /// # Errors
     /// The kind of a message that cannot be decoded, and the reason. The application has been informed.
-    fn deliver(&self, from: &Peer, version: u8, payload: &[u8]) -> Result<(), (&'static str, String)>;
+    fn deliver(
+        &self,
+        from: &Peer,
+        version: u8,
+        payload: &[u8],
+    ) -> Result<(), (&'static str, String)>;
 
     /// Decodes a message that was encoded in that version, on any thread. `None`: it cannot be decoded, and the
     /// application has not been informed.
@@ -319,7 +324,9 @@ impl LinkError {
             LinkError::Name => "name",
             LinkError::Frame(FrameError::Oversized(_)) => "oversized",
             LinkError::Frame(FrameError::Version(_)) => "version",
-            LinkError::Frame(FrameError::Kind(_) | FrameError::Checksum) | LinkError::Codec(_) => "frame",
+            LinkError::Frame(FrameError::Kind(_) | FrameError::Checksum) | LinkError::Codec(_) => {
+                "frame"
+            }
             LinkError::UnexpectedFrame => "frame",
             LinkError::RefusedByPeer(refusal) | LinkError::RefusedHere(refusal) => refusal.label(),
             LinkError::Timeout | LinkError::UnexpectedLane => "timeout",

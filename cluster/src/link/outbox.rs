@@ -172,7 +172,11 @@ impl Outbox {
             return None;
         }
         inner.idle = false;
-        Some(NextFrames { control, messages, new_messages: inner.batched - batched })
+        Some(NextFrames {
+            control,
+            messages,
+            new_messages: inner.batched - batched,
+        })
     }
 
     /// The peer has all messages up to this number.
@@ -190,7 +194,9 @@ impl Outbox {
         inner.batches_taken = 0;
         let skip = number.saturating_sub(inner.confirmed);
         inner.confirmed += skip;
-        let Some(batch) = inner.sent.front_mut() else { return };
+        let Some(batch) = inner.sent.front_mut() else {
+            return;
+        };
         let mut skipped = 0;
         for _ in 0..skip {
             skipped += frame::length(&batch.bytes[skipped..]);
@@ -209,7 +215,9 @@ impl Outbox {
         let mut inner = self.inner.lock();
         let (named, waits) = (inner.highest, is_up && inner.bytes > 0);
         match inner.last_progress {
-            Some((before, since)) if waits && before == named => now.saturating_sub(since) >= time_max,
+            Some((before, since)) if waits && before == named => {
+                now.saturating_sub(since) >= time_max
+            }
             _ => {
                 inner.last_progress = Some((named, now));
                 false
@@ -256,7 +264,10 @@ impl Inner {
         }
         let bytes = self.pending.split().freeze();
         self.batched = self.last;
-        self.sent.push_back(Batch { last: self.last, bytes: bytes.clone() });
+        self.sent.push_back(Batch {
+            last: self.last,
+            bytes: bytes.clone(),
+        });
         self.batches_taken += 1;
         bytes
     }
@@ -298,7 +309,9 @@ mod tests {
     }
 
     fn written(outbox: &Outbox) -> Vec<u8> {
-        std::iter::from_fn(|| outbox.try_take()).flat_map(|w| w.messages).collect()
+        std::iter::from_fn(|| outbox.try_take())
+            .flat_map(|w| w.messages)
+            .collect()
     }
 
     #[test]
@@ -307,12 +320,18 @@ mod tests {
         for n in 1..=3 {
             assert!(outbox.push(&message(n), 1));
         }
-        assert_eq!(written(&outbox), [message(1), message(2), message(3)].concat());
+        assert_eq!(
+            written(&outbox),
+            [message(1), message(2), message(3)].concat()
+        );
         assert!(outbox.push(&message(4), 1));
         written(&outbox);
         assert!(outbox.push(&message(5), 1));
         outbox.rewind(2);
-        assert_eq!(written(&outbox), [message(3), message(4), message(5)].concat());
+        assert_eq!(
+            written(&outbox),
+            [message(3), message(4), message(5)].concat()
+        );
         outbox.rewind(4);
         assert_eq!(written(&outbox), message(5));
         outbox.confirm(5);
@@ -352,15 +371,23 @@ mod tests {
     #[test]
     fn a_lane_without_confirmations_on_a_working_link_is_stuck() {
         let outbox = outbox(10_000, 10);
-        let stuck = |at: u64, is_up| outbox.is_stuck(is_up, Duration::from_secs(at), Duration::from_secs(5));
+        let stuck = |at: u64, is_up| {
+            outbox.is_stuck(is_up, Duration::from_secs(at), Duration::from_secs(5))
+        };
         assert!((1..=3).all(|n| outbox.push(&message(n), 1)));
         assert!(!stuck(100, true), "it has just been asked to come over");
         assert!(!stuck(104, true));
         written(&outbox);
         outbox.confirm(1);
-        assert!(!stuck(108, true) && !stuck(112, true), "a part of what was written at once has come over");
+        assert!(
+            !stuck(108, true) && !stuck(112, true),
+            "a part of what was written at once has come over"
+        );
         assert!(stuck(113, true));
-        assert!(!stuck(120, false) && !stuck(124, true), "a link that does not stand is nobody's fault");
+        assert!(
+            !stuck(120, false) && !stuck(124, true),
+            "a link that does not stand is nobody's fault"
+        );
         outbox.confirm(3);
         assert!(!stuck(200, true));
     }
@@ -391,7 +418,11 @@ mod tests {
         outbox.push_control(b"control");
         assert_eq!(
             outbox.try_take(),
-            Some(NextFrames { control: b"control".to_vec(), messages: message(1).into(), new_messages: 1 })
+            Some(NextFrames {
+                control: b"control".to_vec(),
+                messages: message(1).into(),
+                new_messages: 1
+            })
         );
         outbox.push_control(b"control");
         outbox.rewind(1);

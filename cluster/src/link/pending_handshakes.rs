@@ -43,7 +43,10 @@ pub(super) struct Permit {
 
 impl PendingHandshakes {
     pub(super) fn new(pending_max: usize) -> Arc<PendingHandshakes> {
-        Arc::new(PendingHandshakes { pending: Mutex::default(), pending_max })
+        Arc::new(PendingHandshakes {
+            pending: Mutex::default(),
+            pending_max,
+        })
     }
 
     /// A permit for a connection from that address. At the limit another connection is displaced, if possible.
@@ -54,7 +57,10 @@ impl PendingHandshakes {
         now: Duration,
     ) -> Option<Permit> {
         let mut pending = self.lock();
-        let of_source = pending.iter().filter(|handshake| handshake.source == source).count();
+        let of_source = pending
+            .iter()
+            .filter(|handshake| handshake.source == source)
+            .count();
         if !is_member && of_source >= NON_MEMBER_HANDSHAKES_MAX {
             displace_one(&mut pending, now, |handshake| handshake.source == source)?;
         } else if pending.len() >= self.pending_max {
@@ -67,7 +73,11 @@ impl PendingHandshakes {
             has_sent_data: false,
             displaced: displaced.clone(),
         });
-        Some(Permit { handshakes: self.clone(), displaced, is_member })
+        Some(Permit {
+            handshakes: self.clone(),
+            displaced,
+            is_member,
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<PendingHandshake>> {
@@ -82,10 +92,16 @@ fn displace_one(
     may: impl Fn(&PendingHandshake) -> bool,
 ) -> Option<()> {
     // In the order in which the connections came.
-    let silent = pending.iter().position(|handshake| may(handshake) && !handshake.has_sent_data);
-    let is_late = |handshake: &PendingHandshake| now.saturating_sub(handshake.since) >= PROGRESS_TIME;
-    let index =
-        silent.or_else(|| pending.iter().position(|handshake| may(handshake) && is_late(handshake)))?;
+    let silent = pending
+        .iter()
+        .position(|handshake| may(handshake) && !handshake.has_sent_data);
+    let is_late =
+        |handshake: &PendingHandshake| now.saturating_sub(handshake.since) >= PROGRESS_TIME;
+    let index = silent.or_else(|| {
+        pending
+            .iter()
+            .position(|handshake| may(handshake) && is_late(handshake))
+    })?;
     pending.remove(index).displaced.notify_one();
     Some(())
 }
@@ -94,8 +110,9 @@ impl Permit {
     /// Records that the peer has sent data.
     pub(super) fn has_sent_data(&self) {
         let mut pending = self.handshakes.lock();
-        if let Some(handshake) =
-            pending.iter_mut().find(|handshake| Arc::ptr_eq(&handshake.displaced, &self.displaced))
+        if let Some(handshake) = pending
+            .iter_mut()
+            .find(|handshake| Arc::ptr_eq(&handshake.displaced, &self.displaced))
         {
             handshake.has_sent_data = true;
         }
@@ -109,7 +126,9 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.handshakes.lock().retain(|handshake| !Arc::ptr_eq(&handshake.displaced, &self.displaced));
+        self.handshakes
+            .lock()
+            .retain(|handshake| !Arc::ptr_eq(&handshake.displaced, &self.displaced));
     }
 }
 
@@ -127,14 +146,22 @@ mod tests {
     #[test]
     fn silent_strangers_keep_no_member_out() {
         let handshakes = PendingHandshakes::new(8);
-        let silent: Vec<_> =
-            (0..8).map(|host| handshakes.acquire(stranger(host), false, NOW).unwrap()).collect();
-        let members: Vec<_> = (0..8).map(|_| handshakes.acquire(MEMBER, true, NOW).unwrap()).collect();
+        let silent: Vec<_> = (0..8)
+            .map(|host| handshakes.acquire(stranger(host), false, NOW).unwrap())
+            .collect();
+        let members: Vec<_> = (0..8)
+            .map(|_| handshakes.acquire(MEMBER, true, NOW).unwrap())
+            .collect();
         members.iter().for_each(Permit::has_sent_data);
         assert_eq!(handshakes.lock().len(), 8);
-        assert!(handshakes.acquire(stranger(9), false, NOW).is_none(), "those who greet are not disturbed");
         assert!(
-            handshakes.acquire(stranger(9), false, NOW + PROGRESS_TIME).is_some(),
+            handshakes.acquire(stranger(9), false, NOW).is_none(),
+            "those who greet are not disturbed"
+        );
+        assert!(
+            handshakes
+                .acquire(stranger(9), false, NOW + PROGRESS_TIME)
+                .is_some(),
             "unless they take long"
         );
         drop((silent, members));
@@ -144,8 +171,13 @@ mod tests {
     #[test]
     fn an_address_of_no_member_has_few_places() {
         let handshakes = PendingHandshakes::new(64);
-        let all: Vec<_> = (0..9).filter_map(|_| handshakes.acquire(stranger(1), false, NOW)).collect();
-        assert_eq!((all.len(), handshakes.lock().len()), (9, NON_MEMBER_HANDSHAKES_MAX));
+        let all: Vec<_> = (0..9)
+            .filter_map(|_| handshakes.acquire(stranger(1), false, NOW))
+            .collect();
+        assert_eq!(
+            (all.len(), handshakes.lock().len()),
+            (9, NON_MEMBER_HANDSHAKES_MAX)
+        );
         all.iter().for_each(Permit::has_sent_data);
         assert!(handshakes.acquire(stranger(1), false, NOW).is_none());
         assert!(handshakes.acquire(stranger(2), false, NOW).is_some());

@@ -21,20 +21,29 @@ pub(super) enum Stream {
 
 impl Stream {
     /// The dialling side of TLS.
-    pub(super) async fn connect(context: &LinkContext, tcp: TcpStream) -> Result<Stream, LinkError> {
+    pub(super) async fn connect(
+        context: &LinkContext,
+        tcp: TcpStream,
+    ) -> Result<Stream, LinkError> {
         let mut stream = Stream::over(context, tcp)?;
-        Pin::new(&mut stream).connect().await.map_err(|error| match error.code() {
-            // A node that dies during the handshake has refused nothing.
-            openssl::ssl::ErrorCode::SYSCALL => LinkError::from(std::io::Error::other(error)),
-            _ => LinkError::Tls(error.to_string()),
-        })?;
+        Pin::new(&mut stream)
+            .connect()
+            .await
+            .map_err(|error| match error.code() {
+                // A node that dies during the handshake has refused nothing.
+                openssl::ssl::ErrorCode::SYSCALL => LinkError::from(std::io::Error::other(error)),
+                _ => LinkError::Tls(error.to_string()),
+            })?;
         Ok(Stream::Tls(stream, TlsReader::default()))
     }
 
     /// The accepting side.
     pub(super) async fn accept(context: &LinkContext, tcp: TcpStream) -> Result<Stream, LinkError> {
         let mut stream = Stream::over(context, tcp)?;
-        Pin::new(&mut stream).accept().await.map_err(|e| LinkError::Tls(e.to_string()))?;
+        Pin::new(&mut stream)
+            .accept()
+            .await
+            .map_err(|e| LinkError::Tls(e.to_string()))?;
         Ok(Stream::Tls(stream, TlsReader::default()))
     }
 
@@ -62,7 +71,11 @@ impl Stream {
 }
 
 impl AsyncRead for Stream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Stream::Tls(stream, reader) => reader.poll_read(stream, cx, buf),
             Stream::Simulated(pipe) => Pin::new(pipe).poll_read(cx, buf),
@@ -71,7 +84,11 @@ impl AsyncRead for Stream {
 }
 
 impl AsyncWrite for Stream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Stream::Tls(stream, _) => Pin::new(stream).poll_write(cx, bytes),
             Stream::Simulated(pipe) => Pin::new(pipe).poll_write(cx, bytes),

@@ -38,7 +38,10 @@ impl Membership {
         let of_peer = self.forwarded_proposal.take().filter(follows);
         if let Some(next) = of_peer.or_else(|| self.next(now, out)) {
             self.revoke_promises(&next, now);
-            out.push(Effect::Propose { expected: self.view.epoch, view: next.clone() });
+            out.push(Effect::Propose {
+                expected: self.view.epoch,
+                view: next.clone(),
+            });
             self.call(Some(next), now);
         }
     }
@@ -57,7 +60,9 @@ impl Membership {
         if !is_member || now < self.forward_at {
             return;
         }
-        let Some(to) = self.suspicion.writer() else { return };
+        let Some(to) = self.suspicion.writer() else {
+            return;
+        };
         if let Some(view) = self.next(now, out) {
             self.forward_at = now + RETRY_AFTER;
             self.revoke_promises(&view, now);
@@ -68,9 +73,18 @@ impl Membership {
     /// Ends the promises to members that the proposed view removes. If the view takes this node's own vote, its
     /// promises to all members soon end, because it may not learn that the view was accepted.
     fn revoke_promises(&mut self, next: &View, now: Duration) {
-        let had_vote = |m: &Member| self.view.member_of(m.incarnation).is_some_and(|was| was.voter);
+        let had_vote = |m: &Member| {
+            self.view
+                .member_of(m.incarnation)
+                .is_some_and(|was| was.voter)
+        };
         let is_out = |m: &&Member| m.state == State::Down || (!m.voter && had_vote(m));
-        let out: Vec<_> = next.members.iter().filter(is_out).map(|m| m.incarnation).collect();
+        let out: Vec<_> = next
+            .members
+            .iter()
+            .filter(is_out)
+            .map(|m| m.incarnation)
+            .collect();
         if out.contains(&self.me.incarnation) {
             self.resigned.get_or_insert(now);
         }
@@ -79,14 +93,21 @@ impl Membership {
 
     fn claim(&mut self, needs: bool, now: Duration, out: &mut Vec<Effect>) {
         if !self.is_evicted && !self.left && self.lease.should_claim(needs, now) {
-            out.push(Effect::Claim { epoch: self.view.epoch, requested_at: now });
+            out.push(Effect::Claim {
+                epoch: self.view.epoch,
+                requested_at: now,
+            });
         }
     }
 
     /// The next view that this node wants, if it wants a change.
     fn next(&mut self, now: Duration, out: &mut Vec<Effect>) -> Option<View> {
         let me = self.me.incarnation;
-        let share = if let Advice::Serve(share) = self.advice { Some(share) } else { None };
+        let share = if let Advice::Serve(share) = self.advice {
+            Some(share)
+        } else {
+            None
+        };
         let Some(mine) = self.view.member_of(me) else {
             return if self.desired_state.is_gone() {
                 self.left = true;
@@ -110,7 +131,10 @@ impl Membership {
         if self.desired_state == DesiredState::Up
             && let Some(share_percent) = share.filter(|it| *it > 0).filter(takes_slots)
         {
-            return Some(self.view.with(Member { share_percent, ..mine.clone().in_state(State::Up) }));
+            return Some(self.view.with(Member {
+                share_percent,
+                ..mine.clone().in_state(State::Up)
+            }));
         }
         match (self.desired_state, mine.state) {
             (DesiredState::GoneUnlessLast, _) if self.view.is_last_owner(me) => {}
@@ -160,8 +184,9 @@ impl Membership {
     /// node.
     fn may_go_up(&self) -> bool {
         let is_first = self.me.can_own() && self.view.voters().next().is_none();
-        let reached =
-            |m: &Member| self.suspicion.is_linked(m.incarnation) || m.incarnation == self.me.incarnation;
+        let reached = |m: &Member| {
+            self.suspicion.is_linked(m.incarnation) || m.incarnation == self.me.incarnation
+        };
         let mut up = self.view.members.iter().filter(|m| m.state == State::Up);
         let is_heard = self.reaches_majority() && up.all(reached) && self.lease.is_settled();
         self.is_register_up && (self.is_stand_alone || is_first || is_heard)
@@ -173,7 +198,11 @@ impl Membership {
     /// silent at times, and leaving would add load.
     fn should_leave(&self, state: State, now: Duration) -> bool {
         // All nodes may miss the same dead peer, whose last gossip has reported a missing link. The vote must come first.
-        let vote_time = if self.suspicion.do_all_lack_links(now) { PROMISE } else { Duration::ZERO };
+        let vote_time = if self.suspicion.do_all_lack_links(now) {
+            PROMISE
+        } else {
+            Duration::ZERO
+        };
         let missed_after = self.suspicion.broken_after() + vote_time;
         if now.saturating_sub(self.view_received_at) < missed_after {
             return false;
@@ -182,26 +211,41 @@ impl Membership {
         let leaves = state == State::Draining;
         let loses_to = |(peer, theirs): (&Member, super::GossipEntry)| {
             let reaches = theirs.register.unwrap_or(self.is_register_up);
-            let (mine, its) =
-                ((missing, !self.is_register_up, &self.me.node), (theirs.missing, !reaches, &peer.node));
+            let (mine, its) = (
+                (missing, !self.is_register_up, &self.me.node),
+                (theirs.missing, !reaches, &peer.node),
+            );
             reached!("draining-node-stays-for-silent-peer", if leaves && theirs.missing == 0);
             // A peer that reports no missing link may be about to fail itself.
             theirs.missing > 0 && peer.state == State::Up && (leaves || mine > its)
         };
         let acting = self.view.members.iter().filter(|m| m.is_active()).count();
-        acting > 2 && self.suspicion.missing(&self.view, now, missed_after).any(loses_to)
+        acting > 2
+            && self
+                .suspicion
+                .missing(&self.view, now, missed_after)
+                .any(loses_to)
     }
 
     /// The view with this incarnation in it. It replaces an older incarnation of this node, and takes over its vote.
     fn view_with_self(&self) -> View {
         let before = self.view.member(&self.me.node);
         let voter = before.is_some_and(|m| m.voter);
-        let next = self.view.with(Member { state: State::Joining, voter, ..self.me.clone() });
-        View { identity: self.config.as_ref().map(Identity::of), ..next }
+        let next = self.view.with(Member {
+            state: State::Joining,
+            voter,
+            ..self.me.clone()
+        });
+        View {
+            identity: self.config.as_ref().map(Identity::of),
+            ..next
+        }
     }
 
     fn view_without(&self, node: &NodeId) -> Option<View> {
         let member = self.view.member(node)?;
-        member.is_removable(self.suspicion.is_linked(member.incarnation)).then(|| self.view.without(node))
+        member
+            .is_removable(self.suspicion.is_linked(member.incarnation))
+            .then(|| self.view.without(node))
     }
 }

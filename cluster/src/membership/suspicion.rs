@@ -113,7 +113,8 @@ impl Suspicion {
     /// Keeps an entry for each member of the view that is not down.
     pub(super) fn members(&mut self, view: &View, me: Incarnation, now: Duration) {
         let live = |m: &crate::Member| m.state != State::Down && m.incarnation != me;
-        self.peers.retain(|peer, _| view.member_of(*peer).is_some_and(live));
+        self.peers
+            .retain(|peer, _| view.member_of(*peer).is_some_and(live));
         let voters: Vec<_> = view.voters().map(|m| m.incarnation).collect();
         if voters != self.voters && !self.voters.is_empty() {
             self.changed = Some(now);
@@ -121,13 +122,21 @@ impl Suspicion {
         self.voters = voters;
         self.first_majority_at = None;
         for member in view.members.iter().filter(|m| live(m)) {
-            let state = self.peers.entry(member.incarnation).or_insert_with(|| PeerState {
-                link: Link::Lost { since: now, heard: now, gone: false, silent: false },
-                is_new: false,
-                gossiped: None,
-                asked: None,
-                agreed: Unordered::default(),
-            });
+            let state = self
+                .peers
+                .entry(member.incarnation)
+                .or_insert_with(|| PeerState {
+                    link: Link::Lost {
+                        since: now,
+                        heard: now,
+                        gone: false,
+                        silent: false,
+                    },
+                    is_new: false,
+                    gossiped: None,
+                    asked: None,
+                    agreed: Unordered::default(),
+                });
             state.is_new = member.state == State::Joining && !member.voter;
         }
         // Votes of another view are invalid.
@@ -157,14 +166,22 @@ impl Suspicion {
             let silent = now.saturating_sub(heard) >= silence_max;
             // A peer that receives nothing breaks the link itself, and was lost before.
             let since = if silent || are_many { now } else { heard };
-            *link = Link::Lost { since, heard, gone: false, silent };
+            *link = Link::Lost {
+                since,
+                heard,
+                gone: false,
+                silent,
+            };
         }
     }
 
     /// The peer's process seems to be dead. Returns whether this is new.
     pub(super) fn gone(&mut self, peer: Incarnation) -> bool {
         match self.peers.get_mut(&peer) {
-            Some(PeerState { link: Link::Lost { gone, .. }, .. }) => !std::mem::replace(gone, true),
+            Some(PeerState {
+                link: Link::Lost { gone, .. },
+                ..
+            }) => !std::mem::replace(gone, true),
             _ => false,
         }
     }
@@ -178,7 +195,9 @@ impl Suspicion {
         out: &mut Vec<Effect>,
     ) {
         let silence_max = self.silence_max();
-        let Some(state) = self.peers.get_mut(&peer) else { return };
+        let Some(state) = self.peers.get_mut(&peer) else {
+            return;
+        };
         state.gossiped = gossiped;
         let (Link::Up { heard } | Link::Lost { heard, .. }) = &mut state.link;
         *heard = (*heard).max(last);
@@ -188,7 +207,13 @@ impl Suspicion {
         }
     }
 
-    pub(super) fn voted(&mut self, by: Incarnation, suspect: Incarnation, agree: bool, now: Duration) {
+    pub(super) fn voted(
+        &mut self,
+        by: Incarnation,
+        suspect: Incarnation,
+        agree: bool,
+        now: Duration,
+    ) {
         if let Some(state) = self.peers.get_mut(&suspect) {
             if agree {
                 state.agreed.insert(by, now);
@@ -214,7 +239,9 @@ impl Suspicion {
         for state in self.peers.values_mut() {
             match &mut state.link {
                 Link::Up { heard } => postpone(heard),
-                Link::Lost { since, heard, gone, .. } => {
+                Link::Lost {
+                    since, heard, gone, ..
+                } => {
                     [since, heard].into_iter().for_each(postpone);
                     *gone = false;
                 }
@@ -225,7 +252,13 @@ impl Suspicion {
 
     /// Whether the link is established.
     pub(super) fn is_linked(&self, peer: Incarnation) -> bool {
-        matches!(self.peers.get(&peer), Some(PeerState { link: Link::Up { .. }, .. }))
+        matches!(
+            self.peers.get(&peer),
+            Some(PeerState {
+                link: Link::Up { .. },
+                ..
+            })
+        )
     }
 
     /// Whether the link is established and has received something recently.
@@ -236,7 +269,11 @@ impl Suspicion {
 
     /// How long a member may be silent before it counts as missing.
     pub(super) fn broken_after(&self) -> Duration {
-        if self.is_large_cluster() { LARGE_CLUSTER_BROKEN_AFTER } else { BROKEN_AFTER }
+        if self.is_large_cluster() {
+            LARGE_CLUSTER_BROKEN_AFTER
+        } else {
+            BROKEN_AFTER
+        }
     }
 
     fn is_large_cluster(&self) -> bool {
@@ -247,9 +284,14 @@ impl Suspicion {
     pub(super) fn writer(&self) -> Option<Incarnation> {
         let writes = |c: &PeerState| {
             matches!(c.link, Link::Up { .. })
-                && c.gossiped.is_some_and(|r| r.alive && r.register == Some(true))
+                && c.gossiped
+                    .is_some_and(|r| r.alive && r.register == Some(true))
         };
-        self.peers.iter().filter(|(_, c)| writes(c)).map(|(peer, _)| *peer).min()
+        self.peers
+            .iter()
+            .filter(|(_, c)| writes(c))
+            .map(|(peer, _)| *peer)
+            .min()
     }
 
     /// Members that other nodes hear and that have been silent to this node for so long and its grace, with their entries in gossip.
@@ -263,7 +305,13 @@ impl Suspicion {
         let acting = view.members.iter().filter(|m| m.is_active());
         acting.filter_map(move |member| {
             let PeerState { link, gossiped, .. } = self.peers.get(&member.incarnation)?;
-            let (Link::Up { heard } | Link::Lost { heard, gone: false, .. }) = link else { return None };
+            let (Link::Up { heard }
+            | Link::Lost {
+                heard, gone: false, ..
+            }) = link
+            else {
+                return None;
+            };
             let gossiped = gossiped.filter(|gossiped| gossiped.alive)?;
             (now.saturating_sub(*heard) >= silent + self.grace).then_some((member, gossiped))
         })
@@ -275,13 +323,19 @@ impl Suspicion {
             !peer.is_new
                 && matches!(peer.link, Link::Up { heard } if now.saturating_sub(heard) < MISSING_AFTER)
         };
-        let reported = self.peers.values().filter(is_heard).filter_map(|peer| Some(peer.gossiped?.missing));
+        let reported = self
+            .peers
+            .values()
+            .filter(is_heard)
+            .filter_map(|peer| Some(peer.gossiped?.missing));
         reported.min().is_some_and(|missing| missing > 0)
     }
 
     /// Whether this node has lost the peer and has no promise to it. A node outside of the view is lost.
     pub(super) fn agrees(&self, suspect: Incarnation, now: Duration) -> bool {
-        self.peers.get(&suspect).is_none_or(|state| self.has_no_promise(state, now))
+        self.peers
+            .get(&suspect)
+            .is_none_or(|state| self.has_no_promise(state, now))
     }
 
     /// Whether no promise of this node protects the peer: its process is dead, or it has been silent longer than a
@@ -306,20 +360,35 @@ impl Suspicion {
         now: Duration,
         out: &mut Vec<Effect>,
     ) -> Verdict {
-        let mut verdict = Verdict { next: None, needs_key: false };
+        let mut verdict = Verdict {
+            next: None,
+            needs_key: false,
+        };
         if !view.member_of(me).is_some_and(|m| m.voter) {
             return verdict;
         }
-        let is_suspect = |c: &PeerState| c.is_suspect(self.silence_max(), now) && self.has_no_promise(c, now);
-        let mut suspects: Vec<Incarnation> =
-            self.peers.iter().filter(|(_, c)| is_suspect(c)).map(|(i, _)| *i).collect();
+        let is_suspect =
+            |c: &PeerState| c.is_suspect(self.silence_max(), now) && self.has_no_promise(c, now);
+        let mut suspects: Vec<Incarnation> = self
+            .peers
+            .iter()
+            .filter(|(_, c)| is_suspect(c))
+            .map(|(i, _)| *i)
+            .collect();
         suspects.sort();
         let mut lost = HashSet::default();
         for suspect in suspects {
             let state = self.peers.get(&suspect).expect("suspects are contacts");
             let agrees = |voter: Incarnation| voter == me || state.is_agreed_by(voter, now);
-            let others = || view.voters().map(|m| m.incarnation).filter(|voter| *voter != suspect);
-            let (voters, agreed) = (view.voters().count(), others().filter(|v| agrees(*v)).count());
+            let others = || {
+                view.voters()
+                    .map(|m| m.incarnation)
+                    .filter(|voter| *voter != suspect)
+            };
+            let (voters, agreed) = (
+                view.voters().count(),
+                others().filter(|v| agrees(*v)).count(),
+            );
             // The store decides between two halves that cannot reach each other. It does not vote against a member that
             // a voter still hears.
             let is_tie = 2 * agreed == voters && others().all(|v| agrees(v) || !self.is_linked(v));
@@ -329,8 +398,12 @@ impl Suspicion {
                 verdict.needs_key |= is_tie;
             }
             // Only the holder of the key can decide a tie.
-            let earlier = view.voters().map(|m| m.incarnation).take_while(|voter| *voter != me && !has_key);
-            let group = earlier.filter(|voter| self.is_heard(*voter, now)).count() / VOTERS_PER_GROUP;
+            let earlier = view
+                .voters()
+                .map(|m| m.incarnation)
+                .take_while(|voter| *voter != me && !has_key);
+            let group =
+                earlier.filter(|voter| self.is_heard(*voter, now)).count() / VOTERS_PER_GROUP;
             self.request_votes(suspect, VOTE_VALID_FOR * group as u32, now, out);
         }
         if !lost.is_empty() && !self.waits_for_more_votes(view, me, &lost, has_key, now) {
@@ -339,9 +412,19 @@ impl Suspicion {
         verdict
     }
 
-    fn request_votes(&mut self, suspect: Incarnation, delay: Duration, now: Duration, out: &mut Vec<Effect>) {
+    fn request_votes(
+        &mut self,
+        suspect: Incarnation,
+        delay: Duration,
+        now: Duration,
+        out: &mut Vec<Effect>,
+    ) {
         let state = self.peers.get_mut(&suspect).expect("suspects are contacts");
-        let wait = if state.asked.is_some() { delay.max(VOTE_REQUEST_EVERY) } else { delay };
+        let wait = if state.asked.is_some() {
+            delay.max(VOTE_REQUEST_EVERY)
+        } else {
+            delay
+        };
         let since = *state.asked.get_or_insert_with(|| {
             crate::metrics::muster_cluster_suspicions_total().increment(1);
             now
@@ -367,7 +450,8 @@ impl Suspicion {
             let state = self.peers.get(peer).filter(|_| !lost.contains(peer));
             state.is_some_and(|c| c.may_be_lost(self.silence_max(), self.changed, now))
         };
-        let is_heard = |peer: Incarnation| peer == me || (self.is_linked(peer) && !may_follow(&peer));
+        let is_heard =
+            |peer: Incarnation| peer == me || (self.is_linked(peer) && !may_follow(&peer));
         let heard = view.voters().filter(|m| is_heard(m.incarnation)).count();
         let voters = view.voters().count();
         let decide = 2 * heard > voters || (2 * heard == voters && has_key);
@@ -378,7 +462,9 @@ impl Suspicion {
 impl PeerState {
     /// Whether that voter has recently agreed that the peer is lost.
     fn is_agreed_by(&self, voter: Incarnation, now: Duration) -> bool {
-        self.agreed.get(&voter).is_some_and(|at| now.saturating_sub(*at) < VOTE_VALID_FOR)
+        self.agreed
+            .get(&voter)
+            .is_some_and(|at| now.saturating_sub(*at) < VOTE_VALID_FOR)
     }
 
     /// Whether the peer may soon be lost, too: its link broke recently, or it is silent and its time has nearly passed.
@@ -386,16 +472,21 @@ impl PeerState {
         let (Link::Up { heard } | Link::Lost { heard, .. }) = self.link;
         let silent = now.saturating_sub(heard.max(changed.unwrap_or_default()));
         let time = silence_max.max(PROMISE);
-        let is_near = silent + GATHER_TIME_MAX >= time && silent < time + REDIAL_TIME_MAX + GATHER_TIME_MAX;
-        let broke =
-            matches!(self.link, Link::Lost { since, .. } if now.saturating_sub(since) < BROKEN_JUST_NOW);
+        let is_near =
+            silent + GATHER_TIME_MAX >= time && silent < time + REDIAL_TIME_MAX + GATHER_TIME_MAX;
+        let broke = matches!(self.link, Link::Lost { since, .. } if now.saturating_sub(since) < BROKEN_JUST_NOW);
         !self.is_new && (is_near || broke)
     }
 
     fn is_suspect(&self, silence_max: Duration, now: Duration) -> bool {
         match self.link {
             Link::Up { .. } => false,
-            Link::Lost { since, gone, silent, .. } => {
+            Link::Lost {
+                since,
+                gone,
+                silent,
+                ..
+            } => {
                 let lost = now.saturating_sub(since);
                 let time_max = match (silent, self.gossiped) {
                     (true, Some(GossipEntry { alive: true, .. })) => REDIAL_TIME_MAX,

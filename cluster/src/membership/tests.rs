@@ -76,7 +76,10 @@ fn nodes_with_late_ticks_wait_longer_for_a_silent_one_but_not_for_ever() {
 }
 
 fn fourteen() -> World {
-    of(&"a b c d e f g h i j k l m n".split(' ').zip(1..).collect::<Vec<_>>())
+    of(&"a b c d e f g h i j k l m n"
+        .split(' ')
+        .zip(1..)
+        .collect::<Vec<_>>())
 }
 
 #[test]
@@ -84,7 +87,10 @@ fn only_five_of_many_nodes_ask_for_votes() {
     let mut world = fourteen();
     world.kill(2);
     world.run(Duration::from_millis(500));
-    assert_eq!((world.state(2), world.askers), (Some(State::Down), BTreeSet::from([1, 3, 4, 5, 6])));
+    assert_eq!(
+        (world.state(2), world.askers),
+        (Some(State::Down), BTreeSet::from([1, 3, 4, 5, 6]))
+    );
 }
 
 #[test]
@@ -113,12 +119,20 @@ fn one_of_two_nodes_without_a_link_leaves_until_the_link_is_restored() {
     let mut world = three();
     world.cut(1, 2, Cut::Silent);
     world.run(Duration::from_secs(10));
-    assert_eq!(world.ousted, BTreeSet::from([2]), "the one with the higher name");
+    assert_eq!(
+        world.ousted,
+        BTreeSet::from([2]),
+        "the one with the higher name"
+    );
     world.kill(2);
     world.start("b", 12);
     world.cut(1, 12, Cut::Silent);
     world.run(Duration::from_secs(60));
-    assert_eq!(world.state(12), Some(State::Joining), "it waits for the link");
+    assert_eq!(
+        world.state(12),
+        Some(State::Joining),
+        "it waits for the link"
+    );
     assert_eq!(world.acting(), [1, 3]);
     world.cut.clear();
     world.run(Duration::from_secs(5));
@@ -133,7 +147,11 @@ fn a_stopping_node_that_lacks_a_link_leaves_at_once() {
     assert_eq!(world.state(1), Some(State::Draining));
     world.cut(1, 2, Cut::Silent);
     world.run(Duration::from_secs(10));
-    assert_eq!(world.ousted, BTreeSet::from([1]), "though its name is the lower one");
+    assert_eq!(
+        world.ousted,
+        BTreeSet::from([1]),
+        "though its name is the lower one"
+    );
     assert_eq!(world.acting(), [2, 3]);
 }
 
@@ -154,7 +172,17 @@ fn among_many_who_is_silent_for_three_seconds_is_not_missed() {
 
 #[test]
 fn members_that_are_lost_together_are_put_down_by_one_view() {
-    let names = [("a", 1), ("b", 2), ("c", 3), ("d", 4), ("e", 5), ("f", 6), ("g", 7), ("h", 8), ("i", 9)];
+    let names = [
+        ("a", 1),
+        ("b", 2),
+        ("c", 3),
+        ("d", 4),
+        ("e", 5),
+        ("f", 6),
+        ("g", 7),
+        ("h", 8),
+        ("i", 9),
+    ];
     for late in [0, 300, 900] {
         let mut world = of(&names);
         let epoch = world.register.as_ref().unwrap().epoch;
@@ -167,7 +195,11 @@ fn members_that_are_lost_together_are_put_down_by_one_view() {
         }
         world.run(Duration::from_millis(4_000));
         assert_eq!(world.acting(), [1, 2, 3, 4, 5]);
-        assert_eq!(world.register.as_ref().unwrap().epoch, epoch.next(), "late by {late} ms");
+        assert_eq!(
+            world.register.as_ref().unwrap().epoch,
+            epoch.next(),
+            "late by {late} ms"
+        );
     }
 }
 
@@ -192,7 +224,11 @@ fn a_node_stays_if_its_link_returns_before_the_store() {
     world.run(Duration::from_millis(1_200));
     world.away = BTreeSet::from([1, 2, 3]);
     world.run(Duration::from_secs(4));
-    assert_eq!(world.acting(), [1, 3], "it gave itself up, and could not say so");
+    assert_eq!(
+        world.acting(),
+        [1, 3],
+        "it gave itself up, and could not say so"
+    );
     world.cut.clear();
     world.run(Duration::from_secs(4));
     world.away.clear();
@@ -261,7 +297,13 @@ fn of_two_isolated_nodes_exactly_one_stays() {
     world.cut(1, 2, Cut::Silent);
     world.run(Duration::from_secs(8));
     assert_eq!(world.ousted.len(), 1);
-    assert_eq!([1, 2].iter().filter(|i| world.state(**i) == Some(State::Up)).count(), 1);
+    assert_eq!(
+        [1, 2]
+            .iter()
+            .filter(|i| world.state(**i) == Some(State::Up))
+            .count(),
+        1
+    );
 }
 
 #[test]
@@ -272,10 +314,17 @@ fn a_cluster_killed_whole_comes_back_when_a_majority_does_and_not_before() {
     }
     world.start("a", 11);
     world.run(Duration::from_secs(10));
-    assert_eq!(world.state(11), Some(State::Joining), "one of three must wait");
+    assert_eq!(
+        world.state(11),
+        Some(State::Joining),
+        "one of three must wait"
+    );
     world.start("b", 12);
     world.run(Duration::from_secs(10));
-    assert_eq!([11, 12, 3].map(|i| world.state(i)), [Some(State::Up), Some(State::Up), Some(State::Down)]);
+    assert_eq!(
+        [11, 12, 3].map(|i| world.state(i)),
+        [Some(State::Up), Some(State::Up), Some(State::Down)]
+    );
 }
 
 #[test]
@@ -313,7 +362,11 @@ fn two_isolated_nodes_without_the_store_are_both_fenced() {
     assert!(world.acting().is_empty());
     world.cut.clear();
     world.run(Duration::from_secs(3));
-    assert_eq!(world.acting(), [1, 2], "and they go on as if nothing had happened");
+    assert_eq!(
+        world.acting(),
+        [1, 2],
+        "and they go on as if nothing had happened"
+    );
 }
 
 #[test]
@@ -332,7 +385,11 @@ fn four_in_two_halves_are_two_who_go_on() {
         world.cut(a, b, Cut::Silent);
     }
     world.run(Duration::from_secs(10));
-    assert!([vec![1, 2], vec![3, 4]].contains(&world.acting()), "{:?}", world.acting());
+    assert!(
+        [vec![1, 2], vec![3, 4]].contains(&world.acting()),
+        "{:?}",
+        world.acting()
+    );
 }
 
 #[test]
@@ -367,7 +424,11 @@ fn a_node_that_stood_still_suspects_nobody_when_it_wakes() {
     let sleeper = world.nodes.get_mut(&1).unwrap();
     sleeper.handle(Input::Lost(Incarnation(2)), now, &mut effects);
     sleeper.handle(Input::Tick, now, &mut effects);
-    assert!(!effects.iter().any(|e| matches!(e, Effect::Propose { .. } | Effect::RequestVotes { .. })));
+    assert!(
+        !effects
+            .iter()
+            .any(|e| matches!(e, Effect::Propose { .. } | Effect::RequestVotes { .. }))
+    );
 }
 
 #[test]
@@ -380,7 +441,13 @@ fn a_word_that_was_given_is_taken_back_by_a_new_epoch() {
     world.run(Duration::from_secs(1));
     world.away = BTreeSet::from([1, 2, 3]);
     world.run(Duration::from_millis(1700));
-    world.deliver(3, Input::VoteRequested { by: Incarnation(1), suspect: Incarnation(2) });
+    world.deliver(
+        3,
+        Input::VoteRequested {
+            by: Incarnation(1),
+            suspect: Incarnation(2),
+        },
+    );
     assert!(!world.nodes[&3].promises(Incarnation(2), world.now));
     world.cut.clear();
     world.away.clear();
@@ -395,7 +462,12 @@ fn a_store_that_rolled_back_never_takes_the_view_back() {
     let mut world = three();
     let highest = world.register.clone().unwrap().epoch;
     let mut older = View::default().with(member("z", 99));
-    older.members.extend(["a", "b", "c"].iter().zip(1..).map(|(name, i)| member(name, i)));
+    older.members.extend(
+        ["a", "b", "c"]
+            .iter()
+            .zip(1..)
+            .map(|(name, i)| member(name, i)),
+    );
     older.members.sort_by(|a, b| a.node.cmp(&b.node));
     world.register = Some(older);
     world.run(Duration::from_secs(2));
@@ -421,7 +493,11 @@ const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 impl TestCluster {
     fn begin(count: usize) -> TestCluster {
-        let mut play = TestCluster { world: World::new(), runs: vec![0; count], next: 1 };
+        let mut play = TestCluster {
+            world: World::new(),
+            runs: vec![0; count],
+            next: 1,
+        };
         (0..count).for_each(|x| play.start(x));
         play
     }
@@ -447,12 +523,20 @@ impl TestCluster {
         let count = self.runs.len();
         let (x, y) = (dice.random_range(0..count), dice.random_range(0..count));
         let (a, b) = (self.runs[x], self.runs[y]);
-        let cut = if dice.random() { Cut::Silent } else { Cut::Reset };
+        let cut = if dice.random() {
+            Cut::Silent
+        } else {
+            Cut::Reset
+        };
         let world = &mut self.world;
         match dice.random_range(0..12) {
             0 => world.kill(a),
             1 | 2 if x != y => world.cut(a, b, cut),
-            3 => self.runs.iter().filter(|other| **other != a).for_each(|other| world.cut(a, *other, cut)),
+            3 => self
+                .runs
+                .iter()
+                .filter(|other| **other != a)
+                .for_each(|other| world.cut(a, *other, cut)),
             4 => {
                 let side: Vec<bool> = (0..count).map(|_| dice.random()).collect();
                 for i in 0..count {
@@ -470,7 +554,8 @@ impl TestCluster {
             10 => world.wake_all(),
             _ => self.start_again(x),
         }
-        self.world.run(Duration::from_millis(dice.random_range(50..4000)));
+        self.world
+            .run(Duration::from_millis(dice.random_range(50..4000)));
     }
 }
 
@@ -494,11 +579,19 @@ fn history(seed: u64) {
     let world = &play.world;
     let register = world.register.clone().expect("a view");
     for run in &play.runs {
-        assert_eq!(world.state(*run), Some(State::Up), "seed {seed}: {run} in {register:#?}");
+        assert_eq!(
+            world.state(*run),
+            Some(State::Up),
+            "seed {seed}: {run} in {register:#?}"
+        );
         assert_eq!(world.nodes[run].view, register, "seed {seed}: all agree");
         assert!(world.nodes[run].is_ready(), "seed {seed}");
     }
-    assert_eq!(world.acting().len(), play.runs.len(), "seed {seed}: all act");
+    assert_eq!(
+        world.acting().len(),
+        play.runs.len(),
+        "seed {seed}: all act"
+    );
 }
 
 #[test]

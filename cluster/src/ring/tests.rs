@@ -23,7 +23,9 @@ fn member(name: &str, incarnation: u64, zone: &str, weight: u16) -> Member {
 }
 
 fn view(members: impl IntoIterator<Item = Member>) -> View {
-    members.into_iter().fold(View::default(), |view, m| view.with(m))
+    members
+        .into_iter()
+        .fold(View::default(), |view, m| view.with(m))
 }
 
 fn named(count: usize, salt: u32) -> View {
@@ -32,7 +34,10 @@ fn named(count: usize, salt: u32) -> View {
 
 fn peak_over_mean(view: &View) -> f64 {
     let table = RoutingTable::new(view.clone());
-    let owned = view.members.iter().map(|m| f64::from(table.share(Role::Sessions, m.incarnation).owned));
+    let owned = view
+        .members
+        .iter()
+        .map(|m| f64::from(table.share(Role::Sessions, m.incarnation).owned));
     owned.fold(0.0, f64::max) * view.members.len() as f64 / f64::from(Slot::COUNT)
 }
 
@@ -49,15 +54,28 @@ fn a_member_with_a_partial_share_takes_that_part_of_its_slots_and_moves_no_other
     for count in [2, 4] {
         let full = RoutingTable::new(named(count, 0));
         let first = full.view().members[0].clone();
-        let (me, drained) = (first.incarnation, full.view().with(first.clone().in_state(State::Draining)));
+        let (me, drained) = (
+            first.incarnation,
+            full.view().with(first.clone().in_state(State::Draining)),
+        );
         let drained = full.next(drained);
-        let partial = drained.next(drained.view().with(Member { share_percent: 25, ..first }));
+        let partial = drained.next(drained.view().with(Member {
+            share_percent: 25,
+            ..first
+        }));
         let owned = |table: &RoutingTable| f64::from(table.share(Role::Sessions, me).owned);
         assert!((0.22..0.28).contains(&(owned(&partial) / owned(&full))));
         for slot in Slot::all() {
-            let like = if owner(&partial, slot) == Some(me) { &full } else { &drained };
+            let like = if owner(&partial, slot) == Some(me) {
+                &full
+            } else {
+                &drained
+            };
             assert_eq!(owner(&partial, slot), owner(like, slot));
-            assert!(backup(&partial, slot).is_some(), "it is the backup of last resort");
+            assert!(
+                backup(&partial, slot).is_some(),
+                "it is the backup of last resort"
+            );
         }
         let grown = partial.next(full.view().clone());
         assert!(Slot::all().all(|slot| owner(&grown, slot) == owner(&full, slot)));
@@ -66,7 +84,9 @@ fn a_member_with_a_partial_share_takes_that_part_of_its_slots_and_moves_no_other
 
 #[test]
 fn ten_nodes_of_any_name_are_balanced() {
-    let worst = (0..100).map(|salt| peak_over_mean(&named(10, salt))).fold(0.0, f64::max);
+    let worst = (0..100)
+        .map(|salt| peak_over_mean(&named(10, salt)))
+        .fold(0.0, f64::max);
     assert!(worst <= 1.15, "peak over mean {worst}");
 }
 
@@ -96,32 +116,61 @@ fn weights_are_honoured() {
 fn backups_follow_the_weights() {
     for (zones, weights, shares) in [
         (["", "", "", ""], [400, 300, 200, 100], [0.4, 0.3, 0.2, 0.1]),
-        (["a", "a", "b", "c"], [300, 100, 400, 200], [0.3, 0.1, 0.4, 0.2]),
+        (
+            ["a", "a", "b", "c"],
+            [300, 100, 400, 200],
+            [0.3, 0.1, 0.4, 0.2],
+        ),
         // The large member backs every slot that it does not own.
-        (["", "", "", ""], [400, 100, 100, 100], [3.0 / 7.0, 4.0 / 21.0, 4.0 / 21.0, 4.0 / 21.0]),
+        (
+            ["", "", "", ""],
+            [400, 100, 100, 100],
+            [3.0 / 7.0, 4.0 / 21.0, 4.0 / 21.0, 4.0 / 21.0],
+        ),
     ] {
-        let members = (0..4_usize).map(|i| member(&format!("n{i}"), i as u64 + 1, zones[i], weights[i]));
+        let members =
+            (0..4_usize).map(|i| member(&format!("n{i}"), i as u64 + 1, zones[i], weights[i]));
         let table = RoutingTable::new(view(members));
         for (number, expected) in (1..).zip(shares) {
             let backed = table.share(Role::Sessions, Incarnation(number)).backed;
             let share = f64::from(backed) / f64::from(Slot::COUNT);
-            assert!(f64::abs(share - expected) < 0.015, "{weights:?}: member {number} backs {share}");
+            assert!(
+                f64::abs(share - expected) < 0.015,
+                "{weights:?}: member {number} backs {share}"
+            );
         }
     }
 }
 
 #[test]
 fn the_logarithm_is_that_of_mathematics() {
-    for n in [0, 1, 2, 3, 1 << 20, (1 << 63) - 1, 1 << 63, u64::MAX / 3, u64::MAX - 1, u64::MAX] {
+    for n in [
+        0,
+        1,
+        2,
+        3,
+        1 << 20,
+        (1 << 63) - 1,
+        1 << 63,
+        u64::MAX / 3,
+        u64::MAX - 1,
+        u64::MAX,
+    ] {
         let expected = -(((n as f64 + 1.0) / 2f64.powi(64)).ln());
-        assert!((minus_ln(n) - expected).abs() < 1e-9, "{n}: {} {expected}", minus_ln(n));
+        assert!(
+            (minus_ln(n) - expected).abs() < 1e-9,
+            "{n}: {} {expected}",
+            minus_ln(n)
+        );
     }
 }
 
 #[test]
 fn the_owners_of_a_known_view_never_change() {
     let table = RoutingTable::new(named(5, 0));
-    let owners: Vec<u64> = (0..16).map(|s| owner(&table, Slot(s * 1000)).unwrap().0).collect();
+    let owners: Vec<u64> = (0..16)
+        .map(|s| owner(&table, Slot(s * 1000)).unwrap().0)
+        .collect();
     assert_eq!(owners, FROZEN);
 }
 
@@ -131,8 +180,9 @@ const FROZEN: [u64; 16] = [4, 2, 2, 3, 2, 1, 2, 2, 3, 3, 4, 3, 2, 5, 3, 3];
 #[test]
 fn zones_alternate_as_long_as_they_can() {
     let zones = ["a", "b", "c"];
-    let table =
-        RoutingTable::new(view((0..9).map(|i| member(&format!("n{i}"), i + 1, zones[i as usize % 3], 100))));
+    let table = RoutingTable::new(view(
+        (0..9).map(|i| member(&format!("n{i}"), i + 1, zones[i as usize % 3], 100)),
+    ));
     for slot in Slot::all() {
         let list = table.preference(Role::Sessions, slot);
         assert_eq!(list.len(), 9);
@@ -153,15 +203,25 @@ fn joining_and_draining_nodes_own_slots_only_if_no_other_node_can() {
     members[0].state = State::Joining;
     members[1].state = State::Draining;
     let table = RoutingTable::new(view(members.clone()));
-    assert!(Slot::all().all(|s| owner(&table, s) == Some(Incarnation(2)) && backup(&table, s).is_none()));
+    assert!(
+        Slot::all()
+            .all(|s| owner(&table, s) == Some(Incarnation(2)) && backup(&table, s).is_none())
+    );
     members[0].state = State::Up;
     let table = table.next(view(members));
-    assert!(Slot::all().all(|s| owner(&table, s) == Some(Incarnation(1)) && backup(&table, s).is_none()));
+    assert!(
+        Slot::all()
+            .all(|s| owner(&table, s) == Some(Incarnation(1)) && backup(&table, s).is_none())
+    );
 }
 
 #[test]
 fn each_role_is_spread_over_those_who_have_it() {
-    let mut members = [member("a", 1, "", 100), member("b", 2, "", 100), member("c", 3, "", 100)];
+    let mut members = [
+        member("a", 1, "", 100),
+        member("b", 2, "", 100),
+        member("c", 3, "", 100),
+    ];
     members[0].roles = Roles::EDGE;
     members[1].roles = Roles::SESSIONS;
     let table = RoutingTable::new(view(members));
@@ -236,7 +296,13 @@ proptest! {
 
 #[test]
 fn the_quick_way_picks_whom_the_walk_picks() {
-    let states = [State::Up, State::Joining, State::Down, State::Draining, State::Up];
+    let states = [
+        State::Up,
+        State::Joining,
+        State::Down,
+        State::Draining,
+        State::Up,
+    ];
     for count in [1, 2, 3, 9, 54] {
         let mut view = named(count, 7);
         for (i, member) in view.members.iter_mut().enumerate() {

@@ -39,18 +39,32 @@ impl<'a> ViewDiff<'a> {
         if added.len() > ADDED_MAX {
             return None;
         }
-        Some(ViewDiff { view, seeds, before: &owners.pairs, remaining, added })
+        Some(ViewDiff {
+            view,
+            seeds,
+            before: &owners.pairs,
+            remaining,
+            added,
+        })
     }
 
     /// The slot's owner and backup.
     pub(super) fn pick(&self, slot: Slot) -> (u16, u16) {
         let (owner, backup) = self.before[slot.index()];
-        let stays =
-            |member: u16| if member == NO_MEMBER { None } else { self.remaining[usize::from(member)] };
+        let stays = |member: u16| {
+            if member == NO_MEMBER {
+                None
+            } else {
+                self.remaining[usize::from(member)]
+            }
+        };
         match (stays(owner), stays(backup)) {
             (Some(owner), Some(backup)) => {
-                let best = [owner, backup].into_iter().chain(self.added.iter().copied());
-                Owners::highest(best, slot).unwrap_or_else(|| Owners::pick(self.view, self.seeds, slot))
+                let best = [owner, backup]
+                    .into_iter()
+                    .chain(self.added.iter().copied());
+                Owners::highest(best, slot)
+                    .unwrap_or_else(|| Owners::pick(self.view, self.seeds, slot))
             }
             _ => Owners::pick_uniform(self.view, self.seeds, slot),
         }

@@ -45,7 +45,11 @@ fn precedes(number: u32, other: u32) -> bool {
 impl HandledNumbers {
     /// The set after the first message.
     pub fn new(number: u32, watermark: u32) -> Self {
-        let mut set = Self { highest: number, window: 0, backlog: None };
+        let mut set = Self {
+            highest: number,
+            window: 0,
+            backlog: None,
+        };
         if precedes(watermark, number.wrapping_sub(WINDOW)) {
             set.begin_backlog(watermark);
         }
@@ -58,7 +62,10 @@ impl HandledNumbers {
             0 => true,
             distance @ 1..=WINDOW => self.window & 1 << (distance - 1) != 0,
             _ if !precedes(number, self.highest) => false,
-            _ => self.backlog.as_ref().is_none_or(|backlog| backlog.contains(number)),
+            _ => self
+                .backlog
+                .as_ref()
+                .is_none_or(|backlog| backlog.contains(number)),
         }
     }
 
@@ -69,7 +76,12 @@ impl HandledNumbers {
 
     /// Whether the set has no record of this number, because the sender has confirmed it.
     pub fn is_confirmed(&self, number: u32) -> bool {
-        precedes(number, self.backlog.as_ref().map_or(self.highest.wrapping_sub(WINDOW), |it| it.watermark))
+        precedes(
+            number,
+            self.backlog
+                .as_ref()
+                .map_or(self.highest.wrapping_sub(WINDOW), |it| it.watermark),
+        )
     }
 
     /// Whether this number is the only one that the set has recorded.
@@ -79,7 +91,10 @@ impl HandledNumbers {
 
     /// Adds the number of a message. Returns whether it is new.
     pub fn insert(&mut self, number: u32, watermark: u32) -> bool {
-        debug_assert!(!precedes(number, watermark), "a message does not confirm itself");
+        debug_assert!(
+            !precedes(number, watermark),
+            "a message does not confirm itself"
+        );
         if self.contains(number) {
             return false;
         }
@@ -114,8 +129,13 @@ impl HandledNumbers {
 
     fn begin_backlog(&mut self, watermark: u32) {
         // An account has hundreds of backlogs after a storm of logins, and most of them never get a second block.
-        let mut backlog = Box::new(Backlog { watermark, blocks: VecDeque::with_capacity(1) });
-        let numbers = (0..=WINDOW).rev().map(|distance| self.highest.wrapping_sub(distance));
+        let mut backlog = Box::new(Backlog {
+            watermark,
+            blocks: VecDeque::with_capacity(1),
+        });
+        let numbers = (0..=WINDOW)
+            .rev()
+            .map(|distance| self.highest.wrapping_sub(distance));
         for number in numbers.filter(|number| self.contains(*number)) {
             backlog.insert(number);
         }
@@ -127,19 +147,28 @@ impl Backlog {
     /// The index of the block with this number, or the place for that block.
     fn find(&self, number: u32) -> Result<usize, usize> {
         let first = number - number % WINDOW;
-        self.blocks.binary_search_by_key(&0, |block| block.first.wrapping_sub(first) as i32)
+        self.blocks
+            .binary_search_by_key(&0, |block| block.first.wrapping_sub(first) as i32)
     }
 
     fn contains(&self, number: u32) -> bool {
         precedes(number, self.watermark)
-            || self.find(number).is_ok_and(|index| self.blocks[index].bits & 1 << (number % WINDOW) != 0)
+            || self
+                .find(number)
+                .is_ok_and(|index| self.blocks[index].bits & 1 << (number % WINDOW) != 0)
     }
 
     fn insert(&mut self, number: u32) {
         let bit = 1 << (number % WINDOW);
         match self.find(number) {
             Ok(index) => self.blocks[index].bits |= bit,
-            Err(index) => self.blocks.insert(index, Block { first: number - number % WINDOW, bits: bit }),
+            Err(index) => self.blocks.insert(
+                index,
+                Block {
+                    first: number - number % WINDOW,
+                    bits: bit,
+                },
+            ),
         }
 
         if self.blocks.len() > BLOCKS_MAX {
@@ -150,9 +179,11 @@ impl Backlog {
     fn raise(&mut self, watermark: u32) {
         if precedes(self.watermark, watermark) {
             self.watermark = watermark;
-            while self.blocks.pop_front_if(|block| precedes(block.first | (WINDOW - 1), watermark)).is_some()
-            {
-            }
+            while self
+                .blocks
+                .pop_front_if(|block| precedes(block.first | (WINDOW - 1), watermark))
+                .is_some()
+            {}
         }
     }
 }
@@ -168,7 +199,9 @@ mod tests {
             let mut set = HandledNumbers::new(late - 1, late - 1);
             assert!(later().all(|number| set.insert(number, late)));
 
-            assert!(later().all(|number| set.contains(number) && !set.contains(number.wrapping_add(1))));
+            assert!(
+                later().all(|number| set.contains(number) && !set.contains(number.wrapping_add(1)))
+            );
             assert!(set.contains(late - 1) && set.insert(late, late) && !set.insert(late, late));
         }
     }

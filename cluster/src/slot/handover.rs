@@ -124,7 +124,11 @@ pub enum Route {
 
 impl Source {
     fn dead_owner(self) -> Option<Incarnation> {
-        if let Self::ReplicasOf(owner) = self { Some(owner) } else { None }
+        if let Self::ReplicasOf(owner) = self {
+            Some(owner)
+        } else {
+            None
+        }
     }
 }
 
@@ -134,26 +138,54 @@ impl Move {
     }
 
     fn destination(&self) -> Option<Incarnation> {
-        if let Direction::Departure { to, .. } = self.direction { to } else { None }
+        if let Direction::Departure { to, .. } = self.direction {
+            to
+        } else {
+            None
+        }
     }
 }
 
 /// The events.
 impl Handover {
     /// The view of this epoch gives the slot to this node. The members in `asked` must answer too.
-    pub fn arrive(&mut self, epoch: Epoch, source: Source, asked: Vec<Incarnation>, needs_snapshots: bool) {
-        let direction = Direction::Arrival { source, unanswered: asked, needs_snapshots };
-        self.push(Move { epoch, barrier: Epoch::ZERO, direction });
+    pub fn arrive(
+        &mut self,
+        epoch: Epoch,
+        source: Source,
+        asked: Vec<Incarnation>,
+        needs_snapshots: bool,
+    ) {
+        let direction = Direction::Arrival {
+            source,
+            unanswered: asked,
+            needs_snapshots,
+        };
+        self.push(Move {
+            epoch,
+            barrier: Epoch::ZERO,
+            direction,
+        });
     }
 
     /// This node has owned the slot in the epoch `owned_in`, and the view of `epoch` gives it to another node.
     pub fn depart(&mut self, owned_in: Epoch, epoch: Epoch, to: Incarnation) {
-        let direction = Direction::Departure { to: Some(to), is_flushed: false };
-        self.push(Move { epoch: owned_in.next(), barrier: epoch, direction });
+        let direction = Direction::Departure {
+            to: Some(to),
+            is_flushed: false,
+        };
+        self.push(Move {
+            epoch: owned_in.next(),
+            barrier: epoch,
+            direction,
+        });
     }
 
     fn push(&mut self, next: Move) {
-        debug_assert!(self.moves.back().is_none_or(|last| last.epoch < next.epoch), "epochs rise");
+        debug_assert!(
+            self.moves.back().is_none_or(|last| last.epoch < next.epoch),
+            "epochs rise"
+        );
         // Thousands of slots move at once, and nearly all move only once.
         self.moves.reserve_exact(1);
         self.moves.push_back(next);
@@ -164,10 +196,20 @@ impl Handover {
     ///
     /// Entities and messages for a dead node go straight to that owner, past the owners between them. So each arrival
     /// asks all members, and waits for the messages that they repeat.
-    pub fn remove_members(&mut self, epoch: Epoch, others: &[Incarnation], owner: Option<Incarnation>) {
-        for Move { barrier, direction, .. } in &mut self.moves {
+    pub fn remove_members(
+        &mut self,
+        epoch: Epoch,
+        others: &[Incarnation],
+        owner: Option<Incarnation>,
+    ) {
+        for Move {
+            barrier, direction, ..
+        } in &mut self.moves
+        {
             match direction {
-                Direction::Arrival { source, unanswered, .. } => {
+                Direction::Arrival {
+                    source, unanswered, ..
+                } => {
                     if let Source::Owner(node) = *source
                         && !others.contains(&node)
                     {
@@ -176,7 +218,9 @@ impl Handover {
                     *unanswered = others.to_vec();
                     *barrier = epoch;
                 }
-                Direction::Departure { to, .. } if to.is_some_and(|to| !others.contains(&to)) => *to = owner,
+                Direction::Departure { to, .. } if to.is_some_and(|to| !others.contains(&to)) => {
+                    *to = owner
+                }
                 Direction::Departure { .. } => {}
             }
         }
@@ -184,9 +228,17 @@ impl Handover {
 
     /// That node has sent all that it has of the slot.
     pub fn receive(&mut self, from: Incarnation, transfer: Transfer) {
-        for covered in self.moves.iter_mut().take_while(|it| it.epoch <= transfer.epoch) {
-            if let Direction::Arrival { source, unanswered, .. } = &mut covered.direction
-                && source.dead_owner().is_none_or(|owner| transfer.replicas_of == Some(owner))
+        for covered in self
+            .moves
+            .iter_mut()
+            .take_while(|it| it.epoch <= transfer.epoch)
+        {
+            if let Direction::Arrival {
+                source, unanswered, ..
+            } = &mut covered.direction
+                && source
+                    .dead_owner()
+                    .is_none_or(|owner| transfer.replicas_of == Some(owner))
             {
                 unanswered.retain(|node| *node != from);
                 if *source == Source::Owner(from) {
@@ -215,12 +267,16 @@ impl Handover {
 
     /// Whether the first move has all that it waits for.
     fn is_due(&self, conditions: Conditions) -> bool {
-        let Some(first) = self.moves.front() else { return false };
+        let Some(first) = self.moves.front() else {
+            return false;
+        };
         let is_complete = match &first.direction {
-            Direction::Arrival { source, unanswered, .. } => {
-                unanswered.is_empty() && !matches!(source, Source::Owner(_))
+            Direction::Arrival {
+                source, unanswered, ..
+            } => unanswered.is_empty() && !matches!(source, Source::Owner(_)),
+            Direction::Departure { is_flushed, .. } => {
+                *is_flushed || !conditions.has_leaving_entities
             }
-            Direction::Departure { is_flushed, .. } => *is_flushed || !conditions.has_leaving_entities,
         };
 
         is_complete
@@ -233,22 +289,38 @@ impl Handover {
         let following = self.moves.get(1);
 
         match first.direction {
-            Direction::Arrival { source: Source::ReplicasOf(owner), .. } => Some(Action::Promote(owner)),
-            Direction::Arrival { needs_snapshots: true, .. } => Some(Action::RestoreSnapshots),
+            Direction::Arrival {
+                source: Source::ReplicasOf(owner),
+                ..
+            } => Some(Action::Promote(owner)),
+            Direction::Arrival {
+                needs_snapshots: true,
+                ..
+            } => Some(Action::RestoreSnapshots),
             Direction::Arrival { .. } if self.may_lack_state && following.is_none() => {
                 Some(Action::ReportLoss)
             }
             // The slot has returned to this node, so the messages wait for that arrival.
-            Direction::Arrival { .. } if self.moves.len() > 2 && following?.destination().is_none() => None,
+            Direction::Arrival { .. }
+                if self.moves.len() > 2 && following?.destination().is_none() =>
+            {
+                None
+            }
             Direction::Arrival { .. } => {
-                let before = following.filter(|_| self.moves.len() > 2).map_or(Epoch::MAX, |it| it.epoch);
+                let before = following
+                    .filter(|_| self.moves.len() > 2)
+                    .map_or(Epoch::MAX, |it| it.epoch);
                 let to = following.and_then(Move::destination);
                 (conditions.oldest_parked? < before).then_some(Action::Release { before, to })
             }
-            Direction::Departure { is_flushed: false, .. } => Some(Action::Flush),
-            Direction::Departure { to, .. } => {
-                Some(Action::Report { to: to?, epoch: first.epoch, may_lack_state: self.may_lack_state })
-            }
+            Direction::Departure {
+                is_flushed: false, ..
+            } => Some(Action::Flush),
+            Direction::Departure { to, .. } => Some(Action::Report {
+                to: to?,
+                epoch: first.epoch,
+                may_lack_state: self.may_lack_state,
+            }),
         }
     }
 
@@ -260,9 +332,12 @@ impl Handover {
 
         match (action, &mut self.moves[0].direction) {
             (Action::Promote(_), Direction::Arrival { source, .. }) => *source = Source::Nobody,
-            (Action::RestoreSnapshots, Direction::Arrival { needs_snapshots, .. }) => {
-                *needs_snapshots = false
-            }
+            (
+                Action::RestoreSnapshots,
+                Direction::Arrival {
+                    needs_snapshots, ..
+                },
+            ) => *needs_snapshots = false,
             (Action::ReportLoss, Direction::Arrival { .. }) => self.may_lack_state = false,
             (Action::Release { .. }, Direction::Arrival { .. }) => {}
             (Action::Flush, Direction::Departure { is_flushed, .. }) => *is_flushed = true,
@@ -298,7 +373,9 @@ impl Handover {
 
     /// Whether all departures up to this epoch have finished. Only then does this node answer a [`Transfer`].
     pub fn has_handed_over(&self, epoch: Epoch) -> bool {
-        self.moves.iter().all(|it| it.is_arrival() || it.epoch > epoch)
+        self.moves
+            .iter()
+            .all(|it| it.is_arrival() || it.epoch > epoch)
     }
 
     /// The action that has begun and not finished.
@@ -315,15 +392,25 @@ impl Handover {
     pub fn requests(&self) -> impl Iterator<Item = (Incarnation, Transfer)> {
         self.moves.iter().flat_map(|it| {
             let (nodes, replicas_of) = match &it.direction {
-                Direction::Arrival { source: Source::Owner(node), unanswered, .. }
-                    if unanswered.is_empty() =>
-                {
-                    (std::slice::from_ref(node), None)
-                }
-                Direction::Arrival { source, unanswered, .. } => (&unanswered[..], source.dead_owner()),
+                Direction::Arrival {
+                    source: Source::Owner(node),
+                    unanswered,
+                    ..
+                } if unanswered.is_empty() => (std::slice::from_ref(node), None),
+                Direction::Arrival {
+                    source, unanswered, ..
+                } => (&unanswered[..], source.dead_owner()),
                 Direction::Departure { .. } => (&[][..], None),
             };
-            nodes.iter().map(move |node| (*node, Transfer { epoch: it.epoch, replicas_of }))
+            nodes.iter().map(move |node| {
+                (
+                    *node,
+                    Transfer {
+                        epoch: it.epoch,
+                        replicas_of,
+                    },
+                )
+            })
         })
     }
 

@@ -58,8 +58,17 @@ struct FormerHolder {
 impl ReplicaSet {
     /// The set of an entity that starts at this owner. These nodes keep replicas from earlier owners.
     pub fn new(holders: impl IntoIterator<Item = Incarnation>) -> Self {
-        let former = holders.into_iter().map(|node| FormerHolder { node, is_asked: false }).collect();
-        Self { former, ..Self::default() }
+        let former = holders
+            .into_iter()
+            .map(|node| FormerHolder {
+                node,
+                is_asked: false,
+            })
+            .collect();
+        Self {
+            former,
+            ..Self::default()
+        }
     }
 
     /// Appends that many changes, and returns the number of the last one.
@@ -88,20 +97,33 @@ impl ReplicaSet {
 
     /// All nodes that can have a replica.
     pub fn holders(&self) -> impl Iterator<Item = Incarnation> {
-        self.former.iter().map(|holder| holder.node).chain(self.backup())
+        self.former
+            .iter()
+            .map(|holder| holder.node)
+            .chain(self.backup())
     }
 
     /// The last change in the snapshot that the backup node has not confirmed yet.
     pub fn unconfirmed_snapshot(&self) -> Option<Lsn> {
         match self.quorum {
-            Quorum::Backup { snapshot, is_complete: false, .. } => Some(snapshot),
+            Quorum::Backup {
+                snapshot,
+                is_complete: false,
+                ..
+            } => Some(snapshot),
             _ => None,
         }
     }
 
     /// Whether the backup node has confirmed its snapshot, and no other node has a replica.
     pub fn is_in_sync(&self) -> bool {
-        matches!(self.quorum, Quorum::Backup { is_complete: true, .. }) && self.former.is_empty()
+        matches!(
+            self.quorum,
+            Quorum::Backup {
+                is_complete: true,
+                ..
+            }
+        ) && self.former.is_empty()
     }
 
     /// Whether no snapshot and no revocation is on its way. Only then may the entity move, because a late one would
@@ -115,14 +137,23 @@ impl ReplicaSet {
         self.retire_backup();
 
         // The snapshot replaces the old replica of the node.
-        self.former.retain(|holder| holder.node != node || holder.is_asked);
-        self.quorum = Quorum::Backup { node, snapshot: self.appended, is_complete: false, confirmed: Lsn(0) };
+        self.former
+            .retain(|holder| holder.node != node || holder.is_asked);
+        self.quorum = Quorum::Backup {
+            node,
+            snapshot: self.appended,
+            is_complete: false,
+            confirmed: Lsn(0),
+        };
     }
 
     /// The backup node gets no further changes. It keeps its replica, so commits wait.
     pub fn retire_backup(&mut self) {
         if let Quorum::Backup { node, .. } = std::mem::take(&mut self.quorum) {
-            self.former.push(FormerHolder { node, is_asked: false });
+            self.former.push(FormerHolder {
+                node,
+                is_asked: false,
+            });
         }
     }
 
@@ -140,7 +171,13 @@ impl ReplicaSet {
     pub fn confirm(&mut self, by: Incarnation, lsn: Lsn) -> Vec<Incarnation> {
         // A link keeps its order. So until a node has answered a revocation, it confirms the revoked replica.
         let is_revoked = self.former.iter().any(|holder| holder.node == by);
-        let Quorum::Backup { node, snapshot, is_complete, confirmed } = &mut self.quorum else {
+        let Quorum::Backup {
+            node,
+            snapshot,
+            is_complete,
+            confirmed,
+        } = &mut self.quorum
+        else {
             return Vec::new();
         };
         if *node != by || is_revoked || !(self.committed..=self.appended).contains(&lsn) {
@@ -155,7 +192,11 @@ impl ReplicaSet {
 
     /// That node has answered one revocation, or a view has removed the node.
     pub fn revoked(&mut self, node: Incarnation) {
-        if let Some(index) = self.former.iter().position(|holder| holder.node == node && holder.is_asked) {
+        if let Some(index) = self
+            .former
+            .iter()
+            .position(|holder| holder.node == node && holder.is_asked)
+        {
             self.former.remove(index);
             self.former.shrink_to_fit();
             self.commit();

@@ -46,14 +46,20 @@ fn configuration() -> Bounded<CLAIM_MAX> {
 /// The size of a value on a link, in bytes. If the value cannot be encoded, only the part before the error counts.
 pub fn encoded_len<T: Serialize>(value: &T) -> usize {
     let mut size = bincode::enc::write::SizeWriter::default();
-    drop(bincode::serde::encode_into_writer(value, &mut size, configuration()));
+    drop(bincode::serde::encode_into_writer(
+        value,
+        &mut size,
+        configuration(),
+    ));
     size.bytes_written
 }
 
 /// A value in the encoding of links. `None`: it cannot be encoded.
 pub fn to_bytes<T: Serialize>(value: &T) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
-    bincode::serde::encode_into_std_write(value, &mut bytes, configuration()).ok().map(|_| bytes)
+    bincode::serde::encode_into_std_write(value, &mut bytes, configuration())
+        .ok()
+        .map(|_| bytes)
 }
 
 /// Reads the result of [`to_bytes`]. `None`: it is no value of that type.
@@ -65,7 +71,11 @@ pub fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 ///
 /// # Errors
 /// The value cannot be encoded within `payload_max`.
-fn write<T: Serialize>(out: &mut Vec<u8>, value: &T, payload_max: usize) -> Result<usize, CodecError> {
+fn write<T: Serialize>(
+    out: &mut Vec<u8>,
+    value: &T,
+    payload_max: usize,
+) -> Result<usize, CodecError> {
     let start = frame::begin(out);
     let written = bincode::serde::encode_into_std_write(value, &mut *out, configuration());
     let error = match written {
@@ -101,7 +111,9 @@ pub(crate) fn encode_with_body<M: Message>(
     (message, body): (&M, &impl Serialize),
     bytes_max: usize,
 ) -> Result<u64, CodecError> {
-    M::with_version(version, || encode_message(out, version, &(message, body), bytes_max))
+    M::with_version(version, || {
+        encode_message(out, version, &(message, body), bytes_max)
+    })
 }
 
 /// Divides the message at `start` into frames, and returns their number.
@@ -140,7 +152,10 @@ pub(crate) fn control(value: &Control) -> Result<Vec<u8>, CodecError> {
 /// # Errors
 /// It is no value of that type.
 pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, CodecError> {
-    require_whole(bincode::serde::decode_from_slice(payload, configuration())?, payload)
+    require_whole(
+        bincode::serde::decode_from_slice(payload, configuration())?,
+        payload,
+    )
 }
 
 /// Reads a message, which may be larger than a frame.
@@ -159,7 +174,8 @@ pub(crate) fn decode_prefix<T: DeserializeOwned>(payload: &[u8]) -> Result<(T, u
     if payload.len() <= PAYLOAD_MAX {
         return Ok(bincode::serde::decode_from_slice(payload, configuration())?);
     }
-    let large: Bounded<LARGE_CLAIM_MAX> = bincode::config::standard().with_limit::<LARGE_CLAIM_MAX>();
+    let large: Bounded<LARGE_CLAIM_MAX> =
+        bincode::config::standard().with_limit::<LARGE_CLAIM_MAX>();
     Ok(bincode::serde::decode_from_slice(payload, large)?)
 }
 
@@ -172,7 +188,9 @@ fn require_whole<T>((value, used): (T, usize), payload: &[u8]) -> Result<T, Code
 
 /// Decodes the beginning of a payload, if possible.
 pub(crate) fn head<T: DeserializeOwned>(payload: &[u8]) -> Option<T> {
-    bincode::serde::decode_from_slice(payload, configuration()).ok().map(|(value, _)| value)
+    bincode::serde::decode_from_slice(payload, configuration())
+        .ok()
+        .map(|(value, _)| value)
 }
 
 /// A value as bytes, without a frame.
@@ -189,7 +207,10 @@ mod tests {
     #[test]
     fn a_message_too_large_leaves_no_trace() {
         let mut out = b"before".to_vec();
-        assert!(matches!(encode_message(&mut out, 1, &vec![1u8; 2000], 1000), Err(CodecError::Oversized(_))));
+        assert!(matches!(
+            encode_message(&mut out, 1, &vec![1u8; 2000], 1000),
+            Err(CodecError::Oversized(_))
+        ));
         assert_eq!(out, b"before");
     }
 
@@ -201,7 +222,14 @@ mod tests {
         let (mut buffer, mut whole) = (BytesMut::from(&out[..]), Vec::new());
         for number in 1..=count {
             let (kind, part) = frame::split(&mut buffer, PAYLOAD_MAX).unwrap().unwrap();
-            assert_eq!(kind, if number == count { Kind::Message(3) } else { Kind::Part(3) });
+            assert_eq!(
+                kind,
+                if number == count {
+                    Kind::Message(3)
+                } else {
+                    Kind::Part(3)
+                }
+            );
             whole.extend_from_slice(&part);
         }
         assert!(buffer.is_empty() && count > 3);
@@ -211,13 +239,21 @@ mod tests {
     #[test]
     fn a_message_can_fill_its_last_frame() {
         // The length of the list takes five bytes.
-        for (bytes, frames) in [(2 * PAYLOAD_MAX - 5, 2), (2 * PAYLOAD_MAX - 4, 3), (PAYLOAD_MAX - 5, 1)] {
+        for (bytes, frames) in [
+            (2 * PAYLOAD_MAX - 5, 2),
+            (2 * PAYLOAD_MAX - 4, 3),
+            (PAYLOAD_MAX - 5, 1),
+        ] {
             let message = vec![7u8; bytes];
             let mut out = b"before".to_vec();
-            assert_eq!(encode_message(&mut out, 3, &message, MESSAGE_MAX).unwrap(), frames);
+            assert_eq!(
+                encode_message(&mut out, 3, &message, MESSAGE_MAX).unwrap(),
+                frames
+            );
             let (mut buffer, mut whole) = (BytesMut::from(&out[6..]), Vec::new());
             for _ in 0..frames {
-                whole.extend_from_slice(&frame::split(&mut buffer, PAYLOAD_MAX).unwrap().unwrap().1);
+                whole
+                    .extend_from_slice(&frame::split(&mut buffer, PAYLOAD_MAX).unwrap().unwrap().1);
             }
             assert!(buffer.is_empty() && decode_message::<Vec<u8>>(&whole).unwrap() == message);
         }
@@ -226,12 +262,17 @@ mod tests {
     #[test]
     fn a_length_that_lies_claims_no_memory() {
         // The length prefix claims a vector of 2^40 bytes.
-        assert!(matches!(decode::<Vec<u8>>(&[253, 0, 0, 0, 0, 0, 1, 0, 0]), Err(CodecError::Decode(_))));
+        assert!(matches!(
+            decode::<Vec<u8>>(&[253, 0, 0, 0, 0, 0, 1, 0, 0]),
+            Err(CodecError::Decode(_))
+        ));
     }
 
     #[test]
     fn queued_entries_are_returned() {
-        let value = Control::View { bytes: vec![7; 300] };
+        let value = Control::View {
+            bytes: vec![7; 300],
+        };
         let mut buffer = BytesMut::from(&control(&value).unwrap()[..]);
         let (kind, payload) = frame::split(&mut buffer, PAYLOAD_MAX).unwrap().unwrap();
         assert_eq!(kind, Kind::Control);

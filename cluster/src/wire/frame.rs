@@ -72,8 +72,13 @@ pub(crate) fn finish(out: &mut [u8], start: usize, kind: Kind) {
 ///
 /// # Errors
 /// The bytes are no valid frame, or it is longer than `payload_max`.
-pub(crate) fn split(buffer: &mut BytesMut, payload_max: usize) -> Result<Option<(Kind, Bytes)>, FrameError> {
-    let Some(header) = buffer.first_chunk::<HEADER>() else { return Ok(None) };
+pub(crate) fn split(
+    buffer: &mut BytesMut,
+    payload_max: usize,
+) -> Result<Option<(Kind, Bytes)>, FrameError> {
+    let Some(header) = buffer.first_chunk::<HEADER>() else {
+        return Ok(None);
+    };
     let [l0, l1, l2, l3, kind, version, c0, c1, c2, c3] = *header;
     let length = u32::from_be_bytes([l0, l1, l2, l3]) as usize;
     let known = match (kind, version) {
@@ -130,7 +135,10 @@ mod tests {
             assert_eq!(split(&mut buffer, 100), Ok(None));
         }
         buffer.extend_from_slice(&bytes[bytes.len() - 1..]);
-        assert_eq!(split(&mut buffer, 100), Ok(Some((Kind::Message(7), Bytes::from_static(b"hello")))));
+        assert_eq!(
+            split(&mut buffer, 100),
+            Ok(Some((Kind::Message(7), Bytes::from_static(b"hello"))))
+        );
         assert_eq!(split(&mut buffer, 100), Ok(None));
     }
 
@@ -149,7 +157,10 @@ mod tests {
         let start = begin(&mut control);
         finish(&mut control, start, Kind::Control);
         control[5] = 2;
-        assert_eq!(split(&mut BytesMut::from(&control[..]), 100), Err(FrameError::Version(2)));
+        assert_eq!(
+            split(&mut BytesMut::from(&control[..]), 100),
+            Err(FrameError::Version(2))
+        );
     }
 
     proptest! {

@@ -37,7 +37,11 @@ fn view() -> View {
         gossip: None,
         messages: 1,
     };
-    View { epoch: Epoch(2), members: vec![member], ..View::default() }
+    View {
+        epoch: Epoch(2),
+        members: vec![member],
+        ..View::default()
+    }
 }
 
 pub(super) fn all() -> Vec<(&'static str, Vec<u8>)> {
@@ -47,27 +51,87 @@ pub(super) fn all() -> Vec<(&'static str, Vec<u8>)> {
     codec::encode_message(&mut message, 1, &(1u64, "text", vec![1u8, 2, 3]), 100).unwrap();
     vec![
         ("hello", control(Control::Hello(hello()))),
-        ("welcome", control(Control::Welcome(Welcome { version: 1, received: 4, epoch: Epoch(5) }))),
+        (
+            "welcome",
+            control(Control::Welcome(Welcome {
+                version: 1,
+                received: 4,
+                epoch: Epoch(5),
+            })),
+        ),
         ("refuse-version", control(Control::Refuse(Refusal::Version))),
         ("refuse-cluster", control(Control::Refuse(Refusal::Cluster))),
         ("refuse-name", control(Control::Refuse(Refusal::Name))),
-        ("refuse-incarnation", control(Control::Refuse(Refusal::Incarnation))),
-        ("refuse-stranger", control(Control::Refuse(Refusal::NotMember))),
-        ("refuse-turn", control(Control::Refuse(Refusal::WrongDirection))),
-        ("ping", control(Control::Ping { sent: 1_000_000, received: 251, time_millis: Some(9) })),
-        ("pong", control(Control::Pong { sent: 1_000_000, received: 250 })),
+        (
+            "refuse-incarnation",
+            control(Control::Refuse(Refusal::Incarnation)),
+        ),
+        (
+            "refuse-stranger",
+            control(Control::Refuse(Refusal::NotMember)),
+        ),
+        (
+            "refuse-turn",
+            control(Control::Refuse(Refusal::WrongDirection)),
+        ),
+        (
+            "ping",
+            control(Control::Ping {
+                sent: 1_000_000,
+                received: 251,
+                time_millis: Some(9),
+            }),
+        ),
+        (
+            "pong",
+            control(Control::Pong {
+                sent: 1_000_000,
+                received: 250,
+            }),
+        ),
         ("ack", control(Control::Ack { received: 70_000 })),
-        ("view-frame", control(Control::View { bytes: b"{}".to_vec() })),
-        ("ask", control(Control::RequestVote { epoch: Epoch(3), suspect })),
-        ("vote", control(Control::Vote { epoch: Epoch(3), suspect, agree: true })),
-        ("known", control(Control::Known { epoch: Epoch(70_000) })),
+        (
+            "view-frame",
+            control(Control::View {
+                bytes: b"{}".to_vec(),
+            }),
+        ),
+        (
+            "ask",
+            control(Control::RequestVote {
+                epoch: Epoch(3),
+                suspect,
+            }),
+        ),
+        (
+            "vote",
+            control(Control::Vote {
+                epoch: Epoch(3),
+                suspect,
+                agree: true,
+            }),
+        ),
+        (
+            "known",
+            control(Control::Known {
+                epoch: Epoch(70_000),
+            }),
+        ),
         ("lane", control(Control::Lane { key: 70_000 })),
-        ("propose", control(Control::Propose { bytes: b"{}".to_vec() })),
+        (
+            "propose",
+            control(Control::Propose {
+                bytes: b"{}".to_vec(),
+            }),
+        ),
         ("message", message),
         ("view", view().to_bytes()),
         (
             "view-with-trail",
-            view().with_state(Incarnation(7), State::Down).expect("it is a member").to_bytes(),
+            view()
+                .with_state(Incarnation(7), State::Down)
+                .expect("it is a member")
+                .to_bytes(),
         ),
     ]
 }

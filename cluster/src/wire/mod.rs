@@ -35,7 +35,11 @@ pub(crate) enum Control {
     Refuse(Refusal),
     /// A heartbeat that asks for a pong. `sent` is the sender's own clock, `received` counts messages.
     /// `time_millis` is the cluster time, if the sender knows it.
-    Ping { sent: u64, received: u64, time_millis: Option<u64> },
+    Ping {
+        sent: u64,
+        received: u64,
+        time_millis: Option<u64>,
+    },
     /// The answer to a ping. `sent` is the value of the ping plus the time for which the answer was held back. Zero:
     /// the answer contains no promise.
     Pong { sent: u64, received: u64 },
@@ -46,7 +50,11 @@ pub(crate) enum Control {
     /// Asks whether the receiver has lost that incarnation, too.
     RequestVote { epoch: Epoch, suspect: Incarnation },
     /// The answer to [`Control::RequestVote`].
-    Vote { epoch: Epoch, suspect: Incarnation, agree: bool },
+    Vote {
+        epoch: Epoch,
+        suspect: Incarnation,
+        agree: bool,
+    },
     /// The sender knows the view of that epoch. Its later answers to pings are valid for that view.
     Known { epoch: Epoch },
     /// After its welcome, the accepting side asks for a second connection that begins with this frame: the lane. It

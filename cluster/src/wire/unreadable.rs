@@ -17,8 +17,14 @@ pub struct Unreadable<'a> {
 impl<'a> Unreadable<'a> {
     pub(crate) fn new<M: DeserializeOwned>(payload: &'a [u8], error: CodecError) -> Unreadable<'a> {
         let index = codec::head::<u32>(payload).and_then(|index| usize::try_from(index).ok());
-        let kind = index.and_then(|index| variants::<M>().get(index).copied()).unwrap_or("unknown");
-        Unreadable { kind, payload, error }
+        let kind = index
+            .and_then(|index| variants::<M>().get(index).copied())
+            .unwrap_or("unknown");
+        Unreadable {
+            kind,
+            payload,
+            error,
+        }
     }
 
     /// The first fields of the variant, as a tuple, if at least those can be decoded.
@@ -47,7 +53,11 @@ mod tests {
 
     #[test]
     fn an_unreadable_message_is_named_by_its_kind() {
-        let mut payload = codec::bytes(&Message::Long { slot: 700, name: "x".into(), flag: true });
+        let mut payload = codec::bytes(&Message::Long {
+            slot: 700,
+            name: "x".into(),
+            flag: true,
+        });
         *payload.last_mut().unwrap() = 9;
         let error = codec::decode::<Message>(&payload).unwrap_err();
         let unreadable = Unreadable::new::<Message>(&payload, error);

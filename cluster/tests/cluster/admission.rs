@@ -14,7 +14,13 @@ fn id(name: &str) -> NodeId {
 }
 
 fn alone(name: &str, lock: &str) -> Config {
-    Config { lock: Some(ProcessLock { id: lock.into(), is_held: true }), ..Config::stand_alone(id(name)) }
+    Config {
+        lock: Some(ProcessLock {
+            id: lock.into(),
+            is_held: true,
+        }),
+        ..Config::stand_alone(id(name))
+    }
 }
 
 async fn kill(node: &Node) {
@@ -42,7 +48,10 @@ impl Fixture {
 
     async fn refuses(&self, config: Config, expected: Conflict) {
         let before = self.stored().await;
-        for outcome in [check(&config, &*self.register).await, admit(&config, &*self.register).await] {
+        for outcome in [
+            check(&config, &*self.register).await,
+            admit(&config, &*self.register).await,
+        ] {
             assert!(
                 matches!(&outcome, Err(StartError::Conflict(found)) if *found == expected),
                 "{outcome:?}"
@@ -62,10 +71,20 @@ async fn a_cluster_refuses_a_node_without_a_network_or_with_another_key_or_name(
     let [a] = stage.form(["a"]).await;
     for name in ["a", "b"] {
         stage.refuses(alone(name, "x"), Conflict::NoNetwork).await;
-        stage.refuses(stage.with_other_key(name), Conflict::Key).await;
+        stage
+            .refuses(stage.with_other_key(name), Conflict::Key)
+            .await;
         let mut config = stage.config(name);
         config.network.as_mut().unwrap().cluster_id = "other".into();
-        stage.refuses(config, Conflict::Name { stored: "test".into(), configured: "other".into() }).await;
+        stage
+            .refuses(
+                config,
+                Conflict::Name {
+                    stored: "test".into(),
+                    configured: "other".into(),
+                },
+            )
+            .await;
     }
     assert!(a.cluster.is_ready());
 }
@@ -75,7 +94,11 @@ async fn a_running_stand_alone_node_excludes_all_others() {
     let stage = Fixture::new();
     let first = stage.admitted(alone("a", "x")).await;
     let refuses = |config| stage.refuses(config, Conflict::StandAlone(id("a")));
-    tokio::join!(refuses(alone("a", "y")), refuses(alone("b", "y")), refuses(stage.config("c")));
+    tokio::join!(
+        refuses(alone("a", "y")),
+        refuses(alone("b", "y")),
+        refuses(stage.config("c"))
+    );
     let mut own = alone("a", "x");
     own.lock.as_mut().unwrap().is_held = false;
     check(&own, &*stage.register).await.unwrap();
@@ -86,7 +109,13 @@ async fn a_running_stand_alone_node_excludes_all_others() {
 #[tokio::test]
 async fn a_killed_stand_alone_node_is_replaced_under_any_name_and_by_a_cluster() {
     let stage = Fixture::new();
-    for config in [alone("a", "x"), alone("a", "x"), alone("b", "x"), alone("c", "y"), stage.config("d")] {
+    for config in [
+        alone("a", "x"),
+        alone("a", "x"),
+        alone("b", "x"),
+        alone("c", "y"),
+        stage.config("d"),
+    ] {
         // No process will answer, so the time for answers can pass at once.
         tokio::time::pause();
         admit(&config, &*stage.register).await.unwrap();
@@ -102,7 +131,10 @@ async fn recovery_changes_the_key_of_a_stopped_cluster() {
     let stage = Fixture::new();
     let [a] = stage.form(["a"]).await;
     let config = stage.with_other_key("a");
-    assert_eq!(recover(&config, &*stage.register, true).await, Err(RecoverError::Alive(vec![id("a")])));
+    assert_eq!(
+        recover(&config, &*stage.register, true).await,
+        Err(RecoverError::Alive(vec![id("a")]))
+    );
     a.cluster.leave().await.unwrap();
     stage.refuses(config.clone(), Conflict::Key).await;
     recover(&config, &*stage.register, false).await.unwrap();
@@ -116,16 +148,23 @@ async fn a_store_that_was_restored_onto_other_and_fewer_nodes_is_recovered() {
     let _old = original.form(["a", "b", "c"]).await;
     let backup = original.stored().await;
     for stage in [&restored, &copy] {
-        stage.register.roll_back(backup.epoch, Some(backup.to_bytes()));
+        stage
+            .register
+            .roll_back(backup.epoch, Some(backup.to_bytes()));
     }
     let (a, x) = (restored.start("a").await, restored.start("x").await);
     a.sees("a", State::Joining).await;
     a.sees("x", State::Joining).await;
     assert_eq!(a.cluster.status().missing_majority(), [id("b"), id("c")]);
     let config = restored.config("x");
-    let (refused, removed) =
-        tokio::join!(recover(&config, &*copy.register, false), recover(&config, &*restored.register, true));
-    assert_eq!(refused, Err(RecoverError::Listening(vec![id("a"), id("b"), id("c")])));
+    let (refused, removed) = tokio::join!(
+        recover(&config, &*copy.register, false),
+        recover(&config, &*restored.register, true)
+    );
+    assert_eq!(
+        refused,
+        Err(RecoverError::Listening(vec![id("a"), id("b"), id("c")]))
+    );
     assert_eq!(removed, Ok(vec![id("b"), id("c")]));
     a.join().await;
     x.join().await;

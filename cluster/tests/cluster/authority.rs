@@ -20,16 +20,23 @@ impl Authority {
         let key = key();
         let mut builder = builder("authority", &key);
         builder.set_issuer_name(&name("authority")).unwrap();
-        builder.append_extension(BasicConstraints::new().critical().ca().build().unwrap()).unwrap();
+        builder
+            .append_extension(BasicConstraints::new().critical().ca().build().unwrap())
+            .unwrap();
         builder.sign(&key, MessageDigest::sha256()).unwrap();
-        Authority { certificate: builder.build(), key }
+        Authority {
+            certificate: builder.build(),
+            key,
+        }
     }
 
     /// The certificate and key for a node of that name.
     pub(crate) fn issue(&self, node: &str) -> TlsMaterial {
         let key = key();
         let mut builder = builder(node, &key);
-        builder.set_issuer_name(self.certificate.subject_name()).unwrap();
+        builder
+            .set_issuer_name(self.certificate.subject_name())
+            .unwrap();
         let names = SubjectAlternativeName::new()
             .dns(node)
             .build(&builder.x509v3_context(Some(&self.certificate), None))
@@ -60,10 +67,16 @@ fn builder(subject: &str, key: &PKey<Private>) -> X509Builder {
     serial.rand(120, MsbOption::MAYBE_ZERO, false).unwrap();
     let mut builder = X509::builder().unwrap();
     builder.set_version(2).unwrap();
-    builder.set_serial_number(&serial.to_asn1_integer().unwrap()).unwrap();
+    builder
+        .set_serial_number(&serial.to_asn1_integer().unwrap())
+        .unwrap();
     builder.set_subject_name(&name(subject)).unwrap();
     builder.set_pubkey(key).unwrap();
-    builder.set_not_before(&Asn1Time::days_from_now(0).unwrap()).unwrap();
-    builder.set_not_after(&Asn1Time::days_from_now(2).unwrap()).unwrap();
+    builder
+        .set_not_before(&Asn1Time::days_from_now(0).unwrap())
+        .unwrap();
+    builder
+        .set_not_after(&Asn1Time::days_from_now(2).unwrap())
+        .unwrap();
     builder
 }

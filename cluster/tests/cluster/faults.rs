@@ -18,9 +18,15 @@ async fn a_node_that_dies_is_noticed_and_exactly_its_slots_go_to_their_backups()
     let after = a.cluster.table();
     for slot in Slot::all() {
         let was = before.owner(Role::Sessions, slot).unwrap();
-        let expected =
-            if was.node == *b.cluster.me() { before.backup(Role::Sessions, slot).unwrap() } else { was };
-        assert_eq!(after.owner(Role::Sessions, slot).unwrap().node, expected.node);
+        let expected = if was.node == *b.cluster.me() {
+            before.backup(Role::Sessions, slot).unwrap()
+        } else {
+            was
+        };
+        assert_eq!(
+            after.owner(Role::Sessions, slot).unwrap().node,
+            expected.node
+        );
     }
     assert!(a.cluster.send(b.cluster.incarnation(), 1).is_err());
 }
@@ -74,7 +80,10 @@ async fn a_link_that_breaks_loses_nothing_and_doubles_nothing() {
     }
     assert_eq!(b.inbox.of(5_000).await, (0..5_000).collect::<Vec<_>>());
     assert_eq!(a.inbox.of(5_000).await, (0..5_000).collect::<Vec<_>>());
-    assert_eq!(a.cluster.table().member(b.cluster.me()).unwrap().state, State::Up);
+    assert_eq!(
+        a.cluster.table().member(b.cluster.me()).unwrap().state,
+        State::Up
+    );
 }
 
 #[tokio::test(flavor = "local")]
@@ -91,7 +100,11 @@ async fn a_lane_that_hangs_is_made_anew_and_parts_nobody() {
         a.send(&b, n).await;
     }
     assert_eq!(b.inbox.of(100).await, (0..100).collect::<Vec<_>>());
-    assert_eq!(a.cluster.table().epoch(), epoch, "nobody was put down meanwhile");
+    assert_eq!(
+        a.cluster.table().epoch(),
+        epoch,
+        "nobody was put down meanwhile"
+    );
     assert!(a.cluster.holds_lease() && b.cluster.holds_lease());
 }
 
@@ -105,14 +118,22 @@ async fn a_node_cut_off_is_put_down_by_the_majority_and_comes_back_as_a_new_inca
     // Both others dial z through the proxy. They stay linked with each other.
     proxy.block(true);
     let mut liveness = z.cluster.liveness();
-    timeout(PATIENCE, liveness.wait_for(|f| *f == Liveness::Evicted)).await.expect("ousted").unwrap();
+    timeout(PATIENCE, liveness.wait_for(|f| *f == Liveness::Evicted))
+        .await
+        .expect("ousted")
+        .unwrap();
     assert!(!z.cluster.holds_lease() && a.cluster.holds_lease() && b.cluster.holds_lease());
     a.sees("z", State::Down).await;
     b.sees("z", State::Down).await;
     assert!(a.cluster.is_ready() && !z.cluster.is_ready());
     proxy.block(false);
     let next: Incarnation = z.cluster.rejoin().await.unwrap();
-    assert!(a.cluster.table().member_of(next).is_none_or(|m| m.state != State::Down));
+    assert!(
+        a.cluster
+            .table()
+            .member_of(next)
+            .is_none_or(|m| m.state != State::Down)
+    );
     z.join().await;
     a.sees("z", State::Up).await;
     a.send(&z, 3).await;
@@ -128,7 +149,11 @@ async fn while_the_store_is_away_the_view_is_frozen_and_messages_go_on() {
     a.send(&b, 1).await;
     assert_eq!(b.inbox.of(1).await, [1]);
     let c = stage.start("c").await;
-    assert!(timeout(Duration::from_millis(800), c.cluster.join()).await.is_err());
+    assert!(
+        timeout(Duration::from_millis(800), c.cluster.join())
+            .await
+            .is_err()
+    );
     assert_eq!(a.cluster.table().epoch(), epoch);
     assert!(a.cluster.is_ready());
     stage.register.set_unavailable(false);

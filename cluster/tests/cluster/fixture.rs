@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use muster_cluster::{
-    Addresses, Cluster, Config, Endpoint, Epoch, Inbox, Incarnation, MemoryRegister, Network, NodeId, Peer,
-    RegisterError, RoutingTable, Secret, State, ViewRegister,
+    Addresses, Cluster, Config, Endpoint, Epoch, Inbox, Incarnation, MemoryRegister, Network,
+    NodeId, Peer, RegisterError, RoutingTable, Secret, State, ViewRegister,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -39,7 +39,10 @@ impl TestInbox {
     /// Waits for that many messages and returns all.
     pub(crate) async fn of(&self, count: usize) -> Vec<u64> {
         let mut counts = self.count.subscribe();
-        timeout(PATIENCE, counts.wait_for(|n| *n >= count)).await.expect("messages in time").unwrap();
+        timeout(PATIENCE, counts.wait_for(|n| *n >= count))
+            .await
+            .expect("messages in time")
+            .unwrap();
         self.held.lock().iter().map(|(_, n)| *n).collect()
     }
 }
@@ -67,11 +70,19 @@ impl ViewRegister for RemoteRegister {
         epoch: Epoch,
         view: Vec<u8>,
     ) -> Result<bool, RegisterError> {
-        tokio::time::sleep(Duration::from_millis(self.latency_ms.load(Ordering::Relaxed))).await;
+        tokio::time::sleep(Duration::from_millis(
+            self.latency_ms.load(Ordering::Relaxed),
+        ))
+        .await;
         self.register.compare_and_set(expected, epoch, view).await
     }
 
-    async fn claim(&self, holder: Incarnation, epoch: Epoch, time: Duration) -> Result<bool, RegisterError> {
+    async fn claim(
+        &self,
+        holder: Incarnation,
+        epoch: Epoch,
+        time: Duration,
+    ) -> Result<bool, RegisterError> {
         self.register.claim(holder, epoch, time).await
     }
 }
@@ -125,12 +136,17 @@ impl Fixture {
             join_requests: None,
             tls: self.authority.issue(name),
         };
-        Config { network: Some(network), ..Config::stand_alone(node) }
+        Config {
+            network: Some(network),
+            ..Config::stand_alone(node)
+        }
     }
 
     /// Nodes that start from now on know this one.
     pub(crate) fn add_seed(&self, addresses: Option<Addresses>) {
-        self.seeds.lock().extend(addresses.map(|a| a.gossip.to_string()));
+        self.seeds
+            .lock()
+            .extend(addresses.map(|a| a.gossip.to_string()));
     }
 
     pub(crate) async fn start(&self, name: &str) -> Node {
@@ -144,15 +160,19 @@ impl Fixture {
     /// The proxy applies only to a simulated network.
     async fn start_behind(&self, config: Config, proxy: Proxy) -> Node {
         let inbox = Arc::<TestInbox>::default();
-        let register =
-            Arc::new(RemoteRegister { register: self.register.clone(), latency_ms: self.latency_ms.clone() });
+        let register = Arc::new(RemoteRegister {
+            register: self.register.clone(),
+            latency_ms: self.latency_ms.clone(),
+        });
         let cluster = match &self.simulated {
             Some(network) => {
                 let host = network.add(config.node.clone(), proxy);
                 Cluster::simulate(config, register, inbox.clone(), host)
             }
             // With eight threads, the writer of a lane is a task of its own.
-            None => Cluster::start(config, register, inbox.clone(), vec![Handle::current(); 8]).await,
+            None => {
+                Cluster::start(config, register, inbox.clone(), vec![Handle::current(); 8]).await
+            }
         };
         let cluster = cluster.unwrap();
         self.add_seed(cluster.addresses());
@@ -162,8 +182,11 @@ impl Fixture {
     /// Starts a node to which others link through a wire that can be cut.
     pub(crate) async fn start_behind_a_wire(&self, name: &str) -> (Node, Proxy) {
         let mut config = self.config(name);
-        let proxy =
-            if self.simulated.is_some() { Proxy::default() } else { Proxy::before(&mut config).await };
+        let proxy = if self.simulated.is_some() {
+            Proxy::default()
+        } else {
+            Proxy::before(&mut config).await
+        };
         (self.start_behind(config, proxy.clone()).await, proxy)
     }
 
@@ -187,7 +210,9 @@ impl Fixture {
                 node.sees(name, State::Up).await;
             }
         }
-        nodes.try_into().unwrap_or_else(|_| unreachable!("as many nodes as names"))
+        nodes
+            .try_into()
+            .unwrap_or_else(|_| unreachable!("as many nodes as names"))
     }
 }
 
@@ -198,7 +223,10 @@ impl Node {
     }
 
     pub(crate) async fn join(&self) {
-        timeout(PATIENCE, self.cluster.join()).await.expect("up in time").unwrap();
+        timeout(PATIENCE, self.cluster.join())
+            .await
+            .expect("up in time")
+            .unwrap();
     }
 
     /// Waits until the view has that node in that state.
@@ -212,15 +240,26 @@ impl Node {
 
     pub(crate) async fn until(&self, what: &str, condition: impl Fn(&RoutingTable) -> bool) {
         let mut watch = self.cluster.watch();
-        if timeout(PATIENCE, watch.wait_for(|table| condition(table))).await.is_err() {
-            panic!("{} waited in vain for {what}: {:#?}", self.cluster.me(), self.cluster.status());
+        if timeout(PATIENCE, watch.wait_for(|table| condition(table)))
+            .await
+            .is_err()
+        {
+            panic!(
+                "{} waited in vain for {what}: {:#?}",
+                self.cluster.me(),
+                self.cluster.status()
+            );
         }
     }
 
     /// Sends as soon as there is room.
     pub(crate) async fn send(&self, to: &Node, message: u64) {
         let patient = async {
-            while self.cluster.send(to.cluster.incarnation(), message).is_err() {
+            while self
+                .cluster
+                .send(to.cluster.incarnation(), message)
+                .is_err()
+            {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
@@ -233,7 +272,12 @@ pub(crate) async fn serve_for(nodes: &[Node], time: Duration) {
     let start = Instant::now();
     while start.elapsed() < time {
         for node in nodes {
-            assert!(node.serves(), "{} after {:?}", node.cluster.me(), start.elapsed());
+            assert!(
+                node.serves(),
+                "{} after {:?}",
+                node.cluster.me(),
+                start.elapsed()
+            );
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

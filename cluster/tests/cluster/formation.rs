@@ -3,7 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use muster_cluster::{Cluster, Config, Liveness, MemoryRegister, NodeId, Role, SendError, Slot, State};
+use muster_cluster::{
+    Cluster, Config, Liveness, MemoryRegister, NodeId, Role, SendError, Slot, State,
+};
 
 use crate::fixture::{Fixture, PATIENCE, TestInbox};
 
@@ -12,10 +14,15 @@ async fn a_node_alone_is_up_at_once_without_any_listener() {
     let register = std::sync::Arc::<MemoryRegister>::default();
     let config = Config::stand_alone(NodeId::new("only").unwrap());
     let inbox = std::sync::Arc::<TestInbox>::default();
-    let cluster = Cluster::<u64>::start(config, register, inbox, Vec::new()).await.unwrap();
+    let cluster = Cluster::<u64>::start(config, register, inbox, Vec::new())
+        .await
+        .unwrap();
     cluster.join().await.unwrap();
     assert_eq!(cluster.addresses(), None);
-    assert_eq!(cluster.table().owner(Role::Rooms, Slot(5)).unwrap().node, *cluster.me());
+    assert_eq!(
+        cluster.table().owner(Role::Rooms, Slot(5)).unwrap().node,
+        *cluster.me()
+    );
     assert!(cluster.table().backup(Role::Rooms, Slot(5)).is_none());
     assert!(cluster.is_ready());
     cluster.leave().await.unwrap();
@@ -26,13 +33,22 @@ async fn a_node_alone_is_up_at_once_without_any_listener() {
 async fn three_nodes_form_one_cluster_and_agree_who_owns_what() {
     let stage = Fixture::new();
     let [a, b, c] = stage.form(["a", "b", "c"]).await;
-    let epoch = [&a, &b, &c].iter().map(|n| n.cluster.table().epoch()).max().unwrap();
+    let epoch = [&a, &b, &c]
+        .iter()
+        .map(|n| n.cluster.table().epoch())
+        .max()
+        .unwrap();
     for node in [&a, &b, &c] {
         node.until("the last epoch", |t| t.epoch() >= epoch).await;
     }
     for slot in Slot::all().step_by(97) {
-        let owners = [&a, &b, &c]
-            .map(|n| n.cluster.table().owner(Role::Sessions, slot).map(|m| m.node.clone()).unwrap());
+        let owners = [&a, &b, &c].map(|n| {
+            n.cluster
+                .table()
+                .owner(Role::Sessions, slot)
+                .map(|m| m.node.clone())
+                .unwrap()
+        });
         assert!(owners[0] == owners[1] && owners[1] == owners[2]);
     }
 }
@@ -48,9 +64,15 @@ async fn messages_arrive_once_and_in_order_from_many_senders() {
         }
     }
     assert_eq!(b.inbox.of(20_000).await, (0..20_000).collect::<Vec<_>>());
-    assert_eq!(a.inbox.of(2_000).await, (0..20_000).step_by(10).collect::<Vec<_>>());
+    assert_eq!(
+        a.inbox.of(2_000).await,
+        (0..20_000).step_by(10).collect::<Vec<_>>()
+    );
     let me = a.cluster.incarnation();
-    assert!(matches!(a.cluster.send(me, 1), Err(SendError::Unreachable(1))));
+    assert!(matches!(
+        a.cluster.send(me, 1),
+        Err(SendError::Unreachable(1))
+    ));
 }
 
 #[tokio::test(flavor = "local")]
@@ -81,13 +103,18 @@ async fn a_cluster_that_was_stopped_in_order_starts_again_node_by_node() {
     b.cluster.leave().await.unwrap();
     let again = stage.start("b").await;
     again.join().await;
-    assert_eq!(again.cluster.table().member(a.cluster.me()).unwrap().state, State::Down);
+    assert_eq!(
+        again.cluster.table().member(a.cluster.me()).unwrap().state,
+        State::Down
+    );
 }
 
 #[tokio::test(flavor = "local")]
 async fn most_nodes_may_leave_at_once_and_the_others_go_on() {
     let stage = Fixture::simulated();
-    let [a, b, rest @ ..] = stage.form(["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"]).await;
+    let [a, b, rest @ ..] = stage
+        .form(["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"])
+        .await;
     // One departure after the other takes longer than a single node waits for agreement.
     stage.latency_ms.store(800, Ordering::Relaxed);
     let leaving = rest.iter().map(|node| {
@@ -110,12 +137,23 @@ async fn most_nodes_may_leave_at_once_and_the_others_go_on() {
 async fn gossip_tells_what_each_node_carries() {
     let stage = Fixture::new();
     let [a, b] = stage.form(["a", "b"]).await;
-    b.cluster.report_load(muster_cluster::Load { connections: 17, ..Default::default() });
+    b.cluster.report_load(muster_cluster::Load {
+        connections: 17,
+        ..Default::default()
+    });
     let told = async {
         loop {
             let status = a.cluster.status();
-            let of_b = status.members.iter().find(|m| m.member.node == *b.cluster.me()).unwrap();
-            if of_b.gossip.as_ref().is_some_and(|g| g.alive && g.load.connections == 17) && of_b.rtt.is_some()
+            let of_b = status
+                .members
+                .iter()
+                .find(|m| m.member.node == *b.cluster.me())
+                .unwrap();
+            if of_b
+                .gossip
+                .as_ref()
+                .is_some_and(|g| g.alive && g.load.connections == 17)
+                && of_b.rtt.is_some()
             {
                 return;
             }

@@ -7,7 +7,13 @@ use crate::fixture::{Fixture, Node, PATIENCE};
 
 pub(crate) async fn ends_as(node: &Node, expected: Liveness) {
     let mut liveness = node.cluster.liveness();
-    timeout(PATIENCE, liveness.wait_for(|liveness| *liveness == expected)).await.expect("in time").unwrap();
+    timeout(
+        PATIENCE,
+        liveness.wait_for(|liveness| *liveness == expected),
+    )
+    .await
+    .expect("in time")
+    .unwrap();
 }
 
 #[tokio::test]
@@ -17,7 +23,10 @@ async fn of_two_processes_with_one_name_the_later_remains() {
     let later = stage.start("b").await;
     later.join().await;
     ends_as(&b, Liveness::Replaced).await;
-    a.until("the later process", |t| t.member_of(later.cluster.incarnation()).is_some()).await;
+    a.until("the later process", |t| {
+        t.member_of(later.cluster.incarnation()).is_some()
+    })
+    .await;
     assert!(!b.cluster.is_ready());
 
     // A supervisor starts the replaced process again.
@@ -26,12 +35,20 @@ async fn of_two_processes_with_one_name_the_later_remains() {
     let again = stage.start_with(config.clone()).await;
     ends_as(&again, Liveness::Replaced).await;
     assert_eq!(*later.cluster.liveness().borrow(), Liveness::Member);
-    assert!(a.cluster.table().member_of(later.cluster.incarnation()).is_some());
+    assert!(
+        a.cluster
+            .table()
+            .member_of(later.cluster.incarnation())
+            .is_some()
+    );
 
     later.cluster.leave().await.unwrap();
     let last = stage.start_with(config).await;
     last.join().await;
-    a.until("the first process", |t| t.member_of(last.cluster.incarnation()).is_some()).await;
+    a.until("the first process", |t| {
+        t.member_of(last.cluster.incarnation()).is_some()
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -45,14 +62,19 @@ async fn gossip_finds_nodes_by_the_addresses_in_the_view() {
     let b = stage.start_with(config).await;
     b.join().await;
     let hears = |from: &Cluster<u64>, of: &Cluster<u64>| {
-        from.status().members.iter().any(|m| m.member.node == *of.me() && m.gossip.is_some())
+        from.status()
+            .members
+            .iter()
+            .any(|m| m.member.node == *of.me() && m.gossip.is_some())
     };
     let heard = async {
         while !hears(&a.cluster, &b.cluster) || !hears(&b.cluster, &a.cluster) {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, heard).await.expect("both hear each other");
+    timeout(PATIENCE, heard)
+        .await
+        .expect("both hear each other");
 }
 
 #[tokio::test]

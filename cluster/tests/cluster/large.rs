@@ -18,7 +18,10 @@ impl Node {
     /// The round trips to all peers, or nothing if one is not known yet.
     fn round_trips(&self) -> Option<Vec<Duration>> {
         let status = self.cluster.status();
-        let peers = status.members.iter().filter(|seen| seen.member.node != status.me);
+        let peers = status
+            .members
+            .iter()
+            .filter(|seen| seen.member.node != status.me);
         peers.map(|seen| seen.rtt).collect()
     }
 }
@@ -35,14 +38,23 @@ async fn many_keep_their_leases_and_know_their_round_trips_and_put_down_who_dies
     }
     for node in &nodes {
         node.until("all up", |table| {
-            table.view().members.iter().filter(|m| m.state == State::Up).count() == NODES
+            table
+                .view()
+                .members
+                .iter()
+                .filter(|m| m.state == State::Up)
+                .count()
+                == NODES
         })
         .await;
         node.holds_its_lease().await;
     }
     serve_for(&nodes, WHILE).await;
     let round_trips = nodes[0].round_trips().unwrap();
-    assert!(round_trips.iter().all(|rtt| *rtt <= ROUND_TRIP_MAX), "{round_trips:?}");
+    assert!(
+        round_trips.iter().all(|rtt| *rtt <= ROUND_TRIP_MAX),
+        "{round_trips:?}"
+    );
 
     let dead = nodes.pop().unwrap();
     dead.cluster.stop();
@@ -62,9 +74,17 @@ async fn gossip_reaches_all_of_many_nodes() {
             node.sees(&format!("n{number}"), State::Joining).await;
         }
     }
-    nodes[0].cluster.report_load(muster_cluster::Load { rooms: 5, ..Default::default() });
+    nodes[0].cluster.report_load(muster_cluster::Load {
+        rooms: 5,
+        ..Default::default()
+    });
     let knows = |node: &Node| {
-        let mut reports = node.cluster.status().members.into_iter().filter_map(|seen| seen.gossip);
+        let mut reports = node
+            .cluster
+            .status()
+            .members
+            .into_iter()
+            .filter_map(|seen| seen.gossip);
         reports.any(|report| report.alive && report.load.rooms == 5)
     };
     let spread = async {
@@ -72,5 +92,7 @@ async fn gossip_reaches_all_of_many_nodes() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, spread).await.expect("gossip reaches all nodes although it skips exchanges");
+    timeout(PATIENCE, spread)
+        .await
+        .expect("gossip reaches all nodes although it skips exchanges");
 }

@@ -40,7 +40,9 @@ impl SimulatedNetwork {
             listeners: Mutex::default(),
             reports: Mutex::default(),
         });
-        simulation::enter(Some(network.add(NodeId::new("test").unwrap(), Proxy::default())));
+        simulation::enter(Some(
+            network.add(NodeId::new("test").unwrap(), Proxy::default()),
+        ));
         network
     }
 
@@ -50,7 +52,12 @@ impl SimulatedNetwork {
         let mut listeners = self.listeners.lock();
         let port = u16::try_from(listeners.len()).unwrap();
         listeners.push((sender, proxy));
-        Arc::new(Host { network: self.clone(), node, port, accepted: Arc::new(receiver.into()) })
+        Arc::new(Host {
+            network: self.clone(),
+            node,
+            port,
+            accepted: Arc::new(receiver.into()),
+        })
     }
 }
 
@@ -78,7 +85,13 @@ impl Environment for Host {
     }
 
     fn random(&self) -> u64 {
-        xxh3_64(&self.network.draws.fetch_add(1, Ordering::Relaxed).to_le_bytes())
+        xxh3_64(
+            &self
+                .network
+                .draws
+                .fetch_add(1, Ordering::Relaxed)
+                .to_le_bytes(),
+        )
     }
 
     fn dial(&self, to: SocketAddr) -> BoxedFuture<io::Result<Box<dyn Pipe>>> {
@@ -98,7 +111,9 @@ impl Environment for Host {
 
     fn accept(&self) -> BoxedFuture<Box<dyn Pipe>> {
         let accepted = self.accepted.clone();
-        Box::pin(async move { Box::new(accepted.lock().await.recv().await.unwrap()) as Box<dyn Pipe> })
+        Box::pin(
+            async move { Box::new(accepted.lock().await.recv().await.unwrap()) as Box<dyn Pipe> },
+        )
     }
 
     fn commits(&self, _: &'static str, _: &str, _: Epoch) {}
@@ -110,7 +125,10 @@ impl Environment for Host {
             alive: at.elapsed() < SILENCE_MAX,
             ..report.clone()
         };
-        reports.iter().map(|(node, report)| (node.clone(), aged(report))).collect()
+        reports
+            .iter()
+            .map(|(node, report)| (node.clone(), aged(report)))
+            .collect()
     }
 }
 
@@ -124,7 +142,16 @@ struct End {
 impl End {
     fn pair() -> (End, End) {
         let ((one, other), connection) = (duplex(64 << 10), Arc::new(()));
-        (End { stream: one, connection: connection.clone() }, End { stream: other, connection })
+        (
+            End {
+                stream: one,
+                connection: connection.clone(),
+            },
+            End {
+                stream: other,
+                connection,
+            },
+        )
     }
 }
 
@@ -145,7 +172,11 @@ impl AsyncRead for End {
 }
 
 impl AsyncWrite for End {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 

@@ -54,11 +54,24 @@ async fn the_panic_of_a_task_stops_the_cluster() {
     for task in ["listener", "gossip", "none"] {
         let has_stopped = async {
             let config = Config::stand_alone(NodeId::new("a").unwrap());
-            let (register, inbox) = (Arc::<MemoryRegister>::default(), Arc::<TestInbox>::default());
+            let (register, inbox) = (
+                Arc::<MemoryRegister>::default(),
+                Arc::<TestInbox>::default(),
+            );
             let cluster =
-                Cluster::<u64>::simulate(config, register, inbox, Arc::new(FaultyNetwork(task))).unwrap();
-            timeout(PATIENCE, cluster.liveness().wait_for(|it| *it == Liveness::Stopped)).await.is_ok()
+                Cluster::<u64>::simulate(config, register, inbox, Arc::new(FaultyNetwork(task)))
+                    .unwrap();
+            timeout(
+                PATIENCE,
+                cluster.liveness().wait_for(|it| *it == Liveness::Stopped),
+            )
+            .await
+            .is_ok()
         };
-        assert_eq!(LocalSet::new().run_until(has_stopped).await, task != "none", "{task}");
+        assert_eq!(
+            LocalSet::new().run_until(has_stopped).await,
+            task != "none",
+            "{task}"
+        );
     }
 }

@@ -84,7 +84,10 @@ async fn two_that_lose_each_other_and_the_store_wait_and_go_on_when_they_have_ea
     wire.lose(false, false);
     a.holds_its_lease().await;
     b.holds_its_lease().await;
-    assert_eq!([&a, &b].map(|node| *node.cluster.liveness().borrow()), [Liveness::Member; 2]);
+    assert_eq!(
+        [&a, &b].map(|node| *node.cluster.liveness().borrow()),
+        [Liveness::Member; 2]
+    );
 }
 
 #[tokio::test(flavor = "local")]
@@ -101,7 +104,10 @@ async fn a_node_that_hears_and_is_not_heard_is_put_down_and_comes_back() {
     wire.lose(false, false);
     z.comes_back().await;
     a.sees("z", State::Up).await;
-    assert_eq!([&a, &b].map(|node| *node.cluster.liveness().borrow()), [Liveness::Member; 2]);
+    assert_eq!(
+        [&a, &b].map(|node| *node.cluster.liveness().borrow()),
+        [Liveness::Member; 2]
+    );
 }
 
 #[tokio::test(flavor = "local")]
@@ -121,10 +127,16 @@ async fn a_lost_link_removes_one_node_once_until_the_link_is_restored() {
     a.sees("b", State::Down).await;
     b.cluster.rejoin().await.unwrap();
     a.sees("b", State::Joining).await;
-    assert_eq!([&a, &c].map(|node| *node.cluster.liveness().borrow()), [Liveness::Member; 2]);
+    assert_eq!(
+        [&a, &c].map(|node| *node.cluster.liveness().borrow()),
+        [Liveness::Member; 2]
+    );
     assert!(a.serves() && c.serves());
     wire.lose(false, false);
     b.join().await;
     a.sees("b", State::Up).await;
-    assert_eq!([&a, &c].map(|node| *node.cluster.liveness().borrow()), [Liveness::Member; 2]);
+    assert_eq!(
+        [&a, &c].map(|node| *node.cluster.liveness().borrow()),
+        [Liveness::Member; 2]
+    );
 }

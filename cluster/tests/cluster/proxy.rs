@@ -52,19 +52,27 @@ impl Proxy {
     }
 
     /// Passes the bytes between an accepted connection and the one that `connect` opens.
-    pub(crate) fn relay<S>(&self, near: S, connect: impl Future<Output = Option<S>> + Send + 'static)
-    where
+    pub(crate) fn relay<S>(
+        &self,
+        near: S,
+        connect: impl Future<Output = Option<S>> + Send + 'static,
+    ) where
         S: AsyncRead + AsyncWrite + Send + 'static,
     {
-        let (switch, number) = (self.switch.clone(), self.switch.accepted.fetch_add(1, Ordering::Relaxed));
+        let (switch, number) = (
+            self.switch.clone(),
+            self.switch.accepted.fetch_add(1, Ordering::Relaxed),
+        );
         tokio::spawn(async move {
             if switch.blocked.load(Ordering::Relaxed) {
                 return switch.cut.notified().await;
             }
             let Some(far) = connect.await else { return };
-            let ((near_in, near_out), (far_in, far_out)) = (tokio::io::split(near), tokio::io::split(far));
-            let is_lost =
-                |lost: &AtomicBool| lost.load(Ordering::Relaxed) || *switch.hung.lock() == Some(number);
+            let ((near_in, near_out), (far_in, far_out)) =
+                (tokio::io::split(near), tokio::io::split(far));
+            let is_lost = |lost: &AtomicBool| {
+                lost.load(Ordering::Relaxed) || *switch.hung.lock() == Some(number)
+            };
             switch.standing.lock().insert(number);
             tokio::select! {
                 () = pass(near_in, far_out, || is_lost(&switch.deaf)) => {}
@@ -98,7 +106,11 @@ impl Proxy {
     }
 }
 
-async fn pass(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, is_lost: impl Fn() -> bool) {
+async fn pass(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    is_lost: impl Fn() -> bool,
+) {
     let mut bytes = vec![0; 64 << 10];
     while let Ok(count @ 1..) = from.read(&mut bytes).await {
         tokio::time::sleep(LATENCY).await;

@@ -62,7 +62,10 @@ impl RecordingInbox {
 
     async fn all(&self, count: usize) -> Vec<VersionedText> {
         let mut counts = self.count.subscribe();
-        timeout(PATIENCE, counts.wait_for(|n| *n >= count)).await.expect("messages in time").unwrap();
+        timeout(PATIENCE, counts.wait_for(|n| *n >= count))
+            .await
+            .expect("messages in time")
+            .unwrap();
         self.words.lock().clone()
     }
 }
@@ -73,14 +76,26 @@ impl Inbox<VersionedText> for RecordingInbox {
     }
 
     fn unreadable(&self, _: &Peer, message: &Unreadable<'_>) {
-        self.push(VersionedText::Text(message.kind.into(), message.head::<u64>().unwrap() as u8));
+        self.push(VersionedText::Text(
+            message.kind.into(),
+            message.head::<u64>().unwrap() as u8,
+        ));
     }
 }
 
-async fn start(stage: &Fixture, name: &str, messages: u8) -> (Cluster<VersionedText>, Arc<RecordingInbox>) {
+async fn start(
+    stage: &Fixture,
+    name: &str,
+    messages: u8,
+) -> (Cluster<VersionedText>, Arc<RecordingInbox>) {
     let heard = Arc::<RecordingInbox>::default();
-    let config = Config { messages, ..stage.config(name) };
-    let cluster = Cluster::start(config, stage.register.clone(), heard.clone(), vec![]).await.unwrap();
+    let config = Config {
+        messages,
+        ..stage.config(name)
+    };
+    let cluster = Cluster::start(config, stage.register.clone(), heard.clone(), vec![])
+        .await
+        .unwrap();
     stage.add_seed(cluster.addresses());
     (cluster, heard)
 }
@@ -89,7 +104,12 @@ async fn start(stage: &Fixture, name: &str, messages: u8) -> (Cluster<VersionedT
 async fn knows(one: &Cluster<VersionedText>, other: &Cluster<VersionedText>) -> Incarnation {
     let (mut watch, other) = (one.watch(), other.incarnation());
     let known = watch.wait_for(|table| table.member_of(other).is_some());
-    drop(timeout(PATIENCE, known).await.expect("a member in time").unwrap());
+    drop(
+        timeout(PATIENCE, known)
+            .await
+            .expect("a member in time")
+            .unwrap(),
+    );
     other
 }
 
@@ -101,14 +121,21 @@ async fn two_nodes_use_the_older_version_and_messages_of_any_size_keep_their_ord
     let to = knows(&newer, &older).await;
     let long = "x".repeat(3_500_000);
     let control_stream = ["one", &long, "two"].map(|text| VersionedText::Text(text.into(), 4));
-    control_stream.iter().for_each(|word| newer.send(to, word.clone()).unwrap());
-    newer.send(to, VersionedText::Broken(7, Undecodable(0))).unwrap();
+    control_stream
+        .iter()
+        .for_each(|word| newer.send(to, word.clone()).unwrap());
+    newer
+        .send(to, VersionedText::Broken(7, Undecodable(0)))
+        .unwrap();
     newer.send(to, control_stream[0].clone()).unwrap();
     let heard = heard.all(5).await;
     assert!(heard[..3] == control_stream, "in order and whole");
     assert_eq!(
         heard[3..],
-        [VersionedText::Text("Broken".into(), 7), control_stream[0].clone()],
+        [
+            VersionedText::Text("Broken".into(), 7),
+            control_stream[0].clone()
+        ],
         "the link goes on"
     );
 }
@@ -119,5 +146,8 @@ async fn nodes_that_are_two_versions_apart_do_not_speak() {
     let (newer, _) = start(&stage, "a", 5).await;
     let (older, _) = start(&stage, "b", 3).await;
     let to = knows(&newer, &older).await;
-    assert!(matches!(newer.send(to, VersionedText::Text("x".into(), 0)), Err(SendError::Unreachable(_))));
+    assert!(matches!(
+        newer.send(to, VersionedText::Text("x".into(), 0)),
+        Err(SendError::Unreachable(_))
+    ));
 }

@@ -19,9 +19,15 @@ table! {
 }
 
 /// The exports of one account: six at once, and then one in four hours.
-const EXPORT_RATE: Rate = Rate { tokens: 6, period: Duration::from_secs(24 * 3_600) };
+const EXPORT_RATE: Rate = Rate {
+    tokens: 6,
+    period: Duration::from_secs(24 * 3_600),
+};
 /// The links that are sent to one user: six at once, and then one in ten minutes.
-const LINK_RATE: Rate = Rate { tokens: 6, period: Duration::from_secs(3_600) };
+const LINK_RATE: Rate = Rate {
+    tokens: 6,
+    period: Duration::from_secs(3_600),
+};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Counter {
@@ -57,7 +63,11 @@ async fn count(
     let claim = host.random();
     let take = |old: Option<&Counter>| {
         let mut bucket = old.map(|old| old.bucket).unwrap_or_default();
-        Ok::<_, StoreError>(bucket.take(1, rate, now).then_some(Counter { bucket, claim }))
+        Ok::<_, StoreError>(
+            bucket
+                .take(1, rate, now)
+                .then_some(Counter { bucket, claim }),
+        )
     };
 
     let stored = counters.update(host, account.as_str(), take).await?;

@@ -90,8 +90,15 @@ impl Archives {
     pub async fn all(&self) -> Result<Vec<ArchiveSize>, ArchiveError> {
         let mut sizes = vec![];
         for domain in self.domains.iter() {
-            let rooms = ROOMS.name_set().all_names(&domain.conference).read(&*self.storage).await?;
-            let places = [(self.providers.all(&domain.name).await?, ARCHIVE.table), (rooms, HISTORY.table)];
+            let rooms = ROOMS
+                .name_set()
+                .all_names(&domain.conference)
+                .read(&*self.storage)
+                .await?;
+            let places = [
+                (self.providers.all(&domain.name).await?, ARCHIVE.table),
+                (rooms, HISTORY.table),
+            ];
             for (addresses, archive) in places {
                 for some in addresses.chunks(CONCURRENT_QUERIES_MAX) {
                     let measured = some.iter().map(|address| self.measure(archive, address));
@@ -100,7 +107,12 @@ impl Archives {
             }
         }
         sizes.retain(|size| size.stored.entries > 0);
-        sizes.sort_by(|a, b| b.stored.bytes.cmp(&a.stored.bytes).then_with(|| a.address.cmp(&b.address)));
+        sizes.sort_by(|a, b| {
+            b.stored
+                .bytes
+                .cmp(&a.stored.bytes)
+                .then_with(|| a.address.cmp(&b.address))
+        });
         Ok(sizes)
     }
 
@@ -113,11 +125,27 @@ impl Archives {
         self.measure(archive, owner.as_str()).await
     }
 
-    async fn measure(&self, archive: &'static Table, owner: &str) -> Result<ArchiveSize, ArchiveError> {
-        let mut size = ArchiveSize { address: owner.to_owned(), ..ArchiveSize::default() };
-        size.removed = ARCHIVE_SIZE.get(owner).read(&*self.storage).await?.unwrap_or_default().removed;
+    async fn measure(
+        &self,
+        archive: &'static Table,
+        owner: &str,
+    ) -> Result<ArchiveSize, ArchiveError> {
+        let mut size = ArchiveSize {
+            address: owner.to_owned(),
+            ..ArchiveSize::default()
+        };
+        size.removed = ARCHIVE_SIZE
+            .get(owner)
+            .read(&*self.storage)
+            .await?
+            .unwrap_or_default()
+            .removed;
         loop {
-            let page = Page { after: Some(size.stored.last), limit: SIZE_PAGE, ..Page::default() };
+            let page = Page {
+                after: Some(size.stored.last),
+                limit: SIZE_PAGE,
+                ..Page::default()
+            };
             let part = archive.log().size(owner, page).read(&*self.storage).await?;
             size.stored.extend(part);
             if part.entries < SIZE_PAGE as u64 {
@@ -144,11 +172,17 @@ impl Archives {
     ///
     /// # Errors
     /// The address is invalid, the store has failed, or the output cannot be written.
-    pub async fn export_json(&self, address: &str, out: &mut dyn Write) -> Result<(), ArchiveError> {
+    pub async fn export_json(
+        &self,
+        address: &str,
+        out: &mut dyn Write,
+    ) -> Result<(), ArchiveError> {
         let mut after = None;
         loop {
             let (records, next) = self.export_page(address, after.as_deref(), None).await?;
-            records.iter().try_for_each(|record| writeln!(out, "{record}"))?;
+            records
+                .iter()
+                .try_for_each(|record| writeln!(out, "{record}"))?;
             let Some(next) = next else { return Ok(()) };
             after = Some(next);
         }
@@ -167,12 +201,20 @@ impl Archives {
         let tables = Vec::from_iter(catalogue::all().filter(|table| is_exported(table)));
         let position = |text: &str| {
             let (name, id) = text.rsplit_once('.')?;
-            Some((tables.iter().position(|table| table.name == name)?, Some(id.parse::<u64>().ok()?)))
+            Some((
+                tables.iter().position(|table| table.name == name)?,
+                Some(id.parse::<u64>().ok()?),
+            ))
         };
-        let (first, mut after) = after.map_or(Some((0, None)), position).ok_or(ArchiveError::Cursor)?;
+        let (first, mut after) = after
+            .map_or(Some((0, None)), position)
+            .ok_or(ArchiveError::Cursor)?;
         if after.is_none() {
             let contacts = ROSTER.all(&account).read(store).await?;
-            for (contact, item) in self.with_shared_contacts(&account, contacts, running).await? {
+            for (contact, item) in self
+                .with_shared_contacts(&account, contacts, running)
+                .await?
+            {
                 records.push(json!({"kind": ROSTER.name, "name": contact, "value": item}));
             }
         }
@@ -185,10 +227,17 @@ impl Archives {
                     Vec::from_iter(document.map(|content| (String::new(), content)))
                 }
                 Shape::Log => {
-                    let page = Page { after: after.take(), limit: EXPORT_PAGE, ..Page::default() };
+                    let page = Page {
+                        after: after.take(),
+                        limit: EXPORT_PAGE,
+                        ..Page::default()
+                    };
                     let mut bytes = 0;
-                    for (count, (id, xml)) in (1..).zip(table.log().page(&account, page).read(store).await?) {
-                        let time = datetime::stamp(archive::imported::date_of(id, &xml, account.as_str()));
+                    for (count, (id, xml)) in
+                        (1..).zip(table.log().page(&account, page).read(store).await?)
+                    {
+                        let time =
+                            datetime::stamp(archive::imported::date_of(id, &xml, account.as_str()));
                         records.push(
                             json!({"kind": kind, "id": id.to_string(), "time": time, "value": to_json(&xml)}),
                         );
@@ -200,8 +249,11 @@ impl Archives {
                     continue;
                 }
             };
-            records
-                .extend(fields.iter().filter_map(|(field, content)| exported(kind, field, to_json(content))));
+            records.extend(
+                fields
+                    .iter()
+                    .filter_map(|(field, content)| exported(kind, field, to_json(content))),
+            );
         }
         Ok((records, None))
     }
@@ -229,10 +281,19 @@ impl Archives {
         let mut stored = export::Stored::read(&*self.providers, account).await?;
         // Another server would keep shared contacts as personal ones for ever.
         if matches!(receiver, Receiver::User) {
-            stored.roster = self.with_shared_contacts(account, stored.roster, None).await?;
+            stored.roster = self
+                .with_shared_contacts(account, stored.roster, None)
+                .await?;
         }
         let [begin, user_end] = export::user(account);
-        out.write_all(&[&begin, keys, &contents(stored, receiver, muster_actors::now())].concat())?;
+        out.write_all(
+            &[
+                &begin,
+                keys,
+                &contents(stored, receiver, muster_actors::now()),
+            ]
+            .concat(),
+        )?;
         let [begin, end] = export::WAITING;
         out.write_all(begin)?;
         self.for_each_entry(OFFLINE.table, account, |id, xml| {
@@ -282,7 +343,11 @@ impl Archives {
     ) -> Result<(), ArchiveError> {
         let mut after = None;
         loop {
-            let page = Page { after, limit: PAGE, ..Page::default() };
+            let page = Page {
+                after,
+                limit: PAGE,
+                ..Page::default()
+            };
             let entries = log.log().page(account, page).read(&*self.storage).await?;
             entries.iter().try_for_each(|(id, xml)| take(*id, xml))?;
             match entries.last() {
@@ -324,7 +389,13 @@ fn invalid_address(address: &str) -> ArchiveError {
 /// An export has the data that a retired account keeps, and some lists. The other tables can hold keys.
 fn is_exported(table: &Table) -> bool {
     table.removal == Removal::Retire && ![ARCHIVE_SIZE.name, ROSTER.name].contains(&table.name)
-        || [TOKENS.name, INVITATIONS.name, PERSISTENT_ROOMS.name, PUBSUB_USAGE.name].contains(&table.name)
+        || [
+            TOKENS.name,
+            INVITATIONS.name,
+            PERSISTENT_ROOMS.name,
+            PUBSUB_USAGE.name,
+        ]
+        .contains(&table.name)
 }
 
 /// The record for a stored field, without the keys of the store and without secrets. `None`: the field is internal state.
@@ -335,9 +406,11 @@ fn exported(table: &str, field: &str, value: Value) -> Option<Value> {
     let (kind, name, value) = match field.splitn(3, '\n').collect::<Vec<_>>()[..] {
         _ if table == TOKENS.name => ("device", "", only(&value, &["software", "device", "since"])),
         _ if table == INVITATIONS.name => (table, "", value),
-        [node, ..] if table == PUBSUB.name => {
-            (table, node, json!({"id": field.get(node.len() + 1..), "payload": value}))
-        }
+        [node, ..] if table == PUBSUB.name => (
+            table,
+            node,
+            json!({"id": field.get(node.len() + 1..), "payload": value}),
+        ),
         _ if table != FEATURES.name => (table, field, value),
         ["archive"] => ("archive-preferences", "", value),
         ["blocking"] => ("blocked", "", value),
@@ -353,8 +426,16 @@ fn exported(table: &str, field: &str, value: Value) -> Option<Value> {
         ),
         ["pubsub", node, part] => match part.split_at_checked(1)? {
             ("c", _) => ("pubsub-configuration", node, value),
-            ("m", jid) => ("pubsub-affiliation", node, json!({"jid": jid, "affiliation": value})),
-            ("s", jid) => ("pubsub-subscription", node, json!({"jid": jid, "subscription": value})),
+            ("m", jid) => (
+                "pubsub-affiliation",
+                node,
+                json!({"jid": jid, "affiliation": value}),
+            ),
+            ("s", jid) => (
+                "pubsub-subscription",
+                node,
+                json!({"jid": jid, "subscription": value}),
+            ),
             _ => return None,
         },
         _ => return None,
@@ -381,13 +462,19 @@ mod tests {
     async fn archives() -> Archives {
         let storage = Arc::new(Memory::default());
         let message = |n: u64| {
-            format!("<message xmlns='jabber:client' from='{ROMEO}'><body>{n}</body></message>").into_bytes()
+            format!("<message xmlns='jabber:client' from='{ROMEO}'><body>{n}</body></message>")
+                .into_bytes()
         };
         let mut writes = vec![
             CREDENTIALS.raw().put(ROMEO, &b"{\"secret\":1}".to_vec()),
             ACCOUNTS.set("montague.lit", ROMEO, &()),
-            ROSTER.table.map().set(ROMEO, "juliet@capulet.lit", &b"{\"to\":true}".to_vec()),
-            VCARD.raw().put(ROMEO, &b"<vCard xmlns='vcard-temp'/>".to_vec()),
+            ROSTER
+                .table
+                .map()
+                .set(ROMEO, "juliet@capulet.lit", &b"{\"to\":true}".to_vec()),
+            VCARD
+                .raw()
+                .put(ROMEO, &b"<vCard xmlns='vcard-temp'/>".to_vec()),
         ];
         // More than one page.
         writes.extend((1..=PAGE as u64 + 1).map(|n| ARCHIVE.raw().append(ROMEO, n, &message(n))));
@@ -409,15 +496,27 @@ mod tests {
         let archives = archives().await;
         let count = PAGE as u64 + 1;
         let size = archives.size(ROMEO).await.unwrap();
-        assert_eq!((size.stored.entries, size.stored.first, size.stored.last), (count, 1, count));
+        assert_eq!(
+            (size.stored.entries, size.stored.first, size.stored.last),
+            (count, 1, count)
+        );
         assert_eq!(archives.all().await.unwrap(), [size]);
 
         let mut lines = vec![];
         archives.export_json(ROMEO, &mut lines).await.unwrap();
         let lines = String::from_utf8(lines).unwrap();
-        let read: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        assert_eq!(read.iter().filter(|line| line["kind"] == "archive").count() as u64, count);
-        assert!(read.iter().any(|line| line["name"] == "juliet@capulet.lit" && line["value"]["to"] == true));
+        let read: Vec<Value> = lines
+            .lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect();
+        assert_eq!(
+            read.iter().filter(|line| line["kind"] == "archive").count() as u64,
+            count
+        );
+        assert!(
+            read.iter()
+                .any(|line| line["name"] == "juliet@capulet.lit" && line["value"]["to"] == true)
+        );
         assert!(!lines.contains("secret"));
 
         let mut xml = vec![];
@@ -435,10 +534,16 @@ mod tests {
         let archives = archives().await;
         let mut out = vec![];
         for address in ["montague.lit", "romeo@elsewhere.lit", "@"] {
-            assert!(matches!(archives.size(address).await, Err(ArchiveError::Address(_))), "{address}");
+            assert!(
+                matches!(archives.size(address).await, Err(ArchiveError::Address(_))),
+                "{address}"
+            );
         }
         let room = "hall@conference.montague.lit";
-        assert!(matches!(archives.export_json(room, &mut out).await, Err(ArchiveError::Room(_))));
+        assert!(matches!(
+            archives.export_json(room, &mut out).await,
+            Err(ArchiveError::Room(_))
+        ));
         assert!(matches!(
             archives.export_xml("nobody@montague.lit", &mut out).await,
             Err(ArchiveError::Unknown(_))

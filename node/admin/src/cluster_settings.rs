@@ -79,19 +79,34 @@ pub struct ListedRevision {
 pub fn list(config: &Config, document: &SettingsDocument, notes: Vec<String>) -> SettingList {
     let (domains, mut settings) = (config.domain_names(), Vec::new());
     let file = document.left_to_file(config);
-    let stored =
-        document.stored().map(|(key, _)| key).chain(file.keys()).filter_map(|key| cluster_keys::find(key));
-    let sections = cluster_keys::definitions().filter(|it| !it.is_in_list()).map(|it| (it, ""));
-    let mut tables = BTreeSet::from_iter(stored.chain(sections).map(|(it, name)| (&*it.section, name)));
+    let stored = document
+        .stored()
+        .map(|(key, _)| key)
+        .chain(file.keys())
+        .filter_map(|key| cluster_keys::find(key));
+    let sections = cluster_keys::definitions()
+        .filter(|it| !it.is_in_list())
+        .map(|it| (it, ""));
+    let mut tables = BTreeSet::from_iter(
+        stored
+            .chain(sections)
+            .map(|(it, name)| (&*it.section, name)),
+    );
     tables.extend(domains.iter().map(|name| ("domain", &**name)));
     for (section, name) in tables {
         for definition in cluster_keys::definitions().filter(|it| it.section == section) {
             let (key, default) = (definition.key(name), definition.default.clone());
-            let entry = document.entries.get(&key).filter(|entry| entry.value.is_some());
-            let (source, unstored) =
-                file.get(&key).map_or(("default", default.clone()), |it| ("file", shown(&key, it)));
+            let entry = document
+                .entries
+                .get(&key)
+                .filter(|entry| entry.value.is_some());
+            let (source, unstored) = file
+                .get(&key)
+                .map_or(("default", default.clone()), |it| ("file", shown(&key, it)));
             settings.push(ListedSetting {
-                value: entry.and_then(|entry| entry.value.as_ref()).map_or(unstored, Stored::shown),
+                value: entry
+                    .and_then(|entry| entry.value.as_ref())
+                    .map_or(unstored, Stored::shown),
                 is_secret: definition.is_secret,
                 source: if entry.is_some() { "cluster" } else { source }.to_owned(),
                 revision: entry.map(|entry| entry.revision),
@@ -101,7 +116,11 @@ pub fn list(config: &Config, document: &SettingsDocument, notes: Vec<String>) ->
             });
         }
     }
-    SettingList { revision: document.revision(), settings, notes }
+    SettingList {
+        revision: document.revision(),
+        settings,
+        notes,
+    }
 }
 
 /// The revisions of the cluster or of one domain.
@@ -115,8 +134,9 @@ pub struct History {
 impl History {
     /// Reads the history of a domain, or else that of the cluster. Another site than the primary has only its own keys.
     pub async fn read(editor: &Editor<'_>, domain: Option<&str>) -> Result<Self, SettingsError> {
-        let is_primary =
-            muster_sites::read_site_table(editor.storage).await?.is_none_or(|it| it.me == SiteId::PRIMARY);
+        let is_primary = muster_sites::read_site_table(editor.storage)
+            .await?
+            .is_none_or(|it| it.me == SiteId::PRIMARY);
         let (mut revisions, horizon) = match domain {
             _ if !is_primary => (vec![], 0),
             Some(domain) => (revisions::of(editor.storage, domain).await?, 0),
@@ -126,7 +146,10 @@ impl History {
             revisions.extend(editor.read().await?.revisions);
         }
         revisions.sort_by_key(|revision| std::cmp::Reverse(revision.number));
-        Ok(Self { revisions, horizon: domain.is_none().then_some(horizon) })
+        Ok(Self {
+            revisions,
+            horizon: domain.is_none().then_some(horizon),
+        })
     }
 
     /// The revisions without their secrets.
@@ -136,7 +159,15 @@ impl History {
             // The undo of an undo restores the first revision.
             let is_undone = undone.contains(&it.number);
             undone.extend(it.undoes.filter(|_| !is_undone));
-            let Revision { number, at, author, subject, domain, undoes, .. } = it.clone();
+            let Revision {
+                number,
+                at,
+                author,
+                subject,
+                domain,
+                undoes,
+                ..
+            } = it.clone();
             ListedRevision {
                 number,
                 at,
@@ -148,21 +179,31 @@ impl History {
                 changes: SettingChange::all(it),
             }
         });
-        RevisionList { revisions: listed.collect() }
+        RevisionList {
+            revisions: listed.collect(),
+        }
     }
 
     /// The revision with this number, or the last one that is not undone. A tenant cannot choose the latter for the cluster.
     pub fn find(self, number: Option<u64>) -> Result<Revision, SettingsError> {
         let is_own = |it: &Revision| {
-            self.horizon.is_none_or(|horizon| !it.is_tenant && !it.is_join && it.number > horizon)
+            self.horizon
+                .is_none_or(|horizon| !it.is_tenant && !it.is_join && it.number > horizon)
         };
-        let found = self.revisions.iter().zip(self.list().revisions).find(|(it, listed)| {
-            number
-                .map_or(!listed.is_undone && it.undoes.is_none() && is_own(it), |number| it.number == number)
-        });
-        let why =
-            "the history has no such revision; an older revision of a domain needs the name of that domain";
-        found.map(|(it, _)| it.clone()).ok_or_else(|| SettingsError::Unknown(why.into()))
+        let found = self
+            .revisions
+            .iter()
+            .zip(self.list().revisions)
+            .find(|(it, listed)| {
+                number.map_or(
+                    !listed.is_undone && it.undoes.is_none() && is_own(it),
+                    |number| it.number == number,
+                )
+            });
+        let why = "the history has no such revision; an older revision of a domain needs the name of that domain";
+        found
+            .map(|(it, _)| it.clone())
+            .ok_or_else(|| SettingsError::Unknown(why.into()))
     }
 }
 
@@ -170,7 +211,12 @@ impl History {
 pub async fn notes(system: &System) -> Vec<String> {
     let answers = query_all(system, &rpc::SettingNotes).await.into_iter();
     answers
-        .flat_map(|(node, notes)| notes.into_iter().flatten().map(move |note| format!("{node}: {note}")))
+        .flat_map(|(node, notes)| {
+            notes
+                .into_iter()
+                .flatten()
+                .map(move |note| format!("{node}: {note}"))
+        })
         .collect()
 }
 
@@ -181,14 +227,24 @@ pub async fn change(
     author: &str,
     edit: &Edit<'_>,
 ) -> Result<SettingsOutcome, SettingsError> {
-    let mut outcome = Editor::new(config, &*system.storage()).change(author, edit).await?;
+    let mut outcome = Editor::new(config, &*system.storage())
+        .change(author, edit)
+        .await?;
     if !matches!(edit, Edit::Patch(patch) if patch.dry_run) {
-        outcome.warnings.iter().for_each(|warning| tracing::warn!(author, "{warning}"));
+        outcome
+            .warnings
+            .iter()
+            .for_each(|warning| tracing::warn!(author, "{warning}"));
     }
-    for (node, problems) in query_all_within(system, &rpc::ReadSettings, rpc::ReadSettings::TIME_MAX).await {
-        let problems =
-            problems.unwrap_or_else(|| vec!["has not confirmed the revision, and will read it later".into()]);
-        outcome.failed.extend(problems.iter().map(|problem| format!("{node}: {problem}")));
+    for (node, problems) in
+        query_all_within(system, &rpc::ReadSettings, rpc::ReadSettings::TIME_MAX).await
+    {
+        let problems = problems.unwrap_or_else(|| {
+            vec!["has not confirmed the revision, and will read it later".into()]
+        });
+        outcome
+            .failed
+            .extend(problems.iter().map(|problem| format!("{node}: {problem}")));
     }
     Ok(outcome)
 }

@@ -30,7 +30,11 @@ pub struct DirectoryStatus {
 }
 
 /// The state of one domain. For an empty name, that of all domains that have a directory, without their skipped entries.
-pub async fn status(system: &System, domains: &StoredDomains, domain: &str) -> Vec<DirectoryStatus> {
+pub async fn status(
+    system: &System,
+    domains: &StoredDomains,
+    domain: &str,
+) -> Vec<DirectoryStatus> {
     let mut names = directories::configured(system, domains);
     names.retain(|name, _| domain.is_empty() || name == domain);
     if names.is_empty() {
@@ -39,13 +43,26 @@ pub async fn status(system: &System, domains: &StoredDomains, domain: &str) -> V
     let mut known = BTreeMap::new();
     for (node, answer) in query_all(system, &rpc::Directories(domain.into())).await {
         known.extend(
-            answer.into_iter().flatten().map(|(domain, progress)| (domain, (node.clone(), progress))),
+            answer
+                .into_iter()
+                .flatten()
+                .map(|(domain, progress)| (domain, (node.clone(), progress))),
         );
     }
     let status = |domain: String| {
         let (node, progress) = known.remove(&domain).unzip();
-        let Progress { report, requests, handled_requests } = progress.unwrap_or_default();
-        DirectoryStatus { domain, node, requests, handled_request: handled_requests, report }
+        let Progress {
+            report,
+            requests,
+            handled_requests,
+        } = progress.unwrap_or_default();
+        DirectoryStatus {
+            domain,
+            node,
+            requests,
+            handled_request: handled_requests,
+            report,
+        }
     };
     names.into_keys().map(status).collect()
 }
@@ -53,13 +70,21 @@ pub async fn status(system: &System, domains: &StoredDomains, domain: &str) -> V
 /// Requests a pass. Returns the responsible node and the number of the request; `None`: no node synchronises the domain now.
 pub async fn request_pass(system: &System, domain: &str, is_full: bool) -> Option<(String, u64)> {
     let answers = query_all(system, &rpc::Synchronise(domain.into(), is_full)).await;
-    answers.into_iter().find_map(|(node, request)| Some((node, request??)))
+    answers
+        .into_iter()
+        .find_map(|(node, request)| Some((node, request??)))
 }
 
 /// The warnings for the health page.
 pub async fn warnings(system: &System, domains: &StoredDomains) -> Vec<Finding> {
     let mut all = vec![];
-    for DirectoryStatus { domain, node, report, .. } in status(system, domains, "").await {
+    for DirectoryStatus {
+        domain,
+        node,
+        report,
+        ..
+    } in status(system, domains, "").await
+    {
         if let Some(hold) = report.hold {
             let what = format!("A mass removal in {domain} waits for an administrator: {hold}.");
             let fix = "Repair the directory or its settings. If the removal is intended, confirm it on the page Directory, \
@@ -67,7 +92,8 @@ pub async fn warnings(system: &System, domains: &StoredDomains) -> Vec<Finding> 
             all.push(Check::Directory.finding(Severity::Error, what, fix));
         }
         if let Some(error) = report.error {
-            let what = format!("The synchronisation of {domain} with its directory fails: {error}.");
+            let what =
+                format!("The synchronisation of {domain} with its directory fails: {error}.");
             let fix = "Users who leave the directory keep their sessions until it works again. It is repeated automatically.";
             all.push(Check::Directory.finding(Severity::Error, what, fix));
         }

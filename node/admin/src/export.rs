@@ -29,7 +29,8 @@ pub struct Sample {
 impl Sample {
     fn add(&mut self, account: &str) {
         self.count += 1;
-        self.names.extend((self.names.len() < NAMES_MAX).then(|| account.to_owned()));
+        self.names
+            .extend((self.names.len() < NAMES_MAX).then(|| account.to_owned()));
     }
 }
 
@@ -94,7 +95,9 @@ impl Export<'_> {
             let [begin, end] = export::host(domain);
             let (begin, end) = ([DOCUMENT[0], &begin].concat(), [&end, DOCUMENT[1]].concat());
             for name in self.archives.providers.all(domain).await? {
-                let Some((account, credentials)) = self.account(&name).await? else { continue };
+                let Some((account, credentials)) = self.account(&name).await? else {
+                    continue;
+                };
                 let mut file = match create(&format!("{account}.xml")) {
                     Err(error) if error.kind() == io::ErrorKind::InvalidFilename => {
                         self.report.skipped.add(&name);
@@ -107,8 +110,11 @@ impl Export<'_> {
                 file.write_all(&end).and_then(|()| file.flush())?;
             }
         }
-        let hosts: String =
-            self.domains.iter().map(|domain| format!("\t\t[\"{domain}\"] = stores;\n")).collect();
+        let hosts: String = self
+            .domains
+            .iter()
+            .map(|domain| format!("\t\t[\"{domain}\"] = stores;\n"))
+            .collect();
         let settings = format!(
             "-- For `prosody-migrator --keep-going`, which reads the XML files from the data directory of Prosody.\n\
              local stores = {{ \"accounts\", \"roster\", \"vcard\", \"private\", \"pep-pubsub\", \"archive-archive\" }}\n\
@@ -116,13 +122,20 @@ impl Export<'_> {
              output {{ type = \"internal\" }}\n"
         );
         let mut file = create(MIGRATOR_FILE)?;
-        Ok(file.write_all(settings.as_bytes()).and_then(|()| file.flush())?)
+        Ok(file
+            .write_all(settings.as_bytes())
+            .and_then(|()| file.flush())?)
     }
 
     /// `None`: the account was removed during the export.
     async fn account(&self, name: &str) -> Result<Option<(BareJid, Credentials)>, ArchiveError> {
         let account = BareJid::stored(name).map_err(|_| ArchiveError::Address(name.to_owned()))?;
-        Ok(self.archives.providers.exists(&account).await?.map(|credentials| (account, credentials)))
+        Ok(self
+            .archives
+            .providers
+            .exists(&account)
+            .await?
+            .map(|credentials| (account, credentials)))
     }
 
     async fn write_user(
@@ -138,9 +151,17 @@ impl Export<'_> {
             _ => {}
         }
         let may_log_in = credentials.has_keys() && !credentials.disabled;
-        let keys =
-            export::keys(&if may_log_in { credentials.clone() } else { unknown_password() }, self.encoding);
-        self.archives.export_user(account, &keys, Receiver::Server, out).await?;
+        let keys = export::keys(
+            &if may_log_in {
+                credentials.clone()
+            } else {
+                unknown_password()
+            },
+            self.encoding,
+        );
+        self.archives
+            .export_user(account, &keys, Receiver::Server, out)
+            .await?;
         self.report.accounts += 1;
         (self.on_account)();
         Ok(())
@@ -151,7 +172,12 @@ impl Export<'_> {
 fn unknown_password() -> Credentials {
     let [salt, stored_key, server_key] = rand::random::<[[u8; 20]; 3]>().map(Vec::from);
     Credentials {
-        sha1: Some(Keys { salt, iterations: ITERATIONS, stored_key, server_key }),
+        sha1: Some(Keys {
+            salt,
+            iterations: ITERATIONS,
+            stored_key,
+            server_key,
+        }),
         ..Credentials::default()
     }
 }

@@ -55,17 +55,31 @@ impl NodeHealth {
     /// The state without text that can quote a setting or an error, for a support bundle. A member that is not named here is empty.
     pub(crate) fn redacted(self) -> Self {
         // The origin of a certificate can be the URL of its authority.
-        let without_origin = |certificate| Certificate { file: HIDDEN.to_owned(), ..certificate };
-        let without_quotes =
-            |finding: Finding| Finding { what: known_phrases(&finding.what), fix: String::new(), ..finding };
+        let without_origin = |certificate| Certificate {
+            file: HIDDEN.to_owned(),
+            ..certificate
+        };
+        let without_quotes = |finding: Finding| Finding {
+            what: known_phrases(&finding.what),
+            fix: String::new(),
+            ..finding
+        };
 
         Self {
             version: self.version,
             ready: self.ready,
             certificates: self.certificates.into_iter().map(without_origin).collect(),
-            certificate_warnings: self.certificate_warnings.into_iter().map(without_quotes).collect(),
+            certificate_warnings: self
+                .certificate_warnings
+                .into_iter()
+                .map(without_quotes)
+                .collect(),
             refusals: self.refusals.into_iter().map(without_quotes).collect(),
-            warnings: self.warnings.iter().map(|text| known_phrases(text)).collect(),
+            warnings: self
+                .warnings
+                .iter()
+                .map(|text| known_phrases(text))
+                .collect(),
             push: self.push,
             settings: self.settings,
             ..Self::default()
@@ -114,8 +128,18 @@ pub struct Finding {
 
 impl Check {
     /// A finding of this check.
-    pub fn finding(self, level: Severity, what: impl Into<String>, fix: impl Into<String>) -> Finding {
-        Finding { check: self, level, what: what.into(), fix: fix.into() }
+    pub fn finding(
+        self,
+        level: Severity,
+        what: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> Finding {
+        Finding {
+            check: self,
+            level,
+            what: what.into(),
+            fix: fix.into(),
+        }
     }
 }
 
@@ -131,15 +155,34 @@ pub enum Severity {
 }
 
 impl From<Problem> for Finding {
-    fn from(Problem { is_error, what, fix }: Problem) -> Self {
-        Check::Certificates.finding(if is_error { Severity::Error } else { Severity::Warning }, what, fix)
+    fn from(
+        Problem {
+            is_error,
+            what,
+            fix,
+        }: Problem,
+    ) -> Self {
+        Check::Certificates.finding(
+            if is_error {
+                Severity::Error
+            } else {
+                Severity::Warning
+            },
+            what,
+            fix,
+        )
     }
 }
 
 impl Certificate {
     fn new(certificate: &certificates::Certificate, purpose: String) -> Self {
         let until = certificate.leaf.not_after().to_string();
-        Self { file: certificate.origin(), purpose, until, days: certificate.days_left() }
+        Self {
+            file: certificate.origin(),
+            purpose,
+            until,
+            days: certificate.days_left(),
+        }
     }
 }
 
@@ -147,14 +190,25 @@ impl Certificate {
 fn expiries(config: &Config, certificates: &Certificates) -> Vec<Certificate> {
     let mut all = Vec::new();
     for (domain, certificate) in certificates.in_use() {
-        let purpose = if certificates.domains.len() == 1 { "clients" } else { &domain.name };
+        let purpose = if certificates.domains.len() == 1 {
+            "clients"
+        } else {
+            &domain.name
+        };
         if certificate.source != Source::Temporary {
             all.push(Certificate::new(&certificate, purpose.to_owned()));
         }
     }
-    if let Some((certificate, key)) = config.cluster.certificate.clone().zip(config.cluster.key.clone()) {
+    if let Some((certificate, key)) = config
+        .cluster
+        .certificate
+        .clone()
+        .zip(config.cluster.key.clone())
+    {
         let of_links = certificates::Certificate::read(&CertificateFiles { certificate, key });
-        all.extend(of_links.map(|certificate| Certificate::new(&certificate, "other nodes".to_owned())));
+        all.extend(
+            of_links.map(|certificate| Certificate::new(&certificate, "other nodes".to_owned())),
+        );
     }
     all
 }
@@ -164,13 +218,17 @@ fn task_warnings(task: &TaskStatus) -> Vec<String> {
     let advice = "see docs/operations.md#background-tasks";
     let mut warnings = Vec::new();
 
-    let is_old = task.failing_since.is_some_and(|since| since + TASK_FAILING_WARN < muster_actors::now().0);
+    let is_old = task
+        .failing_since
+        .is_some_and(|since| since + TASK_FAILING_WARN < muster_actors::now().0);
     if task.keeps_failing || is_old {
         let error = task.last_error.as_deref().unwrap_or_default();
         warnings.push(format!("the task {name} keeps failing ({error}): {advice}"));
     }
     if task.overdue > 0 {
-        warnings.push(format!("the task {name} is overdue, because its step makes no progress: {advice}"));
+        warnings.push(format!(
+            "the task {name} is overdue, because its step makes no progress: {advice}"
+        ));
     }
     warnings
 }
@@ -209,7 +267,10 @@ pub(crate) fn of_node(
     }
     for table in catalogue::all().filter(|it| it.damaged_reads.load(Ordering::Relaxed) > 0) {
         let advice = "which can refuse messages: see docs/operations.md#a-stored-value-is-damaged";
-        warnings.push(format!("it has read a damaged value of the table {}, {advice}", table.name));
+        warnings.push(format!(
+            "it has read a damaged value of the table {}, {advice}",
+            table.name
+        ));
     }
     let (open, limit) = metrics::descriptors();
     if limit > 0 && open * 100 / limit >= DESCRIPTORS_WARN {
@@ -221,7 +282,11 @@ pub(crate) fn of_node(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         ready: system.is_ready().err().map(str::to_owned),
         certificates: expiries(config, certificates),
-        certificate_warnings: certificates.problems().into_iter().map(Finding::from).collect(),
+        certificate_warnings: certificates
+            .problems()
+            .into_iter()
+            .map(Finding::from)
+            .collect(),
         refusals: RefusalCause::recent().into_iter().map(refusal).collect(),
         warnings,
         push: system.failing_app_servers(),
@@ -236,9 +301,11 @@ fn warning(level: Severity, what: String, fix: &str) -> Finding {
 
 /// Whether two nodes of one version have different settings. Versions are not compared, because they can have different keys.
 fn settings_differ(nodes: &[&NodeHealth]) -> bool {
-    nodes
-        .iter()
-        .any(|one| nodes.iter().any(|other| one.version == other.version && one.settings != other.settings))
+    nodes.iter().any(|one| {
+        nodes
+            .iter()
+            .any(|other| one.version == other.version && one.settings != other.settings)
+    })
 }
 
 fn refusal((cause, subject): (RefusalCause, String)) -> Finding {
@@ -250,16 +317,29 @@ fn refusal((cause, subject): (RefusalCause, String)) -> Finding {
             format!("the store rejects a write of an account or a room to the table {subject}")
         }
         RefusalCause::Memory => format!("{subject} exceeds its quota of memory"),
-        RefusalCause::Overload => "accounts or rooms are overloaded, or cannot be loaded".to_owned(),
+        RefusalCause::Overload => {
+            "accounts or rooms are overloaded, or cannot be loaded".to_owned()
+        }
         RefusalCause::Site => format!("the link to the site {subject} is down or full"),
     };
     let fix = "See docs/operations.md#messages-are-refused.";
-    warning(Severity::Error, format!("Messages are refused, because {why}."), fix)
+    warning(
+        Severity::Error,
+        format!("Messages are refused, because {why}."),
+        fix,
+    )
 }
 
 /// One list of findings of all nodes. A finding that only some nodes have names them.
-fn merged(nodes: &BTreeMap<String, Option<NodeHealth>>, list: fn(&NodeHealth) -> &[Finding]) -> Vec<Finding> {
-    let answers = || nodes.iter().filter_map(|(node, health)| Some((node, list(health.as_ref()?))));
+fn merged(
+    nodes: &BTreeMap<String, Option<NodeHealth>>,
+    list: fn(&NodeHealth) -> &[Finding],
+) -> Vec<Finding> {
+    let answers = || {
+        nodes
+            .iter()
+            .filter_map(|(node, health)| Some((node, list(health.as_ref()?))))
+    };
     let mut all = Vec::new();
     for problem in answers().flat_map(|(_, problems)| problems) {
         let affected = answers().filter(|(_, problems)| problems.contains(problem));
@@ -286,7 +366,9 @@ fn push_warnings(nodes: &[&NodeHealth]) -> Vec<Finding> {
     }
     let describe = |(domain, (reason, failures))| {
         let (why, fix) = push_advice(reason);
-        let what = format!("Push notifications to {domain} are not delivered: {why}. Failures: {failures}.");
+        let what = format!(
+            "Push notifications to {domain} are not delivered: {why}. Failures: {failures}."
+        );
         warning(Severity::Warning, what, fix)
     };
     servers.into_iter().map(describe).collect()
@@ -294,8 +376,7 @@ fn push_warnings(nodes: &[&NodeHealth]) -> Vec<Finding> {
 
 /// The cause of a failure, and the action that resolves it.
 fn push_advice(reason: PushFailure) -> (&'static str, &'static str) {
-    let retried =
-        "Notifications are repeated for a day. If this persists, contact the operator of the app server.";
+    let retried = "Notifications are repeated for a day. If this persists, contact the operator of the app server.";
     match reason {
         PushFailure::NoRoute => (
             "a rule stops them, or federation is off or excludes this domain",
@@ -307,9 +388,10 @@ fn push_advice(reason: PushFailure) -> (&'static str, &'static str) {
         ),
         PushFailure::Error => ("the app server answers with errors", retried),
         PushFailure::Timeout => ("the app server does not answer", retried),
-        PushFailure::Abandoned => {
-            ("the app server has failed for a day", "Contact the operator of the app server.")
-        }
+        PushFailure::Abandoned => (
+            "the app server has failed for a day",
+            "Contact the operator of the app server.",
+        ),
         PushFailure::Rejected => (
             "the service rejects the settings or a device token",
             "Check the table push of the domain; the log has the answer. Registrations stay, and notifications are repeated for a day.",
@@ -323,7 +405,10 @@ fn push_advice(reason: PushFailure) -> (&'static str, &'static str) {
 
 /// The load that a member reports by gossip. Gossip keeps the last report of a process that has ended, which no longer holds.
 fn reported_load(seen: &MemberStatus) -> Option<Load> {
-    let report = seen.gossip.as_ref().filter(|it| it.alive && it.incarnation == seen.member.incarnation)?;
+    let report = seen
+        .gossip
+        .as_ref()
+        .filter(|it| it.alive && it.incarnation == seen.member.incarnation)?;
     (seen.member.state != State::Down).then_some(report.load)
 }
 
@@ -331,7 +416,14 @@ fn reported_load(seen: &MemberStatus) -> Option<Load> {
 fn loads(status: &Status) -> impl Iterator<Item = (&Member, Load)> {
     status.nodes.iter().filter_map(|node| {
         let is_own = node.seen.member.node.as_str() == status.me;
-        Some((&node.seen.member, if is_own { status.load } else { reported_load(&node.seen)? }))
+        Some((
+            &node.seen.member,
+            if is_own {
+                status.load
+            } else {
+                reported_load(&node.seen)?
+            },
+        ))
     })
 }
 
@@ -345,7 +437,11 @@ fn load_finding(node: &str, load: Load) -> Finding {
         load.admission_wait_millis
     );
     let fix = "After a failover, wait. Otherwise find the source of the load, or add nodes: see docs/operations.md#load.";
-    if load.is_overloaded() { warning(Severity::Warning, what, fix) } else { warning(Severity::Ok, what, "") }
+    if load.is_overloaded() {
+        warning(Severity::Warning, what, fix)
+    } else {
+        warning(Severity::Ok, what, "")
+    }
 }
 
 /// The load of the busiest node, unless [`warnings`] has it.
@@ -358,9 +454,15 @@ pub(crate) fn highest_load(status: &Status) -> Option<Finding> {
 fn load_warnings(status: &Status) -> Vec<Finding> {
     let mut warnings = Vec::new();
     for (member, load) in loads(status) {
-        warnings.extend(load.is_overloaded().then(|| load_finding(member.node.as_str(), load)));
+        warnings.extend(
+            load.is_overloaded()
+                .then(|| load_finding(member.node.as_str(), load)),
+        );
         if member.share_percent < Member::SHARE_FULL {
-            let what = format!("{} has {} % of its slots.", member.node, member.share_percent);
+            let what = format!(
+                "{} has {} % of its slots.",
+                member.node, member.share_percent
+            );
             let fix = "The node joins, drains, or returns after it was slow. If its share stays the same, check the machine.";
             warnings.push(warning(Severity::Warning, what, fix));
         }
@@ -373,12 +475,19 @@ pub fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHealth>>) -
     let mut warnings = merged(nodes, |it| &it.refusals);
     if !status.register_reachable {
         let fix = "Sessions continue. Check the store and the network to it; logins of new users and changes wait until then.";
-        warnings.push(warning(Severity::Error, "The store is unavailable.".to_owned(), fix));
+        warnings.push(warning(
+            Severity::Error,
+            "The store is unavailable.".to_owned(),
+            fix,
+        ));
     }
     for seen in &status.nodes {
         let member = &seen.seen.member;
         if member.state == State::Down {
-            let what = format!("{} is down. Its accounts and rooms have moved to other nodes.", member.node);
+            let what = format!(
+                "{} is down. Its accounts and rooms have moved to other nodes.",
+                member.node
+            );
             let fix = "Start it again on its machine: systemctl start muster. Its log says why it ended. If it is permanently gone, \
                        remove it on the page Cluster, or with: muster node remove.";
             let is_running = seen
@@ -396,16 +505,23 @@ pub fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHealth>>) -
         let lacking = reported_load(&seen.seen).map_or(0, |load| load.lacking);
         if lacking > 0 {
             let what = format!("{lacking} slots of {} have no replica.", member.node);
-            let fix =
-                "Wait until the replicas are built before you stop a node. If this persists, add a node.";
+            let fix = "Wait until the replicas are built before you stop a node. If this persists, add a node.";
             warnings.push(warning(Severity::Warning, what, fix));
         }
     }
     warnings.extend(load_warnings(status));
-    let up = status.nodes.iter().filter(|seen| seen.seen.member.state == State::Up).count();
+    let up = status
+        .nodes
+        .iter()
+        .filter(|seen| seen.seen.member.state == State::Up)
+        .count();
     if up == 1 && status.nodes.len() > 1 {
         let fix = "Start another node: if this one dies now, its sessions end.";
-        warnings.push(warning(Severity::Error, "Only one node is left.".to_owned(), fix));
+        warnings.push(warning(
+            Severity::Error,
+            "Only one node is left.".to_owned(),
+            fix,
+        ));
     }
     let answers: Vec<_> = nodes.values().flatten().collect();
     warnings.extend(push_warnings(&answers));
@@ -413,17 +529,29 @@ pub fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHealth>>) -
     if settings_differ(&answers) {
         let fix = "Users get different answers from different nodes. Compare `muster config show` on each. Change the files, and start \
                    the nodes again, one after the other.";
-        warnings.push(warning(Severity::Warning, "The nodes have different settings.".to_owned(), fix));
+        warnings.push(warning(
+            Severity::Warning,
+            "The nodes have different settings.".to_owned(),
+            fix,
+        ));
     }
     for (node, health) in nodes {
         let Some(health) = health else {
             let fix = "It may run an older version, or be shutting down. Check its log.";
-            warnings.push(warning(Severity::Warning, format!("{node} does not answer."), fix));
+            warnings.push(warning(
+                Severity::Warning,
+                format!("{node} does not answer."),
+                fix,
+            ));
             continue;
         };
         if let Some(why) = &health.ready {
             let fix = "Load balancers send no clients there until it is ready.";
-            warnings.push(warning(Severity::Warning, format!("{node} accepts no clients: {why}."), fix));
+            warnings.push(warning(
+                Severity::Warning,
+                format!("{node} accepts no clients: {why}."),
+                fix,
+            ));
         }
         for text in &health.warnings {
             warnings.push(warning(Severity::Warning, format!("{node}: {text}."), ""));
@@ -438,11 +566,25 @@ mod tests {
 
     #[test]
     fn only_an_overload_makes_the_load_a_warning() {
-        let load = Load { utilization_percent: 90, delay_millis: 100, ..Load::default() };
+        let load = Load {
+            utilization_percent: 90,
+            delay_millis: 100,
+            ..Load::default()
+        };
         assert_eq!(load_finding("a", load).level, Severity::Ok);
-        let finding = load_finding("a", Load { admission_wait_millis: 3_000, ..load });
+        let finding = load_finding(
+            "a",
+            Load {
+                admission_wait_millis: 3_000,
+                ..load
+            },
+        );
         assert_eq!(finding.level, Severity::Warning);
-        assert!(finding.what.starts_with("The load of a is 3.90: 90 %"), "{}", finding.what);
+        assert!(
+            finding.what.starts_with("The load of a is 3.90: 90 %"),
+            "{}",
+            finding.what
+        );
     }
 
     #[test]
@@ -452,7 +594,15 @@ mod tests {
             settings: settings.into(),
             ..NodeHealth::default()
         };
-        assert!(!settings_differ(&[&node("1", "x"), &node("1", "x"), &node("2", "y")]));
-        assert!(settings_differ(&[&node("1", "x"), &node("2", "x"), &node("1", "y")]));
+        assert!(!settings_differ(&[
+            &node("1", "x"),
+            &node("1", "x"),
+            &node("2", "y")
+        ]));
+        assert!(settings_differ(&[
+            &node("1", "x"),
+            &node("2", "x"),
+            &node("1", "y")
+        ]));
     }
 }

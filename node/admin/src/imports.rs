@@ -63,11 +63,19 @@ fn status(domain: String, job: &Job, addresses: u64) -> ImportStatus {
     let is_running = job.is_running(now());
     ImportStatus {
         kind: job.kind.name().to_owned(),
-        state: if is_running { ImportState::Running } else { ImportState::Interrupted },
+        state: if is_running {
+            ImportState::Running
+        } else {
+            ImportState::Interrupted
+        },
         percent: job.percent,
         addresses,
         since: job.started.0 / 1_000,
-        fix: if is_running { String::new() } else { format!("{}.", job.kind.advice(&domain)) },
+        fix: if is_running {
+            String::new()
+        } else {
+            format!("{}.", job.kind.advice(&domain))
+        },
         domain,
     }
 }
@@ -76,14 +84,24 @@ fn status(domain: String, job: &Job, addresses: u64) -> ImportStatus {
 pub async fn warnings(system: &System) -> Vec<Finding> {
     let read = async {
         let mut warnings = findings(list(system, |_| true).await?);
-        warnings.extend(import_requests::latest(system).await?.and_then(import_requests::warning));
+        warnings.extend(
+            import_requests::latest(system)
+                .await?
+                .and_then(import_requests::warning),
+        );
         Ok(warnings)
     };
     stored_findings(Check::Store, "imports and restores", read).await
 }
 
 fn findings(all: Vec<ImportStatus>) -> Vec<Finding> {
-    let warning = |ImportStatus { domain, kind, addresses, fix, .. }| {
+    let warning = |ImportStatus {
+                       domain,
+                       kind,
+                       addresses,
+                       fix,
+                       ..
+                   }| {
         let what = format!(
             "The {kind} in {domain} was interrupted. Accounts and rooms out of service: {addresses}."
         );

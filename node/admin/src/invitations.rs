@@ -8,7 +8,9 @@ use muster_proto::authorization::IssuingToken;
 use muster_proto::datetime;
 use muster_proto::domains::DomainRef;
 use muster_proto::groups::{self, GroupId};
-use muster_proto::invitations::{INVITATIONS, ISSUED_INVITATIONS, Invitation, OPEN_OF_ADMIN_MAX, Token};
+use muster_proto::invitations::{
+    INVITATIONS, ISSUED_INVITATIONS, Invitation, OPEN_OF_ADMIN_MAX, Token,
+};
 use muster_proto::machine::Timestamp;
 use muster_proto::options::Options;
 use muster_proto::store::{Map, StoreError, Write};
@@ -61,9 +63,15 @@ pub async fn create(
     let (providers, options) = (&host.providers, host.options());
     let (domain, owner, name) = addresses(options, request)?;
     let storage = providers.storage();
-    for (jid, must_exist) in [(name.as_ref(), false), (request.from.is_some().then_some(&owner), true)] {
+    for (jid, must_exist) in [
+        (name.as_ref(), false),
+        (request.from.is_some().then_some(&owner), true),
+    ] {
         let Some(jid) = jid else { continue };
-        match (options.foreign_home(jid).is_some() || providers.exists(jid).await?.is_some(), must_exist) {
+        match (
+            options.foreign_home(jid).is_some() || providers.exists(jid).await?.is_some(),
+            must_exist,
+        ) {
             (true, false) => return Err(UserError::taken(options, jid.clone())),
             (false, true) => return Err(UserError::Unknown(jid.clone())),
             _ => {}
@@ -102,7 +110,11 @@ pub async fn create(
     }
     storage.write(Batch::unfenced(writes)).await?;
     let (uri, page) = (invitation.uri(&token), token.web_page(&domain));
-    Ok(Links { uri, page, expires: datetime::stamp(invitation.expires) })
+    Ok(Links {
+        uri,
+        page,
+        expires: datetime::stamp(invitation.expires),
+    })
 }
 
 /// The domain of a new invitation, its owner, and the address that it reserves.
@@ -112,24 +124,31 @@ pub fn addresses(
 ) -> Result<(DomainRef, BareJid, Option<BareJid>), UserError> {
     let owner = match &request.from {
         Some(from) => account(from, options)?,
-        None => {
-            BareJid::new(&domain(request, options)?.name).map_err(|error| malformed("the domain", &error))?
-        }
+        None => BareJid::new(&domain(request, options)?.name)
+            .map_err(|error| malformed("the domain", &error))?,
     };
     let domain = options.domain(owner.domain().as_str());
     let domain = domain.ok_or_else(|| UserError::Domain(owner.domain().to_string()))?;
     let name = match &request.name {
-        Some(name) => Some(BareJid::of(name, &domain.name).map_err(|error| malformed(name, &error))?),
+        Some(name) => {
+            Some(BareJid::of(name, &domain.name).map_err(|error| malformed(name, &error))?)
+        }
         None => None,
     };
     Ok((domain, owner, name))
 }
 
 /// The valid and the used invitations of an account or a domain, without those that have expired.
-pub async fn list(storage: &dyn Storage, owner: &BareJid) -> Result<Vec<(Token, Invitation)>, StoreError> {
+pub async fn list(
+    storage: &dyn Storage,
+    owner: &BareJid,
+) -> Result<Vec<(Token, Invitation)>, StoreError> {
     let mut all = INVITATIONS.all(owner).read(storage).await?;
     all.retain(|(_, invitation)| invitation.expires > muster_actors::now());
-    Ok(all.into_iter().map(|(id, invitation)| (Token::stored(owner.clone(), id), invitation)).collect())
+    Ok(all
+        .into_iter()
+        .map(|(id, invitation)| (Token::stored(owner.clone(), id), invitation))
+        .collect())
 }
 
 /// Finds the invitation of a token, or of its digest, in one of these domains.
@@ -138,9 +157,15 @@ pub async fn find(
     domains: &[String],
     token: &str,
 ) -> Result<Option<(Token, Invitation)>, StoreError> {
-    let parse = |domain: &String| Token::parse(token, domain).or_else(|| Token::parse_stored(token, domain));
+    let parse = |domain: &String| {
+        Token::parse(token, domain).or_else(|| Token::parse_stored(token, domain))
+    };
     for token in domains.iter().filter_map(parse) {
-        if let Some(found) = INVITATIONS.get(&token.owner, &token.id).read(storage).await? {
+        if let Some(found) = INVITATIONS
+            .get(&token.owner, &token.id)
+            .read(storage)
+            .await?
+        {
             return Ok(Some((token, found)));
         }
     }
@@ -159,7 +184,10 @@ async fn remove_expired(
     if open.len() >= OPEN_OF_ADMIN_MAX {
         return Err(UserError::TooManyInvitations(owner.clone(), open.len()));
     }
-    Ok(old.into_iter().map(|(id, _)| table.remove(owner, &id)).collect())
+    Ok(old
+        .into_iter()
+        .map(|(id, _)| table.remove(owner, &id))
+        .collect())
 }
 
 fn malformed(text: &str, error: &jid::Error) -> UserError {
@@ -176,9 +204,17 @@ fn account(text: &str, options: &Options) -> Result<BareJid, UserError> {
 }
 
 fn domain(request: &NewInvitation, options: &Options) -> Result<DomainRef, UserError> {
-    match (&request.domain, options.domains.first().filter(|_| options.domains.count() == 1)) {
+    match (
+        &request.domain,
+        options
+            .domains
+            .first()
+            .filter(|_| options.domains.count() == 1),
+    ) {
         (None, Some(only)) => Ok(only),
         (None, _) => Err(UserError::AmbiguousDomain),
-        (Some(name), _) => options.domain(name).ok_or_else(|| UserError::Domain(name.clone())),
+        (Some(name), _) => options
+            .domain(name)
+            .ok_or_else(|| UserError::Domain(name.clone())),
     }
 }

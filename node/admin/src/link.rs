@@ -22,7 +22,9 @@ pub const ACCOUNTS_MAX: usize = 100;
 const NO_USER: &str = "that source has no user of this name, or several";
 
 /// The system that checks the logins of an account.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, clap::ValueEnum)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, clap::ValueEnum,
+)]
 #[serde(rename_all = "lowercase")]
 #[allow(missing_docs)] // comments would enter the OpenAPI document
 pub enum SourceName {
@@ -126,7 +128,9 @@ impl Linker<'_> {
     /// Creates the account of a source's user before the first login.
     pub async fn create(&self, entry: &LinkEntry) -> Result<BareJid, UserError> {
         let jid = self.users.account(&entry.jid)?;
-        let new = self.credentials(&jid, entry, &Credentials::default()).await?;
+        let new = self
+            .credentials(&jid, entry, &Credentials::default())
+            .await?;
         self.check_roles(&jid, &new)?;
         if new.disabled {
             return Err(refusal(&jid, "the user is disabled in that source"));
@@ -141,9 +145,14 @@ impl Linker<'_> {
         audit: impl FnOnce(&Credentials, &Credentials, bool),
     ) -> Result<(LinkResult, Option<&'static str>), UserError> {
         let (host, jid) = (&self.users.host, self.users.account(&entry.jid)?);
-        let old = mirror::read(host, &jid).await?.ok_or_else(|| UserError::Unknown(jid.clone()))?;
+        let old = mirror::read(host, &jid)
+            .await?
+            .ok_or_else(|| UserError::Unknown(jid.clone()))?;
         if host.options().is_reserved(&jid) && !self.request.with_roles {
-            return Ok((LinkResult::Skipped, Some("the account has a role; link it separately")));
+            return Ok((
+                LinkResult::Skipped,
+                Some("the account has a role; link it separately"),
+            ));
         }
         let new = match self.credentials(&jid, entry, &old).await {
             Err(UserError::Source(_, NO_USER)) => return Ok((LinkResult::Skipped, Some(NO_USER))),
@@ -171,7 +180,10 @@ impl Linker<'_> {
             audit(&old, &new, outcome.is_ok());
             match outcome {
                 Err(AccountError::Unconfirmed) => {
-                    return Ok((LinkResult::Linked, Some("its sessions end as soon as their node answers")));
+                    return Ok((
+                        LinkResult::Linked,
+                        Some("its sessions end as soon as their node answers"),
+                    ));
                 }
                 outcome => outcome.map_err(|error| UserError::Unavailable(jid, error))?,
             }
@@ -186,7 +198,9 @@ impl Linker<'_> {
 
     fn administers_cluster(&self) -> bool {
         let options = self.users.host.options();
-        Scope::ALL.into_iter().all(|scope| options.allows(self.principal, scope, Target::Cluster))
+        Scope::ALL
+            .into_iter()
+            .all(|scope| options.allows(self.principal, scope, Target::Cluster))
     }
 
     /// The credentials for the new source. They have no keys and no device passwords.
@@ -197,17 +211,31 @@ impl Linker<'_> {
         old: &Credentials,
     ) -> Result<Credentials, UserError> {
         let mut subject = entry.subject.clone();
-        if subject.as_ref().is_some_and(|it| !(1..=SUBJECT_BYTES_MAX).contains(&it.len())) {
+        if subject
+            .as_ref()
+            .is_some_and(|it| !(1..=SUBJECT_BYTES_MAX).contains(&it.len()))
+        {
             return Err(refusal(jid, "the subject is empty or too long"));
         }
         let (providers, domain) = (&self.users.host.providers, jid.domain().as_str());
-        let oidc = self.settings.get(domain).and_then(|sources| sources.oidc.as_ref());
+        let oidc = self
+            .settings
+            .get(domain)
+            .and_then(|sources| sources.oidc.as_ref());
         if let Some(oidc) = oidc.filter(|_| self.request.source != SourceName::Jwt) {
             subject = subject.map(|subject| oidc.user_id(&subject));
         }
-        let (sources, bearer) = (providers.sources(domain), providers.capabilities(domain).bearer);
+        let (sources, bearer) = (
+            providers.sources(domain),
+            providers.capabilities(domain).bearer,
+        );
         let find = |kind| sources.iter().find(|source| source.kind() == kind);
-        let absent = || refusal(jid, "the domain does not have that source; add it to the settings first");
+        let absent = || {
+            refusal(
+                jid,
+                "the domain does not have that source; add it to the settings first",
+            )
+        };
         let kept = Credentials {
             disabled: old.disabled,
             reason: old.reason.clone(),
@@ -220,16 +248,26 @@ impl Linker<'_> {
             }
             SourceName::Local => return Ok(kept),
             // The directory can give this user a role later, which the holder of the subject would get.
-            SourceName::Ldap | SourceName::Http if subject.is_some() && !self.administers_cluster() => {
+            SourceName::Ldap | SourceName::Http
+                if subject.is_some() && !self.administers_cluster() =>
+            {
                 return Err(refusal(
                     jid,
                     "only an administrator of the cluster can set the subject of this user",
                 ));
             }
             name @ (SourceName::Ldap | SourceName::Http) => {
-                let source = find(if name == SourceName::Ldap { Source::Ldap } else { Source::Http });
-                let found = source.ok_or_else(absent)?.scram_keys(jid, jid.domain().as_str().into()).await;
-                let found = found.map_err(|outage| UserError::SourceUnavailable(outage.reason.into()))?;
+                let source = find(if name == SourceName::Ldap {
+                    Source::Ldap
+                } else {
+                    Source::Http
+                });
+                let found = source
+                    .ok_or_else(absent)?
+                    .scram_keys(jid, jid.domain().as_str().into())
+                    .await;
+                let found =
+                    found.map_err(|outage| UserError::SourceUnavailable(outage.reason.into()))?;
                 found.ok_or_else(|| refusal(jid, NO_USER))?.0
             }
             _ if find(Source::Ldap).or(find(Source::Http)).is_some() => {
@@ -241,7 +279,9 @@ impl Linker<'_> {
             SourceName::Oidc if find(Source::Oidc).is_some() => {
                 External::new(Source::Oidc, subject.take().unwrap_or_default())
             }
-            SourceName::Jwt if bearer == BearerSupport::AlsoAsPassword => External::new(Source::Jwt, NO_ID),
+            SourceName::Jwt if bearer == BearerSupport::AlsoAsPassword => {
+                External::new(Source::Jwt, NO_ID)
+            }
             SourceName::Oidc | SourceName::Jwt => return Err(absent()),
         };
         Ok(Credentials { subject, ..kept }.mirroring(&user))
@@ -250,17 +290,29 @@ impl Linker<'_> {
     /// Refuses a link that would lock out an administrator, or give a tenant's source rights outside its domain.
     fn check_roles(&self, jid: &BareJid, new: &Credentials) -> Result<(), UserError> {
         let (options, domain) = (self.users.host.options(), jid.domain().as_str());
-        let Some(user) = new.external.as_ref().filter(|_| options.is_reserved(jid)) else { return Ok(()) };
+        let Some(user) = new.external.as_ref().filter(|_| options.is_reserved(jid)) else {
+            return Ok(());
+        };
         let has_outside_role = options.has_cluster_role(jid)
-            || options.administered_by(jid).iter().any(|other| other.name != domain);
-        if has_outside_role && options.domain(domain).is_some_and(|domain| domain.is_stored) {
+            || options
+                .administered_by(jid)
+                .iter()
+                .any(|other| other.name != domain);
+        if has_outside_role
+            && options
+                .domain(domain)
+                .is_some_and(|domain| domain.is_stored)
+        {
             return Err(refusal(
                 jid,
                 "the account has a role outside its hosted domain, so it must stay local",
             ));
         }
         if user.is_unclaimed() || (user.source == Source::Jwt && new.subject.is_none()) {
-            return Err(refusal(jid, "the account has a role, so it needs the user's subject"));
+            return Err(refusal(
+                jid,
+                "the account has a role, so it needs the user's subject",
+            ));
         }
         Ok(())
     }

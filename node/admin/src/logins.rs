@@ -31,7 +31,9 @@ pub async fn of_account(system: &System, account: &BareJid) -> Logins {
     let (mut logins, mut missing) = (Vec::new(), Vec::new());
     for (node, answer) in query_all(system, &rpc::Logins(account.to_string())).await {
         match answer {
-            Some(records) => records.into_iter().for_each(|record| record.merge_into(&mut logins)),
+            Some(records) => records
+                .into_iter()
+                .for_each(|record| record.merge_into(&mut logins)),
             None => missing.push(node),
         }
     }
@@ -44,13 +46,19 @@ pub async fn of_account(system: &System, account: &BareJid) -> Logins {
 pub async fn last(system: &System, accounts: &[String]) -> Vec<Option<u64>> {
     let (storage, request) = (&*system.storage(), rpc::LastLogins(accounts.to_vec()));
     let stored = accounts.iter().map(|account| async move {
-        let logout =
-            FEATURES.with(Codec::<LastLogout>::JSON).get(account, LastLogout::NAME).read(storage).await;
+        let logout = FEATURES
+            .with(Codec::<LastLogout>::JSON)
+            .get(account, LastLogout::NAME)
+            .read(storage)
+            .await;
         Some(logout.ok()??.login_seconds())
     });
     let (mut times, nodes) = join(join_all(stored), query_all(system, &request)).await;
     for answer in nodes.into_values().flatten() {
-        times.iter_mut().zip(answer).for_each(|(time, other)| *time = other.max(*time));
+        times
+            .iter_mut()
+            .zip(answer)
+            .for_each(|(time, other)| *time = other.max(*time));
     }
     times
 }
@@ -59,15 +67,26 @@ pub async fn last(system: &System, accounts: &[String]) -> Vec<Option<u64>> {
 pub(super) async fn last_on_node(system: &System, accounts: &[String]) -> Vec<Option<u64>> {
     let online = system.sessions_of(accounts.iter()).await;
     let last = |account: &String| {
-        let successes = system.logins().of(account).into_iter().filter(|record| record.failure.is_none());
-        successes.map(|record| record.at / 1_000).chain(online.get(account).and_then(|it| it.since)).max()
+        let successes = system
+            .logins()
+            .of(account)
+            .into_iter()
+            .filter(|record| record.failure.is_none());
+        successes
+            .map(|record| record.at / 1_000)
+            .chain(online.get(account).and_then(|it| it.since))
+            .max()
     };
     accounts.iter().map(last).collect()
 }
 
 /// A member of a cluster has no file, because other nodes can remove accounts while it is stopped.
 fn file(config: &Config) -> Option<PathBuf> {
-    config.listeners(Kind::Link).next().is_none().then(|| config.node.data.join("logins.json"))
+    config
+        .listeners(Kind::Link)
+        .next()
+        .is_none()
+        .then(|| config.node.data.join("logins.json"))
 }
 
 /// Starts the history, with the records that the previous process has saved.
@@ -75,7 +94,9 @@ pub fn start(system: &System, config: &Config) {
     system.start_diagnostics(&config.node.id, config.admin.login_history_days);
     match file(config).as_deref().map_or(Ok(Vec::new()), take) {
         Ok(copies) => system.logins().merge(copies),
-        Err(error) => tracing::warn!(%error, "the saved login history cannot be read; it begins empty"),
+        Err(error) => {
+            tracing::warn!(%error, "the saved login history cannot be read; it begins empty")
+        }
     }
 }
 
@@ -88,7 +109,9 @@ pub fn save(system: &System, config: &Config) {
 
 /// Erases an account from the history of a stopped node.
 pub fn erase_saved(config: &Config, account: &BareJid) -> io::Result<()> {
-    let Some(file) = file(config) else { return Ok(()) };
+    let Some(file) = file(config) else {
+        return Ok(());
+    };
     let mut copies = take(&file)?;
     copies.retain(|copy| copy.account != account.as_str());
     write(&file, &copies)
@@ -108,7 +131,12 @@ fn write(path: &Path, copies: &[LoginCopy]) -> io::Result<()> {
     if copies.is_empty() {
         return Ok(());
     }
-    let file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    let file = std::fs::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)?;
     let mut writer = BufWriter::new(file);
     serde_json::to_writer(&mut writer, copies)?;
     writer.flush()

@@ -68,20 +68,28 @@ struct MemberWatcher {
 /// Observes the members as long as the node runs.
 pub fn watch_members(system: System, state: Arc<AdminState>) {
     let mut watch = MemberWatcher::default();
-    system.tasks().clone().every("member-events", POLL_INTERVAL, async move || {
-        let new_events: Vec<_> = system.members().iter().filter_map(|member| watch.observe(member)).collect();
-        if !new_events.is_empty() {
-            watch.moving_since = Some(Instant::now());
-            state.events.add(new_events);
-        }
-        if let Some(since) =
-            watch.moving_since.filter(|since| since.elapsed() > POLL_INTERVAL && system.slots_moving() == 0)
-        {
-            watch.moving_since = None;
-            state.events.finish_moves(since.elapsed());
-        }
-        Ok(Next::Interval)
-    });
+    system
+        .tasks()
+        .clone()
+        .every("member-events", POLL_INTERVAL, async move || {
+            let new_events: Vec<_> = system
+                .members()
+                .iter()
+                .filter_map(|member| watch.observe(member))
+                .collect();
+            if !new_events.is_empty() {
+                watch.moving_since = Some(Instant::now());
+                state.events.add(new_events);
+            }
+            if let Some(since) = watch
+                .moving_since
+                .filter(|since| since.elapsed() > POLL_INTERVAL && system.slots_moving() == 0)
+            {
+                watch.moving_since = None;
+                state.events.finish_moves(since.elapsed());
+            }
+            Ok(Next::Interval)
+        });
 }
 
 impl MemberWatcher {
@@ -90,9 +98,17 @@ impl MemberWatcher {
         let (node, state) = (member.member.node.to_string(), member.member.state);
         let is_lost = member.link == LinkStatus::Lost;
         let before = self.members.get(&node).copied();
-        let lost_since = is_lost.then(|| before.and_then(|before| before.lost_since).unwrap_or(now));
+        let lost_since =
+            is_lost.then(|| before.and_then(|before| before.lost_since).unwrap_or(now));
         let incarnation = member.member.incarnation;
-        self.members.insert(node.clone(), ObservedMember { incarnation, state, lost_since });
+        self.members.insert(
+            node.clone(),
+            ObservedMember {
+                incarnation,
+                state,
+                lost_since,
+            },
+        );
         // Members that exist when this node starts are not new.
         let before = before?;
         if before.state == state && before.incarnation == incarnation {
@@ -103,13 +119,25 @@ impl MemberWatcher {
             (_, State::Draining) => (EventKind::Drains, None),
             (State::Up, State::Down) => (
                 EventKind::Failed,
-                Some(before.lost_since.map_or(POLL_INTERVAL, |lost_since| now.duration_since(lost_since))),
+                Some(
+                    before
+                        .lost_since
+                        .map_or(POLL_INTERVAL, |lost_since| now.duration_since(lost_since)),
+                ),
             ),
             (State::Draining, State::Down) => (EventKind::Left, Some(Duration::ZERO)),
             _ => return None,
         };
-        let at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Some(Event { at: millis(at), node, incarnation: incarnation.0, what, took_ms: took.map(millis) })
+        let at = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        Some(Event {
+            at: millis(at),
+            node,
+            incarnation: incarnation.0,
+            what,
+            took_ms: took.map(millis),
+        })
     }
 }
 
@@ -127,7 +155,12 @@ impl Events {
 
     /// Sets the duration of all unfinished events, after all slots have moved.
     fn finish_moves(&self, took: Duration) {
-        for event in self.0.lock().iter_mut().filter(|event| event.took_ms.is_none()) {
+        for event in self
+            .0
+            .lock()
+            .iter_mut()
+            .filter(|event| event.took_ms.is_none())
+        {
             event.took_ms = Some(millis(took));
         }
     }
@@ -142,12 +175,16 @@ pub fn merged(observed: impl IntoIterator<Item = Event>) -> Vec<Event> {
     let mut all: Vec<Event> = Vec::new();
     for event in observed {
         let is_match = |other: &&mut Event| {
-            (&other.node, other.incarnation, other.what) == (&event.node, event.incarnation, event.what)
+            (&other.node, other.incarnation, other.what)
+                == (&event.node, event.incarnation, event.what)
         };
         match all.iter_mut().find(is_match) {
             Some(known) => {
                 known.at = known.at.min(event.at);
-                known.took_ms = known.took_ms.zip(event.took_ms).map(|(one, other)| one.max(other));
+                known.took_ms = known
+                    .took_ms
+                    .zip(event.took_ms)
+                    .map(|(one, other)| one.max(other));
             }
             None => all.push(event),
         }
@@ -175,6 +212,9 @@ mod tests {
             event(5_000, "b", Some(100)),
             event(1_100, "a", Some(1_200)),
         ]);
-        assert_eq!(all, [event(5_000, "b", Some(100)), event(1_000, "a", Some(1_200))]);
+        assert_eq!(
+            all,
+            [event(5_000, "b", Some(100)), event(1_000, "a", Some(1_200))]
+        );
     }
 }

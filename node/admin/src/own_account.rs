@@ -26,9 +26,16 @@ pub async fn change_password(
     seen: &Credentials,
     password: &str,
 ) -> Outcome {
-    let new = users.derive(account, password).await.map_err(|error| StoreError::Failed(error.to_string()));
+    let new = users
+        .derive(account, password)
+        .await
+        .map_err(|error| StoreError::Failed(error.to_string()));
     let new = new.map_err(AccountError::Store)?;
 
-    let operation = Operation::SetPassword { new, by: None, expected: Some(Box::new(seen.clone())) };
+    let operation = Operation::SetPassword {
+        new,
+        by: None,
+        expected: Some(Box::new(seen.clone())),
+    };
     operation.run(&users.host, account).await
 }

@@ -87,7 +87,10 @@ impl LinkAccount {
         if credentials.is_none() && users.host.options().foreign_home(&address).is_none() {
             return Err(UserError::Unknown(address));
         }
-        Ok(Self { address, credentials })
+        Ok(Self {
+            address,
+            credentials,
+        })
     }
 }
 
@@ -112,14 +115,23 @@ pub async fn create(
 pub async fn create_for(
     recipient: Recipient,
     users: &Users,
-    LinkAccount { address, credentials }: &LinkAccount,
+    LinkAccount {
+        address,
+        credentials,
+    }: &LinkAccount,
     issuer: Principal<'_>,
     api_token: Option<IssuingToken>,
 ) -> Result<PasswordLink, UserError> {
     let (host, account) = (&users.host, address.clone());
     let domain = host.options().domain(account.domain().as_str());
-    let is_mirrored = credentials.as_ref().is_some_and(|found| found.external.is_some());
-    if is_mirrored || domain.as_ref().is_some_and(|domain| domain.provider.is_read_only) {
+    let is_mirrored = credentials
+        .as_ref()
+        .is_some_and(|found| found.external.is_some());
+    if is_mirrored
+        || domain
+            .as_ref()
+            .is_some_and(|domain| domain.provider.is_read_only)
+    {
         return Err(UserError::ReadOnly(account));
     }
     if credentials.as_ref().is_some_and(|found| found.disabled) {
@@ -135,14 +147,34 @@ pub async fn create_for(
         }
         Principal::Account(admin, _) | Principal::Client(Requester { account: admin, .. }) => {
             let found = fingerprint(host, admin, &token).await?;
-            Issuer::Account(admin.to_string(), found.ok_or_else(|| UserError::Unknown(admin.clone()))?)
+            Issuer::Account(
+                admin.to_string(),
+                found.ok_or_else(|| UserError::Unknown(admin.clone()))?,
+            )
         }
     };
     let expires = Timestamp(host.now().0 + LIFETIME_MILLIS);
-    let record = Record { hash: hash(&token), expires, issuer, site, api_token, recipient };
-    host.write(vec![DASHBOARD_SESSIONS.with(Codec::JSON).set(&token.account, FIELD, &record)]).await?;
-    let base = domain.as_ref().map_or("", |domain| domain.web_url.trim_end_matches('/'));
-    Ok(PasswordLink { url: format!("{base}/password/{token}"), expires: datetime::stamp(expires) })
+    let record = Record {
+        hash: hash(&token),
+        expires,
+        issuer,
+        site,
+        api_token,
+        recipient,
+    };
+    host.write(vec![DASHBOARD_SESSIONS.with(Codec::JSON).set(
+        &token.account,
+        FIELD,
+        &record,
+    )])
+    .await?;
+    let base = domain
+        .as_ref()
+        .map_or("", |domain| domain.web_url.trim_end_matches('/'));
+    Ok(PasswordLink {
+        url: format!("{base}/password/{token}"),
+        expires: datetime::stamp(expires),
+    })
 }
 
 /// Whether the link of this token can be used at this time.
@@ -151,11 +183,15 @@ pub async fn is_valid(
     token: &SessionToken,
     now: Timestamp,
 ) -> Result<bool, StoreError> {
-    let stored = DASHBOARD_SESSIONS.with(Codec::<Record>::JSON).get(&token.account, FIELD);
-    let Some(record) = stored.read(host).await? else { return Ok(false) };
+    let stored = DASHBOARD_SESSIONS
+        .with(Codec::<Record>::JSON)
+        .get(&token.account, FIELD);
+    let Some(record) = stored.read(host).await? else {
+        return Ok(false);
+    };
     let hash = hash(token);
-    let is_known =
-        hash.len() == record.hash.len() && openssl::memcmp::eq(hash.as_bytes(), record.hash.as_bytes());
+    let is_known = hash.len() == record.hash.len()
+        && openssl::memcmp::eq(hash.as_bytes(), record.hash.as_bytes());
     if !is_known || record.expires <= now {
         return Ok(false);
     }
@@ -167,7 +203,10 @@ pub async fn is_valid(
     let site = record.site.unwrap_or(SiteId::PRIMARY);
     let is_hidden_from_issuer = record.recipient == Recipient::Webhook;
     let allows = |issuer: Principal<'_>| {
-        let has = |scope| host.options().allows(issuer, scope, Target::Address(&token.account));
+        let has = |scope| {
+            host.options()
+                .allows(issuer, scope, Target::Address(&token.account))
+        };
         has(Scope::Accounts) || (is_hidden_from_issuer && has(Scope::Support))
     };
     Ok(match record.issuer {
@@ -177,7 +216,9 @@ pub async fn is_valid(
             allows(Principal::Token(&scopes, site))
         }
         Issuer::Account(admin, at_creation) => {
-            let Ok(admin) = BareJid::stored(&admin) else { return Ok(false) };
+            let Ok(admin) = BareJid::stored(&admin) else {
+                return Ok(false);
+            };
             fingerprint(host, &admin, token).await? == Some(at_creation)
                 && allows(Principal::Account(&admin, site))
         }
@@ -189,7 +230,11 @@ pub async fn is_valid(
 ///
 /// # Errors
 /// The password was not set, or the change is not confirmed.
-pub async fn redeem(users: &Users, token: &SessionToken, password: &str) -> Result<bool, UserError> {
+pub async fn redeem(
+    users: &Users,
+    token: &SessionToken,
+    password: &str,
+) -> Result<bool, UserError> {
     let host = &users.host;
     let (lock, claim) = (hash(token), host.random());
     let take = |held: Option<&u64>| Ok::<_, StoreError>(held.is_none().then_some(claim));
@@ -197,7 +242,10 @@ pub async fn redeem(users: &Users, token: &SessionToken, password: &str) -> Resu
         return Ok(false);
     }
     let outcome = match is_valid(host, token, host.now()).await {
-        Ok(true) => users.set_password(token.account.as_str(), password).await.map(|_| true),
+        Ok(true) => users
+            .set_password(token.account.as_str(), password)
+            .await
+            .map(|_| true),
         invalid => invalid.map_err(UserError::from),
     };
     if let Err(error) = host.write(vec![LOCK.clear(lock)]).await {
@@ -214,7 +262,10 @@ async fn fingerprint(
 ) -> Result<Option<String>, StoreError> {
     let token = token.derived();
     match host.options().foreign_home(admin) {
-        None => Ok(host.exists(admin).await?.map(|found| token.public_fingerprint(&found))),
+        None => Ok(host
+            .exists(admin)
+            .await?
+            .map(|found| token.public_fingerprint(&found))),
         Some(home) => {
             let call = Call::Fingerprint(admin.clone(), token.to_string());
             call.send(host, home).await.map_err(StoreError::Unavailable)
@@ -250,13 +301,37 @@ mod tests {
         let link = create(&nodes[0], JULIET, OPERATOR, None).await.unwrap();
         let token = SessionToken::parse(link.url.strip_prefix("/password/").unwrap()).unwrap();
         assert!(is_valid(host, &token, host.now()).await.unwrap());
-        assert!(!is_valid(host, &token, Timestamp(host.now().0 + LIFETIME_MILLIS)).await.unwrap());
-        assert!(!is_valid(host, &SessionToken::new(token.account.clone()), host.now()).await.unwrap());
-        let json = DASHBOARD_SESSIONS.get(&token.account, FIELD).read(host).await.unwrap().unwrap();
-        assert!(!String::from_utf8(json).unwrap().contains(link.url.rsplit('.').next().unwrap()));
+        assert!(
+            !is_valid(host, &token, Timestamp(host.now().0 + LIFETIME_MILLIS))
+                .await
+                .unwrap()
+        );
+        assert!(
+            !is_valid(host, &SessionToken::new(token.account.clone()), host.now())
+                .await
+                .unwrap()
+        );
+        let json = DASHBOARD_SESSIONS
+            .get(&token.account, FIELD)
+            .read(host)
+            .await
+            .unwrap()
+            .unwrap();
+        assert!(
+            !String::from_utf8(json)
+                .unwrap()
+                .contains(link.url.rsplit('.').next().unwrap())
+        );
 
         let attempts = join_all(nodes.iter().map(|node| redeem(node, &token, "new"))).await;
-        assert_eq!(attempts.into_iter().map(Result::unwrap).filter(|is_set| *is_set).count(), 1);
+        assert_eq!(
+            attempts
+                .into_iter()
+                .map(Result::unwrap)
+                .filter(|is_set| *is_set)
+                .count(),
+            1
+        );
         assert!(!redeem(&nodes[1], &token, "again").await.unwrap());
     }
 }

@@ -70,7 +70,10 @@ pub struct RotationResult {
 
 /// Replaces the cluster key on all nodes. After an error the cluster keeps working, and a new rotation completes the change.
 pub async fn rotate(system: &System, options: &RotationOptions) -> Result<RotationResult, String> {
-    let authority = options.certificates.then(|| Authority::generate()?.to_pem()).transpose();
+    let authority = options
+        .certificates
+        .then(|| Authority::generate()?.to_pem())
+        .transpose();
     let mut rotation = Rotation {
         number: muster_cluster::incarnation_now().0,
         step: Step::Check,
@@ -86,15 +89,25 @@ pub async fn rotate(system: &System, options: &RotationOptions) -> Result<Rotati
             down.join(", ")
         ));
     }
-    system.storage().register().load().await.map_err(|error| format!("nothing was changed: {error}"))?;
-    send(system, &first, &rotation).await.map_err(|error| format!("nothing was changed: {error}"))?;
+    system
+        .storage()
+        .register()
+        .load()
+        .await
+        .map_err(|error| format!("nothing was changed: {error}"))?;
+    send(system, &first, &rotation)
+        .await
+        .map_err(|error| format!("nothing was changed: {error}"))?;
     let steps = async {
         for step in [Step::Install, Step::Switch, Step::Retire] {
             if step == Step::Retire {
                 wait_for_store(system, &key).await?;
             }
-            let is_known =
-                |member: &Member| first.iter().any(|known| known.incarnation == member.incarnation);
+            let is_known = |member: &Member| {
+                first
+                    .iter()
+                    .any(|known| known.incarnation == member.incarnation)
+            };
             if let Some(new) = members(system).0.iter().find(|member| !is_known(member)) {
                 return Err(format!("{} has started meanwhile", new.node));
             }
@@ -123,11 +136,17 @@ pub async fn rotate_secret(
     options: &RotationOptions,
 ) -> Result<RotationResult, String> {
     if !system.options().sites.is_primary() {
-        return Err("only the primary site changes the server secret. Run the command there".into());
+        return Err(
+            "only the primary site changes the server secret. Run the command there".into(),
+        );
     }
     let old = secrets::reload_server_secret(&domains.config).map_err(|error| error.to_string())?;
     let is_new = options.secret != Some(SecretChange::Reseal);
-    let key = if is_new { Secret(random_secret().into()) } else { old.keys[0].clone() };
+    let key = if is_new {
+        Secret(random_secret().into())
+    } else {
+        old.keys[0].clone()
+    };
     let login_key = match options.secret {
         Some(SecretChange::RevokeTokens) => ServerSecret::login_key_of(&key.0),
         _ => old.login_key,
@@ -136,8 +155,12 @@ pub async fn rotate_secret(
     // Only nodes that the new cluster key locks out may miss a step. Resealing alone changes no node.
     let (running, skipped) = members(system);
     let run = async |step| {
-        let rotation =
-            Rotation { number, step, key: key.0.clone(), subject: Subject::ServerSecret(login_key) };
+        let rotation = Rotation {
+            number,
+            step,
+            key: key.0.clone(),
+            subject: Subject::ServerSecret(login_key),
+        };
         run_step(system, domains, &rotation, &skipped).await?;
         let (table, call) = (system.options().sites.table(), Call::Rotation(rotation));
         for (id, site) in table.iter().flat_map(|table| table.peers()) {
@@ -148,7 +171,9 @@ pub async fn rotate_secret(
         Ok::<_, String>(())
     };
     if is_new {
-        run(Step::Check).await.map_err(|error| format!("nothing was changed: {error}"))?;
+        run(Step::Check)
+            .await
+            .map_err(|error| format!("nothing was changed: {error}"))?;
         if state.credentials.get().is_some() {
             rotate(system, options).await?;
         }
@@ -158,8 +183,15 @@ pub async fn rotate_secret(
     } else {
         run(Step::Reseal).await.map_err(stopped)?;
     }
-    let nodes = running.iter().map(|member| member.node.to_string()).collect();
-    Ok(RotationResult { key: Keyring::fingerprint(&key), nodes, skipped })
+    let nodes = running
+        .iter()
+        .map(|member| member.node.to_string())
+        .collect();
+    Ok(RotationResult {
+        key: Keyring::fingerprint(&key),
+        nodes,
+        skipped,
+    })
 }
 
 /// Executes the step that the primary site has sent.
@@ -183,14 +215,20 @@ async fn run_step(
 ) -> Result<(), String> {
     let (running, down) = members(system);
     if let Some(node) = down.iter().find(|node| !skipped.contains(node)) {
-        return Err(format!("{node} is down. Start it, or remove it with `muster node remove`"));
+        return Err(format!(
+            "{node} is down. Start it, or remove it with `muster node remove`"
+        ));
     }
     send(system, &running, rotation).await?;
     if rotation.step != Step::Reseal {
         return Ok(());
     }
     for _ in 0..RESEAL_PASSES_MAX {
-        if reseal(system, domains).await.map_err(|error| error.to_string())? == 0 {
+        if reseal(system, domains)
+            .await
+            .map_err(|error| error.to_string())?
+            == 0
+        {
             return Ok(());
         }
     }
@@ -200,8 +238,11 @@ async fn run_step(
 /// Seals each kind of sealed record with the secret in use. Returns the number of records that had another one.
 async fn reseal(system: &System, domains: &StoredDomains) -> Result<usize, AccountError> {
     let mut outdated = domains.reseal(system).await?;
-    outdated += Editor::new(&domains.config, &*system.storage()).reseal().await?;
-    outdated += muster_runtime::events::coverage::reseal(&*system.storage(), &system.options()).await?;
+    outdated += Editor::new(&domains.config, &*system.storage())
+        .reseal()
+        .await?;
+    outdated +=
+        muster_runtime::events::coverage::reseal(&*system.storage(), &system.options()).await?;
     outdated += acme::reseal(system).await?;
     outdated += super::totp::sealing_key(&system.options())
         .reseal_accounts(system, muster_proto::accounts::records::TOTP)
@@ -214,11 +255,18 @@ async fn reseal(system: &System, domains: &StoredDomains) -> Result<usize, Accou
 pub(super) fn members(system: &System) -> (Vec<Member>, Vec<String>) {
     let all = system.members().into_iter().map(|seen| seen.member);
     let (down, running): (Vec<_>, Vec<_>) = all.partition(|member| member.state == State::Down);
-    (running, down.iter().map(|member| member.node.to_string()).collect())
+    (
+        running,
+        down.iter().map(|member| member.node.to_string()).collect(),
+    )
 }
 
 /// Sends a step to the members, and waits for all answers.
-pub(super) async fn send(system: &System, members: &[Member], rotation: &Rotation) -> Result<(), String> {
+pub(super) async fn send(
+    system: &System,
+    members: &[Member],
+    rotation: &Rotation,
+) -> Result<(), String> {
     let request = &rpc::Rotate(rotation.clone());
     let requests = members.iter().map(|member| async move {
         let done = system.requests().ask(member.incarnation, request).await;
@@ -254,7 +302,8 @@ pub(super) fn execute(
 ) -> Result<(), String> {
     if let Subject::Site { authorities, own } = &rotation.subject {
         system.site().links.set_site_tls(
-            SiteTls::new(authorities, &own.certificate, &own.key).map_err(|error| error.to_string())?,
+            SiteTls::new(authorities, &own.certificate, &own.key)
+                .map_err(|error| error.to_string())?,
         );
         audit!(system.options(), None, "cluster key", step = ?rotation.step, "rotation of the certificates of the sites");
         return Ok(());
@@ -266,13 +315,21 @@ pub(super) fn execute(
         audit!(system.options(), None, "cluster key", step = ?rotation.step, "rotation of the server secret");
         return Ok(());
     }
-    let credentials = state.credentials.get().ok_or("the node belongs to no cluster")?;
-    credentials.rotate(&rotation).map_err(|error| error.to_string())?;
+    let credentials = state
+        .credentials
+        .get()
+        .ok_or("the node belongs to no cluster")?;
+    credentials
+        .rotate(&rotation)
+        .map_err(|error| error.to_string())?;
     let certificates = matches!(rotation.subject, Subject::ClusterKey(Some(_)));
     if certificates
-        && let Some(links) = setup::link_certificates(&credentials.config).map_err(|e| e.to_string())?
+        && let Some(links) =
+            setup::link_certificates(&credentials.config).map_err(|e| e.to_string())?
     {
-        system.reload_links(&links).map_err(|error| error.to_string())?;
+        system
+            .reload_links(&links)
+            .map_err(|error| error.to_string())?;
     }
     audit!(system.options(), None, "cluster key", step = ?rotation.step, certificates, "rotation of the cluster's credentials");
     Ok(())

@@ -181,7 +181,10 @@ async fn set_draining(system: System, node: muster_config::Node, is_draining: bo
 }
 
 /// The responses of all running nodes, by name. `None`: the node has failed, or has not answered in time.
-pub async fn query_all<R: Request>(system: &System, request: &R) -> BTreeMap<String, Option<R::Response>> {
+pub async fn query_all<R: Request>(
+    system: &System,
+    request: &R,
+) -> BTreeMap<String, Option<R::Response>> {
     /// The timeout of a request. A node that has just died causes this delay.
     const TIME_MAX: Duration = Duration::from_secs(2);
     query_all_within(system, request, TIME_MAX).await
@@ -194,9 +197,13 @@ pub(crate) async fn query_all_within<R: Request>(
     time_max: Duration,
 ) -> BTreeMap<String, Option<R::Response>> {
     let members = system.members().into_iter().map(|seen| seen.member);
-    let queries = members.filter(|member| member.state != State::Down).map(|member| async move {
-        let answer = tokio::time::timeout(time_max, system.requests().ask(member.incarnation, request)).await;
-        (member.node.to_string(), answer.ok().and_then(Result::ok))
-    });
+    let queries = members
+        .filter(|member| member.state != State::Down)
+        .map(|member| async move {
+            let answer =
+                tokio::time::timeout(time_max, system.requests().ask(member.incarnation, request))
+                    .await;
+            (member.node.to_string(), answer.ok().and_then(Result::ok))
+        });
     join_all(queries).await.into_iter().collect()
 }

@@ -47,17 +47,28 @@ pub struct SessionToken {
 impl SessionToken {
     /// A token with a new random secret.
     pub fn new(account: BareJid) -> Self {
-        Self { account, secret: rand::random(), is_for_account_page: false, branch: None }
+        Self {
+            account,
+            secret: rand::random(),
+            is_for_account_page: false,
+            branch: None,
+        }
     }
 
     /// The token as a session of the account page. Such a session has another id in the store, so it cannot open the dashboard or the API.
     pub fn for_account_page(self) -> Self {
-        Self { is_for_account_page: true, ..self }
+        Self {
+            is_for_account_page: true,
+            ..self
+        }
     }
 
     /// The token as another site has passed it on. A session that begins through a branch works only through that branch.
     pub fn through(self, site: Option<SiteId>) -> Self {
-        Self { branch: site.filter(|site| *site != SiteId::PRIMARY), ..self }
+        Self {
+            branch: site.filter(|site| *site != SiteId::PRIMARY),
+            ..self
+        }
     }
 
     /// Parses the text of a token. `None`: it is malformed.
@@ -65,12 +76,20 @@ impl SessionToken {
         let (account, secret) = text.split_once('.')?;
         let account = String::from_utf8(URL_SAFE_NO_PAD.decode(account).ok()?).ok()?;
         let secret = URL_SAFE_NO_PAD.decode(secret).ok()?.try_into().ok()?;
-        Some(Self { account: BareJid::new(&account).ok()?, secret, is_for_account_page: false, branch: None })
+        Some(Self {
+            account: BareJid::new(&account).ok()?,
+            secret,
+            is_for_account_page: false,
+            branch: None,
+        })
     }
 
     /// A token that depends on this one and opens nothing. Another site may see it.
     pub(super) fn derived(&self) -> Self {
-        Self { secret: sha256(self.hash(b"derived").as_bytes()), ..self.clone() }
+        Self {
+            secret: sha256(self.hash(b"derived").as_bytes()),
+            ..self.clone()
+        }
     }
 
     /// The value that the dashboard must send with each change.
@@ -79,13 +98,21 @@ impl SessionToken {
     }
 
     fn id(&self) -> String {
-        if self.is_for_account_page { self.hash(b"account page id") } else { self.hash(b"id") }
+        if self.is_for_account_page {
+            self.hash(b"account page id")
+        } else {
+            self.hash(b"id")
+        }
     }
 
     /// A hash of the keys and the state of the account.
     pub(crate) fn fingerprint(&self, credentials: &Credentials) -> String {
         // Device passwords come and go during a session.
-        let credentials = Credentials { devices: vec![], subject: None, ..credentials.clone() };
+        let credentials = Credentials {
+            devices: vec![],
+            subject: None,
+            ..credentials.clone()
+        };
         self.hash(&serde_json::to_vec(&credentials).expect("keys are plain data"))
     }
 
@@ -105,7 +132,12 @@ impl SessionToken {
 
 impl fmt::Display for SessionToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", URL_SAFE_NO_PAD.encode(self.account.as_str()), URL_SAFE_NO_PAD.encode(self.secret))
+        write!(
+            f,
+            "{}.{}",
+            URL_SAFE_NO_PAD.encode(self.account.as_str()),
+            URL_SAFE_NO_PAD.encode(self.secret)
+        )
     }
 }
 
@@ -145,7 +177,9 @@ pub struct SessionStore {
 
 impl SessionStore {
     fn totp_required(&self) -> bool {
-        self.settings.as_ref().is_some_and(|settings| settings.options().roles.totp_required)
+        self.settings
+            .as_ref()
+            .is_some_and(|settings| settings.options().roles.totp_required)
     }
 
     /// Begins a session. The password was checked against `credentials`.
@@ -164,7 +198,10 @@ impl SessionStore {
             totp_required: self.totp_required(),
             branch: token.branch,
         };
-        let (sessions, account) = (DASHBOARD_SESSIONS.with(Codec::<DashboardSession>::JSON), &token.account);
+        let (sessions, account) = (
+            DASHBOARD_SESSIONS.with(Codec::<DashboardSession>::JSON),
+            &token.account,
+        );
         match DASHBOARD_SESSIONS.all(account).read(storage).await {
             Err(StoreError::Unavailable(_)) => {}
             others => {
@@ -175,7 +212,9 @@ impl SessionStore {
                     Reverse(other.ok().flatten().map(|other| other.expires))
                 });
                 let oldest = others.into_iter().skip(SESSIONS_MAX - 1);
-                let mut writes: Vec<_> = oldest.map(|(id, _)| sessions.remove(account, &id)).collect();
+                let mut writes: Vec<_> = oldest
+                    .map(|(id, _)| sessions.remove(account, &id))
+                    .collect();
                 writes.push(sessions.set(account, &token.id(), &session));
                 storage.write(Batch::unfenced(writes)).await?;
             }
@@ -192,7 +231,10 @@ impl SessionStore {
         now: Timestamp,
     ) -> Result<Validity, StoreError> {
         let (id, storage) = (token.id(), providers.storage());
-        let stored = DASHBOARD_SESSIONS.with(Codec::JSON).get(&token.account, &id).read(storage);
+        let stored = DASHBOARD_SESSIONS
+            .with(Codec::JSON)
+            .get(&token.account, &id)
+            .read(storage);
         let (stored, credentials) = tokio::join!(stored, providers.scram_keys(&token.account));
         let credentials = credentials?.map(|found| token.fingerprint(&found));
         let (session, validity) = match stored {
@@ -239,7 +281,10 @@ impl SessionStore {
         let mut cache = self.cache.lock();
         cache.insert(id, (session, now));
         if cache.len() > CACHED_MAX
-            && let Some(oldest) = cache.iter().min_by_key(|(_, (_, used))| *used).map(|(id, _)| id.clone())
+            && let Some(oldest) = cache
+                .iter()
+                .min_by_key(|(_, (_, used))| *used)
+                .map(|(id, _)| id.clone())
         {
             cache.remove(&oldest);
         }
@@ -267,28 +312,55 @@ mod tests {
         let storage = Arc::new(Memory::default());
         let account = CREDENTIALS.put(admin(), &Credentials::default());
         storage.write(Batch::unfenced(vec![account])).await.unwrap();
-        let limits = CacheLimits { accounts_max: 10, time_max: Duration::MAX };
+        let limits = CacheLimits {
+            accounts_max: 10,
+            time_max: Duration::MAX,
+        };
         AccountProviders::new(storage, Default::default(), limits)
     }
 
-    async fn log_in(node: &SessionStore, providers: &AccountProviders, now: Timestamp) -> SessionToken {
-        let (token, credentials) = (SessionToken::new(admin()), providers.scram_keys(&admin()).await);
-        node.begin(providers.storage(), &token, &credentials.unwrap().unwrap(), now).await.unwrap();
+    async fn log_in(
+        node: &SessionStore,
+        providers: &AccountProviders,
+        now: Timestamp,
+    ) -> SessionToken {
+        let (token, credentials) = (
+            SessionToken::new(admin()),
+            providers.scram_keys(&admin()).await,
+        );
+        node.begin(
+            providers.storage(),
+            &token,
+            &credentials.unwrap().unwrap(),
+            now,
+        )
+        .await
+        .unwrap();
         token
     }
 
     #[tokio::test]
     async fn a_session_begins_and_ends_on_all_nodes() {
-        let (providers, one, other) = (providers().await, SessionStore::default(), SessionStore::default());
+        let (providers, one, other) = (
+            providers().await,
+            SessionStore::default(),
+            SessionStore::default(),
+        );
         let check = async |token, now| other.check(&providers, token, now).await.unwrap();
-        let (token, oldest) =
-            (log_in(&one, &providers, NOW).await, log_in(&one, &providers, Timestamp(0)).await);
+        let (token, oldest) = (
+            log_in(&one, &providers, NOW).await,
+            log_in(&one, &providers, Timestamp(0)).await,
+        );
         for _ in 1..SESSIONS_MAX {
             log_in(&one, &providers, NOW).await;
         }
         assert_eq!(check(&oldest, NOW).await, Validity::Ended);
         assert_eq!(
-            check(&token, Timestamp(NOW.0 + u64::from(SESSION_SECONDS) * 1_000)).await,
+            check(
+                &token,
+                Timestamp(NOW.0 + u64::from(SESSION_SECONDS) * 1_000)
+            )
+            .await,
             Validity::Ended
         );
         assert_eq!(check(&token, NOW).await, Validity::Confirmed);
@@ -301,11 +373,19 @@ mod tests {
         let (providers, node) = (providers().await, SessionStore::default());
         let credentials = providers.scram_keys(&admin()).await.unwrap().unwrap();
         let token = SessionToken::new(admin()).for_account_page();
-        node.begin(providers.storage(), &token, &credentials, NOW).await.unwrap();
+        node.begin(providers.storage(), &token, &credentials, NOW)
+            .await
+            .unwrap();
         let cookie = SessionToken::parse(&token.to_string()).unwrap();
-        assert_eq!(node.check(&providers, &cookie, NOW).await.unwrap(), Validity::Ended);
+        assert_eq!(
+            node.check(&providers, &cookie, NOW).await.unwrap(),
+            Validity::Ended
+        );
         let cookie = cookie.for_account_page();
-        assert_eq!(node.check(&providers, &cookie, NOW).await.unwrap(), Validity::Confirmed);
+        assert_eq!(
+            node.check(&providers, &cookie, NOW).await.unwrap(),
+            Validity::Confirmed
+        );
     }
 
     #[tokio::test]
@@ -313,9 +393,13 @@ mod tests {
         let (providers, node) = (providers().await, SessionStore::default());
         let credentials = providers.scram_keys(&admin()).await.unwrap().unwrap();
         let token = SessionToken::new(admin()).through(Some(SiteId(1)));
-        node.begin(providers.storage(), &token, &credentials, NOW).await.unwrap();
+        node.begin(providers.storage(), &token, &credentials, NOW)
+            .await
+            .unwrap();
         for site in [None, Some(0), Some(2), Some(1)] {
-            let validity = node.check(&providers, &token.clone().through(site.map(SiteId)), NOW).await;
+            let validity = node
+                .check(&providers, &token.clone().through(site.map(SiteId)), NOW)
+                .await;
             assert_eq!(validity.unwrap() == Validity::Confirmed, site == Some(1));
         }
     }
@@ -324,12 +408,21 @@ mod tests {
     async fn only_sessions_in_use_work_while_the_store_is_unavailable() {
         let (providers, node) = (providers().await, SessionStore::default());
         let check = async |token, now| node.check(&providers, token, now).await.unwrap();
-        let (before, ended) = (log_in(&node, &providers, NOW).await, log_in(&node, &providers, NOW).await);
+        let (before, ended) = (
+            log_in(&node, &providers, NOW).await,
+            log_in(&node, &providers, NOW).await,
+        );
         node.end(providers.storage(), &ended).await.unwrap();
         providers.storage().close().await;
         let during = log_in(&node, &providers, NOW).await;
-        assert_eq!([check(&before, NOW).await, check(&during, NOW).await], [Validity::Cached; 2]);
+        assert_eq!(
+            [check(&before, NOW).await, check(&during, NOW).await],
+            [Validity::Cached; 2]
+        );
         assert_eq!(check(&ended, NOW).await, Validity::Ended);
-        assert_eq!(check(&before, Timestamp(NOW.0 + CACHE_MILLIS)).await, Validity::Ended);
+        assert_eq!(
+            check(&before, Timestamp(NOW.0 + CACHE_MILLIS)).await,
+            Validity::Ended
+        );
     }
 }

@@ -51,7 +51,10 @@ struct SettingValue {
 }
 
 pub(crate) fn of_node(config: &Config) -> NodeSettings {
-    NodeSettings { file: config.file.display().to_string(), settings: config.settings.clone() }
+    NodeSettings {
+        file: config.file.display().to_string(),
+        settings: config.settings.clone(),
+    }
 }
 
 /// A hash of the settings that should be the same at all nodes.
@@ -61,11 +64,21 @@ pub(crate) fn fingerprint(settings: &StoredSettings) -> String {
     let of_file = Vec::from_iter(of_file.iter().map(|(key, value)| (key, shown(key, value))));
     let is_common = |setting: &&Setting| {
         let key = setting.key.as_str();
-        SHARED_SECTIONS.iter().any(|section| key.starts_with(section))
+        SHARED_SECTIONS
+            .iter()
+            .any(|section| key.starts_with(section))
             && !PER_NODE_KEYS.iter().any(|name| key.ends_with(name))
     };
-    let common = config.settings.iter().filter(is_common).map(|setting| (&setting.key, &setting.value));
-    let hash = openssl::sha::sha256(json!([common.collect::<Vec<_>>(), of_file]).to_string().as_bytes());
+    let common = config
+        .settings
+        .iter()
+        .filter(is_common)
+        .map(|setting| (&setting.key, &setting.value));
+    let hash = openssl::sha::sha256(
+        json!([common.collect::<Vec<_>>(), of_file])
+            .to_string()
+            .as_bytes(),
+    );
     HEXLOWER.encode(&hash[..8])
 }
 
@@ -73,15 +86,32 @@ pub(crate) fn fingerprint(settings: &StoredSettings) -> String {
 fn merged(nodes: impl Iterator<Item = (String, Vec<Setting>)>) -> Vec<ClusterSetting> {
     let (mut all, mut places) = (Vec::<ClusterSetting>::new(), HashMap::new());
     for (node, settings) in nodes {
-        for Setting { key, value, source, place } in settings {
+        for Setting {
+            key,
+            value,
+            source,
+            place,
+        } in settings
+        {
             let index = *places.entry(key.clone()).or_insert(all.len());
             if index == all.len() {
-                all.push(ClusterSetting { key, values: vec![] });
+                all.push(ClusterSetting {
+                    key,
+                    values: vec![],
+                });
             }
             let values = &mut all[index].values;
-            match values.iter_mut().find(|of| of.value == value && of.source == source) {
+            match values
+                .iter_mut()
+                .find(|of| of.value == value && of.source == source)
+            {
                 Some(of) => of.nodes.push(node.clone()),
-                None => values.push(SettingValue { value, source, place, nodes: vec![node.clone()] }),
+                None => values.push(SettingValue {
+                    value,
+                    source,
+                    place,
+                    nodes: vec![node.clone()],
+                }),
             }
         }
     }
@@ -90,11 +120,21 @@ fn merged(nodes: impl Iterator<Item = (String, Vec<Setting>)>) -> Vec<ClusterSet
 
 /// Merges the answers of all nodes.
 pub fn of_cluster(answers: BTreeMap<String, Option<NodeSettings>>) -> ClusterSettings {
-    let nodes: Vec<_> = answers.into_iter().filter_map(|(node, answer)| Some((node, answer?))).collect();
-    let files = nodes.iter().map(|(node, answer)| (node.clone(), answer.file.clone())).collect();
+    let nodes: Vec<_> = answers
+        .into_iter()
+        .filter_map(|(node, answer)| Some((node, answer?)))
+        .collect();
+    let files = nodes
+        .iter()
+        .map(|(node, answer)| (node.clone(), answer.file.clone()))
+        .collect();
     ClusterSettings {
         files,
-        settings: merged(nodes.into_iter().map(|(node, answer)| (node, answer.settings))),
+        settings: merged(
+            nodes
+                .into_iter()
+                .map(|(node, answer)| (node, answer.settings)),
+        ),
     }
 }
 
@@ -111,12 +151,36 @@ mod tests {
             place: Some(format!("line {line}")),
         };
         let nodes = [
-            ("a".to_owned(), vec![setting("node.weight", 100, 2), setting("limits.resources_max", 64, 9)]),
-            ("b".to_owned(), vec![setting("node.weight", 200, 2), setting("limits.resources_max", 64, 7)]),
+            (
+                "a".to_owned(),
+                vec![
+                    setting("node.weight", 100, 2),
+                    setting("limits.resources_max", 64, 9),
+                ],
+            ),
+            (
+                "b".to_owned(),
+                vec![
+                    setting("node.weight", 200, 2),
+                    setting("limits.resources_max", 64, 7),
+                ],
+            ),
         ];
         let seen = merged(nodes.into_iter());
-        let nodes = |index: usize| seen[index].values.iter().map(|of| of.nodes.join(" ")).collect::<Vec<_>>();
-        assert_eq!((seen[0].key.as_str(), nodes(0)), ("node.weight", vec!["a".into(), "b".into()]));
-        assert_eq!((seen[1].key.as_str(), nodes(1)), ("limits.resources_max", vec!["a b".into()]));
+        let nodes = |index: usize| {
+            seen[index]
+                .values
+                .iter()
+                .map(|of| of.nodes.join(" "))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            (seen[0].key.as_str(), nodes(0)),
+            ("node.weight", vec!["a".into(), "b".into()])
+        );
+        assert_eq!(
+            (seen[1].key.as_str(), nodes(1)),
+            ("limits.resources_max", vec!["a b".into()])
+        );
     }
 }

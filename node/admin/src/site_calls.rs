@@ -94,7 +94,11 @@ impl Call {
     }
 
     /// Sends the call. The error is a text for users, which names a site that cannot be reached.
-    pub async fn send<T: DeserializeOwned>(&self, host: &AccountService, site: SiteId) -> Result<T, String> {
+    pub async fn send<T: DeserializeOwned>(
+        &self,
+        host: &AccountService,
+        site: SiteId,
+    ) -> Result<T, String> {
         let result = muster_sites::call_site(host, site, json!(self)).await?;
         serde_json::from_value(result)
             .map_err(|error| format!("The answer of the other site is invalid: {error}"))
@@ -115,5 +119,8 @@ pub fn other_home(options: &Options, address: &BareJid) -> Result<Option<SiteId>
 
 /// The name of this site. `None`: the cluster is no site.
 pub fn own_name(options: &Options) -> Option<String> {
-    options.sites.table().map(|table| table.name(table.me).to_owned())
+    options
+        .sites
+        .table()
+        .map(|table| table.name(table.me).to_owned())
 }

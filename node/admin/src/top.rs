@@ -41,13 +41,17 @@ struct Window {
 
 impl Default for Window {
     fn default() -> Self {
-        Self { began: Instant::now(), lists: TopLists::default() }
+        Self {
+            began: Instant::now(),
+            lists: TopLists::default(),
+        }
     }
 }
 
 impl Window {
     fn collect(&mut self, system: &System, domains: &StoredDomains) {
-        self.lists.add(&labelled(system.top_counters().take(), system, domains));
+        self.lists
+            .add(&labelled(system.top_counters().take(), system, domains));
         self.lists.truncate();
     }
 }
@@ -109,16 +113,25 @@ impl TopHistory {
         let ids = tenants.map(|tenants| BTreeSet::from_iter(tenants.iter().map(Tenant::id)));
         lists.rename(|label| {
             let (name, id) = label.split_once(SEPARATOR).unwrap_or((label, ""));
-            ids.as_ref().is_none_or(|ids| ids.contains(id)).then(|| name.to_owned())
+            ids.as_ref()
+                .is_none_or(|ids| ids.contains(id))
+                .then(|| name.to_owned())
         });
 
         lists.truncate();
-        NodeTop { period: began.elapsed(), lists }
+        NodeTop {
+            period: began.elapsed(),
+            lists,
+        }
     }
 }
 
 /// Appends the id of its present tenant to each name. IP addresses, components and other servers have no tenant.
-fn labelled(mut lists: TopLists<TopCounts>, system: &System, domains: &StoredDomains) -> TopLists<TopCounts> {
+fn labelled(
+    mut lists: TopLists<TopCounts>,
+    system: &System,
+    domains: &StoredDomains,
+) -> TopLists<TopCounts> {
     let options = system.options();
     let label = |name: &str| {
         let host = name.split_once('@').map_or(name, |(_, host)| host);

@@ -21,7 +21,10 @@ use muster_runtime::sealing::SealingKey;
 /// The lifetime of a code, in seconds. The codes before and after the current one are accepted too (§5.2).
 const STEP_SECONDS: u64 = 30;
 /// The wrong codes for one account: five at once, and then one in five minutes.
-const FAILURES: Rate = Rate { tokens: 5, period: Duration::from_secs(25 * 60) };
+const FAILURES: Rate = Rate {
+    tokens: 5,
+    period: Duration::from_secs(25 * 60),
+};
 
 /// The value of [`TOTP`] before it is sealed.
 #[derive(Default, Serialize, Deserialize)]
@@ -82,19 +85,37 @@ pub async fn check(
             if !record.admit(clocks) {
                 return Ok(Outcome::RateLimited);
             }
-            (record.redeem(code, Duration::from_millis(clocks.date.0)), record)
+            (
+                record.redeem(code, Duration::from_millis(clocks.date.0)),
+                record,
+            )
         }
         // Each enrolment has a new secret, because another holder of the password may have seen the last one.
         _ => {
-            let record = Record { secret: rand::random(), ..Record::default() };
+            let record = Record {
+                secret: rand::random(),
+                ..Record::default()
+            };
             (Outcome::Enrol(BASE32_NOPAD.encode(&record.secret)), record)
         }
     };
-    let new =
-        sealing.encrypt(account.as_str(), &serde_json::to_vec(&record).expect("a record is plain data"))?;
-    storage.write(Batch::unfenced(vec![Write::swap(TOTP.key(account), old, new.clone())])).await?;
+    let new = sealing.encrypt(
+        account.as_str(),
+        &serde_json::to_vec(&record).expect("a record is plain data"),
+    )?;
+    storage
+        .write(Batch::unfenced(vec![Write::swap(
+            TOTP.key(account),
+            old,
+            new.clone(),
+        )]))
+        .await?;
     // The nonce makes each sealed record unique. An attempt that was not counted does not reveal its result.
-    Ok(if read().await? == Some(new) { outcome } else { Outcome::Conflict })
+    Ok(if read().await? == Some(new) {
+        outcome
+    } else {
+        Outcome::Conflict
+    })
 }
 
 /// Removes the secret of an account, and ends its sessions of the dashboard. Its next login begins an enrolment.
@@ -107,7 +128,10 @@ pub async fn reset(users: &Users, jid: &str) -> Result<(), UserError> {
 impl Record {
     /// Counts an attempt, unless the rate limit refuses it. Attempts with dates in the future count for one time step.
     fn admit(&mut self, Clocks { now, date }: Clocks) -> bool {
-        let (date, step) = (Duration::from_millis(date.0), Duration::from_secs(STEP_SECONDS));
+        let (date, step) = (
+            Duration::from_millis(date.0),
+            Duration::from_secs(STEP_SECONDS),
+        );
         let is_ahead = self.failures.full_at() > date + FAILURES.period + step;
         if is_ahead && now.since(self.tried_at).max(self.tried_at.since(now)) >= step {
             self.failures = TokenBucket::default();
@@ -117,9 +141,15 @@ impl Record {
     }
 
     fn redeem(&mut self, code: &str, now: Duration) -> Outcome {
-        let (current, code) = (now.as_secs() / STEP_SECONDS, code.replace(' ', "").parse().ok());
-        let fits = |step: &u64| Some(*step) > self.used_step && Some(code_at(&self.secret, *step)) == code;
-        let Some(step) = (current.saturating_sub(1)..=current + 1).rfind(fits) else { return Outcome::Wrong };
+        let (current, code) = (
+            now.as_secs() / STEP_SECONDS,
+            code.replace(' ', "").parse().ok(),
+        );
+        let fits =
+            |step: &u64| Some(*step) > self.used_step && Some(code_at(&self.secret, *step)) == code;
+        let Some(step) = (current.saturating_sub(1)..=current + 1).rfind(fits) else {
+            return Outcome::Wrong;
+        };
         self.used_step = Some(step);
         self.failures.refund(1, &FAILURES);
         Outcome::Accepted
@@ -144,17 +174,33 @@ mod tests {
         let mut record = Record::default();
         let attempts = [(0, 86_400_000), (1_000, 1_000), (31_000, 31_000)];
         let admitted = attempts.map(|(now, date)| {
-            record.admit(Clocks { now: ClusterTime::from_millis(now), date: Timestamp(date) })
+            record.admit(Clocks {
+                now: ClusterTime::from_millis(now),
+                date: Timestamp(date),
+            })
         });
         assert_eq!(admitted, [true, false, true]);
     }
 
     #[test]
     fn a_code_of_the_rfc_works_once_and_only_near_its_time() {
-        for (seconds, is_accepted) in [(49, false), (79, true), (109, true), (139, true), (169, false)] {
-            let mut record = Record { secret: *b"12345678901234567890", ..Record::default() };
+        for (seconds, is_accepted) in [
+            (49, false),
+            (79, true),
+            (109, true),
+            (139, true),
+            (169, false),
+        ] {
+            let mut record = Record {
+                secret: *b"12345678901234567890",
+                ..Record::default()
+            };
             let now = Duration::from_secs(1_111_111_000 + seconds);
-            assert_eq!(record.redeem("081 804", now) == Outcome::Accepted, is_accepted, "{seconds}");
+            assert_eq!(
+                record.redeem("081 804", now) == Outcome::Accepted,
+                is_accepted,
+                "{seconds}"
+            );
             assert_eq!(record.redeem("081804", now), Outcome::Wrong);
         }
     }

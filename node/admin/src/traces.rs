@@ -35,11 +35,19 @@ fn positions(cursor: &str) -> HashMap<u32, u64> {
         let (buffer, next) = part.split_once('-')?;
         Some((buffer.parse().ok()?, next.parse().ok()?))
     };
-    cursor.split('.').take(BUFFERS_MAX).filter_map(position).collect()
+    cursor
+        .split('.')
+        .take(BUFFERS_MAX)
+        .filter_map(position)
+        .collect()
 }
 
 fn cursor(positions: &HashMap<u32, u64>) -> String {
-    positions.iter().map(|(buffer, next)| format!("{buffer}-{next}")).collect::<Vec<_>>().join(".")
+    positions
+        .iter()
+        .map(|(buffer, next)| format!("{buffer}-{next}"))
+        .collect::<Vec<_>>()
+        .join(".")
 }
 
 /// The events after a cursor. An empty cursor stands for the start of the trace.
@@ -54,8 +62,18 @@ pub async fn read(system: &System, trace: &Trace, after: &str) -> TraceEvents {
         };
         positions.insert(page.buffer, page.next);
         (lost, more) = (lost + page.lost, more || page.has_more);
-        events.extend(page.events.into_iter().map(|event| TraceEvent { node: node.clone(), ..event }));
+        events.extend(page.events.into_iter().map(|event| TraceEvent {
+            node: node.clone(),
+            ..event
+        }));
     }
     events.sort_by_key(|event| event.at);
-    TraceEvents { events, next: cursor(&positions), lost, more, running, missing }
+    TraceEvents {
+        events,
+        next: cursor(&positions),
+        lost,
+        more,
+        running,
+        missing,
+    }
 }

@@ -28,15 +28,43 @@ enum SeriesKind {
 
 /// The series: name, metric with label, and kind.
 const SERIES: [(&str, &str, SeriesKind); 14] = [
-    ("messages", "muster_stanzas_total{kind=\"message\"", SeriesKind::Rate),
-    ("presences", "muster_stanzas_total{kind=\"presence\"", SeriesKind::Rate),
-    ("requests", "muster_stanzas_total{kind=\"iq\"", SeriesKind::Rate),
+    (
+        "messages",
+        "muster_stanzas_total{kind=\"message\"",
+        SeriesKind::Rate,
+    ),
+    (
+        "presences",
+        "muster_stanzas_total{kind=\"presence\"",
+        SeriesKind::Rate,
+    ),
+    (
+        "requests",
+        "muster_stanzas_total{kind=\"iq\"",
+        SeriesKind::Rate,
+    ),
     ("logins", "muster_logins_total", SeriesKind::Rate),
-    ("login_failures", "muster_login_failures_total", SeriesKind::Rate),
+    (
+        "login_failures",
+        "muster_login_failures_total",
+        SeriesKind::Rate,
+    ),
     ("refused", "muster_refused_total", SeriesKind::Rate),
-    ("store_requests", "muster_storage_seconds_count", SeriesKind::Rate),
-    ("store_seconds", "muster_storage_seconds_sum", SeriesKind::Rate),
-    ("store_errors", "muster_storage_errors_total", SeriesKind::Rate),
+    (
+        "store_requests",
+        "muster_storage_seconds_count",
+        SeriesKind::Rate,
+    ),
+    (
+        "store_seconds",
+        "muster_storage_seconds_sum",
+        SeriesKind::Rate,
+    ),
+    (
+        "store_errors",
+        "muster_storage_errors_total",
+        SeriesKind::Rate,
+    ),
     ("link_bytes", "muster_link_bytes_total", SeriesKind::Rate),
     ("cpu", "process_cpu_seconds_total", SeriesKind::Rate),
     ("load", "muster_load", SeriesKind::Gauge),
@@ -96,10 +124,15 @@ impl Traffic {
             let before = history.last.insert(name, value).unwrap_or(value);
             *figure = match how {
                 SeriesKind::Gauge => value as f32,
-                SeriesKind::Rate => ((value - before).max(0.0) / SAMPLE_INTERVAL.as_secs_f64()) as f32,
+                SeriesKind::Rate => {
+                    ((value - before).max(0.0) / SAMPLE_INTERVAL.as_secs_f64()) as f32
+                }
             };
         }
-        history.at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        history.at = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs();
         if is_first {
             return;
         }
@@ -112,10 +145,17 @@ impl Traffic {
     pub(crate) fn last_hour(&self) -> NodeTraffic {
         let history = self.0.lock();
         let series = SERIES.iter().enumerate().map(|(index, (name, ..))| {
-            let values = history.samples.iter().map(|sample| (f64::from(sample[index]) * 1e5).round() / 1e5);
+            let values = history
+                .samples
+                .iter()
+                .map(|sample| (f64::from(sample[index]) * 1e5).round() / 1e5);
             ((*name).to_owned(), values.collect())
         });
-        NodeTraffic { until: history.at, step: SAMPLE_INTERVAL.as_secs(), series: series.collect() }
+        NodeTraffic {
+            until: history.at,
+            step: SAMPLE_INTERVAL.as_secs(),
+            series: series.collect(),
+        }
     }
 }
 

@@ -125,7 +125,10 @@ pub struct Users {
 impl Users {
     /// The accounts of all domains of a running node.
     pub fn of_node(system: &System) -> Self {
-        Self { host: system.accounts(), iterations: system.iterations() }
+        Self {
+            host: system.accounts(),
+            iterations: system.iterations(),
+        }
     }
 
     /// The addresses of all accounts, sorted.
@@ -168,8 +171,13 @@ impl Users {
     ///
     /// # Errors
     /// The account does not exist, or the change is not confirmed.
-    pub async fn disable(&self, jid: &str, reason: Option<SuspensionReason>) -> Result<BareJid, UserError> {
-        self.run(self.account(jid)?, Operation::Disable(reason)).await
+    pub async fn disable(
+        &self,
+        jid: &str,
+        reason: Option<SuspensionReason>,
+    ) -> Result<BareJid, UserError> {
+        self.run(self.account(jid)?, Operation::Disable(reason))
+            .await
     }
 
     /// Lets a disabled account log in again.
@@ -203,21 +211,26 @@ impl Users {
     /// One account cannot be imported. Other accounts may have been imported.
     pub async fn import(&self, accounts: Vec<(String, String)>) -> Result<usize, UserError> {
         let count = accounts.len();
-        let parsed = accounts.into_iter().map(|(jid, secret)| Ok((self.account(&jid)?, secret)));
+        let parsed = accounts
+            .into_iter()
+            .map(|(jid, secret)| Ok((self.account(&jid)?, secret)));
         let parsed = parsed.collect::<Result<BTreeMap<_, _>, UserError>>()?;
         // After an error no further account begins. Those in progress finish, so that they release their locks.
         let has_failed = AtomicBool::new(false);
         // A suspension ends an import that has begun before it.
         let suspension = |jid: &BareJid| self.host.options().unavailability(jid.domain().as_str());
         let was_active = parsed.keys().all(|jid| suspension(jid).is_none());
-        let wanted = parsed.into_iter().take_while(|_| !has_failed.load(Ordering::Relaxed));
+        let wanted = parsed
+            .into_iter()
+            .take_while(|_| !has_failed.load(Ordering::Relaxed));
         let imports = stream::iter(wanted).map(|(jid, secret)| async move {
             match suspension(&jid).filter(|_| was_active) {
                 Some(why) => Err(UserError::Quota(jid, why)),
                 None => self.import_patiently(jid, secret).await,
             }
         });
-        let (mut imports, mut outcome) = (imports.buffer_unordered(CONCURRENT_IMPORTS_MAX), Ok(count));
+        let (mut imports, mut outcome) =
+            (imports.buffer_unordered(CONCURRENT_IMPORTS_MAX), Ok(count));
         while let Some(imported) = imports.next().await {
             has_failed.fetch_or(imported.is_err(), Ordering::Relaxed);
             outcome = outcome.and_then(|count| imported.map(|_| count));
@@ -228,7 +241,11 @@ impl Users {
     /// Repeats the import of an account while the store is unavailable.
     async fn import_patiently(&self, jid: BareJid, secret: String) -> Result<BareJid, UserError> {
         for _ in 1..IMPORT_ATTEMPTS_MAX {
-            match self.host.paced(self.import_one(jid.clone(), secret.clone())).await {
+            match self
+                .host
+                .paced(self.import_one(jid.clone(), secret.clone()))
+                .await
+            {
                 Err(
                     UserError::Store(StoreError::Unavailable(_))
                     | UserError::Unavailable(_, AccountError::Busy),
@@ -247,12 +264,15 @@ impl Users {
         let (exists, keys) = (found.is_some(), auth_password::read(&secret));
         let is_unchanged = match (found, &keys) {
             (None, _) => false,
-            (Some(old), Some(new)) => {
-                Hash::ALL.into_iter().all(|hash| new.keys(hash).is_none() || new.keys(hash) == old.keys(hash))
-            }
+            (Some(old), Some(new)) => Hash::ALL
+                .into_iter()
+                .all(|hash| new.keys(hash).is_none() || new.keys(hash) == old.keys(hash)),
             (Some(old), None) => {
                 let (password, iterations) = (secret.clone(), self.iterations);
-                self.offload(&jid, move || sasl::is_password(&password, Some(&old), iterations)).await?
+                self.offload(&jid, move || {
+                    sasl::is_password(&password, Some(&old), iterations)
+                })
+                .await?
             }
         };
         let credentials = match keys {
@@ -260,8 +280,11 @@ impl Users {
             Some(keys) => Box::new(keys),
             None => self.derive(&jid, &secret).await?,
         };
-        let operation =
-            if exists { Operation::reset_password(credentials) } else { Operation::Create(credentials) };
+        let operation = if exists {
+            Operation::reset_password(credentials)
+        } else {
+            Operation::Create(credentials)
+        };
         self.run(jid, operation).await
     }
 
@@ -271,15 +294,24 @@ impl Users {
     /// The account does not exist, or belongs to another domain.
     pub async fn existing(&self, jid: &str) -> Result<BareJid, UserError> {
         let jid = self.account(jid)?;
-        if self.exists(&jid).await? { Ok(jid) } else { Err(UserError::Unknown(jid)) }
+        if self.exists(&jid).await? {
+            Ok(jid)
+        } else {
+            Err(UserError::Unknown(jid))
+        }
     }
 
     /// Whether any site has the account.
     async fn exists(&self, jid: &BareJid) -> Result<bool, UserError> {
-        Ok(self.host.options().foreign_home(jid).is_some() || self.host.exists(jid).await?.is_some())
+        Ok(self.host.options().foreign_home(jid).is_some()
+            || self.host.exists(jid).await?.is_some())
     }
 
-    pub(super) async fn run(&self, jid: BareJid, operation: Operation) -> Result<BareJid, UserError> {
+    pub(super) async fn run(
+        &self,
+        jid: BareJid,
+        operation: Operation,
+    ) -> Result<BareJid, UserError> {
         match operation.run(&self.host, &jid).await {
             Ok(()) => Ok(jid),
             Err(AccountError::Exists | AccountError::Elsewhere(_)) => {
@@ -298,15 +330,27 @@ impl Users {
         }
     }
 
-    pub(super) async fn derive(&self, jid: &BareJid, password: &str) -> Result<Box<Credentials>, UserError> {
+    pub(super) async fn derive(
+        &self,
+        jid: &BareJid,
+        password: &str,
+    ) -> Result<Box<Credentials>, UserError> {
         let refused = |error: String| UserError::Password(jid.clone(), error);
         if password.len() > records::PASSWORD_BYTES_MAX {
-            return Err(refused(format!("it is longer than {} bytes", records::PASSWORD_BYTES_MAX)));
+            return Err(refused(format!(
+                "it is longer than {} bytes",
+                records::PASSWORD_BYTES_MAX
+            )));
         }
         let (password, iterations) = (password.to_owned(), self.iterations);
-        let derived =
-            self.offload(jid, move || Credentials::derive(&password, rand::random(), iterations)).await?;
-        derived.map(Box::new).map_err(|error| refused(error.to_string()))
+        let derived = self
+            .offload(jid, move || {
+                Credentials::derive(&password, rand::random(), iterations)
+            })
+            .await?;
+        derived
+            .map(Box::new)
+            .map_err(|error| refused(error.to_string()))
     }
 
     /// Runs a key derivation. A domain that was added at run time stays within its share, and the others can use all cores.
@@ -316,15 +360,22 @@ impl Users {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StoreError> {
         let domain = jid.domain().as_str();
-        if self.host.options().domain(domain).is_none_or(|domain| !domain.is_stored) {
+        if self
+            .host
+            .options()
+            .domain(domain)
+            .is_none_or(|domain| !domain.is_stored)
+        {
             return Ok(run_blocking(work).await);
         }
-        key_derivation::offload(domain, work).await.map_err(|error| StoreError::Failed(error.to_string()))
+        key_derivation::offload(domain, work)
+            .await
+            .map_err(|error| StoreError::Failed(error.to_string()))
     }
 
     pub(super) fn account(&self, text: &str) -> Result<BareJid, UserError> {
-        let jid =
-            BareJid::strict(text).map_err(|error| UserError::Jid(text.to_owned(), format!(" ({error})")))?;
+        let jid = BareJid::strict(text)
+            .map_err(|error| UserError::Jid(text.to_owned(), format!(" ({error})")))?;
         if jid.node().is_none() {
             return Err(UserError::Jid(text.to_owned(), String::new()));
         }
@@ -342,31 +393,45 @@ impl Users {
 pub fn resume_operations(system: System) {
     let (mut epoch, mut after) = (Epoch::ZERO, String::new());
     let mut failing = Vec::<String>::new();
-    system.tasks().clone().every("account-operations", RESUME_INTERVAL, async move || {
-        if system.is_ready().is_err() {
-            return Ok(Next::After(Duration::from_millis(100)));
-        }
-        let is_new_view = std::mem::replace(&mut epoch, system.epoch()) != epoch;
-        let domains = &system.options().domains;
-        let stored = domains.iter().filter(|it| it.is_stored && (is_new_view || it.name > after));
-        let owned = stored.filter(|domain| system.owns_name(&domain.name)).map(|domain| domain.name.clone());
-        let mut names =
-            Vec::from_iter(owned.take(if is_new_view { usize::MAX } else { RESUMED_DOMAINS_MAX }));
-        after = names.last().filter(|_| names.len() == RESUMED_DOMAINS_MAX).cloned().unwrap_or_default();
-        names.splice(..0, domains.configured().map(|domain| domain.name.clone()));
-        failing.retain(|name| !names.contains(name) && system.owns_name(name));
-        names.append(&mut failing);
-
-        let mut next = Next::Interval;
-        for name in names {
-            if let Some(unfinished) = accounts::resume(&system.accounts(), &name).await? {
-                next = Next::Retry(RESUME_INTERVAL, format!("{name}: {unfinished}"));
-                failing.push(name);
+    system
+        .tasks()
+        .clone()
+        .every("account-operations", RESUME_INTERVAL, async move || {
+            if system.is_ready().is_err() {
+                return Ok(Next::After(Duration::from_millis(100)));
             }
-            report_progress();
-        }
-        Ok(next)
-    });
+            let is_new_view = std::mem::replace(&mut epoch, system.epoch()) != epoch;
+            let domains = &system.options().domains;
+            let stored = domains
+                .iter()
+                .filter(|it| it.is_stored && (is_new_view || it.name > after));
+            let owned = stored
+                .filter(|domain| system.owns_name(&domain.name))
+                .map(|domain| domain.name.clone());
+            let mut names = Vec::from_iter(owned.take(if is_new_view {
+                usize::MAX
+            } else {
+                RESUMED_DOMAINS_MAX
+            }));
+            after = names
+                .last()
+                .filter(|_| names.len() == RESUMED_DOMAINS_MAX)
+                .cloned()
+                .unwrap_or_default();
+            names.splice(..0, domains.configured().map(|domain| domain.name.clone()));
+            failing.retain(|name| !names.contains(name) && system.owns_name(name));
+            names.append(&mut failing);
+
+            let mut next = Next::Interval;
+            for name in names {
+                if let Some(unfinished) = accounts::resume(&system.accounts(), &name).await? {
+                    next = Next::Retry(RESUME_INTERVAL, format!("{name}: {unfinished}"));
+                    failing.push(name);
+                }
+                report_progress();
+            }
+            Ok(next)
+        });
 }
 
 /// Reads a file of accounts: on each line an address, a space or tab, and the password, which may itself hold spaces.
@@ -374,8 +439,10 @@ pub fn resume_operations(system: System) {
 /// # Errors
 /// A line has no password, or has keys that cannot be read.
 pub fn parse_accounts(text: &str) -> Result<Vec<(String, String)>, UserError> {
-    let numbered =
-        text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
+    let numbered = text
+        .lines()
+        .enumerate()
+        .filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
     numbered
         .map(|(index, line)| match line.split_once([' ', '\t']) {
             Some((_, text))
@@ -383,7 +450,9 @@ pub fn parse_accounts(text: &str) -> Result<Vec<(String, String)>, UserError> {
             {
                 Err(UserError::Keys(index + 1))
             }
-            Some((jid, password)) if !password.is_empty() => Ok((jid.to_owned(), password.to_owned())),
+            Some((jid, password)) if !password.is_empty() => {
+                Ok((jid.to_owned(), password.to_owned()))
+            }
             _ => Err(UserError::Line(index + 1)),
         })
         .collect()
@@ -404,33 +473,69 @@ mod tests {
             iterations: 16,
         };
         users.add("Juliet@capulet.lit", "r0m30").await.unwrap();
-        assert!(matches!(users.add("juliet@capulet.lit", "x").await, Err(UserError::Exists(_))));
+        assert!(matches!(
+            users.add("juliet@capulet.lit", "x").await,
+            Err(UserError::Exists(_))
+        ));
         users
-            .import(parse_accounts("nurse@capulet.lit a b\n\n# no one\ntybalt@capulet.lit c\n").unwrap())
+            .import(
+                parse_accounts("nurse@capulet.lit a b\n\n# no one\ntybalt@capulet.lit c\n")
+                    .unwrap(),
+            )
             .await
             .unwrap();
         assert_eq!(
             users.list().await.unwrap(),
-            ["juliet@capulet.lit", "nurse@capulet.lit", "tybalt@capulet.lit"]
+            [
+                "juliet@capulet.lit",
+                "nurse@capulet.lit",
+                "tybalt@capulet.lit"
+            ]
         );
         users.remove("nurse@capulet.lit").await.unwrap();
-        assert!(matches!(users.set_password("nurse@capulet.lit", "x").await, Err(UserError::Unknown(_))));
+        assert!(matches!(
+            users.set_password("nurse@capulet.lit", "x").await,
+            Err(UserError::Unknown(_))
+        ));
         let both = futures_util::future::join_all(
             ["one", "two"].map(|password| users.add("nurse@capulet.lit", password)),
         )
         .await;
-        assert!(matches!(both[..], [Ok(_), Err(UserError::Exists(_))] | [Err(UserError::Exists(_)), Ok(_)]));
+        assert!(matches!(
+            both[..],
+            [Ok(_), Err(UserError::Exists(_))] | [Err(UserError::Exists(_)), Ok(_)]
+        ));
         let keys = format!("SCRAM-SHA-1$16:c2FsdA==${0}=:{0}=", "A".repeat(27));
-        users.import(parse_accounts(&format!("paris@capulet.lit {keys}")).unwrap()).await.unwrap();
-        let stored = users.host.providers.scram_keys(&"paris@capulet.lit".parse().unwrap()).await.unwrap();
+        users
+            .import(parse_accounts(&format!("paris@capulet.lit {keys}")).unwrap())
+            .await
+            .unwrap();
+        let stored = users
+            .host
+            .providers
+            .scram_keys(&"paris@capulet.lit".parse().unwrap())
+            .await
+            .unwrap();
         assert!(!sasl::is_password(&keys, stored.as_ref(), 16));
-        assert!(matches!(parse_accounts(&format!("paris@capulet.lit {keys}x")), Err(UserError::Keys(1))));
-        assert!(matches!(users.add("romeo@montague.lit", "x").await, Err(UserError::Domain(_))));
-        assert!(matches!(users.add("capulet.lit", "x").await, Err(UserError::Jid(..))));
+        assert!(matches!(
+            parse_accounts(&format!("paris@capulet.lit {keys}x")),
+            Err(UserError::Keys(1))
+        ));
+        assert!(matches!(
+            users.add("romeo@montague.lit", "x").await,
+            Err(UserError::Domain(_))
+        ));
+        assert!(matches!(
+            users.add("capulet.lit", "x").await,
+            Err(UserError::Jid(..))
+        ));
     }
 
     #[test]
     fn a_line_without_a_password_is_named() {
-        assert!(matches!(parse_accounts("a@b c\nd@e\n"), Err(UserError::Line(2))));
+        assert!(matches!(
+            parse_accounts("a@b c\nd@e\n"),
+            Err(UserError::Line(2))
+        ));
     }
 }

@@ -50,16 +50,26 @@ pub(super) enum Format {
 
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Size { address: None, file } => {
+        Command::Size {
+            address: None,
+            file,
+        } => {
             let sizes = with_archives(&file, async |archives| archives.all().await)?;
             let all: Value = sizes.iter().map(to_json).collect();
             output::print(&json!({ "archives": all }), || print_sizes(&sizes));
         }
-        Command::Size { address: Some(address), file } => {
+        Command::Size {
+            address: Some(address),
+            file,
+        } => {
             let size = with_archives(&file, async |archives| archives.size(&address).await)?;
             output::print(&to_json(&size), || print_size(&size));
         }
-        Command::Export { address, format, file } => {
+        Command::Export {
+            address,
+            format,
+            file,
+        } => {
             let config = file.load()?;
             with_archives(&file, async |archives| {
                 record_command(&config, &*archives.storage, "archive export", &address).await?;
@@ -76,17 +86,29 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             match Remote::find(&config)? {
                 Some(node) => {
                     let session = node.get("/session")?.into_result()?;
-                    let mut services =
-                        session["rooms"].as_array().into_iter().flatten().filter_map(|it| it.as_str());
-                    let is_room = services.any(|name| address.to_lowercase().ends_with(&format!("@{name}")));
+                    let mut services = session["rooms"]
+                        .as_array()
+                        .into_iter()
+                        .flatten()
+                        .filter_map(|it| it.as_str());
+                    let is_room =
+                        services.any(|name| address.to_lowercase().ends_with(&format!("@{name}")));
                     let kind = if is_room { "rooms" } else { "accounts" };
-                    node.delete(&format!("/{kind}/{}/archive", uri::encode(&address)))?.into_result()?;
+                    node.delete(&format!("/{kind}/{}/archive", uri::encode(&address)))?
+                        .into_result()?;
                 }
                 None => with_archives(&file, async |archives| {
                     let config = super::settings::combined(&config, &*archives.storage).await;
-                    let registries = muster_proto::registries::Registries::new(archives.domains.clone());
+                    let registries =
+                        muster_proto::registries::Registries::new(archives.domains.clone());
                     archives
-                        .erase(&address, &muster_proto::options::Options { registries, ..config.options })
+                        .erase(
+                            &address,
+                            &muster_proto::options::Options {
+                                registries,
+                                ..config.options
+                            },
+                        )
                         .await
                 })?,
             }
@@ -96,7 +118,14 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
     Ok(())
 }
 
-fn to_json(ArchiveSize { address, stored, removed, .. }: &ArchiveSize) -> Value {
+fn to_json(
+    ArchiveSize {
+        address,
+        stored,
+        removed,
+        ..
+    }: &ArchiveSize,
+) -> Value {
     json!({ "address": address, "messages": stored.entries, "bytes": stored.bytes, "removed": removed })
 }
 
@@ -105,19 +134,40 @@ fn print_sizes(sizes: &[ArchiveSize]) {
         say!("{messages:>10} {bytes:>14} {removed:>10}  {address}");
     };
     say!("{:>10} {:>14} {:>10}", "messages", "bytes", "removed");
-    sizes.iter().for_each(|size| say(size.stored.entries, size.stored.bytes, size.removed, &size.address));
+    sizes.iter().for_each(|size| {
+        say(
+            size.stored.entries,
+            size.stored.bytes,
+            size.removed,
+            &size.address,
+        )
+    });
     let sum = |of: fn(&ArchiveSize) -> u64| sizes.iter().map(of).sum();
-    say(sum(|size| size.stored.entries), sum(|size| size.stored.bytes), sum(|size| size.removed), "all");
+    say(
+        sum(|size| size.stored.entries),
+        sum(|size| size.stored.bytes),
+        sum(|size| size.removed),
+        "all",
+    );
 }
 
 fn print_size(size: &ArchiveSize) {
     say!("messages  {}", size.stored.entries);
     say!("bytes     {}", size.stored.bytes);
     if size.stored.entries > 0 {
-        say!("first     {}", datetime::stamp(archive::time_of(size.stored.first)));
-        say!("last      {}", datetime::stamp(archive::time_of(size.stored.last)));
+        say!(
+            "first     {}",
+            datetime::stamp(archive::time_of(size.stored.first))
+        );
+        say!(
+            "last      {}",
+            datetime::stamp(archive::time_of(size.stored.last))
+        );
     }
-    say!("removed   {} because of the limits in [archive]", size.removed);
+    say!(
+        "removed   {} because of the limits in [archive]",
+        size.removed
+    );
 }
 
 fn with_archives<T>(
@@ -129,6 +179,12 @@ fn with_archives<T>(
     let domains = config.options.domains.clone();
     user::with_store(&config, async |storage| {
         let providers = muster_actors::AccountProviders::of_store(storage.clone());
-        work(Archives { storage, providers, domains }).await.map_err(to_failure)
+        work(Archives {
+            storage,
+            providers,
+            domains,
+        })
+        .await
+        .map_err(to_failure)
     })
 }

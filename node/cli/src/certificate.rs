@@ -38,7 +38,11 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             print(&list(&Remote::must_find(&file)?)?);
             Ok(())
         }
-        Command::Renew { domain, force, file } => renew(&Remote::must_find(&file)?, domain, force),
+        Command::Renew {
+            domain,
+            force,
+            file,
+        } => renew(&Remote::must_find(&file)?, domain, force),
     }
 }
 
@@ -48,34 +52,57 @@ fn list(node: &Remote) -> Result<Vec<DomainCertificate>, Failure> {
 }
 
 fn renew(node: &Remote, domain: Option<String>, force: bool) -> Result<(), Failure> {
-    let accepted = node.post("/certificates/renew", &json!({ "domain": domain, "force": force }))?;
-    let accepted: AcceptedRenewal = serde_json::from_value(accepted.into_result()?).map_err(to_failure)?;
+    let accepted = node.post(
+        "/certificates/renew",
+        &json!({ "domain": domain, "force": force }),
+    )?;
+    let accepted: AcceptedRenewal =
+        serde_json::from_value(accepted.into_result()?).map_err(to_failure)?;
     let deadline = Instant::now() + RENEWAL_TIME_MAX;
     while Instant::now() < deadline {
         let mut certificates = list(node)?;
         certificates.retain(|certificate| accepted.domains.contains(&certificate.domain));
-        if certificates.iter().all(|certificate| certificate.handled_request == accepted.request) {
+        if certificates
+            .iter()
+            .all(|certificate| certificate.handled_request == accepted.request)
+        {
             print(&certificates);
             return match certificates.iter().any(|certificate| certificate.failing) {
-                true => Err(to_failure("the renewal has failed; `muster doctor` checks DNS and port 80")),
+                true => Err(to_failure(
+                    "the renewal has failed; `muster doctor` checks DNS and port 80",
+                )),
                 false => Ok(()),
             };
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    Err(to_failure("the renewal has not ended yet; `muster certificate list` shows its result later"))
+    Err(to_failure(
+        "the renewal has not ended yet; `muster certificate list` shows its result later",
+    ))
 }
 
 fn print(all: &[DomainCertificate]) {
-    output::print(&json!({ "certificates": all }), || all.iter().for_each(show));
+    output::print(&json!({ "certificates": all }), || {
+        all.iter().for_each(show)
+    });
 }
 
 fn show(certificate: &DomainCertificate) {
     let time = |seconds: u64| stamp(Timestamp(seconds * 1_000));
     say!("{}\n  source    {}", certificate.domain, certificate.source);
     say!("  names     {}", certificate.names.join(", "));
-    certificate.expires.inspect(|at| say!("  expires   {}", time(*at)));
-    certificate.error.iter().for_each(|error| say!("  error     {error}"));
-    certificate.refused.iter().for_each(|(name, why)| say!("  refused   {name}: {why}"));
-    certificate.next_attempt.inspect(|at| say!("  next try  {}", time(*at)));
+    certificate
+        .expires
+        .inspect(|at| say!("  expires   {}", time(*at)));
+    certificate
+        .error
+        .iter()
+        .for_each(|error| say!("  error     {error}"));
+    certificate
+        .refused
+        .iter()
+        .for_each(|(name, why)| say!("  refused   {name}: {why}"));
+    certificate
+        .next_attempt
+        .inspect(|at| say!("  next try  {}", time(*at)));
 }

@@ -87,13 +87,22 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Create { options, file } => first_node::create(&file, &options)?,
         Command::RotateKey(options) => rotate(&options, false, None)?,
         Command::RotateCertificates(options) => rotate(&options, true, None)?,
-        Command::RotateSecret { revoke_tokens, options } => {
-            let change = if revoke_tokens { SecretChange::RevokeTokens } else { SecretChange::Replace };
+        Command::RotateSecret {
+            revoke_tokens,
+            options,
+        } => {
+            let change = if revoke_tokens {
+                SecretChange::RevokeTokens
+            } else {
+                SecretChange::Replace
+            };
             rotate(&options, false, Some(change))?;
         }
-        Command::Reseal { file } => {
-            rotate(&Rotate { force: false, file }, false, Some(SecretChange::Reseal))?
-        }
+        Command::Reseal { file } => rotate(
+            &Rotate { force: false, file },
+            false,
+            Some(SecretChange::Reseal),
+        )?,
         Command::Recover { copy, file } => recover(&file, copy)?,
     }
     Ok(())
@@ -105,9 +114,17 @@ pub(super) fn run_node(NodeCommand::Drain { node, file }: NodeCommand) -> Result
             format!("/nodes/{}/drain", uri::encode(&node)),
             "draining: `muster node list` shows the progress",
         ),
-        None => ("/drain".to_owned(), "drained: the node is empty and can be stopped"),
+        None => (
+            "/drain".to_owned(),
+            "drained: the node is empty and can be stopped",
+        ),
     };
-    output::print(&Remote::must_find(&file)?.post(&path, &Value::Null)?.into_result()?, || say!("{line}"));
+    output::print(
+        &Remote::must_find(&file)?
+            .post(&path, &Value::Null)?
+            .into_result()?,
+        || say!("{line}"),
+    );
     Ok(())
 }
 
@@ -125,9 +142,17 @@ fn print_status(status: &Value, file: &ConfigFile) {
 pub(super) fn print_settings(answer: &Value) {
     let mut rows = vec![["KEY", "NODES", "SOURCE", "VALUE"].map(str::to_owned)];
     for setting in elements(&answer["settings"]) {
-        for one in elements(&setting["values"]).iter().filter(|one| one["source"] != "default") {
+        for one in elements(&setting["values"])
+            .iter()
+            .filter(|one| one["source"] != "default")
+        {
             let nodes = Vec::from_iter(elements(&one["nodes"]).iter().map(text)).join(", ");
-            rows.push([text(&setting["key"]), nodes, text(&one["source"]), one["value"].to_string()]);
+            rows.push([
+                text(&setting["key"]),
+                nodes,
+                text(&one["source"]),
+                one["value"].to_string(),
+            ]);
         }
     }
     say!("{}", output::table(rows));
@@ -136,22 +161,47 @@ pub(super) fn print_settings(answer: &Value) {
 /// Prints the last value of each metric, with a column for each node.
 pub(super) fn print_traffic(traffic: &Value) {
     let nodes = || traffic["nodes"].as_object().into_iter().flatten();
-    let mut rows =
-        vec![Vec::from_iter(["METRIC".to_owned()].into_iter().chain(nodes().map(|it| it.0.clone())))];
-    for (metric, _) in nodes().find_map(|(_, node)| node["series"].as_object()).into_iter().flatten() {
-        let last = nodes().map(|(_, node)| elements(&node["series"][metric]).last().and_then(Value::as_f64));
-        let cells =
-            last.map(|value| value.map_or("-".to_owned(), |it| ((it * 1e3).round() / 1e3).to_string()));
+    let mut rows = vec![Vec::from_iter(
+        ["METRIC".to_owned()]
+            .into_iter()
+            .chain(nodes().map(|it| it.0.clone())),
+    )];
+    for (metric, _) in nodes()
+        .find_map(|(_, node)| node["series"].as_object())
+        .into_iter()
+        .flatten()
+    {
+        let last = nodes().map(|(_, node)| {
+            elements(&node["series"][metric])
+                .last()
+                .and_then(Value::as_f64)
+        });
+        let cells = last
+            .map(|value| value.map_or("-".to_owned(), |it| ((it * 1e3).round() / 1e3).to_string()));
         rows.push([metric.clone()].into_iter().chain(cells).collect());
     }
     say!("{}", output::table(rows));
 }
 
-fn rotate(options: &Rotate, certificates: bool, secret: Option<SecretChange>) -> Result<(), Failure> {
-    let request = RotationOptions { certificates, force: options.force, secret };
-    let answer = Remote::must_find(&options.file)?.post("/cluster/rotation", &request)?.into_result()?;
+fn rotate(
+    options: &Rotate,
+    certificates: bool,
+    secret: Option<SecretChange>,
+) -> Result<(), Failure> {
+    let request = RotationOptions {
+        certificates,
+        force: options.force,
+        secret,
+    };
+    let answer = Remote::must_find(&options.file)?
+        .post("/cluster/rotation", &request)?
+        .into_result()?;
     output::json(&answer);
-    let RotationResult { key, nodes, skipped } = serde_json::from_value(answer).map_err(to_failure)?;
+    let RotationResult {
+        key,
+        nodes,
+        skipped,
+    } = serde_json::from_value(answer).map_err(to_failure)?;
     let what = match secret {
         Some(SecretChange::Reseal) => {
             say!("resealed: the store needs only the server secret in use (fingerprint {key})");
@@ -161,7 +211,10 @@ fn rotate(options: &Rotate, certificates: bool, secret: Option<SecretChange>) ->
         None if certificates => "new certificates and the new key",
         None => "the new key",
     };
-    say!("rotated: {what} (fingerprint {key}) on {}", nodes.join(", "));
+    say!(
+        "rotated: {what} (fingerprint {key}) on {}",
+        nodes.join(", ")
+    );
     for node in skipped {
         say!(
             "{node} was down. It needs a token from `muster cluster invite`, and then: muster join --rejoin TOKEN"
@@ -171,7 +224,9 @@ fn rotate(options: &Rotate, certificates: bool, secret: Option<SecretChange>) ->
 }
 
 /// The configuration and the settings of the cluster for a recovery. From here on, a command of root has the rights of the service.
-pub(super) fn prepare_recovery(file: &ConfigFile) -> Result<(Config, muster_cluster::Config), Failure> {
+pub(super) fn prepare_recovery(
+    file: &ConfigFile,
+) -> Result<(Config, muster_cluster::Config), Failure> {
     let config = file.load()?;
     super::owner::drop_privileges(&config)?;
     if is_store_missing(&config) {
@@ -188,7 +243,9 @@ pub(super) fn prepare_recovery(file: &ConfigFile) -> Result<(Config, muster_clus
 fn recover(file: &ConfigFile, is_copy: bool) -> Result<(), Failure> {
     let (config, cluster) = prepare_recovery(file)?;
     let removed = with_store(&config, async |storage| {
-        admission::recover(&cluster, &*storage.register(), is_copy).await.map_err(to_failure)
+        admission::recover(&cluster, &*storage.register(), is_copy)
+            .await
+            .map_err(to_failure)
     })?;
     output::json(&json!({ "removed_nodes": removed }));
     for node in removed {
@@ -200,15 +257,28 @@ fn recover(file: &ConfigFile, is_copy: bool) -> Result<(), Failure> {
 
 /// The names of the members that are down.
 fn nodes_down(status: &Value) -> Vec<String> {
-    let members = status["nodes"].as_array().into_iter().flatten().map(|node| &node["member"]);
-    members.filter(|member| member["state"] == "down").map(|member| text(&member["node"])).collect()
+    let members = status["nodes"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|node| &node["member"]);
+    members
+        .filter(|member| member["state"] == "down")
+        .map(|member| text(&member["node"]))
+        .collect()
 }
 
 /// Instructions to restart a node that is down. `muster up` keeps the configurations of all nodes in sibling directories.
 fn restart_hint(own_config: &Path, node: &str) -> String {
-    let beside = own_config.parent().and_then(Path::parent).map(|dir| dir.join(node).join("muster.toml"));
+    let beside = own_config
+        .parent()
+        .and_then(Path::parent)
+        .map(|dir| dir.join(node).join("muster.toml"));
     match beside.filter(|config| config.is_file()) {
-        Some(config) => format!("{node} is down. Start it again with:\n  {}", shell::serve(&config)),
+        Some(config) => format!(
+            "{node} is down. Start it again with:\n  {}",
+            shell::serve(&config)
+        ),
         None => format!("{node} is down. Start it again on its machine: systemctl start muster"),
     }
 }
@@ -234,8 +304,16 @@ fn table(status: &Value) -> String {
     for node in status["nodes"].as_array().into_iter().flatten() {
         let member = &node["member"];
         let own = member["node"] == status["me"];
-        let gossip = if member["state"] == "down" { &Value::Null } else { &node["gossip"] };
-        let load = if own { &status["load"] } else { &gossip["load"] };
+        let gossip = if member["state"] == "down" {
+            &Value::Null
+        } else {
+            &node["gossip"]
+        };
+        let load = if own {
+            &status["load"]
+        } else {
+            &gossip["load"]
+        };
         let both = |what: &str| {
             let count = |of: &str| node[format!("{of}_{what}")].as_u64().unwrap_or(0);
             format!("{}+{}", count("sessions"), count("rooms"))
@@ -252,12 +330,20 @@ fn table(status: &Value) -> String {
             text(&load["connections"]),
             text(&load["sessions"]),
             text(&load["rooms"]),
-            Load::deserialize(load).map_or_else(|_| text(load), |load| format!("{:.2}", load.level())),
+            Load::deserialize(load)
+                .map_or_else(|_| text(load), |load| format!("{:.2}", load.level())),
         ]);
     }
-    let register =
-        if status["register_reachable"] == Value::Bool(true) { "" } else { ", the store is unavailable" };
-    let (epoch, me, table) = (text(&status["epoch"]), text(&status["me"]), output::table(rows));
+    let register = if status["register_reachable"] == Value::Bool(true) {
+        ""
+    } else {
+        ", the store is unavailable"
+    };
+    let (epoch, me, table) = (
+        text(&status["epoch"]),
+        text(&status["me"]),
+        output::table(rows),
+    );
     format!(
         "epoch {epoch}, seen by {me}{register}\n{table}\n\
          CONNECTIONS: clients that are connected to the node. SESSIONS, ROOMS: those that the node owns.\n\

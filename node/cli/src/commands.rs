@@ -57,7 +57,11 @@ pub(super) struct Definition {
 
 impl Definition {
     pub(super) fn name(&self) -> &'static str {
-        self.usage.split(char::is_uppercase).next().unwrap_or_default().trim_end()
+        self.usage
+            .split(char::is_uppercase)
+            .next()
+            .unwrap_or_default()
+            .trim_end()
     }
 
     pub(super) fn positionals(&self) -> impl Iterator<Item = &'static str> {
@@ -68,12 +72,18 @@ impl Definition {
 /// The help for the parameters in paths.
 pub(super) const PATH_PARAMETERS: &[(&str, &str)] = &[
     ("jid", "The address of the account"),
-    ("resource", "The resource of the client, which `muster user show` lists"),
+    (
+        "resource",
+        "The resource of the client, which `muster user show` lists",
+    ),
     ("contact", "The address of the contact"),
     ("room", "The address of the room"),
     ("domain", "The domain, if there are several"),
     ("group", "The id of the group"),
-    ("invitation", "The token in the link, or the one that `muster invitation list` shows"),
+    (
+        "invitation",
+        "The token in the link, or the one that `muster invitation list` shows",
+    ),
     ("node", "The id of the node"),
     ("site", "The name of the site"),
     ("other", "The name of the other site"),
@@ -81,7 +91,10 @@ pub(super) const PATH_PARAMETERS: &[(&str, &str)] = &[
     ("report", "The id of the report"),
     ("message", "The id of the message in this archive"),
     ("trace", "The id of the trace"),
-    ("ip", "The IP address. An IPv6 address stands for its network of 64 bits"),
+    (
+        "ip",
+        "The IP address. An IPv6 address stands for its network of 64 bits",
+    ),
 ];
 
 const IMPORT_REQUESTED: &str =

@@ -48,26 +48,48 @@ fn name(value: impl Serialize) -> String {
 /// The values that are set, each as ` name="value"`. The quotes keep a client's text from imitating other fields.
 fn fields(values: &[(&str, &Option<String>)]) -> String {
     let field = |(name, value): &(&str, &Option<String>)| {
-        Some(format!(" {name}=\"{}\"", value.as_ref()?.replace('"', "\\\"")))
+        Some(format!(
+            " {name}=\"{}\"",
+            value.as_ref()?.replace('"', "\\\"")
+        ))
     };
     values.iter().filter_map(field).collect()
 }
 
 fn login_line(record: &LoginRecord) -> String {
-    let LoginRecord { node, address, transport, mechanism, client, resource, failure, .. } = record;
-    let result = failure.as_ref().map_or("logged in".to_owned(), |reason| format!("FAILED: {reason}"));
+    let LoginRecord {
+        node,
+        address,
+        transport,
+        mechanism,
+        client,
+        resource,
+        failure,
+        ..
+    } = record;
+    let result = failure
+        .as_ref()
+        .map_or("logged in".to_owned(), |reason| format!("FAILED: {reason}"));
     let repeated = match record.count {
         0 | 1 => String::new(),
         count => format!(" ({count} times since {})", time(record.since)),
     };
     let names = fields(&[("client", client), ("resource", resource)]);
-    format!("{}  {node}  {address}  {transport}  {mechanism}  {result}{repeated}{names}", time(record.at))
+    format!(
+        "{}  {node}  {address}  {transport}  {mechanism}  {result}{repeated}{names}",
+        time(record.at)
+    )
 }
 
 /// Prints the login history of an account, oldest first.
 pub(super) fn print_logins(answer: &Value) {
-    let Ok(Logins { logins, .. }) = serde_json::from_value(answer.clone()) else { return say!("{answer:#}") };
-    logins.iter().rev().for_each(|record| say!("{}", login_line(record)));
+    let Ok(Logins { logins, .. }) = serde_json::from_value(answer.clone()) else {
+        return say!("{answer:#}");
+    };
+    logins
+        .iter()
+        .rev()
+        .for_each(|record| say!("{}", login_line(record)));
     if logins.is_empty() {
         eprintln!(
             "No recent login has named this account. See \"No attempt is listed\" in the manual's Troubleshooting."
@@ -76,38 +98,84 @@ pub(super) fn print_logins(answer: &Value) {
 }
 
 fn event_line(event: &TraceEvent) -> String {
-    let TraceEvent { node, from, to, id, error, detail, .. } = event;
+    let TraceEvent {
+        node,
+        from,
+        to,
+        id,
+        error,
+        detail,
+        ..
+    } = event;
     let (direction, outcome) = (name(event.direction), name(event.outcome));
     let kind = event.kind.as_deref().unwrap_or("-");
-    let fields = fields(&[("from", from), ("to", to), ("id", id), ("error", error), ("detail", detail)]);
-    format!("{}  {node}  {direction:<3}  {kind:<17}  {outcome:<14}{fields}", time(event.at))
+    let fields = fields(&[
+        ("from", from),
+        ("to", to),
+        ("id", id),
+        ("error", error),
+        ("detail", detail),
+    ]);
+    format!(
+        "{}  {node}  {direction:<3}  {kind:<17}  {outcome:<14}{fields}",
+        time(event.at)
+    )
 }
 
 /// Starts a trace and prints its events, until it expires or the user interrupts it.
 pub(super) fn trace(command: &TraceCommand) -> Result<(), Failure> {
     let node = Remote::must_find(&command.file)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(to_failure)?;
     let _entered = runtime.enter();
     let listen = |kind| signal(kind).map_err(to_failure);
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let (mut interrupt, mut terminate) = (
+        listen(SignalKind::interrupt())?,
+        listen(SignalKind::terminate())?,
+    );
     let mut hangup = listen(SignalKind::hangup())?;
-    let trace: Trace =
-        read(node.post("/traces", &json!({ "jid": command.address, "seconds": command.seconds }))?)?;
-    eprintln!("Tracing {} on all nodes until {}. Ctrl-C stops the trace.", trace.jid, time(trace.until));
-    let (path, mut after, mut missing) =
-        (format!("/traces/{}", uri::encode(&trace.id)), String::new(), BTreeSet::new());
+    let trace: Trace = read(node.post(
+        "/traces",
+        &json!({ "jid": command.address, "seconds": command.seconds }),
+    )?)?;
+    eprintln!(
+        "Tracing {} on all nodes until {}. Ctrl-C stops the trace.",
+        trace.jid,
+        time(trace.until)
+    );
+    let (path, mut after, mut missing) = (
+        format!("/traces/{}", uri::encode(&trace.id)),
+        String::new(),
+        BTreeSet::new(),
+    );
     loop {
         let page: TraceEvents = read(node.get(&format!("{path}?after={after}"))?)?;
         if page.lost > 0 {
-            eprintln!("{} events were dropped, because they came faster than they were read.", page.lost);
+            eprintln!(
+                "{} events were dropped, because they came faster than they were read.",
+                page.lost
+            );
         }
-        for node in page.missing.into_iter().filter(|node| missing.insert(node.clone())) {
+        for node in page
+            .missing
+            .into_iter()
+            .filter(|node| missing.insert(node.clone()))
+        {
             eprintln!("{node} has not answered, so its events may be late or missing.");
         }
         let line = |event: &TraceEvent| {
-            if output::options().json { json!(event).to_string() } else { event_line(event) }
+            if output::options().json {
+                json!(event).to_string()
+            } else {
+                event_line(event)
+            }
         };
-        let is_read = page.events.iter().all(|event| writeln!(std::io::stdout(), "{}", line(event)).is_ok());
+        let is_read = page
+            .events
+            .iter()
+            .all(|event| writeln!(std::io::stdout(), "{}", line(event)).is_ok());
         if !is_read {
             return node.delete(&path)?.into_result().map(drop);
         }
@@ -117,7 +185,11 @@ pub(super) fn trace(command: &TraceCommand) -> Result<(), Failure> {
         }
         after = page.next;
         // The short pause keeps the command below the rate limit of the API.
-        let pause = if page.more { POLL_INTERVAL / 10 } else { POLL_INTERVAL };
+        let pause = if page.more {
+            POLL_INTERVAL / 10
+        } else {
+            POLL_INTERVAL
+        };
         let is_interrupted = runtime.block_on(async {
             tokio::select! {
                 _ = interrupt.recv() => true,

@@ -39,15 +39,24 @@ pub(super) fn run(options: &Doctor) -> Result<(), Failure> {
             }
             Ok(Response::Error(400, why)) => return Err(to_failure(why)),
             Ok(Response::Error(_, why)) | Err(Failure::Other(why)) => {
-                let fix = "Read its log. A starting node waits for the store and for the other nodes.";
-                without_node(&config, &format!("The node cannot run the checks: {why}."), fix)?
+                let fix =
+                    "Read its log. A starting node waits for the store and for the other nodes.";
+                without_node(
+                    &config,
+                    &format!("The node cannot run the checks: {why}."),
+                    fix,
+                )?
             }
             Err(failure) => return Err(failure),
         },
         None if !issues.is_empty() => return Err(Failure::Config(ConfigError { issues })),
         None if config.admin_listener().is_none() && config.admin.socket.is_none() => {
             let fix = "Add an http listener on a loopback address, or set socket in [admin].";
-            without_node(&config, "No node can be asked, because it has no admin API.", fix)?
+            without_node(
+                &config,
+                "No node can be asked, because it has no admin API.",
+                fix,
+            )?
         }
         None => {
             let fix = format!("Start it with: {}", shell::serve(&options.file.absolute()));
@@ -55,11 +64,17 @@ pub(super) fn run(options: &Doctor) -> Result<(), Failure> {
         }
     };
     report.extend(issues.into_iter().map(|issue| {
-        let what = format!("{}: {}. The node cannot start again.", issue.location, issue.message);
+        let what = format!(
+            "{}: {}. The node cannot start again.",
+            issue.location, issue.message
+        );
         Check::Certificates.finding(Severity::Error, what, issue.fix)
     }));
     output::print(&report, || show(&report));
-    let (errors, warnings) = (report.count(Severity::Error), report.count(Severity::Warning));
+    let (errors, warnings) = (
+        report.count(Severity::Error),
+        report.count(Severity::Warning),
+    );
     let summary = format!("errors: {errors}, warnings: {warnings}");
     if errors > 0 || options.strict && warnings > 0 {
         return Err(to_failure(summary));
@@ -73,7 +88,8 @@ pub(super) fn run(options: &Doctor) -> Result<(), Failure> {
 /// Adds the warnings of the health page.
 fn with_warnings(node: &Remote, mut report: Report) -> Result<Report, Failure> {
     let mut health = node.get("/cluster/health")?.into_result()?;
-    let warnings: Vec<Finding> = serde_json::from_value(health["warnings"].take()).map_err(to_failure)?;
+    let warnings: Vec<Finding> =
+        serde_json::from_value(health["warnings"].take()).map_err(to_failure)?;
     if warnings.is_empty() {
         report.extend([Check::Cluster.finding(Severity::Ok, HEALTHY, "")]);
     }
@@ -85,8 +101,16 @@ fn with_warnings(node: &Remote, mut report: Report) -> Result<Report, Failure> {
 fn without_node(config: &Config, what: &str, fix: &str) -> Result<Report, Failure> {
     let config = &super::settings::with_stored(config);
     let certificates = Certificates::load(config).map_err(StartError::from)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
-    let mut report = runtime.block_on(doctor::run(config, &certificates, &config.account_sources, None));
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(to_failure)?;
+    let mut report = runtime.block_on(doctor::run(
+        config,
+        &certificates,
+        &config.account_sources,
+        None,
+    ));
     // A lookup of the system can outlast its probe.
     runtime.shutdown_background();
     report.extend(certificates.problems().into_iter().map(Finding::from));
@@ -103,10 +127,18 @@ fn show(report: &Report) {
         (Severity::Error, "ERROR"),
     ];
     for (level, label) in levels {
-        for Finding { check, what, fix, .. } in
-            report.findings.iter().filter(|finding| finding.level == level)
+        for Finding {
+            check, what, fix, ..
+        } in report
+            .findings
+            .iter()
+            .filter(|finding| finding.level == level)
         {
-            say!("{label:7}  {:12}  {}", format!("{check:?}").to_lowercase(), escape::line(what));
+            say!(
+                "{label:7}  {:12}  {}",
+                format!("{check:?}").to_lowercase(),
+                escape::line(what)
+            );
             if !fix.is_empty() {
                 say!("{:23}{fix}", "");
             }

@@ -104,13 +104,18 @@ pub(super) struct Settings {
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     let path = |name: &str| format!("/domains/{}", encode(name));
     let act = |domain: &Named, action: &str, state, reason: Option<SuspensionReason>| {
-        let (config, name) = (domain.file.load()?, normal_name(&domain.name).map_err(to_failure)?);
+        let (config, name) = (
+            domain.file.load()?,
+            normal_name(&domain.name).map_err(to_failure)?,
+        );
         match Remote::find(&config)? {
             Some(node) => {
                 let query = reason
                     .map(|reason| format!("?reason={}", encode(&reason.to_string())))
                     .unwrap_or_default();
-                node.post(&format!("{}/{action}{query}", path(&name)), &json!({}))?.into_result().map(drop)
+                node.post(&format!("{}/{action}{query}", path(&name)), &json!({}))?
+                    .into_result()
+                    .map(drop)
             }
             None => with_users(&config, async |users| {
                 Ok(set_state_in_store(&users.host, &name, state, reason).await)
@@ -124,7 +129,10 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Show(Named { name, file }) => show(Remote::must_find(&file)?.get(&path(&name))?)?,
         Command::Set { name, settings } => {
             let patch = settings.to_patch()?;
-            let source = settings.unset.iter().find(|key| super::settings::is_source(key));
+            let source = settings
+                .unset
+                .iter()
+                .find(|key| super::settings::is_source(key));
             if source.is_some() {
                 super::settings::confirm_removal_of_source()?;
             }
@@ -134,7 +142,10 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             }
         }
         Command::Suspend { domain, reason } => {
-            let reason = reason.map(SuspensionReason::try_from).transpose().map_err(to_failure)?;
+            let reason = reason
+                .map(SuspensionReason::try_from)
+                .transpose()
+                .map_err(to_failure)?;
             act(&domain, "suspend", DomainState::Suspended, reason)?;
             output::done(&format!(
                 "{} is suspended. Its data stays; `muster domain resume` ends the suspension.",
@@ -151,7 +162,8 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             if !output::options().yes {
                 confirm(&name)?;
             }
-            node.delete(&format!("{}?confirm={}", path(&name), encode(&name)))?.into_result()?;
+            node.delete(&format!("{}?confirm={}", path(&name), encode(&name)))?
+                .into_result()?;
             output::done(&format!(
                 "{name} is closed, and its data is being erased. `muster domain list` shows it until that is done."
             ));
@@ -187,9 +199,15 @@ fn confirm(name: &str) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() {
         eprint!("This erases all accounts, rooms and files of {name}. Type its name to confirm: ");
     }
-    std::io::stdin().read_line(&mut answer).map_err(to_failure)?;
-    let why = format!("nothing was removed: confirm the erasure of all data with --yes, or by typing {name}");
-    (answer.trim() == name).then_some(()).ok_or_else(|| to_failure(why))
+    std::io::stdin()
+        .read_line(&mut answer)
+        .map_err(to_failure)?;
+    let why = format!(
+        "nothing was removed: confirm the erasure of all data with --yes, or by typing {name}"
+    );
+    (answer.trim() == name)
+        .then_some(())
+        .ok_or_else(|| to_failure(why))
 }
 
 fn list(node: &Remote) -> Result<(), Failure> {
@@ -197,15 +215,23 @@ fn list(node: &Remote) -> Result<(), Failure> {
         serde_json::from_value(node.get_all("/domains", "domains", None)?).map_err(to_failure)?;
     output::print(&page, || {
         for domain in &page.domains {
-            let note = if domain.source == "file" { "(configuration file)" } else { &domain.title };
-            say!("{}", format!("{:32} {:10} {note}", domain.name, domain.state).trim_end());
+            let note = if domain.source == "file" {
+                "(configuration file)"
+            } else {
+                &domain.title
+            };
+            say!(
+                "{}",
+                format!("{:32} {:10} {note}", domain.name, domain.state).trim_end()
+            );
         }
     });
     Ok(())
 }
 
 fn show(response: Response) -> Result<(), Failure> {
-    let domain: DomainDetails = serde_json::from_value(response.into_result()?).map_err(to_failure)?;
+    let domain: DomainDetails =
+        serde_json::from_value(response.into_result()?).map_err(to_failure)?;
     output::print(&json!(domain), || print(domain));
     Ok(())
 }
@@ -213,15 +239,24 @@ fn show(response: Response) -> Result<(), Failure> {
 fn print(domain: DomainDetails) {
     let usage = |Usage { used, max }: &Usage| match (used, max) {
         (Some(used), Some(max)) => format!("{used} of {max}"),
-        (used, _) => used.map(|used| format!("{used}, no quota")).unwrap_or_default(),
+        (used, _) => used
+            .map(|used| format!("{used}, no quota"))
+            .unwrap_or_default(),
     };
-    let certificate = domain.certificate.map(|it| format!("{} for {}", it.source, it.names.join(", ")));
+    let certificate = domain
+        .certificate
+        .map(|it| format!("{} for {}", it.source, it.names.join(", ")));
     let rows = [
         ("state", domain.state),
         ("reason", domain.reason.unwrap_or_default()),
         (
             "source",
-            if domain.source == "file" { "configuration file" } else { "added at run time" }.to_owned(),
+            if domain.source == "file" {
+                "configuration file"
+            } else {
+                "added at run time"
+            }
+            .to_owned(),
         ),
         ("title", domain.title),
         ("services", domain.services.join(", ")),
@@ -229,7 +264,11 @@ fn print(domain: DomainDetails) {
         ("admins", domain.admins.join(", ")),
         (
             "providers",
-            ["local".to_owned()].into_iter().chain(domain.providers).collect::<Vec<_>>().join(", "),
+            ["local".to_owned()]
+                .into_iter()
+                .chain(domain.providers)
+                .collect::<Vec<_>>()
+                .join(", "),
         ),
         ("secrets", domain.secrets.join(", ")),
         ("accounts", usage(&domain.accounts)),
@@ -237,7 +276,12 @@ fn print(domain: DomainDetails) {
         ("upload bytes", usage(&domain.upload_bytes)),
         ("group bytes", usage(&domain.group_bytes)),
         ("certificate", certificate.unwrap_or_default()),
-        ("settings", Some(domain.settings.to_string()).filter(|json| json != "{}").unwrap_or_default()),
+        (
+            "settings",
+            Some(domain.settings.to_string())
+                .filter(|json| json != "{}")
+                .unwrap_or_default(),
+        ),
         ("problem", domain.problem.unwrap_or_default()),
     ];
     say!("{}", domain.name);
@@ -256,32 +300,57 @@ impl Settings {
     fn to_patch(&self) -> Result<Value, Failure> {
         let mut patch = json!({});
         if let Some(file) = &self.settings_file {
-            let table: toml::Table =
-                read(file)?.parse().map_err(|error| to_failure(format!("{}: {error}", file.display())))?;
+            let table: toml::Table = read(file)?
+                .parse()
+                .map_err(|error| to_failure(format!("{}: {error}", file.display())))?;
             patch = json!(table);
             include_files(&mut patch, file.parent().unwrap_or(Path::new("")))?;
         }
         let mut changes = vec![
-            ("admins", Some(json!(self.admin)).filter(|_| !self.admin.is_empty())),
+            (
+                "admins",
+                Some(json!(self.admin)).filter(|_| !self.admin.is_empty()),
+            ),
             ("title", self.title.clone().map(Value::from)),
             ("web_url", self.web_url.clone().map(Value::from)),
             ("quota.accounts_max", self.accounts_max.map(Value::from)),
             ("quota.rooms_max", self.rooms_max.map(Value::from)),
-            ("quota.upload_bytes_max", self.upload_bytes_max.map(Value::from)),
-            ("certificate", self.certificate.as_deref().map(read).transpose()?.map(Value::from)),
-            ("key", self.key.as_deref().map(read).transpose()?.map(Value::from)),
+            (
+                "quota.upload_bytes_max",
+                self.upload_bytes_max.map(Value::from),
+            ),
+            (
+                "certificate",
+                self.certificate
+                    .as_deref()
+                    .map(read)
+                    .transpose()?
+                    .map(Value::from),
+            ),
+            (
+                "key",
+                self.key.as_deref().map(read).transpose()?.map(Value::from),
+            ),
         ];
         for pair in &self.set {
-            let (key, text) =
-                pair.split_once('=').ok_or_else(|| to_failure(format!("--set {pair}: write KEY=VALUE")))?;
+            let (key, text) = pair
+                .split_once('=')
+                .ok_or_else(|| to_failure(format!("--set {pair}: write KEY=VALUE")))?;
             let value = match key.strip_suffix(FILE_SUFFIX) {
                 Some(_) => read(Path::new(text))?.into(),
                 None => serde_json::from_str(text).unwrap_or_else(|_| json!(text)),
             };
             changes.push((key.trim_end_matches(FILE_SUFFIX), Some(value)));
         }
-        changes.extend(self.unset.iter().map(|key| (key.trim_end_matches(FILE_SUFFIX), Some(Value::Null))));
-        for (key, value) in changes.into_iter().filter_map(|(key, value)| Some((key, value?))) {
+        changes.extend(
+            self.unset
+                .iter()
+                .map(|key| (key.trim_end_matches(FILE_SUFFIX), Some(Value::Null))),
+        );
+        for (key, value) in changes
+            .into_iter()
+            .filter_map(|(key, value)| Some((key, value?)))
+        {
             let place = key.split('.').fold(&mut patch, |table, step| {
                 if !table.is_object() {
                     *table = json!({});
@@ -296,10 +365,15 @@ impl Settings {
 
 /// Replaces the names of files with their contents. Relative paths begin at `directory`.
 fn include_files(value: &mut Value, directory: &Path) -> Result<(), Failure> {
-    let Value::Object(table) = value else { return Ok(()) };
+    let Value::Object(table) = value else {
+        return Ok(());
+    };
     let mut included = Map::new();
     for (key, mut value) in std::mem::take(table) {
-        match value.as_str().filter(|_| key.ends_with(FILE_SUFFIX) || key == "certificate" || key == "key") {
+        match value
+            .as_str()
+            .filter(|_| key.ends_with(FILE_SUFFIX) || key == "certificate" || key == "key")
+        {
             Some(path) => value = read(&directory.join(path))?.into(),
             None => include_files(&mut value, directory)?,
         }

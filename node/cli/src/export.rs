@@ -40,8 +40,8 @@ pub(super) struct Export {
 pub(super) fn run(options: &Export) -> Result<(), Failure> {
     let (config, path) = (options.file.load()?, &options.path);
     let is_output = path == Path::new("-");
-    let is_free =
-        path.symlink_metadata().is_err() || fs::read_dir(path).is_ok_and(|mut all| all.next().is_none());
+    let is_free = path.symlink_metadata().is_err()
+        || fs::read_dir(path).is_ok_and(|mut all| all.next().is_none());
     if !is_output && !is_free {
         return Err(to_failure(format!(
             "{} exists. Choose another name, or an empty directory",
@@ -52,21 +52,44 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
     // The threads of the store keep the rights of the thread that has opened it.
     let storage = as_owner(&config, || block_on(open_store(&config))?)?;
     let providers = AccountProviders::of_store(storage.clone());
-    let archives = Archives { storage, providers, domains: config.options.domains.clone() };
-    let mut domains: Vec<_> = archives.domains.iter().map(|domain| domain.name.clone()).collect();
-    let wanted: Vec<_> = options.domain.iter().map(|name| name.to_lowercase()).collect();
+    let archives = Archives {
+        storage,
+        providers,
+        domains: config.options.domains.clone(),
+    };
+    let mut domains: Vec<_> = archives
+        .domains
+        .iter()
+        .map(|domain| domain.name.clone())
+        .collect();
+    let wanted: Vec<_> = options
+        .domain
+        .iter()
+        .map(|name| name.to_lowercase())
+        .collect();
     if let Some(unknown) = wanted.iter().find(|name| !domains.contains(name)) {
-        return Err(to_failure(format!("{unknown} is not a domain of this server")));
+        return Err(to_failure(format!(
+            "{unknown} is not a domain of this server"
+        )));
     }
     domains.retain(|name| wanted.is_empty() || wanted.contains(name));
-    block_on(record_command(&config, &*archives.storage, "export", &domains.join(" ")))?
-        .map_err(to_failure)?;
+    block_on(record_command(
+        &config,
+        &*archives.storage,
+        "export",
+        &domains.join(" "),
+    ))?
+    .map_err(to_failure)?;
     let progress = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
     let on_account = || {
         progress.inc(1);
         progress.set_message(format!("{} accounts", progress.position()));
     };
-    let encoding = if options.ejabberd { KeyEncoding::Twice } else { KeyEncoding::Standard };
+    let encoding = if options.ejabberd {
+        KeyEncoding::Twice
+    } else {
+        KeyEncoding::Standard
+    };
     let mut export = export::Export {
         archives: &archives,
         domains: &domains,
@@ -75,8 +98,9 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
         on_account: &on_account,
     };
     let failed = |error: ArchiveError| to_failure(format!("the export has failed: {error}"));
-    let mut document =
-        |out: &mut dyn io::Write| block_on(export.write_document(&mut BufWriter::new(out)))?.map_err(failed);
+    let mut document = |out: &mut dyn io::Write| {
+        block_on(export.write_document(&mut BufWriter::new(out)))?.map_err(failed)
+    };
     let next = if is_output {
         document(&mut io::stdout()).map(|()| String::new())?
     } else if path.extension().is_some_and(|extension| extension == "xml") {
@@ -87,7 +111,9 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
         };
         format!("{} is complete. {hint}", path.display())
     } else {
-        write_directory(path, |directory| block_on(export.write_files(directory))?.map_err(failed))?;
+        write_directory(path, |directory| {
+            block_on(export.write_files(directory))?.map_err(failed)
+        })?;
         format!(
             "{} is complete. For Prosody, copy its files to /var/lib/prosody, and run `prosody-migrator --keep-going --config /var/lib/prosody/{MIGRATOR_FILE}`.",
             path.display()
@@ -105,14 +131,26 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
 }
 
 /// Fills a private directory. A new one gets its name when it is complete. An existing one may be a mount point.
-fn write_directory(path: &Path, write: impl FnOnce(&Path) -> Result<(), Failure>) -> Result<(), Failure> {
+fn write_directory(
+    path: &Path,
+    write: impl FnOnce(&Path) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     if path.is_dir() {
-        return write(path).map_err(|error| to_failure(format!("{error}. {} is incomplete", path.display())));
+        return write(path)
+            .map_err(|error| to_failure(format!("{error}. {} is incomplete", path.display())));
     }
-    let failed =
-        |error: io::Error| to_failure(format!("{} cannot be written: {}", path.display(), error.kind()));
+    let failed = |error: io::Error| {
+        to_failure(format!(
+            "{} cannot be written: {}",
+            path.display(),
+            error.kind()
+        ))
+    };
     let mut builder = tempfile::Builder::new();
-    builder.prefix("muster-").suffix(".partial").permissions(Permissions::from_mode(0o700));
+    builder
+        .prefix("muster-")
+        .suffix(".partial")
+        .permissions(Permissions::from_mode(0o700));
     let temporary = builder.tempdir_in(parent(path)).map_err(failed)?;
     write(temporary.path())?;
     fs::rename(temporary.path(), path).map_err(failed)
@@ -121,16 +159,37 @@ fn write_directory(path: &Path, write: impl FnOnce(&Path) -> Result<(), Failure>
 fn describe(report: &Report) -> String {
     let samples = [
         (&report.disabled, "Passwords of disabled accounts"),
-        (&report.without_keys, "Passwords that another system checks, or that are not set"),
+        (
+            &report.without_keys,
+            "Passwords that another system checks, or that are not set",
+        ),
         (
             &report.without_sha1,
             "Keys for SHA-1, which Prosody's import needs, of accounts that have only others",
         ),
-        (&report.skipped, "Accounts whose address is too long for the name of a file"),
+        (
+            &report.skipped,
+            "Accounts whose address is too long for the name of a file",
+        ),
     ];
-    let lines = samples.into_iter().filter(|(sample, _)| sample.count > 0).map(|(sample, what)| {
-        let more = if sample.count > sample.names.len() as u64 { ", …" } else { "" };
-        format!("left out  {what} ({}): {}{more}\n", sample.count, sample.names.join(", "))
-    });
-    format!("accounts  {}\nleft out  {LEFT_OUT}\n{}", report.accounts, lines.collect::<String>())
+    let lines = samples
+        .into_iter()
+        .filter(|(sample, _)| sample.count > 0)
+        .map(|(sample, what)| {
+            let more = if sample.count > sample.names.len() as u64 {
+                ", …"
+            } else {
+                ""
+            };
+            format!(
+                "left out  {what} ({}): {}{more}\n",
+                sample.count,
+                sample.names.join(", ")
+            )
+        });
+    format!(
+        "accounts  {}\nleft out  {LEFT_OUT}\n{}",
+        report.accounts,
+        lines.collect::<String>()
+    )
 }

@@ -22,8 +22,13 @@ const CA_KEY: &str = "cluster/ca.key";
 /// One file has the certificate and its key, so that a renewal replaces both at once.
 const NODE: &str = "cluster/node.pem";
 /// The keys of `[cluster]` that name files. The files are in the data directory, because the node replaces them.
-pub(super) const FILES: [(&str, &str); 5] =
-    [("key_file", KEY_FILE), ("ca", CA), ("ca_key", CA_KEY), ("certificate", NODE), ("key", NODE)];
+pub(super) const FILES: [(&str, &str); 5] = [
+    ("key_file", KEY_FILE),
+    ("ca", CA),
+    ("ca_key", CA_KEY),
+    ("certificate", NODE),
+    ("key", NODE),
+];
 
 /// The content of the files of `[cluster]`.
 pub(super) struct NodeCredentials {
@@ -37,7 +42,12 @@ impl NodeCredentials {
     pub(super) fn generate(node: &str, auth: Option<Secret>) -> Result<Self, Failure> {
         let authority = Authority::generate().map_err(to_failure)?;
         Ok(Self {
-            key_file: KeyFile { primary: Secret(random_secret().into()), accepted: Vec::new(), auth }.text(),
+            key_file: KeyFile {
+                primary: Secret(random_secret().into()),
+                accepted: Vec::new(),
+                auth,
+            }
+            .text(),
             authority: authority.to_pem().map_err(to_failure)?,
             node: authority.issue(node).map_err(to_failure)?,
         })
@@ -77,9 +87,13 @@ impl LinkOptions {
             Some(socket.local_addr().ok()?.ip()).filter(|address| !address.is_loopback())
         };
         let found = || {
-            let stores =
-                store_servers(storage).into_iter().filter_map(|server| server.to_socket_addrs().ok());
-            stores.flatten().chain([(Ipv4Addr::new(192, 0, 2, 1), 9).into()]).find_map(source)
+            let stores = store_servers(storage)
+                .into_iter()
+                .filter_map(|server| server.to_socket_addrs().ok());
+            stores
+                .flatten()
+                .chain([(Ipv4Addr::new(192, 0, 2, 1), 9).into()])
+                .find_map(source)
         };
         let why = "give the address at which other nodes reach this machine with --advertise";
         self.advertise
@@ -91,11 +105,14 @@ impl LinkOptions {
     /// The section `[cluster]` and its listeners. `data` is the data directory as the configuration names it.
     pub(super) fn settings(&self, advertise: IpAddr, data: &Path) -> String {
         let path = |file| toml::Value::from(data.join(file).to_string_lossy().as_ref());
-        let files = FILES.map(|(key, file)| format!("{key} = {}\n", path(file))).concat();
-        let listeners = [("link", self.link_port), ("gossip", self.gossip_port)].map(|(kind, port)| {
-            let address = SocketAddr::new(listen_address(advertise), port);
-            format!("\n[[listener]]\nkind = \"{kind}\"\naddress = \"{address}\"\n")
-        });
+        let files = FILES
+            .map(|(key, file)| format!("{key} = {}\n", path(file)))
+            .concat();
+        let listeners =
+            [("link", self.link_port), ("gossip", self.gossip_port)].map(|(kind, port)| {
+                let address = SocketAddr::new(listen_address(advertise), port);
+                format!("\n[[listener]]\nkind = \"{kind}\"\naddress = \"{address}\"\n")
+            });
         format!(
             "# The node replaces these files when it renews or rotates them.\n\
              [cluster]\nadvertise = \"{advertise}\"\n{files}{}",
@@ -105,12 +122,20 @@ impl LinkOptions {
 }
 
 fn unspecified(like: IpAddr) -> IpAddr {
-    if like.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
+    if like.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    }
 }
 
 /// The advertised address if this machine has it. Behind NAT, all addresses.
 pub(super) fn listen_address(advertise: IpAddr) -> IpAddr {
-    if UdpSocket::bind((advertise, 0)).is_ok() { advertise } else { unspecified(advertise) }
+    if UdpSocket::bind((advertise, 0)).is_ok() {
+        advertise
+    } else {
+        unspecified(advertise)
+    }
 }
 
 /// The servers of a store, as `host:port`. SQLite and Unix sockets have none.
@@ -120,14 +145,25 @@ pub(super) fn store_servers(storage: &Storage) -> Vec<String> {
         StoreKind::Redis => storage.addresses.clone(),
         StoreKind::Postgres => {
             let rest = storage.url.split_once("://").map_or("", |(_, rest)| rest);
-            let hosts = rest.split_once('@').map_or(rest, |(_, hosts)| hosts).split(['/', '?']).next();
-            let with_port =
-                |host: &str| match host.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']')) {
-                    true => host.to_owned(),
-                    false => format!("{host}:5432"),
-                };
+            let hosts = rest
+                .split_once('@')
+                .map_or(rest, |(_, hosts)| hosts)
+                .split(['/', '?'])
+                .next();
+            let with_port = |host: &str| match host
+                .rsplit_once(':')
+                .is_some_and(|(_, port)| !port.ends_with(']'))
+            {
+                true => host.to_owned(),
+                false => format!("{host}:5432"),
+            };
             let is_host = |host: &&str| !host.is_empty() && !host.starts_with('%');
-            hosts.unwrap_or_default().split(',').filter(is_host).map(with_port).collect()
+            hosts
+                .unwrap_or_default()
+                .split(',')
+                .filter(is_host)
+                .map(with_port)
+                .collect()
         }
     }
 }
@@ -142,7 +178,10 @@ pub(super) fn create(file: &ConfigFile, options: &LinkOptions) -> Result<(), Fai
         ));
     }
     let text = std::fs::read_to_string(&path).map_err(to_failure)?;
-    if text.parse::<toml::Table>().is_ok_and(|table| table.contains_key("cluster")) {
+    if text
+        .parse::<toml::Table>()
+        .is_ok_and(|table| table.contains_key("cluster"))
+    {
         return Err(to_failure(format!(
             "{} has a section [cluster]. Remove it first. If it has a key_file, name that file in auth.secret_file",
             path.display()
@@ -153,17 +192,25 @@ pub(super) fn create(file: &ConfigFile, options: &LinkOptions) -> Result<(), Fai
         (None, Ok(false)) => Some(random_secret().into()),
         (None, _) => Some(setup::auth_secret(&config).map_err(to_failure)?),
     };
-    let (advertise, data, owner) =
-        (options.address(&config.storage)?, &config.node.data, FileOwner::of_service());
+    let (advertise, data, owner) = (
+        options.address(&config.storage)?,
+        &config.node.data,
+        FileOwner::of_service(),
+    );
     let files = NodeCredentials::generate(&config.node.id, auth.map(Secret))?.into_files(data);
     let transaction = Transaction::begin(data, &files, owner.as_ref())?;
     let lines = format!("\n{}", options.settings(advertise, data));
-    Config::parse(&path, &format!("{text}{lines}"), &std::env::vars().collect::<Vec<_>>())?;
+    Config::parse(
+        &path,
+        &format!("{text}{lines}"),
+        &std::env::vars().collect::<Vec<_>>(),
+    )?;
     let appended = std::fs::OpenOptions::new()
         .append(true)
         .open(&path)
         .and_then(|mut file| file.write_all(lines.as_bytes()));
-    appended.map_err(|error| to_failure(format!("{} cannot be written: {error}", path.display())))?;
+    appended
+        .map_err(|error| to_failure(format!("{} cannot be written: {error}", path.display())))?;
     transaction.commit();
     say!("Added these lines to {}:\n{lines}", path.display());
     say!(
@@ -188,12 +235,22 @@ mod tests {
     #[test]
     fn the_servers_of_a_database_url_are_found() {
         for (url, servers) in [
-            ("postgres://muster:a/b@db1,db2:6432/muster", "db1:5432 db2:6432"),
-            ("postgresql://[::1],[::2]:1?user=muster", "[::1]:5432 [::2]:1"),
+            (
+                "postgres://muster:a/b@db1,db2:6432/muster",
+                "db1:5432 db2:6432",
+            ),
+            (
+                "postgresql://[::1],[::2]:1?user=muster",
+                "[::1]:5432 [::2]:1",
+            ),
             ("postgres://muster@%2Frun%2Fpostgresql/muster", ""),
             ("postgres:///muster?host=/run/postgresql", ""),
         ] {
-            let storage = Storage { kind: StoreKind::Postgres, url: url.to_owned(), ..Storage::default() };
+            let storage = Storage {
+                kind: StoreKind::Postgres,
+                url: url.to_owned(),
+                ..Storage::default()
+            };
             assert_eq!(store_servers(&storage).join(" "), servers);
         }
     }

@@ -32,8 +32,16 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             clap_complete::generate(shell, &mut parser(), "muster", &mut script);
             std::io::stdout().write_all(&script).map_err(to_failure)
         }
-        Command::Openapi => writeln!(std::io::stdout(), "{:#}", *derived::DOCUMENT).map_err(to_failure),
-        Command::Man { directory } => clap_mangen::generate_to(parser(), &directory)
-            .map_err(|error| to_failure(format!("{} cannot be written: {error}", directory.display()))),
+        Command::Openapi => {
+            writeln!(std::io::stdout(), "{:#}", *derived::DOCUMENT).map_err(to_failure)
+        }
+        Command::Man { directory } => {
+            clap_mangen::generate_to(parser(), &directory).map_err(|error| {
+                to_failure(format!(
+                    "{} cannot be written: {error}",
+                    directory.display()
+                ))
+            })
+        }
     }
 }

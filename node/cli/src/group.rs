@@ -53,15 +53,30 @@ pub(super) struct Members {
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Show(group) => show(&group)?,
-        Command::AddMember { members, name: Some(_) } if members.accounts.len() > 1 => {
+        Command::AddMember {
+            members,
+            name: Some(_),
+        } if members.accounts.len() > 1 => {
             return Err(to_failure("--name applies to one account"));
         }
         Command::AddMember { members, name } => members.change("added", |accounts| {
-            let add = accounts.into_iter().map(|jid| GroupMember { jid, name: name.clone() }).collect();
-            MemberChange { add, remove: vec![] }
+            let add = accounts
+                .into_iter()
+                .map(|jid| GroupMember {
+                    jid,
+                    name: name.clone(),
+                })
+                .collect();
+            MemberChange {
+                add,
+                remove: vec![],
+            }
         })?,
         Command::RemoveMember(members) => {
-            members.change("removed", |remove| MemberChange { add: vec![], remove })?;
+            members.change("removed", |remove| MemberChange {
+                add: vec![],
+                remove,
+            })?;
         }
     }
     Ok(())
@@ -72,7 +87,8 @@ fn show(target: &Target) -> Result<(), Failure> {
     let path = target.path(&domain);
     let mut answer = node.get(&path)?.into_result()?;
     let group = serde_json::from_value(answer.clone()).map_err(to_failure)?;
-    answer["accounts"] = node.get_all(&format!("{path}/members"), "members", None)?["members"].take();
+    answer["accounts"] =
+        node.get_all(&format!("{path}/members"), "members", None)?["members"].take();
     let members = serde_json::from_value(answer["accounts"].clone()).map_err(to_failure)?;
     output::print(&answer, || print(group, members));
     Ok(())
@@ -84,20 +100,37 @@ fn print(group: GroupDetails, members: Vec<GroupMember>) {
         (false, true) => "yes",
         (false, false) => "no",
     };
-    let role = group.role.to_possible_value().map(|role| role.get_name().to_owned());
+    let role = group
+        .role
+        .to_possible_value()
+        .map(|role| role.get_name().to_owned());
     let lines = [
         ("name", group.name),
         ("description", group.description),
-        ("source", if group.from_directory { "the directory" } else { "administrators" }.to_owned()),
+        (
+            "source",
+            if group.from_directory {
+                "the directory"
+            } else {
+                "administrators"
+            }
+            .to_owned(),
+        ),
         ("contacts", contacts.to_owned()),
         ("sees", group.sees.join(", ")),
         ("rooms", group.rooms.join(", ")),
         ("role", role.unwrap_or_default()),
         ("members", group.members.to_string()),
     ];
-    lines.iter().filter(|(_, value)| !value.is_empty()).for_each(|(name, value)| say!("{name:12} {value}"));
+    lines
+        .iter()
+        .filter(|(_, value)| !value.is_empty())
+        .for_each(|(name, value)| say!("{name:12} {value}"));
     for GroupMember { jid, name } in members {
-        say!("  {jid}{}", name.map(|name| format!(" ({name})")).unwrap_or_default());
+        say!(
+            "  {jid}{}",
+            name.map(|name| format!(" ({name})")).unwrap_or_default()
+        );
     }
 }
 
@@ -116,16 +149,29 @@ impl Target {
 
 impl Members {
     /// Sends the change for all accounts. `counter` names the number in the answer that is printed.
-    fn change(&self, counter: &str, change: impl Fn(Vec<String>) -> MemberChange) -> Result<(), Failure> {
+    fn change(
+        &self,
+        counter: &str,
+        change: impl Fn(Vec<String>) -> MemberChange,
+    ) -> Result<(), Failure> {
         let (node, domain) = self.group.open()?;
-        let address =
-            |name: &String| if name.contains('@') { name.clone() } else { format!("{name}@{domain}") };
+        let address = |name: &String| {
+            if name.contains('@') {
+                name.clone()
+            } else {
+                format!("{name}@{domain}")
+            }
+        };
         let (path, mut count) = (format!("{}/members", self.group.path(&domain)), 0);
         for accounts in self.accounts.chunks(MEMBERS_PER_REQUEST) {
-            let answer = node.post(&path, &change(accounts.iter().map(address).collect()))?.into_result()?;
+            let answer = node
+                .post(&path, &change(accounts.iter().map(address).collect()))?
+                .into_result()?;
             count += answer[counter].as_u64().unwrap_or_default();
         }
-        output::print(&json!({ counter: count }), || say!("{}: {count} {counter}", self.group.id));
+        output::print(&json!({ counter: count }), || {
+            say!("{}: {count} {counter}", self.group.id)
+        });
         Ok(())
     }
 }

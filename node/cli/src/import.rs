@@ -92,7 +92,9 @@ impl From<ImportError> for Failure {
     fn from(error: ImportError) -> Self {
         let code = match error {
             ImportError::Source(_) | ImportError::Damaged(_) => EXIT_SOURCE,
-            ImportError::Refused(_) | ImportError::Store(_) | ImportError::File(_) => EXIT_UNAVAILABLE,
+            ImportError::Refused(_) | ImportError::Store(_) | ImportError::File(_) => {
+                EXIT_UNAVAILABLE
+            }
         };
         Self::Exit(code, error.to_string())
     }
@@ -150,15 +152,18 @@ impl Installation for ConfiguredServer<'_> {
     }
 
     fn file_writer(&self) -> Result<FileWriter, String> {
-        let store =
-            FileStore::of(self.config).map_err(|error| error.to_string())?.ok_or("uploads are off")?;
+        let store = FileStore::of(self.config)
+            .map_err(|error| error.to_string())?
+            .ok_or("uploads are off")?;
         if let FileStore::Directory(_) = store {
             FileDirectory::open(&self.config.upload.directory, self.config.upload.days_max)
                 .map_err(|error| error.to_string())?;
         }
         Ok(Arc::new(move |location, mut file| {
             let bytes = file.metadata().map_err(|error| error.to_string())?.len();
-            store.upload(location, bytes, &mut file).map_err(|error| error.to_string())
+            store
+                .upload(location, bytes, &mut file)
+                .map_err(|error| error.to_string())
         }))
     }
 }
@@ -171,15 +176,28 @@ pub(super) fn run(options: &Import) -> Result<(), Failure> {
     let style = ProgressStyle::with_template("{msg:9} {wide_bar} {percent:>3} %, {elapsed} so far")
         .map_err(to_failure)?;
     // The bar is hidden unless standard error is a terminal.
-    let bar = ProgressBar::new(1).with_style(style).with_finish(indicatif::ProgressFinish::AndClear);
+    let bar = ProgressBar::new(1)
+        .with_style(style)
+        .with_finish(indicatif::ProgressFinish::AndClear);
     // The thread keeps the rights of root. The files of the old server often belong to another user.
     let (source, chunks) = start_reading(options, bar.clone())?;
     let chosen = options.report.as_deref().map(create_report).transpose()?;
     drop_privileges(&config)?;
     let config = super::settings::with_stored(&config);
-    bar.suspend(|| say!("{} {source}", if options.dry_run { "Dry run with" } else { "Importing" }));
-    let path =
-        options.report.clone().or((!options.dry_run).then(|| config.node.data.join("import-report.txt")));
+    bar.suspend(|| {
+        say!(
+            "{} {source}",
+            if options.dry_run {
+                "Dry run with"
+            } else {
+                "Importing"
+            }
+        )
+    });
+    let path = options
+        .report
+        .clone()
+        .or((!options.dry_run).then(|| config.node.data.join("import-report.txt")));
     let report = Report::new(match (chosen, &path) {
         (Some(file), _) => file,
         (None, Some(path)) => std::fs::create_dir_all(&config.node.data)
@@ -234,13 +252,21 @@ fn start_reading(
     options: &Import,
     bar: ProgressBar,
 ) -> Result<(String, Receiver<Result<Chunk, ImportError>>), Failure> {
-    let (location, domain, uploads) =
-        (options.source.clone().unwrap_or_default(), options.domain.clone(), options.uploads.clone());
-    let ((sender, chunks), (opened, description)) = (mpsc::channel(CHUNKS_MAX), std::sync::mpsc::channel());
+    let (location, domain, uploads) = (
+        options.source.clone().unwrap_or_default(),
+        options.domain.clone(),
+        options.uploads.clone(),
+    );
+    let ((sender, chunks), (opened, description)) =
+        (mpsc::channel(CHUNKS_MAX), std::sync::mpsc::channel());
     let read = move || {
         let source = match Source::open(
             &location,
-            &muster_import::Options { domain, uploads, ..Default::default() },
+            &muster_import::Options {
+                domain,
+                uploads,
+                ..Default::default()
+            },
         ) {
             Ok(source) => source,
             Err(error) => return drop(opened.send(Err(ImportError::from(error)))),
@@ -251,7 +277,10 @@ fn start_reading(
             Err(error) => drop(sender.blocking_send(Err(error.into()))),
         }
     };
-    std::thread::Builder::new().name("import-read".into()).spawn(read).map_err(to_failure)?;
+    std::thread::Builder::new()
+        .name("import-read".into())
+        .spawn(read)
+        .map_err(to_failure)?;
     Ok((description.recv().map_err(to_failure)??, chunks))
 }
 
@@ -261,10 +290,13 @@ async fn open(config: &Config, is_dry_run: bool) -> Result<Arc<dyn Storage>, Fai
         return Ok(Arc::new(storage::Memory::default()));
     }
     if !is_dry_run && config.storage.kind == storage::Kind::Memory {
-        let text = "storage.kind is \"memory\", so the imported data would be lost. Choose another store";
+        let text =
+            "storage.kind is \"memory\", so the imported data would be lost. Choose another store";
         return Err(Failure::Exit(EXIT_CONFIG, text.into()));
     }
-    open_store(config).await.map_err(|failure| Failure::Exit(EXIT_UNAVAILABLE, failure.to_string()))
+    open_store(config)
+        .await
+        .map_err(|failure| Failure::Exit(EXIT_UNAVAILABLE, failure.to_string()))
 }
 
 fn show(bar: &ProgressBar, step: &'static str, Progress { done, total }: Progress) {
@@ -288,11 +320,18 @@ impl Write for AboveBar {
 
 /// Creates the report. It names users, so only its owner can read it.
 fn create_report(path: &Path) -> Result<Box<dyn Write>, Failure> {
-    match OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path) {
+    match OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)
+    {
         Ok(file) => Ok(Box::new(BufWriter::new(file))),
-        Err(error) => {
-            Err(Failure::Exit(EXIT_UNAVAILABLE, format!("{} cannot be written: {error}", path.display())))
-        }
+        Err(error) => Err(Failure::Exit(
+            EXIT_UNAVAILABLE,
+            format!("{} cannot be written: {error}", path.display()),
+        )),
     }
 }
 
@@ -304,10 +343,15 @@ fn conclude(options: &Import, report: Report, path: Option<&Path>) -> Result<(),
     let closed = report.close(&format!("\n{counts}"));
     if let Some(path) = path {
         if lines > 0 {
-            say!("\nLeft out:\n{summary}The complete list is in {}.", path.display());
+            say!(
+                "\nLeft out:\n{summary}The complete list is in {}.",
+                path.display()
+            );
         }
         say!("\n{}", counts.trim_end());
-        closed.map_err(|error| to_failure(format!("{} cannot be written: {error}", path.display())))?;
+        closed.map_err(|error| {
+            to_failure(format!("{} cannot be written: {error}", path.display()))
+        })?;
     }
     if has_only_unknown_hosts {
         let text = "nothing was imported, because the configuration has no domain of the source";
@@ -315,7 +359,11 @@ fn conclude(options: &Import, report: Report, path: Option<&Path>) -> Result<(),
     }
     say!(
         "\n{}",
-        if options.dry_run { "This was a dry run. Nothing was written." } else { "The import is complete." }
+        if options.dry_run {
+            "This was a dry run. Nothing was written."
+        } else {
+            "The import is complete."
+        }
     );
     if options.strict && lines > 0 {
         return Err(to_failure("something was left out, and --strict is set"));
@@ -342,7 +390,9 @@ pub(super) struct Mechanisms {
 }
 
 fn parse_mechanism(name: &str) -> Result<Hash, String> {
-    let hash = Hash::ALL.into_iter().find(|hash| mechanisms::name(*hash).eq_ignore_ascii_case(name));
+    let hash = Hash::ALL
+        .into_iter()
+        .find(|hash| mechanisms::name(*hash).eq_ignore_ascii_case(name));
     hash.ok_or_else(|| format!("choose from {}", Hash::ALL.map(mechanisms::name).join(", ")))
 }
 
@@ -367,8 +417,10 @@ impl Mechanisms {
         if self.update {
             return totals.common();
         }
-        let named: Vec<_> =
-            Hash::ALL.into_iter().filter(|hash| self.all || self.offer.contains(hash)).collect();
+        let named: Vec<_> = Hash::ALL
+            .into_iter()
+            .filter(|hash| self.all || self.offer.contains(hash))
+            .collect();
         (named.len() < Hash::ALL.len()).then_some(named)
     }
 }
@@ -378,8 +430,13 @@ pub(super) fn mechanisms(options: &Mechanisms) -> Result<(), Failure> {
     let config = options.file.load()?;
     drop_privileges(&config)?;
     let totals = with_users(&config, async |users| {
-        let domain = BareJid::new(&options.domain).ok().and_then(|it| config.options.domain(it.as_str()));
-        let domain = domain.ok_or_else(|| UserError::Domain(options.domain.clone()))?.name.clone();
+        let domain = BareJid::new(&options.domain)
+            .ok()
+            .and_then(|it| config.options.domain(it.as_str()));
+        let domain = domain
+            .ok_or_else(|| UserError::Domain(options.domain.clone()))?
+            .name
+            .clone();
         if let Some(table) = SITES.get(CLUSTER).read(&users.host).await?
             && let Some(refusal) = options.refusal(&table)
         {
@@ -388,7 +445,10 @@ pub(super) fn mechanisms(options: &Mechanisms) -> Result<(), Failure> {
         let mut totals = KeyCounts::of(&users.host, &domain).await?;
         let scram = options.scram(&totals);
         if options.is_change() && scram != totals.rules.scram {
-            totals.rules = Imported { scram, ..totals.rules };
+            totals.rules = Imported {
+                scram,
+                ..totals.rules
+            };
             users.host.write(vec![totals.rules.write(&domain)]).await?;
             say!("The offer has changed. Running nodes follow within a minute.");
         }
@@ -397,10 +457,20 @@ pub(super) fn mechanisms(options: &Mechanisms) -> Result<(), Failure> {
     let totals = totals.map_err(|refusal| Failure::Exit(EXIT_CONFIG, refusal.into()))?;
     let mut all = Vec::new();
     for (hash, count) in Hash::ALL.into_iter().zip(totals.with_keys) {
-        let is_offered = totals.rules.scram.as_ref().is_none_or(|hashes| hashes.contains(&hash));
+        let is_offered = totals
+            .rules
+            .scram
+            .as_ref()
+            .is_none_or(|hashes| hashes.contains(&hash));
         let state = if is_offered { "offered" } else { "not offered" };
-        say!("{:<14} {state:<12} {count} of {} accounts have keys", mechanisms::name(hash), totals.accounts);
-        all.push(json!({ "name": mechanisms::name(hash), "offered": is_offered, "with_keys": count }));
+        say!(
+            "{:<14} {state:<12} {count} of {} accounts have keys",
+            mechanisms::name(hash),
+            totals.accounts
+        );
+        all.push(
+            json!({ "name": mechanisms::name(hash), "offered": is_offered, "with_keys": count }),
+        );
     }
     output::json(&json!({ "accounts": totals.accounts, "mechanisms": all }));
     Ok(())

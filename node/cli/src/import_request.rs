@@ -1,7 +1,9 @@
 //! The command that a node runs for an import request, and the output of `muster import status`.
 
 use muster_admin::import_requests::RUN_VARIABLE;
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, set_parent_process_death_signal, setrlimit};
+use rustix::process::{
+    Resource, Rlimit, Signal, getrlimit, set_parent_process_death_signal, setrlimit,
+};
 use serde_json::Value;
 
 use super::output::{self, elements, text};
@@ -21,8 +23,14 @@ pub(super) fn limit_process() -> Result<(), Failure> {
         return Ok(());
     }
 
-    let limit = |bytes: u64| Rlimit { current: Some(bytes), maximum: Some(bytes) };
-    let memory = getrlimit(Resource::Data).current.unwrap_or(u64::MAX).min(MEMORY_BYTES_MAX);
+    let limit = |bytes: u64| Rlimit {
+        current: Some(bytes),
+        maximum: Some(bytes),
+    };
+    let memory = getrlimit(Resource::Data)
+        .current
+        .unwrap_or(u64::MAX)
+        .min(MEMORY_BYTES_MAX);
     setrlimit(Resource::Data, limit(memory)).map_err(to_failure)?;
     // The command aborts at that limit, and its core file could fill the disk.
     setrlimit(Resource::Core, limit(0)).map_err(to_failure)?;
@@ -39,20 +47,36 @@ pub(super) fn print(response: &Value) {
         return say!("No import or restore was requested.");
     }
 
-    let dry_run = if work["dry_run"] == true { ", dry run" } else { "" };
+    let dry_run = if work["dry_run"] == true {
+        ", dry run"
+    } else {
+        ""
+    };
     let rows = [
         ("work", format!("{}{dry_run}", text(&work["kind"]))),
         ("source", text(&work["source"])),
-        ("only", Vec::from_iter(elements(&work["only"]).iter().map(text)).join(", ")),
+        (
+            "only",
+            Vec::from_iter(elements(&work["only"]).iter().map(text)).join(", "),
+        ),
         ("who", text(&request["who"])),
         ("state", text(&request["state"])),
         ("node", text(&request["node"])),
-        ("error", request["error"].as_str().unwrap_or_default().to_owned()),
+        (
+            "error",
+            request["error"].as_str().unwrap_or_default().to_owned(),
+        ),
     ];
     let rows = rows.into_iter().filter(|(_, value)| !value.is_empty());
-    say!("{}", output::table(rows.map(|(name, value)| [name.to_owned(), value])));
+    say!(
+        "{}",
+        output::table(rows.map(|(name, value)| [name.to_owned(), value]))
+    );
 
-    if let Some(report) = request["report"].as_str().filter(|report| !report.is_empty()) {
+    if let Some(report) = request["report"]
+        .as_str()
+        .filter(|report| !report.is_empty())
+    {
         say!("\n{}", report.trim_end());
     }
 }

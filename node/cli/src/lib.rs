@@ -150,7 +150,12 @@ enum Command {
 #[derive(Args)]
 pub struct ConfigFile {
     /// The configuration file
-    #[arg(short, long, env = "MUSTER_CONFIG", default_value = "/etc/muster/muster.toml")]
+    #[arg(
+        short,
+        long,
+        env = "MUSTER_CONFIG",
+        default_value = "/etc/muster/muster.toml"
+    )]
     config: PathBuf,
 }
 
@@ -174,7 +179,9 @@ pub fn parser() -> clap::Command {
 }
 
 fn dispatch(matches: &ArgMatches) -> Result<(), Failure> {
-    output::GlobalOptions::from_arg_matches(matches).map_err(to_failure)?.install();
+    output::GlobalOptions::from_arg_matches(matches)
+        .map_err(to_failure)?
+        .install();
     import_request::limit_process()?;
     if let Some((definition, arguments)) = derived::find(matches) {
         if definition.text_only && output::options().json {
@@ -217,7 +224,9 @@ fn dispatch(matches: &ArgMatches) -> Result<(), Failure> {
         Command::Generate(command) => generate::run(command),
         Command::Version => {
             let version = env!("CARGO_PKG_VERSION");
-            output::print(&serde_json::json!({ "version": version }), || say!("muster {version}"));
+            output::print(&serde_json::json!({ "version": version }), || {
+                say!("muster {version}")
+            });
             Ok(())
         }
     }
@@ -230,7 +239,8 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
         Err(failure) => {
             eprintln!("muster: {}", escape::lines(&failure.to_string()));
             match failure {
-                Failure::Config(_) | Failure::Start(StartError::Conflict(_) | StartError::Site(_)) => {
+                Failure::Config(_)
+                | Failure::Start(StartError::Conflict(_) | StartError::Site(_)) => {
                     ExitCode::from(EXIT_CONFIG)
                 }
                 Failure::Start(StartError::Task(_)) => ExitCode::from(EXIT_BUG),

@@ -8,7 +8,9 @@ use serde::Deserialize;
 
 use super::remote::Remote;
 use super::{ConfigFile, Failure, output, to_failure};
-use muster_admin::link::{ACCOUNTS_MAX, LinkEntry, LinkReport, LinkRequest, LinkResult, SourceName};
+use muster_admin::link::{
+    ACCOUNTS_MAX, LinkEntry, LinkReport, LinkRequest, LinkResult, SourceName,
+};
 
 #[derive(Args)]
 #[command(group(ArgGroup::new("selection").required(true).args(["jid", "all", "list"])))]
@@ -58,15 +60,25 @@ impl Link {
             Some(entries) => entries,
             None if self.all => self.all_entries(&node)?,
             None if self.subject.is_some() && self.jid.len() > 1 => {
-                return Err(to_failure("--subject is for one account; use --file for several"));
+                return Err(to_failure(
+                    "--subject is for one account; use --file for several",
+                ));
             }
             None => self
                 .jid
                 .iter()
-                .map(|jid| LinkEntry { jid: jid.clone(), subject: self.subject.clone() })
+                .map(|jid| LinkEntry {
+                    jid: jid.clone(),
+                    subject: self.subject.clone(),
+                })
                 .collect(),
         };
-        let Self { to: source, dry_run, by_name, .. } = *self;
+        let Self {
+            to: source,
+            dry_run,
+            by_name,
+            ..
+        } = *self;
         if !dry_run && !entries.is_empty() {
             output::confirm(&format!(
                 "Link {} account(s)? Their sessions end, and their present passwords stop working.",
@@ -75,8 +87,13 @@ impl Link {
         }
         let mut report = LinkReport::default();
         let sent = entries.chunks(ACCOUNTS_MAX).try_for_each(|some| {
-            let request =
-                LinkRequest { source, accounts: some.to_vec(), dry_run, with_roles: !self.all, by_name };
+            let request = LinkRequest {
+                source,
+                accounts: some.to_vec(),
+                dry_run,
+                with_roles: !self.all,
+                by_name,
+            };
             let answer = node.post("/accounts/link", &request)?.into_result()?;
             let part: LinkReport = serde_json::from_value(answer).map_err(to_failure)?;
             report.accounts.extend(part.accounts);
@@ -84,19 +101,26 @@ impl Link {
             Ok(())
         });
         output::print(&report, || self.print(&report));
-        let skipped = report.accounts.iter().filter(|it| it.result == LinkResult::Skipped).count();
+        let skipped = report
+            .accounts
+            .iter()
+            .filter(|it| it.result == LinkResult::Skipped)
+            .count();
         match report.failed + if self.all { 0 } else { skipped } {
             0 => sent,
-            count => {
-                sent.and(Err(to_failure(format!("{count} of {} accounts cannot be linked", entries.len()))))
-            }
+            count => sent.and(Err(to_failure(format!(
+                "{count} of {} accounts cannot be linked",
+                entries.len()
+            )))),
         }
     }
 
     fn all_entries(&self, node: &Remote) -> Result<Vec<LinkEntry>, Failure> {
         let from = self.from.unwrap_or_default();
         if (from, self.to) == (SourceName::Local, SourceName::Local) {
-            return Err(to_failure("name the present source of the accounts, as in --from ldap"));
+            return Err(to_failure(
+                "name the present source of the accounts, as in --from ldap",
+            ));
         }
         let domain = uri::encode(&self.domain.clone().map_or_else(|| node.only_domain(), Ok)?);
         let mut all = node.get_all(&format!("/accounts?domain={domain}"), "accounts", None)?;
@@ -111,11 +135,21 @@ impl Link {
             return Err(to_failure("the domain is unknown, or has no accounts"));
         }
         accounts.retain(|account| account.source.unwrap_or_default() == from);
-        Ok(accounts.into_iter().map(|account| LinkEntry { jid: account.jid, subject: None }).collect())
+        Ok(accounts
+            .into_iter()
+            .map(|account| LinkEntry {
+                jid: account.jid,
+                subject: None,
+            })
+            .collect())
     }
 
     fn print(&self, report: &LinkReport) {
-        let linked = if self.dry_run { "would be linked" } else { "linked" };
+        let linked = if self.dry_run {
+            "would be linked"
+        } else {
+            "linked"
+        };
         let rows = report.accounts.iter().map(|account| {
             let result = match account.result {
                 LinkResult::Linked => linked,
@@ -123,10 +157,21 @@ impl Link {
                 LinkResult::Skipped => "skipped",
                 LinkResult::Failed => "failed",
             };
-            [account.jid.clone(), result.to_owned(), account.note.clone().unwrap_or_default()]
+            [
+                account.jid.clone(),
+                result.to_owned(),
+                account.note.clone().unwrap_or_default(),
+            ]
         });
         output::table(rows).lines().for_each(|line| say!("{line}"));
-        say!("{} {linked}", report.accounts.iter().filter(|it| it.result == LinkResult::Linked).count());
+        say!(
+            "{} {linked}",
+            report
+                .accounts
+                .iter()
+                .filter(|it| it.result == LinkResult::Linked)
+                .count()
+        );
     }
 }
 
@@ -134,8 +179,14 @@ fn read_entries(path: &Path) -> Result<Vec<LinkEntry>, Failure> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| to_failure(format!("{} cannot be read: {error}", path.display())))?;
     let entry = |line: &str| match line.split_once([' ', '\t']) {
-        Some((jid, subject)) => LinkEntry { jid: jid.into(), subject: Some(subject.trim().into()) },
-        None => LinkEntry { jid: line.into(), subject: None },
+        Some((jid, subject)) => LinkEntry {
+            jid: jid.into(),
+            subject: Some(subject.trim().into()),
+        },
+        None => LinkEntry {
+            jid: line.into(),
+            subject: None,
+        },
     };
     Ok(text
         .lines()

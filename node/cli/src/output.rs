@@ -35,13 +35,21 @@ pub(super) fn options() -> GlobalOptions {
 
 /// The stream for text. With `--json`, standard output has only JSON.
 pub(super) fn text_stream() -> Box<dyn Write> {
-    if options().json { Box::new(io::stderr()) } else { Box::new(io::stdout()) }
+    if options().json {
+        Box::new(io::stderr())
+    } else {
+        Box::new(io::stdout())
+    }
 }
 
 /// Prints the result of a command: as JSON with `--json`, and otherwise with the function.
 pub(super) fn print(result: &impl Serialize, print_text: impl FnOnce()) {
     match options().json {
-        true => drop(writeln!(io::stdout(), "{}", escape::lines(&format!("{:#}", json!(result))))),
+        true => drop(writeln!(
+            io::stdout(),
+            "{}",
+            escape::lines(&format!("{:#}", json!(result)))
+        )),
         false => print_text(),
     }
 }
@@ -65,7 +73,9 @@ pub(super) fn confirm(question: &str) -> Result<(), Failure> {
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).map_err(to_failure)?;
     let agrees = matches!(answer.trim().to_lowercase().as_str(), "y" | "yes");
-    agrees.then_some(()).ok_or_else(|| to_failure("nothing was changed"))
+    agrees
+        .then_some(())
+        .ok_or_else(|| to_failure("nothing was changed"))
 }
 
 /// Aligns cells in columns. Cells are escaped, so a user's text cannot imitate a row.
@@ -75,12 +85,20 @@ pub(super) fn table<Row: AsRef<[String]>>(rows: impl IntoIterator<Item = Row>) -
     let escaped = |row: Row| row.as_ref().iter().map(|cell| escape::line(cell)).collect();
     let rows: Vec<Vec<String>> = rows.into_iter().map(escaped).collect();
     let width = |column: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
+        let cells = rows
+            .iter()
+            .filter_map(|row| row.get(column))
+            .map(|cell| cell.chars().count());
         cells.filter(|chars| *chars <= CHARS_MAX).max().unwrap_or(0)
     };
-    let widths: Vec<_> = (0..rows.iter().map(Vec::len).max().unwrap_or(0)).map(width).collect();
+    let widths: Vec<_> = (0..rows.iter().map(Vec::len).max().unwrap_or(0))
+        .map(width)
+        .collect();
     let line = |row: &Vec<String>| {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}  "));
+        let cells = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{cell:width$}  "));
         cells.collect::<String>().trim_end().to_owned()
     };
     rows.iter().map(line).collect::<Vec<_>>().join("\n")

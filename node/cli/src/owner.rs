@@ -33,10 +33,16 @@ impl FileOwner {
         let ids = |option| {
             let output = Command::new("id").args([option, user]).output().ok()?;
             let text = String::from_utf8(output.stdout).ok()?;
-            let ids: Vec<u32> = text.split_whitespace().filter_map(|id| id.parse().ok()).collect();
+            let ids: Vec<u32> = text
+                .split_whitespace()
+                .filter_map(|id| id.parse().ok())
+                .collect();
             (!ids.is_empty()).then_some(ids)
         };
-        Some(Self { user: ids("-u")?[0], groups: ids("-G")? })
+        Some(Self {
+            user: ids("-u")?[0],
+            groups: ids("-G")?,
+        })
     }
 
     /// Whether the kernel refuses this user to read a file. A thread takes the ids of the user and opens the file.
@@ -58,20 +64,29 @@ impl FileOwner {
 /// and root would read or write their targets. The command stays root if the node itself runs as root.
 pub(super) fn drop_privileges(config: &Config) -> Result<(), Failure> {
     let data = &config.node.data;
-    let Some(directory) = data.metadata().ok().filter(|it| it.uid() != 0 && geteuid().is_root()) else {
+    let Some(directory) = data
+        .metadata()
+        .ok()
+        .filter(|it| it.uid() != 0 && geteuid().is_root())
+    else {
         return Ok(());
     };
-    let owner = FileOwner::named(&directory.uid().to_string())
-        .unwrap_or_else(|| FileOwner { user: directory.uid(), groups: vec![directory.gid()] });
+    let owner = FileOwner::named(&directory.uid().to_string()).unwrap_or_else(|| FileOwner {
+        user: directory.uid(),
+        groups: vec![directory.gid()],
+    });
     let token = config.admin_token_file().symlink_metadata();
     // The owner can always change the mode of the directory, so only its parent shows whether the owner can use it.
     let is_unreachable = data.parent().is_some_and(|parent| owner.is_denied(parent));
     if token.is_ok_and(|token| token.uid() == 0) || is_unreachable {
         return Ok(());
     }
-    owner
-        .take_ids()
-        .map_err(|error| to_failure(format!("{error}. Run the command as the owner of {}.", data.display())))
+    owner.take_ids().map_err(|error| {
+        to_failure(format!(
+            "{error}. Run the command as the owner of {}.",
+            data.display()
+        ))
+    })
 }
 
 /// Continues a command of root as the user that will run the node. Returns whether the user has changed.
@@ -79,8 +94,8 @@ pub(super) fn become_service(config: &Config) -> Result<bool, Failure> {
     let was_root = geteuid().is_root();
     drop_privileges(config)?;
     // Before the first start, the data directory need not belong to the service.
-    let is_new_service =
-        config.file.starts_with(super::init::SYSTEM_DIRECTORY) && !config.admin_token_file().exists();
+    let is_new_service = config.file.starts_with(super::init::SYSTEM_DIRECTORY)
+        && !config.admin_token_file().exists();
     if is_new_service && let Some(service) = FileOwner::of_service() {
         service.take_ids().map_err(to_failure)?;
     }
@@ -92,7 +107,10 @@ pub(super) fn as_owner<T: Send>(
     config: &Config,
     work: impl FnOnce() -> Result<T, Failure> + Send,
 ) -> Result<T, Failure> {
-    let done =
-        std::thread::scope(|scope| scope.spawn(|| drop_privileges(config).and_then(|()| work())).join());
+    let done = std::thread::scope(|scope| {
+        scope
+            .spawn(|| drop_privileges(config).and_then(|()| work()))
+            .join()
+    });
     done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -24,19 +24,28 @@ pub(super) struct PacedOutput<W, F> {
 
 /// An output whose pace follows the node of this configuration, or else a seed node. Without a running node, it never pauses.
 pub(super) fn paced<W>(output: W, config: &Config) -> PacedOutput<W, impl FnMut() -> Duration> {
-    PacedOutput { output, delay: users_delay(config), step_began: Instant::now() }
+    PacedOutput {
+        output,
+        delay: users_delay(config),
+        step_began: Instant::now(),
+    }
 }
 
 /// A function that asks the node of this configuration, or else a seed node, for the delay of users' work. It blocks for up to a second.
 fn users_delay(config: &Config) -> impl FnMut() -> Duration {
-    let node = Remote::find(config).ok().flatten().map(|node| node.with_timeout(STEP));
+    let node = Remote::find(config)
+        .ok()
+        .flatten()
+        .map(|node| node.with_timeout(STEP));
     let mut seed = node.is_none().then(|| find_seed(config)).flatten();
     if node.is_none() && seed.is_none() && !config.cluster.seeds.is_empty() {
         eprintln!("warning: no node answers, so this command does not slow down while users wait");
     }
     move || {
         let began = Instant::now();
-        let delay = node.as_ref().map_or_else(|| delay_in_metrics(seed?), delay_in_status);
+        let delay = node
+            .as_ref()
+            .map_or_else(|| delay_in_metrics(seed?), delay_in_status);
         // An overloaded node does not answer in time. One that has ended refuses at once.
         let delay_of_answer = began.elapsed();
         if delay.is_none() && seed.is_some() {
@@ -48,23 +57,38 @@ fn users_delay(config: &Config) -> impl FnMut() -> Duration {
 
 fn delay_in_status(node: &Remote) -> Option<Duration> {
     let status = node.get("/status").ok()?.into_result().ok()?;
-    status["users_delay_millis"].as_u64().map(Duration::from_millis)
+    status["users_delay_millis"]
+        .as_u64()
+        .map(Duration::from_millis)
 }
 
 /// The listener for metrics of a running seed node, which has the same port as in this configuration. It needs no token.
 fn find_seed(config: &Config) -> Option<SocketAddr> {
     let listener = config.listeners(Kind::Http).find(|it| {
-        it.services().contains(&Service::Metrics) && it.encryption() == ListenerTls::None && !it.is_local()
+        it.services().contains(&Service::Metrics)
+            && it.encryption() == ListenerTls::None
+            && !it.is_local()
     })?;
-    let seeds = config.cluster.seeds.iter().filter_map(|seed| seed.to_socket_addrs().ok()).flatten();
+    let seeds = config
+        .cluster
+        .seeds
+        .iter()
+        .filter_map(|seed| seed.to_socket_addrs().ok())
+        .flatten();
     let mut addresses = seeds.map(|seed| SocketAddr::new(seed.ip(), listener.address.port()));
     addresses.find(|address| TcpStream::connect_timeout(address, STEP).is_ok())
 }
 
 fn delay_in_metrics(node: SocketAddr) -> Option<Duration> {
     let url = format!("http://{node}/metrics");
-    let limits = Limits { time_max: STEP, body_bytes_max: METRICS_BYTES_MAX, requests_max: 1 };
-    let response = HttpClient::local(&url, None, limits).fetch(http1::Request::get(&url), &[]).ok()?;
+    let limits = Limits {
+        time_max: STEP,
+        body_bytes_max: METRICS_BYTES_MAX,
+        requests_max: 1,
+    };
+    let response = HttpClient::local(&url, None, limits)
+        .fetch(http1::Request::get(&url), &[])
+        .ok()?;
     let mut lines = std::str::from_utf8(response.body()).ok()?.lines();
     let seconds = lines.find_map(|line| line.strip_prefix("muster_users_delay_seconds "))?;
     Duration::try_from_secs_f64(seconds.parse().ok()?).ok()
@@ -91,7 +115,11 @@ mod tests {
     #[test]
     fn a_write_after_a_step_pauses_while_users_wait() {
         let (began, delay) = (Instant::now(), Duration::from_millis(130));
-        let mut output = PacedOutput { output: Vec::new(), delay: || delay, step_began: began - STEP };
+        let mut output = PacedOutput {
+            output: Vec::new(),
+            delay: || delay,
+            step_began: began - STEP,
+        };
         output.write_all(b"record").unwrap();
         assert!(output.step_began >= began + pause_after(STEP, delay));
         assert_eq!(output.output, b"record");
@@ -109,7 +137,9 @@ mod tests {
         let mut output = paced((), &config);
         std::thread::spawn(move || {
             let mut tcp = seed.incoming().nth(1).unwrap().unwrap();
-            io::BufRead::lines(io::BufReader::new(&tcp)).map(Result::unwrap).find(String::is_empty);
+            io::BufRead::lines(io::BufReader::new(&tcp))
+                .map(Result::unwrap)
+                .find(String::is_empty);
             tcp.write_all(b"HTTP/1.1 200 OK\r\n\r\nmuster_load 9\nmuster_users_delay_seconds 2.5\n")
         });
         assert_eq!((output.delay)(), Duration::from_millis(2_500));

@@ -35,8 +35,9 @@ impl PasswordSource {
         let mut line = String::new();
         match &self.password_file {
             Some(file) => {
-                let text = std::fs::read_to_string(file)
-                    .map_err(|error| to_failure(format!("{} cannot be read: {error}", file.display())))?;
+                let text = std::fs::read_to_string(file).map_err(|error| {
+                    to_failure(format!("{} cannot be read: {error}", file.display()))
+                })?;
                 line.push_str(text.lines().next().unwrap_or_default());
             }
             None => {

@@ -54,7 +54,9 @@ impl Remote {
         {
             return Self::over_unix_socket(path, config.admin_token_file()).map(Some);
         }
-        let Some(listener) = config.admin_listener() else { return Ok(None) };
+        let Some(listener) = config.admin_listener() else {
+            return Ok(None);
+        };
         let address = listener.address;
         if TcpStream::connect_timeout(&address, CONNECT_TIME_MAX).is_err() {
             return Ok(None);
@@ -70,16 +72,22 @@ impl Remote {
 
     /// The failure of a command that has found no node.
     pub(super) fn absence(config: &Config, file: &ConfigFile) -> Failure {
-        let listener = config.admin_listener().map(|listener| listener.address.to_string());
-        let socket = config.admin.socket.as_ref().map(|path| path.display().to_string());
+        let listener = config
+            .admin_listener()
+            .map(|listener| listener.address.to_string());
+        let socket = config
+            .admin
+            .socket
+            .as_ref()
+            .map(|path| path.display().to_string());
         match listener.or(socket) {
             Some(place) => to_failure(format!(
                 "no node answers on {place}. Start it with:\n  {}",
                 shell::serve(&file.absolute())
             )),
-            None => {
-                to_failure("the admin API needs an http listener on a loopback address, or [admin] socket")
-            }
+            None => to_failure(
+                "the admin API needs an http listener on a loopback address, or [admin] socket",
+            ),
         }
     }
 
@@ -89,11 +97,20 @@ impl Remote {
 
     fn over_unix_socket(socket: &Path, token_file: PathBuf) -> Result<Self, Failure> {
         // The address only fills the `Host` header.
-        Self::new(Some(socket.into()), format!("http://127.0.0.1{PATH}"), token_file)
+        Self::new(
+            Some(socket.into()),
+            format!("http://127.0.0.1{PATH}"),
+            token_file,
+        )
     }
 
     fn new(socket: Option<PathBuf>, base: String, token_file: PathBuf) -> Result<Self, Failure> {
-        let remote = Self { socket, base, token_file, time_max: RESPONSE_TIME_MAX };
+        let remote = Self {
+            socket,
+            base,
+            token_file,
+            time_max: RESPONSE_TIME_MAX,
+        };
         remote.authorization()?;
         Ok(remote)
     }
@@ -117,14 +134,25 @@ impl Remote {
     }
 
     /// Reads the pages of a list, and joins them to one page with at most `limit` entries. `list` names the entries in a page.
-    pub(super) fn get_all(&self, path: &str, list: &str, limit: Option<u64>) -> Result<Value, Failure> {
+    pub(super) fn get_all(
+        &self,
+        path: &str,
+        list: &str,
+        limit: Option<u64>,
+    ) -> Result<Value, Failure> {
         let (mut all, mut after) = (Value::Null, String::new());
         let separator = if path.contains('?') { '&' } else { '?' };
-        let wanted =
-            |all: &Value| limit.unwrap_or(u64::MAX).saturating_sub(elements(&all[list]).len() as u64);
+        let wanted = |all: &Value| {
+            limit
+                .unwrap_or(u64::MAX)
+                .saturating_sub(elements(&all[list]).len() as u64)
+        };
         for _ in 0..PAGES_MAX {
             let mut page = self
-                .get(&format!("{path}{separator}limit={}{after}", wanted(&all).min(1000)))?
+                .get(&format!(
+                    "{path}{separator}limit={}{after}",
+                    wanted(&all).min(1000)
+                ))?
                 .into_result()?;
             for (name, value) in page.as_object_mut().into_iter().flatten() {
                 match (&mut all[name], value.take()) {
@@ -141,14 +169,18 @@ impl Remote {
             }
             after = format!("&after={}", uri::encode(&text(&all["next"])));
         }
-        Err(to_failure(format!("the list has more than {PAGES_MAX} pages")))
+        Err(to_failure(format!(
+            "the list has more than {PAGES_MAX} pages"
+        )))
     }
 
     /// The name of the domain, for a command that names none.
     pub(super) fn only_domain(&self) -> Result<String, Failure> {
         match elements(&self.get("/session")?.into_result()?["domains"]) {
             [only] => Ok(text(only)),
-            _ => Err(to_failure("there are several domains: name one with --domain")),
+            _ => Err(to_failure(
+                "there are several domains: name one with --domain",
+            )),
         }
     }
 
@@ -157,11 +189,19 @@ impl Remote {
     }
 
     pub(super) fn post(&self, path: &str, body: &impl Serialize) -> Result<Response, Failure> {
-        self.send("POST", path, Some((JSON, &serde_json::to_string(body).map_err(to_failure)?)))
+        self.send(
+            "POST",
+            path,
+            Some((JSON, &serde_json::to_string(body).map_err(to_failure)?)),
+        )
     }
 
     pub(super) fn patch(&self, path: &str, body: &impl Serialize) -> Result<Response, Failure> {
-        self.send("PATCH", path, Some((JSON, &serde_json::to_string(body).map_err(to_failure)?)))
+        self.send(
+            "PATCH",
+            path,
+            Some((JSON, &serde_json::to_string(body).map_err(to_failure)?)),
+        )
     }
 
     pub(super) fn post_text(&self, path: &str, body: &str) -> Result<Response, Failure> {
@@ -175,21 +215,32 @@ impl Remote {
         path: &str,
         content: Option<(&str, &str)>,
     ) -> Result<Response, Failure> {
-        let request = http1::Request::builder().method(method).uri(format!("{}{path}", self.base));
-        let request =
-            request.header("authorization", self.authorization()?).header(USER_HEADER, local_user());
+        let request = http1::Request::builder()
+            .method(method)
+            .uri(format!("{}{path}", self.base));
+        let request = request
+            .header("authorization", self.authorization()?)
+            .header(USER_HEADER, local_user());
         let (request, body) = match content {
             Some((media_type, body)) => (request.header("content-type", media_type), body),
             None => (request, ""),
         };
-        let limits = Limits { time_max: self.time_max, body_bytes_max: RESPONSE_BYTES_MAX, requests_max: 1 };
+        let limits = Limits {
+            time_max: self.time_max,
+            body_bytes_max: RESPONSE_BYTES_MAX,
+            requests_max: 1,
+        };
+        let response = HttpClient::local(&self.base, self.socket.as_deref(), limits)
+            .fetch(request, body.as_bytes());
         let response =
-            HttpClient::local(&self.base, self.socket.as_deref(), limits).fetch(request, body.as_bytes());
-        let response = response.map_err(|error| to_failure(format!("the node did not answer: {error}")))?;
+            response.map_err(|error| to_failure(format!("the node did not answer: {error}")))?;
         let (status, body) = (response.status(), response.body());
         if status.is_success() {
-            let invalid = |error| to_failure(format!("the response of the node is invalid: {error}"));
-            return serde_json::from_slice(body).map(Response::Success).map_err(invalid);
+            let invalid =
+                |error| to_failure(format!("the response of the node is invalid: {error}"));
+            return serde_json::from_slice(body)
+                .map(Response::Success)
+                .map_err(invalid);
         }
         let why = serde_json::from_slice::<Refusal>(body)
             .map_or_else(|_| format!("HTTP status {status}"), |it| it.error);
@@ -216,13 +267,22 @@ pub(super) fn require_complete(response: &Value) -> Result<(), Failure> {
             reasons.join("; ")
         )));
     }
-    let mut silent: Vec<_> = UNANSWERED.iter().flat_map(|name| elements(&response[name])).map(text).collect();
+    let mut silent: Vec<_> = UNANSWERED
+        .iter()
+        .flat_map(|name| elements(&response[name]))
+        .map(text)
+        .collect();
     let by_node = response["nodes"].as_object().into_iter().flatten();
-    silent.extend(by_node.filter(|(_, part)| part.is_null()).map(|(node, _)| node.clone()));
+    silent.extend(
+        by_node
+            .filter(|(_, part)| part.is_null())
+            .map(|(node, _)| node.clone()),
+    );
     match silent.is_empty() {
         true => Ok(()),
-        false => {
-            Err(to_failure(format!("the result is incomplete, because {} did not answer", silent.join(", "))))
-        }
+        false => Err(to_failure(format!(
+            "the result is incomplete, because {} did not answer",
+            silent.join(", ")
+        ))),
     }
 }

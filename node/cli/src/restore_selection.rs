@@ -14,14 +14,20 @@ use super::user::with_store;
 use super::{Failure, output, to_failure};
 
 /// Restores some names of a backup beside the nodes, and prints the result.
-pub(super) fn run(config: &Config, backup: VerifiedBackup, selection: &Selection) -> Result<(), Failure> {
+pub(super) fn run(
+    config: &Config,
+    backup: VerifiedBackup,
+    selection: &Selection,
+) -> Result<(), Failure> {
     super::backup::require_store(config)?;
     let config = super::settings::with_stored(config);
     let server = ConfiguredServer::new(&config);
     let created = backup.summary.header.created.clone();
 
     let plan = with_store(&config, async |storage| {
-        selective::restore(&config, &server, storage, backup, selection).await.map_err(to_failure)
+        selective::restore(&config, &server, storage, backup, selection)
+            .await
+            .map_err(to_failure)
     })?;
 
     output::json(&plan);
@@ -30,7 +36,9 @@ pub(super) fn run(config: &Config, backup: VerifiedBackup, selection: &Selection
     match selection.is_dry_run {
         true => say!("This was a dry run. Nothing was written."),
         false if plan.records.contains_key(ORDERS.name) => {
-            say!("The restore is complete. The nodes now add the accounts to the lists of their contacts.");
+            say!(
+                "The restore is complete. The nodes now add the accounts to the lists of their contacts."
+            );
         }
         false => say!("The restore is complete."),
     }
@@ -41,8 +49,17 @@ fn describe(plan: &Plan) {
     for domain in &plan.domains {
         say!("{:<14}{domain}", "domain");
     }
-    for (label, counts) in [("accounts", plan.accounts), ("rooms", plan.rooms), ("nodes", plan.nodes)] {
-        let AddressCounts { restored, completed, unchanged, refused } = counts;
+    for (label, counts) in [
+        ("accounts", plan.accounts),
+        ("rooms", plan.rooms),
+        ("nodes", plan.nodes),
+    ] {
+        let AddressCounts {
+            restored,
+            completed,
+            unchanged,
+            refused,
+        } = counts;
         if counts != AddressCounts::default() {
             say!(
                 "{label:<14}{restored} restored, {completed} completed, {unchanged} unchanged, {refused} refused"
@@ -52,7 +69,10 @@ fn describe(plan: &Plan) {
 
     let count = |table: &str| plan.records.get(table).copied().unwrap_or(0);
     let totals = [
-        ("messages", count(ARCHIVE.name) + count(HISTORY.name) + count(OFFLINE.name)),
+        (
+            "messages",
+            count(ARCHIVE.name) + count(HISTORY.name) + count(OFFLINE.name),
+        ),
         ("contacts", count(ROSTER.name)),
         ("affiliations", count(AFFILIATIONS.name)),
         ("groups", count(GROUPS.name)),

@@ -13,9 +13,14 @@ const PREFIX: &str = "muc#roomconfig_";
 pub(super) fn parse_settings(input: &mut Value) -> Result<(), Failure> {
     let mut fields = BTreeMap::<_, Vec<_>>::new();
     for pair in elements(&input["values"]).iter().map(text) {
-        let (name, value) =
-            pair.split_once('=').ok_or_else(|| to_failure(format!("{pair}: write NAME=VALUE")))?;
-        let name = if name.contains(['#', '}']) { name.to_owned() } else { format!("{PREFIX}{name}") };
+        let (name, value) = pair
+            .split_once('=')
+            .ok_or_else(|| to_failure(format!("{pair}: write NAME=VALUE")))?;
+        let name = if name.contains(['#', '}']) {
+            name.to_owned()
+        } else {
+            format!("{PREFIX}{name}")
+        };
         fields.entry(name).or_default().push(value.to_owned());
     }
     input["values"] = json!(fields);
@@ -25,11 +30,28 @@ pub(super) fn parse_settings(input: &mut Value) -> Result<(), Failure> {
 pub(super) fn print_settings(form: &Value) {
     let row = |field: &Value| {
         let values: Vec<_> = elements(&field["values"]).iter().map(text).collect();
-        let options: Vec<_> =
-            elements(&field["options"]).iter().map(|option| text(&option["value"])).collect();
-        let options = if options.is_empty() { String::new() } else { format!(" ({})", options.join(", ")) };
-        [text(&field["name"]).replace(PREFIX, ""), values.join(", "), text(&field["label"]) + &options]
+        let options: Vec<_> = elements(&field["options"])
+            .iter()
+            .map(|option| text(&option["value"]))
+            .collect();
+        let options = if options.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", options.join(", "))
+        };
+        [
+            text(&field["name"]).replace(PREFIX, ""),
+            values.join(", "),
+            text(&field["label"]) + &options,
+        ]
     };
     let header = ["NAME", "VALUE", "MEANING"].map(str::to_owned);
-    say!("{}", output::table([header].into_iter().chain(elements(&form["fields"]).iter().map(row))));
+    say!(
+        "{}",
+        output::table(
+            [header]
+                .into_iter()
+                .chain(elements(&form["fields"]).iter().map(row))
+        )
+    );
 }

@@ -17,7 +17,8 @@ struct RuleFile {
 pub(super) fn read_files(input: &mut Value) -> Result<(), Failure> {
     let mut rules = vec![];
     for path in elements(&input["rules"]).iter().filter_map(Value::as_str) {
-        let content = std::fs::read(path).map_err(|error| to_failure(format!("{path}: {error}")))?;
+        let content =
+            std::fs::read(path).map_err(|error| to_failure(format!("{path}: {error}")))?;
         let file: RuleFile =
             toml::from_slice(&content).map_err(|error| to_failure(format!("{path}: {error}")))?;
         rules.extend(file.rules);
@@ -28,7 +29,9 @@ pub(super) fn read_files(input: &mut Value) -> Result<(), Failure> {
 
 /// Prints a list as a file for `muster rules set`.
 pub(super) fn print_file(list: &Value) {
-    let file = RuleFile::deserialize(list).ok().and_then(|file| toml::to_string(&file).ok());
+    let file = RuleFile::deserialize(list)
+        .ok()
+        .and_then(|file| toml::to_string(&file).ok());
     say!("{}", file.unwrap_or_else(|| list.to_string()).trim_end());
 }
 
@@ -38,8 +41,16 @@ pub(super) fn print_explanation(explanation: &Value) {
             .as_str()
             .filter(|it| *it != muster_proto::rules::ALL_DOMAINS)
             .unwrap_or("the cluster");
-        let effect = if rule["decides"] == true { "decides" } else { "matches, but does not decide" };
-        say!("Rule {} of {list} {effect}: {}", rule["name"], text(&rule["action"]));
+        let effect = if rule["decides"] == true {
+            "decides"
+        } else {
+            "matches, but does not decide"
+        };
+        say!(
+            "Rule {} of {list} {effect}: {}",
+            rule["name"],
+            text(&rule["action"])
+        );
     }
     say!("Result: {}", text(&explanation["action"]));
 }

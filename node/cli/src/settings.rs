@@ -18,7 +18,9 @@ use muster_config::cluster_keys::{self, Values};
 use muster_config::{Config, FILE_SUFFIX, Source};
 use muster_runtime::author;
 use muster_runtime::secrets::load_server_secret;
-use muster_runtime::settings::{Edit, Editor, SettingChange, SettingsError, SettingsOutcome, SettingsPatch};
+use muster_runtime::settings::{
+    Edit, Editor, SettingChange, SettingsError, SettingsOutcome, SettingsPatch,
+};
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -87,7 +89,10 @@ pub(super) struct HistoryOptions {
 
 impl HistoryOptions {
     fn path(&self, route: &str) -> String {
-        let query = self.domain.as_ref().map(|name| format!("?domain={}", muster_proto::uri::encode(name)));
+        let query = self
+            .domain
+            .as_ref()
+            .map(|name| format!("?domain={}", muster_proto::uri::encode(name)));
         format!("/settings/{route}{}", query.unwrap_or_default())
     }
 }
@@ -99,30 +104,46 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             options.patch(with_contents(parse_pairs(&pairs)?, Path::new(""))?, None)
         }
         Command::Unset { keys, options } => options.patch(
-            keys.iter().map(|key| (key.trim_end_matches(FILE_SUFFIX).to_owned(), Value::Null)).collect(),
+            keys.iter()
+                .map(|key| (key.trim_end_matches(FILE_SUFFIX).to_owned(), Value::Null))
+                .collect(),
             None,
         ),
         Command::Apply { path, options } => {
             let tables = toml::from_slice::<Values>(&read(&path)?);
-            let tables = tables.map_err(|error| to_failure(format!("{}: {error}", path.display())))?;
-            let changes = with_contents(cluster_keys::flatten(tables), super::backup::parent(&path))?;
-            options.patch(changes, path.file_name().map(|name| name.to_string_lossy().into_owned()))
+            let tables =
+                tables.map_err(|error| to_failure(format!("{}: {error}", path.display())))?;
+            let changes =
+                with_contents(cluster_keys::flatten(tables), super::backup::parent(&path))?;
+            options.patch(
+                changes,
+                path.file_name()
+                    .map(|name| name.to_string_lossy().into_owned()),
+            )
         }
         Command::History(options) => history(&options),
         Command::Undo { revision, options } => {
-            let remote = |node: &Remote| node.post(&options.path("undo"), &json!({ "revision": revision }));
-            let direct = async |editor: Editor<'_>| match History::read(&editor, options.domain.as_deref())
-                .await?
-                .find(revision)?
-            {
-                Revision { subject: Subject::Keys, number, .. } => {
-                    editor.change(&author::of_command(), &Edit::Undo(number)).await
-                }
-                other => Err(SettingsError::Conflict(format!(
-                    "the undo of revision {} needs a running node",
-                    other.number
-                ))),
-            };
+            let remote =
+                |node: &Remote| node.post(&options.path("undo"), &json!({ "revision": revision }));
+            let direct =
+                async |editor: Editor<'_>| match History::read(&editor, options.domain.as_deref())
+                    .await?
+                    .find(revision)?
+                {
+                    Revision {
+                        subject: Subject::Keys,
+                        number,
+                        ..
+                    } => {
+                        editor
+                            .change(&author::of_command(), &Edit::Undo(number))
+                            .await
+                    }
+                    other => Err(SettingsError::Conflict(format!(
+                        "the undo of revision {} needs a running node",
+                        other.number
+                    ))),
+                };
             report(&call(&options.file.load()?, remote, direct)?, false)
         }
     }
@@ -148,12 +169,17 @@ pub(super) fn with_stored(config: &Config) -> Config {
     if is_store_missing(config) {
         return config.clone();
     }
-    with_store(config, async |storage| Ok(combined(config, &*storage).await))
-        .unwrap_or_else(|error| only_file(config, &error))
+    with_store(
+        config,
+        async |storage| Ok(combined(config, &*storage).await),
+    )
+    .unwrap_or_else(|error| only_file(config, &error))
 }
 
 fn only_file(config: &Config, error: &dyn std::fmt::Display) -> Config {
-    eprintln!("warning: only the file is used, because the settings of the cluster cannot be read: {error}");
+    eprintln!(
+        "warning: only the file is used, because the settings of the cluster cannot be read: {error}"
+    );
     config.clone()
 }
 
@@ -163,11 +189,13 @@ fn call<T: DeserializeOwned>(
     remote: impl FnOnce(&Remote) -> Result<Response, Failure>,
     direct: impl AsyncFnOnce(Editor<'_>) -> Result<T, SettingsError>,
 ) -> Result<T, Failure> {
-    match Remote::find(config)?.filter(|node| !matches!(node.get("/tokens"), Ok(Response::Error(503, _)))) {
+    match Remote::find(config)?
+        .filter(|node| !matches!(node.get("/tokens"), Ok(Response::Error(503, _))))
+    {
         Some(node) => serde_json::from_value(remote(&node)?.into_result()?).map_err(to_failure),
-        None => {
-            with_store(config, async |storage| direct(editor(config, &*storage)).await.map_err(to_failure))
-        }
+        None => with_store(config, async |storage| {
+            direct(editor(config, &*storage)).await.map_err(to_failure)
+        }),
     }
 }
 
@@ -183,28 +211,44 @@ fn parse_pairs(pairs: &[String]) -> Result<Values, Failure> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    std::fs::read(path).map_err(|error| to_failure(format!("{} cannot be read: {error}", path.display())))
+    std::fs::read(path)
+        .map_err(|error| to_failure(format!("{} cannot be read: {error}", path.display())))
 }
 
 /// Replaces the names of files with their contents. This happens before a command of root drops its rights.
 fn with_contents(values: Values, directory: &Path) -> Result<Values, Failure> {
-    let include = |(key, value): (String, Value)| match key.strip_suffix(FILE_SUFFIX).zip(value.as_str()) {
-        Some((key, path)) => Ok((key.to_owned(), cluster_keys::content(read(&directory.join(path))?))),
-        None => Ok((key, value)),
-    };
+    let include =
+        |(key, value): (String, Value)| match key.strip_suffix(FILE_SUFFIX).zip(value.as_str()) {
+            Some((key, path)) => Ok((
+                key.to_owned(),
+                cluster_keys::content(read(&directory.join(path))?),
+            )),
+            None => Ok((key, value)),
+        };
     values.into_iter().map(include).collect()
 }
 
 impl ChangeOptions {
     fn patch(&self, changes: Values, file: Option<String>) -> Result<(), Failure> {
-        if !self.dry_run && changes.iter().any(|(key, value)| value.is_null() && is_source(key)) {
+        if !self.dry_run
+            && changes
+                .iter()
+                .any(|(key, value)| value.is_null() && is_source(key))
+        {
             confirm_removal_of_source()?;
         }
-        let patch = SettingsPatch { changes, file, dry_run: self.dry_run, revision: None };
+        let patch = SettingsPatch {
+            changes,
+            file,
+            dry_run: self.dry_run,
+            revision: None,
+        };
         let remote = |node: &Remote| node.patch("/settings", &patch);
         report(
             &call(&self.file.load()?, remote, async |editor| {
-                editor.change(&author::of_command(), &Edit::Patch(&patch)).await
+                editor
+                    .change(&author::of_command(), &Edit::Patch(&patch))
+                    .await
             })?,
             self.dry_run,
         )
@@ -221,8 +265,21 @@ pub(super) fn confirm_removal_of_source() -> Result<(), Failure> {
 }
 
 fn print_changes(changes: &[SettingChange]) {
-    let text = |value: &Value| if value.is_null() { "(unset)".to_owned() } else { value.to_string() };
-    changes.iter().for_each(|it| say!("  {}: {} -> {}", it.key.escape_debug(), text(&it.old), text(&it.new)));
+    let text = |value: &Value| {
+        if value.is_null() {
+            "(unset)".to_owned()
+        } else {
+            value.to_string()
+        }
+    };
+    changes.iter().for_each(|it| {
+        say!(
+            "  {}: {} -> {}",
+            it.key.escape_debug(),
+            text(&it.old),
+            text(&it.new)
+        )
+    });
 }
 
 fn report(outcome: &SettingsOutcome, is_dry_run: bool) -> Result<(), Failure> {
@@ -236,12 +293,16 @@ fn report(outcome: &SettingsOutcome, is_dry_run: bool) -> Result<(), Failure> {
         }
         print_changes(&outcome.changes);
     });
-    outcome.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    outcome
+        .warnings
+        .iter()
+        .for_each(|warning| eprintln!("warning: {warning}"));
     match outcome.failed.is_empty() {
         true => Ok(()),
-        false => {
-            Err(to_failure(format!("some nodes do not use all settings:\n{}", outcome.failed.join("\n"))))
-        }
+        false => Err(to_failure(format!(
+            "some nodes do not use all settings:\n{}",
+            outcome.failed.join("\n")
+        ))),
     }
 }
 
@@ -263,7 +324,8 @@ fn show(config: &Config, prefix: Option<&str>, all: bool) -> Result<(), Failure>
             &it.key,
             &it.value,
             "cluster",
-            it.revision.map_or(it.source.clone(), |number| format!("revision {number}")),
+            it.revision
+                .map_or(it.source.clone(), |number| format!("revision {number}")),
         )
     });
     let of_node = config.settings.iter().map(|it| {
@@ -272,7 +334,11 @@ fn show(config: &Config, prefix: Option<&str>, all: bool) -> Result<(), Failure>
             &it.key,
             &it.value,
             "node",
-            if it.source == Source::File { format!("file, {place}") } else { place.to_owned() },
+            if it.source == Source::File {
+                format!("file, {place}")
+            } else {
+                place.to_owned()
+            },
         )
     });
     let start = cluster_keys::with_domain(prefix.unwrap_or_default(), &config.domain_names());
@@ -295,7 +361,9 @@ fn show(config: &Config, prefix: Option<&str>, all: bool) -> Result<(), Failure>
             say!(
                 "{}",
                 output::table(
-                    [["KEY", "OWNER", "SOURCE", "VALUE"].map(str::to_owned)].into_iter().chain(cells)
+                    [["KEY", "OWNER", "SOURCE", "VALUE"].map(str::to_owned)]
+                        .into_iter()
+                        .chain(cells)
                 )
             );
             list.notes.iter().for_each(|note| say!("note: {note}"));
@@ -307,14 +375,27 @@ fn show(config: &Config, prefix: Option<&str>, all: bool) -> Result<(), Failure>
 fn history(options: &HistoryOptions) -> Result<(), Failure> {
     let remote = |node: &Remote| node.get(&options.path("revisions"));
     let history = call(&options.file.load()?, remote, async |editor| {
-        Ok(History::read(&editor, options.domain.as_deref()).await?.list())
+        Ok(History::read(&editor, options.domain.as_deref())
+            .await?
+            .list())
     })?;
     output::print(&history, || {
         for revision in &history.revisions {
-            let ListedRevision { number, author, domain, .. } = revision;
+            let ListedRevision {
+                number,
+                author,
+                domain,
+                ..
+            } = revision;
             let at = muster_proto::datetime::stamp(Timestamp(revision.at));
-            let domain = domain.as_ref().map(|name| format!(", in {name}")).unwrap_or_default();
-            let undoes = revision.undoes.map(|number| format!(", undoes {number}")).unwrap_or_default();
+            let domain = domain
+                .as_ref()
+                .map(|name| format!(", in {name}"))
+                .unwrap_or_default();
+            let undoes = revision
+                .undoes
+                .map(|number| format!(", undoes {number}"))
+                .unwrap_or_default();
             say!("Revision {number}, {at}, by {author}{domain}{undoes}");
             print_changes(&revision.changes);
         }

@@ -44,10 +44,20 @@ impl Collect {
         }
 
         let time = datetime::stamp(muster_actors::now()).replace(':', "");
-        let name = format!("muster-support-{}Z.tar.gz", time.split('.').next().unwrap_or_default());
-        let path = if self.path.is_dir() { self.path.join(name) } else { self.path.clone() };
+        let name = format!(
+            "muster-support-{}Z.tar.gz",
+            time.split('.').next().unwrap_or_default()
+        );
+        let path = if self.path.is_dir() {
+            self.path.join(name)
+        } else {
+            self.path.clone()
+        };
         if path.symlink_metadata().is_ok() {
-            return Err(to_failure(format!("{} exists. Choose another name", path.display())));
+            return Err(to_failure(format!(
+                "{} exists. Choose another name",
+                path.display()
+            )));
         }
 
         Ok(Some(path))
@@ -59,29 +69,47 @@ pub(super) fn run(options: &Collect) -> Result<(), Failure> {
     let destination = options.destination()?;
 
     let bundle = as_owner(&config, || collect(&config, options))?;
-    let SupportBundle { nodes, missing, archive } = bundle;
-    let archive = BASE64.decode(archive.as_bytes()).map_err(invalid_response)?;
+    let SupportBundle {
+        nodes,
+        missing,
+        archive,
+    } = bundle;
+    let archive = BASE64
+        .decode(archive.as_bytes())
+        .map_err(invalid_response)?;
 
     if let Some(path) = destination {
         write_atomically(&path, |file| file.write_all(&archive).map_err(to_failure))?;
         let result = json!({ "file": path.to_string_lossy(), "nodes": nodes, "missing": missing });
-        output::print(&result, || say!("{} has the files of {}.", path.display(), nodes.join(", ")));
+        output::print(&result, || {
+            say!("{} has the files of {}.", path.display(), nodes.join(", "))
+        });
     } else {
         let mut stdout = io::stdout();
-        stdout.write_all(&archive).and_then(|()| stdout.flush()).map_err(to_failure)?;
+        stdout
+            .write_all(&archive)
+            .and_then(|()| stdout.flush())
+            .map_err(to_failure)?;
     }
 
     if missing.is_empty() {
         return Ok(());
     }
     let lines: Vec<_> = missing.iter().map(ToString::to_string).collect();
-    Err(to_failure(format!("the bundle is written, but these parts are missing:\n  {}", lines.join("\n  "))))
+    Err(to_failure(format!(
+        "the bundle is written, but these parts are missing:\n  {}",
+        lines.join("\n  ")
+    )))
 }
 
 fn collect(config: &Config, options: &Collect) -> Result<SupportBundle, Failure> {
-    let query = options.site.as_ref().map(|site| format!("?site={}", uri::encode(site)));
+    let query = options
+        .site
+        .as_ref()
+        .map(|site| format!("?site={}", uri::encode(site)));
     let path = format!("/cluster/support-bundle{}", query.unwrap_or_default());
-    let response = Remote::find(config)?.map(|node| node.with_timeout(RESPONSE_TIME_MAX).get(&path));
+    let response =
+        Remote::find(config)?.map(|node| node.with_timeout(RESPONSE_TIME_MAX).get(&path));
 
     let reason = match response {
         Some(Ok(response)) => {
@@ -90,7 +118,9 @@ fn collect(config: &Config, options: &Collect) -> Result<SupportBundle, Failure>
         // The files of this machine are no substitute for those of another site.
         Some(Err(failure)) if options.site.is_some() => return Err(failure),
         None if options.site.is_some() => return Err(Remote::absence(config, &options.file)),
-        Some(Err(_)) => "The node accepts connections, but does not answer. Its process may be frozen.",
+        Some(Err(_)) => {
+            "The node accepts connections, but does not answer. Its process may be frozen."
+        }
         None => "The node does not run, or has no admin API.",
     };
     support_bundle::without_node(config, reason).map_err(to_failure)

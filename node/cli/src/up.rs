@@ -27,7 +27,8 @@ const STORE_TIME_MAX: Duration = Duration::from_secs(20);
 /// Runs the command. An error in the configuration keeps its exit code.
 pub(super) fn run(options: &up::Up) -> Result<(), Failure> {
     let with_causes = |error| to_failure(format!("{error:#}"));
-    up::up(&ThisProgram, options).map_err(|error| error.downcast().map_or_else(with_causes, Failure::Config))
+    up::up(&ThisProgram, options)
+        .map_err(|error| error.downcast().map_or_else(with_causes, Failure::Config))
 }
 
 struct ThisProgram;
@@ -46,18 +47,32 @@ impl Server for ThisProgram {
         path: &str,
         body: Option<Value>,
     ) -> Result<up::Response> {
-        let (node, body) = (Remote::over_tcp(http, token_file)?, body.map(|json| json.to_string()));
-        Ok(match node.send(method, path, body.as_deref().map(|body| (JSON, body)))? {
-            Response::Success(value) => Ok(value),
-            Response::Error(status, why) => Err((status, why)),
-        })
+        let (node, body) = (
+            Remote::over_tcp(http, token_file)?,
+            body.map(|json| json.to_string()),
+        );
+        Ok(
+            match node.send(method, path, body.as_deref().map(|body| (JSON, body)))? {
+                Response::Success(value) => Ok(value),
+                Response::Error(status, why) => Err((status, why)),
+            },
+        )
     }
 
     fn check_ready(&self, http: SocketAddr) -> Result<()> {
         let url = format!("http://{http}/ready");
-        let limits = Limits { time_max: Duration::from_secs(2), body_bytes_max: 64 * 1024, requests_max: 1 };
-        let response = HttpClient::local(&url, None, limits).fetch(http1::Request::get(&url), &[])?;
-        ensure!(response.status().is_success(), "{}", String::from_utf8_lossy(response.body()).trim());
+        let limits = Limits {
+            time_max: Duration::from_secs(2),
+            body_bytes_max: 64 * 1024,
+            requests_max: 1,
+        };
+        let response =
+            HttpClient::local(&url, None, limits).fetch(http1::Request::get(&url), &[])?;
+        ensure!(
+            response.status().is_success(),
+            "{}",
+            String::from_utf8_lossy(response.body()).trim()
+        );
         Ok(())
     }
 
@@ -71,7 +86,8 @@ impl Server for ThisProgram {
     }
 
     fn issue_link_certificate(&self, authority: &Pem, node: &str) -> Result<Pem> {
-        let authority = Authority::parse(authority.certificate.as_bytes(), authority.key.as_bytes())?;
+        let authority =
+            Authority::parse(authority.certificate.as_bytes(), authority.key.as_bytes())?;
         let PemPair { certificate, key } = authority.issue(node)?;
         Ok(Pem { certificate, key })
     }
@@ -84,7 +100,9 @@ impl Server for ThisProgram {
         let cluster = setup::cluster(&config).map_err(|error| anyhow!("{error}"))?;
         let opening = muster_actors::storage::open_when_reachable(&config.storage);
         // The nodes report a store that cannot be opened.
-        let Ok(Ok(store)) = tokio::time::timeout(STORE_TIME_MAX, opening).await else { return Ok(()) };
+        let Ok(Ok(store)) = tokio::time::timeout(STORE_TIME_MAX, opening).await else {
+            return Ok(());
+        };
         if admission::needs_recovery(&cluster, &*store.register(), nodes).await? {
             admission::recover(&cluster, &*store.register(), false).await?;
         }
@@ -100,7 +118,9 @@ impl Server for ThisProgram {
 /// Moves a user to the directory or back, if the cluster was last started the other way.
 async fn move_user(user: &DemoUser, accounts: &AccountService) -> Result<()> {
     let address = BareJid::new(&user.address)?;
-    let Some(old) = accounts.exists(&address).await? else { return Ok(()) };
+    let Some(old) = accounts.exists(&address).await? else {
+        return Ok(());
+    };
     let new = match (&old.external, user.is_in_directory) {
         (None, true) => Credentials::default().mirroring(&External::new(Source::Ldap, user.id)),
         (Some(external), false) if external.id == user.id => {
@@ -108,7 +128,12 @@ async fn move_user(user: &DemoUser, accounts: &AccountService) -> Result<()> {
         }
         _ => return Ok(()),
     };
-    let new = Credentials { generation: old.generation, ..new };
-    accounts.change(&address, Change::Mirror(&new, Some(&old)), vec![]).await?;
+    let new = Credentials {
+        generation: old.generation,
+        ..new
+    };
+    accounts
+        .change(&address, Change::Mirror(&new, Some(&old)), vec![])
+        .await?;
     Ok(())
 }

@@ -55,9 +55,18 @@ pub(super) enum Command {
 
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Add { jid, site, source, subject, password, file } => {
+        Command::Add {
+            jid,
+            site,
+            source,
+            subject,
+            password,
+            file,
+        } => {
             let config = file.load()?;
-            let password = (source == SourceName::Local).then(|| password.read()).transpose()?;
+            let password = (source == SourceName::Local)
+                .then(|| password.read())
+                .transpose()?;
             add(
                 &config,
                 &json!({ "jid": jid, "password": password, "source": source, "subject": subject, "site": site }),
@@ -74,7 +83,9 @@ fn add(config: &Config, account: &Value) -> Result<(), Failure> {
     match (Remote::find(config)?, account["password"].as_str()) {
         (Some(node), _) => drop(node.post("/accounts", account)?.into_result()?),
         (None, Some(password)) if account["site"].is_null() => {
-            drop(with_users(config, async |users| users.add(&jid, password).await)?)
+            drop(with_users(config, async |users| {
+                users.add(&jid, password).await
+            })?)
         }
         (None, None) => return Err(to_failure("--source needs a running node")),
         (None, _) => return Err(to_failure("--site needs a running node")),
@@ -84,25 +95,39 @@ fn add(config: &Config, account: &Value) -> Result<(), Failure> {
 }
 
 pub(super) fn remove(config: &Config, input: &Value) -> Result<Value, Failure> {
-    let account = with_users(config, async |users| users.remove(&text(&input["jid"])).await)?;
-    muster_admin::logins::erase_saved(config, &account)
-        .map_err(|error| to_failure(format!("{account} was removed, but not its saved logins: {error}")))?;
+    let account = with_users(config, async |users| {
+        users.remove(&text(&input["jid"])).await
+    })?;
+    muster_admin::logins::erase_saved(config, &account).map_err(|error| {
+        to_failure(format!(
+            "{account} was removed, but not its saved logins: {error}"
+        ))
+    })?;
     Ok(json!({}))
 }
 
 pub(super) fn set_password(config: &Config, input: &Value) -> Result<Value, Failure> {
     let (jid, password) = (text(&input["jid"]), text(&input["password"]));
-    with_users(config, async |users| users.set_password(&jid, &password).await).map(|_| json!({}))
+    with_users(config, async |users| {
+        users.set_password(&jid, &password).await
+    })
+    .map(|_| json!({}))
 }
 
 pub(super) fn reset_link(config: &Config, input: &Value) -> Result<Value, Failure> {
     let jid = text(&input["jid"]);
-    with_users(config, async |users| password_links::create(&users, &jid, OPERATOR, None).await)
-        .map(|it| json!(it))
+    with_users(config, async |users| {
+        password_links::create(&users, &jid, OPERATOR, None).await
+    })
+    .map(|it| json!(it))
 }
 
 pub(super) fn print_link(link: &Value) {
-    say!("{}\nvalid once, until {}", text(&link["url"]), text(&link["expires"]));
+    say!(
+        "{}\nvalid once, until {}",
+        text(&link["url"]),
+        text(&link["expires"])
+    );
     if text(&link["url"]).starts_with('/') {
         say!("the domain has no web_url: put the address of the web chat before this path");
     }
@@ -110,13 +135,18 @@ pub(super) fn print_link(link: &Value) {
 
 pub(super) fn reset_totp(config: &Config, input: &Value) -> Result<Value, Failure> {
     let jid = text(&input["jid"]);
-    with_users(config, async |users| muster_admin::totp::reset(&users, &jid).await).map(|()| json!({}))
+    with_users(config, async |users| {
+        muster_admin::totp::reset(&users, &jid).await
+    })
+    .map(|()| json!({}))
 }
 
 pub(super) fn invite(config: &Config, input: &Value) -> Result<Value, Failure> {
     let new: NewInvitation = serde_json::from_value(input.clone()).map_err(to_failure)?;
-    with_users(config, async |users| invitations::create(&users.host, &new, None, None).await)
-        .map(|it| json!(it))
+    with_users(config, async |users| {
+        invitations::create(&users.host, &new, None, None).await
+    })
+    .map(|it| json!(it))
 }
 
 pub(super) fn list(config: &Config, input: &Value) -> Result<Value, Failure> {
@@ -132,13 +162,16 @@ fn import(config: &Config, file: &Path) -> Result<(), Failure> {
         true => std::io::read_to_string(std::io::stdin()),
         false => std::fs::read_to_string(file),
     };
-    let text = text.map_err(|error| to_failure(format!("{} cannot be read: {error}", file.display())))?;
-    let accounts =
-        users::parse_accounts(&text).map_err(|error| to_failure(format!("{}: {error}", file.display())))?;
+    let text =
+        text.map_err(|error| to_failure(format!("{} cannot be read: {error}", file.display())))?;
+    let accounts = users::parse_accounts(&text)
+        .map_err(|error| to_failure(format!("{}: {error}", file.display())))?;
     let count = accounts.len();
     match Remote::find(config)? {
         Some(node) => drop(node.post_text("/accounts/import", &text)?.into_result()?),
-        None => drop(with_users(config, async |users| users.import(accounts).await)?),
+        None => drop(with_users(config, async |users| {
+            users.import(accounts).await
+        })?),
     }
     output::print(&json!({ "added": count }), || {
         say!("{count} account{}", if count == 1 { "" } else { "s" })
@@ -152,7 +185,11 @@ pub(super) fn with_users<T>(
     work: impl AsyncFnOnce(Users) -> Result<T, UserError>,
 ) -> Result<T, Failure> {
     // The key of a bucket is not read here, so a node deletes the files in a bucket later.
-    let in_directory = config.options.upload.as_deref().filter(|upload| upload.bucket.is_none());
+    let in_directory = config
+        .options
+        .upload
+        .as_deref()
+        .filter(|upload| upload.bucket.is_none());
     let files = in_directory.map(|upload| file_store::deleter(config, upload));
     with_store(config, async |storage| {
         let config = super::settings::combined(config, &*storage).await;
@@ -178,10 +215,15 @@ pub(super) fn with_store<T>(
 /// Opens the store, unless it has only a part of a backup. From here on, `config.options` also has the stored domains.
 pub(super) async fn open_store(config: &Config) -> Result<Arc<dyn Storage>, Failure> {
     let storage = storage::open(&config.storage).await.map_err(to_failure)?;
-    match RestoreMarker::load(&*storage).await.map_err(to_failure)?.incomplete {
+    match RestoreMarker::load(&*storage)
+        .await
+        .map_err(to_failure)?
+        .incomplete
+    {
         Some(_) => Err(to_failure(storage::StartError::IncompleteRestore)),
-        None => {
-            muster_runtime::domains::load_into(config, &*storage).await.map(|()| storage).map_err(to_failure)
-        }
+        None => muster_runtime::domains::load_into(config, &*storage)
+            .await
+            .map(|()| storage)
+            .map_err(to_failure),
     }
 }

@@ -36,10 +36,20 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
         return;
     }
     if !super::urls::is_confidential(&acme.directory_url) {
-        errors.at("acme.directory_url", "must be an address with https://", "leave it out for Let's Encrypt");
+        errors.at(
+            "acme.directory_url",
+            "must be an address with https://",
+            "leave it out for Let's Encrypt",
+        );
     }
-    if !acme.email.is_empty() && (!acme.email.contains('@') || acme.email.contains([' ', ',', ':', '?'])) {
-        errors.at("acme.email", "is not an email address", "for example \"admin@example.org\"");
+    if !acme.email.is_empty()
+        && (!acme.email.contains('@') || acme.email.contains([' ', ',', ':', '?']))
+    {
+        errors.at(
+            "acme.email",
+            "is not an email address",
+            "for example \"admin@example.org\"",
+        );
     }
     if let Some(ca) = &acme.ca {
         super::check::certificates("acme.ca", ca, errors);
@@ -47,14 +57,23 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
     for (index, domain) in sections.domain.iter().enumerate() {
         if domain.certificate.is_none() && !is_public_name(&domain.name) {
             let fix = "use a name of the public DNS, or give this domain a certificate and a key";
-            errors.at(&format!("domain.{index}.name"), "cannot get a certificate by ACME", fix);
+            errors.at(
+                &format!("domain.{index}.name"),
+                "cannot get a certificate by ACME",
+                fix,
+            );
         }
     }
     // In a cluster, other nodes can answer the challenges.
     let mut listeners = sections.listener.iter();
-    if !listeners.any(|listener| listener.kind == Kind::Link || listener.services().contains(&Service::Acme))
+    if !listeners
+        .any(|listener| listener.kind == Kind::Link || listener.services().contains(&Service::Acme))
     {
         let fix = "add a [[listener]] with kind = \"http\", address = \"[::]:80\" and serves = [\"acme\"]";
-        errors.at("acme.enabled", "no listener answers the challenges of the certificate authority", fix);
+        errors.at(
+            "acme.enabled",
+            "no listener answers the challenges of the certificate authority",
+            fix,
+        );
     }
 }

@@ -37,11 +37,20 @@ muster_proto::with_defaults! {
 
 impl Admin {
     pub(super) fn paths(&mut self) -> [&mut Option<PathBuf>; 4] {
-        [&mut self.socket, &mut self.tokens_file, &mut self.import_directory, &mut self.cluster_directory]
+        [
+            &mut self.socket,
+            &mut self.tokens_file,
+            &mut self.import_directory,
+            &mut self.cluster_directory,
+        ]
     }
 
     pub(super) fn roles(&self) -> ClusterRoles {
-        let accounts = |list: &[String]| list.iter().filter_map(|jid| BareJid::new(jid).ok()).collect();
+        let accounts = |list: &[String]| {
+            list.iter()
+                .filter_map(|jid| BareJid::new(jid).ok())
+                .collect()
+        };
         ClusterRoles {
             admins: accounts(&self.admins),
             viewers: accounts(&self.viewers),
@@ -51,13 +60,20 @@ impl Admin {
 
     pub(super) fn check(&self, errors: &mut ConfigErrors) {
         // The path of a socket has at most 108 bytes, including the final zero.
-        if self.socket.as_ref().is_some_and(|path| path.as_os_str().len() > 107) {
+        if self
+            .socket
+            .as_ref()
+            .is_some_and(|path| path.as_os_str().len() > 107)
+        {
             let fix = "name a shorter path, such as /run/muster/admin";
             errors.at("admin.socket", "is longer than 107 bytes", fix);
         }
-        if let Some(error) = self.tokens_file.as_deref().and_then(|file| tokens::check(file).err()) {
-            let fix =
-                "write lines such as: grafana read 4f1c… (openssl rand -hex 32), and chmod 600 the file";
+        if let Some(error) = self
+            .tokens_file
+            .as_deref()
+            .and_then(|file| tokens::check(file).err())
+        {
+            let fix = "write lines such as: grafana read 4f1c… (openssl rand -hex 32), and chmod 600 the file";
             errors.at("admin.tokens_file", format!("cannot be used: {error}"), fix);
         }
         for (key, list) in [("admins", &self.admins), ("viewers", &self.viewers)] {

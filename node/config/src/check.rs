@@ -38,14 +38,24 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) -> Vec<optio
 
 fn node(sections: &Sections, errors: &mut ConfigErrors) {
     let id = &sections.node.id;
-    let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
+    let plain =
+        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
     if id.is_empty() || id.len() > 63 || !id.bytes().all(plain) {
-        errors.at("node.id", "must be 1 to 63 of a-z, 0-9, - and .", "for example \"muster-0\"");
+        errors.at(
+            "node.id",
+            "must be 1 to 63 of a-z, 0-9, - and .",
+            "for example \"muster-0\"",
+        );
     }
     if sections.auth.secret_file.is_none() && sections.cluster.key_file.is_none() {
         let generated = sections.node.data.join(super::GENERATED_SECRET);
         // A missing file is generated at the start. The command line may run as a user who cannot read the file.
-        secret_file("node.data", &std::fs::File::open(&generated).is_ok().then_some(generated), 16, errors);
+        secret_file(
+            "node.data",
+            &std::fs::File::open(&generated).is_ok().then_some(generated),
+            16,
+            errors,
+        );
     }
     if sections.node.roles.is_empty() {
         errors.at(
@@ -55,7 +65,11 @@ fn node(sections: &Sections, errors: &mut ConfigErrors) {
         );
     }
     if sections.node.weight > 1000 {
-        errors.at("node.weight", "must be between 0 and 1000", "100 is a normal node's share");
+        errors.at(
+            "node.weight",
+            "must be between 0 and 1000",
+            "100 is a normal node's share",
+        );
     }
 }
 
@@ -68,11 +82,17 @@ fn components(sections: &Sections, domains: &[options::Domain], errors: &mut Con
             Ok(jid) if jid.node().is_none() => jid.domain().to_string(),
             _ => {
                 let message = format!("{:?} is not the name of a domain", component.name);
-                errors.at(&format!("{path}.name"), message, "for example \"irc.example.org\"");
+                errors.at(
+                    &format!("{path}.name"),
+                    message,
+                    "for example \"irc.example.org\"",
+                );
                 continue;
             }
         };
-        let is_hosted = domains.iter().any(|domain| domain.name == name || domain.conference == name);
+        let is_hosted = domains
+            .iter()
+            .any(|domain| domain.name == name || domain.conference == name);
         if is_hosted || !names.insert(name.clone()) {
             errors.at(
                 &format!("{path}.name"),
@@ -104,7 +124,10 @@ fn listeners(sections: &Sections, errors: &mut ConfigErrors) {
             let fix = "give it an IP address and a port, such as \"0.0.0.0:5222\"";
             errors.at(&format!("{path}.address"), "has no port", fix);
         }
-        if let Some(other) = sections.listener[..index].iter().position(|other| overlap(listener, other)) {
+        if let Some(other) = sections.listener[..index]
+            .iter()
+            .position(|other| overlap(listener, other))
+        {
             let message = format!("{address} is also the address of listener {other}");
             errors.at(&format!("{path}.address"), message, "use another port");
         }
@@ -118,7 +141,11 @@ fn listeners(sections: &Sections, errors: &mut ConfigErrors) {
         }
         if listener.kind == Kind::Component && listener.encryption() == ListenerTls::StartTls {
             let fix = "use \"none\" on a network that you trust, or \"direct\"";
-            errors.at(&format!("{path}.tls"), "components do not support \"starttls\"", fix);
+            errors.at(
+                &format!("{path}.tls"),
+                "components do not support \"starttls\"",
+                fix,
+            );
         }
         if listener.kind == Kind::Http {
             http(listener, &path, in_clear, errors);
@@ -134,8 +161,18 @@ fn listeners(sections: &Sections, errors: &mut ConfigErrors) {
         }
     }
     for kind in [Kind::Link, Kind::Gossip] {
-        if sections.listener.iter().filter(|listener| listener.kind == kind).count() > 1 {
-            errors.at("listener", format!("more than one of kind {kind:?}"), "keep one");
+        if sections
+            .listener
+            .iter()
+            .filter(|listener| listener.kind == kind)
+            .count()
+            > 1
+        {
+            errors.at(
+                "listener",
+                format!("more than one of kind {kind:?}"),
+                "keep one",
+            );
         }
     }
 }
@@ -143,8 +180,9 @@ fn listeners(sections: &Sections, errors: &mut ConfigErrors) {
 /// Whether two listeners need the same port. `0.0.0.0` takes the port on all addresses of IPv4, and `[::]` on all addresses.
 fn overlap(one: &Listener, other: &Listener) -> bool {
     let (a, b) = (one.address, other.address);
-    let is_wildcard =
-        [(a, b), (b, a)].iter().any(|(a, b)| a.ip().is_unspecified() && (a.is_ipv6() || b.is_ipv4()));
+    let is_wildcard = [(a, b), (b, a)]
+        .iter()
+        .any(|(a, b)| a.ip().is_unspecified() && (a.is_ipv6() || b.is_ipv4()));
     (one.kind == Kind::Gossip) == (other.kind == Kind::Gossip)
         && (a == b || a.port() == b.port() && is_wildcard)
 }
@@ -156,26 +194,48 @@ fn keys_of_kind(listener: &Listener, path: &str, errors: &mut ConfigErrors) {
         (&["connections_max", "threads"], &[Kind::Http, Kind::Upload]),
         (
             &["tls", "proxies", "proxy_protocol"],
-            &[Kind::Http, Kind::Upload, Kind::Client, Kind::Component, Kind::Server],
+            &[
+                Kind::Http,
+                Kind::Upload,
+                Kind::Client,
+                Kind::Component,
+                Kind::Server,
+            ],
         ),
     ];
-    for key in KEYS.iter().filter(|(_, kinds)| !kinds.contains(&listener.kind)).flat_map(|(keys, _)| *keys) {
+    for key in KEYS
+        .iter()
+        .filter(|(_, kinds)| !kinds.contains(&listener.kind))
+        .flat_map(|(keys, _)| *keys)
+    {
         let path = format!("{path}.{key}");
         if errors.is_written(&path) {
             errors.at(&path, "is not for a listener of this kind", "remove it");
         }
     }
     if !(1..=64).contains(&listener.threads) {
-        errors.at(&format!("{path}.threads"), "must be between 1 and 64", "1 is the default");
+        errors.at(
+            &format!("{path}.threads"),
+            "must be between 1 and 64",
+            "1 is the default",
+        );
     }
     if listener.connections_max == Some(0) {
-        errors.at(&format!("{path}.connections_max"), "must not be 0", "leave it out for the default");
+        errors.at(
+            &format!("{path}.connections_max"),
+            "must not be 0",
+            "leave it out for the default",
+        );
     }
 }
 
 fn http(listener: &Listener, path: &str, in_clear: bool, errors: &mut ConfigErrors) {
     if listener.encryption() == ListenerTls::StartTls {
-        errors.at(&format!("{path}.tls"), "HTTP has no STARTTLS", "use \"direct\" or \"none\"");
+        errors.at(
+            &format!("{path}.tls"),
+            "HTTP has no STARTTLS",
+            "use \"direct\" or \"none\"",
+        );
     }
     if in_clear && listener.takes_secrets() && !listener.needs_proxy_tls() {
         errors.at(
@@ -189,20 +249,42 @@ fn http(listener: &Listener, path: &str, in_clear: bool, errors: &mut ConfigErro
 fn tls(sections: &Sections, errors: &mut ConfigErrors) {
     let federates = sections.federation.dns || !sections.peer.is_empty();
     let is_encrypted = |listener: &Listener| {
-        let kinds = [Kind::Client, Kind::Component, Kind::Server, Kind::Http, Kind::Upload];
+        let kinds = [
+            Kind::Client,
+            Kind::Component,
+            Kind::Server,
+            Kind::Http,
+            Kind::Upload,
+        ];
         kinds.contains(&listener.kind) && listener.encryption() != ListenerTls::None
     };
     let is_provided = sections.acme.enabled
-        || !sections.domain.is_empty() && sections.domain.iter().all(|domain| domain.certificate.is_some());
+        || !sections.domain.is_empty()
+            && sections
+                .domain
+                .iter()
+                .all(|domain| domain.certificate.is_some());
     let is_half_given = sections.tls.certificate.is_some() != sections.tls.key.is_some();
     let is_used = federates || sections.listener.iter().any(is_encrypted);
     let wanted = is_used && (is_half_given || !is_provided);
     for (index, domain) in sections.domain.iter().enumerate() {
         let is_given = domain.certificate.is_some() || domain.key.is_some();
-        certificate_and_key(&format!("domain.{index}"), is_given, &domain.certificate, &domain.key, errors);
+        certificate_and_key(
+            &format!("domain.{index}"),
+            is_given,
+            &domain.certificate,
+            &domain.key,
+            errors,
+        );
     }
     super::acme::check(sections, errors);
-    certificate_and_key("tls", wanted, &sections.tls.certificate, &sections.tls.key, errors);
+    certificate_and_key(
+        "tls",
+        wanted,
+        &sections.tls.certificate,
+        &sections.tls.key,
+        errors,
+    );
     if let Some(ca) = &sections.tls.client_ca {
         certificates("tls.client_ca", ca, errors);
     }
@@ -223,7 +305,11 @@ fn certificate_and_key(
     let mut missing = |name: &str, file: &Option<std::path::PathBuf>| {
         if wanted && file.is_none() {
             let fix = "name PEM files in certificate and key; docs/certificates.md explains files and [acme]";
-            errors.at(&format!("{section}.{name}"), "is needed by the listeners", fix);
+            errors.at(
+                &format!("{section}.{name}"),
+                "is needed by the listeners",
+                fix,
+            );
         }
     };
     if certificate.is_none() {
@@ -231,14 +317,20 @@ fn certificate_and_key(
     } else {
         missing("key", key)
     }
-    let (Some(certificate), Some(key)) = (certificate, key) else { return };
+    let (Some(certificate), Some(key)) = (certificate, key) else {
+        return;
+    };
     let chain = certificates(&format!("{section}.certificate"), certificate, errors);
     let key_path = format!("{section}.key");
     let key = match read_secret(key) {
         Ok(pem) => match PKey::private_key_from_pem(&pem) {
             Ok(key) => key,
             Err(_) => {
-                return errors.at(&key_path, "holds no private key", "give a PEM file without a password");
+                return errors.at(
+                    &key_path,
+                    "holds no private key",
+                    "give a PEM file without a password",
+                );
             }
         },
         Err(error) => return errors.at(&key_path, error.to_string(), secret::fix(&error)),
@@ -246,8 +338,15 @@ fn certificate_and_key(
     if let Some(leaf) = chain.first()
         && !leaf.public_key().is_ok_and(|public| public.public_eq(&key))
     {
-        let message = format!("is not the key of the certificate in {}", certificate.display());
-        errors.at(&key_path, message, "give the two files that belong together");
+        let message = format!(
+            "is not the key of the certificate in {}",
+            certificate.display()
+        );
+        errors.at(
+            &key_path,
+            message,
+            "give the two files that belong together",
+        );
     }
 }
 
@@ -266,7 +365,11 @@ pub(super) fn certificates(path: &str, file: &Path, errors: &mut ConfigErrors) -
     match X509::stack_from_pem(&pem) {
         Ok(chain) if !chain.is_empty() => chain,
         _ => {
-            errors.at(path, format!("{} holds no certificate", file.display()), "give a PEM file");
+            errors.at(
+                path,
+                format!("{} holds no certificate", file.display()),
+                "give a PEM file",
+            );
             Vec::new()
         }
     }
@@ -281,7 +384,12 @@ fn storage(sections: &Sections, errors: &mut ConfigErrors) {
             errors.at("storage.archive.archive", "has no meaning", "remove it");
         }
     }
-    if sections.archive.legal_hold.iter().any(|it| it.as_str().contains('*')) {
+    if sections
+        .archive
+        .legal_hold
+        .iter()
+        .any(|it| it.as_str().contains('*'))
+    {
         errors.at(
             "archive.legal_hold",
             "has a wildcard, which holds nothing",
@@ -290,10 +398,16 @@ fn storage(sections: &Sections, errors: &mut ConfigErrors) {
     }
     sections.admin.check(errors);
     // `muster doctor` checks that all nodes share the directory of uploads. All nodes of SQLite have one machine.
-    let shares_files =
-        sections.upload.store == crate::upload::Store::Directory || storage.kind == StoreKind::Sqlite;
+    let shares_files = sections.upload.store == crate::upload::Store::Directory
+        || storage.kind == StoreKind::Sqlite;
     let has_bucket = sections.upload.store == crate::upload::Store::S3;
-    receivers::check(&sections.webhook, &sections.redis_stream, shares_files, has_bucket, errors);
+    receivers::check(
+        &sections.webhook,
+        &sections.redis_stream,
+        shares_files,
+        has_bucket,
+        errors,
+    );
     super::rules::check(sections, errors);
     secret_file("auth.secret_file", &sections.auth.secret_file, 16, errors);
 }
@@ -303,7 +417,11 @@ fn store(section: &str, storage: &Storage, errors: &mut ConfigErrors) {
     let key = |name: &str| format!("{section}.{name}");
     match storage.kind {
         StoreKind::Sqlite if storage.path.as_os_str().is_empty() => {
-            errors.at(&key("path"), "must name a file", "for example \"/var/lib/muster/muster.db\"");
+            errors.at(
+                &key("path"),
+                "must name a file",
+                "for example \"/var/lib/muster/muster.db\"",
+            );
         }
         StoreKind::Sqlite | StoreKind::Memory => {}
         StoreKind::Postgres => {
@@ -312,9 +430,16 @@ fn store(section: &str, storage: &Storage, errors: &mut ConfigErrors) {
                 errors.at(&key("url"), "must be the URL of a PostgreSQL database", fix);
             }
             if !(1..=64).contains(&storage.connections) {
-                errors.at(&key("connections"), "must be from 1 to 64", "4 is the default");
+                errors.at(
+                    &key("connections"),
+                    "must be from 1 to 64",
+                    "4 is the default",
+                );
             }
-            storage.ca.iter().for_each(|ca| drop(certificates(&key("ca"), ca, errors)));
+            storage
+                .ca
+                .iter()
+                .for_each(|ca| drop(certificates(&key("ca"), ca, errors)));
         }
         StoreKind::Redis => {
             if storage.addresses.is_empty() {
@@ -322,7 +447,12 @@ fn store(section: &str, storage: &Storage, errors: &mut ConfigErrors) {
                 errors.at(&key("addresses"), "must name a server", fix);
             }
             for address in &storage.addresses {
-                host_port(&key("addresses"), address, "for example \"127.0.0.1:6379\"", errors);
+                host_port(
+                    &key("addresses"),
+                    address,
+                    "for example \"127.0.0.1:6379\"",
+                    errors,
+                );
             }
             if storage.prefix.is_empty() || storage.prefix.contains(['{', '}']) {
                 let fix = "\"m\" is the default";
@@ -344,14 +474,23 @@ fn store(section: &str, storage: &Storage, errors: &mut ConfigErrors) {
                 None => {}
             }
             if storage.topology == Topology::Cluster && storage.database != 0 {
-                errors.at(&key("database"), "a Redis Cluster has only database 0", "remove it");
+                errors.at(
+                    &key("database"),
+                    "a Redis Cluster has only database 0",
+                    "remove it",
+                );
             }
         }
     }
     if storage.timeout_ms == 0 {
         errors.at(&key("timeout_ms"), "must not be 0", "5000 is the default");
     }
-    secret_file(&key("sentinel_password_file"), &storage.sentinel_password_file, 1, errors);
+    secret_file(
+        &key("sentinel_password_file"),
+        &storage.sentinel_password_file,
+        1,
+        errors,
+    );
     secret_file(&key("password_file"), &storage.password_file, 1, errors);
 }
 
@@ -361,7 +500,9 @@ pub(super) fn secret_file(
     bytes_min: usize,
     errors: &mut ConfigErrors,
 ) {
-    let Some::<SecretSource>(file) = file.clone().map(Into::into) else { return };
+    let Some::<SecretSource>(file) = file.clone().map(Into::into) else {
+        return;
+    };
     match file.read() {
         Ok(secret) if secret.len() < bytes_min => {
             let message = format!("{file} has {} bytes, fewer than {bytes_min}", secret.len());
@@ -374,7 +515,12 @@ pub(super) fn secret_file(
 
 fn cluster(sections: &Sections, errors: &mut ConfigErrors) {
     let cluster = &sections.cluster;
-    let has = |kind| sections.listener.iter().any(|listener| listener.kind == kind);
+    let has = |kind| {
+        sections
+            .listener
+            .iter()
+            .any(|listener| listener.kind == kind)
+    };
     let (link, gossip) = (has(Kind::Link), has(Kind::Gossip));
     if link != gossip {
         let fix = "add the other one, or remove both for a stand-alone node";
@@ -382,12 +528,21 @@ fn cluster(sections: &Sections, errors: &mut ConfigErrors) {
     }
     certificate_and_key("cluster", link, &cluster.certificate, &cluster.key, errors);
     match &cluster.ca {
-        Some(ca) => authority_key(&cluster.ca_key, &certificates("cluster.ca", ca, errors), errors),
-        None if link => errors.at("cluster.ca", "is needed by the link listener", "name a PEM file"),
+        Some(ca) => authority_key(
+            &cluster.ca_key,
+            &certificates("cluster.ca", ca, errors),
+            errors,
+        ),
+        None if link => errors.at(
+            "cluster.ca",
+            "is needed by the link listener",
+            "name a PEM file",
+        ),
         None => {}
     }
     if gossip && cluster.key_file.is_none() {
-        let fix = "copy it from another node; docs/cluster.md shows commands that write all of [cluster]";
+        let fix =
+            "copy it from another node; docs/cluster.md shows commands that write all of [cluster]";
         errors.at("cluster.key_file", "is needed by the gossip listener", fix);
     }
     key_file::check(sections, errors);
@@ -395,7 +550,11 @@ fn cluster(sections: &Sections, errors: &mut ConfigErrors) {
         && let Err(error) = std::fs::read_to_string(file)
     {
         let message = format!("{} cannot be read: {error}", file.display());
-        errors.at("cluster.members_file", message, "name a file with one node id on each line");
+        errors.at(
+            "cluster.members_file",
+            message,
+            "name a file with one node id on each line",
+        );
     }
     for seed in &cluster.seeds {
         let fix = "for example \"10.0.0.1:5271\" or \"muster-peers:5271\"";
@@ -409,27 +568,44 @@ fn cluster(sections: &Sections, errors: &mut ConfigErrors) {
     };
     if cluster.advertise.is_none() && (unspecified(Kind::Link) || unspecified(Kind::Gossip)) {
         let fix = "set it to this node's own address (MUSTER_CLUSTER__ADVERTISE in a container)";
-        errors.at("cluster.advertise", "others cannot reach 0.0.0.0 or ::", fix);
+        errors.at(
+            "cluster.advertise",
+            "others cannot reach 0.0.0.0 or ::",
+            fix,
+        );
     }
 }
 
 /// Checks that `cluster.ca_key` belongs to one of the certificate authorities.
-fn authority_key(file: &Option<std::path::PathBuf>, authorities: &[X509], errors: &mut ConfigErrors) {
+fn authority_key(
+    file: &Option<std::path::PathBuf>,
+    authorities: &[X509],
+    errors: &mut ConfigErrors,
+) {
     let key = match file.as_deref().map(read_secret) {
         None => return,
         Some(Ok(pem)) => PKey::private_key_from_pem_passphrase(&pem, b"").ok(),
-        Some(Err(error)) => return errors.at("cluster.ca_key", error.to_string(), secret::fix(&error)),
+        Some(Err(error)) => {
+            return errors.at("cluster.ca_key", error.to_string(), secret::fix(&error));
+        }
     };
-    let mut public_keys = authorities.iter().filter_map(|authority| authority.public_key().ok());
+    let mut public_keys = authorities
+        .iter()
+        .filter_map(|authority| authority.public_key().ok());
     if !key.is_some_and(|key| public_keys.any(|public| public.public_eq(&key))) {
         let fix = "give a PEM file without a password, or remove the key";
-        errors.at("cluster.ca_key", "is not the key of a certificate in cluster.ca", fix);
+        errors.at(
+            "cluster.ca_key",
+            "is not the key of a certificate in cluster.ca",
+            fix,
+        );
     }
 }
 
 pub(super) fn host_port(path: &str, text: &str, fix: &str, errors: &mut ConfigErrors) {
-    let good =
-        text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+    let good = text
+        .rsplit_once(':')
+        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
     if !good {
         errors.at(path, format!("{text:?} is not host:port"), fix);
     }
@@ -446,15 +622,24 @@ fn numbers(sections: &Sections, errors: &mut ConfigErrors) {
             || !BareJid::strict(account.as_str()).is_ok_and(|normal| normal == *account)
         {
             let fix = "write it in lower case, for example \"bot@example.org\"";
-            errors.at("limits.exempt_accounts", format!("{account} is not the address of an account"), fix);
+            errors.at(
+                "limits.exempt_accounts",
+                format!("{account} is not the address of an account"),
+                fix,
+            );
         }
     }
     // A limit of 0 would refuse every client. It turns registration off, and the size of stanzas has a check of its own.
     if let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(limits) {
         for (key, value) in fields {
-            let allows_zero = ["stanza_bytes_max", "registrations_per_address_max"].contains(&&*key);
+            let allows_zero =
+                ["stanza_bytes_max", "registrations_per_address_max"].contains(&&*key);
             if value.as_u64() == Some(0) && !allows_zero {
-                errors.at(&format!("limits.{key}"), "must not be 0", "leave it out for the default");
+                errors.at(
+                    &format!("limits.{key}"),
+                    "must not be 0",
+                    "leave it out for the default",
+                );
             } else if key.contains("seconds") && value.as_u64() > Some(u32::MAX.into()) {
                 errors.at(
                     &format!("limits.{key}"),
@@ -466,16 +651,28 @@ fn numbers(sections: &Sections, errors: &mut ConfigErrors) {
     }
     if sections.storage.queue_bytes_max < sections.limits.stanza_bytes_max {
         let fix = "67108864 (64 MiB) is the default";
-        errors.at("storage.queue_bytes_max", "must hold at least limits.stanza_bytes_max", fix);
+        errors.at(
+            "storage.queue_bytes_max",
+            "must hold at least limits.stanza_bytes_max",
+            fix,
+        );
     }
     if sections.node.drain_delay_seconds > 300 {
-        errors.at("node.drain_delay_seconds", "must be at most 300", "15 is enough for most load balancers");
+        errors.at(
+            "node.drain_delay_seconds",
+            "must be at most 300",
+            "15 is enough for most load balancers",
+        );
     }
     if !(1..=2).contains(&sections.cluster.copies_min) {
         errors.at("cluster.copies_min", "must be 1 or 2", "1 is the default");
     }
     if sections.storage.recent_writes_seconds_max > 600 {
-        errors.at("storage.recent_writes_seconds_max", "must be at most 600", "10 is the default");
+        errors.at(
+            "storage.recent_writes_seconds_max",
+            "must be at most 600",
+            "10 is the default",
+        );
     }
     if !(ITERATIONS_MIN..=1_000_000).contains(&sections.auth.iterations) {
         let fix = "10000 is the default; RFC 7677 §4 asks for 4096 at least, and a client has to do them all";
@@ -484,8 +681,17 @@ fn numbers(sections: &Sections, errors: &mut ConfigErrors) {
     if sections.tls.reload_seconds == 0 {
         errors.at("tls.reload_seconds", "must not be 0", "60 is the default");
     }
-    if sections.log.level.parse::<tracing_subscriber::filter::Targets>().is_err() {
+    if sections
+        .log
+        .level
+        .parse::<tracing_subscriber::filter::Targets>()
+        .is_err()
+    {
         let fix = "for example \"info\", or \"info,muster_cluster=debug\"";
-        errors.at("log.level", format!("{:?} is not a level", sections.log.level), fix);
+        errors.at(
+            "log.level",
+            format!("{:?} is not a level", sections.log.level),
+            fix,
+        );
     }
 }

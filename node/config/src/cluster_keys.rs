@@ -11,28 +11,45 @@ use muster_features::server::contact_addresses::PURPOSES;
 use serde_json::{Value, json};
 
 use super::sections::Sections;
-use super::{Component, DomainSettings, FILE_SUFFIX, Peer, RedisStream, Webhook, accounts, push, units};
+use super::{
+    Component, DomainSettings, FILE_SUFFIX, Peer, RedisStream, Webhook, accounts, push, units,
+};
 
 /// Settings by their flat keys.
 pub type Values = BTreeMap<String, Value>;
 
 /// The sections that have named entries.
-pub(super) const LISTS: [&str; 7] =
-    ["domain", "component", "peer", "webhook", "redis_stream", "filter", "block_list"];
+pub(super) const LISTS: [&str; 7] = [
+    "domain",
+    "component",
+    "peer",
+    "webhook",
+    "redis_stream",
+    "filter",
+    "block_list",
+];
 
 /// Whether a key directly below a section belongs to the cluster.
 pub(super) fn is_of_cluster(section: &str, key: &str) -> bool {
     let is = |keys: &[&str]| keys.contains(&key);
     match section {
-        "block_list" | "filter" | "calls" | "component" | "limits" | "peer" | "redis_stream" | "rooms"
-        | "webhook" => true,
+        "block_list" | "filter" | "calls" | "component" | "limits" | "peer" | "redis_stream"
+        | "rooms" | "webhook" => true,
         "admin" => is(&["admins", "viewers", "totp_required", "backup_days_max"]),
         "auth" => is(&["iterations", "token_days_max"]),
         "upload" => is(&["file_bytes_max", "account_bytes_max", "component_bytes_max"]),
         // A node needs these keys to open the store.
         "archive" => !is(&["search", "compressed"]),
         // Listeners and certificates need these keys before the store answers.
-        "domain" => !is(&["name", "conference", "pubsub", "upload", "web_url", "certificate", "key"]),
+        "domain" => !is(&[
+            "name",
+            "conference",
+            "pubsub",
+            "upload",
+            "web_url",
+            "certificate",
+            "key",
+        ]),
         "federation" => !is(&["ca", "name_server"]),
         "sites" => !is(&["listen", "addresses"]),
         _ => false,
@@ -63,7 +80,10 @@ static DEFINITIONS: LazyLock<Vec<Definition>> = LazyLock::new(|| {
                     section: section.to_owned(),
                     default: default.clone(),
                     is_secret: field.ends_with(FILE_SUFFIX),
-                    is_of_cluster: is_of_cluster(section, field.split('.').next().unwrap_or_default()),
+                    is_of_cluster: is_of_cluster(
+                        section,
+                        field.split('.').next().unwrap_or_default(),
+                    ),
                     field: field.trim_end_matches(FILE_SUFFIX).to_owned(),
                 });
             }
@@ -77,7 +97,10 @@ static DEFINITIONS: LazyLock<Vec<Definition>> = LazyLock::new(|| {
     sections["filter"] = json!(super::Filter::default());
     sections["block_list"] = json!(muster_proto::rules::block_lists::BlockList::default());
     sections["domain"] = json!(DomainSettings::default());
-    sections["domain"]["contacts"] = PURPOSES.iter().map(|purpose| (*purpose, json!([]))).collect();
+    sections["domain"]["contacts"] = PURPOSES
+        .iter()
+        .map(|purpose| (*purpose, json!([])))
+        .collect();
     sections["domain"]["accounts"] = json!({
         "ldap": muster_ldap::Settings::default(),
         "http": accounts::Http::default(),
@@ -89,7 +112,11 @@ static DEFINITIONS: LazyLock<Vec<Definition>> = LazyLock::new(|| {
         "fcm": push::Fcm::default(),
         "webpush": push::WebPush::default(),
     });
-    sections.as_object().into_iter().flatten().for_each(|(name, table)| add(name, "", table, &mut all));
+    sections
+        .as_object()
+        .into_iter()
+        .flatten()
+        .for_each(|(name, table)| add(name, "", table, &mut all));
     all
 });
 
@@ -100,10 +127,20 @@ pub fn definitions() -> impl Iterator<Item = &'static Definition> {
 
 fn find_any(key: &str) -> Option<(&'static Definition, &str)> {
     let (section, rest) = key.split_once('.')?;
-    let fitting = DEFINITIONS.iter().filter(|it| it.section == section).filter_map(|it| {
-        let name = rest.strip_suffix(&it.field)?;
-        Some((it, if it.is_in_list() { name.strip_suffix('.')? } else { name.is_empty().then_some("")? }))
-    });
+    let fitting = DEFINITIONS
+        .iter()
+        .filter(|it| it.section == section)
+        .filter_map(|it| {
+            let name = rest.strip_suffix(&it.field)?;
+            Some((
+                it,
+                if it.is_in_list() {
+                    name.strip_suffix('.')?
+                } else {
+                    name.is_empty().then_some("")?
+                },
+            ))
+        });
     fitting.min_by_key(|(_, name)| name.len())
 }
 
@@ -114,20 +151,30 @@ pub fn find(key: &str) -> Option<(&'static Definition, &str)> {
 
 /// Why [`find`] does not know a key.
 pub fn refusal(key: &str) -> String {
-    let (content, section) = (key.trim_end_matches(FILE_SUFFIX), key.split('.').next().unwrap_or_default());
+    let (content, section) = (
+        key.trim_end_matches(FILE_SUFFIX),
+        key.split('.').next().unwrap_or_default(),
+    );
     if find(content).is_some() {
         format!("{key}: the nodes read no files for the cluster (give the content as {content})")
     } else if find_any(content).is_some() || section == "listener" || key == "domain.name" {
-        format!("{key}: belongs to one node (change it in the file of that node, and restart the node)")
+        format!(
+            "{key}: belongs to one node (change it in the file of that node, and restart the node)"
+        )
     } else {
-        format!("{key}: no such key (`muster config show --all` and /manual/settings list the keys)")
+        format!(
+            "{key}: no such key (`muster config show --all` and /manual/settings list the keys)"
+        )
     }
 }
 
 /// Whether `prefix` is this key, or a section, an entry or a table that contains it. A part of an entry's name does not count.
 pub fn is_within(key: &str, prefix: &str) -> bool {
-    let Some(rest) = key.strip_prefix(prefix) else { return false };
-    let is_whole = |(it, _): (&Definition, _)| prefix == it.section || rest.len() <= it.field.len() + 1;
+    let Some(rest) = key.strip_prefix(prefix) else {
+        return false;
+    };
+    let is_whole =
+        |(it, _): (&Definition, _)| prefix == it.section || rest.len() <= it.field.len() + 1;
     rest.is_empty() || rest.starts_with('.') && find(key).is_none_or(is_whole)
 }
 
@@ -135,22 +182,31 @@ pub fn is_within(key: &str, prefix: &str) -> bool {
 pub fn group(key: &str) -> &str {
     match find(key) {
         Some((it, _))
-            if ["accounts.", "push."].iter().any(|table| it.field.starts_with(table))
+            if ["accounts.", "push."]
+                .iter()
+                .any(|table| it.field.starts_with(table))
                 || ["calls", "upload"].contains(&&*it.section) =>
         {
             key.rsplit_once('.').map_or(key, |(table, _)| table)
         }
-        Some((it, _)) if it.is_in_list() && it.section != "domain" => &key[..key.len() - it.field.len() - 1],
+        Some((it, _)) if it.is_in_list() && it.section != "domain" => {
+            &key[..key.len() - it.field.len() - 1]
+        }
         _ => key,
     }
 }
 
 /// Adds the name of the first domain to a key such as `domain.title`.
 pub fn with_domain(key: &str, domains: &[String]) -> String {
-    let Some((rest, first)) = key.strip_prefix("domain.").zip(domains.first()) else { return key.to_owned() };
-    let is_named = domains.iter().any(|name| format!("{rest}.").starts_with(&format!("{name}.")));
-    let is_field =
-        |it: &Definition| it.section == "domain" && it.field.split('.').next() == rest.split('.').next();
+    let Some((rest, first)) = key.strip_prefix("domain.").zip(domains.first()) else {
+        return key.to_owned();
+    };
+    let is_named = domains
+        .iter()
+        .any(|name| format!("{rest}.").starts_with(&format!("{name}.")));
+    let is_field = |it: &Definition| {
+        it.section == "domain" && it.field.split('.').next() == rest.split('.').next()
+    };
     if !is_named && DEFINITIONS.iter().any(is_field) {
         format!("domain.{first}.{rest}")
     } else {
@@ -160,12 +216,17 @@ pub fn with_domain(key: &str, domains: &[String]) -> String {
 
 /// Turns tables, and the lists of a configuration file, into flat keys. It checks no key.
 pub fn flatten(tables: impl IntoIterator<Item = (String, Value)>) -> Values {
-    let is_map = |key: &str| definitions().any(|it| it.default.is_object() && key.ends_with(&it.field));
+    let is_map =
+        |key: &str| definitions().any(|it| it.default.is_object() && key.ends_with(&it.field));
     let (mut open, mut flat) = (Vec::from_iter(tables), Values::new());
     while let Some((key, value)) = open.pop() {
         match value {
             Value::Object(table) if !is_map(&key) => {
-                open.extend(table.into_iter().map(|(name, value)| (format!("{key}.{name}"), value)));
+                open.extend(
+                    table
+                        .into_iter()
+                        .map(|(name, value)| (format!("{key}.{name}"), value)),
+                );
             }
             Value::Array(entries) if LISTS.contains(&&*key) => {
                 open.extend(entries.into_iter().map(|entry| named(&key, entry)));
@@ -178,14 +239,23 @@ pub fn flatten(tables: impl IntoIterator<Item = (String, Value)>) -> Values {
 
 /// Moves the name of an entry into its key.
 fn named(list: &str, mut entry: Value) -> (String, Value) {
-    let name = entry.as_object_mut().and_then(|table| table.remove("name")).unwrap_or_default();
+    let name = entry
+        .as_object_mut()
+        .and_then(|table| table.remove("name"))
+        .unwrap_or_default();
     let name = name.as_str().unwrap_or_default();
     // An entry exists only through its keys, and only a peer needs none.
     if list == "peer" && entry == json!({}) {
         entry = json!({ "address": "" });
     }
     let normal = BareJid::new(name).ok().filter(|_| list == "domain");
-    (format!("{list}.{}", normal.as_ref().map_or(name, |jid| jid.as_str())), entry)
+    (
+        format!(
+            "{list}.{}",
+            normal.as_ref().map_or(name, |jid| jid.as_str())
+        ),
+        entry,
+    )
 }
 
 /// The value for the content of a file: text, or else a list of bytes.
@@ -202,7 +272,11 @@ impl Definition {
     /// The key for the entry with this name.
     pub fn key(&self, name: &str) -> String {
         let Self { section, field, .. } = self;
-        if self.is_in_list() { format!("{section}.{name}.{field}") } else { format!("{section}.{field}") }
+        if self.is_in_list() {
+            format!("{section}.{name}.{field}")
+        } else {
+            format!("{section}.{field}")
+        }
     }
 
     /// Converts text to the type of this key. Text that does not fit stays, so that the check reports it.
@@ -210,14 +284,23 @@ impl Definition {
         units::resolve(&self.field, &mut value);
         let is_number = self.field.ends_with("_max") || self.field == "partitions";
         let is_text = self.default.is_string() || self.default.is_null() && !is_number;
-        let Some(text) = value.as_str().filter(|_| !is_text) else { return value };
+        let Some(text) = value.as_str().filter(|_| !is_text) else {
+            return value;
+        };
         if self.default.is_array() && !text.starts_with('[') {
             // The commas of a distinguished name separate no entries.
-            let is_separator = |char| char == ',' && !(self.field.ends_with("_groups") && text.contains('='));
-            return text.split(is_separator).map(str::trim).filter(|entry| !entry.is_empty()).collect();
+            let is_separator =
+                |char| char == ',' && !(self.field.ends_with("_groups") && text.contains('='));
+            return text
+                .split(is_separator)
+                .map(str::trim)
+                .filter(|entry| !entry.is_empty())
+                .collect();
         }
         let parsed = text.parse::<toml::Value>().ok().map(|parsed| json!(parsed));
-        parsed.or_else(|| serde_json::from_str(text).ok()).unwrap_or(value)
+        parsed
+            .or_else(|| serde_json::from_str(text).ok())
+            .unwrap_or(value)
     }
 }
 
@@ -232,9 +315,17 @@ mod tests {
             find(key).map(|(it, name)| (&*it.field, name)),
             Some(("accounts.ldap.urls", "search.example"))
         );
-        let prefixes =
-            ["domain", "domain.search", "domain.search.example", group(key), "domain.search.example.acc"];
-        assert_eq!(prefixes.map(|prefix| is_within(key, prefix)), [true, false, true, true, false]);
+        let prefixes = [
+            "domain",
+            "domain.search",
+            "domain.search.example",
+            group(key),
+            "domain.search.example.acc",
+        ];
+        assert_eq!(
+            prefixes.map(|prefix| is_within(key, prefix)),
+            [true, false, true, true, false]
+        );
         for given in [key, "domain.accounts.ldap.urls"] {
             assert_eq!(with_domain(given, &["search.example".into()]), key);
         }
@@ -247,7 +338,11 @@ mod tests {
             ("calls.secret", "true", json!("true")),
             ("domain.a.quota.rooms_max", "7", json!(7)),
             ("admin.admins", "a@b, c@d", json!(["a@b", "c@d"])),
-            ("domain.a.accounts.ldap.admin_groups", "cn=a,dc=b", json!(["cn=a,dc=b"])),
+            (
+                "domain.a.accounts.ldap.admin_groups",
+                "cn=a,dc=b",
+                json!(["cn=a,dc=b"]),
+            ),
         ] {
             assert_eq!(find(key).unwrap().0.typed(text.into()), value);
         }

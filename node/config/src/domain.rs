@@ -88,19 +88,27 @@ pub struct CertificateFiles {
 impl Domain {
     /// The normalised name and the sources of accounts, if there are any.
     pub(super) fn account_sources(&self) -> Option<(String, AccountSources)> {
-        let name = BareJid::new(&self.name).ok().filter(|_| self.accounts != AccountSources::default())?;
+        let name = BareJid::new(&self.name)
+            .ok()
+            .filter(|_| self.accounts != AccountSources::default())?;
         Some((name.to_string(), self.accounts.clone()))
     }
 
     pub(super) fn certificate_files(&self) -> Option<CertificateFiles> {
-        Some(CertificateFiles { certificate: self.certificate.clone()?, key: self.key.clone()? })
+        Some(CertificateFiles {
+            certificate: self.certificate.clone()?,
+            key: self.key.clone()?,
+        })
     }
 }
 
 impl Domain {
     /// The host names at which browsers load the pages of this domain.
     pub(super) fn web_hosts(&self) -> impl Iterator<Item = String> {
-        [&format!("https://{}", self.name), &self.web_url].map(|url| host_of(url)).into_iter().flatten()
+        [&format!("https://{}", self.name), &self.web_url]
+            .map(|url| host_of(url))
+            .into_iter()
+            .flatten()
     }
 }
 
@@ -109,18 +117,27 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) -> Vec<optio
     let mut names = HashMap::new();
     let mut domains = Vec::new();
     if sections.domain.is_empty() {
-        errors.at("domain", "there is none", "add [[domain]] and name = \"example.org\"");
+        errors.at(
+            "domain",
+            "there is none",
+            "add [[domain]] and name = \"example.org\"",
+        );
     }
     for (index, domain) in sections.domain.iter().enumerate() {
         let path = format!("domain.{index}");
         domain.accounts.check(&format!("{path}.accounts"), errors);
         let push = domain.push.check(&path, errors);
-        let Some(domain) = check_one(domain, &path, sections.upload.store != Store::Off, errors) else {
+        let Some(domain) = check_one(domain, &path, sections.upload.store != Store::Off, errors)
+        else {
             continue;
         };
         for (name, _) in domain.hosts() {
             if let Some(other) = names.insert(name.to_owned(), index) {
-                errors.at(&path, format!("{name} is also in entry {other}"), "name each domain once");
+                errors.at(
+                    &path,
+                    format!("{name} is also in entry {other}"),
+                    "name each domain once",
+                );
                 break;
             }
         }
@@ -143,8 +160,11 @@ pub(super) fn check_one(
         ("upload", &domain.upload),
     ];
     let [name, conference, pubsub, upload] = all.map(|(key, given)| {
-        let name =
-            if given.is_empty() && key != "name" { format!("{key}.{}", domain.name) } else { given.clone() };
+        let name = if given.is_empty() && key != "name" {
+            format!("{key}.{}", domain.name)
+        } else {
+            given.clone()
+        };
         // Parsing normalises the name for comparisons (RFC 7622 §3.2).
         let jid = BareJid::new(&name).ok().filter(|jid| jid.node().is_none());
         // The default of a service is invalid only because the name of the domain is.
@@ -153,7 +173,11 @@ pub(super) fn check_one(
             && !BareJid::new(&domain.name).is_ok_and(|it| it.node().is_none());
         if jid.is_none() && !is_derived {
             let message = format!("{name:?} is not the name of a domain");
-            errors.at(&format!("{path}.{key}"), message, "for example \"example.org\"");
+            errors.at(
+                &format!("{path}.{key}"),
+                message,
+                "for example \"example.org\"",
+            );
         }
         jid.map(|jid| jid.to_string())
     });
@@ -162,7 +186,11 @@ pub(super) fn check_one(
     web_url(domain, path, errors);
     if domain.title.chars().count() > TITLE_CHARS_MAX || domain.title.contains(char::is_control) {
         let fix = format!("write one line with at most {TITLE_CHARS_MAX} characters");
-        errors.at(&format!("{path}.title"), "is too long, or has control characters", fix);
+        errors.at(
+            &format!("{path}.title"),
+            "is too long, or has control characters",
+            fix,
+        );
     }
     Some(options::Domain {
         name: name?,
@@ -178,7 +206,11 @@ pub(super) fn check_one(
         password_chars_min: domain.password_chars_min,
         search: domain.search,
         archive_days_max: domain.archive_days_max,
-        invitations: if domain.anonymous_only { Inviters::Nobody } else { domain.invitations },
+        invitations: if domain.anonymous_only {
+            Inviters::Nobody
+        } else {
+            domain.invitations
+        },
         web_url: domain.web_url.clone(),
         web_hosts: domain.web_hosts().collect(),
         title: domain.title.clone(),
@@ -204,10 +236,15 @@ fn admins(domain: &Domain, path: &str, errors: &mut ConfigErrors) -> Vec<BareJid
 }
 
 fn web_url(domain: &Domain, path: &str, errors: &mut ConfigErrors) {
-    let is_url = Url::parse(&domain.web_url).is_ok_and(|url| matches!(url.scheme(), "https" | "http"));
+    let is_url =
+        Url::parse(&domain.web_url).is_ok_and(|url| matches!(url.scheme(), "https" | "http"));
     if !domain.web_url.is_empty() && !is_url {
         let message = format!("{:?} is not the address of a web site", domain.web_url);
-        errors.at(&format!("{path}.web_url"), message, "for example \"https://chat.example.org\"");
+        errors.at(
+            &format!("{path}.web_url"),
+            message,
+            "for example \"https://chat.example.org\"",
+        );
     }
 }
 
@@ -215,7 +252,11 @@ fn contacts(domain: &Domain, path: &str, errors: &mut ConfigErrors) {
     for (purpose, addresses) in &domain.contacts {
         let path = format!("{path}.contacts");
         if !PURPOSES.contains(&purpose.as_str()) {
-            errors.at(&path, format!("{purpose:?} is not a known purpose"), PURPOSES.join(", "));
+            errors.at(
+                &path,
+                format!("{purpose:?} is not a known purpose"),
+                PURPOSES.join(", "),
+            );
         }
         for address in addresses.iter().filter(|address| !address.contains(':')) {
             errors.at(

@@ -40,7 +40,11 @@ impl fmt::Display for ConfigError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, issue) in self.issues.iter().enumerate() {
             let end = if index == 0 { "" } else { "\n" };
-            write!(out, "{end}{}: {}\n    fix: {}", issue.location, issue.message, issue.fix)?;
+            write!(
+                out,
+                "{end}{}: {}\n    fix: {}",
+                issue.location, issue.message, issue.fix
+            )?;
         }
         Ok(())
     }
@@ -98,9 +102,11 @@ impl ConfigErrors {
         self.keys[..self.unread].iter().any(|key| {
             let (table, name) = key.rsplit_once('.').unwrap_or_default();
             // These keys decide what their neighbours mean.
-            let is_neighbour =
-                ["address", "kind", "store", "tls"].contains(&name) && path.starts_with(&format!("{table}."));
-            !self.is_written(path) || is_neighbour || format!("{key}.").starts_with(&format!("{path}."))
+            let is_neighbour = ["address", "kind", "store", "tls"].contains(&name)
+                && path.starts_with(&format!("{table}."));
+            !self.is_written(path)
+                || is_neighbour
+                || format!("{key}.").starts_with(&format!("{path}."))
         })
     }
 
@@ -110,7 +116,8 @@ impl ConfigErrors {
             return;
         }
         self.keys.push(path.to_owned());
-        let mut ancestors = std::iter::successors(Some(path), |path| Some(path.rsplit_once('.')?.0));
+        let mut ancestors =
+            std::iter::successors(Some(path), |path| Some(path.rsplit_once('.')?.0));
         let origin = ancestors.find_map(|path| self.origins.get(path).cloned());
         let (order, location) = match origin {
             Some(Origin::Line(line)) => (line, format!("{}:{line}", self.file)),
@@ -118,24 +125,55 @@ impl ConfigErrors {
             None => (usize::MAX - 1, self.file.clone()),
         };
         let message = format!("{path}: {}", message.into());
-        self.found.push((order, ConfigIssue { location, message, fix: fix.into() }));
+        self.found.push((
+            order,
+            ConfigIssue {
+                location,
+                message,
+                fix: fix.into(),
+            },
+        ));
     }
 
     /// Adds a syntax error at a line of the file.
-    pub(super) fn at_line(&mut self, line: usize, message: impl Into<String>, fix: impl Into<String>) {
+    pub(super) fn at_line(
+        &mut self,
+        line: usize,
+        message: impl Into<String>,
+        fix: impl Into<String>,
+    ) {
         // The parser can report one mistake in several ways.
         if self.found.iter().any(|(known, _)| *known == line) {
             return;
         }
         self.keys.push(String::new());
         let location = format!("{}:{line}", self.file);
-        self.found.push((line, ConfigIssue { location, message: message.into(), fix: fix.into() }));
+        self.found.push((
+            line,
+            ConfigIssue {
+                location,
+                message: message.into(),
+                fix: fix.into(),
+            },
+        ));
     }
 
     /// Adds an error in an environment variable.
-    pub(super) fn at_variable(&mut self, name: &str, message: impl Into<String>, fix: impl Into<String>) {
+    pub(super) fn at_variable(
+        &mut self,
+        name: &str,
+        message: impl Into<String>,
+        fix: impl Into<String>,
+    ) {
         let location = format!("environment variable {name}");
-        self.found.push((usize::MAX, ConfigIssue { location, message: message.into(), fix: fix.into() }));
+        self.found.push((
+            usize::MAX,
+            ConfigIssue {
+                location,
+                message: message.into(),
+                fix: fix.into(),
+            },
+        ));
     }
 
     pub(super) fn into_result(mut self) -> Result<(), ConfigError> {
@@ -143,6 +181,8 @@ impl ConfigErrors {
             return Ok(());
         }
         self.found.sort_by_key(|(order, _)| *order);
-        Err(ConfigError { issues: self.found.into_iter().map(|(_, issue)| issue).collect() })
+        Err(ConfigError {
+            issues: self.found.into_iter().map(|(_, issue)| issue).collect(),
+        })
     }
 }

@@ -39,7 +39,9 @@ impl KeyFile {
     pub fn parse(bytes: Vec<u8>) -> Result<Self, String> {
         let mut auth = Vec::new();
         let mut accepted = match entries(&bytes, &["use ", "accept ", "auth "]) {
-            Some(text) => parse_ring(text, |word, line| (word == "auth").then(|| auth.push(line.0)))?,
+            Some(text) => parse_ring(text, |word, line| {
+                (word == "auth").then(|| auth.push(line.0))
+            })?,
             None => {
                 auth.push(trimmed(bytes));
                 vec![Secret(auth[0].clone())]
@@ -51,8 +53,14 @@ impl KeyFile {
             return Err("has a repeated entry \"auth\"".into());
         }
         let auth = (!auth.is_empty()).then_some(Secret(joined));
-        auth.as_ref().map(|secret| ServerSecret::parse(&secret.0)).transpose()?;
-        Ok(Self { primary: accepted.remove(0), accepted, auth })
+        auth.as_ref()
+            .map(|secret| ServerSecret::parse(&secret.0))
+            .transpose()?;
+        Ok(Self {
+            primary: accepted.remove(0),
+            accepted,
+            auth,
+        })
     }
 
     /// All keys, the primary one first.
@@ -67,28 +75,45 @@ impl KeyFile {
 
     /// The content of the file.
     pub fn text(&self) -> String {
-        let auth = self
-            .auth
-            .as_ref()
-            .map(|secret| ServerSecret::entries(&secret.0).map_or_else(|| encode(secret), str::to_owned));
-        let auth = auth.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty());
-        ring_lines(self.keys()).chain(auth.map(|line| format!("auth {line}\n"))).collect()
+        let auth = self.auth.as_ref().map(|secret| {
+            ServerSecret::entries(&secret.0).map_or_else(|| encode(secret), str::to_owned)
+        });
+        let auth = auth
+            .iter()
+            .flat_map(|text| text.lines())
+            .filter(|line| !line.trim().is_empty());
+        ring_lines(self.keys())
+            .chain(auth.map(|line| format!("auth {line}\n")))
+            .collect()
     }
 }
 
 /// Checks the entries of `auth.secret_file` and `cluster.key_file`.
 pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
     const KEY: &str = "cluster.key_file";
-    let own_file =
-        sections.auth.secret_file.as_ref().filter(|file| Some(*file) != sections.cluster.key_file.as_ref());
+    let own_file = sections
+        .auth
+        .secret_file
+        .as_ref()
+        .filter(|file| Some(*file) != sections.cluster.key_file.as_ref());
     if let Some(Ok(bytes)) = own_file.map(|file| read_secret(file))
         && bytes.len() >= AUTH_BYTES_MIN
         && let Err(problem) = ServerSecret::parse(&trimmed(bytes))
     {
-        errors.at("auth.secret_file", problem, "docs/secrets.md describes its format");
+        errors.at(
+            "auth.secret_file",
+            problem,
+            "docs/secrets.md describes its format",
+        );
     }
-    let Some(path) = &sections.cluster.key_file else { return };
-    let needs_auth = sections.auth.secret_file.as_ref().is_none_or(|file| file == path);
+    let Some(path) = &sections.cluster.key_file else {
+        return;
+    };
+    let needs_auth = sections
+        .auth
+        .secret_file
+        .as_ref()
+        .is_none_or(|file| file == path);
     match read_secret(path).map(KeyFile::parse) {
         Err(error) => errors.at(KEY, error.to_string(), secret::fix(&error)),
         Ok(Err(problem)) => {
@@ -97,7 +122,11 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
         }
         Ok(Ok(KeyFile { auth: None, .. })) if needs_auth => {
             let fix = "add the line \"auth KEY\" with the first key of this cluster, so that login tokens stay valid";
-            errors.at(KEY, "has no line \"auth\", and auth.secret_file is not set", fix);
+            errors.at(
+                KEY,
+                "has no line \"auth\", and auth.secret_file is not set",
+                fix,
+            );
         }
         Ok(Ok(_)) => {}
     }
@@ -106,7 +135,9 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
 /// The text of a file in which a line begins with one of these words. `None`: the file is one key.
 pub(super) fn entries<'a>(bytes: &'a [u8], words: &[&str]) -> Option<&'a str> {
     let is_entry = |line: &str| words.iter().any(|word| line.trim().starts_with(word));
-    std::str::from_utf8(bytes).ok().filter(|text| text.lines().any(is_entry))
+    std::str::from_utf8(bytes)
+        .ok()
+        .filter(|text| text.lines().any(is_entry))
 }
 
 /// Returns the key in use, followed by the accepted ones. `other` takes each further entry, or refuses it with `None`.
@@ -116,7 +147,10 @@ pub(super) fn parse_ring(
 ) -> Result<Vec<Secret>, String> {
     let (mut used, mut keys) = (None, Vec::new());
     for (index, line) in text.lines().map(str::trim).enumerate() {
-        match line.split_once(' ').and_then(|(word, value)| Some((word, decode(value.trim())?))) {
+        match line
+            .split_once(' ')
+            .and_then(|(word, value)| Some((word, decode(value.trim())?)))
+        {
             _ if line.is_empty() || line.starts_with('#') => {}
             Some(("use", key)) if used.is_none() => used = Some(key),
             Some(("accept", key)) => keys.push(key),
@@ -126,25 +160,39 @@ pub(super) fn parse_ring(
         }
     }
     if keys.len() > ACCEPTED_MAX {
-        return Err(format!("has more than {ACCEPTED_MAX} lines \"accept\"; remove keys that no node uses"));
+        return Err(format!(
+            "has more than {ACCEPTED_MAX} lines \"accept\"; remove keys that no node uses"
+        ));
     }
     keys.insert(0, used.ok_or("has no line \"use KEY\"")?);
     Ok(keys)
 }
 
 /// The lines that [`parse_ring`] reads.
-pub(super) fn ring_lines<'a>(keys: impl Iterator<Item = &'a Secret>) -> impl Iterator<Item = String> {
+pub(super) fn ring_lines<'a>(
+    keys: impl Iterator<Item = &'a Secret>,
+) -> impl Iterator<Item = String> {
     let words = ["use"].into_iter().chain(std::iter::repeat("accept"));
-    words.zip(keys).map(|(word, key)| format!("{word} {}\n", encode(key)))
+    words
+        .zip(keys)
+        .map(|(word, key)| format!("{word} {}\n", encode(key)))
 }
 
 pub(super) fn check_lengths(keys: &[Secret], bytes_min: usize) -> Result<(), String> {
-    let short = keys.iter().map(|key| key.0.len()).find(|bytes| *bytes < bytes_min);
-    short.map_or(Ok(()), |bytes| Err(format!("has a key of {bytes} bytes, fewer than {bytes_min}")))
+    let short = keys
+        .iter()
+        .map(|key| key.0.len())
+        .find(|bytes| *bytes < bytes_min);
+    short.map_or(Ok(()), |bytes| {
+        Err(format!(
+            "has a key of {bytes} bytes, fewer than {bytes_min}"
+        ))
+    })
 }
 
 pub(super) fn encode(value: &Secret) -> String {
-    let is_printable = value.0.iter().all(u8::is_ascii_graphic) && !value.0.starts_with(ENCODED.as_bytes());
+    let is_printable =
+        value.0.iter().all(u8::is_ascii_graphic) && !value.0.starts_with(ENCODED.as_bytes());
     match is_printable {
         true => String::from_utf8_lossy(&value.0).into_owned(),
         false => format!("{ENCODED}{}", BASE64.encode(&value.0)),
@@ -164,10 +212,15 @@ mod tests {
 
     #[test]
     fn a_single_key_of_any_bytes_stays_the_secret_of_logins_after_a_rotation() {
-        for key in [vec![b'a'; 64], (0..64).collect(), [b"base64:", &[b'a'; 32][..]].concat()] {
+        for key in [
+            vec![b'a'; 64],
+            (0..64).collect(),
+            [b"base64:", &[b'a'; 32][..]].concat(),
+        ] {
             let mut file = KeyFile::parse([&key[..], b"\r\n"].concat()).unwrap();
             assert_eq!(file.primary.0, key);
-            file.accepted.push(std::mem::replace(&mut file.primary, Secret(vec![b'b'; 64])));
+            file.accepted
+                .push(std::mem::replace(&mut file.primary, Secret(vec![b'b'; 64])));
             assert_eq!(KeyFile::parse(file.text().into()), Ok(file.clone()));
             assert_eq!(file.auth, Some(Secret(key)));
         }
@@ -181,7 +234,10 @@ mod tests {
             ("use KEY\nKEY", "line 2"),
             ("use KEY\naccept short", "5 bytes, fewer than 32"),
             ("use KEY\nauth short", "5 bytes, fewer than 16"),
-            (&format!("use KEY\n{}", "accept KEY\n".repeat(16)), "more than 15"),
+            (
+                &format!("use KEY\n{}", "accept KEY\n".repeat(16)),
+                "more than 15",
+            ),
         ] {
             let error = KeyFile::parse(text.replace("KEY", &"k".repeat(32)).into()).unwrap_err();
             assert!(error.contains(problem), "{text}: {error}");

@@ -57,7 +57,9 @@ pub use receivers::{RedisStream, Webhook, receivers};
 pub use rules::{Filter, OnFailure};
 pub use secret::trimmed;
 pub use secret::{SecretError, SecretSource, read_secret};
-pub use sections::{Auth, Cluster, Kind, Listener, ListenerTls, Log, LogFormat, Node, Role, Tls, TlsVersion};
+pub use sections::{
+    Auth, Cluster, Kind, Listener, ListenerTls, Log, LogFormat, Node, Role, Tls, TlsVersion,
+};
 pub use server_secret::ServerSecret;
 pub use service::Service;
 pub use settings::{HIDDEN, without_secrets};
@@ -153,7 +155,12 @@ impl Config {
     /// old certificates, so `muster doctor` can still ask it.
     pub fn load_despite_certificates(file: &Path) -> Result<(Self, Vec<ConfigIssue>), ConfigError> {
         let environment = std::env::vars().collect::<Vec<_>>();
-        Self::parse_tolerating(file, &Self::read(file)?, &environment, ConfigIssue::is_about_certificate)
+        Self::parse_tolerating(
+            file,
+            &Self::read(file)?,
+            &environment,
+            ConfigIssue::is_about_certificate,
+        )
     }
 
     fn read(file: &Path) -> Result<String, ConfigError> {
@@ -161,9 +168,13 @@ impl Config {
             let issue = ConfigIssue {
                 location: file.display().to_string(),
                 message: format!("cannot be read: {error}"),
-                fix: "create it with `muster init`, or name an existing, readable file with --config".into(),
+                fix:
+                    "create it with `muster init`, or name an existing, readable file with --config"
+                        .into(),
             };
-            ConfigError { issues: vec![issue] }
+            ConfigError {
+                issues: vec![issue],
+            }
         })
     }
 
@@ -171,7 +182,11 @@ impl Config {
     ///
     /// # Errors
     /// All errors, each with its location and its fix.
-    pub fn parse(file: &Path, text: &str, environment: &[(String, String)]) -> Result<Self, ConfigError> {
+    pub fn parse(
+        file: &Path,
+        text: &str,
+        environment: &[(String, String)],
+    ) -> Result<Self, ConfigError> {
         Self::parse_tolerating(file, text, environment, |_| false).map(|(config, _)| config)
     }
 
@@ -186,7 +201,11 @@ impl Config {
         let mut sections = load::sections(text, environment, &mut errors);
         sections.resolve_paths(file.parent().unwrap_or(Path::new(".")));
         let (config, issues) = Self::checked(file, sections, errors);
-        if issues.iter().all(is_tolerated) { Ok((config, issues)) } else { Err(ConfigError { issues }) }
+        if issues.iter().all(is_tolerated) {
+            Ok((config, issues))
+        } else {
+            Err(ConfigError { issues })
+        }
     }
 
     /// Checks all sections. The configuration is usable only if there is no error.
@@ -203,7 +222,11 @@ impl Config {
         let domains = check::check(&sections, &mut errors);
         let settings = settings::all(&sections, &errors);
         let written = WrittenSettings::new(&sections, &errors);
-        let issues = errors.into_result().err().map(|error| error.issues).unwrap_or_default();
+        let issues = errors
+            .into_result()
+            .err()
+            .map(|error| error.issues)
+            .unwrap_or_default();
         let config = Self {
             file: file.to_path_buf(),
             settings,
@@ -221,7 +244,12 @@ impl Config {
                 archive_messages_max: sections.archive.messages_max,
                 archive_bytes_max: sections.archive.bytes_max,
                 inbox: sections.archive.inbox,
-                legal_hold: sections.archive.legal_hold.iter().map(receivers::normalised).collect(),
+                legal_hold: sections
+                    .archive
+                    .legal_hold
+                    .iter()
+                    .map(receivers::normalised)
+                    .collect(),
                 archive_search: sections.archive.search,
                 rooms: sections.rooms,
                 block_lists: sections.block_list,
@@ -237,8 +265,16 @@ impl Config {
             peers: sections.peer,
             listeners: sections.listener,
             tls: sections.tls,
-            domain_certificates: sections.domain.iter().map(domain::Domain::certificate_files).collect(),
-            account_sources: sections.domain.iter().filter_map(domain::Domain::account_sources).collect(),
+            domain_certificates: sections
+                .domain
+                .iter()
+                .map(domain::Domain::certificate_files)
+                .collect(),
+            account_sources: sections
+                .domain
+                .iter()
+                .filter_map(domain::Domain::account_sources)
+                .collect(),
             acme: sections.acme,
             auth: sections.auth,
             storage: Storage {
@@ -266,12 +302,15 @@ impl Config {
 
     /// The listeners of a kind.
     pub fn listeners(&self, kind: Kind) -> impl Iterator<Item = &Listener> {
-        self.listeners.iter().filter(move |listener| listener.kind == kind)
+        self.listeners
+            .iter()
+            .filter(move |listener| listener.kind == kind)
     }
 
     /// The listener at which the command line reaches the admin API, if there is one.
     pub fn admin_listener(&self) -> Option<&Listener> {
-        self.listeners(Kind::Http).find(|listener| listener.has_admin())
+        self.listeners(Kind::Http)
+            .find(|listener| listener.has_admin())
     }
 
     /// The file with the node's token for the admin API.
@@ -281,8 +320,14 @@ impl Config {
 
     /// The file from which all secrets of the server are derived.
     pub fn secret_file(&self) -> PathBuf {
-        let configured = self.auth.secret_file.as_ref().or(self.cluster.key_file.as_ref());
-        configured.cloned().unwrap_or_else(|| self.generated_secret_file())
+        let configured = self
+            .auth
+            .secret_file
+            .as_ref()
+            .or(self.cluster.key_file.as_ref());
+        configured
+            .cloned()
+            .unwrap_or_else(|| self.generated_secret_file())
     }
 
     /// The file in which a node without a configured secret keeps its own.

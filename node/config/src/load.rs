@@ -13,12 +13,20 @@ use super::units;
 const SEE_REFERENCE: &str = "muster.toml shows each key with its unit and default";
 
 /// The sections of the file, overridden by environment variables.
-pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mut ConfigErrors) -> Sections {
+pub(super) fn sections(
+    text: &str,
+    environment: &[(String, String)],
+    faults: &mut ConfigErrors,
+) -> Sections {
     let (lines, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
         for error in errors {
             let line = origin::line_of(text, error.span().map_or(0, |span| span.start));
-            faults.at_line(line, error.message(), "write it as TOML 1.0 (strings need quotes)");
+            faults.at_line(
+                line,
+                error.message(),
+                "write it as TOML 1.0 (strings need quotes)",
+            );
         }
         return Sections::default();
     }
@@ -62,15 +70,25 @@ pub(super) fn from_table(mut table: Table, faults: &mut ConfigErrors) -> Section
         block_list: list(&mut table, "block_list", faults),
     };
     for unknown in table.keys() {
-        faults.at(unknown, "no such section", format!("use one of: {}", keys_of::<Sections>().join(", ")));
+        faults.at(
+            unknown,
+            "no such section",
+            format!("use one of: {}", keys_of::<Sections>().join(", ")),
+        );
     }
     sections
 }
 
 /// `MUSTER_NODE__ID=a` sets `node.id`; `MUSTER_LISTENER__0__ADDRESS` sets a key of the first listener.
-fn apply_environment(environment: &[(String, String)], table: &mut Table, errors: &mut ConfigErrors) {
+fn apply_environment(
+    environment: &[(String, String)],
+    table: &mut Table,
+    errors: &mut ConfigErrors,
+) {
     // Variables without a double underscore are ignored: Kubernetes derives MUSTER_SERVICE_HOST from the name of a service.
-    let ours = environment.iter().filter(|(name, _)| name.starts_with("MUSTER_") && name.contains("__"));
+    let ours = environment
+        .iter()
+        .filter(|(name, _)| name.starts_with("MUSTER_") && name.contains("__"));
     for (name, value) in ours {
         let path = name["MUSTER_".len()..].to_lowercase();
         let steps: Vec<&str> = path.split("__").collect();
@@ -109,7 +127,11 @@ fn section<T: Serialize + DeserializeOwned + Default>(
         None => T::default(),
         Some(Value::Table(section)) => keys(section, name, errors),
         Some(_) => {
-            errors.at(name, "must be a section", format!("write [{name}] on a line of its own"));
+            errors.at(
+                name,
+                "must be a section",
+                format!("write [{name}] on a line of its own"),
+            );
             T::default()
         }
     }
@@ -121,7 +143,9 @@ fn list<T: Serialize + DeserializeOwned + Default>(
     errors: &mut ConfigErrors,
 ) -> Vec<T> {
     let fix = format!("write [[{name}]] on a line of its own before each entry");
-    let Some(value) = table.remove(name) else { return Vec::new() };
+    let Some(value) = table.remove(name) else {
+        return Vec::new();
+    };
     let Value::Array(entries) = value else {
         errors.at(name, "must be a list of sections", fix);
         return Vec::new();
@@ -148,14 +172,20 @@ fn keys<T: Serialize + DeserializeOwned + Default>(
     for (key, value) in section {
         let path = format!("{path}.{key}");
         if !known.contains(&key) {
-            errors.at(&path, "no such key", format!("use one of: {}", known.join(", ")));
+            errors.at(
+                &path,
+                "no such key",
+                format!("use one of: {}", known.join(", ")),
+            );
             continue;
         }
         match check_value::<T>(&key, value) {
             Ok(value) => drop(good.insert(key, value)),
-            Err(message) => {
-                errors.at(&path, message, units::advice(&key).as_deref().unwrap_or(SEE_REFERENCE))
-            }
+            Err(message) => errors.at(
+                &path,
+                message,
+                units::advice(&key).as_deref().unwrap_or(SEE_REFERENCE),
+            ),
         }
     }
     match T::deserialize(Value::Table(good)) {
@@ -174,10 +204,14 @@ fn check_value<T: DeserializeOwned>(key: &str, value: Value) -> Result<Value, St
         units::resolve(key, &mut json);
         let value = Value::try_from(json).map_err(|error| error.to_string())?;
         let table = Table::from_iter([(key.to_owned(), value.clone())]);
-        T::deserialize(Value::Table(table)).map(|_| value).map_err(|error| error.message().trim().to_owned())
+        T::deserialize(Value::Table(table))
+            .map(|_| value)
+            .map_err(|error| error.message().trim().to_owned())
     };
     attempt(&value).or_else(|refusal| {
-        let read = value.as_str().and_then(|text| format!("v = {text}").parse::<Table>().ok()?.remove("v"));
+        let read = value
+            .as_str()
+            .and_then(|text| format!("v = {text}").parse::<Table>().ok()?.remove("v"));
         read.and_then(|read| attempt(&read).ok()).ok_or(refusal)
     })
 }

@@ -7,14 +7,30 @@ const FALLBACK: &str = "muster-0";
 
 /// The host name, as a valid id.
 pub fn host_name() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| std::env::var("HOSTNAME"));
+    let host =
+        std::fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| std::env::var("HOSTNAME"));
     id_of(&host.unwrap_or_default())
 }
 
 fn id_of(host: &str) -> String {
-    let valid = |c: char| if c.is_ascii_alphanumeric() || c == '.' { c.to_ascii_lowercase() } else { '-' };
-    let host: String = host.trim().chars().map(valid).take(NodeId::BYTES_MAX).collect();
-    if host.is_empty() { FALLBACK.to_owned() } else { host }
+    let valid = |c: char| {
+        if c.is_ascii_alphanumeric() || c == '.' {
+            c.to_ascii_lowercase()
+        } else {
+            '-'
+        }
+    };
+    let host: String = host
+        .trim()
+        .chars()
+        .map(valid)
+        .take(NodeId::BYTES_MAX)
+        .collect();
+    if host.is_empty() {
+        FALLBACK.to_owned()
+    } else {
+        host
+    }
 }
 
 #[cfg(test)]

@@ -27,7 +27,12 @@ fn record_table(lines: &Lines, prefix: &str, table: &DeTable<'_>, errors: &mut C
     }
 }
 
-fn record_value(lines: &Lines, path: &str, value: &Spanned<DeValue<'_>>, errors: &mut ConfigErrors) {
+fn record_value(
+    lines: &Lines,
+    path: &str,
+    value: &Spanned<DeValue<'_>>,
+    errors: &mut ConfigErrors,
+) {
     match value.get_ref() {
         DeValue::Table(table) => record_table(lines, &format!("{path}."), table, errors),
         DeValue::Array(array) => {

@@ -88,7 +88,10 @@ pub(super) fn rules(federation: &Federation, peers: &[Peer]) -> Rules {
         bytes_per_minute_max: federation.bytes_per_minute_max,
     };
     let peer = |peer: &Peer| {
-        let route = Route { address: peer.address.clone(), direct_tls: peer.tls == ListenerTls::Direct };
+        let route = Route {
+            address: peer.address.clone(),
+            direct_tls: peer.tls == ListenerTls::Direct,
+        };
         let certificates = peer.certificates.unwrap_or(federation.certificates);
         let rule = Rule {
             certificate_required: certificates == Certificates::Required,
@@ -97,10 +100,16 @@ pub(super) fn rules(federation: &Federation, peers: &[Peer]) -> Rules {
             stanzas_per_minute_max: peer
                 .stanzas_per_minute_max
                 .unwrap_or(default_rule.stanzas_per_minute_max),
-            bytes_per_minute_max: peer.bytes_per_minute_max.unwrap_or(default_rule.bytes_per_minute_max),
+            bytes_per_minute_max: peer
+                .bytes_per_minute_max
+                .unwrap_or(default_rule.bytes_per_minute_max),
         };
         let route = (!peer.address.is_empty()).then_some(route);
-        options::Peer { name: peer.name.clone(), route, rule }
+        options::Peer {
+            name: peer.name.clone(),
+            route,
+            rule,
+        }
     };
     Rules {
         dns: federation.dns,
@@ -146,18 +155,39 @@ pub(super) fn check(federation: &Federation, peers: &[Peer], errors: &mut Config
         }
     }
     let mut positive = |path: String, limits: [Option<u64>; 3]| {
-        let keys = ["connections_max", "stanzas_per_minute_max", "bytes_per_minute_max"];
-        for (key, _) in keys.iter().zip(limits).filter(|(_, limit)| *limit == Some(0)) {
+        let keys = [
+            "connections_max",
+            "stanzas_per_minute_max",
+            "bytes_per_minute_max",
+        ];
+        for (key, _) in keys
+            .iter()
+            .zip(limits)
+            .filter(|(_, limit)| *limit == Some(0))
+        {
             let fix = "leave it out for the default, or refuse the domain with federation.deny";
             errors.at(&format!("{path}.{key}"), "must not be 0", fix);
         }
     };
-    let Federation { connections_max, stanzas_per_minute_max, bytes_per_minute_max, .. } = federation;
-    let limits = [*connections_max as u64, *stanzas_per_minute_max, *bytes_per_minute_max];
+    let Federation {
+        connections_max,
+        stanzas_per_minute_max,
+        bytes_per_minute_max,
+        ..
+    } = federation;
+    let limits = [
+        *connections_max as u64,
+        *stanzas_per_minute_max,
+        *bytes_per_minute_max,
+    ];
     positive("federation".into(), limits.map(Some));
     for (index, peer) in peers.iter().enumerate() {
         let connections = peer.connections_max.map(|limit| limit as u64);
-        let limits = [connections, peer.stanzas_per_minute_max, peer.bytes_per_minute_max];
+        let limits = [
+            connections,
+            peer.stanzas_per_minute_max,
+            peer.bytes_per_minute_max,
+        ];
         positive(format!("peer.{index}"), limits);
     }
     for (index, peer) in peers.iter().enumerate() {
@@ -167,13 +197,26 @@ pub(super) fn check(federation: &Federation, peers: &[Peer], errors: &mut Config
         }
         check_partitions(&format!("peer.{index}.partitions"), peer.partitions, errors);
         if peer.tls == ListenerTls::None {
-            errors.at(&format!("peer.{index}.tls"), "server connections require TLS", "leave it out");
+            errors.at(
+                &format!("peer.{index}.tls"),
+                "server connections require TLS",
+                "leave it out",
+            );
         }
         let path = format!("peer.{index}.address");
         match peer.address.is_empty() {
             true if federation.dns => {}
-            true => errors.at(&path, "is needed, because federation.dns is false", "name a host and a port"),
-            false => host_port(&path, &peer.address, "for example \"192.0.2.7:5269\"", errors),
+            true => errors.at(
+                &path,
+                "is needed, because federation.dns is false",
+                "name a host and a port",
+            ),
+            false => host_port(
+                &path,
+                &peer.address,
+                "for example \"192.0.2.7:5269\"",
+                errors,
+            ),
         }
     }
 }
@@ -181,7 +224,11 @@ pub(super) fn check(federation: &Federation, peers: &[Peer], errors: &mut Config
 /// Checks the number of partitions of a peer or a component.
 pub(super) fn check_partitions(path: &str, partitions: Option<u8>, errors: &mut ConfigErrors) {
     if partitions.is_some_and(|count| !(1..=PARTITIONS_MAX).contains(&count)) {
-        errors.at(path, format!("must be from 1 to {PARTITIONS_MAX}"), "leave it out for the default");
+        errors.at(
+            path,
+            format!("must be from 1 to {PARTITIONS_MAX}"),
+            "leave it out for the default",
+        );
     }
 }
 

@@ -9,7 +9,9 @@ use super::service::Service;
 impl Listener {
     /// Whether an address belongs to a configured proxy.
     pub fn is_proxy(&self, address: IpAddr) -> bool {
-        self.proxies.iter().any(|network| network.contains(&address.to_canonical()))
+        self.proxies
+            .iter()
+            .any(|network| network.contains(&address.to_canonical()))
     }
 
     /// Whether only programs of this machine are clients. A proxy on a loopback address relays clients from anywhere.
@@ -46,8 +48,14 @@ pub(super) fn check(listener: &Listener, path: &str, errors: &mut ConfigErrors) 
             fix,
         );
     }
-    if listener.has_http_proxies() && [Kind::Client, Kind::Server, Kind::Component].contains(&listener.kind) {
+    if listener.has_http_proxies()
+        && [Kind::Client, Kind::Server, Kind::Component].contains(&listener.kind)
+    {
         let fix = "set proxy_protocol = true, and turn the PROXY protocol on in the load balancers";
-        errors.at(&format!("{path}.proxies"), "has no effect on XMPP without the PROXY protocol", fix);
+        errors.at(
+            &format!("{path}.proxies"),
+            "has no effect on XMPP without the PROXY protocol",
+            fix,
+        );
     }
 }

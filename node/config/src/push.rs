@@ -79,31 +79,69 @@ struct ServiceAccount {
 impl Push {
     /// The settings that name files on the node.
     pub(super) fn files(&mut self) -> impl Iterator<Item = &mut PathBuf> {
-        let apns = self.apns.iter_mut().flat_map(|it| [&mut it.key_file, &mut it.ca_file]);
-        let fcm = self.fcm.iter_mut().flat_map(|it| [&mut it.key_file, &mut it.ca_file]);
-        let webpush = self.webpush.iter_mut().flat_map(|it| [&mut it.key_file, &mut it.ca_file]);
-        apns.chain(fcm).chain(webpush).flatten().filter_map(SecretSource::path_mut)
+        let apns = self
+            .apns
+            .iter_mut()
+            .flat_map(|it| [&mut it.key_file, &mut it.ca_file]);
+        let fcm = self
+            .fcm
+            .iter_mut()
+            .flat_map(|it| [&mut it.key_file, &mut it.ca_file]);
+        let webpush = self
+            .webpush
+            .iter_mut()
+            .flat_map(|it| [&mut it.key_file, &mut it.ca_file]);
+        apns.chain(fcm)
+            .chain(webpush)
+            .flatten()
+            .filter_map(SecretSource::path_mut)
     }
 
     /// Checks the services of the domain at `path`.
     pub(super) fn check(&self, path: &str, errors: &mut ConfigErrors) -> Vec<Arc<Provider>> {
         let read = |service: Service, key: &Option<SecretSource>, ca: &Option<SecretSource>| {
-            let key = key.as_ref().ok_or_else(|| mistake("key_file", "is missing"))?;
+            let key = key
+                .as_ref()
+                .ok_or_else(|| mistake("key_file", "is missing"))?;
             let key = key.read().map_err(|it| ("key_file", it.to_string()))?;
-            let ca = ca.as_ref().map(|file| file.read_public().unwrap_or_default());
-            let has_certificates = |pem: &[u8]| X509::stack_from_pem(pem).is_ok_and(|all| !all.is_empty());
-            require(ca.as_deref().is_none_or(has_certificates), "ca_file", "has no readable certificate")?;
-            Ok::<_, Mistake>(Provider { service, key, ca, ..Provider::default() })
+            let ca = ca
+                .as_ref()
+                .map(|file| file.read_public().unwrap_or_default());
+            let has_certificates =
+                |pem: &[u8]| X509::stack_from_pem(pem).is_ok_and(|all| !all.is_empty());
+            require(
+                ca.as_deref().is_none_or(has_certificates),
+                "ca_file",
+                "has no readable certificate",
+            )?;
+            Ok::<_, Mistake>(Provider {
+                service,
+                key,
+                ca,
+                ..Provider::default()
+            })
         };
-        let apns = self.apns.as_ref().map(|it| it.check(read(Service::Apns, &it.key_file, &it.ca_file)?));
-        let fcm = self.fcm.as_ref().map(|it| it.check(read(Service::Fcm, &it.key_file, &it.ca_file)?));
-        let web =
-            self.webpush.as_ref().map(|it| it.check(read(Service::WebPush, &it.key_file, &it.ca_file)?));
+        let apns = self
+            .apns
+            .as_ref()
+            .map(|it| it.check(read(Service::Apns, &it.key_file, &it.ca_file)?));
+        let fcm = self
+            .fcm
+            .as_ref()
+            .map(|it| it.check(read(Service::Fcm, &it.key_file, &it.ca_file)?));
+        let web = self
+            .webpush
+            .as_ref()
+            .map(|it| it.check(read(Service::WebPush, &it.key_file, &it.ca_file)?));
         let mut providers = Vec::new();
         for (name, checked) in [("apns", apns), ("fcm", fcm), ("webpush", web)] {
             match checked.transpose() {
                 Ok(provider) => providers.extend(provider.map(Arc::new)),
-                Err((key, why)) => errors.at(&format!("{path}.push.{name}.{key}"), why, "see docs/push.md"),
+                Err((key, why)) => errors.at(
+                    &format!("{path}.push.{name}.{key}"),
+                    why,
+                    "see docs/push.md",
+                ),
             }
         }
         providers
@@ -113,11 +151,23 @@ impl Push {
 impl Apns {
     fn check(&self, files: Provider) -> Result<Provider, Mistake> {
         require(is_name(&self.key_id), "key_id", "must be the id of the key")?;
-        require(is_name(&self.team_id), "team_id", "must be the id of your team")?;
+        require(
+            is_name(&self.team_id),
+            "team_id",
+            "must be the id of your team",
+        )?;
         let has_topics = !self.topics.is_empty() && self.topics.iter().all(|topic| is_name(topic));
-        require(has_topics, "topics", "must list the bundle ids of your apps")?;
+        require(
+            has_topics,
+            "topics",
+            "must list the bundle ids of your apps",
+        )?;
         let is_https = self.url.starts_with("https://") && is_confidential(&self.url);
-        require(self.url.is_empty() || is_https, "url", "is not an https URL")?;
+        require(
+            self.url.is_empty() || is_https,
+            "url",
+            "is not an https URL",
+        )?;
         Ok(Provider {
             has_content: self.content,
             key: p256_key(&files.key)?.0,
@@ -135,11 +185,23 @@ impl Fcm {
         // The error of the parser could quote the key.
         let invalid = || mistake("key_file", "is not the JSON key of a service account");
         let account: ServiceAccount = serde_json::from_slice(&files.key).map_err(|_| invalid())?;
-        let key = private_key(account.private_key.as_bytes()).and_then(|key| key.rsa()?.private_key_to_der());
-        require(is_name(&account.project_id), "key_file", "has an invalid project_id")?;
-        require(is_confidential(&account.token_uri), "key_file", "has a token_uri without https")?;
-        let url =
-            if self.url.is_empty() { "https://fcm.googleapis.com" } else { self.url.trim_end_matches('/') };
+        let key = private_key(account.private_key.as_bytes())
+            .and_then(|key| key.rsa()?.private_key_to_der());
+        require(
+            is_name(&account.project_id),
+            "key_file",
+            "has an invalid project_id",
+        )?;
+        require(
+            is_confidential(&account.token_uri),
+            "key_file",
+            "has a token_uri without https",
+        )?;
+        let url = if self.url.is_empty() {
+            "https://fcm.googleapis.com"
+        } else {
+            self.url.trim_end_matches('/')
+        };
         require(is_confidential(url), "url", "is not an https URL")?;
         Ok(Provider {
             has_content: self.content,
@@ -155,11 +217,23 @@ impl Fcm {
 
 impl WebPush {
     fn check(&self, files: Provider) -> Result<Provider, Mistake> {
-        let is_uri = ["mailto:", "https://"].iter().any(|scheme| self.contact.starts_with(scheme));
-        require(is_uri, "contact", "must be a URI such as \"mailto:admin@example.org\"")?;
+        let is_uri = ["mailto:", "https://"]
+            .iter()
+            .any(|scheme| self.contact.starts_with(scheme));
+        require(
+            is_uri,
+            "contact",
+            "must be a URI such as \"mailto:admin@example.org\"",
+        )?;
         let (key, public) = p256_key(&files.key)?;
         let key_id = URL_SAFE_NO_PAD.encode(public);
-        Ok(Provider { has_content: self.content, key, key_id, issuer: self.contact.clone(), ..files })
+        Ok(Provider {
+            has_content: self.content,
+            key,
+            key_id,
+            issuer: self.contact.clone(),
+            ..files
+        })
     }
 }
 
@@ -172,7 +246,10 @@ fn require(holds: bool, key: &'static str, why: &str) -> Result<(), Mistake> {
 }
 
 fn is_name(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte))
+    !text.is_empty()
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte))
 }
 
 /// Without a passphrase, OpenSSL would ask the terminal for that of an encrypted key.
@@ -191,5 +268,6 @@ fn p256_key(pem: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Mistake> {
 /// The public key as an uncompressed point.
 pub fn public_point(key: &EcKey<Private>) -> Result<Vec<u8>, ErrorStack> {
     let mut context = BigNumContext::new()?;
-    key.public_key().to_bytes(key.group(), PointConversionForm::UNCOMPRESSED, &mut context)
+    key.public_key()
+        .to_bytes(key.group(), PointConversionForm::UNCOMPRESSED, &mut context)
 }

@@ -54,9 +54,13 @@ pub fn signing_key(file: Option<&SecretSource>) -> Result<Vec<u8>, String> {
     let file = file.ok_or("is missing")?;
     let text = file.read().map_err(|error| error.to_string())?;
     let text = String::from_utf8_lossy(&text).trim().to_owned();
-    let key = STANDARD.decode(text.strip_prefix("whsec_").unwrap_or(&text)).unwrap_or_default();
+    let key = STANDARD
+        .decode(text.strip_prefix("whsec_").unwrap_or(&text))
+        .unwrap_or_default();
     if key.len() < KEY_BYTES_MIN {
-        return Err(format!("{file} does not hold {KEY_BYTES_MIN} bytes in base64"));
+        return Err(format!(
+            "{file} does not hold {KEY_BYTES_MIN} bytes in base64"
+        ));
     }
     Ok(key)
 }
@@ -89,9 +93,14 @@ impl RedisStream {
     /// # Errors
     /// The URL or the password file is unusable. The text never contains the password.
     pub fn client(&self) -> Result<redis_stream::RedisStream, String> {
-        let password = self.password_file.as_ref().map(SecretSource::read).transpose();
+        let password = self
+            .password_file
+            .as_ref()
+            .map(SecretSource::read)
+            .transpose();
         let password = password.map_err(|error| error.to_string())?;
-        let password = password.map(|password| String::from_utf8_lossy(&password).trim().to_owned());
+        let password =
+            password.map(|password| String::from_utf8_lossy(&password).trim().to_owned());
         redis_stream::RedisStream::new(&self.url, password.as_deref(), &self.key, self.length_max)
     }
 }
@@ -121,7 +130,13 @@ pub fn receivers(webhooks: &[Webhook], streams: &[RedisStream]) -> Vec<Receiver>
             false => plain,
         }
     });
-    webhooks.chain(streams.iter().map(|it| receiver(&it.name, &it.events, &it.addresses))).collect()
+    webhooks
+        .chain(
+            streams
+                .iter()
+                .map(|it| receiver(&it.name, &it.events, &it.addresses)),
+        )
+        .collect()
 }
 
 /// Checks the URL and the secret of a webhook or a filter. `entry` is the beginning of their keys.
@@ -134,7 +149,11 @@ pub(super) fn check_endpoint(
     let path = |key: &str| format!("{entry}.{key}");
     if !super::urls::is_confidential(url) {
         let fix = "write an address with https://, or http:// and localhost";
-        errors.at(&path("url"), "would send messages in the clear, or nowhere", fix);
+        errors.at(
+            &path("url"),
+            "would send messages in the clear, or nowhere",
+            fix,
+        );
     }
     if let Err(error) = signing_key(secret) {
         errors.at(
@@ -146,7 +165,10 @@ pub(super) fn check_endpoint(
 }
 
 pub(super) fn is_plain_name(name: &str) -> bool {
-    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    !name.is_empty()
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
 pub(super) fn check(
@@ -160,25 +182,49 @@ pub(super) fn check(
         let path = |key: &str| format!("webhook.{index}.{key}");
         let url = match webhook.url.as_str() {
             "files:" if webhook.journal => "https://localhost",
-            url => url.strip_prefix("s3:").filter(|_| webhook.journal).unwrap_or(url),
+            url => url
+                .strip_prefix("s3:")
+                .filter(|_| webhook.journal)
+                .unwrap_or(url),
         };
-        check_endpoint(&format!("webhook.{index}"), url, webhook.secret_file.as_ref(), errors);
+        check_endpoint(
+            &format!("webhook.{index}"),
+            url,
+            webhook.secret_file.as_ref(),
+            errors,
+        );
         if webhook.url == "files:" && !shares_files {
             let fix = "set upload.store = \"directory\", or name a bucket with s3:";
             errors.at(&path("url"), "needs a directory that all nodes share", fix);
         }
         if webhook.url.starts_with("s3:") && !has_bucket {
             let fix = "set upload.store = \"s3\", or name another receiver";
-            errors.at(&path("url"), "needs the access key of the bucket of uploads", fix);
+            errors.at(
+                &path("url"),
+                "needs the access key of the bucket of uploads",
+                fix,
+            );
         }
         if !(1..=100).contains(&webhook.batch_max) {
-            errors.at(&path("batch_max"), "must be between 1 and 100", "1 sends each event alone");
+            errors.at(
+                &path("batch_max"),
+                "must be between 1 and 100",
+                "1 sends each event alone",
+            );
         }
         if webhook.journal && !webhook.events.is_empty() {
-            errors.at(&path("events"), "cannot be chosen for a journal", "leave it out");
+            errors.at(
+                &path("events"),
+                "cannot be chosen for a journal",
+                "leave it out",
+            );
         }
         if webhook.queue_max == 0 {
-            errors.at(&path("queue_max"), "would refuse every message", "leave it out");
+            errors.at(
+                &path("queue_max"),
+                "would refuse every message",
+                "leave it out",
+            );
         }
     }
     for (index, stream) in streams.iter().enumerate() {
@@ -188,7 +234,11 @@ pub(super) fn check(
             errors.at(&path("url"), error, fix);
         }
         if stream.key.is_empty() {
-            errors.at(&path("key"), "is empty", "name the key of the stream, for example muster:events");
+            errors.at(
+                &path("key"),
+                "is empty",
+                "name the key of the stream, for example muster:events",
+            );
         }
         if stream.events.contains(&EventKind::PasswordLink) {
             errors.at(
@@ -198,7 +248,11 @@ pub(super) fn check(
             );
         }
         if stream.length_max == 0 {
-            errors.at(&path("length_max"), "would keep no event", "set it to the number of events to keep");
+            errors.at(
+                &path("length_max"),
+                "would keep no event",
+                "set it to the number of events to keep",
+            );
         }
     }
     check_filters(&receivers(webhooks, streams), webhooks.len(), errors);
@@ -213,19 +267,36 @@ fn check_filters(receivers: &[Receiver], webhooks: usize, errors: &mut ConfigErr
         };
         let name = &receiver.name;
         if !is_plain_name(name) || receivers[..index].iter().any(|other| other.name == *name) {
-            let fix = "give each webhook and redis_stream a name of its own, of letters, digits, - and _";
-            errors.at(&path("name"), "is missing, taken or has other characters", fix);
+            let fix =
+                "give each webhook and redis_stream a name of its own, of letters, digits, - and _";
+            errors.at(
+                &path("name"),
+                "is missing, taken or has other characters",
+                fix,
+            );
         }
         if receiver.kinds.is_empty() {
             let fix = "name some, such as message and room_message; /manual/events lists all";
             errors.at(&path("events"), "has no event", fix);
         }
-        for address in receiver.addresses.iter().filter(|it| *it != "*" && BareJid::new(it).is_err()) {
-            errors.at(&path("addresses"), format!("{address:?} is no account, room or domain"), "correct it");
+        for address in receiver
+            .addresses
+            .iter()
+            .filter(|it| *it != "*" && BareJid::new(it).is_err())
+        {
+            errors.at(
+                &path("addresses"),
+                format!("{address:?} is no account, room or domain"),
+                "correct it",
+            );
         }
         if receiver.addresses.is_empty() {
             let fix = "name accounts, rooms or domains, or \"*\" for all";
-            errors.at(&path("addresses"), "is empty, so nothing would be sent", fix);
+            errors.at(
+                &path("addresses"),
+                "is empty, so nothing would be sent",
+                fix,
+            );
         }
     }
 }

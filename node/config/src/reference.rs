@@ -25,11 +25,22 @@ static ITEMS: LazyLock<Vec<Item>> = LazyLock::new(|| {
         } else if line.parse::<toml::Table>().is_err() {
             comment.push(line);
         } else {
-            table = if line.starts_with('[') { line.trim_matches(['[', ']']) } else { table };
+            table = if line.starts_with('[') {
+                line.trim_matches(['[', ']'])
+            } else {
+                table
+            };
             // Adjacent keys share a comment.
-            let previous = items.last().filter(|_| comment.is_empty() && !line.starts_with('['));
+            let previous = items
+                .last()
+                .filter(|_| comment.is_empty() && !line.starts_with('['));
             let text = previous.map_or_else(|| comment.join(" "), |item| item.text.clone());
-            items.push(Item { table, line, is_commented: written.starts_with('#'), text });
+            items.push(Item {
+                table,
+                line,
+                is_commented: written.starts_with('#'),
+                text,
+            });
             comment.clear();
         }
     }
@@ -39,7 +50,9 @@ static ITEMS: LazyLock<Vec<Item>> = LazyLock::new(|| {
 impl Item {
     /// For example `domain.accounts.ldap.urls`. `None`: it is a header.
     fn key(&self) -> Option<String> {
-        self.line.split_once(" = ").map(|(key, _)| format!("{}.{key}", self.table))
+        self.line
+            .split_once(" = ")
+            .map(|(key, _)| format!("{}.{key}", self.table))
     }
 }
 
@@ -47,8 +60,12 @@ impl Item {
 pub fn description(definition: &Definition) -> &'static str {
     let wanted = format!("{}.{}.", definition.section, definition.field);
     let fits = |key: String| wanted.starts_with(&format!("{}.", key.trim_end_matches(FILE_SUFFIX)));
-    let mut items = ITEMS.iter().filter(|item| item.table.starts_with(&definition.section));
-    items.find(|item| item.key().is_some_and(fits)).map_or("", |item| &item.text)
+    let mut items = ITEMS
+        .iter()
+        .filter(|item| item.table.starts_with(&definition.section));
+    items
+        .find(|item| item.key().is_some_and(fits))
+        .map_or("", |item| &item.text)
 }
 
 /// The page of the manual.
@@ -64,14 +81,30 @@ pub fn markdown() -> String {
         let Some(key) = item.key() else {
             is_repeated = tables.contains(&line);
             tables.push(line);
-            let title = if is_repeated { format!("Another `{line}`.") } else { format!("## `{line}`\n\n") };
+            let title = if is_repeated {
+                format!("Another `{line}`.")
+            } else {
+                format!("## `{line}`\n\n")
+            };
             _ = write!(page, "\n{title} {text}\n\n");
             continue;
         };
         let steps: Vec<_> = key.split('.').collect();
-        let owner = if is_of_cluster(steps[0], steps[1]) { "cluster" } else { "node" };
-        let example = if item.is_commented || key == "domain.name" { ", example" } else { "" };
-        let notes = if is_repeated { String::new() } else { format!(" ({owner}{example})\\\n  {text}") };
+        let owner = if is_of_cluster(steps[0], steps[1]) {
+            "cluster"
+        } else {
+            "node"
+        };
+        let example = if item.is_commented || key == "domain.name" {
+            ", example"
+        } else {
+            ""
+        };
+        let notes = if is_repeated {
+            String::new()
+        } else {
+            format!(" ({owner}{example})\\\n  {text}")
+        };
         _ = writeln!(page, "- `{line}`{notes}");
     }
     page
@@ -82,9 +115,16 @@ mod tests {
     #[test]
     fn each_key_has_a_description_and_an_owner() {
         for definition in crate::cluster_keys::definitions() {
-            assert!(!super::description(definition).is_empty(), "{}", definition.key("NAME"));
+            assert!(
+                !super::description(definition).is_empty(),
+                "{}",
+                definition.key("NAME")
+            );
         }
         let page = super::markdown();
-        assert!(page.contains("`weight = 100` (node)") && page.contains("`dns = false` (cluster)"), "{page}");
+        assert!(
+            page.contains("`weight = 100` (node)") && page.contains("`dns = false` (cluster)"),
+            "{page}"
+        );
     }
 }

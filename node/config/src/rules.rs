@@ -47,30 +47,55 @@ impl Config {
     /// The filter with this name, if the rules of `owner` may ask it.
     pub fn filter(&self, name: &str, owner: &str) -> Option<&Filter> {
         let filter = self.filters.iter().find(|it| it.name == name);
-        filter
-            .filter(|it| owner == ALL_DOMAINS || it.domains.iter().any(|domain| normalised(domain) == owner))
+        filter.filter(|it| {
+            owner == ALL_DOMAINS || it.domains.iter().any(|domain| normalised(domain) == owner)
+        })
     }
 
     /// Checks that the settings have the filter and the lists of a rule. The error is for administrators.
     pub fn check_rule(&self, rule: &Rule, owner: &str) -> Result<(), String> {
-        if let Some(name) = rule.filter.as_ref().filter(|name| self.filter(name, owner).is_none()) {
+        if let Some(name) = rule
+            .filter
+            .as_ref()
+            .filter(|name| self.filter(name, owner).is_none())
+        {
             return Err(format!(
                 "rule {:?}: the settings have no filter {name:?} for these rules",
                 rule.name
             ));
         }
-        match rule.on_list.iter().find(|name| self.options.block_lists.iter().all(|it| it.name != **name)) {
-            Some(name) => Err(format!("rule {:?}: the settings have no block_list {name:?}", rule.name)),
+        match rule
+            .on_list
+            .iter()
+            .find(|name| self.options.block_lists.iter().all(|it| it.name != **name))
+        {
+            Some(name) => Err(format!(
+                "rule {:?}: the settings have no block_list {name:?}",
+                rule.name
+            )),
             None => Ok(()),
         }
     }
 }
 
 pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
-    check_names("filter", &Vec::from_iter(sections.filter.iter().map(|it| &it.name)), errors);
-    check_names("block_list", &Vec::from_iter(sections.block_list.iter().map(|it| &it.name)), errors);
+    check_names(
+        "filter",
+        &Vec::from_iter(sections.filter.iter().map(|it| &it.name)),
+        errors,
+    );
+    check_names(
+        "block_list",
+        &Vec::from_iter(sections.block_list.iter().map(|it| &it.name)),
+        errors,
+    );
     for (index, filter) in sections.filter.iter().enumerate() {
-        check_endpoint(&format!("filter.{index}"), &filter.url, filter.secret_file.as_ref(), errors);
+        check_endpoint(
+            &format!("filter.{index}"),
+            &filter.url,
+            filter.secret_file.as_ref(),
+            errors,
+        );
         if !(1..=TIMEOUT_MS_MAX).contains(&filter.timeout_ms) {
             errors.at(
                 &format!("filter.{index}.timeout_ms"),
@@ -101,7 +126,11 @@ fn check_names(section: &str, names: &[&String], errors: &mut ConfigErrors) {
     for (index, name) in names.iter().enumerate() {
         if !is_plain_name(name) || names[..index].contains(name) {
             let fix = "choose a name of its own, of letters, digits, - and _";
-            errors.at(&format!("{section}.{index}.name"), "is missing, taken or has other characters", fix);
+            errors.at(
+                &format!("{section}.{index}.name"),
+                "is missing, taken or has other characters",
+                fix,
+            );
         }
     }
 }

@@ -279,7 +279,12 @@ pub enum LogFormat {
 impl Listener {
     /// The maximum number of concurrent connections. WebSockets count as clients instead.
     pub fn connection_limit(&self) -> usize {
-        self.connections_max.unwrap_or(if self.kind == Kind::Upload { 512 } else { 1_024 })
+        self.connections_max
+            .unwrap_or(if self.kind == Kind::Upload {
+                512
+            } else {
+                1_024
+            })
     }
 
     /// The TLS mode. The default is STARTTLS for clients and servers, direct TLS for uploads, and no TLS otherwise.
@@ -339,25 +344,61 @@ impl Sections {
             &mut self.cluster.key,
         ];
         let given = [&mut self.node.data, &mut self.upload.directory];
-        let secrets = self.component.iter_mut().filter_map(|component| component.secret_file.as_mut());
-        let keys = self.webhook.iter_mut().filter_map(|webhook| webhook.secret_file.as_mut());
-        let keys = keys.chain(self.filter.iter_mut().filter_map(|filter| filter.secret_file.as_mut()));
-        let passwords = self.redis_stream.iter_mut().filter_map(|stream| stream.password_file.as_mut());
-        let of_domains = self.domain.iter_mut().flat_map(|domain| [&mut domain.certificate, &mut domain.key]);
-        let keys = keys.chain(passwords).chain(secrets).chain(&mut self.calls.secret_file);
-        let keys = keys.filter_map(super::SecretSource::path_mut).chain(of_domains.flatten());
+        let secrets = self
+            .component
+            .iter_mut()
+            .filter_map(|component| component.secret_file.as_mut());
+        let keys = self
+            .webhook
+            .iter_mut()
+            .filter_map(|webhook| webhook.secret_file.as_mut());
+        let keys = keys.chain(
+            self.filter
+                .iter_mut()
+                .filter_map(|filter| filter.secret_file.as_mut()),
+        );
+        let passwords = self
+            .redis_stream
+            .iter_mut()
+            .filter_map(|stream| stream.password_file.as_mut());
+        let of_domains = self
+            .domain
+            .iter_mut()
+            .flat_map(|domain| [&mut domain.certificate, &mut domain.key]);
+        let keys = keys
+            .chain(passwords)
+            .chain(secrets)
+            .chain(&mut self.calls.secret_file);
+        let keys = keys
+            .filter_map(super::SecretSource::path_mut)
+            .chain(of_domains.flatten());
         let admin = self.admin.paths().into_iter().flatten();
-        for path in optional.into_iter().flatten().chain(given).chain(admin).chain(keys) {
+        for path in optional
+            .into_iter()
+            .flatten()
+            .chain(given)
+            .chain(admin)
+            .chain(keys)
+        {
             *path = directory.join(&*path);
         }
-        self.domain.iter_mut().for_each(|domain| domain.accounts.resolve_paths(directory));
-        self.domain.iter_mut().flat_map(|it| it.push.files()).for_each(|path| *path = directory.join(&*path));
+        self.domain
+            .iter_mut()
+            .for_each(|domain| domain.accounts.resolve_paths(directory));
+        self.domain
+            .iter_mut()
+            .flat_map(|it| it.push.files())
+            .for_each(|path| *path = directory.join(&*path));
         resolve_store_paths(&mut self.storage, directory);
     }
 }
 
 fn resolve_store_paths(store: &mut Storage, directory: &Path) {
-    let optional = [&mut store.ca, &mut store.password_file, &mut store.sentinel_password_file];
+    let optional = [
+        &mut store.ca,
+        &mut store.password_file,
+        &mut store.sentinel_password_file,
+    ];
     for path in optional.into_iter().flatten().chain([&mut store.path]) {
         *path = directory.join(&*path);
     }

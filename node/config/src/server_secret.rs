@@ -42,7 +42,10 @@ impl ServerSecret {
             None => vec![Secret(bytes.to_vec())],
         };
         check_lengths(&keys, AUTH_BYTES_MIN).map_err(named)?;
-        Ok(Self { login_key: login_key.unwrap_or_else(|| Self::login_key_of(&keys[0].0)), keys })
+        Ok(Self {
+            login_key: login_key.unwrap_or_else(|| Self::login_key_of(&keys[0].0)),
+            keys,
+        })
     }
 
     /// The content of the file.

@@ -53,9 +53,15 @@ impl Service {
 impl Config {
     /// A warning for each listener on which the dashboard has the origin of the web chat. A development cluster gets none.
     pub fn origin_warnings(&self) -> impl Iterator<Item = String> {
-        let listeners = self.listeners.iter().filter(|_| self.admin.cluster_directory.is_none());
-        let shared = listeners
-            .filter(|it| [Service::Chat, Service::Dashboard].iter().all(|one| it.services().contains(one)));
+        let listeners = self
+            .listeners
+            .iter()
+            .filter(|_| self.admin.cluster_directory.is_none());
+        let shared = listeners.filter(|it| {
+            [Service::Chat, Service::Dashboard]
+                .iter()
+                .all(|one| it.services().contains(one))
+        });
         shared.map(|listener| {
             format!(
                 "the listener {} serves \"chat\" and \"dashboard\", so a script in the web chat could act as an administrator; \

@@ -39,7 +39,9 @@ pub enum Source {
 /// All keys of the node, section by section.
 pub(super) fn all(sections: &Sections, errors: &ConfigErrors) -> Vec<Setting> {
     let mut settings = Vec::new();
-    let Ok(Value::Object(sections)) = serde_json::to_value(sections) else { return settings };
+    let Ok(Value::Object(sections)) = serde_json::to_value(sections) else {
+        return settings;
+    };
     for (name, section) in &sections {
         match section {
             Value::Array(entries) => {
@@ -64,7 +66,12 @@ fn add(path: &str, section: &Value, errors: &ConfigErrors, settings: &mut Vec<Se
             Some(Origin::Line(line)) => (Source::File, Some(format!("line {line}"))),
             Some(Origin::Variable(name)) => (Source::Environment, Some(name.clone())),
         };
-        settings.push(Setting { value: without_secrets(value, false), key, source, place });
+        settings.push(Setting {
+            value: without_secrets(value, false),
+            key,
+            source,
+            place,
+        });
     }
 }
 
@@ -72,9 +79,15 @@ fn add(path: &str, section: &Value, errors: &ConfigErrors, settings: &mut Vec<Se
 pub fn without_secrets(value: &Value, hides_paths: bool) -> Value {
     match value {
         Value::String(text) => hide(text, hides_paths).into(),
-        Value::Array(values) => values.iter().map(|value| without_secrets(value, hides_paths)).collect(),
+        Value::Array(values) => values
+            .iter()
+            .map(|value| without_secrets(value, hides_paths))
+            .collect(),
         Value::Object(fields) => Value::Object(
-            fields.iter().map(|(name, value)| (name.clone(), without_secrets(value, hides_paths))).collect(),
+            fields
+                .iter()
+                .map(|(name, value)| (name.clone(), without_secrets(value, hides_paths)))
+                .collect(),
         ),
         Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),
     }
@@ -82,16 +95,30 @@ pub fn without_secrets(value: &Value, hides_paths: bool) -> Value {
 
 fn hide(text: &str, hides_paths: bool) -> String {
     // PostgreSQL also accepts `host=db password=secret`.
-    let password =
-        text.match_indices("password").find(|(at, key)| text[at + key.len()..].trim_start().starts_with('='));
-    let text = &password.map_or_else(|| text.to_owned(), |(at, _)| format!("{}{HIDDEN}", &text[..at]));
-    let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
-    let secret_start = |text: &str| if hides_paths { text.find(['/', '?']) } else { text.find('?') };
+    let password = text
+        .match_indices("password")
+        .find(|(at, key)| text[at + key.len()..].trim_start().starts_with('='));
+    let text = &password.map_or_else(
+        || text.to_owned(),
+        |(at, _)| format!("{}{HIDDEN}", &text[..at]),
+    );
+    let Some((scheme, rest)) = text.split_once("://") else {
+        return text.to_owned();
+    };
+    let secret_start = |text: &str| {
+        if hides_paths {
+            text.find(['/', '?'])
+        } else {
+            text.find('?')
+        }
+    };
 
     // A password may contain any character, so it ends at the last @.
     let (user, rest) = match rest.rsplit_once('@') {
         // This @ can also belong to a secret path or query, so the text on both sides can be secret.
-        Some((before, _)) if secret_start(before).is_some() => return format!("{scheme}://{HIDDEN}"),
+        Some((before, _)) if secret_start(before).is_some() => {
+            return format!("{scheme}://{HIDDEN}");
+        }
         Some((credentials, rest)) => match credentials.split_once(':') {
             Some((user, _)) => (format!("{user}:{HIDDEN}@"), rest),
             // Without a password, the user of an HTTP URL is often a token.
@@ -119,26 +146,60 @@ mod tests {
         let text = "[[domain]]\nname = \"example.org\"\n[storage]\nurl = \"postgres://muster:s3cr/t@db/muster\"\n\
                     [node]\ndata = \"here\"\n[[listener]]\naddress = \"127.0.0.1:5221\"\ntls = \"none\"\n";
         let environment = [("MUSTER_NODE__ID".to_owned(), "a".to_owned())];
-        let config = Config::parse(Path::new("/etc/muster/muster.toml"), text, &environment).unwrap();
+        let config =
+            Config::parse(Path::new("/etc/muster/muster.toml"), text, &environment).unwrap();
         let setting = |key: &str| {
-            let found = config.settings.iter().find(|setting| setting.key == key).unwrap();
+            let found = config
+                .settings
+                .iter()
+                .find(|setting| setting.key == key)
+                .unwrap();
             (found.value.clone(), found.source, found.place.as_deref())
         };
-        assert_eq!(setting("node.id"), ("a".into(), Source::Environment, Some("MUSTER_NODE__ID")));
-        assert_eq!(setting("node.data"), ("/etc/muster/here".into(), Source::File, Some("line 6")));
+        assert_eq!(
+            setting("node.id"),
+            ("a".into(), Source::Environment, Some("MUSTER_NODE__ID"))
+        );
+        assert_eq!(
+            setting("node.data"),
+            ("/etc/muster/here".into(), Source::File, Some("line 6"))
+        );
         assert_eq!(setting("node.weight"), (100.into(), Source::Default, None));
-        assert_eq!(setting("listener.0.tls"), ("none".into(), Source::File, Some("line 9")));
+        assert_eq!(
+            setting("listener.0.tls"),
+            ("none".into(), Source::File, Some("line 9"))
+        );
         assert_eq!(setting("storage.url").0, "postgres://muster:…@db/muster");
     }
 
     #[test]
     fn secrets_in_urls_are_hidden() {
         for (url, hides_paths, shown) in [
-            ("postgres://a:b@c@db:5432/m?password=x", false, "postgres://a:…@db:5432/m?…"),
-            ("postgres://muster@db/muster", false, "postgres://muster@db/muster"),
-            ("https://hooks.example.org/services/T0/s3cret", true, "https://hooks.example.org/…"),
-            ("https://hooks.example.org?key=s3cret", true, "https://hooks.example.org?…"),
-            ("https://chat.example.org/", true, "https://chat.example.org/"),
+            (
+                "postgres://a:b@c@db:5432/m?password=x",
+                false,
+                "postgres://a:…@db:5432/m?…",
+            ),
+            (
+                "postgres://muster@db/muster",
+                false,
+                "postgres://muster@db/muster",
+            ),
+            (
+                "https://hooks.example.org/services/T0/s3cret",
+                true,
+                "https://hooks.example.org/…",
+            ),
+            (
+                "https://hooks.example.org?key=s3cret",
+                true,
+                "https://hooks.example.org?…",
+            ),
+            (
+                "https://chat.example.org/",
+                true,
+                "https://chat.example.org/",
+            ),
             ("https://host/hook?key=a@s3cret", false, "https://…"),
             ("https://host/a@s3cret", true, "https://…"),
             ("https://token@host/users", false, "https://…@host/users"),

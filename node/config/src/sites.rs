@@ -33,15 +33,31 @@ muster_proto::with_defaults! {
 impl Sites {
     /// The limits of the logs to other sites.
     pub(super) fn link_limits(&self) -> LinkLimits {
-        let Self { link_bytes_max, sender_bytes_max, backlog_seconds_max, replay_seconds, .. } = *self;
-        LinkLimits { link_bytes_max, sender_bytes_max, backlog_seconds_max, replay_seconds }
+        let Self {
+            link_bytes_max,
+            sender_bytes_max,
+            backlog_seconds_max,
+            replay_seconds,
+            ..
+        } = *self;
+        LinkLimits {
+            link_bytes_max,
+            sender_bytes_max,
+            backlog_seconds_max,
+            replay_seconds,
+        }
     }
 }
 
 /// Only a node whose listeners for clients all have `rate_limited = false` lets another site turn off its limits.
 pub(super) fn limits_relayed_logins(listeners: &[Listener]) -> bool {
-    let of_clients = listeners.iter().filter(|listener| listener.kind == Kind::Client);
-    of_clients.map(|listener| listener.rate_limited).max().unwrap_or(true)
+    let of_clients = listeners
+        .iter()
+        .filter(|listener| listener.kind == Kind::Client);
+    of_clients
+        .map(|listener| listener.rate_limited)
+        .max()
+        .unwrap_or(true)
 }
 
 pub(super) fn check(sites: &Sites, errors: &mut ConfigErrors) {
@@ -51,11 +67,19 @@ pub(super) fn check(sites: &Sites, errors: &mut ConfigErrors) {
         ("sites.backlog_seconds_max", sites.backlog_seconds_max, 1),
     ];
     for (key, value, min) in minimums.into_iter().filter(|(_, value, min)| value < min) {
-        errors.at(key, format!("{value} is too small for any message"), format!("set it to {min} or more"));
+        errors.at(
+            key,
+            format!("{value} is too small for any message"),
+            format!("set it to {min} or more"),
+        );
     }
     for (name, addresses) in &sites.addresses {
         if let Err(why) = check_addresses(addresses) {
-            errors.at("sites.addresses", format!("{name}: {why}"), "correct the entry, or remove it");
+            errors.at(
+                "sites.addresses",
+                format!("{name}: {why}"),
+                "correct the entry, or remove it",
+            );
         }
     }
 }

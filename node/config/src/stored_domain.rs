@@ -31,7 +31,8 @@ impl Config {
         let mut settings = settings.clone();
         let sources = settings.remove("accounts");
         settings.insert("name".to_owned(), name.into());
-        let settings: Domain = serde_json::from_value(settings.into()).map_err(|error| error.to_string())?;
+        let settings: Domain =
+            serde_json::from_value(settings.into()).map_err(|error| error.to_string())?;
         let mut errors = ConfigErrors::new(Path::new(""));
         let domain = domain::check_one(&settings, PATH, self.options.upload.is_some(), &mut errors);
         describe(errors)?;
@@ -40,15 +41,25 @@ impl Config {
             sources.is_some_and(|it| it.as_object().is_some_and(|it| !it.is_empty()));
         // Many domains can name one host of the operator in `web_url`.
         let own = jid::dns_name(name).into_owned();
-        domain.web_hosts.retain(|host| *host == own || !self.is_own_web_host(host));
-        Ok(options::Domain { is_stored: true, quota: domain.quota.with_hosted_defaults(), ..domain })
+        domain
+            .web_hosts
+            .retain(|host| *host == own || !self.is_own_web_host(host));
+        Ok(options::Domain {
+            is_stored: true,
+            quota: domain.quota.with_hosted_defaults(),
+            ..domain
+        })
     }
 
     fn is_own_web_host(&self, host: &str) -> bool {
         let mut hosts = self.listeners.iter().flat_map(|listener| &listener.hosts);
         host == "localhost"
             || hosts.any(|own| own.eq_ignore_ascii_case(host))
-            || self.options.domains.at_web_host(host).is_some_and(|domain| !domain.is_stored)
+            || self
+                .options
+                .domains
+                .at_web_host(host)
+                .is_some_and(|domain| !domain.is_stored)
     }
 
     /// Checks that no other domain, service, component or web site has a name of this domain.
@@ -60,14 +71,19 @@ impl Config {
         let is_other = |other: &options::Domain| other.name != domain.name || !other.is_stored;
         let mut seen = Vec::new();
         for (name, _) in domain.hosts() {
-            let is_component = |text: &str| jid::BareJid::new(text).is_ok_and(|jid| jid.as_str() == name);
+            let is_component =
+                |text: &str| jid::BareJid::new(text).is_ok_and(|jid| jid.as_str() == name);
             let owner = match domains.find(name).filter(|(other, _)| is_other(other)) {
                 Some((other, _)) => format!("the domain {}", other.name),
-                None if self.components.iter().any(|it| is_component(&it.name)) => "a component".to_owned(),
+                None if self.components.iter().any(|it| is_component(&it.name)) => {
+                    "a component".to_owned()
+                }
                 None if seen.contains(&name) => "this domain, for another service".to_owned(),
                 // The store also has owners such as `cluster`, which must never be the name of a domain.
                 None if !name.contains('.') || host_of(&format!("https://{name}")).is_none() => {
-                    return Err(format!("{name} is not a name in the DNS, such as chat.example.org"));
+                    return Err(format!(
+                        "{name} is not a name in the DNS, such as chat.example.org"
+                    ));
                 }
                 None => {
                     seen.push(name);
@@ -80,9 +96,14 @@ impl Config {
             if files.as_ref() == Some(host) {
                 return Err(format!("the name {host} is taken by the uploaded files"));
             }
-            if let Some(other) = domains.at_web_host(host).filter(|other| other.is_stored && is_other(other))
+            if let Some(other) = domains
+                .at_web_host(host)
+                .filter(|other| other.is_stored && is_other(other))
             {
-                return Err(format!("the name {host} is taken by the web chat of {}", other.name));
+                return Err(format!(
+                    "the name {host} is taken by the web chat of {}",
+                    other.name
+                ));
             }
         }
         Ok(())
@@ -117,16 +138,24 @@ pub fn push_from_json(table: Value) -> Result<Vec<Arc<Provider>>, String> {
 
 /// Whether the table of a source has a file for this key. For example, `ldap` has `password_file`.
 pub fn source_has_file(source: &str, key: &str) -> bool {
-    let read =
-        serde_json::from_value::<AccountSources>(json!({ source: { format!("{key}{FILE_SUFFIX}"): "" } }));
+    let read = serde_json::from_value::<AccountSources>(
+        json!({ source: { format!("{key}{FILE_SUFFIX}"): "" } }),
+    );
     !read.is_err_and(|error| error.to_string().starts_with("unknown field"))
 }
 
 /// The errors as one text. The API takes the content of a file under the key without its suffix.
 fn describe(errors: ConfigErrors) -> Result<(), String> {
-    let Err(error) = errors.into_result() else { return Ok(()) };
+    let Err(error) = errors.into_result() else {
+        return Ok(());
+    };
     let issues = error.issues.iter().map(|issue| {
-        format!("{} ({})", issue.message.trim_start_matches("domain."), issue.fix).replace(FILE_SUFFIX, "")
+        format!(
+            "{} ({})",
+            issue.message.trim_start_matches("domain."),
+            issue.fix
+        )
+        .replace(FILE_SUFFIX, "")
     });
     Err(issues.collect::<Vec<_>>().join("; "))
 }

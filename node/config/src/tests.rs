@@ -3,7 +3,10 @@ use super::*;
 const LEAST: &str = "[[domain]]\nname = \"Example.org\"\n[[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:5221\"\ntls = \"none\"\n";
 
 fn parse(text: &str, environment: &[(&str, &str)]) -> Result<Config, ConfigError> {
-    let environment: Vec<_> = environment.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+    let environment: Vec<_> = environment
+        .iter()
+        .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
+        .collect();
     Config::parse(Path::new("/etc/muster/muster.toml"), text, &environment)
 }
 
@@ -11,22 +14,51 @@ fn parse(text: &str, environment: &[(&str, &str)]) -> Result<Config, ConfigError
 fn a_short_file_is_enough() {
     let config = parse(LEAST, &[]).unwrap();
     assert_eq!(config.options.domains.first().unwrap().name, "example.org");
-    assert_eq!(config.options.domains.first().unwrap().password_chars_min, 8);
-    assert_eq!(config.options.domains.first().unwrap().conference, "conference.example.org");
-    assert_eq!(config.node, Node { id: host_name(), ..Node::default() });
+    assert_eq!(
+        config.options.domains.first().unwrap().password_chars_min,
+        8
+    );
+    assert_eq!(
+        config.options.domains.first().unwrap().conference,
+        "conference.example.org"
+    );
+    assert_eq!(
+        config.node,
+        Node {
+            id: host_name(),
+            ..Node::default()
+        }
+    );
 }
 
 #[test]
 fn an_exempt_account_has_a_normal_and_reserved_address() {
-    let exempt = |name: &str| parse(&format!("{LEAST}[limits]\nexempt_accounts = [\"{name}\"]\n"), &[]);
-    assert!(exempt("bot@example.org").unwrap().options.is_reserved(&"bot@example.org".parse().unwrap()));
+    let exempt = |name: &str| {
+        parse(
+            &format!("{LEAST}[limits]\nexempt_accounts = [\"{name}\"]\n"),
+            &[],
+        )
+    };
+    assert!(
+        exempt("bot@example.org")
+            .unwrap()
+            .options
+            .is_reserved(&"bot@example.org".parse().unwrap())
+    );
     assert!(exempt("example.org").is_err() && exempt("Bot@example.org").is_err());
 }
 
 #[test]
 fn a_list_of_networks_accepts_a_single_address() {
-    let config = parse(&format!("{LEAST}[limits]\nshared_networks = [\"192.0.2.1\"]\n"), &[]).unwrap();
-    assert_eq!(config.options.limits.shared_networks, ["192.0.2.1/32".parse().unwrap()]);
+    let config = parse(
+        &format!("{LEAST}[limits]\nshared_networks = [\"192.0.2.1\"]\n"),
+        &[],
+    )
+    .unwrap();
+    assert_eq!(
+        config.options.limits.shared_networks,
+        ["192.0.2.1/32".parse().unwrap()]
+    );
 }
 
 #[test]
@@ -34,8 +66,10 @@ fn all_errors_are_reported_together_each_with_its_line_and_a_fix() {
     let text = "[node]\nid = \"A B\"\nwieght = 2\nweight = \"x\"\n\n[[listener]]\nkind = \"client\"\n\
                 address = \"0.0.0.0:5222\"\ntls = \"none\"\n[limits]\nstanza_bytes_max = 10\n[nodes]\n";
     let errors = parse(text, &[]).unwrap_err().issues;
-    let found: Vec<_> =
-        errors.iter().map(|issue| issue.location.rsplit(':').next().unwrap().to_owned()).collect();
+    let found: Vec<_> = errors
+        .iter()
+        .map(|issue| issue.location.rsplit(':').next().unwrap().to_owned())
+        .collect();
     assert_eq!(found, ["2", "3", "4", "9", "11", "12"], "{errors:#?}");
     assert!(errors.iter().all(|issue| !issue.fix.is_empty()));
     assert!(errors[1].message.contains("no such key"), "{errors:#?}");
@@ -53,7 +87,11 @@ fn a_journal_in_files_needs_a_directory_that_all_nodes_share() {
             "[storage]\nkind = '{kind}'\n[upload]\nstore = '{upload}'\n[[webhook]]\nurl = 'files:'\njournal = true"
         );
         let errors = format!("{:?}", parse(&text, &[]).unwrap_err().issues);
-        assert_eq!(errors.contains("that all nodes share"), is_refused, "{errors}");
+        assert_eq!(
+            errors.contains("that all nodes share"),
+            is_refused,
+            "{errors}"
+        );
     }
 }
 
@@ -64,7 +102,11 @@ fn a_journal_in_a_bucket_needs_the_access_key_of_uploads() {
             "[upload]\nstore = '{upload}'\n[[webhook]]\nurl = 's3:https://b.example'\njournal = true"
         );
         let errors = format!("{:?}", parse(&text, &[]).unwrap_err().issues);
-        assert_eq!(errors.contains("access key of the bucket of uploads"), is_refused, "{errors}");
+        assert_eq!(
+            errors.contains("access key of the bucket of uploads"),
+            is_refused,
+            "{errors}"
+        );
     }
 }
 
@@ -72,8 +114,10 @@ fn a_journal_in_a_bucket_needs_the_access_key_of_uploads() {
 fn the_number_of_partitions_has_bounds() {
     for section in ["peer", "component"] {
         let is_refused = |count: u8| {
-            let text = format!("{LEAST}[[{section}]]\nname = 'push.example'\npartitions = {count}\n");
-            parse(&text, &[]).is_err_and(|error| error.issues.iter().any(|it| it.message.contains("1 to 32")))
+            let text =
+                format!("{LEAST}[[{section}]]\nname = 'push.example'\npartitions = {count}\n");
+            parse(&text, &[])
+                .is_err_and(|error| error.issues.iter().any(|it| it.message.contains("1 to 32")))
         };
         assert_eq!([0, 1, 32, 33].map(is_refused), [true, false, false, true]);
     }
@@ -81,9 +125,14 @@ fn the_number_of_partitions_has_bounds() {
 
 #[test]
 fn text_that_is_not_toml_is_refused_with_its_line() {
-    let errors = parse("[node]\nid = muster\nweight = = 2\n", &[]).unwrap_err().issues;
+    let errors = parse("[node]\nid = muster\nweight = = 2\n", &[])
+        .unwrap_err()
+        .issues;
     assert!(errors[0].location.ends_with("muster.toml:2"), "{errors:#?}");
-    assert!(errors.iter().any(|issue| issue.location.ends_with(":3")), "{errors:#?}");
+    assert!(
+        errors.iter().any(|issue| issue.location.ends_with(":3")),
+        "{errors:#?}"
+    );
 }
 
 #[test]
@@ -113,11 +162,24 @@ fn a_zone_that_the_environment_leaves_empty_is_the_default_one() {
 
 #[test]
 fn a_bad_variable_is_named() {
-    let errors =
-        parse(LEAST, &[("MUSTER_NODE__WEIGHT", "many"), ("MUSTER_NODE__COLOUR", "red")]).unwrap_err().issues;
+    let errors = parse(
+        LEAST,
+        &[
+            ("MUSTER_NODE__WEIGHT", "many"),
+            ("MUSTER_NODE__COLOUR", "red"),
+        ],
+    )
+    .unwrap_err()
+    .issues;
     let places: Vec<_> = errors.iter().map(|issue| issue.location.as_str()).collect();
-    assert!(places.contains(&"environment variable MUSTER_NODE__WEIGHT"), "{errors:#?}");
-    assert!(places.contains(&"environment variable MUSTER_NODE__COLOUR"), "{errors:#?}");
+    assert!(
+        places.contains(&"environment variable MUSTER_NODE__WEIGHT"),
+        "{errors:#?}"
+    );
+    assert!(
+        places.contains(&"environment variable MUSTER_NODE__COLOUR"),
+        "{errors:#?}"
+    );
 }
 
 #[test]
@@ -126,7 +188,10 @@ fn a_listener_without_tls_is_refused_off_loopback_and_for_servers_anywhere() {
         + "[[listener]]\nkind = \"server\"\naddress = \"127.0.0.1:5269\"\ntls = \"none\"\n";
     let errors = parse(&text, &[]).unwrap_err().to_string();
     assert!(errors.contains("muster.toml:6: listener.0.tls"), "{errors}");
-    assert!(errors.contains("listener.1.tls: server connections require TLS"), "{errors}");
+    assert!(
+        errors.contains("listener.1.tls: server connections require TLS"),
+        "{errors}"
+    );
 }
 
 #[test]
@@ -137,7 +202,12 @@ fn a_secret_that_everybody_can_read_is_refused() {
     std::fs::write(&secret, "0123456789abcdef").unwrap();
     let text = format!("{LEAST}[auth]\nsecret_file = {secret:?}\n");
     std::fs::set_permissions(&secret, std::fs::Permissions::from_mode(0o644)).unwrap();
-    assert!(parse(&text, &[]).unwrap_err().to_string().contains("chmod 600"));
+    assert!(
+        parse(&text, &[])
+            .unwrap_err()
+            .to_string()
+            .contains("chmod 600")
+    );
     std::fs::set_permissions(&secret, std::fs::Permissions::from_mode(0o640)).unwrap();
     parse(&text, &[]).unwrap();
 }
@@ -147,18 +217,28 @@ fn only_http_and_upload_listeners_have_threads_and_a_connection_limit() {
     let http = format!("{LEAST}[[listener]]\nkind = \"http\"\naddress = \"127.0.0.1:5280\"\n");
     let limits = |more: &str| {
         let config = parse(&format!("{http}{more}"), &[]).ok()?;
-        Some((config.listeners[1].connection_limit(), config.listeners[1].threads))
+        Some((
+            config.listeners[1].connection_limit(),
+            config.listeners[1].threads,
+        ))
     };
     assert_eq!(limits(""), Some((1_024, 1)));
-    assert_eq!(limits("connections_max = 5000\nthreads = 4\n"), Some((5_000, 4)));
-    assert_eq!([limits("threads = 0\n"), limits("connections_max = 0\n")], [None, None]);
+    assert_eq!(
+        limits("connections_max = 5000\nthreads = 4\n"),
+        Some((5_000, 4))
+    );
+    assert_eq!(
+        [limits("threads = 0\n"), limits("connections_max = 0\n")],
+        [None, None]
+    );
     assert!(parse(&format!("{LEAST}threads = 2\n"), &[]).is_err());
 }
 
 /// The reference: every line `key = value` and `# key = value`, by section.
 fn reference() -> (toml::Table, toml::Table) {
     let text =
-        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../muster.toml")).unwrap();
+        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../muster.toml"))
+            .unwrap();
     let key = |line: &str| {
         line.starts_with("[domain.")
             || line.starts_with("[[") && line.ends_with("]]")
@@ -166,8 +246,14 @@ fn reference() -> (toml::Table, toml::Table) {
                 .split_once(" = ")
                 .is_some_and(|(key, _)| key.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'))
     };
-    let shown: Vec<_> =
-        text.lines().map(|line| line.strip_prefix("# ").filter(|rest| key(rest)).unwrap_or(line)).collect();
+    let shown: Vec<_> = text
+        .lines()
+        .map(|line| {
+            line.strip_prefix("# ")
+                .filter(|rest| key(rest))
+                .unwrap_or(line)
+        })
+        .collect();
     (text.parse().unwrap(), shown.join("\n").parse().unwrap())
 }
 
@@ -176,8 +262,14 @@ fn the_reference_shows_every_key_and_its_default() {
     let (set, shown) = reference();
     let defaults = serde_json::to_value(sections::Sections::default()).unwrap();
     for (name, section) in defaults.as_object().unwrap() {
-        let Some(section) = section.as_object() else { continue };
-        let shown = shown.get(name).unwrap_or_else(|| panic!("[{name}] is not shown")).as_table().unwrap();
+        let Some(section) = section.as_object() else {
+            continue;
+        };
+        let shown = shown
+            .get(name)
+            .unwrap_or_else(|| panic!("[{name}] is not shown"))
+            .as_table()
+            .unwrap();
         let keys: Vec<_> = shown.keys().cloned().collect();
         let mut wanted: Vec<_> = section.keys().cloned().collect();
         wanted.sort();
@@ -211,7 +303,10 @@ fn the_reference_shows_every_key_and_its_default() {
         ("oidc", load::keys_of::<accounts::Oidc>()),
     ] {
         let table = shown["domain"][0]["accounts"][name].as_table().unwrap();
-        assert!(keys.iter().all(|key| table.contains_key(key)), "a key of {name} is not shown");
+        assert!(
+            keys.iter().all(|key| table.contains_key(key)),
+            "a key of {name} is not shown"
+        );
     }
 }
 
@@ -232,7 +327,10 @@ fn one_mistake_gives_one_error() {
         ("none", "off"),
         ("none", "direct"),
         ("\"client\"", "'web'\nthreads = 2"),
-        ("[[listener]]", "[[domain]]\nname = 'example.org'\n[[listener]]"),
+        (
+            "[[listener]]",
+            "[[domain]]\nname = 'example.org'\n[[listener]]",
+        ),
     ] {
         let issues = parse(&LEAST.replace(right, wrong), &[]).unwrap_err().issues;
         assert_eq!(issues.len(), 1, "{wrong}: {issues:#?}");
@@ -242,9 +340,22 @@ fn one_mistake_gives_one_error() {
 #[test]
 fn files_and_variables_take_units() {
     let quota = [("MUSTER_DOMAIN__0__QUOTA", "{ upload_bytes_max = '2kB' }")];
-    let config = parse(&format!("{LEAST}[limits]\nresume_seconds_max = '2m'"), &quota).unwrap();
+    let config = parse(
+        &format!("{LEAST}[limits]\nresume_seconds_max = '2m'"),
+        &quota,
+    )
+    .unwrap();
     assert_eq!(config.limits().resume_seconds_max, 120);
-    assert_eq!(config.options.domains.first().unwrap().quota.upload_bytes_max, Some(2_000));
+    assert_eq!(
+        config
+            .options
+            .domains
+            .first()
+            .unwrap()
+            .quota
+            .upload_bytes_max,
+        Some(2_000)
+    );
 }
 
 #[test]
@@ -257,18 +368,31 @@ fn the_configuration_for_kubernetes_lacks_only_its_secrets() {
         ("MUSTER_CLUSTER__ADVERTISE", "10.2.0.7"),
     ];
     let errors = parse(&text, &environment).unwrap_err().issues;
-    assert!(errors.iter().all(|issue| issue.message.contains("cannot be read")), "{errors:#?}");
+    assert!(
+        errors
+            .iter()
+            .all(|issue| issue.message.contains("cannot be read")),
+        "{errors:#?}"
+    );
 }
 
 #[test]
 fn the_store_for_archives_is_resolved_and_checked_like_the_first() {
     let archive = |keys: &str| parse(&format!("{LEAST}[storage.archive]\n{keys}"), &[]);
     let config = archive("kind = \"sqlite\"\npath = \"archive.db\"\n").unwrap();
-    assert_eq!(config.storage.archive.as_ref().unwrap().path, Path::new("/etc/muster/archive.db"));
-    let errors = archive("kind = \"postgres\"\nurl = \"x\"\npassword_file = \"none\"\nconnections = 0\n")
-        .unwrap_err()
-        .to_string();
-    for part in ["storage.archive.url", "storage.archive.password_file", "storage.archive.connections"] {
+    assert_eq!(
+        config.storage.archive.as_ref().unwrap().path,
+        Path::new("/etc/muster/archive.db")
+    );
+    let errors =
+        archive("kind = \"postgres\"\nurl = \"x\"\npassword_file = \"none\"\nconnections = 0\n")
+            .unwrap_err()
+            .to_string();
+    for part in [
+        "storage.archive.url",
+        "storage.archive.password_file",
+        "storage.archive.connections",
+    ] {
         assert!(errors.contains(part), "{errors}");
     }
 }

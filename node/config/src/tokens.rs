@@ -42,7 +42,9 @@ pub fn id(digest: &str) -> String {
 /// The digests of the tokens in a file.
 pub fn digests(file: &Path) -> Vec<String> {
     let text = String::from_utf8(read_secret(file).unwrap_or_default()).unwrap_or_default();
-    lines(&text).filter_map(|(_, line)| Some(StoredToken::digest(parse(line).ok()?.secret))).collect()
+    lines(&text)
+        .filter_map(|(_, line)| Some(StoredToken::digest(parse(line).ok()?.secret)))
+        .collect()
 }
 
 /// Parses `all`, or names with commas between them.
@@ -53,7 +55,11 @@ pub fn scopes(names: &str) -> Result<Vec<Scope>, String> {
             format!("{name:?} is not a scope: read, accounts, rooms, messages, content, nodes, domains, support, or all")
         })
     };
-    if names == "all" { Ok(Scope::ALL.to_vec()) } else { names.split(',').map(scope).collect() }
+    if names == "all" {
+        Ok(Scope::ALL.to_vec())
+    } else {
+        names.split(',').map(scope).collect()
+    }
 }
 
 /// A line of the file.
@@ -70,13 +76,22 @@ fn parse(line: &str) -> Result<Token<'_>, String> {
     };
     let scopes = self::scopes(scopes)?;
     if secret.len() < TOKEN_BYTES_MIN {
-        return Err(format!("the secret of {name} is shorter than {TOKEN_BYTES_MIN} bytes"));
+        return Err(format!(
+            "the secret of {name} is shorter than {TOKEN_BYTES_MIN} bytes"
+        ));
     }
-    Ok(Token { name, scopes, secret })
+    Ok(Token {
+        name,
+        scopes,
+        secret,
+    })
 }
 
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let numbered = text.lines().enumerate().map(|(index, line)| (index + 1, line.trim()));
+    let numbered = text
+        .lines()
+        .enumerate()
+        .map(|(index, line)| (index + 1, line.trim()));
     numbered.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
@@ -87,7 +102,9 @@ pub(super) fn check(file: &Path) -> Result<(), String> {
     let text = read_secret(file).map_err(|error| error.to_string())?;
     let text = String::from_utf8(text).map_err(|_| "it is not UTF-8".to_owned())?;
     lines(&text).try_for_each(|(number, line)| {
-        parse(line).map(drop).map_err(|error| format!("line {number}: {error}"))
+        parse(line)
+            .map(drop)
+            .map_err(|error| format!("line {number}: {error}"))
     })
 }
 
@@ -125,13 +142,26 @@ mod tests {
         std::fs::write(file.path(), text).unwrap();
         std::fs::set_permissions(file.path(), std::fs::Permissions::from_mode(0o600)).unwrap();
         check(file.path()).unwrap();
-        assert_eq!(find(file.path(), "0123456789abcdef"), Some(("grafana".to_owned(), vec![Scope::Read])));
+        assert_eq!(
+            find(file.path(), "0123456789abcdef"),
+            Some(("grafana".to_owned(), vec![Scope::Read]))
+        );
         let scopes = vec![Scope::Accounts, Scope::Messages];
-        assert_eq!(find(file.path(), "fedcba9876543210"), Some(("shop".to_owned(), scopes)));
+        assert_eq!(
+            find(file.path(), "fedcba9876543210"),
+            Some(("shop".to_owned(), scopes))
+        );
         assert_eq!(find(file.path(), "0123456789abcdee"), None);
-        for wrong in ["grafana read", "grafana write 0123456789abcdef", "grafana read short"] {
+        for wrong in [
+            "grafana read",
+            "grafana write 0123456789abcdef",
+            "grafana read short",
+        ] {
             std::fs::write(file.path(), wrong).unwrap();
-            assert!(check(file.path()).unwrap_err().starts_with("line 1: "), "{wrong}");
+            assert!(
+                check(file.path()).unwrap_err().starts_with("line 1: "),
+                "{wrong}"
+            );
         }
     }
 }

@@ -15,14 +15,22 @@ const SIZES: [(&str, u64); 9] = [
 ];
 const DAY: u64 = 86_400_000;
 /// In milliseconds.
-const TIMES: [(&str, u64); 6] =
-    [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", DAY), ("w", 7 * DAY)];
+const TIMES: [(&str, u64); 6] = [
+    ("ms", 1),
+    ("s", 1_000),
+    ("m", 60_000),
+    ("h", 3_600_000),
+    ("d", DAY),
+    ("w", 7 * DAY),
+];
 
 /// The word in a key that names its unit, and the size of that unit in [`SIZES`] or [`TIMES`].
 fn unit_of(key: &str) -> Option<(&'static str, u64)> {
     let name = key.rsplit('.').next()?;
     let units = [("bytes", 1), ("ms", 1), ("seconds", 1_000), ("days", DAY)];
-    units.into_iter().find(|(unit, _)| name.split('_').any(|word| word == *unit))
+    units
+        .into_iter()
+        .find(|(unit, _)| name.split('_').any(|word| word == *unit))
 }
 
 /// The number for a key. `None`: the text has no fitting unit, or the result is not a whole number.
@@ -30,21 +38,32 @@ fn parse(key: &str, text: &str) -> Option<u64> {
     let (own, divisor) = unit_of(key)?;
     let (number, unit) = text.split_at(text.find(char::is_alphabetic)?);
     let (_, factor) = match own {
-        "bytes" => SIZES.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?,
+        "bytes" => SIZES
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case(unit))?,
         // `6M` can mean months.
         _ => TIMES.iter().find(|(name, _)| *name == unit)?,
     };
     let (whole, fraction) = number.trim().split_once('.').unwrap_or((number.trim(), ""));
-    let amount = format!("{whole}{fraction}").parse::<u64>().ok()?.checked_mul(*factor)?;
-    let divisor = 10_u64.checked_pow(fraction.len().try_into().ok()?)?.checked_mul(divisor)?;
+    let amount = format!("{whole}{fraction}")
+        .parse::<u64>()
+        .ok()?
+        .checked_mul(*factor)?;
+    let divisor = 10_u64
+        .checked_pow(fraction.len().try_into().ok()?)?
+        .checked_mul(divisor)?;
     amount.is_multiple_of(divisor).then_some(amount / divisor)
 }
 
 /// Replaces each text with a unit by its number, also in nested tables.
 pub fn resolve(key: &str, value: &mut Value) {
     match value {
-        Value::Object(table) => table.iter_mut().for_each(|(key, value)| resolve(key, value)),
-        Value::String(text) => parse(key, text).into_iter().for_each(|number| *value = number.into()),
+        Value::Object(table) => table
+            .iter_mut()
+            .for_each(|(key, value)| resolve(key, value)),
+        Value::String(text) => parse(key, text)
+            .into_iter()
+            .for_each(|number| *value = number.into()),
         _ => {}
     }
 }
@@ -53,7 +72,9 @@ pub fn resolve(key: &str, value: &mut Value) {
 pub(super) fn advice(key: &str) -> Option<String> {
     unit_of(key).map(|(unit, _)| match unit {
         "bytes" => "write a number of bytes, or a size such as \"50MB\" or \"4MiB\"".to_owned(),
-        _ => format!("write a whole number of {unit}, or a time with one of the units ms, s, m, h, d and w"),
+        _ => format!(
+            "write a whole number of {unit}, or a time with one of the units ms, s, m, h, d and w"
+        ),
     })
 }
 

@@ -64,13 +64,22 @@ impl Upload {
 
     /// The options for slots. The secrets are read later.
     pub(super) fn options(&self) -> Option<upload::Upload> {
-        let bucket = self.bucket_url.as_deref().and_then(|url| url.parse().ok()).map(|url| Bucket {
-            url,
-            region: self.region.clone(),
-            access_key: Default::default(),
-        });
+        let bucket = self
+            .bucket_url
+            .as_deref()
+            .and_then(|url| url.parse().ok())
+            .map(|url| Bucket {
+                url,
+                region: self.region.clone(),
+                access_key: Default::default(),
+            });
         (self.store != Store::Off).then(|| upload::Upload {
-            url: self.url.as_deref().unwrap_or_default().trim_end_matches('/').to_owned(),
+            url: self
+                .url
+                .as_deref()
+                .unwrap_or_default()
+                .trim_end_matches('/')
+                .to_owned(),
             secret: Default::default(),
             file_bytes_max: self.file_bytes_max,
             account_bytes_max: self.account_bytes_max,
@@ -93,21 +102,35 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
     match upload.url.as_deref() {
         Some(url) if is_safe(url) => {}
         _ => {
-            let fix =
-                "for example \"https://upload.example.org\", which must lead to the listeners for uploads";
+            let fix = "for example \"https://upload.example.org\", which must lead to the listeners for uploads";
             errors.at("upload.url", "must be an address with https://", fix);
         }
     }
     if !(1..=DAYS_MAX).contains(&upload.days_max) {
-        errors.at("upload.days_max", format!("must be between 1 and {DAYS_MAX}"), "30 is the default");
+        errors.at(
+            "upload.days_max",
+            format!("must be between 1 and {DAYS_MAX}"),
+            "30 is the default",
+        );
     }
     if upload.file_bytes_max == 0 || upload.account_bytes_max < upload.file_bytes_max {
         let message = "must be at least upload.file_bytes_max, which must not be 0";
-        errors.at("upload.account_bytes_max", message, "2000000000 is the default");
+        errors.at(
+            "upload.account_bytes_max",
+            message,
+            "2000000000 is the default",
+        );
     }
-    if upload.component_bytes_max.is_some_and(|bytes| bytes < upload.file_bytes_max) {
+    if upload
+        .component_bytes_max
+        .is_some_and(|bytes| bytes < upload.file_bytes_max)
+    {
         let fix = "the default is ten times upload.account_bytes_max";
-        errors.at("upload.component_bytes_max", "must be at least upload.file_bytes_max", fix);
+        errors.at(
+            "upload.component_bytes_max",
+            "must be at least upload.file_bytes_max",
+            fix,
+        );
     }
     if upload.store == Store::S3 {
         if !upload.bucket_url.as_deref().is_some_and(is_safe) {
@@ -122,7 +145,11 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
             );
         }
         if upload.secret_key_file.is_none() {
-            errors.at("upload.secret_key_file", "is needed", "name the file of the key's secret");
+            errors.at(
+                "upload.secret_key_file",
+                "is needed",
+                "name the file of the key's secret",
+            );
         }
     }
     super::check::secret_file("upload.secret_key_file", &upload.secret_key_file, 1, errors);
@@ -138,10 +165,22 @@ fn check_listeners(sections: &Sections, errors: &mut ConfigErrors) {
         let pages = sections.domain.iter().flat_map(Domain::web_hosts);
         let mut pages = pages.chain(listener.hosts.iter().map(|host| host.to_lowercase()));
         if sections.upload.store == Store::Off {
-            errors.at(&path, "has \"upload\", but uploads are off", "set upload.store and upload.url");
-        } else if sections.upload.host().is_none_or(|host| pages.any(|page| page == host)) {
+            errors.at(
+                &path,
+                "has \"upload\", but uploads are off",
+                "set upload.store and upload.url",
+            );
+        } else if sections
+            .upload
+            .host()
+            .is_none_or(|host| pages.any(|page| page == host))
+        {
             let fix = "use a name such as upload.example.org, which is not a domain, not in web_url and not in hosts";
-            errors.at(&path, "has \"upload\", so upload.url needs a host name of its own", fix);
+            errors.at(
+                &path,
+                "has \"upload\", so upload.url needs a host name of its own",
+                fix,
+            );
         }
     }
 }

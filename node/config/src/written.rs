@@ -27,10 +27,13 @@ impl WrittenSettings {
                 Value::Array(entries) => &mut entries[..],
                 table => std::slice::from_mut(table),
             };
-            let kept = tables.iter_mut().filter_map(Value::as_object_mut).map(|table| {
-                table.retain(|key, _| !is_of_cluster(section, key));
-                table.len()
-            });
+            let kept = tables
+                .iter_mut()
+                .filter_map(Value::as_object_mut)
+                .map(|table| {
+                    table.retain(|key, _| !is_of_cluster(section, key));
+                    table.len()
+                });
             kept.sum::<usize>() > 0
         });
         Self(sections.into())
@@ -40,7 +43,8 @@ impl WrittenSettings {
     pub(super) fn of_cluster(&self) -> Values {
         let mut values = cluster_keys::flatten(self.0.as_object().cloned().unwrap_or_default());
         values.retain(|key, value| {
-            !value.is_null() && cluster_keys::find(key.trim_end_matches(super::FILE_SUFFIX)).is_some()
+            !value.is_null()
+                && cluster_keys::find(key.trim_end_matches(super::FILE_SUFFIX)).is_some()
         });
         values
     }
@@ -62,11 +66,15 @@ impl WrittenSettings {
 
     /// Sets a key, and creates its section. Returns false if the key names no section or entry of a list.
     pub fn set(&mut self, key: &str, value: impl Into<Value>) -> bool {
-        let Some((parent, name)) = key.rsplit_once('.') else { return false };
+        let Some((parent, name)) = key.rsplit_once('.') else {
+            return false;
+        };
         if let Some(sections) = self.0.as_object_mut().filter(|_| !parent.contains('.')) {
             sections.entry(parent).or_insert_with(|| Map::new().into());
         }
-        self.table(parent).map(|table| table.insert(name.to_owned(), value.into())).is_some()
+        self.table(parent)
+            .map(|table| table.insert(name.to_owned(), value.into()))
+            .is_some()
     }
 
     /// Removes a key, so that it has its default.
@@ -82,7 +90,12 @@ impl WrittenSettings {
     /// The keys that name secrets and certificates, with their absolute paths. The files of `[cluster]` are not included.
     pub fn files(&self) -> Vec<(String, String)> {
         let mut files = Vec::new();
-        for (name, section) in self.0.as_object().into_iter().flatten().filter(|(name, _)| *name != "cluster")
+        for (name, section) in self
+            .0
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(name, _)| *name != "cluster")
         {
             collect_files(section, name, &mut files);
         }
@@ -121,13 +134,18 @@ fn retain_written(value: &mut Value, path: &str, errors: &ConfigErrors) {
 }
 
 fn collect_files(value: &Value, key: &str, files: &mut Vec<(String, String)>) {
-    let mut descend = |name: &str, value: &Value| collect_files(value, &format!("{key}.{name}"), files);
+    let mut descend =
+        |name: &str, value: &Value| collect_files(value, &format!("{key}.{name}"), files);
     match value {
         Value::Object(table) => table.iter().for_each(|(name, value)| descend(name, value)),
-        Value::Array(list) => list.iter().enumerate().for_each(|(at, value)| descend(&at.to_string(), value)),
+        Value::Array(list) => list
+            .iter()
+            .enumerate()
+            .for_each(|(at, value)| descend(&at.to_string(), value)),
         Value::String(path) => {
-            let is_file =
-                ["_file", ".certificate", ".key", ".ca", "_ca"].iter().any(|end| key.ends_with(end));
+            let is_file = ["_file", ".certificate", ".key", ".ca", "_ca"]
+                .iter()
+                .any(|end| key.ends_with(end));
             if is_file && !(key.starts_with("redis_stream.") && key.ends_with(".key")) {
                 files.push((key.to_owned(), path.clone()));
             }
@@ -155,7 +173,9 @@ mod tests {
     /// The reference configuration with the keys that are commented out.
     fn reference() -> String {
         let lines = include_str!("../../../muster.toml").lines().map(|line| {
-            let key = line.strip_prefix("# ").filter(|rest| rest.parse::<toml::Table>().is_ok());
+            let key = line
+                .strip_prefix("# ")
+                .filter(|rest| rest.parse::<toml::Table>().is_ok());
             format!("{}\n", key.unwrap_or(line))
         });
         lines.collect()
@@ -163,12 +183,20 @@ mod tests {
 
     #[test]
     fn every_setting_survives_the_transfer() {
-        let variable =
-            ("MUSTER_DOMAIN__0__CONTACTS".to_owned(), "{ sales = [\"mailto:a@example.org\"] }".to_owned());
+        let variable = (
+            "MUSTER_DOMAIN__0__CONTACTS".to_owned(),
+            "{ sales = [\"mailto:a@example.org\"] }".to_owned(),
+        );
         let (before, written) = read(&reference(), &[variable]);
         let (after, _) = read(&written.to_toml().unwrap(), &[]);
-        assert_eq!(serde_json::to_value(after).unwrap(), serde_json::to_value(before).unwrap());
-        assert_eq!(read("[log]\njids = false\n", &[]).1.to_toml().unwrap(), "[log]\njids = false\n");
+        assert_eq!(
+            serde_json::to_value(after).unwrap(),
+            serde_json::to_value(before).unwrap()
+        );
+        assert_eq!(
+            read("[log]\njids = false\n", &[]).1.to_toml().unwrap(),
+            "[log]\njids = false\n"
+        );
     }
 
     #[test]
@@ -179,6 +207,10 @@ mod tests {
             written.remove(&key);
         }
         written.0.as_object_mut().unwrap().remove("cluster");
-        assert!(!written.to_toml().unwrap().contains("secret/"), "{}", written.to_toml().unwrap());
+        assert!(
+            !written.to_toml().unwrap().contains("secret/"),
+            "{}",
+            written.to_toml().unwrap()
+        );
     }
 }

@@ -18,8 +18,13 @@ impl Process {
         let file = File::options().create(true).append(true).open(log);
         let file = file.with_context(|| format!("{} cannot be written", log.display()))?;
         let name = command.get_program().to_string_lossy().into_owned();
-        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
-        let child = command.spawn().with_context(|| format!("{name} cannot be run: is it installed?"))?;
+        command
+            .stdin(Stdio::null())
+            .stdout(file.try_clone()?)
+            .stderr(file);
+        let child = command
+            .spawn()
+            .with_context(|| format!("{name} cannot be run: is it installed?"))?;
         Ok(Self(child))
     }
 
@@ -44,7 +49,14 @@ impl Process {
     /// Bounds the size of every file that it writes.
     pub fn limit_files(&self, bytes_max: Option<u64>) -> anyhow::Result<()> {
         let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw);
-        prlimit(pid, Resource::Fsize, Rlimit { current: bytes_max, maximum: None })?;
+        prlimit(
+            pid,
+            Resource::Fsize,
+            Rlimit {
+                current: bytes_max,
+                maximum: None,
+            },
+        )?;
         Ok(())
     }
 
@@ -54,7 +66,10 @@ impl Process {
         prlimit(
             Some(Pid::from_child(&self.0)),
             Resource::Nofile,
-            Rlimit { current: count_max.or(maximum), maximum },
+            Rlimit {
+                current: count_max.or(maximum),
+                maximum,
+            },
         )?;
         Ok(())
     }
@@ -71,17 +86,26 @@ impl Process {
         self.signal(signal)?;
         if crate::retry(time_max, || self.ended().ok_or(())).is_err() {
             self.kill()?;
-            bail!("it did not end within {} s of {signal:?}", time_max.as_secs());
+            bail!(
+                "it did not end within {} s of {signal:?}",
+                time_max.as_secs()
+            );
         }
         Ok(())
     }
 
     /// Blocks until the process accepts connections. The error has its log.
     pub fn wait_until_listening(&mut self, address: SocketAddr, log: &Path) -> anyhow::Result<()> {
-        let check =
-            || TcpStream::connect(address).map(|_| true).or_else(|_| self.ended().map(|_| false).ok_or(()));
+        let check = || {
+            TcpStream::connect(address)
+                .map(|_| true)
+                .or_else(|_| self.ended().map(|_| false).ok_or(()))
+        };
         if crate::retry(crate::START_TIME_MAX, check) != Ok(true) {
-            bail!("no server answers at {address}: {}", std::fs::read_to_string(log)?);
+            bail!(
+                "no server answers at {address}: {}",
+                std::fs::read_to_string(log)?
+            );
         }
         Ok(())
     }

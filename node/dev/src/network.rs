@@ -45,14 +45,20 @@ pub struct Network(pub PathBuf);
 
 /// The directory that has the accounts and the certificate authority. The directory of a site is inside it.
 pub fn root(cluster_directory: &Path) -> PathBuf {
-    let real = cluster_directory.canonicalize().unwrap_or_else(|_| cluster_directory.to_path_buf());
-    let parent = real.parent().filter(|parent| is_site(&real) && parent.join(DIRECTORY).is_dir());
+    let real = cluster_directory
+        .canonicalize()
+        .unwrap_or_else(|_| cluster_directory.to_path_buf());
+    let parent = real
+        .parent()
+        .filter(|parent| is_site(&real) && parent.join(DIRECTORY).is_dir());
     parent.unwrap_or(&real).to_path_buf()
 }
 
 /// Whether the directory has the name of a site.
 pub fn is_site(directory: &Path) -> bool {
-    let number = directory.file_name().and_then(|name| name.to_str()?.strip_prefix(SITE_PREFIX));
+    let number = directory
+        .file_name()
+        .and_then(|name| name.to_str()?.strip_prefix(SITE_PREFIX));
     number.is_some_and(|number| number.parse::<u16>().is_ok())
 }
 
@@ -66,13 +72,17 @@ impl Network {
     /// Writes the layout. No link is cut afterwards.
     pub fn create(&self, layout: &Layout) -> io::Result<()> {
         std::fs::create_dir_all(&self.0)?;
-        self.cuts().iter().try_for_each(|[one, other]| self.set_cut(one, other, false))?;
+        self.cuts()
+            .iter()
+            .try_for_each(|[one, other]| self.set_cut(one, other, false))?;
         std::fs::write(self.0.join(LAYOUT_FILE), serde_json::to_vec_pretty(layout)?)
     }
 
     /// Reads the layout.
     pub fn layout(&self) -> io::Result<Layout> {
-        Ok(serde_json::from_slice(&std::fs::read(self.0.join(LAYOUT_FILE))?)?)
+        Ok(serde_json::from_slice(&std::fs::read(
+            self.0.join(LAYOUT_FILE),
+        )?)?)
     }
 
     /// The pairs of sites between which no bytes flow, in order.
@@ -82,15 +92,23 @@ impl Network {
             Some([one.to_owned(), other.to_owned()])
         };
         let files = std::fs::read_dir(&self.0).into_iter().flatten().flatten();
-        let mut cuts: Vec<_> = files.filter_map(|file| pair(file.file_name().to_str()?)).collect();
+        let mut cuts: Vec<_> = files
+            .filter_map(|file| pair(file.file_name().to_str()?))
+            .collect();
         cuts.sort();
         cuts
     }
 
     /// Cuts or heals both directions between two sites of the layout.
     pub fn set_cut(&self, one: &str, other: &str, is_cut: bool) -> io::Result<()> {
-        let file = self.0.join(format!("{CUT_PREFIX}{} {}", one.min(other), one.max(other)));
-        match if is_cut { std::fs::write(file, "") } else { std::fs::remove_file(file) } {
+        let file = self
+            .0
+            .join(format!("{CUT_PREFIX}{} {}", one.min(other), one.max(other)));
+        match if is_cut {
+            std::fs::write(file, "")
+        } else {
+            std::fs::remove_file(file)
+        } {
             Err(error) if !is_cut && error.kind() == io::ErrorKind::NotFound => Ok(()),
             done => done,
         }

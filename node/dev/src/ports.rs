@@ -35,12 +35,19 @@ impl ReservedPorts {
         // Servers can outlive the process that has reserved their ports. A random order rarely meets them.
         blocks.shuffle(&mut rand::rng());
         let address = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let locked =
-            blocks.into_iter().find_map(|first| Some((first, UdpSocket::bind(address(first)).ok()?)));
+        let locked = blocks
+            .into_iter()
+            .find_map(|first| Some((first, UdpSocket::bind(address(first)).ok()?)));
         let (first, lock) =
             locked.ok_or_else(|| io::Error::other(format!("no port in {PORTS:?} is free")))?;
-        let is_free = |it: &SocketAddr| TcpListener::bind(it).is_ok() && UdpSocket::bind(it).is_ok();
-        self.unused.extend((first + 1..first + BLOCK_LEN).rev().map(address).filter(is_free));
+        let is_free =
+            |it: &SocketAddr| TcpListener::bind(it).is_ok() && UdpSocket::bind(it).is_ok();
+        self.unused.extend(
+            (first + 1..first + BLOCK_LEN)
+                .rev()
+                .map(address)
+                .filter(is_free),
+        );
         self.locks.push(lock);
         Ok(())
     }
@@ -64,7 +71,8 @@ mod tests {
     #[test]
     fn processes_get_different_ports_although_no_server_has_bound_them() {
         let mut processes: [ReservedPorts; 20] = Default::default();
-        let ports = BTreeSet::from_iter((0..800).map(|turn| processes[turn % 20].take().unwrap().port()));
+        let ports =
+            BTreeSet::from_iter((0..800).map(|turn| processes[turn % 20].take().unwrap().port()));
         assert_eq!(ports.range(PORTS).count(), 800);
     }
 }

@@ -36,7 +36,13 @@ impl Postgres {
         fs::create_dir_all(directory)
             .with_context(|| format!("{} cannot be created", directory.display()))?;
         let (address, log) = (free_address()?, directory.join("log"));
-        Ok(Self { address, log, directory: directory.into(), process: None, temporary: None })
+        Ok(Self {
+            address,
+            log,
+            directory: directory.into(),
+            process: None,
+            temporary: None,
+        })
     }
 
     /// A stopped server for a test. Ctrl-C ends it, and dropping it deletes its files.
@@ -67,7 +73,11 @@ impl Postgres {
         self.own_directory()?;
         self.execute(
             "initdb",
-            &[&["-D", "data", "-U", "muster", "--locale=C", "-E", "UTF8"], options].concat(),
+            &[
+                &["-D", "data", "-U", "muster", "--locale=C", "-E", "UTF8"],
+                options,
+            ]
+            .concat(),
         )
         .map(drop)
     }
@@ -85,22 +95,46 @@ impl Postgres {
             fs::remove_dir_all(self.data())?;
         }
         self.own_directory()?;
-        self.execute("pg_basebackup", &["-d", &primary.url(), "-D", "data", "-R", "--checkpoint=fast"])?;
+        self.execute(
+            "pg_basebackup",
+            &[
+                "-d",
+                &primary.url(),
+                "-D",
+                "data",
+                "-R",
+                "--checkpoint=fast",
+            ],
+        )?;
         self.start()?;
         primary.configure("synchronous_standby_names = '*'")
     }
 
     /// Adds lines to `postgresql.conf`. A running server reloads the file.
     pub fn configure(&mut self, settings: &str) -> Result<()> {
-        writeln!(File::options().append(true).open(self.data().join("postgresql.conf"))?, "{settings}")?;
-        self.process.as_mut().map_or(Ok(()), |process| process.signal(Signal::HUP))
+        writeln!(
+            File::options()
+                .append(true)
+                .open(self.data().join("postgresql.conf"))?,
+            "{settings}"
+        )?;
+        self.process
+            .as_mut()
+            .map_or(Ok(()), |process| process.signal(Signal::HUP))
     }
 
     /// The command that runs the server in the foreground.
     pub fn command(&self) -> Result<Command> {
         let mut command = program("postgres")?;
         command.arg("-D").arg(self.data()).current_dir(self.data());
-        command.args(["-h", "127.0.0.1", "-p", &self.address.port().to_string(), "-k", ""]);
+        command.args([
+            "-h",
+            "127.0.0.1",
+            "-p",
+            &self.address.port().to_string(),
+            "-k",
+            "",
+        ]);
         if self.temporary.is_none() {
             command.process_group(0);
         }
@@ -111,19 +145,29 @@ impl Postgres {
     pub fn run(&mut self) -> Result<()> {
         let connected = retry(START_TIME_MAX, || {
             // Until the connections of a killed server have ended, a new one does not start.
-            if self.process.as_mut().is_none_or(|process| process.ended().is_some()) {
+            if self
+                .process
+                .as_mut()
+                .is_none_or(|process| process.ended().is_some())
+            {
                 self.process = Some(Process::start(self.command()?, &self.log)?);
             }
             anyhow::Ok(TcpStream::connect(self.address)?)
         });
-        connected.map(drop).with_context(|| format!("PostgreSQL does not answer: {}", self.output()))
+        connected
+            .map(drop)
+            .with_context(|| format!("PostgreSQL does not answer: {}", self.output()))
     }
 
     /// Starts the server unless it runs, and waits until it accepts queries.
     pub fn start(&mut self) -> Result<()> {
         self.run()?;
-        let ready = retry(START_TIME_MAX, || self.execute("pg_isready", &["-d", &self.url()]));
-        ready.map(drop).with_context(|| format!("PostgreSQL accepts no queries: {}", self.output()))
+        let ready = retry(START_TIME_MAX, || {
+            self.execute("pg_isready", &["-d", &self.url()])
+        });
+        ready
+            .map(drop)
+            .with_context(|| format!("PostgreSQL accepts no queries: {}", self.output()))
     }
 
     /// The content of the log.
@@ -134,7 +178,8 @@ impl Postgres {
     /// Makes a standby the primary, which waits for no standby of its own.
     pub fn promote(&mut self) -> Result<()> {
         self.configure("synchronous_standby_names = ''")?;
-        self.execute("pg_ctl", &["promote", "-w", "-D", "data"]).map(drop)
+        self.execute("pg_ctl", &["promote", "-w", "-D", "data"])
+            .map(drop)
     }
 
     /// Executes statements. Returns a line for each row, with `|` between its columns.
@@ -144,15 +189,22 @@ impl Postgres {
 
     /// Ends the server. `KILL` leaves its connections running for a moment; `QUIT` ends them first, without a checkpoint.
     pub fn stop(&mut self, signal: Signal) -> Result<()> {
-        self.process.take().map_or(Ok(()), |mut process| process.stop(signal, START_TIME_MAX))
+        self.process
+            .take()
+            .map_or(Ok(()), |mut process| process.stop(signal, START_TIME_MAX))
     }
 
     /// Signals the server and the processes of its connections.
     pub fn signal_all(&mut self, signal: Signal) -> Result<()> {
-        let Some(process) = &mut self.process else { return Ok(()) };
+        let Some(process) = &mut self.process else {
+            return Ok(());
+        };
         let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", process.pid()))?;
         process.signal(signal)?;
-        for child in children.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)) {
+        for child in children
+            .split_whitespace()
+            .filter_map(|pid| Pid::from_raw(pid.parse().ok()?))
+        {
             // A connection may have ended meanwhile.
             let _ = kill_process(child, signal);
         }
@@ -161,13 +213,25 @@ impl Postgres {
 
     /// Runs a program of PostgreSQL in the directory of the server, and returns its output.
     pub fn execute(&self, name: &str, arguments: &[&str]) -> Result<String> {
-        let output = program(name)?.args(arguments).current_dir(&self.directory).output()?;
-        ensure!(output.status.success(), "{name} failed: {}", String::from_utf8_lossy(&output.stderr).trim());
+        let output = program(name)?
+            .args(arguments)
+            .current_dir(&self.directory)
+            .output()?;
+        ensure!(
+            output.status.success(),
+            "{name} failed: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
     fn own_directory(&self) -> Result<()> {
-        let chown = || Command::new("chown").args(["-R", "postgres"]).arg(&self.directory).status();
+        let chown = || {
+            Command::new("chown")
+                .args(["-R", "postgres"])
+                .arg(&self.directory)
+                .status()
+        };
         ensure!(
             !getuid().is_root() || chown()?.success(),
             "the system has no user postgres; install the package postgresql"
@@ -185,16 +249,36 @@ impl Drop for Postgres {
 
 /// A program of the newest installed version. Debian keeps them out of the search path. Root runs it as the user `postgres`.
 fn program(name: &str) -> Result<Command> {
-    let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let paths = versions.map(|version| version.path().join("bin").join(name)).filter(|path| path.is_file());
-    let on_path = || Command::new(name).arg("--version").output().is_ok().then(|| PathBuf::from(name));
+    let versions = std::fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten()
+        .flatten();
+    let paths = versions
+        .map(|version| version.path().join("bin").join(name))
+        .filter(|path| path.is_file());
+    let on_path = || {
+        Command::new(name)
+            .arg("--version")
+            .output()
+            .is_ok()
+            .then(|| PathBuf::from(name))
+    };
     let path = paths.max().or_else(on_path).ok_or_else(|| {
-        anyhow::anyhow!("PostgreSQL is not installed; `make up STORE=postgres` installs it on Debian")
+        anyhow::anyhow!(
+            "PostgreSQL is not installed; `make up STORE=postgres` installs it on Debian"
+        )
     })?;
     if !getuid().is_root() {
         return Ok(Command::new(path));
     }
     let mut command = Command::new("setpriv");
-    command.args(["--reuid=postgres", "--regid=postgres", "--clear-groups", "--"]).arg(path);
+    command
+        .args([
+            "--reuid=postgres",
+            "--regid=postgres",
+            "--clear-groups",
+            "--",
+        ])
+        .arg(path);
     Ok(command)
 }

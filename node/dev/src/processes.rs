@@ -28,10 +28,18 @@ const STORES: [&str; 4] = ["redis", "postgres", "ldap", network::DIRECTORY];
 
 /// Starts a process with its log and its pid file in this directory.
 pub fn spawn(directory: &Path, mut command: Command) -> io::Result<Child> {
-    let out = OpenOptions::new().create(true).append(true).open(directory.join("log"))?;
+    let out = OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(directory.join("log"))?;
     let err = out.try_clone()?;
     // The child has its own process group, so Ctrl-C reaches only the parent. The parent stops its children in order.
-    let child = command.stdin(Stdio::null()).stdout(out).stderr(err).process_group(0).spawn()?;
+    let child = command
+        .stdin(Stdio::null())
+        .stdout(out)
+        .stderr(err)
+        .process_group(0)
+        .spawn()?;
     std::fs::write(directory.join("pid"), format!("{}\n", child.id()))?;
     Ok(child)
 }
@@ -39,7 +47,10 @@ pub fn spawn(directory: &Path, mut command: Command) -> io::Result<Child> {
 /// Starts the node whose configuration is in this directory.
 pub fn launch(directory: &Path) -> io::Result<Child> {
     let mut command = Command::new(program());
-    command.arg("serve").arg("--config").arg(directory.join("muster.toml"));
+    command
+        .arg("serve")
+        .arg("--config")
+        .arg(directory.join("muster.toml"));
     spawn(directory, command)
 }
 
@@ -50,8 +61,9 @@ pub fn launch(directory: &Path) -> io::Result<Child> {
 pub fn running(dir: &Path) -> Vec<(Pid, PathBuf)> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
-    let mut found: Vec<_> =
-        pids.filter_map(|pid| Some((Pid::from_raw(pid)?, directory_of(pid, dir)?))).collect();
+    let mut found: Vec<_> = pids
+        .filter_map(|pid| Some((Pid::from_raw(pid)?, directory_of(pid, dir)?)))
+        .collect();
     found.sort_by(|(_, one), (_, other)| one.cmp(other));
     found
 }
@@ -63,21 +75,23 @@ fn directory_of(pid: i32, dir: &Path) -> Option<PathBuf> {
     let cwd = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
     let program = command.split('\0').next()?;
     let is_network = command.split('\0').nth(1) == Some(NETWORK_COMMAND);
-    let directory = if is_network || command.starts_with("redis-server") || program.ends_with("/slapd") {
-        cwd
-    } else if program.ends_with("/postgres") {
-        cwd.parent()?.to_path_buf()
-    } else {
-        let mut words = command.split('\0').skip_while(|word| *word != "serve");
-        words.next()?;
-        let config = words.find(|word| word.ends_with("muster.toml"))?;
-        // An option may be joined to its value: `--config=FILE`.
-        let config = config.strip_prefix("--config=").unwrap_or(config);
-        cwd.join(config).parent()?.to_path_buf()
-    };
+    let directory =
+        if is_network || command.starts_with("redis-server") || program.ends_with("/slapd") {
+            cwd
+        } else if program.ends_with("/postgres") {
+            cwd.parent()?.to_path_buf()
+        } else {
+            let mut words = command.split('\0').skip_while(|word| *word != "serve");
+            words.next()?;
+            let config = words.find(|word| word.ends_with("muster.toml"))?;
+            // An option may be joined to its value: `--config=FILE`.
+            let config = config.strip_prefix("--config=").unwrap_or(config);
+            cwd.join(config).parent()?.to_path_buf()
+        };
     let real = |path: &Path| path.canonicalize().ok();
     let (parent, dir) = (real(directory.parent()?)?, real(dir)?);
-    (parent == dir || network::is_site(&parent) && parent.parent() == Some(&dir)).then_some(directory)
+    (parent == dir || network::is_site(&parent) && parent.parent() == Some(&dir))
+        .then_some(directory)
 }
 
 /// The id of any running process of this cluster.

@@ -50,29 +50,45 @@ pub struct Proxy {
 /// Carries the links of the network in the working directory, until the process is stopped.
 pub fn run() -> Result<()> {
     let network = Network(".".into());
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let mut switches = Vec::new();
-        for Link { from, to, listen, targets, round_trip_ms } in network.layout()?.links {
-            let listener = TcpListener::bind(listen).await.map_err(|error| anyhow!("{listen}: {error}"))?;
-            // The handshake of TCP takes one round trip.
-            let (both, handshake) = (Direction::default(), Duration::from_millis(round_trip_ms));
-            both.delay.send_replace(handshake / 2);
-            switches.push((from, to, both.is_cut.clone()));
-            let proxy = Proxy {
-                directions: [both.clone(), both],
-                handshake,
-                connect_time_max: SITE_CONNECT_TIME_MAX,
-            };
-            tokio::spawn(proxy.serve(listener, move || targets.clone()));
-        }
-        loop {
-            let cuts = network.cuts();
-            for (from, to, is_cut) in &switches {
-                is_cut.send_replace(cuts.iter().any(|pair| pair.contains(from) && pair.contains(to)));
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(async {
+            let mut switches = Vec::new();
+            for Link {
+                from,
+                to,
+                listen,
+                targets,
+                round_trip_ms,
+            } in network.layout()?.links
+            {
+                let listener = TcpListener::bind(listen)
+                    .await
+                    .map_err(|error| anyhow!("{listen}: {error}"))?;
+                // The handshake of TCP takes one round trip.
+                let (both, handshake) =
+                    (Direction::default(), Duration::from_millis(round_trip_ms));
+                both.delay.send_replace(handshake / 2);
+                switches.push((from, to, both.is_cut.clone()));
+                let proxy = Proxy {
+                    directions: [both.clone(), both],
+                    handshake,
+                    connect_time_max: SITE_CONNECT_TIME_MAX,
+                };
+                tokio::spawn(proxy.serve(listener, move || targets.clone()));
             }
-            sleep(POLL_TIME).await;
-        }
-    })
+            loop {
+                let cuts = network.cuts();
+                for (from, to, is_cut) in &switches {
+                    is_cut.send_replace(
+                        cuts.iter()
+                            .any(|pair| pair.contains(from) && pair.contains(to)),
+                    );
+                }
+                sleep(POLL_TIME).await;
+            }
+        })
 }
 
 impl Proxy {
@@ -86,7 +102,12 @@ impl Proxy {
         }
     }
 
-    async fn connect(self, mut near: TcpStream, mut targets: Vec<SocketAddr>, turn: usize) -> Option<()> {
+    async fn connect(
+        self,
+        mut near: TcpStream,
+        mut targets: Vec<SocketAddr>,
+        turn: usize,
+    ) -> Option<()> {
         let ([forward, back], first) = (self.directions, turn.checked_rem(targets.len())?);
         targets.rotate_left(first);
         sleep(self.handshake).await;
@@ -95,7 +116,10 @@ impl Proxy {
         let mut far = TcpStream::connect(&targets[..]).await.ok()?;
         near.set_nodelay(true).and(far.set_nodelay(true)).ok()?;
         let ((from_near, to_near), (from_far, to_far)) = (near.split(), far.split());
-        tokio::join!(forward.carry(from_near, to_far), back.carry(from_far, to_near));
+        tokio::join!(
+            forward.carry(from_near, to_far),
+            back.carry(from_far, to_near)
+        );
         Some(())
     }
 }
@@ -116,8 +140,13 @@ impl Direction {
                 let count = from.read(&mut buffer).await.unwrap_or(0);
                 self.wait_until_healed().await;
                 let delay = *self.delay.borrow();
-                let permit = room.clone().acquire_many_owned(u32::try_from(count).unwrap_or(0)).await;
-                let sent = flight.send((Instant::now() + delay, buffer[..count].to_vec(), permit)).await;
+                let permit = room
+                    .clone()
+                    .acquire_many_owned(u32::try_from(count).unwrap_or(0))
+                    .await;
+                let sent = flight
+                    .send((Instant::now() + delay, buffer[..count].to_vec(), permit))
+                    .await;
                 if sent.is_err() || count == 0 {
                     return std::future::pending::<()>().await;
                 }
@@ -162,7 +191,11 @@ mod tests {
         switch.send_replace(true);
         sender.write_all(b"late").await.unwrap();
         drop(sender);
-        assert!(tokio::time::timeout(Duration::from_secs(600), receiver.read_u8()).await.is_err());
+        assert!(
+            tokio::time::timeout(Duration::from_secs(600), receiver.read_u8())
+                .await
+                .is_err()
+        );
         switch.send_replace(false);
         let mut rest = String::new();
         receiver.read_to_string(&mut rest).await.unwrap();

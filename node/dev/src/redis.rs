@@ -14,7 +14,8 @@ use crate::free_address;
 use crate::up::files::write_secret;
 
 /// The settings of every server that holds data.
-const PERSISTENCE: &str = "appendonly yes\nappendfsync everysec\nsave \"\"\nmaxmemory-policy noeviction\n";
+const PERSISTENCE: &str =
+    "appendonly yes\nappendfsync everysec\nsave \"\"\nmaxmemory-policy noeviction\n";
 
 /// A server and its files. Dropping it kills the process of [`Redis::start`].
 pub struct Redis {
@@ -34,22 +35,37 @@ impl Redis {
             .with_context(|| format!("{} cannot be created", directory.display()))?;
         let (address, is_sentinel) = (free_address()?, settings.contains("sentinel monitor"));
         let persistence = if is_sentinel { "" } else { PERSISTENCE };
-        let text = format!("bind 127.0.0.1\nport {}\n{persistence}{settings}\n", address.port());
+        let text = format!(
+            "bind 127.0.0.1\nport {}\n{persistence}{settings}\n",
+            address.port()
+        );
         write_secret(&directory.join("redis.conf"), text.as_bytes())?;
-        Ok(Self { address, directory: directory.into(), is_sentinel, process: None, temporary: None })
+        Ok(Self {
+            address,
+            directory: directory.into(),
+            is_sentinel,
+            process: None,
+            temporary: None,
+        })
     }
 
     /// A stopped server for a test. Ctrl-C ends it, and dropping it deletes its files.
     pub fn temporary(settings: &str) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let server = Self::at(directory.path(), settings)?;
-        Ok(Self { temporary: Some(directory), ..server })
+        Ok(Self {
+            temporary: Some(directory),
+            ..server
+        })
     }
 
     /// The command that runs the server in the foreground.
     pub fn command(&self) -> Command {
         let mut command = Command::new("redis-server");
-        command.arg("redis.conf").args(self.is_sentinel.then_some("--sentinel")).current_dir(&self.directory);
+        command
+            .arg("redis.conf")
+            .args(self.is_sentinel.then_some("--sentinel"))
+            .current_dir(&self.directory);
         if self.temporary.is_none() {
             command.process_group(0);
         }
@@ -62,12 +78,16 @@ impl Redis {
             return self.signal(Signal::CONT);
         }
         let (command, log) = (self.command(), self.directory.join("log"));
-        self.process.insert(Process::start(command, &log)?).wait_until_listening(self.address, &log)
+        self.process
+            .insert(Process::start(command, &log)?)
+            .wait_until_listening(self.address, &log)
     }
 
     /// Signals the process, if the server runs.
     pub fn signal(&mut self, signal: Signal) -> Result<()> {
-        self.process.as_mut().map_or(Ok(()), |process| process.signal(signal))
+        self.process
+            .as_mut()
+            .map_or(Ok(()), |process| process.signal(signal))
     }
 
     /// Kills the process, and waits for its end.

@@ -20,8 +20,14 @@ pub fn serve(config: &Path) -> String {
 /// Quotes a path for a shell.
 pub fn quote(path: &Path) -> String {
     let text = path.to_string_lossy();
-    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-+=:,@%".contains(&byte));
-    if is_plain { text.into_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    let is_plain = text
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"/._-+=:,@%".contains(&byte));
+    if is_plain {
+        text.into_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
 }
 
 #[cfg(test)]
@@ -31,6 +37,9 @@ mod tests {
     #[test]
     fn a_path_stays_one_word() {
         assert_eq!(quote(Path::new("/srv/muster/up")), "/srv/muster/up");
-        assert_eq!(quote(Path::new("/home/o'neil/my up")), r"'/home/o'\''neil/my up'");
+        assert_eq!(
+            quote(Path::new("/home/o'neil/my up")),
+            r"'/home/o'\''neil/my up'"
+        );
     }
 }

@@ -47,7 +47,10 @@ pub fn user(name: &str, full_name: &str, password: &str) -> String {
 
 /// The LDIF of a group of these users. It needs at least one.
 pub fn group(name: &str, users: &[&str]) -> String {
-    let members: String = users.iter().map(|user| format!("member: {}\n", user_dn(user))).collect();
+    let members: String = users
+        .iter()
+        .map(|user| format!("member: {}\n", user_dn(user)))
+        .collect();
     format!("\ndn: cn={name},ou=groups,{BASE}\nobjectClass: groupOfNames\ncn: {name}\n{members}")
 }
 
@@ -67,7 +70,12 @@ impl Ports {
     /// No port is free.
     pub fn free(servers: usize) -> io::Result<Vec<Self>> {
         (0..servers)
-            .map(|_| Ok(Self { ldap: free_address()?.port(), ldaps: free_address()?.port() }))
+            .map(|_| {
+                Ok(Self {
+                    ldap: free_address()?.port(),
+                    ldaps: free_address()?.port(),
+                })
+            })
             .collect()
     }
 }
@@ -85,8 +93,14 @@ impl Slapd {
     /// # Errors
     /// OpenLDAP is not installed, `ldif` is invalid, or a file cannot be written.
     pub fn create(directory: &Path, ports: Vec<Ports>, ldif: &str) -> io::Result<Self> {
-        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        let slapd = Self { directory: directory.canonicalize()?, ports };
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory)?;
+        let slapd = Self {
+            directory: directory.canonicalize()?,
+            ports,
+        };
         let is_new = !slapd.file("loaded").exists();
         if is_new {
             slapd.write_certificates().map_err(io::Error::other)?;
@@ -125,7 +139,11 @@ impl Slapd {
 
     /// The table `[domain.accounts.ldap]` for a client of all servers. More keys can follow.
     pub fn table(&self) -> String {
-        let (urls, password, ca) = (self.urls(), self.file("muster.password"), self.file("ca.pem"));
+        let (urls, password, ca) = (
+            self.urls(),
+            self.file("muster.password"),
+            self.file("ca.pem"),
+        );
         format!(
             "\n[domain.accounts.ldap]\nurls = {urls:?}\nbase = {BASE:?}\nbind_dn = {SERVICE_ACCOUNT:?}\n\
              password_file = {password:?}\nca_file = {ca:?}\n"
@@ -137,8 +155,10 @@ impl Slapd {
     /// # Errors
     /// OpenLDAP is not installed.
     pub fn command(&self, index: usize) -> io::Result<Command> {
-        let (file, urls) =
-            (format!("slapd-{index}.conf"), [self.starttls_url(index), self.url(index)].join(" "));
+        let (file, urls) = (
+            format!("slapd-{index}.conf"),
+            [self.starttls_url(index), self.url(index)].join(" "),
+        );
         let mut command = self.program()?;
         command.args(["-d", "none", "-f", &file, "-h", &urls]);
         Ok(command)
@@ -166,13 +186,25 @@ impl Slapd {
     /// The program is not installed, or the server refused a change.
     pub fn modify(&self, index: usize, ldif: &str) -> io::Result<()> {
         let mut command = Command::new("ldapmodify");
-        command.args(["-a", "-x", "-H", &self.starttls_url(index), "-D", ADMIN, "-y"]);
+        command.args([
+            "-a",
+            "-x",
+            "-H",
+            &self.starttls_url(index),
+            "-D",
+            ADMIN,
+            "-y",
+        ]);
         run(command.arg(self.file("admin.password")), ldif)
     }
 
     /// The program, with the directory of the servers as its working directory.
     fn program(&self) -> io::Result<Command> {
-        let mut program = existing(&["/usr/sbin/slapd", "/usr/bin/slapd", "/usr/local/libexec/slapd"])?;
+        let mut program = existing(&[
+            "/usr/sbin/slapd",
+            "/usr/bin/slapd",
+            "/usr/local/libexec/slapd",
+        ])?;
         // The AppArmor profile confines this path to the files of the system's server. It does not apply to a copy.
         if Path::new("/etc/apparmor.d/usr.sbin.slapd").exists() {
             let copy = self.file("slapd");
@@ -189,13 +221,20 @@ impl Slapd {
     }
 
     fn configuration(&self, index: usize) -> io::Result<String> {
-        let schemas =
-            existing(&["/etc/ldap/schema", "/etc/openldap/schema", "/usr/local/etc/openldap/schema"])?;
+        let schemas = existing(&[
+            "/etc/ldap/schema",
+            "/etc/openldap/schema",
+            "/usr/local/etc/openldap/schema",
+        ])?;
         // Some builds have these modules built in.
         let module = |name| {
             let directories = ["/usr/lib/ldap", "/usr/lib64/openldap", "/usr/lib/openldap"];
-            let mut files = directories.iter().map(|directory| format!("{directory}/{name}.so"));
-            files.find(|file| Path::new(file).exists()).map(|file| format!("moduleload {file}\n"))
+            let mut files = directories
+                .iter()
+                .map(|directory| format!("{directory}/{name}.so"));
+            files
+                .find(|file| Path::new(file).exists())
+                .map(|file| format!("moduleload {file}\n"))
         };
         let password = fs::read_to_string(self.file("admin.password"))?;
         let others = (0..self.ports.len()).filter(|other| *other != index).map(|other| {
@@ -213,7 +252,10 @@ impl Slapd {
             .replace("{schemas}", &schemas.to_string_lossy())
             .replace(
                 "{modules}",
-                &["back_mdb", "ppolicy", "syncprov"].into_iter().filter_map(module).collect::<String>(),
+                &["back_mdb", "ppolicy", "syncprov"]
+                    .into_iter()
+                    .filter_map(module)
+                    .collect::<String>(),
             )
             .replace("{id}", &(index + 1).to_string())
             .replace("{data}", &format!("data-{index}"))
@@ -229,17 +271,28 @@ impl Slapd {
             let _ = fs::remove_dir_all(data(index));
             fs::create_dir(data(index))?;
         }
-        let all = format!("{SKELETON}{}\n\n{ldif}", fs::read_to_string(self.file("muster.password"))?);
+        let all = format!(
+            "{SKELETON}{}\n\n{ldif}",
+            fs::read_to_string(self.file("muster.password"))?
+        );
         let add = |index: usize, ldif: &str| {
             // The quick mode leaves a sparse file of the maximum size, so only large inputs use it.
             let quick = (ldif.len() > 100_000).then_some("-q");
             let file = format!("slapd-{index}.conf");
-            run(self.program()?.args(["-T", "add", "-w", "-S", "1", "-f", &file]).args(quick), ldif)
+            run(
+                self.program()?
+                    .args(["-T", "add", "-w", "-S", "1", "-f", &file])
+                    .args(quick),
+                ldif,
+            )
         };
         add(0, &all)?;
         for index in 1..self.ports.len() {
             // The dump has the ids and the change numbers, so the servers start in agreement.
-            let dump = self.program()?.args(["-T", "cat", "-f", "slapd-0.conf"]).output()?;
+            let dump = self
+                .program()?
+                .args(["-T", "cat", "-f", "slapd-0.conf"])
+                .output()?;
             add(index, &String::from_utf8_lossy(&dump.stdout))?;
         }
         self.write("loaded", "")
@@ -250,10 +303,17 @@ impl Slapd {
         let (authority_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
         let mut authority = CertificateParams::new(Vec::new())?;
         authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        authority.distinguished_name.push(DnType::CommonName, "Private directory CA");
+        authority
+            .distinguished_name
+            .push(DnType::CommonName, "Private directory CA");
         self.write("ca.pem", &authority.self_signed(&authority_key)?.pem())?;
         let server = CertificateParams::new(vec!["127.0.0.1".to_owned()])?;
-        self.write("server.pem", &server.signed_by(&key, &Issuer::new(authority, authority_key))?.pem())?;
+        self.write(
+            "server.pem",
+            &server
+                .signed_by(&key, &Issuer::new(authority, authority_key))?
+                .pem(),
+        )?;
         Ok(self.write("server.key", &key.serialize_pem())?)
     }
 
@@ -273,17 +333,27 @@ impl Slapd {
 fn existing(paths: &[&str]) -> io::Result<PathBuf> {
     let found = paths.iter().map(PathBuf::from).find(|path| path.exists());
     found.ok_or_else(|| {
-        io::Error::other("OpenLDAP is not installed; on Debian, install the packages slapd and ldap-utils")
+        io::Error::other(
+            "OpenLDAP is not installed; on Debian, install the packages slapd and ldap-utils",
+        )
     })
 }
 
 /// Runs a program to its end with this input.
 fn run(command: &mut Command, input: &str) -> io::Result<()> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
-    let mut child = child.map_err(|error| io::Error::other(format!("{name} cannot be started: {error}")))?;
+    let child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn();
+    let mut child =
+        child.map_err(|error| io::Error::other(format!("{name} cannot be started: {error}")))?;
     // A program that fails early stops reading. Its own message says why.
-    let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
+    let _ = child
+        .stdin
+        .take()
+        .map(|mut stdin| stdin.write_all(input.as_bytes()));
     let output = child.wait_with_output()?;
     match output.status.success() {
         true => Ok(()),

@@ -23,9 +23,15 @@ use super::server::Backend;
 
 const MIB: usize = 1024 * 1024;
 /// The input of one address: 4 MiB in a second, and 16 MiB at once.
-const RATE: Rate = Rate { tokens: 16 * MIB as u64, period: Duration::from_secs(4) };
+const RATE: Rate = Rate {
+    tokens: 16 * MIB as u64,
+    period: Duration::from_secs(4),
+};
 /// The input of one network.
-const NETWORK_RATE: Rate = Rate { tokens: 4 * RATE.tokens, ..RATE };
+const NETWORK_RATE: Rate = Rate {
+    tokens: 4 * RATE.tokens,
+    ..RATE
+};
 /// The input that an address takes from the rate of its network in one turn.
 const TURN_BYTES: u64 = 16 * 1024;
 /// The longest delay by these rates. Input that would wait longer is refused.
@@ -44,8 +50,10 @@ const BODY_BYTES_MAX: usize = 32 * MIB;
 const IMPORT_BYTES_MAX: usize = 192 * MIB;
 
 /// The refusal of input that would wait too long.
-const TOO_MUCH: Refusal =
-    (StatusCode::TOO_MANY_REQUESTS, "this address or its network sends too much: try again later");
+const TOO_MUCH: Refusal = (
+    StatusCode::TOO_MANY_REQUESTS,
+    "this address or its network sends too much: try again later",
+);
 
 /// The permits for the memory of one body.
 pub(super) type Memory = Vec<NetworkPermit>;
@@ -80,7 +88,8 @@ impl Rates {
     fn make_room(&mut self, now: Duration) {
         if self.addresses.len() == self.addresses.capacity() {
             self.networks.retain(|_, bucket| !bucket.is_full(now));
-            self.addresses.retain(|_, it| !it.bucket.is_full(now) || Arc::strong_count(&it.turns) > 1);
+            self.addresses
+                .retain(|_, it| !it.bucket.is_full(now) || Arc::strong_count(&it.turns) > 1);
             self.addresses.reserve(self.addresses.len());
         }
     }
@@ -110,9 +119,13 @@ impl Budget {
 
     /// Charges input to an address, and waits until its rate and that of its network allow that input. Returns the delay.
     pub(super) async fn charge(&self, address: IpAddr, bytes: usize) -> Result<Duration, Refusal> {
-        let Some(rates) = &self.rates else { return Ok(Duration::ZERO) };
+        let Some(rates) = &self.rates else {
+            return Ok(Duration::ZERO);
+        };
         let began = Instant::now();
-        let factor = self.backend().map_or(1, |backend| backend.options().limits.address_factor(address));
+        let factor = self.backend().map_or(1, |backend| {
+            backend.options().limits.address_factor(address)
+        });
         let key = network_and_address(address);
         let bytes = bytes as u64 / factor;
 
@@ -129,7 +142,11 @@ impl Budget {
 
         if timeout_at(began + WAIT_MAX, taken).await.is_err() {
             // Refused input leaves no debt.
-            rates.lock().addresses.entry(key).and_modify(|own| own.bucket.refund(bytes, &RATE));
+            rates
+                .lock()
+                .addresses
+                .entry(key)
+                .and_modify(|own| own.bucket.refund(bytes, &RATE));
             return Err(TOO_MUCH);
         }
         Ok(began.elapsed())
@@ -137,7 +154,12 @@ impl Budget {
 
     /// Takes bytes from the rate of an address, and then from that of its network.
     /// If the address would have to wait too long for its own rate, nothing is taken.
-    async fn take(&self, rates: &Mutex<Rates>, address: (u64, u64), bytes: u64) -> Result<(), Refusal> {
+    async fn take(
+        &self,
+        rates: &Mutex<Rates>,
+        address: (u64, u64),
+        bytes: u64,
+    ) -> Result<(), Refusal> {
         let (wait, turns) = {
             let mut rates = rates.lock();
             let now = self.since.elapsed();
@@ -197,10 +219,16 @@ impl Budget {
             BodyKind::File => return Ok(()),
         };
         while memory.len() < bytes / PERMIT_BYTES {
-            memory.push(pool.try_acquire(client, total_max / 2, total_max).ok_or_else(|| {
-                count_excess("memory");
-                (StatusCode::TOO_MANY_REQUESTS, "too many large requests are in progress: try again later")
-            })?);
+            memory.push(
+                pool.try_acquire(client, total_max / 2, total_max)
+                    .ok_or_else(|| {
+                        count_excess("memory");
+                        (
+                            StatusCode::TOO_MANY_REQUESTS,
+                            "too many large requests are in progress: try again later",
+                        )
+                    })?,
+            );
         }
         Ok(())
     }
@@ -238,7 +266,10 @@ mod tests {
         let budget = Budget::new(true);
         let charge = |address: &str, bytes| budget.charge(address.parse().unwrap(), bytes);
         assert_eq!(charge("2001:db8::1", 16 * MIB).await, Ok(Duration::ZERO));
-        assert_eq!(charge("2001:db8::2", 4 * MIB).await, Ok(Duration::from_secs(1)));
+        assert_eq!(
+            charge("2001:db8::2", 4 * MIB).await,
+            Ok(Duration::from_secs(1))
+        );
         assert!((0..10).all(|_| charge("2001:db8::1", 4 * MIB).now_or_never().is_none()));
         assert!(charge("2001:db8::1", 4 * MIB).await.is_err());
         assert_eq!(charge("192.0.2.1", MIB).await, Ok(Duration::ZERO));
@@ -248,19 +279,28 @@ mod tests {
     async fn the_addresses_of_a_network_share_a_rate() {
         let budget = Budget::new(true);
         for host in 1..=4 {
-            assert_eq!(budget.charge([192, 0, 2, host].into(), 16 * MIB).await, Ok(Duration::ZERO));
+            assert_eq!(
+                budget.charge([192, 0, 2, host].into(), 16 * MIB).await,
+                Ok(Duration::ZERO)
+            );
         }
 
-        assert_eq!(budget.charge([198, 51, 100, 1].into(), 16 * MIB).await, Ok(Duration::ZERO));
+        assert_eq!(
+            budget.charge([198, 51, 100, 1].into(), 16 * MIB).await,
+            Ok(Duration::ZERO)
+        );
         // The bucket rounds each turn down to microseconds, so the delay is slightly less than a second.
-        assert_eq!(budget.charge([192, 0, 2, 5].into(), 16 * MIB).await, Ok(Duration::from_millis(998)));
+        assert_eq!(
+            budget.charge([192, 0, 2, 5].into(), 16 * MIB).await,
+            Ok(Duration::from_millis(998))
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_addresses_of_a_network_take_turns() {
         let budget = Budget::new(true);
-        let requests =
-            (0..400_usize).map(|number| budget.charge([192, 0, 2, (number % 40) as u8].into(), MIB));
+        let requests = (0..400_usize)
+            .map(|number| budget.charge([192, 0, 2, (number % 40) as u8].into(), MIB));
         let neighbour = async {
             sleep(Duration::from_secs(1)).await;
             budget.charge([192, 0, 2, 200].into(), REQUEST_BYTES).await
@@ -282,7 +322,8 @@ mod tests {
         let charge = |host: u8, bytes| budget.charge([192, 0, 2, host].into(), bytes);
 
         // The rate of each address allows this input after nine seconds. That of the network does not.
-        let flood = futures_util::future::join_all((0..10).map(|host| charge(host, 52 * MIB))).await;
+        let flood =
+            futures_util::future::join_all((0..10).map(|host| charge(host, 52 * MIB))).await;
 
         assert_eq!(flood[9], Err(TOO_MUCH));
         assert!(charge(9, 12 * MIB).await.unwrap() < Duration::from_secs(1));

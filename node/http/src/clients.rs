@@ -8,8 +8,8 @@ use actix_web::dev::RequestHead;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
 use muster_actors::{
-    AddressLimit, AdmissionQueue, LoginTurn, NetworkLimit, NetworkPermit, PeerClass, PermitHolder, Priority,
-    closed_by_peer,
+    AddressLimit, AdmissionQueue, LoginTurn, NetworkLimit, NetworkPermit, PeerClass, PermitHolder,
+    Priority, closed_by_peer,
 };
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -37,8 +37,10 @@ const NOT_ENCRYPTED: Refusal = (
     "passwords would travel in the clear: use HTTPS through one of the proxies of this listener, which must set X-Forwarded-Proto",
 );
 /// The refusal of an address that is at its limit.
-pub(super) const TOO_MANY: Refusal =
-    (StatusCode::TOO_MANY_REQUESTS, "too many connections from this address");
+pub(super) const TOO_MANY: Refusal = (
+    StatusCode::TOO_MANY_REQUESTS,
+    "too many connections from this address",
+);
 
 /// The response to a request that has given way to one of another client.
 pub(super) const EVICTED: Refusal = (
@@ -61,10 +63,21 @@ pub(crate) struct Clients {
 impl Clients {
     pub(crate) fn new(settings: &Listener) -> Self {
         let permits = NetworkLimit::of_connections(GRACE_PERIOD, || count_excess("connections"));
-        let [waiting, waiting_known] = [(); 2]
-            .map(|()| NetworkLimit::of_connections(Duration::ZERO, || count_excess("waiting_connections")));
-        let (budget, needs_proxy_tls) = (Budget::new(settings.rate_limited), settings.needs_proxy_tls());
-        Self { settings: settings.clone(), budget, needs_proxy_tls, permits, waiting, waiting_known }
+        let [waiting, waiting_known] = [(); 2].map(|()| {
+            NetworkLimit::of_connections(Duration::ZERO, || count_excess("waiting_connections"))
+        });
+        let (budget, needs_proxy_tls) = (
+            Budget::new(settings.rate_limited),
+            settings.needs_proxy_tls(),
+        );
+        Self {
+            settings: settings.clone(),
+            budget,
+            needs_proxy_tls,
+            permits,
+            waiting,
+            waiting_known,
+        }
     }
 
     /// A permit of a limit that is the listener's limit, divided by `divisor`. One address gets half of it at most.
@@ -80,7 +93,8 @@ impl Clients {
 
         let permit = limit.try_acquire(client, address_max, total_max);
         if permit.as_ref().is_none_or(NetworkPermit::has_replaced_own) {
-            self.budget.note_limited(client.0, AddressLimit::HttpConnections);
+            self.budget
+                .note_limited(client.0, AddressLimit::HttpConnections);
         }
         permit
     }
@@ -128,8 +142,11 @@ impl Clients {
             if class == PeerClass::Administrator {
                 return closed_by_peer(tcp).await;
             }
-            let (places, divisor) =
-                if class == PeerClass::Known { (&self.waiting_known, 8) } else { (&self.waiting, 2) };
+            let (places, divisor) = if class == PeerClass::Known {
+                (&self.waiting_known, 8)
+            } else {
+                (&self.waiting, 2)
+            };
             match self.acquire(places, divisor, client) {
                 Some(_place) => closed_by_peer(tcp).await,
                 None => count_excess("waiting_connections"),
@@ -151,14 +168,17 @@ impl Clients {
         let proxy = head.peer_addr.filter(|peer| self.is_http_proxy(*peer));
         let is_encrypted = || proxy.is_some() && is_forwarded_from_https(head);
         if self.needs_proxy_tls && !is_encrypted() && !has_no_secrets(head.uri.path()) {
-            proxy.inspect(|proxy| proxy_protocol::report(*proxy, &"X-Forwarded-Proto is not https"));
+            proxy
+                .inspect(|proxy| proxy_protocol::report(*proxy, &"X-Forwarded-Proto is not https"));
             return Err(NOT_ENCRYPTED);
         }
         let Some(proxy) = proxy else { return Ok(None) };
         let client = self.forwarded_for(head, proxy.ip()).ok_or(INVALID_ADDRESS);
         let client = client.inspect_err(|(_, why)| proxy_protocol::report(proxy, why))?;
         head.peer_addr = Some(SocketAddr::new(client, 0));
-        self.acquire_connection((client, holder)).map(Some).ok_or(TOO_MANY)
+        self.acquire_connection((client, holder))
+            .map(Some)
+            .ok_or(TOO_MANY)
     }
 
     /// Whether the connections of this peer carry the requests of many clients.
@@ -169,7 +189,9 @@ impl Clients {
     /// The rightmost entry that is not a proxy. The client can forge the entries before it. `None`: that entry is invalid.
     fn forwarded_for(&self, head: &RequestHead, proxy: IpAddr) -> Option<IpAddr> {
         let lines = head.headers().get_all(X_FORWARDED_FOR);
-        let entries: Vec<_> = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).collect();
+        let entries: Vec<_> = lines
+            .flat_map(|line| line.as_bytes().split(|byte| *byte == b','))
+            .collect();
         let mut client = proxy;
         for entry in entries.into_iter().rev() {
             client = parse_address(std::str::from_utf8(entry).ok()?.trim())?;
@@ -183,21 +205,34 @@ impl Clients {
 
 /// Parses an IP address. Some proxies add brackets or a port.
 fn parse_address(text: &str) -> Option<IpAddr> {
-    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
-    let address = bare.parse().or_else(|_| text.parse::<SocketAddr>().map(|address| address.ip()));
+    let bare = text
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'))
+        .unwrap_or(text);
+    let address = bare
+        .parse()
+        .or_else(|_| text.parse::<SocketAddr>().map(|address| address.ip()));
     address.ok().map(|address| address.to_canonical())
 }
 
 /// Whether the proxy says that the client has used TLS. Traefik writes `wss` for a WebSocket.
 fn is_forwarded_from_https(head: &RequestHead) -> bool {
-    let last = head.headers().get_all(X_FORWARDED_PROTO).last().and_then(|line| line.to_str().ok());
-    let scheme = last.and_then(|line| line.rsplit(',').next()).unwrap_or_default().trim();
+    let last = head
+        .headers()
+        .get_all(X_FORWARDED_PROTO)
+        .last()
+        .and_then(|line| line.to_str().ok());
+    let scheme = last
+        .and_then(|line| line.rsplit(',').next())
+        .unwrap_or_default()
+        .trim();
     scheme.eq_ignore_ascii_case("https") || scheme.eq_ignore_ascii_case("wss")
 }
 
 /// Whether a path is for probes, Prometheus or a certificate authority, which send no secrets.
 fn has_no_secrets(path: &str) -> bool {
-    matches!(path, "/live" | "/ready" | "/metrics") || path.starts_with("/.well-known/acme-challenge/")
+    matches!(path, "/live" | "/ready" | "/metrics")
+        || path.starts_with("/.well-known/acme-challenge/")
 }
 
 #[cfg(test)]
@@ -209,16 +244,27 @@ mod tests {
 
     fn clients(tls: ListenerTls, proxy_protocol: bool) -> Clients {
         let proxies = vec!["10.0.0.0/24".parse().unwrap(), "fd00::/64".parse().unwrap()];
-        let listener =
-            Listener { kind: Kind::Http, tls: Some(tls), proxies, proxy_protocol, ..Listener::default() };
-        Clients::new(&Listener { connections_max: Some(4), ..listener })
+        let listener = Listener {
+            kind: Kind::Http,
+            tls: Some(tls),
+            proxies,
+            proxy_protocol,
+            ..Listener::default()
+        };
+        Clients::new(&Listener {
+            connections_max: Some(4),
+            ..listener
+        })
     }
 
     fn request(peer: &str, lines: &[&str]) -> RequestHead {
         let mut head = RequestHead::default();
         head.peer_addr = Some(SocketAddr::new(peer.parse().unwrap(), 1));
         for line in lines {
-            head.headers.append(X_FORWARDED_FOR, HeaderValue::from_bytes(line.as_bytes()).unwrap());
+            head.headers.append(
+                X_FORWARDED_FOR,
+                HeaderValue::from_bytes(line.as_bytes()).unwrap(),
+            );
         }
         head
     }
@@ -227,11 +273,23 @@ mod tests {
     fn the_client_is_the_rightmost_entry_that_is_no_proxy() {
         for (peer, lines, expected) in [
             ("10.0.0.1", &["192.0.2.7"][..], Some("192.0.2.7")),
-            ("::ffff:10.0.0.1", &["127.0.0.1, 192.0.2.7,10.0.0.2"], Some("192.0.2.7")),
-            ("10.0.0.1", &["198.51.100.1", "192.0.2.7", "10.0.0.2"], Some("192.0.2.7")),
+            (
+                "::ffff:10.0.0.1",
+                &["127.0.0.1, 192.0.2.7,10.0.0.2"],
+                Some("192.0.2.7"),
+            ),
+            (
+                "10.0.0.1",
+                &["198.51.100.1", "192.0.2.7", "10.0.0.2"],
+                Some("192.0.2.7"),
+            ),
             ("10.0.0.1", &["ünknown, 192.0.2.7:4711"], Some("192.0.2.7")),
             ("fd00::1", &["2001:db8::7"], Some("2001:db8::7")),
-            ("fd00::1", &["[2001:db8::7]:4711, [fd00::2]"], Some("2001:db8::7")),
+            (
+                "fd00::1",
+                &["[2001:db8::7]:4711, [fd00::2]"],
+                Some("2001:db8::7"),
+            ),
             ("10.0.0.1", &["10.0.0.3, 10.0.0.2"], Some("10.0.0.3")),
             ("10.0.0.1", &[], Some("10.0.0.1")),
             ("10.0.0.1", &["192.0.2.7, unknown"], None),
@@ -243,14 +301,22 @@ mod tests {
                 .identify(&mut head, &PermitHolder::default())
                 .ok()
                 .and(head.peer_addr);
-            assert_eq!(found.map(|client| client.ip().to_string()).as_deref(), expected, "{peer} {lines:?}");
+            assert_eq!(
+                found.map(|client| client.ip().to_string()).as_deref(),
+                expected,
+                "{peer} {lines:?}"
+            );
         }
     }
 
     #[test]
     fn behind_the_proxy_protocol_the_client_writes_the_header_and_is_not_believed() {
         let mut head = request("10.0.0.1", &["192.0.2.7"]);
-        assert!(clients(ListenerTls::Direct, true).identify(&mut head, &PermitHolder::default()).is_ok());
+        assert!(
+            clients(ListenerTls::Direct, true)
+                .identify(&mut head, &PermitHolder::default())
+                .is_ok()
+        );
         assert_eq!(head.peer_addr, "10.0.0.1:1".parse().ok());
     }
 
@@ -260,8 +326,16 @@ mod tests {
         let holder = PermitHolder::default();
         holder.set_priority(Priority::Protected);
         let from = |client| clients.identify(&mut request("10.0.0.1", &[client]), &holder);
-        let held = [from("192.0.2.7"), from("192.0.2.7"), from("192.0.2.7"), from("192.0.2.8")];
-        assert_eq!(held.each_ref().map(Result::is_ok), [true, true, false, true]);
+        let held = [
+            from("192.0.2.7"),
+            from("192.0.2.7"),
+            from("192.0.2.7"),
+            from("192.0.2.8"),
+        ];
+        assert_eq!(
+            held.each_ref().map(Result::is_ok),
+            [true, true, false, true]
+        );
     }
 
     #[test]
@@ -275,8 +349,10 @@ mod tests {
         ] {
             let mut head = request(peer, &[]);
             head.uri = path.parse().unwrap();
-            head.headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme));
-            let outcome = clients(ListenerTls::None, false).identify(&mut head, &PermitHolder::default());
+            head.headers
+                .insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme));
+            let outcome =
+                clients(ListenerTls::None, false).identify(&mut head, &PermitHolder::default());
             assert_eq!(outcome.is_ok(), expected, "{peer} {scheme} {path}");
         }
     }

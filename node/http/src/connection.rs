@@ -112,19 +112,29 @@ impl Connection {
         tcp.set_nodelay(true)?;
         let mut connection = if let Some(context) = tls {
             let mut stream = Box::new(SslStream::new(Ssl::new(&context)?, tcp)?);
-            Pin::new(stream.as_mut()).accept().await.map_err(io::Error::other)?;
+            Pin::new(stream.as_mut())
+                .accept()
+                .await
+                .map_err(io::Error::other)?;
             Self::new(stream, demand)
         } else {
             Self::new(Box::new(tcp), demand)
         };
         // After a stall of the thread, the clock of actix-http is behind. It would answer 408 before it reads the request.
-        timeout(FIRST_READ_TIME_MAX, connection.transport.fill_buf()).await.unwrap_or(Ok(&[]))?;
+        timeout(FIRST_READ_TIME_MAX, connection.transport.fill_buf())
+            .await
+            .unwrap_or(Ok(&[]))?;
         Ok(connection)
     }
 
     fn new(transport: Box<dyn Transport>, demand: Rc<Demand>) -> Self {
         let transport = BufReader::new(transport);
-        Self { transport, demand, is_at_line_start: false, write_timeout: None }
+        Self {
+            transport,
+            demand,
+            is_at_line_start: false,
+            write_timeout: None,
+        }
     }
 
     /// Whether bytes have arrived after the current request.
@@ -140,9 +150,14 @@ impl Connection {
     /// The end of the first empty line in so many buffered bytes. A head ends with such a line, and so does a chunked body.
     fn find_empty_line(&mut self, count: usize) -> Option<usize> {
         let is_end = |byte: &u8| {
-            *byte != b'\r' && std::mem::replace(&mut self.is_at_line_start, *byte == b'\n') && *byte == b'\n'
+            *byte != b'\r'
+                && std::mem::replace(&mut self.is_at_line_start, *byte == b'\n')
+                && *byte == b'\n'
         };
-        self.transport.buffer()[..count].iter().position(is_end).map(|index| index + 1)
+        self.transport.buffer()[..count]
+            .iter()
+            .position(is_end)
+            .map(|index| index + 1)
     }
 
     /// Performs a write. It fails after [`WRITE_PAUSE_MAX`] without progress.
@@ -155,7 +170,12 @@ impl Connection {
             self.write_timeout = None;
             return Poll::Ready(result);
         }
-        ready!(self.write_timeout.get_or_insert_with(|| Box::pin(sleep(WRITE_PAUSE_MAX))).as_mut().poll(cx));
+        ready!(
+            self.write_timeout
+                .get_or_insert_with(|| Box::pin(sleep(WRITE_PAUSE_MAX)))
+                .as_mut()
+                .poll(cx)
+        );
         count_excess("write_time");
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
@@ -174,8 +194,9 @@ impl AsyncRead for Connection {
             return Poll::Ready(Ok(()));
         }
         // Each phase notices the end of the connection.
-        let available =
-            ready!(Pin::new(&mut this.transport).poll_fill_buf(cx))?.len().min(buffer.remaining());
+        let available = ready!(Pin::new(&mut this.transport).poll_fill_buf(cx))?
+            .len()
+            .min(buffer.remaining());
         let before = this.demand.bytes.get();
         let (count, next) = match this.demand.phase.get() {
             _ if available == 0 => return Poll::Ready(Ok(())),
@@ -187,9 +208,13 @@ impl AsyncRead for Connection {
             }
             Phase::Head => {
                 let allowed = available.min(HEAD_BYTES_MAX - before);
-                this.find_empty_line(allowed).map_or((allowed, Phase::Head), |end| (end, Phase::Handler))
+                this.find_empty_line(allowed)
+                    .map_or((allowed, Phase::Head), |end| (end, Phase::Handler))
             }
-            Phase::Body(None) => (this.find_empty_line(available).unwrap_or(available), Phase::Handler),
+            Phase::Body(None) => (
+                this.find_empty_line(available).unwrap_or(available),
+                Phase::Handler,
+            ),
             Phase::Body(Some(left)) => (available.min(left), Phase::Handler),
             Phase::Closing if before < DISCARDED_BYTES_MAX => {
                 Pin::new(&mut this.transport).consume(available);
@@ -209,8 +234,13 @@ impl AsyncRead for Connection {
 }
 
 impl AsyncWrite for Connection {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.get_mut().poll_output(cx, |transport, cx| transport.poll_write(cx, bytes))
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut()
+            .poll_output(cx, |transport, cx| transport.poll_write(cx, bytes))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -224,7 +254,8 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().poll_output(cx, |transport, cx| transport.poll_shutdown(cx))
+        self.get_mut()
+            .poll_output(cx, |transport, cx| transport.poll_shutdown(cx))
     }
 }
 
@@ -253,7 +284,10 @@ mod tests {
             (Phase::Body(None), "1\r\na\r\n0\r\n\r\n"),
             (Phase::Head, "GET"),
         ];
-        client.write_all(steps.map(|(_, text)| text).concat().as_bytes()).await.unwrap();
+        client
+            .write_all(steps.map(|(_, text)| text).concat().as_bytes())
+            .await
+            .unwrap();
         for (phase, expected) in steps {
             connection.demand.set(phase);
             let mut read = Vec::new();
@@ -266,7 +300,9 @@ mod tests {
     async fn a_client_that_does_not_read_loses_its_connection() {
         let (_client, server) = duplex(16);
         let mut connection = Connection::new(Box::new(server), Rc::default());
-        let written = timeout(2 * WRITE_PAUSE_MAX, connection.write_all(&[0; 17])).await.unwrap();
+        let written = timeout(2 * WRITE_PAUSE_MAX, connection.write_all(&[0; 17]))
+            .await
+            .unwrap();
         assert_eq!(written.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

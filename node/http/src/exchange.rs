@@ -41,7 +41,11 @@ type RequestMemory = Rc<RefCell<Memory>>;
 
 /// Gives the permits of a request to a holder that keeps the body after the response.
 pub(super) fn take_memory(request: &HttpRequest, holder: &PermitHolder) -> Memory {
-    let memory = request.extensions().get::<RequestMemory>().map(|memory| memory.take()).unwrap_or_default();
+    let memory = request
+        .extensions()
+        .get::<RequestMemory>()
+        .map(|memory| memory.take())
+        .unwrap_or_default();
     memory.iter().for_each(|permit| permit.transfer(holder));
     memory
 }
@@ -60,7 +64,10 @@ pub(super) async fn run(
     clients: Arc<Clients>,
     handler: impl AsyncFnOnce(Request) -> HttpResponse,
 ) -> HttpResponse<ResponseBody> {
-    let demand = request.conn_data::<Rc<Demand>>().cloned().unwrap_or_default();
+    let demand = request
+        .conn_data::<Rc<Demand>>()
+        .cloned()
+        .unwrap_or_default();
     let (holder, is_get) = (&demand.holder, request.method() == Method::GET);
     holder.set_priority(Priority::Anonymous);
     if kind == BodyKind::File {
@@ -73,12 +80,20 @@ pub(super) async fn run(
     let (mut permit, mut memory) = (None, Memory::new());
     let answer = async {
         permit = identified?;
-        if [CONTENT_LENGTH, TRANSFER_ENCODING].iter().all(|name| request.headers().contains_key(name)) {
+        if [CONTENT_LENGTH, TRANSFER_ENCODING]
+            .iter()
+            .all(|name| request.headers().contains_key(name))
+        {
             body.left.set(None);
-            return Err((StatusCode::BAD_REQUEST, "the request has Content-Length and Transfer-Encoding"));
+            return Err((
+                StatusCode::BAD_REQUEST,
+                "the request has Content-Length and Transfer-Encoding",
+            ));
         }
         let mut handled = pin!(async {
-            budget.charge(body.address, REQUEST_BYTES + head_bytes).await?;
+            budget
+                .charge(body.address, REQUEST_BYTES + head_bytes)
+                .await?;
             let response = handler(request).await;
             body.finish().await.map(|()| response)
         });
@@ -90,22 +105,45 @@ pub(super) async fn run(
         let (head, content) = response?.into_parts();
         let content = content.try_into_bytes();
         // Built-in files take no memory. The response to a change is not refused here, because the change has happened.
-        if let Some(bytes) = content.as_ref().ok().filter(|bytes| is_get && bytes.is_unique()) {
-            budget.hold((body.address, holder), BodyKind::Buffered, bytes.len(), &mut memory)?;
+        if let Some(bytes) = content
+            .as_ref()
+            .ok()
+            .filter(|bytes| is_get && bytes.is_unique())
+        {
+            budget.hold(
+                (body.address, holder),
+                BodyKind::Buffered,
+                bytes.len(),
+                &mut memory,
+            )?;
         }
         Ok(head.set_body(content.map_or_else(|stream| stream, BoxBody::new)))
     };
     let refuse = |(status, why): Refusal| HttpResponse::build(status).body(format!("{why}\n"));
-    answer.await.unwrap_or_else(refuse).map_body(|head, content| {
-        let is_complete = body.left.get() == Some(0);
-        if !is_complete || holder.is_evicted() {
-            head.set_connection_type(ConnectionType::Close);
-        }
-        demand.turn.take();
-        demand.set(Phase::Handler);
-        let next = if is_complete { Phase::Response } else { Phase::Closing };
-        ResponseBody { content, unsent: Bytes::new(), request: body, next, _permit: permit, _memory: memory }
-    })
+    answer
+        .await
+        .unwrap_or_else(refuse)
+        .map_body(|head, content| {
+            let is_complete = body.left.get() == Some(0);
+            if !is_complete || holder.is_evicted() {
+                head.set_connection_type(ConnectionType::Close);
+            }
+            demand.turn.take();
+            demand.set(Phase::Handler);
+            let next = if is_complete {
+                Phase::Response
+            } else {
+                Phase::Closing
+            };
+            ResponseBody {
+                content,
+                unsent: Bytes::new(),
+                request: body,
+                next,
+                _permit: permit,
+                _memory: memory,
+            }
+        })
 }
 
 /// The body of a request. The connection reads it only while the handler waits for it.
@@ -126,18 +164,26 @@ struct RequestBody {
 
 impl RequestBody {
     /// Replaces the payload of a request with a limited one.
-    fn attach(request: &mut Request, kind: BodyKind, clients: Arc<Clients>, demand: Rc<Demand>) -> Rc<Self> {
+    fn attach(
+        request: &mut Request,
+        kind: BodyKind,
+        clients: Arc<Clients>,
+        demand: Rc<Demand>,
+    ) -> Rc<Self> {
         let (payload, memory) = (request.take_payload(), RequestMemory::default());
         let length = match payload {
             Payload::None => Some(0),
-            _ => header_text(request.headers(), CONTENT_LENGTH).and_then(|text| text.trim().parse().ok()),
+            _ => header_text(request.headers(), CONTENT_LENGTH)
+                .and_then(|text| text.trim().parse().ok()),
         };
         let body = Rc::new(Self {
             payload: RefCell::new(payload),
             kind,
             demand,
             clients,
-            address: request.peer_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip()),
+            address: request
+                .peer_addr()
+                .map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip()),
             memory: Rc::downgrade(&memory),
             received: Cell::new(0),
             left: Cell::new(length),
@@ -146,8 +192,12 @@ impl RequestBody {
         });
         request.extensions_mut().insert(memory);
         let parts = stream::try_unfold(body.clone(), |body| async move {
-            let part = body.next_part().await.inspect_err(|refusal| body.refusal.set(Some(*refusal)));
-            part.map(|part| part.map(|part| (part, body))).map_err(|_| PayloadError::Incomplete(None))
+            let part = body
+                .next_part()
+                .await
+                .inspect_err(|refusal| body.refusal.set(Some(*refusal)));
+            part.map(|part| part.map(|part| (part, body)))
+                .map_err(|_| PayloadError::Incomplete(None))
         });
         let payload: BoxedPayloadStream = Box::pin(parts);
         *request.payload() = Payload::Stream { payload };
@@ -159,32 +209,61 @@ impl RequestBody {
         if self.left.get() == Some(0) {
             return Ok(None);
         }
-        let deadline = self.deadline.get().unwrap_or_else(|| Instant::now() + TIME_MAX);
-        let polled = timeout_at(deadline, poll_fn(|cx| self.poll_part(cx))).await.ok();
+        let deadline = self
+            .deadline
+            .get()
+            .unwrap_or_else(|| Instant::now() + TIME_MAX);
+        let polled = timeout_at(deadline, poll_fn(|cx| self.poll_part(cx)))
+            .await
+            .ok();
         let Some((part, read_bytes)) = polled.filter(|_| Instant::now() < deadline) else {
             count_excess("body_time");
             return Err((StatusCode::REQUEST_TIMEOUT, "the body arrives too slowly"));
         };
-        let part = part.map_err(|_| (StatusCode::BAD_REQUEST, "the body is incomplete or malformed"))?;
+        let part = part.map_err(|_| {
+            (
+                StatusCode::BAD_REQUEST,
+                "the body is incomplete or malformed",
+            )
+        })?;
         let length = part.as_ref().map_or(0, Bytes::len);
         self.received.set(self.received.get() + length);
-        self.left.set(part.as_ref().map_or(Some(0), |_| Some(self.left.get()?.saturating_sub(length))));
+        self.left.set(
+            part.as_ref()
+                .map_or(Some(0), |_| Some(self.left.get()?.saturating_sub(length))),
+        );
         let budget = &self.clients.budget;
         if let Some(memory) = self.memory.upgrade() {
             let client = (self.address, &self.demand.holder);
-            budget.hold(client, self.kind, self.received.get(), &mut memory.borrow_mut())?;
+            budget.hold(
+                client,
+                self.kind,
+                self.received.get(),
+                &mut memory.borrow_mut(),
+            )?;
         }
-        let factor = if self.kind == BodyKind::File { FILE_FACTOR } else { 1 };
+        let factor = if self.kind == BodyKind::File {
+            FILE_FACTOR
+        } else {
+            1
+        };
         let cost = PART_BYTES_MIN.max(read_bytes / factor as usize);
         let delay = budget.charge(self.address, cost).await?;
         let earned = Duration::from_secs(length as u64) * factor / BYTES_PER_SECOND;
-        self.deadline.set(Some(deadline + earned + delay.min(earned)));
+        self.deadline
+            .set(Some(deadline + earned + delay.min(earned)));
         Ok(part)
     }
 
     /// Takes a part from the parser, or lets the connection read once. Also returns the number of bytes that were read.
-    fn poll_part(&self, cx: &mut Context<'_>) -> Poll<(Result<Option<Bytes>, PayloadError>, usize)> {
-        match (self.payload.borrow_mut().poll_next_unpin(cx), self.demand.take_bytes()) {
+    fn poll_part(
+        &self,
+        cx: &mut Context<'_>,
+    ) -> Poll<(Result<Option<Bytes>, PayloadError>, usize)> {
+        match (
+            self.payload.borrow_mut().poll_next_unpin(cx),
+            self.demand.take_bytes(),
+        ) {
             (Poll::Ready(part), bytes) => Poll::Ready((part.transpose(), bytes)),
             (Poll::Pending, 0) => {
                 self.demand.body.register(cx.waker());
@@ -199,9 +278,16 @@ impl RequestBody {
     /// Skips a small rest of the body. Fails if the handler could not read the body.
     async fn finish(&self) -> Result<(), Refusal> {
         self.refusal.get().map_or(Ok(()), Err)?;
-        if self.left.get().is_some_and(|left| (1..PERMIT_BYTES).contains(&left)) {
+        if self
+            .left
+            .get()
+            .is_some_and(|left| (1..PERMIT_BYTES).contains(&left))
+        {
             // After a failure the connection is closed.
-            let _ = timeout(SKIP_TIME_MAX, async { while let Ok(Some(_)) = self.next_part().await {} }).await;
+            let _ = timeout(SKIP_TIME_MAX, async {
+                while let Ok(Some(_)) = self.next_part().await {}
+            })
+            .await;
         }
         Ok(())
     }
@@ -226,7 +312,10 @@ impl MessageBody for ResponseBody {
         self.content.size()
     }
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
+    fn poll_next(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Self::Error>>> {
         if self.unsent.is_empty() {
             match ready!(Pin::new(&mut self.content).poll_next(cx)) {
                 Some(Ok(part)) => self.unsent = part,
@@ -253,19 +342,34 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_evicted_request_gets_its_response_or_status_503_after_the_grace_period() {
-        let (proxies, tls) = (vec!["10.0.0.1/32".parse().unwrap()], Some(ListenerTls::Direct));
-        let listener =
-            Listener { kind: Kind::Http, tls, proxies, connections_max: Some(16), ..Listener::default() };
+        let (proxies, tls) = (
+            vec!["10.0.0.1/32".parse().unwrap()],
+            Some(ListenerTls::Direct),
+        );
+        let listener = Listener {
+            kind: Kind::Http,
+            tls,
+            proxies,
+            connections_max: Some(16),
+            ..Listener::default()
+        };
         let request = |network: u8| {
             let mut request = Request::new();
             request.head_mut().peer_addr = "10.0.0.1:1".parse().ok();
-            request.headers_mut().insert(X_FORWARDED_FOR, format!("192.0.{network}.1").parse().unwrap());
+            request.headers_mut().insert(
+                X_FORWARDED_FOR,
+                format!("192.0.{network}.1").parse().unwrap(),
+            );
             request
         };
         for (seconds, status) in [(1, 200), (3, 503)] {
             let (clients, others) = (Arc::new(Clients::new(&listener)), PermitHolder::default());
             others.set_priority(Priority::Protected);
-            let acquire = |network| clients.identify(request(network).head_mut(), &others).unwrap();
+            let acquire = |network| {
+                clients
+                    .identify(request(network).head_mut(), &others)
+                    .unwrap()
+            };
             let _older = [1; 7].map(acquire);
             let handler = async |_| {
                 let _newer = [2; 7].map(acquire);
@@ -273,7 +377,10 @@ mod tests {
                 HttpResponse::Ok().finish()
             };
             let response = run(request(1), BodyKind::Buffered, clients.clone(), handler).await;
-            assert_eq!((response.status().as_u16(), response.head().keep_alive()), (status, false));
+            assert_eq!(
+                (response.status().as_u16(), response.head().keep_alive()),
+                (status, false)
+            );
         }
     }
 }

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_http::{HttpService, Protocol, Request};
-use actix_service::{Service, ServiceFactory, boxed, fn_factory, fn_service, into_service, map_config};
+use actix_service::{
+    Service, ServiceFactory, boxed, fn_factory, fn_service, into_service, map_config,
+};
 use actix_web::dev::{AppConfig, Server, ServiceResponse};
 use actix_web::web::Data;
 use actix_web::{App, Error, HttpResponse};
@@ -51,7 +53,10 @@ pub trait Backend: Send + Sync {
     fn options(&self) -> Arc<Options>;
 
     /// Builds the routes for one thread of a listener.
-    fn routes(self: Arc<Self>, listener: Arc<HttpListener>) -> LocalBoxFuture<'static, Result<Routes, ()>>;
+    fn routes(
+        self: Arc<Self>,
+        listener: Arc<HttpListener>,
+    ) -> LocalBoxFuture<'static, Result<Routes, ()>>;
 }
 
 /// The content of a listener.
@@ -72,18 +77,34 @@ pub fn serve(
     listener: Arc<HttpListener>,
     backend: Arc<dyn Backend>,
 ) -> io::Result<Server> {
-    tcp(socket, listener.clients.clone(), Content::Pages(listener, backend))
+    tcp(
+        socket,
+        listener.clients.clone(),
+        Content::Pages(listener, backend),
+    )
 }
 
 /// Serves a TCP listener. Its threads share the limits.
-pub(super) fn tcp(listener: TcpListener, clients: Arc<Clients>, content: Content) -> io::Result<Server> {
-    let (threads, connections_max) = (clients.settings.threads, clients.settings.connection_limit());
+pub(super) fn tcp(
+    listener: TcpListener,
+    clients: Arc<Clients>,
+    content: Content,
+) -> io::Result<Server> {
+    let (threads, connections_max) = (
+        clients.settings.threads,
+        clients.settings.connection_limit(),
+    );
+    let server = Server::build()
+        .workers(threads)
+        .max_concurrent_connections(connections_max.div_ceil(threads));
     let server =
-        Server::build().workers(threads).max_concurrent_connections(connections_max.div_ceil(threads));
-    let server = server.disable_signals().shutdown_timeout(1).listen("http", listener, move || {
-        let (clients, content) = (clients.clone(), content.clone());
-        fn_factory(move || Worker::start(clients.clone(), content.clone()))
-    })?;
+        server
+            .disable_signals()
+            .shutdown_timeout(1)
+            .listen("http", listener, move || {
+                let (clients, content) = (clients.clone(), content.clone());
+                fn_factory(move || Worker::start(clients.clone(), content.clone()))
+            })?;
     Ok(server.run())
 }
 
@@ -101,29 +122,50 @@ impl Worker {
         content: Content,
     ) -> Result<boxed::BoxService<TcpStream, (), actix_http::error::DispatchError>, ()> {
         let (Content::Pages(_, backend) | Content::Files(.., backend)) = &content;
-        clients.budget.backend.get_or_init(|| Arc::downgrade(backend));
+        clients
+            .budget
+            .backend
+            .get_or_init(|| Arc::downgrade(backend));
 
         let routes = match content.clone() {
             Content::Pages(listener, backend) => backend.routes(listener).await?,
             Content::Files(files, ..) => {
-                let app = App::new().app_data(files).configure(upload::requests::routes);
-                boxed::rc_service(map_config(app, |()| AppConfig::default()).new_service(()).await?)
+                let app = App::new()
+                    .app_data(files)
+                    .configure(upload::requests::routes);
+                boxed::rc_service(
+                    map_config(app, |()| AppConfig::default())
+                        .new_service(())
+                        .await?,
+                )
             }
         };
         let is_for_files = matches!(content, Content::Files(..));
-        let worker = Rc::new(Self { clients, content: content.clone(), routes });
+        let worker = Rc::new(Self {
+            clients,
+            content: content.clone(),
+            routes,
+        });
         let for_requests = worker.clone();
         let http = HttpService::build()
-            .client_request_timeout(if is_for_files { FILE_HEAD_TIME_MAX } else { HEAD_TIME_MAX })
+            .client_request_timeout(if is_for_files {
+                FILE_HEAD_TIME_MAX
+            } else {
+                HEAD_TIME_MAX
+            })
             .client_disconnect_timeout(CLOSING_TIME_MAX)
             // A request for a page ends with its connection, so BOSH notices that a held request can take no answer.
             .h1_allow_half_closed(is_for_files)
-            .on_connect_ext(|connection: &Connection, data| drop(data.insert(connection.demand.clone())))
+            .on_connect_ext(|connection: &Connection, data| {
+                drop(data.insert(connection.demand.clone()))
+            })
             .upgrade(fn_service(move |(request, framed)| {
                 let content = content.clone();
                 async { Ok::<_, Error>(websocket::upgrade(request, framed, content).await?) }
             }))
-            .finish(fn_service(move |request| for_requests.clone().answer(request)));
+            .finish(fn_service(move |request| {
+                for_requests.clone().answer(request)
+            }));
         let http = Rc::new(http.new_service(()).await?);
         Ok(boxed::service(into_service(move |mut tcp: TcpStream| {
             let (http, worker) = (http.clone(), worker.clone());
@@ -134,7 +176,9 @@ impl Worker {
                     let Some((peer, _permit)) = worker.clients.admit(&mut tcp, holder).await else {
                         return Ok(());
                     };
-                    let Some(connection) = worker.open(tcp, peer, &demand).await? else { return Ok(()) };
+                    let Some(connection) = worker.open(tcp, peer, &demand).await? else {
+                        return Ok(());
+                    };
                     http.call((connection, Protocol::Http1, Some(peer))).await
                 });
                 match holder.run(&mut serve).await {
@@ -161,13 +205,21 @@ impl Worker {
         let (system, is_known) = match &self.content {
             _ if tls.is_none() || self.clients.is_http_proxy(peer) => (None, false),
             Content::Pages(listener, _) if !listener.is_for_users() => (None, false),
-            Content::Pages(listener, backend) => (backend.system(), listener.sessions.has_user_at(peer.ip())),
+            Content::Pages(listener, backend) => {
+                (backend.system(), listener.sessions.has_user_at(peer.ip()))
+            }
             Content::Files(.., backend) => (backend.system(), false),
         };
         let Some(system) = system else {
-            return timeout(OPENING_TIME_MAX, Connection::open(tcp, tls, demand.clone())).await?.map(Some);
+            return timeout(OPENING_TIME_MAX, Connection::open(tcp, tls, demand.clone()))
+                .await?
+                .map(Some);
         };
-        let (queue, client, tcp) = (system.admission_queue(), (peer.ip(), &demand.holder), tcp.into_std()?);
+        let (queue, client, tcp) = (
+            system.admission_queue(),
+            (peer.ip(), &demand.holder),
+            tcp.into_std()?,
+        );
         let class = match queue.web_class(peer.ip()) {
             PeerClass::Web if is_known => PeerClass::Known,
             class => class,
@@ -189,14 +241,20 @@ impl Worker {
         Ok(match &self.content {
             _ if self.clients.settings.encryption() == ListenerTls::None => None,
             Content::Pages(listener, _) => listener.sockets.context(),
-            Content::Files(..) if self.clients.settings.is_local() && !begins_with_tls(tcp).await? => None,
+            Content::Files(..)
+                if self.clients.settings.is_local() && !begins_with_tls(tcp).await? =>
+            {
+                None
+            }
             Content::Files(_, tls, _) => tls.clone(),
         })
     }
 
     async fn answer(self: Rc<Self>, request: Request) -> Result<HttpResponse<ResponseBody>, Error> {
         let (is_file, is_https) = match &self.content {
-            Content::Pages(listener, _) => (listener.is_for_files(request.head()), listener.is_secure),
+            Content::Pages(listener, _) => {
+                (listener.is_for_files(request.head()), listener.is_secure)
+            }
             Content::Files(..) => (true, !self.clients.settings.is_local()),
         };
         let kind = match request.path().strip_prefix(API_PATH) {
@@ -205,7 +263,10 @@ impl Worker {
             _ => BodyKind::Buffered,
         };
         let handler = async |request| {
-            self.routes.call(request).await.map_or_else(HttpResponse::from_error, |it| it.into_parts().1)
+            self.routes
+                .call(request)
+                .await
+                .map_or_else(HttpResponse::from_error, |it| it.into_parts().1)
         };
         let mut response = exchange::run(request, kind, self.clients.clone(), handler).await;
         headers::protect(response.headers_mut(), is_https);
@@ -231,18 +292,27 @@ mod tests {
     fn response_after_stall(request: &str) -> String {
         const TIMEOUT: Duration = Duration::from_millis(10);
         actix_rt::System::new().block_on(async {
-            let handler = fn_service(async |_: Request| Ok::<_, Error>(HttpResponse::Ok().finish()));
-            let http = HttpService::build().client_request_timeout(TIMEOUT).finish(handler);
+            let handler =
+                fn_service(async |_: Request| Ok::<_, Error>(HttpResponse::Ok().finish()));
+            let http = HttpService::build()
+                .client_request_timeout(TIMEOUT)
+                .finish(handler);
             let http = http.new_service(()).await.unwrap();
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let mut client = TcpStream::connect(listener.local_addr().unwrap())
+                .await
+                .unwrap();
             let (tcp, _) = listener.accept().unwrap();
             tcp.set_nonblocking(true).unwrap();
             client.write_all(request.as_bytes()).await.unwrap();
             std::thread::sleep(5 * TIMEOUT);
             let connection =
-                Connection::open(TcpStream::from_std(tcp).unwrap(), None, Rc::default()).await.unwrap();
-            http.call((connection, Protocol::Http1, None)).await.unwrap();
+                Connection::open(TcpStream::from_std(tcp).unwrap(), None, Rc::default())
+                    .await
+                    .unwrap();
+            http.call((connection, Protocol::Http1, None))
+                .await
+                .unwrap();
             let mut response = String::new();
             client.read_to_string(&mut response).await.unwrap();
             response
@@ -253,7 +323,11 @@ mod tests {
     fn only_a_slow_client_gets_a_timeout_after_a_stall_of_the_server() {
         let complete = "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
         for (request, status) in [(complete, "200"), ("GET /", "408"), ("", "408")] {
-            assert_eq!(response_after_stall(request).split(' ').nth(1), Some(status), "{request}");
+            assert_eq!(
+                response_after_stall(request).split(' ').nth(1),
+                Some(status),
+                "{request}"
+            );
         }
     }
 }

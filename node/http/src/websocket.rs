@@ -37,15 +37,25 @@ pub(super) async fn upgrade(
     content: Content,
 ) -> io::Result<()> {
     let mut connection = framed.into_parts().io;
-    let Content::Pages(listener, backend) = content else { return refuse(connection, NOT_HERE).await };
-    let accepted =
-        listener.clients.identify(request.head_mut(), &connection.demand.holder).and_then(|_permit| {
+    let Content::Pages(listener, backend) = content else {
+        return refuse(connection, NOT_HERE).await;
+    };
+    let accepted = listener
+        .clients
+        .identify(request.head_mut(), &connection.demand.holder)
+        .and_then(|_permit| {
             let answer = accept(request.head(), &listener)?;
             // Nothing may follow the request before it is answered (RFC 6455 §4.1).
             if connection.has_input() {
-                return Err((StatusCode::BAD_REQUEST, "the client did not wait for the answer"));
+                return Err((
+                    StatusCode::BAD_REQUEST,
+                    "the client did not wait for the answer",
+                ));
             }
-            Ok((answer, listener.admit_stream(&*backend, request.peer_addr())?))
+            Ok((
+                answer,
+                listener.admit_stream(&*backend, request.peer_addr())?,
+            ))
         });
     match accepted {
         Ok((answer, (system, mut admission))) => {
@@ -75,21 +85,37 @@ fn accept(head: &RequestHead, listener: &HttpListener) -> Result<String, Refusal
         return Err(NOT_HERE);
     }
     if !listener.allows_host(head) {
-        return Err((StatusCode::MISDIRECTED_REQUEST, "this server does not have this name"));
+        return Err((
+            StatusCode::MISDIRECTED_REQUEST,
+            "this server does not have this name",
+        ));
     }
     if !listener.allows_origin(head) {
-        return Err((StatusCode::FORBIDDEN, "this web site may not connect: see origins in muster.toml"));
+        return Err((
+            StatusCode::FORBIDDEN,
+            "this web site may not connect: see origins in muster.toml",
+        ));
     }
     if head.method != Method::GET || header_text(headers, SEC_WEBSOCKET_VERSION) != Some("13") {
-        return Err((StatusCode::UPGRADE_REQUIRED, "only version 13 of WebSocket is supported"));
+        return Err((
+            StatusCode::UPGRADE_REQUIRED,
+            "only version 13 of WebSocket is supported",
+        ));
     }
-    let mut offered = headers.get_all(SEC_WEBSOCKET_PROTOCOL).filter_map(|value| value.to_str().ok());
+    let mut offered = headers
+        .get_all(SEC_WEBSOCKET_PROTOCOL)
+        .filter_map(|value| value.to_str().ok());
     if !offered.any(|value| value.split(',').any(|protocol| protocol.trim() == XMPP)) {
-        return Err((StatusCode::BAD_REQUEST, "the WebSocket must offer the subprotocol xmpp"));
+        return Err((
+            StatusCode::BAD_REQUEST,
+            "the WebSocket must offer the subprotocol xmpp",
+        ));
     }
     let key = header_text(headers, SEC_WEBSOCKET_KEY)
         .filter(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == 16));
-    let Some(key) = key else { return Err((StatusCode::BAD_REQUEST, "sec-websocket-key is not valid")) };
+    let Some(key) = key else {
+        return Err((StatusCode::BAD_REQUEST, "sec-websocket-key is not valid"));
+    };
     let hash = openssl::sha::sha1(format!("{key}{GUID}").as_bytes());
     Ok(format!(
         "HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: Upgrade\r\n\

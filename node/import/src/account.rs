@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::collector::skipped;
 use crate::input::Parsed;
-use crate::model::{Account, Address, ArchivePreferences, Contact, Record, Request, ScramHash, ScramKeys};
+use crate::model::{
+    Account, Address, ArchivePreferences, Contact, Record, Request, ScramHash, ScramKeys,
+};
 
 /// One fact about an account.
 #[derive(Serialize, Deserialize)]
@@ -50,30 +52,56 @@ pub struct Rule {
 impl Part {
     /// A password in plain text.
     pub fn password(text: &str) -> Parsed<Self> {
-        if text.is_empty() { Err("The password is empty.") } else { Ok(Self::Password(text.to_owned())) }
+        if text.is_empty() {
+            Err("The password is empty.")
+        } else {
+            Ok(Self::Password(text.to_owned()))
+        }
     }
 
     /// SCRAM keys. Their length shows the hash, because exports name it wrongly or not at all.
-    pub fn keys(stored_key: Vec<u8>, server_key: Vec<u8>, salt: Vec<u8>, iterations: i64) -> Parsed<Self> {
+    pub fn keys(
+        stored_key: Vec<u8>,
+        server_key: Vec<u8>,
+        salt: Vec<u8>,
+        iterations: i64,
+    ) -> Parsed<Self> {
         let hash = match (stored_key.len(), server_key.len()) {
             (20, 20) => ScramHash::Sha1,
             (32, 32) => ScramHash::Sha256,
             (64, 64) => ScramHash::Sha512,
             _ => return Err("The keys have the length of no known hash."),
         };
-        let iterations = u32::try_from(iterations).ok().filter(|count| *count > 0 && !salt.is_empty());
+        let iterations = u32::try_from(iterations)
+            .ok()
+            .filter(|count| *count > 0 && !salt.is_empty());
         let iterations = iterations.ok_or("The salt or the iteration count is invalid.")?;
-        Ok(Self::Keys(ScramKeys { hash, salt, iterations, stored_key, server_key }))
+        Ok(Self::Keys(ScramKeys {
+            hash,
+            salt,
+            iterations,
+            stored_key,
+            server_key,
+        }))
     }
 
     /// SCRAM keys from stored key, server key and salt in base64. ejabberd's export encodes them twice.
     pub fn base64_keys([stored, server, salt]: [&str; 3], iterations: i64) -> Parsed<Self> {
         let decode = |text: &[u8]| {
-            let text: Vec<u8> =
-                text.iter().copied().filter(|it| !it.is_ascii_whitespace() && *it != b'=').collect();
-            STANDARD_NO_PAD.decode(text).map_err(|_| "A key or the salt is not base64.")
+            let text: Vec<u8> = text
+                .iter()
+                .copied()
+                .filter(|it| !it.is_ascii_whitespace() && *it != b'=')
+                .collect();
+            STANDARD_NO_PAD
+                .decode(text)
+                .map_err(|_| "A key or the salt is not base64.")
         };
-        let mut parts = [decode(stored.as_bytes())?, decode(server.as_bytes())?, decode(salt.as_bytes())?];
+        let mut parts = [
+            decode(stored.as_bytes())?,
+            decode(server.as_bytes())?,
+            decode(salt.as_bytes())?,
+        ];
         if matches!(parts[0].len(), 28 | 44 | 88) {
             parts = [decode(&parts[0])?, decode(&parts[1])?, decode(&parts[2])?];
         }
@@ -83,7 +111,11 @@ impl Part {
 
     /// An element in private XML storage. ejabberd records a ban there, together with the old password.
     pub fn private(namespace: &str, xml: String) -> Self {
-        if namespace.ends_with("ejabberd:banned") { Self::Disabled } else { Self::Private(xml) }
+        if namespace.ends_with("ejabberd:banned") {
+            Self::Disabled
+        } else {
+            Self::Private(xml)
+        }
     }
 }
 
@@ -96,7 +128,13 @@ pub fn contact(jid: &str, name: Option<&str>, subscription: &str) -> Parsed<Cont
         "both" => (true, true),
         _ => return Err("The subscription state is unknown."),
     };
-    Ok(Contact { jid: jid.to_owned(), name: filled(name), to, from, ..Contact::default() })
+    Ok(Contact {
+        jid: jid.to_owned(),
+        name: filled(name),
+        to,
+        from,
+        ..Contact::default()
+    })
 }
 
 /// The text, unless it is empty.
@@ -136,7 +174,9 @@ impl Builder {
                 scram.sort_by_key(|keys| keys.hash);
             }
             Part::Disabled => account.is_disabled = true,
-            Part::Created(time) => account.created = Some(account.created.map_or(time, |it| it.min(time))),
+            Part::Created(time) => {
+                account.created = Some(account.created.map_or(time, |it| it.min(time)))
+            }
             Part::LastSeen(time) => account.last_seen = account.last_seen.max(Some(time)),
             Part::Contact(contact) => _ = self.contacts.insert(contact.jid.clone(), contact),
             Part::ContactGroup(jid, group) => self.groups.push((jid, group)),
@@ -154,17 +194,28 @@ impl Builder {
     pub fn finish(mut self, address: Address) -> Vec<Record> {
         let mut records = Vec::new();
         let blocks = self.blocks(&address, &mut records);
-        let mut account = Account { address, blocked: self.blocked.unwrap_or(blocks), ..self.account };
+        let mut account = Account {
+            address,
+            blocked: self.blocked.unwrap_or(blocks),
+            ..self.account
+        };
         for (jid, group) in self.groups {
-            self.contacts.entry(jid).and_modify(|contact| contact.groups.push(group));
+            self.contacts
+                .entry(jid)
+                .and_modify(|contact| contact.groups.push(group));
         }
         account.roster = self.contacts.into_values().collect();
         account.requests.sort_by(|a, b| a.from.cmp(&b.from));
         account.requests.dedup_by(|a, b| a.from == b.from);
         let lists = account.roster.iter_mut().map(|contact| &mut contact.groups);
-        let preferences =
-            account.archive_preferences.iter_mut().flat_map(|it| [&mut it.always, &mut it.never]);
-        for list in lists.chain(preferences).chain([&mut account.blocked, &mut account.private]) {
+        let preferences = account
+            .archive_preferences
+            .iter_mut()
+            .flat_map(|it| [&mut it.always, &mut it.never]);
+        for list in lists
+            .chain(preferences)
+            .chain([&mut account.blocked, &mut account.private])
+        {
             list.sort();
             list.dedup();
         }
@@ -177,8 +228,13 @@ impl Builder {
         let mut blocked = Vec::new();
         for (name, mut rules) in std::mem::take(&mut self.lists) {
             if self.default_list.as_ref() != Some(&name) {
-                let reason = "It is not the default list. Muster has a block list instead of privacy lists.";
-                records.push(skipped(format_args!("privacy list {name}"), address, reason));
+                let reason =
+                    "It is not the default list. Muster has a block list instead of privacy lists.";
+                records.push(skipped(
+                    format_args!("privacy list {name}"),
+                    address,
+                    reason,
+                ));
                 continue;
             }
             rules.sort_by_key(|rule| rule.order);
@@ -187,7 +243,11 @@ impl Builder {
                 if rule.kind == "jid" && rule.denies && rule.covers_all {
                     blocked.push(rule.value);
                 } else {
-                    let subject = if rule.kind.is_empty() { "everybody" } else { &rule.value };
+                    let subject = if rule.kind.is_empty() {
+                        "everybody"
+                    } else {
+                        &rule.value
+                    };
                     let what = format_args!("privacy rule {} for {subject}", rule.order);
                     records.push(skipped(
                         what,

@@ -36,21 +36,28 @@ pub enum Fact {
 impl Fact {
     /// The record itself has rank 0, so it precedes its parts.
     fn key(&self, order: i64) -> Vec<u8> {
-        let of = |kind, owner: &Address, rank| sorter::key(kind, &[&owner.domain, &owner.name], rank, order);
-        let node =
-            |owner: &Address, name, rank| sorter::key(4, &[&owner.domain, &owner.name, name], rank, order);
+        let of = |kind, owner: &Address, rank| {
+            sorter::key(kind, &[&owner.domain, &owner.name], rank, order)
+        };
+        let node = |owner: &Address, name, rank| {
+            sorter::key(4, &[&owner.domain, &owner.name, name], rank, order)
+        };
         match self {
             Self::Record(Record::Skipped(_) | Record::Account(_) | Record::Item(_)) => {
                 sorter::key(0, &[], 0, 0)
             }
             Self::Account(owner, _) => of(1, owner, 0),
-            Self::Record(Record::Group(group)) => sorter::key(2, &[&group.domain, &group.id], 0, order),
+            Self::Record(Record::Group(group)) => {
+                sorter::key(2, &[&group.domain, &group.id], 0, order)
+            }
             Self::Member(group, _) => of(2, group, 1),
             Self::Record(Record::Room(room)) => of(3, &room.address, 0),
             Self::RoomVcard(room, _) | Self::Nickname(room, ..) => of(3, room, 1),
             Self::Record(Record::Node(it)) => node(&it.owner, &it.name, 0),
             Self::Item(owner, name, _) => node(owner, name, 1),
-            Self::Record(Record::Archived(message)) => of(5, &message.owner, u8::from(message.is_room)),
+            Self::Record(Record::Archived(message)) => {
+                of(5, &message.owner, u8::from(message.is_room))
+            }
             Self::Record(Record::Offline(message)) => of(6, &message.owner, 0),
             Self::Record(Record::Upload(upload)) => sorter::key(7, &[&upload.url_path], 0, order),
         }
@@ -79,7 +86,17 @@ impl<'a> Collector<'a> {
     pub fn new(directory: &Path, report: &'a mut dyn FnMut(Progress)) -> Self {
         let (uploaders, progress, facts, unknown, failure, ticks) = Default::default();
         let (directory, sorter) = (directory.to_owned(), Sorter::new(directory));
-        Self { directory, uploaders, progress, sorter, facts, unknown, failure, report, ticks }
+        Self {
+            directory,
+            uploaders,
+            progress,
+            sorter,
+            facts,
+            unknown,
+            failure,
+            report,
+            ticks,
+        }
     }
 
     /// Adds a fact. `order` sorts the messages or items of one owner. With equal values, the first fact is first.
@@ -130,7 +147,9 @@ impl<'a> Collector<'a> {
             (self.report)(self.progress);
         }
         self.ticks = self.ticks.wrapping_add(1);
-        self.failure.as_ref().map_or(Ok(()), |error| Err(Error::temporary(&self.directory, error)))
+        self.failure.as_ref().map_or(Ok(()), |error| {
+            Err(Error::temporary(&self.directory, error))
+        })
     }
 
     /// Sorts the facts.
@@ -144,17 +163,33 @@ impl<'a> Collector<'a> {
         }
         self.ticks = 0;
         self.advance(self.progress.total - self.progress.done)?;
-        let sorted = self.sorter.finish().map_err(|error| Error::temporary(&self.directory, &error))?;
-        Ok(Records::new(sorted, self.facts, self.uploaders, self.directory))
+        let sorted = self
+            .sorter
+            .finish()
+            .map_err(|error| Error::temporary(&self.directory, &error))?;
+        Ok(Records::new(
+            sorted,
+            self.facts,
+            self.uploaders,
+            self.directory,
+        ))
     }
 }
 
 /// The record for something that is left out.
 pub fn skipped(what: impl Display, place: impl Display, reason: impl Display) -> Record {
-    Record::Skipped(Skipped { what: printable(what), place: printable(place), reason: printable(reason) })
+    Record::Skipped(Skipped {
+        what: printable(what),
+        place: printable(place),
+        reason: printable(reason),
+    })
 }
 
 /// Text from a source must not control the operator's terminal or fill it.
 fn printable(text: impl Display) -> String {
-    text.to_string().chars().take(500).map(|char| if char.is_control() { '\u{fffd}' } else { char }).collect()
+    text.to_string()
+        .chars()
+        .take(500)
+        .map(|char| if char.is_control() { '\u{fffd}' } else { char })
+        .collect()
 }

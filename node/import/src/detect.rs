@@ -11,7 +11,8 @@ const DEPTH_MAX: usize = 4;
 /// The bytes of a file that show its format.
 const HEAD_BYTES: u64 = 8192;
 
-const PACKED: &str = "It is compressed or packed. Unpack it first, for example with `tar -xf` or `gunzip`.";
+const PACKED: &str =
+    "It is compressed or packed. Unpack it first, for example with `tar -xf` or `gunzip`.";
 /// The first bytes of files that need another step first, and that step.
 const ADVICE: [(&[u8], &str); 8] = [
     (b"\x1f\x8b", PACKED),
@@ -19,9 +20,18 @@ const ADVICE: [(&[u8], &str); 8] = [
     (b"\xfd7zXZ", PACKED),
     (b"\x28\xb5\x2f\xfd", PACKED),
     (b"PK\x03\x04", PACKED),
-    (b"PGDMP", "It is in the custom format of pg_dump. Convert it with `pg_restore -f dump.sql FILE`."),
-    (b"\x01\x02\x03\x04", "It is a binary file of Mnesia. Make a text dump with `ejabberdctl dump FILE`."),
-    (b"return {", "It is one file of Prosody. Name the whole data directory, usually /var/lib/prosody."),
+    (
+        b"PGDMP",
+        "It is in the custom format of pg_dump. Convert it with `pg_restore -f dump.sql FILE`.",
+    ),
+    (
+        b"\x01\x02\x03\x04",
+        "It is a binary file of Mnesia. Make a text dump with `ejabberdctl dump FILE`.",
+    ),
+    (
+        b"return {",
+        "It is one file of Prosody. Name the whole data directory, usually /var/lib/prosody.",
+    ),
 ];
 
 /// The kind of source that a path contains.
@@ -45,13 +55,18 @@ impl Findings {
         let mut findings = Self::default();
         if !path.is_dir() {
             findings.file(path.to_owned());
-            let beside =
-                uploads::DIRECTORIES.iter().filter_map(|name| input::below(path.parent()?, Path::new(name)));
-            findings.uploads.extend(beside.filter(|directory| directory.is_dir()));
+            let beside = uploads::DIRECTORIES
+                .iter()
+                .filter_map(|name| input::below(path.parent()?, Path::new(name)));
+            findings
+                .uploads
+                .extend(beside.filter(|directory| directory.is_dir()));
         } else if prosody::files::is_host(path) {
             findings.hosts.push(path.to_owned());
         } else {
-            findings.directory(path, 0).map_err(|error| Error::unreadable(path, &error))?;
+            findings
+                .directory(path, 0)
+                .map_err(|error| Error::unreadable(path, &error))?;
         }
         // A part that is included must not be read before the file that includes it.
         findings.exports.sort();
@@ -61,11 +76,15 @@ impl Findings {
     fn directory(&mut self, directory: &Path, depth: usize) -> std::io::Result<()> {
         let entries = input::list(directory)?;
         let is_host = |name| prosody::files::is_host(&directory.join(name));
-        let has_hosts = entries.iter().any(|(name, kind)| kind.is_dir() && is_host(name));
+        let has_hosts = entries
+            .iter()
+            .any(|(name, kind)| kind.is_dir() && is_host(name));
         for (name, kind) in &entries {
             let (path, text) = (directory.join(name), name.to_string_lossy());
             if !kind.is_dir() {
-                if !["-wal", "-shm", "-journal", ".pid", ".sock"].iter().any(|suffix| text.ends_with(suffix))
+                if !["-wal", "-shm", "-journal", ".pid", ".sock"]
+                    .iter()
+                    .any(|suffix| text.ends_with(suffix))
                 {
                     self.file(path);
                 }
@@ -74,7 +93,10 @@ impl Findings {
             } else if text.contains("%2e") || has_hosts && (text == "_global" || is_host(name)) {
                 self.hosts.push(path);
             } else if depth >= DEPTH_MAX || has_hosts {
-                self.others.push((path, "It has no data that belongs to the source.".to_owned()));
+                self.others.push((
+                    path,
+                    "It has no data that belongs to the source.".to_owned(),
+                ));
             } else if let Err(error) = self.directory(&path, depth + 1) {
                 self.others.push((path, error.to_string()));
             }
@@ -84,22 +106,33 @@ impl Findings {
 
     fn file(&mut self, path: PathBuf) {
         let mut head = Vec::new();
-        if let Err(error) = input::open(&path).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head)) {
+        if let Err(error) =
+            input::open(&path).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head))
+        {
             let reason = error.to_string();
-            return self
-                .others
-                .push((path, if reason == NOT_REGULAR { reason } else { format!("{reason}.") }));
+            return self.others.push((
+                path,
+                if reason == NOT_REGULAR {
+                    reason
+                } else {
+                    format!("{reason}.")
+                },
+            ));
         }
         let head = head.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&head);
         let is_sqlite = head.starts_with(b"SQLite format 3\0");
-        let advice = ADVICE.iter().find(|it| head.starts_with(it.0)).map(|it| it.1);
+        let advice = ADVICE
+            .iter()
+            .find(|it| head.starts_with(it.0))
+            .map(|it| it.1);
         if let Some(advice) = advice.or((head.get(257..262) == Some(b"ustar")).then_some(PACKED)) {
             self.others.push((path, advice.to_owned()));
         } else if let Some(root) = xep0227::root(head) {
             self.exports.push((root != "server-data", path));
         } else if ejabberd::mnesia::is_dump(head) {
             self.mnesia.push(path);
-        } else if is_sqlite || sql::is_dump(head) || path.extension().is_some_and(|it| it == "sql") {
+        } else if is_sqlite || sql::is_dump(head) || path.extension().is_some_and(|it| it == "sql")
+        {
             self.databases.push((path, is_sqlite));
         } else {
             self.others.push((path, UNKNOWN.to_owned()));

@@ -16,7 +16,8 @@ const DEPTH_MAX: usize = 160;
 /// The reason for a record above [`RECORD_BYTES_MAX`].
 pub const TOO_LARGE: &str = "It is larger than 16 MiB.";
 /// The reason for a symbolic link, a pipe or a device.
-pub const NOT_REGULAR: &str = "It is not a regular file or directory. Symbolic links are not followed.";
+pub const NOT_REGULAR: &str =
+    "It is not a regular file or directory. Symbolic links are not followed.";
 
 /// A value, or the reason why a record is left out.
 pub type Parsed<T> = Result<T, &'static str>;
@@ -48,14 +49,21 @@ pub fn open(path: &Path) -> io::Result<File> {
     if !fs::symlink_metadata(path)?.is_file() {
         return Err(refused());
     }
-    let file = File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
-    if file.metadata()?.is_file() { Ok(file) } else { Err(refused()) }
+    let file = File::options()
+        .read(true)
+        .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK)
+        .open(path)?;
+    if file.metadata()?.is_file() {
+        Ok(file)
+    } else {
+        Err(refused())
+    }
 }
 
 /// The entries of a directory, sorted by name. The type of a symbolic link is that of the link.
 pub fn list(directory: &Path) -> io::Result<Vec<(OsString, FileType)>> {
-    let entries =
-        fs::read_dir(directory)?.map(|entry| entry.and_then(|it| Ok((it.file_name(), it.file_type()?))));
+    let entries = fs::read_dir(directory)?
+        .map(|entry| entry.and_then(|it| Ok((it.file_name(), it.file_type()?))));
     let mut entries = entries.collect::<io::Result<Vec<_>>>()?;
     entries.sort_by(|a, b| a.0.cmp(&b.0));
     Ok(entries)
@@ -65,9 +73,13 @@ pub fn list(directory: &Path) -> io::Result<Vec<(OsString, FileType)>> {
 pub fn below(root: &Path, relative: &Path) -> Option<PathBuf> {
     let mut path = root.to_owned();
     for component in relative.components().filter(|it| *it != Component::CurDir) {
-        let Component::Normal(name) = component else { return None };
+        let Component::Normal(name) = component else {
+            return None;
+        };
         path.push(name);
-        fs::symlink_metadata(&path).ok().filter(|it| !it.is_symlink())?;
+        fs::symlink_metadata(&path)
+            .ok()
+            .filter(|it| !it.is_symlink())?;
     }
     Some(path)
 }
@@ -93,9 +105,18 @@ impl Window {
     /// Opens a file after its byte order mark.
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = open(path)?;
-        let bytes = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX).min(2 * RECORD_BYTES_MAX);
+        let bytes = usize::try_from(file.metadata()?.len())
+            .unwrap_or(usize::MAX)
+            .min(2 * RECORD_BYTES_MAX);
         let buffer = Vec::with_capacity(bytes + 1);
-        let mut window = Self { file, buffer, start: 0, is_at_end: false, offset: 0, line: 1 };
+        let mut window = Self {
+            file,
+            buffer,
+            start: 0,
+            is_at_end: false,
+            offset: 0,
+            line: 1,
+        };
         window.advance(0)?;
         if window.view().starts_with("\u{feff}".as_bytes()) {
             window.advance(3)?;
@@ -124,7 +145,10 @@ impl Window {
             self.buffer.drain(..self.start);
             self.start = 0;
             let wanted = 2 * RECORD_BYTES_MAX - self.buffer.len();
-            self.is_at_end = (&self.file).take(wanted as u64).read_to_end(&mut self.buffer)? < wanted;
+            self.is_at_end = (&self.file)
+                .take(wanted as u64)
+                .read_to_end(&mut self.buffer)?
+                < wanted;
         }
         Ok(())
     }
@@ -174,7 +198,12 @@ impl<'a> Cursor<'a> {
 
     /// Consumes bytes while they match.
     pub fn take_while(&mut self, matches: impl Fn(u8) -> bool) -> &'a [u8] {
-        self.take(self.0.iter().position(|byte| !matches(*byte)).unwrap_or(self.0.len()))
+        self.take(
+            self.0
+                .iter()
+                .position(|byte| !matches(*byte))
+                .unwrap_or(self.0.len()),
+        )
     }
 
     /// Consumes the bytes before `end`, and `end` itself.
@@ -186,7 +215,10 @@ impl<'a> Cursor<'a> {
 
     /// Consumes this text if it is next.
     pub fn eat(&mut self, text: &str) -> bool {
-        self.0.strip_prefix(text.as_bytes()).map(|rest| self.0 = rest).is_some()
+        self.0
+            .strip_prefix(text.as_bytes())
+            .map(|rest| self.0 = rest)
+            .is_some()
     }
 
     /// Consumes white space.
@@ -204,8 +236,18 @@ impl<'a> Cursor<'a> {
     pub fn digits(&mut self, radix: u32, count: usize) -> Option<u32> {
         let mut value = None;
         for _ in 0..count {
-            let Some(digit) = self.peek().and_then(|byte| char::from(byte).to_digit(radix)) else { break };
-            value = Some(value.unwrap_or(0_u32).checked_mul(radix)?.checked_add(digit)?);
+            let Some(digit) = self
+                .peek()
+                .and_then(|byte| char::from(byte).to_digit(radix))
+            else {
+                break;
+            };
+            value = Some(
+                value
+                    .unwrap_or(0_u32)
+                    .checked_mul(radix)?
+                    .checked_add(digit)?,
+            );
             self.take(1);
         }
         value

@@ -53,7 +53,10 @@ impl Error {
 
     fn temporary(directory: &Path, reason: &dyn Display) -> Self {
         let advice = "Set TMPDIR to a directory with free space of half the size of the source.";
-        Self(format!("A temporary file in {} has failed: {reason}. {advice}", directory.display()))
+        Self(format!(
+            "A temporary file in {} has failed: {reason}. {advice}",
+            directory.display()
+        ))
     }
 }
 

@@ -49,7 +49,10 @@ pub struct Address {
 impl Address {
     /// The address `name@domain`.
     pub fn new(name: impl Into<String>, domain: impl Into<String>) -> Self {
-        Self { domain: domain.into(), name: name.into() }
+        Self {
+            domain: domain.into(),
+            name: name.into(),
+        }
     }
 
     /// Splits an address and drops its resource.
@@ -121,7 +124,11 @@ pub struct Credentials {
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hashes: Vec<_> = self.scram.iter().map(|keys| keys.hash).collect();
-        write!(f, "Credentials {{ has_password: {}, scram: {hashes:?} }}", self.password.is_some())
+        write!(
+            f,
+            "Credentials {{ has_password: {}, scram: {hashes:?} }}",
+            self.password.is_some()
+        )
     }
 }
 

@@ -38,7 +38,17 @@ impl Records {
     ) -> Self {
         let (ready, has_failed, previous, node, nicknames) = Default::default();
         let progress = Progress { done: 0, total };
-        Self { sorted, ready, progress, has_failed, previous, node, nicknames, uploaders, directory }
+        Self {
+            sorted,
+            ready,
+            progress,
+            has_failed,
+            previous,
+            node,
+            nicknames,
+            uploaders,
+            directory,
+        }
     }
 
     /// How far the iteration has come. The unit is close to one record, and the total is exact.
@@ -48,7 +58,9 @@ impl Records {
 
     /// Processes the next fact and those that belong to it. Returns `false` at the end.
     fn step(&mut self) -> io::Result<bool> {
-        let Some((key, value)) = self.sorted.pop()? else { return Ok(false) };
+        let Some((key, value)) = self.sorted.pop()? else {
+            return Ok(false);
+        };
         self.progress.done += 1;
         let prefix = sorter::prefix(&key);
         match serde_json::from_slice(&value)? {
@@ -56,7 +68,9 @@ impl Records {
                 let mut builder = Builder::default();
                 builder.add(part);
                 for fact in self.parts(prefix, &address)? {
-                    let Fact::Account(_, part) = fact else { continue };
+                    let Fact::Account(_, part) = fact else {
+                        continue;
+                    };
                     builder.add(part);
                 }
                 self.note_uploader(&address);
@@ -66,19 +80,33 @@ impl Records {
             Fact::Record(Record::Room(room)) => self.room(prefix, room)?,
             Fact::Record(Record::Node(node)) => self.node(&[prefix, &[0]].concat(), node)?,
             Fact::Item(owner, name, item) => {
-                if !self.node.as_ref().is_some_and(|node| node.0 == owner && node.1 == name) {
-                    self.node(&[prefix, &[0]].concat(), Box::new(Node { owner, name, ..Node::default() }))?;
+                if !self
+                    .node
+                    .as_ref()
+                    .is_some_and(|node| node.0 == owner && node.1 == name)
+                {
+                    self.node(
+                        &[prefix, &[0]].concat(),
+                        Box::new(Node {
+                            owner,
+                            name,
+                            ..Node::default()
+                        }),
+                    )?;
                 }
                 self.ready.push_back(Record::Item(item));
             }
             Fact::Nickname(service, jid, nick) if service.name.is_empty() => {
-                let others = self.parts(prefix, &service)?.into_iter().filter_map(|fact| match fact {
-                    Fact::Nickname(_, jid, nick) => Some((jid, nick)),
-                    _ => None,
-                });
-                let reason =
-                    "Each nickname stays reserved only in the rooms where its user has an affiliation.";
-                self.ready.push_back(skipped("nicknames for a whole service", &service, reason));
+                let others =
+                    self.parts(prefix, &service)?
+                        .into_iter()
+                        .filter_map(|fact| match fact {
+                            Fact::Nickname(_, jid, nick) => Some((jid, nick)),
+                            _ => None,
+                        });
+                let reason = "Each nickname stays reserved only in the rooms where its user has an affiliation.";
+                self.ready
+                    .push_back(skipped("nicknames for a whole service", &service, reason));
                 self.nicknames = (service.domain, others.chain([(jid, nick)]).collect());
             }
             Fact::Member(group, jid) => {
@@ -97,7 +125,9 @@ impl Records {
             }
             Fact::Record(Record::Upload(mut upload)) => {
                 let directory = upload.url_path.split('/').nth(2);
-                upload.uploader = upload.uploader.or_else(|| self.uploaders.get(directory?)?.clone());
+                upload.uploader = upload
+                    .uploader
+                    .or_else(|| self.uploaders.get(directory?)?.clone());
                 self.ready.push_back(Record::Upload(upload));
             }
             // ejabberd's `export2sql` repeats the archive of each room for each domain.
@@ -133,7 +163,8 @@ impl Records {
         if self.uploaders.is_empty() {
             return;
         }
-        let hash = data_encoding::HEXLOWER.encode(&openssl::sha::sha1(address.to_string().as_bytes()));
+        let hash =
+            data_encoding::HEXLOWER.encode(&openssl::sha::sha1(address.to_string().as_bytes()));
         for directory in [&hash, &address.name] {
             if let Some(uploader) = self.uploaders.get_mut(directory) {
                 uploader.get_or_insert_with(|| address.clone());
@@ -157,13 +188,20 @@ impl Records {
             match fact {
                 Fact::RoomVcard(_, xml) => room.vcard = Some(xml),
                 Fact::Nickname(_, jid, nick) => room.nicknames.push((jid, nick)),
-                _ => self.ready.push_back(skipped("room", &room.address, "The source has it twice.")),
+                _ => {
+                    self.ready
+                        .push_back(skipped("room", &room.address, "The source has it twice."))
+                }
             }
         }
         if self.nicknames.0 == room.address.domain {
-            let users = room.affiliations.iter().filter(|it| it.affiliation != "outcast");
+            let users = room
+                .affiliations
+                .iter()
+                .filter(|it| it.affiliation != "outcast");
             let reserved = users.filter_map(|user| self.nicknames.1.get_key_value(&user.jid));
-            room.nicknames.extend(reserved.map(|(jid, nick)| (jid.clone(), nick.clone())));
+            room.nicknames
+                .extend(reserved.map(|(jid, nick)| (jid.clone(), nick.clone())));
         }
         room.nicknames.sort_by(|a, b| a.0.cmp(&b.0));
         room.nicknames.dedup_by(|a, b| a.0 == b.0);
@@ -174,15 +212,19 @@ impl Records {
 
     fn node(&mut self, prefix: &[u8], mut node: Box<Node>) -> io::Result<()> {
         for fact in self.parts(prefix, &node.owner)? {
-            let Fact::Record(Record::Node(more)) = fact else { continue };
+            let Fact::Record(Record::Node(more)) = fact else {
+                continue;
+            };
             node.config.extend(more.config);
             node.affiliations.extend(more.affiliations);
             node.subscribers.extend(more.subscribers);
         }
         if !node.config.contains_key("pubsub#access_model") {
             let model = access_without_configuration(&node.name);
-            node.config.insert("pubsub#access_model".to_owned(), vec![model.to_owned()]);
-            let reason = format_args!("The source has none. The node gets the access model {model}.");
+            node.config
+                .insert("pubsub#access_model".to_owned(), vec![model.to_owned()]);
+            let reason =
+                format_args!("The source has none. The node gets the access model {model}.");
             self.ready.push_back(skipped(
                 format_args!("configuration of node {}", node.name),
                 &node.owner,

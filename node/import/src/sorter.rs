@@ -34,7 +34,13 @@ impl Sorter {
     /// A sorter whose temporary file is in this directory.
     pub fn new(directory: &Path) -> Self {
         let (buffer, entries, runs) = Default::default();
-        Self { directory: directory.to_owned(), buffer_bytes_max: BUFFER_BYTES_MAX, buffer, entries, runs }
+        Self {
+            directory: directory.to_owned(),
+            buffer_bytes_max: BUFFER_BYTES_MAX,
+            buffer,
+            entries,
+            runs,
+        }
     }
 
     /// Adds an entry whose value is JSON.
@@ -43,8 +49,13 @@ impl Sorter {
         self.buffer.extend_from_slice(key);
         serde_json::to_writer(&mut self.buffer, value)?;
         let end = u32::try_from(self.buffer.len()).map_err(io::Error::other)?;
-        self.entries.push([start as u32, (start + key.len()) as u32, end]);
-        if self.buffer.len() >= self.buffer_bytes_max { self.spill() } else { Ok(()) }
+        self.entries
+            .push([start as u32, (start + key.len()) as u32, end]);
+        if self.buffer.len() >= self.buffer_bytes_max {
+            self.spill()
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the entries by key. Entries with equal keys keep their order.
@@ -60,7 +71,8 @@ impl Sorter {
 
     fn write_buffer(&mut self, out: &mut dyn Write) -> io::Result<()> {
         let part = |from: u32, to: u32| &self.buffer[from as usize..to as usize];
-        self.entries.sort_by(|a, b| part(a[0], a[1]).cmp(part(b[0], b[1])));
+        self.entries
+            .sort_by(|a, b| part(a[0], a[1]).cmp(part(b[0], b[1])));
         for [key, value, end] in self.entries.drain(..) {
             write_entry(part(key, value), part(value, end), out)?;
         }
@@ -71,12 +83,13 @@ impl Sorter {
     fn spill(&mut self) -> io::Result<()> {
         if self.runs.len() >= RUNS_MAX {
             let mut merged = Sorted::of(std::mem::take(&mut self.runs))?;
-            self.runs.push(Run::write(temporary_file(&self.directory)?, |out| {
-                while let Some((key, value)) = merged.pop()? {
-                    write_entry(&key, &value, out)?;
-                }
-                Ok(())
-            })?);
+            self.runs
+                .push(Run::write(temporary_file(&self.directory)?, |out| {
+                    while let Some((key, value)) = merged.pop()? {
+                        write_entry(&key, &value, out)?;
+                    }
+                    Ok(())
+                })?);
         }
         let file = match self.runs.last() {
             Some(run) => run.file.clone(),
@@ -92,8 +105,16 @@ impl Sorter {
 fn temporary_file(directory: &Path) -> io::Result<Arc<File>> {
     let mut random = [0; 12];
     openssl::rand::rand_bytes(&mut random)?;
-    let path = directory.join(format!("muster-import-{}", data_encoding::HEXLOWER.encode(&random)));
-    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    let path = directory.join(format!(
+        "muster-import-{}",
+        data_encoding::HEXLOWER.encode(&random)
+    ));
+    let file = File::options()
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&path)?;
     fs::remove_file(path)?;
     Ok(Arc::new(file))
 }
@@ -113,15 +134,25 @@ struct Run {
 }
 
 impl Run {
-    fn write(file: Arc<File>, content: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<Self> {
+    fn write(
+        file: Arc<File>,
+        content: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<Self> {
         let start = (&*file).stream_position()?;
         let mut encoder = zstd::Encoder::new(&*file, 1)?;
         encoder.window_log(17)?;
         encoder.include_checksum(true)?;
         let mut out = BufWriter::with_capacity(1 << 17, encoder);
         content(&mut out)?;
-        let end = out.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?.stream_position()?;
-        Ok(Self { file, range: start..end })
+        let end = out
+            .into_inner()
+            .map_err(io::IntoInnerError::into_error)?
+            .finish()?
+            .stream_position()?;
+        Ok(Self {
+            file,
+            range: start..end,
+        })
     }
 }
 
@@ -142,12 +173,16 @@ pub struct Sorted {
 
 impl Sorted {
     fn of(runs: Vec<Run>) -> io::Result<Self> {
-        let open = |run| Ok(Box::new(BufReader::new(zstd::Decoder::new(run)?)) as Box<dyn BufRead + Send>);
+        let open =
+            |run| Ok(Box::new(BufReader::new(zstd::Decoder::new(run)?)) as Box<dyn BufRead + Send>);
         Self::new(runs.into_iter().map(open).collect::<io::Result<_>>()?)
     }
 
     fn new(runs: Vec<Box<dyn BufRead + Send>>) -> io::Result<Self> {
-        let mut sorted = Self { runs, heads: BinaryHeap::new() };
+        let mut sorted = Self {
+            runs,
+            heads: BinaryHeap::new(),
+        };
         (0..sorted.runs.len()).try_for_each(|run| sorted.refill(run))?;
         Ok(sorted)
     }
@@ -169,14 +204,24 @@ impl Sorted {
 
     /// The entry with the lowest key.
     pub fn pop(&mut self) -> io::Result<Option<Entry>> {
-        let Some(Reverse((key, run, value))) = self.heads.pop() else { return Ok(None) };
+        let Some(Reverse((key, run, value))) = self.heads.pop() else {
+            return Ok(None);
+        };
         self.refill(run)?;
         Ok(Some((key, value)))
     }
 
     /// The entry with the lowest key, if that key begins with `prefix`.
     pub fn pop_within(&mut self, prefix: &[u8]) -> io::Result<Option<Entry>> {
-        if self.heads.peek().is_some_and(|head| head.0.0.starts_with(prefix)) { self.pop() } else { Ok(None) }
+        if self
+            .heads
+            .peek()
+            .is_some_and(|head| head.0.0.starts_with(prefix))
+        {
+            self.pop()
+        } else {
+            Ok(None)
+        }
     }
 }
 
@@ -210,8 +255,13 @@ mod tests {
     fn the_order_is_stable_in_memory_in_runs_and_after_runs_were_merged() {
         for buffer_bytes_max in [BUFFER_BYTES_MAX, 2000, 100] {
             let directory = tempfile::tempdir().unwrap();
-            let mut sorter = Sorter { buffer_bytes_max, ..Sorter::new(directory.path()) };
-            let mut expected: Vec<_> = (0..2000).map(|number| (number * 7919 % 101 - 50, number)).collect();
+            let mut sorter = Sorter {
+                buffer_bytes_max,
+                ..Sorter::new(directory.path())
+            };
+            let mut expected: Vec<_> = (0..2000)
+                .map(|number| (number * 7919 % 101 - 50, number))
+                .collect();
             for (order, number) in &expected {
                 sorter.push(&key(0, &["a"], 0, *order), number).unwrap();
             }
@@ -219,7 +269,10 @@ mod tests {
             expected.sort_unstable();
             let mut sorted = sorter.finish().unwrap();
             for (_, number) in expected {
-                assert_eq!(sorted.pop().unwrap().unwrap().1, number.to_string().as_bytes());
+                assert_eq!(
+                    sorted.pop().unwrap().unwrap().1,
+                    number.to_string().as_bytes()
+                );
             }
             assert!(sorted.pop().unwrap().is_none());
         }

@@ -35,15 +35,27 @@ impl Source {
     /// # Errors
     /// The location cannot be opened, has no known format, or has the data of several servers.
     pub fn open(location: &str, options: &Options) -> Result<Self, Error> {
-        let canonical = |path: &Path| path.canonicalize().map_err(|error| Error::unreadable(path, &error));
-        let options =
-            Options { uploads: options.uploads.as_deref().map(canonical).transpose()?, ..options.clone() };
+        let canonical = |path: &Path| {
+            path.canonicalize()
+                .map_err(|error| Error::unreadable(path, &error))
+        };
+        let options = Options {
+            uploads: options.uploads.as_deref().map(canonical).transpose()?,
+            ..options.clone()
+        };
         let (location, mut findings, opened) = if sql::is_url(location) {
             let database = Database::connect(location)?;
-            (database.location.clone(), Findings::default(), vec![database])
+            (
+                database.location.clone(),
+                Findings::default(),
+                vec![database],
+            )
         } else {
             let findings = Findings::of(&canonical(Path::new(location))?)?;
-            let opened = findings.databases.iter().map(|(path, is_sqlite)| Database::open(path, *is_sqlite));
+            let opened = findings
+                .databases
+                .iter()
+                .map(|(path, is_sqlite)| Database::open(path, *is_sqlite));
             let opened = opened.collect::<Result<_, _>>()?;
             (location.to_owned(), findings, opened)
         };
@@ -51,13 +63,20 @@ impl Source {
         for mut database in opened {
             match database.survey()? {
                 Some(schema) => schemas.push((database, schema)),
-                None => findings
-                    .others
-                    .push((database.location.into(), "It has no rows of Prosody or ejabberd.".into())),
+                None => findings.others.push((
+                    database.location.into(),
+                    "It has no rows of Prosody or ejabberd.".into(),
+                )),
             }
         }
         let format = format(&location, &findings, &schemas)?;
-        Ok(Self { format, location, findings, databases: with_domains(schemas, &options)?, options })
+        Ok(Self {
+            format,
+            location,
+            findings,
+            databases: with_domains(schemas, &options)?,
+            options,
+        })
     }
 
     /// Reads the whole source and calls `progress` from time to time.
@@ -65,40 +84,60 @@ impl Source {
     /// # Errors
     /// The source or a temporary file fails as a whole. A bad record becomes a [`crate::Skipped`] instead.
     pub fn read(self, progress: &mut dyn FnMut(Progress)) -> Result<Records, Error> {
-        let Self { format, location, findings, databases, options } = self;
-        let directory = options.temporary_directory.or_else(|| std::env::var_os("TMPDIR").map(PathBuf::from));
+        let Self {
+            format,
+            location,
+            findings,
+            databases,
+            options,
+        } = self;
+        let directory = options
+            .temporary_directory
+            .or_else(|| std::env::var_os("TMPDIR").map(PathBuf::from));
         let directory = directory.unwrap_or_else(|| "/var/tmp".into());
         let temporary = |error| Error::temporary(&directory, &error);
         let mut out = Collector::new(&directory, progress);
         out.progress.total = databases.iter().map(|(database, _)| database.bytes()).sum();
-        let mut uploads = options.uploads.clone().map_or(findings.uploads, |directory| vec![directory]);
+        let mut uploads = options
+            .uploads
+            .clone()
+            .map_or(findings.uploads, |directory| vec![directory]);
         for (path, reason) in &findings.others {
             out.skip("file", path.display(), reason);
         }
         match format {
             Format::Prosody => {
-                let data = findings.hosts.iter().chain(findings.databases.iter().map(|it| &it.0));
+                let data = findings
+                    .hosts
+                    .iter()
+                    .chain(findings.databases.iter().map(|it| &it.0));
                 let mut roots: Vec<_> = options.uploads.iter().cloned().collect();
                 roots.extend(data.filter_map(|path| path.parent().map(Path::to_owned)));
                 roots.dedup();
                 let mut stores = prosody::sql::Stores::default();
                 for (database, _) in databases {
                     let mut reader = prosody::sql::Reader::new(&directory, &mut stores, &roots);
-                    database.read(&prosody::sql::TABLES, &mut out, &mut |row, out| reader.row(row, out))?;
+                    database.read(&prosody::sql::TABLES, &mut out, &mut |row, out| {
+                        reader.row(row, out)
+                    })?;
                     reader.finish(&mut out).map_err(temporary)?;
                 }
                 prosody::files::read(&findings.hosts, &stores, &roots, &mut out)?;
                 // Only `mod_http_upload` has files that no store lists.
                 uploads.extend(
-                    roots.iter().filter_map(|root| crate::input::below(root, Path::new("http_upload"))),
+                    roots
+                        .iter()
+                        .filter_map(|root| crate::input::below(root, Path::new("http_upload"))),
                 );
                 uploads.retain(|directory| directory.ends_with("http_upload"));
                 uploads.dedup();
             }
             Format::EjabberdSql => {
                 for (database, domain) in databases {
-                    let (mut reader, place) =
-                        (ejabberd::sql::Reader::new(&domain, &directory), database.location.clone());
+                    let (mut reader, place) = (
+                        ejabberd::sql::Reader::new(&domain, &directory),
+                        database.location.clone(),
+                    );
                     database.read(&ejabberd::sql::TABLES, &mut out, &mut |row, out| {
                         reader.row(row, out);
                         Ok(())
@@ -106,14 +145,26 @@ impl Source {
                     reader.finish(&place, &mut out).map_err(temporary)?;
                 }
             }
-            Format::Mnesia => {
-                findings.mnesia.iter().try_for_each(|path| ejabberd::mnesia::read(path, &mut out))?
-            }
+            Format::Mnesia => findings
+                .mnesia
+                .iter()
+                .try_for_each(|path| ejabberd::mnesia::read(path, &mut out))?,
             Format::Export => {
-                xep0227::read(&findings.exports.into_iter().map(|it| it.1).collect::<Vec<_>>(), &mut out)?;
+                xep0227::read(
+                    &findings
+                        .exports
+                        .into_iter()
+                        .map(|it| it.1)
+                        .collect::<Vec<_>>(),
+                    &mut out,
+                )?;
                 let reason = "XEP-0227 has no place for them. ejabberd's export also lacks archives and PEP, and \
                               Prosody's lacks offline messages and block lists. The server's own data has everything.";
-                out.skip("any rooms, pubsub services and shared groups", &location, reason);
+                out.skip(
+                    "any rooms, pubsub services and shared groups",
+                    &location,
+                    reason,
+                );
             }
         }
         if uploads.is_empty() && format != Format::Prosody {
@@ -124,41 +175,90 @@ impl Source {
             );
         }
         for directory in uploads {
-            uploads::read(&directory, if directory.ends_with("http_upload") { 2 } else { 3 }, &mut out)?;
+            uploads::read(
+                &directory,
+                if directory.ends_with("http_upload") {
+                    2
+                } else {
+                    3
+                },
+                &mut out,
+            )?;
         }
         out.finish()
     }
 }
 
 /// The one format that has been found.
-fn format(location: &str, findings: &Findings, schemas: &[(Database, Schema)]) -> Result<Format, Error> {
-    let of_schema =
-        |schema: &Schema| if *schema == Schema::Prosody { Format::Prosody } else { Format::EjabberdSql };
-    let mut found: Vec<_> =
-        schemas.iter().map(|(it, schema)| (of_schema(schema), PathBuf::from(&it.location))).collect();
-    found.extend(findings.mnesia.iter().map(|path| (Format::Mnesia, path.clone())));
-    found.extend(findings.exports.first().map(|(_, path)| (Format::Export, path.clone())));
+fn format(
+    location: &str,
+    findings: &Findings,
+    schemas: &[(Database, Schema)],
+) -> Result<Format, Error> {
+    let of_schema = |schema: &Schema| {
+        if *schema == Schema::Prosody {
+            Format::Prosody
+        } else {
+            Format::EjabberdSql
+        }
+    };
+    let mut found: Vec<_> = schemas
+        .iter()
+        .map(|(it, schema)| (of_schema(schema), PathBuf::from(&it.location)))
+        .collect();
+    found.extend(
+        findings
+            .mnesia
+            .iter()
+            .map(|path| (Format::Mnesia, path.clone())),
+    );
+    found.extend(
+        findings
+            .exports
+            .first()
+            .map(|(_, path)| (Format::Export, path.clone())),
+    );
     // Two databases of Prosody, or two of its data directories, are two states of the same data.
-    let mut directories: Vec<_> = findings.hosts.iter().filter_map(|host| host.parent()).collect();
+    let mut directories: Vec<_> = findings
+        .hosts
+        .iter()
+        .filter_map(|host| host.parent())
+        .collect();
     directories.dedup();
     let has_database = found.iter().any(|it| it.0 == Format::Prosody);
-    found
-        .extend(directories.into_iter().skip(has_database.into()).map(|it| (Format::Prosody, it.to_owned())));
+    found.extend(
+        directories
+            .into_iter()
+            .skip(has_database.into())
+            .map(|it| (Format::Prosody, it.to_owned())),
+    );
     let Some((format, first)) = found.first() else {
-        let advised =
-            findings.others.iter().find(|(_, reason)| reason != UNKNOWN).or(findings.others.first());
-        let example =
-            advised.map(|(path, reason)| format!(" {}: {reason}", path.display())).unwrap_or_default();
-        return Err(Error(format!("{location} has no data that Muster can import.{example} {FORMATS}")));
+        let advised = findings
+            .others
+            .iter()
+            .find(|(_, reason)| reason != UNKNOWN)
+            .or(findings.others.first());
+        let example = advised
+            .map(|(path, reason)| format!(" {}: {reason}", path.display()))
+            .unwrap_or_default();
+        return Err(Error(format!(
+            "{location} has no data that Muster can import.{example} {FORMATS}"
+        )));
     };
-    match found.iter().skip(1).find(|other| other.0 != *format || *format != Format::EjabberdSql) {
+    match found
+        .iter()
+        .skip(1)
+        .find(|other| other.0 != *format || *format != Format::EjabberdSql)
+    {
         Some((_, second)) => Err(several(first.display(), second.display())),
         None => Ok(*format),
     }
 }
 
 fn several(first: impl fmt::Display, second: impl fmt::Display) -> Error {
-    Error(format!("{first} and {second} are two sources. Name only one of them."))
+    Error(format!(
+        "{first} and {second} are two sources. Name only one of them."
+    ))
 }
 
 /// Finds the domain of each database of ejabberd: the operator's word, then the data, then the name.
@@ -172,15 +272,22 @@ fn with_domains(
         let domain = match schema {
             Schema::Ejabberd(shown) => {
                 let ending = database.name.rsplit_once('.').map(|it| it.1);
-                let named =
-                    ending.filter(|it| it.chars().all(char::is_alphabetic)).map(|_| database.name.clone());
+                let named = ending
+                    .filter(|it| it.chars().all(char::is_alphabetic))
+                    .map(|_| database.name.clone());
                 let given = options.domain.clone();
-                given.clone().filter(|_| is_only).or(shown).or(named).or(given).ok_or_else(|| {
-                    Error(format!(
-                        "{} does not show the domain of its users. Name it with --domain.",
-                        database.location
-                    ))
-                })?
+                given
+                    .clone()
+                    .filter(|_| is_only)
+                    .or(shown)
+                    .or(named)
+                    .or(given)
+                    .ok_or_else(|| {
+                        Error(format!(
+                            "{} does not show the domain of its users. Name it with --domain.",
+                            database.location
+                        ))
+                    })?
             }
             _ => String::new(),
         };
@@ -194,7 +301,10 @@ fn with_domains(
 
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let storage = self.databases.first().map_or("files", |(database, _)| database.storage);
+        let storage = self
+            .databases
+            .first()
+            .map_or("files", |(database, _)| database.storage);
         match self.format {
             Format::Prosody => write!(f, "Prosody's {storage}"),
             Format::EjabberdSql => write!(f, "ejabberd's {storage}"),

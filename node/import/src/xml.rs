@@ -30,7 +30,9 @@ pub enum Token<'a> {
 /// Reads a token. Returns `None` at the end and for a broken tag.
 pub fn token<'a>(input: &mut Cursor<'a>) -> Option<Token<'a>> {
     if input.peek()? != b'<' {
-        return Some(Token::Text(input.take(memchr::memchr(b'<', input.0).unwrap_or(usize::MAX))));
+        return Some(Token::Text(
+            input.take(memchr::memchr(b'<', input.0).unwrap_or(usize::MAX)),
+        ));
     }
     if input.eat("</") {
         let name = input.take_while(|byte| byte != b'>' && byte != b'<');
@@ -52,7 +54,11 @@ pub fn token<'a>(input: &mut Cursor<'a>) -> Option<Token<'a>> {
     })?;
     let attributes = input.take(end);
     let inner = attributes.strip_suffix(b"/");
-    input.eat(">").then_some(Token::Start(name, inner.unwrap_or(attributes), inner.is_some()))
+    input.eat(">").then_some(Token::Start(
+        name,
+        inner.unwrap_or(attributes),
+        inner.is_some(),
+    ))
 }
 
 fn special<'a>(input: &mut Cursor<'a>) -> Option<Token<'a>> {
@@ -96,10 +102,12 @@ fn unescape(raw: &[u8], is_attribute: bool) -> Parsed<Cow<'_, str>> {
             "apos" => '\'',
             "quot" => '"',
             _ => {
-                let number =
-                    name.strip_prefix('#').ok_or("It refers to an entity. Entities are not expanded.")?;
-                let code =
-                    number.strip_prefix('x').map_or(number.parse(), |hex| u32::from_str_radix(hex, 16));
+                let number = name
+                    .strip_prefix('#')
+                    .ok_or("It refers to an entity. Entities are not expanded.")?;
+                let code = number
+                    .strip_prefix('x')
+                    .map_or(number.parse(), |hex| u32::from_str_radix(hex, 16));
                 code.ok().and_then(char::from_u32).ok_or(MALFORMED)?
             }
         });
@@ -138,7 +146,9 @@ impl Element {
 
     /// Parses the element that begins at the cursor. The scope is unchanged afterwards.
     pub fn read(input: &mut Cursor<'_>, scope: &mut Scope) -> Parsed<Self> {
-        let Some(Token::Start(name, attributes, is_empty)) = token(input) else { return Err(MALFORMED) };
+        let Some(Token::Start(name, attributes, is_empty)) = token(input) else {
+            return Err(MALFORMED);
+        };
         let outer = scope.len();
         let element = Self::open(name, attributes, scope).and_then(|element| {
             if is_empty {
@@ -157,11 +167,19 @@ impl Element {
         while input.peek().is_some() {
             let key = checked_name(input.take_while(|byte| byte != b'=').trim_ascii())?;
             input.token("=").then(|| input.space()).ok_or(MALFORMED)?;
-            let quote = input.byte().filter(|byte| matches!(byte, b'\'' | b'"')).ok_or(MALFORMED)?;
+            let quote = input
+                .byte()
+                .filter(|byte| matches!(byte, b'\'' | b'"'))
+                .ok_or(MALFORMED)?;
             let value = unescape(input.take_while(|byte| byte != quote), true)?;
             input.byte().ok_or(MALFORMED)?;
-            match key.strip_prefix("xmlns:").or((key == "xmlns").then_some("")) {
-                Some(_) if value.len() > NAMESPACE_BYTES_MAX => return Err("A namespace is too long."),
+            match key
+                .strip_prefix("xmlns:")
+                .or((key == "xmlns").then_some(""))
+            {
+                Some(_) if value.len() > NAMESPACE_BYTES_MAX => {
+                    return Err("A namespace is too long.");
+                }
                 Some(prefix) => scope.push((prefix.to_owned(), value.into())),
                 None => attributes.push((key.to_owned(), value.into_owned())),
             }
@@ -169,20 +187,39 @@ impl Element {
                 return Err("It has too many attributes.");
             }
         }
-        let resolve = |prefix: &str| scope.iter().rfind(|it| it.0 == prefix).map(|it| it.1.clone());
+        let resolve = |prefix: &str| {
+            scope
+                .iter()
+                .rfind(|it| it.0 == prefix)
+                .map(|it| it.1.clone())
+        };
         for index in 0..attributes.len() {
-            let Some((prefix, _)) = attributes[index].0.split_once(':').filter(|it| it.0 != "xml") else {
+            let Some((prefix, _)) = attributes[index]
+                .0
+                .split_once(':')
+                .filter(|it| it.0 != "xml")
+            else {
                 continue;
             };
-            let declaration = (format!("xmlns:{prefix}"), resolve(prefix).ok_or(MALFORMED)?.to_string());
+            let declaration = (
+                format!("xmlns:{prefix}"),
+                resolve(prefix).ok_or(MALFORMED)?.to_string(),
+            );
             if !attributes.contains(&declaration) {
                 attributes.push(declaration);
             }
         }
         let name = checked_name(name)?;
         let (prefix, name) = name.split_once(':').unwrap_or(("", name));
-        let ns = resolve(prefix).or_else(|| prefix.is_empty().then(|| "".into())).ok_or(MALFORMED)?;
-        Ok(Self { name: name.to_owned(), ns, attributes, children: Vec::new() })
+        let ns = resolve(prefix)
+            .or_else(|| prefix.is_empty().then(|| "".into()))
+            .ok_or(MALFORMED)?;
+        Ok(Self {
+            name: name.to_owned(),
+            ns,
+            attributes,
+            children: Vec::new(),
+        })
     }
 
     fn content(
@@ -216,7 +253,10 @@ impl Element {
 
     /// The value of an attribute.
     pub fn attribute(&self, name: &str) -> Option<&str> {
-        self.attributes.iter().find(|it| it.0 == name).map(|it| it.1.as_str())
+        self.attributes
+            .iter()
+            .find(|it| it.0 == name)
+            .map(|it| it.1.as_str())
     }
 
     /// The child elements.
@@ -239,8 +279,10 @@ impl Element {
 
     /// Removes the last child element that matches.
     pub fn remove(&mut self, matches: impl Fn(&Self) -> bool) -> Option<Self> {
-        let at =
-            self.children.iter().rposition(|child| matches!(child, Child::Element(it) if matches(it)))?;
+        let at = self
+            .children
+            .iter()
+            .rposition(|child| matches!(child, Child::Element(it) if matches(it)))?;
         match self.children.remove(at) {
             Child::Element(element) => Some(element),
             Child::Text(_) => None,
@@ -251,7 +293,13 @@ impl Element {
     pub fn text(&self) -> String {
         self.children
             .iter()
-            .map(|child| if let Child::Text(text) = child { text.as_str() } else { "" })
+            .map(|child| {
+                if let Child::Text(text) = child {
+                    text.as_str()
+                } else {
+                    ""
+                }
+            })
             .collect()
     }
 
@@ -278,7 +326,9 @@ impl Element {
         if *self.ns != *inherited {
             write_attribute("xmlns", &self.ns, out);
         }
-        self.attributes.iter().for_each(|(name, value)| write_attribute(name, value, out));
+        self.attributes
+            .iter()
+            .for_each(|(name, value)| write_attribute(name, value, out));
         if self.children.is_empty() {
             return out.push_str("/>");
         }
@@ -295,9 +345,14 @@ impl Element {
 
 /// The name of an element or an attribute. It cannot contain markup.
 pub fn checked_name(name: &[u8]) -> Parsed<&str> {
-    let is_allowed =
-        |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b':' | 0x80..);
-    if !name.is_empty() && name.iter().all(is_allowed) { utf8(name) } else { Err(MALFORMED) }
+    let is_allowed = |byte: &u8| {
+        byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b':' | 0x80..)
+    };
+    if !name.is_empty() && name.iter().all(is_allowed) {
+        utf8(name)
+    } else {
+        Err(MALFORMED)
+    }
 }
 
 /// Writes ` name='value'`.

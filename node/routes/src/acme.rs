@@ -17,7 +17,10 @@ pub(super) fn routes(app: &mut ServiceConfig, listener: &HttpListener) {
     if !listener.serves(Service::Acme) {
         return;
     }
-    app.route(&format!("{CHALLENGE_PATH}{{token}}"), web::get().to(challenge));
+    app.route(
+        &format!("{CHALLENGE_PATH}{{token}}"),
+        web::get().to(challenge),
+    );
     if !listener.is_secure {
         app.default_service(web::to(redirect));
     }
@@ -31,16 +34,22 @@ async fn challenge(shared: Data<Shared>, token: Path<String>) -> HttpResponse {
         return HttpResponse::Ok().body(PROBE_ANSWER);
     }
     let is_token = token.len() <= TOKEN_BYTES_MAX
-        && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        && token
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     let answer = match shared.system() {
         _ if !is_token => Some(None),
         Some(system) => acme::key_authorization(&system, &token).await.ok(),
         None => None,
     };
     match answer {
-        Some(Some(answer)) => HttpResponse::Ok().content_type("application/octet-stream").body(answer),
+        Some(Some(answer)) => HttpResponse::Ok()
+            .content_type("application/octet-stream")
+            .body(answer),
         Some(None) => HttpResponse::NotFound().body("There is no such challenge.\n"),
-        None => HttpResponse::ServiceUnavailable().body("The store is unavailable. Try again later.\n"),
+        None => {
+            HttpResponse::ServiceUnavailable().body("The store is unavailable. Try again later.\n")
+        }
     }
 }
 
@@ -48,9 +57,23 @@ async fn redirect(listener: Data<HttpListener>, request: HttpRequest) -> HttpRes
     let Some(host) = listener::host_name(listener::host(request.head())) else {
         return HttpResponse::BadRequest().body("The request names no host. Use HTTPS.\n");
     };
-    let host = if host.contains(':') { format!("[{host}]") } else { host };
-    let port = if listener.https_port == 443 { String::new() } else { format!(":{}", listener.https_port) };
-    let path = request.uri().path_and_query().map(|path| path.as_str()).filter(|path| path.starts_with('/'));
+    let host = if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host
+    };
+    let port = if listener.https_port == 443 {
+        String::new()
+    } else {
+        format!(":{}", listener.https_port)
+    };
+    let path = request
+        .uri()
+        .path_and_query()
+        .map(|path| path.as_str())
+        .filter(|path| path.starts_with('/'));
     let location = format!("https://{host}{port}{}", path.unwrap_or("/"));
-    HttpResponse::PermanentRedirect().insert_header((LOCATION, location)).finish()
+    HttpResponse::PermanentRedirect()
+        .insert_header((LOCATION, location))
+        .finish()
 }

@@ -49,16 +49,30 @@ impl CallLimits {
     /// Waits until the call may run. `None`: too many calls of its class wait.
     pub(super) async fn admit(&self, call: &Call) -> Option<(Permit<String>, FairPermit)> {
         let limit = match call {
-            Call::Http(_, HttpCall { caller: Some(_), .. }) | Call::EndSession(_) | Call::CopyChanges => {
-                &self.api
+            Call::Http(
+                _,
+                HttpCall {
+                    caller: Some(_), ..
+                },
+            )
+            | Call::EndSession(_)
+            | Call::CopyChanges => &self.api,
+            Call::Http(..) | Call::LogIn(..) | Call::SignOn(..) | Call::Fingerprint(..) => {
+                &self.logins
             }
-            Call::Http(..) | Call::LogIn(..) | Call::SignOn(..) | Call::Fingerprint(..) => &self.logins,
             Call::Export(..) => &self.logins,
             Call::Rotation(_) | Call::SiteRotation(_) => &self.api,
             Call::CheckSession(_) => &self.session_checks,
         };
-        let domain = if let Call::LogIn(_, account, ..) = call { account.domain().as_str() } else { "" };
-        Some((limit.accepted.try_acquire(domain.to_owned())?, limit.running.acquire(domain.into()).await))
+        let domain = if let Call::LogIn(_, account, ..) = call {
+            account.domain().as_str()
+        } else {
+            ""
+        };
+        Some((
+            limit.accepted.try_acquire(domain.to_owned())?,
+            limit.running.acquire(domain.into()).await,
+        ))
     }
 }
 
@@ -71,20 +85,53 @@ mod tests {
 
     #[test]
     fn a_flood_of_logins_leaves_the_permits_of_administrators() {
-        let origin = || Origin { address: None, is_secure: true, software: None, site: None };
+        let origin = || Origin {
+            address: None,
+            is_secure: true,
+            software: None,
+            site: None,
+        };
         let http = |caller| {
             let (method, uri) = ("POST".into(), "/".into());
-            Call::Http(origin(), HttpCall { method, uri, headers: vec![], body: String::new(), caller })
+            Call::Http(
+                origin(),
+                HttpCall {
+                    method,
+                    uri,
+                    headers: vec![],
+                    body: String::new(),
+                    caller,
+                },
+            )
         };
-        let login = Call::LogIn(origin(), "romeo@montague.lit".parse().unwrap(), "guess".into(), None);
+        let login = Call::LogIn(
+            origin(),
+            "romeo@montague.lit".parse().unwrap(),
+            "guess".into(),
+            None,
+        );
         let limits = CallLimits::new();
         let try_admit = |call: &Call| limits.admit(call).now_or_never().unwrap();
-        let mut running = Vec::from_iter((0..LOGINS_PER_DOMAIN_MAX).map(|_| try_admit(&login).unwrap()));
-        let mut waiting = Vec::from_iter((0..LOGINS_PER_DOMAIN_MAX).map(|_| Box::pin(limits.admit(&login))));
-        assert!(waiting.iter_mut().all(|admitted| admitted.now_or_never().is_none()));
+        let mut running =
+            Vec::from_iter((0..LOGINS_PER_DOMAIN_MAX).map(|_| try_admit(&login).unwrap()));
+        let mut waiting =
+            Vec::from_iter((0..LOGINS_PER_DOMAIN_MAX).map(|_| Box::pin(limits.admit(&login))));
+        assert!(
+            waiting
+                .iter_mut()
+                .all(|admitted| admitted.now_or_never().is_none())
+        );
 
         assert!(try_admit(&login).is_none() && try_admit(&http(None)).is_some());
-        assert!(try_admit(&http(Some(KnownCaller::Token("ci".into(), vec![], None, None)))).is_some());
+        assert!(
+            try_admit(&http(Some(KnownCaller::Token(
+                "ci".into(),
+                vec![],
+                None,
+                None
+            ))))
+            .is_some()
+        );
         assert!(try_admit(&Call::CheckSession(String::new())).is_some());
         running.pop();
         assert!(waiting.remove(0).now_or_never().unwrap().is_some());

@@ -19,7 +19,11 @@ use muster_config::{Config, Kind, Listener, Service};
 use muster_http::HttpListener;
 
 /// The library for OMEMO and its licence. The licence is the GPL, so these files are not part of the program.
-const OMEMO_FILES: [&str; 3] = ["libomemo.esm.min.js", "curve25519_compiled.wasm", "LICENSE-libomemo.txt"];
+const OMEMO_FILES: [&str; 3] = [
+    "libomemo.esm.min.js",
+    "curve25519_compiled.wasm",
+    "LICENSE-libomemo.txt",
+];
 /// Their directory, relative to the directory of the program.
 const OMEMO_DIRECTORY: &str = "../share/muster/omemo";
 
@@ -65,18 +69,28 @@ impl Settings {
     pub(super) fn new(config: &Config, listener: &Listener) -> Self {
         let domains = &config.options.domains;
         let urls = [&config.upload.url, &config.upload.bucket_url];
-        let urls: Vec<_> = urls.into_iter().flatten().filter_map(|url| Url::parse(url).ok()).collect();
+        let urls: Vec<_> = urls
+            .into_iter()
+            .flatten()
+            .filter_map(|url| Url::parse(url).ok())
+            .collect();
         let is_local = |url: &&Url| {
-            let has_url = |upload: &Listener| upload.is_local() && url.port() == Some(upload.address.port());
+            let has_url =
+                |upload: &Listener| upload.is_local() && url.port() == Some(upload.address.port());
             url.scheme() == "https"
                 && url.host_str() == Some("localhost")
                 && config.listeners(Kind::Upload).any(has_url)
         };
         let origin = |url: &Url| url.origin().ascii_serialization();
         let local_files = urls.first().filter(is_local).map(origin);
-        let without_tls = local_files.iter().map(|origin| origin.replacen("https", "http", 1));
+        let without_tls = local_files
+            .iter()
+            .map(|origin| origin.replacen("https", "http", 1));
         Self {
-            domains: domains.configured().map(|domain| domain.name.clone()).collect(),
+            domains: domains
+                .configured()
+                .map(|domain| domain.name.clone())
+                .collect(),
             websockets: listener.websockets.clone(),
             files: urls.iter().map(origin).chain(without_tls).collect(),
             local_files,
@@ -102,11 +116,17 @@ pub(super) async fn page(
     listener: Data<HttpListener>,
     chat: Data<Settings>,
 ) -> HttpResponse {
-    if let Some(text) = listener.domain_of(request.head()).and_then(|domain| domain.unavailability()) {
+    if let Some(text) = listener
+        .domain_of(request.head())
+        .and_then(|domain| domain.unavailability())
+    {
         let language = Language::of(&request);
         let title = language.text("Chat");
-        let mut response =
-            translated(language, &title, &format!("<h1>{title}</h1>\n{}", alert(language, &text)));
+        let mut response = translated(
+            language,
+            &title,
+            &format!("<h1>{title}</h1>\n{}", alert(language, &text)),
+        );
         *response.status_mut() = actix_web::http::StatusCode::SERVICE_UNAVAILABLE;
         return response;
     }
@@ -122,7 +142,11 @@ pub(super) async fn page(
 }
 
 /// A file of the chat.
-pub(super) async fn file(request: HttpRequest, chat: Data<Settings>, name: Path<String>) -> HttpResponse {
+pub(super) async fn file(
+    request: HttpRequest,
+    chat: Data<Settings>,
+    name: Path<String>,
+) -> HttpResponse {
     find(&request, &chat, &name).unwrap_or_else(|| HttpResponse::NotFound().finish())
 }
 
@@ -134,13 +158,22 @@ pub(super) async fn settings(
     chat: Data<Settings>,
     query: Query<DomainQuery>,
 ) -> HttpResponse {
-    let mut settings = Settings { sites: shared.options().sites.is_enabled(), ..Settings::clone(&chat) };
-    let named = query.domain.as_deref().and_then(|name| shared.options().domain(name));
-    if let Some(domain) =
-        named.or_else(|| listener.domain_of(request.head())).or_else(|| shared.options().domains.first())
+    let mut settings = Settings {
+        sites: shared.options().sites.is_enabled(),
+        ..Settings::clone(&chat)
+    };
+    let named = query
+        .domain
+        .as_deref()
+        .and_then(|name| shared.options().domain(name));
+    if let Some(domain) = named
+        .or_else(|| listener.domain_of(request.head()))
+        .or_else(|| shared.options().domains.first())
     {
         // The page of an added domain names no other domain.
-        settings.domains.retain(|name| !domain.is_stored && *name != domain.name);
+        settings
+            .domains
+            .retain(|name| !domain.is_stored && *name != domain.name);
         settings.domains.insert(0, domain.name.clone());
         (settings.title, settings.rooms) = (domain.title.clone(), Some(domain.conference.clone()));
         settings.registration = domain.registration;
@@ -148,12 +181,23 @@ pub(super) async fn settings(
     let language = Language::of(&request);
     (settings.language, settings.texts) = (language.tag(), language.chat_texts());
     settings.errors = language.error_texts();
-    language.declare(HttpResponse::Ok().insert_header((CACHE_CONTROL, "no-store")).json(settings))
+    language.declare(
+        HttpResponse::Ok()
+            .insert_header((CACHE_CONTROL, "no-store"))
+            .json(settings),
+    )
 }
 
 fn find(request: &HttpRequest, chat: &Settings, name: &str) -> Option<HttpResponse> {
     let embedded = Assets::installed().chat.iter().copied();
     let mut files = embedded.chain(OMEMO.iter().map(|(file, bytes)| (*file, bytes.as_slice())));
-    let (file, bytes) = files.find(|(file, _)| *file == name || file.strip_suffix(".gz") == Some(name))?;
-    Some(static_file::respond(request, name, bytes, file.len() > name.len(), &chat.policy()))
+    let (file, bytes) =
+        files.find(|(file, _)| *file == name || file.strip_suffix(".gz") == Some(name))?;
+    Some(static_file::respond(
+        request,
+        name,
+        bytes,
+        file.len() > name.len(),
+        &chat.policy(),
+    ))
 }

@@ -30,8 +30,9 @@ pub(super) async fn begin_session(
     found: &Credentials,
 ) -> Result<String, ApiError> {
     let host = system.accounts();
-    let password =
-        host.create_device_password(attempt.account, found, "Web chat".into(), Some(LIFETIME)).await?;
+    let password = host
+        .create_device_password(attempt.account, found, "Web chat".into(), Some(LIFETIME))
+        .await?;
     system.record_login(attempt, LoginResult::Succeeded);
     Ok(password)
 }
@@ -44,7 +45,12 @@ pub(super) fn open(language: Language, account: &BareJid, password: &str) -> Htt
         "<p>{text}</p>\n\
          <script src=\"/chat/welcome.js\" data-jid=\"{account}\" data-password=\"{password}\" data-sso=\"true\"></script>\n"
     );
-    with_scripts(private(language, &language.text("Chat"), actix_web::http::StatusCode::OK, &body))
+    with_scripts(private(
+        language,
+        &language.text("Chat"),
+        actix_web::http::StatusCode::OK,
+        &body,
+    ))
 }
 
 /// The credentials that a page gives up.
@@ -74,15 +80,27 @@ pub(super) async fn log_out(
     shared: Data<Shared>,
     logout: Json<Logout>,
 ) -> Result<HttpResponse, ApiError> {
-    let Some(system) = shared.system() else { return Ok(starting(&request)) };
-    let account = BareJid::new(&logout.jid).map_err(|_| ApiError::bad_request("jid is not an address"))?;
-    let devices = system.providers().exists(&account).await?.map(|found| found.devices).unwrap_or_default();
-    if let Some(device) = devices.into_iter().find(|it| it.expires.is_some() && it.matches(&logout.password))
+    let Some(system) = shared.system() else {
+        return Ok(starting(&request));
+    };
+    let account =
+        BareJid::new(&logout.jid).map_err(|_| ApiError::bad_request("jid is not an address"))?;
+    let devices = system
+        .providers()
+        .exists(&account)
+        .await?
+        .map(|found| found.devices)
+        .unwrap_or_default();
+    if let Some(device) = devices
+        .into_iter()
+        .find(|it| it.expires.is_some() && it.matches(&logout.password))
     {
         let host = system.accounts();
         // The revocation has its own task, because the page may close at once.
         let revoked =
-            actix_rt::spawn(async move { device_passwords::revoke(&host, &account, &device.id).await });
+            actix_rt::spawn(
+                async move { device_passwords::revoke(&host, &account, &device.id).await },
+            );
         revoked.await.unwrap_or(Ok(()))?;
     }
     Ok(LoggedOut.respond(&request, &system))

@@ -22,7 +22,11 @@ pub(super) async fn file(
 }
 
 fn answer(request: &HttpRequest, listener: &HttpListener, name: &str) -> HttpResponse {
-    let Some((_, bytes)) = Assets::installed().dashboard.iter().find(|(file, _)| *file == name) else {
+    let Some((_, bytes)) = Assets::installed()
+        .dashboard
+        .iter()
+        .find(|(file, _)| *file == name)
+    else {
         return HttpResponse::NotFound().finish();
     };
     // The page requests other nodes only to find one that answers after this one has died.

@@ -21,16 +21,25 @@ pub(super) fn directory<'a>(
     shared: &'a Shared,
 ) -> Option<&'a Path> {
     let is_local = listener.settings.is_local() && is_from_this_machine(request);
-    shared.access.cluster_directory.as_deref().filter(|_| is_local)
+    shared
+        .access
+        .cluster_directory
+        .as_deref()
+        .filter(|_| is_local)
 }
 
 /// The name of a domain is not enough: another host can control where that name leads (DNS rebinding).
 fn is_from_this_machine(request: &HttpRequest) -> bool {
     let is_loopback =
         |name: String| name == "localhost" || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    request.peer_addr().is_some_and(|peer| peer.ip().is_loopback())
+    request
+        .peer_addr()
+        .is_some_and(|peer| peer.ip().is_loopback())
         && listener::host_name(listener::host(request.head())).is_some_and(is_loopback)
-        && !request.headers().keys().any(|name| is_proxy_header(name.as_str()))
+        && !request
+            .headers()
+            .keys()
+            .any(|name| is_proxy_header(name.as_str()))
 }
 
 fn is_proxy_header(name: &str) -> bool {
@@ -39,8 +48,8 @@ fn is_proxy_header(name: &str) -> bool {
 
 /// Whether a page of this listener has sent the request. A page on another port of this machine is another web site.
 fn is_from_own_page(request: &HttpRequest) -> bool {
-    let origin =
-        listener::header_text(request.headers(), ORIGIN).and_then(|origin| origin.strip_prefix("http://"));
+    let origin = listener::header_text(request.headers(), ORIGIN)
+        .and_then(|origin| origin.strip_prefix("http://"));
     origin.is_some() && origin == listener::host(request.head())
 }
 
@@ -59,7 +68,9 @@ pub(super) async fn credentials(
         let accounts = users::parse_accounts(&std::fs::read_to_string(file).ok()?).ok()?;
         accounts.into_iter().find(|(jid, _)| *jid == wanted)
     };
-    let Some((jid, password)) = find() else { return HttpResponse::NotFound().finish() };
+    let Some((jid, password)) = find() else {
+        return HttpResponse::NotFound().finish();
+    };
     HttpResponse::Ok()
         .insert_header((CACHE_CONTROL, "no-store"))
         .json(json!({ "jid": jid, "password": password }))
@@ -76,19 +87,63 @@ mod tests {
         const OWN: (&str, &str) = ("origin", "http://localhost:5280");
         for (peer, host, headers, expected) in [
             ("127.0.0.1:1", "localhost:5280", &[OWN][..], true),
-            ("[::1]:1", "[::1]:5280", &[("origin", "http://[::1]:5280")], true),
+            (
+                "[::1]:1",
+                "[::1]:5280",
+                &[("origin", "http://[::1]:5280")],
+                true,
+            ),
             ("192.0.2.1:1", "localhost:5280", &[OWN], false),
             ("127.0.0.1:1", "localhost:5280", &[], false),
-            ("127.0.0.1:1", "localhost:5280", &[("origin", "null")], false),
-            ("127.0.0.1:1", "localhost:5280", &[("origin", "http://localhost:8000")], false),
-            ("127.0.0.1:1", "localhost:5280", &[("origin", "http://tybalt.example")], false),
-            ("127.0.0.1:1", "capulet.lit:5280", &[("origin", "http://capulet.lit:5280")], false),
-            ("127.0.0.1:1", "192.0.2.1:5280", &[("origin", "http://192.0.2.1:5280")], false),
-            ("127.0.0.1:1", "localhost:5280", &[OWN, ("x-forwarded-for", "192.0.2.1")], false),
-            ("127.0.0.1:1", "localhost:5280", &[OWN, ("x-real-ip", "192.0.2.1")], false),
+            (
+                "127.0.0.1:1",
+                "localhost:5280",
+                &[("origin", "null")],
+                false,
+            ),
+            (
+                "127.0.0.1:1",
+                "localhost:5280",
+                &[("origin", "http://localhost:8000")],
+                false,
+            ),
+            (
+                "127.0.0.1:1",
+                "localhost:5280",
+                &[("origin", "http://tybalt.example")],
+                false,
+            ),
+            (
+                "127.0.0.1:1",
+                "capulet.lit:5280",
+                &[("origin", "http://capulet.lit:5280")],
+                false,
+            ),
+            (
+                "127.0.0.1:1",
+                "192.0.2.1:5280",
+                &[("origin", "http://192.0.2.1:5280")],
+                false,
+            ),
+            (
+                "127.0.0.1:1",
+                "localhost:5280",
+                &[OWN, ("x-forwarded-for", "192.0.2.1")],
+                false,
+            ),
+            (
+                "127.0.0.1:1",
+                "localhost:5280",
+                &[OWN, ("x-real-ip", "192.0.2.1")],
+                false,
+            ),
         ] {
-            let request = TestRequest::post().peer_addr(peer.parse().unwrap()).insert_header(("host", host));
-            let request = headers.iter().fold(request, |request, header| request.insert_header(*header));
+            let request = TestRequest::post()
+                .peer_addr(peer.parse().unwrap())
+                .insert_header(("host", host));
+            let request = headers
+                .iter()
+                .fold(request, |request, header| request.insert_header(*header));
             let request = request.to_http_request();
             let is_allowed = is_from_this_machine(&request) && is_from_own_page(&request);
             assert_eq!(is_allowed, expected, "{peer} {host} {headers:?}");

@@ -11,16 +11,28 @@ use muster_http::{bosh, websocket};
 
 /// The ways to connect: the relation of each link, and its address.
 fn links(request: &HttpRequest, listener: &HttpListener) -> Vec<(&'static str, String)> {
-    let Some(host) = listener::host(request.head()) else { return vec![] };
+    let Some(host) = listener::host(request.head()) else {
+        return vec![];
+    };
     // §2.2 requires TLS. If this listener has none, a proxy is assumed to provide it, unless the host is local.
     let is_local = listener::host_name(Some(host)).is_none_or(|name| listener::is_local(&name));
-    let secure = if listener.is_secure || !is_local { "s" } else { "" };
+    let secure = if listener.is_secure || !is_local {
+        "s"
+    } else {
+        ""
+    };
     let mut links = vec![];
     if listener.serves(Service::Websocket) {
-        links.push(("urn:xmpp:alt-connections:websocket", format!("ws{secure}://{host}{}", websocket::PATH)));
+        links.push((
+            "urn:xmpp:alt-connections:websocket",
+            format!("ws{secure}://{host}{}", websocket::PATH),
+        ));
     }
     if listener.serves(Service::Bosh) {
-        links.push(("urn:xmpp:alt-connections:xbosh", format!("http{secure}://{host}{}", bosh::PATH)));
+        links.push((
+            "urn:xmpp:alt-connections:xbosh",
+            format!("http{secure}://{host}{}", bosh::PATH),
+        ));
     }
     links
 }
@@ -29,8 +41,9 @@ fn links(request: &HttpRequest, listener: &HttpListener) -> Vec<(&'static str, S
 pub(super) async fn xrd(request: HttpRequest, listener: Data<HttpListener>) -> HttpResponse {
     let links = links(&request, &listener);
     // The host was compared with the names of this server, so it needs no escaping.
-    let links =
-        links.iter().map(|(relation, address)| format!("  <Link rel=\"{relation}\" href=\"{address}\"/>\n"));
+    let links = links
+        .iter()
+        .map(|(relation, address)| format!("  <Link rel=\"{relation}\" href=\"{address}\"/>\n"));
     let links: String = links.collect();
     answer(
         "application/xrd+xml",
@@ -44,8 +57,10 @@ pub(super) async fn xrd(request: HttpRequest, listener: Data<HttpListener>) -> H
 /// The links as JSON (JRD).
 pub(super) async fn jrd(request: HttpRequest, listener: Data<HttpListener>) -> HttpResponse {
     let links = links(&request, &listener);
-    let links: Vec<_> =
-        links.iter().map(|(relation, address)| json!({ "rel": relation, "href": address })).collect();
+    let links: Vec<_> = links
+        .iter()
+        .map(|(relation, address)| json!({ "rel": relation, "href": address }))
+        .collect();
     answer("application/json", json!({ "links": links }).to_string())
 }
 

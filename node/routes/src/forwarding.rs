@@ -48,7 +48,10 @@ pub(super) struct Forwarded(pub(super) Option<KnownCaller>, SiteId);
 
 /// The site that has passed this request on.
 pub(super) fn calling_site(request: &HttpRequest) -> Option<SiteId> {
-    request.extensions().get::<Forwarded>().map(|forwarded| forwarded.1)
+    request
+        .extensions()
+        .get::<Forwarded>()
+        .map(|forwarded| forwarded.1)
 }
 
 /// Whether another site has passed this request on.
@@ -60,7 +63,9 @@ pub(super) fn is_forwarded(request: &HttpRequest) -> bool {
 pub(super) fn origin(request: &HttpRequest) -> Origin {
     Origin {
         address: request.peer_addr().map(|peer| peer.ip()),
-        is_secure: request.app_data::<Data<HttpListener>>().is_some_and(|listener| listener.is_secure),
+        is_secure: request
+            .app_data::<Data<HttpListener>>()
+            .is_some_and(|listener| listener.is_secure),
         software: listener::header_text(request.headers(), USER_AGENT).map(str::to_owned),
         site: calling_site(request),
     }
@@ -73,11 +78,14 @@ fn payload(bytes: Bytes) -> Payload {
 
 /// Reads the body of a request. The handler can read it again.
 pub(super) async fn read_body(request: &mut ServiceRequest) -> Result<String, ApiError> {
-    let stream =
-        request.extract::<web::Payload>().await.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    let stream = request
+        .extract::<web::Payload>()
+        .await
+        .map_err(|error| ApiError::bad_request(error.to_string()))?;
     let bytes_max = api::body_bytes_max(request.path().trim_start_matches(api::PATH));
     let bytes = stream.to_bytes_limited(bytes_max).await;
-    let bytes = bytes.map_err(|_| ApiError::bad_request(format!("the body may have {bytes_max} bytes")))?;
+    let bytes =
+        bytes.map_err(|_| ApiError::bad_request(format!("the body may have {bytes_max} bytes")))?;
     let bytes = bytes.map_err(|error| ApiError::bad_request(error.to_string()))?;
     request.set_payload(payload(bytes.clone()));
     String::from_utf8(bytes.into()).map_err(|_| ApiError::bad_request("the body is not UTF-8"))
@@ -85,19 +93,45 @@ pub(super) async fn read_body(request: &mut ServiceRequest) -> Result<String, Ap
 
 /// The call that repeats a request at another site. Only a request to the API has a caller.
 pub(super) fn call(request: &HttpRequest, body: String, caller: Option<KnownCaller>) -> Call {
-    let names: &[&str] = if caller.is_some() { &API_HEADERS } else { &PAGE_HEADERS };
-    let passed = request.headers().iter().filter(|(name, _)| names.contains(&name.as_str()));
+    let names: &[&str] = if caller.is_some() {
+        &API_HEADERS
+    } else {
+        &PAGE_HEADERS
+    };
+    let passed = request
+        .headers()
+        .iter()
+        .filter(|(name, _)| names.contains(&name.as_str()));
     let mut headers: Vec<_> = passed
         .filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())))
         .collect();
     headers.extend(listener::host(request.head()).map(|host| (HOST.to_string(), host.to_owned())));
-    let uri = request.uri().path_and_query().map(ToString::to_string).unwrap_or_default();
-    Call::Http(origin(request), HttpCall { method: request.method().to_string(), uri, headers, body, caller })
+    let uri = request
+        .uri()
+        .path_and_query()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    Call::Http(
+        origin(request),
+        HttpCall {
+            method: request.method().to_string(),
+            uri,
+            headers,
+            body,
+            caller,
+        },
+    )
 }
 
 /// Sends a call whose result is an HTTP response. Fails with status 503 if the site cannot be reached.
-pub(super) async fn send(system: &System, site: SiteId, call: &Call) -> Result<HttpReply, ApiError> {
-    call.send(&system.accounts(), site).await.map_err(ApiError::unavailable)
+pub(super) async fn send(
+    system: &System,
+    site: SiteId,
+    call: &Call,
+) -> Result<HttpReply, ApiError> {
+    call.send(&system.accounts(), site)
+        .await
+        .map_err(ApiError::unavailable)
 }
 
 /// The data of a page. The home of an account computes it, and the site that the browser has asked renders it.
@@ -116,11 +150,19 @@ pub(super) trait HomePage: Serialize + DeserializeOwned + 'static {
     }
 
     /// The response for the browser. Each value can come from a hostile site.
-    fn render(self, request: &HttpRequest, system: &System, listener: &HttpListener) -> HttpResponse;
+    fn render(
+        self,
+        request: &HttpRequest,
+        system: &System,
+        listener: &HttpListener,
+    ) -> HttpResponse;
 
     /// The response of a handler: the data for another site, or else the page.
     fn respond(self, request: &HttpRequest, system: &System) -> HttpResponse {
-        match request.app_data::<Data<HttpListener>>().filter(|_| !is_forwarded(request)) {
+        match request
+            .app_data::<Data<HttpListener>>()
+            .filter(|_| !is_forwarded(request))
+        {
             Some(listener) => self.render(request, system, listener),
             None => HttpResponse::Ok().json(self),
         }
@@ -133,10 +175,15 @@ pub(super) fn at_home<P: HomePage>(route: Route) -> Route {
 }
 
 /// The call that asks the home of an account for the data of a page.
-pub(super) fn page_call<P: HomePage>(request: &HttpRequest, body: String, account: &BareJid) -> Call {
+pub(super) fn page_call<P: HomePage>(
+    request: &HttpRequest,
+    body: String,
+    account: &BareJid,
+) -> Call {
     let mut call = call(request, body, None);
     if let Call::Http(_, call) = &mut call {
-        call.headers.extend(P::cookie(request, account).map(|cookie| (COOKIE.to_string(), cookie)));
+        call.headers
+            .extend(P::cookie(request, account).map(|cookie| (COOKIE.to_string(), cookie)));
     }
     call
 }
@@ -147,20 +194,31 @@ async fn ask_home<P: HomePage>(
     system: &System,
     body: String,
 ) -> Result<Option<P>, ApiError> {
-    let Some(account) = P::account(request, system, &body) else { return Ok(None) };
+    let Some(account) = P::account(request, system, &body) else {
+        return Ok(None);
+    };
     let Some(home) = other_home(&system.options(), &account).map_err(ApiError::unavailable)? else {
         return Ok(None);
     };
-    let page: P = send(system, home, &page_call::<P>(request, body, &account)).await?.page()?;
-    if page.is_allowed(request, &account) { Ok(Some(page)) } else { Err(invalid_answer()) }
+    let page: P = send(system, home, &page_call::<P>(request, body, &account))
+        .await?
+        .page()?;
+    if page.is_allowed(request, &account) {
+        Ok(Some(page))
+    } else {
+        Err(invalid_answer())
+    }
 }
 
 async fn page_at_home<P: HomePage>(
     mut request: ServiceRequest,
     next: Next<BoxBody>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    let system = request.app_data::<Data<Shared>>().and_then(|shared| shared.system());
-    let system = system.filter(|it| it.options().sites.is_enabled() && !is_forwarded(request.request()));
+    let system = request
+        .app_data::<Data<Shared>>()
+        .and_then(|shared| shared.system());
+    let system =
+        system.filter(|it| it.options().sites.is_enabled() && !is_forwarded(request.request()));
     if let Some(system) = system {
         let body = read_body(&mut request).await?;
         let response = match ask_home::<P>(request.request(), &system, body).await {
@@ -187,23 +245,32 @@ struct Responder {
 
 /// Answers the calls of other sites as long as the node runs.
 pub fn serve(mut calls: mpsc::Receiver<SiteCall>, system: System, shared: Arc<Shared>) {
-    let responder =
-        Rc::new(Responder { shared, system, limits: CallLimits::new(), routes: Default::default() });
-    responder.shared.tasks.clone().serve("site-calls", async move || {
-        while let Some((from, call, result)) = calls.recv().await {
-            let responder = responder.clone();
-            actix_rt::spawn(async move {
-                // The calling site may have given up.
-                let _ = result.send(responder.answer(from, call).await);
-            });
-        }
+    let responder = Rc::new(Responder {
+        shared,
+        system,
+        limits: CallLimits::new(),
+        routes: Default::default(),
     });
+    responder
+        .shared
+        .tasks
+        .clone()
+        .serve("site-calls", async move || {
+            while let Some((from, call, result)) = calls.recv().await {
+                let responder = responder.clone();
+                actix_rt::spawn(async move {
+                    // The calling site may have given up.
+                    let _ = result.send(responder.answer(from, call).await);
+                });
+            }
+        });
 }
 
 impl Responder {
     async fn answer(&self, from: SiteId, call: Value) -> Result<Value, String> {
         let Self { shared, system, .. } = self;
-        let unknown = |_| "The other site runs a version that cannot do this. Please upgrade it first.";
+        let unknown =
+            |_| "The other site runs a version that cannot do this. Please upgrade it first.";
         let parse = |token: &str| SessionToken::parse(token).ok_or("The token is invalid.");
         let mut call: Call = serde_json::from_value(call).map_err(unknown)?;
         if shared.system().is_none() {
@@ -223,33 +290,58 @@ impl Responder {
         if let Call::LogIn(origin, ..) | Call::SignOn(origin, ..) = &mut call {
             origin.site = Some(from);
         }
-        let _permits = self.limits.admit(&call).await.ok_or("The other site is busy. Please try again.")?;
+        let _permits = self
+            .limits
+            .admit(&call)
+            .await
+            .ok_or("The other site is busy. Please try again.")?;
         Ok(match call {
-            Call::Http(origin, call) => json!(HttpReply::of(self.run(from, origin, call).await?).await),
+            Call::Http(origin, call) => {
+                json!(HttpReply::of(self.run(from, origin, call).await?).await)
+            }
             Call::LogIn(origin, account, password, code) => {
-                let token = api::log_in_here(shared, &origin, &account, &password, code.as_deref()).await;
+                let token =
+                    api::log_in_here(shared, &origin, &account, &password, code.as_deref()).await;
                 json!(HttpReply::of_login(token.map(|token| token.to_string())).await)
             }
             Call::SignOn(origin, user, page) => {
                 let page = serde_json::from_value(page).map_err(unknown)?;
                 json!(
-                    HttpReply::of_login(sso::begin_session(shared, system, &origin, &user, page).await).await
+                    HttpReply::of_login(
+                        sso::begin_session(shared, system, &origin, &user, page).await
+                    )
+                    .await
                 )
             }
             Call::Export(token, after) => {
-                json!(account::export::answer_site(shared, system, parse(&token)?, after.as_deref()).await)
+                json!(
+                    account::export::answer_site(shared, system, parse(&token)?, after.as_deref())
+                        .await
+                )
             }
             Call::CheckSession(token) => {
                 let token = parse(&token)?.through(Some(from));
-                let validity = shared.admin.sessions.check(system.providers(), &token, now()).await;
+                let validity = shared
+                    .admin
+                    .sessions
+                    .check(system.providers(), &token, now())
+                    .await;
                 json!(validity.map_err(|error| error.to_string())?)
             }
             Call::EndSession(token) => {
-                json!(api::end_session(shared, &parse(&token)?).await.map_err(|error| error.to_string())?)
+                json!(
+                    api::end_session(shared, &parse(&token)?)
+                        .await
+                        .map_err(|error| error.to_string())?
+                )
             }
             Call::Fingerprint(account, token) => {
                 let (token, found) = (parse(&token)?, system.providers().exists(&account).await);
-                json!(found.map_err(|error| error.to_string())?.map(|found| token.public_fingerprint(&found)))
+                json!(
+                    found
+                        .map_err(|error| error.to_string())?
+                        .map(|found| token.public_fingerprint(&found))
+                )
             }
             Call::Rotation(step) => {
                 json!(rotation::answer_site(system, &shared.stored_domains, &step).await?)
@@ -264,28 +356,48 @@ impl Responder {
         })
     }
 
-    async fn run(&self, from: SiteId, origin: Origin, call: HttpCall) -> Result<HttpResponse, String> {
+    async fn run(
+        &self,
+        from: SiteId,
+        origin: Origin,
+        call: HttpCall,
+    ) -> Result<HttpResponse, String> {
         let invalid = || "The forwarded request is invalid.".to_owned();
         let mut request = Request::with_payload(payload(call.body.into()));
-        request.extensions_mut().insert(Forwarded(call.caller, from));
+        request
+            .extensions_mut()
+            .insert(Forwarded(call.caller, from));
         let head = request.head_mut();
         head.method = call.method.parse().map_err(|_| invalid())?;
         head.uri = call.uri.parse().map_err(|_| invalid())?;
         head.peer_addr = origin.address.map(|address| SocketAddr::new(address, 0));
         for (name, value) in call.headers {
-            head.headers.append(name.parse().map_err(|_| invalid())?, value.parse().map_err(|_| invalid())?);
+            head.headers.append(
+                name.parse().map_err(|_| invalid())?,
+                value.parse().map_err(|_| invalid())?,
+            );
         }
-        let routes =
-            self.routes[usize::from(origin.is_secure)].get_or_try_init(|| self.build(origin.is_secure));
-        let routes = routes.await.map_err(|()| "The other site cannot start its HTTP routes.")?;
-        Ok(actix_service::Service::call(routes, request).await.unwrap_or_else(HttpResponse::from_error))
+        let routes = self.routes[usize::from(origin.is_secure)]
+            .get_or_try_init(|| self.build(origin.is_secure));
+        let routes = routes
+            .await
+            .map_err(|()| "The other site cannot start its HTTP routes.")?;
+        Ok(actix_service::Service::call(routes, request)
+            .await
+            .unwrap_or_else(HttpResponse::from_error))
     }
 
     async fn build(&self, is_secure: bool) -> Result<Routes, ()> {
         let listener = Data::new(HttpListener::forwarded(is_secure));
-        let app = App::new().app_data(Data::from(self.shared.clone())).app_data(listener.clone());
+        let app = App::new()
+            .app_data(Data::from(self.shared.clone()))
+            .app_data(listener.clone());
         let app = app.configure(|app| super::routes(app, &listener, &self.shared));
-        let service = map_config(app, |()| AppConfig::default()).new_service(()).await?;
-        Ok(boxed::rc_service(service.map(|response: ServiceResponse| response.into_parts().1)))
+        let service = map_config(app, |()| AppConfig::default())
+            .new_service(())
+            .await?;
+        Ok(boxed::rc_service(
+            service.map(|response: ServiceResponse| response.into_parts().1),
+        ))
     }
 }

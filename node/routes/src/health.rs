@@ -19,7 +19,9 @@ pub(crate) async fn metrics(shared: Data<Shared>) -> HttpResponse {
         system.storage().is_reachable();
     }
     muster_ready().set(u8::from(shared.is_ready().is_ok()));
-    HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(metrics::render())
+    HttpResponse::Ok()
+        .content_type("text/plain; version=0.0.4; charset=utf-8")
+        .body(metrics::render())
 }
 
 /// The liveness probe: whether the event loop runs. If not, the process should be restarted.
@@ -43,7 +45,15 @@ pub(super) fn liveness(shared: &Shared) -> (u16, String) {
 /// The status and text of `/ready`. An overloaded node stays ready, because its clients would overload the other nodes.
 pub(super) fn readiness(shared: &Shared) -> (u16, String) {
     match shared.is_ready() {
-        Ok(()) => (200, ready_text(shared.system().map(|system| system.load()).unwrap_or_default())),
+        Ok(()) => (
+            200,
+            ready_text(
+                shared
+                    .system()
+                    .map(|system| system.load())
+                    .unwrap_or_default(),
+            ),
+        ),
         Err(why) => (503, format!("not ready: {why}\n")),
     }
 }
@@ -66,9 +76,19 @@ mod tests {
 
     #[test]
     fn the_answer_of_a_ready_node_names_an_overload() {
-        let busy = Load { utilization_percent: 100, delay_millis: 200, ..Load::default() };
+        let busy = Load {
+            utilization_percent: 100,
+            delay_millis: 200,
+            ..Load::default()
+        };
         assert_eq!(ready_text(busy), "ready\n");
-        let storm = Load { admission_wait_millis: 2_500, ..busy };
-        assert_eq!(ready_text(storm), "ready, but overloaded: the load is 3.5\n");
+        let storm = Load {
+            admission_wait_millis: 2_500,
+            ..busy
+        };
+        assert_eq!(
+            ready_text(storm),
+            "ready, but overloaded: the load is 3.5\n"
+        );
     }
 }

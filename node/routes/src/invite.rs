@@ -12,7 +12,9 @@ use qrcodegen::{QrCode, QrCodeEcc};
 use serde::Deserialize;
 
 use super::language::Language;
-use super::page::{alert, bold, escaped, organisation, private, starting, translated, with_scripts};
+use super::page::{
+    alert, bold, escaped, organisation, private, starting, translated, with_scripts,
+};
 use crate::state::Shared;
 use muster_http::HttpListener;
 
@@ -33,10 +35,22 @@ pub(super) struct RegistrationForm {
 }
 
 /// Finds the invitation at the domain after the `@`, or else at a domain of the configuration file.
-async fn find(language: Language, system: &System, text: &str) -> Result<(Token, Invitation), HttpResponse> {
-    let (options, (text, name)) = (&*system.options(), text.split_once('@').unwrap_or((text, "")));
-    let named = jid::BareJid::new(name).ok().and_then(|name| options.domain(name.as_str()));
-    for domain in named.into_iter().chain(options.domains.configured().filter(|_| name.is_empty())) {
+async fn find(
+    language: Language,
+    system: &System,
+    text: &str,
+) -> Result<(Token, Invitation), HttpResponse> {
+    let (options, (text, name)) = (
+        &*system.options(),
+        text.split_once('@').unwrap_or((text, "")),
+    );
+    let named = jid::BareJid::new(name)
+        .ok()
+        .and_then(|name| options.domain(name.as_str()));
+    for domain in named
+        .into_iter()
+        .chain(options.domains.configured().filter(|_| name.is_empty()))
+    {
         if let Some(token) = Token::parse(text, &domain.name)
             && let Ok(invitation) = system.invitation(&token).await
         {
@@ -54,8 +68,14 @@ async fn find(language: Language, system: &System, text: &str) -> Result<(Token,
 }
 
 /// The page of an invitation.
-pub(super) async fn page(request: HttpRequest, shared: Data<Shared>, text: Path<String>) -> HttpResponse {
-    let Some(system) = shared.system() else { return starting(&request) };
+pub(super) async fn page(
+    request: HttpRequest,
+    shared: Data<Shared>,
+    text: Path<String>,
+) -> HttpResponse {
+    let Some(system) = shared.system() else {
+        return starting(&request);
+    };
     let language = Language::of(&request);
     match find(language, &system, &text).await {
         Ok((token, invitation)) => show(language, &system, &token, &invitation, None),
@@ -72,17 +92,24 @@ fn show(
 ) -> HttpResponse {
     let domain = escaped(token.owner.domain().as_str());
     let domain_options = system.options().domain(token.owner.domain().as_str());
-    let title = domain_options.as_deref().map_or_else(|| domain.clone(), organisation);
+    let title = domain_options
+        .as_deref()
+        .map_or_else(|| domain.clone(), organisation);
     let lead = match token.owner.node() {
-        Some(_) if invitation.contact => {
-            language.format("{address} invites you to chat.", &[("address", &escaped(token.owner.as_str()))])
-        }
-        _ => language.format("You are invited to chat at {domain}.", &[("domain", &domain)]),
+        Some(_) if invitation.contact => language.format(
+            "{address} invites you to chat.",
+            &[("address", &escaped(token.owner.as_str()))],
+        ),
+        _ => language.format(
+            "You are invited to chat at {domain}.",
+            &[("domain", &domain)],
+        ),
     };
     let mut body = format!("<h1>{title}</h1>\n<p class=\"lead\">{lead}</p>\n");
 
-    let link =
-        domain_options.and_then(|domain| token.web_page(&domain)).unwrap_or_else(|| invitation.uri(token));
+    let link = domain_options
+        .and_then(|domain| token.web_page(&domain))
+        .unwrap_or_else(|| invitation.uri(token));
     if let Some(code) = qr_code(&link, &language.text("QR code of this invitation")) {
         let caption = language.text("Scan to continue on a phone");
         body += &format!("<figure>{code}<figcaption>{caption}</figcaption></figure>\n");
@@ -95,7 +122,8 @@ fn show(
     body += &format!(
         "<h2>{}</h2>\n<p>{}</p>\n{APPS}<p><a class=\"button\" href=\"{}\">{}</a></p>\n",
         language.text("Use an app"),
-        language.text("Install one of these apps. Then return to this page, and open the invitation."),
+        language
+            .text("Install one of these apps. Then return to this page, and open the invitation."),
         escaped(&invitation.uri(token)),
         language.text("Open the invitation in the app"),
     );
@@ -109,13 +137,19 @@ fn registration_form(language: Language, domain: &str, reserved: Option<&str>) -
         Some(address) => {
             format!(
                 "<p>{}</p>\n",
-                language.format("Your address will be {address}.", &[("address", &bold(address))])
+                language.format(
+                    "Your address will be {address}.",
+                    &[("address", &bold(address))]
+                )
             )
         }
         None => format!(
             "<label for=\"username\">{}</label>\n\
              <input id=\"username\" name=\"username\" required autocomplete=\"username\" autocapitalize=\"none\">\n",
-            language.format("User name (your address will be {address})", &[("address", &example)]),
+            language.format(
+                "User name (your address will be {address})",
+                &[("address", &example)]
+            ),
         ),
     };
     format!(
@@ -133,7 +167,9 @@ pub(super) fn qr_code(text: &str, label: &str) -> Option<String> {
     let code = QrCode::encode_text(text, QrCodeEcc::Medium).ok()?;
     let modules = (0..code.size()).flat_map(|y| (0..code.size()).map(move |x| (x, y)));
     let dark = modules.filter(|(x, y)| code.get_module(*x, *y));
-    let path: String = dark.map(|(x, y)| format!("M{} {}h1v1h-1z", x + QR_BORDER, y + QR_BORDER)).collect();
+    let path: String = dark
+        .map(|(x, y)| format!("M{} {}h1v1h-1z", x + QR_BORDER, y + QR_BORDER))
+        .collect();
     let size = code.size() + 2 * QR_BORDER;
     Some(format!(
         "<svg class=\"qr\" role=\"img\" aria-label=\"{label}\" viewBox=\"0 0 {size} {size}\" \
@@ -149,7 +185,9 @@ pub(super) async fn register(
     text: Path<String>,
     filled: Form<RegistrationForm>,
 ) -> HttpResponse {
-    let Some(system) = shared.system() else { return starting(&request) };
+    let Some(system) = shared.system() else {
+        return starting(&request);
+    };
     let language = Language::of(&request);
     let (token, invitation) = match find(language, &system, &text).await {
         Ok(found) => found,
@@ -167,27 +205,49 @@ pub(super) async fn register(
         None => BareJid::of(username.trim(), token.owner.domain().as_str()),
     };
     let account = match account {
-        Ok(account) if system.options().is_reserved(&account) => return refuse("This user name is taken."),
+        Ok(account) if system.options().is_reserved(&account) => {
+            return refuse("This user name is taken.");
+        }
         Ok(account) => account,
         Err(_) => {
-            return refuse("This cannot be a user name. Please use letters and digits, without spaces.");
+            return refuse(
+                "This cannot be a user name. Please use letters and digits, without spaces.",
+            );
         }
     };
     if let Err(problem) = super::password::check(&system, &account, &password) {
         return refuse(&problem);
     }
 
-    let registrant =
-        Registrant { account: account.clone(), password: password.clone(), invitation: Some(token.clone()) };
-    let from = request.peer_addr().filter(|_| listener.sockets.rate_limited).map(|peer| peer.ip());
+    let registrant = Registrant {
+        account: account.clone(),
+        password: password.clone(),
+        invitation: Some(token.clone()),
+    };
+    let from = request
+        .peer_addr()
+        .filter(|_| listener.sockets.rate_limited)
+        .map(|peer| peer.ip());
     match system.register(registrant, from).await {
         Ok(()) => {
             // Another web site must not log the browser in to an account of its choice.
-            let password = listener.allows_origin(request.head()).then_some(password.as_str());
+            let password = listener
+                .allows_origin(request.head())
+                .then_some(password.as_str());
             let has_contact = invitation.contact && token.owner.node().is_some();
-            welcome(language, &account, password, has_contact.then_some(&token.owner))
+            welcome(
+                language,
+                &account,
+                password,
+                has_contact.then_some(&token.owner),
+            )
         }
-        Err(error) => refuse(error.text.as_deref().unwrap_or("The account could not be created.")),
+        Err(error) => refuse(
+            error
+                .text
+                .as_deref()
+                .unwrap_or("The account could not be created."),
+        ),
     }
 }
 
@@ -198,8 +258,14 @@ fn welcome(
     password: Option<&str>,
     contact: Option<&BareJid>,
 ) -> HttpResponse {
-    let lead = language.format("Your address is {address}.", &[("address", &bold(account.as_str()))]);
-    let (account, contact) = (escaped(account.as_str()), escaped(contact.map_or("", |jid| jid.as_str())));
+    let lead = language.format(
+        "Your address is {address}.",
+        &[("address", &bold(account.as_str()))],
+    );
+    let (account, contact) = (
+        escaped(account.as_str()),
+        escaped(contact.map_or("", |jid| jid.as_str())),
+    );
     let script = password.map(escaped).map(|password| {
         format!(
             "<script src=\"/chat/welcome.js\" data-jid=\"{account}\" data-password=\"{password}\" \

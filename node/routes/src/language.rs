@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::LazyLock;
 
-use actix_web::http::header::{AcceptLanguage, CONTENT_LANGUAGE, Header, HeaderValue, Quality, VARY};
+use actix_web::http::header::{
+    AcceptLanguage, CONTENT_LANGUAGE, Header, HeaderValue, Quality, VARY,
+};
 use actix_web::{HttpRequest, HttpResponse};
 use muster_runtime::escape::html as escaped;
 
@@ -25,8 +27,13 @@ const SENTENCES_MAX: usize = 8;
 
 /// All languages. The first is English, whose catalogue is empty.
 static CATALOGUES: LazyLock<Vec<Catalogue>> = LazyLock::new(|| {
-    let english = Catalogue { tag: "en", ..Catalogue::default() };
-    let others = TRANSLATIONS.iter().map(|&(tag, file)| Catalogue::parse(tag, file));
+    let english = Catalogue {
+        tag: "en",
+        ..Catalogue::default()
+    };
+    let others = TRANSLATIONS
+        .iter()
+        .map(|&(tag, file)| Catalogue::parse(tag, file));
     [english].into_iter().chain(others).collect()
 });
 
@@ -43,24 +50,37 @@ struct Catalogue {
 
 impl Catalogue {
     fn parse(tag: &'static str, file: &str) -> Self {
-        let parsed =
-            polib::po_file::parse_from_reader(file.as_bytes()).expect("a test parses each catalogue");
-        let mut catalogue = Self { tag, ..Self::default() };
+        let parsed = polib::po_file::parse_from_reader(file.as_bytes())
+            .expect("a test parses each catalogue");
+        let mut catalogue = Self {
+            tag,
+            ..Self::default()
+        };
         for message in parsed.messages() {
             let texts = match message.msgctxt() {
                 Some("error") => &mut catalogue.errors,
                 Some("chat") => &mut catalogue.chat,
                 _ => &mut catalogue.pages,
             };
-            texts.extend(message.msgstr().ok().map(|text| (message.msgid().to_owned(), text.to_owned())));
+            texts.extend(
+                message
+                    .msgstr()
+                    .ok()
+                    .map(|text| (message.msgid().to_owned(), text.to_owned())),
+            );
         }
         catalogue
     }
 
     /// The catalogue for a language range, by the lookup of RFC 4647 §3.4: `de-CH` finds `de`.
     fn find(range: &str) -> Option<&'static Self> {
-        let mut prefixes = std::iter::successors(Some(range), |range| Some(range.rsplit_once('-')?.0));
-        prefixes.find_map(|prefix| CATALOGUES.iter().find(|it| it.tag.eq_ignore_ascii_case(prefix)))
+        let mut prefixes =
+            std::iter::successors(Some(range), |range| Some(range.rsplit_once('-')?.0));
+        prefixes.find_map(|prefix| {
+            CATALOGUES
+                .iter()
+                .find(|it| it.tag.eq_ignore_ascii_case(prefix))
+        })
     }
 }
 
@@ -71,18 +91,26 @@ pub(crate) struct Language(&'static Catalogue);
 impl Language {
     /// The language that the browser prefers among those of the pages. It is English if the browser accepts none of them.
     pub(crate) fn of(request: &HttpRequest) -> Self {
-        let mut ranges = AcceptLanguage::parse(request).map(|header| header.0).unwrap_or_default();
+        let mut ranges = AcceptLanguage::parse(request)
+            .map(|header| header.0)
+            .unwrap_or_default();
         ranges.sort_by_key(|range| Reverse(range.quality));
         ranges.truncate(RANGES_MAX);
 
         // The weight that the header gives to exactly this language. Zero means "not acceptable" (RFC 9110 §12.4.2).
         let weight = |catalogue: &Catalogue| {
-            let mut named = ranges.iter().filter_map(|range| Some((range.item.item()?, range.quality)));
-            named.find(|(tag, _)| tag.as_str().eq_ignore_ascii_case(catalogue.tag)).map(|(_, weight)| weight)
+            let mut named = ranges
+                .iter()
+                .filter_map(|range| Some((range.item.item()?, range.quality)));
+            named
+                .find(|(tag, _)| tag.as_str().eq_ignore_ascii_case(catalogue.tag))
+                .map(|(_, weight)| weight)
         };
         let mut accepted = ranges.iter().filter(|range| range.quality > Quality::ZERO);
         let chosen = accepted.find_map(|range| match range.item.item() {
-            Some(tag) => Catalogue::find(tag.as_str()).filter(|it| weight(it) != Some(Quality::ZERO)),
+            Some(tag) => {
+                Catalogue::find(tag.as_str()).filter(|it| weight(it) != Some(Quality::ZERO))
+            }
             // `*` stands for the languages that the header does not name.
             None => CATALOGUES.iter().find(|it| weight(it).is_none()),
         });
@@ -96,8 +124,12 @@ impl Language {
 
     /// Names the language of a response, and tells caches that it depends on the request.
     pub(crate) fn declare(self, mut response: HttpResponse) -> HttpResponse {
-        response.headers_mut().insert(CONTENT_LANGUAGE, HeaderValue::from_static(self.tag()));
-        response.headers_mut().append(VARY, HeaderValue::from_static("accept-language"));
+        response
+            .headers_mut()
+            .insert(CONTENT_LANGUAGE, HeaderValue::from_static(self.tag()));
+        response
+            .headers_mut()
+            .append(VARY, HeaderValue::from_static("accept-language"));
         response
     }
 
@@ -144,7 +176,10 @@ impl Language {
     }
 
     fn error_sentence(self, sentence: &str) -> Option<String> {
-        self.0.errors.iter().find_map(|(english, text)| Some(fill(text, &values_in(sentence, english)?)))
+        self.0
+            .errors
+            .iter()
+            .find_map(|(english, text)| Some(fill(text, &values_in(sentence, english)?)))
     }
 
     /// The translations for the scripts of the chat, by their English texts. They are not HTML.
@@ -165,7 +200,13 @@ pub(crate) fn as_sentence(error: &(impl Display + ?Sized)) -> String {
         return text;
     }
     let mut chars = text.chars();
-    chars.next().into_iter().flat_map(char::to_uppercase).chain(chars).chain(['.']).collect()
+    chars
+        .next()
+        .into_iter()
+        .flat_map(char::to_uppercase)
+        .chain(chars)
+        .chain(['.'])
+        .collect()
 }
 
 /// Replaces the placeholders of a text. Braces within a value have no meaning.
@@ -173,7 +214,10 @@ fn fill(text: &str, values: &[(&str, &str)]) -> String {
     let mut parts = text.split(['{', '}']);
     let mut filled = parts.next().unwrap_or_default().to_owned();
     while let Some(name) = parts.next() {
-        filled += values.iter().find(|(known, _)| *known == name).map_or(name, |(_, value)| *value);
+        filled += values
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map_or(name, |(_, value)| *value);
         filled += parts.next().unwrap_or_default();
     }
     filled
@@ -184,7 +228,10 @@ fn values_in<'a>(sentence: &'a str, text: &'a str) -> Option<Vec<(&'a str, &'a s
     let (mut words, mut values) = (sentence.split(' '), Vec::new());
     for expected in text.split(' ') {
         let word = words.next()?;
-        match expected.split_once('{').and_then(|(before, rest)| Some((before, rest.split_once('}')?))) {
+        match expected
+            .split_once('{')
+            .and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
+        {
             Some((before, (name, after))) => {
                 values.push((name, word.strip_prefix(before)?.strip_suffix(after)?))
             }

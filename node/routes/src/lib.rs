@@ -32,7 +32,9 @@ use std::time::Duration;
 
 use actix_service::{boxed, map_config};
 use actix_web::body::{BoxBody, MessageBody};
-use actix_web::dev::{AppConfig, Server, ServerHandle, ServiceFactory, ServiceRequest, ServiceResponse};
+use actix_web::dev::{
+    AppConfig, Server, ServerHandle, ServiceFactory, ServiceRequest, ServiceResponse,
+};
 use actix_web::middleware::{Next, from_fn};
 use actix_web::web::{self, Data, ServiceConfig};
 use actix_web::{App, Error, HttpResponse, HttpServer};
@@ -60,7 +62,11 @@ pub fn serve(
         servers.push(muster_http::serve(socket, listener, shared.clone())?);
     }
     if let Some(socket) = socket {
-        servers.push(serve_unix(socket, Arc::new(HttpListener::administration()), shared.clone())?);
+        servers.push(serve_unix(
+            socket,
+            Arc::new(HttpListener::administration()),
+            shared.clone(),
+        )?);
     }
     let start = |server: Server| {
         let handle = server.handle();
@@ -71,11 +77,17 @@ pub fn serve(
 }
 
 /// Serves a Unix socket. It has no budget, because only the user of the node can connect.
-fn serve_unix(socket: UnixListener, listener: Arc<HttpListener>, shared: Arc<Shared>) -> io::Result<Server> {
+fn serve_unix(
+    socket: UnixListener,
+    listener: Arc<HttpListener>,
+    shared: Arc<Shared>,
+) -> io::Result<Server> {
     let connections_max = listener.settings.connection_limit();
     let server = HttpServer::new(move || app(listener.clone(), shared.clone()));
-    let server =
-        server.workers(1).max_connections(connections_max).client_request_timeout(UNIX_HEAD_TIME_MAX);
+    let server = server
+        .workers(1)
+        .max_connections(connections_max)
+        .client_request_timeout(UNIX_HEAD_TIME_MAX);
     let server = server.disable_signals().shutdown_timeout(1);
     Ok(server.listen_uds(socket)?.run())
 }
@@ -89,7 +101,10 @@ impl Backend for Shared {
         self.options()
     }
 
-    fn routes(self: Arc<Self>, listener: Arc<HttpListener>) -> LocalBoxFuture<'static, Result<Routes, ()>> {
+    fn routes(
+        self: Arc<Self>,
+        listener: Arc<HttpListener>,
+    ) -> LocalBoxFuture<'static, Result<Routes, ()>> {
         let routes = map_config(app(listener, self), |()| AppConfig::default()).new_service(());
         Box::pin(async { routes.await.map(boxed::rc_service) })
     }
@@ -100,7 +115,13 @@ fn app(
     listener: Arc<HttpListener>,
     shared: Arc<Shared>,
 ) -> App<
-    impl ServiceFactory<ServiceRequest, Config = (), Response = ServiceResponse, Error = Error, InitError = ()>,
+    impl ServiceFactory<
+        ServiceRequest,
+        Config = (),
+        Response = ServiceResponse,
+        Error = Error,
+        InitError = (),
+    >,
 > {
     App::new()
         .app_data(Data::from(shared.clone()))
@@ -115,15 +136,18 @@ fn routes(app: &mut ServiceConfig, listener: &HttpListener, shared: &Arc<Shared>
     app.route("/", page::route().to(page::start))
         .route("/theme.css", page::route().to(page::theme))
         .route("/logo.svg", page::route().to(page::logo));
-    for (service, path) in
-        [(Service::Chat, "/chat"), (Service::Dashboard, "/admin"), (Service::Manual, "/manual")]
-    {
+    for (service, path) in [
+        (Service::Chat, "/chat"),
+        (Service::Dashboard, "/admin"),
+        (Service::Manual, "/manual"),
+    ] {
         if listener.serves(service) {
             app.service(web::redirect(format!("{path}/"), path));
         }
     }
     if listener.serves(Service::Health) {
-        app.route("/live", web::get().to(health::live)).route("/ready", web::get().to(health::ready));
+        app.route("/live", web::get().to(health::live))
+            .route("/ready", web::get().to(health::ready));
     }
     if listener.serves(Service::Metrics) {
         app.route("/metrics", web::get().to(health::metrics));
@@ -134,17 +158,32 @@ fn routes(app: &mut ServiceConfig, listener: &HttpListener, shared: &Arc<Shared>
             .route("/manual/{page}", page::route().to(manual::page));
     }
     if listener.serves(Service::Chat) {
-        app.app_data(Data::new(chat::Settings::new(&shared.stored_domains.config, &listener.settings)))
-            .route("/chat", page::route().to(chat::page))
-            .route("/chat/settings.json", page::route().to(chat::settings))
-            .route("/chat/demo/{name}", web::post().to(demo::credentials))
-            .route("/chat/logout", at_home::<chat_login::LoggedOut>(web::post().to(chat_login::log_out)))
-            .route("/chat/{file:.*}", page::route().to(chat::file))
-            .route("/invite/{token}", page::route().to(invite::page))
-            .route("/invite/{token}", lease::with_lease(web::post().to(invite::register)))
-            .route("/password/{token}", at_home::<password::View>(page::route().to(password::page)))
-            .route("/password/{token}", at_home::<password::View>(web::post().to(password::set)))
-            .configure(account::routes);
+        app.app_data(Data::new(chat::Settings::new(
+            &shared.stored_domains.config,
+            &listener.settings,
+        )))
+        .route("/chat", page::route().to(chat::page))
+        .route("/chat/settings.json", page::route().to(chat::settings))
+        .route("/chat/demo/{name}", web::post().to(demo::credentials))
+        .route(
+            "/chat/logout",
+            at_home::<chat_login::LoggedOut>(web::post().to(chat_login::log_out)),
+        )
+        .route("/chat/{file:.*}", page::route().to(chat::file))
+        .route("/invite/{token}", page::route().to(invite::page))
+        .route(
+            "/invite/{token}",
+            lease::with_lease(web::post().to(invite::register)),
+        )
+        .route(
+            "/password/{token}",
+            at_home::<password::View>(page::route().to(password::page)),
+        )
+        .route(
+            "/password/{token}",
+            at_home::<password::View>(web::post().to(password::set)),
+        )
+        .configure(account::routes);
     }
     if listener.serves(Service::Chat) || listener.serves(Service::Dashboard) {
         app.route("/sso/domains", web::get().to(sso::domains))
@@ -164,7 +203,10 @@ fn routes(app: &mut ServiceConfig, listener: &HttpListener, shared: &Arc<Shared>
     }
     if listener.serves(Service::Websocket) || listener.serves(Service::Bosh) {
         app.route("/.well-known/host-meta", page::route().to(discovery::xrd))
-            .route("/.well-known/host-meta.json", page::route().to(discovery::jrd));
+            .route(
+                "/.well-known/host-meta.json",
+                page::route().to(discovery::jrd),
+            );
     }
 }
 

@@ -5,7 +5,9 @@ use std::fmt::Display;
 use std::path::Path;
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY};
+use actix_web::http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY,
+};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, ResponseError, Route, guard, web};
 use muster_dev::network::Network;
@@ -49,18 +51,30 @@ fn in_layout(language_tag: &str, title: &str, body: &str) -> HttpResponse {
 }
 
 /// A page whose content or URL is a secret. Browsers must neither store it nor tell other sites about it.
-pub(super) fn private(language: Language, title: &str, status: StatusCode, body: &str) -> HttpResponse {
+pub(super) fn private(
+    language: Language,
+    title: &str,
+    status: StatusCode,
+    body: &str,
+) -> HttpResponse {
     let mut response = translated(language, title, body);
     *response.status_mut() = status;
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+        .headers_mut()
+        .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     // With `no-referrer`, the forms of the page would send `Origin: null`.
-    response.headers_mut().insert(REFERRER_POLICY, HeaderValue::from_static("strict-origin"));
+    response
+        .headers_mut()
+        .insert(REFERRER_POLICY, HeaderValue::from_static("strict-origin"));
     response
 }
 
 /// The paragraph with an error, whose text is English.
 pub(super) fn alert(language: Language, error: &(impl Display + ?Sized)) -> String {
-    format!("<p class=\"problem\" role=\"alert\">{}</p>\n", language.error(error))
+    format!(
+        "<p class=\"problem\" role=\"alert\">{}</p>\n",
+        language.error(error)
+    )
 }
 
 /// A text in bold type, as HTML.
@@ -72,35 +86,61 @@ pub(super) fn bold(text: &str) -> String {
 pub(super) fn unavailable(request: &HttpRequest, error: &ApiError) -> HttpResponse {
     let language = Language::of(request);
     let title = language.text("This page is unavailable");
-    private(language, &title, error.status_code(), &format!("<h1>{title}</h1>\n{}", alert(language, error)))
+    private(
+        language,
+        &title,
+        error.status_code(),
+        &format!("<h1>{title}</h1>\n{}", alert(language, error)),
+    )
 }
 
 /// The page of a node whose actors have not started.
 pub(super) fn starting(request: &HttpRequest) -> HttpResponse {
-    unavailable(request, &ApiError::unavailable("The server is starting. Please try again in a moment."))
+    unavailable(
+        request,
+        &ApiError::unavailable("The server is starting. Please try again in a moment."),
+    )
 }
 
 /// Lets a page run the scripts of this listener.
 pub(super) fn with_scripts(mut response: HttpResponse) -> HttpResponse {
     if let Ok(policy) = HeaderValue::from_str(&format!("{POLICY}; script-src 'self'")) {
-        response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
+        response
+            .headers_mut()
+            .insert(CONTENT_SECURITY_POLICY, policy);
     }
     response
 }
 
 /// `/theme.css`: the colours and fonts of all pages.
 pub(super) async fn theme(request: HttpRequest) -> HttpResponse {
-    static_file::respond(&request, "theme.css", include_bytes!("../../web/theme.css"), false, POLICY)
+    static_file::respond(
+        &request,
+        "theme.css",
+        include_bytes!("../../web/theme.css"),
+        false,
+        POLICY,
+    )
 }
 
 /// `/logo.svg`.
 pub(super) async fn logo(request: HttpRequest) -> HttpResponse {
-    static_file::respond(&request, "logo.svg", include_bytes!("../../web/logo.svg"), false, POLICY)
+    static_file::respond(
+        &request,
+        "logo.svg",
+        include_bytes!("../../web/logo.svg"),
+        false,
+        POLICY,
+    )
 }
 
 /// The name of the organisation that has a domain, as HTML.
 pub(super) fn organisation(domain: &Domain) -> String {
-    escaped(if domain.title.is_empty() { &domain.name } else { &domain.title })
+    escaped(if domain.title.is_empty() {
+        &domain.name
+    } else {
+        &domain.title
+    })
 }
 
 /// The start page: the name of the organisation, and the ways to chat.
@@ -109,7 +149,10 @@ pub(super) async fn start(
     shared: Data<Shared>,
     listener: Data<HttpListener>,
 ) -> HttpResponse {
-    let Some(domain) = listener.domain_of(request.head()).or_else(|| shared.options().domains.first()) else {
+    let Some(domain) = listener
+        .domain_of(request.head())
+        .or_else(|| shared.options().domains.first())
+    else {
         return starting(&request);
     };
     let (language, title) = (Language::of(&request), organisation(&domain));
@@ -118,7 +161,9 @@ pub(super) async fn start(
     body.extend(domain.unavailability().map(|text| alert(language, &text)));
 
     if listener.serves(Service::Chat) {
-        body.extend(demo::directory(&request, &listener, &shared).map(|it| demo_cards(language, it)));
+        body.extend(
+            demo::directory(&request, &listener, &shared).map(|it| demo_cards(language, it)),
+        );
         body += &format!(
             "<div class=\"cards\">\n<a href=\"/chat\"><b>{}</b>{}</a>\n<a href=\"/account\"><b>{}</b>{}</a>\n</div>\n",
             language.text("Chat in this browser"),
@@ -146,10 +191,17 @@ pub(super) async fn start(
         (Service::Dashboard, "/admin", language.text("Dashboard")),
         (Service::Manual, "/manual", language.text("Manual")),
     ];
-    let links = links.into_iter().filter(|(service, ..)| listener.serves(*service));
-    let links: String = links.map(|(_, path, title)| format!(" <a href=\"{path}\">{title}</a>")).collect();
+    let links = links
+        .into_iter()
+        .filter(|(service, ..)| listener.serves(*service));
+    let links: String = links
+        .map(|(_, path, title)| format!(" <a href=\"{path}\">{title}</a>"))
+        .collect();
     if !links.is_empty() {
-        body += &format!("<footer>{}{links}</footer>\n", language.text("For administrators:"));
+        body += &format!(
+            "<footer>{}{links}</footer>\n",
+            language.text("For administrators:")
+        );
     }
     translated(language, &title, &body)
 }
@@ -161,15 +213,25 @@ fn demo_cards(language: Language, cluster_directory: &Path) -> String {
         let (origin, text) = match layout.as_ref().and_then(|layout| layout.sites.get(number)) {
             Some((site, port)) => (
                 format!("http://localhost:{port}"),
-                language.format("Opens in a new tab, logged in at {site}", &[("site", &escaped(site))]),
+                language.format(
+                    "Opens in a new tab, logged in at {site}",
+                    &[("site", &escaped(site))],
+                ),
             ),
-            None => (String::new(), language.text("Opens in a new tab, logged in")),
+            None => (
+                String::new(),
+                language.text("Opens in a new tab, logged in"),
+            ),
         };
         let title = language.format("Chat as {name}", &[("name", name)]);
         format!("<a href=\"{origin}/chat?as={name}\" target=\"{name}\"><b>{title}</b>{text}</a>\n")
     };
     format!(
         "<div class=\"cards demo\">\n{}</div>\n",
-        DEMO_USERS.into_iter().enumerate().map(card).collect::<String>()
+        DEMO_USERS
+            .into_iter()
+            .enumerate()
+            .map(card)
+            .collect::<String>()
     )
 }

@@ -44,34 +44,68 @@ impl HomePage for View {
         Some(SessionToken::parse(request.match_info().get("token")?)?.account)
     }
 
-    fn render(self, request: &HttpRequest, system: &System, listener: &HttpListener) -> HttpResponse {
+    fn render(
+        self,
+        request: &HttpRequest,
+        system: &System,
+        listener: &HttpListener,
+    ) -> HttpResponse {
         let language = Language::of(request);
-        let Some(account) = Self::account(request, system, "") else { return invalid(language) };
+        let Some(account) = Self::account(request, system, "") else {
+            return invalid(language);
+        };
         match self {
             Self::Form => form(language, system, &account, StatusCode::OK, None),
-            Self::Refused(problem) => {
-                form(language, system, &account, StatusCode::BAD_REQUEST, Some(&problem))
-            }
+            Self::Refused(problem) => form(
+                language,
+                system,
+                &account,
+                StatusCode::BAD_REQUEST,
+                Some(&problem),
+            ),
             Self::Unconfirmed => {
                 let problem = "The server could not confirm the change. Please try again. \
                                If this link is then no longer valid, try to log in with the new password.";
-                form(language, system, &account, StatusCode::SERVICE_UNAVAILABLE, Some(problem))
+                form(
+                    language,
+                    system,
+                    &account,
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    Some(problem),
+                )
             }
             Self::Done => done(request, system, listener, &account),
             Self::Invalid => invalid(language),
             Self::Unavailable => {
                 let title = language.text("The link cannot be checked");
-                let problem = alert(language, "The database is unavailable. Please try again later.");
-                respond(language, StatusCode::SERVICE_UNAVAILABLE, &format!("<h1>{title}</h1>\n{problem}"))
+                let problem = alert(
+                    language,
+                    "The database is unavailable. Please try again later.",
+                );
+                respond(
+                    language,
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    &format!("<h1>{title}</h1>\n{problem}"),
+                )
             }
         }
     }
 }
 
 /// The page with the form.
-pub(super) async fn page(request: HttpRequest, shared: Data<Shared>, text: Path<String>) -> HttpResponse {
-    let Some(system) = shared.system() else { return starting(&request) };
-    find(&system, &text).await.err().unwrap_or(View::Form).respond(&request, &system)
+pub(super) async fn page(
+    request: HttpRequest,
+    shared: Data<Shared>,
+    text: Path<String>,
+) -> HttpResponse {
+    let Some(system) = shared.system() else {
+        return starting(&request);
+    };
+    find(&system, &text)
+        .await
+        .err()
+        .unwrap_or(View::Form)
+        .respond(&request, &system)
 }
 
 /// Sets the password.
@@ -81,7 +115,9 @@ pub(super) async fn set(
     text: Path<String>,
     filled: Form<PasswordForm>,
 ) -> HttpResponse {
-    let Some(system) = shared.system() else { return starting(&request) };
+    let Some(system) = shared.system() else {
+        return starting(&request);
+    };
     let token = match find(&system, &text).await {
         Ok(token) => token,
         Err(view) => return view.respond(&request, &system),
@@ -107,15 +143,28 @@ pub(super) async fn set(
 
 /// The token of a valid link, or the page that explains the refusal.
 async fn find(system: &System, text: &str) -> Result<SessionToken, View> {
-    let is_hosted = |token: &SessionToken| system.options().domain(token.account.domain().as_str()).is_some();
-    let token = SessionToken::parse(text).filter(is_hosted).ok_or(View::Invalid)?;
+    let is_hosted = |token: &SessionToken| {
+        system
+            .options()
+            .domain(token.account.domain().as_str())
+            .is_some()
+    };
+    let token = SessionToken::parse(text)
+        .filter(is_hosted)
+        .ok_or(View::Invalid)?;
     let is_valid = password_links::is_valid(&system.accounts(), &token, muster_actors::now()).await;
-    is_valid.map_err(|_| View::Unavailable)?.then_some(token).ok_or(View::Invalid)
+    is_valid
+        .map_err(|_| View::Unavailable)?
+        .then_some(token)
+        .ok_or(View::Invalid)
 }
 
 /// The number of characters that a new password of this account needs.
 pub(super) fn chars_min(system: &System, account: &BareJid) -> usize {
-    system.options().domain(account.domain().as_str()).map_or(0, |domain| domain.password_chars_min)
+    system
+        .options()
+        .domain(account.domain().as_str())
+        .map_or(0, |domain| domain.password_chars_min)
 }
 
 /// Whether an account can have this password. The error is an English text for the user.
@@ -123,7 +172,8 @@ pub(super) fn check(system: &System, account: &BareJid, password: &str) -> Resul
     if sasl::prepare(password).is_err() {
         return Err("This password is empty, or contains characters that are not allowed.".into());
     }
-    registration::check(password, chars_min(system, account)).map_err(|error| error.text.unwrap_or_default())
+    registration::check(password, chars_min(system, account))
+        .map_err(|error| error.text.unwrap_or_default())
 }
 
 /// The label and the field for a new password.
@@ -132,7 +182,10 @@ pub(super) fn new_password_field(language: Language, chars_min: usize, has_focus
     format!(
         "<label for=\"password\">{}</label>\n\
          <input id=\"password\" name=\"password\" type=\"password\" minlength=\"{chars_min}\" required{focus} autocomplete=\"new-password\">\n",
-        language.format("New password ({count} characters or more)", &[("count", &chars_min.to_string())]),
+        language.format(
+            "New password ({count} characters or more)",
+            &[("count", &chars_min.to_string())]
+        ),
     )
 }
 
@@ -148,7 +201,9 @@ fn form(
          <input id=\"address\" value=\"{}\" readonly autocomplete=\"username\">\n{}<button>{}</button>\n</form>\n",
         language.text("Choose a password"),
         language.text("The new password logs out all devices of this account."),
-        problem.map(|problem| alert(language, problem)).unwrap_or_default(),
+        problem
+            .map(|problem| alert(language, problem))
+            .unwrap_or_default(),
         language.text("Address"),
         escaped(account.as_str()),
         new_password_field(language, chars_min(system, account), true),
@@ -157,16 +212,24 @@ fn form(
     respond(language, status, &body)
 }
 
-fn done(request: &HttpRequest, system: &System, listener: &HttpListener, account: &BareJid) -> HttpResponse {
+fn done(
+    request: &HttpRequest,
+    system: &System,
+    listener: &HttpListener,
+    account: &BareJid,
+) -> HttpResponse {
     let origin = match listener.serves(Service::Dashboard) {
         true => Some(String::new()),
         false => {
-            let host = listener::host_name(listener::host(request.head())).filter(|host| !host.contains(':'));
-            host.zip(listener.dashboard_port).map(|(host, port)| format!("https://{host}:{port}"))
+            let host = listener::host_name(listener::host(request.head()))
+                .filter(|host| !host.contains(':'));
+            host.zip(listener.dashboard_port)
+                .map(|(host, port)| format!("https://{host}:{port}"))
         }
     };
     // Administrators should log in at their home.
-    let has_link = system.options().has_role(account) && system.options().foreign_home(account).is_none();
+    let has_link =
+        system.options().has_role(account) && system.options().foreign_home(account).is_none();
     let language = Language::of(request);
     let label = language.text("Open the dashboard");
     let link = |origin| format!(" <a class=\"button\" href=\"{origin}/admin\">{label}</a>");
@@ -174,7 +237,10 @@ fn done(request: &HttpRequest, system: &System, listener: &HttpListener, account
     let body = format!(
         "<h1>{}</h1>\n<p class=\"lead\">{}</p>\n<p><a class=\"button\" href=\"/chat\">{}</a>{dashboard}</p>\n{APPS}",
         language.text("Your password is set"),
-        language.format("Log in as {address}.", &[("address", &bold(account.as_str()))]),
+        language.format(
+            "Log in as {address}.",
+            &[("address", &bold(account.as_str()))]
+        ),
         language.text("Chat in this browser"),
     );
     respond(language, StatusCode::OK, &body)
@@ -185,9 +251,13 @@ fn invalid(language: Language) -> HttpResponse {
     let body = format!(
         "<h1>{}</h1>\n<p>{}</p>\n<p>{}</p>\n",
         language.text("This link is not valid"),
-        language
-            .text("It was used or replaced, or it is too old. Please ask an administrator for a new one."),
-        language.format("On the server, {command} creates a new link.", &[("command", command)]),
+        language.text(
+            "It was used or replaced, or it is too old. Please ask an administrator for a new one."
+        ),
+        language.format(
+            "On the server, {command} creates a new link.",
+            &[("command", command)]
+        ),
     );
     respond(language, StatusCode::NOT_FOUND, &body)
 }
@@ -195,6 +265,8 @@ fn invalid(language: Language) -> HttpResponse {
 /// A page whose URL is a secret, so the browser sends no referrer at all.
 fn respond(language: Language, status: StatusCode, body: &str) -> HttpResponse {
     let mut response = private(language, &language.text("Password"), status, body);
-    response.headers_mut().insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
+    response
+        .headers_mut()
+        .insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     response
 }

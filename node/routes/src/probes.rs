@@ -36,17 +36,25 @@ pub struct Probes {
 /// A thread or its runtime cannot be started.
 pub fn serve(listeners: Vec<StdListener>, shared: &Arc<Shared>) -> io::Result<Probes> {
     let (running, stopped) = oneshot::channel();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     let listeners: Vec<_> = {
         let _inside = runtime.enter();
-        listeners.into_iter().map(TcpListener::from_std).collect::<Result<_, _>>()?
+        listeners
+            .into_iter()
+            .map(TcpListener::from_std)
+            .collect::<Result<_, _>>()?
     };
     let shared = shared.clone();
     muster_cluster::critical::thread("probes", move || {
         runtime.block_on(async {
             let mut accepting = JoinSet::new();
             for listener in listeners {
-                accepting.spawn(muster_cluster::critical::task("probes", accept(listener, shared.clone())));
+                accepting.spawn(muster_cluster::critical::task(
+                    "probes",
+                    accept(listener, shared.clone()),
+                ));
             }
             // The sender is dropped, never used.
             let _ = stopped.await;
@@ -89,8 +97,15 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
 
 /// Removes the oldest connection of the address that has the most.
 fn evict<T>(oldest_first: &mut VecDeque<(IpAddr, T)>) -> Option<T> {
-    let count = |address| oldest_first.iter().filter(|(other, _)| *other == address).count();
-    let index = (0..oldest_first.len()).rev().max_by_key(|index| count(oldest_first[*index].0))?;
+    let count = |address| {
+        oldest_first
+            .iter()
+            .filter(|(other, _)| *other == address)
+            .count()
+    };
+    let index = (0..oldest_first.len())
+        .rev()
+        .max_by_key(|index| count(oldest_first[*index].0))?;
     oldest_first.remove(index).map(|(_, connection)| connection)
 }
 
@@ -101,14 +116,24 @@ async fn answer(mut socket: TcpStream, shared: &Shared) -> io::Result<()> {
             return Ok(());
         }
     }
-    socket.write_all(response(&request, shared).as_bytes()).await?;
+    socket
+        .write_all(response(&request, shared).as_bytes())
+        .await?;
     socket.shutdown().await
 }
 
 fn response(request: &[u8], shared: &Shared) -> String {
-    let line = String::from_utf8_lossy(request.split(|byte| *byte == b'\r').next().unwrap_or_default());
+    let line = String::from_utf8_lossy(
+        request
+            .split(|byte| *byte == b'\r')
+            .next()
+            .unwrap_or_default(),
+    );
     let mut words = line.split(' ');
-    let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let (method, path) = (
+        words.next().unwrap_or_default(),
+        words.next().unwrap_or_default(),
+    );
     let (status, body) = match (method, path.split('?').next().unwrap_or_default()) {
         ("GET" | "HEAD", "/live") => health::liveness(shared),
         ("GET" | "HEAD", "/ready") => health::readiness(shared),
@@ -137,6 +162,9 @@ mod tests {
     fn a_flood_displaces_only_its_own_connections() {
         let (probe, flood) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
         let mut oldest_first = VecDeque::from([(probe, 0), (flood, 1), (flood, 2), (flood, 3)]);
-        assert_eq!([evict(&mut oldest_first), evict(&mut oldest_first)], [Some(1), Some(2)]);
+        assert_eq!(
+            [evict(&mut oldest_first), evict(&mut oldest_first)],
+            [Some(1), Some(2)]
+        );
     }
 }

@@ -75,7 +75,8 @@ impl Flow {
     fn parameters(&self, secret: &[u8; 32]) -> CodeFlow {
         let json = serde_json::to_string(self).expect("a flow is plain data");
         let derive = |what: &str| {
-            URL_SAFE_NO_PAD.encode(Hash::Sha256.hmac(secret, format!("sso {what} {json}").as_bytes()))
+            URL_SAFE_NO_PAD
+                .encode(Hash::Sha256.hmac(secret, format!("sso {what} {json}").as_bytes()))
         };
         let redirect_uri = self.redirect_uri.clone();
         CodeFlow {
@@ -87,10 +88,17 @@ impl Flow {
     }
 
     /// The flow of this browser that has this state.
-    fn find(request: &HttpRequest, listener: &HttpListener, state: &str, secret: &[u8; 32]) -> Option<Self> {
+    fn find(
+        request: &HttpRequest,
+        listener: &HttpListener,
+        state: &str,
+        secret: &[u8; 32],
+    ) -> Option<Self> {
         let cookie = read_cookie(request, cookie(listener, state, String::new(), 0).name())?;
-        let flow: Self = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(cookie.value()).ok()?).ok()?;
-        (is_same_secret(&flow.parameters(secret).state, state) && now().0 < flow.expires).then_some(flow)
+        let flow: Self =
+            serde_json::from_slice(&URL_SAFE_NO_PAD.decode(cookie.value()).ok()?).ok()?;
+        (is_same_secret(&flow.parameters(secret).state, state) && now().0 < flow.expires)
+            .then_some(flow)
     }
 }
 
@@ -100,7 +108,11 @@ pub(super) fn is_same_secret(own: &str, presented: &str) -> bool {
 }
 
 fn cookie(listener: &HttpListener, state: &str, value: String, seconds: u32) -> Cookie<'static> {
-    let id: String = state.chars().filter(char::is_ascii_alphanumeric).take(COOKIE_ID_CHARS).collect();
+    let id: String = state
+        .chars()
+        .filter(char::is_ascii_alphanumeric)
+        .take(COOKIE_ID_CHARS)
+        .collect();
     host_cookie(listener, &format!("muster-sso-{id}"), value, seconds)
 }
 
@@ -111,20 +123,27 @@ pub(super) fn host_cookie(
     value: String,
     seconds: u32,
 ) -> Cookie<'static> {
-    Cookie::build(format!("{}{name}", if listener.is_secure { "__Host-" } else { "" }), value)
-        .path("/")
-        .http_only(true)
-        .secure(listener.is_secure)
-        .same_site(SameSite::Lax)
-        .max_age(time::Duration::seconds(seconds.into()))
-        .finish()
+    Cookie::build(
+        format!("{}{name}", if listener.is_secure { "__Host-" } else { "" }),
+        value,
+    )
+    .path("/")
+    .http_only(true)
+    .secure(listener.is_secure)
+    .same_site(SameSite::Lax)
+    .max_age(time::Duration::seconds(seconds.into()))
+    .finish()
 }
 
 /// The cookie with exactly this name. `HttpRequest::cookie` also accepts `%5F_Host-`, which another host can set.
 pub(super) fn read_cookie<'a>(request: &'a HttpRequest, name: &str) -> Option<Cookie<'a>> {
-    let headers =
-        request.headers().get_all("cookie").filter_map(|it| std::str::from_utf8(it.as_bytes()).ok());
-    let mut pairs = headers.flat_map(|header| header.split(';')).map(str::trim_ascii);
+    let headers = request
+        .headers()
+        .get_all("cookie")
+        .filter_map(|it| std::str::from_utf8(it.as_bytes()).ok());
+    let mut pairs = headers
+        .flat_map(|header| header.split(';'))
+        .map(str::trim_ascii);
     Cookie::parse_encoded(pairs.find(|pair| pair.split('=').next() == Some(name))?).ok()
 }
 
@@ -135,12 +154,25 @@ pub(super) struct DomainQuery {
 }
 
 /// The domains that a page serves: the one that its query or its host names, or else those of the configuration file.
-pub(super) fn page_domains(request: &HttpRequest, system: &System, named: Option<&str>) -> Vec<String> {
-    let (options, host) = (&*system.options(), listener::host_name(listener::host(request.head())));
-    let host = host.and_then(|host| options.domains.at_web_host(&host)).filter(|domain| domain.is_stored);
+pub(super) fn page_domains(
+    request: &HttpRequest,
+    system: &System,
+    named: Option<&str>,
+) -> Vec<String> {
+    let (options, host) = (
+        &*system.options(),
+        listener::host_name(listener::host(request.head())),
+    );
+    let host = host
+        .and_then(|host| options.domains.at_web_host(&host))
+        .filter(|domain| domain.is_stored);
     match named.and_then(|name| options.domain(name)).or(host) {
         Some(domain) => vec![domain.name.clone()],
-        None => options.domains.configured().map(|domain| domain.name.clone()).collect(),
+        None => options
+            .domains
+            .configured()
+            .map(|domain| domain.name.clone())
+            .collect(),
     }
 }
 
@@ -169,9 +201,12 @@ pub(super) async fn domains(
     shared: Data<Shared>,
     query: Query<DomainQuery>,
 ) -> HttpResponse {
-    let domains =
-        shared.system().map(|system| domains_with_provider(&request, &system, query.domain.as_deref()));
-    HttpResponse::Ok().insert_header(("cache-control", "no-store")).json(domains.unwrap_or_default())
+    let domains = shared
+        .system()
+        .map(|system| domains_with_provider(&request, &system, query.domain.as_deref()));
+    HttpResponse::Ok()
+        .insert_header(("cache-control", "no-store"))
+        .json(domains.unwrap_or_default())
 }
 
 /// The query of [`begin`].
@@ -188,17 +223,28 @@ pub(super) async fn begin(
     listener: Data<HttpListener>,
     query: Query<BeginQuery>,
 ) -> HttpResponse {
-    let Some(system) = shared.system() else { return starting(&request) };
+    let Some(system) = shared.system() else {
+        return starting(&request);
+    };
     let BeginQuery { page, domain } = query.into_inner();
     let domain = domain
-        .or_else(|| domains_with_provider(&request, &system, None).into_iter().next())
+        .or_else(|| {
+            domains_with_provider(&request, &system, None)
+                .into_iter()
+                .next()
+        })
         .unwrap_or_default();
     let sources = system.providers().sources(&domain);
-    let verifier =
-        sources.iter().find_map(|source| source.token_verifier()).filter(|it| it.discovery_url().is_some());
-    let is_served =
-        listener.serves(page.path_and_service().1) && confidential_peer(&request, &listener).is_some();
-    let Some((verifier, host)) = verifier.zip(listener::host(request.head())).filter(|_| is_served) else {
+    let verifier = sources
+        .iter()
+        .find_map(|source| source.token_verifier())
+        .filter(|it| it.discovery_url().is_some());
+    let is_served = listener.serves(page.path_and_service().1)
+        && confidential_peer(&request, &listener).is_some();
+    let Some((verifier, host)) = verifier
+        .zip(listener::host(request.head()))
+        .filter(|_| is_served)
+    else {
         return problem(
             &request,
             StatusCode::NOT_FOUND,
@@ -210,15 +256,22 @@ pub(super) async fn begin(
     let flow = Flow {
         domain,
         page,
-        redirect_uri: format!("{}://{host}{path}", if listener.is_secure { "https" } else { "http" }),
+        redirect_uri: format!(
+            "{}://{host}{path}",
+            if listener.is_secure { "https" } else { "http" }
+        ),
         expires: now().0 + u64::from(FLOW_SECONDS) * 1_000,
         random: URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()),
     };
     let parameters = flow.parameters(&system.options().sasl_secret.current());
     match verifier.authorization_url(&parameters).await {
         Ok(url) => {
-            let value = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&flow).expect("a flow is plain data"));
-            redirect(&url, cookie(&listener, &parameters.state, value, FLOW_SECONDS))
+            let value =
+                URL_SAFE_NO_PAD.encode(serde_json::to_vec(&flow).expect("a flow is plain data"));
+            redirect(
+                &url,
+                cookie(&listener, &parameters.state, value, FLOW_SECONDS),
+            )
         }
         Err(error) => failed(&request, &flow.domain, &flow.page_url(&system), &error),
     }
@@ -241,8 +294,15 @@ pub(super) async fn callback(
     domain: Path<String>,
     query: Query<CallbackQuery>,
 ) -> HttpResponse {
-    let Some(system) = shared.system() else { return starting(&request) };
-    let flow = Flow::find(&request, &listener, &query.state, &system.options().sasl_secret.current());
+    let Some(system) = shared.system() else {
+        return starting(&request);
+    };
+    let flow = Flow::find(
+        &request,
+        &listener,
+        &query.state,
+        &system.options().sasl_secret.current(),
+    );
     // A code that arrives at the path of one provider must not be sent to another provider.
     let flow = flow.filter(|flow| flow.domain == *domain);
     let Some(flow) = flow.filter(|flow| listener.serves(flow.page.path_and_service().1)) else {
@@ -252,9 +312,13 @@ pub(super) async fn callback(
     let used = cookie(&listener, &query.state, String::new(), 0);
     // The login has its own task. Otherwise a browser that leaves could stop the creation of its account halfway.
     let login = actix_rt::spawn(async move {
-        finish(&request, (&shared, &listener, &system), &flow, &query).await.unwrap_or_else(|refused| refused)
+        finish(&request, (&shared, &listener, &system), &flow, &query)
+            .await
+            .unwrap_or_else(|refused| refused)
     });
-    let mut response = login.await.unwrap_or_else(|_| HttpResponse::InternalServerError().finish());
+    let mut response = login
+        .await
+        .unwrap_or_else(|_| HttpResponse::InternalServerError().finish());
     _ = response.add_cookie(&used);
     response
 }
@@ -277,17 +341,31 @@ async fn finish(
             "The login was cancelled, or the login service has refused it.",
         ));
     };
-    if let Some(text) = system.options().domain(&flow.domain).and_then(|domain| domain.unavailability()) {
+    if let Some(text) = system
+        .options()
+        .domain(&flow.domain)
+        .and_then(|domain| domain.unavailability())
+    {
         return Err(refuse(StatusCode::FORBIDDEN, &text));
     }
     // The attempt counts against the address, because each one costs a request to the provider.
-    let attempt = system.login_attempt(peer.into(), &muster_actors::Secret::Unnamed).await;
+    let attempt = system
+        .login_attempt(peer.into(), &muster_actors::Secret::Unnamed)
+        .await;
     let mut attempt = attempt.ok_or_else(|| {
-        refuse(StatusCode::TOO_MANY_REQUESTS, "Too many logins have failed. Please wait a minute.")
+        refuse(
+            StatusCode::TOO_MANY_REQUESTS,
+            "Too many logins have failed. Please wait a minute.",
+        )
     })?;
     let share = ShareKey::of_network(&flow.domain, peer);
     let user = verifier
-        .redeem(&flow.parameters(&system.options().sasl_secret.current()), code, query.iss.as_deref(), share)
+        .redeem(
+            &flow.parameters(&system.options().sasl_secret.current()),
+            code,
+            query.iss.as_deref(),
+            share,
+        )
         .await;
     attempt.is_failure = matches!(user, Err(BearerError::Invalid(_)));
     drop(attempt);
@@ -297,17 +375,27 @@ async fn finish(
     // The first login of a user creates the account at this site.
     let has_home = system.options().foreign_home(&user.account).is_some();
     let account = user.account.clone();
-    let secret = match home.map_err(|why| refuse(StatusCode::SERVICE_UNAVAILABLE, &why))?.filter(|_| has_home)
+    let secret = match home
+        .map_err(|why| refuse(StatusCode::SERVICE_UNAVAILABLE, &why))?
+        .filter(|_| has_home)
     {
         None => begin_session(shared, system, &origin, &user, flow.page).await,
         Some(home) => {
             let call = Call::SignOn(origin, user, serde_json::json!(flow.page));
-            forwarding::send(system, home, &call).await.and_then(|reply| reply.text())
+            forwarding::send(system, home, &call)
+                .await
+                .and_then(|reply| reply.text())
         }
     };
     let opened = secret.and_then(|secret| match flow.page {
-        Page::Admin => Ok(redirect(&url, api::session_cookie(&session_of(&account, &secret)?, listener))),
-        Page::Account => Ok(account::open(listener, session_of(&account, &secret)?.to_string())),
+        Page::Admin => Ok(redirect(
+            &url,
+            api::session_cookie(&session_of(&account, &secret)?, listener),
+        )),
+        Page::Account => Ok(account::open(
+            listener,
+            session_of(&account, &secret)?.to_string(),
+        )),
         Page::Chat => Ok(chat_login::open(Language::of(request), &account, &secret)),
     });
     opened.map_err(|error| refuse(error.status_code(), &error.to_string()))
@@ -321,12 +409,17 @@ pub(super) async fn begin_session(
     user: &Identity,
     page: Page,
 ) -> Result<String, ApiError> {
-    let peer =
-        origin.address.ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, "the client has no address"))?;
+    let peer = origin
+        .address
+        .ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, "the client has no address"))?;
     let attempt = LoginAttempt {
         account: &user.account,
         address: peer,
-        transport: if page == Page::Admin { "dashboard" } else { "web page" },
+        transport: if page == Page::Admin {
+            "dashboard"
+        } else {
+            "web page"
+        },
         mechanism: "OpenID Connect",
         client: origin.software.as_deref(),
     };
@@ -337,18 +430,31 @@ pub(super) async fn begin_session(
     let found = match found {
         Ok(found) => found,
         Err(error) => {
-            system.record_login(&attempt, LoginResult::Failed { reason: &error.to_string(), exists: false });
+            system.record_login(
+                &attempt,
+                LoginResult::Failed {
+                    reason: &error.to_string(),
+                    exists: false,
+                },
+            );
             return Err(refusal(user.account.domain().as_str(), &error));
         }
     };
     if let Some(explanation) = found.explanation() {
-        system
-            .record_login(&attempt, LoginResult::Failed { reason: "the account is disabled", exists: true });
+        system.record_login(
+            &attempt,
+            LoginResult::Failed {
+                reason: "the account is disabled",
+                exists: true,
+            },
+        );
         return Err(ApiError::new(StatusCode::FORBIDDEN, explanation));
     }
 
     match page {
-        Page::Admin => Ok(api::begin_session(shared, &attempt, &found, origin.site).await?.to_string()),
+        Page::Admin => Ok(api::begin_session(shared, &attempt, &found, origin.site)
+            .await?
+            .to_string()),
         Page::Account => account::begin_session(shared, &attempt, &found).await,
         Page::Chat => chat_login::begin_session(system, &attempt, &found).await,
     }
@@ -357,8 +463,13 @@ pub(super) async fn begin_session(
 /// A redirect that sets a cookie.
 pub(super) fn redirect(url: &str, cookie: Cookie<'_>) -> HttpResponse {
     let mut response = HttpResponse::SeeOther();
-    response.insert_header(("cache-control", "no-store")).insert_header(("referrer-policy", "no-referrer"));
-    response.insert_header((LOCATION, url)).cookie(cookie).finish()
+    response
+        .insert_header(("cache-control", "no-store"))
+        .insert_header(("referrer-policy", "no-referrer"));
+    response
+        .insert_header((LOCATION, url))
+        .cookie(cookie)
+        .finish()
 }
 
 /// The reason of an outage can name internal hosts, so only the log gets it.
@@ -366,13 +477,18 @@ fn refusal(domain: &str, error: &BearerError) -> ApiError {
     tracing::info!(domain, reason = %error, "single sign-on failed");
     let (status, text) = match error {
         BearerError::Unavailable(_) => {
-            let text = "The login service or the database is unavailable. Please try again in a minute.";
+            let text =
+                "The login service or the database is unavailable. Please try again in a minute.";
             (StatusCode::SERVICE_UNAVAILABLE, text.to_owned())
         }
         _ => (
             StatusCode::FORBIDDEN,
-            ["The server has refused the login.", &as_sentence(error), "Your administrator can help."]
-                .join(" "),
+            [
+                "The server has refused the login.",
+                &as_sentence(error),
+                "Your administrator can help.",
+            ]
+            .join(" "),
         ),
     };
     ApiError::new(status, text)

@@ -55,10 +55,20 @@ impl Shared {
         let stored_domains = Arc::new(StoredDomains::new(config, certificates.clone()));
         let mut admin = AdminState::default();
         admin.sessions.settings = Some(stored_domains.settings.clone());
-        let (settings, file) = (stored_domains.settings.clone(), config.admin.tokens_file.clone());
+        let (settings, file) = (
+            stored_domains.settings.clone(),
+            config.admin.tokens_file.clone(),
+        );
         let has_token = move |id: &str| {
-            settings.status().tokens.values().any(|it| tokens::id(&it.digest) == id)
-                || file.iter().flat_map(|it| tokens::digests(it)).any(|it| tokens::id(&it) == id)
+            settings
+                .status()
+                .tokens
+                .values()
+                .any(|it| tokens::id(&it.digest) == id)
+                || file
+                    .iter()
+                    .flat_map(|it| tokens::digests(it))
+                    .any(|it| tokens::id(&it) == id)
         };
         Self {
             token_lookup: Arc::new(Box::new(has_token)),
@@ -81,14 +91,18 @@ impl Shared {
 
     /// Makes the started actors available to the HTTP threads.
     pub fn set_system(&self, system: System) {
-        system.requests().register::<NodeHasToken>(&self.token_lookup);
+        system
+            .requests()
+            .register::<NodeHasToken>(&self.token_lookup);
         // The system is set once in the life of a node.
         let _ = self.system.set(system);
     }
 
     /// The domains and limits. Until the store has answered, they are those of the file.
     pub(crate) fn options(&self) -> Arc<Options> {
-        self.system.get().map_or_else(|| self.settings.options(), System::options)
+        self.system
+            .get()
+            .map_or_else(|| self.settings.options(), System::options)
     }
 
     /// The actors, if they have started.

@@ -85,28 +85,52 @@ pub struct AuditPage {
 fn author(fields: &BTreeMap<String, String>) -> ShareKey {
     let field = |name: &str| fields.get(name).map(String::as_str);
     if field("right") == Some("false") || field("error").is_some() {
-        return Share { domain: "all strangers", account: field("peer").unwrap_or_default() }.into();
+        return Share {
+            domain: "all strangers",
+            account: field("peer").unwrap_or_default(),
+        }
+        .into();
     }
     // The holder of the node's token chooses its name, too.
-    let who = field("credential").filter(|it| *it == NODE_TOKEN).or(field("who"));
-    let account = who.or(field("requester")).or(field("account")).unwrap_or_default();
-    let domain = field("token_domain").or(account.split_once('@').map(|it| it.1)).unwrap_or_default();
+    let who = field("credential")
+        .filter(|it| *it == NODE_TOKEN)
+        .or(field("who"));
+    let account = who
+        .or(field("requester"))
+        .or(field("account"))
+        .unwrap_or_default();
+    let domain = field("token_domain")
+        .or(account.split_once('@').map(|it| it.1))
+        .unwrap_or_default();
     Share { domain, account }.into()
 }
 
 /// The [`author()`] at the end of an id.
 fn author_in(id: &str) -> ShareKey {
-    let mut hashes = id.rsplit('-').map(|it| u64::from_str_radix(it, 16).unwrap_or_default());
-    ShareKey(hashes.next().unwrap_or_default(), hashes.next().unwrap_or_default())
+    let mut hashes = id
+        .rsplit('-')
+        .map(|it| u64::from_str_radix(it, 16).unwrap_or_default());
+    ShareKey(
+        hashes.next().unwrap_or_default(),
+        hashes.next().unwrap_or_default(),
+    )
 }
 
 impl AuditEntry {
     fn partition(&self, options: &Options) -> &'static str {
         let field = |name: &str| self.fields.get(name).map(String::as_str);
-        let account = field("who").or(field("requester")).and_then(|who| BareJid::new(who).ok());
-        let has_fewer_rights = account.filter(|it| it.node().is_some()).is_some_and(|account| {
-            !options.allows(Principal::Account(&account, SiteId::PRIMARY), Scope::Nodes, Target::Cluster)
-        });
+        let account = field("who")
+            .or(field("requester"))
+            .and_then(|who| BareJid::new(who).ok());
+        let has_fewer_rights = account
+            .filter(|it| it.node().is_some())
+            .is_some_and(|account| {
+                !options.allows(
+                    Principal::Account(&account, SiteId::PRIMARY),
+                    Scope::Nodes,
+                    Target::Cluster,
+                )
+            });
         let is_of_other_site = field("site").is_some_and(|site| {
             site != options.site_name(None) && site != options.site_name(SiteId::PRIMARY)
         });
@@ -116,15 +140,22 @@ impl AuditEntry {
         let is_access = is_of_user
             || field("status").is_some_and(|status| status.starts_with('4'))
             || field("path").is_some_and(|path| {
-                ["/v1/messages", "/v1/session"].iter().any(|end| path.ends_with(end))
+                ["/v1/messages", "/v1/session"]
+                    .iter()
+                    .any(|end| path.ends_with(end))
                     || path.contains("/conversations/")
             });
         if is_of_other_site || field("credential") == Some(SITE_CERTIFICATE) {
             return PARTITIONS[6];
         }
         let is_read = field("method") == Some("GET") || self.event == "access to content";
-        let class = if is_access { 1 } else { 2 * usize::from(is_read) };
-        PARTITIONS[class + 3 * usize::from(is_of_user || has_fewer_rights || field("token_domain").is_some())]
+        let class = if is_access {
+            1
+        } else {
+            2 * usize::from(is_read)
+        };
+        PARTITIONS[class
+            + 3 * usize::from(is_of_user || has_fewer_rights || field("token_domain").is_some())]
     }
 
     fn contains(&self, lowercase: &str) -> bool {
@@ -149,7 +180,10 @@ impl Queue {
             "later entries are only in the log of this node, because too many waited for the store";
         let mut event = fields.remove("message").unwrap_or_default();
         if !self.shares.admits(author(&fields), QUEUED_MAX) {
-            (event, fields) = (GAP.to_owned(), [("error".to_owned(), "a share is full".to_owned())].into());
+            (event, fields) = (
+                GAP.to_owned(),
+                [("error".to_owned(), "a share is full".to_owned())].into(),
+            );
             if self.shares.held(author(&fields))[1] > 0 {
                 return;
             }
@@ -157,16 +191,32 @@ impl Queue {
         let key = author(&fields);
         self.shares.add(key, 1);
         self.sequence = self.sequence.wrapping_add(1);
-        let id = format!("{:016x}{:08x}-{node}-{:x}-{:x}", !at, !self.sequence, key.1, key.0);
-        self.entries.push_back(AuditEntry { id, at, node: node.to_owned(), event, fields });
+        let id = format!(
+            "{:016x}{:08x}-{node}-{:x}-{:x}",
+            !at, !self.sequence, key.1, key.0
+        );
+        self.entries.push_back(AuditEntry {
+            id,
+            at,
+            node: node.to_owned(),
+            event,
+            fields,
+        });
     }
 }
 
 /// Queues a line of the audit log, which is a JSON object.
 pub(super) fn record(node: &str, line: &str) {
     let fields: BTreeMap<String, Value> = serde_json::from_str(line).unwrap_or_default();
-    let text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let fields = fields.into_iter().map(|(name, value)| (name, text(value))).collect();
+    let text = |value: Value| {
+        value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned)
+    };
+    let fields = fields
+        .into_iter()
+        .map(|(name, value)| (name, text(value)))
+        .collect();
     let at = muster_actors::now().0;
     QUEUE.lock().push(at, node, fields);
 }
@@ -185,50 +235,77 @@ pub async fn record_command(
         ("command", command),
         ("subject", subject),
     ];
-    let (mut queue, fields) = (Queue::default(), fields.map(|(name, it)| (name.to_owned(), it.to_owned())));
+    let (mut queue, fields) = (
+        Queue::default(),
+        fields.map(|(name, it)| (name.to_owned(), it.to_owned())),
+    );
     queue.push(muster_actors::now().0, &config.node.id, fields.into());
-    let writes = queue.entries.iter().map(|it| AUDIT_LOG.set(it.partition(&config.options), &it.id, it));
+    let writes = queue
+        .entries
+        .iter()
+        .map(|it| AUDIT_LOG.set(it.partition(&config.options), &it.id, it));
     store.write(writes.collect()).await
 }
 
 /// Stores new entries and removes old ones, as long as the node runs.
 pub fn start(system: &System) {
     let (writer, expirer) = (system.clone(), system.clone());
-    system.tasks().every("audit-log", Duration::from_millis(200), async move || {
-        store_queue(&QUEUE, &writer.accounts(), &writer.options()).await?;
-        Ok(Next::Interval)
-    });
-    system.on_owner().every("audit-expiry", Duration::from_secs(3_600), async move || {
-        let date = expirer.options().retention_clock.date(expirer.accounts().clocks());
-        let oldest = date.0.saturating_sub(AGE_MILLIS_MAX);
-        for partition in PARTITIONS {
-            expire(&expirer.accounts(), partition, oldest).await?;
-        }
-        Ok(Next::Interval)
-    });
+    system
+        .tasks()
+        .every("audit-log", Duration::from_millis(200), async move || {
+            store_queue(&QUEUE, &writer.accounts(), &writer.options()).await?;
+            Ok(Next::Interval)
+        });
+    system.on_owner().every(
+        "audit-expiry",
+        Duration::from_secs(3_600),
+        async move || {
+            let date = expirer
+                .options()
+                .retention_clock
+                .date(expirer.accounts().clocks());
+            let oldest = date.0.saturating_sub(AGE_MILLIS_MAX);
+            for partition in PARTITIONS {
+                expire(&expirer.accounts(), partition, oldest).await?;
+            }
+            Ok(Next::Interval)
+        },
+    );
 }
 
 /// Tries for a second to store the entries that wait on this node. The task reports a failure, and repeats the write.
 pub async fn flush(system: &System) {
     let store = system.accounts();
-    let _ =
-        tokio::time::timeout(Duration::from_secs(1), store_queue(&QUEUE, &store, &system.options())).await;
+    let _ = tokio::time::timeout(
+        Duration::from_secs(1),
+        store_queue(&QUEUE, &store, &system.options()),
+    )
+    .await;
 }
 
 /// An entry leaves the queue only after its write, so a failed or cancelled call loses nothing.
-async fn store_queue(queue: &Mutex<Queue>, store: &impl Store, options: &Options) -> Result<(), StoreError> {
+async fn store_queue(
+    queue: &Mutex<Queue>,
+    store: &impl Store,
+    options: &Options,
+) -> Result<(), StoreError> {
     loop {
         let (mut ids, mut writes) = (BTreeSet::new(), BTreeMap::<_, Vec<_>>::new());
         for entry in queue.lock().entries.iter().take(BATCH) {
             let partition = entry.partition(options);
-            writes.entry(partition).or_default().push(AUDIT_LOG.set(partition, &entry.id, entry));
+            writes
+                .entry(partition)
+                .or_default()
+                .push(AUDIT_LOG.set(partition, &entry.id, entry));
             ids.insert(entry.id.clone());
         }
         for (partition, writes) in writes {
             store.write(writes).await?;
             trim(store, partition).await?;
         }
-        let Queue { entries, shares, .. } = &mut *queue.lock();
+        let Queue {
+            entries, shares, ..
+        } = &mut *queue.lock();
         while let Some(entry) = entries.pop_front_if(|entry| ids.contains(&entry.id)) {
             shares.add(author_in(&entry.id), -1);
         }
@@ -261,7 +338,9 @@ async fn trim(store: &impl Store, partition: &str) -> Result<(), StoreError> {
 
 /// Removes the entries up to this time.
 async fn expire(store: &impl Store, partition: &str, millis: u64) -> Result<(), StoreError> {
-    let mut pages = AUDIT_LOG.pages(partition, BATCH).after(&format!("{:016x}", !millis));
+    let mut pages = AUDIT_LOG
+        .pages(partition, BATCH)
+        .after(&format!("{:016x}", !millis));
     while let Some(ids) = pages.next_names(store).await? {
         remove(store, partition, &ids).await?;
     }
@@ -272,7 +351,13 @@ async fn remove(store: &impl Store, partition: &str, ids: &[String]) -> Result<(
     if ids.is_empty() {
         return Ok(());
     }
-    store.write(ids.iter().map(|id| AUDIT_LOG.remove(partition, id)).collect()).await
+    store
+        .write(
+            ids.iter()
+                .map(|id| AUDIT_LOG.remove(partition, id))
+                .collect(),
+        )
+        .await
 }
 
 /// At most `limit` entries after an id that contain a text, in any case.
@@ -282,24 +367,40 @@ pub async fn read(
     after: &str,
     limit: usize,
 ) -> Result<AuditPage, StoreError> {
-    let (search, mut page) =
-        (search.to_lowercase(), AuditPage { entries: vec![], next: Some(after.to_owned()) });
+    let (search, mut page) = (
+        search.to_lowercase(),
+        AuditPage {
+            entries: vec![],
+            next: Some(after.to_owned()),
+        },
+    );
     let batch = if search.is_empty() { limit + 1 } else { BATCH };
     for _ in 0..SEARCHED_BATCHES_MAX {
         let Some(after) = page.next.take() else { break };
         let (mut ids, mut found) = (Vec::new(), Vec::new());
         for partition in PARTITIONS {
-            let range = FieldRange { after: after.clone(), limit: batch, ..FieldRange::default() };
+            let range = FieldRange {
+                after: after.clone(),
+                limit: batch,
+                ..FieldRange::default()
+            };
             let names = AUDIT_LOG.names(partition, range).read(store).await?;
             ids.extend(names.into_iter().map(|id| (id, partition)));
         }
         ids.sort();
         ids.truncate(batch);
         for partition in PARTITIONS {
-            let own = ids.iter().filter(|(_, of)| *of == partition).map(|(id, _)| id);
+            let own = ids
+                .iter()
+                .filter(|(_, of)| *of == partition)
+                .map(|(id, _)| id);
             found.extend(AUDIT_LOG.get_many(partition, own).read(store).await?);
         }
-        page.entries.extend(BTreeMap::from_iter(found).into_values().filter(|entry| entry.contains(&search)));
+        page.entries.extend(
+            BTreeMap::from_iter(found)
+                .into_values()
+                .filter(|entry| entry.contains(&search)),
+        );
         if page.entries.len() > limit {
             page.entries.truncate(limit);
             page.next = page.entries.last().map(|entry| entry.id.clone());
@@ -321,9 +422,16 @@ mod tests {
 
     #[tokio::test]
     async fn an_author_displaces_only_its_own_entries_and_a_gap_is_reported() {
-        let (options, queue) = (muster_proto::testing::options(), Mutex::new(Queue::default()));
+        let (options, queue) = (
+            muster_proto::testing::options(),
+            Mutex::new(Queue::default()),
+        );
         let store = AccountService::of_store(Arc::new(Memory::default()), options.clone(), None);
-        let push = |at, who: &str| queue.lock().push(at, "a", [("who".to_owned(), who.to_owned())].into());
+        let push = |at, who: &str| {
+            queue
+                .lock()
+                .push(at, "a", [("who".to_owned(), who.to_owned())].into())
+        };
         let times = async |search: &str, limit| {
             let (mut times, mut next) = (vec![], Some(String::new()));
             while let Some(after) = next {

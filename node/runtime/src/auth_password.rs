@@ -42,7 +42,10 @@ pub fn looks_like_keys(text: &str) -> bool {
 /// Whether a text has two hashes in Base64. Other servers keep the stored key and the server key in this form.
 fn has_two_keys(text: &str) -> bool {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"+/=".contains(c));
-    words.filter(|word| matches!(word.len(), 28 | 44 | 88) && word.ends_with('=')).count() >= 2
+    words
+        .filter(|word| matches!(word.len(), 28 | 44 | 88) && word.ends_with('='))
+        .count()
+        >= 2
 }
 
 /// Reads sets of keys such as `SCRAM-SHA-1$ROUNDS:SALT$STORED:SERVER`, for SHA-1, SHA-256 and SHA-512 in any order.
@@ -70,8 +73,14 @@ fn keys(text: &str, bytes: usize) -> Option<Keys> {
     let (stored, server) = value.split_once(':')?;
     let key = |text: &str| STANDARD.decode(text).ok().filter(|key| key.len() == bytes);
     Some(Keys {
-        salt: STANDARD.decode(salt).ok().filter(|salt| (1..=SALT_BYTES_MAX).contains(&salt.len()))?,
-        iterations: iterations.parse().ok().filter(|rounds| (1..=ITERATIONS_MAX).contains(rounds))?,
+        salt: STANDARD
+            .decode(salt)
+            .ok()
+            .filter(|salt| (1..=SALT_BYTES_MAX).contains(&salt.len()))?,
+        iterations: iterations
+            .parse()
+            .ok()
+            .filter(|rounds| (1..=ITERATIONS_MAX).contains(rounds))?,
         stored_key: key(stored)?,
         server_key: key(server)?,
     })
@@ -95,10 +104,22 @@ mod tests {
             text("SCRAM-SHA-256", credentials.sha256.as_ref().unwrap()),
         ];
         let sha512 = text("SCRAM-SHA-512", credentials.sha512.as_ref().unwrap());
-        assert_eq!(read(&format!("{sha1} {sha256} {sha512}")).as_ref(), Some(&credentials));
-        let two = Credentials { sha512: None, ..credentials };
+        assert_eq!(
+            read(&format!("{sha1} {sha256} {sha512}")).as_ref(),
+            Some(&credentials)
+        );
+        let two = Credentials {
+            sha512: None,
+            ..credentials
+        };
         assert_eq!(read(&format!("{sha256} {sha1}")).as_ref(), Some(&two));
-        assert_eq!(read(&sha1), Some(Credentials { sha256: None, ..two }));
+        assert_eq!(
+            read(&sha1),
+            Some(Credentials {
+                sha256: None,
+                ..two
+            })
+        );
         let malformed = [
             format!("{sha1} {sha1}"),
             format!("{sha1} SCRAM-SHA-256$1:$:"),
@@ -115,7 +136,10 @@ mod tests {
             assert!(looks_like_keys(&text) && read(&text).is_none(), "{text}");
         }
         for password in ["pencil", "a b", "scrambled egg$", " "] {
-            assert!(!looks_like_keys(password) && read(password).is_none(), "{password}");
+            assert!(
+                !looks_like_keys(password) && read(password).is_none(),
+                "{password}"
+            );
         }
     }
 }

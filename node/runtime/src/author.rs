@@ -12,19 +12,31 @@ const USER_CHARS_MAX: usize = 32;
 
 /// Replaces the characters with which a name could imitate an account, a token or a line of the log.
 fn sanitize(user: &str) -> String {
-    let safe = |char: char| if char.is_ascii_alphanumeric() || ".-".contains(char) { char } else { '_' };
+    let safe = |char: char| {
+        if char.is_ascii_alphanumeric() || ".-".contains(char) {
+            char
+        } else {
+            '_'
+        }
+    };
     user.chars().take(USER_CHARS_MAX).map(safe).collect()
 }
 
 /// The user who runs this process, also through sudo or doas. Empty: unknown.
 pub fn local_user() -> String {
-    let user = ["SUDO_USER", "DOAS_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok());
+    let user = ["SUDO_USER", "DOAS_USER", "USER"]
+        .into_iter()
+        .find_map(|name| std::env::var(name).ok());
     sanitize(&user.unwrap_or_default())
 }
 
 /// The author who has this credential, and claims to be this user.
 pub fn claimed(user: &str, credential: &str) -> String {
-    if user.is_empty() { credential.to_owned() } else { format!("{} ({credential})", sanitize(user)) }
+    if user.is_empty() {
+        credential.to_owned()
+    } else {
+        format!("{} ({credential})", sanitize(user))
+    }
 }
 
 /// The author of the work that this process does directly in the store.

@@ -24,7 +24,10 @@ pub struct DataDir {
 impl DataDir {
     /// Creates and locks the directory, and writes a new admin token. Generates the node's secret if none exists.
     pub fn open(config: &Config) -> Result<Self, StartError> {
-        Self::prepare(config).map_err(|error| StartError::Data { directory: config.node.data.clone(), error })
+        Self::prepare(config).map_err(|error| StartError::Data {
+            directory: config.node.data.clone(),
+            error,
+        })
     }
 
     fn prepare(config: &Config) -> io::Result<Self> {
@@ -38,15 +41,23 @@ impl DataDir {
         // A second process must not replace the token that programs use for the first.
         if is_held != Some(false) || !config.admin_token_file().try_exists()? {
             write_random(&config.admin_token_file())?;
-            let ports = config.listeners.iter().map(|it| format!("{}\n", it.address.port()));
-            write_private(&config.node.data.join(PORTS), String::from_iter(ports).as_bytes())?;
+            let ports = config
+                .listeners
+                .iter()
+                .map(|it| format!("{}\n", it.address.port()));
+            write_private(
+                &config.node.data.join(PORTS),
+                String::from_iter(ports).as_bytes(),
+            )?;
         }
         let secret = config.generated_secret_file();
         if config.secret_file() == secret && !secret.try_exists()? {
             write_random(&secret)?;
             directory.sync_all()?;
         }
-        let lock = lock_id(config).zip(is_held).map(|(id, is_held)| ProcessLock { id, is_held });
+        let lock = lock_id(config)
+            .zip(is_held)
+            .map(|(id, is_held)| ProcessLock { id, is_held });
         Ok(Self { directory, lock })
     }
 }
@@ -61,21 +72,31 @@ impl Drop for DataDir {
 /// Tests the lock of the directory, for a command that starts no node. The lock is released at once.
 pub fn inspect_lock(config: &Config) -> Option<ProcessLock> {
     let is_held = File::open(&config.node.data).ok()?.try_lock().is_ok();
-    Some(ProcessLock { id: lock_id(config)?, is_held })
+    Some(ProcessLock {
+        id: lock_id(config)?,
+        is_held,
+    })
 }
 
 /// Whether a node runs in the directory, and may have this port. Its configuration can have changed since its start.
 pub fn is_port_of_running_node(config: &Config, port: u16) -> bool {
     let is_listed = |ports: String| ports.lines().any(|line| line.parse() == Ok(port));
     inspect_lock(config).is_some_and(|lock| !lock.is_held)
-        && std::fs::read_to_string(config.node.data.join(PORTS)).ok().is_none_or(is_listed)
+        && std::fs::read_to_string(config.node.data.join(PORTS))
+            .ok()
+            .is_none_or(is_listed)
 }
 
 /// Identifies the directory within the running kernel. A copy of the directory has another id.
 fn lock_id(config: &Config) -> Option<String> {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let directory = std::fs::metadata(&config.node.data).ok()?;
-    Some(format!("{}:{}:{}", boot.trim(), directory.dev(), directory.ino()))
+    Some(format!(
+        "{}:{}:{}",
+        boot.trim(),
+        directory.dev(),
+        directory.ino()
+    ))
 }
 
 /// 256 random bits in hexadecimal.
@@ -93,7 +114,11 @@ pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     // The file is written under another name and renamed, so that neither a reader nor a restart finds half of it.
     let fresh = path.with_extension("new");
     let _ = std::fs::remove_file(&fresh);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&fresh)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&fresh)?;
     file.write_all(content)?;
     file.sync_all()?;
     std::fs::rename(fresh, path)
@@ -107,14 +132,22 @@ mod tests {
 
     #[test]
     fn a_running_node_has_only_the_ports_of_its_start() {
-        let (folder, text) =
-            (tempfile::tempdir().unwrap(), "[node]\nid = 'a'\n[[domain]]\nname = 'capulet.lit'");
+        let (folder, text) = (
+            tempfile::tempdir().unwrap(),
+            "[node]\nid = 'a'\n[[domain]]\nname = 'capulet.lit'",
+        );
         let mut config = Config::parse(&folder.path().join("muster.toml"), text, &[]).unwrap();
-        let listener = |port| Listener { address: ([127, 0, 0, 1], port).into(), ..Listener::default() };
+        let listener = |port| Listener {
+            address: ([127, 0, 0, 1], port).into(),
+            ..Listener::default()
+        };
         (config.node.data, config.listeners) = (folder.path().into(), vec![listener(5222)]);
         let running = DataDir::open(&config).unwrap();
         config.listeners.push(listener(5998));
-        assert_eq!([5222, 5998].map(|port| is_port_of_running_node(&config, port)), [true, false]);
+        assert_eq!(
+            [5222, 5998].map(|port| is_port_of_running_node(&config, port)),
+            [true, false]
+        );
         drop(running);
         assert!(!is_port_of_running_node(&config, 5222));
     }

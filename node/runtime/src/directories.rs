@@ -25,8 +25,11 @@ use serde::{Deserialize, Serialize};
 use super::domains::StoredDomains;
 
 /// No domain waits for the pass of another one.
-const TASK: Singleton =
-    Singleton { name: "directories", interval: Duration::from_secs(1), takes_turns: false };
+const TASK: Singleton = Singleton {
+    name: "directories",
+    interval: Duration::from_secs(1),
+    takes_turns: false,
+};
 /// The pause after a pass is so many times its duration, so a large directory takes a small share of one core.
 const PAUSE_FACTOR: u32 = 10;
 /// The limit of that pause. With it a user of a large directory still loses access within a minute.
@@ -91,22 +94,40 @@ muster_metrics::declare! {
 
 /// The active domains that have a directory, with its settings.
 pub fn configured(system: &System, domains: &StoredDomains) -> BTreeMap<String, Settings> {
-    let is_active =
-        |name: &str| system.options().domain(name).is_some_and(|domain| domain.state == DomainState::Active);
-    let all = domains.account_sources().into_iter().filter(|(name, _)| is_active(name));
-    all.filter_map(|(name, sources)| Some((name, sources.ldap?))).collect()
+    let is_active = |name: &str| {
+        system
+            .options()
+            .domain(name)
+            .is_some_and(|domain| domain.state == DomainState::Active)
+    };
+    let all = domains
+        .account_sources()
+        .into_iter()
+        .filter(|(name, _)| is_active(name));
+    all.filter_map(|(name, sources)| Some((name, sources.ldap?)))
+        .collect()
 }
 
 impl Directories {
     /// Runs the passes until the result is dropped.
-    pub fn start(self: Arc<Self>, system: System, domains: Arc<StoredDomains>) -> std::io::Result<Thread> {
-        let (thread, tasks, listing) = (Thread(Arbiter::try_new()?), self.0.clone(), system.clone());
+    pub fn start(
+        self: Arc<Self>,
+        system: System,
+        domains: Arc<StoredDomains>,
+    ) -> std::io::Result<Thread> {
+        let (thread, tasks, listing) =
+            (Thread(Arbiter::try_new()?), self.0.clone(), system.clone());
         let list = move || {
             self.update_metrics();
-            configured(&listing, &domains).into_iter().map(Task::new).collect()
+            configured(&listing, &domains)
+                .into_iter()
+                .map(Task::new)
+                .collect()
         };
         thread.0.spawn_fn(move || {
-            system.on_owner().for_each(TASK, tasks, list, move |task| Task::passes(task, system.clone()));
+            system.on_owner().for_each(TASK, tasks, list, move |task| {
+                Task::passes(task, system.clone())
+            });
         });
         Ok(thread)
     }
@@ -115,7 +136,10 @@ impl Directories {
     fn update_metrics(&self) {
         let tasks = self.0.lock();
         let sum = |value: fn(&Report) -> usize| {
-            tasks.values().map(|task| value(&task.work.progress.lock().report)).sum::<usize>() as f64
+            tasks
+                .values()
+                .map(|task| value(&task.work.progress.lock().report))
+                .sum::<usize>() as f64
         };
         muster_directory_users().set(sum(|report| report.users));
         muster_directory_entries_skipped().set(sum(|report| report.skipped_count));
@@ -126,7 +150,9 @@ impl Directories {
     /// The progress of one domain. For an empty name, that of all domains without their skipped entries.
     pub fn progress(&self, domain: &str) -> BTreeMap<String, Progress> {
         let tasks = self.0.lock();
-        let wanted = tasks.iter().filter(|(name, _)| domain.is_empty() || *name == domain);
+        let wanted = tasks
+            .iter()
+            .filter(|(name, _)| domain.is_empty() || *name == domain);
         let read = |(name, task): (&String, &Arc<Assignment<Task>>)| {
             let mut progress = task.work.progress.lock().clone();
             progress.report.skipped.retain(|_| !domain.is_empty());
@@ -138,7 +164,9 @@ impl Directories {
     /// Requests a pass, if this node is responsible. Returns the number of the request: see [`Progress::handled_requests`].
     pub fn request_pass(&self, domain: &str, is_full: bool) -> Option<u64> {
         let task = self.0.lock().get(domain)?.clone();
-        task.work.wants_full_pass.fetch_or(is_full, Ordering::Relaxed);
+        task.work
+            .wants_full_pass
+            .fetch_or(is_full, Ordering::Relaxed);
         let mut progress = task.work.progress.lock();
         progress.requests += 1;
         task.wake.notify_one();
@@ -161,24 +189,45 @@ impl muster_sync::Node for Responsible {
     }
 
     fn is_responsible(&self) -> bool {
-        !self.task.is_revoked.load(Ordering::Relaxed) && self.system.owns_name(&self.task.work.domain)
+        !self.task.is_revoked.load(Ordering::Relaxed)
+            && self.system.owns_name(&self.task.work.domain)
     }
 
     async fn move_account(&self, account: &BareJid, site: SiteId) -> Result<(), String> {
-        self.system.site().move_to_named_site(account, site).await.map_err(|error| error.to_string())
+        self.system
+            .site()
+            .move_to_named_site(account, site)
+            .await
+            .map_err(|error| error.to_string())
     }
 
     async fn request(&self, request: Stanza) -> Result<(), String> {
-        let answer = self.system.request(request).await.map_err(|error| error.to_string())?;
-        let Some(error) = answer.child("error", ns::CLIENT) else { return Ok(()) };
-        let text = error.children().find(|child| child.name() == "text").map(minidom::Element::text);
-        Err(text.or_else(|| Some(error.children().next()?.name().to_owned())).unwrap_or_default())
+        let answer = self
+            .system
+            .request(request)
+            .await
+            .map_err(|error| error.to_string())?;
+        let Some(error) = answer.child("error", ns::CLIENT) else {
+            return Ok(());
+        };
+        let text = error
+            .children()
+            .find(|child| child.name() == "text")
+            .map(minidom::Element::text);
+        Err(text
+            .or_else(|| Some(error.children().next()?.name().to_owned()))
+            .unwrap_or_default())
     }
 }
 
 impl Task {
     fn new((domain, settings): (String, Settings)) -> Self {
-        Self { domain, settings, progress: Mutex::default(), wants_full_pass: false.into() }
+        Self {
+            domain,
+            settings,
+            progress: Mutex::default(),
+            wants_full_pass: false.into(),
+        }
     }
 
     /// Each step runs one pass.
@@ -186,20 +235,34 @@ impl Task {
         let (mut kept, mut last_full_pass) = (None, Instant::now());
         let outage = Outage::of("synchronisation", &task.work.domain);
         async move || {
-            let node = Responsible { task: task.clone(), host: system.accounts(), system: system.clone() };
-            let Assignment { work: task, is_revoked, .. } = &*node.task;
+            let node = Responsible {
+                task: task.clone(),
+                host: system.accounts(),
+                system: system.clone(),
+            };
+            let Assignment {
+                work: task,
+                is_revoked,
+                ..
+            } = &*node.task;
             // A panic drops the synchroniser, whose copy of the records may be wrong then.
-            let (mut synchroniser, directory) =
-                kept.take().unwrap_or_else(|| (Synchroniser::new(&task.domain, &task.settings), None));
+            let (mut synchroniser, directory) = kept
+                .take()
+                .unwrap_or_else(|| (Synchroniser::new(&task.domain, &task.settings), None));
             let (requests, start) = (task.progress.lock().requests, Instant::now());
-            if task.wants_full_pass.swap(false, Ordering::Relaxed) || last_full_pass.elapsed() > FULL_INTERVAL
+            if task.wants_full_pass.swap(false, Ordering::Relaxed)
+                || last_full_pass.elapsed() > FULL_INTERVAL
             {
                 synchroniser.request_full_pass();
                 last_full_pass = start;
             }
-            let directory = directory.map_or_else(|| Directory::new(&task.domain, &task.settings), Ok);
+            let directory =
+                directory.map_or_else(|| Directory::new(&task.domain, &task.settings), Ok);
             let reader = match &directory {
-                Ok(directory) => directory.reader().await.map(|it| it.cancelled_by(is_revoked.clone())),
+                Ok(directory) => directory
+                    .reader()
+                    .await
+                    .map(|it| it.cancelled_by(is_revoked.clone())),
                 Err(error) => Err(error.clone()),
             };
             let is_unreachable = directory.is_ok() && reader.is_err();
@@ -208,7 +271,10 @@ impl Task {
             if !is_unreachable {
                 task.log_outcome(&outage, &report);
             }
-            let error = report.error.as_ref().map(|error| format!("{}: {error}", task.domain));
+            let error = report
+                .error
+                .as_ref()
+                .map(|error| format!("{}: {error}", task.domain));
             let pause = task.finish_pass(report, requests, start.elapsed());
             kept = Some((synchroniser, directory.ok()));
             Ok(error.map_or(Next::After(pause), |error| Next::Retry(pause, error)))
@@ -240,9 +306,23 @@ impl Task {
             return Duration::ZERO;
         }
         progress.handled_requests = requests;
-        let Report { users, disabled, removed, groups, skipped_count: skipped, .. } = report;
+        let Report {
+            users,
+            disabled,
+            removed,
+            groups,
+            skipped_count: skipped,
+            ..
+        } = report;
         let counts = |it: &Report| {
-            (it.users, it.disabled, it.removed, it.groups, it.skipped_count, it.error.is_some())
+            (
+                it.users,
+                it.disabled,
+                it.removed,
+                it.groups,
+                it.skipped_count,
+                it.error.is_some(),
+            )
         };
         match &report.error {
             Some(_) if before.error.is_none() => return RETRY_PAUSE,

@@ -9,8 +9,12 @@ use muster_config::Node;
 
 /// Moves all slots to other nodes, after the delay for load balancers. Returns whether the node is empty.
 pub async fn drain(system: &System, node: &Node) -> bool {
-    system.announce_drain(Duration::from_secs(node.drain_delay_seconds)).await;
-    system.drain(Duration::from_secs(node.drain_seconds_max)).await
+    system
+        .announce_drain(Duration::from_secs(node.drain_delay_seconds))
+        .await;
+    system
+        .drain(Duration::from_secs(node.drain_seconds_max))
+        .await
 }
 
 /// Drains the node, leaves the cluster and closes the store. `last_writes` runs between the drain and the stop.

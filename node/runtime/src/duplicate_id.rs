@@ -16,7 +16,12 @@ fn file(config: &Config) -> PathBuf {
 
 /// The original start time of this process, if a later process has replaced it before.
 pub(crate) fn started(config: &Config) -> Option<Incarnation> {
-    std::fs::read_to_string(file(config)).ok()?.trim().parse().ok().map(Incarnation)
+    std::fs::read_to_string(file(config))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
+        .map(Incarnation)
 }
 
 /// Stores the start time of this replaced process, and returns the error with which it exits.

@@ -87,7 +87,9 @@ impl From<muster_actors::StartError> for StartError {
 
 fn socket_hint(error: &std::io::Error) -> &'static str {
     match error.kind() {
-        std::io::ErrorKind::AddrInUse => " (another muster answers there, or it is a file of another kind)",
+        std::io::ErrorKind::AddrInUse => {
+            " (another muster answers there, or it is a file of another kind)"
+        }
         std::io::ErrorKind::NotFound => " (create its directory)",
         _ => "",
     }

@@ -18,7 +18,10 @@ pub fn lines(text: &str) -> String {
 
 /// The text as a JSON string without control characters.
 pub(super) fn quoted(text: &str) -> String {
-    format!("\"{}\"", escape(text, |c| is_control(c) || matches!(c, '"' | '\\')))
+    format!(
+        "\"{}\"",
+        escape(text, |c| is_control(c) || matches!(c, '"' | '\\'))
+    )
 }
 
 fn escape(text: &str, is_escaped: fn(char) -> bool) -> String {

@@ -77,32 +77,55 @@ impl Permits {
     }
 
     async fn acquire(&self, sender: &str, share: ShareKey) -> [FairPermit; 2] {
-        [self.senders.acquire(sender.into()).await, self.shares.acquire(share).await]
+        [
+            self.senders.acquire(sender.into()).await,
+            self.shares.acquire(share).await,
+        ]
     }
 }
 
 /// Gives the entities their client, and starts the probes.
 pub fn start(system: &System, settings: Arc<StoredSettings>) {
-    let filters =
-        Arc::new(Filters { settings, services: Mutex::default(), missing: Outage::of("filter", "") });
+    let filters = Arc::new(Filters {
+        settings,
+        services: Mutex::default(),
+        missing: Outage::of("filter", ""),
+    });
     let shared = filters.clone();
     system.ask_filters_with(Box::new(move |identity, question| {
         shared.clone().ask(identity, question).boxed_local()
     }));
-    system.tasks().every("filter-probes", PROBE_INTERVAL, async move || {
-        let config = filters.settings.config();
-        let is_used = |it: &Filter| config.filters.contains(it) && config.options.rules.asks_filter(&it.name);
-        filters.services.lock().retain(|_, it| is_used(&it.settings));
-        let failing = Vec::from_iter(filters.services.lock().values().filter(|it| it.is_failing()).cloned());
-        join_all(failing.iter().map(|it| it.probe())).await;
-        Ok(Next::Interval)
-    });
+    system
+        .tasks()
+        .every("filter-probes", PROBE_INTERVAL, async move || {
+            let config = filters.settings.config();
+            let is_used = |it: &Filter| {
+                config.filters.contains(it) && config.options.rules.asks_filter(&it.name)
+            };
+            filters
+                .services
+                .lock()
+                .retain(|_, it| is_used(&it.settings));
+            let failing = Vec::from_iter(
+                filters
+                    .services
+                    .lock()
+                    .values()
+                    .filter(|it| it.is_failing())
+                    .cloned(),
+            );
+            join_all(failing.iter().map(|it| it.probe())).await;
+            Ok(Next::Interval)
+        });
 }
 
 impl Filters {
     fn service(&self, settings: &Filter) -> Arc<Service> {
         let mut services = self.services.lock();
-        if let Some(known) = services.get(&settings.name).filter(|it| it.settings == *settings) {
+        if let Some(known) = services
+            .get(&settings.name)
+            .filter(|it| it.settings == *settings)
+        {
             return known.clone();
         }
         // A thread can outlast the time limit of its request for a moment.
@@ -125,7 +148,15 @@ impl Filters {
     }
 
     async fn ask(self: Arc<Self>, identity: u64, question: Question) -> FilterAnswer {
-        let (config, Question { filter, rule, owner, message }) = (self.settings.config(), question);
+        let (
+            config,
+            Question {
+                filter,
+                rule,
+                owner,
+                message,
+            },
+        ) = (self.settings.config(), question);
         let Some(service) = config.filter(&filter, &owner).map(|it| self.service(it)) else {
             if self.missing.begins() {
                 tracing::warn!(
@@ -143,10 +174,16 @@ impl Filters {
             OnFailure::Pass => FilterAnswer::Pass,
         };
         let sender = message.from.as_ref().map_or("", Jid::as_str);
-        let share = Share::of(message.from.as_ref().map_or("", Jid::as_bare_str), &config.options).into();
+        let share = Share::of(
+            message.from.as_ref().map_or("", Jid::as_bare_str),
+            &config.options,
+        )
+        .into();
         let permit = match service.is_down() {
             true => None,
-            false => tokio::time::timeout(QUEUE_TIME_MAX, service.permits.acquire(sender, share)).await.ok(),
+            false => tokio::time::timeout(QUEUE_TIME_MAX, service.permits.acquire(sender, share))
+                .await
+                .ok(),
         };
         let began = Instant::now();
         let (result, answer) = match &permit {
@@ -163,7 +200,10 @@ impl Filters {
                     )
                     .is_none() =>
                 {
-                    (service.failed("its change is empty, malformed or too large"), FilterAnswer::Unavailable)
+                    (
+                        service.failed("its change is empty, malformed or too large"),
+                        FilterAnswer::Unavailable,
+                    )
                 }
                 Ok(answer) => (service.answered(&answer), answer),
                 Err(error) => (service.failed(&error), fallback),
@@ -196,19 +236,33 @@ impl Service {
     /// Sends an empty message, and updates the breaker.
     async fn probe(&self) {
         let began = Instant::now();
-        let has_failed = self.post(rand::random(), "", &Stanza::message(MessageType::Chat)).await.is_err();
-        self.is_down.store(has_failed && self.is_slow(began), Ordering::Relaxed);
+        let has_failed = self
+            .post(rand::random(), "", &Stanza::message(MessageType::Chat))
+            .await
+            .is_err();
+        self.is_down
+            .store(has_failed && self.is_slow(began), Ordering::Relaxed);
         if has_failed && self.settings.on_failure == OnFailure::Refuse {
             RefusalCause::Filter.report(&self.settings.name);
         }
     }
 
     /// Sends one request, and counts consecutive failures. No error contains a part of the answer.
-    async fn post(&self, identity: u64, rule: &str, message: &Stanza) -> Result<FilterAnswer, String> {
+    async fn post(
+        &self,
+        identity: u64,
+        rule: &str,
+        message: &Stanza,
+    ) -> Result<FilterAnswer, String> {
         let xml = message.without_internal().to_xml();
         // Another content gets another id, so a filter can cache its answers.
         let hash = openssl::sha::sha256(
-            &[&identity.to_be_bytes()[..], self.settings.name.as_bytes(), &xml].concat(),
+            &[
+                &identity.to_be_bytes()[..],
+                self.settings.name.as_bytes(),
+                &xml,
+            ]
+            .concat(),
         );
         let id = HEXLOWER.encode(&hash[..16]);
         let json = json!({
@@ -220,8 +274,14 @@ impl Service {
             "body": text_of(message),
             "xml": String::from_utf8_lossy(&xml),
         });
-        let (json, key) = (json.to_string().into_bytes(), signing_key(self.settings.secret_file.as_ref())?);
-        let response = self.client.exchange(signed_post(&self.settings.url, &key, &id, &json), json).await;
+        let (json, key) = (
+            json.to_string().into_bytes(),
+            signing_key(self.settings.secret_file.as_ref())?,
+        );
+        let response = self
+            .client
+            .exchange(signed_post(&self.settings.url, &key, &id, &json), json)
+            .await;
         let answer = match response {
             Ok(it) if it.status().is_success() => serde_json::from_slice(it.body())
                 .map_err(|_| "the answer is no JSON with a known action".to_owned()),
@@ -240,7 +300,11 @@ impl Service {
     /// Logs the beginning of an outage, and returns the label for the metric.
     fn failed(&self, error: &str) -> &'static str {
         if self.outage.begins() {
-            tracing::warn!(filter = self.settings.name, error, "a filter gives no usable answer");
+            tracing::warn!(
+                filter = self.settings.name,
+                error,
+                "a filter gives no usable answer"
+            );
         }
         "failed"
     }
@@ -248,7 +312,11 @@ impl Service {
     /// Logs the end of an outage, and returns the label for the metric.
     fn answered(&self, answer: &FilterAnswer) -> &'static str {
         if let Some(seconds) = self.outage.ends() {
-            tracing::info!(filter = self.settings.name, seconds, "a filter answers again");
+            tracing::info!(
+                filter = self.settings.name,
+                seconds,
+                "a filter answers again"
+            );
         }
         match answer {
             FilterAnswer::Pass => "pass",
@@ -261,7 +329,10 @@ impl Service {
 
 /// The text of all bodies, so that a sender cannot hide words in a second language (RFC 6121 §5.2.3).
 fn text_of(message: &Stanza) -> String {
-    let bodies = message.children().into_iter().filter(|it| it.is("body", muster_proto::ns::CLIENT));
+    let bodies = message
+        .children()
+        .into_iter()
+        .filter(|it| it.is("body", muster_proto::ns::CLIENT));
     Vec::from_iter(bodies.map(|it| it.text())).join("\n")
 }
 
@@ -273,11 +344,17 @@ mod tests {
     async fn a_flood_does_not_delay_another_sender_of_the_same_share() {
         let permits = &Permits::new();
         let ask = |sender: &'static str| async move {
-            let permit = tokio::time::timeout(QUEUE_TIME_MAX, permits.acquire(sender, ShareKey(1, 1))).await;
+            let permit =
+                tokio::time::timeout(QUEUE_TIME_MAX, permits.acquire(sender, ShareKey(1, 1))).await;
             tokio::time::sleep(Duration::from_secs(1)).await;
             permit.is_ok()
         };
-        let admitted = join_all(std::iter::repeat_n("flooder", 1_000).chain(["calm"]).map(ask)).await;
+        let admitted = join_all(
+            std::iter::repeat_n("flooder", 1_000)
+                .chain(["calm"])
+                .map(ask),
+        )
+        .await;
         assert_eq!(admitted[999..], [false, true]);
     }
 }

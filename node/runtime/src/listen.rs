@@ -34,9 +34,9 @@ const CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_millis(250);
 /// A BPF program that drops each segment with SYN. The peer repeats that segment after a second, and is refused then.
 const DROP_SYN: [SockFilter; 4] = [
-    SockFilter::new(0x30, 0, 0, 13),       // ldb [13]: the flags of the TCP header
-    SockFilter::new(0x45, 0, 1, 0x02),     // jset SYN
-    SockFilter::new(0x06, 0, 0, 0),        // ret: drop
+    SockFilter::new(0x30, 0, 0, 13), // ldb [13]: the flags of the TCP header
+    SockFilter::new(0x45, 0, 1, 0x02), // jset SYN
+    SockFilter::new(0x06, 0, 0, 0),  // ret: drop
     SockFilter::new(0x06, 0, 0, u32::MAX), // ret: keep
 ];
 /// The size of the kernel's send buffer for each client, in bytes. It takes about twice as much memory.
@@ -62,11 +62,24 @@ muster_metrics::declare! {
 pub fn raise_descriptor_limit() {
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
-        return tracing::debug!(limit = limit.current, "open files: the limit is at its maximum");
+        return tracing::debug!(
+            limit = limit.current,
+            "open files: the limit is at its maximum"
+        );
     }
-    match setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }) {
+    match setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: limit.maximum,
+            maximum: limit.maximum,
+        },
+    ) {
         Ok(()) => {
-            tracing::debug!(from = limit.current, to = limit.maximum, "open files: the soft limit was raised")
+            tracing::debug!(
+                from = limit.current,
+                to = limit.maximum,
+                "open files: the soft limit was raised"
+            )
         }
         Err(error) => {
             tracing::warn!(%error, limit = limit.current, "open files: the soft limit could not be raised");
@@ -82,7 +95,11 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 fn reserve(address: SocketAddr, send_buffer_bytes: Option<usize>) -> io::Result<TcpSocket> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
     // A restarted node takes its port back while old connections linger in TIME_WAIT.
     socket.set_reuseaddr(true)?;
     // Accepted connections inherit the buffer size. If it cannot be set, the kernel's default applies.
@@ -115,7 +132,11 @@ impl Port {
 
     fn new(address: SocketAddr, send_buffer_bytes: Option<usize>) -> io::Result<Self> {
         let socket = reserve(address, send_buffer_bytes)?;
-        Ok(Self { address: socket.local_addr()?, send_buffer_bytes, reserved: Some(socket) })
+        Ok(Self {
+            address: socket.local_addr()?,
+            send_buffer_bytes,
+            reserved: Some(socket),
+        })
     }
 
     /// The bound address.
@@ -135,7 +156,10 @@ impl Port {
 ///
 /// # Errors The socket cannot be bound, or another process uses it.
 pub fn bind_unix(path: &Path) -> Result<UnixListener, StartError> {
-    let failed = |error| StartError::Socket { path: path.to_path_buf(), error };
+    let failed = |error| StartError::Socket {
+        path: path.to_path_buf(),
+        error,
+    };
     let is_left_behind =
         std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket());
     if is_left_behind {
@@ -151,7 +175,9 @@ pub fn bind_unix(path: &Path) -> Result<UnixListener, StartError> {
 
 /// The maximum number of clients. Each needs a file descriptor, and some are reserved for probes, links and the store.
 pub fn connections_max() -> usize {
-    let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
+    let limit = getrlimit(Resource::Nofile)
+        .current
+        .and_then(|limit| usize::try_from(limit).ok());
     limit.map_or(usize::MAX, without_reserve)
 }
 
@@ -192,20 +218,31 @@ pub trait AdmissionPolicy: 'static {
 
 /// Opens and closes the port as the policy demands, and accepts its connections. Runs until the future is dropped.
 pub async fn accept_all<A: AdmissionPolicy>(port: &mut Port, admission: A) {
-    let mut acceptor = Acceptor { admission, pending: PendingHeaders::default(), logged: None };
-    let (address, outage) = (port.address, Outage::of("listener", port.address.to_string()));
+    let mut acceptor = Acceptor {
+        admission,
+        pending: PendingHeaders::default(),
+        logged: None,
+    };
+    let (address, outage) = (
+        port.address,
+        Outage::of("listener", port.address.to_string()),
+    );
     loop {
         while !acceptor.wants_connections() {
             let has_waiting = !acceptor.pending.is_empty();
             // A full node stays ready, because its present clients need it.
-            acceptor.admission.report_open(has_waiting || acceptor.admission.takes_connections());
+            acceptor
+                .admission
+                .report_open(has_waiting || acceptor.admission.takes_connections());
             let _ = timeout(CLOSED_CHECK_INTERVAL, acceptor.accept(None)).await;
         }
         let listener = port.listen();
         acceptor.admission.report_open(listener.is_ok());
         match listener {
             Ok(listener) => {
-                outage.ends().inspect(|seconds| tracing::info!(%address, seconds, "the port is open again"));
+                outage
+                    .ends()
+                    .inspect(|seconds| tracing::info!(%address, seconds, "the port is open again"));
                 acceptor.serve(listener).await;
                 port.reserved = reserve(address, port.send_buffer_bytes).ok();
             }
@@ -243,7 +280,11 @@ impl<A: AdmissionPolicy> Acceptor<A> {
         // Newer kernels refuse the filter to an unprivileged process. New connections would then prolong the wait for
         // handshakes, so the port closes when its queue is empty. That resets the handshakes of the last moment.
         let has_filter = SockRef::from(&listener).attach_filter(&DROP_SYN).is_ok();
-        let wait = if has_filter { HANDSHAKE_TIME_MAX } else { Duration::from_millis(1) };
+        let wait = if has_filter {
+            HANDSHAKE_TIME_MAX
+        } else {
+            Duration::from_millis(1)
+        };
         for _ in 0..2 * BACKLOG {
             if timeout(wait, self.accept(Some(&listener))).await != Ok(true) {
                 return;
@@ -284,7 +325,9 @@ impl<A: AdmissionPolicy> Acceptor<A> {
     }
 
     fn admit(&self, socket: TcpStream, peer: SocketAddr) {
-        let Some(permit) = self.admission.admit(peer) else { return };
+        let Some(permit) = self.admission.admit(peer) else {
+            return;
+        };
         // If the connection is closed already, the next read notices it.
         let _ = keep_alive(&socket, peer, self.admission.idle_time_max());
         self.admission.accept(socket, permit);
@@ -305,7 +348,11 @@ impl<A: AdmissionPolicy> Acceptor<A> {
 ///
 /// The kernel coalesces distant timers, and would probe thousands of clients at the same moment. That overflows the packet queue,
 /// and the dropped probes would be repeated together. So each connection has its own interval.
-fn keep_alive(socket: &TcpStream, peer: SocketAddr, idle_time_max: Duration) -> rustix::io::Result<()> {
+fn keep_alive(
+    socket: &TcpStream,
+    peer: SocketAddr,
+    idle_time_max: Duration,
+) -> rustix::io::Result<()> {
     let jitter = keep_alive_jitter(peer);
     let idle = (idle_time_max / 5 * 2).clamp(KEEP_ALIVE_IDLE_MIN, KEEP_ALIVE_IDLE_MAX);
     sockopt::set_tcp_keepidle(socket, idle + jitter)?;
@@ -387,16 +434,21 @@ mod tests {
     /// An open port for tests: its node, its address, and the admitted connections.
     async fn listening() -> (Rc<Node>, SocketAddr, UnboundedReceiver<TcpStream>) {
         let mut port = Port::reserve(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
-        let (node, address, (came, accepted)) = (Rc::<Node>::default(), port.address(), unbounded_channel());
+        let (node, address, (came, accepted)) =
+            (Rc::<Node>::default(), port.address(), unbounded_channel());
         assert!(is_refused(address), "the node is starting");
-        let policy = TestPolicy { node: node.clone(), accepted: came };
+        let policy = TestPolicy {
+            node: node.clone(),
+            accepted: came,
+        };
         tokio::task::spawn_local(async move { accept_all(&mut port, policy).await });
         node.reports(true).await;
         (node, address, accepted)
     }
 
     fn is_refused(address: SocketAddr) -> bool {
-        TcpStream::connect(address).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+        TcpStream::connect(address)
+            .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
     #[tokio::test]
@@ -406,11 +458,20 @@ mod tests {
             let client = TcpStream::connect(address).unwrap();
             let socket = accepted.recv().await.unwrap();
             assert!(sockopt::socket_keepalive(&socket).unwrap());
-            assert_eq!(sockopt::socket_send_buffer_size(&socket).unwrap(), 2 * SEND_BUFFER_BYTES);
+            assert_eq!(
+                sockopt::socket_send_buffer_size(&socket).unwrap(),
+                2 * SEND_BUFFER_BYTES
+            );
             let spread_of = |port| keep_alive_jitter(SocketAddr::from(([192, 0, 2, 1], port)));
             let own = spread_of(client.local_addr().unwrap().port());
-            assert_eq!(sockopt::tcp_keepidle(&socket).unwrap(), Duration::from_secs(400) + own);
-            assert_eq!(sockopt::tcp_keepintvl(&socket).unwrap(), KEEP_ALIVE_INTERVAL + own);
+            assert_eq!(
+                sockopt::tcp_keepidle(&socket).unwrap(),
+                Duration::from_secs(400) + own
+            );
+            assert_eq!(
+                sockopt::tcp_keepintvl(&socket).unwrap(),
+                KEEP_ALIVE_INTERVAL + own
+            );
             assert_ne!(spread_of(50_000), spread_of(50_001), "not all at once");
         };
         LocalSet::new().run_until(test).await;
@@ -451,7 +512,10 @@ mod tests {
             node.reports(true).await;
             while accepted.try_recv().is_ok() {}
             let client = TcpStream::connect(address).unwrap();
-            assert_eq!(accepted.recv().await.unwrap().peer_addr().unwrap(), client.local_addr().unwrap());
+            assert_eq!(
+                accepted.recv().await.unwrap().peer_addr().unwrap(),
+                client.local_addr().unwrap()
+            );
         };
         LocalSet::new().run_until(test).await;
     }
@@ -461,7 +525,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("admin");
         let first = bind_unix(&path).unwrap();
-        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            std::fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
         assert!(bind_unix(&path).is_err(), "somebody answers there");
         drop(first);
         drop(bind_unix(&path).unwrap());

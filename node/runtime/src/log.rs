@@ -32,8 +32,14 @@ static LEVEL: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 /// Starts logging. Only the first call in a process counts.
 pub fn start(log: &Log, node: &str) {
     let (level, handle) = reload::Layer::new(filter(&log.level));
-    let format = LineFormat { node: node.to_owned(), is_json: matches!(log.format, LogFormat::Json) };
-    let audit = AuditCopy(LineFormat { is_json: true, ..format.clone() });
+    let format = LineFormat {
+        node: node.to_owned(),
+        is_json: matches!(log.format, LogFormat::Json),
+    };
+    let audit = AuditCopy(LineFormat {
+        is_json: true,
+        ..format.clone()
+    });
     if subscriber(level, format, std::io::stderr)
         .with(audit)
         .with(recent_warnings::Recorder)
@@ -52,9 +58,14 @@ fn subscriber(
     writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
 ) -> impl Subscriber + Send + Sync {
     // A log on a full disk loses lines. If the layer reported that error, it would write to the same disk and panic.
-    let lines = tracing_subscriber::fmt::layer().with_writer(writer).log_internal_errors(false);
+    let lines = tracing_subscriber::fmt::layer()
+        .with_writer(writer)
+        .log_internal_errors(false);
     let lines = lines.fmt_fields(format.clone()).event_format(format);
-    tracing_subscriber::registry().with(level).with(filter_fn(is_permitted)).with(lines)
+    tracing_subscriber::registry()
+        .with(level)
+        .with(filter_fn(is_permitted))
+        .with(lines)
 }
 
 /// Below the level of warnings, libraries log requests and queries with their passwords. No setting enables those levels.
@@ -69,11 +80,17 @@ fn is_permitted(metadata: &Metadata<'_>) -> bool {
 
 /// Replaces the standard hook, which writes the text of a panic unescaped.
 fn log_panic(panic: &PanicHookInfo<'_>) {
-    let (thread, at) = (std::thread::current(), panic.location().map(tracing::field::display));
+    let (thread, at) = (
+        std::thread::current(),
+        panic.location().map(tracing::field::display),
+    );
     tracing::error!(target: "muster::panic", thread = thread.name(), at, why = panic.payload_as_str(), "a thread panicked");
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
-        backtrace.to_string().lines().for_each(|frame| tracing::error!(target: "muster::panic", "{frame}"));
+        backtrace
+            .to_string()
+            .lines()
+            .for_each(|frame| tracing::error!(target: "muster::panic", "{frame}"));
     }
 }
 
@@ -95,7 +112,10 @@ impl<S: Subscriber> Layer<S> for AuditCopy {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         if event.metadata().target() == "muster::audit" {
             let fields = self.0.fields(event, audit_log::VALUE_CHARS_MAX).text;
-            audit_log::record(&self.0.node, &format!("{{{}}}", fields.trim_start_matches(',')));
+            audit_log::record(
+                &self.0.node,
+                &format!("{{{}}}", fields.trim_start_matches(',')),
+            );
         }
     }
 }
@@ -110,7 +130,12 @@ struct LineFormat {
 
 impl LineFormat {
     fn fields(&self, values: impl RecordFields, chars_max: usize) -> Fields {
-        let mut fields = Fields { is_json: self.is_json, chars_max, text: String::new(), target: None };
+        let mut fields = Fields {
+            is_json: self.is_json,
+            chars_max,
+            text: String::new(),
+            target: None,
+        };
         values.record(&mut fields);
         fields
     }
@@ -130,9 +155,19 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, Self> for LineFormat
         mut out: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        let (node, level, target) = (&self.node, event.metadata().level(), event.metadata().target());
-        let fields = self
-            .fields(event, if target == "muster::audit" { AUDIT_VALUE_CHARS_MAX } else { VALUE_CHARS_MAX });
+        let (node, level, target) = (
+            &self.node,
+            event.metadata().level(),
+            event.metadata().target(),
+        );
+        let fields = self.fields(
+            event,
+            if target == "muster::audit" {
+                AUDIT_VALUE_CHARS_MAX
+            } else {
+                VALUE_CHARS_MAX
+            },
+        );
         let (target, fields) = (fields.target.as_deref().unwrap_or(target), fields.text);
         let span = cx.parent_span().and_then(|span| {
             let (name, extensions) = (span.name(), span.extensions());
@@ -145,7 +180,10 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, Self> for LineFormat
         let (span, mut time) = (span.unwrap_or_default(), String::new());
         SystemTime.format_time(&mut Writer::new(&mut time))?;
         if self.is_json {
-            write!(out, r#"{{"node":"{node}","timestamp":"{time}","level":"{level}""#)?;
+            write!(
+                out,
+                r#"{{"node":"{node}","timestamp":"{time}","level":"{level}""#
+            )?;
             writeln!(out, r#"{fields},"target":"{target}"{span}}}"#)
         } else {
             writeln!(out, "{node} {time} {level:>5} {span}{target}:{fields}")
@@ -185,7 +223,9 @@ impl Fields {
 
 /// The text without the credentials of its URLs.
 pub fn without_url_secrets(text: &str) -> String {
-    text.split_inclusive(char::is_whitespace).flat_map(without_credentials).collect()
+    text.split_inclusive(char::is_whitespace)
+        .flat_map(without_credentials)
+        .collect()
 }
 
 /// The parts of a word. A URL loses its user, its password and its query.
@@ -195,17 +235,28 @@ fn without_credentials(word: &str) -> [&str; 3] {
         return [word, "", ""];
     };
     // A password can contain `?`, and a query can contain `@`. Then nothing remains.
-    let (start, end) = (rest.rfind('@').map_or(0, |at| at + 1), rest.find('?').unwrap_or(rest.len()));
+    let (start, end) = (
+        rest.rfind('@').map_or(0, |at| at + 1),
+        rest.find('?').unwrap_or(rest.len()),
+    );
     [scheme, rest.get(start..end).unwrap_or_default(), space]
 }
 
 impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let value = self.shortened(&format!("{value:?}"));
-        let is_syntax = |c: char| matches!(c, '=' | '"' | '\\' | '{' | '}') || escape::is_control(c);
+        let is_syntax =
+            |c: char| matches!(c, '=' | '"' | '\\' | '{' | '}') || escape::is_control(c);
         let has_words = field.name() != "message" && value.contains(char::is_whitespace);
         let is_quoted = self.is_json || has_words || value.is_empty() || value.contains(is_syntax);
-        self.push(field, if is_quoted { escape::quoted(&value) } else { value });
+        self.push(
+            field,
+            if is_quoted {
+                escape::quoted(&value)
+            } else {
+                value
+            },
+        );
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
@@ -238,7 +289,10 @@ mod tests {
 
     fn log_of(is_json: bool, events: impl FnOnce()) -> String {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let format = LineFormat { node: "a".into(), is_json };
+        let format = LineFormat {
+            node: "a".into(),
+            is_json,
+        };
         let subscriber = subscriber(filter("trace,ureq=trace"), format, file.reopen().unwrap());
         tracing::subscriber::with_default(subscriber, events);
         std::fs::read_to_string(file).unwrap()
@@ -248,7 +302,10 @@ mod tests {
     fn foreign_text_forges_neither_a_line_nor_a_field() {
         for (text, quoted) in [
             ("x who=admin", r#""x who=admin""#),
-            ("\\\"}\r\n\u{1b}\u{85}\u{2028}\u{202e}ж", r#""\\\"}\r\n\u001b\u0085\u2028\u202eж""#),
+            (
+                "\\\"}\r\n\u{1b}\u{85}\u{2028}\u{202e}ж",
+                r#""\\\"}\r\n\u001b\u0085\u2028\u202eж""#,
+            ),
         ] {
             let event = || {
                 let _span = tracing::error_span!("of", jid = %text).entered();
@@ -261,7 +318,15 @@ mod tests {
             let line = log_of(true, event);
             assert_eq!(line.matches(escape::is_control).count(), 1, "{line}");
             let json: serde_json::Value = serde_json::from_str(&line).unwrap();
-            assert_eq!([&json["message"], &json["shown"], &json["text"], &json["span"]["jid"]], [text; 4]);
+            assert_eq!(
+                [
+                    &json["message"],
+                    &json["shown"],
+                    &json["text"],
+                    &json["span"]["jid"]
+                ],
+                [text; 4]
+            );
             assert_eq!(json["count"], 1);
         }
     }
@@ -275,7 +340,10 @@ mod tests {
             tracing::trace!("{long}secret");
             tracing::info!(target: "muster::audit", "{long} last");
         });
-        assert!(log.contains(" redis://db/1 https://h/p https:// failed") && log.contains("ж…\n"), "{log}");
+        assert!(
+            log.contains(" redis://db/1 https://h/p https:// failed") && log.contains("ж…\n"),
+            "{log}"
+        );
         assert!(log.contains(" last") && !log.contains("secret"), "{log}");
     }
 }

@@ -42,17 +42,26 @@ struct DownMembers(HashMap<(NodeId, Incarnation), Instant>);
 
 impl DownMembers {
     /// Records the members that are down now. Returns those that have been down for [`DOWN_TIME_MIN`].
-    fn update(&mut self, down: impl Iterator<Item = (NodeId, Incarnation)>, now: Instant) -> Vec<NodeId> {
+    fn update(
+        &mut self,
+        down: impl Iterator<Item = (NodeId, Incarnation)>,
+        now: Instant,
+    ) -> Vec<NodeId> {
         let since = |member| self.0.remove_entry(&member).unwrap_or((member, now));
         self.0 = down.map(since).collect();
-        let overdue = self.0.iter().filter(|(_, since)| now.duration_since(**since) >= DOWN_TIME_MIN);
+        let overdue = self
+            .0
+            .iter()
+            .filter(|(_, since)| now.duration_since(**since) >= DOWN_TIME_MIN);
         overdue.map(|((node, _), _)| node.clone()).collect()
     }
 }
 
 /// The nodes that the text does not list. An empty text selects no node, because the file may be in the middle of a rewrite.
 fn unlisted(text: &str, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
-    nodes.retain(|node| !text.trim().is_empty() && !text.split_whitespace().any(|id| id == node.as_str()));
+    nodes.retain(|node| {
+        !text.trim().is_empty() && !text.split_whitespace().any(|id| id == node.as_str())
+    });
     nodes
 }
 
@@ -69,17 +78,35 @@ mod tests {
         let (mut down, start) = (DownMembers::default(), Instant::now());
         let mut overdue = |seconds, incarnation: Option<u64>| {
             let members = incarnation.map(|number| (id("a"), Incarnation(number)));
-            down.update(members.into_iter(), start + Duration::from_secs(seconds)).len()
+            down.update(members.into_iter(), start + Duration::from_secs(seconds))
+                .len()
         };
-        assert_eq!([overdue(0, Some(1)), overdue(29, Some(1)), overdue(30, Some(1))], [0, 0, 1]);
-        assert_eq!([overdue(31, Some(2)), overdue(60, Some(2)), overdue(61, Some(2))], [0, 0, 1]);
+        assert_eq!(
+            [
+                overdue(0, Some(1)),
+                overdue(29, Some(1)),
+                overdue(30, Some(1))
+            ],
+            [0, 0, 1]
+        );
+        assert_eq!(
+            [
+                overdue(31, Some(2)),
+                overdue(60, Some(2)),
+                overdue(61, Some(2))
+            ],
+            [0, 0, 1]
+        );
         assert_eq!(overdue(62, None), 0);
     }
 
     #[test]
     fn listed_nodes_stay_and_an_empty_file_removes_none() {
         let nodes = || vec![id("muster-1"), id("muster-2")];
-        assert_eq!(unlisted("muster-10\r\nmuster-2\r\n", nodes()), [id("muster-1")]);
+        assert_eq!(
+            unlisted("muster-10\r\nmuster-2\r\n", nodes()),
+            [id("muster-1")]
+        );
         assert_eq!(unlisted(" \n", nodes()), []);
     }
 }

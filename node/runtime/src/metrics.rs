@@ -25,7 +25,9 @@ pub fn start() {
     });
     muster_metrics::register();
     muster_build_info(env!("CARGO_PKG_VERSION")).set(1.0);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     process_start_time_seconds().set(now.as_secs_f64());
     if let Some(limit) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
         process_max_fds().set(limit as f64);
@@ -48,12 +50,17 @@ muster_metrics::declare! {
 #[allow(clippy::cast_precision_loss)] // metrics are floating point
 pub fn render() -> String {
     for table in catalogue::all() {
-        muster_store_damaged_values_total(table.name).absolute(table.damaged_reads.load(Ordering::Relaxed));
+        muster_store_damaged_values_total(table.name)
+            .absolute(table.damaged_reads.load(Ordering::Relaxed));
     }
     let (cpu, resident, files) = process().unwrap_or_default();
     process_resident_memory_bytes().set(resident as f64);
     process_open_fds().set(files as f64);
-    let text = HANDLE.get().and_then(Option::as_ref).map(PrometheusHandle::render).unwrap_or_default();
+    let text = HANDLE
+        .get()
+        .and_then(Option::as_ref)
+        .map(PrometheusHandle::render)
+        .unwrap_or_default();
     // The counters of the recorder are integers, but this one needs fractions.
     let line = |seconds: f64| format!("\nprocess_cpu_seconds_total {seconds}\n");
     text.replacen(&line(0.0), &line(cpu), 1)
@@ -62,7 +69,10 @@ pub fn render() -> String {
 /// Drains histograms every few seconds, or they would grow between scrapes.
 pub fn upkeep(tasks: &Tasks) {
     tasks.every("metrics", Duration::from_secs(5), async || {
-        HANDLE.get().and_then(Option::as_ref).inspect(|handle| handle.run_upkeep());
+        HANDLE
+            .get()
+            .and_then(Option::as_ref)
+            .inspect(|handle| handle.run_upkeep());
         Ok(Next::Interval)
     });
 }
@@ -77,7 +87,11 @@ fn process() -> Option<(f64, u64, u64)> {
     let ticks = number(11)? + number(12)?;
     let pages = number(21)?;
     let cpu = ticks as f64 / rustix::param::clock_ticks_per_second() as f64;
-    Some((cpu, pages * rustix::param::page_size() as u64, open_files()?))
+    Some((
+        cpu,
+        pages * rustix::param::page_size() as u64,
+        open_files()?,
+    ))
 }
 
 /// The number of open file descriptors, and their limit. An unknown value is 0.
@@ -102,14 +116,21 @@ mod tests {
     #[test]
     fn the_page_has_listed_series_damaged_values_and_the_time_of_the_cpu() {
         let value = |series: &str| -> Option<f64> {
-            render().lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
+            render()
+                .lines()
+                .find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
         };
         start();
-        assert!(value(r#"muster_over_budget_total{limit="resume_queue_max",action="refused"}"#).is_some());
+        assert!(
+            value(r#"muster_over_budget_total{limit="resume_queue_max",action="refused"}"#)
+                .is_some()
+        );
         assert_eq!(value("muster_site_standby_lag_seconds"), None);
         let damaged = || value(r#"muster_store_damaged_values_total{table="roster"}"#).unwrap();
         let before = damaged();
-        catalogue::find("roster").unwrap().report_damage("a@b", "c@d");
+        catalogue::find("roster")
+            .unwrap()
+            .report_damage("a@b", "c@d");
         assert!(damaged() > before);
         // The kernel counts this time in ticks.
         while process().unwrap().0 == 0.0 {}

@@ -52,9 +52,18 @@ pub async fn client(tcp: &mut TcpStream, proxy: SocketAddr) -> Option<SocketAddr
         }
         read(tcp).await.map(|source| Some(source.unwrap_or(proxy)))
     };
-    let late = |_| Err(io::Error::other("the PROXY header did not arrive within 5 seconds"));
-    let header = tokio::time::timeout(TIME_MAX, header).await.unwrap_or_else(late);
-    header.inspect_err(|error| report(proxy, error)).ok().flatten()
+    let late = |_| {
+        Err(io::Error::other(
+            "the PROXY header did not arrive within 5 seconds",
+        ))
+    };
+    let header = tokio::time::timeout(TIME_MAX, header)
+        .await
+        .unwrap_or_else(late);
+    header
+        .inspect_err(|error| report(proxy, error))
+        .ok()
+        .flatten()
 }
 
 /// Reads a header of either version, and returns its source address.
@@ -66,14 +75,18 @@ async fn read(tcp: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
     } else if v2::PROTOCOL_PREFIX.starts_with(&start) {
         read_v2(tcp, start.to_vec()).await
     } else {
-        Err(io::Error::other("the connection does not begin with a PROXY header"))
+        Err(io::Error::other(
+            "the connection does not begin with a PROXY header",
+        ))
     }
 }
 
 async fn read_v1(tcp: &mut TcpStream, mut line: Vec<u8>) -> io::Result<Option<SocketAddr>> {
     while line.last() != Some(&b'\n') {
         if line.len() == V1_BYTES_MAX {
-            return Err(io::Error::other("the PROXY header is longer than 107 bytes"));
+            return Err(io::Error::other(
+                "the PROXY header is longer than 107 bytes",
+            ));
         }
         let mut buffer = [0; V1_BYTES_MAX];
         let arrived = tcp.peek(&mut buffer[line.len()..]).await?;
@@ -83,11 +96,18 @@ async fn read_v1(tcp: &mut TcpStream, mut line: Vec<u8>) -> io::Result<Option<So
         tcp.read_exact(part).await?;
         line.extend_from_slice(part);
     }
-    Ok(match v1::Header::try_from(&line[..]).map_err(io::Error::other)?.addresses {
-        v1::Addresses::Tcp4(four) => Some((four.source_address, four.source_port).into()),
-        v1::Addresses::Tcp6(six) => Some((six.source_address.to_canonical(), six.source_port).into()),
-        v1::Addresses::Unknown => None,
-    })
+    Ok(
+        match v1::Header::try_from(&line[..])
+            .map_err(io::Error::other)?
+            .addresses
+        {
+            v1::Addresses::Tcp4(four) => Some((four.source_address, four.source_port).into()),
+            v1::Addresses::Tcp6(six) => {
+                Some((six.source_address.to_canonical(), six.source_port).into())
+            }
+            v1::Addresses::Unknown => None,
+        },
+    )
 }
 
 async fn read_v2(tcp: &mut TcpStream, mut bytes: Vec<u8>) -> io::Result<Option<SocketAddr>> {
@@ -96,7 +116,9 @@ async fn read_v2(tcp: &mut TcpStream, mut bytes: Vec<u8>) -> io::Result<Option<S
     tcp.read_exact(&mut bytes[known..]).await?;
     let length = V2_FIXED_BYTES + usize::from(u16::from_be_bytes([bytes[14], bytes[15]]));
     if length > V2_BYTES_MAX {
-        return Err(io::Error::other("the PROXY header is longer than 4096 bytes"));
+        return Err(io::Error::other(
+            "the PROXY header is longer than 4096 bytes",
+        ));
     }
     bytes.resize(length, 0);
     tcp.read_exact(&mut bytes[V2_FIXED_BYTES..]).await?;
@@ -104,7 +126,9 @@ async fn read_v2(tcp: &mut TcpStream, mut bytes: Vec<u8>) -> io::Result<Option<S
     Ok(match header.addresses {
         _ if header.command == v2::Command::Local => None,
         v2::Addresses::IPv4(four) => Some((four.source_address, four.source_port).into()),
-        v2::Addresses::IPv6(six) => Some((six.source_address.to_canonical(), six.source_port).into()),
+        v2::Addresses::IPv6(six) => {
+            Some((six.source_address.to_canonical(), six.source_port).into())
+        }
         v2::Addresses::Unspecified | v2::Addresses::Unix(_) => None,
     })
 }
@@ -128,8 +152,9 @@ impl PendingHeaders {
             oldest.abort();
             report(proxy, &"too many connections wait for their PROXY headers");
         }
-        let task =
-            self.tasks.spawn_local(async move { client(&mut tcp, proxy).await.map(|client| (tcp, client)) });
+        let task = self
+            .tasks
+            .spawn_local(async move { client(&mut tcp, proxy).await.map(|client| (tcp, client)) });
         self.oldest_first.push_back((proxy, task));
     }
 
@@ -158,14 +183,17 @@ mod tests {
     const PROXY: &str = "10.0.0.1:9";
 
     async fn connection(listener: &TcpListener) -> (TcpStream, TcpStream) {
-        let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let near = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
         near.set_nodelay(true).unwrap();
         (near, listener.accept().await.unwrap().0)
     }
 
     /// Sends bytes in packets of a size. Returns the client, and the bytes that were left in the socket.
     async fn outcome(bytes: &[u8], packet_bytes: usize) -> Option<(String, Vec<u8>)> {
-        let (mut near, mut far) = connection(&TcpListener::bind("127.0.0.1:0").await.unwrap()).await;
+        let (mut near, mut far) =
+            connection(&TcpListener::bind("127.0.0.1:0").await.unwrap()).await;
         let send = async move {
             for packet in bytes.chunks(packet_bytes) {
                 near.write_all(packet).await.unwrap();
@@ -187,12 +215,28 @@ mod tests {
 
     #[tokio::test]
     async fn a_header_names_the_client_and_leaves_the_following_bytes() {
-        let six = [&[0x20, 1, 0xd, 0xb8][..], &[0; 11], &[7], &[0; 16], &[0, 80, 0, 1]].concat();
+        let six = [
+            &[0x20, 1, 0xd, 0xb8][..],
+            &[0; 11],
+            &[7],
+            &[0; 16],
+            &[0, 80, 0, 1],
+        ]
+        .concat();
         let extended = [&FOUR[..], &[0xea, 1, 0], &[b'\n'; 256]].concat();
         for (header, expected) in [
-            (b"PROXY TCP4 192.0.2.7 10.0.0.2 80 1\r\n".to_vec(), "192.0.2.7:80"),
-            (b"PROXY TCP6 2001:db8::7 ::1 80 1\r\n".to_vec(), "[2001:db8::7]:80"),
-            (b"PROXY TCP6 ::ffff:192.0.2.7 ::1 80 1\r\n".to_vec(), "192.0.2.7:80"),
+            (
+                b"PROXY TCP4 192.0.2.7 10.0.0.2 80 1\r\n".to_vec(),
+                "192.0.2.7:80",
+            ),
+            (
+                b"PROXY TCP6 2001:db8::7 ::1 80 1\r\n".to_vec(),
+                "[2001:db8::7]:80",
+            ),
+            (
+                b"PROXY TCP6 ::ffff:192.0.2.7 ::1 80 1\r\n".to_vec(),
+                "192.0.2.7:80",
+            ),
             (b"PROXY UNKNOWN\r\n".to_vec(), PROXY),
             (binary(0x21, 0x11, &FOUR), "192.0.2.7:80"),
             (binary(0x21, 0x21, &six), "[2001:db8::7]:80"),
@@ -231,7 +275,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_unfinished_header_times_out() {
-        let (mut near, mut far) = connection(&TcpListener::bind("127.0.0.1:0").await.unwrap()).await;
+        let (mut near, mut far) =
+            connection(&TcpListener::bind("127.0.0.1:0").await.unwrap()).await;
         near.write_all(b"PROXY TCP4").await.unwrap();
         assert_eq!(client(&mut far, PROXY.parse().unwrap()).await, None);
     }
@@ -248,9 +293,16 @@ mod tests {
                 all.push(near);
             }
             assert!(pending.oldest_first.len() <= PENDING_MAX);
-            all[PENDING_MAX].write_all(&binary(0x21, 0x11, &FOUR)).await.unwrap();
+            all[PENDING_MAX]
+                .write_all(&binary(0x21, 0x11, &FOUR))
+                .await
+                .unwrap();
             assert_eq!(pending.next().await.unwrap().1.to_string(), "192.0.2.7:80");
-            assert_eq!(all[0].read(&mut [0]).await.unwrap(), 0, "the oldest connection is closed");
+            assert_eq!(
+                all[0].read(&mut [0]).await.unwrap(),
+                0,
+                "the oldest connection is closed"
+            );
         };
         tokio::task::LocalSet::new().run_until(test).await;
     }

@@ -23,8 +23,8 @@ const STATEMENT_WARNINGS_MAX: usize = 10;
 const VALUE_CHARS_MAX: usize = 512;
 /// The fields that keep their values. They name nodes, sites, domains and parts of the server. `at` is the place of a panic.
 const NAMING_FIELDS: &[&str] = &[
-    "at", "domain", "filter", "member", "missing", "nodes", "peer", "receiver", "site", "table", "task",
-    "thread",
+    "at", "domain", "filter", "member", "missing", "nodes", "peer", "receiver", "site", "table",
+    "task", "thread",
 ];
 
 /// The warnings of each statement, the oldest first.
@@ -69,10 +69,15 @@ impl<S: Subscriber> Layer<S> for Recorder {
             return;
         }
 
-        let statement = Statement { target: metadata.target(), line: metadata.line() };
+        let statement = Statement {
+            target: metadata.target(),
+            line: metadata.line(),
+        };
         let timestamp = datetime::stamp(muster_actors::now());
-        let mut fields =
-            RedactedFields { is_own: statement.target.starts_with("muster"), values: BTreeMap::new() };
+        let mut fields = RedactedFields {
+            is_own: statement.target.starts_with("muster"),
+            values: BTreeMap::new(),
+        };
         event.record(&mut fields);
 
         let mut warnings = WARNINGS.lock();
@@ -101,7 +106,11 @@ struct RedactedFields {
 impl RedactedFields {
     fn record_text(&mut self, field: &Field, value: fmt::Arguments<'_>) {
         let is_name = self.is_own && NAMING_FIELDS.contains(&field.name());
-        let mut text = if is_name { value.to_string() } else { program_text(value) };
+        let mut text = if is_name {
+            value.to_string()
+        } else {
+            program_text(value)
+        };
         if let Some((end, _)) = text.char_indices().nth(VALUE_CHARS_MAX) {
             text = format!("{}…", &text[..end]);
         }

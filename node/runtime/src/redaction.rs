@@ -96,12 +96,18 @@ static CONSTANTS: LazyLock<Range<usize>> = LazyLock::new(|| {
     let mappings = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
     let sample = HIDDEN.as_ptr().addr();
 
-    mappings.lines().filter_map(read_only_range).find(|range| range.contains(&sample)).unwrap_or_default()
+    mappings
+        .lines()
+        .filter_map(read_only_range)
+        .find(|range| range.contains(&sample))
+        .unwrap_or_default()
 });
 
 /// The addresses in a line of `/proc/self/maps`, such as `55d0-55f0 r--p …`. `None`: the mapping is writable.
 fn read_only_range(line: &str) -> Option<Range<usize>> {
-    let (range, _) = line.split_once(' ').filter(|(_, permissions)| permissions.starts_with("r-"))?;
+    let (range, _) = line
+        .split_once(' ')
+        .filter(|(_, permissions)| permissions.starts_with("r-"))?;
     let (start, end) = range.split_once('-')?;
 
     Some(usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?)
@@ -112,10 +118,15 @@ fn read_only_range(line: &str) -> Option<Range<usize>> {
 /// `db.example: Connection refused (os error 111)` gives `… connection refused …`. A text without such a phrase gives `…`.
 pub fn known_phrases(text: &str) -> String {
     let text = text.to_lowercase();
-    let mut found: Vec<_> = PHRASES.iter().filter(|phrase| text.contains(**phrase)).collect();
+    let mut found: Vec<_> = PHRASES
+        .iter()
+        .filter(|phrase| text.contains(**phrase))
+        .collect();
     found.sort_by_key(|phrase| text.find(**phrase));
 
-    found.into_iter().fold(HIDDEN.to_owned(), |kept, phrase| format!("{kept} {phrase} {HIDDEN}"))
+    found.into_iter().fold(HIDDEN.to_owned(), |kept, phrase| {
+        format!("{kept} {phrase} {HIDDEN}")
+    })
 }
 
 /// Formats a value, and keeps only the parts that are string constants of the program.
@@ -163,6 +174,10 @@ impl Write for ConstantFilter {
             self.foreign += accepted;
         }
 
-        if accepted.len() == part.len() { Ok(()) } else { Err(fmt::Error) }
+        if accepted.len() == part.len() {
+            Ok(())
+        } else {
+            Err(fmt::Error)
+        }
     }
 }

@@ -18,15 +18,22 @@ const FILE_BYTES: usize = 8 * 1024;
 
 /// Repeats the test in the data directory while the node has peers.
 pub fn watch(system: System, data: PathBuf) {
-    system.tasks().clone().every("resources", INTERVAL, async move || {
-        if system.members().len() > 1 {
-            let data = data.clone();
-            let written = tokio::task::spawn_blocking(move || write_file(&data)).await?;
-            let error = written.err().and_then(|error| Errno::from_io_error(&error));
-            system.report_resources(fitness(error, system.connections(), listen::connections_max()));
-        }
-        Ok(Next::Interval)
-    });
+    system
+        .tasks()
+        .clone()
+        .every("resources", INTERVAL, async move || {
+            if system.members().len() > 1 {
+                let data = data.clone();
+                let written = tokio::task::spawn_blocking(move || write_file(&data)).await?;
+                let error = written.err().and_then(|error| Errno::from_io_error(&error));
+                system.report_resources(fitness(
+                    error,
+                    system.connections(),
+                    listen::connections_max(),
+                ));
+            }
+            Ok(Next::Interval)
+        });
 }
 
 /// The file has no name, so a crash leaves nothing behind.
@@ -38,7 +45,9 @@ fn write_file(directory: &Path) -> io::Result<()> {
 fn fitness(error: Option<Errno>, connections: usize, connections_max: usize) -> Fitness {
     match error {
         Some(Errno::MFILE | Errno::NFILE) => Fitness::NoDescriptors,
-        Some(Errno::NOSPC | Errno::DQUOT | Errno::FBIG | Errno::ROFS | Errno::IO) => Fitness::NoDisk,
+        Some(Errno::NOSPC | Errno::DQUOT | Errno::FBIG | Errno::ROFS | Errno::IO) => {
+            Fitness::NoDisk
+        }
         _ if connections >= connections_max => Fitness::NoDescriptors,
         _ if connections >= connections_max / 5 * 4 => Fitness::Normal,
         _ => Fitness::Proven,
@@ -51,9 +60,16 @@ mod tests {
 
     #[test]
     fn a_lack_of_descriptors_or_space_impairs_a_node() {
-        let by_error = [Errno::MFILE, Errno::NOSPC, Errno::INTR].map(|error| fitness(Some(error), 0, 100));
-        assert_eq!(by_error, [Fitness::NoDescriptors, Fitness::NoDisk, Fitness::Proven]);
+        let by_error =
+            [Errno::MFILE, Errno::NOSPC, Errno::INTR].map(|error| fitness(Some(error), 0, 100));
+        assert_eq!(
+            by_error,
+            [Fitness::NoDescriptors, Fitness::NoDisk, Fitness::Proven]
+        );
         let by_connections = [79, 80, 100].map(|connections| fitness(None, connections, 100));
-        assert_eq!(by_connections, [Fitness::Proven, Fitness::Normal, Fitness::NoDescriptors]);
+        assert_eq!(
+            by_connections,
+            [Fitness::Proven, Fitness::Normal, Fitness::NoDescriptors]
+        );
     }
 }

@@ -13,8 +13,11 @@ use muster_proto::store::StoreError;
 /// The pause before the first round, so that clients log in first.
 const FIRST_PAUSE: Duration = Duration::from_secs(60);
 /// A new owner continues an interrupted pass within the interval.
-const TASK: Singleton =
-    Singleton { name: "retention", interval: Duration::from_secs(600), takes_turns: true };
+const TASK: Singleton = Singleton {
+    name: "retention",
+    interval: Duration::from_secs(600),
+    takes_turns: true,
+};
 
 /// Runs the passes as long as the node runs.
 pub fn start(system: System) {
@@ -37,8 +40,13 @@ pub fn start(system: System) {
 
 /// Gives one step to each host of an active domain.
 async fn step(host: &AccountService, name: &str) -> Result<Next, StoreError> {
-    let domain = host.options().domain(name).filter(|it| it.state == DomainState::Active);
-    let Some(domain) = domain.map(|domain| Domain::clone(&domain)) else { return Ok(Next::End) };
+    let domain = host
+        .options()
+        .domain(name)
+        .filter(|it| it.state == DomainState::Active);
+    let Some(domain) = domain.map(|domain| Domain::clone(&domain)) else {
+        return Ok(Next::End);
+    };
     let mut results = Vec::new();
     for named in domain.hosts() {
         results.push(host.paced(host.sweep_step(named)).await);
@@ -47,7 +55,10 @@ async fn step(host: &AccountService, name: &str) -> Result<Next, StoreError> {
     if results.contains(&Ok(true)) {
         return Ok(Next::After(Duration::ZERO));
     }
-    results.into_iter().find_map(Result::err).map_or(Ok(Next::End), Err)
+    results
+        .into_iter()
+        .find_map(Result::err)
+        .map_or(Ok(Next::End), Err)
 }
 
 #[cfg(test)]
@@ -61,11 +72,20 @@ mod tests {
 
     #[tokio::test]
     async fn only_an_active_domain_gets_a_pass() {
-        for state in [DomainState::Active, DomainState::Suspended, DomainState::Removing] {
+        for state in [
+            DomainState::Active,
+            DomainState::Suspended,
+            DomainState::Removing,
+        ] {
             let (options, name) = (Options::default(), "a.test");
-            options
-                .domains
-                .apply([(name.to_owned(), Some(Domain { name: name.into(), state, ..Domain::default() }))]);
+            options.domains.apply([(
+                name.to_owned(),
+                Some(Domain {
+                    name: name.into(),
+                    state,
+                    ..Domain::default()
+                }),
+            )]);
             let host = AccountService::of_store(Arc::new(Memory::default()), options, None);
             assert_eq!(step(&host, name).await, Ok(Next::End));
             let progress = sweep::ARCHIVE_SWEEP.get(name).read(&host).await.unwrap();

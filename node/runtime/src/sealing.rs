@@ -30,7 +30,10 @@ impl SealingKey {
     }
 
     pub(crate) fn with_derivation(options: &Options, derive: Derivation) -> Self {
-        Self { secret: options.server_secret.clone(), derive }
+        Self {
+            secret: options.server_secret.clone(),
+            derive,
+        }
     }
 
     /// AES-256-GCM: the nonce, the tag, and the ciphertext. Only the same `label` decrypts the result.
@@ -61,18 +64,36 @@ impl SealingKey {
     fn open(&self, label: &str, encrypted: &[u8]) -> Option<(usize, Vec<u8>)> {
         let (nonce, rest) = encrypted.split_at_checked(NONCE_BYTES)?;
         let (tag, ciphertext) = rest.split_at_checked(TAG_BYTES)?;
-        self.secret.accepted().iter().enumerate().find_map(|(position, secret)| {
-            let key = (self.derive)(secret);
-            let clear =
-                decrypt_aead(Cipher::aes_256_gcm(), &key, Some(nonce), label.as_bytes(), ciphertext, tag);
-            Some((position, clear.ok()?))
-        })
+        self.secret
+            .accepted()
+            .iter()
+            .enumerate()
+            .find_map(|(position, secret)| {
+                let key = (self.derive)(secret);
+                let clear = decrypt_aead(
+                    Cipher::aes_256_gcm(),
+                    &key,
+                    Some(nonce),
+                    label.as_bytes(),
+                    ciphertext,
+                    tag,
+                );
+                Some((position, clear.ok()?))
+            })
     }
 
     /// Encrypts a record with the key in use. `None`: the record has that key already, or no key decrypts it.
-    pub(crate) fn reseal(&self, label: &str, encrypted: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let outdated = self.open(label, encrypted).filter(|(position, _)| *position > 0);
-        outdated.map(|(_, clear)| self.encrypt(label, &clear)).transpose()
+    pub(crate) fn reseal(
+        &self,
+        label: &str,
+        encrypted: &[u8],
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let outdated = self
+            .open(label, encrypted)
+            .filter(|(position, _)| *position > 0);
+        outdated
+            .map(|(_, clear)| self.encrypt(label, &clear))
+            .transpose()
     }
 
     /// Reseals a document, or one field of a map. Returns the number of outdated records: 0 or 1.
@@ -94,9 +115,16 @@ impl SealingKey {
             table.document().update(storage, owner, reseal).await?;
             return Ok(is_outdated.into());
         };
-        let Some(old) = table.map().get(owner, field).read(storage).await? else { return Ok(0) };
-        let Some(new) = self.reseal(label, &old)? else { return Ok(0) };
-        storage.write(Batch::unfenced(vec![table.map().set(owner, field, &new)])).await.map(|()| 1)
+        let Some(old) = table.map().get(owner, field).read(storage).await? else {
+            return Ok(0);
+        };
+        let Some(new) = self.reseal(label, &old)? else {
+            return Ok(0);
+        };
+        storage
+            .write(Batch::unfenced(vec![table.map().set(owner, field, &new)]))
+            .await
+            .map(|()| 1)
     }
 
     /// Reseals one document of each account. The label of a document is the address of its account.
@@ -109,11 +137,18 @@ impl SealingKey {
         const PAGE_SIZE: usize = 128;
         let (storage, mut outdated) = (system.storage(), 0);
         for domain in system.options().domains.iter() {
-            let mut range = FieldRange { limit: PAGE_SIZE, ..FieldRange::default() };
-            while let Some(page) = system.providers().next_page(&domain.name, &mut range).await? {
-                let all = page
-                    .iter()
-                    .map(|it| self.reseal_stored(&*storage, documents.table, it.as_str(), None, it.as_str()));
+            let mut range = FieldRange {
+                limit: PAGE_SIZE,
+                ..FieldRange::default()
+            };
+            while let Some(page) = system
+                .providers()
+                .next_page(&domain.name, &mut range)
+                .await?
+            {
+                let all = page.iter().map(|it| {
+                    self.reseal_stored(&*storage, documents.table, it.as_str(), None, it.as_str())
+                });
                 outdated += try_join_all(all).await?.into_iter().sum::<usize>();
             }
         }
@@ -128,7 +163,13 @@ mod tests {
     #[test]
     fn only_the_same_secret_and_label_decrypt_a_record() {
         let key = |byte: u8| {
-            SealingKey::new(&Options { server_secret: vec![byte].into(), ..Options::default() }, "test")
+            SealingKey::new(
+                &Options {
+                    server_secret: vec![byte].into(),
+                    ..Options::default()
+                },
+                "test",
+            )
         };
         let encrypted = key(1).encrypt("a.example", b"private").unwrap();
         assert!(!encrypted.windows(7).any(|part| part == b"private"));

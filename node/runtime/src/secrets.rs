@@ -18,9 +18,14 @@ pub(crate) fn load(config: &Config) -> Result<(), SetupError> {
 /// Reads these secrets again. A secret whose file is unusable keeps its value, and the error is logged and returned.
 pub fn reload(config: &Config, options: &Options) -> Vec<SetupError> {
     let mut results = vec![reload_server_secret(config).map(drop)];
-    if let Some(bucket) = options.upload.as_ref().and_then(|upload| upload.bucket.as_ref()) {
+    if let Some(bucket) = options
+        .upload
+        .as_ref()
+        .and_then(|upload| upload.bucket.as_ref())
+    {
         // The id of the key changes with its secret, and is in the configuration.
-        let changed = Config::load(&config.file).map_err(|error| SetupError::KeyFile(error.to_string()));
+        let changed =
+            Config::load(&config.file).map_err(|error| SetupError::KeyFile(error.to_string()));
         results.push(changed.and_then(|changed| load_access_key(&changed, bucket)));
     }
     let errors = Vec::from_iter(results.into_iter().filter_map(Result::err));
@@ -38,9 +43,10 @@ pub(super) fn read(source: &SecretSource) -> Result<Vec<u8>, SetupError> {
 
 pub(super) fn load_access_key(config: &Config, bucket: &Bucket) -> Result<(), SetupError> {
     if let (Some(id), Some(file)) = (&config.upload.access_key, &config.upload.secret_key_file) {
-        bucket
-            .access_key
-            .replace(vec![(id.clone(), String::from_utf8_lossy(&read(&file.into())?).into_owned())]);
+        bucket.access_key.replace(vec![(
+            id.clone(),
+            String::from_utf8_lossy(&read(&file.into())?).into_owned(),
+        )]);
     }
     Ok(())
 }
@@ -62,13 +68,20 @@ pub fn load_server_secret(config: &Config) -> Result<(), SetupError> {
 /// The same for a running node, which must keep the secret that has sealed its records.
 pub fn reload_server_secret(config: &Config) -> Result<ServerSecret, SetupError> {
     let (secret, options) = (server_secret(config)?, &config.options);
-    if !secret.keys.contains(&Secret(options.server_secret.current())) {
+    if !secret
+        .keys
+        .contains(&Secret(options.server_secret.current()))
+    {
         return Err(invalid(
             config,
             "lacks the server secret in use, so a restart would lose the sealed records: see docs/secrets.md",
         ));
     }
-    let is_same = secret.keys.iter().map(|key| &key.0).eq(options.server_secret.accepted().iter());
+    let is_same = secret
+        .keys
+        .iter()
+        .map(|key| &key.0)
+        .eq(options.server_secret.accepted().iter());
     if !is_same || secret.login_key != options.sasl_secret.current() {
         apply(options, &secret);
         let fingerprints: Vec<_> = secret.keys.iter().map(Keyring::fingerprint).collect();
@@ -78,10 +91,18 @@ pub fn reload_server_secret(config: &Config) -> Result<ServerSecret, SetupError>
 }
 
 fn apply(options: &Options, secret: &ServerSecret) {
-    options.server_secret.replace(secret.keys.iter().map(|key| key.0.clone()).collect());
+    options
+        .server_secret
+        .replace(secret.keys.iter().map(|key| key.0.clone()).collect());
     options.sasl_secret.replace(vec![secret.login_key]);
     if let Some(upload) = &options.upload {
-        upload.secret.replace(secret.keys.iter().map(|key| derive(&key.0, "upload")).collect());
+        upload.secret.replace(
+            secret
+                .keys
+                .iter()
+                .map(|key| derive(&key.0, "upload"))
+                .collect(),
+        );
     }
 }
 
@@ -93,7 +114,12 @@ pub fn file_content(config: &Config, secret: &[u8]) -> Result<Vec<u8>, Credentia
         return Ok(secret.to_vec());
     }
     let keys = KeyFile::read(&path).map_err(CredentialError::KeyFile)?;
-    Ok(KeyFile { auth: Some(Secret(secret.to_vec())), ..keys }.text().into())
+    Ok(KeyFile {
+        auth: Some(Secret(secret.to_vec())),
+        ..keys
+    }
+    .text()
+    .into())
 }
 
 /// Writes the server secret to its file.

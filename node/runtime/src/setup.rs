@@ -53,16 +53,27 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
     let mut features = muster_features::all();
     features.push(Box::new(Events));
     let sources = |(domain, settings): (&String, _)| {
-        Ok((domain.clone(), accounts::sources(domain, settings, &config.options.federation)?))
+        Ok((
+            domain.clone(),
+            accounts::sources(domain, settings, &config.options.federation)?,
+        ))
     };
     Ok(Setup {
         tasks: Default::default(),
         options,
-        arbiters: if config.node.threads == 0 { cores } else { config.node.threads },
+        arbiters: if config.node.threads == 0 {
+            cores
+        } else {
+            config.node.threads
+        },
         data: config.node.data.clone(),
         storage: config.storage.clone(),
         providers: Default::default(),
-        sources: config.account_sources.iter().map(sources).collect::<Result<_, SourceError>>()?,
+        sources: config
+            .account_sources
+            .iter()
+            .map(sources)
+            .collect::<Result<_, SourceError>>()?,
         credential_cache: CacheLimits {
             accounts_max: config.auth.credential_cache_max,
             time_max: CACHED_KEYS_TIME_MAX,
@@ -84,7 +95,11 @@ pub(crate) fn options(config: &Config) -> Result<Options, SetupError> {
         calls.secret = Some(secrets::read(file)?.into());
     }
     Ok(Options {
-        components: config.components.iter().map(component).collect::<Result<_, _>>()?,
+        components: config
+            .components
+            .iter()
+            .map(component)
+            .collect::<Result<_, _>>()?,
         calls: calls.map(Arc::new),
         receivers: receivers(&config.webhooks, &config.redis_streams),
         ..config.options.clone()
@@ -115,22 +130,33 @@ pub fn cluster(config: &Config) -> Result<muster_cluster::Config, SetupError> {
 }
 
 fn network(config: &Config) -> Result<Option<Network>, SetupError> {
-    let of = |kind| config.listeners(kind).next().map(|listener| listener.address);
-    let (Some(link), Some(gossip)) = (of(Kind::Link), of(Kind::Gossip)) else { return Ok(None) };
+    let of = |kind| {
+        config
+            .listeners(kind)
+            .next()
+            .map(|listener| listener.address)
+    };
+    let (Some(link), Some(gossip)) = (of(Kind::Link), of(Kind::Gossip)) else {
+        return Ok(None);
+    };
     let cluster = &config.cluster;
     let (Some(tls), Some(key_file)) = (link_certificates(config)?, &cluster.key_file) else {
         return Ok(None);
     };
     let endpoint = |bind: std::net::SocketAddr| Endpoint {
         bind,
-        advertise: cluster.advertise.map(|address| (address, bind.port()).into()),
+        advertise: cluster
+            .advertise
+            .map(|address| (address, bind.port()).into()),
     };
     Ok(Some(Network {
         cluster_id: cluster.name.clone(),
         gossip: endpoint(gossip),
         link: endpoint(link),
         seeds: cluster.seeds.clone(),
-        keys: KeyFile::read(key_file).map_err(SetupError::KeyFile)?.keyring(),
+        keys: KeyFile::read(key_file)
+            .map_err(SetupError::KeyFile)?
+            .keyring(),
         tls,
         join_requests: None,
     }))
@@ -142,18 +168,28 @@ fn network(config: &Config) -> Result<Option<Network>, SetupError> {
 /// A file cannot be read.
 pub fn link_certificates(config: &Config) -> Result<Option<TlsMaterial>, SetupError> {
     let cluster = &config.cluster;
-    let (Some(ca), Some(certificate), Some(key)) = (&cluster.ca, &cluster.certificate, &cluster.key) else {
+    let (Some(ca), Some(certificate), Some(key)) =
+        (&cluster.ca, &cluster.certificate, &cluster.key)
+    else {
         return Ok(None);
     };
     let read = |path: &std::path::PathBuf| {
-        std::fs::read(path).map_err(|error| SetupError::Unreadable { path: path.clone(), error })
+        std::fs::read(path).map_err(|error| SetupError::Unreadable {
+            path: path.clone(),
+            error,
+        })
     };
-    Ok(Some(TlsMaterial { ca: read(ca)?, chain: read(certificate)?, key: Secret(read_secret(key)?) }))
+    Ok(Some(TlsMaterial {
+        ca: read(ca)?,
+        chain: read(certificate)?,
+        key: Secret(read_secret(key)?),
+    }))
 }
 
 fn component(component: &muster_config::Component) -> Result<Component, SetupError> {
     Ok(Component {
-        name: BareJid::new(&component.name).map_or_else(|_| component.name.clone(), |jid| jid.to_string()),
+        name: BareJid::new(&component.name)
+            .map_or_else(|_| component.name.clone(), |jid| jid.to_string()),
         secret: secrets::read(&component.secret_file.clone().unwrap_or_else(|| "".into()))?.into(),
         rights: component.rights.clone(),
         unconfirmed: component.unconfirmed,
@@ -170,8 +206,14 @@ pub fn upload(config: &Config) -> Result<Option<Arc<Upload>>, SetupError> {
 
 /// The bucket for uploads with its secret key, if one is configured.
 pub fn bucket(config: &Config) -> Result<Option<Bucket>, SetupError> {
-    let bucket = config.options.upload.as_ref().and_then(|upload| upload.bucket.clone());
-    bucket.iter().try_for_each(|bucket| secrets::load_access_key(config, bucket))?;
+    let bucket = config
+        .options
+        .upload
+        .as_ref()
+        .and_then(|upload| upload.bucket.clone());
+    bucket
+        .iter()
+        .try_for_each(|bucket| secrets::load_access_key(config, bucket))?;
     Ok(bucket)
 }
 
@@ -181,6 +223,9 @@ pub fn auth_secret(config: &Config) -> Result<Vec<u8>, SetupError> {
     if config.cluster.key_file.as_ref() != Some(&file) {
         return Ok(trimmed(read_secret(&file)?));
     }
-    let secret = KeyFile::read(&file).map_err(SetupError::KeyFile)?.auth.map(|secret| secret.0);
+    let secret = KeyFile::read(&file)
+        .map_err(SetupError::KeyFile)?
+        .auth
+        .map(|secret| secret.0);
     secret.ok_or_else(|| SetupError::KeyFile(format!("{} has no line \"auth\"", file.display())))
 }

@@ -67,16 +67,24 @@ pub fn http_context(tls: &Tls, certificates: &Arc<Certificates>) -> Result<SslCo
 /// of `federation.ca`.
 ///
 /// # Errors As for [`context`].
-pub fn server_context(config: &Config, certificates: &Arc<Certificates>) -> Result<SslContext, TlsError> {
-    finish(acceptor(&config.tls, ALPN_SERVER, certificates).and_then(|mut builder| {
-        trust_servers(&mut builder, config.federation.ca.as_deref())?;
-        Ok(builder)
-    }))
+pub fn server_context(
+    config: &Config,
+    certificates: &Arc<Certificates>,
+) -> Result<SslContext, TlsError> {
+    finish(
+        acceptor(&config.tls, ALPN_SERVER, certificates).and_then(|mut builder| {
+            trust_servers(&mut builder, config.federation.ca.as_deref())?;
+            Ok(builder)
+        }),
+    )
 }
 
 fn finish(builder: Result<SslAcceptorBuilder, ErrorStack>) -> Result<SslContext, TlsError> {
     let what = "the TLS settings or the certificate authorities cannot be used".into();
-    Ok(builder.map_err(|error| TlsError::Invalid { what, error })?.build().into_context())
+    Ok(builder
+        .map_err(|error| TlsError::Invalid { what, error })?
+        .build()
+        .into_context())
 }
 
 fn acceptor(
@@ -85,7 +93,11 @@ fn acceptor(
     certificates: &Arc<Certificates>,
 ) -> Result<SslAcceptorBuilder, ErrorStack> {
     // In federation this node is both TLS client and TLS server.
-    let method = if protocol == ALPN_SERVER { SslMethod::tls() } else { SslMethod::tls_server() };
+    let method = if protocol == ALPN_SERVER {
+        SslMethod::tls()
+    } else {
+        SslMethod::tls_server()
+    };
     let mut builder = SslAcceptor::mozilla_intermediate_v5(method)?;
     builder.set_min_proto_version(Some(match tls.version_min {
         TlsVersion::V1_2 => SslVersion::TLS1_2,
@@ -110,7 +122,9 @@ fn acceptor(
         // A ticket is valid only for the protocol and the name of its first connection.
         let scope = sha256(&[protocol, name.unwrap_or_default().as_bytes()].concat());
         muster_openssl::set_session_id_context(ssl, &scope)?;
-        certificates.select(name).map_or(Ok(()), |certificate| certificate.present(ssl))
+        certificates
+            .select(name)
+            .map_or(Ok(()), |certificate| certificate.present(ssl))
     })?;
     // A client that offers only other protocols gets an alert (RFC 7301 §3.2). This also stops cross-protocol attacks.
     builder.set_alpn_select_callback(move |_, offered| {
@@ -150,7 +164,9 @@ fn trust_servers(builder: &mut SslAcceptorBuilder, ca: Option<&Path>) -> Result<
     }
     builder.set_verify_cert_store(store.build())?;
     // Public authorities issue certificates for servers only, also to a server that connects to another one.
-    builder.verify_param_mut().set_purpose(X509PurposeId::SSL_SERVER)?;
+    builder
+        .verify_param_mut()
+        .set_purpose(X509PurposeId::SSL_SERVER)?;
     builder.set_verify_callback(SslVerifyMode::PEER, |_, _| true);
     Ok(())
 }
@@ -169,11 +185,21 @@ pub fn file_states(config: &Config) -> Vec<Option<([u8; 32], Permissions)>> {
     let of_domains = config.domain_certificates.iter().flatten();
     let authorities = [&tls.client_ca, &cluster.ca, &config.federation.ca];
 
-    [&tls.certificate, &tls.key, &cluster.certificate, &cluster.key]
-        .into_iter()
-        .chain(authorities)
-        .flatten()
-        .chain(of_domains.flat_map(|files| [&files.certificate, &files.key]))
-        .map(|path| Some((sha256(&std::fs::read(path).ok()?), std::fs::metadata(path).ok()?.permissions())))
-        .collect()
+    [
+        &tls.certificate,
+        &tls.key,
+        &cluster.certificate,
+        &cluster.key,
+    ]
+    .into_iter()
+    .chain(authorities)
+    .flatten()
+    .chain(of_domains.flat_map(|files| [&files.certificate, &files.key]))
+    .map(|path| {
+        Some((
+            sha256(&std::fs::read(path).ok()?),
+            std::fs::metadata(path).ok()?.permissions(),
+        ))
+    })
+    .collect()
 }

@@ -35,7 +35,11 @@ impl SecretSource {
 
     /// The path, if the content is in a file.
     pub fn path_mut(&mut self) -> Option<&mut PathBuf> {
-        if let Self::File(path) = self { Some(path) } else { None }
+        if let Self::File(path) = self {
+            Some(path)
+        } else {
+            None
+        }
     }
 }
 
@@ -93,10 +97,20 @@ pub enum SecretError {
 /// # Errors
 /// The file cannot be read, or all users can read it.
 pub fn read_secret(path: &Path) -> Result<Vec<u8>, SecretError> {
-    let unreadable = |error| SecretError::Unreadable { path: path.to_path_buf(), error };
-    let mode = std::fs::metadata(path).map_err(unreadable)?.permissions().mode() & 0o777;
+    let unreadable = |error| SecretError::Unreadable {
+        path: path.to_path_buf(),
+        error,
+    };
+    let mode = std::fs::metadata(path)
+        .map_err(unreadable)?
+        .permissions()
+        .mode()
+        & 0o777;
     if mode & 0o007 != 0 {
-        return Err(SecretError::Exposed { path: path.to_path_buf(), mode });
+        return Err(SecretError::Exposed {
+            path: path.to_path_buf(),
+            mode,
+        });
     }
     std::fs::read(path).map_err(unreadable)
 }
@@ -104,7 +118,9 @@ pub fn read_secret(path: &Path) -> Result<Vec<u8>, SecretError> {
 /// The advice that resolves an error.
 pub fn fix(error: &SecretError) -> String {
     match error {
-        SecretError::Unreadable { .. } => "create it, or let the user that runs muster read it".into(),
+        SecretError::Unreadable { .. } => {
+            "create it, or let the user that runs muster read it".into()
+        }
         SecretError::Exposed { path, .. } => format!("run: chmod 600 {}", path.display()),
     }
 }

@@ -36,7 +36,10 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
-        Self { pem, issuer: Issuer::new(params, key) }
+        Self {
+            pem,
+            issuer: Issuer::new(params, key),
+        }
     }
 
     /// A certificate and its key.
@@ -47,7 +50,10 @@ impl Authority {
         params.subject_alt_names.push(name);
         params.extended_key_usages.push(usage);
         let key = KeyPair::generate().unwrap();
-        (params.signed_by(&key, &self.issuer).unwrap().pem(), key.serialize_pem())
+        (
+            params.signed_by(&key, &self.issuer).unwrap().pem(),
+            key.serialize_pem(),
+        )
     }
 
     pub(crate) fn server(&self, folder: &Path) -> String {
@@ -60,7 +66,10 @@ impl Authority {
 
     pub(crate) fn client(&self, account: &str) -> (String, String) {
         let name = OtherNameValue::Utf8String(account.to_owned());
-        self.sign(SanType::OtherName((XMPP_ADDR.to_vec(), name)), ExtendedKeyUsagePurpose::ClientAuth)
+        self.sign(
+            SanType::OtherName((XMPP_ADDR.to_vec(), name)),
+            ExtendedKeyUsagePurpose::ClientAuth,
+        )
     }
 }
 
@@ -87,8 +96,12 @@ fn connect(address: SocketAddr, certificate: Option<&(String, String)>) -> SslSt
     // The test checks which certificate arrives, not whether it is trusted.
     connector.set_verify(SslVerifyMode::NONE);
     if let Some((certificate, key)) = certificate {
-        connector.set_certificate(&X509::from_pem(certificate.as_bytes()).unwrap()).unwrap();
-        connector.set_private_key(&PKey::private_key_from_pem(key.as_bytes()).unwrap()).unwrap();
+        connector
+            .set_certificate(&X509::from_pem(certificate.as_bytes()).unwrap())
+            .unwrap();
+        connector
+            .set_private_key(&PKey::private_key_from_pem(key.as_bytes()).unwrap())
+            .unwrap();
     }
     let tcp = TcpStream::connect(address).unwrap();
     tcp.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
@@ -101,8 +114,14 @@ fn served(address: SocketAddr) -> X509 {
 
 /// Logs in with EXTERNAL. Returns the offered mechanisms and the result.
 fn external(address: SocketAddr, certificate: Option<&(String, String)>) -> (bool, bool) {
-    let mut client = Client::new(Box::new(Tls(connect(address, certificate))), Default::default());
-    let (features, answer) = (client.features("to='capulet.lit'"), client.sasl("EXTERNAL", ""));
+    let mut client = Client::new(
+        Box::new(Tls(connect(address, certificate))),
+        Default::default(),
+    );
+    let (features, answer) = (
+        client.features("to='capulet.lit'"),
+        client.sasl("EXTERNAL", ""),
+    );
     (features.contains("EXTERNAL"), answer.contains("<success"))
 }
 
@@ -145,7 +164,10 @@ fn a_new_certificate_with_the_old_modification_time_is_loaded() {
         let pem = authority.server(staging.path());
         for name in ["tls.crt", "tls.key"] {
             let staged = staging.path().join(name);
-            std::fs::File::open(&staged).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+            std::fs::File::open(&staged)
+                .unwrap()
+                .set_modified(std::time::UNIX_EPOCH)
+                .unwrap();
             std::fs::rename(staged, folder.path().join(name)).unwrap();
         }
         X509::from_pem(pem.as_bytes()).unwrap()
@@ -175,18 +197,35 @@ fn a_client_logs_in_with_a_certificate_that_names_its_account() {
     let config = config(folder.path());
     let file = folder.path().join("muster.toml");
     let mut add = Program::new(env!("CARGO_BIN_EXE_muster"));
-    add.args(["user", "add", "juliet@capulet.lit", "--config"]).arg(&file).stdin(Stdio::piped());
+    add.args(["user", "add", "juliet@capulet.lit", "--config"])
+        .arg(&file)
+        .stdin(Stdio::piped());
     let mut add = add.spawn().unwrap();
     add.stdin.take().unwrap().write_all(b"r0m30\n").unwrap();
     assert!(add.wait().unwrap().success());
 
     let running = start_node(config);
     let address = running.addresses(Kind::Client)[0];
-    assert_eq!(external(address, Some(&authority.client("juliet@capulet.lit"))), (true, true));
-    assert_eq!(external(address, Some(&authority.client("nobody@capulet.lit"))), (true, false));
-    assert_eq!(external(address, Some(&authority.client("juliet@montague.lit"))), (false, false));
+    assert_eq!(
+        external(address, Some(&authority.client("juliet@capulet.lit"))),
+        (true, true)
+    );
+    assert_eq!(
+        external(address, Some(&authority.client("nobody@capulet.lit"))),
+        (true, false)
+    );
+    assert_eq!(
+        external(address, Some(&authority.client("juliet@montague.lit"))),
+        (false, false)
+    );
     // The certificate comes from an unknown authority: TLS succeeds, but EXTERNAL is not offered.
-    assert_eq!(external(address, Some(&Authority::new().client("juliet@capulet.lit"))), (false, false));
+    assert_eq!(
+        external(
+            address,
+            Some(&Authority::new().client("juliet@capulet.lit"))
+        ),
+        (false, false)
+    );
     assert_eq!(external(address, None), (false, false));
     running.stop().unwrap();
 }

@@ -26,10 +26,20 @@ fn probes_are_answered_whatever_else_is_connected() {
     let running = start_node(config);
     for kind in [Kind::Http, Kind::Health] {
         let address = running.addresses(kind)[0];
-        let idle: Vec<_> = (0..100).map(|_| TcpStream::connect(address).unwrap()).collect();
-        for (path, answer) in [("/live", "200 OK"), ("/ready", "200 OK"), ("/other", "404 Not Found")] {
+        let idle: Vec<_> = (0..100)
+            .map(|_| TcpStream::connect(address).unwrap())
+            .collect();
+        for (path, answer) in [
+            ("/live", "200 OK"),
+            ("/ready", "200 OK"),
+            ("/other", "404 Not Found"),
+        ] {
             let mut probe = TcpStream::connect(address).unwrap();
-            write!(probe, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
+            write!(
+                probe,
+                "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+            )
+            .unwrap();
             let mut heard = String::new();
             probe.read_to_string(&mut heard).unwrap();
             assert!(heard.starts_with(&format!("HTTP/1.1 {answer}")), "{heard}");
@@ -44,7 +54,12 @@ fn probes_are_answered_whatever_else_is_connected() {
 #[ignore = "slow: make test-all"]
 fn a_drained_node_refuses_connections_until_its_drain_is_cancelled() {
     let folder = tempfile::tempdir().unwrap();
-    let listener = |kind| format!("[[listener]]\nkind = \"{kind}\"\naddress = \"{}\"\n", free_address());
+    let listener = |kind| {
+        format!(
+            "[[listener]]\nkind = \"{kind}\"\naddress = \"{}\"\n",
+            free_address()
+        )
+    };
     let text = format!(
         "[node]\ndata = {:?}\n[[domain]]\nname = \"localhost\"\n[storage]\npath = {:?}\n{}{}tls = \"none\"\n{}",
         folder.path(),
@@ -53,7 +68,8 @@ fn a_drained_node_refuses_connections_until_its_drain_is_cancelled() {
         listener("client"),
         listener("component")
     );
-    let running = start_node(Config::parse(&folder.path().join("muster.toml"), &text, &[]).unwrap());
+    let running =
+        start_node(Config::parse(&folder.path().join("muster.toml"), &text, &[]).unwrap());
     let (system, runtime) = (running.system().unwrap(), actix_rt::System::new());
     let connect = |kind| TcpStream::connect(running.addresses(kind)[0]);
     let answer = |mut connection: TcpStream, request: &str| {
@@ -65,7 +81,10 @@ fn a_drained_node_refuses_connections_until_its_drain_is_cancelled() {
 
     assert!(runtime.block_on(system.drain(Duration::from_secs(60))));
     for kind in [Kind::Client, Kind::Component] {
-        assert_eq!(connect(kind).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+        assert_eq!(
+            connect(kind).unwrap_err().kind(),
+            ErrorKind::ConnectionRefused
+        );
     }
     let upgrade = "GET /xmpp-websocket HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
                    Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: xmpp\r\n\

@@ -26,8 +26,16 @@ use muster_config::Config;
 fn start_node(config: Config) -> Running {
     embedded::ASSETS.install();
     let running = Node::start(config).unwrap();
-    let state = || running.system().map(|system| (system.is_ready(), system.load()));
-    assert!(running.wait_until_ready(Duration::from_secs(60)), "the node is not ready: {:?}", state());
+    let state = || {
+        running
+            .system()
+            .map(|system| (system.is_ready(), system.load()))
+    };
+    assert!(
+        running.wait_until_ready(Duration::from_secs(60)),
+        "the node is not ready: {:?}",
+        state()
+    );
     running
 }
 
@@ -38,5 +46,10 @@ fn make_private(file: impl AsRef<Path>) {
 
 /// An HTTP client that uses no proxy, follows no redirect, and returns responses of every status.
 fn http_client() -> ureq::Agent {
-    ureq::Agent::config_builder().proxy(None).max_redirects(0).http_status_as_error(false).build().into()
+    ureq::Agent::config_builder()
+        .proxy(None)
+        .max_redirects(0)
+        .http_status_as_error(false)
+        .build()
+        .into()
 }

@@ -8,14 +8,29 @@ use std::path::Path;
 fn every_metric_is_in_the_documentation() {
     let mut rows = BTreeMap::new();
     for metric in muster_metrics::all() {
-        let (name, unit, help) = (metric.name, metric.unit().as_str(), metric.help.trim_end_matches('.'));
+        let (name, unit, help) = (
+            metric.name,
+            metric.unit().as_str(),
+            metric.help.trim_end_matches('.'),
+        );
         let kind = format!("{:?}", metric.kind).to_lowercase();
-        let labels =
-            metric.labels.iter().map(|(label, _)| format!("`{label}`")).collect::<Vec<_>>().join(", ");
+        let labels = metric
+            .labels
+            .iter()
+            .map(|(label, _)| format!("`{label}`"))
+            .collect::<Vec<_>>()
+            .join(", ");
         assert!(!help.is_empty(), "{name} has no help");
-        assert_eq!(name.ends_with("_total"), kind == "counter", "{name}: _total marks a counter");
+        assert_eq!(
+            name.ends_with("_total"),
+            kind == "counter",
+            "{name}: _total marks a counter"
+        );
         let row = format!("| `{name}` | {kind} | {unit} | {labels} | {help} |\n");
-        assert!(rows.insert(name, row).is_none(), "{name} has two declarations");
+        assert!(
+            rows.insert(name, row).is_none(),
+            "{name} has two declarations"
+        );
     }
     assert!(rows.len() > 100, "{rows:?}");
     let list: String = rows.into_values().collect();
@@ -27,5 +42,9 @@ fn every_metric_is_in_the_documentation() {
     if std::env::var_os("MUSTER_BLESS").is_some() {
         std::fs::write(&file, &page).unwrap();
     }
-    assert_eq!(std::fs::read_to_string(&file).unwrap(), page, "MUSTER_BLESS=1 writes the list again");
+    assert_eq!(
+        std::fs::read_to_string(&file).unwrap(),
+        page,
+        "MUSTER_BLESS=1 writes the list again"
+    );
 }

@@ -26,7 +26,9 @@ struct Directory {
 impl Directory {
     fn answer<T>(&self, answer: T) -> Result<T, StoreError> {
         match self.is_unavailable.load(Ordering::SeqCst) {
-            true => Err(StoreError::Unavailable("the directory does not answer".into())),
+            true => Err(StoreError::Unavailable(
+                "the directory does not answer".into(),
+            )),
             false => Ok(answer),
         }
     }
@@ -39,7 +41,12 @@ impl Accounts for Directory {
     }
 
     /// The directory also knows users who have no account here.
-    async fn verify_password(&self, _: &BareJid, password: &str, _: ShareKey) -> Result<bool, StoreError> {
+    async fn verify_password(
+        &self,
+        _: &BareJid,
+        password: &str,
+        _: ShareKey,
+    ) -> Result<bool, StoreError> {
         self.answer(password == PASSWORD)
     }
 
@@ -49,7 +56,9 @@ impl Accounts for Directory {
         selection: Selection,
         names: FieldRange,
     ) -> Result<Vec<String>, StoreError> {
-        let selected = USERS.into_iter().filter(|user| selection == Selection::All && names.contains(user));
+        let selected = USERS
+            .into_iter()
+            .filter(|user| selection == Selection::All && names.contains(user));
         self.answer(selected.take(names.limit).map(str::to_owned).collect())
     }
 }
@@ -89,12 +98,21 @@ fn log_in(node: &Running, user: &str) -> Client {
     let (mut client, answer) = authenticate(node, user, PASSWORD);
     assert!(answer.contains("<success"), "{answer}");
     client.features(&format!("to='{DOMAIN}'"));
-    assert!(set(&mut client, "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").contains("<jid>"));
+    assert!(
+        set(
+            &mut client,
+            "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>"
+        )
+        .contains("<jid>")
+    );
     client
 }
 
 fn set(client: &mut Client, payload: &str) -> String {
-    client.ask(&format!("<iq type='set' id='1' to='{DOMAIN}'>{payload}</iq>"), &["</iq>", "type='result'/>"])
+    client.ask(
+        &format!("<iq type='set' id='1' to='{DOMAIN}'>{payload}</iq>"),
+        &["</iq>", "type='result'/>"],
+    )
 }
 
 #[test]
@@ -102,21 +120,44 @@ fn set(client: &mut Client, payload: &str) -> String {
 fn users_of_a_directory_log_in_with_plain_and_exchange_messages() {
     let data = tempfile::tempdir().unwrap();
     let node = start(data.path(), Arc::default());
-    assert!(open(&node, "to='capulet.lit'").1.contains(">SCRAM-SHA-256<"));
-    for from in ["", "from='juliet@company.example'", "from='paris@company.example'"] {
+    assert!(
+        open(&node, "to='capulet.lit'")
+            .1
+            .contains(">SCRAM-SHA-256<")
+    );
+    for from in [
+        "",
+        "from='juliet@company.example'",
+        "from='paris@company.example'",
+    ] {
         let features = open(&node, &format!("to='{DOMAIN}' {from}")).1;
-        assert!(features.contains(">PLAIN<") && !features.contains("SCRAM"), "{features}");
+        assert!(
+            features.contains(">PLAIN<") && !features.contains("SCRAM"),
+            "{features}"
+        );
     }
     for (user, password) in [("juliet", "wrong"), ("paris", PASSWORD)] {
-        assert!(authenticate(&node, user, password).1.contains("<not-authorized"), "{user}");
+        assert!(
+            authenticate(&node, user, password)
+                .1
+                .contains("<not-authorized"),
+            "{user}"
+        );
     }
     let mut juliet = log_in(&node, "juliet");
-    let message = |to: &str| format!("<message type='chat' to='{to}@{DOMAIN}'><body>Hello</body></message>");
-    assert!(juliet.ask(&(message("romeo") + &message("paris")), &["</message>"]).contains("from='paris@"));
+    let message =
+        |to: &str| format!("<message type='chat' to='{to}@{DOMAIN}'><body>Hello</body></message>");
+    assert!(
+        juliet
+            .ask(&(message("romeo") + &message("paris")), &["</message>"])
+            .contains("from='paris@")
+    );
     log_in(&node, "romeo").ask("<presence/>", &["<body>Hello</body>"]);
     let node = "http://jabber.org/protocol/admin#get-registered-users-num";
-    let count =
-        set(&mut juliet, &format!("<command xmlns='http://jabber.org/protocol/commands' node='{node}'/>"));
+    let count = set(
+        &mut juliet,
+        &format!("<command xmlns='http://jabber.org/protocol/commands' node='{node}'/>"),
+    );
     assert!(count.contains("<value>2</value>"), "{count}");
 }
 
@@ -129,7 +170,12 @@ fn an_unavailable_directory_causes_a_temporary_failure() {
     directory.is_unavailable.store(true, Ordering::SeqCst);
     // The cache has Juliet's account, so her login fails at the check of the password.
     for user in ["juliet", "romeo"] {
-        assert!(authenticate(&node, user, PASSWORD).1.contains("<temporary-auth-failure"), "{user}");
+        assert!(
+            authenticate(&node, user, PASSWORD)
+                .1
+                .contains("<temporary-auth-failure"),
+            "{user}"
+        );
     }
     directory.is_unavailable.store(false, Ordering::SeqCst);
     log_in(&node, "romeo");
@@ -141,13 +187,22 @@ fn a_read_only_directory_refuses_changes() {
     let data = tempfile::tempdir().unwrap();
     let node = start(data.path(), Arc::default());
     let unknown = open(&node, &format!("to='{DOMAIN}'")).0;
-    let fields = |user| format!("<username>{user}</username><password>a long new password</password>");
+    let fields =
+        |user| format!("<username>{user}</username><password>a long new password</password>");
     let juliet = || log_in(&node, "juliet");
-    for (mut client, content) in
-        [(unknown, fields("paris")), (juliet(), fields("juliet")), (juliet(), "<remove/>".into())]
-    {
-        let answer = set(&mut client, &format!("<query xmlns='jabber:iq:register'>{content}</query>"));
-        assert!(answer.contains("<not-allowed") && answer.contains("managed in another system"), "{answer}");
+    for (mut client, content) in [
+        (unknown, fields("paris")),
+        (juliet(), fields("juliet")),
+        (juliet(), "<remove/>".into()),
+    ] {
+        let answer = set(
+            &mut client,
+            &format!("<query xmlns='jabber:iq:register'>{content}</query>"),
+        );
+        assert!(
+            answer.contains("<not-allowed") && answer.contains("managed in another system"),
+            "{answer}"
+        );
     }
     juliet();
 }

@@ -7,7 +7,11 @@ use muster_proto::session::manage;
 use muster_proto::xml::{Build, el};
 
 const fn rfc(name: &'static str, title: &'static str) -> Spec {
-    Spec { name, version: "", title }
+    Spec {
+        name,
+        version: "",
+        title,
+    }
 }
 
 /// Managed streams: see [`muster_proto::stream`] and [`muster_proto::sm_queue`].
@@ -15,7 +19,11 @@ pub struct StreamManagement;
 
 impl Feature for StreamManagement {
     fn spec(&self) -> Spec {
-        Spec { name: "XEP-0198", version: "1.6.3", title: "Stream Management" }
+        Spec {
+            name: "XEP-0198",
+            version: "1.6.3",
+            title: "Stream Management",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
@@ -30,7 +38,11 @@ pub struct StreamLimits;
 
 impl Feature for StreamLimits {
     fn spec(&self) -> Spec {
-        Spec { name: "XEP-0478", version: "0.2.0", title: "Stream Limits Advertisement" }
+        Spec {
+            name: "XEP-0478",
+            version: "0.2.0",
+            title: "Stream Limits Advertisement",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
@@ -54,7 +66,10 @@ pub(super) const CORE: [Spec; 9] = [
     rfc("RFC 7677", "SCRAM-SHA-256 and SCRAM-SHA-256-PLUS"),
     rfc("RFC 7628", "SASL OAUTHBEARER"),
     rfc("RFC 9266", "Channel bindings for TLS 1.3 (tls-exporter)"),
-    rfc("RFC 5929", "Channel bindings for TLS (tls-unique, tls-server-end-point)"),
+    rfc(
+        "RFC 5929",
+        "Channel bindings for TLS (tls-unique, tls-server-end-point)",
+    ),
 ];
 
 macro_rules! elsewhere {

@@ -103,13 +103,20 @@ fn hash(value: impl Hash) -> u64 {
 
 /// Whether the account itself sent the stanza.
 fn is_own(cx: &Cx<'_, '_>, stanza: &Stanza) -> bool {
-    stanza.from.as_ref().is_some_and(|from| cx.session.is_own(from))
+    stanza
+        .from
+        .as_ref()
+        .is_some_and(|from| cx.session.is_own(from))
 }
 
 /// Whether the sender may know that the account exists: it is the account itself, or gets its presence.
 fn is_trusted_sender(cx: &Cx<'_, '_>, stanza: &Stanza) -> bool {
-    let subscribed =
-        |stanza: &Stanza| stanza.from.as_ref().is_some_and(|from| cx.session.roster.is_from(&from.to_bare()));
+    let subscribed = |stanza: &Stanza| {
+        stanza
+            .from
+            .as_ref()
+            .is_some_and(|from| cx.session.roster.is_from(&from.to_bare()))
+    };
     cx.session.exists && (is_own(cx, stanza) || subscribed(stanza))
 }
 

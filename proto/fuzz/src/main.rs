@@ -21,9 +21,16 @@ const KIB: usize = 1024;
 const INPUT_BYTES_MAX: usize = 320 * KIB;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
-    let Some((mode, pattern)) = input.split_first() else { return };
+    let Some((mode, pattern)) = input.split_first() else {
+        return;
+    };
     let bytes = expand(pattern);
-    let peer = [None, Some(Profile::Client), Some(Profile::Component), Some(Profile::Server)];
+    let peer = [
+        None,
+        Some(Profile::Client),
+        Some(Profile::Component),
+        Some(Profile::Server),
+    ];
     match mode & 0x10 {
         0 => stream(
             &bytes,
@@ -38,7 +45,9 @@ fn expand(pattern: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (index, part) in pattern.split(|byte| b"{}".contains(byte)).enumerate() {
         let (count, text) = match part {
-            [digit, text @ ..] if index % 2 == 1 => (1 << char::from(*digit).to_digit(16).unwrap_or(0), text),
+            [digit, text @ ..] if index % 2 == 1 => {
+                (1 << char::from(*digit).to_digit(16).unwrap_or(0), text)
+            }
             text => (1, text),
         };
         bytes.extend(text.repeat(count.min((INPUT_BYTES_MAX - bytes.len()) / text.len().max(1))));
@@ -48,9 +57,13 @@ fn expand(pattern: &[u8]) -> Vec<u8> {
 
 /// Runs `work`, which may hold this number of additional bytes at any moment.
 fn within<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
-    ALLOCATOR.set_limit(ALLOCATOR.allocated() + bytes).expect("the limit is above the present use");
+    ALLOCATOR
+        .set_limit(ALLOCATOR.allocated() + bytes)
+        .expect("the limit is above the present use");
     let result = work();
-    ALLOCATOR.set_limit(usize::MAX).expect("the limit is above the present use");
+    ALLOCATOR
+        .set_limit(usize::MAX)
+        .expect("the limit is above the present use");
     result
 }
 
@@ -72,7 +85,9 @@ fn stream(bytes: &[u8], peer: Option<Profile>, read_bytes: usize) {
             size += chunk.len();
             // The reader builds trees of elements that are not stanzas.
             let limit = 16 * size + (256 * size).min(2 * KIB * KIB) + 64 * KIB;
-            let Ok(event) = within(limit, || reader.read(&mut chunk)) else { return };
+            let Ok(event) = within(limit, || reader.read(&mut chunk)) else {
+                return;
+            };
             size -= chunk.len();
             match event {
                 None => continue,
@@ -90,9 +105,15 @@ fn accepted(stanza: &Stanza, size: usize) {
     let written = stanza.to_xml();
     check_output(&written, size);
     let tree = within(tree_bytes_max(size), || stanza.to_element());
-    assert!(xml::parse(&written).as_ref() == Some(&tree), "an accepted stanza changes in the store");
+    assert!(
+        xml::parse(&written).as_ref() == Some(&tree),
+        "an accepted stanza changes in the store"
+    );
     if !written.windows(2).any(|two| two == b"<!") {
-        let tags = written.windows(2).filter(|two| two[0] == b'<' && two[1] != b'/').count();
+        let tags = written
+            .windows(2)
+            .filter(|two| two[0] == b'<' && two[1] != b'/')
+            .count();
         assert_eq!(count(&tree), tags, "filters do not see all elements");
     }
     rewrite(&tree, size);
@@ -104,7 +125,9 @@ fn count(element: &Element) -> usize {
 }
 
 fn refused(stanza: &Stanza, size: usize) {
-    let Some(error) = stanza.error(Condition::PolicyViolation) else { return };
+    let Some(error) = stanza.error(Condition::PolicyViolation) else {
+        return;
+    };
     let written = error.to_xml();
     check_output(&written, size);
     assert!(xml::parse(&written).is_some(), "an error is malformed");
@@ -118,13 +141,22 @@ fn stored(bytes: &[u8]) {
 
 fn rewrite(tree: &Element, size: usize) {
     let mut written = Vec::new();
-    within(24 * size + 256 * KIB, || xml::writer::element(tree, "", &mut written));
+    within(24 * size + 256 * KIB, || {
+        xml::writer::element(tree, "", &mut written)
+    });
     check_output(&written, size);
     let again = xml::parse(&written).expect("the writer's output is well-formed");
     // Writing can shorten a large tree so much that it exceeds the limit for stored XML.
-    assert!(again == *tree || count(tree) > 1_000 || size > 16 * KIB, "writing changes the tree");
+    assert!(
+        again == *tree || count(tree) > 1_000 || size > 16 * KIB,
+        "writing changes the tree"
+    );
 }
 
 fn check_output(written: &[u8], size: usize) {
-    assert!(written.len() <= 8 * size + 4 * KIB, "{size} bytes became {}", written.len());
+    assert!(
+        written.len() <= 8 * size + 4 * KIB,
+        "{size} bytes became {}",
+        written.len()
+    );
 }

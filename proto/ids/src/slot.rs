@@ -9,7 +9,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const SEED: u64 = 0x6d75_7374_6572_2031;
 
 /// One of the 16,384 parts of the key space.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
+)]
 #[serde(transparent)]
 pub struct Slot(pub u16);
 
@@ -50,8 +52,13 @@ mod tests {
 
     #[test]
     fn slots_of_known_keys_never_change() {
-        let slots = ["", "romeo@montague.lit", "juliet@capulet.lit", "s2s:example.org"]
-            .map(|k| Slot::of(k.as_bytes()).0);
+        let slots = [
+            "",
+            "romeo@montague.lit",
+            "juliet@capulet.lit",
+            "s2s:example.org",
+        ]
+        .map(|k| Slot::of(k.as_bytes()).0);
         assert_eq!(slots, [1218, 6825, 6540, 3715]);
     }
 }

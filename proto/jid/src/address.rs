@@ -51,8 +51,14 @@ impl Jid {
         if self.text.is_ascii() {
             return Ok(());
         }
-        self.node().map(|name| localpart::prepare(name.0)).transpose()?;
-        match self.resource().map(|resource| resourcepart::opaque(resource.0)).transpose()? {
+        self.node()
+            .map(|name| localpart::prepare(name.0))
+            .transpose()?;
+        match self
+            .resource()
+            .map(|resource| resourcepart::opaque(resource.0))
+            .transpose()?
+        {
             Some(resource) if resource.is_empty() => Err(Error::Empty(JidPart::Resource)),
             _ => Ok(()),
         }
@@ -65,14 +71,20 @@ impl Jid {
     /// A part is empty or too long. Inside [`crate::untrusted()`], the text is not a prepared address.
     pub fn stored(text: &str) -> Result<Self, Error> {
         if crate::is_untrusted() {
-            return Some(Self::new(text)?).filter(|jid| jid.as_str() == text).ok_or(Error::Unprepared);
+            return Some(Self::new(text)?)
+                .filter(|jid| jid.as_str() == text)
+                .ok_or(Error::Unprepared);
         }
         let (local, domain, resource) = split(text);
         Self::join(local, domain, resource)
     }
 
     fn join(local: Option<&str>, domain: &str, resource: Option<&str>) -> Result<Self, Error> {
-        let parts = [(local, JidPart::Local), (Some(domain), JidPart::Domain), (resource, JidPart::Resource)];
+        let parts = [
+            (local, JidPart::Local),
+            (Some(domain), JidPart::Domain),
+            (resource, JidPart::Resource),
+        ];
         for (part, kind) in parts {
             match part.map_or(1, str::len) {
                 0 => return Err(Error::Empty(kind)),
@@ -95,7 +107,11 @@ impl Jid {
             text.push('/');
             text.push_str(resource);
         }
-        Ok(Self { text: text.into(), at, slash })
+        Ok(Self {
+            text: text.into(),
+            at,
+            slash,
+        })
     }
 
     /// The address as text.
@@ -136,17 +152,29 @@ impl Jid {
 
     /// The address without its resource.
     pub fn to_bare(&self) -> BareJid {
-        BareJid(Self { text: self.as_bare_str().into(), at: self.at, slash: None })
+        BareJid(Self {
+            text: self.as_bare_str().into(),
+            at: self.at,
+            slash: None,
+        })
     }
 
     /// The address without its resource.
     pub fn into_bare(self) -> BareJid {
-        if self.is_bare() { BareJid(self) } else { self.to_bare() }
+        if self.is_bare() {
+            BareJid(self)
+        } else {
+            self.to_bare()
+        }
     }
 
     /// The address of the domain alone.
     pub fn to_domain(&self) -> BareJid {
-        BareJid(Self { text: self.domain().as_str().into(), at: None, slash: None })
+        BareJid(Self {
+            text: self.domain().as_str().into(),
+            at: None,
+            slash: None,
+        })
     }
 
     /// Converts the address to a [`FullJid`].
@@ -154,7 +182,11 @@ impl Jid {
     /// # Errors
     /// The address has no resource. It is returned as a [`BareJid`].
     pub fn try_into_full(self) -> Result<FullJid, BareJid> {
-        if self.is_full() { Ok(FullJid(self)) } else { Err(BareJid(self)) }
+        if self.is_full() {
+            Ok(FullJid(self))
+        } else {
+            Err(BareJid(self))
+        }
     }
 }
 
@@ -258,7 +290,9 @@ impl BareJid {
     ///
     /// That system can have two users whose names have the same normal form. They must not share an account.
     pub fn of_exact(name: &str, domain: &str) -> Option<Self> {
-        Self::of(name, domain).ok().filter(|address| address.node().map(Part::as_str) == Some(name))
+        Self::of(name, domain)
+            .ok()
+            .filter(|address| address.node().map(Part::as_str) == Some(name))
     }
 
     /// The full address with this resource, which is prepared.
@@ -273,8 +307,11 @@ impl BareJid {
 
     /// The range of the full addresses of this one, in an ordered collection.
     pub fn resources(&self) -> Range<Jid> {
-        let bound =
-            |after: &str| Jid { text: [self.as_str(), after].concat().into(), at: self.at, slash: None };
+        let bound = |after: &str| Jid {
+            text: [self.as_str(), after].concat().into(),
+            at: self.at,
+            slash: None,
+        };
         // '0' is the character after '/'.
         bound("/")..bound("0")
     }
@@ -284,7 +321,8 @@ impl TryFrom<Jid> for FullJid {
     type Error = Error;
 
     fn try_from(jid: Jid) -> Result<Self, Error> {
-        jid.try_into_full().map_err(|_| Error::ResourceMissingInFullJid)
+        jid.try_into_full()
+            .map_err(|_| Error::ResourceMissingInFullJid)
     }
 }
 
@@ -292,7 +330,8 @@ impl TryFrom<Jid> for BareJid {
     type Error = Error;
 
     fn try_from(jid: Jid) -> Result<Self, Error> {
-        jid.try_into_full().map_or_else(Ok, |_| Err(Error::ResourceInBareJid))
+        jid.try_into_full()
+            .map_or_else(Ok, |_| Err(Error::ResourceInBareJid))
     }
 }
 
@@ -307,7 +346,9 @@ macro_rules! address {
 
         impl fmt::Debug for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.debug_tuple(stringify!($name)).field(&self.as_str()).finish()
+                f.debug_tuple(stringify!($name))
+                    .field(&self.as_str())
+                    .finish()
             }
         }
 
@@ -384,7 +425,9 @@ macro_rules! kind {
 
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                Jid::deserialize(deserializer)?.try_into().map_err(serde::de::Error::custom)
+                Jid::deserialize(deserializer)?
+                    .try_into()
+                    .map_err(serde::de::Error::custom)
             }
         }
     };

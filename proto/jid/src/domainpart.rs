@@ -23,24 +23,40 @@ pub(crate) fn prepare(text: &str) -> Result<Cow<'_, str>, Error> {
     if text.is_empty() {
         return Err(Error::Empty(JidPart::Domain));
     }
-    if let Some(address) = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')) {
+    if let Some(address) = text
+        .strip_prefix('[')
+        .and_then(|text| text.strip_suffix(']'))
+    {
         let address: Ipv6Addr = address.parse().map_err(|_| Error::Domain)?;
         return Ok(format!("[{address}]").into());
     }
-    if text.is_ascii() && !text.as_bytes().windows(4).any(|bytes| bytes.eq_ignore_ascii_case(b"xn--")) {
+    if text.is_ascii()
+        && !text
+            .as_bytes()
+            .windows(4)
+            .any(|bytes| bytes.eq_ignore_ascii_case(b"xn--"))
+    {
         if text.len() > NAME_BYTES_MAX || !text.split('.').all(is_label) {
             return Err(Error::Domain);
         }
         let is_lower = !text.bytes().any(|byte| byte.is_ascii_uppercase());
-        return Ok(if is_lower { text.into() } else { text.to_ascii_lowercase().into() });
+        return Ok(if is_lower {
+            text.into()
+        } else {
+            text.to_ascii_lowercase().into()
+        });
     }
     international(text)
 }
 
 /// A prepared domain as DNS and certificates write it: only in ASCII.
 pub fn dns_name(domain: &str) -> Cow<'_, str> {
-    let ascii =
-        Uts46::new().to_ascii(domain.as_bytes(), AsciiDenyList::URL, Hyphens::Check, DnsLength::Verify);
+    let ascii = Uts46::new().to_ascii(
+        domain.as_bytes(),
+        AsciiDenyList::URL,
+        Hyphens::Check,
+        DnsLength::Verify,
+    );
     ascii.unwrap_or(Cow::Borrowed(domain))
 }
 
@@ -62,7 +78,9 @@ fn is_normalized_ascii(text: &str) -> bool {
 fn is_label(label: &str) -> bool {
     let bytes = label.as_bytes();
     (1..=LABEL_BYTES_MAX).contains(&bytes.len())
-        && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+        && bytes
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
         && !label.starts_with('-')
         && !label.ends_with('-')
         && bytes.get(2..4) != Some(b"--")
@@ -70,11 +88,21 @@ fn is_label(label: &str) -> bool {
 
 /// A name with characters beyond ASCII, or with labels that encode such characters (RFC 5890 §2.3.2.1).
 fn international(text: &str) -> Result<Cow<'_, str>, Error> {
-    let (name, valid) = Uts46::new().to_unicode(text.as_bytes(), AsciiDenyList::URL, Hyphens::Check);
+    let (name, valid) =
+        Uts46::new().to_unicode(text.as_bytes(), AsciiDenyList::URL, Hyphens::Check);
     valid.map_err(|_| Error::Domain)?;
     let ascii = Uts46::new()
-        .to_ascii(name.as_bytes(), AsciiDenyList::URL, Hyphens::Check, DnsLength::Verify)
+        .to_ascii(
+            name.as_bytes(),
+            AsciiDenyList::URL,
+            Hyphens::Check,
+            DnsLength::Verify,
+        )
         .map_err(|_| Error::Domain)?;
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-    if ascii.bytes().all(allowed) { Ok(name) } else { Err(Error::Domain) }
+    if ascii.bytes().all(allowed) {
+        Ok(name)
+    } else {
+        Err(Error::Domain)
+    }
 }

@@ -28,7 +28,8 @@ pub(crate) fn prepare_foreign(text: &str) -> Result<Cow<'_, str>, Error> {
 }
 
 fn is_prepared_ascii(text: &str) -> bool {
-    text.bytes().all(|byte| is_allowed_ascii(byte) && !byte.is_ascii_uppercase())
+    text.bytes()
+        .all(|byte| is_allowed_ascii(byte) && !byte.is_ascii_uppercase())
 }
 
 /// Prepares a localpart of this server. The caller checks its length.
@@ -39,7 +40,10 @@ pub(crate) fn prepare(text: &str) -> Result<Cow<'_, str>, Error> {
     }
     let prepared = map(text);
     let context = Context(&prepared);
-    if let Some((_, c)) = prepared.char_indices().find(|(at, c)| !context.allows(*at, *c)) {
+    if let Some((_, c)) = prepared
+        .char_indices()
+        .find(|(at, c)| !context.allows(*at, *c))
+    {
         return Err(refuse(c));
     }
     // Compatibility characters, such as ligatures (RFC 8264 §9.17).
@@ -58,7 +62,8 @@ fn map(text: &str) -> Cow<'_, str> {
     if text.is_ascii() {
         return text.to_ascii_lowercase().into();
     }
-    let is_unchanged = |c: char| !is_wide(c) && !unicode::is_ignorable(c) && c.to_lowercase().eq([c]);
+    let is_unchanged =
+        |c: char| !is_wide(c) && !unicode::is_ignorable(c) && c.to_lowercase().eq([c]);
     if text.chars().all(is_unchanged) && NFC.is_normalized(text) {
         return text.into();
     }
@@ -71,7 +76,11 @@ fn map(text: &str) -> Cow<'_, str> {
         }
     }
     // Not `str::to_lowercase`: PRECIS has no special rule for a sigma at the end of a word (RFC 7622 §3.5, example 9).
-    let lower: String = NFC.normalize(&narrow).chars().flat_map(char::to_lowercase).collect();
+    let lower: String = NFC
+        .normalize(&narrow)
+        .chars()
+        .flat_map(char::to_lowercase)
+        .collect();
     NFC.normalize(&lower).into_owned().into()
 }
 
@@ -82,7 +91,8 @@ fn is_wide(c: char) -> bool {
 
 /// The ASCII characters of IdentifierClass (RFC 8264 §9.11), without those that separate the parts of an address.
 const fn is_allowed_ascii(byte: u8) -> bool {
-    byte.is_ascii_graphic() && !matches!(byte, b'"' | b'&' | b'\'' | b'/' | b':' | b'<' | b'>' | b'@')
+    byte.is_ascii_graphic()
+        && !matches!(byte, b'"' | b'&' | b'\'' | b'/' | b':' | b'<' | b'>' | b'@')
 }
 
 /// A localpart whose characters are checked, some of them together with their neighbours.
@@ -95,16 +105,25 @@ impl Context<'_> {
             c if c.is_ascii() => is_allowed_ascii(c as u8),
             // RFC 5892 §2.6.
             '\u{00DF}' | '\u{03C2}' | '\u{06FD}' | '\u{06FE}' | '\u{0F0B}' | '\u{3007}' => true,
-            '\u{0640}' | '\u{07FA}' | '\u{302E}' | '\u{302F}' | '\u{3031}'..='\u{3035}' | '\u{303B}' => false,
+            '\u{0640}'
+            | '\u{07FA}'
+            | '\u{302E}'
+            | '\u{302F}'
+            | '\u{3031}'..='\u{3035}'
+            | '\u{303B}' => false,
             // The characters that need a context (RFC 5892, Appendix A.3 to A.9).
             '\u{00B7}' => self.0[..at].ends_with('l') && self.after(at, c) == Some('l'),
-            '\u{0375}' => self.after(at, c).is_some_and(|next| script(next) == Script::Greek),
-            '\u{05F3}' | '\u{05F4}' => {
-                self.0[..at].chars().next_back().is_some_and(|previous| script(previous) == Script::Hebrew)
-            }
-            '\u{30FB}' => {
-                self.0.chars().any(|c| matches!(script(c), Script::Hiragana | Script::Katakana | Script::Han))
-            }
+            '\u{0375}' => self
+                .after(at, c)
+                .is_some_and(|next| script(next) == Script::Greek),
+            '\u{05F3}' | '\u{05F4}' => self.0[..at]
+                .chars()
+                .next_back()
+                .is_some_and(|previous| script(previous) == Script::Hebrew),
+            '\u{30FB}' => self
+                .0
+                .chars()
+                .any(|c| matches!(script(c), Script::Hiragana | Script::Katakana | Script::Han)),
             '\u{0660}'..='\u{0669}' => !self.0.contains(|c| matches!(c, '\u{06F0}'..='\u{06F9}')),
             '\u{06F0}'..='\u{06F9}' => !self.0.contains(|c| matches!(c, '\u{0660}'..='\u{0669}')),
             c => is_letter_or_digit(c),
@@ -133,7 +152,8 @@ fn is_letter_or_digit(c: char) -> bool {
             | Category::NonspacingMark
             | Category::SpacingMark
     );
-    let is_jamo = matches!(c, '\u{1100}'..='\u{11FF}' | '\u{A960}'..='\u{A97F}' | '\u{D7B0}'..='\u{D7FF}');
+    let is_jamo =
+        matches!(c, '\u{1100}'..='\u{11FF}' | '\u{A960}'..='\u{A97F}' | '\u{D7B0}'..='\u{D7FF}');
     is_one && !is_jamo && !unicode::is_ignorable(c)
 }
 
@@ -141,12 +161,20 @@ fn is_letter_or_digit(c: char) -> bool {
 fn satisfies_bidi_rule(text: &str) -> bool {
     use BidiClass as Class;
     let classes = || text.chars().map(unicode::direction);
-    let is_rtl = |class| matches!(class, Class::RightToLeft | Class::ArabicLetter | Class::ArabicNumber);
+    let is_rtl = |class| {
+        matches!(
+            class,
+            Class::RightToLeft | Class::ArabicLetter | Class::ArabicNumber
+        )
+    };
     if !classes().any(is_rtl) {
         return true;
     }
     let has = |wanted| classes().any(|class| class == wanted);
-    let starts = matches!(classes().next(), Some(Class::RightToLeft | Class::ArabicLetter));
+    let starts = matches!(
+        classes().next(),
+        Some(Class::RightToLeft | Class::ArabicLetter)
+    );
     let ends = classes().rfind(|class| *class != Class::NonspacingMark);
     starts
         && !has(Class::LeftToRight)

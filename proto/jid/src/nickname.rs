@@ -22,9 +22,16 @@ fn fold(nick: &str) -> String {
     // The rules are applied until nothing changes, at most three times (RFC 8266 §2.1).
     for _ in 0..3 {
         // Converting to upper case first merges letters that share a capital, such as the two small sigmas.
-        let lower: String =
-            folded.chars().flat_map(char::to_uppercase).flat_map(char::to_lowercase).collect();
-        let words = NFKC.normalize(&lower).split_whitespace().collect::<Vec<_>>().join(" ");
+        let lower: String = folded
+            .chars()
+            .flat_map(char::to_uppercase)
+            .flat_map(char::to_lowercase)
+            .collect();
+        let words = NFKC
+            .normalize(&lower)
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ");
         if words == folded {
             break;
         }

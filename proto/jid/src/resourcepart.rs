@@ -13,7 +13,11 @@ use crate::unicode::{self, NFC};
 pub(crate) fn prepare_foreign(text: &str) -> Result<Cow<'_, str>, Error> {
     let prepared = prepare(text, unicode::is_printable)?;
     // Users of other networks choose invisible nicknames.
-    Ok(if prepared.is_empty() { text.into() } else { prepared })
+    Ok(if prepared.is_empty() {
+        text.into()
+    } else {
+        prepared
+    })
 }
 
 /// Prepares free text, such as a resource or a password.

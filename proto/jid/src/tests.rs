@@ -4,7 +4,10 @@ use super::*;
 
 #[track_caller]
 fn kept(text: &str) {
-    assert_eq!(Jid::new(text).map(|jid| jid.to_string()).as_deref(), Ok(text));
+    assert_eq!(
+        Jid::new(text).map(|jid| jid.to_string()).as_deref(),
+        Ok(text)
+    );
     assert_eq!(Jid::new(text).unwrap().check_strict(), Ok(()));
 }
 
@@ -16,7 +19,11 @@ fn mapped(text: &str, to: &str) {
 
 #[track_caller]
 fn refused(text: &str, why: Error) {
-    assert_eq!(Jid::new(text).and_then(|jid| jid.check_strict()), Err(why), "{text:?}");
+    assert_eq!(
+        Jid::new(text).and_then(|jid| jid.check_strict()),
+        Err(why),
+        "{text:?}"
+    );
 }
 
 const fn bad(kind: JidPart, c: char) -> Error {
@@ -89,7 +96,10 @@ fn resources_and_nicknames_are_kept_as_people_write_them() {
     refused("a@b/\u{E000}", bad(JidPart::Resource, '\u{E000}'));
     mapped("a@b/\u{A0}x", "a@b/ x");
     refused("a@b/\u{3164}", Error::Empty(JidPart::Resource));
-    refused(&format!("a@b/{}", "é".repeat(512)), Error::Long(JidPart::Resource));
+    refused(
+        &format!("a@b/{}", "é".repeat(512)),
+        Error::Long(JidPart::Resource),
+    );
 }
 
 #[test]
@@ -102,7 +112,10 @@ fn names_of_accounts_have_one_form() {
     mapped("ｶﾞ@example.com", "ガ@example.com");
     mapped("e\u{301}\u{212A}@example.com", "ék@example.com");
     mapped("علی‌رضا@example.com", "علیرضا@example.com");
-    mapped("jul\u{200B}i\u{202E}et\u{FE0F}@example.com", "juliet@example.com");
+    mapped(
+        "jul\u{200B}i\u{202E}et\u{FE0F}@example.com",
+        "juliet@example.com",
+    );
     refused("\u{200B}@example.com", Error::Empty(JidPart::Local));
     refused("x²@example.com", bad(JidPart::Local, '²'));
     refused("ﬁsh@example.com", bad(JidPart::Local, 'ﬁ'));
@@ -114,23 +127,44 @@ fn names_of_accounts_have_one_form() {
 
 #[test]
 fn foreign_addresses_are_read_everywhere_and_never_issued() {
-    for text in ["#☃%irc@b", "🎉@b", "x²@b", "#שלום%irc@b", "a@b/\u{F8FF}", "a@b/\u{6DD}", "a@b/\u{3164}"]
-    {
+    for text in [
+        "#☃%irc@b",
+        "🎉@b",
+        "x²@b",
+        "#שלום%irc@b",
+        "a@b/\u{F8FF}",
+        "a@b/\u{6DD}",
+        "a@b/\u{3164}",
+    ] {
         let jid = Jid::new(text).unwrap();
         assert_eq!(untrusted(|| Jid::stored(text)).as_ref(), Ok(&jid));
         assert!(jid.check_strict().is_err(), "{text:?}");
     }
     assert_eq!(Jid::new("Snow☃@b").unwrap().as_str(), "snow☃@b");
     assert!(BareJid::of("☃", "b").is_err() && BareJid::strict("☃@b").is_err());
-    for text in ["☃ a@b", "☃＠a@b", "☃＇@b", "\u{FFFF}@b", "\u{85}@b", "a@b/\u{2028}", "a@b/\u{378}"]
-    {
+    for text in [
+        "☃ a@b",
+        "☃＠a@b",
+        "☃＇@b",
+        "\u{FFFF}@b",
+        "\u{85}@b",
+        "a@b/\u{2028}",
+        "a@b/\u{378}",
+    ] {
         assert!(Jid::new(text).is_err(), "{text:?}");
     }
 }
 
 #[test]
 fn domains_have_one_form() {
-    for domain in ["localhost", "my_host", "127.0.0.1", "[::1]", "bücher.example", "faß.example"] {
+    for domain in [
+        "localhost",
+        "my_host",
+        "127.0.0.1",
+        "[::1]",
+        "bücher.example",
+        "faß.example",
+    ] {
         kept(domain);
     }
     let room = "room@conference.localhost/juliet";
@@ -180,7 +214,12 @@ fn dns_knows_domains_in_ascii() {
 fn normalising_any_character_is_idempotent() {
     // The planes in which Unicode has assigned anything but private use.
     for c in ('\u{1}'..'\u{40000}').chain('\u{E0000}'..'\u{E1000}') {
-        for text in [format!("a{c}@b"), format!("{c}@b"), format!("a@b/{c}"), format!("a@b/a{c}\u{301}")] {
+        for text in [
+            format!("a{c}@b"),
+            format!("{c}@b"),
+            format!("a@b/{c}"),
+            format!("a@b/a{c}\u{301}"),
+        ] {
             let Ok(jid) = Jid::new(&text) else { continue };
             assert_eq!(Jid::new(jid.as_str()).as_ref(), Ok(&jid), "{text:?}");
         }
@@ -213,14 +252,25 @@ proptest! {
 
 #[test]
 fn nicknames_that_people_take_for_each_other_are_alike() {
-    let is_alike = |one: &str, other: &str| nickname::Nickname::new(one) == nickname::Nickname::new(other);
-    for other in ["juliet c", "JULIET  C", "ｊuliet C ", "jul\u{200D}iet\u{FE0F} c", "Juliet\u{A0}C"] {
+    let is_alike =
+        |one: &str, other: &str| nickname::Nickname::new(one) == nickname::Nickname::new(other);
+    for other in [
+        "juliet c",
+        "JULIET  C",
+        "ｊuliet C ",
+        "jul\u{200D}iet\u{FE0F} c",
+        "Juliet\u{A0}C",
+    ] {
         assert!(is_alike("Juliet C", other), "{other:?}");
     }
     assert!(!is_alike("Juliet C", "Juliet D") && !is_alike("Juliet C", "JulietC"));
-    for (one, other) in
-        [("ﬁsh", "FISH"), ("Henry Ⅳ", "henry iv"), ("x²", "X2"), ("ΝΊΚΟΣ", "Νίκος"), ("Straße", "STRASSE")]
-    {
+    for (one, other) in [
+        ("ﬁsh", "FISH"),
+        ("Henry Ⅳ", "henry iv"),
+        ("x²", "X2"),
+        ("ΝΊΚΟΣ", "Νίκος"),
+        ("Straße", "STRASSE"),
+    ] {
         assert!(is_alike(one, other), "{one}");
     }
     assert!(nickname::Nickname::new("\u{200D}\u{FE0F}").is_empty());
@@ -228,7 +278,11 @@ fn nicknames_that_people_take_for_each_other_are_alike() {
 
 #[test]
 fn stored_records_remain_readable() {
-    let read = |text: &str| serde_json::from_value::<Jid>(text.into()).map(|jid| jid.to_string()).ok();
+    let read = |text: &str| {
+        serde_json::from_value::<Jid>(text.into())
+            .map(|jid| jid.to_string())
+            .ok()
+    };
     // Former versions allowed symbols in names.
     assert_eq!(read("♥@example.com/x").as_deref(), Some("♥@example.com/x"));
     assert_eq!(read("@example.com"), None);
@@ -239,9 +293,18 @@ fn stored_records_remain_readable() {
 #[test]
 fn errors_are_for_people() {
     let why = |text: &str| BareJid::strict(text).unwrap_err().to_string();
-    assert_eq!(why("foo bar@example.com"), "the name before the @ cannot contain spaces");
-    assert_eq!(why("x²@example.com"), "the name before the @ cannot contain ²");
-    assert_eq!(why("a@b/\u{7}"), "the name after the / cannot contain the character U+0007");
+    assert_eq!(
+        why("foo bar@example.com"),
+        "the name before the @ cannot contain spaces"
+    );
+    assert_eq!(
+        why("x²@example.com"),
+        "the name before the @ cannot contain ²"
+    );
+    assert_eq!(
+        why("a@b/\u{7}"),
+        "the name after the / cannot contain the character U+0007"
+    );
     assert_eq!(why("juliet@"), "the domain is empty");
 }
 

@@ -1,7 +1,9 @@
 //! Properties of single characters, from the Unicode tables that `idna` uses as well.
 
 use icu_normalizer::{ComposingNormalizer, ComposingNormalizerBorrowed};
-use icu_properties::props::{BidiClass, DefaultIgnorableCodePoint, GeneralCategory, GeneralCategoryGroup};
+use icu_properties::props::{
+    BidiClass, DefaultIgnorableCodePoint, GeneralCategory, GeneralCategoryGroup,
+};
 use icu_properties::props::{ExtendedPictographic, VariationSelector};
 use icu_properties::{CodePointMapData, CodePointSetData};
 
@@ -13,12 +15,20 @@ pub(crate) const NFKC: ComposingNormalizerBorrowed<'static> = ComposingNormalize
 /// Any text in a form that ignores case, compatibility variants and invisible characters (Unicode §3.13, D147).
 pub fn fold_text(text: &str) -> String {
     // The marks of annotations are invisible, but Unicode does not list them as ignorable.
-    let visible =
-        text.chars().filter(|c| c.is_ascii() || !is_ignorable(*c) && !matches!(c, '\u{fff9}'..='\u{fffb}'));
+    let visible = text
+        .chars()
+        .filter(|c| c.is_ascii() || !is_ignorable(*c) && !matches!(c, '\u{fff9}'..='\u{fffb}'));
     let decomposition = icu_normalizer::DecomposingNormalizer::new_nfkd();
-    let lower = decomposition.normalize_iter(visible).flat_map(char::to_lowercase);
+    let lower = decomposition
+        .normalize_iter(visible)
+        .flat_map(char::to_lowercase);
     // The upper case merges letters that share a capital, such as ß and ss.
-    NFC.normalize_iter(lower.flat_map(char::to_uppercase).flat_map(char::to_lowercase)).collect()
+    NFC.normalize_iter(
+        lower
+            .flat_map(char::to_uppercase)
+            .flat_map(char::to_lowercase),
+    )
+    .collect()
 }
 
 pub(crate) fn category(c: char) -> GeneralCategory {
@@ -45,7 +55,9 @@ pub(crate) fn shapes_neighbours(c: char) -> bool {
     const ZWJ: char = '\u{200D}';
     // The flags of England, Scotland and Wales are spelled with these.
     const TAGS: std::ops::RangeInclusive<char> = '\u{E0020}'..='\u{E007F}';
-    matches!(c, ZWNJ | ZWJ) || TAGS.contains(&c) || CodePointSetData::new::<VariationSelector>().contains(c)
+    matches!(c, ZWNJ | ZWJ)
+        || TAGS.contains(&c)
+        || CodePointSetData::new::<VariationSelector>().contains(c)
 }
 
 /// Letters, marks, numbers, punctuation, symbols and emoji. Code points that Unicode reserves for emoji count already:
@@ -57,7 +69,8 @@ pub(crate) fn is_visible(c: char) -> bool {
         .union(GeneralCategoryGroup::Punctuation)
         .union(GeneralCategoryGroup::Symbol);
     !is_ignorable(c)
-        && (visible.contains(category(c)) || CodePointSetData::new::<ExtendedPictographic>().contains(c))
+        && (visible.contains(category(c))
+            || CodePointSetData::new::<ExtendedPictographic>().contains(c))
 }
 
 /// Visible characters, private-use characters and visible format characters, such as the Arabic end of a verse.
@@ -65,5 +78,9 @@ pub(crate) fn is_visible(c: char) -> bool {
 /// Unassigned characters do not count. Their normal form can change, and a stored ban would then count as damaged.
 pub(crate) fn is_printable(c: char) -> bool {
     is_visible(c)
-        || !is_ignorable(c) && matches!(category(c), GeneralCategory::PrivateUse | GeneralCategory::Format)
+        || !is_ignorable(c)
+            && matches!(
+                category(c),
+                GeneralCategory::PrivateUse | GeneralCategory::Format
+            )
 }

@@ -32,7 +32,10 @@ pub struct Revocation {
 impl Revocation {
     /// Whether the revocation applies to data that this resource has created. Older data names no resource.
     pub fn covers(&self, resource: Option<&str>) -> bool {
-        self.device.as_ref().zip(resource).is_none_or(|(device, name)| tokens::is_device(name, device))
+        self.device
+            .as_ref()
+            .zip(resource)
+            .is_none_or(|(device, name)| tokens::is_device(name, device))
     }
 
     /// Whether this session ends. A session that began after `date` has its number from a wrong clock, and ends too.
@@ -50,8 +53,13 @@ impl Revocation {
         host: &impl AccountEnvironment,
         account: &BareJid,
     ) -> Result<bool, StoreError> {
-        let (domain, field) = (account.domain().as_str(), PendingOrder::Revoke(self.clone()).field(account));
-        let Some(json) = ORDERS.raw().get(domain, &field).read(host).await? else { return Ok(false) };
+        let (domain, field) = (
+            account.domain().as_str(),
+            PendingOrder::Revoke(self.clone()).field(account),
+        );
+        let Some(json) = ORDERS.raw().get(domain, &field).read(host).await? else {
+            return Ok(false);
+        };
 
         // A damaged record counts too.
         let recorded = ORDERS.decode_value(domain, &field, json)?;
@@ -65,7 +73,10 @@ impl Revocation {
         account: &BareJid,
     ) -> Result<Vec<Write>, StoreError> {
         let mut writes = self.invitation_writes(host, account).await?;
-        let order = PendingOrder::Revoke(Self { until: Some(host.now()), ..self.clone() });
+        let order = PendingOrder::Revoke(Self {
+            until: Some(host.now()),
+            ..self.clone()
+        });
         writes.push(order.record(account));
         Ok(writes)
     }
@@ -79,7 +90,11 @@ impl Revocation {
         let removal = |(id, invitation): (String, Invitation)| {
             let is_covered = self.covers(invitation.resource.as_deref());
             let token = Token::stored(account.clone(), id);
-            if is_covered { invitation_removal(&token, invitation, host.now()) } else { vec![] }
+            if is_covered {
+                invitation_removal(&token, invitation, host.now())
+            } else {
+                vec![]
+            }
         };
 
         let stored = INVITATIONS.all(account).read(host).await?;
@@ -91,7 +106,11 @@ impl Revocation {
     }
 
     /// Sends the recorded revocation to the session.
-    pub(super) async fn enforce(self, host: &impl AccountEnvironment, account: &BareJid) -> Outcome {
+    pub(super) async fn enforce(
+        self,
+        host: &impl AccountEnvironment,
+        account: &BareJid,
+    ) -> Outcome {
         if !host.has_cluster() {
             return Ok(());
         }
@@ -121,7 +140,11 @@ pub(super) async fn issued_invitation_removals(
     administrator: &BareJid,
 ) -> Result<Vec<Write>, StoreError> {
     let mut writes = vec![];
-    for field in ISSUED_INVITATIONS.all_names(administrator).read(host).await? {
+    for field in ISSUED_INVITATIONS
+        .all_names(administrator)
+        .read(host)
+        .await?
+    {
         if let Some(token) = Token::from_path(&field)
             && let Some(invitation) = INVITATIONS.get(&token.owner, &token.id).read(host).await?
         {
@@ -139,7 +162,10 @@ pub(super) async fn set_password(
     by: Option<SessionId>,
     expected: Option<&Credentials>,
 ) -> Outcome {
-    let revocation = Revocation { except: by, ..Revocation::default() };
+    let revocation = Revocation {
+        except: by,
+        ..Revocation::default()
+    };
     // A session must not overwrite a change that revokes this session. So it gets one attempt, and only while no such record exists.
     let is_revoked =
         async || Ok::<_, StoreError>(by.is_some() && revocation.is_overruled(host, address).await?);
@@ -151,7 +177,10 @@ pub(super) async fn set_password(
         }
         let mut writes = revocation.writes(host, address).await?;
         writes.extend(records::login_removals(address));
-        match host.change(address, Change::SetPassword(new, &old), writes).await {
+        match host
+            .change(address, Change::SetPassword(new, &old), writes)
+            .await
+        {
             Ok(()) => return revocation.enforce(host, address).await,
             Err(AccountError::Busy) => {}
             Err(error) => return Err(error),
@@ -166,11 +195,17 @@ pub(super) async fn revoke_all(host: &impl AccountEnvironment, address: &BareJid
 
     for _ in 0..ATTEMPTS_MAX {
         let old = host.exists(address).await?.ok_or(AccountError::Unknown)?;
-        let new = Credentials { devices: vec![], ..old.clone() };
+        let new = Credentials {
+            devices: vec![],
+            ..old.clone()
+        };
         let mut writes = revocation.writes(host, address).await?;
         writes.extend(records::login_removals(address));
 
-        match host.change(address, Change::SetLogins(&new, &old), writes).await {
+        match host
+            .change(address, Change::SetLogins(&new, &old), writes)
+            .await
+        {
             Ok(()) => return revocation.enforce(host, address).await,
             Err(AccountError::Busy) => {}
             Err(error) => return Err(error),
@@ -185,7 +220,10 @@ pub(super) async fn revoke_device(
     client: String,
     device: String,
 ) -> Outcome {
-    let revocation = Revocation { device: Some(device), ..Revocation::default() };
+    let revocation = Revocation {
+        device: Some(device),
+        ..Revocation::default()
+    };
     let mut writes = revocation.writes(host, address).await?;
     writes.push(tokens::TOKENS.remove(address, &client));
     host.write(writes).await?;

@@ -29,11 +29,19 @@ pub(super) async fn create(
         }
         removal::complete(host, address, &lock).await?;
         let generation = removal::removed_at(host, address).await?;
-        let credentials = Credentials { generation, ..credentials.clone() };
+        let credentials = Credentials {
+            generation,
+            ..credentials.clone()
+        };
         lock.check(host)?;
         let notice = mirror::change_notice(address, credentials.external.as_ref());
-        let writes = records::creation_writes(address).into_iter().chain(more).chain(notice).collect();
-        host.change(address, Change::Create(&credentials), writes).await
+        let writes = records::creation_writes(address)
+            .into_iter()
+            .chain(more)
+            .chain(notice)
+            .collect();
+        host.change(address, Change::Create(&credentials), writes)
+            .await
     }
     .await;
     lock.release(host).await;
@@ -45,7 +53,9 @@ async fn check_spelling(host: &impl AccountEnvironment, address: &BareJid) -> Ou
     if address.as_str().is_ascii() {
         return Ok(());
     }
-    let rules = Imported::select(address.domain().as_str()).read(host).await?;
+    let rules = Imported::select(address.domain().as_str())
+        .read(host)
+        .await?;
     match rules.respell_address(address) {
         Some(meant) if host.exists(&meant).await?.is_some() => Err(AccountError::Exists),
         Some(meant) => Err(AccountError::Spelling(meant.to_string())),
@@ -66,7 +76,9 @@ pub async fn invitation(
     let open = stored.filter(|invitation| invitation.is_open(at));
     if open.is_some() && token.owner.node().is_some() {
         let owner = host.exists(&token.owner).await?;
-        owner.filter(|owner| !owner.disabled).ok_or(AccountError::NoInvitation)?;
+        owner
+            .filter(|owner| !owner.disabled)
+            .ok_or(AccountError::NoInvitation)?;
     }
     if let Some(issuer) = open.as_ref().and_then(|it| it.api_token.as_ref())
         && !host.has_token(issuer).await?
@@ -89,7 +101,8 @@ pub async fn register(
     let lock = lock(host, token).await?;
     let created = async {
         let host = &lock.fence(host);
-        let invitation = invitation(host, token, Timestamp(host.now().0.saturating_sub(GRACE))).await?;
+        let invitation =
+            invitation(host, token, Timestamp(host.now().0.saturating_sub(GRACE))).await?;
         lock.check(host)?;
         let writes = invitation.usage_writes(token, address);
         create_invited(host, address, credentials, (token, &invitation), writes).await
@@ -115,15 +128,28 @@ pub async fn create_invited(
     if !invitation.account {
         return Err(AccountError::NoInvitation);
     }
-    if let Some(name) = invitation.name.clone().filter(|name| name != address.as_str()) {
+    if let Some(name) = invitation
+        .name
+        .clone()
+        .filter(|name| name != address.as_str())
+    {
         return Err(AccountError::OtherName(name));
     }
     let is_contact = invitation.contact && token.owner.node().is_some();
     if is_contact {
         // The newcomer requests the presence of the inviting user, and approves the opposite request.
-        let item = Item { ask: true, approved: true, ..Item::default() };
+        let item = Item {
+            ask: true,
+            approved: true,
+            ..Item::default()
+        };
         writes.push(ROSTER.set(address, &token.owner, &item));
-        writes.push(references::write(&token.owner, address, references::CONTACT, true));
+        writes.push(references::write(
+            &token.owner,
+            address,
+            references::CONTACT,
+            true,
+        ));
     }
     writes.extend(invited::record(address, &invitation.groups));
     create(host, address, credentials, writes).await?;
@@ -134,7 +160,11 @@ pub async fn create_invited(
 }
 
 /// Marks an open invitation as used by a new contact.
-pub(super) async fn redeem(host: &impl AccountEnvironment, contact: &BareJid, token: &Token) -> Outcome {
+pub(super) async fn redeem(
+    host: &impl AccountEnvironment,
+    contact: &BareJid,
+    token: &Token,
+) -> Outcome {
     let lock = lock(host, token).await?;
     let used = async {
         let host = &lock.fence(host);

@@ -22,18 +22,28 @@ pub async fn add(
         !it.disabled && it.generation == seen.generation && it.fingerprint() == seen.fingerprint()
     };
     for _ in 0..ATTEMPTS_MAX {
-        let old = host.exists(address).await?.filter(is_same).ok_or(AccountError::Unknown)?;
+        let old = host
+            .exists(address)
+            .await?
+            .filter(is_same)
+            .ok_or(AccountError::Unknown)?;
         let mut new = old.clone();
-        new.devices.retain(|other| other.id != device.id && other.is_valid(host.now()));
+        new.devices
+            .retain(|other| other.id != device.id && other.is_valid(host.now()));
         let is_alike = |other: &DevicePassword| other.expires.is_some() == device.expires.is_some();
         let count = new.devices.iter().filter(|other| is_alike(other)).count();
         match (device.expires, new.devices.iter().position(is_alike)) {
-            (None, _) if count >= DEVICE_PASSWORDS_MAX => return Err(AccountError::TooManyDevices(count)),
+            (None, _) if count >= DEVICE_PASSWORDS_MAX => {
+                return Err(AccountError::TooManyDevices(count));
+            }
             (Some(_), Some(oldest)) if count >= EXPIRING_MAX => drop(new.devices.remove(oldest)),
             _ => {}
         }
         new.devices.push(device.clone());
-        match host.change(address, Change::SetLogins(&new, &old), vec![]).await {
+        match host
+            .change(address, Change::SetLogins(&new, &old), vec![])
+            .await
+        {
             Err(AccountError::Busy) => {}
             outcome => return outcome,
         }
@@ -46,7 +56,10 @@ pub async fn add(
 /// # Errors
 /// See [`AccountError`].
 pub async fn revoke(host: &impl AccountEnvironment, address: &BareJid, id: &str) -> Outcome {
-    let revocation = Revocation { device: Some(id.to_owned()), ..Revocation::default() };
+    let revocation = Revocation {
+        device: Some(id.to_owned()),
+        ..Revocation::default()
+    };
 
     for _ in 0..ATTEMPTS_MAX {
         let old = host.exists(address).await?.ok_or(AccountError::Unknown)?;
@@ -55,8 +68,15 @@ pub async fn revoke(host: &impl AccountEnvironment, address: &BareJid, id: &str)
         let mut writes = revocation.writes(host, address).await?;
         let mut clients = TOKENS.all(address).read(host).await?;
         clients.retain(|(_, tokens)| tokens.device_password.as_deref() == Some(id));
-        writes.extend(clients.iter().map(|(client, _)| TOKENS.remove(address, client)));
-        match host.change(address, Change::SetLogins(&new, &old), writes).await {
+        writes.extend(
+            clients
+                .iter()
+                .map(|(client, _)| TOKENS.remove(address, client)),
+        );
+        match host
+            .change(address, Change::SetLogins(&new, &old), writes)
+            .await
+        {
             Ok(()) => return revocation.enforce(host, address).await,
             Err(AccountError::Busy) => {}
             Err(error) => return Err(error),

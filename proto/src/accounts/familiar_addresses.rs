@@ -25,7 +25,10 @@ const RENEWAL_MILLIS: u64 = 7 * DAY_MILLIS;
 
 /// The name under which an account stores an address. `secret` is the login key.
 pub fn field(account: &BareJid, address: impl std::fmt::Display, secret: &[u8; 32]) -> String {
-    let hash = Hash::Sha256.hmac(secret, format!("familiar address {account} {address}").as_bytes());
+    let hash = Hash::Sha256.hmac(
+        secret,
+        format!("familiar address {account} {address}").as_bytes(),
+    );
     URL_SAFE_NO_PAD.encode(&hash[..12])
 }
 
@@ -41,16 +44,27 @@ pub fn writes(
     mut stored: Vec<(String, Timestamp)>,
     now: Timestamp,
 ) -> Vec<Write> {
-    if stored.iter().any(|(name, at)| name == field && now.0.saturating_sub(at.0) < RENEWAL_MILLIS) {
+    if stored
+        .iter()
+        .any(|(name, at)| name == field && now.0.saturating_sub(at.0) < RENEWAL_MILLIS)
+    {
         return Vec::new();
     }
 
     stored.retain(|(name, _)| name != field);
     stored.sort_by_key(|(_, at)| std::cmp::Reverse(at.0));
-    let kept = stored.iter().take(ADDRESSES_MAX - 1).filter(|(_, at)| is_valid(*at, now)).count();
+    let kept = stored
+        .iter()
+        .take(ADDRESSES_MAX - 1)
+        .filter(|(_, at)| is_valid(*at, now))
+        .count();
 
-    let removals = stored[kept..].iter().map(|(name, _)| FAMILIAR_ADDRESSES.remove(account, name));
-    removals.chain([FAMILIAR_ADDRESSES.set(account, field, &now)]).collect()
+    let removals = stored[kept..]
+        .iter()
+        .map(|(name, _)| FAMILIAR_ADDRESSES.remove(account, name));
+    removals
+        .chain([FAMILIAR_ADDRESSES.set(account, field, &now)])
+        .collect()
 }
 
 #[cfg(test)]
@@ -65,8 +79,18 @@ mod tests {
         let login = |field, today| writes(&juliet, field, stored.clone(), day(today));
 
         assert_eq!(login("a15", 20), []);
-        assert_eq!(login("a0", 20), [FAMILIAR_ADDRESSES.set(&juliet, "a0", &day(20))]);
-        assert_eq!(login("new", 20)[0], FAMILIAR_ADDRESSES.remove(&juliet, "a0"));
-        assert_eq!(login("new", 200).len(), 17, "all earlier addresses have expired");
+        assert_eq!(
+            login("a0", 20),
+            [FAMILIAR_ADDRESSES.set(&juliet, "a0", &day(20))]
+        );
+        assert_eq!(
+            login("new", 20)[0],
+            FAMILIAR_ADDRESSES.remove(&juliet, "a0")
+        );
+        assert_eq!(
+            login("new", 200).len(),
+            17,
+            "all earlier addresses have expired"
+        );
     }
 }

@@ -39,7 +39,10 @@ pub fn is_first_attempt(entry: &str) -> bool {
 /// The writes that add a slot to the index, and remove the slots before `first_day`. `id` is in microseconds since 1970.
 pub fn record(account: &BareJid, id: u64, location: &FileLocation, first_day: u64) -> Vec<Write> {
     let expired = (first_day * MICROSECONDS_PER_DAY).saturating_sub(1);
-    vec![UPLOADS.trim(account, expired), UPLOADS.append(account, id, &location.path())]
+    vec![
+        UPLOADS.trim(account, expired),
+        UPLOADS.append(account, id, &location.path()),
+    ]
 }
 
 /// Removes the expired slots from the index of an account, as [`record`] does with a new slot.
@@ -47,13 +50,19 @@ pub(crate) async fn forget_expired(
     host: &impl AccountEnvironment,
     account: &BareJid,
 ) -> Result<(), StoreError> {
-    let Some(upload) = &host.options().upload else { return Ok(()) };
+    let Some(upload) = &host.options().upload else {
+        return Ok(());
+    };
     if host.options().holds_files() {
         return Ok(());
     }
     let first_day = (host.now().0 / (MICROSECONDS_PER_DAY / 1_000)).saturating_sub(upload.days_max);
-    let expired =
-        Page { before: Some(first_day * MICROSECONDS_PER_DAY), limit: 1, newest: true, after: None };
+    let expired = Page {
+        before: Some(first_day * MICROSECONDS_PER_DAY),
+        limit: 1,
+        newest: true,
+        after: None,
+    };
     match UPLOADS.size(account, expired).read(host).await? {
         size if size.entries > 0 => host.write(vec![UPLOADS.trim(account, size.last)]).await,
         _ => Ok(()),
@@ -61,12 +70,29 @@ pub(crate) async fn forget_expired(
 }
 
 /// Queues all files of an account for deletion.
-pub(super) async fn discard(host: &impl AccountEnvironment, account: &BareJid) -> Result<(), StoreError> {
-    while let entries = UPLOADS.page(account, Page { limit: PAGE_SIZE, ..Page::default() }).read(host).await?
+pub(super) async fn discard(
+    host: &impl AccountEnvironment,
+    account: &BareJid,
+) -> Result<(), StoreError> {
+    while let entries = UPLOADS
+        .page(
+            account,
+            Page {
+                limit: PAGE_SIZE,
+                ..Page::default()
+            },
+        )
+        .read(host)
+        .await?
         && let Some((last, _)) = entries.last()
     {
-        host.write(entries.iter().map(|(_, path)| enqueue(account.domain().as_str(), 0, path)).collect())
-            .await?;
+        host.write(
+            entries
+                .iter()
+                .map(|(_, path)| enqueue(account.domain().as_str(), 0, path))
+                .collect(),
+        )
+        .await?;
         host.write(vec![UPLOADS.trim(account, *last)]).await?;
     }
     Ok(())
@@ -82,7 +108,11 @@ pub(super) async fn delete_due(
         return Ok(None);
     }
     let (start, mut pages) = (host.clocks(), DISCARDED_FILES.pages(domain, PAGE_SIZE));
-    let has_bucket = host.options().upload.as_ref().is_some_and(|upload| upload.bucket.is_some());
+    let has_bucket = host
+        .options()
+        .upload
+        .as_ref()
+        .is_some_and(|upload| upload.bucket.is_some());
     while let Some(names) = pages.next_names(host).await? {
         for name in names {
             let (due, path) = name.split_once(' ').unwrap_or_default();
@@ -95,8 +125,15 @@ pub(super) async fn delete_due(
             {
                 return Ok(Some(Unfinished::FileDeletion));
             }
-            let again = (due == 0 && has_bucket).then(|| enqueue(domain, start.date.0 + REPEAT_AFTER, path));
-            host.write(again.into_iter().chain([DISCARDED_FILES.remove(domain, &name)]).collect()).await?;
+            let again = (due == 0 && has_bucket)
+                .then(|| enqueue(domain, start.date.0 + REPEAT_AFTER, path));
+            host.write(
+                again
+                    .into_iter()
+                    .chain([DISCARDED_FILES.remove(domain, &name)])
+                    .collect(),
+            )
+            .await?;
         }
     }
     Ok(None)

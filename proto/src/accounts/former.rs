@@ -57,9 +57,16 @@ fn digest(bytes: &[u8]) -> String {
 }
 
 fn binding(credentials: &Credentials) -> String {
-    let user = credentials.external.as_ref().map(|external| (external.source, &external.id));
+    let user = credentials
+        .external
+        .as_ref()
+        .map(|external| (external.source, &external.id));
 
-    digest(serde_json::json!([user, credentials.subject]).to_string().as_bytes())
+    digest(
+        serde_json::json!([user, credentials.subject])
+            .to_string()
+            .as_bytes(),
+    )
 }
 
 /// The write that records an account before its removal. `found` is the account as its provider has it.

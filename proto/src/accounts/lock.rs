@@ -43,7 +43,10 @@ pub(crate) struct Lock {
 
 impl Lock {
     /// Takes the lock of this name. Waits for another holder, and then fails with [`AccountError::Busy`].
-    pub(crate) async fn take(host: &impl AccountEnvironment, name: &str) -> Result<Self, AccountError> {
+    pub(crate) async fn take(
+        host: &impl AccountEnvironment,
+        name: &str,
+    ) -> Result<Self, AccountError> {
         let mut waited = Duration::ZERO;
         while waited < WAIT_MAX {
             match Self::try_take(host, name).await {
@@ -59,30 +62,51 @@ impl Lock {
     }
 
     /// Takes the lock of this name without waiting.
-    pub(crate) async fn try_take(host: &impl AccountEnvironment, name: &str) -> Result<Self, AccountError> {
+    pub(crate) async fn try_take(
+        host: &impl AccountEnvironment,
+        name: &str,
+    ) -> Result<Self, AccountError> {
         let take = |holder: Option<&(Timestamp, ClusterTime, u64)>| {
             let Clocks { now, date } = host.clocks();
             // A later time belongs to an earlier run of the cluster.
             let pending = now.0 + 1..=now.0 + LIFETIME + SKEW_MILLIS_MAX;
-            if holder
-                .is_some_and(|(until, time, _)| until.is_pending(date, LIFETIME) || pending.contains(&time.0))
-            {
+            if holder.is_some_and(|(until, time, _)| {
+                until.is_pending(date, LIFETIME) || pending.contains(&time.0)
+            }) {
                 return Err(AccountError::Busy);
             }
-            Ok(Some((Timestamp(date.0 + LIFETIME), ClusterTime(now.0 + LIFETIME), host.random())))
+            Ok(Some((
+                Timestamp(date.0 + LIFETIME),
+                ClusterTime(now.0 + LIFETIME),
+                host.random(),
+            )))
         };
-        let taken = LOCK.update(host, name, take).await?.ok_or(AccountError::Busy)?;
-        Ok(Self { condition: LOCK.require(name, &taken), expires: taken.1 })
+        let taken = LOCK
+            .update(host, name, take)
+            .await?
+            .ok_or(AccountError::Busy)?;
+        Ok(Self {
+            condition: LOCK.require(name, &taken),
+            expires: taken.1,
+        })
     }
 
     /// The environment for the work under this lock.
-    pub(crate) fn fence<'a>(&'a self, host: &'a impl AccountEnvironment) -> impl AccountEnvironment {
-        FencedEnvironment { host, condition: &self.condition }
+    pub(crate) fn fence<'a>(
+        &'a self,
+        host: &'a impl AccountEnvironment,
+    ) -> impl AccountEnvironment {
+        FencedEnvironment {
+            host,
+            condition: &self.condition,
+        }
     }
 
     /// Fails after half of the lifetime, so that a step that begins now usually ends before the lock expires.
     pub(crate) fn check(&self, host: &impl AccountEnvironment) -> Result<(), AccountError> {
-        (host.clocks().now.0 + LIFETIME / 2 < self.expires.0).then_some(()).ok_or(AccountError::Busy)
+        (host.clocks().now.0 + LIFETIME / 2 < self.expires.0)
+            .then_some(())
+            .ok_or(AccountError::Busy)
     }
 
     /// Releases the lock, unless it has another holder.
@@ -159,7 +183,10 @@ impl<H: AccountEnvironment> AccountEnvironment for FencedEnvironment<'_, H> {
         self.host.sleep(time)
     }
 
-    fn exists(&self, address: &BareJid) -> impl Future<Output = Result<Option<Credentials>, StoreError>> {
+    fn exists(
+        &self,
+        address: &BareJid,
+    ) -> impl Future<Output = Result<Option<Credentials>, StoreError>> {
         self.host.exists(address)
     }
 
@@ -175,7 +202,11 @@ impl<H: AccountEnvironment> AccountEnvironment for FencedEnvironment<'_, H> {
         self.host.has_token(token)
     }
 
-    fn query_site(&self, site: SiteId, query: Query) -> impl Future<Output = Result<Reply, StoreError>> {
+    fn query_site(
+        &self,
+        site: SiteId,
+        query: Query,
+    ) -> impl Future<Output = Result<Reply, StoreError>> {
         self.host.query_site(site, query)
     }
 
@@ -188,7 +219,10 @@ impl<H: AccountEnvironment> AccountEnvironment for FencedEnvironment<'_, H> {
     }
 
     fn deliver(&self, mut messages: Vec<Message>) -> impl Future<Output = bool> {
-        if messages.iter().any(|it| matches!(it, Message::Order(..) | Message::Stanza(_))) {
+        if messages
+            .iter()
+            .any(|it| matches!(it, Message::Order(..) | Message::Stanza(_)))
+        {
             messages.insert(0, Message::Require(self.condition.clone()));
         }
         self.host.deliver(messages)

@@ -8,8 +8,8 @@ use jid::BareJid;
 use super::lock::Lock;
 use super::stored;
 use super::{
-    AccountEnvironment, AccountError, Change, Outcome, PendingOrder, Revocation, StateChange, records,
-    removal, retirement,
+    AccountEnvironment, AccountError, Change, Outcome, PendingOrder, Revocation, StateChange,
+    records, removal, retirement,
 };
 use crate::sasl::{Credentials, External, Source};
 use crate::store::{StoreError, Write, table};
@@ -33,7 +33,9 @@ pub const HOLD: &str = "hold";
 /// The write that makes the synchronisation read this account again, if the account is from a directory.
 pub fn change_notice(address: &BareJid, external: Option<&External>) -> Option<Write> {
     let notice = || SYNC_CHANGES.set(address.domain().as_str(), address, &());
-    external.filter(|external| external.source == Source::Ldap).map(|_| notice())
+    external
+        .filter(|external| external.source == Source::Ldap)
+        .map(|_| notice())
 }
 
 /// Creates or updates the account of a user who logs in. Returns its credentials, which can be disabled.
@@ -50,12 +52,18 @@ pub async fn mirror(
     let known = read(host, address).await?.and_then(|found| found.external);
     if known.is_some_and(|known| {
         known.source == external.source && known.id != external.id && !known.is_unclaimed()
-    }) && SYNC_STATE.contains(address.domain().as_str(), HOLD).read(host).await?
+    }) && SYNC_STATE
+        .contains(address.domain().as_str(), HOLD)
+        .read(host)
+        .await?
     {
         return Err(AccountError::Busy);
     }
     let found = apply(host, address, external).await?;
-    let is_same_user = found.external.as_ref().is_some_and(|stored| stored.id == external.id);
+    let is_same_user = found
+        .external
+        .as_ref()
+        .is_some_and(|stored| stored.id == external.id);
     is_same_user.then_some(found).ok_or(AccountError::Busy)
 }
 
@@ -79,8 +87,10 @@ pub async fn apply(
         };
         // An import does not know the source of its accounts, and marks them as those of a directory.
         let is_imported = |known: &External| known.is_unclaimed() && known.source == Source::Ldap;
-        let known =
-            found.external.as_ref().filter(|known| known.source == external.source || is_imported(known));
+        let known = found
+            .external
+            .as_ref()
+            .filter(|known| known.source == external.source || is_imported(known));
         let known = known.ok_or(AccountError::Exists)?;
         if known.is_unclaimed() {
             check_unreserved(host, address)?;
@@ -121,11 +131,16 @@ pub async fn set_source(
     let revocation = Revocation::default();
     let mut writes = revocation.writes(host, address).await?;
     writes.extend(records::login_removals(address));
-    writes.extend([old, new].iter().find_map(|it| change_notice(address, it.external.as_ref())));
+    writes.extend(
+        [old, new]
+            .iter()
+            .find_map(|it| change_notice(address, it.external.as_ref())),
+    );
     // The lock excludes a retirement and a removal.
     let change = async |condition| {
         writes.insert(0, condition);
-        host.change(address, Change::Mirror(new, Some(old)), writes).await
+        host.change(address, Change::Mirror(new, Some(old)), writes)
+            .await
     };
     super::with_lock(host, address.as_str(), change).await??;
     revocation.enforce(host, address).await
@@ -139,15 +154,22 @@ pub async fn read(
     host: &impl AccountEnvironment,
     address: &BareJid,
 ) -> Result<Option<Credentials>, StoreError> {
-    Ok(stored::account(address, &host.query(stored::look_up(address)).await?))
+    Ok(stored::account(
+        address,
+        &host.query(stored::look_up(address)).await?,
+    ))
 }
 
 /// Whether no account has ever had this name. `address` has no account now.
 ///
 /// # Errors
 /// The store failed.
-pub async fn is_unused(host: &impl AccountEnvironment, address: &BareJid) -> Result<bool, StoreError> {
-    Ok(!removal::is_recorded(host, address).await? && removal::removed_at(host, address).await?.is_none())
+pub async fn is_unused(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+) -> Result<bool, StoreError> {
+    Ok(!removal::is_recorded(host, address).await?
+        && removal::removed_at(host, address).await?.is_none())
 }
 
 /// Checks that a source may give this name to a user. Otherwise a user could choose the name, and so get its rights.
@@ -155,7 +177,11 @@ pub async fn is_unused(host: &impl AccountEnvironment, address: &BareJid) -> Res
 /// # Errors
 /// [`AccountError::HasRole`].
 pub fn check_unreserved(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
-    if host.options().is_reserved(address) { Err(AccountError::HasRole) } else { Ok(()) }
+    if host.options().is_reserved(address) {
+        Err(AccountError::HasRole)
+    } else {
+        Ok(())
+    }
 }
 
 /// Creates the account, unless it exists by now.
@@ -170,11 +196,16 @@ async fn create(host: &impl AccountEnvironment, address: &BareJid, external: &Ex
         removal::complete(host, address, &lock).await?;
         let generation = removal::removed_at(host, address).await?;
         check_unreserved(host, address)?;
-        let new = Credentials { generation, ..Credentials::default() }.mirroring(external);
+        let new = Credentials {
+            generation,
+            ..Credentials::default()
+        }
+        .mirroring(external);
         lock.check(host)?;
         let mut writes = records::creation_writes(address);
         writes.extend(change_notice(address, Some(external)));
-        host.change(address, Change::Mirror(&new, None), writes).await
+        host.change(address, Change::Mirror(&new, None), writes)
+            .await
     }
     .await;
     lock.release(host).await;
@@ -188,8 +219,10 @@ pub(super) async fn update(
     old: &Credentials,
     external: &External,
 ) -> Outcome {
-    let has_new_password =
-        old.external.as_ref().is_some_and(|old| external.password_changed > old.password_changed);
+    let has_new_password = old
+        .external
+        .as_ref()
+        .is_some_and(|old| external.password_changed > old.password_changed);
     let revocation = (has_new_password || !external.is_active()).then(Revocation::default);
     let mut writes = Vec::from_iter(change_notice(address, Some(external)));
     if let Some(revocation) = &revocation {
@@ -199,10 +232,11 @@ pub(super) async fn update(
 
     // A session entity that was loaded while the account was disabled sends no notifications until it learns of the change.
     let new = old.mirroring(external);
-    let enabling =
-        (old.disabled && !new.disabled).then(|| PendingOrder::CheckState(StateChange(host.random())));
+    let enabling = (old.disabled && !new.disabled)
+        .then(|| PendingOrder::CheckState(StateChange(host.random())));
     writes.extend(enabling.as_ref().map(|order| order.record(address)));
-    host.change(address, Change::Mirror(&new, Some(old)), writes).await?;
+    host.change(address, Change::Mirror(&new, Some(old)), writes)
+        .await?;
 
     if let Some(revocation) = revocation {
         revocation.enforce(host, address).await?;

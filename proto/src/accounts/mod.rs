@@ -40,8 +40,8 @@ pub use self::orders::{ORDERS, PendingOrder, has_access_order};
 pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
 pub use self::quota::within_quota;
 pub use self::removal::{
-    REMOVALS, forget_lost, forget_removed, is_being_forgotten, is_recorded as is_being_removed, remove_lost,
-    removed_at,
+    REMOVALS, forget_lost, forget_removed, is_being_forgotten, is_recorded as is_being_removed,
+    remove_lost, removed_at,
 };
 pub use self::retirement::retired_address;
 pub use self::rights::configure;
@@ -77,7 +77,10 @@ pub trait AccountEnvironment: Store {
     /// Waits for this time.
     fn sleep(&self, time: Duration) -> impl Future<Output = ()>;
     /// The account, if its provider has it. The credentials can lack keys that the account has.
-    fn exists(&self, address: &BareJid) -> impl Future<Output = Result<Option<Credentials>, StoreError>>;
+    fn exists(
+        &self,
+        address: &BareJid,
+    ) -> impl Future<Output = Result<Option<Credentials>, StoreError>>;
     /// Lets the provider make a change, and stores the `related` writes. The store as a provider does both in one batch.
     fn change(
         &self,
@@ -101,8 +104,16 @@ pub trait AccountEnvironment: Store {
         async { Ok(false) }
     }
     /// Queries the store of another site. Only a node can.
-    fn query_site(&self, _site: SiteId, _query: Query) -> impl Future<Output = Result<Reply, StoreError>> {
-        async { Err(StoreError::Unavailable("only a running node reaches other sites".into())) }
+    fn query_site(
+        &self,
+        _site: SiteId,
+        _query: Query,
+    ) -> impl Future<Output = Result<Reply, StoreError>> {
+        async {
+            Err(StoreError::Unavailable(
+                "only a running node reaches other sites".into(),
+            ))
+        }
     }
     /// Runs an operation at the site that has its data: see [`Operation::location`]. Only a node can.
     fn operate(&self, _account: &BareJid, _operation: Operation) -> impl Future<Output = Outcome> {
@@ -293,7 +304,11 @@ pub type Outcome = Result<(), AccountError>;
 impl Operation {
     /// An administrator's [`Operation::SetPassword`], which replaces any credentials and ends all sessions.
     pub fn reset_password(new: Box<Credentials>) -> Self {
-        Self::SetPassword { new, by: None, expected: None }
+        Self::SetPassword {
+            new,
+            by: None,
+            expected: None,
+        }
     }
 
     /// The site at which the operation must run.
@@ -322,9 +337,11 @@ impl Operation {
             Self::RevokeAccess => Some("revoke access"),
             Self::RevokeDevice { .. } => Some("revoke device"),
             Self::Close | Self::Remove => Some("remove"),
-            Self::Purge | Self::ClaimName | Self::Redeem(_) | Self::Configure(..) | Self::RevokeRights => {
-                None
-            }
+            Self::Purge
+            | Self::ClaimName
+            | Self::Redeem(_)
+            | Self::Configure(..)
+            | Self::RevokeRights => None,
         }
     }
 
@@ -334,7 +351,9 @@ impl Operation {
     /// See [`AccountError`]. After an error of the store the operation may have taken effect.
     pub async fn run(self, host: &impl AccountEnvironment, account: &BareJid) -> Outcome {
         match self {
-            Self::Create(credentials) => creation::create(host, account, &credentials, vec![]).await,
+            Self::Create(credentials) => {
+                creation::create(host, account, &credentials, vec![]).await
+            }
             Self::ClaimName => host.claim_name(account).await,
             Self::SetPassword { new, by, expected } => {
                 access::set_password(host, account, &new, by, expected.as_deref()).await
@@ -349,7 +368,12 @@ impl Operation {
             }
             Self::Redeem(token) => creation::redeem(host, account, &token).await,
             // The next synchronisation would bring the account back. Only an administrator erases its data.
-            Self::Close if host.exists(account).await?.is_some_and(|found| found.external.is_some()) => {
+            Self::Close
+                if host
+                    .exists(account)
+                    .await?
+                    .is_some_and(|found| found.external.is_some()) =>
+            {
                 Err(AccountError::ReadOnly)
             }
             Self::Close => removal::close(host, account).await,
@@ -385,7 +409,10 @@ pub enum Unfinished {
 ///
 /// # Errors
 /// The store failed. The work stays recorded.
-pub async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<Option<Unfinished>, StoreError> {
+pub async fn resume(
+    host: &impl AccountEnvironment,
+    domain: &str,
+) -> Result<Option<Unfinished>, StoreError> {
     orders::resume(host, domain).await?;
     groups::resume(host, domain).await?;
     let removal = removal::resume(host, domain).await?;

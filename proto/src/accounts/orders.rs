@@ -7,7 +7,9 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::restored_contacts::{self, RestoredContact};
-use super::{AccountEnvironment, AccountError, Message, Outcome, PAGE_SIZE, Revocation, StateChange};
+use super::{
+    AccountEnvironment, AccountError, Message, Outcome, PAGE_SIZE, Revocation, StateChange,
+};
 use crate::machine::Order;
 use crate::store::{FieldRange, Select, StoreError, Write, table};
 
@@ -54,10 +56,16 @@ impl PendingOrder {
     pub(super) fn field(&self, receiver: &BareJid) -> String {
         match self {
             Self::Revoke(Revocation { device: None, .. }) => format!("access/{receiver}/revoke"),
-            Self::Revoke(Revocation { device: Some(id), .. }) => format!("access/{receiver}/revoke/{id}"),
+            Self::Revoke(Revocation {
+                device: Some(id), ..
+            }) => format!("access/{receiver}/revoke/{id}"),
             Self::CheckState(StateChange(number)) => format!("access/{receiver}/state/{number}"),
-            Self::RestoreContact(contact) if contact.account == *receiver => contacts_field(receiver),
-            Self::RestoreContact(contact) => format!("{}/{receiver}", contacts_field(&contact.account)),
+            Self::RestoreContact(contact) if contact.account == *receiver => {
+                contacts_field(receiver)
+            }
+            Self::RestoreContact(contact) => {
+                format!("{}/{receiver}", contacts_field(&contact.account))
+            }
         }
     }
 
@@ -76,7 +84,9 @@ impl PendingOrder {
             return Ok(());
         }
 
-        let is_handled = host.deliver(vec![Message::Barrier, self.into_message(receiver.clone())]).await;
+        let is_handled = host
+            .deliver(vec![Message::Barrier, self.into_message(receiver.clone())])
+            .await;
         is_handled.then_some(()).ok_or(AccountError::Unconfirmed)
     }
 }
@@ -88,8 +98,14 @@ pub(super) fn contacts_field(account: &BareJid) -> String {
 
 /// Whether the session entity of this account has yet to confirm a revocation or a change of state.
 pub fn has_access_order(account: &BareJid) -> Select<bool> {
-    let range = FieldRange { prefix: format!("access/{account}/"), after: String::new(), limit: 1 };
-    ORDERS.names(account.domain().as_str(), range).map(|fields| !fields.is_empty())
+    let range = FieldRange {
+        prefix: format!("access/{account}/"),
+        after: String::new(),
+        limit: 1,
+    };
+    ORDERS
+        .names(account.domain().as_str(), range)
+        .map(|fields| !fields.is_empty())
 }
 
 /// Repeats the orders of a domain that no session entity has confirmed.
@@ -103,13 +119,18 @@ pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Resu
 
         for (field, json) in page {
             let parts = Vec::from_iter(field.splitn(4, '/'));
-            let Some(account) = parts.get(1).and_then(|name| BareJid::stored(name).ok()) else { continue };
+            let Some(account) = parts.get(1).and_then(|name| BareJid::stored(name).ok()) else {
+                continue;
+            };
 
             // The field stands in for a damaged value. A damaged revocation revokes all access of its device or account.
             let of_field = match parts[..] {
                 ["access", _, "revoke", ..] => {
                     let device = parts.get(3).map(|id| (*id).to_owned());
-                    PendingOrder::Revoke(Revocation { device, ..Revocation::default() })
+                    PendingOrder::Revoke(Revocation {
+                        device,
+                        ..Revocation::default()
+                    })
                 }
                 ["access", _, "state", number] => {
                     let Ok(number) = number.parse() else { continue };
@@ -121,7 +142,9 @@ pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Resu
                 }
                 _ => continue,
             };
-            let order = ORDERS.decode_value(domain, &field, json)?.unwrap_or(of_field);
+            let order = ORDERS
+                .decode_value(domain, &field, json)?
+                .unwrap_or(of_field);
             messages.push(order.into_message(account));
         }
 

@@ -24,7 +24,12 @@ pub struct Capabilities {
 
 impl Default for Capabilities {
     fn default() -> Self {
-        Self { scram: &Hash::ALL, has_sources: false, is_read_only: false, bearer: BearerSupport::None }
+        Self {
+            scram: &Hash::ALL,
+            has_sources: false,
+            is_read_only: false,
+            bearer: BearerSupport::None,
+        }
     }
 }
 
@@ -33,7 +38,9 @@ impl Capabilities {
     ///
     /// An unknown account is checked like the other accounts of its domain, so the duration does not reveal its absence.
     pub fn verifies(self, found: Option<&Credentials>) -> bool {
-        found.map_or(self.has_sources || self.scram.is_empty(), |found| !found.has_keys())
+        found.map_or(self.has_sources || self.scram.is_empty(), |found| {
+            !found.has_keys()
+        })
     }
 
     /// Whether a source can have the SCRAM keys of this account.
@@ -65,7 +72,9 @@ pub enum AccountQuery {
 impl AccountQuery {
     /// Whether the account exists.
     pub fn exists(address: &BareJid) -> Select<bool, Self> {
-        Select::new(Self::Exists(address.clone()), |reply| Ok(super::records::exists(&reply)))
+        Select::new(Self::Exists(address.clone()), |reply| {
+            Ok(super::records::exists(&reply))
+        })
     }
 
     /// The credentials of the account without its keys, if it exists.
@@ -89,7 +98,9 @@ impl AccountQuery {
 
     /// The number of accounts in a domain.
     pub fn count(domain: impl Into<String>, selection: Selection) -> Select<u64, Self> {
-        Select::new(Self::Count(domain.into(), selection), |reply| reply.into_count())
+        Select::new(Self::Count(domain.into(), selection), |reply| {
+            reply.into_count()
+        })
     }
 }
 

@@ -20,11 +20,15 @@ pub async fn within_quota(
     let name = address.domain().as_str();
     let accounts_max = match host.options().domain(name) {
         Some(domain) if domain.state == DomainState::Removing => {
-            return Err(AccountError::Domain(domain.unavailability().unwrap_or_default()));
+            return Err(AccountError::Domain(
+                domain.unavailability().unwrap_or_default(),
+            ));
         }
         domain => domain.and_then(|domain| domain.quota.accounts_max),
     };
-    let Some(accounts_max) = accounts_max else { return creation(None).await };
+    let Some(accounts_max) = accounts_max else {
+        return creation(None).await;
+    };
     let counted = async |condition| match count.await? {
         count if count >= accounts_max => Err(AccountError::Domain(format!(
             "{name} has reached its quota of {accounts_max} accounts. \

@@ -41,7 +41,9 @@ pub fn credentials(address: &BareJid, reply: Reply) -> Result<Option<Credentials
 
 /// The writes for a new account. They also erase any data of an earlier account with this name.
 pub fn creation_writes(address: &BareJid) -> Vec<Write> {
-    erasure_writes(address).chain([new_account_write(address)]).collect()
+    erasure_writes(address)
+        .chain([new_account_write(address)])
+        .collect()
 }
 
 /// The write that marks an account as never used.
@@ -73,12 +75,25 @@ pub(crate) fn closing_writes(address: &BareJid) -> Vec<Write> {
 
 /// The writes that remove everything with which a client logs in without the password.
 pub fn login_removals(address: &BareJid) -> impl Iterator<Item = Write> {
-    [DASHBOARD_SESSIONS.clear(address), tokens::TOKENS.clear(address)].into_iter()
+    [
+        DASHBOARD_SESSIONS.clear(address),
+        tokens::TOKENS.clear(address),
+    ]
+    .into_iter()
 }
 
 /// The writes of a roster item that comes from another server, with its reference.
-pub fn contact_writes(account: &BareJid, contact: &BareJid, item: &Item, options: &Options) -> Vec<Write> {
+pub fn contact_writes(
+    account: &BareJid,
+    contact: &BareJid,
+    item: &Item,
+    options: &Options,
+) -> Vec<Write> {
     let is_local = references::is_local(contact, options);
-    let reference = is_local.then(|| references::write(contact, account, references::CONTACT, true));
-    [ROSTER.set(account, contact, item)].into_iter().chain(reference).collect()
+    let reference =
+        is_local.then(|| references::write(contact, account, references::CONTACT, true));
+    [ROSTER.set(account, contact, item)]
+        .into_iter()
+        .chain(reference)
+        .collect()
 }

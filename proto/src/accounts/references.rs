@@ -35,7 +35,11 @@ pub fn is_local(address: &BareJid, registries: &Registries) -> bool {
 
 /// The write that adds or removes a reference.
 pub fn write(account: &BareJid, holder: &BareJid, reason: &str, exists: bool) -> Write {
-    REFERENCES.set_or_remove(account, &format!("{holder}\n{reason}"), exists.then_some(&()))
+    REFERENCES.set_or_remove(
+        account,
+        &format!("{holder}\n{reason}"),
+        exists.then_some(&()),
+    )
 }
 
 /// The write with which a holder confirms the removal of an account. It follows the other writes of the holder.
@@ -55,19 +59,39 @@ pub async fn of_holder(
     registries: &Registries,
 ) -> Result<Vec<Write>, StoreError> {
     let mut states = States::default();
-    _ = states.restore(holder.as_str(), FEATURES.table.map().all(holder).read(store).await?);
-    let mut all: BTreeSet<_> =
-        states.references().chain(room.into_iter().flat_map(Room::references)).collect();
+    _ = states.restore(
+        holder.as_str(),
+        FEATURES.table.map().all(holder).read(store).await?,
+    );
+    let mut all: BTreeSet<_> = states
+        .references()
+        .chain(room.into_iter().flat_map(Room::references))
+        .collect();
     let contacts = ROSTER.all_names(holder).read(store).await?;
-    all.extend(contacts.into_iter().map(|contact| (contact, CONTACT.to_owned())));
+    all.extend(
+        contacts
+            .into_iter()
+            .map(|contact| (contact, CONTACT.to_owned())),
+    );
     all.retain(|(account, _)| account != holder && is_local(account, registries));
-    let mut writes: Vec<_> =
-        all.iter().map(|(account, reason)| write(account, holder, reason, true)).collect();
-    writes.extend(states.json(sleeping::STATE_NAME).map(|_| sleeping::index_write(holder, true)));
+    let mut writes: Vec<_> = all
+        .iter()
+        .map(|(account, reason)| write(account, holder, reason, true))
+        .collect();
+    writes.extend(
+        states
+            .json(sleeping::STATE_NAME)
+            .map(|_| sleeping::index_write(holder, true)),
+    );
     for (name, value) in AFFILIATIONS.table.map().all(holder).read(store).await? {
-        let entry = AFFILIATIONS.decode_value(holder.as_str(), &name, value).ok().flatten();
+        let entry = AFFILIATIONS
+            .decode_value(holder.as_str(), &name, value)
+            .ok()
+            .flatten();
         let is_member = entry.is_none_or(|entry| entry.affiliation > Affiliation::None);
-        let account = BareJid::stored(&name).ok().filter(|it| is_member && is_local(it, registries));
+        let account = BareJid::stored(&name)
+            .ok()
+            .filter(|it| is_member && is_local(it, registries));
         writes.extend(account.map(|account| MEMBERSHIPS.set(account, holder, &())));
     }
     Ok(writes)

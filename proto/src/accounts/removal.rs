@@ -8,8 +8,8 @@ use jid::BareJid;
 use super::lock::Lock;
 use super::references::REFERENCES;
 use super::{
-    AccountEnvironment, AccountError, Change, Message, Outcome, PAGE_SIZE, RETRY_DELAY, Revocation, files,
-    mirror, references,
+    AccountEnvironment, AccountError, Change, Message, Outcome, PAGE_SIZE, RETRY_DELAY, Revocation,
+    files, mirror, references,
 };
 use super::{Operation, PendingOrder, Unfinished, records, rights};
 use crate::groups;
@@ -43,7 +43,10 @@ const POSSIBLE_REFERENCE: &str = "possible";
 const ELSEWHERE: &str = "\nelsewhere";
 
 fn record_write(address: &BareJid) -> Write {
-    REMOVALS.table.name_set().set(address.domain().as_str(), address.as_str(), &())
+    REMOVALS
+        .table
+        .name_set()
+        .set(address.domain().as_str(), address.as_str(), &())
 }
 
 /// The owner of the records of a removed account. It does not show the address.
@@ -64,7 +67,11 @@ pub async fn removed_at(
 
 pub(super) async fn close(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
     // A removal that the provider refuses must not be recorded.
-    if host.options().domain(address.domain().as_str()).is_some_and(|domain| domain.provider.is_read_only) {
+    if host
+        .options()
+        .domain(address.domain().as_str())
+        .is_some_and(|domain| domain.provider.is_read_only)
+    {
         return Err(AccountError::ReadOnly);
     }
     let lock = Lock::take(host, address.as_str()).await?;
@@ -104,8 +111,14 @@ pub(super) async fn record_and_close(
 ///
 /// # Errors
 /// The store failed.
-pub async fn is_recorded(host: &impl AccountEnvironment, address: &BareJid) -> Result<bool, StoreError> {
-    REMOVALS.contains(address.domain().as_str(), address.as_str()).read(host).await
+pub async fn is_recorded(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+) -> Result<bool, StoreError> {
+    REMOVALS
+        .contains(address.domain().as_str(), address.as_str())
+        .read(host)
+        .await
 }
 
 /// Purges a closed account. [`resume`] notifies the holders that do not confirm now.
@@ -155,7 +168,9 @@ pub(super) async fn resume(
     let mut pages = REMOVALS.pages(domain, PAGE_SIZE);
     while let Some(names) = pages.next_names(host).await? {
         for name in &names {
-            let Ok(address) = BareJid::stored(name.trim_end_matches(ELSEWHERE)) else { continue };
+            let Ok(address) = BareJid::stored(name.trim_end_matches(ELSEWHERE)) else {
+                continue;
+            };
             let lock = match Lock::try_take(host, address.as_str()).await {
                 Ok(lock) => lock,
                 Err(AccountError::Store(error)) => return Err(error),
@@ -166,7 +181,10 @@ pub(super) async fn resume(
                 false => complete(&lock.fence(host), &address, &lock).await,
             };
             if let Err(error) = outcome {
-                tracing::warn!(?error, "the removal of an account is not complete and will be repeated");
+                tracing::warn!(
+                    ?error,
+                    "the removal of an account is not complete and will be repeated"
+                );
                 unfinished = Some(match error {
                     AccountError::NotPurged => Unfinished::UnconfirmedRemoval,
                     error => Unfinished::Removal(error),
@@ -187,37 +205,57 @@ async fn erase_without_cluster(host: &impl AccountEnvironment, address: &BareJid
     }
     groups::leave_all(host, address).await?;
     files::discard(host, address).await?;
-    let mut writes = Revocation::default().invitation_writes(host, address).await?;
-    writes.extend(records::erasure_writes(address).filter(|write| !needed.contains(&write.key().collection)));
+    let mut writes = Revocation::default()
+        .invitation_writes(host, address)
+        .await?;
+    writes.extend(
+        records::erasure_writes(address).filter(|write| !needed.contains(&write.key().collection)),
+    );
     Ok(host.write(writes).await?)
 }
 
 /// Completes the removal of an account, if one is recorded. Every step can be repeated.
 ///
 /// Each creation begins with this call, so it fails too while the name is in maintenance.
-pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, lock: &Lock) -> Outcome {
+pub(super) async fn complete(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+    lock: &Lock,
+) -> Outcome {
     maintenance::check(host, address).await?;
     if !is_recorded(host, address).await? {
         return Ok(());
     }
-    host.change(address, Change::Remove, preparation_writes(host, address).await?).await?;
+    host.change(
+        address,
+        Change::Remove,
+        preparation_writes(host, address).await?,
+    )
+    .await?;
     groups::leave_all(host, address).await?;
     let mut is_complete = true;
     if host.has_cluster() {
         is_complete = host.deliver(vec![Message::Barrier]).await;
-        is_complete &= notify(host, address, [address.to_string()].into(), lock).await?.is_empty();
+        is_complete &= notify(host, address, [address.to_string()].into(), lock)
+            .await?
+            .is_empty();
     }
     files::discard(host, address).await?;
     let options = host.options();
     let revoked = match options.sites.is_primary() {
-        true => rights::revoke_roles(host, address).await?.then_some(()).ok_or(AccountError::NotPurged),
+        true => rights::revoke_roles(host, address)
+            .await?
+            .then_some(())
+            .ok_or(AccountError::NotPurged),
         false => host.operate(address, Operation::RevokeRights).await,
     };
     is_complete &= revoked.is_ok();
     is_complete &= notify_holders(host, address, lock).await?;
     let removed_at = host.now();
     if is_complete && options.sites.is_enabled() {
-        is_complete = host.deliver(vec![Message::Removed(address.clone(), removed_at)]).await;
+        is_complete = host
+            .deliver(vec![Message::Removed(address.clone(), removed_at)])
+            .await;
     }
     if let Err(AccountError::Site(why)) = revoked {
         return Err(AccountError::Site(format!(
@@ -235,7 +273,11 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
     writes.extend(options.name_check(address, host.now()));
     writes.push(TOMBSTONE.put(tombstone(address), &removed_at.0));
     host.change(address, Change::Remove, writes).await?;
-    Ok(host.write(vec![REMOVALS.remove(address.domain().as_str(), address.as_str())]).await?)
+    Ok(host
+        .write(vec![
+            REMOVALS.remove(address.domain().as_str(), address.as_str()),
+        ])
+        .await?)
 }
 
 /// Removes the rights that an account of another site has here. `resume` notifies the holders that do not confirm now.
@@ -252,12 +294,22 @@ pub async fn forget_removed(
     version: u64,
     condition: Option<Write>,
 ) -> Result<(), StoreError> {
-    let record = REMOVALS.set(address.domain().as_str(), &elsewhere_field(address), &version);
+    let record = REMOVALS.set(
+        address.domain().as_str(),
+        &elsewhere_field(address),
+        &version,
+    );
     let writes = [TOMBSTONE.put(tombstone(address), &removed_at.0), record];
-    host.write(condition.into_iter().chain(writes).collect()).await?;
-    let Ok(lock) = Lock::try_take(host, address.as_str()).await else { return Ok(()) };
+    host.write(condition.into_iter().chain(writes).collect())
+        .await?;
+    let Ok(lock) = Lock::try_take(host, address.as_str()).await else {
+        return Ok(());
+    };
     if let Err(error) = complete_elsewhere(&lock.fence(host), address, &lock).await {
-        tracing::warn!(?error, "the rights of a removed account of another site will be removed later");
+        tracing::warn!(
+            ?error,
+            "the rights of a removed account of another site will be removed later"
+        );
     }
     lock.release(host).await;
     Ok(())
@@ -267,7 +319,11 @@ pub async fn forget_removed(
 ///
 /// # Errors
 /// The store failed, or the roles are not removed yet.
-pub async fn forget_lost(host: &impl AccountEnvironment, address: &BareJid, version: u64) -> Outcome {
+pub async fn forget_lost(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+    version: u64,
+) -> Outcome {
     if host.options().sites.is_primary() {
         groups::leave_all(host, address).await?;
         if !rights::revoke_roles(host, address).await? {
@@ -285,19 +341,30 @@ pub async fn is_being_forgotten(
     host: &impl AccountEnvironment,
     address: &BareJid,
 ) -> Result<bool, StoreError> {
-    REMOVALS.contains(address.domain().as_str(), &elsewhere_field(address)).read(host).await
+    REMOVALS
+        .contains(address.domain().as_str(), &elsewhere_field(address))
+        .read(host)
+        .await
 }
 
 fn elsewhere_field(address: &BareJid) -> String {
     format!("{address}{ELSEWHERE}")
 }
 
-async fn complete_elsewhere(host: &impl AccountEnvironment, address: &BareJid, lock: &Lock) -> Outcome {
+async fn complete_elsewhere(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+    lock: &Lock,
+) -> Outcome {
     if !is_being_forgotten(host, address).await? {
         return Ok(());
     }
     let (domain, field) = (address.domain().as_str(), elsewhere_field(address));
-    let version = REMOVALS.get(domain, &field).read(host).await?.unwrap_or(u64::MAX);
+    let version = REMOVALS
+        .get(domain, &field)
+        .read(host)
+        .await?
+        .unwrap_or(u64::MAX);
     let record = REMOVALS.remove(domain, &field);
     // A replayed log can bring the notice after a new account has taken the name, at any site.
     let known = host.options().sites.homes().get(address.as_str());
@@ -314,7 +381,9 @@ async fn complete_elsewhere(host: &impl AccountEnvironment, address: &BareJid, l
     if !is_complete {
         return Err(AccountError::NotPurged);
     }
-    Ok(host.write(vec![PUBSUB_USAGE.clear(address), record]).await?)
+    Ok(host
+        .write(vec![PUBSUB_USAGE.clear(address), record])
+        .await?)
 }
 
 /// Notifies the holders in the indexes of this store. Returns whether all have confirmed.
@@ -324,13 +393,19 @@ async fn notify_holders(
     lock: &Lock,
 ) -> Result<bool, AccountError> {
     let mut is_complete = true;
-    for index in [MEMBERSHIPS.table, PUBSUB_MEMBERSHIPS.table, REFERENCES.table] {
+    for index in [
+        MEMBERSHIPS.table,
+        PUBSUB_MEMBERSHIPS.table,
+        REFERENCES.table,
+    ] {
         is_complete &= notify_all(host, address, index.name_set(), lock).await?;
     }
 
     // A notice of an earlier attempt can still be on its way. It must not reach the next account of this name.
     if is_complete && host.has_cluster() {
-        is_complete = host.deliver(vec![Message::AwaitLockMessages(address.clone())]).await;
+        is_complete = host
+            .deliver(vec![Message::AwaitLockMessages(address.clone())])
+            .await;
     }
     Ok(is_complete)
 }
@@ -341,14 +416,22 @@ async fn preparation_writes(
     address: &BareJid,
 ) -> Result<Vec<Write>, StoreError> {
     let mut writes = records::closing_writes(address);
-    writes.extend(Revocation::default().invitation_writes(host, address).await?);
+    writes.extend(
+        Revocation::default()
+            .invitation_writes(host, address)
+            .await?,
+    );
     // Restored data can lack the references of contacts.
     let mut holders = vec![];
     for table in [ROSTER.table, REQUESTS.table, PERSISTENT_ROOMS.table] {
         holders.extend(table.name_set().all_names(address).read(host).await?);
     }
-    let holders = holders.iter().filter_map(|holder| BareJid::stored(holder).ok());
-    writes.extend(holders.map(|holder| references::write(address, &holder, POSSIBLE_REFERENCE, true)));
+    let holders = holders
+        .iter()
+        .filter_map(|holder| BareJid::stored(holder).ok());
+    writes.extend(
+        holders.map(|holder| references::write(address, &holder, POSSIBLE_REFERENCE, true)),
+    );
     Ok(writes)
 }
 
@@ -367,7 +450,9 @@ async fn notify_all(
         }
         let open = notify(host, address, names.iter().map(holder).collect(), lock).await?;
         is_complete &= open.is_empty();
-        let confirmed = names.into_iter().filter(|name| !open.contains(&holder(name)));
+        let confirmed = names
+            .into_iter()
+            .filter(|name| !open.contains(&holder(name)));
         let writes: Vec<_> = confirmed.map(|name| index.remove(address, &name)).collect();
         if !writes.is_empty() {
             host.write(writes).await?;
@@ -388,8 +473,12 @@ async fn notify(
         BareJid::stored(holder)
             .is_ok_and(|holder| matches!(host.options().location(&holder), Location::At(_)))
     };
-    let elsewhere = open.iter().filter(|holder| is_elsewhere(holder) && *holder != address.as_str());
-    let notices: Vec<_> = elsewhere.filter_map(|holder| notice(host, address, holder)).collect();
+    let elsewhere = open
+        .iter()
+        .filter(|holder| is_elsewhere(holder) && *holder != address.as_str());
+    let notices: Vec<_> = elsewhere
+        .filter_map(|holder| notice(host, address, holder))
+        .collect();
     if !notices.is_empty() && !host.deliver(notices).await {
         return Err(AccountError::Unconfirmed);
     }
@@ -404,7 +493,14 @@ async fn notify(
             _ => host.sleep(RETRY_DELAY).await,
         }
         lock.check(host)?;
-        if !host.deliver(open.iter().filter_map(|holder| notice(host, address, holder)).collect()).await {
+        if !host
+            .deliver(
+                open.iter()
+                    .filter_map(|holder| notice(host, address, holder))
+                    .collect(),
+            )
+            .await
+        {
             return Err(AccountError::Unconfirmed);
         }
         let left = REFERENCES.get_many(address, open).read(host).await?;
@@ -416,7 +512,10 @@ async fn notify(
 /// The message for a holder. `None`: the holder is not hosted here.
 fn notice(host: &impl AccountEnvironment, address: &BareJid, holder: &str) -> Option<Message> {
     let holder = BareJid::stored(holder).ok()?;
-    match (host.options().host(holder.domain().as_str())?, holder.node().is_some()) {
+    match (
+        host.options().host(holder.domain().as_str())?,
+        holder.node().is_some(),
+    ) {
         _ if holder == *address => Some(Message::Order(holder, Order::Remove)),
         (HostKind::Users | HostKind::PubSub, true) => {
             Some(Message::Order(holder, Order::Forget(address.clone())))

@@ -39,7 +39,10 @@ pub fn awaiting_contact(saved: Item) -> Item {
 }
 
 /// Sends the unconfirmed items of a restored account, unless another operation has the lock of its name.
-pub(super) async fn connect(host: &impl AccountEnvironment, account: &BareJid) -> Result<(), StoreError> {
+pub(super) async fn connect(
+    host: &impl AccountEnvironment,
+    account: &BareJid,
+) -> Result<(), StoreError> {
     // The lock keeps the removal of the account from missing an item that is on its way.
     let lock = match Lock::try_take(host, account.as_str()).await {
         Ok(lock) => lock,
@@ -48,7 +51,10 @@ pub(super) async fn connect(host: &impl AccountEnvironment, account: &BareJid) -
     };
 
     if let Err(error) = send_items(&lock.fence(host), account, &lock).await {
-        tracing::warn!(?error, "some contacts of a restored account are connected later");
+        tracing::warn!(
+            ?error,
+            "some contacts of a restored account are connected later"
+        );
     }
     lock.release(host).await;
     Ok(())
@@ -60,7 +66,9 @@ async fn send_items(host: &impl AccountEnvironment, account: &BareJid, lock: &Lo
         return Ok(());
     }
     let (domain, own_field) = (account.domain().as_str(), orders::contacts_field(account));
-    let generation = super::mirror::read(host, account).await?.map(|found| found.generation);
+    let generation = super::mirror::read(host, account)
+        .await?
+        .map(|found| found.generation);
     let own = ORDERS.get(domain, &own_field).read(host).await?;
     let own = own.filter(
         |own| matches!(own, PendingOrder::RestoreContact(own) if generation == Some(own.receiver_generation)),
@@ -73,9 +81,11 @@ async fn send_items(host: &impl AccountEnvironment, account: &BareJid, lock: &Lo
         let mut messages = vec![];
         let mut discarded = vec![];
         for (field, json) in page {
-            let receiver = field.strip_prefix(&prefix).and_then(|name| BareJid::stored(name).ok());
-            let receiver =
-                receiver.filter(|it| own.is_some() && super::references::is_local(it, host.options()));
+            let receiver = field
+                .strip_prefix(&prefix)
+                .and_then(|name| BareJid::stored(name).ok());
+            let receiver = receiver
+                .filter(|it| own.is_some() && super::references::is_local(it, host.options()));
             match receiver.zip(ORDERS.decode_value(domain, &field, json)?) {
                 Some((receiver, order)) => messages.push(order.into_message(receiver)),
                 None => discarded.push(ORDERS.remove(domain, &field)),
@@ -91,8 +101,17 @@ async fn send_items(host: &impl AccountEnvironment, account: &BareJid, lock: &Lo
         return Ok(host.write(vec![ORDERS.remove(domain, &own_field)]).await?);
     };
     // A request that precedes the item of a local contact would ask that user.
-    let unconfirmed = FieldRange { prefix, after: String::new(), limit: 1 };
-    if ORDERS.names(domain, unconfirmed).read(host).await?.is_empty() {
+    let unconfirmed = FieldRange {
+        prefix,
+        after: String::new(),
+        limit: 1,
+    };
+    if ORDERS
+        .names(domain, unconfirmed)
+        .read(host)
+        .await?
+        .is_empty()
+    {
         host.deliver(vec![own.into_message(account.clone())]).await;
     }
     Ok(())

@@ -23,14 +23,19 @@ pub async fn configure(
     let is_tenant = draft.is_tenant;
     let mut write = async |condition: Option<Write>| {
         let old = SETTINGS.raw().get(domain, field).read(host).await?;
-        let value =
-            |json| (field.to_owned(), Stored::Plain(serde_json::from_slice(json).unwrap_or_default()));
+        let value = |json| {
+            (
+                field.to_owned(),
+                Stored::Plain(serde_json::from_slice(json).unwrap_or_default()),
+            )
+        };
         let values = [old.as_deref(), json.as_deref().map(str::as_bytes)]
             .map(|it| it.map(value).into_iter().collect());
         let mut writes = draft.writes(host, domain, values).await?;
         if !writes.is_empty() {
             writes.push(SETTINGS.set_or_remove(domain, field, json.as_ref()));
-            host.write(condition.into_iter().chain(writes).collect()).await?;
+            host.write(condition.into_iter().chain(writes).collect())
+                .await?;
         }
         Outcome::Ok(())
     };
@@ -49,7 +54,10 @@ async fn announce(
     json: Option<String>,
 ) -> Outcome {
     let changed = NodeBroadcast::Changed(domain.into(), field.into(), json.map(Into::into));
-    host.deliver(vec![Message::Broadcast(changed)]).await.then_some(()).ok_or(AccountError::Unconfirmed)
+    host.deliver(vec![Message::Broadcast(changed)])
+        .await
+        .then_some(())
+        .ok_or(AccountError::Unconfirmed)
 }
 
 /// Removes an account that another site has closed from its groups and from the administrators.
@@ -59,7 +67,10 @@ pub(super) async fn revoke_all(host: &impl AccountEnvironment, address: &BareJid
         return Ok(());
     }
     groups::leave_all(host, address).await?;
-    revoke_roles(host, address).await?.then_some(()).ok_or(AccountError::Unconfirmed)
+    revoke_roles(host, address)
+        .await?
+        .then_some(())
+        .ok_or(AccountError::Unconfirmed)
 }
 
 /// Removes an account from the administrators of all domains. Returns whether that is complete.
@@ -69,11 +80,19 @@ pub(super) async fn revoke_roles(
 ) -> Result<bool, AccountError> {
     let options = host.options();
     // A node knows the administrators of the many domains that were added at run time. The command line reads them all.
-    let read = options.domains.iter().take_while(|domain| !domain.is_stored || !host.has_cluster());
+    let read = options
+        .domains
+        .iter()
+        .take_while(|domain| !domain.is_stored || !host.has_cluster());
     for domain in read.chain(options.administered_by(address)) {
         remove_administrator(host, address, &domain.name).await?;
     }
-    if options.domains.administered_by(address).iter().any(|domain| domain.is_editable()) {
+    if options
+        .domains
+        .administered_by(address)
+        .iter()
+        .any(|domain| domain.is_editable())
+    {
         let removal = Message::RemoveAdministrator(address.clone());
         return Ok(host.has_cluster() && host.deliver(vec![removal]).await);
     }
@@ -81,12 +100,24 @@ pub(super) async fn revoke_roles(
 }
 
 /// Removes the account from the administrators that a command has set (XEP-0133 §4.29).
-async fn remove_administrator(host: &impl AccountEnvironment, address: &BareJid, domain: &str) -> Outcome {
+async fn remove_administrator(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+    domain: &str,
+) -> Outcome {
     const FIELD: &str = "admins";
     let others = async || {
-        let mut admins: BTreeSet<String> =
-            SETTINGS.with(Codec::JSON).get(domain, FIELD).read(host).await?.unwrap_or_default();
-        Ok::<_, StoreError>(admins.remove(address.as_str()).then(|| serde_json::json!(admins).to_string()))
+        let mut admins: BTreeSet<String> = SETTINGS
+            .with(Codec::JSON)
+            .get(domain, FIELD)
+            .read(host)
+            .await?
+            .unwrap_or_default();
+        Ok::<_, StoreError>(
+            admins
+                .remove(address.as_str())
+                .then(|| serde_json::json!(admins).to_string()),
+        )
     };
     if others().await?.is_none() {
         return Ok(());
@@ -94,7 +125,9 @@ async fn remove_administrator(host: &impl AccountEnvironment, address: &BareJid,
     let lock = Lock::take(host, domain).await?;
     let removed = async {
         let host = &lock.fence(host);
-        let Some(json) = others().await? else { return Ok(()) };
+        let Some(json) = others().await? else {
+            return Ok(());
+        };
         // This makes no revision, because an undo would give the role to the next user of the name.
         host.write(vec![SETTINGS.set(domain, FIELD, &json)]).await?;
         match announce(host, domain, FIELD, Some(json)).await {

@@ -39,17 +39,30 @@ impl From<AccountError> for BearerError {
 ///
 /// # Errors
 /// The account is local, belongs to another source or another user, or does not exist. Or the store is unavailable.
-pub async fn admit(host: &impl AccountEnvironment, user: &Identity) -> Result<Credentials, BearerError> {
+pub async fn admit(
+    host: &impl AccountEnvironment,
+    user: &Identity,
+) -> Result<Credentials, BearerError> {
     let refuse = |why: &str| Err(BearerError::Invalid(why.to_owned()));
     for _ in 0..ATTEMPTS_MAX {
-        let found = host.exists(&user.account).await.map_err(AccountError::from)?;
-        let claimed = found.filter(|found| !found.external.as_ref().is_some_and(External::is_unclaimed));
+        let found = host
+            .exists(&user.account)
+            .await
+            .map_err(AccountError::from)?;
+        let claimed =
+            found.filter(|found| !found.external.as_ref().is_some_and(External::is_unclaimed));
         let found = match (claimed, &user.id) {
             (Some(found), _) => found,
-            (None, Some(id)) => mirror::mirror(host, &user.account, &External::new(user.source, id)).await?,
+            (None, Some(id)) => {
+                mirror::mirror(host, &user.account, &External::new(user.source, id)).await?
+            }
             (None, None) => return refuse("the directory has no user of this name"),
         };
-        let Some(external) = found.external.as_ref().filter(|external| external.source == user.source) else {
+        let Some(external) = found
+            .external
+            .as_ref()
+            .filter(|external| external.source == user.source)
+        else {
             return refuse("an account of this name exists, and it has another kind of login");
         };
         if found.subject.is_some() && user.subject.is_none() {
@@ -68,7 +81,9 @@ pub async fn admit(host: &impl AccountEnvironment, user: &Identity) -> Result<Cr
             return Err(AccountError::HasRole.into());
         }
         // The users of a directory do not choose their names, so their roles from groups allow a first binding.
-        if host.options().has_role(&user.account) && (user.subject.is_none() || user.source != Source::Ldap) {
+        if host.options().has_role(&user.account)
+            && (user.subject.is_none() || user.source != Source::Ldap)
+        {
             return refuse(
                 "the account has a role, and is not bound to a subject; bind it with `muster user link --subject`",
             );
@@ -76,8 +91,14 @@ pub async fn admit(host: &impl AccountEnvironment, user: &Identity) -> Result<Cr
         if user.subject.is_none() {
             return Ok(found);
         }
-        let bound = Credentials { subject: user.subject.clone(), ..found.clone() };
-        match host.change(&user.account, Change::SetLogins(&bound, &found), vec![]).await {
+        let bound = Credentials {
+            subject: user.subject.clone(),
+            ..found.clone()
+        };
+        match host
+            .change(&user.account, Change::SetLogins(&bound, &found), vec![])
+            .await
+        {
             Ok(()) => return Ok(bound),
             Err(AccountError::Busy) => {}
             Err(error) => return Err(error.into()),

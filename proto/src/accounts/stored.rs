@@ -43,7 +43,10 @@ pub fn account(address: &BareJid, reply: &Reply) -> Option<Credentials> {
 pub fn decode(address: &BareJid, json: &[u8]) -> Credentials {
     serde_json::from_slice(json).unwrap_or_else(|_| {
         CREDENTIALS.report_damage(address.as_str(), "");
-        Credentials { disabled: true, ..Credentials::default() }
+        Credentials {
+            disabled: true,
+            ..Credentials::default()
+        }
     })
 }
 
@@ -66,7 +69,10 @@ pub async fn apply(
     if matches!(change, Change::Remove | Change::AddKeys(_)) {
         return Ok(());
     }
-    match (change, account(address, &store.query(look_up(address)).await?)) {
+    match (
+        change,
+        account(address, &store.query(look_up(address)).await?),
+    ) {
         (Change::Create(new) | Change::SetPassword(new, _), Some(after))
             if after.fingerprint() == new.fingerprint() =>
         {
@@ -77,7 +83,11 @@ pub async fn apply(
         {
             Ok(())
         }
-        (Change::Disable(reason), Some(after)) if after.disabled && after.reason.as_ref() == reason => Ok(()),
+        (Change::Disable(reason), Some(after))
+            if after.disabled && after.reason.as_ref() == reason =>
+        {
+            Ok(())
+        }
         (Change::Enable, Some(after)) if !after.disabled => Ok(()),
         (Change::Mirror(new, _), Some(after)) if after == *new => Ok(()),
         // Another change has preceded this write, or has followed it.
@@ -95,49 +105,113 @@ pub fn writes(
     stored: Option<Vec<u8>>,
 ) -> Result<Vec<Write>, AccountError> {
     let entry = |selection, is_listed: bool| {
-        list(selection).set_or_remove(address.domain().as_str(), address.as_str(), is_listed.then_some(&()))
+        list(selection).set_or_remove(
+            address.domain().as_str(),
+            address.as_str(),
+            is_listed.then_some(&()),
+        )
     };
-    let to_json = |credentials: &Credentials| serde_json::to_vec(credentials).expect("keys are plain data");
-    let old = stored.as_ref().map(|json| decode(address, json)).unwrap_or_default();
+    let to_json =
+        |credentials: &Credentials| serde_json::to_vec(credentials).expect("keys are plain data");
+    let old = stored
+        .as_ref()
+        .map(|json| decode(address, json))
+        .unwrap_or_default();
     let is_disabled_by_source = old.external.as_ref().is_some_and(|it| !it.is_active());
     let (json, mut writes) = match (change, &stored) {
         (Change::Remove, _) => {
-            let entries = [Selection::All, Selection::Disabled].map(|selection| entry(selection, false));
-            return Ok([CREDENTIALS.clear(address)].into_iter().chain(entries).collect());
+            let entries =
+                [Selection::All, Selection::Disabled].map(|selection| entry(selection, false));
+            return Ok([CREDENTIALS.clear(address)]
+                .into_iter()
+                .chain(entries)
+                .collect());
         }
-        (Change::Create(new), None) => {
-            (to_json(new), vec![entry(Selection::All, true), entry(Selection::Disabled, false)])
-        }
+        (Change::Create(new), None) => (
+            to_json(new),
+            vec![
+                entry(Selection::All, true),
+                entry(Selection::Disabled, false),
+            ],
+        ),
         (Change::Create(_), Some(_)) => return Err(AccountError::Exists),
-        (Change::Mirror(new, expected), _) if expected == stored.as_ref().map(|_| &old) => {
-            (to_json(new), vec![entry(Selection::All, true), entry(Selection::Disabled, new.disabled)])
-        }
+        (Change::Mirror(new, expected), _) if expected == stored.as_ref().map(|_| &old) => (
+            to_json(new),
+            vec![
+                entry(Selection::All, true),
+                entry(Selection::Disabled, new.disabled),
+            ],
+        ),
         (Change::Mirror(..), _) => return Err(AccountError::Busy),
         (_, None) => return Err(AccountError::Unknown),
-        (Change::SetPassword(..), _) if old.external.is_some() => return Err(AccountError::ReadOnly),
-        (Change::SetPassword(_, expected) | Change::SetLogins(_, expected), _) if *expected != old => {
+        (Change::SetPassword(..), _) if old.external.is_some() => {
+            return Err(AccountError::ReadOnly);
+        }
+        (Change::SetPassword(_, expected) | Change::SetLogins(_, expected), _)
+            if *expected != old =>
+        {
             return Err(AccountError::Busy);
         }
         (Change::SetPassword(new, _), _) => {
-            let Credentials { disabled, reason, generation, .. } = old;
-            (to_json(&Credentials { disabled, reason, generation, ..new.clone() }), vec![])
+            let Credentials {
+                disabled,
+                reason,
+                generation,
+                ..
+            } = old;
+            (
+                to_json(&Credentials {
+                    disabled,
+                    reason,
+                    generation,
+                    ..new.clone()
+                }),
+                vec![],
+            )
         }
         (Change::SetLogins(new, _), Some(stored)) => {
             let (devices, subject) = (new.devices.clone(), new.subject.clone());
-            (to_json(&Credentials { devices, subject, ..intact(stored)? }), vec![])
+            (
+                to_json(&Credentials {
+                    devices,
+                    subject,
+                    ..intact(stored)?
+                }),
+                vec![],
+            )
         }
-        (Change::AddKeys(keys), Some(stored)) => (keys.add_to(stored).ok_or(AccountError::Busy)?, vec![]),
+        (Change::AddKeys(keys), Some(stored)) => {
+            (keys.add_to(stored).ok_or(AccountError::Busy)?, vec![])
+        }
         (Change::Disable(reason), _) if is_disabled_by_source => {
-            let external = old.external.clone().map(|external| External { stays_disabled: true, ..external });
-            (to_json(&Credentials { external, reason: reason.cloned(), ..old }), vec![])
+            let external = old.external.clone().map(|external| External {
+                stays_disabled: true,
+                ..external
+            });
+            (
+                to_json(&Credentials {
+                    external,
+                    reason: reason.cloned(),
+                    ..old
+                }),
+                vec![],
+            )
         }
         (Change::Disable(reason), Some(stored)) => {
-            let new = Credentials { disabled: true, reason: reason.cloned(), ..intact(stored)? };
+            let new = Credentials {
+                disabled: true,
+                reason: reason.cloned(),
+                ..intact(stored)?
+            };
             (to_json(&new), vec![entry(Selection::Disabled, true)])
         }
         (Change::Enable, _) if is_disabled_by_source => return Err(AccountError::DisabledBySource),
         (Change::Enable, Some(stored)) => {
-            let new = Credentials { disabled: false, reason: None, ..intact(stored)? };
+            let new = Credentials {
+                disabled: false,
+                reason: None,
+                ..intact(stored)?
+            };
             (to_json(&new), vec![entry(Selection::Disabled, false)])
         }
     };
@@ -147,8 +221,9 @@ pub fn writes(
 
 /// Reads credentials for a change that keeps their keys.
 fn intact(stored: &[u8]) -> Result<Credentials, StoreError> {
-    serde_json::from_slice(stored)
-        .map_err(|_| StoreError::Failed("the credentials cannot be read; set a new password".into()))
+    serde_json::from_slice(stored).map_err(|_| {
+        StoreError::Failed("the credentials cannot be read; set a new password".into())
+    })
 }
 
 /// The map that lists these accounts of a domain.

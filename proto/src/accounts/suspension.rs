@@ -32,7 +32,8 @@ impl TryFrom<String> for SuspensionReason {
         let text = text.trim();
         // XML cannot carry the last two characters.
         let is_forbidden = |it: char| it.is_control() || matches!(it, '\u{fffe}' | '\u{ffff}');
-        let is_valid = (1..=REASON_CHARS_MAX).contains(&text.chars().count()) && !text.contains(is_forbidden);
+        let is_valid =
+            (1..=REASON_CHARS_MAX).contains(&text.chars().count()) && !text.contains(is_forbidden);
 
         is_valid.then(|| Self(text.into())).ok_or(InvalidReason)
     }
@@ -58,7 +59,10 @@ pub(super) async fn set_state(
     let order = PendingOrder::CheckState(StateChange(host.random()));
 
     for _ in 0..ATTEMPTS_MAX {
-        let mut writes = vec![order.record(address), records::DASHBOARD_SESSIONS.clear(address)];
+        let mut writes = vec![
+            order.record(address),
+            records::DASHBOARD_SESSIONS.clear(address),
+        ];
         // An invitation is refused while its owner is disabled. It does not name the administrator who has issued it for another owner.
         if matches!(change, Change::Disable(_)) {
             writes.extend(access::issued_invitation_removals(host, address).await?);

@@ -25,18 +25,33 @@ struct Readings {
 impl RetentionClock {
     /// The date of `clocks`, without a recent jump forward.
     pub fn date(&self, clocks: Clocks) -> Timestamp {
-        let expected = self.0.lock().accepted.map(|accepted| accepted.date_of(clocks.now));
-        expected.filter(|expected| expected.0 + JUMP_MILLIS_MIN < clocks.date.0).unwrap_or(clocks.date)
+        let expected = self
+            .0
+            .lock()
+            .accepted
+            .map(|accepted| accepted.date_of(clocks.now));
+        expected
+            .filter(|expected| expected.0 + JUMP_MILLIS_MIN < clocks.date.0)
+            .unwrap_or(clocks.date)
     }
 
     /// Takes a regular reading of the clocks. The first reading is accepted.
     pub fn observe(&self, clocks: Clocks) {
         let (has_jumped, mut readings) = (self.date(clocks) != clocks.date, self.0.lock());
-        if !has_jumped || readings.jumped_at.is_some_and(|at| at.0 + DELAY_MILLIS <= clocks.now.0) {
-            *readings = Readings { accepted: Some(clocks), jumped_at: None };
+        if !has_jumped
+            || readings
+                .jumped_at
+                .is_some_and(|at| at.0 + DELAY_MILLIS <= clocks.now.0)
+        {
+            *readings = Readings {
+                accepted: Some(clocks),
+                jumped_at: None,
+            };
         } else if readings.jumped_at.is_none() {
             readings.jumped_at = Some(clocks.now);
-            tracing::warn!("the wall clock has jumped forward; retention uses the new date after one day");
+            tracing::warn!(
+                "the wall clock has jumped forward; retention uses the new date after one day"
+            );
         }
     }
 }

@@ -23,19 +23,28 @@ pub fn search_words(query: &str) -> Result<Vec<String>, StanzaError> {
 
 /// The search for the words of a query.
 pub(super) fn search(query: &str) -> Result<Search, StanzaError> {
-    Ok(Search { terms: search_words(query)?, text_of })
+    Ok(Search {
+        terms: search_words(query)?,
+        text_of,
+    })
 }
 
 /// The bodies of an archived message in lower case. An encrypted message has no text: its body is only a note for other clients.
 ///
 /// Stores keep an index of these texts, so a message must never get more text than before.
 fn text_of(xml: &[u8]) -> String {
-    let is_encrypted = Stanza::parse(xml).is_ok_and(|message| message.facts.contains(Facts::ENCRYPTED));
+    let is_encrypted =
+        Stanza::parse(xml).is_ok_and(|message| message.facts.contains(Facts::ENCRYPTED));
     let Some(message) = (!is_encrypted).then(|| crate::xml::parse(xml)).flatten() else {
         return String::new();
     };
-    let bodies = message.children().filter(|child| child.is("body", ns::CLIENT));
-    bodies.map(|body| body.text().to_lowercase()).collect::<Vec<_>>().join("\n")
+    let bodies = message
+        .children()
+        .filter(|child| child.is("body", ns::CLIENT));
+    bodies
+        .map(|body| body.text().to_lowercase())
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 #[cfg(test)]
@@ -53,7 +62,11 @@ mod tests {
             ("romeo garden", false),
             ("body", false),
         ] {
-            assert_eq!(search(query).unwrap().matches(message.as_bytes()), matches, "{query}");
+            assert_eq!(
+                search(query).unwrap().matches(message.as_bytes()),
+                matches,
+                "{query}"
+            );
         }
     }
 

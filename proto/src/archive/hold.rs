@@ -14,12 +14,19 @@ impl Options {
         !names.is_empty()
             && (names.contains(address.as_str())
                 || names.contains(host)
-                || self.domains.find(host).is_some_and(|(domain, _)| names.contains(&domain.name)))
+                || self
+                    .domains
+                    .find(host)
+                    .is_some_and(|(domain, _)| names.contains(&domain.name)))
     }
 
     /// Whether a hold names this domain, or any address in it.
     pub fn holds_part_of(&self, domain: &Domain) -> bool {
-        let is_part = |name: &String| domain.hosts().any(|(host, _)| name.rsplit('@').next() == Some(host));
+        let is_part = |name: &String| {
+            domain
+                .hosts()
+                .any(|(host, _)| name.rsplit('@').next() == Some(host))
+        };
         self.legal_hold.iter().any(is_part)
     }
 

@@ -35,20 +35,25 @@ const ID_AND_DIGEST: Codec<(u64, u64)> = Codec {
 pub fn mark(message: &mut Stanza, archive: &BareJid, id: u64, old_id: &str, time: Timestamp) {
     remove_forged(message, archive);
     let stamp = (time.0 / 1_000 != time_of(id).0 / 1_000).then(|| datetime::stamp(time));
-    let element = el("stanza-id", ns::SID).with("by", archive.as_str()).with("id", old_id);
+    let element = el("stanza-id", ns::SID)
+        .with("by", archive.as_str())
+        .with("id", old_id);
     message.push(&element.with_some(STAMP, stamp));
 }
 
 /// The id and the time that clients know for the entry `id`. Removes the stored time from the message.
 pub fn identify(id: u64, message: Option<&mut Element>, archive: &str) -> (String, Timestamp) {
-    let is_ours = |child: &&mut Element| child.is("stanza-id", ns::SID) && child.attr("by") == Some(archive);
+    let is_ours =
+        |child: &&mut Element| child.is("stanza-id", ns::SID) && child.attr("by") == Some(archive);
     let Some(own) = message.and_then(|message| message.children_mut().find(is_ours)) else {
         return (id.to_string(), time_of(id));
     };
     let known = own.attr("id").map_or_else(|| id.to_string(), str::to_owned);
     let time = own.attr(STAMP).and_then(datetime::parse);
     if time.is_some() {
-        *own = el("stanza-id", ns::SID).with("by", archive).with("id", &known);
+        *own = el("stanza-id", ns::SID)
+            .with("by", archive)
+            .with("id", &known);
     }
     (known, time.unwrap_or(time_of(id)))
 }
@@ -57,7 +62,9 @@ pub fn identify(id: u64, message: Option<&mut Element>, archive: &str) -> (Strin
 pub(super) fn may_be_marked(id: u64, message: Serialized<'_>, archive: &BareJid) -> bool {
     let usual = stanza_id(archive, id);
     let attributes = usual.trim_start_matches("<stanza-id").as_bytes();
-    message.tags("stanza-id").any(|tag| !tag.starts_with(attributes))
+    message
+        .tags("stanza-id")
+        .any(|tag| !tag.starts_with(attributes))
 }
 
 /// The date of the entry `id`. Only an entry that may carry a date is parsed.

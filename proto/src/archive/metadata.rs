@@ -25,20 +25,42 @@ pub fn metadata<M: Archiving>(machine: &mut M, iq: Stanza, step: &mut Step<'_, M
 
 /// Describes an archive by the ids of its first and last entry (§7.2). No time is later than `date`.
 pub fn metadata_element(ids: Option<(u64, u64)>, date: Timestamp) -> Element {
-    element(ids.map(|(first, last)| [first, last].map(|id| (id.to_string(), time_of(id).min(date)))))
+    element(
+        ids.map(|(first, last)| [first, last].map(|id| (id.to_string(), time_of(id).min(date)))),
+    )
 }
 
 fn element(ends: Option<[(String, Timestamp); 2]>) -> Element {
-    let entry = |(name, (id, at))| el(name, ns::MAM).with("id", id).with("timestamp", datetime::stamp(at));
-    el("metadata", ns::MAM)
-        .children_of(["start", "end"].into_iter().zip(ends.into_iter().flatten()).map(entry))
+    let entry = |(name, (id, at))| {
+        el(name, ns::MAM)
+            .with("id", id)
+            .with("timestamp", datetime::stamp(at))
+    };
+    el("metadata", ns::MAM).children_of(
+        ["start", "end"]
+            .into_iter()
+            .zip(ends.into_iter().flatten())
+            .map(entry),
+    )
 }
 
 /// The id and the time of the oldest or the newest message.
 fn end<M: Archiving>(machine: &M, newest: bool) -> Select<Option<(String, Timestamp)>> {
     let (log, owner) = (M::log(), machine.archive_owner().clone());
-    log.page(&owner, Page { limit: 1, newest, ..Page::default() }).map(move |entries| {
+    log.page(
+        &owner,
+        Page {
+            limit: 1,
+            newest,
+            ..Page::default()
+        },
+    )
+    .map(move |entries| {
         let (id, xml) = entries.first()?;
-        Some(imported::identify(*id, codecs::element(&log, &owner, id, xml).as_mut(), owner.as_str()))
+        Some(imported::identify(
+            *id,
+            codecs::element(&log, &owner, id, xml).as_mut(),
+            owner.as_str(),
+        ))
     })
 }

@@ -113,7 +113,9 @@ pub trait Archiving: Machine {
 
 /// The id of a message for programs: the id that its sender gave it, or else its id in the archive.
 pub fn message_id<'a>(of_sender: Option<&'a str>, archive_id: &'a str) -> &'a str {
-    of_sender.filter(|id| is_message_id(id)).unwrap_or(archive_id)
+    of_sender
+        .filter(|id| is_message_id(id))
+        .unwrap_or(archive_id)
 }
 
 /// Whether programs get this id of a sender. It must not resemble the id of an entry, and must not change the path of a URL.
@@ -142,7 +144,12 @@ pub(crate) fn is_ahead(id: u64, date: Timestamp) -> bool {
 }
 
 /// The entry for a new message. It carries its date if its id does not tell that date.
-pub fn dated<'a>(message: &'a Stanza, archive: &BareJid, id: u64, date: Timestamp) -> Cow<'a, Stanza> {
+pub fn dated<'a>(
+    message: &'a Stanza,
+    archive: &BareJid,
+    id: u64,
+    date: Timestamp,
+) -> Cow<'a, Stanza> {
     let mut entry = Cow::Borrowed(message);
     if is_ahead(id, date) {
         imported::mark(entry.to_mut(), archive, id, &id.to_string(), date);
@@ -165,9 +172,13 @@ pub fn stamp(message: &mut Stanza, archive: &BareJid, id: Option<u64>) {
 
 /// The id that this archive has given a message. Parses the message.
 pub fn id_in(message: &Stanza, archive: &BareJid) -> Option<u64> {
-    let children = message.facts.contains(Facts::STANZA_ID).then(|| message.children())?;
-    let is_ours =
-        |child: &&Element| child.is("stanza-id", ns::SID) && child.attr("by") == Some(archive.as_str());
+    let children = message
+        .facts
+        .contains(Facts::STANZA_ID)
+        .then(|| message.children())?;
+    let is_ours = |child: &&Element| {
+        child.is("stanza-id", ns::SID) && child.attr("by") == Some(archive.as_str())
+    };
     children.iter().find(is_ours)?.attr("id")?.parse().ok()
 }
 
@@ -182,7 +193,8 @@ pub(crate) fn remove_forged(message: &mut Stanza, archive: &BareJid) {
         return;
     }
     // Clients compare addresses, not text: another spelling names the same archive.
-    let is_archive = |by: &str| *by == *archive.as_str() || Jid::new(by).is_ok_and(|by| by == *archive);
+    let is_archive =
+        |by: &str| *by == *archive.as_str() || Jid::new(by).is_ok_and(|by| by == *archive);
     message.remove(Facts::STANZA_ID, |child| {
         child.is("stanza-id", ns::SID) && child.attr("by").is_none_or(is_archive)
     });
@@ -192,11 +204,18 @@ pub(crate) fn remove_forged(message: &mut Stanza, archive: &BareJid) {
 ///
 /// This holds for the messages of local rooms. So the accounts of the occupants need not parse them.
 fn has_only_ids_of_sender(message: &Stanza, archive: &BareJid) -> bool {
-    let sender = message.from.as_ref().map(Jid::as_bare_str).filter(|sender| *sender != archive.as_str());
+    let sender = message
+        .from
+        .as_ref()
+        .map(Jid::as_bare_str)
+        .filter(|sender| *sender != archive.as_str());
     sender.is_some_and(|sender| {
         let parts = [" xmlns='", ns::SID, "' by='", sender, "'"];
         let is_of_sender = |tag: &[u8]| {
-            parts.iter().try_fold(tag, |rest, part| rest.strip_prefix(part.as_bytes())).is_some()
+            parts
+                .iter()
+                .try_fold(tag, |rest, part| rest.strip_prefix(part.as_bytes()))
+                .is_some()
         };
         message.tags("stanza-id").all(is_of_sender)
     })

@@ -91,7 +91,10 @@ impl Archiving for Session {
     }
 
     fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>) {
-        let requester = self.resources.iter().find(|client| result.to.as_ref() == Some(&client.jid));
+        let requester = self
+            .resources
+            .iter()
+            .find(|client| result.to.as_ref() == Some(&client.jid));
         if let Some(sid) = requester.map(|client| client.sid) {
             self.deliver(sid, result, step);
         }

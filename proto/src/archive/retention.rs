@@ -38,14 +38,21 @@ impl Limits {
     /// The limits of one archive. An archive under a legal hold has none.
     pub(crate) fn of(options: &Options, owner: &BareJid) -> Self {
         match options.is_held(owner) {
-            true => Self { days_max: u64::MAX, entries_max: u64::MAX, bytes_max: u64::MAX },
+            true => Self {
+                days_max: u64::MAX,
+                entries_max: u64::MAX,
+                bytes_max: u64::MAX,
+            },
             false => Self::of_host(options, owner.domain().as_str()),
         }
     }
 
     /// The configured limits of a domain or its conference service.
     pub(super) fn of_host(options: &Options, host: &str) -> Self {
-        let own_days = options.domains.find(host).and_then(|(domain, _)| domain.archive_days_max);
+        let own_days = options
+            .domains
+            .find(host)
+            .and_then(|(domain, _)| domain.archive_days_max);
         let limit = |max: u64| if max == 0 { u64::MAX } else { max };
         Self {
             days_max: limit(own_days.unwrap_or(options.archive_days_max)),
@@ -91,7 +98,12 @@ pub struct StoredSize {
 impl StoredSize {
     /// The entries that were counted. Newer ones can follow.
     pub fn counted(&self) -> Size {
-        Size { entries: self.entries, bytes: self.bytes, first: self.first, last: self.last }
+        Size {
+            entries: self.entries,
+            bytes: self.bytes,
+            first: self.first,
+            last: self.last,
+        }
     }
 
     /// Whether the entry with this id was counted.
@@ -126,7 +138,10 @@ impl StoredSize {
     }
 
     fn reset(&mut self) {
-        *self = Self { removed: self.removed, ..Self::default() };
+        *self = Self {
+            removed: self.removed,
+            ..Self::default()
+        };
     }
 }
 
@@ -168,13 +183,23 @@ pub(crate) fn check_limits<M: Archiving>(machine: &mut M, step: &mut Step<'_, M>
     }
     let oldest = limits.oldest(next_id(0, step.options.retention_clock.date(step.clocks())));
     let archive = M::log().key(machine.archive_owner());
-    step.query(ARCHIVE_SIZE.get(&archive.owner), move |machine, size, step| match size {
-        Ok(size) => {
-            let size = size.unwrap_or_default();
-            Check { archive, oldest, limits, size, steps_left: STEPS_MAX }.count(machine, step);
-        }
-        _ => *machine.retention_check_running() = false,
-    });
+    step.query(
+        ARCHIVE_SIZE.get(&archive.owner),
+        move |machine, size, step| match size {
+            Ok(size) => {
+                let size = size.unwrap_or_default();
+                Check {
+                    archive,
+                    oldest,
+                    limits,
+                    size,
+                    steps_left: STEPS_MAX,
+                }
+                .count(machine, step);
+            }
+            _ => *machine.retention_check_running() = false,
+        },
+    );
 }
 
 impl Check {
@@ -183,15 +208,24 @@ impl Check {
         if !self.take_step() {
             return self.end(machine, step);
         }
-        let page = Page { after: Some(self.size.last), limit: COUNTED_MAX, ..Page::default() };
-        step.query(M::log().size(&self.archive.owner, page), move |machine, reply, step| {
-            let Ok(newer) = reply else { return *machine.retention_check_running() = false };
-            self.size.add(newer);
-            match newer.entries < COUNTED_MAX as u64 {
-                true => self.shrink(machine, step),
-                false => self.count(machine, step),
-            }
-        });
+        let page = Page {
+            after: Some(self.size.last),
+            limit: COUNTED_MAX,
+            ..Page::default()
+        };
+        step.query(
+            M::log().size(&self.archive.owner, page),
+            move |machine, reply, step| {
+                let Ok(newer) = reply else {
+                    return *machine.retention_check_running() = false;
+                };
+                self.size.add(newer);
+                match newer.entries < COUNTED_MAX as u64 {
+                    true => self.shrink(machine, step),
+                    false => self.count(machine, step),
+                }
+            },
+        );
     }
 
     fn take_step(&mut self) -> bool {
@@ -209,16 +243,34 @@ impl Check {
 
     /// Only its age removes the newest entry.
     fn excess(&self) -> Option<Excess> {
-        let StoredSize { first, last, entries, bytes, .. } = self.size;
-        let surplus = entries.saturating_sub(self.limits.entries_max).min(REMOVED_MAX);
+        let StoredSize {
+            first,
+            last,
+            entries,
+            bytes,
+            ..
+        } = self.size;
+        let surplus = entries
+            .saturating_sub(self.limits.entries_max)
+            .min(REMOVED_MAX);
         let excess = bytes.saturating_sub(self.limits.bytes_max);
         let about = (excess / (bytes / entries.max(1)).max(1)).clamp(1, REMOVED_MAX);
         match entries {
-            2.. if surplus > 0 => Some(Excess { entries: surplus, bytes: u64::MAX, before: last }),
-            2.. if excess > 0 => Some(Excess { entries: about, bytes: excess, before: last }),
-            1.. if first < self.oldest => {
-                Some(Excess { entries: REMOVED_MAX, bytes: u64::MAX, before: self.oldest.min(last + 1) })
-            }
+            2.. if surplus > 0 => Some(Excess {
+                entries: surplus,
+                bytes: u64::MAX,
+                before: last,
+            }),
+            2.. if excess > 0 => Some(Excess {
+                entries: about,
+                bytes: excess,
+                before: last,
+            }),
+            1.. if first < self.oldest => Some(Excess {
+                entries: REMOVED_MAX,
+                bytes: u64::MAX,
+                before: self.oldest.min(last + 1),
+            }),
             _ => None,
         }
     }
@@ -226,43 +278,70 @@ impl Check {
     /// Measures the entries to remove. If the oldest entries are larger than average, fewer of them are removed.
     fn measure<M: Archiving>(mut self, excess: Excess, step: &mut Step<'_, M>) {
         let limit = usize::try_from(excess.entries).unwrap_or(usize::MAX);
-        let page = Page { before: Some(excess.before), limit, ..Page::default() };
-        step.query(M::log().size(&self.archive.owner, page), move |machine, reply, step| {
-            let Ok(oldest) = reply else { return *machine.retention_check_running() = false };
-            if oldest.first != self.size.first {
-                // Other entries were removed meanwhile, for example by the operator.
-                self.size.reset();
-                return self.count(machine, step);
-            }
-            match oldest.entries > 1 && oldest.bytes > excess.bytes && self.take_step() {
-                true => self.measure(Excess { entries: oldest.entries / 2, ..excess }, step),
-                false => self.remove(oldest, step),
-            }
-        });
+        let page = Page {
+            before: Some(excess.before),
+            limit,
+            ..Page::default()
+        };
+        step.query(
+            M::log().size(&self.archive.owner, page),
+            move |machine, reply, step| {
+                let Ok(oldest) = reply else {
+                    return *machine.retention_check_running() = false;
+                };
+                if oldest.first != self.size.first {
+                    // Other entries were removed meanwhile, for example by the operator.
+                    self.size.reset();
+                    return self.count(machine, step);
+                }
+                match oldest.entries > 1 && oldest.bytes > excess.bytes && self.take_step() {
+                    true => self.measure(
+                        Excess {
+                            entries: oldest.entries / 2,
+                            ..excess
+                        },
+                        step,
+                    ),
+                    false => self.remove(oldest, step),
+                }
+            },
+        );
     }
 
     fn remove<M: Archiving>(mut self, oldest: Size, step: &mut Step<'_, M>) {
-        let next = Page { after: Some(oldest.last), limit: 1, ..Page::default() };
-        step.query(M::log().size(&self.archive.owner, next), move |machine, reply, step| {
-            let Ok(next) = reply else { return *machine.retention_check_running() = false };
-            if step.options.is_held(machine.archive_owner()) {
-                return self.end(machine, step);
-            }
-            let is_first_time = self.size.removed == 0;
-            self.size.remove(oldest, next.first);
-            let writes = vec![
-                M::log().trim(&self.archive.owner, oldest.last),
-                ARCHIVE_SIZE.put(&self.archive.owner, &self.size),
-            ];
-            step.persist_then(writes, move |machine, step| {
-                step.out.expired =
-                    Some(ExpiredEntries { archive: self.archive.clone(), size: oldest, is_first_time });
-                match self.size.entries {
-                    0 => self.count(machine, step),
-                    _ => self.shrink(machine, step),
+        let next = Page {
+            after: Some(oldest.last),
+            limit: 1,
+            ..Page::default()
+        };
+        step.query(
+            M::log().size(&self.archive.owner, next),
+            move |machine, reply, step| {
+                let Ok(next) = reply else {
+                    return *machine.retention_check_running() = false;
+                };
+                if step.options.is_held(machine.archive_owner()) {
+                    return self.end(machine, step);
                 }
-            });
-        });
+                let is_first_time = self.size.removed == 0;
+                self.size.remove(oldest, next.first);
+                let writes = vec![
+                    M::log().trim(&self.archive.owner, oldest.last),
+                    ARCHIVE_SIZE.put(&self.archive.owner, &self.size),
+                ];
+                step.persist_then(writes, move |machine, step| {
+                    step.out.expired = Some(ExpiredEntries {
+                        archive: self.archive.clone(),
+                        size: oldest,
+                        is_first_time,
+                    });
+                    match self.size.entries {
+                        0 => self.count(machine, step),
+                        _ => self.shrink(machine, step),
+                    }
+                });
+            },
+        );
     }
 
     /// Keeps the size for the next check.

@@ -8,7 +8,9 @@ use jid::Jid;
 use minidom::Element;
 
 use super::with::{is_author, is_with};
-use super::{Archiving, HISTORY, conversation, full_text, imported, is_ahead, is_possible_id, time_of};
+use super::{
+    Archiving, HISTORY, conversation, full_text, imported, is_ahead, is_possible_id, time_of,
+};
 use crate::form::{Field, FieldKind, Form, FormKind, invalid_value};
 use crate::hooks::AddressKind;
 use crate::machine::{Env, Step, Timestamp, store_error};
@@ -110,13 +112,19 @@ impl LongSearch {
 
 /// The fields of the search form (§4.1.5). Full-text search is only offered if the operator allows it.
 pub fn form(kind: AddressKind, env: &Env<'_>) -> Element {
-    let open = el("validate", ns::VALIDATE).with("datatype", "xs:string").child(el("open", ns::VALIDATE));
+    let open = el("validate", ns::VALIDATE)
+        .with("datatype", "xs:string")
+        .child(el("open", ns::VALIDATE));
     let mut ids = Field::new(FieldKind::ListMulti, "ids").to_element();
     ids.append_child(open);
     let form = Form::new(FormKind::Form, ns::MAM).field(Field::new(FieldKind::JidSingle, "with"));
     let full_text = env.options.archive_search.then_some(FULL_TEXT);
-    let texts = ["start", "end", "before-id", "after-id"].into_iter().chain(full_text).map(Field::text);
-    let groupchat = (kind == AddressKind::Account).then(|| Field::new(FieldKind::Boolean, GROUPCHAT));
+    let texts = ["start", "end", "before-id", "after-id"]
+        .into_iter()
+        .chain(full_text)
+        .map(Field::text);
+    let groupchat =
+        (kind == AddressKind::Account).then(|| Field::new(FieldKind::Boolean, GROUPCHAT));
     let form = texts.chain(groupchat).fold(form, Form::field);
     el("query", ns::MAM).child(form.to_element().child(ids))
 }
@@ -127,11 +135,19 @@ impl ArchiveQuery {
     /// # Errors
     /// `bad-request` for malformed queries, `item-not-found` for an id that cannot exist, `feature-not-implemented` for
     /// an unknown field.
-    pub fn parse<M: Archiving>(iq: &Stanza, machine: &M, env: &Env<'_>) -> Result<Self, StanzaError> {
+    pub fn parse<M: Archiving>(
+        iq: &Stanza,
+        machine: &M,
+        env: &Env<'_>,
+    ) -> Result<Self, StanzaError> {
         let query = iq.child("query", ns::MAM).ok_or(Condition::BadRequest)?;
         let queryid = query.attr("queryid").map(ToOwned::to_owned);
-        if queryid.as_ref().is_some_and(|id| id.len() > QUERY_ID_BYTES_MAX) {
-            return Err(Condition::BadRequest.text(format!("A queryid can have {QUERY_ID_BYTES_MAX} bytes.")));
+        if queryid
+            .as_ref()
+            .is_some_and(|id| id.len() > QUERY_ID_BYTES_MAX)
+        {
+            return Err(Condition::BadRequest
+                .text(format!("A queryid can have {QUERY_ID_BYTES_MAX} bytes.")));
         }
         let mut search = Self {
             key: M::log().key(machine.archive_owner()),
@@ -167,8 +183,14 @@ impl ArchiveQuery {
     }
 
     fn filter(&mut self, form: &Form, newest_id: u64, env: &Env<'_>) -> Result<(), StanzaError> {
-        if form.form_type().is_some_and(|form_type| form_type != ns::MAM) {
-            return Err(invalid_value("FORM_TYPE", form.form_type().unwrap_or_default()));
+        if form
+            .form_type()
+            .is_some_and(|form_type| form_type != ns::MAM)
+        {
+            return Err(invalid_value(
+                "FORM_TYPE",
+                form.form_type().unwrap_or_default(),
+            ));
         }
         let time = |field: &Field| {
             datetime::parse(field.first()).ok_or_else(|| invalid_value(&field.var, field.first()))
@@ -178,7 +200,9 @@ impl ArchiveQuery {
             match field.var.as_str() {
                 "FORM_TYPE" => {}
                 "with" => self.with = form.jids("with")?.unwrap_or_default().pop(),
-                FULL_TEXT if env.options.archive_search || env.options.is_node_request(&self.iq) => {
+                FULL_TEXT
+                    if env.options.archive_search || env.options.is_node_request(&self.iq) =>
+                {
                     self.words = Some(full_text::search(field.first())?.into())
                 }
                 SENDER_ID if env.options.is_node_request(&self.iq) => {
@@ -187,7 +211,11 @@ impl ArchiveQuery {
                 "start" => start = Some(time(field)?.0),
                 // Some clients drop the fraction of a second. Without it the whole second is meant, so that they miss nothing.
                 "end" => {
-                    let rest = if field.first().contains('.') { 1 } else { 1_000 };
+                    let rest = if field.first().contains('.') {
+                        1
+                    } else {
+                        1_000
+                    };
                     end = Some(time(field)?.0.saturating_add(rest));
                 }
                 "after-id" => self.read_id(IdUse::After, field.first(), env)?,
@@ -196,7 +224,10 @@ impl ArchiveQuery {
                     if field.values.len() > PAGE_MAX {
                         return Err(invalid_value("ids", &format!("more than {PAGE_MAX}")));
                     }
-                    field.values.iter().try_for_each(|id| self.read_id(IdUse::Entry, id, env))?;
+                    field
+                        .values
+                        .iter()
+                        .try_for_each(|id| self.read_id(IdUse::Entry, id, env))?;
                 }
                 GROUPCHAT if !self.is_of_room() => drop(form.boolean(GROUPCHAT)?),
                 other => {
@@ -210,7 +241,9 @@ impl ArchiveQuery {
             self.after(start.saturating_mul(1_000).saturating_sub(1));
         }
         match end {
-            Some(end) if is_ahead(newest_id, env.date) => self.dates = Some(start.unwrap_or(0)..end),
+            Some(end) if is_ahead(newest_id, env.date) => {
+                self.dates = Some(start.unwrap_or(0)..end)
+            }
             Some(end) => self.before(end.saturating_mul(1_000)),
             None => {}
         }
@@ -270,15 +303,20 @@ impl ArchiveQuery {
 
     /// Looks old ids up, and continues the query. An id that the index lacks must be the id of an entry.
     fn resolve_old_ids<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
-        let query = imported::ARCHIVE_IDS.get_many(&self.key.owner, self.old_ids.iter().map(|(_, id)| id));
+        let query =
+            imported::ARCHIVE_IDS.get_many(&self.key.owner, self.old_ids.iter().map(|(_, id)| id));
         machine.read(query, step, move |machine, reply, step| {
             let index = match reply {
                 Ok(fields) => BTreeMap::from_iter(fields),
                 Err(error) => return step.refuse(&self.iq, store_error(&error)),
             };
             for (purpose, text) in std::mem::take(&mut self.old_ids) {
-                let number =
-                    || text.parse().ok().filter(|id| *id < 1 << 53).inspect(|id| self.require_id(*id));
+                let number = || {
+                    text.parse()
+                        .ok()
+                        .filter(|id| *id < 1 << 53)
+                        .inspect(|id| self.require_id(*id))
+                };
                 let Some(id) = index.get(&text).map(|(id, _)| *id).or_else(number) else {
                     return step.refuse(&self.iq, unknown_id(&text));
                 };
@@ -305,32 +343,41 @@ impl ArchiveQuery {
             if !self.ids.is_empty() {
                 return self.finish_by_ids(machine, step);
             }
-            let is_filtered = self.has_content_filter() || self.after.is_some() || self.before.is_some();
+            let is_filtered =
+                self.has_content_filter() || self.after.is_some() || self.before.is_some();
             return match self.max == 0 && !is_filtered {
                 true => self.count_all(machine, step),
                 false => self.read(machine, step),
             };
         };
         // Entries that the query names by id must exist (§4.1.3, §4.3.2).
-        let page = Page { after: id.checked_sub(1), limit: 1, ..Page::default() };
-        machine.read(M::log().page(&self.key.owner, page), step, move |machine, reply, step| match reply {
-            Ok(mut entries) if entries.first().is_some_and(|(found, _)| *found == id) => {
-                if self.ids.contains(&id) {
-                    self.found.append(&mut entries);
+        let page = Page {
+            after: id.checked_sub(1),
+            limit: 1,
+            ..Page::default()
+        };
+        machine.read(
+            M::log().page(&self.key.owner, page),
+            step,
+            move |machine, reply, step| match reply {
+                Ok(mut entries) if entries.first().is_some_and(|(found, _)| *found == id) => {
+                    if self.ids.contains(&id) {
+                        self.found.append(&mut entries);
+                    }
+                    self.run(machine, step);
                 }
-                self.run(machine, step);
-            }
-            Ok(_) => step.refuse(&self.iq, unknown_id(&id.to_string())),
-            Err(error) => step.refuse(&self.iq, store_error(&error)),
-        });
+                Ok(_) => step.refuse(&self.iq, unknown_id(&id.to_string())),
+                Err(error) => step.refuse(&self.iq, store_error(&error)),
+            },
+        );
     }
 
     /// Answers with those of the requested entries that match the other filters. Their page is limited like others.
     fn finish_by_ids<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
         let mut found = std::mem::take(&mut self.found);
         found.retain(|(id, xml)| {
-            let is_within =
-                self.after.is_none_or(|after| *id > after) && self.before.is_none_or(|before| *id < before);
+            let is_within = self.after.is_none_or(|after| *id > after)
+                && self.before.is_none_or(|before| *id < before);
             is_within && self.matches(*id, xml, machine, step)
         });
         if self.max == 0 {
@@ -356,7 +403,13 @@ impl ArchiveQuery {
     }
 
     /// The archived message as the requester may see it.
-    fn visible<M: Archiving>(&self, id: u64, xml: &[u8], machine: &M, env: &Env<'_>) -> Option<Element> {
+    fn visible<M: Archiving>(
+        &self,
+        id: u64,
+        xml: &[u8],
+        machine: &M,
+        env: &Env<'_>,
+    ) -> Option<Element> {
         let mut message = codecs::element(&M::log(), &self.key.owner, id, xml)?;
         machine.redact(&self.iq, &mut message, env);
         Some(message)
@@ -364,21 +417,29 @@ impl ArchiveQuery {
 
     /// In a room, a real address matches only the messages whose author the requester may see (§4.1.1).
     fn matches(&self, id: u64, xml: &[u8], machine: &impl Archiving, env: &Env<'_>) -> bool {
-        let is_with = |with: &Jid| match self.is_of_room() && with.to_bare().as_str() != &*self.key.owner {
-            true => self.visible(id, xml, machine, env).is_some_and(|message| is_author(&message, with)),
-            false => is_with(xml, with, &self.key),
-        };
+        let is_with =
+            |with: &Jid| match self.is_of_room() && with.to_bare().as_str() != &*self.key.owner {
+                true => self
+                    .visible(id, xml, machine, env)
+                    .is_some_and(|message| is_author(&message, with)),
+                false => is_with(xml, with, &self.key),
+            };
         // A search must not reveal the words of a message that a rule hides.
         let is_shown = || {
             !self.is_of_room()
                 || env.options.rules.is_empty()
-                || self.visible(id, xml, machine, env).is_some_and(|it| it.children().next().is_some())
+                || self
+                    .visible(id, xml, machine, env)
+                    .is_some_and(|it| it.children().next().is_some())
         };
         self.sender_id
             .as_ref()
             .is_none_or(|id| conversation::attribute(xml, "id").is_some_and(|it| it == *id))
             && self.with.as_ref().is_none_or(is_with)
-            && self.words.as_ref().is_none_or(|words| words.matches(xml) && is_shown())
+            && self
+                .words
+                .as_ref()
+                .is_none_or(|words| words.matches(xml) && is_shown())
             && self
                 .dates
                 .as_ref()
@@ -387,10 +448,14 @@ impl ArchiveQuery {
 
     /// A query with a maximum of 0 asks only for the number of messages (XEP-0059 §2.7).
     fn count_all<M: Archiving>(self, machine: &mut M, step: &mut Step<'_, M>) {
-        machine.read(M::log().count(&self.key.owner), step, move |_, reply, step| match reply {
-            Ok(count) => step.route(self.count_result(count)),
-            Err(error) => step.refuse(&self.iq, store_error(&error)),
-        });
+        machine.read(
+            M::log().count(&self.key.owner),
+            step,
+            move |_, reply, step| match reply {
+                Ok(count) => step.route(self.count_result(count)),
+                Err(error) => step.refuse(&self.iq, store_error(&error)),
+            },
+        );
     }
 
     fn count_result(&self, count: u64) -> Stanza {
@@ -401,12 +466,23 @@ impl ArchiveQuery {
     fn read<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
         // If all entries match, one entry more than the page is read: it shows whether another page follows.
         let reads_many = self.is_sparse || self.max == 0;
-        let limit = if reads_many { self.chunk } else { self.max + 1 - self.found.len() };
-        let page = Page { after: self.after, before: self.before, limit, newest: self.backwards };
+        let limit = if reads_many {
+            self.chunk
+        } else {
+            self.max + 1 - self.found.len()
+        };
+        let page = Page {
+            after: self.after,
+            before: self.before,
+            limit,
+            newest: self.backwards,
+        };
         let (log, owner) = (M::log(), &self.key.owner);
         let query = match (&self.words, &self.with) {
             // Without the setting the store has no index, so a search of the API reads all entries.
-            (Some(words), _) if step.options.archive_search => log.search(owner, page, words.clone()),
+            (Some(words), _) if step.options.archive_search => {
+                log.search(owner, page, words.clone())
+            }
             (_, Some(with)) if !self.is_of_room() => {
                 log.tagged(owner, page, conversation::with(with.to_bare().as_str()))
             }
@@ -450,14 +526,23 @@ impl ArchiveQuery {
                 false if self.may_continue(machine, step) => self.read(machine, step),
                 false => {
                     let text = "Your previous search is still running. Please wait until it ends.";
-                    step.refuse(&self.iq, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
+                    step.refuse(
+                        &self.iq,
+                        Condition::ResourceConstraint
+                            .text(text)
+                            .of_type(ErrorType::Wait),
+                    );
                 }
             }
         });
     }
 
     fn ends_search_for_id(&self) -> bool {
-        let entries_max = if self.found.is_empty() { SENDER_ID_ENTRIES_MAX } else { SHORT_ENTRIES_MAX };
+        let entries_max = if self.found.is_empty() {
+            SENDER_ID_ENTRIES_MAX
+        } else {
+            SHORT_ENTRIES_MAX
+        };
         self.sender_id.is_some() && (self.found.len() >= self.max || self.read.0 >= entries_max)
     }
 
@@ -472,7 +557,9 @@ impl ArchiveQuery {
     fn may_continue<M: Archiving>(&self, machine: &mut M, env: &Env<'_>) -> bool {
         let (entries, bytes) = self.read;
         (entries <= SHORT_ENTRIES_MAX && bytes <= SHORT_BYTES_MAX)
-            || machine.long_search(self.iq.from.as_ref(), env).is_some_and(|long| long.admits(&self.running))
+            || machine
+                .long_search(self.iq.from.as_ref(), env)
+                .is_some_and(|long| long.admits(&self.running))
     }
 
     fn is_full(&self, more: usize) -> bool {
@@ -494,32 +581,47 @@ impl ArchiveQuery {
             ids.push(entry.id);
         }
         let id = |id: Option<&String>, name| id.map(|id| el(name, ns::RSM).text_of(id));
-        let set =
-            el("set", ns::RSM).children_of(id(ids.first(), "first")).children_of(id(ids.last(), "last"));
-        let fin = el("fin", ns::MAM).with_some("complete", complete.then_some("true")).child(set);
+        let set = el("set", ns::RSM)
+            .children_of(id(ids.first(), "first"))
+            .children_of(id(ids.last(), "last"));
+        let fin = el("fin", ns::MAM)
+            .with_some("complete", complete.then_some("true"))
+            .child(set);
         if self.flip {
             results.reverse();
         }
         // A node waits for one stanza, so the response contains the results.
         if step.options.is_node_request(&self.iq) {
             let mut response = self.iq.result(Some(&fin));
-            results
-                .iter()
-                .for_each(|result| response.splice(&result.without_internal().inner, Facts::empty()));
+            results.iter().for_each(|result| {
+                response.splice(&result.without_internal().inner, Facts::empty())
+            });
             return step.route(response);
         }
-        results.into_iter().for_each(|result| machine.send_result(result, step));
+        results
+            .into_iter()
+            .for_each(|result| machine.send_result(result, step));
         machine.send_result(self.iq.result(Some(&fin)), step);
     }
 
     /// The entry as the requester gets it. Most messages need no change, and so no tree.
-    fn entry_for_reader<M: Archiving>(&self, id: u64, xml: Vec<u8>, machine: &M, env: &Env<'_>) -> Entry {
+    fn entry_for_reader<M: Archiving>(
+        &self,
+        id: u64,
+        xml: Vec<u8>,
+        machine: &M,
+        env: &Env<'_>,
+    ) -> Entry {
         let is_unchanged = Serialized::check(&xml).is_some_and(|message| {
             !machine.may_redact(message, env)
                 && !imported::may_be_marked(id, message, machine.archive_owner())
         });
         if is_unchanged {
-            return Entry { id: id.to_string(), at: time_of(id), message: xml };
+            return Entry {
+                id: id.to_string(),
+                at: time_of(id),
+                message: xml,
+            };
         }
 
         let mut tree = self.visible(id, &xml, machine, env);
@@ -566,10 +668,15 @@ struct Entry {
 pub fn result(archive: &str, id: u64, mut message: Option<Element>) -> Element {
     let (_, at) = imported::identify(id, message.as_mut(), archive);
     let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(at));
-    let forwarded = el("forwarded", ns::FORWARD).child(delay).children_of(message);
-    el("result", ns::MAM).with("id", id.to_string()).child(forwarded)
+    let forwarded = el("forwarded", ns::FORWARD)
+        .child(delay)
+        .children_of(message);
+    el("result", ns::MAM)
+        .with("id", id.to_string())
+        .child(forwarded)
 }
 
 fn unknown_id(id: &str) -> StanzaError {
-    StanzaError::from(Condition::ItemNotFound).text(format!("The archive has no message with the id {id:?}."))
+    StanzaError::from(Condition::ItemNotFound)
+        .text(format!("The archive has no message with the id {id:?}."))
 }

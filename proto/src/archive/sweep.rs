@@ -61,16 +61,25 @@ pub async fn step(
     (name, kind): (&str, HostKind),
     visit_after: impl AsyncFnOnce(String) -> Result<Option<String>, StoreError>,
 ) -> Result<bool, StoreError> {
-    let (limits, now) = (Limits::of_host(host.options(), name), next_id(0, host.now()));
+    let (limits, now) = (
+        Limits::of_host(host.options(), name),
+        next_id(0, host.now()),
+    );
     if kind != HostKind::Users && (kind != HostKind::Rooms || !limits.is_any()) {
         return Ok(false);
     }
     let stored = ARCHIVE_SWEEP.get(name).read(host).await?;
-    let is_current =
-        |last: &Progress| last.limits == limits && (last.after.is_some() || now.abs_diff(last.started) < DAY);
-    let mut progress =
-        stored.filter(is_current).unwrap_or(Progress { limits, started: now, after: Some(String::new()) });
-    let Some(after) = progress.after.take() else { return Ok(false) };
+    let is_current = |last: &Progress| {
+        last.limits == limits && (last.after.is_some() || now.abs_diff(last.started) < DAY)
+    };
+    let mut progress = stored.filter(is_current).unwrap_or(Progress {
+        limits,
+        started: now,
+        after: Some(String::new()),
+    });
+    let Some(after) = progress.after.take() else {
+        return Ok(false);
+    };
     progress.after = visit_after(after).await?;
     host.write(vec![ARCHIVE_SWEEP.put(name, &progress)]).await?;
     Ok(progress.after.is_some())
@@ -85,14 +94,27 @@ pub async fn list(
     after: String,
     read: impl AsyncFnOnce(Read) -> Result<Reply, StoreError>,
 ) -> Result<(Vec<BareJid>, Option<String>), StoreError> {
-    let range = FieldRange { after, limit: STEP, ..FieldRange::default() };
+    let range = FieldRange {
+        after,
+        limit: STEP,
+        ..FieldRange::default()
+    };
     let list = match kind {
         HostKind::Users => AccountQuery::List(name.to_owned(), Selection::All, range).into(),
         _ => Query::Names(ROOMS.key(name), range).into(),
     };
     let mut page = read(list).await?.into_map()?;
-    let addresses = page.iter().filter_map(|(address, _)| BareJid::stored(address).ok()).collect();
-    Ok((addresses, (page.len() >= STEP).then(|| page.pop()).flatten().map(|(last, _)| last)))
+    let addresses = page
+        .iter()
+        .filter_map(|(address, _)| BareJid::stored(address).ok())
+        .collect();
+    Ok((
+        addresses,
+        (page.len() >= STEP)
+            .then(|| page.pop())
+            .flatten()
+            .map(|(last, _)| last),
+    ))
 }
 
 /// Examines these addresses at the rate of one node.
@@ -138,7 +160,9 @@ async fn examine(
             break;
         }
         host.deliver(
-            open.iter().map(|(address, _)| Message::Order(address.clone(), Order::CheckArchive)).collect(),
+            open.iter()
+                .map(|(address, _)| Message::Order(address.clone(), Order::CheckArchive))
+                .collect(),
         )
         .await;
     }
@@ -154,15 +178,35 @@ async fn state_if_due(
     let date = host.options().retention_clock.date(host.clocks());
     let (limits, now) = (Limits::of(host.options(), owner), next_id(0, date));
     let end = async |newest| {
-        let size = log.size(owner, Page { limit: 1, newest, ..Page::default() }).read(host).await?;
+        let size = log
+            .size(
+                owner,
+                Page {
+                    limit: 1,
+                    newest,
+                    ..Page::default()
+                },
+            )
+            .read(host)
+            .await?;
         Ok::<_, StoreError>((size.entries > 0).then_some(size.first))
     };
-    let Some(first) = (if limits.is_any() { end(false).await? } else { None }) else { return Ok(None) };
+    let Some(first) = (if limits.is_any() {
+        end(false).await?
+    } else {
+        None
+    }) else {
+        return Ok(None);
+    };
     let is_old = first < limits.oldest(now);
     if !is_old && !limits.has_size() {
         return Ok(None);
     }
-    let size = ARCHIVE_SIZE.get(owner).read(host).await?.unwrap_or_default();
+    let size = ARCHIVE_SIZE
+        .get(owner)
+        .read(host)
+        .await?
+        .unwrap_or_default();
     // The messages of an archive in use cause their own checks.
     let is_uncounted = |last: u64| last < now.saturating_sub(DAY) && !size.includes(last);
     let is_due = is_old || size.exceeds(limits) || end(true).await?.is_some_and(is_uncounted);

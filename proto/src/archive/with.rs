@@ -18,7 +18,12 @@ fn matches(address: &str, with: &Jid) -> bool {
 /// Whether the message is from or to this address. For an account, its own address means messages to oneself. Messages of a
 /// room have no receiver, and all are from the room.
 pub(super) fn is_with(xml: &[u8], with: &Jid, archive: &Key) -> bool {
-    let names = |name| matches(&conversation::attribute(xml, name).unwrap_or_default(), with);
+    let names = |name| {
+        matches(
+            &conversation::attribute(xml, name).unwrap_or_default(),
+            with,
+        )
+    };
     match with.as_str() == &*archive.owner && archive.collection == ARCHIVE.name {
         true => names("from") && names("to"),
         false => names("from") || names("to"),
@@ -27,6 +32,9 @@ pub(super) fn is_with(xml: &[u8], with: &Jid, archive: &Key) -> bool {
 
 /// Whether a message of a room names this address as its real author.
 pub(super) fn is_author(message: &Element, with: &Jid) -> bool {
-    let item = message.get_child("x", ns::MUC_USER).and_then(|x| x.get_child("item", ns::MUC_USER));
-    item.and_then(|item| item.attr("jid")).is_some_and(|author| matches(author, with))
+    let item = message
+        .get_child("x", ns::MUC_USER)
+        .and_then(|x| x.get_child("item", ns::MUC_USER));
+    item.and_then(|item| item.attr("jid"))
+        .is_some_and(|author| matches(author, with))
 }

@@ -16,8 +16,10 @@ use crate::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
 const EME: &str = "urn:xmpp:eme:";
 
 /// Payloads that some clients send with an empty body. Without one of them, an empty body counts as text.
-const SIGNALS: Facts =
-    Facts::CHAT_STATE.union(Facts::RECEIPT).union(Facts::MARKER).union(Facts::KEY_TRANSPORT);
+const SIGNALS: Facts = Facts::CHAT_STATE
+    .union(Facts::RECEIPT)
+    .union(Facts::MARKER)
+    .union(Facts::KEY_TRANSPORT);
 
 /// The class of a stanza's content. A stanza with several payloads has the class of the most important one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +69,11 @@ impl Content {
         is_call
             || matches!(
                 self,
-                Self::Text | Self::Invitation | Self::Amendment | Self::KeyTransport | Self::Receipt
+                Self::Text
+                    | Self::Invitation
+                    | Self::Amendment
+                    | Self::KeyTransport
+                    | Self::Receipt
             )
     }
 }
@@ -105,9 +111,9 @@ pub struct Class<'a> {
 /// Classifies a stanza.
 pub fn classify(stanza: &Stanza) -> Class<'_> {
     let content = match stanza.kind {
-        Kind::Message(MessageType::Error) | Kind::Presence(PresenceType::Error) | Kind::Iq(IqType::Error) => {
-            Content::Error
-        }
+        Kind::Message(MessageType::Error)
+        | Kind::Presence(PresenceType::Error)
+        | Kind::Iq(IqType::Error) => Content::Error,
         Kind::Message(kind) => message_content(stanza, kind),
         Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => Content::Presence,
         Kind::Presence(PresenceType::Subscribe) => Content::ContactRequest,
@@ -148,7 +154,8 @@ fn payload_facts(message: &Stanza) -> Facts {
     let may_have_void = match facts.contains(Facts::BODY) {
         true => facts.intersects(SIGNALS) && !begins_with_text(message),
         false => {
-            facts.contains(Facts::ENCRYPTED) && memchr::memmem::find(&message.inner, EME.as_bytes()).is_some()
+            facts.contains(Facts::ENCRYPTED)
+                && memchr::memmem::find(&message.inner, EME.as_bytes()).is_some()
         }
     };
     if !may_have_void {
@@ -159,10 +166,17 @@ fn payload_facts(message: &Stanza) -> Facts {
         _ => child.ns().starts_with(EME),
     };
     let children = message.children();
-    let rest: Vec<_> =
-        children.iter().filter(|it| !is_void(it)).map(|it| Facts::of(it.name(), &it.ns())).collect();
+    let rest: Vec<_> = children
+        .iter()
+        .filter(|it| !is_void(it))
+        .map(|it| Facts::of(it.name(), &it.ns()))
+        .collect();
     // An unknown child can be the payload of an unknown kind of encryption.
-    let marker = if rest.contains(&Facts::OTHER) { Facts::empty() } else { Facts::ENCRYPTED | Facts::OTHER };
+    let marker = if rest.contains(&Facts::OTHER) {
+        Facts::empty()
+    } else {
+        Facts::ENCRYPTED | Facts::OTHER
+    };
     facts.remove((Facts::BODY | marker) - rest.into_iter().collect::<Facts>());
     facts
 }
@@ -171,19 +185,26 @@ fn payload_facts(message: &Stanza) -> Facts {
 fn begins_with_text(message: &Stanza) -> bool {
     // Most messages begin with their body.
     let start = message.inner.starts_with(b"<body").then_some(0);
-    let body =
-        start.or_else(|| memchr::memmem::find(&message.inner, b"<body")).map(|at| &message.inner[at..]);
+    let body = start
+        .or_else(|| memchr::memmem::find(&message.inner, b"<body"))
+        .map(|at| &message.inner[at..]);
     body.and_then(|body| body.get(memchr::memchr(b'>', body)? - 1..))
-        .is_some_and(|rest| matches!(rest, [before, b'>', after, ..] if *before != b'/' && *after != b'<'))
+        .is_some_and(
+            |rest| matches!(rest, [before, b'>', after, ..] if *before != b'/' && *after != b'<'),
+        )
 }
 
 fn starts_call(child: &Element) -> bool {
-    matches!(child.name(), "propose" | "invite") && Facts::of(child.name(), &child.ns()).contains(Facts::CALL)
+    matches!(child.name(), "propose" | "invite")
+        && Facts::of(child.name(), &child.ns()).contains(Facts::CALL)
 }
 
 /// XEP-0166 §7.2.
 fn jingle_content(iq: &Stanza) -> Content {
-    let is_jingle = iq.payload.as_ref().is_some_and(|payload| *payload.ns == *ns::JINGLE);
+    let is_jingle = iq
+        .payload
+        .as_ref()
+        .is_some_and(|payload| *payload.ns == *ns::JINGLE);
     let jingle = is_jingle.then(|| iq.child("jingle", ns::JINGLE)).flatten();
     match jingle.as_ref().and_then(|jingle| jingle.attr("action")) {
         Some("session-initiate") => Content::Call,
@@ -195,8 +216,9 @@ fn jingle_content(iq: &Stanza) -> Content {
 impl Class<'_> {
     /// The name of a message's content in events.
     pub fn name(self) -> &'static str {
-        let has =
-            |name, ns| self.stanza.facts.contains(Facts::AMENDMENT) && self.stanza.child(name, ns).is_some();
+        let has = |name, ns| {
+            self.stanza.facts.contains(Facts::AMENDMENT) && self.stanza.child(name, ns).is_some()
+        };
         match self.content {
             Content::Error => "error",
             _ if self.stanza.facts.contains(Facts::RETRACT) => "retraction",
@@ -215,7 +237,9 @@ impl Class<'_> {
     /// The user's own messages, headlines and the history of a room need none.
     pub fn wake(self, account: &Session) -> Wake {
         let wake = match self.content {
-            Content::Text | Content::Call | Content::Invitation | Content::ContactRequest => Wake::Alert,
+            Content::Text | Content::Call | Content::Invitation | Content::ContactRequest => {
+                Wake::Alert
+            }
             Content::CallUpdate | Content::Amendment => Wake::Silent,
             Content::Carbon => {
                 return self
@@ -225,7 +249,11 @@ impl Class<'_> {
             _ => return Wake::No,
         };
         let is_headline = self.stanza.kind == Kind::Message(MessageType::Headline);
-        if is_headline || self.is_own(account) || self.is_room_history() { Wake::No } else { wake }
+        if is_headline || self.is_own(account) || self.is_room_history() {
+            Wake::No
+        } else {
+            wake
+        }
     }
 
     /// When an inactive client of this account gets the stanza. The offline store takes no stanza that can wait.
@@ -238,7 +266,11 @@ impl Class<'_> {
             | (Content::Receipt, Kind::Message(MessageType::Groupchat)) => !self.is_own(account),
             _ => false,
         };
-        if can_wait { Urgency::Later } else { Urgency::Now }
+        if can_wait {
+            Urgency::Later
+        } else {
+            Urgency::Now
+        }
     }
 
     /// Whether the archive of an account takes the stanza (XEP-0313 §6.1.1, XEP-0334 §4).
@@ -255,18 +287,24 @@ impl Class<'_> {
 
     /// Whether the stanza waits in the store for an absent user (XEP-0160 §3, XEP-0334 §4.2).
     pub fn is_for_offline_store(self) -> bool {
-        self.is_normal_or_chat() && !self.may_be_discarded() && !self.stanza.facts.contains(Facts::NO_STORE)
+        self.is_normal_or_chat()
+            && !self.may_be_discarded()
+            && !self.stanza.facts.contains(Facts::NO_STORE)
     }
 
     /// Whether the stanza tells a client that its message has failed. Errors for chat states and receipts do not count.
     #[inline]
     pub fn is_bounce(self) -> bool {
-        let (facts, signals) = (self.stanza.facts, Facts::CHAT_STATE | Facts::RECEIPT | Facts::MARKER);
+        let (facts, signals) = (
+            self.stanza.facts,
+            Facts::CHAT_STATE | Facts::RECEIPT | Facts::MARKER,
+        );
         self.stanza.kind == Kind::Message(MessageType::Error)
             && facts.contains(Facts::ERROR)
             && self.stanza.to.as_ref().is_some_and(Jid::is_full)
             && (self.stanza.id.is_some() || facts.contains(Facts::BODY))
-            && !(facts.intersects(signals) && (Facts::INCIDENTAL | Facts::ERROR | signals).contains(facts))
+            && !(facts.intersects(signals)
+                && (Facts::INCIDENTAL | Facts::ERROR | signals).contains(facts))
     }
 
     /// Whether the message can be discarded without an error if no client takes it.
@@ -276,29 +314,41 @@ impl Class<'_> {
     }
 
     fn is_normal_or_chat(self) -> bool {
-        matches!(self.stanza.kind, Kind::Message(MessageType::Normal | MessageType::Chat))
+        matches!(
+            self.stanza.kind,
+            Kind::Message(MessageType::Normal | MessageType::Chat)
+        )
     }
 
     fn is_for_archive(self) -> bool {
-        !matches!(self.content, Content::RoomStatus | Content::ArchiveResult | Content::Error)
-            && !self.may_be_discarded()
+        !matches!(
+            self.content,
+            Content::RoomStatus | Content::ArchiveResult | Content::Error
+        ) && !self.may_be_discarded()
             && self.stanza.facts.may_be_archived()
     }
 
     /// Whether the user has sent the stanza: from any client, or under the nickname that any client has in a room.
     pub fn is_own(self, account: &Session) -> bool {
-        let Some(from) = &self.stanza.from else { return true };
+        let Some(from) = &self.stanza.from else {
+            return true;
+        };
         let is_from_room = self.stanza.kind == Kind::Message(MessageType::Groupchat)
             || self.stanza.facts.contains(Facts::MUC_USER);
         account.is_own(from)
             || is_from_room
                 && from.is_full()
-                && account.resources.iter().any(|client| client.directed.contains(from))
+                && account
+                    .resources
+                    .iter()
+                    .any(|client| client.directed.contains(from))
     }
 
     /// Whether a room repeats the message for a new occupant (XEP-0045 §7.2.13). A time stamp of the author does not count.
     fn is_room_history(self) -> bool {
-        let Some(from) = &self.stanza.from else { return false };
+        let Some(from) = &self.stanza.from else {
+            return false;
+        };
         let is_stamp_of_room = |child: &Element| {
             let by = child.attr("from").and_then(|by| Jid::new(by).ok());
             child.is("delay", ns::DELAY) && by.is_some_and(|by| by == from.to_bare())
@@ -310,10 +360,14 @@ impl Class<'_> {
 
     /// Whether a room tells a client about its own occupant (XEP-0045 §7.2.2).
     pub fn is_self_presence(self) -> bool {
-        let is_self = |child: &Element| child.name() == "status" && child.attr("code") == Some("110");
+        let is_self =
+            |child: &Element| child.name() == "status" && child.attr("code") == Some("110");
         self.stanza.facts.contains(Facts::MUC_USER)
             && self.contains_text("110")
-            && self.stanza.child("x", ns::MUC_USER).is_some_and(|x| x.children().any(is_self))
+            && self
+                .stanza
+                .child("x", ns::MUC_USER)
+                .is_some_and(|x| x.children().any(is_self))
     }
 
     /// Whether the unparsed children contain this text. The search avoids parsing most stanzas.
@@ -326,8 +380,16 @@ impl Class<'_> {
         if self.content != Content::Carbon || *self.stanza.from.as_ref()? != account.address {
             return None;
         }
-        let copy = self.stanza.children().into_iter().find(|child| child.has_ns(ns::CARBONS))?;
-        Stanza::from_element(copy.get_child("forwarded", ns::FORWARD)?.get_child("message", ns::CLIENT)?).ok()
+        let copy = self
+            .stanza
+            .children()
+            .into_iter()
+            .find(|child| child.has_ns(ns::CARBONS))?;
+        Stanza::from_element(
+            copy.get_child("forwarded", ns::FORWARD)?
+                .get_child("message", ns::CLIENT)?,
+        )
+        .ok()
     }
 }
 

@@ -13,7 +13,8 @@ const BODY: &str = "<body>Hist!</body>";
 const TYPING: &str = "<composing xmlns='http://jabber.org/protocol/chatstates'/>";
 const PROPOSE: &str = "<propose xmlns='urn:xmpp:jingle-message:0' id='1'/>";
 const DISPLAYED: &str = "<displayed xmlns='urn:xmpp:chat-markers:0' id='1'/>";
-const EVENT: &str = "<event xmlns='http://jabber.org/protocol/pubsub#event'><items node='n'/></event>";
+const EVENT: &str =
+    "<event xmlns='http://jabber.org/protocol/pubsub#event'><items node='n'/></event>";
 
 /// Elements that change no class.
 const ADDITIONS: &[&str] = &[
@@ -36,33 +37,93 @@ const ADDITIONS: &[&str] = &[
 /// Payloads of messages with their class.
 const PAYLOADS: &[(&str, Content)] = &[
     (BODY, C::Text),
-    ("<body>Hush!</body><replace xmlns='urn:xmpp:message-correct:0' id='1'/>", C::Text),
+    (
+        "<body>Hush!</body><replace xmlns='urn:xmpp:message-correct:0' id='1'/>",
+        C::Text,
+    ),
     ("<subject>Tonight</subject>", C::Other),
-    ("<encrypted xmlns='eu.siacs.conversations.axolotl'><header/><payload>AA</payload></encrypted>", C::Text),
-    ("<encrypted xmlns='urn:xmpp:omemo:1'><header/><payload>AA</payload></encrypted>", C::Text),
-    ("<o:encrypted xmlns:o='urn:xmpp:omemo:2'><o:payload>AA</o:payload></o:encrypted>", C::Text),
+    (
+        "<encrypted xmlns='eu.siacs.conversations.axolotl'><header/><payload>AA</payload></encrypted>",
+        C::Text,
+    ),
+    (
+        "<encrypted xmlns='urn:xmpp:omemo:1'><header/><payload>AA</payload></encrypted>",
+        C::Text,
+    ),
+    (
+        "<o:encrypted xmlns:o='urn:xmpp:omemo:2'><o:payload>AA</o:payload></o:encrypted>",
+        C::Text,
+    ),
     ("<openpgp xmlns='urn:xmpp:openpgp:0'>AA</openpgp>", C::Text),
     ("<x xmlns='jabber:x:encrypted'>AA</x>", C::Text),
-    ("<secret xmlns='urn:example'/><encryption xmlns='urn:xmpp:eme:0' namespace='urn:example'/>", C::Text),
-    ("<x xmlns='jabber:x:oob'><url>https://example.org/a</url></x>", C::Text),
+    (
+        "<secret xmlns='urn:example'/><encryption xmlns='urn:xmpp:eme:0' namespace='urn:example'/>",
+        C::Text,
+    ),
+    (
+        "<x xmlns='jabber:x:oob'><url>https://example.org/a</url></x>",
+        C::Text,
+    ),
     ("<file-sharing xmlns='urn:xmpp:sfs:0'/>", C::Text),
-    ("<reference xmlns='urn:xmpp:reference:0'><media-sharing xmlns='urn:xmpp:sims:1'/></reference>", C::Text),
+    (
+        "<reference xmlns='urn:xmpp:reference:0'><media-sharing xmlns='urn:xmpp:sims:1'/></reference>",
+        C::Text,
+    ),
     ("<mentions xmlns='urn:xmpp:mmn:0'/>", C::Text),
-    ("<encrypted xmlns='eu.siacs.conversations.axolotl'><header/></encrypted>", C::KeyTransport),
-    ("<encrypted xmlns='urn:xmpp:omemo:2'/><encryption xmlns='urn:xmpp:eme:0'/>", C::KeyTransport),
+    (
+        "<encrypted xmlns='eu.siacs.conversations.axolotl'><header/></encrypted>",
+        C::KeyTransport,
+    ),
+    (
+        "<encrypted xmlns='urn:xmpp:omemo:2'/><encryption xmlns='urn:xmpp:eme:0'/>",
+        C::KeyTransport,
+    ),
     (PROPOSE, C::Call),
-    ("<invite xmlns='urn:xmpp:call-invites:0'/><body>Call me</body>", C::Call),
-    ("<retract xmlns='urn:xmpp:jingle-message:0' id='1'/>", C::CallUpdate),
-    ("<accept xmlns='urn:xmpp:jingle-message:0' id='1'/>", C::CallUpdate),
-    ("<reject xmlns='urn:xmpp:jingle-message:0' id='1'/>", C::CallUpdate),
-    ("<proceed xmlns='urn:xmpp:jingle-message:0' id='1'/>", C::CallUpdate),
-    ("<finish xmlns='urn:xmpp:jingle-message:1' id='1'/>", C::CallUpdate),
+    (
+        "<invite xmlns='urn:xmpp:call-invites:0'/><body>Call me</body>",
+        C::Call,
+    ),
+    (
+        "<retract xmlns='urn:xmpp:jingle-message:0' id='1'/>",
+        C::CallUpdate,
+    ),
+    (
+        "<accept xmlns='urn:xmpp:jingle-message:0' id='1'/>",
+        C::CallUpdate,
+    ),
+    (
+        "<reject xmlns='urn:xmpp:jingle-message:0' id='1'/>",
+        C::CallUpdate,
+    ),
+    (
+        "<proceed xmlns='urn:xmpp:jingle-message:0' id='1'/>",
+        C::CallUpdate,
+    ),
+    (
+        "<finish xmlns='urn:xmpp:jingle-message:1' id='1'/>",
+        C::CallUpdate,
+    ),
     ("<propose xmlns='tigase:meet:0' id='1'/>", C::Call),
-    ("<retract xmlns='urn:xmpp:call-invites:0' id='1'/>", C::CallUpdate),
-    ("<x xmlns='jabber:x:conference' jid='hall@rooms.example'/>", C::Invitation),
-    ("<x xmlns='http://jabber.org/protocol/muc#user'><invite from='a@b'/></x>", C::Invitation),
-    ("<reactions xmlns='urn:xmpp:reactions:0' id='1'/>", C::Amendment),
-    ("<retract xmlns='urn:xmpp:message-retract:1' id='1'/><body>Retracted</body>", C::Amendment),
+    (
+        "<retract xmlns='urn:xmpp:call-invites:0' id='1'/>",
+        C::CallUpdate,
+    ),
+    (
+        "<x xmlns='jabber:x:conference' jid='hall@rooms.example'/>",
+        C::Invitation,
+    ),
+    (
+        "<x xmlns='http://jabber.org/protocol/muc#user'><invite from='a@b'/></x>",
+        C::Invitation,
+    ),
+    (
+        "<reactions xmlns='urn:xmpp:reactions:0' id='1'/>",
+        C::Amendment,
+    ),
+    (
+        "<retract xmlns='urn:xmpp:message-retract:1' id='1'/><body>Retracted</body>",
+        C::Amendment,
+    ),
     (
         "<apply-to xmlns='urn:xmpp:fasten:0'><retract xmlns='urn:xmpp:message-retract:0'/></apply-to>",
         C::Amendment,
@@ -70,8 +131,14 @@ const PAYLOADS: &[(&str, Content)] = &[
     ("<received xmlns='urn:xmpp:receipts' id='1'/>", C::Receipt),
     (DISPLAYED, C::Receipt),
     (TYPING, C::Typing),
-    ("<body/><paused xmlns='http://jabber.org/protocol/chatstates'/>", C::Typing),
-    ("<paused xmlns='http://jabber.org/protocol/chatstates'/><body xml:lang='en'></body>", C::Typing),
+    (
+        "<body/><paused xmlns='http://jabber.org/protocol/chatstates'/>",
+        C::Typing,
+    ),
+    (
+        "<paused xmlns='http://jabber.org/protocol/chatstates'/><body xml:lang='en'></body>",
+        C::Typing,
+    ),
     (
         "<paused xmlns='http://jabber.org/protocol/chatstates'/><encryption xmlns='urn:xmpp:eme:0'/>",
         C::Typing,
@@ -80,21 +147,38 @@ const PAYLOADS: &[(&str, Content)] = &[
         "<body/><gone xmlns='http://jabber.org/protocol/chatstates'/><encryption xmlns='urn:xmpp:eme:0'/>",
         C::Typing,
     ),
-    ("<body/><received xmlns='urn:xmpp:receipts' id='1'/><encryption xmlns='urn:xmpp:eme:0'/>", C::Receipt),
-    ("<body/><encrypted xmlns='urn:xmpp:omemo:2'><header/></encrypted>", C::KeyTransport),
-    ("<body/><encrypted xmlns='urn:xmpp:omemo:2'><payload>AA</payload></encrypted>", C::Text),
+    (
+        "<body/><received xmlns='urn:xmpp:receipts' id='1'/><encryption xmlns='urn:xmpp:eme:0'/>",
+        C::Receipt,
+    ),
+    (
+        "<body/><encrypted xmlns='urn:xmpp:omemo:2'><header/></encrypted>",
+        C::KeyTransport,
+    ),
+    (
+        "<body/><encrypted xmlns='urn:xmpp:omemo:2'><payload>AA</payload></encrypted>",
+        C::Text,
+    ),
     ("<body/><body xml:lang='it'>Zitto!</body>", C::Text),
     ("<body><![CDATA[Hist!]]></body>", C::Text),
     (EVENT, C::Event),
-    ("<move xmlns='urn:example:chess'><payload/></move>", C::Other),
+    (
+        "<move xmlns='urn:example:chess'><payload/></move>",
+        C::Other,
+    ),
 ];
 
 fn message(from: &str, kind: &str, children: &str) -> String {
-    format!("<message xmlns='jabber:client' from='{from}' to='{JULIET}' type='{kind}'>{children}</message>")
+    format!(
+        "<message xmlns='jabber:client' from='{from}' to='{JULIET}' type='{kind}'>{children}</message>"
+    )
 }
 
 fn from_stream(xml: &str) -> Stanza {
-    let text = format!("<stream:stream xmlns='jabber:client' xmlns:stream='{}'>{xml}", ns::STREAM);
+    let text = format!(
+        "<stream:stream xmlns='jabber:client' xmlns:stream='{}'>{xml}",
+        ns::STREAM
+    );
     let (mut reader, mut bytes) = (Reader::new(&Limits::DEFAULT), text.as_bytes());
     loop {
         if let Event::Stanza(stanza) = reader.read(&mut bytes).unwrap().unwrap() {
@@ -108,7 +192,13 @@ fn juliet() -> Session {
     let mut world = World::new(options());
     for (resource, nick) in [("phone", "Juliet"), ("desk", "Jules")] {
         let client = world.enter(&format!("{JULIET}/{resource}"));
-        world.says(client, &format!("<presence to='{ROOM}/{nick}'><x xmlns='{}'/></presence>", ns::MUC));
+        world.says(
+            client,
+            &format!(
+                "<presence to='{ROOM}/{nick}'><x xmlns='{}'/></presence>",
+                ns::MUC
+            ),
+        );
     }
     world.session(JULIET).unwrap().clone()
 }
@@ -131,7 +221,12 @@ fn the_payload_alone_decides_the_class_and_its_treatment() {
                 assert_eq!(class.content, *content, "{xml}");
                 let stores = (class.is_for_account_archive(), class.is_for_offline_store());
                 assert_eq!(
-                    (class.wake(&juliet), class.urgency(&juliet), stores.0, stores.1),
+                    (
+                        class.wake(&juliet),
+                        class.urgency(&juliet),
+                        stores.0,
+                        stores.1
+                    ),
                     expected,
                     "{xml}"
                 );
@@ -142,14 +237,29 @@ fn the_payload_alone_decides_the_class_and_its_treatment() {
 
 #[test]
 fn the_sender_and_the_type_decide_whether_a_phone_wakes() {
-    let (romeo, own, desk) = (&format!("{ROOM}/Romeo"), &format!("{ROOM}/Juliet"), &format!("{JULIET}/desk"));
+    let (romeo, own, desk) = (
+        &format!("{ROOM}/Romeo"),
+        &format!("{ROOM}/Juliet"),
+        &format!("{JULIET}/desk"),
+    );
     let carbon = |by: &str, side: &str, from: &str, children: &str| {
-        let forwarded =
-            format!("<forwarded xmlns='{}'>{}</forwarded>", ns::FORWARD, message(from, "chat", children));
-        message(by, "chat", &format!("<{side} xmlns='{}'>{forwarded}</{side}>", ns::CARBONS))
+        let forwarded = format!(
+            "<forwarded xmlns='{}'>{}</forwarded>",
+            ns::FORWARD,
+            message(from, "chat", children)
+        );
+        message(
+            by,
+            "chat",
+            &format!("<{side} xmlns='{}'>{forwarded}</{side}>", ns::CARBONS),
+        )
     };
-    let delayed =
-        |by: &str| format!("{BODY}<delay xmlns='{}' from='{by}' stamp='2026-01-01T00:00:00Z'/>", ns::DELAY);
+    let delayed = |by: &str| {
+        format!(
+            "{BODY}<delay xmlns='{}' from='{by}' stamp='2026-01-01T00:00:00Z'/>",
+            ns::DELAY
+        )
+    };
     let x = |children: &str| format!("<x xmlns='{}'>{children}</x>", ns::MUC_USER);
     let jingle = |action: &str| {
         format!(
@@ -167,29 +277,76 @@ fn the_sender_and_the_type_decide_whether_a_phone_wakes() {
         (message(JULIET, "headline", EVENT), No, Now),
         (message(romeo, "groupchat", BODY), Alert, Now),
         (message(own, "groupchat", BODY), No, Now),
-        (message(&format!("{ROOM}/Jules"), "groupchat", BODY), No, Now),
+        (
+            message(&format!("{ROOM}/Jules"), "groupchat", BODY),
+            No,
+            Now,
+        ),
         (message(romeo, "groupchat", &delayed(ROOM)), No, Now),
         (message(romeo, "groupchat", &delayed(ROMEO)), Alert, Now),
-        (message(romeo, "groupchat", "<subject>Tonight</subject>"), No, Now),
+        (
+            message(romeo, "groupchat", "<subject>Tonight</subject>"),
+            No,
+            Now,
+        ),
         (message(romeo, "groupchat", DISPLAYED), No, Later),
         (message(own, "groupchat", DISPLAYED), No, Now),
-        (message(romeo, "chat", &format!("{BODY}{}", x(""))), Alert, Now),
+        (
+            message(romeo, "chat", &format!("{BODY}{}", x(""))),
+            Alert,
+            Now,
+        ),
         (message(own, "chat", &format!("{BODY}{}", x(""))), No, Now),
-        (message(JULIET, "normal", &format!("<result xmlns='{}'/>", ns::MAM)), No, Now),
+        (
+            message(JULIET, "normal", &format!("<result xmlns='{}'/>", ns::MAM)),
+            No,
+            Now,
+        ),
         (carbon(JULIET, "received", ROMEO, BODY), Alert, Now),
         (carbon(JULIET, "received", ROMEO, PROPOSE), Alert, Now),
-        (carbon(JULIET, "sent", desk, &format!("{BODY}{TYPING}")), No, Now),
-        (carbon(JULIET, "sent", desk, "<proceed xmlns='urn:xmpp:jingle-message:0'/>"), No, Now),
+        (
+            carbon(JULIET, "sent", desk, &format!("{BODY}{TYPING}")),
+            No,
+            Now,
+        ),
+        (
+            carbon(
+                JULIET,
+                "sent",
+                desk,
+                "<proceed xmlns='urn:xmpp:jingle-message:0'/>",
+            ),
+            No,
+            Now,
+        ),
         (carbon(ROMEO, "received", ROMEO, BODY), No, Now),
         (jingle("session-initiate"), Alert, Now),
         (jingle("session-terminate"), Silent, Now),
         (jingle("transport-info"), No, Now),
-        ("<presence from='romeo@montague.lit' type='subscribe'/>".to_owned(), Alert, Now),
-        ("<presence from='romeo@montague.lit' type='subscribed'/>".to_owned(), No, Now),
-        (format!("<presence from='{ROMEO}'/>"), No, Later),
-        (format!("<presence from='{romeo}'><status>110</status>{}</presence>", x("")), No, Later),
         (
-            format!("<presence from='{own}' type='unavailable'>{}</presence>", x("<status code='110'/>")),
+            "<presence from='romeo@montague.lit' type='subscribe'/>".to_owned(),
+            Alert,
+            Now,
+        ),
+        (
+            "<presence from='romeo@montague.lit' type='subscribed'/>".to_owned(),
+            No,
+            Now,
+        ),
+        (format!("<presence from='{ROMEO}'/>"), No, Later),
+        (
+            format!(
+                "<presence from='{romeo}'><status>110</status>{}</presence>",
+                x("")
+            ),
+            No,
+            Later,
+        ),
+        (
+            format!(
+                "<presence from='{own}' type='unavailable'>{}</presence>",
+                x("<status code='110'/>")
+            ),
             No,
             Now,
         ),
@@ -198,7 +355,10 @@ fn the_sender_and_the_type_decide_whether_a_phone_wakes() {
     for (xml, wake, urgency) in table {
         let stanza = stanza(&xml);
         assert_eq!(
-            (classify(&stanza).wake(&juliet), classify(&stanza).urgency(&juliet)),
+            (
+                classify(&stanza).wake(&juliet),
+                classify(&stanza).urgency(&juliet)
+            ),
             (wake, urgency),
             "{xml}"
         );
@@ -214,7 +374,11 @@ fn the_type_and_the_hints_decide_where_a_message_is_stored() {
         ("normal", BODY, (true, true)),
         ("chat", &hint(BODY, "no-permanent-store"), (false, true)),
         ("chat", &hint(BODY, "no-store"), (false, false)),
-        ("chat", "<origin-id xmlns='urn:xmpp:sid:0' id='1'/>", (false, false)),
+        (
+            "chat",
+            "<origin-id xmlns='urn:xmpp:sid:0' id='1'/>",
+            (false, false),
+        ),
         ("chat", &hint("", "store"), (true, true)),
         ("normal", &notice, (false, true)),
         ("headline", BODY, (false, false)),
@@ -236,9 +400,16 @@ fn the_type_and_the_hints_decide_where_a_message_is_stored() {
         (&hint(DISPLAYED, "store"), true),
         (DISPLAYED, false),
         (&hint(BODY, "no-permanent-store"), false),
-        (&format!("{TYPING}<origin-id xmlns='urn:xmpp:sid:0' id='1'/>"), false),
+        (
+            &format!("{TYPING}<origin-id xmlns='urn:xmpp:sid:0' id='1'/>"),
+            false,
+        ),
     ] {
         let message = stanza(&message(ROMEO, "groupchat", children));
-        assert_eq!(classify(&message).is_for_room_archive(), is_archived, "{children}");
+        assert_eq!(
+            classify(&message).is_for_room_archive(),
+            is_archived,
+            "{children}"
+        );
     }
 }

@@ -37,7 +37,10 @@ pub struct ComponentConnection {
 impl ComponentConnection {
     /// A new connection, named after a random number.
     pub fn new(random: u64) -> Self {
-        Self { name: format!("{random:016x}").into(), requests: Requests::default() }
+        Self {
+            name: format!("{random:016x}").into(),
+            requests: Requests::default(),
+        }
     }
 }
 
@@ -59,29 +62,46 @@ impl Protocol for ComponentConnection {
             return step.socket(socket, ToSocket::Refused(Condition::NotAllowed.into()));
         }
         // The socket repeats its request if the answer was lost in a failover.
-        let known = domain.connections.iter().find(|connection| connection.socket == socket);
+        let known = domain
+            .connections
+            .iter()
+            .find(|connection| connection.socket == socket);
         let lost = domain.connections.iter().find(|it| !it.queue.is_attached());
         // Other partitions repeat their stanzas themselves, so a queue that can have such stanzas is not continued.
-        let sid = match known.or(lost.filter(|it| it.holder.is_none() && domain.partitions(step) == 1)) {
-            Some(connection) => connection.sid,
-            None if lost.is_none() && domain.connections.len() >= step.options.limits.resources_max => {
-                let text = "Too many connections serve this domain already.";
-                return step.socket(socket, ToSocket::Refused(Condition::ResourceConstraint.text(text)));
-            }
-            None => domain.add(socket, Self::new(step.random), step),
+        let sid =
+            match known.or(lost.filter(|it| it.holder.is_none() && domain.partitions(step) == 1)) {
+                Some(connection) => connection.sid,
+                None if lost.is_none()
+                    && domain.connections.len() >= step.options.limits.resources_max =>
+                {
+                    let text = "Too many connections serve this domain already.";
+                    return step.socket(
+                        socket,
+                        ToSocket::Refused(Condition::ResourceConstraint.text(text)),
+                    );
+                }
+                None => domain.add(socket, Self::new(step.random), step),
+            };
+        let Some(sid) = domain.attach(sid, socket, step) else {
+            return;
         };
-        let Some(sid) = domain.attach(sid, socket, step) else { return };
         if let Some(opened) = domain.opened(sid) {
             domain.tell_others(&opened, step);
         }
         domain.replace_lost(step);
-        for message in step.features.component_greetings(step, domain.address.as_str()) {
+        for message in step
+            .features
+            .component_greetings(step, domain.address.as_str())
+        {
             domain.write(sid, message, step);
         }
     }
 
     fn send(domain: &mut Component, mut stanza: Stanza, step: &mut Step<'_, ExternalDomain<Self>>) {
-        let asked_by = stanza.is_answer().then(|| domain.requesting_connection(&mut stanza)).flatten();
+        let asked_by = stanza
+            .is_answer()
+            .then(|| domain.requesting_connection(&mut stanza))
+            .flatten();
         let known = asked_by.or_else(|| domain.connection_for(&stanza, step));
         let Some(sid) = known.or_else(|| domain.query_connections(step)) else {
             return refuse(&stanza, Self::unavailable(&domain.address), step);
@@ -132,14 +152,23 @@ impl Protocol for ComponentConnection {
         is_settled: bool,
         step: &mut Step<'_, ExternalDomain<Self>>,
     ) {
-        let Some(sent) = domain.connection(sid).map(|connection| connection.queue.sent) else { return };
+        let Some(sent) = domain
+            .connection(sid)
+            .map(|connection| connection.queue.sent)
+        else {
+            return;
+        };
         let settings = step.options.component(domain.address.as_str());
-        let refuses =
-            !is_settled && settings.is_some_and(|settings| settings.unconfirmed == Unconfirmed::Refuse);
+        let refuses = !is_settled
+            && settings.is_some_and(|settings| settings.unconfirmed == Unconfirmed::Refuse);
         let unconfirmed = domain.unconfirmed(sid);
         domain.announce_loss(sid, step);
         domain.refuse_unanswered(sid, step);
-        if domain.connections.iter().any(|other| other.sid != sid && other.queue.is_attached()) {
+        if domain
+            .connections
+            .iter()
+            .any(|other| other.sid != sid && other.queue.is_attached())
+        {
             domain.commit(Change::Removed(sid), step);
         } else if refuses {
             domain.commit(Change::Acked(sid, sent), step);
@@ -160,7 +189,11 @@ impl Protocol for ComponentConnection {
         domain.refuse_all(sid, &Self::unavailable(&domain.address), step);
     }
 
-    fn handle_order(domain: &mut Component, order: Order, step: &mut Step<'_, ExternalDomain<Self>>) {
+    fn handle_order(
+        domain: &mut Component,
+        order: Order,
+        step: &mut Step<'_, ExternalDomain<Self>>,
+    ) {
         if let Order::Partition(message) = order {
             domain.handle_partition_message(*message, step);
         }
@@ -168,7 +201,9 @@ impl Protocol for ComponentConnection {
 
     fn unavailable(domain: &BareJid) -> StanzaError {
         let text = format!("{domain} is not connected at the moment. Please try again later.");
-        Condition::ServiceUnavailable.text(text).of_type(ErrorType::Wait)
+        Condition::ServiceUnavailable
+            .text(text)
+            .of_type(ErrorType::Wait)
     }
 }
 
@@ -186,7 +221,10 @@ impl Component {
     /// The connection that waits for this answer. The answer gets the original id of the request.
     fn requesting_connection(&self, answer: &mut Stanza) -> Option<SessionId> {
         let (name, id) = answer.id.as_deref()?.split_once(ID_SEPARATOR)?;
-        let connection = self.connections.iter().find(|connection| *connection.state.name == *name)?;
+        let connection = self
+            .connections
+            .iter()
+            .find(|connection| *connection.state.name == *name)?;
         answer.id = Some(id.into());
         connection.queue.is_attached().then_some(connection.sid)
     }
@@ -201,14 +239,22 @@ impl Component {
         let weight = |connection: &&Connection<ComponentConnection>| {
             let mut hasher = DefaultHasher::new();
             (&pair, &connection.state.name).hash(&mut hasher);
-            (connection.queue.is_attached(), connection.holder.is_none(), hasher.finish())
+            (
+                connection.queue.is_attached(),
+                connection.holder.is_none(),
+                hasher.finish(),
+            )
         };
         let chosen = self.connections.iter().max_by_key(weight)?;
         if env.now.0 > chosen.sid.start_millis() + REBALANCE_MILLIS {
             return Some(chosen.sid);
         }
         let has_some = |Connection { queue, .. }: &&Connection<ComponentConnection>| {
-            queue.is_attached() && queue.queue.iter().any(|queued| self::pair(&queued.stanza) == pair)
+            queue.is_attached()
+                && queue
+                    .queue
+                    .iter()
+                    .any(|queued| self::pair(&queued.stanza) == pair)
         };
         Some(self.connections.iter().find(has_some).unwrap_or(chosen).sid)
     }
@@ -218,12 +264,29 @@ impl Component {
         sid: SessionId,
         step: &mut Step<'_, ExternalDomain<ComponentConnection>>,
     ) {
-        let requests = self.connection(sid).map(|it| it.state.requests.all()).unwrap_or_default();
-        let queue = self.connection(sid).into_iter().flat_map(|it| &it.queue.queue);
-        let unconfirmed: Vec<_> = queue.filter_map(|queued| Request::of(&queued.stanza)).collect();
-        for request in requests.into_iter().filter(|request| !unconfirmed.contains(request)) {
-            self.commit(Change::State(sid, RequestChange::Answered(request.clone())), step);
-            let text = format!("{} was interrupted. It may have done what you requested.", self.address);
+        let requests = self
+            .connection(sid)
+            .map(|it| it.state.requests.all())
+            .unwrap_or_default();
+        let queue = self
+            .connection(sid)
+            .into_iter()
+            .flat_map(|it| &it.queue.queue);
+        let unconfirmed: Vec<_> = queue
+            .filter_map(|queued| Request::of(&queued.stanza))
+            .collect();
+        for request in requests
+            .into_iter()
+            .filter(|request| !unconfirmed.contains(request))
+        {
+            self.commit(
+                Change::State(sid, RequestChange::Answered(request.clone())),
+                step,
+            );
+            let text = format!(
+                "{} was interrupted. It may have done what you requested.",
+                self.address
+            );
             if let Some(stanza) = request.to_stanza() {
                 step.refuse(&stanza, Condition::RemoteServerTimeout.text(text));
             }

@@ -13,38 +13,59 @@ use crate::sm_queue::Detached;
 const QUERY_MILLIS_MAX: u64 = 10_000;
 
 impl Component {
-    pub(super) fn handle_partition_message(&mut self, message: PartitionMessage, step: &mut Step<'_, Self>) {
+    pub(super) fn handle_partition_message(
+        &mut self,
+        message: PartitionMessage,
+        step: &mut Step<'_, Self>,
+    ) {
         match message {
             PartitionMessage::Opened(holder, socket, name) => {
                 if self.connections.iter().all(|it| it.socket != socket) {
-                    let sid =
-                        self.add(socket, ComponentConnection { name, requests: Requests::default() }, step);
+                    let sid = self.add(
+                        socket,
+                        ComponentConnection {
+                            name,
+                            requests: Requests::default(),
+                        },
+                        step,
+                    );
                     self.commit(Change::HeldBy(sid, holder), step);
                     self.replace_lost(step);
                 }
             }
-            PartitionMessage::Closed(socket) => self.handle_lost_sockets(|lost| lost == socket, false, step),
+            PartitionMessage::Closed(socket) => {
+                self.handle_lost_sockets(|lost| lost == socket, false, step)
+            }
             PartitionMessage::Query(partition) => {
                 for opened in self.connections.iter().filter_map(|it| self.opened(it.sid)) {
                     self.tell(partition, opened, step);
                 }
             }
             PartitionMessage::Relay(socket, origin, stanza) => {
-                let found = self.connections.iter().find(|it| it.socket == socket && it.has_socket());
+                let found = self
+                    .connections
+                    .iter()
+                    .find(|it| it.socket == socket && it.has_socket());
                 let Some(sid) = found.map(|it| it.sid) else {
                     return self.tell(origin.partition, PartitionMessage::Closed(socket), step);
                 };
                 self.send_on(sid, stanza, step);
                 self.commit(Change::Relayed(sid, origin), step);
             }
-            PartitionMessage::Acked(origin) => self.commit(Change::Acked(origin.sid, origin.number), step),
+            PartitionMessage::Acked(origin) => {
+                self.commit(Change::Acked(origin.sid, origin.number), step)
+            }
         }
     }
 
     /// The announcement of a connection, if this partition has its socket.
     pub(super) fn opened(&self, sid: SessionId) -> Option<PartitionMessage> {
         let connection = self.connection(sid).filter(|it| it.has_socket())?;
-        Some(PartitionMessage::Opened(self.partition, connection.socket, connection.state.name.clone()))
+        Some(PartitionMessage::Opened(
+            self.partition,
+            connection.socket,
+            connection.state.name.clone(),
+        ))
     }
 
     /// Tells the other partitions that a socket of this partition ends.

@@ -51,24 +51,38 @@ impl Requests {
 impl Request {
     /// The parts of a stanza that are remembered, if it is a request.
     pub fn of(stanza: &Stanza) -> Option<Self> {
-        stanza.is_request().then(|| Self::between(stanza.id.as_deref(), &stanza.from, &stanza.to))
+        stanza
+            .is_request()
+            .then(|| Self::between(stanza.id.as_deref(), &stanza.from, &stanza.to))
     }
 
     fn between(id: Option<&str>, from: &Option<Jid>, to: &Option<Jid>) -> Self {
         let text = |jid: &Option<Jid>| jid.as_ref().map(Jid::as_str).unwrap_or_default().into();
-        Self { id: id.unwrap_or_default().into(), from: text(from), to: text(to) }
+        Self {
+            id: id.unwrap_or_default().into(),
+            from: text(from),
+            to: text(to),
+        }
     }
 
     /// A request with the same head and without content. `None` if it had no sender.
     pub fn to_stanza(&self) -> Option<Stanza> {
         let (from, to) = (Jid::new(&self.from).ok()?, Jid::new(&self.to).ok()?);
-        Some(Stanza::iq(IqType::Get, &self.id, None).with_from(from).with_to(to))
+        Some(
+            Stanza::iq(IqType::Get, &self.id, None)
+                .with_from(from)
+                .with_to(to),
+        )
     }
 }
 
 impl RequestChange {
     /// The change that this answer causes.
     pub fn answered(answer: &Stanza) -> Self {
-        Self::Answered(Request::between(answer.id.as_deref(), &answer.to, &answer.from))
+        Self::Answered(Request::between(
+            answer.id.as_deref(),
+            &answer.to,
+            &answer.from,
+        ))
     }
 }

@@ -3,7 +3,9 @@
 use jid::BareJid;
 use serde_json::{Value, json};
 
-use super::{EventKind, Receiver, backlog, journal, message, occupancy, of_operation, sessions, write};
+use super::{
+    EventKind, Receiver, backlog, journal, message, occupancy, of_operation, sessions, write,
+};
 use crate::accounts::{self, AccountEnvironment};
 use crate::classify::{Content, Wake, classify};
 use crate::hooks::{Cx, Event};
@@ -15,7 +17,11 @@ use crate::{author, ns};
 
 /// Whether a program gets this kind of event of the account.
 pub fn is_wanted(cx: &Cx<'_, '_>, kind: EventKind) -> bool {
-    cx.step.options.receivers.iter().any(|it| it.wants(kind, &cx.session.address, cx.step.options))
+    cx.step
+        .options
+        .receivers
+        .iter()
+        .any(|it| it.wants(kind, &cx.session.address, cx.step.options))
 }
 
 /// Writes an event of the account for all receivers that want it.
@@ -29,7 +35,13 @@ fn emit_for(
     filter: impl Fn(&Receiver) -> bool,
     details: impl FnOnce() -> Value,
 ) {
-    if let Some(change) = write(kind, (&cx.session.address, &cx.session.features), filter, details, cx.step) {
+    if let Some(change) = write(
+        kind,
+        (&cx.session.address, &cx.session.features),
+        filter,
+        details,
+        cx.step,
+    ) {
         cx.commit(Change::Feature(change));
     }
 }
@@ -38,7 +50,12 @@ pub(super) fn on_event(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let kind = match *event {
         Event::Sent(stanza) if matches!(stanza.kind, Kind::Message(_)) => {
             let id = cx.delivery.archive_id;
-            return emit_for(cx, EventKind::MessageSent, |it| it.takes_sent(stanza), || message(stanza, id));
+            return emit_for(
+                cx,
+                EventKind::MessageSent,
+                |it| it.takes_sent(stanza),
+                || message(stanza, id),
+            );
         }
         Event::Delivered(stanza, _) if cx.session.exists && !cx.delivery.is_refused => {
             return on_received(cx, stanza);
@@ -72,14 +89,20 @@ pub(crate) fn on_stale_presence(cx: &mut Cx<'_, '_>, presence: &Stanza) {
 
 /// Writes the event of an arrived stanza. A feature calls this if it passes the content on in another form.
 pub fn on_received(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
-    let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return };
+    let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
+        return;
+    };
     let (options, delivery) = (cx.step.env.options, cx.delivery);
     let filter = |it: &Receiver| {
         it.takes_received(stanza, options) && (it.journal_max.is_some() || !delivery.is_later_copy)
     };
     let is_own = stanza.kind == Kind::Message(MessageType::Groupchat)
         && options.receivers.iter().any(filter)
-        && cx.session.resources.iter().any(|client| client.directed.contains(from));
+        && cx
+            .session
+            .resources
+            .iter()
+            .any(|client| client.directed.contains(from));
     match stanza.kind {
         Kind::Message(_) => emit_for(cx, EventKind::Message, filter, || {
             let mut details = message(stanza, delivery.archive_id);
@@ -104,7 +127,12 @@ impl Receiver {
             // Only a journal has a message to a room twice: for its author and for the room.
             Kind::Message(MessageType::Groupchat) if self.journal_max.is_none() => false,
             Kind::Message(_) => self.has_any(&[EventKind::MessageSent]) && self.takes(stanza),
-            Kind::Iq(IqType::Set) if stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::REGISTER) => {
+            Kind::Iq(IqType::Set)
+                if stanza
+                    .payload
+                    .as_ref()
+                    .is_some_and(|it| *it.ns == *ns::REGISTER) =>
+            {
                 self.has_any(&[EventKind::Account])
             }
             Kind::Presence(PresenceType::Available) if stanza.to.is_none() => {
@@ -119,7 +147,9 @@ impl Receiver {
 
     /// A journal has what an account gets from a room, unless the room writes to this journal itself.
     fn takes_received(&self, stanza: &Stanza, options: &Options) -> bool {
-        let Some(from) = &stanza.from else { return false };
+        let Some(from) = &stanza.from else {
+            return false;
+        };
         let is_recorded_by_room = || {
             options.conference(from.domain().as_str()).is_some()
                 && options.is_here(from)
@@ -137,7 +167,9 @@ impl Receiver {
                 false
             }
             Kind::Message(_) => self.takes(stanza),
-            Kind::Presence(_) => is_journal && classify(stanza).is_self_presence() && !is_recorded_by_room(),
+            Kind::Presence(_) => {
+                is_journal && classify(stanza).is_self_presence() && !is_recorded_by_room()
+            }
             Kind::Iq(_) => false,
         }
     }
@@ -154,7 +186,11 @@ pub(crate) fn admits_login(account: &BareJid, options: &Options) -> bool {
 ///
 /// # Errors
 /// `resource-constraint`: a share is full.
-pub fn admit_sent(session: &Session, stanza: &Stanza, options: &Options) -> Result<(), StanzaError> {
+pub fn admit_sent(
+    session: &Session,
+    stanza: &Stanza,
+    options: &Options,
+) -> Result<(), StanzaError> {
     if !backlog::has_full(options) {
         return Ok(());
     }
@@ -162,7 +198,8 @@ pub fn admit_sent(session: &Session, stanza: &Stanza, options: &Options) -> Resu
     let own = backlog::state_of(session.address.as_str(), Some(stanza), options, takes);
     // A room of another server knows no shares. So the account stops a flood before the occupants must refuse its copies.
     let room = stanza.to.as_ref().filter(|to| {
-        stanza.kind == Kind::Message(MessageType::Groupchat) && options.host(to.domain().as_str()).is_none()
+        stanza.kind == Kind::Message(MessageType::Groupchat)
+            && options.host(to.domain().as_str()).is_none()
     });
     let takes = |it: &Receiver| {
         (it.journal_max.is_some() || it.has_any(&[EventKind::PushNeeded]))
@@ -171,11 +208,17 @@ pub fn admit_sent(session: &Session, stanza: &Stanza, options: &Options) -> Resu
     };
     let directed = session.resources.iter().flat_map(|client| &client.directed);
     let nicks = directed.filter(|it| room.is_some_and(|room| room.as_str() == it.as_bare_str()));
-    let state =
-        nicks.map(|it| backlog::state_of(it.as_str(), Some(stanza), options, takes)).fold(own, Ord::max);
-    let is_full =
-        room.is_some_and(|it| backlog::is_author_full(&session.address, it.as_bare_str(), options, takes));
-    if is_full || state >= QueueState::Full { Err(journal::refusal()) } else { Ok(()) }
+    let state = nicks
+        .map(|it| backlog::state_of(it.as_str(), Some(stanza), options, takes))
+        .fold(own, Ord::max);
+    let is_full = room.is_some_and(|it| {
+        backlog::is_author_full(&session.address, it.as_bare_str(), options, takes)
+    });
+    if is_full || state >= QueueState::Full {
+        Err(journal::refusal())
+    } else {
+        Ok(())
+    }
 }
 
 /// As [`admit_sent`], for a stanza that arrives. Authors cannot repeat errors and the stanzas of rooms, so these fit into a full queue.
@@ -184,24 +227,39 @@ pub(crate) fn admit_received(
     stanza: &Stanza,
     options: &Options,
 ) -> Result<(), StanzaError> {
-    let Some(from) = stanza.from.as_ref().filter(|_| backlog::has_full(options)) else { return Ok(()) };
+    let Some(from) = stanza.from.as_ref().filter(|_| backlog::has_full(options)) else {
+        return Ok(());
+    };
     let is_of_room = options.conference(from.domain().as_str()).is_some();
     let is_admitted =
         is_of_room && stanza.kind == Kind::Message(MessageType::Groupchat) && options.is_here(from);
     let takes = |it: &Receiver| {
         let wants = |kind| it.wants(kind, &session.address, options);
         wants(EventKind::Message) && it.takes_received(stanza, options)
-            || wants(EventKind::PushNeeded) && !is_admitted && classify(stanza).wake(session) != Wake::No
+            || wants(EventKind::PushNeeded)
+                && !is_admitted
+                && classify(stanza).wake(session) != Wake::No
     };
     // A refusal must not reveal an anonymous author.
     let author = author::known(stanza);
-    let state = backlog::state_of(author.as_ref().unwrap_or(from).as_str(), Some(stanza), options, takes);
+    let state = backlog::state_of(
+        author.as_ref().unwrap_or(from).as_str(),
+        Some(stanza),
+        options,
+        takes,
+    );
     let limit = match stanza.kind {
         _ if is_of_room => QueueState::Overfull,
-        Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline) => QueueState::Full,
+        Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline) => {
+            QueueState::Full
+        }
         _ => QueueState::Overfull,
     };
-    if state >= limit { Err(journal::refusal()) } else { Ok(()) }
+    if state >= limit {
+        Err(journal::refusal())
+    } else {
+        Ok(())
+    }
 }
 
 /// The writes of the event for a change of an account. They belong into the batch of the change.
@@ -210,7 +268,9 @@ pub fn account_change(
     account: &BareJid,
     change: accounts::Change<'_>,
 ) -> Vec<Write> {
-    use accounts::Change::{AddKeys, Create, Disable, Enable, Mirror, Remove, SetLogins, SetPassword};
+    use accounts::Change::{
+        AddKeys, Create, Disable, Enable, Mirror, Remove, SetLogins, SetPassword,
+    };
     let state = |is_disabled| if is_disabled { "disabled" } else { "enabled" };
     let change = match change {
         Create(_) | Mirror(_, None) => "created",
@@ -221,5 +281,10 @@ pub fn account_change(
         Remove => "removed",
         AddKeys(_) | SetLogins(..) | Mirror(..) => return vec![],
     };
-    of_operation(host, EventKind::Account, account, || json!({ "change": change }))
+    of_operation(
+        host,
+        EventKind::Account,
+        account,
+        || json!({ "change": change }),
+    )
 }

@@ -57,9 +57,17 @@ fn host_of(bare: &str) -> &str {
 /// The name of a sender in a field. `content` is the class of its stanza.
 fn sender_name(address: &str, content: &str, options: &Options) -> String {
     let (bare, resource) = address.split_once('/').unwrap_or((address, ""));
-    let bare = if bare.len() > SENDER_BYTES_MAX { host_of(bare) } else { bare };
+    let bare = if bare.len() > SENDER_BYTES_MAX {
+        host_of(bare)
+    } else {
+        bare
+    };
     // Anybody can provoke errors and receipts from an address, so they do not count against its messages.
-    let mark = if matches!(content, "error" | "receipt") { ANSWER_MARK } else { "" };
+    let mark = if matches!(content, "error" | "receipt") {
+        ANSWER_MARK
+    } else {
+        ""
+    };
     match resource.is_empty() || options.domain(host_of(bare)).is_some() {
         true => format!("{mark}{bare}"),
         false => format!("{mark}{:.HASH_DIGITS$}:{bare}", event_id("", address)),
@@ -70,7 +78,10 @@ fn sender_name(address: &str, content: &str, options: &Options) -> String {
 fn path<'a>(name: &'a str, options: &Options) -> Vec<&'a str> {
     let sender = name.trim_start_matches(ANSWER_MARK);
     let is_hash = |text: &str| text.len() == HASH_DIGITS && !text.contains('[');
-    let bare = sender.split_once(':').filter(|it| is_hash(it.0)).map_or(sender, |it| it.1);
+    let bare = sender
+        .split_once(':')
+        .filter(|it| is_hash(it.0))
+        .map_or(sender, |it| it.1);
     let Share { domain, account } = Share::of(bare, options);
     let mut path = vec![if name == sender { domain } else { ANSWERS }, account];
     if domain == OTHER_SERVERS {
@@ -83,7 +94,10 @@ fn path<'a>(name: &'a str, options: &Options) -> Vec<&'a str> {
 /// The address for which the records of `owner` count. A room knows its users, so it ignores their resources.
 pub(super) fn sender_at<'a>(owner: &BareJid, sender: &'a str, options: &Options) -> &'a str {
     let is_room = options.conference(owner.domain().as_str()).is_some();
-    sender.split_once('/').filter(|_| is_room).map_or(sender, |(bare, _)| bare)
+    sender
+        .split_once('/')
+        .filter(|_| is_room)
+        .map_or(sender, |(bare, _)| bare)
 }
 
 /// The end of the field of a record, which names its sender. The changes of the API count for their room.
@@ -94,15 +108,27 @@ pub(super) fn field_suffix(address: &BareJid, record: &mut Members, options: &Op
         true => member("user").map(str::to_owned),
         false => Some(format!("{room}/{}", member("nick").unwrap_or_default())),
     });
-    let sender = member("sender").or(member("from")).or(entrant.as_deref()).unwrap_or(address.as_str());
+    let sender = member("sender")
+        .or(member("from"))
+        .or(entrant.as_deref())
+        .unwrap_or(address.as_str());
     let content = member("content").unwrap_or_default();
-    let mark = if is_own || member("user") == Some(address.as_str()) { AUTHOR_MARK } else { "" };
-    format!("-{mark}&{}", sender_name(sender_at(address, sender, options), content, options))
+    let mark = if is_own || member("user") == Some(address.as_str()) {
+        AUTHOR_MARK
+    } else {
+        ""
+    };
+    format!(
+        "-{mark}&{}",
+        sender_name(sender_at(address, sender, options), content, options)
+    )
 }
 
 /// The hosted account whose nickname is the sender of the record in this field, if this record shows that.
 pub fn author_of_field(field: &str) -> Option<&str> {
-    field.rsplit_once('&').filter(|it| it.0.ends_with(AUTHOR_MARK))?;
+    field
+        .rsplit_once('&')
+        .filter(|it| it.0.ends_with(AUTHOR_MARK))?;
     Some(parse_field(field)?.0)
 }
 
@@ -113,7 +139,8 @@ pub(super) fn is_author_full(
     options: &Options,
     filter: impl Fn(&Receiver) -> bool,
 ) -> bool {
-    let (Share { domain, account }, backlogs) = (Share::of(room, options), options.event_backlogs.load());
+    let (Share { domain, account }, backlogs) =
+        (Share::of(room, options), options.event_backlogs.load());
     let mut full = options
         .receivers
         .iter()
@@ -124,13 +151,21 @@ pub(super) fn is_author_full(
 
 /// The path of the sender for which the record in this field counts.
 pub fn path_of_field<'a>(field: &'a str, options: &Options) -> Vec<&'a str> {
-    let sender = field.rsplit_once('&').map(|it| it.1).or_else(|| Some(parse_field(field)?.0));
+    let sender = field
+        .rsplit_once('&')
+        .map(|it| it.1)
+        .or_else(|| Some(parse_field(field)?.0));
     path(sender.unwrap_or_default(), options)
 }
 
 /// Whether any share is full. Otherwise an admission needs no further work.
 pub(super) fn has_full(options: &Options) -> bool {
-    !options.receivers.is_empty() && options.event_backlogs.load().values().any(|it| !it.full.is_empty())
+    !options.receivers.is_empty()
+        && options
+            .event_backlogs
+            .load()
+            .values()
+            .any(|it| !it.full.is_empty())
 }
 
 /// The worst state of a sender's shares, in the queues of the receivers that pass `filter`. A login has no stanza.
@@ -142,11 +177,20 @@ pub(super) fn state_of(
 ) -> QueueState {
     let state = |receiver: &Receiver| {
         let backlogs = options.event_backlogs.load();
-        let full = &backlogs.get(&receiver.name).filter(|it| !it.full.is_empty())?.full;
+        let full = &backlogs
+            .get(&receiver.name)
+            .filter(|it| !it.full.is_empty())?
+            .full;
         let name = sender_name(sender, stanza.map_or("", |it| classify(it).name()), options);
         let path = path(&name, options);
-        let states = (1..=path.len()).filter_map(|end| full.get(path[0])?.get(&path[1..end].join(" ")));
+        let states =
+            (1..=path.len()).filter_map(|end| full.get(path[0])?.get(&path[1..end].join(" ")));
         states.max().copied().filter(|_| filter(receiver))
     };
-    options.receivers.iter().filter_map(state).max().unwrap_or_default()
+    options
+        .receivers
+        .iter()
+        .filter_map(state)
+        .max()
+        .unwrap_or_default()
 }

@@ -44,7 +44,10 @@ impl SigningKey {
 
     /// See [`Head::signature`].
     pub(super) fn sign_head(&self, journal: &str, address: &str, head: &Head) -> String {
-        self.sign(&format!("head {journal} {address} {} {} {}", head.chain, head.number, head.hash))
+        self.sign(&format!(
+            "head {journal} {address} {} {} {}",
+            head.chain, head.number, head.hash
+        ))
     }
 }
 
@@ -75,14 +78,22 @@ impl Head {
         key: SigningKey,
         event: &mut Members,
     ) {
-        let (chain, number) = (if self.number == 0 { id } else { self.chain }, self.number.saturating_add(1));
+        let (chain, number) = (
+            if self.number == 0 { id } else { self.chain },
+            self.number.saturating_add(1),
+        );
         event.extend(members(
             json!({ "journal": journal, "chain": chain, "number": number, "previous": self.hash }),
         ));
-        event.insert("previous_head".into(), digest(self.signature.as_bytes()).into());
+        event.insert(
+            "previous_head".into(),
+            digest(self.signature.as_bytes()).into(),
+        );
         (self.chain, self.number, self.hash, self.id) = (chain, number, hash(event), id);
         self.signature = key.sign_head(journal, address, self);
-        event.extend(members(json!({ "hash": self.hash, "signature": key.sign(&self.hash) })));
+        event.extend(members(
+            json!({ "hash": self.hash, "signature": key.sign(&self.hash) }),
+        ));
     }
 }
 
@@ -98,10 +109,20 @@ pub(super) fn digest(bytes: &[u8]) -> String {
 impl Receiver {
     /// A journal of these addresses, with the default limit.
     pub fn journal(name: &str, addresses: &[&str]) -> Self {
-        use EventKind::{Affiliation, Joined, Left, Message, MessageSent, RoomMessage, RoomPrivateMessage};
+        use EventKind::{
+            Affiliation, Joined, Left, Message, MessageSent, RoomMessage, RoomPrivateMessage,
+        };
         Self {
             name: name.to_owned(),
-            kinds: vec![Message, MessageSent, RoomMessage, RoomPrivateMessage, Joined, Left, Affiliation],
+            kinds: vec![
+                Message,
+                MessageSent,
+                RoomMessage,
+                RoomPrivateMessage,
+                Joined,
+                Left,
+                Affiliation,
+            ],
             addresses: addresses.iter().map(ToString::to_string).collect(),
             journal_max: Some(QUEUE_MAX),
         }
@@ -123,12 +144,22 @@ pub(crate) fn after_takeover(
     states: &States,
     repeated_writes: usize,
 ) -> Option<Vec<Write>> {
-    let last = states.get::<LastEvent>().filter(|last| repeated_writes > 0 && !last.heads.is_empty())?;
-    Some(last.heads.iter().map(|(name, head)| JOURNAL_HEADS.set(address, name, head)).collect())
+    let last = states
+        .get::<LastEvent>()
+        .filter(|last| repeated_writes > 0 && !last.heads.is_empty())?;
+    Some(
+        last.heads
+            .iter()
+            .map(|(name, head)| JOURNAL_HEADS.set(address, name, head))
+            .collect(),
+    )
 }
 
 /// The error for a stanza that a full journal cannot take (RFC 6120 §8.3.3.18).
 pub(crate) fn refusal() -> StanzaError {
-    let text = "This was not delivered, because the server cannot record it now. Please try again later.";
-    Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait)
+    let text =
+        "This was not delivered, because the server cannot record it now. Please try again later.";
+    Condition::ResourceConstraint
+        .text(text)
+        .of_type(ErrorType::Wait)
 }

@@ -12,7 +12,11 @@ use crate::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
 use crate::store::QueueState;
 
 /// `Decision::enforce` at an account, with the event.
-pub fn enforce_at_account(decision: &Decision, stanza: &mut Stanza, cx: &mut Cx<'_, '_>) -> Verdict {
+pub fn enforce_at_account(
+    decision: &Decision,
+    stanza: &mut Stanza,
+    cx: &mut Cx<'_, '_>,
+) -> Verdict {
     record_at_account(decision, stanza, cx);
     decision.enforce(stanza, cx.step)
 }
@@ -20,14 +24,23 @@ pub fn enforce_at_account(decision: &Decision, stanza: &mut Stanza, cx: &mut Cx<
 /// Writes the event, if the decision stops the stanza.
 pub fn record_at_account(decision: &Decision, stanza: &Stanza, cx: &mut Cx<'_, '_>) {
     if cx.session.exists
-        && let Some(change) = record(decision, stanza, (&cx.session.address, &cx.session.features), cx.step)
+        && let Some(change) = record(
+            decision,
+            stanza,
+            (&cx.session.address, &cx.session.features),
+            cx.step,
+        )
     {
         cx.commit(session::Change::Feature(change));
     }
 }
 
 /// `Decision::enforce` at a room, with the event.
-pub fn enforce_at_room(decision: &Decision, stanza: &mut Stanza, cx: &mut RoomCx<'_, '_>) -> Verdict {
+pub fn enforce_at_room(
+    decision: &Decision,
+    stanza: &mut Stanza,
+    cx: &mut RoomCx<'_, '_>,
+) -> Verdict {
     record_at_room(decision, stanza, cx.room, cx.step);
     decision.enforce(stanza, cx.step)
 }
@@ -53,17 +66,30 @@ fn record<M: Machine>(
     step: &mut Step<'_, M>,
 ) -> Option<FeatureChange> {
     let (options, from) = (step.env.options, stanza.from.as_ref()?);
-    let rule = decision.refusing_rule(stanza).filter(|_| !options.receivers.is_empty())?;
-    let indirect = [session::indirect_receivers(stanza), crate::author::all(stanza, options)].concat();
+    let rule = decision
+        .refusing_rule(stanza)
+        .filter(|_| !options.receivers.is_empty())?;
+    let indirect = [
+        session::indirect_receivers(stanza),
+        crate::author::all(stanza, options),
+    ]
+    .concat();
     let filter = |receiver: &Receiver| {
         // Apps and servers send the other stanzas without an action of the user.
         let is_attempt = match stanza.kind {
             Kind::Message(_) => receiver.takes(stanza),
-            Kind::Presence(kind) => kind == PresenceType::Subscribe || stanza.facts.contains(Facts::MUC),
+            Kind::Presence(kind) => {
+                kind == PresenceType::Subscribe || stanza.facts.contains(Facts::MUC)
+            }
             Kind::Iq(kind) => kind == IqType::Set,
         };
-        let mut parties =
-            stanza.from.iter().chain(&stanza.to).chain(&indirect).chain([&**owner.0]).map(Jid::to_bare);
+        let mut parties = stanza
+            .from
+            .iter()
+            .chain(&stanza.to)
+            .chain(&indirect)
+            .chain([&**owner.0])
+            .map(Jid::to_bare);
         let sender = backlog::sender_at(owner.0, from.as_str(), options);
         is_attempt
             && parties.any(|it| receiver.covers(&it, options))

@@ -14,10 +14,15 @@ use crate::store::QueueState;
 /// The state of the queues for a stanza to a room. The records of hosts count for the room itself.
 pub(crate) fn queue_state(room: &Room, stanza: &Stanza, env: &Env<'_>) -> QueueState {
     use EventKind::{Affiliation, Joined, Left, RoomMessage, RoomPrivateMessage};
-    let Some(from) = stanza.from.as_ref().filter(|_| backlog::has_full(env.options)) else {
+    let Some(from) = stanza
+        .from
+        .as_ref()
+        .filter(|_| backlog::has_full(env.options))
+    else {
         return QueueState::Normal;
     };
-    let is_mediated = stanza.facts.contains(Facts::MUC_USER) && stanza.to.as_ref().is_some_and(Jid::is_bare);
+    let is_mediated =
+        stanza.facts.contains(Facts::MUC_USER) && stanza.to.as_ref().is_some_and(Jid::is_bare);
     let takes = |it: &Receiver| match stanza.kind {
         Kind::Message(MessageType::Groupchat) => it.has_any(&[RoomMessage]) && it.takes(stanza),
         // An invitation can grant a membership.
@@ -26,7 +31,8 @@ pub(crate) fn queue_state(room: &Room, stanza: &Stanza, env: &Env<'_>) -> QueueS
         _ => it.has_any(&[Joined, Left, Affiliation]),
     };
     let filter = |it: &Receiver| it.covers(&room.address, env.options) && takes(it);
-    let state = |sender: &Jid| backlog::state_of(sender.as_bare_str(), Some(stanza), env.options, filter);
+    let state =
+        |sender: &Jid| backlog::state_of(sender.as_bare_str(), Some(stanza), env.options, filter);
     state(from).max(match room.sender(stanza) {
         Some(occupant) => copies_state(room, stanza, &occupant.jid, env),
         None if env.options.is_host_address(from) => state(&room.address),
@@ -48,7 +54,8 @@ pub(crate) fn copies_state(room: &Room, stanza: &Stanza, shown: &Jid, env: &Env<
             && (room.occupants.iter().any(|one| covers(&one.user))
                 || room.notified_members(env).into_iter().any(covers))
     };
-    let state = |sender: &Jid| backlog::state_of(sender.as_str(), Some(stanza), env.options, filter);
+    let state =
+        |sender: &Jid| backlog::state_of(sender.as_str(), Some(stanza), env.options, filter);
     // A copy names the real sender to a user who may know it.
     let real = room.sender(stanza).map(|it| state(&it.shown().jid));
     state(shown).max(real.unwrap_or_default())
@@ -62,7 +69,13 @@ pub(crate) fn emit(
     details: impl FnOnce(&Room) -> Value,
     step: &mut Step<'_, Room>,
 ) {
-    if let Some(change) = write(kind, (&room.address, &room.features), filter, || details(room), step) {
+    if let Some(change) = write(
+        kind,
+        (&room.address, &room.features),
+        filter,
+        || details(room),
+        step,
+    ) {
         room.commit(Change::Feature(change), step);
     }
 }
@@ -75,7 +88,11 @@ pub(crate) fn on_message(
     recipient: Option<&BareJid>,
     step: &mut Step<'_, Room>,
 ) {
-    let kind = if recipient.is_some() { EventKind::RoomPrivateMessage } else { EventKind::RoomMessage };
+    let kind = if recipient.is_some() {
+        EventKind::RoomPrivateMessage
+    } else {
+        EventKind::RoomMessage
+    };
     let details = |room: &Room| {
         let mut details = message(said, archive_id);
         details["sender"] = json!(room.author_of(said).map(|author| author.user.as_str()));
@@ -86,7 +103,12 @@ pub(crate) fn on_message(
 }
 
 /// Writes the event of an invitation, or of its refusal, that the room sends for this user.
-pub(crate) fn on_invitation(room: &mut Room, sent: &Stanza, sender: &Jid, step: &mut Step<'_, Room>) {
+pub(crate) fn on_invitation(
+    room: &mut Room,
+    sent: &Stanza,
+    sender: &Jid,
+    step: &mut Step<'_, Room>,
+) {
     let details = |_: &Room| {
         let mut details = message(sent, None);
         details["sender"] = sender.as_bare_str().into();
@@ -104,8 +126,7 @@ pub(crate) fn on_affiliation(
     step: &mut Step<'_, Room>,
 ) {
     let sender = by.map(|it| it.as_str());
-    let details =
-        |_: &Room| json!({ "user": user.as_str(), "affiliation": affiliation.name(), "sender": sender });
+    let details = |_: &Room| json!({ "user": user.as_str(), "affiliation": affiliation.name(), "sender": sender });
     emit(room, EventKind::Affiliation, |_| true, details, step);
 }
 
@@ -113,16 +134,25 @@ pub(crate) fn on_affiliation(
 pub(crate) fn of_change(change: &Change, occupants: &Occupants) -> Vec<(EventKind, Value)> {
     let left = |occupant: &Occupant| {
         Vec::from_iter(
-            occupant.sessions.iter().map(|it| (EventKind::Left, occupancy(&occupant.jid, &it.jid))),
+            occupant
+                .sessions
+                .iter()
+                .map(|it| (EventKind::Left, occupancy(&occupant.jid, &it.jid))),
         )
     };
     match change {
         Change::Entered(occupant) => {
-            let new = occupant.sessions.iter().filter(|it| occupants.by_session(&it.jid).is_none());
-            new.map(|it| (EventKind::Joined, occupancy(&occupant.jid, &it.jid))).collect()
+            let new = occupant
+                .sessions
+                .iter()
+                .filter(|it| occupants.by_session(&it.jid).is_none());
+            new.map(|it| (EventKind::Joined, occupancy(&occupant.jid, &it.jid)))
+                .collect()
         }
         Change::Left(client) => Vec::from_iter(
-            occupants.by_session(client).map(|it| (EventKind::Left, occupancy(&it.jid, client))),
+            occupants
+                .by_session(client)
+                .map(|it| (EventKind::Left, occupancy(&it.jid, client))),
         ),
         Change::Destroyed => occupants.iter().flat_map(left).collect(),
         _ => vec![],

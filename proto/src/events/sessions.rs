@@ -59,8 +59,12 @@ fn announced<'a>(cx: &'a Cx<'_, '_>) -> Option<&'a BTreeMap<SessionId, Announced
 /// Writes an event of a session, together with the events that the session owes afterwards.
 pub(super) fn announce(cx: &mut Cx<'_, '_>, kind: EventKind, sid: SessionId, client: &str) {
     let is_available = kind == EventKind::Available && is_wanted(cx, EventKind::Unavailable);
-    let owes = is_available || kind != EventKind::Disconnected && is_wanted(cx, EventKind::Disconnected);
-    let session = owes.then(|| AnnouncedSession { client: client.into(), is_available });
+    let owes =
+        is_available || kind != EventKind::Disconnected && is_wanted(cx, EventKind::Disconnected);
+    let session = owes.then(|| AnnouncedSession {
+        client: client.into(),
+        is_available,
+    });
     let mut writes = vec![];
     if announced(cx).and_then(|all| all.get(&sid)) != session.as_ref() {
         let was_listed = announced(cx).is_some();
@@ -70,7 +74,13 @@ pub(super) fn announce(cx: &mut Cx<'_, '_>, kind: EventKind, sid: SessionId, cli
         writes.push(cx.session.features.write(account, AnnouncedSessions::NAME));
     }
     let owner = (&cx.session.address, &cx.session.features);
-    if let Some((change, event)) = prepare(kind, owner, |_| true, || json!({ "client": client }), cx.step) {
+    if let Some((change, event)) = prepare(
+        kind,
+        owner,
+        |_| true,
+        || json!({ "client": client }),
+        cx.step,
+    ) {
         writes.extend(event);
         cx.commit(Change::Feature(change));
     }
@@ -81,8 +91,14 @@ pub(super) fn announce(cx: &mut Cx<'_, '_>, kind: EventKind, sid: SessionId, cli
 
 /// Writes the last events of the sessions that were lost with their nodes.
 pub(crate) fn end_lost(cx: &mut Cx<'_, '_>) {
-    let lost = announced(cx).into_iter().flatten().filter(|(sid, _)| cx.session.resource(**sid).is_none());
-    for (sid, session) in lost.map(|(sid, session)| (*sid, session.clone())).collect::<Vec<_>>() {
+    let lost = announced(cx)
+        .into_iter()
+        .flatten()
+        .filter(|(sid, _)| cx.session.resource(**sid).is_none());
+    for (sid, session) in lost
+        .map(|(sid, session)| (*sid, session.clone()))
+        .collect::<Vec<_>>()
+    {
         if session.is_available {
             announce(cx, EventKind::Unavailable, sid, &session.client);
         }
@@ -93,6 +109,7 @@ pub(crate) fn end_lost(cx: &mut Cx<'_, '_>) {
 /// Removes an account without such sessions from [`ANNOUNCED`].
 pub(crate) fn check_index(cx: &mut Cx<'_, '_>) {
     if announced(cx).is_none() {
-        cx.step.persist(vec![index_write(&cx.session.address, false)]);
+        cx.step
+            .persist(vec![index_write(&cx.session.address, false)]);
     }
 }

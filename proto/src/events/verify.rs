@@ -53,11 +53,16 @@ pub struct Report {
 impl Verifier {
     /// A verifier that accepts only records of this journal, with the signature of one of these keys.
     pub fn new(journal: &str, keys: Vec<SigningKey>) -> Self {
-        Self { signer: Some((journal.to_owned(), keys)), ..Self::default() }
+        Self {
+            signer: Some((journal.to_owned(), keys)),
+            ..Self::default()
+        }
     }
 
     fn is_signed(&self, fits: impl Fn(&str, &SigningKey) -> bool) -> bool {
-        self.signer.as_ref().is_none_or(|(journal, keys)| keys.iter().any(|key| fits(journal, key)))
+        self.signer
+            .as_ref()
+            .is_none_or(|(journal, keys)| keys.iter().any(|key| fits(journal, key)))
     }
 
     /// Whether the server has written this stored head.
@@ -74,30 +79,57 @@ impl Verifier {
         let link = match Link::deserialize(&record) {
             Ok(link) => link,
             Err(error) => {
-                return self.problems.push(format!("the event {} is no record: {error}", record["event_id"]));
+                return self.problems.push(format!(
+                    "the event {} is no record: {error}",
+                    record["event_id"]
+                ));
             }
         };
-        let Link { address, chain, number, previous, hash: own, at } = link;
-        let is_signed = self
-            .is_signed(|journal, key| record["journal"] == journal && record["signature"] == key.sign(&own));
-        let before = Head { chain, number: number.saturating_sub(1), hash: previous, ..Head::default() };
+        let Link {
+            address,
+            chain,
+            number,
+            previous,
+            hash: own,
+            at,
+        } = link;
+        let is_signed = self.is_signed(|journal, key| {
+            record["journal"] == journal && record["signature"] == key.sign(&own)
+        });
+        let before = Head {
+            chain,
+            number: number.saturating_sub(1),
+            hash: previous,
+            ..Head::default()
+        };
         let follows_head = number == 1
             || self.is_signed(|journal, key| {
-                record["previous_head"] == digest(key.sign_head(journal, &address, &before).as_bytes())
+                record["previous_head"]
+                    == digest(key.sign_head(journal, &address, &before).as_bytes())
             });
         let mut record = members(record);
         record.retain(|name, _| name != "hash" && name != "signature");
         // A chain begins with the number 1.
-        let (is_changed, hashes) =
-            (number == 0 || !is_signed || hash(&record) != own, (before.hash, own, at));
-        let differs =
-            *self.chain(&address, chain).records.entry(number).or_insert_with(|| hashes.clone()) != hashes;
+        let (is_changed, hashes) = (
+            number == 0 || !is_signed || hash(&record) != own,
+            (before.hash, own, at),
+        );
+        let differs = *self
+            .chain(&address, chain)
+            .records
+            .entry(number)
+            .or_insert_with(|| hashes.clone())
+            != hashes;
         if is_changed {
-            self.problems.push(format!("{address}: record {number} was changed"));
+            self.problems
+                .push(format!("{address}: record {number} was changed"));
         } else if differs {
-            self.problems.push(format!("{address}: record {number} exists in two versions"));
+            self.problems
+                .push(format!("{address}: record {number} exists in two versions"));
         } else if !follows_head {
-            self.problems.push(format!("{address}: the stored head was changed before record {number}"));
+            self.problems.push(format!(
+                "{address}: the stored head was changed before record {number}"
+            ));
         }
     }
 
@@ -116,21 +148,40 @@ impl Verifier {
 
     /// Checks all chains. The heads must cover all records before the time `covered_until`.
     pub fn finish(self, covered_until: u64) -> Report {
-        let mut report = Report { chains: self.chains.len(), problems: self.problems, ..Report::default() };
+        let mut report = Report {
+            chains: self.chains.len(),
+            problems: self.problems,
+            ..Report::default()
+        };
         let mut last_address = None;
         for ((address, _), chain) in &self.chains {
             if last_address.replace(address) == Some(address) {
-                report
-                    .problems
-                    .push(format!("{address}: a second chain begins, because the stored head was lost"));
+                report.problems.push(format!(
+                    "{address}: a second chain begins, because the stored head was lost"
+                ));
             }
-            let end = chain.heads.iter().map(|head| head.number).fold(chain.start.number, u64::max);
+            let end = chain
+                .heads
+                .iter()
+                .map(|head| head.number)
+                .fold(chain.start.number, u64::max);
             report.records += chain.records.len();
             if let Some((first, (.., at))) = chain.records.range(end.saturating_add(1)..).next() {
-                let list = if *at < covered_until { &mut report.problems } else { &mut report.uncovered };
-                list.push(format!("{address}: no head covers the records from {first} on"));
+                let list = if *at < covered_until {
+                    &mut report.problems
+                } else {
+                    &mut report.uncovered
+                };
+                list.push(format!(
+                    "{address}: no head covers the records from {first} on"
+                ));
             }
-            report.problems.extend(chain.problems(end).iter().map(|problem| format!("{address}: {problem}")));
+            report.problems.extend(
+                chain
+                    .problems(end)
+                    .iter()
+                    .map(|problem| format!("{address}: {problem}")),
+            );
         }
         report
     }
@@ -144,9 +195,13 @@ impl Chain {
         };
         let (mut problems, mut last, mut last_hash) = (vec![], self.start.number, &self.start.hash);
         if self.heads.iter().all(|head| head.number < last) && last > 0 {
-            problems.push(format!("the stored head was lost or set back after record {last}"));
+            problems.push(format!(
+                "the stored head was lost or set back after record {last}"
+            ));
         }
-        for (&number, (previous, hash, _)) in self.records.iter().filter(|it| *it.0 > self.start.number) {
+        for (&number, (previous, hash, _)) in
+            self.records.iter().filter(|it| *it.0 > self.start.number)
+        {
             if number - last > 1 {
                 problems.push(missing(last + 1, number - 1));
             } else if previous != last_hash {
@@ -155,9 +210,15 @@ impl Chain {
             (last, last_hash) = (number, hash);
         }
         problems.extend((last < end).then(|| missing(last + 1, end)));
-        let differs = |head: &&Head| self.records.get(&head.number).is_some_and(|it| it.1 != head.hash);
+        let differs = |head: &&Head| {
+            self.records
+                .get(&head.number)
+                .is_some_and(|it| it.1 != head.hash)
+        };
         let changed = self.heads.iter().filter(differs);
-        problems.extend(changed.map(|head| format!("record {} or an earlier one was changed", head.number)));
+        problems.extend(
+            changed.map(|head| format!("record {} or an earlier one was changed", head.number)),
+        );
         problems
     }
 }

@@ -18,8 +18,16 @@ impl<P: Protocol> ExternalDomain<P> {
         event: SmEvent,
         step: &mut Step<'_, Self>,
     ) {
-        let found = self.connections.iter_mut().find(|it| (it.sid, it.socket) == (sid, socket));
-        let Some(queue) = found.map(|it| &mut it.queue).filter(|queue| queue.is_attached()) else { return };
+        let found = self
+            .connections
+            .iter_mut()
+            .find(|it| (it.sid, it.socket) == (sid, socket));
+        let Some(queue) = found
+            .map(|it| &mut it.queue)
+            .filter(|queue| queue.is_attached())
+        else {
+            return;
+        };
         match event {
             SmEvent::Stanza(number, stanza) => {
                 if queue.accept(number, socket, step) {
@@ -36,7 +44,10 @@ impl<P: Protocol> ExternalDomain<P> {
                 Ok(0) => {}
                 Ok(_) => self.confirm(sid, h, step),
                 Err(AckTooHigh) => {
-                    step.socket(socket, ToSocket::End(StreamError::handled_too_high(h, queue.sent)));
+                    step.socket(
+                        socket,
+                        ToSocket::End(StreamError::handled_too_high(h, queue.sent)),
+                    );
                     self.refuse_all(sid, &P::unavailable(&self.address), step);
                 }
             },
@@ -48,14 +59,25 @@ impl<P: Protocol> ExternalDomain<P> {
 
     /// Counts the stanzas of a connection up to `number` as handled. All their effects must survive a failover by now.
     pub fn count(&mut self, sid: SessionId, number: u32, step: &mut Step<'_, Self>) {
-        if self.connection(sid).is_some_and(|connection| connection.queue.can_count(number)) {
+        if self
+            .connection(sid)
+            .is_some_and(|connection| connection.queue.can_count(number))
+        {
             self.commit(Change::InboundHandled(sid, number), step);
         }
     }
 
     /// Routes a stanza of the peer, which may only send for its own domain.
-    pub(super) fn handle_inbound(&mut self, sid: SessionId, mut stanza: Stanza, step: &mut Step<'_, Self>) {
-        let is_own = stanza.from.as_ref().is_some_and(|from| from.domain() == self.address.domain());
+    pub(super) fn handle_inbound(
+        &mut self,
+        sid: SessionId,
+        mut stanza: Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
+        let is_own = stanza
+            .from
+            .as_ref()
+            .is_some_and(|from| from.domain() == self.address.domain());
         if !is_own
             || stanza.to.is_none()
             || self.connection(sid).is_none()
@@ -63,16 +85,18 @@ impl<P: Protocol> ExternalDomain<P> {
         {
             return;
         }
-        if let Err(error) =
-            write_queue::check(&stanza, step.queue, || self.commit(Change::InputRecorded, step))
-        {
+        if let Err(error) = write_queue::check(&stanza, step.queue, || {
+            self.commit(Change::InputRecorded, step)
+        }) {
             return step.refuse(&stanza, error);
         }
         if let Some(to) = stanza.to.as_ref().and_then(|to| step.options.respelled(to)) {
             stanza.to = Some(to);
         }
         step.out.is_partition_busy |= self.load.count(step.now);
-        let mut verdict = step.features.filter_external(step, &mut self.budgets, &mut stanza);
+        let mut verdict = step
+            .features
+            .filter_external(step, &mut self.budgets, &mut stanza);
         if verdict == Verdict::Pass {
             verdict = crate::rules::of_external(&stanza, step).enforce(&mut stanza, step);
         }

@@ -24,7 +24,10 @@ pub(crate) use connections::refuse;
 use partition::{LoadMeter, Origin};
 
 /// A placeholder for the socket of a connection that has never had one.
-pub(crate) const NO_SOCKET: SocketId = SocketId { node: Incarnation(0), number: 0 };
+pub(crate) const NO_SOCKET: SocketId = SocketId {
+    node: Incarnation(0),
+    number: 0,
+};
 
 /// The rules for one type of connection. The implementing type is the state that each such connection has.
 pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
@@ -45,7 +48,11 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
     );
 
     /// Sends a stanza to the domain.
-    fn send(domain: &mut ExternalDomain<Self>, stanza: Stanza, step: &mut Step<'_, ExternalDomain<Self>>);
+    fn send(
+        domain: &mut ExternalDomain<Self>,
+        stanza: Stanza,
+        step: &mut Step<'_, ExternalDomain<Self>>,
+    );
 
     /// Sends the answer that the stream of this connection has made to one of its stanzas.
     fn answer(
@@ -72,7 +79,11 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
     );
 
     /// No connection came in time, or too many stanzas wait. Removes the connection and refuses its stanzas.
-    fn give_up(domain: &mut ExternalDomain<Self>, sid: SessionId, step: &mut Step<'_, ExternalDomain<Self>>);
+    fn give_up(
+        domain: &mut ExternalDomain<Self>,
+        sid: SessionId,
+        step: &mut Step<'_, ExternalDomain<Self>>,
+    );
 
     /// The error for a sender whose stanza did not reach the domain.
     fn unavailable(domain: &BareJid) -> StanzaError;
@@ -85,7 +96,8 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
     );
 
     /// The domain has a new owner.
-    fn on_takeover(_domain: &mut ExternalDomain<Self>, _step: &mut Step<'_, ExternalDomain<Self>>) {}
+    fn on_takeover(_domain: &mut ExternalDomain<Self>, _step: &mut Step<'_, ExternalDomain<Self>>) {
+    }
 }
 
 /// A domain that another server or a component serves. Serialised, it is its own snapshot.
@@ -137,7 +149,10 @@ impl<P> Connection<P> {
 
     /// The origins of the relayed stanzas up to this number.
     fn relayed_until(&self, h: u32) -> impl Iterator<Item = Origin> {
-        self.relayed.iter().take_while(move |it| !sm_queue::is_ahead(it.0, h)).map(|it| it.1)
+        self.relayed
+            .iter()
+            .take_while(move |it| !sm_queue::is_ahead(it.0, h))
+            .map(|it| it.1)
     }
 }
 
@@ -188,12 +203,21 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
 
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
         match input {
-            Input::Login { socket, request, .. } => P::on_authenticated(self, socket, request, step),
+            Input::Login {
+                socket, request, ..
+            } => P::on_authenticated(self, socket, request, step),
             Input::Client { sid, stanza } => self.handle_inbound(sid, stanza, step),
             Input::SmEvent { sid, socket, event } => self.handle_sm_event(sid, socket, event, step),
-            Input::Reattach { sid, socket, last_written } => {
-                let connection = self.connection(sid).filter(|connection| connection.socket == socket);
-                if !connection.is_some_and(|connection| connection.queue.reattach(last_written, socket, step))
+            Input::Reattach {
+                sid,
+                socket,
+                last_written,
+            } => {
+                let connection = self
+                    .connection(sid)
+                    .filter(|connection| connection.socket == socket);
+                if !connection
+                    .is_some_and(|connection| connection.queue.reattach(last_written, socket, step))
                 {
                     step.socket(socket, sm_queue::interruption());
                 }
@@ -201,7 +225,9 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
             Input::Closed { socket, resumable } => {
                 self.handle_lost_sockets(|lost| lost == socket, !resumable, step)
             }
-            Input::NodeLost(node) => self.handle_lost_sockets(|lost| lost.node == node, false, step),
+            Input::NodeLost(node) => {
+                self.handle_lost_sockets(|lost| lost.node == node, false, step)
+            }
             Input::Stanza(mut stanza) => {
                 match crate::rules::of_service(&stanza, step).enforce(&mut stanza, step) {
                     Verdict::Pass => self.send_within_share(stanza, step),
@@ -224,7 +250,14 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
             Change::Added(sid, socket, state) => {
                 self.sid_last = sid;
                 let (queue, relayed) = (SmQueue::default(), VecDeque::new());
-                self.connections.push(Connection { sid, socket, queue, state, holder: None, relayed });
+                self.connections.push(Connection {
+                    sid,
+                    socket,
+                    queue,
+                    state,
+                    holder: None,
+                    relayed,
+                });
             }
             Change::Removed(sid) => self.connections.retain(|connection| connection.sid != sid),
             Change::Attached(old, sid, socket) => {
@@ -234,7 +267,8 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
                         (connection.queue.inbound_handled, connection.queue.pending) =
                             (0, PendingInbound::default());
                     }
-                    (connection.sid, connection.socket, connection.queue.detached) = (sid, socket, None);
+                    (connection.sid, connection.socket, connection.queue.detached) =
+                        (sid, socket, None);
                 });
             }
             Change::Detached(sid, detached) => {
@@ -242,7 +276,12 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
             }
             Change::Sent(sid, stanza, at) => {
                 self.change(sid, |connection| {
-                    connection.queue.push(UnackedStanza { stanza, at, copy_group: 0, offline_id: 0 })
+                    connection.queue.push(UnackedStanza {
+                        stanza,
+                        at,
+                        copy_group: 0,
+                        offline_id: 0,
+                    })
                 });
             }
             Change::Acked(sid, h) => self.change(sid, |connection| {
@@ -250,12 +289,16 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
                 let confirmed = connection.relayed_until(h).count();
                 connection.relayed.drain(..confirmed);
             }),
-            Change::InboundHandled(sid, number) => {
-                self.change(sid, |connection| connection.queue.set_inbound_handled(number))
+            Change::InboundHandled(sid, number) => self.change(sid, |connection| {
+                connection.queue.set_inbound_handled(number)
+            }),
+            Change::State(sid, change) => {
+                self.change(sid, |connection| connection.state.apply(change))
             }
-            Change::State(sid, change) => self.change(sid, |connection| connection.state.apply(change)),
             Change::InputRecorded => {}
-            Change::HeldBy(sid, holder) => self.change(sid, |connection| connection.holder = Some(holder)),
+            Change::HeldBy(sid, holder) => {
+                self.change(sid, |connection| connection.holder = Some(holder))
+            }
             Change::Relayed(sid, origin) => {
                 self.change(sid, |it| it.relayed.push_back((it.queue.sent, origin)))
             }
@@ -265,15 +308,21 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
     fn next_timer(&self) -> Option<ClusterTime> {
         match self.connections.is_empty() {
             true => self.budgets.full_at,
-            false => {
-                self.connections.iter().filter_map(|connection| Some(connection.queue.detached?.until)).min()
-            }
+            false => self
+                .connections
+                .iter()
+                .filter_map(|connection| Some(connection.queue.detached?.until))
+                .min(),
         }
     }
 
     fn on_timer(&mut self, step: &mut Step<'_, Self>) {
-        let is_due =
-            |connection: &Connection<P>| connection.queue.detached.is_some_and(|it| it.until <= step.now);
+        let is_due = |connection: &Connection<P>| {
+            connection
+                .queue
+                .detached
+                .is_some_and(|it| it.until <= step.now)
+        };
         for sid in self.sids(is_due) {
             self.expire(sid, step);
         }
@@ -292,25 +341,41 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
 impl<P: Protocol> ExternalDomain<P> {
     /// The connection of that number.
     pub fn connection(&self, sid: SessionId) -> Option<&Connection<P>> {
-        self.connections.iter().find(|connection| connection.sid == sid)
+        self.connections
+            .iter()
+            .find(|connection| connection.sid == sid)
     }
 
     /// The number of stanzas that the peer has not confirmed.
     pub fn unconfirmed_count(&self) -> usize {
-        self.connections.iter().map(|connection| connection.queue.queue.len()).sum()
+        self.connections
+            .iter()
+            .map(|connection| connection.queue.queue.len())
+            .sum()
     }
 
     /// The stanzas of this partition that the peer has not confirmed.
     pub fn undelivered(&self) -> Vec<Stanza> {
-        self.connections.iter().flat_map(|connection| self.unconfirmed(connection.sid)).collect()
+        self.connections
+            .iter()
+            .flat_map(|connection| self.unconfirmed(connection.sid))
+            .collect()
     }
 
     pub(crate) fn sids(&self, is_wanted: impl Fn(&Connection<P>) -> bool) -> Vec<SessionId> {
-        self.connections.iter().filter(|it| is_wanted(it)).map(|connection| connection.sid).collect()
+        self.connections
+            .iter()
+            .filter(|it| is_wanted(it))
+            .map(|connection| connection.sid)
+            .collect()
     }
 
     fn change(&mut self, sid: SessionId, change: impl FnOnce(&mut Connection<P>)) {
-        if let Some(connection) = self.connections.iter_mut().find(|connection| connection.sid == sid) {
+        if let Some(connection) = self
+            .connections
+            .iter_mut()
+            .find(|connection| connection.sid == sid)
+        {
             change(connection);
         }
     }

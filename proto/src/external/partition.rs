@@ -58,7 +58,10 @@ impl LoadMeter {
     /// Counts a stanza. Returns true once in each period in which the partition is busy.
     pub(super) fn count(&mut self, now: ClusterTime) -> bool {
         if now.0 >= self.until {
-            *self = Self { stanzas: 0, until: now.0 + BUSY_MILLIS };
+            *self = Self {
+                stanzas: 0,
+                until: now.0 + BUSY_MILLIS,
+            };
         }
         self.stanzas = self.stanzas.saturating_add(1);
         self.stanzas == BUSY_STANZAS
@@ -70,7 +73,12 @@ fn count(address: &Jid, options: &Options) -> u8 {
     let domain = address.domain().as_str();
     match options.component(domain) {
         Some(component) => component.partitions.max(1),
-        None => options.federation.rules().rule_for(domain).partitions.max(1),
+        None => options
+            .federation
+            .rules()
+            .rule_for(domain)
+            .partitions
+            .max(1),
     }
 }
 
@@ -92,19 +100,34 @@ pub fn address(domain: &Jid, partition: u8) -> BareJid {
 
 /// The partition that has this [`address`]; 0 for any other address.
 pub fn number(entity: &Jid) -> u8 {
-    let number = entity.node().and_then(|node| node.as_str().strip_prefix(PREFIX)?.parse::<u8>().ok());
-    number.filter(|number| *number < PARTITIONS_MAX).unwrap_or(0)
+    let number = entity
+        .node()
+        .and_then(|node| node.as_str().strip_prefix(PREFIX)?.parse::<u8>().ok());
+    number
+        .filter(|number| *number < PARTITIONS_MAX)
+        .unwrap_or(0)
 }
 
 /// The entity that takes a stanza for an external address. Without a stanza, `to` names the partition.
 pub fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> BareJid {
     let of_sender = |from: &Jid| select(from.as_bare_str().as_bytes(), count(to, options));
-    address(to, stanza.map_or_else(|| number(to), |stanza| stanza.from.as_ref().map_or(0, of_sender)))
+    address(
+        to,
+        stanza.map_or_else(
+            || number(to),
+            |stanza| stanza.from.as_ref().map_or(0, of_sender),
+        ),
+    )
 }
 
 /// The partition of a connection that the peer has opened.
 pub fn of_socket(domain: &Jid, socket: SocketId, options: &Options) -> u8 {
-    select([socket.node.0, socket.number].map(u64::to_le_bytes).as_flattened(), count(domain, options))
+    select(
+        [socket.node.0, socket.number]
+            .map(u64::to_le_bytes)
+            .as_flattened(),
+        count(domain, options),
+    )
 }
 
 impl<P: Protocol> ExternalDomain<P> {
@@ -116,7 +139,9 @@ impl<P: Protocol> ExternalDomain<P> {
     /// Sends a message to another partition. Messages between two partitions keep their order.
     pub(crate) fn tell(&self, partition: u8, message: PartitionMessage, step: &mut Step<'_, Self>) {
         let order = Order::Partition(Box::new(message));
-        step.out.effects.push(Effect::Order(address(&self.address, partition), order));
+        step.out
+            .effects
+            .push(Effect::Order(address(&self.address, partition), order));
     }
 
     /// Sends a message to all other partitions.
@@ -135,7 +160,9 @@ mod tests {
     fn a_busy_partition_is_reported_once_a_minute() {
         let reports = |per_milli: u64| {
             let mut meter = LoadMeter::default();
-            (0..2 * BUSY_MILLIS * per_milli).filter(|it| meter.count(ClusterTime(it / per_milli))).count()
+            (0..2 * BUSY_MILLIS * per_milli)
+                .filter(|it| meter.count(ClusterTime(it / per_milli)))
+                .count()
         };
         assert_eq!([4, 5, 11].map(reports), [0, 2, 2]);
     }

@@ -47,12 +47,19 @@ struct Operation<'a, H> {
 
 impl<'a, H: AccountEnvironment> Operation<'a, H> {
     fn new(host: &'a H, id: &'a GroupId) -> Self {
-        Self { host, id, record: None, bytes: (0, 0) }
+        Self {
+            host,
+            id,
+            record: None,
+            bytes: (0, 0),
+        }
     }
 
     /// Writes the record together with writes that no node reads.
     async fn record(&mut self, mut writes: Vec<Write>) -> Result<(), StoreError> {
-        let field = self.record.get_or_insert_with(|| format!("{}\n{:x}", self.id.id, self.host.random()));
+        let field = self
+            .record
+            .get_or_insert_with(|| format!("{}\n{:x}", self.id.id, self.host.random()));
         writes.push(GROUP_CHANGES.set(&self.id.domain, field, &self.host.now().0));
         self.host.write(writes).await
     }
@@ -60,32 +67,72 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
     /// Publishes the changes of this operation. Without any, it publishes those of an interrupted attempt.
     async fn finish(self) -> Result<(), StoreError> {
         let Some(record) = self.record else {
-            let range = FieldRange { prefix: format!("{}\n", self.id.id), limit: 1, ..FieldRange::default() };
-            let is_open = !GROUP_CHANGES.names(&self.id.domain, range).read(self.host).await?.is_empty();
-            return if is_open { publish(self.host, self.id).await } else { Ok(()) };
+            let range = FieldRange {
+                prefix: format!("{}\n", self.id.id),
+                limit: 1,
+                ..FieldRange::default()
+            };
+            let is_open = !GROUP_CHANGES
+                .names(&self.id.domain, range)
+                .read(self.host)
+                .await?
+                .is_empty();
+            return if is_open {
+                publish(self.host, self.id).await
+            } else {
+                Ok(())
+            };
         };
         publish(self.host, self.id).await?;
-        self.host.write(vec![GROUP_CHANGES.remove(&self.id.domain, &record)]).await
+        self.host
+            .write(vec![GROUP_CHANGES.remove(&self.id.domain, &record)])
+            .await
     }
 
     /// Adds or renames at most [`BATCH_SIZE`] members.
-    async fn add(&mut self, members: &[&Member], changes: &mut MemberChanges) -> Result<(), GroupError> {
+    async fn add(
+        &mut self,
+        members: &[&Member],
+        changes: &mut MemberChanges,
+    ) -> Result<(), GroupError> {
         let (host, owner) = (self.host, self.id.to_string());
         let addresses = members.iter().map(|member| &member.address);
-        let known = BTreeMap::from_iter(GROUP_MEMBERS.get_many(&owner, addresses).read(host).await?);
-        let mut new: Vec<_> =
-            members.iter().map(|it| &it.address).filter(|it| !known.contains_key(*it)).collect();
+        let known =
+            BTreeMap::from_iter(GROUP_MEMBERS.get_many(&owner, addresses).read(host).await?);
+        let mut new: Vec<_> = members
+            .iter()
+            .map(|it| &it.address)
+            .filter(|it| !known.contains_key(*it))
+            .collect();
         let unknown = missing_accounts(host, &self.id.domain, &new).await?;
         new.retain(|address| !unknown.contains(address));
-        let nameless = members.iter().filter(|it| it.name.is_none() && !known.contains_key(&it.address));
-        let public = public_names(host, &self.id.domain, nameless.map(|it| &it.address).collect()).await?;
+        let nameless = members
+            .iter()
+            .filter(|it| it.name.is_none() && !known.contains_key(&it.address));
+        let public = public_names(
+            host,
+            &self.id.domain,
+            nameless.map(|it| &it.address).collect(),
+        )
+        .await?;
         let mut writes = vec![];
-        for Member { address, name } in members.iter().copied().filter(|it| !unknown.contains(&it.address)) {
-            let name = name.as_ref().or(public.get(address)).map(|it| clean_name(it));
-            if known.get(address).is_none_or(|old| name.as_ref().is_some_and(|name| name != old)) {
+        for Member { address, name } in members
+            .iter()
+            .copied()
+            .filter(|it| !unknown.contains(&it.address))
+        {
+            let name = name
+                .as_ref()
+                .or(public.get(address))
+                .map(|it| clean_name(it));
+            if known
+                .get(address)
+                .is_none_or(|old| name.as_ref().is_some_and(|name| name != old))
+            {
                 let name = name.unwrap_or_default();
-                self.bytes.0 +=
-                    known.get(address).map_or(0, |old| quota::member_bytes(address.as_str(), old.as_bytes()));
+                self.bytes.0 += known.get(address).map_or(0, |old| {
+                    quota::member_bytes(address.as_str(), old.as_bytes())
+                });
                 self.bytes.1 += quota::member_bytes(address.as_str(), name.as_bytes());
                 writes.push(GROUP_MEMBERS.set(&owner, address, &name));
             }
@@ -100,7 +147,10 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
         // The index comes first, so the removal of an account finds every membership.
         let index = |address: &&BareJid| ACCOUNT_GROUPS.set(address, &self.id.id, &());
         self.record(new.iter().map(index).collect()).await?;
-        writes.extend(new.iter().flat_map(|address| member_event(host, self.id, address, true)));
+        writes.extend(
+            new.iter()
+                .flat_map(|address| member_event(host, self.id, address, true)),
+        );
         host.write(writes).await?;
         // An account that was removed meanwhile may have left its groups already.
         let gone = missing_accounts(host, &self.id.domain, &new).await?;
@@ -110,18 +160,33 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
     /// Removes at most [`BATCH_SIZE`] members. Returns the number of addresses that were members.
     async fn remove(&mut self, addresses: &[BareJid]) -> Result<usize, StoreError> {
         let owner = self.id.to_string();
-        let known = GROUP_MEMBERS.raw().get_many(&owner, addresses).read(self.host).await?;
+        let known = GROUP_MEMBERS
+            .raw()
+            .get_many(&owner, addresses)
+            .read(self.host)
+            .await?;
         if known.is_empty() {
             return Ok(0);
         }
-        self.bytes.0 +=
-            known.iter().map(|(address, name)| quota::member_bytes(address.as_str(), name)).sum::<usize>();
+        self.bytes.0 += known
+            .iter()
+            .map(|(address, name)| quota::member_bytes(address.as_str(), name))
+            .sum::<usize>();
         self.record(vec![]).await?;
-        let removals = known.iter().map(|(address, _)| GROUP_MEMBERS.remove(&owner, address));
-        let events = known.iter().flat_map(|(address, _)| member_event(self.host, self.id, address, false));
+        let removals = known
+            .iter()
+            .map(|(address, _)| GROUP_MEMBERS.remove(&owner, address));
+        let events = known
+            .iter()
+            .flat_map(|(address, _)| member_event(self.host, self.id, address, false));
         self.host.write(removals.chain(events).collect()).await?;
         self.host
-            .write(known.iter().map(|(address, _)| ACCOUNT_GROUPS.remove(address, &self.id.id)).collect())
+            .write(
+                known
+                    .iter()
+                    .map(|(address, _)| ACCOUNT_GROUPS.remove(address, &self.id.id))
+                    .collect(),
+            )
             .await?;
         Ok(known.len())
     }
@@ -142,12 +207,17 @@ fn member_event(
 async fn publish(host: &impl AccountEnvironment, id: &GroupId) -> Result<(), StoreError> {
     let revision = format!("{:x}-{:x}", host.now().0, host.random()).into_bytes();
     let of_group = stored::get(host, id).await?.map(|_| &revision);
-    host.write(vec![GROUP_REVISIONS.set_or_remove(&id.domain, &id.id, of_group)]).await?;
-    host.write(vec![GROUP_DOMAINS.set("cluster", &id.domain, &revision)]).await?;
+    host.write(vec![
+        GROUP_REVISIONS.set_or_remove(&id.domain, &id.id, of_group),
+    ])
+    .await?;
+    host.write(vec![GROUP_DOMAINS.set("cluster", &id.domain, &revision)])
+        .await?;
 
     let is_confirmed = host.deliver(vec![Message::GroupChanged(id.clone())]).await;
     if host.has_cluster() && !is_confirmed {
-        let reason = "the change of the group is stored, but a node has not read it yet; repeat the change";
+        let reason =
+            "the change of the group is stored, but a node has not read it yet; repeat the change";
         return Err(StoreError::Unavailable(reason.into()));
     }
     Ok(())
@@ -161,9 +231,15 @@ async fn missing_accounts(
 ) -> Result<Vec<BareJid>, StoreError> {
     let listed = ACCOUNTS.get_many(domain, addresses).read(host).await?;
     let (listed, mut missing) = (BTreeMap::from_iter(listed), vec![]);
-    for address in addresses.iter().copied().filter(|address| !listed.contains_key(address.as_str())) {
+    for address in addresses
+        .iter()
+        .copied()
+        .filter(|address| !listed.contains_key(address.as_str()))
+    {
         let is_elsewhere = host.options().foreign_home(address).is_some();
-        if address.domain().as_str() != domain || (!is_elsewhere && host.exists(address).await?.is_none()) {
+        if address.domain().as_str() != domain
+            || (!is_elsewhere && host.exists(address).await?.is_none())
+        {
             missing.push(address.clone());
         }
     }
@@ -182,7 +258,10 @@ async fn public_names(
     };
     let mut by_home = BTreeMap::<_, BTreeSet<_>>::new();
     for address in addresses {
-        by_home.entry(host.options().foreign_home(address)).or_default().insert(address.to_string());
+        by_home
+            .entry(host.options().foreign_home(address))
+            .or_default()
+            .insert(address.to_string());
     }
     let mut entries = vec![];
     for (home, addresses) in by_home {
@@ -190,9 +269,11 @@ async fn public_names(
         entries.extend(match home {
             None => select.read(host).await?,
             // A member whose home does not answer has no name.
-            Some(home) => {
-                host.query_site(home, select.query).await.and_then(select.decode).unwrap_or_default()
-            }
+            Some(home) => host
+                .query_site(home, select.query)
+                .await
+                .and_then(select.decode)
+                .unwrap_or_default(),
         });
     }
     Ok(entries.into_iter().map(name).collect())
@@ -201,7 +282,11 @@ async fn public_names(
 /// Refuses a change of the copy that another site than the primary one keeps.
 fn require_primary(host: &impl AccountEnvironment) -> Result<(), GroupError> {
     let refusal = || GroupError::Invalid("Only the primary site changes shared groups.".into());
-    host.options().sites.is_primary().then_some(()).ok_or_else(refusal)
+    host.options()
+        .sites
+        .is_primary()
+        .then_some(())
+        .ok_or_else(refusal)
 }
 
 /// The name of the lock that serialises changes of the settings of a group. No address has this form.
@@ -213,20 +298,34 @@ fn lock_name(id: &GroupId) -> String {
 async fn purge(host: &impl AccountEnvironment, id: &GroupId) -> Result<(), StoreError> {
     let members = GROUP_MEMBERS.all_names(id.to_string()).read(host).await?;
     for batch in members.chunks(BATCH_SIZE) {
-        let events = batch.iter().flat_map(|address| member_event(host, id, address, false));
+        let events = batch
+            .iter()
+            .flat_map(|address| member_event(host, id, address, false));
         host.write(
-            batch.iter().map(|address| ACCOUNT_GROUPS.remove(address, &id.id)).chain(events).collect(),
+            batch
+                .iter()
+                .map(|address| ACCOUNT_GROUPS.remove(address, &id.id))
+                .chain(events)
+                .collect(),
         )
         .await?;
     }
-    if members.is_empty() { Ok(()) } else { host.write(vec![GROUP_MEMBERS.clear(id.to_string())]).await }
+    if members.is_empty() {
+        Ok(())
+    } else {
+        host.write(vec![GROUP_MEMBERS.clear(id.to_string())]).await
+    }
 }
 
 /// Creates a group or replaces its settings. Returns whether anything changed.
 ///
 /// # Errors
 /// [`GroupError::Invalid`], [`GroupError::Busy`], or the store failed.
-pub async fn put(host: &impl AccountEnvironment, id: &GroupId, group: &Group) -> Result<bool, GroupError> {
+pub async fn put(
+    host: &impl AccountEnvironment,
+    id: &GroupId,
+    group: &Group,
+) -> Result<bool, GroupError> {
     group.check(id, host.options())?;
     replace(host, id, Some(group)).await
 }
@@ -247,7 +346,9 @@ pub async fn unlink(host: &impl AccountEnvironment, id: &GroupId) -> Result<(), 
     let mut after = String::new();
     loop {
         let page = stored::list(host, &id.domain, &after, BATCH_SIZE).await?;
-        let Some((last, _)) = page.last() else { return Ok(()) };
+        let Some((last, _)) = page.last() else {
+            return Ok(());
+        };
         after.clone_from(&last.id);
         for (other, mut group) in page {
             if group.sees.remove(&id.id) {
@@ -265,7 +366,9 @@ pub async fn remove_all(host: &impl AccountEnvironment, domain: &str) -> Result<
     for id in GROUPS.all_names(domain).read(host).await? {
         remove(host, &GroupId::new(domain, id)).await?;
     }
-    Ok(host.write(vec![GROUP_DOMAINS.remove("cluster", domain)]).await?)
+    Ok(host
+        .write(vec![GROUP_DOMAINS.remove("cluster", domain)])
+        .await?)
 }
 
 async fn replace(
@@ -280,21 +383,25 @@ async fn replace(
         operation.finish().await?;
         return Ok(false);
     }
-    let bytes = |group: Option<&Group>| group.map_or(0, |group| quota::settings_bytes(&id.id, group));
+    let bytes =
+        |group: Option<&Group>| group.map_or(0, |group| quota::settings_bytes(&id.id, group));
     quota::check(host, &id.domain, bytes(old.as_ref()), bytes(new))?;
     let lock = Lock::take(host, &lock_name(id)).await?;
     let written = async {
         let host = &lock.fence(host);
         if new.is_some() && stored::get(host, id).await?.is_none() {
             if GROUPS.count(&id.domain).read(host).await? >= GROUPS_MAX {
-                return Err(GroupError::Invalid(format!("A domain may have {GROUPS_MAX} groups.")));
+                return Err(GroupError::Invalid(format!(
+                    "A domain may have {GROUPS_MAX} groups."
+                )));
             }
             // A new group inherits no member of an earlier group with this id.
             purge(host, id).await?;
         }
         operation.record(vec![]).await?;
         lock.check(host)?;
-        host.write(vec![GROUPS.set_or_remove(&id.domain, &id.id, new)]).await?;
+        host.write(vec![GROUPS.set_or_remove(&id.domain, &id.id, new)])
+            .await?;
         if new.is_none() {
             purge(host, id).await?;
         }
@@ -324,7 +431,11 @@ pub async fn change_members(
     stored::get(host, id).await?.ok_or(GroupError::Unknown)?;
     let (mut operation, mut changes) = (Operation::new(host, id), MemberChanges::default());
     let add: BTreeMap<_, _> = add.iter().map(|member| (&member.address, member)).collect();
-    let remove: Vec<_> = remove.iter().filter(|address| !add.contains_key(address)).cloned().collect();
+    let remove: Vec<_> = remove
+        .iter()
+        .filter(|address| !add.contains_key(address))
+        .cloned()
+        .collect();
     for batch in remove.chunks(BATCH_SIZE) {
         changes.removed += operation.remove(batch).await?;
     }
@@ -351,10 +462,14 @@ pub async fn set_members(
     members: &[Member],
 ) -> Result<MemberChanges, GroupError> {
     let mut others = BTreeMap::from_iter(GROUP_MEMBERS.all(id.to_string()).read(host).await?);
-    let is_stored = |member: &Member, old: String| member.name.as_ref().is_none_or(|name| *name == old);
+    let is_stored =
+        |member: &Member, old: String| member.name.as_ref().is_none_or(|name| *name == old);
     let mut add = vec![];
     for member in members {
-        if !others.remove(&member.address).is_some_and(|old| is_stored(member, old)) {
+        if !others
+            .remove(&member.address)
+            .is_some_and(|old| is_stored(member, old))
+        {
             add.push(member.clone());
         }
     }
@@ -363,7 +478,10 @@ pub async fn set_members(
 }
 
 /// Removes a closed account from its groups. At another site than the primary one this has no effect.
-pub(crate) async fn leave_all(host: &impl AccountEnvironment, account: &BareJid) -> Result<(), StoreError> {
+pub(crate) async fn leave_all(
+    host: &impl AccountEnvironment,
+    account: &BareJid,
+) -> Result<(), StoreError> {
     if !host.options().sites.is_primary() {
         return Ok(());
     }
@@ -374,7 +492,11 @@ pub(crate) async fn leave_all(host: &impl AccountEnvironment, account: &BareJid)
         operation.remove(std::slice::from_ref(account)).await?;
         operation.finish().await?;
     }
-    if index.is_empty() { Ok(()) } else { host.write(vec![ACCOUNT_GROUPS.clear(account)]).await }
+    if index.is_empty() {
+        Ok(())
+    } else {
+        host.write(vec![ACCOUNT_GROUPS.clear(account)]).await
+    }
 }
 
 /// Publishes the groups of a domain with a recorded operation, and completes removals of groups.
@@ -386,8 +508,15 @@ pub(crate) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Resu
             None => records.push((GROUP_CHANGES.decode_value(domain, &field, value)?, field)),
         }
     }
-    let ids: BTreeSet<_> = records.iter().filter_map(|(_, field)| field.split('\n').next()).collect();
-    for id in ids.into_iter().map(|id| GroupId::new(domain, id)).collect::<Vec<_>>() {
+    let ids: BTreeSet<_> = records
+        .iter()
+        .filter_map(|(_, field)| field.split('\n').next())
+        .collect();
+    for id in ids
+        .into_iter()
+        .map(|id| GroupId::new(domain, id))
+        .collect::<Vec<_>>()
+    {
         publish(host, &id).await?;
         if stored::get(host, &id).await?.is_none()
             && let Ok(lock) = Lock::try_take(host, &lock_name(&id)).await
@@ -401,7 +530,16 @@ pub(crate) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Resu
         }
     }
     // A newer record can belong to an operation that still writes.
-    records.retain(|(time, _)| time.is_none_or(|time| time.saturating_add(RECORD_LIFETIME) < host.now().0));
-    let writes: Vec<_> = records.iter().map(|(_, field)| GROUP_CHANGES.remove(domain, field)).collect();
-    if writes.is_empty() { Ok(()) } else { host.write(writes).await }
+    records.retain(|(time, _)| {
+        time.is_none_or(|time| time.saturating_add(RECORD_LIFETIME) < host.now().0)
+    });
+    let writes: Vec<_> = records
+        .iter()
+        .map(|(_, field)| GROUP_CHANGES.remove(domain, field))
+        .collect();
+    if writes.is_empty() {
+        Ok(())
+    } else {
+        host.write(writes).await
+    }
 }

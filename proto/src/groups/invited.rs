@@ -24,14 +24,21 @@ fn field(account: &BareJid) -> String {
 
 /// The write that records the groups of a new account.
 pub(crate) fn record(account: &BareJid, groups: &BTreeSet<String>) -> Option<Write> {
-    (!groups.is_empty())
-        .then(|| GROUP_CHANGES.with(Codec::JSON).set(account.domain().as_str(), &field(account), groups))
+    (!groups.is_empty()).then(|| {
+        GROUP_CHANGES
+            .with(Codec::JSON)
+            .set(account.domain().as_str(), &field(account), groups)
+    })
 }
 
 /// Reads a field of [`GROUP_CHANGES`], if [`record`] has written it.
 pub(super) fn read(field: &str, json: &[u8]) -> Option<(BareJid, BTreeSet<String>)> {
     let account = BareJid::stored(field.strip_prefix('\n')?).ok()?;
-    let groups = GROUP_CHANGES.with(Codec::JSON).decode_value(account.domain().as_str(), &field, json.into());
+    let groups = GROUP_CHANGES.with(Codec::JSON).decode_value(
+        account.domain().as_str(),
+        &field,
+        json.into(),
+    );
     Some((account, groups.ok()??))
 }
 
@@ -47,9 +54,14 @@ pub(crate) async fn join(
     if host.options().sites.is_primary() {
         add(host, account, groups).await?;
     } else {
-        tracing::warn!("an invitation has moved away from the primary site, so its user joins no groups");
+        tracing::warn!(
+            "an invitation has moved away from the primary site, so its user joins no groups"
+        );
     }
-    host.write(vec![GROUP_CHANGES.remove(account.domain().as_str(), &field(account))]).await
+    host.write(vec![
+        GROUP_CHANGES.remove(account.domain().as_str(), &field(account)),
+    ])
+    .await
 }
 
 /// Adds the account to those of the groups that still take invited users.
@@ -58,8 +70,13 @@ async fn add(
     account: &BareJid,
     groups: &BTreeSet<String>,
 ) -> Result<(), StoreError> {
-    for id in groups.iter().map(|id| GroupId::new(account.domain().as_str(), id)) {
-        if get(host, &id).await?.is_some_and(|group| group.takes_invited_users())
+    for id in groups
+        .iter()
+        .map(|id| GroupId::new(account.domain().as_str(), id))
+    {
+        if get(host, &id)
+            .await?
+            .is_some_and(|group| group.takes_invited_users())
             && let Err(GroupError::Store(error)) =
                 change_members(host, &id, &[account.clone().into()], &[]).await
         {

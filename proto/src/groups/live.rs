@@ -76,7 +76,10 @@ pub struct Affected {
 impl Affected {
     /// The accounts.
     pub fn accounts(&self) -> BTreeSet<&BareJid> {
-        self.lists.values().flat_map(MemberList::addresses).collect()
+        self.lists
+            .values()
+            .flat_map(MemberList::addresses)
+            .collect()
     }
 
     fn add(&mut self, list: &MemberList) {
@@ -87,7 +90,10 @@ impl Affected {
 impl Loaded {
     fn bytes(&self) -> usize {
         let of_member = |it: &Arc<Member>| {
-            quota::member_bytes(it.address.as_str(), it.name.as_deref().unwrap_or_default().as_bytes())
+            quota::member_bytes(
+                it.address.as_str(),
+                it.name.as_deref().unwrap_or_default().as_bytes(),
+            )
         };
         quota::settings_bytes(self.list.id(), &self.group)
             + self.list.members().iter().map(of_member).sum::<usize>()
@@ -96,8 +102,15 @@ impl Loaded {
 
 impl DomainGroups {
     /// The other groups whose members are contacts of the members of this group.
-    fn linked<'a>(&'a self, id: &str, group: &'a Group) -> impl Iterator<Item = &'a Loaded> + use<'a> {
-        let ids = group.sees.iter().chain(self.seen_by.get(id).into_iter().flatten());
+    fn linked<'a>(
+        &'a self,
+        id: &str,
+        group: &'a Group,
+    ) -> impl Iterator<Item = &'a Loaded> + use<'a> {
+        let ids = group
+            .sees
+            .iter()
+            .chain(self.seen_by.get(id).into_iter().flatten());
         ids.filter_map(|id| self.groups.get(id))
     }
 }
@@ -108,7 +121,11 @@ impl Table {
     }
 
     fn groups_of(&self, account: &BareJid) -> impl Iterator<Item = &Loaded> {
-        let ids = self.accounts.get(account).into_iter().flat_map(|account| &account.groups);
+        let ids = self
+            .accounts
+            .get(account)
+            .into_iter()
+            .flat_map(|account| &account.groups);
         ids.filter_map(|id| self.group(id))
     }
 
@@ -118,7 +135,8 @@ impl Table {
             let mut groups = self.rooms.remove(room).unwrap_or_default();
             groups.retain(|other| other != id);
             groups.extend(is_added.then(|| id.clone()));
-            self.rooms.extend((!groups.is_empty()).then(|| (room.clone(), groups)));
+            self.rooms
+                .extend((!groups.is_empty()).then(|| (room.clone(), groups)));
         }
         let seen_by = &mut self.domains.entry(id.domain.clone()).or_default().seen_by;
         for seen in &group.sees {
@@ -132,14 +150,20 @@ impl Table {
     /// Updates the groups of an account. `member` is its entry in the group, if it has one.
     fn index_member(&mut self, id: &Arc<GroupId>, address: BareJid, member: Option<Arc<Member>>) {
         let mut account = self.accounts.remove(&address);
-        account.iter_mut().for_each(|account| account.groups.retain(|other| other != id));
+        account
+            .iter_mut()
+            .for_each(|account| account.groups.retain(|other| other != id));
         if let Some(member) = member {
             let mut groups = account.map(|account| account.groups).unwrap_or_default();
             groups.reserve_exact(1);
             groups.push(id.clone());
             account = Some(Memberships { member, groups });
         }
-        self.accounts.extend(account.filter(|it| !it.groups.is_empty()).map(|account| (address, account)));
+        self.accounts.extend(
+            account
+                .filter(|it| !it.groups.is_empty())
+                .map(|account| (address, account)),
+        );
     }
 }
 
@@ -151,13 +175,23 @@ impl LiveGroups {
 
     /// The estimated memory of the groups of a domain, in bytes.
     pub fn bytes(&self, domain: &str) -> usize {
-        self.0.table.read().domains.get(domain).map_or(0, |domain| domain.bytes)
+        self.0
+            .table
+            .read()
+            .domains
+            .get(domain)
+            .map_or(0, |domain| domain.bytes)
     }
 
     /// Whether a group gives the account this role.
     pub fn has_role(&self, account: &BareJid, role: Role) -> bool {
         self.0.has_roles.load(Ordering::Acquire)
-            && self.0.table.read().groups_of(account).any(|loaded| loaded.group.role == Some(role))
+            && self
+                .0
+                .table
+                .read()
+                .groups_of(account)
+                .any(|loaded| loaded.group.role == Some(role))
     }
 
     /// Visits the groups of an account.
@@ -175,14 +209,24 @@ impl LiveGroups {
     /// The members of all groups that give a role.
     pub fn role_holders(&self) -> Vec<BareJid> {
         let table = self.0.table.read();
-        let groups = table.domains.values().flat_map(|domain| domain.groups.values());
-        groups.filter(|it| it.group.role.is_some()).flat_map(|it| it.list.addresses()).cloned().collect()
+        let groups = table
+            .domains
+            .values()
+            .flat_map(|domain| domain.groups.values());
+        groups
+            .filter(|it| it.group.role.is_some())
+            .flat_map(|it| it.list.addresses())
+            .cloned()
+            .collect()
     }
 
     /// The rooms that groups grant to an account, up to the limit of its list.
     pub fn rooms_of(&self, account: &BareJid) -> BTreeSet<BareJid> {
         let (table, mut rooms) = (self.0.table.read(), BTreeSet::new());
-        for room in table.groups_of(account).flat_map(|loaded| &loaded.group.rooms) {
+        for room in table
+            .groups_of(account)
+            .flat_map(|loaded| &loaded.group.rooms)
+        {
             rooms.insert(room);
             if rooms.len() > LISTED_ROOMS_MAX {
                 rooms.pop_last();
@@ -195,7 +239,9 @@ impl LiveGroups {
     pub fn of_room(&self, room: &BareJid) -> Vec<MemberList> {
         let table = self.0.table.read();
         let ids: BTreeSet<_> = table.rooms.get(room).into_iter().flatten().collect();
-        ids.into_iter().filter_map(|id| Some(table.group(id)?.list.clone())).collect()
+        ids.into_iter()
+            .filter_map(|id| Some(table.group(id)?.list.clone()))
+            .collect()
     }
 
     /// The groups whose members are contacts of an account, in the order of their ids.
@@ -221,13 +267,16 @@ impl LiveGroups {
 
     fn candidates(&self, account: &BareJid, options: &Options) -> Vec<MemberList> {
         let table = self.0.table.read();
-        let Some(domain) = table.domains.get(account.domain().as_str()) else { return vec![] };
+        let Some(domain) = table.domains.get(account.domain().as_str()) else {
+            return vec![];
+        };
         let fits = |loaded: &&Loaded| options.shares_contacts(loaded.list.members().len());
         let mut lists = vec![];
         for own in table.groups_of(account).filter(fits) {
             let seen = domain.linked(own.list.id(), &own.group).filter(fits);
             lists.extend(
-                seen.chain(own.group.members_see_each_other.then_some(own)).map(|it| it.list.clone()),
+                seen.chain(own.group.members_see_each_other.then_some(own))
+                    .map(|it| it.list.clone()),
             );
         }
         lists
@@ -235,13 +284,26 @@ impl LiveGroups {
 
     /// Up to `limit` groups of a domain whose id or name contains `text` in any case, and whose id follows `after`.
     /// Each is its id, its settings and its number of members.
-    pub fn search(&self, domain: &str, text: &str, after: &str, limit: usize) -> Vec<(String, Group, usize)> {
+    pub fn search(
+        &self,
+        domain: &str,
+        text: &str,
+        after: &str,
+        limit: usize,
+    ) -> Vec<(String, Group, usize)> {
         let (table, text) = (self.0.table.read(), text.to_lowercase());
         let following = (Bound::Excluded(after), Bound::Unbounded);
-        let groups =
-            table.domains.get(domain).into_iter().flat_map(|it| it.groups.range::<str, _>(following));
+        let groups = table
+            .domains
+            .get(domain)
+            .into_iter()
+            .flat_map(|it| it.groups.range::<str, _>(following));
         groups
-            .filter(|(id, it)| [id, &it.group.name].iter().any(|name| name.to_lowercase().contains(&text)))
+            .filter(|(id, it)| {
+                [id, &it.group.name]
+                    .iter()
+                    .any(|name| name.to_lowercase().contains(&text))
+            })
             .take(limit)
             .map(|(id, it)| (id.clone(), it.group.clone(), it.list.members().len()))
             .collect()
@@ -252,7 +314,8 @@ impl LiveGroups {
         let mut count = 0;
         for domain in self.0.table.read().domains.values() {
             for (id, Loaded { group, list, .. }) in &domain.groups {
-                let shares = group.members_see_each_other || domain.linked(id, group).next().is_some();
+                let shares =
+                    group.members_see_each_other || domain.linked(id, group).next().is_some();
                 count += usize::from(shares && !options.shares_contacts(list.members().len()));
             }
         }
@@ -273,8 +336,14 @@ impl LiveGroups {
     /// The revisions of the known groups of a domain.
     pub(super) fn revisions(&self, domain: &str) -> BTreeMap<String, Vec<u8>> {
         let table = self.0.table.read();
-        let groups = table.domains.get(domain).into_iter().flat_map(|domain| &domain.groups);
-        groups.map(|(id, loaded)| (id.clone(), loaded.revision.clone())).collect()
+        let groups = table
+            .domains
+            .get(domain)
+            .into_iter()
+            .flat_map(|domain| &domain.groups);
+        groups
+            .map(|(id, loaded)| (id.clone(), loaded.revision.clone()))
+            .collect()
     }
 
     /// Records that all groups of a domain were read at this revision. `None`: the domain has no groups any more.
@@ -300,32 +369,56 @@ impl LiveGroups {
     pub(super) fn set(&self, id: &GroupId, new: Option<Loaded>, affected: &mut Affected) {
         let (id, old) = (Arc::new(id.clone()), self.0.table.read().group(id).cloned());
         let none = MemberList::new(String::new(), String::new(), vec![]);
-        let [old_list, new_list] = [&old, &new].map(|loaded| loaded.as_ref().map_or(&none, |it| &it.list));
-        let is_changed =
-            old_list != new_list || old.as_ref().map(|it| &it.group) != new.as_ref().map(|it| &it.group);
+        let [old_list, new_list] =
+            [&old, &new].map(|loaded| loaded.as_ref().map_or(&none, |it| &it.list));
+        let is_changed = old_list != new_list
+            || old.as_ref().map(|it| &it.group) != new.as_ref().map(|it| &it.group);
         let entry = |address: BareJid| {
-            let index = new_list.members().binary_search_by(|member| member.address.cmp(&address));
-            (address, index.ok().map(|index| new_list.members()[index].clone()))
+            let index = new_list
+                .members()
+                .binary_search_by(|member| member.address.cmp(&address));
+            (
+                address,
+                index.ok().map(|index| new_list.members()[index].clone()),
+            )
         };
-        let entries: Vec<_> = new_list.differences(old_list).into_iter().map(entry).collect();
-        let [old_bytes, new_bytes] = [&old, &new].map(|loaded| loaded.as_ref().map_or(0, Loaded::bytes));
+        let entries: Vec<_> = new_list
+            .differences(old_list)
+            .into_iter()
+            .map(entry)
+            .collect();
+        let [old_bytes, new_bytes] =
+            [&old, &new].map(|loaded| loaded.as_ref().map_or(0, Loaded::bytes));
         let mut table = self.0.table.write();
-        entries.into_iter().for_each(|(address, member)| table.index_member(&id, address, member));
+        entries
+            .into_iter()
+            .for_each(|(address, member)| table.index_member(&id, address, member));
         for (loaded, is_new) in [(&old, false), (&new, true)] {
-            let Some(Loaded { group, list, .. }) = loaded.as_ref().filter(|_| is_changed) else { continue };
+            let Some(Loaded { group, list, .. }) = loaded.as_ref().filter(|_| is_changed) else {
+                continue;
+            };
             table.index_settings(&id, group, is_new);
-            self.0.has_roles.fetch_or(group.role.is_some(), Ordering::Release);
+            self.0
+                .has_roles
+                .fetch_or(group.role.is_some(), Ordering::Release);
             affected.add(list);
             affected.rooms.extend(group.rooms.iter().cloned());
-            let linked = table.domains.get(&id.domain).into_iter().flat_map(|it| it.linked(&id.id, group));
+            let linked = table
+                .domains
+                .get(&id.domain)
+                .into_iter()
+                .flat_map(|it| it.linked(&id.id, group));
             linked.for_each(|other| affected.add(&other.list));
         }
-        let DomainGroups { groups, bytes, .. } = table.domains.entry(id.domain.clone()).or_default();
+        let DomainGroups { groups, bytes, .. } =
+            table.domains.entry(id.domain.clone()).or_default();
         *bytes = *bytes + new_bytes - old_bytes;
         match new {
             Some(new) => groups.insert(id.id.clone(), new),
             None => groups.remove(&id.id),
         };
-        self.0.generation.fetch_add(is_changed.into(), Ordering::Release);
+        self.0
+            .generation
+            .fetch_add(is_changed.into(), Ordering::Release);
     }
 }

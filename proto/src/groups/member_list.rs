@@ -12,7 +12,10 @@ use sha2::{Digest, Sha256};
 use super::Member;
 
 /// The lists of this process by digest. The table is global, because a replica applies its changes without any context.
-static LISTS: Mutex<Lists> = Mutex::new(Lists { by_digest: BTreeMap::new(), len_max: 0 });
+static LISTS: Mutex<Lists> = Mutex::new(Lists {
+    by_digest: BTreeMap::new(),
+    len_max: 0,
+});
 
 struct Lists {
     by_digest: BTreeMap<[u8; 16], Weak<Content>>,
@@ -44,7 +47,12 @@ pub struct Patch {
 }
 
 fn existing(digest: &[u8; 16]) -> Option<MemberList> {
-    LISTS.lock().by_digest.get(digest)?.upgrade().map(MemberList)
+    LISTS
+        .lock()
+        .by_digest
+        .get(digest)?
+        .upgrade()
+        .map(MemberList)
 }
 
 impl MemberList {
@@ -52,14 +60,17 @@ impl MemberList {
     pub fn new(id: String, name: String, mut members: Vec<Arc<Member>>) -> Self {
         members.sort();
         let mut hash = Sha256::new();
-        let texts =
-            members.iter().flat_map(|it| [it.address.as_str(), it.name.as_deref().unwrap_or_default()]);
+        let texts = members
+            .iter()
+            .flat_map(|it| [it.address.as_str(), it.name.as_deref().unwrap_or_default()]);
         // No text contains a line feed.
         for text in [id.as_str(), name.as_str()].into_iter().chain(texts) {
             hash.update(text);
             hash.update("\n");
         }
-        let digest = *<[u8; 32]>::from(hash.finalize()).first_chunk().expect("a SHA-256 has 32 bytes");
+        let digest = *<[u8; 32]>::from(hash.finalize())
+            .first_chunk()
+            .expect("a SHA-256 has 32 bytes");
         let mut lists = LISTS.lock();
         if let Some(known) = lists.by_digest.get(&digest).and_then(Weak::upgrade) {
             return Self(known);
@@ -68,7 +79,13 @@ impl MemberList {
             lists.by_digest.retain(|_, list| list.strong_count() > 0);
             lists.len_max = lists.by_digest.len() * 2;
         }
-        let content = Arc::new(Content { digest, id, name, members, differences: OnceLock::new() });
+        let content = Arc::new(Content {
+            digest,
+            id,
+            name,
+            members,
+            differences: OnceLock::new(),
+        });
         lists.by_digest.insert(digest, Arc::downgrade(&content));
         Self(content)
     }
@@ -100,7 +117,10 @@ impl MemberList {
 
     /// The member with this address.
     pub fn member(&self, address: &BareJid) -> Option<&Member> {
-        let index = self.members().binary_search_by(|member| member.address.cmp(address)).ok()?;
+        let index = self
+            .members()
+            .binary_search_by(|member| member.address.cmp(address))
+            .ok()?;
         Some(&self.members()[index])
     }
 
@@ -109,14 +129,21 @@ impl MemberList {
         if self == old {
             return vec![];
         }
-        match self.0.differences.get_or_init(|| (old.0.digest, self.compare(old))) {
+        match self
+            .0
+            .differences
+            .get_or_init(|| (old.0.digest, self.compare(old)))
+        {
             (digest, known) if *digest == old.0.digest => known.clone(),
             _ => self.compare(old),
         }
     }
 
     fn compare(&self, old: &Self) -> Vec<BareJid> {
-        let (mut new, mut old) = (self.members().iter().peekable(), old.members().iter().peekable());
+        let (mut new, mut old) = (
+            self.members().iter().peekable(),
+            old.members().iter().peekable(),
+        );
         let mut addresses = vec![];
         loop {
             let order = match (new.peek(), old.peek()) {
@@ -125,14 +152,25 @@ impl MemberList {
                 (None, Some(_)) => Ordering::Greater,
                 (Some(new), Some(old)) => new.address.cmp(&old.address),
             };
-            let (new, old) = (new.next_if(|_| order.is_le()), old.next_if(|_| order.is_ge()));
-            addresses.extend(new.or(old).filter(|_| new != old).map(|member| member.address.clone()));
+            let (new, old) = (
+                new.next_if(|_| order.is_le()),
+                old.next_if(|_| order.is_ge()),
+            );
+            addresses.extend(
+                new.or(old)
+                    .filter(|_| new != old)
+                    .map(|member| member.address.clone()),
+            );
         }
     }
 
     /// The changes that turn `old` into this list. Both lists must have the same id and the same name.
     pub fn patch_from(&self, old: &Self) -> Patch {
-        let mut patch = Patch { digest: self.0.digest, set: vec![], removed: vec![] };
+        let mut patch = Patch {
+            digest: self.0.digest,
+            set: vec![],
+            removed: vec![],
+        };
         for address in self.differences(old) {
             match self.member(&address) {
                 Some(member) => patch.set.push(member.clone()),
@@ -145,11 +183,26 @@ impl MemberList {
     /// This list after a patch.
     pub fn patched(&self, patch: Patch) -> Self {
         existing(&patch.digest).unwrap_or_else(|| {
-            let mut members: BTreeMap<_, _> =
-                self.members().iter().map(|it| (&it.address, it.clone())).collect();
-            patch.removed.iter().for_each(|address| drop(members.remove(address)));
-            members.extend(patch.set.iter().map(|member| (&member.address, Arc::new(member.clone()))));
-            Self::new(self.0.id.clone(), self.0.name.clone(), members.into_values().collect())
+            let mut members: BTreeMap<_, _> = self
+                .members()
+                .iter()
+                .map(|it| (&it.address, it.clone()))
+                .collect();
+            patch
+                .removed
+                .iter()
+                .for_each(|address| drop(members.remove(address)));
+            members.extend(
+                patch
+                    .set
+                    .iter()
+                    .map(|member| (&member.address, Arc::new(member.clone()))),
+            );
+            Self::new(
+                self.0.id.clone(),
+                self.0.name.clone(),
+                members.into_values().collect(),
+            )
         })
     }
 }

@@ -17,7 +17,9 @@ use std::fmt;
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-pub use self::changes::{MemberChanges, change_members, put, remove, remove_all, set_members, unlink};
+pub use self::changes::{
+    MemberChanges, change_members, put, remove, remove_all, set_members, unlink,
+};
 pub(crate) use self::changes::{leave_all, resume};
 pub use self::live::{Affected, LiveGroups};
 pub use self::member_list::{MemberList, Patch};
@@ -25,8 +27,8 @@ pub use self::quota::GROUP_BYTES;
 pub(crate) use self::reload::differing;
 pub use self::reload::{reload, reload_all};
 pub use self::stored::{
-    ACCOUNT_GROUPS, GROUP_CHANGES, GROUP_DOMAINS, GROUP_MEMBERS, GROUP_REVISIONS, GROUPS, count_members, get,
-    list, members, of_account,
+    ACCOUNT_GROUPS, GROUP_CHANGES, GROUP_DOMAINS, GROUP_MEMBERS, GROUP_REVISIONS, GROUPS,
+    count_members, get, list, members, of_account,
 };
 use crate::accounts::AccountError;
 use crate::authorization::{Principal, Scope, Target};
@@ -117,7 +119,10 @@ pub enum GroupError {
 impl GroupId {
     /// The group with this id in this domain.
     pub fn new(domain: impl Into<String>, id: impl Into<String>) -> Self {
-        Self { domain: domain.into(), id: id.into() }
+        Self {
+            domain: domain.into(),
+            id: id.into(),
+        }
     }
 }
 
@@ -129,21 +134,31 @@ impl fmt::Display for GroupId {
 
 impl From<BareJid> for Member {
     fn from(address: BareJid) -> Self {
-        Self { address, name: None }
+        Self {
+            address,
+            name: None,
+        }
     }
 }
 
 impl From<AccountError> for GroupError {
     /// Converts the error of a lock.
     fn from(error: AccountError) -> Self {
-        if let AccountError::Store(error) = error { Self::Store(error) } else { Self::Busy }
+        if let AccountError::Store(error) = error {
+            Self::Store(error)
+        } else {
+            Self::Busy
+        }
     }
 }
 
 impl Group {
     /// A group of this name whose members see each other.
     pub fn named(name: impl Into<String>) -> Self {
-        Self { name: name.into(), ..Self::default() }
+        Self {
+            name: name.into(),
+            ..Self::default()
+        }
     }
 
     /// Checks the id and the settings, as [`put`] does.
@@ -152,11 +167,16 @@ impl Group {
     /// [`GroupError::Invalid`].
     pub fn check(&self, id: &GroupId, options: &Options) -> Result<(), GroupError> {
         let is_name = |text: &String| !text.is_empty() && *text == clean_name(text);
-        let is_room =
-            |room: &&BareJid| room.node().is_some() && options.conference(room.domain().as_str()).is_some();
+        let is_room = |room: &&BareJid| {
+            room.node().is_some() && options.conference(room.domain().as_str()).is_some()
+        };
         let problem = if options.domain(&id.domain).is_none() {
             format!("The domain {} is not hosted here.", id.domain)
-        } else if ![&id.id, &self.name].into_iter().chain(&self.sees).all(is_name) {
+        } else if ![&id.id, &self.name]
+            .into_iter()
+            .chain(&self.sees)
+            .all(is_name)
+        {
             format!(
                 "The id and the name of a group need 1 to {NAME_BYTES_MAX} bytes, without control characters or outer spaces."
             )
@@ -175,7 +195,8 @@ impl Group {
 
 /// A valid name or id from any text: without control characters and outer spaces, and cut at [`NAME_BYTES_MAX`].
 pub fn clean_name(text: &str) -> String {
-    let is_text = |letter: &char| !letter.is_control() && !matches!(letter, '\u{fffe}' | '\u{ffff}');
+    let is_text =
+        |letter: &char| !letter.is_control() && !matches!(letter, '\u{fffe}' | '\u{ffff}');
     let text: String = text.chars().filter(is_text).collect();
     let text = text.trim_start();
     let end = (0..=text.len().min(NAME_BYTES_MAX)).rfind(|end| text.is_char_boundary(*end));
@@ -193,21 +214,34 @@ impl Options {
     /// The principal must have everything that the group grants. For a change of settings, ask for the old and the new ones.
     pub fn may_change_group(&self, principal: Principal<'_>, id: &GroupId, group: &Group) -> bool {
         let has_all = |target| {
-            let is_needed = |scope: &Scope| scope.is_for_domain_admins() || matches!(target, Target::Cluster);
-            Scope::ALL.into_iter().filter(is_needed).all(|scope| self.allows(principal, scope, target))
+            let is_needed =
+                |scope: &Scope| scope.is_for_domain_admins() || matches!(target, Target::Cluster);
+            Scope::ALL
+                .into_iter()
+                .filter(is_needed)
+                .all(|scope| self.allows(principal, scope, target))
         };
         let has_role = match group.role {
             None => true,
             Some(Role::DomainAdmin | Role::DomainHelpdesk) => has_all(Target::Domain(&id.domain)),
-            Some(Role::Viewer | Role::ClusterAdmin | Role::ClusterHelpdesk) => has_all(Target::Cluster),
+            Some(Role::Viewer | Role::ClusterAdmin | Role::ClusterHelpdesk) => {
+                has_all(Target::Cluster)
+            }
         };
         has_role
             && self.allows(principal, Scope::Accounts, Target::Domain(&id.domain))
-            && group.rooms.iter().all(|room| self.may_grant_room(principal, room))
+            && group
+                .rooms
+                .iter()
+                .all(|room| self.may_grant_room(principal, room))
     }
 
     /// Whether a principal may let a group grant the membership of this room.
     pub fn may_grant_room(&self, principal: Principal<'_>, room: &BareJid) -> bool {
-        self.allows(principal, Scope::Rooms, Target::Domain(room.domain().as_str()))
+        self.allows(
+            principal,
+            Scope::Rooms,
+            Target::Domain(room.domain().as_str()),
+        )
     }
 }

@@ -12,8 +12,14 @@ const ENTRY_BYTES: usize = 128;
 
 /// The bytes of a group without its members.
 pub(super) fn settings_bytes(id: &str, group: &Group) -> usize {
-    let rooms = group.rooms.iter().map(|room| ENTRY_BYTES + 2 * room.as_str().len());
-    let seen = group.sees.iter().map(|seen| ENTRY_BYTES + 2 * seen.len() + id.len());
+    let rooms = group
+        .rooms
+        .iter()
+        .map(|room| ENTRY_BYTES + 2 * room.as_str().len());
+    let seen = group
+        .sees
+        .iter()
+        .map(|seen| ENTRY_BYTES + 2 * seen.len() + id.len());
     GROUP_BYTES
         + 2 * (id.len() + group.name.len())
         + group.description.len()
@@ -34,7 +40,10 @@ pub(super) fn check(
     new: usize,
 ) -> Result<(), GroupError> {
     let options = host.options();
-    match options.domain(domain).filter(|_| host.has_cluster()).map(|domain| domain.quota.group_bytes_limit())
+    match options
+        .domain(domain)
+        .filter(|_| host.has_cluster())
+        .map(|domain| domain.quota.group_bytes_limit())
     {
         Some(max) if new > old && (options.groups.bytes(domain) + new - old) as u64 > max => {
             Err(GroupError::Invalid(format!(

@@ -20,7 +20,11 @@ pub async fn reload(
     id: &GroupId,
     affected: &mut Affected,
 ) -> Result<(), StoreError> {
-    if is_kept(host, &id.domain) { read(host, id, affected).await } else { Ok(()) }
+    if is_kept(host, &id.domain) {
+        read(host, id, affected).await
+    } else {
+        Ok(())
+    }
 }
 
 /// Whether the copy has the groups of a domain. An inactive domain takes no memory.
@@ -46,7 +50,16 @@ async fn read(
     if stored::get(host, id).await?.as_ref() == Some(&group) {
         let members = live.shared(members.into_iter().map(read_member));
         let list = MemberList::new(id.id.clone(), group.name.clone(), members);
-        set(host, id, Some(Loaded { revision, group, list }), affected);
+        set(
+            host,
+            id,
+            Some(Loaded {
+                revision,
+                group,
+                list,
+            }),
+            affected,
+        );
     }
     Ok(())
 }
@@ -54,7 +67,10 @@ async fn read(
 fn set(host: &impl AccountEnvironment, id: &GroupId, new: Option<Loaded>, affected: &mut Affected) {
     let (options, before) = (host.options(), host.options().generation());
     options.groups.set(id, new, affected);
-    let owner = options.rules.owner_naming(id).filter(|_| options.generation() != before);
+    let owner = options
+        .rules
+        .owner_naming(id)
+        .filter(|_| options.generation() != before);
     affected.rule_owners.extend(owner.map(str::to_owned));
 }
 
@@ -62,21 +78,33 @@ fn set(host: &impl AccountEnvironment, id: &GroupId, new: Option<Loaded>, affect
 ///
 /// # Errors
 /// The store failed. `affected` covers the groups that were read before.
-pub async fn reload_all(host: &impl AccountEnvironment, affected: &mut Affected) -> Result<(), StoreError> {
+pub async fn reload_all(
+    host: &impl AccountEnvironment,
+    affected: &mut Affected,
+) -> Result<(), StoreError> {
     // A new rule can name a new group, so the groups come first.
     let groups = reload_changed(host, affected).await;
-    affected.rule_owners.extend(crate::rules::reload(host).await?);
+    affected
+        .rule_owners
+        .extend(crate::rules::reload(host).await?);
     groups
 }
 
-async fn reload_changed(host: &impl AccountEnvironment, affected: &mut Affected) -> Result<(), StoreError> {
+async fn reload_changed(
+    host: &impl AccountEnvironment,
+    affected: &mut Affected,
+) -> Result<(), StoreError> {
     let live = &host.options().groups;
     let mut domains = BTreeMap::from_iter(GROUP_DOMAINS.all("cluster").read(host).await?);
     domains.retain(|domain, _| is_kept(host, domain));
     for domain in differing(&live.domain_revisions(), &domains) {
         let revision = domains.remove(&domain);
         let stored = BTreeMap::from_iter(GROUP_REVISIONS.all(&domain).read(host).await?);
-        let stored = if revision.is_some() { stored } else { BTreeMap::new() };
+        let stored = if revision.is_some() {
+            stored
+        } else {
+            BTreeMap::new()
+        };
         for id in differing(&live.revisions(&domain), &stored) {
             match stored.contains_key(&id) {
                 true => read(host, &GroupId::new(&domain, id), affected).await?,
@@ -93,5 +121,10 @@ pub(crate) fn differing(
     known: &BTreeMap<String, Vec<u8>>,
     stored: &BTreeMap<String, Vec<u8>>,
 ) -> BTreeSet<String> {
-    known.keys().chain(stored.keys()).filter(|name| known.get(*name) != stored.get(*name)).cloned().collect()
+    known
+        .keys()
+        .chain(stored.keys())
+        .filter(|name| known.get(*name) != stored.get(*name))
+        .cloned()
+        .collect()
 }

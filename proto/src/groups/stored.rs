@@ -28,20 +28,29 @@ table! {
 }
 
 pub(super) fn read_member((address, name): (BareJid, String)) -> Member {
-    Member { address, name: Some(name).filter(|name| !name.is_empty()) }
+    Member {
+        address,
+        name: Some(name).filter(|name| !name.is_empty()),
+    }
 }
 
 /// A damaged group grants nothing. An administrator can replace or remove it.
 fn read_group(id: &GroupId, json: Vec<u8>) -> Group {
     let group = GROUPS.decode_value(&id.domain, &id.id, json).ok().flatten();
-    group.unwrap_or_else(|| Group { members_see_each_other: false, ..Group::named(&id.id) })
+    group.unwrap_or_else(|| Group {
+        members_see_each_other: false,
+        ..Group::named(&id.id)
+    })
 }
 
 /// The settings of a group, if it exists.
 ///
 /// # Errors
 /// The store failed.
-pub async fn get(host: &impl AccountEnvironment, id: &GroupId) -> Result<Option<Group>, StoreError> {
+pub async fn get(
+    host: &impl AccountEnvironment,
+    id: &GroupId,
+) -> Result<Option<Group>, StoreError> {
     let stored = GROUPS.raw().get(&id.domain, &id.id).read(host).await?;
     Ok(stored.map(|json| read_group(id, json)))
 }
@@ -56,9 +65,18 @@ pub async fn list(
     after: &str,
     limit: usize,
 ) -> Result<Vec<(GroupId, Group)>, StoreError> {
-    let page = GROUPS.raw().pages(domain, limit).after(after).next(host).await?;
-    let read =
-        |(id, json): (String, _)| (GroupId::new(domain, &id), read_group(&GroupId::new(domain, id), json));
+    let page = GROUPS
+        .raw()
+        .pages(domain, limit)
+        .after(after)
+        .next(host)
+        .await?;
+    let read = |(id, json): (String, _)| {
+        (
+            GroupId::new(domain, &id),
+            read_group(&GroupId::new(domain, id), json),
+        )
+    };
     Ok(page.into_iter().flatten().map(read).collect())
 }
 
@@ -72,7 +90,11 @@ pub async fn members(
     after: &str,
     limit: usize,
 ) -> Result<Vec<Member>, StoreError> {
-    let page = GROUP_MEMBERS.pages(id.to_string(), limit).after(after).next(host).await?;
+    let page = GROUP_MEMBERS
+        .pages(id.to_string(), limit)
+        .after(after)
+        .next(host)
+        .await?;
     Ok(page.into_iter().flatten().map(read_member).collect())
 }
 
@@ -80,7 +102,10 @@ pub async fn members(
 ///
 /// # Errors
 /// The store failed.
-pub async fn count_members(host: &impl AccountEnvironment, id: &GroupId) -> Result<u64, StoreError> {
+pub async fn count_members(
+    host: &impl AccountEnvironment,
+    id: &GroupId,
+) -> Result<u64, StoreError> {
     GROUP_MEMBERS.count(id.to_string()).read(host).await
 }
 
@@ -96,7 +121,10 @@ pub async fn of_account(
     // After an interrupted change the index can name further groups.
     for id in ACCOUNT_GROUPS.all_names(account).read(host).await? {
         let id = GroupId::new(account.domain().as_str(), id);
-        if GROUP_MEMBERS.contains(id.to_string(), account).read(host).await?
+        if GROUP_MEMBERS
+            .contains(id.to_string(), account)
+            .read(host)
+            .await?
             && get(host, &id).await?.is_some()
         {
             groups.push(id);

@@ -18,14 +18,21 @@ impl Budgets {
     /// Takes one token from the bucket of this name, if it has one.
     pub fn take(&mut self, name: &'static str, rate: &Rate, now: ClusterTime) -> bool {
         let bucket = self.buckets.entry(name).or_default();
-        let (is_taken, full_at) = (bucket.take(1, rate, Duration::from_millis(now.0)), bucket.full_at());
+        let (is_taken, full_at) = (
+            bucket.take(1, rate, Duration::from_millis(now.0)),
+            bucket.full_at(),
+        );
         self.keep_until(full_at);
         is_taken
     }
 
     /// Keeps the machine in memory until this time since 1970.
     pub(crate) fn keep_until(&mut self, full_at: Duration) {
-        let until = ClusterTime(u64::try_from(full_at.as_millis()).unwrap_or(u64::MAX).saturating_add(1));
+        let until = ClusterTime(
+            u64::try_from(full_at.as_millis())
+                .unwrap_or(u64::MAX)
+                .saturating_add(1),
+        );
         self.full_at = self.full_at.max(Some(until));
     }
 }

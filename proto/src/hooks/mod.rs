@@ -44,8 +44,14 @@ pub enum AddressKind {
 
 impl AddressKind {
     /// All kinds.
-    pub const ALL: [Self; 6] =
-        [Self::Host, Self::Rooms, Self::PubSub, Self::Upload, Self::Account, Self::Room];
+    pub const ALL: [Self; 6] = [
+        Self::Host,
+        Self::Rooms,
+        Self::PubSub,
+        Self::Upload,
+        Self::Account,
+        Self::Room,
+    ];
     /// The kinds of hosts: a domain and its services.
     pub const HOSTS: [Self; 4] = [Self::Host, Self::Rooms, Self::PubSub, Self::Upload];
 }
@@ -75,7 +81,11 @@ pub struct Spec {
 impl Spec {
     /// A XEP, such as `Spec::xep("XEP-0199", "2.0.1", "XMPP Ping")`.
     pub const fn xep(name: &'static str, version: &'static str, title: &'static str) -> Self {
-        Self { name, version, title }
+        Self {
+            name,
+            version,
+            title,
+        }
     }
 }
 
@@ -139,7 +149,13 @@ impl<'a, 'e, M: Machine> Cx<'a, 'e, M> {
         sid: Option<SessionId>,
         step: &'a mut Step<'e, M>,
     ) -> Self {
-        Self { address_kind, session, sid, delivery: Delivery::default(), step }
+        Self {
+            address_kind,
+            session,
+            sid,
+            delivery: Delivery::default(),
+            step,
+        }
     }
 }
 
@@ -170,7 +186,11 @@ impl Cx<'_, '_> {
     pub fn change_client<S: State>(&mut self, sid: SessionId, change: &S::Change) {
         let change = FeatureChange::new::<S>(change);
         // Clients repeat the same settings at each login. A setting that changes nothing is not replicated.
-        if self.session.resource(sid).is_some_and(|client| client.features.would_change(&change)) {
+        if self
+            .session
+            .resource(sid)
+            .is_some_and(|client| client.features.would_change(&change))
+        {
             self.commit(Change::ClientFeature(sid, change));
         }
     }
@@ -180,7 +200,9 @@ impl Cx<'_, '_> {
     pub fn save<S: State>(
         &mut self,
         change: &S::Change,
-        then: impl FnOnce(&mut Session, Result<(), StanzaError>, &mut Step<'_, Session>) + Send + 'static,
+        then: impl FnOnce(&mut Session, Result<(), StanzaError>, &mut Step<'_, Session>)
+        + Send
+        + 'static,
     ) {
         self.save_with::<S>(change, vec![], then);
     }
@@ -190,7 +212,9 @@ impl Cx<'_, '_> {
         &mut self,
         change: &S::Change,
         mut writes: Vec<Write>,
-        then: impl FnOnce(&mut Session, Result<(), StanzaError>, &mut Step<'_, Session>) + Send + 'static,
+        then: impl FnOnce(&mut Session, Result<(), StanzaError>, &mut Step<'_, Session>)
+        + Send
+        + 'static,
     ) {
         if self.step.is_superseded() {
             return self.step.store(vec![], then);
@@ -201,10 +225,15 @@ impl Cx<'_, '_> {
         };
         writes.push(write);
         self.step.on_repetition(|| {
-            Undo::State(FeatureChange::replace::<S>(old.clone()), self.session.features.digest(S::NAME))
+            Undo::State(
+                FeatureChange::replace::<S>(old.clone()),
+                self.session.features.digest(S::NAME),
+            )
         });
         self.step.store(writes, move |session, reply, step| {
-            let Err(error) = reply else { return then(session, Ok(()), step) };
+            let Err(error) = reply else {
+                return then(session, Ok(()), step);
+            };
             if session.features.json(S::NAME) == new {
                 session.commit(Change::Feature(FeatureChange::replace::<S>(old)), step);
             }
@@ -224,7 +253,8 @@ impl Cx<'_, '_> {
         self.change::<S>(change);
         let new = self.session.features.json(S::NAME);
         // A small change of a large state writes all of it.
-        self.session.charge_writing(new.as_ref().map_or(0, String::len), self.step);
+        self.session
+            .charge_writing(new.as_ref().map_or(0, String::len), self.step);
         let write = FEATURES.set_or_remove(&self.session.address, S::NAME, new.as_ref());
         (!self.session.anonymous).then_some((write, new))
     }

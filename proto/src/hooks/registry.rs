@@ -107,7 +107,8 @@ pub struct Hooks {
 impl Hooks {
     /// Adds features to disco#info of this kind of address.
     pub fn announce(&mut self, address_kind: AddressKind, names: &[&'static str]) {
-        self.announced.extend(names.iter().map(|name| (address_kind, *name)));
+        self.announced
+            .extend(names.iter().map(|name| (address_kind, *name)));
     }
 
     /// Adds a form to disco#info of a domain (XEP-0128).
@@ -137,19 +138,31 @@ impl Hooks {
 
     /// Answers a request of type `get` at a session. `iq.from` and `iq.to` are set. If `place` is a host, only local clients
     /// get this answer; see [`Hooks::host_iq`].
-    pub fn iq_get<F>(&mut self, address_kind: AddressKind, ns: &'static str, name: &'static str, answer: F)
-    where
+    pub fn iq_get<F>(
+        &mut self,
+        address_kind: AddressKind,
+        ns: &'static str,
+        name: &'static str,
+        answer: F,
+    ) where
         F: Fn(&mut Cx<'_, '_>, &Stanza) -> IqAnswer + Send + Sync + 'static,
     {
-        self.requests.push(((address_kind, IqType::Get, ns, name), Box::new(answer)));
+        self.requests
+            .push(((address_kind, IqType::Get, ns, name), Box::new(answer)));
     }
 
     /// Answers a request of type `set`, as [`Hooks::iq_get`] does.
-    pub fn iq_set<F>(&mut self, address_kind: AddressKind, ns: &'static str, name: &'static str, answer: F)
-    where
+    pub fn iq_set<F>(
+        &mut self,
+        address_kind: AddressKind,
+        ns: &'static str,
+        name: &'static str,
+        answer: F,
+    ) where
         F: Fn(&mut Cx<'_, '_>, &Stanza) -> IqAnswer + Send + Sync + 'static,
     {
-        self.requests.push(((address_kind, IqType::Set, ns, name), Box::new(answer)));
+        self.requests
+            .push(((address_kind, IqType::Set, ns, name), Box::new(answer)));
     }
 
     /// Answers a request to one of [`AddressKind::HOSTS`] from any sender: a local client, another server or a component.
@@ -161,8 +174,10 @@ impl Hooks {
         name: &'static str,
         answer: Handler<IqAnswer>,
     ) {
-        self.requests.push(((address_kind, kind, ns, name), Box::new(answer.at_session)));
-        self.host_requests.push(((address_kind, kind, ns, name), answer.at_host));
+        self.requests
+            .push(((address_kind, kind, ns, name), Box::new(answer.at_session)));
+        self.host_requests
+            .push(((address_kind, kind, ns, name), answer.at_host));
     }
 
     /// Registers a filter for messages and presence that arrive at a [`Host`]. It may change, drop or refuse them.
@@ -196,7 +211,10 @@ impl Hooks {
     }
 
     /// Registers a rule that hides the account's presence from a subscribed contact.
-    pub fn hide_presence(&mut self, hides: impl Fn(&Session, &BareJid) -> bool + Send + Sync + 'static) {
+    pub fn hide_presence(
+        &mut self,
+        hides: impl Fn(&Session, &BareJid) -> bool + Send + Sync + 'static,
+    ) {
         self.hides.push(Box::new(hides));
     }
 
@@ -258,7 +276,11 @@ impl Features {
 
     /// The features that disco#info announces at a kind of address: sorted, each once.
     pub fn announced(&self, address_kind: AddressKind) -> Vec<&'static str> {
-        let announced = self.hooks.announced.iter().filter(|(at, _)| *at == address_kind);
+        let announced = self
+            .hooks
+            .announced
+            .iter()
+            .filter(|(at, _)| *at == address_kind);
         let mut names: Vec<_> = announced.map(|(_, name)| *name).collect();
         names.dedup();
         names
@@ -266,23 +288,40 @@ impl Features {
 
     /// The forms of a domain's disco#info.
     pub fn disco_forms(&self, domain: &Domain) -> Vec<Form> {
-        self.hooks.disco_forms.iter().filter_map(|form| form(domain)).collect()
+        self.hooks
+            .disco_forms
+            .iter()
+            .filter_map(|form| form(domain))
+            .collect()
     }
 
     /// All requests that are answered.
     pub fn requests(&self) -> impl Iterator<Item = RequestKey> {
         let rooms = self.hooks.room.requests.iter().map(|(request, _)| *request);
-        self.hooks.requests.iter().map(|(request, _)| *request).chain(rooms)
+        self.hooks
+            .requests
+            .iter()
+            .map(|(request, _)| *request)
+            .chain(rooms)
     }
 
     /// The stream features that a logged-in client of a domain is offered.
     pub fn stream_features(&self, domain: &Domain, env: &Env<'_>) -> Vec<Element> {
-        self.hooks.stream_features.iter().filter_map(|feature| feature(domain, env)).collect()
+        self.hooks
+            .stream_features
+            .iter()
+            .filter_map(|feature| feature(domain, env))
+            .collect()
     }
 
     /// Namespaces of requests that can accompany the binding of a resource, each once.
     pub fn inline_bind_namespaces(&self) -> Vec<&'static str> {
-        let mut names: Vec<_> = self.hooks.inline_bind.iter().map(|((ns, _), _)| *ns).collect();
+        let mut names: Vec<_> = self
+            .hooks
+            .inline_bind
+            .iter()
+            .map(|((ns, _), _)| *ns)
+            .collect();
         names.dedup();
         names
     }
@@ -296,12 +335,19 @@ impl Features {
 
     /// The answer of a feature that intercepts this request.
     pub fn intercept(&self, cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<IqAnswer> {
-        self.hooks.interceptors.iter().find_map(|answer| (answer.at_session)(cx, iq))
+        self.hooks
+            .interceptors
+            .iter()
+            .find_map(|answer| (answer.at_session)(cx, iq))
     }
 
     /// The stanzas for a new connection of the component with this domain.
     pub fn component_greetings(&self, env: &Env<'_>, domain: &str) -> Vec<Stanza> {
-        self.hooks.component_greetings.iter().flat_map(|stanzas| stanzas(env, domain)).collect()
+        self.hooks
+            .component_greetings
+            .iter()
+            .flat_map(|stanzas| stanzas(env, domain))
+            .collect()
     }
 
     /// The hooks of a personal eventing node.
@@ -312,7 +358,10 @@ impl Features {
 
     /// Whether the client has declared itself inactive.
     pub(crate) fn is_inactive(&self, client: &Resource) -> bool {
-        self.hooks.inactive.iter().any(|is_inactive| is_inactive(client))
+        self.hooks
+            .inactive
+            .iter()
+            .any(|is_inactive| is_inactive(client))
     }
 
     /// Whether the account has a client that is connected, active, and not `away`.
@@ -322,7 +371,10 @@ impl Features {
                 || !matches!(presence.child_text("show").as_deref(), Some("away" | "xa"))
         };
         session.resources.iter().any(|client| {
-            client.managed.as_ref().is_none_or(|managed| managed.is_attached())
+            client
+                .managed
+                .as_ref()
+                .is_none_or(|managed| managed.is_attached())
                 && !self.is_inactive(client)
                 && client.presence.as_ref().is_some_and(is_here)
         })
@@ -330,7 +382,9 @@ impl Features {
 
     /// The number of the account's devices that stay in rooms without a session.
     pub fn sleeping_devices(&self, session: &Session) -> usize {
-        self.hooks.sleeping.map_or(0, |hooks| (hooks.count)(session))
+        self.hooks
+            .sleeping
+            .map_or(0, |hooks| (hooks.count)(session))
     }
 
     /// The functions of the feature that keeps devices in rooms, if it is enabled.
@@ -340,19 +394,34 @@ impl Features {
 
     /// Answers a request; `None` if no feature does.
     pub fn answer(&self, cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<IqAnswer> {
-        let (_, answer) =
-            self.hooks.requests.iter().find(|(request, _)| matches_request(request, cx.address_kind, iq))?;
+        let (_, answer) = self
+            .hooks
+            .requests
+            .iter()
+            .find(|(request, _)| matches_request(request, cx.address_kind, iq))?;
         Some(answer(cx, iq))
     }
 
     /// Intercepts or answers a request at a host; `None` if no feature does.
-    pub(crate) fn answer_at_host(&self, cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Option<IqAnswer> {
-        let Hooks { interceptors, host_requests, .. } = &self.hooks;
-        interceptors.iter().find_map(|answer| (answer.at_host)(cx, iq)).or_else(|| {
-            let (_, answer) =
-                host_requests.iter().find(|(request, _)| matches_request(request, cx.address_kind, iq))?;
-            Some(answer(cx, iq))
-        })
+    pub(crate) fn answer_at_host(
+        &self,
+        cx: &mut Cx<'_, '_, Host>,
+        iq: &Stanza,
+    ) -> Option<IqAnswer> {
+        let Hooks {
+            interceptors,
+            host_requests,
+            ..
+        } = &self.hooks;
+        interceptors
+            .iter()
+            .find_map(|answer| (answer.at_host)(cx, iq))
+            .or_else(|| {
+                let (_, answer) = host_requests
+                    .iter()
+                    .find(|(request, _)| matches_request(request, cx.address_kind, iq))?;
+                Some(answer(cx, iq))
+            })
     }
 
     /// Runs the filters of hosts.
@@ -362,28 +431,47 @@ impl Features {
 
     /// Runs the filters of one kind on a stanza.
     pub fn filter(&self, filter: Filter, cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-        let verdicts = self.hooks.filters[filter as usize].iter().map(|hook| hook(cx, stanza));
+        let verdicts = self.hooks.filters[filter as usize]
+            .iter()
+            .map(|hook| hook(cx, stanza));
         first_decision(verdicts)
     }
 
     /// Runs the filters for a stanza from another server or a component.
-    pub fn filter_external(&self, env: &Env<'_>, budgets: &mut Budgets, stanza: &mut Stanza) -> Verdict {
-        first_decision(self.hooks.external_filters.iter().map(|hook| hook(env, budgets, stanza)))
+    pub fn filter_external(
+        &self,
+        env: &Env<'_>,
+        budgets: &mut Budgets,
+        stanza: &mut Stanza,
+    ) -> Verdict {
+        first_decision(
+            self.hooks
+                .external_filters
+                .iter()
+                .map(|hook| hook(env, budgets, stanza)),
+        )
     }
 
     /// Runs the hooks for an event.
     pub fn run_hooks(&self, cx: &mut Cx<'_, '_>, event: &Event<'_>) {
-        self.hooks.events[event.hook_point() as usize].iter().for_each(|hook| hook(cx, event));
+        self.hooks.events[event.hook_point() as usize]
+            .iter()
+            .for_each(|hook| hook(cx, event));
     }
 
     /// Whether no client of the account may get this stanza.
     pub fn withholds(&self, session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
-        self.hooks.withholds.iter().any(|withholds| withholds(session, stanza, env))
+        self.hooks
+            .withholds
+            .iter()
+            .any(|withholds| withholds(session, stanza, env))
     }
 
     /// The single resources of other users that must not see the account's presence.
     pub(crate) fn hidden_resources(&self, session: &Session) -> Vec<FullJid> {
-        self.hooks.hidden_resources.map_or_else(Vec::new, |resources| resources(session))
+        self.hooks
+            .hidden_resources
+            .map_or_else(Vec::new, |resources| resources(session))
     }
 
     /// Whether the account's presence is hidden from a contact who is subscribed to it.
@@ -404,5 +492,7 @@ pub(super) fn matches_request(
 }
 
 pub(super) fn first_decision(mut verdicts: impl Iterator<Item = Verdict>) -> Verdict {
-    verdicts.find(|verdict| *verdict != Verdict::Pass).unwrap_or(Verdict::Pass)
+    verdicts
+        .find(|verdict| *verdict != Verdict::Pass)
+        .unwrap_or(Verdict::Pass)
 }

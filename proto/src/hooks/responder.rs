@@ -75,30 +75,57 @@ pub trait Responder: AccountOrService {
             return then(self, None, step);
         }
         let id = format!("{:016x}-{open}", step.random);
-        let id = if self.account().is_some() { id } else { step.options.host_request_id(id) };
-        let iq = Stanza::iq(kind, &id, Some(payload)).with_from(self.address().clone()).with_to(to.clone());
+        let id = if self.account().is_some() {
+            id
+        } else {
+            step.options.host_request_id(id)
+        };
+        let iq = Stanza::iq(kind, &id, Some(payload))
+            .with_from(self.address().clone())
+            .with_to(to.clone());
         let until = ClusterTime(step.now.0 + timeout_millis);
-        let at = self.requests().0.partition_point(|request| request.until <= until);
+        let at = self
+            .requests()
+            .0
+            .partition_point(|request| request.until <= until);
         step.keep_request();
         let suspension = step.suspend();
-        let then: OnAnswer<Self> =
-            Box::new(|machine, answer, step| step.resume(suspension, |step| then(machine, answer, step)));
-        self.requests().0.insert(at, Request { id: id.into(), to, until, then });
+        let then: OnAnswer<Self> = Box::new(|machine, answer, step| {
+            step.resume(suspension, |step| then(machine, answer, step))
+        });
+        self.requests().0.insert(
+            at,
+            Request {
+                id: id.into(),
+                to,
+                until,
+                then,
+            },
+        );
         self.send_request(iq, step);
     }
 
     /// Handles an answer to the machine itself. Only the receiver of the request can answer it.
     fn handle_response(&mut self, answer: &Stanza, step: &mut Step<'_, Self>) {
-        let (Kind::Iq(_), Some(from), Some(id)) = (answer.kind, &answer.from, &answer.id) else { return };
+        let (Kind::Iq(_), Some(from), Some(id)) = (answer.kind, &answer.from, &answer.id) else {
+            return;
+        };
         let requests = &mut self.requests().0;
-        if let Some(index) = requests.iter().position(|request| *request.id == **id && request.to == *from) {
+        if let Some(index) = requests
+            .iter()
+            .position(|request| *request.id == **id && request.to == *from)
+        {
             (requests.remove(index).then)(self, Some(answer), step);
         }
     }
 
     /// Continues without an answer for requests whose time is over.
     fn expire_requests(&mut self, step: &mut Step<'_, Self>) {
-        while self.requests().next_timeout().is_some_and(|until| until <= step.now) {
+        while self
+            .requests()
+            .next_timeout()
+            .is_some_and(|until| until <= step.now)
+        {
             (self.requests().0.remove(0).then)(self, None, step);
         }
     }
@@ -116,7 +143,10 @@ pub struct Handler<R> {
 #[macro_export]
 macro_rules! handler {
     ($function:expr) => {
-        $crate::hooks::Handler { at_session: $function, at_host: $function }
+        $crate::hooks::Handler {
+            at_session: $function,
+            at_host: $function,
+        }
     };
 }
 
@@ -124,7 +154,13 @@ impl<'e, M: AccountOrService> Cx<'_, 'e, M> {
     /// The same context with access to the account. `None`: the machine is no session.
     pub fn as_account(&mut self) -> Option<Cx<'_, 'e>> {
         let (session, step) = self.session.account_mut(self.step)?;
-        Some(Cx { address_kind: self.address_kind, session, sid: self.sid, delivery: self.delivery, step })
+        Some(Cx {
+            address_kind: self.address_kind,
+            session,
+            sid: self.sid,
+            delivery: self.delivery,
+            step,
+        })
     }
 }
 

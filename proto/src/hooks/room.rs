@@ -126,13 +126,17 @@ pub(crate) struct RoomHooks {
 impl RoomHooks {
     /// Removes the elements that only the room may add.
     pub(crate) fn remove_reserved(&self, stanza: &mut Stanza) {
-        stanza
-            .remove(self.reserved_facts, |child| self.reserved.iter().any(|(name, ns)| child.is(name, *ns)));
+        stanza.remove(self.reserved_facts, |child| {
+            self.reserved.iter().any(|(name, ns)| child.is(name, *ns))
+        });
     }
 
     /// The rule for IQs with this payload.
     pub(crate) fn relayed(&self, name: &str, ns: &str) -> Option<RelayRule> {
-        self.relayed.iter().find(|(payload, _)| *payload == (name, ns)).map(|(_, rule)| *rule)
+        self.relayed
+            .iter()
+            .find(|(payload, _)| *payload == (name, ns))
+            .map(|(_, rule)| *rule)
     }
 }
 
@@ -142,7 +146,9 @@ impl Hooks {
     where
         F: Fn(&mut RoomCx<'_, '_>, &Stanza) -> IqAnswer + Send + Sync + 'static,
     {
-        self.room.requests.push(((AddressKind::Room, kind, ns, name), Box::new(answer)));
+        self.room
+            .requests
+            .push(((AddressKind::Room, kind, ns, name), Box::new(answer)));
     }
 
     /// Registers a filter, which may change, drop or refuse each stanza.
@@ -205,19 +211,29 @@ impl Features {
     /// Answers a request to a room; `None` if no feature does.
     pub fn answer_for_room(&self, cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Option<IqAnswer> {
         let mut all = self.hooks.room.requests.iter();
-        let (_, answer) = all.find(|(request, _)| matches_request(request, AddressKind::Room, iq))?;
+        let (_, answer) =
+            all.find(|(request, _)| matches_request(request, AddressKind::Room, iq))?;
         Some(answer(cx, iq))
     }
 
     /// Runs the filters of one kind on a stanza at a room.
-    pub fn room_filter(&self, filter: RoomFilter, cx: &mut RoomCx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-        let verdicts = self.hooks.room.filters[filter as usize].iter().map(|hook| hook(cx, stanza));
+    pub fn room_filter(
+        &self,
+        filter: RoomFilter,
+        cx: &mut RoomCx<'_, '_>,
+        stanza: &mut Stanza,
+    ) -> Verdict {
+        let verdicts = self.hooks.room.filters[filter as usize]
+            .iter()
+            .map(|hook| hook(cx, stanza));
         first_decision(verdicts)
     }
 
     /// Runs the hooks for an event of a room.
     pub(crate) fn run_room_hooks(&self, cx: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
-        self.hooks.room.events[event.hook_point() as usize].iter().for_each(|hook| hook(cx, event));
+        self.hooks.room.events[event.hook_point() as usize]
+            .iter()
+            .for_each(|hook| hook(cx, event));
     }
 
     /// The registrations for rooms.

@@ -128,17 +128,27 @@ impl FeatureChange {
     /// Encodes a change.
     pub fn new<S: State>(change: &S::Change) -> Self {
         let json = serde_json::to_string(change).expect("a change is plain data");
-        Self { name: S::NAME.into(), what: StateUpdate::Change(json.into()), decoded: Decoded::default() }
+        Self {
+            name: S::NAME.into(),
+            what: StateUpdate::Change(json.into()),
+            decoded: Decoded::default(),
+        }
     }
 
     /// As [`FeatureChange::new`], for the change `Some(stanza)`. No node writes or parses JSON for it.
     pub fn stanza<S: State<Change = Option<Stanza>>>(stanza: Stanza) -> Self {
-        Self { name: S::NAME.into(), what: StateUpdate::Stanza(stanza), decoded: Decoded::default() }
+        Self {
+            name: S::NAME.into(),
+            what: StateUpdate::Stanza(stanza),
+            decoded: Decoded::default(),
+        }
     }
 
     /// The change that [`FeatureChange::new`] has encoded.
     pub(crate) fn decode<S: State>(&self) -> Option<S::Change> {
-        let StateUpdate::Change(json) = &self.what else { return None };
+        let StateUpdate::Change(json) = &self.what else {
+            return None;
+        };
         serde_json::from_str(json).ok()
     }
 
@@ -172,7 +182,11 @@ impl<'de> Deserialize<'de> for FeatureChange {
             StateUpdate::Replace(_) => Some(Decoded::default()),
         };
         let decoded = decoded.ok_or_else(|| D::Error::custom("an unknown change of a feature"))?;
-        Ok(Self { name, what, decoded })
+        Ok(Self {
+            name,
+            what,
+            decoded,
+        })
     }
 }
 
@@ -204,14 +218,27 @@ impl States {
 
     /// Whether applying this change would modify the state.
     pub(crate) fn would_change(&self, change: &FeatureChange) -> bool {
-        let before = Self(self.0.iter().filter(|entry| *entry.name() == *change.name).cloned().collect());
+        let before = Self(
+            self.0
+                .iter()
+                .filter(|entry| *entry.name() == *change.name)
+                .cloned()
+                .collect(),
+        );
         let mut changed = before.clone();
         changed.apply(change.clone());
         changed != before
     }
 
     /// Applies a change. A state that equals its default is removed.
-    pub(crate) fn apply(&mut self, FeatureChange { name, what, decoded }: FeatureChange) {
+    pub(crate) fn apply(
+        &mut self,
+        FeatureChange {
+            name,
+            what,
+            decoded,
+        }: FeatureChange,
+    ) {
         let index = self.0.iter().position(|entry| *entry.name() == *name);
         let old = index.map(|index| self.0.remove(index));
         let new = match what {
@@ -233,7 +260,9 @@ impl States {
 
     /// A hash of the state with this name.
     pub(crate) fn digest(&self, name: &str) -> Vec<u8> {
-        Hash::Sha256.digest(self.json(name).unwrap_or_default().as_bytes()).to_vec()
+        Hash::Sha256
+            .digest(self.json(name).unwrap_or_default().as_bytes())
+            .to_vec()
     }
 
     /// All states as they are stored: names and JSON.
@@ -253,12 +282,18 @@ impl States {
         let owner = owner.clone();
         Select::new(Query::Map(FEATURES.key(&owner)), move |reply| {
             let mut states = Self::default();
-            states.restore(owner.as_str(), reply.into_map()?).map(|()| states)
+            states
+                .restore(owner.as_str(), reply.into_map()?)
+                .map(|()| states)
         })
     }
 
     /// Reads the fields of [`FEATURES`]. After an error, the states that are not damaged are still present.
-    pub fn restore(&mut self, owner: &str, fields: Vec<(String, Vec<u8>)>) -> Result<(), StoreError> {
+    pub fn restore(
+        &mut self,
+        owner: &str,
+        fields: Vec<(String, Vec<u8>)>,
+    ) -> Result<(), StoreError> {
         let mut result = Ok(());
         let mut report = |name: &str| {
             let error = FEATURES.report_damage(owner, name);
@@ -271,14 +306,18 @@ impl States {
             Some((name, json))
         };
         *self = Self::collect(&fields.into_iter().filter_map(text).collect::<Vec<_>>());
-        self.0.retain(|entry| kind(entry.name()).is_none_or(|kind| !kind.is_transient));
-        self.0.extract_if(.., |entry| entry.is_damaged()).for_each(|entry| report(entry.name()));
+        self.0
+            .retain(|entry| kind(entry.name()).is_none_or(|kind| !kind.is_transient));
+        self.0
+            .extract_if(.., |entry| entry.is_damaged())
+            .for_each(|entry| report(entry.name()));
         result
     }
 
     /// Whether a field of [`FEATURES`] has the type of its state. An unknown state has no type.
     pub fn decodes(field: &str, json: &[u8]) -> bool {
-        let states = Self::collect(&[(field.to_owned(), String::from_utf8_lossy(json).into_owned())]);
+        let states =
+            Self::collect(&[(field.to_owned(), String::from_utf8_lossy(json).into_owned())]);
         !states.0.iter().any(Entry::is_damaged)
     }
 
@@ -294,7 +333,8 @@ impl States {
                 state.revoke(account);
             }
         }
-        self.0.retain(|entry| !matches!(entry, Entry::Known(state) if state.is_default()));
+        self.0
+            .retain(|entry| !matches!(entry, Entry::Known(state) if state.is_default()));
     }
 
     /// The write of the state with this name.
@@ -307,16 +347,25 @@ impl States {
         let mut entries = vec![];
         let mut parts: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
         for (name, json) in all {
-            match name.split_once('\n').filter(|(state, _)| kind(state).is_some()) {
+            match name
+                .split_once('\n')
+                .filter(|(state, _)| kind(state).is_some())
+            {
                 Some((state, field)) => parts.entry(state).or_default().push((field, json)),
                 None => entries.push(Entry::read(name, json)),
             }
         }
         for (state, mut fields) in parts {
-            let Some(StateKind { from_fields, .. }) = kind(state) else { continue };
+            let Some(StateKind { from_fields, .. }) = kind(state) else {
+                continue;
+            };
             let whole = from_fields(&fields).or_else(|| {
-                for (field, json) in fields.extract_if(.., |field| from_fields(&[*field]).is_none()) {
-                    entries.push(Entry::Unknown(format!("{state}\n{field}").into(), json.into()));
+                for (field, json) in fields.extract_if(.., |field| from_fields(&[*field]).is_none())
+                {
+                    entries.push(Entry::Unknown(
+                        format!("{state}\n{field}").into(),
+                        json.into(),
+                    ));
                 }
                 from_fields(&fields)
             });
@@ -421,8 +470,13 @@ impl<S: State> AnyState for S {
     }
 
     fn apply_change(&mut self, json: &str, decoded: Decoded) {
-        let decoded = decoded.0.and_then(|change| change.downcast::<S::Change>().ok());
-        if let Some(change) = decoded.map(|change| *change).or_else(|| serde_json::from_str(json).ok()) {
+        let decoded = decoded
+            .0
+            .and_then(|change| change.downcast::<S::Change>().ok());
+        if let Some(change) = decoded
+            .map(|change| *change)
+            .or_else(|| serde_json::from_str(json).ok())
+        {
             self.apply(change);
         }
     }
@@ -478,7 +532,11 @@ impl StateKind {
             name: S::NAME,
             default: || Box::new(S::default()),
             read: |json| Some(Box::new(serde_json::from_str::<S>(json).ok()?)),
-            decode: |json| Some(Decoded(Some(Box::new(serde_json::from_str::<S::Change>(json).ok()?)))),
+            decode: |json| {
+                Some(Decoded(Some(Box::new(
+                    serde_json::from_str::<S::Change>(json).ok()?,
+                ))))
+            },
             from_fields: |fields| Some(Box::new(S::from_fields(fields)?)),
             damaged: S::DAMAGED,
             is_transient: S::IS_TRANSIENT,
@@ -489,7 +547,9 @@ impl StateKind {
 
 /// The state types that this process knows, by name. The table is global because serde gives a decoder no context.
 static KINDS: LazyLock<RwLock<HashMap<&'static str, StateKind>>> = LazyLock::new(|| {
-    let core = crate::session::state_kinds().into_iter().chain(crate::room::state_kinds());
+    let core = crate::session::state_kinds()
+        .into_iter()
+        .chain(crate::room::state_kinds());
     RwLock::new(core.map(|kind| (kind.name, kind)).collect())
 });
 

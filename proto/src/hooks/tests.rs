@@ -87,10 +87,15 @@ impl Feature for RecordingFeature {
             false
         });
         let asked = note("room_iq".into());
-        hooks.room_iq(crate::stanza::IqType::Get, "urn:test", "query", move |_, _| {
-            asked();
-            IqAnswer::Result(None)
-        });
+        hooks.room_iq(
+            crate::stanza::IqType::Get,
+            "urn:test",
+            "query",
+            move |_, _| {
+                asked();
+                IqAnswer::Result(None)
+            },
+        );
     }
 }
 
@@ -100,21 +105,41 @@ fn every_hook_is_called() {
     let mut world = World::with_features(options(), vec![Box::new(RecordingFeature(seen.clone()))]);
     world.account("romeo@montague.lit");
     let juliet = world.enter("juliet@capulet.lit/balcony");
-    world.says(juliet, "<message to='romeo@montague.lit' type='chat'><body>Romeo?</body></message>");
-    world.says(juliet, "<presence to='romeo@montague.lit' type='subscribe'/>");
+    world.says(
+        juliet,
+        "<message to='romeo@montague.lit' type='chat'><body>Romeo?</body></message>",
+    );
+    world.says(
+        juliet,
+        "<presence to='romeo@montague.lit' type='subscribe'/>",
+    );
     let romeo = world.enter("romeo@montague.lit/orchard");
-    world.says(romeo, "<presence to='juliet@capulet.lit' type='subscribed'/>");
+    world.says(
+        romeo,
+        "<presence to='juliet@capulet.lit' type='subscribed'/>",
+    );
     world.says(romeo, "<presence/>");
     let room = "hall@conference.capulet.lit";
     world.says(
         juliet,
         &format!("<presence to='{room}/J'><x xmlns='http://jabber.org/protocol/muc'/></presence>"),
     );
-    world.says(juliet, &format!("<iq id='q' type='get' to='{room}'><query xmlns='urn:test'/></iq>"));
-    world.says(juliet, &format!("<message to='{room}' type='groupchat'><body>Hist!</body></message>"));
+    world.says(
+        juliet,
+        &format!("<iq id='q' type='get' to='{room}'><query xmlns='urn:test'/></iq>"),
+    );
+    world.says(
+        juliet,
+        &format!("<message to='{room}' type='groupchat'><body>Hist!</body></message>"),
+    );
     world.arrives("<message from='romeo@montague.lit/orchard' to='capulet.lit'/>");
-    world.arrives(&format!("<presence from='nurse@capulet.lit' to='{room}' type='unsubscribed'/>"));
-    world.says(juliet, &format!("<presence to='{room}/J' type='unavailable'/>"));
+    world.arrives(&format!(
+        "<presence from='nurse@capulet.lit' to='{room}' type='unsubscribed'/>"
+    ));
+    world.says(
+        juliet,
+        &format!("<presence to='{room}/J' type='unavailable'/>"),
+    );
     world.handle_sm_event(juliet, crate::session::SmEvent::Active(true));
     let (id, _) = world.enables(juliet, true, None);
     world.leaves(juliet);
@@ -126,7 +151,11 @@ fn every_hook_is_called() {
     world.session_input("juliet@capulet.lit", crate::machine::Input::Order(logout));
     let declared = 15 + 4 + 2 + 8 + 2;
     let seen = seen.lock();
-    assert_eq!(seen.len(), declared, "some hooks are never called; these are: {seen:?}");
+    assert_eq!(
+        seen.len(),
+        declared,
+        "some hooks are never called; these are: {seen:?}"
+    );
 }
 
 /// A complete room feature: a configuration field, and a filter that reads it.
@@ -176,7 +205,10 @@ fn a_setting_of_a_feature_is_checked_announced_stored_and_shown() {
             ),
         )
     };
-    let enter = format!("<presence to='{ROOM}/J'><x xmlns='{}'/></presence>", crate::ns::MUC);
+    let enter = format!(
+        "<presence to='{ROOM}/J'><x xmlns='{}'/></presence>",
+        crate::ns::MUC
+    );
     let message = format!("<message to='{ROOM}' type='groupchat'><body>Romeo</body></message>");
     says(&mut world, &enter);
     assert!(says(&mut world, &set("two words")).contains("<bad-request"));
@@ -184,8 +216,14 @@ fn a_setting_of_a_feature_is_checked_announced_stored_and_shown() {
     assert!(!says(&mut world, &message).contains("<policy-violation"));
     assert!(says(&mut world, &set("Romeo")).contains("code='104'"));
     assert!(!says(&mut world, &set("Romeo")).contains("code='104'"));
-    says(&mut world, &format!("<presence to='{ROOM}/J' type='unavailable'/>"));
-    assert!(world.room(ROOM).is_none(), "the room is loaded from the store again");
+    says(
+        &mut world,
+        &format!("<presence to='{ROOM}/J' type='unavailable'/>"),
+    );
+    assert!(
+        world.room(ROOM).is_none(),
+        "the room is loaded from the store again"
+    );
     says(&mut world, &enter);
     assert!(says(&mut world, &owner("get", "")).contains("<value>Romeo</value>"));
     assert!(says(&mut world, &message).contains("<policy-violation"));
@@ -214,5 +252,8 @@ fn state_of_an_unknown_feature_is_carried_along_and_its_changes_are_not_understo
     let taken: States = serde_json::from_str(&sent).unwrap();
     assert_eq!(taken.json("later").as_deref(), Some(r#"{"new":[1,2]}"#));
     let change = serde_json::to_string(&FeatureChange::new::<Unregistered>(&1)).unwrap();
-    assert!(serde_json::from_str::<FeatureChange>(&change).is_err(), "the replica needs the whole state");
+    assert!(
+        serde_json::from_str::<FeatureChange>(&change).is_err(),
+        "the replica needs the whole state"
+    );
 }

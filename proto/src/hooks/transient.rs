@@ -20,12 +20,16 @@ impl<T: Any + Clone + Debug + Send + Sync> Value for T {
 impl Transient {
     /// The value of this type, if it has been used.
     pub fn existing<T: Any>(&mut self) -> Option<&mut T> {
-        self.0.iter_mut().find_map(|value| (&mut **value as &mut dyn Any).downcast_mut())
+        self.0
+            .iter_mut()
+            .find_map(|value| (&mut **value as &mut dyn Any).downcast_mut())
     }
 
     /// As [`Self::existing`], for reading.
     pub fn get<T: Any>(&self) -> Option<&T> {
-        self.0.iter().find_map(|value| (&**value as &dyn Any).downcast_ref())
+        self.0
+            .iter()
+            .find_map(|value| (&**value as &dyn Any).downcast_ref())
     }
 
     /// The value of this type. The first use creates the default.

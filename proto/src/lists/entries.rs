@@ -53,21 +53,30 @@ pub(super) fn rank(occupants: usize) -> String {
 }
 
 fn term_start(kind: char, word: &str) -> String {
-    [kind].into_iter().chain(word.chars().take(WORD_CHARS_MAX)).collect()
+    [kind]
+        .into_iter()
+        .chain(word.chars().take(WORD_CHARS_MAX))
+        .collect()
 }
 
 /// The beginnings of the terms for one member of a user's entry. `text` is in lower case.
 pub(super) fn user_words(member: &str, text: &str) -> Vec<String> {
     let kind = member.chars().next().unwrap_or_default();
-    text.split(' ').filter(|word| !word.is_empty()).map(|word| term_start(kind, word)).collect()
+    text.split(' ')
+        .filter(|word| !word.is_empty())
+        .map(|word| term_start(kind, word))
+        .collect()
 }
 
 /// The beginnings of the terms for a text of a room, in lower case. In scripts without spaces, each character is a word.
 pub(super) fn room_words(text: &str) -> Vec<String> {
-    let is_word =
-        |char: char| matches!(char, '\u{e00}'..='\u{109f}' | '\u{1780}'..='\u{17ff}' | '\u{2e80}'..);
+    let is_word = |char: char| matches!(char, '\u{e00}'..='\u{109f}' | '\u{1780}'..='\u{17ff}' | '\u{2e80}'..);
     let words = text.split(|char: char| is_word(char) || !char.is_alphanumeric());
-    words.chain(text.matches(is_word)).filter(|it| !it.is_empty()).map(|it| term_start('w', it)).collect()
+    words
+        .chain(text.matches(is_word))
+        .filter(|it| !it.is_empty())
+        .map(|it| term_start('w', it))
+        .collect()
 }
 
 /// The part of a text before the first `@`. All rooms of a list have the same domain, so the index leaves it out.
@@ -88,21 +97,40 @@ impl Entry {
 
     fn decode<V: Default + 'static>(&self, list: Map<jid::BareJid, V>) -> V {
         let domain = self.address.rsplit('@').next().unwrap_or_default();
-        list.decode_value(domain, &self.address, self.json.clone()).ok().flatten().unwrap_or_default()
+        list.decode_value(domain, &self.address, self.json.clone())
+            .ok()
+            .flatten()
+            .unwrap_or_default()
     }
 
     /// The terms of this entry of `list`. A hidden room has none.
     pub(super) fn terms(&self, list: &Key) -> BTreeSet<String> {
         let term = |word: String| word + "\n";
         if list.collection != ROOMS.name {
-            let words = |(member, text): (String, String)| user_words(&member, &text.to_lowercase());
-            return self.members().into_iter().flat_map(words).map(term).collect();
+            let words =
+                |(member, text): (String, String)| user_words(&member, &text.to_lowercase());
+            return self
+                .members()
+                .into_iter()
+                .flat_map(words)
+                .map(term)
+                .collect();
         }
-        let Listing { public: true, name, description, .. } = self.listing() else {
+        let Listing {
+            public: true,
+            name,
+            description,
+            ..
+        } = self.listing()
+        else {
             return BTreeSet::new();
         };
         let text = format!("{name} {description} {}", without_domain(&self.address)).to_lowercase();
-        room_words(&text).into_iter().map(term).chain([format!("{RANK}{}", rank(self.occupants))]).collect()
+        room_words(&text)
+            .into_iter()
+            .map(term)
+            .chain([format!("{RANK}{}", rank(self.occupants))])
+            .collect()
     }
 }
 
@@ -113,10 +141,18 @@ pub(super) async fn read_occupants(
     addresses: Option<&BTreeSet<String>>,
     now: Timestamp,
 ) -> Result<BTreeMap<String, usize>, StoreError> {
-    let select =
-        addresses.map_or_else(|| ROOM_OCCUPANTS.all(service), |it| ROOM_OCCUPANTS.get_many(service, it));
-    let current = select.read(store).await?.into_iter().filter(|(_, it)| it.until > now);
-    Ok(current.map(|(address, it)| (address.to_string(), it.occupants)).collect())
+    let select = addresses.map_or_else(
+        || ROOM_OCCUPANTS.all(service),
+        |it| ROOM_OCCUPANTS.get_many(service, it),
+    );
+    let current = select
+        .read(store)
+        .await?
+        .into_iter()
+        .filter(|(_, it)| it.until > now);
+    Ok(current
+        .map(|(address, it)| (address.to_string(), it.occupants))
+        .collect())
 }
 
 /// Some entries of a list, or all, by address. With a time, rooms have their number of occupants at that time.
@@ -126,7 +162,12 @@ pub(super) async fn read(
     addresses: Option<&BTreeSet<String>>,
     occupants_at: Option<Timestamp>,
 ) -> Result<BTreeMap<String, Entry>, StoreError> {
-    let map = if list.collection == ROOMS.name { ROOMS.table } else { USER_SEARCH.table }.map();
+    let map = if list.collection == ROOMS.name {
+        ROOMS.table
+    } else {
+        USER_SEARCH.table
+    }
+    .map();
     let stored = addresses
         .map_or_else(|| map.all(&list.owner), |it| map.get_many(&list.owner, it))
         .read(store)
@@ -137,7 +178,14 @@ pub(super) async fn read(
     };
     let entry = |(address, json): (String, Vec<u8>)| {
         let occupants = numbers.get(&address).copied().unwrap_or_default();
-        (address.clone(), Entry { address, json, occupants })
+        (
+            address.clone(),
+            Entry {
+                address,
+                json,
+                occupants,
+            },
+        )
     };
     Ok(stored.into_iter().map(entry).collect())
 }

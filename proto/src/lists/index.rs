@@ -59,14 +59,32 @@ pub struct Recount {
 /// The list that a write to this map changes. The numbers of occupants belong to the list of rooms.
 pub fn list_of(map: &Key) -> Key {
     let is_number = map.collection == ROOM_OCCUPANTS.name;
-    Key::new(if is_number { ROOMS.name } else { map.collection }, map.owner.clone())
+    Key::new(
+        if is_number {
+            ROOMS.name
+        } else {
+            map.collection
+        },
+        map.owner.clone(),
+    )
 }
 
 /// The lists of a domain with this name and this conference domain.
 pub fn lists_of(domain: &str, conference: &str) -> impl Iterator<Item = Key> {
     let indexed = catalogue::all().filter(|table| table.flags.contains(&Flag::Indexed));
-    let lists = indexed.map(|table| table.name).filter(|name| *name != ROOM_OCCUPANTS.name);
-    lists.map(move |name| Key::new(name, if name == ROOMS.name { conference } else { domain }))
+    let lists = indexed
+        .map(|table| table.name)
+        .filter(|name| *name != ROOM_OCCUPANTS.name);
+    lists.map(move |name| {
+        Key::new(
+            name,
+            if name == ROOMS.name {
+                conference
+            } else {
+                domain
+            },
+        )
+    })
 }
 
 fn is_searchable(list: &Key) -> bool {
@@ -75,7 +93,11 @@ fn is_searchable(list: &Key) -> bool {
 
 async fn index_state(store: &impl Store, list: &Key) -> Result<Option<IndexState>, StoreError> {
     if is_searchable(list) {
-        LIST_STATE.with(Codec::JSON).get(&list.owner, INDEX).read(store).await
+        LIST_STATE
+            .with(Codec::JSON)
+            .get(&list.owner, INDEX)
+            .read(store)
+            .await
     } else {
         Ok(None)
     }
@@ -88,7 +110,9 @@ pub(super) async fn is_complete(store: &impl Store, list: &Key) -> Result<bool, 
 
 /// Whether a [`check`] of this list is so costly that a change of the view must not cause it.
 pub async fn is_very_long(store: &impl Store, list: &Key) -> bool {
-    stored_count(store, list).await.is_ok_and(|count| count > Some(CHECKED_AT_ONCE_MAX))
+    stored_count(store, list)
+        .await
+        .is_ok_and(|count| count > Some(CHECKED_AT_ONCE_MAX))
 }
 
 /// Counts the fields of a list, and stores the number if the list is long.
@@ -96,13 +120,25 @@ pub async fn is_very_long(store: &impl Store, list: &Key) -> bool {
 /// # Errors
 /// The store failed.
 pub async fn recount(store: &impl ListWriter, list: &Key) -> Result<Recount, StoreError> {
-    let count = store.query(Query::Count(list.clone())).await?.into_count()?;
+    let count = store
+        .query(Query::Count(list.clone()))
+        .await?
+        .into_count()?;
     let wanted = Some(count).filter(|count| *count > COUNTED_MAX);
     if wanted != stored_count(store, list).await? {
-        store.write(vec![LIST_STATE.set_or_remove(&list.owner, list.collection, wanted.as_ref())]).await?;
+        store
+            .write(vec![LIST_STATE.set_or_remove(
+                &list.owner,
+                list.collection,
+                wanted.as_ref(),
+            )])
+            .await?;
     }
     let needs_index = is_searchable(list) && count > UNINDEXED_MAX;
-    Ok(Recount { count, lacks_index: needs_index && index_state(store, list).await?.is_none() })
+    Ok(Recount {
+        count,
+        lacks_index: needs_index && index_state(store, list).await?.is_none(),
+    })
 }
 
 /// Counts a list, and compares each of its entries with the index. Builds the index of a long list that has none.
@@ -119,7 +155,11 @@ pub async fn check(store: &impl ListWriter, list: &Key) -> Result<(), StoreError
     }
     let mut after = String::new();
     loop {
-        let range = FieldRange { after, limit: PAGE_SIZE, ..FieldRange::default() };
+        let range = FieldRange {
+            after,
+            limit: PAGE_SIZE,
+            ..FieldRange::default()
+        };
         let listed = names(store, list.clone(), range.clone(), false).await?;
         let indexed = LIST_ENTRIES.names(&list.owner, range).read(store).await?;
         let both = BTreeSet::from_iter(listed.into_iter().chain(indexed));
@@ -162,12 +202,20 @@ async fn update_page(
 ) -> Result<(), StoreError> {
     let (mut written, none) = (Terms::new(), BTreeSet::new());
     for _ in 0..ROUNDS_MAX {
-        let indexed = Terms::from_iter(LIST_ENTRIES.get_many(&list.owner, &addresses).read(store).await?);
+        let indexed = Terms::from_iter(
+            LIST_ENTRIES
+                .get_many(&list.owner, &addresses)
+                .read(store)
+                .await?,
+        );
         let listed = entries::read(store, list, Some(&addresses), Some(store.now())).await?;
         let mut writes = vec![];
         for address in std::mem::take(&mut addresses) {
             let old = indexed.get(&address).unwrap_or(&none);
-            let new = listed.get(&address).map(|entry| entry.terms(list)).unwrap_or_default();
+            let new = listed
+                .get(&address)
+                .map(|entry| entry.terms(list))
+                .unwrap_or_default();
             match written.get(&address) {
                 own if *old == new && own.is_none_or(|own| *own == new) => continue,
                 Some(own) => writes.extend(replacement(list, &address, &(old | own), &none, &new)),
@@ -199,6 +247,15 @@ fn replacement(
 ) -> Vec<Write> {
     let remove = |term| LIST_TERMS.remove(&list.owner, &format!("{term}{address}"));
     let add = |term| LIST_TERMS.set(&list.owner, &format!("{term}{address}"), &());
-    let entry = LIST_ENTRIES.set_or_remove(&list.owner, address, Some(new).filter(|new| !new.is_empty()));
-    possible.difference(new).map(remove).chain(new.difference(certain).map(add)).chain([entry]).collect()
+    let entry = LIST_ENTRIES.set_or_remove(
+        &list.owner,
+        address,
+        Some(new).filter(|new| !new.is_empty()),
+    );
+    possible
+        .difference(new)
+        .map(remove)
+        .chain(new.difference(certain).map(add))
+        .chain([entry])
+        .collect()
 }

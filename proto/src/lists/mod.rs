@@ -69,7 +69,10 @@ impl ListQuery {
 /// # Errors
 /// The store failed.
 pub async fn stored_count(store: &impl Store, list: &Key) -> Result<Option<u64>, StoreError> {
-    LIST_STATE.get(&list.owner, list.collection).read(store).await
+    LIST_STATE
+        .get(&list.owner, list.collection)
+        .read(store)
+        .await
 }
 
 async fn names(
@@ -78,6 +81,16 @@ async fn names(
     range: FieldRange,
     is_backwards: bool,
 ) -> Result<Vec<String>, StoreError> {
-    let query = if is_backwards { Query::NamesBackwards(key, range) } else { Query::Names(key, range) };
-    Ok(store.query(query).await?.into_map()?.into_iter().map(|(name, _)| name).collect())
+    let query = if is_backwards {
+        Query::NamesBackwards(key, range)
+    } else {
+        Query::Names(key, range)
+    };
+    Ok(store
+        .query(query)
+        .await?
+        .into_map()?
+        .into_iter()
+        .map(|(name, _)| name)
+        .collect())
 }

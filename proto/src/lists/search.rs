@@ -105,38 +105,68 @@ impl Search {
 
     /// Reads the reply of one site, or the united replies of several.
     pub fn matches(&self, reply: Reply) -> Matches {
-        let (mut matches, mut cuts) = (Matches { is_whole: true, ..Matches::default() }, vec![]);
-        let Reply::Map(fields) = reply else { return matches };
+        let (mut matches, mut cuts) = (
+            Matches {
+                is_whole: true,
+                ..Matches::default()
+            },
+            vec![],
+        );
+        let Reply::Map(fields) = reply else {
+            return matches;
+        };
         for (key, value) in fields {
             if let Some(json) = key.strip_prefix(SUMMARY) {
                 let summary: Summary = serde_json::from_str(json).unwrap_or_default();
                 matches.is_whole &= summary.is_whole;
-                matches.records = matches.records.saturating_add(summary.records).min(RECORDS_MAX);
+                matches.records = matches
+                    .records
+                    .saturating_add(summary.records)
+                    .min(RECORDS_MAX);
                 cuts.extend(summary.cut_at);
             } else if let Some((number, json)) = value.split_first_chunk() {
                 let occupants = usize::try_from(u64::from_be_bytes(*number)).unwrap_or(usize::MAX);
-                let entry = Entry { address: address_of(&key).to_owned(), json: json.to_vec(), occupants };
+                let entry = Entry {
+                    address: address_of(&key).to_owned(),
+                    json: json.to_vec(),
+                    occupants,
+                };
                 matches.entries.push((key, entry));
             }
         }
         matches.is_cut = !cuts.is_empty();
         // The next page would skip the entries that one site has not reached.
-        matches.entries.retain(|(key, _)| !cuts.iter().any(|cut| self.follows(key, cut)));
+        matches
+            .entries
+            .retain(|(key, _)| !cuts.iter().any(|cut| self.follows(key, cut)));
         matches
     }
 
     /// Whether a sort key comes after another in the direction of the search.
     fn follows(&self, key: &str, other: &str) -> bool {
-        other.is_empty() || if self.is_backwards { key < other } else { key > other }
+        other.is_empty()
+            || if self.is_backwards {
+                key < other
+            } else {
+                key > other
+            }
     }
 
     fn list(&self) -> Key {
         let is_of_users = matches!(self.filter, Filter::Users(_));
-        if is_of_users { USER_SEARCH.key(&self.owner) } else { ROOMS.key(&self.owner) }
+        if is_of_users {
+            USER_SEARCH.key(&self.owner)
+        } else {
+            ROOMS.key(&self.owner)
+        }
     }
 
     fn rooms(&self) -> Option<&RoomFilter> {
-        if let Filter::Rooms(filter) = &self.filter { Some(filter) } else { None }
+        if let Filter::Rooms(filter) = &self.filter {
+            Some(filter)
+        } else {
+            None
+        }
     }
 
     fn by_occupants(&self) -> Option<&RoomFilter> {
@@ -144,7 +174,10 @@ impl Search {
     }
 
     fn sort_key(&self, address: &str, occupants: usize) -> String {
-        self.by_occupants().map(|_| rank(occupants)).unwrap_or_default() + address
+        self.by_occupants()
+            .map(|_| rank(occupants))
+            .unwrap_or_default()
+            + address
     }
 
     fn selects(&self, entry: &Entry) -> bool {
@@ -154,42 +187,65 @@ impl Search {
                 .iter()
                 .all(|(name, start)| members.get(name).is_some_and(|it| has_word(it, start)));
         }
-        let Listing { public, name, description, .. } = entry.listing();
+        let Listing {
+            public,
+            name,
+            description,
+            ..
+        } = entry.listing();
         public
             && self.rooms().is_none_or(|filter| {
-                let texts = [&name, &description, &entry.address].into_iter().zip(filter.places);
-                let texts = Vec::from_iter(texts.filter(|it| it.1).map(|(text, _)| text.to_lowercase()));
+                let texts = [&name, &description, &entry.address]
+                    .into_iter()
+                    .zip(filter.places);
+                let texts =
+                    Vec::from_iter(texts.filter(|it| it.1).map(|(text, _)| text.to_lowercase()));
                 entry.occupants >= filter.occupants_min
-                    && filter.words.iter().all(|word| texts.iter().any(|text| text.contains(word)))
+                    && filter
+                        .words
+                        .iter()
+                        .all(|word| texts.iter().any(|text| text.contains(word)))
             })
     }
 
     /// For each condition that the index has, the beginning of its terms. Long words come first, because they are rare.
     fn conditions(&self) -> Vec<String> {
         let mut words: Vec<_> = match &self.filter {
-            Filter::Users(wanted) => {
-                wanted.iter().flat_map(|(name, start)| entries::user_words(name, start)).collect()
-            }
+            Filter::Users(wanted) => wanted
+                .iter()
+                .flat_map(|(name, start)| entries::user_words(name, start))
+                .collect(),
             Filter::PublicRooms => vec![],
-            Filter::Rooms(filter) => {
-                filter.words.iter().flat_map(|it| entries::room_words(entries::without_domain(it))).collect()
-            }
+            Filter::Rooms(filter) => filter
+                .words
+                .iter()
+                .flat_map(|it| entries::room_words(entries::without_domain(it)))
+                .collect(),
         };
         words.sort_by_key(|word| Reverse(word.len()));
         words.truncate(WORDS_MAX);
-        let needs_occupants = self.rooms().is_some_and(|it| it.occupants_min > 0 && !it.by_occupants);
+        let needs_occupants = self
+            .rooms()
+            .is_some_and(|it| it.occupants_min > 0 && !it.by_occupants);
         words.extend(needs_occupants.then(|| RANK.to_owned()));
         words
     }
 
     /// Whether a sort key by occupants belongs to a room with too few.
     fn is_too_small(&self, key: &str) -> bool {
-        let below = self.rooms().and_then(|filter| filter.occupants_min.checked_sub(1));
+        let below = self
+            .rooms()
+            .and_then(|filter| filter.occupants_min.checked_sub(1));
         below.is_some_and(|below| *key >= *rank(below))
     }
 
     pub(super) async fn run(&self, store: &impl Store) -> Result<Reply, StoreError> {
-        let mut scan = Scan { search: self, store, found: BTreeMap::new(), summary: Summary::default() };
+        let mut scan = Scan {
+            search: self,
+            store,
+            found: BTreeMap::new(),
+            summary: Summary::default(),
+        };
         match index::is_complete(store, &self.list()).await? {
             true => scan.use_index().await?,
             false => scan.read_all().await?,
@@ -216,7 +272,10 @@ impl<S: Store> Scan<'_, S> {
 
     fn add(&mut self, key: String, entry: &Entry) {
         if self.search.selects(entry) {
-            self.found.insert(key, [&(entry.occupants as u64).to_be_bytes()[..], &entry.json].concat());
+            self.found.insert(
+                key,
+                [&(entry.occupants as u64).to_be_bytes()[..], &entry.json].concat(),
+            );
         }
     }
 
@@ -235,15 +294,20 @@ impl<S: Store> Scan<'_, S> {
         self.summary.is_whole = !matches!(self.search.filter, Filter::Users(_));
         for entry in self.entries(None).await?.into_values() {
             if self.summary.is_whole || !self.is_full() {
-                self.add(self.search.sort_key(&entry.address, entry.occupants), &entry);
+                self.add(
+                    self.search.sort_key(&entry.address, entry.occupants),
+                    &entry,
+                );
             }
         }
         Ok(())
     }
 
     async fn use_index(&mut self) -> Result<(), StoreError> {
-        let (conditions, is_of_users) =
-            (self.search.conditions(), matches!(self.search.filter, Filter::Users(_)));
+        let (conditions, is_of_users) = (
+            self.search.conditions(),
+            matches!(self.search.filter, Filter::Users(_)),
+        );
         for limit in [CANDIDATES_FIRST, CANDIDATES_MAX] {
             let mut first = None;
             for condition in &conditions {
@@ -270,11 +334,28 @@ impl<S: Store> Scan<'_, S> {
         condition: &str,
         limit: usize,
     ) -> Result<(BTreeSet<String>, bool), StoreError> {
-        let range = FieldRange { prefix: condition.to_owned(), limit: limit + 1, ..FieldRange::default() };
-        let mut terms = LIST_TERMS.names(&self.search.owner, range).read(self.store).await?;
+        let range = FieldRange {
+            prefix: condition.to_owned(),
+            limit: limit + 1,
+            ..FieldRange::default()
+        };
+        let mut terms = LIST_TERMS
+            .names(&self.search.owner, range)
+            .read(self.store)
+            .await?;
         self.summary.records += terms.len();
-        terms.retain(|term| !term.strip_prefix(RANK).is_some_and(|key| self.search.is_too_small(key)));
-        Ok((terms.iter().map(|term| address_of(term).to_owned()).collect(), terms.len() <= limit))
+        terms.retain(|term| {
+            !term
+                .strip_prefix(RANK)
+                .is_some_and(|key| self.search.is_too_small(key))
+        });
+        Ok((
+            terms
+                .iter()
+                .map(|term| address_of(term).to_owned())
+                .collect(),
+            terms.len() <= limit,
+        ))
     }
 
     /// Checks the candidates that follow the cursor, in the order of the search.
@@ -282,12 +363,14 @@ impl<S: Store> Scan<'_, S> {
         let search = self.search;
         let numbers = match search.by_occupants() {
             Some(filter) => {
-                entries::read_occupants(self.store, &search.owner, Some(&addresses), filter.now).await?
+                entries::read_occupants(self.store, &search.owner, Some(&addresses), filter.now)
+                    .await?
             }
             None => BTreeMap::new(),
         };
-        let key =
-            |address: &String| search.sort_key(address, numbers.get(address).copied().unwrap_or_default());
+        let key = |address: &String| {
+            search.sort_key(address, numbers.get(address).copied().unwrap_or_default())
+        };
         let mut keys = Vec::from_iter(addresses.iter().map(key));
         keys.retain(|key| search.follows(key, &search.after));
         keys.sort_unstable();
@@ -320,9 +403,16 @@ impl<S: Store> Scan<'_, S> {
     /// Checks all indexed entries that follow the cursor, until the page is full or the limit of candidates is reached.
     async fn read_in_order(&mut self) -> Result<(), StoreError> {
         let (search, by_occupants) = (self.search, self.search.by_occupants().is_some());
-        let (map, prefix) = if by_occupants { (LIST_TERMS.table, RANK) } else { (LIST_ENTRIES.table, "") };
-        let (mut after, mut limit, mut checked) = (search.after.clone(), search.limit.min(CANDIDATES_MAX), 0);
-        if let Some(filter) = search.by_occupants().filter(|it| search.is_backwards && it.occupants_min > 0)
+        let (map, prefix) = if by_occupants {
+            (LIST_TERMS.table, RANK)
+        } else {
+            (LIST_ENTRIES.table, "")
+        };
+        let (mut after, mut limit, mut checked) =
+            (search.after.clone(), search.limit.min(CANDIDATES_MAX), 0);
+        if let Some(filter) = search
+            .by_occupants()
+            .filter(|it| search.is_backwards && it.occupants_min > 0)
             && (after.is_empty() || search.is_too_small(&after))
         {
             after = rank(filter.occupants_min - 1);
@@ -332,14 +422,30 @@ impl<S: Store> Scan<'_, S> {
                 self.summary.cut_at = Some(after);
                 break;
             }
-            let cursor = if after.is_empty() { String::new() } else { format!("{prefix}{after}") };
-            let range = FieldRange { prefix: prefix.to_owned(), after: cursor, limit };
-            let page = names(self.store, map.key(&search.owner), range, search.is_backwards).await?;
+            let cursor = if after.is_empty() {
+                String::new()
+            } else {
+                format!("{prefix}{after}")
+            };
+            let range = FieldRange {
+                prefix: prefix.to_owned(),
+                after: cursor,
+                limit,
+            };
+            let page = names(
+                self.store,
+                map.key(&search.owner),
+                range,
+                search.is_backwards,
+            )
+            .await?;
             self.summary.records += page.len();
             let mut keys = Vec::from_iter(page.iter().map(|name| name[prefix.len()..].to_owned()));
             keys.retain(|key| !(by_occupants && search.is_too_small(key)));
             self.check(&keys).await?;
-            let Some(last) = keys.last().filter(|_| keys.len() == limit) else { break };
+            let Some(last) = keys.last().filter(|_| keys.len() == limit) else {
+                break;
+            };
             (after, checked) = (last.clone(), checked + limit);
             limit = ENTRIES_AT_ONCE.min(CANDIDATES_MAX - checked);
         }
@@ -360,7 +466,11 @@ mod tests {
             is_backwards: false,
             limit: 1,
         };
-        let json = serde_json::to_string(&Summary { records: usize::MAX, ..Summary::default() }).unwrap();
+        let json = serde_json::to_string(&Summary {
+            records: usize::MAX,
+            ..Summary::default()
+        })
+        .unwrap();
         let reply = Reply::Map(vec![(format!("{SUMMARY}{json}"), vec![]); 2]);
         assert_eq!(search.matches(reply).records, RECORDS_MAX);
     }

@@ -17,7 +17,11 @@ fn rooms() -> Key {
 }
 
 fn room(address: &str, name: &str, public: bool) -> Write {
-    let listing = Listing { name: name.to_owned(), public, ..Listing::default() };
+    let listing = Listing {
+        name: name.to_owned(),
+        public,
+        ..Listing::default()
+    };
     ROOMS.set("c", &address.parse().unwrap(), &listing)
 }
 
@@ -26,11 +30,22 @@ fn store_with(numbers: impl Iterator<Item = usize>) -> MemoryStore {
     let mut store = MemoryStore::default();
     for number in numbers {
         let address = format!("r{number:05}@c");
-        let name = if number % 100 == 1 { "Rare-Books 图书馆 hall" } else { "Great hall" };
+        let name = if number % 100 == 1 {
+            "Rare-Books 图书馆 hall"
+        } else {
+            "Great hall"
+        };
         store.persist(&[room(&address, name, number % 5 != 0)]);
         if number % 3 == 0 {
-            let json = serde_json::to_vec(&Occupants { occupants: 1 + number % 70, until: Timestamp(2_000) });
-            store.persist(&[Write::SetField(ROOM_OCCUPANTS.key("c"), address, json.unwrap())]);
+            let json = serde_json::to_vec(&Occupants {
+                occupants: 1 + number % 70,
+                until: Timestamp(2_000),
+            });
+            store.persist(&[Write::SetField(
+                ROOM_OCCUPANTS.key("c"),
+                address,
+                json.unwrap(),
+            )]);
         }
     }
     store
@@ -43,7 +58,13 @@ fn indexed(mut store: MemoryStore) -> MemoryStore {
 
 fn search(words: &str, occupants_min: usize, by_occupants: bool) -> Search {
     let words = words.split_whitespace().map(str::to_owned).collect();
-    let filter = RoomFilter { words, places: [true; 3], occupants_min, by_occupants, now: NOW };
+    let filter = RoomFilter {
+        words,
+        places: [true; 3],
+        occupants_min,
+        by_occupants,
+        now: NOW,
+    };
     Search {
         owner: "c".into(),
         filter: Filter::Rooms(filter),
@@ -63,13 +84,19 @@ fn at_sites(sites: &[&MemoryStore], search: &Search) -> Matches {
 fn all_pages(sites: &[&MemoryStore], mut search: Search) -> Vec<(String, Entry)> {
     let mut all = vec![];
     loop {
-        let Matches { mut entries, is_whole, .. } = at_sites(sites, &search);
+        let Matches {
+            mut entries,
+            is_whole,
+            ..
+        } = at_sites(sites, &search);
         assert!(!is_whole);
         if search.is_backwards {
             entries.reverse();
         }
         entries.truncate(search.limit);
-        let Some((last, _)) = entries.last() else { break };
+        let Some((last, _)) = entries.last() else {
+            break;
+        };
         search.after = last.clone();
         all.extend(entries);
     }
@@ -83,7 +110,10 @@ fn all_pages(sites: &[&MemoryStore], mut search: Search) -> Vec<(String, Entry)>
 fn the_pages_of_an_index_have_the_matches_of_the_whole_list() {
     let whole = store_with(0..6_400);
     let long = indexed(whole.clone());
-    let all = Search { filter: Filter::PublicRooms, ..search("", 0, false) };
+    let all = Search {
+        filter: Filter::PublicRooms,
+        ..search("", 0, false)
+    };
     for search in [
         all,
         search("rare boo", 0, false),
@@ -95,10 +125,19 @@ fn the_pages_of_an_index_have_the_matches_of_the_whole_list() {
         search("", 0, true),
     ] {
         let expected = at_sites(&[&whole], &search);
-        assert!(expected.is_whole && !expected.entries.is_empty(), "{search:?}");
+        assert!(
+            expected.is_whole && !expected.entries.is_empty(),
+            "{search:?}"
+        );
         for is_backwards in [false, true] {
-            let search = Search { is_backwards, ..search.clone() };
-            assert!(all_pages(&[&long], search.clone()) == expected.entries, "{search:?}");
+            let search = Search {
+                is_backwards,
+                ..search.clone()
+            };
+            assert!(
+                all_pages(&[&long], search.clone()) == expected.entries,
+                "{search:?}"
+            );
         }
     }
 }
@@ -110,13 +149,21 @@ fn a_page_ends_where_one_site_has_reached_its_limit() {
         let name = if number % 2 == 0 { "even" } else { "odd" };
         long.persist(&[room(&format!("r{number:05}@c"), name, true)]);
     }
-    long.persist(&[room("r04000@c", "even odd", true), room("r06000@c", "even odd", true)]);
+    long.persist(&[
+        room("r04000@c", "even odd", true),
+        room("r06000@c", "even odd", true),
+    ]);
     short.persist(&[room("z@c", "even odd", true)]);
     let (long, mut search) = (indexed(long), search("even odd", 0, false));
     let mut page = || {
-        let Matches { entries, is_cut, .. } = at_sites(&[&long, &short], &search);
+        let Matches {
+            entries, is_cut, ..
+        } = at_sites(&[&long, &short], &search);
         search.after = entries[0].0.clone();
-        (Vec::from_iter(entries.into_iter().map(|(key, _)| key)).join(" "), is_cut)
+        (
+            Vec::from_iter(entries.into_iter().map(|(key, _)| key)).join(" "),
+            is_cut,
+        )
     };
     assert_eq!(page(), ("r04000@c".into(), true));
     assert_eq!(page(), ("r06000@c".into(), true));
@@ -125,12 +172,20 @@ fn a_page_ends_where_one_site_has_reached_its_limit() {
 
 fn index_of(store: &MemoryStore) -> Vec<Write> {
     let parts = [LIST_TERMS.name, LIST_ENTRIES.name];
-    store.writes().into_iter().filter(|write| parts.contains(&write.key().collection)).collect()
+    store
+        .writes()
+        .into_iter()
+        .filter(|write| parts.contains(&write.key().collection))
+        .collect()
 }
 
 #[test]
 fn a_check_finds_the_changes_that_no_node_has_applied() {
-    assert_eq!(indexed(store_with(0..1_000)).writes(), store_with(0..1_000).writes(), "a short list");
+    assert_eq!(
+        indexed(store_with(0..1_000)).writes(),
+        store_with(0..1_000).writes(),
+        "a short list"
+    );
     let changes = [
         room("a@c", "New", true),
         room("r00001@c", "Rare", false),
@@ -141,7 +196,10 @@ fn a_check_finds_the_changes_that_no_node_has_applied() {
     old.persist(&changes);
     new.persist(&changes);
     let shown = at_sites(&[&old], &search("rare", 0, false)).entries;
-    assert_eq!(shown[0].0, "r00101@c", "an outdated index shows no hidden room");
+    assert_eq!(
+        shown[0].0, "r00101@c",
+        "an outdated index shows no hidden room"
+    );
     let mut old = indexed(old);
     assert!(index_of(&old) == index_of(&indexed(new)));
     let batches = old.batches;
@@ -182,18 +240,29 @@ fn an_update_that_another_node_overtakes_leaves_a_correct_index() {
     let newer = room("r00002@c", "Great house", true);
     expected.persist(std::slice::from_ref(&newer));
     let store = Overtaken(Mutex::new((store, Some(newer))));
-    finish(index::update(&store, &rooms(), ["r00002@c".to_owned()].into())).unwrap();
+    finish(index::update(
+        &store,
+        &rooms(),
+        ["r00002@c".to_owned()].into(),
+    ))
+    .unwrap();
     assert!(index_of(&store.0.lock().0) == index_of(&indexed(expected)));
 }
 
 #[test]
 fn a_long_list_has_the_number_of_its_last_count() {
-    let (mut store, list) = (MemoryStore::default(), crate::accounts::stored::ACCOUNTS.key("x"));
+    let (mut store, list) = (
+        MemoryStore::default(),
+        crate::accounts::stored::ACCOUNTS.key("x"),
+    );
     let account = |number: u64| Write::SetField(list.clone(), number.to_string(), vec![]);
     store.persist(&Vec::from_iter((0..10_001).map(account)));
     store.check_list(&list, NOW).unwrap();
     store.persist(&[account(10_001)]);
-    assert_eq!(store.read(Read::List(ListQuery::Count(list.clone()))), Ok(Reply::Count(10_001)));
+    assert_eq!(
+        store.read(Read::List(ListQuery::Count(list.clone()))),
+        Ok(Reply::Count(10_001))
+    );
     store.persist(&[Write::Remove(list.clone())]);
     store.check_list(&list, NOW).unwrap();
     assert_eq!(store.writes(), []);

@@ -89,9 +89,17 @@ impl<M: Machine> Step<'_, M> {
         F: FnOnce(&mut M, A, &mut Step<'_, M>) + Send + 'static,
     {
         let then: Then<M, Answer> = self.continuation(|machine, Answer(value), step| {
-            then(machine, *value.downcast().expect("the answer comes from this question"), step);
+            then(
+                machine,
+                *value
+                    .downcast()
+                    .expect("the answer comes from this question"),
+                step,
+            );
         });
-        self.out.effects.push(Effect::Ask(Box::new(ask(ReplyTo(PhantomData))), then));
+        self.out
+            .effects
+            .push(Effect::Ask(Box::new(ask(ReplyTo(PhantomData))), then));
     }
 
     /// Runs an operation on an account, and continues with `then`.
@@ -107,18 +115,28 @@ impl<M: Machine> Step<'_, M> {
 
     /// Repeats an operation of a former owner. That owner may have completed the operation, and may have died with its lock.
     /// The caller of a creation or a closure has checked the account before. Other callers get the outcome unchanged.
-    fn operate_again(&mut self, account: BareJid, operation: Operation, waits: u8, then: Then<M, Outcome>) {
+    fn operate_again(
+        &mut self,
+        account: BareJid,
+        operation: Operation,
+        waits: u8,
+        then: Then<M, Outcome>,
+    ) {
         let (address, attempt) = (account.clone(), operation.clone());
         let ask = |to| Ask::Operate(address, attempt, to);
-        self.ask(ask, move |machine, outcome: Outcome, step| match (&operation, outcome) {
-            // A session gets one attempt. A later one could overwrite the change that has ended the session meanwhile.
-            (Operation::SetPassword { by: Some(_), .. }, outcome) => then(machine, outcome, step),
-            (_, Err(AccountError::Busy)) if waits > 0 => {
-                step.operate_again(account, operation, waits - 1, then)
+        self.ask(ask, move |machine, outcome: Outcome, step| {
+            match (&operation, outcome) {
+                // A session gets one attempt. A later one could overwrite the change that has ended the session meanwhile.
+                (Operation::SetPassword { by: Some(_), .. }, outcome) => {
+                    then(machine, outcome, step)
+                }
+                (_, Err(AccountError::Busy)) if waits > 0 => {
+                    step.operate_again(account, operation, waits - 1, then)
+                }
+                (Operation::Create(_), Err(AccountError::Exists))
+                | (Operation::Close, Err(AccountError::Unknown)) => then(machine, Ok(()), step),
+                (_, outcome) => then(machine, outcome, step),
             }
-            (Operation::Create(_), Err(AccountError::Exists))
-            | (Operation::Close, Err(AccountError::Unknown)) => then(machine, Ok(()), step),
-            (_, outcome) => then(machine, outcome, step),
         });
     }
 

@@ -19,7 +19,9 @@ impl Read {
     /// The account that has the data. `None`: every site has a part.
     pub fn account(&self) -> Option<BareJid> {
         match self {
-            Self::Store(query) => BareJid::stored(&query.key().owner).ok().filter(|it| it.node().is_some()),
+            Self::Store(query) => BareJid::stored(&query.key().owner)
+                .ok()
+                .filter(|it| it.node().is_some()),
             Self::Accounts(AccountQuery::Exists(account)) => Some(account.clone()),
             Self::Accounts(_) | Self::List(_) => None,
         }
@@ -44,9 +46,8 @@ impl Read {
     /// Merges the replies of two sites. A list keeps its order and its limit.
     pub fn merge(&self, own: Reply, other: Reply) -> Reply {
         let limit = match self {
-            Self::Store(Query::Names(_, range)) | Self::Accounts(AccountQuery::List(_, _, range)) => {
-                range.limit
-            }
+            Self::Store(Query::Names(_, range))
+            | Self::Accounts(AccountQuery::List(_, _, range)) => range.limit,
             _ => usize::MAX,
         };
         match (own, other) {
@@ -69,10 +70,21 @@ impl<M: Machine> Step<'_, M> {
         F: FnOnce(&mut M, Result<Gathered<T>, StoreError>, &mut Step<'_, M>) + Send + 'static,
     {
         if !self.options.sites.is_enabled() {
-            return self.query(select.map(|reply| Gathered { reply, unanswered: vec![] }), then);
+            return self.query(
+                select.map(|reply| Gathered {
+                    reply,
+                    unanswered: vec![],
+                }),
+                then,
+            );
         }
         let Select { query, decode } = select;
-        let decode = |all: Gathered| Ok(Gathered { reply: decode(all.reply)?, unanswered: all.unanswered });
+        let decode = |all: Gathered| {
+            Ok(Gathered {
+                reply: decode(all.reply)?,
+                unanswered: all.unanswered,
+            })
+        };
         self.ask(
             |to| Ask::Gather(query.into(), to),
             |machine, all, step| then(machine, all.and_then(decode), step),

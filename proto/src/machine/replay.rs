@@ -26,7 +26,11 @@ impl<M: Machine> Step<'_, M> {
     }
 
     /// Keeps only these receivers in the effects that begin at the index `first`.
-    pub(crate) fn retain_receivers(&mut self, first: usize, is_kept: impl Fn(&Stanza, &Jid) -> bool) {
+    pub(crate) fn retain_receivers(
+        &mut self,
+        first: usize,
+        is_kept: impl Fn(&Stanza, &Jid) -> bool,
+    ) {
         let mut effects = self.out.effects.split_off(first);
         effects.retain_mut(|effect| match effect {
             Effect::Route(stanza) => stanza.to.iter().all(|to| is_kept(stanza, to)),

@@ -106,8 +106,15 @@ impl RunningRequest {
     /// The record has only the changes that a new owner could not revert.
     fn new(record: OpenRequest, run: Run) -> Self {
         let superseded = record.undo.len();
-        let progress =
-            Progress { record, run, waits: 0, is_answered: false, superseded, is_due: false, entry: None };
+        let progress = Progress {
+            record,
+            run,
+            waits: 0,
+            is_answered: false,
+            superseded,
+            is_due: false,
+            entry: None,
+        };
         Self(Arc::new(Mutex::new(progress)))
     }
 
@@ -170,16 +177,26 @@ impl Progress {
             let mut request = self.record.stanza.clone();
             request.set_children([]);
             let error = response.child("error", ns::CLIENT);
-            let cause = error.as_ref().and_then(|it| it.children().next()).map_or("", |it| it.name());
-            let text = format!("This change may be saved. After a failover, its repetition got {cause}.");
-            request.error(unknown_outcome().text(text)).into_iter().for_each(|error| *response = error);
+            let cause = error
+                .as_ref()
+                .and_then(|it| it.children().next())
+                .map_or("", |it| it.name());
+            let text =
+                format!("This change may be saved. After a failover, its repetition got {cause}.");
+            request
+                .error(unknown_outcome().text(text))
+                .into_iter()
+                .for_each(|error| *response = error);
         }
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        self.entry.take().into_iter().for_each(|entry| (entry.on_loss)());
+        self.entry
+            .take()
+            .into_iter()
+            .for_each(|entry| (entry.on_loss)());
     }
 }
 
@@ -191,12 +208,22 @@ impl<M: Machine> Step<'_, M> {
             let known = &progress.record.stanza;
             (known.kind, &known.id, &known.from) == (stanza.kind, &stanza.id, &stanza.from)
         };
-        let record = || OpenRequest { stanza: stanza.clone(), first_write: None, undo: Vec::new() };
-        self.request().filter(is_same).cloned().unwrap_or_else(|| RunningRequest::new(record(), Run::First))
+        let record = || OpenRequest {
+            stanza: stanza.clone(),
+            first_write: None,
+            undo: Vec::new(),
+        };
+        self.request()
+            .filter(is_same)
+            .cloned()
+            .unwrap_or_else(|| RunningRequest::new(record(), Run::First))
     }
 
     fn request(&self) -> Option<&RunningRequest> {
-        self.out.current_request.as_ref().map(|current| &current.request)
+        self.out
+            .current_request
+            .as_ref()
+            .map(|current| &current.request)
     }
 
     /// Works on a request.
@@ -208,8 +235,16 @@ impl<M: Machine> Step<'_, M> {
 
     /// Keeps the current request open until [`Step::resume`] gets the result.
     pub(crate) fn suspend(&self) -> Suspension {
-        let current = self.out.current_request.as_ref().filter(|current| current.owns_continuations);
-        Suspension(current.map(|current| current.request.clone()).inspect(|it| it.0.lock().waits += 1))
+        let current = self
+            .out
+            .current_request
+            .as_ref()
+            .filter(|current| current.owns_continuations);
+        Suspension(
+            current
+                .map(|current| current.request.clone())
+                .inspect(|it| it.0.lock().waits += 1),
+        )
     }
 
     /// Continues the work on a request.
@@ -231,38 +266,66 @@ impl<M: Machine> Step<'_, M> {
         then: impl FnOnce(&mut M, A, &mut Step<'_, M>) + Send + 'static,
     ) -> Then<M, A> {
         let suspension = self.suspend();
-        Box::new(move |machine, answer, step| step.resume(suspension, |step| then(machine, answer, step)))
+        Box::new(move |machine, answer, step| {
+            step.resume(suspension, |step| then(machine, answer, step))
+        })
     }
 
     fn enter(&mut self, request: RunningRequest, owns_continuations: bool) -> OuterWork {
         let (first_effect, random) = (self.out.effects.len(), self.env.random);
         let progress = request.0.lock();
         let was_repeating = progress.run == Run::Repeating;
-        self.env.random = progress.record.first_write.filter(|_| was_repeating).unwrap_or(random);
+        self.env.random = progress
+            .record
+            .first_write
+            .filter(|_| was_repeating)
+            .unwrap_or(random);
         drop(progress);
-        let request = self.out.current_request.replace(CurrentRequest { request, owns_continuations });
-        OuterWork { request, first_effect, random, was_repeating }
+        let request = self.out.current_request.replace(CurrentRequest {
+            request,
+            owns_continuations,
+        });
+        OuterWork {
+            request,
+            first_effect,
+            random,
+            was_repeating,
+        }
     }
 
     fn exit(&mut self, outer: OuterWork) {
         self.env.random = outer.random;
         let inner = std::mem::replace(&mut self.out.current_request, outer.request);
-        let Some(CurrentRequest { request, .. }) = inner else { return };
+        let Some(CurrentRequest { request, .. }) = inner else {
+            return;
+        };
         let mut progress = request.0.lock();
         // The former owner has sent what accompanies the write.
         if outer.was_repeating && progress.run == Run::Repeated {
             let is_sent = |effect: &mut Effect<M>| {
-                matches!(effect, Effect::Route(_) | Effect::Fanout { .. } | Effect::Order(..))
+                matches!(
+                    effect,
+                    Effect::Route(_) | Effect::Fanout { .. } | Effect::Order(..)
+                )
             };
-            self.out.effects.extract_if(outer.first_effect.., is_sent).for_each(drop);
+            self.out
+                .effects
+                .extract_if(outer.first_effect.., is_sent)
+                .for_each(drop);
         }
         if progress.run == Run::Repeating {
-            self.out.effects.iter_mut().skip(outer.first_effect).for_each(|it| progress.replace_refusal(it));
+            self.out
+                .effects
+                .iter_mut()
+                .skip(outer.first_effect)
+                .for_each(|it| progress.replace_refusal(it));
         }
         let mut effects = self.out.effects.iter().skip(outer.first_effect);
-        progress.is_answered = progress.is_answered || effects.any(|effect| progress.is_response(effect));
+        progress.is_answered =
+            progress.is_answered || effects.any(|effect| progress.is_response(effect));
         // Another entity will answer this change. A repetition could choose another one, as for an instant node.
-        let is_passed_on = progress.waits == 0 && progress.record.stanza.kind == Kind::Iq(IqType::Set);
+        let is_passed_on =
+            progress.waits == 0 && progress.record.stanza.kind == Kind::Iq(IqType::Set);
         progress.is_due = !progress.is_answered && (progress.is_due || is_passed_on);
         if progress.is_open() || progress.is_due || progress.entry.is_some() {
             drop(progress);
@@ -279,7 +342,9 @@ impl<M: Machine> Step<'_, M> {
 
     /// The current request begins a write. Returns whether a former owner may have completed that write.
     pub(super) fn begin_write(&self) -> bool {
-        let Some(mut progress) = self.request().map(|request| request.0.lock()) else { return false };
+        let Some(mut progress) = self.request().map(|request| request.0.lock()) else {
+            return false;
+        };
         progress.is_due |= progress.record.first_write.is_none();
         progress.record.first_write.get_or_insert(self.random);
         if progress.run == Run::Repeating {
@@ -299,23 +364,33 @@ impl<M: Machine> Step<'_, M> {
 
     /// Whether a former owner has accepted the current request, and has not answered it.
     pub fn is_taken_over(&self) -> bool {
-        self.request().is_some_and(|request| request.0.lock().run != Run::First)
+        self.request()
+            .is_some_and(|request| request.0.lock().run != Run::First)
     }
 
     /// Whether a former owner has run this step of the current request, and has begun the write that follows.
     pub fn is_repeating(&self) -> bool {
-        self.request().is_some_and(|request| request.0.lock().run == Run::Repeating)
+        self.request()
+            .is_some_and(|request| request.0.lock().run == Run::Repeating)
     }
 
     /// Whether a later change has replaced the change that a former owner has made for the current request.
     pub(crate) fn is_superseded(&self) -> bool {
-        self.is_repeating() && self.request().is_some_and(|request| request.0.lock().superseded > 0)
+        self.is_repeating()
+            && self
+                .request()
+                .is_some_and(|request| request.0.lock().superseded > 0)
     }
 
     /// The superseded changes of the current request. A request can change several nodes, and repeats the other changes.
     pub(crate) fn superseded(&self) -> Vec<Undo> {
-        let progress = self.request().map(|request| request.0.lock()).filter(|it| !it.is_answered);
-        progress.map(|it| it.record.undo[..it.superseded].to_vec()).unwrap_or_default()
+        let progress = self
+            .request()
+            .map(|request| request.0.lock())
+            .filter(|it| !it.is_answered);
+        progress
+            .map(|it| it.record.undo[..it.superseded].to_vec())
+            .unwrap_or_default()
     }
 
     /// Runs the open requests of a former owner again, in their order. The result of `guard` lives while its request runs.
@@ -329,13 +404,21 @@ impl<M: Machine> Step<'_, M> {
             let undo = std::mem::take(&mut record.undo);
             if machine.prepare_repetition(&record.stanza) {
                 // A superseded change stays in the record, because this owner can die too.
-                record.undo.extend(undo.into_iter().rev().filter(|undo| !machine.undo(undo.clone(), self)));
+                record.undo.extend(
+                    undo.into_iter()
+                        .rev()
+                        .filter(|undo| !machine.undo(undo.clone(), self)),
+                );
                 record.undo.reverse();
             }
         }
         for (record, entry) in requests {
             let (stanza, _guard) = (record.stanza.clone(), guard(&record.stanza));
-            let run = if record.first_write.is_some() { Run::Repeating } else { Run::Again };
+            let run = if record.first_write.is_some() {
+                Run::Repeating
+            } else {
+                Run::Again
+            };
             let request = RunningRequest::new(record, run);
             request.set_entry(entry);
             request.0.lock().is_due = true;

@@ -9,7 +9,9 @@ use super::Timestamp;
 /// Identifies a session within its entity: the time of its start in microseconds, raised above all earlier ids.
 ///
 /// Clients get their ids from the date. Connections of components and servers get them from the cluster time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
+)]
 #[serde(transparent)]
 pub struct SessionId(pub u64);
 

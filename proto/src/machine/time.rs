@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 pub const SKEW_MILLIS_MAX: u64 = 5_000;
 
 /// A date: milliseconds since 1970-01-01 UTC, by the wall clock of some node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
@@ -23,7 +25,9 @@ impl Timestamp {
 ///
 /// A value stays valid through failovers, handovers and orderly stops. It means nothing at another site, or after all nodes have died.
 /// Other crates cannot read its number, so the API gets a date only from [`Clocks::date_of`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct ClusterTime(pub(crate) u64);
 
 impl ClusterTime {
@@ -57,7 +61,10 @@ impl ClusterTime {
     /// The time at which a pause ends that begins at this time.
     #[must_use]
     pub fn after(self, pause: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX)))
+        Self(
+            self.0
+                .saturating_add(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX)),
+        )
     }
 }
 
@@ -73,11 +80,21 @@ pub struct Clocks {
 impl Clocks {
     /// The date of a cluster time, by the present setting of the wall clock.
     pub fn date_of(self, time: ClusterTime) -> Timestamp {
-        Timestamp(self.date.0.saturating_add(time.0).saturating_sub(self.now.0))
+        Timestamp(
+            self.date
+                .0
+                .saturating_add(time.0)
+                .saturating_sub(self.now.0),
+        )
     }
 
     /// The cluster time of a date, by the present setting of the wall clock.
     pub fn time_of(self, date: Timestamp) -> ClusterTime {
-        ClusterTime(self.now.0.saturating_add(date.0).saturating_sub(self.date.0))
+        ClusterTime(
+            self.now
+                .0
+                .saturating_add(date.0)
+                .saturating_sub(self.date.0),
+        )
     }
 }

@@ -22,24 +22,40 @@ pub(super) fn request_approval<C: NodeContainer>(
     subscriber: &Jid,
     step: &mut Step<'_, C>,
 ) {
-    let Some(node) = session.node(name) else { return };
+    let Some(node) = session.node(name) else {
+        return;
+    };
     let text = |var: &str, kind, value: &str| Field::new(kind, var).value(value);
     let form = Form::new(FormKind::Form, ns::PUBSUB_AUTHORIZATION)
         .title("Subscription request")
         .instructions(format!("{subscriber} asks for notifications of {name:?}."))
         .field(text("pubsub#node", FieldKind::TextSingle, name).label("Node"))
-        .field(text("pubsub#subscriber_jid", FieldKind::JidSingle, subscriber.as_str()).label("Subscriber"))
+        .field(
+            text(
+                "pubsub#subscriber_jid",
+                FieldKind::JidSingle,
+                subscriber.as_str(),
+            )
+            .label("Subscriber"),
+        )
         .field(Field::boolean("pubsub#allow", false).label("Allow this subscription"));
-    let mut request =
-        Stanza::message(MessageType::Normal).with_from(session.address().clone()).with(&form.to_element());
+    let mut request = Stanza::message(MessageType::Normal)
+        .with_from(session.address().clone())
+        .with(&form.to_element());
     author::add(&mut request, subscriber);
-    let all: Vec<_> = owners(session, node).take(notify::NOTIFIED_OWNERS_MAX).cloned().collect();
+    let all: Vec<_> = owners(session, node)
+        .take(notify::NOTIFIED_OWNERS_MAX)
+        .cloned()
+        .collect();
     for owner in &all {
         let mut request = request.clone().with_to(owner.clone());
         if *owner != all[0] {
             author::add_inviter(&mut request, &all[0]);
         }
-        if session.account_mut(step).is_none_or(|(account, step)| account.may_send(&request, step)) {
+        if session
+            .account_mut(step)
+            .is_none_or(|(account, step)| account.may_send(&request, step))
+        {
             step.route(request);
         }
     }
@@ -47,11 +63,20 @@ pub(super) fn request_approval<C: NodeContainer>(
 
 /// Handles an owner's answer that is addressed to the account. Clients do not get the message.
 pub fn at_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    let is_own = || stanza.from.as_ref().is_some_and(|from| from.is_full() && cx.session.is_own(from));
+    let is_own = || {
+        stanza
+            .from
+            .as_ref()
+            .is_some_and(|from| from.is_full() && cx.session.is_own(from))
+    };
     let is_answer = matches!(stanza.kind, Kind::Message(MessageType::Normal))
         && stanza.facts.contains(Facts::OTHER)
         && is_own();
-    if is_answer && handle_answer(cx, stanza) { Verdict::Drop } else { Verdict::Pass }
+    if is_answer && handle_answer(cx, stanza) {
+        Verdict::Drop
+    } else {
+        Verdict::Pass
+    }
 }
 
 /// The form with an owner's answer, if the message has one.
@@ -62,20 +87,31 @@ pub(super) fn form_in(message: &Stanza) -> Option<Form> {
 
 /// Acts on an owner's answer; returns `false` if the message is not such an answer.
 pub(super) fn handle_answer<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, message: &Stanza) -> bool {
-    let Some(form) = form_in(message) else { return false };
-    let (Some(name), Ok(Some(jids))) = (form.value("pubsub#node"), form.jids("pubsub#subscriber_jid")) else {
+    let Some(form) = form_in(message) else {
+        return false;
+    };
+    let (Some(name), Ok(Some(jids))) = (
+        form.value("pubsub#node"),
+        form.jids("pubsub#subscriber_jid"),
+    ) else {
         return true;
     };
-    let (Ok(Some(is_allowed)), [jid], Some(from)) = (form.boolean("pubsub#allow"), &jids[..], &message.from)
+    let (Ok(Some(is_allowed)), [jid], Some(from)) =
+        (form.boolean("pubsub#allow"), &jids[..], &message.from)
     else {
         return true;
     };
     let node = cx.session.node(name);
     let is_pending = |node: &&super::nodes::Node| {
-        node.subscribers.get(jid) == Some(&Subscription::Pending) && require_owner(cx, node, from).is_ok()
+        node.subscribers.get(jid) == Some(&Subscription::Pending)
+            && require_owner(cx, node, from).is_ok()
     };
     if form.kind == FormKind::Submit && node.filter(is_pending).is_some() {
-        set_subscriptions(cx, name, vec![(jid.clone(), is_allowed.then_some(Subscription::Subscribed))]);
+        set_subscriptions(
+            cx,
+            name,
+            vec![(jid.clone(), is_allowed.then_some(Subscription::Subscribed))],
+        );
     }
     true
 }
@@ -86,7 +122,11 @@ pub(super) fn set_subscriptions<C: NodeContainer>(
     name: &str,
     subscribers: Vec<(Jid, Option<Subscription>)>,
 ) {
-    let change = Change { node: name.to_owned(), subscribers: subscribers.clone(), ..Change::default() };
+    let change = Change {
+        node: name.to_owned(),
+        subscribers: subscribers.clone(),
+        ..Change::default()
+    };
     let name = name.to_owned();
     save(cx, change, vec![], move |session, saved, step| {
         if saved.is_ok() {
@@ -102,7 +142,9 @@ pub(super) fn notify_subscribers<C: NodeContainer>(
     subscribers: &[(Jid, Option<Subscription>)],
     step: &mut Step<'_, C>,
 ) {
-    let Some(node) = session.node(name) else { return };
+    let Some(node) = session.node(name) else {
+        return;
+    };
     for (jid, state) in subscribers {
         let event = notify::message(session, &node.config, &event(name, jid, *state));
         step.route(notify::for_subscriber(event).with_to(jid.clone()));
@@ -117,12 +159,19 @@ pub(super) fn on_subscriptions_changed<C: NodeContainer>(
     subscribers: &[(Jid, Option<Subscription>)],
     step: &mut Step<'_, C>,
 ) {
-    let Some(node) = session.node(name) else { return };
+    let Some(node) = session.node(name) else {
+        return;
+    };
     if node.config.notifies_subscriptions {
-        let events = subscribers.iter().map(|(jid, state)| (jid, event(name, jid, *state)));
+        let events = subscribers
+            .iter()
+            .map(|(jid, state)| (jid, event(name, jid, *state)));
         notify::Notifications::for_owners(session, step, node, events).send(session, step);
     }
-    for (jid, _) in subscribers.iter().filter(|(_, state)| *state == Some(Subscription::Subscribed)) {
+    for (jid, _) in subscribers
+        .iter()
+        .filter(|(_, state)| *state == Some(Subscription::Subscribed))
+    {
         last::to_subscriber(session, name, jid, SendLast::OnSubscription, step);
         watch::start(session, name, Some(jid), step);
     }

@@ -18,8 +18,11 @@ const NODES_MAX: usize = 256;
 const NODES_BYTES_MAX: usize = 16 * 1024;
 /// The length of a hash in Base64, for the largest function.
 const VER_BYTES_MAX: usize = 88;
-const HASHES: [(&str, Hash); 3] =
-    [("sha-1", Hash::Sha1), ("sha-256", Hash::Sha256), ("sha-512", Hash::Sha512)];
+const HASHES: [(&str, Hash); 3] = [
+    ("sha-1", Hash::Sha1),
+    ("sha-256", Hash::Sha256),
+    ("sha-512", Hash::Sha512),
+];
 
 /// The `<c/>` element of a presence.
 #[derive(Clone, Debug, Default)]
@@ -42,7 +45,10 @@ pub struct Interests {
 impl Caps {
     /// The capabilities that a presence announces.
     pub fn of(presence: &Stanza) -> Option<Self> {
-        let caps = presence.facts.contains(Facts::CAPS).then(|| presence.child("c", ns::CAPS))??;
+        let caps = presence
+            .facts
+            .contains(Facts::CAPS)
+            .then(|| presence.child("c", ns::CAPS))??;
         let [hash, node, ver, ext] =
             ["hash", "node", "ver", "ext"].map(|name| caps.attr(name).unwrap_or_default());
         let is_known = HASHES.iter().any(|(name, _)| *name == hash);
@@ -51,7 +57,10 @@ impl Caps {
             false => unverifiable_id(&[hash, node, ver, ext].join("\n")),
         };
         // In the legacy format, the node of the version lacks the features of the extensions (§13).
-        Some(Self { id, node: ext.is_empty().then(|| format!("{node}#{ver}")) })
+        Some(Self {
+            id,
+            node: ext.is_empty().then(|| format!("{node}#{ver}")),
+        })
     }
 
     /// The payload of the request for the features.
@@ -61,8 +70,9 @@ impl Caps {
 
     /// Reads the answer to [`Caps::query`]. `None`: the client has answered with an error.
     pub fn interests(&self, answer: &Stanza) -> Option<Interests> {
-        let query =
-            answer.child("query", ns::DISCO_INFO).filter(|_| answer.kind == Kind::Iq(IqType::Result))?;
+        let query = answer
+            .child("query", ns::DISCO_INFO)
+            .filter(|_| answer.kind == Kind::Iq(IqType::Result))?;
         let mut bytes = 0;
         let mut nodes: Vec<_> = features(&query)
             .filter_map(|var| var.strip_suffix(NOTIFY))
@@ -75,11 +85,17 @@ impl Caps {
             .collect();
         nodes.sort();
         nodes.dedup();
-        Some(Interests { nodes, is_verified: self.matches(&query) == Some(true) })
+        Some(Interests {
+            nodes,
+            is_verified: self.matches(&query) == Some(true),
+        })
     }
 
     fn matches(&self, query: &Element) -> Option<bool> {
-        let (name, ver) = self.id.split_once(' ').filter(|_| is_verifiable(&self.id))?;
+        let (name, ver) = self
+            .id
+            .split_once(' ')
+            .filter(|_| is_verifiable(&self.id))?;
         let (_, hash) = HASHES.iter().find(|(known, _)| *known == name)?;
         Some(STANDARD.encode(hash.digest(hashed_text(query)?.as_bytes())) == ver)
     }
@@ -96,23 +112,38 @@ pub(super) fn unverifiable_id(text: &str) -> String {
 }
 
 fn features(query: &Element) -> impl Iterator<Item = &str> {
-    let features = query.children().filter(|child| child.is("feature", ns::DISCO_INFO));
+    let features = query
+        .children()
+        .filter(|child| child.is("feature", ns::DISCO_INFO));
     features.map(|feature| feature.attr("var").unwrap_or_default())
 }
 
 /// The text that the hash covers (§5.1). `None`: the answer is ill-formed (§5.4).
 fn hashed_text(query: &Element) -> Option<String> {
-    let identities = query.children().filter(|child| child.is("identity", ns::DISCO_INFO)).map(|it| {
-        [it.attr("category"), it.attr("type"), it.attr_ns(&Namespace::XML, "lang"), it.attr("name")]
+    let identities = query
+        .children()
+        .filter(|child| child.is("identity", ns::DISCO_INFO))
+        .map(|it| {
+            [
+                it.attr("category"),
+                it.attr("type"),
+                it.attr_ns(&Namespace::XML, "lang"),
+                it.attr("name"),
+            ]
             .map(Option::unwrap_or_default)
-    });
+        });
     let (identities, features) = (Vec::from_iter(identities), Vec::from_iter(features(query)));
-    let forms = query.children().filter(|child| child.is("x", ns::DATA)).map(Form::parse);
+    let forms = query
+        .children()
+        .filter(|child| child.is("x", ns::DATA))
+        .map(Form::parse);
     let mut forms = forms.collect::<Result<Vec<_>, _>>().ok()?;
     let types: Vec<_> = forms.iter().filter_map(Form::form_type).collect();
     let has_two_types = |form: &Form| {
         let fields = form.fields.iter().filter(|field| field.var == "FORM_TYPE");
-        fields.flat_map(|field| &field.values).any(|value| Some(value.as_str()) != form.form_type())
+        fields
+            .flat_map(|field| &field.values)
+            .any(|value| Some(value.as_str()) != form.form_type())
     };
     if has_duplicates(&identities)
         || has_duplicates(&features)
@@ -121,7 +152,10 @@ fn hashed_text(query: &Element) -> Option<String> {
     {
         return None;
     }
-    forms.retain(|form| form.get("FORM_TYPE").is_some_and(|field| field.kind == Some(FieldKind::Hidden)));
+    forms.retain(|form| {
+        form.get("FORM_TYPE")
+            .is_some_and(|field| field.kind == Some(FieldKind::Hidden))
+    });
     let wanted = features.iter().filter(|var| var.ends_with(NOTIFY)).count();
     let parts = disco::hashed_parts(identities, features, &forms);
     // The text does not show where its parts begin, or which of them are features. So a forged answer can have the same hash.
@@ -144,15 +178,24 @@ mod tests {
     const TEXT: &str = "client/pc//<mood+notify<";
 
     fn is_verified(attributes: &str, content: &str) -> bool {
-        let presence =
-            stanza(&format!("<presence><c xmlns='{}' node='n' {attributes}/></presence>", ns::CAPS));
+        let presence = stanza(&format!(
+            "<presence><c xmlns='{}' node='n' {attributes}/></presence>",
+            ns::CAPS
+        ));
         let query = format!("<query xmlns='{}'>{content}</query>", ns::DISCO_INFO);
         let answer = stanza(&format!("<iq type='result' id='1'>{query}</iq>"));
-        Caps::of(&presence).unwrap().interests(&answer).unwrap().is_verified
+        Caps::of(&presence)
+            .unwrap()
+            .interests(&answer)
+            .unwrap()
+            .is_verified
     }
 
     fn form(kind: &str, types: &[&str]) -> String {
-        let values: String = types.iter().map(|it| format!("<value>{it}</value>")).collect();
+        let values: String = types
+            .iter()
+            .map(|it| format!("<value>{it}</value>"))
+            .collect();
         format!(
             "<x xmlns='jabber:x:data' type='result'><field var='FORM_TYPE' type='{kind}'>{values}</field></x>"
         )
@@ -166,15 +209,43 @@ mod tests {
             (TEXT, format!("{MOOD}{PC}"), true),
             (TEXT, PC.to_owned(), false),
             ("client/pc//<client/pc//<", format!("{PC}{PC}"), false),
-            ("client/pc//<mood+notify<mood+notify<", format!("{PC}{MOOD}{MOOD}"), false),
+            (
+                "client/pc//<mood+notify<mood+notify<",
+                format!("{PC}{MOOD}{MOOD}"),
+                false,
+            ),
             (&with_form, format!("{PC}{MOOD}{}", hidden(&["a"])), true),
-            (&with_form, format!("{PC}{MOOD}{}", hidden(&["a", "a"])), true),
-            (&with_form, format!("{PC}{MOOD}{}", hidden(&["a", "b"])), false),
-            (&format!("{with_form}a<"), format!("{PC}{MOOD}{}", hidden(&["a"]).repeat(2)), false),
-            (TEXT, format!("{PC}{MOOD}{}", form("text-single", &["a"])), true),
-            (TEXT, format!("{PC}{MOOD}<x xmlns='jabber:x:data' type='result'/>"), true),
+            (
+                &with_form,
+                format!("{PC}{MOOD}{}", hidden(&["a", "a"])),
+                true,
+            ),
+            (
+                &with_form,
+                format!("{PC}{MOOD}{}", hidden(&["a", "b"])),
+                false,
+            ),
+            (
+                &format!("{with_form}a<"),
+                format!("{PC}{MOOD}{}", hidden(&["a"]).repeat(2)),
+                false,
+            ),
+            (
+                TEXT,
+                format!("{PC}{MOOD}{}", form("text-single", &["a"])),
+                true,
+            ),
+            (
+                TEXT,
+                format!("{PC}{MOOD}<x xmlns='jabber:x:data' type='result'/>"),
+                true,
+            ),
             (TEXT, format!("{PC}{}", hidden(&["mood+notify"])), false),
-            (&with_form, format!("{PC}<feature var='mood+notify&lt;a'/>"), false),
+            (
+                &with_form,
+                format!("{PC}<feature var='mood+notify&lt;a'/>"),
+                false,
+            ),
         ] {
             for (name, hash) in HASHES {
                 let ver = STANDARD.encode(hash.digest(text.as_bytes()));
@@ -192,7 +263,9 @@ mod tests {
     #[test]
     fn the_complex_example_of_the_specification_is_verified() {
         let features = [ns::MUC, ns::CAPS, ns::DISCO_INFO, ns::DISCO_ITEMS];
-        let features = features.map(|var| format!("<feature var='{var}'/>")).concat();
+        let features = features
+            .map(|var| format!("<feature var='{var}'/>"))
+            .concat();
         let content = format!(
             "<identity xml:lang='en' category='client' name='Psi 0.11' type='pc'/>\
              <identity xml:lang='el' category='client' name='Ψ 0.11' type='pc'/>{features}\
@@ -204,6 +277,9 @@ mod tests {
              <field var='software'><value>Psi</value></field>\
              <field var='software_version'><value>0.11</value></field></x>"
         );
-        assert!(is_verified("hash='sha-1' ver='q07IKJEyjvHSyhy//CH0CxmKi8w='", &content));
+        assert!(is_verified(
+            "hash='sha-1' ver='q07IKJEyjvHSyhy//CH0CxmKi8w='",
+            &content
+        ));
     }
 }

@@ -16,7 +16,9 @@ const TEXT_CHARS_MAX: usize = 2_048;
 /// Roster groups or contact addresses that one node can name.
 const VALUES_MAX: usize = 128;
 /// The languages that the form offers. A client can submit any other.
-const LANGUAGES: [&str; 12] = ["ar", "de", "en", "es", "fr", "hi", "it", "ja", "pl", "pt", "ru", "zh"];
+const LANGUAGES: [&str; 12] = [
+    "ar", "de", "en", "es", "fr", "hi", "it", "ja", "pl", "pt", "ru", "zh",
+];
 
 /// Access to a node (§4.5).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -173,35 +175,78 @@ const NORMAL_MESSAGES: [(&str, bool); 2] = [("headline", false), ("normal", true
 type Text = (&'static str, &'static str, fn(&mut Config) -> &mut String);
 const TEXTS: [Text; 5] = [
     ("title", "Title", |config| &mut config.title),
-    ("description", "Description", |config| &mut config.description),
+    ("description", "Description", |config| {
+        &mut config.description
+    }),
     ("type", "Type of the content", |config| &mut config.kind),
-    ("body_xslt", "URL of an XSLT that converts an item to text", |config| &mut config.body_xslt),
-    ("dataform_xslt", "URL of an XSLT that converts an item to a form", |config| &mut config.dataform_xslt),
+    (
+        "body_xslt",
+        "URL of an XSLT that converts an item to text",
+        |config| &mut config.body_xslt,
+    ),
+    (
+        "dataform_xslt",
+        "URL of an XSLT that converts an item to a form",
+        |config| &mut config.dataform_xslt,
+    ),
 ];
 
 /// A boolean option: the name of the field, its label, and an accessor.
 type Switch = (&'static str, &'static str, fn(&mut Config) -> &mut bool);
 const SWITCHES: [Switch; 10] = [
     ("persist_items", "Keep items", |config| &mut config.persist),
-    ("deliver_notifications", "Notify subscribers of new items", |config| &mut config.notifies),
-    ("deliver_payloads", "Send the content of items with notifications", |config| &mut config.payloads),
-    ("notify_retract", "Notify subscribers of removed items", |config| &mut config.notifies_retract),
-    ("notify_delete", "Notify subscribers when the node is deleted", |config| &mut config.notifies_delete),
-    ("notify_config", "Notify subscribers of a new configuration", |config| &mut config.notifies_config),
-    ("notify_sub", "Notify owners of changed subscriptions", |config| &mut config.notifies_subscriptions),
-    ("presence_based_delivery", "Notify only subscribers who are online", |config| {
-        &mut config.only_to_available
-    }),
-    ("purge_offline", "Remove the items of a publisher who goes offline", |config| {
-        &mut config.purges_offline
-    }),
-    ("tempsub", "End a subscription when its subscriber goes offline", |config| {
-        &mut config.temporary_subscriptions
-    }),
+    (
+        "deliver_notifications",
+        "Notify subscribers of new items",
+        |config| &mut config.notifies,
+    ),
+    (
+        "deliver_payloads",
+        "Send the content of items with notifications",
+        |config| &mut config.payloads,
+    ),
+    (
+        "notify_retract",
+        "Notify subscribers of removed items",
+        |config| &mut config.notifies_retract,
+    ),
+    (
+        "notify_delete",
+        "Notify subscribers when the node is deleted",
+        |config| &mut config.notifies_delete,
+    ),
+    (
+        "notify_config",
+        "Notify subscribers of a new configuration",
+        |config| &mut config.notifies_config,
+    ),
+    (
+        "notify_sub",
+        "Notify owners of changed subscriptions",
+        |config| &mut config.notifies_subscriptions,
+    ),
+    (
+        "presence_based_delivery",
+        "Notify only subscribers who are online",
+        |config| &mut config.only_to_available,
+    ),
+    (
+        "purge_offline",
+        "Remove the items of a publisher who goes offline",
+        |config| &mut config.purges_offline,
+    ),
+    (
+        "tempsub",
+        "End a subscription when its subscriber goes offline",
+        |config| &mut config.temporary_subscriptions,
+    ),
 ];
 
 fn name<T: PartialEq>(names: &[(&'static str, T)], value: &T) -> &'static str {
-    names.iter().find(|(_, known)| known == value).map_or("", |(name, _)| name)
+    names
+        .iter()
+        .find(|(_, known)| known == value)
+        .map_or("", |(name, _)| name)
 }
 
 fn value<T: Copy>(names: &[(&str, T)], var: &str, text: &str) -> Result<T, StanzaError> {
@@ -215,16 +260,19 @@ fn value<T: Copy>(names: &[(&str, T)], var: &str, text: &str) -> Result<T, Stanz
 fn choice<T: PartialEq>(var: &str, label: &str, names: &[(&'static str, T)], chosen: &T) -> Field {
     let options: Vec<_> = names.iter().map(|(name, _)| (*name, *name)).collect();
     let chosen = Some(name(names, chosen)).filter(|name| !name.is_empty());
-    Field::choice(format!("pubsub#{var}"), &options).label(label).values(chosen)
+    Field::choice(format!("pubsub#{var}"), &options)
+        .label(label)
+        .values(chosen)
 }
 
 /// Checks the type of a node that a client wants (§4.4).
 pub(super) fn require_leaf(kind: Option<&str>) -> Result<(), StanzaError> {
     match kind.unwrap_or("leaf") {
         "leaf" => Ok(()),
-        "collection" => {
-            Err(unsupported("collections", "This server has no collection nodes, only leaf nodes."))
-        }
+        "collection" => Err(unsupported(
+            "collections",
+            "This server has no collection nodes, only leaf nodes.",
+        )),
         other => Err(invalid_value("pubsub#node_type", other)),
     }
 }
@@ -257,7 +305,11 @@ impl Config {
             &self.body_xslt,
             &self.dataform_xslt,
         ];
-        let values = self.groups.iter().chain(&self.contacts).map(|value| 24 + value.len());
+        let values = self
+            .groups
+            .iter()
+            .chain(&self.contacts)
+            .map(|value| 24 + value.len());
         texts.into_iter().map(String::len).chain(values).sum()
     }
 
@@ -282,7 +334,8 @@ impl Config {
 
     /// At a service, every item has a publisher. So the default there is the same as [`ItemReply::Publisher`].
     fn effective_item_reply(&self) -> Option<ItemReply> {
-        self.item_reply.or(self.creator.as_ref().map(|_| ItemReply::Publisher))
+        self.item_reply
+            .or(self.creator.as_ref().map(|_| ItemReply::Publisher))
     }
 
     /// Applies the values of a form. Fields that the server does not know have no effect.
@@ -297,7 +350,9 @@ impl Config {
         if self.creator.is_some() && matches!(self.access, Access::Presence | Access::Roster) {
             let error = StanzaError::from(Condition::NotAcceptable);
             let error = error.detail("unsupported-access-model", ns::PUBSUB_ERRORS);
-            return Err(error.text("Contacts can only be let in at an account, not at this service."));
+            return Err(
+                error.text("Contacts can only be let in at an account, not at this service.")
+            );
         }
         Ok(self.restricted())
     }
@@ -306,9 +361,13 @@ impl Config {
     fn set(&mut self, field: &Field, form: &Form) -> Result<bool, StanzaError> {
         let (var, name) = (field.var.as_str(), field.var.trim_start_matches("pubsub#"));
         if field.values.len() > VALUES_MAX
-            || field.values.iter().any(|it| it.chars().count() > TEXT_CHARS_MAX)
+            || field
+                .values
+                .iter()
+                .any(|it| it.chars().count() > TEXT_CHARS_MAX)
         {
-            let text = format!("{var} can have {VALUES_MAX} values of {TEXT_CHARS_MAX} characters.");
+            let text =
+                format!("{var} can have {VALUES_MAX} values of {TEXT_CHARS_MAX} characters.");
             return Err(Condition::NotAcceptable.text(text));
         }
         let text = field.first();
@@ -318,11 +377,21 @@ impl Config {
         }
         let number = |most: u64| match text {
             "max" => Ok(most),
-            _ => text.parse().map(|wanted: u64| wanted.min(most)).map_err(|_| invalid_value(var, text)),
+            _ => text
+                .parse()
+                .map(|wanted: u64| wanted.min(most))
+                .map_err(|_| invalid_value(var, text)),
         };
         match name {
             "roster_groups_allowed" => self.groups = list(field),
-            "contact" => self.contacts = form.jids(var)?.iter().flatten().map(Jid::to_string).collect(),
+            "contact" => {
+                self.contacts = form
+                    .jids(var)?
+                    .iter()
+                    .flatten()
+                    .map(Jid::to_string)
+                    .collect()
+            }
             "language" => self.language = text.to_owned(),
             _ if text.is_empty() => {}
             "access_model" => self.access = value(&ACCESS, var, text)?,
@@ -334,13 +403,20 @@ impl Config {
             "node_type" => require_leaf(Some(text))?,
             "collection" | "children" => require_leaf(Some("collection"))?,
             "max_items" => self.items_max = number(ITEMS_MAX as u64)?.max(1) as usize,
-            "item_expire" => self.expires = if text == "max" { 0 } else { number(u64::MAX / 1_000)? },
+            "item_expire" => {
+                self.expires = if text == "max" {
+                    0
+                } else {
+                    number(u64::MAX / 1_000)?
+                }
+            }
             "max_payload_size" if text == "max" => self.payload_bytes_max = 0,
             "max_payload_size" => self.payload_bytes_max = number(i32::MAX as u64)? as usize,
             "subscribe" => self.refuses_subscriptions = form.boolean(var)? == Some(false),
             "FORM_TYPE" => {}
             _ => {
-                let Some((_, _, switch)) = SWITCHES.iter().find(|(known, ..)| *known == name) else {
+                let Some((_, _, switch)) = SWITCHES.iter().find(|(known, ..)| *known == name)
+                else {
                     return Ok(false);
                 };
                 *switch(self) = form.boolean(var)? == Some(true);
@@ -365,7 +441,8 @@ impl Config {
         if self.is_private || is_known && (wanted == *self || wanted.form() == self.form()) {
             return Ok(());
         }
-        let error = StanzaError::from(Condition::Conflict).detail("precondition-not-met", ns::PUBSUB_ERRORS);
+        let error = StanzaError::from(Condition::Conflict)
+            .detail("precondition-not-met", ns::PUBSUB_ERRORS);
         Err(error.text("The node is configured differently."))
     }
 
@@ -377,7 +454,9 @@ impl Config {
     /// The configuration form, with these roster groups and the selected ones as options.
     pub(super) fn form_with<'a>(&'a self, groups: impl Iterator<Item = &'a String>) -> Form {
         let text = |var: &str, label: &str, value: &dyn ToString| {
-            Field::text(format!("pubsub#{var}")).label(label).value(value.to_string())
+            Field::text(format!("pubsub#{var}"))
+                .label(label)
+                .value(value.to_string())
         };
         let options = |all: BTreeSet<&'a str>| Vec::from_iter(all.into_iter().map(|it| (it, it)));
         let groups = options(groups.chain(&self.groups).map(String::as_str).collect());
@@ -385,42 +464,91 @@ impl Config {
         let languages = options(LANGUAGES.into_iter().chain(language).collect());
         let mut config = self.clone();
         let mut form = Form::new(FormKind::Form, ns::PUBSUB_CONFIG);
-        form.fields.extend(TEXTS.iter().map(|(name, label, place)| text(name, label, place(&mut config))));
+        form.fields.extend(
+            TEXTS
+                .iter()
+                .map(|(name, label, place)| text(name, label, place(&mut config))),
+        );
         form.fields.extend([
-            Field::choice("pubsub#language", &languages).label("Language").values(language),
-            Field::new(FieldKind::JidMulti, "pubsub#contact").label("Whom to contact").values(&self.contacts),
+            Field::choice("pubsub#language", &languages)
+                .label("Language")
+                .values(language),
+            Field::new(FieldKind::JidMulti, "pubsub#contact")
+                .label("Whom to contact")
+                .values(&self.contacts),
             choice("node_type", "Type of the node", &[("leaf", true)], &true),
-            choice("access_model", "Who can subscribe and read", &ACCESS, &self.access),
+            choice(
+                "access_model",
+                "Who can subscribe and read",
+                &ACCESS,
+                &self.access,
+            ),
             Field::choices("pubsub#roster_groups_allowed", &groups)
                 .label("Roster groups that can subscribe and read (none: all contacts)")
                 .values(BTreeSet::from_iter(&self.groups)),
-            Field::boolean("pubsub#subscribe", !self.refuses_subscriptions).label("Allow subscriptions"),
-            choice("publish_model", "Who can publish", &PUBLISHERS, &self.publishers),
+            Field::boolean("pubsub#subscribe", !self.refuses_subscriptions)
+                .label("Allow subscriptions"),
+            choice(
+                "publish_model",
+                "Who can publish",
+                &PUBLISHERS,
+                &self.publishers,
+            ),
             text("max_items", "Number of items to keep", &self.items_max),
-            choice("publish_node_full", "What happens if the node is full", &WHEN_FULL, &self.when_full),
-            text("item_expire", "Seconds to keep an item (0: no limit)", &self.expires),
+            choice(
+                "publish_node_full",
+                "What happens if the node is full",
+                &WHEN_FULL,
+                &self.when_full,
+            ),
+            text(
+                "item_expire",
+                "Seconds to keep an item (0: no limit)",
+                &self.expires,
+            ),
             text(
                 "max_payload_size",
                 "Bytes of one item (0: the limit of the server)",
                 &self.payload_bytes_max,
             ),
-            choice("itemreply", "Who is named as the publisher", &ITEM_REPLY, &self.effective_item_reply()),
-            choice("send_last_published_item", "When to send the last item", &SEND_LAST, &self.send_last),
-            choice("notification_type", "Type of notifications", &NORMAL_MESSAGES, &self.normal_messages),
+            choice(
+                "itemreply",
+                "Who is named as the publisher",
+                &ITEM_REPLY,
+                &self.effective_item_reply(),
+            ),
+            choice(
+                "send_last_published_item",
+                "When to send the last item",
+                &SEND_LAST,
+                &self.send_last,
+            ),
+            choice(
+                "notification_type",
+                "Type of notifications",
+                &NORMAL_MESSAGES,
+                &self.normal_messages,
+            ),
         ]);
-        form.fields.extend(SWITCHES.iter().map(|(name, label, switch)| {
-            Field::boolean(format!("pubsub#{name}"), *switch(&mut config)).label(*label)
-        }));
+        form.fields
+            .extend(SWITCHES.iter().map(|(name, label, switch)| {
+                Field::boolean(format!("pubsub#{name}"), *switch(&mut config)).label(*label)
+            }));
         form
     }
 
     /// The values of the fields that `is_shown` selects by name, for readers of the node.
     pub(super) fn values(&self, form_type: &str, is_shown: impl Fn(&str) -> bool) -> Form {
-        let is_shown =
-            |field: &Field| field.var.strip_prefix("pubsub#").is_some_and(&is_shown) && !field.is_empty();
+        let is_shown = |field: &Field| {
+            field.var.strip_prefix("pubsub#").is_some_and(&is_shown) && !field.is_empty()
+        };
         let fields = self.form().fields.into_iter().filter(is_shown);
         fields.fold(Form::new(FormKind::Result, form_type), |form, field| {
-            form.field(Field { options: vec![], label: None, ..field })
+            form.field(Field {
+                options: vec![],
+                label: None,
+                ..field
+            })
         })
     }
 }

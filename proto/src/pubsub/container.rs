@@ -31,7 +31,8 @@ pub trait NodeContainer: AccountOrService {
     /// Whether no later change has replaced the entries that this inverse of an open request's change would restore.
     fn can_undo(&self, undo: &FeatureChange) -> bool {
         let none = Nodes::default();
-        undo.decode::<Nodes>().is_some_and(|undo| self.nodes().unwrap_or(&none).digest(&undo) == undo.digest)
+        undo.decode::<Nodes>()
+            .is_some_and(|undo| self.nodes().unwrap_or(&none).digest(&undo) == undo.digest)
     }
 
     /// Commits a change. Returns the writes that update the indexes outside the keys of this machine.
@@ -45,9 +46,14 @@ pub trait NodeContainer: AccountOrService {
 
     /// The bytes of memory that the subscriptions of one origin take in this machine.
     fn subscribed_bytes(&self, origin: &str, options: &Options) -> usize {
-        let all =
-            self.nodes().into_iter().flat_map(Nodes::iter).flat_map(|(_, node)| node.subscribers.keys());
-        all.filter(|jid| options.quota_key(jid) == origin).map(subscription_bytes).sum()
+        let all = self
+            .nodes()
+            .into_iter()
+            .flat_map(Nodes::iter)
+            .flat_map(|(_, node)| node.subscribers.keys());
+        all.filter(|jid| options.quota_key(jid) == origin)
+            .map(subscription_bytes)
+            .sum()
     }
 
     /// The storage that the creator's nodes in other machines take.
@@ -78,16 +84,25 @@ impl NodeContainer for Session {
 
     fn change_node(&mut self, change: &Change, step: &mut Step<'_, Self>) -> Vec<Write> {
         let before = named_accounts(self, &change.node, step.options);
-        self.commit(session::Change::Feature(FeatureChange::new::<Nodes>(change)), step);
+        self.commit(
+            session::Change::Feature(FeatureChange::new::<Nodes>(change)),
+            step,
+        );
         let after = named_accounts(self, &change.node, step.options);
         let changed = before.symmetric_difference(&after);
-        changed.map(|user| reference(self, &change.node, user, after.contains(user))).collect()
+        changed
+            .map(|user| reference(self, &change.node, user, after.contains(user)))
+            .collect()
     }
 
     fn index_entries(&self, name: &str, keys: &[Key], env: &Env<'_>) -> Vec<Write> {
         let named = named_accounts(self, name, env.options);
-        let accounts = keys.iter().filter_map(|key| BareJid::stored(&key.owner).ok());
-        accounts.map(|user| reference(self, name, &user, named.contains(&user))).collect()
+        let accounts = keys
+            .iter()
+            .filter_map(|key| BareJid::stored(&key.owner).ok());
+        accounts
+            .map(|user| reference(self, name, &user, named.contains(&user)))
+            .collect()
     }
 
     fn charge_events(&mut self, by: &BareJid, bytes: usize, step: &mut Step<'_, Self>) -> bool {

@@ -28,7 +28,10 @@ const METADATA: [&str; 10] = [
 ];
 
 /// The nodes that the sender may read: names and titles.
-pub fn visible<'a, C: NodeContainer>(cx: &'a Cx<'_, '_, C>, iq: &Stanza) -> Vec<(&'a str, Option<&'a str>)> {
+pub fn visible<'a, C: NodeContainer>(
+    cx: &'a Cx<'_, '_, C>,
+    iq: &Stanza,
+) -> Vec<(&'a str, Option<&'a str>)> {
     let Ok(from) = sender(iq) else { return vec![] };
     let nodes = cx.session.nodes().into_iter().flat_map(Nodes::iter);
     let seen = nodes.filter(|(_, node)| may_read(cx.session, cx.step, node, from).is_ok());
@@ -47,7 +50,11 @@ fn find<'a, C: NodeContainer>(
 }
 
 /// disco#info of one node, with its metadata.
-pub fn info<C: NodeContainer>(cx: &Cx<'_, '_, C>, iq: &Stanza, name: &str) -> Result<Element, StanzaError> {
+pub fn info<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
+    iq: &Stanza,
+    name: &str,
+) -> Result<Element, StanzaError> {
     let node = find(cx, iq, name)?;
     let config = &node.config;
     let owners = Field::new(FieldKind::JidMulti, "pubsub#owner");
@@ -55,7 +62,9 @@ pub fn info<C: NodeContainer>(cx: &Cx<'_, '_, C>, iq: &Stanza, name: &str) -> Re
         .values(ns::PUBSUB_METADATA, |name| METADATA.contains(&name))
         .field(owners.values(rights::owners(cx.session, node).map(|owner| owner.as_str())))
         .field(Field::text("pubsub#num_subscribers").value(node.subscribers.len().to_string()))
-        .field(Field::text("pubsub#num_items").value(node.current(cx.step.date.0).len().to_string()));
+        .field(
+            Field::text("pubsub#num_items").value(node.current(cx.step.date.0).len().to_string()),
+        );
     Ok(Info::new("pubsub", "leaf", config.title.clone())
         .with_features([ns::PUBSUB])
         .with_form(form)
@@ -70,5 +79,8 @@ pub fn items_of<C: NodeContainer>(
 ) -> Result<Element, StanzaError> {
     let node = find(cx, iq, name)?;
     let current = node.current(cx.step.date.0).iter();
-    Ok(items(Some(name), current.map(|item| (cx.session.address().as_str(), None, Some(item.id.as_str())))))
+    Ok(items(
+        Some(name),
+        current.map(|item| (cx.session.address().as_str(), None, Some(item.id.as_str()))),
+    ))
 }

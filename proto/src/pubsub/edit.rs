@@ -37,8 +37,15 @@ pub struct Edit {
 impl Edit {
     /// The writes that create the node with its items at an account that has no nodes. Nobody is notified.
     pub fn first_writes(self, account: &BareJid, now: Timestamp) -> Vec<Write> {
-        let node = Node { config: self.config, ..Node::default() };
-        let mut change = Change { node: self.node, config: Some(node.config.clone()), ..Change::default() };
+        let node = Node {
+            config: self.config,
+            ..Node::default()
+        };
+        let mut change = Change {
+            node: self.node,
+            config: Some(node.config.clone()),
+            ..Change::default()
+        };
         let mut writes = add_items(&mut change, &node, account, self.published, self.by, now.0);
         writes.extend(change.writes(account));
         writes
@@ -59,15 +66,32 @@ fn add_items(
     let date = (first > now + SKEW_MILLIS_MAX).then_some(now);
     for (at, (id, payload)) in (first..).zip(published) {
         let bytes = payload.as_ref().map(to_xml).unwrap_or_default();
-        change.added.push(Item { id: id.clone(), bytes: bytes.len(), at, date, by: by.clone() });
+        change.added.push(Item {
+            id: id.clone(),
+            bytes: bytes.len(),
+            at,
+            date,
+            by: by.clone(),
+        });
         change.last = String::from_utf8(bytes.clone()).ok();
-        writes.push(PUBSUB.raw().set(owner, &content_field(&change.node, &id), &bytes));
+        writes.push(
+            PUBSUB
+                .raw()
+                .set(owner, &content_field(&change.node, &id), &bytes),
+        );
     }
-    if change.added.is_empty() && node.items.last().is_some_and(|last| !change.removed.contains(&last.id)) {
+    if change.added.is_empty()
+        && node
+            .items
+            .last()
+            .is_some_and(|last| !change.removed.contains(&last.id))
+    {
         change.last.clone_from(&node.last);
     }
     let is_kept = node.keeps_last(&change.node);
-    change.last.take_if(|last| last.len() > LAST_BYTES_MAX || !is_kept);
+    change
+        .last
+        .take_if(|last| last.len() > LAST_BYTES_MAX || !is_kept);
     writes
 }
 
@@ -80,7 +104,10 @@ pub fn edit<C: NodeContainer>(
     let (none, now) = (Nodes::default(), cx.step.date.0);
     let nodes = cx.session.nodes().unwrap_or(&none);
     let known = nodes.get(&edit.node);
-    let new = Node { config: edit.config.clone(), ..Node::default() };
+    let new = Node {
+        config: edit.config.clone(),
+        ..Node::default()
+    };
     let node = known.unwrap_or(&new);
     let evicted = match evictions(node, &edit, now) {
         Ok(evicted) => evicted,
@@ -88,16 +115,29 @@ pub fn edit<C: NodeContainer>(
     };
     let events = events(&edit, &evicted, &node.config, cx.session.address());
     let mut notifications = Notifications::of(cx, &edit.node, node, events);
-    let shown = node.config.publisher(edit.by.as_ref(), cx.session.address());
-    if let Some(by) = edit.by.as_ref().filter(|by| shown == Some(*by) && !edit.published.is_empty()) {
+    let shown = node
+        .config
+        .publisher(edit.by.as_ref(), cx.session.address());
+    if let Some(by) = edit
+        .by
+        .as_ref()
+        .filter(|by| shown == Some(*by) && !edit.published.is_empty())
+    {
         notifications.add_author(by);
     }
-    let mut change = Change { node: edit.node.clone(), removed: edit.retracted, ..Change::default() };
+    let mut change = Change {
+        node: edit.node.clone(),
+        removed: edit.retracted,
+        ..Change::default()
+    };
     change.config = known.is_none().then(|| node.config.clone());
     let mut writes = vec![];
-    if let (Some(account), Some(index), Some((_, Some(newest))), Access::Open) =
-        (cx.session.account(), hooks_of(cx, &edit.node).index, edit.published.last(), &node.config.access)
-    {
+    if let (Some(account), Some(index), Some((_, Some(newest))), Access::Open) = (
+        cx.session.account(),
+        hooks_of(cx, &edit.node).index,
+        edit.published.last(),
+        &node.config.access,
+    ) {
         writes.extend(index(account, newest, cx.step));
     }
     if node.config.persist {
@@ -113,9 +153,11 @@ pub fn edit<C: NodeContainer>(
     }
     let publisher = edit.by.clone().filter(|_| node.config.purges_offline);
     let fitting = check_quota(cx, node, &change, edit.by.as_ref());
-    if let Err(error) =
-        fitting.and_then(|()| edit.by.as_ref().map_or(Ok(()), |by| notifications.charge(cx, by)))
-    {
+    if let Err(error) = fitting.and_then(|()| {
+        edit.by
+            .as_ref()
+            .map_or(Ok(()), |by| notifications.charge(cx, by))
+    }) {
         return then(cx.session, Err(error), cx.step);
     }
     save(cx, change, writes, move |session, saved, step| {
@@ -133,18 +175,30 @@ pub fn edit<C: NodeContainer>(
 /// The ids of the items that a publication removes, because they have expired or the node is full (§7.1.2.5).
 fn evictions(node: &Node, edit: &Edit, now: u64) -> Result<Vec<String>, StanzaError> {
     let ids: Vec<_> = edit.published.iter().map(|(id, _)| id.as_str()).collect();
-    let evicted = if ids.is_empty() { vec![] } else { node.evicted_by(&ids, &edit.retracted, now) };
+    let evicted = if ids.is_empty() {
+        vec![]
+    } else {
+        node.evicted_by(&ids, &edit.retracted, now)
+    };
     let is_lost = |item: &Item| evicted.contains(&item.id);
     let is_full = || ids.len() > node.config.items_max || node.current(now).iter().any(is_lost);
     if node.config.when_full == WhenFull::Reject && is_full() {
-        return Err(error(Condition::Conflict, "node-full", "This node is full. Remove an item first."));
+        return Err(error(
+            Condition::Conflict,
+            "node-full",
+            "This node is full. Remove an item first.",
+        ));
     }
     Ok(evicted)
 }
 
 /// The hooks of a node. Only nodes of accounts have any.
 fn hooks_of<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &str) -> NodeHooks {
-    if cx.session.is_service() { NodeHooks::default() } else { cx.step.features.node(node) }
+    if cx.session.is_service() {
+        NodeHooks::default()
+    } else {
+        cx.step.features.node(node)
+    }
 }
 
 /// The kind of a change for [`NodeHooks::changed`]. `None`: it concerns only subscriptions.
@@ -152,7 +206,8 @@ fn kind_of(change: &Change) -> Option<NodeChange> {
     match () {
         () if !change.added.is_empty() => Some(NodeChange::Published),
         () if change.is_deleted || !change.removed.is_empty() => Some(NodeChange::Removed),
-        () => (change.config.is_some() || !change.members.is_empty()).then_some(NodeChange::Configured),
+        () => (change.config.is_some() || !change.members.is_empty())
+            .then_some(NodeChange::Configured),
     }
 }
 
@@ -169,35 +224,74 @@ fn check_quota<C: NodeContainer>(
     let other = node.other_publisher(by);
     let is_freed = |item: &&Item| {
         node.other_publisher(item.by.as_ref()).is_some() == other.is_some()
-            && (change.removed.contains(&item.id) || change.added.iter().any(|added| added.id == item.id))
+            && (change.removed.contains(&item.id)
+                || change.added.iter().any(|added| added.id == item.id))
     };
-    let less = node.items.iter().filter(is_freed).map(|item| item.bytes).sum();
-    let stored = change.added.iter().map(|item| item.bytes).sum::<usize>().saturating_sub(less);
+    let less = node
+        .items
+        .iter()
+        .filter(is_freed)
+        .map(|item| item.bytes)
+        .sum();
+    let stored = change
+        .added
+        .iter()
+        .map(|item| item.bytes)
+        .sum::<usize>()
+        .saturating_sub(less);
     let entry_bytes = 48 + by.map_or(0, |by| by.as_str().len());
-    let memory = change.added.iter().map(|item| entry_bytes + item.id.len()).sum::<usize>();
+    let memory = change
+        .added
+        .iter()
+        .map(|item| entry_bytes + item.id.len())
+        .sum::<usize>();
     if let Some(other) = other {
         return fits_others(cx, node, other, memory, stored);
     }
     let memory = memory + change.node.len() + change.config.as_ref().map_or(0, Config::bytes);
-    fits(cx, node.config.creator.as_ref(), change.config.is_some().into(), memory, stored)
+    fits(
+        cx,
+        node.config.creator.as_ref(),
+        change.config.is_some().into(),
+        memory,
+        stored,
+    )
 }
 
 /// The events that readers get.
 fn events(edit: &Edit, evicted: &[String], config: &Config, address: &BareJid) -> Vec<Element> {
-    let published = edit.published.iter().filter(|_| config.notifies).map(|(id, content)| {
-        let content = content.clone().filter(|_| config.payloads);
-        notify::item(&edit.node, Some(id), config.publisher(edit.by.as_ref(), address), content)
-    });
+    let published = edit
+        .published
+        .iter()
+        .filter(|_| config.notifies)
+        .map(|(id, content)| {
+            let content = content.clone().filter(|_| config.payloads);
+            notify::item(
+                &edit.node,
+                Some(id),
+                config.publisher(edit.by.as_ref(), address),
+                content,
+            )
+        });
     let notifies = edit.notifies_retract || config.notifies_retract;
     let retract = |id: &String| notifies.then(|| notify::retracted(&edit.node, id));
-    let evicted = evicted.iter().filter(|_| config.when_full == WhenFull::Retract).filter_map(retract);
-    evicted.chain(published).chain(edit.retracted.iter().filter_map(retract)).collect()
+    let evicted = evicted
+        .iter()
+        .filter(|_| config.when_full == WhenFull::Retract)
+        .filter_map(retract);
+    evicted
+        .chain(published)
+        .chain(edit.retracted.iter().filter_map(retract))
+        .collect()
 }
 
 /// Whether a former owner has changed this node for the current request, and a later change has replaced that change.
 pub(super) fn is_superseded<C: NodeContainer>(node: &str, step: &Step<'_, C>) -> bool {
-    let is_of_node = |undo: &FeatureChange| undo.decode::<Nodes>().is_some_and(|undo| undo.node == node);
-    step.superseded().iter().any(|undo| matches!(undo, Undo::Nodes(undo) if is_of_node(undo)))
+    let is_of_node =
+        |undo: &FeatureChange| undo.decode::<Nodes>().is_some_and(|undo| undo.node == node);
+    step.superseded()
+        .iter()
+        .any(|undo| matches!(undo, Undo::Nodes(undo) if is_of_node(undo)))
 }
 
 /// Makes a change, and continues when it is durable. If the change cannot be stored, it is undone.
@@ -214,20 +308,40 @@ pub(super) fn save<C: NodeContainer>(
     let hooks = hooks_of(cx, &change.node);
     let changed = hooks.changed.zip(kind_of(&change));
     if is_superseded(&change.node, cx.step) {
-        (change, writes) = (Change { node: change.node, ..Change::default() }, vec![]);
+        (change, writes) = (
+            Change {
+                node: change.node,
+                ..Change::default()
+            },
+            vec![],
+        );
     }
     // The content is written first, because an index entry without content would be an unreadable item.
     writes.extend(change.writes(cx.session.key_owner()));
-    writes.extend(hooks.deleted.filter(|_| change.is_deleted).map(|write| write(cx.session.address())));
+    writes.extend(
+        hooks
+            .deleted
+            .filter(|_| change.is_deleted)
+            .map(|write| write(cx.session.address())),
+    );
     let none = Nodes::default();
     let undo = cx.session.nodes().unwrap_or(&none).undo(&change);
-    let creator = |change: &Change| change.config.as_ref().and_then(|config| config.creator.clone());
+    let creator = |change: &Change| {
+        change
+            .config
+            .as_ref()
+            .and_then(|config| config.creator.clone())
+    };
     let new_creator = creator(&change).filter(|new| creator(&undo).as_ref() != Some(new));
     let indexes = cx.session.change_node(&change, cx.step);
     cx.step.on_repetition(|| {
         let digest = cx.session.nodes().unwrap_or(&none).digest(&undo);
         // Another item can be the last one by then, so readers get the last content from the store.
-        Undo::Nodes(FeatureChange::new::<Nodes>(&Change { digest, last: None, ..undo.clone() }))
+        Undo::Nodes(FeatureChange::new::<Nodes>(&Change {
+            digest,
+            last: None,
+            ..undo.clone()
+        }))
     });
     let entries: Vec<_> = indexes.iter().map(|write| write.key().clone()).collect();
     writes.extend(indexes);
@@ -239,12 +353,19 @@ pub(super) fn save<C: NodeContainer>(
         }
         let Err(error) = reply else {
             then(session, Ok(()), step);
-            if let (Some((changed, kind)), Some((account, step))) = (changed, session.account_mut(step)) {
+            if let (Some((changed, kind)), Some((account, step))) =
+                (changed, session.account_mut(step))
+            {
                 changed(&mut Cx::of_account(account, step), kind);
             }
             return;
         };
-        let rights = |change: Change| Change { removed: vec![], added: vec![], last: None, ..change };
+        let rights = |change: Change| Change {
+            removed: vec![],
+            added: vec![],
+            last: None,
+            ..change
+        };
         let is_undone = version(session, &change.node) == after;
         let (rights, indexes) = if is_undone {
             let indexes = session.change_node(&undo, step);
@@ -252,7 +373,10 @@ pub(super) fn save<C: NodeContainer>(
         } else {
             // A later change builds on the failed change, so the failed change stays. Its entries must be written again.
             let current = session.nodes().unwrap_or(&none).undo(&change);
-            (rights(current), session.index_entries(&change.node, &entries, step))
+            (
+                rights(current),
+                session.index_entries(&change.node, &entries, step),
+            )
         };
         // A Redis Cluster can have stored the node without its indexes. The removal of an account would miss such a right.
         let is_complete = indexes.is_empty() || (is_undone && rights.is_empty());

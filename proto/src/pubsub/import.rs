@@ -55,7 +55,11 @@ impl ImportedNode {
         let mut refused = vec![];
         for field in fields {
             let name = field.var.clone();
-            match self.config.clone().with(&Form::new(FormKind::Submit, ns::PUBSUB_CONFIG).field(field)) {
+            match self
+                .config
+                .clone()
+                .with(&Form::new(FormKind::Submit, ns::PUBSUB_CONFIG).field(field))
+            {
                 Ok(config) => self.config = config,
                 Err(_) => refused.push(name),
             }
@@ -72,7 +76,11 @@ impl ImportedNode {
         let mut config = self.config.clone().for_node(name);
         config.items_max = config.items_max.max(self.items.len()).min(ITEMS_MAX);
         config.persist |= !self.items.is_empty();
-        let keeps_last = Node { config: config.clone(), ..Node::default() }.keeps_last(name);
+        let keeps_last = Node {
+            config: config.clone(),
+            ..Node::default()
+        }
+        .keeps_last(name);
         let subscribed = |jid: &Jid| (jid.clone(), Some(Subscription::Subscribed));
         let mut change = Change {
             node: name.to_owned(),
@@ -86,26 +94,52 @@ impl ImportedNode {
             ..Change::default()
         };
         let mut writes = vec![];
-        for ImportedItem { id, at, by, payload } in &self.items {
+        for ImportedItem {
+            id,
+            at,
+            by,
+            payload,
+        } in &self.items
+        {
             let bytes = payload.as_ref().map(to_xml).unwrap_or_default();
-            let at = change.added.last().map_or(*at, |before| (before.at + 1).max(*at));
-            change.added.push(Item { id: id.clone(), bytes: bytes.len(), at, date: None, by: by.clone() });
+            let at = change
+                .added
+                .last()
+                .map_or(*at, |before| (before.at + 1).max(*at));
+            change.added.push(Item {
+                id: id.clone(),
+                bytes: bytes.len(),
+                at,
+                date: None,
+                by: by.clone(),
+            });
             let is_kept = keeps_last && bytes.len() <= LAST_BYTES_MAX;
             change.last = is_kept.then(|| String::from_utf8_lossy(&bytes).into_owned());
             writes.push(PUBSUB.raw().set(owner, &content_field(name, id), &bytes));
         }
-        writes.extend(change.writes(owner).into_iter().filter(|write| matches!(write, Write::SetField(..))));
+        writes.extend(
+            change
+                .writes(owner)
+                .into_iter()
+                .filter(|write| matches!(write, Write::SetField(..))),
+        );
         if self.config.creator.is_some() {
             let mut nodes = Nodes::default();
             nodes.apply(change);
-            writes.extend(Entries::all(owner, Some(&nodes), options).writes(owner, Entries::default()));
+            writes.extend(
+                Entries::all(owner, Some(&nodes), options).writes(owner, Entries::default()),
+            );
             return writes;
         }
         let members = self.members.iter().map(|(jid, _)| jid.clone());
         let publishers = self.items.iter().filter_map(|item| item.by.clone());
-        let named = members.chain(self.subscribers.iter().map(Jid::to_bare)).chain(publishers);
+        let named = members
+            .chain(self.subscribers.iter().map(Jid::to_bare))
+            .chain(publishers);
         let local = named.filter(|user| user != owner && references::is_local(user, options));
-        writes.extend(local.map(|user| references::write(&user, owner, &format!("node {name}"), true)));
+        writes.extend(
+            local.map(|user| references::write(&user, owner, &format!("node {name}"), true)),
+        );
         writes
     }
 }

@@ -43,50 +43,93 @@ pub(super) fn read<C: NodeContainer>(
     let node = cx.session.node(&name).ok_or_else(|| not_found(&name))?;
     super::rights::audit_role(cx, node, &name, iq);
     may_read(cx.session, cx.step, node, sender(iq)?)?;
-    let wanted: BTreeSet<_> = request.children().filter_map(|item| item.attr("id")).collect();
-    let current = &*permitted(node.current(cx.step.date.0), cx.session.address(), sender(iq)?, cx.step);
+    let wanted: BTreeSet<_> = request
+        .children()
+        .filter_map(|item| item.attr("id"))
+        .collect();
+    let current = &*permitted(
+        node.current(cx.step.date.0),
+        cx.session.address(),
+        sender(iq)?,
+        cx.step,
+    );
     let bytes_max = page_bytes_max(sender(iq)?, cx.step);
     let (items, set) = if wanted.is_empty() {
-        let max =
-            request.attr("max_items").map(|max| max.parse().map_err(|_| invalid_value("max_items", max)));
-        page(current, max.transpose()?, pubsub.get_child("set", ns::RSM), bytes_max)?
+        let max = request
+            .attr("max_items")
+            .map(|max| max.parse().map_err(|_| invalid_value("max_items", max)));
+        page(
+            current,
+            max.transpose()?,
+            pubsub.get_child("set", ns::RSM),
+            bytes_max,
+        )?
     } else {
         // An id that does not exist yields nothing (§6.5.8).
-        let found = current.iter().filter(|item| wanted.contains(item.id.as_str()));
-        (found.take_while(fits_page(usize::MAX, bytes_max)).cloned().collect(), None)
+        let found = current
+            .iter()
+            .filter(|item| wanted.contains(item.id.as_str()));
+        (
+            found
+                .take_while(fits_page(usize::MAX, bytes_max))
+                .cloned()
+                .collect(),
+            None,
+        )
     };
     let iq = iq.clone();
-    contents(cx, &name.clone(), items, move |_, found, step| match found {
-        Ok(found) => {
-            let (pubsub, mut inner) = (el("pubsub", ns::PUBSUB), Vec::new());
-            writer::enclosing(&pubsub, ns::CLIENT, &mut inner, |inherited, inner| {
-                writer::list(&el("items", ns::PUBSUB).with("node", name), inherited, found.elements(), inner);
-                set.iter().for_each(|set| writer::element(set, inherited, inner));
-            });
-            let mut result = iq.result(Some(&pubsub));
-            result.inner = inner.into();
-            step.route(result);
-        }
-        Err(error) => step.refuse(&iq, error),
-    });
+    contents(
+        cx,
+        &name.clone(),
+        items,
+        move |_, found, step| match found {
+            Ok(found) => {
+                let (pubsub, mut inner) = (el("pubsub", ns::PUBSUB), Vec::new());
+                writer::enclosing(&pubsub, ns::CLIENT, &mut inner, |inherited, inner| {
+                    writer::list(
+                        &el("items", ns::PUBSUB).with("node", name),
+                        inherited,
+                        found.elements(),
+                        inner,
+                    );
+                    set.iter()
+                        .for_each(|set| writer::element(set, inherited, inner));
+                });
+                let mut result = iq.result(Some(&pubsub));
+                result.inner = inner.into();
+                step.route(result);
+            }
+            Err(error) => step.refuse(&iq, error),
+        },
+    );
     Ok(IqAnswer::Deferred)
 }
 
 /// The items whose publishers no [delivery rule](crate::rules) separates from the reader. They meet at `service`, as in a room.
-fn permitted<'a>(items: &'a [Item], service: &BareJid, reader: &Jid, env: &Env<'_>) -> Cow<'a, [Item]> {
+fn permitted<'a>(
+    items: &'a [Item],
+    service: &BareJid,
+    reader: &Jid,
+    env: &Env<'_>,
+) -> Cow<'a, [Item]> {
     if env.options.rules.is_empty() {
         return items.into();
     }
     let mut hidden: BTreeSet<&BareJid> = items.iter().filter_map(|item| item.by.as_ref()).collect();
     hidden.retain(|by| {
-        let traffic = Traffic { room: Some(service), ..Traffic::new(TrafficKind::Presence, by, reader) };
+        let traffic = Traffic {
+            room: Some(service),
+            ..Traffic::new(TrafficKind::Presence, by, reader)
+        };
         traffic.decide(env.options).stops()
     });
     match hidden.is_empty() {
         true => items.into(),
-        false => {
-            items.iter().filter(|it| it.by.as_ref().is_none_or(|by| !hidden.contains(by))).cloned().collect()
-        }
+        false => items
+            .iter()
+            .filter(|it| it.by.as_ref().is_none_or(|by| !hidden.contains(by)))
+            .cloned()
+            .collect(),
     }
 }
 
@@ -97,13 +140,21 @@ fn page(
     set: Option<&Element>,
     bytes_max: usize,
 ) -> Result<(Vec<Item>, Option<Element>), StanzaError> {
-    let text = |name| set.and_then(|set| set.get_child(name, ns::RSM)).map(Element::text);
+    let text = |name| {
+        set.and_then(|set| set.get_child(name, ns::RSM))
+            .map(Element::text)
+    };
     let place = |id: String| {
         let unknown = || Condition::ItemNotFound.text(format!("There is no item {id:?}."));
-        all.iter().position(|item| item.id == id).ok_or_else(unknown)
+        all.iter()
+            .position(|item| item.id == id)
+            .ok_or_else(unknown)
     };
-    let number =
-        |name| text(name).map(|text| text.trim().parse().map_err(|_| invalid_value(name, &text))).transpose();
+    let number = |name| {
+        text(name)
+            .map(|text| text.trim().parse().map_err(|_| invalid_value(name, &text)))
+            .transpose()
+    };
     let mut start = number("index")?.unwrap_or(0).min(all.len());
     let mut end = all.len();
     if let Some(id) = text("after").filter(|id| !id.is_empty()) {
@@ -113,7 +164,9 @@ fn page(
     if let Some(id) = before.clone().filter(|id| !id.is_empty()) {
         end = place(id)?;
     }
-    start = start.max(all.len().saturating_sub(newest.unwrap_or(usize::MAX))).min(end);
+    start = start
+        .max(all.len().saturating_sub(newest.unwrap_or(usize::MAX)))
+        .min(end);
     let is_backwards = set.is_none() || before.is_some();
     let takes = fits_page(number("max")?.unwrap_or(usize::MAX), bytes_max);
     let taken = match is_backwards {
@@ -130,7 +183,9 @@ fn page(
     let set = (set.is_some() || is_cut).then(|| {
         let id = |name, item: Option<&Item>| item.map(|item| el(name, ns::RSM).text_of(&item.id));
         el("set", ns::RSM)
-            .children_of(id("first", page.first()).map(|first| first.with("index", start.to_string())))
+            .children_of(
+                id("first", page.first()).map(|first| first.with("index", start.to_string())),
+            )
             .children_of(id("last", page.last()))
             .child(el("count", ns::RSM).text_of(all.len().to_string()))
     });
@@ -172,22 +227,41 @@ pub fn contents<C: NodeContainer>(
     items: Vec<Item>,
     then: impl FnOnce(&mut C, Result<Contents, StanzaError>, &mut Step<'_, C>) + Send + 'static,
 ) {
-    let empty = Contents { owner: cx.session.key_owner().clone(), node: node.to_owned(), items: vec![] };
+    let empty = Contents {
+        owner: cx.session.key_owner().clone(),
+        node: node.to_owned(),
+        items: vec![],
+    };
     if items.is_empty() {
         return then(cx.session, Ok(empty), cx.step);
     }
     let config = cx.session.node(node).map(|node| &node.config);
     let shown = |item: Item| {
-        let by = config.and_then(|config| config.publisher(item.by.as_ref(), cx.session.address())).cloned();
+        let by = config
+            .and_then(|config| config.publisher(item.by.as_ref(), cx.session.address()))
+            .cloned();
         Item { by, ..item }
     };
-    let items: Vec<_> = items.into_iter().map(|item| (content_field(node, &item.id), shown(item))).collect();
-    let select = PUBSUB.raw().get_many(&empty.owner, items.iter().map(|(field, _)| field));
+    let items: Vec<_> = items
+        .into_iter()
+        .map(|item| (content_field(node, &item.id), shown(item)))
+        .collect();
+    let select = PUBSUB
+        .raw()
+        .get_many(&empty.owner, items.iter().map(|(field, _)| field));
     cx.step.query(select, move |session, found, step| {
-        let found = found.map_err(|error| store_error(&error)).map(BTreeMap::from_iter).map(|mut found| {
-            let items = items.into_iter().filter_map(|(field, item)| Some((item, found.remove(&field)?)));
-            Contents { items: items.collect(), ..empty }
-        });
+        let found = found
+            .map_err(|error| store_error(&error))
+            .map(BTreeMap::from_iter)
+            .map(|mut found| {
+                let items = items
+                    .into_iter()
+                    .filter_map(|(field, item)| Some((item, found.remove(&field)?)));
+                Contents {
+                    items: items.collect(),
+                    ..empty
+                }
+            });
         then(session, found, step);
     });
 }

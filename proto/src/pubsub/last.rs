@@ -80,19 +80,37 @@ impl State for DelayedItems {
 }
 
 fn delayed(session: &Session) -> &[DelayedReader] {
-    session.features.get::<DelayedItems>().map_or(&[], |all| &all.0)
+    session
+        .features
+        .get::<DelayedItems>()
+        .map_or(&[], |all| &all.0)
 }
 
 /// Lets a reader wait. In a full list, it replaces the oldest client of the same contact, which has probably gone.
 fn delay(cx: &mut Cx<'_, '_>, to: &Jid, basis: Basis, names: Vec<String>, wait: Duration) {
     let due = ClusterTime(cx.step.now.0 + u64::try_from(wait.as_millis()).unwrap_or_default() + 1);
-    let mut new = DelayedReader { to: to.clone(), basis, names: names.into_iter().collect(), due };
+    let mut new = DelayedReader {
+        to: to.clone(),
+        basis,
+        names: names.into_iter().collect(),
+        due,
+    };
     let (all, contact) = (delayed(cx.session), to.to_bare());
     let same = all.iter().position(|it| it.to == *to && it.basis == basis);
-    new.names.extend(same.into_iter().flat_map(|index| all[index].names.iter().cloned()));
-    let of_contact: Vec<_> = (0..all.len()).filter(|index| all[*index].to.to_bare() == contact).collect();
-    let is_full = same.is_none() && (all.len() >= DELAYED_MAX || of_contact.len() >= DELAYED_OF_CONTACT_MAX);
-    let replaced = if is_full { of_contact.first().copied() } else { same };
+    new.names.extend(
+        same.into_iter()
+            .flat_map(|index| all[index].names.iter().cloned()),
+    );
+    let of_contact: Vec<_> = (0..all.len())
+        .filter(|index| all[*index].to.to_bare() == contact)
+        .collect();
+    let is_full =
+        same.is_none() && (all.len() >= DELAYED_MAX || of_contact.len() >= DELAYED_OF_CONTACT_MAX);
+    let replaced = if is_full {
+        of_contact.first().copied()
+    } else {
+        same
+    };
     if !is_full || replaced.is_some() {
         cx.change::<DelayedItems>(&(replaced, Some(new)));
     }
@@ -101,8 +119,13 @@ fn delay(cx: &mut Cx<'_, '_>, to: &Jid, basis: Basis, names: Vec<String>, wait: 
 
 /// Sends the delayed last items whose time has come.
 pub fn send_delayed(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
-    while let Some(index) = delayed(cx.session).iter().position(|reader| reader.due <= cx.step.now) {
-        let DelayedReader { to, basis, names, .. } = delayed(cx.session)[index].clone();
+    while let Some(index) = delayed(cx.session)
+        .iter()
+        .position(|reader| reader.due <= cx.step.now)
+    {
+        let DelayedReader {
+            to, basis, names, ..
+        } = delayed(cx.session)[index].clone();
         cx.change::<DelayedItems>(&(Some(index), None));
         send(cx.session, names.into_iter().collect(), &to, basis, cx.step);
     }
@@ -110,11 +133,18 @@ pub fn send_delayed(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
 
 /// The child of a probe that requests the last items of these nodes. `name` is [`AT_LOGIN`] or [`ADDITIONAL`].
 pub fn request<'a>(name: &'static str, nodes: impl IntoIterator<Item = &'a String>) -> Element {
-    el(name, ns::INTERESTS).children_of(nodes.into_iter().map(|node| el("node", ns::INTERESTS).text_of(node)))
+    el(name, ns::INTERESTS).children_of(
+        nodes
+            .into_iter()
+            .map(|node| el("node", ns::INTERESTS).text_of(node)),
+    )
 }
 
 fn requested(probe: &Stanza, name: &str) -> Option<Vec<String>> {
-    let is_first_child = probe.inner.get(1..).is_some_and(|xml| xml.starts_with(name.as_bytes()));
+    let is_first_child = probe
+        .inner
+        .get(1..)
+        .is_some_and(|xml| xml.starts_with(name.as_bytes()));
     let request = is_first_child.then(|| probe.child(name, ns::INTERESTS))??;
     Some(request.children().map(Element::text).collect())
 }
@@ -126,14 +156,22 @@ pub(crate) fn wants_no_items(probe: &Stanza) -> bool {
 
 /// Answers the probe of a contact whose client has come online.
 pub fn answer_probe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
-    let Event::Delivered(probe, _) = event else { return };
+    let Event::Delivered(probe, _) = event else {
+        return;
+    };
     if probe.kind != Kind::Presence(PresenceType::Probe) || cx.session.nodes().is_none() {
         return;
     }
-    let Some(from) = probe.from.as_ref().filter(|from| cx.session.roster.is_from(&from.to_bare())) else {
+    let Some(from) = probe
+        .from
+        .as_ref()
+        .filter(|from| cx.session.roster.is_from(&from.to_bare()))
+    else {
         return;
     };
-    let subscribed = select(cx.session, SendLast::OnPresence, |_, node| is_subscribed(node, from));
+    let subscribed = select(cx.session, SendLast::OnPresence, |_, node| {
+        is_subscribed(node, from)
+    });
     send(cx.session, subscribed, from, Basis::Subscription, cx.step);
     if remote::is_remote(from, cx.step) {
         return remote::probed(cx, from);
@@ -166,13 +204,16 @@ pub fn answer_interests(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 
 /// Sends a contact the last items of the nodes to which a change of its roster item has given it access.
 pub fn on_access_granted(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
-    let Event::Subscription(contact, before) = *event else { return };
+    let Event::Subscription(contact, before) = *event else {
+        return;
+    };
     if !cx.session.roster.is_from(contact) {
         return;
     }
     let before = before.filter(|item| item.from);
     let names = select(cx.session, SendLast::OnSubscription, |_, node| {
-        let had_access = before.is_some() && may_read_as(cx.session, cx.step, node, contact, before).is_ok();
+        let had_access =
+            before.is_some() && may_read_as(cx.session, cx.step, node, contact, before).is_ok();
         !had_access && !is_subscribed(node, contact)
     });
     match remote::is_remote(contact, cx.step) {
@@ -185,9 +226,18 @@ pub fn on_access_granted(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 /// Sends a client the last items of the nodes that it wants. Only nodes whose setting includes this [`SendLast`] send them.
 pub fn to_client(cx: &mut Cx<'_, '_>, client: &Jid, wanted: &[String], trigger: SendLast) {
     let wanted: BTreeSet<_> = wanted.iter().map(String::as_str).collect();
-    if let Some(sid) = cx.session.resources.iter().find(|it| it.jid == *client).map(|it| it.sid) {
+    if let Some(sid) = cx
+        .session
+        .resources
+        .iter()
+        .find(|it| it.jid == *client)
+        .map(|it| it.sid)
+    {
         let features = cx.step.features;
-        wanted.iter().filter_map(|name| features.node(name).last_item).for_each(|send| send(cx, sid));
+        wanted
+            .iter()
+            .filter_map(|name| features.node(name).last_item)
+            .for_each(|send| send(cx, sid));
     }
     let is_wanted = |name: &str, node: &Node| wanted.contains(name) && !is_subscribed(node, client);
     let names = select(cx.session, trigger, is_wanted);
@@ -202,8 +252,9 @@ pub(super) fn to_subscriber<C: NodeContainer>(
     trigger: SendLast,
     step: &mut Step<'_, C>,
 ) {
-    let is_sent =
-        |known: &str, node: &Node| known == name && (session.is_user(to) || is_subscribed(node, to));
+    let is_sent = |known: &str, node: &Node| {
+        known == name && (session.is_user(to) || is_subscribed(node, to))
+    };
     let names = select(session, trigger, is_sent);
     send(session, names, to, Basis::Subscription, step);
 }
@@ -214,7 +265,8 @@ fn select<C: NodeContainer>(
     is_selected: impl Fn(&str, &Node) -> bool,
 ) -> Vec<String> {
     let nodes = session.nodes().into_iter().flat_map(Nodes::iter);
-    let selected = nodes.filter(|(name, node)| node.config.send_last >= trigger && is_selected(name, node));
+    let selected =
+        nodes.filter(|(name, node)| node.config.send_last >= trigger && is_selected(name, node));
     selected.map(|(name, _)| name.to_owned()).collect()
 }
 
@@ -227,7 +279,9 @@ fn sendable_item<'a, C: NodeContainer>(
 ) -> Option<(&'a Node, &'a Item)> {
     let node = session.node(name)?;
     let is_silent = node.silent.contains(to) || node.silent.contains::<Jid>(&to.to_bare());
-    let item = node.newest(env.date.0).filter(|_| !is_silent && may_be_notified(session, env, node, to))?;
+    let item = node
+        .newest(env.date.0)
+        .filter(|_| !is_silent && may_be_notified(session, env, node, to))?;
     Some((node, item))
 }
 
@@ -241,9 +295,15 @@ fn send<C: NodeContainer>(
 ) {
     let (mut events, mut stored, mut bytes) = (vec![], vec![], 0);
     for name in &names {
-        let Some((node, item)) = sendable_item(session, name, to, step) else { continue };
+        let Some((node, item)) = sendable_item(session, name, to, step) else {
+            continue;
+        };
         bytes += item.bytes;
-        match node.last.as_deref().or((!node.config.payloads).then_some("")) {
+        match node
+            .last
+            .as_deref()
+            .or((!node.config.payloads).then_some(""))
+        {
             Some(payload) => events.push(event(session, name, node, item, payload.as_bytes())),
             None => stored.push((name.clone(), item.at)),
         }
@@ -274,18 +334,23 @@ fn send_stored<C: NodeContainer>(
         let item = session.node(name)?.items.last()?;
         Some(content_field(name, &item.id))
     };
-    let query = PUBSUB.raw().get_many(session.key_owner(), stored.iter().filter_map(field));
+    let query = PUBSUB
+        .raw()
+        .get_many(session.key_owner(), stored.iter().filter_map(field));
     step.query(query, move |session, reply, step| {
         let found = match reply {
             Ok(found) => BTreeMap::from_iter(found),
             Err(StoreError::Unavailable(_)) if retries > 0 => {
                 return send_stored(session, stored, to, basis, retries - 1, step);
             }
-            Err(error) => return tracing::debug!(%error, "last items cannot be read and are not sent"),
+            Err(error) => {
+                return tracing::debug!(%error, "last items cannot be read and are not sent");
+            }
         };
         let event_of = |(name, at): &(String, u64)| {
             // The reader has been notified of an item that was published during the query.
-            let (node, item) = sendable_item(session, name, &to, step).filter(|(_, item)| item.at <= *at)?;
+            let (node, item) =
+                sendable_item(session, name, &to, step).filter(|(_, item)| item.at <= *at)?;
             let payload = found.get(&content_field(name, &item.id))?;
             Some(event(session, name, node, item, payload))
         };
@@ -295,7 +360,13 @@ fn send_stored<C: NodeContainer>(
 }
 
 /// The notification about a last item (XEP-0060 §6.1.7). Each login causes hundreds, so it is written without a tree.
-fn event<C: NodeContainer>(session: &C, name: &str, node: &Node, item: &Item, payload: &[u8]) -> Stanza {
+fn event<C: NodeContainer>(
+    session: &C,
+    name: &str,
+    node: &Node,
+    item: &Item,
+    payload: &[u8],
+) -> Stanza {
     let publisher = node.config.publisher(item.by.as_ref(), session.address());
     let mut xml = Vec::with_capacity(payload.len() + EVENT_TAGS_BYTES);
     xml.extend_from_slice(notify::ITEMS_START.as_bytes());
@@ -340,15 +411,23 @@ fn deliver<C: NodeContainer>(
             Basis::Interest => notify::for_interested(event),
         };
         match session.account_mut(step) {
-            Some((account, step)) if account.is_own(to) => deliver_to_own(account, &event, to, step),
+            Some((account, step)) if account.is_own(to) => {
+                deliver_to_own(account, &event, to, step)
+            }
             _ => step.route(event.with_to(to.clone())),
         }
     }
 }
 
 fn deliver_to_own(session: &mut Session, event: &Stanza, to: &Jid, step: &mut Step<'_, Session>) {
-    let clients = session.resources.iter().filter(|it| it.jid == *to || (to.is_bare() && it.is_available()));
-    for (sid, jid) in clients.map(|client| (client.sid, client.jid.clone())).collect::<Vec<_>>() {
+    let clients = session
+        .resources
+        .iter()
+        .filter(|it| it.jid == *to || (to.is_bare() && it.is_available()));
+    for (sid, jid) in clients
+        .map(|client| (client.sid, client.jid.clone()))
+        .collect::<Vec<_>>()
+    {
         session.deliver(sid, event.clone().with_to(jid), step);
     }
 }

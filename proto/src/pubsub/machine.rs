@@ -18,7 +18,8 @@ use crate::accounts::{AccountQuery, references};
 use crate::authorization::Requester;
 use crate::hooks::{AccountOrService, AddressKind, Cx, FEATURES, FeatureChange, IqAnswer, States};
 use crate::machine::{
-    BudgetExcess, ClusterTime, Env, Input, Machine, Order, RunningRequest, Step, Undo, answers, store_error,
+    BudgetExcess, ClusterTime, Env, Input, Machine, Order, RunningRequest, Step, Undo, answers,
+    store_error,
 };
 use crate::ns;
 use crate::options::{HostKind, Options};
@@ -97,12 +98,18 @@ impl PubsubNode {
             | Kind::Iq(IqType::Result | IqType::Error) => None,
             Kind::Message(_) => match watch::notice_in(stanza) {
                 Some((_, name)) => Some(name),
-                None => approval::form_in(stanza)?.value("pubsub#node").map(str::to_owned),
+                None => approval::form_in(stanza)?
+                    .value("pubsub#node")
+                    .map(str::to_owned),
             },
             Kind::Iq(_) => match &*stanza.payload.as_ref()?.ns {
-                ns::PUBSUB | ns::PUBSUB_OWNER => {
-                    stanza.children().first()?.children().next()?.attr("node").map(str::to_owned)
-                }
+                ns::PUBSUB | ns::PUBSUB_OWNER => stanza
+                    .children()
+                    .first()?
+                    .children()
+                    .next()?
+                    .attr("node")
+                    .map(str::to_owned),
                 ns::DISCO_INFO | ns::DISCO_ITEMS => {
                     stanza.children().first()?.attr("node").map(str::to_owned)
                 }
@@ -122,11 +129,19 @@ impl PubsubNode {
     }
 
     fn origins(&self, options: &Options) -> &Origins {
-        self.transient.origins.get_or_init(|| Origins::of(self.only_node(), options))
+        self.transient
+            .origins
+            .get_or_init(|| Origins::of(self.only_node(), options))
     }
 
     fn entries(&self, users: &BTreeSet<BareJid>, options: &Options) -> Entries {
-        Entries::of(&self.entity, self.nodes(), users, self.origins(options), options)
+        Entries::of(
+            &self.entity,
+            self.nodes(),
+            users,
+            self.origins(options),
+            options,
+        )
     }
 
     /// The context for the rules of publish-subscribe.
@@ -142,7 +157,9 @@ impl PubsubNode {
         }
         match self.only_node() {
             Some(node) if !node.config.persist && is_publication(stanza) => None,
-            Some(node) => ownership::successor(self, env, stanza).or_else(|| node.config.creator.clone()),
+            Some(node) => {
+                ownership::successor(self, env, stanza).or_else(|| node.config.creator.clone())
+            }
             None => stanza.from.as_ref().map(Jid::to_bare),
         }
     }
@@ -150,8 +167,13 @@ impl PubsubNode {
     /// The payer of a request, unless the machine has read the usage of that account lately.
     fn unknown_payer(&self, stanza: &Stanza, env: &Env<'_>) -> Option<BareJid> {
         let now = env.now;
-        let known = self.transient.usage.as_ref().filter(|(_, at, _)| now.0.abs_diff(at.0) < USAGE_AGE_MAX);
-        self.payer(stanza, env).filter(|payer| known.is_none_or(|(creator, ..)| creator != payer))
+        let known = self
+            .transient
+            .usage
+            .as_ref()
+            .filter(|(_, at, _)| now.0.abs_diff(at.0) < USAGE_AGE_MAX);
+        self.payer(stanza, env)
+            .filter(|payer| known.is_none_or(|(creator, ..)| creator != payer))
     }
 
     /// Serves a stanza when the usage of its payer is known.
@@ -163,10 +185,13 @@ impl PubsubNode {
     }
 
     fn read_usage(&mut self, payer: BareJid, stanza: Stanza, step: &mut Step<'_, Self>) {
-        let creator = self.only_node().and_then(|node| node.config.creator.as_ref());
+        let creator = self
+            .only_node()
+            .and_then(|node| node.config.creator.as_ref());
         let is_transfer = creator.is_some_and(|creator| *creator != payer);
         if is_transfer {
-            let unknown = Condition::NotAcceptable.text(format!("{payer} has no account on this server."));
+            let unknown =
+                Condition::NotAcceptable.text(format!("{payer} has no account on this server."));
             step.query(AccountQuery::exists(&payer), |node, reply, _| {
                 node.transient.refusal = match reply {
                     Ok(exists) => (!exists).then_some(unknown),
@@ -182,12 +207,18 @@ impl PubsubNode {
             }
             match reply {
                 Ok(reply) => {
-                    node.transient.usage = Some((payer, step.now, Usage::without(&node.entity, reply)))
+                    node.transient.usage =
+                        Some((payer, step.now, Usage::without(&node.entity, reply)))
                 }
                 // A write waits longer for the store than a query does. So an existing node continues with the usage
                 // that it knows, and a short outage refuses nothing.
                 Err(StoreError::Unavailable(_)) if node.nodes().is_some() && !is_transfer => {
-                    if node.transient.usage.as_ref().is_none_or(|(creator, ..)| *creator != payer) {
+                    if node
+                        .transient
+                        .usage
+                        .as_ref()
+                        .is_none_or(|(creator, ..)| *creator != payer)
+                    {
                         node.transient.usage = Some((payer, ClusterTime(0), Usage::default()));
                     }
                 }
@@ -205,7 +236,8 @@ impl PubsubNode {
             return step.refuse(&iq, Condition::InternalServerError);
         }
         let entity = &self.entity;
-        let mut writes = Entries::default().writes(entity, Entries::all(entity, self.nodes(), step.options));
+        let mut writes =
+            Entries::default().writes(entity, Entries::all(entity, self.nodes(), step.options));
         writes.extend([
             FEATURES.clear(entity),
             PUBSUB.clear(entity),
@@ -241,7 +273,10 @@ impl PubsubNode {
     fn serve(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
         // An earlier input has created or deleted the node, so another account pays.
         let known = self.transient.usage.as_ref().map(|(creator, ..)| creator);
-        if let Some(payer) = self.payer(stanza, step).filter(|payer| known != Some(payer)) {
+        if let Some(payer) = self
+            .payer(stanza, step)
+            .filter(|payer| known != Some(payer))
+        {
             return self.read_usage(payer, stanza.clone(), step);
         }
         if let (Some((state, name)), Some(from)) = (watch::notice_in(stanza), &stanza.from) {
@@ -283,7 +318,12 @@ impl Machine for PubsubNode {
 
     fn new(address: BareJid) -> Self {
         let (state, transient) = Default::default();
-        Self { service: address.to_domain(), entity: address, state, transient }
+        Self {
+            service: address.to_domain(),
+            entity: address,
+            state,
+            transient,
+        }
     }
 
     fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
@@ -294,19 +334,28 @@ impl Machine for PubsubNode {
     }
 
     fn is_removal(&self, input: &Input, env: &Env<'_>) -> bool {
-        let Input::Stanza(iq) = input else { return false };
-        let (Some(from), Kind::Iq(IqType::Set)) = (&iq.from, iq.kind) else { return false };
+        let Input::Stanza(iq) = input else {
+            return false;
+        };
+        let (Some(from), Kind::Iq(IqType::Set)) = (&iq.from, iq.kind) else {
+            return false;
+        };
         (env.options.is_host_address(from)
-            || env.options.administers(&Requester::of(from), self.service.as_str()))
-            && iq.child("pubsub", ns::PUBSUB_OWNER).is_some_and(|it| it.has_child("delete", ns::PUBSUB_OWNER))
+            || env
+                .options
+                .administers(&Requester::of(from), self.service.as_str()))
+            && iq
+                .child("pubsub", ns::PUBSUB_OWNER)
+                .is_some_and(|it| it.has_child("delete", ns::PUBSUB_OWNER))
     }
 
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
         if self.transient.is_damaged {
             return self.handle_damaged(input, step);
         }
-        let is_large =
-            self.only_node().is_some_and(|node| node.subscribers.len() > RELOADED_SUBSCRIPTIONS_MAX);
+        let is_large = self
+            .only_node()
+            .is_some_and(|node| node.subscribers.len() > RELOADED_SUBSCRIPTIONS_MAX);
         self.transient.resident_until = is_large.then_some(ClusterTime(step.now.0 + RESIDENT_MS));
         match input {
             Input::Stanza(iq) if iq.is_request() => {
@@ -345,14 +394,31 @@ impl Machine for PubsubNode {
     }
 
     fn next_timer(&self) -> Option<ClusterTime> {
-        let full_at = self.transient.events.values().map(TokenBucket::full_at).max();
-        let full_at = full_at.map(|at| u64::try_from(at.as_millis()).unwrap_or(u64::MAX).saturating_add(1));
-        full_at.map(ClusterTime).into_iter().chain(self.transient.resident_until).min()
+        let full_at = self
+            .transient
+            .events
+            .values()
+            .map(TokenBucket::full_at)
+            .max();
+        let full_at = full_at.map(|at| {
+            u64::try_from(at.as_millis())
+                .unwrap_or(u64::MAX)
+                .saturating_add(1)
+        });
+        full_at
+            .map(ClusterTime)
+            .into_iter()
+            .chain(self.transient.resident_until)
+            .min()
     }
 
     fn on_timer(&mut self, step: &mut Step<'_, Self>) {
-        self.transient.events.retain(|_, bucket| !bucket.is_full(Duration::from_millis(step.now.0)));
-        self.transient.resident_until.take_if(|until| *until <= step.now);
+        self.transient
+            .events
+            .retain(|_, bucket| !bucket.is_full(Duration::from_millis(step.now.0)));
+        self.transient
+            .resident_until
+            .take_if(|until| *until <= step.now);
     }
 
     fn is_idle(&self) -> bool {
@@ -379,11 +445,16 @@ impl NodeContainer for PubsubNode {
 
     fn change_node(&mut self, change: &Change, step: &mut Step<'_, Self>) -> Vec<Write> {
         let users = index::affected_users(self.node(&change.node), change);
-        let (before, named) = (self.entries(&users, step.options), change.named_subscribers());
+        let (before, named) = (
+            self.entries(&users, step.options),
+            change.named_subscribers(),
+        );
         let mut origins = self.transient.origins.take().unwrap_or_default();
         let options = step.options;
         let mut count = |node: Option<&Node>, is_added: bool| {
-            for jid in named.iter().filter(|jid| node.is_some_and(|node| node.subscribers.contains_key(*jid)))
+            for jid in named
+                .iter()
+                .filter(|jid| node.is_some_and(|node| node.subscribers.contains_key(*jid)))
             {
                 origins.count(jid, is_added, options);
             }
@@ -394,12 +465,17 @@ impl NodeContainer for PubsubNode {
         if !change.is_deleted {
             self.transient.origins = OnceLock::from(origins);
         }
-        self.entries(&users, step.options).writes(&self.entity, before)
+        self.entries(&users, step.options)
+            .writes(&self.entity, before)
     }
 
     fn index_entries(&self, _: &str, keys: &[Key], env: &Env<'_>) -> Vec<Write> {
-        let users = keys.iter().filter_map(|key| BareJid::stored(&key.owner).ok()).collect();
-        self.entries(&users, env.options).writes_at(&self.entity, keys)
+        let users = keys
+            .iter()
+            .filter_map(|key| BareJid::stored(&key.owner).ok())
+            .collect();
+        self.entries(&users, env.options)
+            .writes_at(&self.entity, keys)
     }
 
     fn subscribed_bytes(&self, origin: &str, options: &Options) -> usize {
@@ -409,15 +485,27 @@ impl NodeContainer for PubsubNode {
     fn charge_events(&mut self, by: &BareJid, bytes: usize, step: &mut Step<'_, Self>) -> bool {
         self.on_timer(step);
         let (events, origin) = (&mut self.transient.events, step.options.quota_key(by));
-        let (rate, now) = (event_rate(&step.options.limits), Duration::from_millis(step.now.0));
+        let (rate, now) = (
+            event_rate(&step.options.limits),
+            Duration::from_millis(step.now.0),
+        );
         let has_bucket = events.len() < ORIGINS_MAX || events.contains_key(origin);
-        if has_bucket && events.entry(origin.to_owned()).or_default().take(bytes as u64, &rate, now) {
+        if has_bucket
+            && events
+                .entry(origin.to_owned())
+                .or_default()
+                .take(bytes as u64, &rate, now)
+        {
             return true;
         }
         let is_logged = !std::mem::replace(&mut self.transient.has_logged, true);
         let limit = "room_sent_bytes_per_minute_max";
-        step.out.budget_excess =
-            Some(BudgetExcess { account: by.clone(), limit, is_refused: true, is_logged });
+        step.out.budget_excess = Some(BudgetExcess {
+            account: by.clone(),
+            limit,
+            is_refused: true,
+            is_logged,
+        });
         false
     }
 

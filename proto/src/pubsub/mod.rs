@@ -50,6 +50,10 @@ pub(crate) use self::removal::{forget, unindex};
 
 /// Whether an address may read a node of this account.
 pub fn is_readable(cx: &Cx<'_, '_>, node: &str, user: &Jid) -> bool {
-    let node = cx.session.features.get::<Nodes>().and_then(|nodes| nodes.get(node));
+    let node = cx
+        .session
+        .features
+        .get::<Nodes>()
+        .and_then(|nodes| nodes.get(node));
     node.is_some_and(|node| rights::may_read(cx.session, cx.step, node, user).is_ok())
 }

@@ -53,12 +53,18 @@ impl Affiliation {
 
     /// The value of the `affiliation` attribute.
     pub fn name(self) -> &'static str {
-        Self::NAMES.iter().find(|(_, known)| *known == self).map_or("", |(name, _)| name)
+        Self::NAMES
+            .iter()
+            .find(|(_, known)| *known == self)
+            .map_or("", |(name, _)| name)
     }
 
     /// Reads the value of the attribute.
     pub fn parse(name: &str) -> Option<Self> {
-        Self::NAMES.iter().find(|(known, _)| *known == name).map(|(_, affiliation)| *affiliation)
+        Self::NAMES
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, affiliation)| *affiliation)
     }
 }
 
@@ -153,7 +159,9 @@ pub struct Item {
 /// Refuses a size of 4 GiB or more, so that sums of sizes cannot overflow.
 fn item_size<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<usize, D::Error> {
     let bytes = usize::deserialize(deserializer)?;
-    u32::try_from(bytes).map(|_| bytes).map_err(serde::de::Error::custom)
+    u32::try_from(bytes)
+        .map(|_| bytes)
+        .map_err(serde::de::Error::custom)
 }
 
 /// A change of one node: entries with `None` are removed.
@@ -190,15 +198,21 @@ impl State for Nodes {
     const IS_RESTORED: bool = true;
 
     fn references(&self) -> Vec<(BareJid, String)> {
-        self.iter().flat_map(|(name, node)| named_users(node).map(move |user| (user, reason(name)))).collect()
+        self.iter()
+            .flat_map(|(name, node)| named_users(node).map(move |user| (user, reason(name))))
+            .collect()
     }
 
     fn apply(&mut self, change: Change) {
         let name = change.node.clone();
         let node = self.nodes.remove(&name);
         // The other subscriptions stay in the sum of the same creator, so a change does not read them.
-        let has_same_creator =
-            |node: &Node| change.config.as_ref().is_none_or(|new| new.creator == node.config.creator);
+        let has_same_creator = |node: &Node| {
+            change
+                .config
+                .as_ref()
+                .is_none_or(|new| new.creator == node.config.creator)
+        };
         let is_partial = !change.is_deleted && node.as_ref().is_some_and(has_same_creator);
         let named = is_partial.then(|| change.named_subscribers());
         if let Some(node) = &node {
@@ -218,7 +232,11 @@ impl State for Nodes {
         let mut nodes = BTreeMap::<String, Node>::new();
         for (field, json) in fields {
             let (name, entry) = field.split_once('\n')?;
-            nodes.entry(name.to_owned()).or_default().read(entry, json).ok()?;
+            nodes
+                .entry(name.to_owned())
+                .or_default()
+                .read(entry, json)
+                .ok()?;
         }
         let mut all = Self::default();
         for (name, node) in &mut nodes {
@@ -227,7 +245,10 @@ impl State for Nodes {
             node.config = std::mem::take(&mut node.config).for_node(name);
             all.count(name, node, None, true);
         }
-        Some(Self { nodes: nodes.into(), ..all })
+        Some(Self {
+            nodes: nodes.into(),
+            ..all
+        })
     }
 }
 
@@ -244,7 +265,10 @@ impl Nodes {
 
     /// The storage that nodes of this creator take.
     pub fn used_by(&self, creator: Option<&BareJid>) -> StorageUsage {
-        self.used.get(creator.map_or("", |creator| creator.as_str())).copied().unwrap_or_default()
+        self.used
+            .get(creator.map_or("", |creator| creator.as_str()))
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Bytes of memory of all nodes.
@@ -254,20 +278,34 @@ impl Nodes {
 
     /// Adds a node to the sum of its creator, or subtracts it. With `named`, only these of its subscriptions are counted.
     fn count(&mut self, name: &str, node: &Node, named: Option<&BTreeSet<Jid>>, is_new: bool) {
-        let creator = node.config.creator.as_ref().map_or("", |creator| creator.as_str()).to_owned();
+        let creator = node
+            .config
+            .creator
+            .as_ref()
+            .map_or("", |creator| creator.as_str())
+            .to_owned();
         let mut used = self.used.remove(&creator).unwrap_or_default();
         let subscriptions: usize = match named {
-            Some(named) => {
-                named.iter().filter(|it| node.subscribers.contains_key(*it)).map(subscription_bytes).sum()
-            }
+            Some(named) => named
+                .iter()
+                .filter(|it| node.subscribers.contains_key(*it))
+                .map(subscription_bytes)
+                .sum(),
             None => node.subscribers.keys().map(subscription_bytes).sum(),
         };
         let count = |total: &mut usize, more: usize| {
-            *total = if is_new { *total + more } else { total.saturating_sub(more) };
+            *total = if is_new {
+                *total + more
+            } else {
+                total.saturating_sub(more)
+            };
         };
         count(&mut used.nodes, 1);
         count(&mut used.memory, node.memory() + name.len() + subscriptions);
-        count(&mut used.stored, node.items.iter().map(|item| item.bytes).sum());
+        count(
+            &mut used.stored,
+            node.items.iter().map(|item| item.bytes).sum(),
+        );
         count(&mut used.others_memory, subscriptions);
         for (_, memory, stored) in node.items_of_others() {
             count(&mut used.others_memory, memory);
@@ -282,17 +320,31 @@ impl Nodes {
     pub fn undo(&self, change: &Change) -> Change {
         let node = change.node.clone();
         let Some(old) = self.get(&node) else {
-            return Change { node, is_deleted: true, ..Change::default() };
+            return Change {
+                node,
+                is_deleted: true,
+                ..Change::default()
+            };
         };
         let is_touched = |item: &&Item| {
-            change.removed.contains(&item.id) || change.added.iter().any(|added| added.id == item.id)
+            change.removed.contains(&item.id)
+                || change.added.iter().any(|added| added.id == item.id)
         };
-        let members = change.members.iter().map(|(jid, _)| (jid.clone(), old.members.get(jid).copied()));
-        let subscribers =
-            change.subscribers.iter().map(|(jid, _)| (jid.clone(), old.subscribers.get(jid).copied()));
-        let silent =
-            subscribers.clone().map(|(jid, _)| jid).chain(change.silent.iter().map(|(jid, _)| jid.clone()));
-        let silent = silent.map(|jid| (jid.clone(), old.silent.contains(&jid))).collect();
+        let members = change
+            .members
+            .iter()
+            .map(|(jid, _)| (jid.clone(), old.members.get(jid).copied()));
+        let subscribers = change
+            .subscribers
+            .iter()
+            .map(|(jid, _)| (jid.clone(), old.subscribers.get(jid).copied()));
+        let silent = subscribers
+            .clone()
+            .map(|(jid, _)| jid)
+            .chain(change.silent.iter().map(|(jid, _)| jid.clone()));
+        let silent = silent
+            .map(|jid| (jid.clone(), old.silent.contains(&jid)))
+            .collect();
         Change {
             silent,
             node,
@@ -309,10 +361,17 @@ impl Nodes {
     /// The digest of the entries that a change would replace.
     pub fn digest(&self, change: &Change) -> Vec<u8> {
         let node = self.get(&change.node);
-        let all = node.filter(|_| change.is_deleted).map(|node| Change::deletion(&change.node, node));
+        let all = node
+            .filter(|_| change.is_deleted)
+            .map(|node| Change::deletion(&change.node, node));
         let change = all.as_ref().unwrap_or(change);
-        let entries = Change { last: None, ..self.undo(change) };
-        Hash::Sha256.digest(&serde_json::to_vec(&entries).expect("entries are plain data")).to_vec()
+        let entries = Change {
+            last: None,
+            ..self.undo(change)
+        };
+        Hash::Sha256
+            .digest(&serde_json::to_vec(&entries).expect("entries are plain data"))
+            .to_vec()
     }
 }
 
@@ -327,7 +386,12 @@ pub fn content_field(node: &str, id: &str) -> String {
 }
 
 /// Parses the stored payload of an item. `None`: the item has none, or it is damaged.
-pub fn parse_payload(owner: &BareJid, node: &str, id: &str, xml: &[u8]) -> Option<minidom::Element> {
+pub fn parse_payload(
+    owner: &BareJid,
+    node: &str,
+    id: &str,
+    xml: &[u8],
+) -> Option<minidom::Element> {
     (!xml.is_empty()).then(|| codecs::element(&PUBSUB, owner, format_args!("{node}\n{id}"), xml))?
 }
 
@@ -339,7 +403,10 @@ pub(super) fn subscription_bytes(subscriber: &Jid) -> usize {
 impl Change {
     /// The subscribers whose subscriptions it sets or removes.
     pub(super) fn named_subscribers(&self) -> BTreeSet<Jid> {
-        self.subscribers.iter().map(|(jid, _)| jid.clone()).collect()
+        self.subscribers
+            .iter()
+            .map(|(jid, _)| jid.clone())
+            .collect()
     }
 
     /// Deletes a node with all its entries.
@@ -347,7 +414,11 @@ impl Change {
         Self {
             node: name.to_owned(),
             members: node.members.keys().map(|jid| (jid.clone(), None)).collect(),
-            subscribers: node.subscribers.keys().map(|jid| (jid.clone(), None)).collect(),
+            subscribers: node
+                .subscribers
+                .keys()
+                .map(|jid| (jid.clone(), None))
+                .collect(),
             removed: node.items.iter().map(|item| item.id.clone()).collect(),
             is_deleted: true,
             ..Self::default()
@@ -356,9 +427,16 @@ impl Change {
 
     /// Bytes of memory that the new configuration and members need more than before.
     pub(super) fn more_memory(&self, before: &Config) -> usize {
-        let members =
-            self.members.iter().filter(|(_, is)| is.is_some()).map(|(jid, _)| 32 + jid.as_str().len());
-        let config = self.config.as_ref().map_or(0, Config::bytes).saturating_sub(before.bytes());
+        let members = self
+            .members
+            .iter()
+            .filter(|(_, is)| is.is_some())
+            .map(|(jid, _)| 32 + jid.as_str().len());
+        let config = self
+            .config
+            .as_ref()
+            .map_or(0, Config::bytes)
+            .saturating_sub(before.bytes());
         config + members.sum::<usize>()
     }
 
@@ -386,20 +464,32 @@ impl Change {
             writes.push(write('c', "", self.config.as_ref().map(json)));
         }
         writes.extend(
-            self.members.iter().map(|(jid, value)| write('m', jid.as_str(), value.as_ref().map(json))),
+            self.members
+                .iter()
+                .map(|(jid, value)| write('m', jid.as_str(), value.as_ref().map(json))),
         );
         let subscribers = self.subscribers.iter();
-        writes.extend(subscribers.map(|(jid, value)| write('s', jid.as_str(), value.as_ref().map(json))));
-        let unsubscribed =
-            self.subscribers.iter().filter(|(_, state)| state.is_none()).map(|(jid, _)| (jid, false));
+        writes.extend(
+            subscribers.map(|(jid, value)| write('s', jid.as_str(), value.as_ref().map(json))),
+        );
+        let unsubscribed = self
+            .subscribers
+            .iter()
+            .filter(|(_, state)| state.is_none())
+            .map(|(jid, _)| (jid, false));
         let silent = unsubscribed.chain(self.silent.iter().map(|(jid, silent)| (jid, *silent)));
-        writes
-            .extend(silent.map(|(jid, silent)| write('o', jid.as_str(), silent.then(|| "true".to_owned()))));
+        writes.extend(
+            silent.map(|(jid, silent)| write('o', jid.as_str(), silent.then(|| "true".to_owned()))),
+        );
         for id in &self.removed {
             writes.push(write('i', id, None));
             writes.push(PUBSUB.remove(owner, &content_field(&self.node, id)));
         }
-        writes.extend(self.added.iter().map(|item| write('i', &item.id, Some(json(item)))));
+        writes.extend(
+            self.added
+                .iter()
+                .map(|item| write('i', &item.id, Some(json(item)))),
+        );
         if !self.removed.is_empty() || !self.added.is_empty() {
             writes.push(write('l', "", self.last.clone()));
         }
@@ -430,7 +520,10 @@ impl Node {
     pub(super) fn subscriptions_of(&self, user: &BareJid) -> Vec<(&Jid, Subscription)> {
         let from_user = self.subscribers.range::<Jid, _>(&**user..);
         let similar = from_user.take_while(|(jid, _)| jid.as_str().starts_with(user.as_str()));
-        similar.filter(|(jid, _)| jid.to_bare() == *user).map(|(jid, state)| (jid, *state)).collect()
+        similar
+            .filter(|(jid, _)| jid.to_bare() == *user)
+            .map(|(jid, state)| (jid, *state))
+            .collect()
     }
 
     /// The publisher of an item, unless it is the account or the creator of the node.
@@ -445,7 +538,8 @@ impl Node {
             "i" => self.items.push(serde_json::from_str(json)?),
             "l" => self.last = Some(json.to_owned()),
             "m" => {
-                let jid = jid::untrusted(|| BareJid::stored(name)).map_err(serde::de::Error::custom)?;
+                let jid =
+                    jid::untrusted(|| BareJid::stored(name)).map_err(serde::de::Error::custom)?;
                 self.members.insert(jid, serde_json::from_str(json)?);
             }
             "s" => {
@@ -453,7 +547,8 @@ impl Node {
                 self.subscribers.insert(jid, serde_json::from_str(json)?);
             }
             "o" => {
-                self.silent.insert(Jid::stored(name).map_err(serde::de::Error::custom)?);
+                self.silent
+                    .insert(Jid::stored(name).map_err(serde::de::Error::custom)?);
             }
             _ => {}
         }
@@ -501,8 +596,9 @@ impl Node {
     /// The items that have not expired.
     pub fn current(&self, now: u64) -> &[Item] {
         let expires = self.config.expires;
-        let is_old =
-            |item: &&Item| expires > 0 && item.date.unwrap_or(item.at).saturating_add(expires * 1_000) <= now;
+        let is_old = |item: &&Item| {
+            expires > 0 && item.date.unwrap_or(item.at).saturating_add(expires * 1_000) <= now
+        };
         &self.items[self.items.iter().take_while(is_old).count()..]
     }
 
@@ -515,11 +611,17 @@ impl Node {
     pub fn evicted_by(&self, published: &[&str], retracted: &[String], now: u64) -> Vec<String> {
         let old = self.items.len() - self.current(now).len();
         let published: BTreeSet<&str> = published.iter().copied().collect();
-        let stays = |item: &&Item| !published.contains(item.id.as_str()) && !retracted.contains(&item.id);
+        let stays =
+            |item: &&Item| !published.contains(item.id.as_str()) && !retracted.contains(&item.id);
         let surplus = (self.items.iter().filter(stays).count() + published.len())
             .saturating_sub(self.config.items_max)
             .max(self.items[..old].iter().filter(stays).count());
-        self.items.iter().filter(stays).take(surplus).map(|item| item.id.clone()).collect()
+        self.items
+            .iter()
+            .filter(stays)
+            .take(surplus)
+            .map(|item| item.id.clone())
+            .collect()
     }
 
     /// Whether the content of the last item is kept in memory. The avatar's hash goes into every presence (XEP-0398).
@@ -541,7 +643,9 @@ mod tests {
 
     #[test]
     fn an_item_with_an_impossible_size_is_damaged() {
-        let item = |bytes: u64| Item::deserialize(serde_json::json!({ "id": "a", "bytes": bytes, "at": 1 }));
+        let item = |bytes: u64| {
+            Item::deserialize(serde_json::json!({ "id": "a", "bytes": bytes, "at": 1 }))
+        };
         assert!(item(1 << 20).is_ok() && item(u64::MAX).is_err());
     }
 }

@@ -32,11 +32,15 @@ pub const UNFILTERED: &str = "unfiltered";
 pub(super) const NOTIFIED_OWNERS_MAX: usize = 8;
 
 /// The beginning of each event about items that this server writes.
-pub(super) const ITEMS_START: &str = "<event xmlns='http://jabber.org/protocol/pubsub#event'><items";
+pub(super) const ITEMS_START: &str =
+    "<event xmlns='http://jabber.org/protocol/pubsub#event'><items";
 
 /// The node of an event about items, without parsing. `None`: the stanza has another form than the events of this server.
 pub fn node_of_items(event: &Stanza) -> Option<&str> {
-    let value = event.inner.strip_prefix(ITEMS_START.as_bytes())?.strip_prefix(b" node='")?;
+    let value = event
+        .inner
+        .strip_prefix(ITEMS_START.as_bytes())?
+        .strip_prefix(b" node='")?;
     let node = str::from_utf8(&value[..memchr::memchr(b'\'', value)?]).ok()?;
     // A parser would replace references and white space.
     (!node.contains(['&', '\t', '\n', '\r'])).then_some(node)
@@ -44,13 +48,25 @@ pub fn node_of_items(event: &Stanza) -> Option<&str> {
 
 /// An `<event/>` about items of a node.
 fn items(node: &str, child: Option<Element>) -> Element {
-    el("event", ns::PUBSUB_EVENT).child(el("items", ns::PUBSUB_EVENT).with("node", node).children_of(child))
+    el("event", ns::PUBSUB_EVENT).child(
+        el("items", ns::PUBSUB_EVENT)
+            .with("node", node)
+            .children_of(child),
+    )
 }
 
-pub(super) fn item(node: &str, id: Option<&str>, by: Option<&BareJid>, content: Option<Element>) -> Element {
+pub(super) fn item(
+    node: &str,
+    id: Option<&str>,
+    by: Option<&BareJid>,
+    content: Option<Element>,
+) -> Element {
     let item = id.map(|id| {
         let publisher = by.map(|by| by.as_str());
-        el("item", ns::PUBSUB_EVENT).with("id", id).with_some("publisher", publisher).children_of(content)
+        el("item", ns::PUBSUB_EVENT)
+            .with("id", id)
+            .with_some("publisher", publisher)
+            .children_of(content)
     });
     items(node, item)
 }
@@ -66,36 +82,60 @@ pub(super) fn of_node(what: &'static str, node: &str) -> Element {
 
 /// An event about a deleted node, with the address of its replacement if the owner has named one (§8.4.1).
 pub(super) fn deleted(node: &str, request: &Element) -> Element {
-    let uri = request.get_child("redirect", ns::PUBSUB_OWNER).and_then(|redirect| redirect.attr("uri"));
+    let uri = request
+        .get_child("redirect", ns::PUBSUB_OWNER)
+        .and_then(|redirect| redirect.attr("uri"));
     let redirect = uri.map(|uri| el("redirect", ns::PUBSUB_EVENT).with("uri", uri));
-    let delete = el("delete", ns::PUBSUB_EVENT).with("node", node).children_of(redirect);
+    let delete = el("delete", ns::PUBSUB_EVENT)
+        .with("node", node)
+        .children_of(redirect);
     el("event", ns::PUBSUB_EVENT).child(delete)
 }
 
 /// An event about a new configuration (§8.2.5.3). The names of roster groups are private.
 pub(super) fn configured(node: &str, config: &Config) -> Element {
-    let form =
-        config.payloads.then(|| config.values(ns::PUBSUB_CONFIG, |name| name != "roster_groups_allowed"));
+    let form = config
+        .payloads
+        .then(|| config.values(ns::PUBSUB_CONFIG, |name| name != "roster_groups_allowed"));
     let configuration = el("configuration", ns::PUBSUB_EVENT).with("node", node);
-    el("event", ns::PUBSUB_EVENT).child(configuration.children_of(form.map(|form| form.to_element())))
+    el("event", ns::PUBSUB_EVENT)
+        .child(configuration.children_of(form.map(|form| form.to_element())))
 }
 
 /// An event of a node with this configuration, as a message without a receiver.
 pub(super) fn message<C: NodeContainer>(session: &C, config: &Config, event: &Element) -> Stanza {
-    from_node(session, config, Stanza::message(MessageType::Headline).with(event))
+    from_node(
+        session,
+        config,
+        Stanza::message(MessageType::Headline).with(event),
+    )
 }
 
 /// Gives a message with an event the sender and the type that the node has.
-pub(super) fn from_node<C: NodeContainer>(session: &C, config: &Config, mut message: Stanza) -> Stanza {
-    let kind = if config.normal_messages { MessageType::Normal } else { MessageType::Headline };
+pub(super) fn from_node<C: NodeContainer>(
+    session: &C,
+    config: &Config,
+    mut message: Stanza,
+) -> Stanza {
+    let kind = if config.normal_messages {
+        MessageType::Normal
+    } else {
+        MessageType::Headline
+    };
     message.kind = Kind::Message(kind);
     message.from = Some(session.address().clone().into());
-    if config.only_to_available { for_interested(message) } else { message }
+    if config.only_to_available {
+        for_interested(message)
+    } else {
+        message
+    }
 }
 
 /// The same event for clients that are online and want it. No server stores it for later.
 pub(super) fn for_interested(event: Stanza) -> Stanza {
-    match event.kind == Kind::Message(MessageType::Headline) || event.facts.contains(Facts::NO_STORE) {
+    match event.kind == Kind::Message(MessageType::Headline)
+        || event.facts.contains(Facts::NO_STORE)
+    {
         true => event,
         false => event.with(&el("no-store", ns::HINTS)),
     }
@@ -103,7 +143,9 @@ pub(super) fn for_interested(event: Stanza) -> Stanza {
 
 /// The same event for a subscriber. It is delivered whatever the capabilities of the client request.
 pub(super) fn for_subscriber(event: Stanza) -> Stanza {
-    let header = el("header", ns::SHIM).with("name", "SubID").text_of(SUBSCRIPTION_ID);
+    let header = el("header", ns::SHIM)
+        .with("name", "SubID")
+        .text_of(SUBSCRIPTION_ID);
     event.with(&el("headers", ns::SHIM).child(header))
 }
 
@@ -145,9 +187,19 @@ impl Notifications {
         let (strangers, subscribers) = subscribers
             .map(|(jid, _)| jid.clone())
             .partition(|jid| !session.is_service() && is_stranger(cx, node, jid));
-        let events = events.iter().map(|event| message(session, &node.config, event)).collect();
-        let mut notifications = Self { events, subscribers, strangers, ..Self::default() };
-        let Some(account) = session.account() else { return notifications };
+        let events = events
+            .iter()
+            .map(|event| message(session, &node.config, event))
+            .collect();
+        let mut notifications = Self {
+            events,
+            subscribers,
+            strangers,
+            ..Self::default()
+        };
+        let Some(account) = session.account() else {
+            return notifications;
+        };
         let contacts = account
             .roster
             .addresses(None, |item| item.from)
@@ -157,9 +209,11 @@ impl Notifications {
             if !remote::is_remote(contact, env) {
                 notifications.contacts.push(contact.clone().into());
             } else if let Some(clients) = remote::interested(account, contact, name) {
-                notifications
-                    .contacts
-                    .extend(clients.into_iter().filter(|it| !node.subscribers.contains_key(it)));
+                notifications.contacts.extend(
+                    clients
+                        .into_iter()
+                        .filter(|it| !node.subscribers.contains_key(it)),
+                );
             } else {
                 notifications.unfiltered.push(contact.clone().into());
             }
@@ -201,26 +255,34 @@ impl Notifications {
         cx: &mut Cx<'_, '_, C>,
         by: &Jid,
     ) -> Result<(), StanzaError> {
-        let receivers =
-            self.subscribers.len() + self.strangers.len() + self.contacts.len() + self.unfiltered.len();
+        let receivers = self.subscribers.len()
+            + self.strangers.len()
+            + self.contacts.len()
+            + self.unfiltered.len();
         let account = cx.session.account();
-        let bytes = self.bytes() * (receivers + account.map_or(0, |account| account.resources.len()));
+        let bytes =
+            self.bytes() * (receivers + account.map_or(0, |account| account.resources.len()));
         self.is_paid = !cx.session.is_user(by);
-        self.is_from_stranger =
-            self.is_paid && account.is_some_and(|account| account.relation(Some(by)) == Relation::Stranger);
+        self.is_from_stranger = self.is_paid
+            && account.is_some_and(|account| account.relation(Some(by)) == Relation::Stranger);
         let is_free = !self.is_paid || bytes < EVENT_BYTES_FREE;
         match is_free || cx.session.charge_events(&by.to_bare(), bytes, cx.step) {
             true => Ok(()),
             false => {
-                let text = "You have sent too much to the many subscribers here. Please wait a minute.";
-                Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
+                let text =
+                    "You have sent too much to the many subscribers here. Please wait a minute.";
+                Err(Condition::ResourceConstraint
+                    .text(text)
+                    .of_type(ErrorType::Wait))
             }
         }
     }
 
     /// Names the user for whom the events are sent.
     pub(super) fn add_author(&mut self, user: &Jid) {
-        self.events.iter_mut().for_each(|event| author::add(event, user));
+        self.events
+            .iter_mut()
+            .for_each(|event| author::add(event, user));
     }
 
     fn bytes(&self) -> usize {
@@ -230,7 +292,10 @@ impl Notifications {
     /// Sends the events to their receivers.
     pub(super) fn send<C: NodeContainer>(mut self, session: &mut C, step: &mut Step<'_, C>) {
         let Some((session, step)) = session.account_mut(step) else {
-            return self.events.iter().for_each(|event| self.fan_out(event, step));
+            return self
+                .events
+                .iter()
+                .for_each(|event| self.fan_out(event, step));
         };
         if !self.events.is_empty() {
             remote::repeat_queries(&mut Cx::of_account(session, step));
@@ -248,21 +313,32 @@ impl Notifications {
 
     fn deliver(mut self, session: &mut Session, step: &mut Step<'_, Session>) {
         self.subscribers.append(&mut self.strangers);
-        let subscribed: Vec<_> = self.subscribers.extract_if(.., |jid| session.is_own(jid)).collect();
+        let subscribed: Vec<_> = self
+            .subscribers
+            .extract_if(.., |jid| session.is_own(jid))
+            .collect();
         for event in std::mem::take(&mut self.events) {
             // A stranger must not end a disconnected session.
             let is_full = self.is_from_stranger && session.has_full_queue(step);
             let own: Vec<_> = session
                 .resources
                 .iter()
-                .filter(|client| client.is_available() || subscribed.iter().any(|it| *it == client.jid))
-                .filter(|client| !is_full || client.managed.as_ref().is_none_or(|it| it.is_attached()))
+                .filter(|client| {
+                    client.is_available() || subscribed.iter().any(|it| *it == client.jid)
+                })
+                .filter(|client| {
+                    !is_full || client.managed.as_ref().is_none_or(|it| it.is_attached())
+                })
                 .map(|client| (client.sid, client.jid.clone()))
                 .collect();
             for (sid, jid) in own {
-                let wants_all =
-                    self.is_for_all_clients || subscribed.iter().any(|it| it.is_bare() || *it == jid);
-                let convert = if wants_all { for_subscriber } else { for_interested };
+                let wants_all = self.is_for_all_clients
+                    || subscribed.iter().any(|it| it.is_bare() || *it == jid);
+                let convert = if wants_all {
+                    for_subscriber
+                } else {
+                    for_interested
+                };
                 session.deliver(sid, convert(event.clone()).with_to(jid), step);
             }
             self.fan_out(&event, step);
@@ -272,11 +348,16 @@ impl Notifications {
     fn fan_out<C: NodeContainer>(&self, event: &Stanza, step: &mut Step<'_, C>) {
         let mut send = |to: &[Jid], convert: fn(Stanza) -> Stanza| {
             if !to.is_empty() {
-                step.out.effects.push(Effect::Fanout { stanza: convert(event.clone()), to: to.to_vec() });
+                step.out.effects.push(Effect::Fanout {
+                    stanza: convert(event.clone()),
+                    to: to.to_vec(),
+                });
             }
         };
         send(&self.contacts, for_interested);
-        send(&self.unfiltered, |event| for_interested(event).with(&el(UNFILTERED, ns::UNFILTERED)));
+        send(&self.unfiltered, |event| {
+            for_interested(event).with(&el(UNFILTERED, ns::UNFILTERED))
+        });
         send(&self.subscribers, for_subscriber);
     }
 }
@@ -289,9 +370,19 @@ pub fn notify_own_clients(
     id: &str,
     content: Element,
 ) {
-    let event = message(cx.session, &Config::default(), &item(node, Some(id), None, Some(content)));
-    let clients = cx.session.available().filter(|client| sid.is_none_or(|sid| sid == client.sid));
-    for (sid, jid) in clients.map(|client| (client.sid, client.jid.clone())).collect::<Vec<_>>() {
+    let event = message(
+        cx.session,
+        &Config::default(),
+        &item(node, Some(id), None, Some(content)),
+    );
+    let clients = cx
+        .session
+        .available()
+        .filter(|client| sid.is_none_or(|sid| sid == client.sid));
+    for (sid, jid) in clients
+        .map(|client| (client.sid, client.jid.clone()))
+        .collect::<Vec<_>>()
+    {
         cx.deliver(sid, event.clone().with_to(jid));
     }
 }
@@ -299,6 +390,13 @@ pub fn notify_own_clients(
 /// Drops an event that claims to come from the account itself but comes from a client.
 pub fn refuse_forged(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_forged = stanza.facts.contains(Facts::PUBSUB_EVENT)
-        && stanza.from.as_ref().is_some_and(|from| from.resource().is_some() || cx.session.is_own(from));
-    if is_forged { Verdict::Drop } else { Verdict::Pass }
+        && stanza
+            .from
+            .as_ref()
+            .is_some_and(|from| from.resource().is_some() || cx.session.is_own(from));
+    if is_forged {
+        Verdict::Drop
+    } else {
+        Verdict::Pass
+    }
 }

@@ -55,14 +55,21 @@ pub(super) fn read<C: NodeContainer>(
 ) -> Result<IqAnswer, StanzaError> {
     let (name, jid, node) = subscription(cx, iq, request)?;
     let form = form(!node.silent.contains(&jid)).to_element();
-    let options = el("options", ns::PUBSUB).with("node", name).with("jid", jid.as_str()).child(form);
-    Ok(IqAnswer::Result(Some(el("pubsub", ns::PUBSUB).child(options))))
+    let options = el("options", ns::PUBSUB)
+        .with("node", name)
+        .with("jid", jid.as_str())
+        .child(form);
+    Ok(IqAnswer::Result(Some(
+        el("pubsub", ns::PUBSUB).child(options),
+    )))
 }
 
 /// §6.4.
 pub(super) fn defaults(request: &Element) -> IqAnswer {
     let default = el("default", ns::PUBSUB).with_some("node", request.attr("node"));
-    IqAnswer::Result(Some(el("pubsub", ns::PUBSUB).child(default.child(form(true).to_element()))))
+    IqAnswer::Result(Some(
+        el("pubsub", ns::PUBSUB).child(default.child(form(true).to_element())),
+    ))
 }
 
 /// §6.3.5.
@@ -77,11 +84,23 @@ pub(super) fn write<C: NodeContainer>(
         FormKind::Submit => delivers(&form)?,
         _ => None,
     };
-    let silent = wanted.map(|delivers| (jid, !delivers)).into_iter().collect();
+    let silent = wanted
+        .map(|delivers| (jid, !delivers))
+        .into_iter()
+        .collect();
     let iq = iq.clone();
-    save(cx, Change { node, silent, ..Change::default() }, vec![], move |_, saved, step| match saved {
-        Ok(()) => step.route(iq.result(None)),
-        Err(error) => step.refuse(&iq, error),
-    });
+    save(
+        cx,
+        Change {
+            node,
+            silent,
+            ..Change::default()
+        },
+        vec![],
+        move |_, saved, step| match saved {
+            Ok(()) => step.route(iq.result(None)),
+            Err(error) => step.refuse(&iq, error),
+        },
+    );
     Ok(IqAnswer::Deferred)
 }

@@ -29,10 +29,17 @@ impl Origins {
     /// Adds a subscription to the sum of its origin, or subtracts it.
     pub(super) fn count(&mut self, jid: &Jid, is_added: bool, options: &Options) {
         let name = options.quota_key(jid);
-        let (origin, old) = self.sums.remove_entry(name).unwrap_or_else(|| (name.into(), 0));
+        let (origin, old) = self
+            .sums
+            .remove_entry(name)
+            .unwrap_or_else(|| (name.into(), 0));
         self.by_size.remove(&(Reverse(old), origin.clone()));
         let bytes = subscription_bytes(jid);
-        let new = if is_added { old + bytes } else { old.saturating_sub(bytes) };
+        let new = if is_added {
+            old + bytes
+        } else {
+            old.saturating_sub(bytes)
+        };
         if new > 0 {
             self.by_size.insert((Reverse(new), origin.clone()));
             self.sums.insert(origin, new);

@@ -28,8 +28,14 @@ use crate::xml::{Build, el};
 const SUBSCRIPTION_TAG_BYTES: usize = 70;
 
 fn request(iq: &Stanza) -> Result<Element, StanzaError> {
-    let pubsub = iq.child("pubsub", ns::PUBSUB_OWNER).ok_or(Condition::BadRequest)?;
-    Ok(pubsub.children().next().ok_or(Condition::BadRequest)?.clone())
+    let pubsub = iq
+        .child("pubsub", ns::PUBSUB_OWNER)
+        .ok_or(Condition::BadRequest)?;
+    Ok(pubsub
+        .children()
+        .next()
+        .ok_or(Condition::BadRequest)?
+        .clone())
 }
 
 /// The node of a request, which the sender owns.
@@ -45,7 +51,10 @@ fn owned<'a, C: NodeContainer>(
 }
 
 /// Answers a request of type `get`.
-pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
+pub fn read<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
+    iq: &Stanza,
+) -> Result<IqAnswer, StanzaError> {
     let request = request(iq)?;
     let answer = if request.name() == "default" {
         require_leaf(request.attr("type"))?;
@@ -59,13 +68,17 @@ pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<IqA
         let node = owned(cx, iq, &name)?;
         match request.name() {
             "configure" => el("configure", ns::PUBSUB_OWNER).child(form(cx, iq, &node.config)?),
-            "affiliations" => el("affiliations", ns::PUBSUB_OWNER).children_of(affiliations(cx, node)),
+            "affiliations" => {
+                el("affiliations", ns::PUBSUB_OWNER).children_of(affiliations(cx, node))
+            }
             "subscriptions" => return subscription_page(cx, iq, node, &name),
             _ => return Err(Condition::FeatureNotImplemented.into()),
         }
         .with("node", name)
     };
-    Ok(IqAnswer::Result(Some(el("pubsub", ns::PUBSUB_OWNER).child(answer))))
+    Ok(IqAnswer::Result(Some(
+        el("pubsub", ns::PUBSUB_OWNER).child(answer),
+    )))
 }
 
 /// §8.8.1, in pages if the client wants that or if there are many subscriptions (XEP-0059).
@@ -75,14 +88,28 @@ fn subscription_page<C: NodeContainer>(
     node: &Node,
     name: &str,
 ) -> Result<IqAnswer, StanzaError> {
-    let pubsub = iq.child("pubsub", ns::PUBSUB_OWNER).ok_or(Condition::BadRequest)?;
+    let pubsub = iq
+        .child("pubsub", ns::PUBSUB_OWNER)
+        .ok_or(Condition::BadRequest)?;
     let asked = pubsub.get_child("set", ns::RSM);
-    let text = |name| asked.and_then(|set| set.get_child(name, ns::RSM)).map(Element::text);
-    let max =
-        text("max").map(|max| max.trim().parse().map_err(|_| invalid_value("max", &max))).transpose()?;
-    let cursor = text("before").or_else(|| text("after")).filter(|id| !id.is_empty());
-    let cursor = cursor.map(|id| Jid::stored(&id).map_err(|_| Condition::ItemNotFound)).transpose()?;
-    let (cursor, is_backwards) = (cursor.map_or(Bound::Unbounded, Bound::Excluded), text("before").is_some());
+    let text = |name| {
+        asked
+            .and_then(|set| set.get_child(name, ns::RSM))
+            .map(Element::text)
+    };
+    let max = text("max")
+        .map(|max| max.trim().parse().map_err(|_| invalid_value("max", &max)))
+        .transpose()?;
+    let cursor = text("before")
+        .or_else(|| text("after"))
+        .filter(|id| !id.is_empty());
+    let cursor = cursor
+        .map(|id| Jid::stored(&id).map_err(|_| Condition::ItemNotFound))
+        .transpose()?;
+    let (cursor, is_backwards) = (
+        cursor.map_or(Bound::Unbounded, Bound::Excluded),
+        text("before").is_some(),
+    );
     let following: Box<dyn Iterator<Item = _>> = match is_backwards {
         true => Box::new(node.subscribers.range((Bound::Unbounded, cursor)).rev()),
         false => Box::new(node.subscribers.range((cursor, Bound::Unbounded))),
@@ -92,8 +119,10 @@ fn subscription_page<C: NodeContainer>(
         bytes += SUBSCRIPTION_TAG_BYTES + name.len() + jid.as_str().len();
         bytes <= bytes_max
     };
-    let page: BTreeMap<&Jid, &Subscription> =
-        following.take(max.unwrap_or(usize::MAX)).take_while(fits).collect();
+    let page: BTreeMap<&Jid, &Subscription> = following
+        .take(max.unwrap_or(usize::MAX))
+        .take_while(fits)
+        .collect();
     let set = (asked.is_some() || page.len() < node.subscribers.len()).then(|| {
         let end = |tag, jid: Option<&&Jid>| jid.map(|jid| el(tag, ns::RSM).text_of(jid.as_str()));
         el("set", ns::RSM)
@@ -101,17 +130,34 @@ fn subscription_page<C: NodeContainer>(
             .children_of(end("last", page.keys().next_back()))
             .child(el("count", ns::RSM).text_of(node.subscribers.len().to_string()))
     });
-    let all = page.iter().map(|(jid, state)| subscribe::element(ns::PUBSUB_OWNER, name, jid, Some(**state)));
-    let list = el("subscriptions", ns::PUBSUB_OWNER).children_of(all).with("node", name);
-    Ok(IqAnswer::Result(Some(el("pubsub", ns::PUBSUB_OWNER).child(list).children_of(set))))
+    let all = page
+        .iter()
+        .map(|(jid, state)| subscribe::element(ns::PUBSUB_OWNER, name, jid, Some(**state)));
+    let list = el("subscriptions", ns::PUBSUB_OWNER)
+        .children_of(all)
+        .with("node", name);
+    Ok(IqAnswer::Result(Some(
+        el("pubsub", ns::PUBSUB_OWNER).child(list).children_of(set),
+    )))
 }
 
 /// The configuration form. It offers the roster groups of an account only to its user.
-fn form<C: NodeContainer>(cx: &Cx<'_, '_, C>, iq: &Stanza, config: &Config) -> Result<Element, StanzaError> {
+fn form<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
+    iq: &Stanza,
+    config: &Config,
+) -> Result<Element, StanzaError> {
     let is_user = cx.session.is_user(sender(iq)?);
-    let contacts = cx.session.account().filter(|_| is_user).into_iter().flat_map(|it| it.roster.iter());
+    let contacts = cx
+        .session
+        .account()
+        .filter(|_| is_user)
+        .into_iter()
+        .flat_map(|it| it.roster.iter());
     let items: Vec<_> = contacts.map(|(_, item)| item).collect();
-    Ok(config.form_with(items.iter().flat_map(|item| &item.groups)).to_element())
+    Ok(config
+        .form_with(items.iter().flat_map(|item| &item.groups))
+        .to_element())
 }
 
 fn affiliations<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node) -> Vec<Element> {
@@ -119,40 +165,70 @@ fn affiliations<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node) -> Vec<Elemen
         true => node.config.creator.as_ref(),
         false => Some(cx.session.address()),
     };
-    let members = node.members.iter().map(|(jid, affiliation)| (jid, *affiliation));
-    let all = owner.map(|owner| (owner, Affiliation::Owner)).into_iter().chain(members);
+    let members = node
+        .members
+        .iter()
+        .map(|(jid, affiliation)| (jid, *affiliation));
+    let all = owner
+        .map(|owner| (owner, Affiliation::Owner))
+        .into_iter()
+        .chain(members);
     let element = |(jid, affiliation): (&BareJid, Affiliation)| {
-        el("affiliation", ns::PUBSUB_OWNER).with("jid", jid.as_str()).with("affiliation", affiliation.name())
+        el("affiliation", ns::PUBSUB_OWNER)
+            .with("jid", jid.as_str())
+            .with("affiliation", affiliation.name())
     };
     all.map(element).collect()
 }
 
 /// Answers a request of type `set`.
-pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
+pub fn write<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
+    iq: &Stanza,
+) -> Result<IqAnswer, StanzaError> {
     let request = request(iq)?;
     let name = name_attribute(&request, "node")?;
     let node = owned(cx, iq, &name)?;
     let (change, event) = match request.name() {
         "configure" => {
             let change = configure(node, &name, &request)?;
-            let config =
-                change.config.as_ref().filter(|new| new.notifies_config || node.config.notifies_config);
+            let config = change
+                .config
+                .as_ref()
+                .filter(|new| new.notifies_config || node.config.notifies_config);
             let event = config.map(|config| notify::configured(&name, config));
             (change, event)
         }
         "purge" => {
             let removed = node.items.iter().map(|item| item.id.clone()).collect();
-            let change = Change { node: name.clone(), removed, ..Change::default() };
-            (change, node.config.notifies_retract.then(|| notify::of_node("purge", &name)))
+            let change = Change {
+                node: name.clone(),
+                removed,
+                ..Change::default()
+            };
+            (
+                change,
+                node.config
+                    .notifies_retract
+                    .then(|| notify::of_node("purge", &name)),
+            )
         }
         "delete" => (
             Change::deletion(&name, node),
-            node.config.notifies_delete.then(|| notify::deleted(&name, &request)),
+            node.config
+                .notifies_delete
+                .then(|| notify::deleted(&name, &request)),
         ),
-        "affiliations" => (ownership::affiliate(cx.session, cx.step, node, &name, &request)?, None),
+        "affiliations" => (
+            ownership::affiliate(cx.session, cx.step, node, &name, &request)?,
+            None,
+        ),
         "subscriptions" => {
             let change = subscriptions(cx, iq, node, &name, &request)?;
-            let new = change.subscribers.iter().filter(|(jid, _)| !node.subscribers.contains_key(jid));
+            let new = change
+                .subscribers
+                .iter()
+                .filter(|(jid, _)| !node.subscribers.contains_key(jid));
             let more = new.map(|(jid, _)| subscription_bytes(jid)).sum();
             if more > 0 {
                 fits_others(cx, node, sender(iq)?, more, 0)?;
@@ -162,7 +238,11 @@ pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Iq
         _ => return Err(Condition::FeatureNotImplemented.into()),
     };
     let more = change.more_memory(&node.config);
-    match change.config.as_ref().and_then(|config| config.creator.as_ref()) {
+    match change
+        .config
+        .as_ref()
+        .and_then(|config| config.creator.as_ref())
+    {
         Some(new) if node.config.creator.as_ref() != Some(new) => {
             ownership::fits_successor(cx, &change, new)?
         }
@@ -170,24 +250,35 @@ pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Iq
         _ => {}
     }
     let is_silent = change.is_deleted || super::edit::is_superseded(&name, cx.step);
-    let changed_subscribers = if is_silent { vec![] } else { change.subscribers.clone() };
+    let changed_subscribers = if is_silent {
+        vec![]
+    } else {
+        change.subscribers.clone()
+    };
     let presence_options = |config: &Config| (config.watches_subscribers(), config.purges_offline);
-    let watches =
-        change.config.as_ref().is_some_and(|new| presence_options(new) != presence_options(&node.config));
+    let watches = change
+        .config
+        .as_ref()
+        .is_some_and(|new| presence_options(new) != presence_options(&node.config));
     let mut notifications = Notifications::of(cx, &name, node, event.into_iter().collect());
     notifications.charge(cx, sender(iq)?)?;
     let iq = iq.clone();
-    save(cx, change, vec![], move |session, saved, step| match saved {
-        Ok(()) => {
-            step.route(iq.result(None));
-            notifications.send(session, step);
-            approval::notify_subscribers(session, &name, &changed_subscribers, step);
-            if watches {
-                watch::start(session, &name, None, step);
+    save(
+        cx,
+        change,
+        vec![],
+        move |session, saved, step| match saved {
+            Ok(()) => {
+                step.route(iq.result(None));
+                notifications.send(session, step);
+                approval::notify_subscribers(session, &name, &changed_subscribers, step);
+                if watches {
+                    watch::start(session, &name, None, step);
+                }
             }
-        }
-        Err(error) => step.refuse(&iq, error),
-    });
+            Err(error) => step.refuse(&iq, error),
+        },
+    );
     Ok(IqAnswer::Deferred)
 }
 
@@ -198,10 +289,24 @@ fn configure(node: &Node, name: &str, request: &Element) -> Result<Change, Stanz
         return Ok(Change::default());
     }
     let config = node.config.clone().with(&form)?;
-    let surplus = node.items.len().saturating_sub(if config.persist { config.items_max } else { 0 });
-    let removed: Vec<_> = node.items.iter().take(surplus).map(|item| item.id.clone()).collect();
+    let surplus =
+        node.items
+            .len()
+            .saturating_sub(if config.persist { config.items_max } else { 0 });
+    let removed: Vec<_> = node
+        .items
+        .iter()
+        .take(surplus)
+        .map(|item| item.id.clone())
+        .collect();
     let last = node.last.clone().filter(|_| surplus < node.items.len());
-    Ok(Change { node: name.to_owned(), config: Some(config), removed, last, ..Change::default() })
+    Ok(Change {
+        node: name.to_owned(),
+        config: Some(config),
+        removed,
+        last,
+        ..Change::default()
+    })
 }
 
 /// §8.8.2. Only administrators subscribe people who have not asked for it. Otherwise one item could go to thousands of strangers.
@@ -213,8 +318,14 @@ fn subscriptions<C: NodeContainer>(
     request: &Element,
 ) -> Result<Change, StanzaError> {
     let owner = Requester::of(sender(iq)?);
-    let is_admin = cx.step.options.administers(&owner, cx.session.address().domain().as_str());
-    let mut change = Change { node: name.to_owned(), ..Change::default() };
+    let is_admin = cx
+        .step
+        .options
+        .administers(&owner, cx.session.address().domain().as_str());
+    let mut change = Change {
+        node: name.to_owned(),
+        ..Change::default()
+    };
     for item in request.children() {
         let jid = Jid::new(item.attr("jid").ok_or(Condition::BadRequest)?)?;
         let state = match item.attr("subscription") {
@@ -225,7 +336,9 @@ fn subscriptions<C: NodeContainer>(
         };
         let is_known = node.subscribers.contains_key(&jid) || jid.to_bare() == owner.account;
         if state.is_some() && !is_known && !is_admin {
-            return Err(Condition::NotAllowed.text(format!("{jid} has not asked for a subscription.")));
+            return Err(
+                Condition::NotAllowed.text(format!("{jid} has not asked for a subscription."))
+            );
         }
         if node.subscribers.get(&jid).copied() != state {
             change.subscribers.push((jid, state));

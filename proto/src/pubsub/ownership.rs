@@ -32,12 +32,16 @@ pub(super) fn affiliate<C: NodeContainer>(
     for item in request.children() {
         let jid = Jid::new(item.attr("jid").ok_or(Condition::BadRequest)?)?.into_bare();
         let text = item.attr("affiliation").unwrap_or_default();
-        let affiliation = Affiliation::parse(text).ok_or_else(|| invalid_value("affiliation", text))?;
+        let affiliation =
+            Affiliation::parse(text).ok_or_else(|| invalid_value("affiliation", text))?;
         if wanted.insert(jid, affiliation).is_some() {
             return Err(Condition::BadRequest.text("The request names an address twice."));
         }
     }
-    let mut change = Change { node: name.to_owned(), ..Change::default() };
+    let mut change = Change {
+        node: name.to_owned(),
+        ..Change::default()
+    };
     let mut creator_leaves = false;
     for (jid, affiliation) in wanted {
         let is_creator = node.config.creator.as_ref() == Some(&jid);
@@ -48,17 +52,26 @@ pub(super) fn affiliate<C: NodeContainer>(
             Affiliation::Owner | Affiliation::None if session.is_service() => {}
             _ if session.is_user(&jid)
                 || (session.is_service()
-                    && env.options.is_administrator(&jid, session.address().domain().as_str())) =>
+                    && env
+                        .options
+                        .is_administrator(&jid, session.address().domain().as_str())) =>
             {
-                return Err(Condition::NotAcceptable.text(format!("{jid} stays an owner of this node.")));
+                return Err(
+                    Condition::NotAcceptable.text(format!("{jid} stays an owner of this node."))
+                );
             }
             _ => {}
         }
         if affiliation == Affiliation::Outcast {
             let banned = node.subscriptions_of(&jid).into_iter();
-            change.subscribers.extend(banned.map(|(subscriber, _)| (subscriber.clone(), None)));
+            change
+                .subscribers
+                .extend(banned.map(|(subscriber, _)| (subscriber.clone(), None)));
         }
-        change.members.push((jid, Some(affiliation).filter(|affiliation| *affiliation != Affiliation::None)));
+        change.members.push((
+            jid,
+            Some(affiliation).filter(|affiliation| *affiliation != Affiliation::None),
+        ));
     }
     if creator_leaves && !transfer(node, &mut change, env) {
         let text = "A node needs an owner with an account on this server. Add another owner first.";
@@ -69,30 +82,54 @@ pub(super) fn affiliate<C: NodeContainer>(
 
 /// Makes another local owner the creator, preferably one that the change names. Returns `false` if there is none.
 pub(super) fn transfer(node: &Node, change: &mut Change, env: &Env<'_>) -> bool {
-    let changed = change.members.iter().map(|(jid, affiliation)| (jid, *affiliation));
+    let changed = change
+        .members
+        .iter()
+        .map(|(jid, affiliation)| (jid, *affiliation));
     let is_unchanged = |jid: &BareJid| !change.members.iter().any(|(changed, _)| changed == jid);
     let mut all = changed.chain(node.members.iter().map(|(jid, affiliation)| {
-        (jid, Some(*affiliation).filter(|it| *it == Affiliation::Owner && is_unchanged(jid)))
+        (
+            jid,
+            Some(*affiliation).filter(|it| *it == Affiliation::Owner && is_unchanged(jid)),
+        )
     }));
-    let found =
-        all.find(|(jid, is)| *is == Some(Affiliation::Owner) && references::is_local(jid, env.options));
-    let Some(successor) = found.map(|(jid, _)| jid.clone()) else { return false };
+    let found = all.find(|(jid, is)| {
+        *is == Some(Affiliation::Owner) && references::is_local(jid, env.options)
+    });
+    let Some(successor) = found.map(|(jid, _)| jid.clone()) else {
+        return false;
+    };
     change.members.retain(|(jid, _)| *jid != successor);
     change.members.push((successor.clone(), None));
-    change.config = Some(Config { creator: Some(successor), ..node.config.clone() });
+    change.config = Some(Config {
+        creator: Some(successor),
+        ..node.config.clone()
+    });
     true
 }
 
 /// The account that becomes the creator if this request succeeds.
-pub(super) fn successor<C: NodeContainer>(session: &C, env: &Env<'_>, iq: &Stanza) -> Option<BareJid> {
-    iq.payload.as_ref().filter(|payload| *payload.ns == *ns::PUBSUB_OWNER)?;
+pub(super) fn successor<C: NodeContainer>(
+    session: &C,
+    env: &Env<'_>,
+    iq: &Stanza,
+) -> Option<BareJid> {
+    iq.payload
+        .as_ref()
+        .filter(|payload| *payload.ns == *ns::PUBSUB_OWNER)?;
     let pubsub = iq.child("pubsub", ns::PUBSUB_OWNER)?;
-    let request = pubsub.children().next().filter(|request| request.name() == "affiliations")?;
+    let request = pubsub
+        .children()
+        .next()
+        .filter(|request| request.name() == "affiliations")?;
     let (name, node) = session.nodes()?.iter().next()?;
     if affiliation(session, env, node, iq.from.as_ref()?) != Affiliation::Owner {
         return None;
     }
-    affiliate(session, env, node, name, request).ok()?.config?.creator
+    affiliate(session, env, node, name, request)
+        .ok()?
+        .config?
+        .creator
 }
 
 /// Checks that the node of a service fits into the quota of its new creator.
@@ -104,6 +141,12 @@ pub(super) fn fits_successor<C: NodeContainer>(
     let mut after = cx.session.nodes().cloned().unwrap_or_default();
     after.apply(change.clone());
     let used = after.used_by(Some(successor));
-    fits(cx, Some(successor), 1, used.memory - used.others_memory, used.stored - used.others_stored)
-        .map_err(|error| error.text(format!("{successor} has no space for this node.")))
+    fits(
+        cx,
+        Some(successor),
+        1,
+        used.memory - used.others_memory,
+        used.stored - used.others_stored,
+    )
+    .map_err(|error| error.text(format!("{successor} has no space for this node.")))
 }

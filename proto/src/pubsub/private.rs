@@ -47,7 +47,9 @@ impl Config {
 }
 
 /// Reads the nodes of a snapshot.
-pub(super) fn nodes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SortedMap<String, Node>, D::Error> {
+pub(super) fn nodes<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<SortedMap<String, Node>, D::Error> {
     let mut nodes = BTreeMap::<String, Node>::deserialize(deserializer)?;
     for (name, node) in &mut nodes {
         node.config = std::mem::take(&mut node.config).for_node(name);

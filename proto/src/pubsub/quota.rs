@@ -34,7 +34,11 @@ pub(crate) fn event_rate(limits: &Limits) -> Rate {
 
 /// The storage that all nodes of a creator take.
 fn used_by<C: NodeContainer>(cx: &Cx<'_, '_, C>, creator: Option<&BareJid>) -> StorageUsage {
-    let mut used = cx.session.nodes().map(|nodes| nodes.used_by(creator)).unwrap_or_default();
+    let mut used = cx
+        .session
+        .nodes()
+        .map(|nodes| nodes.used_by(creator))
+        .unwrap_or_default();
     if let Some(elsewhere) = cx.session.usage_elsewhere() {
         used.add(&elsewhere.used);
     }
@@ -43,7 +47,8 @@ fn used_by<C: NodeContainer>(cx: &Cx<'_, '_, C>, creator: Option<&BareJid>) -> S
 
 /// Whether the sender is neither a contact of the account nor affiliated with the node.
 pub(super) fn is_stranger<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, user: &Jid) -> bool {
-    cx.session.contact(user).is_none() && affiliation(cx.session, cx.step, node, user) <= Affiliation::None
+    cx.session.contact(user).is_none()
+        && affiliation(cx.session, cx.step, node, user) <= Affiliation::None
 }
 
 /// Checks that an addition fits into the quota of the creator.
@@ -57,9 +62,14 @@ pub(super) fn fits<C: NodeContainer>(
     let used = used_by(cx, creator);
     let memory = used.memory.saturating_sub(used.others_memory) + more_memory;
     let text = match () {
-        () if used.nodes + more_nodes > NODES_MAX => format!("You may have {NODES_MAX} nodes here."),
+        () if used.nodes + more_nodes > NODES_MAX => {
+            format!("You may have {NODES_MAX} nodes here.")
+        }
         () if used.stored.saturating_sub(used.others_stored) + more_stored > STORED_MAX => {
-            format!("Your items may have {} MiB here. Remove some first.", STORED_MAX >> 20)
+            format!(
+                "Your items may have {} MiB here. Remove some first.",
+                STORED_MAX >> 20
+            )
         }
         () if memory > MEMORY_MAX => {
             "You have too many items and members here. Remove some first.".to_owned()
@@ -78,24 +88,39 @@ pub(super) fn fits_others<C: NodeContainer>(
     more_memory: usize,
     more_stored: usize,
 ) -> Result<(), StanzaError> {
-    let Some(all) = cx.session.nodes() else { return Ok(()) };
+    let Some(all) = cx.session.nodes() else {
+        return Ok(());
+    };
     let (options, creator) = (cx.step.options, node.config.creator.as_ref());
-    let is_of_administrator = creator
-        .is_some_and(|creator| options.is_administrator(creator, cx.session.address().domain().as_str()));
-    let memory_max = if is_of_administrator { ADMINISTRATOR_MEMORY_MAX } else { MEMORY_MAX };
+    let is_of_administrator = creator.is_some_and(|creator| {
+        options.is_administrator(creator, cx.session.address().domain().as_str())
+    });
+    let memory_max = if is_of_administrator {
+        ADMINISTRATOR_MEMORY_MAX
+    } else {
+        MEMORY_MAX
+    };
     let exceeds = |(memory, stored): (usize, usize), quarters: usize| {
         memory + more_memory > memory_max / 4 * quarters
             || (more_stored > 0 && stored + more_stored > STORED_MAX / 4 * quarters)
     };
     let of_origin = || {
         let origin = options.quota_key(user);
-        let elsewhere = cx.session.usage_elsewhere().and_then(|usage| usage.origins.get(origin).copied());
+        let elsewhere = cx
+            .session
+            .usage_elsewhere()
+            .and_then(|usage| usage.origins.get(origin).copied());
         let (memory, stored) = elsewhere.unwrap_or_default();
         let items = all.iter().flat_map(|(_, node)| node.items_of_others());
-        let start = (memory + cx.session.subscribed_bytes(origin, options), stored);
+        let start = (
+            memory + cx.session.subscribed_bytes(origin, options),
+            stored,
+        );
         items
             .filter(|(jid, ..)| options.quota_key(jid) == origin)
-            .fold(start, |sum, (_, memory, stored)| (sum.0 + memory, sum.1 + stored))
+            .fold(start, |sum, (_, memory, stored)| {
+                (sum.0 + memory, sum.1 + stored)
+            })
     };
     let (used, is_stranger) = (used_by(cx, creator), is_stranger(cx, node, user));
     let used = (used.others_memory, used.others_stored);

@@ -106,7 +106,10 @@ impl State for RemoteClients {
 
 impl RemoteClients {
     fn of(&self, contact: &BareJid) -> impl Iterator<Item = (&Jid, &Client)> + use<'_> {
-        self.clients.get_key_value::<Jid>(contact).into_iter().chain(self.clients.range(contact.resources()))
+        self.clients
+            .get_key_value::<Jid>(contact)
+            .into_iter()
+            .chain(self.clients.range(contact.resources()))
     }
 
     fn nodes(&self, list: &str) -> &[String] {
@@ -131,20 +134,34 @@ pub fn is_remote(jid: &Jid, env: &Env<'_>) -> bool {
 }
 
 fn state(session: &Session) -> &RemoteClients {
-    static EMPTY: RemoteClients = RemoteClients { clients: BTreeMap::new(), lists: BTreeMap::new() };
+    static EMPTY: RemoteClients = RemoteClients {
+        clients: BTreeMap::new(),
+        lists: BTreeMap::new(),
+    };
     session.features.get().unwrap_or(&EMPTY)
 }
 
 fn clients_of(session: &Session, contact: &BareJid) -> Vec<(Jid, Client)> {
-    state(session).of(contact).map(|(jid, client)| (jid.clone(), client.clone())).collect()
+    state(session)
+        .of(contact)
+        .map(|(jid, client)| (jid.clone(), client.clone()))
+        .collect()
 }
 
 /// The clients of a contact that want the events of a node. `None`: the account has no presence with capabilities.
 pub(super) fn interested(session: &Session, contact: &BareJid, node: &str) -> Option<Vec<Jid>> {
     let state = state(session);
-    let mut known = state.of(contact).filter(|(_, client)| !client.caps.is_empty()).peekable();
+    let mut known = state
+        .of(contact)
+        .filter(|(_, client)| !client.caps.is_empty())
+        .peekable();
     known.peek()?;
-    let wanting = known.filter(|(_, client)| state.nodes(&client.list).iter().any(|wanted| wanted == node));
+    let wanting = known.filter(|(_, client)| {
+        state
+            .nodes(&client.list)
+            .iter()
+            .any(|wanted| wanted == node)
+    });
     Some(wanting.map(|(jid, _)| jid.clone()).collect())
 }
 
@@ -159,8 +176,11 @@ fn commit(cx: &mut Cx<'_, '_>, change: &Change) {
         return;
     }
     let field = format!("{}\n{name}", RemoteClients::NAME);
-    let write =
-        FEATURES.with(Codec::JSON).set_or_remove(&cx.session.address, &field, exists.then_some(change));
+    let write = FEATURES.with(Codec::JSON).set_or_remove(
+        &cx.session.address,
+        &field,
+        exists.then_some(change),
+    );
     cx.step.persist(vec![write]);
 }
 
@@ -171,27 +191,40 @@ fn set(cx: &mut Cx<'_, '_>, jid: &Jid, client: Option<Client>) {
 }
 
 fn is_contact(session: &Session, contact: &BareJid) -> bool {
-    session.roster.item(contact).is_some_and(|item| item.to || item.from)
+    session
+        .roster
+        .item(contact)
+        .is_some_and(|item| item.to || item.from)
 }
 
 fn remove_all(cx: &mut Cx<'_, '_>, contact: &BareJid) {
-    clients_of(cx.session, contact).iter().for_each(|(jid, _)| set(cx, jid, None));
+    clients_of(cx.session, contact)
+        .iter()
+        .for_each(|(jid, _)| set(cx, jid, None));
 }
 
 /// Follows the presence of remote contacts, and the end of their subscriptions.
 pub fn observe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     match event {
-        Event::Subscription(contact, _) if !is_contact(cx.session, contact) => remove_all(cx, contact),
+        Event::Subscription(contact, _) if !is_contact(cx.session, contact) => {
+            remove_all(cx, contact)
+        }
         // An answer can come after its timeout, or reach a new owner of the account. Then the query is repeated.
         Event::Delivered(answer, _) if answer.kind == Kind::Iq(IqType::Result) => {
             let Some(from) = &answer.from else { return };
-            if state(cx.session).clients.get(from).is_some_and(|it| it.query == QueryState::Unanswered) {
+            if state(cx.session)
+                .clients
+                .get(from)
+                .is_some_and(|it| it.query == QueryState::Unanswered)
+            {
                 enqueue(cx, from.clone(), None, 1);
                 send_queries(cx);
             }
         }
         Event::Delivered(stanza, _) if !stanza.facts.contains(Facts::MUC_USER) => {
-            let (Kind::Presence(kind), Some(from)) = (stanza.kind, &stanza.from) else { return };
+            let (Kind::Presence(kind), Some(from)) = (stanza.kind, &stanza.from) else {
+                return;
+            };
             match kind {
                 _ if !is_remote(from, cx.step) => {}
                 PresenceType::Available => available(cx, from, stanza),
@@ -214,13 +247,30 @@ fn available(cx: &mut Cx<'_, '_>, from: &Jid, presence: &Stanza) {
     if known.is_none() && cx.session.nodes().is_none() && cx.session.resources.is_empty() {
         return;
     }
-    let repeated = known.as_ref().map(|client| Caps { id: client.caps.clone(), node: None });
-    let Some(caps) = Caps::of(presence).or(repeated).filter(|caps| !caps.id.is_empty()) else { return };
+    let repeated = known.as_ref().map(|client| Caps {
+        id: client.caps.clone(),
+        node: None,
+    });
+    let Some(caps) = Caps::of(presence)
+        .or(repeated)
+        .filter(|caps| !caps.id.is_empty())
+    else {
+        return;
+    };
     // The first presence after a probe starts a new session, also if the end of the previous session was lost.
     let is_probed = |client: &Client| now.saturating_sub(client.probed) < LOGIN_MILLIS;
-    for (jid, client) in clients_of(cx.session, &contact).into_iter().filter(|(_, client)| is_probed(client))
+    for (jid, client) in clients_of(cx.session, &contact)
+        .into_iter()
+        .filter(|(_, client)| is_probed(client))
     {
-        set(cx, &jid, Some(Client { probed: 0, ..client }));
+        set(
+            cx,
+            &jid,
+            Some(Client {
+                probed: 0,
+                ..client
+            }),
+        );
     }
     match known.filter(|client| !is_probed(client)) {
         Some(client) if client.caps == caps.id && client.query == QueryState::Answered => {}
@@ -234,14 +284,30 @@ pub(super) fn probed(cx: &mut Cx<'_, '_>, from: &Jid) {
     let (contact, now) = (from.to_bare(), cx.step.now.0);
     let is_old = |client: &Client| now.saturating_sub(client.since) >= LOGIN_MILLIS;
     if from.is_bare() {
-        for (jid, client) in clients_of(cx.session, &contact).into_iter().filter(|(_, client)| is_old(client))
+        for (jid, client) in clients_of(cx.session, &contact)
+            .into_iter()
+            .filter(|(_, client)| is_old(client))
         {
-            set(cx, &jid, Some(Client { probed: now, ..client }));
+            set(
+                cx,
+                &jid,
+                Some(Client {
+                    probed: now,
+                    ..client
+                }),
+            );
         }
         return;
     }
     match state(cx.session).clients.get(from).cloned() {
-        Some(client) if is_old(&client) => add(cx, from, Caps { id: client.caps, node: None }),
+        Some(client) if is_old(&client) => add(
+            cx,
+            from,
+            Caps {
+                id: client.caps,
+                node: None,
+            },
+        ),
         // The account gets no presence of this contact, so it asks the client without a hash.
         None if !cx.session.roster.is_to(&contact) => add(cx, from, Caps::default()),
         Some(_) | None => {}
@@ -255,7 +321,10 @@ pub(super) fn on_access_granted(cx: &mut Cx<'_, '_>, contact: &BareJid, names: &
     approved.retain(|_, at| now.saturating_sub(*at) < APPROVAL_MILLIS);
     approved.insert(contact.clone(), now);
     for (jid, client) in clients_of(cx.session, contact) {
-        let wanted = state(cx.session).nodes(&client.list).iter().filter(|node| names.contains(node));
+        let wanted = state(cx.session)
+            .nodes(&client.list)
+            .iter()
+            .filter(|node| names.contains(node));
         let wanted: Vec<_> = wanted.cloned().collect();
         last::to_client(cx, &jid, &wanted, SendLast::OnSubscription);
     }
@@ -265,18 +334,33 @@ pub(super) fn on_access_granted(cx: &mut Cx<'_, '_>, contact: &BareJid, names: &
 fn add(cx: &mut Cx<'_, '_>, jid: &Jid, caps: Caps) {
     let mut others = clients_of(cx.session, &jid.to_bare());
     others.retain(|(other, _)| other != jid);
-    let oldest = others.iter().min_by_key(|(_, client)| (!client.caps.is_empty(), client.since));
+    let oldest = others
+        .iter()
+        .min_by_key(|(_, client)| (!client.caps.is_empty(), client.since));
     if let Some((oldest, _)) = oldest.filter(|_| others.len() >= CLIENTS_PER_CONTACT_MAX) {
         set(cx, oldest, None);
     }
-    if state(cx.session).clients.len() < CLIENTS_MAX || state(cx.session).clients.contains_key(jid) {
-        resolve(cx, jid, caps, Client { since: cx.step.now.0, ..Client::default() });
+    if state(cx.session).clients.len() < CLIENTS_MAX || state(cx.session).clients.contains_key(jid)
+    {
+        resolve(
+            cx,
+            jid,
+            caps,
+            Client {
+                since: cx.step.now.0,
+                ..Client::default()
+            },
+        );
     }
 }
 
 /// Finds the nodes of a client with new capabilities: in the cache, or by a query.
 fn resolve(cx: &mut Cx<'_, '_>, jid: &Jid, caps: Caps, client: Client) {
-    let client = Client { caps: caps.id, query: QueryState::Unanswered, ..client };
+    let client = Client {
+        caps: caps.id,
+        query: QueryState::Unanswered,
+        ..client
+    };
     if !use_cache(cx, jid, &client) {
         set(cx, jid, Some(client));
         enqueue(cx, jid.clone(), caps.node, QUERIES_PER_CLIENT_MAX);
@@ -285,8 +369,13 @@ fn resolve(cx: &mut Cx<'_, '_>, jid: &Jid, caps: Caps, client: Client) {
 }
 
 fn use_cache(cx: &mut Cx<'_, '_>, jid: &Jid, client: &Client) -> bool {
-    let nodes = state(cx.session).lists.get(&client.caps).filter(|_| caps::is_verifiable(&client.caps));
-    let Some(nodes) = nodes.cloned() else { return false };
+    let nodes = state(cx.session)
+        .lists
+        .get(&client.caps)
+        .filter(|_| caps::is_verifiable(&client.caps));
+    let Some(nodes) = nodes.cloned() else {
+        return false;
+    };
     use_list(cx, jid, client.clone(), client.caps.clone(), nodes);
     true
 }
@@ -294,11 +383,27 @@ fn use_cache(cx: &mut Cx<'_, '_>, jid: &Jid, client: &Client) -> bool {
 /// Sets the nodes of a client, and sends it the last items of the new ones.
 fn use_list(cx: &mut Cx<'_, '_>, jid: &Jid, client: Client, list: String, nodes: Vec<String>) {
     let before = state(cx.session).nodes(&client.list);
-    let new: Vec<_> = nodes.iter().filter(|node| !before.contains(node)).cloned().collect();
+    let new: Vec<_> = nodes
+        .iter()
+        .filter(|node| !before.contains(node))
+        .cloned()
+        .collect();
     let fits = state(cx.session).lists.contains_key(&list) || add_list(cx, &list, nodes);
-    set(cx, jid, fits.then_some(Client { list, query: QueryState::Answered, ..client }));
+    set(
+        cx,
+        jid,
+        fits.then_some(Client {
+            list,
+            query: QueryState::Answered,
+            ..client
+        }),
+    );
     let (contact, now) = (jid.to_bare(), cx.step.now.0);
-    let approval = cx.session.transient().existing::<Queries>().and_then(|it| it.approved.get(&contact));
+    let approval = cx
+        .session
+        .transient()
+        .existing::<Queries>()
+        .and_then(|it| it.approved.get(&contact));
     let trigger = match approval.is_some_and(|at| now.saturating_sub(*at) < APPROVAL_MILLIS) {
         true => SendLast::OnSubscription,
         false => SendLast::OnPresence,
@@ -313,11 +418,20 @@ fn add_list(cx: &mut Cx<'_, '_>, key: &str, nodes: Vec<String>) -> bool {
     let RemoteClients { clients, lists } = state(cx.session);
     if lists.len() >= LISTS_CACHED {
         let used: BTreeSet<_> = clients.values().map(|client| &client.list).collect();
-        let unused: Vec<_> = lists.keys().filter(|key| !used.contains(key)).cloned().collect();
-        unused.into_iter().for_each(|key| commit(cx, &Change::List(key, None)));
+        let unused: Vec<_> = lists
+            .keys()
+            .filter(|key| !used.contains(key))
+            .cloned()
+            .collect();
+        unused
+            .into_iter()
+            .for_each(|key| commit(cx, &Change::List(key, None)));
     }
     let names = state(cx.session).lists.values().flatten().chain(&nodes);
-    let fits = names.map(|name| size_of::<String>() + name.len()).sum::<usize>() <= LISTS_BYTES_MAX;
+    let fits = names
+        .map(|name| size_of::<String>() + name.len())
+        .sum::<usize>()
+        <= LISTS_BYTES_MAX;
     if fits {
         commit(cx, &Change::List(key.to_owned(), Some(nodes)));
     }
@@ -327,8 +441,8 @@ fn add_list(cx: &mut Cx<'_, '_>, key: &str, nodes: Vec<String>) -> bool {
 /// Repeats the queries that have no answer. Such a client gets the last items when it answers.
 pub(super) fn repeat_queries(cx: &mut Cx<'_, '_>) {
     let clients = state(cx.session).clients.iter();
-    let open =
-        clients.filter(|(_, client)| client.query == QueryState::Unanswered && !client.caps.is_empty());
+    let open = clients
+        .filter(|(_, client)| client.query == QueryState::Unanswered && !client.caps.is_empty());
     for jid in open.map(|(jid, _)| jid.clone()).collect::<Vec<_>>() {
         enqueue(cx, jid, None, 1);
     }
@@ -338,7 +452,8 @@ pub(super) fn repeat_queries(cx: &mut Cx<'_, '_>) {
 /// Queues a query, unless the client has `open_max` open ones.
 fn enqueue(cx: &mut Cx<'_, '_>, jid: Jid, node: Option<String>, open_max: usize) {
     let Queries { waiting, open, .. } = cx.session.transient().value();
-    if waiting.len() < CLIENTS_MAX && open.iter().filter(|asked| **asked == jid).count() < open_max {
+    if waiting.len() < CLIENTS_MAX && open.iter().filter(|asked| **asked == jid).count() < open_max
+    {
         waiting.insert(jid, node.filter(|node| node.len() <= NODE_BYTES_MAX));
     }
 }
@@ -348,48 +463,93 @@ fn send_queries(cx: &mut Cx<'_, '_>) {
         && open.len() < QUERIES_MAX
         && let Some((jid, node)) = waiting.pop_first()
     {
-        let client = state(cx.session).clients.get(&jid).filter(|it| it.query == QueryState::Unanswered);
-        let Some(client) = client.cloned() else { continue };
+        let client = state(cx.session)
+            .clients
+            .get(&jid)
+            .filter(|it| it.query == QueryState::Unanswered);
+        let Some(client) = client.cloned() else {
+            continue;
+        };
         if cx.session.hides_presence(&jid.to_bare(), cx.step) || use_cache(cx, &jid, &client) {
             continue;
         }
-        cx.session.transient().value::<Queries>().open.push(jid.clone());
-        let (caps, sent) = (Caps { id: client.caps, node }, cx.step.now);
+        cx.session
+            .transient()
+            .value::<Queries>()
+            .open
+            .push(jid.clone());
+        let (caps, sent) = (
+            Caps {
+                id: client.caps,
+                node,
+            },
+            cx.step.now,
+        );
         let (to, query) = (jid.clone(), caps.query());
-        cx.session.request(IqType::Get, to, &query, cx.step, move |session, answer, step| {
-            let Queries { open, .. } = session.transient().value();
-            if let Some(place) = open.iter().position(|asked| *asked == jid) {
-                open.swap_remove(place);
-            }
-            // A request fails at once if the account has too many open ones. Then the loop continues, without recursion.
-            if answer.is_some() || step.now != sent {
-                let cx = &mut Cx::of_account(session, step);
-                answered(cx, &jid, &caps, answer);
-                send_queries(cx);
-            }
-        });
+        cx.session.request(
+            IqType::Get,
+            to,
+            &query,
+            cx.step,
+            move |session, answer, step| {
+                let Queries { open, .. } = session.transient().value();
+                if let Some(place) = open.iter().position(|asked| *asked == jid) {
+                    open.swap_remove(place);
+                }
+                // A request fails at once if the account has too many open ones. Then the loop continues, without recursion.
+                if answer.is_some() || step.now != sent {
+                    let cx = &mut Cx::of_account(session, step);
+                    answered(cx, &jid, &caps, answer);
+                    send_queries(cx);
+                }
+            },
+        );
     }
 }
 
 fn answered(cx: &mut Cx<'_, '_>, jid: &Jid, caps: &Caps, answer: Option<&Stanza>) {
-    let client = state(cx.session).clients.get(jid).filter(|client| client.query == QueryState::Unanswered);
-    let Some(client) = client.cloned() else { return };
+    let client = state(cx.session)
+        .clients
+        .get(jid)
+        .filter(|client| client.query == QueryState::Unanswered);
+    let Some(client) = client.cloned() else {
+        return;
+    };
     if client.caps != caps.id {
         return enqueue(cx, jid.clone(), None, 1);
     }
     match answer.map(|answer| caps.interests(answer)) {
         None => {}
-        Some(None) => set(cx, jid, Some(Client { query: QueryState::Failed, ..client })),
+        Some(None) => set(
+            cx,
+            jid,
+            Some(Client {
+                query: QueryState::Failed,
+                ..client
+            }),
+        ),
         Some(Some(interests)) if interests.is_verified => {
             use_list(cx, jid, client, caps.id.clone(), interests.nodes);
             let is_waiting = |it: &Client| it.caps == caps.id && it.query != QueryState::Answered;
-            let others = state(cx.session).clients.iter().filter(|(_, other)| is_waiting(other));
-            for (jid, other) in others.map(|(jid, other)| (jid.clone(), other.clone())).collect::<Vec<_>>() {
+            let others = state(cx.session)
+                .clients
+                .iter()
+                .filter(|(_, other)| is_waiting(other));
+            for (jid, other) in others
+                .map(|(jid, other)| (jid.clone(), other.clone()))
+                .collect::<Vec<_>>()
+            {
                 use_cache(cx, &jid, &other);
             }
         }
         Some(Some(interests)) => {
-            use_list(cx, jid, client, caps::unverifiable_id(&interests.nodes.join("\n")), interests.nodes);
+            use_list(
+                cx,
+                jid,
+                client,
+                caps::unverifiable_id(&interests.nodes.join("\n")),
+                interests.nodes,
+            );
         }
     }
 }

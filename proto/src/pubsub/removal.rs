@@ -19,20 +19,40 @@ use crate::store::Write;
 /// Removes an account from all nodes. Its items in the nodes of others stay, with its domain as their publisher.
 /// A node of a service that it has created passes to another local owner, or is deleted.
 pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, user: &BareJid) {
-    let Some(nodes) = cx.session.nodes() else { return };
+    let Some(nodes) = cx.session.nodes() else {
+        return;
+    };
     let change = |(name, node): (&str, &Node)| {
         let subscribers = node.subscriptions_of(user).into_iter();
-        let published = node.items.iter().filter(|item| item.by.as_ref() == Some(user));
+        let published = node
+            .items
+            .iter()
+            .filter(|item| item.by.as_ref() == Some(user));
         let mut change = Change {
             node: name.to_owned(),
-            members: node.members.get(user).map(|_| (user.clone(), None)).into_iter().collect(),
+            members: node
+                .members
+                .get(user)
+                .map(|_| (user.clone(), None))
+                .into_iter()
+                .collect(),
             subscribers: subscribers.map(|(jid, _)| (jid.clone(), None)).collect(),
-            added: published.map(|item| Item { by: Some(user.to_domain()), ..item.clone() }).collect(),
+            added: published
+                .map(|item| Item {
+                    by: Some(user.to_domain()),
+                    ..item.clone()
+                })
+                .collect(),
             last: node.last.clone(),
             ..Change::default()
         };
-        if node.config.creator.as_ref() == Some(user) && !ownership::transfer(node, &mut change, cx.step) {
-            let event = node.config.notifies_delete.then(|| notify::of_node("delete", name));
+        if node.config.creator.as_ref() == Some(user)
+            && !ownership::transfer(node, &mut change, cx.step)
+        {
+            let event = node
+                .config
+                .notifies_delete
+                .then(|| notify::of_node("delete", name));
             return (
                 Change::deletion(name, node),
                 Notifications::of(cx, name, node, event.into_iter().collect()),
@@ -40,7 +60,11 @@ pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, user: &BareJid) {
         }
         (change, Notifications::default())
     };
-    let changes: Vec<_> = nodes.iter().map(change).filter(|(change, _)| !change.is_empty()).collect();
+    let changes: Vec<_> = nodes
+        .iter()
+        .map(change)
+        .filter(|(change, _)| !change.is_empty())
+        .collect();
     for (change, notifications) in changes {
         let mut writes = change.writes(cx.session.key_owner());
         writes.extend(cx.session.change_node(&change, cx.step));
@@ -56,19 +80,35 @@ pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, user: &BareJid) {
 /// Removes the new creator of a node if its account does not exist. The caller has written the indexes before.
 ///
 /// A removal closes the account first and reads the indexes afterwards. So either the removal finds the node, or this check fails.
-pub(super) fn check_creator<C: NodeContainer>(creator: BareJid, retries: u32, step: &mut Step<'_, C>) {
-    step.query(AccountQuery::exists(&creator), move |session, reply, step| match reply {
-        Ok(true) => {}
-        Ok(false) => forget(&mut Cx::new(AddressKind::PubSub, session, None, step), &creator),
-        Err(_) if retries > 0 => check_creator(creator, retries - 1, step),
-        Err(error) => tracing::debug!(%error, "the account of the creator of a node cannot be read"),
-    });
+pub(super) fn check_creator<C: NodeContainer>(
+    creator: BareJid,
+    retries: u32,
+    step: &mut Step<'_, C>,
+) {
+    step.query(
+        AccountQuery::exists(&creator),
+        move |session, reply, step| match reply {
+            Ok(true) => {}
+            Ok(false) => forget(
+                &mut Cx::new(AddressKind::PubSub, session, None, step),
+                &creator,
+            ),
+            Err(_) if retries > 0 => check_creator(creator, retries - 1, step),
+            Err(error) => {
+                tracing::debug!(%error, "the account of the creator of a node cannot be read")
+            }
+        },
+    );
 }
 
 /// The members, subscribers and publishers of a node, with repetitions.
 pub(super) fn named_users(node: &Node) -> impl Iterator<Item = BareJid> {
     let publishers = node.items.iter().filter_map(|item| item.by.clone());
-    node.members.keys().cloned().chain(node.subscribers.keys().map(Jid::to_bare)).chain(publishers)
+    node.members
+        .keys()
+        .cloned()
+        .chain(node.subscribers.keys().map(Jid::to_bare))
+        .chain(publishers)
 }
 
 /// The reason of the references of a node.
@@ -77,16 +117,28 @@ pub(super) fn reason(name: &str) -> String {
 }
 
 /// The other local accounts that a node of this account names.
-pub(super) fn named_accounts(session: &Session, name: &str, options: &Options) -> BTreeSet<BareJid> {
+pub(super) fn named_accounts(
+    session: &Session,
+    name: &str,
+    options: &Options,
+) -> BTreeSet<BareJid> {
     let nodes = session.nodes().filter(|_| !session.anonymous);
-    let Some(node) = nodes.and_then(|nodes| nodes.get(name)) else { return BTreeSet::new() };
-    named_users(node).filter(|user| *user != session.address && references::is_local(user, options)).collect()
+    let Some(node) = nodes.and_then(|nodes| nodes.get(name)) else {
+        return BTreeSet::new();
+    };
+    named_users(node)
+        .filter(|user| *user != session.address && references::is_local(user, options))
+        .collect()
 }
 
 /// The writes that remove all nodes of this account from the index.
 pub(crate) fn unindex(cx: &Cx<'_, '_>) -> Vec<Write> {
     let session = &*cx.session;
-    let names = session.nodes().into_iter().flat_map(Nodes::iter).map(|(name, _)| name);
+    let names = session
+        .nodes()
+        .into_iter()
+        .flat_map(Nodes::iter)
+        .map(|(name, _)| name);
     let of_node = |name| {
         let named = named_accounts(session, name, cx.step.options).into_iter();
         named.map(move |user| reference(session, name, &user, false))

@@ -53,8 +53,13 @@ pub(super) fn sender(iq: &Stanza) -> Result<&Jid, StanzaError> {
 }
 
 /// Answers a request of type `get`.
-pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    let pubsub = iq.child("pubsub", ns::PUBSUB).ok_or(Condition::BadRequest)?;
+pub fn read<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
+    iq: &Stanza,
+) -> Result<IqAnswer, StanzaError> {
+    let pubsub = iq
+        .child("pubsub", ns::PUBSUB)
+        .ok_or(Condition::BadRequest)?;
     let request = pubsub.children().next().ok_or(Condition::BadRequest)?;
     match request.name() {
         "items" => items::read(cx, iq, &pubsub, request),
@@ -67,8 +72,13 @@ pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<IqA
 }
 
 /// Answers a request of type `set`.
-pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    let pubsub = iq.child("pubsub", ns::PUBSUB).ok_or(Condition::BadRequest)?;
+pub fn write<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
+    iq: &Stanza,
+) -> Result<IqAnswer, StanzaError> {
+    let pubsub = iq
+        .child("pubsub", ns::PUBSUB)
+        .ok_or(Condition::BadRequest)?;
     let request = pubsub.children().next().ok_or(Condition::BadRequest)?;
     match request.name() {
         "publish" => publish(cx, iq, &pubsub, request),
@@ -83,7 +93,11 @@ pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Iq
 
 /// The form in the sibling element of a request, if there is one.
 fn form_in(pubsub: &Element, name: &str) -> Result<Option<Form>, StanzaError> {
-    Ok(pubsub.get_child(name, ns::PUBSUB).map(Form::inside).transpose()?.flatten())
+    Ok(pubsub
+        .get_child(name, ns::PUBSUB)
+        .map(Form::inside)
+        .transpose()?
+        .flatten())
 }
 
 /// The configuration of a new node, which the sender may create.
@@ -103,22 +117,46 @@ fn create<C: NodeContainer>(
     pubsub: &Element,
     request: &Element,
 ) -> Result<IqAnswer, StanzaError> {
-    let (random, is_unnamed) =
-        (format!("{:016x}", cx.step.random), request.attr("node").is_none_or(str::is_empty));
-    let node = if is_unnamed { random.clone() } else { name_attribute(request, "node")? };
+    let (random, is_unnamed) = (
+        format!("{:016x}", cx.step.random),
+        request.attr("node").is_none_or(str::is_empty),
+    );
+    let node = if is_unnamed {
+        random.clone()
+    } else {
+        name_attribute(request, "node")?
+    };
     let is_instant = is_unnamed || request.attr(service::INSTANT).is_some();
     require_leaf(request.attr("type"))?;
     let config = new_config(cx, iq, form_in(pubsub, "configure")?.as_ref())?.for_node(&node);
-    if cx.session.nodes().is_some_and(|nodes| nodes.get(&node).is_some()) {
+    if cx
+        .session
+        .nodes()
+        .is_some_and(|nodes| nodes.get(&node).is_some())
+    {
         if is_instant && cx.session.is_service() {
             cx.step.route(service::create_instant(iq, pubsub, &random));
             return Ok(IqAnswer::Deferred);
         }
         return Err(Condition::Conflict.text(format!("The node {node:?} exists already.")));
     }
-    fits(cx, config.creator.as_ref(), 1, 256 + node.len() + config.bytes(), 0)?;
-    let created = el("pubsub", ns::PUBSUB).child(el("create", ns::PUBSUB).with("node", node.clone()));
-    let (change, iq) = (Change { node, config: Some(config), ..Change::default() }, iq.clone());
+    fits(
+        cx,
+        config.creator.as_ref(),
+        1,
+        256 + node.len() + config.bytes(),
+        0,
+    )?;
+    let created =
+        el("pubsub", ns::PUBSUB).child(el("create", ns::PUBSUB).with("node", node.clone()));
+    let (change, iq) = (
+        Change {
+            node,
+            config: Some(config),
+            ..Change::default()
+        },
+        iq.clone(),
+    );
     save(cx, change, vec![], move |_, saved, step| match saved {
         Ok(()) => step.route(iq.result(is_instant.then_some(&created))),
         Err(error) => step.refuse(&iq, error),
@@ -148,7 +186,10 @@ fn publish<C: NodeContainer>(
             config
         }
     };
-    let items = request.children().filter(|item| item.is("item", ns::PUBSUB)).enumerate();
+    let items = request
+        .children()
+        .filter(|item| item.is("item", ns::PUBSUB))
+        .enumerate();
     let random = cx.step.random;
     let published = items.map(|(place, item)| {
         let id = match item.attr("id").is_none_or(str::is_empty) {
@@ -162,7 +203,10 @@ fn publish<C: NodeContainer>(
     match (published.is_empty(), only_notifies) {
         (true, false) => return Err(invalid("item-required", "The request has no item.")),
         (false, true) => {
-            return Err(invalid("item-forbidden", "This node takes no items, only notifications."));
+            return Err(invalid(
+                "item-forbidden",
+                "This node takes no items, only notifications.",
+            ));
         }
         _ if published.len() > config.items_max => {
             let text = format!("This node keeps {} items.", config.items_max);
@@ -170,12 +214,22 @@ fn publish<C: NodeContainer>(
         }
         _ => {}
     }
-    let ids = published.iter().map(|(id, _)| el("item", ns::PUBSUB).with("id", id.clone()));
-    let answer = el("publish", ns::PUBSUB).with("node", node.clone()).children_of(ids);
+    let ids = published
+        .iter()
+        .map(|(id, _)| el("item", ns::PUBSUB).with("id", id.clone()));
+    let answer = el("publish", ns::PUBSUB)
+        .with("node", node.clone())
+        .children_of(ids);
     let answer = iq.result(Some(&el("pubsub", ns::PUBSUB).child(answer)));
     let by = Some(sender(iq)?.to_bare()).filter(|by| *by != *cx.session.address());
     let iq = iq.clone();
-    let new = Edit { node, config, by, published, ..Edit::default() };
+    let new = Edit {
+        node,
+        config,
+        by,
+        published,
+        ..Edit::default()
+    };
     edit(cx, new, move |_, saved, step| match saved {
         Ok(()) => step.route(answer),
         Err(error) => step.refuse(&iq, error),
@@ -188,7 +242,9 @@ fn payload(item: &Element, config: &Config) -> Result<Option<Element>, StanzaErr
     let mut payloads = item.children();
     match (payloads.next(), payloads.next()) {
         (_, Some(_)) => Err(invalid("invalid-payload", "An item has one payload.")),
-        (None, None) if config.payloads => Err(invalid("payload-required", "An item needs a payload here.")),
+        (None, None) if config.payloads => {
+            Err(invalid("payload-required", "An item needs a payload here."))
+        }
         (Some(payload), None) if is_too_big(payload, config) => {
             let text = format!("An item can have {} bytes here.", config.payload_bytes_max);
             Err(error(Condition::NotAcceptable, "payload-too-big", text))
@@ -213,8 +269,16 @@ fn retract<C: NodeContainer>(
     request: &Element,
 ) -> Result<IqAnswer, StanzaError> {
     let name = name_attribute(request, "node")?;
-    let (from, items) = (sender(iq)?, request.children().filter(|item| item.is("item", ns::PUBSUB)));
-    let ids: Vec<_> = items.filter_map(|item| item.attr("id")).map(ToOwned::to_owned).collect();
+    let (from, items) = (
+        sender(iq)?,
+        request
+            .children()
+            .filter(|item| item.is("item", ns::PUBSUB)),
+    );
+    let ids: Vec<_> = items
+        .filter_map(|item| item.attr("id"))
+        .map(ToOwned::to_owned)
+        .collect();
     if ids.is_empty() {
         return Err(invalid("item-required", "The request names no item."));
     }
@@ -226,14 +290,21 @@ fn retract<C: NodeContainer>(
     let items: BTreeMap<_, _> = node.items.iter().map(|item| (&item.id, item)).collect();
     for id in &ids {
         let item = items.get(id);
-        let item = item.ok_or_else(|| Condition::ItemNotFound.text(format!("There is no item {id:?}.")))?;
+        let item =
+            item.ok_or_else(|| Condition::ItemNotFound.text(format!("There is no item {id:?}.")))?;
         if !is_owner && item.by.as_ref() != Some(&from.to_bare()) {
             return Err(Condition::Forbidden.text("You can only remove what you have published."));
         }
     }
     let notifies_retract = matches!(request.attr("notify"), Some("1" | "true"));
     let by = Some(from.to_bare()).filter(|by| *by != *cx.session.address());
-    let removal = Edit { node: name, by, retracted: ids, notifies_retract, ..Edit::default() };
+    let removal = Edit {
+        node: name,
+        by,
+        retracted: ids,
+        notifies_retract,
+        ..Edit::default()
+    };
     let iq = iq.clone();
     edit(cx, removal, move |_, saved, step| match saved {
         Ok(()) => step.route(iq.result(None)),

@@ -49,14 +49,23 @@ pub fn missing_parts<'a>(
             continue;
         }
         missing.nodes += 1;
-        missing.contents.extend(change.added.iter().map(|item| content_field(name, &item.id)));
+        missing.contents.extend(
+            change
+                .added
+                .iter()
+                .map(|item| content_field(name, &item.id)),
+        );
         missing.writes.extend(change.writes(owner));
         present.apply(change);
     }
 
-    let is_service = present.iter().any(|(_, node)| node.config.creator.is_some());
+    let is_service = present
+        .iter()
+        .any(|(_, node)| node.config.creator.is_some());
     if is_service && missing.nodes > 0 {
-        missing.writes.extend(Entries::all(owner, Some(&present), options).writes(owner, Entries::default()));
+        missing
+            .writes
+            .extend(Entries::all(owner, Some(&present), options).writes(owner, Entries::default()));
     }
     missing
 }
@@ -64,19 +73,35 @@ pub fn missing_parts<'a>(
 fn creation(owner: &BareJid, name: &str, saved: &Node, gone: &BTreeSet<BareJid>) -> Change {
     let mut config = saved.config.clone();
     // Only administrators and its other owners own such a node.
-    if config.creator.as_ref().is_some_and(|creator| gone.contains(creator)) {
+    if config
+        .creator
+        .as_ref()
+        .is_some_and(|creator| gone.contains(creator))
+    {
         config.creator = Some(owner.to_domain());
     }
-    let subscribers = saved.subscribers.iter().filter(|(jid, _)| !gone.contains(&jid.to_bare()));
-    let silent = saved.silent.iter().filter(|jid| !gone.contains(&jid.to_bare()));
+    let subscribers = saved
+        .subscribers
+        .iter()
+        .filter(|(jid, _)| !gone.contains(&jid.to_bare()));
+    let silent = saved
+        .silent
+        .iter()
+        .filter(|jid| !gone.contains(&jid.to_bare()));
 
     Change {
         node: name.to_owned(),
         config: Some(config),
         members: members(saved, gone).collect(),
-        subscribers: subscribers.map(|(jid, state)| (jid.clone(), Some(*state))).collect(),
+        subscribers: subscribers
+            .map(|(jid, state)| (jid.clone(), Some(*state)))
+            .collect(),
         silent: silent.map(|jid| (jid.clone(), true)).collect(),
-        added: saved.items.iter().map(|item| without_gone_publisher(item, gone)).collect(),
+        added: saved
+            .items
+            .iter()
+            .map(|item| without_gone_publisher(item, gone))
+            .collect(),
         last: saved.last.clone(),
         ..Change::default()
     }
@@ -84,28 +109,52 @@ fn creation(owner: &BareJid, name: &str, saved: &Node, gone: &BTreeSet<BareJid>)
 
 fn completion(name: &str, saved: &Node, present: &Node, gone: &BTreeSet<BareJid>) -> Change {
     let ids: BTreeSet<_> = present.items.iter().map(|item| &item.id).collect();
-    let space = if present.config.persist { present.config.items_max.saturating_sub(ids.len()) } else { 0 };
-    let newest_first = saved.items.iter().rev().filter(|item| !ids.contains(&item.id));
+    let space = if present.config.persist {
+        present.config.items_max.saturating_sub(ids.len())
+    } else {
+        0
+    };
+    let newest_first = saved
+        .items
+        .iter()
+        .rev()
+        .filter(|item| !ids.contains(&item.id));
 
     // Without `last`, readers get the last item from the store.
     Change {
         node: name.to_owned(),
-        members: members(saved, gone).filter(|(user, _)| !present.members.contains_key(user)).collect(),
-        added: newest_first.take(space).map(|item| without_gone_publisher(item, gone)).collect(),
+        members: members(saved, gone)
+            .filter(|(user, _)| !present.members.contains_key(user))
+            .collect(),
+        added: newest_first
+            .take(space)
+            .map(|item| without_gone_publisher(item, gone))
+            .collect(),
         ..Change::default()
     }
 }
 
 /// A ban outlasts the account.
-fn members(saved: &Node, gone: &BTreeSet<BareJid>) -> impl Iterator<Item = (BareJid, Option<Affiliation>)> {
-    let kept =
-        saved.members.iter().filter(move |(user, it)| **it == Affiliation::Outcast || !gone.contains(*user));
+fn members(
+    saved: &Node,
+    gone: &BTreeSet<BareJid>,
+) -> impl Iterator<Item = (BareJid, Option<Affiliation>)> {
+    let kept = saved
+        .members
+        .iter()
+        .filter(move |(user, it)| **it == Affiliation::Outcast || !gone.contains(*user));
 
     kept.map(|(user, affiliation)| (user.clone(), Some(*affiliation)))
 }
 
 fn without_gone_publisher(item: &Item, gone: &BTreeSet<BareJid>) -> Item {
-    let by = item.by.as_ref().map(|by| if gone.contains(by) { by.to_domain() } else { by.clone() });
+    let by = item.by.as_ref().map(|by| {
+        if gone.contains(by) {
+            by.to_domain()
+        } else {
+            by.clone()
+        }
+    });
 
     Item { by, ..item.clone() }
 }

@@ -14,7 +14,9 @@ use crate::stanza::{Condition, Stanza, StanzaError};
 
 /// `condition` with a condition of XEP-0060.
 pub(super) fn error(condition: Condition, detail: &str, text: impl Into<String>) -> StanzaError {
-    StanzaError::from(condition).detail(detail, ns::PUBSUB_ERRORS).text(text)
+    StanzaError::from(condition)
+        .detail(detail, ns::PUBSUB_ERRORS)
+        .text(text)
 }
 
 /// `feature-not-implemented`, with the feature that is missing (§11).
@@ -27,7 +29,12 @@ pub(super) fn unsupported(feature: &'static str, text: &str) -> StanzaError {
 
 /// Whether an address always owns a node: users own the nodes of their accounts; creators and administrators own those
 /// of a service.
-fn is_implicit_owner<C: NodeContainer>(session: &C, env: &Env<'_>, node: &Node, user: &Requester) -> bool {
+fn is_implicit_owner<C: NodeContainer>(
+    session: &C,
+    env: &Env<'_>,
+    node: &Node,
+    user: &Requester,
+) -> bool {
     match session.is_service() {
         true => {
             let (options, service) = (env.options, session.address().domain().as_str());
@@ -60,8 +67,13 @@ pub(super) fn owners<'a, C: NodeContainer>(
     session: &'a C,
     node: &'a Node,
 ) -> impl Iterator<Item = &'a BareJid> {
-    let added = node.members.iter().filter(|(_, affiliation)| **affiliation == Affiliation::Owner);
-    [node.config.creator.as_ref().unwrap_or(session.address())].into_iter().chain(added.map(|(jid, _)| jid))
+    let added = node
+        .members
+        .iter()
+        .filter(|(_, affiliation)| **affiliation == Affiliation::Owner);
+    [node.config.creator.as_ref().unwrap_or(session.address())]
+        .into_iter()
+        .chain(added.map(|(jid, _)| jid))
 }
 
 /// Whether the address has a subscription that needs no further approval.
@@ -81,9 +93,16 @@ pub(super) fn may_read<C: NodeContainer>(
 }
 
 /// Whether an address may get events: it may read the node, and the account does not block it (XEP-0163 §4.3.3).
-pub(super) fn may_be_notified<C: NodeContainer>(session: &C, env: &Env<'_>, node: &Node, user: &Jid) -> bool {
+pub(super) fn may_be_notified<C: NodeContainer>(
+    session: &C,
+    env: &Env<'_>,
+    node: &Node,
+    user: &Jid,
+) -> bool {
     may_read(session, env, node, user).is_ok()
-        && session.account().is_none_or(|account| !account.hides_presence(&user.to_bare(), env))
+        && session
+            .account()
+            .is_none_or(|account| !account.hides_presence(&user.to_bare(), env))
 }
 
 /// As [`may_read`], for an address with this roster item.
@@ -97,7 +116,9 @@ pub(super) fn may_read_as<C: NodeContainer>(
     let mut own = affiliation(session, env, node, user);
     // An administrative role counts only with the scope `content`. A bare address has no role.
     if own == Affiliation::Owner
-        && !env.options.reads_content(&Requester::of(user), session.address().domain().as_str())
+        && !env
+            .options
+            .reads_content(&Requester::of(user), session.address().domain().as_str())
     {
         own = affiliation(session, env, node, &user.to_bare());
     }
@@ -109,7 +130,9 @@ pub(super) fn may_read_as<C: NodeContainer>(
         Affiliation::Member | Affiliation::Publisher | Affiliation::Owner => return Ok(()),
     }
     let is_in_group = |groups: &[String]| {
-        item.is_some_and(|item| groups.is_empty() || groups.iter().any(|group| item.groups.contains(group)))
+        item.is_some_and(|item| {
+            groups.is_empty() || groups.iter().any(|group| item.groups.contains(group))
+        })
     };
     match node.config.access {
         Access::Open => Ok(()),
@@ -118,7 +141,11 @@ pub(super) fn may_read_as<C: NodeContainer>(
         Access::Authorize if is_subscribed(node, user) => Ok(()),
         Access::Presence => {
             let text = "Only contacts who may see this user's presence can read this.";
-            Err(error(Condition::NotAuthorized, "presence-subscription-required", text))
+            Err(error(
+                Condition::NotAuthorized,
+                "presence-subscription-required",
+                text,
+            ))
         }
         Access::Roster => {
             let text = "Only some of the contacts of this user can read this.";
@@ -128,22 +155,39 @@ pub(super) fn may_read_as<C: NodeContainer>(
             let text = "Only subscribers can read this. The owner has to approve a subscription.";
             Err(error(Condition::NotAuthorized, "not-subscribed", text))
         }
-        Access::Whitelist => {
-            Err(error(Condition::NotAllowed, "closed-node", "Only listed users can read this."))
-        }
+        Access::Whitelist => Err(error(
+            Condition::NotAllowed,
+            "closed-node",
+            "Only listed users can read this.",
+        )),
     }
 }
 
 /// Audits the request of an administrator whose own affiliation does not permit reading a node of a service.
-pub(super) fn audit_role<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, name: &str, iq: &Stanza) {
-    let (Some(user), service) = (iq.from.as_ref().map(Requester::of), cx.session.address()) else { return };
+pub(super) fn audit_role<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
+    node: &Node,
+    name: &str,
+    iq: &Stanza,
+) {
+    let (Some(user), service) = (iq.from.as_ref().map(Requester::of), cx.session.address()) else {
+        return;
+    };
     if cx.session.is_service()
-        && cx.step.options.administers(&user, service.domain().as_str())
+        && cx
+            .step
+            .options
+            .administers(&user, service.domain().as_str())
         && may_read(cx.session, cx.step, node, &user.account).is_err()
     {
         let (kind, payload) = (iq.kind.type_name().unwrap_or_default(), iq.children());
-        let action = payload.first().and_then(|it| it.children().next()).map_or("", |it| it.name());
-        cx.step.options.audit_access(&user, service, &format!("{kind} {action} of node {name}"));
+        let action = payload
+            .first()
+            .and_then(|it| it.children().next())
+            .map_or("", |it| it.name());
+        cx.step
+            .options
+            .audit_access(&user, service, &format!("{kind} {action} of node {name}"));
     }
 }
 
@@ -160,7 +204,11 @@ pub(super) fn may_publish<C: NodeContainer>(
         Publishers::Subscribed => affiliation != Affiliation::Outcast && is_subscribed(node, user),
         Publishers::Open => affiliation != Affiliation::Outcast,
     };
-    if may { Ok(()) } else { Err(Condition::Forbidden.text("You may not publish here.")) }
+    if may {
+        Ok(())
+    } else {
+        Err(Condition::Forbidden.text("You may not publish here."))
+    }
 }
 
 /// Only owners configure, purge and delete.

@@ -36,9 +36,20 @@ pub(super) const INSTANT: &str = "instant";
 /// # Errors
 /// The request is malformed, or needs the name of a node.
 pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    let payload = iq.children().into_iter().next().ok_or(Condition::BadRequest)?;
-    let (service, user) = (iq.to.as_ref().ok_or(Condition::BadRequest)?.to_domain(), sender(iq)?.to_bare());
-    let request = payload.children().next().filter(|_| payload.is("pubsub", ns::PUBSUB)).map(Element::name);
+    let payload = iq
+        .children()
+        .into_iter()
+        .next()
+        .ok_or(Condition::BadRequest)?;
+    let (service, user) = (
+        iq.to.as_ref().ok_or(Condition::BadRequest)?.to_domain(),
+        sender(iq)?.to_bare(),
+    );
+    let request = payload
+        .children()
+        .next()
+        .filter(|_| payload.is("pubsub", ns::PUBSUB))
+        .map(Element::name);
     let lists_all = match (iq.kind == Kind::Iq(IqType::Set), request) {
         (true, Some("create")) => {
             // A request that is repeated after a failover gets the same name, so it reaches the same entity.
@@ -48,21 +59,43 @@ pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<IqAnswer
             return Ok(IqAnswer::Deferred);
         }
         (false, None) if payload.is("query", ns::DISCO_ITEMS) => true,
-        (false, Some("affiliations")) => {
-            cx.step.options.administers(&Requester::of(sender(iq)?), service.as_str())
-        }
+        (false, Some("affiliations")) => cx
+            .step
+            .options
+            .administers(&Requester::of(sender(iq)?), service.as_str()),
         (false, Some("subscriptions")) => false,
-        _ => return apply_rules(&mut PubsubNode::new(service).cx(&mut Step::new(cx.step.env)), iq),
+        _ => {
+            return apply_rules(
+                &mut PubsubNode::new(service).cx(&mut Step::new(cx.step.env)),
+                iq,
+            );
+        }
     };
     let set = payload.get_child("set", ns::RSM);
-    let text = |name| set.and_then(|set| set.get_child(name, ns::RSM)).map(Element::text);
+    let text = |name| {
+        set.and_then(|set| set.get_child(name, ns::RSM))
+            .map(Element::text)
+    };
     let max = text("max")
-        .map(|max| max.trim().parse::<usize>().map_err(|_| invalid_value("max", &max)))
+        .map(|max| {
+            max.trim()
+                .parse::<usize>()
+                .map_err(|_| invalid_value("max", &max))
+        })
         .transpose()?;
     let limit = max.unwrap_or(PAGE_NODES_MAX).min(PAGE_NODES_MAX);
-    let names =
-        FieldRange { after: text("after").unwrap_or_default(), limit: limit + 1, ..FieldRange::default() };
-    let list = NodeListRequest { iq: iq.clone(), service, user, limit, is_paged: set.is_some() };
+    let names = FieldRange {
+        after: text("after").unwrap_or_default(),
+        limit: limit + 1,
+        ..FieldRange::default()
+    };
+    let list = NodeListRequest {
+        iq: iq.clone(),
+        service,
+        user,
+        limit,
+        is_paged: set.is_some(),
+    };
     let page = match lists_all {
         true => PUBSUB_NODES.names(&list.service, names),
         false => PUBSUB_MEMBERSHIPS.names(&list.user, names),
@@ -72,14 +105,19 @@ pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<IqAnswer
 }
 
 /// Answers a request with the nodes that the machine holds.
-pub(super) fn apply_rules(cx: &mut Cx<'_, '_, PubsubNode>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
+pub(super) fn apply_rules(
+    cx: &mut Cx<'_, '_, PubsubNode>,
+    iq: &Stanza,
+) -> Result<IqAnswer, StanzaError> {
     // An IQ has an `id` and one child (RFC 6120 §8.2.3).
     let children = iq.children();
     let (Some(_), Some(payload), [child]) = (&iq.id, &iq.payload, &children[..]) else {
         return Err(Condition::BadRequest.into());
     };
-    let (is_set, node) =
-        (iq.kind == Kind::Iq(IqType::Set), child.attr("node").filter(|node| !node.is_empty()));
+    let (is_set, node) = (
+        iq.kind == Kind::Iq(IqType::Set),
+        child.attr("node").filter(|node| !node.is_empty()),
+    );
     let query = match (is_set, &*payload.ns, child.name(), node) {
         (false, ns::PUBSUB, "pubsub", _) => return requests::read(cx, iq),
         (true, ns::PUBSUB, "pubsub", _) => return requests::write(cx, iq),
@@ -88,9 +126,16 @@ pub(super) fn apply_rules(cx: &mut Cx<'_, '_, PubsubNode>, iq: &Stanza) -> Resul
         (false, ns::DISCO_INFO, "query", Some(node)) => discovery::info(cx, iq, node)?,
         (false, ns::DISCO_ITEMS, "query", Some(node)) => discovery::items_of(cx, iq, node)?,
         (false, ns::DISCO_ITEMS, "query", None) => {
-            let (service, visible) =
-                (iq.to.as_ref().map_or("", |to| to.domain().as_str()), discovery::visible(cx, iq));
-            disco::items(None, visible.into_iter().map(|(name, title)| (service, Some(name), title)))
+            let (service, visible) = (
+                iq.to.as_ref().map_or("", |to| to.domain().as_str()),
+                discovery::visible(cx, iq),
+            );
+            disco::items(
+                None,
+                visible
+                    .into_iter()
+                    .map(|(name, title)| (service, Some(name), title)),
+            )
         }
         _ => return Err(UNANSWERED.into()),
     };
@@ -99,10 +144,22 @@ pub(super) fn apply_rules(cx: &mut Cx<'_, '_, PubsubNode>, iq: &Stanza) -> Resul
 
 /// The request `iq` for an instant node, with the name that the server has chosen. `pubsub` is its payload.
 pub(super) fn create_instant(iq: &Stanza, pubsub: &Element, name: &str) -> Stanza {
-    let kind = pubsub.children().next().and_then(|create| create.attr("type"));
-    let create = el("create", ns::PUBSUB).with("node", name).with(INSTANT, "true").with_some("type", kind);
-    let pubsub = el("pubsub", ns::PUBSUB).child(create).children_of(pubsub.children().skip(1).cloned());
-    let mut named = Stanza::iq(IqType::Set, iq.id.as_deref().unwrap_or_default(), Some(&pubsub));
+    let kind = pubsub
+        .children()
+        .next()
+        .and_then(|create| create.attr("type"));
+    let create = el("create", ns::PUBSUB)
+        .with("node", name)
+        .with(INSTANT, "true")
+        .with_some("type", kind);
+    let pubsub = el("pubsub", ns::PUBSUB)
+        .child(create)
+        .children_of(pubsub.children().skip(1).cloned());
+    let mut named = Stanza::iq(
+        IqType::Set,
+        iq.id.as_deref().unwrap_or_default(),
+        Some(&pubsub),
+    );
     (named.from, named.to, named.trace) = (iq.from.clone(), iq.to.clone(), iq.trace);
     named
 }
@@ -110,19 +167,28 @@ pub(super) fn create_instant(iq: &Stanza, pubsub: &Element, name: &str) -> Stanz
 /// Removes the sender of a presence of type `unsubscribed` from all nodes of the service. Its server has removed the account.
 /// While the store is unavailable, the query is repeated at most `retries` times. Then the sender gets an error.
 pub(crate) fn forget_sender(presence: Stanza, retries: u32, step: &mut Step<'_, impl Machine>) {
-    let (Some(from), Some(to)) = (&presence.from, &presence.to) else { return };
+    let (Some(from), Some(to)) = (&presence.from, &presence.to) else {
+        return;
+    };
     let (user, service) = (from.to_bare(), to.to_domain());
-    step.query(PUBSUB_MEMBERSHIPS.all_names(&user), move |_, reply, step| {
-        let nodes = match reply {
-            Ok(nodes) => nodes,
-            Err(StoreError::Unavailable(_)) if retries > 0 => {
-                return forget_sender(presence, retries - 1, step);
-            }
-            Err(error) => return step.refuse(&presence, store_error(&error)),
-        };
-        let here = nodes.into_iter().filter(|node| node.domain() == service.domain());
-        step.out.effects.extend(here.map(|node| Effect::Order(node, Order::Forget(user.clone()))));
-    });
+    step.query(
+        PUBSUB_MEMBERSHIPS.all_names(&user),
+        move |_, reply, step| {
+            let nodes = match reply {
+                Ok(nodes) => nodes,
+                Err(StoreError::Unavailable(_)) if retries > 0 => {
+                    return forget_sender(presence, retries - 1, step);
+                }
+                Err(error) => return step.refuse(&presence, store_error(&error)),
+            };
+            let here = nodes
+                .into_iter()
+                .filter(|node| node.domain() == service.domain());
+            step.out
+                .effects
+                .extend(here.map(|node| Effect::Order(node, Order::Forget(user.clone()))));
+        },
+    );
 }
 
 /// A request for one page of a list of nodes.
@@ -151,7 +217,9 @@ impl NodeListRequest {
 
     /// Reads the names that `page` selects, and then their listings and the user's memberships.
     fn read(self, page: Select<Vec<BareJid>>, step: &mut Step<'_, impl Machine>) {
-        self.ask(page, step, |list, names, step| list.read_entries(names, step));
+        self.ask(page, step, |list, names, step| {
+            list.read_entries(names, step)
+        });
     }
 
     fn read_entries(self, names: Vec<BareJid>, step: &mut Step<'_, impl Machine>) {
@@ -175,8 +243,10 @@ impl NodeListRequest {
         memberships: Vec<(BareJid, Membership)>,
         step: &mut Step<'_, impl Machine>,
     ) {
-        let (mut listings, mut memberships) =
-            (BTreeMap::from_iter(listings), BTreeMap::from_iter(memberships));
+        let (mut listings, mut memberships) = (
+            BTreeMap::from_iter(listings),
+            BTreeMap::from_iter(memberships),
+        );
         let mut view = PubsubNode::new(self.service.clone());
         let (mut page, mut bytes, bytes_max) = (vec![], 0, page_bytes_max(&self.user, step));
         for name in names.iter().take(self.limit) {
@@ -184,23 +254,30 @@ impl NodeListRequest {
                 break;
             }
             page.push(name.as_str());
-            let (Some(listing), membership) = (listings.remove(name), memberships.remove(name)) else {
+            let (Some(listing), membership) = (listings.remove(name), memberships.remove(name))
+            else {
                 continue;
             };
             bytes += PUBSUB_NODES.encode(&listing).len() + self.service.as_str().len();
-            bytes += membership.as_ref().map_or(0, |it| PUBSUB_MEMBERSHIPS.encode(it).len());
+            bytes += membership
+                .as_ref()
+                .map_or(0, |it| PUBSUB_MEMBERSHIPS.encode(it).len());
             view.apply(FeatureChange::new::<Nodes>(
                 &self.partial_node(listing, membership.unwrap_or_default()),
             ));
         }
         match apply_rules(&mut view.cx(&mut Step::new(step.env)), &self.iq) {
             Ok(IqAnswer::Result(Some(result))) => {
-                let end = |tag, name: Option<&&str>| name.map(|name| el(tag, ns::RSM).text_of(*name));
+                let end =
+                    |tag, name: Option<&&str>| name.map(|name| el(tag, ns::RSM).text_of(*name));
                 let set = el("set", ns::RSM)
                     .children_of(end("first", page.first()))
                     .children_of(end("last", page.last()));
                 let is_paged = self.is_paged || page.len() < names.len();
-                step.route(self.iq.result(Some(&result.children_of(is_paged.then_some(set)))));
+                step.route(
+                    self.iq
+                        .result(Some(&result.children_of(is_paged.then_some(set)))),
+                );
             }
             Err(error) => step.refuse(&self.iq, error),
             Ok(_) => step.refuse(&self.iq, Condition::InternalServerError),
@@ -208,13 +285,33 @@ impl NodeListRequest {
     }
 
     fn partial_node(&self, listing: Listing, membership: Membership) -> Change {
-        let (Listing { node, title, access, .. }, Membership { affiliation, subscriptions }) =
-            (listing, membership);
+        let (
+            Listing {
+                node,
+                title,
+                access,
+                ..
+            },
+            Membership {
+                affiliation,
+                subscriptions,
+            },
+        ) = (listing, membership);
         Change {
             node,
-            config: Some(Config { title, access, ..Config::default() }),
-            members: vec![(self.user.clone(), (affiliation != Affiliation::None).then_some(affiliation))],
-            subscribers: subscriptions.into_iter().map(|(jid, state)| (jid, Some(state))).collect(),
+            config: Some(Config {
+                title,
+                access,
+                ..Config::default()
+            }),
+            members: vec![(
+                self.user.clone(),
+                (affiliation != Affiliation::None).then_some(affiliation),
+            )],
+            subscribers: subscriptions
+                .into_iter()
+                .map(|(jid, state)| (jid, Some(state)))
+                .collect(),
             ..Change::default()
         }
     }

@@ -30,7 +30,12 @@ pub(super) fn state_name(subscription: Option<Subscription>) -> &'static str {
     }
 }
 
-pub(super) fn element(ns: &'static str, node: &str, jid: &Jid, state: Option<Subscription>) -> Element {
+pub(super) fn element(
+    ns: &'static str,
+    node: &str,
+    jid: &Jid,
+    state: Option<Subscription>,
+) -> Element {
     el("subscription", ns)
         .with("node", node)
         .with("jid", jid.as_str())
@@ -44,7 +49,13 @@ pub(super) fn element(ns: &'static str, node: &str, jid: &Jid, state: Option<Sub
 /// `forbidden`: the address belongs to somebody else (§6.2.3.3, §6.3.4.1).
 pub(super) fn subscriber(iq: &Stanza, request: &Element) -> Result<Jid, StanzaError> {
     const TEXT: &str = "You can only do this for your own address.";
-    let required = || error(Condition::BadRequest, "jid-required", "The request names no subscriber.");
+    let required = || {
+        error(
+            Condition::BadRequest,
+            "jid-required",
+            "The request names no subscriber.",
+        )
+    };
     let jid = Jid::new(request.attr("jid").ok_or_else(required)?)?;
     match (jid.to_bare() == sender(iq)?.to_bare(), request.name()) {
         (true, _) => Ok(jid),
@@ -63,7 +74,8 @@ pub(super) fn subscribe<C: NodeContainer>(
 ) -> Result<IqAnswer, StanzaError> {
     let delivers = options.map(options::delivers).transpose()?.flatten();
     let (name, jid) = (name_attribute(request, "node")?, subscriber(iq, request)?);
-    let answer = |state| el("pubsub", ns::PUBSUB).child(element(ns::PUBSUB, &name, &jid, Some(state)));
+    let answer =
+        |state| el("pubsub", ns::PUBSUB).child(element(ns::PUBSUB, &name, &jid, Some(state)));
     let sid = cx.sid.filter(|_| cx.session.is_user(&jid));
     // Some clients subscribe to a node of their user before it exists. Their capabilities then select the events (XEP-0163 §4.3).
     if cx.session.is_user(&jid) && cx.session.node(&name).is_none() {
@@ -71,16 +83,24 @@ pub(super) fn subscribe<C: NodeContainer>(
     }
     let nodes = cx.session.nodes().ok_or_else(|| not_found(&name))?;
     let node = nodes.get(&name).ok_or_else(|| not_found(&name))?;
-    if affiliation(cx.session, cx.step, node, &jid) > affiliation(cx.session, cx.step, node, sender(iq)?) {
-        return Err(
-            Condition::Forbidden.text("You cannot subscribe a client that has more rights than yours.")
-        );
+    if affiliation(cx.session, cx.step, node, &jid)
+        > affiliation(cx.session, cx.step, node, sender(iq)?)
+    {
+        return Err(Condition::Forbidden
+            .text("You cannot subscribe a client that has more rights than yours."));
     }
     super::rights::audit_role(cx, node, &name, iq);
-    let state = match (node.subscribers.get(&jid), may_read(cx.session, cx.step, node, &jid)) {
+    let state = match (
+        node.subscribers.get(&jid),
+        may_read(cx.session, cx.step, node, &jid),
+    ) {
         (Some(Subscription::Pending), _) => {
             let text = "The owner has not answered your request yet.";
-            return Err(error(Condition::NotAuthorized, "pending-subscription", text));
+            return Err(error(
+                Condition::NotAuthorized,
+                "pending-subscription",
+                text,
+            ));
         }
         (_, Ok(())) => Subscription::Subscribed,
         (_, Err(_)) if node.config.access == Access::Authorize && may_ask(cx, node, &jid) => {
@@ -89,7 +109,10 @@ pub(super) fn subscribe<C: NodeContainer>(
         (_, Err(refusal)) => return Err(refusal),
     };
     if node.config.refuses_subscriptions {
-        return Err(unsupported("subscribe", "The owner of this node allows no subscriptions."));
+        return Err(unsupported(
+            "subscribe",
+            "The owner of this node allows no subscriptions.",
+        ));
     }
     if !node.subscribers.contains_key(&jid)
         && node.subscriptions_of(&jid.to_bare()).len() >= SUBSCRIPTIONS_PER_USER_MAX
@@ -97,15 +120,30 @@ pub(super) fn subscribe<C: NodeContainer>(
         let text = format!(
             "You have {SUBSCRIPTIONS_PER_USER_MAX} subscriptions to this node. End one of them first."
         );
-        return Err(error(Condition::PolicyViolation, "too-many-subscriptions", text));
+        return Err(error(
+            Condition::PolicyViolation,
+            "too-many-subscriptions",
+            text,
+        ));
     }
     if !node.subscribers.contains_key(&jid) {
         fits_others(cx, node, &jid, subscription_bytes(&jid), 0)?;
     }
     let answer = iq.result(Some(&answer(state)));
-    let (subscribers, is_new) = (vec![(jid.clone(), Some(state))], !node.subscribers.contains_key(&jid));
-    let silent = delivers.map(|delivers| (jid.clone(), !delivers)).into_iter().collect();
-    let change = Change { node: name.clone(), subscribers, silent, ..Change::default() };
+    let (subscribers, is_new) = (
+        vec![(jid.clone(), Some(state))],
+        !node.subscribers.contains_key(&jid),
+    );
+    let silent = delivers
+        .map(|delivers| (jid.clone(), !delivers))
+        .into_iter()
+        .collect();
+    let change = Change {
+        node: name.clone(),
+        subscribers,
+        silent,
+        ..Change::default()
+    };
     let iq = iq.clone();
     save(cx, change, vec![], move |session, saved, step| {
         if let Err(error) = saved {
@@ -118,7 +156,9 @@ pub(super) fn subscribe<C: NodeContainer>(
         }
         match (state, is_new) {
             (Subscription::Pending, _) => approval::request_approval(session, &name, &jid, step),
-            (_, true) => approval::on_subscriptions_changed(session, &name, &[(jid, Some(state))], step),
+            (_, true) => {
+                approval::on_subscriptions_changed(session, &name, &[(jid, Some(state))], step)
+            }
             (_, false) => last::to_subscriber(session, &name, &jid, SendLast::OnSubscription, step),
         }
     });
@@ -140,18 +180,31 @@ pub(super) fn unsubscribe<C: NodeContainer>(
     if cx.session.is_user(&jid) && node.is_none_or(|node| !node.subscribers.contains_key(&jid)) {
         return Ok(IqAnswer::Result(None));
     }
-    if !node.ok_or_else(|| not_found(&name))?.subscribers.contains_key(&jid) {
+    if !node
+        .ok_or_else(|| not_found(&name))?
+        .subscribers
+        .contains_key(&jid)
+    {
         return Err(options::not_subscribed().of_type(ErrorType::Cancel));
     }
     let (ended, iq) = (vec![(jid, None)], iq.clone());
-    let change = Change { node: name.clone(), subscribers: ended.clone(), ..Change::default() };
-    save(cx, change, vec![], move |session, saved, step| match saved {
-        Ok(()) => {
-            step.route(iq.result(None));
-            approval::on_subscriptions_changed(session, &name, &ended, step);
-        }
-        Err(error) => step.refuse(&iq, error),
-    });
+    let change = Change {
+        node: name.clone(),
+        subscribers: ended.clone(),
+        ..Change::default()
+    };
+    save(
+        cx,
+        change,
+        vec![],
+        move |session, saved, step| match saved {
+            Ok(()) => {
+                step.route(iq.result(None));
+                approval::on_subscriptions_changed(session, &name, &ended, step);
+            }
+            Err(error) => step.refuse(&iq, error),
+        },
+    );
     Ok(IqAnswer::Deferred)
 }
 
@@ -174,9 +227,11 @@ pub(super) fn own_subscriptions<C: NodeContainer>(
     let user = sender(iq)?.to_bare();
     let of_node = |(name, node): (&str, &Node)| -> Vec<Element> {
         let own = node.subscriptions_of(&user).into_iter();
-        own.map(|(jid, state)| element(ns::PUBSUB, name, jid, Some(state))).collect()
+        own.map(|(jid, state)| element(ns::PUBSUB, name, jid, Some(state)))
+            .collect()
     };
-    let list = el("subscriptions", ns::PUBSUB).children_of(requested_nodes(cx, request).flat_map(of_node));
+    let list =
+        el("subscriptions", ns::PUBSUB).children_of(requested_nodes(cx, request).flat_map(of_node));
     Ok(IqAnswer::Result(Some(el("pubsub", ns::PUBSUB).child(list))))
 }
 
@@ -189,10 +244,12 @@ pub(super) fn own_affiliations<C: NodeContainer>(
     let user = sender(iq)?;
     let of_node = |(name, node): (&str, &Node)| {
         let affiliation = affiliation(cx.session, cx.step, node, user);
-        let element =
-            el("affiliation", ns::PUBSUB).with("node", name).with("affiliation", affiliation.name());
+        let element = el("affiliation", ns::PUBSUB)
+            .with("node", name)
+            .with("affiliation", affiliation.name());
         (affiliation != Affiliation::None).then_some(element)
     };
-    let list = el("affiliations", ns::PUBSUB).children_of(requested_nodes(cx, request).filter_map(of_node));
+    let list = el("affiliations", ns::PUBSUB)
+        .children_of(requested_nodes(cx, request).filter_map(of_node));
     Ok(IqAnswer::Result(Some(el("pubsub", ns::PUBSUB).child(list))))
 }

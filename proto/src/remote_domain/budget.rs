@@ -38,35 +38,58 @@ impl RemoteDomain {
         step: &mut Step<'_, ExternalDomain<Direction>>,
     ) -> Result<(), StanzaError> {
         check_size(stanza, PRESENCE_BYTES_MAX)?;
-        if self.transient.free_answers > 0 && matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))
+        if self.transient.free_answers > 0
+            && matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))
         {
             self.transient.free_answers -= 1;
             if stanza.content_bytes() <= FREE_ANSWER_BYTES_MAX {
                 return Ok(());
             }
         }
-        let (rules, now) = (step.options.federation.rules(), Duration::from_millis(step.now.0));
-        let (rule, budget) = (rules.rule_for(self.address.as_str()), &mut self.transient.budget);
+        let (rules, now) = (
+            step.options.federation.rules(),
+            Duration::from_millis(step.now.0),
+        );
+        let (rule, budget) = (
+            rules.rule_for(self.address.as_str()),
+            &mut self.transient.budget,
+        );
         let bytes = budget.charge(true, stanza.content_bytes() as u64, &rule.bytes(), now);
         let stanzas = budget.charge(false, 1, &rule.stanzas(), now);
         self.budgets.keep_until(self.transient.budget.full_at());
         let wait = bytes.max(stanzas);
-        let Some(socket) =
-            self.connection(sid).map(|connection| connection.socket).filter(|_| !wait.is_zero())
+        let Some(socket) = self
+            .connection(sid)
+            .map(|connection| connection.socket)
+            .filter(|_| !wait.is_zero())
         else {
             return Ok(());
         };
-        let limit = if bytes > stanzas { "bytes_per_minute_max" } else { "stanzas_per_minute_max" };
+        let limit = if bytes > stanzas {
+            "bytes_per_minute_max"
+        } else {
+            "stanzas_per_minute_max"
+        };
         let is_refused = !slow_down(socket, wait, step);
-        step.out.budget_excess =
-            Some(self.transient.budget.excess(self.address.clone(), limit, is_refused, step));
+        step.out.budget_excess = Some(self.transient.budget.excess(
+            self.address.clone(),
+            limit,
+            is_refused,
+            step,
+        ));
         if !is_refused {
             return Ok(());
         }
-        if let Some(why) = self.transient.budget.count_refusal(socket, self.connections.len(), step) {
+        if let Some(why) = self
+            .transient
+            .budget
+            .count_refusal(socket, self.connections.len(), step)
+        {
             self.end(sid, why, step);
         }
         let text = "Your server sends more than this server accepts. Please try again in a minute.";
-        Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
+        Err(Condition::ResourceConstraint
+            .text(text)
+            .of_type(ErrorType::Wait))
     }
 }

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::external::{Change, Connection, ExternalDomain, NO_SOCKET, Protocol, partition, refuse};
 use crate::machine::{
-    ClusterTime, Connect, Effect, Env, Machine, Order, SessionId, SessionRequest, SocketId, Step, ToSocket,
-    Unreachable,
+    ClusterTime, Connect, Effect, Env, Machine, Order, SessionId, SessionRequest, SocketId, Step,
+    ToSocket, Unreachable,
 };
 use crate::options::RemoteKind;
 use crate::session::budget::Budget;
@@ -92,8 +92,13 @@ impl Protocol for Direction {
         if !domain.is_allowed(step) {
             return step.refuse(&stanza, domain.denial(step));
         }
-        let Some(local) = stanza.from.as_ref().map(|from| from.domain().as_str()) else { return };
-        if let Some(sid) = domain.connection_from(local).map(|connection| connection.sid) {
+        let Some(local) = stanza.from.as_ref().map(|from| from.domain().as_str()) else {
+            return;
+        };
+        if let Some(sid) = domain
+            .connection_from(local)
+            .map(|connection| connection.sid)
+        {
             domain.count_request(&stanza, step);
             return domain.write(sid, stanza, step);
         }
@@ -127,10 +132,17 @@ impl Protocol for Direction {
     ) -> bool {
         if !domain.is_allowed(step) {
             let why = "this server does not federate with yours";
-            domain.end(sid, StreamError::with_text(StreamCondition::PolicyViolation, why), step);
+            domain.end(
+                sid,
+                StreamError::with_text(StreamCondition::PolicyViolation, why),
+                step,
+            );
             return false;
         }
-        domain.charge(sid, stanza, step).map_err(|error| step.refuse(stanza, error)).is_ok()
+        domain
+            .charge(sid, stanza, step)
+            .map_err(|error| step.refuse(stanza, error))
+            .is_ok()
     }
 
     /// Another connection is made if stanzas wait.
@@ -143,7 +155,9 @@ impl Protocol for Direction {
         if !domain.is_allowed(step) {
             return domain.refuse_all(sid, &domain.denial(step), step);
         }
-        let Some(connection) = domain.connection(sid) else { return };
+        let Some(connection) = domain.connection(sid) else {
+            return;
+        };
         match (connection.queue.queue.front(), connection.state.sender()) {
             (Some(oldest), _) if step.now.0 > oldest.at.0 + RETRY_MILLIS_MAX => {
                 Self::give_up(domain, sid, step)
@@ -156,33 +170,51 @@ impl Protocol for Direction {
         }
     }
 
-    fn give_up(domain: &mut RemoteDomain, sid: SessionId, step: &mut Step<'_, ExternalDomain<Self>>) {
+    fn give_up(
+        domain: &mut RemoteDomain,
+        sid: SessionId,
+        step: &mut Step<'_, ExternalDomain<Self>>,
+    ) {
         let connection = domain.connection(sid);
-        let from = connection.and_then(|connection| connection.state.sender()).unwrap_or_default();
+        let from = connection
+            .and_then(|connection| connection.state.sender())
+            .unwrap_or_default();
         // If no timeout has passed, the queue is full. The error differs, so that rooms do not treat the server as
         // unreachable.
-        let queue =
-            connection.map(|it| &it.queue).filter(|it| it.detached.is_none_or(|it| it.until > step.now));
+        let queue = connection
+            .map(|it| &it.queue)
+            .filter(|it| it.detached.is_none_or(|it| it.until > step.now));
         let oldest = queue.and_then(|it| it.queue.front());
-        let error = match oldest.is_some_and(|oldest| step.now.0 <= oldest.at.0 + RETRY_MILLIS_MAX) {
+        let error = match oldest.is_some_and(|oldest| step.now.0 <= oldest.at.0 + RETRY_MILLIS_MAX)
+        {
             true => Condition::ResourceConstraint.text(format!(
                 "This was not delivered: too much is waiting for the server of {}.",
                 domain.address
             )),
             false => Self::unavailable(&domain.address),
         };
-        let failure = Unreachable { from: from.into(), error };
+        let failure = Unreachable {
+            from: from.into(),
+            error,
+        };
         domain.fail(sid, failure, step);
     }
 
     fn unavailable(domain: &BareJid) -> StanzaError {
-        Condition::RemoteServerTimeout
-            .text(format!("This was not delivered: the server of {domain} does not answer."))
+        Condition::RemoteServerTimeout.text(format!(
+            "This was not delivered: the server of {domain} does not answer."
+        ))
     }
 
-    fn handle_order(domain: &mut RemoteDomain, order: Order, step: &mut Step<'_, ExternalDomain<Self>>) {
+    fn handle_order(
+        domain: &mut RemoteDomain,
+        order: Order,
+        step: &mut Step<'_, ExternalDomain<Self>>,
+    ) {
         if let Order::Unreachable(failure) = order
-            && let Some(waiting) = domain.connection_from(&failure.from).filter(|it| !it.queue.is_attached())
+            && let Some(waiting) = domain
+                .connection_from(&failure.from)
+                .filter(|it| !it.queue.is_attached())
         {
             match failure.error.condition {
                 Condition::ResourceConstraint => {
@@ -195,7 +227,10 @@ impl Protocol for Direction {
 
     /// The new owner makes the connections that the previous one was making.
     fn on_takeover(domain: &mut RemoteDomain, step: &mut Step<'_, ExternalDomain<Self>>) {
-        let waiting = domain.connections.iter().filter(|connection| !connection.queue.is_attached());
+        let waiting = domain
+            .connections
+            .iter()
+            .filter(|connection| !connection.queue.is_attached());
         waiting.for_each(|it| domain.connect(it.sid, false, step));
     }
 }
@@ -207,12 +242,17 @@ impl RemoteDomain {
     }
 
     fn denial(&self, env: &Env<'_>) -> StanzaError {
-        env.options.federation.rules().refusal(self.address.as_str())
+        env.options
+            .federation
+            .rules()
+            .refusal(self.address.as_str())
     }
 
     /// The connection on which this local domain sends.
     fn connection_from(&self, local: &str) -> Option<&Connection<Direction>> {
-        self.connections.iter().find(|connection| connection.state.sender() == Some(local))
+        self.connections
+            .iter()
+            .find(|connection| connection.state.sender() == Some(local))
     }
 
     /// Finds or adds the connection for a socket. If both servers have opened a bidirectional connection, each sends on
@@ -224,10 +264,19 @@ impl RemoteDomain {
         step: &mut Step<'_, ExternalDomain<Direction>>,
     ) -> Result<SessionId, StanzaError> {
         // The socket repeats its request if the answer was lost in a failover.
-        if let Some(known) = self.connections.iter().find(|connection| connection.socket == socket) {
+        if let Some(known) = self
+            .connections
+            .iter()
+            .find(|connection| connection.socket == socket)
+        {
             return Ok(known.sid);
         }
-        match (direction.sender().and_then(|local| self.connection_from(local)), &direction) {
+        match (
+            direction
+                .sender()
+                .and_then(|local| self.connection_from(local)),
+            &direction,
+        ) {
             (None, _) => {}
             (Some(waiting), _) if !waiting.queue.is_attached() => {
                 let sid = waiting.sid;
@@ -236,28 +285,47 @@ impl RemoteDomain {
             }
             (Some(_), Direction::Bidirectional(_)) => direction = Direction::Inbound,
             (Some(_), _) => {
-                return Err(Condition::Conflict.text("There is a connection between these domains already."));
+                return Err(Condition::Conflict
+                    .text("There is a connection between these domains already."));
             }
         }
         if self.connections.len()
-            >= step.options.federation.rules().rule_for(self.address.as_str()).connections_max
+            >= step
+                .options
+                .federation
+                .rules()
+                .rule_for(self.address.as_str())
+                .connections_max
         {
-            return Err(
-                Condition::ResourceConstraint.text("There are too many connections between these servers.")
-            );
+            return Err(Condition::ResourceConstraint
+                .text("There are too many connections between these servers."));
         }
         Ok(self.add(socket, direction, step))
     }
 
     /// Refuses the stanzas of a connection. For a while, later stanzas of its local domain are refused at once.
-    fn fail(&mut self, sid: SessionId, failure: Unreachable, step: &mut Step<'_, ExternalDomain<Direction>>) {
+    fn fail(
+        &mut self,
+        sid: SessionId,
+        failure: Unreachable,
+        step: &mut Step<'_, ExternalDomain<Direction>>,
+    ) {
         self.refuse_all(sid, &failure.error, step);
-        self.transient.failures.push((ClusterTime(step.now.0 + BACKOFF_MILLIS), failure));
+        self.transient
+            .failures
+            .push((ClusterTime(step.now.0 + BACKOFF_MILLIS), failure));
     }
 
     /// The share of the sender that has caused an attempt is full. The stanzas of other senders get a new attempt.
-    fn refuse_first_sender(&mut self, sid: SessionId, error: &StanzaError, step: &mut Step<'_, Self>) {
-        let (waiting, sender) = (self.unconfirmed(sid), |it: &Stanza| it.from.as_ref().map(Jid::to_bare));
+    fn refuse_first_sender(
+        &mut self,
+        sid: SessionId,
+        error: &StanzaError,
+        step: &mut Step<'_, Self>,
+    ) {
+        let (waiting, sender) = (self.unconfirmed(sid), |it: &Stanza| {
+            it.from.as_ref().map(Jid::to_bare)
+        });
         let first = waiting.first().and_then(sender);
         self.commit(Change::Removed(sid), step);
         for stanza in waiting {
@@ -268,10 +336,23 @@ impl RemoteDomain {
         }
     }
 
-    fn connect(&self, sid: SessionId, is_reconnect: bool, step: &mut Step<'_, ExternalDomain<Direction>>) {
-        let Some(connection) = self.connection(sid) else { return };
-        let Some(local) = connection.state.sender() else { return };
-        let sender = connection.queue.queue.front().and_then(|oldest| oldest.stanza.from.as_ref());
+    fn connect(
+        &self,
+        sid: SessionId,
+        is_reconnect: bool,
+        step: &mut Step<'_, ExternalDomain<Direction>>,
+    ) {
+        let Some(connection) = self.connection(sid) else {
+            return;
+        };
+        let Some(local) = connection.state.sender() else {
+            return;
+        };
+        let sender = connection
+            .queue
+            .queue
+            .front()
+            .and_then(|oldest| oldest.stanza.from.as_ref());
         step.out.effects.push(Effect::Connect(Connect {
             from: local.into(),
             sender: sender.map_or(local, |it| it.as_bare_str()).into(),

@@ -11,7 +11,9 @@ impl Room {
     /// The occupants of a user, except those that have entered with a stronger credential.
     fn occupants_of(&self, user: &Requester, env: &Env<'_>) -> impl Iterator<Item = &Occupant> {
         let own = self.affiliation(user, env);
-        self.occupants.of_user(user).filter(move |occupant| occupant.affiliation <= own)
+        self.occupants
+            .of_user(user)
+            .filter(move |occupant| occupant.affiliation <= own)
     }
 
     fn is_inside(&self, user: &Requester, env: &Env<'_>) -> bool {
@@ -20,9 +22,15 @@ impl Room {
 
     /// The affiliation that decides on content. An administrative role counts only with the scope `content`.
     pub(super) fn reader_affiliation(&self, user: &Requester, env: &Env<'_>) -> Affiliation {
-        let reads_all = env.options.reads_content(user, self.address.domain().as_str())
+        let reads_all = env
+            .options
+            .reads_content(user, self.address.domain().as_str())
             || env.options.is_host_address(user);
-        if reads_all { Affiliation::Owner } else { self.own_affiliation(user) }
+        if reads_all {
+            Affiliation::Owner
+        } else {
+            self.own_affiliation(user)
+        }
     }
 
     /// The lowest affiliation that reads from outside.
@@ -48,10 +56,15 @@ impl Room {
     /// Audits each join and each request of an administrator whose own affiliation does not permit reading.
     pub fn audit_role(&self, stanza: &Stanza, env: &Env<'_>) {
         let is_request = stanza.is_request() && stanza.to.as_ref().is_some_and(|to| to.is_bare());
-        let from = stanza.from.as_ref().filter(|_| is_request || stanza.facts.contains(Facts::MUC));
+        let from = stanza
+            .from
+            .as_ref()
+            .filter(|_| is_request || stanza.facts.contains(Facts::MUC));
         if let Some(user) = from.map(Requester::of)
             && self.own_affiliation(&user) < self.reader_affiliation_min()
-            && env.options.administers(&user, self.address.domain().as_str())
+            && env
+                .options
+                .administers(&user, self.address.domain().as_str())
         {
             env.options.audit_access(
                 &user,
@@ -71,21 +84,32 @@ impl Room {
     /// Whether a user sees the real addresses of occupants: now, or after entering if the user is absent.
     pub fn shows_addresses(&self, user: &Requester, env: &Env<'_>) -> bool {
         match self.is_inside(user, env) {
-            true => self.occupants_of(user, env).any(|occupant| self.sees_jids(occupant.role)),
+            true => self
+                .occupants_of(user, env)
+                .any(|occupant| self.sees_jids(occupant.role)),
             false => self.sees_jids(self.affiliation(user, env).default_role(&self.config)),
         }
     }
 
     /// The occupants whose presence shows a user in the room their real addresses.
-    pub fn identified_occupants(&self, user: &Requester, env: &Env<'_>) -> impl Iterator<Item = &Occupant> {
-        let is_shown =
-            self.occupants_of(user, env).any(|own| !own.is_hidden) && self.shows_addresses(user, env);
-        self.occupants.visible().filter(move |occupant| is_shown && self.config.broadcasts(occupant.role))
+    pub fn identified_occupants(
+        &self,
+        user: &Requester,
+        env: &Env<'_>,
+    ) -> impl Iterator<Item = &Occupant> {
+        let is_shown = self.occupants_of(user, env).any(|own| !own.is_hidden)
+            && self.shows_addresses(user, env);
+        self.occupants
+            .visible()
+            .filter(move |occupant| is_shown && self.config.broadcasts(occupant.role))
     }
 
     /// Whether the room is listed, and every user who is not banned can enter it.
     pub fn is_open_to_all(&self) -> bool {
-        !self.locked && self.config.public && !self.config.members_only && self.config.password.is_none()
+        !self.locked
+            && self.config.public
+            && !self.config.members_only
+            && self.config.password.is_none()
     }
 
     /// Checks that the sender can read the archive (XEP-0313 §6.1.2).
@@ -93,7 +117,11 @@ impl Room {
     /// # Errors
     /// `forbidden`, with a text for the user.
     pub fn may_read(&self, iq: &Stanza, env: &Env<'_>) -> Result<(), StanzaError> {
-        match iq.from.as_ref().is_some_and(|from| self.shows_content(&Requester::of(from), env)) {
+        match iq
+            .from
+            .as_ref()
+            .is_some_and(|from| self.shows_content(&Requester::of(from), env))
+        {
             true => Ok(()),
             false => Err(Condition::Forbidden.text("You may not read the history of this room.")),
         }

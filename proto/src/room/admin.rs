@@ -30,7 +30,11 @@ pub const REASON_BYTES_MAX: usize = 2_048;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Item {
     /// The new role of an occupant, given by nickname.
-    Role { nick: String, role: Role, reason: Option<String> },
+    Role {
+        nick: String,
+        role: Role,
+        reason: Option<String>,
+    },
     /// The new affiliation of a user, with the new reserved nickname if that changes too.
     Affiliation {
         user: BareJid,
@@ -72,9 +76,15 @@ impl Room {
     /// Answers with a list, by affiliation or by role.
     pub(super) fn list(&self, iq: &Stanza, user: &Requester, step: &mut Step<'_, Self>) {
         let query = iq.child("query", ns::MUC_ADMIN);
-        let item = query.as_ref().and_then(|query| query.get_child("item", ns::MUC_ADMIN));
-        let affiliation = item.and_then(|item| item.attr("affiliation")).and_then(Affiliation::parse);
-        let role = item.and_then(|item| item.attr("role")).and_then(Role::parse);
+        let item = query
+            .as_ref()
+            .and_then(|query| query.get_child("item", ns::MUC_ADMIN));
+        let affiliation = item
+            .and_then(|item| item.attr("affiliation"))
+            .and_then(Affiliation::parse);
+        let role = item
+            .and_then(|item| item.attr("role"))
+            .and_then(Role::parse);
         let may = match (affiliation, role) {
             (Some(affiliation), None) => self.may_list(affiliation, user, step),
             (None, Some(_)) => self.is_moderator(iq, user, step),
@@ -84,26 +94,41 @@ impl Room {
             return step.refuse(iq, Condition::Forbidden.text("You may not see this list."));
         }
         let has_role = |occupant: &&Occupant| Some(occupant.role) == role;
-        if affiliation.is_none() && self.occupants.iter().filter(has_role).count() > ROLE_ITEMS_MAX {
-            let text =
-                format!("More than {ROLE_ITEMS_MAX} occupants have this role, so the room cannot list them.");
+        if affiliation.is_none() && self.occupants.iter().filter(has_role).count() > ROLE_ITEMS_MAX
+        {
+            let text = format!(
+                "More than {ROLE_ITEMS_MAX} occupants have this role, so the room cannot list them."
+            );
             return step.refuse(iq, Condition::ResourceConstraint.text(text));
         }
         let items: Vec<_> = match (affiliation, role) {
             (Some(affiliation), _) => self.affiliated(affiliation).collect(),
-            (None, _) => self.occupants.iter().filter(has_role).map(occupant_item).collect(),
+            (None, _) => self
+                .occupants
+                .iter()
+                .filter(has_role)
+                .map(occupant_item)
+                .collect(),
         };
         step.route(iq.result(Some(&el("query", ns::MUC_ADMIN).children_of(items))));
     }
 
     fn affiliated(&self, affiliation: Affiliation) -> impl Iterator<Item = Element> {
-        let entries = self.affiliations.iter().filter(move |(_, entry)| entry.affiliation == affiliation);
+        let entries = self
+            .affiliations
+            .iter()
+            .filter(move |(_, entry)| entry.affiliation == affiliation);
         let granted = (affiliation == Affiliation::Member).then(|| self.granted_members());
         let member = |user: &BareJid| {
-            el("item", ns::MUC_ADMIN).with("affiliation", "member").with("jid", user.as_str())
+            el("item", ns::MUC_ADMIN)
+                .with("affiliation", "member")
+                .with("jid", user.as_str())
         };
         let own = entries.map(|(user, entry)| {
-            let reason = entry.reason.as_ref().map(|reason| el("reason", ns::MUC_ADMIN).text_of(reason));
+            let reason = entry
+                .reason
+                .as_ref()
+                .map(|reason| el("reason", ns::MUC_ADMIN).text_of(reason));
             el("item", ns::MUC_ADMIN)
                 .with("affiliation", entry.affiliation.name())
                 .with("jid", user.as_str())
@@ -127,7 +152,11 @@ impl Room {
         own: Affiliation,
         is_there: impl FnOnce() -> bool,
     ) -> bool {
-        let least = if list >= Affiliation::Admin { Affiliation::Owner } else { Affiliation::Admin };
+        let least = if list >= Affiliation::Admin {
+            Affiliation::Owner
+        } else {
+            Affiliation::Admin
+        };
         let is_open = self.config.whois == Whois::Anyone && list >= Affiliation::Member;
         own >= least || (is_open && (own >= Affiliation::Member || is_there()))
     }
@@ -144,13 +173,18 @@ impl Room {
         if !self.is_moderator(&iq, user, step) {
             return step.refuse(
                 &iq,
-                Condition::Forbidden.text("Only moderators and administrators of this room may do that."),
+                Condition::Forbidden
+                    .text("Only moderators and administrators of this room may do that."),
             );
         }
-        let items = iq.child("query", ns::MUC_ADMIN).ok_or_else(|| malformed("it is empty"));
+        let items = iq
+            .child("query", ns::MUC_ADMIN)
+            .ok_or_else(|| malformed("it is empty"));
         let items = items.and_then(|query| self.parse_items(&query));
         let checked = items.and_then(|items| {
-            items.iter().try_for_each(|item| self.check_permission(item, &iq, user, step))?;
+            items
+                .iter()
+                .try_for_each(|item| self.check_permission(item, &iq, user, step))?;
             self.keeps_an_owner(&items)?;
             self.fits(&items, step)?;
             self.charge_changes(self.changed_by(&items), user, step)?;
@@ -163,25 +197,53 @@ impl Room {
     }
 
     /// Applies permitted items after the store has written them.
-    pub(super) fn store_and_apply(&mut self, items: Vec<Item>, iq: Stanza, step: &mut Step<'_, Self>) {
-        let writes = if self.config.persistent { self.affiliation_writes(&items, &iq, step) } else { vec![] };
-        self.store_then(writes, iq, step, move |room, iq, step| room.apply_items(items, iq, step));
+    pub(super) fn store_and_apply(
+        &mut self,
+        items: Vec<Item>,
+        iq: Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
+        let writes = if self.config.persistent {
+            self.affiliation_writes(&items, &iq, step)
+        } else {
+            vec![]
+        };
+        self.store_then(writes, iq, step, move |room, iq, step| {
+            room.apply_items(items, iq, step)
+        });
     }
 
     fn parse_items(&self, query: &Element) -> Result<Vec<Item>, StanzaError> {
-        let items = query.children().filter(|child| child.is("item", ns::MUC_ADMIN));
-        let mut items = items.map(|item| self.read_item(item)).collect::<Result<Vec<_>, _>>()?;
+        let items = query
+            .children()
+            .filter(|child| child.is("item", ns::MUC_ADMIN));
+        let mut items = items
+            .map(|item| self.read_item(item))
+            .collect::<Result<Vec<_>, _>>()?;
         // All occupants are told of each change, so a request can change each person once. The last item counts.
         let mut seen = BTreeSet::new();
-        let mut is_last: Vec<_> = items.iter().rev().map(|item| seen.insert(item.target())).collect();
+        let mut is_last: Vec<_> = items
+            .iter()
+            .rev()
+            .map(|item| seen.insert(item.target()))
+            .collect();
         items.retain(|_| is_last.pop().unwrap_or_default());
-        if items.is_empty() { Err(malformed("it changes nothing")) } else { Ok(items) }
+        if items.is_empty() {
+            Err(malformed("it changes nothing"))
+        } else {
+            Ok(items)
+        }
     }
 
     fn read_item(&self, item: &Element) -> Result<Item, StanzaError> {
-        let reason =
-            item.get_child("reason", ns::MUC_ADMIN).map(Element::text).filter(|reason| !reason.is_empty());
-        if reason.as_ref().is_some_and(|reason| reason.len() > REASON_BYTES_MAX) {
+        let reason = item
+            .get_child("reason", ns::MUC_ADMIN)
+            .map(Element::text)
+            .filter(|reason| !reason.is_empty());
+        if reason
+            .as_ref()
+            .is_some_and(|reason| reason.len() > REASON_BYTES_MAX)
+        {
             return Err(Condition::NotAcceptable.text("The reason is too long."));
         }
         let jid = item.attr("jid").map(Jid::new).transpose()?;
@@ -196,16 +258,30 @@ impl Room {
                     // Some clients send only the nickname.
                     (None, Some(nick)) => {
                         let nick = self.normalize_nick(&nick)?;
-                        (self.occupants.by_nickname(&nick).ok_or_else(no_occupant)?.user.clone(), None)
+                        (
+                            self.occupants
+                                .by_nickname(&nick)
+                                .ok_or_else(no_occupant)?
+                                .user
+                                .clone(),
+                            None,
+                        )
                     }
                     (None, None) => return Err(malformed("it names no user")),
                 };
                 let nick = nick.map(|nick| self.normalize_nick(&nick)).transpose()?;
-                Ok(Item::Affiliation { user, affiliation, nick, reason, self_registered: false })
+                Ok(Item::Affiliation {
+                    user,
+                    affiliation,
+                    nick,
+                    reason,
+                    self_registered: false,
+                })
             }
             (None, Some(role)) => {
                 let role = Role::parse(role).ok_or_else(|| malformed("there is no such role"))?;
-                let nick = self.normalize_nick(&nick.ok_or_else(|| malformed("it names no user"))?)?;
+                let nick =
+                    self.normalize_nick(&nick.ok_or_else(|| malformed("it names no user"))?)?;
                 Ok(Item::Role { nick, role, reason })
             }
             _ => Err(malformed("it must change either an affiliation or a role")),
@@ -217,7 +293,12 @@ impl Room {
         if nick.is_empty() {
             return Ok(String::new());
         }
-        Ok(self.address.with_resource_str(nick)?.resource().as_str().to_owned())
+        Ok(self
+            .address
+            .with_resource_str(nick)?
+            .resource()
+            .as_str()
+            .to_owned())
     }
 
     /// Applies permitted and stored items. Removed occupants are told first, then the sender, then all others (§8.2).
@@ -225,14 +306,23 @@ impl Room {
         let actor = self.sender(iq).map(|sender| sender.nick().to_owned());
         let (by, mut updates) = (changer(iq, step), Vec::new());
         let are_few = items.len() <= CHANGES_MAX;
-        let bans_domains = items.iter().any(|item| item.user().is_some_and(|user| user.node().is_none()));
+        let bans_domains = items
+            .iter()
+            .any(|item| item.user().is_some_and(|user| user.node().is_none()));
         for item in items {
-            let version = if are_few { self.version_if_wanted() } else { None };
+            let version = if are_few {
+                self.version_if_wanted()
+            } else {
+                None
+            };
             // A larger request invites nobody, because one request must not cause thousands of messages.
             if let Some(user) = self.new_member(&item).filter(|_| are_few) {
                 self.invite_new_member(user, iq, step);
             }
-            let managed = item.user().filter(|_| step.options.is_node_request(iq)).cloned();
+            let managed = item
+                .user()
+                .filter(|_| step.options.is_node_request(iq))
+                .cloned();
             let entry = self.entry(&item, iq, step);
             let absent = self.apply_item(
                 item,
@@ -242,7 +332,9 @@ impl Room {
                 step,
             );
             // Only local members get a nickname. The affiliation does not depend on it.
-            managed.iter().for_each(|user| drop(self.assign_nick(user, step)));
+            managed
+                .iter()
+                .for_each(|user| drop(self.assign_nick(user, step)));
             if let Some((user, old)) = absent.filter(|_| are_few) {
                 self.broadcast_absent_affiliation(&user, old, version, step);
             }
@@ -256,26 +348,47 @@ impl Room {
     }
 
     /// The writes that store the new affiliations.
-    pub(super) fn affiliation_writes(&self, items: &[Item], iq: &Stanza, env: &Env<'_>) -> Vec<Write> {
-        let write = |item: &Item| Some(self.entry_writes(item.user()?, self.entry(item, iq, env).as_ref()));
+    pub(super) fn affiliation_writes(
+        &self,
+        items: &[Item],
+        iq: &Stanza,
+        env: &Env<'_>,
+    ) -> Vec<Write> {
+        let write =
+            |item: &Item| Some(self.entry_writes(item.user()?, self.entry(item, iq, env).as_ref()));
         items.iter().filter_map(write).flatten().collect()
     }
 
     /// The entry of a user after an item; `None` removes the entry.
     fn entry(&self, item: &Item, iq: &Stanza, env: &Env<'_>) -> Option<Entry> {
-        let Item::Affiliation { user, affiliation, nick, reason, self_registered } = item else {
+        let Item::Affiliation {
+            user,
+            affiliation,
+            nick,
+            reason,
+            self_registered,
+        } = item
+        else {
             return None;
         };
-        let old = self.affiliations.get(user).and_then(|entry| entry.nick.clone());
+        let old = self
+            .affiliations
+            .get(user)
+            .and_then(|entry| entry.nick.clone());
         // Outcasts have no reserved nickname (§9.1). An empty nickname removes the reservation (§9.5).
-        let nick =
-            nick.clone().or(old).filter(|nick| !nick.is_empty() && *affiliation != Affiliation::Outcast);
+        let nick = nick
+            .clone()
+            .or(old)
+            .filter(|nick| !nick.is_empty() && *affiliation != Affiliation::Outcast);
         let by = changer(iq, env);
-        let granted_by =
-            match self.affiliations.get(user).filter(|old| old.affiliation >= Affiliation::Member) {
-                Some(old) if by.as_ref().is_some_and(|by| by != user) => old.granted_by.clone(),
-                _ => by.filter(|_| *affiliation >= Affiliation::Member),
-            };
+        let granted_by = match self
+            .affiliations
+            .get(user)
+            .filter(|old| old.affiliation >= Affiliation::Member)
+        {
+            Some(old) if by.as_ref().is_some_and(|by| by != user) => old.granted_by.clone(),
+            _ => by.filter(|_| *affiliation >= Affiliation::Member),
+        };
         let entry = Entry {
             affiliation: *affiliation,
             nick,
@@ -298,10 +411,25 @@ impl Room {
         match item {
             Item::Role { nick, role, reason } => {
                 let occupant = self.occupants.by_nickname(&nick).cloned()?;
-                let codes = if role == Role::None { vec![307] } else { vec![] };
-                let notice = Notice { codes, reason, actor: actor.cloned(), ..Notice::default() };
+                let codes = if role == Role::None {
+                    vec![307]
+                } else {
+                    vec![]
+                };
+                let notice = Notice {
+                    codes,
+                    reason,
+                    actor: actor.cloned(),
+                    ..Notice::default()
+                };
                 let affiliation = occupant.affiliation;
-                updates.push(self.set_affiliation_and_role(occupant, affiliation, role, notice, step));
+                updates.push(self.set_affiliation_and_role(
+                    occupant,
+                    affiliation,
+                    role,
+                    notice,
+                    step,
+                ));
                 None
             }
             Item::Affiliation { user, reason, .. } => {
@@ -313,7 +441,12 @@ impl Room {
                 for occupant in here {
                     let now = self.occupant_affiliation(&occupant, step);
                     let (reason, versions) = (reason.clone(), versions.clone());
-                    let notice = Notice { reason, actor: actor.cloned(), versions, ..Notice::default() };
+                    let notice = Notice {
+                        reason,
+                        actor: actor.cloned(),
+                        versions,
+                        ..Notice::default()
+                    };
                     updates.push(self.reaffiliate(occupant, now, notice, step));
                 }
                 is_absent.then_some((user, old))
@@ -328,26 +461,52 @@ impl Room {
         updates: &mut Vec<OccupantUpdate>,
         step: &mut Step<'_, Self>,
     ) {
-        let is_banned =
-            |occupant: &&Occupant| self.occupant_affiliation(occupant, step) == Affiliation::Outcast;
-        for occupant in self.occupants.iter().filter(is_banned).cloned().collect::<Vec<_>>() {
-            let reason =
-                self.affiliations.get(&occupant.user.to_domain()).and_then(|entry| entry.reason.clone());
-            let notice = Notice { reason, actor: actor.cloned(), ..Notice::default() };
+        let is_banned = |occupant: &&Occupant| {
+            self.occupant_affiliation(occupant, step) == Affiliation::Outcast
+        };
+        for occupant in self
+            .occupants
+            .iter()
+            .filter(is_banned)
+            .cloned()
+            .collect::<Vec<_>>()
+        {
+            let reason = self
+                .affiliations
+                .get(&occupant.user.to_domain())
+                .and_then(|entry| entry.reason.clone());
+            let notice = Notice {
+                reason,
+                actor: actor.cloned(),
+                ..Notice::default()
+            };
             updates.push(self.reaffiliate(occupant, Affiliation::Outcast, notice, step));
         }
     }
 
     /// The user who becomes a member by an item, and is not in the room.
     fn new_member<'a>(&self, item: &'a Item) -> Option<&'a BareJid> {
-        let Item::Affiliation { user, affiliation: Affiliation::Member, .. } = item else { return None };
+        let Item::Affiliation {
+            user,
+            affiliation: Affiliation::Member,
+            ..
+        } = item
+        else {
+            return None;
+        };
         (self.own_affiliation(user) == Affiliation::None && !self.has_user(user)).then_some(user)
     }
 
     /// Invites a new member of a members-only room (§9.5).
     fn invite_new_member(&mut self, user: &BareJid, iq: &Stanza, step: &mut Step<'_, Self>) {
         if let Some(from) = iq.from.as_ref().filter(|_| self.config.members_only) {
-            self.send_invitation(user.clone().into(), &from.to_bare().into(), std::iter::empty(), None, step);
+            self.send_invitation(
+                user.clone().into(),
+                &from.to_bare().into(),
+                std::iter::empty(),
+                None,
+                step,
+            );
         }
     }
 
@@ -363,9 +522,15 @@ impl Room {
         } else if now < Affiliation::Member && self.config.members_only {
             (Some(321), Role::None)
         } else {
-            (None, occupant.role.after(occupant.affiliation, now, &self.config))
+            (
+                None,
+                occupant.role.after(occupant.affiliation, now, &self.config),
+            )
         };
-        let notice = Notice { codes: code.into_iter().collect(), ..notice };
+        let notice = Notice {
+            codes: code.into_iter().collect(),
+            ..notice
+        };
         self.set_affiliation_and_role(occupant, now, role, notice, step)
     }
 
@@ -384,16 +549,33 @@ impl Room {
         if role == Role::None {
             self.remove(&occupant, &notice, step);
         } else {
-            self.commit(Change::AffiliationAndRole(occupant.nick().to_owned(), affiliation, role), step);
-            self.send_presence(&occupant, &occupant.shown().presence, &notice, Audience::Own, step);
+            self.commit(
+                Change::AffiliationAndRole(occupant.nick().to_owned(), affiliation, role),
+                step,
+            );
+            self.send_presence(
+                &occupant,
+                &occupant.shown().presence,
+                &notice,
+                Audience::Own,
+                step,
+            );
         }
-        OccupantUpdate { occupant, notice, was_shown, gains_real_jids }
+        OccupantUpdate {
+            occupant,
+            notice,
+            was_shown,
+            gains_real_jids,
+        }
     }
 }
 
 /// The user who sends a request. `None`: the server sends it.
 fn changer(iq: &Stanza, env: &Env<'_>) -> Option<BareJid> {
-    iq.from.as_ref().filter(|from| !env.options.is_host_address(from)).map(Jid::to_bare)
+    iq.from
+        .as_ref()
+        .filter(|from| !env.options.is_host_address(from))
+        .map(Jid::to_bare)
 }
 
 fn occupant_item(occupant: &Occupant) -> Element {

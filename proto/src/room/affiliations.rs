@@ -14,7 +14,9 @@ use crate::authorization::Requester;
 use crate::machine::Env;
 
 /// The lasting relation of a user to a room, in rising order (XEP-0045 §5.2).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(rename_all = "lowercase")]
 #[allow(missing_docs)]
 pub enum Affiliation {
@@ -27,7 +29,9 @@ pub enum Affiliation {
 }
 
 /// The permissions of an occupant, in rising order (XEP-0045 §5.1).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(rename_all = "lowercase")]
 #[allow(missing_docs)]
 pub enum Role {
@@ -60,7 +64,13 @@ pub struct Entry {
 pub(super) type Affiliations = BTreeMap<BareJid, Entry>;
 
 impl Affiliation {
-    const ALL: [Self; 5] = [Self::Outcast, Self::None, Self::Member, Self::Admin, Self::Owner];
+    const ALL: [Self; 5] = [
+        Self::Outcast,
+        Self::None,
+        Self::Member,
+        Self::Admin,
+        Self::Owner,
+    ];
 
     /// The value of the attribute.
     pub fn name(self) -> &'static str {
@@ -75,7 +85,9 @@ impl Affiliation {
 
     /// Reads the value of the attribute.
     pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|affiliation| affiliation.name() == name)
+        Self::ALL
+            .into_iter()
+            .find(|affiliation| affiliation.name() == name)
     }
 
     /// The role that a user gets on entering (XEP-0045 §5.1.2).
@@ -90,7 +102,12 @@ impl Affiliation {
 }
 
 impl Role {
-    const ALL: [Self; 4] = [Self::None, Self::Visitor, Self::Participant, Self::Moderator];
+    const ALL: [Self; 4] = [
+        Self::None,
+        Self::Visitor,
+        Self::Participant,
+        Self::Moderator,
+    ];
 
     /// The roles that occupants can have.
     pub(super) const OF_OCCUPANTS: [Self; 3] = [Self::Visitor, Self::Participant, Self::Moderator];
@@ -125,12 +142,19 @@ impl Role {
 impl Room {
     /// The affiliation of the sender of a stanza. Administrators of the domain own all its rooms.
     pub fn affiliation(&self, user: &Requester, env: &Env<'_>) -> Affiliation {
-        if self.is_service_admin(user, env) { Affiliation::Owner } else { self.own_affiliation(user) }
+        if self.is_service_admin(user, env) {
+            Affiliation::Owner
+        } else {
+            self.own_affiliation(user)
+        }
     }
 
     /// The affiliation that an occupant must have. Its clients share it, so the weakest credential decides.
     pub(super) fn occupant_affiliation(&self, occupant: &Occupant, env: &Env<'_>) -> Affiliation {
-        let all = occupant.sessions.iter().map(|session| self.affiliation(&Requester::of(&session.jid), env));
+        let all = occupant
+            .sessions
+            .iter()
+            .map(|session| self.affiliation(&Requester::of(&session.jid), env));
         all.min().unwrap_or_default()
     }
 
@@ -151,11 +175,18 @@ impl Room {
 
     /// The other user, or the other domain, that has made a user a member. See [`crate::author::add_inviter`].
     pub fn inviter_of(&self, member: &BareJid, env: &Env<'_>) -> Option<BareJid> {
-        match self.affiliations.get(member).filter(|_| !self.is_granted(member))?.granted_by.as_ref() {
+        match self
+            .affiliations
+            .get(member)
+            .filter(|_| !self.is_granted(member))?
+            .granted_by
+            .as_ref()
+        {
             Some(inviter) => (inviter != member).then(|| inviter.clone()),
             None => {
                 let domain = env.options.conference(self.address.domain().as_str())?;
-                (domain.name != member.domain().as_str()).then(|| BareJid::stored(&domain.name).ok())?
+                (domain.name != member.domain().as_str())
+                    .then(|| BareJid::stored(&domain.name).ok())?
             }
         }
     }
@@ -164,9 +195,10 @@ impl Room {
     pub fn absent_member(&self, name: &str) -> Option<BareJid> {
         let jid = Jid::new(name).ok()?;
         let user = match jid.resource() {
-            Some(nick) if jid.to_bare() == self.address => {
-                self.reserved_for(&comparable(nick.as_str())).first()?.clone()
-            }
+            Some(nick) if jid.to_bare() == self.address => self
+                .reserved_for(&comparable(nick.as_str()))
+                .first()?
+                .clone(),
             _ => jid.into_bare(),
         };
         let is_member = self.listed_affiliation(&user) >= Affiliation::Member;
@@ -175,12 +207,18 @@ impl Room {
 
     /// Whether a user administers the domain that this room belongs to, or is the server itself.
     pub(super) fn is_service_admin(&self, user: &Requester, env: &Env<'_>) -> bool {
-        env.options.administers(user, self.address.domain().as_str()) || env.options.is_host_address(user)
+        env.options
+            .administers(user, self.address.domain().as_str())
+            || env.options.is_host_address(user)
     }
 
     /// Whether the nickname is reserved for another user.
     pub(super) fn is_reserved(&self, nick: &Nickname, user: &BareJid) -> bool {
-        let mut holders = self.reserved_for(nick).iter().chain(self.keepers_of(nick)).peekable();
+        let mut holders = self
+            .reserved_for(nick)
+            .iter()
+            .chain(self.keepers_of(nick))
+            .peekable();
         match holders.peek() {
             Some(_) => holders.any(|other| other != user),
             None => self.is_name_of_other_member(nick, user),
@@ -190,7 +228,9 @@ impl Room {
     /// The users for whom the nickname is reserved.
     fn reserved_for(&self, nick: &Nickname) -> &[BareJid] {
         let all = self.affiliations.iter();
-        self.reserved.users(nick, || all.filter_map(|(user, entry)| Some((entry.nick.as_deref()?, user))))
+        self.reserved.users(nick, || {
+            all.filter_map(|(user, entry)| Some((entry.nick.as_deref()?, user)))
+        })
     }
 
     /// Changes the affiliation of a user, and the index of reserved nicknames with it.

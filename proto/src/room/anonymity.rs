@@ -12,7 +12,15 @@ use crate::stanza::{Condition, Facts, IqType, Kind, Stanza};
 use crate::xml::{Build, el};
 
 /// Attributes in which clients and servers name the sender, as in `<delay/>`, in Jingle and in items of service discovery.
-const ADDRESS_ATTRIBUTES: [&str; 7] = ["by", "from", "initiator", "jid", "publisher", "responder", "to"];
+const ADDRESS_ATTRIBUTES: [&str; 7] = [
+    "by",
+    "from",
+    "initiator",
+    "jid",
+    "publisher",
+    "responder",
+    "to",
+];
 
 /// Replaces the address of `user`, or of its server, by the occupant JID `alias`. Text that the user wrote stays.
 pub(super) fn hide_sender(stanza: &mut Stanza, user: &BareJid, alias: &Jid) {
@@ -24,15 +32,25 @@ pub(super) fn hide_sender(stanza: &mut Stanza, user: &BareJid, alias: &Jid) {
         return;
     }
     let mut children = stanza.children();
-    if children.iter_mut().map(|child| replace(child, user, alias)).sum::<usize>() > 0 {
+    if children
+        .iter_mut()
+        .map(|child| replace(child, user, alias))
+        .sum::<usize>()
+        > 0
+    {
         stanza.set_children(&children);
     }
 }
 
 /// The same for the answer to an IQ. An error keeps only its condition, and features reduce the payloads that they know.
 pub(super) fn hide_answerer(answer: &mut Stanza, user: &BareJid, alias: &Jid, env: &Env<'_>) {
-    let reduce =
-        |child: &Element| Some((env.features.room().relayed(child.name(), &child.ns())?.anonymous)(child));
+    let reduce = |child: &Element| {
+        Some((env
+            .features
+            .room()
+            .relayed(child.name(), &child.ns())?
+            .anonymous)(child))
+    };
     if answer.kind == Kind::Iq(IqType::Error) {
         let error = condition_only(answer.child("error", ns::CLIENT).as_ref());
         answer.set_children([&error]);
@@ -48,7 +66,9 @@ pub(super) fn hide_stamps(message: &mut Stanza) {
     if !message.facts.contains(Facts::DELAY) {
         return;
     }
-    let Some(alias) = message.from.clone() else { return };
+    let Some(alias) = message.from.clone() else {
+        return;
+    };
     let mut children = message.children();
     hide_stamps_in(children.iter_mut(), &alias);
     message.set_children(&children);
@@ -57,7 +77,10 @@ pub(super) fn hide_stamps(message: &mut Stanza) {
 /// The same for the children of a message from the occupant JID `alias`.
 pub(super) fn hide_stamps_in<'a>(children: impl Iterator<Item = &'a mut Element>, alias: &Jid) {
     for stamp in children.filter(|child| child.is("delay", ns::DELAY)) {
-        let from = stamp.attr("from").and_then(|from| Jid::new(from).ok()).map(Jid::into_bare);
+        let from = stamp
+            .attr("from")
+            .and_then(|from| Jid::new(from).ok())
+            .map(Jid::into_bare);
         if let Some(user) = from.filter(|user| *user != alias.to_bare()) {
             replace(stamp, &user, alias);
         }
@@ -65,8 +88,9 @@ pub(super) fn hide_stamps_in<'a>(children: impl Iterator<Item = &'a mut Element>
 }
 
 fn names(text: &str, user: &BareJid) -> bool {
-    Jid::new(text)
-        .is_ok_and(|jid| jid.domain() == user.domain() && (jid.node().is_none() || jid.node() == user.node()))
+    Jid::new(text).is_ok_and(|jid| {
+        jid.domain() == user.domain() && (jid.node().is_none() || jid.node() == user.node())
+    })
 }
 
 /// Returns the number of replaced attributes.
@@ -78,14 +102,30 @@ pub(super) fn replace(element: &mut Element, user: &BareJid, alias: &Jid) -> usi
             count += 1;
         }
     }
-    count + element.children_mut().map(|child| replace(child, user, alias)).sum::<usize>()
+    count
+        + element
+            .children_mut()
+            .map(|child| replace(child, user, alias))
+            .sum::<usize>()
 }
 
 /// The `by` attribute, the text and the new address in `<gone/>` can all name the occupant (RFC 6120 §8.3.2).
 fn condition_only(error: Option<&Element>) -> Element {
-    let condition = error.and_then(|error| error.children().find_map(|child| Condition::parse(child.name())));
+    let condition = error.and_then(|error| {
+        error
+            .children()
+            .find_map(|child| Condition::parse(child.name()))
+    });
     el("error", ns::CLIENT)
-        .with("type", error.and_then(|error| error.attr("type")).unwrap_or("cancel"))
-        .child(el(condition.unwrap_or(Condition::ServiceUnavailable).name(), ns::STANZAS))
+        .with(
+            "type",
+            error
+                .and_then(|error| error.attr("type"))
+                .unwrap_or("cancel"),
+        )
+        .child(el(
+            condition.unwrap_or(Condition::ServiceUnavailable).name(),
+            ns::STANZAS,
+        ))
         .child(el("text", ns::STANZAS).text_of("This occupant did not accept the request."))
 }

@@ -30,7 +30,10 @@ pub type Entries = Vec<(u64, Vec<u8>)>;
 /// Removes the real author from a recent message. Each new occupant causes this, so the usual case needs no parsing.
 pub(super) fn remove_author(message: &mut Stanza) {
     let is_last = message.facts.contains(Facts::MUC_USER) && message.inner.ends_with(b"</x>");
-    match is_last.then(|| memmem::rfind(&message.inner, AUTHOR_TAG)).flatten() {
+    match is_last
+        .then(|| memmem::rfind(&message.inner, AUTHOR_TAG))
+        .flatten()
+    {
         Some(start) => {
             message.inner.truncate(start);
             message.facts.remove(Facts::MUC_USER);
@@ -65,7 +68,9 @@ impl Room {
     /// The message as it is archived, with its real author.
     pub(super) fn with_author(&self, message: &Stanza) -> Stanza {
         let mut archived = message.clone();
-        let Some(author) = self.author_of(message) else { return archived };
+        let Some(author) = self.author_of(message) else {
+            return archived;
+        };
         add_author(
             &mut archived,
             &author.shown().jid,
@@ -80,17 +85,24 @@ impl Room {
     /// may if the room was not anonymous when the message was written, and is not anonymous now.
     pub(crate) fn hide_author(&self, iq: &Stanza, message: &mut Element, env: &Env<'_>) {
         let author = || message.get_child("x", ns::MUC_USER).cloned();
-        if iq.from.as_ref().is_some_and(|reader| self.hides_message(author, reader, env)) {
+        if iq
+            .from
+            .as_ref()
+            .is_some_and(|reader| self.hides_message(author, reader, env))
+        {
             // An empty message keeps the place of the hidden one, so that paging works (XEP-0313 §3.2).
             *message = Stanza::message(crate::stanza::MessageType::Groupchat)
                 .with_from(self.address.clone())
                 .to_element();
             return;
         }
-        let mark =
-            message.get_child_mut("x", ns::MUC_USER).and_then(|x| x.remove_child("status", ns::MUC_USER));
-        let is_moderator =
-            iq.from.as_ref().is_some_and(|from| self.is_moderator(iq, &Requester::of(from), env));
+        let mark = message
+            .get_child_mut("x", ns::MUC_USER)
+            .and_then(|x| x.remove_child("status", ns::MUC_USER));
+        let is_moderator = iq
+            .from
+            .as_ref()
+            .is_some_and(|from| self.is_moderator(iq, &Requester::of(from), env));
         if is_moderator || mark.is_none() && self.sees_jids(Role::None) {
             return;
         }
@@ -117,24 +129,33 @@ impl Room {
     where
         F: FnOnce(&mut Self, Result<Entries, StanzaError>, &mut Step<'_, Self>) + Send + 'static,
     {
-        let is_recent = self.history.iter().next().is_some_and(|oldest| match page.newest {
-            true => page.before.is_none_or(|before| oldest.id < before),
-            false => page.after.is_some_and(|after| oldest.id <= after.saturating_add(1)),
-        });
+        let is_recent = self
+            .history
+            .iter()
+            .next()
+            .is_some_and(|oldest| match page.newest {
+                true => page.before.is_none_or(|before| oldest.id < before),
+                false => page
+                    .after
+                    .is_some_and(|after| oldest.id <= after.saturating_add(1)),
+            });
         if is_recent || !self.config.persistent {
             let entries = self.history.page(&page);
             return then(self, Ok(entries), step);
         }
         // The secret key distinguishes this room from a later room with the same address.
         let identity = self.digest(b"");
-        step.query(HISTORY.raw().page(&self.address, page), move |room, reply, step| {
-            let entries = match reply {
-                Ok(entries) if room.digest(b"") == identity => Ok(entries),
-                Ok(_) => Err(no_such_message()),
-                Err(error) => Err(store_error(&error)),
-            };
-            then(room, entries, step);
-        });
+        step.query(
+            HISTORY.raw().page(&self.address, page),
+            move |room, reply, step| {
+                let entries = match reply {
+                    Ok(entries) if room.digest(b"") == identity => Ok(entries),
+                    Ok(_) => Err(no_such_message()),
+                    Err(error) => Err(store_error(&error)),
+                };
+                then(room, entries, step);
+            },
+        );
     }
 
     /// Replaces messages in the history and in the archive. If one of them has set the subject, the room has no subject afterwards.
@@ -145,17 +166,30 @@ impl Room {
             let write = |(id, new): &(u64, Stanza)| HISTORY.append(&self.address, *id, new);
             step.persist(messages.iter().map(write).collect());
         }
-        let ids =
-            self.subject.message.iter().flat_map(Stanza::children).filter(|it| it.is("stanza-id", ns::SID));
+        let ids = self
+            .subject
+            .message
+            .iter()
+            .flat_map(Stanza::children)
+            .filter(|it| it.is("stanza-id", ns::SID));
         let subject_id = ids.last().and_then(|id| id.attr("id")?.parse().ok());
         for (id, stanza) in messages {
-            if let Some(at) = self.history.get(id).filter(|_| !is_held).map(|entry| entry.at) {
+            if let Some(at) = self
+                .history
+                .get(id)
+                .filter(|_| !is_held)
+                .map(|entry| entry.at)
+            {
                 self.commit(Change::Replaced(HistoryEntry { id, at, stanza }), step);
             }
             if subject_id == Some(id) {
                 self.commit(Change::Subject(Subject::default()), step);
                 self.persist_subject(step);
-                deliver(self.subject_message(false), self.occupants.receivers(), step);
+                deliver(
+                    self.subject_message(false),
+                    self.occupants.receivers(),
+                    step,
+                );
             }
         }
         self.notify_features(&RoomEvent::Replaced, step);

@@ -9,7 +9,10 @@ use crate::site::inbox::OVERDUE_AFTER;
 use crate::token_bucket::{Rate, TokenBucket};
 
 /// A room takes 2,000 waiting stanzas at once, and then 200 in a second.
-const STANZAS: Rate = Rate { tokens: 2_000, period: Duration::from_secs(10) };
+const STANZAS: Rate = Rate {
+    tokens: 2_000,
+    period: Duration::from_secs(10),
+};
 
 #[derive(Clone, Debug, Default)]
 struct BacklogBudget(TokenBucket);
@@ -17,7 +20,8 @@ struct BacklogBudget(TokenBucket);
 impl Room {
     /// Charges one entry of a backlog. Returns the time for which its confirmation waits.
     pub fn backlog_pause(&mut self, env: &Env<'_>) -> Duration {
-        let (BacklogBudget(bucket), now) = (self.transient.value(), Duration::from_millis(env.now.0));
+        let (BacklogBudget(bucket), now) =
+            (self.transient.value(), Duration::from_millis(env.now.0));
         let pause = bucket.wait_time(1, &STANZAS, now);
         if pause < OVERDUE_AFTER {
             bucket.charge(1, &STANZAS, now);
@@ -37,8 +41,21 @@ mod tests {
         let mut room = Room::new("ball@conference.capulet.lit".parse().unwrap());
         let (options, features) = (&crate::testing::options(), &Features::new(vec![]));
         let (now, queue) = (ClusterTime(1_000_000), Default::default());
-        let env = Env { now, date: Default::default(), random: 1, options, features, queue, arrival: None };
-        let pauses: Vec<_> = (0..5_000).map(|_| room.backlog_pause(&env).as_millis()).collect();
-        assert_eq!([pauses[1_999], pauses[2_199], pauses[4_999]], [0, 1_000, 2_000]);
+        let env = Env {
+            now,
+            date: Default::default(),
+            random: 1,
+            options,
+            features,
+            queue,
+            arrival: None,
+        };
+        let pauses: Vec<_> = (0..5_000)
+            .map(|_| room.backlog_pause(&env).as_millis())
+            .collect();
+        assert_eq!(
+            [pauses[1_999], pauses[2_199], pauses[4_999]],
+            [0, 1_000, 2_000]
+        );
     }
 }

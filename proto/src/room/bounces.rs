@@ -28,8 +28,15 @@ fn is_local(user: &BareJid, env: &Env<'_>) -> bool {
 
 impl Room {
     /// Whether an error from this client says that the client is gone.
-    pub(super) fn indicates_gone(&mut self, from: &FullJid, stanza: &Stanza, env: &Env<'_>) -> bool {
-        let Some(error) = stanza.child("error", ns::CLIENT) else { return false };
+    pub(super) fn indicates_gone(
+        &mut self,
+        from: &FullJid,
+        stanza: &Stanza,
+        env: &Env<'_>,
+    ) -> bool {
+        let Some(error) = stanza.child("error", ns::CLIENT) else {
+            return false;
+        };
         let mut conditions = error.children().filter(|child| child.ns() == ns::STANZAS);
         let user = from.to_bare();
         match conditions.find_map(|child| Condition::parse(child.name())) {
@@ -49,7 +56,8 @@ impl Room {
             ) => true,
             // The rules of federation no longer allow the domain.
             Some(Condition::NotAllowed) => {
-                env.options.is_foreign(&user) && env.options.remote(user.domain().as_str()).is_none()
+                env.options.is_foreign(&user)
+                    && env.options.remote(user.domain().as_str()).is_none()
             }
             // Servers return this error for a client that is gone (RFC 6121 §8.5.3.2.1). Clients and servers answer the same to
             // an unwanted private message. Local accounts name themselves in `by`; most other servers do not.
@@ -81,14 +89,21 @@ impl Room {
 
     /// Whether the error can be the answer to a recent private message. While the list is full, this holds for every error.
     fn may_answer_private(&mut self, from: &BareJid, error: &Stanza, env: &Env<'_>) -> bool {
-        let is_new_owner =
-            self.transient.existing::<Takeover>().is_some_and(|at| at.0.0 + ANSWER_MS_MAX > env.now.0);
+        let is_new_owner = self
+            .transient
+            .existing::<Takeover>()
+            .is_some_and(|at| at.0.0 + ANSWER_MS_MAX > env.now.0);
         if is_new_owner && !is_local(from, env) {
             return true;
         }
         let digest = self.private_digest(from, error);
-        let Some(PrivateMessages(sent)) = self.transient.existing() else { return false };
-        let recent = || sent.iter().filter(|(_, at)| at.0 + ANSWER_MS_MAX > env.now.0);
+        let Some(PrivateMessages(sent)) = self.transient.existing() else {
+            return false;
+        };
+        let recent = || {
+            sent.iter()
+                .filter(|(_, at)| at.0 + ANSWER_MS_MAX > env.now.0)
+        };
         recent().count() == PRIVATE_MAX || recent().any(|(sent, _)| *sent == digest)
     }
 

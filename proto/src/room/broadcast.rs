@@ -50,7 +50,10 @@ pub(super) enum Audience<'a> {
 
 impl Notice {
     pub(super) fn codes(codes: &[u16]) -> Self {
-        Self { codes: codes.to_vec(), ..Self::default() }
+        Self {
+            codes: codes.to_vec(),
+            ..Self::default()
+        }
     }
 }
 
@@ -75,12 +78,18 @@ impl Room {
         audience: Audience<'_>,
         step: &mut Step<'_, Self>,
     ) {
-        if matches!(audience, Audience::Others) && (who.is_hidden || !self.config.broadcasts(who.role)) {
+        if matches!(audience, Audience::Others)
+            && (who.is_hidden || !self.config.broadcasts(who.role))
+        {
             return;
         }
         let (mut with_real_jid, mut without_real_jid) = (Vec::new(), Vec::new());
         let mut add = |occupant: &Occupant| {
-            let list = if self.sees_jids(occupant.role) { &mut with_real_jid } else { &mut without_real_jid };
+            let list = if self.sees_jids(occupant.role) {
+                &mut with_real_jid
+            } else {
+                &mut without_real_jid
+            };
             let wanted = |jid: &FullJid| match audience {
                 Audience::Others | Audience::Own => true,
                 Audience::Session(session) => jid == session,
@@ -98,7 +107,10 @@ impl Room {
         if own {
             add(who);
         } else {
-            self.occupants.visible().filter(|occupant| occupant.jid != who.jid).for_each(add);
+            self.occupants
+                .visible()
+                .filter(|occupant| occupant.jid != who.jid)
+                .for_each(add);
         }
         for (to, with_jid) in [(with_real_jid, true), (without_real_jid, false)] {
             if !to.is_empty() {
@@ -111,16 +123,34 @@ impl Room {
     /// Tells the others that an occupant is gone. The occupant is still in the room, but its new role hides its
     /// presence.
     pub(super) fn hide(&self, occupant: &Occupant, step: &mut Step<'_, Self>) {
-        let hidden = Occupant { role: Role::None, ..occupant.clone() };
-        self.send_presence(&hidden, &unavailable(), &Notice::default(), Audience::Others, step);
+        let hidden = Occupant {
+            role: Role::None,
+            ..occupant.clone()
+        };
+        self.send_presence(
+            &hidden,
+            &unavailable(),
+            &Notice::default(),
+            Audience::Others,
+            step,
+        );
     }
 
     /// Sends the presence of some users again, after a feature has changed what it adds.
     pub fn rebroadcast_presence(&mut self, users: &[BareJid], step: &mut Step<'_, Self>) {
         let mut updates = Vec::new();
         for occupant in users.iter().flat_map(|user| self.occupants.of_user(user)) {
-            self.send_presence(occupant, &occupant.shown().presence, &Notice::default(), Audience::Own, step);
-            updates.push(OccupantUpdate::of(occupant.clone(), self.config.broadcasts(occupant.role)));
+            self.send_presence(
+                occupant,
+                &occupant.shown().presence,
+                &Notice::default(),
+                Audience::Own,
+                step,
+            );
+            updates.push(OccupantUpdate::of(
+                occupant.clone(),
+                self.config.broadcasts(occupant.role),
+            ));
         }
         self.announce(updates, step);
     }
@@ -136,10 +166,18 @@ impl Room {
             return;
         }
         let with_jid = self.sees_jids(occupant.role);
-        let is_shown = |other: &&Occupant| other.jid != occupant.jid && self.config.broadcasts(other.role);
+        let is_shown =
+            |other: &&Occupant| other.jid != occupant.jid && self.config.broadcasts(other.role);
         for other in self.occupants.visible().filter(is_shown) {
             let notice = Notice::default();
-            let stanza = self.presence_of(other, &other.shown().presence, &notice, with_jid, false, step);
+            let stanza = self.presence_of(
+                other,
+                &other.shown().presence,
+                &notice,
+                with_jid,
+                false,
+                step,
+            );
             step.route(stanza.with_to(session.clone()));
         }
     }
@@ -155,7 +193,9 @@ impl Room {
             return;
         }
         let x = el("x", ns::MUC_USER).children_of(codes.iter().map(|code| status(*code)));
-        let message = Stanza::message(MessageType::Groupchat).with_from(self.address.clone()).with(&x);
+        let message = Stanza::message(MessageType::Groupchat)
+            .with_from(self.address.clone())
+            .with(&x);
         deliver(message, self.occupants.receivers(), step);
     }
 
@@ -170,12 +210,20 @@ impl Room {
     ) -> Stanza {
         let gone = presence.kind == Kind::Presence(PresenceType::Unavailable);
         // An occupant who changes its nickname keeps its role (§7.6).
-        let role = if gone && notice.nick.is_none() { Role::None } else { occupant.role };
+        let role = if gone && notice.nick.is_none() {
+            Role::None
+        } else {
+            occupant.role
+        };
         let mut stanza = presence.clone();
         stanza.id = if own { notice.id.clone() } else { None };
         stanza.from = Some(occupant.jid.clone().into());
         self.add_author(&occupant.user, &mut stanza, env);
-        env.features.room().presence.iter().for_each(|build| build(self, occupant, &mut stanza));
+        env.features
+            .room()
+            .presence
+            .iter()
+            .for_each(|build| build(self, occupant, &mut stanza));
         // The element is written as text because a new occupant gets one for each other occupant.
         let mut x = Vec::with_capacity(256);
         x.extend_from_slice(b"<x xmlns='http://jabber.org/protocol/muc#user'><item");
@@ -187,23 +235,43 @@ impl Room {
         if let Some(nick) = &notice.nick {
             writer::attribute("nick", nick, &mut x);
         }
-        let actor = notice.actor.as_ref().map(|nick| el("actor", ns::MUC_USER).with("nick", nick));
-        let reason = notice.reason.as_ref().map(|reason| el("reason", ns::MUC_USER).text_of(reason));
+        let actor = notice
+            .actor
+            .as_ref()
+            .map(|nick| el("actor", ns::MUC_USER).with("nick", nick));
+        let reason = notice
+            .reason
+            .as_ref()
+            .map(|reason| el("reason", ns::MUC_USER).text_of(reason));
         if actor.is_none() && reason.is_none() {
             x.extend_from_slice(b"/>");
         } else {
             x.push(b'>');
-            actor.iter().chain(&reason).for_each(|child| writer::element(child, ns::MUC_USER, &mut x));
+            actor
+                .iter()
+                .chain(&reason)
+                .for_each(|child| writer::element(child, ns::MUC_USER, &mut x));
             x.extend_from_slice(b"</item>");
         }
         let versions = notice.versions.as_ref().map(Versions::to_element);
-        versions.iter().for_each(|versions| writer::element(versions, ns::MUC_USER, &mut x));
-        notice.destroy.iter().for_each(|destroy| writer::element(destroy, ns::MUC_USER, &mut x));
+        versions
+            .iter()
+            .for_each(|versions| writer::element(versions, ns::MUC_USER, &mut x));
+        notice
+            .destroy
+            .iter()
+            .for_each(|destroy| writer::element(destroy, ns::MUC_USER, &mut x));
         let own_codes = own.then(|| [110].into_iter().chain(notice.own_codes.iter().copied()));
-        let mut codes: Vec<u16> =
-            notice.codes.iter().copied().chain(own_codes.into_iter().flatten()).collect();
+        let mut codes: Vec<u16> = notice
+            .codes
+            .iter()
+            .copied()
+            .chain(own_codes.into_iter().flatten())
+            .collect();
         codes.sort_unstable();
-        codes.iter().for_each(|code| x.extend_from_slice(format!("<status code='{code}'/>").as_bytes()));
+        codes
+            .iter()
+            .for_each(|code| x.extend_from_slice(format!("<status code='{code}'/>").as_bytes()));
         x.extend_from_slice(b"</x>");
         stanza.splice(&x, Facts::MUC_USER);
         stanza

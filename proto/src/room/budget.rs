@@ -18,10 +18,16 @@ use crate::token_bucket::{Rate, TokenBucket};
 const MINUTE: Duration = Duration::from_secs(60);
 /// The number of times in a minute that a user can enter or change its presence. Further presences use a common budget
 /// of the room.
-const PRESENCES_FREE: Rate = Rate { tokens: 6, period: MINUTE };
+const PRESENCES_FREE: Rate = Rate {
+    tokens: 6,
+    period: MINUTE,
+};
 /// The name of the limit for presences.
 const PRESENCES_LIMIT: &str = "room_presences_per_minute_max";
-const LOGGED: Rate = Rate { tokens: 1, period: MINUTE };
+const LOGGED: Rate = Rate {
+    tokens: 1,
+    period: MINUTE,
+};
 /// The burst size of the common budget for presences, as the time in which it recovers.
 const PRESENCES_PERIOD: Duration = Duration::from_secs(10);
 /// The burst size of the budgets for messages, as the time in which they recover.
@@ -31,15 +37,25 @@ const LARGE_BYTES: usize = 1_024;
 /// Messages below this total cost are not counted.
 const SENT_BYTES_FREE: usize = 64 * 1024;
 /// The wrong passwords of one user.
-const WRONG_PASSWORDS: Rate = Rate { tokens: 5, period: MINUTE };
+const WRONG_PASSWORDS: Rate = Rate {
+    tokens: 5,
+    period: MINUTE,
+};
 /// The rate of wrong passwords that all users of one remote server share, and all guests. Both can invent addresses.
-const WRONG_PASSWORDS_OF_GROUP: Rate = Rate { tokens: 20, period: MINUTE };
+const WRONG_PASSWORDS_OF_GROUP: Rate = Rate {
+    tokens: 20,
+    period: MINUTE,
+};
 /// The lowest value of [`users_max`].
 const USERS_MIN: usize = 10_000;
 
 /// The number of users with their own budget. All occupants can enter at once, and fill at most half of the table.
 fn users_max(env: &Env<'_>) -> usize {
-    env.options.limits.room_occupants_max.saturating_mul(2).max(USERS_MIN)
+    env.options
+        .limits
+        .room_occupants_max
+        .saturating_mul(2)
+        .max(USERS_MIN)
 }
 
 /// The remaining budgets. They are not replicated, so a new owner starts with full budgets.
@@ -82,16 +98,28 @@ struct UserBudget {
 impl Budget {
     /// Takes the common budgets, if those of all users have recovered.
     pub(super) fn take_if_recovered(&mut self, now: ClusterTime) -> Option<Self> {
-        let is_recovered = self.users.values().all(|user| user.is_recovered(Duration::from_millis(now.0)));
-        is_recovered.then(|| Self { users: BTreeMap::new(), ..std::mem::take(self) })
+        let is_recovered = self
+            .users
+            .values()
+            .all(|user| user.is_recovered(Duration::from_millis(now.0)));
+        is_recovered.then(|| Self {
+            users: BTreeMap::new(),
+            ..std::mem::take(self)
+        })
     }
 }
 
 impl UserBudget {
     fn is_recovered(&self, now: Duration) -> bool {
-        [self.presences, self.sent, self.reading, self.guesses, self.group_guesses]
-            .iter()
-            .all(|bucket| bucket.is_full(now))
+        [
+            self.presences,
+            self.sent,
+            self.reading,
+            self.guesses,
+            self.group_guesses,
+        ]
+        .iter()
+        .all(|bucket| bucket.is_full(now))
             && !self.search.is_running()
     }
 }
@@ -99,12 +127,18 @@ impl UserBudget {
 /// The budgets of the room for presences.
 fn presences(env: &Env<'_>) -> Rate {
     let per_minute = env.options.limits.room_presences_per_minute_max as u64;
-    Rate { tokens: per_minute * PRESENCES_PERIOD.as_secs() / 60, period: PRESENCES_PERIOD }
+    Rate {
+        tokens: per_minute * PRESENCES_PERIOD.as_secs() / 60,
+        period: PRESENCES_PERIOD,
+    }
 }
 
 /// The budget of one user for reading the history.
 fn reading(env: &Env<'_>) -> Rate {
-    Rate { tokens: env.options.limits.work_per_minute_max as u64, period: MINUTE }
+    Rate {
+        tokens: env.options.limits.work_per_minute_max as u64,
+        period: MINUTE,
+    }
 }
 
 impl Budget {
@@ -116,8 +150,13 @@ impl Budget {
             self.users.retain(|_, share| !share.is_recovered(now));
         }
         // Invented users of another server must not fill the table.
-        let has_own = self.users.len() < users_max(env) / 2 || self.users.contains_key(user.as_str());
-        let key = if has_own { user.as_str() } else { env.options.quota_key(user) };
+        let has_own =
+            self.users.len() < users_max(env) / 2 || self.users.contains_key(user.as_str());
+        let key = if has_own {
+            user.as_str()
+        } else {
+            env.options.quota_key(user)
+        };
         self.named(key, env)
     }
 
@@ -125,7 +164,10 @@ impl Budget {
     /// The backlog of another site has its own budget, which runs on the times at which its stanzas were written.
     fn of_sender(&mut self, user: &BareJid, env: &Env<'_>) -> Option<(&mut UserBudget, Duration)> {
         match env.backlog_time() {
-            Some(at) => Some((self.named(&format!("{user}\nbacklog"), env)?, Duration::from_millis(at.0))),
+            Some(at) => Some((
+                self.named(&format!("{user}\nbacklog"), env)?,
+                Duration::from_millis(at.0),
+            )),
             None => Some((self.of_user(user, env)?, Duration::from_millis(env.now.0))),
         }
     }
@@ -137,11 +179,21 @@ impl Budget {
     }
 
     /// Reports that a user has exceeded a budget. Each user is logged at most once a minute.
-    fn excess(&mut self, account: BareJid, limit: &'static str, env: &Env<'_>) -> Option<BudgetExcess> {
+    fn excess(
+        &mut self,
+        account: BareJid,
+        limit: &'static str,
+        env: &Env<'_>,
+    ) -> Option<BudgetExcess> {
         let now = Duration::from_millis(env.now.0);
         let share = self.of_user(&account, env);
         let is_logged = share.is_some_and(|share| share.logged.take(1, &LOGGED, now));
-        Some(BudgetExcess { account, limit, is_refused: true, is_logged })
+        Some(BudgetExcess {
+            account,
+            limit,
+            is_refused: true,
+            is_logged,
+        })
     }
 }
 
@@ -150,7 +202,10 @@ impl Room {
     fn group_budget(&mut self, user: &BareJid, env: &Env<'_>) -> &mut GroupBudget {
         match self.is_unlisted(user)
             && !env.options.is_host_address(user)
-            && self.occupants.of_user(user).all(|occupant| occupant.role != Role::Moderator)
+            && self
+                .occupants
+                .of_user(user)
+                .all(|occupant| occupant.role != Role::Moderator)
         {
             true => &mut self.budget.strangers,
             false => &mut self.budget.members,
@@ -173,12 +228,18 @@ impl Room {
             true => bucket.take(1, rate, now),
             false => bucket.wait_time(1, rate, now).is_zero(),
         };
-        let group =
-            if is_guest && !step.options.is_foreign(user) { "" } else { step.options.quota_key(user) };
+        let group = if is_guest && !step.options.is_foreign(user) {
+            ""
+        } else {
+            step.options.quota_key(user)
+        };
         if is_wrong {
             self.budget.guessed_until = Some(ClusterTime(step.now.0 + MINUTE.as_secs() * 1_000));
         }
-        if self.budget.of_user(user, step).is_some_and(|share| passes(&mut share.guesses, &WRONG_PASSWORDS))
+        if self
+            .budget
+            .of_user(user, step)
+            .is_some_and(|share| passes(&mut share.guesses, &WRONG_PASSWORDS))
             && self
                 .budget
                 .named(group, step)
@@ -188,7 +249,9 @@ impl Room {
         }
         step.out.budget_excess = self.budget.excess(user.clone(), "room_passwords", step);
         let text = "Too many wrong passwords were entered for this room. Please wait a minute.";
-        Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
+        Err(Condition::ResourceConstraint
+            .text(text)
+            .of_type(ErrorType::Wait))
     }
 
     /// Charges a presence that goes to all occupants.
@@ -208,13 +271,19 @@ impl Room {
             .max(self.occupants.visible_session_count()) as u64;
         let share = self.budget.of_sender(&user, step);
         if share.is_some_and(|(share, at)| share.presences.take(1, &PRESENCES_FREE, at))
-            || self.group_budget(&user, step).presences.take(cost, &presences(step), now)
+            || self
+                .group_budget(&user, step)
+                .presences
+                .take(cost, &presences(step), now)
         {
             return Ok(());
         }
         step.out.budget_excess = self.budget.excess(user, PRESENCES_LIMIT, step);
-        let text = "You have entered this room, or changed your status, too often. Please wait a minute.";
-        Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
+        let text =
+            "You have entered this room, or changed your status, too often. Please wait a minute.";
+        Err(Condition::ResourceConstraint
+            .text(text)
+            .of_type(ErrorType::Wait))
     }
 
     /// Charges changes of this number of occupants, because each change is broadcast. Removals are free, so that moderators can
@@ -232,19 +301,33 @@ impl Room {
             return Ok(());
         }
         let (now, rate) = (Duration::from_millis(step.now.0), presences(step));
-        let (people, cost) = (people as u64, (people * self.occupants.session_count()) as u64);
-        let own = self.budget.of_user(user, step).filter(|_| people <= PRESENCES_FREE.tokens);
+        let (people, cost) = (
+            people as u64,
+            (people * self.occupants.session_count()) as u64,
+        );
+        let own = self
+            .budget
+            .of_user(user, step)
+            .filter(|_| people <= PRESENCES_FREE.tokens);
         if own.is_some_and(|share| share.presences.take(people, &PRESENCES_FREE, now))
             || self.group_budget(user, step).changes.take(cost, &rate, now)
         {
             return Ok(());
         }
-        let minutes = self.group_budget(user, step).changes.wait_time(cost, &rate, now).as_secs() / 60 + 1;
+        let minutes = self
+            .group_budget(user, step)
+            .changes
+            .wait_time(cost, &rate, now)
+            .as_secs()
+            / 60
+            + 1;
         step.out.budget_excess = self.budget.excess(user.clone(), PRESENCES_LIMIT, step);
         let text = format!(
             "This room has reached its rate limit for changes of occupants. Please try again in {minutes} min."
         );
-        Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
+        Err(Condition::ResourceConstraint
+            .text(text)
+            .of_type(ErrorType::Wait))
     }
 
     /// Charges the presences of these users, which are sent again.
@@ -257,7 +340,10 @@ impl Room {
         user: &BareJid,
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
-        let people = shown.iter().map(|user| self.occupants.of_user(user).count()).sum();
+        let people = shown
+            .iter()
+            .map(|user| self.occupants.of_user(user).count())
+            .sum();
         self.charge_changes(people, user, step)
     }
 
@@ -265,12 +351,19 @@ impl Room {
     pub(super) fn changed_by(&self, items: &[Item]) -> usize {
         let are_absent_told = items.len() <= CHANGES_MAX;
         let changed = |item: &Item| match item {
-            Item::Role { role: Role::None, .. }
-            | Item::Affiliation { affiliation: Affiliation::Outcast, .. } => 0,
-            Item::Role { nick, .. } => usize::from(self.occupants.by_nickname(nick).is_some()),
-            Item::Affiliation { user, .. } => {
-                self.occupants.of_user(user).count().max(usize::from(are_absent_told))
+            Item::Role {
+                role: Role::None, ..
             }
+            | Item::Affiliation {
+                affiliation: Affiliation::Outcast,
+                ..
+            } => 0,
+            Item::Role { nick, .. } => usize::from(self.occupants.by_nickname(nick).is_some()),
+            Item::Affiliation { user, .. } => self
+                .occupants
+                .of_user(user)
+                .count()
+                .max(usize::from(are_absent_told)),
         };
         items.iter().map(changed).sum()
     }
@@ -279,28 +372,42 @@ impl Room {
     ///
     /// # Errors
     /// `resource-constraint`: earlier searches have read too much.
-    pub fn may_search(&mut self, iq: &Stanza, step: &mut Step<'_, Self>) -> Result<(), StanzaError> {
+    pub fn may_search(
+        &mut self,
+        iq: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) -> Result<(), StanzaError> {
         let Some(from) = &iq.from else { return Ok(()) };
         let (now, rate) = (Duration::from_millis(step.now.0), reading(step));
         let share = self.budget.of_user(&from.to_bare(), step);
         if share.is_some_and(|share| share.reading.wait_time(1, &rate, now).is_zero()) {
             return Ok(());
         }
-        step.out.budget_excess = self.budget.excess(from.to_bare(), "work_per_minute_max", step);
+        step.out.budget_excess = self
+            .budget
+            .excess(from.to_bare(), "work_per_minute_max", step);
         let text = "You have searched this room too often. Please wait a minute.";
-        Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
+        Err(Condition::ResourceConstraint
+            .text(text)
+            .of_type(ErrorType::Wait))
     }
 
     /// Charges the user for a part of the history that was read.
     pub fn charge_reading(&mut self, requester: Option<&Jid>, points: u64, env: &Env<'_>) {
         let now = Duration::from_millis(env.now.0);
-        if let Some(share) = requester.and_then(|requester| self.budget.of_user(&requester.to_bare(), env)) {
+        if let Some(share) =
+            requester.and_then(|requester| self.budget.of_user(&requester.to_bare(), env))
+        {
             share.reading.charge(points, &reading(env), now);
         }
     }
 
     /// The long search of a user in this room's history.
-    pub fn long_search(&mut self, requester: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch> {
+    pub fn long_search(
+        &mut self,
+        requester: Option<&Jid>,
+        env: &Env<'_>,
+    ) -> Option<&mut LongSearch> {
         let share = self.budget.of_user(&requester?.to_bare(), env)?;
         Some(&mut share.search)
     }
@@ -315,27 +422,47 @@ impl Room {
         message: &Stanza,
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
-        let bytes = message.content_bytes() * self.occupants.session_count().max(self.notified_count(step));
-        let Some(from) = message.from.as_ref().filter(|_| bytes > SENT_BYTES_FREE) else { return Ok(()) };
+        let bytes = message.content_bytes()
+            * self
+                .occupants
+                .session_count()
+                .max(self.notified_count(step));
+        let Some(from) = message.from.as_ref().filter(|_| bytes > SENT_BYTES_FREE) else {
+            return Ok(());
+        };
         let now = Duration::from_millis(step.now.0);
         let tokens = step.options.limits.room_sent_bytes_per_minute_max as u64;
         if bytes as u64 > tokens
             && self.occupants.session_count() > step.options.limits.room_presence_occupants_max
         {
-            return Err(Condition::PolicyViolation.text("This message is too long for so many occupants."));
+            return Err(
+                Condition::PolicyViolation.text("This message is too long for so many occupants.")
+            );
         }
         let share = self.budget.of_sender(&from.to_bare(), step);
         let tokens = tokens * SENT_PERIOD.as_secs() / MINUTE.as_secs();
-        let rate = |tokens| Rate { tokens, period: SENT_PERIOD };
+        let rate = |tokens| Rate {
+            tokens,
+            period: SENT_PERIOD,
+        };
         let is_large = message.content_bytes() > LARGE_BYTES && step.backlog_time().is_none();
         if share.is_some_and(|(share, at)| share.sent.take(bytes as u64, &rate(tokens / 2), at))
             && (!is_large
-                || self.group_budget(&from.to_bare(), step).sent.take(bytes as u64, &rate(tokens), now))
+                || self.group_budget(&from.to_bare(), step).sent.take(
+                    bytes as u64,
+                    &rate(tokens),
+                    now,
+                ))
         {
             return Ok(());
         }
-        step.out.budget_excess = self.budget.excess(from.to_bare(), "room_sent_bytes_per_minute_max", step);
-        let text = "You have sent too much to the many occupants of this room. Please wait a minute.";
-        Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
+        step.out.budget_excess =
+            self.budget
+                .excess(from.to_bare(), "room_sent_bytes_per_minute_max", step);
+        let text =
+            "You have sent too much to the many occupants of this room. Please wait a minute.";
+        Err(Condition::ResourceConstraint
+            .text(text)
+            .of_type(ErrorType::Wait))
     }
 }

@@ -131,7 +131,12 @@ impl PrivateMessages {
         ("moderators", "Moderators only"),
         ("none", "Nobody"),
     ];
-    const ALL: [Self; 4] = [Self::Anyone, Self::Participants, Self::Moderators, Self::None];
+    const ALL: [Self; 4] = [
+        Self::Anyone,
+        Self::Participants,
+        Self::Moderators,
+        Self::None,
+    ];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -193,9 +198,14 @@ impl Config {
     /// The configuration form for owners. Clients return the whole form, so it shows only a chosen length of the history.
     pub(super) fn form(&self, history_choice: Option<usize>, limits: &Limits) -> Form {
         let field = |name: &str| format!("muc#roomconfig_{name}");
-        let text = |name: &str, label: &str, value: &str| Field::text(field(name)).label(label).value(value);
-        let flag = |name: &str, label: &str, value: bool| Field::boolean(field(name), value).label(label);
-        let occupants = self.occupants_max_within(limits).map_or("none".to_owned(), |max| max.to_string());
+        let text = |name: &str, label: &str, value: &str| {
+            Field::text(field(name)).label(label).value(value)
+        };
+        let flag =
+            |name: &str, label: &str, value: bool| Field::boolean(field(name), value).label(label);
+        let occupants = self
+            .occupants_max_within(limits)
+            .map_or("none".to_owned(), |max| max.to_string());
         let secret = Field::new(FieldKind::TextPrivate, field("roomsecret")).label("Password");
         Form::new(FormKind::Form, ns::MUC_ROOMCONFIG)
             .title("Room configuration")
@@ -203,20 +213,44 @@ impl Config {
             .field(text("roomname", "Name", &self.name))
             .field(text("roomdesc", "Description", &self.description))
             .field(text("lang", "Language of the discussion", &self.lang))
-            .field(flag("persistentroom", "Keep the room when the last occupant leaves?", self.persistent))
+            .field(flag(
+                "persistentroom",
+                "Keep the room when the last occupant leaves?",
+                self.persistent,
+            ))
             .field(flag("publicroom", "List the room publicly?", self.public))
-            .field(flag("passwordprotectedroom", "Ask for a password to enter?", self.password.is_some()))
+            .field(flag(
+                "passwordprotectedroom",
+                "Ask for a password to enter?",
+                self.password.is_some(),
+            ))
             .field(secret.value(self.password.as_deref().unwrap_or_default()))
-            .field(flag("membersonly", "Only members may enter?", self.members_only))
-            .field(flag("moderatedroom", "Only those with voice may speak?", self.moderated))
+            .field(flag(
+                "membersonly",
+                "Only members may enter?",
+                self.members_only,
+            ))
+            .field(flag(
+                "moderatedroom",
+                "Only those with voice may speak?",
+                self.moderated,
+            ))
             .field(
                 Field::choice(field("whois"), &Whois::OPTIONS)
                     .label("Who may see real addresses?")
                     .value(self.whois.name()),
             )
             .field(max_users(limits).value(occupants))
-            .field(flag("changesubject", "May participants change the subject?", self.change_subject))
-            .field(flag("allowinvites", "May members invite to a members-only room?", self.allow_invites))
+            .field(flag(
+                "changesubject",
+                "May participants change the subject?",
+                self.change_subject,
+            ))
+            .field(flag(
+                "allowinvites",
+                "May members invite to a members-only room?",
+                self.allow_invites,
+            ))
             .field(
                 Field::choice(field("allowpm"), &PrivateMessages::OPTIONS)
                     .label("Who may send private messages?")
@@ -225,12 +259,20 @@ impl Config {
             .field(
                 Field::text(HISTORY_FIELD)
                     .label("Messages shown to those who enter (empty: the default of the service)")
-                    .value(history_choice.map(|max| max.to_string()).unwrap_or_default()),
+                    .value(
+                        history_choice
+                            .map(|max| max.to_string())
+                            .unwrap_or_default(),
+                    ),
             )
             .field(
                 Field::choices(
                     field("presencebroadcast"),
-                    &[("moderator", "Moderators"), ("participant", "Participants"), ("visitor", "Visitors")],
+                    &[
+                        ("moderator", "Moderators"),
+                        ("participant", "Participants"),
+                        ("visitor", "Visitors"),
+                    ],
                 )
                 .label("Whose presence may the others see?")
                 .values(self.presence_broadcast.iter().map(|role| role.name())),
@@ -243,7 +285,10 @@ impl Config {
     /// # Errors
     /// `bad-request` for a malformed form, `not-acceptable` for values that the owner has to correct (§10.1.3).
     pub(super) fn changed(&self, form: &Form, limits: &Limits) -> Result<Self, StanzaError> {
-        if form.form_type().is_some_and(|form_type| form_type != ns::MUC_ROOMCONFIG) {
+        if form
+            .form_type()
+            .is_some_and(|form_type| form_type != ns::MUC_ROOMCONFIG)
+        {
             return Err(malformed("this is not the form of a room's configuration"));
         }
         let text = |name: &str, old: &str| match form.value(&format!("muc#roomconfig_{name}")) {
@@ -252,7 +297,8 @@ impl Config {
             None => Ok(old.to_owned()),
         };
         let flag = |name: &str, old: bool| {
-            form.boolean(&format!("muc#roomconfig_{name}")).map(|value| value.unwrap_or(old))
+            form.boolean(&format!("muc#roomconfig_{name}"))
+                .map(|value| value.unwrap_or(old))
         };
         let password = text("roomsecret", self.password.as_deref().unwrap_or_default())?;
         // Some clients set or empty the password without the switch.
@@ -293,21 +339,30 @@ impl Config {
 
     fn private_messages_in(&self, form: &Form) -> PrivateMessages {
         let name = form.value("muc#roomconfig_allowpm");
-        let named = PrivateMessages::ALL.into_iter().find(|occupant| Some(occupant.name()) == name);
+        let named = PrivateMessages::ALL
+            .into_iter()
+            .find(|occupant| Some(occupant.name()) == name);
         named.unwrap_or(self.private_messages)
     }
 
     /// An empty list changes nothing. Some clients send an empty list for a field that they do not know.
     fn presence_broadcast_in(&self, form: &Form) -> Vec<Role> {
-        let named = form.values("muc#roomconfig_presencebroadcast").unwrap_or_default();
+        let named = form
+            .values("muc#roomconfig_presencebroadcast")
+            .unwrap_or_default();
         let is_named = |role: &Role| named.iter().any(|name| name == role.name());
         let roles: Vec<_> = Role::OF_OCCUPANTS.into_iter().filter(is_named).collect();
-        if roles.is_empty() { self.presence_broadcast.clone() } else { roles }
+        if roles.is_empty() {
+            self.presence_broadcast.clone()
+        } else {
+            roles
+        }
     }
 
     /// The room keeps a number above the limit of the service, because that limit can rise.
     fn occupants_max_within(&self, limits: &Limits) -> Option<usize> {
-        self.occupants_max.map(|max| max.min(limits.room_occupants_max))
+        self.occupants_max
+            .map(|max| max.min(limits.room_occupants_max))
     }
 
     fn occupants_max_in(&self, form: &Form, limits: &Limits) -> Result<Option<usize>, StanzaError> {
@@ -315,7 +370,9 @@ impl Config {
             None => Ok(self.occupants_max),
             Some("" | "none" | "0") => Ok(None),
             Some(number) => match number.trim().parse::<usize>() {
-                Ok(shown) if Some(shown) == self.occupants_max_within(limits) => Ok(self.occupants_max),
+                Ok(shown) if Some(shown) == self.occupants_max_within(limits) => {
+                    Ok(self.occupants_max)
+                }
                 Ok(max) => Ok(Some(max)),
                 Err(_) => Err(invalid_value("muc#roomconfig_maxusers", number)),
             },
@@ -326,10 +383,17 @@ impl Config {
     pub(super) fn history_max_in(form: &Form) -> Result<Option<usize>, StanzaError> {
         // Other servers use the second name.
         let names = [HISTORY_FIELD, "muc#roomconfig_historylength"];
-        let Some((name, value)) = names.iter().find_map(|name| Some((*name, form.filled(name)?))) else {
+        let Some((name, value)) = names
+            .iter()
+            .find_map(|name| Some((*name, form.filled(name)?)))
+        else {
             return Ok(None);
         };
-        value.trim().parse().map(Some).map_err(|_| invalid_value(name, value))
+        value
+            .trim()
+            .parse()
+            .map(Some)
+            .map_err(|_| invalid_value(name, value))
     }
 }
 
@@ -341,11 +405,15 @@ fn max_users(limits: &Limits) -> Field {
         .map(|n| (n.to_string(), n.to_string()))
         .collect();
     options.push(("none".into(), "The limit of the service".into()));
-    let options: Vec<(&str, &str)> =
-        options.iter().map(|(value, label)| (value.as_str(), label.as_str())).collect();
+    let options: Vec<(&str, &str)> = options
+        .iter()
+        .map(|(value, label)| (value.as_str(), label.as_str()))
+        .collect();
     Field::choice("muc#roomconfig_maxusers", &options).label("Most occupants")
 }
 
 pub(super) fn too_long(field: &str) -> StanzaError {
-    Condition::NotAcceptable.text(format!("This text is longer than {TEXT_BYTES_MAX} bytes: {field}."))
+    Condition::NotAcceptable.text(format!(
+        "This text is longer than {TEXT_BYTES_MAX} bytes: {field}."
+    ))
 }

@@ -21,7 +21,11 @@ impl Room {
             return step.refuse(&iq, Condition::BadRequest);
         };
         let initial = Config::initial(step.options);
-        let is = |name: &str, default: bool| requested.attr(name).map_or(default, |value| value == "true");
+        let is = |name: &str, default: bool| {
+            requested
+                .attr(name)
+                .map_or(default, |value| value == "true")
+        };
         let config = Config {
             name: requested.attr("name").unwrap_or_default().to_owned(),
             persistent: true,
@@ -33,19 +37,37 @@ impl Room {
             return step.refuse(&iq, too_long("name"));
         }
         if !is_begun {
-            self.commit(Change::Created { config: initial, locked: true }, step);
+            self.commit(
+                Change::Created {
+                    config: initial,
+                    locked: true,
+                },
+                step,
+            );
         }
         self.create_key(step);
-        let owner = requested.attr("owner").and_then(|owner| jid::BareJid::new(owner).ok());
+        let owner = requested
+            .attr("owner")
+            .and_then(|owner| jid::BareJid::new(owner).ok());
         if let Some(owner) = &owner {
-            let entry = Entry { affiliation: Affiliation::Owner, ..Entry::default() };
+            let entry = Entry {
+                affiliation: Affiliation::Owner,
+                ..Entry::default()
+            };
             self.set_affiliation(owner, Some(entry), None, step);
         }
-        self.store_then(self.writes_for_whole_room(&config), iq, step, move |room, iq, step| {
-            room.reconfigure(config, None, step);
-            owner.iter().for_each(|owner| drop(room.assign_nick(owner, step)));
-            step.route(iq.result(None));
-        });
+        self.store_then(
+            self.writes_for_whole_room(&config),
+            iq,
+            step,
+            move |room, iq, step| {
+                room.reconfigure(config, None, step);
+                owner
+                    .iter()
+                    .for_each(|owner| drop(room.assign_nick(owner, step)));
+                step.route(iq.result(None));
+            },
+        );
     }
 
     /// Whether the room has been created.

@@ -57,11 +57,21 @@ impl State for DelayedPresence {
 
 impl Room {
     /// Keeps a presence until the budget allows it. It replaces an older one, but keeps its request to enter again.
-    pub(super) fn delay_presence(&mut self, from: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn delay_presence(
+        &mut self,
+        from: &FullJid,
+        stanza: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
         let is_first = self.features.get::<DelayedPresence>().is_none();
-        let enters = stanza.child("x", ns::MUC).or_else(|| self.delayed_presence(from)?.child("x", ns::MUC));
+        let enters = stanza
+            .child("x", ns::MUC)
+            .or_else(|| self.delayed_presence(from)?.child("x", ns::MUC));
         let mut stanza = stanza.clone();
-        let is_hidden = self.occupants.by_session(from).is_some_and(|it| it.is_hidden);
+        let is_hidden = self
+            .occupants
+            .by_session(from)
+            .is_some_and(|it| it.is_hidden);
         if is_hidden || stanza.content_bytes() > LARGE_ROOM_PRESENCE_BYTES_MAX {
             stanza.set_children([]);
             (stanza.extra, stanza.lang) = (None, None);
@@ -91,11 +101,18 @@ impl Room {
 
     /// Broadcasts the waiting presences that the budget allows now.
     pub(super) fn retry_delayed_presence(&mut self, step: &mut Step<'_, Self>) {
-        let due = self.features.get::<DelayedPresence>().filter(|delayed| delayed.next <= step.now);
-        let Some(senders) = due.map(|delayed| delayed.waiting.keys().cloned().collect::<Vec<_>>()) else {
+        let due = self
+            .features
+            .get::<DelayedPresence>()
+            .filter(|delayed| delayed.next <= step.now);
+        let Some(senders) = due.map(|delayed| delayed.waiting.keys().cloned().collect::<Vec<_>>())
+        else {
             return;
         };
-        self.change_state::<DelayedPresence>(&DelayedChange::Retry(ClusterTime(step.now.0 + RETRY_MS)), step);
+        self.change_state::<DelayedPresence>(
+            &DelayedChange::Retry(ClusterTime(step.now.0 + RETRY_MS)),
+            step,
+        );
         let mut allowed = self.changes_per_step();
         for from in senders {
             if self.occupants.by_session(&from).is_none() {
@@ -104,16 +121,27 @@ impl Room {
                 allowed -= 1;
                 let stanza = self.delayed_presence(&from);
                 self.cancel_delayed_presence(&from, step);
-                stanza.into_iter().for_each(|stanza| self.show_update(&from, &stanza, step));
+                stanza
+                    .into_iter()
+                    .for_each(|stanza| self.show_update(&from, &stanza, step));
             }
         }
     }
 
     pub(super) fn has_delayed_presence(&self, from: &FullJid) -> bool {
-        self.features.get::<DelayedPresence>().is_some_and(|delayed| delayed.waiting.contains_key(from))
+        self.features
+            .get::<DelayedPresence>()
+            .is_some_and(|delayed| delayed.waiting.contains_key(from))
     }
 
     fn delayed_presence(&self, from: &FullJid) -> Option<Stanza> {
-        Stanza::parse(self.features.get::<DelayedPresence>()?.waiting.get(from)?.as_bytes()).ok()
+        Stanza::parse(
+            self.features
+                .get::<DelayedPresence>()?
+                .waiting
+                .get(from)?
+                .as_bytes(),
+        )
+        .ok()
     }
 }

@@ -25,7 +25,10 @@ impl Room {
             Some(RESERVED_NICK) => step.route(iq.result(Some(&self.reserved_nick(iq)))),
             // The room forwards all extensions.
             Some(TRAFFIC) => {
-                step.refuse(iq, Condition::ServiceUnavailable.text("This room lets every extension pass."));
+                step.refuse(
+                    iq,
+                    Condition::ServiceUnavailable.text("This room lets every extension pass."),
+                );
             }
             Some(_) => step.refuse(iq, no_node()),
         }
@@ -33,8 +36,12 @@ impl Room {
 
     fn info(&self, user: &Requester, env: &Env<'_>) -> Element {
         let is_described = self.shows_description(user, env);
-        let name = Some(&self.config.name).filter(|name| is_described && !name.is_empty()).cloned();
-        let name = name.or_else(|| self.address.node().map(|node| node.to_string())).unwrap_or_default();
+        let name = Some(&self.config.name)
+            .filter(|name| is_described && !name.is_empty())
+            .cloned();
+        let name = name
+            .or_else(|| self.address.node().map(|node| node.to_string()))
+            .unwrap_or_default();
         let mut features = vec![ns::DISCO_INFO, ns::DISCO_ITEMS, ns::PING];
         features.extend(self.type_features());
         features.extend(env.features.announced(AddressKind::Room));
@@ -46,8 +53,11 @@ impl Room {
             .child(identity(&name))
             .children_of(features.into_iter().map(feature))
             .children_of(is_described.then(|| {
-                self.details(self.shows_content(user, env) && !self.hides_subject(user, env), env)
-                    .to_element()
+                self.details(
+                    self.shows_content(user, env) && !self.hides_subject(user, env),
+                    env,
+                )
+                .to_element()
             }))
     }
 
@@ -56,23 +66,41 @@ impl Room {
         let config = &self.config;
         let either = |yes: bool, one, other| if yes { one } else { other };
         [
-            either(config.password.is_some(), "muc_passwordprotected", "muc_unsecured"),
+            either(
+                config.password.is_some(),
+                "muc_passwordprotected",
+                "muc_unsecured",
+            ),
             either(config.public, "muc_public", "muc_hidden"),
             either(config.persistent, "muc_persistent", "muc_temporary"),
             either(config.members_only, "muc_membersonly", "muc_open"),
             either(config.moderated, "muc_moderated", "muc_unmoderated"),
-            either(config.whois == Whois::Anyone, "muc_nonanonymous", "muc_semianonymous"),
+            either(
+                config.whois == Whois::Anyone,
+                "muc_nonanonymous",
+                "muc_semianonymous",
+            ),
         ]
     }
 
     fn details(&self, with_content: bool, env: &Env<'_>) -> Form {
         let config = &self.config;
         let text = |name: &str, label: &str, value: String| {
-            Field::text(format!("muc#roominfo_{name}")).label(label).value(value)
+            Field::text(format!("muc#roominfo_{name}"))
+                .label(label)
+                .value(value)
         };
-        let subject = self.subject.message.as_ref().and_then(|message| message.child_text("subject"));
+        let subject = self
+            .subject
+            .message
+            .as_ref()
+            .and_then(|message| message.child_text("subject"));
         let mut form = Form::new(FormKind::Result, ns::MUC_ROOMINFO)
-            .field(text("description", "Description", config.description.clone()))
+            .field(text(
+                "description",
+                "Description",
+                config.description.clone(),
+            ))
             .field(
                 Field::boolean("muc#roominfo_subjectmod", config.change_subject)
                     .label("Participants may change the subject"),
@@ -90,7 +118,11 @@ impl Room {
                     .label("Who may send private messages")
                     .value(config.private_messages.name()),
             )
-            .field(Field::text("muc#roomconfig_roomname").label("Name").value(&config.name))
+            .field(
+                Field::text("muc#roomconfig_roomname")
+                    .label("Name")
+                    .value(&config.name),
+            )
             .field(
                 Field::text("muc#maxhistoryfetch")
                     .label("Messages shown to those who enter")
@@ -98,12 +130,30 @@ impl Room {
             );
         if with_content {
             form = form
-                .field(text("subject", "Current discussion topic", subject.unwrap_or_default()))
-                .field(text("occupants", "Number of occupants", self.occupants.len().to_string()));
+                .field(text(
+                    "subject",
+                    "Current discussion topic",
+                    subject.unwrap_or_default(),
+                ))
+                .field(text(
+                    "occupants",
+                    "Number of occupants",
+                    self.occupants.len().to_string(),
+                ));
         }
-        form.fields.extend(env.features.room().info.iter().filter_map(|field| field(self, with_content)));
+        form.fields.extend(
+            env.features
+                .room()
+                .info
+                .iter()
+                .filter_map(|field| field(self, with_content)),
+        );
         if !config.lang.is_empty() {
-            form = form.field(text("lang", "Language of the discussion", config.lang.clone()));
+            form = form.field(text(
+                "lang",
+                "Language of the discussion",
+                config.lang.clone(),
+            ));
         }
         form
     }
@@ -111,7 +161,11 @@ impl Room {
     /// Lists the occupants. Only occupants can read the list, unless the room is public (§6.5).
     pub(super) fn disco_items(&self, iq: &Stanza, user: &Requester, step: &mut Step<'_, Self>) {
         let query = iq.child("query", ns::DISCO_ITEMS);
-        match query.as_ref().and_then(|query| query.attr("node")).filter(|node| !node.is_empty()) {
+        match query
+            .as_ref()
+            .and_then(|query| query.attr("node"))
+            .filter(|node| !node.is_empty())
+        {
             None => {}
             Some(ns::COMMANDS) => return step.route(iq.result(Some(&self.commands(step)))),
             Some(_) => return step.refuse(iq, no_node()),
@@ -143,9 +197,14 @@ impl Room {
 
     /// The nickname that is reserved for the requester.
     fn reserved_nick(&self, iq: &Stanza) -> Element {
-        let entry = iq.from.as_ref().and_then(|from| self.affiliations.get(&from.to_bare()));
+        let entry = iq
+            .from
+            .as_ref()
+            .and_then(|from| self.affiliations.get(&from.to_bare()));
         let nick = entry.and_then(|entry| entry.nick.as_deref());
-        el("query", ns::DISCO_INFO).with("node", RESERVED_NICK).children_of(nick.map(identity))
+        el("query", ns::DISCO_INFO)
+            .with("node", RESERVED_NICK)
+            .children_of(nick.map(identity))
     }
 }
 
@@ -154,5 +213,8 @@ fn no_node() -> StanzaError {
 }
 
 fn identity(name: &str) -> Element {
-    el("identity", ns::DISCO_INFO).with("category", "conference").with("type", "text").with("name", name)
+    el("identity", ns::DISCO_INFO)
+        .with("category", "conference")
+        .with("type", "text")
+        .with("name", name)
 }

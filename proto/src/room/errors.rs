@@ -24,10 +24,14 @@ pub(super) fn owners_only() -> StanzaError {
 
 /// The request does not follow the protocol.
 pub(super) fn malformed(what: &str) -> StanzaError {
-    Condition::BadRequest.text(format!("The room does not understand this request: {what}."))
+    Condition::BadRequest.text(format!(
+        "The room does not understand this request: {what}."
+    ))
 }
 
 /// The lists of the room are full.
 pub(super) fn lists_full() -> StanzaError {
-    Condition::ResourceConstraint.text("The lists of this room are full.").of_type(ErrorType::Cancel)
+    Condition::ResourceConstraint
+        .text("The lists of this room are full.")
+        .of_type(ErrorType::Cancel)
 }

@@ -12,7 +12,8 @@ use crate::store::Write;
 impl Room {
     /// Runs the hooks for an event.
     pub(super) fn notify_features(&mut self, event: &RoomEvent<'_>, step: &mut Step<'_, Self>) {
-        step.features.run_room_hooks(&mut RoomCx { room: self, step }, event);
+        step.features
+            .run_room_hooks(&mut RoomCx { room: self, step }, event);
     }
 
     /// Sets or removes an affiliation, and tells the features. `by` is the user who asks for it.
@@ -23,13 +24,21 @@ impl Room {
         by: Option<&BareJid>,
         step: &mut Step<'_, Self>,
     ) {
-        let affiliation = entry.as_ref().map_or(Affiliation::None, |entry| entry.affiliation);
+        let affiliation = entry
+            .as_ref()
+            .map_or(Affiliation::None, |entry| entry.affiliation);
         if let Some(by) = by.filter(|by| self.own_affiliation(by) < Affiliation::Admin)
             && self.config.members_only
-            && step.options.is_administrator(by, self.address.domain().as_str())
+            && step
+                .options
+                .is_administrator(by, self.address.domain().as_str())
         {
             let request = format!("affiliation {} for {user}", affiliation.name());
-            step.options.audit_access(&crate::authorization::Requester::of(by), &self.address, &request);
+            step.options.audit_access(
+                &crate::authorization::Requester::of(by),
+                &self.address,
+                &request,
+            );
         }
         crate::events::rooms::on_affiliation(self, user, affiliation, by, step);
         self.commit(Change::Affiliation(user.clone(), entry), step);
@@ -41,7 +50,10 @@ impl Room {
 
     /// The element that identifies a user, as XML: see [`crate::hooks::Hooks::room_author`].
     pub(super) fn author(&self, user: &BareJid, env: &Env<'_>) -> Option<String> {
-        env.features.room().author.map(|element| element(self, user))
+        env.features
+            .room()
+            .author
+            .map(|element| element(self, user))
     }
 
     /// Adds that element to a presence that has none.

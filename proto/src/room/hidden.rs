@@ -22,17 +22,33 @@ impl Room {
 
     /// Whether so many connections are visible that the room keeps the content of no further presence.
     pub(super) fn is_presence_reserve_used(&self, env: &Env<'_>) -> bool {
-        let max = env.options.limits.room_presence_occupants_max.saturating_mul(RESERVE_FACTOR);
+        let max = env
+            .options
+            .limits
+            .room_presence_occupants_max
+            .saturating_mul(RESERVE_FACTOR);
         self.occupants.visible_session_count() >= max
     }
 
     /// Makes a hidden occupant visible, if the room has shrunk or the occupant has become a moderator.
     pub(super) fn reveal(&mut self, nick: &str, step: &mut Step<'_, Self>) {
-        let hidden = self.occupants.by_nickname(nick).filter(|it| it.is_hidden && !self.hides(it.role, step));
+        let hidden = self
+            .occupants
+            .by_nickname(nick)
+            .filter(|it| it.is_hidden && !self.hides(it.role, step));
         let Some(hidden) = hidden else { return };
-        let occupant = Occupant { is_hidden: false, ..hidden.clone() };
+        let occupant = Occupant {
+            is_hidden: false,
+            ..hidden.clone()
+        };
         self.commit(Change::Entered(occupant.clone()), step);
-        self.send_presence(&occupant, &occupant.shown().presence, &Notice::default(), Audience::Others, step);
+        self.send_presence(
+            &occupant,
+            &occupant.shown().presence,
+            &Notice::default(),
+            Audience::Others,
+            step,
+        );
         for session in &occupant.sessions {
             self.send_occupant_list(&occupant, &session.jid, step);
         }

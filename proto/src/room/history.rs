@@ -77,23 +77,41 @@ pub(super) struct HistoryRequest {
 impl HistoryRequest {
     /// Reads `<history/>` from the `<x/>` of an entering client. Malformed values limit nothing.
     pub(super) fn parse(x: Option<&Element>, now: Timestamp) -> Self {
-        let Some(history) = x.and_then(|x| x.get_child("history", ns::MUC)) else { return Self::default() };
-        let number = |name: &str| history.attr(name).and_then(|text| text.trim().parse::<u64>().ok());
-        let size = |name: &str| number(name).map(|value| usize::try_from(value).unwrap_or(usize::MAX));
-        let seconds =
-            number("seconds").map(|seconds| Timestamp(now.0.saturating_sub(seconds.saturating_mul(1_000))));
+        let Some(history) = x.and_then(|x| x.get_child("history", ns::MUC)) else {
+            return Self::default();
+        };
+        let number = |name: &str| {
+            history
+                .attr(name)
+                .and_then(|text| text.trim().parse::<u64>().ok())
+        };
+        let size =
+            |name: &str| number(name).map(|value| usize::try_from(value).unwrap_or(usize::MAX));
+        let seconds = number("seconds")
+            .map(|seconds| Timestamp(now.0.saturating_sub(seconds.saturating_mul(1_000))));
         let since = history.attr("since").and_then(datetime::parse);
-        Self { chars_max: size("maxchars"), stanzas_max: size("maxstanzas"), since: seconds.max(since) }
+        Self {
+            chars_max: size("maxchars"),
+            stanzas_max: size("maxstanzas"),
+            since: seconds.max(since),
+        }
     }
 }
 
 impl History {
     /// Builds the history from the log of the store.
     pub(super) fn load(room: &str, entries: Vec<(u64, Vec<u8>)>) -> Self {
-        let mut history = Self { last_id: entries.last().map_or(0, |(id, _)| *id), ..Self::default() };
+        let mut history = Self {
+            last_id: entries.last().map_or(0, |(id, _)| *id),
+            ..Self::default()
+        };
         let read = |(id, xml): (u64, Vec<u8>)| {
             let stanza = codecs::stanza(&HISTORY, room, id, &xml)?;
-            Some(HistoryEntry { id, at: imported::date_of(id, &xml, room), stanza })
+            Some(HistoryEntry {
+                id,
+                at: imported::date_of(id, &xml, room),
+                stanza,
+            })
         };
         history.messages = entries.into_iter().filter_map(read).collect();
         history
@@ -112,34 +130,50 @@ impl History {
         stanzas_max: usize,
         is_anonymous: bool,
     ) -> Vec<&HistoryEntry> {
-        let stanzas_max = wanted.stanzas_max.map_or(stanzas_max, |requested| requested.min(stanzas_max));
+        let stanzas_max = wanted
+            .stanzas_max
+            .map_or(stanzas_max, |requested| requested.min(stanzas_max));
         // The newcomer gets the subject by itself (XEP-0045 §7.2.15).
-        let messages = self.messages.iter().rev().filter(|entry| !changes_subject(&entry.stanza));
+        let messages = self
+            .messages
+            .iter()
+            .rev()
+            .filter(|entry| !changes_subject(&entry.stanza));
         let mut chars = 0usize;
         let fits = |entry: &&HistoryEntry| {
             // The limit counts the characters of the complete stanza, not bytes (XEP-0045 §7.2.14).
             chars = chars.saturating_add(match wanted.chars_max {
-                Some(_) => {
-                    String::from_utf8_lossy(&entry.delayed(room, is_anonymous).to_xml()).chars().count()
-                }
+                Some(_) => String::from_utf8_lossy(&entry.delayed(room, is_anonymous).to_xml())
+                    .chars()
+                    .count(),
                 None => 0,
             });
             wanted.chars_max.is_none_or(|max| chars <= max && max > 0)
         };
         let recent = |entry: &&HistoryEntry| wanted.since.is_none_or(|since| entry.at >= since);
-        let mut chosen: Vec<_> = messages.take(stanzas_max).filter(recent).take_while(fits).collect();
+        let mut chosen: Vec<_> = messages
+            .take(stanzas_max)
+            .filter(recent)
+            .take_while(fits)
+            .collect();
         chosen.reverse();
         chosen
     }
 
     /// The message of this id.
     pub(super) fn get(&self, id: u64) -> Option<&HistoryEntry> {
-        let at = self.messages.binary_search_by_key(&id, |entry| entry.id).ok()?;
+        let at = self
+            .messages
+            .binary_search_by_key(&id, |entry| entry.id)
+            .ok()?;
         self.messages.get(at)
     }
 
     pub(super) fn replace(&mut self, new: HistoryEntry) {
-        if let Ok(at) = self.messages.binary_search_by_key(&new.id, |entry| entry.id) {
+        if let Ok(at) = self
+            .messages
+            .binary_search_by_key(&new.id, |entry| entry.id)
+        {
             self.messages[at] = new;
         }
     }
@@ -153,8 +187,12 @@ impl History {
     /// Removes the oldest messages.
     pub(super) fn shrink(&mut self, messages_max: usize) {
         let mut bytes: usize = self.messages.iter().map(|entry| entry.stanza.bytes()).sum();
-        while self.messages.len() > messages_max || bytes > HISTORY_BYTES_MAX && self.messages.len() > 1 {
-            let Some(entry) = self.messages.pop_front() else { break };
+        while self.messages.len() > messages_max
+            || bytes > HISTORY_BYTES_MAX && self.messages.len() > 1
+        {
+            let Some(entry) = self.messages.pop_front() else {
+                break;
+            };
             bytes -= entry.stanza.bytes();
             self.surplus += 1;
         }
@@ -167,9 +205,15 @@ impl History {
                 && page.before.is_none_or(|before| entry.id < before)
         };
         let wanted: Vec<_> = self.messages.iter().filter(is_wanted).collect();
-        let skipped = if page.newest { wanted.len().saturating_sub(page.limit) } else { 0 };
+        let skipped = if page.newest {
+            wanted.len().saturating_sub(page.limit)
+        } else {
+            0
+        };
         let wanted = wanted.into_iter().skip(skipped).take(page.limit);
-        wanted.map(|entry| (entry.id, entry.stanza.to_xml())).collect()
+        wanted
+            .map(|entry| (entry.id, entry.stanza.to_xml()))
+            .collect()
     }
 
     pub(super) fn trimmed(&mut self) {
@@ -183,14 +227,18 @@ impl History {
 
 /// The time stamp of a delayed message; `from` is the room (XEP-0045 §7.2.13).
 pub(super) fn delay(room: &BareJid, at: Timestamp) -> Element {
-    el("delay", ns::DELAY).with("from", room.as_str()).with("stamp", datetime::stamp(at))
+    el("delay", ns::DELAY)
+        .with("from", room.as_str())
+        .with("stamp", datetime::stamp(at))
 }
 
 impl Room {
     /// The answer to a query of the archive if the room is temporary: it has its recent messages, and nothing in the store.
     pub(crate) fn query_in_memory(&self, query: &Query) -> Option<Reply> {
         (!self.config.persistent).then(|| match query {
-            Query::Page(_, page) | Query::Search(_, page, _) => Reply::Page(self.history.page(page)),
+            Query::Page(_, page) | Query::Search(_, page, _) => {
+                Reply::Page(self.history.page(page))
+            }
             Query::Fields(..) => Reply::Map(vec![]),
             _ => Reply::Count(self.history.messages.len() as u64),
         })
@@ -206,8 +254,16 @@ impl Room {
             step.persist(vec![HISTORY.append(&self.address, id, message)]);
             archive::enforce_limits(self, self.history.last_id(), id, step);
         }
-        let at = if archive::is_ahead(id, step.date) { step.date } else { archive::time_of(id) };
-        let entry = HistoryEntry { id, at, stanza: message.clone() };
+        let at = if archive::is_ahead(id, step.date) {
+            step.date
+        } else {
+            archive::time_of(id)
+        };
+        let entry = HistoryEntry {
+            id,
+            at,
+            stanza: message.clone(),
+        };
         self.commit(Change::MessageAdded(entry), step);
         self.trim(step);
     }
@@ -223,17 +279,26 @@ impl Room {
     /// Applies a changed default or limit of the service to the length of the history.
     pub(super) fn follow_history_limit(&mut self, step: &mut Step<'_, Self>) {
         let choice = self.history_choice();
-        let history_max =
-            choice.unwrap_or(step.options.rooms.history_max).min(step.options.limits.room_history_max);
-        let can_change = self.exists && !self.locked && !self.writing.is_damaged && !self.writing.is_busy();
+        let history_max = choice
+            .unwrap_or(step.options.rooms.history_max)
+            .min(step.options.limits.room_history_max);
+        let can_change =
+            self.exists && !self.locked && !self.writing.is_damaged && !self.writing.is_busy();
         if history_max != self.config.history_max && can_change {
             // The new length no longer shows the choice, so the setting keeps it. An empty one stands for the default.
             let mut settings = self.features.get::<Settings>().cloned().unwrap_or_default();
-            settings
-                .0
-                .insert(HISTORY_FIELD.to_owned(), choice.map(|max| max.to_string()).unwrap_or_default());
+            settings.0.insert(
+                HISTORY_FIELD.to_owned(),
+                choice.map(|max| max.to_string()).unwrap_or_default(),
+            );
             self.persist_state::<Settings>(&settings, step);
-            self.commit(Change::Configured(Config { history_max, ..self.config.clone() }), step);
+            self.commit(
+                Change::Configured(Config {
+                    history_max,
+                    ..self.config.clone()
+                }),
+                step,
+            );
             self.persist_document(step);
         }
     }
@@ -260,7 +325,11 @@ impl Room {
             && step.options.archive == Preference::Never
             && !step.options.is_held(&self.address)
         {
-            let kept = self.history.messages.front().map_or(self.history.last_id + 1, |entry| entry.id);
+            let kept = self
+                .history
+                .messages
+                .front()
+                .map_or(self.history.last_id + 1, |entry| entry.id);
             step.persist(vec![HISTORY.trim(&self.address, kept.saturating_sub(1))]);
         }
         self.commit(Change::Trimmed, step);
@@ -273,12 +342,20 @@ impl Room {
         mut wanted: HistoryRequest,
         step: &mut Step<'_, Self>,
     ) {
-        let oldest = archive::Limits::of(step.options, &self.address).oldest(archive::next_id(0, step.date));
+        let oldest =
+            archive::Limits::of(step.options, &self.address).oldest(archive::next_id(0, step.date));
         wanted.since = wanted.since.max(Some(archive::time_of(oldest)));
         let is_anonymous = !self.sees_jids(Role::None);
-        for entry in self.history.select(&self.address, wanted, self.config.history_max, is_anonymous) {
+        for entry in
+            self.history
+                .select(&self.address, wanted, self.config.history_max, is_anonymous)
+        {
             if !self.hides_message(|| entry.stanza.child("x", ns::MUC_USER), session, step) {
-                step.route(entry.delayed(&self.address, is_anonymous).with_to(session.clone()));
+                step.route(
+                    entry
+                        .delayed(&self.address, is_anonymous)
+                        .with_to(session.clone()),
+                );
             }
         }
     }

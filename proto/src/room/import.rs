@@ -25,7 +25,8 @@ impl ImportedRoom {
     /// A room with the default configuration. `key` is its secret, from which occupant ids are derived.
     pub fn new(address: BareJid, key: &str) -> Self {
         let mut room = Room::new(address);
-        room.features.apply(FeatureChange::new::<RoomKey>(&RoomKey(key.to_owned())));
+        room.features
+            .apply(FeatureChange::new::<RoomKey>(&RoomKey(key.to_owned())));
         Self(room)
     }
 
@@ -36,12 +37,19 @@ impl ImportedRoom {
 
     /// Applies the fields of a configuration form, and returns the names of those that were refused.
     /// A room whose password is refused admits only members.
-    pub fn configure(&mut self, fields: impl Iterator<Item = Field>, limits: &Limits) -> Vec<String> {
+    pub fn configure(
+        &mut self,
+        fields: impl Iterator<Item = Field>,
+        limits: &Limits,
+    ) -> Vec<String> {
         let (config, mut refused) = (&mut self.0.config, vec![]);
         // The password alone turns the protection on.
         for field in fields.filter(|field| field.var != "muc#roomconfig_passwordprotectedroom") {
             let name = field.var.clone();
-            match config.changed(&Form::new(FormKind::Submit, ns::MUC_ROOMCONFIG).field(field), limits) {
+            match config.changed(
+                &Form::new(FormKind::Submit, ns::MUC_ROOMCONFIG).field(field),
+                limits,
+            ) {
                 Ok(changed) => *config = changed,
                 Err(_) => refused.push(name),
             }
@@ -61,12 +69,16 @@ impl ImportedRoom {
 
     /// The writes of the configuration, the subject and the listing.
     pub fn description_writes(&self) -> Vec<Write> {
-        vec![self.0.document(&self.0.config), self.0.listing(&self.0.config)]
+        vec![
+            self.0.document(&self.0.config),
+            self.0.listing(&self.0.config),
+        ]
     }
 
     /// The write of the secret key.
     pub fn key_write(&self) -> Write {
-        self.0.feature_write(RoomKey::NAME, self.0.features.json(RoomKey::NAME))
+        self.0
+            .feature_write(RoomKey::NAME, self.0.features.json(RoomKey::NAME))
     }
 
     /// The writes that count the room for an owner. Rooms of administrators do not count.
@@ -74,15 +86,23 @@ impl ImportedRoom {
         if options.is_administrator(owner, self.0.address.domain().as_str()) {
             return vec![];
         }
-        self.0.features.apply(FeatureChange::new::<QuotaOwner>(&Some(owner.clone())));
-        let state = self.0.feature_write(QuotaOwner::NAME, self.0.features.json(QuotaOwner::NAME));
+        self.0
+            .features
+            .apply(FeatureChange::new::<QuotaOwner>(&Some(owner.clone())));
+        let state = self
+            .0
+            .feature_write(QuotaOwner::NAME, self.0.features.json(QuotaOwner::NAME));
         [state].into_iter().chain(self.0.quota_write()).collect()
     }
 
     /// The writes of one affiliation.
     pub fn affiliation_writes(&self, user: &BareJid, entry: &Entry) -> Vec<Write> {
         let is_stored = |write: &Write| matches!(write, Write::SetField(..));
-        self.0.entry_writes(user, Some(entry)).into_iter().filter(is_stored).collect()
+        self.0
+            .entry_writes(user, Some(entry))
+            .into_iter()
+            .filter(is_stored)
+            .collect()
     }
 
     /// Whether only moderators see real addresses.
@@ -101,6 +121,12 @@ impl ImportedRoom {
 
     /// Ends a message with its real author, whom the room shows only to those who may see real addresses.
     pub fn add_author(message: &mut Stanza, author: &Jid, is_anonymous: bool) {
-        add_author(message, author, Affiliation::None, super::Role::Participant, is_anonymous);
+        add_author(
+            message,
+            author,
+            Affiliation::None,
+            super::Role::Participant,
+            is_anonymous,
+        );
     }
 }

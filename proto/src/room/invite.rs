@@ -60,7 +60,11 @@ impl Invitations {
 impl Room {
     /// Closes the invitations from and to a removed account.
     pub(super) fn close_invitations_of(&mut self, user: &BareJid, step: &mut Step<'_, Self>) {
-        let open = self.invitations.0.iter().filter(|it| it.invitee == *user || it.inviter == *user);
+        let open = self
+            .invitations
+            .0
+            .iter()
+            .filter(|it| it.invitee == *user || it.inviter == *user);
         for invitation in open.cloned().collect::<Vec<_>>() {
             self.commit(Change::InvitationClosed(invitation), step);
             self.persist_document(step);
@@ -72,8 +76,11 @@ impl Room {
         if let Some(decline) = x.get_child("decline", ns::MUC_USER) {
             return self.decline(&stanza, decline, step);
         }
-        let invites: Vec<_> =
-            x.children().filter(|child| child.is("invite", ns::MUC_USER)).cloned().collect();
+        let invites: Vec<_> = x
+            .children()
+            .filter(|child| child.is("invite", ns::MUC_USER))
+            .cloned()
+            .collect();
         if invites.is_empty() {
             return step.refuse(&stanza, malformed("it names no invitee"));
         }
@@ -82,8 +89,10 @@ impl Room {
             return step.refuse(&stanza, Condition::BadRequest.text(text));
         }
         if stanza.id.as_ref().is_some_and(|id| id.len() > ID_BYTES_MAX) {
-            return step
-                .refuse(&stanza, Condition::PolicyViolation.text("The id of this invitation is too long."));
+            return step.refuse(
+                &stanza,
+                Condition::PolicyViolation.text("The id of this invitation is too long."),
+            );
         }
         match self.invitees(&stanza, &invites, step) {
             Ok(invitees) => self.invite(stanza, invitees, step),
@@ -107,15 +116,26 @@ impl Room {
             return Err(Condition::Forbidden.text("You may not invite users to this room."));
         }
         let to = |invite: &Element| {
-            let to = Jid::new(invite.attr("to").ok_or_else(|| malformed("it names no invitee"))?)?;
+            let to = Jid::new(
+                invite
+                    .attr("to")
+                    .ok_or_else(|| malformed("it names no invitee"))?,
+            )?;
             let user = to.to_bare();
             if self.config.members_only && self.own_affiliation(&user) == Affiliation::Outcast {
                 return Err(Condition::NotAllowed.text("This user is banned from the room."));
             }
             Ok((to, invite.clone()))
         };
-        let invitees = invites.iter().map(to).collect::<Result<Vec<_>, StanzaError>>()?;
-        let room_left = env.options.limits.room_affiliations_max.saturating_sub(self.affiliations.len());
+        let invitees = invites
+            .iter()
+            .map(to)
+            .collect::<Result<Vec<_>, StanzaError>>()?;
+        let room_left = env
+            .options
+            .limits
+            .room_affiliations_max
+            .saturating_sub(self.affiliations.len());
         if self.config.members_only && invitees.len() > room_left {
             return Err(lists_full());
         }
@@ -136,9 +156,15 @@ impl Room {
             return step.refuse(&stanza, error);
         }
         let granted_by = stanza.from.as_ref().map(Jid::to_bare);
-        let entry = Entry { affiliation: Affiliation::Member, granted_by, ..Entry::default() };
+        let entry = Entry {
+            affiliation: Affiliation::Member,
+            granted_by,
+            ..Entry::default()
+        };
         let writes = strangers.iter().filter(|_| self.config.persistent);
-        let writes = writes.flat_map(|user| self.entry_writes(user, Some(&entry))).collect();
+        let writes = writes
+            .flat_map(|user| self.entry_writes(user, Some(&entry)))
+            .collect();
         self.store_then(writes, stanza, step, move |room, stanza, step| {
             for user in strangers {
                 let version = room.version_if_wanted();
@@ -161,20 +187,26 @@ impl Room {
         id: Option<Box<str>>,
         step: &mut Step<'_, Self>,
     ) {
-        let invitation = Invitation { invitee: to.to_bare(), inviter: from.to_bare() };
+        let invitation = Invitation {
+            invitee: to.to_bare(),
+            inviter: from.to_bare(),
+        };
         self.commit(Change::Invited(invitation), step);
         self.persist_document(step);
         let shown = self.shown_inviter(from);
-        let mut invite =
-            el("invite", ns::MUC_USER).with("from", shown.as_str()).children_of(children.cloned());
+        let mut invite = el("invite", ns::MUC_USER)
+            .with("from", shown.as_str())
+            .children_of(children.cloned());
         if !self.sees_jids(Role::None) {
             replace(&mut invite, &from.to_bare(), &shown);
         }
         let password = self.config.password.as_ref();
         let password = password.map(|password| el("password", ns::MUC_USER).text_of(password));
         let x = el("x", ns::MUC_USER).child(invite).children_of(password);
-        let mut message =
-            Stanza::message(MessageType::Normal).with_from(self.address.clone()).with_to(to.clone()).with(&x);
+        let mut message = Stanza::message(MessageType::Normal)
+            .with_from(self.address.clone())
+            .with_to(to.clone())
+            .with(&x);
         message.id = id;
         if shown != *from {
             author::add(&mut message, &shown);
@@ -194,8 +226,14 @@ impl Room {
             return inviter.clone();
         }
         let user = inviter.to_bare();
-        let occupant = self.occupants.by_session(inviter).or_else(|| self.occupants.of_user(&user).next());
-        occupant.map_or_else(|| self.address.clone().into(), |occupant| occupant.jid.clone().into())
+        let occupant = self
+            .occupants
+            .by_session(inviter)
+            .or_else(|| self.occupants.of_user(&user).next());
+        occupant.map_or_else(
+            || self.address.clone().into(),
+            |occupant| occupant.jid.clone().into(),
+        )
     }
 
     /// Tells the inviter about a refusal.
@@ -203,11 +241,15 @@ impl Room {
     /// The inviter may have reconnected, so the refusal goes to the bare address. The room never answers the sender of
     /// a refusal, and so does not reveal its occupants.
     fn decline(&mut self, stanza: &Stanza, decline: &Element, step: &mut Step<'_, Self>) {
-        let Some(invitee) = stanza.from.as_ref().map(Jid::to_bare) else { return };
+        let Some(invitee) = stanza.from.as_ref().map(Jid::to_bare) else {
+            return;
+        };
         let Some(to) = decline.attr("to").and_then(|to| Jid::new(to).ok()) else {
             return step.refuse(stanza, malformed("it does not name the inviter"));
         };
-        let Some(inviter) = self.inviter(&invitee, &to, step) else { return };
+        let Some(inviter) = self.inviter(&invitee, &to, step) else {
+            return;
+        };
         let decline = el("decline", ns::MUC_USER)
             .with("from", invitee.as_str())
             .children_of(decline.children().cloned());
@@ -216,7 +258,10 @@ impl Room {
             .with_to(inviter.clone())
             .with(&el("x", ns::MUC_USER).child(decline));
         message.id = stanza.id.clone();
-        stanza.from.iter().for_each(|from| author::add(&mut message, from));
+        stanza
+            .from
+            .iter()
+            .for_each(|from| author::add(&mut message, from));
         self.note_private(&inviter, &message, step);
         events::rooms::on_invitation(self, &message, &invitee, step);
         self.send_for(&invitee, message, step);
@@ -238,9 +283,16 @@ impl Room {
                 .map(|occupant| occupant.user.clone()),
             false => Some(to.to_bare()),
         };
-        let open = self.invitations.0.iter().filter(|invitation| invitation.invitee == *invitee);
+        let open = self
+            .invitations
+            .0
+            .iter()
+            .filter(|invitation| invitation.invitee == *invitee);
         let mut inviters = open.map(|invitation| &invitation.inviter);
-        if inviters.clone().any(|inviter| Some(inviter) == named.as_ref()) {
+        if inviters
+            .clone()
+            .any(|inviter| Some(inviter) == named.as_ref())
+        {
             return named;
         }
         // The inviter may have left or changed its nickname, and some clients name only the room.
@@ -264,9 +316,18 @@ impl Room {
     /// An invitation came back because the invited user does not exist (§7.8.2). All connections of the inviter are
     /// told.
     pub(super) fn invitation_bounced(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
-        let Some(invitee) = stanza.from.as_ref().map(Jid::to_bare) else { return };
-        let invitation = self.invitations.0.iter().rev().find(|invitation| invitation.invitee == invitee);
-        let Some(invitation) = invitation.cloned() else { return };
+        let Some(invitee) = stanza.from.as_ref().map(Jid::to_bare) else {
+            return;
+        };
+        let invitation = self
+            .invitations
+            .0
+            .iter()
+            .rev()
+            .find(|invitation| invitation.invitee == invitee);
+        let Some(invitation) = invitation.cloned() else {
+            return;
+        };
         let back = el("invite", ns::MUC_USER).with("to", invitee.as_str());
         let text = "This user cannot be invited: the address does not exist, or it accepts no invitations.";
         let mut error = Stanza::message(MessageType::Error)
@@ -274,7 +335,11 @@ impl Room {
             .with(&el("x", ns::MUC_USER).child(back))
             .with(&Condition::ItemNotFound.text(text).to_element());
         error.id = stanza.id.clone();
-        let inviters = self.occupants.of_user(&invitation.inviter).flat_map(Occupant::receivers).collect();
+        let inviters = self
+            .occupants
+            .of_user(&invitation.inviter)
+            .flat_map(Occupant::receivers)
+            .collect();
         super::broadcast::deliver(error, inviters, step);
         self.close_invitation(invitation, step);
     }

@@ -33,7 +33,12 @@ const ALL_PRESENCES_BYTES_MAX: usize = 4 << 20;
 const SMALL_PRESENCE_BYTES_MAX: usize = 1024;
 
 impl Room {
-    pub(super) fn presence(&mut self, kind: PresenceType, stanza: Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn presence(
+        &mut self,
+        kind: PresenceType,
+        stanza: Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
         let Some(Ok(from)) = stanza.from.clone().map(FullJid::try_from) else {
             return self.presence_of_account(kind, &stanza, step);
         };
@@ -61,7 +66,12 @@ impl Room {
     }
 
     /// Presence that an account sends for itself, without a client (RFC 6121 §3.1.2).
-    fn presence_of_account(&mut self, kind: PresenceType, stanza: &Stanza, step: &mut Step<'_, Self>) {
+    fn presence_of_account(
+        &mut self,
+        kind: PresenceType,
+        stanza: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
         match kind {
             PresenceType::Subscribe => {
                 let text = "A room has no presence of its own. Enter it instead.";
@@ -80,7 +90,9 @@ impl Room {
             Some(occupant) if occupant.jid == jid => self.update(from, &stanza, step),
             Some(_) => self.rename(from, &jid, &stanza, step),
             None if !stanza.facts.contains(Facts::MUC) => self.not_inside(jid, &stanza, step),
-            None if self.exists || !self.has_domain_quota(step) => self.enter(from, jid, &stanza, step),
+            None if self.exists || !self.has_domain_quota(step) => {
+                self.enter(from, jid, &stanza, step)
+            }
             None => {
                 let from = from.clone();
                 self.with_domain_quota(stanza, step, move |room, stanza, step| match room.exists {
@@ -93,31 +105,54 @@ impl Room {
 
     /// Tells a client that it is not in the room, although the client assumes it is (§7.2.18).
     fn not_inside(&self, jid: FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
-        let item = el("item", ns::MUC_USER).with("affiliation", "none").with("role", "none");
+        let item = el("item", ns::MUC_USER)
+            .with("affiliation", "none")
+            .with("role", "none");
         let reason = el("reason", ns::MUC_USER).text_of("You are not in the room.");
         let x = el("x", ns::MUC_USER).child(item.child(reason));
         let x = x.children_of([110, 307, 333].map(status));
-        let mut kick = Stanza::presence(PresenceType::Unavailable).with_from(jid).with(&x);
+        let mut kick = Stanza::presence(PresenceType::Unavailable)
+            .with_from(jid)
+            .with(&x);
         (kick.to, kick.id, kick.trace) = (stanza.from.clone(), stanza.id.clone(), stanza.trace);
         step.route(kick);
     }
 
     fn enter(&mut self, from: &FullJid, jid: FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
-        let x = stanza.facts.contains(Facts::MUC).then(|| stanza.child("x", ns::MUC)).flatten();
-        let may_enter =
-            self.may_enter(from, &jid, x.as_ref(), step).and_then(|()| self.charge_presence(from, step));
+        let x = stanza
+            .facts
+            .contains(Facts::MUC)
+            .then(|| stanza.child("x", ns::MUC))
+            .flatten();
+        let may_enter = self
+            .may_enter(from, &jid, x.as_ref(), step)
+            .and_then(|()| self.charge_presence(from, step));
         if let Err(error) = may_enter {
             return step.refuse(stanza, error);
         }
         end_lost_occupancy(&jid, from, step);
         self.cancel_delayed_presence(from, step);
         let user = Requester::of(from);
-        let mut notice = Notice { id: stanza.id.clone(), own_codes: self.room_codes(), ..Notice::default() };
+        let mut notice = Notice {
+            id: stanza.id.clone(),
+            own_codes: self.room_codes(),
+            ..Notice::default()
+        };
         if !self.exists {
             let config = Config::initial(step.options);
-            self.commit(Change::Created { config, locked: true }, step);
+            self.commit(
+                Change::Created {
+                    config,
+                    locked: true,
+                },
+                step,
+            );
             let granted_by = Some(user.account.clone());
-            let owner = Entry { affiliation: Affiliation::Owner, granted_by, ..Entry::default() };
+            let owner = Entry {
+                affiliation: Affiliation::Owner,
+                granted_by,
+                ..Entry::default()
+            };
             self.set_affiliation(&user, Some(owner), Some(&user), step);
             self.await_configuration(step);
             self.look_up_quota(&user, step);
@@ -126,25 +161,67 @@ impl Room {
         }
         self.notify_features(&RoomEvent::Joining(&user, stanza), step);
         let affiliation = self.affiliation(&user, step);
-        let (nick, role) = (jid.resource().as_str(), affiliation.default_role(&self.config));
+        let (nick, role) = (
+            jid.resource().as_str(),
+            affiliation.default_role(&self.config),
+        );
         self.reveal(nick, step);
-        let is_hidden = self.occupants.by_nickname(nick).map_or(self.hides(role, step), |it| it.is_hidden);
+        let is_hidden = self
+            .occupants
+            .by_nickname(nick)
+            .map_or(self.hides(role, step), |it| it.is_hidden);
         let presence = self.shown_to_others(from, stanza, is_hidden, step);
         // A weaker credential lowers the affiliation of a shared nickname, which all occupants must learn.
-        let before = self.occupants.by_nickname(nick).filter(|it| it.affiliation <= affiliation);
+        let before = self
+            .occupants
+            .by_nickname(nick)
+            .filter(|it| it.affiliation <= affiliation);
         let before = before.map(|other| other.shown().presence.clone());
-        let sessions = vec![OccupantSession { jid: from.clone(), presence: presence.clone() }];
+        let sessions = vec![OccupantSession {
+            jid: from.clone(),
+            presence: presence.clone(),
+        }];
         self.commit(
-            Change::Entered(Occupant { jid, user: user.account, affiliation, role, sessions, is_hidden }),
+            Change::Entered(Occupant {
+                jid,
+                user: user.account,
+                affiliation,
+                role,
+                sessions,
+                is_hidden,
+            }),
             step,
         );
-        let Some(occupant) = self.occupants.by_session(from).cloned() else { return };
-        if before.as_ref().is_none_or(|before| differs(before, &presence)) {
-            self.send_presence(&occupant, &presence, &Notice::default(), Audience::Others, step);
-            self.send_presence(&occupant, &presence, &Notice::default(), Audience::OwnExcept(from), step);
+        let Some(occupant) = self.occupants.by_session(from).cloned() else {
+            return;
+        };
+        if before
+            .as_ref()
+            .is_none_or(|before| differs(before, &presence))
+        {
+            self.send_presence(
+                &occupant,
+                &presence,
+                &Notice::default(),
+                Audience::Others,
+                step,
+            );
+            self.send_presence(
+                &occupant,
+                &presence,
+                &Notice::default(),
+                Audience::OwnExcept(from),
+                step,
+            );
         }
         notice.versions = self.send_affiliations(x.as_ref(), &occupant, from, step);
-        self.send_join_sequence(&occupant, from, &notice, HistoryRequest::parse(x.as_ref(), step.date), step);
+        self.send_join_sequence(
+            &occupant,
+            from,
+            &notice,
+            HistoryRequest::parse(x.as_ref(), step.date),
+            step,
+        );
         self.keep_chosen_nick(&occupant, step);
         self.notify_features(&RoomEvent::Joined(&occupant), step);
     }
@@ -159,20 +236,38 @@ impl Room {
         step: &mut Step<'_, Self>,
     ) {
         self.send_occupant_list(occupant, session, step);
-        self.send_presence(occupant, &occupant.shown().presence, notice, Audience::Session(session), step);
+        self.send_presence(
+            occupant,
+            &occupant.shown().presence,
+            notice,
+            Audience::Session(session),
+            step,
+        );
         self.send_history(session, wanted, step);
-        step.route(self.subject_message(self.hides_subject(session, step)).with_to(session.clone()));
+        step.route(
+            self.subject_message(self.hides_subject(session, step))
+                .with_to(session.clone()),
+        );
     }
 
     /// The subject for new occupants. The room always sends it, also if it is empty (§7.2.15).
     pub(super) fn subject_message(&self, is_hidden: bool) -> Stanza {
         let none = || Stanza::message(MessageType::Groupchat).with(&el("subject", ns::CLIENT));
-        let mut message = self.subject.message.clone().filter(|_| !is_hidden).unwrap_or_else(none);
+        let mut message = self
+            .subject
+            .message
+            .clone()
+            .filter(|_| !is_hidden)
+            .unwrap_or_else(none);
         message.remove(Facts::AUTHOR, |child| child.has_ns(ns::AUTHOR));
         if !self.sees_jids(Role::None) {
             hide_stamps(&mut message);
         }
-        let message = if message.from.is_some() { message } else { message.with_from(self.address.clone()) };
+        let message = if message.from.is_some() {
+            message
+        } else {
+            message.with_from(self.address.clone())
+        };
         match self.subject.at {
             Some(at) => message.with(&delay(&self.address, at)),
             None => message,
@@ -181,7 +276,11 @@ impl Room {
 
     /// The status codes that describe the room to a new occupant.
     fn room_codes(&self) -> Vec<u16> {
-        if self.config.whois == Whois::Anyone { vec![100] } else { vec![] }
+        if self.config.whois == Whois::Anyone {
+            vec![100]
+        } else {
+            vec![]
+        }
     }
 
     pub(super) fn may_enter(
@@ -210,8 +309,10 @@ impl Room {
             let Some(given) = x.and_then(|x| x.get_child("password", ns::MUC)) else {
                 return Err(Condition::NotAuthorized.text("This room needs a password."));
             };
-            let (is_guest, is_wrong) =
-                (x.is_some_and(|x| x.has_child("guest", ns::GUEST)), given.text() != *password);
+            let (is_guest, is_wrong) = (
+                x.is_some_and(|x| x.has_child("guest", ns::GUEST)),
+                given.text() != *password,
+            );
             self.charge_password(&user, is_guest, is_wrong, step)?;
             if is_wrong {
                 return Err(Condition::NotAuthorized.text("The password is wrong."));
@@ -221,7 +322,12 @@ impl Room {
         if admission.stops() {
             let join = Stanza::presence(PresenceType::Available).with(&el("x", ns::MUC));
             admission.count();
-            record_at_room(&admission, &join.with_from(from.clone()).with_to(jid.clone()), self, step);
+            record_at_room(
+                &admission,
+                &join.with_from(from.clone()).with_to(jid.clone()),
+                self,
+                step,
+            );
             return Err(admission.error());
         }
         self.nick_is_free(&nick, &user)?;
@@ -229,8 +335,14 @@ impl Room {
             return Err(room_full());
         }
         // Administrators can always enter (§7.2.9), up to the limit of the service.
-        let is_new = self.occupants.by_nickname(jid.resource().as_str()).is_none();
-        let is_full = self.config.occupants_max.is_some_and(|max| self.occupants.len() >= max);
+        let is_new = self
+            .occupants
+            .by_nickname(jid.resource().as_str())
+            .is_none();
+        let is_full = self
+            .config
+            .occupants_max
+            .is_some_and(|max| self.occupants.len() >= max);
         if is_new && is_full && affiliation < Affiliation::Admin {
             return Err(room_full());
         }
@@ -257,34 +369,76 @@ impl Room {
     }
 
     /// Handles the presence of an occupant that the budget allows.
-    pub(super) fn show_update(&mut self, from: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
-        Self::addressee(stanza).into_iter().for_each(|nick| self.reveal(nick, step));
+    pub(super) fn show_update(
+        &mut self,
+        from: &FullJid,
+        stanza: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
+        Self::addressee(stanza)
+            .into_iter()
+            .for_each(|nick| self.reveal(nick, step));
         let again = stanza.facts.contains(Facts::MUC);
-        let Some(occupant) = self.occupants.by_session(from) else { return };
+        let Some(occupant) = self.occupants.by_session(from) else {
+            return;
+        };
         let presence = self.shown_to_others(from, stanza, occupant.is_hidden, step);
         let changes = differs(&occupant.shown().presence, &presence);
         self.commit(Change::Presence(from.clone(), presence.clone()), step);
-        let Some(occupant) = self.occupants.by_session(from).cloned() else { return };
-        let plain = Notice { id: stanza.id.clone(), ..Notice::default() };
+        let Some(occupant) = self.occupants.by_session(from).cloned() else {
+            return;
+        };
+        let plain = Notice {
+            id: stanza.id.clone(),
+            ..Notice::default()
+        };
         if !again {
             // The room answers also if nothing changed, because the client may wait for the answer.
             self.send_presence(&occupant, &presence, &plain, Audience::Others, step);
             return self.send_presence(&occupant, &presence, &plain, Audience::Own, step);
         }
         if changes {
-            self.send_presence(&occupant, &presence, &Notice::default(), Audience::Others, step);
-            self.send_presence(&occupant, &presence, &Notice::default(), Audience::OwnExcept(from), step);
+            self.send_presence(
+                &occupant,
+                &presence,
+                &Notice::default(),
+                Audience::Others,
+                step,
+            );
+            self.send_presence(
+                &occupant,
+                &presence,
+                &Notice::default(),
+                Audience::OwnExcept(from),
+                step,
+            );
         }
         self.set_restored(from, false, step);
         let x = stanza.child("x", ns::MUC);
         let versions = self.send_affiliations(x.as_ref(), &occupant, from, step);
-        let notice = Notice { own_codes: self.room_codes(), versions, ..plain };
-        self.send_join_sequence(&occupant, from, &notice, HistoryRequest::parse(x.as_ref(), step.date), step);
+        let notice = Notice {
+            own_codes: self.room_codes(),
+            versions,
+            ..plain
+        };
+        self.send_join_sequence(
+            &occupant,
+            from,
+            &notice,
+            HistoryRequest::parse(x.as_ref(), step.date),
+            step,
+        );
     }
 
     /// The presence of a client as the room stores it, with the element that identifies the user. The element is computed
     /// once and not for each new occupant.
-    fn shown_to_others(&self, from: &FullJid, stanza: &Stanza, is_hidden: bool, env: &Env<'_>) -> Stanza {
+    fn shown_to_others(
+        &self,
+        from: &FullJid,
+        stanza: &Stanza,
+        is_hidden: bool,
+        env: &Env<'_>,
+    ) -> Stanza {
         if is_hidden || self.is_presence_reserve_used(env) {
             return Stanza::presence(PresenceType::Available);
         }
@@ -292,7 +446,8 @@ impl Room {
         let is_crowded = self.occupants.session_count() >= LARGE_ROOM_SESSIONS;
         let is_full = self.occupants.presence_bytes() >= ALL_PRESENCES_BYTES_MAX;
         let bytes = presence.content_bytes();
-        if is_crowded && bytes > LARGE_ROOM_PRESENCE_BYTES_MAX || is_full && bytes > SMALL_PRESENCE_BYTES_MAX
+        if is_crowded && bytes > LARGE_ROOM_PRESENCE_BYTES_MAX
+            || is_full && bytes > SMALL_PRESENCE_BYTES_MAX
         {
             presence.set_children([]);
             (presence.extra, presence.lang) = (None, None);
@@ -302,13 +457,23 @@ impl Room {
     }
 
     /// Changes the nickname for all connections of the occupant (§7.6).
-    fn rename(&mut self, from: &FullJid, jid: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
+    fn rename(
+        &mut self,
+        from: &FullJid,
+        jid: &FullJid,
+        stanza: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
         let nick = jid.resource().as_str();
-        let Some(old) = self.occupants.by_session(from).cloned() else { return };
+        let Some(old) = self.occupants.by_session(from).cloned() else {
+            return;
+        };
         if let Err(error) = nickname(jid).and_then(|nick| self.nick_is_free(&nick, &old.user)) {
             return step.refuse(stanza, error);
         }
-        if nick.len() > old.nick().len() && !self.has_capacity_for_addresses(&Requester::of(from), step) {
+        if nick.len() > old.nick().len()
+            && !self.has_capacity_for_addresses(&Requester::of(from), step)
+        {
             return step.refuse(stanza, room_full());
         }
         // Two occupants of one user are not merged.
@@ -319,18 +484,32 @@ impl Room {
             return step.refuse(stanza, error);
         }
         self.cancel_delayed_presence(from, step);
-        let notice = Notice { codes: vec![303], nick: Some(nick.to_owned()), ..Notice::default() };
+        let notice = Notice {
+            codes: vec![303],
+            nick: Some(nick.to_owned()),
+            ..Notice::default()
+        };
         self.send_presence(&old, &unavailable(), &notice, Audience::Others, step);
         self.send_presence(&old, &unavailable(), &notice, Audience::Own, step);
         self.commit(Change::Renamed(old.nick().to_owned(), jid.clone()), step);
         self.commit(
-            Change::Presence(from.clone(), self.shown_to_others(from, stanza, old.is_hidden, step)),
+            Change::Presence(
+                from.clone(),
+                self.shown_to_others(from, stanza, old.is_hidden, step),
+            ),
             step,
         );
-        let Some(new) = self.occupants.by_session(from).cloned() else { return };
+        let Some(new) = self.occupants.by_session(from).cloned() else {
+            return;
+        };
         self.keep_chosen_nick(&new, step);
-        new.sessions.iter().for_each(|session| self.update_kept_session(&session.jid, step));
-        let notice = Notice { id: stanza.id.clone(), ..Notice::default() };
+        new.sessions
+            .iter()
+            .for_each(|session| self.update_kept_session(&session.jid, step));
+        let notice = Notice {
+            id: stanza.id.clone(),
+            ..Notice::default()
+        };
         self.send_presence(&new, &new.shown().presence, &notice, Audience::Others, step);
         self.send_presence(&new, &new.shown().presence, &notice, Audience::Own, step);
     }
@@ -340,7 +519,11 @@ impl Room {
 pub(super) fn nickname(jid: &FullJid) -> Result<Nickname, StanzaError> {
     jid.check_strict()?;
     let nick = comparable(jid.resource().as_str());
-    if nick.is_empty() { Err(no_nickname()) } else { Ok(nick) }
+    if nick.is_empty() {
+        Err(no_nickname())
+    } else {
+        Ok(nick)
+    }
 }
 
 fn no_nickname() -> StanzaError {
@@ -352,15 +535,18 @@ pub(super) fn nickname_taken() -> StanzaError {
 }
 
 fn room_full() -> StanzaError {
-    Condition::ServiceUnavailable.text("This room is full.").of_type(ErrorType::Wait)
+    Condition::ServiceUnavailable
+        .text("This room is full.")
+        .of_type(ErrorType::Wait)
 }
 
 /// The presence of a client as others see it, without elements that only the room can add (§17.3).
 pub(super) fn reflected(stanza: &Stanza, env: &Env<'_>) -> Stanza {
     let mut presence = stanza.clone();
     (presence.to, presence.from, presence.id) = (None, None, None);
-    presence
-        .remove(Facts::MUC | Facts::MUC_USER, |child| child.is("x", ns::MUC) || child.is("x", ns::MUC_USER));
+    presence.remove(Facts::MUC | Facts::MUC_USER, |child| {
+        child.is("x", ns::MUC) || child.is("x", ns::MUC_USER)
+    });
     env.features.room().remove_reserved(&mut presence);
     // The room keeps the presence, and may become anonymous later.
     if let (Some(from), Some(to)) = (&stanza.from, &stanza.to) {

@@ -47,7 +47,9 @@ impl State for KeptSessions {
     }
 
     fn from_fields(fields: &[(&str, &str)]) -> Option<Self> {
-        let read = |(jid, json): &(&str, &str)| Some((jid.parse().ok()?, serde_json::from_str(json).ok()?));
+        let read = |(jid, json): &(&str, &str)| {
+            Some((jid.parse().ok()?, serde_json::from_str(json).ok()?))
+        };
         fields.iter().map(read).collect::<Option<_>>().map(Self)
     }
 }
@@ -64,7 +66,11 @@ impl Room {
 
     /// Answers the request of a local account to keep one of its sessions. No client can send from a bare address.
     pub(super) fn keep_session(&mut self, iq: &Stanza, step: &mut Step<'_, Self>) {
-        let account = iq.from.as_ref().filter(|from| from.is_bare()).map(Jid::to_bare);
+        let account = iq
+            .from
+            .as_ref()
+            .filter(|from| from.is_bare())
+            .map(Jid::to_bare);
         let request = || {
             let keep = iq.child("keep", ns::OCCUPANTS)?;
             let account = account.filter(|account| is_local(account, step.options))?;
@@ -72,32 +78,63 @@ impl Room {
             let mut join = Stanza::presence(PresenceType::Available);
             join.set_children(keep.children());
             let occupant = self.occupants.by_session(&jid)?.jid.clone();
-            Some((jid, KeptSession { occupant, join: String::from_utf8(join.to_xml()).ok()? }))
+            Some((
+                jid,
+                KeptSession {
+                    occupant,
+                    join: String::from_utf8(join.to_xml()).ok()?,
+                },
+            ))
         };
-        let Some((jid, session)) = request() else { return step.refuse(iq, not_inside()) };
+        let Some((jid, session)) = request() else {
+            return step.refuse(iq, not_inside());
+        };
         self.set_kept_session(&jid, Some(session), step);
         step.route(iq.result(None));
     }
 
     /// Updates the store after a session has left or changed its nickname.
     pub(super) fn update_kept_session(&mut self, jid: &FullJid, step: &mut Step<'_, Self>) {
-        let Some(join) = self.kept_session(jid).map(|session| session.join.clone()) else { return };
-        let occupant = self.occupants.by_session(jid).map(|occupant| occupant.jid.clone());
-        self.set_kept_session(jid, occupant.map(|occupant| KeptSession { occupant, join }), step);
+        let Some(join) = self.kept_session(jid).map(|session| session.join.clone()) else {
+            return;
+        };
+        let occupant = self
+            .occupants
+            .by_session(jid)
+            .map(|occupant| occupant.jid.clone());
+        self.set_kept_session(
+            jid,
+            occupant.map(|occupant| KeptSession { occupant, join }),
+            step,
+        );
     }
 
-    fn set_kept_session(&mut self, jid: &FullJid, session: Option<KeptSession>, step: &mut Step<'_, Self>) {
+    fn set_kept_session(
+        &mut self,
+        jid: &FullJid,
+        session: Option<KeptSession>,
+        step: &mut Step<'_, Self>,
+    ) {
         if self.kept_session(jid) != session.as_ref() {
-            let json = session.as_ref().and_then(|session| serde_json::to_string(session).ok());
+            let json = session
+                .as_ref()
+                .and_then(|session| serde_json::to_string(session).ok());
             self.persist_field::<KeptSessions>(&(jid.clone(), session), jid.as_str(), json, step);
         }
     }
 
     /// The writes of all kept sessions, for a room that becomes persistent.
     pub(super) fn kept_session_writes(&self) -> impl Iterator<Item = Write> {
-        self.features.get::<KeptSessions>().into_iter().flat_map(|kept| &kept.0).map(|(jid, session)| {
-            self.feature_write(&format!("{}\n{jid}", KeptSessions::NAME), serde_json::to_string(session).ok())
-        })
+        self.features
+            .get::<KeptSessions>()
+            .into_iter()
+            .flat_map(|kept| &kept.0)
+            .map(|(jid, session)| {
+                self.feature_write(
+                    &format!("{}\n{jid}", KeptSessions::NAME),
+                    serde_json::to_string(session).ok(),
+                )
+            })
     }
 
     /// Puts the kept sessions back into a room that was just loaded. Each gets the default role of its affiliation.
@@ -105,15 +142,23 @@ impl Room {
         if !self.occupants.is_empty() {
             return;
         }
-        let Some(KeptSessions(all)) = self.features.get().cloned() else { return };
-        let least = if self.config.members_only { Affiliation::Member } else { Affiliation::None };
+        let Some(KeptSessions(all)) = self.features.get().cloned() else {
+            return;
+        };
+        let least = if self.config.members_only {
+            Affiliation::Member
+        } else {
+            Affiliation::None
+        };
         for (jid, KeptSession { occupant, join }) in all {
             let user = Requester::of(&jid);
             let affiliation = self.affiliation(&user, step);
             // The room may have ended between the write of a ban and the write of the departure.
             let may_enter = affiliation >= least
                 && occupant.to_bare() == self.address
-                && nickname(&occupant).and_then(|nick| self.nick_is_free(&nick, &user)).is_ok();
+                && nickname(&occupant)
+                    .and_then(|nick| self.nick_is_free(&nick, &user))
+                    .is_ok();
             let (Ok(join), true) = (Stanza::parse(join.as_bytes()), may_enter) else {
                 self.set_kept_session(&jid, None, step);
                 continue;
@@ -123,7 +168,10 @@ impl Room {
             let role = affiliation.default_role(&self.config);
             let other_device = self.occupants.by_nickname(occupant.resource().as_str());
             let is_hidden = other_device.map_or(self.hides(role, step), |it| it.is_hidden);
-            let sessions = vec![OccupantSession { jid, presence: Stanza::presence(PresenceType::Available) }];
+            let sessions = vec![OccupantSession {
+                jid,
+                presence: Stanza::presence(PresenceType::Available),
+            }];
             self.commit(
                 Change::Entered(Occupant {
                     jid: occupant,

@@ -37,7 +37,10 @@ impl Room {
     /// Gives the room its key, if it has none.
     pub(super) fn create_key(&mut self, step: &mut Step<'_, Self>) {
         if self.features.get::<RoomKey>().is_none() {
-            let what = format!("key of a room {} {} {}", self.address, step.date.0, step.random);
+            let what = format!(
+                "key of a room {} {} {}",
+                self.address, step.date.0, step.random
+            );
             let key = Hash::Sha256.hmac(&step.options.sasl_secret.current(), what.as_bytes());
             self.persist_state::<RoomKey>(&RoomKey(URL_SAFE_NO_PAD.encode(key)), step);
         }

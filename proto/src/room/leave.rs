@@ -16,8 +16,12 @@ use crate::xml::{Build, el};
 
 /// The presence for an occupant whose room ended with its node (XEP-0045 §11.1).
 pub(crate) fn room_lost_presence(session: Jid) -> Stanza {
-    let item = el("item", ns::MUC_USER).with("affiliation", "none").with("role", "none");
-    let x = el("x", ns::MUC_USER).child(item).children_of([110, 333].map(status));
+    let item = el("item", ns::MUC_USER)
+        .with("affiliation", "none")
+        .with("role", "none");
+    let x = el("x", ns::MUC_USER)
+        .child(item)
+        .children_of([110, 333].map(status));
     unavailable().with_from(session).with(&x)
 }
 
@@ -26,8 +30,14 @@ impl Room {
     pub(super) fn leave(&mut self, from: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
         // A creator who leaves before submitting the requested form is told that the room is destroyed (§10.1.3). A
         // client that did not request the form wanted an instant room, which ends like any other temporary room.
-        let destroy = self.is_being_configured().then(|| el("destroy", ns::MUC_USER));
-        let notice = Notice { id: stanza.id.clone(), destroy, ..Notice::default() };
+        let destroy = self
+            .is_being_configured()
+            .then(|| el("destroy", ns::MUC_USER));
+        let notice = Notice {
+            id: stanza.id.clone(),
+            destroy,
+            ..Notice::default()
+        };
         self.depart(from, &reflected(stanza, step), &notice, step);
     }
 
@@ -41,29 +51,53 @@ impl Room {
 
     /// The sessions of these accounts ended with their node. Kept sessions stay, because the store has them.
     pub(super) fn remove_lost_users(&mut self, lost: &LostAddresses, step: &mut Step<'_, Self>) {
-        let sessions = self.occupants.iter().filter(|it| lost(&it.user)).flat_map(|it| &it.sessions);
-        let gone = sessions.filter(|session| !self.keeps(&session.jid)).map(|session| session.jid.clone());
+        let sessions = self
+            .occupants
+            .iter()
+            .filter(|it| lost(&it.user))
+            .flat_map(|it| &it.sessions);
+        let gone = sessions
+            .filter(|session| !self.keeps(&session.jid))
+            .map(|session| session.jid.clone());
         self.remove_sessions(gone.collect(), 333, step);
     }
 
     /// Removes all occupants, for a reload or because the domain is inactive (§11.2).
     pub(super) fn shut_down(&mut self, is_reload: bool, step: &mut Step<'_, Self>) {
         let mut gone = vec![];
-        let is_inactive = step.options.unavailability(self.address.domain().as_str()).is_some();
+        let is_inactive = step
+            .options
+            .unavailability(self.address.domain().as_str())
+            .is_some();
         for occupant in self.occupants.iter().filter(|_| is_reload || is_inactive) {
-            self.send_presence(occupant, &unavailable(), &Notice::codes(&[332]), Audience::Own, step);
+            self.send_presence(
+                occupant,
+                &unavailable(),
+                &Notice::codes(&[332]),
+                Audience::Own,
+                step,
+            );
             gone.extend(occupant.sessions.iter().map(|session| session.jid.clone()));
         }
-        gone.iter().filter(|_| !is_inactive).for_each(|session| self.mark_lost(session, step));
+        gone.iter()
+            .filter(|_| !is_inactive)
+            .for_each(|session| self.mark_lost(session, step));
         self.remove_sessions(gone, 332, step);
     }
 
     /// Removes sessions without telling them. The others get this status code for each occupant that has no session left.
-    pub(super) fn remove_sessions(&mut self, sessions: Vec<FullJid>, code: u16, step: &mut Step<'_, Self>) {
+    pub(super) fn remove_sessions(
+        &mut self,
+        sessions: Vec<FullJid>,
+        code: u16,
+        step: &mut Step<'_, Self>,
+    ) {
         // All of them are removed first, so that the room sends no presence to connections that are gone.
         let mut gone = vec![];
         for session in sessions {
-            let Some(occupant) = self.occupants.by_session(&session).cloned() else { continue };
+            let Some(occupant) = self.occupants.by_session(&session).cloned() else {
+                continue;
+            };
             self.remove_session(&occupant, &session, step);
             gone.extend((occupant.sessions.len() == 1).then_some(occupant));
         }
@@ -71,7 +105,13 @@ impl Room {
             let was_shown = self.config.broadcasts(who.role);
             OccupantUpdate {
                 notice: Notice::codes(&[code]),
-                ..OccupantUpdate::of(Occupant { role: Role::None, ..who }, was_shown)
+                ..OccupantUpdate::of(
+                    Occupant {
+                        role: Role::None,
+                        ..who
+                    },
+                    was_shown,
+                )
             }
         });
         self.announce(updates.collect(), step);
@@ -79,23 +119,56 @@ impl Room {
     }
 
     /// Removes one connection. The occupant leaves with its last connection.
-    fn depart(&mut self, session: &FullJid, presence: &Stanza, notice: &Notice, step: &mut Step<'_, Self>) {
-        let Some(occupant) = self.occupants.by_session(session).cloned() else { return };
-        self.send_presence(&occupant, presence, notice, Audience::Session(session), step);
+    fn depart(
+        &mut self,
+        session: &FullJid,
+        presence: &Stanza,
+        notice: &Notice,
+        step: &mut Step<'_, Self>,
+    ) {
+        let Some(occupant) = self.occupants.by_session(session).cloned() else {
+            return;
+        };
+        self.send_presence(
+            &occupant,
+            presence,
+            notice,
+            Audience::Session(session),
+            step,
+        );
         if occupant.sessions.len() == 1 {
             self.send_presence(&occupant, presence, notice, Audience::Others, step);
             self.remove_session(&occupant, session, step);
             return self.destroy_if_empty(step);
         }
         self.remove_session(&occupant, session, step);
-        let Some(rest) = self.occupants.by_nickname(occupant.nick()).cloned() else { return };
+        let Some(rest) = self.occupants.by_nickname(occupant.nick()).cloned() else {
+            return;
+        };
         if occupant.shown().jid == *session {
-            self.send_presence(&rest, &rest.shown().presence, &Notice::default(), Audience::Others, step);
-            self.send_presence(&rest, &rest.shown().presence, &Notice::default(), Audience::Own, step);
+            self.send_presence(
+                &rest,
+                &rest.shown().presence,
+                &Notice::default(),
+                Audience::Others,
+                step,
+            );
+            self.send_presence(
+                &rest,
+                &rest.shown().presence,
+                &Notice::default(),
+                Audience::Own,
+                step,
+            );
         }
     }
 
-    fn remove_session(&mut self, occupant: &Occupant, session: &FullJid, step: &mut Step<'_, Self>) {
+    fn remove_session(
+        &mut self,
+        occupant: &Occupant,
+        session: &FullJid,
+        step: &mut Step<'_, Self>,
+    ) {
         self.commit(Change::Left(session.clone()), step);
         if !step.options.rules.is_empty() && !self.has_user(&occupant.user) {
             self.granted.users.remove(&occupant.user);
@@ -106,7 +179,12 @@ impl Room {
     }
 
     /// Removes an occupant with all its connections, and tells only that occupant.
-    pub(super) fn remove(&mut self, occupant: &Occupant, notice: &Notice, step: &mut Step<'_, Self>) {
+    pub(super) fn remove(
+        &mut self,
+        occupant: &Occupant,
+        notice: &Notice,
+        step: &mut Step<'_, Self>,
+    ) {
         self.send_presence(occupant, &unavailable(), notice, Audience::Own, step);
         for session in &occupant.sessions {
             self.remove_session(occupant, &session.jid, step);

@@ -51,13 +51,19 @@ impl State for LostSessions {
     }
 
     fn from_fields(fields: &[(&str, &str)]) -> Option<Self> {
-        let read = |(jid, json): &(&str, &str)| Some((jid.parse().ok()?, serde_json::from_str(json).ok()?));
+        let read = |(jid, json): &(&str, &str)| {
+            Some((jid.parse().ok()?, serde_json::from_str(json).ok()?))
+        };
         fields.iter().map(read).collect::<Option<_>>().map(Self)
     }
 }
 
 fn sessions_of<'a>(occupants: impl IntoIterator<Item = &'a Occupant>) -> Vec<FullJid> {
-    occupants.into_iter().flat_map(|it| &it.sessions).map(|session| session.jid.clone()).collect()
+    occupants
+        .into_iter()
+        .flat_map(|it| &it.sessions)
+        .map(|session| session.jid.clone())
+        .collect()
 }
 
 impl Room {
@@ -66,12 +72,24 @@ impl Room {
     }
 
     fn lost_addresses(&self) -> impl Iterator<Item = &FullJid> {
-        self.features.get::<LostSessions>().into_iter().flat_map(|lost| lost.0.keys())
+        self.features
+            .get::<LostSessions>()
+            .into_iter()
+            .flat_map(|lost| lost.0.keys())
     }
 
     fn present_session(&self, jid: &FullJid) -> Option<StoredSession> {
-        let Occupant { jid, affiliation, role, .. } = self.occupants.by_session(jid)?;
-        Some(StoredSession { occupant: jid.clone(), affiliation: *affiliation, role: *role })
+        let Occupant {
+            jid,
+            affiliation,
+            role,
+            ..
+        } = self.occupants.by_session(jid)?;
+        Some(StoredSession {
+            occupant: jid.clone(),
+            affiliation: *affiliation,
+            role: *role,
+        })
     }
 
     /// Whether the room stores this session. After a move, the record of a local session can exist.
@@ -84,9 +102,16 @@ impl Room {
                     .any(|it| env.options.sites.homes().has_moved(it)))
     }
 
-    fn set_lost(&mut self, jid: &FullJid, session: Option<StoredSession>, step: &mut Step<'_, Self>) {
+    fn set_lost(
+        &mut self,
+        jid: &FullJid,
+        session: Option<StoredSession>,
+        step: &mut Step<'_, Self>,
+    ) {
         if self.lost_session(jid) != session.as_ref() {
-            let json = session.as_ref().and_then(|session| serde_json::to_string(session).ok());
+            let json = session
+                .as_ref()
+                .and_then(|session| serde_json::to_string(session).ok());
             self.persist_field::<LostSessions>(&(jid.clone(), session), jid.as_str(), json, step);
         }
     }
@@ -106,7 +131,9 @@ impl Room {
             _ => return self.apply(change),
         };
         self.apply(change);
-        sessions.iter().for_each(|jid| self.set_lost(jid, None, step));
+        sessions
+            .iter()
+            .for_each(|jid| self.set_lost(jid, None, step));
         self.store_sessions(&sessions, step);
         // A session that has ended with its own site has sent no unavailable presence. Its account answers this check with one.
         if was_empty && !self.occupants.is_empty() {
@@ -118,11 +145,16 @@ impl Room {
     /// Writes the records of those sessions that are in the room, and removes the records of the others.
     pub(super) fn store_sessions(&self, sessions: &[FullJid], step: &mut Step<'_, Self>) {
         let write = |jid: &FullJid| {
-            let json = self.present_session(jid).and_then(|session| serde_json::to_string(&session).ok());
+            let json = self
+                .present_session(jid)
+                .and_then(|session| serde_json::to_string(&session).ok());
             self.feature_write(&format!("{}\n{jid}", LostSessions::NAME), json)
         };
-        let writes: Vec<_> =
-            sessions.iter().filter(|jid| self.stores_session(jid, step)).map(write).collect();
+        let writes: Vec<_> = sessions
+            .iter()
+            .filter(|jid| self.stores_session(jid, step))
+            .map(write)
+            .collect();
         if !writes.is_empty() {
             step.persist(writes);
         }
@@ -137,7 +169,11 @@ impl Room {
 
     /// Removes the lost sessions of a removed account.
     pub(super) fn forget_lost(&mut self, user: &BareJid, step: &mut Step<'_, Self>) {
-        let own: Vec<_> = self.lost_addresses().filter(|jid| jid.to_bare() == *user).cloned().collect();
+        let own: Vec<_> = self
+            .lost_addresses()
+            .filter(|jid| jid.to_bare() == *user)
+            .cloned()
+            .collect();
         own.iter().for_each(|jid| self.set_lost(jid, None, step));
     }
 
@@ -156,13 +192,23 @@ impl Room {
             && self.exists
             && self.stores_session(from, step)
             && self.lost_addresses().count() < REPLAYED_MAX
-            && let (Some(Ok(occupant)), Some(x)) =
-                (stanza.to.clone().map(FullJid::try_from), stanza.child("x", ns::MUC))
+            && let (Some(Ok(occupant)), Some(x)) = (
+                stanza.to.clone().map(FullJid::try_from),
+                stanza.child("x", ns::MUC),
+            )
             && self.may_enter(from, &occupant, Some(&x), step).is_ok()
         {
             let affiliation = self.affiliation(&Requester::of(from), step);
             let role = affiliation.default_role(&self.config);
-            self.set_lost(from, Some(StoredSession { occupant, affiliation, role }), step);
+            self.set_lost(
+                from,
+                Some(StoredSession {
+                    occupant,
+                    affiliation,
+                    role,
+                }),
+                step,
+            );
         }
     }
 
@@ -172,18 +218,26 @@ impl Room {
         let (jid, stored) = lost.get_key_value(stanza.from.as_ref()?)?;
         let user = Requester::of(jid);
         let affiliation = self.affiliation(&user, env);
-        let least = if self.config.members_only { Affiliation::Member } else { Affiliation::None };
-        if affiliation < least || self.has_client(jid) || stored.occupant.to_bare() != self.address {
+        let least = if self.config.members_only {
+            Affiliation::Member
+        } else {
+            Affiliation::None
+        };
+        if affiliation < least || self.has_client(jid) || stored.occupant.to_bare() != self.address
+        {
             return None;
         }
-        self.nick_is_free(&nickname(&stored.occupant).ok()?, &user).ok()?;
+        self.nick_is_free(&nickname(&stored.occupant).ok()?, &user)
+            .ok()?;
         let role = if affiliation == stored.affiliation {
             stored.role
         } else {
             affiliation.default_role(&self.config)
         };
-        let sessions =
-            vec![OccupantSession { jid: jid.clone(), presence: Stanza::presence(PresenceType::Available) }];
+        let sessions = vec![OccupantSession {
+            jid: jid.clone(),
+            presence: Stanza::presence(PresenceType::Available),
+        }];
         Some(Occupant {
             jid: stored.occupant.clone(),
             user: user.account,
@@ -195,7 +249,12 @@ impl Room {
     }
 
     /// Handles a message of another site. A lost session is an occupant during this step, without any presence.
-    pub(super) fn message_of_site(&mut self, kind: MessageType, stanza: Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn message_of_site(
+        &mut self,
+        kind: MessageType,
+        stanza: Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
         let is_for_occupants = kind == MessageType::Groupchat
             || kind != MessageType::Error && Self::addressee(&stanza).is_some();
         let Some(occupant) = self.lost_sender(&stanza, step).filter(|_| is_for_occupants) else {

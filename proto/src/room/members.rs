@@ -38,22 +38,36 @@ impl State for KeptNicks {
     const IS_RESTORED: bool = true;
 
     fn apply(&mut self, (user, nicks): Self::Change) {
-        self.by_user.remove(&user).iter().flatten().for_each(|nick| self.index.remove(nick, &user));
+        self.by_user
+            .remove(&user)
+            .iter()
+            .flatten()
+            .for_each(|nick| self.index.remove(nick, &user));
         nicks.iter().for_each(|nick| self.index.add(nick, &user));
-        self.by_user.extend((!nicks.is_empty()).then_some((user, nicks)));
+        self.by_user
+            .extend((!nicks.is_empty()).then_some((user, nicks)));
     }
 
     fn from_fields(fields: &[(&str, &str)]) -> Option<Self> {
         let read = |(user, json): &(&str, &str)| {
-            Some((BareJid::stored(user).ok()?, serde_json::from_str(json).ok()?))
+            Some((
+                BareJid::stored(user).ok()?,
+                serde_json::from_str(json).ok()?,
+            ))
         };
-        Some(Self { by_user: fields.iter().map(read).collect::<Option<_>>()?, ..Self::default() })
+        Some(Self {
+            by_user: fields.iter().map(read).collect::<Option<_>>()?,
+            ..Self::default()
+        })
     }
 }
 
 impl Room {
     fn all_kept_nicks(&self) -> impl Iterator<Item = (&BareJid, &Vec<String>)> {
-        self.features.get::<KeptNicks>().into_iter().flat_map(|kept| &kept.by_user)
+        self.features
+            .get::<KeptNicks>()
+            .into_iter()
+            .flat_map(|kept| &kept.by_user)
     }
 
     fn kept_nicks(&self, user: &BareJid) -> Option<&Vec<String>> {
@@ -67,26 +81,46 @@ impl Room {
 
     /// The members for whom the room keeps a nickname, or the room itself for a bot.
     pub(super) fn keepers_of(&self, nick: &Nickname) -> impl Iterator<Item = &BareJid> {
-        let all =
-            || self.all_kept_nicks().flat_map(|(user, all)| all.iter().map(move |it| (it.as_str(), user)));
-        let users = self.features.get::<KeptNicks>().map(|kept| kept.index.users(nick, all));
-        users.into_iter().flatten().filter(|user| self.may_keep_nicks(user))
+        let all = || {
+            self.all_kept_nicks()
+                .flat_map(|(user, all)| all.iter().map(move |it| (it.as_str(), user)))
+        };
+        let users = self
+            .features
+            .get::<KeptNicks>()
+            .map(|kept| kept.index.users(nick, all));
+        users
+            .into_iter()
+            .flatten()
+            .filter(|user| self.may_keep_nicks(user))
     }
 
     /// The writes that store all nicknames.
     pub(super) fn kept_nick_writes(&self) -> impl Iterator<Item = Write> {
         self.all_kept_nicks().map(|(user, nicks)| {
-            self.feature_write(&format!("{}\n{user}", KeptNicks::NAME), Some(json!(nicks).to_string()))
+            self.feature_write(
+                &format!("{}\n{user}", KeptNicks::NAME),
+                Some(json!(nicks).to_string()),
+            )
         })
     }
 
     /// Keeps a free nickname for a member, or for the bots.
     pub(super) fn keep_nick(&mut self, user: &BareJid, nick: &str, step: &mut Step<'_, Self>) {
-        if self.kept_nicks(user).is_some_and(|nicks| nicks.iter().any(|it| it == nick)) {
+        if self
+            .kept_nicks(user)
+            .is_some_and(|nicks| nicks.iter().any(|it| it == nick))
+        {
             return;
         }
         let mut nicks = self.kept_nicks(user).cloned().unwrap_or_default();
-        if nicks.len() >= if *user == self.address { BOT_NICKS_MAX } else { MEMBER_NICKS_MAX } {
+        if nicks.len()
+            >= if *user == self.address {
+                BOT_NICKS_MAX
+            } else {
+                MEMBER_NICKS_MAX
+            }
+        {
             nicks.remove(1);
         }
         nicks.push(nick.to_owned());
@@ -114,22 +148,42 @@ impl Room {
         user: &BareJid,
         step: &mut Step<'_, Self>,
     ) -> Result<FullJid, StanzaError> {
-        let name = user.node().filter(|_| is_local(user, step.options) && self.may_keep_nicks(user));
+        let name = user
+            .node()
+            .filter(|_| is_local(user, step.options) && self.may_keep_nicks(user));
         let name = name.ok_or_else(not_inside)?.as_str();
-        let count = self.features.get::<KeptNicks>().map_or(0, |kept| kept.by_user.len());
+        let count = self
+            .features
+            .get::<KeptNicks>()
+            .map_or(0, |kept| kept.by_user.len());
         if count > step.options.limits.room_affiliations_max && self.kept_nicks(user).is_none() {
-            let former = self.all_kept_nicks().find(|(user, _)| !self.may_keep_nicks(user));
+            let former = self
+                .all_kept_nicks()
+                .find(|(user, _)| !self.may_keep_nicks(user));
             let former = former.ok_or_else(lists_full)?.0.clone();
             self.release_nicks(&former, step);
         }
         let present = self.occupants.of_user(user).map(Occupant::nick);
-        let registered = self.affiliations.get(user).and_then(|entry| entry.nick.as_deref());
-        let kept = self.kept_nicks(user).and_then(|nicks| nicks.last()).map(String::as_str);
+        let registered = self
+            .affiliations
+            .get(user)
+            .and_then(|entry| entry.nick.as_deref());
+        let kept = self
+            .kept_nicks(user)
+            .and_then(|nicks| nicks.last())
+            .map(String::as_str);
         let numbered = format!("{name}-{:04}", step.random % 10_000);
-        let jid = (present.chain(registered).chain(kept).chain([name, numbered.as_str()]))
-            .filter_map(|nick| self.address.with_resource_str(nick).ok())
-            .find(|jid| nickname(jid).and_then(|nick| self.nick_is_free(&nick, user)).is_ok())
-            .ok_or_else(nickname_taken)?;
+        let jid = (present
+            .chain(registered)
+            .chain(kept)
+            .chain([name, numbered.as_str()]))
+        .filter_map(|nick| self.address.with_resource_str(nick).ok())
+        .find(|jid| {
+            nickname(jid)
+                .and_then(|nick| self.nick_is_free(&nick, user))
+                .is_ok()
+        })
+        .ok_or_else(nickname_taken)?;
         self.keep_nick(user, jid.resource().as_str(), step);
         Ok(jid)
     }
@@ -145,17 +199,30 @@ impl Room {
     ) -> Result<Occupant, StanzaError> {
         let from = message.from.as_ref().ok_or_else(not_inside)?;
         let user = Requester::of(from);
-        let is_of_app = from.is_bare() || self.kept_nicks(&user).is_some() && self.notified_count(step) > 0;
+        let is_of_app =
+            from.is_bare() || self.kept_nicks(&user).is_some() && self.notified_count(step) > 0;
         if !is_of_app || !self.shows_content(&user, step) {
             return Err(not_inside());
         }
-        let (jid, affiliation) = (self.assign_nick(&user, step)?, self.affiliation(&user, step));
+        let (jid, affiliation) = (
+            self.assign_nick(&user, step)?,
+            self.affiliation(&user, step),
+        );
         // A moderator can have taken the voice of another device.
         let roles = self.occupants.of_user(&user).map(|occupant| occupant.role);
         let role = roles.fold(affiliation.default_role(&self.config), Ord::min);
         let client = FullJid::try_from(from.clone()).or_else(|_| user.with_resource_str("api"))?;
-        let sessions =
-            vec![OccupantSession { jid: client, presence: Stanza::presence(PresenceType::Available) }];
-        Ok(Occupant { jid, user: user.account, affiliation, role, sessions, is_hidden: true })
+        let sessions = vec![OccupantSession {
+            jid: client,
+            presence: Stanza::presence(PresenceType::Available),
+        }];
+        Ok(Occupant {
+            jid,
+            user: user.account,
+            affiliation,
+            role,
+            sessions,
+            is_hidden: true,
+        })
     }
 }

@@ -54,12 +54,18 @@ impl Room {
         let known = self.sender(&stanza).is_some();
         step.refuse(
             &stanza,
-            if known { malformed("a message to all must be of type groupchat") } else { not_inside() },
+            if known {
+                malformed("a message to all must be of type groupchat")
+            } else {
+                not_inside()
+            },
         );
     }
 
     fn message_bounced(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
-        self.private_failure(stanza).into_iter().for_each(|error| step.route(error));
+        self.private_failure(stanza)
+            .into_iter()
+            .for_each(|error| step.route(error));
         match stanza.from.clone().map(FullJid::try_from) {
             Some(Ok(from)) if self.has_client(&from) => self.bounced(&from, stanza, step),
             _ => self.invitation_bounced(stanza, step),
@@ -71,24 +77,34 @@ impl Room {
     fn private_failure(&self, bounce: &Stanza) -> Option<Stanza> {
         let is_private =
             bounce.facts.contains(Facts::AUTHOR | Facts::MUC_USER) && classify(bounce).is_bounce();
-        let receiver = self.sender(bounce).filter(|occupant| is_private && occupant.sessions.len() == 1)?;
+        let receiver = self
+            .sender(bounce)
+            .filter(|occupant| is_private && occupant.sessions.len() == 1)?;
         let author = Jid::stored(bounce.child("author", ns::AUTHOR)?.attr("jid")?).ok()?;
-        let mut message = Stanza::message(MessageType::Chat).with_from(author).with_to(receiver.jid.clone());
+        let mut message = Stanza::message(MessageType::Chat)
+            .with_from(author)
+            .with_to(receiver.jid.clone());
         message.id = bounce.id.clone();
-        message.with(&el("x", ns::MUC_USER)).error(Condition::RecipientUnavailable)
+        message
+            .with(&el("x", ns::MUC_USER))
+            .error(Condition::RecipientUnavailable)
     }
 
     fn groupchat(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
         let is_server = |from: &Jid| step.options.is_host_address(from);
         let (role, from, author) = match self.sender(&stanza) {
-            Some(occupant) => {
-                (occupant.role, Jid::from(occupant.jid.clone()), self.author(&occupant.user, step))
-            }
+            Some(occupant) => (
+                occupant.role,
+                Jid::from(occupant.jid.clone()),
+                self.author(&occupant.user, step),
+            ),
             // An administrator writes in the name of the room.
-            None if stanza.from.as_ref().is_some_and(is_server) => match self.server_sender(&stanza, step) {
-                Ok(name) => (Role::Moderator, name, None),
-                Err(error) => return step.refuse(&stanza, error),
-            },
+            None if stanza.from.as_ref().is_some_and(is_server) => {
+                match self.server_sender(&stanza, step) {
+                    Ok(name) => (Role::Moderator, name, None),
+                    Err(error) => return step.refuse(&stanza, error),
+                }
+            }
             None => return self.groupchat_from_outside(stanza, step),
         };
         // The nickname of an absent member or of a bot is known only now.
@@ -115,9 +131,13 @@ impl Room {
         let mut said = self.reflection(stanza);
         said.from = Some(from);
         // The sender recognises its own message by the id (§7.4).
-        said.id.get_or_insert_with(|| format!("{:016x}", step.random).into());
-        let verdict =
-            step.features.room_filter(RoomFilter::Outgoing, &mut RoomCx { room: self, step }, &mut said);
+        said.id
+            .get_or_insert_with(|| format!("{:016x}", step.random).into());
+        let verdict = step.features.room_filter(
+            RoomFilter::Outgoing,
+            &mut RoomCx { room: self, step },
+            &mut said,
+        );
         match verdict {
             Verdict::Pass => {}
             Verdict::Drop => return,
@@ -131,8 +151,16 @@ impl Room {
             self.add_to_history(&said, id, step);
             events::rooms::on_message(self, &said, is_kept.then_some(id), None, step);
             // The delivery rules can hide the subject from later occupants.
-            self.sender(&original).into_iter().for_each(|it| author::add(&mut said, &it.user));
-            self.commit(Change::Subject(Subject { message: Some(said), at: Some(step.date) }), step);
+            self.sender(&original)
+                .into_iter()
+                .for_each(|it| author::add(&mut said, &it.user));
+            self.commit(
+                Change::Subject(Subject {
+                    message: Some(said),
+                    at: Some(step.date),
+                }),
+                step,
+            );
             self.persist_subject(step);
         } else {
             self.publish(said, author, step);
@@ -151,9 +179,15 @@ impl Room {
     }
 
     /// The sender that occupants see when the server itself writes: the room, or a name that no person has (XEP-0172).
-    fn server_sender(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> Result<Jid, StanzaError> {
+    fn server_sender(
+        &mut self,
+        stanza: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) -> Result<Jid, StanzaError> {
         let room = self.address.clone();
-        let Some(nick) = stanza.child("nick", ns::NICK) else { return Ok(room.into()) };
+        let Some(nick) = stanza.child("nick", ns::NICK) else {
+            return Ok(room.into());
+        };
         let jid = room.with_resource_str(&nick.text())?;
         self.nick_is_free(&nickname(&jid)?, &room)?;
         self.keep_nick(&room, jid.resource().as_str(), step);
@@ -169,7 +203,13 @@ impl Room {
         deliver(said.clone(), self.occupants.receivers(), step);
         self.add_to_history(&said, id, step);
         events::rooms::on_message(self, &said, is_kept.then_some(id), None, step);
-        self.notify_features(&RoomEvent::MessageSent { message: &said, is_kept }, step);
+        self.notify_features(
+            &RoomEvent::MessageSent {
+                message: &said,
+                is_kept,
+            },
+            step,
+        );
     }
 
     /// Adds the element that identifies the author, and the id in the history (XEP-0359). Ids that the sender added
@@ -177,7 +217,11 @@ impl Room {
     fn mark(&self, message: &mut Stanza, author: Option<String>, id: Option<u64>, env: &Env<'_>) {
         archive::remove_forged(message, &self.address);
         env.features.room().remove_reserved(message);
-        let mut facts = if author.is_some() { Facts::OCCUPANT } else { Facts::empty() };
+        let mut facts = if author.is_some() {
+            Facts::OCCUPANT
+        } else {
+            Facts::empty()
+        };
         let mut marks = author.unwrap_or_default();
         if let Some(id) = id {
             marks.push_str(&archive::stanza_id(&self.address, id));
@@ -206,12 +250,21 @@ impl Room {
         stanza
     }
 
-    fn private_message(&mut self, kind: MessageType, stanza: Stanza, nick: &str, step: &mut Step<'_, Self>) {
+    fn private_message(
+        &mut self,
+        kind: MessageType,
+        stanza: Stanza,
+        nick: &str,
+        step: &mut Step<'_, Self>,
+    ) {
         let Some(sender) = self.sender(&stanza) else {
             return step.refuse(&stanza, not_inside());
         };
         if kind == MessageType::Groupchat {
-            return step.refuse(&stanza, malformed("a private message must not be of type groupchat"));
+            return step.refuse(
+                &stanza,
+                malformed("a private message must not be of type groupchat"),
+            );
         }
         let Some(target) = self.occupants.by_nickname(nick) else {
             return step.refuse(&stanza, no_occupant());

@@ -193,7 +193,9 @@ pub enum Change {
     InputRecorded,
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
-    Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] crate::next::Fragile),
+    Steps(
+        #[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] crate::next::Fragile,
+    ),
 }
 
 /// The types in [`Room::features`] that the room itself uses.
@@ -248,8 +250,9 @@ impl Machine for Room {
     fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
         let mut replies = replies.into_iter();
         let (heads, stored) = (replies.next(), self.read_stored(replies.collect()));
-        let heads =
-            heads.map_or(Ok(()), |it| journal::restore(&mut self.features, self.address.as_str(), it));
+        let heads = heads.map_or(Ok(()), |it| {
+            journal::restore(&mut self.features, self.address.as_str(), it)
+        });
         stored.and(heads).inspect_err(|_| self.close_damaged())
     }
 
@@ -290,7 +293,11 @@ impl Machine for Room {
             }
         }
         step.record(&change);
-        if step.options.sites.is_enabled() { self.apply_at_site(change, step) } else { self.apply(change) }
+        if step.options.sites.is_enabled() {
+            self.apply_at_site(change, step)
+        } else {
+            self.apply(change)
+        }
     }
 
     fn apply(&mut self, change: Change) {
@@ -344,13 +351,21 @@ impl Machine for Room {
         true
     }
 
-    fn repeat_request(&mut self, request: RunningRequest, stanza: Stanza, step: &mut Step<'_, Self>) {
+    fn repeat_request(
+        &mut self,
+        request: RunningRequest,
+        stanza: Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
         step.serve(request, |step| self.handle_stanza(stanza, step));
     }
 
     fn next_timer(&self) -> Option<ClusterTime> {
         let own = [self.opens_at, self.budget.guessed_until, self.granted.due];
-        own.into_iter().flatten().chain(self.features.next_timer()).min()
+        own.into_iter()
+            .flatten()
+            .chain(self.features.next_timer())
+            .min()
     }
 
     fn on_timer(&mut self, step: &mut Step<'_, Self>) {
@@ -363,7 +378,9 @@ impl Machine for Room {
         }
         self.announce_more(step);
         self.retry_delayed_presence(step);
-        self.budget.guessed_until.take_if(|until| *until <= step.now);
+        self.budget
+            .guessed_until
+            .take_if(|until| *until <= step.now);
         self.notify_features(&RoomEvent::Timer, step);
     }
 
@@ -409,8 +426,11 @@ impl Room {
             self.restore_kept_sessions(step);
         }
         self.follow_rules(step);
-        let verdict =
-            step.features.room_filter(RoomFilter::Incoming, &mut RoomCx { room: self, step }, &mut stanza);
+        let verdict = step.features.room_filter(
+            RoomFilter::Incoming,
+            &mut RoomCx { room: self, step },
+            &mut stanza,
+        );
         match verdict {
             Verdict::Pass => {}
             Verdict::Drop => return,
@@ -419,7 +439,9 @@ impl Room {
         let (trace, before) = (stanza.trace, step.out.effects.len());
         match stanza.kind {
             Kind::Presence(kind) => self.presence(kind, stanza, step),
-            Kind::Message(kind) if step.arrival.is_some() => self.message_of_site(kind, stanza, step),
+            Kind::Message(kind) if step.arrival.is_some() => {
+                self.message_of_site(kind, stanza, step)
+            }
             Kind::Message(kind) => self.message(kind, stanza, step),
             Kind::Iq(kind) if stanza.to.as_ref().is_some_and(|to| to.is_full()) => {
                 self.relay(kind, stanza, step);
@@ -436,7 +458,10 @@ impl Room {
     fn iq(&mut self, kind: IqType, iq: Stanza, step: &mut Step<'_, Self>) {
         let Some(from) = &iq.from else { return };
         let user = Requester::of(from);
-        let payload = iq.payload.as_ref().map(|payload| (&*payload.ns, &*payload.name));
+        let payload = iq
+            .payload
+            .as_ref()
+            .map(|payload| (&*payload.ns, &*payload.name));
         if (kind, payload) == (IqType::Set, Some((ns::INSPECTION, "room")))
             && step.options.is_host_address(from)
         {
@@ -455,7 +480,9 @@ impl Room {
             (IqType::Get, Some((ns::PING, "ping"))) => step.route(iq.result(None)),
             (IqType::Get, Some((ns::MUC_ADMIN, "query"))) => self.list(&iq, &user, step),
             (IqType::Get, Some((ns::MUC_OWNER, "query"))) => self.show_config(&iq, &user, step),
-            (IqType::Get, Some((ns::REGISTER, "query"))) => self.show_registration(&iq, &user, step),
+            (IqType::Get, Some((ns::REGISTER, "query"))) => {
+                self.show_registration(&iq, &user, step)
+            }
             (IqType::Set, Some((ns::OCCUPANTS, "keep"))) => self.keep_session(&iq, step),
             (IqType::Set, Some((ns::MUC_ADMIN | ns::MUC_OWNER | ns::REGISTER, "query")))
                 if self.writing.is_busy() =>
@@ -463,10 +490,14 @@ impl Room {
                 self.defer_request(iq, step);
             }
             (IqType::Set, Some((ns::MUC_ADMIN, "query"))) => self.administer(iq, &user, step),
-            (IqType::Set, Some((ns::MUC_OWNER, "query"))) => self.handle_owner_request(iq, &user, step),
+            (IqType::Set, Some((ns::MUC_OWNER, "query"))) => {
+                self.handle_owner_request(iq, &user, step)
+            }
             (IqType::Set, Some((ns::REGISTER, "query"))) => self.register(iq, &user, step),
             _ => {
-                let answer = step.features.answer_for_room(&mut RoomCx { room: self, step }, &iq);
+                let answer = step
+                    .features
+                    .answer_for_room(&mut RoomCx { room: self, step }, &iq);
                 match answer {
                     Some(IqAnswer::Result(payload)) => step.route(iq.result(payload.as_ref())),
                     Some(IqAnswer::Error(error)) => step.refuse(&iq, error),
@@ -487,8 +518,15 @@ impl Room {
     pub fn take_transient(&mut self, now: ClusterTime) -> Option<impl FnOnce(&mut Self) + use<>> {
         use std::mem::take;
         let budget = self.budget.take_if_recovered(now)?;
-        let parts = (budget, take(&mut self.writing), take(&mut self.transient), take(&mut self.granted));
-        Some(move |room: &mut Self| (room.budget, room.writing, room.transient, room.granted) = parts)
+        let parts = (
+            budget,
+            take(&mut self.writing),
+            take(&mut self.transient),
+            take(&mut self.granted),
+        );
+        Some(move |room: &mut Self| {
+            (room.budget, room.writing, room.transient, room.granted) = parts
+        })
     }
 
     /// The number of occupants.
@@ -498,7 +536,9 @@ impl Room {
 
     /// The occupant who sent a stanza.
     pub fn sender(&self, stanza: &Stanza) -> Option<&Occupant> {
-        self.absent_sender.as_deref().or_else(|| self.occupants.by_session(stanza.from.as_ref()?))
+        self.absent_sender
+            .as_deref()
+            .or_else(|| self.occupants.by_session(stanza.from.as_ref()?))
     }
 
     /// The occupant who wrote a message that the room sends.

@@ -8,8 +8,10 @@ use jid::BareJid;
 use jid::nickname::Nickname;
 
 /// Cyrillic and Greek letters that look like Latin ones in either case, and the blank of Braille. Then their replacements.
-const LOOK_ALIKES: [&str; 2] =
-    ["авекмнорстухіјѕһԁԛԝαβεζηικμνορτυχ\u{2800}", "abekmhopctyxijshdqwabezhikmnoptyx "];
+const LOOK_ALIKES: [&str; 2] = [
+    "авекмнорстухіјѕһԁԛԝαβεζηικμνορτυχ\u{2800}",
+    "abekmhopctyxijshdqwabezhikmnoptyx ",
+];
 
 /// The form in which a room compares a nickname.
 pub(super) fn comparable(nick: &str) -> Nickname {
@@ -17,7 +19,12 @@ pub(super) fn comparable(nick: &str) -> Nickname {
         return Nickname::new(nick);
     }
     let [from, to] = LOOK_ALIKES;
-    let latin = |letter| from.chars().zip(to.chars()).find(|it| it.0 == letter).map_or(letter, |it| it.1);
+    let latin = |letter| {
+        from.chars()
+            .zip(to.chars())
+            .find(|it| it.0 == letter)
+            .map_or(letter, |it| it.1)
+    };
     Nickname::new(&jid::fold_text(nick).chars().map(latin).collect::<String>())
 }
 
@@ -33,7 +40,12 @@ impl NickIndex {
     {
         let index = self.0.get_or_init(|| {
             let mut index: HashMap<_, Vec<_>> = HashMap::new();
-            all().for_each(|(nick, user)| index.entry(comparable(nick)).or_default().push(user.clone()));
+            all().for_each(|(nick, user)| {
+                index
+                    .entry(comparable(nick))
+                    .or_default()
+                    .push(user.clone())
+            });
             index
         });
         index.get(nick).map(Vec::as_slice).unwrap_or_default()
@@ -42,15 +54,22 @@ impl NickIndex {
     /// A user has a nickname from now on.
     pub(super) fn add(&mut self, nick: &str, user: &BareJid) {
         if let Some(index) = self.0.get_mut() {
-            index.entry(comparable(nick)).or_insert_with(|| Vec::with_capacity(1)).push(user.clone());
+            index
+                .entry(comparable(nick))
+                .or_insert_with(|| Vec::with_capacity(1))
+                .push(user.clone());
         }
     }
 
     /// A user no longer has a nickname.
     pub(super) fn remove(&mut self, nick: &str, user: &BareJid) {
-        let Some(index) = self.0.get_mut() else { return };
+        let Some(index) = self.0.get_mut() else {
+            return;
+        };
         let nick = comparable(nick);
-        let Some(users) = index.get_mut(&nick) else { return };
+        let Some(users) = index.get_mut(&nick) else {
+            return;
+        };
         if let Some(place) = users.iter().position(|other| other == user) {
             users.swap_remove(place);
         }

@@ -44,16 +44,26 @@ impl Totals {
     }
 
     fn update(&mut self, occupant: &Occupant, operation: fn(usize, usize) -> usize) {
-        let shared = occupant.jid.as_str().len() + occupant.user.as_str().len() + 2 * occupant.nick().len();
-        let bytes = occupant.sessions.iter().map(|session| shared + 2 * session.jid.as_str().len()).sum();
+        let shared =
+            occupant.jid.as_str().len() + occupant.user.as_str().len() + 2 * occupant.nick().len();
+        let bytes = occupant
+            .sessions
+            .iter()
+            .map(|session| shared + 2 * session.jid.as_str().len())
+            .sum();
         self.address_bytes = operation(self.address_bytes, bytes);
-        let bytes = occupant.sessions.iter().map(|session| session.presence.content_bytes()).sum();
+        let bytes = occupant
+            .sessions
+            .iter()
+            .map(|session| session.presence.content_bytes())
+            .sum();
         self.presence_bytes = operation(self.presence_bytes, bytes);
         if occupant.is_hidden {
             let (domain, sessions) = (occupant.user.to_domain(), occupant.sessions.len());
             self.hidden_sessions = operation(self.hidden_sessions, sessions);
             let count = operation(self.hidden_by_domain.remove(&domain).unwrap_or(0), sessions);
-            self.hidden_by_domain.extend((count > 0).then_some((domain, count)));
+            self.hidden_by_domain
+                .extend((count > 0).then_some((domain, count)));
         }
     }
 }
@@ -98,7 +108,9 @@ impl Occupant {
 
     /// The real JIDs of its connections.
     pub fn receivers(&self) -> impl Iterator<Item = Jid> {
-        self.sessions.iter().map(|session| session.jid.clone().into())
+        self.sessions
+            .iter()
+            .map(|session| session.jid.clone().into())
     }
 }
 
@@ -135,8 +147,14 @@ impl Occupants {
 
     /// The number of connections of some domains. `matches` gets a user or a domain.
     pub(super) fn session_count_of(&self, matches: impl Fn(&BareJid) -> bool) -> usize {
-        let visible = self.visible().map(|occupant| (&occupant.user, occupant.sessions.len()));
-        let hidden = self.totals.hidden_by_domain.iter().map(|(domain, count)| (domain, *count));
+        let visible = self
+            .visible()
+            .map(|occupant| (&occupant.user, occupant.sessions.len()));
+        let hidden = self
+            .totals
+            .hidden_by_domain
+            .iter()
+            .map(|(domain, count)| (domain, *count));
         visible
             .chain(hidden)
             .filter(|entry| matches(entry.0))
@@ -166,14 +184,24 @@ impl Occupants {
 
     /// All occupants of one user.
     pub fn of_user(&self, user: &BareJid) -> impl Iterator<Item = &Occupant> {
-        let nicks: BTreeSet<_> = self.nicks.range::<Jid, _>(user.resources()).map(|(_, nick)| nick).collect();
+        let nicks: BTreeSet<_> = self
+            .nicks
+            .range::<Jid, _>(user.resources())
+            .map(|(_, nick)| nick)
+            .collect();
         nicks.into_iter().filter_map(|nick| self.by_nickname(nick))
     }
 
     /// Whether another user has this nickname, or one that looks the same.
     pub(super) fn is_taken(&self, nick: &Nickname, user: &BareJid) -> bool {
-        let all = || self.iter().map(|occupant| (occupant.nick(), &occupant.user));
-        self.names.users(nick, all).iter().any(|other| other != user)
+        let all = || {
+            self.iter()
+                .map(|occupant| (occupant.nick(), &occupant.user))
+        };
+        self.names
+            .users(nick, all)
+            .iter()
+            .any(|other| other != user)
     }
 
     /// All connections.
@@ -185,12 +213,19 @@ impl Occupants {
 
     fn insert(&mut self, nick: String, occupant: Occupant) {
         self.totals.add(&occupant);
-        let map = if occupant.is_hidden { &mut self.hidden } else { &mut self.by_nick };
+        let map = if occupant.is_hidden {
+            &mut self.hidden
+        } else {
+            &mut self.by_nick
+        };
         map.insert(nick, occupant);
     }
 
     fn take(&mut self, nick: &str) -> Option<Occupant> {
-        let occupant = self.by_nick.remove(nick).or_else(|| self.hidden.remove(nick))?;
+        let occupant = self
+            .by_nick
+            .remove(nick)
+            .or_else(|| self.hidden.remove(nick))?;
         self.totals.remove(&occupant);
         Some(occupant)
     }
@@ -203,7 +238,9 @@ impl Occupants {
         match self.take(&nick) {
             Some(mut occupant) => {
                 occupant.is_hidden &= new.is_hidden;
-                occupant.sessions.retain(|session| new.sessions.iter().all(|other| other.jid != session.jid));
+                occupant
+                    .sessions
+                    .retain(|session| new.sessions.iter().all(|other| other.jid != session.jid));
                 occupant.sessions.reserve_exact(new.sessions.len());
                 occupant.sessions.extend(new.sessions);
                 if new.affiliation < occupant.affiliation {
@@ -219,8 +256,12 @@ impl Occupants {
     }
 
     pub(super) fn remove_session(&mut self, jid: &FullJid) {
-        let Some(nick) = self.nicks.remove(jid) else { return };
-        let Some(mut occupant) = self.take(&nick) else { return };
+        let Some(nick) = self.nicks.remove(jid) else {
+            return;
+        };
+        let Some(mut occupant) = self.take(&nick) else {
+            return;
+        };
         occupant.sessions.retain(|session| session.jid != *jid);
         if occupant.sessions.is_empty() {
             self.names.remove(&nick, &occupant.user);
@@ -230,16 +271,25 @@ impl Occupants {
     }
 
     pub(super) fn set_presence(&mut self, jid: &FullJid, presence: &Stanza) {
-        let Some(nick) = self.nicks.get(jid) else { return };
-        let Some(occupant) = self.by_nick.get_mut(nick).or(self.hidden.get_mut(nick)) else { return };
+        let Some(nick) = self.nicks.get(jid) else {
+            return;
+        };
+        let Some(occupant) = self.by_nick.get_mut(nick).or(self.hidden.get_mut(nick)) else {
+            return;
+        };
         self.totals.remove(occupant);
         occupant.sessions.retain(|session| session.jid != *jid);
-        occupant.sessions.push(OccupantSession { jid: jid.clone(), presence: presence.clone() });
+        occupant.sessions.push(OccupantSession {
+            jid: jid.clone(),
+            presence: presence.clone(),
+        });
         self.totals.add(occupant);
     }
 
     pub(super) fn rename(&mut self, nick: &str, jid: &FullJid) {
-        let Some(mut occupant) = self.take(nick) else { return };
+        let Some(mut occupant) = self.take(nick) else {
+            return;
+        };
         occupant.jid = jid.clone();
         let new = occupant.nick().to_owned();
         self.names.remove(nick, &occupant.user);

@@ -43,10 +43,16 @@ impl Room {
                 .label(label)
                 .values(self.users_with(affiliation).map(ToString::to_string))
         };
-        let mut form = self.offered_config(step).form(self.history_choice(), &step.options.limits);
+        let mut form = self
+            .offered_config(step)
+            .form(self.history_choice(), &step.options.limits);
         form.fields.extend(self.setting_fields(step));
         let form = form
-            .field(people(ADMINS, "Administrators of the room", Affiliation::Admin))
+            .field(people(
+                ADMINS,
+                "Administrators of the room",
+                Affiliation::Admin,
+            ))
             .field(people(OWNERS, "Owners of the room", Affiliation::Owner));
         step.route(iq.result(Some(&el("query", ns::MUC_OWNER).child(form.to_element()))));
     }
@@ -59,7 +65,12 @@ impl Room {
     }
 
     /// Handles a submitted configuration or a request to destroy the room.
-    pub(super) fn handle_owner_request(&mut self, iq: Stanza, user: &Requester, step: &mut Step<'_, Self>) {
+    pub(super) fn handle_owner_request(
+        &mut self,
+        iq: Stanza,
+        user: &Requester,
+        step: &mut Step<'_, Self>,
+    ) {
         if self.affiliation(user, step) < Affiliation::Owner {
             return step.refuse(&iq, owners_only());
         }
@@ -75,9 +86,13 @@ impl Room {
         match Form::inside(&query) {
             Ok(Some(form)) => match form.kind {
                 FormKind::Submit => self.configure(iq, &form, user, step),
-                FormKind::Cancel if self.locked => self.destroy(iq, el("destroy", ns::MUC_USER), step),
+                FormKind::Cancel if self.locked => {
+                    self.destroy(iq, el("destroy", ns::MUC_USER), step)
+                }
                 FormKind::Cancel => step.route(iq.result(None)),
-                FormKind::Form | FormKind::Result => step.refuse(&iq, malformed("the form is not submitted")),
+                FormKind::Form | FormKind::Result => {
+                    step.refuse(&iq, malformed("the form is not submitted"))
+                }
             },
             Ok(None) => step.refuse(&iq, malformed("there is no form in it")),
             Err(error) => step.refuse(&iq, error),
@@ -86,14 +101,22 @@ impl Room {
 
     fn configure(&mut self, iq: Stanza, form: &Form, user: &Requester, step: &mut Step<'_, Self>) {
         self.form_requested(step);
-        let charged = self.offered_config(step).changed(form, &step.options.limits).and_then(|mut config| {
-            let (settings, items) =
-                (self.changed_settings(form, &mut config, step)?, self.affiliation_changes(form, step)?);
-            let affected = affected(&self.occupants, &self.config, &config);
-            let remain = affected.iter().filter(|(_, role)| *role != Role::None).count();
-            self.charge_changes(remain + self.changed_by(&items), user, step)?;
-            Ok((config, settings, items))
-        });
+        let charged = self
+            .offered_config(step)
+            .changed(form, &step.options.limits)
+            .and_then(|mut config| {
+                let (settings, items) = (
+                    self.changed_settings(form, &mut config, step)?,
+                    self.affiliation_changes(form, step)?,
+                );
+                let affected = affected(&self.occupants, &self.config, &config);
+                let remain = affected
+                    .iter()
+                    .filter(|(_, role)| *role != Role::None)
+                    .count();
+                self.charge_changes(remain + self.changed_by(&items), user, step)?;
+                Ok((config, settings, items))
+            });
         let (config, settings, items) = match charged {
             Ok(requested) => requested,
             Err(error) => return step.refuse(&iq, error),
@@ -129,7 +152,9 @@ impl Room {
         if config.persistent {
             writes.extend(self.affiliation_writes(&items, &iq, step));
             if let Some(settings) = &settings {
-                let json = self.features.json_after(&FeatureChange::new::<Settings>(settings));
+                let json = self
+                    .features
+                    .json_after(&FeatureChange::new::<Settings>(settings));
                 writes.push(self.feature_write(Settings::NAME, json));
             }
         }
@@ -144,7 +169,9 @@ impl Room {
         let mut items = Vec::new();
         let mut named = BTreeSet::new();
         for (var, affiliation) in [(OWNERS, Affiliation::Owner), (ADMINS, Affiliation::Admin)] {
-            let Some(wanted) = form.jids(var)? else { continue };
+            let Some(wanted) = form.jids(var)? else {
+                continue;
+            };
             let wanted: BTreeSet<_> = wanted.into_iter().map(Jid::into_bare).collect();
             let change = |user: &BareJid, affiliation| Item::Affiliation {
                 user: user.clone(),
@@ -153,19 +180,33 @@ impl Room {
                 reason: None,
                 self_registered: false,
             };
-            let lost =
-                self.users_with(affiliation).filter(|user| !wanted.contains(*user) && !named.contains(*user));
+            let lost = self
+                .users_with(affiliation)
+                .filter(|user| !wanted.contains(*user) && !named.contains(*user));
             items.extend(lost.map(|user| change(user, Affiliation::Member)));
             let is = |user: &BareJid| {
-                self.affiliations.get(user).is_some_and(|entry| entry.affiliation == affiliation)
+                self.affiliations
+                    .get(user)
+                    .is_some_and(|entry| entry.affiliation == affiliation)
             };
-            items.extend(wanted.iter().filter(|user| !is(user)).map(|user| change(user, affiliation)));
+            items.extend(
+                wanted
+                    .iter()
+                    .filter(|user| !is(user))
+                    .map(|user| change(user, affiliation)),
+            );
             named.extend(wanted);
         }
         // A user who moves from one list to the other keeps the new affiliation.
-        let gained: BTreeSet<_> =
-            items.iter().filter(|item| item.is_promotion()).filter_map(Item::user).cloned().collect();
-        items.retain(|item| item.is_promotion() || item.user().is_none_or(|user| !gained.contains(user)));
+        let gained: BTreeSet<_> = items
+            .iter()
+            .filter(|item| item.is_promotion())
+            .filter_map(Item::user)
+            .cloned()
+            .collect();
+        items.retain(|item| {
+            item.is_promotion() || item.user().is_none_or(|user| !gained.contains(user))
+        });
         self.keeps_an_owner(&items)?;
         self.fits(&items, env)?;
         Ok(items)
@@ -190,7 +231,9 @@ impl Room {
         let old = self.config.clone();
         let (was_locked, was_listed) = (self.locked, self.is_listed());
         self.commit(Change::Configured(config), step);
-        settings.iter().for_each(|settings| self.change_state::<Settings>(settings, step));
+        settings
+            .iter()
+            .for_each(|settings| self.change_state::<Settings>(settings, step));
         self.notify_features(&RoomEvent::Configured(&old), step);
         self.trim(step);
         let is_listing_unchanged =
@@ -223,10 +266,19 @@ impl Room {
                 true => OccupantUpdate::of(occupant, was_shown),
                 false => {
                     let codes: &[u16] = if role == Role::None { &[322] } else { &[] };
-                    self.set_affiliation_and_role(occupant, affiliation, role, Notice::codes(codes), step)
+                    self.set_affiliation_and_role(
+                        occupant,
+                        affiliation,
+                        role,
+                        Notice::codes(codes),
+                        step,
+                    )
                 }
             };
-            updates.push(OccupantUpdate { was_shown, ..change });
+            updates.push(OccupantUpdate {
+                was_shown,
+                ..change
+            });
         }
         self.announce(updates, step);
     }
@@ -235,12 +287,22 @@ impl Room {
         if !self.locked && step.options.is_held(&self.address) {
             return step.refuse(&iq, Condition::Conflict.text(HELD));
         }
-        let writes = if self.config.persistent { self.remove_all_writes(step) } else { vec![] };
+        let writes = if self.config.persistent {
+            self.remove_all_writes(step)
+        } else {
+            vec![]
+        };
         self.store_then(writes, iq, step, move |room, iq, step| {
-            let notice = Notice { destroy: Some(destroy_element), ..Notice::default() };
+            let notice = Notice {
+                destroy: Some(destroy_element),
+                ..Notice::default()
+            };
             for occupant in room.occupants.iter() {
                 // Each occupant is only told about itself, without an affiliation (§10.9).
-                let occupant = Occupant { affiliation: Affiliation::None, ..occupant.clone() };
+                let occupant = Occupant {
+                    affiliation: Affiliation::None,
+                    ..occupant.clone()
+                };
                 room.send_presence(&occupant, &unavailable(), &notice, Audience::Own, step);
             }
             if room.config.persistent {
@@ -256,7 +318,10 @@ impl Room {
 /// that becomes members-only (§10.2). All get voice in a room that is no longer moderated.
 fn affected(occupants: &Occupants, old: &Config, new: &Config) -> Vec<(Occupant, Role)> {
     let role = |occupant: &Occupant| match occupant.role {
-        _ if new.members_only && !old.members_only && occupant.affiliation < Affiliation::Member => {
+        _ if new.members_only
+            && !old.members_only
+            && occupant.affiliation < Affiliation::Member =>
+        {
             Role::None
         }
         Role::Visitor if old.moderated && !new.moderated => Role::Participant,
@@ -266,14 +331,18 @@ fn affected(occupants: &Occupants, old: &Config, new: &Config) -> Vec<(Occupant,
     let affected = all.filter(|(occupant, role)| {
         *role != occupant.role || old.broadcasts(occupant.role) != new.broadcasts(*role)
     });
-    affected.map(|(occupant, role)| (occupant.clone(), role)).collect()
+    affected
+        .map(|(occupant, role)| (occupant.clone(), role))
+        .collect()
 }
 
 /// The information about a destruction for the occupants: alternate venue, its password, reason.
 fn destroy_element(destroy: &Element) -> Result<Element, StanzaError> {
     let jid = destroy.attr("jid").map(Jid::new).transpose()?;
     let text = |name: &'static str| {
-        destroy.get_child(name, ns::MUC_OWNER).map(|child| el(name, ns::MUC_USER).text_of(child.text()))
+        destroy
+            .get_child(name, ns::MUC_OWNER)
+            .map(|child| el(name, ns::MUC_USER).text_of(child.text()))
     };
     Ok(el("destroy", ns::MUC_USER)
         .with_some("jid", jid.as_ref().map(|jid| jid.as_str()))
@@ -288,6 +357,10 @@ fn codes(old: &Config, new: &Config, settings_differ: bool) -> Vec<u16> {
         (Whois::Anyone, Whois::Moderators) => Some(173),
         (Whois::Moderators, Whois::Moderators) | (Whois::Anyone, Whois::Anyone) => None,
     };
-    let rest = settings_differ || Config { whois: old.whois, ..new.clone() } != *old;
+    let rest = settings_differ
+        || Config {
+            whois: old.whois,
+            ..new.clone()
+        } != *old;
     whois.into_iter().chain(rest.then_some(104)).collect()
 }

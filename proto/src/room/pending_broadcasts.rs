@@ -65,7 +65,11 @@ impl State for PendingBroadcasts {
     fn apply(&mut self, step: BroadcastStep) {
         (0..step.told).for_each(|_| drop(self.people.pop_first()));
         self.people.extend(step.added);
-        self.next = if self.people.is_empty() { ClusterTime::default() } else { step.next };
+        self.next = if self.people.is_empty() {
+            ClusterTime::default()
+        } else {
+            step.next
+        };
     }
 
     fn next_timer(&self) -> Option<ClusterTime> {
@@ -75,14 +79,23 @@ impl State for PendingBroadcasts {
 
 impl OccupantUpdate {
     pub(super) fn of(occupant: Occupant, was_shown: bool) -> Self {
-        Self { occupant, notice: Notice::default(), was_shown, gains_real_jids: false }
+        Self {
+            occupant,
+            notice: Notice::default(),
+            was_shown,
+            gains_real_jids: false,
+        }
     }
 
     /// The entry for [`PendingBroadcasts`].
     fn for_later(self) -> (String, Option<DepartedOccupant>) {
         let nick = self.occupant.nick().to_owned();
         let jid = self.occupant.shown().jid.clone();
-        let gone = DepartedOccupant { jid, affiliation: self.occupant.affiliation, codes: self.notice.codes };
+        let gone = DepartedOccupant {
+            jid,
+            affiliation: self.occupant.affiliation,
+            codes: self.notice.codes,
+        };
         (nick, (self.occupant.role == Role::None).then_some(gone))
     }
 }
@@ -90,34 +103,60 @@ impl OccupantUpdate {
 impl Room {
     /// Broadcasts the first changes, and queues the others.
     pub(super) fn announce(&mut self, updates: Vec<OccupantUpdate>, step: &mut Step<'_, Self>) {
-        let mut updates = updates.into_iter().filter(|update| !update.occupant.is_hidden);
+        let mut updates = updates
+            .into_iter()
+            .filter(|update| !update.occupant.is_hidden);
         updates
             .by_ref()
             .take(self.changes_per_step())
             .for_each(|change| self.broadcast_change(&change, step));
-        let concerns_others =
-            |change: &OccupantUpdate| change.was_shown || self.config.broadcasts(change.occupant.role);
-        let added: BTreeMap<_, _> = updates.filter(concerns_others).map(OccupantUpdate::for_later).collect();
+        let concerns_others = |change: &OccupantUpdate| {
+            change.was_shown || self.config.broadcasts(change.occupant.role)
+        };
+        let added: BTreeMap<_, _> = updates
+            .filter(concerns_others)
+            .map(OccupantUpdate::for_later)
+            .collect();
         if !added.is_empty() {
             let next = self
                 .features
                 .get::<PendingBroadcasts>()
-                .map_or(ClusterTime(step.now.0 + STEP_MS), |broadcasts| broadcasts.next);
-            self.change_state::<PendingBroadcasts>(&BroadcastStep { told: 0, added, next }, step);
+                .map_or(ClusterTime(step.now.0 + STEP_MS), |broadcasts| {
+                    broadcasts.next
+                });
+            self.change_state::<PendingBroadcasts>(
+                &BroadcastStep {
+                    told: 0,
+                    added,
+                    next,
+                },
+                step,
+            );
         }
     }
 
     /// Broadcasts the next queued changes when they are due.
     pub(super) fn announce_more(&mut self, step: &mut Step<'_, Self>) {
-        let Some(broadcasts) =
-            self.features.get::<PendingBroadcasts>().filter(|broadcasts| broadcasts.next <= step.now)
+        let Some(broadcasts) = self
+            .features
+            .get::<PendingBroadcasts>()
+            .filter(|broadcasts| broadcasts.next <= step.now)
         else {
             return;
         };
         let next = broadcasts.people.iter().take(self.changes_per_step());
-        let told = next.map(|(nick, gone)| self.broadcast_queued(nick, gone.as_ref(), step)).count();
+        let told = next
+            .map(|(nick, gone)| self.broadcast_queued(nick, gone.as_ref(), step))
+            .count();
         let next = ClusterTime(step.now.0 + STEP_MS);
-        self.change_state::<PendingBroadcasts>(&BroadcastStep { told, added: BTreeMap::new(), next }, step);
+        self.change_state::<PendingBroadcasts>(
+            &BroadcastStep {
+                told,
+                added: BTreeMap::new(),
+                next,
+            },
+            step,
+        );
     }
 
     pub(super) fn changes_per_step(&self) -> usize {
@@ -126,7 +165,12 @@ impl Room {
 
     fn broadcast_change(
         &self,
-        OccupantUpdate { occupant, notice, was_shown, gains_real_jids }: &OccupantUpdate,
+        OccupantUpdate {
+            occupant,
+            notice,
+            was_shown,
+            gains_real_jids,
+        }: &OccupantUpdate,
         step: &mut Step<'_, Self>,
     ) {
         if occupant.role == Role::None {
@@ -138,25 +182,59 @@ impl Room {
         if *was_shown && !self.config.broadcasts(occupant.role) {
             self.hide(occupant, step);
         }
-        self.send_presence(occupant, &occupant.shown().presence, notice, Audience::Others, step);
+        self.send_presence(
+            occupant,
+            &occupant.shown().presence,
+            notice,
+            Audience::Others,
+            step,
+        );
         if *gains_real_jids {
             self.show_addresses(occupant, step);
         }
     }
 
     /// Broadcasts a queued change. The occupant may have changed again, so the current state is sent.
-    fn broadcast_queued(&self, nick: &str, gone: Option<&DepartedOccupant>, step: &mut Step<'_, Self>) {
-        match (self.occupants.by_nickname(nick).filter(|who| !who.is_hidden), gone) {
+    fn broadcast_queued(
+        &self,
+        nick: &str,
+        gone: Option<&DepartedOccupant>,
+        step: &mut Step<'_, Self>,
+    ) {
+        match (
+            self.occupants
+                .by_nickname(nick)
+                .filter(|who| !who.is_hidden),
+            gone,
+        ) {
             (Some(who), _) if self.config.broadcasts(who.role) => {
-                self.send_presence(who, &who.shown().presence, &Notice::default(), Audience::Others, step);
+                self.send_presence(
+                    who,
+                    &who.shown().presence,
+                    &Notice::default(),
+                    Audience::Others,
+                    step,
+                );
                 if who.role == Role::Moderator && self.config.whois == Whois::Moderators {
                     self.show_addresses(who, step);
                 }
             }
             (Some(who), _) => self.hide(who, step),
-            (None, Some(DepartedOccupant { jid, affiliation, codes })) => {
-                let Ok(occupant) = self.address.with_resource_str(nick) else { return };
-                let sessions = vec![OccupantSession { jid: jid.clone(), presence: unavailable() }];
+            (
+                None,
+                Some(DepartedOccupant {
+                    jid,
+                    affiliation,
+                    codes,
+                }),
+            ) => {
+                let Ok(occupant) = self.address.with_resource_str(nick) else {
+                    return;
+                };
+                let sessions = vec![OccupantSession {
+                    jid: jid.clone(),
+                    presence: unavailable(),
+                }];
                 let (user, affiliation) = (jid.to_bare(), *affiliation);
                 let who = Occupant {
                     jid: occupant,
@@ -166,7 +244,13 @@ impl Room {
                     sessions,
                     is_hidden: false,
                 };
-                self.send_presence(&who, &unavailable(), &Notice::codes(codes), Audience::Others, step);
+                self.send_presence(
+                    &who,
+                    &unavailable(),
+                    &Notice::codes(codes),
+                    Audience::Others,
+                    step,
+                );
             }
             (None, None) => {}
         }
@@ -174,6 +258,9 @@ impl Room {
 
     /// A moderator sees the real addresses of the occupants (XEP-0045 §8).
     fn show_addresses(&self, moderator: &Occupant, step: &mut Step<'_, Self>) {
-        moderator.sessions.iter().for_each(|session| self.send_occupant_list(moderator, &session.jid, step));
+        moderator
+            .sessions
+            .iter()
+            .for_each(|session| self.send_occupant_list(moderator, &session.jid, step));
     }
 }

@@ -24,10 +24,18 @@ impl Room {
     ) -> Result<(), StanzaError> {
         match item {
             Item::Role { nick, role, .. } => self.check_role_change(nick, *role, iq, user, env),
-            Item::Affiliation { user: target, affiliation, nick, .. } => {
-                let requested =
-                    nick.as_ref().map(|nick| comparable(nick)).filter(|requested| !requested.is_empty());
-                if requested.is_some_and(|requested| self.nick_is_free(&requested, target).is_err()) {
+            Item::Affiliation {
+                user: target,
+                affiliation,
+                nick,
+                ..
+            } => {
+                let requested = nick
+                    .as_ref()
+                    .map(|nick| comparable(nick))
+                    .filter(|requested| !requested.is_empty());
+                if requested.is_some_and(|requested| self.nick_is_free(&requested, target).is_err())
+                {
                     return Err(Condition::Conflict.text("This nickname belongs to another user."));
                 }
                 self.check_affiliation_change(target, *affiliation, user, env)
@@ -47,7 +55,10 @@ impl Room {
             return Err(Condition::Forbidden.text("Only moderators may do that."));
         }
         let target = self.occupants.by_nickname(nick).ok_or_else(no_occupant)?;
-        let (own, theirs) = (self.affiliation(user, env), self.occupant_affiliation(target, env));
+        let (own, theirs) = (
+            self.affiliation(user, env),
+            self.occupant_affiliation(target, env),
+        );
         let is_admin = own >= Affiliation::Admin;
         let itself = target.user == user.account;
         let allowed = match (target.role, role) {
@@ -93,27 +104,41 @@ impl Room {
                 return Err(owners_only());
             }
         }
-        if new == Affiliation::None && self.is_granted(target) && !self.affiliations.contains_key(target) {
+        if new == Affiliation::None
+            && self.is_granted(target)
+            && !self.affiliations.contains_key(target)
+        {
             let text = "This user is a member through a shared group. Ban the user, or ask an administrator of the server.";
             return Err(Condition::NotAllowed.text(text));
         }
         // Administrators of the service own the room, also if no list names them.
-        let owns_all = env.options.is_administrator(target, self.address.domain().as_str())
+        let owns_all = env
+            .options
+            .is_administrator(target, self.address.domain().as_str())
             || env.options.is_host_address(target);
         if owns_all && new < Affiliation::Owner && *target != user.account {
-            return Err(Condition::NotAllowed.text("This user administers the server and owns every room."));
+            return Err(
+                Condition::NotAllowed.text("This user administers the server and owns every room.")
+            );
         }
         Ok(())
     }
 
     /// A room keeps at least one owner (§10.4).
     pub(super) fn keeps_an_owner(&self, items: &[Item]) -> Result<(), StanzaError> {
-        let owners = self.affiliations.iter().filter(|(_, entry)| entry.affiliation == Affiliation::Owner);
+        let owners = self
+            .affiliations
+            .iter()
+            .filter(|(_, entry)| entry.affiliation == Affiliation::Owner);
         let before: BTreeSet<_> = owners.map(|(user, _)| user).collect();
         let mut after = before.clone();
         for item in items {
             match item {
-                Item::Affiliation { user, affiliation: Affiliation::Owner, .. } => after.insert(user),
+                Item::Affiliation {
+                    user,
+                    affiliation: Affiliation::Owner,
+                    ..
+                } => after.insert(user),
                 Item::Affiliation { user, .. } => after.remove(user),
                 Item::Role { .. } => false,
             };
@@ -126,9 +151,14 @@ impl Room {
 
     pub(super) fn fits(&self, items: &[Item], env: &Env<'_>) -> Result<(), StanzaError> {
         let new = |item: &&Item| match item {
-            Item::Affiliation { user, affiliation, .. } => {
+            Item::Affiliation {
+                user, affiliation, ..
+            } => {
                 *affiliation != Affiliation::None
-                    && self.affiliations.get(user).is_none_or(|entry| entry.self_registered)
+                    && self
+                        .affiliations
+                        .get(user)
+                        .is_none_or(|entry| entry.self_registered)
             }
             Item::Role { .. } => false,
         };

@@ -151,7 +151,11 @@ impl PendingStoreRequests {
 
 /// The queries to the store before the first input.
 pub(super) fn queries(address: &BareJid) -> Vec<Query> {
-    let page = Page { limit: LOADED_MAX, newest: true, ..Page::default() };
+    let page = Page {
+        limit: LOADED_MAX,
+        newest: true,
+        ..Page::default()
+    };
     vec![
         Query::Map(JOURNAL_HEADS.key(address)),
         Query::Document(ROOM.key(address)),
@@ -173,11 +177,17 @@ impl Room {
         };
         // The destruction of a damaged room needs all that is readable, to update the tables of its users.
         let states = self.features.restore(owner, states.into_map()?);
-        self.affiliations = AFFILIATIONS.decode(owner, affiliations)?.into_iter().collect();
+        self.affiliations = AFFILIATIONS
+            .decode(owner, affiliations)?
+            .into_iter()
+            .collect();
         let document = states.and(document)?;
-        (self.exists, self.config, self.invitations) = (true, document.config, document.invitations);
+        (self.exists, self.config, self.invitations) =
+            (true, document.config, document.invitations);
         self.subject = Subject {
-            message: document.subject.and_then(|xml| codecs::stanza(&ROOM, owner, "", xml.as_bytes())),
+            message: document
+                .subject
+                .and_then(|xml| codecs::stanza(&ROOM, owner, "", xml.as_bytes())),
             at: document.subject_at.map(Timestamp),
         };
         self.history = History::load(owner, history.into_page()?);
@@ -188,15 +198,26 @@ impl Room {
     /// Closes a room with a damaged value. The configuration also closes its replicas.
     pub(super) fn close_damaged(&mut self) {
         (self.exists, self.writing.is_damaged) = (true, true);
-        self.config = Config { members_only: true, persistent: true, ..Config::default() };
-        self.affiliations.values_mut().for_each(|entry| *entry = Entry::default());
+        self.config = Config {
+            members_only: true,
+            persistent: true,
+            ..Config::default()
+        };
+        self.affiliations
+            .values_mut()
+            .for_each(|entry| *entry = Entry::default());
     }
 
     /// Whether an administrator of the service asks to destroy the room.
     pub(super) fn is_destruction_by_admin(&self, iq: &Stanza, env: &Env<'_>) -> bool {
         iq.kind == Kind::Iq(IqType::Set)
-            && iq.from.as_ref().is_some_and(|from| self.is_service_admin(&Requester::of(from), env))
-            && iq.child("query", ns::MUC_OWNER).is_some_and(|query| query.has_child("destroy", ns::MUC_OWNER))
+            && iq
+                .from
+                .as_ref()
+                .is_some_and(|from| self.is_service_admin(&Requester::of(from), env))
+            && iq
+                .child("query", ns::MUC_OWNER)
+                .is_some_and(|query| query.has_child("destroy", ns::MUC_OWNER))
     }
 
     /// Writes, and continues when the store has written. If the write fails, the request is refused. Later changes wait
@@ -216,19 +237,20 @@ impl Room {
         self.writing.busy = true;
         self.writing.pending += 1;
         let running = step.running(&request);
-        let written = move |room: &mut Self, reply: Result<(), StanzaError>, step: &mut Step<'_, Self>| {
-            room.writing.pending = room.writing.pending.saturating_sub(1);
-            room.writing.busy = false;
-            let before = step.out.effects.len();
-            match reply {
-                Ok(_) => then(room, &request, step),
-                Err(error) => step.refuse(&request, error),
-            }
-            traced(request.trace, &mut step.out.effects[before..]);
-            room.write_stale(step);
-            room.handle_waiting(step);
-            room.destroy_if_empty(step);
-        };
+        let written =
+            move |room: &mut Self, reply: Result<(), StanzaError>, step: &mut Step<'_, Self>| {
+                room.writing.pending = room.writing.pending.saturating_sub(1);
+                room.writing.busy = false;
+                let before = step.out.effects.len();
+                match reply {
+                    Ok(_) => then(room, &request, step),
+                    Err(error) => step.refuse(&request, error),
+                }
+                traced(request.trace, &mut step.out.effects[before..]);
+                room.write_stale(step);
+                room.handle_waiting(step);
+                room.destroy_if_empty(step);
+            };
         step.serve(running, |step| step.store(writes, written));
     }
 
@@ -245,22 +267,27 @@ impl Room {
         self.writing.busy = true;
         self.writing.pending += 1;
         let running = step.running(&request);
-        let answered = move |room: &mut Self, reply: Result<u64, StoreError>, step: &mut Step<'_, Self>| {
-            room.writing.pending = room.writing.pending.saturating_sub(1);
-            room.writing.busy = false;
-            let (trace, before) = (request.trace, step.out.effects.len());
-            then(room, reply, request, step);
-            traced(trace, &mut step.out.effects[before..]);
-            room.write_stale(step);
-            room.handle_waiting(step);
-            room.destroy_if_empty(step);
-        };
+        let answered =
+            move |room: &mut Self, reply: Result<u64, StoreError>, step: &mut Step<'_, Self>| {
+                room.writing.pending = room.writing.pending.saturating_sub(1);
+                room.writing.busy = false;
+                let (trace, before) = (request.trace, step.out.effects.len());
+                then(room, reply, request, step);
+                traced(trace, &mut step.out.effects[before..]);
+                room.write_stale(step);
+                room.handle_waiting(step);
+                room.destroy_if_empty(step);
+            };
         step.serve(running, |step| step.query(query, answered));
     }
 
     /// Sends a query to the store without blocking later changes.
-    pub(super) fn query_in_background<F>(&mut self, query: Select<u64>, step: &mut Step<'_, Self>, then: F)
-    where
+    pub(super) fn query_in_background<F>(
+        &mut self,
+        query: Select<u64>,
+        step: &mut Step<'_, Self>,
+        then: F,
+    ) where
         F: FnOnce(&mut Self, Result<u64, StoreError>, &mut Step<'_, Self>) + Send + 'static,
     {
         self.writing.pending += 1;
@@ -282,9 +309,17 @@ impl Room {
 
     /// Holds a request until the current change is stored.
     pub(super) fn defer_request(&mut self, request: Stanza, step: &mut Step<'_, Self>) {
-        let is_stranger =
-            request.from.as_ref().is_none_or(|from| self.is_stranger(&Requester::of(from), step));
-        if self.writing.waiting.len() >= if is_stranger { WAITING_MAX / 2 } else { WAITING_MAX } {
+        let is_stranger = request
+            .from
+            .as_ref()
+            .is_none_or(|from| self.is_stranger(&Requester::of(from), step));
+        if self.writing.waiting.len()
+            >= if is_stranger {
+                WAITING_MAX / 2
+            } else {
+                WAITING_MAX
+            }
+        {
             return step.refuse(&request, Condition::ResourceConstraint);
         }
         step.serve(step.running(&request), |step| {
@@ -323,7 +358,9 @@ impl Room {
 
     fn handle_waiting(&mut self, step: &mut Step<'_, Self>) {
         while !self.writing.busy {
-            let Some((request, suspension)) = self.writing.waiting.pop_front() else { return };
+            let Some((request, suspension)) = self.writing.waiting.pop_front() else {
+                return;
+            };
             step.resume(suspension, |step| self.handle_stanza(request, step));
         }
     }
@@ -365,13 +402,15 @@ impl Room {
     pub(super) fn writes_for_whole_room(&self, config: &Config) -> Vec<Write> {
         let mut writes = vec![self.document(config), self.listing(config)];
         writes.extend(self.quota_write());
-        writes
-            .extend(self.affiliations.iter().flat_map(|(user, entry)| self.entry_writes(user, Some(entry))));
+        writes.extend(
+            self.affiliations
+                .iter()
+                .flat_map(|(user, entry)| self.entry_writes(user, Some(entry))),
+        );
         writes.extend(self.history_writes());
-        let states = self
-            .features
-            .to_json()
-            .filter(|(name, _)| ![KeptSessions::NAME, LostSessions::NAME, KeptNicks::NAME].contains(name));
+        let states = self.features.to_json().filter(|(name, _)| {
+            ![KeptSessions::NAME, LostSessions::NAME, KeptNicks::NAME].contains(name)
+        });
         writes.extend(states.map(|(name, json)| self.feature_write(name, Some(json))));
         writes.extend(self.kept_session_writes());
         writes.extend(self.kept_nick_writes());
@@ -380,7 +419,9 @@ impl Room {
 
     /// The writes that store the recent messages.
     pub(super) fn history_writes(&self) -> impl Iterator<Item = Write> {
-        self.history.iter().map(|entry| HISTORY.append(&self.address, entry.id, &entry.stanza))
+        self.history
+            .iter()
+            .map(|entry| HISTORY.append(&self.address, entry.id, &entry.stanza))
     }
 
     /// The writes that remove the whole room.
@@ -391,17 +432,29 @@ impl Room {
                 && table.removal != Removal::Keep
                 && ![VCARD.name, IMPORTED.name].contains(&table.name)
         });
-        let mut writes = Vec::from_iter(tables.map(|table| Write::Remove(table.key(&self.address))));
-        writes.extend([IMPORTED.remove(&self.address, crate::imported::DATA_SECTION), self.unlisting()]);
+        let mut writes =
+            Vec::from_iter(tables.map(|table| Write::Remove(table.key(&self.address))));
+        writes.extend([
+            IMPORTED.remove(&self.address, crate::imported::DATA_SECTION),
+            self.unlisting(),
+        ]);
         writes.extend(self.quota_release_write());
         writes.extend(env.options.name_check(&self.address, env.date));
-        writes.extend(self.affiliations.keys().map(|user| MEMBERSHIPS.remove(user, &self.address)));
+        writes.extend(
+            self.affiliations
+                .keys()
+                .map(|user| MEMBERSHIPS.remove(user, &self.address)),
+        );
         writes
     }
 
     /// The write of the listing.
     pub(super) fn listing(&self, config: &Config) -> Write {
-        ROOMS.set(self.address.domain().as_str(), &self.address, &Listing::of(config))
+        ROOMS.set(
+            self.address.domain().as_str(),
+            &self.address,
+            &Listing::of(config),
+        )
     }
 
     /// The write that removes the listing.

@@ -33,11 +33,18 @@ impl State for QuotaOwner {
     const IS_RESTORED: bool = true;
 
     fn references(&self) -> Vec<(BareJid, String)> {
-        self.0.iter().map(|account| (account.clone(), QUOTA_REFERENCE.to_owned())).collect()
+        self.0
+            .iter()
+            .map(|account| (account.clone(), QUOTA_REFERENCE.to_owned()))
+            .collect()
     }
 
     fn revocations(&self, account: &BareJid) -> Vec<Option<BareJid>> {
-        if self.0.as_ref() == Some(account) { vec![None] } else { vec![] }
+        if self.0.as_ref() == Some(account) {
+            vec![None]
+        } else {
+            vec![]
+        }
     }
 
     fn apply(&mut self, account: Option<BareJid>) {
@@ -47,7 +54,10 @@ impl State for QuotaOwner {
 
 impl Room {
     fn domain_rooms_max(&self, env: &Env<'_>) -> Option<u64> {
-        env.options.conference(self.address.domain().as_str())?.quota.rooms_max
+        env.options
+            .conference(self.address.domain().as_str())?
+            .quota
+            .rooms_max
     }
 
     /// Whether the domain limits the number of its rooms.
@@ -66,19 +76,24 @@ impl Room {
             return then(self, request, step);
         };
         let count = ROOMS.count(self.address.domain().as_str());
-        self.query_before_change(count, request, step, move |room, reply, request, step| match reply {
-            Ok(count) if count >= rooms_max => {
-                let text = format!(
-                    "{} has reached its quota of {rooms_max} rooms. \
+        self.query_before_change(
+            count,
+            request,
+            step,
+            move |room, reply, request, step| match reply {
+                Ok(count) if count >= rooms_max => {
+                    let text = format!(
+                        "{} has reached its quota of {rooms_max} rooms. \
                      Please destroy a room that is not needed any more, or ask your administrator.",
-                    room.address.domain()
-                );
-                // XEP-0045 §10.1.1.
-                step.refuse(&request, Condition::NotAllowed.text(text));
-            }
-            Ok(_) => then(room, request, step),
-            Err(error) => step.refuse(&request, store_error(&error)),
-        });
+                        room.address.domain()
+                    );
+                    // XEP-0045 §10.1.1.
+                    step.refuse(&request, Condition::NotAllowed.text(text));
+                }
+                Ok(_) => then(room, request, step),
+                Err(error) => step.refuse(&request, store_error(&error)),
+            },
+        );
     }
 
     /// Continues when it is known that the account can have another persistent room. Otherwise the request is refused.
@@ -114,9 +129,13 @@ impl Room {
         if !step.options.rooms.persistent || self.is_service_admin(creator, step) {
             return;
         }
-        self.query_in_background(PERSISTENT_ROOMS.count(payer(creator, step)), step, |room, reply, step| {
-            room.stays_temporary(reply.is_ok_and(|count| is_used_up(count, step)));
-        });
+        self.query_in_background(
+            PERSISTENT_ROOMS.count(payer(creator, step)),
+            step,
+            |room, reply, step| {
+                room.stays_temporary(reply.is_ok_and(|count| is_used_up(count, step)));
+            },
+        );
     }
 
     /// A room that becomes persistent without a request counts for its creator, who is its first owner.
@@ -124,7 +143,10 @@ impl Room {
         let is_owner = |user: &&BareJid| self.affiliations[*user].affiliation == Affiliation::Owner;
         let creator = self.affiliations.keys().find(is_owner).cloned();
         let creator = creator.filter(|creator| {
-            let mut clients = self.occupants.of_user(creator).flat_map(|occupant| &occupant.sessions);
+            let mut clients = self
+                .occupants
+                .of_user(creator)
+                .flat_map(|occupant| &occupant.sessions);
             !clients.any(|client| self.is_service_admin(&Requester::of(&client.jid), step))
         });
         self.change_state::<QuotaOwner>(&creator.map(|creator| payer(&creator, step)), step);
@@ -132,19 +154,30 @@ impl Room {
 
     /// The room does not count for a later account with the address of this removed account.
     pub(super) fn stop_counting_for(&mut self, user: &BareJid, step: &mut Step<'_, Self>) {
-        if self.features.get::<QuotaOwner>().is_some_and(|counted| counted.0.as_ref() == Some(user)) {
+        if self
+            .features
+            .get::<QuotaOwner>()
+            .is_some_and(|counted| counted.0.as_ref() == Some(user))
+        {
             self.persist_state::<QuotaOwner>(&None, step);
         }
     }
 
     /// The write that counts this room.
     pub(super) fn quota_write(&self) -> Option<Write> {
-        Some(PERSISTENT_ROOMS.set(self.features.get::<QuotaOwner>()?.0.as_ref()?, &self.address, &()))
+        Some(PERSISTENT_ROOMS.set(
+            self.features.get::<QuotaOwner>()?.0.as_ref()?,
+            &self.address,
+            &(),
+        ))
     }
 
     /// The write after which this room does not count any more.
     pub(super) fn quota_release_write(&self) -> Option<Write> {
-        Some(PERSISTENT_ROOMS.remove(self.features.get::<QuotaOwner>()?.0.as_ref()?, &self.address))
+        Some(PERSISTENT_ROOMS.remove(
+            self.features.get::<QuotaOwner>()?.0.as_ref()?,
+            &self.address,
+        ))
     }
 }
 

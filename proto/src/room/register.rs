@@ -23,9 +23,17 @@ const NICK: &str = "muc#register_roomnick";
 
 impl Room {
     /// Answers with the registered nickname, or with the registration form.
-    pub(super) fn show_registration(&self, iq: &Stanza, user: &Requester, step: &mut Step<'_, Self>) {
+    pub(super) fn show_registration(
+        &self,
+        iq: &Stanza,
+        user: &Requester,
+        step: &mut Step<'_, Self>,
+    ) {
         let query = el("query", ns::REGISTER);
-        let nick = self.affiliations.get(&user.account).and_then(|entry| entry.nick.as_ref());
+        let nick = self
+            .affiliations
+            .get(&user.account)
+            .and_then(|entry| entry.nick.as_ref());
         if let Some(nick) = nick {
             let username = el("username", ns::REGISTER).text_of(nick);
             let query = query.child(el("registered", ns::REGISTER)).child(username);
@@ -39,27 +47,45 @@ impl Room {
             .title("Registration with the room")
             .instructions(instructions)
             .field(Field::text(NICK).label("Nickname").required());
-        let query =
-            query.child(el("instructions", ns::REGISTER).text_of(instructions)).child(form.to_element());
+        let query = query
+            .child(el("instructions", ns::REGISTER).text_of(instructions))
+            .child(form.to_element());
         step.route(iq.result(Some(&query)));
     }
 
     /// Registers the sender, or removes the registration.
     pub(super) fn register(&mut self, iq: Stanza, user: &Requester, step: &mut Step<'_, Self>) {
-        let charged = self.registration(&iq, user, step).map(|item| vec![item]).and_then(|items| {
-            self.charge_changes(self.changed_by(&items), user, step)?;
-            Ok(items)
-        });
+        let charged = self
+            .registration(&iq, user, step)
+            .map(|item| vec![item])
+            .and_then(|items| {
+                self.charge_changes(self.changed_by(&items), user, step)?;
+                Ok(items)
+            });
         match charged {
             Ok(items) => self.store_and_apply(items, iq, step),
             Err(error) => step.refuse(&iq, error),
         }
     }
 
-    fn registration(&self, iq: &Stanza, user: &Requester, env: &Env<'_>) -> Result<Item, StanzaError> {
-        let query = iq.child("query", ns::REGISTER).ok_or_else(|| malformed("it is empty"))?;
-        let listed = self.affiliations.get(&user.account).map(|entry| entry.affiliation).unwrap_or_default();
-        let self_registered = self.affiliations.get(&user.account).is_none_or(|entry| entry.self_registered)
+    fn registration(
+        &self,
+        iq: &Stanza,
+        user: &Requester,
+        env: &Env<'_>,
+    ) -> Result<Item, StanzaError> {
+        let query = iq
+            .child("query", ns::REGISTER)
+            .ok_or_else(|| malformed("it is empty"))?;
+        let listed = self
+            .affiliations
+            .get(&user.account)
+            .map(|entry| entry.affiliation)
+            .unwrap_or_default();
+        let self_registered = self
+            .affiliations
+            .get(&user.account)
+            .is_none_or(|entry| entry.self_registered)
             && !self.is_service_admin(user, env);
         let change = |affiliation, nick| Item::Affiliation {
             user: user.account.clone(),
@@ -95,7 +121,9 @@ impl Room {
     /// The items that end self-registered memberships if the new configuration restricts the room. Users in `granted` are left out.
     pub(super) fn revocations(&self, new: &Config, granted: &[Item]) -> Vec<Item> {
         let granted: BTreeSet<_> = granted.iter().filter_map(Item::user).collect();
-        let revoked = self.self_registered().filter(|user| new.is_restricted() && !granted.contains(user));
+        let revoked = self
+            .self_registered()
+            .filter(|user| new.is_restricted() && !granted.contains(user));
         let item = |user: &BareJid| Item::Affiliation {
             user: user.clone(),
             affiliation: Affiliation::None,
@@ -108,7 +136,10 @@ impl Room {
 
     /// The users who became members by registration.
     pub(super) fn self_registered(&self) -> impl Iterator<Item = &BareJid> {
-        self.affiliations.iter().filter(|(_, entry)| entry.self_registered).map(|(user, _)| user)
+        self.affiliations
+            .iter()
+            .filter(|(_, entry)| entry.self_registered)
+            .map(|(user, _)| user)
     }
 
     /// Members can register. Others can only register if they could enter and speak anyway, so that membership
@@ -119,9 +150,8 @@ impl Room {
             Affiliation::Member if !self.shows_content(user, env) => {
                 Err(Condition::NotAuthorized.text("Enter this room with its password first."))
             }
-            Affiliation::None if self.config.is_restricted() => {
-                Err(Condition::NotAllowed.text("Ask an administrator of this room to make you a member."))
-            }
+            Affiliation::None if self.config.is_restricted() => Err(Condition::NotAllowed
+                .text("Ask an administrator of this room to make you a member.")),
             Affiliation::None if !self.fits_registration(user, env) => Err(lists_full()),
             _ => Ok(()),
         }

@@ -24,7 +24,9 @@ impl Room {
 
     fn relay_request(&mut self, mut iq: Stanza, step: &mut Step<'_, Self>) {
         let asks = |name: &str, ns: &str| {
-            iq.payload.as_ref().is_some_and(|payload| &*payload.name == name && &*payload.ns == ns)
+            iq.payload
+                .as_ref()
+                .is_some_and(|payload| &*payload.name == name && &*payload.ns == ns)
         };
         let Some(sender) = self.sender(&iq) else {
             // Service discovery has other rules (§6.6). XEP-0410 §3.2 requires this error for a ping.
@@ -36,16 +38,20 @@ impl Room {
             };
             return step.refuse(&iq, refusal);
         };
-        let Some(target) = Self::addressee(&iq).and_then(|nick| self.occupants.by_nickname(nick)) else {
+        let Some(target) = Self::addressee(&iq).and_then(|nick| self.occupants.by_nickname(nick))
+        else {
             return step.refuse(&iq, no_occupant());
         };
         if target.jid == sender.jid && asks("ping", ns::PING) {
             return step.route(iq.result(None));
         }
         let mut id = iq.id.as_deref().unwrap_or_default().to_owned();
-        let rule =
-            iq.payload.as_ref().and_then(|payload| step.features.room().relayed(&payload.name, &payload.ns));
-        let to = if rule.is_some_and(|rule| rule.is_for_account) && iq.kind == Kind::Iq(IqType::Get) {
+        let rule = iq
+            .payload
+            .as_ref()
+            .and_then(|payload| step.features.room().relayed(&payload.name, &payload.ns));
+        let to = if rule.is_some_and(|rule| rule.is_for_account) && iq.kind == Kind::Iq(IqType::Get)
+        {
             // The account can have several nicknames in the room.
             id.insert_str(0, &self.id_prefix(target.jid.as_str()));
             Jid::from(target.user.clone())
@@ -68,7 +74,9 @@ impl Room {
     }
 
     fn relay_answer(&mut self, mut iq: Stanza, step: &mut Step<'_, Self>) {
-        let Some(requester) = Self::addressee(&iq).and_then(|nick| self.occupants.by_nickname(nick)) else {
+        let Some(requester) =
+            Self::addressee(&iq).and_then(|nick| self.occupants.by_nickname(nick))
+        else {
             return;
         };
         let id = iq.id.clone().unwrap_or_default();
@@ -76,15 +84,27 @@ impl Room {
         let Some(from) = iq.from.clone() else { return };
         let user = from.to_bare();
         let answerer = match from.try_into_full() {
-            Ok(full) => self.occupants.by_session(&full).map(|occupant| (occupant, id)),
+            Ok(full) => self
+                .occupants
+                .by_session(&full)
+                .map(|occupant| (occupant, id)),
             // The answer comes from the nickname that was asked. Another nickname would reveal that both belong to one
             // person.
             Err(_) => self.occupants.of_user(&user).find_map(|occupant| {
-                Some((occupant, id.strip_prefix(&self.id_prefix(occupant.jid.as_str()))?))
+                Some((
+                    occupant,
+                    id.strip_prefix(&self.id_prefix(occupant.jid.as_str()))?,
+                ))
             }),
         };
-        let Some((answerer, id)) = answerer else { return };
-        (iq.from, iq.to, iq.id) = (Some(answerer.jid.clone().into()), Some(session.into()), Some(id.into()));
+        let Some((answerer, id)) = answerer else {
+            return;
+        };
+        (iq.from, iq.to, iq.id) = (
+            Some(answerer.jid.clone().into()),
+            Some(session.into()),
+            Some(id.into()),
+        );
         if !self.sees_jids(requester.role) && requester.user != answerer.user {
             hide_answerer(&mut iq, &answerer.user, &answerer.jid, step);
         }
@@ -94,7 +114,10 @@ impl Room {
     /// The connection of the occupant that sent the request, and the original id.
     fn requesting_session<'a>(&self, requester: &Occupant, id: &'a str) -> (FullJid, &'a str) {
         let marked = requester.sessions.iter().find_map(|session| {
-            Some((&session.jid, id.strip_prefix(&self.id_prefix(session.jid.as_str()))?))
+            Some((
+                &session.jid,
+                id.strip_prefix(&self.id_prefix(session.jid.as_str()))?,
+            ))
         });
         let (jid, id) = marked.unwrap_or((&requester.shown().jid, id));
         (jid.clone(), id)

@@ -13,16 +13,29 @@ use crate::store::Write;
 impl Room {
     /// Handles the notice that its sender was removed.
     pub(super) fn forget_account(&mut self, notice: &Stanza, step: &mut Step<'_, Self>) {
-        let Some(user) = notice.from.as_ref().map(jid::Jid::to_bare) else { return };
+        let Some(user) = notice.from.as_ref().map(jid::Jid::to_bare) else {
+            return;
+        };
         // The change that is being written can contain the account.
         if self.writing.is_busy() {
             return self.defer_request(notice.clone(), step);
         }
         if self.has_user(&user) {
-            let sessions = self.occupants.of_user(&user).flat_map(|occupant| &occupant.sessions);
-            self.remove_sessions(sessions.map(|session| session.jid.clone()).collect(), 333, step);
+            let sessions = self
+                .occupants
+                .of_user(&user)
+                .flat_map(|occupant| &occupant.sessions);
+            self.remove_sessions(
+                sessions.map(|session| session.jid.clone()).collect(),
+                333,
+                step,
+            );
         }
-        if self.affiliations.get(&user).is_some_and(|entry| entry.affiliation != Affiliation::Outcast) {
+        if self
+            .affiliations
+            .get(&user)
+            .is_some_and(|entry| entry.affiliation != Affiliation::Outcast)
+        {
             if self.config.persistent {
                 step.persist(self.entry_writes(&user, None).to_vec());
             }
@@ -41,16 +54,25 @@ impl Room {
     /// The references of a temporary room, which has no stored tables.
     pub(crate) fn references(&self) -> impl Iterator<Item = (BareJid, String)> {
         let users = self.affiliations.keys().filter(|_| !self.config.persistent);
-        users.map(|user| (user.clone(), references::AFFILIATION.to_owned())).chain(self.features.references())
+        users
+            .map(|user| (user.clone(), references::AFFILIATION.to_owned()))
+            .chain(self.features.references())
     }
 
     /// Updates the index by which a removal finds this room, before a change is applied.
     pub(super) fn index_references(&self, change: &Change, step: &mut Step<'_, Self>) {
-        let write =
-            |user: &BareJid, exists| references::write(user, &self.address, references::AFFILIATION, exists);
-        let all = |exists| self.affiliations.keys().map(move |user| write(user, exists));
+        let write = |user: &BareJid, exists| {
+            references::write(user, &self.address, references::AFFILIATION, exists)
+        };
+        let all = |exists| {
+            self.affiliations
+                .keys()
+                .map(move |user| write(user, exists))
+        };
         let writes: Vec<Write> = match change {
-            Change::Affiliation(user, entry) if !self.config.persistent => vec![write(user, entry.is_some())],
+            Change::Affiliation(user, entry) if !self.config.persistent => {
+                vec![write(user, entry.is_some())]
+            }
             Change::Configured(new) if new.persistent != self.config.persistent => {
                 all(!new.persistent).collect()
             }

@@ -29,18 +29,23 @@ pub(super) struct UserClasses {
 
 impl UserClasses {
     pub(super) fn add(&mut self, user: &BareJid) {
-        self.unchecked.extend((self.generation > 0).then(|| user.clone()));
+        self.unchecked
+            .extend((self.generation > 0).then(|| user.clone()));
     }
 
     pub(super) fn remove(&mut self, user: &BareJid) {
-        self.classes.retain(|_, users| !users.remove(user) || !users.is_empty());
+        self.classes
+            .retain(|_, users| !users.remove(user) || !users.is_empty());
     }
 }
 
 impl Room {
     fn decide_meeting(&self, user: &Jid, other: &Jid, env: &Env<'_>) -> Decision {
-        Traffic { room: Some(&self.address), ..Traffic::new(TrafficKind::Room, user, other) }
-            .decide(env.options)
+        Traffic {
+            room: Some(&self.address),
+            ..Traffic::new(TrafficKind::Room, user, other)
+        }
+        .decide(env.options)
     }
 
     /// Decides whether a user may be in this room with its present occupants.
@@ -48,7 +53,9 @@ impl Room {
         if env.options.rules.is_empty() || env.options.is_host_address(user) {
             return Decision::default();
         }
-        let UserClasses { classes, unchecked, .. } = &self.granted.users;
+        let UserClasses {
+            classes, unchecked, ..
+        } = &self.granted.users;
         let is_other = |other: &&BareJid| *other != user && self.has_user(other);
         let others = classes
             .values()
@@ -66,7 +73,8 @@ impl Room {
             return step.route(message);
         }
         let attempt = &mut message.clone().with_from(user.clone());
-        if let Verdict::Refuse(error) = enforce_at_room(&decision, attempt, &mut RoomCx { room: self, step })
+        if let Verdict::Refuse(error) =
+            enforce_at_room(&decision, attempt, &mut RoomCx { room: self, step })
         {
             step.refuse(&message, error);
         }
@@ -76,33 +84,68 @@ impl Room {
     /// If that does not decide, the higher affiliation stays.
     pub(super) fn follow_rules(&mut self, step: &mut Step<'_, Self>) {
         let options = step.options;
-        let generation = if options.rules.is_empty() { 0 } else { options.generation() };
+        let generation = if options.rules.is_empty() {
+            0
+        } else {
+            options.generation()
+        };
         if generation == self.granted.users.generation && self.granted.users.unchecked.is_empty() {
             return;
         }
-        let (mut users, mut old) = (std::mem::take(&mut self.granted.users.unchecked), BTreeMap::new());
+        let (mut users, mut old) = (
+            std::mem::take(&mut self.granted.users.unchecked),
+            BTreeMap::new(),
+        );
         if std::mem::replace(&mut self.granted.users.generation, generation) != generation {
             old = std::mem::take(&mut self.granted.users.classes);
-            users = self.occupants.iter().filter(|_| generation > 0).map(|it| it.user.clone()).collect();
+            users = self
+                .occupants
+                .iter()
+                .filter(|_| generation > 0)
+                .map(|it| it.user.clone())
+                .collect();
         }
         let rank = |user: BareJid| {
             let class = options.rules.class_in(&self.address, &user, options);
             let is_changed = old.get(&class).is_none_or(|users| !users.contains(&user));
-            (is_changed, Reverse(self.own_affiliation(&user)), user, class)
+            (
+                is_changed,
+                Reverse(self.own_affiliation(&user)),
+                user,
+                class,
+            )
         };
-        let ranked: BTreeSet<_> = users.into_iter().filter(|user| self.has_user(user)).map(rank).collect();
+        let ranked: BTreeSet<_> = users
+            .into_iter()
+            .filter(|user| self.has_user(user))
+            .map(rank)
+            .collect();
         let mut updates = vec![];
         for (_, _, user, class) in ranked {
             let decision = self.decide_admission(&user, step);
             if !decision.stops() {
-                self.granted.users.classes.entry(class).or_default().insert(user);
+                self.granted
+                    .users
+                    .classes
+                    .entry(class)
+                    .or_default()
+                    .insert(user);
                 continue;
             }
             decision.count();
             for occupant in self.occupants.of_user(&user).cloned().collect::<Vec<_>>() {
-                let notice = Notice { reason: Some(decision.reason().into()), ..Notice::codes(&[307]) };
+                let notice = Notice {
+                    reason: Some(decision.reason().into()),
+                    ..Notice::codes(&[307])
+                };
                 let affiliation = occupant.affiliation;
-                updates.push(self.set_affiliation_and_role(occupant, affiliation, Role::None, notice, step));
+                updates.push(self.set_affiliation_and_role(
+                    occupant,
+                    affiliation,
+                    Role::None,
+                    notice,
+                    step,
+                ));
             }
         }
         if !updates.is_empty() {
@@ -125,7 +168,11 @@ impl Room {
 
     /// Whether a rule separates a reader from the author of the subject.
     pub(super) fn hides_subject(&self, reader: &Jid, env: &Env<'_>) -> bool {
-        let subject = self.subject.message.iter().filter(|_| !env.options.rules.is_empty());
+        let subject = self
+            .subject
+            .message
+            .iter()
+            .filter(|_| !env.options.rules.is_empty());
         subject
             .flat_map(|it| author::all(it, env.options))
             .any(|author| self.hides_author(&author, reader, env))

@@ -35,16 +35,27 @@ impl State for Settings {
 impl Room {
     /// The value of a configuration field of a feature. `None`: the default. A boolean is `1` or `0`.
     pub fn setting(&self, var: &str) -> Option<&str> {
-        self.config.settings.get(var).or_else(|| self.features.get::<Settings>()?.get(var))
+        self.config
+            .settings
+            .get(var)
+            .or_else(|| self.features.get::<Settings>()?.get(var))
     }
 
     /// The fields of features with their current values.
     pub(super) fn setting_fields(&self, env: &Env<'_>) -> Vec<Field> {
         let current = |field: &Field| match self.setting(&field.var) {
-            Some(value) => Field { values: vec![value.to_owned()], ..field.clone() },
+            Some(value) => Field {
+                values: vec![value.to_owned()],
+                ..field.clone()
+            },
             None => field.clone(),
         };
-        env.features.room().settings.iter().map(|(field, _)| current(field)).collect()
+        env.features
+            .room()
+            .settings
+            .iter()
+            .map(|(field, _)| current(field))
+            .collect()
     }
 
     /// The settings after a submitted form; `None` if none changes. Absent fields keep their values. The
@@ -60,17 +71,26 @@ impl Room {
     ) -> Result<Option<Settings>, StanzaError> {
         let old = self.features.get::<Settings>().cloned().unwrap_or_default();
         let mut new = old.clone();
-        new.0.extend(Config::history_max_in(form)?.map(|max| (HISTORY_FIELD.to_owned(), max.to_string())));
+        new.0.extend(
+            Config::history_max_in(form)?.map(|max| (HISTORY_FIELD.to_owned(), max.to_string())),
+        );
         for (field, is_valid) in &env.features.room().settings {
             let var = &field.var;
             let value = match field.kind {
-                Some(FieldKind::Boolean) => form.boolean(var)?.map(|yes| if yes { "1" } else { "0" }),
+                Some(FieldKind::Boolean) => {
+                    form.boolean(var)?.map(|yes| if yes { "1" } else { "0" })
+                }
                 Some(FieldKind::ListSingle) => form.filled(var),
                 _ => form.value(var),
             };
             let Some(value) = value else { continue };
-            let is_offered = field.options.is_empty() || field.options.iter().any(|(it, _)| it == value);
-            let values = if IN_CONFIG.contains(&var.as_str()) { &mut config.settings.0 } else { &mut new.0 };
+            let is_offered =
+                field.options.is_empty() || field.options.iter().any(|(it, _)| it == value);
+            let values = if IN_CONFIG.contains(&var.as_str()) {
+                &mut config.settings.0
+            } else {
+                &mut new.0
+            };
             if value.is_empty() || value == field.first() {
                 values.remove(var);
             } else if value.len() <= TEXT_BYTES_MAX && is_offered && is_valid(value) {

@@ -42,21 +42,39 @@ pub(super) struct Granted {
 impl Room {
     /// Whether a group makes this user a member.
     pub(super) fn is_granted(&self, user: &BareJid) -> bool {
-        self.granted.lists.iter().any(|list| list.member(user).is_some())
+        self.granted
+            .lists
+            .iter()
+            .any(|list| list.member(user).is_some())
     }
 
     /// Whether the nickname is the user name of members of the groups, and not that of `user`.
     pub(super) fn is_name_of_other_member(&self, nick: &Nickname, user: &BareJid) -> bool {
-        let Granted { names: Some(names), lists, listed_max, .. } = &self.granted else { return false };
-        let all = lists.iter().flat_map(MemberList::addresses).take(*listed_max);
-        let users = names.users(nick, || all.filter_map(|it| Some((it.node()?.as_str(), it))));
+        let Granted {
+            names: Some(names),
+            lists,
+            listed_max,
+            ..
+        } = &self.granted
+        else {
+            return false;
+        };
+        let all = lists
+            .iter()
+            .flat_map(MemberList::addresses)
+            .take(*listed_max);
+        let users = names.users(nick, || {
+            all.filter_map(|it| Some((it.node()?.as_str(), it)))
+        });
         !users.is_empty() && !users.contains(user)
     }
 
     /// The affiliation under which the lists of the room show a user.
     pub(super) fn listed_affiliation(&self, user: &BareJid) -> Affiliation {
         let is_banned = || {
-            self.affiliations.get(&user.to_domain()).is_some_and(|it| it.affiliation == Affiliation::Outcast)
+            self.affiliations
+                .get(&user.to_domain())
+                .is_some_and(|it| it.affiliation == Affiliation::Outcast)
         };
         match self.affiliations.get(user) {
             Some(entry) => entry.affiliation,
@@ -68,10 +86,16 @@ impl Room {
     /// The users who are members only through groups, up to `limits.room_affiliations_max`.
     pub(super) fn granted_members(&self) -> BTreeSet<&BareJid> {
         let is_listed = |user: &&BareJid| {
-            !self.affiliations.contains_key(*user) && self.listed_affiliation(user) == Affiliation::Member
+            !self.affiliations.contains_key(*user)
+                && self.listed_affiliation(user) == Affiliation::Member
         };
         let mut members = BTreeSet::new();
-        let mut users = self.granted.lists.iter().flat_map(MemberList::addresses).filter(is_listed);
+        let mut users = self
+            .granted
+            .lists
+            .iter()
+            .flat_map(MemberList::addresses)
+            .filter(is_listed);
         while members.len() < self.granted.listed_max
             && let Some(user) = users.next()
         {
@@ -86,9 +110,18 @@ impl Room {
         if !env.options.inbox || !is_private || self.config.password.is_some() {
             return 0;
         }
-        let granted: usize = self.granted.lists.iter().map(|list| list.members().len()).sum();
+        let granted: usize = self
+            .granted
+            .lists
+            .iter()
+            .map(|list| list.members().len())
+            .sum();
         let count = self.affiliations.len() + granted;
-        if count <= env.options.limits.room_occupants_max { count } else { 0 }
+        if count <= env.options.limits.room_occupants_max {
+            count
+        } else {
+            0
+        }
     }
 
     /// The local members, also through groups, whose devices are notified of messages without being in the room.
@@ -96,16 +129,24 @@ impl Room {
         if self.notified_count(env) == 0 {
             return BTreeSet::new();
         }
-        let all = self.affiliations.keys().chain(self.granted.lists.iter().flat_map(MemberList::addresses));
-        all.filter(|user| is_local(user, env.options) && self.listed_affiliation(user) >= Affiliation::Member)
-            .filter(|user| self.shows_content(&Requester::of(user), env))
-            .collect()
+        let all = self
+            .affiliations
+            .keys()
+            .chain(self.granted.lists.iter().flat_map(MemberList::addresses));
+        all.filter(|user| {
+            is_local(user, env.options) && self.listed_affiliation(user) >= Affiliation::Member
+        })
+        .filter(|user| self.shows_content(&Requester::of(user), env))
+        .collect()
     }
 
     /// Reads changed groups at the beginning of a step. Occupants are told in a timer.
     pub(super) fn notice_groups(&mut self, step: &mut Step<'_, Self>) {
         self.granted.listed_max = step.options.limits.room_affiliations_max;
-        self.granted.names = step.options.inbox.then(|| self.granted.names.take().unwrap_or_default());
+        self.granted.names = step
+            .options
+            .inbox
+            .then(|| self.granted.names.take().unwrap_or_default());
         let generation = step.options.generation();
         let known = self.granted.generation.replace(generation);
         if known == Some(generation) {
@@ -128,9 +169,15 @@ impl Room {
 
     /// Gives all occupants the affiliations that they have now, and announces new and former members who are absent.
     pub(super) fn follow_groups(&mut self, step: &mut Step<'_, Self>) {
-        self.granted.due = self.writing.is_busy().then_some(ClusterTime(step.now.0 + RETRY_MILLIS));
-        let (old, mut since) =
-            self.granted.announced.take().unwrap_or_else(|| (self.granted.lists.clone(), None));
+        self.granted.due = self
+            .writing
+            .is_busy()
+            .then_some(ClusterTime(step.now.0 + RETRY_MILLIS));
+        let (old, mut since) = self
+            .granted
+            .announced
+            .take()
+            .unwrap_or_else(|| (self.granted.lists.clone(), None));
         self.follow_rules(step);
         self.end_registrations(step);
         let absent = self.changed_absent(&old);
@@ -138,18 +185,26 @@ impl Room {
             self.broadcast_absent_affiliation(user, *before, since.clone(), step);
             since = since.map(|_| self.version());
         }
-        let changed =
-            self.occupants.iter().map(|occupant| (occupant, self.occupant_affiliation(occupant, step)));
-        let changed: Vec<_> =
-            changed.filter(|(it, now)| it.affiliation != *now).map(|(it, now)| (it.clone(), now)).collect();
+        let changed = self
+            .occupants
+            .iter()
+            .map(|occupant| (occupant, self.occupant_affiliation(occupant, step)));
+        let changed: Vec<_> = changed
+            .filter(|(it, now)| it.affiliation != *now)
+            .map(|(it, now)| (it.clone(), now))
+            .collect();
         if changed.is_empty() {
             return;
         }
         // After many changes clients read the lists again.
-        let mut versions = self.versions_since(since.filter(|_| absent.len() + changed.len() <= CHANGES_MAX));
+        let mut versions =
+            self.versions_since(since.filter(|_| absent.len() + changed.len() <= CHANGES_MAX));
         let mut updates = vec![];
         for (occupant, now) in changed {
-            let notice = Notice { versions: versions.take(), ..Notice::default() };
+            let notice = Notice {
+                versions: versions.take(),
+                ..Notice::default()
+            };
             updates.push(self.reaffiliate(occupant, now, notice, step));
         }
         self.announce(updates, step);
@@ -168,12 +223,19 @@ impl Room {
                 None => users.extend(list.addresses().cloned()),
             }
         }
-        let left = old.iter().filter(|old| !new.iter().any(|list| list.id() == old.id()));
+        let left = old
+            .iter()
+            .filter(|old| !new.iter().any(|list| list.id() == old.id()));
         users.extend(left.flat_map(MemberList::addresses).cloned());
         let change = |user: BareJid| {
             let was_granted = old.iter().any(|list| list.member(&user).is_some());
-            let is_changed = was_granted != self.is_granted(&user) && !self.affiliations.contains_key(&user);
-            let before = if was_granted { Affiliation::Member } else { Affiliation::None };
+            let is_changed =
+                was_granted != self.is_granted(&user) && !self.affiliations.contains_key(&user);
+            let before = if was_granted {
+                Affiliation::Member
+            } else {
+                Affiliation::None
+            };
             (is_changed && !self.has_user(&user)).then_some((user, before))
         };
         users.into_iter().filter_map(change).collect()
@@ -185,16 +247,27 @@ impl Room {
             return;
         }
         // The groups of a suspended domain return.
-        let is_active = |user: &&BareJid| step.options.unavailability(user.domain().as_str()).is_none();
+        let is_active = |user: &&BareJid| {
+            step.options
+                .unavailability(user.domain().as_str())
+                .is_none()
+        };
         let ended: Vec<_> = self
             .self_registered()
             .filter(|user| !self.is_granted(user) && is_active(user))
             .cloned()
             .collect();
         if self.config.persistent && !ended.is_empty() {
-            step.persist(ended.iter().flat_map(|user| self.entry_writes(user, None)).collect());
+            step.persist(
+                ended
+                    .iter()
+                    .flat_map(|user| self.entry_writes(user, None))
+                    .collect(),
+            );
         }
-        ended.iter().for_each(|user| self.set_affiliation(user, None, None, step));
+        ended
+            .iter()
+            .for_each(|user| self.set_affiliation(user, None, None, step));
     }
 
     /// Whether a group grants this room, the room does not exist, and a user asks for it or enters it, or the API writes to it.
@@ -202,18 +275,31 @@ impl Room {
         if self.exists || self.granted.lists.is_empty() || self.writing.is_busy() {
             return false;
         }
-        let is_disco =
-            stanza.is_request() && stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::DISCO_INFO);
-        let is_of_user = stanza.from.as_ref().is_some_and(|from| !env.options.is_host_address(from));
-        let is_of_api = stanza.kind == Kind::Message(MessageType::Groupchat) && stanza.trace.is_awaited();
-        is_of_api || is_of_user && (is_disco || stanza.kind == Kind::Presence(PresenceType::Available))
+        let is_disco = stanza.is_request()
+            && stanza
+                .payload
+                .as_ref()
+                .is_some_and(|it| *it.ns == *ns::DISCO_INFO);
+        let is_of_user = stanza
+            .from
+            .as_ref()
+            .is_some_and(|from| !env.options.is_host_address(from));
+        let is_of_api =
+            stanza.kind == Kind::Message(MessageType::Groupchat) && stanza.trace.is_awaited();
+        is_of_api
+            || is_of_user && (is_disco || stanza.kind == Kind::Presence(PresenceType::Available))
     }
 
     /// Creates a granted room when a user wants to enter it. Otherwise the first user would own it, and could open it to all.
     ///
     /// The room is persistent, hidden and members-only. It shows real addresses, which encryption needs.
     pub(super) fn create_if_granted(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
-        let Some(list) = self.granted.lists.first().filter(|_| self.creates_granted(stanza, step)) else {
+        let Some(list) = self
+            .granted
+            .lists
+            .first()
+            .filter(|_| self.creates_granted(stanza, step))
+        else {
             return;
         };
         let initial = Config::initial(step.options);
@@ -226,7 +312,16 @@ impl Room {
             whois: Whois::Anyone,
             ..initial.clone()
         };
-        self.commit(Change::Created { config: Config { persistent: false, ..initial }, locked: true }, step);
+        self.commit(
+            Change::Created {
+                config: Config {
+                    persistent: false,
+                    ..initial
+                },
+                locked: true,
+            },
+            step,
+        );
         step.persist(self.writes_for_whole_room(&config));
         self.reconfigure(config, None, step);
     }

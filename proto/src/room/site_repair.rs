@@ -30,9 +30,18 @@ impl State for RestoredSessions {
 }
 
 impl Room {
-    pub(super) fn repair(&mut self, Repair { site, step: phase }: Repair, step: &mut Step<'_, Self>) {
-        let accounts = self.occupants.iter().filter(|occupant| is_local(&occupant.user, step.options));
-        let sessions = accounts.flat_map(|occupant| &occupant.sessions).map(|session| &session.jid);
+    pub(super) fn repair(
+        &mut self,
+        Repair { site, step: phase }: Repair,
+        step: &mut Step<'_, Self>,
+    ) {
+        let accounts = self
+            .occupants
+            .iter()
+            .filter(|occupant| is_local(&occupant.user, step.options));
+        let sessions = accounts
+            .flat_map(|occupant| &occupant.sessions)
+            .map(|session| &session.jid);
         match phase {
             RepairStep::Refresh => {
                 let there = sessions.filter(|jid| step.options.may_have_been_at(jid, site));
@@ -48,17 +57,30 @@ impl Room {
                 );
             }
             RepairStep::Forget(is_gone) => {
-                let gone: Vec<_> = sessions.filter(|jid| is_gone(&jid.to_bare())).cloned().collect();
+                let gone: Vec<_> = sessions
+                    .filter(|jid| is_gone(&jid.to_bare()))
+                    .cloned()
+                    .collect();
                 self.remove_sessions(gone, 333, step);
             }
-            RepairStep::Doubt(_) | RepairStep::Probe | RepairStep::LeaveRooms(_) | RepairStep::Recovered => {}
+            RepairStep::Doubt(_)
+            | RepairStep::Probe
+            | RepairStep::LeaveRooms(_)
+            | RepairStep::Recovered => {}
         }
     }
 
     /// Answers the check of a client that is no occupant, or whose list of occupants is from before a restart.
-    pub(super) fn answer_check(&mut self, from: &FullJid, probe: &Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn answer_check(
+        &mut self,
+        from: &FullJid,
+        probe: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
         if !self.has_client(from) {
-            step.out.effects.extend(probe.to.clone().map(|occupant| removal(occupant, from)));
+            step.out
+                .effects
+                .extend(probe.to.clone().map(|occupant| removal(occupant, from)));
         } else if self.is_restored(from) && probe.id.as_deref() == Some(CHECK_ID) {
             self.remove_after_check(from, step);
         }
@@ -66,17 +88,28 @@ impl Room {
 
     /// Removes a session that has lost its state, or stanzas of the room.
     pub(super) fn remove_after_check(&mut self, session: &FullJid, step: &mut Step<'_, Self>) {
-        let Some(occupant) = self.occupants.by_session(session) else { return };
-        step.out.effects.push(removal(occupant.jid.clone().into(), session));
+        let Some(occupant) = self.occupants.by_session(session) else {
+            return;
+        };
+        step.out
+            .effects
+            .push(removal(occupant.jid.clone().into(), session));
         self.remove_sessions(vec![session.clone()], 333, step);
     }
 
     fn is_restored(&self, session: &FullJid) -> bool {
-        self.features.get::<RestoredSessions>().is_some_and(|restored| restored.0.contains(session))
+        self.features
+            .get::<RestoredSessions>()
+            .is_some_and(|restored| restored.0.contains(session))
     }
 
     /// Records whether a session is in the room without having got its list of occupants.
-    pub(super) fn set_restored(&mut self, session: &FullJid, is_restored: bool, step: &mut Step<'_, Self>) {
+    pub(super) fn set_restored(
+        &mut self,
+        session: &FullJid,
+        is_restored: bool,
+        step: &mut Step<'_, Self>,
+    ) {
         if self.is_restored(session) != is_restored {
             self.change_state::<RestoredSessions>(&(session.clone(), is_restored), step);
         }
@@ -89,12 +122,18 @@ impl Room {
 pub(super) fn end_lost_occupancy(occupant: &FullJid, client: &FullJid, step: &mut Step<'_, Room>) {
     if !step.options.is_here(client) && is_local(&client.to_bare(), step.options) {
         step.route(
-            room_lost_presence(occupant.clone().into()).with_to(client.clone()).with_id(NEW_OCCUPANCY_ID),
+            room_lost_presence(occupant.clone().into())
+                .with_to(client.clone())
+                .with_id(NEW_OCCUPANCY_ID),
         );
     }
 }
 
 /// Tells a client that it is not in the room. Its account drops the presence if the client knows that already.
 fn removal(occupant: Jid, client: &FullJid) -> Effect<Room> {
-    Effect::Route(room_lost_presence(occupant).with_to(client.clone()).with_id(CHECK_ID))
+    Effect::Route(
+        room_lost_presence(occupant)
+            .with_to(client.clone())
+            .with_id(CHECK_ID),
+    )
 }

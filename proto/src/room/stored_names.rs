@@ -11,8 +11,10 @@ use super::settings::Settings;
 pub const KEY_STATE: &str = "occupant-id";
 
 /// The form fields whose values are in [`Config::settings`].
-pub(super) const IN_CONFIG: [&str; 2] =
-    ["muc#roomconfig_slow_mode_duration", "muc#roomconfig_forwardmentions"];
+pub(super) const IN_CONFIG: [&str; 2] = [
+    "muc#roomconfig_slow_mode_duration",
+    "muc#roomconfig_forwardmentions",
+];
 
 /// The values of [`IN_CONFIG`].
 #[derive(Serialize, Deserialize)]
@@ -36,10 +38,19 @@ struct Flat {
 
 impl Serialize for Config {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let [seconds, flag] =
-            IN_CONFIG.map(|var| self.settings.get(var).and_then(|it| it.trim().parse().ok()).unwrap_or(0));
-        let (config, values) =
-            (Rest(self.clone()), Values { slow_mode_seconds: seconds, forward_mentions: flag > 0 });
+        let [seconds, flag] = IN_CONFIG.map(|var| {
+            self.settings
+                .get(var)
+                .and_then(|it| it.trim().parse().ok())
+                .unwrap_or(0)
+        });
+        let (config, values) = (
+            Rest(self.clone()),
+            Values {
+                slow_mode_seconds: seconds,
+                forward_mentions: flag > 0,
+            },
+        );
         match serializer.is_human_readable() {
             true => Flat { config, values }.serialize(serializer),
             false => (config, values).serialize(serializer),
@@ -53,10 +64,15 @@ impl<'de> Deserialize<'de> for Config {
             true => Flat::deserialize(deserializer).map(|flat| (flat.config, flat.values))?,
             false => Deserialize::deserialize(deserializer)?,
         };
-        let numbers = IN_CONFIG.into_iter().zip([values.slow_mode_seconds, values.forward_mentions.into()]);
+        let numbers = IN_CONFIG
+            .into_iter()
+            .zip([values.slow_mode_seconds, values.forward_mentions.into()]);
         let set = numbers
             .filter(|(_, number)| *number > 0)
             .map(|(var, number)| (var.to_owned(), number.to_string()));
-        Ok(Self { settings: Settings(set.collect()), ..config })
+        Ok(Self {
+            settings: Settings(set.collect()),
+            ..config
+        })
     }
 }

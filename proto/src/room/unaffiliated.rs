@@ -32,11 +32,16 @@ impl Room {
         let service = self.address.domain().as_str();
         // The users of one domain neither use up the quota of another, nor evade their own.
         let crosses_quota = options.domain(home).is_some_and(|own| {
-            own.conference != service && (own.quota.rooms_max.is_some() || self.has_domain_quota(env))
+            own.conference != service
+                && (own.quota.rooms_max.is_some() || self.has_domain_quota(env))
         });
         let is_guest = x.is_some_and(|x| x.has_child("guest", ns::GUEST));
         let has_account = options.domain(home).is_some() && !is_guest && !crosses_quota;
-        let may = match options.conference(service).map(|domain| domain.room_creators).unwrap_or_default() {
+        let may = match options
+            .conference(service)
+            .map(|domain| domain.room_creators)
+            .unwrap_or_default()
+        {
             RoomCreators::Accounts => has_account,
             RoomCreators::Components => has_account || options.component(home).is_some(),
             RoomCreators::Anyone => true,
@@ -46,7 +51,11 @@ impl Room {
         } else {
             "This room does not exist. You need an account on this server to create it."
         };
-        if may || self.is_service_admin(user, env) { Ok(()) } else { Err(Condition::NotAllowed.text(text)) }
+        if may || self.is_service_admin(user, env) {
+            Ok(())
+        } else {
+            Err(Condition::NotAllowed.text(text))
+        }
     }
 
     /// Whether no administrator and no shared group has made this user a member.
@@ -63,26 +72,40 @@ impl Room {
 
     /// Whether the limit of the service allows one more connection of this user. Another server may fill half of the room.
     pub(super) fn has_capacity_for(&self, user: &Requester, env: &Env<'_>) -> bool {
-        let (taken, max) = (self.occupants.session_count(), env.options.limits.room_occupants_max);
+        let (taken, max) = (
+            self.occupants.session_count(),
+            env.options.limits.room_occupants_max,
+        );
         if !self.is_stranger(user, env) {
             return taken < max.saturating_add(max / RESERVE_DIVISOR);
         }
         let origin = env.options.quota_key(user);
-        let of_origin = || self.occupants.session_count_of(|other| env.options.quota_key(other) == origin);
+        let of_origin = || {
+            self.occupants
+                .session_count_of(|other| env.options.quota_key(other) == origin)
+        };
         taken < max && (taken <= max / 2 || !env.options.is_foreign(user) || of_origin() <= max / 2)
     }
 
     /// Whether the room can keep a further address or a longer nickname of this user. Members have a reserve.
     pub(super) fn has_capacity_for_addresses(&self, user: &Requester, env: &Env<'_>) -> bool {
-        let excess = self.occupants.address_bytes().saturating_sub(ADDRESS_BYTES_MAX);
+        let excess = self
+            .occupants
+            .address_bytes()
+            .saturating_sub(ADDRESS_BYTES_MAX);
         excess == 0 || excess < ADDRESS_BYTES_MAX / RESERVE_DIVISOR && !self.is_stranger(user, env)
     }
 
     /// Whether one more stranger can register. Strangers may use half of `room_affiliations_max`, and one origin a quarter of
     /// that half.
     pub(super) fn fits_registration(&self, user: &BareJid, env: &Env<'_>) -> bool {
-        let (origin, max) = (env.options.quota_key(user), env.options.limits.room_affiliations_max / 2);
-        let related = self.self_registered().filter(|other| env.options.quota_key(other) == origin);
+        let (origin, max) = (
+            env.options.quota_key(user),
+            env.options.limits.room_affiliations_max / 2,
+        );
+        let related = self
+            .self_registered()
+            .filter(|other| env.options.quota_key(other) == origin);
         self.self_registered().count() < max && related.count() < max.div_ceil(4)
     }
 

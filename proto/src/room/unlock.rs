@@ -50,6 +50,9 @@ impl Room {
     pub(super) fn offered_config(&self, env: &Env<'_>) -> Config {
         let is_default = env.options.rooms.persistent && !self.writing.must_stay_temporary();
         let persistent = self.config.persistent || (self.locked && is_default);
-        Config { persistent, ..self.config.clone() }
+        Config {
+            persistent,
+            ..self.config.clone()
+        }
     }
 }

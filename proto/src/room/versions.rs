@@ -49,7 +49,9 @@ pub(super) struct Versions {
 
 impl Versions {
     pub(super) fn to_element(&self) -> Element {
-        el("mav", ns::MUC_AFFILIATIONS).with_some("since", self.since.as_ref()).with("until", &self.until)
+        el("mav", ns::MUC_AFFILIATIONS)
+            .with_some("since", self.since.as_ref())
+            .with("until", &self.until)
     }
 }
 
@@ -61,7 +63,10 @@ impl Room {
 
     /// The versions that a message about a change contains.
     pub(super) fn versions_since(&self, since: Option<String>) -> Option<Versions> {
-        since.map(|since| Versions { since: Some(since), until: self.version() })
+        since.map(|since| Versions {
+            since: Some(since),
+            until: self.version(),
+        })
     }
 
     pub(super) fn version(&self) -> String {
@@ -74,7 +79,12 @@ impl Room {
             hash.finalize().into()
         });
         let mut lists = own.to_vec();
-        lists.extend(self.granted.lists.iter().flat_map(|list| list.digest().to_be_bytes()));
+        lists.extend(
+            self.granted
+                .lists
+                .iter()
+                .flat_map(|list| list.digest().to_be_bytes()),
+        );
         self.digest(&lists)
     }
 
@@ -87,13 +97,25 @@ impl Room {
         session: &jid::FullJid,
         step: &mut Step<'_, Self>,
     ) -> Option<Versions> {
-        let known = x?.get_child("mav", ns::MUC_AFFILIATIONS)?.attr("since").map(ToOwned::to_owned);
-        let lists = [Affiliation::Outcast, Affiliation::Member, Affiliation::Admin, Affiliation::Owner];
+        let known = x?
+            .get_child("mav", ns::MUC_AFFILIATIONS)?
+            .attr("since")
+            .map(ToOwned::to_owned);
+        let lists = [
+            Affiliation::Outcast,
+            Affiliation::Member,
+            Affiliation::Admin,
+            Affiliation::Owner,
+        ];
         let visible: Vec<_> = lists
             .into_iter()
             .filter(|list| self.may_list(*list, &Requester::of(&occupant.shown().jid), step))
             .collect();
-        let message = |kind| Stanza::message(kind).with_from(self.address.clone()).with_to(session.clone());
+        let message = |kind| {
+            Stanza::message(kind)
+                .with_from(self.address.clone())
+                .with_to(session.clone())
+        };
         if visible.is_empty() {
             let error = Condition::Forbidden.text("You may not see the lists of this room.");
             step.route(message(MessageType::Error).with(&error.to_element()));
@@ -101,20 +123,40 @@ impl Room {
         }
         let until = self.version();
         if known.as_ref() != Some(&until) {
-            let seen = self.affiliations.iter().filter(|(_, entry)| visible.contains(&entry.affiliation));
-            let mut items: Vec<_> = seen.map(|(user, entry)| item(user, entry.affiliation)).collect();
+            let seen = self
+                .affiliations
+                .iter()
+                .filter(|(_, entry)| visible.contains(&entry.affiliation));
+            let mut items: Vec<_> = seen
+                .map(|(user, entry)| item(user, entry.affiliation))
+                .collect();
             if visible.contains(&Affiliation::Member) {
-                items.extend(self.granted_members().into_iter().map(|user| item(user, Affiliation::Member)));
+                items.extend(
+                    self.granted_members()
+                        .into_iter()
+                        .map(|user| item(user, Affiliation::Member)),
+                );
             }
             let parts: Vec<_> = items.chunks(ITEMS_MAX).collect();
             let count = parts.len().max(1);
             // Versions between two parts of the list are unknown to all clients.
-            let version = |part: usize| if part == count { until.clone() } else { format!("{until}.{part}") };
+            let version = |part: usize| {
+                if part == count {
+                    until.clone()
+                } else {
+                    format!("{until}.{part}")
+                }
+            };
             for part in 0..count {
                 let since = (part > 0).then(|| version(part));
-                let versions = Versions { since, until: version(part + 1) };
+                let versions = Versions {
+                    since,
+                    until: version(part + 1),
+                };
                 let items = parts.get(part).copied().unwrap_or_default();
-                let x = el("x", ns::MUC_USER).child(versions.to_element()).children_of(items.iter().cloned());
+                let x = el("x", ns::MUC_USER)
+                    .child(versions.to_element())
+                    .children_of(items.iter().cloned());
                 step.route(message(MessageType::Normal).with(&x));
             }
         }
@@ -138,18 +180,33 @@ impl Room {
             return;
         }
         let may_see = |occupant: &&Occupant| {
-            let is_visible =
-                |list| list == Affiliation::None || self.is_list_visible(list, occupant.affiliation, || true);
+            let is_visible = |list| {
+                list == Affiliation::None
+                    || self.is_list_visible(list, occupant.affiliation, || true)
+            };
             is_visible(Affiliation::Member) && is_visible(old) && is_visible(new)
         };
-        let versions = self.versions_since(since).map(|versions| versions.to_element());
-        let x = el("x", ns::MUC_USER).children_of(versions).child(item(user, new).with("role", "none"));
-        let message = Stanza::message(MessageType::Normal).with_from(self.address.clone()).with(&x);
-        let receivers = self.occupants.iter().filter(may_see).flat_map(Occupant::receivers).collect();
+        let versions = self
+            .versions_since(since)
+            .map(|versions| versions.to_element());
+        let x = el("x", ns::MUC_USER)
+            .children_of(versions)
+            .child(item(user, new).with("role", "none"));
+        let message = Stanza::message(MessageType::Normal)
+            .with_from(self.address.clone())
+            .with(&x);
+        let receivers = self
+            .occupants
+            .iter()
+            .filter(may_see)
+            .flat_map(Occupant::receivers)
+            .collect();
         deliver(message, receivers, step);
     }
 }
 
 fn item(user: &BareJid, affiliation: Affiliation) -> Element {
-    el("item", ns::MUC_USER).with("affiliation", affiliation.name()).with("jid", user.as_str())
+    el("item", ns::MUC_USER)
+        .with("affiliation", affiliation.name())
+        .with("jid", user.as_str())
 }

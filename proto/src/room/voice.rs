@@ -14,7 +14,12 @@ use crate::{author, ns};
 
 impl Room {
     /// Handles a form that was sent to the room: a request of a visitor or the decision of a moderator.
-    pub(super) fn voice_form(&mut self, stanza: &Stanza, form: &Element, step: &mut Step<'_, Self>) {
+    pub(super) fn voice_form(
+        &mut self,
+        stanza: &Stanza,
+        form: &Element,
+        step: &mut Step<'_, Self>,
+    ) {
         let Some(sender) = self.sender(stanza).cloned() else {
             return step.refuse(stanza, not_inside());
         };
@@ -25,7 +30,10 @@ impl Room {
         };
         let role = form.value("muc#role").and_then(Role::parse);
         if form.kind != FormKind::Submit || role != Some(Role::Participant) {
-            return step.refuse(stanza, malformed("only the role of a participant can be requested"));
+            return step.refuse(
+                stanza,
+                malformed("only the role of a participant can be requested"),
+            );
         }
         match form.boolean("muc#request_allow") {
             Err(error) => step.refuse(stanza, error),
@@ -33,7 +41,10 @@ impl Room {
             // The occupant has voice already.
             Ok(None) => {}
             Ok(Some(_)) if sender.role != Role::Moderator => {
-                step.refuse(stanza, Condition::Forbidden.text("Only moderators may give voice."));
+                step.refuse(
+                    stanza,
+                    Condition::Forbidden.text("Only moderators may give voice."),
+                );
             }
             Ok(Some(false)) => {}
             Ok(Some(true)) => self.grant_voice(stanza, &form, step),
@@ -54,18 +65,33 @@ impl Room {
                     .label("User ID")
                     .value(visitor.shown().jid.to_string()),
             )
-            .field(Field::text("muc#roomnick").label("Room nickname").value(visitor.nick()))
+            .field(
+                Field::text("muc#roomnick")
+                    .label("Room nickname")
+                    .value(visitor.nick()),
+            )
             .field(Field::boolean("muc#request_allow", false).label("Grant voice to this user?"));
-        let mut message =
-            Stanza::message(MessageType::Normal).with_from(self.address.clone()).with(&form.to_element());
+        let mut message = Stanza::message(MessageType::Normal)
+            .with_from(self.address.clone())
+            .with(&form.to_element());
         author::add(&mut message, &visitor.jid);
         author::add(&mut message, &visitor.shown().jid);
-        let moderators = self.occupants.iter().filter(|occupant| occupant.role == Role::Moderator);
-        deliver(message, moderators.flat_map(Occupant::receivers).collect(), step);
+        let moderators = self
+            .occupants
+            .iter()
+            .filter(|occupant| occupant.role == Role::Moderator);
+        deliver(
+            message,
+            moderators.flat_map(Occupant::receivers).collect(),
+            step,
+        );
     }
 
     fn grant_voice(&mut self, stanza: &Stanza, form: &Form, step: &mut Step<'_, Self>) {
-        let named = form.value("muc#roomnick").and_then(|nick| self.occupants.by_nickname(nick)).cloned();
+        let named = form
+            .value("muc#roomnick")
+            .and_then(|nick| self.occupants.by_nickname(nick))
+            .cloned();
         let Some(visitor) = named else {
             return step.refuse(stanza, no_occupant());
         };

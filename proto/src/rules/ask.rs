@@ -28,7 +28,10 @@ const STOPPED: &str = "stopped-by-filter";
 /// The formatted copy of a body (XEP-0071).
 const XHTML: &str = "http://jabber.org/protocol/xhtml-im";
 /// A message with no other children causes no question.
-const UNASKED: Facts = Facts::INCIDENTAL.union(Facts::RECEIPT).union(Facts::MARKER).union(Facts::ERROR);
+const UNASKED: Facts = Facts::INCIDENTAL
+    .union(Facts::RECEIPT)
+    .union(Facts::MARKER)
+    .union(Facts::ERROR);
 /// The children that servers add or route by. A filter can neither add nor remove them.
 const PROTECTED: Facts = Facts::STANZA_ID
     .union(Facts::DELAY)
@@ -53,14 +56,25 @@ pub struct Question {
 
 impl Question {
     /// The next question for an input of an account. `asked` names the filters that have answered.
-    pub fn at_account(session: &Session, input: &Input, asked: &[String], env: &Env<'_>) -> Option<Self> {
+    pub fn at_account(
+        session: &Session,
+        input: &Input,
+        asked: &[String],
+        env: &Env<'_>,
+    ) -> Option<Self> {
         let message = match input {
-            Input::Client { sid, stanza } | Input::SmEvent { sid, event: SmEvent::Stanza(_, stanza), .. }
-                if needs_answer(stanza) =>
-            {
+            Input::Client { sid, stanza }
+            | Input::SmEvent {
+                sid,
+                event: SmEvent::Stanza(_, stanza),
+                ..
+            } if needs_answer(stanza) => {
                 let to = stanza.to.as_ref()?;
                 let to = env.options.respelled(to).unwrap_or_else(|| to.clone());
-                stanza.clone().with_from(session.resource(*sid)?.jid.clone()).with_to(to)
+                stanza
+                    .clone()
+                    .with_from(session.resource(*sid)?.jid.clone())
+                    .with_to(to)
             }
             Input::Stanza(stanza)
                 if arrives_unasked(stanza, env)
@@ -77,7 +91,8 @@ impl Question {
     /// The next question for an input of a room.
     pub fn at_room(room: &Room, input: &Input, asked: &[String], env: &Env<'_>) -> Option<Self> {
         // Only the room knows the receiver of a private message.
-        let is_private = |it: &Stanza| it.to.as_ref().is_some_and(|to| to.is_full()) && needs_answer(it);
+        let is_private =
+            |it: &Stanza| it.to.as_ref().is_some_and(|to| to.is_full()) && needs_answer(it);
         match input {
             Input::Stanza(stanza) if arrives_unasked(stanza, env) || is_private(stanza) => {
                 Self::first(&of_room(room, stanza, env), stanza, asked)
@@ -88,7 +103,11 @@ impl Question {
 
     fn first(decision: &Decision, message: &Stanza, asked: &[String]) -> Option<Self> {
         decision.matches.iter().find_map(|it| {
-            let filter = it.rule().asks().filter(|name| !asked.contains(name))?.clone();
+            let filter = it
+                .rule()
+                .asks()
+                .filter(|name| !asked.contains(name))?
+                .clone();
             Some(Self {
                 filter,
                 rule: it.rule().name.clone(),
@@ -108,13 +127,19 @@ fn needs_answer(stanza: &Stanza) -> bool {
 
 /// Whether a routed stanza needs an answer, and has passed no hosted account or room.
 fn arrives_unasked(stanza: &Stanza, env: &Env<'_>) -> bool {
-    let is_first = |from: &Jid| from.node().is_none() || env.options.host(from.domain().as_str()).is_none();
+    let is_first =
+        |from: &Jid| from.node().is_none() || env.options.host(from.domain().as_str()).is_none();
     // No client has a bare address.
     let is_generated = |from: &Jid| {
         from.is_bare()
-            && (stanza.is_answer() || (UNASKED | Facts::PUBSUB_EVENT | Facts::RESULT).contains(stanza.facts))
+            && (stanza.is_answer()
+                || (UNASKED | Facts::PUBSUB_EVENT | Facts::RESULT).contains(stanza.facts))
     };
-    stanza.from.as_ref().is_some_and(|from| is_first(from) && !is_generated(from)) && needs_answer(stanza)
+    stanza
+        .from
+        .as_ref()
+        .is_some_and(|from| is_first(from) && !is_generated(from))
+        && needs_answer(stanza)
 }
 
 /// The decision of a filter, in the form of its JSON.
@@ -149,9 +174,9 @@ impl FilterAnswer {
         match self {
             Self::Pass => {}
             Self::Drop => message.push(&stopped("drop")),
-            Self::Refuse { reason } => {
-                message.push(&stopped("refuse").text_of(clean_name(reason.as_deref().unwrap_or_default())))
-            }
+            Self::Refuse { reason } => message.push(
+                &stopped("refuse").text_of(clean_name(reason.as_deref().unwrap_or_default())),
+            ),
             Self::Unavailable => message.push(&stopped("wait")),
             Self::Change { body, payload } => {
                 match changed(message, body.as_deref(), payload.as_deref(), limits) {
@@ -174,7 +199,8 @@ pub fn changed(
     let is_protected = |it: &Element| {
         it.ns().starts_with(ns::INTERNAL) || Facts::of(it.name(), &it.ns()).intersects(PROTECTED)
     };
-    let (kept, mut content): (Vec<_>, Vec<_>) = message.children().into_iter().partition(is_protected);
+    let (kept, mut content): (Vec<_>, Vec<_>) =
+        message.children().into_iter().partition(is_protected);
     if let Some(payload) = payload {
         content = read_children(payload.as_bytes(), limits)?;
         content.retain(|it| !is_protected(it));
@@ -184,7 +210,9 @@ pub fn changed(
         content.insert(0, el("body", ns::CLIENT).text_of(body));
     }
     let (mut xml, mut new) = (Vec::new(), message.clone());
-    content.iter().for_each(|it| writer::element(it, ns::CLIENT, &mut xml));
+    content
+        .iter()
+        .for_each(|it| writer::element(it, ns::CLIENT, &mut xml));
     new.set_children(read_children(&xml, limits)?.iter().chain(&kept));
     Some(new).filter(|new| new.inner.len() <= limits.stanza_bytes_max.max(message.inner.len()))
 }
@@ -203,25 +231,40 @@ fn read_children(xml: &[u8], limits: &Limits) -> Option<Vec<Element>> {
 impl Decision {
     /// The rule that stops this stanza, or the first one that asks if a filter has stopped it.
     pub(crate) fn refusing_rule(&self, stanza: &Stanza) -> Option<&super::Rule> {
-        let asking = self.matches.iter().map(|it| it.rule()).find(|rule| rule.asks().is_some());
-        let is_stopped =
-            || stanza.child(STOPPED, ns::INSPECTION).is_some_and(|it| it.attr("how") != Some("wait"));
-        asking.filter(|_| is_stopped()).or_else(|| self.stopped_by())
+        let asking = self
+            .matches
+            .iter()
+            .map(|it| it.rule())
+            .find(|rule| rule.asks().is_some());
+        let is_stopped = || {
+            stanza
+                .child(STOPPED, ns::INSPECTION)
+                .is_some_and(|it| it.attr("how") != Some("wait"))
+        };
+        asking
+            .filter(|_| is_stopped())
+            .or_else(|| self.stopped_by())
     }
 
     /// The verdict on a message that a filter has stopped.
     pub(super) fn filter_verdict(&self, message: &Stanza) -> Option<Verdict> {
         self.matches.iter().find_map(|it| it.rule().asks())?;
         let stopped = message.child(STOPPED, ns::INSPECTION)?;
-        Some(Verdict::Refuse(match (stopped.attr("how"), stopped.text()) {
-            (Some("drop"), _) => return Some(Verdict::Drop),
-            (Some("wait"), _) => {
-                let text = "The server cannot check this message now. Please try again later.";
-                Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait)
-            }
-            (_, reason) if reason.is_empty() => self.error(),
-            (_, reason) => Condition::PolicyViolation.text(reason).of_type(ErrorType::Cancel),
-        }))
+        Some(Verdict::Refuse(
+            match (stopped.attr("how"), stopped.text()) {
+                (Some("drop"), _) => return Some(Verdict::Drop),
+                (Some("wait"), _) => {
+                    let text = "The server cannot check this message now. Please try again later.";
+                    Condition::ResourceConstraint
+                        .text(text)
+                        .of_type(ErrorType::Wait)
+                }
+                (_, reason) if reason.is_empty() => self.error(),
+                (_, reason) => Condition::PolicyViolation
+                    .text(reason)
+                    .of_type(ErrorType::Cancel),
+            },
+        ))
     }
 }
 
@@ -230,16 +273,23 @@ mod tests {
     use super::*;
 
     fn change(children: &str, body: Option<&str>, payload: Option<&str>) -> Option<String> {
-        let message =
-            Stanza::parse(format!("<message xmlns='jabber:client'>{children}</message>").as_bytes()).unwrap();
-        changed(&message, body, payload, &Limits::DEFAULT).map(|it| String::from_utf8_lossy(&it.inner).into())
+        let message = Stanza::parse(
+            format!("<message xmlns='jabber:client'>{children}</message>").as_bytes(),
+        )
+        .unwrap();
+        changed(&message, body, payload, &Limits::DEFAULT)
+            .map(|it| String::from_utf8_lossy(&it.inner).into())
     }
 
     #[test]
     fn a_new_body_replaces_each_copy_of_the_text() {
-        let old =
-            format!("<body>a</body><body xml:lang='it'>b</body><html xmlns='{XHTML}'/><thread>t</thread>");
-        assert_eq!(change(&old, Some("c"), None).unwrap(), "<body>c</body><thread>t</thread>");
+        let old = format!(
+            "<body>a</body><body xml:lang='it'>b</body><html xmlns='{XHTML}'/><thread>t</thread>"
+        );
+        assert_eq!(
+            change(&old, Some("c"), None).unwrap(),
+            "<body>c</body><thread>t</thread>"
+        );
     }
 
     #[test]
@@ -259,11 +309,20 @@ mod tests {
         for (kind, children) in [
             ("error", "<body>a</body><error/>"),
             ("chat", "<result xmlns='urn:xmpp:mam:2'/>"),
-            ("chat", "<received xmlns='urn:xmpp:receipts'/><a xmlns='b'/>"),
-            ("headline", "<event xmlns='http://jabber.org/protocol/pubsub#event'/>"),
+            (
+                "chat",
+                "<received xmlns='urn:xmpp:receipts'/><a xmlns='b'/>",
+            ),
+            (
+                "headline",
+                "<event xmlns='http://jabber.org/protocol/pubsub#event'/>",
+            ),
         ] {
             let xml = format!("<message xmlns='jabber:client' type='{kind}'>{children}</message>");
-            assert!(needs_answer(&Stanza::parse(xml.as_bytes()).unwrap()), "{xml}");
+            assert!(
+                needs_answer(&Stanza::parse(xml.as_bytes()).unwrap()),
+                "{xml}"
+            );
         }
     }
 
@@ -273,7 +332,13 @@ mod tests {
         for payload in ["<a>", "</message><message to='a@b'>", "<!-- a -->", &deep] {
             assert_eq!(change("", None, Some(payload)), None, "{payload}");
         }
-        assert_eq!([change("", Some(&"a".repeat(300_000)), None), change("", None, None)], [None, None]);
+        assert_eq!(
+            [
+                change("", Some(&"a".repeat(300_000)), None),
+                change("", None, None)
+            ],
+            [None, None]
+        );
         assert!(change("", Some("\0"), None).is_none_or(|it| !it.contains('\0')));
     }
 }

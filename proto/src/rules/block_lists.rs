@@ -45,7 +45,11 @@ fn is_hash(id: &str) -> bool {
 /// The hash that the id of an item stands for. `None`: the id is neither a hash nor an address.
 fn hash_of_item(item: &Element) -> Option<String> {
     let id = item.attr("id")?;
-    Some(if is_hash(id) { id.to_ascii_lowercase() } else { hash(BareJid::new(id).ok()?.as_str()) })
+    Some(if is_hash(id) {
+        id.to_ascii_lowercase()
+    } else {
+        hash(BareJid::new(id).ok()?.as_str())
+    })
 }
 
 /// The settings of a list.
@@ -63,18 +67,30 @@ pub struct BlockList {
 impl BlockList {
     /// Identifies the service and the node. It has the form of no address, so no removal of a domain erases the list.
     pub fn source(&self) -> String {
-        format!("block-list:{}", &hash(&format!("{}/{}", self.service, self.node))[..32])
+        format!(
+            "block-list:{}",
+            &hash(&format!("{}/{}", self.service, self.node))[..32]
+        )
     }
 
     /// Whether the service has sent this stanza.
     pub fn is_sender_of(&self, stanza: &Stanza) -> bool {
-        stanza.from.as_ref().is_some_and(|from| from.as_str() == self.service)
+        stanza
+            .from
+            .as_ref()
+            .is_some_and(|from| from.as_str() == self.service)
     }
 
     /// The request that subscribes a hosted domain (§6.1). It lacks its addresses.
     pub fn subscription(&self, domain: &str) -> Stanza {
-        let subscribe = el("subscribe", ns::PUBSUB).with("node", &self.node).with("jid", domain);
-        Stanza::iq(IqType::Set, "", Some(&el("pubsub", ns::PUBSUB).child(subscribe)))
+        let subscribe = el("subscribe", ns::PUBSUB)
+            .with("node", &self.node)
+            .with("jid", domain);
+        Stanza::iq(
+            IqType::Set,
+            "",
+            Some(&el("pubsub", ns::PUBSUB).child(subscribe)),
+        )
     }
 
     /// The request for a page of items (§6.5). It lacks its addresses. A service without paging returns all items.
@@ -82,15 +98,25 @@ impl BlockList {
         let set = el("set", ns::RSM).child(el("max", ns::RSM).text_of(PAGE_ITEMS_MAX.to_string()));
         let set = set.children_of(after.map(|id| el("after", ns::RSM).text_of(id)));
         let items = el("items", ns::PUBSUB).with("node", &self.node);
-        Stanza::iq(IqType::Get, "", Some(&el("pubsub", ns::PUBSUB).child(items).child(set)))
+        Stanza::iq(
+            IqType::Get,
+            "",
+            Some(&el("pubsub", ns::PUBSUB).child(items).child(set)),
+        )
     }
 
     /// The hashes in a result, and the id after which the next page begins. `None`: the result has no list.
     pub fn page(result: &Stanza) -> Option<(Vec<String>, Option<String>)> {
         let pubsub = result.child("pubsub", ns::PUBSUB)?;
-        let last = pubsub.get_child("set", ns::RSM).and_then(|set| set.get_child("last", ns::RSM));
+        let last = pubsub
+            .get_child("set", ns::RSM)
+            .and_then(|set| set.get_child("last", ns::RSM));
         Some((
-            pubsub.get_child("items", ns::PUBSUB)?.children().filter_map(hash_of_item).collect(),
+            pubsub
+                .get_child("items", ns::PUBSUB)?
+                .children()
+                .filter_map(hash_of_item)
+                .collect(),
             last.map(Element::text),
         ))
     }
@@ -140,9 +166,13 @@ impl ListEvent {
             .iter()
             .filter(|it| it.is_sender_of(message) && !message.is_answer() && !message.is_request())
             .peekable();
-        let event = lists.peek().and_then(|_| message.child("event", ns::PUBSUB_EVENT))?;
+        let event = lists
+            .peek()
+            .and_then(|_| message.child("event", ns::PUBSUB_EVENT))?;
         let content = event.children().next()?;
-        let source = lists.find(|it| content.attr("node") == Some(it.node.as_str()))?.source();
+        let source = lists
+            .find(|it| content.attr("node") == Some(it.node.as_str()))?
+            .source();
         let change = |item: &Element| match item.name() {
             "item" => hash_of_item(item).map(ListChange::Add),
             "retract" => hash_of_item(item).map(ListChange::Remove),
@@ -169,7 +199,13 @@ impl ListedSenders {
 
     /// Whether one of the named lists has this address or its domain.
     pub fn contains(&self, names: &[String], address: &Jid) -> bool {
-        let (lists, hashes) = (self.0.load(), [address.as_bare_str(), address.domain().as_str()].map(hash));
-        names.iter().filter_map(|name| lists.get(name)).any(|list| hashes.iter().any(|it| list.contains(it)))
+        let (lists, hashes) = (
+            self.0.load(),
+            [address.as_bare_str(), address.domain().as_str()].map(hash),
+        );
+        names
+            .iter()
+            .filter_map(|name| lists.get(name))
+            .any(|list| hashes.iter().any(|it| list.contains(it)))
     }
 }

@@ -64,12 +64,16 @@ pub struct RuleList {
 
 /// The numbers of the patterns in a text. The matches of a state are read once, so overlapping patterns do not multiply the cost.
 fn occurring(search: &NFA, text: &[u8]) -> HashSet<usize, RandomState> {
-    let mut state = search.start_state(Anchored::No).expect("an NFA supports unanchored searches");
+    let mut state = search
+        .start_state(Anchored::No)
+        .expect("an NFA supports unanchored searches");
     let (mut seen, mut found) = (HashSet::<_, RandomState>::default(), HashSet::default());
     for byte in text {
         state = search.next_state(Anchored::No, state, *byte);
         if search.is_match(state) && seen.insert(state) {
-            found.extend((0..search.match_len(state)).map(|it| search.match_pattern(state, it).as_usize()));
+            found.extend(
+                (0..search.match_len(state)).map(|it| search.match_pattern(state, it).as_usize()),
+            );
         }
     }
     found
@@ -84,36 +88,58 @@ impl RuleList {
         if rules.len() > RULES_MAX {
             return Err(format!("a list may have {RULES_MAX} rules"));
         }
-        let undecided: usize = rules.iter().map(|it| it.on_list.len().max(usize::from(!it.decides()))).sum();
+        let undecided: usize = rules
+            .iter()
+            .map(|it| it.on_list.len().max(usize::from(!it.decides())))
+            .sum();
         if owner != ALL_DOMAINS && undecided > UNDECIDED_MAX {
-            return Err(format!("a domain may use `count_only`, `ask` and `on_list` {UNDECIDED_MAX} times"));
+            return Err(format!(
+                "a domain may use `count_only`, `ask` and `on_list` {UNDECIDED_MAX} times"
+            ));
         }
-        let mut list = Self { owner: owner.to_owned(), ..Self::default() };
+        let mut list = Self {
+            owner: owner.to_owned(),
+            ..Self::default()
+        };
         let (mut names, mut texts) = (BTreeSet::new(), HashMap::<Vec<u8>, SparseBits>::new());
         for (position, rule) in rules.iter().enumerate() {
             if !names.insert(&rule.name) {
                 return Err(format!("two rules have the name {:?}", rule.name));
             }
-            list.add(position, rule).map_err(|problem| format!("rule {:?}: {problem}", rule.name))?;
-            rule.text.iter().for_each(|it| texts.entry(text::fold(it)).or_default().push(position));
+            list.add(position, rule)
+                .map_err(|problem| format!("rule {:?}: {problem}", rule.name))?;
+            rule.text
+                .iter()
+                .for_each(|it| texts.entry(text::fold(it)).or_default().push(position));
         }
         if !texts.is_empty() {
             let mut builder = NFA::builder();
             // The other kinds of automaton are slower, or need many times the memory.
             builder.ascii_case_insensitive(true);
-            let search = builder.build(texts.keys()).map_err(|error| error.to_string())?;
+            let search = builder
+                .build(texts.keys())
+                .map_err(|error| error.to_string())?;
             list.texts = Some((search, texts.into_values().collect()));
         }
-        Ok(Self { counters: rules.iter().map(|_| Arc::default()).collect(), rules, ..list })
+        Ok(Self {
+            counters: rules.iter().map(|_| Arc::default()).collect(),
+            rules,
+            ..list
+        })
     }
 
     fn add(&mut self, position: usize, rule: &Rule) -> Result<(), String> {
         rule.check()?;
-        let set = |bits: &mut Bits, is_set: bool| bits[position / 64] |= u64::from(is_set) << (position % 64);
+        let set = |bits: &mut Bits, is_set: bool| {
+            bits[position / 64] |= u64::from(is_set) << (position % 64)
+        };
         for (side, patterns) in [&rule.from, &rule.to].into_iter().enumerate() {
-            self.by_hosted.iter_mut().for_each(|sides| set(&mut sides[side], patterns.is_empty()));
+            self.by_hosted
+                .iter_mut()
+                .for_each(|sides| set(&mut sides[side], patterns.is_empty()));
             for text in patterns {
-                let forms = "a bare address, DOMAIN, *.DOMAIN, group:DOMAIN/ID, any:hosted or any:external";
+                let forms =
+                    "a bare address, DOMAIN, *.DOMAIN, group:DOMAIN/ID, any:hosted or any:external";
                 match Pattern::parse(text).ok_or_else(|| format!("{text:?} must be {forms}"))? {
                     Pattern::Address(it) => {
                         self.addresses.entry(it.to_string()).or_default()[side].push(position)
@@ -131,11 +157,20 @@ impl RuleList {
             }
         }
         for (kind, bits) in self.by_kind.iter_mut().enumerate() {
-            set(bits, rule.kinds.is_empty() || rule.kinds.iter().any(|it| *it as usize == kind));
+            set(
+                bits,
+                rule.kinds.is_empty() || rule.kinds.iter().any(|it| *it as usize == kind),
+            );
         }
         for value in [false, true] {
-            set(&mut self.by_contact[usize::from(value)], rule.contact != Some(!value));
-            set(&mut self.by_same_domain[usize::from(value)], rule.same_domain != Some(!value));
+            set(
+                &mut self.by_contact[usize::from(value)],
+                rule.contact != Some(!value),
+            );
+            set(
+                &mut self.by_same_domain[usize::from(value)],
+                rule.same_domain != Some(!value),
+            );
         }
         set(&mut self.by_contact[2], rule.contact.is_none());
         set(&mut self.both_ways, rule.both_ways);
@@ -168,21 +203,40 @@ impl RuleList {
         let host = party.jid.domain().as_str();
         add(self.addresses.get(party.jid.as_bare_str()));
         add(self.addresses.get(host));
-        add(party.domain().filter(|name| *name != host).and_then(|name| self.addresses.get(name)));
+        add(party
+            .domain()
+            .filter(|name| *name != host)
+            .and_then(|name| self.addresses.get(name)));
         if !self.subdomains.is_empty() {
-            host.match_indices('.').for_each(|(dot, _)| add(self.subdomains.get(&host[dot + 1..])));
+            host.match_indices('.')
+                .for_each(|(dot, _)| add(self.subdomains.get(&host[dot + 1..])));
         }
         if !self.groups.is_empty() && party.domain() == Some(host) {
-            party.groups.for_each_of(&party.jid.to_bare(), |id| add(self.groups.get(id)));
+            party
+                .groups
+                .for_each_of(&party.jid.to_bare(), |id| add(self.groups.get(id)));
         }
         found
     }
 
     /// The positions of the matching rules, in order.
-    pub(super) fn matches(&self, traffic: &Traffic<'_>, from: &Party<'_>, to: &Party<'_>) -> Vec<usize> {
+    pub(super) fn matches(
+        &self,
+        traffic: &Traffic<'_>,
+        from: &Party<'_>,
+        to: &Party<'_>,
+    ) -> Vec<usize> {
         let mut found = Bits::default();
-        for (_, rules) in self.by_kind.iter().enumerate().filter(|(kind, _)| traffic.kinds >> kind & 1 == 1) {
-            found.iter_mut().zip(rules).for_each(|(found, rules)| *found |= rules);
+        for (_, rules) in self
+            .by_kind
+            .iter()
+            .enumerate()
+            .filter(|(kind, _)| traffic.kinds >> kind & 1 == 1)
+        {
+            found
+                .iter_mut()
+                .zip(rules)
+                .for_each(|(found, rules)| *found |= rules);
         }
         let (sender, receiver) = (self.sides(from), self.sides(to));
         let contact = &self.by_contact[traffic.is_contact.map_or(2, usize::from)];
@@ -190,11 +244,14 @@ impl RuleList {
         let mut needs_text = 0;
         for (word, found) in found.iter_mut().enumerate() {
             let reverse = self.both_ways[word] & receiver[0][word] & sender[1][word];
-            *found &= (sender[0][word] & receiver[1][word] | reverse) & contact[word] & domain[word];
+            *found &=
+                (sender[0][word] & receiver[1][word] | reverse) & contact[word] & domain[word];
             needs_text |= *found & !self.without_text[word];
         }
         let mut by_text = self.without_text;
-        if let (Some((search, rules)), Some(stanza), 1..) = (&self.texts, traffic.stanza, needs_text) {
+        if let (Some((search, rules)), Some(stanza), 1..) =
+            (&self.texts, traffic.stanza, needs_text)
+        {
             occurring(search, &text::of(stanza, to.is_room()))
                 .into_iter()
                 .for_each(|it| rules[it].add_to(&mut by_text));

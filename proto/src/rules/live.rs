@@ -44,7 +44,12 @@ impl LiveRules {
 
     /// Whether a rule asks this filter.
     pub fn asks_filter(&self, name: &String) -> bool {
-        self.0.lists.load().values().flat_map(|it| &it.rules).any(|it| it.asks() == Some(name))
+        self.0
+            .lists
+            .load()
+            .values()
+            .flat_map(|it| &it.rules)
+            .any(|it| it.asks() == Some(name))
     }
 
     /// A number that rises with each change.
@@ -59,7 +64,10 @@ impl LiveRules {
 
     /// The owner of the widest list that names a group.
     pub fn owner_naming<'a>(&self, id: &'a GroupId) -> Option<&'a str> {
-        let names = |owner: &&str| self.list(owner).is_some_and(|list| list.groups.contains_key(id));
+        let names = |owner: &&str| {
+            self.list(owner)
+                .is_some_and(|list| list.groups.contains_key(id))
+        };
         [ALL_DOMAINS, &id.domain].into_iter().find(names)
     }
 
@@ -68,15 +76,25 @@ impl LiveRules {
         let mut lists = BTreeMap::clone(&self.0.lists.load());
         for mut list in new {
             if let Some(old) = lists.remove(&list.owner) {
-                let known: HashMap<_, _> = old.rules.iter().map(|it| &it.name).zip(&old.counters).collect();
-                let counter = |rule: &Rule| known.get(&rule.name).copied().cloned().unwrap_or_default();
+                let known: HashMap<_, _> = old
+                    .rules
+                    .iter()
+                    .map(|it| &it.name)
+                    .zip(&old.counters)
+                    .collect();
+                let counter =
+                    |rule: &Rule| known.get(&rule.name).copied().cloned().unwrap_or_default();
                 list.counters = list.rules.iter().map(counter).collect();
             }
             lists.extend((!list.rules.is_empty()).then(|| (list.owner.clone(), Arc::new(list))));
         }
-        self.0
-            .asks
-            .store(lists.values().flat_map(|it| &it.rules).any(|it| it.asks().is_some()), Ordering::Release);
+        self.0.asks.store(
+            lists
+                .values()
+                .flat_map(|it| &it.rules)
+                .any(|it| it.asks().is_some()),
+            Ordering::Release,
+        );
         self.0.has_rules.store(!lists.is_empty(), Ordering::Release);
         self.0.lists.store(Arc::new(lists));
         self.0.generation.fetch_add(1, Ordering::Release);
@@ -84,11 +102,19 @@ impl LiveRules {
 
     /// A hash that is equal for two users whom the rules cannot distinguish in this room.
     pub(crate) fn class_in(&self, room: &BareJid, user: &Jid, options: &Options) -> u64 {
-        let (room, user, mut hasher) =
-            (Party::of(room, options), Party::of(user, options), DefaultHasher::new());
+        let (room, user, mut hasher) = (
+            Party::of(room, options),
+            Party::of(user, options),
+            DefaultHasher::new(),
+        );
         user.domain().hash(&mut hasher);
-        for owner in [Some(ALL_DOMAINS), room.domain(), user.domain()].into_iter().flatten() {
-            self.list(owner).map(|list| list.sides(&user)).hash(&mut hasher);
+        for owner in [Some(ALL_DOMAINS), room.domain(), user.domain()]
+            .into_iter()
+            .flatten()
+        {
+            self.list(owner)
+                .map(|list| list.sides(&user))
+                .hash(&mut hasher);
         }
         hasher.finish()
     }
@@ -103,7 +129,11 @@ pub(super) struct Party<'a> {
 
 impl<'a> Party<'a> {
     fn of(jid: &'a Jid, options: &'a Options) -> Self {
-        Self { jid, host: options.domains.find(jid.domain().as_str()), groups: &options.groups }
+        Self {
+            jid,
+            host: options.domains.find(jid.domain().as_str()),
+            groups: &options.groups,
+        }
     }
 
     /// The hosted domain to which the address belongs.
@@ -121,7 +151,11 @@ impl<'a> Party<'a> {
 
     /// Whether the address is a host that passes no stanzas between users.
     fn is_server(&self) -> bool {
-        self.jid.node().is_none() && self.host.as_ref().is_some_and(|(_, kind)| *kind != HostKind::PubSub)
+        self.jid.node().is_none()
+            && self
+                .host
+                .as_ref()
+                .is_some_and(|(_, kind)| *kind != HostKind::PubSub)
     }
 }
 
@@ -147,7 +181,15 @@ pub struct Traffic<'a> {
 impl<'a> Traffic<'a> {
     /// Any traffic of one kind.
     pub fn new(kind: TrafficKind, from: &'a Jid, to: &'a Jid) -> Self {
-        Self { from, to, kinds: kind.bit(), stanza: None, is_contact: None, is_member: false, room: None }
+        Self {
+            from,
+            to,
+            kinds: kind.bit(),
+            stanza: None,
+            is_contact: None,
+            is_member: false,
+            room: None,
+        }
     }
 
     /// Evaluates the rules, and counts nothing. No rule applies within one account, or between a domain and its own addresses.
@@ -160,8 +202,15 @@ impl<'a> Traffic<'a> {
             return Decision::default();
         }
         let mutual = self.kinds & (TrafficKind::Presence.bit() | TrafficKind::Room.bit());
-        let reverse = Self { from: self.to, to: self.from, kinds: mutual, stanza: None, ..*self };
-        self.evaluate(&from, &to, options).and((mutual != 0).then(|| reverse.evaluate(&to, &from, options)))
+        let reverse = Self {
+            from: self.to,
+            to: self.from,
+            kinds: mutual,
+            stanza: None,
+            ..*self
+        };
+        self.evaluate(&from, &to, options)
+            .and((mutual != 0).then(|| reverse.evaluate(&to, &from, options)))
     }
 
     /// Lists apply to single stanzas, and not between occupants. So no entity needs to hear that a list has changed.
@@ -179,7 +228,11 @@ impl<'a> Traffic<'a> {
         let applies = |name: &&str| room.as_ref().is_none_or(|room| room.domain() == Some(name));
         let owners = match from.shares_domain(to) {
             true => [Some(ALL_DOMAINS), from.domain(), None],
-            false => [Some(ALL_DOMAINS), from.domain().filter(applies), to.domain().filter(applies)],
+            false => [
+                Some(ALL_DOMAINS),
+                from.domain().filter(applies),
+                to.domain().filter(applies),
+            ],
         };
         for list in owners.into_iter().filter_map(|owner| lists.get(owner?)) {
             for position in list.matches(self, from, to) {
@@ -187,7 +240,10 @@ impl<'a> Traffic<'a> {
                 if !rule.on_list.is_empty() && !self.is_listed(rule, options) {
                     continue;
                 }
-                matches.push(Match { list: list.clone(), position });
+                matches.push(Match {
+                    list: list.clone(),
+                    position,
+                });
                 if rule.stops() || rule.decides() && list.owner == ALL_DOMAINS {
                     return Decision { matches };
                 } else if rule.decides() {
@@ -224,7 +280,10 @@ pub struct Decision {
 impl Decision {
     /// The rule that stops the traffic.
     pub fn stopped_by(&self) -> Option<&Rule> {
-        self.matches.last().map(Match::rule).filter(|rule| rule.stops())
+        self.matches
+            .last()
+            .map(Match::rule)
+            .filter(|rule| rule.stops())
     }
 
     /// Whether a rule stops the traffic.
@@ -234,7 +293,11 @@ impl Decision {
 
     /// This decision, unless it lets the traffic pass and one of the others stops it.
     pub(crate) fn and(self, others: impl IntoIterator<Item = Self>) -> Self {
-        if self.stops() { self } else { others.into_iter().find(Self::stops).unwrap_or(self) }
+        if self.stops() {
+            self
+        } else {
+            others.into_iter().find(Self::stops).unwrap_or(self)
+        }
     }
 
     /// Increments the counters of the matching rules.
@@ -251,6 +314,8 @@ impl Decision {
     }
 
     pub(crate) fn error(&self) -> StanzaError {
-        Condition::PolicyViolation.text(self.reason().to_owned()).of_type(ErrorType::Cancel)
+        Condition::PolicyViolation
+            .text(self.reason().to_owned())
+            .of_type(ErrorType::Cancel)
     }
 }

@@ -140,7 +140,11 @@ pub enum Pattern {
 impl Pattern {
     /// Reads an entry of [`Rule::from`] or [`Rule::to`]. `None`: it has none of the forms.
     pub fn parse(text: &str) -> Option<Self> {
-        let address = |text: &str| BareJid::new(text).ok().filter(|_| !text.contains(['*', ':']));
+        let address = |text: &str| {
+            BareJid::new(text)
+                .ok()
+                .filter(|_| !text.contains(['*', ':']))
+        };
         let domain = |text: &str| address(text).filter(|it| it.node().is_none());
         match (text.split_once(':'), text.strip_prefix("*.")) {
             (Some(("any", "hosted")), _) => Some(Self::Hosted),
@@ -174,12 +178,24 @@ impl Rule {
     /// Checks the texts of the rule. The error is for administrators.
     fn check(&self) -> Result<(), String> {
         if self.filter.is_some() != (self.action == Action::Ask) {
-            return Err("the action `ask` needs a `filter`, and no other action can have one".into());
+            return Err(
+                "the action `ask` needs a `filter`, and no other action can have one".into(),
+            );
         }
-        if [&self.name].into_iter().chain(&self.reason).any(|it| it.is_empty() || *it != clean_name(it)) {
-            return Err("a name or a reason needs 1 to 255 bytes, without control characters".into());
+        if [&self.name]
+            .into_iter()
+            .chain(&self.reason)
+            .any(|it| it.is_empty() || *it != clean_name(it))
+        {
+            return Err(
+                "a name or a reason needs 1 to 255 bytes, without control characters".into(),
+            );
         }
-        if self.text.iter().any(|it| text::fold(it).is_empty() || it.len() > TEXT_BYTES_MAX) {
+        if self
+            .text
+            .iter()
+            .any(|it| text::fold(it).is_empty() || it.len() > TEXT_BYTES_MAX)
+        {
             return Err(format!("each text needs 1 to {TEXT_BYTES_MAX} bytes"));
         }
         self.contradiction().map_or(Ok(()), |why| Err(why.into()))
@@ -191,7 +207,9 @@ impl Rule {
         let names = |kinds: &[TrafficKind]| self.kinds.iter().any(|it| kinds.contains(it));
         let names_only =
             |kinds: &[TrafficKind]| names(kinds) && self.kinds.iter().all(|it| kinds.contains(it));
-        let is_external = [&self.from, &self.to].iter().any(|side| **side == ["any:external"]);
+        let is_external = [&self.from, &self.to]
+            .iter()
+            .any(|side| **side == ["any:external"]);
         if self.action == Action::Ask && names(&[Call, Subscription, Request, Presence, Room]) {
             Some("the action `ask` works only for the kinds message, groupchat and invitation")
         } else if !self.text.is_empty() && (names(&[Request, Room]) || names_only(&[Call])) {
@@ -199,7 +217,8 @@ impl Rule {
         } else if self.contact.is_some() && names_only(&[Groupchat, Room]) {
             Some("`contact` does not work for the kinds groupchat and room")
         } else {
-            (self.same_domain == Some(true) && is_external).then_some("`same_domain` excludes any:external")
+            (self.same_domain == Some(true) && is_external)
+                .then_some("`same_domain` excludes any:external")
         }
     }
 }

@@ -17,7 +17,9 @@ use crate::{author, ns};
 impl<'a> Traffic<'a> {
     /// The traffic of a stanza. `None`: the stanza lacks an address, or no rule exists.
     pub fn of(stanza: &'a Stanza, options: &Options) -> Option<Self> {
-        use TrafficKind::{Call, Groupchat, Invitation, Message, Presence, Request, Room, Subscription};
+        use TrafficKind::{
+            Call, Groupchat, Invitation, Message, Presence, Request, Room, Subscription,
+        };
         if options.rules.is_empty() {
             return None;
         }
@@ -39,7 +41,14 @@ impl<'a> Traffic<'a> {
                     | also(Invitation, has(Facts::INVITE))
             }
             Kind::Iq(_) => {
-                Request.bit() | also(Call, stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::JINGLE))
+                Request.bit()
+                    | also(
+                        Call,
+                        stanza
+                            .payload
+                            .as_ref()
+                            .is_some_and(|it| *it.ns == *ns::JINGLE),
+                    )
             }
             Kind::Presence(_) if host_of(to, options) == Some(HostKind::Rooms) => Room.bit(),
             Kind::Presence(
@@ -50,7 +59,15 @@ impl<'a> Traffic<'a> {
             ) => Presence.bit() | also(Room, has(Facts::MUC | Facts::MUC_USER)),
             Kind::Presence(_) => Subscription.bit(),
         };
-        Some(Self { from, to, kinds, stanza: Some(stanza), is_contact: None, is_member: false, room: None })
+        Some(Self {
+            from,
+            to,
+            kinds,
+            stanza: Some(stanza),
+            is_contact: None,
+            is_member: false,
+            room: None,
+        })
     }
 }
 
@@ -60,15 +77,26 @@ fn host_of(address: &Jid, options: &Options) -> Option<HostKind> {
 
 /// Decides on a stanza that an account sends. An invitation through a room must also be permitted to each invited user.
 pub fn of_outgoing(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decision {
-    let Some(traffic) = Traffic::of(stanza, env.options) else { return Decision::default() };
-    let invited = if stanza.facts.contains(Facts::INVITE) { indirect_receivers(stanza) } else { vec![] };
+    let Some(traffic) = Traffic::of(stanza, env.options) else {
+        return Decision::default();
+    };
+    let invited = if stanza.facts.contains(Facts::INVITE) {
+        indirect_receivers(stanza)
+    } else {
+        vec![]
+    };
     let decide = |to| session.decide(Traffic { to, ..traffic }, env);
-    invited.iter().map(decide).fold(decide(traffic.to), Decision::and_indirect)
+    invited
+        .iter()
+        .map(decide)
+        .fold(decide(traffic.to), Decision::and_indirect)
 }
 
 /// Decides on a stanza to an account, unless its sender has done so. The [authors](author) count as senders, too.
 pub fn of_incoming(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decision {
-    let Some(traffic) = Traffic::of(stanza, env.options) else { return Decision::default() };
+    let Some(traffic) = Traffic::of(stanza, env.options) else {
+        return Decision::default();
+    };
     let host = host_of(traffic.from, env.options);
     let is_exempt = match (host, stanza.kind) {
         // No client gets the answers to the requests of the account itself.
@@ -83,7 +111,11 @@ pub fn of_incoming(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decisio
     // The counters of another domain's rules would reveal an anonymous occupant.
     let room = author::is_anonymous(stanza).then(|| traffic.from.to_bare());
     let of_author = |from| {
-        let traffic = Traffic { from, room: room.as_ref(), ..traffic };
+        let traffic = Traffic {
+            from,
+            room: room.as_ref(),
+            ..traffic
+        };
         match stanza.facts.contains(Facts::INVITE) {
             true => session.decide(traffic, env),
             false => traffic.decide(env.options),
@@ -91,7 +123,9 @@ pub fn of_incoming(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decisio
     };
     let mut direct = session.decide(traffic, env);
     if is_from_foreign_room(stanza, env.options) && !direct.stops() {
-        direct.matches.retain(|it| it.list.owner == traffic.to.domain().as_str());
+        direct
+            .matches
+            .retain(|it| it.list.owner == traffic.to.domain().as_str());
     } else {
         direct = first_or_stopping(direct, traffic.from, host);
     }
@@ -101,50 +135,101 @@ pub fn of_incoming(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decisio
 /// The decision, if the rules stop a message that an [inviter](author::add_inviter) would send directly, in place of `service`.
 ///
 /// The message has passed only the filters for the service. So a rule that asks another filter stops it.
-pub fn against_inviter(session: &Session, direct: &Stanza, service: &Jid, env: &Env<'_>) -> Option<Decision> {
+pub fn against_inviter(
+    session: &Session,
+    direct: &Stanza,
+    service: &Jid,
+    env: &Env<'_>,
+) -> Option<Decision> {
     let traffic = Traffic::of(direct, env.options)?;
-    let traffic = Traffic { kinds: TrafficKind::Message.bit() | TrafficKind::Invitation.bit(), ..traffic };
+    let traffic = Traffic {
+        kinds: TrafficKind::Message.bit() | TrafficKind::Invitation.bit(),
+        ..traffic
+    };
     let decision = session.decide(traffic, env);
-    let is_unasked = |filter| !Traffic { to: service, ..traffic }.decide(env.options).asks(filter);
-    let stops = decision.stops() || decision.matches.iter().filter_map(|it| it.rule().asks()).any(is_unasked);
+    let is_unasked = |filter| {
+        !Traffic {
+            to: service,
+            ..traffic
+        }
+        .decide(env.options)
+        .asks(filter)
+    };
+    let stops = decision.stops()
+        || decision
+            .matches
+            .iter()
+            .filter_map(|it| it.rule().asks())
+            .any(is_unasked);
     stops.then_some(decision)
 }
 
 /// Whether an occupant of another hosted domain's room sends the stanza. That room has not applied the receiver's list.
 pub(super) fn is_from_foreign_room(stanza: &Stanza, options: &Options) -> bool {
-    let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return false };
+    let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
+        return false;
+    };
     let is_foreign = |(domain, kind): (DomainRef, _)| {
         kind == HostKind::Rooms && domain.name.as_str() != to.domain().as_str()
     };
-    from.is_full() && options.domains.find(from.domain().as_str()).is_some_and(is_foreign)
+    from.is_full()
+        && options
+            .domains
+            .find(from.domain().as_str())
+            .is_some_and(is_foreign)
 }
 
 /// Decides on a stanza to a room, unless its sender has done so. A private stanza must also be permitted to the occupant.
 pub fn of_room(room: &Room, stanza: &Stanza, env: &Env<'_>) -> Decision {
-    let Some(traffic) = Traffic::of(stanza, env.options) else { return Decision::default() };
+    let Some(traffic) = Traffic::of(stanza, env.options) else {
+        return Decision::default();
+    };
     let host = host_of(traffic.from, env.options);
     let to_room = match host.is_some() && is_decided(stanza, traffic.from, host, env) {
         true => Decision::default(),
         false => {
             let is_member = !env.options.block_lists.is_empty()
                 && room.own_affiliation(&traffic.from.to_bare()) >= Affiliation::Member;
-            first_or_stopping(Traffic { is_member, ..traffic }.decide(env.options), traffic.from, host)
+            first_or_stopping(
+                Traffic {
+                    is_member,
+                    ..traffic
+                }
+                .decide(env.options),
+                traffic.from,
+                host,
+            )
         }
     };
     // A room needs the errors of its occupants, and a refusal must not reveal an occupant to an outsider.
-    let is_private = !matches!(stanza.kind, Kind::Presence(_) | Kind::Message(MessageType::Error));
-    let nick = traffic.to.resource().filter(|_| is_private && room.has_client(traffic.from));
+    let is_private = !matches!(
+        stanza.kind,
+        Kind::Presence(_) | Kind::Message(MessageType::Error)
+    );
+    let nick = traffic
+        .to
+        .resource()
+        .filter(|_| is_private && room.has_client(traffic.from));
     let target = nick.and_then(|nick| room.occupant(nick.as_str()));
     let Some(target) = target else {
         // An administrator can act from outside, and the occupants read the reason.
-        let has_reason = stanza.is_request() && stanza.tags("reason").any(|rest| !rest.starts_with(b"/"));
-        return to_room.and(has_reason.then(|| room.decide_admission(&traffic.from.to_bare(), env)));
+        let has_reason =
+            stanza.is_request() && stanza.tags("reason").any(|rest| !rest.starts_with(b"/"));
+        return to_room
+            .and(has_reason.then(|| room.decide_admission(&traffic.from.to_bare(), env)));
     };
-    let mut to_user = Traffic { to: &target.user, room: Some(&room.address), ..traffic }.decide(env.options);
+    let mut to_user = Traffic {
+        to: &target.user,
+        room: Some(&room.address),
+        ..traffic
+    }
+    .decide(env.options);
     if env.options.rules.asks() {
         // The filters for the address of the room get the message anyway.
         let direct = traffic.decide(env.options);
-        to_user.matches.retain(|it| !it.rule().asks().is_some_and(|filter| direct.asks(filter)));
+        to_user
+            .matches
+            .retain(|it| !it.rule().asks().is_some_and(|filter| direct.asks(filter)));
     }
     to_room.and_indirect(to_user)
 }
@@ -155,7 +240,10 @@ pub(crate) fn of_external(stanza: &Stanza, env: &Env<'_>) -> Decision {
         Some(HostKind::Users | HostKind::Rooms) if it.to.node().is_some() => false,
         host => host.is_none() || !stanza.is_answer(),
     };
-    Traffic::of(stanza, env.options).filter(is_undecided).map(|it| it.decide(env.options)).unwrap_or_default()
+    Traffic::of(stanza, env.options)
+        .filter(is_undecided)
+        .map(|it| it.decide(env.options))
+        .unwrap_or_default()
 }
 
 /// Decides on a message that a host or a room itself sends to another server or a component, such as an event or an invitation.
@@ -164,7 +252,10 @@ pub(crate) fn of_service(stanza: &Stanza, env: &Env<'_>) -> Decision {
         let is_of_service = env.options.is_host_address(it.from)
             || it.from.is_bare() && host_of(it.from, env.options) == Some(HostKind::Rooms);
         let is_to_external = host_of(it.to, env.options).is_none();
-        is_of_service && is_to_external && matches!(stanza.kind, Kind::Message(_)) && !stanza.is_answer()
+        is_of_service
+            && is_to_external
+            && matches!(stanza.kind, Kind::Message(_))
+            && !stanza.is_answer()
     };
     let Some(traffic) = Traffic::of(stanza, env.options).filter(is_undecided) else {
         return Decision::default();
@@ -184,19 +275,28 @@ fn is_decided(stanza: &Stanza, from: &Jid, host: Option<HostKind>, env: &Env<'_>
         Kind::Iq(_) => from.node().is_none(),
         Kind::Presence(_) => false,
         Kind::Message(_) => {
-            host == Some(HostKind::Users) && from.node().is_some() && from.is_full() && env.arrival.is_none()
+            host == Some(HostKind::Users)
+                && from.node().is_some()
+                && from.is_full()
+                && env.arrival.is_none()
         }
     }
 }
 
 /// Omits the matches of a stanza that passes, if an account or a room has sent it. So each stanza counts once.
 fn first_or_stopping(decision: Decision, from: &Jid, host: Option<HostKind>) -> Decision {
-    if host.is_none() || from.node().is_none() || decision.stops() { decision } else { Decision::default() }
+    if host.is_none() || from.node().is_none() || decision.stops() {
+        decision
+    } else {
+        Decision::default()
+    }
 }
 
 impl Decision {
     fn asks(&self, filter: &String) -> bool {
-        self.matches.iter().any(|it| it.rule().asks() == Some(filter))
+        self.matches
+            .iter()
+            .any(|it| it.rule().asks() == Some(filter))
     }
 
     /// Adds the decision for a user who gets the stanza through a room. It can stop the stanza, or ask further filters.
@@ -204,7 +304,9 @@ impl Decision {
         if self.stops() || other.stops() {
             return self.and([other]);
         }
-        other.matches.retain(|it| it.rule().asks().is_some_and(|filter| !self.asks(filter)));
+        other
+            .matches
+            .retain(|it| it.rule().asks().is_some_and(|filter| !self.asks(filter)));
         self.matches.append(&mut other.matches);
         self
     }
@@ -216,9 +318,16 @@ impl Decision {
         use PresenceType::{Available, Subscribe, Unavailable, Unsubscribe, Unsubscribed};
         self.count();
         let of_rule = |rule: &Rule| {
-            if rule.action == Action::Refuse { Verdict::Refuse(self.error()) } else { Verdict::Drop }
+            if rule.action == Action::Refuse {
+                Verdict::Refuse(self.error())
+            } else {
+                Verdict::Drop
+            }
         };
-        let Some(verdict) = self.filter_verdict(stanza).or_else(|| self.stopped_by().map(of_rule)) else {
+        let Some(verdict) = self
+            .filter_verdict(stanza)
+            .or_else(|| self.stopped_by().map(of_rule))
+        else {
             return Verdict::Pass;
         };
         let [from, to] = [&stanza.from, &stanza.to].map(|it| host_of(it.as_ref()?, env.options));
@@ -238,7 +347,11 @@ impl Decision {
             }
             // Only the status is forbidden, and the receiver must see the sender go offline.
             (Kind::Presence(Unavailable), _) if is_by_text => {
-                return if is_stopped_when_empty(stanza) { Verdict::Drop } else { Verdict::Pass };
+                return if is_stopped_when_empty(stanza) {
+                    Verdict::Drop
+                } else {
+                    Verdict::Pass
+                };
             }
             (Kind::Presence(Available), _) if stanza.facts.contains(Facts::MUC) => true,
             // A forbidden nickname gets an error, and a forbidden status does not.
@@ -258,7 +371,9 @@ impl Decision {
         };
         match verdict {
             // Each request needs an answer (RFC 6120 §8.2.3).
-            Verdict::Drop if stanza.is_request() => Verdict::Refuse(crate::hooks::UNANSWERED.into()),
+            Verdict::Drop if stanza.is_request() => {
+                Verdict::Refuse(crate::hooks::UNANSWERED.into())
+            }
             Verdict::Refuse(error) if gets_error => Verdict::Refuse(error),
             _ => Verdict::Drop,
         }

@@ -31,7 +31,11 @@ pub async fn store(host: &impl AccountEnvironment, list: &RuleList) -> Result<()
 ///
 /// # Errors
 /// See [`Revision::writes`] and [`with_lock`].
-pub async fn replace(host: &impl AccountEnvironment, list: &RuleList, draft: &mut Revision) -> Outcome {
+pub async fn replace(
+    host: &impl AccountEnvironment,
+    list: &RuleList,
+    draft: &mut Revision,
+) -> Outcome {
     let domain = Some(&*list.owner).filter(|owner| *owner != super::ALL_DOMAINS);
     (draft.subject, draft.domain) = (Subject::Rules, domain.map(str::to_owned));
     let write = async |condition| {
@@ -39,24 +43,43 @@ pub async fn replace(host: &impl AccountEnvironment, list: &RuleList, draft: &mu
             Err(StoreError::Damaged(_)) => vec![],
             old => old?.unwrap_or_default(),
         };
-        let history = draft.writes(host, domain.unwrap_or(CLUSTER), [snapshot(&old), snapshot(&list.rules)]);
-        Ok(host.write([vec![condition], history.await?, writes(host, list)].concat()).await?)
+        let history = draft.writes(
+            host,
+            domain.unwrap_or(CLUSTER),
+            [snapshot(&old), snapshot(&list.rules)],
+        );
+        Ok(host
+            .write([vec![condition], history.await?, writes(host, list)].concat())
+            .await?)
     };
     with_lock(host, &format!("rules of {}", list.owner), write).await?
 }
 
 /// Each rule has a key, so a revision contains only the changed rules. The key `order` has their names.
 fn snapshot(rules: &[Rule]) -> Snapshot {
-    let order = ("order".to_owned(), rules.iter().map(|rule| &*rule.name).collect());
-    let rules = rules.iter().map(|rule| (format!("rule.{}", rule.name), serde_json::json!(rule)));
-    rules.chain([order]).map(|(key, value)| (key, Stored::Plain(value))).collect()
+    let order = (
+        "order".to_owned(),
+        rules.iter().map(|rule| &*rule.name).collect(),
+    );
+    let rules = rules
+        .iter()
+        .map(|rule| (format!("rule.{}", rule.name), serde_json::json!(rule)));
+    rules
+        .chain([order])
+        .map(|(key, value)| (key, Stored::Plain(value)))
+        .collect()
 }
 
 /// The list after the draft of an undo. The error is for administrators.
 pub fn reverted(rules: &[Rule], draft: &Revision) -> Result<Vec<Rule>, String> {
     let values = draft.applied_to(snapshot(rules))?;
     let value = |key: &str| values.get(key).map(Stored::shown).unwrap_or_default();
-    let rules = |names: Vec<String>| names.iter().map(|name| value(&format!("rule.{name}"))).collect();
+    let rules = |names: Vec<String>| {
+        names
+            .iter()
+            .map(|name| value(&format!("rule.{name}")))
+            .collect()
+    };
     serde_json::from_value(value("order"))
         .map(rules)
         .and_then(serde_json::from_value)

@@ -8,14 +8,22 @@ use crate::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
 
 /// The elements whose text apps show. Names in capitals belong to the profile of a room.
 const SHOWN: [&str; 12] = [
-    "body", "subject", "status", "reason", "nick", "desc", "url", "reaction", "FN", "NICKNAME", "DESC", "URL",
+    "body", "subject", "status", "reason", "nick", "desc", "url", "reaction", "FN", "NICKNAME",
+    "DESC", "URL",
 ];
 /// The ends of the names of the form fields whose text a room shows.
 const SHOWN_FIELDS: [&str; 5] = ["_roomname", "_roomdesc", "_lang", "_roomnick", "#title"];
 /// Separates the parts, so that no match spans two. XML cannot contain this character.
 const END: &str = "\0";
 /// Characters that are no white space, and that fonts show as a space or not at all.
-const BLANKS: [char; 6] = ['\u{115f}', '\u{1160}', '\u{2800}', '\u{3164}', '\u{ffa0}', '\u{1d159}'];
+const BLANKS: [char; 6] = [
+    '\u{115f}',
+    '\u{1160}',
+    '\u{2800}',
+    '\u{3164}',
+    '\u{ffa0}',
+    '\u{1d159}',
+];
 
 /// [`jid::fold_text`] without control characters, which apps do not show. Each run of white space becomes one space.
 pub(super) fn fold(text: &str) -> Vec<u8> {
@@ -27,14 +35,23 @@ pub(super) fn fold(text: &str) -> Vec<u8> {
 
 /// As [`fold`]. A text with [`BLANKS`] is repeated with spaces in their place.
 fn readings(text: &str) -> Vec<u8> {
-    if text.contains(BLANKS) { fold(&[text, END, &text.replace(BLANKS, " ")].concat()) } else { fold(text) }
+    if text.contains(BLANKS) {
+        fold(&[text, END, &text.replace(BLANKS, " ")].concat())
+    } else {
+        fold(text)
+    }
 }
 
 /// The text, in which only ASCII letters can be capitals. A message with one plain body is not parsed.
 pub(super) fn of(stanza: &Stanza, is_to_room: bool) -> Cow<'_, [u8]> {
-    let (mut text, nick) = (String::new(), stanza.to.as_ref().and_then(|to| to.resource()));
+    let (mut text, nick) = (
+        String::new(),
+        stanza.to.as_ref().and_then(|to| to.resource()),
+    );
     match stanza.kind {
-        Kind::Presence(PresenceType::Available) if is_to_room => text.extend(nick.map(|it| it.as_str())),
+        Kind::Presence(PresenceType::Available) if is_to_room => {
+            text.extend(nick.map(|it| it.as_str()))
+        }
         Kind::Iq(IqType::Set) if is_to_room && nick.is_none() => {}
         Kind::Message(_) | Kind::Presence(_) if stanza.tags("nick").next().is_some() => {}
         Kind::Message(_)
@@ -43,7 +60,9 @@ pub(super) fn of(stanza: &Stanza, is_to_room: bool) -> Cow<'_, [u8]> {
                 .intersects(Facts::SUBJECT | Facts::INVITE | Facts::VISIBLE | Facts::AMENDMENT) =>
         {
             let mut bodies = stanza.tags("body");
-            let Some(first) = bodies.next() else { return Cow::default() };
+            let Some(first) = bodies.next() else {
+                return Cow::default();
+            };
             match plain_content(first).filter(|_| bodies.next().is_none()) {
                 Some(text) if is_folded(text) => return text.into(),
                 Some(text) => return readings(&String::from_utf8_lossy(text)).into(),
@@ -54,13 +73,17 @@ pub(super) fn of(stanza: &Stanza, is_to_room: bool) -> Cow<'_, [u8]> {
         Kind::Presence(_) if stanza.tags("status").next().is_some() => {}
         Kind::Presence(_) | Kind::Iq(_) => return Cow::default(),
     }
-    stanza.children().iter().for_each(|child| collect(child, false, &mut text));
+    stanza
+        .children()
+        .iter()
+        .for_each(|child| collect(child, false, &mut text));
     readings(&text).into()
 }
 
 /// Whether [`fold`] would change only the case.
 fn is_folded(text: &[u8]) -> bool {
-    text.iter().all(|byte| (b' '..=b'~').contains(byte)) && memchr::memmem::find(text, b"  ").is_none()
+    text.iter().all(|byte| (b' '..=b'~').contains(byte))
+        && memchr::memmem::find(text, b"  ").is_none()
 }
 
 /// The content of an element without attributes, children and references. `rest` follows the name in its start tag.
@@ -71,14 +94,28 @@ fn plain_content(rest: &[u8]) -> Option<&[u8]> {
 }
 
 fn collect(element: &Element, is_in_text: bool, text: &mut String) {
-    let is_field = element.attr("var").is_some_and(|var| SHOWN_FIELDS.iter().any(|end| var.ends_with(end)));
+    let is_field = element
+        .attr("var")
+        .is_some_and(|var| SHOWN_FIELDS.iter().any(|end| var.ends_with(end)));
     let is_text = is_in_text || is_field || SHOWN.contains(&element.name());
     if !is_in_text {
         // A grant can reserve a nickname. Other items only name an occupant, whom a moderator must be able to remove.
-        let is_grant = matches!(element.attr("affiliation"), Some("member" | "admin" | "owner"));
-        let nick = element.attr("nick").filter(|_| is_grant).unwrap_or_default();
+        let is_grant = matches!(
+            element.attr("affiliation"),
+            Some("member" | "admin" | "owner")
+        );
+        let nick = element
+            .attr("nick")
+            .filter(|_| is_grant)
+            .unwrap_or_default();
         // A direct invitation has its reason in an attribute (XEP-0249).
-        text.extend([END, element.attr("reason").unwrap_or_default(), END, nick, END]);
+        text.extend([
+            END,
+            element.attr("reason").unwrap_or_default(),
+            END,
+            nick,
+            END,
+        ]);
     }
     if is_text && !is_in_text && element.children().next().is_some() {
         // Some apps skip the children.

@@ -35,7 +35,9 @@ pub struct BearerCheck {
 
 impl fmt::Debug for BearerCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BearerCheck").field("account", &self.account).finish_non_exhaustive()
+        f.debug_struct("BearerCheck")
+            .field("account", &self.account)
+            .finish_non_exhaustive()
     }
 }
 
@@ -78,14 +80,20 @@ pub(super) fn parse(message: &str) -> Result<(Option<String>, &str), Failure> {
     let bad = Failure::MalformedRequest;
     let (header, pairs) = message.split_once(SEPARATOR).ok_or(bad)?;
     // The mechanism has no channel binding.
-    let authzid = header.strip_prefix(['n', 'y']).and_then(|rest| rest.strip_prefix(',')?.strip_suffix(','));
+    let authzid = header
+        .strip_prefix(['n', 'y'])
+        .and_then(|rest| rest.strip_prefix(',')?.strip_suffix(','));
     let authzid = match authzid.ok_or(bad)? {
         "" => None,
         given => Some(sasl_name(given.strip_prefix("a=").ok_or(bad)?)?),
     };
     let pairs = pairs.strip_suffix("\u{1}\u{1}").ok_or(bad)?;
-    let mut values = pairs.split(SEPARATOR).filter_map(|pair| pair.strip_prefix("auth="));
-    let (Some(value), None) = (values.next(), values.next()) else { return Err(bad) };
+    let mut values = pairs
+        .split(SEPARATOR)
+        .filter_map(|pair| pair.strip_prefix("auth="));
+    let (Some(value), None) = (values.next(), values.next()) else {
+        return Err(bad);
+    };
     let (scheme, token) = value.split_once(' ').unwrap_or((value, ""));
     let is_bearer = value.is_empty() || scheme.eq_ignore_ascii_case("bearer");
     is_bearer.then(|| (authzid, token.trim())).ok_or(bad)
@@ -94,7 +102,9 @@ pub(super) fn parse(message: &str) -> Result<(Option<String>, &str), Failure> {
 /// The challenge that reports an error (RFC 7628 §3.2.2).
 pub(super) fn error_challenge(error: &BearerError, discovery_url: Option<String>) -> Vec<u8> {
     let mut json = match error {
-        BearerError::Scope(scope) => serde_json::json!({ "status": "insufficient_scope", "scope": scope }),
+        BearerError::Scope(scope) => {
+            serde_json::json!({ "status": "insufficient_scope", "scope": scope })
+        }
         BearerError::Invalid(_) | BearerError::Unavailable(_) | BearerError::OtherHome(_) => {
             serde_json::json!({ "status": "invalid_token" })
         }

@@ -45,7 +45,11 @@ pub fn prepare(password: &str) -> Result<String, PasswordError> {
         Ok(prepared) => prepared,
         Err(_) => jid::opaque(password).map_err(|_| PasswordError::Prohibited)?,
     };
-    if prepared.is_empty() { Err(PasswordError::Empty) } else { Ok(prepared.into_owned()) }
+    if prepared.is_empty() {
+        Err(PasswordError::Empty)
+    } else {
+        Ok(prepared.into_owned())
+    }
 }
 
 /// The hash of a SCRAM mechanism.
@@ -89,9 +93,15 @@ impl Hash {
     /// `Hi(password, salt, iterations)`: PBKDF2.
     pub(crate) fn pbkdf2(self, password: &[u8], salt: &[u8], iterations: u32) -> Vec<u8> {
         match self {
-            Self::Sha1 => pbkdf2::pbkdf2_hmac_array::<Sha1, 20>(password, salt, iterations).to_vec(),
-            Self::Sha256 => pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(password, salt, iterations).to_vec(),
-            Self::Sha512 => pbkdf2::pbkdf2_hmac_array::<Sha512, 64>(password, salt, iterations).to_vec(),
+            Self::Sha1 => {
+                pbkdf2::pbkdf2_hmac_array::<Sha1, 20>(password, salt, iterations).to_vec()
+            }
+            Self::Sha256 => {
+                pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(password, salt, iterations).to_vec()
+            }
+            Self::Sha512 => {
+                pbkdf2::pbkdf2_hmac_array::<Sha512, 64>(password, salt, iterations).to_vec()
+            }
         }
     }
 }
@@ -150,7 +160,9 @@ pub struct Keys {
 
 impl fmt::Debug for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Keys").field("iterations", &self.iterations).finish_non_exhaustive()
+        f.debug_struct("Keys")
+            .field("iterations", &self.iterations)
+            .finish_non_exhaustive()
     }
 }
 
@@ -160,21 +172,43 @@ impl Credentials {
     ///
     /// # Errors
     /// The password contains prohibited characters or is empty.
-    pub fn derive(password: &str, random: [u8; 32], iterations: u32) -> Result<Self, PasswordError> {
+    pub fn derive(
+        password: &str,
+        random: [u8; 32],
+        iterations: u32,
+    ) -> Result<Self, PasswordError> {
         let password = prepare(password)?;
         let (first, second) = random.split_at(16);
         let third = Hash::Sha256.digest(&random);
         Ok(Self {
-            sha1: Some(Keys::derive(Hash::Sha1, password.as_bytes(), first, iterations)),
-            sha256: Some(Keys::derive(Hash::Sha256, password.as_bytes(), second, iterations)),
-            sha512: Some(Keys::derive(Hash::Sha512, password.as_bytes(), &third[..16], iterations)),
+            sha1: Some(Keys::derive(
+                Hash::Sha1,
+                password.as_bytes(),
+                first,
+                iterations,
+            )),
+            sha256: Some(Keys::derive(
+                Hash::Sha256,
+                password.as_bytes(),
+                second,
+                iterations,
+            )),
+            sha512: Some(Keys::derive(
+                Hash::Sha512,
+                password.as_bytes(),
+                &third[..16],
+                iterations,
+            )),
             ..Self::default()
         })
     }
 
     /// The keys against which a password is checked. Added keys do not change the choice.
     pub(super) fn primary(&self) -> Option<(Hash, Keys)> {
-        self.original.into_iter().chain(Hash::ALL).find_map(|hash| Some((hash, self.keys(hash)?.clone())))
+        self.original
+            .into_iter()
+            .chain(Hash::ALL)
+            .find_map(|hash| Some((hash, self.keys(hash)?.clone())))
     }
 
     /// A secret value that changes with the password, and only then. An account of a source has no keys.
@@ -182,10 +216,15 @@ impl Credentials {
     pub fn fingerprint(&self) -> Vec<u8> {
         match &self.external {
             Some(external) if external.id.is_empty() => vec![],
-            Some(External { id, password_changed, .. }) => {
-                format!("{id} {password_changed} {}", self.generation.unwrap_or(0)).into_bytes()
-            }
-            None => self.primary().map(|(_, keys)| keys.stored_key).unwrap_or_default(),
+            Some(External {
+                id,
+                password_changed,
+                ..
+            }) => format!("{id} {password_changed} {}", self.generation.unwrap_or(0)).into_bytes(),
+            None => self
+                .primary()
+                .map(|(_, keys)| keys.stored_key)
+                .unwrap_or_default(),
         }
     }
 
@@ -216,24 +255,40 @@ impl Keys {
     /// Derives keys from a prepared password.
     pub(crate) fn derive(hash: Hash, password: &[u8], salt: &[u8], iterations: u32) -> Self {
         // Another site can have chosen the stored number. No password matches keys above the maximum.
-        Self::of_salted(hash, &hash.pbkdf2(password, salt, iterations.min(ITERATIONS_MAX)), salt, iterations)
+        Self::of_salted(
+            hash,
+            &hash.pbkdf2(password, salt, iterations.min(ITERATIONS_MAX)),
+            salt,
+            iterations,
+        )
     }
 
     /// Keys that match no password. They are the same for each call with this owner.
     pub(super) fn fake(hash: Hash, owner: &str, secret: &[u8; 32], iterations: u32) -> Self {
         let len = hash.digest(b"").len();
         let source = if len > 32 { hash } else { Hash::Sha256 };
-        let derive = |what: &str| source.hmac(secret, format!("{what} {hash:?} {owner}").as_bytes());
+        let derive =
+            |what: &str| source.hmac(secret, format!("{what} {hash:?} {owner}").as_bytes());
         let key = |what: &str| derive(what)[..len].to_vec();
         let salt = derive("salt")[..16].to_vec();
-        Self { salt, iterations, stored_key: key("stored key"), server_key: key("server key") }
+        Self {
+            salt,
+            iterations,
+            stored_key: key("stored key"),
+            server_key: key("server key"),
+        }
     }
 
     /// Derives keys from a `SaltedPassword`.
     pub(super) fn of_salted(hash: Hash, salted: &[u8], salt: &[u8], iterations: u32) -> Self {
         let stored_key = hash.digest(&hash.hmac(salted, b"Client Key"));
         let server_key = hash.hmac(salted, b"Server Key");
-        Self { salt: salt.to_vec(), iterations, stored_key, server_key }
+        Self {
+            salt: salt.to_vec(),
+            iterations,
+            stored_key,
+            server_key,
+        }
     }
 }
 
@@ -257,11 +312,25 @@ impl fmt::Debug for Derivation {
 
 /// Whether this is the password of the account with these credentials. Takes milliseconds, also if there is no such account.
 pub fn is_password(password: &str, stored: Option<&Credentials>, iterations: u32) -> bool {
-    let Ok(password) = prepare(password) else { return false };
-    let nothing = || Keys { salt: vec![0; 16], iterations, stored_key: vec![0; 32], server_key: vec![] };
+    let Ok(password) = prepare(password) else {
+        return false;
+    };
+    let nothing = || Keys {
+        salt: vec![0; 16],
+        iterations,
+        stored_key: vec![0; 32],
+        server_key: vec![],
+    };
     let keys = stored.and_then(Credentials::primary);
     let known = keys.is_some();
-    Derivation::new(password, keys.unwrap_or_else(|| (Hash::Sha256, nothing())), known, None).run().is_correct
+    Derivation::new(
+        password,
+        keys.unwrap_or_else(|| (Hash::Sha256, nothing())),
+        known,
+        None,
+    )
+    .run()
+    .is_correct
 }
 
 /// A password that the provider of the account has to check.
@@ -274,7 +343,9 @@ pub struct PasswordCheck {
 
 impl fmt::Debug for PasswordCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PasswordCheck").field("account", &self.account).finish_non_exhaustive()
+        f.debug_struct("PasswordCheck")
+            .field("account", &self.account)
+            .finish_non_exhaustive()
     }
 }
 
@@ -296,16 +367,40 @@ impl Derivation {
         account_exists: bool,
         upgrade: Option<Upgrade>,
     ) -> Self {
-        let Keys { salt, iterations, stored_key: expected, .. } = keys;
-        Self { password, hash, salt, iterations, expected, account_exists, upgrade }
+        let Keys {
+            salt,
+            iterations,
+            stored_key: expected,
+            ..
+        } = keys;
+        Self {
+            password,
+            hash,
+            salt,
+            iterations,
+            expected,
+            account_exists,
+            upgrade,
+        }
     }
 
     /// Derives the keys and compares them. Takes milliseconds.
     pub fn run(self) -> Derived {
-        let keys = Keys::derive(self.hash, self.password.as_bytes(), &self.salt, self.iterations);
+        let keys = Keys::derive(
+            self.hash,
+            self.password.as_bytes(),
+            &self.salt,
+            self.iterations,
+        );
         let is_correct = bool::from(keys.stored_key.ct_eq(&self.expected)) & self.account_exists;
-        let new_keys = self.upgrade.filter(|_| is_correct).map(|keys| keys.derive(self.password.as_bytes()));
-        Derived { is_correct, new_keys }
+        let new_keys = self
+            .upgrade
+            .filter(|_| is_correct)
+            .map(|keys| keys.derive(self.password.as_bytes()));
+        Derived {
+            is_correct,
+            new_keys,
+        }
     }
 }
 
@@ -317,7 +412,9 @@ mod base64_text {
         serializer.serialize_str(&STANDARD.encode(bytes))
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<u8>, D::Error> {
         let text = String::deserialize(deserializer)?;
         STANDARD.decode(text).map_err(serde::de::Error::custom)
     }

@@ -59,7 +59,10 @@ impl Salts {
             // The keys that a login adds later have one salt: see `Upgrade`.
             let source = if found.has_keys() { Hash::Sha256 } else { hash };
             let fake = || Keys::fake(source, account, secret, iterations);
-            (hash, found.challenge_keys(hash).cloned().unwrap_or_else(fake))
+            (
+                hash,
+                found.challenge_keys(hash).cloned().unwrap_or_else(fake),
+            )
         }))
     }
 }
@@ -67,19 +70,40 @@ impl Salts {
 impl DevicePassword {
     /// Generates a password, and returns it with its stored form. Takes milliseconds.
     /// `random` must come from a cryptographic generator.
-    pub fn generate(name: &str, salts: &Salts, random: [u8; 28], created: Timestamp) -> (String, Self) {
+    pub fn generate(
+        name: &str,
+        salts: &Salts,
+        random: [u8; 28],
+        created: Timestamp,
+    ) -> (String, Self) {
         let text = |bytes: &[u8]| -> String {
-            bytes.iter().map(|byte| char::from(ALPHABET[usize::from(byte % 32)])).collect()
+            bytes
+                .iter()
+                .map(|byte| char::from(ALPHABET[usize::from(byte % 32)]))
+                .collect()
         };
         let (secret, id) = random.split_at(PASSWORD_CHARS);
-        let password =
-            format!("{PREFIX}{}", secret.chunks(GROUP_CHARS).map(text).collect::<Vec<_>>().join("-"));
+        let password = format!(
+            "{PREFIX}{}",
+            secret
+                .chunks(GROUP_CHARS)
+                .map(text)
+                .collect::<Vec<_>>()
+                .join("-")
+        );
         let derive = |(hash, like): &(Hash, Keys)| {
-            (*hash, Keys::derive(*hash, password.as_bytes(), &like.salt, like.iterations))
+            (
+                *hash,
+                Keys::derive(*hash, password.as_bytes(), &like.salt, like.iterations),
+            )
         };
         let stored = Self {
             id: format!("{ID_START}{}", text(id)),
-            name: name.chars().filter(|c| !c.is_control()).take(NAME_CHARS_MAX).collect(),
+            name: name
+                .chars()
+                .filter(|c| !c.is_control())
+                .take(NAME_CHARS_MAX)
+                .collect(),
             created,
             expires: None,
             digest: digest(&password),
@@ -95,11 +119,17 @@ impl DevicePassword {
 
     /// Whether this is the password. The comparison takes constant time.
     pub fn matches(&self, password: &str) -> bool {
-        digest(password).as_bytes().ct_eq(self.digest.as_bytes()).into()
+        digest(password)
+            .as_bytes()
+            .ct_eq(self.digest.as_bytes())
+            .into()
     }
 
     pub(super) fn keys(&self, hash: Hash) -> Option<&Keys> {
-        self.keys.iter().find(|(own, _)| *own == hash).map(|(_, keys)| keys)
+        self.keys
+            .iter()
+            .find(|(own, _)| *own == hash)
+            .map(|(_, keys)| keys)
     }
 }
 
@@ -118,13 +148,16 @@ fn digest(password: &str) -> String {
 pub fn has_form(password: &str) -> bool {
     password.strip_prefix(PREFIX).is_some_and(|groups| {
         groups.split('-').count() == PASSWORD_CHARS / GROUP_CHARS
-            && groups.split('-').all(|group| is_random_text(group, GROUP_CHARS))
+            && groups
+                .split('-')
+                .all(|group| is_random_text(group, GROUP_CHARS))
     })
 }
 
 /// Whether a text has the form of [`DevicePassword::id`].
 pub fn is_id(text: &str) -> bool {
-    text.strip_prefix(ID_START).is_some_and(|rest| is_random_text(rest, ID_CHARS))
+    text.strip_prefix(ID_START)
+        .is_some_and(|rest| is_random_text(rest, ID_CHARS))
 }
 
 fn is_random_text(text: &str, chars: usize) -> bool {
@@ -133,7 +166,11 @@ fn is_random_text(text: &str, chars: usize) -> bool {
 
 /// The id in the address of a session.
 pub(crate) fn id_of(address: &Jid) -> Option<&str> {
-    address.resource()?.as_str().split('/').find(|part| is_id(part))
+    address
+        .resource()?
+        .as_str()
+        .split('/')
+        .find(|part| is_id(part))
 }
 
 /// Whether this address belongs to a session that has logged in with a device password, or is [`VISITING`].
@@ -153,6 +190,11 @@ pub fn credential(address: Option<&Jid>) -> String {
 /// The resource of a client that has requested `name`: `name`, the id of its device password, and the id of its FAST device.
 /// Clients request the resource of their last session, so earlier ids are removed. The result can be empty.
 pub fn resource(name: &str, password: Option<&str>, device: Option<&str>) -> String {
-    let own = name.split('/').filter(|part| !name.is_empty() && !is_id(part) && Some(*part) != device);
-    own.chain(password).chain(device).collect::<Vec<_>>().join("/")
+    let own = name
+        .split('/')
+        .filter(|part| !name.is_empty() && !is_id(part) && Some(*part) != device);
+    own.chain(password)
+        .chain(device)
+        .collect::<Vec<_>>()
+        .join("/")
 }

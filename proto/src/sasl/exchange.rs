@@ -125,11 +125,23 @@ enum State {
     /// Waits for the first message of the client.
     Initial,
     /// SCRAM waits for the stored keys.
-    Keys { first: ClientFirst, hash: Hash, binding: Vec<u8> },
+    Keys {
+        first: ClientFirst,
+        hash: Hash,
+        binding: Vec<u8>,
+    },
     /// SCRAM waits for the keys from the source of the account.
-    SourceKeys { first: ClientFirst, hash: Hash, binding: Vec<u8>, devices: Vec<DevicePassword> },
+    SourceKeys {
+        first: ClientFirst,
+        hash: Hash,
+        binding: Vec<u8>,
+        devices: Vec<DevicePassword>,
+    },
     /// SCRAM waits for the proof of the client. `no_keys`: why only a device password can succeed.
-    Proof { challenged: AwaitingProof, no_keys: Option<Refusal> },
+    Proof {
+        challenged: AwaitingProof,
+        no_keys: Option<Refusal>,
+    },
     /// SCRAM waits for the account of a new user. The bytes are the proof of the server.
     Claim(Vec<u8>),
     /// PLAIN waits for the stored keys.
@@ -152,7 +164,11 @@ enum State {
 
 impl Exchange {
     /// Starts an exchange, with the initial response if the client has sent one.
-    pub fn start(mechanism: Mechanism, initial: Option<&[u8]>, context: SaslContext) -> (Self, Step) {
+    pub fn start(
+        mechanism: Mechanism,
+        initial: Option<&[u8]>,
+        context: SaslContext,
+    ) -> (Self, Step) {
         // Clients such as Strophe.js omit a message without content, and cannot answer a challenge (XEP-0175).
         let has_one_identity = |tls: &TlsInfo| tls.identities_at(&context.domain).len() == 1;
         let initial: Option<&[u8]> = match mechanism {
@@ -191,9 +207,17 @@ impl Exchange {
     pub fn respond(&mut self, message: &[u8]) -> Step {
         let state = std::mem::replace(&mut self.state, State::Finished);
         let step = match (state, std::str::from_utf8(message)) {
-            (State::Initial, _) if matches!(self.mechanism, Mechanism::Token(_)) => self.token(message),
+            (State::Initial, _) if matches!(self.mechanism, Mechanism::Token(_)) => {
+                self.token(message)
+            }
             (State::Initial, Ok(message)) => self.first(message),
-            (State::Proof { challenged, no_keys }, Ok(message)) => self.proof(challenged, no_keys, message),
+            (
+                State::Proof {
+                    challenged,
+                    no_keys,
+                },
+                Ok(message),
+            ) => self.proof(challenged, no_keys, message),
             (State::Rejected(refusal), _) => Err(refusal),
             _ => Err(Failure::MalformedRequest.into()),
         };
@@ -201,41 +225,80 @@ impl Exchange {
     }
 
     /// Handles the credentials from the store.
-    pub fn handle_credentials(&mut self, mut credentials: Result<Option<Credentials>, StoreError>) -> Step {
+    pub fn handle_credentials(
+        &mut self,
+        mut credentials: Result<Option<Credentials>, StoreError>,
+    ) -> Step {
         let state = std::mem::replace(&mut self.state, State::Finished);
         if let Ok(Some(found)) = &mut credentials {
-            found.devices.retain(|device| device.is_valid(self.context.now));
+            found
+                .devices
+                .retain(|device| device.is_valid(self.context.now));
             self.note_account(found);
             let can_upgrade =
                 found.has_keys() && found.external.is_none() && !self.context.provider.is_read_only;
-            self.upgrade =
-                Upgrade::of(found, &self.context.nonce, self.context.iterations).filter(|_| can_upgrade);
+            self.upgrade = Upgrade::of(found, &self.context.nonce, self.context.iterations)
+                .filter(|_| can_upgrade);
         }
         let step = match (state, credentials) {
             (_, Err(error)) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
-            (State::Keys { first, hash, binding }, Ok(found))
-                if self.context.provider.fetches_keys(found.as_ref()) =>
-            {
+            (
+                State::Keys {
+                    first,
+                    hash,
+                    binding,
+                },
+                Ok(found),
+            ) if self.context.provider.fetches_keys(found.as_ref()) => {
                 let devices = found.map(|found| found.devices).unwrap_or_default();
-                self.state = State::SourceKeys { first, hash, binding, devices };
-                self.account.clone().map(Step::FetchKeys).ok_or(Failure::NotAuthorized.into())
+                self.state = State::SourceKeys {
+                    first,
+                    hash,
+                    binding,
+                    devices,
+                };
+                self.account
+                    .clone()
+                    .map(Step::FetchKeys)
+                    .ok_or(Failure::NotAuthorized.into())
             }
             (
-                State::Keys { first, hash, binding } | State::SourceKeys { first, hash, binding, .. },
+                State::Keys {
+                    first,
+                    hash,
+                    binding,
+                }
+                | State::SourceKeys {
+                    first,
+                    hash,
+                    binding,
+                    ..
+                },
                 Ok(found),
             ) => {
-                let keys = found.as_ref().filter(|_| self.is_external).and_then(|found| found.keys(hash));
+                let keys = found
+                    .as_ref()
+                    .filter(|_| self.is_external)
+                    .and_then(|found| found.keys(hash));
                 self.verifier = keys.map(|keys| Verifier::Scram(hash, keys.clone()));
                 Ok(self.challenge(first, hash, &binding, found, None))
             }
-            (State::Password { prepared, .. }, Ok(found)) if device_passwords::has_form(&prepared) => {
+            (State::Password { prepared, .. }, Ok(found))
+                if device_passwords::has_form(&prepared) =>
+            {
                 self.compare_with_devices(prepared, found)
             }
             (State::Password { sent, prepared }, Ok(found)) => Ok(match self.account.clone() {
                 Some(account) if self.context.provider.verifies(found.as_ref()) => {
-                    self.state = State::Comparison { known: found.is_some() };
-                    self.verifier = Some(Verifier::of_password(&account, &sent, &self.context.secret));
-                    Step::Verify(PasswordCheck { account, password: sent })
+                    self.state = State::Comparison {
+                        known: found.is_some(),
+                    };
+                    self.verifier =
+                        Some(Verifier::of_password(&account, &sent, &self.context.secret));
+                    Step::Verify(PasswordCheck {
+                        account,
+                        password: sent,
+                    })
                 }
                 _ => self.compare(prepared, found),
             }),
@@ -243,8 +306,10 @@ impl Exchange {
             (State::Token(proof), Ok(Some(found))) => {
                 match (self.account.clone(), self.context.client.clone()) {
                     (Some(account), Some(client)) => {
-                        self.state =
-                            State::Tokens(proof, found.devices.into_iter().map(|it| it.id).collect());
+                        self.state = State::Tokens(
+                            proof,
+                            found.devices.into_iter().map(|it| it.id).collect(),
+                        );
                         Ok(Step::Tokens(account, client))
                     }
                     _ => Err(Failure::NotAuthorized.because("the client sends no id")),
@@ -258,17 +323,32 @@ impl Exchange {
     fn note_account(&mut self, found: &Credentials) {
         (self.exists, self.is_external) = (true, found.external.is_some());
         self.explanation = found.explanation();
-        self.is_unclaimed = found.external.as_ref().is_some_and(|external| external.is_unclaimed());
+        self.is_unclaimed = found
+            .external
+            .as_ref()
+            .is_some_and(|external| external.is_unclaimed());
         if let (Some(account), Some(client)) = (&self.account, &self.context.client) {
-            self.owner = Some(TokenOwner::new(account.as_str(), client, found, &self.context.secret));
+            self.owner = Some(TokenOwner::new(
+                account.as_str(),
+                client,
+                found,
+                &self.context.secret,
+            ));
         }
     }
 
     /// Notes the device password of this login. The client must not set keys of the main password.
     fn note_device_password(&mut self, id: Option<String>) {
         if let Some(id) = id {
-            self.owner.iter_mut().for_each(|owner| owner.bind_to_device_password(&id));
-            (self.device_password, self.upgrade, self.verifier, self.outage) = (Some(id), None, None, None);
+            self.owner
+                .iter_mut()
+                .for_each(|owner| owner.bind_to_device_password(&id));
+            (
+                self.device_password,
+                self.upgrade,
+                self.verifier,
+                self.outage,
+            ) = (Some(id), None, None, None);
         }
     }
 
@@ -278,22 +358,37 @@ impl Exchange {
     }
 
     /// Handles the tokens from the store.
-    pub fn handle_tokens(&mut self, found: Result<Option<ClientTokens>, StoreError>, now: Timestamp) -> Step {
+    pub fn handle_tokens(
+        &mut self,
+        found: Result<Option<ClientTokens>, StoreError>,
+        now: Timestamp,
+    ) -> Step {
         let step = match (std::mem::replace(&mut self.state, State::Finished), found) {
             (State::Tokens(proof, valid), Ok(Some(tokens)))
-                if tokens.device_password.as_ref().is_none_or(|id| valid.contains(id)) =>
+                if tokens
+                    .device_password
+                    .as_ref()
+                    .is_none_or(|id| valid.contains(id)) =>
             {
                 self.note_device_password(tokens.device_password.clone());
                 self.check(&proof, tokens, now)
             }
             (_, Err(error)) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
-            _ => Err(Failure::NotAuthorized.because("the token was revoked, or the client never had one")),
+            _ => Err(Failure::NotAuthorized
+                .because("the token was revoked, or the client never had one")),
         };
         self.or_failure(step)
     }
 
-    fn check(&mut self, proof: &[u8], tokens: ClientTokens, now: Timestamp) -> Result<Step, Refusal> {
-        let Some(owner) = &self.owner else { return Err(Failure::NotAuthorized.into()) };
+    fn check(
+        &mut self,
+        proof: &[u8],
+        tokens: ClientTokens,
+        now: Timestamp,
+    ) -> Result<Step, Refusal> {
+        let Some(owner) = &self.owner else {
+            return Err(Failure::NotAuthorized.into());
+        };
         let binding = match self.mechanism {
             Mechanism::Token(Some(name)) => self.binding(name).ok_or(Failure::NotAuthorized)?,
             _ => Vec::new(),
@@ -312,7 +407,9 @@ impl Exchange {
         now: Timestamp,
         days: u64,
     ) -> (Option<Option<ClientTokens>>, Option<(String, Timestamp)>) {
-        let (Some(owner), None) = (self.owner, self.outage) else { return (None, None) };
+        let (Some(owner), None) = (self.owner, self.outage) else {
+            return (None, None);
+        };
         ClientTokens::after_login(self.used, token_request, &owner, nonce, now, days)
     }
 
@@ -347,9 +444,9 @@ impl Exchange {
     /// The keys that the account lacks and the client has to derive. This requires a login with the password: a client with
     /// only a token must not set keys.
     pub fn take_upgrade(&mut self) -> Option<Upgrade> {
-        self.upgrade
-            .take()
-            .filter(|upgrade| upgrade.has_task() && matches!(self.mechanism, Mechanism::Scram { .. }))
+        self.upgrade.take().filter(|upgrade| {
+            upgrade.has_task() && matches!(self.mechanism, Mechanism::Scram { .. })
+        })
     }
 
     /// The keys that the account lacked, if the client sent its password.
@@ -370,7 +467,8 @@ impl Exchange {
     fn or_failure(&mut self, step: Result<Step, Refusal>) -> Step {
         step.unwrap_or_else(|mut refusal| {
             // Certificates and login tokens cannot be guessed. A client with an old token must not block the password.
-            refusal.is_guess &= !matches!(self.mechanism, Mechanism::External | Mechanism::Token(_));
+            refusal.is_guess &=
+                !matches!(self.mechanism, Mechanism::External | Mechanism::Token(_));
             Step::Failure(refusal, self.account.clone())
         })
     }
@@ -381,7 +479,11 @@ impl Exchange {
         if let Some(explanation) = &self.explanation {
             return Err(Refusal::explained(explanation.clone()));
         }
-        Ok(Step::Success { account, anonymous: false, data })
+        Ok(Step::Success {
+            account,
+            anonymous: false,
+            data,
+        })
     }
 
     fn first(&mut self, message: &str) -> Result<Step, Refusal> {
@@ -392,9 +494,20 @@ impl Exchange {
             Mechanism::External => self.external(message),
             Mechanism::Anonymous => {
                 let mut name = self.context.guest_prefix.clone();
-                name.extend(self.context.nonce.chars().filter(char::is_ascii_alphanumeric));
-                let account = self.account_of(&name).ok_or(Failure::TemporaryAuthFailure)?;
-                Ok(Step::Success { account, anonymous: true, data: None })
+                name.extend(
+                    self.context
+                        .nonce
+                        .chars()
+                        .filter(char::is_ascii_alphanumeric),
+                );
+                let account = self
+                    .account_of(&name)
+                    .ok_or(Failure::TemporaryAuthFailure)?;
+                Ok(Step::Success {
+                    account,
+                    anonymous: true,
+                    data: None,
+                })
             }
             Mechanism::Token(_) => Err(Failure::MalformedRequest.into()),
         }
@@ -402,10 +515,16 @@ impl Exchange {
 
     /// `authcid NUL proof` (draft-schmaus-kitten-sasl-ht §3.1).
     fn token(&mut self, message: &[u8]) -> Result<Step, Refusal> {
-        let end = message.iter().position(|byte| *byte == 0).ok_or(Failure::MalformedRequest)?;
+        let end = message
+            .iter()
+            .position(|byte| *byte == 0)
+            .ok_or(Failure::MalformedRequest)?;
         let user = std::str::from_utf8(&message[..end]).map_err(|_| Failure::MalformedRequest)?;
         self.account = self.account_of(user);
-        let account = self.account.clone().ok_or_else(|| Failure::NotAuthorized.because(NO_ACCOUNT))?;
+        let account = self
+            .account
+            .clone()
+            .ok_or_else(|| Failure::NotAuthorized.because(NO_ACCOUNT))?;
         self.state = State::Token(message[end + 1..].to_vec());
         Ok(Step::Lookup(account))
     }
@@ -432,7 +551,10 @@ impl Exchange {
         })?;
         Ok(match self.account.clone() {
             Some(account) => {
-                self.state = State::Password { sent: password.to_owned(), prepared };
+                self.state = State::Password {
+                    sent: password.to_owned(),
+                    prepared,
+                };
                 Step::Lookup(account)
             }
             None => self.compare(prepared, None),
@@ -463,19 +585,35 @@ impl Exchange {
     }
 
     fn account_of(&self, user: &str) -> Option<BareJid> {
-        let SaslContext { domain, imported, .. } = &self.context;
-        imported.respell(user, domain).or_else(|| account_of(user, domain))
+        let SaslContext {
+            domain, imported, ..
+        } = &self.context;
+        imported
+            .respell(user, domain)
+            .or_else(|| account_of(user, domain))
     }
 
     /// A client can only act for its own account (RFC 6120 §6.3.8). Some clients write its user name or a full address.
     fn check_authzid(&self, authzid: Option<&str>) -> Result<(), Failure> {
-        let Some(authzid) = authzid else { return Ok(()) };
+        let Some(authzid) = authzid else {
+            return Ok(());
+        };
         if self.account.is_some() && self.account == self.account_of(authzid) {
             return Ok(());
         }
-        let wanted = Jid::new(authzid).map_err(|_| Failure::InvalidAuthzid)?.to_bare();
-        let wanted = self.context.imported.respell_address(&wanted).unwrap_or(wanted);
-        if self.account.as_ref().is_none_or(|account| *account == wanted) {
+        let wanted = Jid::new(authzid)
+            .map_err(|_| Failure::InvalidAuthzid)?
+            .to_bare();
+        let wanted = self
+            .context
+            .imported
+            .respell_address(&wanted)
+            .unwrap_or(wanted);
+        if self
+            .account
+            .as_ref()
+            .is_none_or(|account| *account == wanted)
+        {
             Ok(())
         } else {
             Err(Failure::InvalidAuthzid)

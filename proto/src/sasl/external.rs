@@ -54,7 +54,14 @@ impl External {
     /// An active user.
     pub fn new(source: Source, id: impl Into<String>) -> Self {
         let state = ExternalState::Active;
-        Self { source, id: id.into(), state, password_changed: 0, modified: 0, stays_disabled: false }
+        Self {
+            source,
+            id: id.into(),
+            state,
+            password_changed: 0,
+            modified: 0,
+            stays_disabled: false,
+        }
     }
 
     /// Whether the account has no user yet, as after an import. The first user whom a source names so gets it.
@@ -72,12 +79,20 @@ impl Credentials {
     /// These credentials with new facts from the source. An account that an administrator has disabled stays disabled.
     pub fn mirroring(&self, external: &External) -> Self {
         let old = self.external.as_ref();
-        let by_administrator = self.disabled && old.is_none_or(|old| old.is_active() || old.stays_disabled);
-        let has_new_password = old.is_some_and(|old| external.password_changed > old.password_changed);
-        let devices = if has_new_password || !external.is_active() { vec![] } else { self.devices.clone() };
+        let by_administrator =
+            self.disabled && old.is_none_or(|old| old.is_active() || old.stays_disabled);
+        let has_new_password =
+            old.is_some_and(|old| external.password_changed > old.password_changed);
+        let devices = if has_new_password || !external.is_active() {
+            vec![]
+        } else {
+            self.devices.clone()
+        };
         let external = External {
             stays_disabled: by_administrator && !external.is_active(),
-            password_changed: external.password_changed.max(old.map_or(0, |old| old.password_changed)),
+            password_changed: external
+                .password_changed
+                .max(old.map_or(0, |old| old.password_changed)),
             ..external.clone()
         };
         Self {

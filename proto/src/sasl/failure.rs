@@ -54,7 +54,11 @@ impl Refusal {
     /// Refuses correct credentials of a disabled account or a suspended domain.
     /// That is no guess, so apps that keep trying do not lock their user out when the access returns.
     pub fn explained(explanation: String) -> Self {
-        Self { is_guess: false, explanation: Some(explanation), ..Failure::AccountDisabled.into() }
+        Self {
+            is_guess: false,
+            explanation: Some(explanation),
+            ..Failure::AccountDisabled.into()
+        }
     }
 }
 
@@ -62,7 +66,12 @@ impl Failure {
     /// Adds a reason for the log.
     pub fn because(self, reason: impl Into<Cow<'static, str>>) -> Refusal {
         let is_guess = matches!(self, Self::NotAuthorized | Self::AccountDisabled);
-        Refusal { failure: self, reason: reason.into(), is_guess, explanation: None }
+        Refusal {
+            failure: self,
+            reason: reason.into(),
+            is_guess,
+            explanation: None,
+        }
     }
 }
 

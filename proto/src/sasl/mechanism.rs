@@ -36,31 +36,70 @@ impl Mechanism {
     /// All mechanisms without tokens, strongest first.
     pub const ALL: [Self; 10] = [
         Self::External,
-        Self::Scram { hash: Hash::Sha512, bound: true },
-        Self::Scram { hash: Hash::Sha256, bound: true },
-        Self::Scram { hash: Hash::Sha1, bound: true },
-        Self::Scram { hash: Hash::Sha512, bound: false },
-        Self::Scram { hash: Hash::Sha256, bound: false },
-        Self::Scram { hash: Hash::Sha1, bound: false },
+        Self::Scram {
+            hash: Hash::Sha512,
+            bound: true,
+        },
+        Self::Scram {
+            hash: Hash::Sha256,
+            bound: true,
+        },
+        Self::Scram {
+            hash: Hash::Sha1,
+            bound: true,
+        },
+        Self::Scram {
+            hash: Hash::Sha512,
+            bound: false,
+        },
+        Self::Scram {
+            hash: Hash::Sha256,
+            bound: false,
+        },
+        Self::Scram {
+            hash: Hash::Sha1,
+            bound: false,
+        },
         Self::Plain,
         Self::OAuthBearer,
         Self::Anonymous,
     ];
 
     /// The mechanisms for tokens, strongest first. They are offered separately.
-    pub const TOKENS: [Self; 3] =
-        [Self::Token(Some("tls-exporter")), Self::Token(Some("tls-server-end-point")), Self::Token(None)];
+    pub const TOKENS: [Self; 3] = [
+        Self::Token(Some("tls-exporter")),
+        Self::Token(Some("tls-server-end-point")),
+        Self::Token(None),
+    ];
 
     /// Its registered name.
     pub fn name(self) -> &'static str {
         match self {
             Self::External => "EXTERNAL",
-            Self::Scram { hash: Hash::Sha512, bound: true } => "SCRAM-SHA-512-PLUS",
-            Self::Scram { hash: Hash::Sha512, bound: false } => "SCRAM-SHA-512",
-            Self::Scram { hash: Hash::Sha256, bound: true } => "SCRAM-SHA-256-PLUS",
-            Self::Scram { hash: Hash::Sha1, bound: true } => "SCRAM-SHA-1-PLUS",
-            Self::Scram { hash: Hash::Sha256, bound: false } => "SCRAM-SHA-256",
-            Self::Scram { hash: Hash::Sha1, bound: false } => "SCRAM-SHA-1",
+            Self::Scram {
+                hash: Hash::Sha512,
+                bound: true,
+            } => "SCRAM-SHA-512-PLUS",
+            Self::Scram {
+                hash: Hash::Sha512,
+                bound: false,
+            } => "SCRAM-SHA-512",
+            Self::Scram {
+                hash: Hash::Sha256,
+                bound: true,
+            } => "SCRAM-SHA-256-PLUS",
+            Self::Scram {
+                hash: Hash::Sha1,
+                bound: true,
+            } => "SCRAM-SHA-1-PLUS",
+            Self::Scram {
+                hash: Hash::Sha256,
+                bound: false,
+            } => "SCRAM-SHA-256",
+            Self::Scram {
+                hash: Hash::Sha1,
+                bound: false,
+            } => "SCRAM-SHA-1",
             Self::Plain => "PLAIN",
             Self::OAuthBearer => "OAUTHBEARER",
             Self::Anonymous => "ANONYMOUS",
@@ -72,12 +111,16 @@ impl Mechanism {
 
     /// The mechanism of this name that takes a token.
     pub fn token(name: &str) -> Option<Self> {
-        Self::TOKENS.into_iter().find(|mechanism| mechanism.name() == name)
+        Self::TOKENS
+            .into_iter()
+            .find(|mechanism| mechanism.name() == name)
     }
 
     /// The mechanism of this name.
     pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|mechanism| mechanism.name() == name)
+        Self::ALL
+            .into_iter()
+            .find(|mechanism| mechanism.name() == name)
     }
 
     /// Whether clients can use the mechanism on this channel at this domain.
@@ -90,7 +133,9 @@ impl Mechanism {
         };
         match self {
             _ if domain.anonymous_only => self == Self::Anonymous,
-            Self::External => tls.is_some_and(|tls_info| !tls_info.identities_at(&domain.name).is_empty()),
+            Self::External => {
+                tls.is_some_and(|tls_info| !tls_info.identities_at(&domain.name).is_empty())
+            }
             Self::Scram { bound: true, .. } => {
                 tls.is_some_and(|tls_info| tls_info.bindings().next().is_some())
             }

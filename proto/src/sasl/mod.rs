@@ -18,8 +18,8 @@ pub mod upgrade;
 pub mod verifier;
 
 pub use credentials::{
-    Credentials, Derivation, Derived, Hash, ITERATIONS, ITERATIONS_MAX, ITERATIONS_MIN, Keys, PasswordCheck,
-    PasswordError, is_password, prepare,
+    Credentials, Derivation, Derived, Hash, ITERATIONS, ITERATIONS_MAX, ITERATIONS_MIN, Keys,
+    PasswordCheck, PasswordError, is_password, prepare,
 };
 pub use exchange::{Exchange, NO_ACCOUNT, SaslContext, Step, account_named};
 pub use external::{External, ExternalState, Source};

@@ -59,8 +59,14 @@ impl ClientFirst {
         };
         let mut parts = bare.split(',');
         // `m=` announces a mandatory extension. None is supported.
-        let user = parts.next().and_then(|part| part.strip_prefix("n=")).ok_or(bad)?;
-        let nonce = parts.next().and_then(|part| part.strip_prefix("r=")).ok_or(bad)?;
+        let user = parts
+            .next()
+            .and_then(|part| part.strip_prefix("n="))
+            .ok_or(bad)?;
+        let nonce = parts
+            .next()
+            .and_then(|part| part.strip_prefix("r="))
+            .ok_or(bad)?;
         let is_printable = nonce.bytes().all(|byte| byte.is_ascii_graphic());
         if nonce.is_empty() || nonce.len() > NONCE_BYTES_MAX || !is_printable {
             return Err(bad);
@@ -89,7 +95,11 @@ pub(super) fn sasl_name(text: &str) -> Result<String, Failure> {
         name.push(c);
         name.push_str(rest);
     }
-    if name.is_empty() { Err(Failure::MalformedRequest) } else { Ok(name) }
+    if name.is_empty() {
+        Err(Failure::MalformedRequest)
+    } else {
+        Ok(name)
+    }
 }
 
 /// SCRAM after the challenge: it waits for the proof of the client.
@@ -117,14 +127,31 @@ impl AwaitingProof {
         binding: &[u8],
     ) -> (String, Self) {
         let nonce = format!("{}{}", first.nonce, context.nonce);
-        let mut message = format!("r={nonce},s={},i={}", STANDARD.encode(&keys.salt), keys.iterations);
+        let mut message = format!(
+            "r={nonce},s={},i={}",
+            STANDARD.encode(&keys.salt),
+            keys.iterations
+        );
         if !context.offer.is_empty() {
             // The proof of the client covers the mechanisms that it saw (XEP-0474 §5.1).
-            message.push_str(&format!(",h={}", STANDARD.encode(hash.digest(context.offer.as_bytes()))));
+            message.push_str(&format!(
+                ",h={}",
+                STANDARD.encode(hash.digest(context.offer.as_bytes()))
+            ));
         }
         let channel = [first.header.as_bytes(), binding].concat();
         let signed = format!("{},{message}", first.bare);
-        (message, Self { hash, keys, devices, nonce, channel, signed })
+        (
+            message,
+            Self {
+                hash,
+                keys,
+                devices,
+                nonce,
+                channel,
+                signed,
+            },
+        )
     }
 
     /// Checks the final message of the client, `c=…,r=…,p=…`, and returns the proof of the server.
@@ -136,8 +163,14 @@ impl AwaitingProof {
         let bad = Failure::MalformedRequest;
         let (without_proof, proof) = message.rsplit_once(",p=").ok_or(bad)?;
         let mut parts = without_proof.split(',');
-        let channel = parts.next().and_then(|part| part.strip_prefix("c=")).ok_or(bad)?;
-        let nonce = parts.next().and_then(|part| part.strip_prefix("r=")).ok_or(bad)?;
+        let channel = parts
+            .next()
+            .and_then(|part| part.strip_prefix("c="))
+            .ok_or(bad)?;
+        let nonce = parts
+            .next()
+            .and_then(|part| part.strip_prefix("r="))
+            .ok_or(bad)?;
         let channel = STANDARD.decode(channel).map_err(|_| bad)?;
         let proof = STANDARD.decode(proof).map_err(|_| bad)?;
         let hash = self.hash;
@@ -145,16 +178,28 @@ impl AwaitingProof {
             return Err(bad);
         }
         let signed = format!("{},{without_proof}", self.signed);
-        let is_same_exchange = channel.ct_eq(&self.channel) & nonce.as_bytes().ct_eq(self.nonce.as_bytes());
+        let is_same_exchange =
+            channel.ct_eq(&self.channel) & nonce.as_bytes().ct_eq(self.nonce.as_bytes());
         let is_proven = |keys: &Keys| {
             let signature = hash.hmac(&keys.stored_key, signed.as_bytes());
             let client_key: Vec<u8> = proof.iter().zip(&signature).map(|(a, b)| a ^ b).collect();
             bool::from(hash.digest(&client_key).ct_eq(&keys.stored_key) & is_same_exchange)
         };
         // Devices come first, because the keys of the challenge belong to a device if the account has no password.
-        let devices = self.devices.iter().filter_map(|device| Some((device.keys(hash)?, Some(&device.id))));
-        let proven = devices.chain([(&self.keys, None)]).find(|(keys, _)| is_proven(keys));
+        let devices = self
+            .devices
+            .iter()
+            .filter_map(|device| Some((device.keys(hash)?, Some(&device.id))));
+        let proven = devices
+            .chain([(&self.keys, None)])
+            .find(|(keys, _)| is_proven(keys));
         let (keys, id) = proven.ok_or(Failure::NotAuthorized)?;
-        Ok((format!("v={}", STANDARD.encode(hash.hmac(&keys.server_key, signed.as_bytes()))), id.cloned()))
+        Ok((
+            format!(
+                "v={}",
+                STANDARD.encode(hash.hmac(&keys.server_key, signed.as_bytes()))
+            ),
+            id.cloned(),
+        ))
     }
 }

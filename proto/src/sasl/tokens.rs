@@ -95,13 +95,19 @@ pub fn device_id(account: &str, client: &str, secret: &[u8; 32]) -> String {
 
 /// The device of a resource: its last part if that has the length of a result of [`device_id`], or else the whole resource.
 pub fn device_of(resource: &str) -> &str {
-    resource.rsplit('/').next().filter(|id| id.len() == DEVICE_BYTES * 4 / 3).unwrap_or(resource)
+    resource
+        .rsplit('/')
+        .next()
+        .filter(|id| id.len() == DEVICE_BYTES * 4 / 3)
+        .unwrap_or(resource)
 }
 
 /// Whether a resource belongs to a device. `device` is a whole resource, a result of [`device_id`], or the id of a
 /// device password.
 pub fn is_device(resource: &str, device: &str) -> bool {
-    resource.strip_suffix(device).is_some_and(|tag| tag.is_empty() || tag.ends_with('/'))
+    resource
+        .strip_suffix(device)
+        .is_some_and(|tag| tag.is_empty() || tag.ends_with('/'))
         || (device_passwords::is_id(device) && resource.split('/').any(|part| part == device))
 }
 
@@ -109,7 +115,11 @@ impl TokenOwner {
     /// The owner with this client name, of an account with these keys.
     pub fn new(account: &str, client: &str, keys: &Credentials, secret: &[u8; 32]) -> Self {
         let key = [&secret[..], &keys.fingerprint()].concat();
-        Self { name: format!("{account} {client}"), key, device_password: None }
+        Self {
+            name: format!("{account} {client}"),
+            key,
+            device_password: None,
+        }
     }
 
     /// Makes the tokens depend on a device password. A node that does not know device passwords then refuses them.
@@ -122,12 +132,22 @@ impl TokenOwner {
 impl Token {
     fn new(nonce: String, mechanism: Mechanism, now: Timestamp, days: u64) -> Self {
         let expires = Timestamp(now.0 + days * 24 * 60 * 60 * 1_000);
-        Self { nonce, mechanism: mechanism.name().to_owned(), issued: now, expires }
+        Self {
+            nonce,
+            mechanism: mechanism.name().to_owned(),
+            issued: now,
+            expires,
+        }
     }
 
     /// The token as the client has it.
     fn derive(&self, owner: &TokenOwner) -> String {
-        let Self { nonce, mechanism, expires, .. } = self;
+        let Self {
+            nonce,
+            mechanism,
+            expires,
+            ..
+        } = self;
         let what = format!("token {} {nonce} {mechanism} {}", owner.name, expires.0);
         URL_SAFE_NO_PAD.encode(Hash::Sha256.hmac(&owner.key, what.as_bytes()))
     }
@@ -147,10 +167,13 @@ impl ClientTokens {
         owner: &TokenOwner,
         now: Timestamp,
     ) -> Result<Vec<u8>, Refusal> {
-        let sign =
-            |token: &str, who: &str| Hash::Sha256.hmac(token.as_bytes(), &[who.as_bytes(), binding].concat());
+        let sign = |token: &str, who: &str| {
+            Hash::Sha256.hmac(token.as_bytes(), &[who.as_bytes(), binding].concat())
+        };
         let fits = |token: &Option<Token>| {
-            let token = token.as_ref().filter(|token| token.mechanism == mechanism.name())?;
+            let token = token
+                .as_ref()
+                .filter(|token| token.mechanism == mechanism.name())?;
             let secret = token.derive(owner);
             bool::from(sign(&secret, "Initiator").ct_eq(proof)).then_some((secret, token.expires))
         };
@@ -182,7 +205,11 @@ impl ClientTokens {
             after = Self::default();
         }
         let is_old = |token: &&Token| now.0.saturating_sub(token.issued.0) >= ROTATION_TIME;
-        let rotated = after.current.as_ref().filter(is_old).and_then(|old| Mechanism::token(&old.mechanism));
+        let rotated = after
+            .current
+            .as_ref()
+            .filter(is_old)
+            .and_then(|old| Mechanism::token(&old.mechanism));
         let Some(mechanism) = token_request.request.or(rotated).filter(|_| days > 0) else {
             let is_same = before == after;
             let left = (after.current.is_some() || after.new.is_some()).then_some(after);
@@ -190,7 +217,8 @@ impl ClientTokens {
         };
         let token = Token::new(nonce, mechanism, now, days);
         let given = (token.derive(owner), token.expires);
-        let name = |name: Option<String>| name.map(|name| name.chars().take(NAME_CHARS_MAX).collect());
+        let name =
+            |name: Option<String>| name.map(|name| name.chars().take(NAME_CHARS_MAX).collect());
         after.new = Some(token);
         after.device_password.clone_from(&owner.device_password);
         (after.software, after.device) = (name(token_request.software), name(token_request.device));
@@ -203,13 +231,23 @@ impl ClientTokens {
     /// When the last token expires.
     pub fn expires(&self) -> Timestamp {
         let tokens = [&self.current, &self.new];
-        tokens.into_iter().flatten().map(|token| token.expires).max().unwrap_or_default()
+        tokens
+            .into_iter()
+            .flatten()
+            .map(|token| token.expires)
+            .max()
+            .unwrap_or_default()
     }
 
     /// When the client got its last token.
     pub fn renewed(&self) -> Timestamp {
         let tokens = [&self.current, &self.new];
-        tokens.into_iter().flatten().map(|token| token.issued).max().unwrap_or_default()
+        tokens
+            .into_iter()
+            .flatten()
+            .map(|token| token.issued)
+            .max()
+            .unwrap_or_default()
     }
 }
 
@@ -217,11 +255,18 @@ impl ClientTokens {
 /// limit.
 pub fn outdated(stored: &[(String, ClientTokens)], client: &str, now: Timestamp) -> Vec<String> {
     let others = stored.iter().filter(|(name, _)| name != client);
-    let mut all: Vec<_> = others.map(|(name, tokens)| (tokens.expires(), name.clone())).collect();
+    let mut all: Vec<_> = others
+        .map(|(name, tokens)| (tokens.expires(), name.clone()))
+        .collect();
     all.sort();
     let too_many = (all.len() + 1).saturating_sub(CLIENTS_MAX);
-    let is_outdated = |(at, (expires, _)): &(usize, (Timestamp, String))| *at < too_many || *expires <= now;
-    all.into_iter().enumerate().filter(is_outdated).map(|(_, (_, name))| name).collect()
+    let is_outdated =
+        |(at, (expires, _)): &(usize, (Timestamp, String))| *at < too_many || *expires <= now;
+    all.into_iter()
+        .enumerate()
+        .filter(is_outdated)
+        .map(|(_, (_, name))| name)
+        .collect()
 }
 
 /// The writes that store the tokens of a client. `stored` are the tokens of all clients.
@@ -232,14 +277,18 @@ pub fn writes(
     stored: &[(String, ClientTokens)],
     now: Timestamp,
 ) -> Vec<Write> {
-    let Some(tokens) = tokens else { return vec![TOKENS.remove(account, &client)] };
+    let Some(tokens) = tokens else {
+        return vec![TOKENS.remove(account, &client)];
+    };
     // The client may have ended its token at another node while this login was in progress.
     let is_known = stored.iter().any(|(name, _)| *name == client);
     if tokens.current.is_some() && !is_known {
         return vec![];
     }
     let gone = outdated(stored, &client, now).into_iter();
-    gone.map(|gone| TOKENS.remove(account, &gone)).chain([TOKENS.set(account, &client, &tokens)]).collect()
+    gone.map(|gone| TOKENS.remove(account, &gone))
+        .chain([TOKENS.set(account, &client, &tokens)])
+        .collect()
 }
 
 #[cfg(test)]
@@ -262,7 +311,10 @@ mod tests {
     }
 
     fn first(owner: &TokenOwner) -> (ClientTokens, String) {
-        let token_request = TokenRequest { request: Some(mechanism()), ..TokenRequest::default() };
+        let token_request = TokenRequest {
+            request: Some(mechanism()),
+            ..TokenRequest::default()
+        };
         let (stored, given) =
             ClientTokens::after_login(None, token_request, owner, "1".into(), Timestamp(DAY), 30);
         (stored.unwrap().unwrap(), given.unwrap().0)
@@ -284,16 +336,30 @@ mod tests {
         let owner = owner("r0m30");
         let (tokens, token) = first(&owner);
         assert!(!serde_json::to_string(&tokens).unwrap().contains(&token));
-        assert_eq!(check(&mut tokens.clone(), &token, &owner, 2 * DAY), Ok(sign(&token, "Responder")));
-        assert_eq!(check(&mut tokens.clone(), "other", &owner, 2 * DAY), Err(Failure::NotAuthorized));
-        assert_eq!(check(&mut tokens.clone(), &token, &owner, 31 * DAY), Err(Failure::CredentialsExpired));
+        assert_eq!(
+            check(&mut tokens.clone(), &token, &owner, 2 * DAY),
+            Ok(sign(&token, "Responder"))
+        );
+        assert_eq!(
+            check(&mut tokens.clone(), "other", &owner, 2 * DAY),
+            Err(Failure::NotAuthorized)
+        );
+        assert_eq!(
+            check(&mut tokens.clone(), &token, &owner, 31 * DAY),
+            Err(Failure::CredentialsExpired)
+        );
         assert_eq!(
             check(&mut tokens.clone(), &token, &self::owner("paris"), 2 * DAY),
             Err(Failure::NotAuthorized)
         );
         let bound = Mechanism::token("HT-SHA-256-EXPR").unwrap();
         let proof = sign(&token, "Initiator");
-        assert!(tokens.clone().check(&proof, bound, b"", &owner, Timestamp(DAY)).is_err());
+        assert!(
+            tokens
+                .clone()
+                .check(&proof, bound, b"", &owner, Timestamp(DAY))
+                .is_err()
+        );
     }
 
     #[test]
@@ -305,9 +371,18 @@ mod tests {
             check(tokens, token, &owner, now).unwrap();
             let used = Some((before, tokens.clone()));
             let token_request = TokenRequest::default();
-            let (stored, given) =
-                ClientTokens::after_login(used, token_request, &owner, now.to_string(), Timestamp(now), 30);
-            stored.into_iter().flatten().for_each(|stored| *tokens = stored);
+            let (stored, given) = ClientTokens::after_login(
+                used,
+                token_request,
+                &owner,
+                now.to_string(),
+                Timestamp(now),
+                30,
+            );
+            stored
+                .into_iter()
+                .flatten()
+                .for_each(|stored| *tokens = stored);
             given.map(|(token, _)| token)
         };
         assert_eq!(logs_in(&mut tokens, &old, DAY + 1), None);
@@ -316,7 +391,10 @@ mod tests {
         let newer = logs_in(&mut tokens, &old, 3 * DAY + 1).expect("another token");
         assert_ne!(newer, new);
         assert_eq!(logs_in(&mut tokens, &newer, 3 * DAY + 2), None);
-        assert_eq!(check(&mut tokens, &old, &owner, 3 * DAY + 3), Err(Failure::NotAuthorized));
+        assert_eq!(
+            check(&mut tokens, &old, &owner, 3 * DAY + 3),
+            Err(Failure::NotAuthorized)
+        );
     }
 
     #[test]
@@ -325,7 +403,10 @@ mod tests {
         let (before, token) = first(&owner);
         let mut after = before.clone();
         check(&mut after, &token, &owner, DAY).unwrap();
-        let token_request = TokenRequest { invalidate: true, ..TokenRequest::default() };
+        let token_request = TokenRequest {
+            invalidate: true,
+            ..TokenRequest::default()
+        };
         let outcome = ClientTokens::after_login(
             Some((before, after)),
             token_request,
@@ -344,17 +425,34 @@ mod tests {
         let mut used = new.clone();
         check(&mut used, &token, &owner, DAY).unwrap();
         let writes = |tokens: &ClientTokens, stored: &[(String, ClientTokens)]| {
-            writes("juliet@capulet.lit", "phone".into(), Some(tokens.clone()), stored, Timestamp(DAY)).len()
+            writes(
+                "juliet@capulet.lit",
+                "phone".into(),
+                Some(tokens.clone()),
+                stored,
+                Timestamp(DAY),
+            )
+            .len()
         };
         let stored = [("phone".to_owned(), new.clone())];
-        assert_eq!((writes(&new, &[]), writes(&used, &stored), writes(&used, &[])), (1, 1, 0));
+        assert_eq!(
+            (
+                writes(&new, &[]),
+                writes(&used, &stored),
+                writes(&used, &[])
+            ),
+            (1, 1, 0)
+        );
     }
 
     #[test]
     fn few_clients_have_tokens() {
         let tokens = |expires: u64| {
             let token = Token::new("1".into(), mechanism(), Timestamp(expires), 0);
-            ClientTokens { new: Some(token), ..ClientTokens::default() }
+            ClientTokens {
+                new: Some(token),
+                ..ClientTokens::default()
+            }
         };
         let stored: Vec<_> = (0..40).map(|n| (format!("c{n}"), tokens(n))).collect();
         let gone = outdated(&stored, "c39", Timestamp(2));

@@ -37,13 +37,24 @@ pub struct NewKeys {
 impl Upgrade {
     /// The upgrade of these credentials; `None` if they lack nothing. `nonce` is fresh.
     pub(super) fn of(found: &Credentials, nonce: &str, iterations: u32) -> Option<Self> {
-        let missing: Vec<_> = Hash::ALL.into_iter().filter(|hash| found.keys(*hash).is_none()).collect();
+        let missing: Vec<_> = Hash::ALL
+            .into_iter()
+            .filter(|hash| found.keys(*hash).is_none())
+            .collect();
         // Device passwords have keys for all hashes, and need the same salt as the main password.
         let (salt, iterations) = match found.challenge_keys(*missing.first()?) {
             Some(keys) => (keys.salt.clone(), keys.iterations),
-            None => (Hash::Sha256.digest(nonce.as_bytes())[..16].to_vec(), iterations),
+            None => (
+                Hash::Sha256.digest(nonce.as_bytes())[..16].to_vec(),
+                iterations,
+            ),
         };
-        Some(Self { salt, iterations, missing, fingerprint: found.fingerprint() })
+        Some(Self {
+            salt,
+            iterations,
+            missing,
+            fingerprint: found.fingerprint(),
+        })
     }
 
     /// Whether the account lacks the keys that [`TASK`] derives.
@@ -53,9 +64,17 @@ impl Upgrade {
 
     /// Derives the keys from a prepared password. Takes milliseconds.
     pub(super) fn derive(self, password: &[u8]) -> NewKeys {
-        let derive = |hash: &Hash| (*hash, Keys::derive(*hash, password, &self.salt, self.iterations));
+        let derive = |hash: &Hash| {
+            (
+                *hash,
+                Keys::derive(*hash, password, &self.salt, self.iterations),
+            )
+        };
         let keys = self.missing.iter().map(derive).collect();
-        NewKeys { keys, fingerprint: self.fingerprint }
+        NewKeys {
+            keys,
+            fingerprint: self.fingerprint,
+        }
     }
 
     /// Takes the `SaltedPassword` (RFC 5802 §3) that the client has derived.
@@ -66,8 +85,14 @@ impl Upgrade {
         if salted.len() != HASH.digest(b"").len() {
             return Err(Failure::MalformedRequest);
         }
-        let keys = vec![(HASH, Keys::of_salted(HASH, salted, &self.salt, self.iterations))];
-        Ok(NewKeys { keys, fingerprint: self.fingerprint })
+        let keys = vec![(
+            HASH,
+            Keys::of_salted(HASH, salted, &self.salt, self.iterations),
+        )];
+        Ok(NewKeys {
+            keys,
+            fingerprint: self.fingerprint,
+        })
     }
 }
 
@@ -80,7 +105,10 @@ impl NewKeys {
             return None;
         }
         let mut all: Map<String, Value> = serde_json::from_slice(stored).ok()?;
-        all.insert("original".to_owned(), serde_json::to_value(found.primary()?.0).ok()?);
+        all.insert(
+            "original".to_owned(),
+            serde_json::to_value(found.primary()?.0).ok()?,
+        );
         for (hash, keys) in &self.keys {
             all.insert(
                 serde_json::to_value(hash).ok()?.as_str()?.to_owned(),
@@ -96,12 +124,20 @@ mod tests {
     use super::*;
 
     fn old(password: &str) -> Credentials {
-        Credentials { sha512: None, ..Credentials::derive(password, [5; 32], 16).unwrap() }
+        Credentials {
+            sha512: None,
+            ..Credentials::derive(password, [5; 32], 16).unwrap()
+        }
     }
 
     #[test]
     fn any_single_set_of_keys_checks_the_password_and_is_completed() {
-        let Credentials { sha1, sha256, sha512, .. } = Credentials::derive("r0m30", [5; 32], 16).unwrap();
+        let Credentials {
+            sha1,
+            sha256,
+            sha512,
+            ..
+        } = Credentials::derive("r0m30", [5; 32], 16).unwrap();
         let none = Credentials::default;
         for imported in [
             Credentials { sha1, ..none() },
@@ -110,11 +146,17 @@ mod tests {
         ] {
             assert!(crate::sasl::is_password("r0m30", Some(&imported), 16));
             assert!(!crate::sasl::is_password("paris", Some(&imported), 16));
-            let new = Upgrade::of(&imported, "nonce", 16).unwrap().derive(b"r0m30");
+            let new = Upgrade::of(&imported, "nonce", 16)
+                .unwrap()
+                .derive(b"r0m30");
             let stored = new.add_to(&serde_json::to_vec(&imported).unwrap()).unwrap();
             let completed: Credentials = serde_json::from_slice(&stored).unwrap();
             assert!(Upgrade::of(&completed, "nonce", 16).is_none());
-            assert_eq!(completed.fingerprint(), imported.fingerprint(), "tokens stay valid");
+            assert_eq!(
+                completed.fingerprint(),
+                imported.fingerprint(),
+                "tokens stay valid"
+            );
         }
     }
 
@@ -123,7 +165,10 @@ mod tests {
         let credentials = old("r0m30");
         let upgrade = Upgrade::of(&credentials, "nonce", 16).unwrap();
         let salted = HASH.pbkdf2(b"r0m30", &upgrade.salt, 16);
-        assert_eq!(upgrade.clone().finish(&salted[1..]), Err(Failure::MalformedRequest));
+        assert_eq!(
+            upgrade.clone().finish(&salted[1..]),
+            Err(Failure::MalformedRequest)
+        );
         let new = upgrade.clone().finish(&salted).unwrap();
         assert_eq!(new, upgrade.derive(b"r0m30"));
 
@@ -132,7 +177,10 @@ mod tests {
         let after = new.add_to(stored.to_string().as_bytes()).unwrap();
         let read: Credentials = serde_json::from_slice(&after).unwrap();
         assert_eq!(read.sha512, Some(new.keys[0].1.clone()));
-        assert_eq!(serde_json::from_slice::<Value>(&after).unwrap()["generation"], 7);
+        assert_eq!(
+            serde_json::from_slice::<Value>(&after).unwrap()["generation"],
+            7
+        );
         assert!(Upgrade::of(&read, "nonce", 16).is_none());
 
         let changed = serde_json::to_vec(&old("paris")).unwrap();

@@ -45,7 +45,9 @@ impl Session {
                 let (stanza, priority) = presence.unzip();
                 (resource.presence, resource.priority) = (stanza, priority.unwrap_or_default());
             }),
-            Change::Interested(sid) => self.update_resource(sid, |resource| resource.interested = true),
+            Change::Interested(sid) => {
+                self.update_resource(sid, |resource| resource.interested = true)
+            }
             Change::Archived(id) => self.last_archive_id = id,
             Change::Feature(change) => self.features.apply(change),
             Change::ClientFeature(sid, change) => {
@@ -105,7 +107,8 @@ impl Session {
             }
             Change::Expired(ended) => {
                 self.expired.push(ended);
-                self.expired.drain(..self.expired.len().saturating_sub(ENDED_MAX));
+                self.expired
+                    .drain(..self.expired.len().saturating_sub(ENDED_MAX));
             }
             Change::ExpiredPruned(now) => self.expired.retain(|ended| ended.until > now),
             _ => {}
@@ -113,14 +116,28 @@ impl Session {
     }
 
     fn update_resource(&mut self, sid: SessionId, change: impl FnOnce(&mut Resource)) {
-        if let Some(resource) = self.resources.iter_mut().find(|resource| resource.sid == sid) {
+        if let Some(resource) = self
+            .resources
+            .iter_mut()
+            .find(|resource| resource.sid == sid)
+        {
             change(resource);
         }
     }
 
-    fn update_sm_queue<T: Default>(&mut self, sid: SessionId, change: impl FnOnce(&mut SmQueue) -> T) -> T {
-        let resource = self.resources.iter_mut().find(|resource| resource.sid == sid);
-        resource.and_then(|resource| resource.managed.as_deref_mut()).map(change).unwrap_or_default()
+    fn update_sm_queue<T: Default>(
+        &mut self,
+        sid: SessionId,
+        change: impl FnOnce(&mut SmQueue) -> T,
+    ) -> T {
+        let resource = self
+            .resources
+            .iter_mut()
+            .find(|resource| resource.sid == sid);
+        resource
+            .and_then(|resource| resource.managed.as_deref_mut())
+            .map(change)
+            .unwrap_or_default()
     }
 
     fn apply_ack_result(&mut self, has: AckResult) {
@@ -134,7 +151,11 @@ impl Session {
             return;
         }
         shares.sort_unstable();
-        for managed in self.resources.iter_mut().filter_map(|resource| resource.managed.as_mut()) {
+        for managed in self
+            .resources
+            .iter_mut()
+            .filter_map(|resource| resource.managed.as_mut())
+        {
             managed.mark_delivered_elsewhere(&shares);
         }
     }
@@ -148,6 +169,9 @@ impl Session {
         self.roster = Roster::default();
         self.requests.clear();
         self.features = crate::events::surviving(&self.features);
-        self.offline = Offline { count: 0, ..self.offline.clone() };
+        self.offline = Offline {
+            count: 0,
+            ..self.offline.clone()
+        };
     }
 }

@@ -50,8 +50,10 @@ impl Session {
 
     /// The connection of a client has written a part of a backlog.
     pub(super) fn backlog_written(&mut self, sid: SessionId) {
-        if let Some(unwritten) =
-            self.transient().existing::<UnwrittenBacklog>().and_then(|all| all.0.get_mut(&sid))
+        if let Some(unwritten) = self
+            .transient()
+            .existing::<UnwrittenBacklog>()
+            .and_then(|all| all.0.get_mut(&sid))
         {
             *unwritten = unwritten.saturating_sub(REPORT_BYTES);
         }
@@ -65,36 +67,58 @@ impl Session {
                 Some(missed) => percent(missed, limits.resume_queue_max),
                 None => percent(
                     managed.queue.len(),
-                    limits.resume_queue_max.saturating_mul(crate::sm_queue::ATTACHED_FACTOR),
+                    limits
+                        .resume_queue_max
+                        .saturating_mul(crate::sm_queue::ATTACHED_FACTOR),
                 ),
             };
             return stanzas.max(percent(managed.bytes, self.unacked_bytes_max(env)));
         }
-        let unwritten =
-            self.transient().existing::<UnwrittenBacklog>().and_then(|all| all.0.get(&sid).copied());
-        percent(unwritten.unwrap_or(0).saturating_sub(REPORT_BYTES), limits.unsent_bytes_max)
+        let unwritten = self
+            .transient()
+            .existing::<UnwrittenBacklog>()
+            .and_then(|all| all.0.get(&sid).copied());
+        percent(
+            unwritten.unwrap_or(0).saturating_sub(REPORT_BYTES),
+            limits.unsent_bytes_max,
+        )
     }
 
     /// Whether one of these clients has much to read.
     pub(super) fn has_slow_reader(&mut self, sids: &[SessionId], env: &Env<'_>) -> bool {
-        sids.iter().any(|sid| self.queue_percent(*sid, env) >= SLOW_PERCENT)
+        sids.iter()
+            .any(|sid| self.queue_percent(*sid, env) >= SLOW_PERCENT)
     }
 
     /// The time for which the confirmation of an entry from a backlog waits. It grows with the queues of the connected clients,
     /// and with the stored messages that they have still to read.
     pub fn backlog_pause(&mut self, env: &Env<'_>) -> Duration {
-        let connected =
-            self.resources.iter().filter(|it| it.managed.as_ref().is_none_or(|queue| queue.is_attached()));
-        let connected: Vec<_> = connected.map(|resource| (resource.sid, resource.wants_messages())).collect();
+        let connected = self
+            .resources
+            .iter()
+            .filter(|it| it.managed.as_ref().is_none_or(|queue| queue.is_attached()));
+        let connected: Vec<_> = connected
+            .map(|resource| (resource.sid, resource.wants_messages()))
+            .collect();
         let stored = usize::try_from(self.offline.count).unwrap_or(usize::MAX);
         let stored = percent(stored, env.options.limits.offline_messages_max);
         // The pause begins when the offline store is half full, and has its full length at three quarters.
         let stored = stored.saturating_mul(2).saturating_sub(STOPPED_PERCENT);
-        let share = |(sid, is_reader)| self.queue_percent(sid, env).max(if is_reader { stored } else { 0 });
-        let fullest =
-            connected.into_iter().map(share).max().unwrap_or(0).clamp(SLOW_PERCENT, STOPPED_PERCENT);
+        let share = |(sid, is_reader)| {
+            self.queue_percent(sid, env)
+                .max(if is_reader { stored } else { 0 })
+        };
+        let fullest = connected
+            .into_iter()
+            .map(share)
+            .max()
+            .unwrap_or(0)
+            .clamp(SLOW_PERCENT, STOPPED_PERCENT);
         // The square keeps the pause short while stored messages fill the queue only a little beyond the threshold.
-        let (excess, range) = ((fullest - SLOW_PERCENT) as u32, (STOPPED_PERCENT - SLOW_PERCENT) as u32);
+        let (excess, range) = (
+            (fullest - SLOW_PERCENT) as u32,
+            (STOPPED_PERCENT - SLOW_PERCENT) as u32,
+        );
         OVERDUE_AFTER * excess.pow(2) / range.pow(2)
     }
 }
@@ -144,13 +168,26 @@ mod tests {
         };
         let mut step = Step::new(env);
         session.handle(message("chat"), &mut step);
-        assert_eq!((session.offline.count, session.backlog_pause(&env)), (0, Duration::ZERO));
+        assert_eq!(
+            (session.offline.count, session.backlog_pause(&env)),
+            (0, Duration::ZERO)
+        );
         (0..90).for_each(|_| session.handle(message("headline"), &mut step));
         session.handle(message("chat"), &mut step);
-        assert_eq!((session.offline.count, session.backlog_pause(&env)), (1, OVERDUE_AFTER));
+        assert_eq!(
+            (session.offline.count, session.backlog_pause(&env)),
+            (1, OVERDUE_AFTER)
+        );
         for effect in std::mem::take(&mut step.out.effects) {
             if let Effect::Socket(_, ToSocket::ReportWritten(id)) = effect {
-                session.handle(Input::SmEvent { sid, socket, event: SmEvent::Written(id) }, &mut step);
+                session.handle(
+                    Input::SmEvent {
+                        sid,
+                        socket,
+                        event: SmEvent::Written(id),
+                    },
+                    &mut step,
+                );
             }
         }
         assert_eq!(session.backlog_pause(&env), Duration::ZERO);

@@ -15,7 +15,8 @@ use crate::write_queue::QueueState;
 /// A bounce as it is stored. It lacks the repeated content, which hints and retractions could not remove from the store.
 pub fn without_content(bounce: &Stanza) -> Stanza {
     let is_kept = |child: &&Element| {
-        (Facts::ERROR | Facts::STANZA_ID | Facts::MUC_USER).contains(Facts::of(child.name(), &child.ns()))
+        (Facts::ERROR | Facts::STANZA_ID | Facts::MUC_USER)
+            .contains(Facts::of(child.name(), &child.ns()))
             || child.is("origin-id", ns::SID)
     };
     let mut stored = bounce.clone();
@@ -36,6 +37,10 @@ impl Session {
     /// The kind whose delivery rules apply to the stanza.
     #[inline]
     pub fn delivery_kind(&self, stanza: &Stanza, env: &Env<'_>) -> Kind {
-        if self.keeps_bounce(stanza, env) { Kind::Message(MessageType::Chat) } else { stanza.kind }
+        if self.keeps_bounce(stanza, env) {
+            Kind::Message(MessageType::Chat)
+        } else {
+            stanza.kind
+        }
     }
 }

@@ -38,7 +38,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The pause after a first refusal for each client of the account, because refusals have a cost, too.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(10);
 /// This number of refusals in a minute ends the stream.
-const REFUSALS: Rate = Rate { tokens: 10_000, period: MINUTE };
+const REFUSALS: Rate = Rate {
+    tokens: 10_000,
+    period: MINUTE,
+};
 /// The maximum size of a presence. The session keeps it, and sends it to all subscribers.
 pub(crate) const PRESENCE_BYTES_MAX: usize = 16 * 1_024;
 /// The number of clients of one account that get their copies of messages and presences without extra cost.
@@ -47,7 +50,10 @@ const CLIENTS_FREE: usize = 4;
 /// bytes.
 const MANY_CLIENTS_PRESENCE_BYTES_MAX: usize = 4 * 1_024;
 /// Bytes of unacknowledged stanzas that an account gets again because its clients resume their sessions.
-const REPLAYED: Rate = Rate { tokens: 32 * 1024 * 1024, period: Duration::from_secs(10) };
+const REPLAYED: Rate = Rate {
+    tokens: 32 * 1024 * 1024,
+    period: Duration::from_secs(10),
+};
 /// The minimum interval between two log lines about the same account.
 const LOG_INTERVAL: Duration = MINUTE;
 /// The name of the daily limit.
@@ -117,18 +123,33 @@ struct ExtraBudgets {
 impl Budget {
     /// Charges a cost, and returns the time until the account is within its budget. More than [`DEBT_MAX`]: the stanza
     /// was refused.
-    pub(crate) fn charge(&mut self, is_message: bool, cost: u64, rate: &Rate, now: Duration) -> Duration {
-        let bucket = if is_message { &mut self.messages } else { &mut self.work };
+    pub(crate) fn charge(
+        &mut self,
+        is_message: bool,
+        cost: u64,
+        rate: &Rate,
+        now: Duration,
+    ) -> Duration {
+        let bucket = if is_message {
+            &mut self.messages
+        } else {
+            &mut self.work
+        };
         let mut wait = bucket.wait_time(cost, rate, now);
         if wait > WAIT_MAX {
             (*bucket, wait) = (TokenBucket::default(), Duration::ZERO);
         }
         let which = usize::from(!is_message);
-        let was_refusing = self.extra.as_ref().is_some_and(|extra| extra.is_refusing[which]);
+        let was_refusing = self
+            .extra
+            .as_ref()
+            .is_some_and(|extra| extra.is_refusing[which]);
         // An account that continues to send is refused until much of its budget has recovered. Otherwise it would be
         // slowed down without end.
         let is_refusing = match was_refusing {
-            true => !bucket.wait_time(rate.tokens / RECOVERY_DIVISOR, rate, now).is_zero(),
+            true => !bucket
+                .wait_time(rate.tokens / RECOVERY_DIVISOR, rate, now)
+                .is_zero(),
             false => wait > DEBT_MAX,
         };
         if is_refusing != was_refusing {
@@ -160,7 +181,12 @@ impl Budget {
         if is_logged {
             extra.next_log_at = now + LOG_INTERVAL;
         }
-        BudgetExcess { account, limit, is_refused, is_logged }
+        BudgetExcess {
+            account,
+            limit,
+            is_refused,
+            is_logged,
+        }
     }
 
     /// Counts a stanza that a limit has refused, and pauses its socket. After thousands, returns the error that ends the stream.
@@ -176,14 +202,21 @@ impl Budget {
         // The pause grows with the number of recent refusals, up to a factor of eleven.
         let times = 1 + refusals.full_at().saturating_sub(now).min(MINUTE).as_secs() / 6;
         let times = times.saturating_mul(connections as u64);
-        step.socket(socket, pause(PAUSE_AFTER_REFUSAL * u32::try_from(times).unwrap_or(u32::MAX)));
+        step.socket(
+            socket,
+            pause(PAUSE_AFTER_REFUSAL * u32::try_from(times).unwrap_or(u32::MAX)),
+        );
         let reason = "you keep sending although the server has refused thousands of your stanzas";
         is_flood.then(|| StreamError::with_text(StreamCondition::PolicyViolation, reason))
     }
 }
 
 /// Pauses the socket of a sender that is within its budget after `wait`. `false`: the stanza must be refused instead.
-pub(crate) fn slow_down<M: Machine>(socket: SocketId, wait: Duration, step: &mut Step<'_, M>) -> bool {
+pub(crate) fn slow_down<M: Machine>(
+    socket: SocketId,
+    wait: Duration,
+    step: &mut Step<'_, M>,
+) -> bool {
     if wait <= DEBT_MAX {
         step.socket(socket, pause(wait.min(PAUSE_MAX)));
     }
@@ -228,7 +261,10 @@ impl Session {
             return charged;
         }
         // Other answers count like messages. The server does not track whether they belong to a request.
-        let is_message = matches!(stanza.kind, Kind::Message(_) | Kind::Iq(IqType::Result | IqType::Error));
+        let is_message = matches!(
+            stanza.kind,
+            Kind::Message(_) | Kind::Iq(IqType::Result | IqType::Error)
+        );
         let now = Duration::from_millis(step.now.0);
         let (cost, rate) = match is_message {
             true => (stanza.content_bytes() as u64, message_rate(limits)),
@@ -244,16 +280,27 @@ impl Session {
         if is_message && wait <= DEBT_MAX {
             self.transient.unstored.add(cost, step.now);
         }
-        let copies = if is_message { self.copy_cost(stanza) } else { 0 };
+        let copies = if is_message {
+            self.copy_cost(stanza)
+        } else {
+            0
+        };
         let wait_for_work = match copies {
             0 => Duration::ZERO,
-            copies => self.transient.budget.charge(false, copies, &work_rate(limits), now),
+            copies => self
+                .transient
+                .budget
+                .charge(false, copies, &work_rate(limits), now),
         };
         if wait.max(wait_for_work).is_zero() {
             return Ok(());
         }
         let is_too_long = is_message && wait >= wait_for_work;
-        let limit = if is_too_long { "sent_bytes_per_minute_max" } else { "work_per_minute_max" };
+        let limit = if is_too_long {
+            "sent_bytes_per_minute_max"
+        } else {
+            "work_per_minute_max"
+        };
         self.throttle_or_refuse(sid, limit, wait.max(wait_for_work), step)
     }
 
@@ -265,33 +312,52 @@ impl Session {
         wait: Duration,
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
-        let is_refused = !self.resource(sid).is_some_and(|client| slow_down(client.socket, wait, step));
-        step.out.budget_excess =
-            Some(self.transient.budget.excess(self.address.clone(), limit, is_refused, step));
+        let is_refused = !self
+            .resource(sid)
+            .is_some_and(|client| slow_down(client.socket, wait, step));
+        step.out.budget_excess = Some(self.transient.budget.excess(
+            self.address.clone(),
+            limit,
+            is_refused,
+            step,
+        ));
         if is_refused {
             self.count_refusal(sid, step);
             let text = match limit {
                 DAILY_LIMIT => {
                     "You have sent as much as this server allows in a day. Please try again later."
                 }
-                _ => "You have exceeded the rate limit of this server. Please try again in a minute.",
+                _ => {
+                    "You have exceeded the rate limit of this server. Please try again in a minute."
+                }
             };
-            return Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
+            return Err(Condition::ResourceConstraint
+                .text(text)
+                .of_type(ErrorType::Wait));
         }
         Ok(())
     }
 
     /// Counts a stanza that a limit has refused. Thousands of refusals end the stream.
     fn count_refusal(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some(socket) = self.resource(sid).map(|client| client.socket) else { return };
-        if let Some(reason) = self.transient.budget.count_refusal(socket, self.resources.len(), step) {
+        let Some(socket) = self.resource(sid).map(|client| client.socket) else {
+            return;
+        };
+        if let Some(reason) =
+            self.transient
+                .budget
+                .count_refusal(socket, self.resources.len(), step)
+        {
             self.end(sid, reason, step);
         }
     }
 
     /// Charges work whose cost is only known afterwards. The debt has a limit, because one request of an honest user can cost much.
     pub fn charge_work(&mut self, points: u64, env: &Env<'_>) {
-        let (now, rate) = (Duration::from_millis(env.now.0), work_rate(&env.options.limits));
+        let (now, rate) = (
+            Duration::from_millis(env.now.0),
+            work_rate(&env.options.limits),
+        );
         let per_minute = rate.tokens * (MINUTE.as_secs() / WORK_PERIOD.as_secs());
         let (is_exempt, work) = (self.is_exempt(env), &mut self.transient.budget.work);
         if !is_exempt && work.wait_time(0, &rate, now) < MINUTE {
@@ -301,7 +367,10 @@ impl Session {
 
     /// Charges work that follows from a message, unless the account is far over its budget. Then the work is not done.
     pub fn try_charge_work(&mut self, points: u64, env: &Env<'_>) -> bool {
-        let (now, rate) = (Duration::from_millis(env.now.0), work_rate(&env.options.limits));
+        let (now, rate) = (
+            Duration::from_millis(env.now.0),
+            work_rate(&env.options.limits),
+        );
         let (is_exempt, work) = (self.is_exempt(env), &mut self.transient.budget.work);
         let may = work.wait_time(0, &rate, now) <= DEBT_MAX;
         if may && !is_exempt {
@@ -350,14 +419,18 @@ impl Session {
     /// online gets unanswered subscription requests and the last items of all nodes.
     pub(super) fn charge_notifications(&mut self, effects: &[Effect<Self>], env: &Env<'_>) {
         let delivered = effects.iter().filter_map(|effect| match effect {
-            Effect::Socket(_, ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza)) => Some(stanza),
+            Effect::Socket(_, ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza)) => {
+                Some(stanza)
+            }
             _ => None,
         });
         let request = Kind::Presence(PresenceType::Subscribe);
-        let is_free = delivered.clone().any(|stanza| stanza.kind == request) && self.try_free_login(env);
+        let is_free =
+            delivered.clone().any(|stanza| stanza.kind == request) && self.try_free_login(env);
         let delivered = delivered.filter(|stanza| !is_free || stanza.kind != request);
-        let (count, bytes) = delivered
-            .fold((0, 0), |(count, bytes), stanza| (count + 1, bytes + stanza.content_bytes() as u64));
+        let (count, bytes) = delivered.fold((0, 0), |(count, bytes), stanza| {
+            (count + 1, bytes + stanza.content_bytes() as u64)
+        });
         let points = count / points::STANZAS + bytes / points::SENT_BYTES;
         if points > 0 {
             self.charge_work(points, env);
@@ -368,10 +441,12 @@ impl Session {
     /// server itself answers for domains, accounts and rooms.
     pub(super) fn charge_answer(&mut self, stanza: &Stanza, env: &Env<'_>) {
         let points = stanza.inner.len() as u64 / points::SENT_BYTES;
-        let is_of_server =
-            |from: &Jid| from.resource().is_none() && env.options.remote(from.domain().as_str()).is_none();
-        let is_answer =
-            || stanza.kind == Kind::Iq(IqType::Result) && stanza.from.as_ref().is_none_or(is_of_server);
+        let is_of_server = |from: &Jid| {
+            from.resource().is_none() && env.options.remote(from.domain().as_str()).is_none()
+        };
+        let is_answer = || {
+            stanza.kind == Kind::Iq(IqType::Result) && stanza.from.as_ref().is_none_or(is_of_server)
+        };
         let is_push = || {
             let is_change =
                 stanza.kind == Kind::Iq(IqType::Set) || stanza.facts.contains(Facts::PUBSUB_EVENT);
@@ -391,7 +466,9 @@ impl Session {
     /// Whether a client may get so many bytes of unacknowledged stanzas again now.
     pub(super) fn may_replay(&mut self, bytes: usize, env: &Env<'_>) -> bool {
         let extra = self.transient.budget.extra.get_or_insert_default();
-        extra.replayed.take(bytes as u64, &REPLAYED, Duration::from_millis(env.now.0))
+        extra
+            .replayed
+            .take(bytes as u64, &REPLAYED, Duration::from_millis(env.now.0))
     }
 
     /// The cost of a stanza other than a message, in points.
@@ -400,7 +477,10 @@ impl Session {
         let more = match stanza.kind {
             Kind::Message(_) | Kind::Iq(IqType::Result | IqType::Error) => 0,
             Kind::Presence(kind) if stanza.to.is_none() => {
-                let is_away = || self.resource(sid).is_some_and(|resource| !resource.is_available());
+                let is_away = || {
+                    self.resource(sid)
+                        .is_some_and(|resource| !resource.is_available())
+                };
                 let asked = if kind == PresenceType::Available && is_away() {
                     self.roster.len_max() as u64
                 } else {
@@ -409,7 +489,9 @@ impl Session {
                 let first = asked.min(points::FIRST_CONTACTS);
                 1 + first * points::CONTACT + contacts + self.copy_cost(stanza)
             }
-            Kind::Presence(PresenceType::Available) if stanza.facts.contains(Facts::MUC) => points::JOIN,
+            Kind::Presence(PresenceType::Available) if stanza.facts.contains(Facts::MUC) => {
+                points::JOIN
+            }
             Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => points::QUERY,
             Kind::Presence(_) => points::WRITE,
             Kind::Iq(kind) => {
@@ -440,12 +522,18 @@ impl Session {
 }
 
 fn message_rate(limits: &Limits) -> Rate {
-    Rate { tokens: limits.sent_bytes_per_minute_max as u64, period: MINUTE }
+    Rate {
+        tokens: limits.sent_bytes_per_minute_max as u64,
+        period: MINUTE,
+    }
 }
 
 fn work_rate(limits: &Limits) -> Rate {
     let tokens = limits.work_per_minute_max as u64 * WORK_PERIOD.as_secs() / MINUTE.as_secs();
-    Rate { tokens, period: WORK_PERIOD }
+    Rate {
+        tokens,
+        period: WORK_PERIOD,
+    }
 }
 
 /// Checks the length of the id, and the size of a presence. The server keeps a presence and sends it to many receivers.

@@ -25,14 +25,24 @@ enum Destination {
 
 impl Session {
     /// Handles a stanza from a client of the account, or defers it.
-    pub(super) fn on_client_stanza(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn on_client_stanza(
+        &mut self,
+        sid: SessionId,
+        stanza: Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
         if let Some(stanza) = self.pace(sid, stanza, step) {
             self.handle_admitted(sid, stanza, step);
         }
     }
 
     /// Handles a client's stanza that flow control has admitted.
-    pub(super) fn handle_admitted(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn handle_admitted(
+        &mut self,
+        sid: SessionId,
+        stanza: Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
         let first = step.out.effects.len();
         self.handle_client(sid, stanza, false, step);
         self.charge_notifications(step.out.effects.get(first..).unwrap_or_default(), step);
@@ -46,7 +56,9 @@ impl Session {
         is_closing: bool,
         step: &mut Step<'_, Self>,
     ) {
-        let Some(resource) = self.resource(sid) else { return };
+        let Some(resource) = self.resource(sid) else {
+            return;
+        };
         // Subscriptions are between accounts (RFC 6121 §3.1.2), all else is between clients (RFC 6120 §8.1.2.1).
         stanza.from = Some(match verb(&stanza) {
             Some(_) => self.address.clone().into(),
@@ -63,9 +75,9 @@ impl Session {
             let text = "A request needs an id and a payload.";
             return self.bounce(sid, &stanza, Condition::BadRequest.text(text), step);
         }
-        if let Err(error) =
-            write_queue::check(&stanza, step.queue, || self.commit(Change::InputRecorded, step))
-        {
+        if let Err(error) = write_queue::check(&stanza, step.queue, || {
+            self.commit(Change::InputRecorded, step)
+        }) {
             return self.bounce(sid, &stanza, error, step);
         }
         if let Err(error) = crate::events::admit_sent(self, &stanza, step.options) {
@@ -80,7 +92,10 @@ impl Session {
         if let Err(error) = charged.and_then(|()| self.restrict_guest(&mut stanza, step)) {
             return self.bounce(sid, &stanza, error, step);
         }
-        match filter_and_announce(&mut Cx::new(address_kind, self, Some(sid), step), &mut stanza) {
+        match filter_and_announce(
+            &mut Cx::new(address_kind, self, Some(sid), step),
+            &mut stanza,
+        ) {
             Verdict::Pass => {}
             Verdict::Drop => return,
             Verdict::Refuse(error) => return self.bounce(sid, &stanza, error, step),
@@ -94,7 +109,9 @@ impl Session {
                     self.bounce(sid, &stanza, error, step);
                 }
             }
-            (_, Destination::Host(HostKind::PubSub)) if needs_service(&stanza, step) => step.route(stanza),
+            (_, Destination::Host(HostKind::PubSub)) if needs_service(&stanza, step) => {
+                step.route(stanza)
+            }
             (Kind::Iq(_), Destination::Host(host)) => self.answer(host.into(), &stanza, step),
             (Kind::Message(kind), Destination::Host(_)) => {
                 // RFC 6121 §8.4: the server itself accepts no messages.
@@ -120,8 +137,10 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         crate::events::admit_sent(self, &message, step.options)?;
-        let (address_kind, destination) =
-            (self.address_kind(message.to.as_ref(), step), self.destination(message.to.as_ref(), step));
+        let (address_kind, destination) = (
+            self.address_kind(message.to.as_ref(), step),
+            self.destination(message.to.as_ref(), step),
+        );
         match filter_and_announce(&mut Cx::new(address_kind, self, None, step), &mut message) {
             Verdict::Pass if destination == Destination::Own => self.handle_inbound(message, step),
             Verdict::Pass => step.route(message),
@@ -147,34 +166,58 @@ impl Session {
         error: impl Into<StanzaError>,
         step: &mut Step<'_, Self>,
     ) {
-        let (Some(mut error), Some(resource)) = (stanza.error(error), self.resource(sid)) else { return };
+        let (Some(mut error), Some(resource)) = (stanza.error(error), self.resource(sid)) else {
+            return;
+        };
         error.to = Some(resource.jid.clone().into());
-        error.from.get_or_insert_with(|| self.address.clone().into());
+        error
+            .from
+            .get_or_insert_with(|| self.address.clone().into());
         self.deliver(sid, error, step);
     }
 
     fn destination(&self, to: Option<&Jid>, env: &Env<'_>) -> Destination {
-        let Some(to) = to else { return Destination::Own };
+        let Some(to) = to else {
+            return Destination::Own;
+        };
         if self.is_own(to) {
             return Destination::Own;
         }
-        let host = if to.node().is_none() { env.options.host(to.domain().as_str()) } else { None };
+        let host = if to.node().is_none() {
+            env.options.host(to.domain().as_str())
+        } else {
+            None
+        };
         host.map_or(Destination::Other, Destination::Host)
     }
 
     /// Checks a stanza that the account sends by itself to an address of the user's choice, as if a client had sent it.
     pub fn may_send(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> bool {
-        let is_isolated = stanza.to.as_ref().is_some_and(|to| self.is_isolated_from(to, step));
-        let mut cx = Cx::new(self.address_kind(stanza.to.as_ref(), step), self, None, step);
+        let is_isolated = stanza
+            .to
+            .as_ref()
+            .is_some_and(|to| self.is_isolated_from(to, step));
+        let mut cx = Cx::new(
+            self.address_kind(stanza.to.as_ref(), step),
+            self,
+            None,
+            step,
+        );
         !is_isolated
-            && cx.step.features.filter(Filter::FromClient, &mut cx, &mut stanza.clone()) == Verdict::Pass
+            && cx
+                .step
+                .features
+                .filter(Filter::FromClient, &mut cx, &mut stanza.clone())
+                == Verdict::Pass
     }
 
     /// The kind of an address, for features.
     pub(super) fn address_kind(&self, to: Option<&Jid>, env: &Env<'_>) -> AddressKind {
         match (self.destination(to, env), to) {
             (Destination::Host(host), _) => host.into(),
-            (Destination::Other, Some(to)) if env.options.conference(to.domain().as_str()).is_some() => {
+            (Destination::Other, Some(to))
+                if env.options.conference(to.domain().as_str()).is_some() =>
+            {
                 AddressKind::Room
             }
             (Destination::Own | Destination::Other, _) => AddressKind::Account,
@@ -193,7 +236,12 @@ fn filter_and_announce(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 
 /// Whether the session cannot answer a stanza to a publish-subscribe service. Only the primary site stores the lists of nodes.
 fn needs_service(stanza: &Stanza, env: &Env<'_>) -> bool {
-    let reads_lists = || stanza.payload.as_ref().is_some_and(|payload| *payload.ns != *ns::DISCO_INFO);
+    let reads_lists = || {
+        stanza
+            .payload
+            .as_ref()
+            .is_some_and(|payload| *payload.ns != *ns::DISCO_INFO)
+    };
     PubsubNode::name_in(stanza).is_some() || !env.options.sites.is_primary() && reads_lists()
 }
 

@@ -28,12 +28,19 @@ impl State for Closing {
 impl Resource {
     /// Whether the client may be gone, so that a stanza for it would be lost.
     pub(super) fn is_closing(&self) -> bool {
-        self.managed.is_none() && self.features.get::<Closing>().is_some_and(|closing| closing.0)
+        self.managed.is_none()
+            && self
+                .features
+                .get::<Closing>()
+                .is_some_and(|closing| closing.0)
     }
 
     /// Whether the resource counts as absent for this stanza. Answers to its own last stanzas still reach it.
     pub(super) fn is_absent_for(&self, stanza: &Stanza) -> bool {
-        let is_message = matches!(stanza.kind, Kind::Message(MessageType::Chat | MessageType::Normal));
+        let is_message = matches!(
+            stanza.kind,
+            Kind::Message(MessageType::Chat | MessageType::Normal)
+        );
         self.is_closing()
             && (stanza.is_request() || is_message && !stanza.facts.contains(Facts::RESULT))
             && stanza.from.as_ref().is_none_or(|from| self.jid != *from)
@@ -53,11 +60,22 @@ impl Resource {
 impl Session {
     /// The connection whose session the request would end, while that connection may still repeat stanzas.
     pub(super) fn repeating_holder(&self, ask: &SessionRequest, env: &Env<'_>) -> Option<SocketId> {
-        let SessionRequest::Bind { resource, inline, .. } = ask else { return None };
+        let SessionRequest::Bind {
+            resource, inline, ..
+        } = ask
+        else {
+            return None;
+        };
         let name = resource.as_deref();
-        let is_replaced = |it: &&Resource| name.is_some_and(|name| it.is_replaced_by(name, inline.is_some()));
+        let is_replaced =
+            |it: &&Resource| name.is_some_and(|name| it.is_replaced_by(name, inline.is_some()));
         let evicted = self.eviction_candidate(name, inline.is_some(), env);
-        let holder = self.resources.iter().filter(is_replaced).chain(evicted).find(|it| it.is_attached())?;
+        let holder = self
+            .resources
+            .iter()
+            .filter(is_replaced)
+            .chain(evicted)
+            .find(|it| it.is_attached())?;
         (env.now < self.transient.repetitions_until).then_some(holder.socket)
     }
 }

@@ -62,7 +62,10 @@ impl UnstoredUsage {
 }
 
 fn rate(limits: &Limits) -> Rate {
-    Rate { tokens: limits.sent_bytes_per_day_max as u64, period: DAY }
+    Rate {
+        tokens: limits.sent_bytes_per_day_max as u64,
+        period: DAY,
+    }
 }
 
 impl Session {
@@ -77,7 +80,9 @@ impl Session {
     /// Whether the account can send a message of this size today.
     pub(super) fn fits_daily_quota(&self, bytes: u64, env: &Env<'_>) -> bool {
         let (now, rate) = (Duration::from_millis(env.date.0), rate(&env.options.limits));
-        self.daily_budget(env).wait_time(self.transient.unstored.bytes + bytes, &rate, now).is_zero()
+        self.daily_budget(env)
+            .wait_time(self.transient.unstored.bytes + bytes, &rate, now)
+            .is_zero()
     }
 
     /// Stores the budget when it is due.
@@ -86,8 +91,15 @@ impl Session {
             return;
         }
         let UnstoredUsage { bytes, .. } = std::mem::take(&mut self.transient.unstored);
-        let mut sent = DailyUsage { budget: self.daily_budget(step), charged_at: step.date };
-        sent.budget.charge(bytes, &rate(&step.options.limits), Duration::from_millis(step.date.0));
+        let mut sent = DailyUsage {
+            budget: self.daily_budget(step),
+            charged_at: step.date,
+        };
+        sent.budget.charge(
+            bytes,
+            &rate(&step.options.limits),
+            Duration::from_millis(step.date.0),
+        );
         Cx::of_account(self, step).persist::<DailyUsage>(&sent);
     }
 }

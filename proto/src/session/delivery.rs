@@ -8,7 +8,9 @@ use crate::hooks::{AddressKind, Cx, Delivery, Event, Filter, Responder, Verdict}
 use crate::machine::{Env, Machine, SessionId, Step, store_error};
 use crate::ns;
 use crate::sm_queue::ends_with_session;
-use crate::stanza::{Condition, ErrorType, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError};
+use crate::stanza::{
+    Condition, ErrorType, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError,
+};
 use crate::write_queue::{self, QueueState};
 
 /// The result of the delivery rules for a stanza.
@@ -36,12 +38,16 @@ pub fn decide_delivery(
     if !exists {
         return decide_for_missing_account(kind, resource);
     }
-    let Some(name) = resource else { return decide_for_bare_jid(kind, resources) };
+    let Some(name) = resource else {
+        return decide_for_bare_jid(kind, resources);
+    };
     // Subscriptions and probes are for the account, also if they name a resource (§3.1.3, §4.3.2).
     if let Kind::Presence(PresenceType::Available | PresenceType::Unavailable | PresenceType::Error)
     | Kind::Message(_)
     | Kind::Iq(_) = kind
-        && let Some(found) = resources.iter().find(|resource| resource.jid.resource().as_str() == name)
+        && let Some(found) = resources
+            .iter()
+            .find(|resource| resource.jid.resource().as_str() == name)
     {
         return DeliveryDecision::Deliver(vec![found.sid]); // §8.5.3.1
     }
@@ -56,11 +62,13 @@ fn decide_for_absent_resource(kind: Kind, resources: &[Resource]) -> DeliveryDec
             DeliveryDecision::Refuse(Condition::ServiceUnavailable)
         }
         Kind::Message(MessageType::Headline | MessageType::Error) => DeliveryDecision::Drop,
-        Kind::Presence(PresenceType::Available | PresenceType::Unavailable | PresenceType::Error) => {
-            DeliveryDecision::Drop
-        }
+        Kind::Presence(
+            PresenceType::Available | PresenceType::Unavailable | PresenceType::Error,
+        ) => DeliveryDecision::Drop,
         Kind::Presence(_) => DeliveryDecision::Server,
-        Kind::Iq(IqType::Get | IqType::Set) => DeliveryDecision::Refuse(Condition::ServiceUnavailable),
+        Kind::Iq(IqType::Get | IqType::Set) => {
+            DeliveryDecision::Refuse(Condition::ServiceUnavailable)
+        }
         Kind::Iq(IqType::Result | IqType::Error) => DeliveryDecision::Drop,
     }
 }
@@ -83,17 +91,30 @@ fn decide_for_missing_account(kind: Kind, resource: Option<&str>) -> DeliveryDec
 /// §8.5.2: the address is bare.
 fn decide_for_bare_jid(kind: Kind, resources: &[Resource]) -> DeliveryDecision {
     let sids = |wanted: fn(&Resource) -> bool| -> Vec<SessionId> {
-        resources.iter().filter(|resource| wanted(resource)).map(|resource| resource.sid).collect()
+        resources
+            .iter()
+            .filter(|resource| wanted(resource))
+            .map(|resource| resource.sid)
+            .collect()
     };
     let or = |found: Vec<SessionId>, none: DeliveryDecision| {
-        if found.is_empty() { none } else { DeliveryDecision::Deliver(found) }
+        if found.is_empty() {
+            none
+        } else {
+            DeliveryDecision::Deliver(found)
+        }
     };
     match kind {
-        Kind::Message(MessageType::Normal | MessageType::Chat) => {
-            or(sids(Resource::wants_messages), DeliveryDecision::StoreOffline)
+        Kind::Message(MessageType::Normal | MessageType::Chat) => or(
+            sids(Resource::wants_messages),
+            DeliveryDecision::StoreOffline,
+        ),
+        Kind::Message(MessageType::Headline) => {
+            or(sids(Resource::wants_messages), DeliveryDecision::Drop)
         }
-        Kind::Message(MessageType::Headline) => or(sids(Resource::wants_messages), DeliveryDecision::Drop),
-        Kind::Message(MessageType::Groupchat) => DeliveryDecision::Refuse(Condition::ServiceUnavailable),
+        Kind::Message(MessageType::Groupchat) => {
+            DeliveryDecision::Refuse(Condition::ServiceUnavailable)
+        }
         Kind::Message(MessageType::Error) => DeliveryDecision::Drop,
         Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => {
             or(sids(Resource::is_available), DeliveryDecision::Drop)
@@ -122,21 +143,25 @@ impl Session {
         if step.arrival.is_some() && self.handle_comparison(&stanza, step) {
             return;
         }
-        let caused_load = self.transient.is_just_loaded && stanza.kind == Kind::Presence(PresenceType::Probe);
+        let caused_load =
+            self.transient.is_just_loaded && stanza.kind == Kind::Presence(PresenceType::Probe);
         if self.exists || stanza.is_answer() || caused_load {
             return self.handle_inbound(stanza, step);
         }
         // The account may have been created after this machine was loaded.
-        step.query(AccountQuery::state(&self.address), move |session, reply, step| match reply {
-            Ok(credentials) => {
-                if let Some(credentials) = credentials.filter(|_| !session.exists) {
-                    session.created(&credentials, step);
+        step.query(
+            AccountQuery::state(&self.address),
+            move |session, reply, step| match reply {
+                Ok(credentials) => {
+                    if let Some(credentials) = credentials.filter(|_| !session.exists) {
+                        session.created(&credentials, step);
+                    }
+                    session.handle_inbound(stanza, step);
                 }
-                session.handle_inbound(stanza, step);
-            }
-            Err(_) if step.is_replay() => {}
-            Err(error) => step.refuse(&stanza, store_error(&error)),
-        });
+                Err(_) if step.is_replay() => {}
+                Err(error) => step.refuse(&stanza, store_error(&error)),
+            },
+        );
     }
 
     /// Handles a stanza to this account: first the filters, then the delivery rules.
@@ -145,13 +170,16 @@ impl Session {
             return;
         }
         // The step of a replay can also release deferred stanzas of the account's clients.
-        let replayed_from =
-            stanza.from.as_ref().filter(|from| step.is_replay() && !self.is_own(from)).cloned();
+        let replayed_from = stanza
+            .from
+            .as_ref()
+            .filter(|from| step.is_replay() && !self.is_own(from))
+            .cloned();
         let (kind, first) = (stanza.kind, step.out.effects.len());
         match stanza.kind {
-            Kind::Message(_) => {
-                self.with_shared_delivery(step, |session, step| session.filter_and_deliver(stanza, step))
-            }
+            Kind::Message(_) => self.with_shared_delivery(step, |session, step| {
+                session.filter_and_deliver(stanza, step)
+            }),
             // No filter applies, because a user can block the server's address.
             Kind::Iq(_) if step.options.is_node_request(&stanza) => {
                 self.answer(AddressKind::Account, &stanza, step)
@@ -169,10 +197,16 @@ impl Session {
 
     /// The result of the delivery rules for a stanza to this account.
     pub fn delivery_decision(&self, stanza: &Stanza, env: &Env<'_>) -> DeliveryDecision {
-        let name = stanza.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
+        let name = stanza
+            .to
+            .as_ref()
+            .and_then(|to| to.resource())
+            .map(|resource| resource.as_str());
         let kind = self.delivery_kind(stanza, env);
         match name.and_then(|name| self.resource_named(name)) {
-            Some(found) if found.is_absent_for(stanza) => decide_for_absent_resource(kind, &self.resources),
+            Some(found) if found.is_absent_for(stanza) => {
+                decide_for_absent_resource(kind, &self.resources)
+            }
             _ => decide_delivery(kind, self.exists, name, &self.resources),
         }
     }
@@ -190,7 +224,8 @@ impl Session {
         if self.ends_no_occupancy(&stanza, step) {
             return;
         }
-        let is_stale = Self::is_stale_leave_confirmation(&stanza) && !self.is_for_occupant(&stanza, step)
+        let is_stale = Self::is_stale_leave_confirmation(&stanza)
+            && !self.is_for_occupant(&stanza, step)
             || self.is_stale_room_presence(&stanza, step);
         if stanza.to.is_none() || stanza.from.is_none() || is_stale {
             return crate::events::on_stale_presence(&mut Cx::of_account(self, step), &stanza);
@@ -198,17 +233,27 @@ impl Session {
         if let Err(error) = self.check_queues(&stanza, step) {
             return self.refuse_message(&stanza, error, step);
         }
-        if stanza.from.as_ref().is_some_and(|from| self.is_isolated_from(from, step)) {
+        if stanza
+            .from
+            .as_ref()
+            .is_some_and(|from| self.is_isolated_from(from, step))
+        {
             return step.refuse(&stanza, Condition::ServiceUnavailable);
         }
         if !self.may_receive(&stanza, step) {
             let text = "This message was not delivered: the recipient gets too many at the moment.";
-            let error = Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait);
+            let error = Condition::ResourceConstraint
+                .text(text)
+                .of_type(ErrorType::Wait);
             return self.refuse_message(&stanza, error, step);
         }
         let sid = self.sid_of_sender(&stanza);
         let mut cx = Cx::new(AddressKind::Account, self, sid, step);
-        match cx.step.features.filter(Filter::ToAccount, &mut cx, &mut stanza) {
+        match cx
+            .step
+            .features
+            .filter(Filter::ToAccount, &mut cx, &mut stanza)
+        {
             Verdict::Pass => {}
             Verdict::Drop => return,
             Verdict::Refuse(error) => return step.refuse(&stanza, error),
@@ -218,21 +263,26 @@ impl Session {
             DeliveryDecision::Deliver(sids) => {
                 // A client that is in no room can get a message for an earlier session, before its stream is managed. The replica
                 // must record the delivery, or a new owner would repeat it.
-                let is_in_no_room =
-                    |sid: &SessionId| self.resource(*sid).is_some_and(|client| client.directed.is_empty());
+                let is_in_no_room = |sid: &SessionId| {
+                    self.resource(*sid)
+                        .is_some_and(|client| client.directed.is_empty())
+                };
                 // The same holds during an outage of the store, after which a room can repeat many messages.
                 if stanza.kind == Kind::Message(MessageType::Groupchat)
                     && (step.queue != QueueState::Normal || sids.iter().any(is_in_no_room))
                 {
                     self.commit(Change::InputRecorded, step);
                 }
-                sids.iter().for_each(|sid| self.track_nickname(*sid, &stanza, step));
+                sids.iter()
+                    .for_each(|sid| self.track_nickname(*sid, &stanza, step));
                 if step.options.sites.is_enabled() && !self.track_presence(&sids, &stanza, step) {
                     return;
                 }
                 self.deliver_to_sessions(sids, &stanza, step)
             }
-            DeliveryDecision::StoreOffline => self.store_offline(stanza.clone(), step).then(Vec::new),
+            DeliveryDecision::StoreOffline => {
+                self.store_offline(stanza.clone(), step).then(Vec::new)
+            }
             DeliveryDecision::Refuse(_) if matches!(stanza.kind, Kind::Message(_)) => {
                 self.refuse_message(&stanza, recipient_unavailable(), step);
                 None
@@ -251,13 +301,24 @@ impl Session {
             }
         };
         let mut cx = Cx::new(AddressKind::Account, self, sid, step);
-        cx.delivery = Delivery { is_refused: delivered.is_none(), ..delivery };
-        cx.step.features.run_hooks(&mut cx, &Event::Delivered(&stanza, &delivered.unwrap_or_default()));
+        cx.delivery = Delivery {
+            is_refused: delivered.is_none(),
+            ..delivery
+        };
+        cx.step.features.run_hooks(
+            &mut cx,
+            &Event::Delivered(&stanza, &delivered.unwrap_or_default()),
+        );
     }
 
     /// Refuses a message that no client received. The `by` attribute names the account, so that a room can distinguish
     /// this error from an error of the client.
-    pub(super) fn refuse_message(&mut self, message: &Stanza, error: StanzaError, step: &mut Step<'_, Self>) {
+    pub(super) fn refuse_message(
+        &mut self,
+        message: &Stanza,
+        error: StanzaError,
+        step: &mut Step<'_, Self>,
+    ) {
         // If this owner dies, the next owner must not deliver the message to a later session.
         if self.exists {
             self.commit(Change::InputRecorded, step);
@@ -283,8 +344,11 @@ impl Session {
         // §10.1). Stored messages go to all readers, so only a message for all readers can wait.
         // The backlog of another site also waits in the store, while a client has much to read.
         let is_backlog = step.arrival.is_some_and(|arrival| arrival.is_backlog) && !self.anonymous;
-        let must_wait = self.has_older_messages(step) || is_backlog && self.has_slow_reader(&sids, step);
-        let queues = must_wait && classify(stanza).is_for_offline_store() && sids == self.message_receivers();
+        let must_wait =
+            self.has_older_messages(step) || is_backlog && self.has_slow_reader(&sids, step);
+        let queues = must_wait
+            && classify(stanza).is_for_offline_store()
+            && sids == self.message_receivers();
         if queues && (is_backlog || self.fits_offline_store(stanza, step)) {
             return self.store_offline(stanza.clone(), step).then(Vec::new);
         }
@@ -311,11 +375,15 @@ impl Session {
 
     /// Delivers a stanza to a client of the account, through [`Filter::ToClient`].
     pub fn deliver(&mut self, sid: SessionId, mut stanza: Stanza, step: &mut Step<'_, Self>) {
-        if step.out.delivered.contains(&sid) && self.transient.delivery.id == 0 && ends_with_session(&stanza)
+        if step.out.delivered.contains(&sid)
+            && self.transient.delivery.id == 0
+            && ends_with_session(&stanza)
         {
             return;
         }
-        let Some(is_hidden) = self.resource(sid).map(|client| is_hidden_from(&mut stanza, &client.jid))
+        let Some(is_hidden) = self
+            .resource(sid)
+            .map(|client| is_hidden_from(&mut stanza, &client.jid))
         else {
             return;
         };
@@ -323,7 +391,13 @@ impl Session {
         self.transient.windows.note(sid, &stanza, step.now);
         let mut cx = Cx::new(AddressKind::Account, self, Some(sid), step);
         // This refusal concerns one client only, so the sender is not told.
-        if !is_hidden && cx.step.features.filter(Filter::ToClient, &mut cx, &mut stanza) == Verdict::Pass {
+        if !is_hidden
+            && cx
+                .step
+                .features
+                .filter(Filter::ToClient, &mut cx, &mut stanza)
+                == Verdict::Pass
+        {
             self.write(sid, stanza, step);
         }
     }
@@ -331,7 +405,10 @@ impl Session {
     /// The session that sent a stanza, if it belongs to this account.
     pub(super) fn sid_of_sender(&self, stanza: &Stanza) -> Option<SessionId> {
         let from = stanza.from.as_ref()?;
-        self.resources.iter().find(|resource| resource.jid == *from).map(|resource| resource.sid)
+        self.resources
+            .iter()
+            .find(|resource| resource.jid == *from)
+            .map(|resource| resource.sid)
     }
 }
 
@@ -341,5 +418,11 @@ pub fn carbon_original(carbon: &Stanza, account: &jid::BareJid) -> Option<Stanza
         return None;
     }
     let received = carbon.child("received", ns::CARBONS)?;
-    Stanza::from_element(received.get_child("forwarded", ns::FORWARD)?.children().next()?).ok()
+    Stanza::from_element(
+        received
+            .get_child("forwarded", ns::FORWARD)?
+            .children()
+            .next()?,
+    )
+    .ok()
 }

@@ -28,16 +28,26 @@ impl Session {
         if is_local_room && step.options.sites.is_enabled() {
             self.begin_joined_rooms(sid, step);
         }
-        let Some(resource) = self.resource(sid) else { return };
+        let Some(resource) = self.resource(sid) else {
+            return;
+        };
         let is_tracked = resource.directed.contains(&to);
-        let mut stale = if is_local_room { self.other_nicknames(sid, &to) } else { vec![] };
+        let mut stale = if is_local_room {
+            self.other_nicknames(sid, &to)
+        } else {
+            vec![]
+        };
         // The current nickname stays until the room confirms a new one.
         let has_nickname = kind == PresenceType::Available && !is_tracked && !stale.is_empty();
         if has_nickname {
             stale.remove(0);
         }
         if kind == PresenceType::Available {
-            let factor = if self.is_exempt(step) { EXEMPT_FACTOR } else { 1 };
+            let factor = if self.is_exempt(step) {
+                EXEMPT_FACTOR
+            } else {
+                1
+            };
             let is_full = !has_nickname
                 && resource.directed.len() / factor >= step.options.limits.directed_presence_max;
             let gets_broadcast = resource.is_available() && self.receives_broadcasts(&to);
@@ -72,20 +82,29 @@ impl Session {
         is_ended: impl Fn(&Self, &Jid) -> bool,
         step: &mut Step<'_, Self>,
     ) {
-        let directed =
-            self.resources.iter().flat_map(|client| client.directed.iter().map(move |to| (client, to)));
+        let directed = self
+            .resources
+            .iter()
+            .flat_map(|client| client.directed.iter().map(move |to| (client, to)));
         let ended = directed.filter(|(_, to)| is_ended(self, to));
-        let ended: Vec<_> = ended.map(|(client, to)| (client.sid, client.jid.clone(), to.clone())).collect();
+        let ended: Vec<_> = ended
+            .map(|(client, to)| (client.sid, client.jid.clone(), to.clone()))
+            .collect();
         for (sid, from, to) in ended {
             self.commit(Change::Directed(sid, to.clone(), false), step);
-            step.route(Stanza::presence(PresenceType::Unavailable).with_from(from).with_to(to));
+            step.route(
+                Stanza::presence(PresenceType::Unavailable)
+                    .with_from(from)
+                    .with_to(to),
+            );
         }
     }
 
     /// Tells clients that their rooms were lost with a node, so that they can join again (XEP-0045 §11.1).
     pub(super) fn rooms_lost(&mut self, lost: &LostAddresses, step: &mut Step<'_, Self>) {
-        let is_lost =
-            |jid: &&Jid| step.options.conference(jid.domain().as_str()).is_some() && lost(&jid.to_bare());
+        let is_lost = |jid: &&Jid| {
+            step.options.conference(jid.domain().as_str()).is_some() && lost(&jid.to_bare())
+        };
         let of = |resource: &Resource| -> Vec<_> {
             let occupant_jids = resource.directed.iter().filter(is_lost);
             occupant_jids
@@ -95,28 +114,48 @@ impl Session {
         let occupant_jids: Vec<_> = self.resources.iter().flat_map(of).collect();
         for (sid, me, occupant_jid) in occupant_jids {
             self.commit(Change::Directed(sid, occupant_jid.clone(), false), step);
-            self.deliver(sid, room::room_lost_presence(occupant_jid).with_to(me), step);
+            self.deliver(
+                sid,
+                room::room_lost_presence(occupant_jid).with_to(me),
+                step,
+            );
         }
     }
 
     /// Keeps the nickname of a client equal to the one that it has in a room. A room can assign another nickname, or refuse
     /// one (XEP-0045 §7.2.2, §7.6).
-    pub(super) fn track_nickname(&mut self, sid: SessionId, presence: &Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn track_nickname(
+        &mut self,
+        sid: SessionId,
+        presence: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
         let is_confirmed = match presence.kind {
-            Kind::Presence(PresenceType::Available) if classify(presence).is_self_presence() => true,
+            Kind::Presence(PresenceType::Available) if classify(presence).is_self_presence() => {
+                true
+            }
             Kind::Presence(PresenceType::Error) => false,
             _ => return,
         };
-        let Some(occupant) = presence.from.as_ref().filter(|from| from.is_full()) else { return };
+        let Some(occupant) = presence.from.as_ref().filter(|from| from.is_full()) else {
+            return;
+        };
         let others = self.other_nicknames(sid, occupant);
-        let is_tracked = self.resource(sid).is_some_and(|client| client.directed.contains(occupant));
-        let is_conflict =
-            || presence.child("error", ns::CLIENT).is_some_and(|it| it.has_child("conflict", ns::STANZAS));
+        let is_tracked = self
+            .resource(sid)
+            .is_some_and(|client| client.directed.contains(occupant));
+        let is_conflict = || {
+            presence
+                .child("error", ns::CLIENT)
+                .is_some_and(|it| it.has_child("conflict", ns::STANZAS))
+        };
         if is_confirmed {
             if !is_tracked && !others.is_empty() {
                 self.commit(Change::Directed(sid, occupant.clone(), true), step);
             }
-            others.into_iter().for_each(|other| self.commit(Change::Directed(sid, other, false), step));
+            others
+                .into_iter()
+                .for_each(|other| self.commit(Change::Directed(sid, other, false), step));
         } else if is_tracked && (!others.is_empty() || is_conflict()) {
             self.commit(Change::Directed(sid, occupant.clone(), false), step);
         }
@@ -125,18 +164,30 @@ impl Session {
     /// Whether a room of another site shows an occupant to a client that has not asked to enter. After a cut, the room answers the
     /// request of an earlier session with the same address. The client would never learn that this session has left.
     pub(super) fn is_stale_room_presence(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
-        let (Some(_), Some(from), Some(to)) = (env.arrival, &stanza.from, &stanza.to) else { return false };
+        let (Some(_), Some(from), Some(to)) = (env.arrival, &stanza.from, &stanza.to) else {
+            return false;
+        };
         let is_in_room = |jid: &Jid| jid.node() == from.node() && jid.domain() == from.domain();
         stanza.kind == Kind::Presence(PresenceType::Available)
             && from.is_full()
             && env.options.conference(from.domain().as_str()).is_some()
-            && self.resources.iter().any(|it| it.jid == *to && !it.directed.iter().any(is_in_room))
+            && self
+                .resources
+                .iter()
+                .any(|it| it.jid == *to && !it.directed.iter().any(is_in_room))
     }
 
     /// The other addresses in the same room that have directed presence of a client, oldest first.
     fn other_nicknames(&self, sid: SessionId, occupant: &Jid) -> Vec<Jid> {
-        let is_in_room = |jid: &Jid| jid.node() == occupant.node() && jid.domain() == occupant.domain();
-        let directed = self.resource(sid).into_iter().flat_map(|resource| &resource.directed);
-        directed.filter(|jid| *jid != occupant && is_in_room(jid)).cloned().collect()
+        let is_in_room =
+            |jid: &Jid| jid.node() == occupant.node() && jid.domain() == occupant.domain();
+        let directed = self
+            .resource(sid)
+            .into_iter()
+            .flat_map(|resource| &resource.directed);
+        directed
+            .filter(|jid| *jid != occupant && is_in_room(jid))
+            .cloned()
+            .collect()
     }
 }

@@ -27,15 +27,20 @@ struct Rank {
 impl Rank {
     fn of(resource: &Resource, device_password: Option<&str>, now: ClusterTime) -> Self {
         let managed = resource.managed.as_deref();
-        let expiry = managed.and_then(|managed| managed.detached).map(|detached| detached.until);
+        let expiry = managed
+            .and_then(|managed| managed.detached)
+            .map(|detached| detached.until);
         let oldest_unacked = managed.and_then(|managed| managed.queue.front());
-        let silent_since =
-            oldest_unacked.map_or(now, |queued| queued.at.after_millis(SILENCE_MILLIS).min(now));
+        let silent_since = oldest_unacked.map_or(now, |queued| {
+            queued.at.after_millis(SILENCE_MILLIS).min(now)
+        });
 
         Self {
-            has_other_credential: device_password.is_some_and(|id| id_of(&resource.jid) != Some(id)),
+            has_other_credential: device_password
+                .is_some_and(|id| id_of(&resource.jid) != Some(id)),
             is_connected: resource.is_attached() && !resource.is_closing(),
-            has_pending_stanzas: managed.is_some_and(|managed| managed.received() != managed.inbound_handled),
+            has_pending_stanzas: managed
+                .is_some_and(|managed| managed.received() != managed.inbound_handled),
             due: expiry.unwrap_or(silent_since),
         }
     }
@@ -50,24 +55,36 @@ impl Session {
         is_inline: bool,
         env: &Env<'_>,
     ) -> Option<&Resource> {
-        let replaces = |name: &str| self.resources.iter().any(|it| it.is_replaced_by(name, is_inline));
+        let replaces = |name: &str| {
+            self.resources
+                .iter()
+                .any(|it| it.is_replaced_by(name, is_inline))
+        };
         if self.resources.len() < env.options.limits.resources_max || name.is_some_and(replaces) {
             return None;
         }
 
         let jid = name.and_then(|name| self.address.with_resource_str(name).ok());
         let device_password = jid.as_ref().and_then(|jid| id_of(jid));
-        self.resources.iter().min_by_key(|resource| Rank::of(resource, device_password, env.now))
+        self.resources
+            .iter()
+            .min_by_key(|resource| Rank::of(resource, device_password, env.now))
     }
 
     /// Ends one session if the account has no room for `jid`. Its unacknowledged messages are delivered again.
     pub(super) fn evict_for(&mut self, jid: &FullJid, is_inline: bool, step: &mut Step<'_, Self>) {
         let candidate = self.eviction_candidate(Some(jid.resource().as_str()), is_inline, step);
-        let Some(sid) = candidate.map(|resource| resource.sid) else { return };
+        let Some(sid) = candidate.map(|resource| resource.sid) else {
+            return;
+        };
 
         // Clients do not reconnect by themselves after `conflict`, so they do not evict each other in turn.
         let reason = "too many of your clients are connected, and another one has logged in";
         self.record_expiry(sid, step);
-        self.end(sid, StreamError::with_text(StreamCondition::Conflict, reason), step);
+        self.end(
+            sid,
+            StreamError::with_text(StreamCondition::Conflict, reason),
+            step,
+        );
     }
 }

@@ -24,22 +24,37 @@ impl Session {
     ///
     /// # Errors
     /// `not-allowed`: the stanza would reach another server, or register with a room.
-    pub(super) fn restrict_guest(&self, stanza: &mut Stanza, env: &Env<'_>) -> Result<(), StanzaError> {
+    pub(super) fn restrict_guest(
+        &self,
+        stanza: &mut Stanza,
+        env: &Env<'_>,
+    ) -> Result<(), StanzaError> {
         if !self.anonymous {
             return Ok(());
         }
-        if stanza.to.iter().chain(&indirect_receivers(stanza)).any(|to| self.is_isolated_from(to, env)) {
+        if stanza
+            .to
+            .iter()
+            .chain(&indirect_receivers(stanza))
+            .any(|to| self.is_isolated_from(to, env))
+        {
             return Err(Condition::NotAllowed.text("You need an account to reach other servers."));
         }
-        let is_local =
-            stanza.to.as_ref().is_none_or(|to| env.options.conference(to.domain().as_str()).is_some());
+        let is_local = stanza
+            .to
+            .as_ref()
+            .is_none_or(|to| env.options.conference(to.domain().as_str()).is_some());
         // A registration would outlast the guest.
         let registers = stanza.kind == Kind::Iq(IqType::Set)
-            && stanza.payload.as_ref().is_some_and(|payload| &*payload.ns == ns::REGISTER);
+            && stanza
+                .payload
+                .as_ref()
+                .is_some_and(|payload| &*payload.ns == ns::REGISTER);
         if is_local && registers {
             return Err(Condition::NotAllowed.text("You need an account to register a nickname."));
         }
-        if is_local && matches!(stanza.kind, Kind::Presence(_)) && stanza.facts.contains(Facts::MUC) {
+        if is_local && matches!(stanza.kind, Kind::Presence(_)) && stanza.facts.contains(Facts::MUC)
+        {
             let mut children = stanza.children();
             for x in children.iter_mut().filter(|child| child.is("x", ns::MUC)) {
                 x.append_child(el("guest", ns::GUEST));
@@ -64,5 +79,10 @@ pub fn indirect_receivers(stanza: &Stanza) -> Vec<Jid> {
         };
         Jid::new(element.attr(attribute)?).ok()
     };
-    stanza.children().iter().flat_map(|child| child.children().chain([child])).filter_map(receiver).collect()
+    stanza
+        .children()
+        .iter()
+        .flat_map(|child| child.children().chain([child]))
+        .filter_map(receiver)
+        .collect()
 }

@@ -17,14 +17,22 @@ use crate::xml::{Build, el};
 
 impl Session {
     /// Sends the presence of a client to many addresses.
-    pub(super) fn fan_out_presence(&self, presence: &Stanza, mut to: Vec<Jid>, step: &mut Step<'_, Self>) {
+    pub(super) fn fan_out_presence(
+        &self,
+        presence: &Stanza,
+        mut to: Vec<Jid>,
+        step: &mut Step<'_, Self>,
+    ) {
         let hidden = step.features.hidden_resources(self);
         let accounts: BTreeSet<_> = hidden.iter().map(|resource| resource.to_bare()).collect();
         for account in to.extract_if(.., |to| accounts.contains::<Jid>(to)) {
             route(presence.clone().with_to(account), &hidden, step);
         }
         if !to.is_empty() {
-            step.out.effects.push(Effect::Fanout { stanza: presence.clone(), to });
+            step.out.effects.push(Effect::Fanout {
+                stanza: presence.clone(),
+                to,
+            });
         }
     }
 
@@ -35,19 +43,36 @@ impl Session {
 }
 
 fn route(presence: Stanza, hidden: &[FullJid], step: &mut Step<'_, Session>) {
-    let account = presence.to.as_ref().filter(|to| !hidden.is_empty() && to.is_bare()).map(Jid::to_bare);
-    let Some(account) = account else { return step.route(presence) };
-    let resources: Vec<_> = hidden.iter().filter(|jid| belongs_to(jid, &account)).collect();
+    let account = presence
+        .to
+        .as_ref()
+        .filter(|to| !hidden.is_empty() && to.is_bare())
+        .map(Jid::to_bare);
+    let Some(account) = account else {
+        return step.route(presence);
+    };
+    let resources: Vec<_> = hidden
+        .iter()
+        .filter(|jid| belongs_to(jid, &account))
+        .collect();
     if !resources.is_empty() && is_local(&account, step.options) {
-        let names = resources.iter().map(|jid| el("resource", ns::HIDDEN).text_of(jid.resource().as_str()));
+        let names = resources
+            .iter()
+            .map(|jid| el("resource", ns::HIDDEN).text_of(jid.resource().as_str()));
         return step.route(presence.with(&el("hidden", ns::HIDDEN).children_of(names)));
     }
-    let from = presence.from.clone().filter(|_| presence.kind == Kind::Presence(PresenceType::Available));
+    let from = presence
+        .from
+        .clone()
+        .filter(|_| presence.kind == Kind::Presence(PresenceType::Available));
     step.route(presence);
-    let Some(gone) = from.map(|from| Stanza::presence(PresenceType::Unavailable).with_from(from)) else {
+    let Some(gone) = from.map(|from| Stanza::presence(PresenceType::Unavailable).with_from(from))
+    else {
         return;
     };
-    resources.into_iter().for_each(|jid| step.route(gone.clone().with_to(jid.clone())));
+    resources
+        .into_iter()
+        .for_each(|jid| step.route(gone.clone().with_to(jid.clone())));
 }
 
 /// Removes the names of hidden resources from a presence. Returns whether this client is among them.
@@ -57,6 +82,9 @@ pub(super) fn is_hidden_from(stanza: &mut Stanza, client: &FullJid) -> bool {
     }
     let children = stanza.children();
     stanza.remove(Facts::OTHER, |child| child.has_ns(ns::HIDDEN));
-    let mut names = children.iter().filter(|child| child.has_ns(ns::HIDDEN)).flat_map(|it| it.children());
+    let mut names = children
+        .iter()
+        .filter(|child| child.has_ns(ns::HIDDEN))
+        .flat_map(|it| it.children());
     names.any(|name| name.text() == client.resource().as_str())
 }

@@ -18,19 +18,30 @@ impl Session {
         event: &Event<'_>,
         step: &mut Step<'_, Self>,
     ) {
-        step.features.run_hooks(&mut Cx::new(AddressKind::Account, self, sid, step), event);
+        step.features
+            .run_hooks(&mut Cx::new(AddressKind::Account, self, sid, step), event);
     }
 
     /// Answers an IQ to `place`. Results and errors are ignored.
-    pub(super) fn answer(&mut self, address_kind: AddressKind, iq: &Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn answer(
+        &mut self,
+        address_kind: AddressKind,
+        iq: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
         if iq.is_request() {
-            step.serve(step.running(iq), |step| self.serve_request(address_kind, iq, step));
+            step.serve(step.running(iq), |step| {
+                self.serve_request(address_kind, iq, step)
+            });
         }
     }
 
     /// Whether an open request of a former owner can run again. Features need the session of a client.
     pub(super) fn can_repeat(&self, iq: &Stanza) -> bool {
-        let is_of_client = iq.from.as_ref().is_some_and(|from| from.is_full() && self.is_own(from));
+        let is_of_client = iq
+            .from
+            .as_ref()
+            .is_some_and(|from| from.is_full() && self.is_own(from));
         !is_of_client || self.sid_of_sender(iq).is_some()
     }
 
@@ -41,7 +52,9 @@ impl Session {
             Undo::State(old, digest) if self.features.digest(old.name()) != digest => return false,
             Undo::Nodes(change) if !self.can_undo(&change) => return false,
             Undo::Contact(contact, states) if self.contact(&contact) != states[1] => return false,
-            Undo::State(change, _) | Undo::Nodes(change) => self.commit(Change::Feature(change), step),
+            Undo::State(change, _) | Undo::Nodes(change) => {
+                self.commit(Change::Feature(change), step)
+            }
             Undo::Contact(contact, states) => _ = self.revert_contact(&contact, *states, step),
         }
         true
@@ -62,12 +75,17 @@ impl Session {
         let sid = self.sid_of_sender(iq);
         let mut cx = Cx::new(address_kind, self, sid, step);
         let intercepted = cx.step.features.intercept(&mut cx, iq);
-        let is_roster =
-            address_kind == AddressKind::Account && *payload.ns == *ns::ROSTER && *payload.name == *"query";
+        let is_roster = address_kind == AddressKind::Account
+            && *payload.ns == *ns::ROSTER
+            && *payload.name == *"query";
         if is_roster && intercepted.is_none() {
             return self.roster_iq(iq, step);
         }
-        hooks::respond(intercepted.or_else(|| cx.step.features.answer(&mut cx, iq)), iq, step);
+        hooks::respond(
+            intercepted.or_else(|| cx.step.features.answer(&mut cx, iq)),
+            iq,
+            step,
+        );
     }
 }
 
@@ -96,7 +114,10 @@ impl Responder for Session {
     /// A request to a client of the account is delivered directly. The session answers requests for upload slots, because it
     /// has the quota.
     fn send_request(&mut self, iq: Stanza, step: &mut Step<'_, Self>) {
-        let own = self.resources.iter().find(|client| iq.to.as_ref().is_some_and(|to| client.jid == *to));
+        let own = self
+            .resources
+            .iter()
+            .find(|client| iq.to.as_ref().is_some_and(|to| client.jid == *to));
         let host = iq.to.as_ref().and_then(|to| step.options.host(to.as_str()));
         match own.map(|client| client.sid) {
             Some(sid) => self.deliver(sid, iq, step),

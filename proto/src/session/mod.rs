@@ -53,7 +53,8 @@ use crate::events::sessions;
 use crate::hooks::state::StateKind;
 use crate::hooks::{Cx, Event, FEATURES, FeatureChange, States};
 use crate::machine::{
-    ClusterTime, Env, Input, Machine, Order, RunningRequest, SessionId, SocketId, Step, Undo, answers,
+    ClusterTime, Env, Input, Machine, Order, RunningRequest, SessionId, SocketId, Step, Undo,
+    answers,
 };
 use crate::pubsub::Nodes;
 use crate::session::offline::OFFLINE;
@@ -172,7 +173,9 @@ pub enum Change {
     Shared(Vec<roster::ListUpdate>),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
-    Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] crate::next::Fragile),
+    Steps(
+        #[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] crate::next::Fragile,
+    ),
 }
 
 /// The types in [`Session::features`] and [`Resource::features`] that the session itself uses.
@@ -203,7 +206,11 @@ impl Machine for Session {
     type Change = Change;
 
     fn load(address: &BareJid) -> Vec<Query> {
-        let newest = Page { limit: 1, newest: true, ..Page::default() };
+        let newest = Page {
+            limit: 1,
+            newest: true,
+            ..Page::default()
+        };
         vec![
             Query::Map(ROSTER.key(address)),
             Query::Map(REQUESTS.key(address)),
@@ -238,10 +245,24 @@ impl Machine for Session {
     }
 
     fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
-        let [account, roster, requests, waiting, offline, archive, states, heads] = answers(replies)?;
-        let (owner, credentials) =
-            (self.address.as_str(), crate::accounts::stored::account(&self.address, &account));
-        let newest_id = |page: Reply| page.into_page().map(|entries| entries.last().map_or(0, |(id, _)| *id));
+        let [
+            account,
+            roster,
+            requests,
+            waiting,
+            offline,
+            archive,
+            states,
+            heads,
+        ] = answers(replies)?;
+        let (owner, credentials) = (
+            self.address.as_str(),
+            crate::accounts::stored::account(&self.address, &account),
+        );
+        let newest_id = |page: Reply| {
+            page.into_page()
+                .map(|entries| entries.last().map_or(0, |(id, _)| *id))
+        };
         self.exists = credentials.is_some();
         self.roster = ROSTER.decode(owner, roster)?.into_iter().collect();
         self.requests.extend(REQUESTS.decode(owner, requests)?);
@@ -249,9 +270,13 @@ impl Machine for Session {
         self.last_archive_id = newest_id(archive)?;
         self.features.restore(owner, states.into_map()?)?;
         journal::restore(&mut self.features, owner, heads)?;
-        credentials.iter().filter_map(removal::generation).for_each(|change| self.features.apply(change));
+        credentials
+            .iter()
+            .filter_map(removal::generation)
+            .for_each(|change| self.features.apply(change));
         if credentials.is_some_and(|found| found.disabled) {
-            self.features.apply(FeatureChange::new::<suspension::Disabled>(&true));
+            self.features
+                .apply(FeatureChange::new::<suspension::Disabled>(&true));
         }
         Ok(())
     }
@@ -264,13 +289,23 @@ impl Machine for Session {
         let first = step.out.effects.len();
         self.transient.share = None;
         self.notice_groups(step);
-        let is_stanza_of_client =
-            matches!(input, Input::Client { .. } | Input::SmEvent { event: SmEvent::Stanza(..), .. });
+        let is_stanza_of_client = matches!(
+            input,
+            Input::Client { .. }
+                | Input::SmEvent {
+                    event: SmEvent::Stanza(..),
+                    ..
+                }
+        );
         if self.transient.is_just_loaded || matches!(input, Input::Login { .. } | Input::Order(_)) {
             sessions::end_lost(&mut Cx::of_account(self, step));
         }
         match input {
-            Input::Login { socket, request, instead_of } => {
+            Input::Login {
+                socket,
+                request,
+                instead_of,
+            } => {
                 // The order that has disabled the account can overtake a login that was checked before it.
                 if self.is_disabled() {
                     self.check_state(None, step);
@@ -279,17 +314,30 @@ impl Machine for Session {
             }
             Input::Client { sid, stanza } => self.on_client_stanza(sid, stanza, step),
             Input::SmEvent { sid, socket, event } => self.handle_sm_event(sid, socket, event, step),
-            Input::Reattach { sid, socket, last_written } => self.reattach(sid, socket, last_written, step),
+            Input::Reattach {
+                sid,
+                socket,
+                last_written,
+            } => self.reattach(sid, socket, last_written, step),
             Input::Closed { socket, resumable } => self.closed(socket, resumable, step),
-            Input::Stanza(stanza) if self.is_check_request(&stanza) => self.check_sleeping_devices(step),
+            Input::Stanza(stanza) if self.is_check_request(&stanza) => {
+                self.check_sleeping_devices(step)
+            }
             Input::Stanza(stanza) => self.receive_or_hold(stanza, step),
             Input::Bundle(stanzas) => {
                 for stanza in stanzas {
                     self.receive(stanza, step);
                 }
             }
-            Input::Undelivered(stanza) => self
-                .redeliver(vec![UnackedStanza { stanza, at: step.now, copy_group: 0, offline_id: 0 }], step),
+            Input::Undelivered(stanza) => self.redeliver(
+                vec![UnackedStanza {
+                    stanza,
+                    at: step.now,
+                    copy_group: 0,
+                    offline_id: 0,
+                }],
+                step,
+            ),
             Input::GroupsChanged => self.follow_groups(step),
             Input::Repair(repair) => self.repair(repair, step),
             Input::NodeLost(node) => self.node_lost(node, step),
@@ -305,10 +353,14 @@ impl Machine for Session {
             Input::Order(Order::Relocate) => self.end_for_move(step),
             Input::Order(Order::EndStreams) => self.end_streams(step),
             Input::Order(Order::EndResource(name)) => self.end_resource(&name, step),
-            Input::Order(Order::CheckSessions) => sessions::check_index(&mut Cx::of_account(self, step)),
+            Input::Order(Order::CheckSessions) => {
+                sessions::check_index(&mut Cx::of_account(self, step))
+            }
             Input::Order(Order::CheckState(change)) => self.check_state(Some(change), step),
             Input::Shutdown => self.end_if_inactive(step),
-            Input::Order(Order::CheckArchive) if self.exists => crate::archive::check_limits(self, step),
+            Input::Order(Order::CheckArchive) if self.exists => {
+                crate::archive::check_limits(self, step)
+            }
             Input::Order(Order::Unreachable(_) | Order::Partition(_) | Order::CheckArchive)
             | Input::Outbox(_) => {}
             #[cfg(feature = "next-version")]
@@ -357,7 +409,10 @@ impl Machine for Session {
     }
 
     fn repeat_request(&mut self, request: RunningRequest, iq: Stanza, step: &mut Step<'_, Self>) {
-        let (first, address_kind) = (step.out.effects.len(), self.address_kind(iq.to.as_ref(), step));
+        let (first, address_kind) = (
+            step.out.effects.len(),
+            self.address_kind(iq.to.as_ref(), step),
+        );
         step.serve(request, |step| {
             if self.can_repeat(&iq) {
                 self.serve_request(address_kind, &iq, step);

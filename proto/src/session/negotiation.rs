@@ -33,15 +33,26 @@ impl State for ReadsArchive {
 
 impl Session {
     /// Reads the start of the archive and then binds the resource: the client is told the range of its archive.
-    pub(super) fn bind_inline(&mut self, socket: SocketId, request: BindRequest, step: &mut Step<'_, Self>) {
+    pub(super) fn bind_inline(
+        &mut self,
+        socket: SocketId,
+        request: BindRequest,
+        step: &mut Step<'_, Self>,
+    ) {
         if self.last_archive_id == 0 || step.queue != QueueState::Normal {
             return self.bind(socket, request, step);
         }
-        let oldest = Page { limit: 1, ..Page::default() };
-        step.query(ARCHIVE.raw().page(&self.address, oldest), move |session, entries, step| {
-            let oldest = entries.ok().and_then(|entries| Some(entries.first()?.0));
-            session.bind(socket, BindRequest { oldest, ..request }, step);
-        });
+        let oldest = Page {
+            limit: 1,
+            ..Page::default()
+        };
+        step.query(
+            ARCHIVE.raw().page(&self.address, oldest),
+            move |session, entries, step| {
+                let oldest = entries.ok().and_then(|entries| Some(entries.first()?.0));
+                session.bind(socket, BindRequest { oldest, ..request }, step);
+            },
+        );
     }
 
     /// Executes the requests for a new resource. Returns `<bound/>` as text.
@@ -55,16 +66,22 @@ impl Session {
         let ends = oldest.map(|oldest| (oldest, self.last_archive_id));
         // An archive that could not be read is not reported as empty.
         let is_known = ends.is_some() || self.last_archive_id == 0;
-        let mut bound =
-            el("bound", ns::BIND2).children_of(is_known.then(|| archive::metadata_element(ends, step.date)));
+        let mut bound = el("bound", ns::BIND2)
+            .children_of(is_known.then(|| archive::metadata_element(ends, step.date)));
         let requests = xml::parse(requests.as_bytes());
         for request in requests.iter().flat_map(Element::children) {
             let mut cx = Cx::new(AddressKind::Account, self, Some(sid), step);
             bound = bound.children_of(cx.step.features.handle_inline_bind(&mut cx, request));
         }
         if let Some((first, last)) = ends {
-            let part = ReadsArchive(first.max(archive::oldest_retained(&self.address, step)), last);
-            self.commit(super::Change::ClientFeature(sid, FeatureChange::new::<ReadsArchive>(&part)), step);
+            let part = ReadsArchive(
+                first.max(archive::oldest_retained(&self.address, step)),
+                last,
+            );
+            self.commit(
+                super::Change::ClientFeature(sid, FeatureChange::new::<ReadsArchive>(&part)),
+                step,
+            );
         }
         let mut text = Vec::new();
         writer::element(&bound, ns::CLIENT, &mut text);
@@ -73,21 +90,36 @@ impl Session {
 
     /// Ends the former session of the same client. Its resource has the same client part but another random part.
     pub(super) fn end_previous_session(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some(name) = self.resource(sid).map(|resource| resource.jid.resource().as_str()) else { return };
-        let same = self.resources.iter().filter(|other| other.sid != sid && other.is_of_client(name));
+        let Some(name) = self
+            .resource(sid)
+            .map(|resource| resource.jid.resource().as_str())
+        else {
+            return;
+        };
+        let same = self
+            .resources
+            .iter()
+            .filter(|other| other.sid != sid && other.is_of_client(name));
         for sid in same.map(|other| other.sid).collect::<Vec<_>>() {
             let reason = "this client has connected again";
-            self.end(sid, StreamError::with_text(StreamCondition::Conflict, reason), step);
+            self.end(
+                sid,
+                StreamError::with_text(StreamCondition::Conflict, reason),
+                step,
+            );
         }
     }
 }
 
 /// Starts stream management for a client that requests it with its resource (XEP-0198 §9.1).
 pub fn manage(cx: &mut Cx<'_, '_>, request: &Element) -> Option<Element> {
-    let managed = cx.sid.zip(parse_enable(request)).and_then(|(sid, event)| match event {
-        SmEvent::Enable { resume, max } => cx.session.enable(sid, resume, max, cx.step),
-        _ => None,
-    });
+    let managed = cx
+        .sid
+        .zip(parse_enable(request))
+        .and_then(|(sid, event)| match event {
+            SmEvent::Enable { resume, max } => cx.session.enable(sid, resume, max, cx.step),
+            _ => None,
+        });
     Some(match managed {
         Some(ToSocket::Enabled { id, max }) => enabled(id, max),
         _ => failed(None, Condition::BadRequest),

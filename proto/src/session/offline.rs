@@ -107,7 +107,9 @@ impl Session {
             self.notify_features(None, &Event::StoredOffline(&stanza, id), step);
         }
         self.transient.delivery.unwritten.push_back((id, stanza));
-        step.persist_then(writes, move |session, step| session.offline_written(id, step));
+        step.persist_then(writes, move |session, step| {
+            session.offline_written(id, step)
+        });
         true
     }
 
@@ -128,11 +130,14 @@ impl Session {
 
 /// The time stamp of a delayed message: the name of the server, the time and the reason (XEP-0203 §2).
 pub(super) fn delay(domain: &str, at: Timestamp, reason: Option<&str>) -> Element {
-    let delay = el("delay", ns::DELAY).with("from", domain).with("stamp", datetime::stamp(at));
+    let delay = el("delay", ns::DELAY)
+        .with("from", domain)
+        .with("stamp", datetime::stamp(at));
     delay.text_of(reason.unwrap_or_default())
 }
 
 fn has_own_delay(stanza: &Stanza, domain: &str) -> bool {
-    let is_ours = |child: &Element| child.is("delay", ns::DELAY) && child.attr("from") == Some(domain);
+    let is_ours =
+        |child: &Element| child.is("delay", ns::DELAY) && child.attr("from") == Some(domain);
     stanza.facts.contains(Facts::DELAY) && stanza.children().iter().any(is_ours)
 }

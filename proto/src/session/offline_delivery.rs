@@ -63,12 +63,14 @@ impl OfflineDelivery {
 
     /// Whether the stored messages have been unreadable for so long that new messages overtake them.
     fn is_overtaken(&self) -> bool {
-        self.retry_at.is_some_and(|at| at.0 >= self.failed_since.0 + UNREADABLE_MILLIS_MAX)
+        self.retry_at
+            .is_some_and(|at| at.0 >= self.failed_since.0 + UNREADABLE_MILLIS_MAX)
     }
 
     /// The unwritten messages with higher ids.
     fn unwritten_after(&self, id: u64) -> impl ExactSizeIterator<Item = &(u64, Stanza)> {
-        self.unwritten.range(self.unwritten.partition_point(|(other, _)| *other <= id)..)
+        self.unwritten
+            .range(self.unwritten.partition_point(|(other, _)| *other <= id)..)
     }
 
     /// The number of messages for the next page, so that the page has about [`AHEAD_BYTES`].
@@ -96,8 +98,10 @@ impl Session {
         if !self.transient.delivery.is_active {
             return;
         }
-        let (after, takes_more) =
-            (self.offline.last_sent, first.iter().any(|sid| self.has_small_backlog(*sid)));
+        let (after, takes_more) = (
+            self.offline.last_sent,
+            first.iter().any(|sid| self.has_small_backlog(*sid)),
+        );
         let reads_unwritten = takes_more && self.are_all_unwritten();
         let delivery = &mut self.transient.delivery;
         delivery.reads_unwritten = reads_unwritten;
@@ -105,12 +109,20 @@ impl Session {
             delivery.paused = Some((first, until));
             return;
         }
-        let page =
-            Page { after: Some(after), limit: self.transient.delivery.page_messages(), ..Page::default() };
-        step.query(OFFLINE.raw().page(&self.address, page), move |session, reply, step| {
-            let Ok(messages) = reply else { return session.page_failed(step) };
-            session.page_read(after, &messages, first, until, step);
-        });
+        let page = Page {
+            after: Some(after),
+            limit: self.transient.delivery.page_messages(),
+            ..Page::default()
+        };
+        step.query(
+            OFFLINE.raw().page(&self.address, page),
+            move |session, reply, step| {
+                let Ok(messages) = reply else {
+                    return session.page_failed(step);
+                };
+                session.page_read(after, &messages, first, until, step);
+            },
+        );
     }
 
     /// Continues the delivery from memory if no waiting message is in the store yet. So a user who returns during an outage
@@ -120,7 +132,9 @@ impl Session {
             && let Some((first, until)) = self.transient.delivery.paused.take()
         {
             let (after, delivery) = (self.offline.last_sent, &self.transient.delivery);
-            let page = delivery.unwritten_after(after).take(delivery.page_messages());
+            let page = delivery
+                .unwritten_after(after)
+                .take(delivery.page_messages());
             let page: Vec<_> = page.map(|(id, message)| (*id, message.to_xml())).collect();
             self.page_read(after, &page, first, until, step);
         }
@@ -128,7 +142,11 @@ impl Session {
 
     /// Whether all waiting messages are still in memory.
     fn are_all_unwritten(&self) -> bool {
-        self.transient.delivery.unwritten_after(self.offline.last_sent).len() as u64 >= self.offline.count
+        self.transient
+            .delivery
+            .unwritten_after(self.offline.last_sent)
+            .len() as u64
+            >= self.offline.count
     }
 
     /// The store has written the messages up to this id.
@@ -143,7 +161,12 @@ impl Session {
 
     /// Repeats a failed query when it is due.
     pub(super) fn retry_delivery(&mut self, step: &mut Step<'_, Self>) {
-        if self.transient.delivery.timer().is_some_and(|at| at <= step.now) {
+        if self
+            .transient
+            .delivery
+            .timer()
+            .is_some_and(|at| at <= step.now)
+        {
             self.deliver_offline(step);
             if !self.transient.delivery.is_active {
                 self.transient.delivery.retry_at = None;
@@ -171,12 +194,15 @@ impl Session {
         if !delivery.is_overtaken() || readers.is_empty() {
             return;
         }
-        let delivered = delivery.unwritten.len() - delivery.unwritten_after(self.offline.last_sent).len();
+        let delivered =
+            delivery.unwritten.len() - delivery.unwritten_after(self.offline.last_sent).len();
         for (id, message) in delivery.unwritten.split_off(delivered) {
             self.commit(Change::OfflineBypassed, step);
             step.persist(vec![OFFLINE.remove(&self.address, id)]);
             self.with_shared_delivery(step, |session, step| {
-                readers.iter().for_each(|sid| session.deliver(*sid, message.clone(), step));
+                readers
+                    .iter()
+                    .for_each(|sid| session.deliver(*sid, message.clone(), step));
             });
         }
     }
@@ -190,7 +216,10 @@ impl Session {
         until: u64,
         step: &mut Step<'_, Self>,
     ) {
-        (self.transient.delivery.is_active, self.transient.delivery.retry_at) = (false, None);
+        (
+            self.transient.delivery.is_active,
+            self.transient.delivery.retry_at,
+        ) = (false, None);
         let all = self.message_receivers();
         let first: Vec<SessionId> = first.into_iter().filter(|sid| all.contains(sid)).collect();
         if first.is_empty() || self.offline.last_sent != after {
@@ -212,7 +241,9 @@ impl Session {
 
     /// Whether a client has read most of its messages.
     fn has_small_backlog(&self, sid: SessionId) -> bool {
-        let managed = self.resource(sid).and_then(|resource| resource.managed.as_ref());
+        let managed = self
+            .resource(sid)
+            .and_then(|resource| resource.managed.as_ref());
         managed.map_or(self.transient.delivery.bytes, |managed| managed.bytes) < AHEAD_BYTES
     }
 
@@ -228,7 +259,9 @@ impl Session {
         self.transient.delivery.message_bytes = (bytes / messages.len()).max(1);
         let all = self.message_receivers();
         for (id, text) in messages {
-            let Some(message) = codecs::stanza(&OFFLINE, &self.address, id, text) else { continue };
+            let Some(message) = codecs::stanza(&OFFLINE, &self.address, id, text) else {
+                continue;
+            };
             self.transient.delivery.id = *id;
             self.with_shared_delivery(step, |session, step| {
                 for sid in if *id <= until { first } else { &all } {
@@ -244,7 +277,9 @@ impl Session {
     /// Requests a report from the connections of all readers when the messages up to that id are written.
     pub(super) fn await_written(&mut self, id: u64, step: &mut Step<'_, Self>) {
         for sid in self.message_receivers() {
-            let Some(resource) = self.resource(sid) else { continue };
+            let Some(resource) = self.resource(sid) else {
+                continue;
+            };
             let (socket, is_managed) = (resource.socket, resource.managed.is_some());
             if !is_managed {
                 self.transient.delivery.awaited.retain(|(of, _)| *of != sid);
@@ -261,7 +296,10 @@ impl Session {
 
     /// The messages up to that id were written to the connection of a client.
     pub(super) fn on_written(&mut self, sid: SessionId, id: u64, step: &mut Step<'_, Self>) {
-        self.transient.delivery.awaited.retain(|(of, until)| *of != sid || *until > id);
+        self.transient
+            .delivery
+            .awaited
+            .retain(|(of, until)| *of != sid || *until > id);
         self.confirm_offline(id, step);
     }
 
@@ -277,7 +315,10 @@ impl Session {
     /// Removes confirmed messages from the store, and continues the delivery if a client can read more.
     pub(super) fn continue_delivery(&mut self, confirmed_before: u64, step: &mut Step<'_, Self>) {
         // The newest messages of a page may have been withheld from all clients, so that no acknowledgement covers them.
-        if self.offline.is_unconfirmed() && self.offline.confirmed > confirmed_before && !self.is_awaited() {
+        if self.offline.is_unconfirmed()
+            && self.offline.confirmed > confirmed_before
+            && !self.is_awaited()
+        {
             self.commit(Change::OfflineConfirmed(self.offline.last_sent), step);
         }
         let confirmed = self.offline.confirmed;
@@ -292,7 +333,10 @@ impl Session {
             self.transient.delivery.bytes = 0;
         }
         if let Some((mut first, until)) = self.transient.delivery.paused.take() {
-            first.retain(|sid| self.resource(*sid).is_some_and(super::Resource::wants_messages));
+            first.retain(|sid| {
+                self.resource(*sid)
+                    .is_some_and(super::Resource::wants_messages)
+            });
             if first.is_empty() {
                 self.transient.delivery.is_active = false;
                 return self.deliver_offline(step);
@@ -304,10 +348,16 @@ impl Session {
     /// Whether a client may still confirm messages.
     fn is_awaited(&self) -> bool {
         let confirmed = self.offline.confirmed;
-        let is_there = |(sid, id): &(SessionId, u64)| *id > confirmed && self.resource(*sid).is_some();
+        let is_there =
+            |(sid, id): &(SessionId, u64)| *id > confirmed && self.resource(*sid).is_some();
         let holds = |resource: &super::Resource| {
             let managed = resource.managed.as_ref();
-            managed.is_some_and(|managed| managed.queue.iter().any(|queued| queued.offline_id > confirmed))
+            managed.is_some_and(|managed| {
+                managed
+                    .queue
+                    .iter()
+                    .any(|queued| queued.offline_id > confirmed)
+            })
         };
         self.transient.delivery.awaited.iter().any(is_there) || self.resources.iter().any(holds)
     }
@@ -329,8 +379,12 @@ impl Session {
 
     /// Whether the message was in the archive when the client was told to read it there (XEP-0386 §3.2).
     fn is_in_announced_archive(&self, sid: SessionId, message: &Stanza) -> bool {
-        let part = self.resource(sid).and_then(|client| client.features.get::<ReadsArchive>());
-        let Some(&ReadsArchive(first, last)) = part else { return false };
+        let part = self
+            .resource(sid)
+            .and_then(|client| client.features.get::<ReadsArchive>());
+        let Some(&ReadsArchive(first, last)) = part else {
+            return false;
+        };
         archive::id_in(message, &self.address).is_some_and(|id| (first..=last).contains(&id))
     }
 

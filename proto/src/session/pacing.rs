@@ -46,7 +46,10 @@ pub(super) fn is_join(stanza: &Stanza) -> bool {
 /// Whether the stanza queries an archive (XEP-0313 §4).
 pub(super) fn is_archive_query(stanza: &Stanza) -> bool {
     stanza.kind == Kind::Iq(IqType::Set)
-        && stanza.payload.as_ref().is_some_and(|payload| &*payload.ns == ns::MAM && &*payload.name == "query")
+        && stanza
+            .payload
+            .as_ref()
+            .is_some_and(|payload| &*payload.ns == ns::MAM && &*payload.name == "query")
 }
 
 /// Whether the effect of the stanza outlasts the session.
@@ -56,7 +59,9 @@ fn is_lasting(stanza: &Stanza) -> bool {
 
 /// Whether the address is this bare address or one of its resources. Compares text, so it allocates nothing.
 pub(super) fn belongs_to(jid: &Jid, bare: &BareJid) -> bool {
-    jid.as_str().strip_prefix(bare.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    jid.as_str()
+        .strip_prefix(bare.as_str())
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Stanzas of clients.
@@ -80,8 +85,11 @@ impl Session {
         let is_bulk = is_join(&stanza) || is_archive_query(&stanza);
         let is_in_debt = self.is_far_over_budget(sid, &stanza, step);
         let waits = is_in_debt
-            || self.deferred(sid).is_some_and(|deferred| deferred.precedes(&stanza, is_bulk))
-            || is_bulk && !(self.has_window(sid, step) && self.work_delay(sid, &stanza, step).is_zero());
+            || self
+                .deferred(sid)
+                .is_some_and(|deferred| deferred.precedes(&stanza, is_bulk))
+            || is_bulk
+                && !(self.has_window(sid, step) && self.work_delay(sid, &stanza, step).is_zero());
         if waits {
             self.defer(sid, &stanza, is_in_debt, step);
             return None;
@@ -90,12 +98,30 @@ impl Session {
         Some(stanza)
     }
 
-    fn defer(&mut self, sid: SessionId, stanza: &Stanza, is_in_debt: bool, step: &mut Step<'_, Self>) {
-        let all = self.resources.iter().filter_map(|client| client.features.get::<DeferredWork>());
-        let points = if is_lasting(stanza) { self.cost_of(sid, stanza, step) } else { 0 };
-        let (count, bytes, all_points) = all.fold((1, stanza.content_bytes(), points), |sum, deferred| {
-            (sum.0 + deferred.stanzas.len(), sum.1 + deferred.bytes, sum.2 + deferred.points)
-        });
+    fn defer(
+        &mut self,
+        sid: SessionId,
+        stanza: &Stanza,
+        is_in_debt: bool,
+        step: &mut Step<'_, Self>,
+    ) {
+        let all = self
+            .resources
+            .iter()
+            .filter_map(|client| client.features.get::<DeferredWork>());
+        let points = if is_lasting(stanza) {
+            self.cost_of(sid, stanza, step)
+        } else {
+            0
+        };
+        let (count, bytes, all_points) =
+            all.fold((1, stanza.content_bytes(), points), |sum, deferred| {
+                (
+                    sum.0 + deferred.stanzas.len(),
+                    sum.1 + deferred.bytes,
+                    sum.2 + deferred.points,
+                )
+            });
         let count_max = step.options.limits.work_per_minute_max / POINTS_PER_DEFERRED;
         let fits = count <= count_max
             && bytes <= DEFERRED_BYTES_MAX
@@ -103,7 +129,12 @@ impl Session {
         if let Err(error) = self.charge_deferral(sid, stanza, fits, step) {
             return self.bounce(sid, stanza, error, step);
         }
-        let precedes = match stanza.to.as_ref().filter(|to| !self.is_own(to)).map(Jid::to_bare) {
+        let precedes = match stanza
+            .to
+            .as_ref()
+            .filter(|to| !self.is_own(to))
+            .map(Jid::to_bare)
+        {
             Some(room) if is_join(stanza) => Precedes::AllTo(room),
             _ if is_in_debt && !is_archive_query(stanza) => Precedes::Requests,
             Some(address) => Precedes::RequestsTo(address),
@@ -111,20 +142,33 @@ impl Session {
             None => Precedes::Requests,
         };
         let xml = String::from_utf8_lossy(&stanza.to_xml()).into_owned();
-        self.change_deferred(sid, &DeferredChange::Push(DeferredStanza { xml, precedes, points }), step);
+        self.change_deferred(
+            sid,
+            &DeferredChange::Push(DeferredStanza {
+                xml,
+                precedes,
+                points,
+            }),
+            step,
+        );
         self.transient.windows.entry(sid).wake_at(step.now);
     }
 
     /// A message never waits. So the stanzas that wait for its room are handled first, if the client joins it (RFC 6120 §10.1).
     fn flush_deferred_join(&mut self, sid: SessionId, message: &Stanza, step: &mut Step<'_, Self>) {
         let Some(to) = &message.to else { return };
-        while let Some(index) = self.deferred(sid).and_then(|deferred| deferred.first_up_to_join(to)) {
+        while let Some(index) = self
+            .deferred(sid)
+            .and_then(|deferred| deferred.first_up_to_join(to))
+        {
             self.handle_deferred(sid, index, step);
         }
     }
 
     fn handle_deferred(&mut self, sid: SessionId, index: usize, step: &mut Step<'_, Self>) {
-        let stanza = self.deferred(sid).and_then(|deferred| deferred.stanza(index));
+        let stanza = self
+            .deferred(sid)
+            .and_then(|deferred| deferred.stanza(index));
         self.change_deferred(sid, &DeferredChange::Remove(index), step);
         if let Some(stanza) = stanza {
             self.expect_answer(sid, &stanza, step);
@@ -150,16 +194,23 @@ impl Session {
                 "waiting requests were refused, because their client has lost its access"
             );
         }
-        let error = Condition::NotAuthorized
-            .text("This was not done, because your session was ended. Please log in and repeat it.");
-        stanzas.iter().for_each(|stanza| self.bounce(sid, stanza, error.clone(), step));
+        let error = Condition::NotAuthorized.text(
+            "This was not done, because your session was ended. Please log in and repeat it.",
+        );
+        stanzas
+            .iter()
+            .for_each(|stanza| self.bounce(sid, stanza, error.clone(), step));
     }
 
     /// Removes the deferred stanzas of a client, and returns them.
     fn take_deferred(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> Vec<Stanza> {
-        let Some(deferred) = self.deferred(sid) else { return vec![] };
+        let Some(deferred) = self.deferred(sid) else {
+            return vec![];
+        };
         let count = deferred.stanzas.len();
-        let stanzas = (0..count).filter_map(|index| deferred.stanza(index)).collect();
+        let stanzas = (0..count)
+            .filter_map(|index| deferred.stanza(index))
+            .collect();
         (0..count).for_each(|_| self.change_deferred(sid, &DeferredChange::Remove(0), step));
         stanzas
     }
@@ -171,8 +222,14 @@ impl Session {
             Some(id) if is_archive_query(stanza) => Expected::Answer(id.clone()),
             _ => return,
         };
-        let from = stanza.to.as_ref().map_or_else(|| self.address.clone(), Jid::to_bare);
-        self.transient.windows.entry(sid).expect(from, expected, env);
+        let from = stanza
+            .to
+            .as_ref()
+            .map_or_else(|| self.address.clone(), Jid::to_bare);
+        self.transient
+            .windows
+            .entry(sid)
+            .expect(from, expected, env);
     }
 }
 
@@ -193,14 +250,21 @@ impl Session {
 
     /// A new owner continues the deferred work with empty windows.
     pub(super) fn inherit_deferred(&mut self, step: &mut Step<'_, Self>) {
-        for client in self.resources.iter().filter(|client| client.features.get::<DeferredWork>().is_some()) {
+        for client in self
+            .resources
+            .iter()
+            .filter(|client| client.features.get::<DeferredWork>().is_some())
+        {
             self.transient.windows.entry(client.sid);
         }
         self.release_deferred(step);
     }
 
     fn release_stanzas(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        while self.deferred(sid).is_some_and(|deferred| !deferred.stanzas.is_empty()) {
+        while self
+            .deferred(sid)
+            .is_some_and(|deferred| !deferred.stanzas.is_empty())
+        {
             let not_before = self.transient.windows.entry(sid).not_before;
             if not_before > step.now {
                 return self.transient.windows.entry(sid).wake_at(not_before);
@@ -209,7 +273,10 @@ impl Session {
                 return;
             }
             let next = self.deferred(sid).and_then(|deferred| deferred.stanza(0));
-            match next.map(|next| self.work_delay(sid, &next, step)).filter(|delay| !delay.is_zero()) {
+            match next
+                .map(|next| self.work_delay(sid, &next, step))
+                .filter(|delay| !delay.is_zero())
+            {
                 Some(delay) => {
                     let millis = u64::try_from(delay.as_millis()).unwrap_or_default() + 1;
                     self.transient.windows.entry(sid).not_before = ClusterTime(step.now.0 + millis);
@@ -221,18 +288,31 @@ impl Session {
 
     /// Whether the client may begin another join or query.
     fn has_window(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> bool {
-        self.transient.windows.get(sid).is_none_or(|window| window.load() < WINDOW)
+        self.transient
+            .windows
+            .get(sid)
+            .is_none_or(|window| window.load() < WINDOW)
             && self.has_read_enough(sid, step)
     }
 
     /// Whether the client's backlog is small. Otherwise an acknowledgement or a report of the connection continues the work.
     fn has_read_enough(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> bool {
-        let Some(Resource { socket, managed, .. }) = self.resource(sid) else { return false };
+        let Some(Resource {
+            socket, managed, ..
+        }) = self.resource(sid)
+        else {
+            return false;
+        };
         if let Some(managed) = managed {
             return managed.bytes <= self.unacked_bytes_max(step) / UNACKED_DIVISOR;
         }
         let socket = *socket;
-        if self.transient.windows.get(sid).is_none_or(|window| window.unreported < UNREPORTED_BYTES_MAX) {
+        if self
+            .transient
+            .windows
+            .get(sid)
+            .is_none_or(|window| window.unreported < UNREPORTED_BYTES_MAX)
+        {
             return true;
         }
         if !std::mem::replace(&mut self.transient.windows.entry(sid).awaits_report, true) {
@@ -243,18 +323,32 @@ impl Session {
 
     /// Whether the client has a deferred presence that changes its availability.
     pub(super) fn has_deferred_broadcast(&self, sid: SessionId) -> bool {
-        let Some(deferred) = self.deferred(sid) else { return false };
-        (0..deferred.stanzas.len()).filter_map(|index| deferred.stanza(index)).any(|stanza| {
-            matches!(stanza.kind, Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
-                && stanza.to.is_none()
-        })
+        let Some(deferred) = self.deferred(sid) else {
+            return false;
+        };
+        (0..deferred.stanzas.len())
+            .filter_map(|index| deferred.stanza(index))
+            .any(|stanza| {
+                matches!(
+                    stanza.kind,
+                    Kind::Presence(PresenceType::Available | PresenceType::Unavailable)
+                ) && stanza.to.is_none()
+            })
     }
 
     fn deferred(&self, sid: SessionId) -> Option<&DeferredWork> {
         self.resource(sid)?.features.get()
     }
 
-    fn change_deferred(&mut self, sid: SessionId, change: &DeferredChange, step: &mut Step<'_, Self>) {
-        self.commit(Change::ClientFeature(sid, FeatureChange::new::<DeferredWork>(change)), step);
+    fn change_deferred(
+        &mut self,
+        sid: SessionId,
+        change: &DeferredChange,
+        step: &mut Step<'_, Self>,
+    ) {
+        self.commit(
+            Change::ClientFeature(sid, FeatureChange::new::<DeferredWork>(change)),
+            step,
+        );
     }
 }

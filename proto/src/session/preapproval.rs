@@ -30,28 +30,43 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) {
         let children = stanza.children();
-        stanza.set_children(children.iter().filter(|child| !child.is("preauth", ns::PARS)));
-        step.query(INVITATIONS.get(&token.owner, &token.id), move |session, found, step| {
-            match found.ok().flatten().filter(|invitation| invitation.admits(&contact, step.date)) {
-                Some(invitation) if session.fits_roster(&contact, step) => {
-                    // A used invitation does not renew a subscription that either side has ended.
-                    if invitation.used_by.is_some() {
-                        return match session.roster.personal(&contact) {
-                            Some(_) => session.subscription_in(&stanza, step),
-                            None => session.subscribe_mutually(contact, step),
-                        };
-                    }
-                    step.operate(contact.clone(), Operation::Redeem(token), move |session, used, step| {
-                        match used {
-                            Ok(()) if session.exists => session.subscribe_mutually(contact, step),
-                            Err(_) if session.exists => session.subscription_in(&stanza, step),
-                            _ => {}
+        stanza.set_children(
+            children
+                .iter()
+                .filter(|child| !child.is("preauth", ns::PARS)),
+        );
+        step.query(
+            INVITATIONS.get(&token.owner, &token.id),
+            move |session, found, step| {
+                match found
+                    .ok()
+                    .flatten()
+                    .filter(|invitation| invitation.admits(&contact, step.date))
+                {
+                    Some(invitation) if session.fits_roster(&contact, step) => {
+                        // A used invitation does not renew a subscription that either side has ended.
+                        if invitation.used_by.is_some() {
+                            return match session.roster.personal(&contact) {
+                                Some(_) => session.subscription_in(&stanza, step),
+                                None => session.subscribe_mutually(contact, step),
+                            };
                         }
-                    });
+                        step.operate(
+                            contact.clone(),
+                            Operation::Redeem(token),
+                            move |session, used, step| match used {
+                                Ok(()) if session.exists => {
+                                    session.subscribe_mutually(contact, step)
+                                }
+                                Err(_) if session.exists => session.subscription_in(&stanza, step),
+                                _ => {}
+                            },
+                        );
+                    }
+                    _ => session.subscription_in(&stanza, step),
                 }
-                _ => session.subscription_in(&stanza, step),
-            }
-        });
+            },
+        );
     }
 
     fn fits_roster(&self, contact: &BareJid, env: &Env<'_>) -> bool {
@@ -61,7 +76,13 @@ impl Session {
     /// Grants a contact the subscription that it has asked for, and asks for one in return.
     fn subscribe_mutually(&mut self, contact: BareJid, step: &mut Step<'_, Self>) {
         let before = self.subscription_state(&contact);
-        let after = State { from: true, ask: !before.to, pending_in: false, approved: false, ..before };
+        let after = State {
+            from: true,
+            ask: !before.to,
+            pending_in: false,
+            approved: false,
+            ..before
+        };
         let item = self.item_for_state(&contact, after);
         self.approve(&contact, step);
         self.send_presence_to(&contact, step);

@@ -15,7 +15,9 @@ const ENDED_SESSION_ID: &str = "gone";
 
 /// The presence with which the server leaves a room for a client that is gone. No client gets the confirmation.
 pub fn gone_presence(client: FullJid) -> Stanza {
-    Stanza::presence(PresenceType::Unavailable).with_from(client).with_id(ENDED_SESSION_ID)
+    Stanza::presence(PresenceType::Unavailable)
+        .with_from(client)
+        .with_id(ENDED_SESSION_ID)
 }
 
 impl Session {
@@ -32,7 +34,9 @@ impl Session {
         }
         match (kind, stanza.to.is_some()) {
             (PresenceType::Available, false) => self.broadcast_available(sid, stanza, step),
-            (PresenceType::Unavailable, false) => self.broadcast_unavailable(sid, &stanza, true, step),
+            (PresenceType::Unavailable, false) => {
+                self.broadcast_unavailable(sid, &stanza, true, step)
+            }
             (PresenceType::Available | PresenceType::Unavailable, true) => {
                 self.send_directed_presence(sid, kind, stanza, step);
             }
@@ -46,8 +50,13 @@ impl Session {
     /// Initial presence and its updates (§4.2, §4.4).
     fn broadcast_available(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
         let priority = priority(&stanza);
-        let is_initial = self.resource(sid).is_some_and(|resource| !resource.is_available());
-        self.commit(Change::Presence(sid, Some((stanza.clone(), priority))), step);
+        let is_initial = self
+            .resource(sid)
+            .is_some_and(|resource| !resource.is_available());
+        self.commit(
+            Change::Presence(sid, Some((stanza.clone(), priority))),
+            step,
+        );
         let contacts = self.presence_subscribers(step);
         self.fan_out_presence(&stanza, contacts, step);
         // The user's resources get the presence of each other and their own (§4.2.2).
@@ -70,7 +79,10 @@ impl Session {
     pub(super) fn probe_of(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> Stanza {
         let mut probe = Stanza::presence(PresenceType::Probe);
         probe.from = self.resource(sid).map(|client| client.jid.clone().into());
-        let mut cx = Cx { sid: Some(sid), ..Cx::of_account(self, step) };
+        let mut cx = Cx {
+            sid: Some(sid),
+            ..Cx::of_account(self, step)
+        };
         cx.step.features.filter(Filter::Probe, &mut cx, &mut probe);
         probe
     }
@@ -83,14 +95,25 @@ impl Session {
         by_itself: bool,
         step: &mut Step<'_, Self>,
     ) {
-        let Some(resource) = self.resource(sid) else { return };
+        let Some(resource) = self.resource(sid) else {
+            return;
+        };
         let was_available = resource.is_available();
-        let mut to = if was_available { self.presence_subscribers(step) } else { vec![] };
+        let mut to = if was_available {
+            self.presence_subscribers(step)
+        } else {
+            vec![]
+        };
         // Receivers of directed presence who do not get it as a contact or as a resource of the user (§4.6.3).
         let gets_broadcast = |jid: &&Jid| was_available && self.receives_broadcasts(jid);
-        let directed = resource.directed.iter().filter(|jid| !gets_broadcast(jid)).cloned();
-        let may_confirm =
-            |jid: &Jid| !by_itself && jid.is_full() && step.options.domain(jid.domain().as_str()).is_none();
+        let directed = resource
+            .directed
+            .iter()
+            .filter(|jid| !gets_broadcast(jid))
+            .cloned();
+        let may_confirm = |jid: &Jid| {
+            !by_itself && jid.is_full() && step.options.domain(jid.domain().as_str()).is_none()
+        };
         let (rooms, others): (Vec<_>, Vec<_>) = directed.partition(may_confirm);
         to.extend(others);
         self.fan_out_presence(stanza, to, step);
@@ -113,13 +136,20 @@ impl Session {
     pub(super) fn close(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         self.finish_deferred(sid, step);
         self.notify_features(Some(sid), &Event::Closing, step);
-        let Some(resource) = self.resource(sid) else { return };
+        let Some(resource) = self.resource(sid) else {
+            return;
+        };
         if resource.is_available() || !resource.directed.is_empty() {
-            let unavailable = Stanza::presence(PresenceType::Unavailable).with_from(resource.jid.clone());
+            let unavailable =
+                Stanza::presence(PresenceType::Unavailable).with_from(resource.jid.clone());
             self.broadcast_unavailable(sid, &unavailable, false, step);
         }
-        let managed = self.resource(sid).and_then(|resource| resource.managed.as_ref());
-        let unacked = managed.map(|managed| managed.queue.iter().cloned().collect()).unwrap_or_default();
+        let managed = self
+            .resource(sid)
+            .and_then(|resource| resource.managed.as_ref());
+        let unacked = managed
+            .map(|managed| managed.queue.iter().cloned().collect())
+            .unwrap_or_default();
         self.notify_features(Some(sid), &Event::Closed, step);
         self.commit(Change::Unbound(sid), step);
         self.redeliver(unacked, step);
@@ -142,7 +172,9 @@ impl Session {
 
     /// Answers a probe (§4.3.2).
     pub(super) fn answer_probe(&mut self, probe: &Stanza, step: &mut Step<'_, Self>) {
-        let (Some(from), Some(to)) = (&probe.from, &probe.to) else { return };
+        let (Some(from), Some(to)) = (&probe.from, &probe.to) else {
+            return;
+        };
         if is_check(probe) && step.options.conference(from.domain().as_str()).is_some() {
             return self.answer_room_check(from, to, step);
         }
@@ -150,9 +182,15 @@ impl Session {
             let no = Stanza::presence(PresenceType::Unsubscribed).with_from(self.address.clone());
             return step.route(no.with_to(from.to_bare()));
         }
-        let asked = |resource: &&Resource| to.resource().is_none_or(|name| resource.jid.resource() == name);
-        let mut presences: Vec<_> =
-            self.available().filter(asked).filter_map(|resource| resource.presence.clone()).collect();
+        let asked = |resource: &&Resource| {
+            to.resource()
+                .is_none_or(|name| resource.jid.resource() == name)
+        };
+        let mut presences: Vec<_> = self
+            .available()
+            .filter(asked)
+            .filter_map(|resource| resource.presence.clone())
+            .collect();
         if presences.is_empty() {
             presences.push(Stanza::presence(PresenceType::Unavailable).with_from(to.clone()));
         }
@@ -163,8 +201,13 @@ impl Session {
 
     /// The sessions of these contacts ended with their node, so the contacts are unavailable.
     pub(super) fn contacts_lost(&mut self, lost: &LostAddresses, step: &mut Step<'_, Self>) {
-        let gone: Vec<_> =
-            self.roster.addresses(None, |item| item.to).into_iter().filter(|it| lost(it)).cloned().collect();
+        let gone: Vec<_> = self
+            .roster
+            .addresses(None, |item| item.to)
+            .into_iter()
+            .filter(|it| lost(it))
+            .cloned()
+            .collect();
         for contact in gone {
             self.deliver_to_own_resources(
                 &Stanza::presence(PresenceType::Unavailable).with_from(contact),
@@ -179,7 +222,10 @@ impl Session {
         if self.hides_presence(&contact.to_bare(), step) {
             return;
         }
-        for presence in self.available().filter_map(|resource| resource.presence.clone()) {
+        for presence in self
+            .available()
+            .filter_map(|resource| resource.presence.clone())
+        {
             self.route_presence(presence.with_to(contact.clone()), step);
         }
     }
@@ -201,10 +247,18 @@ impl Session {
 
     /// Repeats unanswered subscription requests, because they may have been lost (§3.1.2).
     pub(super) fn repeat_requests(&self, step: &mut Step<'_, Self>) {
-        let asked = self.roster.personal_items().filter(|(_, item)| item.ask).map(|(contact, _)| contact);
+        let asked = self
+            .roster
+            .personal_items()
+            .filter(|(_, item)| item.ask)
+            .map(|(contact, _)| contact);
         let seeing = asked.filter(|contact| !self.hides_presence(contact, step));
         let request = Stanza::presence(PresenceType::Subscribe).with_from(self.address.clone());
-        fanout(&request, seeing.map(|contact| contact.clone().into()).collect(), step);
+        fanout(
+            &request,
+            seeing.map(|contact| contact.clone().into()).collect(),
+            step,
+        );
     }
 
     /// Delivers a presence to the available resources of the account.
@@ -226,7 +280,9 @@ impl Session {
 
     /// Delivers the presence of the account's other resources to a new resource.
     fn send_own_presences(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some(me) = self.resource(sid).map(|resource| resource.jid.clone()) else { return };
+        let Some(me) = self.resource(sid).map(|resource| resource.jid.clone()) else {
+            return;
+        };
         let others: Vec<_> = self
             .available()
             .filter(|resource| resource.sid != sid)
@@ -244,12 +300,18 @@ impl Session {
 
 fn fanout(stanza: &Stanza, to: Vec<Jid>, step: &mut Step<'_, Session>) {
     if !to.is_empty() {
-        step.out.effects.push(Effect::Fanout { stanza: stanza.clone(), to });
+        step.out.effects.push(Effect::Fanout {
+            stanza: stanza.clone(),
+            to,
+        });
     }
 }
 
 /// The priority of a presence (§4.7.2.3): the nearest valid number, or 0. A refusal would leave the client offline.
 fn priority(presence: &Stanza) -> i8 {
-    let number: i64 = presence.child_text("priority").and_then(|text| text.trim().parse().ok()).unwrap_or(0);
+    let number: i64 = presence
+        .child_text("priority")
+        .and_then(|text| text.trim().parse().ok())
+        .unwrap_or(0);
     i8::try_from(number).unwrap_or(if number < 0 { i8::MIN } else { i8::MAX })
 }

@@ -26,9 +26,16 @@ impl Session {
     /// The unacknowledged messages (XEP-0198) of clients that are disconnected or slow to acknowledge. `None`: there are none.
     pub fn queued_messages(&self, clocks: Clocks) -> Option<QueuedMessages> {
         let (mut messages, mut since) = (0, clocks.now);
-        for managed in self.resources.iter().filter_map(|resource| resource.managed.as_ref()) {
+        for managed in self
+            .resources
+            .iter()
+            .filter_map(|resource| resource.managed.as_ref())
+        {
             let is_late = |at: ClusterTime| at.0 + IN_FLIGHT_MILLIS <= clocks.now.0;
-            let late = managed.queue.iter().take_while(|queued| !managed.is_attached() || is_late(queued.at));
+            let late = managed
+                .queue
+                .iter()
+                .take_while(|queued| !managed.is_attached() || is_late(queued.at));
             for queued in late.filter(|queued| matches!(queued.stanza.kind, Kind::Message(_))) {
                 messages += 1;
                 since = since.min(queued.at);
@@ -38,10 +45,12 @@ impl Session {
             jid: self.address.to_string(),
             messages,
             since: clocks.date_of(since).0 / 1_000,
-            connected: self
-                .resources
-                .iter()
-                .any(|resource| resource.managed.as_ref().is_none_or(|managed| managed.is_attached())),
+            connected: self.resources.iter().any(|resource| {
+                resource
+                    .managed
+                    .as_ref()
+                    .is_none_or(|managed| managed.is_attached())
+            }),
         })
     }
 }

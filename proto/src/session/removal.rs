@@ -43,7 +43,10 @@ impl Session {
             if let (Ok(states), None) = (states, session.features.get::<Nodes>())
                 && let Some(nodes) = states.json(Nodes::NAME)
             {
-                session.commit(Change::Feature(FeatureChange::replace::<Nodes>(Some(nodes))), step);
+                session.commit(
+                    Change::Feature(FeatureChange::replace::<Nodes>(Some(nodes))),
+                    step,
+                );
             }
         });
     }
@@ -58,7 +61,10 @@ impl Session {
     ///
     /// A move sends them before it ends the sessions, because it delivers unacknowledged messages again.
     pub fn ack_requests(&self) -> Vec<(SocketId, ToSocket)> {
-        let clients = self.resources.iter().filter_map(|resource| self.managed(resource.sid));
+        let clients = self
+            .resources
+            .iter()
+            .filter_map(|resource| self.managed(resource.sid));
         clients
             .filter(|(_, managed)| managed.is_attached() && !managed.queue.is_empty())
             .map(|(socket, _)| (socket, ToSocket::ReportWritten(super::pacing::REPORT_ID)))
@@ -67,12 +73,17 @@ impl Session {
 
     /// Ends all sessions before a move or a reload. Tokens, push registrations and sleeping devices stay.
     pub(super) fn end_for_move(&mut self, step: &mut Step<'_, Self>) {
-        let reason =
-            StreamError::with_text(StreamCondition::Reset, "this account is reloaded; please connect again");
+        let reason = StreamError::with_text(
+            StreamCondition::Reset,
+            "this account is reloaded; please connect again",
+        );
         for sid in self.sids() {
             self.refuse_deferred(sid, step);
             // The client cannot resume, so it must learn now which stanzas it need not repeat.
-            if let Some((socket, managed)) = self.managed(sid).filter(|(_, managed)| managed.is_attached()) {
+            if let Some((socket, managed)) = self
+                .managed(sid)
+                .filter(|(_, managed)| managed.is_attached())
+            {
                 step.socket(socket, ToSocket::Ack(managed.inbound_handled));
             }
             self.end(sid, reason.clone(), step);
@@ -97,7 +108,11 @@ impl Session {
     pub(super) fn end_suspended(&mut self, text: &str, step: &mut Step<'_, Self>) {
         for sid in self.sids() {
             self.refuse_deferred(sid, step);
-            self.end(sid, StreamError::with_text(StreamCondition::PolicyViolation, text), step);
+            self.end(
+                sid,
+                StreamError::with_text(StreamCondition::PolicyViolation, text),
+                step,
+            );
         }
         self.notify_features(None, &Event::Evicted(None), step);
     }
@@ -106,19 +121,27 @@ impl Session {
     pub(super) fn revoke(&mut self, revocation: &Revocation, step: &mut Step<'_, Self>) {
         self.notify_features(None, &Event::Revoked(revocation), step);
         self.end_revoked(revocation, step);
-        step.persist(vec![PendingOrder::Revoke(revocation.clone()).confirmation(&self.address)]);
+        step.persist(vec![
+            PendingOrder::Revoke(revocation.clone()).confirmation(&self.address),
+        ]);
     }
 
     /// A device has given up its access. The client ends its session itself.
     pub(super) fn log_out(&mut self, device: String, step: &mut Step<'_, Self>) {
-        let revocation = Revocation { device: Some(device), ..Revocation::default() };
+        let revocation = Revocation {
+            device: Some(device),
+            ..Revocation::default()
+        };
         self.notify_features(None, &Event::Revoked(&revocation), step);
     }
 
     fn end_revoked(&mut self, revocation: &Revocation, step: &mut Step<'_, Self>) {
         let reason = StreamError::with_text(StreamCondition::NotAuthorized, "please log in again");
         for sid in self.sids() {
-            if self.resource(sid).is_some_and(|client| revocation.ends(client, step.date)) {
+            if self
+                .resource(sid)
+                .is_some_and(|client| revocation.ends(client, step.date))
+            {
                 self.refuse_deferred(sid, step);
                 self.end(sid, reason.clone(), step);
             }
@@ -136,7 +159,11 @@ impl Session {
     pub(super) fn end_resource(&mut self, name: &str, step: &mut Step<'_, Self>) {
         if let Some(sid) = self.resource_named(name).map(|resource| resource.sid) {
             let reason = "this session was ended by its user or by an administrator";
-            self.end(sid, StreamError::with_text(StreamCondition::NotAuthorized, reason), step);
+            self.end(
+                sid,
+                StreamError::with_text(StreamCondition::NotAuthorized, reason),
+                step,
+            );
         }
         self.notify_features(None, &Event::Evicted(Some(name)), step);
     }
@@ -144,8 +171,10 @@ impl Session {
     /// The account was deleted (XEP-0077 §3.2): contacts and clients are told, and all its data is removed.
     pub(super) fn remove(&mut self, step: &mut Step<'_, Self>) {
         self.notify_features(None, &Event::Revoked(&Revocation::default()), step);
-        let reason =
-            StreamError::with_text(StreamCondition::NotAuthorized, "this account does not exist any more");
+        let reason = StreamError::with_text(
+            StreamCondition::NotAuthorized,
+            "this account does not exist any more",
+        );
         for sid in self.sids() {
             self.refuse_deferred(sid, step);
             self.end(sid, reason.clone(), step);
@@ -159,18 +188,32 @@ impl Session {
                 cancellations.push((PresenceType::Unsubscribed, contact.clone()));
             }
         }
-        cancellations
-            .extend(self.requests.keys().map(|contact| (PresenceType::Unsubscribed, contact.clone())));
+        cancellations.extend(
+            self.requests
+                .keys()
+                .map(|contact| (PresenceType::Unsubscribed, contact.clone())),
+        );
         for (kind, contact) in cancellations {
-            step.route(Stanza::presence(kind).with_from(self.address.clone()).with_to(contact));
+            step.route(
+                Stanza::presence(kind)
+                    .with_from(self.address.clone())
+                    .with_to(contact),
+            );
         }
         // The keys of the password were removed before (`records::closing`). Keys that exist now belong to a new account.
         let mut writes: Vec<_> = records::erasure_writes(&self.address).collect();
         writes.extend(pubsub::unindex(&Cx::of_account(self, step)));
-        for (contact, _) in
-            self.roster.personal_items().filter(|(it, _)| references::is_local(it, step.options))
+        for (contact, _) in self
+            .roster
+            .personal_items()
+            .filter(|(it, _)| references::is_local(it, step.options))
         {
-            writes.push(references::write(contact, &self.address, references::CONTACT, false));
+            writes.push(references::write(
+                contact,
+                &self.address,
+                references::CONTACT,
+                false,
+            ));
         }
         writes.push(references::confirmation(&self.address, &self.address));
         step.persist(writes);

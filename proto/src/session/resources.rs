@@ -7,7 +7,9 @@ use super::pacing::belongs_to;
 use super::{Change, Session, stream_management};
 use crate::accounts::AccountQuery;
 use crate::hooks::{Event, States};
-use crate::machine::{Env, Machine, SessionId, SessionRequest, SocketId, Step, ToSocket, store_error};
+use crate::machine::{
+    Env, Machine, SessionId, SessionRequest, SocketId, Step, ToSocket, store_error,
+};
 use crate::pubsub::Nodes;
 use crate::sm_queue::{SmQueue, is_ahead};
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -44,9 +46,15 @@ impl Session {
     /// The number of records in the state of the account: contacts, and stanzas that clients have not acknowledged. A service has
     /// the nodes of its users.
     pub fn records(&self) -> usize {
-        let managed = self.resources.iter().filter_map(|resource| resource.managed.as_ref());
+        let managed = self
+            .resources
+            .iter()
+            .filter_map(|resource| resource.managed.as_ref());
         let unacked: usize = managed.map(|managed| managed.queue.len()).sum();
-        let nodes = self.features.get::<Nodes>().map_or(0, |nodes| nodes.memory() / RECORD_BYTES);
+        let nodes = self
+            .features
+            .get::<Nodes>()
+            .map_or(0, |nodes| nodes.memory() / RECORD_BYTES);
         self.roster.len_max() + unacked + nodes
     }
 }
@@ -64,7 +72,9 @@ pub(super) struct BindRequest {
 impl Resource {
     /// Whether the client has a connection.
     pub fn is_attached(&self) -> bool {
-        self.managed.as_ref().is_none_or(|managed| managed.is_attached())
+        self.managed
+            .as_ref()
+            .is_none_or(|managed| managed.is_attached())
     }
 
     /// Whether the client has sent available presence.
@@ -86,12 +96,16 @@ impl Session {
 
     /// The resource with that normalised name (RFC 7622 §3.4).
     pub fn resource_named(&self, name: &str) -> Option<&Resource> {
-        self.resources.iter().find(|resource| resource.jid.resource().as_str() == name)
+        self.resources
+            .iter()
+            .find(|resource| resource.jid.resource().as_str() == name)
     }
 
     /// The available resources, oldest first.
     pub fn available(&self) -> impl Iterator<Item = &Resource> {
-        self.resources.iter().filter(|resource| resource.is_available())
+        self.resources
+            .iter()
+            .filter(|resource| resource.is_available())
     }
 
     /// Whether `jid` is an address of this account.
@@ -112,8 +126,14 @@ impl Session {
         instead_of: Option<SocketId>,
         step: &mut Step<'_, Self>,
     ) {
-        let unconfirmed = self.holder(&ask, step).filter(|holder| instead_of != Some(*holder));
-        if let Some(holder) = self.repeating_holder(&ask, step).or(unconfirmed).filter(|it| *it != socket) {
+        let unconfirmed = self
+            .holder(&ask, step)
+            .filter(|holder| instead_of != Some(*holder));
+        if let Some(holder) = self
+            .repeating_holder(&ask, step)
+            .or(unconfirmed)
+            .filter(|it| *it != socket)
+        {
             return step.socket(socket, ToSocket::HeldBy(holder));
         }
         match ask {
@@ -121,11 +141,24 @@ impl Session {
                 if step.queue == QueueState::Overfull
                     || !crate::events::admits_login(&self.address, step.options) =>
             {
-                let text = "The server has no capacity for a new session now. Please try again later.";
-                step.socket(socket, ToSocket::Refused(Condition::ResourceConstraint.text(text)));
+                let text =
+                    "The server has no capacity for a new session now. Please try again later.";
+                step.socket(
+                    socket,
+                    ToSocket::Refused(Condition::ResourceConstraint.text(text)),
+                );
             }
-            SessionRequest::Bind { resource, anonymous, inline } => {
-                let request = BindRequest { resource, anonymous, inline, oldest: None };
+            SessionRequest::Bind {
+                resource,
+                anonymous,
+                inline,
+            } => {
+                let request = BindRequest {
+                    resource,
+                    anonymous,
+                    inline,
+                    oldest: None,
+                };
                 match request.inline.is_some() {
                     true => self.bind_inline(socket, request, step),
                     false => self.bind(socket, request, step),
@@ -141,25 +174,39 @@ impl Session {
     /// The connection that has the requested session, or whose session the request would evict.
     fn holder(&self, ask: &SessionRequest, env: &Env<'_>) -> Option<SocketId> {
         let holder = match ask {
-            SessionRequest::Bind { resource, inline, .. } => {
+            SessionRequest::Bind {
+                resource, inline, ..
+            } => {
                 let name = resource.as_deref();
                 let evicted = self.eviction_candidate(name, inline.is_some(), env);
-                name.and_then(|name| self.resource_named(name)).or(evicted.filter(|it| it.is_attached()))
+                name.and_then(|name| self.resource_named(name))
+                    .or(evicted.filter(|it| it.is_attached()))
             }
             SessionRequest::Resume { id, h } => stream_management::parse_resumption_id(id)
                 .and_then(|(sid, _)| self.resource(sid))
                 .filter(|it| {
                     let managed = it.managed.as_ref();
-                    managed.is_some_and(|managed| managed.is_attached() || is_ahead(managed.acked(), *h))
+                    managed.is_some_and(|managed| {
+                        managed.is_attached() || is_ahead(managed.acked(), *h)
+                    })
                 }),
             SessionRequest::Server(_) | SessionRequest::Component => None,
         };
         holder.map(|resource| resource.socket)
     }
 
-    pub(super) fn bind(&mut self, socket: SocketId, request: BindRequest, step: &mut Step<'_, Self>) {
+    pub(super) fn bind(
+        &mut self,
+        socket: SocketId,
+        request: BindRequest,
+        step: &mut Step<'_, Self>,
+    ) {
         // The connection has asked before, and the answer was lost with a node.
-        if let Some(resource) = self.resources.iter().find(|resource| resource.socket == socket) {
+        if let Some(resource) = self
+            .resources
+            .iter()
+            .find(|resource| resource.socket == socket)
+        {
             let (sid, jid) = (resource.sid, resource.jid.clone());
             return self.confirm_bind(socket, sid, jid, &request, step);
         }
@@ -171,17 +218,20 @@ impl Session {
             };
         }
         // The client has logged in, so the account may have been created after this machine was loaded.
-        step.query(AccountQuery::state(&self.address), move |session, reply, step| match reply {
-            Ok(Some(credentials)) => {
-                session.created(&credentials, step);
-                session.bind(socket, request, step);
-            }
-            Ok(_) => {
-                let text = "This account does not exist any more.";
-                refuse(socket, Condition::NotAllowed.text(text), step);
-            }
-            Err(error) => refuse(socket, store_error(&error), step),
-        });
+        step.query(
+            AccountQuery::state(&self.address),
+            move |session, reply, step| match reply {
+                Ok(Some(credentials)) => {
+                    session.created(&credentials, step);
+                    session.bind(socket, request, step);
+                }
+                Ok(_) => {
+                    let text = "This account does not exist any more.";
+                    refuse(socket, Condition::NotAllowed.text(text), step);
+                }
+                Err(error) => refuse(socket, store_error(&error), step),
+            },
+        );
     }
 
     /// The full JID that the client requested, or a generated one.
@@ -193,7 +243,9 @@ impl Session {
                 .map_err(|_| Condition::BadRequest.text("This cannot be the name of a resource.")),
             None => {
                 let name = format!("{:016x}", env.random);
-                self.address.with_resource_str(&name).map_err(|_| Condition::InternalServerError.into())
+                self.address
+                    .with_resource_str(&name)
+                    .map_err(|_| Condition::InternalServerError.into())
             }
         }
     }
@@ -208,10 +260,18 @@ impl Session {
         self.evict_for(&jid, request.inline.is_some(), step);
 
         // The new session replaces an old one with the same resource (RFC 6120 §7.7.2.2).
-        let old = self.resources.iter().find(|resource| resource.jid == jid).map(|resource| resource.sid);
+        let old = self
+            .resources
+            .iter()
+            .find(|resource| resource.jid == jid)
+            .map(|resource| resource.sid);
         if let Some(old) = old {
             let reason = "another client of yours has connected with the same name";
-            self.end(old, StreamError::with_text(StreamCondition::Conflict, reason), step);
+            self.end(
+                old,
+                StreamError::with_text(StreamCondition::Conflict, reason),
+                step,
+            );
         }
         // Session numbers rise over all owners of the account. So a late input for an old session never matches a new
         // one.
@@ -244,14 +304,18 @@ impl Session {
         request: &BindRequest,
         step: &mut Step<'_, Self>,
     ) {
-        let inline =
-            request.inline.as_ref().map(|requests| self.negotiate(sid, requests, request.oldest, step));
+        let inline = request
+            .inline
+            .as_ref()
+            .map(|requests| self.negotiate(sid, requests, request.oldest, step));
         step.socket(socket, ToSocket::Bound { sid, jid, inline });
     }
 
     /// Ends one stream and releases its resource.
     pub(super) fn end(&mut self, sid: SessionId, reason: StreamError, step: &mut Step<'_, Self>) {
-        let Some(resource) = self.resource(sid) else { return };
+        let Some(resource) = self.resource(sid) else {
+            return;
+        };
         if resource.is_attached() {
             step.socket(resource.socket, ToSocket::End(reason));
         }

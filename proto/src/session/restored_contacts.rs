@@ -8,8 +8,15 @@ use crate::stanza::{PresenceType, Stanza};
 
 impl Session {
     /// Handles and confirms one recorded item.
-    pub(super) fn restore_contact(&mut self, restored: &RestoredContact, step: &mut Step<'_, Self>) {
-        let generation = self.features.get::<Generation>().map(|generation| generation.0);
+    pub(super) fn restore_contact(
+        &mut self,
+        restored: &RestoredContact,
+        step: &mut Step<'_, Self>,
+    ) {
+        let generation = self
+            .features
+            .get::<Generation>()
+            .map(|generation| generation.0);
 
         if self.exists && generation == restored.receiver_generation {
             match restored.account == self.address {
@@ -17,7 +24,9 @@ impl Session {
                 false => self.reconnect(restored, step),
             }
         }
-        step.persist(vec![PendingOrder::RestoreContact(restored.clone()).confirmation(&self.address)]);
+        step.persist(vec![
+            PendingOrder::RestoreContact(restored.clone()).confirmation(&self.address),
+        ]);
     }
 
     /// Adds the item, unless the user has blocked the account or has another item. The account then learns the subscriptions.

@@ -4,7 +4,9 @@ use super::closing::Closing;
 use super::stream_management::{self, ExpiredResource, GUEST_SEPARATOR, SmEvent};
 use super::{Change, Session, pacing};
 use crate::hooks::{Event, FeatureChange, Responder};
-use crate::machine::{ClusterTime, Incarnation, Machine, SessionId, SocketId, Step, Timestamp, ToSocket};
+use crate::machine::{
+    ClusterTime, Incarnation, Machine, SessionId, SocketId, Step, Timestamp, ToSocket,
+};
 use crate::sasl::device_passwords::{ID_START, id_of};
 use crate::sm_queue::{self, AckTooHigh, Detached, SmQueue, UnackedStanza};
 use crate::stanza::{Facts, Kind, Stanza};
@@ -28,7 +30,12 @@ impl Session {
         event: SmEvent,
         step: &mut Step<'_, Self>,
     ) {
-        let Some(resource) = self.resource(sid).filter(|resource| resource.socket == socket) else { return };
+        let Some(resource) = self
+            .resource(sid)
+            .filter(|resource| resource.socket == socket)
+        else {
+            return;
+        };
         match (&resource.managed, event) {
             (_, SmEvent::Active(is_active)) => {
                 self.notify_features(Some(sid), &Event::ClientState(is_active), step);
@@ -37,7 +44,10 @@ impl Session {
                 }
             }
             (None, SmEvent::Closing) => {
-                self.commit(Change::ClientFeature(sid, FeatureChange::new::<Closing>(&true)), step);
+                self.commit(
+                    Change::ClientFeature(sid, FeatureChange::new::<Closing>(&true)),
+                    step,
+                );
             }
             (_, SmEvent::Written(pacing::REPORT_ID)) => self.transient.windows.written(sid),
             (_, SmEvent::Written(super::backlog::REPORT_ID)) => self.backlog_written(sid),
@@ -46,17 +56,29 @@ impl Session {
             // with a node.
             (_, SmEvent::Enable { resume, max }) => {
                 let answer = self.enable(sid, resume, max, step);
-                answer.into_iter().for_each(|answer| step.socket(socket, answer));
+                answer
+                    .into_iter()
+                    .for_each(|answer| step.socket(socket, answer));
             }
-            (Some(managed), event) if managed.is_attached() => self.handle_managed_event(sid, event, step),
+            (Some(managed), event) if managed.is_attached() => {
+                self.handle_managed_event(sid, event, step)
+            }
             // Late events of an abandoned connection: the client repeats them when it resumes.
             (Some(_) | None, _) => {}
         }
     }
 
     fn handle_managed_event(&mut self, sid: SessionId, event: SmEvent, step: &mut Step<'_, Self>) {
-        let Some(resource) = self.resources.iter_mut().find(|resource| resource.sid == sid) else { return };
-        let (socket, Some(managed)) = (resource.socket, &mut resource.managed) else { return };
+        let Some(resource) = self
+            .resources
+            .iter_mut()
+            .find(|resource| resource.sid == sid)
+        else {
+            return;
+        };
+        let (socket, Some(managed)) = (resource.socket, &mut resource.managed) else {
+            return;
+        };
         match event {
             SmEvent::Stanza(number, stanza) => {
                 if managed.accept(number, socket, step) {
@@ -70,13 +92,19 @@ impl Session {
             }
             SmEvent::Acked(h) => self.acked(sid, h, step),
             SmEvent::AckRequested(number) => managed.acknowledge(number, socket, step),
-            SmEvent::Enable { .. } | SmEvent::Active(_) | SmEvent::Written(_) | SmEvent::Closing => {}
+            SmEvent::Enable { .. }
+            | SmEvent::Active(_)
+            | SmEvent::Written(_)
+            | SmEvent::Closing => {}
         }
     }
 
     /// All effects of the client's stanzas up to that number are safe, so they count as handled.
     pub fn mark_handled(&mut self, sid: SessionId, number: u32, step: &mut Step<'_, Self>) {
-        if self.managed(sid).is_some_and(|(_, managed)| managed.can_count(number)) {
+        if self
+            .managed(sid)
+            .is_some_and(|(_, managed)| managed.can_count(number))
+        {
             self.commit(Change::InboundHandled(sid, number), step);
         }
     }
@@ -90,7 +118,9 @@ impl Session {
         last_written: Option<u32>,
         step: &mut Step<'_, Self>,
     ) {
-        let resource = self.resource(sid).filter(|resource| resource.socket == socket);
+        let resource = self
+            .resource(sid)
+            .filter(|resource| resource.socket == socket);
         let continues = resource.is_some_and(|resource| match &resource.managed {
             Some(managed) => managed.reattach(last_written, socket, step),
             None => last_written.is_none(),
@@ -112,9 +142,21 @@ impl Session {
             return Some(self.enabled(sid, managed, step));
         }
         let limit = u32::try_from(step.options.limits.resume_seconds_max).unwrap_or(u32::MAX);
-        let limit = if self.anonymous { limit.min(GUEST_SECONDS_MAX) } else { limit };
-        let resume_seconds_max = if resume { max.unwrap_or(limit).min(limit) } else { 0 };
-        let managed = SmQueue { nonce: step.random, resume_seconds_max, ..SmQueue::default() };
+        let limit = if self.anonymous {
+            limit.min(GUEST_SECONDS_MAX)
+        } else {
+            limit
+        };
+        let resume_seconds_max = if resume {
+            max.unwrap_or(limit).min(limit)
+        } else {
+            0
+        };
+        let managed = SmQueue {
+            nonce: step.random,
+            resume_seconds_max,
+            ..SmQueue::default()
+        };
         let answer = self.enabled(sid, &managed, step);
         self.commit(Change::Managed(sid, managed), step);
         Some(answer)
@@ -122,31 +164,50 @@ impl Session {
 
     /// The answer to a client whose stream is now managed.
     fn enabled(&self, sid: SessionId, managed: &SmQueue, step: &Step<'_, Self>) -> ToSocket {
-        let id = managed.is_resumable().then(|| stream_management::resumption_id(sid, managed.nonce));
+        let id = managed
+            .is_resumable()
+            .then(|| stream_management::resumption_id(sid, managed.nonce));
         let id = id.map(|id| match self.anonymous {
-            true => stream_management::guest_id(&id, &self.address, &step.options.sasl_secret.current()),
+            true => {
+                stream_management::guest_id(&id, &self.address, &step.options.sasl_secret.current())
+            }
             false => id,
         });
-        ToSocket::Enabled { id, max: managed.resume_seconds_max }
+        ToSocket::Enabled {
+            id,
+            max: managed.resume_seconds_max,
+        }
     }
 
     fn acked(&mut self, sid: SessionId, h: u32, step: &mut Step<'_, Self>) {
-        let Some((socket, managed)) = self.managed(sid) else { return };
+        let Some((socket, managed)) = self.managed(sid) else {
+            return;
+        };
         match managed.newly_acked(h) {
             Ok(0) => {}
             Ok(count) => {
                 // A deadline of a feature can depend on the acknowledgement, for example that of a push notification.
                 if !step.out.is_unrecorded {
-                    step.out.acked_bytes = managed.queue.iter().take(count).map(|it| it.stanza.bytes()).sum();
+                    step.out.acked_bytes = managed
+                        .queue
+                        .iter()
+                        .take(count)
+                        .map(|it| it.stanza.bytes())
+                        .sum();
                     step.out.may_lose_ack = managed.may_lose_ack(count)
-                        && self.resource(sid).is_some_and(|client| client.features.next_timer().is_none());
+                        && self
+                            .resource(sid)
+                            .is_some_and(|client| client.features.next_timer().is_none());
                 }
                 let confirmed = self.offline.confirmed;
                 self.commit(Change::Acked(sid, h), step);
                 self.continue_delivery(confirmed, step);
             }
             Err(AckTooHigh) => {
-                step.socket(socket, ToSocket::End(StreamError::handled_too_high(h, managed.sent)));
+                step.socket(
+                    socket,
+                    ToSocket::End(StreamError::handled_too_high(h, managed.sent)),
+                );
                 self.close(sid, step);
             }
         }
@@ -161,15 +222,22 @@ impl Session {
             // A guest or a restricted login must not gain the rights of another credential.
             let has_credential = match id.contains(GUEST_SEPARATOR) {
                 true => self.anonymous,
-                false => id.rfind(ID_START).is_none_or(|at| id_of(&resource.jid) == Some(&id[at..])),
+                false => id
+                    .rfind(ID_START)
+                    .is_none_or(|at| id_of(&resource.jid) == Some(&id[at..])),
             };
             (managed.nonce == nonce && managed.is_resumable() && has_credential)
                 .then_some((resource, managed))
         });
         let Some((resource, managed)) = found else {
-            let known =
-                |(sid, nonce)| self.expired.iter().find(|ended| (ended.sid, ended.nonce) == (sid, nonce));
-            let h = stream_management::parse_resumption_id(id).and_then(known).map(|ended| ended.handled);
+            let known = |(sid, nonce)| {
+                self.expired
+                    .iter()
+                    .find(|ended| (ended.sid, ended.nonce) == (sid, nonce))
+            };
+            let h = stream_management::parse_resumption_id(id)
+                .and_then(known)
+                .map(|ended| ended.handled);
             return step.socket(socket, ToSocket::NotResumed(h));
         };
 
@@ -188,20 +256,27 @@ impl Session {
             let reason = StreamError::with_text(StreamCondition::ResourceConstraint, reason);
             return step.socket(socket, ToSocket::End(reason));
         }
-        let Some((resource, managed)) =
-            self.resource(sid).and_then(|resource| Some((resource, resource.managed.as_ref()?)))
+        let Some((resource, managed)) = self
+            .resource(sid)
+            .and_then(|resource| Some((resource, resource.managed.as_ref()?)))
         else {
             return;
         };
         if resource.socket != socket && managed.is_attached() {
-            let reason = StreamError::with_text(StreamCondition::Conflict, "resumed by another connection");
+            let reason =
+                StreamError::with_text(StreamCondition::Conflict, "resumed by another connection");
             step.socket(resource.socket, ToSocket::End(reason));
         }
         // No connection has written the stanzas that were queued after the detachment. A client that counts them has seen
         // newer state than this session has, and its count would remove them undelivered.
-        let written = managed.detached.map_or(managed.sent, |detached| detached.sent);
+        let written = managed
+            .detached
+            .map_or(managed.sent, |detached| detached.sent);
         if managed.newly_acked(h).is_err() || sm_queue::is_ahead(h, written) {
-            step.socket(socket, ToSocket::End(StreamError::handled_too_high(h, written)));
+            step.socket(
+                socket,
+                ToSocket::End(StreamError::handled_too_high(h, written)),
+            );
             return self.close(sid, step);
         }
         let confirmed = self.offline.confirmed;
@@ -215,12 +290,17 @@ impl Session {
 
     /// Confirms the resumption, and then sends all unacknowledged stanzas in order.
     fn replay(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some(resource) = self.resource(sid) else { return };
-        let (socket, Some(managed)) = (resource.socket, &resource.managed) else { return };
+        let Some(resource) = self.resource(sid) else {
+            return;
+        };
+        let (socket, Some(managed)) = (resource.socket, &resource.managed) else {
+            return;
+        };
         let domain = self.address.domain().as_str();
         let clocks = step.clocks();
-        let late =
-            |queued: &UnackedStanza| with_delay(queued.stanza.clone(), domain, clocks.date_of(queued.at));
+        let late = |queued: &UnackedStanza| {
+            with_delay(queued.stanza.clone(), domain, clocks.date_of(queued.at))
+        };
         managed.replay((sid, resource.jid.clone()), socket, late, step);
         tracing::debug!(
             sid = sid.0,
@@ -233,9 +313,19 @@ impl Session {
 
     /// A connection is closed.
     pub(super) fn closed(&mut self, socket: SocketId, resumable: bool, step: &mut Step<'_, Self>) {
-        let Some(resource) = self.resources.iter().find(|resource| resource.socket == socket) else { return };
+        let Some(resource) = self
+            .resources
+            .iter()
+            .find(|resource| resource.socket == socket)
+        else {
+            return;
+        };
         let sid = resource.sid;
-        match resource.managed.as_ref().map(|managed| managed.is_attached()) {
+        match resource
+            .managed
+            .as_ref()
+            .map(|managed| managed.is_attached())
+        {
             Some(false) => {} // the session is detached already
             Some(true) if resumable => self.detach(sid, step),
             Some(true) | None => self.close(sid, step),
@@ -244,7 +334,10 @@ impl Session {
 
     /// All connections of that node are lost.
     pub(super) fn node_lost(&mut self, node: Incarnation, step: &mut Step<'_, Self>) {
-        let lost = self.resources.iter().filter(|resource| resource.socket.node == node);
+        let lost = self
+            .resources
+            .iter()
+            .filter(|resource| resource.socket.node == node);
         for socket in lost.map(|resource| resource.socket).collect::<Vec<_>>() {
             self.closed(socket, true, step);
         }
@@ -252,7 +345,9 @@ impl Session {
 
     /// A client has lost its connection and can resume for a limited time.
     fn detach(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some((_, managed)) = self.managed(sid) else { return };
+        let Some((_, managed)) = self.managed(sid) else {
+            return;
+        };
         if !managed.is_resumable() {
             return self.close(sid, step);
         }
@@ -263,13 +358,24 @@ impl Session {
             step.random % JITTER_MILLIS_MAX.min(seconds * 100)
         };
         let until = ClusterTime(step.now.0 + seconds * 1_000 + more);
-        self.commit(Change::Detached(sid, Detached { until, sent: managed.sent }), step);
+        self.commit(
+            Change::Detached(
+                sid,
+                Detached {
+                    until,
+                    sent: managed.sent,
+                },
+            ),
+            step,
+        );
         self.notify_features(Some(sid), &Event::Detached, step);
     }
 
     /// Ends a session whose timeout has passed, or whose queue has exceeded its limit.
     pub(super) fn expire(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some((socket, managed)) = self.managed(sid) else { return };
+        let Some((socket, managed)) = self.managed(sid) else {
+            return;
+        };
         if managed.is_attached() {
             step.socket(socket, sm_queue::overflow());
         }
@@ -279,18 +385,30 @@ impl Session {
 
     /// Keeps the count of handled stanzas of a session that ends. A client that tries to resume gets it, and repeats only the rest.
     pub(super) fn record_expiry(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some((_, managed)) = self.managed(sid) else { return };
+        let Some((_, managed)) = self.managed(sid) else {
+            return;
+        };
         if managed.is_resumable() {
             let until = ClusterTime(step.now.0 + step.options.limits.resume_seconds_max * 1_000);
             let (nonce, handled) = (managed.nonce, managed.inbound_handled);
-            self.commit(Change::Expired(ExpiredResource { sid, nonce, handled, until }), step);
+            self.commit(
+                Change::Expired(ExpiredResource {
+                    sid,
+                    nonce,
+                    handled,
+                    until,
+                }),
+                step,
+            );
         }
     }
 
     /// Ends sessions whose time limit has passed, and removes old entries of ended ones.
     pub(super) fn expire_all(&mut self, step: &mut Step<'_, Self>) {
         self.expire_requests(step);
-        let due = self.detached().filter(|(_, detached)| detached.until <= step.now);
+        let due = self
+            .detached()
+            .filter(|(_, detached)| detached.until <= step.now);
         for sid in due.map(|(sid, _)| sid).collect::<Vec<_>>() {
             self.expire(sid, step);
         }
@@ -303,7 +421,10 @@ impl Session {
     pub fn next_timer(&self) -> Option<ClusterTime> {
         let detached = self.detached().map(|(_, detached)| detached.until);
         let requests = self.transient.requests.next_timeout();
-        let features = self.resources.iter().filter_map(|resource| resource.features.next_timer());
+        let features = self
+            .resources
+            .iter()
+            .filter_map(|resource| resource.features.next_timer());
         let features = features.chain(self.features.next_timer());
         let ended = self.expired.iter().map(|ended| ended.until);
         detached

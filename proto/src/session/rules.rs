@@ -31,9 +31,14 @@ impl Session {
     /// Decides on traffic from or to this account.
     pub fn decide(&self, traffic: Traffic<'_>, env: &Env<'_>) -> Decision {
         // The user has caused an answer, so its sender is no stranger.
-        let is_contact =
-            self.is_contact(&traffic, env).filter(|is| *is || !traffic.stanza.is_some_and(Stanza::is_answer));
-        Traffic { is_contact, ..traffic }.decide(env.options)
+        let is_contact = self
+            .is_contact(&traffic, env)
+            .filter(|is| *is || !traffic.stanza.is_some_and(Stanza::is_answer));
+        Traffic {
+            is_contact,
+            ..traffic
+        }
+        .decide(env.options)
     }
 
     /// See [`Traffic::is_contact`]. The accounts of the sender and of the receiver give the same answer.
@@ -41,7 +46,9 @@ impl Session {
         let is_sender = self.is_own(traffic.from);
         let other = if is_sender { traffic.to } else { traffic.from }.to_bare();
         let is_known = |other: &BareJid| {
-            self.roster.personal(other).is_some_and(|item| item.to || item.from || item.ask && !is_sender)
+            self.roster
+                .personal(other)
+                .is_some_and(|item| item.to || item.from || item.ask && !is_sender)
                 || self.roster.is_shared(other)
                 || is_sender && self.requests.contains_key(other)
         };
@@ -64,20 +71,37 @@ impl Session {
             Some(HostKind::Rooms) => TrafficKind::Room,
             _ => TrafficKind::Presence,
         };
-        !env.options.rules.is_empty() && self.decide(Traffic::new(kind(), &self.address, other), env).stops()
+        !env.options.rules.is_empty()
+            && self
+                .decide(Traffic::new(kind(), &self.address, other), env)
+                .stops()
     }
 
     /// Updates [`SeparatedContacts`]. Returns the added contacts and the removed ones.
     pub(super) fn record_separated(&mut self, step: &mut Step<'_, Self>) -> [Vec<BareJid>; 2] {
-        let old = self.features.get::<SeparatedContacts>().cloned().unwrap_or_default().0;
-        let contacts =
-            (!step.options.rules.is_empty()).then(|| self.roster.addresses(None, |it| it.to || it.from));
-        let new: BTreeSet<_> =
-            contacts.into_iter().flatten().filter(|it| self.is_separated_from(it, step)).cloned().collect();
-        let changed = [new.difference(&old).cloned().collect(), old.difference(&new).cloned().collect()];
+        let old = self
+            .features
+            .get::<SeparatedContacts>()
+            .cloned()
+            .unwrap_or_default()
+            .0;
+        let contacts = (!step.options.rules.is_empty())
+            .then(|| self.roster.addresses(None, |it| it.to || it.from));
+        let new: BTreeSet<_> = contacts
+            .into_iter()
+            .flatten()
+            .filter(|it| self.is_separated_from(it, step))
+            .cloned()
+            .collect();
+        let changed = [
+            new.difference(&old).cloned().collect(),
+            old.difference(&new).cloned().collect(),
+        ];
         if new != old {
             self.commit(
-                Change::Feature(FeatureChange::new::<SeparatedContacts>(&SeparatedContacts(new))),
+                Change::Feature(FeatureChange::new::<SeparatedContacts>(&SeparatedContacts(
+                    new,
+                ))),
                 step,
             );
         }
@@ -88,10 +112,15 @@ impl Session {
     pub(super) fn follow_rules(&mut self, step: &mut Step<'_, Self>) {
         let [mut separated, mut restored] = self.record_separated(step);
         separated.retain(|contact| !step.features.hides_presence(self, contact));
-        let subscribers = separated.iter().filter(|it| self.roster.is_from(it)).map(|it| it.clone().into());
+        let subscribers = separated
+            .iter()
+            .filter(|it| self.roster.is_from(it))
+            .map(|it| it.clone().into());
         self.send_unavailable_to_all(subscribers.collect(), step);
         // A contact of this domain follows the same change, and sends its own unavailable presence.
-        separated.retain(|contact| self.roster.is_to(contact) && contact.domain() != self.address.domain());
+        separated.retain(|contact| {
+            self.roster.is_to(contact) && contact.domain() != self.address.domain()
+        });
         for contact in separated {
             self.deliver_to_own_resources(
                 &Stanza::presence(PresenceType::Unavailable).with_from(contact),
@@ -100,17 +129,31 @@ impl Session {
             );
         }
         restored.retain(|contact| self.roster.contains(contact));
-        self.announce_contacts(restored.iter().map(|contact| (contact.clone(), true)).collect(), step);
+        self.announce_contacts(
+            restored
+                .iter()
+                .map(|contact| (contact.clone(), true))
+                .collect(),
+            step,
+        );
         restored.retain(|contact| self.roster.is_from(contact));
-        restored.iter().for_each(|contact| self.send_presence_to(contact, step));
+        restored
+            .iter()
+            .for_each(|contact| self.send_presence_to(contact, step));
         if !step.options.rules.is_empty() {
             let env = step.env;
             self.end_directed_presence(|session, to| session.is_separated_from(to, &env), step);
             let is_stopped = |from: &&BareJid| {
-                self.decide(Traffic::new(TrafficKind::Subscription, from, &self.address), &env).stops()
+                self.decide(
+                    Traffic::new(TrafficKind::Subscription, from, &self.address),
+                    &env,
+                )
+                .stops()
             };
             let stopped: Vec<_> = self.requests.keys().filter(is_stopped).cloned().collect();
-            stopped.into_iter().for_each(|from| self.discard_request(from, step));
+            stopped
+                .into_iter()
+                .for_each(|from| self.discard_request(from, step));
         }
     }
 }

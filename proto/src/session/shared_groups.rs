@@ -38,7 +38,8 @@ struct EarlyProbes {
 
 impl GroupProgress {
     pub(super) fn next_timer(&self) -> Option<ClusterTime> {
-        self.due.or_else(|| Some(self.early.as_ref()?.probes.first()?.0))
+        self.due
+            .or_else(|| Some(self.early.as_ref()?.probes.first()?.0))
     }
 }
 
@@ -52,9 +53,10 @@ impl Session {
         }
         if self.resources.is_empty() && self.transient.groups.early.is_none() {
             self.transient.groups.generation = generation;
-            return self
-                .roster
-                .share_offline(&self.address, env.options.groups.visible(&self.address, env.options));
+            return self.roster.share_offline(
+                &self.address,
+                env.options.groups.visible(&self.address, env.options),
+            );
         }
         self.transient.groups.due.get_or_insert(env.now);
     }
@@ -62,14 +64,20 @@ impl Session {
     /// Continues the work for which [`GroupProgress::next_timer`] has asked.
     pub(super) fn on_groups_timer(&mut self, step: &mut Step<'_, Self>) {
         self.notice_groups(step);
-        if self.transient.groups.next_timer().is_some_and(|time| time <= step.now) {
+        if self
+            .transient
+            .groups
+            .next_timer()
+            .is_some_and(|time| time <= step.now)
+        {
             self.follow_groups(step);
         }
     }
 
     /// Gives the roster the shared contacts that the groups have now.
     pub(super) fn follow_groups(&mut self, step: &mut Step<'_, Self>) {
-        (self.transient.groups.generation, self.transient.groups.due) = (step.options.generation(), None);
+        (self.transient.groups.generation, self.transient.groups.due) =
+            (step.options.generation(), None);
         let lists = step.options.groups.visible(&self.address, step.options);
         if self.resources.is_empty() {
             self.roster.share_offline(&self.address, lists);
@@ -77,15 +85,30 @@ impl Session {
         }
         self.follow_rules(step);
         if let Some(updates) = self.roster.updates(&lists) {
-            let is_watched = self.resources.iter().any(|client| client.interested || client.is_available());
-            let changed = if is_watched { self.roster.differences(&self.address, &lists) } else { vec![] };
+            let is_watched = self
+                .resources
+                .iter()
+                .any(|client| client.interested || client.is_available());
+            let changed = if is_watched {
+                self.roster.differences(&self.address, &lists)
+            } else {
+                vec![]
+            };
             self.commit(Change::Shared(updates), step);
             // New contacts have seen no presence that would have to end.
             self.record_separated(step);
-            let is_former = |contact| !self.roster.is_from(contact) && !self.hides_presence(contact, step);
-            let former = changed.iter().filter(|(contact, before)| before.from && is_former(contact));
-            self.send_unavailable_to_all(former.map(|(contact, _)| contact.clone().into()).collect(), step);
-            let changed = changed.into_iter().map(|(contact, before)| (contact, !before.to));
+            let is_former =
+                |contact| !self.roster.is_from(contact) && !self.hides_presence(contact, step);
+            let former = changed
+                .iter()
+                .filter(|(contact, before)| before.from && is_former(contact));
+            self.send_unavailable_to_all(
+                former.map(|(contact, _)| contact.clone().into()).collect(),
+                step,
+            );
+            let changed = changed
+                .into_iter()
+                .map(|(contact, before)| (contact, !before.to));
             self.announce_contacts(changed.collect(), step);
         }
         self.release_early_probes(step);
@@ -122,14 +145,22 @@ impl Session {
         }
         let early = self.transient.groups.early.get_or_insert_default();
         early.bytes += stanza.bytes();
-        early.probes.push((ClusterTime(step.now.0 + PROBE_WAIT_MILLIS), stanza));
+        early
+            .probes
+            .push((ClusterTime(step.now.0 + PROBE_WAIT_MILLIS), stanza));
     }
 
     /// Answers the waiting probes of contacts, and those whose wait has ended.
     fn release_early_probes(&mut self, step: &mut Step<'_, Self>) {
-        let Some(mut early) = self.transient.groups.early.take() else { return };
+        let Some(mut early) = self.transient.groups.early.take() else {
+            return;
+        };
         let is_ready = |(until, probe): &mut (ClusterTime, Stanza)| {
-            *until <= step.now || probe.from.as_ref().is_some_and(|from| self.receives_broadcasts(from))
+            *until <= step.now
+                || probe
+                    .from
+                    .as_ref()
+                    .is_some_and(|from| self.receives_broadcasts(from))
         };
         let ready: Vec<_> = early.probes.extract_if(.., is_ready).collect();
         for (_, probe) in ready {

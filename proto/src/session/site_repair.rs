@@ -88,31 +88,46 @@ impl Resource {
     }
 
     fn has_joined(&self, room: &BareJid) -> bool {
-        self.joined_rooms().map_or_else(|| self.sends_presence_to(room), |joined| joined.contains(room))
+        self.joined_rooms().map_or_else(
+            || self.sends_presence_to(room),
+            |joined| joined.contains(room),
+        )
     }
 
     fn sends_presence_to(&self, room: &BareJid) -> bool {
-        self.directed.iter().any(|to| super::pacing::belongs_to(to, room))
+        self.directed
+            .iter()
+            .any(|to| super::pacing::belongs_to(to, room))
     }
 
     /// The addresses of the client in the rooms that it has joined.
     fn occupant_addresses(&self) -> impl Iterator<Item = &Jid> {
-        self.directed.iter().filter(|to| self.has_joined(&to.to_bare()))
+        self.directed
+            .iter()
+            .filter(|to| self.has_joined(&to.to_bare()))
     }
 
     fn has_skipped_probes(&self, site: SiteId) -> bool {
-        self.features.get::<SkippedProbes>().is_some_and(|sites| sites.0.contains(&site))
+        self.features
+            .get::<SkippedProbes>()
+            .is_some_and(|sites| sites.0.contains(&site))
     }
 }
 
 impl Session {
-    pub(super) fn repair(&mut self, Repair { site, step: phase }: Repair, step: &mut Step<'_, Self>) {
+    pub(super) fn repair(
+        &mut self,
+        Repair { site, step: phase }: Repair,
+        step: &mut Step<'_, Self>,
+    ) {
         match phase {
             RepairStep::Doubt(is_selected) => {
                 self.doubt_clients(site, &*is_selected, step.options.sites.is_down(site), step);
             }
             RepairStep::Refresh => {
-                self.resources.iter().for_each(|client| self.refresh(client, site, step));
+                self.resources
+                    .iter()
+                    .for_each(|client| self.refresh(client, site, step));
                 self.notify_features(None, &Event::SiteRefresh(site), step);
             }
             RepairStep::Probe => self.send_skipped_probes(site, step),
@@ -131,12 +146,19 @@ impl Session {
 
     /// Whether a client waits for the link to that site, in order to probe its contacts there.
     pub fn has_skipped_probes(&self, site: SiteId) -> bool {
-        self.resources.iter().any(|client| client.has_skipped_probes(site))
+        self.resources
+            .iter()
+            .any(|client| client.has_skipped_probes(site))
     }
 
     fn send_skipped_probes(&mut self, site: SiteId, step: &mut Step<'_, Self>) {
-        let clients = self.resources.iter().filter(|client| client.has_skipped_probes(site));
-        for (sid, is_available) in Vec::from_iter(clients.map(|client| (client.sid, client.is_available()))) {
+        let clients = self
+            .resources
+            .iter()
+            .filter(|client| client.has_skipped_probes(site));
+        for (sid, is_available) in
+            Vec::from_iter(clients.map(|client| (client.sid, client.is_available())))
+        {
             self.change_client::<SkippedProbes>(sid, &(site, false), step);
             if is_available {
                 let probe = self.probe_of(sid, step);
@@ -155,25 +177,50 @@ impl Session {
             self.fan_out_presence(presence, subscribers, step);
         }
         let is_visible = |to: &&Jid| !self.hides_presence(&to.to_bare(), &env);
-        for to in client.directed.iter().filter(|to| is_there(to)).filter(is_visible) {
-            let xml = client.features.get::<SentPresence>().and_then(|sent| sent.0.get(to));
+        for to in client
+            .directed
+            .iter()
+            .filter(|to| is_there(to))
+            .filter(is_visible)
+        {
+            let xml = client
+                .features
+                .get::<SentPresence>()
+                .and_then(|sent| sent.0.get(to));
             let sent = xml.and_then(|xml| Stanza::parse(xml.as_bytes()).ok());
             let presence = sent.unwrap_or_else(|| Stanza::presence(PresenceType::Available));
-            self.route_presence(presence.with_from(client.jid.clone()).with_to(to.clone()), step);
+            self.route_presence(
+                presence.with_from(client.jid.clone()).with_to(to.clone()),
+                step,
+            );
         }
-        let rooms = client.occupant_addresses().filter(|to| step.options.may_be_room_of(to, site));
+        let rooms = client
+            .occupant_addresses()
+            .filter(|to| step.options.may_be_room_of(to, site));
         let to: Vec<_> = rooms.cloned().collect();
         if !to.is_empty() {
-            step.out.effects.push(Effect::Fanout { stanza: check(client.jid.clone(), CHECK_ID), to });
+            step.out.effects.push(Effect::Fanout {
+                stanza: check(client.jid.clone(), CHECK_ID),
+                to,
+            });
         }
     }
 
     /// Tells clients that they are no longer in these rooms. A room that still exists gets unavailable presence.
-    fn give_up_rooms(&mut self, is_lost: &dyn Fn(&BareJid) -> bool, exists: bool, step: &mut Step<'_, Self>) {
-        let is_occupant = |to: &Jid| to.is_full() && step.options.conference(to.domain().as_str()).is_some();
+    fn give_up_rooms(
+        &mut self,
+        is_lost: &dyn Fn(&BareJid) -> bool,
+        exists: bool,
+        step: &mut Step<'_, Self>,
+    ) {
+        let is_occupant =
+            |to: &Jid| to.is_full() && step.options.conference(to.domain().as_str()).is_some();
         let mut lost = vec![];
         for client in &self.resources {
-            let addresses = client.directed.iter().filter(|to| is_occupant(to) && is_lost(&to.to_bare()));
+            let addresses = client
+                .directed
+                .iter()
+                .filter(|to| is_occupant(to) && is_lost(&to.to_bare()));
             lost.extend(addresses.map(|to| (client.sid, client.jid.clone(), to.clone())));
         }
         for (sid, client, occupant) in lost {
@@ -181,7 +228,10 @@ impl Session {
                 step.route(left_presence(client.clone().into(), occupant.clone()));
             }
             // Features that follow the rooms of a client see this presence, too.
-            self.handle_inbound(room::room_lost_presence(occupant.clone()).with_to(client), step);
+            self.handle_inbound(
+                room::room_lost_presence(occupant.clone()).with_to(client),
+                step,
+            );
             self.commit(Change::Directed(sid, occupant, false), step);
         }
     }
@@ -190,9 +240,14 @@ impl Session {
     ///
     /// After a cut, a client can get the presence for an earlier session. It must then also learn that this session has left.
     pub(super) fn is_for_occupant(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
-        let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return false };
+        let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
+            return false;
+        };
         env.options.sites.is_enabled()
-            && self.resources.iter().any(|client| client.jid == *to && client.has_joined(&from.to_bare()))
+            && self
+                .resources
+                .iter()
+                .any(|client| client.jid == *to && client.has_joined(&from.to_bare()))
     }
 
     /// Whether a room ends the earlier occupancy of an entering client that has none.
@@ -205,11 +260,16 @@ impl Session {
 
     /// Begins the record of [`JoinedRooms`] if the client has none. It must precede each change of the client's rooms at a site.
     pub(super) fn begin_joined_rooms(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some(client) = self.resource(sid).filter(|client| client.joined_rooms().is_none()) else {
+        let Some(client) = self
+            .resource(sid)
+            .filter(|client| client.joined_rooms().is_none())
+        else {
             return;
         };
-        let rooms =
-            client.directed.iter().filter(|to| step.options.conference(to.domain().as_str()).is_some());
+        let rooms = client
+            .directed
+            .iter()
+            .filter(|to| step.options.conference(to.domain().as_str()).is_some());
         let joined = JoinedRooms(Some(rooms.map(Jid::to_bare).collect()));
         let change = FeatureChange::replace::<JoinedRooms>(serde_json::to_string(&joined).ok());
         self.commit(Change::ClientFeature(sid, change), step);
@@ -217,8 +277,9 @@ impl Session {
 
     /// Answers the check of a room if the account has no such occupant.
     pub(super) fn answer_room_check(&self, room: &Jid, occupant: &Jid, step: &mut Step<'_, Self>) {
-        let is_inside =
-            |client: &Resource| client.jid == *occupant && client.sends_presence_to(&room.to_bare());
+        let is_inside = |client: &Resource| {
+            client.jid == *occupant && client.sends_presence_to(&room.to_bare())
+        };
         if !self.resources.iter().any(is_inside) {
             step.route(left_presence(occupant.clone(), room.clone()));
         }
@@ -231,8 +292,10 @@ impl Session {
         presence: &Stanza,
         step: &mut Step<'_, Self>,
     ) -> bool {
-        let (Kind::Presence(kind @ (PresenceType::Available | PresenceType::Unavailable)), Some(from)) =
-            (presence.kind, &presence.from)
+        let (
+            Kind::Presence(kind @ (PresenceType::Available | PresenceType::Unavailable)),
+            Some(from),
+        ) = (presence.kind, &presence.from)
         else {
             return true;
         };
@@ -241,7 +304,9 @@ impl Session {
             self.track_client(from, is_available, step);
             return true;
         }
-        let Some(client) = sids.first().and_then(|sid| self.resource(*sid)) else { return true };
+        let Some(client) = sids.first().and_then(|sid| self.resource(*sid)) else {
+            return true;
+        };
         let (sid, room) = (client.sid, from.to_bare());
         let was_joined = client.has_joined(&room);
         // The presence can belong to an earlier occupancy, in which case no confirmation follows it.
@@ -262,27 +327,53 @@ impl Session {
         }
         if is_joined != was_joined {
             // A room may never have confirmed a departure. So the limit of directed presence bounds this state.
-            let joined = client.joined_rooms().filter(|it| it.len() > client.directed.len());
-            let left = joined.into_iter().flatten().filter(|it| !client.sends_presence_to(it));
-            let changes: Vec<_> = left.map(|it| (it.clone(), false)).chain([(room, is_joined)]).collect();
+            let joined = client
+                .joined_rooms()
+                .filter(|it| it.len() > client.directed.len());
+            let left = joined
+                .into_iter()
+                .flatten()
+                .filter(|it| !client.sends_presence_to(it));
+            let changes: Vec<_> = left
+                .map(|it| (it.clone(), false))
+                .chain([(room, is_joined)])
+                .collect();
             self.begin_joined_rooms(sid, step);
-            changes.iter().for_each(|change| self.change_client::<JoinedRooms>(sid, change, step));
+            changes
+                .iter()
+                .for_each(|change| self.change_client::<JoinedRooms>(sid, change, step));
         }
         is_available || was_joined || presence.id.as_deref() != Some(CHECK_ID)
     }
 
     /// Keeps the directed presence of a client to an account of another site, so that a repair can repeat it.
-    pub(super) fn keep_directed(&mut self, sid: SessionId, presence: &Stanza, step: &mut Step<'_, Self>) {
-        let (Some(client), Some(to)) = (self.resource(sid), &presence.to) else { return };
+    pub(super) fn keep_directed(
+        &mut self,
+        sid: SessionId,
+        presence: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) {
+        let (Some(client), Some(to)) = (self.resource(sid), &presence.to) else {
+            return;
+        };
         if !is_local(&to.to_bare(), step.options) || step.options.is_here(to) {
             return;
         }
-        let is_kept = client.directed.contains(to) && presence.content_bytes() <= DIRECTED_BYTES_MAX;
+        let is_kept =
+            client.directed.contains(to) && presence.content_bytes() <= DIRECTED_BYTES_MAX;
         let xml = is_kept.then(|| String::from_utf8_lossy(&presence.to_xml()).into_owned());
-        let known = client.features.get::<SentPresence>().into_iter().flat_map(|sent| sent.0.keys());
-        let ended = known.filter(|to| !client.directed.contains(to)).map(|to| (to.clone(), None));
+        let known = client
+            .features
+            .get::<SentPresence>()
+            .into_iter()
+            .flat_map(|sent| sent.0.keys());
+        let ended = known
+            .filter(|to| !client.directed.contains(to))
+            .map(|to| (to.clone(), None));
         let changes: Vec<_> = ended.chain([(to.clone(), xml)]).collect();
-        changes.iter().for_each(|change| self.change_client::<SentPresence>(sid, change, step));
+        changes
+            .iter()
+            .for_each(|change| self.change_client::<SentPresence>(sid, change, step));
     }
 
     /// Whether a client must skip its probe to a contact, because the link to that site is down. [`RepairStep::Probe`] sends it later.
@@ -292,19 +383,32 @@ impl Session {
         contact: &BareJid,
         step: &mut Step<'_, Self>,
     ) -> bool {
-        let Location::At(site) = step.options.location(contact) else { return false };
+        let Location::At(site) = step.options.location(contact) else {
+            return false;
+        };
         if !step.options.sites.is_down(site) {
             return false;
         }
 
-        if self.resource(sid).is_some_and(|client| !client.has_skipped_probes(site)) {
+        if self
+            .resource(sid)
+            .is_some_and(|client| !client.has_skipped_probes(site))
+        {
             self.change_client::<SkippedProbes>(sid, &(site, true), step);
         }
         true
     }
 
-    fn change_client<S: State>(&mut self, sid: SessionId, change: &S::Change, step: &mut Step<'_, Self>) {
-        self.commit(Change::ClientFeature(sid, FeatureChange::new::<S>(change)), step);
+    fn change_client<S: State>(
+        &mut self,
+        sid: SessionId,
+        change: &S::Change,
+        step: &mut Step<'_, Self>,
+    ) {
+        self.commit(
+            Change::ClientFeature(sid, FeatureChange::new::<S>(change)),
+            step,
+        );
     }
 }
 
@@ -317,5 +421,8 @@ fn changes_nickname(presence: &Stanza) -> bool {
 
 /// The presence that removes a client from a room with status 333.
 fn left_presence(client: Jid, room: Jid) -> Stanza {
-    Stanza::presence(PresenceType::Unavailable).with_from(client).with_to(room).with_id(CHECK_ID)
+    Stanza::presence(PresenceType::Unavailable)
+        .with_from(client)
+        .with_to(room)
+        .with_id(CHECK_ID)
 }

@@ -78,7 +78,10 @@ pub fn read_field(field: &str) -> Option<(Slot, BareJid)> {
 /// The record and the field of an account in an index by slot.
 pub(crate) fn index_entry(account: &BareJid) -> (String, String) {
     let slot = Slot::of(account.as_str().as_bytes());
-    (partition_name(slot.0 / SLOTS_PER_PARTITION), slot_prefix(slot) + account.as_str())
+    (
+        partition_name(slot.0 / SLOTS_PER_PARTITION),
+        slot_prefix(slot) + account.as_str(),
+    )
 }
 
 /// Adds an account to [`SLEEPING`], or removes it.
@@ -89,14 +92,19 @@ pub fn index_write(account: &BareJid, is_listed: bool) -> Write {
 
 /// Tells an account to check the rooms and the deadlines of its sleeping devices. Only the server sends from its domain.
 pub fn check_request(account: &BareJid) -> Stanza {
-    Stanza::iq(IqType::Result, CHECK_ID, None).with_from(account.to_domain()).with_to(account.clone())
+    Stanza::iq(IqType::Result, CHECK_ID, None)
+        .with_from(account.to_domain())
+        .with_to(account.clone())
 }
 
 impl Session {
     pub(super) fn is_check_request(&self, stanza: &Stanza) -> bool {
         stanza.kind == Kind::Iq(IqType::Result)
             && stanza.id.as_deref() == Some(CHECK_ID)
-            && stanza.from.as_ref().is_some_and(|from| from.as_str() == self.address.domain().as_str())
+            && stanza
+                .from
+                .as_ref()
+                .is_some_and(|from| from.as_str() == self.address.domain().as_str())
     }
 
     pub(super) fn check_sleeping_devices(&mut self, step: &mut Step<'_, Self>) {

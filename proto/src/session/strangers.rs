@@ -51,9 +51,14 @@ impl Session {
     /// The relation of a sender or receiver. The bare address of the account counts as a stranger, because strangers can cause its
     /// messages: carbon copies, and requests to approve a subscription.
     pub fn relation(&self, other: Option<&Jid>) -> Relation {
-        let Some(other) = other else { return Relation::Contact };
+        let Some(other) = other else {
+            return Relation::Contact;
+        };
         let is_server = other.node().is_none() && other.domain() == self.address.domain();
-        if is_server || (other.is_full() && self.is_own(other)) || self.roster.contains(&other.to_bare()) {
+        if is_server
+            || (other.is_full() && self.is_own(other))
+            || self.roster.contains(&other.to_bare())
+        {
             return Relation::Contact;
         }
         let mut directed = self.resources.iter().flat_map(|client| &client.directed);
@@ -75,13 +80,19 @@ impl Session {
         match self.offline.count.checked_sub(max) {
             _ if self.anonymous => false,
             None => true,
-            Some(excess) if self.relation(message.from.as_ref()) == Relation::Contact => excess < max,
+            Some(excess) if self.relation(message.from.as_ref()) == Relation::Contact => {
+                excess < max
+            }
             Some(excess) => excess < max / 2 && self.origin_with_share(message, env).is_some(),
         }
     }
 
     /// Counts a message that is about to be stored. Returns the write of the new numbers, if they have changed.
-    pub(super) fn count_sender(&mut self, message: &Stanza, step: &mut Step<'_, Self>) -> Option<Write> {
+    pub(super) fn count_sender(
+        &mut self,
+        message: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) -> Option<Write> {
         let change = if self.offline.count < step.options.limits.offline_messages_max as u64 / 2 {
             self.features.get::<OfflineSenders>().map(|_| None)?
         } else if self.relation(message.from.as_ref()) == Relation::Contact {
@@ -89,27 +100,43 @@ impl Session {
         } else {
             Some(self.origin_with_share(message, step)?.to_owned())
         };
-        self.commit(Change::Feature(FeatureChange::new::<OfflineSenders>(&change)), step);
+        self.commit(
+            Change::Feature(FeatureChange::new::<OfflineSenders>(&change)),
+            step,
+        );
         Some(self.features.write(&self.address, OfflineSenders::NAME))
     }
 
     /// The origin of a message, unless it has used up its share of the offline store.
     fn origin_with_share<'a>(&self, message: &'a Stanza, env: &Env<'_>) -> Option<&'a str> {
-        let (origin, max) =
-            (env.options.quota_key(message.from.as_ref()?), env.options.limits.offline_messages_max);
+        let (origin, max) = (
+            env.options.quota_key(message.from.as_ref()?),
+            env.options.limits.offline_messages_max,
+        );
         let senders = self.features.get::<OfflineSenders>();
-        let count = senders.and_then(|senders| senders.0.get(origin)).copied().unwrap_or_default();
-        (count < max as u64 / OFFLINE_DIVISOR && senders.is_none_or(|senders| senders.0.len() < max))
-            .then_some(origin)
+        let count = senders
+            .and_then(|senders| senders.0.get(origin))
+            .copied()
+            .unwrap_or_default();
+        (count < max as u64 / OFFLINE_DIVISOR
+            && senders.is_none_or(|senders| senders.0.len() < max))
+        .then_some(origin)
     }
 
     /// Whether one more subscription request of this sender can wait for the user's answer. Contacts have 50 % more space.
     pub(super) fn fits_subscription_request(&self, from: &Jid, env: &Env<'_>) -> bool {
-        let (origin, count_max) = (env.options.quota_key(from), env.options.limits.roster_items_max);
+        let (origin, count_max) = (
+            env.options.quota_key(from),
+            env.options.limits.roster_items_max,
+        );
         let (mut all, mut own) = (0, 0);
         for (sender, request) in &self.requests {
             all += request.bytes();
-            own += if env.options.quota_key(sender) == origin { request.bytes() } else { 0 };
+            own += if env.options.quota_key(sender) == origin {
+                request.bytes()
+            } else {
+                0
+            };
         }
         match self.relation(Some(from)) {
             Relation::Contact => all <= REQUESTS_BYTES_MAX + REQUESTS_BYTES_MAX / 2,

@@ -46,7 +46,11 @@ impl SmEvent {
         match self {
             Self::Stanza(number, _) | Self::Answered(number, _) => Some(number.wrapping_sub(1)),
             Self::AckRequested(number) => Some(*number),
-            Self::Enable { .. } | Self::Acked(_) | Self::Active(_) | Self::Written(_) | Self::Closing => None,
+            Self::Enable { .. }
+            | Self::Acked(_)
+            | Self::Active(_)
+            | Self::Written(_)
+            | Self::Closing => None,
         }
     }
 }
@@ -71,7 +75,8 @@ pub fn resumption_id(sid: SessionId, nonce: u64) -> String {
 
 /// Extends a resumption id to `id.signature.localpart`. The result is a guest's only credential.
 pub(crate) fn guest_id(id: &str, guest: &BareJid, secret: &[u8; 32]) -> String {
-    let signature = STANDARD.encode(Hash::Sha256.hmac(secret, format!("guest {guest} {id}").as_bytes()));
+    let signature =
+        STANDARD.encode(Hash::Sha256.hmac(secret, format!("guest {guest} {id}").as_bytes()));
     let name = guest.as_str().split('@').next().unwrap_or_default();
     format!("{id}{GUEST_SEPARATOR}{signature}{GUEST_SEPARATOR}{name}")
 }
@@ -80,16 +85,24 @@ pub(crate) fn guest_id(id: &str, guest: &BareJid, secret: &[u8; 32]) -> String {
 pub(crate) fn guest_of(id: &str, domain: &str, secret: &[u8; 32]) -> Option<BareJid> {
     let (session, rest) = id.split_once(GUEST_SEPARATOR)?;
     let guest = BareJid::of(rest.split_once(GUEST_SEPARATOR)?.1, domain).ok()?;
-    let is_signed = guest_id(session, &guest, secret).as_bytes().ct_eq(id.as_bytes());
+    let is_signed = guest_id(session, &guest, secret)
+        .as_bytes()
+        .ct_eq(id.as_bytes());
     bool::from(is_signed).then_some(guest)
 }
 
 /// The number of the session and the nonce in an id. The id of a device password or the parts of a guest can follow.
 pub fn parse_resumption_id(id: &str) -> Option<(SessionId, u64)> {
-    let bytes: [u8; 16] =
-        STANDARD.decode(id.split([ID_START, GUEST_SEPARATOR]).next()?).ok()?.try_into().ok()?;
+    let bytes: [u8; 16] = STANDARD
+        .decode(id.split([ID_START, GUEST_SEPARATOR]).next()?)
+        .ok()?
+        .try_into()
+        .ok()?;
     let both = u128::from_be_bytes(bytes);
-    Some((SessionId(u64::try_from(both >> 64).ok()?), u64::try_from(both & u128::from(u64::MAX)).ok()?))
+    Some((
+        SessionId(u64::try_from(both >> 64).ok()?),
+        u64::try_from(both & u128::from(u64::MAX)).ok()?,
+    ))
 }
 
 #[cfg(test)]

@@ -48,19 +48,30 @@ pub fn envelope(account: &BareJid, mut message: Stanza) -> Stanza {
         .with_some("to", message.to.as_ref().map(|to| to.as_str()))
         .with_some("type", message.kind.type_name());
     message.kind = Kind::Message(MessageType::Chat);
-    message.with(&head).with_from(account.clone()).with_to(account.clone())
+    message
+        .with(&head)
+        .with_from(account.clone())
+        .with_to(account.clone())
 }
 
 impl Session {
     /// The message in an [`envelope`], with its sender. `None`: the stanza is no envelope of this account.
     pub fn submitted(&self, stanza: &Stanza, env: &Env<'_>) -> Option<Stanza> {
-        if !stanza.trace.is_awaited() || stanza.is_answer() || *stanza.from.as_ref()? != self.address {
+        if !stanza.trace.is_awaited()
+            || stanza.is_answer()
+            || *stanza.from.as_ref()? != self.address
+        {
             return None;
         }
         let head = stanza.child(SUBMIT, ns::INSPECTION)?;
         let (mut message, to) = (stanza.clone(), Jid::stored(head.attr("to")?).ok()?);
         let to = env.options.respelled(&to).unwrap_or(to);
-        message.set_children(stanza.children().iter().filter(|child| !child.is(SUBMIT, ns::INSPECTION)));
+        message.set_children(
+            stanza
+                .children()
+                .iter()
+                .filter(|child| !child.is(SUBMIT, ns::INSPECTION)),
+        );
         message.kind = Kind::parse("message", head.attr("type"))?;
         let is_for_room = message.kind == Kind::Message(MessageType::Groupchat)
             || env.options.conference(to.domain().as_str()).is_some();
@@ -72,7 +83,10 @@ impl Session {
 
     /// The newest client that is in a room, or else a device that sleeps there. A room knows occupants only by full addresses.
     fn device_in(&self, room: &BareJid, env: &Env<'_>) -> Option<FullJid> {
-        let client = self.resources.iter().rfind(|it| it.directed.iter().any(|to| belongs_to(to, room)));
+        let client = self
+            .resources
+            .iter()
+            .rfind(|it| it.directed.iter().any(|to| belongs_to(to, room)));
         client
             .map(|client| client.jid.clone())
             .or_else(|| (env.features.sleep_hooks()?.device_in)(self, room))
@@ -80,8 +94,11 @@ impl Session {
 
     /// Whether a stanza belongs to a new attempt after a refusal, although its idempotency key is known.
     pub fn is_new_attempt(&self, stanza: &Stanza) -> bool {
-        let is_refused =
-            || self.features.get::<RefusedSubmissions>().is_some_and(|it| it.0.contains(&id_hash(stanza)));
+        let is_refused = || {
+            self.features
+                .get::<RefusedSubmissions>()
+                .is_some_and(|it| it.0.contains(&id_hash(stanza)))
+        };
         stanza.trace.is_awaited()
             && match stanza.kind {
                 Kind::Message(MessageType::Error) => !is_refused(),
@@ -91,13 +108,18 @@ impl Session {
 
     /// Whether a known idempotency key can belong to a [new attempt](Self::is_new_attempt).
     pub fn expects_new_attempts(&self) -> bool {
-        self.features.get::<RefusedSubmissions>().is_some_and(|it| !it.0.is_empty())
+        self.features
+            .get::<RefusedSubmissions>()
+            .is_some_and(|it| !it.0.is_empty())
     }
 
     /// Sends the message in an envelope, or records a refusal. Returns whether the stanza was an envelope.
     pub(super) fn handle_awaited(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> bool {
         let refused = |is_added| {
-            Change::Feature(FeatureChange::new::<RefusedSubmissions>(&(id_hash(stanza), is_added)))
+            Change::Feature(FeatureChange::new::<RefusedSubmissions>(&(
+                id_hash(stanza),
+                is_added,
+            )))
         };
         let Some(message) = self.submitted(stanza, step) else {
             if stanza.kind == Kind::Message(MessageType::Error) {
@@ -108,7 +130,10 @@ impl Session {
         // A room of this server also takes the messages of absent members.
         let is_absent = message.kind == Kind::Message(MessageType::Groupchat)
             && message.from == stanza.from
-            && message.to.as_ref().is_none_or(|to| step.options.conference(to.domain().as_str()).is_none());
+            && message
+                .to
+                .as_ref()
+                .is_none_or(|to| step.options.conference(to.domain().as_str()).is_none());
         let sent = if !self.exists {
             Err(Condition::ItemNotFound.text("The sender does not exist."))
         } else if is_absent {

@@ -20,10 +20,17 @@ impl Session {
     pub fn subscription_state(&self, contact: &BareJid) -> State {
         let pending_in = self.requests.contains_key(contact);
         match self.roster.personal(contact) {
-            Some(item) => {
-                State { to: item.to, from: item.from, ask: item.ask, pending_in, approved: item.approved }
-            }
-            None => State { pending_in, ..State::default() },
+            Some(item) => State {
+                to: item.to,
+                from: item.from,
+                ask: item.ask,
+                pending_in,
+                approved: item.approved,
+            },
+            None => State {
+                pending_in,
+                ..State::default()
+            },
         }
     }
 
@@ -46,7 +53,8 @@ impl Session {
         stanza.to = Some(contact.clone().into());
         let before = self.subscription_state(&contact);
         // Clients request and approve subscriptions by themselves. That must not make the subscription of a group permanent.
-        let is_redundant = verb == Verb::Subscribe || (verb == Verb::Subscribed && !before.pending_in);
+        let is_redundant =
+            verb == Verb::Subscribe || (verb == Verb::Subscribed && !before.pending_in);
         if is_redundant && self.roster.is_shared(&contact) {
             return;
         }
@@ -55,7 +63,11 @@ impl Session {
         if item.is_some() && self.roster.personal(&contact).is_none() && self.is_roster_full(step) {
             return self.bounce(sid, &stanza, roster_full(step), step);
         }
-        let request = if transition.state.pending_in { self.requests.get(&contact).cloned() } else { None };
+        let request = if transition.state.pending_in {
+            self.requests.get(&contact).cloned()
+        } else {
+            None
+        };
         if verb == Verb::Unsubscribed && before.from {
             self.withdraw_presence(&contact, step);
         }
@@ -74,14 +86,28 @@ impl Session {
         for sid in self.sids() {
             self.deliver(sid, error.clone(), step);
         }
-        let Some(contact) = error.from.as_ref().map(jid::Jid::to_bare) else { return };
+        let Some(contact) = error.from.as_ref().map(jid::Jid::to_bare) else {
+            return;
+        };
         let state = self.subscription_state(&contact);
-        let is_temporary = |error: &minidom::Element| error.attr("type") == Some(ErrorType::Wait.name());
-        if !state.ask || error.child("error", ns::CLIENT).as_ref().is_some_and(is_temporary) {
+        let is_temporary =
+            |error: &minidom::Element| error.attr("type") == Some(ErrorType::Wait.name());
+        if !state.ask
+            || error
+                .child("error", ns::CLIENT)
+                .as_ref()
+                .is_some_and(is_temporary)
+        {
             return; // after a temporary error, the next login repeats the request
         }
         // The roster has no trace of a request that was not delivered, unless the user named the contact or put it into a group.
-        let item = self.item_for_state(&contact, State { ask: false, ..state });
+        let item = self.item_for_state(
+            &contact,
+            State {
+                ask: false,
+                ..state
+            },
+        );
         let item = item.filter(|item| *item != Item::default());
         let request = self.requests.get(&contact).cloned();
         self.persist_contact(contact, item, request, step);
@@ -89,8 +115,12 @@ impl Session {
 
     /// Handles a subscription stanza from a contact to the user.
     pub(super) fn subscription_in(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
-        let crate::stanza::Kind::Presence(kind) = stanza.kind else { return };
-        let (Some(verb), Some(from)) = (Verb::of(kind), &stanza.from) else { return };
+        let crate::stanza::Kind::Presence(kind) = stanza.kind else {
+            return;
+        };
+        let (Some(verb), Some(from)) = (Verb::of(kind), &stanza.from) else {
+            return;
+        };
         let contact = from.to_bare();
         if contact == self.address {
             return;
@@ -117,16 +147,23 @@ impl Session {
                 stanza.set_children([]);
             }
             if !self.fits_subscription_request(&contact, step) {
-                let text = "Too many requests wait for the answer of this user. Please try again later.";
-                return step
-                    .refuse(&stanza, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
+                let text =
+                    "Too many requests wait for the answer of this user. Please try again later.";
+                return step.refuse(
+                    &stanza,
+                    Condition::ResourceConstraint
+                        .text(text)
+                        .of_type(ErrorType::Wait),
+                );
             }
         }
         let item = self.item_for_state(&contact, transition.state);
-        let request = transition
-            .state
-            .pending_in
-            .then(|| self.requests.get(&contact).cloned().unwrap_or_else(|| stanza.clone()));
+        let request = transition.state.pending_in.then(|| {
+            self.requests
+                .get(&contact)
+                .cloned()
+                .unwrap_or_else(|| stanza.clone())
+        });
         if verb == Verb::Unsubscribe && before.from {
             self.withdraw_presence(&contact, step);
         }
@@ -174,16 +211,33 @@ impl Session {
         if known.is_none() && !(state.to || state.from || state.ask || state.approved) {
             return None;
         }
-        let State { to, from, ask, approved, pending_in: _ } = state;
-        Some(Item { to, from, ask, approved, ..known.cloned().unwrap_or_default() })
+        let State {
+            to,
+            from,
+            ask,
+            approved,
+            pending_in: _,
+        } = state;
+        Some(Item {
+            to,
+            from,
+            ask,
+            approved,
+            ..known.cloned().unwrap_or_default()
+        })
     }
 }
 
 /// The error for a new contact in a full roster.
 pub(super) fn roster_full(env: &Env<'_>) -> StanzaError {
-    let (items, bytes) = (env.options.limits.roster_items_max, env.options.limits.roster_bytes_max);
+    let (items, bytes) = (
+        env.options.limits.roster_items_max,
+        env.options.limits.roster_bytes_max,
+    );
     let text = format!(
         "Your contact list is full: it may have {items} contacts, and {bytes} bytes of names and groups."
     );
-    Condition::ResourceConstraint.text(text).of_type(ErrorType::Cancel)
+    Condition::ResourceConstraint
+        .text(text)
+        .of_type(ErrorType::Cancel)
 }

@@ -58,19 +58,53 @@ impl State {
     /// The transition for an outbound stanza (RFC 6121 §A.2).
     pub fn sends(self, verb: Verb) -> Step {
         let (state, is_forwarded) = match verb {
-            Verb::Subscribe => (Self { ask: !self.to, ..self }, true),
-            Verb::Unsubscribe => (Self { to: false, ask: false, ..self }, true),
-            Verb::Subscribed if self.pending_in => {
-                (Self { from: true, pending_in: false, approved: false, ..self }, true)
-            }
+            Verb::Subscribe => (
+                Self {
+                    ask: !self.to,
+                    ..self
+                },
+                true,
+            ),
+            Verb::Unsubscribe => (
+                Self {
+                    to: false,
+                    ask: false,
+                    ..self
+                },
+                true,
+            ),
+            Verb::Subscribed if self.pending_in => (
+                Self {
+                    from: true,
+                    pending_in: false,
+                    approved: false,
+                    ..self
+                },
+                true,
+            ),
             // Without a request this is a pre-approval (§3.4.2), which is not sent to the contact.
-            Verb::Subscribed => (Self { approved: !self.from, ..self }, false),
+            Verb::Subscribed => (
+                Self {
+                    approved: !self.from,
+                    ..self
+                },
+                false,
+            ),
             Verb::Unsubscribed => (
-                Self { from: false, pending_in: false, approved: false, ..self },
+                Self {
+                    from: false,
+                    pending_in: false,
+                    approved: false,
+                    ..self
+                },
                 self.from || self.pending_in,
             ),
         };
-        Step { state, is_forwarded, approves: false }
+        Step {
+            state,
+            is_forwarded,
+            approves: false,
+        }
     }
 
     /// The transition for an inbound stanza (RFC 6121 §A.3).
@@ -78,17 +112,52 @@ impl State {
         let approves = verb == Verb::Subscribe && (self.from || self.approved);
         let (state, is_forwarded) = match verb {
             Verb::Subscribe if self.from => (self, false),
-            Verb::Subscribe if self.approved => {
-                (Self { from: true, pending_in: false, approved: false, ..self }, false)
-            }
-            Verb::Subscribe => (Self { pending_in: true, ..self }, !self.pending_in),
-            Verb::Unsubscribe => {
-                (Self { from: false, pending_in: false, ..self }, self.from || self.pending_in)
-            }
-            Verb::Subscribed => (Self { to: self.to || self.ask, ask: false, ..self }, self.ask),
-            Verb::Unsubscribed => (Self { to: false, ask: false, ..self }, self.to || self.ask),
+            Verb::Subscribe if self.approved => (
+                Self {
+                    from: true,
+                    pending_in: false,
+                    approved: false,
+                    ..self
+                },
+                false,
+            ),
+            Verb::Subscribe => (
+                Self {
+                    pending_in: true,
+                    ..self
+                },
+                !self.pending_in,
+            ),
+            Verb::Unsubscribe => (
+                Self {
+                    from: false,
+                    pending_in: false,
+                    ..self
+                },
+                self.from || self.pending_in,
+            ),
+            Verb::Subscribed => (
+                Self {
+                    to: self.to || self.ask,
+                    ask: false,
+                    ..self
+                },
+                self.ask,
+            ),
+            Verb::Unsubscribed => (
+                Self {
+                    to: false,
+                    ask: false,
+                    ..self
+                },
+                self.to || self.ask,
+            ),
         };
-        Step { state, is_forwarded, approves }
+        Step {
+            state,
+            is_forwarded,
+            approves,
+        }
     }
 }
 
@@ -96,26 +165,68 @@ impl State {
 mod tests {
     use super::*;
 
-    const NONE: State = State { to: false, from: false, ask: false, pending_in: false, approved: false };
+    const NONE: State = State {
+        to: false,
+        from: false,
+        ask: false,
+        pending_in: false,
+        approved: false,
+    };
     const NONE_OUT: State = State { ask: true, ..NONE };
-    const NONE_IN: State = State { pending_in: true, ..NONE };
-    const NONE_OUT_IN: State = State { ask: true, pending_in: true, ..NONE };
+    const NONE_IN: State = State {
+        pending_in: true,
+        ..NONE
+    };
+    const NONE_OUT_IN: State = State {
+        ask: true,
+        pending_in: true,
+        ..NONE
+    };
     const TO: State = State { to: true, ..NONE };
-    const TO_IN: State = State { to: true, pending_in: true, ..NONE };
+    const TO_IN: State = State {
+        to: true,
+        pending_in: true,
+        ..NONE
+    };
     const FROM: State = State { from: true, ..NONE };
-    const FROM_OUT: State = State { from: true, ask: true, ..NONE };
-    const BOTH: State = State { to: true, from: true, ..NONE };
+    const FROM_OUT: State = State {
+        from: true,
+        ask: true,
+        ..NONE
+    };
+    const BOTH: State = State {
+        to: true,
+        from: true,
+        ..NONE
+    };
 
     /// In the order of the tables of appendix A.
-    const ALL: [State; 9] = [NONE, NONE_OUT, NONE_IN, NONE_OUT_IN, TO, TO_IN, FROM, FROM_OUT, BOTH];
+    const ALL: [State; 9] = [
+        NONE,
+        NONE_OUT,
+        NONE_IN,
+        NONE_OUT_IN,
+        TO,
+        TO_IN,
+        FROM,
+        FROM_OUT,
+        BOTH,
+    ];
 
     type Row = (bool, State);
 
     fn check(table: [Row; 9], verb: Verb, step: fn(State, Verb) -> Step) {
         for (before, (passes, after)) in ALL.into_iter().zip(table) {
             let step = step(before, verb);
-            let seen = State { approved: false, ..step.state };
-            assert_eq!((step.is_forwarded, seen), (passes, after), "{verb:?} in {before:?}");
+            let seen = State {
+                approved: false,
+                ..step.state
+            };
+            assert_eq!(
+                (step.is_forwarded, seen),
+                (passes, after),
+                "{verb:?} in {before:?}"
+            );
         }
     }
 
@@ -250,22 +361,43 @@ mod tests {
     #[test]
     fn the_server_approves_only_subscribed_or_pre_approved_contacts() {
         for state in ALL {
-            assert_eq!(state.receives(Verb::Subscribe).approves, state.from, "{state:?}");
-            let approved = State { approved: true, ..state };
+            assert_eq!(
+                state.receives(Verb::Subscribe).approves,
+                state.from,
+                "{state:?}"
+            );
+            let approved = State {
+                approved: true,
+                ..state
+            };
             let step = approved.receives(Verb::Subscribe);
-            assert!(step.approves && step.state.from && !step.is_forwarded, "{state:?}");
+            assert!(
+                step.approves && step.state.from && !step.is_forwarded,
+                "{state:?}"
+            );
         }
     }
 
     #[test]
     fn a_pre_approval_is_noted_until_it_is_used_or_cancelled() {
-        let approved = State { approved: true, ..NONE };
+        let approved = State {
+            approved: true,
+            ..NONE
+        };
         assert_eq!(NONE.sends(Verb::Subscribed).state, approved);
         assert_eq!(
             approved.sends(Verb::Unsubscribed),
-            Step { state: NONE, is_forwarded: false, approves: false }
+            Step {
+                state: NONE,
+                is_forwarded: false,
+                approves: false
+            }
         );
         assert_eq!(approved.receives(Verb::Subscribe).state, FROM);
-        assert_eq!(FROM.sends(Verb::Subscribed).state, FROM, "a subscribed contact needs no pre-approval");
+        assert_eq!(
+            FROM.sends(Verb::Subscribed).state,
+            FROM,
+            "a subscribed contact needs no pre-approval"
+        );
     }
 }

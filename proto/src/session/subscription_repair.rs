@@ -19,23 +19,47 @@ use crate::xml::{Build, el};
 ///
 /// The stanza is a result, because a result waits during a cut and causes no error.
 pub fn comparison(account: &BareJid, contact: &BareJid, own: State, seen: Option<State>) -> Stanza {
-    let state = el("state", ns::SUBSCRIPTION).with("own", encode(own)).with_some("seen", seen.map(encode));
-    Stanza::iq(IqType::Result, "comparison", Some(&state)).with_from(account.clone()).with_to(contact.clone())
+    let state = el("state", ns::SUBSCRIPTION)
+        .with("own", encode(own))
+        .with_some("seen", seen.map(encode));
+    Stanza::iq(IqType::Result, "comparison", Some(&state))
+        .with_from(account.clone())
+        .with_to(contact.clone())
 }
 
 fn encode(state: State) -> String {
-    let flags = [(state.to, 't'), (state.from, 'f'), (state.ask, 'a'), (state.pending_in, 'p')];
-    flags.into_iter().filter_map(|(is_set, letter)| is_set.then_some(letter)).collect()
+    let flags = [
+        (state.to, 't'),
+        (state.from, 'f'),
+        (state.ask, 'a'),
+        (state.pending_in, 'p'),
+    ];
+    flags
+        .into_iter()
+        .filter_map(|(is_set, letter)| is_set.then_some(letter))
+        .collect()
 }
 
 fn decode(letters: &str) -> State {
     let [to, from, ask, pending_in] = ['t', 'f', 'a', 'p'].map(|letter| letters.contains(letter));
-    State { to, from, ask: ask && !to, pending_in: pending_in && !from, approved: false }
+    State {
+        to,
+        from,
+        ask: ask && !to,
+        pending_in: pending_in && !from,
+        approved: false,
+    }
 }
 
 /// The state that agrees with this state of the other account.
 fn counterpart(other: State) -> State {
-    State { to: other.from, from: other.to, ask: other.pending_in, pending_in: other.ask, approved: false }
+    State {
+        to: other.from,
+        from: other.to,
+        ask: other.pending_in,
+        pending_in: other.ask,
+        approved: false,
+    }
 }
 
 impl Session {
@@ -47,17 +71,29 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) {
         if is_local(contact, step.options) {
-            step.route(comparison(&self.address, contact, self.subscription_state(contact), seen));
+            step.route(comparison(
+                &self.address,
+                contact,
+                self.subscription_state(contact),
+                seen,
+            ));
         }
     }
 
     /// Handles a stanza of another site if it is a comparison, and returns whether it is one.
     pub(super) fn handle_comparison(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> bool {
         let is_comparison = stanza.kind == Kind::Iq(IqType::Result)
-            && stanza.payload.as_ref().is_some_and(|payload| *payload.ns == *ns::SUBSCRIPTION);
+            && stanza
+                .payload
+                .as_ref()
+                .is_some_and(|payload| *payload.ns == *ns::SUBSCRIPTION);
         if is_comparison
             && let Some(state) = stanza.child("state", ns::SUBSCRIPTION)
-            && let Some(contact) = stanza.from.as_ref().filter(|from| from.is_bare()).map(Jid::to_bare)
+            && let Some(contact) = stanza
+                .from
+                .as_ref()
+                .filter(|from| from.is_bare())
+                .map(Jid::to_bare)
             && let Some(theirs) = state.attr("own").map(decode)
             && is_local(&contact, step.options)
         {
@@ -73,7 +109,9 @@ impl Session {
         seen: Option<State>,
         step: &mut Step<'_, Self>,
     ) {
-        let (Some(table), Some(arrival)) = (step.options.sites.table(), step.env.arrival) else { return };
+        let (Some(table), Some(arrival)) = (step.options.sites.table(), step.env.arrival) else {
+            return;
+        };
         // This removes the flags that a comparison does not carry.
         let own = decode(&encode(self.subscription_state(contact)));
         let home = step.options.home(contact);
@@ -103,9 +141,17 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) {
         let (old, account) = (self.subscription_state(contact), self.address.clone());
-        let presence = |kind| Stanza::presence(kind).with_from(account.clone()).with_to(contact.clone());
-        let may_add = is_trusted && (self.roster.personal(contact).is_some() || !self.is_roster_full(step));
-        let mut new = State { approved: old.approved && !wanted.from, ..wanted };
+        let presence = |kind| {
+            Stanza::presence(kind)
+                .with_from(account.clone())
+                .with_to(contact.clone())
+        };
+        let may_add =
+            is_trusted && (self.roster.personal(contact).is_some() || !self.is_roster_full(step));
+        let mut new = State {
+            approved: old.approved && !wanted.from,
+            ..wanted
+        };
         if new.from && !(may_add || old.from || old.approved) {
             new.from = false;
             step.route(presence(PresenceType::Unsubscribed));
@@ -114,14 +160,27 @@ impl Session {
             (new.to, new.ask) = (false, false);
             step.route(presence(PresenceType::Unsubscribe));
         }
-        let request = self.requests.get(contact).filter(|_| new.pending_in).cloned();
-        self.persist_contact(contact.clone(), self.item_for_state(contact, new), request, step);
+        let request = self
+            .requests
+            .get(contact)
+            .filter(|_| new.pending_in)
+            .cloned();
+        self.persist_contact(
+            contact.clone(),
+            self.item_for_state(contact, new),
+            request,
+            step,
+        );
         match (old.from, new.from) {
             (false, true) => self.send_presence_to(contact, step),
             (true, false) => self.withdraw_presence(contact, step),
             _ => {}
         }
-        if new.to && !old.to && self.available().next().is_some() && !self.hides_presence(contact, step) {
+        if new.to
+            && !old.to
+            && self.available().next().is_some()
+            && !self.hides_presence(contact, step)
+        {
             step.route(presence(PresenceType::Probe));
         }
         if new.pending_in && !old.pending_in {

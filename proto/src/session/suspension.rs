@@ -23,28 +23,38 @@ impl State for Disabled {
 impl Session {
     /// Whether an administrator or the source of the account has disabled it.
     pub fn is_disabled(&self) -> bool {
-        self.features.get::<Disabled>().is_some_and(|disabled| disabled.0)
+        self.features
+            .get::<Disabled>()
+            .is_some_and(|disabled| disabled.0)
     }
 
     /// Reads whether the account is disabled, and ends its sessions if it is. Then confirms the `change`.
     /// After an error of the store, the record of the change remains, and a node repeats the order.
     pub(super) fn check_state(&self, change: Option<StateChange>, step: &mut Step<'_, Self>) {
-        step.query(AccountQuery::state(&self.address), move |session, found, step| {
-            let Ok(found) = found else { return };
-            let explanation = found.and_then(|found| found.explanation());
+        step.query(
+            AccountQuery::state(&self.address),
+            move |session, found, step| {
+                let Ok(found) = found else { return };
+                let explanation = found.and_then(|found| found.explanation());
 
-            // The state changes first, because the end of a session can cause notifications.
-            let is_disabled = explanation.is_some();
-            if is_disabled != session.is_disabled() {
-                session.commit(Change::Feature(FeatureChange::new::<Disabled>(&is_disabled)), step);
-            }
-            if let Some(text) = explanation {
-                session.end_suspended(&text, step);
-            }
+                // The state changes first, because the end of a session can cause notifications.
+                let is_disabled = explanation.is_some();
+                if is_disabled != session.is_disabled() {
+                    session.commit(
+                        Change::Feature(FeatureChange::new::<Disabled>(&is_disabled)),
+                        step,
+                    );
+                }
+                if let Some(text) = explanation {
+                    session.end_suspended(&text, step);
+                }
 
-            if let Some(change) = change {
-                step.persist(vec![PendingOrder::CheckState(change).confirmation(&session.address)]);
-            }
-        });
+                if let Some(change) = change {
+                    step.persist(vec![
+                        PendingOrder::CheckState(change).confirmation(&session.address),
+                    ]);
+                }
+            },
+        );
     }
 }

@@ -85,8 +85,10 @@ impl Session {
             return None;
         }
         // The next step reads the shared contacts again.
-        let transient =
-            TransientState { groups: GroupProgress::default(), ..std::mem::take(&mut self.transient) };
+        let transient = TransientState {
+            groups: GroupProgress::default(),
+            ..std::mem::take(&mut self.transient)
+        };
         Some(move |session: &mut Self| session.transient = transient)
     }
 
@@ -97,7 +99,9 @@ impl Session {
         self.charge_fanout(&step.out.effects[first..], step);
         let is_plain = |effect: &Effect<Self>| match effect {
             Effect::Route(stanza) => self.sid_of_answered(stanza).is_none(),
-            Effect::Fanout { .. } | Effect::Socket(..) | Effect::Order(..) | Effect::Connect(_) => true,
+            Effect::Fanout { .. } | Effect::Socket(..) | Effect::Order(..) | Effect::Connect(_) => {
+                true
+            }
             Effect::Persist(_, then) => then.is_none(),
             Effect::Query(..) | Effect::Store(..) | Effect::Ask(..) => false,
         };
@@ -115,7 +119,9 @@ impl Session {
                 },
                 Effect::Query(query, then) => Effect::Query(query, self.counted(then)),
                 Effect::Store(writes, then) => Effect::Store(writes, self.counted(then)),
-                Effect::Persist(writes, then) => Effect::Persist(writes, then.map(|then| self.counted(then))),
+                Effect::Persist(writes, then) => {
+                    Effect::Persist(writes, then.map(|then| self.counted(then)))
+                }
                 Effect::Ask(ask, then) => Effect::Ask(ask, self.counted(then)),
                 effect @ (Effect::Fanout { .. }
                 | Effect::Socket(..)
@@ -130,7 +136,10 @@ impl Session {
     /// An answer to a client of this account is delivered directly. So it stays in order with roster pushes.
     fn sid_of_answered(&self, stanza: &Stanza) -> Option<SessionId> {
         let to = stanza.to.as_ref().filter(|_| stanza.is_answer())?;
-        self.resources.iter().find(|resource| resource.jid == *to).map(|resource| resource.sid)
+        self.resources
+            .iter()
+            .find(|resource| resource.jid == *to)
+            .map(|resource| resource.sid)
     }
 
     /// Counts a query until it is answered, and ends the step that the answer causes.

@@ -30,7 +30,10 @@ impl Session {
         deliver: impl FnOnce(&mut Self, &mut Step<'_, Self>) -> T,
     ) -> T {
         let number = self.last_shared_number + 1;
-        let outer = self.transient.share.replace(SharedDelivery { number, ..SharedDelivery::default() });
+        let outer = self.transient.share.replace(SharedDelivery {
+            number,
+            ..SharedDelivery::default()
+        });
         let result = deliver(self, step);
         let share = std::mem::replace(&mut self.transient.share, outer);
         if share.is_some_and(|share| share.read && share.queued) {
@@ -44,10 +47,18 @@ impl Session {
         if step.features.withholds(self, &stanza, step) {
             return;
         }
-        let Some(resource) = self.resources.iter().find(|resource| resource.sid == sid) else { return };
-        let copy_group = self.transient.share.as_mut().filter(|_| matches!(stanza.kind, Kind::Message(_)));
+        let Some(resource) = self.resources.iter().find(|resource| resource.sid == sid) else {
+            return;
+        };
+        let copy_group = self
+            .transient
+            .share
+            .as_mut()
+            .filter(|_| matches!(stanza.kind, Kind::Message(_)));
         let Some(managed) = &resource.managed else {
-            copy_group.into_iter().for_each(|copy_group| copy_group.read |= !resource.is_closing());
+            copy_group
+                .into_iter()
+                .for_each(|copy_group| copy_group.read |= !resource.is_closing());
             let (socket, bytes) = (resource.socket, stanza.bytes());
             step.socket(socket, ToSocket::Stanza(stanza));
             return self.count_backlog(sid, socket, bytes, step);
@@ -58,7 +69,18 @@ impl Session {
             copy_group.number
         });
         let offline_id = self.transient.delivery.id;
-        self.commit(Change::Sent(sid, UnackedStanza { stanza, at: step.now, copy_group, offline_id }), step);
+        self.commit(
+            Change::Sent(
+                sid,
+                UnackedStanza {
+                    stanza,
+                    at: step.now,
+                    copy_group,
+                    offline_id,
+                },
+            ),
+            step,
+        );
         if self.is_queue_overflowing(sid, step) && !self.transient.overflowing.contains(&sid) {
             self.transient.overflowing.push(sid);
         }
@@ -67,7 +89,10 @@ impl Session {
     /// Like [`Session::write`], for a stanza that was held back. Its acknowledgement does not confirm the message that is
     /// being delivered in this step.
     pub fn write_held(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
-        let current = (self.transient.share.take(), std::mem::take(&mut self.transient.delivery.id));
+        let current = (
+            self.transient.share.take(),
+            std::mem::take(&mut self.transient.delivery.id),
+        );
         self.write(sid, stanza, step);
         (self.transient.share, self.transient.delivery.id) = current;
     }
@@ -75,23 +100,41 @@ impl Session {
     /// Removes the stanzas that a resuming client may not get any more. The client has received none of its queue, so the
     /// other stanzas can have new numbers.
     pub(super) fn remove_withheld(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some((_, managed)) = self.managed(sid) else { return };
-        let is_withheld = |queued: &&UnackedStanza| step.features.withholds(self, &queued.stanza, step);
+        let Some((_, managed)) = self.managed(sid) else {
+            return;
+        };
+        let is_withheld =
+            |queued: &&UnackedStanza| step.features.withholds(self, &queued.stanza, step);
         let (withheld, others): (Vec<_>, Vec<_>) = managed.queue.iter().partition(is_withheld);
         if withheld.is_empty() {
             return;
         }
-        for request in withheld.iter().map(|queued| &queued.stanza).filter(|stanza| stanza.is_request()) {
+        for request in withheld
+            .iter()
+            .map(|queued| &queued.stanza)
+            .filter(|stanza| stanza.is_request())
+        {
             step.refuse(request, Condition::ServiceUnavailable);
         }
-        let mut shorter = SmQueue { sent: managed.acked(), queue: VecDeque::new(), bytes: 0, ..*managed };
-        others.into_iter().for_each(|queued| shorter.push(queued.clone()));
+        let mut shorter = SmQueue {
+            sent: managed.acked(),
+            queue: VecDeque::new(),
+            bytes: 0,
+            ..*managed
+        };
+        others
+            .into_iter()
+            .for_each(|queued| shorter.push(queued.clone()));
         self.commit(Change::Managed(sid, shorter), step);
     }
 
     /// The bytes that a client may leave unacknowledged while it is disconnected.
     pub(super) fn unacked_bytes_max(&self, env: &Env<'_>) -> usize {
-        let clients = self.resources.iter().filter(|resource| resource.managed.is_some()).count();
+        let clients = self
+            .resources
+            .iter()
+            .filter(|resource| resource.managed.is_some())
+            .count();
         sm_queue::bytes_max(clients, &env.options.limits)
     }
 
@@ -107,24 +150,38 @@ impl Session {
     fn share_of_strangers(&self, managed: &SmQueue, env: &Env<'_>) -> (usize, usize) {
         // Strangers are not refused while the client is connected, so the plain limit applies to their stanzas then.
         let is_flooded = managed.is_attached()
-            && managed.queue.back().is_some_and(|last| self.is_from_stranger(&last.stanza));
+            && managed
+                .queue
+                .back()
+                .is_some_and(|last| self.is_from_stranger(&last.stanza));
         if is_flooded {
             return (0, 0);
         }
-        let stanzas =
-            managed.queue.iter().map(|queued| &queued.stanza).filter(|stanza| self.is_from_stranger(stanza));
-        let (count, bytes) =
-            stanzas.fold((0, 0), |(count, bytes), stanza| (count + 1, bytes + stanza.bytes()));
-        (count.min(env.options.limits.resume_queue_max), bytes.min(self.unacked_bytes_max(env)))
+        let stanzas = managed
+            .queue
+            .iter()
+            .map(|queued| &queued.stanza)
+            .filter(|stanza| self.is_from_stranger(stanza));
+        let (count, bytes) = stanzas.fold((0, 0), |(count, bytes), stanza| {
+            (count + 1, bytes + stanza.bytes())
+        });
+        (
+            count.min(env.options.limits.resume_queue_max),
+            bytes.min(self.unacked_bytes_max(env)),
+        )
     }
 
     /// Whether the queue of a disconnected client is full. Stanzas of strangers are refused then, so that they cannot end its session.
     pub(crate) fn has_full_queue(&self, env: &Env<'_>) -> bool {
-        self.resources.iter().filter_map(|resource| resource.managed.as_ref()).any(|managed| {
-            managed.missed().is_some_and(|missed| {
-                missed >= env.options.limits.resume_queue_max || managed.bytes >= self.unacked_bytes_max(env)
+        self.resources
+            .iter()
+            .filter_map(|resource| resource.managed.as_ref())
+            .any(|managed| {
+                managed.missed().is_some_and(|missed| {
+                    missed >= env.options.limits.resume_queue_max
+                        || managed.bytes >= self.unacked_bytes_max(env)
+                })
             })
-        })
     }
 
     /// Ends sessions whose queue exceeds its limit.
@@ -138,7 +195,10 @@ impl Session {
     pub(super) fn redeliver(&mut self, unacked: Vec<UnackedStanza>, step: &mut Step<'_, Self>) {
         for queued in unacked {
             let is_held = |share| {
-                let mut managed = self.resources.iter().filter_map(|resource| resource.managed.as_ref());
+                let mut managed = self
+                    .resources
+                    .iter()
+                    .filter_map(|resource| resource.managed.as_ref());
                 managed.any(|managed| managed.holds(share))
             };
             let is_result = queued.stanza.facts.contains(Facts::RESULT);
@@ -162,8 +222,11 @@ impl Session {
             match self.delivery_kind(&stanza, step) {
                 Kind::Message(_) if step.features.withholds(self, &stanza, step) => {}
                 Kind::Message(MessageType::Normal | MessageType::Chat) => {
-                    let stanza =
-                        with_delay(stanza, self.address.domain().as_str(), step.clocks().date_of(at));
+                    let stanza = with_delay(
+                        stanza,
+                        self.address.domain().as_str(),
+                        step.clocks().date_of(at),
+                    );
                     self.redeliver_message(stanza, step);
                 }
                 Kind::Iq(_) if stanza.is_request() && stanza.from.is_some() => {
@@ -187,7 +250,10 @@ impl Session {
             let is_first = queued.copy_group == 0 || copy_groups.insert(queued.copy_group);
             is_first.then(|| with_delay(stanza, domain, clocks.date_of(queued.at)))
         };
-        let queues = self.resources.iter().filter_map(|resource| resource.managed.as_ref());
+        let queues = self
+            .resources
+            .iter()
+            .filter_map(|resource| resource.managed.as_ref());
         queues
             .flat_map(|managed| &managed.queue)
             .filter(|it| matches!(it.stanza.kind, Kind::Message(_)) && !it.ends_with_session())
@@ -198,14 +264,21 @@ impl Session {
 
     /// Delivers the message as if it had just arrived for the account.
     fn redeliver_message(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
-        match decide_delivery(self.delivery_kind(&stanza, step), self.exists, None, &self.resources) {
+        match decide_delivery(
+            self.delivery_kind(&stanza, step),
+            self.exists,
+            None,
+            &self.resources,
+        ) {
             DeliveryDecision::Deliver(sids) => {
                 self.with_shared_delivery(step, |session, step| {
                     session.deliver_to_sessions(sids, &stanza, step)
                 });
             }
             DeliveryDecision::StoreOffline => _ = self.store_offline(stanza, step),
-            DeliveryDecision::Refuse(_) => self.refuse_message(&stanza, recipient_unavailable(), step),
+            DeliveryDecision::Refuse(_) => {
+                self.refuse_message(&stanza, recipient_unavailable(), step)
+            }
             DeliveryDecision::Drop | DeliveryDecision::Server => {}
         }
     }

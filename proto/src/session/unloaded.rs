@@ -25,7 +25,9 @@ pub enum Unloaded {
 impl Unloaded {
     /// Decides for a stanza to an account of a hosted domain.
     pub fn decide(stanza: &Stanza, options: &Options) -> Self {
-        let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return Self::Load };
+        let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
+            return Self::Load;
+        };
         let answer = match stanza.kind {
             Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => None,
             Kind::Message(MessageType::Headline)
@@ -36,11 +38,16 @@ impl Unloaded {
             Kind::Presence(PresenceType::Probe)
                 if share_large_group(from, to, options) && last::wants_no_items(stanza) =>
             {
-                Some(Stanza::presence(PresenceType::Unavailable).with_from(to.clone()).with_to(from.clone()))
+                Some(
+                    Stanza::presence(PresenceType::Unavailable)
+                        .with_from(to.clone())
+                        .with_to(from.clone()),
+                )
             }
             _ => return Self::Load,
         };
-        let is_from_account = from.node().is_some() && options.domain(from.domain().as_str()).is_some();
+        let is_from_account =
+            from.node().is_some() && options.domain(from.domain().as_str()).is_some();
         match is_from_account
             && !is_blacklisted(from, to, options)
             && !options.may_be_elsewhere(&to.to_bare())
@@ -55,13 +62,21 @@ fn share_large_group(from: &Jid, to: &Jid, options: &Options) -> bool {
     if options.groups.generation() == 0 || to.is_full() || from.domain() != to.domain() {
         return false;
     }
-    let (lists, sender) = (options.groups.visible(&to.to_bare(), options), from.to_bare());
-    lists.iter().any(|list| list.members().len() > LOADED_GROUP_MAX && list.member(&sender).is_some())
+    let (lists, sender) = (
+        options.groups.visible(&to.to_bare(), options),
+        from.to_bare(),
+    );
+    lists
+        .iter()
+        .any(|list| list.members().len() > LOADED_GROUP_MAX && list.member(&sender).is_some())
 }
 
 /// A sender on the blacklist of the domain gets an error. The absence of that error would reveal that the user is offline.
 fn is_blacklisted(from: &Jid, to: &Jid, registries: &Registries) -> bool {
     let settings = &registries.runtime_settings;
     settings.has_lists()
-        && settings.for_domain(to.domain().as_str()).blocked.contains(from.to_bare().as_str())
+        && settings
+            .for_domain(to.domain().as_str())
+            .blocked
+            .contains(from.to_bare().as_str())
 }

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Change, ProbeScope, Session};
 use crate::hooks::{FeatureChange, Features, State};
-use crate::machine::{Env, Machine, Out, SessionId, SocketCopy, SocketId, Step, Then, UnreplicatedOutput};
+use crate::machine::{
+    Env, Machine, Out, SessionId, SocketCopy, SocketId, Step, Then, UnreplicatedOutput,
+};
 use crate::pubsub::last;
 use crate::sm_queue::{DELIVERED_ELSEWHERE, UnackedStanza, is_ahead};
 use crate::stanza::{Facts, Kind, PresenceType, Stanza};
@@ -33,7 +35,10 @@ pub type Client = (SessionId, SocketId);
 impl Session {
     /// The managed clients that have a connection.
     pub fn managed_clients(&self) -> impl Iterator<Item = Client> {
-        let clients = self.resources.iter().filter(|it| it.managed.is_some() && it.is_attached());
+        let clients = self
+            .resources
+            .iter()
+            .filter(|it| it.managed.is_some() && it.is_attached());
         clients.map(|client| (client.sid, client.socket))
     }
 
@@ -53,7 +58,10 @@ impl Session {
             _ => false,
         });
         let output_of = |&client: &Client| {
-            let (mut output, mut number) = (UnreplicatedOutput::default(), self.managed(client.0)?.1.sent);
+            let (mut output, mut number) = (
+                UnreplicatedOutput::default(),
+                self.managed(client.0)?.1.sent,
+            );
             for change in out.changes.iter().rev() {
                 match change {
                     Change::Sent(sid, queued) if *sid == client.0 => {
@@ -77,7 +85,8 @@ impl Session {
     pub fn defer_change(&self, deferred: &mut Vec<Change>, change: Change) -> usize {
         let Change::Acked(sid, _) = change else {
             if let Change::InboundHandled(sid, _) = change {
-                deferred.retain(|older| !matches!(older, Change::InboundHandled(of, _) if *of == sid));
+                deferred
+                    .retain(|older| !matches!(older, Change::InboundHandled(of, _) if *of == sid));
             }
             // The replica never gets a change that its owner can derive.
             if !matches!(change, Change::ClientFeature(..)) {
@@ -85,8 +94,13 @@ impl Session {
             }
             return 0;
         };
-        let sent = deferred.iter().filter(|older| matches!(older, Change::Sent(of, _) if *of == sid)).count();
-        let unacked = self.managed(sid).map_or(0, |(_, managed)| managed.queue.len());
+        let sent = deferred
+            .iter()
+            .filter(|older| matches!(older, Change::Sent(of, _) if *of == sid))
+            .count();
+        let unacked = self
+            .managed(sid)
+            .map_or(0, |(_, managed)| managed.queue.len());
         let (mut acked, mut bytes) = (unacked..sent, 0);
         deferred.retain(|older| match older {
             Change::Acked(of, _) => *of != sid,
@@ -117,11 +131,15 @@ impl Session {
             }
         }
         for client in &mut self.resources {
-            let Some(managed) = &mut client.managed else { continue };
+            let Some(managed) = &mut client.managed else {
+                continue;
+            };
             if lost.contains(&client.sid) {
                 managed.resume_seconds_max = 0;
             } else if features.is_inactive(client) {
-                client.features.apply(FeatureChange::new::<StalePresence>(&true));
+                client
+                    .features
+                    .apply(FeatureChange::new::<StalePresence>(&true));
             }
         }
         Box::new(move |session, (), step| {
@@ -135,14 +153,29 @@ impl Session {
 
     /// `None`: stanzas are missing between the replica and the copy.
     fn apply_copy(&mut self, sid: SessionId, copy: SocketCopy) -> Option<()> {
-        copy.acked.into_iter().for_each(|h| self.apply(Change::Acked(sid, h)));
-        let managed = self.resources.iter_mut().find(|client| client.sid == sid)?.managed.as_mut()?;
-        if let Some(handled) = copy.handled.filter(|handled| is_ahead(*handled, managed.inbound_handled)) {
+        copy.acked
+            .into_iter()
+            .for_each(|h| self.apply(Change::Acked(sid, h)));
+        let managed = self
+            .resources
+            .iter_mut()
+            .find(|client| client.sid == sid)?
+            .managed
+            .as_mut()?;
+        if let Some(handled) = copy
+            .handled
+            .filter(|handled| is_ahead(*handled, managed.inbound_handled))
+        {
             managed.set_inbound_handled(handled);
         }
         for (number, at, stanza) in copy.stanzas {
             if number == managed.sent.wrapping_add(1) {
-                managed.push(UnackedStanza { stanza, at, copy_group: DELIVERED_ELSEWHERE, offline_id: 0 });
+                managed.push(UnackedStanza {
+                    stanza,
+                    at,
+                    copy_group: DELIVERED_ELSEWHERE,
+                    offline_id: 0,
+                });
             } else if is_ahead(number, managed.sent) {
                 return None;
             }
@@ -164,12 +197,17 @@ impl Session {
             && !stanza.facts.contains(Facts::MUC_USER)
             && stanza.to.as_ref().is_some_and(|to| to.resource().is_none())
             && self.managed(sid).is_some()
-            && stanza.from.as_ref().is_some_and(|from| is_local_contact(from, step))
+            && stanza
+                .from
+                .as_ref()
+                .is_some_and(|from| is_local_contact(from, step))
     }
 
     /// A client has become active. It probes its contacts if a failover may have lost their presence.
     pub(super) fn refresh_presence(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some(client) = self.resource(sid).filter(|it| it.features.get::<StalePresence>().is_some())
+        let Some(client) = self
+            .resource(sid)
+            .filter(|it| it.features.get::<StalePresence>().is_some())
         else {
             return;
         };
@@ -178,7 +216,10 @@ impl Session {
                 .with_from(client.jid.clone())
                 .with(&last::request(last::AT_LOGIN, []))
         });
-        self.commit(Change::ClientFeature(sid, FeatureChange::new::<StalePresence>(&false)), step);
+        self.commit(
+            Change::ClientFeature(sid, FeatureChange::new::<StalePresence>(&false)),
+            step,
+        );
         if let Some(probe) = probe {
             self.probe_contacts(sid, probe, ProbeScope::HostedExcept(BTreeSet::new()), step);
         }

@@ -43,8 +43,12 @@ pub enum VerifierRequest {
 impl VerifierRequest {
     /// The request as a stanza without an id and a sender.
     pub fn to_stanza(&self, account: &BareJid) -> Stanza {
-        Stanza::iq(IqType::Set, "", Some(&el(PAYLOAD, ns::INSPECTION).text_of(json(self))))
-            .with_to(account.clone())
+        Stanza::iq(
+            IqType::Set,
+            "",
+            Some(&el(PAYLOAD, ns::INSPECTION).text_of(json(self))),
+        )
+        .with_to(account.clone())
     }
 }
 
@@ -64,8 +68,12 @@ impl Session {
         iq: &Stanza,
         step: &mut Step<'_, Self>,
     ) -> Option<Stanza> {
-        iq.payload.as_ref().filter(|payload| *payload.name == *PAYLOAD)?;
-        iq.from.as_ref().filter(|from| step.options.is_host_address(from))?;
+        iq.payload
+            .as_ref()
+            .filter(|payload| *payload.name == *PAYLOAD)?;
+        iq.from
+            .as_ref()
+            .filter(|from| step.options.is_host_address(from))?;
         let answer = match serde_json::from_str(&iq.child(PAYLOAD, ns::INSPECTION)?.text()).ok()? {
             VerifierRequest::Keep(sid, verifier) => {
                 let change = FeatureChange::new::<KeptVerifier>(&KeptVerifier(Some(verifier)));
@@ -74,13 +82,22 @@ impl Session {
             }
             VerifierRequest::Find(query) => Some(self.find_verifier(&query)),
         };
-        Some(iq.result(answer.map(|answer| el(PAYLOAD, ns::INSPECTION).text_of(json(&answer))).as_ref()))
+        Some(
+            iq.result(
+                answer
+                    .map(|answer| el(PAYLOAD, ns::INSPECTION).text_of(json(&answer)))
+                    .as_ref(),
+            ),
+        )
     }
 
     /// Removes all verifiers from a machine that is about to be stored.
     pub fn remove_verifiers(&mut self) {
         for sid in self.sids() {
-            self.apply(Change::ClientFeature(sid, FeatureChange::replace::<KeptVerifier>(None)));
+            self.apply(Change::ClientFeature(
+                sid,
+                FeatureChange::replace::<KeptVerifier>(None),
+            ));
         }
     }
 
@@ -88,12 +105,19 @@ impl Session {
     fn find_verifier(&self, query: &VerifierQuery) -> VerifierAnswer {
         let mut answer = VerifierAnswer::Absent;
         for resource in self.resources.iter().rev() {
-            let managed = resource.managed.as_ref().filter(|managed| managed.is_resumable());
-            let (Some(managed), Some(KeptVerifier(Some(kept)))) = (managed, resource.features.get()) else {
+            let managed = resource
+                .managed
+                .as_ref()
+                .filter(|managed| managed.is_resumable());
+            let (Some(managed), Some(KeptVerifier(Some(kept)))) =
+                (managed, resource.features.get())
+            else {
                 continue;
             };
-            let is_named =
-                query.session.as_ref().map(|id| is_same(id, &resumption_id(resource.sid, managed.nonce)));
+            let is_named = query
+                .session
+                .as_ref()
+                .map(|id| is_same(id, &resumption_id(resource.sid, managed.nonce)));
             let matches = match (&query.wanted, kept) {
                 _ if is_named == Some(false) => continue,
                 (WantedVerifier::Password(Verifier::Password(sent)), Verifier::Password(kept)) => {
@@ -132,19 +156,29 @@ mod tests {
         let (mut world, account) = (World::new(options()), BareJid::new(JULIET).unwrap());
         let verifier = |password: &str| Verifier::of_password(&account, password, &[3; 32]);
         let find = |world: &World, wanted, session: Option<&str>| {
-            let query = VerifierQuery { wanted, session: session.map(str::to_owned) };
-            world.session(JULIET).map_or(VerifierAnswer::Absent, |session| session.find_verifier(&query))
+            let query = VerifierQuery {
+                wanted,
+                session: session.map(str::to_owned),
+            };
+            world
+                .session(JULIET)
+                .map_or(VerifierAnswer::Absent, |session| {
+                    session.find_verifier(&query)
+                })
         };
         let right = || WantedVerifier::Password(verifier("r0m30"));
         let phone = world.bind("juliet@capulet.lit/phone");
         let (id, seconds) = world.enables(phone, true, Some(10));
-        let keep = VerifierRequest::Keep(world.session(JULIET).unwrap().sid_last, verifier("r0m30"));
+        let keep =
+            VerifierRequest::Keep(world.session(JULIET).unwrap().sid_last, verifier("r0m30"));
         for (from, expected) in [
             ("tybalt@capulet.lit/street", VerifierAnswer::Absent),
             ("capulet.lit/muster-1-1", VerifierAnswer::Connected),
         ] {
             world.arrives_stanza(
-                keep.to_stanza(&account).with_id("1").with_from(jid::Jid::new(from).unwrap()),
+                keep.to_stanza(&account)
+                    .with_id("1")
+                    .with_from(jid::Jid::new(from).unwrap()),
             );
             assert_eq!(find(&world, right(), None), expected, "{from}");
         }
@@ -155,12 +189,24 @@ mod tests {
         let mut stored = world.session(JULIET).unwrap().clone();
         stored.remove_verifiers();
         assert_eq!(
-            stored.find_verifier(&VerifierQuery { wanted: right(), session: None }),
+            stored.find_verifier(&VerifierQuery {
+                wanted: right(),
+                session: None
+            }),
             VerifierAnswer::Absent
         );
-        assert_eq!(find(&world, right(), Some("another")), VerifierAnswer::Absent);
-        assert_eq!(find(&world, WantedVerifier::Password(verifier("paris")), None), VerifierAnswer::Mismatch);
-        assert_eq!(find(&world, WantedVerifier::Scram(Hash::Sha256), None), VerifierAnswer::Absent);
+        assert_eq!(
+            find(&world, right(), Some("another")),
+            VerifierAnswer::Absent
+        );
+        assert_eq!(
+            find(&world, WantedVerifier::Password(verifier("paris")), None),
+            VerifierAnswer::Mismatch
+        );
+        assert_eq!(
+            find(&world, WantedVerifier::Scram(Hash::Sha256), None),
+            VerifierAnswer::Absent
+        );
         world.wait(u64::from(seconds) + 1);
         assert_eq!(find(&world, right(), None), VerifierAnswer::Absent);
     }

@@ -41,7 +41,11 @@ pub struct Attempts {
 impl Attempts {
     /// The stored attempts of the inbox with this [record owner](super::inbox::owner).
     pub fn select(owner: String) -> Select<Self> {
-        SITE_ATTEMPTS.all(owner.clone()).map(move |earlier| Self { owner, earlier, own: vec![] })
+        SITE_ATTEMPTS.all(owner.clone()).map(move |earlier| Self {
+            owner,
+            earlier,
+            own: vec![],
+        })
     }
 
     /// Whether a room can have handled the entry, and then have lost both its copies.
@@ -54,18 +58,25 @@ impl Attempts {
 
     /// Whether this connection has stored an attempt for the entry.
     pub fn covers(&self, entry: Cursor) -> bool {
-        self.own.last().is_some_and(|(_, attempt)| attempt.last.covers(entry))
+        self.own
+            .last()
+            .is_some_and(|(_, attempt)| attempt.last.covers(entry))
     }
 
     /// The writes that add an attempt, and remove those whose entries the stored cursors cover.
     pub fn add(&mut self, attempt: Attempt, stored: &[Cursor], random: u64) -> Vec<Write> {
         // An inbox finishes the entries of one producer before those of the next.
         let is_finished = |(_, old): &mut (String, Attempt)| {
-            old.last.producer != attempt.last.producer || stored.iter().any(|it| it.covers(old.last))
+            old.last.producer != attempt.last.producer
+                || stored.iter().any(|it| it.covers(old.last))
         };
         let replaced = self.own.pop_if(|(_, newest)| newest.nodes == attempt.nodes);
-        let finished = self.earlier.extract_if(.., is_finished).chain(self.own.extract_if(.., is_finished));
-        let mut writes = Vec::from_iter(finished.map(|(field, _)| SITE_ATTEMPTS.remove(&self.owner, &field)));
+        let finished = self
+            .earlier
+            .extract_if(.., is_finished)
+            .chain(self.own.extract_if(.., is_finished));
+        let mut writes =
+            Vec::from_iter(finished.map(|(field, _)| SITE_ATTEMPTS.remove(&self.owner, &field)));
 
         let field = replaced.map_or_else(|| format!("{random:016x}"), |(field, _)| field);
         writes.push(SITE_ATTEMPTS.set(&self.owner, &field, &attempt));
@@ -75,6 +86,9 @@ impl Attempts {
 
     /// The writes that remove the attempts of this connection. The stored cursor must cover all entries that it has routed.
     pub fn finish(self) -> Vec<Write> {
-        self.own.iter().map(|(field, _)| SITE_ATTEMPTS.remove(&self.owner, field)).collect()
+        self.own
+            .iter()
+            .map(|(field, _)| SITE_ATTEMPTS.remove(&self.owner, field))
+            .collect()
     }
 }

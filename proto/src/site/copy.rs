@@ -28,7 +28,10 @@ pub fn is_copied(table: &str) -> bool {
 /// The site that keeps a copy. A write to its store fails if another node keeps the copy now.
 pub trait CopyEnvironment: Store {
     /// Queries the store of the primary site. The replies have the order of the queries.
-    fn query_primary(&self, queries: Vec<Query>) -> impl Future<Output = Result<Vec<Reply>, StoreError>>;
+    fn query_primary(
+        &self,
+        queries: Vec<Query>,
+    ) -> impl Future<Output = Result<Vec<Reply>, StoreError>>;
     /// Tells the nodes of this site about a changed setting.
     fn announce_setting(&self, change: NodeBroadcast) -> impl Future<Output = ()>;
     /// Lets the nodes of this site read a group.
@@ -46,7 +49,8 @@ async fn originals<T>(
     site: &impl CopyEnvironment,
     selects: impl Iterator<Item = Select<T>>,
 ) -> Result<Vec<T>, StoreError> {
-    let (queries, decoders): (_, Vec<_>) = selects.map(|select| (select.query, select.decode)).unzip();
+    let (queries, decoders): (_, Vec<_>) =
+        selects.map(|select| (select.query, select.decode)).unzip();
     site.query_primary(queries)
         .await?
         .into_iter()
@@ -73,13 +77,28 @@ async fn write_all(site: &impl CopyEnvironment, writes: Vec<Write>) -> Result<()
 /// A store failed, or the primary site cannot be reached.
 pub async fn settings(site: &impl CopyEnvironment, domains: &[String]) -> Result<(), StoreError> {
     for some in domains.chunks(READS_AT_ONCE) {
-        let originals = originals(site, some.iter().map(|domain| fields(SETTINGS.table, domain))).await?;
+        let originals = originals(
+            site,
+            some.iter().map(|domain| fields(SETTINGS.table, domain)),
+        )
+        .await?;
         for (domain, original) in some.iter().zip(originals) {
             for name in differing(&fields(SETTINGS.table, domain).read(site).await?, &original) {
-                site.write(vec![SETTINGS.raw().set_or_remove(domain, &name, original.get(&name))]).await?;
-                let json = original.get(&name).map(|json| String::from_utf8_lossy(json).into());
-                site.announce_setting(NodeBroadcast::Changed(domain.as_str().into(), name.into(), json))
-                    .await;
+                site.write(vec![SETTINGS.raw().set_or_remove(
+                    domain,
+                    &name,
+                    original.get(&name),
+                )])
+                .await?;
+                let json = original
+                    .get(&name)
+                    .map(|json| String::from_utf8_lossy(json).into());
+                site.announce_setting(NodeBroadcast::Changed(
+                    domain.as_str().into(),
+                    name.into(),
+                    json,
+                ))
+                .await;
             }
         }
     }
@@ -92,24 +111,49 @@ pub async fn settings(site: &impl CopyEnvironment, domains: &[String]) -> Result
 /// As [`settings`].
 pub async fn domains(site: &impl CopyEnvironment) -> Result<(), StoreError> {
     let log = DOMAIN_CHANGES.raw();
-    let newest = |limit| log.page(CLUSTER, Page { limit, newest: true, ..Page::default() });
+    let newest = |limit| {
+        log.page(
+            CLUSTER,
+            Page {
+                limit,
+                newest: true,
+                ..Page::default()
+            },
+        )
+    };
     let position = newest(1).read(site).await?;
     if position == original(site, newest(1)).await? {
         return Ok(());
     }
     // The log is read first, so the records are at least as new.
     let changes = original(site, newest(PAGE_SIZE)).await?;
-    let known = changes.iter().position(|entry| Some(entry) == position.first());
+    let known = changes
+        .iter()
+        .position(|entry| Some(entry) == position.first());
     let names = match known.and_then(|known| changed_names(changes[known + 1..].iter())) {
         Some(names) => names,
         None => {
-            let all = || DOMAINS.names(CLUSTER, FieldRange { limit: 1 << 20, ..FieldRange::default() });
-            all().read(site).await?.into_iter().chain(original(site, all()).await?).collect()
+            let all = || {
+                DOMAINS.names(
+                    CLUSTER,
+                    FieldRange {
+                        limit: 1 << 20,
+                        ..FieldRange::default()
+                    },
+                )
+            };
+            all()
+                .read(site)
+                .await?
+                .into_iter()
+                .chain(original(site, all()).await?)
+                .collect()
         }
     };
     // No original has this entry. So the pass after an interruption compares all records, whatever happens to the original.
     let unfinished = position.first().map_or(1, |(id, _)| id + 1);
-    site.write(vec![DOMAIN_CHANGES.append(CLUSTER, unfinished, &None)]).await?;
+    site.write(vec![DOMAIN_CHANGES.append(CLUSTER, unfinished, &None)])
+        .await?;
     for some in Vec::from_iter(names).chunks(PAGE_SIZE) {
         let records = || DOMAINS.get_many(CLUSTER, some).map(Fields::from_iter);
         let new = original(site, records()).await?;
@@ -117,12 +161,18 @@ pub async fn domains(site: &impl CopyEnvironment) -> Result<(), StoreError> {
         settings(site, some).await?;
         write_all(
             site,
-            changed.iter().map(|name| DOMAINS.set_or_remove(CLUSTER, name, new.get(name))).collect(),
+            changed
+                .iter()
+                .map(|name| DOMAINS.set_or_remove(CLUSTER, name, new.get(name)))
+                .collect(),
         )
         .await?;
     }
-    let appended = changes.into_iter().map(|(id, json)| log.append(CLUSTER, id, &json));
-    site.write([log.clear(CLUSTER)].into_iter().chain(appended).collect()).await
+    let appended = changes
+        .into_iter()
+        .map(|(id, json)| log.append(CLUSTER, id, &json));
+    site.write([log.clear(CLUSTER)].into_iter().chain(appended).collect())
+        .await
 }
 
 /// Copies the lists of rules whose revisions differ. The nodes read them at their next comparison.
@@ -131,10 +181,17 @@ pub async fn domains(site: &impl CopyEnvironment) -> Result<(), StoreError> {
 /// As [`settings`].
 pub async fn rules(site: &impl CopyEnvironment) -> Result<(), StoreError> {
     let revisions = original(site, fields(RULE_REVISIONS.table, CLUSTER)).await?;
-    for owner in differing(&fields(RULE_REVISIONS.table, CLUSTER).read(site).await?, &revisions) {
+    for owner in differing(
+        &fields(RULE_REVISIONS.table, CLUSTER).read(site).await?,
+        &revisions,
+    ) {
         let list = original(site, RULES.raw().get(CLUSTER, &owner)).await?;
         let revision = RULE_REVISIONS.set_or_remove(CLUSTER, &owner, revisions.get(&owner));
-        site.write(vec![RULES.raw().set_or_remove(CLUSTER, &owner, list.as_ref()), revision]).await?;
+        site.write(vec![
+            RULES.raw().set_or_remove(CLUSTER, &owner, list.as_ref()),
+            revision,
+        ])
+        .await?;
     }
     Ok(())
 }
@@ -145,11 +202,20 @@ pub async fn rules(site: &impl CopyEnvironment) -> Result<(), StoreError> {
 /// As [`settings`].
 pub async fn groups(site: &impl CopyEnvironment) -> Result<(), StoreError> {
     let revisions = original(site, fields(GROUP_DOMAINS.table, CLUSTER)).await?;
-    for domain in differing(&fields(GROUP_DOMAINS.table, CLUSTER).read(site).await?, &revisions) {
+    for domain in differing(
+        &fields(GROUP_DOMAINS.table, CLUSTER).read(site).await?,
+        &revisions,
+    ) {
         // No original has the empty revision. So the next pass returns to this domain, whatever happens to the original.
-        site.write(vec![GROUP_DOMAINS.set(CLUSTER, &domain, &vec![])]).await?;
+        site.write(vec![GROUP_DOMAINS.set(CLUSTER, &domain, &vec![])])
+            .await?;
         if groups_of(site, &domain).await? {
-            site.write(vec![GROUP_DOMAINS.set_or_remove(CLUSTER, &domain, revisions.get(&domain))]).await?;
+            site.write(vec![GROUP_DOMAINS.set_or_remove(
+                CLUSTER,
+                &domain,
+                revisions.get(&domain),
+            )])
+            .await?;
         }
     }
     Ok(())
@@ -166,8 +232,12 @@ async fn groups_of(site: &impl CopyEnvironment, domain: &str) -> Result<bool, St
         let settings = || GROUPS.raw().get_many(domain, some).map(Fields::from_iter);
         let before = original(site, settings()).await?;
         let ids: Vec<_> = some.iter().map(|id| GroupId::new(domain, id)).collect();
-        let members =
-            originals(site, ids.iter().map(|id| fields(GROUP_MEMBERS.table, &id.to_string()))).await?;
+        let members = originals(
+            site,
+            ids.iter()
+                .map(|id| fields(GROUP_MEMBERS.table, &id.to_string())),
+        )
+        .await?;
         let after = original(site, settings()).await?;
         for (id, members) in ids.into_iter().zip(members) {
             // The members of a new group must not get the role of a removed group with the same id.
@@ -175,12 +245,18 @@ async fn groups_of(site: &impl CopyEnvironment, domain: &str) -> Result<bool, St
                 is_complete = false;
                 continue;
             }
-            site.write(vec![GROUP_REVISIONS.set(domain, &id.id, &vec![])]).await?;
+            site.write(vec![GROUP_REVISIONS.set(domain, &id.id, &vec![])])
+                .await?;
             match revisions.contains_key(&id.id) && after.contains_key(&id.id) {
                 true => store_group(site, &id, &after, &members).await?,
                 false => store_group(site, &id, &Fields::new(), &Fields::new()).await?,
             }
-            site.write(vec![GROUP_REVISIONS.set_or_remove(domain, &id.id, revisions.get(&id.id))]).await?;
+            site.write(vec![GROUP_REVISIONS.set_or_remove(
+                domain,
+                &id.id,
+                revisions.get(&id.id),
+            )])
+            .await?;
             site.announce_group(id).await;
         }
     }
@@ -195,13 +271,41 @@ async fn store_group(
     members: &Fields,
 ) -> Result<(), StoreError> {
     let group = id.to_string();
-    let changed = differing(&fields(GROUP_MEMBERS.table, &group).read(site).await?, members);
-    let (joining, leaving): (Vec<_>, Vec<_>) = changed.iter().partition(|it| members.contains_key(*it));
-    let assign = |it: &&String| GROUP_MEMBERS.table.map().set_or_remove(&group, it, members.get(*it));
+    let changed = differing(
+        &fields(GROUP_MEMBERS.table, &group).read(site).await?,
+        members,
+    );
+    let (joining, leaving): (Vec<_>, Vec<_>) =
+        changed.iter().partition(|it| members.contains_key(*it));
+    let assign = |it: &&String| {
+        GROUP_MEMBERS
+            .table
+            .map()
+            .set_or_remove(&group, it, members.get(*it))
+    };
     write_all(site, leaving.iter().map(assign).collect()).await?;
-    write_all(site, leaving.iter().map(|it| ACCOUNT_GROUPS.remove(it, &id.id)).collect()).await?;
-    site.write(vec![GROUPS.raw().set_or_remove(&id.domain, &id.id, settings.get(&id.id))]).await?;
-    write_all(site, joining.iter().map(|it| ACCOUNT_GROUPS.set(it, &id.id, &())).collect()).await?;
+    write_all(
+        site,
+        leaving
+            .iter()
+            .map(|it| ACCOUNT_GROUPS.remove(it, &id.id))
+            .collect(),
+    )
+    .await?;
+    site.write(vec![GROUPS.raw().set_or_remove(
+        &id.domain,
+        &id.id,
+        settings.get(&id.id),
+    )])
+    .await?;
+    write_all(
+        site,
+        joining
+            .iter()
+            .map(|it| ACCOUNT_GROUPS.set(it, &id.id, &()))
+            .collect(),
+    )
+    .await?;
     write_all(site, joining.iter().map(assign).collect()).await
 }
 
@@ -229,14 +333,22 @@ mod tests {
         }
 
         async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-            self.writes_left.set(self.writes_left.get().checked_sub(1).ok_or(StoreError::Stale)?);
+            self.writes_left.set(
+                self.writes_left
+                    .get()
+                    .checked_sub(1)
+                    .ok_or(StoreError::Stale)?,
+            );
             self.own.borrow_mut().write(&writes).map(drop)
         }
     }
 
     impl CopyEnvironment for Secondary {
         async fn query_primary(&self, queries: Vec<Query>) -> Result<Vec<Reply>, StoreError> {
-            queries.iter().map(|query| self.primary.borrow().query(query)).collect()
+            queries
+                .iter()
+                .map(|query| self.primary.borrow().query(query))
+                .collect()
         }
 
         async fn announce_setting(&self, _: NodeBroadcast) {}
@@ -247,8 +359,9 @@ mod tests {
     impl Secondary {
         /// Gives the primary site one domain and one group of this name, with a member of this name.
         fn replace_original(&self, name: &str, group: &str) {
-            let set =
-                |table: &'static Table, owner: &str, field: &str| table.map().set(owner, field, &name.into());
+            let set = |table: &'static Table, owner: &str, field: &str| {
+                table.map().set(owner, field, &name.into())
+            };
             let writes = [
                 set(DOMAINS.table, "cluster", name),
                 set(SETTINGS.table, name, "welcome"),
@@ -264,7 +377,9 @@ mod tests {
 
         fn pass(&self, writes_max: usize) -> bool {
             self.writes_left.set(writes_max);
-            finish(domains(self)).and_then(|()| finish(groups(self))).is_ok()
+            finish(domains(self))
+                .and_then(|()| finish(groups(self)))
+                .is_ok()
         }
 
         fn names(&self, table: &'static Table, owner: &str) -> Vec<String> {
@@ -286,9 +401,21 @@ mod tests {
             assert_eq!(site.names(DOMAINS.table, "cluster"), ["old"], "{writes}");
             assert_eq!(site.names(SETTINGS.table, "old"), ["welcome"], "{writes}");
             assert_eq!(site.names(GROUPS.table, DOMAIN), ["staff"], "{writes}");
-            assert_eq!(site.names(GROUP_MEMBERS.table, "capulet.lit/staff"), ["old"], "{writes}");
-            assert_eq!(site.names(ACCOUNT_GROUPS.table, "old"), ["staff"], "{writes}");
-            assert!(site.names(GROUP_MEMBERS.table, "capulet.lit/guests").is_empty(), "{writes}");
+            assert_eq!(
+                site.names(GROUP_MEMBERS.table, "capulet.lit/staff"),
+                ["old"],
+                "{writes}"
+            );
+            assert_eq!(
+                site.names(ACCOUNT_GROUPS.table, "old"),
+                ["staff"],
+                "{writes}"
+            );
+            assert!(
+                site.names(GROUP_MEMBERS.table, "capulet.lit/guests")
+                    .is_empty(),
+                "{writes}"
+            );
             assert!(site.pass(0), "an unchanged original causes no write");
             if is_complete {
                 return assert!(writes > 10);

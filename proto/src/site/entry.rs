@@ -13,7 +13,9 @@ use super::SiteId;
 use crate::machine::{Order, Timestamp};
 use crate::options::Options;
 use crate::registries::Registries;
-use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, PresenceType, Stanza, StanzaError};
+use crate::stanza::{
+    Condition, ErrorType, Facts, Kind, MessageType, PresenceType, Stanza, StanzaError,
+};
 use crate::store::{Write, table};
 use crate::xml::{Build, el};
 use crate::{datetime, ns};
@@ -104,7 +106,10 @@ pub struct Totals {
 impl Totals {
     /// The totals after one more entry of this size.
     pub fn with(self, bytes: u64) -> Self {
-        Self { entries: self.entries.saturating_add(1), bytes: self.bytes.saturating_add(bytes) }
+        Self {
+            entries: self.entries.saturating_add(1),
+            bytes: self.bytes.saturating_add(bytes),
+        }
     }
 }
 
@@ -135,7 +140,10 @@ impl Header {
     /// The header of an entry, and its encoded content. `None`: the header is unreadable.
     pub fn split(entry: &[u8]) -> Option<(Self, &[u8])> {
         let end = memchr::memchr(b'\n', entry)?;
-        Some((serde_json::from_slice(&entry[..end]).ok()?, &entry[end + 1..]))
+        Some((
+            serde_json::from_slice(&entry[..end]).ok()?,
+            &entry[end + 1..],
+        ))
     }
 }
 
@@ -204,7 +212,9 @@ impl Refusal {
             Self::Busy => format!(
                 "This was not sent: the server cannot save it for the site {site} now. Please try again later."
             ),
-            Self::Oversized => format!("This was not sent: it is too large for the link to the site {site}."),
+            Self::Oversized => {
+                format!("This was not sent: it is too large for the link to the site {site}.")
+            }
             Self::Expired => {
                 format!("The site {site} has not confirmed this in time. Please try again later.")
             }
@@ -236,7 +246,10 @@ pub(super) fn is_account(address: &Jid, registries: &Registries) -> bool {
 /// Only the server sends a request from the bare address of an account to a room. Such a request waits like a message,
 /// because nobody repeats it.
 pub fn is_urgent_request(stanza: &Stanza, options: &Options) -> bool {
-    let is_of_account = stanza.from.as_ref().is_some_and(|from| from.is_bare() && is_account(from, options))
+    let is_of_account = stanza
+        .from
+        .as_ref()
+        .is_some_and(|from| from.is_bare() && is_account(from, options))
         && stanza.to.as_ref().is_some_and(|to| is_room(to, options));
     stanza.is_request() && !is_of_account
 }
@@ -245,14 +258,19 @@ impl Class {
     /// The class of a stanza for this receiver.
     pub fn of(stanza: &Stanza, to: &Jid, options: &Options) -> Self {
         let is_from = |is_kind: fn(&Jid, &Registries) -> bool| {
-            stanza.from.as_ref().is_some_and(|from| is_kind(from, options))
+            stanza
+                .from
+                .as_ref()
+                .is_some_and(|from| is_kind(from, options))
         };
         match stanza.kind {
             _ if stanza.is_answer() => Self::Answer,
             Kind::Iq(_) if is_urgent_request(stanza, options) => Self::Request,
             Kind::Message(_) if stanza.facts.only_chat_state() => Self::Typing,
             Kind::Message(MessageType::Groupchat) if is_from(is_room) => Self::Presence,
-            Kind::Presence(PresenceType::Available | PresenceType::Unavailable | PresenceType::Probe) => {
+            Kind::Presence(
+                PresenceType::Available | PresenceType::Unavailable | PresenceType::Probe,
+            ) => {
                 if is_from(is_account) && is_account(to, options) {
                     Self::Broadcast
                 } else {
@@ -272,7 +290,8 @@ impl Class {
     ///
     /// A probe is kept, because only its session can repeat it. That session skips its probes during a cut.
     pub fn is_transient(self, stanza: &Stanza) -> bool {
-        matches!(self, Self::Typing | Self::Broadcast) && stanza.kind != Kind::Presence(PresenceType::Probe)
+        matches!(self, Self::Typing | Self::Broadcast)
+            && stanza.kind != Kind::Presence(PresenceType::Probe)
     }
 }
 
@@ -307,26 +326,41 @@ impl Content {
 
     /// The address that selects the partition: the sender of a stanza, or else the first receiver.
     pub fn sender(&self) -> Option<&Jid> {
-        self.stanza().and_then(|stanza| stanza.from.as_ref()).or(self.receivers().first())
+        self.stanza()
+            .and_then(|stanza| stanza.from.as_ref())
+            .or(self.receivers().first())
     }
 
     /// The class. A stanza for many receivers is a broadcast only if it is one for each of them.
     pub fn class(&self, options: &Options) -> Class {
-        let Some(stanza) = self.stanza() else { return Class::Reserved };
-        let mut classes = self.receivers().iter().map(|to| Class::of(stanza, to, options));
-        classes.find(|class| *class != Class::Broadcast).unwrap_or(Class::Broadcast)
+        let Some(stanza) = self.stanza() else {
+            return Class::Reserved;
+        };
+        let mut classes = self
+            .receivers()
+            .iter()
+            .map(|to| Class::of(stanza, to, options));
+        classes
+            .find(|class| *class != Class::Broadcast)
+            .unwrap_or(Class::Broadcast)
     }
 
     /// The error that the sender gets if this content is not delivered. Broadcasts and notifications get none.
     pub fn error(&self, class: Class, error: StanzaError) -> Option<Stanza> {
-        let Self::Stanza(stanza) = self else { return None };
+        let Self::Stanza(stanza) = self else {
+            return None;
+        };
         let is_awaited = match class {
             Class::Request | Class::Message => stanza.kind != Kind::Message(MessageType::Headline),
             // A client that enters a room waits for the result.
             Class::Presence => stanza.facts.contains(Facts::MUC),
             Class::Typing | Class::Broadcast | Class::Answer | Class::Reserved => false,
         };
-        if is_awaited { stanza.error(error) } else { None }
+        if is_awaited {
+            stanza.error(error)
+        } else {
+            None
+        }
     }
 
     /// Removes the repeated body from an error for a room. Otherwise it would cross the link again for each occupant that has left.
@@ -341,15 +375,26 @@ impl Content {
 
     /// Adds the time of writing to a late message (XEP-0203).
     pub fn stamp(&mut self, written_at: Timestamp, options: &Options) {
-        let Some(to) = self.receivers().first() else { return };
+        let Some(to) = self.receivers().first() else {
+            return;
+        };
         let is_for_room = is_room(to, options);
-        let hosted = options.domains.find(to.domain().as_str()).map(|(domain, _)| domain);
-        let Some(domain) = hosted.or_else(|| options.domains.first()) else { return };
-        let (Self::Stanza(stanza) | Self::Fanout { stanza, .. }) = self else { return };
+        let hosted = options
+            .domains
+            .find(to.domain().as_str())
+            .map(|(domain, _)| domain);
+        let Some(domain) = hosted.or_else(|| options.domains.first()) else {
+            return;
+        };
+        let (Self::Stanza(stanza) | Self::Fanout { stanza, .. }) = self else {
+            return;
+        };
         let needs_stamp = match stanza.kind {
             _ if stanza.is_answer() => false,
             // The history of a room and results from archives have an earlier time already.
-            Kind::Message(_) => is_for_room || !stanza.facts.intersects(Facts::DELAY | Facts::RESULT),
+            Kind::Message(_) => {
+                is_for_room || !stanza.facts.intersects(Facts::DELAY | Facts::RESULT)
+            }
             Kind::Presence(_) | Kind::Iq(_) => false,
         };
         if needs_stamp {
@@ -398,7 +443,10 @@ mod portable {
         children: Cow<'a, str>,
     }
 
-    pub(super) fn serialize<S: Serializer>(stanza: &Stanza, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(
+        stanza: &Stanza,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         let fields = Fields {
             name: stanza.kind.name().into(),
             kind: stanza.kind.type_name().map(Into::into),
@@ -415,12 +463,17 @@ mod portable {
         fields.serialize(serializer)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Stanza, D::Error> {
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Stanza, D::Error> {
         let fields = Fields::deserialize(deserializer)?;
         let kind = Kind::parse(&fields.name, fields.kind.as_deref());
-        let mut stanza = Stanza::new(kind.ok_or_else(|| D::Error::custom("an unknown kind of stanza"))?);
+        let mut stanza =
+            Stanza::new(kind.ok_or_else(|| D::Error::custom("an unknown kind of stanza"))?);
         let jid = |text: Option<Cow<'_, str>>| {
-            text.map(|text| Jid::stored(&text)).transpose().map_err(D::Error::custom)
+            text.map(|text| Jid::stored(&text))
+                .transpose()
+                .map_err(D::Error::custom)
         };
         let parts = &mut *stanza;
         (parts.to, parts.from) = (jid(fields.to)?, jid(fields.from)?);

@@ -90,8 +90,17 @@ pub enum RefusalReason {
 
 impl RefusalReason {
     /// The names of all reasons, in the order of the variants.
-    pub const LABELS: [&str; 9] =
-        ["certificate", "domain", "name", "version", "prefixes", "secret", "generation", "removed", "other"];
+    pub const LABELS: [&str; 9] = [
+        "certificate",
+        "domain",
+        "name",
+        "version",
+        "prefixes",
+        "secret",
+        "generation",
+        "removed",
+        "other",
+    ];
 
     /// The name in metrics.
     pub fn label(self) -> &'static str {
@@ -100,7 +109,10 @@ impl RefusalReason {
 
     /// A refusal for this reason.
     pub fn because(self, text: impl Into<String>) -> SiteRefusal {
-        SiteRefusal { reason: self, text: text.into() }
+        SiteRefusal {
+            reason: self,
+            text: text.into(),
+        }
     }
 }
 
@@ -118,8 +130,9 @@ impl SiteProfile {
     /// The profile of this node.
     pub fn new(options: &Options, version: SiteVersion) -> Self {
         let domains = options.domains.configured();
-        let mut domains: Vec<_> =
-            domains.map(|it| format!("{} ({}, {})", it.name, it.conference, it.pubsub)).collect();
+        let mut domains: Vec<_> = domains
+            .map(|it| format!("{} ({}, {})", it.name, it.conference, it.pubsub))
+            .collect();
         domains.sort();
         let digest = |parts: &[&[u8]]| HEXLOWER.encode(&Sha256::digest(parts.concat()));
         let domains_digest = digest(&[domains.join("\n").as_bytes()]);
@@ -129,7 +142,10 @@ impl SiteProfile {
             version,
             domains,
             domains_digest,
-            secret_digests: secrets.iter().map(|secret| digest(&[b"site greeting ", secret])).collect(),
+            secret_digests: secrets
+                .iter()
+                .map(|secret| digest(&[b"site greeting ", secret]))
+                .collect(),
         }
     }
 
@@ -153,7 +169,9 @@ impl SiteProfile {
             )));
         }
         let is_ours = |theirs: &String| {
-            self.secret_digests.iter().any(|ours| ours.as_bytes().ct_eq(theirs.as_bytes()).into())
+            self.secret_digests
+                .iter()
+                .any(|ours| ours.as_bytes().ct_eq(theirs.as_bytes()).into())
         };
         if !other.secret_digests.iter().any(is_ours) {
             return Err(RefusalReason::Secret.because(format!(
@@ -177,9 +195,12 @@ impl SiteTable {
         certificate: Option<&SiteCertificate>,
         dialled: Option<SiteId>,
     ) -> Result<(), SiteRefusal> {
-        let (own_name, wrong_name) =
-            (self.name(self.me), |text: String| Err(RefusalReason::Name.because(text)));
-        let Some(Site { name, generation, .. }) = theirs.own().filter(|_| theirs.sites.len() <= SITES_MAX)
+        let (own_name, wrong_name) = (self.name(self.me), |text: String| {
+            Err(RefusalReason::Name.because(text))
+        });
+        let Some(Site {
+            name, generation, ..
+        }) = theirs.own().filter(|_| theirs.sites.len() <= SITES_MAX)
         else {
             return wrong_name(format!("a greeting to {own_name} names no site"));
         };
@@ -209,10 +230,12 @@ impl SiteTable {
         let Some(known) = self.get(theirs.me) else {
             // A site that this table lacks is new. The certificate of an earlier site of that name does not prove this.
             let mut earlier = self.sites.iter().filter(|site| site.name == *name);
-            return match certificate.is_some_and(|it| earlier.any(|site| it.serial <= site.certificate)) {
-                true => {
-                    wrong_name(format!("a node claims to be a new site {name}, and has an older certificate"))
-                }
+            return match certificate
+                .is_some_and(|it| earlier.any(|site| it.serial <= site.certificate))
+            {
+                true => wrong_name(format!(
+                    "a node claims to be a new site {name}, and has an older certificate"
+                )),
                 false => Ok(()),
             };
         };
@@ -244,9 +267,14 @@ mod tests {
     fn each_wrong_identity_is_refused_with_its_reason() {
         let reason = |change: fn(&mut SiteTable, &mut SiteTable, &mut SiteCertificate)| {
             let (mut ours, mut theirs) = (table(0), table(1));
-            let mut certificate = SiteCertificate { name: "mantua".into(), serial: 5 };
+            let mut certificate = SiteCertificate {
+                name: "mantua".into(),
+                serial: 5,
+            };
             change(&mut ours, &mut theirs, &mut certificate);
-            ours.authenticate(&theirs, Some(&certificate), None).err().map(|refusal| refusal.reason)
+            ours.authenticate(&theirs, Some(&certificate), None)
+                .err()
+                .map(|refusal| refusal.reason)
         };
         assert_eq!(reason(|_, _, _| {}), None);
         assert_eq!(reason(|ours, _, _| ours.sites.truncate(1)), None);
@@ -254,37 +282,82 @@ mod tests {
         assert_eq!(reason(|_, theirs, _| theirs.me = SiteId(2)), Some(Name));
         assert_eq!(reason(|_, theirs, _| theirs.me = SiteId(200)), Some(Name));
         assert_eq!(reason(|ours, _, _| ours.me = SiteId(1)), Some(Name));
-        assert_eq!(reason(|_, theirs, _| theirs.sites[2].prefix = "p-".into()), Some(Prefixes));
-        assert_eq!(reason(|ours, _, _| ours.sites[1].is_removed = true), Some(Removed));
-        assert_eq!(reason(|ours, _, _| ours.sites[1].generation = 1), Some(Generation));
-        assert_eq!(reason(|ours, _, _| ours.sites[1].certificate = 6), Some(Certificate));
+        assert_eq!(
+            reason(|_, theirs, _| theirs.sites[2].prefix = "p-".into()),
+            Some(Prefixes)
+        );
+        assert_eq!(
+            reason(|ours, _, _| ours.sites[1].is_removed = true),
+            Some(Removed)
+        );
+        assert_eq!(
+            reason(|ours, _, _| ours.sites[1].generation = 1),
+            Some(Generation)
+        );
+        assert_eq!(
+            reason(|ours, _, _| ours.sites[1].certificate = 6),
+            Some(Certificate)
+        );
         let removed_returns_as_new = reason(|ours, theirs, _| {
             (ours.sites[1].is_removed, ours.sites[1].certificate) = (true, 5);
             theirs.sites.push(theirs.sites[1].clone());
             theirs.me = SiteId(3);
         });
         assert_eq!(removed_returns_as_new, Some(Name));
-        assert_eq!(table(0).authenticate(&table(1), None, Some(SiteId(2))).unwrap_err().reason, Name);
+        assert_eq!(
+            table(0)
+                .authenticate(&table(1), None, Some(SiteId(2)))
+                .unwrap_err()
+                .reason,
+            Name
+        );
     }
 
     #[test]
     fn versions_domains_and_secrets_must_fit() {
         let profile = |options: &Options, protocol_min, protocol| {
-            SiteProfile::new(options, SiteVersion { protocol, protocol_min, ..SiteVersion::default() })
+            SiteProfile::new(
+                options,
+                SiteVersion {
+                    protocol,
+                    protocol_min,
+                    ..SiteVersion::default()
+                },
+            )
         };
         let options = crate::testing::options();
-        let reason = |other| profile(&options, 2, 3).check("a", &other, "b").err().map(|it| it.reason);
+        let reason = |other| {
+            profile(&options, 2, 3)
+                .check("a", &other, "b")
+                .err()
+                .map(|it| it.reason)
+        };
         assert_eq!(reason(profile(&options, 3, 9)), None);
         assert_eq!(reason(profile(&options, 1, 1)), Some(Version));
         assert_eq!(reason(profile(&options, 4, 4)), Some(Version));
         assert_eq!(reason(profile(&Options::default(), 2, 2)), Some(Domain));
         assert_eq!(
-            reason(profile(&Options { server_secret: vec![99].into(), ..options.clone() }, 2, 2)),
+            reason(profile(
+                &Options {
+                    server_secret: vec![99].into(),
+                    ..options.clone()
+                },
+                2,
+                2
+            )),
             Some(Secret)
         );
-        let rotating = Options { server_secret: Default::default(), ..options.clone() };
-        rotating.server_secret.replace(vec![vec![99], options.server_secret.current()]);
+        let rotating = Options {
+            server_secret: Default::default(),
+            ..options.clone()
+        };
+        rotating
+            .server_secret
+            .replace(vec![vec![99], options.server_secret.current()]);
         assert_eq!(reason(profile(&rotating, 2, 2)), None);
-        assert_eq!(serde_json::from_str::<RefusalReason>("\"weather\"").unwrap(), Other);
+        assert_eq!(
+            serde_json::from_str::<RefusalReason>("\"weather\"").unwrap(),
+            Other
+        );
     }
 }

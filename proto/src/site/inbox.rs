@@ -75,7 +75,10 @@ impl Inbox {
     /// The stored inbox. With damaged cursors, the outbox repeats all entries that it has.
     pub fn select(site: SiteId, partition: Partition) -> Select<Self> {
         let stored = SITE_INBOX.get(owner(site, partition));
-        stored.map(|cursors| Self { cursors: cursors.unwrap_or_default(), ..Self::default() })
+        stored.map(|cursors| Self {
+            cursors: cursors.unwrap_or_default(),
+            ..Self::default()
+        })
     }
 
     /// The stored cursors.
@@ -90,8 +93,16 @@ impl Inbox {
 
     /// Adds an entry, unless the inbox has had it.
     pub fn receive(&mut self, entry: Received) {
-        let newest = self.waiting.back().map(|last| last.cursor).or(self.routed.map(|(cursor, _)| cursor));
-        if !newest.iter().chain(&self.cursors).any(|known| known.covers(entry.cursor)) {
+        let newest = self
+            .waiting
+            .back()
+            .map(|last| last.cursor)
+            .or(self.routed.map(|(cursor, _)| cursor));
+        if !newest
+            .iter()
+            .chain(&self.cursors)
+            .any(|known| known.covers(entry.cursor))
+        {
             self.waiting_bytes += entry.bytes;
             self.waiting.push_back(entry);
         }
@@ -109,12 +120,15 @@ impl Inbox {
         }
         let entry = self.waiting.pop_front()?;
         debug_assert!(
-            self.routed.is_none_or(|(last, _)| !last.covers(entry.cursor)),
+            self.routed
+                .is_none_or(|(last, _)| !last.covers(entry.cursor)),
             "entries are routed once and in order"
         );
         debug_assert!(
             self.open.is_empty()
-                || self.routed.is_some_and(|(last, _)| last.producer == entry.cursor.producer),
+                || self
+                    .routed
+                    .is_some_and(|(last, _)| last.producer == entry.cursor.producer),
             "a producer begins after all entries of the previous one are safe"
         );
 
@@ -126,7 +140,10 @@ impl Inbox {
 
     /// The last waiting entry that shares an [attempt](super::attempts) with the one from [`Inbox::next`].
     pub fn end_of_attempt(&self, first: Cursor) -> Cursor {
-        let limit = Cursor { number: first.number.saturating_add(OPEN_MAX - 1), ..first };
+        let limit = Cursor {
+            number: first.number.saturating_add(OPEN_MAX - 1),
+            ..first
+        };
         self.waiting
             .iter()
             .map(|entry| entry.cursor)
@@ -137,7 +154,9 @@ impl Inbox {
 
     /// Whether the next entry waits for a write of the cursor.
     pub fn is_cursor_awaited(&self) -> bool {
-        self.waiting.front().is_some_and(|entry| self.needs_stored_cursor(entry))
+        self.waiting
+            .front()
+            .is_some_and(|entry| self.needs_stored_cursor(entry))
     }
 
     /// A notice must not be repeated after later stanzas, and a receiver stores the id of one producer only.
@@ -175,14 +194,22 @@ impl Inbox {
 
     /// The time for which the oldest open stanza or order has been open. A notice can take any time.
     pub fn open_time(&self, now: Duration) -> Duration {
-        let oldest = self.open.values().next().filter(|_| !matches!(self.routed, Some((_, true))));
+        let oldest = self
+            .open
+            .values()
+            .next()
+            .filter(|_| !matches!(self.routed, Some((_, true))));
         oldest.map_or(Duration::ZERO, |(since, _)| now.saturating_sub(*since))
     }
 
     /// The position up to which all entries are safe, if it is not stored yet.
     pub fn unstored(&self) -> Option<Cursor> {
         let (last, _) = self.routed?;
-        let number = self.open.keys().next().map_or(Some(last.number), |oldest| oldest.checked_sub(1))?;
+        let number = self
+            .open
+            .keys()
+            .next()
+            .map_or(Some(last.number), |oldest| oldest.checked_sub(1))?;
         let safe = Cursor { number, ..last };
         (!self.cursors.iter().any(|stored| stored.covers(safe))).then_some(safe)
     }
@@ -209,7 +236,8 @@ pub async fn store_cursor(
     owner: &str,
     cursor: Cursor,
 ) -> Result<(), StoreError> {
-    let advance = |stored: Option<&Vec<Cursor>>| Ok(advanced(stored.map_or(&[], Vec::as_slice), cursor));
+    let advance =
+        |stored: Option<&Vec<Cursor>>| Ok(advanced(stored.map_or(&[], Vec::as_slice), cursor));
     SITE_INBOX.update(store, owner, advance).await.map(drop)
 }
 
@@ -219,7 +247,10 @@ fn advanced(cursors: &[Cursor], cursor: Cursor) -> Option<Vec<Cursor>> {
         return None;
     }
 
-    let others = cursors.iter().copied().filter(|other| other.producer != cursor.producer);
+    let others = cursors
+        .iter()
+        .copied()
+        .filter(|other| other.producer != cursor.producer);
     let mut cursors: Vec<_> = others.chain([cursor]).collect();
     cursors.drain(..cursors.len().saturating_sub(PRODUCERS_MAX));
     Some(cursors)

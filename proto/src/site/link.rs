@@ -84,10 +84,15 @@ pub struct Batch {
 impl Batch {
     /// The frame with these entries, each with its number.
     pub fn encode(mut self, entries: &[(u64, Vec<u8>)]) -> Vec<u8> {
-        self.entries = entries.iter().map(|(number, entry)| (*number, entry.len())).collect();
+        self.entries = entries
+            .iter()
+            .map(|(number, entry)| (*number, entry.len()))
+            .collect();
         let mut frame = serde_json::to_vec(&self).unwrap_or_default();
         frame.push(b'\n');
-        entries.iter().for_each(|(_, entry)| frame.extend_from_slice(entry));
+        entries
+            .iter()
+            .for_each(|(_, entry)| frame.extend_from_slice(entry));
         frame
     }
 
@@ -96,7 +101,10 @@ impl Batch {
         let end = memchr::memchr(b'\n', frame)?;
         let batch: Self = serde_json::from_slice(&frame[..end]).ok()?;
         let mut rest = &frame[end + 1..];
-        let entries = batch.entries.iter().map(|(_, length)| rest.split_off(..*length));
+        let entries = batch
+            .entries
+            .iter()
+            .map(|(_, length)| rest.split_off(..*length));
         let entries = entries.collect::<Option<_>>()?;
         Some((batch, entries))
     }
@@ -114,7 +122,9 @@ impl TransitTime {
     pub fn excess(&mut self, elapsed: u64, now: Duration) -> Duration {
         let difference = now.as_micros().cast_signed() - i128::from(elapsed) * 1_000;
         // The lowest difference rises by a thousandth of the time, because two clocks can run at different speeds.
-        let aged = self.fastest.map(|(fastest, at)| fastest + i128::from(elapsed.saturating_sub(at)));
+        let aged = self
+            .fastest
+            .map(|(fastest, at)| fastest + i128::from(elapsed.saturating_sub(at)));
         let fastest = aged.map_or(difference, |aged| aged.min(difference));
         self.fastest = Some((fastest, elapsed));
         Duration::from_micros(u64::try_from(difference - fastest).unwrap_or(u64::MAX))

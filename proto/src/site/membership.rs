@@ -14,19 +14,27 @@ pub const ADDRESSES_MAX: usize = 16;
 /// The reason, for the operator.
 pub fn check_addresses(addresses: &[String]) -> Result<(), String> {
     if !(1..=ADDRESSES_MAX).contains(&addresses.len()) {
-        return Err(format!("a site needs 1 to {ADDRESSES_MAX} addresses, such as tokyo.example.org:7300"));
+        return Err(format!(
+            "a site needs 1 to {ADDRESSES_MAX} addresses, such as tokyo.example.org:7300"
+        ));
     }
     let is_host = |host: &str| {
-        let is_name = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+        let is_name = host
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
         is_name && (1..=253).contains(&host.len())
     };
     let is_valid = |address: &str| {
-        let Some((host, port)) = address.rsplit_once(':') else { return false };
+        let Some((host, port)) = address.rsplit_once(':') else {
+            return false;
+        };
         port.parse::<u16>().is_ok_and(|port| port != 0)
             && (is_host(host) || address.parse::<std::net::SocketAddr>().is_ok())
     };
     match addresses.iter().find(|address| !is_valid(address)) {
-        Some(address) => Err(format!("{address:?} is not HOST:PORT, such as tokyo.example.org:7300")),
+        Some(address) => Err(format!(
+            "{address:?} is not HOST:PORT, such as tokyo.example.org:7300"
+        )),
         None => Ok(()),
     }
 }
@@ -38,8 +46,9 @@ impl Site {
     /// The name, the prefix or an address is invalid.
     pub fn new(name: &str, prefix: Option<&str>, addresses: Vec<String>) -> Result<Self, String> {
         let is_plain = |text: &str, more: &[u8]| {
-            let is_allowed =
-                |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || more.contains(&byte);
+            let is_allowed = |byte: u8| {
+                byte.is_ascii_lowercase() || byte.is_ascii_digit() || more.contains(&byte)
+            };
             (1..=NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
         };
         if !is_plain(name, b"-") || name.starts_with('-') || name.ends_with('-') {
@@ -54,7 +63,12 @@ impl Site {
         }
         check_addresses(&addresses)?;
         let prefix = prefix.map_or_else(|| format!("{name}-"), str::to_owned);
-        Ok(Self { name: name.to_owned(), prefix, addresses, ..Self::default() })
+        Ok(Self {
+            name: name.to_owned(),
+            prefix,
+            addresses,
+            ..Self::default()
+        })
     }
 
     /// The proof of a generation, by the bytes at [`super::table::RECOVERY_KEY`].
@@ -68,7 +82,8 @@ impl Site {
         if (other.generation, other.revision, &other.addresses)
             > (self.generation, self.revision, &self.addresses)
         {
-            (self.generation, self.proof, self.revision) = (other.generation, other.proof, other.revision);
+            (self.generation, self.proof, self.revision) =
+                (other.generation, other.proof, other.revision);
             self.addresses.clone_from(&other.addresses);
         }
         self.certificate = self.certificate.max(other.certificate);
@@ -79,7 +94,11 @@ impl Site {
 impl SiteTable {
     /// The table of a cluster that becomes the primary site.
     pub fn first(site: Site) -> Self {
-        Self { me: SiteId::PRIMARY, version: 1, sites: vec![site] }
+        Self {
+            me: SiteId::PRIMARY,
+            version: 1,
+            sites: vec![site],
+        }
     }
 
     /// The entry of the site that stores this copy.
@@ -93,14 +112,20 @@ impl SiteTable {
     /// The table is full, or has the name or an overlapping prefix.
     pub fn check_new(&self, new: &Site) -> Result<(), String> {
         if self.sites.len() >= SITES_MAX {
-            return Err(format!("there are {SITES_MAX} sites already, including removed ones"));
+            return Err(format!(
+                "there are {SITES_MAX} sites already, including removed ones"
+            ));
         }
         if self.find(&new.name).is_some() {
             return Err(format!("the site {} exists already", new.name));
         }
-        let overlaps =
-            |site: &Site| site.prefix.starts_with(&new.prefix) || new.prefix.starts_with(&site.prefix);
-        match self.iter().find(|(_, site)| !site.prefix.is_empty() && overlaps(site)) {
+        let overlaps = |site: &Site| {
+            site.prefix.starts_with(&new.prefix) || new.prefix.starts_with(&site.prefix)
+        };
+        match self
+            .iter()
+            .find(|(_, site)| !site.prefix.is_empty() && overlaps(site))
+        {
             Some((_, site)) => Err(format!(
                 "the prefix {:?} overlaps {:?} of the site {}: choose another one with --prefix",
                 new.prefix, site.prefix, site.name
@@ -123,7 +148,9 @@ impl SiteTable {
 
     /// Changes an entry at the primary site.
     pub fn change(&mut self, id: SiteId, change: impl FnOnce(&mut Site)) {
-        let Some(site) = self.sites.get_mut(usize::from(id.0)) else { return };
+        let Some(site) = self.sites.get_mut(usize::from(id.0)) else {
+            return;
+        };
         self.version = self.version.saturating_add(1);
         site.revision = self.version;
         change(site);
@@ -134,7 +161,9 @@ impl SiteTable {
     /// An old backup does not know the latest generation, and two copies of a store must get different ones.
     /// So the generation is at least the time.
     pub fn recover(&mut self, now_seconds: u64) -> u64 {
-        let Some(own) = self.sites.get_mut(usize::from(self.me.0)) else { return 0 };
+        let Some(own) = self.sites.get_mut(usize::from(self.me.0)) else {
+            return 0;
+        };
         let highest = own.generation.max(std::mem::take(&mut own.superseded_by));
         own.generation = highest.saturating_add(1).max(now_seconds);
         own.generation
@@ -150,7 +179,13 @@ impl SiteTable {
     ///
     /// A recovered primary site (`is_recovered`) has lost changes, so it takes the entries of all branches.
     /// `is_proven`: the copy has the proof for its generation of this site.
-    pub fn credible(&self, theirs: &Self, from: SiteId, is_recovered: bool, is_proven: bool) -> Self {
+    pub fn credible(
+        &self,
+        theirs: &Self,
+        from: SiteId,
+        is_recovered: bool,
+        is_proven: bool,
+    ) -> Self {
         let mut credible = self.clone();
         if is_recovered || self.get(from).is_none() {
             credible.version = theirs.version;
@@ -162,7 +197,9 @@ impl SiteTable {
             }
             match credible.sites.get_mut(usize::from(id.0)) {
                 Some(own) if id == self.me && is_proven => own.generation = site.generation,
-                Some(known) if id != self.me && (id == from || is_recovered) => known.clone_from(site),
+                Some(known) if id != self.me && (id == from || is_recovered) => {
+                    known.clone_from(site)
+                }
                 None if id <= from || is_recovered => credible.sites.push(site.clone()),
                 _ => {}
             }
@@ -178,18 +215,29 @@ impl SiteTable {
         self.version = self.version.max(other.version);
         for (index, theirs) in other.sites.iter().enumerate().take(SITES_MAX) {
             match self.sites.get_mut(index) {
-                Some(own) if index == usize::from(self.me.0) && theirs.generation > own.generation => {
+                Some(own)
+                    if index == usize::from(self.me.0) && theirs.generation > own.generation =>
+                {
                     own.superseded_by = own.superseded_by.max(theirs.generation);
                 }
                 Some(site) => site.merge(theirs),
-                None => self.sites.push(Site { superseded_by: 0, ..theirs.clone() }),
+                None => self.sites.push(Site {
+                    superseded_by: 0,
+                    ..theirs.clone()
+                }),
             }
         }
     }
 
     /// The reason why the site of this copy must not run.
     pub fn stop_reason(&self) -> Option<String> {
-        let Site { name, generation, is_removed, superseded_by, .. } = self.own()?;
+        let Site {
+            name,
+            generation,
+            is_removed,
+            superseded_by,
+            ..
+        } = self.own()?;
         if *is_removed {
             return Some(format!(
                 "the site {name} was removed by `muster site remove`, so its nodes do not run. \
@@ -219,7 +267,10 @@ pub(super) mod tests {
         for name in ["mantua", "padua"] {
             table.add(site(name, None).unwrap()).unwrap();
         }
-        SiteTable { me: SiteId(me), ..table }
+        SiteTable {
+            me: SiteId(me),
+            ..table
+        }
     }
 
     #[test]
@@ -231,7 +282,11 @@ pub(super) mod tests {
             assert!(check_addresses(&[address.to_owned()]).is_err(), "{address}");
         }
         assert_eq!(check_addresses(&["[::1]:7300".to_owned()]), Ok(()));
-        for (name, prefix) in [("mantua", Some("x-")), ("mantua-north", None), ("rome", Some("ver"))] {
+        for (name, prefix) in [
+            ("mantua", Some("x-")),
+            ("mantua-north", None),
+            ("rome", Some("ver")),
+        ] {
             assert!(table(0).add(site(name, prefix).unwrap()).is_err(), "{name}");
         }
     }
@@ -248,8 +303,14 @@ pub(super) mod tests {
         primary.merge(&recovered);
         recovered.merge(&before);
         assert_eq!(primary.sites, recovered.sites);
-        assert_eq!((primary.sites[1].generation, &*primary.sites[1].addresses[0]), (1_000, "new:1"));
-        assert_eq!((recovered.find("padua"), recovered.stop_reason()), (Some(SiteId(3)), None));
+        assert_eq!(
+            (primary.sites[1].generation, &*primary.sites[1].addresses[0]),
+            (1_000, "new:1")
+        );
+        assert_eq!(
+            (recovered.find("padua"), recovered.stop_reason()),
+            (Some(SiteId(3)), None)
+        );
     }
 
     #[test]

@@ -97,7 +97,11 @@ impl Sites {
 
     /// The site of this node. A cluster without sites counts as the primary site.
     pub fn me(&self) -> SiteId {
-        self.0.table.load().as_ref().map_or(SiteId::PRIMARY, |table| table.me)
+        self.0
+            .table
+            .load()
+            .as_ref()
+            .map_or(SiteId::PRIMARY, |table| table.me)
     }
 
     /// Whether this cluster is the primary site, or no site at all.

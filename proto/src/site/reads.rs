@@ -40,7 +40,9 @@ pub enum ReplyPart {
 
 /// The elements that name the sites whose part of a list is missing.
 pub fn unanswered_elements(sites: &[String]) -> impl Iterator<Item = Element> {
-    sites.iter().map(|site| el("unanswered", ns::UNANSWERED).with("site", site))
+    sites
+        .iter()
+        .map(|site| el("unanswered", ns::UNANSWERED).with("site", site))
 }
 
 impl ReplyPart {
@@ -48,13 +50,19 @@ impl ReplyPart {
     pub fn of(reply: Reply, after: Option<&str>) -> Option<Self> {
         Some(match reply {
             Reply::Document(value) => Self::Document(value.map(|value| STANDARD.encode(value))),
-            Reply::Page(entries) => {
-                Self::Page(entries.into_iter().map(|(id, value)| (id, STANDARD.encode(value))).collect())
-            }
+            Reply::Page(entries) => Self::Page(
+                entries
+                    .into_iter()
+                    .map(|(id, value)| (id, STANDARD.encode(value)))
+                    .collect(),
+            ),
             Reply::Count(count) => Self::Count(count),
             Reply::Map(fields) => {
                 let (mut part, mut bytes) = (vec![], 0);
-                for (name, value) in fields.into_iter().filter(|(name, _)| Some(name.as_str()) > after) {
+                for (name, value) in fields
+                    .into_iter()
+                    .filter(|(name, _)| Some(name.as_str()) > after)
+                {
                     if bytes >= PART_BYTES_MAX {
                         return Some(Self::Map(part, true));
                     }
@@ -70,12 +78,16 @@ impl ReplyPart {
     /// The reply, and whether more fields follow. `None`: a value is not base64.
     pub fn decode(self) -> Option<(Reply, bool)> {
         fn values<K>(entries: Vec<(K, String)>) -> Option<Vec<(K, Vec<u8>)>> {
-            entries.into_iter().map(|(key, value)| Some((key, STANDARD.decode(value).ok()?))).collect()
+            entries
+                .into_iter()
+                .map(|(key, value)| Some((key, STANDARD.decode(value).ok()?)))
+                .collect()
         }
         Some(match self {
-            Self::Document(value) => {
-                (Reply::Document(value.map(|value| STANDARD.decode(value)).transpose().ok()?), false)
-            }
+            Self::Document(value) => (
+                Reply::Document(value.map(|value| STANDARD.decode(value)).transpose().ok()?),
+                false,
+            ),
             Self::Map(fields, has_more) => (Reply::Map(values(fields)?), has_more),
             Self::Page(entries) => (Reply::Page(values(entries)?), false),
             Self::Count(count) => (Reply::Count(count), false),
@@ -85,7 +97,10 @@ impl ReplyPart {
 
 impl From<Reply> for Gathered {
     fn from(reply: Reply) -> Self {
-        Self { reply, unanswered: vec![] }
+        Self {
+            reply,
+            unanswered: vec![],
+        }
     }
 }
 
@@ -93,7 +108,10 @@ impl Registries {
     /// The record of an account or a room that some site has.
     pub fn home_record(&self, address: &BareJid) -> Option<HomeRecord> {
         let table = self.sites.is_enabled().then(|| self.sites.table())??;
-        self.sites.homes().get(address.as_str()).filter(|record| record.is_in_use(&table))
+        self.sites
+            .homes()
+            .get(address.as_str())
+            .filter(|record| record.is_in_use(&table))
     }
 
     /// The home of an account or a room that another site has.
@@ -115,7 +133,12 @@ mod tests {
     use crate::store::{FieldRange, Key};
 
     fn map(fields: &[(&str, &str)]) -> Reply {
-        Reply::Map(fields.iter().map(|(name, value)| ((*name).into(), value.as_bytes().into())).collect())
+        Reply::Map(
+            fields
+                .iter()
+                .map(|(name, value)| ((*name).into(), value.as_bytes().into()))
+                .collect(),
+        )
     }
 
     #[test]
@@ -129,16 +152,24 @@ mod tests {
 
     #[test]
     fn a_merged_list_is_sorted_and_has_each_name_once() {
-        let range = FieldRange { limit: 3, ..FieldRange::default() };
+        let range = FieldRange {
+            limit: 3,
+            ..FieldRange::default()
+        };
         let list = Read::Store(Query::Names(ROOMS.key("a"), range));
-        let merged = list.merge(map(&[("b", ""), ("d", "")]), map(&[("a", ""), ("b", ""), ("c", "")]));
+        let merged = list.merge(
+            map(&[("b", ""), ("d", "")]),
+            map(&[("a", ""), ("b", ""), ("c", "")]),
+        );
         assert_eq!(merged, map(&[("a", ""), ("b", ""), ("c", "")]));
     }
 
     #[test]
     fn no_site_reads_the_keys_or_the_messages_of_another() {
         for name in [CREDENTIALS.name, TOKENS.name, ARCHIVE.name, OFFLINE.name] {
-            assert!(!Read::Store(Query::Document(Key::new(name, "juliet@capulet.lit"))).is_permitted());
+            assert!(
+                !Read::Store(Query::Document(Key::new(name, "juliet@capulet.lit"))).is_permitted()
+            );
         }
     }
 }

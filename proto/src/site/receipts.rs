@@ -29,28 +29,45 @@ fn field(site: SiteId, partition: Partition) -> String {
 
 /// The table for the id of the message that this write adds to a log. It is in the same store as the message.
 fn table_for(write: &Write) -> Option<Map<str, Cursor>> {
-    let Write::Append(log, ..) = write else { return None };
+    let Write::Append(log, ..) = write else {
+        return None;
+    };
     if [ARCHIVE.name, HISTORY.name].contains(&log.collection) {
         return Some(SITE_ARCHIVED);
     }
-    [OFFLINE.name, MOVE_HELD.name].contains(&log.collection).then_some(SITE_RECEIVED)
+    [OFFLINE.name, MOVE_HELD.name]
+        .contains(&log.collection)
+        .then_some(SITE_RECEIVED)
 }
 
 /// Joins the writes of a step that store the message or events into one batch, and adds its id. Returns whether the step stores the message.
 pub fn record<M: Machine>(effects: &mut [Effect<M>], receiver: &str, arrival: &Arrival) -> bool {
-    let is_joined = |write: &Write| table_for(write).is_some() || write.key().collection == EVENTS.name;
+    let is_joined =
+        |write: &Write| table_for(write).is_some() || write.key().collection == EVENTS.name;
     let mut batches = Vec::from_iter(effects.iter_mut().filter_map(|effect| match effect {
         Effect::Persist(writes, _) if writes.iter().any(is_joined) => Some(writes),
         _ => None,
     }));
 
     let writes = || batches.iter().flat_map(|batch| batch.iter());
-    let of_event = || writes().any(events::records_received_message).then_some(SITE_RECEIVED);
-    let Some(table) = writes().find_map(table_for).or_else(of_event) else { return false };
-    let Some((first, others)) = batches.split_first_mut() else { return false };
+    let of_event = || {
+        writes()
+            .any(events::records_received_message)
+            .then_some(SITE_RECEIVED)
+    };
+    let Some(table) = writes().find_map(table_for).or_else(of_event) else {
+        return false;
+    };
+    let Some((first, others)) = batches.split_first_mut() else {
+        return false;
+    };
 
     others.iter_mut().for_each(|later| first.append(later));
-    first.push(table.set(receiver, &field(arrival.site, arrival.partition), &arrival.cursor));
+    first.push(table.set(
+        receiver,
+        &field(arrival.site, arrival.partition),
+        &arrival.cursor,
+    ));
     true
 }
 

@@ -62,7 +62,9 @@ pub enum RepairStep {
 
 /// The probe with which a client or a room checks that the other side knows it.
 pub fn check(from: impl Into<Jid>, id: &str) -> Stanza {
-    Stanza::presence(PresenceType::Probe).with_from(from).with_id(id)
+    Stanza::presence(PresenceType::Probe)
+        .with_from(from)
+        .with_id(id)
 }
 
 /// Whether the stanza is a check.
@@ -98,6 +100,8 @@ impl Options {
     /// Whether the registry knows the address as one of this site.
     fn has_home_here(&self, address: &Jid) -> bool {
         let record = self.sites.homes().get(address.to_bare().as_str());
-        record.is_some_and(|it| it.home == self.sites.me() && it.state != super::homes::HomeState::Removed)
+        record.is_some_and(|it| {
+            it.home == self.sites.me() && it.state != super::homes::HomeState::Removed
+        })
     }
 }

@@ -27,7 +27,9 @@ impl Content {
     /// Removes the receivers that need no replay of this content.
     pub fn restrict_to_replay(&mut self, options: &Options) {
         match self {
-            Self::Stanza(stanza) if !stanza.to.iter().any(|to| needs_replay(to, stanza, options)) => {
+            Self::Stanza(stanza)
+                if !stanza.to.iter().any(|to| needs_replay(to, stanza, options)) =>
+            {
                 *self = Self::Empty
             }
             Self::Fanout { stanza, to } => to.retain(|to| needs_replay(to, stanza, options)),

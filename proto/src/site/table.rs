@@ -57,7 +57,10 @@ impl SiteTable {
 
     /// The sites that are not removed, including this one.
     pub fn iter(&self) -> impl Iterator<Item = (SiteId, &Site)> {
-        (0..=u8::MAX).map(SiteId).zip(&self.sites).filter(|(_, site)| !site.is_removed)
+        (0..=u8::MAX)
+            .map(SiteId)
+            .zip(&self.sites)
+            .filter(|(_, site)| !site.is_removed)
     }
 
     /// The other sites that are not removed.
@@ -77,12 +80,17 @@ impl SiteTable {
 
     /// The site of that name.
     pub fn find(&self, name: &str) -> Option<SiteId> {
-        self.iter().find(|(_, site)| site.name == name).map(|(id, _)| id)
+        self.iter()
+            .find(|(_, site)| site.name == name)
+            .map(|(id, _)| id)
     }
 
     /// The site that grants this local part: the site whose prefix it has, or else the primary site.
     pub fn registrar(&self, localpart: &str) -> SiteId {
-        let has_prefix = |site: &Site| !site.prefix.is_empty() && localpart.starts_with(&site.prefix);
-        self.iter().find(|(_, site)| has_prefix(site)).map_or(SiteId::PRIMARY, |(id, _)| id)
+        let has_prefix =
+            |site: &Site| !site.prefix.is_empty() && localpart.starts_with(&site.prefix);
+        self.iter()
+            .find(|(_, site)| has_prefix(site))
+            .map_or(SiteId::PRIMARY, |(id, _)| id)
     }
 }

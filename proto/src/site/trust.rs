@@ -31,9 +31,16 @@ impl Content {
     /// The account whose rights this entry ends. Every site sends such entries after the removal of an account.
     pub fn forgotten_account(&self) -> Option<BareJid> {
         match self {
-            Self::Order { order: Order::Forget(account), .. } => Some(account.clone()),
+            Self::Order {
+                order: Order::Forget(account),
+                ..
+            } => Some(account.clone()),
             Self::Stanza(stanza) if stanza.kind == Kind::Presence(PresenceType::Unsubscribed) => {
-                stanza.from.as_ref().filter(|from| from.is_bare()).map(Jid::to_bare)
+                stanza
+                    .from
+                    .as_ref()
+                    .filter(|from| from.is_bare())
+                    .map(Jid::to_bare)
             }
             _ => None,
         }
@@ -58,13 +65,19 @@ impl Options {
 
     /// The text for a site whose request this site refuses.
     pub fn site_refusal(&self, from: SiteId) -> String {
-        let [from, own, primary] = [from, self.sites.me(), SiteId::PRIMARY].map(|site| self.site_name(site));
-        format!("The site {from} may not do this at the site {own}. Run it at the primary site {primary}.")
+        let [from, own, primary] =
+            [from, self.sites.me(), SiteId::PRIMARY].map(|site| self.site_name(site));
+        format!(
+            "The site {from} may not do this at the site {own}. Run it at the primary site {primary}."
+        )
     }
 
     /// The site that checks the logins of an account. A branch cannot name another site by releasing the name.
     pub(crate) fn authenticating_site(&self, account: &BareJid) -> SiteId {
-        self.sites.homes().get(account.as_str()).map_or_else(|| self.home(account), |record| record.home)
+        self.sites
+            .homes()
+            .get(account.as_str())
+            .map_or_else(|| self.home(account), |record| record.home)
     }
 
     /// Whether a site is the home of an address. The record of a new home can arrive late, but a role needs the record.
@@ -80,21 +93,37 @@ impl Options {
     fn can_have_record(&self, address: &BareJid) -> bool {
         let domain = address.domain().as_str();
         address.node().is_some()
-            && matches!(self.host(domain), None | Some(HostKind::Users | HostKind::Rooms))
+            && matches!(
+                self.host(domain),
+                None | Some(HostKind::Users | HostKind::Rooms)
+            )
             && self.component(domain).is_none()
             && !self.sites.homes().is_adopting()
     }
 
     /// Whether a site may send this record. A branch neither takes a name from another home, nor passes on one with a role.
-    pub fn accepts_record(&self, from: SiteId, HomeEntry { address, record, .. }: &HomeEntry) -> bool {
+    pub fn accepts_record(
+        &self,
+        from: SiteId,
+        HomeEntry {
+            address, record, ..
+        }: &HomeEntry,
+    ) -> bool {
         // Each site ends the state `Releasing` by itself.
-        let is_known = self.sites.homes().get(address.as_str()).is_some_and(|known| {
-            let is_same = (known.version, known.home) == (record.version, record.home);
-            known >= *record || (is_same && record.state == HomeState::Active)
-        });
+        let is_known = self
+            .sites
+            .homes()
+            .get(address.as_str())
+            .is_some_and(|known| {
+                let is_same = (known.version, known.home) == (record.version, record.home);
+                known >= *record || (is_same && record.state == HomeState::Active)
+            });
         let may_pass_on = || {
             !self.has_role(address)
-                && self.sites.table().is_some_and(|table| table.get(record.home).is_some())
+                && self
+                    .sites
+                    .table()
+                    .is_some_and(|table| table.get(record.home).is_some())
         };
         self.trusts(from)
             || is_known
@@ -104,11 +133,19 @@ impl Options {
     /// Whether a recovered site believes a record that [`Options::accepts_record`] refuses.
     ///
     /// The site has lost its last moves and removals, and can learn them from any branch. A name with a role can only stay here.
-    pub fn accepts_lost_record(&self, HomeEntry { address, record, .. }: &HomeEntry) -> bool {
+    pub fn accepts_lost_record(
+        &self,
+        HomeEntry {
+            address, record, ..
+        }: &HomeEntry,
+    ) -> bool {
         let me = self.sites.me();
         let (was_here, is_here) = (self.authenticating_site(address) == me, record.home == me);
         self.can_have_record(address)
-            && self.sites.table().is_some_and(|table| table.get(record.home).is_some())
+            && self
+                .sites
+                .table()
+                .is_some_and(|table| table.get(record.home).is_some())
             && match self.has_role(address) {
                 true => was_here && is_here && record.state != HomeState::Removed,
                 false => was_here || is_here,
@@ -117,7 +154,9 @@ impl Options {
 
     /// Whether a site may send an entry of this size. A result can be a long list, so only the limits of the decoder apply to it.
     pub fn accepts_size(&self, from: SiteId, content: &Content) -> bool {
-        let Some(stanza) = content.stanza().filter(|_| !self.trusts(from)) else { return true };
+        let Some(stanza) = content.stanza().filter(|_| !self.trusts(from)) else {
+            return true;
+        };
         // The factor leaves room for the time stamp of a late message.
         stanza.bytes().saturating_mul(content.receivers().len()) <= 2 * FANOUT_BYTES_MAX
             && (stanza.kind == Kind::Iq(IqType::Result)
@@ -129,14 +168,21 @@ impl Options {
     /// `is_replay`: this site was recovered, so it gets entries from earlier homes again.
     pub fn accepts_content(&self, from: SiteId, content: &Content, is_replay: bool) -> bool {
         // A move leaves entries at sites that are the home of neither address.
-        let has_moved = |address: &Jid| is_replay || self.sites.homes().has_moved(address.as_bare_str());
+        let has_moved =
+            |address: &Jid| is_replay || self.sites.homes().has_moved(address.as_bare_str());
         match content {
             _ if self.trusts(from) => true,
             Content::Notice { .. } | Content::Empty => true,
-            Content::Order { order: Order::Remove | Order::Relocate | Order::RestoreContact(_), .. } => false,
+            Content::Order {
+                order: Order::Remove | Order::Relocate | Order::RestoreContact(_),
+                ..
+            } => false,
             Content::Order { to, .. } => has_moved(to) && !self.has_role(to),
             Content::Stanza(stanza) | Content::Fanout { stanza, .. } => {
-                stanza.from.as_ref().is_some_and(|sender| self.home(sender) == from)
+                stanza
+                    .from
+                    .as_ref()
+                    .is_some_and(|sender| self.home(sender) == from)
                     || content
                         .receivers()
                         .iter()
@@ -160,7 +206,9 @@ impl Options {
         {
             return true;
         }
-        let Some(sender) = stanza.from.as_ref().map(Jid::to_bare) else { return false };
+        let Some(sender) = stanza.from.as_ref().map(Jid::to_bare) else {
+            return false;
+        };
         let domain = sender.domain().as_str();
         let needs_no_rights = stanza.is_answer()
             || self.host(to.domain().as_str()).is_none()

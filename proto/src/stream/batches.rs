@@ -19,7 +19,9 @@ pub(super) enum Batching {
 }
 
 fn is_message(effect: &Effect) -> bool {
-    let (Effect::Stanza(stanza) | Effect::SmEvent(SmEvent::Stanza(_, stanza))) = effect else { return false };
+    let (Effect::Stanza(stanza) | Effect::SmEvent(SmEvent::Stanza(_, stanza))) = effect else {
+        return false;
+    };
     matches!(stanza.kind, Kind::Message(_))
 }
 
@@ -49,7 +51,11 @@ impl Stream {
             Batching::Nothing => false,
             Batching::All => step.effects().len() >= BATCH || bytes >= BATCH_BYTES,
             Batching::AllButMessages => {
-                step.effects().iter().filter(|effect| !is_message(effect)).count() >= BATCH
+                step.effects()
+                    .iter()
+                    .filter(|effect| !is_message(effect))
+                    .count()
+                    >= BATCH
             }
         };
         is_full && matches!(self.state, State::Open(_))

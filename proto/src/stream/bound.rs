@@ -22,7 +22,12 @@ impl Stream {
         };
         if self.is_resumption_only() {
             let text = "Your password cannot be checked now, so you can only resume a session. Please connect again later.";
-            step.answer_error(&stanza, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
+            step.answer_error(
+                &stanza,
+                Condition::ResourceConstraint
+                    .text(text)
+                    .of_type(ErrorType::Wait),
+            );
             return Ok(State::Unbound);
         }
         match resource(&stanza, &user.account) {
@@ -30,7 +35,11 @@ impl Stream {
                 // The server can override the requested resource (RFC 6120 §7.7.1).
                 let resource = self.resource_for(resource, step);
                 let anonymous = user.anonymous;
-                step.push(Effect::RequestSession(SessionRequest::Bind { resource, anonymous, inline: None }));
+                step.push(Effect::RequestSession(SessionRequest::Bind {
+                    resource,
+                    anonymous,
+                    inline: None,
+                }));
                 Ok(State::Binding(Box::new(stanza)))
             }
             Err(error) => {
@@ -42,17 +51,29 @@ impl Stream {
 
     /// The requested resource with the ids by which a revocation finds the session. `None`: the session chooses a name.
     fn resource_for(&mut self, requested: Option<String>, env: &Env<'_>) -> Option<String> {
-        let device = self.presented_tokens.as_ref().and_then(|shown| shown.device.clone());
+        let device = self
+            .presented_tokens
+            .as_ref()
+            .and_then(|shown| shown.device.clone());
         // Several clients can have the same device password.
         let needs_name = self.restriction().is_some() && device.is_none();
-        let name = requested.or_else(|| needs_name.then(|| self.nonces.generate(env)[..8].to_owned()));
         let name =
-            device_passwords::resource(&name.unwrap_or_default(), self.restriction(), device.as_deref());
+            requested.or_else(|| needs_name.then(|| self.nonces.generate(env)[..8].to_owned()));
+        let name = device_passwords::resource(
+            &name.unwrap_or_default(),
+            self.restriction(),
+            device.as_deref(),
+        );
         Some(name).filter(|name| !name.is_empty())
     }
 
     /// Answers the bind request with the client's address.
-    pub(super) fn finish_bind(&mut self, iq: &Stanza, jid: FullJid, step: &mut StreamStep<'_>) -> State {
+    pub(super) fn finish_bind(
+        &mut self,
+        iq: &Stanza,
+        jid: FullJid,
+        step: &mut StreamStep<'_>,
+    ) -> State {
         let name = el("jid", ns::BIND).text_of(jid.as_str());
         let mut answer = iq.result(Some(&el("bind", ns::BIND).child(name)));
         (answer.to, answer.from) = (None, None);
@@ -64,7 +85,8 @@ impl Stream {
     pub(super) fn take_keepalive_answer(&mut self, stanza: &Stanza) -> bool {
         let is_answer = self.is_pinged
             && matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))
-            && stanza.id.as_deref().and_then(|id| id.strip_prefix("idle-")) == Some(&self.pings.to_string());
+            && stanza.id.as_deref().and_then(|id| id.strip_prefix("idle-"))
+                == Some(&self.pings.to_string());
         self.is_pinged &= !is_answer;
         is_answer
     }
@@ -108,9 +130,14 @@ impl Stream {
         if self.framing() == Framing::Elements {
             return Ok(state);
         }
-        let State::Open(jid) = state else { return Ok(state) };
+        let State::Open(jid) = state else {
+            return Ok(state);
+        };
         if self.awaits_keepalive {
-            return Err(StreamError::with_text(StreamCondition::ConnectionTimeout, "no answer to a ping"));
+            return Err(StreamError::with_text(
+                StreamCondition::ConnectionTimeout,
+                "no answer to a ping",
+            ));
         }
         if self.framing() == Framing::WebSocket {
             step.write(|_, bytes| websocket::write_ping(bytes));
@@ -138,7 +165,8 @@ impl Stream {
     pub(super) fn check_from(&self, jid: &FullJid, stanza: &Stanza) -> Result<(), StreamError> {
         match stanza.from.as_ref().filter(|_| self.is_client()) {
             Some(from)
-                if from.node().is_some() && from.node() != jid.node() || from.domain() != jid.domain() =>
+                if from.node().is_some() && from.node() != jid.node()
+                    || from.domain() != jid.domain() =>
             {
                 Err(StreamCondition::InvalidFrom.into())
             }
@@ -149,7 +177,10 @@ impl Stream {
 
 /// The first domain of this server.
 fn own_domain(env: &Env<'_>) -> Option<Jid> {
-    env.options.domains.first().and_then(|domain| Jid::stored(&domain.name).ok())
+    env.options
+        .domains
+        .first()
+        .and_then(|domain| Jid::stored(&domain.name).ok())
 }
 
 /// Whether the stanza is a bind request.
@@ -169,14 +200,22 @@ fn is_set_request(stanza: &Stanza, name: &str, ns: &str) -> bool {
 
 /// The requested resource, if any. Profanity also sends `<required/>`, which is ignored.
 fn resource(stanza: &Stanza, account: &BareJid) -> Result<Option<String>, StanzaError> {
-    let bind = stanza.child("bind", ns::BIND).ok_or(Condition::BadRequest)?;
-    let request = bind.children().find(|child| child.is("resource", ns::BIND)).map(minidom::Element::text);
+    let bind = stanza
+        .child("bind", ns::BIND)
+        .ok_or(Condition::BadRequest)?;
+    let request = bind
+        .children()
+        .find(|child| child.is("resource", ns::BIND))
+        .map(minidom::Element::text);
     match request.filter(|request| !request.is_empty()) {
         None => Ok(None),
         // The resource is normalised here, so that an invalid one never reaches the session (RFC 6120 §7.7.2.1).
         Some(request) => match account.with_resource_str(&request) {
             Ok(jid) => Ok(Some(jid.resource().as_str().to_owned())),
-            Err(error) => Err(StanzaError { condition: Condition::BadRequest, ..error.into() }),
+            Err(error) => Err(StanzaError {
+                condition: Condition::BadRequest,
+                ..error.into()
+            }),
         },
     }
 }

@@ -49,7 +49,10 @@ impl TlsInfo {
     /// The offered channel bindings by their registered names (XEP-0440), best first.
     pub fn bindings(&self) -> impl Iterator<Item = (&'static str, &[u8])> {
         let exporter = self.exporter.as_deref().map(|data| ("tls-exporter", data));
-        let end_point = self.server_end_point.as_deref().map(|data| ("tls-server-end-point", data));
+        let end_point = self
+            .server_end_point
+            .as_deref()
+            .map(|data| ("tls-server-end-point", data));
         let unique = self.unique.as_deref().map(|data| ("tls-unique", data));
         exporter.or(unique).into_iter().chain(end_point)
     }
@@ -61,7 +64,10 @@ impl TlsInfo {
     pub fn binding(&self, name: &str) -> Option<&[u8]> {
         match name {
             "tls-unique" => self.unique.as_deref(),
-            _ => self.bindings().find(|(known, _)| *known == name).map(|(_, data)| data),
+            _ => self
+                .bindings()
+                .find(|(known, _)| *known == name)
+                .map(|(_, data)| data),
         }
     }
 }

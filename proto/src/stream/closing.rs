@@ -70,7 +70,10 @@ impl Stream {
     /// Whether new stanzas stay the responsibility of the peer, because they would get no acknowledgement.
     pub(super) fn ignores_stanzas(&self) -> bool {
         self.closing_phase() >= Some(Phase::Acknowledgement)
-            && self.sm_counters.as_ref().is_some_and(|counters| !counters.is_unacknowledged)
+            && self
+                .sm_counters
+                .as_ref()
+                .is_some_and(|counters| !counters.is_unacknowledged)
     }
 
     fn closing_phase(&self) -> Option<Phase> {
@@ -81,9 +84,10 @@ impl Stream {
     pub(super) fn close(&mut self, error: StreamError, step: &mut StreamStep<'_>) {
         match (&self.state, self.is_managed()) {
             // Another server takes a stream error for a failure.
-            (State::Open(_), true) => {
-                self.begin_close(Some(error).filter(|_| self.profile != Profile::Server), step)
-            }
+            (State::Open(_), true) => self.begin_close(
+                Some(error).filter(|_| self.profile != Profile::Server),
+                step,
+            ),
             _ => self.handle_input(Input::End(error), step),
         }
     }
@@ -105,7 +109,13 @@ impl Stream {
         };
         if let Some(counters) = &mut self.sm_counters {
             let (until, ack_sent) = (ClusterTime(step.now.0 + millis), counters.ack_sent);
-            let closing = Closing { phase, until, error, requested: None, ack_sent };
+            let closing = Closing {
+                phase,
+                until,
+                error,
+                requested: None,
+                ack_sent,
+            };
             counters.closing = Some(Box::new(closing));
         }
     }
@@ -113,10 +123,18 @@ impl Stream {
     /// Handles [`Input::ContinueClose`]: passes all phases whose event has happened or whose time is over.
     pub(super) fn continue_close(&mut self, is_peer_silent: bool, step: &mut StreamStep<'_>) {
         let is_client = self.is_client();
-        let (State::Open(_), Some(counters)) = (&self.state, &mut self.sm_counters) else { return };
-        let (is_confirmed, unacknowledged) = (counters.acked == counters.written, counters.unacknowledged());
-        let Some(closing) = &mut counters.closing else { return };
-        let has_progress = std::mem::replace(&mut closing.ack_sent, counters.ack_sent) != counters.ack_sent;
+        let (State::Open(_), Some(counters)) = (&self.state, &mut self.sm_counters) else {
+            return;
+        };
+        let (is_confirmed, unacknowledged) = (
+            counters.acked == counters.written,
+            counters.unacknowledged(),
+        );
+        let Some(closing) = &mut counters.closing else {
+            return;
+        };
+        let has_progress =
+            std::mem::replace(&mut closing.ack_sent, counters.ack_sent) != counters.ack_sent;
         if has_progress && closing.phase == Phase::Acknowledgement && !is_client {
             closing.until = ClusterTime(step.now.0 + ACK_MILLIS_MAX);
         }
@@ -130,9 +148,12 @@ impl Stream {
                 }
                 Phase::Acknowledgement if unacknowledged.is_none() || is_over => break,
                 Phase::Pause | Phase::Acknowledgement => {
-                    let is_new = std::mem::replace(&mut closing.requested, unacknowledged) != unacknowledged;
+                    let is_new =
+                        std::mem::replace(&mut closing.requested, unacknowledged) != unacknowledged;
                     let request = unacknowledged.filter(|_| is_new).map(SmEvent::AckRequested);
-                    return request.into_iter().for_each(|event| step.push(Effect::SmEvent(event)));
+                    return request
+                        .into_iter()
+                        .for_each(|event| step.push(Effect::SmEvent(event)));
                 }
                 Phase::PeerEnd if !is_peer_silent => {
                     return closing.until.0 = step.now.0 + SILENCE_MILLIS_MAX;

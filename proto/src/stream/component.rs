@@ -11,7 +11,9 @@ use subtle::ConstantTimeEq;
 
 use super::framing::{Framing, StreamStep};
 use super::management::SmCounters;
-use super::{AuthenticatedClient, Effect, Peer, Profile, State, Stream, StreamCondition, StreamError};
+use super::{
+    AuthenticatedClient, Effect, Peer, Profile, State, Stream, StreamCondition, StreamError,
+};
 use crate::machine::{Env, Resumption, SessionRequest};
 use crate::sasl::Failure;
 use crate::site::Location;
@@ -45,13 +47,25 @@ impl Stream {
         received: &str,
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        let secret = step.options.component(domain.as_str()).map(|component| component.secret.current());
+        let secret = step
+            .options
+            .component(domain.as_str())
+            .map(|component| component.secret.current());
         let expected = handshake(&self.id(), secret.as_deref().unwrap_or_default());
-        let is_right = expected.as_bytes().ct_eq(received.trim().to_ascii_lowercase().as_bytes());
+        let is_right = expected
+            .as_bytes()
+            .ct_eq(received.trim().to_ascii_lowercase().as_bytes());
         if secret.is_none() || !bool::from(is_right) {
             let refusal = Failure::NotAuthorized.because("the secret of the component is wrong");
-            let method = super::LoginMethod { mechanism: "handshake".into(), software: None };
-            step.push(Effect::LoginFailed { account: Some(domain), method, refusal });
+            let method = super::LoginMethod {
+                mechanism: "handshake".into(),
+                software: None,
+            };
+            step.push(Effect::LoginFailed {
+                account: Some(domain),
+                method,
+                refusal,
+            });
             return Err(StreamCondition::NotAuthorized.into());
         }
         if let (Location::At(home), Some(table)) =
@@ -64,7 +78,10 @@ impl Stream {
             return Err(StreamError::with_text(StreamCondition::HostUnknown, text));
         }
         self.raise_size_limit(step);
-        self.peer = Peer::LoggedIn(AuthenticatedClient { account: domain, anonymous: false });
+        self.peer = Peer::LoggedIn(AuthenticatedClient {
+            account: domain,
+            anonymous: false,
+        });
         step.push(Effect::RequestSession(SessionRequest::Component));
         Ok(State::AwaitingDomain)
     }
@@ -76,8 +93,11 @@ impl Stream {
             Profile::Server => self.server_joined(step),
             Profile::Client => {}
         }
-        self.sm_counters =
-            Some(Box::new(SmCounters::joined(&resumption, self.is_acknowledged(), self.egress(step))));
+        self.sm_counters = Some(Box::new(SmCounters::joined(
+            &resumption,
+            self.is_acknowledged(),
+            self.egress(step),
+        )));
         if self.profile == Profile::Component {
             self.begin_pings(step);
         }
@@ -115,15 +135,21 @@ impl Stream {
 
     /// Keeps stanzas that come before the header. Returns the header and what follows it.
     pub(super) fn hold_early_bytes<'a>(&mut self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
-        let begins =
-            |bytes: &[u8]| STANZA_PREFIXES.iter().any(|start| bytes.trim_ascii_start().starts_with(start));
+        let begins = |bytes: &[u8]| {
+            STANZA_PREFIXES
+                .iter()
+                .any(|start| bytes.trim_ascii_start().starts_with(start))
+        };
         let is_component = self.profile == Profile::Component;
-        let is_first = is_component && matches!(self.state, State::Opening) && self.reader.is_none();
+        let is_first =
+            is_component && matches!(self.state, State::Opening) && self.reader.is_none();
         if !is_first || self.pending.is_empty() && !begins(bytes) {
             return Cow::Borrowed(bytes);
         }
         self.pending.extend_from_slice(bytes);
-        let starts = HEADER_PREFIXES.iter().filter_map(|start| memmem::find(&self.pending, start));
+        let starts = HEADER_PREFIXES
+            .iter()
+            .filter_map(|start| memmem::find(&self.pending, start));
         match starts.min() {
             Some(at) => Cow::Owned(self.pending.split_off(at)),
             None => Cow::Borrowed(&[]),
@@ -147,7 +173,9 @@ impl Stream {
 
 /// The stream error after the machine of the domain has refused the connection.
 pub(super) fn refused(error: StanzaError) -> StreamError {
-    let text = error.text.unwrap_or_else(|| error.condition.usual_text().to_owned());
+    let text = error
+        .text
+        .unwrap_or_else(|| error.condition.usual_text().to_owned());
     StreamError::with_text(StreamCondition::ResourceConstraint, text)
 }
 

@@ -12,9 +12,14 @@ use crate::xml::{Build, el};
 impl Stream {
     /// The features that can be negotiated in the present state.
     pub(super) fn features(&self, state: &State, env: &Env<'_>) -> Vec<Element> {
-        let domain = self.domain.as_deref().and_then(|name| env.options.domain(name));
+        let domain = self
+            .domain
+            .as_deref()
+            .and_then(|name| env.options.domain(name));
         match (state, domain.as_deref()) {
-            (State::AwaitingStartTls, _) => vec![el("starttls", ns::TLS).child(el("required", ns::TLS))],
+            (State::AwaitingStartTls, _) => {
+                vec![el("starttls", ns::TLS).child(el("required", ns::TLS))]
+            }
             (State::Unauthenticated, Some(domain)) => self.login_features(domain, env),
             (State::Unbound, Some(domain)) => {
                 let bind = [
@@ -22,7 +27,9 @@ impl Stream {
                     // Clients of RFC 3921 request a session. It has no effect, and is announced as optional.
                     el("session", ns::SESSION).child(el("optional", ns::SESSION)),
                 ];
-                bind.into_iter().chain(authenticated_features(domain, env)).collect()
+                bind.into_iter()
+                    .chain(authenticated_features(domain, env))
+                    .collect()
             }
             (State::Open(_), Some(domain)) => {
                 let mut features = authenticated_features(domain, env);
@@ -43,11 +50,14 @@ impl Stream {
         let has_keys = |mechanism: &Mechanism| match (mechanism, &self.peer) {
             // A guest stays at the visited site.
             (Mechanism::Anonymous, Peer::Relayed(_)) => false,
-            (_, Peer::Relayed(login)) => login.mechanisms.iter().any(|name| name == mechanism.name()),
+            (_, Peer::Relayed(login)) => {
+                login.mechanisms.iter().any(|name| name == mechanism.name())
+            }
             (Mechanism::Scram { hash, .. }, _) if !domain.provider.scram.contains(hash) => false,
             (Mechanism::Scram { hash, .. }, Peer::Named(named)) => {
                 // An account with more keys gets the same offer. Otherwise the offer would show which accounts exist.
-                named.hashes.contains(hash) && (is_common(hash) != Some(false) || common == Some(&[]))
+                named.hashes.contains(hash)
+                    && (is_common(hash) != Some(false) || common == Some(&[]))
             }
             // Older passwords lack these keys. So the mechanism is offered only if the header names the account (XEP-0388
             // §2.1).
@@ -55,7 +65,11 @@ impl Stream {
             _ => true,
         };
         let is_offered = |mechanism: &Mechanism| mechanism.is_offered(&self.channel, domain);
-        Mechanism::ALL.into_iter().filter(is_offered).filter(has_keys).collect()
+        Mechanism::ALL
+            .into_iter()
+            .filter(is_offered)
+            .filter(has_keys)
+            .collect()
     }
 
     /// The channel bindings that are offered (XEP-0440).
@@ -71,7 +85,11 @@ impl Stream {
         let mut mechanisms: Vec<&str> = match &self.peer {
             // The visited site can know mechanisms that this one does not.
             Peer::Relayed(login) => login.mechanisms.iter().map(String::as_str).collect(),
-            _ => self.mechanisms(domain, env).into_iter().map(Mechanism::name).collect(),
+            _ => self
+                .mechanisms(domain, env)
+                .into_iter()
+                .map(Mechanism::name)
+                .collect(),
         };
         let mut bindings = self.bindings();
         mechanisms.sort_unstable();
@@ -87,32 +105,54 @@ impl Stream {
     /// The mechanisms that take a token.
     pub(super) fn token_mechanisms(&self, domain: &Domain, env: &Env<'_>) -> Vec<Mechanism> {
         let is_offered = |mechanism: &Mechanism| mechanism.is_offered(&self.channel, domain);
-        Mechanism::TOKENS.into_iter().filter(|_| env.options.token_days_max > 0).filter(is_offered).collect()
+        Mechanism::TOKENS
+            .into_iter()
+            .filter(|_| env.options.token_days_max > 0)
+            .filter(is_offered)
+            .collect()
     }
 
     /// Features that a client can negotiate together with its login (XEP-0388 §2.1).
     fn inline(&self, domain: &Domain, env: &Env<'_>) -> Element {
         let feature = |name: &str| el("feature", ns::BIND2).with("var", name);
-        let with_bind = env.features.inline_bind_namespaces().into_iter().map(feature);
+        let with_bind = env
+            .features
+            .inline_bind_namespaces()
+            .into_iter()
+            .map(feature);
         let bind = el("bind", ns::BIND2).child(el("inline", ns::BIND2).children_of(with_bind));
         let tokens = self.token_mechanisms(domain, env);
         let name = |mechanism: &Mechanism| el("mechanism", ns::FAST).text_of(mechanism.name());
-        let fast = (!tokens.is_empty()).then(|| el("fast", ns::FAST).children_of(tokens.iter().map(name)));
-        el("inline", ns::SASL2).child(bind).child(el("sm", ns::SM)).children_of(fast)
+        let fast =
+            (!tokens.is_empty()).then(|| el("fast", ns::FAST).children_of(tokens.iter().map(name)));
+        el("inline", ns::SASL2)
+            .child(bind)
+            .child(el("sm", ns::SM))
+            .children_of(fast)
     }
 
     fn login_features(&self, domain: &Domain, env: &Env<'_>) -> Vec<Element> {
         let mechanisms = self.mechanisms(domain, env);
         let names = |ns: &'static str| {
-            mechanisms.iter().map(move |mechanism| el("mechanism", ns).text_of(mechanism.name()))
+            mechanisms
+                .iter()
+                .map(move |mechanism| el("mechanism", ns).text_of(mechanism.name()))
         };
         // The account exists and lacks keys (XEP-0480 §2.1).
         // After an import every name gets this offer, so that it reveals no account.
-        let is_imported = || env.options.runtime_settings.for_domain(&domain.name).imported.scram.is_some();
+        let is_imported = || {
+            env.options
+                .runtime_settings
+                .for_domain(&domain.name)
+                .imported
+                .scram
+                .is_some()
+        };
         let is_weak = matches!(&self.peer, Peer::Named(named) if !named.hashes.contains(&Hash::Sha512) || is_imported());
         let upgrade = (is_weak && !domain.provider.is_read_only).then(tasks::offer);
-        let authentication =
-            el("authentication", ns::SASL2).children_of(names(ns::SASL2)).child(self.inline(domain, env));
+        let authentication = el("authentication", ns::SASL2)
+            .children_of(names(ns::SASL2))
+            .child(self.inline(domain, env));
         let mut features = vec![
             el("mechanisms", ns::SASL).children_of(names(ns::SASL)),
             authentication.children_of(upgrade),

@@ -42,7 +42,11 @@ impl Framing {
     /// Writes an element that is no stanza.
     pub fn element(self, element: &Element, out: &mut Vec<u8>) {
         self.enclose(out, |step| {
-            let inherited = if self == Self::Document { ns::CLIENT } else { "" };
+            let inherited = if self == Self::Document {
+                ns::CLIENT
+            } else {
+                ""
+            };
             writer::element(element, inherited, step);
         });
     }
@@ -60,7 +64,12 @@ impl Framing {
     }
 
     /// Writes `<stream:features/>` or `<stream:error/>`. `write` writes the children.
-    pub(super) fn stream_element(self, name: &str, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(super) fn stream_element(
+        self,
+        name: &str,
+        out: &mut Vec<u8>,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
         self.enclose(out, |step| {
             step.extend_from_slice(b"<stream:");
             step.extend_from_slice(name.as_bytes());
@@ -126,7 +135,11 @@ impl<'a> Deref for StreamStep<'a> {
 
 impl<'a> StreamStep<'a> {
     pub(super) fn new(env: &'a Env<'a>, framing: Framing, effects: &'a mut Vec<Effect>) -> Self {
-        Self { env, framing, effects }
+        Self {
+            env,
+            framing,
+            effects,
+        }
     }
 
     /// Appends an effect.
@@ -175,7 +188,11 @@ impl<'a> StreamStep<'a> {
     }
 
     /// The peer has closed its stream in this state. The server's closing tag confirms all stanzas, so it waits for them.
-    pub(super) fn answer_close(&mut self, state: &super::State, reason: super::CloseReason) -> super::State {
+    pub(super) fn answer_close(
+        &mut self,
+        state: &super::State,
+        reason: super::CloseReason,
+    ) -> super::State {
         if !matches!(state, super::State::Open(_)) {
             return self.end(reason);
         }

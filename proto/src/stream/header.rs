@@ -5,7 +5,9 @@ use minidom::Element;
 
 use super::framing::StreamStep;
 use super::relay::RelayEffect;
-use super::{Channel, ClaimedAccount, Effect, Peer, Profile, State, Stream, StreamCondition, StreamError};
+use super::{
+    Channel, ClaimedAccount, Effect, Peer, Profile, State, Stream, StreamCondition, StreamError,
+};
 use crate::machine::Env;
 use crate::ns;
 use crate::sasl::{Credentials, Hash};
@@ -34,12 +36,20 @@ impl Stream {
             Profile::Server => return self.server_opened(state, &header, step),
         }
         let domain = domain(&header, step)?;
-        if self.domain.as_ref().is_some_and(|before| **before != *domain) {
+        if self
+            .domain
+            .as_ref()
+            .is_some_and(|before| **before != *domain)
+        {
             // The client would be logged in at a domain where its account does not exist.
             return Err(StreamCondition::ImproperAddressing.into());
         }
         self.domain = Some(domain.into());
-        let from = header.from.as_deref().and_then(|from| Jid::new(from).ok()).map(|from| from.to_bare());
+        let from = header
+            .from
+            .as_deref()
+            .and_then(|from| Jid::new(from).ok())
+            .map(|from| from.to_bare());
         let from = from.map(|from| step.options.canonical(from));
         self.lang = header.lang.filter(|lang| is_language(lang)).map(Into::into);
         let next = match state {
@@ -51,8 +61,9 @@ impl Stream {
             _ => return Err(StreamCondition::BadFormat.into()),
         };
         check_version(header.version.as_deref())?;
-        let is_ours =
-            |from: &BareJid| from.node().is_some() && Some(from.domain().as_str()) == self.domain.as_deref();
+        let is_ours = |from: &BareJid| {
+            from.node().is_some() && Some(from.domain().as_str()) == self.domain.as_deref()
+        };
         if let (State::Unauthenticated, Some(account)) = (&next, from.clone().filter(is_ours)) {
             // The offered mechanisms depend on the account. The answer serves the login, too. The header leaves together with
             // the features, in one write.
@@ -97,9 +108,14 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> State {
         self.write_header(Some(&account), step);
-        let (is_offer_guessed, hashes) = (hashes.is_none(), hashes.unwrap_or_else(|| Hash::ALL.into()));
-        self.peer =
-            Peer::Named(Box::new(ClaimedAccount { account, hashes, credentials: None, is_offer_guessed }));
+        let (is_offer_guessed, hashes) =
+            (hashes.is_none(), hashes.unwrap_or_else(|| Hash::ALL.into()));
+        self.peer = Peer::Named(Box::new(ClaimedAccount {
+            account,
+            hashes,
+            credentials: None,
+            is_offer_guessed,
+        }));
         self.send_features(State::Unauthenticated, step)
     }
 
@@ -117,20 +133,34 @@ impl Stream {
         let first = step.options.domains.first();
         let first = first.as_ref().map(|domain| domain.name.as_str());
         // The header repeats the client's language only if the server has texts in it (RFC 6120 §4.7.4).
-        let lang =
-            self.lang.as_deref().filter(|lang| *lang == LANG || lang.starts_with("en-")).unwrap_or(LANG);
+        let lang = self
+            .lang
+            .as_deref()
+            .filter(|lang| *lang == LANG || lang.starts_with("en-"))
+            .unwrap_or(LANG);
         let attributes = [
-            ("xmlns:db", Some(ns::DIALBACK).filter(|_| self.profile == Profile::Server)),
+            (
+                "xmlns:db",
+                Some(ns::DIALBACK).filter(|_| self.profile == Profile::Server),
+            ),
             // The initiating side does not send an id.
             ("id", Some(&*id).filter(|_| !self.is_outgoing())),
             ("from", self.domain.as_deref().or(first)),
             ("to", to.map(|to| to.as_str())),
             // XEP-0114 is older than versions and features.
-            ("version", Some("1.0").filter(|_| self.profile != Profile::Component)),
-            ("xml:lang", Some(lang).filter(|_| self.profile != Profile::Component)),
+            (
+                "version",
+                Some("1.0").filter(|_| self.profile != Profile::Component),
+            ),
+            (
+                "xml:lang",
+                Some(lang).filter(|_| self.profile != Profile::Component),
+            ),
         ];
-        let attributes: Vec<_> =
-            attributes.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+        let attributes: Vec<_> = attributes
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)))
+            .collect();
         step.write(|framing, bytes| framing.open(self.profile.content(), &attributes, bytes));
         self.is_header_sent = true;
     }
@@ -140,14 +170,19 @@ impl Stream {
 pub fn offered_hashes(found: Option<&Credentials>) -> Vec<Hash> {
     // An account that does not exist looks like a new one. So does an account whose keys are in its source.
     let local = found.filter(|found| found.external.is_none());
-    Hash::ALL.into_iter().filter(|hash| local.is_none_or(|local| local.keys(*hash).is_some())).collect()
+    Hash::ALL
+        .into_iter()
+        .filter(|hash| local.is_none_or(|local| local.keys(*hash).is_some()))
+        .collect()
 }
 
 /// Writes `<stream:features/>`.
 pub(super) fn write_features(features: &[Element], step: &mut StreamStep<'_>) {
     step.write(|framing, bytes| {
         framing.stream_element("features", bytes, |bytes| {
-            features.iter().for_each(|feature| writer::element(feature, ns::CLIENT, bytes));
+            features
+                .iter()
+                .for_each(|feature| writer::element(feature, ns::CLIENT, bytes));
         });
     });
 }
@@ -180,18 +215,26 @@ fn check_names(header: &Header, content: &str) -> Result<(), StreamError> {
 }
 
 fn domain(header: &Header, env: &Env<'_>) -> Result<String, StreamError> {
-    let to = header.to.as_deref().ok_or(StreamCondition::ImproperAddressing)?;
+    let to = header
+        .to
+        .as_deref()
+        .ok_or(StreamCondition::ImproperAddressing)?;
     let to = Jid::new(to).map_err(|_| StreamCondition::HostUnknown)?;
     if to.node().is_some() || to.resource().is_some() {
         return Err(StreamCondition::ImproperAddressing.into());
     }
-    let domain = env.options.domain(to.domain().as_str()).ok_or(StreamCondition::HostUnknown)?;
+    let domain = env
+        .options
+        .domain(to.domain().as_str())
+        .ok_or(StreamCondition::HostUnknown)?;
     Ok(domain.name.clone())
 }
 
 /// RFC 6120 §4.7.5: a missing version means 0.9, which has neither SASL nor binding. A higher version is answered with 1.0.
 fn check_version(version: Option<&str>) -> Result<(), StreamError> {
-    let (major, minor) = version.and_then(|version| version.split_once('.')).unwrap_or(("0", "9"));
+    let (major, minor) = version
+        .and_then(|version| version.split_once('.'))
+        .unwrap_or(("0", "9"));
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     if is_number(major) && is_number(minor) && major.bytes().any(|byte| byte != b'0') {
         Ok(())

@@ -47,12 +47,15 @@ impl InlineRequests {
         let fast = element.get_child("fast", ns::FAST);
         let request = element.get_child("request-token", ns::FAST);
         let about = |name| {
-            let text = agent.and_then(|agent| agent.get_child(name, ns::SASL2)).map(Element::text);
+            let text = agent
+                .and_then(|agent| agent.get_child(name, ns::SASL2))
+                .map(Element::text);
             text.filter(|text| !text.is_empty())
         };
         let token = TokenRequest {
             request: request.and_then(|request| Mechanism::token(request.attr("mechanism")?)),
-            invalidate: fast.is_some_and(|fast| matches!(fast.attr("invalidate"), Some("true" | "1"))),
+            invalidate: fast
+                .is_some_and(|fast| matches!(fast.attr("invalidate"), Some("true" | "1"))),
             software: about("software"),
             device: about("device"),
         };
@@ -67,7 +70,10 @@ impl InlineRequests {
                 .map(ToOwned::to_owned),
             resume: session,
             bind: element.get_child("bind", ns::BIND2).cloned(),
-            answers: is_bad.then(|| failed(None, Condition::BadRequest)).into_iter().collect(),
+            answers: is_bad
+                .then(|| failed(None, Condition::BadRequest))
+                .into_iter()
+                .collect(),
         }
     }
 
@@ -97,12 +103,21 @@ impl Stream {
         self.raise_size_limit(step);
         let data = data.map(|data| el("additional-data", ns::SASL2).text_of(data));
         requests.answers.splice(0..0, data);
-        let (mut request, nonce) = (std::mem::take(&mut requests.token), self.nonces.generate(step));
+        let (mut request, nonce) = (
+            std::mem::take(&mut requests.token),
+            self.nonces.generate(step),
+        );
         requests.invalidates = request.invalidate;
-        let has_token = request.request.is_some() || matches!(exchange.mechanism(), Mechanism::Token(_));
-        if let (Peer::LoggedIn(user), Some(client), true) = (&self.peer, requests.client(), has_token) {
-            self.presented_tokens.get_or_insert_default().device =
-                Some(device_id(user.account.as_str(), &client, &step.options.sasl_secret.current()));
+        let has_token =
+            request.request.is_some() || matches!(exchange.mechanism(), Mechanism::Token(_));
+        if let (Peer::LoggedIn(user), Some(client), true) =
+            (&self.peer, requests.client(), has_token)
+        {
+            self.presented_tokens.get_or_insert_default().device = Some(device_id(
+                user.account.as_str(),
+                &client,
+                &step.options.sasl_secret.current(),
+            ));
         }
         // A branch could use a new token at the home, with all roles.
         if self.restriction() == Some(device_passwords::VISITING) {
@@ -111,12 +126,21 @@ impl Stream {
                 return self.next_inline_request(requests, step);
             }
         }
-        let (stored, given) = exchange.renew_tokens(request, nonce, step.date, step.options.token_days_max);
-        if let (Some(tokens), Some(client), Some(account)) = (stored, requests.client(), self.account()) {
+        let (stored, given) =
+            exchange.renew_tokens(request, nonce, step.date, step.options.token_days_max);
+        if let (Some(tokens), Some(client), Some(account)) =
+            (stored, requests.client(), self.account())
+        {
             requests.new_token = given.map(|(token, expires)| {
-                el("token", ns::FAST).with("expiry", datetime::stamp(expires)).with("token", token)
+                el("token", ns::FAST)
+                    .with("expiry", datetime::stamp(expires))
+                    .with("token", token)
             });
-            step.push(Effect::SaveTokens { account: account.clone(), client, tokens });
+            step.push(Effect::SaveTokens {
+                account: account.clone(),
+                client,
+                tokens,
+            });
             return State::SavingTokens(requests);
         }
         self.next_inline_request(requests, step)
@@ -132,7 +156,10 @@ impl Stream {
         let given = requests.new_token.take();
         match saved {
             Ok(()) if requests.invalidates && given.is_none() => {
-                let device = self.presented_tokens.as_ref().and_then(|shown| shown.device.clone());
+                let device = self
+                    .presented_tokens
+                    .as_ref()
+                    .and_then(|shown| shown.device.clone());
                 if let Some((account, device)) = self.account().zip(device) {
                     step.push(Effect::Order(account.clone(), Order::LogOut(device)));
                 }
@@ -140,7 +167,10 @@ impl Stream {
             Ok(()) => requests.answers.extend(given),
             Err(_) if requests.invalidates => {
                 let why = "your token could not be ended; please try again";
-                return Err(StreamError::with_text(StreamCondition::InternalServerError, why));
+                return Err(StreamError::with_text(
+                    StreamCondition::InternalServerError,
+                    why,
+                ));
             }
             Err(_) => {}
         }
@@ -148,8 +178,14 @@ impl Stream {
     }
 
     /// Handles the next request. A resumed session has a resource already (XEP-0386 §3.2).
-    fn next_inline_request(&mut self, requests: Box<InlineRequests>, step: &mut StreamStep<'_>) -> State {
-        let Peer::LoggedIn(user) = self.peer.clone() else { return State::Closed };
+    fn next_inline_request(
+        &mut self,
+        requests: Box<InlineRequests>,
+        step: &mut StreamStep<'_>,
+    ) -> State {
+        let Peer::LoggedIn(user) = self.peer.clone() else {
+            return State::Closed;
+        };
         if let Some((id, h)) = &requests.resume {
             let request = self.resumption_request(id, *h, step);
             step.push(request);
@@ -234,13 +270,30 @@ impl Stream {
     }
 
     /// The name of a resource (XEP-0386 §3.2.1). A client with a stable id always gets the same name.
-    fn resource(&mut self, account: &BareJid, bind: &Element, agent: Option<&str>, env: &Env<'_>) -> String {
+    fn resource(
+        &mut self,
+        account: &BareJid,
+        bind: &Element,
+        agent: Option<&str>,
+        env: &Env<'_>,
+    ) -> String {
         let client = agent.map_or_else(|| self.nonces.generate(env), client_name);
-        let id = device_id(account.as_str(), &client, &env.options.sasl_secret.current());
-        let tag = bind.get_child("tag", ns::BIND2).map(Element::text).unwrap_or_default();
+        let id = device_id(
+            account.as_str(),
+            &client,
+            &env.options.sasl_secret.current(),
+        );
+        let tag = bind
+            .get_child("tag", ns::BIND2)
+            .map(Element::text)
+            .unwrap_or_default();
         let with_tag = |tag| device_passwords::resource(tag, self.restriction(), Some(&id));
         let named = with_tag(tag.trim());
-        if account.with_resource_str(&named).is_ok() { named } else { with_tag("") }
+        if account.with_resource_str(&named).is_ok() {
+            named
+        } else {
+            with_tag("")
+        }
     }
 }
 
@@ -248,9 +301,16 @@ impl Stream {
 fn write_success(address: &str, answers: Vec<Element>, step: &mut StreamStep<'_>) {
     let (mut before, mut after) = (vec![], vec![]);
     for answer in answers {
-        if answer.ns() == ns::SASL2 { before.push(answer) } else { after.push(answer) }
+        if answer.ns() == ns::SASL2 {
+            before.push(answer)
+        } else {
+            after.push(answer)
+        }
     }
     let identifier = el("authorization-identifier", ns::SASL2).text_of(address);
-    let success = el("success", ns::SASL2).children_of(before).child(identifier).children_of(after);
+    let success = el("success", ns::SASL2)
+        .children_of(before)
+        .child(identifier)
+        .children_of(after);
     step.element(&success);
 }

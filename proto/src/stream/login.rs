@@ -9,7 +9,9 @@ use minidom::Element;
 use super::framing::StreamStep;
 use super::inline::InlineRequests;
 use super::relay::with_initial_response;
-use super::{AuthenticatedClient, Channel, Effect, Input, Peer, State, Stream, StreamCondition, StreamError};
+use super::{
+    AuthenticatedClient, Channel, Effect, Input, Peer, State, Stream, StreamCondition, StreamError,
+};
 use crate::machine::{Env, SessionRequest};
 use crate::ns;
 use crate::options::Domain;
@@ -17,7 +19,9 @@ use crate::sasl::bearer::BearerError;
 use crate::sasl::device_passwords::VISITING;
 use crate::sasl::upgrade::Upgrade;
 use crate::sasl::verifier::{Verifier, VerifierQuery, WantedVerifier};
-use crate::sasl::{Credentials, Exchange, Failure, Mechanism, Refusal, SaslContext, Step, account_named};
+use crate::sasl::{
+    Credentials, Exchange, Failure, Mechanism, Refusal, SaslContext, Step, account_named,
+};
 use crate::session::stream_management::guest_of;
 use crate::site::Location;
 use crate::xml::{Build, el};
@@ -69,19 +73,32 @@ pub(super) struct PresentedTokens {
 impl LoginState {
     /// The task that the client wants to do and its account needs.
     fn take_upgrade(&mut self) -> Option<Upgrade> {
-        let wants = self.requests.as_ref().is_some_and(|requests| requests.upgrade);
+        let wants = self
+            .requests
+            .as_ref()
+            .is_some_and(|requests| requests.upgrade);
         self.exchange.take_upgrade().filter(|_| wants)
     }
 
     /// The mechanism and the client of this login.
     pub(super) fn method(&self) -> LoginMethod {
-        let software = self.requests.as_ref().and_then(|requests| requests.software());
-        LoginMethod { mechanism: self.exchange.mechanism().name().to_owned(), software }
+        let software = self
+            .requests
+            .as_ref()
+            .and_then(|requests| requests.software());
+        LoginMethod {
+            mechanism: self.exchange.mechanism().name().to_owned(),
+            software,
+        }
     }
 
     /// The namespace of this login's elements.
     pub(super) fn ns(&self) -> &'static str {
-        if self.requests.is_some() { ns::SASL2 } else { ns::SASL }
+        if self.requests.is_some() {
+            ns::SASL2
+        } else {
+            ns::SASL
+        }
     }
 }
 
@@ -103,14 +120,25 @@ impl Stream {
 
     /// The id that the resource must contain, if the login does not carry the roles of its account.
     pub(super) fn restriction(&self) -> Option<&str> {
-        self.device_password().or(self.presented_tokens.as_ref()?.is_visiting.then_some(VISITING))
+        self.device_password().or(self
+            .presented_tokens
+            .as_ref()?
+            .is_visiting
+            .then_some(VISITING))
     }
 
     /// The request to resume a session. The restriction follows the id, and the session must have the same one.
     pub(super) fn resumption_request(&mut self, id: &str, h: u32, env: &Env<'_>) -> Effect {
         // Each login of a guest has a new address, so the id names the earlier one.
-        if let Peer::LoggedIn(AuthenticatedClient { account, anonymous: true }) = &mut self.peer
-            && let Some(earlier) = guest_of(id, account.domain().as_str(), &env.options.sasl_secret.current())
+        if let Peer::LoggedIn(AuthenticatedClient {
+            account,
+            anonymous: true,
+        }) = &mut self.peer
+            && let Some(earlier) = guest_of(
+                id,
+                account.domain().as_str(),
+                &env.options.sasl_secret.current(),
+            )
             && env.options.location(&earlier) == Location::Here
         {
             self.presented_tokens.get_or_insert_default().new_guest =
@@ -122,9 +150,15 @@ impl Stream {
 
     /// Gives a guest its new address again, because the resumption has failed.
     pub(super) fn abandon_resumption(&mut self) {
-        if let Some(account) = self.presented_tokens.as_mut().and_then(|presented| presented.new_guest.take())
+        if let Some(account) = self
+            .presented_tokens
+            .as_mut()
+            .and_then(|presented| presented.new_guest.take())
         {
-            self.peer = Peer::LoggedIn(AuthenticatedClient { account, anonymous: true });
+            self.peer = Peer::LoggedIn(AuthenticatedClient {
+                account,
+                anonymous: true,
+            });
         }
     }
 
@@ -146,19 +180,25 @@ impl Stream {
 
     /// Whether the client may only resume a session.
     pub(super) fn is_resumption_only(&self) -> bool {
-        self.presented_tokens.as_ref().is_some_and(|presented| presented.is_resumption_only)
+        self.presented_tokens
+            .as_ref()
+            .is_some_and(|presented| presented.is_resumption_only)
     }
 
     /// Keeps the facts of a successful login that the request for a session needs.
     fn note_login(&mut self, exchange: &mut Exchange) {
         if let Some(id) = exchange.device_password() {
-            self.presented_tokens.get_or_insert_default().device_password = Some(id.to_owned());
+            self.presented_tokens
+                .get_or_insert_default()
+                .device_password = Some(id.to_owned());
         }
         if let Some(verifier) = exchange.take_verifier() {
             self.presented_tokens.get_or_insert_default().verifier = Some(verifier);
         }
         if exchange.is_resumption_only() {
-            self.presented_tokens.get_or_insert_default().is_resumption_only = true;
+            self.presented_tokens
+                .get_or_insert_default()
+                .is_resumption_only = true;
         }
     }
 
@@ -176,7 +216,11 @@ impl Stream {
             let next = login.exchange.handle_verifier(None);
             return self.perform_sasl_step(login, next, step);
         }
-        Ok(wait_for(Effect::FindVerifier(account, Box::new(VerifierQuery { wanted, session })), login, step))
+        Ok(wait_for(
+            Effect::FindVerifier(account, Box::new(VerifierQuery { wanted, session })),
+            login,
+            step,
+        ))
     }
 
     /// Handles an element of SASL or SASL2.
@@ -186,8 +230,17 @@ impl Stream {
         element: &Element,
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        let ns = if element.ns() == ns::SASL2 { ns::SASL2 } else { ns::SASL };
-        let begins = element.name() == if ns == ns::SASL2 { "authenticate" } else { "auth" };
+        let ns = if element.ns() == ns::SASL2 {
+            ns::SASL2
+        } else {
+            ns::SASL
+        };
+        let begins = element.name()
+            == if ns == ns::SASL2 {
+                "authenticate"
+            } else {
+                "auth"
+            };
         let mut begun = None;
         let failure = match (state, element.name()) {
             (State::AwaitingStartTls, _) if begins => Failure::EncryptionRequired,
@@ -195,23 +248,30 @@ impl Stream {
                 Failure::AccountDisabled
             }
             (State::Unauthenticated, _) if begins => match self.start_login(element, step) {
-                Ok((login, next)) => return self.route_login(login, next, Cow::Borrowed(element), step),
+                Ok((login, next)) => {
+                    return self.route_login(login, next, Cow::Borrowed(element), step);
+                }
                 Err(failure) => failure,
             },
-            (State::AwaitingSaslResponse(mut login), "response") if login.ns() == ns => match decode(element)
-            {
-                Ok(message) => {
-                    let next = login.exchange.respond(&message.unwrap_or_default());
-                    return match login.begin.take().map(|begin| with_initial_response(*begin, element)) {
-                        Some(begin) => self.route_login(login, next, Cow::Owned(begin), step),
-                        None => self.perform_sasl_step(login, next, step),
-                    };
+            (State::AwaitingSaslResponse(mut login), "response") if login.ns() == ns => {
+                match decode(element) {
+                    Ok(message) => {
+                        let next = login.exchange.respond(&message.unwrap_or_default());
+                        return match login
+                            .begin
+                            .take()
+                            .map(|begin| with_initial_response(*begin, element))
+                        {
+                            Some(begin) => self.route_login(login, next, Cow::Owned(begin), step),
+                            None => self.perform_sasl_step(login, next, step),
+                        };
+                    }
+                    Err(failure) => {
+                        begun = Some(login);
+                        failure
+                    }
                 }
-                Err(failure) => {
-                    begun = Some(login);
-                    failure
-                }
-            },
+            }
             (State::AwaitingSaslResponse(login), "abort") => {
                 begun = Some(login);
                 Failure::Aborted
@@ -226,12 +286,20 @@ impl Stream {
         let method = begun.as_ref().map_or_else(named, |begun| begun.method());
         let account = match begun {
             Some(begun) => begun.exchange.account().cloned(),
-            None => initial(element)
-                .ok()
-                .flatten()
-                .and_then(|message| account_named(&message, self.domain.as_deref().unwrap_or_default())),
+            None => initial(element).ok().flatten().and_then(|message| {
+                account_named(&message, self.domain.as_deref().unwrap_or_default())
+            }),
         };
-        self.refuse_login(ns, Refusal { is_guess: false, ..Refusal::from(failure) }, method, account, step)
+        self.refuse_login(
+            ns,
+            Refusal {
+                is_guess: false,
+                ..Refusal::from(failure)
+            },
+            method,
+            account,
+            step,
+        )
     }
 
     /// Why the domain of the stream accepts no logins.
@@ -241,11 +309,20 @@ impl Stream {
 
     /// Whether the domain of the stream refuses logins without a check of the credentials.
     fn refuses_all_logins(&self, env: &Env<'_>) -> bool {
-        self.domain.as_deref().is_some_and(|domain| env.options.refusal_before_login(domain).is_some())
+        self.domain
+            .as_deref()
+            .is_some_and(|domain| env.options.refusal_before_login(domain).is_some())
     }
 
-    fn start_login(&mut self, element: &Element, env: &Env<'_>) -> Result<(Box<LoginState>, Step), Failure> {
-        let domain = self.domain.as_deref().and_then(|name| env.options.domain(name));
+    fn start_login(
+        &mut self,
+        element: &Element,
+        env: &Env<'_>,
+    ) -> Result<(Box<LoginState>, Step), Failure> {
+        let domain = self
+            .domain
+            .as_deref()
+            .and_then(|name| env.options.domain(name));
         let domain = domain.as_deref().ok_or(Failure::TemporaryAuthFailure)?;
         let name = element.attr("mechanism").unwrap_or_default();
         let mechanism = match element.has_child("fast", ns::FAST) {
@@ -253,7 +330,8 @@ impl Stream {
             false => self.choose_mechanism(name, domain, env)?,
         };
         let initial = initial(element)?;
-        let is_bound = |mechanism: &Mechanism| matches!(mechanism, Mechanism::Scram { bound: true, .. });
+        let is_bound =
+            |mechanism: &Mechanism| matches!(mechanism, Mechanism::Scram { bound: true, .. });
         let requests = (element.ns() == ns::SASL2).then(|| Box::new(InlineRequests::read(element)));
         let at = SaslContext {
             domain: domain.name.clone(),
@@ -270,13 +348,30 @@ impl Stream {
             iterations: env.options.sasl_iterations,
             provider: domain.provider,
             now: env.date,
-            imported: env.options.runtime_settings.for_domain(&domain.name).imported.clone(),
+            imported: env
+                .options
+                .runtime_settings
+                .for_domain(&domain.name)
+                .imported
+                .clone(),
         };
         let (exchange, next) = Exchange::start(mechanism, initial.as_deref(), at);
-        Ok((Box::new(LoginState { exchange, requests, begin: None }), next))
+        Ok((
+            Box::new(LoginState {
+                exchange,
+                requests,
+                begin: None,
+            }),
+            next,
+        ))
     }
 
-    fn choose_mechanism(&self, name: &str, domain: &Domain, env: &Env<'_>) -> Result<Mechanism, Failure> {
+    fn choose_mechanism(
+        &self,
+        name: &str,
+        domain: &Domain,
+        env: &Env<'_>,
+    ) -> Result<Mechanism, Failure> {
         let mechanism = Mechanism::parse(name).ok_or(Failure::InvalidMechanism)?;
         if self.mechanisms(domain, env).contains(&mechanism) {
             Ok(mechanism)
@@ -288,9 +383,16 @@ impl Stream {
     }
 
     /// XEP-0484 §3.4.
-    fn choose_for_token(&self, name: &str, domain: &Domain, env: &Env<'_>) -> Result<Mechanism, Failure> {
+    fn choose_for_token(
+        &self,
+        name: &str,
+        domain: &Domain,
+        env: &Env<'_>,
+    ) -> Result<Mechanism, Failure> {
         let offered = self.token_mechanisms(domain, env);
-        Mechanism::token(name).filter(|chosen| offered.contains(chosen)).ok_or(Failure::InvalidMechanism)
+        Mechanism::token(name)
+            .filter(|chosen| offered.contains(chosen))
+            .ok_or(Failure::InvalidMechanism)
     }
 
     /// Passes the result of a lookup or a password check to the exchange.
@@ -339,20 +441,35 @@ impl Stream {
             },
             Step::FetchKeys(account) => Ok(wait_for(Effect::FetchKeys(account), login, step)),
             Step::Claim(account) => Ok(wait_for(Effect::Claim(account), login, step)),
-            Step::Tokens(account, client) => {
-                Ok(wait_for(Effect::FindTokens { account, client }, login, step))
-            }
+            Step::Tokens(account, client) => Ok(wait_for(
+                Effect::FindTokens { account, client },
+                login,
+                step,
+            )),
             Step::Derive(derivation) => Ok(wait_for(Effect::Derive(derivation), login, step)),
             Step::Verify(check) => Ok(wait_for(Effect::VerifyPassword(check), login, step)),
             Step::VerifyBearer(check) => Ok(wait_for(Effect::VerifyBearer(check), login, step)),
             Step::FindVerifier(account, wanted) => self.find_verifier(login, account, wanted, step),
-            Step::Success { account, anonymous, .. } if self.unavailability(step).is_some() => {
-                let explanation = step.options.explanation(account.domain().as_str()).filter(|_| !anonymous);
+            Step::Success {
+                account, anonymous, ..
+            } if self.unavailability(step).is_some() => {
+                let explanation = step
+                    .options
+                    .explanation(account.domain().as_str())
+                    .filter(|_| !anonymous);
                 let refusal = Failure::AccountDisabled.because("the domain is suspended");
-                let refusal = Refusal { is_guess: false, explanation, ..refusal };
+                let refusal = Refusal {
+                    is_guess: false,
+                    explanation,
+                    ..refusal
+                };
                 self.refuse_login(ns, refusal, login.method(), Some(account), step)
             }
-            Step::Success { account, anonymous, data } => {
+            Step::Success {
+                account,
+                anonymous,
+                data,
+            } => {
                 let data = data.map(|data| STANDARD.encode(data));
                 if matches!(&self.peer, Peer::Relayed(it) if it.is_of_branch)
                     && step.options.has_role(&account)
@@ -364,7 +481,10 @@ impl Stream {
                 }
                 step.push(Effect::LoggedIn(account.clone(), login.method()));
                 if let Some(keys) = login.exchange.take_new_keys() {
-                    step.push(Effect::SaveKeys { account: account.clone(), keys });
+                    step.push(Effect::SaveKeys {
+                        account: account.clone(),
+                        keys,
+                    });
                 }
                 self.note_login(&mut login.exchange);
                 self.peer = Peer::LoggedIn(AuthenticatedClient { account, anonymous });
@@ -378,7 +498,9 @@ impl Stream {
                 self.restart();
                 Ok(State::Reopening)
             }
-            Step::Failure(refusal, account) => self.refuse_login(ns, refusal, login.method(), account, step),
+            Step::Failure(refusal, account) => {
+                self.refuse_login(ns, refusal, login.method(), account, step)
+            }
         }
     }
 
@@ -386,7 +508,10 @@ impl Stream {
     /// valid for the first attempt only, because each lookup counts as one attempt against the limits.
     fn take_cached_credentials(&mut self, account: &BareJid) -> Option<Option<Credentials>> {
         match &mut self.peer {
-            Peer::Named(named) => named.credentials.take().filter(|_| named.account == *account),
+            Peer::Named(named) => named
+                .credentials
+                .take()
+                .filter(|_| named.account == *account),
             _ => None,
         }
     }
@@ -411,9 +536,17 @@ impl Stream {
         let is_free = !refusal.is_guess && failure != Failure::TemporaryAuthFailure;
         let text = refusal.explanation.clone().or(unavailability);
 
-        step.push(Effect::LoginFailed { account, method, refusal });
+        step.push(Effect::LoginFailed {
+            account,
+            method,
+            refusal,
+        });
         let text = text.map(|text| el("text", ns).text_of(text.as_str()));
-        step.element(&el("failure", ns).child(Element::bare(failure.name(), ns::SASL)).children_of(text));
+        step.element(
+            &el("failure", ns)
+                .child(Element::bare(failure.name(), ns::SASL))
+                .children_of(text),
+        );
         self.count_failure(is_free)
     }
 
@@ -424,9 +557,16 @@ impl Stream {
             false => self.failures += 1,
         }
         if self.failures >= FAILURES_MAX {
-            return Err(StreamError::with_text(StreamCondition::PolicyViolation, "too many failed logins"));
+            return Err(StreamError::with_text(
+                StreamCondition::PolicyViolation,
+                "too many failed logins",
+            ));
         }
-        Ok(if self.channel == Channel::Clear { State::AwaitingStartTls } else { State::Unauthenticated })
+        Ok(if self.channel == Channel::Clear {
+            State::AwaitingStartTls
+        } else {
+            State::Unauthenticated
+        })
     }
 }
 
@@ -438,7 +578,11 @@ fn wait_for(effect: Effect, login: Box<LoginState>, step: &mut StreamStep<'_>) -
 
 /// A mechanism's name as a client wrote it, for the log: 20 characters at most (RFC 4422 §3.1).
 fn name(written: &str) -> String {
-    written.chars().filter(char::is_ascii_graphic).take(20).collect()
+    written
+        .chars()
+        .filter(char::is_ascii_graphic)
+        .take(20)
+        .collect()
 }
 
 /// The client's first message, if it came together with the choice of a mechanism.
@@ -447,7 +591,10 @@ fn initial(element: &Element) -> Result<Option<Vec<u8>>, Failure> {
         return decode(element);
     }
     let initial = element.get_child("initial-response", ns::SASL2);
-    Ok(initial.map(decode).transpose()?.map(Option::unwrap_or_default))
+    Ok(initial
+        .map(decode)
+        .transpose()?
+        .map(Option::unwrap_or_default))
 }
 
 /// The content of an element: nothing, or base64, where `=` is data of length zero (RFC 6120 §6.4.2).
@@ -458,6 +605,9 @@ pub(super) fn decode(element: &Element) -> Result<Option<Vec<u8>>, Failure> {
     match text.as_str() {
         "" => Ok(None),
         "=" => Ok(Some(Vec::new())),
-        text => STANDARD.decode(text).map(Some).map_err(|_| Failure::IncorrectEncoding),
+        text => STANDARD
+            .decode(text)
+            .map(Some)
+            .map_err(|_| Failure::IncorrectEncoding),
     }
 }

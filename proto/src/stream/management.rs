@@ -81,7 +81,13 @@ impl SmCounters {
     /// The counters of a connection that resumes a session.
     fn resumed(resumption: &Resumption) -> Self {
         let Resumption { handled, sent, .. } = *resumption;
-        Self { received: handled, written: sent, acked: sent, ack_sent: handled, ..Self::default() }
+        Self {
+            received: handled,
+            written: sent,
+            acked: sent,
+            ack_sent: handled,
+            ..Self::default()
+        }
     }
 
     /// The counters of a new connection of an external domain. A peer that acknowledges stanzas starts counting here.
@@ -135,7 +141,9 @@ impl SmCounters {
             return step.push(Effect::SmEvent(SmEvent::AckRequested(self.received)));
         };
         if let Some(egress) = &mut self.egress {
-            self.base = self.base.wrapping_add(egress.acknowledge(h.wrapping_add(self.base)));
+            self.base = self
+                .base
+                .wrapping_add(egress.acknowledge(h.wrapping_add(self.base)));
         }
         let h = h.wrapping_add(self.base);
         if h != self.acked {
@@ -165,7 +173,10 @@ impl Stream {
             (State::Open(..), "enable", Some(_)) => {
                 write_failed(None, Condition::UnexpectedRequest, step);
                 let why = "stream management is enabled already";
-                Err(StreamError::with_text(StreamCondition::PolicyViolation, why))
+                Err(StreamError::with_text(
+                    StreamCondition::PolicyViolation,
+                    why,
+                ))
             }
             (State::Unbound, "resume", _) => Ok(self.resume(element, step)),
             (state @ State::Open(..), "r", Some(counters)) => {
@@ -190,13 +201,21 @@ impl Stream {
 
     /// Consumes `<r/>` or `<a/>` in its usual spelling without the XML parser. These elements are frequent, and parsing one
     /// costs half as much as a stanza.
-    pub(super) fn take_ack_element(&mut self, bytes: &mut &[u8], step: &mut StreamStep<'_>) -> bool {
-        let (State::Open(_), Some(counters)) = (&self.state, &mut self.sm_counters) else { return false };
+    pub(super) fn take_ack_element(
+        &mut self,
+        bytes: &mut &[u8],
+        step: &mut StreamStep<'_>,
+    ) -> bool {
+        let (State::Open(_), Some(counters)) = (&self.state, &mut self.sm_counters) else {
+            return false;
+        };
         if counters.is_unacknowledged {
             return false;
         }
         let is_between = self.reader.as_ref().is_some_and(Reader::is_between_stanzas);
-        let Some((ack, rest)) = parse_ack_element(bytes).filter(|_| is_between) else { return false };
+        let Some((ack, rest)) = parse_ack_element(bytes).filter(|_| is_between) else {
+            return false;
+        };
         counters.handle_ack_element(ack, step);
         *bytes = rest;
         true
@@ -211,7 +230,9 @@ impl Stream {
     ) -> State {
         match (state, input) {
             (State::Enabling(jid), Input::Enabled { id, max }) => self.enabled(jid, id, max, step),
-            (State::Enabling(jid), Input::NotEnabled(condition)) => refuse(State::Open(jid), condition, step),
+            (State::Enabling(jid), Input::NotEnabled(condition)) => {
+                refuse(State::Open(jid), condition, step)
+            }
             (State::AwaitingDomain, Input::Resumed(resumption)) => self.joined(resumption, step),
             (State::Resuming(id), Input::Resumed(resumption)) => self.resumed(id, resumption, step),
             (State::Resuming(_), Input::NotResumed(h)) => {
@@ -230,7 +251,13 @@ impl Stream {
     }
 
     /// Confirms `<enable/>` and starts counting.
-    fn enabled(&mut self, jid: FullJid, id: Option<String>, max: u32, step: &mut StreamStep<'_>) -> State {
+    fn enabled(
+        &mut self,
+        jid: FullJid,
+        id: Option<String>,
+        max: u32,
+        step: &mut StreamStep<'_>,
+    ) -> State {
         step.element(&enabled(id, max));
         self.sm_counters = Some(Box::default());
         State::Open(jid)
@@ -247,18 +274,29 @@ impl Stream {
     }
 
     /// The session continues on this connection.
-    fn resumed(&mut self, previd: String, resumption: Resumption, step: &mut StreamStep<'_>) -> State {
+    fn resumed(
+        &mut self,
+        previd: String,
+        resumption: Resumption,
+        step: &mut StreamStep<'_>,
+    ) -> State {
         let (jid, resumed) = self.restore_counters(previd, resumption);
         step.element(&resumed);
         State::Open(jid)
     }
 
     /// Restores the counters of a resumed session. Returns the client's address and `<resumed/>`.
-    pub(super) fn restore_counters(&mut self, previd: String, resumption: Resumption) -> (FullJid, Element) {
+    pub(super) fn restore_counters(
+        &mut self,
+        previd: String,
+        resumption: Resumption,
+    ) -> (FullJid, Element) {
         self.sm_counters = Some(Box::new(SmCounters::resumed(&resumption)));
         (
             resumption.jid,
-            el("resumed", ns::SM).with("previd", previd).with("h", resumption.handled.to_string()),
+            el("resumed", ns::SM)
+                .with("previd", previd)
+                .with("h", resumption.handled.to_string()),
         )
     }
 
@@ -269,7 +307,9 @@ impl Stream {
 
     /// Whether the peer gets acknowledgements, and so knows which stanzas it must send again.
     pub fn peer_gets_acks(&self) -> bool {
-        self.sm_counters.as_ref().is_some_and(|counters| !counters.is_unacknowledged)
+        self.sm_counters
+            .as_ref()
+            .is_some_and(|counters| !counters.is_unacknowledged)
     }
 
     /// Whether the connection ends without the end of the stream: the node stops, and the client can resume at another one.
@@ -298,13 +338,24 @@ impl Stream {
     }
 
     /// The stream itself answers a stanza. Counted stanzas must pass the session, in both directions.
-    pub(super) fn answer(&mut self, answer: Option<Stanza>, jid: &FullJid, step: &mut StreamStep<'_>) {
+    pub(super) fn answer(
+        &mut self,
+        answer: Option<Stanza>,
+        jid: &FullJid,
+        step: &mut StreamStep<'_>,
+    ) {
         let number = match (self.profile, &mut self.sm_counters) {
             // The session chooses the connection to another server, so it needs the answer also without stream management.
             (Profile::Server, Some(counters)) => Some(counters.count()),
             _ => self.count(),
         };
-        let to_client = |answer: Stanza| if self.is_client() { answer.with_to(jid.clone()) } else { answer };
+        let to_client = |answer: Stanza| {
+            if self.is_client() {
+                answer.with_to(jid.clone())
+            } else {
+                answer
+            }
+        };
         match (number, answer.map(to_client)) {
             (Some(number), answer) => step.push(Effect::SmEvent(SmEvent::Answered(number, answer))),
             (None, Some(answer)) => step.stanza(&answer),
@@ -315,17 +366,30 @@ impl Stream {
     /// Asks a managed client for an acknowledgement, perhaps only to check the connection. Returns whether the client
     /// is managed.
     pub(super) fn request_ack(&mut self, step: &mut StreamStep<'_>) -> bool {
-        let Some(counters) = self.sm_counters.as_mut().filter(|counters| counters.peer_confirms()) else {
+        let Some(counters) = self
+            .sm_counters
+            .as_mut()
+            .filter(|counters| counters.peer_confirms())
+        else {
             return false;
         };
-        step.write(|framing, bytes| framing.enclose(bytes, |bytes| counters.write_ack_request(bytes)));
+        step.write(|framing, bytes| {
+            framing.enclose(bytes, |bytes| counters.write_ack_request(bytes))
+        });
         true
     }
 
     /// Writes a numbered stanza if it is the next one. Requests an acknowledgement after every few stanzas.
-    pub fn write_counted(&mut self, number: u32, stanza: &Stanza, bytes: &mut Vec<u8>) -> WriteOutcome {
+    pub fn write_counted(
+        &mut self,
+        number: u32,
+        stanza: &Stanza,
+        bytes: &mut Vec<u8>,
+    ) -> WriteOutcome {
         let framing = self.framing();
-        let Some(counters) = self.sm_counters.as_mut() else { return WriteOutcome::OutOfOrder };
+        let Some(counters) = self.sm_counters.as_mut() else {
+            return WriteOutcome::OutOfOrder;
+        };
         if number != counters.written.wrapping_add(1) {
             return if is_ahead(number, counters.written) {
                 WriteOutcome::OutOfOrder
@@ -357,16 +421,23 @@ impl Stream {
     /// Writes `<a/>` with the number of stanzas that the session has handled.
     pub fn write_handled(&mut self, h: u32, bytes: &mut Vec<u8>) {
         let framing = self.framing();
-        let Some(counters) = &mut self.sm_counters else { return };
+        let Some(counters) = &mut self.sm_counters else {
+            return;
+        };
         let h = counters.next_ack(h).wrapping_sub(counters.received_base);
-        framing.enclose(bytes, |bytes| drop(write!(bytes, "<a xmlns='{}' h='{h}'/>", ns::SM)));
+        framing.enclose(bytes, |bytes| {
+            drop(write!(bytes, "<a xmlns='{}' h='{h}'/>", ns::SM))
+        });
     }
 
     /// The other server has enabled stream management. From now on both sides count.
     pub(super) fn enable_acks(&mut self) {
         if let Some(counters) = &mut self.sm_counters {
             (counters.is_unacknowledged, counters.base) = (false, counters.written);
-            counters.egress.iter_mut().for_each(|egress| egress.skipped.clear());
+            counters
+                .egress
+                .iter_mut()
+                .for_each(|egress| egress.skipped.clear());
         }
         self.start_counting();
     }
@@ -388,8 +459,10 @@ impl Stream {
     /// Reports that all output of [`Stream::write_counted`] was flushed. For a peer without acknowledgements, returns the
     /// number of the last stanza if it is new.
     pub fn confirm_flushed(&mut self) -> Option<u32> {
-        let counters =
-            self.sm_counters.as_mut().filter(|it| !it.peer_confirms() && it.acked != it.written)?;
+        let counters = self
+            .sm_counters
+            .as_mut()
+            .filter(|it| !it.peer_confirms() && it.acked != it.written)?;
         counters.acked = counters.written;
         Some(counters.written)
     }
@@ -406,7 +479,9 @@ impl Stream {
 
     /// Whether stanzas were written since the last request for an acknowledgement; see [`super::Timeout::Ack`].
     pub fn needs_ack_request(&self) -> bool {
-        self.sm_counters.as_ref().is_some_and(|counters| counters.since_ack_request > 0)
+        self.sm_counters
+            .as_ref()
+            .is_some_and(|counters| counters.since_ack_request > 0)
     }
 }
 
@@ -415,7 +490,10 @@ impl Stream {
 pub(crate) fn enabled(id: Option<String>, max: u32) -> Element {
     let resume = id.is_some().then_some("true");
     let max = id.is_some().then(|| max.to_string());
-    el("enabled", ns::SM).with_some("resume", resume).with_some("id", id).with_some("max", max)
+    el("enabled", ns::SM)
+        .with_some("resume", resume)
+        .with_some("id", id)
+        .with_some("max", max)
 }
 
 /// Reads `<enable/>`.
@@ -448,11 +526,16 @@ fn parse_ack_element(bytes: &[u8]) -> Option<(AckElement, &[u8])> {
             let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
             let h = std::str::from_utf8(&rest[..digits]).ok()?.parse().ok()?;
             let rest = rest[digits..].strip_prefix(&[*quote])?;
-            (AckElement::Ack(h), Some(rest).filter(|_| matches!(quote, b'\'' | b'"'))?)
+            (
+                AckElement::Ack(h),
+                Some(rest).filter(|_| matches!(quote, b'\'' | b'"'))?,
+            )
         }
         _ => return None,
     };
-    let end = rest.strip_prefix(b"/>").or_else(|| rest.strip_prefix(b" />"));
+    let end = rest
+        .strip_prefix(b"/>")
+        .or_else(|| rest.strip_prefix(b" />"));
     Some((ack, end?))
 }
 

@@ -27,12 +27,16 @@ pub(super) struct MessageState {
 impl Stream {
     /// Whether a WebSocket message has begun and not ended.
     pub(super) fn is_in_message(&self) -> bool {
-        self.messages.as_ref().is_some_and(|messages| messages.has_begun)
+        self.messages
+            .as_ref()
+            .is_some_and(|messages| messages.has_begun)
     }
 
     /// Consumes `bytes` until a part of a message or a control frame is decoded.
     pub(super) fn receive_frame(&mut self, bytes: &mut &[u8], step: &mut StreamStep<'_>) {
-        let Some(messages) = &mut self.messages else { return };
+        let Some(messages) = &mut self.messages else {
+            return;
+        };
         let mut text = TEXT_BUFFER.take();
         text.clear();
         let done = match messages.frames.read(bytes, &mut text) {
@@ -72,14 +76,18 @@ impl Stream {
             if messages.is_complete {
                 match text.iter().all(u8::is_ascii_whitespace) {
                     true => break,
-                    false => return Err(bad_format("a WebSocket message must hold one element only")),
+                    false => {
+                        return Err(bad_format("a WebSocket message must hold one element only"));
+                    }
                 }
             }
             let is_complete = self.advance(&mut text, step);
             if matches!(self.state, State::PeerDone(_) | State::Closed) {
                 return Ok(());
             }
-            self.messages.iter_mut().for_each(|messages| messages.is_complete = is_complete);
+            self.messages
+                .iter_mut()
+                .for_each(|messages| messages.is_complete = is_complete);
         }
         if let (Some(messages), true) = (&mut self.messages, is_last) {
             messages.has_begun = false;

@@ -21,7 +21,9 @@ impl NonceSource {
     /// 16 bytes as hexadecimal digits.
     pub(super) fn generate(&mut self, env: &Env<'_>) -> String {
         self.count += 1;
-        let what = [u64::from(self.count), env.date.0, env.random].map(u64::to_be_bytes).concat();
+        let what = [u64::from(self.count), env.date.0, env.random]
+            .map(u64::to_be_bytes)
+            .concat();
         let bytes = Hash::Sha256.hmac(&self.seed, &what);
         HEXLOWER.encode(&bytes[..16])
     }

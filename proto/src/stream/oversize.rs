@@ -35,21 +35,37 @@ impl Egress {
         if self.is_receive_only {
             return WriteOutcome::Refused(None);
         }
-        let Err(excess) = self.write_checked(stanza, bytes) else { return WriteOutcome::Written };
+        let Err(excess) = self.write_checked(stanza, bytes) else {
+            return WriteOutcome::Written;
+        };
         let error = refusal("The receiving server or service", &excess);
-        if stanza.is_answer() && self.write_checked(&failed_answer(stanza, &error), bytes).is_err() {
-            tracing::debug!(trace = stanza.trace.0, "the head of an answer exceeds the limit of the peer");
+        if stanza.is_answer()
+            && self
+                .write_checked(&failed_answer(stanza, &error), bytes)
+                .is_err()
+        {
+            tracing::debug!(
+                trace = stanza.trace.0,
+                "the head of an answer exceeds the limit of the peer"
+            );
         }
         WriteOutcome::Refused(without_content(stanza).error(error))
     }
 
     fn write_checked(&self, stanza: &Stanza, bytes: &mut Vec<u8>) -> Result<(), StreamError> {
         // A component announces no limit, and can request a roster that is larger than any stanza.
-        let is_requested = self.profile == Profile::Component && stanza.kind == Kind::Iq(IqType::Result);
-        let limits = if is_requested { self.limits.of_any_size() } else { self.limits };
+        let is_requested =
+            self.profile == Profile::Component && stanza.kind == Kind::Iq(IqType::Result);
+        let limits = if is_requested {
+            self.limits.of_any_size()
+        } else {
+            self.limits
+        };
         let start = bytes.len();
         stanza.without_internal().write(bytes);
-        limits.check(&bytes[start..]).inspect_err(|_| bytes.truncate(start))
+        limits
+            .check(&bytes[start..])
+            .inspect_err(|_| bytes.truncate(start))
     }
 
     /// The other side has acknowledged `number`. Removes and counts the skipped stanzas before its next stanza.
@@ -93,12 +109,23 @@ impl Stream {
         fault: &StreamError,
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        let (mut error, reason) = (refusal("The server", fault), fault.text.clone().unwrap_or_default());
+        let (mut error, reason) = (
+            refusal("The server", fault),
+            fault.text.clone().unwrap_or_default(),
+        );
         if fault.condition == StreamCondition::PolicyViolation {
-            step.push(Effect::TooLarge { stanza: stanza.clone(), bytes, reason });
+            step.push(Effect::TooLarge {
+                stanza: stanza.clone(),
+                bytes,
+                reason,
+            });
         } else {
             error.condition = Condition::BadRequest;
-            step.push(Effect::Refused { stanza: stanza.clone(), invalid: None, reason });
+            step.push(Effect::Refused {
+                stanza: stanza.clone(),
+                invalid: None,
+                reason,
+            });
         }
         match stanza.is_answer() && (self.is_client() || stanza.to.is_some()) {
             true => self.handle_stanza(jid, failed_answer(&stanza, &error), step),
@@ -109,14 +136,16 @@ impl Stream {
 
 /// The limit that this server announces to another one (XEP-0478 §3).
 pub(super) fn announcement(env: &Env<'_>) -> Element {
-    let bytes =
-        el("max-bytes", ns::STREAM_LIMITS).text_of(server_bytes_max(&env.options.limits.xml()).to_string());
+    let bytes = el("max-bytes", ns::STREAM_LIMITS)
+        .text_of(server_bytes_max(&env.options.limits.xml()).to_string());
     el("limits", ns::STREAM_LIMITS).child(bytes)
 }
 
 /// The limit in bytes that another server announces in its features or in `<bidi/>`.
 pub(super) fn announced(parent: &Element) -> Option<usize> {
-    let bytes = parent.get_child("limits", ns::STREAM_LIMITS)?.get_child("max-bytes", ns::STREAM_LIMITS)?;
+    let bytes = parent
+        .get_child("limits", ns::STREAM_LIMITS)?
+        .get_child("max-bytes", ns::STREAM_LIMITS)?;
     Some(STANZA_BYTES_MIN.max(bytes.text().trim().parse().ok()?))
 }
 

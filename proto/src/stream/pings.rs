@@ -41,24 +41,42 @@ impl Pings {
 impl Stream {
     /// Sends the first ping, which shows whether the component answers pings.
     pub(super) fn begin_pings(&mut self, step: &mut StreamStep<'_>) {
-        let (Some(counters), Some(to), Some(own)) =
-            (&mut self.sm_counters, &self.domain, step.options.domains.first())
-        else {
+        let (Some(counters), Some(to), Some(own)) = (
+            &mut self.sm_counters,
+            &self.domain,
+            step.options.domains.first(),
+        ) else {
             return;
         };
-        let pings = Pings { from: own.name.as_str().into(), to: to.clone(), are_answered: false };
+        let pings = Pings {
+            from: own.name.as_str().into(),
+            to: to.clone(),
+            are_answered: false,
+        };
         step.write(|_, bytes| pings.write(counters.written, bytes));
         counters.pings = Some(Box::new(pings));
     }
 
     /// Whether the stanza answers such a ping. An error is an answer, too.
     pub(super) fn take_ping_reply(&mut self, stanza: &Stanza, step: &mut StreamStep<'_>) -> bool {
-        let Some(counters) = &mut self.sm_counters else { return false };
-        let Some(pings) = &mut counters.pings else { return false };
+        let Some(counters) = &mut self.sm_counters else {
+            return false;
+        };
+        let Some(pings) = &mut counters.pings else {
+            return false;
+        };
         let is_answer = matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))
-            && stanza.to.as_ref().is_some_and(|to| to.as_str() == &*pings.from);
-        let number = stanza.id.as_deref().and_then(|id| id.strip_prefix(ID_PREFIX)?.parse().ok());
-        let Some(number) = number.filter(|_| is_answer) else { return false };
+            && stanza
+                .to
+                .as_ref()
+                .is_some_and(|to| to.as_str() == &*pings.from);
+        let number = stanza
+            .id
+            .as_deref()
+            .and_then(|id| id.strip_prefix(ID_PREFIX)?.parse().ok());
+        let Some(number) = number.filter(|_| is_answer) else {
+            return false;
+        };
         pings.are_answered = true;
         if is_ahead(number, counters.acked) && !is_ahead(number, counters.written) {
             counters.acked = number;

@@ -32,7 +32,12 @@ impl Stream {
     }
 
     /// A component or a server sends only for its own domain, and this server relays for no other one.
-    fn check_addresses(&self, jid: &FullJid, stanza: &Stanza, env: &Env<'_>) -> Result<(), StanzaError> {
+    fn check_addresses(
+        &self,
+        jid: &FullJid,
+        stanza: &Stanza,
+        env: &Env<'_>,
+    ) -> Result<(), StanzaError> {
         if let Some(to) = &stanza.to
             && let Err(error) = to.check_strict()
             && env.options.host(to.domain().as_str()).is_some()
@@ -42,11 +47,15 @@ impl Stream {
         match (self.profile, &stanza.from, &stanza.to) {
             (Profile::Client, ..) => Ok(()),
             (_, Some(from), _) if from.domain() != jid.domain() => {
-                Err(Condition::Forbidden.text(format!("The sender must belong to {}.", jid.domain())))
+                Err(Condition::Forbidden
+                    .text(format!("The sender must belong to {}.", jid.domain())))
             }
-            (Profile::Server, None, _) => Err(Condition::BadRequest.text("This stanza has no `from`.")),
+            (Profile::Server, None, _) => {
+                Err(Condition::BadRequest.text("This stanza has no `from`."))
+            }
             (Profile::Server, _, Some(to)) if !is_served(env.options, to.domain().as_str()) => {
-                Err(Condition::ItemNotFound.text(format!("This server does not serve {}.", to.domain())))
+                Err(Condition::ItemNotFound
+                    .text(format!("This server does not serve {}.", to.domain())))
             }
             _ => Ok(()),
         }
@@ -61,7 +70,8 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let reason = Jid::new(&sender).err().unwrap_or(jid::Error::Unprepared);
-        let error = Condition::JidMalformed.text(format!("The sender's address is not valid: {reason}."));
+        let error =
+            Condition::JidMalformed.text(format!("The sender's address is not valid: {reason}."));
         stanza.from = Jid::stored(&sender).ok();
         self.log_and_refuse(jid, stanza, error, Some(sender), step)
     }
@@ -77,8 +87,15 @@ impl Stream {
     ) -> Result<State, StreamError> {
         self.check_from(&jid, &stanza)?;
         if !self.is_client() || error.condition == Condition::JidMalformed {
-            let reason = error.text.clone().unwrap_or_else(|| error.condition.name().to_owned());
-            step.push(Effect::Refused { stanza: stanza.clone(), invalid, reason });
+            let reason = error
+                .text
+                .clone()
+                .unwrap_or_else(|| error.condition.name().to_owned());
+            step.push(Effect::Refused {
+                stanza: stanza.clone(),
+                invalid,
+                reason,
+            });
         }
         self.refuse_stanza(jid, stanza, error, step)
     }
@@ -93,13 +110,21 @@ impl Stream {
     ) -> Result<State, StreamError> {
         self.check_from(&jid, &stanza)?;
         // The other side could end its stream for an error between other domains (RFC 6120 §4.9.3.6, §4.9.3.9).
-        if !self.is_client() && stanza.from.as_ref().is_none_or(|from| from.domain() != jid.domain()) {
+        if !self.is_client()
+            && stanza
+                .from
+                .as_ref()
+                .is_none_or(|from| from.domain() != jid.domain())
+        {
             stanza.from = Some(jid.to_domain().into());
         }
         let is_local = |to: &Jid| is_served(step.options, to.domain().as_str());
         if self.profile == Profile::Server && !stanza.to.as_ref().is_some_and(is_local) {
             stanza = without_content(&stanza);
-            stanza.to = self.domain.as_deref().and_then(|domain| Jid::stored(domain).ok());
+            stanza.to = self
+                .domain
+                .as_deref()
+                .and_then(|domain| Jid::stored(domain).ok());
         }
         self.answer(stanza.error(error), &jid, step);
         Ok(State::Open(jid))

@@ -30,7 +30,9 @@ pub struct Registrant {
 
 impl std::fmt::Debug for Registrant {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Registrant").field("account", &self.account).finish_non_exhaustive()
+        f.debug_struct("Registrant")
+            .field("account", &self.account)
+            .finish_non_exhaustive()
     }
 }
 
@@ -54,8 +56,12 @@ impl Stream {
         iq: Stanza,
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        let domain = self.domain.as_deref().and_then(|name| step.options.domain(name));
-        let is_open = |domain: &&Domain| domain.registration || domain.invitations != Inviters::Nobody;
+        let domain = self
+            .domain
+            .as_deref()
+            .and_then(|name| step.options.domain(name));
+        let is_open =
+            |domain: &&Domain| domain.registration || domain.invitations != Inviters::Nobody;
         let (State::Unauthenticated, Some(domain), Some(payload)) =
             (&state, domain.as_deref().filter(is_open), &iq.payload)
         else {
@@ -65,7 +71,10 @@ impl Stream {
         match (iq.kind, &*payload.ns) {
             (Kind::Iq(IqType::Set), ns::PARS) => {
                 let preauth = iq.child("preauth", ns::PARS);
-                let text = preauth.as_ref().and_then(|preauth| preauth.attr("token")).unwrap_or_default();
+                let text = preauth
+                    .as_ref()
+                    .and_then(|preauth| preauth.attr("token"))
+                    .unwrap_or_default();
                 match Token::parse(text, &domain.name) {
                     Some(token) => {
                         step.push(Effect::CheckInvitation(token));
@@ -76,23 +85,36 @@ impl Stream {
                 Ok(state)
             }
             (Kind::Iq(IqType::Set), ns::REGISTER) if needs_invitation => {
-                step.answer_error(&without_content(iq), Condition::NotAllowed.text(INVITATION_NEEDED));
+                step.answer_error(
+                    &without_content(iq),
+                    Condition::NotAllowed.text(INVITATION_NEEDED),
+                );
                 Ok(state)
             }
             // Some programs ask for an announced form at each login, and give up after an error.
             (Kind::Iq(IqType::Get), ns::REGISTER) => {
-                let text =
-                    if needs_invitation { INVITATION_NEEDED } else { "Choose a user name and a password." };
+                let text = if needs_invitation {
+                    INVITATION_NEEDED
+                } else {
+                    "Choose a user name and a password."
+                };
                 let fields = ["username", "password"].map(|name| el(name, ns::REGISTER));
-                let query = el("query", ns::REGISTER).child(el("instructions", ns::REGISTER).text_of(text));
+                let query =
+                    el("query", ns::REGISTER).child(el("instructions", ns::REGISTER).text_of(text));
                 step.stanza(&iq.result(Some(&query.children_of(fields))));
                 Ok(state)
             }
             (Kind::Iq(IqType::Set), ns::REGISTER) => {
-                match parse_registration(&iq, domain).and_then(|request| check_not_reserved(request, step)) {
+                match parse_registration(&iq, domain)
+                    .and_then(|request| check_not_reserved(request, step))
+                {
                     Ok((account, password)) => {
                         let invitation = self.invitation().cloned();
-                        step.push(Effect::Register(Registrant { account, password, invitation }));
+                        step.push(Effect::Register(Registrant {
+                            account,
+                            password,
+                            invitation,
+                        }));
                         Ok(State::Registering(Box::new(without_content(iq))))
                     }
                     Err(error) => {
@@ -147,7 +169,10 @@ fn without_content(mut iq: Stanza) -> Stanza {
 }
 
 /// Refuses a reserved name, because the new account would get the rights of that name.
-fn check_not_reserved(request: (BareJid, String), env: &Env<'_>) -> Result<(BareJid, String), StanzaError> {
+fn check_not_reserved(
+    request: (BareJid, String),
+    env: &Env<'_>,
+) -> Result<(BareJid, String), StanzaError> {
     let request = (env.options.canonical(request.0), request.1);
     match env.options.is_reserved(&request.0) {
         true => Err(Condition::Conflict.text("This user name is taken.")),
@@ -156,19 +181,25 @@ fn check_not_reserved(request: (BareJid, String), env: &Env<'_>) -> Result<(Bare
 }
 
 fn parse_registration(iq: &Stanza, domain: &Domain) -> Result<(BareJid, String), StanzaError> {
-    let query = iq.child("query", ns::REGISTER).ok_or(Condition::BadRequest)?;
+    let query = iq
+        .child("query", ns::REGISTER)
+        .ok_or(Condition::BadRequest)?;
     if query.has_child("remove", ns::REGISTER) {
         let text = "Log in first to remove your account.";
         return Err(Condition::RegistrationRequired.text(text));
     }
     let form = Form::inside(&query)?;
     let value = |name| value(&query, form.as_ref(), name).filter(|value| !value.is_empty());
-    let missing =
-        || StanzaError::from(Condition::NotAcceptable).text("A user name and a password are needed.");
-    let (username, password) =
-        (value("username").ok_or_else(missing)?, value("password").ok_or_else(missing)?);
+    let missing = || {
+        StanzaError::from(Condition::NotAcceptable).text("A user name and a password are needed.")
+    };
+    let (username, password) = (
+        value("username").ok_or_else(missing)?,
+        value("password").ok_or_else(missing)?,
+    );
     check(&password, domain.password_chars_min)?;
     let account = BareJid::of(&username, &domain.name);
-    let refusal = |error| Condition::JidMalformed.text(format!("This cannot be a user name: {error}."));
+    let refusal =
+        |error| Condition::JidMalformed.text(format!("This cannot be a user name: {error}."));
     Ok((account.map_err(refusal)?, password))
 }

@@ -24,7 +24,9 @@ pub(super) struct Task {
 
 /// Whether the client wants to do the task.
 pub(super) fn is_wanted(authenticate: &Element) -> bool {
-    authenticate.children().any(|child| child.is("upgrade", ns::SASL_UPGRADE) && child.text().trim() == TASK)
+    authenticate
+        .children()
+        .any(|child| child.is("upgrade", ns::SASL_UPGRADE) && child.text().trim() == TASK)
 }
 
 /// The element that offers the task.
@@ -44,8 +46,17 @@ impl Stream {
         let tasks = el("tasks", ns::SASL2).child(el("task", ns::SASL2).text_of(TASK));
         let text = "Your account gets keys for a stronger login.";
         let text = el("text", ns::SASL2).text_of(text);
-        step.element(&el("continue", ns::SASL2).children_of(data).child(tasks).child(text));
-        State::RunningTask(Box::new(Task { login, upgrade, is_started: false }))
+        step.element(
+            &el("continue", ns::SASL2)
+                .children_of(data)
+                .child(tasks)
+                .child(text),
+        );
+        State::RunningTask(Box::new(Task {
+            login,
+            upgrade,
+            is_started: false,
+        }))
     }
 
     /// The client continues its task.
@@ -57,8 +68,11 @@ impl Stream {
     ) -> Result<State, StreamError> {
         let failure = match (element.name(), task.is_started) {
             ("next", false) if element.attr("task") == Some(TASK) => {
-                let Upgrade { salt, iterations, .. } = &task.upgrade;
-                let salt_element = el("salt", ns::SCRAM_UPGRADE).with("iterations", iterations.to_string());
+                let Upgrade {
+                    salt, iterations, ..
+                } = &task.upgrade;
+                let salt_element =
+                    el("salt", ns::SCRAM_UPGRADE).with("iterations", iterations.to_string());
                 let salt = salt_element.text_of(STANDARD.encode(salt));
                 step.element(&el("task-data", ns::SASL2).child(salt));
                 task.is_started = true;
@@ -80,7 +94,10 @@ impl Stream {
             _ => return Err(StreamCondition::PolicyViolation.into()),
         };
         let account = task.login.exchange.account().cloned();
-        let method = LoginMethod { mechanism: TASK.to_owned(), ..task.login.method() };
+        let method = LoginMethod {
+            mechanism: TASK.to_owned(),
+            ..task.login.method()
+        };
         self.refuse_login(ns::SASL2, failure.into(), method, account, step)
     }
 
@@ -92,9 +109,15 @@ impl Stream {
         saved: Result<bool, StoreError>,
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        let Some(account) = login.exchange.account().cloned() else { return Ok(State::Closed) };
+        let Some(account) = login.exchange.account().cloned() else {
+            return Ok(State::Closed);
+        };
         let next = match saved {
-            Ok(true) | Err(_) => Step::Success { account, anonymous: false, data: None },
+            Ok(true) | Err(_) => Step::Success {
+                account,
+                anonymous: false,
+                data: None,
+            },
             Ok(false) => {
                 let why = "the password has changed during the login";
                 Step::Failure(Failure::NotAuthorized.because(why), Some(account))
@@ -106,6 +129,8 @@ impl Stream {
 
 /// The keys that the client has derived.
 fn derived(element: &Element, upgrade: Upgrade) -> Result<NewKeys, Failure> {
-    let hash = element.get_child("hash", ns::SCRAM_UPGRADE).ok_or(Failure::MalformedRequest)?;
+    let hash = element
+        .get_child("hash", ns::SCRAM_UPGRADE)
+        .ok_or(Failure::MalformedRequest)?;
     upgrade.finish(&decode(hash)?.unwrap_or_default())
 }

@@ -6,8 +6,8 @@ use super::framing::{Framing, StreamStep};
 use super::relay::{self, RelayFrame};
 use super::server::Phase;
 use super::{
-    Channel, CloseReason, Effect, Input, Peer, Profile, State, Stream, StreamCondition, StreamError, Timeout,
-    messages,
+    Channel, CloseReason, Effect, Input, Peer, Profile, State, Stream, StreamCondition,
+    StreamError, Timeout, messages,
 };
 use crate::machine::Env;
 use crate::ns;
@@ -27,7 +27,11 @@ impl Stream {
         }
         // RFC 6120 §4.4: nothing follows the closing tag.
         if let Some(effects) = first_after_end.map(|first| out.split_off(first)) {
-            out.extend(effects.into_iter().filter(|effect| !matches!(effect, Effect::Write(_))));
+            out.extend(
+                effects
+                    .into_iter()
+                    .filter(|effect| !matches!(effect, Effect::Write(_))),
+            );
         }
         if is_relayed_login {
             self.answer_visited_site(out);
@@ -91,10 +95,13 @@ impl Stream {
     ) -> Result<State, StreamError> {
         match (state, input) {
             (_, Input::End(error)) => Err(error),
-            (state @ (State::Open(..) | State::Enabling(..)), Input::Timeout(Timeout::Login)) => Ok(state),
-            (_, Input::Timeout(Timeout::Login)) => {
-                Err(StreamError::with_text(StreamCondition::ConnectionTimeout, "the login has timed out"))
+            (state @ (State::Open(..) | State::Enabling(..)), Input::Timeout(Timeout::Login)) => {
+                Ok(state)
             }
+            (_, Input::Timeout(Timeout::Login)) => Err(StreamError::with_text(
+                StreamCondition::ConnectionTimeout,
+                "the login has timed out",
+            )),
             (state, Input::Timeout(Timeout::Idle)) => self.handle_idle_timeout(state, step),
             (State::TlsHandshake, Input::Encrypted(tls_info)) => {
                 self.channel = Channel::tls(tls_info);
@@ -121,8 +128,12 @@ impl Stream {
             (State::Server(Phase::Verifying(claim)), Input::Verified(verdict)) => {
                 self.handle_claim_verdict(*claim, verdict, step)
             }
-            (State::CheckingCredentials(login), input) => self.handle_credentials_input(login, input, step),
-            (State::SavingKeys(login), Input::KeysSaved(saved)) => self.handle_keys_saved(login, saved, step),
+            (State::CheckingCredentials(login), input) => {
+                self.handle_credentials_input(login, input, step)
+            }
+            (State::SavingKeys(login), Input::KeysSaved(saved)) => {
+                self.handle_keys_saved(login, saved, step)
+            }
             (State::SavingTokens(requests), Input::TokensSaved(saved)) => {
                 self.handle_tokens_saved(requests, saved, step)
             }
@@ -198,7 +209,10 @@ impl Stream {
         self.awaits_keepalive &= bytes.is_empty();
         let bytes = self.hold_early_bytes(bytes);
         let mut rest = &*bytes;
-        while self.wants_bytes() && !rest.is_empty() && !self.is_batch_full(bytes.len() - rest.len(), step) {
+        while self.wants_bytes()
+            && !rest.is_empty()
+            && !self.is_batch_full(bytes.len() - rest.len(), step)
+        {
             match self.framing() {
                 _ if self.relay_bytes(&mut rest, step) => {}
                 Framing::Document | Framing::Elements => drop(self.advance(&mut rest, step)),
@@ -250,7 +264,9 @@ impl Stream {
     pub(super) fn new_reader(&self, env: &Env<'_>) -> Reader {
         let mut reader = match self.framing() {
             Framing::Document => Reader::new(&env.options.limits.xml()),
-            Framing::WebSocket | Framing::Elements => Reader::of_messages(&env.options.limits.xml()),
+            Framing::WebSocket | Framing::Elements => {
+                Reader::of_messages(&env.options.limits.xml())
+            }
         };
         if self.account().is_none() {
             reader.set_bytes_max(NONZA_BYTES_MAX.min(env.options.limits.stanza_bytes_max));
@@ -260,13 +276,21 @@ impl Stream {
         reader
     }
 
-    fn event(&mut self, state: State, event: Event, step: &mut StreamStep<'_>) -> Result<State, StreamError> {
+    fn event(
+        &mut self,
+        state: State,
+        event: Event,
+        step: &mut StreamStep<'_>,
+    ) -> Result<State, StreamError> {
         match (state, event) {
             (state, Event::Header(header)) => self.handle_header(state, header, step),
             (state, Event::End) => Ok(step.answer_close(&state, CloseReason::Closed)),
             (
                 state,
-                Event::Stanza(_) | Event::Malformed(..) | Event::InvalidSender(..) | Event::Skipped(..),
+                Event::Stanza(_)
+                | Event::Malformed(..)
+                | Event::InvalidSender(..)
+                | Event::Skipped(..),
             ) if self.ignores_stanzas() => Ok(state),
             (State::Open(jid), Event::Stanza(stanza)) => self.handle_stanza(jid, stanza, step),
             (State::Open(jid), Event::Malformed(stanza, error, to)) => {
@@ -279,7 +303,9 @@ impl Stream {
                 self.handle_skipped(jid, stanza, bytes, &fault, step)
             }
             (State::Unbound, Event::Stanza(stanza)) => self.handle_unbound_stanza(stanza, step),
-            (State::Unbound, Event::Malformed(stanza, error, _)) if super::bound::is_bind(&stanza) => {
+            (State::Unbound, Event::Malformed(stanza, error, _))
+                if super::bound::is_bind(&stanza) =>
+            {
                 step.answer_error(&stanza, error);
                 Ok(State::Unbound)
             }
@@ -290,9 +316,13 @@ impl Stream {
                 self.buffer_before_handshake(domain, &stanza, step)
             }
             // RFC 6120 §4.9.3.12: only after login and bind.
-            (_, Event::Stanza(_) | Event::Malformed(..) | Event::InvalidSender(..) | Event::Skipped(..)) => {
-                Err(StreamCondition::NotAuthorized.into())
-            }
+            (
+                _,
+                Event::Stanza(_)
+                | Event::Malformed(..)
+                | Event::InvalidSender(..)
+                | Event::Skipped(..),
+            ) => Err(StreamCondition::NotAuthorized.into()),
             (state, Event::Nonza(element)) => self.nonza(state, &element, step),
         }
     }
@@ -307,18 +337,23 @@ impl Stream {
             return self.server_nonza(state, element, step);
         }
         match (state, element.name(), &*element.ns()) {
-            (state, name @ ("open" | "close"), namespace) if self.framing() != Framing::Document => {
+            (state, name @ ("open" | "close"), namespace)
+                if self.framing() != Framing::Document =>
+            {
                 match (name, namespace) {
-                    ("open", ns::FRAMING) => self.handle_header(state, messages::header(element), step),
+                    ("open", ns::FRAMING) => {
+                        self.handle_header(state, messages::header(element), step)
+                    }
                     (_, ns::FRAMING) => Ok(step.answer_close(&state, CloseReason::Closed)),
                     // RFC 7395 §3.3.2.
                     _ => Err(StreamCondition::InvalidNamespace.into()),
                 }
             }
             // This happens only with WebSocket and BOSH. In an XML document, no element precedes the header.
-            (State::Opening | State::Reopening, ..) => {
-                Err(StreamError::with_text(StreamCondition::BadFormat, "a stream begins with <open/>"))
-            }
+            (State::Opening | State::Reopening, ..) => Err(StreamError::with_text(
+                StreamCondition::BadFormat,
+                "a stream begins with <open/>",
+            )),
             // The client reports a stream error and disconnects (RFC 6120 §4.9.1.1).
             (state, "error", ns::STREAM) => Ok(step.answer_close(&state, CloseReason::Closed)),
             (State::AwaitingStartTls, "starttls", ns::TLS) => {
@@ -328,13 +363,17 @@ impl Stream {
             }
             (_, "starttls", ns::TLS) => {
                 step.element(&Element::bare("failure", ns::TLS));
-                Ok(step.end(CloseReason::Failed(StreamCondition::UnsupportedFeature.into())))
+                Ok(step.end(CloseReason::Failed(
+                    StreamCondition::UnsupportedFeature.into(),
+                )))
             }
             (State::AwaitingHandshake(domain), "handshake", _) => {
                 self.check_handshake(domain, &element.text(), step)
             }
             (
-                state @ (State::AwaitingStartTls | State::Unauthenticated | State::AwaitingSaslResponse(_)),
+                state @ (State::AwaitingStartTls
+                | State::Unauthenticated
+                | State::AwaitingSaslResponse(_)),
                 _,
                 ns::SASL | ns::SASL2,
             ) => self.sasl(state, element, step),
@@ -346,8 +385,12 @@ impl Stream {
             (State::AwaitingRelayedResponse(login), _, ns::SASL | ns::SASL2) => {
                 Ok(relay::pass_on(login, element, step))
             }
-            (State::RunningTask(task), _, ns::SASL2) => self.handle_task_element(task, element, step),
-            (state @ State::Open(..), what @ ("active" | "inactive"), ns::CSI) if self.is_client() => {
+            (State::RunningTask(task), _, ns::SASL2) => {
+                self.handle_task_element(task, element, step)
+            }
+            (state @ State::Open(..), what @ ("active" | "inactive"), ns::CSI)
+                if self.is_client() =>
+            {
                 step.push(Effect::SmEvent(SmEvent::Active(what == "active")));
                 Ok(state)
             }

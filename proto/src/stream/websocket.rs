@@ -79,7 +79,11 @@ impl Decoder {
                 continue;
             };
             let is_control = frame.opcode >= CLOSE;
-            let buffer = if is_control { &mut self.control } else { &mut *text };
+            let buffer = if is_control {
+                &mut self.control
+            } else {
+                &mut *text
+            };
             let has_payload = frame.unmask(input, buffer);
             if frame.bytes_left > 0 {
                 self.frame = Some(frame);
@@ -89,7 +93,11 @@ impl Decoder {
                 PING => return Ok(Some(Piece::Ping(std::mem::take(&mut self.control)))),
                 CLOSE => return Ok(Some(Piece::Close)),
                 PONG => self.control.clear(),
-                _ => return Ok(Some(Piece::Text { is_last: frame.is_last })),
+                _ => {
+                    return Ok(Some(Piece::Text {
+                        is_last: frame.is_last,
+                    }));
+                }
             }
         }
     }
@@ -104,7 +112,9 @@ impl Decoder {
                 let header = self.header;
                 return self.begin(&header[..size]).map(Some);
             }
-            let Some((byte, rest)) = input.split_first() else { return Ok(None) };
+            let Some((byte, rest)) = input.split_first() else {
+                return Ok(None);
+            };
             self.header[len] = *byte;
             self.header_bytes += 1;
             *input = rest;
@@ -123,7 +133,9 @@ impl Decoder {
         let (length, mask) = header[2..].split_at(header.len() - 6);
         let bytes_left = match length {
             [] => u64::from(header[1] & !MASKED),
-            length => length.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)),
+            length => length
+                .iter()
+                .fold(0, |sum, byte| sum << 8 | u64::from(*byte)),
         };
         match opcode {
             CLOSE | PING | PONG if !is_last || bytes_left > CONTROL_BYTES_MAX => {
@@ -132,24 +144,37 @@ impl Decoder {
             CLOSE | PING | PONG => self.control.clear(),
             TEXT if !self.is_in_message => self.is_in_message = !is_last,
             CONTINUATION if self.is_in_message => self.is_in_message = !is_last,
-            TEXT | CONTINUATION => return Err("a WebSocket frame that does not continue its message"),
+            TEXT | CONTINUATION => {
+                return Err("a WebSocket frame that does not continue its message");
+            }
             // RFC 7395 §3.2.
             _ => return Err("a WebSocket message that is not text"),
         }
         if opcode < CLOSE {
-            self.empty_frames = if bytes_left > 0 { 0 } else { self.empty_frames + 1 };
+            self.empty_frames = if bytes_left > 0 {
+                0
+            } else {
+                self.empty_frames + 1
+            };
         }
         if self.empty_frames > EMPTY_FRAMES_MAX {
             return Err("too many empty WebSocket frames");
         }
-        Ok(Frame { opcode, is_last, bytes_left, mask: [mask[0], mask[1], mask[2], mask[3]] })
+        Ok(Frame {
+            opcode,
+            is_last,
+            bytes_left,
+            mask: [mask[0], mask[1], mask[2], mask[3]],
+        })
     }
 }
 
 impl Frame {
     /// Unmasks the available payload and appends it to `out` (§5.3). Returns whether there was any.
     fn unmask(&mut self, input: &mut &[u8], out: &mut Vec<u8>) -> bool {
-        let taken = usize::try_from(self.bytes_left).unwrap_or(usize::MAX).min(input.len());
+        let taken = usize::try_from(self.bytes_left)
+            .unwrap_or(usize::MAX)
+            .min(input.len());
         let (now, later) = input.split_at(taken);
         let masked = now.iter().enumerate();
         out.extend(masked.map(|(at, byte)| byte ^ self.mask[at % 4]));

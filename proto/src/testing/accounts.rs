@@ -52,15 +52,29 @@ impl World {
             Some(id) => finish(groups::reload(&self.host(), id, &mut affected)),
             None => finish(groups::reload_all(&self.host(), &mut affected)),
         };
-        let accounts = affected.accounts().into_iter().filter(|it| self.sessions.contains_key(*it));
-        self.events.extend(accounts.map(|it| Event::Session(it.clone(), Input::GroupsChanged)));
-        let rooms = affected.rooms.iter().filter(|it| self.rooms.contains_key(*it));
-        self.events.extend(rooms.map(|it| Event::Room(it.clone(), room::Input::GroupsChanged)));
+        let accounts = affected
+            .accounts()
+            .into_iter()
+            .filter(|it| self.sessions.contains_key(*it));
+        self.events
+            .extend(accounts.map(|it| Event::Session(it.clone(), Input::GroupsChanged)));
+        let rooms = affected
+            .rooms
+            .iter()
+            .filter(|it| self.rooms.contains_key(*it));
+        self.events
+            .extend(rooms.map(|it| Event::Room(it.clone(), room::Input::GroupsChanged)));
         if !affected.rule_owners.is_empty() {
-            self.events
-                .extend(self.rooms.keys().map(|it| Event::Room(it.clone(), room::Input::GroupsChanged)));
-            self.events
-                .extend(self.sessions.keys().map(|it| Event::Session(it.clone(), Input::GroupsChanged)));
+            self.events.extend(
+                self.rooms
+                    .keys()
+                    .map(|it| Event::Room(it.clone(), room::Input::GroupsChanged)),
+            );
+            self.events.extend(
+                self.sessions
+                    .keys()
+                    .map(|it| Event::Session(it.clone(), Input::GroupsChanged)),
+            );
         }
         self.run();
     }
@@ -85,7 +99,10 @@ impl World {
 pub fn finish<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     loop {
-        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        if let Poll::Ready(output) = future
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+        {
             return output;
         }
     }
@@ -96,7 +113,11 @@ async fn yield_once() {
     poll_fn(|context| {
         // A join of many futures polls only those that were woken.
         context.waker().wake_by_ref();
-        if std::mem::replace(&mut has_yielded, true) { Poll::Ready(()) } else { Poll::Pending }
+        if std::mem::replace(&mut has_yielded, true) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     })
     .await;
 }
@@ -129,7 +150,10 @@ impl AccountEnvironment for TestHost<'_> {
     async fn sleep(&self, _: Duration) {}
 
     async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
-        Ok(stored::account(address, &self.query(stored::look_up(address)).await?))
+        Ok(stored::account(
+            address,
+            &self.query(stored::look_up(address)).await?,
+        ))
     }
 
     async fn change(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
@@ -137,7 +161,9 @@ impl AccountEnvironment for TestHost<'_> {
     }
 
     async fn query_site(&self, _: SiteId, query: Query) -> Result<Reply, StoreError> {
-        self.other_site.ok_or_else(|| StoreError::Unavailable("the link is cut".into()))?.query(&query)
+        self.other_site
+            .ok_or_else(|| StoreError::Unavailable("the link is cut".into()))?
+            .query(&query)
     }
 
     async fn delete_file(&self, place: FileLocation) -> bool {
@@ -151,7 +177,10 @@ impl AccountEnvironment for TestHost<'_> {
 
     async fn deliver(&self, messages: Vec<Message>) -> bool {
         let mut world = self.world.borrow_mut();
-        for message in messages.into_iter().filter(|_| self.has_cluster && !self.is_overloaded) {
+        for message in messages
+            .into_iter()
+            .filter(|_| self.has_cluster && !self.is_overloaded)
+        {
             match message {
                 Message::Order(account, order) => world.order(account, order),
                 Message::Stanza(stanza) => world.route(stanza),
@@ -159,8 +188,14 @@ impl AccountEnvironment for TestHost<'_> {
                 Message::GroupChanged(id) => world.reload_groups(Some(&id)),
                 Message::RemoveAdministrator(account) => {
                     let domains = &world.options.domains;
-                    for domain in domains.administered_by(&account).iter().filter(|it| it.is_editable()) {
-                        domains.update(&domain.name, |it| it.admins.retain(|admin| *admin != account));
+                    for domain in domains
+                        .administered_by(&account)
+                        .iter()
+                        .filter(|it| it.is_editable())
+                    {
+                        domains.update(&domain.name, |it| {
+                            it.admins.retain(|admin| *admin != account)
+                        });
                     }
                 }
                 Message::Barrier

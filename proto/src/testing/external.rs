@@ -22,13 +22,22 @@ pub(super) struct ExternalDomains {
 impl ExternalDomains {
     /// The next timer of each machine.
     pub(super) fn timers(&self) -> impl Iterator<Item = (Option<ClusterTime>, &BareJid)> {
-        let servers = self.servers.iter().map(|(address, it)| (it.machine().next_timer(), address));
-        servers.chain(self.components.iter().map(|(address, it)| (it.machine().next_timer(), address)))
+        let servers = self
+            .servers
+            .iter()
+            .map(|(address, it)| (it.machine().next_timer(), address));
+        servers.chain(
+            self.components
+                .iter()
+                .map(|(address, it)| (it.machine().next_timer(), address)),
+        )
     }
 
     pub(super) fn remove_idle(&mut self) {
-        self.servers.retain(|_, replicated| !replicated.machine().is_idle());
-        self.components.retain(|_, replicated| !replicated.machine().is_idle());
+        self.servers
+            .retain(|_, replicated| !replicated.machine().is_idle());
+        self.components
+            .retain(|_, replicated| !replicated.machine().is_idle());
     }
 }
 
@@ -51,12 +60,18 @@ impl World {
 
     /// The machine of a remote domain, if it is in memory.
     pub fn remote_domain(&self, domain: &str) -> Option<&RemoteDomain> {
-        self.external.servers.get(&BareJid::new(domain).ok()?).map(Replicated::machine)
+        self.external
+            .servers
+            .get(&BareJid::new(domain).ok()?)
+            .map(Replicated::machine)
     }
 
     /// The machine of a component, if it is in memory.
     pub fn component(&self, domain: &str) -> Option<&Component> {
-        self.external.components.get(&BareJid::new(domain).ok()?).map(Replicated::machine)
+        self.external
+            .components
+            .get(&BareJid::new(domain).ok()?)
+            .map(Replicated::machine)
     }
 
     /// Whether the address is a domain of another server or of a component.
@@ -84,13 +99,19 @@ impl World {
         let clocks = self.clocks();
         let mut env = env(&mut self.random, clocks, &self.options, &self.features);
         env.queue = self.queue;
-        let replicated = machines.entry(address.clone()).or_insert_with(|| load(&self.store, &address));
+        let replicated = machines
+            .entry(address.clone())
+            .or_insert_with(|| load(&self.store, &address));
         let out = replicated.step(&env, |machine, step| {
-            let Some(input) = input else { return machine.on_timer(step) };
+            let Some(input) = input else {
+                return machine.on_timer(step);
+            };
             let counted = counted(&input);
             machine.handle(input, step);
             // Effects are performed at once here, so the stanza counts as handled.
-            counted.into_iter().for_each(|(sid, number)| machine.count(sid, number, step));
+            counted
+                .into_iter()
+                .for_each(|(sid, number)| machine.count(sid, number, step));
         });
         for effect in out.effects {
             match effect {

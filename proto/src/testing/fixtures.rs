@@ -28,12 +28,17 @@ pub fn options() -> Options {
 pub fn stanza(xml: &str) -> Stanza {
     let stream = format!("<stream xmlns='{}'>{xml}</stream>", crate::ns::CLIENT);
     let stream: minidom::Element = stream.parse().expect("the test's XML is well-formed");
-    Stanza::from_element(stream.children().next().expect("an element")).expect("the test's stanza is valid")
+    Stanza::from_element(stream.children().next().expect("an element"))
+        .expect("the test's stanza is valid")
 }
 
 /// Makes these options those of the primary site `verona`. The site `mantua` has the number 1 and the prefix `mantua-`.
 pub fn enable_sites(options: &Options) {
-    let site = |name: &str| Site { name: name.into(), prefix: format!("{name}-"), ..Site::default() };
+    let site = |name: &str| Site {
+        name: name.into(),
+        prefix: format!("{name}-"),
+        ..Site::default()
+    };
     options.sites.set_table(SiteTable {
         me: SiteId::PRIMARY,
         version: 1,

@@ -20,12 +20,20 @@ pub struct SmCounts {
 
 impl World {
     /// The client enables stream management. Returns the id and the time limit in seconds for resumption.
-    pub fn enables(&mut self, client: Client, resume: bool, max: Option<u32>) -> (Option<String>, u32) {
+    pub fn enables(
+        &mut self,
+        client: Client,
+        resume: bool,
+        max: Option<u32>,
+    ) -> (Option<String>, u32) {
         self.handle_sm_event(client, SmEvent::Enable { resume, max });
-        let enabled = self.takes(client).into_iter().find_map(|message| match message {
-            ToSocket::Enabled { id, max } => Some((id, max)),
-            _ => None,
-        });
+        let enabled = self
+            .takes(client)
+            .into_iter()
+            .find_map(|message| match message {
+                ToSocket::Enabled { id, max } => Some((id, max)),
+                _ => None,
+            });
         enabled.expect("the stream is managed")
     }
 
@@ -38,10 +46,12 @@ impl World {
     pub fn requests_ack(&mut self, client: Client) -> Option<u32> {
         let said = self.counted(client)?.sent;
         self.handle_sm_event(client, SmEvent::AckRequested(said));
-        self.takes(client).into_iter().find_map(|message| match message {
-            ToSocket::Ack(h) => Some(h),
-            _ => None,
-        })
+        self.takes(client)
+            .into_iter()
+            .find_map(|message| match message {
+                ToSocket::Ack(h) => Some(h),
+                _ => None,
+            })
     }
 
     /// The counters of a managed client.
@@ -52,7 +62,13 @@ impl World {
     /// A client that has just logged in requests to resume a session; see [`World::resumed`] for the result.
     pub fn resumes(&mut self, account: &str, id: &str, h: u32) -> Client {
         let account = BareJid::new(account).expect("the test's JID is valid");
-        self.request_session(&account, machine::SessionRequest::Resume { id: id.to_owned(), h })
+        self.request_session(
+            &account,
+            machine::SessionRequest::Resume {
+                id: id.to_owned(),
+                h,
+            },
+        )
     }
 
     /// The result of the resumption. The error contains the number of handled stanzas if it is known.
@@ -66,7 +82,11 @@ impl World {
         let (Some(account), Some((sid, _))) = (socket.address.clone(), &socket.bound) else {
             panic!("{client:?} is not bound");
         };
-        let input = machine::Input::SmEvent { sid: *sid, socket: client.socket(), event };
+        let input = machine::Input::SmEvent {
+            sid: *sid,
+            socket: client.socket(),
+            event,
+        };
         self.run_event(Event::Session(account, input));
     }
 
@@ -88,29 +108,43 @@ impl World {
 
     /// Delivers a message of a session to a connection.
     pub(super) fn send_to_socket(&mut self, socket_id: SocketId, what: ToSocket) {
-        let socket = &mut self.sockets[usize::try_from(socket_id.number).expect("the world's own number")];
+        let socket =
+            &mut self.sockets[usize::try_from(socket_id.number).expect("the world's own number")];
         socket.count(&what);
         match &what {
             ToSocket::Bound { sid, jid, .. } => socket.bound = Some((*sid, jid.clone())),
             ToSocket::Refused(error) => socket.refused = Some(error.clone()),
             ToSocket::End(error) | ToSocket::Interrupt(error) => socket.ended = Some(error.clone()),
             ToSocket::HeldBy(holder) => {
-                let (Some(account), Some(request)) = (socket.address.clone(), socket.request.clone()) else {
+                let (Some(account), Some(request)) =
+                    (socket.address.clone(), socket.request.clone())
+                else {
                     return;
                 };
-                let input = machine::Input::Login { socket: socket_id, request, instead_of: Some(*holder) };
+                let input = machine::Input::Login {
+                    socket: socket_id,
+                    request,
+                    instead_of: Some(*holder),
+                };
                 return self.events.push_back(Event::Session(account, input));
             }
             // The client reads at once. A managed client acknowledges when the test requests it.
             ToSocket::ReportWritten(id) => {
-                let (Some(account), Some((sid, _)), None) = (&socket.address, &socket.bound, &socket.counted)
+                let (Some(account), Some((sid, _)), None) =
+                    (&socket.address, &socket.bound, &socket.counted)
                 else {
                     return;
                 };
                 if !socket.is_slow {
                     let event = session::SmEvent::Written(*id);
-                    let input = machine::Input::SmEvent { sid: *sid, socket: socket_id, event };
-                    return self.events.push_back(Event::Session(account.clone(), input));
+                    let input = machine::Input::SmEvent {
+                        sid: *sid,
+                        socket: socket_id,
+                        event,
+                    };
+                    return self
+                        .events
+                        .push_back(Event::Session(account.clone(), input));
                 }
             }
             _ => {}
@@ -120,7 +154,10 @@ impl World {
 
     /// The cluster time and the date.
     pub fn clocks(&self) -> Clocks {
-        Clocks { now: ClusterTime(self.now.0 + self.time_offset), date: self.now }
+        Clocks {
+            now: ClusterTime(self.now.0 + self.time_offset),
+            date: self.now,
+        }
     }
 
     /// Sets the wall clock forward or back. No time passes.
@@ -137,29 +174,47 @@ impl World {
                 .sessions
                 .iter()
                 .map(|(address, replicated)| (replicated.machine().next_timer(), address));
-            let rooms =
-                self.rooms.iter().map(|(address, replicated)| (replicated.machine().next_timer(), address));
-            let hosts =
-                self.hosts.iter().map(|(address, replicated)| (replicated.machine().next_timer(), address));
+            let rooms = self
+                .rooms
+                .iter()
+                .map(|(address, replicated)| (replicated.machine().next_timer(), address));
+            let hosts = self
+                .hosts
+                .iter()
+                .map(|(address, replicated)| (replicated.machine().next_timer(), address));
             let alarms = sessions
                 .chain(hosts)
                 .chain(self.external.timers())
                 .zip(repeat(false))
                 .chain(rooms.zip(repeat(true)));
-            let alarms =
-                alarms.filter_map(|((alarm, address), is_room)| Some((alarm?, address.clone(), is_room)));
-            let Some((alarm, address, is_room)) = alarms.min().filter(|(alarm, ..)| *alarm <= until) else {
+            let alarms = alarms
+                .filter_map(|((alarm, address), is_room)| Some((alarm?, address.clone(), is_room)));
+            let Some((alarm, address, is_room)) =
+                alarms.min().filter(|(alarm, ..)| *alarm <= until)
+            else {
                 break;
             };
             self.now = self.now.max(self.clocks().date_of(alarm));
-            self.run_event(if is_room { Event::RoomTimer(address) } else { Event::SessionTimer(address) });
+            self.run_event(if is_room {
+                Event::RoomTimer(address)
+            } else {
+                Event::SessionTimer(address)
+            });
         }
         self.now = self.clocks().date_of(until);
         // The timers of nodes only release memory, so their order does not matter.
         let nodes = self.pubsub_nodes.iter();
-        let due = nodes.filter(|(_, node)| node.machine().next_timer().is_some_and(|alarm| alarm <= until));
+        let due = nodes.filter(|(_, node)| {
+            node.machine()
+                .next_timer()
+                .is_some_and(|alarm| alarm <= until)
+        });
         for address in Vec::from_iter(due.map(|(address, _)| address.clone())) {
-            self.service_step(|world| &mut world.pubsub_nodes, &address, Box::new(PubsubNode::on_timer));
+            self.service_step(
+                |world| &mut world.pubsub_nodes,
+                &address,
+                Box::new(PubsubNode::on_timer),
+            );
             self.run();
         }
     }
@@ -170,17 +225,26 @@ impl Socket {
     pub(super) fn count(&mut self, message: &ToSocket) {
         match message {
             ToSocket::Enabled { .. } => self.counted = Some(SmCounts::default()),
-            ToSocket::Bound { inline: Some(inline), .. } if inline.contains("<enabled ") => {
+            ToSocket::Bound {
+                inline: Some(inline),
+                ..
+            } if inline.contains("<enabled ") => {
                 self.counted = Some(SmCounts::default());
             }
             ToSocket::Resumed(how) => {
-                self.counted = Some(SmCounts { sent: how.handled, received: how.sent });
+                self.counted = Some(SmCounts {
+                    sent: how.handled,
+                    received: how.sent,
+                });
                 self.bound = Some((how.sid, how.jid.clone()));
                 self.resumed = Some(Ok((**how).clone()));
             }
             ToSocket::NotResumed(h) => self.resumed = Some(Err(*h)),
             ToSocket::SmStanza(number, _) => {
-                let counted = self.counted.as_mut().expect("only a managed client's stanzas have numbers");
+                let counted = self
+                    .counted
+                    .as_mut()
+                    .expect("only a managed client's stanzas have numbers");
                 counted.received = counted.received.wrapping_add(1);
                 assert_eq!(counted.received, *number, "no number is left out");
             }

@@ -27,8 +27,8 @@ use crate::accounts::stored::CREDENTIALS;
 use crate::hooks::{Feature, Features};
 use crate::host::Host;
 use crate::machine::{
-    self, Clocks, Connect, Effect, Env, Incarnation, LostAddresses, Machine, OnPersisted, OnReply, Order,
-    Resumption, SessionId, SocketId, Step, Timestamp, ToSocket,
+    self, Clocks, Connect, Effect, Env, Incarnation, LostAddresses, Machine, OnPersisted, OnReply,
+    Order, Resumption, SessionId, SocketId, Step, Timestamp, ToSocket,
 };
 use crate::options::Options;
 use crate::pubsub::PubsubNode;
@@ -112,8 +112,11 @@ enum Event {
 
 /// The session and the number of a managed client's stanza.
 fn counted(input: &machine::Input) -> Option<(SessionId, u32)> {
-    let machine::Input::SmEvent { sid, event, .. } = input else { return None };
-    let (session::SmEvent::Stanza(number, _) | session::SmEvent::Answered(number, _)) = event else {
+    let machine::Input::SmEvent { sid, event, .. } = input else {
+        return None;
+    };
+    let (session::SmEvent::Stanza(number, _) | session::SmEvent::Answered(number, _)) = event
+    else {
         return None;
     };
     Some((*sid, *number))
@@ -177,15 +180,31 @@ impl World {
     pub fn bind(&mut self, jid: &str) -> Client {
         let jid = Jid::new(jid).expect("the test's JID is valid");
         self.account(jid.to_bare().as_str());
-        let client = self.connect(&jid.to_bare(), jid.resource().map(|resource| resource.as_str()), false);
+        let client = self.connect(
+            &jid.to_bare(),
+            jid.resource().map(|resource| resource.as_str()),
+            false,
+        );
         assert!(self.sockets[client.0].bound.is_some(), "{jid} is bound");
         client
     }
 
     /// Requests a resource; see [`World::refused`] for a refusal.
-    pub fn connect(&mut self, account: &BareJid, resource: Option<&str>, anonymous: bool) -> Client {
+    pub fn connect(
+        &mut self,
+        account: &BareJid,
+        resource: Option<&str>,
+        anonymous: bool,
+    ) -> Client {
         let resource = resource.map(ToOwned::to_owned);
-        self.request_session(account, machine::SessionRequest::Bind { resource, anonymous, inline: None })
+        self.request_session(
+            account,
+            machine::SessionRequest::Bind {
+                resource,
+                anonymous,
+                inline: None,
+            },
+        )
     }
 
     /// The client sends a stanza.
@@ -196,7 +215,11 @@ impl World {
     /// The same for a parsed stanza.
     pub fn says_stanza(&mut self, client: Client, stanza: Stanza) {
         // A stream removes internal elements. Requests keep them here, to test that machines check their senders too.
-        let stanza = if stanza.is_request() { stanza } else { stanza.without_internal().into_owned() };
+        let stanza = if stanza.is_request() {
+            stanza
+        } else {
+            stanza.without_internal().into_owned()
+        };
         let socket = &mut self.sockets[client.0];
         let (Some(account), Some((sid, _))) = (socket.address.clone(), &socket.bound) else {
             panic!("{client:?} is not bound");
@@ -212,8 +235,9 @@ impl World {
 
     /// The stanzas that the client has received since the last call, as a stream writes them.
     pub fn hears(&mut self, client: Client) -> Vec<Stanza> {
-        let is_stanza =
-            |message: &mut ToSocket| matches!(message, ToSocket::Stanza(_) | ToSocket::SmStanza(..));
+        let is_stanza = |message: &mut ToSocket| {
+            matches!(message, ToSocket::Stanza(_) | ToSocket::SmStanza(..))
+        };
         let heard = self.sockets[client.0].inbox.extract_if(.., is_stanza);
         let stanza = |message| match message {
             ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza) => {
@@ -247,14 +271,20 @@ impl World {
     fn close(&mut self, client: Client, resumable: bool) {
         let socket = &mut self.sockets[client.0];
         if let (Some(account), Some(_)) = (socket.address.clone(), socket.bound.take()) {
-            let input = machine::Input::Closed { socket: client.socket(), resumable };
+            let input = machine::Input::Closed {
+                socket: client.socket(),
+                resumable,
+            };
             self.run_event(Event::Session(account, input));
         }
     }
 
     /// The client's full JID.
     pub fn jid(&self, client: Client) -> FullJid {
-        let (_, jid) = self.sockets[client.0].bound.as_ref().expect("the client is bound");
+        let (_, jid) = self.sockets[client.0]
+            .bound
+            .as_ref()
+            .expect("the client is bound");
         jid.clone()
     }
 
@@ -281,12 +311,18 @@ impl World {
 
     /// Passes an input to the session of an account.
     pub fn session_input(&mut self, account: &str, input: machine::Input) {
-        self.run_event(Event::Session(BareJid::new(account).expect("the test's JID is valid"), input));
+        self.run_event(Event::Session(
+            BareJid::new(account).expect("the test's JID is valid"),
+            input,
+        ));
     }
 
     /// Passes an input to a room.
     pub fn room_input(&mut self, address: &str, input: room::Input) {
-        self.run_event(Event::Room(BareJid::new(address).expect("the test's JID is valid"), input));
+        self.run_event(Event::Room(
+            BareJid::new(address).expect("the test's JID is valid"),
+            input,
+        ));
     }
 
     /// Forgets these accounts and rooms, and tells no machine.
@@ -300,23 +336,32 @@ impl World {
     pub fn lose(&mut self, lost: LostAddresses) {
         self.lose_silently(&*lost);
         for address in self.sessions.keys() {
-            self.events
-                .push_back(Event::Session(address.clone(), machine::Input::AddressesLost(lost.clone())));
+            self.events.push_back(Event::Session(
+                address.clone(),
+                machine::Input::AddressesLost(lost.clone()),
+            ));
         }
         for address in self.rooms.keys() {
-            self.events.push_back(Event::Room(address.clone(), room::Input::AddressesLost(lost.clone())));
+            self.events.push_back(Event::Room(
+                address.clone(),
+                room::Input::AddressesLost(lost.clone()),
+            ));
         }
         self.run();
     }
 
     /// The session of an account, if it is in memory.
     pub fn session(&self, account: &str) -> Option<&Session> {
-        self.sessions.get(&BareJid::new(account).ok()?).map(Replicated::machine)
+        self.sessions
+            .get(&BareJid::new(account).ok()?)
+            .map(Replicated::machine)
     }
 
     /// The room of that address, if it is in memory.
     pub fn room(&self, address: &str) -> Option<&Room> {
-        self.rooms.get(&BareJid::new(address).ok()?).map(Replicated::machine)
+        self.rooms
+            .get(&BareJid::new(address).ok()?)
+            .map(Replicated::machine)
     }
 
     /// From now on the store's answers, and the node's answers to sessions, wait until [`World::store_answers`].
@@ -340,7 +385,8 @@ impl World {
 
     /// Performs the waiting writes. From now on writes are performed at once.
     pub fn store_writes(&mut self) {
-        self.events.extend(self.unwritten.take().unwrap_or_default());
+        self.events
+            .extend(self.unwritten.take().unwrap_or_default());
         self.run();
     }
 
@@ -359,15 +405,22 @@ impl World {
         }
         // The date stands still, so a reloaded account would give the number of a sleeping session to a new one.
         let features = &self.features;
-        self.sessions.retain(|_, it| !it.machine().is_idle() || features.sleeping_devices(it.machine()) > 0);
-        self.rooms.retain(|_, replicated| !replicated.machine().is_idle());
+        self.sessions
+            .retain(|_, it| !it.machine().is_idle() || features.sleeping_devices(it.machine()) > 0);
+        self.rooms
+            .retain(|_, replicated| !replicated.machine().is_idle());
         self.external.remove_idle();
-        self.hosts.retain(|_, replicated| !replicated.machine().is_idle());
-        self.pubsub_nodes.retain(|_, replicated| !replicated.machine().is_idle());
+        self.hosts
+            .retain(|_, replicated| !replicated.machine().is_idle());
+        self.pubsub_nodes
+            .retain(|_, replicated| !replicated.machine().is_idle());
     }
 
     fn answer(&mut self, event: Event) {
-        self.answers.as_mut().unwrap_or(&mut self.events).push_back(event);
+        self.answers
+            .as_mut()
+            .unwrap_or(&mut self.events)
+            .push_back(event);
     }
 
     fn pubsub_input(&mut self, node: BareJid, input: machine::Input) {
@@ -383,10 +436,15 @@ impl World {
         if let Some(node) = PubsubNode::entity_for(&account, None, &self.options) {
             return self.pubsub_input(node, machine::Input::Order(order));
         }
-        if order == Order::CheckArchive && self.options.conference(account.domain().as_str()).is_some() {
-            return self.events.push_back(Event::Room(account, room::Input::CheckArchive));
+        if order == Order::CheckArchive
+            && self.options.conference(account.domain().as_str()).is_some()
+        {
+            return self
+                .events
+                .push_back(Event::Room(account, room::Input::CheckArchive));
         }
-        self.events.push_back(Event::Session(account, machine::Input::Order(order)));
+        self.events
+            .push_back(Event::Session(account, machine::Input::Order(order)));
     }
 
     fn fanout(&mut self, stanza: &Stanza, to: Vec<Jid>) {
@@ -397,8 +455,13 @@ impl World {
 
     /// The router: a stanza goes to the owner of its address.
     fn route(&mut self, stanza: Stanza) {
-        assert!(stanza.from.is_some(), "a routed stanza says who sent it: {stanza:?}");
-        let Some(to) = stanza.to.clone() else { panic!("a routed stanza says where it goes: {stanza:?}") };
+        assert!(
+            stanza.from.is_some(),
+            "a routed stanza says who sent it: {stanza:?}"
+        );
+        let Some(to) = stanza.to.clone() else {
+            panic!("a routed stanza says where it goes: {stanza:?}")
+        };
         if let Some(node) = PubsubNode::entity_for(&to, Some(&stanza), &self.options) {
             return self.pubsub_input(node, machine::Input::Stanza(stanza));
         }
@@ -413,21 +476,35 @@ impl World {
         } else if self.options.domain(domain).is_some() {
             self.route_to_account(to.to_bare(), stanza);
         } else if to.node().is_some() && self.options.conference(domain).is_some() {
-            self.events.push_back(Event::Room(to.to_bare(), room::Input::Stanza(stanza)));
+            self.events
+                .push_back(Event::Room(to.to_bare(), room::Input::Stanza(stanza)));
         } else if self.options.remote(domain).is_some() {
             let entity = crate::external::partition::entity_for(&to, Some(&stanza), &self.options);
-            self.events.push_back(Event::Session(entity, machine::Input::Stanza(stanza)));
+            self.events
+                .push_back(Event::Session(entity, machine::Input::Stanza(stanza)));
         } else {
             self.outside.push(stanza);
         }
     }
 
     /// A client that has just logged in requests a session.
-    pub fn request_session(&mut self, account: &BareJid, request: machine::SessionRequest) -> Client {
+    pub fn request_session(
+        &mut self,
+        account: &BareJid,
+        request: machine::SessionRequest,
+    ) -> Client {
         let client = Client(self.sockets.len());
         let address = Some(account.clone());
-        self.sockets.push(Socket { address, request: Some(request.clone()), ..Socket::default() });
-        let input = machine::Input::Login { socket: client.socket(), request, instead_of: None };
+        self.sockets.push(Socket {
+            address,
+            request: Some(request.clone()),
+            ..Socket::default()
+        });
+        let input = machine::Input::Login {
+            socket: client.socket(),
+            request,
+            instead_of: None,
+        };
         self.run_event(Event::Session(account.clone(), input));
         client
     }
@@ -436,22 +513,40 @@ impl World {
 impl Client {
     /// The id of the connection. All test clients are on node 1.
     fn socket(self) -> SocketId {
-        SocketId { node: Incarnation(1), number: self.0 as u64 }
+        SocketId {
+            node: Incarnation(1),
+            number: self.0 as u64,
+        }
     }
 }
 
-fn env<'a>(random: &mut u64, clocks: Clocks, options: &'a Options, features: &'a Features) -> Env<'a> {
+fn env<'a>(
+    random: &mut u64,
+    clocks: Clocks,
+    options: &'a Options,
+    features: &'a Features,
+) -> Env<'a> {
     // Steps of the golden ratio: distinct, and the same in every run.
     *random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let Clocks { now, date } = clocks;
-    Env { now, date, random: *random, options, features, queue: Default::default(), arrival: None }
+    Env {
+        now,
+        date,
+        random: *random,
+        options,
+        features,
+        queue: Default::default(),
+        arrival: None,
+    }
 }
 
 fn load<M: Machine>(store: &MemoryStore, address: &BareJid) -> Replicated<M> {
     let is_account = TypeId::of::<M>() == TypeId::of::<Session>();
     let account = is_account.then(|| crate::accounts::stored::look_up(address));
     let queries = account.into_iter().chain(M::load(address));
-    let replies = queries.map(|query| store.query(&query)).collect::<Result<Vec<_>, _>>();
+    let replies = queries
+        .map(|query| store.query(&query))
+        .collect::<Result<Vec<_>, _>>();
     Replicated::new(
         address.clone(),
         replies.expect("a test fails the store only while machines are in memory"),

@@ -34,7 +34,9 @@ impl World {
             Unloaded::Skip(answer) if !self.sessions.contains_key(&account) => {
                 answer.into_iter().for_each(|answer| self.route(answer));
             }
-            _ => self.events.push_back(Event::Session(account, Input::Stanza(stanza))),
+            _ => self
+                .events
+                .push_back(Event::Session(account, Input::Stanza(stanza))),
         }
     }
 
@@ -48,7 +50,9 @@ impl World {
                 }
             }
             NodeBroadcast::Changed(domain, name, json) => {
-                self.options.runtime_settings.set(&domain, &name, json.as_deref())
+                self.options
+                    .runtime_settings
+                    .set(&domain, &name, json.as_deref())
             }
         }
     }

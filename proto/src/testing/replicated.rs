@@ -15,7 +15,9 @@ pub(super) struct Replicated<M: Machine> {
 impl<M: Machine> Replicated<M> {
     pub(super) fn new(address: BareJid, replies: Vec<Reply>) -> Self {
         let mut machine = M::new(address);
-        machine.restore(replies).expect("only tests of entities store values that prevent a load");
+        machine
+            .restore(replies)
+            .expect("only tests of entities store values that prevent a load");
         let replica = snapshot(&machine);
         Self { machine, replica }
     }
@@ -25,17 +27,26 @@ impl<M: Machine> Replicated<M> {
     }
 
     /// Takes a step, and checks that its changes alone lead to the same state.
-    pub(super) fn step(&mut self, env: &Env<'_>, run: impl FnOnce(&mut M, &mut Step<'_, M>)) -> Out<M> {
+    pub(super) fn step(
+        &mut self,
+        env: &Env<'_>,
+        run: impl FnOnce(&mut M, &mut Step<'_, M>),
+    ) -> Out<M> {
         let mut step = Step::new(*env);
         run(&mut self.machine, &mut step);
         let out = step.out;
-        let mut shadow: M = serde_json::from_value(self.replica.take()).expect("a snapshot can be read");
+        let mut shadow: M =
+            serde_json::from_value(self.replica.take()).expect("a snapshot can be read");
         for change in &out.changes {
             let record = serde_json::to_vec(change).expect("a change can be written");
             shadow.apply(serde_json::from_slice(&record).expect("a change can be read"));
         }
         self.replica = snapshot(&shadow);
-        assert_eq!(snapshot(&self.machine), self.replica, "the changes alone must lead to the same state");
+        assert_eq!(
+            snapshot(&self.machine),
+            self.replica,
+            "the changes alone must lead to the same state"
+        );
         out
     }
 }

@@ -20,7 +20,9 @@ pub(super) fn event<M: Machine, A: Send + 'static>(
 ) -> Event {
     let run: Continuation<M> = Box::new(|machine, step| then(machine, value, step));
     let address = address.clone();
-    Event::Service(Box::new(move |world| world.service_step(table, &address, run)))
+    Event::Service(Box::new(move |world| {
+        world.service_step(table, &address, run)
+    }))
 }
 
 impl World {
@@ -30,9 +32,14 @@ impl World {
         address: &BareJid,
         run: Continuation<M>,
     ) {
-        let mut replicated = table(self).remove(address).unwrap_or_else(|| load(&self.store, address));
+        let mut replicated = table(self)
+            .remove(address)
+            .unwrap_or_else(|| load(&self.store, address));
         let clocks = self.clocks();
-        let out = replicated.step(&env(&mut self.random, clocks, &self.options, &self.features), run);
+        let out = replicated.step(
+            &env(&mut self.random, clocks, &self.options, &self.features),
+            run,
+        );
         table(self).insert(address.clone(), replicated);
         for effect in out.effects {
             match effect {
@@ -48,7 +55,8 @@ impl World {
                 }
                 Effect::Persist(writes, then) => {
                     self.store.persist(&writes);
-                    then.into_iter().for_each(|then| self.answer(event(table, address, then, ())));
+                    then.into_iter()
+                        .for_each(|then| self.answer(event(table, address, then, ())));
                 }
                 Effect::Ask(ask, then) => {
                     let answer = self.ask(*ask);

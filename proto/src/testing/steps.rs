@@ -8,13 +8,17 @@ impl World {
             Event::Session(address, input) if self.is_external(&address) => {
                 self.external_step(address, Some(input))
             }
-            Event::SessionTimer(address) if self.is_external(&address) => self.external_step(address, None),
+            Event::SessionTimer(address) if self.is_external(&address) => {
+                self.external_step(address, None)
+            }
             Event::Session(address, input) => {
                 let counted = counted(&input);
                 self.session_step(address.clone(), |machine, step| {
                     machine.handle(input, step);
                     // Effects are performed at once here, so the stanza counts as handled.
-                    counted.into_iter().for_each(|(sid, number)| machine.mark_handled(sid, number, step));
+                    counted
+                        .into_iter()
+                        .for_each(|(sid, number)| machine.mark_handled(sid, number, step));
                 });
             }
             Event::Service(step) => step(self),
@@ -62,9 +66,21 @@ impl World {
         run: impl FnOnce(&mut Session, &mut Step<'_, Session>),
     ) {
         let clocks = self.clocks();
-        let Self { sessions, store, features, options, random, .. } = self;
-        let env = Env { queue: self.queue, ..env(random, clocks, options, features) };
-        let replicated = sessions.entry(address.clone()).or_insert_with(|| load(store, &address));
+        let Self {
+            sessions,
+            store,
+            features,
+            options,
+            random,
+            ..
+        } = self;
+        let env = Env {
+            queue: self.queue,
+            ..env(random, clocks, options, features)
+        };
+        let replicated = sessions
+            .entry(address.clone())
+            .or_insert_with(|| load(store, &address));
         let out = replicated.step(&env, run);
         self.record_requests(&address, out.requests);
         for effect in out.effects {
@@ -73,7 +89,9 @@ impl World {
                     let answer = self.store.read(query);
                     self.answer(Event::SessionThen(address.clone(), then, answer));
                 }
-                Effect::Store(writes, then) => self.write(Event::SessionWrite(address.clone(), writes, then)),
+                Effect::Store(writes, then) => {
+                    self.write(Event::SessionWrite(address.clone(), writes, then))
+                }
                 Effect::Persist(writes, then) => {
                     self.write(Event::SessionPersist(address.clone(), writes, then))
                 }
@@ -92,11 +110,27 @@ impl World {
         }
     }
 
-    pub(super) fn room_step(&mut self, address: BareJid, run: impl FnOnce(&mut Room, &mut Step<'_, Room>)) {
+    pub(super) fn room_step(
+        &mut self,
+        address: BareJid,
+        run: impl FnOnce(&mut Room, &mut Step<'_, Room>),
+    ) {
         let clocks = self.clocks();
-        let Self { rooms, store, features, options, random, .. } = self;
-        let env = Env { queue: self.queue, ..env(random, clocks, options, features) };
-        let replicated = rooms.entry(address.clone()).or_insert_with(|| load(store, &address));
+        let Self {
+            rooms,
+            store,
+            features,
+            options,
+            random,
+            ..
+        } = self;
+        let env = Env {
+            queue: self.queue,
+            ..env(random, clocks, options, features)
+        };
+        let replicated = rooms
+            .entry(address.clone())
+            .or_insert_with(|| load(store, &address));
         let out = replicated.step(&env, run);
         for effect in out.effects {
             match effect {

@@ -39,13 +39,22 @@ impl QueryCost {
         let (records, bytes) = match reply {
             Reply::Done => (0, 0),
             Reply::Document(value) => (1, value.as_ref().map_or(0, Vec::len)),
-            Reply::Map(all) => (all.len() as u64, all.iter().map(|(name, it)| name.len() + it.len()).sum()),
-            Reply::Page(all) => (all.len() as u64, all.iter().map(|(_, value)| value.len()).sum()),
+            Reply::Map(all) => (
+                all.len() as u64,
+                all.iter().map(|(name, it)| name.len() + it.len()).sum(),
+            ),
+            Reply::Page(all) => (
+                all.len() as u64,
+                all.iter().map(|(_, value)| value.len()).sum(),
+            ),
             Reply::Count(count) => (*count, 0),
             Reply::Size(size) => (size.entries, 0),
         };
-        *self =
-            Self { queries: self.queries + 1, records: self.records + records, bytes: self.bytes + bytes };
+        *self = Self {
+            queries: self.queries + 1,
+            records: self.records + records,
+            bytes: self.bytes + bytes,
+        };
     }
 }
 
@@ -126,39 +135,57 @@ impl MemoryStore {
         let key = query.key();
         let stored = self.values.get(&(key.collection, key.owner.clone()));
         let reply = match (query, stored) {
-            (Query::Document(_), Some(StoredValue::Document(value))) => Reply::Document(Some(value.clone())),
+            (Query::Document(_), Some(StoredValue::Document(value))) => {
+                Reply::Document(Some(value.clone()))
+            }
             (Query::Field(_, name), Some(StoredValue::Map(fields))) => {
                 Reply::Document(fields.get(name).cloned())
             }
             (Query::Document(_) | Query::Field(..), _) => Reply::Document(None),
-            (Query::Map(_), Some(StoredValue::Map(fields))) => {
-                Reply::Map(fields.iter().map(|(name, value)| (name.clone(), value.clone())).collect())
-            }
+            (Query::Map(_), Some(StoredValue::Map(fields))) => Reply::Map(
+                fields
+                    .iter()
+                    .map(|(name, value)| (name.clone(), value.clone()))
+                    .collect(),
+            ),
             (Query::Names(_, names), Some(StoredValue::Map(fields))) => names.select(fields, false),
-            (Query::NamesBackwards(_, names), Some(StoredValue::Map(fields))) => names.select(fields, true),
+            (Query::NamesBackwards(_, names), Some(StoredValue::Map(fields))) => {
+                names.select(fields, true)
+            }
             (Query::Fields(_, names), Some(StoredValue::Map(fields))) => {
                 let wanted = names.iter().filter_map(|name| fields.get_key_value(name));
-                Reply::Map(wanted.map(|(name, value)| (name.clone(), value.clone())).collect())
+                Reply::Map(
+                    wanted
+                        .map(|(name, value)| (name.clone(), value.clone()))
+                        .collect(),
+                )
             }
-            (Query::Map(_) | Query::Fields(..) | Query::Names(..) | Query::NamesBackwards(..), _) => {
-                Reply::Map(vec![])
-            }
+            (
+                Query::Map(_) | Query::Fields(..) | Query::Names(..) | Query::NamesBackwards(..),
+                _,
+            ) => Reply::Map(vec![]),
             (Query::Page(_, page), Some(StoredValue::Log(entries))) => {
                 Reply::Page(read_page(entries, page, |_| true))
             }
             (Query::Tagged(_, page, tag), Some(StoredValue::Log(entries))) => {
-                Reply::Page(read_page(entries, page, |value| key.tag(value) == Some(*tag)))
+                Reply::Page(read_page(entries, page, |value| {
+                    key.tag(value) == Some(*tag)
+                }))
             }
             (Query::Search(_, page, search), Some(StoredValue::Log(entries))) => {
                 Reply::Page(read_page(entries, page, |value| search.matches(value)))
             }
             (Query::Page(..) | Query::Tagged(..) | Query::Search(..), _) => Reply::Page(vec![]),
             (Query::Size(_, page), Some(StoredValue::Log(entries))) => Reply::Size(Size::of(
-                read_page(entries, page, |_| true).iter().map(|(id, value)| (*id, value.len())),
+                read_page(entries, page, |_| true)
+                    .iter()
+                    .map(|(id, value)| (*id, value.len())),
             )),
             (Query::Size(..), _) => Reply::Size(Size::default()),
             (Query::Count(_), Some(StoredValue::Map(fields))) => Reply::Count(fields.len() as u64),
-            (Query::Count(_), Some(StoredValue::Log(entries))) => Reply::Count(entries.len() as u64),
+            (Query::Count(_), Some(StoredValue::Log(entries))) => {
+                Reply::Count(entries.len() as u64)
+            }
             (Query::Count(_), _) => Reply::Count(0),
         };
         self.cost.lock().add(&reply);
@@ -190,14 +217,19 @@ impl MemoryStore {
     }
 
     fn check_available(&self) -> Result<(), StoreError> {
-        if self.is_unavailable { Err(StoreError::Unavailable("a test says so".into())) } else { Ok(()) }
+        if self.is_unavailable {
+            Err(StoreError::Unavailable("a test says so".into()))
+        } else {
+            Ok(())
+        }
     }
 
     fn write_one(&mut self, write: &Write) {
         let key = (write.key().collection, write.key().owner.clone());
         match write {
             Write::Put(_, value) => {
-                self.values.insert(key, StoredValue::Document(value.clone()));
+                self.values
+                    .insert(key, StoredValue::Document(value.clone()));
             }
             Write::SetField(_, name, value) => {
                 self.fields(key).insert(name.clone(), value.clone());
@@ -216,7 +248,8 @@ impl MemoryStore {
                 if Self::query(self, &Query::Document(swap.key.clone()))
                     == Ok(Reply::Document(swap.expected.clone()))
                 {
-                    self.values.insert(key, StoredValue::Document(swap.value.clone()));
+                    self.values
+                        .insert(key, StoredValue::Document(swap.value.clone()));
                 }
             }
             Write::Require(..) => {}
@@ -227,14 +260,22 @@ impl MemoryStore {
     }
 
     fn fields(&mut self, key: (Collection, Box<str>)) -> &mut BTreeMap<String, Vec<u8>> {
-        match self.values.entry(key.clone()).or_insert_with(|| StoredValue::Map(BTreeMap::new())) {
+        match self
+            .values
+            .entry(key.clone())
+            .or_insert_with(|| StoredValue::Map(BTreeMap::new()))
+        {
             StoredValue::Map(fields) => fields,
             StoredValue::Document(_) | StoredValue::Log(_) => panic!("{key:?} is not a map"),
         }
     }
 
     fn entries(&mut self, key: (Collection, Box<str>)) -> &mut BTreeMap<u64, Vec<u8>> {
-        match self.values.entry(key.clone()).or_insert_with(|| StoredValue::Log(BTreeMap::new())) {
+        match self
+            .values
+            .entry(key.clone())
+            .or_insert_with(|| StoredValue::Log(BTreeMap::new()))
+        {
             StoredValue::Log(entries) => entries,
             StoredValue::Document(_) | StoredValue::Map(_) => panic!("{key:?} is not a log"),
         }
@@ -252,9 +293,10 @@ impl MemoryStore {
                     };
                     fields.iter().map(field).collect()
                 }
-                StoredValue::Log(entries) => {
-                    entries.iter().map(|(id, value)| Write::Append(key(), *id, value.clone())).collect()
-                }
+                StoredValue::Log(entries) => entries
+                    .iter()
+                    .map(|(id, value)| Write::Append(key(), *id, value.clone()))
+                    .collect(),
             }
         };
         self.values.iter().flat_map(of).collect()
@@ -266,13 +308,25 @@ impl MemoryStore {
     }
 
     /// Sets the stored bytes of a field.
-    pub fn set_field(&mut self, table: &Table, owner: &str, field: &str, value: impl Into<Vec<u8>>) {
-        self.write_one(&Write::SetField(table.key(owner), field.to_owned(), value.into()));
+    pub fn set_field(
+        &mut self,
+        table: &Table,
+        owner: &str,
+        field: &str,
+        value: impl Into<Vec<u8>>,
+    ) {
+        self.write_one(&Write::SetField(
+            table.key(owner),
+            field.to_owned(),
+            value.into(),
+        ));
     }
 
     /// Runs a typed query. Panics if the query fails.
     pub fn select<T>(&self, select: Select<T>) -> T {
-        Self::query(self, &select.query).and_then(select.decode).expect("the query succeeds")
+        Self::query(self, &select.query)
+            .and_then(select.decode)
+            .expect("the query succeeds")
     }
 
     /// Whether anything is stored there.
@@ -294,7 +348,17 @@ fn read_page(
     let inside = |id: &u64| {
         page.after.is_none_or(|after| *id > after) && page.before.is_none_or(|before| *id < before)
     };
-    let found = entries.iter().filter(|(id, value)| inside(id) && is_wanted(value));
-    let skipped = if page.newest { found.clone().count().saturating_sub(page.limit) } else { 0 };
-    found.skip(skipped).take(page.limit).map(|(id, value)| (*id, value.clone())).collect()
+    let found = entries
+        .iter()
+        .filter(|(id, value)| inside(id) && is_wanted(value));
+    let skipped = if page.newest {
+        found.clone().count().saturating_sub(page.limit)
+    } else {
+        0
+    };
+    found
+        .skip(skipped)
+        .take(page.limit)
+        .map(|(id, value)| (*id, value.clone()))
+        .collect()
 }

@@ -34,7 +34,10 @@ pub type AccessKey = (String, String);
 
 impl std::fmt::Debug for Bucket {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Bucket").field("url", &self.url.as_str()).finish_non_exhaustive()
+        formatter
+            .debug_struct("Bucket")
+            .field("url", &self.url.as_str())
+            .finish_non_exhaustive()
     }
 }
 
@@ -60,9 +63,23 @@ impl Bucket {
         now: Timestamp,
     ) -> String {
         let mut headers = vec![("content-length", request.bytes.to_string())];
-        headers.extend(request.media_type.clone().map(|media_type| ("content-type", media_type)));
+        headers.extend(
+            request
+                .media_type
+                .clone()
+                .map(|media_type| ("content-type", media_type)),
+        );
         let path = location.path();
-        self.sign(&SignedRequest { method: "PUT", path: &path, seconds, headers: &headers, query: &[] }, now)
+        self.sign(
+            &SignedRequest {
+                method: "PUT",
+                path: &path,
+                seconds,
+                headers: &headers,
+                query: &[],
+            },
+            now,
+        )
     }
 
     /// The URL for a download by this method, GET or HEAD.
@@ -71,10 +88,19 @@ impl Bucket {
             Some(media_type) => ("inline", media_type),
             None => ("attachment", "application/octet-stream"),
         };
-        let query = [("response-content-disposition", how), ("response-content-type", media_type)];
+        let query = [
+            ("response-content-disposition", how),
+            ("response-content-type", media_type),
+        ];
         let path = location.path();
         self.sign(
-            &SignedRequest { method, path: &path, seconds: DOWNLOAD_SECONDS, headers: &[], query: &query },
+            &SignedRequest {
+                method,
+                path: &path,
+                seconds: DOWNLOAD_SECONDS,
+                headers: &[],
+                query: &query,
+            },
             now,
         )
     }
@@ -85,8 +111,23 @@ impl Bucket {
     }
 
     /// The URL for a request of the server itself. The names in `query` are in lower case and in order.
-    pub fn signed_url(&self, method: &str, path: &str, query: &[(&str, &str)], now: Timestamp) -> String {
-        self.sign(&SignedRequest { method, path, seconds: DOWNLOAD_SECONDS, headers: &[], query }, now)
+    pub fn signed_url(
+        &self,
+        method: &str,
+        path: &str,
+        query: &[(&str, &str)],
+        now: Timestamp,
+    ) -> String {
+        self.sign(
+            &SignedRequest {
+                method,
+                path,
+                seconds: DOWNLOAD_SECONDS,
+                headers: &[],
+                query,
+            },
+            now,
+        )
     }
 
     /// Signs a URL ("Authenticating Requests: Using Query Parameters" in the API reference of Amazon S3).
@@ -95,8 +136,10 @@ impl Bucket {
         let stamp = datetime::stamp(now).replace(['-', ':'], "");
         let (date, time) = (&stamp[..8], format!("{}Z", &stamp[..15]));
         let scope = format!("{date}/{}/s3/aws4_request", self.region);
-        let (host, folder) =
-            (&self.url[Position::BeforeHost..Position::AfterPort], self.url.path().trim_end_matches('/'));
+        let (host, folder) = (
+            &self.url[Position::BeforeHost..Position::AfterPort],
+            self.url.path().trim_end_matches('/'),
+        );
         let mut names: Vec<_> = permit.headers.iter().map(|(name, _)| *name).collect();
         names.push("host");
         let names = names.join(";");
@@ -110,7 +153,10 @@ impl Bucket {
             ("X-Amz-SignedHeaders", &names),
         ];
         query.extend(permit.query);
-        let query: Vec<_> = query.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
+        let query: Vec<_> = query
+            .iter()
+            .map(|(name, value)| format!("{name}={}", encode(value)))
+            .collect();
         let query = query.join("&");
         let mut request = format!("{}\n{folder}/{}\n{query}\n", permit.method, permit.path);
         for (name, value) in permit.headers {
@@ -149,8 +195,13 @@ mod tests {
             )
                 .into(),
         };
-        let permit =
-            SignedRequest { method: "GET", path: "test.txt", seconds: 86_400, headers: &[], query: &[] };
+        let permit = SignedRequest {
+            method: "GET",
+            path: "test.txt",
+            seconds: 86_400,
+            headers: &[],
+            query: &[],
+        };
         let url = bucket.sign(&permit, Timestamp(1_369_353_600_000));
         assert_eq!(
             url,

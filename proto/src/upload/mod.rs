@@ -102,46 +102,88 @@ pub struct UploadSlot {
 
 impl Upload {
     /// Makes a slot. `unique` differs between any two slots.
-    pub fn slot(&self, name: &str, request: &UploadRequest, unique: &str, now: Timestamp) -> UploadSlot {
+    pub fn slot(
+        &self,
+        name: &str,
+        request: &UploadRequest,
+        unique: &str,
+        now: Timestamp,
+    ) -> UploadSlot {
         let mut id = Hash::Sha256.hmac(&self.secret.current(), format!("id\n{unique}").as_bytes());
         id.truncate(ID_BYTES);
         let name = file_name(name, request.media_type.as_deref());
-        let location = FileLocation { day: day(now), id: URL_SAFE_NO_PAD.encode(id), name };
+        let location = FileLocation {
+            day: day(now),
+            id: URL_SAFE_NO_PAD.encode(id),
+            name,
+        };
         let get = format!("{}/{}", self.url, location.path());
         let put = match &self.bucket {
             Some(bucket) => bucket.upload_url(&location, request, SLOT_SECONDS, now),
-            None => format!("{get}?{}", self.signed_query(&location, request, now.0 / 1_000 + SLOT_SECONDS)),
+            None => format!(
+                "{get}?{}",
+                self.signed_query(&location, request, now.0 / 1_000 + SLOT_SECONDS)
+            ),
         };
         UploadSlot { put, get, location }
     }
 
     /// The upload that the server has agreed to, from the query of the upload's address. `None`: the signature is
     /// invalid, or the slot has expired.
-    pub fn verify_slot(&self, location: &FileLocation, query: &str, now: Timestamp) -> Option<UploadRequest> {
+    pub fn verify_slot(
+        &self,
+        location: &FileLocation,
+        query: &str,
+        now: Timestamp,
+    ) -> Option<UploadRequest> {
         let field = |name: &str| {
             let mut fields = query.split('&').filter_map(|field| field.split_once('='));
-            fields.find(|(key, _)| *key == name).and_then(|(_, value)| decode(value))
+            fields
+                .find(|(key, _)| *key == name)
+                .and_then(|(_, value)| decode(value))
         };
         let until: u64 = field("until")?.parse().ok()?;
         let media_type = field("type").filter(|media_type| !media_type.is_empty());
-        let request = UploadRequest { bytes: field("bytes")?.parse().ok()?, media_type };
+        let request = UploadRequest {
+            bytes: field("bytes")?.parse().ok()?,
+            media_type,
+        };
         let presented = field("signature")?;
         let is_signed = self.secret.accepted().iter().any(|key| {
-            Self::signature(key, location, &request, until).as_bytes().ct_eq(presented.as_bytes()).into()
+            Self::signature(key, location, &request, until)
+                .as_bytes()
+                .ct_eq(presented.as_bytes())
+                .into()
         });
         (is_signed && now.0 / 1_000 <= until).then_some(request)
     }
 
     /// The query of an address for an upload.
     fn signed_query(&self, location: &FileLocation, request: &UploadRequest, until: u64) -> String {
-        let media_type = request.media_type.as_deref().map(encode).unwrap_or_default();
+        let media_type = request
+            .media_type
+            .as_deref()
+            .map(encode)
+            .unwrap_or_default();
         let signature = Self::signature(&self.secret.current(), location, request, until);
-        format!("bytes={}&type={media_type}&until={until}&signature={signature}", request.bytes)
+        format!(
+            "bytes={}&type={media_type}&until={until}&signature={signature}",
+            request.bytes
+        )
     }
 
-    fn signature(key: &[u8], location: &FileLocation, request: &UploadRequest, until: u64) -> String {
+    fn signature(
+        key: &[u8],
+        location: &FileLocation,
+        request: &UploadRequest,
+        until: u64,
+    ) -> String {
         let media_type = request.media_type.as_deref().unwrap_or_default();
-        let terms = format!("put\n{}\n{}\n{until}\n{media_type}", location.path(), request.bytes);
+        let terms = format!(
+            "put\n{}\n{}\n{until}\n{media_type}",
+            location.path(),
+            request.bytes
+        );
         URL_SAFE_NO_PAD.encode(Hash::Sha256.hmac(key, terms.as_bytes()))
     }
 
@@ -154,9 +196,18 @@ impl Upload {
 impl FileLocation {
     /// Reads the parts of an address; `None` if no slot has such an address.
     pub fn new(day: &str, id: &str, name: &str) -> Option<Self> {
-        let is_id = URL_SAFE_NO_PAD.decode(id).is_ok_and(|id| id.len() == ID_BYTES);
-        let day = day.parse().ok().filter(|number: &u64| number.to_string() == day)?;
-        (is_id && file_name(name, None) == name).then(|| Self { day, id: id.into(), name: name.into() })
+        let is_id = URL_SAFE_NO_PAD
+            .decode(id)
+            .is_ok_and(|id| id.len() == ID_BYTES);
+        let day = day
+            .parse()
+            .ok()
+            .filter(|number: &u64| number.to_string() == day)?;
+        (is_id && file_name(name, None) == name).then(|| Self {
+            day,
+            id: id.into(),
+            name: name.into(),
+        })
     }
 
     /// The location of a file that another server offered at `…/RANDOM/NAME`. The path is not percent-encoded.
@@ -164,9 +215,16 @@ impl FileLocation {
     /// Operators choose the beginning of such paths, so only the last two segments count.
     pub fn imported(path: &str) -> Option<Self> {
         let mut segments = path.rsplit('/');
-        let (name, random) = (segments.next()?, segments.next().filter(|random| !random.is_empty())?);
+        let (name, random) = (
+            segments.next()?,
+            segments.next().filter(|random| !random.is_empty())?,
+        );
         let id = URL_SAFE_NO_PAD.encode(&Hash::Sha256.digest(random.as_bytes())[..ID_BYTES]);
-        Some(Self { day: IMPORTED_DAY, id, name: file_name(name, None) })
+        Some(Self {
+            day: IMPORTED_DAY,
+            id,
+            name: file_name(name, None),
+        })
     }
 
     /// Reads the result of [`FileLocation::path`].
@@ -210,8 +268,16 @@ impl FileLocation {
 impl UploadRequest {
     /// Whether this `Content-Type` matches the requested type. Parameters of the type are ignored.
     pub fn matches_type(&self, content_type: Option<&str>) -> bool {
-        let essence = |kind: &str| kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-        let Some(media_type) = &self.media_type else { return true };
+        let essence = |kind: &str| {
+            kind.split(';')
+                .next()
+                .unwrap_or_default()
+                .trim()
+                .to_ascii_lowercase()
+        };
+        let Some(media_type) = &self.media_type else {
+            return true;
+        };
         content_type.is_some_and(|content_type| essence(content_type) == essence(media_type))
     }
 }
@@ -234,7 +300,10 @@ fn file_name(name: &str, media_type: Option<&str>) -> String {
     }
     if name.len() > NAME_BYTES_MAX {
         // The extension stays, because clients recognise pictures by it.
-        let dot = name.rfind('.').filter(|dot| name.len() - dot <= EXTENSION_BYTES_MAX).unwrap_or(name.len());
+        let dot = name
+            .rfind('.')
+            .filter(|dot| name.len() - dot <= EXTENSION_BYTES_MAX)
+            .unwrap_or(name.len());
         let extension = name.split_off(dot);
         name.truncate(name.floor_char_boundary(NAME_BYTES_MAX - extension.len()));
         name.push_str(&extension);
@@ -244,5 +313,8 @@ fn file_name(name: &str, media_type: Option<&str>) -> String {
 
 fn media_type_of(name: &str) -> Option<&'static str> {
     let (_, extension) = name.rsplit_once('.')?;
-    MEDIA.iter().find(|(known, _)| known.eq_ignore_ascii_case(extension)).map(|(_, media_type)| *media_type)
+    MEDIA
+        .iter()
+        .find(|(known, _)| known.eq_ignore_ascii_case(extension))
+        .map(|(_, media_type)| *media_type)
 }

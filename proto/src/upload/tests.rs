@@ -15,31 +15,62 @@ fn upload() -> Upload {
 }
 
 fn wanted(media_type: &str) -> UploadRequest {
-    UploadRequest { bytes: 23_456, media_type: Some(media_type.into()) }
+    UploadRequest {
+        bytes: 23_456,
+        media_type: Some(media_type.into()),
+    }
 }
 
 /// The place and the query of an address.
 fn parts(url: &str) -> (FileLocation, &str) {
     let (path, query) = url.split_once('?').unwrap_or((url, ""));
-    let parts: Vec<_> = path.strip_prefix("https://files.capulet.lit/upload/").unwrap().split('/').collect();
-    (FileLocation::new(parts[0], parts[1], &decode(parts[2]).unwrap()).unwrap(), query)
+    let parts: Vec<_> = path
+        .strip_prefix("https://files.capulet.lit/upload/")
+        .unwrap()
+        .split('/')
+        .collect();
+    (
+        FileLocation::new(parts[0], parts[1], &decode(parts[2]).unwrap()).unwrap(),
+        query,
+    )
 }
 
 #[test]
 fn any_node_verifies_a_slot_and_refuses_a_changed_one() {
     let upload = upload();
     let slot = upload.slot("très cool.jpg", &wanted("image/jpeg"), "1", NOW);
-    assert!(slot.get.ends_with("/tr%C3%A8s%20cool.jpg") && slot.put.starts_with(&slot.get), "{slot:?}");
+    assert!(
+        slot.get.ends_with("/tr%C3%A8s%20cool.jpg") && slot.put.starts_with(&slot.get),
+        "{slot:?}"
+    );
     let (location, query) = parts(&slot.put);
-    assert_eq!(upload.verify_slot(&location, query, NOW), Some(wanted("image/jpeg")));
+    assert_eq!(
+        upload.verify_slot(&location, query, NOW),
+        Some(wanted("image/jpeg"))
+    );
     // Some HTTP libraries write a query again.
-    assert!(upload.verify_slot(&location, &query.replace("%2F", "/"), NOW).is_some());
-    for (from, to) in
-        [("23456", "23457"), ("jpeg", "png"), ("until=", "until=9"), ("signature=", "signature=x")]
-    {
-        assert_eq!(upload.verify_slot(&location, &query.replace(from, to), NOW), None, "{from}");
+    assert!(
+        upload
+            .verify_slot(&location, &query.replace("%2F", "/"), NOW)
+            .is_some()
+    );
+    for (from, to) in [
+        ("23456", "23457"),
+        ("jpeg", "png"),
+        ("until=", "until=9"),
+        ("signature=", "signature=x"),
+    ] {
+        assert_eq!(
+            upload.verify_slot(&location, &query.replace(from, to), NOW),
+            None,
+            "{from}"
+        );
     }
-    let (other, _) = parts(&upload.slot("très cool.jpg", &wanted("image/jpeg"), "2", NOW).get);
+    let (other, _) = parts(
+        &upload
+            .slot("très cool.jpg", &wanted("image/jpeg"), "2", NOW)
+            .get,
+    );
     assert_eq!(upload.verify_slot(&other, query, NOW), None);
     assert_eq!(
         upload.verify_slot(&location, query, Timestamp(NOW.0 + 301_000)),
@@ -54,7 +85,13 @@ fn the_type_of_an_upload_may_have_parameters() {
     assert!(wanted("image/jpeg").matches_type(Some("Image/JPEG; q=1")));
     assert!(!wanted("image/jpeg").matches_type(Some("text/html")));
     assert!(!wanted("image/jpeg").matches_type(None));
-    assert!(UploadRequest { bytes: 1, media_type: None }.matches_type(Some("text/html")));
+    assert!(
+        UploadRequest {
+            bytes: 1,
+            media_type: None
+        }
+        .matches_type(Some("text/html"))
+    );
 }
 
 #[test]
@@ -74,7 +111,10 @@ fn names_of_files_are_harmless_and_keep_their_ending() {
         assert_eq!(file_name(&found, None), found, "the address is valid");
     }
     let long = file_name(&format!("{}.jpg", "è".repeat(300)), None);
-    assert!(long.len() <= NAME_BYTES_MAX && long.ends_with("è.jpg"), "{long}");
+    assert!(
+        long.len() <= NAME_BYTES_MAX && long.ends_with("è.jpg"),
+        "{long}"
+    );
     assert_eq!(file_name(&long, None), long);
 }
 
@@ -103,7 +143,10 @@ fn an_upload_to_a_bucket_is_bound_to_its_length_and_type() {
         region: "garage".into(),
         access_key: ("id".to_owned(), "secret".to_owned()).into(),
     };
-    let upload = Upload { bucket: Some(bucket.clone()), ..upload() };
+    let upload = Upload {
+        bucket: Some(bucket.clone()),
+        ..upload()
+    };
     let slot = upload.slot("a è.html", &wanted("text/html"), "1", NOW);
     // As botocore signs it.
     assert_eq!(
@@ -115,5 +158,8 @@ fn an_upload_to_a_bucket_is_bound_to_its_length_and_type() {
     );
     let (location, _) = parts(&slot.get);
     let get = bucket.download_url("GET", &location, NOW);
-    assert!(get.contains("response-content-disposition=attachment"), "{get}");
+    assert!(
+        get.contains("response-content-disposition=attachment"),
+        "{get}"
+    );
 }

@@ -57,7 +57,10 @@ pub fn all() -> impl Iterator<Item = &'static Table> + Clone {
 
 /// The table with this name.
 pub fn find(name: &str) -> Option<&'static Table> {
-    TABLES.binary_search_by_key(&name, |table| table.name).ok().map(|at| TABLES[at])
+    TABLES
+        .binary_search_by_key(&name, |table| table.name)
+        .ok()
+        .map(|at| TABLES[at])
 }
 
 /// Whether the table with this name has a flag. An unknown table has none.
@@ -68,7 +71,8 @@ pub fn has_flag(name: &str, flag: Flag) -> bool {
 static TABLES: LazyLock<Vec<&Table>> = LazyLock::new(|| {
     let mut all: Vec<_> = inventory::iter::<Entry>().map(|entry| entry.0).collect();
     all.sort_by_key(|table| table.name);
-    all.windows(2).for_each(|pair| assert_ne!(pair[0].name, pair[1].name, "two tables have one name"));
+    all.windows(2)
+        .for_each(|pair| assert_ne!(pair[0].name, pair[1].name, "two tables have one name"));
     all
 });
 
@@ -195,9 +199,18 @@ impl Table {
     pub fn report_damage(&self, owner: &str, field: &str) -> StoreError {
         /// After so many lines for a table, the intervals between lines double.
         const LOGGED_MAX: u64 = 64;
-        let (table, count) = (self.name, self.damaged_reads.fetch_add(1, Ordering::Relaxed) + 1);
+        let (table, count) = (
+            self.name,
+            self.damaged_reads.fetch_add(1, Ordering::Relaxed) + 1,
+        );
         if count <= LOGGED_MAX || count.is_power_of_two() {
-            tracing::error!(table, owner, field, count, "a stored value is damaged; repair or delete it");
+            tracing::error!(
+                table,
+                owner,
+                field,
+                count,
+                "a stored value is damaged; repair or delete it"
+            );
         }
         StoreError::Damaged(table)
     }

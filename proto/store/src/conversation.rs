@@ -21,7 +21,8 @@ pub fn between(owner: &str, from: &str, to: &str) -> u32 {
 /// The number of the conversation that an entry in the archive of `owner` belongs to. Messages to oneself are a conversation with
 /// one's own address.
 pub(crate) fn of_entry(owner: &str, xml: &[u8]) -> u32 {
-    let [from, to] = ["from", "to"].map(|name| attribute(xml, name).unwrap_or(Cow::Borrowed(owner)));
+    let [from, to] =
+        ["from", "to"].map(|name| attribute(xml, name).unwrap_or(Cow::Borrowed(owner)));
     let bare = |address| str::split(address, '/').next().unwrap_or_default();
     between(owner, bare(&from), bare(&to))
 }
@@ -35,8 +36,19 @@ pub fn attribute<'a>(xml: &'a [u8], name: &str) -> Option<Cow<'a, str>> {
     if !value.contains('&') {
         return Some(value.into());
     }
-    let entities = [("&lt;", "<"), ("&gt;", ">"), ("&apos;", "'"), ("&quot;", "\""), ("&amp;", "&")];
-    Some(entities.iter().fold(value.to_owned(), |text, (from, to)| text.replace(from, to)).into())
+    let entities = [
+        ("&lt;", "<"),
+        ("&gt;", ">"),
+        ("&apos;", "'"),
+        ("&quot;", "\""),
+        ("&amp;", "&"),
+    ];
+    Some(
+        entities
+            .iter()
+            .fold(value.to_owned(), |text, (from, to)| text.replace(from, to))
+            .into(),
+    )
 }
 
 #[cfg(test)]
@@ -46,7 +58,10 @@ mod tests {
     #[test]
     fn both_directions_are_one_conversation_whatever_the_resources_are() {
         let of = |head: &str| {
-            of_entry("romeo@x", format!("<message {head}><body>to='a@b'</body></message>").as_bytes())
+            of_entry(
+                "romeo@x",
+                format!("<message {head}><body>to='a@b'</body></message>").as_bytes(),
+            )
         };
         let juliet = with("juliet@x");
         assert_eq!(juliet, 0xb95f_4299);
@@ -54,7 +69,10 @@ mod tests {
         assert_eq!(of(" to='juliet@x' from='romeo@x/garden'"), juliet);
         assert_eq!(of(" from='juliet@x'"), juliet);
         assert_eq!(of(" to='romeo@x' from='romeo@x/garden'"), with("romeo@x"));
-        assert_eq!(of(" to='d&apos;artagnan@x' from='romeo@x/garden'"), with("d'artagnan@x"));
+        assert_eq!(
+            of(" to='d&apos;artagnan@x' from='romeo@x/garden'"),
+            with("d'artagnan@x")
+        );
         assert_eq!(of(""), with("romeo@x"));
     }
 }

@@ -37,7 +37,9 @@ pub struct Key {
 const UNKNOWN_COLLECTIONS_MAX: usize = 256;
 
 /// Reads the name of a collection. An unknown name is interned, because writes from newer versions must still be executed.
-fn deserialize_collection<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Collection, D::Error> {
+fn deserialize_collection<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Collection, D::Error> {
     static NEWER: Mutex<Vec<Collection>> = Mutex::new(Vec::new());
     let name = String::deserialize(deserializer)?;
     if let Some(known) = catalogue::find(&name) {
@@ -57,7 +59,10 @@ fn deserialize_collection<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
 impl Key {
     /// The key of the record that `owner` has in this collection.
     pub fn new(collection: Collection, owner: impl Into<Box<str>>) -> Self {
-        Self { collection, owner: owner.into() }
+        Self {
+            collection,
+            owner: owner.into(),
+        }
     }
 
     /// The tag of an entry of this log. A store finds the entries with one tag without reading the others. Only archives of accounts
@@ -151,12 +156,14 @@ pub struct Size {
 impl Size {
     /// The size of these entries, in rising order of id. Each is an id and the bytes of its value.
     pub fn of(entries: impl IntoIterator<Item = (u64, usize)>) -> Self {
-        entries.into_iter().fold(Self::default(), |size, (id, bytes)| Self {
-            entries: size.entries + 1,
-            bytes: size.bytes + bytes as u64,
-            first: if size.entries == 0 { id } else { size.first },
-            last: id,
-        })
+        entries
+            .into_iter()
+            .fold(Self::default(), |size, (id, bytes)| Self {
+                entries: size.entries + 1,
+                bytes: size.bytes + bytes as u64,
+                first: if size.entries == 0 { id } else { size.first },
+                last: id,
+            })
     }
 
     /// Adds the size of later entries.
@@ -164,7 +171,11 @@ impl Size {
         *self = Self {
             entries: self.entries + later.entries,
             bytes: self.bytes + later.bytes,
-            first: if self.entries == 0 { later.first } else { self.first },
+            first: if self.entries == 0 {
+                later.first
+            } else {
+                self.first
+            },
             last: self.last.max(later.last),
         };
     }
@@ -190,7 +201,10 @@ impl FieldRange {
     /// The lower bound of the names, and their upper bound, which is excluded.
     pub fn bounds(&self, is_backwards: bool) -> (Bound<&str>, String) {
         // No name contains U+10FFFF, so this bound sorts after all names with the prefix.
-        let (start, end) = (Bound::Included(self.prefix.as_str()), format!("{}\u{10ffff}", self.prefix));
+        let (start, end) = (
+            Bound::Included(self.prefix.as_str()),
+            format!("{}\u{10ffff}", self.prefix),
+        );
         match (self.after.is_empty(), is_backwards) {
             (false, true) => (start, end.min(self.after.clone())),
             (false, false) if self.after >= self.prefix => (Bound::Excluded(&self.after), end),
@@ -233,7 +247,11 @@ pub enum Reply {
 impl Reply {
     /// The value of a document or a field, if it exists.
     pub fn document(&self) -> Option<&[u8]> {
-        if let Self::Document(value) = self { value.as_deref() } else { None }
+        if let Self::Document(value) = self {
+            value.as_deref()
+        } else {
+            None
+        }
     }
 }
 
@@ -276,7 +294,11 @@ pub struct Swap {
 impl Write {
     /// A compare-and-set: see [`Swap`].
     pub fn swap(key: Key, expected: Option<Vec<u8>>, value: Vec<u8>) -> Self {
-        Self::Swap(Box::new(Swap { key, expected, value }))
+        Self::Swap(Box::new(Swap {
+            key,
+            expected,
+            value,
+        }))
     }
 
     /// Whether this is a [`Write::Require`].

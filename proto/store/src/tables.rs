@@ -36,11 +36,17 @@ pub struct Select<T, Q = Query> {
 impl<T: 'static, Q> Select<T, Q> {
     /// Joins a query and its decoder.
     pub fn new(query: Q, decode: impl FnOnce(Reply) -> Result<T> + Send + Sync + 'static) -> Self {
-        Self { query, decode: Box::new(decode) }
+        Self {
+            query,
+            decode: Box::new(decode),
+        }
     }
 
     /// Converts the result.
-    pub fn map<U: 'static>(self, convert: impl FnOnce(T) -> U + Send + Sync + 'static) -> Select<U, Q> {
+    pub fn map<U: 'static>(
+        self,
+        convert: impl FnOnce(T) -> U + Send + Sync + 'static,
+    ) -> Select<U, Q> {
         let decode = self.decode;
         Select::new(self.query, |reply| decode(reply).map(convert))
     }
@@ -86,24 +92,35 @@ pub struct Codec<V> {
 impl<V: Serialize + DeserializeOwned> Codec<V> {
     /// JSON. Maps within the value need keys that are strings or numbers.
     pub const JSON: Self = Self {
-        encode: |value| serde_json::to_vec(value).expect("the keys of stored maps are strings or numbers"),
+        encode: |value| {
+            serde_json::to_vec(value).expect("the keys of stored maps are strings or numbers")
+        },
         decode: |bytes| serde_json::from_slice(&bytes).ok(),
     };
 }
 
 impl Codec<String> {
     /// UTF-8.
-    pub const TEXT: Self = Self { encode: |text| text.clone().into(), decode: |bytes| bytes.try_into().ok() };
+    pub const TEXT: Self = Self {
+        encode: |text| text.clone().into(),
+        decode: |bytes| bytes.try_into().ok(),
+    };
 }
 
 impl Codec<Vec<u8>> {
     /// The bytes themselves.
-    pub const BYTES: Self = Self { encode: Vec::clone, decode: Some };
+    pub const BYTES: Self = Self {
+        encode: Vec::clone,
+        decode: Some,
+    };
 }
 
 impl Codec<()> {
     /// No bytes, for a map that is a set.
-    pub const EMPTY: Self = Self { encode: |()| vec![], decode: |_| Some(()) };
+    pub const EMPTY: Self = Self {
+        encode: |()| vec![],
+        decode: |_| Some(()),
+    };
 }
 
 /// The name of a field of a map. `Display` gives its stored form.
@@ -199,7 +216,12 @@ impl<S, V> Deref for Typed<S, V> {
 impl<S: 'static, V: 'static> Typed<S, V> {
     /// Gives types to a table. A table whose fields have different types has one such value for each type.
     pub const fn new(table: &'static Table, codec: Codec<V>) -> Self {
-        Self { table, encode: codec.encode, decode: codec.decode, shape: PhantomData }
+        Self {
+            table,
+            encode: codec.encode,
+            decode: codec.decode,
+            shape: PhantomData,
+        }
     }
 
     /// The same table with other values.
@@ -236,20 +258,35 @@ impl<S: 'static, V: 'static> Typed<S, V> {
     }
 
     /// Decodes one value. `None`: it is damaged, and the table skips such values.
-    pub fn decode_value(self, owner: &str, field: &dyn Display, bytes: Vec<u8>) -> Result<Option<V>> {
+    pub fn decode_value(
+        self,
+        owner: &str,
+        field: &dyn Display,
+        bytes: Vec<u8>,
+    ) -> Result<Option<V>> {
         (self.decode)(bytes).map_or_else(|| self.on_damage(owner, field), |value| Ok(Some(value)))
     }
 
     fn on_damage<T>(self, owner: &str, field: &dyn Display) -> Result<Option<T>> {
         let error = self.report_damage(owner, &field.to_string());
-        if self.damaged == Damaged::Skip { Ok(None) } else { Err(error) }
+        if self.damaged == Damaged::Skip {
+            Ok(None)
+        } else {
+            Err(error)
+        }
     }
 
     fn decode_one(self, owner: &str, field: &str, reply: Reply) -> Result<Option<V>> {
-        reply.into_document()?.map_or(Ok(None), |bytes| self.decode_value(owner, &field, bytes))
+        reply
+            .into_document()?
+            .map_or(Ok(None), |bytes| self.decode_value(owner, &field, bytes))
     }
 
-    fn select<T: 'static>(self, query: Query, decode: fn(Self, &str, Reply) -> Result<T>) -> Select<T> {
+    fn select<T: 'static>(
+        self,
+        query: Query,
+        decode: fn(Self, &str, Reply) -> Result<T>,
+    ) -> Select<T> {
         let owner = query.key().owner.clone();
         Select::new(query, move |reply| decode(self, &owner, reply))
     }
@@ -293,15 +330,23 @@ impl<V: 'static> Document<V> {
         let mut stored = raw.get(owner).read(store).await?;
         for _ in 0..UPDATES_MAX {
             let old = self.decode(owner, Reply::Document(stored.clone()))?;
-            let Some(new) = change(old.as_ref())? else { return Ok(old) };
+            let Some(new) = change(old.as_ref())? else {
+                return Ok(old);
+            };
             let bytes = (self.encode)(&new);
-            store.write(vec![Write::swap(self.key(owner), stored, bytes.clone())]).await?;
+            store
+                .write(vec![Write::swap(self.key(owner), stored, bytes.clone())])
+                .await?;
             stored = raw.get(owner).read(store).await?;
             if stored == Some(bytes) {
                 return Ok(Some(new));
             }
         }
-        Err(StoreError::Unavailable(format!("other writers keep changing the table {}", self.name)).into())
+        Err(StoreError::Unavailable(format!(
+            "other writers keep changing the table {}",
+            self.name
+        ))
+        .into())
     }
 }
 
@@ -310,7 +355,9 @@ impl<K: Field + ?Sized, V: 'static> Map<K, V> {
     pub fn get(self, owner: impl AsRef<str>, field: &K) -> Select<Option<V>> {
         let (key, field) = (self.key(owner), field.to_string());
         let query = Query::Field(key.clone(), field.clone());
-        Select::new(query, move |reply| self.decode_one(&key.owner, &field, reply))
+        Select::new(query, move |reply| {
+            self.decode_one(&key.owner, &field, reply)
+        })
     }
 
     /// Those of these fields that exist.
@@ -320,7 +367,10 @@ impl<K: Field + ?Sized, V: 'static> Map<K, V> {
         fields: impl IntoIterator<Item = impl Display>,
     ) -> Select<Vec<(K::Owned, V)>> {
         let names = fields.into_iter().map(|field| field.to_string());
-        self.select(Query::Fields(self.key(owner), names.collect()), Self::decode)
+        self.select(
+            Query::Fields(self.key(owner), names.collect()),
+            Self::decode,
+        )
     }
 
     /// All fields.
@@ -347,7 +397,14 @@ impl<K: Field + ?Sized, V: 'static> Map<K, V> {
 
     /// Reads a long map in pages of `limit` fields.
     pub fn pages(self, owner: impl AsRef<str>, limit: usize) -> Pages<K, V> {
-        Pages { map: self, key: self.key(owner), range: FieldRange { limit, ..FieldRange::default() } }
+        Pages {
+            map: self,
+            key: self.key(owner),
+            range: FieldRange {
+                limit,
+                ..FieldRange::default()
+            },
+        }
     }
 
     /// Decodes the reply to [`Query::Map`] or [`Query::Fields`].
@@ -360,7 +417,9 @@ impl<K: Field + ?Sized, V: 'static> Map<K, V> {
                 Damaged::Fail => jid::untrusted(|| K::decode(name)),
                 Damaged::Skip => K::decode(name),
             };
-            let name = name.map(Some).or_else(|name| self.on_damage(owner, &name))?;
+            let name = name
+                .map(Some)
+                .or_else(|name| self.on_damage(owner, &name))?;
             fields.extend(name.zip(value));
         }
         Ok(fields)
@@ -368,7 +427,12 @@ impl<K: Field + ?Sized, V: 'static> Map<K, V> {
 
     /// Decodes the reply to [`Query::Names`] or [`Query::NamesBackwards`].
     pub fn decode_names(self, owner: &str, reply: Reply) -> Result<Vec<K::Owned>> {
-        Ok(self.with(Codec::EMPTY).decode(owner, reply)?.into_iter().map(|(name, ())| name).collect())
+        Ok(self
+            .with(Codec::EMPTY)
+            .decode(owner, reply)?
+            .into_iter()
+            .map(|(name, ())| name)
+            .collect())
     }
 
     /// Sets a field.
@@ -383,7 +447,10 @@ impl<K: Field + ?Sized, V: 'static> Map<K, V> {
 
     /// Sets a field, or removes it if there is no value.
     pub fn set_or_remove(self, owner: impl AsRef<str>, field: &K, value: Option<&V>) -> Write {
-        value.map_or_else(|| self.remove(&owner, field), |value| self.set(&owner, field, value))
+        value.map_or_else(
+            || self.remove(&owner, field),
+            |value| self.set(&owner, field, value),
+        )
     }
 }
 
@@ -408,27 +475,46 @@ impl<K: Field + ?Sized, V: 'static> Pages<K, V> {
     }
 
     /// The fields of the next page.
-    pub async fn next(&mut self, store: &(impl Store + ?Sized)) -> Result<Option<Vec<(K::Owned, V)>>> {
-        let Some(page) = self.advance(store).await? else { return Ok(None) };
-        let fields = self.map.get_many(&self.key.owner, page.into_iter().map(|(name, _)| name));
+    pub async fn next(
+        &mut self,
+        store: &(impl Store + ?Sized),
+    ) -> Result<Option<Vec<(K::Owned, V)>>> {
+        let Some(page) = self.advance(store).await? else {
+            return Ok(None);
+        };
+        let fields = self
+            .map
+            .get_many(&self.key.owner, page.into_iter().map(|(name, _)| name));
         fields.read(store).await.map(Some)
     }
 
     /// The names of the next page.
-    pub async fn next_names(&mut self, store: &(impl Store + ?Sized)) -> Result<Option<Vec<K::Owned>>> {
+    pub async fn next_names(
+        &mut self,
+        store: &(impl Store + ?Sized),
+    ) -> Result<Option<Vec<K::Owned>>> {
         let page = self.advance(store).await?;
-        page.map(|page| self.map.decode_names(&self.key.owner, Reply::Map(page))).transpose()
+        page.map(|page| self.map.decode_names(&self.key.owner, Reply::Map(page)))
+            .transpose()
     }
 
-    async fn advance(&mut self, store: &(impl Store + ?Sized)) -> Result<Option<Vec<(String, Vec<u8>)>>> {
+    async fn advance(
+        &mut self,
+        store: &(impl Store + ?Sized),
+    ) -> Result<Option<Vec<(String, Vec<u8>)>>> {
         if self.range.limit == 0 {
             return Ok(None);
         }
-        let page = store.query(Query::Names(self.key.clone(), self.range.clone())).await?.into_map()?;
+        let page = store
+            .query(Query::Names(self.key.clone(), self.range.clone()))
+            .await?
+            .into_map()?;
         if page.len() < self.range.limit {
             self.range.limit = 0;
         }
-        let Some((last, _)) = page.last() else { return Ok(None) };
+        let Some((last, _)) = page.last() else {
+            return Ok(None);
+        };
         self.range.after.clone_from(last);
         Ok(Some(page))
     }
@@ -446,7 +532,12 @@ impl<V: 'static> Log<V> {
     }
 
     /// Some entries that can match a search: see [`Query::Search`].
-    pub fn search(self, owner: impl AsRef<str>, page: Page, search: Arc<Search>) -> Select<Vec<(u64, V)>> {
+    pub fn search(
+        self,
+        owner: impl AsRef<str>,
+        page: Page,
+        search: Arc<Search>,
+    ) -> Select<Vec<(u64, V)>> {
         self.select(Query::Search(self.key(owner), page, search), Self::decode)
     }
 
@@ -457,8 +548,17 @@ impl<V: 'static> Log<V> {
 
     /// Decodes the reply to [`Query::Page`], [`Query::Tagged`] or [`Query::Search`].
     pub fn decode(self, owner: &str, reply: Reply) -> Result<Vec<(u64, V)>> {
-        let decode = |(id, bytes)| Ok(self.decode_value(owner, &id, bytes)?.map(|value| (id, value)));
-        reply.into_page()?.into_iter().map(decode).filter_map(Result::transpose).collect()
+        let decode = |(id, bytes)| {
+            Ok(self
+                .decode_value(owner, &id, bytes)?
+                .map(|value| (id, value)))
+        };
+        reply
+            .into_page()?
+            .into_iter()
+            .map(decode)
+            .filter_map(Result::transpose)
+            .collect()
     }
 
     /// Adds an entry.
@@ -492,8 +592,9 @@ mod tests {
 
     #[test]
     fn a_damaged_name_or_value_is_counted_and_fails_unless_the_table_skips_it() {
-        let ban =
-            |name: &str, value: &str| BANS.decode("room", Reply::Map(vec![(name.into(), value.into())]));
+        let ban = |name: &str, value: &str| {
+            BANS.decode("room", Reply::Map(vec![(name.into(), value.into())]))
+        };
         assert_eq!(ban("a@b", "1").unwrap()[0].1, 1);
         assert_eq!(ban("a@b", "{"), Err(StoreError::Damaged("bans")));
         assert_eq!(ban("a@@b", "1"), Err(StoreError::Damaged("bans")));
@@ -501,7 +602,8 @@ mod tests {
             NOTES.decode("a@b", Reply::Page(vec![(1, "{".into()), (2, "7".into())])),
             Ok(vec![(2, 7)])
         );
-        let counts = crate::catalogue::all().map(|table| table.damaged_reads.load(Ordering::Relaxed));
+        let counts =
+            crate::catalogue::all().map(|table| table.damaged_reads.load(Ordering::Relaxed));
         assert_eq!(counts.collect::<Vec<_>>(), [2, 1]);
     }
 }

@@ -45,7 +45,11 @@ pub const NEXT: u8 = 12;
 pub const OLDEST: u8 = 11;
 
 /// The version of the records that this build writes. It also reads and writes the one before, from [`OLDEST`] on.
-pub const VERSION: u8 = if cfg!(feature = "next-version") { NEXT } else { NEXT - 1 };
+pub const VERSION: u8 = if cfg!(feature = "next-version") {
+    NEXT
+} else {
+    NEXT - 1
+};
 
 thread_local! {
     static CURRENT_VERSION: Cell<u8> = const { Cell::new(VERSION) };
@@ -81,7 +85,10 @@ impl<const N: u8> Since<N> {
     ///
     /// # Errors
     /// The value cannot be written.
-    pub fn serialize<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<T: Serialize, S: Serializer>(
+        value: &T,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         match serializer.is_human_readable() || version() >= N {
             true => value.serialize(serializer),
             false => serializer.serialize_unit(),
@@ -112,7 +119,10 @@ impl<const N: u8> VariantSince<N> {
     ///
     /// # Errors
     /// The reader is older and does not know the variant.
-    pub fn serialize<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<T: Serialize, S: Serializer>(
+        value: &T,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         match version() >= N {
             true => value.serialize(serializer),
             false => Err(S::Error::custom("the reader is older than this variant")),

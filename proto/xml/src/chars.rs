@@ -42,7 +42,11 @@ pub(super) fn check(bytes: &[u8]) -> Result<usize, StreamError> {
         return Err(not_well_formed("illegal character"));
     }
     // U+FFFE and U+FFFF.
-    if bytes.contains(&0xef) && bytes.windows(3).any(|three| matches!(three, [0xef, 0xbf, 0xbe | 0xbf])) {
+    if bytes.contains(&0xef)
+        && bytes
+            .windows(3)
+            .any(|three| matches!(three, [0xef, 0xbf, 0xbe | 0xbf]))
+    {
         return Err(not_well_formed("illegal character"));
     }
     if !is_utf8 {
@@ -93,7 +97,9 @@ pub(super) fn name_len(text: &str) -> usize {
         Some((_, c)) if is_name_start(c) => {}
         _ => return 0,
     }
-    chars.find(|(_, c)| !is_name(*c)).map_or(text.len(), |(at, _)| at)
+    chars
+        .find(|(_, c)| !is_name(*c))
+        .map_or(text.len(), |(at, _)| at)
 }
 
 /// Reads the reference at the start of `text`. Returns the character and the length of the reference.
@@ -104,12 +110,23 @@ pub(super) fn reference(text: &str) -> Result<(char, usize), StreamError> {
     let bad = || not_well_formed("not a reference");
     let rest = text.strip_prefix('&').ok_or_else(bad)?;
     if let Some(number) = rest.strip_prefix('#') {
-        let digits = number.find(';').filter(|len| *len <= 16).map(|len| &number[..len]).ok_or_else(bad)?;
-        let (digits, radix) = digits.strip_prefix('x').map_or((digits, 10), |hex| (hex, 16));
+        let digits = number
+            .find(';')
+            .filter(|len| *len <= 16)
+            .map(|len| &number[..len])
+            .ok_or_else(bad)?;
+        let (digits, radix) = digits
+            .strip_prefix('x')
+            .map_or((digits, 10), |hex| (hex, 16));
         // `from_str_radix` would accept a sign.
         let all_digits = !digits.is_empty() && digits.chars().all(|c| c.is_digit(radix));
-        let value = u32::from_str_radix(digits, radix).ok().filter(|_| all_digits);
-        let c = value.and_then(char::from_u32).filter(|c| is_char(*c)).ok_or_else(bad)?;
+        let value = u32::from_str_radix(digits, radix)
+            .ok()
+            .filter(|_| all_digits);
+        let c = value
+            .and_then(char::from_u32)
+            .filter(|c| is_char(*c))
+            .ok_or_else(bad)?;
         return Ok((c, 1 + number.find(';').map_or(0, |len| len + 2)));
     }
     let name = &rest[..name_len(rest)];
@@ -148,7 +165,11 @@ pub(super) fn check_text(text: &str) -> Result<(), StreamError> {
 
 /// Normalises line ends (XML 1.0 §2.11).
 pub(super) fn normalize_line_ends(raw: &str) -> Cow<'_, str> {
-    if raw.contains('\r') { raw.replace("\r\n", "\n").replace('\r', "\n").into() } else { raw.into() }
+    if raw.contains('\r') {
+        raw.replace("\r\n", "\n").replace('\r', "\n").into()
+    } else {
+        raw.into()
+    }
 }
 
 /// The characters of a text between tags.
@@ -170,7 +191,10 @@ pub(super) fn text(mut raw: &str) -> Result<String, StreamError> {
 ///
 /// # Errors As [`reference()`].
 pub(super) fn value(raw: &str) -> Result<Cow<'_, str>, StreamError> {
-    if !raw.bytes().any(|byte| matches!(byte, b'&' | b'\t' | b'\n' | b'\r')) {
+    if !raw
+        .bytes()
+        .any(|byte| matches!(byte, b'&' | b'\t' | b'\n' | b'\r'))
+    {
         return Ok(Cow::Borrowed(raw));
     }
     let mut value = String::with_capacity(raw.len());

@@ -125,12 +125,26 @@ pub(super) struct Root {
 impl ElementParser {
     /// Prepares the parser for the next child of a stream.
     pub(super) fn reset(&mut self) {
-        let (open, scopes) = (std::mem::take(&mut self.open), std::mem::take(&mut self.scopes));
-        let (own, of_root) =
-            (std::mem::take(&mut self.attributes), std::mem::take(&mut self.root.attributes));
-        let root = Root { attributes: emptied(of_root), ..Root::default() };
+        let (open, scopes) = (
+            std::mem::take(&mut self.open),
+            std::mem::take(&mut self.scopes),
+        );
+        let (own, of_root) = (
+            std::mem::take(&mut self.attributes),
+            std::mem::take(&mut self.root.attributes),
+        );
+        let root = Root {
+            attributes: emptied(of_root),
+            ..Root::default()
+        };
         let (open, scopes, attributes) = (emptied(open), emptied(scopes), emptied(own));
-        *self = Self { open, scopes, attributes, root, ..Self::default() };
+        *self = Self {
+            open,
+            scopes,
+            attributes,
+            root,
+            ..Self::default()
+        };
     }
 
     /// Continues with the input, and returns the end of the element once it is complete. `bytes` start with the first
@@ -166,17 +180,29 @@ impl ElementParser {
             self.close();
             return Ok(Some(Token::End));
         }
-        let Some((kind, end)) = self.search.token(bytes, self.at)? else { return Ok(None) };
-        let span = Span { start: self.at, end };
+        let Some((kind, end)) = self.search.token(bytes, self.at)? else {
+            return Ok(None);
+        };
+        let span = Span {
+            start: self.at,
+            end,
+        };
         self.at = end;
         if self.open.is_empty() && kind != Kind::Start {
-            return Err(StreamError::with_text(StreamCondition::BadFormat, "text between stanzas"));
+            return Err(StreamError::with_text(
+                StreamCondition::BadFormat,
+                "text between stanzas",
+            ));
         }
         Ok(Some(match kind {
             Kind::Start => Token::Start(self.start(bytes, span, outer, bounds)?),
             Kind::End => {
                 let name = token::end_tag(bytes, span)?;
-                if self.open.last().is_none_or(|open| open.name.whole().raw(bytes) != name) {
+                if self
+                    .open
+                    .last()
+                    .is_none_or(|open| open.name.whole().raw(bytes) != name)
+                {
                     return Err(not_well_formed("an end tag without its start tag"));
                 }
                 self.content_end = span.start;
@@ -190,14 +216,21 @@ impl ElementParser {
             }
             Kind::Cdata => {
                 self.cost.text();
-                Token::Cdata(Span { start: span.start + "<![CDATA[".len(), end: end - "]]>".len() })
+                Token::Cdata(Span {
+                    start: span.start + "<![CDATA[".len(),
+                    end: end - "]]>".len(),
+                })
             }
         }))
     }
 
     /// The attributes of the start tag that was just read.
     pub(super) fn attributes(&self) -> &[Attribute] {
-        if self.open.len() == 1 { &self.root.attributes } else { &self.attributes }
+        if self.open.len() == 1 {
+            &self.root.attributes
+        } else {
+            &self.attributes
+        }
     }
 
     /// Reads only the start tag, for a stream header, and returns its end.
@@ -208,11 +241,18 @@ impl ElementParser {
         bytes: &[u8],
         bounds: &Bounds,
     ) -> Result<Option<usize>, StreamError> {
-        let Some((kind, end)) = self.search.token(bytes, 0)? else { return Ok(None) };
+        let Some((kind, end)) = self.search.token(bytes, 0)? else {
+            return Ok(None);
+        };
         if kind != Kind::Start {
             return Err(not_well_formed("this is not a stream"));
         }
-        let tag = self.start(bytes, Span { start: 0, end }, &StreamNamespaces::new(), bounds)?;
+        let tag = self.start(
+            bytes,
+            Span { start: 0, end },
+            &StreamNamespaces::new(),
+            bounds,
+        )?;
         self.root.is_empty = tag.is_empty;
         Ok(Some(end))
     }
@@ -229,7 +269,9 @@ impl ElementParser {
         &mut self,
         bytes: &'a [u8],
     ) -> Result<Option<(usize, &'a [u8])>, StreamError> {
-        let Some((_, end)) = self.search.token(bytes, 0)? else { return Ok(None) };
+        let Some((_, end)) = self.search.token(bytes, 0)? else {
+            return Ok(None);
+        };
         Ok(Some((end, token::end_tag(bytes, Span { start: 0, end })?)))
     }
 
@@ -243,9 +285,15 @@ impl ElementParser {
 
     /// Removes the last declaration, also from its hash bucket.
     fn undeclare_last(&mut self) {
-        let Some(scope) = self.scopes.pop() else { return };
+        let Some(scope) = self.scopes.pop() else {
+            return;
+        };
         let index = u16::try_from(self.scopes.len()).unwrap_or(NONE);
-        if let Some(newest) = self.bucket_heads.iter_mut().find(|newest| **newest == index) {
+        if let Some(newest) = self
+            .bucket_heads
+            .iter_mut()
+            .find(|newest| **newest == index)
+        {
             *newest = scope.previous;
         }
     }
@@ -262,7 +310,10 @@ impl ElementParser {
         }
         let mut attributes = std::mem::take(&mut self.attributes);
         let tag = token::start_tag(bytes, span, &mut attributes, bounds.attributes_max())?;
-        self.open.push(OpenElement { name: tag.name, scopes: self.scopes.len() });
+        self.open.push(OpenElement {
+            name: tag.name,
+            scopes: self.scopes.len(),
+        });
         self.elements += 1;
         for attribute in &attributes {
             self.declare(bytes, attribute, bounds)?;
@@ -272,13 +323,18 @@ impl ElementParser {
         let (ns, used) = name.ok_or_else(|| not_well_formed("a prefix that is not declared"))?;
         let is_client = ns == ns::CLIENT || (self.open.len() == 1 && is_content(ns, outer));
         let other = (self.open.len() == 1 && !is_client).then(|| ns.into());
-        let (mut facts, mut payload, is_internal) = (Facts::empty(), None, ns.starts_with(ns::INTERNAL));
+        let (mut facts, mut payload, is_internal) =
+            (Facts::empty(), None, ns.starts_with(ns::INTERNAL));
         if self.open.len() == 2 {
             let local = tag.name.local.text(bytes);
             facts = Facts::of(local, ns);
-            let wants =
-                self.payload.is_none() && facts != Facts::ERROR && self.root.name.local.raw(bytes) == b"iq";
-            payload = wants.then(|| Payload { ns: ns.into(), name: local.into() });
+            let wants = self.payload.is_none()
+                && facts != Facts::ERROR
+                && self.root.name.local.raw(bytes) == b"iq";
+            payload = wants.then(|| Payload {
+                ns: ns.into(),
+                name: local.into(),
+            });
         }
         self.cost = self.cost_with(bytes, tag, ns, &attributes);
         if self.cost.repeats_long_namespaces() && bounds.source != Source::Local {
@@ -289,12 +345,15 @@ impl ElementParser {
         self.is_closing = tag.is_empty;
         match self.open.len() {
             1 => {
-                let default = self.resolve(bytes, outer, Span::default()).map_or("", |(uri, _)| uri);
+                let default = self
+                    .resolve(bytes, outer, Span::default())
+                    .map_or("", |(uri, _)| uri);
                 let is_usual = default == ns::CLIENT || is_content(default, outer);
                 let default = (!is_usual).then(|| default.into());
                 std::mem::swap(&mut self.root.attributes, &mut attributes);
                 (self.root.name, self.root.content) = (tag.name, span.end);
-                (self.root.is_client, self.root.ns, self.root.default) = (is_client, other, default);
+                (self.root.is_client, self.root.ns, self.root.default) =
+                    (is_client, other, default);
             }
             2 => {
                 (self.facts, self.child) = (self.facts | facts, facts);
@@ -307,7 +366,9 @@ impl ElementParser {
                     self.undeclared.push(tag.name.local.end);
                 }
             }
-            3 => self.facts.add_grandchild(self.child, tag.name.local.text(bytes)),
+            3 => self
+                .facts
+                .add_grandchild(self.child, tag.name.local.text(bytes)),
             _ => {}
         }
         self.attributes = attributes;
@@ -318,7 +379,12 @@ impl ElementParser {
     fn cost_with(&self, bytes: &[u8], tag: Tag, ns: &str, attributes: &[Attribute]) -> Cost {
         let (mut cost, prefix) = (self.cost, tag.name.prefix);
         let declarations = self.scopes.len() - self.open.last().map_or(0, |open| open.scopes);
-        cost.element(ns, self.open.len(), attributes.len() - declarations, tag.is_empty);
+        cost.element(
+            ns,
+            self.open.len(),
+            attributes.len() - declarations,
+            tag.is_empty,
+        );
         cost.has_forwarded |= ns == ns::FORWARD;
         let has_parents_ns = match &self.open[..] {
             // A stanza is written without the prefix of its root.
@@ -339,8 +405,15 @@ impl ElementParser {
     }
 
     /// Stores a namespace declaration, if the attribute is one (Namespaces in XML 1.0 §3).
-    fn declare(&mut self, bytes: &[u8], attribute: &Attribute, bounds: &Bounds) -> Result<(), StreamError> {
-        let Some(prefix) = attribute.declared(bytes) else { return Ok(()) };
+    fn declare(
+        &mut self,
+        bytes: &[u8],
+        attribute: &Attribute,
+        bounds: &Bounds,
+    ) -> Result<(), StreamError> {
+        let Some(prefix) = attribute.declared(bytes) else {
+            return Ok(());
+        };
         if self.scopes.len() == bounds.scopes_max() {
             return Err(limit_exceeded("too many namespace declarations"));
         }
@@ -351,7 +424,9 @@ impl ElementParser {
             (prefix, uri) => prefix.is_empty() || !uri.is_empty(),
         };
         if !legal {
-            return Err(not_well_formed("a namespace declaration that is reserved or empty"));
+            return Err(not_well_formed(
+                "a namespace declaration that is reserved or empty",
+            ));
         }
         let uri = match uri {
             Cow::Borrowed(uri) if uri.len() <= RAW_BYTES_MAX => Uri::Raw(attribute.value),
@@ -363,7 +438,11 @@ impl ElementParser {
             let index = u16::try_from(self.scopes.len()).unwrap_or(NONE);
             previous = std::mem::replace(&mut self.bucket_heads[bucket(prefix.raw(bytes))], index);
         }
-        self.scopes.push(Scope { prefix, uri, previous });
+        self.scopes.push(Scope {
+            prefix,
+            uri,
+            previous,
+        });
         Ok(())
     }
 
@@ -398,7 +477,8 @@ impl ElementParser {
             for (index, attribute) in attributes.iter().enumerate() {
                 let local = attribute.name.local.raw(bytes);
                 for other in &attributes[..index] {
-                    is_twice |= other.name.local.raw(bytes) == local && name(other)? == name(attribute)?;
+                    is_twice |=
+                        other.name.local.raw(bytes) == local && name(other)? == name(attribute)?;
                 }
             }
         } else {
@@ -462,10 +542,22 @@ impl ElementParser {
         }
         let prefix = prefix.raw(bytes);
         // Empty prefixes are common, and their comparison as slices is slow: so only their lengths are compared.
-        let is_it =
-            |declared: &[u8]| if prefix.is_empty() { declared.is_empty() } else { declared == prefix };
-        if let Some(index) = outer.iter().position(|(declared, _)| is_it(declared.as_bytes())) {
-            let bit = if prefix.is_empty() { 0 } else { 1_u64.checked_shl(index as u32).unwrap_or_default() };
+        let is_it = |declared: &[u8]| {
+            if prefix.is_empty() {
+                declared.is_empty()
+            } else {
+                declared == prefix
+            }
+        };
+        if let Some(index) = outer
+            .iter()
+            .position(|(declared, _)| is_it(declared.as_bytes()))
+        {
+            let bit = if prefix.is_empty() {
+                0
+            } else {
+                1_u64.checked_shl(index as u32).unwrap_or_default()
+            };
             return Some((&outer[index].1, bit));
         }
         match prefix {
@@ -491,7 +583,9 @@ fn bucket(prefix: &[u8]) -> usize {
 
 /// Whether this is the content namespace of a stream that is not a client's.
 fn is_content(ns: &str, outer: &StreamNamespaces) -> bool {
-    outer.last().is_some_and(|(prefix, uri)| **prefix == *CONTENT && **uri == *ns)
+    outer
+        .last()
+        .is_some_and(|(prefix, uri)| **prefix == *CONTENT && **uri == *ns)
 }
 
 /// Empties a vector, and keeps memory for at most eight entries.

@@ -28,7 +28,10 @@ fn accepted(text: &str) -> Stanza {
 fn hostile() -> Vec<String> {
     let (long, short) = ("u".repeat(120_000), "u".repeat(120));
     let repeated = |declaration: &str, ns: &str, child: &str, count| {
-        message(&format!("<x {declaration}='{ns}'>{}</x>", child.repeat(count)))
+        message(&format!(
+            "<x {declaration}='{ns}'>{}</x>",
+            child.repeat(count)
+        ))
     };
     vec![
         repeated("xmlns", &long, "<y/>", 3_000),
@@ -37,7 +40,10 @@ fn hostile() -> Vec<String> {
         repeated("xmlns:p", &"&amp;".repeat(12), "<p:y/>", 300),
         repeated("xmlns:p", &short, "<y p:a=''/>", 300),
         repeated("xmlns", "u", "<y a=''/>", 9_000),
-        message(&format!("<p:x xmlns:p='p' xmlns='{short}'>{}</p:x>", "<y/>".repeat(300))),
+        message(&format!(
+            "<p:x xmlns:p='p' xmlns='{short}'>{}</p:x>",
+            "<y/>".repeat(300)
+        )),
         format!(
             "<c:message id='1' xmlns:c='jabber:client' xmlns='{short}'><c:body>Hi</c:body>{}</c:message>",
             "<y/>".repeat(200)
@@ -47,10 +53,16 @@ fn hostile() -> Vec<String> {
 
 #[test]
 fn a_stanza_that_expands_much_is_skipped_on_every_stream() {
-    let more = [message(&"<h:y/>".repeat(300)), message(&"<y/>".repeat(60_000))];
+    let more = [
+        message(&"<h:y/>".repeat(300)),
+        message(&"<y/>".repeat(60_000)),
+    ];
     for text in hostile().into_iter().chain(more) {
-        for (profile, size) in [(Profile::Client, 7), (Profile::Component, 4_096), (Profile::Server, 1 << 20)]
-        {
+        for (profile, size) in [
+            (Profile::Client, 7),
+            (Profile::Component, 4_096),
+            (Profile::Server, 1 << 20),
+        ] {
             let (mut reader, mut events) = (reader(), vec![]);
             reader.skip_oversized(profile);
             for mut chunk in format!("{text}<presence/>").as_bytes().chunks(size) {
@@ -66,7 +78,11 @@ fn a_stanza_that_expands_much_is_skipped_on_every_stream() {
 
 #[test]
 fn expansion_ends_a_stream_before_login() {
-    let nonza = format!("<auth xmlns='{}'>{}</auth>", "u".repeat(14_000), "<y/>".repeat(250));
+    let nonza = format!(
+        "<auth xmlns='{}'>{}</auth>",
+        "u".repeat(14_000),
+        "<y/>".repeat(250)
+    );
     for text in [nonza, message(&"<y a=''/>".repeat(1_000))] {
         let mut reader = reader();
         reader.set_bytes_max(NONZA_BYTES_MAX);
@@ -76,7 +92,11 @@ fn expansion_ends_a_stream_before_login() {
         );
     }
     let header = format!("<s xmlns:h='{}'>", "h".repeat(9_000));
-    assert!(Reader::new(&Limits::DEFAULT).read(&mut header.as_bytes()).is_err());
+    assert!(
+        Reader::new(&Limits::DEFAULT)
+            .read(&mut header.as_bytes())
+            .is_err()
+    );
 }
 
 #[test]
@@ -98,11 +118,27 @@ fn ordinary_large_stanzas_pass_with_all_their_elements() {
             "<item jid='u1234@example.org' name='U' subscription='both'><group>F</group></item>",
             3_000,
         ),
-        ("urn:xmpp:blocking", "<item jid='user1234@example.org'/>", 5_000),
-        ("urn:xmpp:omemo:2", "<pk id='100'>BQ0TFNhTN4uW8cSsxG7cIpFc1dZr2y9bLkV3mXoPaE5j</pk>", 1_000),
-        ("jabber:x:data", "<field var='name'><value>1</value></field>", 1_500),
+        (
+            "urn:xmpp:blocking",
+            "<item jid='user1234@example.org'/>",
+            5_000,
+        ),
+        (
+            "urn:xmpp:omemo:2",
+            "<pk id='100'>BQ0TFNhTN4uW8cSsxG7cIpFc1dZr2y9bLkV3mXoPaE5j</pk>",
+            1_000,
+        ),
+        (
+            "jabber:x:data",
+            "<field var='name'><value>1</value></field>",
+            1_500,
+        ),
         ("jabber:x:data", "<value>u1234@example.org</value>", 8_000),
-        ("http://www.w3.org/2005/Atom", "<dc:subject>a</dc:subject>", 5_000),
+        (
+            "http://www.w3.org/2005/Atom",
+            "<dc:subject>a</dc:subject>",
+            5_000,
+        ),
         ("http://www.w3.org/1999/xhtml", "a<br/>", 5_000),
     ] {
         let x = format!(
@@ -127,7 +163,11 @@ fn rewriting_keeps_the_size_and_the_meaning() {
         let text = message(&element.replace('_', &piece.repeat(2_000)));
         let tree = accepted(&text).to_element();
         let written = String::from_utf8(Stanza::from_element(&tree).unwrap().to_xml()).unwrap();
-        assert!(written.len() < text.len() + 32, "{element}: {}", written.len());
+        assert!(
+            written.len() < text.len() + 32,
+            "{element}: {}",
+            written.len()
+        );
         assert!(accepted(&written).to_element() == tree, "{element}");
     }
 }
@@ -142,14 +182,22 @@ fn a_tree_equals_that_of_another_parser() {
 
 #[test]
 fn a_client_leaves_room_for_the_attributes_that_the_server_adds() {
-    for (profile, count, passes) in
-        [(Profile::Client, 59, true), (Profile::Client, 60, false), (Profile::Server, 64, true)]
-    {
-        let text = format!("<message{}/>", (0..count).map(|n| format!(" a{n}=''")).collect::<String>());
+    for (profile, count, passes) in [
+        (Profile::Client, 59, true),
+        (Profile::Client, 60, false),
+        (Profile::Server, 64, true),
+    ] {
+        let text = format!(
+            "<message{}/>",
+            (0..count).map(|n| format!(" a{n}=''")).collect::<String>()
+        );
         let mut reader = reader();
         reader.skip_oversized(profile);
         assert_eq!(
-            matches!(reader.read(&mut text.as_bytes()), Ok(Some(Event::Stanza(_)))),
+            matches!(
+                reader.read(&mut text.as_bytes()),
+                Ok(Some(Event::Stanza(_)))
+            ),
             passes,
             "{count}"
         );

@@ -71,7 +71,12 @@ impl Form {
     /// An empty form with this `FORM_TYPE`.
     pub fn new(kind: FormKind, form_type: &str) -> Self {
         let form_type = Field::new(FieldKind::Hidden, "FORM_TYPE").value(form_type);
-        Self { kind, title: None, instructions: None, fields: vec![form_type] }
+        Self {
+            kind,
+            title: None,
+            instructions: None,
+            fields: vec![form_type],
+        }
     }
 
     /// Sets the title.
@@ -96,8 +101,16 @@ impl Form {
     pub fn to_element(&self) -> Element {
         el("x", ns::DATA)
             .with("type", self.kind.name())
-            .children_of(self.title.as_ref().map(|title| el("title", ns::DATA).text_of(title)))
-            .children_of(self.instructions.as_ref().map(|text| el("instructions", ns::DATA).text_of(text)))
+            .children_of(
+                self.title
+                    .as_ref()
+                    .map(|title| el("title", ns::DATA).text_of(title)),
+            )
+            .children_of(
+                self.instructions
+                    .as_ref()
+                    .map(|text| el("instructions", ns::DATA).text_of(text)),
+            )
             .children_of(self.fields.iter().map(Field::to_element))
     }
 
@@ -109,11 +122,22 @@ impl Form {
         if !element.is("x", ns::DATA) {
             return Err(malformed());
         }
-        let kind = element.attr("type").and_then(FormKind::parse).ok_or_else(malformed)?;
+        let kind = element
+            .attr("type")
+            .and_then(FormKind::parse)
+            .ok_or_else(malformed)?;
         let text = |name: &str| element.get_child(name, ns::DATA).map(Element::text);
-        let fields = element.children().filter(|child| child.is("field", ns::DATA)).map(Field::parse);
+        let fields = element
+            .children()
+            .filter(|child| child.is("field", ns::DATA))
+            .map(Field::parse);
         let fields = fields.collect::<Result<_, _>>()?;
-        Ok(Self { kind, title: text("title"), instructions: text("instructions"), fields })
+        Ok(Self {
+            kind,
+            title: text("title"),
+            instructions: text("instructions"),
+            fields,
+        })
     }
 
     /// The form among the children of an element, if there is one.
@@ -146,7 +170,13 @@ impl Form {
 
     /// All values of a field. `None`: the field is omitted.
     pub fn values(&self, var: &str) -> Option<&[String]> {
-        self.get(var).map(|field| if field.is_empty() { &[] } else { &field.values[..] })
+        self.get(var).map(|field| {
+            if field.is_empty() {
+                &[]
+            } else {
+                &field.values[..]
+            }
+        })
     }
 
     /// A boolean value; `None` if the field is absent or empty.
@@ -167,8 +197,13 @@ impl Form {
     /// # Errors
     /// `jid-malformed` if a value is not an address.
     pub fn jids(&self, var: &str) -> Result<Option<Vec<Jid>>, StanzaError> {
-        let Some(values) = self.values(var) else { return Ok(None) };
-        let texts = values.iter().map(|text| text.trim()).filter(|text| !text.is_empty());
+        let Some(values) = self.values(var) else {
+            return Ok(None);
+        };
+        let texts = values
+            .iter()
+            .map(|text| text.trim())
+            .filter(|text| !text.is_empty());
         Ok(Some(texts.map(Jid::new).collect::<Result<_, _>>()?))
     }
 }
@@ -186,7 +221,14 @@ impl Field {
     /// An empty field.
     pub fn new(kind: FieldKind, var: impl Into<String>) -> Self {
         let kind = Some(kind);
-        Self { var: var.into(), kind, label: None, values: vec![], options: vec![], required: false }
+        Self {
+            var: var.into(),
+            kind,
+            label: None,
+            values: vec![],
+            options: vec![],
+            required: false,
+        }
     }
 
     /// A boolean field.
@@ -202,14 +244,19 @@ impl Field {
     /// A choice of one value, each with its label.
     pub fn choice(var: impl Into<String>, options: &[(&str, &str)]) -> Self {
         let mut field = Self::new(FieldKind::ListSingle, var);
-        field.options =
-            options.iter().map(|(value, label)| ((*value).to_owned(), Some((*label).to_owned()))).collect();
+        field.options = options
+            .iter()
+            .map(|(value, label)| ((*value).to_owned(), Some((*label).to_owned())))
+            .collect();
         field
     }
 
     /// A choice of any number of values.
     pub fn choices(var: impl Into<String>, options: &[(&str, &str)]) -> Self {
-        Self { kind: Some(FieldKind::ListMulti), ..Self::choice(var, options) }
+        Self {
+            kind: Some(FieldKind::ListMulti),
+            ..Self::choice(var, options)
+        }
     }
 
     /// The first value, or the empty text.
@@ -250,7 +297,9 @@ impl Field {
     pub fn to_element(&self) -> Element {
         let value = |text: &String| el("value", ns::DATA).text_of(text);
         let options = self.options.iter().map(|(text, label)| {
-            el("option", ns::DATA).with_some("label", label.as_ref()).child(value(text))
+            el("option", ns::DATA)
+                .with_some("label", label.as_ref())
+                .child(value(text))
         });
         el("field", ns::DATA)
             .with_some("var", (!self.var.is_empty()).then_some(&self.var))
@@ -263,14 +312,23 @@ impl Field {
 
     fn parse(element: &Element) -> Result<Self, StanzaError> {
         // An unknown type is text-single (XEP-0004 §3.3).
-        let kind = element.attr("type").map(|name| FieldKind::parse(name).unwrap_or(FieldKind::TextSingle));
+        let kind = element
+            .attr("type")
+            .map(|name| FieldKind::parse(name).unwrap_or(FieldKind::TextSingle));
         let var = element.attr("var").unwrap_or_default().to_owned();
         if var.is_empty() && kind != Some(FieldKind::Fixed) {
             return Err(malformed());
         }
-        let of = |name: &'static str| element.children().filter(move |child| child.is(name, ns::DATA));
+        let of = |name: &'static str| {
+            element
+                .children()
+                .filter(move |child| child.is(name, ns::DATA))
+        };
         let option = |option: &Element| {
-            let value = option.get_child("value", ns::DATA).map(Element::text).unwrap_or_default();
+            let value = option
+                .get_child("value", ns::DATA)
+                .map(Element::text)
+                .unwrap_or_default();
             (value, option.attr("label").map(ToOwned::to_owned))
         };
         Ok(Self {
@@ -296,7 +354,9 @@ impl FormKind {
     }
 
     fn parse(name: &str) -> Option<Self> {
-        [Self::Form, Self::Submit, Self::Cancel, Self::Result].into_iter().find(|kind| kind.name() == name)
+        [Self::Form, Self::Submit, Self::Cancel, Self::Result]
+            .into_iter()
+            .find(|kind| kind.name() == name)
     }
 }
 
@@ -358,7 +418,10 @@ mod tests {
         assert_eq!(read.form_type(), Some("urn:example"));
         assert_eq!(read.boolean("public"), Ok(Some(true)));
         assert_eq!(read.boolean("absent"), Ok(None));
-        assert_eq!(read.jids("jids").unwrap().unwrap(), [Jid::new("a@b").unwrap(), Jid::new("c@d").unwrap()]);
+        assert_eq!(
+            read.jids("jids").unwrap().unwrap(),
+            [Jid::new("a@b").unwrap(), Jid::new("c@d").unwrap()]
+        );
     }
 
     #[test]
@@ -375,7 +438,14 @@ mod tests {
     fn an_empty_field_differs_from_an_omitted_one() {
         for field in [Field::text("a"), Field::text("a").value("")] {
             let form = Form::new(FormKind::Submit, "x").field(field);
-            let read = |var| (form.value(var), form.values(var), form.jids(var).unwrap(), form.filled(var));
+            let read = |var| {
+                (
+                    form.value(var),
+                    form.values(var),
+                    form.jids(var).unwrap(),
+                    form.filled(var),
+                )
+            };
             assert_eq!(read("a"), (Some(""), Some(&[][..]), Some(vec![]), None));
             assert_eq!(read("b"), (None, None, None, None));
         }
@@ -386,15 +456,24 @@ mod tests {
         assert!(parse("<y xmlns='jabber:x:data' type='submit'/>").is_err());
         assert!(parse("<x xmlns='jabber:x:data'/>").is_err());
         assert!(parse("<x xmlns='jabber:x:data' type='maybe'/>").is_err());
-        assert!(parse("<x xmlns='jabber:x:data' type='submit'><field><value>1</value></field></x>").is_err());
+        assert!(
+            parse("<x xmlns='jabber:x:data' type='submit'><field><value>1</value></field></x>")
+                .is_err()
+        );
     }
 
     #[test]
     fn a_value_that_is_not_of_its_kind_is_refused() {
         let form = Form::new(FormKind::Submit, "x").field(Field::text("b").value("maybe"));
-        assert_eq!(form.boolean("b").unwrap_err().condition, Condition::BadRequest);
+        assert_eq!(
+            form.boolean("b").unwrap_err().condition,
+            Condition::BadRequest
+        );
         assert_eq!(form.jids("b").unwrap().unwrap().len(), 1);
         let form = Form::new(FormKind::Submit, "x").field(Field::text("j").value("@@"));
-        assert_eq!(form.jids("j").unwrap_err().condition, Condition::JidMalformed);
+        assert_eq!(
+            form.jids("j").unwrap_err().condition,
+            Condition::JidMalformed
+        );
     }
 }

@@ -33,7 +33,8 @@ impl Framer {
     pub fn feed(&mut self, bytes: &[u8], mut each: impl FnMut(Frame<'_>)) {
         if self.incomplete.is_empty() {
             let (used, seen) = self.scan(bytes, 0, &mut each);
-            self.incomplete.extend_from_slice(bytes.get(used..).unwrap_or_default());
+            self.incomplete
+                .extend_from_slice(bytes.get(used..).unwrap_or_default());
             self.scanned = seen - used;
         } else {
             let mut rest = std::mem::take(&mut self.incomplete);
@@ -48,13 +49,20 @@ impl Framer {
     }
 
     /// Returns the number of finished bytes, and the position up to which tags were counted.
-    fn scan(&mut self, bytes: &[u8], mut at: usize, each: &mut impl FnMut(Frame<'_>)) -> (usize, usize) {
+    fn scan(
+        &mut self,
+        bytes: &[u8],
+        mut at: usize,
+        each: &mut impl FnMut(Frame<'_>),
+    ) -> (usize, usize) {
         let mut begin = 0;
         while let Some(open) = memchr(b'<', &bytes[at..]).map(|found| at + found) {
             if self.depth <= 1 {
                 begin = open;
             }
-            let Some(close) = tag_end(bytes, open) else { return (begin, open) };
+            let Some(close) = tag_end(bytes, open) else {
+                return (begin, open);
+            };
             at = close + 1;
             match bytes[open + 1] {
                 b'/' => {
@@ -85,15 +93,20 @@ impl Framer {
             }
         }
         // Bytes between stanzas are ignored.
-        if self.depth <= 1 { (bytes.len(), bytes.len()) } else { (begin, bytes.len()) }
+        if self.depth <= 1 {
+            (bytes.len(), bytes.len())
+        } else {
+            (begin, bytes.len())
+        }
     }
 }
 
 /// The value of an attribute in the first tag of an element, as it is written.
 pub fn attribute<'a>(element: &'a [u8], name: &str) -> Option<&'a str> {
     let tag = std::str::from_utf8(&element[..tag_end(element, 0)?]).ok()?;
-    let is_name =
-        |at: &usize| tag[..*at].ends_with([' ', '\t', '\n']) && tag[at + name.len()..].starts_with('=');
+    let is_name = |at: &usize| {
+        tag[..*at].ends_with([' ', '\t', '\n']) && tag[at + name.len()..].starts_with('=')
+    };
     let value = &tag[tag.match_indices(name).map(|(at, _)| at).find(is_name)? + name.len() + 1..];
     value.get(1..)?.split(value.chars().next()?).next()
 }
@@ -155,8 +168,8 @@ mod tests {
 
     #[test]
     fn attributes_are_found_in_the_first_tag_only() {
-        let found =
-            ["to", "id", "o", "n"].map(|name| attribute(b"<a to='x'\nid=\"'>\"><b n='1'/></a>", name));
+        let found = ["to", "id", "o", "n"]
+            .map(|name| attribute(b"<a to='x'\nid=\"'>\"><b n='1'/></a>", name));
         assert_eq!(found, [Some("x"), Some("'>"), None, None]);
     }
 

@@ -42,7 +42,9 @@ impl Inner {
     pub(super) fn into_bytes(self, buffer: Vec<u8>, whole: &[u8]) -> Bytes {
         match self {
             Self::At(range) if buffer.is_empty() => Bytes::copy_from_slice(&whole[range]),
-            Self::At(range) if range.len() <= COPY_BYTES_MAX => Bytes::copy_from_slice(&buffer[range]),
+            Self::At(range) if range.len() <= COPY_BYTES_MAX => {
+                Bytes::copy_from_slice(&buffer[range])
+            }
             Self::At(range) => Bytes::from(buffer).slice(range),
             Self::Declared(bytes) => bytes.into(),
         }
@@ -107,15 +109,24 @@ impl Head {
         let is_request = matches!(stanza.kind, Kind::Iq(IqType::Get | IqType::Set));
         // RFC 6120 §8.2.3.
         let is_bad = known.is_none() || is_request && (stanza.id.is_none() || parser.children != 1);
-        let error = error.or((is_bad || !parser.root.is_client).then(|| Condition::BadRequest.into()));
-        Ok(Some(Self { stanza, error, invalid_from, invalid_to, inner: inner(parser, bytes) }))
+        let error =
+            error.or((is_bad || !parser.root.is_client).then(|| Condition::BadRequest.into()));
+        Ok(Some(Self {
+            stanza,
+            error,
+            invalid_from,
+            invalid_to,
+            inner: inner(parser, bytes),
+        }))
     }
 }
 
 /// An element that contains only text and no namespaces or references, as in SASL and stream management. `None` if the
 /// element must be parsed completely.
 pub(super) fn text_only_element(parser: &ElementParser, bytes: &[u8]) -> Option<Element> {
-    let text = bytes.get(parser.root.content..parser.content_end).unwrap_or_default();
+    let text = bytes
+        .get(parser.root.content..parser.content_end)
+        .unwrap_or_default();
     if parser.elements != 1 || text.iter().any(|byte| matches!(byte, b'&' | b'<' | b'\r')) {
         return None;
     }
@@ -148,7 +159,11 @@ fn fallback(name: &str) -> Kind {
 }
 
 /// Adds the namespace declarations of the stream header that the stanza uses.
-fn add_stream_namespaces(mut extra: String, borrowed: u64, outer: &StreamNamespaces) -> Option<Box<str>> {
+fn add_stream_namespaces(
+    mut extra: String,
+    borrowed: u64,
+    outer: &StreamNamespaces,
+) -> Option<Box<str>> {
     if borrowed != 0 {
         let mut declarations = Vec::new();
         for (index, (prefix, uri)) in outer.iter().enumerate() {
@@ -158,12 +173,21 @@ fn add_stream_namespaces(mut extra: String, borrowed: u64, outer: &StreamNamespa
         }
         extra.push_str(&String::from_utf8_lossy(&declarations));
     }
-    if extra.is_empty() { None } else { Some(extra.into()) }
+    if extra.is_empty() {
+        None
+    } else {
+        Some(extra.into())
+    }
 }
 
 fn inner(parser: &ElementParser, bytes: &[u8]) -> Inner {
     let range = parser.root.content..parser.content_end;
-    let Some(default) = parser.root.default.as_ref().filter(|_| !parser.undeclared.is_empty()) else {
+    let Some(default) = parser
+        .root
+        .default
+        .as_ref()
+        .filter(|_| !parser.undeclared.is_empty())
+    else {
         return Inner::At(range);
     };
     let mut inner = Vec::with_capacity(range.len() + 64);

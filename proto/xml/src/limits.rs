@@ -15,7 +15,9 @@ pub struct Limits {
 
 impl Limits {
     /// The limits without a configuration.
-    pub const DEFAULT: Self = Self { stanza_bytes_max: 256 * 1024 };
+    pub const DEFAULT: Self = Self {
+        stanza_bytes_max: 256 * 1024,
+    };
 }
 
 /// The maximum depth of nested elements in a stanza from a peer.
@@ -62,7 +64,9 @@ mod memory {
 
 /// The size in bytes of the largest stanza that this server accepts from another one (XEP-0478).
 pub fn server_bytes_max(limits: &Limits) -> usize {
-    Bounds::new(limits).with_source(Source::Peer(Profile::Server)).bytes_max()
+    Bounds::new(limits)
+        .with_source(Source::Peer(Profile::Server))
+        .bytes_max()
 }
 
 /// The origin of XML.
@@ -118,12 +122,18 @@ impl Bounds {
 
     /// The same limits with another maximum size.
     pub(super) fn with_bytes_max(self, bytes_max: usize) -> Self {
-        Self { bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX), ..self }
+        Self {
+            bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX),
+            ..self
+        }
     }
 
     /// Whether many users share the stream.
     pub(super) fn is_shared(&self) -> bool {
-        matches!(self.source, Source::Peer(Profile::Server | Profile::Component))
+        matches!(
+            self.source,
+            Source::Peer(Profile::Server | Profile::Component)
+        )
     }
 
     /// The maximum size of any child of the stream, in bytes.
@@ -142,7 +152,11 @@ impl Bounds {
 
     /// The maximum number of namespace declarations in scope. The writer can add declarations to an accepted stanza.
     pub(super) fn scopes_max(&self) -> usize {
-        if self.source == Source::Local { usize::from(u16::MAX) } else { SCOPES_MAX }
+        if self.source == Source::Local {
+            usize::from(u16::MAX)
+        } else {
+            SCOPES_MAX
+        }
     }
 
     /// The error for a child that exceeds the maximum size.
@@ -154,9 +168,18 @@ impl Bounds {
     ///
     /// # Errors
     /// `policy-violation` with the reason.
-    pub(super) fn check(&self, cost: &Cost, bytes: usize, content: usize) -> Result<(), StreamError> {
+    pub(super) fn check(
+        &self,
+        cost: &Cost,
+        bytes: usize,
+        content: usize,
+    ) -> Result<(), StreamError> {
         if !(cost.has_forwarded && self.is_shared()) {
-            let stamps = if self.source == Source::Peer(Profile::Server) { STAMP_BYTES } else { 0 };
+            let stamps = if self.source == Source::Peer(Profile::Server) {
+                STAMP_BYTES
+            } else {
+                0
+            };
             if bytes > self.bytes_max as usize + stamps {
                 return Err(self.too_large());
             }
@@ -223,8 +246,11 @@ impl Cost {
     /// Counts a declaration that the input inherits and the output repeats.
     pub(super) fn declaration(&mut self, ns: &str) {
         // Further bytes count as escaped, so that the work for each element is constant.
-        let plain =
-            ns.bytes().take(NAMESPACE_BYTES_FREE).filter(|byte| !super::writer::is_special(*byte)).count();
+        let plain = ns
+            .bytes()
+            .take(NAMESPACE_BYTES_FREE)
+            .filter(|byte| !super::writer::is_special(*byte))
+            .count();
         self.declarations += " xmlns:a0=''".len() + plain + (ns.len() - plain) * "&apos;".len();
     }
 
@@ -246,7 +272,9 @@ impl Cost {
     /// Checks a stanza of this size from another site. A result can list many items, each with its own allowance.
     pub(super) fn check_for_site(&self, bytes: usize, is_result: bool) -> Result<(), StreamError> {
         match self.tree > SITE_TREE_BYTES_MAX || !is_result && self.exceeds_stored(bytes) {
-            true => Err(limit_exceeded("too many elements, attributes or namespaces")),
+            true => Err(limit_exceeded(
+                "too many elements, attributes or namespaces",
+            )),
             false => Ok(()),
         }
     }
@@ -287,6 +315,8 @@ impl Outbound {
         if is_flat && count(b'=') <= SCOPES_MAX.min(bounds.attributes_max()) {
             return Ok(());
         }
-        super::element_parser::ElementParser::default().read(stanza, &Vec::new(), bounds).map(drop)
+        super::element_parser::ElementParser::default()
+            .read(stanza, &Vec::new(), bounds)
+            .map(drop)
     }
 }

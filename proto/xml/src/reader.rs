@@ -138,13 +138,27 @@ impl Reader {
     pub fn new(limits: &Limits) -> Self {
         let bounds = Bounds::new(limits);
         let (buffer, tag) = (Vec::new(), Arc::default());
-        Self { state: State::Start, bounds, buffer, parser: None, tag, skipped: None }
+        Self {
+            state: State::Start,
+            bounds,
+            buffer,
+            parser: None,
+            tag,
+            skipped: None,
+        }
     }
 
     /// A reader for elements in separate messages (RFC 7395 §3.3.3), without a stream header.
     pub fn of_messages(limits: &Limits) -> Self {
-        let tag = StreamTag { name: "".into(), namespaces: vec![("".into(), ns::CLIENT.into())] };
-        Self { state: State::Open, tag: shared(tag), ..Self::new(limits) }
+        let tag = StreamTag {
+            name: "".into(),
+            namespaces: vec![("".into(), ns::CLIENT.into())],
+        };
+        Self {
+            state: State::Open,
+            tag: shared(tag),
+            ..Self::new(limits)
+        }
     }
 
     /// Changes the maximum size of a child of the stream. The limit is lower before login.
@@ -160,7 +174,12 @@ impl Reader {
     /// A start tag that has the name and the namespace declarations of the stream. Another reader can continue after it.
     pub fn start_tag(&self) -> String {
         let mut tag = format!("<{}", self.tag.name).into_bytes();
-        for (prefix, uri) in self.tag.namespaces.iter().filter(|(prefix, _)| &**prefix != CONTENT) {
+        for (prefix, uri) in self
+            .tag
+            .namespaces
+            .iter()
+            .filter(|(prefix, _)| &**prefix != CONTENT)
+        {
             let colon = if prefix.is_empty() { "" } else { ":" };
             crate::writer::attribute(&format!("xmlns{colon}{prefix}"), uri, &mut tag);
         }
@@ -184,7 +203,11 @@ impl Reader {
     ///
     /// # Errors The stream cannot continue. Later input is ignored.
     pub fn read(&mut self, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
-        let mut parser = self.parser.take().or_else(|| SHARED_PARSER.take()).unwrap_or_default();
+        let mut parser = self
+            .parser
+            .take()
+            .or_else(|| SHARED_PARSER.take())
+            .unwrap_or_default();
         let result = self.advance(&mut parser, input);
         if matches!(result, Err(_) | Ok(Some(Event::End))) {
             self.state = State::Closed;
@@ -229,10 +252,15 @@ impl Reader {
                 self.grow(new);
             }
             let bytes = if before > 0 { &self.buffer } else { new };
-            let read = parse_part(self.state, parser, bytes, &bounds, &self.tag).and_then(|found| {
-                let end = found.as_ref().map_or(bytes.len(), |(end, _)| *end);
-                if end > bounds.bytes_max() { Err(bounds.too_large()) } else { Ok(found) }
-            });
+            let read =
+                parse_part(self.state, parser, bytes, &bounds, &self.tag).and_then(|found| {
+                    let end = found.as_ref().map_or(bytes.len(), |(end, _)| *end);
+                    if end > bounds.bytes_max() {
+                        Err(bounds.too_large())
+                    } else {
+                        Ok(found)
+                    }
+                });
             let found = match read {
                 Ok(found) => found,
                 Err(error) if self.may_skip(parser, bytes, &error) => {
@@ -262,7 +290,8 @@ impl Reader {
                 && matches!(bytes, [b'<', first, ..] if first.is_ascii_alphabetic());
         }
         // A client loses its stream for a start tag with too many attributes.
-        let has_head = parser.elements > 0 || *error == self.bounds.too_large() || self.bounds.is_shared();
+        let has_head =
+            parser.elements > 0 || *error == self.bounds.too_large() || self.bounds.is_shared();
         self.bounds().source != Source::Unauthenticated && has_head && !bytes.starts_with(b"</")
     }
 
@@ -277,8 +306,14 @@ impl Reader {
         let buffer = std::mem::take(&mut self.buffer);
         parser.reset();
         let (tag, skip) = (StartTag::default(), Skipper::new(self.bounds.is_shared()));
-        self.skipped =
-            Some(Box::new(SkippedStanza { tag, stanza: None, invalid_from: None, reason, bytes: 0, skip }));
+        self.skipped = Some(Box::new(SkippedStanza {
+            tag,
+            stanza: None,
+            invalid_from: None,
+            reason,
+            bytes: 0,
+            skip,
+        }));
         if self.skip(parser, &mut &buffer[..before])?.is_some() {
             return Err(not_well_formed("not a start tag"));
         }
@@ -286,8 +321,14 @@ impl Reader {
     }
 
     /// Continues to skip a stanza.
-    fn skip(&mut self, parser: &mut ElementParser, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
-        let Some(mut excess) = self.skipped.take() else { return Ok(None) };
+    fn skip(
+        &mut self,
+        parser: &mut ElementParser,
+        input: &mut &[u8],
+    ) -> Result<Option<Event>, StreamError> {
+        let Some(mut excess) = self.skipped.take() else {
+            return Ok(None);
+        };
         let end = excess.skip.read(input)?;
         let (taken, rest) = input.split_at(end.unwrap_or(input.len()));
         *input = rest;
@@ -295,9 +336,17 @@ impl Reader {
         if excess.stanza.is_none()
             && let Some(tag) = excess.tag.read(taken)
         {
-            let Some(head) = self.skipped_head(parser, &tag)? else { return Err(excess.reason) };
+            let Some(head) = self.skipped_head(parser, &tag)? else {
+                return Err(excess.reason);
+            };
             excess.invalid_from = head.invalid_from;
-            excess.stanza = Some(Parts { extra: None, ..head.stanza }.into());
+            excess.stanza = Some(
+                Parts {
+                    extra: None,
+                    ..head.stanza
+                }
+                .into(),
+            );
         }
         let (bytes_max, depth_max) = match self.bounds.is_shared() {
             // Malformed XML may have no end, and the following stanzas would count as its content.
@@ -309,7 +358,9 @@ impl Reader {
             return Err(limit_exceeded("far larger or deeper than a stanza may be"));
         }
         if end.is_some() {
-            let Some(stanza) = excess.stanza else { return Err(excess.reason) };
+            let Some(stanza) = excess.stanza else {
+                return Err(excess.reason);
+            };
             return Ok(Some(match excess.invalid_from {
                 Some(sender) => Event::InvalidSender(stanza, sender),
                 None => Event::Skipped(stanza, excess.bytes, excess.reason),
@@ -327,17 +378,23 @@ impl Reader {
     ) -> Result<Option<head::Head>, StreamError> {
         let (outer, is_shared) = (&self.tag.namespaces, self.bounds.is_shared());
         let mut read = |tag: &[u8]| {
-            let head = parser.read(tag, outer, &Bounds::LOCAL).and_then(|end| match end {
-                Some(_) => head::Head::read(parser, tag, outer, is_shared),
-                None => Ok(None),
-            });
+            let head = parser
+                .read(tag, outer, &Bounds::LOCAL)
+                .and_then(|end| match end {
+                    Some(_) => head::Head::read(parser, tag, outer, is_shared),
+                    None => Ok(None),
+                });
             parser.reset();
             head
         };
         match read(tag) {
             Err(_) if is_shared => {
                 let is_malformed = |c: char| c == '&' || !chars::is_char(c);
-                read(String::from_utf8_lossy(tag).replace(is_malformed, "\u{fffd}").as_bytes())
+                read(
+                    String::from_utf8_lossy(tag)
+                        .replace(is_malformed, "\u{fffd}")
+                        .as_bytes(),
+                )
             }
             head => head,
         }
@@ -346,7 +403,9 @@ impl Reader {
     fn bounds(&self) -> Bounds {
         let header = self.bounds.with_source(Source::Unauthenticated);
         match self.state {
-            State::Start | State::Declared => header.with_bytes_max(header.bytes_max().min(NONZA_BYTES_MAX)),
+            State::Start | State::Declared => {
+                header.with_bytes_max(header.bytes_max().min(NONZA_BYTES_MAX))
+            }
             State::Open | State::Closed => self.bounds,
         }
     }
@@ -370,7 +429,11 @@ impl Reader {
         new: &[u8],
     ) -> Result<Option<Event>, StreamError> {
         let buffer = std::mem::take(&mut self.buffer);
-        let bytes = if buffer.is_empty() { &new[..end] } else { &buffer[..end] };
+        let bytes = if buffer.is_empty() {
+            &new[..end]
+        } else {
+            &buffer[..end]
+        };
         let event = match found {
             StreamPart::Declaration => {
                 self.state = State::Declared;
@@ -382,7 +445,12 @@ impl Reader {
             }
             StreamPart::Footer => Some(Event::End),
             StreamPart::Child => {
-                match head::Head::read(parser, bytes, &self.tag.namespaces, self.bounds.is_shared())? {
+                match head::Head::read(
+                    parser,
+                    bytes,
+                    &self.tag.namespaces,
+                    self.bounds.is_shared(),
+                )? {
                     Some(head) => Some(stanza_event(head, buffer, new, parser.has_internal)),
                     None => Some(Event::Nonza(self.nonza(parser, bytes)?)),
                 }
@@ -395,9 +463,14 @@ impl Reader {
     fn header(&mut self, parser: &ElementParser, bytes: &[u8]) -> Result<Header, StreamError> {
         let root = &parser.root;
         let mut namespaces = parser.declared(bytes);
-        let declared: usize = namespaces.iter().map(|(prefix, uri)| prefix.len() + uri.len()).sum();
+        let declared: usize = namespaces
+            .iter()
+            .map(|(prefix, uri)| prefix.len() + uri.len())
+            .sum();
         if namespaces.len() > HEADER_NAMESPACES_MAX || declared > HEADER_NAMESPACE_BYTES_MAX {
-            return Err(limit_exceeded("the stream header declares too many or too long namespaces"));
+            return Err(limit_exceeded(
+                "the stream header declares too many or too long namespaces",
+            ));
         }
         let default = namespaces.iter_mut().find(|(prefix, _)| prefix.is_empty());
         let content = default.map(|(_, uri)| match &**uri {
@@ -408,9 +481,21 @@ impl Reader {
         if matches!(&*content, ns::SERVER | ns::COMPONENT) {
             namespaces.push((CONTENT.into(), content.clone()));
         }
-        self.tag = shared(StreamTag { name: root.name.whole().text(bytes).into(), namespaces });
-        let uri = |prefix: &str| self.tag.namespaces.iter().find(|(declared, _)| **declared == *prefix);
-        let uri = |prefix: &str| uri(prefix).map(|(_, uri)| uri.to_string()).unwrap_or_default();
+        self.tag = shared(StreamTag {
+            name: root.name.whole().text(bytes).into(),
+            namespaces,
+        });
+        let uri = |prefix: &str| {
+            self.tag
+                .namespaces
+                .iter()
+                .find(|(declared, _)| **declared == *prefix)
+        };
+        let uri = |prefix: &str| {
+            uri(prefix)
+                .map(|(_, uri)| uri.to_string())
+                .unwrap_or_default()
+        };
         let mut header = Header {
             name: parser.local_name(bytes).to_owned(),
             ns: uri(root.name.prefix.text(bytes)),
@@ -434,17 +519,27 @@ impl Reader {
 
     fn nonza(&self, parser: &ElementParser, bytes: &[u8]) -> Result<Element, StreamError> {
         if bytes.len() > NONZA_BYTES_MAX || parser.elements > NONZA_ELEMENTS_MAX {
-            return Err(limit_exceeded("larger than an element may be that is not a stanza"));
+            return Err(limit_exceeded(
+                "larger than an element may be that is not a stanza",
+            ));
         }
         let element = head::text_only_element(parser, bytes)
             .or_else(|| tree::build(bytes, &self.tag.namespaces, |_| false));
-        element.ok_or_else(|| StreamError::with_text(StreamCondition::BadFormat, "this cannot be read"))
+        element.ok_or_else(|| {
+            StreamError::with_text(StreamCondition::BadFormat, "this cannot be read")
+        })
     }
 }
 
 /// The event for a complete stanza, which loses its internal elements. Its bytes are in `buffer`, or else in `new`.
 fn stanza_event(head: head::Head, buffer: Vec<u8>, new: &[u8], has_internal: bool) -> Event {
-    let head::Head { mut stanza, mut error, invalid_from, invalid_to, inner } = head;
+    let head::Head {
+        mut stanza,
+        mut error,
+        invalid_from,
+        invalid_to,
+        inner,
+    } = head;
     stanza.inner = inner.into_bytes(buffer, new);
     let mut stanza = Stanza::from(stanza);
     if has_internal {
@@ -496,20 +591,32 @@ fn parse_part(
             }
         });
     }
-    let Some(second) = bytes.get(1) else { return Ok(None) };
+    let Some(second) = bytes.get(1) else {
+        return Ok(None);
+    };
     Ok(match (state, second) {
-        (State::Start, b'?') => token::declaration(bytes)?.map(|end| (end, StreamPart::Declaration)),
-        (State::Start | State::Declared, b'/') => return Err(not_well_formed("this is not a stream")),
-        (State::Start | State::Declared, _) => {
-            parser.read_header(bytes, bounds)?.map(|end| (end, StreamPart::Header))
+        (State::Start, b'?') => {
+            token::declaration(bytes)?.map(|end| (end, StreamPart::Declaration))
         }
+        (State::Start | State::Declared, b'/') => {
+            return Err(not_well_formed("this is not a stream"));
+        }
+        (State::Start | State::Declared, _) => parser
+            .read_header(bytes, bounds)?
+            .map(|end| (end, StreamPart::Header)),
         (State::Open | State::Closed, b'/') => match parser.read_footer(bytes)? {
             Some((end, closed)) if closed == tag.name.as_bytes() => Some((end, StreamPart::Footer)),
-            Some(_) => return Err(not_well_formed("the end of another element than the stream")),
+            Some(_) => {
+                return Err(not_well_formed(
+                    "the end of another element than the stream",
+                ));
+            }
             None => None,
         },
         (State::Open | State::Closed, _) => {
-            let Some(end) = parser.read(bytes, &tag.namespaces, bounds)? else { return Ok(None) };
+            let Some(end) = parser.read(bytes, &tag.namespaces, bounds)? else {
+                return Ok(None);
+            };
             bounds.check(&parser.cost, end, parser.content_end - parser.root.content)?;
             Some((end, StreamPart::Child))
         }

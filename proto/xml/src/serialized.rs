@@ -16,9 +16,15 @@ impl<'a> Serialized<'a> {
         }
 
         let mut parser = ElementParser::default();
-        let end = parser.read(xml, &StreamNamespaces::new(), &Bounds::LOCAL).ok()??;
+        let end = parser
+            .read(xml, &StreamNamespaces::new(), &Bounds::LOCAL)
+            .ok()??;
 
-        let declares_default = parser.root.attributes.iter().any(|it| it.name.whole().raw(xml) == b"xmlns");
+        let declares_default = parser
+            .root
+            .attributes
+            .iter()
+            .any(|it| it.name.whole().raw(xml) == b"xmlns");
         let is_whole = end == xml.len() && !parser.cost.exceeds_stored(xml.len());
         (declares_default && is_whole).then_some(Self(xml))
     }
@@ -39,7 +45,9 @@ pub(crate) fn tags<'a>(xml: &'a [u8], name: &'a str) -> impl Iterator<Item = &'a
     memchr::memmem::find_iter(xml, name).filter_map(move |at| {
         let before = xml[..at].last()?;
         let rest = &xml[at + name.len()..];
-        let ends_name = rest.first().is_some_and(|next| is_space(*next) || matches!(next, b'/' | b'>'));
+        let ends_name = rest
+            .first()
+            .is_some_and(|next| is_space(*next) || matches!(next, b'/' | b'>'));
         (matches!(before, b'<' | b':') && ends_name).then_some(rest)
     })
 }
@@ -54,11 +62,22 @@ mod tests {
         assert!(passes("<a xmlns='urn:a'><b>&amp;</b></a>"));
         assert!(passes("<p:a xmlns:p='urn:p' xmlns=''><b/></p:a>"));
 
-        let without_namespace = ["<a/>", "<p:a xmlns:p='urn:p'><b/></p:a>", "<a xmlns='urn:a'><p:b/></a>"];
-        let not_one_element =
-            ["", "<a xmlns='urn:a'>", "<a xmlns='urn:a'/><b/>", "<a xmlns='urn:a'/></item>"];
-        let damaged =
-            ["<a xmlns='urn:a'>&x;</a>", "<a xmlns='urn:a'>\u{1}</a>", "<a xmlns='urn:a'><b></a></b>"];
+        let without_namespace = [
+            "<a/>",
+            "<p:a xmlns:p='urn:p'><b/></p:a>",
+            "<a xmlns='urn:a'><p:b/></a>",
+        ];
+        let not_one_element = [
+            "",
+            "<a xmlns='urn:a'>",
+            "<a xmlns='urn:a'/><b/>",
+            "<a xmlns='urn:a'/></item>",
+        ];
+        let damaged = [
+            "<a xmlns='urn:a'>&x;</a>",
+            "<a xmlns='urn:a'>\u{1}</a>",
+            "<a xmlns='urn:a'><b></a></b>",
+        ];
         for xml in [&without_namespace[..], &not_one_element, &damaged].concat() {
             assert!(!passes(xml), "{xml}");
         }

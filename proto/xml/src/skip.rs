@@ -54,7 +54,10 @@ enum ScanState {
 
 impl Skipper {
     pub(super) fn new(is_lenient: bool) -> Self {
-        Self { is_lenient, ..Self::default() }
+        Self {
+            is_lenient,
+            ..Self::default()
+        }
     }
 
     /// Continues with these bytes. Returns the end of the stanza if it is among them.
@@ -75,8 +78,12 @@ impl Skipper {
     /// Finds the next byte that changes the state.
     fn find(&mut self, rest: &[u8]) -> Option<usize> {
         if self.is_in_name {
-            let len = rest.iter().take_while(|byte| !is_space(**byte) && !b"/<>'\"".contains(byte)).count();
-            self.name.extend_from_slice(&rest[..len.min(NAME_BYTES_MAX - self.name.len())]);
+            let len = rest
+                .iter()
+                .take_while(|byte| !is_space(**byte) && !b"/<>'\"".contains(byte))
+                .count();
+            self.name
+                .extend_from_slice(&rest[..len.min(NAME_BYTES_MAX - self.name.len())]);
             self.is_in_name = len == rest.len();
         }
         match self.state {
@@ -84,13 +91,17 @@ impl Skipper {
             ScanState::End => memchr2(b'>', b'<', rest),
             ScanState::Value(quote) => memchr2(quote, b'<', rest),
             ScanState::Start(_) => {
-                let found = rest.iter().position(|byte| matches!(byte, b'<' | b'>' | b'\'' | b'"'));
+                let found = rest
+                    .iter()
+                    .position(|byte| matches!(byte, b'<' | b'>' | b'\'' | b'"'));
                 if let Some(last) = rest[..found.unwrap_or(rest.len())].last() {
                     self.state = ScanState::Start(*last == b'/');
                 }
                 found
             }
-            ScanState::Section { closing, seen: 0, .. } => memchr(closing, rest),
+            ScanState::Section {
+                closing, seen: 0, ..
+            } => memchr(closing, rest),
             ScanState::Opened
             | ScanState::CdataStart(_)
             | ScanState::CommentStart
@@ -100,15 +111,31 @@ impl Skipper {
 
     /// Handles that byte. Returns whether an element ended.
     fn step(&mut self, byte: u8) -> Result<bool, StreamError> {
-        let has_closed = byte == b'>' && matches!(self.state, ScanState::Start(true) | ScanState::End);
+        let has_closed =
+            byte == b'>' && matches!(self.state, ScanState::Start(true) | ScanState::End);
         let is_lenient = self.is_lenient && self.depth > 0;
-        let section = |closing, needed| ScanState::Section { closing, needed, seen: 0 };
+        let section = |closing, needed| ScanState::Section {
+            closing,
+            needed,
+            seen: 0,
+        };
         self.state = match (self.state, byte) {
             (ScanState::Section { needed, seen, .. }, b'>') if seen == needed => ScanState::Text,
-            (ScanState::Section { closing, needed, seen }, _) => ScanState::Section {
+            (
+                ScanState::Section {
+                    closing,
+                    needed,
+                    seen,
+                },
+                _,
+            ) => ScanState::Section {
                 closing,
                 needed,
-                seen: if byte == closing { needed.min(seen + 1) } else { 0 },
+                seen: if byte == closing {
+                    needed.min(seen + 1)
+                } else {
+                    0
+                },
             },
             (ScanState::Text, _) => ScanState::Opened,
             (_, b'<') if is_lenient => ScanState::Opened,
@@ -120,7 +147,11 @@ impl Skipper {
                 self.name.clear();
                 self.name.extend((byte != b'/').then_some(byte));
                 self.is_in_name = true;
-                if byte == b'/' { ScanState::End } else { ScanState::Start(false) }
+                if byte == b'/' {
+                    ScanState::End
+                } else {
+                    ScanState::Start(false)
+                }
             }
             (ScanState::Start(true), b'>') => ScanState::Text,
             (ScanState::Start(false), b'>') => {
@@ -135,7 +166,9 @@ impl Skipper {
             (ScanState::Value(_), _) => ScanState::Start(false),
             (ScanState::End, _) => {
                 self.depth = self.depth.saturating_sub(1);
-                self.open_roots = self.open_roots.saturating_sub(u32::from(self.name == self.root));
+                self.open_roots = self
+                    .open_roots
+                    .saturating_sub(u32::from(self.name == self.root));
                 ScanState::Text
             }
             (ScanState::CdataStart(count), _) if byte == CDATA[count] => {
@@ -198,12 +231,18 @@ impl StartTag {
             Some(prefix) => [b"xmlns:", prefix, b"="].concat(),
             None => b"xmlns=".to_vec(),
         };
-        self.wanted =
-            ["to=", "from=", "id=", "type="].into_iter().map(Vec::from).chain([declaration]).collect();
+        self.wanted = ["to=", "from=", "id=", "type="]
+            .into_iter()
+            .map(Vec::from)
+            .chain([declaration])
+            .collect();
     }
 
     fn end_attribute(&mut self) {
-        let found = self.wanted.iter().position(|name| self.part.starts_with(name));
+        let found = self
+            .wanted
+            .iter()
+            .position(|name| self.part.starts_with(name));
         if let Some(index) = found.filter(|_| self.part.len() < ATTRIBUTE_BYTES_MAX) {
             self.wanted.swap_remove(index);
             self.kept.push(b' ');
@@ -226,7 +265,9 @@ mod tests {
 
     /// The events of a reader that skips `text` inside an open stream, in chunks of that size.
     fn skipped(text: &str, size: usize) -> (Vec<Event>, Option<StreamError>) {
-        let mut reader = Reader::new(&Limits { stanza_bytes_max: 10_000 });
+        let mut reader = Reader::new(&Limits {
+            stanza_bytes_max: 10_000,
+        });
         reader.skip_oversized(Profile::Client);
         let (mut events, whole) = (Vec::new(), format!("{OPEN}{text}"));
         for mut chunk in whole.as_bytes().chunks(size) {
@@ -247,14 +288,21 @@ mod tests {
         let long = "a".repeat(10_000);
         for (text, id) in [
             (
-                format!("<message to='juliet@capulet.lit' id='1' type='chat'><body>{long}</body></message>"),
+                format!(
+                    "<message to='juliet@capulet.lit' id='1' type='chat'><body>{long}</body></message>"
+                ),
                 Some("1"),
             ),
             (
-                format!("<message to='juliet@capulet.lit' id='1'  type = \"chat\" a='{long}'><b/></message>"),
+                format!(
+                    "<message to='juliet@capulet.lit' id='1'  type = \"chat\" a='{long}'><b/></message>"
+                ),
                 Some("1"),
             ),
-            (format!("<message to='juliet@capulet.lit' type='chat' id='{long}'/>"), None),
+            (
+                format!("<message to='juliet@capulet.lit' type='chat' id='{long}'/>"),
+                None,
+            ),
             (
                 format!(
                     "<message to='juliet@capulet.lit' type='chat' id='1'>{}</message>",
@@ -280,14 +328,20 @@ mod tests {
             for size in [1, 7, 9_999, 10_001, 1_000_000] {
                 let (events, error) = skipped(&format!("<presence/>{text}<presence/>"), size);
                 assert_eq!(error, None, "{size}");
-                let [Event::Stanza(_), Event::Skipped(stanza, bytes, _), Event::Stanza(_)] =
-                    events.as_slice()
+                let [
+                    Event::Stanza(_),
+                    Event::Skipped(stanza, bytes, _),
+                    Event::Stanza(_),
+                ] = events.as_slice()
                 else {
                     panic!("{size}: {} events", events.len());
                 };
                 assert_eq!((*bytes, stanza.id.as_deref()), (text.len(), id));
                 assert_eq!(stanza.to.as_ref().unwrap().as_str(), "juliet@capulet.lit");
-                assert_eq!((stanza.kind, stanza.inner.len()), (Kind::Message(MessageType::Chat), 0));
+                assert_eq!(
+                    (stanza.kind, stanza.inner.len()),
+                    (Kind::Message(MessageType::Chat), 0)
+                );
             }
         }
     }
@@ -301,15 +355,35 @@ mod tests {
                 StreamCondition::PolicyViolation,
             ),
             (format!("<{long}/>"), StreamCondition::PolicyViolation),
-            (format!("<auth xmlns='urn:other'>{long}</auth>"), StreamCondition::PolicyViolation),
-            (format!("<message from='@'>{long}</message>"), StreamCondition::InvalidFrom),
-            (format!("<message>{long}<!-- --></message>"), StreamCondition::RestrictedXml),
-            (format!("<message>{long}<?php ?></message>"), StreamCondition::RestrictedXml),
-            (format!("<message>{long}<a b='<'/></message>"), StreamCondition::NotWellFormed),
+            (
+                format!("<auth xmlns='urn:other'>{long}</auth>"),
+                StreamCondition::PolicyViolation,
+            ),
+            (
+                format!("<message from='@'>{long}</message>"),
+                StreamCondition::InvalidFrom,
+            ),
+            (
+                format!("<message>{long}<!-- --></message>"),
+                StreamCondition::RestrictedXml,
+            ),
+            (
+                format!("<message>{long}<?php ?></message>"),
+                StreamCondition::RestrictedXml,
+            ),
+            (
+                format!("<message>{long}<a b='<'/></message>"),
+                StreamCondition::NotWellFormed,
+            ),
         ] {
             for size in [4_096, 10_001, 10_000_000] {
                 let (_, error) = skipped(&text, size);
-                assert_eq!(error.map(|error| error.condition), Some(condition), "{size} {}", &text[..30]);
+                assert_eq!(
+                    error.map(|error| error.condition),
+                    Some(condition),
+                    "{size} {}",
+                    &text[..30]
+                );
             }
         }
     }

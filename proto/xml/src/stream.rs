@@ -76,14 +76,22 @@ conditions! {
 
 impl From<StreamCondition> for StreamError {
     fn from(condition: StreamCondition) -> Self {
-        Self { condition, text: None, address: None, handled_too_high: None }
+        Self {
+            condition,
+            text: None,
+            address: None,
+            handled_too_high: None,
+        }
     }
 }
 
 impl StreamError {
     /// An error with a human-readable text.
     pub fn with_text(condition: StreamCondition, text: impl Into<String>) -> Self {
-        Self { text: Some(text.into()), ..Self::from(condition) }
+        Self {
+            text: Some(text.into()),
+            ..Self::from(condition)
+        }
     }
 
     /// The client has acknowledged stanzas that it was not sent (XEP-0198 §6).
@@ -97,7 +105,10 @@ impl StreamError {
 
     /// The session of a connection does not exist, or has another connection.
     pub fn session_ended() -> Self {
-        Self::with_text(StreamCondition::SystemShutdown, "this session has ended; please connect again")
+        Self::with_text(
+            StreamCondition::SystemShutdown,
+            "this session has ended; please connect again",
+        )
     }
 
     /// Appends the children of `<stream:error/>`.
@@ -175,13 +186,24 @@ mod tests {
     #[test]
     fn a_text_and_an_address_are_escaped() {
         let mut bytes = Vec::new();
-        let error = StreamError { address: Some("a&b".into()), ..StreamCondition::SeeOtherHost.into() };
+        let error = StreamError {
+            address: Some("a&b".into()),
+            ..StreamCondition::SeeOtherHost.into()
+        };
         error.write_content(&mut bytes);
-        assert!(String::from_utf8(bytes).unwrap().contains(">a&amp;b</see-other-host>"));
+        assert!(
+            String::from_utf8(bytes)
+                .unwrap()
+                .contains(">a&amp;b</see-other-host>")
+        );
         let error = StreamError::with_text(StreamCondition::PolicyViolation, "<slow>");
         let mut bytes = Vec::new();
         error.write_content(&mut bytes);
-        assert!(String::from_utf8(bytes).unwrap().contains(">&lt;slow&gt;</text>"));
+        assert!(
+            String::from_utf8(bytes)
+                .unwrap()
+                .contains(">&lt;slow&gt;</text>")
+        );
         assert_eq!(error.to_string(), "policy-violation: <slow>");
     }
 }

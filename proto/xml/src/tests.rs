@@ -49,16 +49,27 @@ fn stanza(text: &str) -> Stanza {
 }
 
 fn condition(text: &str) -> StreamCondition {
-    inside(text).1.unwrap_or_else(|| panic!("{text} passes")).condition
+    inside(text)
+        .1
+        .unwrap_or_else(|| panic!("{text} passes"))
+        .condition
 }
 
 #[test]
 fn the_attributes_of_a_header_are_read() {
     let (events, error) = read(OPEN);
     assert_eq!(error, None);
-    let [Event::Header(header)] = events.as_slice() else { panic!("{events:?}") };
-    assert_eq!((header.name.as_str(), header.ns.as_str()), ("stream", crate::ns::STREAM));
-    assert_eq!((header.content.as_str(), header.to.as_deref()), (crate::ns::CLIENT, Some("capulet.lit")));
+    let [Event::Header(header)] = events.as_slice() else {
+        panic!("{events:?}")
+    };
+    assert_eq!(
+        (header.name.as_str(), header.ns.as_str()),
+        ("stream", crate::ns::STREAM)
+    );
+    assert_eq!(
+        (header.content.as_str(), header.to.as_deref()),
+        (crate::ns::CLIENT, Some("capulet.lit"))
+    );
     assert_eq!(header.version.as_deref(), Some("1.0"));
 }
 
@@ -71,8 +82,14 @@ fn the_children_of_a_stanza_stay_the_bytes_they_were() {
     assert_eq!(read.inner, inner.as_bytes());
     assert_eq!(read.kind, Kind::Message(MessageType::Chat));
     assert_eq!(read.facts, Facts::BODY | Facts::CHAT_STATE);
-    assert_eq!((read.id.as_deref(), read.lang.as_deref()), (Some("\"1"), Some("en")));
-    assert_eq!(read.to.as_ref().map(ToString::to_string).as_deref(), Some("juliet@capulet.lit"));
+    assert_eq!(
+        (read.id.as_deref(), read.lang.as_deref()),
+        (Some("\"1"), Some("en"))
+    );
+    assert_eq!(
+        read.to.as_ref().map(ToString::to_string).as_deref(),
+        Some("juliet@capulet.lit")
+    );
     assert_eq!(read.child_text("body").as_deref(), Some("Hi & <&€"));
 }
 
@@ -92,9 +109,17 @@ fn a_stanza_is_valid_wherever_it_is_written() {
         let stream = minidom::Element::from_reader(whole.as_bytes()).unwrap();
         let expected = stream.children().next().unwrap();
         let ours = stanza(text).to_element();
-        assert_eq!(ours.children().collect::<Vec<_>>(), expected.children().collect::<Vec<_>>(), "{text}");
+        assert_eq!(
+            ours.children().collect::<Vec<_>>(),
+            expected.children().collect::<Vec<_>>(),
+            "{text}"
+        );
         for ((ns, name), value) in expected.attrs() {
-            assert_eq!(ours.attr_ns(ns.as_str(), name.as_str()), Some(value.as_str()), "{text}");
+            assert_eq!(
+                ours.attr_ns(ns.as_str(), name.as_str()),
+                Some(value.as_str()),
+                "{text}"
+            );
         }
     }
 }
@@ -102,9 +127,11 @@ fn a_stanza_is_valid_wherever_it_is_written() {
 #[test]
 fn accepted_stanzas_can_be_parsed_as_elements() {
     let long = "a".repeat(50_000);
-    for inner in
-        [format!("<b xmlns='c' d='{long}'/>"), format!("<b xmlns='{long}'>{long}</b>"), "<xml:b/>".to_owned()]
-    {
+    for inner in [
+        format!("<b xmlns='c' d='{long}'/>"),
+        format!("<b xmlns='{long}'>{long}</b>"),
+        "<xml:b/>".to_owned(),
+    ] {
         let read = stanza(&format!("<message id='{long}'>{inner}</message>"));
         assert_eq!(read.children().len(), 1);
         assert_eq!(Stanza::parse(&read.to_xml()).unwrap().id, read.id);
@@ -118,7 +145,8 @@ fn the_payload_of_an_iq_is_known() {
     let read = stanza("<iq id='1' type='get'><ping xmlns='urn:xmpp:ping'/></iq>");
     let payload = read.payload.clone().unwrap();
     assert_eq!((&*payload.ns, &*payload.name), ("urn:xmpp:ping", "ping"));
-    let error = stanza("<iq id='1' type='error'><error type='cancel'/><ping xmlns='urn:xmpp:ping'/></iq>");
+    let error =
+        stanza("<iq id='1' type='error'><error type='cancel'/><ping xmlns='urn:xmpp:ping'/></iq>");
     assert_eq!(error.payload.clone().unwrap().ns, "urn:xmpp:ping".into());
     assert_eq!(error.facts, Facts::ERROR | Facts::OTHER);
 }
@@ -128,16 +156,24 @@ fn errors_that_can_be_answered_do_not_end_the_stream() {
     for (text, expected) in [
         ("<message to='@nowhere' id='1'/>", Condition::JidMalformed),
         ("<message to='' id='1'/>", Condition::JidMalformed),
-        ("<iq type='subscribe' id='1'><a xmlns='b'/></iq>", Condition::BadRequest),
+        (
+            "<iq type='subscribe' id='1'><a xmlns='b'/></iq>",
+            Condition::BadRequest,
+        ),
         ("<iq id='1'><a xmlns='b'/></iq>", Condition::BadRequest),
         ("<iq type='get'><a xmlns='b'/></iq>", Condition::BadRequest),
         ("<iq type='get' id='1'/>", Condition::BadRequest),
-        ("<iq type='set' id='1'><a xmlns='b'/><a xmlns='b'/></iq>", Condition::BadRequest),
+        (
+            "<iq type='set' id='1'><a xmlns='b'/><a xmlns='b'/></iq>",
+            Condition::BadRequest,
+        ),
         ("<presence type='away' id='1'/>", Condition::BadRequest),
     ] {
         let (events, error) = inside(text);
         assert_eq!(error, None);
-        let [Event::Malformed(stanza, error, _)] = events.as_slice() else { panic!("{text}: {events:?}") };
+        let [Event::Malformed(stanza, error, _)] = events.as_slice() else {
+            panic!("{text}: {events:?}")
+        };
         assert_eq!(error.condition, expected, "{text}");
         assert!(stanza.error(error.clone()).is_some(), "{text}");
     }
@@ -145,12 +181,18 @@ fn errors_that_can_be_answered_do_not_end_the_stream() {
 
 #[test]
 fn other_elements_are_trees() {
-    let (events, error) =
-        inside("<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>AA==</auth> <x:y/>");
+    let (events, error) = inside(
+        "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>AA==</auth> <x:y/>",
+    );
     assert_eq!(error, None);
-    let [Event::Nonza(auth), Event::Nonza(y)] = events.as_slice() else { panic!("{events:?}") };
+    let [Event::Nonza(auth), Event::Nonza(y)] = events.as_slice() else {
+        panic!("{events:?}")
+    };
     assert!(auth.is("auth", crate::ns::SASL));
-    assert_eq!((auth.attr("mechanism"), auth.text().as_str()), (Some("PLAIN"), "AA=="));
+    assert_eq!(
+        (auth.attr("mechanism"), auth.text().as_str()),
+        (Some("PLAIN"), "AA==")
+    );
     assert!(y.is("y", "urn:x"));
 }
 
@@ -222,7 +264,10 @@ fn bad_xml_gets_its_condition() {
     for (text, expected) in [
         ("GET / HTTP/1.1\r\n", NotWellFormed),
         ("<!DOCTYPE stream><stream/>", RestrictedXml),
-        ("<?xml version='1.0' encoding='iso-8859-1'?>", UnsupportedEncoding),
+        (
+            "<?xml version='1.0' encoding='iso-8859-1'?>",
+            UnsupportedEncoding,
+        ),
         ("<?xml version='1.1'?>", NotWellFormed),
         ("<?xml encoding='utf-8'?>", NotWellFormed),
         ("<?xml version='1.0'encoding='utf-8'?>", NotWellFormed),
@@ -239,30 +284,55 @@ fn bad_xml_gets_its_condition() {
 #[test]
 fn a_declaration_that_ends_within_a_character_is_not_utf_8() {
     let (_, error) = read_in(&[b"<?xml version='1.0' \xe2?>"], &Limits::DEFAULT);
-    assert_eq!(error.unwrap().condition, StreamCondition::UnsupportedEncoding);
+    assert_eq!(
+        error.unwrap().condition,
+        StreamCondition::UnsupportedEncoding
+    );
     let (_, error) = read_in(&[b"<?xml version='\xe2?>"], &Limits::DEFAULT);
-    assert_eq!(error.unwrap().condition, StreamCondition::UnsupportedEncoding);
+    assert_eq!(
+        error.unwrap().condition,
+        StreamCondition::UnsupportedEncoding
+    );
 }
 
 #[test]
 fn limits_hold_before_memory_is_spent() {
-    let limits = Limits { stanza_bytes_max: 20_000 };
+    let limits = Limits {
+        stanza_bytes_max: 20_000,
+    };
     let chunk = [b'a'; 1000];
-    for start in ["<message><body>", "<message a='", "<message><![CDATA[", "<", "<message a"] {
+    for start in [
+        "<message><body>",
+        "<message a='",
+        "<message><![CDATA[",
+        "<",
+        "<message a",
+    ] {
         let mut reader = Reader::new(&limits);
         let mut open = OPEN.as_bytes();
         reader.read(&mut open).unwrap();
         let mut start = start.as_bytes();
         assert_eq!(reader.read(&mut start), Ok(None));
-        let taken = (1..100).take_while(|_| reader.read(&mut &chunk[..]).is_ok()).count();
+        let taken = (1..100)
+            .take_while(|_| reader.read(&mut &chunk[..]).is_ok())
+            .count();
         assert!((18..=20).contains(&taken), "{taken}");
     }
-    let whole = format!("{OPEN}<message><body>{}</body></message>", "a".repeat(10_000_000));
+    let whole = format!(
+        "{OPEN}<message><body>{}</body></message>",
+        "a".repeat(10_000_000)
+    );
     let (_, error) = read_in(&[whole.as_bytes()], &limits);
     assert_eq!(error.unwrap().condition, StreamCondition::PolicyViolation);
-    assert_eq!(condition(&"<a>".repeat(10_000)), StreamCondition::PolicyViolation);
+    assert_eq!(
+        condition(&"<a>".repeat(10_000)),
+        StreamCondition::PolicyViolation
+    );
     let attributes: String = (0..100).map(|n| format!(" a{n}=''")).collect();
-    assert_eq!(condition(&format!("<message{attributes}/>")), StreamCondition::PolicyViolation);
+    assert_eq!(
+        condition(&format!("<message{attributes}/>")),
+        StreamCondition::PolicyViolation
+    );
     assert_eq!(
         condition(&format!("<a xmlns='b'>{}</a>", "<c/>".repeat(1000))),
         StreamCondition::PolicyViolation
@@ -275,16 +345,24 @@ fn limits_hold_before_memory_is_spent() {
 #[test]
 fn many_declarations_and_attributes_mean_the_same_as_few() {
     let declare = |depth: usize| -> String {
-        (0..40).map(|n| format!(" xmlns:p{n}='urn:{depth}:{}'", n.min(30))).collect()
+        (0..40)
+            .map(|n| format!(" xmlns:p{n}='urn:{depth}:{}'", n.min(30)))
+            .collect()
     };
     let (outer, inner) = (declare(1), declare(2));
     let good = format!(
         "<message><a{outer}><b{inner} p1:z='' p2:z=''/><p3:c p39:z='' p1:z=''/></a><b{outer}><p7:d/></b></message>"
     );
-    assert_eq!(stanza(&good).inner.len(), good.len() - "<message></message>".len());
+    assert_eq!(
+        stanza(&good).inner.len(),
+        good.len() - "<message></message>".len()
+    );
     // Two prefixes of one namespace, among few attributes and among many.
     let many: String = (0..12).map(|n| format!(" p{n}:z=''")).collect();
-    for attributes in ["p35:z='' p36:z=''".to_owned(), format!("{many} p35:z='' p36:z=''")] {
+    for attributes in [
+        "p35:z='' p36:z=''".to_owned(),
+        format!("{many} p35:z='' p36:z=''"),
+    ] {
         let bad = format!("<message><a{outer}><b {attributes}/></a></message>");
         assert_eq!(condition(&bad), StreamCondition::NotWellFormed);
     }
@@ -292,12 +370,17 @@ fn many_declarations_and_attributes_mean_the_same_as_few() {
         let bad = format!("<message><a{outer}/>{undeclared}</message>");
         assert_eq!(condition(&bad), StreamCondition::NotWellFormed);
     }
-    let long = format!("<message><a xmlns:p='{}' p:a=''/></message>", "u".repeat(2_000));
+    let long = format!(
+        "<message><a xmlns:p='{}' p:a=''/></message>",
+        "u".repeat(2_000)
+    );
     assert_eq!(condition(&long), StreamCondition::PolicyViolation);
     // Each child would get a copy of the namespace.
     let children = "<a/>".repeat(100);
-    let long =
-        format!("<c:message xmlns:c='jabber:client' xmlns='{}'>{children}</c:message>", "u".repeat(2_000));
+    let long = format!(
+        "<c:message xmlns:c='jabber:client' xmlns='{}'>{children}</c:message>",
+        "u".repeat(2_000)
+    );
     assert_eq!(condition(&long), StreamCondition::PolicyViolation);
 }
 
@@ -309,14 +392,20 @@ fn white_space_between_stanzas_is_not_kept() {
     for _ in 0..100 {
         assert_eq!(reader.read(&mut &space[..]), Ok(None));
     }
-    assert!(matches!(reader.read(&mut &b"<presence/>"[..]), Ok(Some(Event::Stanza(_)))));
+    assert!(matches!(
+        reader.read(&mut &b"<presence/>"[..]),
+        Ok(Some(Event::Stanza(_)))
+    ));
 }
 
 #[test]
 fn input_after_the_end_is_ignored() {
     let (events, error) = inside("<presence/></stream:stream >\0 whatever");
     assert_eq!(error, None);
-    assert!(matches!(events.as_slice(), [Event::Stanza(_), Event::End]), "{events:?}");
+    assert!(
+        matches!(events.as_slice(), [Event::Stanza(_), Event::End]),
+        "{events:?}"
+    );
 }
 
 const PIECES: &[&str] = &[
@@ -398,8 +487,10 @@ fn nearly_xml() -> impl Strategy<Value = String> {
 
 /// The result of another parser for a stream: the number of children so far, and whether the stream is complete.
 fn other(text: &str) -> Result<(usize, bool), ()> {
-    let mut parser =
-        rxml::Parser::with_options(rxml::Options { max_token_length: 1 << 20, ..Default::default() });
+    let mut parser = rxml::Parser::with_options(rxml::Options {
+        max_token_length: 1 << 20,
+        ..Default::default()
+    });
     let (mut bytes, mut depth, mut children) = (text.as_bytes(), 0, 0);
     loop {
         match parser.parse(&mut bytes, false) {

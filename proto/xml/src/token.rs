@@ -65,7 +65,11 @@ impl Search {
     /// Finds the token that starts at `at`: its kind and its end. `None` if bytes are missing.
     ///
     /// # Errors The bytes cannot become a token.
-    pub(super) fn token(&mut self, bytes: &[u8], at: usize) -> Result<Option<(Kind, usize)>, StreamError> {
+    pub(super) fn token(
+        &mut self,
+        bytes: &[u8],
+        at: usize,
+    ) -> Result<Option<(Kind, usize)>, StreamError> {
         self.scanned = self.scanned.max(at);
         let found = self.delimit(bytes, at);
         // All bytes are checked before the token is used, and before the reader waits for more.
@@ -92,8 +96,10 @@ impl Search {
             [b'<', b'!', ..] if token.starts_with(CDATA) => {
                 // The two brackets may have arrived before.
                 let from = (at + CDATA.len()).max(self.scanned.saturating_sub(2));
-                let end =
-                    bytes[from..].windows(3).position(|three| three == b"]]>").map(|found| from + found + 3);
+                let end = bytes[from..]
+                    .windows(3)
+                    .position(|three| three == b"]]>")
+                    .map(|found| from + found + 3);
                 self.scanned = bytes.len();
                 end.map(|end| (Kind::Cdata, end))
             }
@@ -101,7 +107,11 @@ impl Search {
             [b'<', b'!', b'[', ..] => return Err(not_well_formed("not a CDATA section")),
             [b'<', b'!', ..] => return Err(restricted("comment or document type")),
             [b'<', second, ..] => {
-                let kind = if *second == b'/' { Kind::End } else { Kind::Start };
+                let kind = if *second == b'/' {
+                    Kind::End
+                } else {
+                    Kind::Start
+                };
                 self.tag_end(bytes, at)?.map(|end| (kind, end))
             }
             _ => {
@@ -118,10 +128,14 @@ impl Search {
             let rest = &bytes[from..];
             let next = match self.quote {
                 Some(quote) => memchr2(quote, b'<', rest),
-                None => rest.iter().position(|byte| matches!(byte, b'<' | b'>' | b'\'' | b'"')),
+                None => rest
+                    .iter()
+                    .position(|byte| matches!(byte, b'<' | b'>' | b'\'' | b'"')),
             };
             self.scanned = next.map_or(bytes.len(), |offset| from + offset);
-            let Some(byte) = bytes.get(self.scanned) else { return Ok(None) };
+            let Some(byte) = bytes.get(self.scanned) else {
+                return Ok(None);
+            };
             from = self.scanned + 1;
             match (byte, self.quote) {
                 (b'<', _) => return Err(not_well_formed("< inside a tag")),
@@ -143,8 +157,15 @@ pub(super) struct Name {
 impl Name {
     /// Prefix, colon and local name as written.
     pub(super) fn whole(self) -> Span {
-        let start = if self.prefix.is_empty() { self.local.start } else { self.prefix.start };
-        Span { start, end: self.local.end }
+        let start = if self.prefix.is_empty() {
+            self.local.start
+        } else {
+            self.prefix.start
+        };
+        Span {
+            start,
+            end: self.local.end,
+        }
     }
 }
 
@@ -232,7 +253,9 @@ pub(super) fn attribute(bytes: &[u8], at: usize, end: usize) -> Result<Attribute
         return Err(not_well_formed("an attribute without a value"));
     }
     let open = skip_space(bytes, equals + 1, end);
-    let quote = *bytes[..end].get(open).ok_or_else(|| not_well_formed("an attribute without a value"))?;
+    let quote = *bytes[..end]
+        .get(open)
+        .ok_or_else(|| not_well_formed("an attribute without a value"))?;
     if !matches!(quote, b'\'' | b'"') {
         return Err(not_well_formed("an attribute's value without quotes"));
     }
@@ -243,15 +266,28 @@ pub(super) fn attribute(bytes: &[u8], at: usize, end: usize) -> Result<Attribute
     if bytes[start..close].contains(&b'&') {
         chars::value(value.text(bytes))?;
     }
-    Ok(Attribute { name, value, whole: Span { start: at, end: close + 1 } })
+    Ok(Attribute {
+        name,
+        value,
+        whole: Span {
+            start: at,
+            end: close + 1,
+        },
+    })
 }
 
 fn name(bytes: &[u8], at: usize, end: usize) -> Result<Name, StreamError> {
     let first = name_part(bytes, at, end)?;
     if first.end == end || bytes[first.end] != b':' {
-        return Ok(Name { prefix: Span { start: at, end: at }, local: first });
+        return Ok(Name {
+            prefix: Span { start: at, end: at },
+            local: first,
+        });
     }
-    Ok(Name { prefix: first, local: name_part(bytes, first.end + 1, end)? })
+    Ok(Name {
+        prefix: first,
+        local: name_part(bytes, first.end + 1, end)?,
+    })
 }
 
 /// The ASCII bytes that a name can contain. One table access replaces six comparisons for each byte.
@@ -266,7 +302,10 @@ const ASCII_NAME: [bool; 256] = {
 };
 
 fn name_part(bytes: &[u8], at: usize, end: usize) -> Result<Span, StreamError> {
-    let ascii = bytes[at..end].iter().take_while(|byte| ASCII_NAME[usize::from(**byte)]).count();
+    let ascii = bytes[at..end]
+        .iter()
+        .take_while(|byte| ASCII_NAME[usize::from(**byte)])
+        .count();
     // Nearly every name is ASCII.
     let starts_well = ascii > 0 && !matches!(bytes[at], b'-' | b'.' | b'0'..=b'9');
     let len = match bytes[..end].get(at + ascii) {
@@ -274,12 +313,22 @@ fn name_part(bytes: &[u8], at: usize, end: usize) -> Result<Span, StreamError> {
         _ if starts_well => ascii,
         _ => 0,
     };
-    if len == 0 { Err(not_well_formed("not a name")) } else { Ok(Span { start: at, end: at + len }) }
+    if len == 0 {
+        Err(not_well_formed("not a name"))
+    } else {
+        Ok(Span {
+            start: at,
+            end: at + len,
+        })
+    }
 }
 
 /// The first byte from `at` on that is not white space.
 pub(super) fn skip_space(bytes: &[u8], at: usize, end: usize) -> usize {
-    at + bytes[at..end].iter().take_while(|byte| is_space(**byte)).count()
+    at + bytes[at..end]
+        .iter()
+        .take_while(|byte| is_space(**byte))
+        .count()
 }
 
 /// Checks the XML declaration (XML 1.0 §2.8). Returns its end, once complete.
@@ -299,7 +348,11 @@ pub(super) fn declaration(bytes: &[u8]) -> Result<Option<usize>, StreamError> {
     };
     chars::check_complete(end - chars::check(&bytes[..end])?)?;
     let mut at = OPEN.len();
-    for (name, required) in [("version", true), ("encoding", false), ("standalone", false)] {
+    for (name, required) in [
+        ("version", true),
+        ("encoding", false),
+        ("standalone", false),
+    ] {
         let next = skip_space(bytes, at, end);
         let is_here = bytes[next..end].starts_with(name.as_bytes()) && next > at;
         if !is_here && !required {

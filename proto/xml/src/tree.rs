@@ -16,12 +16,18 @@ pub fn parse(bytes: &[u8]) -> Option<Element> {
     if bytes.starts_with(b"<?") {
         bytes = bytes[token::declaration(bytes).ok()??..].trim_ascii_start();
     }
-    build(bytes, &StreamNamespaces::new(), |cost| cost.exceeds_stored(bytes.len()))
+    build(bytes, &StreamNamespaces::new(), |cost| {
+        cost.exceeds_stored(bytes.len())
+    })
 }
 
 /// Reads a stanza in transit. Filters rely on the tree, so it omits nothing of a stanza that a stream has accepted.
 pub(crate) fn parse_accepted(bytes: &[u8]) -> Option<Element> {
-    build(bytes, &StreamNamespaces::new(), Cost::repeats_long_namespaces)
+    build(
+        bytes,
+        &StreamNamespaces::new(),
+        Cost::repeats_long_namespaces,
+    )
 }
 
 /// Reads an element. Omits each descendant with which the costs would be too high.
@@ -49,9 +55,13 @@ pub(super) fn build(
             Token::End if is_omitted => omitted -= 1,
             _ if is_omitted => {}
             Token::Start(tag) => open.push(element(&parser, tag, bytes, outer)?),
-            Token::Text(span) => open.last_mut()?.append_text(chars::text(span.text(bytes)).ok()?),
+            Token::Text(span) => open
+                .last_mut()?
+                .append_text(chars::text(span.text(bytes)).ok()?),
             Token::Cdata(span) if span.is_empty() => {}
-            Token::Cdata(span) => open.last_mut()?.append_text(chars::normalize_line_ends(span.text(bytes))),
+            Token::Cdata(span) => open
+                .last_mut()?
+                .append_text(chars::normalize_line_ends(span.text(bytes))),
             Token::End => {
                 let element = open.pop()?;
                 let Some(parent) = open.last_mut() else {
@@ -70,18 +80,37 @@ pub(super) fn build(
 }
 
 /// The element of the start tag that the parser has just read.
-fn element(parser: &ElementParser, tag: Tag, bytes: &[u8], outer: &StreamNamespaces) -> Option<Element> {
+fn element(
+    parser: &ElementParser,
+    tag: Tag,
+    bytes: &[u8],
+    outer: &StreamNamespaces,
+) -> Option<Element> {
     let (ns, _) = parser.resolve(bytes, outer, tag.name.prefix)?;
     let mut element = Element::bare(tag.name.local.text(bytes), ns);
-    for attribute in parser.attributes().iter().filter(|attribute| attribute.declared(bytes).is_none()) {
+    for attribute in parser
+        .attributes()
+        .iter()
+        .filter(|attribute| attribute.declared(bytes).is_none())
+    {
         let ns = match attribute.name.prefix.raw(bytes) {
             b"" => Namespace::NONE,
             b"xml" => Namespace::XML,
-            _ => parser.resolve(bytes, outer, attribute.name.prefix)?.0.to_owned().into(),
+            _ => parser
+                .resolve(bytes, outer, attribute.name.prefix)?
+                .0
+                .to_owned()
+                .into(),
         };
         // The library refuses some rare characters that XML allows in names. That must not hide the other content.
-        let Ok(name) = NcName::try_from(attribute.name.local.text(bytes)) else { continue };
-        element.attrs_mut().insert(ns, name, chars::value(attribute.value.text(bytes)).ok()?.into_owned());
+        let Ok(name) = NcName::try_from(attribute.name.local.text(bytes)) else {
+            continue;
+        };
+        element.attrs_mut().insert(
+            ns,
+            name,
+            chars::value(attribute.value.text(bytes)).ok()?.into_owned(),
+        );
     }
     Some(element)
 }

@@ -23,8 +23,15 @@ pub fn element(element: &Element, inherited: &str, out: &mut Vec<u8>) {
 }
 
 /// Writes the tags of `parent` around these children. Only one child at a time needs to exist as a tree.
-pub fn list(parent: &Element, inherited: &str, children: impl Iterator<Item = Element>, out: &mut Vec<u8>) {
-    enclosing(parent, inherited, out, |ns, out| children.for_each(|child| element(&child, ns, out)));
+pub fn list(
+    parent: &Element,
+    inherited: &str,
+    children: impl Iterator<Item = Element>,
+    out: &mut Vec<u8>,
+) {
+    enclosing(parent, inherited, out, |ns, out| {
+        children.for_each(|child| element(&child, ns, out))
+    });
 }
 
 /// Writes the tags of `element` around the output of `content`, which gets the default namespace.
@@ -36,7 +43,11 @@ pub fn enclosing(
 ) {
     let ns = element.ns();
     // This namespace must not be the default (Namespaces in XML 1.0 §3).
-    let (prefix, ns) = if ns == crate::ns::XML { ("xml:", inherited) } else { ("", &*ns) };
+    let (prefix, ns) = if ns == crate::ns::XML {
+        ("xml:", inherited)
+    } else {
+        ("", &*ns)
+    };
     out.push(b'<');
     out.extend_from_slice(prefix.as_bytes());
     out.extend_from_slice(element.name().as_bytes());
@@ -79,8 +90,18 @@ pub(super) fn short_attribute(name: &str, value: &str, out: &mut Vec<u8>) {
         return quoted(name, value, b'\'', in_attribute, out);
     }
     let has_more_apostrophes = value.matches('\'').count() > value.matches('"').count();
-    let (quote, other) = if has_more_apostrophes { (b'"', b'\'') } else { (b'\'', b'"') };
-    quoted(name, value, quote, |byte| in_attribute(byte).filter(|_| byte != other && byte != b'>'), out);
+    let (quote, other) = if has_more_apostrophes {
+        (b'"', b'\'')
+    } else {
+        (b'\'', b'"')
+    };
+    quoted(
+        name,
+        value,
+        quote,
+        |byte| in_attribute(byte).filter(|_| byte != other && byte != b'>'),
+        out,
+    );
 }
 
 fn quoted(
@@ -126,17 +147,22 @@ fn section(text: &str, out: &mut Vec<u8>) {
 }
 
 fn grows_much(text: &str, escape: impl Fn(u8) -> Option<&'static str>) -> bool {
-    has_special(text) && growth(text, escape) > text.len().clamp(GROWTH_BYTES_FREE, GROWTH_BYTES_MAX)
+    has_special(text)
+        && growth(text, escape) > text.len().clamp(GROWTH_BYTES_FREE, GROWTH_BYTES_MAX)
 }
 
 /// The number of bytes that escaping adds.
 fn growth(text: &str, escape: impl Fn(u8) -> Option<&'static str>) -> usize {
-    text.bytes().filter_map(escape).map(|escape| escape.len() - 1).sum()
+    text.bytes()
+        .filter_map(escape)
+        .map(|escape| escape.len() - 1)
+        .sum()
 }
 
 /// Most text needs no escaping, which one pass confirms.
 fn has_special(text: &str) -> bool {
-    text.bytes().fold(false, |special, byte| special | is_special(byte))
+    text.bytes()
+        .fold(false, |special, byte| special | is_special(byte))
 }
 
 /// U+FFFD replaces characters that XML cannot contain (XML 1.0 §2.2).

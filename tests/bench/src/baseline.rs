@@ -59,8 +59,17 @@ pub async fn serve(address: SocketAddr) -> anyhow::Result<()> {
 async fn pair_socket(stream: TcpStream, waiting: &UnpairedSockets) -> anyhow::Result<()> {
     stream.set_nodelay(true)?;
     let (read, write) = stream.into_split();
-    let side = Rc::new(Side { write, rest: RefCell::default(), more: Notify::new() });
-    let mut half = BufferedSocket { read, framer: Framer::default(), buffer: vec![0; READ_BYTES], side };
+    let side = Rc::new(Side {
+        write,
+        rest: RefCell::default(),
+        more: Notify::new(),
+    });
+    let mut half = BufferedSocket {
+        read,
+        framer: Framer::default(),
+        buffer: vec![0; READ_BYTES],
+        side,
+    };
     let mut name = None;
     while name.is_none() {
         let length = half.read.read(&mut half.buffer).await?;
@@ -122,7 +131,11 @@ async fn drain(side: Rc<Side>) {
 impl Side {
     fn forward(&self, bytes: &[u8]) {
         let mut rest = self.rest.borrow_mut();
-        let written = if rest.is_empty() { self.write.try_write(bytes).unwrap_or_default() } else { 0 };
+        let written = if rest.is_empty() {
+            self.write.try_write(bytes).unwrap_or_default()
+        } else {
+            0
+        };
         if written < bytes.len() {
             rest.extend_from_slice(&bytes[written..]);
             self.more.notify_one();

@@ -41,7 +41,9 @@ pub(crate) fn make(domain: &str, kind: KeyKind) -> anyhow::Result<(String, Strin
     certificate.set_pubkey(&key)?;
     certificate.set_not_before(&*Asn1Time::days_from_now(0)?)?;
     certificate.set_not_after(&*Asn1Time::days_from_now(DAYS)?)?;
-    let names = SubjectAlternativeName::new().dns(domain).build(&certificate.x509v3_context(None, None))?;
+    let names = SubjectAlternativeName::new()
+        .dns(domain)
+        .build(&certificate.x509v3_context(None, None))?;
     certificate.append_extension(names)?;
     certificate.sign(&key, MessageDigest::sha256())?;
     let pem = String::from_utf8(certificate.build().to_pem()?)?;

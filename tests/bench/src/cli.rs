@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use anyhow::{Context, bail};
 use clap::{Args, Parser, Subcommand};
 use muster_bench::load::{
-    Chat, Failover, Groups, Idle, LoadParameters, LoginStorm, Offline, Pace, Register, Report, Rooms,
+    Chat, Failover, Groups, Idle, LoadParameters, LoginStorm, Offline, Pace, Register, Report,
+    Rooms,
 };
 use muster_bench::{baseline, compare, million, resumptions, site_bench};
 use muster_testbed::client::{
-    Accounts, ClientSettings, Engine, Load, Mechanism, PairPlacement, Purpose, Security, SourceAddresses,
-    Targets, scram_keys,
+    Accounts, ClientSettings, Engine, Load, Mechanism, PairPlacement, Purpose, Security,
+    SourceAddresses, Targets, scram_keys,
 };
 use muster_testbed::measure::{Cores, Processes};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -210,56 +211,152 @@ struct ClientArgs {
 
 pub(super) fn run() -> anyhow::Result<()> {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    )?;
     match Cli::parse().command {
         Command::Login(client_args) => {
             let mut storm = LoginStorm::new(client_args.parameters()?, client_args.clients);
-            client_args.measure(client_args.clients, Purpose::Session, &mut storm, LoginStorm::report)
+            client_args.measure(
+                client_args.clients,
+                Purpose::Session,
+                &mut storm,
+                LoginStorm::report,
+            )
         }
         Command::Idle(client_args) => {
             let mut idle = Idle::new(client_args.parameters()?, client_args.clients);
-            client_args.measure(client_args.clients, Purpose::Session, &mut idle, Idle::report)
+            client_args.measure(
+                client_args.clients,
+                Purpose::Session,
+                &mut idle,
+                Idle::report,
+            )
         }
         Command::Register(client_args) => {
             let mut register = Register::new(&client_args.parameters()?, client_args.clients);
-            client_args.measure(client_args.clients, Purpose::Register, &mut register, Register::report)
+            client_args.measure(
+                client_args.clients,
+                Purpose::Register,
+                &mut register,
+                Register::report,
+            )
         }
-        Command::Chat { crowd: client_args, messages, rate, bare } => {
+        Command::Chat {
+            crowd: client_args,
+            messages,
+            rate,
+            bare,
+        } => {
             let pace = rate.map_or(Pace::Closed(messages.window), Pace::Open);
-            let mut chat = Chat::new(client_args.parameters()?, client_args.clients, pace, messages.bytes);
-            let purpose = if bare { Purpose::Bare } else { Purpose::Session };
+            let mut chat = Chat::new(
+                client_args.parameters()?,
+                client_args.clients,
+                pace,
+                messages.bytes,
+            );
+            let purpose = if bare {
+                Purpose::Bare
+            } else {
+                Purpose::Session
+            };
             client_args.measure(client_args.clients, purpose, &mut chat, Chat::report)
         }
-        Command::Room { crowd: client_args, messages, rooms, occupants, conference } => {
-            let conference = conference.unwrap_or_else(|| format!("conference.{}", client_args.who.domain));
+        Command::Room {
+            crowd: client_args,
+            messages,
+            rooms,
+            occupants,
+            conference,
+        } => {
+            let conference =
+                conference.unwrap_or_else(|| format!("conference.{}", client_args.who.domain));
             let MessageArgs { window, bytes } = messages;
-            let mut load =
-                Rooms::new(client_args.parameters()?, &conference, rooms, occupants, window, bytes);
-            client_args.measure(rooms * occupants, Purpose::Session, &mut load, Rooms::report)
+            let mut load = Rooms::new(
+                client_args.parameters()?,
+                &conference,
+                rooms,
+                occupants,
+                window,
+                bytes,
+            );
+            client_args.measure(
+                rooms * occupants,
+                Purpose::Session,
+                &mut load,
+                Rooms::report,
+            )
         }
-        Command::Presence { crowd: client_args, groups, members } => {
+        Command::Presence {
+            crowd: client_args,
+            groups,
+            members,
+        } => {
             let mut load = Groups::new(client_args.parameters()?, groups, members);
-            client_args.measure(groups * members, Purpose::Session, &mut load, Groups::report)
+            client_args.measure(
+                groups * members,
+                Purpose::Session,
+                &mut load,
+                Groups::report,
+            )
         }
-        Command::Offline { crowd: client_args, each, bytes } => {
-            let mut load = Offline::new(client_args.parameters()?, client_args.clients / 2, each, bytes);
-            client_args.measure(client_args.clients, Purpose::Session, &mut load, Offline::report)
+        Command::Offline {
+            crowd: client_args,
+            each,
+            bytes,
+        } => {
+            let mut load = Offline::new(
+                client_args.parameters()?,
+                client_args.clients / 2,
+                each,
+                bytes,
+            );
+            client_args.measure(
+                client_args.clients,
+                Purpose::Session,
+                &mut load,
+                Offline::report,
+            )
         }
-        Command::Failover { crowd: client_args, rate, bytes, victim } => {
-            let failover = Failover { clients: client_args.clients, rate, bytes, victim };
+        Command::Failover {
+            crowd: client_args,
+            rate,
+            bytes,
+            victim,
+        } => {
+            let failover = Failover {
+                clients: client_args.clients,
+                rate,
+                bytes,
+                victim,
+            };
             let mut parameters = client_args.parameters()?;
             (parameters.settings.managed, parameters.settings.resumes) = (true, true);
             client_args.pin_to_core()?;
             client_args.print_report(&failover.run(&parameters, &client_args.targets())?)
         }
-        Command::Accounts { clients, who, passwords, file } => {
-            let secret =
-                if passwords { who.password.clone() } else { scram_keys(&who.password, SCRAM_ROUNDS)? };
+        Command::Accounts {
+            clients,
+            who,
+            passwords,
+            file,
+        } => {
+            let secret = if passwords {
+                who.password.clone()
+            } else {
+                scram_keys(&who.password, SCRAM_ROUNDS)?
+            };
             who.accounts().write(&file, clients, &secret)
         }
         Command::Floor { address, core } => {
             core.map_or(Ok(()), |core| Cores::one(core).bind())?;
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?;
             tokio::task::LocalSet::new().block_on(&runtime, baseline::serve(address))
         }
         Command::Run(options) => million::run(&options),
@@ -286,8 +383,16 @@ impl ClientArgs {
     fn targets(&self) -> Targets {
         Targets {
             addresses: self.target.clone(),
-            sources: if self.spread { SourceAddresses::Many } else { SourceAddresses::One },
-            placement: if self.together { PairPlacement::Together } else { PairPlacement::Apart },
+            sources: if self.spread {
+                SourceAddresses::Many
+            } else {
+                SourceAddresses::One
+            },
+            placement: if self.together {
+                PairPlacement::Together
+            } else {
+                PairPlacement::Apart
+            },
         }
     }
 
@@ -338,11 +443,16 @@ impl ClientArgs {
     fn print_report(&self, report: &Report) -> anyhow::Result<()> {
         let text = serde_json::to_string_pretty(report)?;
         if let Some(file) = &self.json {
-            std::fs::write(file, &text).with_context(|| format!("{} cannot be written", file.display()))?;
+            std::fs::write(file, &text)
+                .with_context(|| format!("{} cannot be written", file.display()))?;
         }
         println!("{text}");
         if report.failed > 0 {
-            bail!("{} clients failed: {}", report.failed, report.why.as_deref().unwrap_or("see the report"));
+            bail!(
+                "{} clients failed: {}",
+                report.failed,
+                report.why.as_deref().unwrap_or("see the report")
+            );
         }
         Ok(())
     }

@@ -56,13 +56,20 @@ impl Nodes {
             _ => (free_range(count)?, arguments),
         };
         let mut up = Command::new(program);
-        up.args(["up", "--plaintext", "--no-rate-limits", "--detach", "--domain", domain])
-            .args(["--nodes", &count.to_string()])
-            .args(["--port", &port.to_string(), "--dir"])
-            .arg(directory)
-            .args(arguments)
-            .envs(settings.iter().copied())
-            .stdout(Stdio::null());
+        up.args([
+            "up",
+            "--plaintext",
+            "--no-rate-limits",
+            "--detach",
+            "--domain",
+            domain,
+        ])
+        .args(["--nodes", &count.to_string()])
+        .args(["--port", &port.to_string(), "--dir"])
+        .arg(directory)
+        .args(arguments)
+        .envs(settings.iter().copied())
+        .stdout(Stdio::null());
         let at = |offset: i32| {
             let address = move |node: u16| {
                 let port = i32::from(port + node * PORTS_PER_NODE) + offset;
@@ -81,7 +88,11 @@ impl Nodes {
             pids: Vec::new(),
         };
         // On failure `nodes` is dropped, which stops the nodes that did start.
-        if !up.status().with_context(|| format!("{} cannot be run", program.display()))?.success() {
+        if !up
+            .status()
+            .with_context(|| format!("{} cannot be run", program.display()))?
+            .success()
+        {
             bail!("`muster up` failed");
         }
         for node in 0..count {
@@ -94,15 +105,23 @@ impl Nodes {
     /// The secret of the only component.
     pub(crate) fn component_secret(&self) -> anyhow::Result<String> {
         let text = std::fs::read_to_string(self.directory.join("components"))?;
-        Ok(text.split_whitespace().nth(1).context("no secret for the component")?.to_owned())
+        Ok(text
+            .split_whitespace()
+            .nth(1)
+            .context("no secret for the component")?
+            .to_owned())
     }
 
     /// Starts the next node, whose files `muster up --prepare` has written. Returns its HTTP address.
     pub(crate) fn add(&mut self, settings: &[(&str, &str)]) -> anyhow::Result<SocketAddr> {
         let directory = self.directory.join(format!("node-{}", self.pids.len()));
         let mut serve = Command::new(&self.program);
-        serve.args(["serve", "--config"]).arg(directory.join("muster.toml")).envs(settings.iter().copied());
-        self.pids.push(muster_dev::processes::spawn(&directory, serve)?.id());
+        serve
+            .args(["serve", "--config"])
+            .arg(directory.join("muster.toml"))
+            .envs(settings.iter().copied());
+        self.pids
+            .push(muster_dev::processes::spawn(&directory, serve)?.id());
         let last = self.websockets.last().context("there is no node")?;
         Ok(SocketAddr::new(last.ip(), last.port() + PORTS_PER_NODE))
     }
@@ -117,7 +136,11 @@ impl Nodes {
         let file = directory.join("bench-accounts");
         accounts.write(&file, count, &scram_keys(&accounts.password, SCRAM_ROUNDS)?)?;
         let mut import = Command::new(program);
-        import.args(["user", "import"]).arg(&file).arg("--config").arg(directory.join("node-0/muster.toml"));
+        import
+            .args(["user", "import"])
+            .arg(&file)
+            .arg("--config")
+            .arg(directory.join("node-0/muster.toml"));
         if !import.stdout(Stdio::null()).status()?.success() {
             bail!("`muster user import` failed");
         }
@@ -128,7 +151,12 @@ impl Nodes {
 impl Drop for Nodes {
     fn drop(&mut self) {
         let mut down = Command::new(&self.program);
-        let down = down.arg("down").arg("--dir").arg(&self.directory).stdout(Stdio::null()).status();
+        let down = down
+            .arg("down")
+            .arg("--dir")
+            .arg(&self.directory)
+            .stdout(Stdio::null())
+            .status();
         if let Err(error) = down {
             eprintln!("muster could not be stopped: {error}");
         }
@@ -141,5 +169,8 @@ pub(crate) fn free_range(nodes: u16) -> anyhow::Result<u16> {
         let mut ports = first - 1..first + nodes * PORTS_PER_NODE + PORTS;
         ports.all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
     };
-    (11_000u16..30_000).step_by(200).find(|first| free(*first)).context("no range of ports is free")
+    (11_000u16..30_000)
+        .step_by(200)
+        .find(|first| free(*first))
+        .context("no range of ports is free")
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::ensure;
 use muster_dev::postgres::Postgres;
 use muster_testbed::client::{
-    Accounts, ClientId, ClientSettings, Clients, Engine, Load, Mechanism, Purpose, ResumeState, Security,
-    Targets,
+    Accounts, ClientId, ClientSettings, Clients, Engine, Load, Mechanism, Purpose, ResumeState,
+    Security, Targets,
 };
 use muster_testbed::interrupt;
 use muster_testbed::measure::Processes;
@@ -40,7 +40,12 @@ pub struct Options {
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..))]
     concurrency: u16,
     /// The keys of the certificates
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "p256,rsa3072")]
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        default_value = "p256,rsa3072"
+    )]
     keys: Vec<KeyKind>,
 }
 
@@ -53,7 +58,10 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     println!(
         "| key | tickets | TLS resumed | CPU µs of the nodes | CPU µs of PostgreSQL |\n|---|---|---:|---:|---:|"
     );
-    options.keys.iter().try_for_each(|key| measure(options, *key))
+    options
+        .keys
+        .iter()
+        .try_for_each(|key| measure(options, *key))
 }
 
 fn measure(options: &Options, key: KeyKind) -> anyhow::Result<()> {
@@ -72,19 +80,41 @@ fn measure(options: &Options, key: KeyKind) -> anyhow::Result<()> {
         ("MUSTER_TLS__KEY", &path),
         ("MUSTER_NODE__THREADS", "1"),
     ];
-    let nodes =
-        Nodes::start_with(&options.muster, directory.path(), NODES, DOMAIN, &settings, &["--no-demo"])?;
-    Nodes::import(&options.muster, directory.path(), &client_settings(Security::Starttls).accounts, count)?;
+    let nodes = Nodes::start_with(
+        &options.muster,
+        directory.path(),
+        NODES,
+        DOMAIN,
+        &settings,
+        &["--no-demo"],
+    )?;
+    Nodes::import(
+        &options.muster,
+        directory.path(),
+        &client_settings(Security::Starttls).accounts,
+        count,
+    )?;
     let processes = [nodes.pids.clone(), database.pid().into_iter().collect()].map(Processes::new);
-    for (security, tickets) in [(Security::Starttls, "no"), (Security::StarttlsTickets, "yes")] {
-        let mut engine = Engine::new(&Targets::of(&nodes.starttls), client_settings(security), count)?;
+    for (security, tickets) in [
+        (Security::Starttls, "no"),
+        (Security::StarttlsTickets, "yes"),
+    ] {
+        let mut engine = Engine::new(
+            &Targets::of(&nodes.starttls),
+            client_settings(security),
+            count,
+        )?;
         Round::play(&mut engine, options, 0, QUIET_TIME)?;
         let before = processes.each_ref().map(Processes::cpu);
         let resumed = Round::play(&mut engine, options, 1, DEFERRED_TIME)?;
         let [of_nodes, of_database] = [0, 1].map(|it| {
-            (processes[it].cpu().saturating_sub(before[it]) / u32::from(options.clients)).as_micros()
+            (processes[it].cpu().saturating_sub(before[it]) / u32::from(options.clients))
+                .as_micros()
         });
-        println!("| {key:?} | {tickets} | {:.0} % | {of_nodes} | {of_database} |", 100.0 * resumed);
+        println!(
+            "| {key:?} | {tickets} | {:.0} % | {of_nodes} | {of_database} |",
+            100.0 * resumed
+        );
         engine.close();
     }
     Ok(())
@@ -93,7 +123,13 @@ fn measure(options: &Options, key: KeyKind) -> anyhow::Result<()> {
 fn client_settings(security: Security) -> ClientSettings {
     let (domain, password, resource) = (DOMAIN.into(), "bench-password".into(), "bench".into());
     ClientSettings {
-        accounts: Accounts { domain, password, resource, first: 0, remote: Default::default() },
+        accounts: Accounts {
+            domain,
+            password,
+            resource,
+            first: 0,
+            remote: Default::default(),
+        },
         security,
         mechanism: Mechanism::ScramSha1,
         managed: true,
@@ -121,10 +157,24 @@ struct Round {
 
 impl Round {
     /// Returns the share of the clients that resumed their TLS session.
-    fn play(engine: &mut Engine, options: &Options, hop: usize, rest: Duration) -> anyhow::Result<f64> {
-        let mut round = Self { hop, concurrency: options.concurrency.into(), rest, ..Self::default() };
+    fn play(
+        engine: &mut Engine,
+        options: &Options,
+        hop: usize,
+        rest: Duration,
+    ) -> anyhow::Result<f64> {
+        let mut round = Self {
+            hop,
+            concurrency: options.concurrency.into(),
+            rest,
+            ..Self::default()
+        };
         engine.run(&mut round)?;
-        ensure!(round.error.is_none(), "a client failed: {}", round.error.unwrap_or_default());
+        ensure!(
+            round.error.is_none(),
+            "a client failed: {}",
+            round.error.unwrap_or_default()
+        );
         // The handshakes of the first round had no tickets.
         Ok(round.resumed_tls * (hop + 1) as f64)
     }
@@ -150,7 +200,10 @@ impl Load for Round {
         while self.started < clients.count().min(self.ready + self.concurrency) {
             let id = self.started;
             let previd = clients.login_result(id).id.clone();
-            let session = previd.map(|previd| ResumeState { previd, h: clients.received(id) });
+            let session = previd.map(|previd| ResumeState {
+                previd,
+                h: clients.received(id),
+            });
             clients.open_at(id, clients.target(id, self.hop), session);
             self.started += 1;
         }

@@ -59,18 +59,39 @@ impl DuplicateProbe {
     /// A probe for the session with the full JID `address`, which writes to the account `peer`. No other session may have its `name`.
     pub fn new(name: String, address: String, peer: String, room: String) -> Self {
         let (received, open, inverses) = Default::default();
-        Self { name, address, peer, room, is_in_room: false, sent: 0, received, open, inverses }
+        Self {
+            name,
+            address,
+            peer,
+            room,
+            is_in_room: false,
+            sent: 0,
+            received,
+            open,
+            inverses,
+        }
     }
 
     /// The next stanza to send.
     pub fn compose(&mut self) -> String {
         self.sent += 1;
-        let stanza = if self.sent % KINDS == 10 { self.creation() } else { self.ordinary_stanza() };
+        let stanza = if self.sent % KINDS == 10 {
+            self.creation()
+        } else {
+            self.ordinary_stanza()
+        };
         // The probe does not answer its own pings.
-        let [id, to] = ["id", "to"].map(|name| attribute(stanza.as_bytes(), name).unwrap_or_default());
+        let [id, to] =
+            ["id", "to"].map(|name| attribute(stanza.as_bytes(), name).unwrap_or_default());
         if stanza.starts_with("<iq") && to != self.address {
             let archive = stanza.contains(FIRST_PAGE).then(|| to.to_owned());
-            self.open.insert(id.to_owned(), OpenRequest { position: self.sent, archive });
+            self.open.insert(
+                id.to_owned(),
+                OpenRequest {
+                    position: self.sent,
+                    archive,
+                },
+            );
         }
         stanza
     }
@@ -79,20 +100,40 @@ impl DuplicateProbe {
     pub fn compose_last(&mut self) -> String {
         self.sent += OVERTAKING_MAX;
         let id = format!("[{}{LAST}", self.name);
-        self.open.insert(id.clone(), OpenRequest { position: self.sent, archive: None });
+        self.open.insert(
+            id.clone(),
+            OpenRequest {
+                position: self.sent,
+                archive: None,
+            },
+        );
         format!("<iq type='get' id='{id}'>{PING}</iq>")
     }
 
     /// Creates a contact, a node or a room, which a later request removes. A second run of either request would fail.
     fn creation(&mut self) -> String {
         let (account, _) = self.address.split_once('/').unwrap_or_default();
-        let (name, turn) = (format!("{}-{}", self.name, self.sent), self.sent / KINDS % 4);
-        let contact =
-            |more| format!("<query xmlns='jabber:iq:roster'><item jid='{name}@example.org'{more}/></query>");
+        let (name, turn) = (
+            format!("{}-{}", self.name, self.sent),
+            self.sent / KINDS % 4,
+        );
+        let contact = |more| {
+            format!(
+                "<query xmlns='jabber:iq:roster'><item jid='{name}@example.org'{more}/></query>"
+            )
+        };
         let (to, creation, removal) = match turn {
-            0 => (account.to_owned(), contact(""), contact(" subscription='remove'")),
+            0 => (
+                account.to_owned(),
+                contact(""),
+                contact(" subscription='remove'"),
+            ),
             1 | 2 => (
-                if turn == 1 { account.to_owned() } else { format!("pubsub.{}", domain_of(account)) },
+                if turn == 1 {
+                    account.to_owned()
+                } else {
+                    format!("pubsub.{}", domain_of(account))
+                },
                 format!("<pubsub xmlns='{PUBSUB}'><create node='{name}'/></pubsub>"),
                 format!("<pubsub xmlns='{PUBSUB}#owner'><delete node='{name}'/></pubsub>"),
             ),
@@ -110,12 +151,25 @@ impl DuplicateProbe {
 
     fn request(&mut self, id: String, to: &str, payload: &str) -> String {
         let request = format!("<iq type='set' to='{to}' id='{id}'>{payload}</iq>");
-        self.open.insert(id, OpenRequest { position: self.sent, archive: None });
+        self.open.insert(
+            id,
+            OpenRequest {
+                position: self.sent,
+                archive: None,
+            },
+        );
         request
     }
 
     fn ordinary_stanza(&self) -> String {
-        let Self { name, address, peer, room, sent, .. } = self;
+        let Self {
+            name,
+            address,
+            peer,
+            room,
+            sent,
+            ..
+        } = self;
         let mark = format!("[{name}-{sent}]");
         let account = address.split('/').next().unwrap_or_default();
         let iq = |kind: &str, to: &str, payload: &str| {
@@ -124,8 +178,13 @@ impl DuplicateProbe {
         let message = |kind: &str, to: &str| {
             format!("<message type='{kind}' to='{to}' id='{mark}'><body>Hist!</body></message>")
         };
-        let pubsub =
-            |action: &str| iq("set", account, &format!("<pubsub xmlns='{PUBSUB}'>{action}</pubsub>"));
+        let pubsub = |action: &str| {
+            iq(
+                "set",
+                account,
+                &format!("<pubsub xmlns='{PUBSUB}'>{action}</pubsub>"),
+            )
+        };
         let query = format!("<query xmlns='urn:xmpp:mam:2' queryid='{mark}'>{FIRST_PAGE}</query>");
         match (*sent, *sent % KINDS) {
             (1, _) => "<presence/>".to_owned(),
@@ -138,14 +197,23 @@ impl DuplicateProbe {
             (_, 3) => format!(
                 "<presence to='{room}/{name}'><x xmlns='{MUC}'><history maxstanzas='0'/></x></presence>"
             ),
-            (_, 4) => pubsub(&format!("<publish node='probe'><item id='{mark}'>{PING}</item></publish>")),
+            (_, 4) => pubsub(&format!(
+                "<publish node='probe'><item id='{mark}'>{PING}</item></publish>"
+            )),
             (_, 5) => iq("get", account, PING),
             (_, 6) => iq("get", address, PING),
             (_, 7) => iq("set", account, &query),
             (_, 8) => iq("set", room, &query),
             _ => {
-                let item = format!("<item jid='{name}-{}@example.org' name='{mark}'/>", *sent % 7);
-                iq("set", account, &format!("<query xmlns='jabber:iq:roster'>{item}</query>"))
+                let item = format!(
+                    "<item jid='{name}-{}@example.org' name='{mark}'/>",
+                    *sent % 7
+                );
+                iq(
+                    "set",
+                    account,
+                    &format!("<query xmlns='jabber:iq:roster'>{item}</query>"),
+                )
             }
         }
     }
@@ -172,24 +240,38 @@ impl DuplicateProbe {
         }
         // A new room waits for its configuration (XEP-0045 §10.1.2).
         let owner = |child: &str| format!("<query xmlns='{MUC}#owner'>{child}</query>");
-        let form = |fields| owner(&format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>"));
+        let form = |fields| {
+            owner(&format!(
+                "<x xmlns='jabber:x:data' type='submit'>{fields}</x>"
+            ))
+        };
         if room == self.room {
-            return Ok(Some(format!("<iq type='set' to='{room}' id='open'>{}</iq>", form(""))));
+            return Ok(Some(format!(
+                "<iq type='set' to='{room}' id='open'>{}</iq>",
+                form("")
+            )));
         }
         let (id, persistent) = (
             format!("[{room}-{CHANGE}]"),
             "<field var='muc#roomconfig_persistentroom'><value>1</value></field>",
         );
-        self.inverses.insert(id.clone(), (room.to_owned(), owner("<destroy/>")));
+        self.inverses
+            .insert(id.clone(), (room.to_owned(), owner("<destroy/>")));
         Ok(Some(self.request(id, room, &form(persistent))))
     }
 
-    fn receive_response(&mut self, id: &str, is_result: bool, xml: &str) -> Result<Option<String>, String> {
+    fn receive_response(
+        &mut self,
+        id: &str,
+        is_result: bool,
+        xml: &str,
+    ) -> Result<Option<String>, String> {
         let answered = self.open.remove(id).unwrap_or_default();
         let inverse = self.inverses.remove(id);
 
         let is_lost = |_: &String, earlier: &mut OpenRequest| {
-            earlier.is_overtaken_by(&answered) || id.ends_with(LAST) && earlier.position < answered.position
+            earlier.is_overtaken_by(&answered)
+                || id.ends_with(LAST) && earlier.position < answered.position
         };
         let lost = Vec::from_iter(self.open.extract_if(.., is_lost).map(|(id, _)| id));
         if !lost.is_empty() {
@@ -209,7 +291,8 @@ fn domain_of(bare: &str) -> &str {
 
 /// The text that two copies of a stanza share. `None`: the stanza has no mark, or may have reached an earlier session, too.
 fn identity(xml: &str) -> Option<String> {
-    let [kind, from] = ["type", "from"].map(|name| attribute(xml.as_bytes(), name).unwrap_or_default());
+    let [kind, from] =
+        ["type", "from"].map(|name| attribute(xml.as_bytes(), name).unwrap_or_default());
     let marks: Vec<&str> = xml.split(['[', ']']).skip(1).step_by(2).collect();
     let first = marks.first()?;
     if xml.starts_with("<iq") && matches!(kind, "result" | "error") {
@@ -232,18 +315,33 @@ mod tests {
             "<iq type='error' id='[a-1]'/>",
             "<iq type='set' id='2'><item name='[a-1]'/></iq>",
         ];
-        assert_eq!(stanzas.map(|xml| probe.receive(xml).is_err()), [false, false, true, true]);
+        assert_eq!(
+            stanzas.map(|xml| probe.receive(xml).is_err()),
+            [false, false, true, true]
+        );
     }
 
     #[test]
     fn only_the_same_archive_or_the_last_response_shows_the_loss_of_a_query() {
-        for (id, is_lost) in [("[a-335]", false), ("[a-337]", true), ("[a-338]", false), ("[a-last]", true)] {
-            let mut probe = DuplicateProbe::new("a".into(), "a@b/c".into(), "d@b".into(), "e@f".into());
+        for (id, is_lost) in [
+            ("[a-335]", false),
+            ("[a-337]", true),
+            ("[a-338]", false),
+            ("[a-last]", true),
+        ] {
+            let mut probe =
+                DuplicateProbe::new("a".into(), "a@b/c".into(), "d@b".into(), "e@f".into());
             (0..340).for_each(|_| drop(probe.compose()));
             probe.compose_last();
             probe.open.retain(|open, _| open == "[a-7]" || open == id);
 
-            assert_eq!(probe.receive(&format!("<iq type='result' id='{id}'/>")).is_err(), is_lost, "{id}");
+            assert_eq!(
+                probe
+                    .receive(&format!("<iq type='result' id='{id}'/>"))
+                    .is_err(),
+                is_lost,
+                "{id}"
+            );
         }
     }
 
@@ -252,9 +350,16 @@ mod tests {
         let mut probe = DuplicateProbe::new("a".into(), "a@b/c".into(), "d@b".into(), "e@f".into());
         let creation = (0..10).map(|_| probe.compose()).last().unwrap();
         assert!(creation.contains("id='[a-10-change]'"), "{creation}");
-        let removal = probe.receive("<iq type='result' id='[a-10-change]'/>").unwrap().unwrap();
+        let removal = probe
+            .receive("<iq type='result' id='[a-10-change]'/>")
+            .unwrap()
+            .unwrap();
         assert!(removal.contains("id='[a-10-change-back]'"), "{removal}");
-        assert!(probe.receive("<iq type='error' id='[a-10-change-back]'><item-not-found/></iq>").is_err());
+        assert!(
+            probe
+                .receive("<iq type='error' id='[a-10-change-back]'><item-not-found/></iq>")
+                .is_err()
+        );
         probe.compose_last();
         assert!(probe.receive("<iq type='result' id='[a-last]'/>").is_err());
     }

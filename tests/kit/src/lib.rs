@@ -25,15 +25,25 @@ pub fn eventually<T>(check: impl FnMut() -> Result<T, String>) -> T {
 /// Waits until a condition holds.
 #[track_caller]
 pub fn wait_until(mut holds: impl FnMut() -> bool) {
-    eventually(|| holds().then_some(()).ok_or_else(|| "the condition does not hold".into()));
+    eventually(|| {
+        holds()
+            .then_some(())
+            .ok_or_else(|| "the condition does not hold".into())
+    });
 }
 
 /// Reads a state until it is the expected one, and returns that state.
 #[track_caller]
-pub fn poll_until<T: Debug>(what: &str, read: impl Fn() -> T, is_expected: impl Fn(&T) -> bool) -> T {
+pub fn poll_until<T: Debug>(
+    what: &str,
+    read: impl Fn() -> T,
+    is_expected: impl Fn(&T) -> bool,
+) -> T {
     eventually(|| match read() {
         state if is_expected(&state) => Ok(state),
-        state => Err(format!("this did not happen: {what}. The last state: {state:?}")),
+        state => Err(format!(
+            "this did not happen: {what}. The last state: {state:?}"
+        )),
     })
 }
 

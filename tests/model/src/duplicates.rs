@@ -52,8 +52,13 @@ impl Duplicates {
         let number = FIRST.wrapping_add(attempt.message * self.step);
         let watermark = FIRST.wrapping_add(attempt.watermark * self.step);
 
-        let is_new = state.receiver.as_mut().is_none_or(|receiver| receiver.insert(number, watermark));
-        state.receiver.get_or_insert_with(|| HandledNumbers::new(number, watermark));
+        let is_new = state
+            .receiver
+            .as_mut()
+            .is_none_or(|receiver| receiver.insert(number, watermark));
+        state
+            .receiver
+            .get_or_insert_with(|| HandledNumbers::new(number, watermark));
         state.has_wrong_decision |= is_new != state.handled.insert(attempt.message);
     }
 }
@@ -67,9 +72,14 @@ impl Model for Duplicates {
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
-        let unconfirmed = Vec::from_iter((0..self.messages).filter(|it| !state.confirmed.contains(it)));
+        let unconfirmed =
+            Vec::from_iter((0..self.messages).filter(|it| !state.confirmed.contains(it)));
         for &message in &unconfirmed {
-            let watermark = if self.has_watermark { unconfirmed[0] } else { message };
+            let watermark = if self.has_watermark {
+                unconfirmed[0]
+            } else {
+                message
+            };
             events.push(Event::Send(Attempt { message, watermark }));
         }
 
@@ -88,8 +98,9 @@ impl Model for Duplicates {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![Property::always("exactly the handled messages are dropped", |_, state: &State| {
-            !state.has_wrong_decision
-        })]
+        vec![Property::always(
+            "exactly the handled messages are dropped",
+            |_, state: &State| !state.has_wrong_decision,
+        )]
     }
 }

@@ -59,17 +59,27 @@ pub enum Fence {
 /// Explores all states, or stops at the first violation. Panics unless the model has a violation exactly if it `lacks_fence`.
 fn check<M>(model: M, lacks_fence: bool)
 where
-    M: Model<State: Hash + Debug + Clone + PartialEq + Send + Sync, Action: Debug + Clone + PartialEq>
-        + Debug
+    M: Model<
+            State: Hash + Debug + Clone + PartialEq + Send + Sync,
+            Action: Debug + Clone + PartialEq,
+        > + Debug
         + Send
         + Sync
         + 'static,
 {
-    let checker = model.checker().finish_when(HasDiscoveries::Any).spawn_bfs().join();
+    let checker = model
+        .checker()
+        .finish_when(HasDiscoveries::Any)
+        .spawn_bfs()
+        .join();
     let discovery = checker.discoveries().into_iter().next();
     let violated = discovery.as_ref().map(|(property, _)| property);
 
-    println!("{:?}: {} states, violated: {violated:?}", checker.model(), checker.unique_state_count());
+    println!(
+        "{:?}: {} states, violated: {violated:?}",
+        checker.model(),
+        checker.unique_state_count()
+    );
     assert_eq!(discovery.is_some(), lacks_fence, "{discovery:#?}");
 }
 
@@ -101,11 +111,21 @@ impl Model for Scenario {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("one node runs the entity", |_, world: &World| world.entities().count() <= 1),
-            Property::always("the entity has every committed change", |_, world: &World| {
-                world.entities().all(|entity| entity.changes & world.committed == world.committed)
+            Property::always("one node runs the entity", |_, world: &World| {
+                world.entities().count() <= 1
             }),
-            Property::always("messages and answers keep their order", |_, world: &World| !world.has_disorder),
+            Property::always(
+                "the entity has every committed change",
+                |_, world: &World| {
+                    world
+                        .entities()
+                        .all(|entity| entity.changes & world.committed == world.committed)
+                },
+            ),
+            Property::always(
+                "messages and answers keep their order",
+                |_, world: &World| !world.has_disorder,
+            ),
             Property::always("every wait ends", |_, world: &World| !world.is_stuck()),
         ]
     }
@@ -114,20 +134,61 @@ impl Model for Scenario {
 fn main() {
     views::check_all();
 
-    let changes = Scenario { nodes: 3, planned: 1, faults: 2, changes: 2, messages: 0, without: None };
-    let messages = Scenario { changes: 0, messages: 2, ..changes };
+    let changes = Scenario {
+        nodes: 3,
+        planned: 1,
+        faults: 2,
+        changes: 2,
+        messages: 0,
+        without: None,
+    };
+    let messages = Scenario {
+        changes: 0,
+        messages: 2,
+        ..changes
+    };
     let scenarios = [
         changes,
         messages,
-        Scenario { planned: 2, ..changes },
-        Scenario { nodes: 2, planned: 2, faults: 1, ..messages },
-        Scenario { without: Some(Fence::Revocation), ..changes },
-        Scenario { without: Some(Fence::PreviousOwner), ..changes },
-        Scenario { without: Some(Fence::ReturningOwner), planned: 2, ..changes },
-        Scenario { without: Some(Fence::AllAnswers), ..messages },
-        Scenario { without: Some(Fence::ViewAck), ..messages },
-        Scenario { without: Some(Fence::Flush), ..messages },
-        Scenario { without: Some(Fence::FirstEpoch), ..messages },
+        Scenario {
+            planned: 2,
+            ..changes
+        },
+        Scenario {
+            nodes: 2,
+            planned: 2,
+            faults: 1,
+            ..messages
+        },
+        Scenario {
+            without: Some(Fence::Revocation),
+            ..changes
+        },
+        Scenario {
+            without: Some(Fence::PreviousOwner),
+            ..changes
+        },
+        Scenario {
+            without: Some(Fence::ReturningOwner),
+            planned: 2,
+            ..changes
+        },
+        Scenario {
+            without: Some(Fence::AllAnswers),
+            ..messages
+        },
+        Scenario {
+            without: Some(Fence::ViewAck),
+            ..messages
+        },
+        Scenario {
+            without: Some(Fence::Flush),
+            ..messages
+        },
+        Scenario {
+            without: Some(Fence::FirstEpoch),
+            ..messages
+        },
     ];
 
     for scenario in scenarios {
@@ -135,7 +196,21 @@ fn main() {
     }
 
     for step in [1, 32, 65] {
-        check(Duplicates { messages: 5, step, has_watermark: true }, false);
+        check(
+            Duplicates {
+                messages: 5,
+                step,
+                has_watermark: true,
+            },
+            false,
+        );
     }
-    check(Duplicates { messages: 5, step: 32, has_watermark: false }, true);
+    check(
+        Duplicates {
+            messages: 5,
+            step: 32,
+            has_watermark: false,
+        },
+        true,
+    );
 }

@@ -45,15 +45,26 @@ impl Entity {
 
 impl Node {
     pub fn dead(epoch: Epoch, was_settled: bool) -> Self {
-        Self { epoch, was_settled, ..Self::default() }
+        Self {
+            epoch,
+            was_settled,
+            ..Self::default()
+        }
     }
 
     pub fn conditions(&self, acknowledged_epoch: Epoch) -> Conditions {
         Conditions {
             applied_epoch: self.epoch,
             acknowledged_epoch,
-            has_leaving_entities: self.entity.as_ref().is_some_and(|entity| entity.leaving.is_some()),
-            oldest_parked: self.parked.iter().map(|(_, delivery)| delivery.first_epoch).min(),
+            has_leaving_entities: self
+                .entity
+                .as_ref()
+                .is_some_and(|entity| entity.leaving.is_some()),
+            oldest_parked: self
+                .parked
+                .iter()
+                .map(|(_, delivery)| delivery.first_epoch)
+                .min(),
         }
     }
 }
@@ -87,13 +98,17 @@ impl Step<'_> {
     }
 
     pub fn receive(&mut self, from: usize) {
-        let Some((_, message)) = self.world.link_mut(from, self.me).pop_front() else { return };
+        let Some((_, message)) = self.world.link_mut(from, self.me).pop_front() else {
+            return;
+        };
         match message {
             Message::Snapshot(lsn, changes) => {
                 self.node().replica = Some((from, changes));
                 self.send(from, Message::Confirm(lsn));
             }
-            Message::Confirm(lsn) => self.update_replicas(|set| set.confirm(incarnation(from), lsn)),
+            Message::Confirm(lsn) => {
+                self.update_replicas(|set| set.confirm(incarnation(from), lsn))
+            }
             Message::Revoke => {
                 self.node().replica = None;
                 self.send(from, Message::Revoked);
@@ -105,7 +120,9 @@ impl Step<'_> {
                 self.node().replica = None;
                 self.start(changes, holders);
             }
-            Message::SlotsMoved(transfer) => self.node().handover.receive(incarnation(from), transfer),
+            Message::SlotsMoved(transfer) => {
+                self.node().handover.receive(incarnation(from), transfer)
+            }
             Message::Delivery(delivery) => self.route(from, delivery),
             Message::Answer(number) => {
                 self.world.has_disorder |= number < self.world.answered;
@@ -127,7 +144,9 @@ impl Step<'_> {
             && self.scenario.has(Fence::ReturningOwner)
             && !self.node().handover.awaits_owner(incarnation(new.owner()))
         {
-            self.node().replica.take_if(|(owner, _)| *owner == new.owner());
+            self.node()
+                .replica
+                .take_if(|(owner, _)| *owner == new.owner());
         }
 
         if is_moved && new.owner() == me {
@@ -135,22 +154,33 @@ impl Step<'_> {
             let is_settled =
                 self.world.nodes[old.owner()].was_settled || !self.scenario.has(Fence::AllAnswers);
             if !new.is_dead(old.owner()) {
-                self.node().handover.arrive(epoch, Source::Owner(previous), vec![], false);
+                self.node()
+                    .handover
+                    .arrive(epoch, Source::Owner(previous), vec![], false);
             } else if is_settled && old.backup() == Some(me) && self.node().handover.is_finished() {
                 self.promote(old.owner());
             } else {
-                self.node().handover.arrive(epoch, Source::ReplicasOf(previous), others.clone(), false);
+                self.node().handover.arrive(
+                    epoch,
+                    Source::ReplicasOf(previous),
+                    others.clone(),
+                    false,
+                );
             }
         }
 
-        if let Some(dead) = (0..self.scenario.nodes).find(|node| new.is_dead(*node) && !old.is_dead(*node)) {
+        if let Some(dead) =
+            (0..self.scenario.nodes).find(|node| new.is_dead(*node) && !old.is_dead(*node))
+        {
             let owner = (new.owner() != me).then(|| incarnation(new.owner()));
             self.node().handover.remove_members(epoch, &others, owner);
             self.handle_death(dead, new.owner());
         }
 
         if is_moved && old.owner() == me {
-            self.node().handover.depart(epoch.previous(), epoch, incarnation(new.owner()));
+            self.node()
+                .handover
+                .depart(epoch.previous(), epoch, incarnation(new.owner()));
         }
         self.tell_to_leave();
         self.replicate(false);
@@ -160,7 +190,11 @@ impl Step<'_> {
         self.world.link_mut(dead, self.me).clear();
         self.node().parked.retain(|(from, _)| *from != dead);
 
-        let repeated = Vec::from_iter(self.node().unconfirmed.extract_if(.., |(to, _)| *to == dead));
+        let repeated = Vec::from_iter(
+            self.node()
+                .unconfirmed
+                .extract_if(.., |(to, _)| *to == dead),
+        );
         for (_, delivery) in repeated {
             if owner == self.me {
                 self.route(self.me, delivery);
@@ -169,7 +203,9 @@ impl Step<'_> {
             }
         }
 
-        let Some(entity) = &mut self.node().entity else { return };
+        let Some(entity) = &mut self.node().entity else {
+            return;
+        };
         entity.leaving.take_if(|to| *to == dead);
         for _ in 0..entity.replicas.holders().count() {
             self.revoked(dead);
@@ -182,20 +218,29 @@ impl Step<'_> {
     /// Performs the actions that are due.
     pub fn advance(&mut self) {
         let has_barrier = self.scenario.has(Fence::ViewAck);
-        let acknowledged_epoch =
-            if has_barrier { self.world.acknowledged_epoch(self.me) } else { Epoch::MAX };
+        let acknowledged_epoch = if has_barrier {
+            self.world.acknowledged_epoch(self.me)
+        } else {
+            Epoch::MAX
+        };
 
         loop {
             let conditions = self.node().conditions(acknowledged_epoch);
-            let Some(action) = self.node().handover.next(conditions) else { return };
+            let Some(action) = self.node().handover.next(conditions) else {
+                return;
+            };
             match action {
                 Action::Promote(owner) => self.promote(index(owner)),
                 Action::Release { before, to } => self.release(before, to),
                 Action::Flush if self.scenario.has(Fence::Flush) => return,
                 Action::Flush => self.flushed(),
-                Action::Report { to, epoch, .. } => {
-                    self.send(index(to), Message::SlotsMoved(Transfer { epoch, replicas_of: None }))
-                }
+                Action::Report { to, epoch, .. } => self.send(
+                    index(to),
+                    Message::SlotsMoved(Transfer {
+                        epoch,
+                        replicas_of: None,
+                    }),
+                ),
                 Action::RestoreSnapshots | Action::ReportLoss => {}
             }
             self.node().handover.finish(action);
@@ -208,7 +253,9 @@ impl Step<'_> {
     }
 
     pub fn receive_answer(&mut self, from: usize, transfer: Transfer) {
-        let orphan = transfer.replicas_of.and_then(|owner| self.take_replica(from, index(owner)));
+        let orphan = transfer
+            .replicas_of
+            .and_then(|owner| self.take_replica(from, index(owner)));
         let node = self.node();
         node.orphan = node.orphan.or(orphan);
         node.handover.receive(incarnation(from), transfer);
@@ -216,13 +263,18 @@ impl Step<'_> {
 
     fn take_replica(&mut self, holder: usize, dead_owner: usize) -> Option<Changes> {
         let takes_any = !self.scenario.has(Fence::PreviousOwner);
-        let replica =
-            self.world.nodes[holder].replica.take_if(|(owner, _)| *owner == dead_owner || takes_any);
+        let replica = self.world.nodes[holder]
+            .replica
+            .take_if(|(owner, _)| *owner == dead_owner || takes_any);
         replica.map(|(_, changes)| changes)
     }
 
     fn promote(&mut self, dead_owner: usize) {
-        let own = if self.node().has_passed { None } else { self.take_replica(self.me, dead_owner) };
+        let own = if self.node().has_passed {
+            None
+        } else {
+            self.take_replica(self.me, dead_owner)
+        };
         let replica = own.or(self.node().orphan.take());
         let node = self.node();
         if let Some(changes) = replica.filter(|_| node.entity.is_none() && !node.has_passed) {
@@ -231,12 +283,26 @@ impl Step<'_> {
     }
 
     fn tell_to_leave(&mut self) {
-        let Node { entity: Some(entity), handover, .. } = self.node() else { return };
+        let Node {
+            entity: Some(entity),
+            handover,
+            ..
+        } = self.node()
+        else {
+            return;
+        };
         entity.leaving = handover.destination().map(index).or(entity.leaving);
     }
 
     pub fn leave(&mut self) {
-        let Some(Entity { changes, replicas, leaving: Some(to) }) = self.node().entity.take() else { return };
+        let Some(Entity {
+            changes,
+            replicas,
+            leaving: Some(to),
+        }) = self.node().entity.take()
+        else {
+            return;
+        };
         self.node().replica = Some((to, changes));
         self.node().has_passed = true;
         self.send(to, Message::Handover(changes, replicas.holders().collect()));
@@ -246,13 +312,20 @@ impl Step<'_> {
 /// The entity and its replicas.
 impl Step<'_> {
     fn start(&mut self, changes: Changes, holders: Vec<Incarnation>) {
-        self.node().entity = Some(Entity { changes, replicas: ReplicaSet::new(holders), leaving: None });
+        self.node().entity = Some(Entity {
+            changes,
+            replicas: ReplicaSet::new(holders),
+            leaving: None,
+        });
         self.tell_to_leave();
         self.replicate(false);
     }
 
     pub fn change(&mut self, change: Changes) {
-        let stored = Entity { changes: self.world.committed, ..Entity::default() };
+        let stored = Entity {
+            changes: self.world.committed,
+            ..Entity::default()
+        };
         let entity = self.node().entity.get_or_insert(stored);
         entity.changes |= change;
         entity.replicas.append(1);
@@ -268,10 +341,20 @@ impl Step<'_> {
     fn replicate(&mut self, is_changed: bool) {
         let view = self.world.view_of(self.me).clone();
         let is_owner = view.owner() == self.me;
-        let Some(entity) = &mut self.node().entity else { return };
-        let present = entity.replicas.backup().map(index).filter(|node| !view.is_dead(*node));
+        let Some(entity) = &mut self.node().entity else {
+            return;
+        };
+        let present = entity
+            .replicas
+            .backup()
+            .map(index)
+            .filter(|node| !view.is_dead(*node));
 
-        match if is_owner { view.backup() } else { present.or(Some(view.owner())) } {
+        match if is_owner {
+            view.backup()
+        } else {
+            present.or(Some(view.owner()))
+        } {
             None => self.update_replicas(ReplicaSet::commit_alone),
             Some(backup) if present == Some(backup) && !is_changed => {}
             Some(_) if !is_owner && entity.is_committed() => entity.replicas.retire_backup(),
@@ -292,7 +375,9 @@ impl Step<'_> {
 
     /// Gives an event to the set of replicas. Records its commit, and sends its revocations.
     fn update_replicas(&mut self, event: impl FnOnce(&mut ReplicaSet) -> Vec<Incarnation>) {
-        let Some(entity) = &mut self.world.nodes[self.me].entity else { return };
+        let Some(entity) = &mut self.world.nodes[self.me].entity else {
+            return;
+        };
         let was_committed = entity.is_committed();
         let holders = event(&mut entity.replicas);
         if entity.is_committed() && !was_committed {
@@ -300,7 +385,8 @@ impl Step<'_> {
         }
 
         for holder in holders.into_iter().map(index) {
-            if self.scenario.has(Fence::Revocation) && !self.world.view_of(self.me).is_dead(holder) {
+            if self.scenario.has(Fence::Revocation) && !self.world.view_of(self.me).is_dead(holder)
+            {
                 self.send(holder, Message::Revoke);
             } else {
                 self.revoked(holder);
@@ -313,7 +399,10 @@ impl Step<'_> {
 impl Step<'_> {
     pub fn send_next(&mut self) {
         self.world.sent += 1;
-        let delivery = Delivery { number: self.world.sent, first_epoch: self.node().epoch };
+        let delivery = Delivery {
+            number: self.world.sent,
+            first_epoch: self.node().epoch,
+        };
         self.route(self.me, delivery);
     }
 
@@ -326,8 +415,11 @@ impl Step<'_> {
     }
 
     fn release(&mut self, before: Epoch, to: Option<Incarnation>) {
-        let mut released =
-            Vec::from_iter(self.node().parked.extract_if(.., |(_, it)| it.first_epoch < before));
+        let mut released = Vec::from_iter(
+            self.node()
+                .parked
+                .extract_if(.., |(_, it)| it.first_epoch < before),
+        );
         released.sort_by_key(|(_, delivery)| delivery.first_epoch);
 
         let to = to.map_or(self.world.view_of(self.me).owner(), index);
@@ -357,7 +449,8 @@ impl Step<'_> {
         self.world.handled = number;
 
         for node in &mut self.world.nodes {
-            node.unconfirmed.retain(|(_, delivery)| delivery.number != number);
+            node.unconfirmed
+                .retain(|(_, delivery)| delivery.number != number);
         }
         self.send(self.world.nodes.len() - 1, Message::Answer(number));
     }

@@ -122,26 +122,54 @@ impl Views {
     /// Explores all states. Panics unless all properties hold.
     fn check(self) {
         let start = Instant::now();
-        let checker = self.checker().finish_when(HasDiscoveries::AnyFailures).spawn_dfs().join();
-        println!("{self:?}: {} states, {:.1?}", checker.unique_state_count(), start.elapsed());
+        let checker = self
+            .checker()
+            .finish_when(HasDiscoveries::AnyFailures)
+            .spawn_dfs()
+            .join();
+        println!(
+            "{self:?}: {} states, {:.1?}",
+            checker.unique_state_count(),
+            start.elapsed()
+        );
 
         for property in [NO_LEASE, ONE_OWNER, ONE_VIEW] {
-            assert_eq!(checker.discovery(property).map(describe), None, "violated: {property}");
+            assert_eq!(
+                checker.discovery(property).map(describe),
+                None,
+                "violated: {property}"
+            );
         }
         checker.assert_properties();
     }
 
     /// Panics unless the omission of the fence gives a counterexample.
     fn check_without(self, fence: Fence) {
-        let property = if fence == Fence::CompareAndSet { ONE_VIEW } else { ONE_OWNER };
-        let bounds = Views { without: Some(fence), ..self };
+        let property = if fence == Fence::CompareAndSet {
+            ONE_VIEW
+        } else {
+            ONE_OWNER
+        };
+        let bounds = Views {
+            without: Some(fence),
+            ..self
+        };
 
         let start = Instant::now();
-        let checker =
-            bounds.checker().finish_when(HasDiscoveries::AnyOf([property].into())).spawn_dfs().join();
-        println!("{bounds:?}: {} states, {:.1?}", checker.unique_state_count(), start.elapsed());
+        let checker = bounds
+            .checker()
+            .finish_when(HasDiscoveries::AnyOf([property].into()))
+            .spawn_dfs()
+            .join();
+        println!(
+            "{bounds:?}: {} states, {:.1?}",
+            checker.unique_state_count(),
+            start.elapsed()
+        );
 
-        let path = checker.discovery(property).expect("the scenario has a counterexample");
+        let path = checker
+            .discovery(property)
+            .expect("the scenario has a counterexample");
         println!("  violated: {property}: {}", describe(path));
     }
 }
@@ -161,7 +189,9 @@ impl Model for Views {
 
     fn init_states(&self) -> Vec<World> {
         match self.has_drift {
-            true => (0..self.nodes).map(|slow| World::new(*self, Some(slow))).collect(),
+            true => (0..self.nodes)
+                .map(|slow| World::new(*self, Some(slow)))
+                .collect(),
             false => vec![World::new(*self, None)],
         }
     }
@@ -183,18 +213,24 @@ impl Model for Views {
             Property::always(ONE_VIEW, |_, world: &World| !world.seen.two_views),
         ];
         if self.script.is_empty() {
-            properties.push(Property::sometimes("a node removes a live peer", |_, world: &World| {
-                world.seen.removal
-            }));
+            properties.push(Property::sometimes(
+                "a node removes a live peer",
+                |_, world: &World| world.seen.removal,
+            ));
         } else {
-            properties.push(Property::sometimes("the script ends", |_, world: &World| !world.may_deviate()));
+            properties.push(Property::sometimes(
+                "the script ends",
+                |_, world: &World| !world.may_deviate(),
+            ));
         }
 
         properties.extend(self.planned.map(|planned| match planned {
-            Planned::Join => Property::sometimes("a new node acts", |_, world: &World| world.has_joined()),
-            Planned::Drain => {
-                Property::sometimes("a drained node leaves", |_, world: &World| world.seen.departure)
+            Planned::Join => {
+                Property::sometimes("a new node acts", |_, world: &World| world.has_joined())
             }
+            Planned::Drain => Property::sometimes("a drained node leaves", |_, world: &World| {
+                world.seen.departure
+            }),
         }));
         properties
     }

@@ -21,7 +21,10 @@ impl View {
     }
 
     pub fn owner(&self) -> usize {
-        self.in_state(State::Up).chain(self.in_state(State::Draining)).next().expect("one owner is left")
+        self.in_state(State::Up)
+            .chain(self.in_state(State::Draining))
+            .next()
+            .expect("one owner is left")
     }
 
     pub fn backup(&self) -> Option<usize> {
@@ -116,7 +119,13 @@ pub struct World {
 
 impl World {
     pub fn new(scenario: &Scenario, joining: Option<usize>) -> Self {
-        let state = |node| if joining == Some(node) { State::Joining } else { State::Up };
+        let state = |node| {
+            if joining == Some(node) {
+                State::Joining
+            } else {
+                State::Up
+            }
+        };
         let count = scenario.nodes + usize::from(scenario.messages > 0);
         Self {
             views: vec![View((0..scenario.nodes).map(state).collect())],
@@ -149,7 +158,8 @@ impl World {
 
     /// The other active members by that view.
     pub fn others(&self, node: usize) -> impl Iterator<Item = usize> {
-        (0..self.nodes.len()).filter(move |other| *other != node && self.view_of(node).is_active(*other))
+        (0..self.nodes.len())
+            .filter(move |other| *other != node && self.view_of(node).is_active(*other))
     }
 
     fn last_epoch(&self) -> Epoch {
@@ -166,9 +176,14 @@ impl World {
 
     /// The newest epoch whose acknowledgement can have reached a node from all members. It follows their older messages.
     pub fn acknowledged_epoch(&self, node: usize) -> Epoch {
-        let of =
-            |other: usize| self.link(other, node).front().map_or(self.nodes[other].epoch, |first| first.0);
-        self.others(node).map(of).fold(self.nodes[node].epoch, Epoch::min)
+        let of = |other: usize| {
+            self.link(other, node)
+                .front()
+                .map_or(self.nodes[other].epoch, |first| first.0)
+        };
+        self.others(node)
+            .map(of)
+            .fold(self.nodes[node].epoch, Epoch::min)
     }
 
     fn live_nodes(&self) -> impl Iterator<Item = usize> {
@@ -182,7 +197,11 @@ impl World {
 
         for node in owners() {
             if self.planned_left > 0 {
-                let state = if view.state(node) == State::Up { State::Draining } else { State::Up };
+                let state = if view.state(node) == State::Up {
+                    State::Draining
+                } else {
+                    State::Up
+                };
                 events.push(Event::NewView(node, state));
             }
             if self.faults_left > 0
@@ -192,7 +211,9 @@ impl World {
                 events.push(Event::NewView(node, State::Down));
             }
 
-            let Node { handover, entity, .. } = &self.nodes[node];
+            let Node {
+                handover, entity, ..
+            } = &self.nodes[node];
             let has_started = self.view_of(node).owner() == node && !handover.is_arriving();
             if self.changes_left > 0 && entity.as_ref().map_or(has_started, Entity::is_committed) {
                 events.push(Event::Change(node));
@@ -215,11 +236,19 @@ impl World {
                 events.push(Event::ApplyView(me));
             }
             for from in 0..self.nodes.len() {
-                if self.link(from, me).front().is_some_and(|(epoch, _)| *epoch <= node.epoch) {
+                if self
+                    .link(from, me)
+                    .front()
+                    .is_some_and(|(epoch, _)| *epoch <= node.epoch)
+                {
                     events.push(Event::Receive { from, to: me });
                 }
             }
-            if node.entity.as_ref().is_some_and(|entity| entity.leaving.is_some() && entity.is_quiet()) {
+            if node
+                .entity
+                .as_ref()
+                .is_some_and(|entity| entity.leaving.is_some() && entity.is_quiet())
+            {
                 events.push(Event::Leave(me));
             }
 
@@ -242,7 +271,11 @@ impl World {
                     && self.link(from, me).is_empty()
                     && self.nodes[from].handover.has_handed_over(transfer.epoch)
                 {
-                    events.push(Event::AnswerRequest { from, to: me, transfer });
+                    events.push(Event::AnswerRequest {
+                        from,
+                        to: me,
+                        transfer,
+                    });
                 }
             }
         }
@@ -271,7 +304,11 @@ impl World {
         self.messages_left -= u8::from(event == Event::Send);
         let change = 1 << self.changes_left;
 
-        let mut step = Step { scenario, world: self, me };
+        let mut step = Step {
+            scenario,
+            world: self,
+            me,
+        };
         match event {
             Event::NewView(..) | Event::Advance(_) => {}
             Event::Change(_) => step.change(change),
@@ -289,7 +326,9 @@ impl World {
     fn add_view(&mut self, node: usize, state: State) {
         if state == State::Down {
             self.faults_left -= 1;
-            let Node { epoch, handover, .. } = &self.nodes[node];
+            let Node {
+                epoch, handover, ..
+            } = &self.nodes[node];
             let was_settled = *epoch == self.last_epoch() && !handover.is_arriving();
             self.nodes[node] = Node::dead(*epoch, was_settled);
             for from in 0..self.nodes.len() {

@@ -27,11 +27,18 @@ pub async fn compare(
     let accounts = roles.iter().map(|role| (Kind::Chat, role.number));
     for (kind, number) in accounts.chain([(Kind::Room, PERSISTENT_ROOM)]) {
         let (key, received) = match kind {
-            Kind::Chat => (ARCHIVE.key(format!("u{number}@{DOMAIN}")), oracle.chats_received_by(number)),
-            Kind::Room => (HISTORY.key(format!("r{number}@conference.{DOMAIN}")), vec![]),
+            Kind::Chat => (
+                ARCHIVE.key(format!("u{number}@{DOMAIN}")),
+                oracle.chats_received_by(number),
+            ),
+            Kind::Room => (
+                HISTORY.key(format!("r{number}@conference.{DOMAIN}")),
+                vec![],
+            ),
         };
         let belongs = |message: &&Message| {
-            message.kind == kind && (message.to == number || kind == Kind::Chat && message.from == number)
+            message.kind == kind
+                && (message.to == number || kind == Kind::Chat && message.from == number)
         };
         let acknowledged: Vec<_> = accepted.iter().filter(belongs).cloned().collect();
         let archived = read(&store_of(&key.owner), key.clone()).await;
@@ -49,10 +56,16 @@ pub fn check_commit_times(store: &Store, oracle: &Oracle) {
     let mut archived = BTreeSet::new();
 
     for (committed_at, write) in store.take_appends() {
-        let Write::Append(log, _, xml) = write else { continue };
+        let Write::Append(log, _, xml) = write else {
+            continue;
+        };
         let is_archive = [ARCHIVE.name, HISTORY.name].contains(&log.collection);
-        let Some((message, _)) = is_archive.then(|| written(&xml)).flatten() else { continue };
-        let Some(delivery) = deliveries.get(&message).filter(|it| it.is_accepted()) else { continue };
+        let Some((message, _)) = is_archive.then(|| written(&xml)).flatten() else {
+            continue;
+        };
+        let Some(delivery) = deliveries.get(&message).filter(|it| it.is_accepted()) else {
+            continue;
+        };
 
         // A peer without stream management gets no acknowledgement. Its message counts as accepted when it is sent.
         if delivery.acked == delivery.at {
@@ -62,7 +75,11 @@ pub fn check_commit_times(store: &Store, oracle: &Oracle) {
         // A new owner repeats writes, and a client repeats messages in its next session.
         let is_first = archived.insert((log.owner.clone(), message.clone()));
         if is_first && delivery.acked < Some(committed_at) {
-            let what = format!("{} was acknowledged before {} had stored it", message.id(0), log.owner);
+            let what = format!(
+                "{} was acknowledged before {} had stored it",
+                message.id(0),
+                log.owner
+            );
             oracle.fault(Invariant::Stored, &what);
         }
     }
@@ -70,7 +87,12 @@ pub fn check_commit_times(store: &Store, oracle: &Oracle) {
 
 /// The messages of an archive, oldest first.
 pub async fn read(store: &Store, key: Key) -> Vec<SentMessage> {
-    store.log(key).await.iter().filter_map(|xml| written(xml)).collect()
+    store
+        .log(key)
+        .await
+        .iter()
+        .filter_map(|xml| written(xml))
+        .collect()
 }
 
 fn written(xml: &[u8]) -> Option<SentMessage> {
@@ -78,7 +100,9 @@ fn written(xml: &[u8]) -> Option<SentMessage> {
     parser.feed(b"<stream>");
     parser.feed(xml);
     parser.next()?;
-    let stanza = parser.next().filter(|stanza| stanza.attr("type") != Some("error"))?;
+    let stanza = parser
+        .next()
+        .filter(|stanza| stanza.attr("type") != Some("error"))?;
     Message::read(stanza.attr("id")?)
 }
 
@@ -97,11 +121,20 @@ fn differences(
         }
     }
     let messages: BTreeSet<&Message> = archive.iter().map(|(message, _)| message).collect();
-    let missing = acknowledged.iter().filter(|message| !messages.contains(message));
-    let missing = missing
-        .map(|message| (Invariant::Stored, format!("{} was acknowledged and is missing", message.id(0))));
+    let missing = acknowledged
+        .iter()
+        .filter(|message| !messages.contains(message));
+    let missing = missing.map(|message| {
+        (
+            Invariant::Stored,
+            format!("{} was acknowledged and is missing", message.id(0)),
+        )
+    });
     for session in received {
-        let order: Vec<usize> = session.iter().filter_map(|entry| places.get(entry).copied()).collect();
+        let order: Vec<usize> = session
+            .iter()
+            .filter_map(|entry| places.get(entry).copied())
+            .collect();
         if let Some(at) = order.windows(2).position(|two| two[0] > two[1]) {
             let (first, second) = (&archive[order[at]], &archive[order[at + 1]]);
             found.push(format!(
@@ -111,7 +144,9 @@ fn differences(
             ));
         }
     }
-    missing.chain(found.into_iter().map(|what| (Invariant::Archived, what))).collect()
+    missing
+        .chain(found.into_iter().map(|what| (Invariant::Archived, what)))
+        .collect()
 }
 
 #[cfg(test)]
@@ -120,7 +155,12 @@ mod tests {
 
     #[test]
     fn missing_doubled_and_swapped_messages_are_found() {
-        let message = |number| Message { kind: Kind::Chat, from: 0, to: 1, number };
+        let message = |number| Message {
+            kind: Kind::Chat,
+            from: 0,
+            to: 1,
+            number,
+        };
         let entry = |number| (message(number), 1);
         let acknowledged = [message(1), message(2), message(3)];
         let received = [vec![entry(1), entry(2)]];
@@ -131,7 +171,11 @@ mod tests {
             vec![entry(1), entry(2), entry(3), entry(3)],
             vec![entry(2), entry(1), entry(3)],
         ] {
-            assert_eq!(differences(&wrong, &acknowledged, &received).len(), 1, "{wrong:?}");
+            assert_eq!(
+                differences(&wrong, &acknowledged, &received).len(),
+                1,
+                "{wrong:?}"
+            );
         }
     }
 }

@@ -43,12 +43,16 @@ impl BlockingWorld {
                 job(world.clone()).await;
             }
             for site in SITES.map(|site| world.site(site)) {
-                let faults = [site.nodes.commits().faults(), site.store.writers().faults()].concat();
+                let faults =
+                    [site.nodes.commits().faults(), site.store.writers().faults()].concat();
                 assert!(faults.is_empty(), "{faults:?}");
             }
         };
         let thread = std::thread::spawn(move || simulate(layout, serve));
-        Self(Rc::new(WorldThread { jobs, thread: Some(thread) }))
+        Self(Rc::new(WorldThread {
+            jobs,
+            thread: Some(thread),
+        }))
     }
 
     /// Runs the nodes until the job ends.
@@ -63,7 +67,11 @@ impl BlockingWorld {
 
     fn submit(&self, job: impl AsyncFnOnce(World) + Send + 'static) {
         // If the thread has panicked, the next call of `run` reports it.
-        drop(self.0.jobs.send(Some(Box::new(|world| Box::pin(job(world))))));
+        drop(
+            self.0
+                .jobs
+                .send(Some(Box::new(|world| Box::pin(job(world))))),
+        );
     }
 
     /// Connects a client to a node. Each read and each write waits for [`PATIENCE`] of simulated time at most.
@@ -71,7 +79,10 @@ impl BlockingWorld {
     /// # Panics
     /// The node does not run.
     pub fn dial(&self, site: SiteId, place: HostId) -> Box<dyn Pipe> {
-        Box::new(BlockingPipe { world: self.clone(), end: Some(self.connect(site, place)) })
+        Box::new(BlockingPipe {
+            world: self.clone(),
+            end: Some(self.connect(site, place)),
+        })
     }
 
     /// As [`Self::dial`], through a proxy with stream management that resumes at the node `fallback`.
@@ -80,24 +91,43 @@ impl BlockingWorld {
         let ((writes, written), (output, received)) = (unbounded_channel(), unbounded_channel());
         let proxy = ResumingProxy::new(self.connect(site, place), output);
         self.run(async move |world| {
-            drop(tokio::task::spawn_local(proxy.run(written, world.site(site).network, fallback)))
+            drop(tokio::task::spawn_local(proxy.run(
+                written,
+                world.site(site).network,
+                fallback,
+            )))
         });
-        Box::new(ProxyPipe { world: self.clone(), ends: Some((writes, received)) })
+        Box::new(ProxyPipe {
+            world: self.clone(),
+            ends: Some((writes, received)),
+        })
     }
 
     fn connect(&self, site: SiteId, place: HostId) -> End {
         let dial = async move |world: World| {
-            timeout(PATIENCE, world.site(site).network.dial(OUTSIDE, place, Port::Clients)).await
+            timeout(
+                PATIENCE,
+                world.site(site).network.dial(OUTSIDE, place, Port::Clients),
+            )
+            .await
         };
-        self.run(dial).expect("the machine answers").expect("the node listens")
+        self.run(dial)
+            .expect("the machine answers")
+            .expect("the node listens")
     }
 }
 
 impl Drop for WorldThread {
     fn drop(&mut self) {
         drop(self.jobs.send(None));
-        let is_intact = self.thread.take().is_some_and(|thread| thread.join().is_ok());
-        assert!(is_intact || std::thread::panicking(), "the simulation has panicked");
+        let is_intact = self
+            .thread
+            .take()
+            .is_some_and(|thread| thread.join().is_ok());
+        assert!(
+            is_intact || std::thread::panicking(),
+            "the simulation has panicked"
+        );
     }
 }
 
@@ -108,7 +138,10 @@ struct BlockingPipe {
 }
 
 impl BlockingPipe {
-    fn with_end<T: Send + 'static>(&mut self, job: impl AsyncFnOnce(&mut End) -> T + Send + 'static) -> T {
+    fn with_end<T: Send + 'static>(
+        &mut self,
+        job: impl AsyncFnOnce(&mut End) -> T + Send + 'static,
+    ) -> T {
         let mut end = self.end.take().expect("each job returns the end");
         let (result, end) = self.world.run(async move |_| (job(&mut end).await, end));
         self.end = Some(end);
@@ -150,16 +183,24 @@ struct ProxyPipe {
 
 impl Pipe for ProxyPipe {
     fn send(&mut self, bytes: &[u8]) {
-        let (ends, text) = (self.ends.take(), String::from_utf8_lossy(bytes).into_owned());
-        self.ends = self.world.run(async move |_| ends.inspect(|(writes, _)| drop(writes.send(text))));
+        let (ends, text) = (
+            self.ends.take(),
+            String::from_utf8_lossy(bytes).into_owned(),
+        );
+        self.ends = self
+            .world
+            .run(async move |_| ends.inspect(|(writes, _)| drop(writes.send(text))));
     }
 
     fn receive(&mut self, _deadline: Instant) -> Received {
         let mut ends = self.ends.take().expect("each job returns the channels");
-        let (received, ends) =
-            self.world.run(async move |_| (timeout(LOCK_TIME + PATIENCE, ends.1.recv()).await, ends));
+        let (received, ends) = self
+            .world
+            .run(async move |_| (timeout(LOCK_TIME + PATIENCE, ends.1.recv()).await, ends));
         self.ends = Some(ends);
-        received.map_or(Received::Nothing, |bytes| bytes.map_or(Received::Closed, Received::Bytes))
+        received.map_or(Received::Nothing, |bytes| {
+            bytes.map_or(Received::Closed, Received::Bytes)
+        })
     }
 }
 

@@ -24,9 +24,19 @@ const CHANGES_MAX: usize = 20;
 pub(crate) async fn start(scene: &FaultTargets, oracle: &Rc<Oracle>, rng: &mut Rng) {
     for number in 0..CLIENTS {
         let user = format!("c{number}");
-        scene.store.put(Batch::unfenced(vec![runner::account(&format!("{user}@{DOMAIN}"))])).await;
+        scene
+            .store
+            .put(Batch::unfenced(vec![runner::account(&format!(
+                "{user}@{DOMAIN}"
+            ))]))
+            .await;
 
-        let client = BlockingClient { user, oracle: oracle.clone(), rng: rng.fork(), confirmed: vec![] };
+        let client = BlockingClient {
+            user,
+            oracle: oracle.clone(),
+            rng: rng.fork(),
+            confirmed: vec![],
+        };
         tokio::task::spawn_local(client.run(scene.clone()));
     }
 }
@@ -55,11 +65,18 @@ impl BlockingClient {
         self.request(&mut connection, "set", &bind).await?;
 
         loop {
-            let list =
-                self.request(&mut connection, "get", &format!("<blocklist xmlns='{BLOCKING}'/>")).await?;
+            let list = self
+                .request(
+                    &mut connection,
+                    "get",
+                    &format!("<blocklist xmlns='{BLOCKING}'/>"),
+                )
+                .await?;
             for address in self.confirmed.extract_if(.., |address| !list.has(address)) {
-                self.oracle
-                    .fault(Invariant::ChangeStays, &format!("{} no longer blocks {address}", self.user));
+                self.oracle.fault(
+                    Invariant::ChangeStays,
+                    &format!("{} no longer blocks {address}", self.user),
+                );
             }
 
             if self.oracle.phase() != Phase::Talk || self.confirmed.len() >= CHANGES_MAX {
@@ -82,7 +99,9 @@ impl BlockingClient {
         child: &str,
     ) -> Result<Element, DisconnectReason> {
         let id = self.rng.draw().to_string();
-        connection.send(&format!("<iq type='{kind}' id='{id}'>{child}</iq>")).await?;
+        connection
+            .send(&format!("<iq type='{kind}' id='{id}'>{child}</iq>"))
+            .await?;
 
         loop {
             let element = connection.answer().await?;

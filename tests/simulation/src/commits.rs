@@ -39,11 +39,18 @@ impl Commits {
         let now = Instant::now();
         // Every site holds stanzas for a moving address.
         if kind != "held_stanzas" {
-            known.periods.entry(address.to_owned()).or_insert((now, now)).1 = now;
+            known
+                .periods
+                .entry(address.to_owned())
+                .or_insert((now, now))
+                .1 = now;
         }
         let last = known.last.entry((kind, address.to_owned())).or_default();
         if epoch > last.epoch {
-            *last = LastCommits { epoch, by: vec![by] };
+            *last = LastCommits {
+                epoch,
+                by: vec![by],
+            };
         } else if epoch == last.epoch && !last.by.contains(&by) {
             last.by.push(by);
         } else if epoch < last.epoch || last.by.last() != Some(&by) {

@@ -53,7 +53,11 @@ fn on_three_nodes(
 ) {
     on_nodes(
         seed,
-        Script { nodes: Some(3), slow: Duration::from_millis(slow_ms), ..Script::default() },
+        Script {
+            nodes: Some(3),
+            slow: Duration::from_millis(slow_ms),
+            ..Script::default()
+        },
         clients,
         test,
     );
@@ -69,7 +73,9 @@ fn on_nodes(
         start(&scene, clients, script.slow, &mut rng).await;
         let mut all = Vec::new();
         for number in 0..clients {
-            let mut client = Connection::open(&scene.network, 0, &format!("u{number}")).await.unwrap();
+            let mut client = Connection::open(&scene.network, 0, &format!("u{number}"))
+                .await
+                .unwrap();
             ask(
                 &mut client,
                 "",
@@ -85,7 +91,10 @@ fn on_nodes(
 /// Waits for the next element that contains this text.
 async fn wait_for(client: &mut Connection, text: &str) -> Element {
     loop {
-        let element = timeout(Duration::from_secs(20), client.receive()).await.expect(text).unwrap();
+        let element = timeout(Duration::from_secs(20), client.receive())
+            .await
+            .expect(text)
+            .unwrap();
         if element.has(text) {
             return element;
         }
@@ -93,7 +102,12 @@ async fn wait_for(client: &mut Connection, text: &str) -> Element {
 }
 
 async fn ask(client: &mut Connection, attributes: &str, payload: &str) -> Element {
-    client.send(&format!("<iq type='set' id='q' {attributes}>{payload}</iq>")).await.unwrap();
+    client
+        .send(&format!(
+            "<iq type='set' id='q' {attributes}>{payload}</iq>"
+        ))
+        .await
+        .unwrap();
     let answer = wait_for(client, "<iq").await;
     assert_eq!(answer.attr("type"), Some("result"), "{}", answer.xml);
     answer
@@ -104,34 +118,65 @@ async fn blacklist(admin: &mut Connection) -> Element {
     let command = "command xmlns='http://jabber.org/protocol/commands' node='http://jabber.org/protocol/admin#edit-blacklist'";
     let to = format!("to='{DOMAIN}'");
     let form = ask(admin, &to, &format!("<{command}/>")).await.xml;
-    let session = form.split_once("sessionid=").unwrap().1.split(['\'', '"']).nth(1).unwrap();
+    let session = form
+        .split_once("sessionid=")
+        .unwrap()
+        .1
+        .split(['\'', '"'])
+        .nth(1)
+        .unwrap();
     let field = format!("<field var='blacklistjids'><value>u1@{DOMAIN}</value></field>");
     let form = format!("<x xmlns='jabber:x:data' type='submit'>{field}</x>");
-    ask(admin, &to, &format!("<{command} sessionid='{session}'>{form}</command>")).await
+    ask(
+        admin,
+        &to,
+        &format!("<{command} sessionid='{session}'>{form}</command>"),
+    )
+    .await
 }
 
 fn has_blacklist(scene: &FaultTargets, place: usize) -> bool {
-    scene.nodes.ask(place, |system| system.options().runtime_settings.has_lists()).unwrap()
+    scene
+        .nodes
+        .ask(place, |system| {
+            system.options().runtime_settings.has_lists()
+        })
+        .unwrap()
 }
 
 /// The node that owns this address.
 fn owner_of(scene: &FaultTargets, address: &str) -> usize {
-    let ring =
-        |place| scene.nodes.ask(place, |system| system.ring(&address.parse().unwrap()).owner).flatten();
+    let ring = |place| {
+        scene
+            .nodes
+            .ask(place, |system| system.ring(&address.parse().unwrap()).owner)
+            .flatten()
+    };
     let owner = (0..scene.nodes.count()).find_map(ring).unwrap();
-    (0..scene.nodes.count()).find(|place| crate::environment::name(*place).to_string() == owner).unwrap()
+    (0..scene.nodes.count())
+        .find(|place| crate::environment::name(*place).to_string() == owner)
+        .unwrap()
 }
 
 /// Stalls the present connection for messages in one direction. Pings still pass.
 fn stall(scene: &FaultTargets, from: usize, to: usize) {
-    let connections = StalledConnections { opened_before: Instant::now(), passes_handshakes: false };
+    let connections = StalledConnections {
+        opened_before: Instant::now(),
+        passes_handshakes: false,
+    };
     scene.network.stall(from, to, Some(connections));
 }
 
 /// A node that neither owns this address nor has the connections.
 fn bystander(scene: &FaultTargets, address: &str) -> usize {
-    let owner = scene.nodes.ask(0, |system| system.ring(&address.parse().unwrap()).owner).flatten().unwrap();
-    (1..3).find(|place| crate::environment::name(*place).to_string() != owner).unwrap()
+    let owner = scene
+        .nodes
+        .ask(0, |system| system.ring(&address.parse().unwrap()).owner)
+        .flatten()
+        .unwrap();
+    (1..3)
+        .find(|place| crate::environment::name(*place).to_string() != owner)
+        .unwrap()
 }
 
 #[test]
@@ -161,12 +206,23 @@ fn a_node_that_was_away_reads_the_settings_when_it_returns() {
 /// All clients enable stream management and enter the room.
 async fn enter_room(clients: &mut [Connection]) {
     for (number, client) in clients.iter_mut().enumerate() {
-        client.send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+        client
+            .send("<enable xmlns='urn:xmpp:sm:3'/>")
+            .await
+            .unwrap();
         let muc = "<x xmlns='http://jabber.org/protocol/muc'/>";
-        client.send(&format!("<presence to='{ROOM}/{number}'>{muc}</presence>")).await.unwrap();
+        client
+            .send(&format!("<presence to='{ROOM}/{number}'>{muc}</presence>"))
+            .await
+            .unwrap();
         wait_for(client, "<subject").await;
         if number == 0 {
-            ask(client, &format!("to='{ROOM}'"), &crate::client::configuration(true)).await;
+            ask(
+                client,
+                &format!("to='{ROOM}'"),
+                &crate::client::configuration(true),
+            )
+            .await;
         }
     }
 }
@@ -180,7 +236,11 @@ fn burst(to: &str, kind: &str, count: usize) -> String {
 async fn receives_burst(client: &mut Connection, count: usize) {
     for number in 0..count {
         let message = wait_for(client, "<body>").await;
-        assert!(message.has(&format!("<body>{number}</body>")), "{number}: {}", message.xml);
+        assert!(
+            message.has(&format!("<body>{number}</body>")),
+            "{number}: {}",
+            message.xml
+        );
     }
 }
 
@@ -190,9 +250,16 @@ fn the_distance_between_nodes_is_not_taken_for_overload() {
     on_three_nodes(0, 2, 50, async |_, mut clients| {
         sleep(Duration::from_secs(2)).await;
         let since = Instant::now();
-        clients[0].send(&burst(&format!("u1@{DOMAIN}/r"), "chat", 800)).await.unwrap();
+        clients[0]
+            .send(&burst(&format!("u1@{DOMAIN}/r"), "chat", 800))
+            .await
+            .unwrap();
         receives_burst(&mut clients[1], 800).await;
-        assert!(since.elapsed() < Duration::from_secs(5), "{:?}", since.elapsed());
+        assert!(
+            since.elapsed() < Duration::from_secs(5),
+            "{:?}",
+            since.elapsed()
+        );
     });
 }
 
@@ -201,7 +268,10 @@ fn a_burst_to_a_room_arrives_once_and_in_order_while_a_node_leaves_or_dies() {
     for seed in 0..12 {
         on_three_nodes(seed, 30, 10, async move |scene, mut clients| {
             enter_room(&mut clients).await;
-            clients[0].send(&burst(ROOM, "groupchat", 150)).await.unwrap();
+            clients[0]
+                .send(&burst(ROOM, "groupchat", 150))
+                .await
+                .unwrap();
             sleep(Duration::from_millis(40 + 10 * seed)).await;
             let place = 1 + seed as usize % 2;
             match seed % 3 {

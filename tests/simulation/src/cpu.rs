@@ -44,8 +44,12 @@ struct Limited {
 impl Cpu {
     /// Gives the node this share of a core from now on.
     pub fn limit(&self, percent: u32) {
-        let unused =
-            Limited { percent, busy_until: Instant::now(), busy: Duration::ZERO, running: Duration::ZERO };
+        let unused = Limited {
+            percent,
+            busy_until: Instant::now(),
+            busy: Duration::ZERO,
+            running: Duration::ZERO,
+        };
         self.0.lock().get_or_insert(unused).percent = percent;
     }
 
@@ -54,7 +58,9 @@ impl Cpu {
     /// The processor time advances with each piece of work, like the node's clock.
     /// The busy time counts only the past, because the node compares it with the time between two timers.
     pub fn usage(&self) -> CpuUsage {
-        let Some(limited) = &*self.0.lock() else { return CpuUsage::IDLE };
+        let Some(limited) = &*self.0.lock() else {
+            return CpuUsage::IDLE;
+        };
         let remaining = limited.busy_until.saturating_duration_since(Instant::now());
 
         CpuUsage {
@@ -71,7 +77,10 @@ impl Cpu {
 
     /// The time at which the work so far is done.
     pub fn now(&self) -> Instant {
-        self.0.lock().as_ref().map_or_else(Instant::now, |it| it.busy_until.max(Instant::now()))
+        self.0
+            .lock()
+            .as_ref()
+            .map_or_else(Instant::now, |it| it.busy_until.max(Instant::now()))
     }
 
     /// Spends the time of this work.
@@ -81,7 +90,9 @@ impl Cpu {
             Work::Transfer => 40,
             Work::Message => 10,
         };
-        let Some(limited) = &mut *self.0.lock() else { return };
+        let Some(limited) = &mut *self.0.lock() else {
+            return;
+        };
         let running = Duration::from_micros(micros);
         let busy = running * 100 / limited.percent;
 
@@ -101,7 +112,11 @@ pub struct MeteredEnd {
 impl MeteredEnd {
     /// A connection from which nothing was read yet.
     pub fn new(end: End, cpu: Cpu) -> Self {
-        Self { end, cpu, has_handshake: false }
+        Self {
+            end,
+            cpu,
+            has_handshake: false,
+        }
     }
 }
 
@@ -118,14 +133,23 @@ impl AsyncRead for MeteredEnd {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.end).poll_read(cx, buf))?;
-        let is_first = !buf.filled().is_empty() && !std::mem::replace(&mut self.has_handshake, true);
-        self.cpu.spend(if is_first { Work::Handshake } else { Work::Transfer });
+        let is_first =
+            !buf.filled().is_empty() && !std::mem::replace(&mut self.has_handshake, true);
+        self.cpu.spend(if is_first {
+            Work::Handshake
+        } else {
+            Work::Transfer
+        });
         Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for MeteredEnd {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.end).poll_write(cx, bytes));
         self.cpu.spend(Work::Transfer);
         Poll::Ready(written)

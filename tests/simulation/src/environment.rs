@@ -45,7 +45,9 @@ pub type MessageKinds = BTreeMap<&'static str, (usize, usize)>;
 /// The messages that nodes have received since the last call. The first call starts the count.
 #[cfg(test)]
 pub fn take_received() -> MessageKinds {
-    RECEIVED.replace(Some(MessageKinds::new())).unwrap_or_default()
+    RECEIVED
+        .replace(Some(MessageKinds::new()))
+        .unwrap_or_default()
 }
 
 /// Advances all wall clocks. Stored data ages, and timers keep their delays.
@@ -120,27 +122,54 @@ pub struct GossipBoard(Arc<Mutex<BTreeMap<HostId, BTreeMap<HostId, Element>>>>);
 
 impl GossipBoard {
     /// A node sends its own facts and everything it knows to all nodes that it reaches.
-    fn tell(&self, from: HostId, mine: GossipReport, network: &Network) -> Vec<(HostId, GossipReport)> {
+    fn tell(
+        &self,
+        from: HostId,
+        mine: GossipReport,
+        network: &Network,
+    ) -> Vec<(HostId, GossipReport)> {
         let mut all = self.0.lock();
         let now = Instant::now();
         let own = all.entry(from).or_default();
         let beat = own.get(&from).map_or(1, |received| received.beat + 1);
-        own.insert(from, Element { facts: mine, beat, at: now });
+        own.insert(
+            from,
+            Element {
+                facts: mine,
+                beat,
+                at: now,
+            },
+        );
         let known = own.clone();
         for (place, other) in all.iter_mut().filter(|(place, _)| **place != from) {
             if network.passes(from, *place) {
                 for (of, received) in &known {
-                    if other.get(of).is_none_or(|before| before.beat < received.beat) {
-                        other.insert(*of, Element { at: now, ..received.clone() });
+                    if other
+                        .get(of)
+                        .is_none_or(|before| before.beat < received.beat)
+                    {
+                        other.insert(
+                            *of,
+                            Element {
+                                at: now,
+                                ..received.clone()
+                            },
+                        );
                     }
                 }
             }
         }
         let alive = |received: Element| {
             let alive = now.saturating_duration_since(received.at) < BEAT_TIME_MAX;
-            GossipReport { alive, ..received.facts }
+            GossipReport {
+                alive,
+                ..received.facts
+            }
         };
-        known.into_iter().map(|(of, received)| (of, alive(received))).collect()
+        known
+            .into_iter()
+            .map(|(of, received)| (of, alive(received)))
+            .collect()
     }
 }
 
@@ -197,7 +226,10 @@ impl Environment for NodeEnvironment {
 
     fn wall_clock(&self) -> Duration {
         let error = ERRORS.with_borrow(|errors| errors.get(&self.place).copied().unwrap_or(0));
-        Duration::from_secs(DAY.saturating_add_signed(error)) + SKIPPED.get() + self.clock.ahead + self.now()
+        Duration::from_secs(DAY.saturating_add_signed(error))
+            + SKIPPED.get()
+            + self.clock.ahead
+            + self.now()
     }
 
     fn cpu_usage(&self) -> CpuUsage {
@@ -209,11 +241,17 @@ impl Environment for NodeEnvironment {
     }
 
     fn sequence_step(&self) -> u32 {
-        if SKIPS_NUMBERS.get() { *self.rng.lock().pick(&[1, 1, 30, 100]) } else { 1 }
+        if SKIPS_NUMBERS.get() {
+            *self.rng.lock().pick(&[1, 1, 30, 100])
+        } else {
+            1
+        }
     }
 
     fn time_limit(&self, limit: Duration) -> Duration {
-        let Some(seed) = LIMITS_SEED.get() else { return limit };
+        let Some(seed) = LIMITS_SEED.get() else {
+            return limit;
+        };
         limit / *Rng::new(seed ^ limit.as_millis() as u64).pick(&[1, 4, 20, 1_000])
     }
 
@@ -245,7 +283,11 @@ impl Environment for NodeEnvironment {
 
     fn adopts(&self, kind: &'static str, address: &str) {
         self.commits.note_handover(kind, address, self.place);
-        self.writers.note_handover("slot", &Slot::of(address.as_bytes()).to_string(), self.place);
+        self.writers.note_handover(
+            "slot",
+            &Slot::of(address.as_bytes()).to_string(),
+            self.place,
+        );
     }
 
     fn counts_messages(&self) -> bool {
@@ -263,6 +305,9 @@ impl Environment for NodeEnvironment {
 
     fn gossip(&self, mine: GossipReport) -> Vec<(NodeId, GossipReport)> {
         let known = self.gossip_board.tell(self.place, mine, &self.network);
-        known.into_iter().map(|(of, facts)| (name(of), facts)).collect()
+        known
+            .into_iter()
+            .map(|(of, facts)| (name(of), facts))
+            .collect()
     }
 }

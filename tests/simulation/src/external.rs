@@ -55,7 +55,9 @@ impl Promise {
     /// The promise under these faults. A history without any tests the connections that the peers drop.
     pub fn of(acts: &[ScheduledFault], are_borne: bool) -> Self {
         match are_borne {
-            true if !acts.is_empty() && acts.iter().all(|act| act.fault.is_wanted()) => Self::Settled,
+            true if !acts.is_empty() && acts.iter().all(|act| act.fault.is_wanted()) => {
+                Self::Settled
+            }
             true => Self::Confirmed,
             false => Self::Acknowledged,
         }
@@ -72,7 +74,8 @@ struct Peers {
 impl Peers {
     /// The session of a new connection. With one session, the oracle finds repetitions across connections.
     fn next_session(&self) -> u32 {
-        self.sessions.set(self.sessions.get() + u32::from(self.promise != Promise::Settled));
+        self.sessions
+            .set(self.sessions.get() + u32::from(self.promise != Promise::Settled));
         self.sessions.get()
     }
 
@@ -99,10 +102,24 @@ pub fn domain_of(user: usize) -> &'static str {
 /// Adds the component and the other server to the options of the nodes.
 pub fn configure(options: &mut Options) {
     let name = domain_of(COMPONENT).into();
-    options.components.push(Component { name, secret: Vec::from(SECRET).into(), ..Component::default() });
-    let route = Route { address: format!("192.0.2.1:{SERVER_PORT}"), direct_tls: false };
-    let peer = Peer { name: domain_of(SERVER).into(), route: Some(route), ..Peer::default() };
-    options.federation = Federation::new(Rules { peers: vec![peer], ..Rules::default() });
+    options.components.push(Component {
+        name,
+        secret: Vec::from(SECRET).into(),
+        ..Component::default()
+    });
+    let route = Route {
+        address: format!("192.0.2.1:{SERVER_PORT}"),
+        direct_tls: false,
+    };
+    let peer = Peer {
+        name: domain_of(SERVER).into(),
+        route: Some(route),
+        ..Peer::default()
+    };
+    options.federation = Federation::new(Rules {
+        peers: vec![peer],
+        ..Rules::default()
+    });
 }
 
 /// Gives both this number of partitions.
@@ -114,12 +131,27 @@ pub fn set_partitions(options: &mut Options, partitions: u8) {
 }
 
 /// Starts both. They write to the first `clients` accounts.
-pub fn start(scene: &FaultTargets, oracle: &Rc<Oracle>, clients: usize, promise: Promise, rng: &mut Rng) {
-    let peers = Rc::new(Peers { promise, sessions: Cell::new(0) });
+pub fn start(
+    scene: &FaultTargets,
+    oracle: &Rc<Oracle>,
+    clients: usize,
+    promise: Promise,
+    rng: &mut Rng,
+) {
+    let peers = Rc::new(Peers {
+        promise,
+        sessions: Cell::new(0),
+    });
     scene.network.listen(OUTSIDE, Port::Servers);
-    spawn_local(accept(scene.clone(), oracle.clone(), peers.clone(), rng.fork()));
+    spawn_local(accept(
+        scene.clone(),
+        oracle.clone(),
+        peers.clone(),
+        rng.fork(),
+    ));
     for user in [COMPONENT, SERVER] {
-        let (scene, oracle, peers, rng) = (scene.clone(), oracle.clone(), peers.clone(), rng.fork());
+        let (scene, oracle, peers, rng) =
+            (scene.clone(), oracle.clone(), peers.clone(), rng.fork());
         let (numbers, unconfirmed) = Default::default();
         let sender = Sender {
             user,
@@ -138,7 +170,11 @@ pub fn start(scene: &FaultTargets, oracle: &Rc<Oracle>, clients: usize, promise:
 }
 
 /// Connects the component or the other server to a node.
-pub async fn connect(network: &Network, user: usize, node: HostId) -> Result<Connection, DisconnectReason> {
+pub async fn connect(
+    network: &Network,
+    user: usize,
+    node: HostId,
+) -> Result<Connection, DisconnectReason> {
     let mut connection = log_in(network, user, node).await?;
     if user == SERVER {
         connection.send(&format!("<enable {SM}/>")).await?;
@@ -148,23 +184,46 @@ pub async fn connect(network: &Network, user: usize, node: HostId) -> Result<Con
 }
 
 /// The same without stream management.
-async fn log_in(network: &Network, user: usize, node: HostId) -> Result<Connection, DisconnectReason> {
+async fn log_in(
+    network: &Network,
+    user: usize,
+    node: HostId,
+) -> Result<Connection, DisconnectReason> {
     let domain = domain_of(user);
     if user == COMPONENT {
         let mut connection = Connection::dial(network, node, Port::Components).await?;
-        connection.send(&header("jabber:component:accept", &format!("to='{domain}'"))).await?;
-        let id = connection.expect("stream:stream").await?.attr("id").unwrap_or_default().to_owned();
+        connection
+            .send(&header(
+                "jabber:component:accept",
+                &format!("to='{domain}'"),
+            ))
+            .await?;
+        let id = connection
+            .expect("stream:stream")
+            .await?
+            .attr("id")
+            .unwrap_or_default()
+            .to_owned();
         let hash = HEXLOWER.encode(&Sha1::digest(id + SECRET));
-        connection.send(&format!("<handshake>{hash}</handshake>")).await?;
+        connection
+            .send(&format!("<handshake>{hash}</handshake>"))
+            .await?;
         connection.expect("handshake").await?;
         return Ok(connection);
     }
     let mut connection = Connection::dial(network, node, Port::Servers).await?;
     let addresses = format!("from='{domain}' to='{DOMAIN}'");
-    connection.send(&header("jabber:server", &format!("{addresses} version='1.0'"))).await?;
+    connection
+        .send(&header(
+            "jabber:server",
+            &format!("{addresses} version='1.0'"),
+        ))
+        .await?;
     connection.expect("stream:stream").await?;
     connection.expect("stream:features").await?;
-    connection.send(&format!("<db:result {addresses}>key</db:result>")).await?;
+    connection
+        .send(&format!("<db:result {addresses}>key</db:result>"))
+        .await?;
     connection.expect("db:result").await?;
     Ok(connection)
 }
@@ -197,8 +256,10 @@ impl Sender {
 
     /// Uses one connection until it is lost.
     async fn talk(&mut self, node: HostId) -> Result<std::convert::Infallible, DisconnectReason> {
-        let (network, is_managed) =
-            (&self.scene.network, self.user == SERVER && self.peers.is_managed(&mut self.rng));
+        let (network, is_managed) = (
+            &self.scene.network,
+            self.user == SERVER && self.peers.is_managed(&mut self.rng),
+        );
         let mut connection = match is_managed {
             true => connect(network, self.user, node).await?,
             false => log_in(network, self.user, node).await?,
@@ -284,7 +345,10 @@ impl Sender {
     /// The cluster has confirmed so many more messages. Returns their number, unless it is impossible.
     fn confirm(&mut self, count: usize, session: u32) -> usize {
         if count > self.unconfirmed.len() {
-            self.oracle.fault(Invariant::ExactCount, &format!("u{} gets an impossible count", self.user));
+            self.oracle.fault(
+                Invariant::ExactCount,
+                &format!("u{} gets an impossible count", self.user),
+            );
             return 0;
         }
         let is_promised = self.user == SERVER || self.peers.promise != Promise::Acknowledged;
@@ -293,16 +357,27 @@ impl Sender {
         count
     }
 
-    async fn speak(&mut self, connection: &mut Connection, session: u32) -> Result<(), DisconnectReason> {
+    async fn speak(
+        &mut self,
+        connection: &mut Connection,
+        session: u32,
+    ) -> Result<(), DisconnectReason> {
         let receivers = match self.oracle.phase() {
             Phase::Talk => vec![self.rng.below(self.clients)],
-            Phase::Last if !std::mem::replace(&mut self.said_last, true) => (0..self.clients).collect(),
+            Phase::Last if !std::mem::replace(&mut self.said_last, true) => {
+                (0..self.clients).collect()
+            }
             Phase::Rest | Phase::Last => vec![],
         };
         for to in receivers {
             let number = self.numbers.entry(to).or_default();
             *number += 1;
-            let message = Message { kind: Kind::Chat, from: self.user, to, number: *number };
+            let message = Message {
+                kind: Kind::Chat,
+                from: self.user,
+                to,
+                number: *number,
+            };
             if self.said_last {
                 self.oracle.must_arrive(&message);
             }
@@ -325,7 +400,9 @@ impl Sender {
         let (id, user, to) = (message.id(session), self.user, message.to);
         let addresses = format!("from='u{user}@{}/ x' to='u{to}@{DOMAIN}'", domain_of(user));
         connection
-            .send(&format!("<message {addresses} type='chat' id='{id}'><body>{id}</body></message>"))
+            .send(&format!(
+                "<message {addresses} type='chat' id='{id}'><body>{id}</body></message>"
+            ))
             .await
     }
 }
@@ -334,7 +411,10 @@ impl Sender {
 async fn accept(scene: FaultTargets, oracle: Rc<Oracle>, peers: Rc<Peers>, mut rng: Rng) {
     loop {
         let connection = Connection::new(scene.network.accept(OUTSIDE, Port::Servers).await);
-        let inbound = Inbound { is_unmanaged: !peers.is_managed(&mut rng), ..Inbound::default() };
+        let inbound = Inbound {
+            is_unmanaged: !peers.is_managed(&mut rng),
+            ..Inbound::default()
+        };
         spawn_local(serve(
             connection,
             inbound,
@@ -353,7 +433,10 @@ async fn serve(
     session: u32,
     leaves: Option<Instant>,
 ) -> Result<(), DisconnectReason> {
-    while inbound.count == 0 || oracle.phase() != Phase::Talk || leaves.is_none_or(|at| Instant::now() < at) {
+    while inbound.count == 0
+        || oracle.phase() != Phase::Talk
+        || leaves.is_none_or(|at| Instant::now() < at)
+    {
         if let Some(received) = inbound.receive(&mut connection).await? {
             take(&mut connection, &received, (SERVER, session), &oracle).await?;
         }
@@ -382,11 +465,16 @@ impl Inbound {
         let received = connection.receive().await?;
         let answer = match received.name.as_str() {
             "stream:stream" => {
-                let header = header("jabber:server", &format!("{addresses} id='s' version='1.0'"));
+                let header = header(
+                    "jabber:server",
+                    &format!("{addresses} id='s' version='1.0'"),
+                );
                 let features = match self.is_authenticated {
                     true if self.is_unmanaged => String::new(),
                     true => format!("<sm {SM}/>"),
-                    false => format!("<mechanisms {SASL}><mechanism>EXTERNAL</mechanism></mechanisms>"),
+                    false => {
+                        format!("<mechanisms {SASL}><mechanism>EXTERNAL</mechanism></mechanisms>")
+                    }
                 };
                 format!("{header}<stream:features>{features}</stream:features>")
             }
@@ -425,7 +513,10 @@ async fn take(
         // The cluster learns by pings what a component has read.
         (Some("get"), None) => {
             connection
-                .send(&format!("<iq type='result' id='{id}' from='{}' to='{DOMAIN}'/>", domain_of(user)))
+                .send(&format!(
+                    "<iq type='result' id='{id}' from='{}' to='{DOMAIN}'/>",
+                    domain_of(user)
+                ))
                 .await?;
         }
         _ => {}
@@ -434,6 +525,7 @@ async fn take(
 }
 
 fn header(namespace: &str, attributes: &str) -> String {
-    let prefixes = "xmlns:stream='http://etherx.jabber.org/streams' xmlns:db='jabber:server:dialback'";
+    let prefixes =
+        "xmlns:stream='http://etherx.jabber.org/streams' xmlns:db='jabber:server:dialback'";
     format!("<stream:stream xmlns='{namespace}' {prefixes} {attributes}>")
 }

@@ -81,12 +81,26 @@ pub struct Stall {
 impl Stall {
     /// A stall of the present connection in one direction.
     pub fn new(from: HostId, to: HostId) -> Self {
-        Self { from, to, is_mutual: false, is_persistent: false, passes_handshakes: true }
+        Self {
+            from,
+            to,
+            is_mutual: false,
+            is_persistent: false,
+            passes_handshakes: true,
+        }
     }
 
     pub(crate) async fn play(self, network: &Network, lasts: Duration) {
-        let opened_before = Instant::now() + if self.is_persistent { lasts } else { Duration::ZERO };
-        let connections = StalledConnections { opened_before, passes_handshakes: self.passes_handshakes };
+        let opened_before = Instant::now()
+            + if self.is_persistent {
+                lasts
+            } else {
+                Duration::ZERO
+            };
+        let connections = StalledConnections {
+            opened_before,
+            passes_handshakes: self.passes_handshakes,
+        };
         let switch = |is_on: bool| {
             network.stall(self.from, self.to, is_on.then_some(connections));
             if self.is_mutual {
@@ -124,7 +138,10 @@ pub struct FaultTargets {
 impl Fault {
     /// Whether this is a planned operation.
     pub(crate) fn is_wanted(&self) -> bool {
-        matches!(self, Self::Drain(_) | Self::DrainAndStay(_) | Self::Roll | Self::StopAll(_) | Self::Join)
+        matches!(
+            self,
+            Self::Drain(_) | Self::DrainAndStay(_) | Self::Roll | Self::StopAll(_) | Self::Join
+        )
     }
 }
 
@@ -133,18 +150,34 @@ impl Fault {
 /// while all nodes stop.
 pub fn are_borne(nodes: usize, acts: &[ScheduledFault]) -> bool {
     // A wrong clock weakens no promise.
-    let acts = Vec::from_iter(acts.iter().filter(|act| !matches!(act.fault, Fault::WrongClock(..))));
+    let acts = Vec::from_iter(
+        acts.iter()
+            .filter(|act| !matches!(act.fault, Fault::WrongClock(..))),
+    );
     let wanted = acts.iter().filter(|act| act.fault.is_wanted()).count();
-    let drains = |fault: &Fault| matches!(fault, Fault::Drain(_) | Fault::DrainAndStay(_) | Fault::Roll);
+    let drains = |fault: &Fault| {
+        matches!(
+            fault,
+            Fault::Drain(_) | Fault::DrainAndStay(_) | Fault::Roll
+        )
+    };
     let is_alone = nodes == 2 && acts.iter().any(|act| drains(&act.fault));
     // Of two nodes without a link, one leaves the cluster.
     let takes = |fault: &Fault| {
         matches!(fault, Fault::Kill(..) | Fault::Pause(_) | Fault::CutOff(..))
             || matches!(fault, Fault::CutLink(..) | Fault::CutOneWay(..))
-            || matches!(fault, Fault::Stall(Stall { is_persistent: true, .. }))
+            || matches!(
+                fault,
+                Fault::Stall(Stall {
+                    is_persistent: true,
+                    ..
+                })
+            )
     };
     let is_gone = acts.iter().any(|act| takes(&act.fault));
-    let stops_all = acts.iter().any(|act| matches!(act.fault, Fault::StopAll(_)));
+    let stops_all = acts
+        .iter()
+        .any(|act| matches!(act.fault, Fault::StopAll(_)));
     wanted < 2
         && !(stops_all && acts.len() > 1)
         && acts.len() - wanted < 2
@@ -181,8 +214,15 @@ pub fn pair(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
     let fault = std::iter::repeat_with(|| fault(nodes, rng)).find(|fault| !fault.is_wanted());
     let at = rng.millis(1_500, 4_000);
     let about_then = at - Duration::from_millis(1_000) + rng.millis(0, 4_000);
-    let mut act = |at, fault| ScheduledFault { at, lasts: rng.millis(500, 8_000), fault };
-    vec![act(at, change), act(about_then, fault.expect("there are others"))]
+    let mut act = |at, fault| ScheduledFault {
+        at,
+        lasts: rng.millis(500, 8_000),
+        fault,
+    };
+    vec![
+        act(at, change),
+        act(about_then, fault.expect("there are others")),
+    ]
 }
 
 /// A planned operation that overlaps a stalled connection, another fault, or both. Some stalls outlast every time limit
@@ -195,7 +235,11 @@ pub fn overlap(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
         4 => Fault::Roll,
         _ => Fault::Join,
     };
-    let mut acts = vec![ScheduledFault { at, lasts: rng.millis(500, 12_000), fault: planned }];
+    let mut acts = vec![ScheduledFault {
+        at,
+        lasts: rng.millis(500, 12_000),
+        fault: planned,
+    }];
 
     let has_stall = !rng.one_in(4);
     if has_stall {
@@ -211,14 +255,22 @@ pub fn overlap(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
         let is_long = stall.is_persistent && rng.one_in(2);
         acts.push(ScheduledFault {
             at: at - Duration::from_millis(1_000) + rng.millis(0, 1_050),
-            lasts: if is_long { rng.millis(15_000, 140_000) } else { rng.millis(3_000, 12_000) },
+            lasts: if is_long {
+                rng.millis(15_000, 140_000)
+            } else {
+                rng.millis(3_000, 12_000)
+            },
             fault: Fault::Stall(stall),
         });
     }
 
     if !has_stall || rng.one_in(3) {
         let at = at + rng.millis(0, 4_000);
-        acts.push(ScheduledFault { at, lasts: rng.millis(500, 8_000), fault: fault(nodes, rng) });
+        acts.push(ScheduledFault {
+            at,
+            lasts: rng.millis(500, 8_000),
+            fault: fault(nodes, rng),
+        });
     }
     acts
 }
@@ -226,7 +278,11 @@ pub fn overlap(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
 /// A random fault. Planned stops are as frequent as crashes.
 pub fn fault(nodes: usize, rng: &mut Rng) -> Fault {
     if nodes == 1 {
-        return if rng.one_in(2) { Fault::StopAll(Duration::ZERO) } else { Fault::KillAll };
+        return if rng.one_in(2) {
+            Fault::StopAll(Duration::ZERO)
+        } else {
+            Fault::KillAll
+        };
     }
     let one = rng.below(nodes);
     let other = (one + 1 + rng.below(nodes - 1)) % nodes;
@@ -260,7 +316,12 @@ impl ScheduledFault {
     pub async fn play(self, scene: FaultTargets, mut rng: Rng) {
         sleep(self.at).await;
         note!(scene.history, "** {:?} for {:?}", self.fault, self.lasts);
-        let FaultTargets { nodes, network, store, history } = &scene;
+        let FaultTargets {
+            nodes,
+            network,
+            store,
+            history,
+        } = &scene;
         let all: Vec<HostId> = (0..nodes.count()).collect();
         match self.fault {
             Fault::Kill(place, silently) => {
@@ -270,12 +331,18 @@ impl ScheduledFault {
             }
             Fault::Pause(place) => for_a_time(self.lasts, |is_on| nodes.pause(place, is_on)).await,
             Fault::CutOff(place, clients) => {
-                let others =
-                    all.into_iter().filter(|other| *other != place).chain(clients.then_some(OUTSIDE));
-                let ways: Vec<_> = others.flat_map(|other| [(place, other), (other, place)]).collect();
+                let others = all
+                    .into_iter()
+                    .filter(|other| *other != place)
+                    .chain(clients.then_some(OUTSIDE));
+                let ways: Vec<_> = others
+                    .flat_map(|other| [(place, other), (other, place)])
+                    .collect();
                 cut(network, &ways, self.lasts).await;
             }
-            Fault::CutLink(one, other) => cut(network, &[(one, other), (other, one)], self.lasts).await,
+            Fault::CutLink(one, other) => {
+                cut(network, &[(one, other), (other, one)], self.lasts).await
+            }
             Fault::CutOneWay(one, other) => cut(network, &[(one, other)], self.lasts).await,
             Fault::Slow(one, other, by) => {
                 network.slow(one, other, by);
@@ -316,7 +383,10 @@ impl ScheduledFault {
             Fault::Roll => restart_in_turn(nodes, rng).await,
             Fault::StopAll(interval) => stop_all(nodes, interval, self.lasts, rng).await,
             Fault::WrongClock(place, seconds) => {
-                for_a_time(self.lasts, |is_on| set_clock_error(place, seconds * i64::from(is_on))).await;
+                for_a_time(self.lasts, |is_on| {
+                    set_clock_error(place, seconds * i64::from(is_on))
+                })
+                .await;
             }
             Fault::Join => nodes.start(nodes.add()),
         }
@@ -333,7 +403,12 @@ async fn restart_in_turn(nodes: &Nodes, mut rng: Rng) {
 }
 
 /// Stops these nodes in order, with this interval between the signals. With `restarts`, each starts as soon as it has ended.
-pub(crate) async fn stop_each(nodes: &Nodes, places: &[HostId], interval: Duration, restarts: bool) {
+pub(crate) async fn stop_each(
+    nodes: &Nodes,
+    places: &[HostId],
+    interval: Duration,
+    restarts: bool,
+) {
     let stop = |(&place, turn): (&HostId, u32)| {
         let nodes = nodes.clone();
         tokio::task::spawn_local(async move {
@@ -362,17 +437,26 @@ async fn stop_all(nodes: &Nodes, interval: Duration, lasts: Duration, mut rng: R
 }
 
 async fn cut(network: &Network, ways: &[(HostId, HostId)], lasts: Duration) {
-    for_a_time(lasts, |is_on| ways.iter().for_each(|(from, to)| network.cut(*from, *to, is_on))).await;
+    for_a_time(lasts, |is_on| {
+        ways.iter()
+            .for_each(|(from, to)| network.cut(*from, *to, is_on))
+    })
+    .await;
 }
 
 async fn starve(nodes: &Nodes, place: HostId, lasts: Duration) {
     for _ in 0..lasts.as_millis() / 600 {
-        for_a_time(Duration::from_millis(500), |is_on| nodes.pause(place, is_on)).await;
+        for_a_time(Duration::from_millis(500), |is_on| {
+            nodes.pause(place, is_on)
+        })
+        .await;
         let_run(10).await;
     }
     // The fault includes the slow start, so clients send while the slots return.
     for _ in 0..60 {
-        let members = nodes.ask(place, |system| system.members()).unwrap_or_default();
+        let members = nodes
+            .ask(place, |system| system.members())
+            .unwrap_or_default();
         if members
             .iter()
             .all(|it| it.member.state == State::Up && it.member.share_percent == Member::SHARE_FULL)
@@ -386,7 +470,11 @@ async fn starve(nodes: &Nodes, place: HostId, lasts: Duration) {
 async fn starve_at_random(nodes: &Nodes, place: HostId, lasts: Duration, mut rng: Rng) {
     let began = Instant::now();
     while began.elapsed() < lasts {
-        let pause = if rng.one_in(10) { rng.millis(600, 4_000) } else { rng.millis(200, 600) };
+        let pause = if rng.one_in(10) {
+            rng.millis(600, 4_000)
+        } else {
+            rng.millis(200, 600)
+        };
         for_a_time(pause, |is_on| nodes.pause(place, is_on)).await;
         let_run(1 + rng.below(4)).await;
     }

@@ -26,13 +26,24 @@ struct Lines {
 impl History {
     /// An empty history that starts now. A verbose one is printed as it happens.
     pub fn new(loud: bool) -> Self {
-        let lines = Lines { since: Instant::now(), text: String::new(), sum: DefaultHasher::new(), loud };
-        Self { lines: Rc::new(RefCell::new(lines)), prefix: "".into() }
+        let lines = Lines {
+            since: Instant::now(),
+            text: String::new(),
+            sum: DefaultHasher::new(),
+            loud,
+        };
+        Self {
+            lines: Rc::new(RefCell::new(lines)),
+            prefix: "".into(),
+        }
     }
 
     /// A handle whose events begin with the name of a site.
     pub fn of_site(&self, name: &str) -> Self {
-        Self { lines: self.lines.clone(), prefix: format!("{name}: ").into() }
+        Self {
+            lines: self.lines.clone(),
+            prefix: format!("{name}: ").into(),
+        }
     }
 
     /// Appends an event.
@@ -41,8 +52,15 @@ impl History {
         let at = lines.since.elapsed();
         let start = lines.text.len();
         // Writing to a string does not fail.
-        let _ = writeln!(lines.text, "{:>9.3} {}{what}", at.as_secs_f64(), self.prefix);
-        let Lines { text, sum, loud, .. } = &mut *lines;
+        let _ = writeln!(
+            lines.text,
+            "{:>9.3} {}{what}",
+            at.as_secs_f64(),
+            self.prefix
+        );
+        let Lines {
+            text, sum, loud, ..
+        } = &mut *lines;
         text[start..].hash(sum);
         if *loud {
             print!("{}", &text[start..]);

@@ -26,13 +26,22 @@ pub(crate) fn key_retention() -> Duration {
 
 /// Adds a receiver for the events of sessions. Without a sender, they stay in the store.
 pub(crate) fn configure(options: &mut Options) {
-    let (kinds, addresses) = (vec![Connected, Disconnected, Available, Unavailable], vec!["*".into()]);
-    options.receivers.push(Receiver { name: RECEIVER.into(), kinds, addresses, journal_max: None });
+    let (kinds, addresses) = (
+        vec![Connected, Disconnected, Available, Unavailable],
+        vec!["*".into()],
+    );
+    options.receivers.push(Receiver {
+        name: RECEIVER.into(),
+        kinds,
+        addresses,
+        journal_max: None,
+    });
 }
 
 /// The sums of the entities and of the replicas of all nodes.
 pub(crate) fn count(scene: &FaultTargets) -> (usize, usize) {
-    let counts = (0..scene.nodes.count()).filter_map(|place| scene.nodes.ask(place, |it| it.entity_counts()));
+    let counts = (0..scene.nodes.count())
+        .filter_map(|place| scene.nodes.ask(place, |it| it.entity_counts()));
     counts.fold((0, 0), |sum, count| (sum.0 + count.0, sum.1 + count.1))
 }
 
@@ -43,9 +52,15 @@ pub(crate) async fn check(scene: &FaultTargets, oracle: &Oracle) {
         sleep(Duration::from_secs(10)).await;
     }
     if count(scene) != (0, 0) {
-        oracle.fault(Invariant::NothingLeft, &format!("entities and replicas: {:?}", count(scene)));
+        oracle.fault(
+            Invariant::NothingLeft,
+            &format!("entities and replicas: {:?}", count(scene)),
+        );
     }
-    unpaired_events(scene).await.iter().for_each(|what| oracle.fault(Invariant::SessionsEnd, what));
+    unpaired_events(scene)
+        .await
+        .iter()
+        .for_each(|what| oracle.fault(Invariant::SessionsEnd, what));
 }
 
 /// The events that break the alternation of beginnings and ends, and the stored records of open sessions.
@@ -57,12 +72,18 @@ pub(crate) async fn unpaired_events(scene: &FaultTargets) -> Vec<String> {
         let kind = event["event"].as_str().unwrap_or_default();
         let beginning = kind.trim_start_matches("dis").trim_start_matches("un");
         let name = format!("{}/{} is {beginning}", event["address"], event["client"]);
-        if !(if kind == beginning { open.insert(name) } else { open.remove(&name) }) {
+        if !(if kind == beginning {
+            open.insert(name)
+        } else {
+            open.remove(&name)
+        }) {
             wrong.push(format!("{event} is out of turn"));
         }
     }
     scene.store.scan(|record| {
-        wrong.extend((record.collection == ANNOUNCED.name).then(|| format!("{} has an entry", record.owner)));
+        wrong.extend(
+            (record.collection == ANNOUNCED.name).then(|| format!("{} has an entry", record.owner)),
+        );
     });
     wrong.into_iter().chain(open).collect()
 }

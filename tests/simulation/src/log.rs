@@ -24,7 +24,9 @@ struct Time;
 
 impl FormatTime for Time {
     fn format_time(&self, w: &mut Writer<'_>) -> fmt::Result {
-        let since = SINCE.get().map_or(0.0, |since| since.elapsed().as_secs_f64());
+        let since = SINCE
+            .get()
+            .map_or(0.0, |since| since.elapsed().as_secs_f64());
         match nodes::current().filter(|node| node.place != OUTSIDE) {
             Some(node) => {
                 let site = node.uplink.as_ref().map_or("", |uplink| uplink.name());
@@ -38,8 +40,10 @@ impl FormatTime for Time {
 /// Prints the log output of nodes. `LOG` contains the filter (default: `debug`).
 pub fn aloud() {
     let wanted = std::env::var("LOG").unwrap_or_else(|_| "debug".into());
-    let lines =
-        tracing_subscriber::fmt().with_timer(Time).with_ansi(false).with_env_filter(EnvFilter::new(wanted));
+    let lines = tracing_subscriber::fmt()
+        .with_timer(Time)
+        .with_ansi(false)
+        .with_env_filter(EnvFilter::new(wanted));
     // A subscriber that was set before remains.
     let _ = lines.with_writer(std::io::stdout).try_init();
 }

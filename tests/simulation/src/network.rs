@@ -99,7 +99,10 @@ impl Network {
             dark: BTreeSet::new(),
             wires: vec![],
         };
-        Self(Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() }))
+        Self(Arc::new(Shared {
+            state: Mutex::new(state),
+            changed: Notify::new(),
+        }))
     }
 
     /// Whether data passes from one location to the other.
@@ -118,7 +121,13 @@ impl Network {
         } else {
             slow / 2 + state.rng.millis(0, 1 + slow.as_millis() as u64 / 2)
         };
-        jitter + more + state.distances.get(&(from, to)).copied().unwrap_or_default()
+        jitter
+            + more
+            + state
+                .distances
+                .get(&(from, to))
+                .copied()
+                .unwrap_or_default()
     }
 
     /// Removes the random part of all delays.
@@ -139,14 +148,26 @@ impl Network {
     /// The recording for one direction of a new connection, if this network records.
     pub fn new_recording(&self, from: HostId, to: HostId) -> Option<Recording> {
         let recording = Recording::default();
-        self.0.state.lock().recordings.as_mut()?.push((from, to, recording.clone()));
+        self.0
+            .state
+            .lock()
+            .recordings
+            .as_mut()?
+            .push((from, to, recording.clone()));
         Some(recording)
     }
 
     /// The number of recorded bytes.
     pub fn recorded_bytes(&self) -> usize {
         let length = |recording: &Recording| recording.lock().len();
-        self.0.state.lock().recordings.iter().flatten().map(|(_, _, recording)| length(recording)).sum()
+        self.0
+            .state
+            .lock()
+            .recordings
+            .iter()
+            .flatten()
+            .map(|(_, _, recording)| length(recording))
+            .sum()
     }
 
     /// The bytes that the chosen writers have written to the chosen readers, one connection after the other.
@@ -190,11 +211,18 @@ impl Network {
 
     /// Opens a connection. The attempt is refused without a listener, and never ends if no answer comes back.
     pub async fn dial(&self, from: HostId, to: HostId, port: Port) -> io::Result<End> {
-        self.dial_from(Ipv4Addr::LOCALHOST.into(), from, to, port).await
+        self.dial_from(Ipv4Addr::LOCALHOST.into(), from, to, port)
+            .await
     }
 
     /// As [`Self::dial`], from this IP address.
-    pub async fn dial_from(&self, address: IpAddr, from: HostId, to: HostId, port: Port) -> io::Result<End> {
+    pub async fn dial_from(
+        &self,
+        address: IpAddr,
+        from: HostId,
+        to: HostId,
+        port: Port,
+    ) -> io::Result<End> {
         loop {
             sleep(self.delay(from, to)).await;
             let changed = self.0.changed.notified();
@@ -241,8 +269,19 @@ impl Network {
     }
 
     /// The stall that holds back the messages of a connection that was opened at that time.
-    pub fn stall_of(&self, from: HostId, to: HostId, opened_at: Instant) -> Option<StalledConnections> {
-        self.0.state.lock().stalls.get(&(from, to)).copied().filter(|it| opened_at <= it.opened_before)
+    pub fn stall_of(
+        &self,
+        from: HostId,
+        to: HostId,
+        opened_at: Instant,
+    ) -> Option<StalledConnections> {
+        self.0
+            .state
+            .lock()
+            .stalls
+            .get(&(from, to))
+            .copied()
+            .filter(|it| opened_at <= it.opened_before)
     }
 
     /// Delays one direction.
@@ -256,7 +295,8 @@ impl Network {
     /// Removes all faults.
     pub fn heal(&self) {
         let cut: Vec<_> = self.0.state.lock().cut.iter().copied().collect();
-        cut.into_iter().for_each(|(from, to)| self.cut(from, to, false));
+        cut.into_iter()
+            .for_each(|(from, to)| self.cut(from, to, false));
         self.0.state.lock().slow.clear();
     }
 

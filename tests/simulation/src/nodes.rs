@@ -109,7 +109,11 @@ impl Nodes {
         let since = Instant::now();
         let nodes = (0..count)
             .map(|place| {
-                let roles = if place < setting.owners { Roles::all() } else { Roles::EDGE };
+                let roles = if place < setting.owners {
+                    Roles::all()
+                } else {
+                    Roles::EDGE
+                };
                 Node::new(roles, since, setting.clock_ahead, &mut rng)
             })
             .collect();
@@ -132,7 +136,12 @@ impl Nodes {
     /// Adds a node, which is not started yet.
     pub fn add(&self) -> HostId {
         let mut all = self.0.borrow_mut();
-        let node = Node::new(Roles::all(), all.since, all.setting.clock_ahead, &mut all.rng.clone());
+        let node = Node::new(
+            Roles::all(),
+            all.since,
+            all.setting.clock_ahead,
+            &mut all.rng.clone(),
+        );
         all.nodes.push(node);
         all.nodes.len() - 1
     }
@@ -176,8 +185,11 @@ impl Nodes {
         let mut all = self.0.borrow_mut();
         assert!(all.nodes[place].run.is_none(), "it runs already");
         if all.setting.two_versions {
-            all.nodes[place].version =
-                if all.nodes[place].version == VERSION { VERSION - 1 } else { VERSION };
+            all.nodes[place].version = if all.nodes[place].version == VERSION {
+                VERSION - 1
+            } else {
+                VERSION
+            };
         }
         let version = all.nodes[place].version;
         note!(all.history, "n{place} starts with version {version}");
@@ -246,9 +258,15 @@ impl Nodes {
     /// Kills the process of a node, or its whole machine so that the other sides are not told.
     pub fn kill(&self, place: HostId, silently: bool) {
         let mut all = self.0.borrow_mut();
-        let Some(run) = all.nodes[place].run.take() else { return };
+        let Some(run) = all.nodes[place].run.take() else {
+            return;
+        };
         all.nodes[place].paused = false;
-        note!(all.history, "n{place} is killed{}", if silently { " with its machine" } else { "" });
+        note!(
+            all.history,
+            "n{place} is killed{}",
+            if silently { " with its machine" } else { "" }
+        );
         all.gone(place, silently);
         drop(all);
         end(run);
@@ -258,7 +276,11 @@ impl Nodes {
     pub fn pause(&self, place: HostId, paused: bool) {
         let mut all = self.0.borrow_mut();
         if all.nodes[place].paused != paused {
-            note!(all.history, "n{place} is {}", if paused { "paused" } else { "woken" });
+            note!(
+                all.history,
+                "n{place} is {}",
+                if paused { "paused" } else { "woken" }
+            );
             all.nodes[place].paused = paused;
         }
     }
@@ -271,8 +293,15 @@ impl Nodes {
     /// Stops a node in order. Returns when its process has ended or was killed.
     /// Like a real process, it stops only once: a further call just waits for that end.
     pub async fn drain(&self, place: HostId) {
-        let signal = |run: &NodeProcess| (run.is_stopping.send_replace(true), run.is_stopping.subscribe());
-        let Some((was_stopping, mut stopping)) = self.0.borrow().nodes[place].run.as_ref().map(signal) else {
+        let signal = |run: &NodeProcess| {
+            (
+                run.is_stopping.send_replace(true),
+                run.is_stopping.subscribe(),
+            )
+        };
+        let Some((was_stopping, mut stopping)) =
+            self.0.borrow().nodes[place].run.as_ref().map(signal)
+        else {
             return;
         };
         if was_stopping {
@@ -281,19 +310,26 @@ impl Nodes {
         let since = Instant::now();
         let task = {
             let all = self.0.borrow();
-            let run = all.nodes[place].run.as_ref().expect("the process has just got the signal");
+            let run = all.nodes[place]
+                .run
+                .as_ref()
+                .expect("the process has just got the signal");
             note!(all.history, "n{place} is drained");
             let (system, _outside) = (run.system.clone(), enter(&run.environment));
             let local = run.local.borrow();
             local.spawn_local(async move {
-                system.drain(simulation::time_limit(DRAIN_STALL_TIME_MAX)).await;
+                system
+                    .drain(simulation::time_limit(DRAIN_STALL_TIME_MAX))
+                    .await;
                 // The node logs an incomplete stop, and the invariants judge its effects.
                 _ = system.stop(std::future::pending()).await;
             })
         };
         if task.await.is_ok() {
             let mut all = self.0.borrow_mut();
-            let Some(run) = all.nodes[place].run.take() else { return };
+            let Some(run) = all.nodes[place].run.take() else {
+                return;
+            };
             note!(all.history, "n{place} has ended");
             all.longest_drain = all.longest_drain.max(since.elapsed());
             all.gone(place, false);
@@ -304,10 +340,15 @@ impl Nodes {
 
     /// Drains a node without stopping it, and cancels the drain after this time.
     pub async fn drain_for(&self, place: HostId, time: Duration) {
-        self.spawn(place, async |system| _ = system.drain(DRAIN_STALL_TIME_MAX).await);
+        self.spawn(place, async |system| {
+            _ = system.drain(DRAIN_STALL_TIME_MAX).await
+        });
         tokio::time::sleep(time).await;
 
-        let stopping = self.0.borrow().nodes[place].run.as_ref().map(|run| run.is_stopping.subscribe());
+        let stopping = self.0.borrow().nodes[place]
+            .run
+            .as_ref()
+            .map(|run| run.is_stopping.subscribe());
         let Some(is_stopping) = stopping else { return };
         self.spawn(place, async move |system| {
             // The call fails if the node is removed meanwhile. Then an operator repeats it.
@@ -332,7 +373,11 @@ impl Nodes {
     pub fn choose(&self, rng: &mut Rng) -> HostId {
         let mut places: Vec<HostId> = (0..self.count()).collect();
         rng.shuffle(&mut places);
-        places.iter().copied().find(|place| self.is_ready(*place)).unwrap_or(places[0])
+        places
+            .iter()
+            .copied()
+            .find(|place| self.is_ready(*place))
+            .unwrap_or(places[0])
     }
 
     /// Whether the node is ready for clients.
@@ -363,18 +408,28 @@ impl Nodes {
 
     /// Starts a task in the process of a node. The task pauses and dies with the node.
     pub fn spawn(&self, place: HostId, task: impl AsyncFnOnce(System) + 'static) {
-        let Some(run) = &self.0.borrow().nodes[place].run else { return };
+        let Some(run) = &self.0.borrow().nodes[place].run else {
+            return;
+        };
         let system = run.system.clone();
-        run.local.borrow().spawn_local(async move { task(system).await });
+        run.local
+            .borrow()
+            .spawn_local(async move { task(system).await });
     }
 
     /// Polls all nodes that are neither paused nor busy, in random order.
     pub fn poll(&self, cx: &mut Context<'_>) {
         let mut turns: Vec<_> = {
             let mut all = self.0.borrow_mut();
-            let going = all.nodes.iter_mut().filter(|node| !node.paused).filter_map(|node| node.run.as_mut());
-            let turn =
-                |run: &mut NodeProcess| run.is_free(cx).then(|| (run.local.clone(), run.environment.clone()));
+            let going = all
+                .nodes
+                .iter_mut()
+                .filter(|node| !node.paused)
+                .filter_map(|node| node.run.as_mut());
+            let turn = |run: &mut NodeProcess| {
+                run.is_free(cx)
+                    .then(|| (run.local.clone(), run.environment.clone()))
+            };
             let mut turns: Vec<_> = going.filter_map(turn).collect();
             all.rng.shuffle(&mut turns);
             turns
@@ -397,7 +452,10 @@ impl NodesState {
 
     fn gone(&self, place: HostId, silently: bool) {
         self.network.gone(place, silently);
-        self.setting.uplink.iter().for_each(|uplink| uplink.gone(place, silently));
+        self.setting
+            .uplink
+            .iter()
+            .for_each(|uplink| uplink.gone(place, silently));
     }
 }
 
@@ -407,7 +465,12 @@ impl NodeProcess {
         // Timers have a resolution of one millisecond.
         let free_at = self.environment.cpu.now() - Duration::from_millis(1);
         free_at <= Instant::now()
-            || self.alarm.insert(Box::pin(sleep_until(free_at))).as_mut().poll(cx).is_ready()
+            || self
+                .alarm
+                .insert(Box::pin(sleep_until(free_at)))
+                .as_mut()
+                .poll(cx)
+                .is_ready()
     }
 }
 
@@ -443,7 +506,10 @@ fn clock(since: Instant, ahead: Duration, rng: &mut Rng) -> Clock {
 }
 
 /// Until this value is dropped, the thread runs as that node.
-struct NodeGuard(Option<Arc<NodeEnvironment>>, #[allow(dead_code)] VersionGuard);
+struct NodeGuard(
+    Option<Arc<NodeEnvironment>>,
+    #[allow(dead_code)] VersionGuard,
+);
 
 thread_local! {
     static ENTERED: RefCell<Option<Arc<NodeEnvironment>>> = const { RefCell::new(None) };
@@ -452,7 +518,10 @@ thread_local! {
 /// The environment for code outside the nodes.
 pub fn enter(environment: &Arc<NodeEnvironment>) -> impl Drop + use<> {
     simulation::enter(Some(environment.clone()));
-    NodeGuard(ENTERED.replace(Some(environment.clone())), VersionGuard::new(environment.version))
+    NodeGuard(
+        ENTERED.replace(Some(environment.clone())),
+        VersionGuard::new(environment.version),
+    )
 }
 
 /// The environment of the code that is running now.
@@ -470,7 +539,12 @@ impl Drop for NodeGuard {
 
 fn end(run: NodeProcess) {
     run.line.abort();
-    let NodeProcess { local, environment, system, .. } = run;
+    let NodeProcess {
+        local,
+        environment,
+        system,
+        ..
+    } = run;
     let _outside = enter(&environment);
     // The system may be in use by the present poll. It ends afterwards.
     drop(system);
@@ -485,14 +559,23 @@ fn listen(environment: &NodeEnvironment, system: &System) {
         (Port::Servers, Profile::Server),
     ];
     for (port, profile) in ports {
-        let (network, place, cpu) = (environment.network.clone(), environment.place, environment.cpu.clone());
-        let listener = Arc::new(ClientListener::new(ListenerTls::None, true, None).with_profile(profile));
+        let (network, place, cpu) = (
+            environment.network.clone(),
+            environment.place,
+            environment.cpu.clone(),
+        );
+        let listener =
+            Arc::new(ClientListener::new(ListenerTls::None, true, None).with_profile(profile));
         let system = system.clone();
         network.listen(place, port);
         tokio::task::spawn_local(async move {
             loop {
                 let (end, address) = network.accept_with_address(place, port).await;
-                system.connect(Box::new(MeteredEnd::new(end, cpu.clone())), (address, 0).into(), &listener);
+                system.connect(
+                    Box::new(MeteredEnd::new(end, cpu.clone())),
+                    (address, 0).into(),
+                    &listener,
+                );
             }
         });
     }

@@ -85,7 +85,12 @@ impl Delivery {
 impl Oracle {
     /// An oracle without records.
     pub fn new(history: History, stores: Vec<Store>) -> Self {
-        Self { history, stores, phase: Cell::new(Phase::Talk), known: RefCell::default() }
+        Self {
+            history,
+            stores,
+            phase: Cell::new(Phase::Talk),
+            known: RefCell::default(),
+        }
     }
 
     /// The present task of the clients.
@@ -102,7 +107,10 @@ impl Oracle {
     /// Records a violation.
     pub fn fault(&self, invariant: Invariant, what: &str) {
         note!(self.history, "!! {invariant:?}: {what}");
-        self.known.borrow_mut().faults.push((invariant, what.to_owned()));
+        self.known
+            .borrow_mut()
+            .faults
+            .push((invariant, what.to_owned()));
     }
 
     /// Adds a stanza of a client to the history.
@@ -134,7 +142,10 @@ impl Oracle {
 
     /// A client has started a session.
     pub fn began(&self, client: usize, session: u32, node: HostId) {
-        note!(self.history, "u{client} begins session {session} at n{node}");
+        note!(
+            self.history,
+            "u{client} begins session {session} at n{node}"
+        );
         self.known.borrow_mut().sessions.insert(client, session);
     }
 
@@ -145,12 +156,20 @@ impl Oracle {
 
     /// A session could not be resumed.
     pub fn session_lost(&self, client: usize, session: u32, why: &str) {
-        self.fault(Invariant::SessionSurvives, &format!("session {session} of u{client}: {why}"));
+        self.fault(
+            Invariant::SessionSurvives,
+            &format!("session {session} of u{client}: {why}"),
+        );
     }
 
     /// A message was sent, or sent again in another session.
     pub fn sent(&self, message: &Message, session: u32) {
-        note!(self.history, "u{} sends {}", message.from, message.id(session));
+        note!(
+            self.history,
+            "u{} sends {}",
+            message.from,
+            message.id(session)
+        );
         let mut known = self.known.borrow_mut();
         let delivery = known.sent.entry(message.clone()).or_default();
         (delivery.at, delivery.session) = (Some(Instant::now()), session);
@@ -163,23 +182,46 @@ impl Oracle {
 
     /// The server has acknowledged the message.
     pub fn acknowledged(&self, message: &Message, session: u32) {
-        note!(self.history, "u{} is acknowledged {}", message.from, message.id(session));
-        self.known.borrow_mut().sent.entry(message.clone()).or_default().acked = Some(Instant::now());
+        note!(
+            self.history,
+            "u{} is acknowledged {}",
+            message.from,
+            message.id(session)
+        );
+        self.known
+            .borrow_mut()
+            .sent
+            .entry(message.clone())
+            .or_default()
+            .acked = Some(Instant::now());
     }
 
     /// The message came back as an error. This is a violation if the sender had the right to send it.
     pub fn refused(&self, message: &Message, why: &str, may_speak: bool) {
-        self.known.borrow_mut().sent.entry(message.clone()).or_default().refused = true;
+        self.known
+            .borrow_mut()
+            .sent
+            .entry(message.clone())
+            .or_default()
+            .refused = true;
         let needed_store = why.contains("type='wait'") && self.has_store_failed_since(message);
         if may_speak && !needed_store {
-            self.fault(Invariant::NotRefused, &format!("{} came back: {why}", message.id(0)));
+            self.fault(
+                Invariant::NotRefused,
+                &format!("{} came back: {why}", message.id(0)),
+            );
         }
     }
 
     /// Whether the store has failed after the message was sent.
     fn has_store_failed_since(&self, message: &Message) -> bool {
         self.stores.iter().filter_map(Store::failed_at).max()
-            > self.known.borrow().sent.get(message).and_then(|delivery| delivery.at)
+            > self
+                .known
+                .borrow()
+                .sent
+                .get(message)
+                .and_then(|delivery| delivery.at)
     }
 
     /// A client has received a message from offline storage. Newer messages overtake it if it cannot be read, so its
@@ -189,8 +231,17 @@ impl Oracle {
         if !self.has_store_failed_since(message) || !self.known.borrow_mut().once.insert(entry) {
             return self.received(client, session, message, of);
         }
-        note!(self.history, "u{client} receives {} from the store", message.id(of));
-        self.known.borrow_mut().sent.entry(message.clone()).or_default().receive(client);
+        note!(
+            self.history,
+            "u{client} receives {} from the store",
+            message.id(of)
+        );
+        self.known
+            .borrow_mut()
+            .sent
+            .entry(message.clone())
+            .or_default()
+            .receive(client);
     }
 
     /// A client has received a message, which its sender sent in session `of`.
@@ -200,21 +251,38 @@ impl Oracle {
         let (mut doubled, mut late) = (false, None);
         {
             let mut known = self.known.borrow_mut();
-            known.sent.entry(message.clone()).or_default().receive(client);
+            known
+                .sent
+                .entry(message.clone())
+                .or_default()
+                .receive(client);
             if known.once.insert((key, message.clone(), of)) {
-                known.received.entry(key).or_default().push((message.clone(), of));
+                known
+                    .received
+                    .entry(key)
+                    .or_default()
+                    .push((message.clone(), of));
                 let line = (key, message.kind.clone(), message.from, message.to, of);
-                late = known.last.insert(line, message.number).filter(|last| *last > message.number);
+                late = known
+                    .last
+                    .insert(line, message.number)
+                    .filter(|last| *last > message.number);
             } else {
                 doubled = true;
             }
         }
         let id = message.id(of);
         if doubled {
-            self.fault(Invariant::NotDoubled, &format!("u{client} receives {id} twice in session {session}"));
+            self.fault(
+                Invariant::NotDoubled,
+                &format!("u{client} receives {id} twice in session {session}"),
+            );
         }
         if let Some(last) = late {
-            self.fault(Invariant::PairOrder, &format!("u{client} receives {id} after number {last}"));
+            self.fault(
+                Invariant::PairOrder,
+                &format!("u{client} receives {id} after number {last}"),
+            );
         }
     }
 
@@ -224,7 +292,10 @@ impl Oracle {
         let last = self.known.borrow().last.get(&conversation).copied();
 
         if last.is_some_and(|last| last >= message.number) {
-            let what = format!("u{client} receives the chat state of {} after that message", message.id(of));
+            let what = format!(
+                "u{client} receives the chat state of {} after that message",
+                message.id(of)
+            );
             self.fault(Invariant::ChatStateOrder, &what);
         }
     }
@@ -232,36 +303,57 @@ impl Oracle {
     /// A client has entered a room.
     pub fn entered(&self, client: usize, session: u32, room: usize) {
         let mut known = self.known.borrow_mut();
-        known.entered.entry(((client, session), room)).or_insert_with(Instant::now);
-        known.occupant_since.entry(((client, session), room)).or_insert_with(Instant::now);
+        known
+            .entered
+            .entry(((client, session), room))
+            .or_insert_with(Instant::now);
+        known
+            .occupant_since
+            .entry(((client, session), room))
+            .or_insert_with(Instant::now);
     }
 
     /// A client has received its own unavailable presence from a room. It may have asked to enter again already.
     pub fn occupancy_ended(&self, client: usize, session: u32, room: usize) {
-        self.known.borrow_mut().occupant_since.remove(&((client, session), room));
+        self.known
+            .borrow_mut()
+            .occupant_since
+            .remove(&((client, session), room));
     }
 
     /// A client was told that it is not in a room any more.
     pub fn put_out(&self, client: usize, room: usize, why: &str) {
-        self.known.borrow_mut().entered.retain(|((who, _), of), _| (*who, *of) != (client, room));
+        self.known
+            .borrow_mut()
+            .entered
+            .retain(|((who, _), of), _| (*who, *of) != (client, room));
         for (message, delivery) in &mut self.known.borrow_mut().sent {
             if message.kind == Kind::Room && (message.from, message.to) == (client, room) {
                 delivery.is_sender_put_out |= !delivery.received.contains_key(&client);
             }
         }
 
-        self.fault(Invariant::RoomSurvives, &format!("u{client} is put out of r{room}: {why}"));
+        self.fault(
+            Invariant::RoomSurvives,
+            &format!("u{client} is put out of r{room}: {why}"),
+        );
     }
 
     /// The occupants that a client sees in a room.
     pub fn sees(&self, client: usize, room: usize, occupants: BTreeSet<String>) {
-        self.known.borrow_mut().sees.insert((client, room), occupants);
+        self.known
+            .borrow_mut()
+            .sees
+            .insert((client, room), occupants);
     }
 
     /// The messages that were acknowledged and not refused.
     pub fn accepted(&self) -> Vec<Message> {
         let known = self.known.borrow();
-        let acknowledged = known.sent.iter().filter(|(_, delivery)| delivery.is_accepted());
+        let acknowledged = known
+            .sent
+            .iter()
+            .filter(|(_, delivery)| delivery.is_accepted());
         acknowledged.map(|(message, _)| message.clone()).collect()
     }
 
@@ -272,7 +364,12 @@ impl Oracle {
 
     /// The number of the last session of a client.
     pub fn last_session(&self, client: usize) -> u32 {
-        self.known.borrow().sessions.get(&client).copied().unwrap_or_default()
+        self.known
+            .borrow()
+            .sessions
+            .get(&client)
+            .copied()
+            .unwrap_or_default()
     }
 
     /// The chat messages that each session of a client has received, in order.
@@ -280,7 +377,11 @@ impl Oracle {
         let known = self.known.borrow();
         let sessions = known.received.iter().filter(|((who, _), _)| *who == client);
         let chats = |received: &Vec<(Message, u32)>| {
-            received.iter().filter(|(message, _)| message.kind == Kind::Chat).cloned().collect()
+            received
+                .iter()
+                .filter(|(message, _)| message.kind == Kind::Chat)
+                .cloned()
+                .collect()
         };
         sessions.map(|(_, received)| chats(received)).collect()
     }
@@ -288,7 +389,10 @@ impl Oracle {
     /// Whether all messages that must arrive have arrived.
     pub fn is_served(&self, roles: &[Role]) -> bool {
         let known = self.known.borrow();
-        known.must.iter().all(|message| known.missing(message, roles).is_empty())
+        known
+            .must
+            .iter()
+            .all(|message| known.missing(message, roles).is_empty())
     }
 
     /// Looks for violations at the end.
@@ -306,11 +410,19 @@ impl Oracle {
                     found.push((Invariant::ServiceReturns, what));
                 }
             }
-            for role in roles.iter().filter(|role| !known.online.contains(&role.number)) {
-                found.push((Invariant::ServiceReturns, format!("u{} is not connected", role.number)));
+            for role in roles
+                .iter()
+                .filter(|role| !known.online.contains(&role.number))
+            {
+                found.push((
+                    Invariant::ServiceReturns,
+                    format!("u{} is not connected", role.number),
+                ));
             }
         }
-        found.iter().for_each(|(invariant, what)| self.fault(*invariant, what));
+        found
+            .iter()
+            .for_each(|(invariant, what)| self.fault(*invariant, what));
     }
 }
 
@@ -320,9 +432,11 @@ impl OracleState {
         let received = self.sent.get(message).map(|delivery| &delivery.received);
         let receivers: Vec<usize> = match message.kind {
             Kind::Chat => vec![message.to],
-            Kind::Room => {
-                roles.iter().filter(|role| role.rooms.contains(&message.to)).map(|role| role.number).collect()
-            }
+            Kind::Room => roles
+                .iter()
+                .filter(|role| role.rooms.contains(&message.to))
+                .map(|role| role.number)
+                .collect(),
         };
         receivers
             .into_iter()
@@ -331,19 +445,31 @@ impl OracleState {
     }
 
     fn judge_kept(&self, roles: &[Role], found: &mut Vec<(Invariant, String)>) {
-        for (message, delivery) in self.sent.iter().filter(|(_, delivery)| delivery.is_accepted()) {
+        for (message, delivery) in self
+            .sent
+            .iter()
+            .filter(|(_, delivery)| delivery.is_accepted())
+        {
             let mut missing = self.missing(message, roles);
             if message.kind == Kind::Room {
                 // A client that entered later does not receive the message.
                 missing.retain(|client| {
-                    let key = (*client, self.sessions.get(client).copied().unwrap_or_default());
-                    self.entered.get(&(key, message.to)).is_some_and(|entered| Some(*entered) < delivery.at)
+                    let key = (
+                        *client,
+                        self.sessions.get(client).copied().unwrap_or_default(),
+                    );
+                    self.entered
+                        .get(&(key, message.to))
+                        .is_some_and(|entered| Some(*entered) < delivery.at)
                 });
             }
             if !missing.is_empty() {
                 found.push((
                     Invariant::Kept,
-                    format!("{} was acknowledged, and not received by {missing:?}", message.id(0)),
+                    format!(
+                        "{} was acknowledged, and not received by {missing:?}",
+                        message.id(0)
+                    ),
                 ));
             }
         }
@@ -357,18 +483,29 @@ impl OracleState {
 
             for (message, of) in received {
                 let conversation = (&message.kind, message.from, message.to, of);
-                let Some(before) = previous.insert(conversation, message.number) else { continue };
+                let Some(before) = previous.insert(conversation, message.number) else {
+                    continue;
+                };
 
                 for number in before + 1..message.number {
-                    let skipped = Message { number, ..message.clone() };
-                    let Some(delivery) = self.sent.get(&skipped) else { continue };
+                    let skipped = Message {
+                        number,
+                        ..message.clone()
+                    };
+                    let Some(delivery) = self.sent.get(&skipped) else {
+                        continue;
+                    };
                     // A client that was told of its removal from the room expects the gap.
                     let entered = self.occupant_since.get(&(*session, message.to));
-                    let is_due =
-                        message.kind == Kind::Chat || entered.is_some_and(|at| Some(*at) < delivery.at);
+                    let is_due = message.kind == Kind::Chat
+                        || entered.is_some_and(|at| Some(*at) < delivery.at);
 
-                    if is_due && delivery.is_accepted() && !delivery.received.contains_key(&client) {
-                        found.push((Invariant::NoGap, format!("u{client} misses {}", skipped.id(*of))));
+                    if is_due && delivery.is_accepted() && !delivery.received.contains_key(&client)
+                    {
+                        found.push((
+                            Invariant::NoGap,
+                            format!("u{client} misses {}", skipped.id(*of)),
+                        ));
                     }
                 }
             }
@@ -376,11 +513,18 @@ impl OracleState {
     }
 
     fn judge_rooms(&self, roles: &[Role], found: &mut Vec<(Invariant, String)>) {
-        let rooms: BTreeSet<usize> = roles.iter().flat_map(|role| role.rooms.iter().copied()).collect();
+        let rooms: BTreeSet<usize> = roles
+            .iter()
+            .flat_map(|role| role.rooms.iter().copied())
+            .collect();
         for room in rooms {
-            let members: Vec<usize> =
-                roles.iter().filter(|role| role.rooms.contains(&room)).map(|role| role.number).collect();
-            let nicks: BTreeSet<String> = members.iter().map(|client| format!("u{client}")).collect();
+            let members: Vec<usize> = roles
+                .iter()
+                .filter(|role| role.rooms.contains(&room))
+                .map(|role| role.number)
+                .collect();
+            let nicks: BTreeSet<String> =
+                members.iter().map(|client| format!("u{client}")).collect();
             for client in &members {
                 let seen = self.sees.get(&(*client, room)).cloned().unwrap_or_default();
                 if seen != nicks {
@@ -402,14 +546,22 @@ impl OracleState {
                 .cloned()
                 .collect()
         };
-        let lines: Vec<(&SessionKey, Vec<(Message, u32)>)> =
-            self.received.iter().map(|(key, all)| (key, of_room(all))).collect();
+        let lines: Vec<(&SessionKey, Vec<(Message, u32)>)> = self
+            .received
+            .iter()
+            .map(|(key, all)| (key, of_room(all)))
+            .collect();
         for (at, (one, first)) in lines.iter().enumerate() {
-            let places: BTreeMap<&(Message, u32), usize> =
-                first.iter().enumerate().map(|(place, received)| (received, place)).collect();
+            let places: BTreeMap<&(Message, u32), usize> = first
+                .iter()
+                .enumerate()
+                .map(|(place, received)| (received, place))
+                .collect();
             for (other, second) in &lines[at + 1..] {
-                let both: Vec<usize> =
-                    second.iter().filter_map(|received| places.get(received).copied()).collect();
+                let both: Vec<usize> = second
+                    .iter()
+                    .filter_map(|received| places.get(received).copied())
+                    .collect();
                 if let Some(turn) = both.windows(2).position(|two| two[0] > two[1]) {
                     let what = format!(
                         "{one:?} and {other:?} receive {} in r{room} at different places",

@@ -15,8 +15,15 @@ pub struct Element {
 
 impl Element {
     fn new(xml: &str) -> Self {
-        let name = xml[1..].split([' ', '>', '/', '\n']).next().unwrap_or_default().to_owned();
-        Self { name, xml: xml.to_owned() }
+        let name = xml[1..]
+            .split([' ', '>', '/', '\n'])
+            .next()
+            .unwrap_or_default()
+            .to_owned();
+        Self {
+            name,
+            xml: xml.to_owned(),
+        }
     }
 
     /// The value of an attribute.
@@ -50,7 +57,9 @@ impl Parser {
                 Frame::Header(bytes) | Frame::Stanza(bytes) => bytes,
                 Frame::End => b"</stream:stream>",
             };
-            self.elements.push_back(Element::new(std::str::from_utf8(xml).expect("the server sends UTF-8")));
+            self.elements.push_back(Element::new(
+                std::str::from_utf8(xml).expect("the server sends UTF-8"),
+            ));
         });
     }
 
@@ -76,10 +85,19 @@ mod tests {
                 std::iter::from_fn(|| parser.next()).collect::<Vec<_>>()
             })
             .collect();
-        let names: Vec<&str> = received.iter().map(|received| received.name.as_str()).collect();
+        let names: Vec<&str> = received
+            .iter()
+            .map(|received| received.name.as_str())
+            .collect();
         assert_eq!(names, ["stream:stream", "message", "a", ""]);
-        assert_eq!((received[1].attr("from"), received[1].attr("id")), (Some("a@b/c"), Some("c-1")));
+        assert_eq!(
+            (received[1].attr("from"), received[1].attr("id")),
+            (Some("a@b/c"), Some("c-1"))
+        );
         assert!(received[1].is_stanza() && received[1].has("<body>7</body>"));
-        assert_eq!((received[2].attr("h"), received[2].attr("id")), (Some("3"), None));
+        assert_eq!(
+            (received[2].attr("h"), received[2].attr("id")),
+            (Some("3"), None)
+        );
     }
 }

@@ -79,11 +79,18 @@ impl Direction {
     }
 
     fn wake(&mut self) {
-        self.reader.take().into_iter().chain(self.writer.take()).for_each(Waker::wake);
+        self.reader
+            .take()
+            .into_iter()
+            .chain(self.writer.take())
+            .for_each(Waker::wake);
     }
 
     fn close(&mut self, at: Instant, how: Closing) {
-        if self.end.is_none_or(|(_, before)| before == Closing::End && how != Closing::End) {
+        if self
+            .end
+            .is_none_or(|(_, before)| before == Closing::End && how != Closing::End)
+        {
             self.end = Some((at, how));
         }
         self.wake();
@@ -117,10 +124,18 @@ impl PipeState {
             if lost {
                 // A client keeps what has arrived, also if it reads later.
                 let is_to_client = self.places[1 - side] == OUTSIDE;
-                lane.flying.retain(|(at, _)| is_to_client && *at < Instant::now());
+                lane.flying
+                    .retain(|(at, _)| is_to_client && *at < Instant::now());
             }
             let at = lane.last.max(Instant::now());
-            lane.close(at, if silently { Closing::Silence } else { Closing::End });
+            lane.close(
+                at,
+                if silently {
+                    Closing::Silence
+                } else {
+                    Closing::End
+                },
+            );
         }
     }
 }
@@ -130,8 +145,17 @@ impl End {
     pub fn pair(network: Network, from: HostId, to: HostId) -> (End, End, Arc<PipeState>) {
         let lanes = [(from, to), (to, from)]
             .map(|(from, to)| Mutex::new(Direction::new(network.new_recording(from, to))));
-        let wire = Arc::new(PipeState { places: [from, to], lanes, opened_at: Instant::now() });
-        let end = |side| End { wire: wire.clone(), side, network: network.clone(), alarm: None };
+        let wire = Arc::new(PipeState {
+            places: [from, to],
+            lanes,
+            opened_at: Instant::now(),
+        });
+        let end = |side| End {
+            wire: wire.clone(),
+            side,
+            network: network.clone(),
+            alarm: None,
+        };
         (end(0), end(1), wire)
     }
 
@@ -163,13 +187,18 @@ impl Pipe for End {
     fn is_closed_by_peer(&self) -> bool {
         let (me, peer) = self.places();
         let closed = self.wire.lanes[1 - self.side].lock().end;
-        let is_known = |(at, how)| how == Closing::Reset || how == Closing::End && at <= Instant::now();
+        let is_known =
+            |(at, how)| how == Closing::Reset || how == Closing::End && at <= Instant::now();
         closed.is_some_and(is_known) && self.network.passes(peer, me)
     }
 }
 
 impl AsyncRead for End {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let (me, peer) = this.places();
         let wire = this.wire.clone();
@@ -182,8 +211,13 @@ impl AsyncRead for End {
             return Poll::Pending;
         }
         let stall = this.network.stall_of(peer, me, wire.opened_at);
-        let first_message =
-            stall.and_then(|it| if it.passes_handshakes { lane.first_message_at } else { lane.padding_at });
+        let first_message = stall.and_then(|it| {
+            if it.passes_handshakes {
+                lane.first_message_at
+            } else {
+                lane.padding_at
+            }
+        });
         let is_held = |at: Instant| first_message.is_some_and(|first| first <= at);
         let (now, mut read) = (Instant::now(), false);
         while buf.remaining() > 0
@@ -223,7 +257,11 @@ impl AsyncRead for End {
 }
 
 impl AsyncWrite for End {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let (me, peer) = this.places();
         let wire = this.wire.clone();
@@ -235,7 +273,9 @@ impl AsyncWrite for End {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }
             (Some(_), _) => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
-            (None, Some((at, Closing::End))) if at <= Instant::now() && this.network.passes(peer, me) => {
+            (None, Some((at, Closing::End)))
+                if at <= Instant::now() && this.network.passes(peer, me) =>
+            {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
             }
             _ => {}
@@ -247,12 +287,17 @@ impl AsyncWrite for End {
         let at = this.network.arrival(me, peer, lane.last);
         lane.last = at;
         if !is_control_frame(bytes) {
-            let first =
-                if lane.padding_at.is_none() { &mut lane.padding_at } else { &mut lane.first_message_at };
+            let first = if lane.padding_at.is_none() {
+                &mut lane.padding_at
+            } else {
+                &mut lane.first_message_at
+            };
             first.get_or_insert(at);
         }
         lane.bytes += bytes.len();
-        lane.recording.iter().for_each(|recording| recording.lock().extend_from_slice(bytes));
+        lane.recording
+            .iter()
+            .for_each(|recording| recording.lock().extend_from_slice(bytes));
         lane.flying.push_back((at, Bytes::copy_from_slice(bytes)));
         lane.reader.take().into_iter().for_each(Waker::wake);
         Poll::Ready(Ok(bytes.len()))

@@ -99,14 +99,35 @@ impl Platform {
         let start = |user: usize| {
             let mut probe = PlatformProbe::new(user, &addresses, &format!("conference.{DOMAIN}"));
             probe.loses_markers = defect == Some(Defect::LostMarkers);
-            let (probe, cluster) = (Rc::new(RefCell::new(probe)), clusters[user % clusters.len()].clone());
+            let (probe, cluster) = (
+                Rc::new(RefCell::new(probe)),
+                clusters[user % clusters.len()].clone(),
+            );
             let (number, ends) = (FIRST + user, rng.one_in(4));
-            let role = Role { number, peers: vec![], rooms: vec![], pace: 250, asks_again: false, ends };
-            let client = Client::new(role, rng.fork(), cluster.network, cluster.nodes, phases.clone());
+            let role = Role {
+                number,
+                peers: vec![],
+                rooms: vec![],
+                pace: 250,
+                asks_again: false,
+                ends,
+            };
+            let client = Client::new(
+                role,
+                rng.fork(),
+                cluster.network,
+                cluster.nodes,
+                phases.clone(),
+            );
             tokio::task::spawn_local(client.with_probe(probe.clone()).run());
             probe
         };
-        Self { probes: (0..USERS).map(start).collect(), phases, defect, tasks: None }
+        Self {
+            probes: (0..USERS).map(start).collect(),
+            phases,
+            defect,
+            tasks: None,
+        }
     }
 
     /// Lets the check use the records that these tasks have sent.
@@ -123,19 +144,31 @@ impl Platform {
     pub async fn check(&self, stores: &[Store], oracle: &Oracle) {
         self.phases.set_phase(Phase::Last);
         let since = Instant::now();
-        while self.probes.iter().any(|probe| !probe.borrow().is_done()) && since.elapsed() < QUERY_TIME_MAX {
+        while self.probes.iter().any(|probe| !probe.borrow().is_done())
+            && since.elapsed() < QUERY_TIME_MAX
+        {
             sleep(Duration::from_millis(200)).await;
         }
         for probe in self.probes.iter().map(|probe| probe.borrow()) {
-            probe.wall_violations().iter().for_each(|what| oracle.fault(Invariant::WallHolds, what));
-            probe.unread_violations().iter().for_each(|what| oracle.fault(Invariant::UnreadCounts, what));
+            probe
+                .wall_violations()
+                .iter()
+                .for_each(|what| oracle.fault(Invariant::WallHolds, what));
+            probe
+                .unread_violations()
+                .iter()
+                .for_each(|what| oracle.fault(Invariant::UnreadCounts, what));
         }
         let mut records = match &self.tasks {
             Some(tasks) => sent_records(&**tasks, stores).await,
             None => waiting(stores, JOURNAL).await,
         };
         if self.defect == Some(Defect::LostRecords) {
-            records.retain(|record| record["number"].as_u64().is_some_and(|number| number % 10 != 5));
+            records.retain(|record| {
+                record["number"]
+                    .as_u64()
+                    .is_some_and(|number| number % 10 != 5)
+            });
         }
         check_messages(&records, oracle);
         check_chains(records, stores, oracle);
@@ -145,9 +178,18 @@ impl Platform {
 /// The events in the queues of a receiver.
 pub(crate) async fn waiting(stores: &[Store], receiver: &str) -> Vec<Value> {
     let mut all = vec![];
-    for (store, queue) in stores.iter().flat_map(|store| (0..QUEUES).map(move |queue| (store, queue))) {
-        let events = store.select(EVENTS.all(events::queue(receiver, queue))).await;
-        all.extend(events.iter().map(|(_, json)| serde_json::from_slice::<Value>(json).expect("JSON")));
+    for (store, queue) in stores
+        .iter()
+        .flat_map(|store| (0..QUEUES).map(move |queue| (store, queue)))
+    {
+        let events = store
+            .select(EVENTS.all(events::queue(receiver, queue)))
+            .await;
+        all.extend(
+            events
+                .iter()
+                .map(|(_, json)| serde_json::from_slice::<Value>(json).expect("JSON")),
+        );
     }
     all
 }
@@ -157,7 +199,11 @@ async fn sent_records(tasks: &dyn NodeTasks, stores: &[Store]) -> Vec<Value> {
     let since = Instant::now();
     for receiver in tasks.options().receivers {
         while !waiting(stores, &receiver.name).await.is_empty() {
-            assert!(since.elapsed() < SEND_TIME_MAX, "the events of {} are not sent", receiver.name);
+            assert!(
+                since.elapsed() < SEND_TIME_MAX,
+                "the events of {} are not sent",
+                receiver.name
+            );
             sleep(Duration::from_secs(1)).await;
         }
     }
@@ -170,21 +216,32 @@ fn check_messages(records: &[Value], oracle: &Oracle) {
     for record in records.iter().filter(|record| record["type"] != "error") {
         let [event, address, id] =
             ["event", "address", "id"].map(|name| record[name].as_str().unwrap_or_default());
-        let Some((message, _)) = Message::read(id).filter(|_| record["body"] == id) else { continue };
+        let Some((message, _)) = Message::read(id).filter(|_| record["body"] == id) else {
+            continue;
+        };
         messages.insert((event, address.to_owned(), message));
         if !stanzas.insert((event, address, id)) {
-            oracle.fault(Invariant::NotDoubled, &format!("the journal of {address} has {id} twice"));
+            oracle.fault(
+                Invariant::NotDoubled,
+                &format!("the journal of {address} has {id} twice"),
+            );
         }
     }
     let account = |number: usize| format!("u{number}@{}", domain_of(number));
     for message in oracle.accepted() {
         let receiver = match message.kind {
             Kind::Chat => ("message", account(message.to)),
-            Kind::Room => ("room_message", format!("r{}@conference.{DOMAIN}", message.to)),
+            Kind::Room => (
+                "room_message",
+                format!("r{}@conference.{DOMAIN}", message.to),
+            ),
         };
         for (event, address) in [("message_sent", account(message.from)), receiver] {
             if !messages.contains(&(event, address.clone(), message.clone())) {
-                let what = format!("{} was acknowledged, and {address} has no record of it", message.id(0));
+                let what = format!(
+                    "{} was acknowledged, and {address} has no record of it",
+                    message.id(0)
+                );
                 oracle.fault(Invariant::InJournal, &what);
             }
         }
@@ -194,12 +251,16 @@ fn check_messages(records: &[Value], oracle: &Oracle) {
 /// The chains have no gap and no fork, and end at their stored heads.
 fn check_chains(records: Vec<Value>, stores: &[Store], oracle: &Oracle) {
     let mut verifier = Verifier::default();
-    let addresses = BTreeSet::from_iter(records.iter().map(|record| record["address"].to_string())).len();
+    let addresses =
+        BTreeSet::from_iter(records.iter().map(|record| record["address"].to_string())).len();
     records.into_iter().for_each(|record| verifier.add(record));
     for store in stores {
         store.scan(|record| {
             if record.collection == JOURNAL_HEADS.name {
-                verifier.expect(record.owner, &serde_json::from_slice(record.value).expect("a head"));
+                verifier.expect(
+                    record.owner,
+                    &serde_json::from_slice(record.value).expect("a head"),
+                );
             }
         });
     }

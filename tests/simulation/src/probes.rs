@@ -24,12 +24,21 @@ fn account(number: usize) -> String {
 /// Creates this number of accounts, and starts a client for each.
 pub(crate) async fn start(scene: &FaultTargets, oracle: &Rc<Oracle>, count: usize, rng: &mut Rng) {
     for number in 0..count {
-        scene.store.put(Batch::unfenced(vec![runner::account(&account(number))])).await;
-        tokio::task::spawn_local(run_script(scene.clone(), oracle.clone(), number, rng.fork()));
+        scene
+            .store
+            .put(Batch::unfenced(vec![runner::account(&account(number))]))
+            .await;
+        tokio::task::spawn_local(run_script(
+            scene.clone(),
+            oracle.clone(),
+            number,
+            rng.fork(),
+        ));
         let (scene, oracle, mut rng) = (scene.clone(), oracle.clone(), rng.fork());
         tokio::task::spawn_local(async move {
             while oracle.phase() == Phase::Talk {
-                let Err(why) = connect(&scene, &oracle, number, (number + 1) % count, &mut rng).await;
+                let Err(why) =
+                    connect(&scene, &oracle, number, (number + 1) % count, &mut rng).await;
                 crate::note!(scene.history, "p{number} is disconnected: {}", why.0);
                 sleep(rng.millis(200, 800)).await;
             }
@@ -47,15 +56,24 @@ async fn connect(
 ) -> Result<Infallible, DisconnectReason> {
     let (node, name) = (scene.nodes.choose(rng), format!("s{}", rng.draw()));
     let mut connection = Connection::open(&scene.network, node, &format!("p{number}")).await?;
-    let bind = format!("<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>{name}</resource></bind>");
-    connection.send(&format!("<iq type='set' id='b'>{bind}</iq>")).await?;
+    let bind = format!(
+        "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>{name}</resource></bind>"
+    );
+    connection
+        .send(&format!("<iq type='set' id='b'>{bind}</iq>"))
+        .await?;
     connection.expect("iq").await?;
     if number % 2 == 1 {
         connection.send(&format!("<enable {SM}/>")).await?;
         connection.expect("enabled").await?;
     }
     let address = format!("{}/{name}", account(number));
-    let mut probe = DuplicateProbe::new(name, address, account(peer), format!("probes@conference.{DOMAIN}"));
+    let mut probe = DuplicateProbe::new(
+        name,
+        address,
+        account(peer),
+        format!("probes@conference.{DOMAIN}"),
+    );
     let (mut received, mut has_ended) = (0, false);
     loop {
         match oracle.phase() {
@@ -73,7 +91,9 @@ async fn connect(
                 Err(what) => oracle.fault(Invariant::OncePerConnection, &what),
                 Ok(Some(stanza)) => connection.send(&stanza).await?,
                 Ok(None) if element.name == "r" => {
-                    connection.send(&format!("<a {SM} h='{received}'/>")).await?
+                    connection
+                        .send(&format!("<a {SM} h='{received}'/>"))
+                        .await?
                 }
                 Ok(None) => {}
             }
@@ -84,9 +104,18 @@ async fn connect(
 /// Logs in repeatedly, and sends the closing tag together with a message to the own account.
 async fn run_script(scene: FaultTargets, oracle: Rc<Oracle>, number: usize, mut rng: Rng) {
     let user = format!("s{number}");
-    scene.store.put(Batch::unfenced(vec![runner::account(&format!("{user}@{DOMAIN}"))])).await;
+    scene
+        .store
+        .put(Batch::unfenced(vec![runner::account(&format!(
+            "{user}@{DOMAIN}"
+        ))]))
+        .await;
     while oracle.phase() == Phase::Talk {
-        let (node, pause, body) = (scene.nodes.choose(&mut rng), rng.millis(200, 1_500), rng.draw());
+        let (node, pause, body) = (
+            scene.nodes.choose(&mut rng),
+            rng.millis(200, 1_500),
+            rng.draw(),
+        );
         let script = async {
             let mut connection = Connection::open(&scene.network, node, &user).await?;
             connection
@@ -94,13 +123,25 @@ async fn run_script(scene: FaultTargets, oracle: Rc<Oracle>, number: usize, mut 
                 .await?;
             let is_bound = connection.expect("iq").await?.attr("type") == Some("result");
             sleep(pause).await;
-            let message = format!("<message to='{user}@{DOMAIN}' type='chat'><body>{body}</body></message>");
-            connection.send(&format!("{message}</stream:stream>")).await?;
+            let message =
+                format!("<message to='{user}@{DOMAIN}' type='chat'><body>{body}</body></message>");
+            connection
+                .send(&format!("{message}</stream:stream>"))
+                .await?;
             // Only an error can precede the closing tag.
-            connection.receive().await.map(drop).or_else(|why| if is_bound { Err(why) } else { Ok(()) })
+            connection
+                .receive()
+                .await
+                .map(drop)
+                .or_else(|why| if is_bound { Err(why) } else { Ok(()) })
         };
-        if script.await.is_err_and(|why| why.is_clean()) && scene.store.find(&body.to_string()).is_empty() {
-            oracle.fault(Invariant::CleanClose, &format!("the message {body} of {user} is not stored"));
+        if script.await.is_err_and(|why| why.is_clean())
+            && scene.store.find(&body.to_string()).is_empty()
+        {
+            oracle.fault(
+                Invariant::CleanClose,
+                &format!("the message {body} of {user} is not stored"),
+            );
         }
         sleep(rng.millis(50, 200)).await;
     }

@@ -31,28 +31,53 @@ pub fn script(nodes: usize, faults: &[(u64, u64, Fault)]) -> Script {
         lasts: Duration::from_millis(*lasts),
         fault: fault.clone(),
     };
-    Script { nodes: Some(nodes), acts: Some(faults.iter().map(act).collect()), ..Script::default() }
+    Script {
+        nodes: Some(nodes),
+        acts: Some(faults.iter().map(act).collect()),
+        ..Script::default()
+    }
 }
 
 /// As [`script`], with so many clients in one room, at this pace. All invariants must hold.
 pub fn crowded(nodes: usize, clients: usize, pace: u64, faults: &[(u64, u64, Fault)]) -> Script {
-    Script { crowd: Some(clients), pace: Some(pace), is_strict: true, ..script(nodes, faults) }
+    Script {
+        crowd: Some(clients),
+        pace: Some(pace),
+        is_strict: true,
+        ..script(nodes, faults)
+    }
 }
 
 /// The new owner of some slots drains before they have arrived.
 pub fn slot_moves_twice() -> Script {
     let faults = [(1_000, 2_000, Drain(0)), (1_100, 2_000, Drain(1))];
-    Script { slow: Duration::from_millis(150), ..crowded(4, 8, 200, &faults) }
+    Script {
+        slow: Duration::from_millis(150),
+        ..crowded(4, 8, 200, &faults)
+    }
 }
 
 /// Messages of the room reach the first owner of a slot when the second owner has begun to drain.
 pub fn late_messages_to_first_owner() -> Script {
-    crowded(4, 10, 150, &[(700, 900, CutOneWay(0, 1)), (1_000, 2_000, Drain(1)), (1_250, 2_000, Drain(3))])
+    crowded(
+        4,
+        10,
+        150,
+        &[
+            (700, 900, CutOneWay(0, 1)),
+            (1_000, 2_000, Drain(1)),
+            (1_250, 2_000, Drain(3)),
+        ],
+    )
 }
 
 /// Messages of the room are stuck on their way to the old owner, and later ones wait at the new owner. Then the room's node dies.
 pub fn sender_dies() -> Script {
-    let faults = [(700, 4_000, CutOneWay(0, 1)), (1_000, 2_000, Drain(1)), (1_400, 4_000, Kill(0, false))];
+    let faults = [
+        (700, 4_000, CutOneWay(0, 1)),
+        (1_000, 2_000, Drain(1)),
+        (1_400, 4_000, Kill(0, false)),
+    ];
     crowded(4, 10, 300, &faults)
 }
 
@@ -108,12 +133,21 @@ pub fn late_replica() -> Script {
 
 /// A node drains while it has no link to one of the others.
 pub fn drain_without_link() -> Script {
-    crowded(3, 6, 300, &[(700, 8_000, CutLink(0, 1)), (1_000, 2_000, Drain(0))])
+    crowded(
+        3,
+        6,
+        300,
+        &[(700, 8_000, CutLink(0, 1)), (1_000, 2_000, Drain(0))],
+    )
 }
 
 /// A node that drains is the first to notice the silence of another one, which then dies.
 pub fn drain_beside_failing_node() -> Script {
-    let faults = [(900, 5_000, CutOneWay(3, 1)), (1_000, 2_000, Drain(1)), (2_000, 5_000, Kill(3, true))];
+    let faults = [
+        (900, 5_000, CutOneWay(3, 1)),
+        (1_000, 2_000, Drain(1)),
+        (2_000, 5_000, Kill(3, true)),
+    ];
     crowded(4, 16, 1_000, &faults)
 }
 
@@ -124,23 +158,49 @@ fn drain_without_store() -> Script {
 
 /// The second node dies before it has replaced the replicas that were lost with the first.
 fn two_nodes_die() -> Script {
-    script(5, &[(1_000, 4_000, Kill(1, false)), (1_030, 4_000, Kill(2, false))])
+    script(
+        5,
+        &[
+            (1_000, 4_000, Kill(1, false)),
+            (1_030, 4_000, Kill(2, false)),
+        ],
+    )
 }
 
 /// No connection from another node to the room's node carries messages, for longer than every limit. A node joins meanwhile.
 pub fn link_carries_only_pings() -> Script {
-    let stall = Stall { is_persistent: true, ..Stall::new(1, 0) };
-    crowded(3, 4, 2_000, &[(700, 40_000, Fault::Stall(stall)), (1_000, 1_000, Join)])
+    let stall = Stall {
+        is_persistent: true,
+        ..Stall::new(1, 0)
+    };
+    crowded(
+        3,
+        4,
+        2_000,
+        &[(700, 40_000, Fault::Stall(stall)), (1_000, 1_000, Join)],
+    )
 }
 
 /// Over 64 messages of the room go to the new owners, while older ones are stalled on their way to the node that stops.
 pub fn stop_beside_stalled_link() -> Script {
     let stall = Stall::new(0, 1);
-    crowded(3, 6, 150, &[(500, 8_000, Fault::Stall(stall)), (1_000, 2_000, Drain(1))])
+    crowded(
+        3,
+        6,
+        150,
+        &[(500, 8_000, Fault::Stall(stall)), (1_000, 2_000, Drain(1))],
+    )
 }
 
 /// One of two nodes is drained and still runs. The other confirms changes, and dies.
 pub fn last_owner_dies() -> Script {
-    let faults = [(1_000, 8_000, Fault::DrainAndStay(0)), (5_000, 2_000, Kill(1, false))];
-    Script { attacks_time: true, platform: true, ..script(2, &faults) }
+    let faults = [
+        (1_000, 8_000, Fault::DrainAndStay(0)),
+        (5_000, 2_000, Kill(1, false)),
+    ];
+    Script {
+        attacks_time: true,
+        platform: true,
+        ..script(2, &faults)
+    }
 }

@@ -34,7 +34,17 @@ impl ResumingProxy {
     /// A proxy that passes the output of the server to `client`.
     pub(crate) fn new(end: End, client: UnboundedSender<Vec<u8>>) -> Self {
         let (parser, login, id, unacked) = Default::default();
-        Self { end, parser, client, login, id, received: 0, acked: 0, unacked, is_closing: false }
+        Self {
+            end,
+            parser,
+            client,
+            login,
+            id,
+            received: 0,
+            acked: 0,
+            unacked,
+            is_closing: false,
+        }
     }
 
     /// Passes on the writes of the client until the stream ends. A lost connection continues at the node `fallback`.
@@ -67,9 +77,13 @@ impl ResumingProxy {
             self.pass_on(answer);
         }
         let bound = self.exchange(&writes.recv().await?).await?;
-        self.write(&format!("<enable xmlns='{SM}' resume='true'/>")).await;
+        self.write(&format!("<enable xmlns='{SM}' resume='true'/>"))
+            .await;
         let enabled = self.next().await?;
-        self.id = enabled.attr("id").expect("a bound client can enable stream management").to_owned();
+        self.id = enabled
+            .attr("id")
+            .expect("a bound client can enable stream management")
+            .to_owned();
         self.pass_on(bound);
         Some(())
     }
@@ -79,17 +93,29 @@ impl ResumingProxy {
         for text in self.login.clone() {
             self.exchange(&text).await?;
         }
-        self.write(&format!("<resume xmlns='{SM}' previd='{}' h='{}'/>", self.id, self.received)).await;
+        self.write(&format!(
+            "<resume xmlns='{SM}' previd='{}' h='{}'/>",
+            self.id, self.received
+        ))
+        .await;
         let resumed = self.next().await.filter(|answer| answer.name == "resumed");
         let Some(handled) = resumed.and_then(|it| it.attr("h")?.parse::<usize>().ok()) else {
             // The server may have handled the end of the stream.
-            self.pass_on(if self.is_closing { CLOSE.into() } else { String::new() });
+            self.pass_on(if self.is_closing {
+                CLOSE.into()
+            } else {
+                String::new()
+            });
             return None;
         };
         self.unacked.drain(..handled - self.acked);
         self.acked = handled;
-        let text: String =
-            self.unacked.iter().map(String::as_str).chain(self.is_closing.then_some(CLOSE)).collect();
+        let text: String = self
+            .unacked
+            .iter()
+            .map(String::as_str)
+            .chain(self.is_closing.then_some(CLOSE))
+            .collect();
         self.write(&text).await;
         Some(())
     }
@@ -98,14 +124,22 @@ impl ResumingProxy {
     async fn exchange(&mut self, text: &str) -> Option<String> {
         self.write(text).await;
         let first = self.next().await?;
-        Some(if first.name == "stream:stream" { first.xml + &self.next().await?.xml } else { first.xml })
+        Some(if first.name == "stream:stream" {
+            first.xml + &self.next().await?.xml
+        } else {
+            first.xml
+        })
     }
 
     /// Sends whole elements of the client.
     async fn send(&mut self, text: &str) {
         let mut parser = Parser::default();
         parser.feed(format!("<stream:stream>{text}").as_bytes());
-        self.unacked.extend(std::iter::from_fn(|| parser.next()).filter(Element::is_stanza).map(|it| it.xml));
+        self.unacked.extend(
+            std::iter::from_fn(|| parser.next())
+                .filter(Element::is_stanza)
+                .map(|it| it.xml),
+        );
         self.is_closing = text == CLOSE;
         self.write(text).await;
     }
@@ -114,7 +148,8 @@ impl ResumingProxy {
     async fn receive(&mut self, element: Element) -> Option<()> {
         self.received += u32::from(element.is_stanza());
         if (element.is_stanza() || element.name == "r") && !self.is_closing {
-            self.write(&format!("<a xmlns='{SM}' h='{}'/>", self.received)).await;
+            self.write(&format!("<a xmlns='{SM}' h='{}'/>", self.received))
+                .await;
         }
         let is_end = element.xml == CLOSE;
         if !matches!(element.name.as_str(), "r" | "a") {
@@ -140,7 +175,12 @@ impl ResumingProxy {
             if let Some(element) = self.parser.next() {
                 return Some(element);
             }
-            let count = self.end.read(&mut bytes).await.ok().filter(|count| *count > 0)?;
+            let count = self
+                .end
+                .read(&mut bytes)
+                .await
+                .ok()
+                .filter(|count| *count > 0)?;
             self.parser.feed(&bytes[..count]);
         }
     }

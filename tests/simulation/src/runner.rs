@@ -147,10 +147,21 @@ impl Script {
 /// # Panics A node panics.
 pub fn play(seed: u64, loud: bool) -> Outcome {
     if seed % 6 == 2 {
-        return play_script(seed, races::ALL[(seed / 6) as usize % races::ALL.len()](), loud);
+        return play_script(
+            seed,
+            races::ALL[(seed / 6) as usize % races::ALL.len()](),
+            loud,
+        );
     }
     if seed % 16 == 9 {
-        return play_script(seed, Script { nodes: Some(1), ..Script::default() }, loud);
+        return play_script(
+            seed,
+            Script {
+                nodes: Some(1),
+                ..Script::default()
+            },
+            loud,
+        );
     }
 
     let common = Script {
@@ -163,11 +174,28 @@ pub fn play(seed: u64, loud: bool) -> Outcome {
     if seed % 8 == 5 {
         let nodes = Some([3, 2, 3, 4, 3, 2, 5][(seed / 8 % 7) as usize]);
         let has_short_limits = seed % 32 == 29;
-        return play_script(seed, Script { nodes, attacks_time: true, has_short_limits, ..common }, loud);
+        return play_script(
+            seed,
+            Script {
+                nodes,
+                attacks_time: true,
+                has_short_limits,
+                ..common
+            },
+            loud,
+        );
     }
 
     let ends_empty = seed % 25 == 4 && !common.platform;
-    play_script(seed, Script { paired: seed % 4 == 3, ends_empty, ..common }, loud)
+    play_script(
+        seed,
+        Script {
+            paired: seed % 4 == 3,
+            ends_empty,
+            ..common
+        },
+        loud,
+    )
 }
 
 /// Runs the history of a seed with given parameters.
@@ -198,7 +226,14 @@ pub(crate) fn simulate<F: Future + 'static>(
             uplink: None,
             clock_ahead: Duration::ZERO,
         };
-        let nodes = Nodes::new(count, config, network.clone(), store.clone(), history.clone(), rng.fork());
+        let nodes = Nodes::new(
+            count,
+            config,
+            network.clone(),
+            store.clone(),
+            history.clone(),
+            rng.fork(),
+        );
         if script.partitions > 0 {
             nodes.configure(|options| external::set_partitions(options, script.partitions));
         }
@@ -208,9 +243,21 @@ pub(crate) fn simulate<F: Future + 'static>(
         if script.ends_empty {
             nodes.configure(leftovers::configure);
         }
-        script.tasks.iter().for_each(|tasks| nodes.set_tasks(tasks.clone()));
+        script
+            .tasks
+            .iter()
+            .for_each(|tasks| nodes.set_tasks(tasks.clone()));
         clusters.borrow_mut().push(nodes.clone());
-        direct(FaultTargets { nodes, network, store, history }, script, rng)
+        direct(
+            FaultTargets {
+                nodes,
+                network,
+                store,
+                history,
+            },
+            script,
+            rng,
+        )
     })
 }
 
@@ -223,7 +270,10 @@ pub(crate) fn run<F: Future + 'static>(
     loud: bool,
     direct: impl FnOnce(Clusters, Network, History, Rng) -> F,
 ) -> F::Output {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build();
     let runtime = runtime.expect("a runtime without input and output");
     runtime.block_on(async {
         let mut rng = Rng::new(seed);
@@ -276,10 +326,21 @@ pub(crate) fn options() -> Options {
 pub(crate) fn options_with_admins(names: &[&str]) -> Options {
     let conference = format!("conference.{DOMAIN}");
     let pubsub = format!("pubsub.{DOMAIN}");
-    let admins =
-        names.iter().map(|name| BareJid::new(&format!("{name}@{DOMAIN}")).expect("an address")).collect();
-    let domain = Domain { name: DOMAIN.into(), conference, pubsub, admins, ..Domain::default() };
-    let mut options = Options { registries: Registries::new(vec![domain].into()), ..Options::default() };
+    let admins = names
+        .iter()
+        .map(|name| BareJid::new(&format!("{name}@{DOMAIN}")).expect("an address"))
+        .collect();
+    let domain = Domain {
+        name: DOMAIN.into(),
+        conference,
+        pubsub,
+        admins,
+        ..Domain::default()
+    };
+    let mut options = Options {
+        registries: Registries::new(vec![domain].into()),
+        ..Options::default()
+    };
     external::configure(&mut options);
     options
 }
@@ -301,7 +362,9 @@ fn choose_roles(rng: &mut Rng) -> Vec<Role> {
     for role in roles.iter_mut().take(awake) {
         role.peers.push(role.number ^ 1);
         role.peers.extend(awake..awake + sleepers);
-        role.rooms = (0..rooms).filter(|room| *room == 0 || rng.one_in(2)).collect();
+        role.rooms = (0..rooms)
+            .filter(|room| *room == 0 || rng.one_in(2))
+            .collect();
     }
     roles
 }
@@ -321,9 +384,18 @@ fn crowd(count: usize) -> Vec<Role> {
 
 /// Creates the accounts `u0`, `u1` and so on, starts all nodes, and then delays their links.
 pub(crate) async fn start(scene: &FaultTargets, accounts: usize, slow: Duration, rng: &mut Rng) {
-    let FaultTargets { nodes, network, store, .. } = scene;
+    let FaultTargets {
+        nodes,
+        network,
+        store,
+        ..
+    } = scene;
     for number in 0..accounts {
-        store.put(Batch::unfenced(vec![account(&format!("u{number}@{DOMAIN}"))])).await;
+        store
+            .put(Batch::unfenced(vec![account(&format!(
+                "u{number}@{DOMAIN}"
+            ))]))
+            .await;
     }
     for place in 0..nodes.count() {
         nodes.start(place);
@@ -332,7 +404,9 @@ pub(crate) async fn start(scene: &FaultTargets, accounts: usize, slow: Duration,
     for place in 0..nodes.count() {
         fault::wait_ready(nodes, place).await;
     }
-    for (from, to) in (0..nodes.count()).flat_map(|from| (0..nodes.count()).map(move |to| (from, to))) {
+    for (from, to) in
+        (0..nodes.count()).flat_map(|from| (0..nodes.count()).map(move |to| (from, to)))
+    {
         network.slow(from, to, slow);
     }
 }
@@ -349,7 +423,12 @@ pub(crate) fn account(address: &str) -> Write {
 }
 
 async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
-    let FaultTargets { nodes, network, store, history } = scene.clone();
+    let FaultTargets {
+        nodes,
+        network,
+        store,
+        history,
+    } = scene.clone();
     let oracle = Rc::new(Oracle::new(history.clone(), vec![store.clone()]));
     let mut roles = match script.crowd {
         Some(count) => crowd(count),
@@ -357,9 +436,15 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     };
     let drawn = script.draw_faults(nodes.count(), &mut rng);
     let acts = script.acts.unwrap_or(drawn);
-    let borne = script.is_strict || !script.has_short_limits && fault::are_borne(nodes.count(), &acts);
+    let borne =
+        script.is_strict || !script.has_short_limits && fault::are_borne(nodes.count(), &acts);
     let single = borne && acts.len() < 2;
-    note!(history, "{} nodes, {} clients, {acts:?}", nodes.count(), roles.len());
+    note!(
+        history,
+        "{} nodes, {} clients, {acts:?}",
+        nodes.count(),
+        roles.len()
+    );
     for role in &mut roles {
         (role.asks_again, role.pace) = (!single, script.pace.unwrap_or(role.pace));
     }
@@ -382,14 +467,27 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     if script.external {
         let awake = roles.iter_mut().filter(|role| !role.peers.is_empty());
         awake.for_each(|role| role.peers.extend([COMPONENT, SERVER]));
-        external::start(&scene, &oracle, roles.len(), Promise::of(&acts, borne), &mut rng);
+        external::start(
+            &scene,
+            &oracle,
+            roles.len(),
+            Promise::of(&acts, borne),
+            &mut rng,
+        );
         // Stanzas for a component are refused until it has connected once.
         sleep(Duration::from_secs(1)).await;
     }
     let begin = |role: &Role, rng: &mut Rng| {
-        let client = Client::new(role.clone(), rng.fork(), network.clone(), nodes.clone(), oracle.clone());
-        let client =
-            client.with_short_sessions(script.short_sessions).with_chat_states(script.has_chat_states);
+        let client = Client::new(
+            role.clone(),
+            rng.fork(),
+            network.clone(),
+            nodes.clone(),
+            oracle.clone(),
+        );
+        let client = client
+            .with_short_sessions(script.short_sessions)
+            .with_chat_states(script.has_chat_states);
         tokio::task::spawn_local(client.run())
     };
     let (awake, sleepers): (Vec<_>, Vec<_>) = roles.iter().partition(|role| !role.peers.is_empty());
@@ -417,7 +515,8 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
         leftovers::check(&scene, &oracle).await;
     }
     check_owners(&scene, &oracle);
-    let demanded = |invariant: Invariant, _: &str| borne || invariant.demand() == FaultTolerance::Always;
+    let demanded =
+        |invariant: Invariant, _: &str| borne || invariant.demand() == FaultTolerance::Always;
     verdict(&oracle, demanded, epoch, &history)
 }
 
@@ -442,18 +541,33 @@ async fn inject_and_time_drains(
     let nodes = &scene.nodes;
     let is_well = acts.iter().all(|act| act.fault.is_wanted());
     // The last node that stops waits while the other one is drained, because that one may be about to stop too.
-    let stays =
-        acts.iter().filter(|act| nodes.count() == 2 && matches!(act.fault, fault::Fault::DrainAndStay(_)));
+    let stays = acts
+        .iter()
+        .filter(|act| nodes.count() == 2 && matches!(act.fault, fault::Fault::DrainAndStay(_)));
     let wait_for_drained: Duration = stays.map(|act| act.lasts).sum();
     // After a restart of all nodes, replicas are missing. If all stop again then, each can wait for its own repair.
-    let full_stops = acts.iter().filter(|act| matches!(act.fault, fault::Fault::StopAll(_))).count();
-    let repairs = if full_stops > 1 { nodes.count() as u32 } else { 0 };
+    let full_stops = acts
+        .iter()
+        .filter(|act| matches!(act.fault, fault::Fault::StopAll(_)))
+        .count();
+    let repairs = if full_stops > 1 {
+        nodes.count() as u32
+    } else {
+        0
+    };
     let has_steps = limits.handover_step_entities < Limits::default().handover_step_entities;
-    let time_max = if has_steps { STEPPED_DRAIN_TIME_MAX } else { DRAIN_TIME_MAX };
+    let time_max = if has_steps {
+        STEPPED_DRAIN_TIME_MAX
+    } else {
+        DRAIN_TIME_MAX
+    };
 
     inject_faults(acts, scene, rng).await;
     if is_well && nodes.longest_drain() > time_max + wait_for_drained + repairs * REPAIR_TIME {
-        oracle.fault(Invariant::LeavesInTime, &format!("a node takes {:?}", nodes.longest_drain()));
+        oracle.fault(
+            Invariant::LeavesInTime,
+            &format!("a node takes {:?}", nodes.longest_drain()),
+        );
     }
 }
 
@@ -462,7 +576,13 @@ pub(crate) async fn exchange_last_messages(oracle: &Oracle, roles: &[Role]) {
     oracle.set_phase(Phase::Last);
     let last = Instant::now();
     // Each client sends its last messages within one and a half of its intervals.
-    sleep(Duration::from_millis(roles.iter().map(|role| role.pace * 3 / 2).fold(2_000, u64::max))).await;
+    sleep(Duration::from_millis(
+        roles
+            .iter()
+            .map(|role| role.pace * 3 / 2)
+            .fold(2_000, u64::max),
+    ))
+    .await;
     while !oracle.is_served(roles) && last.elapsed() < SERVICE_TIME_MAX {
         sleep(Duration::from_millis(200)).await;
     }
@@ -471,9 +591,15 @@ pub(crate) async fn exchange_last_messages(oracle: &Oracle, roles: &[Role]) {
 }
 
 pub(crate) async fn inject_faults(acts: Vec<ScheduledFault>, scene: &FaultTargets, rng: &mut Rng) {
-    let end = acts.iter().map(ScheduledFault::end).max().unwrap_or(Duration::from_secs(1));
-    let playing: Vec<_> =
-        acts.into_iter().map(|act| tokio::task::spawn_local(act.play(scene.clone(), rng.fork()))).collect();
+    let end = acts
+        .iter()
+        .map(ScheduledFault::end)
+        .max()
+        .unwrap_or(Duration::from_secs(1));
+    let playing: Vec<_> = acts
+        .into_iter()
+        .map(|act| tokio::task::spawn_local(act.play(scene.clone(), rng.fork())))
+        .collect();
     sleep(end).await;
     for play in playing {
         play.await.expect("faults do not panic");
@@ -518,7 +644,8 @@ async fn wait_for_closed_links(nodes: &Nodes) {
 }
 
 fn has_closed_link(nodes: &Nodes) -> bool {
-    let members = (0..nodes.count()).filter_map(|place| nodes.ask(place, |system| system.members()));
+    let members =
+        (0..nodes.count()).filter_map(|place| nodes.ask(place, |system| system.members()));
     members.flatten().any(|member| member.is_link_stalled)
 }
 
@@ -527,22 +654,33 @@ fn has_closed_link(nodes: &Nodes) -> bool {
 pub(crate) async fn look_under_way(scene: &FaultTargets, oracle: &Oracle) {
     let busy = |place: usize| {
         let status = scene.nodes.status(place)?;
-        let (slots, owed) = (status.slots_arriving + status.slots_leaving, status.deliveries_unconfirmed);
-        (slots + owed > 0)
-            .then(|| (place, format!("n{place} has {slots} slots and {owed} deliveries under way")))
+        let (slots, owed) = (
+            status.slots_arriving + status.slots_leaving,
+            status.deliveries_unconfirmed,
+        );
+        (slots + owed > 0).then(|| {
+            (
+                place,
+                format!("n{place} has {slots} slots and {owed} deliveries under way"),
+            )
+        })
     };
     let mut found: Vec<_> = (0..scene.nodes.count()).filter_map(busy).collect();
     for _ in 0..4 {
         sleep(Duration::from_millis(130)).await;
         found.retain(|(place, _)| busy(*place).is_some());
     }
-    found.iter().for_each(|(_, what)| oracle.fault(Invariant::NothingUnderWay, what));
+    found
+        .iter()
+        .for_each(|(_, what)| oracle.fault(Invariant::NothingUnderWay, what));
 }
 
 /// Checks that all nodes are ready in one view. Returns its epoch.
 pub(crate) fn converged(scene: &FaultTargets, oracle: &Oracle) -> u64 {
     let nodes = &scene.nodes;
-    let all: Vec<_> = (0..nodes.count()).filter_map(|place| nodes.status(place)).collect();
+    let all: Vec<_> = (0..nodes.count())
+        .filter_map(|place| nodes.status(place))
+        .collect();
     let epochs: Vec<u64> = all.iter().map(|status| status.epoch.0).collect();
     note!(scene.history, "epochs {epochs:?}");
     if epochs.windows(2).any(|two| two[0] != two[1]) {
@@ -550,7 +688,10 @@ pub(crate) fn converged(scene: &FaultTargets, oracle: &Oracle) -> u64 {
     }
     for place in 0..nodes.count() {
         if let Some(why) = nodes.why_not_ready(place) {
-            oracle.fault(Invariant::ViewConverges, &format!("n{place} is not ready: {why}"));
+            oracle.fault(
+                Invariant::ViewConverges,
+                &format!("n{place} is not ready: {why}"),
+            );
         }
     }
     epochs.into_iter().max().unwrap_or_default()
@@ -563,9 +704,14 @@ pub(crate) fn verdict(
     epoch: u64,
     history: &History,
 ) -> Outcome {
-    let (violations, tolerated): (Vec<_>, Vec<_>) =
-        oracle.faults().into_iter().partition(|(invariant, what)| demanded(*invariant, what));
-    let tolerated = tolerated.into_iter().map(|(invariant, _)| invariant).collect();
+    let (violations, tolerated): (Vec<_>, Vec<_>) = oracle
+        .faults()
+        .into_iter()
+        .partition(|(invariant, what)| demanded(*invariant, what));
+    let tolerated = tolerated
+        .into_iter()
+        .map(|(invariant, _)| invariant)
+        .collect();
     Outcome {
         violations,
         tolerated,

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use muster_actors::storage::Record;
-use muster_actors::storage::{Backend, Batch, BatchId, Config, Memory, Pending, RetryingStorage, Storage};
+use muster_actors::storage::{
+    Backend, Batch, BatchId, Config, Memory, Pending, RetryingStorage, Storage,
+};
 use muster_cluster::{Epoch, Incarnation, MemoryRegister, RegisterError, ViewRegister};
 use muster_proto::store::{Key, Page, Query, Reply, Select, StoreError, Write};
 use parking_lot::Mutex;
@@ -135,7 +137,10 @@ impl Store {
     pub fn snapshot(&self) -> Snapshot {
         let memory = Memory::default();
         memory.copy_from(&self.0.memory);
-        Snapshot { memory, views: self.0.views.lock().clone() }
+        Snapshot {
+            memory,
+            views: self.0.views.lock().clone(),
+        }
     }
 
     /// The allocated bytes of the process without those of the records. The store forgets its writers.
@@ -188,7 +193,12 @@ impl Store {
 
     /// Reads directly, like an administrator.
     pub async fn select<T>(&self, select: Select<T>) -> T {
-        self.0.memory.query(select.query).await.and_then(select.decode).expect("it is open and intact")
+        self.0
+            .memory
+            .query(select.query)
+            .await
+            .and_then(select.decode)
+            .expect("it is open and intact")
     }
 
     /// Writes directly, like an administrator.
@@ -198,8 +208,13 @@ impl Store {
 
     /// The entries of a log, oldest first.
     pub async fn log(&self, key: Key) -> Vec<Vec<u8>> {
-        let page = Page { limit: usize::MAX, ..Page::default() };
-        let entries = self.select(Select::new(Query::Page(key, page), Reply::into_page)).await;
+        let page = Page {
+            limit: usize::MAX,
+            ..Page::default()
+        };
+        let entries = self
+            .select(Select::new(Query::Page(key, page), Reply::into_page))
+            .await;
         entries.into_iter().map(|(_, xml)| xml).collect()
     }
 
@@ -230,7 +245,11 @@ impl Store {
 
     fn record_batch(&self, batch: &Batch) {
         let (tables, batches) = &mut *self.0.recorded.lock();
-        if batch.writes.iter().any(|write| tables.contains(&write.key().collection)) {
+        if batch
+            .writes
+            .iter()
+            .any(|write| tables.contains(&write.key().collection))
+        {
             batches.push(batch.clone());
         }
     }
@@ -265,7 +284,9 @@ impl Store {
     }
 
     async fn write(&self, by: HostId, batch: Batch) -> Result<(), StoreError> {
-        let fence = batch.fence.filter(|_| !muster_actors::is_batch_of_stop(&batch));
+        let fence = batch
+            .fence
+            .filter(|_| !muster_actors::is_batch_of_stop(&batch));
         self.0.batches.fetch_add(1, Ordering::Relaxed);
         let is_recorded =
             |write: &&Write| matches!(write, Write::Append(..)) && self.0.appends.lock().is_some();
@@ -275,7 +296,9 @@ impl Store {
         self.0.memory.write(batch).await?;
 
         if let Some(fence) = fence {
-            self.0.writers.note("slot", &fence.slot.to_string(), by, fence.epoch);
+            self.0
+                .writers
+                .note("slot", &fence.slot.to_string(), by, fence.epoch);
         }
         if let Some(recorded) = &mut *self.0.appends.lock() {
             recorded.extend(appends.into_iter().map(|write| (Instant::now(), write)));
@@ -292,15 +315,27 @@ impl Store {
     ) -> (Arc<dyn Storage>, impl Future<Output = ()> + use<>) {
         let (jobs, mut todo) = mpsc::unbounded_channel();
         let waiting = Arc::new(AtomicUsize::new(0));
-        let line = Arc::new(StoreConnection { of, jobs, waiting: waiting.clone(), store: self.clone() });
-        let queue =
-            Arc::new(RetryingStorage::without_thread(line, config.queue_bytes_max, Config::QUEUE_TIME_MAX));
+        let line = Arc::new(StoreConnection {
+            of,
+            jobs,
+            waiting: waiting.clone(),
+            store: self.clone(),
+        });
+        let queue = Arc::new(RetryingStorage::without_thread(
+            line,
+            config.queue_bytes_max,
+            Config::QUEUE_TIME_MAX,
+        ));
         let storage = queue.clone();
         let store = self.clone();
         let serve = async move {
             while let Some((sent, job)) = todo.recv().await {
                 sleep(rng.millis(0, store.0.jitter_max.load(Ordering::Relaxed))).await;
-                let latency = if store.is_away(of) { ANSWER_TIME_MAX } else { *store.0.latency.lock() };
+                let latency = if store.is_away(of) {
+                    ANSWER_TIME_MAX
+                } else {
+                    *store.0.latency.lock()
+                };
                 if !latency.is_zero() {
                     sleep_until(sent + latency).await;
                 }
@@ -322,7 +357,9 @@ impl Store {
     async fn serve(&self, of: HostId, job: Job) {
         let is_away = self.is_away(of);
         let away = || StoreError::Unavailable("it does not answer".into());
-        let write_error = is_away.then(away).or_else(|| self.0.write_error.lock().clone());
+        let write_error = is_away
+            .then(away)
+            .or_else(|| self.0.write_error.lock().clone());
         if write_error.is_some() {
             *self.0.failed_at.lock() = Some(Instant::now());
         }
@@ -330,11 +367,19 @@ impl Store {
         match job {
             Job::Query(query, answer) => {
                 self.0.queries.fetch_add(1, Ordering::Relaxed);
-                let reply = if is_away { Err(away()) } else { self.0.memory.query(query).await };
+                let reply = if is_away {
+                    Err(away())
+                } else {
+                    self.0.memory.query(query).await
+                };
                 answer(reply);
             }
             Job::Queries(queries, answer) => {
-                answer(if is_away { Err(away()) } else { self.0.memory.query_all(queries).await });
+                answer(if is_away {
+                    Err(away())
+                } else {
+                    self.0.memory.query_all(queries).await
+                });
             }
             Job::Write(batch, answer) => answer(match write_error {
                 Some(error) => Err(error),
@@ -347,7 +392,11 @@ impl Store {
                 let _ = answer.send(self.0.register.load().await);
             }
             Job::Set(expected, epoch, view, answer) => {
-                let set = self.0.register.compare_and_set(expected, epoch, view.clone()).await;
+                let set = self
+                    .0
+                    .register
+                    .compare_and_set(expected, epoch, view.clone())
+                    .await;
                 if set == Ok(true) {
                     self.0.views.lock().push((epoch, view));
                 }
@@ -395,7 +444,9 @@ impl StoreConnection {
     async fn ask<T>(&self, job: impl FnOnce(Answer<T>) -> Job) -> Result<T, RegisterError> {
         let (answer, answered) = oneshot::channel();
         self.send(job(answer));
-        answered.await.unwrap_or_else(|_| Err(RegisterError("closed".into())))
+        answered
+            .await
+            .unwrap_or_else(|_| Err(RegisterError("closed".into())))
     }
 }
 
@@ -457,10 +508,17 @@ impl ViewRegister for StoreConnection {
         epoch: Epoch,
         view: Vec<u8>,
     ) -> Result<bool, RegisterError> {
-        self.ask(|answer| Job::Set(expected, epoch, view, answer)).await
+        self.ask(|answer| Job::Set(expected, epoch, view, answer))
+            .await
     }
 
-    async fn claim(&self, holder: Incarnation, epoch: Epoch, time: Duration) -> Result<bool, RegisterError> {
-        self.ask(|answer| Job::Claim(holder, epoch, time, answer)).await
+    async fn claim(
+        &self,
+        holder: Incarnation,
+        epoch: Epoch,
+        time: Duration,
+    ) -> Result<bool, RegisterError> {
+        self.ask(|answer| Job::Claim(holder, epoch, time, answer))
+            .await
     }
 }

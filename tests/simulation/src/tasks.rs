@@ -31,7 +31,11 @@ pub fn play_with_tasks(
     tasks: Arc<dyn NodeTasks>,
     test: impl AsyncFnOnce(FaultTargets, Rng) + 'static,
 ) {
-    let script = Script { nodes: Some(nodes), tasks: Some(tasks), ..Script::default() };
+    let script = Script {
+        nodes: Some(nodes),
+        tasks: Some(tasks),
+        ..Script::default()
+    };
     runner::simulate(seed, script, false, async move |scene, script, mut rng| {
         runner::start(&scene, 8, script.slow, &mut rng).await;
         test(scene, rng).await;

@@ -14,14 +14,18 @@ const DEVICES: usize = 20;
 /// Starts the devices. They connect to this node until the history ends.
 pub(crate) async fn start(scene: &FaultTargets, place: usize, rng: &mut Rng) {
     for user in (0..DEVICES).map(|number| format!("old{number}")) {
-        scene.store.put(Batch::unfenced(vec![account(&format!("{user}@{DOMAIN}"))])).await;
+        scene
+            .store
+            .put(Batch::unfenced(vec![account(&format!("{user}@{DOMAIN}"))]))
+            .await;
 
         let network = scene.network.clone();
         let mut rng = rng.fork();
         tokio::task::spawn_local(async move {
             sleep(rng.millis(0, 2_000)).await;
             loop {
-                let login = Connection::open_from(address_of("u0"), &network, place, &user, "old").await;
+                let login =
+                    Connection::open_from(address_of("u0"), &network, place, &user, "old").await;
                 assert!(login.is_err(), "{user} has logged in with a wrong password");
                 sleep(rng.millis(4_000, 6_000)).await;
             }

@@ -49,28 +49,39 @@ impl Traffic {
         let is_whole = |text: &String| {
             text == "</stream:stream>"
                 || !text.contains(char::REPLACEMENT_CHARACTER)
-                    && format!("<a xmlns='{}'>{text}</a>", ns::CLIENT).parse::<Element>().is_ok()
+                    && format!("<a xmlns='{}'>{text}</a>", ns::CLIENT)
+                        .parse::<Element>()
+                        .is_ok()
         };
         let is_plain = login[1].contains("'PLAIN'") && login[LOGIN_WRITES].contains("<bind");
-        let binds_once = self.received.contains("<jid>") && !rest.iter().any(|text| text.contains("<bind"));
-        (is_plain && binds_once && rest.iter().all(is_whole) && !self.depends_on_management()).then_some(rest)
+        let binds_once =
+            self.received.contains("<jid>") && !rest.iter().any(|text| text.contains("<bind"));
+        (is_plain && binds_once && rest.iter().all(is_whole) && !self.depends_on_management())
+            .then_some(rest)
     }
 
     /// Whether the client uses stream management itself, or expects the ping that only a client without it gets.
     fn depends_on_management(&self) -> bool {
         let is_ping_of_server = |iq: &str| {
             let iq = format!("<iq{iq}");
-            let has = |name, is_right: fn(&str) -> bool| attribute(iq.as_bytes(), name).is_some_and(is_right);
-            iq.contains(ns::PING) && has("type", |it| it == "get") && has("from", |it| !it.contains('@'))
+            let has = |name, is_right: fn(&str) -> bool| {
+                attribute(iq.as_bytes(), name).is_some_and(is_right)
+            };
+            iq.contains(ns::PING)
+                && has("type", |it| it == "get")
+                && has("from", |it| !it.contains('@'))
         };
         self.has_sent(ns::SM) || self.received.split("<iq").skip(1).any(is_ping_of_server)
     }
 
     /// Whether the client can lose its connection unnoticed. A resumption repeats only stanzas, and needs the old password.
     fn can_move(&self) -> bool {
-        let is_bound_to_connection =
-            self.received.contains("<stream:error") || self.has_sent(ns::CSI) || self.has_sent(ns::REGISTER);
-        self.after_binding().is_some() && !is_bound_to_connection && !self.has_sent("password-verify")
+        let is_bound_to_connection = self.received.contains("<stream:error")
+            || self.has_sent(ns::CSI)
+            || self.has_sent(ns::REGISTER);
+        self.after_binding().is_some()
+            && !is_bound_to_connection
+            && !self.has_sent("password-verify")
     }
 
     /// Whether the client has a session without stream management.
@@ -82,7 +93,9 @@ impl Traffic {
 
 /// Whether a fault can follow this write.
 fn is_step(text: &str) -> bool {
-    ["<iq", "<message", "<presence"].iter().any(|start| text.starts_with(start))
+    ["<iq", "<message", "<presence"]
+        .iter()
+        .any(|start| text.starts_with(start))
         && !text.contains(FENCE)
         && !text.contains("<bind")
 }
@@ -145,13 +158,19 @@ fn rehearse(scene: fn(&mut Stage)) -> Vec<Traffic> {
     let dial = move |inner: &mut dyn StageBackend| -> Box<dyn Pipe> {
         let (all, number) = (shared.clone(), shared.borrow().len());
         all.borrow_mut().push(Traffic::default());
-        Box::new(ObservedPipe(inner.dial(), move |is_write: bool, text: &str| match is_write {
-            true => all.borrow_mut()[number].writes.push(text.to_owned()),
-            false => all.borrow_mut()[number].received.push_str(text),
-        }))
+        Box::new(ObservedPipe(
+            inner.dial(),
+            move |is_write: bool, text: &str| match is_write {
+                true => all.borrow_mut()[number].writes.push(text.to_owned()),
+                false => all.borrow_mut()[number].received.push_str(text),
+            },
+        ))
     };
-    let backend =
-        DiallingBackend { inner: Box::new(MemoryBackend::default()), title: "rehearsal".into(), dial };
+    let backend = DiallingBackend {
+        inner: Box::new(MemoryBackend::default()),
+        title: "rehearsal".into(),
+        dial,
+    };
     Stage::new(Box::new(backend), LocalpartSuffix::default()).play(scene);
     all.take()
 }
@@ -163,21 +182,40 @@ impl NodeEnd {
     /// The scene does.
     pub fn play(self, name: &str, scene: fn(&mut Stage)) {
         let traffic = rehearse(scene);
-        let steps = traffic.iter().flat_map(|it| &it.writes).filter(|text| is_step(text)).count();
+        let steps = traffic
+            .iter()
+            .flat_map(|it| &it.writes)
+            .filter(|text| is_step(text))
+            .count();
         if steps == 0 || self == Self::Kill && traffic.iter().any(Traffic::is_unmanaged) {
-            return println!("not played: the scene has no stanza, or a session without stream management");
+            return println!(
+                "not played: the scene has no stanza, or a session without stream management"
+            );
         }
         let nodes = SimulatedNodes::start(name, 3);
         let mut rng = Rng::new(nodes.seed);
-        let (step, delay) = (1 + rng.draw() as usize % steps, rng.millis(0, DELAY_MILLIS_MAX));
+        let (step, delay) = (
+            1 + rng.draw() as usize % steps,
+            rng.millis(0, DELAY_MILLIS_MAX),
+        );
         let title = format!("{self:?} of node {VICTIM} at {delay:?} after stanza {step}");
         let (inner, mask) = (nodes.backend(0..VICTIM), nodes.mask());
         let (sent, mut traffic) = (Rc::new(Cell::new(0)), traffic.into_iter());
         let dial = move |inner: &mut dyn StageBackend| -> Box<dyn Pipe> {
-            let (traffic, nodes, sent) = (traffic.next().unwrap_or_default(), nodes.clone(), sent.clone());
-            let places = if traffic.can_move() && sent.get() < step { VICTIM + 1 } else { VICTIM };
+            let (traffic, nodes, sent) = (
+                traffic.next().unwrap_or_default(),
+                nodes.clone(),
+                sent.clone(),
+            );
+            let places = if traffic.can_move() && sent.get() < step {
+                VICTIM + 1
+            } else {
+                VICTIM
+            };
             let pipe = match traffic.after_binding() {
-                Some(_) => nodes.dial_resuming(rng.draw() as usize % places, rng.draw() as usize % VICTIM),
+                Some(_) => {
+                    nodes.dial_resuming(rng.draw() as usize % places, rng.draw() as usize % VICTIM)
+                }
                 None => inner.dial(),
             };
             Box::new(ObservedPipe(pipe, move |is_write: bool, text: &str| {

@@ -25,7 +25,12 @@ impl SitesBackend {
     /// The name of the scene selects the first home, so each run has the same homes.
     pub(super) fn new(scene: &str, sites: [Box<dyn StageBackend>; 2]) -> Self {
         let first = scene.len() % NODES.len();
-        Self { sites, homes: HashMap::new(), first, current: first }
+        Self {
+            sites,
+            homes: HashMap::new(),
+            first,
+            current: first,
+        }
     }
 }
 
@@ -36,7 +41,11 @@ impl StageBackend for SitesBackend {
 
     fn account(&mut self, jid: &str) {
         // Only an administrator of the primary site has rights at both sites.
-        let next = if jid.starts_with("admin") { 0 } else { (self.first + self.homes.len()) % NODES.len() };
+        let next = if jid.starts_with("admin") {
+            0
+        } else {
+            (self.first + self.homes.len()) % NODES.len()
+        };
         self.current = *self.homes.entry(jid.to_owned()).or_insert(next);
         self.sites[self.current].account(jid);
     }

@@ -82,7 +82,10 @@ impl StageBackend for MemoryBackend {
             ended: false,
             closed: false,
         });
-        Box::new(MemoryPipe { machines: self.0.clone(), number })
+        Box::new(MemoryPipe {
+            machines: self.0.clone(),
+            number,
+        })
     }
 }
 
@@ -122,7 +125,11 @@ impl Drop for MemoryPipe {
 
 impl Machines {
     fn feed(&mut self, number: usize, input: Input<'_>) {
-        let Self { world, features, lines } = self;
+        let Self {
+            world,
+            features,
+            lines,
+        } = self;
         let mut effects = vec![];
         let env = Env {
             now: world.clocks().now,
@@ -154,7 +161,9 @@ impl Machines {
     fn perform(&mut self, number: usize, effect: Effect) {
         match effect {
             Effect::Write(bytes) => self.lines[number].unread.extend(bytes),
-            Effect::StartTls | Effect::VerifyBearer(_) => panic!("there is no TLS and no issuer in memory"),
+            Effect::StartTls | Effect::VerifyBearer(_) => {
+                panic!("there is no TLS and no issuer in memory")
+            }
             Effect::VerifyDialback(_)
             | Effect::Verified(_)
             | Effect::RequestSession(SessionRequest::Server(_) | SessionRequest::Component) => {
@@ -169,26 +178,38 @@ impl Machines {
                 let found = self.world.store.select(TOKENS.get(&account, &client));
                 self.feed(number, Input::Tokens(Ok(found)));
             }
-            Effect::SaveTokens { account, client, tokens } => {
+            Effect::SaveTokens {
+                account,
+                client,
+                tokens,
+            } => {
                 let stored = self.world.store.select(TOKENS.all(&account));
-                let writes = tokens::writes(account.as_str(), client, tokens, &stored, self.world.now);
+                let writes =
+                    tokens::writes(account.as_str(), client, tokens, &stored, self.world.now);
                 let saved = self.world.store.write(&writes).map(drop);
                 self.feed(number, Input::TokensSaved(saved));
             }
-            Effect::Order(to, order) => self.world.session_input(to.as_str(), machine::Input::Order(order)),
-            Effect::SaveKeys { .. } | Effect::FetchKeys(_) | Effect::VerifyPassword(_) => unreachable!(),
+            Effect::Order(to, order) => self
+                .world
+                .session_input(to.as_str(), machine::Input::Order(order)),
+            Effect::SaveKeys { .. } | Effect::FetchKeys(_) | Effect::VerifyPassword(_) => {
+                unreachable!()
+            }
             Effect::Claim(_) | Effect::FindVerifier(..) | Effect::Relay(_) => unreachable!(),
             Effect::Derive(derivation) => self.feed(number, Input::Derived(derivation.run())),
             Effect::LoggedIn(..)
             | Effect::LoginFailed { .. }
             | Effect::TooLarge { .. }
             | Effect::Refused { .. } => {}
-            Effect::CheckInvitation(_) => {
-                self.feed(number, Input::InvitationChecked(Err(Condition::ItemNotFound.into())))
-            }
+            Effect::CheckInvitation(_) => self.feed(
+                number,
+                Input::InvitationChecked(Err(Condition::ItemNotFound.into())),
+            ),
             Effect::Register(newcomer) => self.register(number, &newcomer),
             Effect::RequestSession(ask @ SessionRequest::Bind { .. }) => {
-                let Some(account) = self.lines[number].stream.account().cloned() else { return };
+                let Some(account) = self.lines[number].stream.account().cloned() else {
+                    return;
+                };
                 let client = self.world.request_session(&account, ask);
                 if let Some(error) = self.world.refused(client) {
                     return self.feed(number, Input::Refused(error));
@@ -197,18 +218,24 @@ impl Machines {
                 self.settle();
             }
             Effect::Stanza(stanza) => {
-                let Some(client) = self.lines[number].client else { return };
+                let Some(client) = self.lines[number].client else {
+                    return;
+                };
                 self.world.says_stanza(client, stanza);
                 self.answer_for_others();
                 self.settle();
             }
             Effect::RequestSession(SessionRequest::Resume { id, h }) => {
-                let Some(account) = self.lines[number].stream.account().cloned() else { return };
+                let Some(account) = self.lines[number].stream.account().cloned() else {
+                    return;
+                };
                 self.lines[number].client = Some(self.world.resumes(account.as_str(), &id, h));
                 self.settle();
             }
             Effect::SmEvent(word) => {
-                let Some(client) = self.lines[number].client else { return };
+                let Some(client) = self.lines[number].client else {
+                    return;
+                };
                 self.world.handle_sm_event(client, word);
                 self.answer_for_others();
                 self.settle();
@@ -269,14 +296,19 @@ impl Machines {
             ToSocket::Bound { jid, inline, .. } => self.feed(number, Input::Bound(jid, inline)),
             // Seen where they are asked for, and below.
             ToSocket::Refused(_) | ToSocket::Handled(_) | ToSocket::Received(_) => {}
-            ToSocket::End(_) | ToSocket::Interrupt(_) | ToSocket::Repeat(_) | ToSocket::HeldBy(_) => {}
+            ToSocket::End(_)
+            | ToSocket::Interrupt(_)
+            | ToSocket::Repeat(_)
+            | ToSocket::HeldBy(_) => {}
         }
     }
 
     /// Delivers all waiting messages to their connections.
     fn settle(&mut self) {
         for number in 0..self.lines.len() {
-            let Some(client) = self.lines[number].client else { continue };
+            let Some(client) = self.lines[number].client else {
+                continue;
+            };
             while let Some(told) = self.world.takes_next(client) {
                 self.told(number, told);
             }
@@ -290,5 +322,7 @@ impl Machines {
 }
 
 fn put_account(world: &mut World, jid: &str, password: &str) {
-    world.store.persist(&[CREDENTIALS.put(jid, &credentials(password))]);
+    world
+        .store
+        .persist(&[CREDENTIALS.put(jid, &credentials(password))]);
 }

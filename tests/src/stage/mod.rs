@@ -60,7 +60,10 @@ fn options_with_admins(suffixes: Vec<LocalpartSuffix>) -> Options {
             ..Domain::default()
         }
     };
-    Options { registries: Registries::new(DOMAINS.iter().map(domain).collect()), ..Options::default() }
+    Options {
+        registries: Registries::new(DOMAINS.iter().map(domain).collect()),
+        ..Options::default()
+    }
 }
 
 /// Credentials that take no time to check.
@@ -102,14 +105,26 @@ pub struct SharedGroup(GroupId, Group, Vec<Member>);
 
 impl SharedGroup {
     async fn store(&self, host: &impl AccountEnvironment) {
-        groups::put(host, &self.0, &self.1).await.expect("the scene's group is valid");
-        groups::set_members(host, &self.0, &self.2).await.expect("the store takes the members");
+        groups::put(host, &self.0, &self.1)
+            .await
+            .expect("the scene's group is valid");
+        groups::set_members(host, &self.0, &self.2)
+            .await
+            .expect("the store takes the members");
     }
 
     /// Only the primary site changes groups. Another site copies them.
     async fn apply(&self, system: &System) {
-        match system.options().sites.table().is_some_and(|table| table.me != SiteId::PRIMARY) {
-            true => assert!(system.site().copy.copy_shared().await, "the other site has the group"),
+        match system
+            .options()
+            .sites
+            .table()
+            .is_some_and(|table| table.me != SiteId::PRIMARY)
+        {
+            true => assert!(
+                system.site().copy.copy_shared().await,
+                "the other site has the group"
+            ),
             false => self.store(&system.accounts()).await,
         }
     }
@@ -133,13 +148,24 @@ impl Stage {
     /// A stage in a house. Scenes that share a house wear different masks.
     pub fn new(backend: Box<dyn StageBackend>, mask: LocalpartSuffix) -> Self {
         let (backend, number) = (RefCell::new(backend), Cell::new(0));
-        let play = SceneState { backend, script: RefCell::default(), cast: RefCell::default(), number };
-        Self { mask, play: Rc::new(play) }
+        let play = SceneState {
+            backend,
+            script: RefCell::default(),
+            cast: RefCell::default(),
+            number,
+        };
+        Self {
+            mask,
+            play: Rc::new(play),
+        }
     }
 
     /// Machines in memory, with streams before them, all in one thread. Only this stage compares the replicas after each step.
     pub fn memory() -> Self {
-        Self::new(Box::new(memory::MemoryBackend::default()), LocalpartSuffix::default())
+        Self::new(
+            Box::new(memory::MemoryBackend::default()),
+            LocalpartSuffix::default(),
+        )
     }
 
     /// Whether the server's timers depend on the speed of the machine.
@@ -161,8 +187,15 @@ impl Stage {
     pub fn group(&mut self, members: &[&str], rooms: &[&str]) {
         let real = |jid: &&str| BareJid::new(&self.real(jid)).expect("the scene's JID is valid");
         let id = GroupId::new("capulet.lit", self.real("house@capulet.lit"));
-        let group = Group { rooms: rooms.iter().map(real).collect(), ..Group::named("House") };
-        let group = SharedGroup(id, group, members.iter().map(real).map(Member::from).collect());
+        let group = Group {
+            rooms: rooms.iter().map(real).collect(),
+            ..Group::named("House")
+        };
+        let group = SharedGroup(
+            id,
+            group,
+            members.iter().map(real).map(Member::from).collect(),
+        );
         self.play.backend().group(&group);
     }
 
@@ -196,9 +229,13 @@ impl Stage {
         self.account(jid.split('/').next().unwrap_or(jid));
         let player = self.visit();
         let jid = Jid::new(jid).expect("the scene's JID is valid");
-        let user = jid.node().map(|node| node.as_str()).expect("a player has a name");
+        let user = jid
+            .node()
+            .map(|node| node.as_str())
+            .expect("a player has a name");
         let resource = jid.resource().map(|resource| resource.as_str());
-        let full = player.client(|client| client.enter(user, jid.domain().as_str(), PASSWORD, resource));
+        let full =
+            player.client(|client| client.enter(user, jid.domain().as_str(), PASSWORD, resource));
         player.bound(&full);
         player
     }
@@ -207,7 +244,11 @@ impl Stage {
     pub fn visit(&mut self) -> Player {
         let client = Client::new(self.play.backend().dial(), self.mask.clone());
         let mut cast = self.play.cast.borrow_mut();
-        let player = Player::new(self.play.clone(), format!("visitor {}", cast.len() + 1), client);
+        let player = Player::new(
+            self.play.clone(),
+            format!("visitor {}", cast.len() + 1),
+            client,
+        );
         cast.push(player.clone());
         player
     }

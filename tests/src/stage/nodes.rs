@@ -105,8 +105,8 @@ impl Nodes {
     /// # Panics
     /// It does not start.
     pub fn run(&self, number: usize) {
-        let running =
-            Node::start(self.config(number)).unwrap_or_else(|error| panic!("node {number}: {error}"));
+        let running = Node::start(self.config(number))
+            .unwrap_or_else(|error| panic!("node {number}: {error}"));
         self.nodes.lock()[number] = Some(running);
     }
 
@@ -115,7 +115,9 @@ impl Nodes {
     /// # Panics
     /// It does not run.
     pub fn take(&self, number: usize) -> Running {
-        self.nodes.lock()[number].take().expect("the node is running")
+        self.nodes.lock()[number]
+            .take()
+            .expect("the node is running")
     }
 
     /// Waits until all nodes that run agree that so many are up, and each of them is ready.
@@ -125,20 +127,33 @@ impl Nodes {
     pub fn wait_for(&self, up: usize) {
         self.wait_until(START_TIME_MAX, &format!("{up} nodes are up"), |statuses| {
             let first = statuses[0]["epoch"].as_u64();
-            statuses.iter().all(|status| status["epoch"].as_u64() == first && Self::count(status, "up") == up)
+            statuses
+                .iter()
+                .all(|status| status["epoch"].as_u64() == first && Self::count(status, "up") == up)
         });
         let nodes = self.nodes.lock();
         for node in nodes.iter().flatten() {
-            assert!(node.wait_until_ready(START_TIME_MAX), "a member becomes ready");
+            assert!(
+                node.wait_until_ready(START_TIME_MAX),
+                "a member becomes ready"
+            );
         }
     }
 
     /// How many nodes are in this state, as one of them sees it.
     fn count(status: &serde_json::Value, state: &str) -> usize {
-        let nodes = status["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let nodes = status["nodes"]
+            .as_array()
+            .map(Vec::as_slice)
+            .unwrap_or_default();
         // The node's own table decides which slots a member owns.
-        let acts = |node: &&serde_json::Value| state != "up" || node["sessions_owned"].as_u64() > Some(0);
-        nodes.iter().filter(|node| node["member"]["state"] == state).filter(acts).count()
+        let acts =
+            |node: &&serde_json::Value| state != "up" || node["sessions_owned"].as_u64() > Some(0);
+        nodes
+            .iter()
+            .filter(|node| node["member"]["state"] == state)
+            .filter(acts)
+            .count()
     }
 
     /// Waits until this is true of what all running nodes see of the cluster.
@@ -152,7 +167,10 @@ impl Nodes {
             if statuses.iter().all(|status| !status.is_null()) && is_so(&statuses) {
                 return;
             }
-            assert!(Instant::now() < deadline, "{what}: not within {most:?}; the nodes see {statuses:#?}");
+            assert!(
+                Instant::now() < deadline,
+                "{what}: not within {most:?}; the nodes see {statuses:#?}"
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -173,7 +191,11 @@ impl Nodes {
     /// No node runs.
     pub fn owner_of(&self, jid: &str) -> String {
         let nodes = self.nodes.lock();
-        let system = nodes.iter().flatten().find_map(Running::system).expect("a node runs");
+        let system = nodes
+            .iter()
+            .flatten()
+            .find_map(Running::system)
+            .expect("a node runs");
         let jid = muster_proto::Jid::new(jid).expect("the scene's JID is valid");
         system.ring(&jid).owner.expect("every slot has an owner")
     }
@@ -192,7 +214,10 @@ impl Nodes {
     /// It does not run.
     pub fn addresses(&self, number: usize, kind: Kind) -> Vec<SocketAddr> {
         let nodes = self.nodes.lock();
-        nodes[number].as_ref().expect("the node is running").addresses(kind)
+        nodes[number]
+            .as_ref()
+            .expect("the node is running")
+            .addresses(kind)
     }
 
     /// The authority of the certificates.
@@ -213,17 +238,33 @@ impl Nodes {
         if !self.accounts.lock().insert(jid.to_owned()) {
             return;
         }
-        let (status, text) =
-            self.api("POST", "accounts", &serde_json::json!({ "jid": jid, "password": PASSWORD }));
-        assert!([201, 409].contains(&status), "{jid} can be made: {status} {text}");
+        let (status, text) = self.api(
+            "POST",
+            "accounts",
+            &serde_json::json!({ "jid": jid, "password": PASSWORD }),
+        );
+        assert!(
+            [201, 409].contains(&status),
+            "{jid} can be made: {status} {text}"
+        );
     }
 
     /// Calls the admin API of the first node that runs, and returns the status and the answer. `path` follows `/api/v1/`.
     ///
     /// # Panics
     /// No node answers.
-    pub fn api(&self, method: &str, path: &str, body: &serde_json::Value) -> (u16, serde_json::Value) {
-        let number = self.nodes.lock().iter().position(Option::is_some).expect("a node runs");
+    pub fn api(
+        &self,
+        method: &str,
+        path: &str,
+        body: &serde_json::Value,
+    ) -> (u16, serde_json::Value) {
+        let number = self
+            .nodes
+            .lock()
+            .iter()
+            .position(Option::is_some)
+            .expect("a node runs");
         self.api_at(number, &[], method, path, body)
     }
 
@@ -240,20 +281,32 @@ impl Nodes {
         body: &serde_json::Value,
     ) -> (u16, serde_json::Value) {
         let address = self.addresses(number, Kind::Http)[0];
-        let token = std::fs::read_to_string(self.folder.0.join(format!("node-{number}/admin-token")));
-        let agent: ureq::Agent = ureq::Agent::config_builder().http_status_as_error(false).build().into();
+        let token =
+            std::fs::read_to_string(self.folder.0.join(format!("node-{number}/admin-token")));
+        let agent: ureq::Agent = ureq::Agent::config_builder()
+            .http_status_as_error(false)
+            .build()
+            .into();
         let request = ureq::http::Request::builder()
             .method(method)
             .uri(format!("http://{address}/api/v1/{path}"))
-            .header("Authorization", format!("Bearer {}", token.expect("a token").trim()))
+            .header(
+                "Authorization",
+                format!("Bearer {}", token.expect("a token").trim()),
+            )
             .header("Content-Type", "application/json");
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let request = headers.iter().fold(request, |request, (name, value)| {
+            request.header(*name, *value)
+        });
         let answer = match body.is_null() {
             true => agent.run(request.body(()).expect("a request")),
             false => agent.run(request.body(body.to_string()).expect("a request")),
         };
         let mut answer = answer.expect("the admin API answers");
-        (answer.status().as_u16(), answer.body_mut().read_json().unwrap_or_default())
+        (
+            answer.status().as_u16(),
+            answer.body_mut().read_json().unwrap_or_default(),
+        )
     }
 
     /// Applies a function to a node, if it runs.
@@ -266,8 +319,12 @@ impl Nodes {
     /// # Panics
     /// The settings are invalid.
     pub fn config(&self, number: usize) -> Config {
-        let seeds: Vec<_> =
-            self.gossip.iter().map(|address| format!("{address:?}")).map(|it| format!("\"{it}\"")).collect();
+        let seeds: Vec<_> = self
+            .gossip
+            .iter()
+            .map(|address| format!("{address:?}"))
+            .map(|it| format!("\"{it}\""))
+            .collect();
         let links = match self.gossip.len() {
             1 => String::new(),
             _ => format!(
@@ -288,7 +345,8 @@ impl Nodes {
             domains(),
             self.settings,
         );
-        std::fs::create_dir_all(self.folder.0.join(format!("node-{number}"))).expect("a folder for the node");
+        std::fs::create_dir_all(self.folder.0.join(format!("node-{number}")))
+            .expect("a folder for the node");
         let mut config = Config::parse(&self.folder.0.join("muster.toml"), &text, &[])
             .unwrap_or_else(|error| panic!("the nodes' configuration is valid: {error}"));
         for listener in &mut config.listeners {
@@ -298,7 +356,10 @@ impl Nodes {
             }
         }
         if let Some(addresses) = &self.site_addresses {
-            config.auth.secret_file.get_or_insert_with(|| self.folder.0.join("cluster.key"));
+            config
+                .auth
+                .secret_file
+                .get_or_insert_with(|| self.folder.0.join("cluster.key"));
             config.sites.listen = SocketAddr::from(([127, 0, 0, 1], 0));
             config.sites.addresses = addresses.clone();
         }
@@ -330,10 +391,14 @@ const FOLDER: &str = "muster-scenes-";
 
 /// Removes what processes that were killed have left behind.
 fn sweep() {
-    let Ok(entries) = std::fs::read_dir(std::env::temp_dir()) else { return };
+    let Ok(entries) = std::fs::read_dir(std::env::temp_dir()) else {
+        return;
+    };
     for entry in entries.flatten() {
         let name = entry.file_name();
-        let Some(owner) = name.to_str().and_then(|name| name.strip_prefix(FOLDER)) else { continue };
+        let Some(owner) = name.to_str().and_then(|name| name.strip_prefix(FOLDER)) else {
+            continue;
+        };
         let pid = owner.split('-').next().unwrap_or_default();
         if !Path::new("/proc").join(pid).exists() {
             let _ = std::fs::remove_dir_all(entry.path());
@@ -357,8 +422,12 @@ impl Stage {
     pub fn real_sites(scene: &str) -> Self {
         static SITES: OnceLock<SiteNodes> = OnceLock::new();
         let (sites, number) = (SITES.get_or_init(|| Nodes::sites(&NODES, "")), next_scene());
-        let backends = [0, 1].map(|site| backend(sites.site(site), (0..NODES[site]).collect(), number));
-        Self::new(Box::new(SitesBackend::new(scene, backends)), LocalpartSuffix::of(number))
+        let backends =
+            [0, 1].map(|site| backend(sites.site(site), (0..NODES[site]).collect(), number));
+        Self::new(
+            Box::new(SitesBackend::new(scene, backends)),
+            LocalpartSuffix::of(number),
+        )
     }
 
     /// A scene on these nodes.
@@ -393,7 +462,11 @@ struct NodesBackend {
 
 /// Players connect to these nodes in turn, beginning with the one at this place.
 fn backend(nodes: &Arc<Nodes>, doors: Vec<usize>, first: usize) -> Box<dyn StageBackend> {
-    Box::new(NodesBackend { nodes: nodes.clone(), doors, next: first })
+    Box::new(NodesBackend {
+        nodes: nodes.clone(),
+        doors,
+        next: first,
+    })
 }
 
 impl StageBackend for NodesBackend {
@@ -410,7 +483,13 @@ impl StageBackend for NodesBackend {
     }
 
     fn group(&mut self, group: &super::SharedGroup) {
-        let system = self.nodes.nodes.lock().iter().flatten().find_map(Running::system);
+        let system = self
+            .nodes
+            .nodes
+            .lock()
+            .iter()
+            .flatten()
+            .find_map(Running::system);
         block_on(group.apply(&system.expect("a node runs")));
     }
 

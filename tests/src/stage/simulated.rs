@@ -41,16 +41,35 @@ impl SimulatedNodes {
 
     /// As [`Self::start`], with changed options.
     pub fn start_with(scene: &str, count: usize, configure: fn(SiteId, &mut Options)) -> Self {
-        let layout = Layout { nodes: [count, 0, 0], configure, table: |_| None, ..layout(scene) };
-        Self { seed: layout.seed, world: BlockingWorld::start(layout), site: VERONA }.prepared(count)
+        let layout = Layout {
+            nodes: [count, 0, 0],
+            configure,
+            table: |_| None,
+            ..layout(scene)
+        };
+        Self {
+            seed: layout.seed,
+            world: BlockingWorld::start(layout),
+            site: VERONA,
+        }
+        .prepared(count)
     }
 
     /// Starts the primary site and another site with these numbers of nodes.
     pub fn sites(scene: &str, counts: [usize; 2]) -> [Self; 2] {
-        let layout = Layout { nodes: [counts[0], counts[1], 0], ..layout(scene) };
+        let layout = Layout {
+            nodes: [counts[0], counts[1], 0],
+            ..layout(scene)
+        };
         let (seed, world) = (layout.seed, BlockingWorld::start(layout));
-        let sites = [(VERONA, counts[0]), (MANTUA, counts[1])]
-            .map(|(site, count)| Self { world: world.clone(), seed, site }.prepared(count));
+        let sites = [(VERONA, counts[0]), (MANTUA, counts[1])].map(|(site, count)| {
+            Self {
+                world: world.clone(),
+                seed,
+                site,
+            }
+            .prepared(count)
+        });
         sites[0].pass(SITE_REPAIR_TIME);
         sites
     }
@@ -76,7 +95,11 @@ impl SimulatedNodes {
 
     pub(super) fn backend(&self, doors: impl IntoIterator<Item = usize>) -> Box<dyn StageBackend> {
         let doors = Vec::from_iter(doors);
-        Box::new(SimulatedBackend { nodes: self.clone(), next: self.seed as usize % doors.len(), doors })
+        Box::new(SimulatedBackend {
+            nodes: self.clone(),
+            next: self.seed as usize % doors.len(),
+            doors,
+        })
     }
 
     pub(super) fn dial_resuming(&self, number: usize, fallback: usize) -> Box<dyn Pipe> {
@@ -97,14 +120,19 @@ impl SimulatedNodes {
         task: impl AsyncFnOnce(System) -> T + Send + 'static,
     ) -> T {
         let site = self.site;
-        self.world.run(async move |world| world.on_node(site, number, task).await).expect("the task ends")
+        self.world
+            .run(async move |world| world.on_node(site, number, task).await)
+            .expect("the task ends")
     }
 
     /// Creates an account through the first node, unless it exists. The address gets no suffix.
     pub fn create_account(&self, jid: &str) {
         let jid = BareJid::new(jid).expect("the scene's account is valid");
         self.on_node(0, async move |system| {
-            match Operation::Create(Box::new(credentials(PASSWORD))).run(&system.accounts(), &jid).await {
+            match Operation::Create(Box::new(credentials(PASSWORD)))
+                .run(&system.accounts(), &jid)
+                .await
+            {
                 Ok(()) | Err(AccountError::Exists | AccountError::Elsewhere(_)) => {}
                 Err(error) => panic!("{jid} is not created: {error}"),
             }
@@ -121,7 +149,11 @@ impl SimulatedNodes {
         let site = self.site;
         self.world.run(async move |world| {
             let nodes = world.site(site).nodes;
-            nodes.start(if number == nodes.count() { nodes.add() } else { number });
+            nodes.start(if number == nodes.count() {
+                nodes.add()
+            } else {
+                number
+            });
         });
         self.start_tasks(number);
     }
@@ -129,7 +161,8 @@ impl SimulatedNodes {
     /// Kills the process of a node. No time passes.
     pub fn kill(&self, number: usize) {
         let site = self.site;
-        self.world.run(async move |world| world.site(site).nodes.kill(number, false));
+        self.world
+            .run(async move |world| world.site(site).nodes.kill(number, false));
     }
 
     /// Begins the orderly stop of a node.
@@ -143,7 +176,8 @@ impl SimulatedNodes {
     /// Whether exactly so many nodes run, are ready, and own all slots in one view.
     pub fn are_settled(&self, up: usize) -> bool {
         let site = self.site;
-        self.world.run(async move |world| are_settled(&world, site, up))
+        self.world
+            .run(async move |world| are_settled(&world, site, up))
     }
 
     /// Waits until [`Self::are_settled`] holds.
@@ -152,7 +186,11 @@ impl SimulatedNodes {
     /// It does not hold in time.
     pub fn wait_for(&self, up: usize) {
         let site = self.site;
-        let wait = async move |world: World| world.until(PATIENCE, || are_settled(&world, site, up)).await;
+        let wait = async move |world: World| {
+            world
+                .until(PATIENCE, || are_settled(&world, site, up))
+                .await
+        };
         assert!(self.world.run(wait), "{up} nodes settle");
     }
 
@@ -163,20 +201,29 @@ impl SimulatedNodes {
     pub fn owner_of(&self, address: &str) -> usize {
         let jid = Jid::new(&self.mask().hide(address)).expect("the scene's JID is valid");
         let owner = self.on_node(0, async move |system| system.ring(&jid).owner);
-        owner.and_then(|name| name.strip_prefix('n')?.parse().ok()).expect("every slot has an owner")
+        owner
+            .and_then(|name| name.strip_prefix('n')?.parse().ok())
+            .expect("every slot has an owner")
     }
 
     /// The first address of this name, a number and this domain that the node owns.
     pub fn address_at(&self, owner: usize, name: &str, domain: &str) -> String {
         let mut addresses = (0..1_000).map(|number| format!("{name}{number}@{domain}"));
-        addresses.find(|address| self.owner_of(address) == owner).expect("the node owns slots")
+        addresses
+            .find(|address| self.owner_of(address) == owner)
+            .expect("the node owns slots")
     }
 }
 
 /// Two sites with the seed of a scene.
 fn layout(scene: &str) -> Layout {
-    let offset = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0);
-    let hash = scene.bytes().fold(0, |hash, byte| (hash * 31 + u64::from(byte)) % 1_000_003);
+    let offset = std::env::var("SEED")
+        .ok()
+        .and_then(|seed| seed.parse().ok())
+        .unwrap_or(0);
+    let hash = scene
+        .bytes()
+        .fold(0, |hash, byte| (hash * 31 + u64::from(byte)) % 1_000_003);
     Layout {
         seed: hash + offset,
         delay: Duration::from_millis(2),
@@ -195,11 +242,20 @@ fn are_settled(world: &World, site: SiteId, up: usize) -> bool {
     if running.len() != up || !running.iter().all(|number| nodes.is_ready(*number)) {
         return false;
     }
-    let statuses = Vec::from_iter(running.into_iter().filter_map(|number| nodes.status(number)));
+    let statuses = Vec::from_iter(
+        running
+            .into_iter()
+            .filter_map(|number| nodes.status(number)),
+    );
     statuses.iter().all(|status| {
         status.epoch == statuses[0].epoch
             && status.slots_arriving + status.slots_leaving == 0
-            && status.nodes.iter().filter(|node| node.sessions_owned > 0).count() == up
+            && status
+                .nodes
+                .iter()
+                .filter(|node| node.sessions_owned > 0)
+                .count()
+                == up
     })
 }
 
@@ -218,7 +274,10 @@ impl Stage {
     pub fn sites(scene: &str) -> Self {
         let sites = SimulatedNodes::sites(scene, NODES);
         let backends = [0, 1].map(|site| sites[site].backend(0..NODES[site]));
-        Self::new(Box::new(SitesBackend::new(scene, backends)), sites[0].mask())
+        Self::new(
+            Box::new(SitesBackend::new(scene, backends)),
+            sites[0].mask(),
+        )
     }
 }
 
@@ -230,7 +289,10 @@ struct SimulatedBackend {
 
 impl StageBackend for SimulatedBackend {
     fn name(&self) -> String {
-        format!("simulated nodes {:?} with the seed {}", self.doors, self.nodes.seed)
+        format!(
+            "simulated nodes {:?} with the seed {}",
+            self.doors, self.nodes.seed
+        )
     }
 
     fn account(&mut self, jid: &str) {
@@ -239,12 +301,16 @@ impl StageBackend for SimulatedBackend {
 
     fn dial(&mut self) -> Box<dyn Pipe> {
         self.next += 1;
-        self.nodes.world.dial(self.nodes.site, self.doors[self.next % self.doors.len()])
+        self.nodes
+            .world
+            .dial(self.nodes.site, self.doors[self.next % self.doors.len()])
     }
 
     fn group(&mut self, group: &SharedGroup) {
         let group = group.clone();
-        self.nodes.on_node(self.doors[0], async move |system| group.apply(&system).await);
+        self.nodes.on_node(self.doors[0], async move |system| {
+            group.apply(&system).await
+        });
     }
 
     fn wait_until_quiet(&mut self) {

@@ -39,13 +39,18 @@ impl Nodes {
     /// # Panics
     /// A site does not start or join.
     pub fn sites(counts: &[usize], settings: &str) -> SiteNodes {
-        let sites = SiteNodes::start(&Vec::from_iter(counts.iter().map(|count| (*count, settings))));
+        let sites = SiteNodes::start(&Vec::from_iter(
+            counts.iter().map(|count| (*count, settings)),
+        ));
         sites.init();
         for site in 1..counts.len() {
             let (status, answer) = sites.join(site, &sites.token(site));
             assert_eq!(status, 200, "{answer}");
         }
-        sites.links.keys().for_each(|&(from, to)| drop(sites.wait_for_link(from, to, "up")));
+        sites
+            .links
+            .keys()
+            .for_each(|&(from, to)| drop(sites.wait_for_link(from, to, "up")));
         sites
     }
 }
@@ -70,7 +75,9 @@ impl SiteNodes {
             sites.push(Arc::new(nodes));
         }
         sites.iter().for_each(|nodes| nodes.wait_for(nodes.most()));
-        links.iter().for_each(|((_, to), link)| link.lock().target = Arc::downgrade(&sites[*to]));
+        links
+            .iter()
+            .for_each(|((_, to), link)| link.lock().target = Arc::downgrade(&sites[*to]));
         Self { sites, links }
     }
 
@@ -83,7 +90,9 @@ impl SiteNodes {
         assert_eq!(status, 200, "{answer}");
         for node in 0..self.sites[0].most() {
             let address = || self.sites[0].with_node(node, Running::site_address);
-            poll_until("the primary site listens", address, |address| *address != Some(None));
+            poll_until("the primary site listens", address, |address| {
+                *address != Some(None)
+            });
         }
     }
 
@@ -93,7 +102,10 @@ impl SiteNodes {
     /// It refuses.
     pub fn token(&self, site: usize) -> String {
         let (_, answer) = self.sites[0].api("POST", "sites/tokens", &description(site));
-        answer["token"].as_str().unwrap_or_else(|| panic!("no token: {answer}")).to_owned()
+        answer["token"]
+            .as_str()
+            .unwrap_or_else(|| panic!("no token: {answer}"))
+            .to_owned()
     }
 
     /// Presents a token at a cluster, and returns the status and the answer.
@@ -134,7 +146,10 @@ impl SiteNodes {
     pub fn status(&self, from: usize, to: usize) -> Value {
         let (_, status) = self.sites[from].api("GET", "sites", &Value::Null);
         let mut sites = status["sites"].as_array().into_iter().flatten();
-        sites.find(|site| site["name"] == SITE_NAMES[to]).cloned().unwrap_or_default()
+        sites
+            .find(|site| site["name"] == SITE_NAMES[to])
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Waits until the site `from` reports its link as `up`, `down` or `refused`, and returns the entry of the status.
@@ -143,7 +158,11 @@ impl SiteNodes {
     /// The link does not reach the state in time.
     pub fn wait_for_link(&self, from: usize, to: usize, state: &str) -> Value {
         let what = format!("the link from {} is {state}", SITE_NAMES[from]);
-        poll_until(&what, || self.status(from, to), |status| status["link"] == state)
+        poll_until(
+            &what,
+            || self.status(from, to),
+            |status| status["link"] == state,
+        )
     }
 }
 
@@ -154,7 +173,9 @@ impl Drop for SiteNodes {
             link.lock().cut();
             drop(link);
             // A proxy ends with its next connection.
-            addresses.into_iter().for_each(|address| drop(TcpStream::connect(address)));
+            addresses
+                .into_iter()
+                .for_each(|address| drop(TcpStream::connect(address)));
         }
     }
 }
@@ -186,7 +207,9 @@ fn start_proxy(link: &Arc<Mutex<ProxiedLink>>, node: usize) -> SocketAddr {
             let target = target.and_then(|nodes| nodes.with_node(node, Running::site_address)?);
             let far = target.and_then(|target| TcpStream::connect(target).ok());
             let mut link = link.lock();
-            let Some(far) = far.filter(|_| !link.is_cut) else { continue };
+            let Some(far) = far.filter(|_| !link.is_cut) else {
+                continue;
+            };
             let (near, far) = (Arc::new(near), Arc::new(far));
             for (from, to) in [(near.clone(), far.clone()), (far, near)] {
                 link.sockets.push(Arc::downgrade(&from));
@@ -199,6 +222,9 @@ fn start_proxy(link: &Arc<Mutex<ProxiedLink>>, node: usize) -> SocketAddr {
 
 fn forward(mut from: &TcpStream, mut to: &TcpStream) {
     // Either side may have closed its connection.
-    drop(to.set_nodelay(true).and_then(|()| std::io::copy(&mut from, &mut to)));
+    drop(
+        to.set_nodelay(true)
+            .and_then(|()| std::io::copy(&mut from, &mut to)),
+    );
     drop(to.shutdown(Shutdown::Both));
 }

@@ -26,16 +26,29 @@ impl Balancer {
     /// # Errors
     /// A system call fails.
     pub fn open() -> anyhow::Result<Self> {
-        let (nodes, opened) =
-            (Arc::<Mutex<Vec<SocketAddr>>>::default(), Arc::<Mutex<Vec<Instant>>>::default());
+        let (nodes, opened) = (
+            Arc::<Mutex<Vec<SocketAddr>>>::default(),
+            Arc::<Mutex<Vec<Instant>>>::default(),
+        );
         let (link, thread) = (Direction::default(), ProxyThread::start("balancer")?);
-        let (directions, known, seen) = ([link.clone(), link.clone()], nodes.clone(), opened.clone());
-        let proxy = Proxy { directions, handshake: Duration::ZERO, connect_time_max: Duration::MAX };
+        let (directions, known, seen) =
+            ([link.clone(), link.clone()], nodes.clone(), opened.clone());
+        let proxy = Proxy {
+            directions,
+            handshake: Duration::ZERO,
+            connect_time_max: Duration::MAX,
+        };
         let address = thread.serve(proxy, move || {
             seen.lock().push(Instant::now());
             known.lock().clone()
         })?;
-        Ok(Self { address, nodes, link, opened, _thread: thread })
+        Ok(Self {
+            address,
+            nodes,
+            link,
+            opened,
+            _thread: thread,
+        })
     }
 
     /// Forwards new connections to these nodes.

@@ -13,8 +13,13 @@ pub struct RunId(u64);
 impl RunId {
     /// A new id. It is unique because runs do not begin in the same microsecond.
     pub fn new() -> Self {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self(u64::try_from(since.as_micros()).unwrap_or_default() ^ u64::from(std::process::id()) << 40)
+        let since = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        Self(
+            u64::try_from(since.as_micros()).unwrap_or_default()
+                ^ u64::from(std::process::id()) << 40,
+        )
     }
 
     /// The id as a part of names.
@@ -51,19 +56,32 @@ impl MessageTemplate {
     /// A message of a run.
     pub fn of(run: RunId, to: &str, kind: &str, bytes: usize) -> Self {
         let head = format!("<message to='{to}' type='{kind}' id='").into_bytes();
-        let fixed =
-            head.len() + "m1234567'><body>1234567890123456 123456789012 1234567 </body></message>".len();
-        let padding: String = PADDING.chars().cycle().take(bytes.saturating_sub(fixed)).collect();
+        let fixed = head.len()
+            + "m1234567'><body>1234567890123456 123456789012 1234567 </body></message>".len();
+        let padding: String = PADDING
+            .chars()
+            .cycle()
+            .take(bytes.saturating_sub(fixed))
+            .collect();
         let tail = format!("{padding}</body></message>").into_bytes();
-        Self { run, head, tail, buffer: Vec::new() }
+        Self {
+            run,
+            head,
+            tail,
+            buffer: Vec::new(),
+        }
     }
 
     /// The message with this number, sent at this time.
     pub fn write(&mut self, at: Duration, number: u64) -> &[u8] {
         self.buffer.clear();
         self.buffer.extend_from_slice(&self.head);
-        write!(self.buffer, "m{number}'><body>{}", self.run.stamp(at, number))
-            .expect("writing to memory cannot fail");
+        write!(
+            self.buffer,
+            "m{number}'><body>{}",
+            self.run.stamp(at, number)
+        )
+        .expect("writing to memory cannot fail");
         self.buffer.extend_from_slice(&self.tail);
         &self.buffer
     }
@@ -90,7 +108,11 @@ impl StampReader {
 
     /// A reader for time stamps after this tag.
     pub fn of(run: RunId, tag: &'static str) -> Self {
-        Self { run, tag: Finder::new(tag), length: tag.len() }
+        Self {
+            run,
+            tag: Finder::new(tag),
+            length: tag.len(),
+        }
     }
 
     /// The run whose stamps it finds.
@@ -117,8 +139,9 @@ fn number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     if end == 0 || bytes[end] != b' ' {
         return None;
     }
-    let value =
-        bytes[..end].iter().fold(0u64, |value, digit| value.wrapping_mul(10) + u64::from(digit - b'0'));
+    let value = bytes[..end].iter().fold(0u64, |value, digit| {
+        value.wrapping_mul(10) + u64::from(digit - b'0')
+    });
     Some((value, &bytes[end + 1..]))
 }
 
@@ -133,13 +156,22 @@ mod tests {
         let stanza = template.write(Duration::from_nanos(123_456_789_012), 1_234_567);
         assert_eq!(stanza.len(), 250);
         let found = StampReader::new(run).read(stanza);
-        assert_eq!(found, Some((Duration::from_nanos(123_456_789_012), 1_234_567)));
-        assert_eq!(StampReader::new(run).read(b"<message><body>hello 1 2</body></message>"), None);
+        assert_eq!(
+            found,
+            Some((Duration::from_nanos(123_456_789_012), 1_234_567))
+        );
+        assert_eq!(
+            StampReader::new(run).read(b"<message><body>hello 1 2</body></message>"),
+            None
+        );
     }
 
     #[test]
     fn data_of_an_earlier_run_is_ignored() {
         let mut template = MessageTemplate::of(RunId(7), "a@b/c", "chat", 250);
-        assert_eq!(StampReader::new(RunId(8)).read(template.write(Duration::ZERO, 1)), None);
+        assert_eq!(
+            StampReader::new(RunId(8)).read(template.write(Duration::ZERO, 1)),
+            None
+        );
     }
 }

@@ -38,18 +38,33 @@ impl Directory {
         accounts: &Accounts,
         numbers: &[usize],
     ) -> anyhow::Result<Self> {
-        let numbers = numbers.iter().copied().filter(|number| accounts.domain_of(*number) == domain);
+        let numbers = numbers
+            .iter()
+            .copied()
+            .filter(|number| accounts.domain_of(*number) == domain);
         let names = numbers.map(|number| accounts.account(number).name);
         let users: Vec<_> = ["probe".to_owned()].into_iter().chain(names).collect();
-        let (password, keys) = (accounts.password.clone(), scram_keys(&accounts.password, SCRAM_ROUNDS)?);
-        let keys: String = keys.split(' ').map(|set| format!("authPassword: {set}\n")).collect();
+        let (password, keys) = (
+            accounts.password.clone(),
+            scram_keys(&accounts.password, SCRAM_ROUNDS)?,
+        );
+        let keys: String = keys
+            .split(' ')
+            .map(|set| format!("authPassword: {set}\n"))
+            .collect();
         let entry = |name: &String| slapd::user(name, name, &password) + &keys;
         let slapd = Slapd::create(
             &directory.join("ldap"),
             Ports::free(SERVERS)?,
             &users.iter().map(entry).collect::<String>(),
         )?;
-        let mut started = Self { slapd, processes: Default::default(), domain, password, users };
+        let mut started = Self {
+            slapd,
+            processes: Default::default(),
+            domain,
+            password,
+            users,
+        };
         started.heal()?;
         Ok(started)
     }
@@ -70,7 +85,9 @@ impl Directory {
     /// # Errors
     /// The server does not run.
     pub fn pause(&mut self, server: usize) -> anyhow::Result<()> {
-        let process = self.processes[server].as_mut().context("slapd does not run")?;
+        let process = self.processes[server]
+            .as_mut()
+            .context("slapd does not run")?;
         process.signal(Signal::STOP)
     }
 
@@ -104,7 +121,10 @@ impl Directory {
         let (mut text, mut buffer) = (String::new(), [0; 4096]);
         while !text.contains("<success") {
             if let Some((failure, _)) = text.split_once("</failure>") {
-                let condition = failure.rsplit('<').next().and_then(|tag| tag.split([' ', '/']).next());
+                let condition = failure
+                    .rsplit('<')
+                    .next()
+                    .and_then(|tag| tag.split([' ', '/']).next());
                 return Ok(condition.unwrap_or_default().to_owned());
             }
             let length = stream.read(&mut buffer)?;

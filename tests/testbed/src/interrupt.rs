@@ -23,7 +23,11 @@ pub fn sleep(time: Duration) -> anyhow::Result<()> {
         if is_interrupted() {
             anyhow::bail!("interrupted");
         }
-        thread::sleep(until.saturating_duration_since(Instant::now()).min(Duration::from_millis(20)));
+        thread::sleep(
+            until
+                .saturating_duration_since(Instant::now())
+                .min(Duration::from_millis(20)),
+        );
     }
     Ok(())
 }
@@ -33,18 +37,25 @@ pub fn sleep(time: Duration) -> anyhow::Result<()> {
 /// # Errors
 /// The system refuses a thread or a signal.
 pub fn catch() -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()?;
     let guard = runtime.enter();
-    let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let (mut term, mut int) = (
+        signal(SignalKind::terminate())?,
+        signal(SignalKind::interrupt())?,
+    );
     drop(guard);
-    thread::Builder::new().name("signals".into()).spawn(move || {
-        runtime.block_on(async {
-            tokio::select! {
-                _ = term.recv() => {}
-                _ = int.recv() => {}
-            }
-        });
-        INTERRUPTED.store(true, Ordering::Relaxed);
-    })?;
+    thread::Builder::new()
+        .name("signals".into())
+        .spawn(move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    _ = term.recv() => {}
+                    _ = int.recv() => {}
+                }
+            });
+            INTERRUPTED.store(true, Ordering::Relaxed);
+        })?;
     Ok(())
 }

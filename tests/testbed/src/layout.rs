@@ -27,7 +27,9 @@ const PORTS: std::ops::Range<usize> = 24_001..26_000;
 const DRAIN_SECONDS_MAX: i64 = 20;
 
 /// The kind of store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum Store {
     /// A file that all nodes share.
@@ -58,25 +60,48 @@ impl Layout {
         fs::create_dir_all(&config.directory)?;
         let directory = fs::canonicalize(&config.directory)?;
         let first = free_range(count)?;
-        if let Some(authority) = config.peer.as_ref().and_then(|peer| peer.authority.as_ref()) {
+        if let Some(authority) = config
+            .peer
+            .as_ref()
+            .and_then(|peer| peer.authority.as_ref())
+        {
             for file in ["ca.pem", "ca.key"] {
-                fs::copy(authority.join(file), directory.join(file)).with_context(|| file.to_owned())?;
+                fs::copy(authority.join(file), directory.join(file))
+                    .with_context(|| file.to_owned())?;
             }
         }
         let mut up = Command::new(&config.muster);
-        up.args(["up", "--prepare", "--plaintext", "--domain", config.domain, "--nodes", &count.to_string()]);
-        up.args(["--port", &first.to_string(), "--dir"]).arg(&directory);
+        up.args([
+            "up",
+            "--prepare",
+            "--plaintext",
+            "--domain",
+            config.domain,
+            "--nodes",
+            &count.to_string(),
+        ]);
+        up.args(["--port", &first.to_string(), "--dir"])
+            .arg(&directory);
         if !config.is_rate_limited {
             up.arg("--no-rate-limits");
         }
         if let Some(peer) = &config.peer {
             up.args(["--peers", &format!("{}={}", peer.domain, peer.address)]);
         }
-        let done = up.output().with_context(|| format!("{} cannot be run", config.muster.display()))?;
+        let done = up
+            .output()
+            .with_context(|| format!("{} cannot be run", config.muster.display()))?;
         if !done.status.success() {
-            bail!("`muster up --prepare` failed: {}", String::from_utf8_lossy(&done.stderr));
+            bail!(
+                "`muster up --prepare` failed: {}",
+                String::from_utf8_lossy(&done.stderr)
+            );
         }
-        Ok(Self { directory, first, count })
+        Ok(Self {
+            directory,
+            first,
+            count,
+        })
     }
 
     /// Where a node listens for other servers.
@@ -94,31 +119,68 @@ impl Layout {
     }
 
     /// Changes each configuration to use the proxies and the store of the testbed.
-    pub(super) fn configure(&self, testbed: &TestbedConfig, storage: Option<&Table>) -> anyhow::Result<()> {
-        let seeds: Vec<_> =
-            self.addresses().iter().map(|ends| Value::String(ends.gossip_proxy.to_string())).collect();
+    pub(super) fn configure(
+        &self,
+        testbed: &TestbedConfig,
+        storage: Option<&Table>,
+    ) -> anyhow::Result<()> {
+        let seeds: Vec<_> = self
+            .addresses()
+            .iter()
+            .map(|ends| Value::String(ends.gossip_proxy.to_string()))
+            .collect();
         for number in 0..self.count {
-            let config = self.directory.join(format!("node-{number}")).join("muster.toml");
+            let config = self
+                .directory
+                .join(format!("node-{number}"))
+                .join("muster.toml");
             let mut file: Table = fs::read_to_string(&config)?.parse()?;
             if !testbed.is_measured {
                 let shown = self.addresses()[number].link_proxy.ip().to_string();
                 set(&mut file, "cluster", "advertise", Value::String(shown));
                 set(&mut file, "cluster", "seeds", Value::Array(seeds.clone()));
-                set(&mut file, "log", "level", "info,muster_actors::writes=trace".into());
+                set(
+                    &mut file,
+                    "log",
+                    "level",
+                    "info,muster_actors::writes=trace".into(),
+                );
             }
             if let Some(site) = &testbed.site {
-                let proxy =
-                    |(name, proxy): &(&str, SocketAddr)| ((*name).into(), vec![proxy.to_string()].into());
-                set(&mut file, "sites", "addresses", Value::Table(site.peers.iter().map(proxy).collect()));
-                set(&mut file, "sites", "listen", self.site(number).to_string().into());
-                set(&mut file, "auth", "secret_file", site.secret_file.display().to_string().into());
+                let proxy = |(name, proxy): &(&str, SocketAddr)| {
+                    ((*name).into(), vec![proxy.to_string()].into())
+                };
+                set(
+                    &mut file,
+                    "sites",
+                    "addresses",
+                    Value::Table(site.peers.iter().map(proxy).collect()),
+                );
+                set(
+                    &mut file,
+                    "sites",
+                    "listen",
+                    self.site(number).to_string().into(),
+                );
+                set(
+                    &mut file,
+                    "auth",
+                    "secret_file",
+                    site.secret_file.display().to_string().into(),
+                );
             }
-            set(&mut file, "node", "drain_seconds_max", Value::Integer(DRAIN_SECONDS_MAX));
+            set(
+                &mut file,
+                "node",
+                "drain_seconds_max",
+                Value::Integer(DRAIN_SECONDS_MAX),
+            );
             // The same authority signs the certificates of both clusters, if there are two.
             let authority = self.directory.join("ca.pem").display().to_string();
             set(&mut file, "federation", "ca", Value::String(authority));
             // The second cluster has partitions for its peer, and the first one has the default.
-            if let Some(Value::Table(peer)) = file.get_mut("peer").and_then(|peers| peers.get_mut(0))
+            if let Some(Value::Table(peer)) =
+                file.get_mut("peer").and_then(|peers| peers.get_mut(0))
                 && testbed.domain == super::REMOTE_DOMAIN
             {
                 peer.insert("partitions".into(), Value::Integer(4));
@@ -174,12 +236,17 @@ impl Layout {
 
     fn address(&self, number: usize, offset: usize) -> SocketAddr {
         let port = self.first + number * PORTS_PER_NODE + offset;
-        SocketAddr::from((Ipv4Addr::LOCALHOST, u16::try_from(port).expect("the range ends below 26 000")))
+        SocketAddr::from((
+            Ipv4Addr::LOCALHOST,
+            u16::try_from(port).expect("the range ends below 26 000"),
+        ))
     }
 }
 
 fn set(file: &mut Table, section: &str, key: &str, value: Value) {
-    let section = file.entry(section).or_insert_with(|| Value::Table(Table::new()));
+    let section = file
+        .entry(section)
+        .or_insert_with(|| Value::Table(Table::new()));
     if let Some(section) = section.as_table_mut() {
         section.insert(key.to_owned(), value);
     }
@@ -191,12 +258,16 @@ fn free_range(nodes: usize) -> anyhow::Result<usize> {
     const STEP: usize = 150;
     let span = nodes * PORTS_PER_NODE + 60;
     let is_free = |port: usize| {
-        let Ok(port) = u16::try_from(port) else { return false };
+        let Ok(port) = u16::try_from(port) else {
+            return false;
+        };
         TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
             && UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
     };
     let count = PORTS.len().div_ceil(STEP);
     let first = |turn| PORTS.start + (std::process::id() as usize + turn) % count * STEP;
-    let found = (0..count).map(first).find(|first| (first - 1..first + span).all(is_free));
+    let found = (0..count)
+        .map(first)
+        .find(|first| (first - 1..first + span).all(is_free));
     found.context("no range of ports is free between 24000 and 26000")
 }

@@ -48,7 +48,8 @@ use redis_group::WholeGroup;
 pub use redis_group::{RedisGroup, partner};
 use sentinels::Sentinels;
 pub use sites::{
-    SITE_NAMES, SiteConfig, join_sites, round_trip, wait_until_linked, why_not_linked, why_registries_differ,
+    SITE_NAMES, SiteConfig, join_sites, round_trip, wait_until_linked, why_not_linked,
+    why_registries_differ,
 };
 pub use status::{Member, Metrics, Status, StatusClient};
 pub use store_files::DICTIONARY;
@@ -231,20 +232,45 @@ impl Testbed {
     ///
     /// # Errors
     /// A program is missing or does not start.
-    pub fn start(config: TestbedConfig, accounts: &Accounts, numbers: &[usize]) -> anyhow::Result<Self> {
+    pub fn start(
+        config: TestbedConfig,
+        accounts: &Accounts,
+        numbers: &[usize],
+    ) -> anyhow::Result<Self> {
         let layout = Layout::write(&config)?;
         let (storage, server) = start_store(&config, &layout.directory)?.unzip();
-        let storage =
-            if config.store == Store::External { Some(postgres::external(&config)?) } else { storage };
+        let storage = if config.store == Store::External {
+            Some(postgres::external(&config)?)
+        } else {
+            storage
+        };
         layout.configure(&config, storage.as_ref())?;
         let pids = Arc::new(Mutex::new(vec![None; layout.nodes()]));
         let network = Network::start(&layout.addresses(), pids.clone())?;
-        let nodes = (0..layout.nodes()).map(|number| layout.node(number, &config, &pids)).collect();
-        let mut testbed =
-            Self { config, nodes, network, server, balancer: None, directory: None, wan: None, layout };
+        let nodes = (0..layout.nodes())
+            .map(|number| layout.node(number, &config, &pids))
+            .collect();
+        let mut testbed = Self {
+            config,
+            nodes,
+            network,
+            server,
+            balancer: None,
+            directory: None,
+            wan: None,
+            layout,
+        };
         if testbed.config.has_directory {
-            let directory = Directory::start(testbed.directory(), testbed.config.domain, accounts, numbers)?;
-            testbed.nodes.iter().try_for_each(|node| directory.configure(&node.config))?;
+            let directory = Directory::start(
+                testbed.directory(),
+                testbed.config.domain,
+                accounts,
+                numbers,
+            )?;
+            testbed
+                .nodes
+                .iter()
+                .try_for_each(|node| directory.configure(&node.config))?;
             testbed.directory = Some(directory);
         } else if !numbers.is_empty() {
             testbed.import(&accounts.file(numbers, testbed.config.domain))?;
@@ -258,7 +284,10 @@ impl Testbed {
         if let Some(directory) = &testbed.directory {
             for user in &directory.users {
                 let answer = directory.authenticate(testbed.nodes[0].clients, user)?;
-                anyhow::ensure!(answer == "success", "the first login of {user} got {answer}");
+                anyhow::ensure!(
+                    answer == "success",
+                    "the first login of {user} got {answer}"
+                );
             }
         }
         Ok(testbed)
@@ -271,7 +300,9 @@ impl Testbed {
     pub fn import(&self, lines: &str) -> anyhow::Result<()> {
         let file = self.layout.directory.join("chaos-accounts");
         std::fs::write(&file, lines)?;
-        self.nodes[0].run(&["user", "import", &file.to_string_lossy()]).map(drop)
+        self.nodes[0]
+            .run(&["user", "import", &file.to_string_lossy()])
+            .map(drop)
     }
 
     /// The position of this cluster among the sites. A cluster that is no site has 0.
@@ -327,15 +358,25 @@ impl Testbed {
 
     /// As [`Self::stop_node`], for several nodes at the same time.
     pub fn stop_nodes(&mut self, numbers: &[usize], most: Duration) -> Vec<anyhow::Result<()>> {
-        let selected = self.nodes.iter_mut().enumerate().filter(|(number, _)| numbers.contains(number));
+        let selected = self
+            .nodes
+            .iter_mut()
+            .enumerate()
+            .filter(|(number, _)| numbers.contains(number));
         let stopped = std::thread::scope(|scope| {
-            let threads = Vec::from_iter(selected.map(|(_, node)| scope.spawn(move || node.stop(most))));
+            let threads =
+                Vec::from_iter(selected.map(|(_, node)| scope.spawn(move || node.stop(most))));
             threads
                 .into_iter()
-                .map(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+                .map(|it| {
+                    it.join()
+                        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+                })
                 .collect()
         });
-        numbers.iter().for_each(|number| self.network.process(*number, None));
+        numbers
+            .iter()
+            .for_each(|number| self.network.process(*number, None));
         stopped
     }
 
@@ -355,7 +396,9 @@ impl Testbed {
     /// The nodes whose process runs and is not stopped.
     #[must_use]
     pub fn running(&self) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|number| self.nodes[*number].state() == ProcessState::Running).collect()
+        (0..self.nodes.len())
+            .filter(|number| self.nodes[*number].state() == ProcessState::Running)
+            .collect()
     }
 
     /// Waits until these nodes are ready.
@@ -372,10 +415,18 @@ impl Testbed {
                     Err(why) => why,
                 };
                 if let Some(status) = node.ended() {
-                    bail!("{} ended ({status}): see {}", node.name, node.log().display());
+                    bail!(
+                        "{} ended ({status}): see {}",
+                        node.name,
+                        node.log().display()
+                    );
                 }
                 if Instant::now() > deadline {
-                    bail!("{} is not ready ({why}): see {}", node.name, node.log().display());
+                    bail!(
+                        "{} is not ready ({why}): see {}",
+                        node.name,
+                        node.log().display()
+                    );
                 }
                 std::thread::sleep(Duration::from_millis(50));
             }
@@ -386,7 +437,9 @@ impl Testbed {
     /// Where the nodes listen for other servers.
     #[must_use]
     pub fn servers(&self) -> Vec<std::net::SocketAddr> {
-        (0..self.nodes.len()).map(|number| self.layout.server(number)).collect()
+        (0..self.nodes.len())
+            .map(|number| self.layout.server(number))
+            .collect()
     }
 
     /// Removes all faults: opens all links, and continues or starts all processes.
@@ -396,7 +449,9 @@ impl Testbed {
     pub fn heal(&mut self) -> anyhow::Result<()> {
         self.network.heal();
         self.wan.iter().for_each(|wan| wan.set_cuts(&[]));
-        self.balancer.iter().for_each(|balancer| balancer.hold(false));
+        self.balancer
+            .iter()
+            .for_each(|balancer| balancer.hold(false));
         if let Some(server) = &mut self.server {
             server.heal()?;
         }
@@ -413,8 +468,13 @@ impl Testbed {
     /// Why the cluster has not recovered, if it has not. A recovered cluster has only ready nodes that agree, and moves
     /// no slots.
     pub fn why_not_recovered(&mut self) -> Option<String> {
-        let wanted: Vec<_> = (0..self.nodes.len()).filter(|number| self.nodes[*number].should_run).collect();
-        let names: Vec<_> = wanted.iter().map(|number| self.nodes[*number].name.clone()).collect();
+        let wanted: Vec<_> = (0..self.nodes.len())
+            .filter(|number| self.nodes[*number].should_run)
+            .collect();
+        let names: Vec<_> = wanted
+            .iter()
+            .map(|number| self.nodes[*number].name.clone())
+            .collect();
         let mut views = Vec::new();
         for number in wanted {
             let node = &mut self.nodes[number];
@@ -432,34 +492,47 @@ impl Testbed {
             if moving > 0 {
                 return Some(format!("{moving} slots are moving to it at {}", node.name));
             }
-            let bare =
-                node.observer.metrics().ok().and_then(|metrics| metrics.sum("muster_under_replicated_slots"));
+            let bare = node
+                .observer
+                .metrics()
+                .ok()
+                .and_then(|metrics| metrics.sum("muster_under_replicated_slots"));
             if bare.is_some_and(|bare| bare > 0.0) {
                 return Some(format!("{} has slots with one copy", node.name));
             }
             let is_up = |name: &&String| {
-                status.nodes.iter().any(|seen| seen.member.node == **name && seen.member.state == "up")
+                status
+                    .nodes
+                    .iter()
+                    .any(|seen| seen.member.node == **name && seen.member.state == "up")
             };
             if let Some(name) = names.iter().find(|name| !is_up(name)) {
                 return Some(format!("{name} is not up, as {} sees it", node.name));
             }
             views.push((status.epoch, status.view_epoch, status.nodes));
         }
-        views.windows(2).any(|pair| pair[0] != pair[1]).then(|| "nodes act by different views".to_owned())
+        views
+            .windows(2)
+            .any(|pair| pair[0] != pair[1])
+            .then(|| "nodes act by different views".to_owned())
     }
 
     /// The first and the last commit of each node in each slot and epoch, in order of time.
     #[must_use]
     pub fn commits(&self) -> Vec<Commit> {
-        let open =
-            |(number, node): (usize, &Node)| Some((number, BufReader::new(File::open(node.log()).ok()?)));
+        let open = |(number, node): (usize, &Node)| {
+            Some((number, BufReader::new(File::open(node.log()).ok()?)))
+        };
         writes::read(self.nodes.iter().enumerate().filter_map(open))
     }
 
     /// A status client for each node, for other threads.
     #[must_use]
     pub fn observers(&self) -> Vec<StatusClient> {
-        self.nodes.iter().map(|node| node.observer.clone()).collect()
+        self.nodes
+            .iter()
+            .map(|node| node.observer.clone())
+            .collect()
     }
 
     /// The directory for all files of the cluster.

@@ -50,8 +50,12 @@ impl Node {
     pub(super) fn start(&mut self) -> anyhow::Result<u32> {
         // The shell ignores SIGXFSZ, so that writes fail instead of killing the node. Then it executes the node.
         let mut command = Command::new("sh");
-        command.args(["-c", "trap '' XFSZ; exec \"$0\" serve --config \"$1\""]).arg(&self.program);
-        command.arg(&self.config).envs(self.environment.iter().cloned());
+        command
+            .args(["-c", "trap '' XFSZ; exec \"$0\" serve --config \"$1\""])
+            .arg(&self.program);
+        command
+            .arg(&self.config)
+            .envs(self.environment.iter().cloned());
         // Ctrl-C reaches only the harness, which then ends the processes in order.
         command.process_group(0);
         let process = Process::start(command, &self.log())?;
@@ -76,8 +80,13 @@ impl Node {
     /// # Errors
     /// It does not end in time.
     pub fn stop(&mut self, most: Duration) -> anyhow::Result<()> {
-        let mut process = self.process.take().with_context(|| format!("{} does not run", self.name))?;
-        process.stop(Signal::TERM, most).with_context(|| self.name.clone())
+        let mut process = self
+            .process
+            .take()
+            .with_context(|| format!("{} does not run", self.name))?;
+        process
+            .stop(Signal::TERM, most)
+            .with_context(|| self.name.clone())
     }
 
     /// Suspends the process (SIGSTOP).
@@ -109,7 +118,9 @@ impl Node {
     /// # Errors
     /// A system call fails.
     pub fn limit_files(&mut self, bytes_max: Option<u64>) -> anyhow::Result<()> {
-        self.process.as_ref().map_or(Ok(()), |process| process.limit_files(bytes_max))
+        self.process
+            .as_ref()
+            .map_or(Ok(()), |process| process.limit_files(bytes_max))
     }
 
     /// Bounds the number of file descriptors of its process. `None` removes the bound.
@@ -117,7 +128,9 @@ impl Node {
     /// # Errors
     /// A system call fails.
     pub fn limit_descriptors(&mut self, count_max: Option<u64>) -> anyhow::Result<()> {
-        self.process.as_ref().map_or(Ok(()), |process| process.limit_descriptors(count_max))
+        self.process
+            .as_ref()
+            .map_or(Ok(()), |process| process.limit_descriptors(count_max))
     }
 
     /// Limits the node to a share of one core, also after a restart. `None` lifts the limit.
@@ -125,7 +138,11 @@ impl Node {
     /// # Errors
     /// [`Quota`] fails.
     pub fn limit_cpu(&mut self, share: Option<f64>) -> anyhow::Result<()> {
-        Quota::limit(&mut self.quota, self.process.as_ref().map(Process::pid), share)
+        Quota::limit(
+            &mut self.quota,
+            self.process.as_ref().map(Process::pid),
+            share,
+        )
     }
 
     /// From the next start on it runs the other build.
@@ -137,7 +154,10 @@ impl Node {
 
     /// From the next start on it has no rate limit for the requests of an account.
     pub fn lift_request_limit(&mut self) {
-        self.environment.push(("MUSTER_LIMITS__WORK_PER_MINUTE_MAX".to_owned(), "1000000000".to_owned()));
+        self.environment.push((
+            "MUSTER_LIMITS__WORK_PER_MINUTE_MAX".to_owned(),
+            "1000000000".to_owned(),
+        ));
     }
 
     /// Where clients connect with STARTTLS.

@@ -19,11 +19,14 @@ pub(super) fn external(config: &TestbedConfig) -> anyhow::Result<Table> {
         config.site.is_none() && config.peer.is_none(),
         "an external store serves only one cluster"
     );
-    let url =
-        std::env::var("STORE_URL").map_err(|_| anyhow::anyhow!("set STORE_URL to an empty database"))?;
+    let url = std::env::var("STORE_URL")
+        .map_err(|_| anyhow::anyhow!("set STORE_URL to an empty database"))?;
     let mut storage = storage_at(url);
     if let Some(file) = std::env::var_os("STORE_PASSWORD_FILE").filter(|it| !it.is_empty()) {
-        storage.insert("password_file".into(), std::path::absolute(file)?.display().to_string().into());
+        storage.insert(
+            "password_file".into(),
+            std::path::absolute(file)?.display().to_string().into(),
+        );
     }
     Ok(storage)
 }
@@ -57,7 +60,13 @@ impl PostgresPair {
         let (mut primary, mut standby) = (server("a")?, server("b")?);
         primary.start_empty(if is_measured { "fsync = off" } else { "" })?;
         standby.start_as_standby(&mut primary)?;
-        Ok(Self { primary, standby, is_paused: false, quota: None, _directory: directory })
+        Ok(Self {
+            primary,
+            standby,
+            is_paused: false,
+            quota: None,
+            _directory: directory,
+        })
     }
 
     /// The `[storage]` section of the nodes.

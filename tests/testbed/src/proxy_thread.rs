@@ -15,13 +15,20 @@ pub(crate) struct ProxyThread {
 
 impl ProxyThread {
     pub(crate) fn start(name: &str) -> anyhow::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         let (handle, (end, ended)) = (runtime.handle().clone(), oneshot::channel());
-        let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
-            // The thread ends when the sender is dropped.
-            let _ = runtime.block_on(ended);
-        })?;
-        Ok(Self { runtime: handle, thread: Some((end, thread)) })
+        let thread = std::thread::Builder::new()
+            .name(name.into())
+            .spawn(move || {
+                // The thread ends when the sender is dropped.
+                let _ = runtime.block_on(ended);
+            })?;
+        Ok(Self {
+            runtime: handle,
+            thread: Some((end, thread)),
+        })
     }
 
     /// Serves a proxy at a free port, and returns its address.
@@ -30,10 +37,14 @@ impl ProxyThread {
         proxy: Proxy,
         targets: impl Fn() -> Vec<SocketAddr> + Send + 'static,
     ) -> anyhow::Result<SocketAddr> {
-        let (listener, _inside) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, self.runtime.enter());
+        let (listener, _inside) = (
+            TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?,
+            self.runtime.enter(),
+        );
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
-        self.runtime.spawn(proxy.serve(listener.try_into()?, targets));
+        self.runtime
+            .spawn(proxy.serve(listener.try_into()?, targets));
         Ok(address)
     }
 }

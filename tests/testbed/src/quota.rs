@@ -30,7 +30,11 @@ impl Quota {
     /// No cgroup hierarchy has the CPU controller, or this user cannot write to it.
     pub fn new() -> anyhow::Result<Self> {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
-        let name = format!("muster-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let name = format!(
+            "muster-{}-{}",
+            std::process::id(),
+            COUNT.fetch_add(1, Ordering::Relaxed)
+        );
         let create = || {
             let (root, is_version_2) = cpu_hierarchy(&fs::read_to_string("/proc/self/mounts")?);
             if is_version_2 {
@@ -39,9 +43,14 @@ impl Quota {
             let directory = root.join(name);
             fs::create_dir(&directory)
                 .with_context(|| format!("{} cannot be created", directory.display()))?;
-            anyhow::Ok(Self { directory, is_version_2 })
+            anyhow::Ok(Self {
+                directory,
+                is_version_2,
+            })
         };
-        create().context("CPU quotas need root and a writable cgroup file system with the CPU controller")
+        create().context(
+            "CPU quotas need root and a writable cgroup file system with the CPU controller",
+        )
     }
 
     /// Moves a process and its descendants into the group. Their later children start in it.
@@ -63,9 +72,14 @@ impl Quota {
     /// # Errors
     /// The share is below 0.001, or the kernel refuses it.
     pub fn set(&self, share: Option<f64>) -> anyhow::Result<()> {
-        ensure!(share.is_none_or(|share| share >= SHARE_MIN), "a share of a core is at least {SHARE_MIN}");
+        ensure!(
+            share.is_none_or(|share| share >= SHARE_MIN),
+            "a share of a core is at least {SHARE_MIN}"
+        );
         let files = settings(share, self.is_version_2);
-        files.iter().try_for_each(|(name, value)| write(&self.directory.join(name), value))
+        files
+            .iter()
+            .try_for_each(|(name, value)| write(&self.directory.join(name), value))
     }
 
     /// The user and system time of the present members since their start, with that of their ended children.
@@ -98,7 +112,10 @@ impl Drop for Quota {
     fn drop(&mut self) {
         for pid in self.members() {
             // A member may have ended meanwhile.
-            let _ = write(&self.directory.with_file_name("cgroup.procs"), &pid.to_string());
+            let _ = write(
+                &self.directory.with_file_name("cgroup.procs"),
+                &pid.to_string(),
+            );
         }
         if let Err(error) = fs::remove_dir(&self.directory) {
             eprintln!("{} cannot be removed: {error}", self.directory.display());
@@ -107,16 +124,26 @@ impl Drop for Quota {
 }
 
 fn write(file: &Path, value: &str) -> anyhow::Result<()> {
-    fs::write(file, value).with_context(|| format!("{value} cannot be written to {}", file.display()))
+    fs::write(file, value)
+        .with_context(|| format!("{value} cannot be written to {}", file.display()))
 }
 
 /// The root of the hierarchy with the CPU controller, and whether it has version 2. A controller is in only one hierarchy.
 fn cpu_hierarchy(mounts: &str) -> (PathBuf, bool) {
-    let version_1 = mounts.lines().find_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
-        [_, path, "cgroup", options, ..] if options.split(',').any(|option| option == "cpu") => Some(path),
-        _ => None,
-    });
-    (version_1.unwrap_or("/sys/fs/cgroup").into(), version_1.is_none())
+    let version_1 = mounts
+        .lines()
+        .find_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
+            [_, path, "cgroup", options, ..]
+                if options.split(',').any(|option| option == "cpu") =>
+            {
+                Some(path)
+            }
+            _ => None,
+        });
+    (
+        version_1.unwrap_or("/sys/fs/cgroup").into(),
+        version_1.is_none(),
+    )
 }
 
 /// The files to write for a share, in order, with their values in microseconds.
@@ -143,11 +170,20 @@ mod tests {
 
     #[test]
     fn a_small_share_has_a_longer_period() {
-        assert_eq!(settings(Some(0.12), true), [("cpu.max", "1200 10000".into())]);
-        assert_eq!(settings(Some(0.025), true), [("cpu.max", "1000 40000".into())]);
+        assert_eq!(
+            settings(Some(0.12), true),
+            [("cpu.max", "1200 10000".into())]
+        );
+        assert_eq!(
+            settings(Some(0.025), true),
+            [("cpu.max", "1000 40000".into())]
+        );
         assert_eq!(
             settings(Some(2.0), false),
-            [("cpu.cfs_period_us", "10000".into()), ("cpu.cfs_quota_us", "20000".into())]
+            [
+                ("cpu.cfs_period_us", "10000".into()),
+                ("cpu.cfs_quota_us", "20000".into())
+            ]
         );
     }
 
@@ -155,7 +191,11 @@ mod tests {
     fn the_cpu_controller_is_found_in_both_versions() {
         let unified = "cgroup2 /sys/fs/cgroup cgroup2 rw 0 0\n";
         assert_eq!(cpu_hierarchy(unified), ("/sys/fs/cgroup".into(), true));
-        let mixed = "cgroup /c/cpuset cgroup rw,cpuset 0 0\ncgroup /c/cpu cgroup rw,cpu,cpuacct 0 0\n";
-        assert_eq!(cpu_hierarchy(&format!("{unified}{mixed}")), ("/c/cpu".into(), false));
+        let mixed =
+            "cgroup /c/cpuset cgroup rw,cpuset 0 0\ncgroup /c/cpu cgroup rw,cpu,cpuacct 0 0\n";
+        assert_eq!(
+            cpu_hierarchy(&format!("{unified}{mixed}")),
+            ("/c/cpu".into(), false)
+        );
     }
 }

@@ -34,21 +34,36 @@ pub struct WriteCount {
 impl Redis {
     /// Starts a data server with these additional settings. A full synchronisation of a replica starts without delay.
     pub(super) fn start(directory: &Path, name: &str, settings: &str) -> anyhow::Result<Self> {
-        Self::with_settings(directory, name, &format!("repl-diskless-sync-delay 0\n{settings}"))
+        Self::with_settings(
+            directory,
+            name,
+            &format!("repl-diskless-sync-delay 0\n{settings}"),
+        )
     }
 
     /// Starts a server or a sentinel.
-    pub(super) fn with_settings(directory: &Path, name: &str, settings: &str) -> anyhow::Result<Self> {
+    pub(super) fn with_settings(
+        directory: &Path,
+        name: &str,
+        settings: &str,
+    ) -> anyhow::Result<Self> {
         let mut server = muster_dev::redis::Redis::at(&directory.join(name), settings)?;
         server.start()?;
-        Ok(Self { name: name.to_owned(), address: server.address, server })
+        Ok(Self {
+            name: name.to_owned(),
+            address: server.address,
+            server,
+        })
     }
 
     /// The `[storage]` section for nodes that use this server.
     pub(super) fn storage(&self) -> Table {
         let mut storage = Table::new();
         storage.insert("kind".into(), Value::String("redis".into()));
-        storage.insert("addresses".into(), Value::Array(vec![Value::String(self.address.to_string())]));
+        storage.insert(
+            "addresses".into(),
+            Value::Array(vec![Value::String(self.address.to_string())]),
+        );
         storage
     }
 
@@ -80,17 +95,20 @@ impl Redis {
     pub fn info(&self, section: &str, begin: &str) -> anyhow::Result<String> {
         let facts = self.command(&format!("INFO {section}"))?;
         let fact = facts.lines().find_map(|line| line.strip_prefix(begin));
-        fact.map(str::to_owned).with_context(|| format!("{} says nothing of {begin}", self.name))
+        fact.map(str::to_owned)
+            .with_context(|| format!("{} says nothing of {begin}", self.name))
     }
 
     /// Whether the server answers as a master.
     pub(super) fn is_master(&self) -> bool {
-        self.info("replication", "role:").is_ok_and(|role| role == "master")
+        self.info("replication", "role:")
+            .is_ok_and(|role| role == "master")
     }
 
     /// Whether the server is a replica with a link to its master.
     pub(super) fn follows(&self) -> bool {
-        self.info("replication", "master_link_status:").is_ok_and(|link| link == "up")
+        self.info("replication", "master_link_status:")
+            .is_ok_and(|link| link == "up")
     }
 
     /// Closes the replication links. Otherwise a suspended replica would later read the data that the kernel has kept for it.
@@ -108,11 +126,18 @@ impl Redis {
     pub fn write_count(&self) -> anyhow::Result<WriteCount> {
         let stats = self.command("INFO commandstats")?;
         let calls = |name: &str| {
-            let line = stats.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(":calls="));
-            line.map_or(Ok(0), |line| line.split(',').next().unwrap_or_default().parse::<u64>())
+            let line = stats
+                .lines()
+                .find_map(|line| line.strip_prefix(name)?.strip_prefix(":calls="));
+            line.map_or(Ok(0), |line| {
+                line.split(',').next().unwrap_or_default().parse::<u64>()
+            })
         };
         let scripts = calls("cmdstat_eval")? + calls("cmdstat_evalsha")?;
-        Ok(WriteCount { scripts, bytes: self.info("replication", "master_repl_offset:")?.parse()? })
+        Ok(WriteCount {
+            scripts,
+            bytes: self.info("replication", "master_repl_offset:")?.parse()?,
+        })
     }
 
     /// The replication offset of the server at the time of its promotion.

@@ -40,7 +40,9 @@ impl RedisCluster {
             let (first, end) = (HASH_SLOTS * pair / PAIRS, HASH_SLOTS * (pair + 1) / PAIRS);
             both[0].command(&format!("CLUSTER ADDSLOTSRANGE {first} {}", end - 1))?;
             let follow = format!("CLUSTER REPLICATE {}", both[0].command("CLUSTER MYID")?);
-            wait_until("a replica does not find its master", || both[1].command(&follow).is_ok())?;
+            wait_until("a replica does not find its master", || {
+                both[1].command(&follow).is_ok()
+            })?;
         }
         let cluster = Self { servers };
         wait_until("the Redis Cluster does not form", || cluster.is_healthy())?;
@@ -49,7 +51,10 @@ impl RedisCluster {
 
     /// The `[storage]` section of the nodes.
     pub(super) fn storage(&self) -> Table {
-        let addresses = self.servers.iter().map(|server| Value::String(server.address.to_string()));
+        let addresses = self
+            .servers
+            .iter()
+            .map(|server| Value::String(server.address.to_string()));
         let mut storage = Table::new();
         storage.insert("kind".into(), Value::String("redis".into()));
         storage.insert("topology".into(), Value::String("cluster".into()));
@@ -65,10 +70,14 @@ impl RedisGroup for RedisCluster {
 
     fn master(&self, pair: usize) -> Option<usize> {
         // A server of another pair is asked first, because one of this pair may be suspended.
-        let members = self.servers[2 * ((pair + 1) % PAIRS)].command("CLUSTER NODES").ok()?;
+        let members = self.servers[2 * ((pair + 1) % PAIRS)]
+            .command("CLUSTER NODES")
+            .ok()?;
         [2 * pair, 2 * pair + 1].into_iter().find(|number| {
             let server = &self.servers[*number];
-            let line = members.lines().find(|line| line.contains(&format!(" {}@", server.address)));
+            let line = members
+                .lines()
+                .find(|line| line.contains(&format!(" {}@", server.address)));
             // The ninth field is the first range of hash slots.
             line.is_some_and(|line| line.contains(" master ") && line.split(' ').count() > 8)
                 && server.is_master()
@@ -77,13 +86,17 @@ impl RedisGroup for RedisCluster {
 
     fn is_healthy(&self) -> bool {
         let knows_all = |server: &Redis| {
-            server.command("CLUSTER INFO").is_ok_and(|info| info.contains("cluster_state:ok"))
+            server
+                .command("CLUSTER INFO")
+                .is_ok_and(|info| info.contains("cluster_state:ok"))
                 && server.command("CLUSTER NODES").is_ok_and(|members| {
                     members.matches("slave ").count() == PAIRS && !members.contains("fail")
                 })
         };
-        let is_replicated =
-            |pair| self.master(pair).is_some_and(|master| self.servers[partner(master)].follows());
+        let is_replicated = |pair| {
+            self.master(pair)
+                .is_some_and(|master| self.servers[partner(master)].follows())
+        };
         (0..PAIRS).all(is_replicated) && self.servers.iter().all(knows_all)
     }
 }

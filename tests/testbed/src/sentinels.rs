@@ -26,16 +26,23 @@ impl Sentinels {
             "sentinel monitor {NAME} {host} {port} 2\nsentinel down-after-milliseconds {NAME} 1000\n\
              sentinel failover-timeout {NAME} 5000\n"
         );
-        let watcher = |number| Redis::with_settings(directory, &format!("sentinel-{number}"), &settings);
+        let watcher =
+            |number| Redis::with_settings(directory, &format!("sentinel-{number}"), &settings);
         let watchers = (0..WATCHERS).map(watcher).collect::<anyhow::Result<_>>()?;
-        let all = Self { servers: [master, replica], watchers };
+        let all = Self {
+            servers: [master, replica],
+            watchers,
+        };
         wait_until("the sentinels do not find each other", || all.is_healthy())?;
         Ok(all)
     }
 
     /// The store configuration of the nodes.
     pub(super) fn storage(&self) -> Table {
-        let addresses = self.watchers.iter().map(|watcher| Value::String(watcher.address.to_string()));
+        let addresses = self
+            .watchers
+            .iter()
+            .map(|watcher| Value::String(watcher.address.to_string()));
         let mut storage = Table::new();
         storage.insert("kind".into(), Value::String("redis".into()));
         storage.insert("topology".into(), Value::String("sentinel".into()));
@@ -51,8 +58,11 @@ impl RedisGroup for Sentinels {
     }
 
     fn master(&self, _: usize) -> Option<usize> {
-        let named: Vec<_> =
-            self.watchers.iter().filter_map(|watcher| sentinel_info(watcher, "master0:")).collect();
+        let named: Vec<_> = self
+            .watchers
+            .iter()
+            .filter_map(|watcher| sentinel_info(watcher, "master0:"))
+            .collect();
         let is_master = |server: &Redis| {
             let address = format!(",address={},", server.address);
             named.len() == WATCHERS
@@ -68,7 +78,8 @@ impl RedisGroup for Sentinels {
             sentinel_info(watcher, "master0:")
                 .is_some_and(|known| known.contains(",status=ok,") && known.ends_with(&all))
         };
-        self.master(0).is_some_and(|master| self.servers[partner(master)].follows())
+        self.master(0)
+            .is_some_and(|master| self.servers[partner(master)].follows())
             && self.watchers.iter().all(knows_all)
     }
 }
@@ -85,7 +96,8 @@ mod tests {
 
     #[test]
     fn a_replica_that_lagged_takes_over_without_what_its_master_answered_meanwhile() {
-        let directory = std::env::temp_dir().join(format!("muster-sentinels-{}", std::process::id()));
+        let directory =
+            std::env::temp_dir().join(format!("muster-sentinels-{}", std::process::id()));
         let mut verona = Sentinels::start(&directory).unwrap();
         let [old, new] = &mut verona.servers;
         old.command("SET early 1").unwrap();
@@ -93,12 +105,16 @@ mod tests {
         new.pause().unwrap();
         old.disconnect_replicas().unwrap();
         let shared = old.write_count().unwrap();
-        old.command("EVAL \"return redis.call('SET',KEYS[1],1)\" 1 late").unwrap();
+        old.command("EVAL \"return redis.call('SET',KEYS[1],1)\" 1 late")
+            .unwrap();
         let answered = old.write_count().unwrap();
         assert_eq!(answered.scripts - shared.scripts, 1);
         old.kill().unwrap();
         new.heal().unwrap();
-        wait_until("the replica does not take over", || verona.master(0) == Some(1)).unwrap();
+        wait_until("the replica does not take over", || {
+            verona.master(0) == Some(1)
+        })
+        .unwrap();
         let new = &verona.servers[1];
         assert!(new.offset_at_promotion().unwrap() < answered.bytes);
         assert_eq!(new.command("EXISTS early").unwrap(), "1");

@@ -46,19 +46,42 @@ impl TestbedConfig {
         std::fs::create_dir_all(&self.directory)?;
         let secret_file = std::fs::canonicalize(&self.directory)?.join("auth.secret");
         if !secret_file.exists() {
-            let mut file = File::options().write(true).create_new(true).mode(0o600).open(&secret_file)?;
-            file.write_all(data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>()).as_bytes())?;
+            let mut file = File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(&secret_file)?;
+            file.write_all(
+                data_encoding::HEXLOWER
+                    .encode(&rand::random::<[u8; 32]>())
+                    .as_bytes(),
+            )?;
         }
         let others = (0..wan.sites()).filter(|other| *other != index);
-        let peers = others.map(|other| (SITE_NAMES[other], wan.proxy(index, other))).collect();
-        let site = Some(SiteConfig { index, secret_file, peers });
-        Ok(Self { directory: self.directory.join(SITE_NAMES[index]), site, ..self.clone() })
+        let peers = others
+            .map(|other| (SITE_NAMES[other], wan.proxy(index, other)))
+            .collect();
+        let site = Some(SiteConfig {
+            index,
+            secret_file,
+            peers,
+        });
+        Ok(Self {
+            directory: self.directory.join(SITE_NAMES[index]),
+            site,
+            ..self.clone()
+        })
     }
 
     /// The same configuration for a single node on SQLite.
     #[must_use]
     pub fn single_node(self) -> Self {
-        Self { nodes: 1, spare: 0, store: Store::Sqlite, ..self }
+        Self {
+            nodes: 1,
+            spare: 0,
+            store: Store::Sqlite,
+            ..self
+        }
     }
 }
 
@@ -69,14 +92,31 @@ impl TestbedConfig {
 pub fn join_sites(testbeds: &[Testbed], wan: &Wan) -> anyhow::Result<()> {
     let primary = &testbeds[0].nodes[0];
     for (index, testbed) in testbeds.iter().enumerate() {
-        let listeners: Vec<_> = (0..testbed.nodes.len()).map(|node| testbed.layout.site(node)).collect();
-        let addresses: Vec<_> = listeners.iter().map(|address| format!("--address={address}")).collect();
+        let listeners: Vec<_> = (0..testbed.nodes.len())
+            .map(|node| testbed.layout.site(node))
+            .collect();
+        let addresses: Vec<_> = listeners
+            .iter()
+            .map(|address| format!("--address={address}"))
+            .collect();
         wan.set_nodes(index, listeners);
-        let mut words = vec!["site", if index == 0 { "init" } else { "add" }, SITE_NAMES[index]];
-        words.extend(addresses.iter().take(testbed.config.nodes).map(String::as_str));
+        let mut words = vec![
+            "site",
+            if index == 0 { "init" } else { "add" },
+            SITE_NAMES[index],
+        ];
+        words.extend(
+            addresses
+                .iter()
+                .take(testbed.config.nodes)
+                .map(String::as_str),
+        );
         let output = primary.run(&words)?;
         if index > 0 {
-            let token = output.lines().last().context("`muster site add` printed no token")?;
+            let token = output
+                .lines()
+                .last()
+                .context("`muster site add` printed no token")?;
             testbed.nodes[0].run(&["site", "join", token.trim()])?;
         }
     }
@@ -88,10 +128,16 @@ pub fn join_sites(testbeds: &[Testbed], wan: &Wan) -> anyhow::Result<()> {
 /// # Errors
 /// The time limit has passed.
 pub fn wait_until_linked(testbeds: &[Testbed], time_max: Duration) -> anyhow::Result<()> {
-    let (deadline, all) = (Instant::now() + time_max, testbeds.iter().collect::<Vec<_>>());
+    let (deadline, all) = (
+        Instant::now() + time_max,
+        testbeds.iter().collect::<Vec<_>>(),
+    );
     while let Some(why) = why_not_linked(&all, IN_FLIGHT).or_else(|| why_registries_differ(&all)) {
         if Instant::now() > deadline {
-            bail!("the sites are not linked after {} s: {why}", time_max.as_secs());
+            bail!(
+                "the sites are not linked after {} s: {why}",
+                time_max.as_secs()
+            );
         }
         interrupt::sleep(Duration::from_millis(100))?;
     }
@@ -101,7 +147,9 @@ pub fn wait_until_linked(testbeds: &[Testbed], time_max: Duration) -> anyhow::Re
 /// Why not every running node has a link without a backlog to every other site, if that is so. A busy machine needs a longer `in_flight`.
 #[must_use]
 pub fn why_not_linked(testbeds: &[&Testbed], in_flight: Duration) -> Option<String> {
-    let mut nodes = testbeds.iter().flat_map(|site| site.running().into_iter().map(move |node| (site, node)));
+    let mut nodes = testbeds
+        .iter()
+        .flat_map(|site| site.running().into_iter().map(move |node| (site, node)));
     nodes.find_map(|(site, node)| {
         let name = site.node_name(node);
         let sites = match site.nodes[node].observer.sites() {
@@ -117,10 +165,14 @@ pub fn why_not_linked(testbeds: &[&Testbed], in_flight: Duration) -> Option<Stri
                 ));
             }
             let entries = peer.backlog_entries.unwrap_or(u64::MAX);
-            let is_old =
-                peer.oldest_entry_seconds.is_none_or(|age| age > IN_FLIGHT.max(in_flight).as_secs_f64());
+            let is_old = peer
+                .oldest_entry_seconds
+                .is_none_or(|age| age > IN_FLIGHT.max(in_flight).as_secs_f64());
             (entries > 0 && is_old).then(|| {
-                format!("{name} has a backlog for {}: {:?} entries", peer.name, peer.backlog_entries)
+                format!(
+                    "{name} has a backlog for {}: {:?} entries",
+                    peer.name, peer.backlog_entries
+                )
             })
         })
     })
@@ -140,7 +192,9 @@ pub fn why_registries_differ(testbeds: &[&Testbed]) -> Option<String> {
             let own: Vec<_> = sites.iter().map(counts).collect();
             let (other, theirs) = first.get_or_insert_with(|| (name.clone(), own.clone()));
             if *theirs != own {
-                return Some(format!("{name} counts the accounts and rooms {own:?}, and {other} {theirs:?}"));
+                return Some(format!(
+                    "{name} counts the accounts and rooms {own:?}, and {other} {theirs:?}"
+                ));
             }
         }
     }

@@ -17,7 +17,12 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
 static AGENT: LazyLock<ureq::Agent> = LazyLock::new(|| {
     let config = ureq::Agent::config_builder().timeout_global(Some(ANSWER_TIME_MAX));
     // After a pause of the node, a reused connection would return answers to earlier requests.
-    config.http_status_as_error(false).proxy(None).max_idle_connections(0).build().into()
+    config
+        .http_status_as_error(false)
+        .proxy(None)
+        .max_idle_connections(0)
+        .build()
+        .into()
 });
 
 /// The cluster as one node sees it.
@@ -41,7 +46,9 @@ impl Status {
     /// Whether the view has this node in this state, such as `up`.
     #[must_use]
     pub fn has(&self, node: &str, state: &str) -> bool {
-        self.nodes.iter().any(|it| it.member.node == node && it.member.state == state)
+        self.nodes
+            .iter()
+            .any(|it| it.member.node == node && it.member.state == state)
     }
 }
 
@@ -100,15 +107,28 @@ impl Metrics {
     /// # Errors
     /// The node does not answer.
     pub fn of(http: SocketAddr) -> anyhow::Result<Self> {
-        Ok(read(&AGENT.get(format!("http://{http}/metrics")).call()?.body_mut().read_to_string()?))
+        Ok(read(
+            &AGENT
+                .get(format!("http://{http}/metrics"))
+                .call()?
+                .body_mut()
+                .read_to_string()?,
+        ))
     }
 
     /// The sum of all lines of a metric.
     #[must_use]
     pub fn sum(&self, name: &str) -> Option<f64> {
-        let ours =
-            |line: &str| line.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('{'));
-        let found: Vec<_> = self.0.iter().filter(|(line, _)| ours(line)).map(|(_, value)| *value).collect();
+        let ours = |line: &str| {
+            line.strip_prefix(name)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('{'))
+        };
+        let found: Vec<_> = self
+            .0
+            .iter()
+            .filter(|(line, _)| ours(line))
+            .map(|(_, value)| *value)
+            .collect();
         (!found.is_empty()).then(|| found.iter().sum())
     }
 }
@@ -140,7 +160,12 @@ impl StatusClient {
     pub fn readiness(&self) -> Result<(), String> {
         match AGENT.get(format!("http://{}/ready", self.http)).call() {
             Ok(answer) if answer.status().is_success() => Ok(()),
-            Ok(mut answer) => Err(answer.body_mut().read_to_string().unwrap_or_default().trim().to_owned()),
+            Ok(mut answer) => Err(answer
+                .body_mut()
+                .read_to_string()
+                .unwrap_or_default()
+                .trim()
+                .to_owned()),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -150,7 +175,9 @@ impl StatusClient {
     /// # Errors
     /// It does not answer.
     pub fn status(&self) -> anyhow::Result<Status> {
-        Ok(serde_json::from_str(&self.read("status", ANSWER_TIME_MAX)?)?)
+        Ok(serde_json::from_str(
+            &self.read("status", ANSWER_TIME_MAX)?,
+        )?)
     }
 
     /// All sites as it sees them.
@@ -158,8 +185,14 @@ impl StatusClient {
     /// # Errors
     /// It does not answer.
     pub fn sites(&self) -> anyhow::Result<Vec<SiteStatus>> {
-        let mut answer: serde_json::Value = serde_json::from_str(&self.read("sites", REQUEST_TIME_MAX)?)?;
-        Ok(serde_json::from_value(answer.get_mut("sites").map(serde_json::Value::take).unwrap_or_default())?)
+        let mut answer: serde_json::Value =
+            serde_json::from_str(&self.read("sites", REQUEST_TIME_MAX)?)?;
+        Ok(serde_json::from_value(
+            answer
+                .get_mut("sites")
+                .map(serde_json::Value::take)
+                .unwrap_or_default(),
+        )?)
     }
 
     /// Creates an account through the API, and returns the HTTP status.
@@ -168,20 +201,32 @@ impl StatusClient {
     /// It does not answer.
     pub fn create_account(&self, jid: &str, password: &str) -> anyhow::Result<u16> {
         let request = AGENT.post(format!("http://{}/api/v1/accounts", self.http));
-        let request = request.config().timeout_global(Some(REQUEST_TIME_MAX)).build();
+        let request = request
+            .config()
+            .timeout_global(Some(REQUEST_TIME_MAX))
+            .build();
         let body = serde_json::json!({ "jid": jid, "password": password }).to_string();
-        let request = request.header("authorization", self.authorization()?).content_type("application/json");
+        let request = request
+            .header("authorization", self.authorization()?)
+            .content_type("application/json");
         Ok(request.send(body)?.status().as_u16())
     }
 
     fn read(&self, resource: &str, time_max: Duration) -> anyhow::Result<String> {
         let request = AGENT.get(format!("http://{}/api/v1/{resource}", self.http));
         let request = request.config().timeout_global(Some(time_max)).build();
-        Ok(request.header("authorization", self.authorization()?).call()?.body_mut().read_to_string()?)
+        Ok(request
+            .header("authorization", self.authorization()?)
+            .call()?
+            .body_mut()
+            .read_to_string()?)
     }
 
     fn authorization(&self) -> std::io::Result<String> {
-        Ok(format!("Bearer {}", std::fs::read_to_string(&self.token)?.trim()))
+        Ok(format!(
+            "Bearer {}",
+            std::fs::read_to_string(&self.token)?.trim()
+        ))
     }
 
     /// The node's metrics.
@@ -195,7 +240,11 @@ impl StatusClient {
 fn read(text: &str) -> Metrics {
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     let pairs = lines.filter_map(|line| line.rsplit_once(' '));
-    Metrics(pairs.filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?))).collect())
+    Metrics(
+        pairs
+            .filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?)))
+            .collect(),
+    )
 }
 
 #[cfg(test)]

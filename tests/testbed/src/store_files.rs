@@ -19,11 +19,20 @@ impl Testbed {
     /// Those of the texts that occur in the files of the store. The search cannot read compressed messages.
     #[must_use]
     pub fn find_in_store(&self, texts: &[String]) -> Vec<String> {
-        let mut paths: Vec<_> = SQLITE_FILES.iter().map(|file| self.directory().join(file)).collect();
+        let mut paths: Vec<_> = SQLITE_FILES
+            .iter()
+            .map(|file| self.directory().join(file))
+            .collect();
         paths.extend(self.server.as_ref().map(|server| server.data()));
         let mut missing = texts.to_vec();
-        paths.iter().for_each(|path| remove_found(path, &mut missing));
-        texts.iter().filter(|text| !missing.contains(text)).cloned().collect()
+        paths
+            .iter()
+            .for_each(|path| remove_found(path, &mut missing));
+        texts
+            .iter()
+            .filter(|text| !missing.contains(text))
+            .cloned()
+            .collect()
     }
 
     /// Keeps a copy of the store as it is now, like a standby that gets no further write.
@@ -43,7 +52,10 @@ impl Testbed {
         store.busy_timeout(std::time::Duration::from_secs(10))?;
         store.execute(
             "VACUUM INTO ?1",
-            [copy.join(SQLITE_FILES[0]).to_str().context("the path is no UTF-8")?],
+            [copy
+                .join(SQLITE_FILES[0])
+                .to_str()
+                .context("the path is no UTF-8")?],
         )?;
         Ok(())
     }
@@ -57,8 +69,11 @@ impl Testbed {
             return server.swap_with_standby();
         }
         for file in SQLITE_FILES {
-            let (used, copy, spare) =
-                (self.directory().join(file), self.store_copy().join(file), self.store_copy().join("spare"));
+            let (used, copy, spare) = (
+                self.directory().join(file),
+                self.store_copy().join(file),
+                self.store_copy().join("spare"),
+            );
             for (from, to) in [(&used, &spare), (&copy, &used), (&spare, &copy)] {
                 if from.exists() {
                     std::fs::rename(from, to)?;
@@ -89,12 +104,21 @@ impl Testbed {
 /// Removes the texts that occur in a file, or in any file below a directory.
 fn remove_found(path: &Path, missing: &mut Vec<String>) {
     if let Ok(entries) = std::fs::read_dir(path) {
-        return entries.flatten().for_each(|entry| remove_found(&entry.path(), missing));
+        return entries
+            .flatten()
+            .for_each(|entry| remove_found(&entry.path(), missing));
     }
-    let Ok(mut file) = File::open(path) else { return };
+    let Ok(mut file) = File::open(path) else {
+        return;
+    };
     let overlap = missing.iter().map(String::len).max().unwrap_or(0);
     let mut window = Vec::new();
-    while file.by_ref().take(READ_BYTES).read_to_end(&mut window).is_ok_and(|length| length > 0) {
+    while file
+        .by_ref()
+        .take(READ_BYTES)
+        .read_to_end(&mut window)
+        .is_ok_and(|length| length > 0)
+    {
         missing.retain(|text| memmem::find(&window, text.as_bytes()).is_none());
         window.drain(..window.len().saturating_sub(overlap));
     }

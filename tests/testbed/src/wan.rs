@@ -27,19 +27,33 @@ impl Wan {
     /// # Errors
     /// A system call fails.
     pub fn open(sites: usize) -> anyhow::Result<Self> {
-        let directions: Vec<Vec<_>> =
-            (0..sites).map(|_| (0..sites).map(|_| Direction::default()).collect()).collect();
-        let (nodes, thread) = (Arc::new(Mutex::new(vec![Vec::new(); sites])), ProxyThread::start("wan")?);
+        let directions: Vec<Vec<_>> = (0..sites)
+            .map(|_| (0..sites).map(|_| Direction::default()).collect())
+            .collect();
+        let (nodes, thread) = (
+            Arc::new(Mutex::new(vec![Vec::new(); sites])),
+            ProxyThread::start("wan")?,
+        );
         let serve = |from: usize, to: usize| {
-            let (directions, nodes) =
-                ([directions[from][to].clone(), directions[to][from].clone()], nodes.clone());
-            let proxy =
-                Proxy { directions, handshake: Duration::ZERO, connect_time_max: SITE_CONNECT_TIME_MAX };
+            let (directions, nodes) = (
+                [directions[from][to].clone(), directions[to][from].clone()],
+                nodes.clone(),
+            );
+            let proxy = Proxy {
+                directions,
+                handshake: Duration::ZERO,
+                connect_time_max: SITE_CONNECT_TIME_MAX,
+            };
             thread.serve(proxy, move || nodes.lock()[to].clone())
         };
         let proxies = (0..sites).map(|from| (0..sites).map(|to| serve(from, to)).collect());
         let proxies = proxies.collect::<anyhow::Result<_>>()?;
-        Ok(Self { directions, nodes, proxies, _thread: thread })
+        Ok(Self {
+            directions,
+            nodes,
+            proxies,
+            _thread: thread,
+        })
     }
 
     /// The number of sites.
@@ -61,8 +75,12 @@ impl Wan {
 
     /// Delays each direction between two sites by half of the round trip.
     pub fn set_round_trip(&self, one: usize, other: usize, round_trip: Duration) {
-        self.directions[one][other].delay.send_replace(round_trip / 2);
-        self.directions[other][one].delay.send_replace(round_trip / 2);
+        self.directions[one][other]
+            .delay
+            .send_replace(round_trip / 2);
+        self.directions[other][one]
+            .delay
+            .send_replace(round_trip / 2);
     }
 
     /// Cuts these directions, each given as sender and receiver, and opens all others.
@@ -90,7 +108,10 @@ mod tests {
 
     #[test]
     fn bytes_are_delayed_counted_and_held_in_one_direction() {
-        let (wan, node) = (Wan::open(2).unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let (wan, node) = (
+            Wan::open(2).unwrap(),
+            TcpListener::bind("127.0.0.1:0").unwrap(),
+        );
         wan.set_nodes(1, vec![node.local_addr().unwrap()]);
         wan.set_round_trip(0, 1, Duration::from_millis(60));
         let mut near = TcpStream::connect(wan.proxy(0, 1)).unwrap();
@@ -106,6 +127,9 @@ mod tests {
         wan.set_cuts(&[]);
         let mut held = String::new();
         near.read_to_string(&mut held).unwrap();
-        assert_eq!((held.as_str(), wan.bytes(0, 1), wan.bytes(1, 0)), ("no", 2, 2));
+        assert_eq!(
+            (held.as_str(), wan.bytes(0, 1), wan.bytes(1, 0)),
+            ("no", 2, 2)
+        );
     }
 }

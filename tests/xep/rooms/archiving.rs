@@ -19,15 +19,27 @@ fn request(player: &Player, payload: &str) -> String {
 }
 
 fn archive(player: &Player, fields: &[(&str, &str)]) -> String {
-    request(player, &format!("<query xmlns='urn:xmpp:mam:2'>{}</query>", form("urn:xmpp:mam:2", fields)))
+    request(
+        player,
+        &format!(
+            "<query xmlns='urn:xmpp:mam:2'>{}</query>",
+            form("urn:xmpp:mam:2", fields)
+        ),
+    )
 }
 
 /// Writes to all occupants. Returns the id in the archive, unless the room refuses the message.
 fn say(player: &Player, id: &str, content: &str) -> Option<String> {
-    player.says(&format!("<message to='{HALL}' type='groupchat' id='{id}'>{content}</message>"));
-    let heard = listen_for(player, |heard| heard.name() == "message" && heard.attr("id") == Some(id));
+    player.says(&format!(
+        "<message to='{HALL}' type='groupchat' id='{id}'>{content}</message>"
+    ));
+    let heard = listen_for(player, |heard| {
+        heard.name() == "message" && heard.attr("id") == Some(id)
+    });
     // An error has an id from the archive of the sender.
-    let stanza_id = heard.get_child("stanza-id", "urn:xmpp:sid:0").filter(|it| it.attr("by") == Some(HALL));
+    let stanza_id = heard
+        .get_child("stanza-id", "urn:xmpp:sid:0")
+        .filter(|it| it.attr("by") == Some(HALL));
     Some(stanza_id?.attr("id")?.to_owned())
 }
 

@@ -23,30 +23,49 @@ use crate::Homes;
 
 const NAMES_PER_PAGE: usize = 1_000;
 /// The record of an address that existed before its cluster became a site.
-const ADOPTED: HomeRecord = HomeRecord { version: 1, home: SiteId::PRIMARY, state: HomeState::Active };
+const ADOPTED: HomeRecord = HomeRecord {
+    version: 1,
+    home: SiteId::PRIMARY,
+    state: HomeState::Active,
+};
 
 impl Homes {
     pub(super) async fn adopt_addresses(self: &Arc<Self>) -> Result<(), HomeError> {
         // A node that answers claims the names of its later accounts and rooms itself.
         let epoch = self.membership.epoch();
         for answer in self.requests.ask_all(&ListRooms).await {
-            let (_, rooms) = (answer.ok().flatten().filter(|(their_epoch, _)| *their_epoch == epoch))
-                .ok_or_else(|| HomeError::busy("A node does not know yet that its cluster is a site."))?;
+            let (_, rooms) = (answer
+                .ok()
+                .flatten()
+                .filter(|(their_epoch, _)| *their_epoch == epoch))
+            .ok_or_else(|| {
+                HomeError::busy("A node does not know yet that its cluster is a site.")
+            })?;
             for rooms in rooms.chunks(NAMES_PER_PAGE) {
                 self.adopt(rooms.to_vec(), true, true).await?;
             }
         }
-        let domains = self.options.domains.iter().map(|it| (it.name.clone(), it.conference.clone()));
+        let domains = self
+            .options
+            .domains
+            .iter()
+            .map(|it| (it.name.clone(), it.conference.clone()));
         for (name, conference) in domains.collect::<Vec<_>>() {
-            let mut range = FieldRange { limit: NAMES_PER_PAGE, ..FieldRange::default() };
+            let mut range = FieldRange {
+                limit: NAMES_PER_PAGE,
+                ..FieldRange::default()
+            };
             while let Some(accounts) = self.providers.next_page(&name, &mut range).await? {
                 self.adopt(accounts, false, false).await?;
                 report_progress();
             }
-            for (table, owner) in
-                [(RESERVATIONS.table, &name), (REMOVALS.table, &name), (ROOMS.table, &conference)]
-            {
-                let mut pages = Map::<BareJid, ()>::new(table, Codec::EMPTY).pages(owner, NAMES_PER_PAGE);
+            for (table, owner) in [
+                (RESERVATIONS.table, &name),
+                (REMOVALS.table, &name),
+                (ROOMS.table, &conference),
+            ] {
+                let mut pages =
+                    Map::<BareJid, ()>::new(table, Codec::EMPTY).pages(owner, NAMES_PER_PAGE);
                 while let Some(addresses) = pages.next_names(&*self.storage).await? {
                     self.adopt(addresses, *owner == conference, true).await?;
                     report_progress();
@@ -83,10 +102,19 @@ impl Homes {
         }
         if is_temporary {
             let due = Timestamp(now().0 + muster_proto::site::homes::decisions::GRACE);
-            self.write_unfenced(addresses.iter().map(|address| stored::check(address, due)).collect())
-                .await?;
+            self.write_unfenced(
+                addresses
+                    .iter()
+                    .map(|address| stored::check(address, due))
+                    .collect(),
+            )
+            .await?;
         }
-        let entries = addresses.into_iter().map(|address| HomeEntry { address, is_room, record: ADOPTED });
+        let entries = addresses.into_iter().map(|address| HomeEntry {
+            address,
+            is_room,
+            record: ADOPTED,
+        });
         self.store_records(entries.collect()).await
     }
 }

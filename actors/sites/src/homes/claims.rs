@@ -31,7 +31,10 @@ use crate::Homes;
 // queue: Loads at a site that is being recovered | {RECOVERY_TIME_MAX} | – | {RECOVERY_CHECK} | The inputs are refused.
 
 /// The queries of one node to other registrars, about rooms that nobody wants to create.
-const LOOKUP_RATE: Rate = Rate { tokens: 100, period: Duration::from_secs(1) };
+const LOOKUP_RATE: Rate = Rate {
+    tokens: 100,
+    period: Duration::from_secs(1),
+};
 /// A claim waits this long for a registrar that is still completing its registry.
 const COMPLETION_TIME_MAX: Duration = Duration::from_secs(5);
 /// An entity waits this long for a recovered site to learn which addresses have moved.
@@ -86,12 +89,19 @@ impl Homes {
         let (table, found) = (self.table_of_sites()?, self.read_home(address).await?);
         if Progress::generation(&table) > 0 && self.is_lost_in_recovery(address, &found).await? {
             // The check removes the rights of the lost account, which a new one must not get.
-            self.write_unfenced(vec![stored::check(address, now())]).await?;
+            self.write_unfenced(vec![stored::check(address, now())])
+                .await?;
             return Err(AccountError::NotPurged);
         }
         // A name that was released has had the same confirmation.
-        let is_kept = found.record().is_some_and(|it| (it.home, it.state) == (table.me, HomeState::Active));
-        if is_kept && accounts::removed_at(&self.accounts.service(), address).await?.is_some() {
+        let is_kept = found
+            .record()
+            .is_some_and(|it| (it.home, it.state) == (table.me, HomeState::Active));
+        if is_kept
+            && accounts::removed_at(&self.accounts.service(), address)
+                .await?
+                .is_some()
+        {
             self.await_forgotten(address).await?;
         }
         self.become_home(address, false).await
@@ -103,7 +113,11 @@ impl Homes {
     ///
     /// # Errors
     /// As for [`Homes::claim_account`]. Or the address is moving.
-    pub(crate) async fn claim_for_maintenance(self: &Arc<Self>, address: &BareJid, is_room: bool) -> Outcome {
+    pub(crate) async fn claim_for_maintenance(
+        self: &Arc<Self>,
+        address: &BareJid,
+        is_room: bool,
+    ) -> Outcome {
         match !is_room && self.providers.exists(address).await?.is_none() {
             true => self.claim_account(address).await,
             false => self.become_home(address, is_room).await,
@@ -146,14 +160,20 @@ impl Homes {
         let found = self.decide(address, |_| None).await?;
         self.check_copied(&found)?;
         // The stanzas that the home has accepted before it began to hold them must still be handled.
-        let is_stopping = found.decision.moving.as_ref().is_some_and(|it| it.step == MoveStep::Stopping);
+        let is_stopping = found
+            .decision
+            .moving
+            .as_ref()
+            .is_some_and(|it| it.step == MoveStep::Stopping);
         if is_stopping && found.decision.record == self.record_in_use(address) {
             return Ok(Residence::Here);
         }
         self.check_cleaned(address, &found)?;
         let is_adopting = self.options.sites.homes().is_adopting();
         let residence = self.recorded_residence(address);
-        if is_room && (matches!(residence, Some(Residence::Here)) || residence.is_none() && is_adopting) {
+        if is_room
+            && (matches!(residence, Some(Residence::Here)) || residence.is_none() && is_adopting)
+        {
             if self.is_stored_room(address).await? {
                 return Ok(Residence::Here);
             }
@@ -173,13 +193,19 @@ impl Homes {
     fn recorded_residence(&self, address: &BareJid) -> Option<Residence> {
         let record = self.record_in_use(address)?;
         let is_here = record.home == self.options.sites.me() && record.state != HomeState::Copying;
-        Some(if is_here { Residence::Here } else { Residence::Elsewhere })
+        Some(if is_here {
+            Residence::Here
+        } else {
+            Residence::Elsewhere
+        })
     }
 
     /// Fails if this site still has the data of an address that has moved, and was removed at its new home.
     fn check_cleaned(&self, address: &BareJid, found: &StoredHome) -> Result<(), HomeError> {
         match found.decision.moving.is_some() && self.record_in_use(address).is_none() {
-            true => Err(HomeError::busy("This site has not finished a move of this name.")),
+            true => Err(HomeError::busy(
+                "This site has not finished a move of this name.",
+            )),
             false => Ok(()),
         }
     }
@@ -206,36 +232,74 @@ impl Homes {
             true => table.me,
             false => table.registrar(localpart(address)),
         };
-        let claim = Claim { address: address.clone(), is_room, creates, known };
+        let claim = Claim {
+            address: address.clone(),
+            is_room,
+            creates,
+            known,
+        };
         if registrar == table.me {
             return self.answer_claim(claim, registrar).await;
         }
         if !creates && !self.lookups.lock().take(1, &LOOKUP_RATE, clock::now()) {
-            return Err(HomeError::busy("Too many requests name rooms that this site does not know."));
+            return Err(HomeError::busy(
+                "Too many requests name rooms that this site does not know.",
+            ));
         }
         let answer = self.sites.ask(registrar, claim).await;
-        let Some(record) = answer.map_err(|error| unanswered(&table, registrar, creates, error))? else {
+        let Some(record) = answer.map_err(|error| unanswered(&table, registrar, creates, error))?
+        else {
             return Ok(None);
         };
         // This site has asked about a free name, so the registrar decides.
-        self.keep_records(table.me, vec![HomeEntry { address: address.clone(), is_room, record }]).await?;
-        match self.renew_name(address, is_room).await?.record().filter(|it| it.is_in_use(&table)) {
+        self.keep_records(
+            table.me,
+            vec![HomeEntry {
+                address: address.clone(),
+                is_room,
+                record,
+            }],
+        )
+        .await?;
+        match self
+            .renew_name(address, is_room)
+            .await?
+            .record()
+            .filter(|it| it.is_in_use(&table))
+        {
             None => Err(HomeError::busy("This name has just been released.")),
             record => Ok(record),
         }
     }
 
     /// Notes that a name of this site is needed now, and puts its record in front of its next stanzas.
-    async fn renew_name(self: &Arc<Self>, address: &BareJid, is_room: bool) -> Result<StoredHome, HomeError> {
+    async fn renew_name(
+        self: &Arc<Self>,
+        address: &BareJid,
+        is_room: bool,
+    ) -> Result<StoredHome, HomeError> {
         let me = self.options.sites.me();
-        let own =
-            |found: &StoredHome| found.record().filter(|it| (it.home, it.state) == (me, HomeState::Active));
+        let own = |found: &StoredHome| {
+            found
+                .record()
+                .filter(|it| (it.home, it.state) == (me, HomeState::Active))
+        };
         let renew = |found: &StoredHome| {
-            Some(Decision { record: Some(own(found)?), is_room, used: now(), ..found.decision.clone() })
+            Some(Decision {
+                record: Some(own(found)?),
+                is_room,
+                used: now(),
+                ..found.decision.clone()
+            })
         };
         let found = self.decide(address, renew).await?;
         if let Some(record) = own(&found) {
-            self.announce_record(&HomeEntry { address: address.clone(), is_room, record }).await?;
+            self.announce_record(&HomeEntry {
+                address: address.clone(),
+                is_room,
+                record,
+            })
+            .await?;
         }
         Ok(found)
     }
@@ -245,20 +309,33 @@ impl Homes {
         claim: Claim,
         from: SiteId,
     ) -> Result<Option<HomeRecord>, HomeError> {
-        let Claim { address, is_room, creates, known } = claim;
-        let entry = |record| HomeEntry { address: address.clone(), is_room, record };
+        let Claim {
+            address,
+            is_room,
+            creates,
+            known,
+        } = claim;
+        let entry = |record| HomeEntry {
+            address: address.clone(),
+            is_room,
+            record,
+        };
         if let Some(known) = known.filter(|_| from != self.options.sites.me()) {
             self.keep_records(from, vec![entry(known)]).await?;
         }
         let table = self.table_as_registrar(&address, from).await?;
         let mut confirmed = None;
         for _ in 0..3 {
-            let answer =
-                |found: &StoredHome| decisions::grant(found.record(), confirmed, from, &table, now());
+            let answer = |found: &StoredHome| {
+                decisions::grant(found.record(), confirmed, from, &table, now())
+            };
             let grant = |found: &StoredHome| match answer(found) {
-                Grant::Free(record) if creates => {
-                    Some(Decision { record: Some(record), is_room, used: now(), ..found.decision.clone() })
-                }
+                Grant::Free(record) if creates => Some(Decision {
+                    record: Some(record),
+                    is_room,
+                    used: now(),
+                    ..found.decision.clone()
+                }),
                 _ => None,
             };
             match answer(&self.decide(&address, grant).await?) {
@@ -274,16 +351,26 @@ impl Homes {
                 }
             }
         }
-        Err(HomeError::busy("Another change of this name is in progress."))
+        Err(HomeError::busy(
+            "Another change of this name is in progress.",
+        ))
     }
 
     /// The table of sites, if this site may decide about this name now.
-    async fn table_as_registrar(&self, address: &BareJid, from: SiteId) -> Result<Arc<SiteTable>, HomeError> {
+    async fn table_as_registrar(
+        &self,
+        address: &BareJid,
+        from: SiteId,
+    ) -> Result<Arc<SiteTable>, HomeError> {
         // The store knows a new site before this node does.
         let stored = SITES.get(CLUSTER).read(&*self.storage).await?;
         let table = stored.map_or_else(|| self.table_of_sites(), |table| Ok(Arc::new(table)))?;
-        if table.registrar(localpart(address)) != table.me && !sabotage::is_on(sabotage::SITE_GRANTS_TWICE) {
-            return Err(HomeError::busy("The sites do not agree yet which of them grants this name."));
+        if table.registrar(localpart(address)) != table.me
+            && !sabotage::is_on(sabotage::SITE_GRANTS_TWICE)
+        {
+            return Err(HomeError::busy(
+                "The sites do not agree yet which of them grants this name.",
+            ));
         }
         let (until, me) = (Instant::now() + COMPLETION_TIME_MAX, table.name(table.me));
         loop {
@@ -294,12 +381,15 @@ impl Homes {
                 return Ok(table);
             }
             if let Some(site) = sources.iter().find(is_down).map(|site| table.name(*site)) {
-                let text =
-                    format!("The site {me} grants no names until it has read the homes of the site {site}.");
+                let text = format!(
+                    "The site {me} grants no names until it has read the homes of the site {site}."
+                );
                 return Err(HomeError::busy(&text));
             }
             if Instant::now() > until {
-                return Err(HomeError::busy(&format!("The site {me} is still preparing its home registry.")));
+                return Err(HomeError::busy(&format!(
+                    "The site {me} is still preparing its home registry."
+                )));
             }
             sleep(POLL).await;
         }

@@ -70,7 +70,10 @@ impl Request for ReadRecords {
 
     async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Self::Response, String> {
         let mut pages = stored::pages(self.bucket, RECORDS_PER_PAGE).after(&self.after);
-        let entries = pages.next_names(&*homes.storage).await.map_err(HomeError::from)?;
+        let entries = pages
+            .next_names(&*homes.storage)
+            .await
+            .map_err(HomeError::from)?;
         Ok((entries.unwrap_or_default(), pages.position()))
     }
 }
@@ -80,16 +83,22 @@ pub(super) fn start(homes: Arc<Homes>) {
     // The sites whose records were fetched, with the generation of this site at that time.
     let (mut merged, mut next_round) = (vec![], Instant::now());
     let (node, owner) = (homes.clone(), homes.clone());
-    let owns =
-        move |name: &str| owner.is_loaded.load(Ordering::Acquire) && owner.holds_slot(slot_of_name(name));
-    node.tasks.on_owner(owns).follow(TASK, RETRY, &node.exchange_due, async move |_| {
-        if Instant::now() >= next_round {
-            next_round = Instant::now() + INTERVAL;
-            homes.other_sites().into_iter().for_each(|site| homes.mark_outdated(site));
-        }
-        let failure = homes.exchange_records(&mut merged).await?;
-        Ok(failure.map_or(Next::Interval, |failure| Next::Retry(RETRY, failure)))
-    });
+    let owns = move |name: &str| {
+        owner.is_loaded.load(Ordering::Acquire) && owner.holds_slot(slot_of_name(name))
+    };
+    node.tasks
+        .on_owner(owns)
+        .follow(TASK, RETRY, &node.exchange_due, async move |_| {
+            if Instant::now() >= next_round {
+                next_round = Instant::now() + INTERVAL;
+                homes
+                    .other_sites()
+                    .into_iter()
+                    .for_each(|site| homes.mark_outdated(site));
+            }
+            let failure = homes.exchange_records(&mut merged).await?;
+            Ok(failure.map_or(Next::Interval, |failure| Next::Retry(RETRY, failure)))
+        });
 }
 
 fn bit(site: SiteId) -> u64 {
@@ -118,7 +127,10 @@ impl Homes {
             progress.is_adopted = true;
             self.store_progress(progress).await?;
         }
-        let (generation, outdated) = (Progress::generation(&table), self.outdated.swap(0, Ordering::AcqRel));
+        let (generation, outdated) = (
+            Progress::generation(&table),
+            self.outdated.swap(0, Ordering::AcqRel),
+        );
         let mut missing = progress.sources(&table);
         missing.retain(|site| !merged.contains(&(*site, generation)));
         let is_wanted = |site: &SiteId| outdated & bit(*site) != 0 || missing.contains(site);
@@ -134,8 +146,10 @@ impl Homes {
                 Err(error) => {
                     tracing::debug!(site = table.name(site), %error, "the homes of a site were not read");
                     self.mark_outdated(site);
-                    failure =
-                        Some(format!("the homes of the site {} were not read: {error}", table.name(site)));
+                    failure = Some(format!(
+                        "the homes of the site {} were not read: {error}",
+                        table.name(site)
+                    ));
                 }
             }
         }
@@ -157,13 +171,20 @@ impl Homes {
         if missing.is_empty() {
             progress.merged = Some(generation);
         }
-        if progress == before { Ok(()) } else { self.store_progress(progress).await }
+        if progress == before {
+            Ok(())
+        } else {
+            self.store_progress(progress).await
+        }
     }
 
     async fn store_progress(self: &Arc<Self>, progress: Progress) -> Result<(), HomeError> {
         self.write_unfenced(vec![progress.write()]).await?;
         self.set_progress(progress);
-        let changes = HomeChanges { progress: Some(progress), ..HomeChanges::default() };
+        let changes = HomeChanges {
+            progress: Some(progress),
+            ..HomeChanges::default()
+        };
         self.tell_nodes(changes).await
     }
 
@@ -173,8 +194,8 @@ impl Homes {
         let digests = (0..=u8::MAX).zip(registry.digests().into_iter().zip(theirs));
         let differing = digests.filter(|(_, (ours, theirs))| ours != theirs);
         let buckets = stream::iter(differing.map(|(bucket, _)| bucket)).map(Ok);
-        let fetched =
-            buckets.try_for_each_concurrent(BUCKETS_AT_ONCE, |bucket| self.fetch_bucket(site, bucket));
+        let fetched = buckets
+            .try_for_each_concurrent(BUCKETS_AT_ONCE, |bucket| self.fetch_bucket(site, bucket));
         timeout(FETCH_TIME_MAX, fetched)
             .await
             .map_err(|_| HomeError::busy("The site sends its records too slowly."))?
@@ -195,6 +216,10 @@ impl Homes {
                 self.keep_records(site, entries).await?;
             }
         }
-        if next.is_none() { Ok(()) } else { Err(HomeError::busy("The site sends too many records.")) }
+        if next.is_none() {
+            Ok(())
+        } else {
+            Err(HomeError::busy("The site sends too many records."))
+        }
     }
 }

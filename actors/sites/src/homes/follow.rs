@@ -65,25 +65,41 @@ impl Homes {
         Ok(())
     }
 
-    async fn follow_homes(self: &Arc<Self>, cursors: &mut Option<Cursors>) -> Result<(), StoreError> {
+    async fn follow_homes(
+        self: &Arc<Self>,
+        cursors: &mut Option<Cursors>,
+    ) -> Result<(), StoreError> {
         // The records that the progress describes were written before it.
-        let progress = HOME_PROGRESS.get(CLUSTER).read(&*self.storage).await?.unwrap_or_default();
+        let progress = HOME_PROGRESS
+            .get(CLUSTER)
+            .read(&*self.storage)
+            .await?
+            .unwrap_or_default();
         let ends = BTreeMap::from_iter(HOME_WRITERS.all(CLUSTER).read(&*self.storage).await?);
         let has_gap = |cursors: &Cursors| {
-            let missed =
-                |(writer, end): (_, &LogEnd)| end.records.saturating_sub(*cursors.get(writer).unwrap_or(&0));
-            ends.iter().map(missed).any(|missed| missed > HomeChanges::KEPT_MAX / 2)
+            let missed = |(writer, end): (_, &LogEnd)| {
+                end.records
+                    .saturating_sub(*cursors.get(writer).unwrap_or(&0))
+            };
+            ends.iter()
+                .map(missed)
+                .any(|missed| missed > HomeChanges::KEPT_MAX / 2)
         };
         match cursors.as_mut().filter(|cursors| !has_gap(cursors)) {
             Some(cursors) => {
                 cursors.retain(|writer, _| ends.contains_key(writer));
                 for (writer, end) in &ends {
-                    self.follow_log(writer, *end, cursors.entry(writer.clone()).or_default()).await?;
+                    self.follow_log(writer, *end, cursors.entry(writer.clone()).or_default())
+                        .await?;
                 }
             }
             None => {
                 self.read_index().await?;
-                *cursors = Some(ends.iter().map(|(writer, end)| (writer.clone(), end.records)).collect());
+                *cursors = Some(
+                    ends.iter()
+                        .map(|(writer, end)| (writer.clone(), end.records))
+                        .collect(),
+                );
             }
         }
         self.set_progress(progress);
@@ -98,7 +114,11 @@ impl Homes {
             merged: known.merged.max(new.merged),
             served: known.served.max(new.served),
         };
-        let is_adopting = self.options.sites.table().is_some_and(|table| known.is_adopting(&table));
+        let is_adopting = self
+            .options
+            .sites
+            .table()
+            .is_some_and(|table| known.is_adopting(&table));
         self.options.sites.homes().set_adopting(is_adopting);
     }
 
@@ -110,19 +130,34 @@ impl Homes {
     ) -> Result<(), StoreError> {
         let owner = HomeChanges::owner(writer);
         while *cursor < end.records {
-            let page = Page { after: Some(*cursor), limit: ENTRIES_PER_PAGE, ..Page::default() };
-            let entries = HOME_CHANGES.raw().page(&owner, page).read(&*self.storage).await?;
+            let page = Page {
+                after: Some(*cursor),
+                limit: ENTRIES_PER_PAGE,
+                ..Page::default()
+            };
+            let entries = HOME_CHANGES
+                .raw()
+                .page(&owner, page)
+                .read(&*self.storage)
+                .await?;
             if entries.is_empty() {
                 break;
             }
             for (id, json) in entries {
-                self.apply_home_changes(&HOME_CHANGES.decode_value(&owner, &id, json)?.unwrap_or_default());
+                self.apply_home_changes(
+                    &HOME_CHANGES
+                        .decode_value(&owner, &id, json)?
+                        .unwrap_or_default(),
+                );
                 *cursor = id;
             }
         }
         if now().0 > end.at.0 + LOG_IDLE_MAX {
-            self.write_unfenced(vec![HOME_CHANGES.clear(owner), HOME_WRITERS.remove(CLUSTER, writer)])
-                .await?;
+            self.write_unfenced(vec![
+                HOME_CHANGES.clear(owner),
+                HOME_WRITERS.remove(CLUSTER, writer),
+            ])
+            .await?;
         }
         Ok(())
     }
@@ -137,7 +172,10 @@ impl Homes {
             }
             Ok::<_, StoreError>(())
         };
-        stream::iter(0..=u8::MAX).map(Ok).try_for_each_concurrent(BUCKETS_AT_ONCE, &read_bucket).await?;
+        stream::iter(0..=u8::MAX)
+            .map(Ok)
+            .try_for_each_concurrent(BUCKETS_AT_ONCE, &read_bucket)
+            .await?;
         registry.end_pass();
         Ok(())
     }
@@ -156,13 +194,28 @@ mod tests {
         actix_rt::System::new().block_on(async {
             let local = crate::testing::site().await;
             let address = BareJid::new("nurse@capulet.lit").unwrap();
-            let record = HomeRecord { version: 2, home: SiteId(1), state: HomeState::Moving };
-            let kept = vec![HomeEntry { address: address.clone(), is_room: false, record }];
-            let changes = HomeChanges { kept, ..HomeChanges::default() };
+            let record = HomeRecord {
+                version: 2,
+                home: SiteId(1),
+                state: HomeState::Moving,
+            };
+            let kept = vec![HomeEntry {
+                address: address.clone(),
+                is_room: false,
+                record,
+            }];
+            let changes = HomeChanges {
+                kept,
+                ..HomeChanges::default()
+            };
             local.homes.load_homes().await;
 
             let writes = changes.append("other", &mut LogEnd::default(), now());
-            local.homes.write_unfenced(Vec::from_iter(writes)).await.unwrap();
+            local
+                .homes
+                .write_unfenced(Vec::from_iter(writes))
+                .await
+                .unwrap();
             local.homes.load_homes().await;
 
             assert_eq!(local.homes.record_in_use(&address), Some(record));

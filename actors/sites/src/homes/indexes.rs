@@ -54,7 +54,10 @@ impl SiteNotice for Memberships {
         let write = |(account, is_member): (BareJid, bool)| {
             MEMBERSHIPS.set_or_remove(account, &self.room, is_member.then_some(&()))
         };
-        let writes = [fence].into_iter().chain(self.accounts.into_iter().map(write)).collect();
+        let writes = [fence]
+            .into_iter()
+            .chain(self.accounts.into_iter().map(write))
+            .collect();
         Ok(local.providers.write(writes).await?)
     }
 }
@@ -82,9 +85,14 @@ impl SiteNotice for ForgetAccount {
         _: Partition,
         fence: Write,
     ) -> Result<(), HomeError> {
-        let Self { account, removed_at, version } = self;
+        let Self {
+            account,
+            removed_at,
+            version,
+        } = self;
         let service = local.accounts.service();
-        let forgotten = accounts::forget_removed(&service, &account, removed_at, version, Some(fence)).await;
+        let forgotten =
+            accounts::forget_removed(&service, &account, removed_at, version, Some(fence)).await;
         // Only one small write can fail, so each error counts as an outage. Without this notice, a new account could get old rights.
         forgotten.map_err(|error| StoreError::Unavailable(error.to_string()).into())
     }
@@ -94,21 +102,37 @@ impl Homes {
     /// The other site that has the data of an account, also while the account moves.
     fn other_home(&self, account: &BareJid) -> Option<SiteId> {
         let sites = &self.options.sites;
-        sites.is_enabled().then(|| self.options.load().home(account)).filter(|home| *home != sites.me())
+        sites
+            .is_enabled()
+            .then(|| self.options.load().home(account))
+            .filter(|home| *home != sites.me())
     }
 
     /// The other sites that need a change for an account. During a move the copy can lack it, and only the old home knows the new one.
     fn possible_homes(&self, account: &BareJid) -> Vec<SiteId> {
-        match self.options.sites.table().filter(|_| self.options.load().is_moving(account)) {
+        match self
+            .options
+            .sites
+            .table()
+            .filter(|_| self.options.load().is_moving(account))
+        {
             Some(table) => table.peers().map(|(site, _)| site).collect(),
             None => self.other_home(account).into_iter().collect(),
         }
     }
 
     /// Sends the memberships among these writes of a room to the homes of their accounts. `done` stays open until the logs have them.
-    pub(crate) fn share_memberships(self: &Arc<Self>, room: &BareJid, writes: &[Write], done: &Completion) {
+    pub(crate) fn share_memberships(
+        self: &Arc<Self>,
+        room: &BareJid,
+        writes: &[Write],
+        done: &Completion,
+    ) {
         let mut by_site = BTreeMap::<SiteId, Vec<(BareJid, bool)>>::new();
-        for write in writes.iter().filter(|write| write.key().collection == MEMBERSHIPS.name) {
+        for write in writes
+            .iter()
+            .filter(|write| write.key().collection == MEMBERSHIPS.name)
+        {
             if let Ok(account) = BareJid::stored(&write.key().owner)
                 && references::is_local(&account, &self.options)
             {
@@ -122,7 +146,10 @@ impl Homes {
         }
         for (site, accounts) in by_site {
             for some in accounts.chunks(MEMBERSHIPS_PER_NOTICE_MAX) {
-                let notice = Memberships { room: room.clone(), accounts: some.to_vec() };
+                let notice = Memberships {
+                    room: room.clone(),
+                    accounts: some.to_vec(),
+                };
                 self.logs.notify_site(
                     site,
                     partition_of(room),
@@ -134,37 +161,75 @@ impl Homes {
     }
 
     /// Tells all other sites that an account was removed. Returns whether all logs have the notice.
-    pub(crate) async fn announce_removal(self: &Arc<Self>, account: BareJid, removed_at: Timestamp) -> bool {
+    pub(crate) async fn announce_removal(
+        self: &Arc<Self>,
+        account: BareJid,
+        removed_at: Timestamp,
+    ) -> bool {
         if self.refresh_sites().await.is_err() {
             return false;
         }
 
-        let Some(table) = self.options.sites.table() else { return true };
+        let Some(table) = self.options.sites.table() else {
+            return true;
+        };
         // An account without a record gets version 1 from the adoption.
-        let version = self.options.sites.homes().get(account.as_str()).map_or(1, |record| record.version);
-        let (partition, notice) = (partition_of(&account), &ForgetAccount { account, removed_at, version });
+        let version = self
+            .options
+            .sites
+            .homes()
+            .get(account.as_str())
+            .map_or(1, |record| record.version);
+        let (partition, notice) = (
+            partition_of(&account),
+            &ForgetAccount {
+                account,
+                removed_at,
+                version,
+            },
+        );
         let tell = |(site, _)| {
             self.logs.until_appended(move |done| {
-                self.logs.notify_site(site, partition, notice, DeliveryContext::new(done, None))
+                self.logs
+                    .notify_site(site, partition, notice, DeliveryContext::new(done, None))
             })
         };
-        join_all(table.peers().map(tell)).await.iter().all(Result::is_ok)
+        join_all(table.peers().map(tell))
+            .await
+            .iter()
+            .all(Result::is_ok)
     }
 
     /// Waits until all other sites have completed the removal of an account, and their earlier stanzas have arrived.
     ///
     /// Otherwise a new account of that name could get the stanzas of the old one, or lose its own rights.
-    pub(crate) async fn await_forgotten(self: &Arc<Self>, account: &BareJid) -> Result<(), HomeError> {
+    pub(crate) async fn await_forgotten(
+        self: &Arc<Self>,
+        account: &BareJid,
+    ) -> Result<(), HomeError> {
         self.refresh_sites().await?;
 
-        let Some(table) = self.options.sites.table() else { return Ok(()) };
+        let Some(table) = self.options.sites.table() else {
+            return Ok(());
+        };
         for (site, _) in table.peers() {
             let name = table.name(site);
             let confirmed = async {
-                let logged =
-                    timeout(FORGET_TIME_MAX, self.logs.await_confirmed(site, partition_of(account))).await;
+                let logged = timeout(
+                    FORGET_TIME_MAX,
+                    self.logs.await_confirmed(site, partition_of(account)),
+                )
+                .await;
                 logged.map_err(|_| SiteError::Unreachable(name.to_owned()))??;
-                self.sites.ask(site, ConfirmForgotten { account: account.clone(), lost: None }).await
+                self.sites
+                    .ask(
+                        site,
+                        ConfirmForgotten {
+                            account: account.clone(),
+                            lost: None,
+                        },
+                    )
+                    .await
             };
             confirmed.await.map_err(|error| {
                 HomeError::Busy(format!(

@@ -31,7 +31,9 @@ impl Request for ReadInvitation {
     type Response = Option<Invitation>;
 
     async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Self::Response, String> {
-        let Some(token) = Token::from_path(&self.0) else { return Ok(None) };
+        let Some(token) = Token::from_path(&self.0) else {
+            return Ok(None);
+        };
         match accounts::invitation(
             &homes.accounts.service(),
             &token,
@@ -67,12 +69,21 @@ impl Request for RegisterInvited {
         if !homes.options.load().trusts(from) && homes.options.load().is_reserved(&self.account) {
             return Err(homes.refuse_site(from, Self::NAME));
         }
-        if let Err(error) = homes.accounts.check_reservation(&self.account, Some(&token)).await {
+        if let Err(error) = homes
+            .accounts
+            .check_reservation(&self.account, Some(&token))
+            .await
+        {
             return Ok(Some(error));
         }
-        let created = homes.register_invited(&self.account, self.credentials, &token).await;
-        let finish =
-            |is_contact| homes.accounts.finish_registration(from, &self.account, Some((is_contact, token)));
+        let created = homes
+            .register_invited(&self.account, self.credentials, &token)
+            .await;
+        let finish = |is_contact| {
+            homes
+                .accounts
+                .finish_registration(from, &self.account, Some((is_contact, token)))
+        };
         Ok(created.map(finish).err())
     }
 }
@@ -92,10 +103,18 @@ impl Request for RegisterReserved {
     type Response = Result<bool, StanzaError>;
 
     async fn answer(mut self, homes: Arc<Homes>, from: SiteId) -> Result<Self::Response, String> {
-        let RegisterInvited { account, credentials, token } = self.registration;
-        let token =
-            Token::parse(&token, account.domain().as_str()).ok_or("The invitation cannot be read.")?;
-        if let Err(error) = homes.accounts.check_reservation(&account, Some(&token)).await {
+        let RegisterInvited {
+            account,
+            credentials,
+            token,
+        } = self.registration;
+        let token = Token::parse(&token, account.domain().as_str())
+            .ok_or("The invitation cannot be read.")?;
+        if let Err(error) = homes
+            .accounts
+            .check_reservation(&account, Some(&token))
+            .await
+        {
             return Ok(Err(error));
         }
         // Only the reservation shows that the invitation exists. It names no groups.
@@ -110,9 +129,11 @@ impl Request for RegisterReserved {
         }
         let end = RESERVATIONS.remove(account.domain().as_str(), account.as_str());
         let (host, invitation) = (homes.accounts.service(), (&token, &self.invitation));
-        Ok(accounts::create_invited(&host, &account, &credentials, invitation, vec![end])
-            .await
-            .map_err(Into::into))
+        Ok(
+            accounts::create_invited(&host, &account, &credentials, invitation, vec![end])
+                .await
+                .map_err(Into::into),
+        )
     }
 }
 
@@ -125,14 +146,29 @@ impl Homes {
         token: &Token,
     ) -> Result<bool, StanzaError> {
         let (host, me) = (self.accounts.service(), self.options.sites.me());
-        if let Some(record) = self.record_in_use(account).filter(|record| record.home != me) {
+        if let Some(record) = self
+            .record_in_use(account)
+            .filter(|record| record.home != me)
+        {
             let invitation =
-                accounts::invitation(&host, token, Timestamp(now().0.saturating_sub(GRACE))).await?;
+                accounts::invitation(&host, token, Timestamp(now().0.saturating_sub(GRACE)))
+                    .await?;
             if invitation.name.as_deref() == Some(account.as_str()) {
-                let registration =
-                    RegisterInvited { account: account.clone(), credentials, token: token.to_string() };
-                let is_contact =
-                    self.sites.ask(record.home, RegisterReserved { registration, invitation }).await??;
+                let registration = RegisterInvited {
+                    account: account.clone(),
+                    credentials,
+                    token: token.to_string(),
+                };
+                let is_contact = self
+                    .sites
+                    .ask(
+                        record.home,
+                        RegisterReserved {
+                            registration,
+                            invitation,
+                        },
+                    )
+                    .await??;
                 // The invitation can create no second account, because its only name is taken.
                 if let Err(error) = Operation::Redeem(token.clone()).run(&host, account).await {
                     tracing::warn!(%error, "an invitation was not marked as used");
@@ -151,11 +187,17 @@ impl Homes {
         self: &Arc<Self>,
         token: &Token,
     ) -> Result<(SiteId, Invitation), StanzaError> {
-        let (home, read) = (self.options.load().home(&token.owner), || ReadInvitation(token.path()));
+        let (home, read) = (self.options.load().home(&token.owner), || {
+            ReadInvitation(token.path())
+        });
         if let Some(invitation) = self.sites.ask(home, read()).await? {
             return Ok((home, invitation));
         }
-        let sites = if token.owner.node().is_none() { self.other_sites() } else { vec![] };
+        let sites = if token.owner.node().is_none() {
+            self.other_sites()
+        } else {
+            vec![]
+        };
         let answers = join_all(sites.iter().map(|site| self.sites.ask(*site, read()))).await;
         let mut error = AccountError::NoInvitation.into();
         for (site, answer) in sites.into_iter().zip(answers) {

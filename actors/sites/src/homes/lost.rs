@@ -40,7 +40,12 @@ impl Request for ConfirmForgotten {
 
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<(), String> {
         if let Some(record) = self.lost {
-            let is_known = homes.options.sites.homes().get(self.account.as_str()).is_some();
+            let is_known = homes
+                .options
+                .sites
+                .homes()
+                .get(self.account.as_str())
+                .is_some();
             let is_lost = is_known && homes.record_in_use(&self.account).is_none();
             if !is_lost && !homes.options.load().trusts(from) {
                 return Err(homes.refuse_site(from, Self::NAME));
@@ -49,7 +54,9 @@ impl Request for ConfirmForgotten {
         }
         let is_open = accounts::is_being_forgotten(&homes.accounts.service(), &self.account).await;
         if is_open.map_err(HomeError::from)? {
-            return Err("The rights of the previous account of this name are still being removed.".into());
+            return Err(
+                "The rights of the previous account of this name are still being removed.".into(),
+            );
         }
         let domain = self.account.domain().as_str();
         if !homes.options.sites.is_primary() && !homes.copy.copy_now(domain.into()).await {
@@ -62,24 +69,35 @@ impl Request for ConfirmForgotten {
 /// Removes the rights of lost accounts, once for each removed site. [`ConfirmForgotten`] covers an account that a node has missed.
 pub(super) fn start(homes: Arc<Homes>) {
     let mut done = Vec::<SiteId>::new();
-    homes.tasks.clone().every("lost-accounts", INTERVAL, async move || {
-        let mut outcome = Ok(Next::Interval);
-        let Some(table) = homes.options.sites.table() else { return outcome };
-        // A recovered site can have the record of an account that has left the removed site.
-        let is_complete = homes.progress.lock().is_complete(&table);
-        if !is_complete || !homes.is_loaded.load(Ordering::Acquire) {
-            return outcome;
-        }
-        for (id, site) in (0..=u8::MAX).zip(table.sites.iter()).map(|(id, site)| (SiteId(id), site)) {
-            if site.is_removed && !done.contains(&id) && homes.options.sites.homes().counts(id).accounts > 0 {
-                match homes.forget_accounts_of(id).await {
-                    Ok(()) => done.push(id),
-                    Err(error) => outcome = Err(error.into()),
+    homes
+        .tasks
+        .clone()
+        .every("lost-accounts", INTERVAL, async move || {
+            let mut outcome = Ok(Next::Interval);
+            let Some(table) = homes.options.sites.table() else {
+                return outcome;
+            };
+            // A recovered site can have the record of an account that has left the removed site.
+            let is_complete = homes.progress.lock().is_complete(&table);
+            if !is_complete || !homes.is_loaded.load(Ordering::Acquire) {
+                return outcome;
+            }
+            for (id, site) in (0..=u8::MAX)
+                .zip(table.sites.iter())
+                .map(|(id, site)| (SiteId(id), site))
+            {
+                if site.is_removed
+                    && !done.contains(&id)
+                    && homes.options.sites.homes().counts(id).accounts > 0
+                {
+                    match homes.forget_accounts_of(id).await {
+                        Ok(()) => done.push(id),
+                        Err(error) => outcome = Err(error.into()),
+                    }
                 }
             }
-        }
-        outcome
-    });
+            outcome
+        });
 }
 
 impl Homes {
@@ -108,7 +126,9 @@ impl Homes {
         let table = self.table_of_sites()?;
         // A site that was not read yet can know that the account has moved.
         if !self.progress.lock().is_complete(&table) {
-            return Err(HomeError::busy("This site is still preparing its home registry."));
+            return Err(HomeError::busy(
+                "This site is still preparing its home registry.",
+            ));
         }
         let removed = Box::pin(accounts::remove_lost(&self.accounts.service(), address)).await;
         removed.map_err(|error| HomeError::Busy(error.to_string()))?;
@@ -117,13 +137,22 @@ impl Homes {
     }
 
     /// Waits until all sites know that a name is free, and have removed the rights of a lost account.
-    pub(super) async fn confirm_release(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
+    pub(super) async fn confirm_release(
+        self: &Arc<Self>,
+        entry: &HomeEntry,
+    ) -> Result<(), HomeError> {
         self.confirm_record(entry).await?;
         if !entry.is_room && entry.record.state != HomeState::Removed {
-            let request = || ConfirmForgotten { account: entry.address.clone(), lost: Some(entry.record) };
+            let request = || ConfirmForgotten {
+                account: entry.address.clone(),
+                lost: Some(entry.record),
+            };
             // The other sites copy the groups and roles that the primary site removes.
             self.sites.ask(SiteId::PRIMARY, request()).await?;
-            let sites = self.other_sites().into_iter().chain([self.options.sites.me()]);
+            let sites = self
+                .other_sites()
+                .into_iter()
+                .chain([self.options.sites.me()]);
             let others = sites.filter(|site| *site != SiteId::PRIMARY);
             try_join_all(others.map(|site| self.sites.ask(site, request()))).await?;
         }
@@ -133,8 +162,9 @@ impl Homes {
     /// Removes the rights of those accounts of a removed site whose slots this node owns.
     async fn forget_accounts_of(self: &Arc<Self>, site: SiteId) -> Result<(), HomeError> {
         // An account in another state can have completed a move.
-        let is_lost =
-            |it: &HomeEntry| !it.is_room && (it.record.home, it.record.state) == (site, HomeState::Active);
+        let is_lost = |it: &HomeEntry| {
+            !it.is_room && (it.record.home, it.record.state) == (site, HomeState::Active)
+        };
         for bucket in 0..=u8::MAX {
             let mut pages = stored::pages(bucket, RECORDS_PER_PAGE);
             while let Some(entries) = pages.next_names(&*self.storage).await? {
@@ -150,17 +180,30 @@ impl Homes {
     }
 
     /// Begins to remove the rights of a lost account, unless that was done before or the name has a newer record.
-    async fn forget_lost(self: &Arc<Self>, account: &BareJid, record: HomeRecord) -> Result<(), HomeError> {
+    async fn forget_lost(
+        self: &Arc<Self>,
+        account: &BareJid,
+        record: HomeRecord,
+    ) -> Result<(), HomeError> {
         let (found, version) = (self.read_home(account).await?, record.version);
         if found.decision.forgotten_version >= version
             || found.record().is_some_and(|it| it.version > version)
         {
             return Ok(());
         }
-        let begun = Box::pin(accounts::forget_lost(&self.accounts.service(), account, version)).await;
+        let begun = Box::pin(accounts::forget_lost(
+            &self.accounts.service(),
+            account,
+            version,
+        ))
+        .await;
         begun.map_err(|error| HomeError::Busy(error.to_string()))?;
-        let note =
-            |found: &StoredHome| Some(Decision { forgotten_version: version, ..found.decision.clone() });
+        let note = |found: &StoredHome| {
+            Some(Decision {
+                forgotten_version: version,
+                ..found.decision.clone()
+            })
+        };
         self.decide(account, note).await.map(drop)
     }
 }

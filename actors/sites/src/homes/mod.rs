@@ -95,10 +95,12 @@ impl From<HomeError> for StanzaError {
         match error {
             HomeError::Store(error) => store_error(&error),
             HomeError::Site(error) => error.into(),
-            HomeError::Unreachable(text) => {
-                Condition::RemoteServerTimeout.text(text).of_type(ErrorType::Wait)
-            }
-            HomeError::Busy(text) => Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait),
+            HomeError::Unreachable(text) => Condition::RemoteServerTimeout
+                .text(text)
+                .of_type(ErrorType::Wait),
+            HomeError::Busy(text) => Condition::ResourceConstraint
+                .text(text)
+                .of_type(ErrorType::Wait),
         }
     }
 }
@@ -154,7 +156,11 @@ impl Homes {
     /// Whether this site may run accounts and rooms: see [`Progress::is_serving`].
     pub(crate) fn knows_homes(&self) -> bool {
         !self.options.sites.is_enabled()
-            || self.options.sites.table().is_none_or(|table| self.progress.lock().is_serving(&table))
+            || self
+                .options
+                .sites
+                .table()
+                .is_none_or(|table| self.progress.lock().is_serving(&table))
     }
 
     /// Whether this site was recovered, and has not read the records of all other sites yet.
@@ -162,36 +168,52 @@ impl Homes {
         let is_incomplete = |table: Arc<SiteTable>| {
             Progress::generation(&table) > 0 && !self.progress.lock().is_complete(&table)
         };
-        self.is_loaded.load(Ordering::Acquire) && self.options.sites.table().is_some_and(is_incomplete)
+        self.is_loaded.load(Ordering::Acquire)
+            && self.options.sites.table().is_some_and(is_incomplete)
     }
 
     /// Starts a task from any thread.
-    fn spawn_home_task<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
+    fn spawn_home_task<F: Future<Output = ()> + 'static>(
+        &self,
+        task: impl FnOnce() -> F + Send + 'static,
+    ) {
         self.executors[0].run(move || drop(actix_rt::spawn(task())));
     }
 
     fn table_of_sites(&self) -> Result<Arc<SiteTable>, HomeError> {
-        self.options.sites.table().ok_or_else(|| HomeError::Busy("This cluster is no site.".into()))
+        self.options
+            .sites
+            .table()
+            .ok_or_else(|| HomeError::Busy("This cluster is no site.".into()))
     }
 
     fn other_sites(&self) -> Vec<SiteId> {
-        self.options.sites.table().map_or(vec![], |table| table.peers().map(|(id, _)| id).collect())
+        self.options
+            .sites
+            .table()
+            .map_or(vec![], |table| table.peers().map(|(id, _)| id).collect())
     }
 
     /// Reads the table of sites. A step that must reach all sites needs this, because the store can know a new site before this node does.
     async fn refresh_sites(&self) -> Result<(), HomeError> {
         let is_read = self.links.refresh_site_table().await;
-        is_read.then_some(()).ok_or_else(|| HomeError::busy("The list of sites could not be read."))
+        is_read
+            .then_some(())
+            .ok_or_else(|| HomeError::busy("The list of sites could not be read."))
     }
 
     /// Whether the link to any other site is down.
     fn is_cut(&self) -> bool {
-        self.other_sites().into_iter().any(|site| self.options.sites.is_down(site))
+        self.other_sites()
+            .into_iter()
+            .any(|site| self.options.sites.is_down(site))
     }
 
     /// Whether this node has a lease and all entities of this slot.
     fn holds_slot(&self, (role, slot): (Role, Slot)) -> bool {
-        self.membership.owns(role, slot) && !self.cluster.is_fenced() && !self.handovers.awaits(role, slot)
+        self.membership.owns(role, slot)
+            && !self.cluster.is_fenced()
+            && !self.handovers.awaits(role, slot)
     }
 
     fn holds_address(&self, address: &BareJid) -> bool {

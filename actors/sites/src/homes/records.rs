@@ -58,7 +58,11 @@ impl Request for ListRooms {
     type State = Homes;
     type Response = Option<(Epoch, Vec<BareJid>)>;
 
-    async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Option<(Epoch, Vec<BareJid>)>, String> {
+    async fn answer(
+        self,
+        homes: Arc<Homes>,
+        _: SiteId,
+    ) -> Result<Option<(Epoch, Vec<BareJid>)>, String> {
         Ok(homes.running_rooms())
     }
 }
@@ -131,7 +135,9 @@ impl Request for NewRecord {
 
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<(), String> {
         let is_kept = homes.keep_records(from, vec![self.0]).await?;
-        is_kept.then_some(()).ok_or_else(|| homes.refuse_site(from, <Self as Request>::NAME))
+        is_kept
+            .then_some(())
+            .ok_or_else(|| homes.refuse_site(from, <Self as Request>::NAME))
     }
 }
 
@@ -146,7 +152,8 @@ impl Homes {
     }
 
     pub(super) async fn read_home(&self, address: &BareJid) -> Result<StoredHome, StoreError> {
-        let [decision, listed] = StoredHome::queries(address).map(|query| self.storage.query(query));
+        let [decision, listed] =
+            StoredHome::queries(address).map(|query| self.storage.query(query));
         let (decision, listed) = try_join(decision, listed).await?;
         StoredHome::read(address, decision, listed)
     }
@@ -172,20 +179,36 @@ impl Homes {
     ) -> Result<StoredHome, HomeError> {
         let (mut found, mut nonce) = (self.read_home(address).await?, None);
         for _ in 0..ATTEMPTS_MAX {
-            let wanted = if nonce == Some(found.decision.nonce) { None } else { decide(&found) };
-            let Some(decision) = wanted else { return self.publish(address, found).await };
-            if found.decision.removing_until.is_pending(now(), super::upkeep::REMOVAL_TIME_MAX) {
+            let wanted = if nonce == Some(found.decision.nonce) {
+                None
+            } else {
+                decide(&found)
+            };
+            let Some(decision) = wanted else {
+                return self.publish(address, found).await;
+            };
+            if found
+                .decision
+                .removing_until
+                .is_pending(now(), super::upkeep::REMOVAL_TIME_MAX)
+            {
                 tokio::time::sleep(POLL).await;
             } else {
-                let decision = Decision { nonce: simulation::random(), ..decision };
+                let decision = Decision {
+                    nonce: simulation::random(),
+                    ..decision
+                };
                 nonce = Some(decision.nonce);
                 let check = stored::check(address, Timestamp(now().0 + RETRY));
                 let writes = [found.swap(address, &decision), check];
-                self.write_unfenced(condition.iter().cloned().chain(writes).collect()).await?;
+                self.write_unfenced(condition.iter().cloned().chain(writes).collect())
+                    .await?;
             }
             found = self.read_home(address).await?;
         }
-        Err(HomeError::busy("Another change of this name is in progress."))
+        Err(HomeError::busy(
+            "Another change of this name is in progress.",
+        ))
     }
 
     /// Sends an unpublished record to the other sites, and then adds it to the index. This node knows the record afterwards.
@@ -194,9 +217,16 @@ impl Homes {
         address: &BareJid,
         found: StoredHome,
     ) -> Result<StoredHome, HomeError> {
-        found.listed.iter().for_each(|entry| self.learn_record(entry));
+        found
+            .listed
+            .iter()
+            .for_each(|entry| self.learn_record(entry));
         if let Some(record) = found.unpublished() {
-            let entry = HomeEntry { address: address.clone(), is_room: found.decision.is_room, record };
+            let entry = HomeEntry {
+                address: address.clone(),
+                is_room: found.decision.is_room,
+                record,
+            };
             self.announce_record(&entry).await?;
             self.store_records(vec![entry]).await?;
         }
@@ -204,8 +234,16 @@ impl Homes {
     }
 
     /// Appends a record to the logs for all other sites, in front of the later stanzas of its address.
-    pub(super) async fn announce_record(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
-        self.notify_sites(&self.other_sites(), partition_of(&entry.address), &NewRecord(entry.clone())).await
+    pub(super) async fn announce_record(
+        self: &Arc<Self>,
+        entry: &HomeEntry,
+    ) -> Result<(), HomeError> {
+        self.notify_sites(
+            &self.other_sites(),
+            partition_of(&entry.address),
+            &NewRecord(entry.clone()),
+        )
+        .await
     }
 
     /// Appends a notice to one log for each of these sites, and waits until it is stored.
@@ -226,11 +264,16 @@ impl Homes {
             }
             completion.settle();
         });
-        stored.await.map_err(|_| HomeError::busy("The log for another site could not be written."))
+        stored
+            .await
+            .map_err(|_| HomeError::busy("The log for another site could not be written."))
     }
 
     /// Waits until all other sites know this record, or a newer one.
-    pub(super) async fn confirm_record(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
+    pub(super) async fn confirm_record(
+        self: &Arc<Self>,
+        entry: &HomeEntry,
+    ) -> Result<(), HomeError> {
         self.refresh_sites().await?;
 
         let ask = |site| self.sites.ask(site, NewRecord(entry.clone()));
@@ -253,9 +296,13 @@ impl Homes {
                 || (self.is_recovering() && self.options.load().accepts_lost_record(entry))
         });
         let are_all = kept.len() == count;
-        for HomeEntry { address, record, .. } in &mut kept {
+        for HomeEntry {
+            address, record, ..
+        } in &mut kept
+        {
             let known = self.options.sites.homes().get(address.as_str());
-            let Some(known) = known.filter(|known| *known < *record && known.state != HomeState::Removed)
+            let Some(known) =
+                known.filter(|known| *known < *record && known.state != HomeState::Removed)
             else {
                 continue;
             };
@@ -263,7 +310,8 @@ impl Homes {
             if known.state != HomeState::Active && record.state == HomeState::Active {
                 record.state = HomeState::Releasing;
             }
-            let has_arrived = known.home != me && record.home == me && record.state != HomeState::Removed;
+            let has_arrived =
+                known.home != me && record.home == me && record.state != HomeState::Removed;
             if has_arrived
                 && self.record_in_use(address).is_some()
                 && self.expect_copy(address, known).await?
@@ -280,7 +328,9 @@ impl Homes {
                     problem: None,
                 };
                 let clean = |found: &StoredHome| {
-                    let is_home = found.record().is_some_and(|it| it.home == me && it < *record);
+                    let is_home = found
+                        .record()
+                        .is_some_and(|it| it.home == me && it < *record);
                     is_home.then(|| Decision {
                         record: Some(*record),
                         is_room: found.is_room(),
@@ -295,16 +345,36 @@ impl Homes {
     }
 
     /// Notes that the data of an address that has moved here is missing, if it is. Only a recovered site can lack it.
-    async fn expect_copy(self: &Arc<Self>, address: &BareJid, old: HomeRecord) -> Result<bool, HomeError> {
-        let until =
-            Timestamp(now().0.saturating_add(self.options.load().links.replay_seconds.saturating_mul(1_000)));
+    async fn expect_copy(
+        self: &Arc<Self>,
+        address: &BareJid,
+        old: HomeRecord,
+    ) -> Result<bool, HomeError> {
+        let until = Timestamp(
+            now().0.saturating_add(
+                self.options
+                    .load()
+                    .links
+                    .replay_seconds
+                    .saturating_mul(1_000),
+            ),
+        );
         let expect = |found: &StoredHome| {
             // Another node of this site can have stored the new record already.
-            let is_new = found.record().is_some_and(|it| it.home != self.options.sites.me());
-            (is_new && !found.decision.incoming.follows(old))
-                .then(|| Decision { awaits_copy_until: until, ..found.decision.clone() })
+            let is_new = found
+                .record()
+                .is_some_and(|it| it.home != self.options.sites.me());
+            (is_new && !found.decision.incoming.follows(old)).then(|| Decision {
+                awaits_copy_until: until,
+                ..found.decision.clone()
+            })
         };
-        Ok(self.decide(address, expect).await?.decision.awaits_copy_until != Timestamp::default())
+        Ok(self
+            .decide(address, expect)
+            .await?
+            .decision
+            .awaits_copy_until
+            != Timestamp::default())
     }
 
     /// Adds records to the index, unless it has newer ones. Returns when the nodes of this site know them.
@@ -335,7 +405,14 @@ impl Homes {
                 }
             }
         }
-        self.write_changes(HomeChanges { kept, ..HomeChanges::default() }, writes).await
+        self.write_changes(
+            HomeChanges {
+                kept,
+                ..HomeChanges::default()
+            },
+            writes,
+        )
+        .await
     }
 
     /// Stores changes of the index together with an entry of this node's log, and then tells all nodes.
@@ -349,7 +426,8 @@ impl Homes {
             let written = {
                 let (writer, end) = &mut *self.log.lock();
                 if writer.is_empty() || now().0 > end.at.0 + super::follow::LOG_IDLE_MAX / 2 {
-                    (*writer, *end) = (format!("{:016x}", simulation::random()), Default::default());
+                    (*writer, *end) =
+                        (format!("{:016x}", simulation::random()), Default::default());
                 }
                 let appended = changes.append(writer, end, now());
                 let mut writes = Vec::from_iter(appended.into_iter().chain(writes));
@@ -370,26 +448,42 @@ impl Homes {
 
     pub(super) fn apply_home_changes(self: &Arc<Self>, changes: &HomeChanges) {
         let registry = self.options.sites.homes();
-        changes.kept.iter().for_each(|entry| self.learn_record(entry));
-        changes.forgotten.iter().for_each(|entry| registry.forget(entry));
-        changes.progress.into_iter().for_each(|progress| self.set_progress(progress));
+        changes
+            .kept
+            .iter()
+            .for_each(|entry| self.learn_record(entry));
+        changes
+            .forgotten
+            .iter()
+            .for_each(|entry| registry.forget(entry));
+        changes
+            .progress
+            .into_iter()
+            .for_each(|progress| self.set_progress(progress));
     }
 
     /// Sends a request to all nodes of this site, and fails unless each has carried it out.
-    pub(super) async fn ask_all_nodes(self: &Arc<Self>, request: &NodeRequest) -> Result<(), HomeError> {
+    pub(super) async fn ask_all_nodes(
+        self: &Arc<Self>,
+        request: &NodeRequest,
+    ) -> Result<(), HomeError> {
         let answers = self.requests.ask_all(request).await;
         match answers.into_iter().all(|answer| answer == Ok(true)) {
             true => Ok(()),
-            false => {
-                Err(HomeError::busy("A node has not answered, or its log for another site has a backlog."))
-            }
+            false => Err(HomeError::busy(
+                "A node has not answered, or its log for another site has a backlog.",
+            )),
         }
     }
 
     /// The record of an address in the memory of this node, if a site has the name.
     pub(super) fn record_in_use(&self, address: &BareJid) -> Option<HomeRecord> {
         let table = self.options.sites.table()?;
-        self.options.sites.homes().get(address.as_str()).filter(|record| record.is_in_use(&table))
+        self.options
+            .sites
+            .homes()
+            .get(address.as_str())
+            .filter(|record| record.is_in_use(&table))
     }
 }
 
@@ -408,13 +502,32 @@ mod tests {
             let local = crate::testing::site().await;
             let mut table = SiteTable::clone(&local.options.sites.table().unwrap());
             table.version += 1;
-            table.sites.push(Site { name: "padua".into(), prefix: "padua-".into(), ..Site::default() });
-            local.homes.write_unfenced(vec![SITES.put(CLUSTER, &table)]).await.unwrap();
+            table.sites.push(Site {
+                name: "padua".into(),
+                prefix: "padua-".into(),
+                ..Site::default()
+            });
+            local
+                .homes
+                .write_unfenced(vec![SITES.put(CLUSTER, &table)])
+                .await
+                .unwrap();
             let address = BareJid::new("nurse@capulet.lit").unwrap();
-            let record = HomeRecord { version: 2, home: SiteId::PRIMARY, state: HomeState::Copying };
+            let record = HomeRecord {
+                version: 2,
+                home: SiteId::PRIMARY,
+                state: HomeState::Copying,
+            };
 
-            let flush = NodeRequest::Flush(HomeEntry { address, is_room: false, record });
-            assert_eq!(flush.answer(local.homes.clone(), SiteId::PRIMARY).await, Ok(true));
+            let flush = NodeRequest::Flush(HomeEntry {
+                address,
+                is_room: false,
+                record,
+            });
+            assert_eq!(
+                flush.answer(local.homes.clone(), SiteId::PRIMARY).await,
+                Ok(true)
+            );
 
             assert_eq!(local.homes.other_sites(), [SiteId(1), SiteId(2)]);
         });
@@ -422,17 +535,35 @@ mod tests {
 
     #[test]
     fn a_record_is_not_confirmed_while_an_active_member_is_silent() {
-        for (state, is_confirmed) in [(State::Up, false), (State::Joining, true), (State::Down, true)] {
+        for (state, is_confirmed) in [
+            (State::Up, false),
+            (State::Joining, true),
+            (State::Down, true),
+        ] {
             actix_rt::System::new().block_on(async {
                 let local = crate::testing::site().await;
                 let members = [("me", 7, State::Up), ("silent", 8, state)];
-                local.membership.set_table(Arc::new(muster_actors::testing::table(2, &members)));
+                local
+                    .membership
+                    .set_table(Arc::new(muster_actors::testing::table(2, &members)));
                 let address = BareJid::new("nurse@capulet.lit").unwrap();
-                let record = HomeRecord { version: 2, home: SiteId(1), state: HomeState::Active };
-                let entry = HomeEntry { address, is_room: false, record };
+                let record = HomeRecord {
+                    version: 2,
+                    home: SiteId(1),
+                    state: HomeState::Active,
+                };
+                let entry = HomeEntry {
+                    address,
+                    is_room: false,
+                    record,
+                };
                 tokio::time::pause();
 
-                assert_eq!(local.homes.store_records(vec![entry]).await.is_ok(), is_confirmed, "{state:?}");
+                assert_eq!(
+                    local.homes.store_records(vec![entry]).await.is_ok(),
+                    is_confirmed,
+                    "{state:?}"
+                );
             });
         }
     }

@@ -30,7 +30,8 @@ impl Homes {
             (Location::At(_), Content::Stanza(stanza))
                 if is_diverted && stanza.kind == Kind::Message(MessageType::Chat) =>
             {
-                self.logs.send_to_site(SiteId::PRIMARY, Content::Stanza(stanza), delivery);
+                self.logs
+                    .send_to_site(SiteId::PRIMARY, Content::Stanza(stanza), delivery);
             }
             (Location::At(site), content) => self.logs.send_to_site(site, content, delivery),
             (_, content) => match content.receivers() {
@@ -66,7 +67,11 @@ impl Homes {
                 }
             }
         }
-        let receivers_max = if sabotage::is_on(sabotage::SITE_CROSSES_TWICE) { 1 } else { RECEIVERS_MAX };
+        let receivers_max = if sabotage::is_on(sabotage::SITE_CROSSES_TWICE) {
+            1
+        } else {
+            RECEIVERS_MAX
+        };
         let receivers_max = (FANOUT_BYTES_MAX / stanza.bytes()).clamp(1, receivers_max);
         for (site, mut to) in elsewhere {
             // The last presence of a client goes to its contacts and to its rooms at once. Only the latter wait.
@@ -80,8 +85,15 @@ impl Homes {
                 );
             }
             for (part, to) in (0..).zip(to.chunks(receivers_max)) {
-                let content = Content::Fanout { stanza: stanza.clone(), to: to.to_vec() };
-                self.logs.send_to_site(site, content, delivery.for_effect(KeySource::SiteFanout(part)));
+                let content = Content::Fanout {
+                    stanza: stanza.clone(),
+                    to: to.to_vec(),
+                };
+                self.logs.send_to_site(
+                    site,
+                    content,
+                    delivery.for_effect(KeySource::SiteFanout(part)),
+                );
             }
         }
         here

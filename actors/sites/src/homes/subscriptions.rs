@@ -32,27 +32,36 @@ const RECORDS_PER_PAGE: usize = 1_000;
 /// Compares the subscriptions with each reachable site, once for each pair of generations.
 pub(super) fn start(homes: Arc<Homes>) {
     let mut done = BTreeMap::<SiteId, [u64; 2]>::new();
-    homes.tasks.clone().every("site-subscriptions", INTERVAL, async move || {
-        let Some(table) = homes.options.sites.table() else { return Ok(Next::Interval) };
-        if !homes.is_loaded.load(Ordering::Acquire) || !homes.knows_homes() {
-            return Ok(Next::Interval);
-        }
-        for (site, peer) in table.peers() {
-            let generations = [Progress::generation(&table), peer.generation];
-            if generations != done.get(&site).copied().unwrap_or_default()
-                && !homes.options.sites.is_down(site)
-                && homes.compare_buckets(site, generations).await?
-            {
-                done.insert(site, generations);
+    homes
+        .tasks
+        .clone()
+        .every("site-subscriptions", INTERVAL, async move || {
+            let Some(table) = homes.options.sites.table() else {
+                return Ok(Next::Interval);
+            };
+            if !homes.is_loaded.load(Ordering::Acquire) || !homes.knows_homes() {
+                return Ok(Next::Interval);
             }
-        }
-        Ok(Next::Interval)
-    });
+            for (site, peer) in table.peers() {
+                let generations = [Progress::generation(&table), peer.generation];
+                if generations != done.get(&site).copied().unwrap_or_default()
+                    && !homes.options.sites.is_down(site)
+                    && homes.compare_buckets(site, generations).await?
+                {
+                    done.insert(site, generations);
+                }
+            }
+            Ok(Next::Interval)
+        });
 }
 
 impl Homes {
     /// Does this node's part of the comparison with a site. Returns whether all parts are done.
-    async fn compare_buckets(&self, site: SiteId, generations: [u64; 2]) -> Result<bool, HomeError> {
+    async fn compare_buckets(
+        &self,
+        site: SiteId,
+        generations: [u64; 2],
+    ) -> Result<bool, HomeError> {
         let compared = BTreeMap::from_iter(SITE_COMPARED.all(CLUSTER).read(&*self.storage).await?);
         let mut is_complete = true;
         for bucket in 0..=u8::MAX {
@@ -68,14 +77,20 @@ impl Homes {
             }
             let mut pages = stored::pages(bucket, RECORDS_PER_PAGE);
             while let Some(entries) = pages.next_names(&*self.storage).await? {
-                for entry in
-                    entries.iter().filter(|it| !it.is_room && it.record.home == self.options.sites.me())
+                for entry in entries
+                    .iter()
+                    .filter(|it| !it.is_room && it.record.home == self.options.sites.me())
                 {
                     self.compare_contacts(&entry.address, site).await?;
                     report_progress();
                 }
             }
-            self.write_unfenced(vec![SITE_COMPARED.set(CLUSTER, name.as_str(), &generations)]).await?;
+            self.write_unfenced(vec![SITE_COMPARED.set(
+                CLUSTER,
+                name.as_str(),
+                &generations,
+            )])
+            .await?;
         }
         Ok(is_complete)
     }
@@ -84,7 +99,15 @@ impl Homes {
     async fn compare_contacts(&self, account: &BareJid, site: SiteId) -> Result<(), HomeError> {
         let mut states = BTreeMap::<BareJid, State>::new();
         for (contact, item) in ROSTER.all(account).read(&*self.storage).await? {
-            states.insert(contact, State { to: item.to, from: item.from, ask: item.ask, ..State::default() });
+            states.insert(
+                contact,
+                State {
+                    to: item.to,
+                    from: item.from,
+                    ask: item.ask,
+                    ..State::default()
+                },
+            );
         }
         for contact in REQUESTS.all_names(account).read(&*self.storage).await? {
             states.entry(contact).or_default().pending_in = true;
@@ -94,9 +117,11 @@ impl Homes {
         });
         for (contact, state) in states {
             let stanza = comparison(account, &contact, state, None);
-            let sent =
-                self.logs.until_appended(|done| self.router.route(stanza, DeliveryContext::new(done, None)));
-            sent.await.map_err(|error| HomeError::Busy(error.to_string()))?;
+            let sent = self
+                .logs
+                .until_appended(|done| self.router.route(stanza, DeliveryContext::new(done, None)));
+            sent.await
+                .map_err(|error| HomeError::Busy(error.to_string()))?;
             tokio::time::sleep(PAUSE).await;
         }
         Ok(())

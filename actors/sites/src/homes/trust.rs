@@ -30,18 +30,32 @@ impl Homes {
             // A node without its records would regard every name as free.
             self.homes_loaded().await;
         }
-        self.options.load().is_among(from, senders).then_some(()).ok_or_else(|| self.refuse_site(from, name))
+        self.options
+            .load()
+            .is_among(from, senders)
+            .then_some(())
+            .ok_or_else(|| self.refuse_site(from, name))
     }
 
     /// Records a refusal, and returns its text.
     pub(crate) fn refuse_site(&self, from: SiteId, request: &str) -> String {
-        audit!(self.options, from, SITE_CERTIFICATE, request, "a request of another site was refused");
+        audit!(
+            self.options,
+            from,
+            SITE_CERTIFICATE,
+            request,
+            "a request of another site was refused"
+        );
         self.options.load().site_refusal(from)
     }
 
     /// Whether this site was recovered so recently that it depends on the facts of the branches.
     pub(crate) fn is_replaying(&self) -> bool {
-        let recovered_at = self.options.sites.table().map_or(0, |table| Progress::generation(&table));
+        let recovered_at = self
+            .options
+            .sites
+            .table()
+            .map_or(0, |table| Progress::generation(&table));
         let until = recovered_at.saturating_add(self.options.load().links.replay_seconds);
         recovered_at > 0 && (now().0 / 1_000 < until || self.is_recovering())
     }
@@ -61,17 +75,35 @@ impl Homes {
         }
         if fits
             && let Some(account) = content.forgotten_account()
-            && (options.foreign_home(&account).is_some() || self.providers.exists(&account).await?.is_none())
+            && (options.foreign_home(&account).is_some()
+                || self.providers.exists(&account).await?.is_none())
         {
             return Ok(true);
         }
-        let name = if content.stanza().is_some() { "stanza" } else { "order" };
+        let name = if content.stanza().is_some() {
+            "stanza"
+        } else {
+            "order"
+        };
         self.refuse_site(from, if fits { name } else { "oversized stanza" });
-        let text = format!("This was not delivered: the site {} may not send it.", options.site_name(from));
-        let error = Condition::PolicyViolation.text(text).of_type(ErrorType::Wait);
-        let error = if fits { error } else { Refusal::Oversized.error(options.sites.me(), options) };
-        if let Some(error) = content.error(content.class(options), error).filter(|_| !delivery.is_replay()) {
-            self.router.route(error, delivery.for_effect(KeySource::Refusal(0)));
+        let text = format!(
+            "This was not delivered: the site {} may not send it.",
+            options.site_name(from)
+        );
+        let error = Condition::PolicyViolation
+            .text(text)
+            .of_type(ErrorType::Wait);
+        let error = if fits {
+            error
+        } else {
+            Refusal::Oversized.error(options.sites.me(), options)
+        };
+        if let Some(error) = content
+            .error(content.class(options), error)
+            .filter(|_| !delivery.is_replay())
+        {
+            self.router
+                .route(error, delivery.for_effect(KeySource::Refusal(0)));
         }
         Ok(false)
     }

@@ -71,13 +71,20 @@ impl Homes {
             return later.push((stanza, delivery));
         }
         drop(addresses);
-        self.refuse_later(&stanza, "Too many stanzas wait for this recipient.", delivery);
+        self.refuse_later(
+            &stanza,
+            "Too many stanzas wait for this recipient.",
+            delivery,
+        );
     }
 
     /// Whether a stanza for this receiver must pass [`Homes::route_in_order`].
     pub(crate) fn has_unlocated_stanzas(&self, to: &Jid) -> bool {
         self.account_or_room(to).is_some_and(|address| {
-            self.unlocated.lock().get(&address).is_some_and(UnlocatedAddress::has_stanzas)
+            self.unlocated
+                .lock()
+                .get(&address)
+                .is_some_and(UnlocatedAddress::has_stanzas)
         })
     }
 
@@ -92,20 +99,34 @@ impl Homes {
         if addresses.len() == addresses.capacity() {
             addresses.retain(|_, it| it.has_stanzas());
         }
-        let new = || UnlocatedAddress { earlier: watch::Sender::new(()), later: None };
-        addresses.entry(address).or_insert_with(new).earlier.subscribe()
+        let new = || UnlocatedAddress {
+            earlier: watch::Sender::new(()),
+            later: None,
+        };
+        addresses
+            .entry(address)
+            .or_insert_with(new)
+            .earlier
+            .subscribe()
     }
 
     /// Sends the later stanzas when the earlier ones are safe.
     async fn send_later(self: Arc<Self>, address: BareJid, earlier: watch::Sender<()>) {
         while timeout(WAIT_MAX, earlier.closed()).await.is_err() {
             for (stanza, delivery) in self.take_refusable(&address) {
-                self.refuse_later(&stanza, "An earlier stanza still waits for this recipient.", delivery);
+                self.refuse_later(
+                    &stanza,
+                    "An earlier stanza still waits for this recipient.",
+                    delivery,
+                );
             }
         }
         loop {
             let mut addresses = self.unlocated.lock();
-            let later = addresses.get_mut(&address).and_then(|it| it.later.as_mut()).map(std::mem::take);
+            let later = addresses
+                .get_mut(&address)
+                .and_then(|it| it.later.as_mut())
+                .map(std::mem::take);
             let Some(later) = later.filter(|later| !later.is_empty()) else {
                 addresses.remove(&address);
                 return;
@@ -120,12 +141,17 @@ impl Homes {
     /// Takes the later stanzas whose senders can repeat them. Presence, room messages and answers continue to wait.
     fn take_refusable(&self, address: &BareJid) -> Vec<(Stanza, DeliveryContext)> {
         let mut addresses = self.unlocated.lock();
-        let Some(later) = addresses.get_mut(address).and_then(|it| it.later.as_mut()) else { return vec![] };
-        later.extract_if(.., |(stanza, _)| !must_be_delivered(stanza)).collect()
+        let Some(later) = addresses.get_mut(address).and_then(|it| it.later.as_mut()) else {
+            return vec![];
+        };
+        later
+            .extract_if(.., |(stanza, _)| !must_be_delivered(stanza))
+            .collect()
     }
 
     fn refuse_later(self: &Arc<Self>, stanza: &Stanza, text: &str, delivery: DeliveryContext) {
-        self.router.route_error(stanza, HomeError::busy(text), &delivery);
+        self.router
+            .route_error(stanza, HomeError::busy(text), &delivery);
         delivery.completion.settle();
     }
 }
@@ -159,18 +185,22 @@ mod tests {
             let (local, home) = (testing::site().await, SiteId(1));
             let romeo = Jid::new("romeo@capulet.lit/a").unwrap();
             let presence = |id| {
-                let xml =
-                    format!("<presence xmlns='jabber:client' from='{romeo}' to='{address}/r' id='{id}'/>");
+                let xml = format!(
+                    "<presence xmlns='jabber:client' from='{romeo}' to='{address}/r' id='{id}'/>"
+                );
                 Stanza::parse(xml.as_bytes()).unwrap()
             };
             let sent = until_safe(|completion| {
                 let delivery = DeliveryContext::new(completion, None);
                 local.router.route(presence("first"), delivery.clone());
-                local
-                    .options
-                    .sites
-                    .homes()
-                    .merge(address, HomeRecord { version: 2, home, state: HomeState::Active });
+                local.options.sites.homes().merge(
+                    address,
+                    HomeRecord {
+                        version: 2,
+                        home,
+                        state: HomeState::Active,
+                    },
+                );
                 local.router.route(presence("second"), delivery.clone());
                 local.router.fanout(
                     presence("third"),
@@ -180,12 +210,23 @@ mod tests {
                 local.homes.is_loaded.store(true, Ordering::Release);
             });
             sent.await.unwrap();
-            let all = SITE_LOG
-                .page(outbox::address(home, partition_of(&romeo)), Page { limit: 10, ..Page::default() });
+            let all = SITE_LOG.page(
+                outbox::address(home, partition_of(&romeo)),
+                Page {
+                    limit: 10,
+                    ..Page::default()
+                },
+            );
             let entries = all.read(&*local.storage).await.unwrap();
-            let position =
-                |id| entries.iter().position(|(_, entry)| String::from_utf8_lossy(entry).contains(id));
-            assert_eq!(["first", "second", "third"].map(position), [Some(0), Some(1), Some(2)]);
+            let position = |id| {
+                entries
+                    .iter()
+                    .position(|(_, entry)| String::from_utf8_lossy(entry).contains(id))
+            };
+            assert_eq!(
+                ["first", "second", "third"].map(position),
+                [Some(0), Some(1), Some(2)]
+            );
         });
     }
 }

@@ -19,7 +19,9 @@ use muster_proto::maintenance::Mark;
 use muster_proto::room::Room;
 use muster_proto::site::SiteId;
 use muster_proto::site::homes::decisions::{self, RETRY, Upkeep, Usage};
-use muster_proto::site::homes::stored::{self, Check, Decision, HOME, HOME_CHECKS, HomeChanges, StoredHome};
+use muster_proto::site::homes::stored::{
+    self, Check, Decision, HOME, HOME_CHECKS, HomeChanges, StoredHome,
+};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::trust::Senders;
 use muster_proto::store::CLUSTER;
@@ -51,7 +53,9 @@ impl Request for ForgetRecord {
         homes.homes_loaded().await;
         let (options, address) = (&homes.options.load(), &self.0.address);
         // Without its record, an administrator of a branch would count as one of the primary site.
-        if !options.trusts(from) && (options.home_record(address).is_some() || options.has_role(address)) {
+        if !options.trusts(from)
+            && (options.home_record(address).is_some() || options.has_role(address))
+        {
             return Ok(());
         }
         Ok(homes.forget_record(self.0).await?)
@@ -61,19 +65,27 @@ impl Request for ForgetRecord {
 /// Runs the checks while the node runs.
 pub(super) fn start(homes: Arc<Homes>) {
     let mut last_failure = None;
-    homes.tasks.clone().every("home-checks", INTERVAL, async move || {
-        if homes.is_loaded.load(Ordering::Acquire) && homes.knows_homes() {
-            // Checks that need another site fail during each cut, which has its own alert.
-            let error = homes.run_due_checks().await?.filter(|_| !homes.is_cut());
-            if let Some(error) = error {
-                last_failure = Some((Instant::now(), format!("the check of a name has failed: {error}")));
+    homes
+        .tasks
+        .clone()
+        .every("home-checks", INTERVAL, async move || {
+            if homes.is_loaded.load(Ordering::Acquire) && homes.knows_homes() {
+                // Checks that need another site fail during each cut, which has its own alert.
+                let error = homes.run_due_checks().await?.filter(|_| !homes.is_cut());
+                if let Some(error) = error {
+                    last_failure = Some((
+                        Instant::now(),
+                        format!("the check of a name has failed: {error}"),
+                    ));
+                }
             }
-        }
-        Ok(match &last_failure {
-            Some((at, error)) if at.elapsed() < FAILURE_TIME => Next::Retry(INTERVAL, error.clone()),
-            _ => Next::Interval,
-        })
-    });
+            Ok(match &last_failure {
+                Some((at, error)) if at.elapsed() < FAILURE_TIME => {
+                    Next::Retry(INTERVAL, error.clone())
+                }
+                _ => Next::Interval,
+            })
+        });
 }
 
 impl Homes {
@@ -82,10 +94,12 @@ impl Homes {
         let (start, mut pages) = (now(), HOME_CHECKS.pages(CLUSTER, CHECKS_PER_PAGE));
         let mut failure = None;
         while let Some(checks) = pages.next_names(&*self.storage).await? {
-            let own =
-                checks.iter().filter(|Check(due, address)| *due <= start && self.holds_address(address));
-            let mut results =
-                stream::iter(own).map(|check| self.run_check(check)).buffer_unordered(CHECKS_AT_ONCE);
+            let own = checks
+                .iter()
+                .filter(|Check(due, address)| *due <= start && self.holds_address(address));
+            let mut results = stream::iter(own)
+                .map(|check| self.run_check(check))
+                .buffer_unordered(CHECKS_AT_ONCE);
             while let Some(result) = results.next().await {
                 failure = result.err().or(failure);
                 report_progress();
@@ -98,21 +112,33 @@ impl Homes {
     }
 
     /// Runs one check. After an error, the store still has a check of the name.
-    async fn run_check(self: &Arc<Self>, check @ Check(_, address): &Check) -> Result<(), HomeError> {
+    async fn run_check(
+        self: &Arc<Self>,
+        check @ Check(_, address): &Check,
+    ) -> Result<(), HomeError> {
         let checked = self.check_name(address).await;
         let next = checked.as_ref().copied().unwrap_or_else(|error| {
             tracing::debug!(jid = %self.accounts.redacted(address), %error, "the check of a name will be repeated");
             Some(Timestamp(now().0 + RETRY))
         });
         let done = HOME_CHECKS.remove(CLUSTER, check);
-        let writes = [done].into_iter().chain(next.map(|next| stored::check(address, next))).collect();
+        let writes = [done]
+            .into_iter()
+            .chain(next.map(|next| stored::check(address, next)))
+            .collect();
         self.write_unfenced(writes).await?;
         checked.map(drop)
     }
 
     /// Returns the time of the next check, unless a decision has written one.
-    async fn check_name(self: &Arc<Self>, address: &BareJid) -> Result<Option<Timestamp>, HomeError> {
-        let (found, me) = (self.decide(address, |_| None).await?, self.options.sites.me());
+    async fn check_name(
+        self: &Arc<Self>,
+        address: &BareJid,
+    ) -> Result<Option<Timestamp>, HomeError> {
+        let (found, me) = (
+            self.decide(address, |_| None).await?,
+            self.options.sites.me(),
+        );
         if self.has_move_work(address, &found).await? {
             self.wake_move(address);
             return Ok(Some(Timestamp(now().0 + RETRY)));
@@ -124,8 +150,14 @@ impl Homes {
             self.remove_lost(address).await?;
             return Ok(Some(Timestamp(now().0 + RETRY)));
         }
-        let usage = self.usage_with_maintenance(address, found.is_room()).await?;
-        let entry = |record| HomeEntry { address: address.clone(), is_room: found.is_room(), record };
+        let usage = self
+            .usage_with_maintenance(address, found.is_room())
+            .await?;
+        let entry = |record| HomeEntry {
+            address: address.clone(),
+            is_room: found.is_room(),
+            record,
+        };
         match decisions::upkeep(&found, usage, me, self.is_cut(), now()) {
             Upkeep::Done => {}
             Upkeep::Wait(until) => return Ok(Some(until)),
@@ -172,14 +204,24 @@ impl Homes {
             return Ok(Usage::Stored);
         }
         let is_needed = if is_room {
-            let is_running = self.kinds.of::<Room>().is_running(self.router.slot_of(address).1, address);
+            let is_running = self
+                .kinds
+                .of::<Room>()
+                .is_running(self.router.slot_of(address).1, address);
             is_running || !self.holds_address(address)
         } else {
             let reservation = RESERVATIONS.get(address.domain().as_str(), address.as_str());
-            reservation.read(&*self.storage).await?.is_some_and(|it| it.expires > now())
+            reservation
+                .read(&*self.storage)
+                .await?
+                .is_some_and(|it| it.expires > now())
                 || accounts::is_being_removed(&self.accounts.service(), address).await?
         };
-        Ok(if is_needed { Usage::Temporary } else { Usage::Unused })
+        Ok(if is_needed {
+            Usage::Temporary
+        } else {
+            Usage::Unused
+        })
     }
 
     /// Releases a name that was unused after `seen` was read.
@@ -193,7 +235,8 @@ impl Homes {
         removed: HomeRecord,
     ) -> Result<(), HomeError> {
         if !seen.is_room() {
-            let locked = accounts::with_lock(&self.accounts.service(), address.as_str(), async |_| ()).await;
+            let locked =
+                accounts::with_lock(&self.accounts.service(), address.as_str(), async |_| ()).await;
             locked.map_err(|error| HomeError::Busy(error.to_string()))?;
         }
 
@@ -228,35 +271,58 @@ impl Homes {
     /// Frees the name of a purged account at once, if all sites can be reached. Otherwise a check does it later.
     ///
     /// The caller must not hold the lock of the account.
-    pub(crate) async fn release_account(self: &Arc<Self>, address: &BareJid) -> Result<(), HomeError> {
+    pub(crate) async fn release_account(
+        self: &Arc<Self>,
+        address: &BareJid,
+    ) -> Result<(), HomeError> {
         let (found, me) = (self.read_home(address).await?, self.options.sites.me());
-        let own = found.record().filter(|record| (record.home, record.state) == (me, HomeState::Active));
-        let Some(removed) = own.map(|record| record.with_state(HomeState::Removed)) else { return Ok(()) };
+        let own = found
+            .record()
+            .filter(|record| (record.home, record.state) == (me, HomeState::Active));
+        let Some(removed) = own.map(|record| record.with_state(HomeState::Removed)) else {
+            return Ok(());
+        };
         if self.is_cut() || self.usage_with_maintenance(address, false).await? != Usage::Unused {
             return Ok(());
         }
         self.release_unused(address, &found, removed).await?;
         match self.read_home(address).await?.record() == Some(removed) {
             true => {
-                self.confirm_record(&HomeEntry { address: address.clone(), is_room: false, record: removed })
-                    .await
+                self.confirm_record(&HomeEntry {
+                    address: address.clone(),
+                    is_room: false,
+                    record: removed,
+                })
+                .await
             }
             false => Ok(()),
         }
     }
 
     async fn forget_record(self: &Arc<Self>, removed: HomeEntry) -> Result<(), HomeError> {
-        let (address, found) = (removed.address.clone(), self.read_home(&removed.address).await?);
+        let (address, found) = (
+            removed.address.clone(),
+            self.read_home(&removed.address).await?,
+        );
         if found.record() > Some(removed.record) || removed.record.state != HomeState::Removed {
             return Ok(());
         }
         if found.decision.moving.is_some() {
-            return Err(HomeError::busy("The old home has not removed its data yet."));
+            return Err(HomeError::busy(
+                "The old home has not removed its data yet.",
+            ));
         }
         // The decision goes first. Without the index, it would be published again.
         self.remove_decision(&address, &found).await?;
         let writes = found.listed.iter().map(HomeEntry::removal).collect();
-        self.write_changes(HomeChanges { forgotten: vec![removed], ..HomeChanges::default() }, writes).await
+        self.write_changes(
+            HomeChanges {
+                forgotten: vec![removed],
+                ..HomeChanges::default()
+            },
+            writes,
+        )
+        .await
     }
 
     /// Removes a decision, unless it has changed since `seen`. A mark delays other changes meanwhile.
@@ -264,14 +330,24 @@ impl Homes {
         if seen.decision == Decision::default() {
             return Ok(());
         }
-        let (removing_until, nonce) =
-            (Timestamp(now().0 + REMOVAL_TIME_MAX), muster_cluster::simulation::random());
-        let mark = Decision { removing_until, nonce, ..Decision::default() };
+        let (removing_until, nonce) = (
+            Timestamp(now().0 + REMOVAL_TIME_MAX),
+            muster_cluster::simulation::random(),
+        );
+        let mark = Decision {
+            removing_until,
+            nonce,
+            ..Decision::default()
+        };
         self.write_unfenced(vec![seen.swap(address, &mark)]).await?;
         if self.read_home(address).await?.decision != mark {
-            return Err(HomeError::busy("Another change of this name is in progress."));
+            return Err(HomeError::busy(
+                "Another change of this name is in progress.",
+            ));
         }
-        Ok(self.write_unfenced(vec![HOME.require(address, &mark), HOME.clear(address)]).await?)
+        Ok(self
+            .write_unfenced(vec![HOME.require(address, &mark), HOME.clear(address)])
+            .await?)
     }
 }
 
@@ -288,11 +364,25 @@ mod tests {
     fn a_paused_creation_cannot_write_after_the_release_of_its_name() {
         actix_rt::System::new().block_on(async {
             let local = crate::testing::node().await;
-            let sites = vec![Site { name: "verona".into(), ..Site::default() }];
-            local.options.sites.set_table(SiteTable { me: SiteId::PRIMARY, version: 1, sites });
+            let sites = vec![Site {
+                name: "verona".into(),
+                ..Site::default()
+            }];
+            local.options.sites.set_table(SiteTable {
+                me: SiteId::PRIMARY,
+                version: 1,
+                sites,
+            });
             let nurse = BareJid::new("nurse@capulet.lit").unwrap();
-            let record = HomeRecord { version: 2, home: SiteId::PRIMARY, state: HomeState::Active };
-            let claim = Decision { record: Some(record), ..Decision::default() };
+            let record = HomeRecord {
+                version: 2,
+                home: SiteId::PRIMARY,
+                state: HomeState::Active,
+            };
+            let claim = Decision {
+                record: Some(record),
+                ..Decision::default()
+            };
             let expired = (Timestamp(0), ClusterTime::from_millis(0), 1);
             let writes = vec![LOCK.put(&nurse, &expired), HOME.put(&nurse, &claim)];
             local.homes.write_unfenced(writes).await.unwrap();
@@ -301,7 +391,10 @@ mod tests {
 
             assert_eq!(local.homes.record_in_use(&nurse), None);
             let late = vec![LOCK.require(&nurse, &expired), LOCK.clear(&nurse)];
-            assert_eq!(local.homes.write_unfenced(late).await, Err(StoreError::Stale));
+            assert_eq!(
+                local.homes.write_unfenced(late).await,
+                Err(StoreError::Stale)
+            );
         });
     }
 }

@@ -23,28 +23,49 @@ impl InboxTask {
 
         let membership = &self.local.membership;
         if attempts.is_in_doubt(entry.cursor, |node| membership.is_dead(node)) {
-            let text = "The server of this room has failed. Your message may not have reached everybody.";
-            return Ok(Some(Condition::InternalServerError.text(text).of_type(ErrorType::Wait)));
+            let text =
+                "The server of this room has failed. Your message may not have reached everybody.";
+            return Ok(Some(
+                Condition::InternalServerError
+                    .text(text)
+                    .of_type(ErrorType::Wait),
+            ));
         }
         if attempts.covers(entry.cursor) {
             return Ok(None);
         }
 
         let table = membership.table();
-        let up = table.view().members.iter().filter(|member| member.state == State::Up);
+        let up = table
+            .view()
+            .members
+            .iter()
+            .filter(|member| member.state == State::Up);
         let nodes = up.map(|member| member.incarnation).collect();
         let writes = {
             let inbox = self.handle.inbox.lock();
             let last = inbox.end_of_attempt(entry.cursor);
-            attempts.add(Attempt { last, nodes }, inbox.cursors(), simulation::random())
+            attempts.add(
+                Attempt { last, nodes },
+                inbox.cursors(),
+                simulation::random(),
+            )
         };
         self.write_all(writes).await?;
         Ok(None)
     }
 
     fn is_message_to_room(&self, content: &Content) -> bool {
-        let Content::Stanza(stanza) = content else { return false };
+        let Content::Stanza(stanza) = content else {
+            return false;
+        };
         matches!(stanza.kind, Kind::Message(kind) if kind != MessageType::Error)
-            && stanza.to.iter().any(|to| self.local.options.load().conference(to.domain().as_str()).is_some())
+            && stanza.to.iter().any(|to| {
+                self.local
+                    .options
+                    .load()
+                    .conference(to.domain().as_str())
+                    .is_some()
+            })
     }
 }

@@ -25,7 +25,11 @@ pub(super) fn batch(frame: &[u8]) -> io::Result<(Batch, Vec<&[u8]>)> {
 pub(super) fn entry(entry: &[u8]) -> Option<(Timestamp, Content, usize)> {
     let (header, text) = Header::split(entry)?;
     let tree_bytes = json::check(text, TREE_BYTES_MAX).ok()?;
-    Some((header.at, Content::decode(text)?, entry.len().max(tree_bytes / EXPANSION_MAX)))
+    Some((
+        header.at,
+        Content::decode(text)?,
+        entry.len().max(tree_bytes / EXPANSION_MAX),
+    ))
 }
 
 #[cfg(test)]
@@ -34,7 +38,9 @@ mod tests {
 
     fn notice(objects: usize) -> Vec<u8> {
         let body = r#"{"":0},"#.repeat(objects);
-        Header::default().encode(&format!(r#"{{"notice":{{"name":"a","notice":[{body}0]}}}}"#))
+        Header::default().encode(&format!(
+            r#"{{"notice":{{"name":"a","notice":[{body}0]}}}}"#
+        ))
     }
 
     #[test]
@@ -48,10 +54,16 @@ mod tests {
         let fanout = Header::default().encode(
             r#"{"fanout":{"stanza":{"name":"message","from":"a@b/c","children":"<a><a b='c'/></a>"},"to":["a@b","c@d/e"]}}"#,
         );
-        let samples = [Batch::default().encode(&[(1, fanout.clone())]), notice(3), fanout];
+        let samples = [
+            Batch::default().encode(&[(1, fanout.clone())]),
+            notice(3),
+            fanout,
+        ];
         muster_mutation::fuzz(&samples, TREE_BYTES_MAX, |index, bytes| {
             let read = |bytes| {
-                entry(bytes).map(|(_, content, _)| content.stanza().map(|it| it.to_element())).is_some()
+                entry(bytes)
+                    .map(|(_, content, _)| content.stanza().map(|it| it.to_element()))
+                    .is_some()
             };
             if index == 0 {
                 batch(bytes).is_ok_and(|(_, all)| all.into_iter().all(read))

@@ -88,8 +88,12 @@ impl InboxHandle {
     /// All entries of this producer with lower numbers are safe.
     fn watermark(&self, producer: u64) -> u64 {
         let inbox = self.inbox.lock();
-        let mut safe = inbox.unstored().into_iter().chain(inbox.cursors().iter().copied());
-        safe.find(|cursor| cursor.producer == producer).map_or(0, |cursor| cursor.number)
+        let mut safe = inbox
+            .unstored()
+            .into_iter()
+            .chain(inbox.cursors().iter().copied());
+        safe.find(|cursor| cursor.producer == producer)
+            .map_or(0, |cursor| cursor.number)
     }
 
     /// The completion of the entry of that number.
@@ -132,7 +136,11 @@ impl Request for CloseInbox {
     type Response = ();
 
     fn on_arrival(&self, local: &Arc<LocalSite>) {
-        local.inboxes.lock().remove(&(self.0, self.1)).inspect(|inbox| inbox.close());
+        local
+            .inboxes
+            .lock()
+            .remove(&(self.0, self.1))
+            .inspect(|inbox| inbox.close());
     }
 
     async fn answer(self, _: Arc<LocalSite>, _: SiteId) -> Result<(), String> {
@@ -161,9 +169,20 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
         return;
     }
     let (site, handle) = (connection.peer, Arc::new(InboxHandle::default()));
-    local.inboxes.lock().insert((site, partition), handle.clone()).inspect(|older| older.close());
+    local
+        .inboxes
+        .lock()
+        .insert((site, partition), handle.clone())
+        .inspect(|older| older.close());
     let (began, incarnation) = (Instant::now(), local.membership.me());
-    let task = InboxTask { local: local.clone(), site, partition, handle, began, incarnation };
+    let task = InboxTask {
+        local: local.clone(),
+        site,
+        partition,
+        handle,
+        began,
+        incarnation,
+    };
     let guard = local.lifecycle.connection_guard();
     actix_rt::spawn(async move {
         if let Err(error) = task.run(connection).await {
@@ -171,7 +190,10 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
             tracing::debug!(site, partition = partition.0, %error, "the connection of an inbox has ended");
         }
         task.store_last_cursors().await;
-        task.local.inboxes.lock().retain(|_, other| !Arc::ptr_eq(other, &task.handle));
+        task.local
+            .inboxes
+            .lock()
+            .retain(|_, other| !Arc::ptr_eq(other, &task.handle));
         drop(guard);
     });
 }
@@ -180,7 +202,9 @@ fn can_run_inbox(local: &LocalSite) -> bool {
     let table = local.membership.table();
     let has_owners = table.owner(Role::Sessions, Slot(0)).is_some();
     // A joining member can lack a link for any time, so a new inbox does not wait for it.
-    let is_active = table.member_of(local.membership.me()).is_some_and(Member::is_active);
+    let is_active = table
+        .member_of(local.membership.me())
+        .is_some_and(Member::is_active);
 
     has_owners && is_active && local.homes.knows_homes() && !local.cluster.is_fenced()
 }
@@ -192,7 +216,11 @@ fn is_draining(local: &LocalSite) -> bool {
 /// Lets the idle inboxes of a draining node notice the drain.
 pub(crate) fn wake_if_draining(local: &LocalSite) {
     if is_draining(local) {
-        local.inboxes.lock().values().for_each(|inbox| inbox.routable.notify_one());
+        local
+            .inboxes
+            .lock()
+            .values()
+            .for_each(|inbox| inbox.routable.notify_one());
     }
 }
 
@@ -205,11 +233,18 @@ impl InboxTask {
         if closed.iter().any(Result::is_err) {
             return Err(io::Error::other("a slow node may still run this inbox"));
         }
-        let stored = Inbox::select(self.site, self.partition).read(&*self.local.storage).await;
+        let stored = Inbox::select(self.site, self.partition)
+            .read(&*self.local.storage)
+            .await;
         let inbox = stored.map_err(io::Error::other)?;
         let attempts = Attempts::select(inbox::owner(self.site, self.partition));
-        let attempts = attempts.read(&*self.local.storage).await.map_err(io::Error::other)?;
-        let first = Confirmation { cursors: inbox.cursors().to_vec() };
+        let attempts = attempts
+            .read(&*self.local.storage)
+            .await
+            .map_err(io::Error::other)?;
+        let first = Confirmation {
+            cursors: inbox.cursors().to_vec(),
+        };
         *self.handle.inbox.lock() = inbox;
         let (reader, mut writer) = tokio::io::split(connection.stream);
         write_json(&mut writer, &first).await?;
@@ -230,12 +265,16 @@ impl InboxTask {
         if writes.is_empty() {
             return Ok(());
         }
-        self.local.storage.write(Batch::unfenced(writes)).await.map_err(io::Error::other)
+        self.local
+            .storage
+            .write(Batch::unfenced(writes))
+            .await
+            .map_err(io::Error::other)
     }
 
     fn check_open(&self) -> io::Result<()> {
-        let is_replaced =
-            self.handle.is_closed.load(Ordering::Acquire) || self.incarnation != self.local.membership.me();
+        let is_replaced = self.handle.is_closed.load(Ordering::Acquire)
+            || self.incarnation != self.local.membership.me();
         match is_replaced || !can_run_inbox(&self.local) {
             true => Err(io::Error::other(
                 "a newer connection exists, an entry was lost, or this node cannot route",
@@ -265,12 +304,21 @@ impl InboxTask {
                 if decoded.is_none() {
                     self.set_aside(number, entry).await?;
                 }
-                let (written_at, content, bytes) =
-                    decoded.unwrap_or((batch.now, Content::Empty, bytes.max(size_of::<Received>())));
-                let age =
-                    late.saturating_add(Duration::from_millis(batch.now.0.saturating_sub(written_at.0)));
-                let (cursor, may_be_repeated) =
-                    (Cursor { producer: batch.producer, number }, number <= batch.repeated_until);
+                let (written_at, content, bytes) = decoded.unwrap_or((
+                    batch.now,
+                    Content::Empty,
+                    bytes.max(size_of::<Received>()),
+                ));
+                let age = late.saturating_add(Duration::from_millis(
+                    batch.now.0.saturating_sub(written_at.0),
+                ));
+                let (cursor, may_be_repeated) = (
+                    Cursor {
+                        producer: batch.producer,
+                        number,
+                    },
+                    number <= batch.repeated_until,
+                );
                 self.handle.inbox.lock().receive(Received {
                     cursor,
                     content,
@@ -293,16 +341,32 @@ impl InboxTask {
     }
 
     async fn set_aside(&self, number: u64, entry: &[u8]) -> io::Result<()> {
-        self.write(entry::set_aside(&inbox::owner(self.site, self.partition), number, entry)).await?;
+        self.write(entry::set_aside(
+            &inbox::owner(self.site, self.partition),
+            number,
+            entry,
+        ))
+        .await?;
         let (site, partition) = (self.local.logs.site_label(self.site), self.partition.0);
-        tracing::error!(site, partition, number, "an entry of another site is unusable and was set aside");
-        self.local.logs.count_entries(log_metrics::muster_site_entries_unreadable_total, self.site, 1);
+        tracing::error!(
+            site,
+            partition,
+            number,
+            "an entry of another site is unusable and was set aside"
+        );
+        self.local.logs.count_entries(
+            log_metrics::muster_site_entries_unreadable_total,
+            self.site,
+            1,
+        );
         Ok(())
     }
 
     async fn store_cursor(&self, cursor: Cursor) -> io::Result<()> {
         let owner = inbox::owner(self.site, self.partition);
-        inbox::store_cursor(&*self.local.storage, &owner, cursor).await.map_err(io::Error::other)?;
+        inbox::store_cursor(&*self.local.storage, &owner, cursor)
+            .await
+            .map_err(io::Error::other)?;
         self.handle.inbox.lock().stored(cursor);
         Ok(())
     }
@@ -337,7 +401,8 @@ impl InboxTask {
                 if inbox.open_time(self.began.elapsed()) > OPEN_TIME_MAX
                     && !self.local.store_outage.is_recent()
                 {
-                    let (site, partition) = (self.local.logs.site_label(self.site), self.partition.0);
+                    let (site, partition) =
+                        (self.local.logs.site_label(self.site), self.partition.0);
                     tracing::warn!(
                         site,
                         partition,
@@ -353,7 +418,12 @@ impl InboxTask {
             let mut confirmation = Confirmation::default();
             if let Some(cursor) = next {
                 let mut written = std::pin::pin!(self.store_cursor(cursor));
-                while timeout(HEARTBEAT_INTERVAL, &mut written).await.ok().transpose()?.is_none() {
+                while timeout(HEARTBEAT_INTERVAL, &mut written)
+                    .await
+                    .ok()
+                    .transpose()?
+                    .is_none()
+                {
                     write_json(&mut writer, &confirmation).await?;
                 }
                 self.handle.routable.notify_one();
@@ -392,7 +462,9 @@ impl InboxTask {
                 sleep(PAUSE_INTERVAL).await;
                 if !self.local.storage.is_reachable() {
                     // Only a request shows that the store is back.
-                    let _ = Inbox::select(self.site, self.partition).read(&*self.local.storage).await;
+                    let _ = Inbox::select(self.site, self.partition)
+                        .read(&*self.local.storage)
+                        .await;
                 }
                 continue;
             }
@@ -404,14 +476,19 @@ impl InboxTask {
                 let _ = timeout(OVERTAKE_AFTER / 2, self.handle.routable.notified()).await;
                 continue;
             };
-            let age = entry.age.saturating_add(self.began.elapsed().saturating_sub(entry.at));
+            let age = entry
+                .age
+                .saturating_add(self.began.elapsed().saturating_sub(entry.at));
             if age >= BACKLOG_AGE_MIN {
                 let weight = 1 + entry.bytes / PACED_ENTRY_BYTES;
                 let copies = weight * COPIES_PER_ENTRY + entry.content.receivers().len();
                 paced = (paced.0 + weight, paced.1 + copies);
                 if paced.0 >= PACED_ENTRIES
-                    && let Some(admitted) =
-                        self.local.overload.pacer.pace(std::mem::take(&mut paced).1 / COPIES_PER_UNIT)
+                    && let Some(admitted) = self
+                        .local
+                        .overload
+                        .pacer
+                        .pace(std::mem::take(&mut paced).1 / COPIES_PER_UNIT)
                 {
                     admitted.await;
                 }
@@ -458,8 +535,13 @@ impl InboxTask {
             let receiver = receiver.to_bare();
             if !receipts.contains_key(receiver.as_str()) {
                 let queries = receipts::queries(receiver.as_str(), self.site, self.partition);
-                let replies = try_join_all(queries.map(|query| query.read(&*self.local.storage))).await;
-                let cursors = replies.map_err(io::Error::other)?.into_iter().flatten().collect();
+                let replies =
+                    try_join_all(queries.map(|query| query.read(&*self.local.storage))).await;
+                let cursors = replies
+                    .map_err(io::Error::other)?
+                    .into_iter()
+                    .flatten()
+                    .collect();
                 receipts.insert(receiver.as_str().to_owned(), cursors);
             }
         }
@@ -468,10 +550,13 @@ impl InboxTask {
         let cursor = entry.cursor;
         let has_stored = |to: &Jid| stored(to).any(|last| last.covers(cursor));
         match &mut entry.content {
-            Content::Fanout { stanza, to } if stanza.kind == Kind::Message(MessageType::Groupchat) => {
+            Content::Fanout { stanza, to }
+                if stanza.kind == Kind::Message(MessageType::Groupchat) =>
+            {
                 // Each client gets its copy in a step of its own. The id of this very entry proves only the first of these steps.
                 let mut accounts = BTreeSet::new();
-                let has_later = |to: &Jid| stored(to).any(|last| last.covers(cursor) && *last != cursor);
+                let has_later =
+                    |to: &Jid| stored(to).any(|last| last.covers(cursor) && *last != cursor);
                 to.retain(|to| !(has_later(to) || has_stored(to) && accounts.insert(to.to_bare())));
             }
             Content::Fanout { to, .. } => to.retain(|to| !has_stored(to)),
@@ -481,28 +566,61 @@ impl InboxTask {
         Ok(())
     }
 
-    async fn route(&self, entry: Received, age: Duration, refusal: Option<StanzaError>) -> io::Result<()> {
-        let (local, Received { cursor, mut content, is_replay, .. }) = (&self.local, entry);
+    async fn route(
+        &self,
+        entry: Received,
+        age: Duration,
+        refusal: Option<StanzaError>,
+    ) -> io::Result<()> {
+        let (
+            local,
+            Received {
+                cursor,
+                mut content,
+                is_replay,
+                ..
+            },
+        ) = (&self.local, entry);
         if is_replay {
             content.restrict_to_replay(&local.options.load());
             HeldEntries::mark_replay(&mut content);
         }
-        let written_at =
-            Timestamp(now().0.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
+        let written_at = Timestamp(
+            now()
+                .0
+                .saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+        );
         let is_backlog = age >= BACKLOG_AGE_MIN;
         if is_backlog {
             content.stamp(written_at, &local.options.load());
         }
         // A delivery tracker compares the lower half of the number, which wraps around.
-        let source = KeySource::SiteLog { producer: cursor.producer, site: self.site.0.into() };
-        let key =
-            IdempotencyKey::new(source, cursor.number as u32, self.handle.watermark(cursor.producer) as u32);
+        let source = KeySource::SiteLog {
+            producer: cursor.producer,
+            site: self.site.0.into(),
+        };
+        let key = IdempotencyKey::new(
+            source,
+            cursor.number as u32,
+            self.handle.watermark(cursor.producer) as u32,
+        );
         let key = Some(key).filter(|_| !sabotage::is_on(sabotage::SITE_DEDUP_OFF));
         let mut delivery = DeliveryContext::new(self.handle.completion(cursor.number), key);
-        let arrival =
-            Arrival { site: self.site, partition: self.partition, cursor, written_at, is_backlog, is_replay };
+        let arrival = Arrival {
+            site: self.site,
+            partition: self.partition,
+            cursor,
+            written_at,
+            is_backlog,
+            is_replay,
+        };
         delivery.arrival = Some(Box::new(arrival));
-        if !local.homes.admit_content(self.site, &content, &delivery).await.map_err(io::Error::other)? {
+        if !local
+            .homes
+            .admit_content(self.site, &content, &delivery)
+            .await
+            .map_err(io::Error::other)?
+        {
             content = Content::Empty;
         }
         if let Some((stanza, error)) = content.stanza().zip(refusal) {
@@ -511,7 +629,8 @@ impl InboxTask {
         }
         match content {
             Content::Stanza(stanza)
-                if age >= REQUEST_AGE_MAX && entry::is_urgent_request(&stanza, &local.options.load()) =>
+                if age >= REQUEST_AGE_MAX
+                    && entry::is_urgent_request(&stanza, &local.options.load()) =>
             {
                 let error = Refusal::Expired.error(local.options.sites.me(), &local.options);
                 local.router.route_error(&stanza, error, &delivery);
@@ -521,7 +640,8 @@ impl InboxTask {
             Content::Fanout { stanza, to } => local.router.fanout(stanza, to, delivery),
             Content::Order { to, order } => local.router.order(&to, order, delivery),
             Content::Notice { name, notice } => {
-                self.handle_notice(cursor.number, name, notice, &delivery).await?;
+                self.handle_notice(cursor.number, name, notice, &delivery)
+                    .await?;
                 delivery.completion.settle();
             }
             Content::Empty => delivery.completion.settle(),
@@ -543,7 +663,10 @@ mod tests {
         handle.completion(1).settle();
         let completion = handle.completion(2);
         drop(completion.clone());
-        assert!(!handle.is_closed.load(Ordering::Acquire), "a part of the entry is still in progress");
+        assert!(
+            !handle.is_closed.load(Ordering::Acquire),
+            "a part of the entry is still in progress"
+        );
         completion.settle();
         assert!(handle.is_closed.load(Ordering::Acquire));
     }
@@ -556,21 +679,32 @@ mod tests {
             let cursor = |producer, number| Cursor { producer, number };
 
             for written in [cursor(1, 5), cursor(2, 9), cursor(1, 3), cursor(2, 8)] {
-                inbox::store_cursor(&*local.storage, &owner, written).await.unwrap();
+                inbox::store_cursor(&*local.storage, &owner, written)
+                    .await
+                    .unwrap();
             }
 
-            let stored = Inbox::select(SiteId(1), Partition(0)).read(&*local.storage).await.unwrap();
+            let stored = Inbox::select(SiteId(1), Partition(0))
+                .read(&*local.storage)
+                .await
+                .unwrap();
             assert_eq!(stored.cursors(), [cursor(1, 5), cursor(2, 9)]);
         });
     }
 
     #[test]
     fn an_inbox_does_not_begin_while_an_active_member_is_silent() {
-        for (state, begins) in [(State::Up, false), (State::Joining, true), (State::Down, true)] {
+        for (state, begins) in [
+            (State::Up, false),
+            (State::Joining, true),
+            (State::Down, true),
+        ] {
             actix_rt::System::new().block_on(async {
                 let local = crate::testing::site().await;
                 let members = [("me", 7, State::Up), ("silent", 8, state)];
-                local.membership.set_table(Arc::new(muster_actors::testing::table(2, &members)));
+                local
+                    .membership
+                    .set_table(Arc::new(muster_actors::testing::table(2, &members)));
                 let task = InboxTask {
                     local,
                     site: SiteId(1),
@@ -583,7 +717,12 @@ mod tests {
 
                 // A closed inbox ends after its first frame.
                 task.handle.close();
-                _ = task.run(SiteConnection { peer: task.site, stream: Box::new(stream) }).await;
+                _ = task
+                    .run(SiteConnection {
+                        peer: task.site,
+                        stream: Box::new(stream),
+                    })
+                    .await;
 
                 assert_eq!(outbox.read_u8().await.is_ok(), begins, "{state:?}");
             });

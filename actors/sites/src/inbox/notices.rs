@@ -43,7 +43,10 @@ impl NoticeError {
     fn is_rejection(&self) -> bool {
         matches!(
             self,
-            Self::Panic | Self::Home(HomeError::Store(StoreError::Failed(_) | StoreError::Damaged(_)))
+            Self::Panic
+                | Self::Home(HomeError::Store(
+                    StoreError::Failed(_) | StoreError::Damaged(_)
+                ))
         )
     }
 }
@@ -76,14 +79,26 @@ impl InboxTask {
         notice: Value,
         delivery: &DeliveryContext,
     ) -> io::Result<()> {
-        let handler = NOTICES.iter().find(|(known, _)| *known == name).map(|(_, handler)| handler);
+        let handler = NOTICES
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, handler)| handler);
         if let Some(handler) = handler
             && self.apply_notice(handler, &name, &notice).await?
         {
             return Ok(());
         }
         // A store that rejects all writes also rejects this one. Then the next connection repeats the notice.
-        self.set_aside(number, Content::Notice { name, notice: notice.clone() }.encode().as_bytes()).await?;
+        self.set_aside(
+            number,
+            Content::Notice {
+                name,
+                notice: notice.clone(),
+            }
+            .encode()
+            .as_bytes(),
+        )
+        .await?;
         if let Some(handler) = handler {
             (handler.refuse)(&self.local, notice, delivery);
         }
@@ -91,7 +106,12 @@ impl InboxTask {
     }
 
     /// Repeats a notice until it succeeds. Returns `false` if this version cannot read it, or if it is always rejected.
-    async fn apply_notice(&self, handler: &NoticeHandler, name: &str, notice: &Value) -> io::Result<bool> {
+    async fn apply_notice(
+        &self,
+        handler: &NoticeHandler,
+        name: &str,
+        notice: &Value,
+    ) -> io::Result<bool> {
         let mut failures = Failures::default();
         let site = self.local.logs.site_label(self.site);
         let outage = muster_metrics::Outage::of("site notices", &site);
@@ -107,7 +127,11 @@ impl InboxTask {
             let error = match attempt {
                 Ok(is_readable) => {
                     if let Some(seconds) = outage.ends() {
-                        tracing::info!(site, seconds, "changes from another site are applied again");
+                        tracing::info!(
+                            site,
+                            seconds,
+                            "changes from another site are applied again"
+                        );
                     }
                     return Ok(is_readable);
                 }
@@ -117,7 +141,9 @@ impl InboxTask {
                 tracing::warn!(site, name, %error, "a change from another site cannot be applied; later messages wait for it");
             }
             let is_node_healthy = !self.must_pause() && !self.local.store_outage.is_recent();
-            let Some(pause) = failures.count(&error, is_node_healthy) else { return Ok(false) };
+            let Some(pause) = failures.count(&error, is_node_healthy) else {
+                return Ok(false);
+            };
             sleep(pause).await;
             self.check_open()?;
         }
@@ -130,11 +156,19 @@ impl InboxTask {
         notice: &Value,
         fence: Write,
     ) -> Result<bool, NoticeError> {
-        let work =
-            (handler.apply)(self.local.clone(), self.site, self.partition, fence.clone(), notice.clone());
+        let work = (handler.apply)(
+            self.local.clone(),
+            self.site,
+            self.partition,
+            fence.clone(),
+            notice.clone(),
+        );
         let Ok(work) = work else { return Ok(false) };
 
-        let applied = AssertUnwindSafe(work).catch_unwind().await.map_err(|_| NoticeError::Panic)?;
+        let applied = AssertUnwindSafe(work)
+            .catch_unwind()
+            .await
+            .map_err(|_| NoticeError::Panic)?;
         applied.map_err(NoticeError::Home)?;
 
         *self.handle.notice_fence.lock() = Some(fence);
@@ -159,23 +193,35 @@ mod tests {
 
     #[test]
     fn only_rejections_set_a_notice_aside() {
-        let rejected = NoticeError::Home(HomeError::Store(StoreError::Failed("a constraint".into())));
-        let unavailable =
-            NoticeError::Home(HomeError::Store(StoreError::Unavailable("no connection".into())));
+        let rejected =
+            NoticeError::Home(HomeError::Store(StoreError::Failed("a constraint".into())));
+        let unavailable = NoticeError::Home(HomeError::Store(StoreError::Unavailable(
+            "no connection".into(),
+        )));
         let busy = NoticeError::Home(HomeError::Busy("a slow node".into()));
         let pauses = |failures: &mut Failures, error, is_node_healthy| -> Vec<Duration> {
-            std::iter::from_fn(|| failures.count(error, is_node_healthy)).take(100).collect()
+            std::iter::from_fn(|| failures.count(error, is_node_healthy))
+                .take(100)
+                .collect()
         };
-        let total: Duration = pauses(&mut Failures::default(), &rejected, true).into_iter().sum();
+        let total: Duration = pauses(&mut Failures::default(), &rejected, true)
+            .into_iter()
+            .sum();
         assert!((120..150).contains(&total.as_secs()), "{total:?}");
         assert_eq!(
             pauses(&mut Failures::default(), &NoticeError::Panic, true).len(),
             FAILURES_MAX as usize - 1
         );
         for (error, is_node_healthy) in [(&unavailable, true), (&busy, true), (&rejected, false)] {
-            let mut failures = Failures { all: FAILURES_MAX - 1, in_a_row: FAILURES_MAX - 1 };
+            let mut failures = Failures {
+                all: FAILURES_MAX - 1,
+                in_a_row: FAILURES_MAX - 1,
+            };
             assert_eq!(pauses(&mut failures, error, is_node_healthy).len(), 100);
-            assert_eq!(pauses(&mut failures, &rejected, true).len(), FAILURES_MAX as usize - 1);
+            assert_eq!(
+                pauses(&mut failures, &rejected, true).len(),
+                FAILURES_MAX as usize - 1
+            );
         }
     }
 }

@@ -36,14 +36,17 @@ impl GuardedStream {
     fn checked(&mut self) -> io::Result<Pin<&mut Box<dyn SiteStream>>> {
         let is_current = self.sites.table().is_some_and(|table| {
             let peer = table.get(self.peer).filter(|site| !site.is_removed);
-            peer.is_some_and(|site| site.generation <= self.generation && site.certificate <= self.serial)
-                && table.stop_reason().is_none()
+            peer.is_some_and(|site| {
+                site.generation <= self.generation && site.certificate <= self.serial
+            }) && table.stop_reason().is_none()
         });
-        match is_current || muster_actors::sabotage::is_on(muster_actors::sabotage::SITE_ANY_GENERATION) {
+        match is_current
+            || muster_actors::sabotage::is_on(muster_actors::sabotage::SITE_ANY_GENERATION)
+        {
             true => Ok(Pin::new(&mut self.stream)),
-            false => {
-                Err(io::Error::other("one of the sites was recovered, was removed or has a new certificate"))
-            }
+            false => Err(io::Error::other(
+                "one of the sites was recovered, was removed or has a new certificate",
+            )),
         }
     }
 }
@@ -59,7 +62,11 @@ impl AsyncRead for GuardedStream {
 }
 
 impl AsyncWrite for GuardedStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.checked()?.poll_write(cx, bytes)
     }
 

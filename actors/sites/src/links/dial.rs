@@ -41,7 +41,9 @@ impl Links {
         purpose: Purpose,
     ) -> Result<SiteConnection, SiteError> {
         let dialled = self.dial_any_address(site, purpose).await;
-        dialled.map(|(connection, _)| connection).map_err(|_| SiteError::Unreachable(self.site_name(site)))
+        dialled
+            .map(|(connection, _)| connection)
+            .map_err(|_| SiteError::Unreachable(self.site_name(site)))
     }
 
     /// As [`Links::dial_site`], with the chosen address or the reason of the failure.
@@ -70,8 +72,9 @@ impl Links {
         let mut failure = ConnectError::from(io::Error::other("the site has no address"));
         loop {
             let newest = addresses.next();
-            attempts
-                .extend(newest.map(|address| async move { (address, in_time(self.open(address)).await) }));
+            attempts.extend(
+                newest.map(|address| async move { (address, in_time(self.open(address)).await) }),
+            );
             let (address, opened) = match timeout(NEXT_ADDRESS_DELAY, attempts.next()).await {
                 Ok(Some(attempt)) => attempt,
                 Ok(None) => return Err(failure),
@@ -104,33 +107,56 @@ impl Links {
     async fn open(&self, address: SocketAddr) -> io::Result<SecuredStream> {
         if let Some(environment) = self.simulated.get() {
             let stream = Box::new(environment.dial(address).await?);
-            return Ok(SecuredStream { stream, certificate: PeerCertificate::Simulated });
+            return Ok(SecuredStream {
+                stream,
+                certificate: PeerCertificate::Simulated,
+            });
         }
         let tls = self.tls.load_full();
-        let tls =
-            tls.ok_or_else(|| io::Error::other("this node has not loaded the certificate of its site"))?;
+        let tls = tls.ok_or_else(|| {
+            io::Error::other("this node has not loaded the certificate of its site")
+        })?;
         tls.secure(TcpStream::connect(address).await?, true).await
     }
 
     /// The IP addresses of a site, in the order of the attempts. The order is random, so that connections spread over the nodes.
     async fn resolve_site(&self, site: SiteId) -> io::Result<Vec<SocketAddr>> {
-        let table = self.options.sites.table().filter(|table| table.stop_reason().is_none());
-        let entry = table.as_deref().and_then(|table| table.get(site)).filter(|entry| !entry.is_removed);
+        let table = self
+            .options
+            .sites
+            .table()
+            .filter(|table| table.stop_reason().is_none());
+        let entry = table
+            .as_deref()
+            .and_then(|table| table.get(site))
+            .filter(|entry| !entry.is_removed);
         let entry = entry.ok_or_else(|| io::Error::other("one of the sites no longer exists"))?;
         let replaced = self.addresses.get().and_then(|all| all.get(&entry.name));
         let names = replaced.unwrap_or(&entry.addresses);
         let found = join_all(
-            names.iter().take(ADDRESSES_MAX).map(|name| timeout(LOOKUP_TIME_MAX, lookup_host(name.clone()))),
+            names
+                .iter()
+                .take(ADDRESSES_MAX)
+                .map(|name| timeout(LOOKUP_TIME_MAX, lookup_host(name.clone()))),
         )
         .await;
-        let mut addresses: Vec<_> =
-            found.into_iter().flatten().flatten().flatten().take(ADDRESSES_MAX).collect();
+        let mut addresses: Vec<_> = found
+            .into_iter()
+            .flatten()
+            .flatten()
+            .flatten()
+            .take(ADDRESSES_MAX)
+            .collect();
         if addresses.is_empty() {
-            return Err(io::Error::other(format!("DNS has no address for {}", names.join(", "))));
+            return Err(io::Error::other(format!(
+                "DNS has no address for {}",
+                names.join(", ")
+            )));
         }
         let mut failed = self.failed_addresses.lock();
         failed.retain(|_, at| at.elapsed() < FAILURE_MEMORY);
-        addresses.sort_by_cached_key(|address| (failed.get(address).copied(), simulation::random()));
+        addresses
+            .sort_by_cached_key(|address| (failed.get(address).copied(), simulation::random()));
         Ok(addresses)
     }
 

@@ -34,7 +34,10 @@ pub async fn write_frame(writer: &mut (impl AsyncWrite + Unpin), frame: &[u8]) -
 ///
 /// # Errors
 /// The connection has failed or ended, or the frame is longer than `bytes_max`.
-pub async fn read_frame(reader: &mut (impl AsyncRead + Unpin), bytes_max: usize) -> io::Result<Vec<u8>> {
+pub async fn read_frame(
+    reader: &mut (impl AsyncRead + Unpin),
+    bytes_max: usize,
+) -> io::Result<Vec<u8>> {
     let length = reader.read_u32().await? as usize;
     if length > bytes_max {
         let text = format!("a frame has {length} bytes, and the limit is {bytes_max}");
@@ -42,14 +45,21 @@ pub async fn read_frame(reader: &mut (impl AsyncRead + Unpin), bytes_max: usize)
     }
     let mut frame = Vec::with_capacity(length.min(RESERVED_BYTES_MAX));
     reader.take(length as u64).read_to_end(&mut frame).await?;
-    if frame.len() == length { Ok(frame) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    if frame.len() == length {
+        Ok(frame)
+    } else {
+        Err(io::ErrorKind::UnexpectedEof.into())
+    }
 }
 
 /// Writes a value as a frame of JSON.
 ///
 /// # Errors
 /// As [`write_frame`].
-pub async fn write_json(writer: &mut (impl AsyncWrite + Unpin), value: &impl Serialize) -> io::Result<()> {
+pub async fn write_json(
+    writer: &mut (impl AsyncWrite + Unpin),
+    value: &impl Serialize,
+) -> io::Result<()> {
     write_frame(writer, &serde_json::to_vec(value)?).await
 }
 

@@ -51,7 +51,11 @@ pub(crate) struct HandshakeLimits {
 impl Default for HandshakeLimits {
     fn default() -> Self {
         let limits = || KeyedSemaphore::new(HANDSHAKES_MAX, HANDSHAKES_PER_NETWORK_MAX);
-        Self { known_networks: Mutex::default(), known: limits(), unknown: limits() }
+        Self {
+            known_networks: Mutex::default(),
+            known: limits(),
+            unknown: limits(),
+        }
     }
 }
 
@@ -76,7 +80,10 @@ impl HandshakeLimits {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Opening {
     /// A site opens a connection. The purpose is a [`Purpose`], perhaps of a newer version.
-    Link { greeting: Box<Greeting>, purpose: Value },
+    Link {
+        greeting: Box<Greeting>,
+        purpose: Value,
+    },
     /// A cluster presents a token. It gets one frame with a result.
     Join(Value),
 }
@@ -100,7 +107,10 @@ pub(crate) enum ConnectError {
 
 /// The versions and capabilities of this node.
 pub fn own_version(requests: &Requests) -> SiteVersion {
-    let names = requests.site_names().into_iter().chain(NOTICES.iter().map(|(name, _)| *name));
+    let names = requests
+        .site_names()
+        .into_iter()
+        .chain(NOTICES.iter().map(|(name, _)| *name));
     SiteVersion {
         protocol: PROTOCOL,
         protocol_min: PROTOCOL_MIN,
@@ -122,8 +132,15 @@ impl Links {
     }
 
     fn greeting(&self) -> io::Result<Greeting> {
-        let table = self.options.sites.table().ok_or_else(|| io::Error::other("this cluster is no site"))?;
-        Ok(Greeting { profile: self.site_profile(), table: (*table).clone() })
+        let table = self
+            .options
+            .sites
+            .table()
+            .ok_or_else(|| io::Error::other("this cluster is no site"))?;
+        Ok(Greeting {
+            profile: self.site_profile(),
+            table: (*table).clone(),
+        })
     }
 
     /// Whether this node takes connections of other sites. Otherwise these sites use another node.
@@ -146,7 +163,11 @@ impl Links {
         certificate: &PeerCertificate,
         dialled: Option<SiteId>,
     ) -> Result<(), ConnectError> {
-        let certificate = if let PeerCertificate::Valid(valid) = certificate { Some(valid) } else { None };
+        let certificate = if let PeerCertificate::Valid(valid) = certificate {
+            Some(valid)
+        } else {
+            None
+        };
         if sabotage::is_on(sabotage::SITE_ANY_GENERATION) {
             return Ok(self
                 .merge_site_table(theirs.table.me, &theirs.table)
@@ -154,11 +175,19 @@ impl Links {
                 .map_err(io::Error::other)?);
         }
         let ours = self.greeting()?;
-        ours.table.authenticate(&theirs.table, certificate, dialled)?;
-        self.merge_site_table(theirs.table.me, &theirs.table).await.map_err(io::Error::other)?;
+        ours.table
+            .authenticate(&theirs.table, certificate, dialled)?;
+        self.merge_site_table(theirs.table.me, &theirs.table)
+            .await
+            .map_err(io::Error::other)?;
         // The peer can also be the first to know that this site is outdated.
-        theirs.table.authenticate(&self.greeting()?.table, None, None)?;
-        let (own_name, name) = (ours.table.name(ours.table.me), theirs.table.name(theirs.table.me));
+        theirs
+            .table
+            .authenticate(&self.greeting()?.table, None, None)?;
+        let (own_name, name) = (
+            ours.table.name(ours.table.me),
+            theirs.table.name(theirs.table.me),
+        );
         Ok(ours.profile.check(own_name, &theirs.profile, name)?)
     }
 
@@ -176,7 +205,10 @@ impl Links {
             },
         };
         self.record_site_version(peer, &theirs.profile.version);
-        SiteConnection { peer, stream: Box::new(stream) }
+        SiteConnection {
+            peer,
+            stream: Box::new(stream),
+        }
     }
 
     /// Exchanges the greetings as the dialling side.
@@ -190,12 +222,16 @@ impl Links {
             return Err(self.invalid_certificate(&self.site_name(site), why).into());
         }
         let purpose = serde_json::to_value(purpose).map_err(io::Error::from)?;
-        let opening = Opening::Link { greeting: Box::new(self.greeting()?), purpose };
+        let opening = Opening::Link {
+            greeting: Box::new(self.greeting()?),
+            purpose,
+        };
         in_time(write_json(&mut secured.stream, &opening)).await?;
         let Acceptance { greeting, refusal } =
             in_time(read_json(&mut secured.stream, GREETING_BYTES_MAX)).await?;
         if let Some(theirs) = &greeting {
-            self.check_greeting(theirs, &secured.certificate, Some(site)).await?;
+            self.check_greeting(theirs, &secured.certificate, Some(site))
+                .await?;
         }
         refusal.map_or(Ok(()), Err)?;
         let theirs = greeting.ok_or_else(|| io::Error::other("the answer has no greeting"))?;
@@ -203,20 +239,32 @@ impl Links {
     }
 
     /// Exchanges the greetings as the accepting side, and passes the connection on.
-    async fn answer_greeting(self: &Arc<Self>, mut secured: SecuredStream, from: &str) -> io::Result<()> {
+    async fn answer_greeting(
+        self: &Arc<Self>,
+        mut secured: SecuredStream,
+        from: &str,
+    ) -> io::Result<()> {
         if let PeerCertificate::Invalid(why) = secured.certificate {
-            return self.answer_anonymous(secured, self.invalid_certificate(from, why)).await;
+            return self
+                .answer_anonymous(secured, self.invalid_certificate(from, why))
+                .await;
         }
-        let Opening::Link { greeting: theirs, purpose } =
-            in_time(read_json(&mut secured.stream, GREETING_BYTES_MAX)).await?
+        let Opening::Link {
+            greeting: theirs,
+            purpose,
+        } = in_time(read_json(&mut secured.stream, GREETING_BYTES_MAX)).await?
         else {
             return Err(io::Error::other("a site has sent a token"));
         };
-        let purpose = match self.check_greeting(&theirs, &secured.certificate, None).await {
+        let purpose = match self
+            .check_greeting(&theirs, &secured.certificate, None)
+            .await
+        {
             Ok(()) => serde_json::from_value::<Purpose>(purpose).map_err(|error| {
                 let own = self.site_name(self.options.sites.me());
-                RefusalReason::Version
-                    .because(format!("{own} does not know this kind of connection: {error}"))
+                RefusalReason::Version.because(format!(
+                    "{own} does not know this kind of connection: {error}"
+                ))
             }),
             Err(ConnectError::Refused(refusal)) => Err(refusal),
             Err(ConnectError::Failed(error)) => return Err(error),
@@ -224,7 +272,10 @@ impl Links {
         if let Err(refusal) = &purpose {
             self.record_refusal(Some(theirs.table.me), refusal);
         }
-        let acceptance = Acceptance { greeting: Some(self.greeting()?), refusal: purpose.clone().err() };
+        let acceptance = Acceptance {
+            greeting: Some(self.greeting()?),
+            refusal: purpose.clone().err(),
+        };
         in_time(write_json(&mut secured.stream, &acceptance)).await?;
         if let Ok(purpose) = purpose
             && let Some(local) = self.local.upgrade()
@@ -235,13 +286,21 @@ impl Links {
     }
 
     /// Answers a peer without a valid certificate. It may only present a token.
-    async fn answer_anonymous(&self, mut secured: SecuredStream, refusal: SiteRefusal) -> io::Result<()> {
-        let Ok(Opening::Join(body)) = in_time(read_json(&mut secured.stream, ANONYMOUS_BYTES_MAX)).await
+    async fn answer_anonymous(
+        &self,
+        mut secured: SecuredStream,
+        refusal: SiteRefusal,
+    ) -> io::Result<()> {
+        let Ok(Opening::Join(body)) =
+            in_time(read_json(&mut secured.stream, ANONYMOUS_BYTES_MAX)).await
         else {
             self.record_refusal(None, &refusal);
             return in_time(write_json(
                 &mut secured.stream,
-                &Acceptance { greeting: None, refusal: Some(refusal) },
+                &Acceptance {
+                    greeting: None,
+                    refusal: Some(refusal),
+                },
             ))
             .await;
         };
@@ -252,8 +311,12 @@ impl Links {
         } else {
             drop(reply);
         }
-        let answer = timeout(JOIN_TIME_MAX, answer).await.ok().and_then(Result::ok);
-        let answer = answer.unwrap_or_else(|| Err("the primary site is busy. Please try again".to_owned()));
+        let answer = timeout(JOIN_TIME_MAX, answer)
+            .await
+            .ok()
+            .and_then(Result::ok);
+        let answer =
+            answer.unwrap_or_else(|| Err("the primary site is busy. Please try again".to_owned()));
         in_time(write_json(&mut secured.stream, &answer)).await
     }
 
@@ -261,8 +324,13 @@ impl Links {
     pub fn connect_site(self: &Arc<Self>, pipe: Box<dyn Pipe>) {
         let links = self.clone();
         if links.serves_sites() {
-            let secured = SecuredStream { stream: Box::new(pipe), certificate: PeerCertificate::Simulated };
-            actix_rt::spawn(async move { drop(links.answer_greeting(secured, "a simulated node").await) });
+            let secured = SecuredStream {
+                stream: Box::new(pipe),
+                certificate: PeerCertificate::Simulated,
+            };
+            actix_rt::spawn(async move {
+                drop(links.answer_greeting(secured, "a simulated node").await)
+            });
         }
     }
 
@@ -270,7 +338,9 @@ impl Links {
     /// The caller's port follows [`Self::serves_sites`]. The node closes the connection if too many handshakes are in progress.
     pub fn accept_site(self: &Arc<Self>, tcp: TcpStream, from: IpAddr) {
         let links = self.clone();
-        let Some(tls) = links.tls.load_full() else { return };
+        let Some(tls) = links.tls.load_full() else {
+            return;
+        };
         let Some(permit) = links.handshakes.of(from).try_acquire(network(from)) else {
             return muster_actors::extension::connection_refused();
         };
@@ -301,7 +371,9 @@ mod tests {
     fn strangers_cannot_use_up_the_handshakes_of_sites() {
         let (limits, site) = (HandshakeLimits::default(), IpAddr::from([192, 0, 2, 1]));
         let acquire = |from: IpAddr| limits.of(from).try_acquire(from);
-        let strangers = (0..=u8::MAX).cycle().map(|host| IpAddr::from([198, 51, 100, host]));
+        let strangers = (0..=u8::MAX)
+            .cycle()
+            .map(|host| IpAddr::from([198, 51, 100, host]));
         let held: Vec<_> = strangers.map_while(acquire).collect();
         assert_eq!(held.len(), HANDSHAKES_MAX);
         assert!(acquire(site).is_none());

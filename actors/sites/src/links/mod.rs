@@ -99,7 +99,9 @@ struct LinkHealth {
 }
 
 /// The state of a link, from best to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema,
+)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = SiteLinkState)]
 pub enum LinkState {
@@ -135,7 +137,8 @@ impl SiteLink {
     /// A heartbeat was answered after this time.
     pub(crate) fn record_answer(&self, links: &Arc<Links>, round_trip: Duration) {
         let mut health = self.health.lock();
-        (health.answered_at, health.round_trip, health.failure) = (Instant::now(), Some(round_trip), None);
+        (health.answered_at, health.round_trip, health.failure) =
+            (Instant::now(), Some(round_trip), None);
         drop(health);
         muster_site_round_trip_seconds(self.name.clone()).set(round_trip.as_secs_f64());
         self.set_down(links, false);
@@ -149,7 +152,11 @@ impl SiteLink {
         self.is_down.send_replace(is_down);
         match is_down {
             true => {
-                tracing::warn!(site = self.name, reason = self.report().reason, "the link to a site is down")
+                tracing::warn!(
+                    site = self.name,
+                    reason = self.report().reason,
+                    "the link to a site is down"
+                )
             }
             false => tracing::info!(site = self.name, "the link to a site is up again"),
         }
@@ -166,7 +173,8 @@ impl SiteLink {
             _ => LinkState::Down,
         };
         let reason = health.failure.as_ref().map(ToString::to_string);
-        let reason = reason.or_else(|| (state == LinkState::Down).then(|| "no answer yet".to_owned()));
+        let reason =
+            reason.or_else(|| (state == LinkState::Down).then(|| "no answer yet".to_owned()));
         LinkReport {
             site: self.site,
             state,
@@ -181,7 +189,10 @@ impl SiteLink {
             muster_site_refusals_total(self.name.clone(), reason).increment(0);
         }
         muster_site_link_up(self.name.clone()).set(0.0);
-        let (watching, connecting) = (Box::pin(self.watch(links)), Box::pin(self.keep_connected(links)));
+        let (watching, connecting) = (
+            Box::pin(self.watch(links)),
+            Box::pin(self.keep_connected(links)),
+        );
         if let Either::Left((true, _)) = select(watching, connecting).await {
             self.set_down(links, true);
             // The recorder cannot remove a series, and no alert must fire for a removed site.
@@ -192,7 +203,12 @@ impl SiteLink {
 
     /// Declares the link down when answers stay out. Returns `true` when the other site is removed, and `false` when this one stops.
     async fn watch(&self, links: &Arc<Links>) -> bool {
-        while let Some(table) = links.options.sites.table().filter(|table| table.stop_reason().is_none()) {
+        while let Some(table) = links
+            .options
+            .sites
+            .table()
+            .filter(|table| table.stop_reason().is_none())
+        {
             if table.get(self.site).is_some_and(|site| site.is_removed) {
                 return true;
             }
@@ -222,7 +238,11 @@ impl SiteLink {
                 health.failure = Some(failure);
                 health.answered_at > started + REDIAL.max
             };
-            failures = if was_answered { 0 } else { failures.saturating_add(1) };
+            failures = if was_answered {
+                0
+            } else {
+                failures.saturating_add(1)
+            };
             sleep(REDIAL.pause(failures, simulation::random())).await;
         }
     }
@@ -262,7 +282,10 @@ impl Links {
 
     /// The name of a site, for messages.
     pub(crate) fn site_name(&self, site: SiteId) -> String {
-        self.options.sites.table().map_or_else(|| "unknown".to_owned(), |table| table.name(site).to_owned())
+        self.options
+            .sites
+            .table()
+            .map_or_else(|| "unknown".to_owned(), |table| table.name(site).to_owned())
     }
 
     /// The versions and capabilities in the last greeting of that site. During its upgrade, its nodes can differ.
@@ -279,13 +302,20 @@ impl Links {
 
     /// Counts and logs a refusal by either side. `None`: the peer is not authenticated.
     pub(crate) fn record_refusal(&self, site: Option<SiteId>, refusal: &SiteRefusal) {
-        let (name, reason) =
-            (site.map_or_else(|| "unknown".to_owned(), |site| self.site_name(site)), refusal.reason.label());
+        let (name, reason) = (
+            site.map_or_else(|| "unknown".to_owned(), |site| self.site_name(site)),
+            refusal.reason.label(),
+        );
         muster_site_refusals_total(name.clone(), reason).increment(1);
         let mut logged = self.logged_refusals.lock();
         logged.retain(|_, at| at.elapsed() < LOG_INTERVAL);
         logged.entry((name.clone(), reason)).or_insert_with(|| {
-            tracing::error!(site = name, reason, "a link between sites was refused: {}", refusal.text);
+            tracing::error!(
+                site = name,
+                reason,
+                "a link between sites was refused: {}",
+                refusal.text
+            );
             Instant::now()
         });
     }
@@ -298,7 +328,12 @@ impl Links {
             reason: Some(error),
             round_trip: None,
         });
-        self.by_site.lock().values().map(|link| link.report()).chain(listener).collect()
+        self.by_site
+            .lock()
+            .values()
+            .map(|link| link.report())
+            .chain(listener)
+            .collect()
     }
 
     /// The table of sites by which this node acts, and its changes.
@@ -331,11 +366,25 @@ impl Links {
     /// The reports of the links of each node that answers within two seconds, with the name of the node.
     pub async fn site_link_reports(&self) -> Vec<(String, Vec<LinkReport>)> {
         let ask = async |member: &Member| {
-            Some((member.node.to_string(), self.requests.ask(member.incarnation, &ReportLinks).await.ok()?))
+            Some((
+                member.node.to_string(),
+                self.requests
+                    .ask(member.incarnation, &ReportLinks)
+                    .await
+                    .ok()?,
+            ))
         };
         let table = self.membership.table();
-        let members = table.view().members.iter().filter(|member| member.state != State::Down);
-        join_all(members.map(&ask)).await.into_iter().flatten().collect()
+        let members = table
+            .view()
+            .members
+            .iter()
+            .filter(|member| member.state != State::Down);
+        join_all(members.map(&ask))
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// Dials other sites over the network of a simulation. Only the first call has an effect.
@@ -347,7 +396,10 @@ impl Links {
     pub async fn site_stopped(&self, system: &System) -> String {
         let mut tables = self.watch_site_table();
         loop {
-            let reason = tables.borrow_and_update().as_deref().and_then(SiteTable::stop_reason);
+            let reason = tables
+                .borrow_and_update()
+                .as_deref()
+                .and_then(SiteTable::stop_reason);
             if let Some(reason) = reason {
                 system.stop_outdated_site();
                 return reason;

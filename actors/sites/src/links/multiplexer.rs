@@ -91,9 +91,9 @@ impl Message {
     fn encode(&self) -> Result<Vec<u8>, String> {
         let bytes = serde_json::to_vec(self).map_err(|error| error.to_string())?;
         match bytes.len() {
-            ..=MESSAGE_BYTES_MAX => {
-                json::check(&bytes, TREE_BYTES_MAX).map(|_| bytes).map_err(|it| it.to_string())
-            }
+            ..=MESSAGE_BYTES_MAX => json::check(&bytes, TREE_BYTES_MAX)
+                .map(|_| bytes)
+                .map_err(|it| it.to_string()),
             length => Err(format!(
                 "A message between sites has {length} bytes, and the limit is {MESSAGE_BYTES_MAX}."
             )),
@@ -140,7 +140,11 @@ impl MessageWriter {
     /// Writes an encoded message. The connection is unusable after a cancelled call.
     async fn write(&self, message: &[u8]) -> io::Result<()> {
         let count = message.len().div_ceil(PART_BYTES);
-        let _turn = if count > 1 { Some(self.large_turn.lock().await) } else { None };
+        let _turn = if count > 1 {
+            Some(self.large_turn.lock().await)
+        } else {
+            None
+        };
         for (index, part) in message.chunks(PART_BYTES).enumerate() {
             let kind = match count {
                 1 => WHOLE,
@@ -153,7 +157,8 @@ impl MessageWriter {
     }
 
     async fn send(&self, message: &Message) -> io::Result<()> {
-        self.write(&message.encode().map_err(io::Error::other)?).await
+        self.write(&message.encode().map_err(io::Error::other)?)
+            .await
     }
 }
 
@@ -178,7 +183,9 @@ impl MessageReader {
                 {
                     self.parts.extend_from_slice(bytes);
                     if self.held.len() < self.parts.len() / PERMIT_BYTES {
-                        self.held.extend(timeout(DOWN_AFTER, self.permits.clone().acquire_owned()).await?);
+                        self.held.extend(
+                            timeout(DOWN_AFTER, self.permits.clone().acquire_owned()).await?,
+                        );
                     }
                     if kind == PART {
                         continue;
@@ -186,12 +193,18 @@ impl MessageReader {
                     self.held.clear();
                     &std::mem::take(&mut self.parts)
                 }
-                _ => return Err(io::Error::other("a frame is invalid, or a message is too large")),
+                _ => {
+                    return Err(io::Error::other(
+                        "a frame is invalid, or a message is too large",
+                    ));
+                }
             };
             let bytes = json::check(text, TREE_BYTES_MAX)?;
             match serde_json::from_slice(text) {
                 Ok(message) => return Ok((message, bytes)),
-                Err(error) => tracing::debug!(%error, "an unknown message of another site was skipped"),
+                Err(error) => {
+                    tracing::debug!(%error, "an unknown message of another site was skipped")
+                }
             }
         }
     }
@@ -206,7 +219,13 @@ fn split(connection: SiteConnection) -> (MessageReader, Rc<MessageWriter>) {
         held: Vec::new(),
         permits,
     };
-    (reader, Rc::new(MessageWriter { stream: Mutex::new(Box::new(writer)), large_turn: Mutex::new(()) }))
+    (
+        reader,
+        Rc::new(MessageWriter {
+            stream: Mutex::new(Box::new(writer)),
+            large_turn: Mutex::new(()),
+        }),
+    )
 }
 
 fn digest(table: &SiteTable) -> u64 {
@@ -229,7 +248,12 @@ impl AskingSide<'_> {
             match reader.next().await?.0 {
                 Message::Pong { table } => drop(self.pong.take().map(|pong| pong.send(table))),
                 Message::Response { id, outcome } => {
-                    drop(self.open.borrow_mut().remove(&id).map(|respond| respond.send(outcome)));
+                    drop(
+                        self.open
+                            .borrow_mut()
+                            .remove(&id)
+                            .map(|respond| respond.send(outcome)),
+                    );
                 }
                 Message::Ping { .. } | Message::Request { .. } => {}
             }
@@ -261,13 +285,20 @@ impl AskingSide<'_> {
         for number in 0_u64.. {
             let ((pong, answer), sent_at) = (oneshot::channel(), Instant::now());
             self.pong.set(Some(pong));
-            let digest = self.links.options.sites.table().map_or(0, |table| digest(&table));
+            let digest = self
+                .links
+                .options
+                .sites
+                .table()
+                .map_or(0, |table| digest(&table));
             let heartbeat = async {
                 self.writer.send(&Message::Ping { digest }).await?;
                 answer.await.map_err(io::Error::other)
             };
             let late = |_| io::Error::other("a heartbeat was not answered in time");
-            let table = timeout(HEARTBEAT_TIME_MAX, heartbeat).await.map_err(late)??;
+            let table = timeout(HEARTBEAT_TIME_MAX, heartbeat)
+                .await
+                .map_err(late)??;
             self.link.record_answer(self.links, sent_at.elapsed());
             if number == 0
                 && let Some(local) = self.links.local.upgrade()
@@ -275,12 +306,17 @@ impl AskingSide<'_> {
                 local.on_site_connected(self.link.site);
             }
             // The store must not delay heartbeats. After a failure, the next answer has the table again.
-            if let Some(table) = table.filter(|_| merge.as_ref().is_none_or(JoinHandle::is_finished)) {
+            if let Some(table) =
+                table.filter(|_| merge.as_ref().is_none_or(JoinHandle::is_finished))
+            {
                 let (links, site) = (self.links.clone(), self.link.site);
-                merge =
-                    Some(actix_rt::spawn(async move { drop(links.merge_site_table(site, &table).await) }));
+                merge = Some(actix_rt::spawn(async move {
+                    drop(links.merge_site_table(site, &table).await)
+                }));
             }
-            self.open.borrow_mut().retain(|_, respond| !respond.is_closed());
+            self.open
+                .borrow_mut()
+                .retain(|_, respond| !respond.is_closed());
             sleep(HEARTBEAT_INTERVAL).await;
         }
         Ok(())
@@ -300,12 +336,25 @@ impl Links {
         let link = self.site_link(site).ok_or_else(unreachable)?;
         let (queue, mut is_down) = (&link.requests, link.is_down.subscribe());
         let id = queue.next_id.fetch_add(1, Ordering::Relaxed);
-        let bytes =
-            Message::Request { id, name: name.to_owned(), body }.encode().map_err(SiteError::Failed)?;
+        let bytes = Message::Request {
+            id,
+            name: name.to_owned(),
+            body,
+        }
+        .encode()
+        .map_err(SiteError::Failed)?;
         let asked = async {
-            let _parts = queue.open_parts.acquire_many(bytes.len().div_ceil(PART_BYTES) as u32).await.ok()?;
+            let _parts = queue
+                .open_parts
+                .acquire_many(bytes.len().div_ceil(PART_BYTES) as u32)
+                .await
+                .ok()?;
             let (respond, response) = oneshot::channel();
-            queue.sender.send(QueuedRequest { id, bytes, respond }).await.ok()?;
+            queue
+                .sender
+                .send(QueuedRequest { id, bytes, respond })
+                .await
+                .ok()?;
             response.await.ok()
         };
         let cut = is_down.wait_for(|is_down| *is_down).map(drop);
@@ -326,14 +375,22 @@ impl Links {
         connection: SiteConnection,
     ) -> io::Error {
         let (reader, writer) = split(connection);
-        let side = AskingSide { links: self, link, writer, open: RefCell::default(), pong: Cell::new(None) };
+        let side = AskingSide {
+            links: self,
+            link,
+            writer,
+            open: RefCell::default(),
+            pong: Cell::new(None),
+        };
         let parts = [
             side.receive(reader).boxed_local(),
             side.send_heartbeats().boxed_local(),
             side.send_requests().boxed_local(),
         ];
         let (ended, ..) = select_all(parts).await;
-        ended.err().unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into())
+        ended
+            .err()
+            .unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
     /// Answers the requests and heartbeats of a connection, in a task on this thread.
@@ -341,15 +398,25 @@ impl Links {
         let links = self.clone();
         actix_rt::spawn(async move {
             let error = links.answer_until_failure(connection).await.err();
-            tracing::debug!(?error, "a connection for the requests of another site has ended");
+            tracing::debug!(
+                ?error,
+                "a connection for the requests of another site has ended"
+            );
         });
     }
 
     async fn answer_until_failure(self: &Arc<Self>, connection: SiteConnection) -> io::Result<()> {
-        let (peer, Some(local)) = (connection.peer, self.local.upgrade()) else { return Ok(()) };
+        let (peer, Some(local)) = (connection.peer, self.local.upgrade()) else {
+            return Ok(());
+        };
         let (mut reader, writer) = split(connection);
         // All connections of a site share the permits of its first one.
-        reader.permits = self.answers.lock().entry(peer).or_insert(reader.permits).clone();
+        reader.permits = self
+            .answers
+            .lock()
+            .entry(peer)
+            .or_insert(reader.permits)
+            .clone();
         // Responses that wait for the connection end when this value is dropped.
         let is_open = watch::Sender::new(());
         loop {
@@ -357,17 +424,26 @@ impl Links {
             let response = match message {
                 Message::Ping { .. } if !self.serves_sites() => return Ok(()),
                 Message::Ping { digest: theirs } => {
-                    let table = self.options.sites.table().filter(|table| digest(table) != theirs);
-                    Message::Pong { table: table.map(Arc::unwrap_or_clone) }
+                    let table = self
+                        .options
+                        .sites
+                        .table()
+                        .filter(|table| digest(table) != theirs);
+                    Message::Pong {
+                        table: table.map(Arc::unwrap_or_clone),
+                    }
                 }
                 Message::Request { id, name, body } => {
-                    let permit =
-                        reader.permits.clone().try_acquire_many_owned(bytes.div_ceil(PERMIT_BYTES) as u32);
+                    let permit = reader
+                        .permits
+                        .clone()
+                        .try_acquire_many_owned(bytes.div_ceil(PERMIT_BYTES) as u32);
                     let outcome = match (local.homes.answer_site(peer, name, body), permit) {
                         (None, _) => Outcome::Unsupported,
                         (_, Err(_)) => Outcome::Failed(BUSY.into()),
                         (Some(work), Ok(permit)) => {
-                            let answer = respond(id, work, writer.clone(), is_open.subscribe(), permit);
+                            let answer =
+                                respond(id, work, writer.clone(), is_open.subscribe(), permit);
                             actix_rt::spawn(answer);
                             continue;
                         }
@@ -389,15 +465,23 @@ async fn respond(
     mut is_open: watch::Receiver<()>,
     permit: OwnedSemaphorePermit,
 ) {
-    let Ok(result) = timeout(ANSWER_TIME_MAX, work).await else { return };
+    let Ok(result) = timeout(ANSWER_TIME_MAX, work).await else {
+        return;
+    };
     let encode = |outcome| Message::Response { id, outcome }.encode();
     let bytes = encode(result.map_or_else(Outcome::Failed, Outcome::Done))
         .or_else(|why| encode(Outcome::Failed(why)));
     // A site that reads no responses must not fill the memory with them.
-    let more =
-        permit.semaphore().try_acquire_many((bytes.as_ref().map_or(0, Vec::len) / PERMIT_BYTES) as u32);
-    let bytes =
-        bytes.and_then(|bytes| if more.is_ok() { Ok(bytes) } else { encode(Outcome::Failed(BUSY.into())) });
+    let more = permit
+        .semaphore()
+        .try_acquire_many((bytes.as_ref().map_or(0, Vec::len) / PERMIT_BYTES) as u32);
+    let bytes = bytes.and_then(|bytes| {
+        if more.is_ok() {
+            Ok(bytes)
+        } else {
+            encode(Outcome::Failed(BUSY.into()))
+        }
+    });
     if let Ok(bytes) = bytes {
         // The reading side notices a failed connection.
         select(pin!(is_open.changed()), pin!(writer.write(&bytes))).await;
@@ -417,22 +501,58 @@ mod tests {
     fn a_request_waits_for_the_connection_and_ends_with_its_size_its_time_or_the_link() {
         actix_rt::System::new().block_on(async {
             let local = crate::testing::node().await;
-            let (peer, table) =
-                (SiteId(1), SiteTable { me: SiteId(0), version: 1, sites: vec![Site::default(); 2] });
+            let (peer, table) = (
+                SiteId(1),
+                SiteTable {
+                    me: SiteId(0),
+                    version: 1,
+                    sites: vec![Site::default(); 2],
+                },
+            );
             local.options.sites.set_table(table.clone());
             local.links.add_site_links(&table);
-            let ask =
-                |bytes, time_max| local.links.exchange(peer, "weather", "x".repeat(bytes).into(), time_max);
-            assert!(matches!(ask(1, Duration::ZERO).await, Err(SiteError::Unreachable(_))));
-            assert!(matches!(ask(MESSAGE_BYTES_MAX, DOWN_AFTER).await, Err(SiteError::Failed(_))));
-            let ((near, far), link) = (tokio::io::duplex(4096), local.links.site_link(peer).unwrap());
-            local.links.answer_site_requests(SiteConnection { peer, stream: Box::new(far) });
-            let sending =
-                local.links.send_site_requests(&link, SiteConnection { peer, stream: Box::new(near) });
-            let answered = select(ask(8 << 20, DOWN_AFTER).boxed_local(), sending.boxed_local()).await;
-            assert!(matches!(answered, Either::Left((Err(SiteError::Unsupported(_)), _))));
+            let ask = |bytes, time_max| {
+                local
+                    .links
+                    .exchange(peer, "weather", "x".repeat(bytes).into(), time_max)
+            };
+            assert!(matches!(
+                ask(1, Duration::ZERO).await,
+                Err(SiteError::Unreachable(_))
+            ));
+            assert!(matches!(
+                ask(MESSAGE_BYTES_MAX, DOWN_AFTER).await,
+                Err(SiteError::Failed(_))
+            ));
+            let ((near, far), link) = (
+                tokio::io::duplex(4096),
+                local.links.site_link(peer).unwrap(),
+            );
+            local.links.answer_site_requests(SiteConnection {
+                peer,
+                stream: Box::new(far),
+            });
+            let sending = local.links.send_site_requests(
+                &link,
+                SiteConnection {
+                    peer,
+                    stream: Box::new(near),
+                },
+            );
+            let answered = select(
+                ask(8 << 20, DOWN_AFTER).boxed_local(),
+                sending.boxed_local(),
+            )
+            .await;
+            assert!(matches!(
+                answered,
+                Either::Left((Err(SiteError::Unsupported(_)), _))
+            ));
             link.is_down.send_replace(true);
-            assert!(matches!(ask(1, DOWN_AFTER).now_or_never(), Some(Err(SiteError::Unreachable(_)))));
+            assert!(matches!(
+                ask(1, DOWN_AFTER).now_or_never(),
+                Some(Err(SiteError::Unreachable(_)))
+            ));
         });
     }
 
@@ -440,21 +560,39 @@ mod tests {
     fn a_small_message_passes_a_large_one_and_an_unknown_one_is_skipped() {
         actix_rt::System::new().block_on(async {
             let (near, far) = tokio::io::duplex(1024);
-            let end = |stream| split(SiteConnection { peer: SiteId(1), stream: Box::new(stream) });
+            let end = |stream| {
+                split(SiteConnection {
+                    peer: SiteId(1),
+                    stream: Box::new(stream),
+                })
+            };
             let ((_, writer), (mut reader, _)) = (end(near), end(far));
-            let large = |id| Message::Request { id, name: "x".repeat(5 * PART_BYTES), body: Value::Null };
+            let large = |id| Message::Request {
+                id,
+                name: "x".repeat(5 * PART_BYTES),
+                body: Value::Null,
+            };
             let (first, second) = (large(1), large(2));
             let small = async {
                 writer.write(b"{\"weather\":{}}").await?;
                 writer.send(&Message::Ping { digest: 7 }).await
             };
             let read = async {
-                [reader.next().await, reader.next().await, reader.next().await].map(|it| it.unwrap().0)
+                [
+                    reader.next().await,
+                    reader.next().await,
+                    reader.next().await,
+                ]
+                .map(|it| it.unwrap().0)
             };
             let (.., read) = tokio::join!(writer.send(&first), writer.send(&second), small, read);
             assert!(matches!(
                 read,
-                [Message::Ping { digest: 7 }, Message::Request { .. }, Message::Request { .. }]
+                [
+                    Message::Ping { digest: 7 },
+                    Message::Request { .. },
+                    Message::Request { .. }
+                ]
             ));
             assert_eq!(read[1].encode(), first.encode());
             assert_eq!(read[2].encode(), second.encode());

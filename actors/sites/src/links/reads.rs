@@ -42,7 +42,8 @@ impl Request for ReadStore {
         let Self { read, after } = self;
         read.is_permitted().then_some(()).ok_or_else(refusal)?;
         let reply = links.providers.read(read).await;
-        ReplyPart::of(reply.map_err(|error| error.to_string())?, after.as_deref()).ok_or_else(refusal)
+        ReplyPart::of(reply.map_err(|error| error.to_string())?, after.as_deref())
+            .ok_or_else(refusal)
     }
 }
 
@@ -51,7 +52,11 @@ impl Links {
     ///
     /// # Errors
     /// The site cannot be reached, or its store failed.
-    pub(crate) async fn read_at(self: &Arc<Self>, site: SiteId, read: &Read) -> Result<Reply, StoreError> {
+    pub(crate) async fn read_at(
+        self: &Arc<Self>,
+        site: SiteId,
+        read: &Read,
+    ) -> Result<Reply, StoreError> {
         if site == self.options.sites.me() {
             return self.providers.read(read.clone()).await;
         }
@@ -63,8 +68,10 @@ impl Links {
         let mut fields = Vec::<(String, Vec<u8>)>::new();
         let mut bytes = 0;
         for _ in 0..PARTS_MAX {
-            let request =
-                ReadStore { read: read.clone(), after: fields.last().map(|(name, _)| name.clone()) };
+            let request = ReadStore {
+                read: read.clone(),
+                after: fields.last().map(|(name, _)| name.clone()),
+            };
             match self.sites.ask(site, request).await?.decode() {
                 Some((Reply::Map(part), has_more)) => {
                     bytes += part
@@ -83,7 +90,9 @@ impl Links {
                 None => break,
             }
         }
-        Err(SiteError::Failed("the reply of another site is unreadable or too large".into()))
+        Err(SiteError::Failed(
+            "the reply of another site is unreadable or too large".into(),
+        ))
     }
 
     /// Asks all other sites at once. Returns the answers, and the names of the sites that have given none in time.
@@ -93,7 +102,9 @@ impl Links {
         ask: impl Fn(SiteId) -> LocalBoxFuture<'a, Option<T>>,
     ) -> (Vec<T>, Vec<String>) {
         let (mut answers, mut unanswered) = (vec![], vec![]);
-        let Some(table) = self.options.sites.table() else { return (answers, unanswered) };
+        let Some(table) = self.options.sites.table() else {
+            return (answers, unanswered);
+        };
         let all = join_all(table.peers().map(|(site, _)| timeout(time_max, ask(site)))).await;
         for ((_, site), answer) in table.peers().zip(all) {
             match answer.ok().flatten() {
@@ -107,11 +118,22 @@ impl Links {
     /// Reads a list of all sites, or the data of an account at its home.
     pub(crate) async fn gather(self: Arc<Self>, read: Read) -> Result<Gathered, StoreError> {
         if let Some(account) = read.account() {
-            return self.read_at(self.options.load().home(&account), &read).await.map(Gathered::from);
+            return self
+                .read_at(self.options.load().home(&account), &read)
+                .await
+                .map(Gathered::from);
         }
         let ask = |site| self.read_at(site, &read).map(Result::ok).boxed_local();
-        let (own, (others, unanswered)) =
-            join(self.providers.read(read.clone()), self.ask_peers(LIST_TIME_MAX, ask)).await;
-        Ok(Gathered { reply: others.into_iter().fold(own?, |all, other| read.merge(all, other)), unanswered })
+        let (own, (others, unanswered)) = join(
+            self.providers.read(read.clone()),
+            self.ask_peers(LIST_TIME_MAX, ask),
+        )
+        .await;
+        Ok(Gathered {
+            reply: others
+                .into_iter()
+                .fold(own?, |all, other| read.merge(all, other)),
+            unanswered,
+        })
     }
 }

@@ -79,7 +79,12 @@ pub async fn read_site_table(storage: &dyn Storage) -> Result<Option<SiteTable>,
 /// # Errors
 /// The store has failed.
 pub async fn recovery_proof(storage: &dyn Storage, generation: u64) -> Result<u64, StoreError> {
-    Ok(SITES.raw().get(RECOVERY_KEY).read(storage).await?.map_or(0, |key| Site::proof_of(generation, &key)))
+    Ok(SITES
+        .raw()
+        .get(RECOVERY_KEY)
+        .read(storage)
+        .await?
+        .map_or(0, |key| Site::proof_of(generation, &key)))
 }
 
 impl Links {
@@ -95,8 +100,10 @@ impl Links {
         // An earlier read must not be applied after a later one.
         let _turn = self.table_reads.lock().await;
         let read = read_site_table(&*self.storage).await;
-        let read = read.inspect_err(|error| tracing::debug!(%error, "the table of sites could not be read"));
-        read.map(|table| table.map(|table| self.apply_site_table(table))).is_ok()
+        let read = read
+            .inspect_err(|error| tracing::debug!(%error, "the table of sites could not be read"));
+        read.map(|table| table.map(|table| self.apply_site_table(table)))
+            .is_ok()
     }
 
     fn apply_site_table(self: &Arc<Self>, table: SiteTable) {
@@ -128,12 +135,18 @@ impl Links {
         self: &Arc<Self>,
         change: TableChange<'_>,
     ) -> Result<SiteTable, SiteTableError> {
-        let change =
-            |old: Option<&SiteTable>| change(old.cloned()).map(Some).map_err(SiteTableError::Refused);
+        let change = |old: Option<&SiteTable>| {
+            change(old.cloned())
+                .map(Some)
+                .map_err(SiteTableError::Refused)
+        };
         let next = SITES.update(&*self.storage, CLUSTER, change).await?;
 
-        let (confirmed, is_read) =
-            join(self.requests.confirm(&ReloadSiteTable), self.refresh_site_table()).await;
+        let (confirmed, is_read) = join(
+            self.requests.confirm(&ReloadSiteTable),
+            self.refresh_site_table(),
+        )
+        .await;
         if !is_read {
             self.settings_outdated.request(None);
         }
@@ -152,11 +165,13 @@ impl Links {
         from: SiteId,
         theirs: &SiteTable,
     ) -> Result<(), SiteTableError> {
-        let Some(ours) = self.options.sites.table() else { return Ok(()) };
+        let Some(ours) = self.options.sites.table() else {
+            return Ok(());
+        };
         let is_primary = ours.me == SiteId::PRIMARY;
-        let newer = theirs
-            .get(ours.me)
-            .filter(|it| is_primary && ours.own().is_some_and(|own| own.generation < it.generation));
+        let newer = theirs.get(ours.me).filter(|it| {
+            is_primary && ours.own().is_some_and(|own| own.generation < it.generation)
+        });
         let is_proven = match newer {
             Some(site) => recovery_proof(&*self.storage, site.generation).await? == site.proof,
             None => false,
@@ -166,7 +181,11 @@ impl Links {
             _ => ours.credible(
                 theirs,
                 from,
-                is_primary && self.local.upgrade().is_some_and(|local| local.homes.is_replaying()),
+                is_primary
+                    && self
+                        .local
+                        .upgrade()
+                        .is_some_and(|local| local.homes.is_replaying()),
                 is_proven,
             ),
         };
@@ -180,8 +199,9 @@ impl Links {
         if next == *ours || stays {
             return Ok(());
         }
-        let stored =
-            self.change_site_table(&mut |table| Ok(table.map_or_else(|| next.clone(), merged))).await;
+        let stored = self
+            .change_site_table(&mut |table| Ok(table.map_or_else(|| next.clone(), merged)))
+            .await;
         if stored.is_err() && next.stop_reason().is_some() {
             // An outdated site stops even if its store cannot keep the reason.
             self.apply_site_table(next);

@@ -82,17 +82,28 @@ impl SiteTls {
         sockopt::set_socket_keepalive(&tcp, true)?;
         let mut stream = SslStream::new(Ssl::new(&self.0)?, tcp)?;
         let pinned = Pin::new(&mut stream);
-        let done = if is_client { pinned.connect().await } else { pinned.accept().await };
+        let done = if is_client {
+            pinned.connect().await
+        } else {
+            pinned.accept().await
+        };
         done.map_err(|error| io::Error::other(format!("TLS has failed: {error}")))?;
         Ok(stream)
     }
 
     /// Runs the handshake on a new connection.
-    pub(crate) async fn secure(&self, tcp: TcpStream, is_client: bool) -> io::Result<SecuredStream> {
+    pub(crate) async fn secure(
+        &self,
+        tcp: TcpStream,
+        is_client: bool,
+    ) -> io::Result<SecuredStream> {
         let stream = self.handshake(tcp, is_client).await?;
-        let certificate =
-            peer_certificate(stream.ssl()).map_or_else(PeerCertificate::Invalid, PeerCertificate::Valid);
-        Ok(SecuredStream { stream: Box::new(stream), certificate })
+        let certificate = peer_certificate(stream.ssl())
+            .map_or_else(PeerCertificate::Invalid, PeerCertificate::Valid);
+        Ok(SecuredStream {
+            stream: Box::new(stream),
+            certificate,
+        })
     }
 }
 
@@ -101,15 +112,30 @@ impl SiteJoinRequest {
     ///
     /// # Errors
     /// No such node answers, or the node refuses the request. The text is for the operator.
-    pub async fn send(addresses: &[String], digest: &[u8; 32], body: Value) -> Result<Value, String> {
-        let tls = SiteTls(context_builder().map_err(|error| error.to_string())?.build());
+    pub async fn send(
+        addresses: &[String],
+        digest: &[u8; 32],
+        body: Value,
+    ) -> Result<Value, String> {
+        let tls = SiteTls(
+            context_builder()
+                .map_err(|error| error.to_string())?
+                .build(),
+        );
         let connect = async |address: &str| -> io::Result<_> {
-            let stream = tls.handshake(TcpStream::connect(address).await?, true).await?;
-            let found =
-                stream.ssl().peer_certificate().map(|it| it.digest(MessageDigest::sha256())).transpose()?;
+            let stream = tls
+                .handshake(TcpStream::connect(address).await?, true)
+                .await?;
+            let found = stream
+                .ssl()
+                .peer_certificate()
+                .map(|it| it.digest(MessageDigest::sha256()))
+                .transpose()?;
             match found.is_some_and(|found| *found == digest[..]) {
                 true => Ok(stream),
-                false => Err(io::Error::other("the certificate is not the one that the token names")),
+                false => Err(io::Error::other(
+                    "the certificate is not the one that the token names",
+                )),
             }
         };
         let mut failures = Vec::new();
@@ -121,9 +147,11 @@ impl SiteJoinRequest {
                         write_json(&mut stream, &Opening::Join(body)).await?;
                         read_json::<Result<Value, String>>(&mut stream, GREETING_BYTES_MAX).await
                     };
-                    let answer =
-                        timeout(JOIN_TIME_MAX, exchange).await.unwrap_or_else(|late| Err(late.into()));
-                    return answer.map_err(|error| format!("{address} has not answered: {error}"))?;
+                    let answer = timeout(JOIN_TIME_MAX, exchange)
+                        .await
+                        .unwrap_or_else(|late| Err(late.into()));
+                    return answer
+                        .map_err(|error| format!("{address} has not answered: {error}"))?;
                 }
                 Err(error) => failures.push(format!("{address}: {error}")),
             }
@@ -146,9 +174,13 @@ fn peer_certificate(ssl: &SslRef) -> Result<SiteCertificate, &'static str> {
     if ssl.verify_result() != X509VerifyResult::OK {
         return Err(ssl.verify_result().error_string());
     }
-    let name =
-        certificate.subject_alt_names().and_then(|names| Some(names.iter().next()?.dnsname()?.to_owned()));
-    let serial = certificate.serial_number().to_bn().and_then(|number| number.to_dec_str());
+    let name = certificate
+        .subject_alt_names()
+        .and_then(|names| Some(names.iter().next()?.dnsname()?.to_owned()));
+    let serial = certificate
+        .serial_number()
+        .to_bn()
+        .and_then(|number| number.to_dec_str());
     match (name, serial.ok().and_then(|serial| serial.parse().ok())) {
         (Some(name), Some(serial)) => Ok(SiteCertificate { name, serial }),
         _ => Err("the certificate names no site"),

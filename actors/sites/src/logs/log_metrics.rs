@@ -25,7 +25,11 @@ muster_metrics::declare! {
 impl Logs {
     /// The name of a site, for labels and log lines.
     pub(crate) fn site_label(&self, site: SiteId) -> String {
-        self.options.sites.table().map(|table| table.name(site).to_owned()).unwrap_or_default()
+        self.options
+            .sites
+            .table()
+            .map(|table| table.name(site).to_owned())
+            .unwrap_or_default()
     }
 
     /// Adds to one of the counters of this module.
@@ -36,7 +40,10 @@ impl Logs {
     /// Counts an entry that a link has not carried.
     pub(crate) fn count_refused_entry(&self, site: SiteId, refusal: Refusal) {
         muster_site_entries_refused_total(self.site_label(site), refusal.name()).increment(1);
-        if matches!(refusal, Refusal::Full | Refusal::Share | Refusal::Busy | Refusal::Down) {
+        if matches!(
+            refusal,
+            Refusal::Full | Refusal::Share | Refusal::Busy | Refusal::Down
+        ) {
             muster_actors::RefusalCause::Site.report(&self.site_label(site));
         }
     }

@@ -83,13 +83,19 @@ crate::parts::part! {
 impl Logs {
     /// Remembers that an entry which needs a repair has not reached its outbox.
     pub(crate) fn note_loss(&self, append: &Append) {
-        self.losses.lock().entry((append.site, append.partition)).or_default().insert(append.slot);
+        self.losses
+            .lock()
+            .entry((append.site, append.partition))
+            .or_default()
+            .insert(append.slot);
     }
 
     fn statuses(&self, site: SiteId) -> Vec<(Partition, Status)> {
         let outboxes = self.outboxes.lock();
         let of_site = outboxes.iter().filter(|((other, _), _)| *other == site);
-        of_site.map(|((_, partition), feed)| (*partition, feed.status())).collect()
+        of_site
+            .map(|((_, partition), feed)| (*partition, feed.status()))
+            .collect()
     }
 }
 
@@ -129,7 +135,10 @@ impl Logs {
         let notice = serde_json::to_value(notice).unwrap_or_default();
         self.append_reserved(
             (site, partition),
-            &Content::Notice { name: N::NAME.to_owned(), notice },
+            &Content::Notice {
+                name: N::NAME.to_owned(),
+                notice,
+            },
             delivery,
         );
     }
@@ -150,7 +159,14 @@ impl Logs {
             return self.count_refused_entry(site, Refusal::Oversized);
         }
         self.append(
-            Append { site, partition, class: Class::Reserved, slot: Slot(0), sender: 0, content },
+            Append {
+                site,
+                partition,
+                class: Class::Reserved,
+                slot: Slot(0),
+                sender: 0,
+                content,
+            },
             delivery,
         );
     }
@@ -166,17 +182,26 @@ impl Logs {
     ) -> Result<(), SiteError> {
         let unreachable = || SiteError::Unreachable(self.site_label(site));
         let is_reachable = || {
-            let is_peer =
-                self.options.sites.table().is_some_and(|table| table.peers().any(|(id, _)| id == site));
+            let is_peer = self
+                .options
+                .sites
+                .table()
+                .is_some_and(|table| table.peers().any(|(id, _)| id == site));
             is_peer && !self.options.sites.is_down(site)
         };
         if !is_reachable() {
             return Err(unreachable());
         }
         let marker = |completion| {
-            self.append_reserved((site, partition), &Content::Empty, DeliveryContext::new(completion, None));
+            self.append_reserved(
+                (site, partition),
+                &Content::Empty,
+                DeliveryContext::new(completion, None),
+            );
         };
-        self.until_appended(marker).await.map_err(|_| unreachable())?;
+        self.until_appended(marker)
+            .await
+            .map_err(|_| unreachable())?;
         let mut last = None;
         while is_reachable() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -196,11 +221,16 @@ impl Logs {
         let partitions: Vec<_> = Partition::all().collect();
         let mut statuses = self.outbox_statuses(site, &partitions).await;
         // An outbox without an owner is measured in the store.
-        let missing = partitions.into_iter().filter(|partition| !statuses.contains_key(partition));
+        let missing = partitions
+            .into_iter()
+            .filter(|partition| !statuses.contains_key(partition));
         let stored = join_all(missing.map(async |partition| {
             let address = outbox::address(site, partition);
-            let replies =
-                try_join_all(Outbox::load(&address).into_iter().map(|query| self.storage.query(query)));
+            let replies = try_join_all(
+                Outbox::load(&address)
+                    .into_iter()
+                    .map(|query| self.storage.query(query)),
+            );
             let mut outbox = Outbox::new(address);
             outbox.restore(replies.await.ok()?).ok()?;
             Some((partition, outbox.status()?))
@@ -217,31 +247,58 @@ impl Logs {
         partitions: &[Partition],
     ) -> BTreeMap<Partition, Status> {
         let table = self.membership.table();
-        let owner = |partition| Some(table.owner(Outbox::ROLE, outbox_slot((site, partition)))?.incarnation);
+        let owner = |partition| {
+            Some(
+                table
+                    .owner(Outbox::ROLE, outbox_slot((site, partition)))?
+                    .incarnation,
+            )
+        };
         let owners: BTreeSet<Incarnation> = partitions.iter().copied().filter_map(owner).collect();
         let ask = |node: &Incarnation| self.requests.ask(*node, &ReportOutboxes(site));
         let mut statuses = BTreeMap::new();
         for (node, response) in owners.iter().zip(join_all(owners.iter().map(ask)).await) {
             let Ok(reported) = response else { continue };
-            statuses.extend(reported.into_iter().filter(|(partition, _)| owner(*partition) == Some(*node)));
+            statuses.extend(
+                reported
+                    .into_iter()
+                    .filter(|(partition, _)| owner(*partition) == Some(*node)),
+            );
         }
         statuses
     }
 
     /// Loads the outboxes that this node owns, so that a backlog is sent without new input. Called periodically.
     pub(crate) fn wake_outboxes(self: &Arc<Self>) {
-        let Some(table) = self.options.sites.table() else { return };
+        let Some(table) = self.options.sites.table() else {
+            return;
+        };
         let can_load = !self.cluster.is_fenced() && self.storage.is_reachable();
         // The outboxes for a removed site return their entries as errors.
-        for (site, entry) in (0..=u8::MAX).map(SiteId).zip(&table.sites).filter(|(site, _)| *site != table.me)
+        for (site, entry) in (0..=u8::MAX)
+            .map(SiteId)
+            .zip(&table.sites)
+            .filter(|(site, _)| *site != table.me)
         {
             let statuses = self.statuses(site);
-            log_metrics::report(&entry.name, statuses.iter().map(|(_, status)| status.backlog(now())).sum());
-            let is_missing = |partition: &Partition| statuses.iter().all(|(other, _)| other != partition);
+            log_metrics::report(
+                &entry.name,
+                statuses
+                    .iter()
+                    .map(|(_, status)| status.backlog(now()))
+                    .sum(),
+            );
+            let is_missing =
+                |partition: &Partition| statuses.iter().all(|(other, _)| other != partition);
             for partition in Partition::all().filter(is_missing).filter(|_| can_load) {
-                let (address, slot) = (outbox::address(site, partition), outbox_slot((site, partition)));
+                let (address, slot) = (
+                    outbox::address(site, partition),
+                    outbox_slot((site, partition)),
+                );
                 // A running outbox lacks its task if it has arrived before the table that names this node.
-                if self.membership.owns(Outbox::ROLE, slot) && !self.handovers.awaits(Outbox::ROLE, slot) {
+                if self.membership.owns(Outbox::ROLE, slot)
+                    && !self.handovers.awaits(Outbox::ROLE, slot)
+                {
                     self.router.call(
                         Outbox::ID,
                         &address,
@@ -265,7 +322,9 @@ impl Logs {
         partition: Partition,
         slots: BTreeSet<Slot>,
     ) {
-        let resync = Resync { lost_senders: slots };
+        let resync = Resync {
+            lost_senders: slots,
+        };
         self.notify_site(site, partition, &resync, DeliveryContext::default());
     }
 }

@@ -70,7 +70,10 @@ enum Queued {
 
 impl RetryQueues {
     pub(crate) fn new(is_any_full: Arc<AtomicBool>) -> Self {
-        Self { queues: Mutex::default(), is_any_full }
+        Self {
+            queues: Mutex::default(),
+            is_any_full,
+        }
     }
 
     /// Whether entries wait for this outbox.
@@ -80,7 +83,11 @@ impl RetryQueues {
 
     fn push(&self, append: Append, delivery: DeliveryContext) -> Queued {
         let (mut queues, log) = (self.queues.lock(), (append.site, append.partition));
-        let queued = if queues.contains_key(&log) { Queued::Waiting } else { Queued::First };
+        let queued = if queues.contains_key(&log) {
+            Queued::Waiting
+        } else {
+            Queued::First
+        };
         let queue = queues.entry(log).or_insert_with(|| RetryQueue {
             entries: VecDeque::new(),
             keys: HashSet::default(),
@@ -88,7 +95,10 @@ impl RetryQueues {
             attempt: IdempotencyKey::single(simulation::random()),
         });
         // The entry of a refused attempt has kept its place.
-        if delivery.key.is_some_and(|key| key.source == queue.attempt.source) {
+        if delivery
+            .key
+            .is_some_and(|key| key.source == queue.attempt.source)
+        {
             return queued;
         }
         if queue.is_full() && queue.can_leave_to_sender(&delivery) {
@@ -97,7 +107,8 @@ impl RetryQueues {
         queue.bytes += append.content.len();
         queue.keys.extend(delivery.key);
         queue.entries.push_back((append, delivery));
-        self.is_any_full.fetch_or(queue.is_full(), Ordering::Relaxed);
+        self.is_any_full
+            .fetch_or(queue.is_full(), Ordering::Relaxed);
         queued
     }
 
@@ -122,14 +133,18 @@ impl RetryQueues {
         if let Some(key) = &delivery.key {
             queue.keys.remove(key);
         }
-        self.is_any_full.store(queues.values().any(RetryQueue::is_full), Ordering::Relaxed);
+        self.is_any_full
+            .store(queues.values().any(RetryQueue::is_full), Ordering::Relaxed);
         Some(delivery.completion)
     }
 }
 
 impl Logs {
     /// As [`until_safe`], for a function that appends orders or notices. It is not called while too many of them wait.
-    pub(crate) async fn until_appended(&self, append: impl FnOnce(Completion)) -> Result<(), RequestError> {
+    pub(crate) async fn until_appended(
+        &self,
+        append: impl FnOnce(Completion),
+    ) -> Result<(), RequestError> {
         if self.sites.are_retries_full() {
             return Err(RequestError::Busy);
         }
@@ -144,7 +159,9 @@ impl Logs {
                 let logs = self.clone();
                 let tasks = self.tasks.clone();
                 self.executors[0].run(move || {
-                    tasks.serve("site-retries", async move || logs.clone().offer_waiting(log).await)
+                    tasks.serve("site-retries", async move || {
+                        logs.clone().offer_waiting(log).await
+                    })
                 });
             }
             Queued::Waiting => {}
@@ -180,13 +197,21 @@ mod tests {
     const LOG: LogId = (SiteId(1), Partition(3));
 
     fn entry(content: String) -> Append {
-        Append { site: LOG.0, partition: LOG.1, class: Class::Reserved, slot: Slot(0), sender: 0, content }
+        Append {
+            site: LOG.0,
+            partition: LOG.1,
+            class: Class::Reserved,
+            slot: Slot(0),
+            sender: 0,
+            content,
+        }
     }
 
     #[test]
     fn a_refused_attempt_keeps_its_place() {
         let queues = RetryQueues::default();
-        let push = |append, key| queues.push(append, DeliveryContext::new(Completion::default(), key));
+        let push =
+            |append, key| queues.push(append, DeliveryContext::new(Completion::default(), key));
         assert_eq!(push(entry("a".into()), None), Queued::First);
         assert_eq!(push(entry("b".into()), None), Queued::Waiting);
         let (refused, key) = queues.next_attempt(LOG).unwrap();

@@ -24,14 +24,27 @@ impl Logs {
         content.shorten_error(&self.options.load());
         // An order has no sender that could repeat it, so it follows the record of its receiver. Sites soon agree on that record.
         if let Content::Order { to, .. } = &content
-            && self.options.sites.homes().get(to.as_str()).is_some_and(|record| record.home == site)
+            && self
+                .options
+                .sites
+                .homes()
+                .get(to.as_str())
+                .is_some_and(|record| record.home == site)
         {
             delivery.arrival = None;
         }
-        let Some(sender) = content.sender() else { return delivery.completion.settle() };
-        let (class, is_down) = (content.class(&self.options.load()), self.options.sites.is_down(site));
-        let is_removed =
-            self.options.sites.table().is_none_or(|table| table.get(site).is_none_or(|site| site.is_removed));
+        let Some(sender) = content.sender() else {
+            return delivery.completion.settle();
+        };
+        let (class, is_down) = (
+            content.class(&self.options.load()),
+            self.options.sites.is_down(site),
+        );
+        let is_removed = self
+            .options
+            .sites
+            .table()
+            .is_none_or(|table| table.get(site).is_none_or(|site| site.is_removed));
         let refusal = match class {
             // The receiver has taken this stanza along to its new home.
             _ if delivery.is_replay() => return delivery.completion.settle(),
@@ -39,25 +52,46 @@ impl Logs {
             _ if delivery.arrival.is_some() => Refusal::Misdirected,
             _ if is_removed => Refusal::Removed,
             Class::Request if is_down => Refusal::Down,
-            _ if is_down && content.stanza().is_some_and(|stanza| class.is_transient(stanza)) => {
+            _ if is_down
+                && content
+                    .stanza()
+                    .is_some_and(|stanza| class.is_transient(stanza)) =>
+            {
                 self.count_entries(log_metrics::muster_site_entries_dropped_total, site, 1);
                 return delivery.completion.settle();
             }
             _ => {
-                let (slot, encoded) = (Slot::of(sender.to_bare().as_str().as_bytes()), content.encode());
+                let (slot, encoded) = (
+                    Slot::of(sender.to_bare().as_str().as_bytes()),
+                    content.encode(),
+                );
                 if encoded.len() <= CONTENT_BYTES_MAX {
-                    let (partition, sender) =
-                        (Partition::of_slot(slot), hash64(self.options.load().quota_key(sender).as_bytes()));
-                    return self
-                        .append(Append { site, partition, class, slot, sender, content: encoded }, delivery);
+                    let (partition, sender) = (
+                        Partition::of_slot(slot),
+                        hash64(self.options.load().quota_key(sender).as_bytes()),
+                    );
+                    return self.append(
+                        Append {
+                            site,
+                            partition,
+                            class,
+                            slot,
+                            sender,
+                            content: encoded,
+                        },
+                        delivery,
+                    );
                 }
                 Refusal::Oversized
             }
         };
         self.count_refused_entry(site, refusal);
         if let Some(error) = content.error(class, refusal.error(site, &self.options)) {
-            content.stanza().inspect(|stanza| self.diagnostics.tracer.refused_by_node(stanza, &error));
-            self.router.route(error, delivery.for_effect(KeySource::Refusal(0)));
+            content
+                .stanza()
+                .inspect(|stanza| self.diagnostics.tracer.refused_by_node(stanza, &error));
+            self.router
+                .route(error, delivery.for_effect(KeySource::Refusal(0)));
         }
         delivery.completion.settle();
     }
@@ -67,7 +101,9 @@ impl Logs {
         if sabotage::is_on(sabotage::SITE_ACK_BEFORE_WRITE) {
             std::mem::take(&mut delivery.completion).settle();
         }
-        if append.class == Class::Reserved && self.retries.has_entries((append.site, append.partition)) {
+        if append.class == Class::Reserved
+            && self.retries.has_entries((append.site, append.partition))
+        {
             return self.append_later(append, delivery);
         }
         self.pass_to_outbox(append, delivery);
@@ -79,11 +115,19 @@ impl Logs {
             std::mem::forget(delivery.completion.clone());
         }
         let address = outbox::address(append.site, append.partition);
-        self.router.call(Outbox::ID, &address, outbox_call(outbox::Input::Append(append), delivery));
+        self.router.call(
+            Outbox::ID,
+            &address,
+            outbox_call(outbox::Input::Append(append), delivery),
+        );
     }
 
     /// An outbox cannot take an input now. An entry with reserved space is offered again, and any other is refused.
-    pub(crate) fn refuse_log_input(self: &Arc<Self>, input: outbox::Input, delivery: DeliveryContext) {
+    pub(crate) fn refuse_log_input(
+        self: &Arc<Self>,
+        input: outbox::Input,
+        delivery: DeliveryContext,
+    ) {
         match input {
             outbox::Input::Append(append) if append.class == Class::Reserved => {
                 self.append_later(append, delivery)
@@ -96,14 +140,21 @@ impl Logs {
     }
 
     /// Informs the sender of an entry that its outbox has not taken.
-    pub(crate) fn report_log_refusal(self: &Arc<Self>, input: &outbox::Input, delivery: &DeliveryContext) {
-        let outbox::Input::Append(append) = input else { return };
+    pub(crate) fn report_log_refusal(
+        self: &Arc<Self>,
+        input: &outbox::Input,
+        delivery: &DeliveryContext,
+    ) {
+        let outbox::Input::Append(append) = input else {
+            return;
+        };
         self.count_refused_entry(append.site, Refusal::Busy);
         if append.class.needs_repair() {
             self.note_loss(append);
         }
         if let Some(error) = append.error(Refusal::Busy, &self.options.load()) {
-            self.router.route(error, delivery.for_effect(KeySource::Refusal(0)));
+            self.router
+                .route(error, delivery.for_effect(KeySource::Refusal(0)));
         }
     }
 }

@@ -87,7 +87,11 @@ impl FeedState {
     /// Takes the entries that follow this position without a gap.
     fn take_after(&mut self, mut position: u64) -> Entries {
         let mut entries = Vec::new();
-        while self.recent.front().is_some_and(|(previous, ..)| *previous <= position) {
+        while self
+            .recent
+            .front()
+            .is_some_and(|(previous, ..)| *previous <= position)
+        {
             entries.extend(self.pop().filter(|(number, _)| *number > position));
             position = entries.last().map_or(position, |(number, _)| *number);
         }
@@ -99,15 +103,23 @@ impl Logs {
     /// Passes the status and the written entries of an outbox to its connection. The first call starts the task.
     pub(crate) fn publish_outbox(self: &Arc<Self>, machine: &mut Outbox) {
         let (id, events) = (machine.destination(), machine.take_events());
-        let Some(status) = machine.status() else { return };
+        let Some(status) = machine.status() else {
+            return;
+        };
         let feed = self.outboxes.lock().get(&id).cloned();
-        let Some(feed) = feed.or_else(|| self.start_outbox_task(id, &status)) else { return };
+        let Some(feed) = feed.or_else(|| self.start_outbox_task(id, &status)) else {
+            return;
+        };
         let mut state = feed.state.lock();
         let has_written = state.status.written != status.written;
         state.status = status;
         for event in events {
             match event {
-                Event::Written { previous, number, entry } => state.push(previous, number, entry),
+                Event::Written {
+                    previous,
+                    number,
+                    entry,
+                } => state.push(previous, number, entry),
                 Event::Refused(refusal) => {
                     if refusal == Refusal::Expired {
                         // The sender has got an error, so the copy in memory must not be sent.
@@ -141,8 +153,14 @@ impl Logs {
         feed.state.lock().status = status.clone();
         self.outboxes.lock().insert(id, feed.clone());
         let address = outbox::address(id.0, id.1);
-        let task = OutboxTask { logs: self.clone(), id, address, feed: feed.clone() };
-        self.tasks.serve("site-outbox", async move || task.run().await);
+        let task = OutboxTask {
+            logs: self.clone(),
+            id,
+            address,
+            feed: feed.clone(),
+        };
+        self.tasks
+            .serve("site-outbox", async move || task.run().await);
         Some(feed)
     }
 }
@@ -171,12 +189,18 @@ impl OutboxTask {
     fn is_owned(&self) -> bool {
         let slot = outbox_slot(self.id);
         self.logs.membership.owns(Outbox::ROLE, slot)
-            && self.logs.kinds.of::<Outbox>().is_running(slot, &self.address)
+            && self
+                .logs
+                .kinds
+                .of::<Outbox>()
+                .is_running(slot, &self.address)
     }
 
     fn can_connect(&self) -> bool {
         let (sites, site) = (&self.logs.options.sites, self.id.0);
-        let is_peer = sites.table().is_some_and(|table| table.peers().any(|(id, _)| id == site));
+        let is_peer = sites
+            .table()
+            .is_some_and(|table| table.peers().any(|(id, _)| id == site));
         is_peer && !sites.is_down(site) && !self.logs.cluster.is_fenced() && self.is_owned()
     }
 
@@ -208,7 +232,11 @@ impl OutboxTask {
                 let (site, partition) = (self.logs.site_label(self.id.0), self.id.1.0);
                 tracing::debug!(site, partition, %error, "the connection of an outbox has ended");
             }
-            failures = if began.elapsed() > REDIAL.max { 0 } else { failures.saturating_add(1) };
+            failures = if began.elapsed() > REDIAL.max {
+                0
+            } else {
+                failures.saturating_add(1)
+            };
             sleep(REDIAL.pause(failures, simulation::random())).await;
         }
     }
@@ -216,8 +244,12 @@ impl OutboxTask {
     /// Runs one connection until it fails.
     async fn connect(&self) -> io::Result<()> {
         let (site, partition) = self.id;
-        let connection =
-            self.logs.links.dial_site(site, Purpose::Log(partition)).await.map_err(io::Error::other)?;
+        let connection = self
+            .logs
+            .links
+            .dial_site(site, Purpose::Log(partition))
+            .await
+            .map_err(io::Error::other)?;
         let (reader, writer) = tokio::io::split(connection.stream);
         let mut reader = BufReader::new(reader);
         let first: Confirmation =
@@ -255,7 +287,9 @@ impl OutboxTask {
                 timeout(SILENCE_MAX, read_json(&mut reader, CONFIRMATION_BYTES_MAX)).await??;
             let status = self.feed.status();
             if let Some(position) = status.position_of(&confirmation.cursors) {
-                unconfirmed.borrow_mut().retain(|(last, _)| *last > position);
+                unconfirmed
+                    .borrow_mut()
+                    .retain(|(last, _)| *last > position);
                 confirmed = position;
                 self.feed.changed.notify_one();
             }
@@ -265,7 +299,8 @@ impl OutboxTask {
             }
             // A repair causes more traffic, so it waits for room in the outbox.
             let limits = &self.logs.options.load().links;
-            let has_room = status.bytes <= limits.partition_bytes_max().min(limits.sender_bytes_max) / 2;
+            let has_room =
+                status.bytes <= limits.partition_bytes_max().min(limits.sender_bytes_max) / 2;
             if !status.lost_slots.is_empty()
                 && has_room
                 && !self.logs.sites.are_retries_full()
@@ -273,7 +308,8 @@ impl OutboxTask {
             {
                 repaired_at = Some(Instant::now());
                 let slots = status.lost_slots.iter().copied().collect();
-                self.logs.report_lost_room_traffic(self.id.0, self.id.1, slots);
+                self.logs
+                    .report_lost_room_traffic(self.id.0, self.id.1, slots);
                 self.tell_outbox(Input::LossReported(status.lost_slots));
             }
         }
@@ -281,7 +317,9 @@ impl OutboxTask {
 
     fn is_any_link_down(&self) -> bool {
         let sites = &self.logs.options.sites;
-        sites.table().is_some_and(|table| table.peers().any(|(site, _)| sites.is_down(site)))
+        sites
+            .table()
+            .is_some_and(|table| table.peers().any(|(site, _)| sites.is_down(site)))
     }
 
     async fn send_entries(
@@ -295,9 +333,23 @@ impl OutboxTask {
         let header = |producer| {
             let elapsed = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
             let (repeated_until, delivered_until) = (at_start.last, at_start.delivered);
-            Batch { producer, now: now(), elapsed, repeated_until, delivered_until, entries: vec![] }
+            Batch {
+                producer,
+                now: now(),
+                elapsed,
+                repeated_until,
+                delivered_until,
+                entries: vec![],
+            }
         };
-        let has_window = || unconfirmed.borrow().iter().map(|(_, bytes)| bytes).sum::<usize>() < WINDOW_BYTES;
+        let has_window = || {
+            unconfirmed
+                .borrow()
+                .iter()
+                .map(|(_, bytes)| bytes)
+                .sum::<usize>()
+                < WINDOW_BYTES
+        };
         // The first heartbeat gives the inbox the usual transit time.
         write_frame(&mut writer, &header(0).encode(&[])).await?;
         let (mut entries, mut heartbeat_at) = (Entries::new(), began + HEARTBEAT_INTERVAL);
@@ -306,7 +358,10 @@ impl OutboxTask {
                 entries = self.entries_after(position, &mut page_entries).await?;
             }
             if entries.is_empty() || !has_window() {
-                if tokio::time::timeout_at(heartbeat_at, self.feed.changed.notified()).await.is_err() {
+                if tokio::time::timeout_at(heartbeat_at, self.feed.changed.notified())
+                    .await
+                    .is_err()
+                {
                     heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
                     write_frame(&mut writer, &header(0).encode(&[])).await?;
                 }
@@ -321,7 +376,11 @@ impl OutboxTask {
             let frame = header(producer).encode(&batch);
             unconfirmed.borrow_mut().push_back((position, frame.len()));
             write_frame(&mut writer, &frame).await?;
-            self.logs.count_entries(log_metrics::muster_site_entries_sent_total, self.id.0, count);
+            self.logs.count_entries(
+                log_metrics::muster_site_entries_sent_total,
+                self.id.0,
+                count,
+            );
         }
     }
 
@@ -334,26 +393,44 @@ impl OutboxTask {
         if !recent.is_empty() || position >= written {
             return Ok(recent);
         }
-        let page =
-            Page { after: Some(position), before: Some(written + 1), limit: *page_entries, newest: false };
-        let stored = SITE_LOG.page(&self.address, page).read(&*self.logs.storage).await;
+        let page = Page {
+            after: Some(position),
+            before: Some(written + 1),
+            limit: *page_entries,
+            newest: false,
+        };
+        let stored = SITE_LOG
+            .page(&self.address, page)
+            .read(&*self.logs.storage)
+            .await;
         let mut entries = stored.map_err(io::Error::other)?;
         if entries.is_empty() {
             // The last entries have expired. The inbox must confirm their numbers all the same.
-            entries
-                .push((written, Header { at: now(), ..Header::default() }.encode(&Content::Empty.encode())));
+            entries.push((
+                written,
+                Header {
+                    at: now(),
+                    ..Header::default()
+                }
+                .encode(&Content::Empty.encode()),
+            ));
         }
         // Only a damaged entry is longer. The inbox sets its beginning aside.
-        entries.iter_mut().for_each(|(_, entry)| entry.truncate(CONTENT_BYTES_MAX + BATCH_BYTES));
+        entries
+            .iter_mut()
+            .for_each(|(_, entry)| entry.truncate(CONTENT_BYTES_MAX + BATCH_BYTES));
         let mean = entries.iter().map(|(_, entry)| entry.len()).sum::<usize>() / entries.len();
-        *page_entries = (BATCH_BYTES / mean.max(1)).clamp(1, PAGE_ENTRIES_MAX.min(*page_entries * 2));
+        *page_entries =
+            (BATCH_BYTES / mean.max(1)).clamp(1, PAGE_ENTRIES_MAX.min(*page_entries * 2));
         Ok(entries)
     }
 }
 
 /// The producer of the first entry, and the number of entries that fit into one batch with it.
 fn batch_of(entries: &Entries, status: &Status) -> (u64, usize) {
-    let producer = entries.first().map_or(0, |(number, _)| status.producer_of(*number));
+    let producer = entries
+        .first()
+        .map_or(0, |(number, _)| status.producer_of(*number));
     let mut bytes = 0;
     let fits = |(number, entry): &&(u64, Vec<u8>)| {
         let has_room = bytes < BATCH_BYTES;

@@ -55,7 +55,9 @@ impl Request for LeaveRooms {
         match self.rooms {
             LostRooms::InSlots(slots) => repairs.leave_rooms_in_slots(self.site, slots).await?,
             LostRooms::Recovered(generation) => {
-                repairs.leave_recovered_rooms(self.site, generation, self.epoch).await?
+                repairs
+                    .leave_recovered_rooms(self.site, generation, self.epoch)
+                    .await?
             }
         }
         repairs.check_sessions_stay(self.epoch)
@@ -79,13 +81,29 @@ impl Repairs {
         rooms: LostRooms,
     ) -> Result<(), HomeError> {
         let table = self.membership.table();
-        let active = table.view().members.iter().filter(|member| member.is_active());
+        let active = table
+            .view()
+            .members
+            .iter()
+            .filter(|member| member.is_active());
         let nodes = active.map(|member| member.incarnation).collect();
 
-        let answers = self.requests.ask_each(nodes, &LeaveRooms { site, rooms, epoch: table.epoch() }).await;
+        let answers = self
+            .requests
+            .ask_each(
+                nodes,
+                &LeaveRooms {
+                    site,
+                    rooms,
+                    epoch: table.epoch(),
+                },
+            )
+            .await;
 
         if answers.is_empty() || answers.iter().any(Result::is_err) {
-            return Err(HomeError::Busy("A node has not removed its clients from lost rooms yet.".into()));
+            return Err(HomeError::Busy(
+                "A node has not removed its clients from lost rooms yet.".into(),
+            ));
         }
         Ok(())
     }
@@ -124,21 +142,38 @@ impl Repairs {
         site: SiteId,
         slots: BTreeSet<Slot>,
     ) -> Result<(), String> {
-        let add = |slots| self.leaving.slots.lock().entry(site).or_default().extend(slots);
+        let add = |slots| {
+            self.leaving
+                .slots
+                .lock()
+                .entry(site)
+                .or_default()
+                .extend(slots)
+        };
         add(slots);
 
         let _visit = self.leaving.visits.lock().await;
         // The visit for another request can have covered these slots.
-        let Some(slots) = self.leaving.slots.lock().remove(&site) else { return Ok(()) };
+        let Some(slots) = self.leaving.slots.lock().remove(&site) else {
+            return Ok(());
+        };
         let (node, lost) = (self.clone(), slots.clone());
         let is_lost = move |room: &BareJid| {
-            lost.contains(&Slot::of(room.as_str().as_bytes())) && node.options.load().is_at(room, site)
+            lost.contains(&Slot::of(room.as_str().as_bytes()))
+                && node.options.load().is_at(room, site)
         };
 
-        self.visit_sessions(site, RepairStep::LeaveRooms(Arc::new(is_lost))).await.inspect_err(|_| add(slots))
+        self.visit_sessions(site, RepairStep::LeaveRooms(Arc::new(is_lost)))
+            .await
+            .inspect_err(|_| add(slots))
     }
 
-    async fn leave_recovered_rooms(&self, site: SiteId, generation: u64, epoch: Epoch) -> Result<(), String> {
+    async fn leave_recovered_rooms(
+        &self,
+        site: SiteId,
+        generation: u64,
+        epoch: Epoch,
+    ) -> Result<(), String> {
         if self.generation_of(site) != Some(generation) {
             return Err("this node knows another generation of the site".into());
         }
@@ -175,9 +210,14 @@ impl Repairs {
 async fn leave_until_confirmed(repairs: Weak<Repairs>, site: SiteId, generation: u64) {
     loop {
         sleep(ATTEMPT_INTERVAL).await;
-        let Some(repairs) = repairs.upgrade() else { return };
+        let Some(repairs) = repairs.upgrade() else {
+            return;
+        };
         if repairs.generation_of(site) != Some(generation)
-            || repairs.leave_rooms_everywhere(site, LostRooms::Recovered(generation)).await.is_ok()
+            || repairs
+                .leave_rooms_everywhere(site, LostRooms::Recovered(generation))
+                .await
+                .is_ok()
         {
             return;
         }

@@ -36,7 +36,12 @@ impl AccountSource for Scripted {
         self.0
     }
 
-    async fn authenticate(&self, _: &BareJid, _: &str, _: ShareKey) -> Result<Option<External>, Refusal> {
+    async fn authenticate(
+        &self,
+        _: &BareJid,
+        _: &str,
+        _: ShareKey,
+    ) -> Result<Option<External>, Refusal> {
         self.1.lock().clone()
     }
 
@@ -45,7 +50,10 @@ impl AccountSource for Scripted {
         address: &BareJid,
         share: ShareKey,
     ) -> Result<Option<(External, Credentials)>, Refusal> {
-        Ok(self.authenticate(address, "", share).await?.map(|user| (user, Credentials::default())))
+        Ok(self
+            .authenticate(address, "", share)
+            .await?
+            .map(|user| (user, Credentials::default())))
     }
 }
 
@@ -56,59 +64,131 @@ fn jid(name: &str) -> BareJid {
 /// A host whose source has a user with the id `first`.
 fn host(kind: Source, options: Options) -> (AccountService, Arc<Scripted>) {
     let store: Arc<dyn Storage> = Arc::new(Memory::default());
-    let source = Arc::new(Scripted(kind, Mutex::new(Ok(Some(External::new(kind, "first"))))));
-    let host = AccountService::of_store(store.clone(), Options { sasl_iterations: 2, ..options }, None);
-    host.providers.replace(DOMAIN, Some(StoredAccounts::with_sources(store, vec![source.clone()])));
+    let source = Arc::new(Scripted(
+        kind,
+        Mutex::new(Ok(Some(External::new(kind, "first")))),
+    ));
+    let host = AccountService::of_store(
+        store.clone(),
+        Options {
+            sasl_iterations: 2,
+            ..options
+        },
+        None,
+    );
+    host.providers.replace(
+        DOMAIN,
+        Some(StoredAccounts::with_sources(store, vec![source.clone()])),
+    );
     (host, source)
 }
 
 #[tokio::test]
 async fn the_mirror_admits_a_token_only_during_an_outage_of_its_source() {
     let (host, source) = host(Source::Ldap, Options::default());
-    let user = |name| Identity { account: jid(name), source: Source::Ldap, id: None, subject: None };
+    let user = |name| Identity {
+        account: jid(name),
+        source: Source::Ldap,
+        id: None,
+        subject: None,
+    };
     host.admit(&user("juliet"), DOMAIN.into()).await.unwrap();
 
     source.answer(Err(Failure::TemporaryAuthFailure.into()));
     host.admit(&user("juliet"), DOMAIN.into()).await.unwrap();
-    assert!(matches!(host.admit(&user("romeo"), DOMAIN.into()).await, Err(BearerError::Unavailable(_))));
+    assert!(matches!(
+        host.admit(&user("romeo"), DOMAIN.into()).await,
+        Err(BearerError::Unavailable(_))
+    ));
 
     source.answer(Ok(None));
-    assert!(matches!(host.admit(&user("juliet"), DOMAIN.into()).await, Err(BearerError::Invalid(_))));
+    assert!(matches!(
+        host.admit(&user("juliet"), DOMAIN.into()).await,
+        Err(BearerError::Invalid(_))
+    ));
 
-    host.write(vec![Write::SetField(mirror::SYNC_STATE.key(DOMAIN), mirror::HOLD.into(), vec![1])])
-        .await
-        .unwrap();
+    host.write(vec![Write::SetField(
+        mirror::SYNC_STATE.key(DOMAIN),
+        mirror::HOLD.into(),
+        vec![1],
+    )])
+    .await
+    .unwrap();
     source.answer(Ok(Some(External::new(Source::Ldap, "second"))));
-    assert!(matches!(host.admit(&user("juliet"), DOMAIN.into()).await, Err(BearerError::Unavailable(_))));
+    assert!(matches!(
+        host.admit(&user("juliet"), DOMAIN.into()).await,
+        Err(BearerError::Unavailable(_))
+    ));
 }
 
 #[tokio::test]
 async fn a_new_password_in_the_source_invalidates_only_earlier_logins() {
     let ((host, source), juliet) = (host(Source::Ldap, Options::default()), jid("juliet"));
     let old = host.log_in(&juliet, "old", 2, DOMAIN.into()).await.unwrap();
-    let changed = External { password_changed: 7, modified: 7, ..External::new(Source::Ldap, "first") };
+    let changed = External {
+        password_changed: 7,
+        modified: 7,
+        ..External::new(Source::Ldap, "first")
+    };
     source.answer(Ok(Some(changed.clone())));
     let new = host.log_in(&juliet, "new", 2, DOMAIN.into()).await.unwrap();
     assert_ne!(old.fingerprint(), new.fingerprint());
 
-    let synchronised = mirror::apply(&host, &juliet, &External { modified: 8, ..changed }).await;
-    assert_eq!(synchronised.as_ref(), Ok(&new), "the token and the dashboard session depend on this");
-    let add = async |seen| host.create_device_password(&juliet, seen, "phone".into(), None).await.map(drop);
-    assert_eq!((add(&old).await, add(&new).await), (Err(AccountError::Unknown), Ok(())));
+    let synchronised = mirror::apply(
+        &host,
+        &juliet,
+        &External {
+            modified: 8,
+            ..changed
+        },
+    )
+    .await;
+    assert_eq!(
+        synchronised.as_ref(),
+        Ok(&new),
+        "the token and the dashboard session depend on this"
+    );
+    let add = async |seen| {
+        host.create_device_password(&juliet, seen, "phone".into(), None)
+            .await
+            .map(drop)
+    };
+    assert_eq!(
+        (add(&old).await, add(&new).await),
+        (Err(AccountError::Unknown), Ok(()))
+    );
 }
 
 #[tokio::test]
 async fn a_new_user_gets_an_account_only_after_a_proof_that_is_still_valid() {
     let ((host, source), juliet) = (host(Source::Ldap, Options::default()), jid("juliet"));
-    let owner = async || mirror::read(&host, &juliet).await.unwrap().and_then(|found| found.external);
-    let first = host.with_source_keys(&juliet, DOMAIN.into()).await.unwrap().1.unwrap();
+    let owner = async || {
+        mirror::read(&host, &juliet)
+            .await
+            .unwrap()
+            .and_then(|found| found.external)
+    };
+    let first = host
+        .with_source_keys(&juliet, DOMAIN.into())
+        .await
+        .unwrap()
+        .1
+        .unwrap();
     assert_eq!(owner().await, None);
     host.claim(&juliet, &first, DOMAIN.into()).await.unwrap();
 
     source.answer(Ok(Some(External::new(Source::Ldap, "second"))));
-    let second = host.with_source_keys(&juliet, DOMAIN.into()).await.unwrap().1.unwrap();
+    let second = host
+        .with_source_keys(&juliet, DOMAIN.into())
+        .await
+        .unwrap()
+        .1
+        .unwrap();
     assert!(host.claim(&juliet, &first, DOMAIN.into()).await.is_err());
-    source.answer(Ok(Some(External { password_changed: 1, ..second.clone() })));
+    source.answer(Ok(Some(External {
+        password_changed: 1,
+        ..second.clone()
+    })));
     assert!(host.claim(&juliet, &second, DOMAIN.into()).await.is_err());
     assert_eq!(owner().await, Some(first));
 }
@@ -123,13 +203,20 @@ async fn no_source_creates_or_claims_an_account_that_the_settings_name() {
             ..Domain::default()
         };
         let domains = vec![domain(DOMAIN, "lord"), domain("montague.lit", "neighbour")].into();
-        let mut options = Options { registries: Registries::new(domains), ..Options::default() };
+        let mut options = Options {
+            registries: Registries::new(domains),
+            ..Options::default()
+        };
         (options.roles.admins, options.roles.viewers) =
             (vec![jid("root"), jid("imported")], vec![jid("viewer")]);
         let (host, _) = host(kind, options);
         let unclaimed = Credentials::default().mirroring(&External::new(Source::Ldap, ""));
-        host.change(&jid("imported"), Change::Mirror(&unclaimed, None), vec![]).await.unwrap();
-        host.log_in(&jid("juliet"), "secret", 2, DOMAIN.into()).await.unwrap();
+        host.change(&jid("imported"), Change::Mirror(&unclaimed, None), vec![])
+            .await
+            .unwrap();
+        host.log_in(&jid("juliet"), "secret", 2, DOMAIN.into())
+            .await
+            .unwrap();
         for name in ["root", "viewer", "neighbour", "lord", "abuse", "imported"] {
             let refusal = Failure::NotAuthorized.because(AccountError::HasRole.to_string());
             assert_eq!(
@@ -143,12 +230,25 @@ async fn no_source_creates_or_claims_an_account_that_the_settings_name() {
 
 #[tokio::test]
 async fn an_administrator_needs_a_subject_that_was_bound_before_the_role() {
-    let domains = vec![Domain { name: DOMAIN.into(), ..Domain::default() }].into();
-    let (host, _) =
-        host(Source::Http, Options { registries: Registries::new(domains), ..Options::default() });
+    let domains = vec![Domain {
+        name: DOMAIN.into(),
+        ..Domain::default()
+    }]
+    .into();
+    let (host, _) = host(
+        Source::Http,
+        Options {
+            registries: Registries::new(domains),
+            ..Options::default()
+        },
+    );
     let admits = async |name, subject: Option<&str>| {
-        let user =
-            Identity { account: jid(name), source: Source::Http, id: None, subject: subject.map(Into::into) };
+        let user = Identity {
+            account: jid(name),
+            source: Source::Http,
+            id: None,
+            subject: subject.map(Into::into),
+        };
         host.admit(&user, DOMAIN.into()).await.is_ok()
     };
     assert!(admits("lord", Some("1")).await && admits("lady", None).await);
@@ -158,9 +258,16 @@ async fn an_administrator_needs_a_subject_that_was_bound_before_the_role() {
         is_stored: true,
         ..Domain::default()
     };
-    host.options().domains.apply([(domain.name.clone(), Some(domain))]);
+    host.options()
+        .domains
+        .apply([(domain.name.clone(), Some(domain))]);
     assert!(admits("lord", Some("1")).await);
-    for (name, subject) in [("lord", Some("2")), ("lord", None), ("lady", Some("3")), ("lady", None)] {
+    for (name, subject) in [
+        ("lord", Some("2")),
+        ("lord", None),
+        ("lady", Some("3")),
+        ("lady", None),
+    ] {
         assert!(!admits(name, subject).await, "{name} {subject:?}");
     }
 }
@@ -174,7 +281,12 @@ impl AccountSource for Silent {
         Source::Ldap
     }
 
-    async fn authenticate(&self, _: &BareJid, _: &str, _: ShareKey) -> Result<Option<External>, Refusal> {
+    async fn authenticate(
+        &self,
+        _: &BareJid,
+        _: &str,
+        _: ShareKey,
+    ) -> Result<Option<External>, Refusal> {
         let _open = self.0.subscribe();
         std::future::pending().await
     }
@@ -182,16 +294,28 @@ impl AccountSource for Silent {
 
 #[actix::test]
 async fn the_check_of_a_password_ends_when_its_client_leaves() {
-    let limits = Limits { login_seconds_max: 3_600, ..Limits::default() };
-    let (context, checks) = (testing::context(Features::new(vec![]), limits).await, watch::Sender::new(()));
+    let limits = Limits {
+        login_seconds_max: 3_600,
+        ..Limits::default()
+    };
+    let (context, checks) = (
+        testing::context(Features::new(vec![]), limits).await,
+        watch::Sender::new(()),
+    );
     let source = Arc::new(Silent(checks.clone()));
-    context
-        .providers
-        .replace(DOMAIN, Some(StoredAccounts::with_sources(context.storage.clone(), vec![source])));
+    context.providers.replace(
+        DOMAIN,
+        Some(StoredAccounts::with_sources(
+            context.storage.clone(),
+            vec![source],
+        )),
+    );
     let mirror = Credentials::default().mirroring(&External::new(Source::Ldap, "first"));
     context
         .storage
-        .write(Batch::unfenced(vec![CREDENTIALS.put("tybalt@capulet.lit", &mirror)]))
+        .write(Batch::unfenced(vec![
+            CREDENTIALS.put("tybalt@capulet.lit", &mirror),
+        ]))
         .await
         .unwrap();
     let (_, mut client) = testing::connection(&context);
@@ -206,5 +330,7 @@ async fn the_check_of_a_password_ends_when_its_client_leaves() {
         drop(client);
         checks.closed().await;
     };
-    tokio::time::timeout(muster_kit::WAIT_TIME_MAX, leave).await.expect("the check is cancelled");
+    tokio::time::timeout(muster_kit::WAIT_TIME_MAX, leave)
+        .await
+        .expect("the check is cancelled");
 }

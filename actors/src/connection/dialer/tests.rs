@@ -33,7 +33,8 @@ async fn name_server(ports: Vec<u16>, fault: Fault) -> Rules {
         let (mut datagram, mut seen) = ([0; 512], vec![]);
         while let Ok((length, peer)) = socket.recv_from(&mut datagram).await {
             let request = Message::from_vec(&datagram[..length]).unwrap();
-            let (query, wants_validation) = (request.queries[0].clone(), request.metadata.authentic_data);
+            let (query, wants_validation) =
+                (request.queries[0].clone(), request.metadata.authentic_data);
             if fault == Fault::Loss && !seen.contains(&query) {
                 seen.push(query);
                 continue;
@@ -41,7 +42,12 @@ async fn name_server(ports: Vec<u16>, fault: Fault) -> Rules {
             let (mut answer, name) = (request.into_response(), query.name().to_ascii());
             answer.metadata.authentic_data = wants_validation;
             let target = |(port, priority): (&u16, u16)| {
-                RData::SRV(SRV::new(priority, 0, *port, "host.example.".parse().unwrap()))
+                RData::SRV(SRV::new(
+                    priority,
+                    0,
+                    *port,
+                    "host.example.".parse().unwrap(),
+                ))
             };
             let records = match (fault, query.query_type()) {
                 (Fault::ServFail(prefix), _) if name.starts_with(prefix) => {
@@ -55,9 +61,14 @@ async fn name_server(ports: Vec<u16>, fault: Fault) -> Rules {
                 _ => vec![],
             };
             answer.add_answers(
-                records.into_iter().map(|data| Record::from_rdata(query.name().clone(), 60, data)),
+                records
+                    .into_iter()
+                    .map(|data| Record::from_rdata(query.name().clone(), 60, data)),
             );
-            socket.send_to(&answer.to_vec().unwrap(), peer).await.unwrap();
+            socket
+                .send_to(&answer.to_vec().unwrap(), peer)
+                .await
+                .unwrap();
         }
     });
     Rules {
@@ -77,7 +88,12 @@ async fn listener() -> (TcpListener, u16) {
 /// The port to which a connection for this domain is made.
 async fn connect(rules: &Rules, domain: &str) -> Result<u16, Failure> {
     let resolver = Resolver::new(rules, resolver::cache());
-    Ok(Targets::find(&resolver, rules, domain).await?.connect(&resolver, rules).await?.peer.port())
+    Ok(Targets::find(&resolver, rules, domain)
+        .await?
+        .connect(&resolver, rules)
+        .await?
+        .peer
+        .port())
 }
 
 #[actix_rt::test]
@@ -86,20 +102,38 @@ async fn private_addresses_are_reached_only_if_the_configuration_names_them() {
     let mut rules = name_server(vec![port], Fault::None).await;
     assert_eq!(connect(&rules, DOMAIN).await.unwrap(), port);
     rules.private_networks.clear();
-    rules.peers.push(Peer { name: DOMAIN.into(), ..Peer::default() });
+    rules.peers.push(Peer {
+        name: DOMAIN.into(),
+        ..Peer::default()
+    });
     for domain in [DOMAIN, "127.0.0.1", "[::1]", "[::ffff:127.0.0.1]"] {
         let result = connect(&rules, domain).await;
-        assert!(matches!(&result, Err(Failure::NotFound(why)) if why.contains("not public")), "{result:?}");
+        assert!(
+            matches!(&result, Err(Failure::NotFound(why)) if why.contains("not public")),
+            "{result:?}"
+        );
     }
-    rules.peers[0].route = Some(Route { address: format!("127.0.0.1:{port}"), direct_tls: false });
+    rules.peers[0].route = Some(Route {
+        address: format!("127.0.0.1:{port}"),
+        direct_tls: false,
+    });
     assert_eq!(connect(&rules, DOMAIN).await.unwrap(), port);
 }
 
 #[actix_rt::test]
 async fn each_failed_lookup_is_temporary_and_prevents_the_connection() {
     let (_listener, port) = listener().await;
-    for (prefix, port) in [("_xmpp-", port), ("_xmpps-", port), ("host.", port), ("_1._tcp", 1)] {
-        let result = connect(&name_server(vec![port], Fault::ServFail(prefix)).await, DOMAIN).await;
+    for (prefix, port) in [
+        ("_xmpp-", port),
+        ("_xmpps-", port),
+        ("host.", port),
+        ("_1._tcp", 1),
+    ] {
+        let result = connect(
+            &name_server(vec![port], Fault::ServFail(prefix)).await,
+            DOMAIN,
+        )
+        .await;
         assert!(
             matches!(&result, Err(Failure::Temporary(why)) if why.contains("DNS")),
             "{prefix}: {result:?}"
@@ -120,16 +154,25 @@ async fn cached_and_empty_answers_keep_their_validation() {
 #[actix_rt::test]
 async fn lost_datagrams_are_repeated() {
     let (_listener, port) = listener().await;
-    assert_eq!(connect(&name_server(vec![port], Fault::Loss).await, DOMAIN).await.unwrap(), port);
+    assert_eq!(
+        connect(&name_server(vec![port], Fault::Loss).await, DOMAIN)
+            .await
+            .unwrap(),
+        port
+    );
 }
 
 #[actix_rt::test]
 async fn a_target_that_drops_packets_does_not_prevent_the_next() {
     // The kernel ignores connections while the backlog of a listener is full.
     let socket = TcpSocket::new_v4().unwrap();
-    socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
+    socket
+        .bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
+        .unwrap();
     let full = socket.listen(0).unwrap();
-    let _waiting = TcpStream::connect(full.local_addr().unwrap()).await.unwrap();
+    let _waiting = TcpStream::connect(full.local_addr().unwrap())
+        .await
+        .unwrap();
     let (_listener, port) = listener().await;
     let rules = name_server(vec![full.local_addr().unwrap().port(), port], Fault::None).await;
     assert_eq!(connect(&rules, DOMAIN).await.unwrap(), port);
@@ -140,12 +183,19 @@ async fn targets_that_say_nothing_or_close_do_not_prevent_the_next() {
     let ((_silent, first), (closing, second), (last, third)) =
         (listener().await, listener().await, listener().await);
     let context = crate::testing::context(Features::new(vec![]), Limits::default()).await;
-    context.options.load().federation.replace(name_server(vec![first, second, third], Fault::None).await);
+    context
+        .options
+        .load()
+        .federation
+        .replace(name_server(vec![first, second, third], Fault::None).await);
     let starttls = Arc::new(ClientListener::new(ListenerTls::StartTls, false, None));
     assert!(
         SocketRegistry::of(&context)
             .dialer
-            .set(Dialer::new(Federation { direct: starttls.clone(), starttls }))
+            .set(Dialer::new(Federation {
+                direct: starttls.clone(),
+                starttls
+            }))
             .is_ok()
     );
     connect_to_server(
@@ -158,20 +208,37 @@ async fn targets_that_say_nothing_or_close_do_not_prevent_the_next() {
         },
     );
     for listener in [closing, last] {
-        tokio::time::timeout(dial::TIME_MAX, listener.accept()).await.unwrap().unwrap();
+        tokio::time::timeout(dial::TIME_MAX, listener.accept())
+            .await
+            .unwrap()
+            .unwrap();
     }
 }
 
 #[test]
 fn one_owner_of_many_names_leaves_permits_for_others() {
-    let listener = || std::sync::Arc::new(crate::ClientListener::new(crate::ListenerTls::None, false, None));
-    let dialer = super::Dialer::new(super::Federation { starttls: listener(), direct: listener() });
+    let listener = || {
+        std::sync::Arc::new(crate::ClientListener::new(
+            crate::ListenerTls::None,
+            false,
+            None,
+        ))
+    };
+    let dialer = super::Dialer::new(super::Federation {
+        starttls: listener(),
+        direct: listener(),
+    });
     let acquire = |suffix: &str| -> Vec<_> {
-        (0..300).filter_map(|number| dialer.permit(&format!("a.x{number}{suffix}"), false)).collect()
+        (0..300)
+            .filter_map(|number| dialer.permit(&format!("a.x{number}{suffix}"), false))
+            .collect()
     };
     let related = acquire(".evil.example");
     assert_eq!(related.len(), super::ATTEMPTS_PER_PARENT_MAX);
-    assert!(dialer.permit("evil.example", false).is_none() && dialer.permit("good.example", false).is_some());
+    assert!(
+        dialer.permit("evil.example", false).is_none()
+            && dialer.permit("good.example", false).is_some()
+    );
     drop(related);
     assert_eq!(acquire(".example").len(), super::ATTEMPTS_MAX);
 }
@@ -202,7 +269,10 @@ async fn no_further_target_is_tried_for_a_server_that_has_left() {
 #[tokio::test(start_paused = true)]
 async fn a_sender_to_many_dead_domains_leaves_attempts_and_waiting_places_for_others() {
     let listener = || Arc::new(ClientListener::new(ListenerTls::None, false, None));
-    let dialer = &Dialer::new(Federation { starttls: listener(), direct: listener() });
+    let dialer = &Dialer::new(Federation {
+        starttls: listener(),
+        direct: listener(),
+    });
     // The permits, and the time until the result.
     let admit = |sender: ShareKey| async move {
         let since = tokio::time::Instant::now();
@@ -215,9 +285,25 @@ async fn a_sender_to_many_dead_domains_leaves_attempts_and_waiting_places_for_ot
         [admit(ShareKey(1, 2)).await, admit(ShareKey(2, 1)).await]
     };
     let (mut flood, others) = futures_util::future::join(flood, others).await;
-    assert!(others.iter().all(|(permits, wait)| permits.is_some() && wait.is_zero()));
-    assert_eq!(flood.iter().filter(|(permits, _)| permits.is_some()).count(), 48);
-    assert_eq!(flood.iter().filter(|(_, wait)| *wait >= WAIT_TIME_MAX).count(), 768);
+    assert!(
+        others
+            .iter()
+            .all(|(permits, wait)| permits.is_some() && wait.is_zero())
+    );
+    assert_eq!(
+        flood
+            .iter()
+            .filter(|(permits, _)| permits.is_some())
+            .count(),
+        48
+    );
+    assert_eq!(
+        flood
+            .iter()
+            .filter(|(_, wait)| *wait >= WAIT_TIME_MAX)
+            .count(),
+        768
+    );
 
     // A waiting attempt begins when the earlier ones end.
     let end = async {

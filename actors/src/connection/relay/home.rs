@@ -42,21 +42,36 @@ impl Request for ScramHashes {
     type Response = Vec<Hash>;
 
     async fn answer(self, context: Arc<NodeContext>, _from: SiteId) -> Result<Vec<Hash>, String> {
-        let found = context.providers.scram_keys(&self.account).await.map_err(|error| error.to_string())?;
+        let found = context
+            .providers
+            .scram_keys(&self.account)
+            .await
+            .map_err(|error| error.to_string())?;
         Ok(offered_hashes(found.as_ref()))
     }
 }
 
 /// Starts the socket for a stream that another site relays. A refusal closes the connection.
 pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
-    let (context, visited, mut link) = (context.clone(), connection.peer, RelayLink::new(connection));
+    let (context, visited, mut link) =
+        (context.clone(), connection.peer, RelayLink::new(connection));
     actix_rt::spawn(async move {
         let first = tokio::time::timeout(OPEN_TIME_MAX, poll_fn(|cx| link.poll_frame(cx))).await;
-        let Ok(Some(RelayFrame::Open(client))) = first else { return };
-        let Some(admission) = context.overload.rate_limits.admit_relayed(client.address, visited) else {
+        let Ok(Some(RelayFrame::Open(client))) = first else {
+            return;
+        };
+        let Some(admission) = context
+            .overload
+            .rate_limits
+            .admit_relayed(client.address, visited)
+        else {
             return crate::runtime::metrics::connection_refused();
         };
-        let tls = if client.is_direct_tls { ListenerTls::Direct } else { ListenerTls::StartTls };
+        let tls = if client.is_direct_tls {
+            ListenerTls::Direct
+        } else {
+            ListenerTls::StartTls
+        };
         let is_limited = client.is_rate_limited_at_home(&context.options.load());
         let listener = Arc::new(ClientListener::new(tls, is_limited, None));
         if let Some(stream) = Stream::relayed(
@@ -66,7 +81,15 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
             &context.env(&context.options.load()),
         ) {
             let transport = AcceptedStream::Relay(Box::new(link), Box::new(stream.in_batches()));
-            admit(&context, Connection { transport, listener, admission, attempt: None });
+            admit(
+                &context,
+                Connection {
+                    transport,
+                    listener,
+                    admission,
+                    attempt: None,
+                },
+            );
         }
     });
 }
@@ -74,7 +97,14 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
 impl Socket {
     /// The origin for which the failed logins of this connection count.
     pub(in crate::connection) fn login_source(&self) -> LoginSource {
-        LoginSource::new(self.peer(), if let Io::Relay(link) = &self.io { Some(link.peer) } else { None })
+        LoginSource::new(
+            self.peer(),
+            if let Io::Relay(link) = &self.io {
+                Some(link.peer)
+            } else {
+                None
+            },
+        )
     }
 
     /// Ends the connection when the visited site falls silent. A managed client can resume its session.
@@ -95,7 +125,9 @@ impl Socket {
         cx: &mut std::task::Context<'_>,
         ctx: &mut Context<Self>,
     ) -> bool {
-        let Io::Relay(link) = &mut self.io else { return false };
+        let Io::Relay(link) = &mut self.io else {
+            return false;
+        };
         match link.poll_frame(cx) {
             Poll::Pending => return false,
             Poll::Ready(Some(RelayFrame::Data(bytes))) => self.on_bytes(&bytes, ctx),

@@ -137,7 +137,9 @@ impl RelayLink {
         }
         // Heartbeats also count while the caller takes no frames.
         let cx = &mut Context::from_waker(Waker::noop());
-        while !self.is_closed && self.input.len() < FRAME_BYTES_MAX && self.poll_read(cx).is_ready() {}
+        while !self.is_closed && self.input.len() < FRAME_BYTES_MAX && self.poll_read(cx).is_ready()
+        {
+        }
         if self.input.len() >= FRAME_BYTES_MAX && !self.has_write_failed {
             // Backpressure hides the heartbeats.
             self.silent_intervals = 0;
@@ -156,7 +158,12 @@ mod tests {
 
     fn pair() -> [RelayLink; 2] {
         let (one, other) = duplex(1024 * 1024);
-        [one, other].map(|end| RelayLink::new(SiteConnection { peer: SiteId(1), stream: Box::new(end) }))
+        [one, other].map(|end| {
+            RelayLink::new(SiteConnection {
+                peer: SiteId(1),
+                stream: Box::new(end),
+            })
+        })
     }
 
     #[test]
@@ -178,7 +185,8 @@ mod tests {
         while writer.poll_write(cx, &[b'x'; 100_000]).is_ready() {}
         assert!((0..3 * SILENT_INTERVALS_MAX).all(|_| reader.beat(&sites)));
         assert!(
-            writer.output.len() <= FRAME_BYTES_MAX && reader.input.len() <= FRAME_BYTES_MAX + DATA_BYTES_MAX
+            writer.output.len() <= FRAME_BYTES_MAX
+                && reader.input.len() <= FRAME_BYTES_MAX + DATA_BYTES_MAX
         );
         sites.set_down(SiteId(1), true);
         assert!(!reader.beat(&sites));

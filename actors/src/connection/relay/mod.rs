@@ -12,7 +12,9 @@ use actix::{ActorFutureExt, AsyncContext, Context, SpawnHandle, WrapFuture};
 use jid::BareJid;
 use muster_proto::site::SiteId;
 use muster_proto::stream::Input;
-use muster_proto::stream::relay::{DATA_BYTES_MAX, RelayEffect, RelayFrame, RelayedClient, RelayedStream};
+use muster_proto::stream::relay::{
+    DATA_BYTES_MAX, RelayEffect, RelayFrame, RelayedClient, RelayedStream,
+};
 
 pub use self::home::ScramHashes;
 use self::link::HEARTBEAT_TIME;
@@ -39,7 +41,9 @@ impl Socket {
     pub(super) fn perform_relay(&mut self, effect: RelayEffect, ctx: &mut Context<Self>) {
         match effect {
             RelayEffect::FindHashes(home, account) => self.find_hashes(home, account, ctx),
-            RelayEffect::Connect(home, stream, login) => self.connect_to_home(home, *stream, login, ctx),
+            RelayEffect::Connect(home, stream, login) => {
+                self.connect_to_home(home, *stream, login, ctx)
+            }
             RelayEffect::Send(frame) => self.send_frame(&frame, ctx),
             RelayEffect::TakenOver => {
                 crate::runtime::metrics::muster_site_relayed_streams_total().increment(1);
@@ -106,7 +110,10 @@ impl Socket {
 
     fn watch_home(&mut self, ctx: &mut Context<Self>) {
         let context = self.context.clone();
-        if self.home_link().is_some_and(|link| !link.beat(&context.options.sites)) {
+        if self
+            .home_link()
+            .is_some_and(|link| !link.beat(&context.options.sites))
+        {
             self.on_home_lost(ctx);
         }
         self.wake();
@@ -117,7 +124,9 @@ impl Socket {
             link.send(&RelayFrame::Data(self.unsent.take()));
             return link.send(frame);
         }
-        let Some(link) = self.home_link() else { return self.feed(Input::RelayLost(LOST.into()), ctx) };
+        let Some(link) = self.home_link() else {
+            return self.feed(Input::RelayLost(LOST.into()), ctx);
+        };
         link.send(frame);
         let time_max = match frame {
             RelayFrame::End(_) => END_TIME_MAX,
@@ -143,7 +152,10 @@ impl Socket {
 
     /// Whether bytes of the client wait for the home. The socket reads no further ones meanwhile.
     pub(super) fn is_home_busy(&self) -> bool {
-        self.login.as_ref().and_then(|login| login.home.as_ref()).is_some_and(|home| home.link.is_busy())
+        self.login
+            .as_ref()
+            .and_then(|login| login.home.as_ref())
+            .is_some_and(|home| home.link.is_busy())
     }
 
     /// Writes to the home, and takes its frames once the client has read the earlier ones. Returns whether any has arrived.
@@ -152,7 +164,9 @@ impl Socket {
         cx: &mut std::task::Context<'_>,
         ctx: &mut Context<Self>,
     ) -> bool {
-        let Some(link) = self.home_link() else { return false };
+        let Some(link) = self.home_link() else {
+            return false;
+        };
         // After an error the last frames of the home can still be read. The end of the connection follows them.
         let _ = link.poll_flush(cx);
         if self.unsent.len() > 0 || self.state != State::Open {

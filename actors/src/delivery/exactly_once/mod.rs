@@ -84,10 +84,24 @@ pub enum Treatment {
 
 /// The key of an event of a session's socket. `event` is its number at that socket. `None`: a repetition has no second effect.
 /// `oldest` is the number of the session's oldest unsafe input, in the numbering that the key uses.
-pub fn event_key(entity: u64, input: ClientInput, event: u64, oldest: u32) -> Option<IdempotencyKey> {
-    let ClientInput::Event { sid, number, needs_dedup: true } = input else { return None };
+pub fn event_key(
+    entity: u64,
+    input: ClientInput,
+    event: u64,
+    oldest: u32,
+) -> Option<IdempotencyKey> {
+    let ClientInput::Event {
+        sid,
+        number,
+        needs_dedup: true,
+    } = input
+    else {
+        return None;
+    };
     Some(match number {
-        Some(number) => IdempotencyKey::new(KeySource::ManagedStream { entity, sid }, number, oldest),
+        Some(number) => {
+            IdempotencyKey::new(KeySource::ManagedStream { entity, sid }, number, oldest)
+        }
         None => IdempotencyKey::new(KeySource::Socket { entity, sid }, event as u32, oldest),
     })
 }
@@ -105,7 +119,10 @@ pub fn treat_event(
     }
     let runs_again = || is_request == Some(true) && !tracker.is_confirmed(key);
     // The machine knows the stanzas that it has counted. For those, the tracker has only the replicated steps.
-    (treatment(tracker.contains(key), runs_again), matches!(input, Input::Client { .. }).then_some(key))
+    (
+        treatment(tracker.contains(key), runs_again),
+        matches!(input, Input::Client { .. }).then_some(key),
+    )
 }
 
 /// As [`treat_event`], for an input from another entity, node or site. The machine can ask for a new attempt.
@@ -122,7 +139,13 @@ pub fn treat_routed(
         Some(owner) => Some(key.derive(KeySource::Received { owner })),
         None => Some(key),
     };
-    (treatment(record.is_none_or(|key| tracker.contains_at(key, now)), is_new_attempt), record)
+    (
+        treatment(
+            record.is_none_or(|key| tracker.contains_at(key, now)),
+            is_new_attempt,
+        ),
+        record,
+    )
 }
 
 /// Classifies a routed stanza whose step can have effects without a change.
@@ -152,23 +175,38 @@ pub fn delivered_before(
     sids: impl Iterator<Item = SessionId>,
     now: impl FnOnce() -> TrackerTime,
 ) -> Vec<SessionId> {
-    let Some((key, now)) = key.filter(|_| tracker.failovers() > 0).map(|key| (key, now())) else {
+    let Some((key, now)) = key
+        .filter(|_| tracker.failovers() > 0)
+        .map(|key| (key, now()))
+    else {
         return Vec::new();
     };
-    sids.filter(|&sid| tracker.contains_at(key.derive(KeySource::Delivered { sid }), now)).collect()
+    sids.filter(|&sid| tracker.contains_at(key.derive(KeySource::Delivered { sid }), now))
+        .collect()
 }
 
 /// The key that the tracker forgets after a refusal, so that a client of the API can send its message again.
 pub fn retry_key(delivery: &DeliveryContext) -> Option<IdempotencyKey> {
-    delivery.key.filter(|key| key.is_single() && delivery.origin.is_none())
+    delivery
+        .key
+        .filter(|key| key.is_single() && delivery.origin.is_none())
 }
 
 /// A number that is equal for all repetitions of an input. `None`: nobody repeats the input.
 pub fn identity(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
     let parts = match (input, delivery.origin) {
-        (Input::SmEvent { sid, event: SmEvent::Stanza(number, _), .. }, _) => [0, sid.0, u64::from(*number)],
+        (
+            Input::SmEvent {
+                sid,
+                event: SmEvent::Stanza(number, _),
+                ..
+            },
+            _,
+        ) => [0, sid.0, u64::from(*number)],
         (_, Some((socket, number))) => [socket.node.0, socket.number, number],
-        _ => delivery.key.map(|key| [1, key.source, u64::from(key.number)])?,
+        _ => delivery
+            .key
+            .map(|key| [1, key.source, u64::from(key.number)])?,
     };
     Some(hash64(parts.map(u64::to_be_bytes).as_flattened()))
 }
@@ -176,7 +214,9 @@ pub fn identity(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
 /// Whether a step with these effects answers a connection. If so, whether that response has a second copy.
 fn response_is_kept<M: Machine>(effects: &[Effect<M>]) -> Option<bool> {
     effects.iter().find_map(|effect| match effect {
-        Effect::Socket(_, ToSocket::SmStanza(_, it) | ToSocket::KeyedStanza(_, it)) if is_response(it) => {
+        Effect::Socket(_, ToSocket::SmStanza(_, it) | ToSocket::KeyedStanza(_, it))
+            if is_response(it) =>
+        {
             Some(true)
         }
         Effect::Socket(_, ToSocket::Stanza(stanza)) if is_response(stanza) => Some(false),
@@ -210,7 +250,10 @@ pub fn keyed_responses<M: Machine>(
             let key = key.filter(|_| has_key_of_input).unwrap_or_else(|| {
                 IdempotencyKey::single(random ^ index as u64).for_socket(StanzaKey::REPEATED)
             });
-            Some((index, Effect::Socket(*socket, ToSocket::KeyedStanza(key, stanza.clone()))))
+            Some((
+                index,
+                Effect::Socket(*socket, ToSocket::KeyedStanza(key, stanza.clone())),
+            ))
         }
         _ => None,
     };
@@ -219,7 +262,10 @@ pub fn keyed_responses<M: Machine>(
 
 /// Whether an entity continues after the effect, in a closure that no replica has.
 pub fn has_continuation<M: Machine>(effect: &Effect<M>) -> bool {
-    matches!(effect, Effect::Query(..) | Effect::Store(..) | Effect::Ask(..) | Effect::Persist(_, Some(_)))
+    matches!(
+        effect,
+        Effect::Query(..) | Effect::Store(..) | Effect::Ask(..) | Effect::Persist(_, Some(_))
+    )
 }
 
 /// The key under which the tracker records a step that has changes and these effects. `is_open`: the step opens a request.
@@ -232,7 +278,11 @@ pub fn step_key<M: Machine>(
     let is_only_step = || delivery.replies == 0 && !effects.iter().any(has_continuation);
     let is_settled =
         delivery.is_request && (is_open || response_is_kept(effects).unwrap_or_else(is_only_step));
-    Some(if is_settled { key.derive(KeySource::Settled) } else { key })
+    Some(if is_settled {
+        key.derive(KeySource::Settled)
+    } else {
+        key
+    })
 }
 
 /// The key of the input, if the step passes that input on or answers it. The effects derive their keys from it, even if the step is replicated.
@@ -244,7 +294,9 @@ pub fn inherited_key<M: Machine>(
     effects: &[Effect<M>],
 ) -> Option<IdempotencyKey> {
     let is_of_client = |effect: &Effect<M>| {
-        let Effect::Route(stanza) = effect else { return false };
+        let Effect::Route(stanza) = effect else {
+            return false;
+        };
         matches!(stanza.kind, Kind::Message(_))
             && stanza.from.as_ref().is_some_and(|from| from.is_full())
             && !stanza.is_answer()
@@ -257,7 +309,9 @@ pub fn inherited_key<M: Machine>(
     };
 
     delivery.key.filter(|_| match delivery.routed {
-        RoutedInput::Passing => delivery.replies == 0 && effects.iter().any(is_passed_on_or_response),
+        RoutedInput::Passing => {
+            delivery.replies == 0 && effects.iter().any(is_passed_on_or_response)
+        }
         RoutedInput::Change => false,
         RoutedInput::Other => {
             delivery.origin.is_some() && !delivery.is_request && effects.iter().any(is_of_client)
@@ -267,7 +321,10 @@ pub fn inherited_key<M: Machine>(
 
 /// The key of the input, if a step without changes passes on the stanza of a client or an occupant.
 /// The later stanzas of that sender must not overtake it (RFC 6120 §10.1).
-pub fn ordered_key<M: Machine>(delivery: &DeliveryContext, effects: &[Effect<M>]) -> Option<IdempotencyKey> {
+pub fn ordered_key<M: Machine>(
+    delivery: &DeliveryContext,
+    effects: &[Effect<M>],
+) -> Option<IdempotencyKey> {
     let is_passing = delivery.routed == RoutedInput::Passing && delivery.replies == 0;
     let is_passed_on = |effect: &Effect<M>| match effect {
         Effect::Route(_) if delivery.origin.is_some() => true,
@@ -275,7 +332,9 @@ pub fn ordered_key<M: Machine>(delivery: &DeliveryContext, effects: &[Effect<M>]
         Effect::Fanout { stanza, .. } if stanza.kind == Kind::Message(MessageType::Groupchat) => {
             delivery.replies == 0
         }
-        Effect::Route(stanza) | Effect::Fanout { stanza, .. } => is_passing && input::is_direct(stanza),
+        Effect::Route(stanza) | Effect::Fanout { stanza, .. } => {
+            is_passing && input::is_direct(stanza)
+        }
         _ => false,
     };
 
@@ -303,9 +362,13 @@ pub fn awaits_effects<M: Machine>(
     is_local: impl Fn(&BareJid) -> bool,
 ) -> bool {
     let awaits_receiver = |effect: &Effect<M>| {
-        let Effect::Route(stanza) = effect else { return false };
+        let Effect::Route(stanza) = effect else {
+            return false;
+        };
         match stanza.kind {
-            Kind::Message(MessageType::Error) => stanza.to.as_ref().is_some_and(|to| is_local(&to.to_bare())),
+            Kind::Message(MessageType::Error) => {
+                stanza.to.as_ref().is_some_and(|to| is_local(&to.to_bare()))
+            }
             // A request of the API waits for the decision of the receiver.
             Kind::Message(_) if sender.is_account && stanza.trace.is_awaited() => true,
             Kind::Message(MessageType::Chat | MessageType::Normal) => true,
@@ -337,10 +400,13 @@ pub fn must_replicate<M: Machine>(
     exists: impl FnOnce() -> bool,
 ) -> bool {
     let must_survive = |effect: &Effect<M>| {
-        Item::receiver_of(effect).is_some() || matches!(effect, Effect::Store(..) | Effect::Persist(..))
+        Item::receiver_of(effect).is_some()
+            || matches!(effect, Effect::Store(..) | Effect::Persist(..))
     };
     let is_refusal = |effect: &Effect<M>| match effect {
-        Effect::Route(it) if it.kind == Kind::Iq(IqType::Error) => delivery.routed == RoutedInput::Change,
+        Effect::Route(it) if it.kind == Kind::Iq(IqType::Error) => {
+            delivery.routed == RoutedInput::Change
+        }
         Effect::Route(it) | Effect::Socket(_, ToSocket::Stanza(it)) => {
             it.kind == Kind::Message(MessageType::Error)
         }
@@ -348,7 +414,9 @@ pub fn must_replicate<M: Machine>(
     };
 
     delivery.key.is_some()
-        && (delivery.is_request && response_is_kept(effects).is_some() && effects.iter().any(must_survive)
+        && (delivery.is_request
+            && response_is_kept(effects).is_some()
+            && effects.iter().any(must_survive)
             || passes_set_request_on(delivery, effects)
             || effects.iter().any(is_refusal) && exists())
 }
@@ -357,13 +425,15 @@ pub fn must_replicate<M: Machine>(
 ///
 /// That site repeats all entries after the stored cursor. The next owner would drop the later ones, and could accept this one in their state.
 pub fn ignores_site_entry<M: Machine>(delivery: &DeliveryContext, effects: &[Effect<M>]) -> bool {
-    delivery.arrival.is_some() && delivery.key.is_some() && delivery.replies == 0 && effects.is_empty()
+    delivery.arrival.is_some()
+        && delivery.key.is_some()
+        && delivery.replies == 0
+        && effects.is_empty()
 }
 
 /// Whether the nodes of sockets may hold the only second copy of a step. Pending effects need the backup node.
 pub fn may_defer<M: Machine>(is_changed: bool, effects: &[Effect<M>]) -> bool {
-    let is_for_socket =
-        |it: &Effect<M>| matches!(it, Effect::Socket(_, it) if !matches!(it, ToSocket::KeyedStanza(..)));
+    let is_for_socket = |it: &Effect<M>| matches!(it, Effect::Socket(_, it) if !matches!(it, ToSocket::KeyedStanza(..)));
     !is_changed || effects.iter().all(is_for_socket)
 }
 
@@ -404,7 +474,10 @@ impl EffectNumbering {
     ) -> KeySource {
         let receiver = receiver.filter(|_| delivery.key.is_some());
         let name = receiver.map_or(0, |receiver| self.count(receiver.name()));
-        KeySource::Effect { actor: entity, name }
+        KeySource::Effect {
+            actor: entity,
+            name,
+        }
     }
 
     /// The key of the next stanza without a number for a socket. It is the same if another owner repeats the step.
@@ -417,21 +490,36 @@ impl EffectNumbering {
         failovers: u32,
     ) -> Option<StanzaKey> {
         let key = delivery.key?;
-        let mut name = hash64([socket.node.0, socket.number].map(u64::to_be_bytes).as_flattened());
+        let mut name = hash64(
+            [socket.node.0, socket.number]
+                .map(u64::to_be_bytes)
+                .as_flattened(),
+        );
         // A repeated step can write other stanzas as well. Those of another kind or sender shift no key.
         if !(delivery.is_request && is_response(stanza)) {
             name ^= hash64(stanza.kind.name().as_bytes()).rotate_left(delivery.replies);
-            name ^= stanza.from.as_ref().map_or(0, |from| hash64(from.as_bare_str().as_bytes()));
+            name ^= stanza
+                .from
+                .as_ref()
+                .map_or(0, |from| hash64(from.as_bare_str().as_bytes()));
         }
-        let key = key.derive(KeySource::Effect { actor: entity, name: self.count(name) });
+        let key = key.derive(KeySource::Effect {
+            actor: entity,
+            name: self.count(name),
+        });
         // A socket also repeats requests if the target of a handover dies. That is no failover of the entity.
         let has_unique_key =
             delivery.replies == 0 || is_response(stanza) || stanza.facts.contains(Facts::RESULT);
         // Each owner passes a repeated response on, also after a handover. The results of an archive arrive in one input with their response.
-        let is_passed_on =
-            is_first_routed_step(delivery) && (is_response(stanza) || stanza.facts.contains(Facts::RESULT));
-        let is_repeated = is_passed_on || delivery.is_request && delivery.is_repeated && has_unique_key;
-        Some(key.for_socket(if is_repeated { StanzaKey::REPEATED } else { failovers }))
+        let is_passed_on = is_first_routed_step(delivery)
+            && (is_response(stanza) || stanza.facts.contains(Facts::RESULT));
+        let is_repeated =
+            is_passed_on || delivery.is_request && delivery.is_repeated && has_unique_key;
+        Some(key.for_socket(if is_repeated {
+            StanzaKey::REPEATED
+        } else {
+            failovers
+        }))
     }
 
     /// The name plus the number of its earlier uses.

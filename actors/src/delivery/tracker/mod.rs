@@ -145,7 +145,11 @@ impl TrackerTime {
 
 impl From<ClusterTime> for TrackerTime {
     fn from(now: ClusterTime) -> Self {
-        Self { now, retention_seconds: RETENTION_SECONDS_MIN, fans_out: false }
+        Self {
+            now,
+            retention_seconds: RETENTION_SECONDS_MIN,
+            fans_out: false,
+        }
     }
 }
 
@@ -219,17 +223,30 @@ pub struct Sequence<'a> {
 impl<'a> Sequence<'a> {
     /// The sequence for this receiver.
     pub fn to(receiver: &'a str) -> Self {
-        Self { receiver, is_direct: false }
+        Self {
+            receiver,
+            is_direct: false,
+        }
     }
 
     /// The sequence of a routed stanza. A response keeps its number if a repeated query finds more results.
     fn of(stanza: &'a Stanza) -> Option<Self> {
-        let receiver = if is_response(stanza) { "/response" } else { stanza.to.as_ref()?.as_str() };
-        Some(Self { receiver, is_direct: is_direct(stanza) })
+        let receiver = if is_response(stanza) {
+            "/response"
+        } else {
+            stanza.to.as_ref()?.as_str()
+        };
+        Some(Self {
+            receiver,
+            is_direct: is_direct(stanza),
+        })
     }
 
     fn of_fanout(stanza: &Stanza) -> Self {
-        Self { receiver: "", is_direct: is_direct(stanza) }
+        Self {
+            receiver: "",
+            is_direct: is_direct(stanza),
+        }
     }
 
     /// The name of the first effect.
@@ -253,7 +270,9 @@ impl Item {
             Effect::Socket(socket, ToSocket::KeyedStanza(key, it)) => {
                 Self::Response(*socket, *key, it.clone())
             }
-            Effect::Socket(..) | Effect::Query(..) | Effect::Ask(..) | Effect::Connect(_) => return None,
+            Effect::Socket(..) | Effect::Query(..) | Effect::Ask(..) | Effect::Connect(_) => {
+                return None;
+            }
         })
     }
 
@@ -286,7 +305,9 @@ impl Item {
         match self {
             Self::Route(stanza) => Sequence::of(stanza),
             Self::Order(account, _) => Some(Sequence::to(account.as_str())),
-            Self::Fanout(stanza, _) | Self::LongFanout(stanza, _) => Some(Sequence::of_fanout(stanza)),
+            Self::Fanout(stanza, _) | Self::LongFanout(stanza, _) => {
+                Some(Sequence::of_fanout(stanza))
+            }
             Self::Store(_) | Self::Request(_) | Self::Response(..) => None,
         }
     }
@@ -324,23 +345,41 @@ impl DeliveryTracker {
     /// The tracker of an entity that loads from the store now. `generation` is a random number.
     pub fn new(now: ClusterTime, generation: u32) -> Self {
         // The numbers 0 and 1 belong to keys without a sequence.
-        Self { last: 1, generation, complete_since: seconds(now), ..Self::default() }
+        Self {
+            last: 1,
+            generation,
+            complete_since: seconds(now),
+            ..Self::default()
+        }
     }
 
     /// The key of the pending effects of that number. `entity` is the hash of the entity's name.
     pub fn key_of(&self, entity: u64, number: u32) -> IdempotencyKey {
         // An open request sends nothing under its own number.
-        let oldest = self.all_pending.iter().find(|it| !matches!(it.items[..], [Item::Request(_)]));
-        let source = KeySource::PendingEffects { entity, generation: self.generation };
+        let oldest = self
+            .all_pending
+            .iter()
+            .find(|it| !matches!(it.items[..], [Item::Request(_)]));
+        let source = KeySource::PendingEffects {
+            entity,
+            generation: self.generation,
+        };
         IdempotencyKey::new(source, number, oldest.map_or(number, |it| it.number))
     }
 
     /// The key of an input, with a watermark that passes no pending effects of its source, up to the number `last_inherited`.
     pub fn limit_watermark(&self, key: IdempotencyKey, last_inherited: u32) -> IdempotencyKey {
-        let inherited = self.all_pending.iter().take_while(|it| !is_ahead(it.number, last_inherited));
-        let oldest = inherited.filter_map(|it| it.key).find(|it| it.source == key.source);
+        let inherited = self
+            .all_pending
+            .iter()
+            .take_while(|it| !is_ahead(it.number, last_inherited));
+        let oldest = inherited
+            .filter_map(|it| it.key)
+            .find(|it| it.source == key.source);
         match oldest {
-            Some(oldest) if is_ahead(key.watermark(), oldest.number) => key.with_watermark(oldest.number),
+            Some(oldest) if is_ahead(key.watermark(), oldest.number) => {
+                key.with_watermark(oldest.number)
+            }
             _ => key,
         }
     }
@@ -352,7 +391,12 @@ impl DeliveryTracker {
         key: Option<IdempotencyKey>,
         now: ClusterTime,
     ) -> Option<PendingEffects> {
-        self.add_items(effects.iter().filter_map(Item::of).collect(), effects, key, now)
+        self.add_items(
+            effects.iter().filter_map(Item::of).collect(),
+            effects,
+            key,
+            now,
+        )
     }
 
     /// As [`Self::add_pending`], for a step that has changed only the record of an open request. It omits the data of the request's writes.
@@ -390,7 +434,12 @@ impl DeliveryTracker {
     }
 
     /// Records the result of [`Item::routed`] as the pending effects of one step. `key` is the key of its input.
-    pub fn add_routed(&mut self, items: Vec<Item>, key: IdempotencyKey, now: ClusterTime) -> PendingEffects {
+    pub fn add_routed(
+        &mut self,
+        items: Vec<Item>,
+        key: IdempotencyKey,
+        now: ClusterTime,
+    ) -> PendingEffects {
         let mut lists = Vec::new();
         let take_long_list = |item| match item {
             Item::Fanout(stanza, to) if is_long(&stanza, &to) => {
@@ -424,9 +473,19 @@ impl DeliveryTracker {
         self.push(vec![Item::Request(Box::new(request))], None, now)
     }
 
-    fn push(&mut self, items: Vec<Item>, key: Option<IdempotencyKey>, now: ClusterTime) -> PendingEffects {
+    fn push(
+        &mut self,
+        items: Vec<Item>,
+        key: Option<IdempotencyKey>,
+        now: ClusterTime,
+    ) -> PendingEffects {
         self.last = self.last.wrapping_add(simulation::sequence_step());
-        let pending = PendingEffects { number: self.last, at: seconds(now), key, items };
+        let pending = PendingEffects {
+            number: self.last,
+            at: seconds(now),
+            key,
+            items,
+        };
         self.all_pending.push_back(pending.clone());
         pending
     }
@@ -438,7 +497,11 @@ impl DeliveryTracker {
             log.done(fanouts_of(number));
         }
 
-        match self.all_pending.iter().position(|it| it.number == number || it.number == writes_of(number)) {
+        match self
+            .all_pending
+            .iter()
+            .position(|it| it.number == number || it.number == writes_of(number))
+        {
             Some(at) if self.all_pending[at].number == number => drop(self.all_pending.remove(at)),
             Some(at) => self.all_pending[at].clear_writes(),
             None => {}
@@ -451,13 +514,19 @@ impl DeliveryTracker {
     /// Whether a new owner would repeat writes of the pending effects of that number.
     pub fn has_writes(&self, number: u32) -> bool {
         let is_write = |item: &Item| matches!(item, Item::Store(writes) if !writes.is_empty());
-        self.all_pending.iter().find(|it| it.number == number).is_some_and(|it| it.items.iter().any(is_write))
+        self.all_pending
+            .iter()
+            .find(|it| it.number == number)
+            .is_some_and(|it| it.items.iter().any(is_write))
     }
 
     /// The number of steps from which the delta removes only the writes: see [`writes_of`].
     pub fn write_removals(&self, delta: &TrackerDelta) -> usize {
         let is_removal = |done: u32| {
-            let step = self.all_pending.iter().find(|it| it.number == done || it.number == writes_of(done));
+            let step = self
+                .all_pending
+                .iter()
+                .find(|it| it.number == done || it.number == writes_of(done));
             step.is_some_and(|step| step.number != done)
         };
         delta.done.iter().filter(|done| is_removal(**done)).count()
@@ -491,7 +560,10 @@ impl DeliveryTracker {
     }
 
     fn remove_silent(&mut self, time: TrackerTime) {
-        for source in self.sources.extract_if(.., |source| source.at < time.horizon()) {
+        for source in self
+            .sources
+            .extract_if(.., |source| source.at < time.horizon())
+        {
             self.complete_since = self.complete_since.max(source.at);
         }
     }
@@ -499,7 +571,10 @@ impl DeliveryTracker {
     /// Excludes the time in which no node ran from the silence of each source. The restored entities still repeat their effects.
     pub fn exclude_downtime(&mut self, downtime: Duration) {
         let seconds = u32::try_from(downtime.as_secs()).unwrap_or(u32::MAX);
-        let further = self.large.iter_mut().flat_map(|large| large.sources.values_mut());
+        let further = self
+            .large
+            .iter_mut()
+            .flat_map(|large| large.sources.values_mut());
         for source in self.sources.iter_mut().chain(further) {
             source.at = source.at.saturating_add(seconds);
         }
@@ -507,7 +582,10 @@ impl DeliveryTracker {
 
     /// The time of the last recorded input, in seconds.
     pub fn last_input_at(&self) -> Option<u32> {
-        let all = self.sources.iter().chain(self.large.iter().flat_map(|large| large.sources.values()));
+        let all = self
+            .sources
+            .iter()
+            .chain(self.large.iter().flat_map(|large| large.sources.values()));
         all.map(|source| source.at).max()
     }
 
@@ -515,12 +593,20 @@ impl DeliveryTracker {
     pub fn to_repeat(&self) -> Vec<PendingEffects> {
         let mut all: Vec<_> = self.all_pending.iter().cloned().collect();
         let Some(large) = &self.large else { return all };
-        let mut lists = large.receivers.each_ref().map(|log| log.pending().peekable());
+        let mut lists = large
+            .receivers
+            .each_ref()
+            .map(|log| log.pending().peekable());
         for PendingEffects { number, items, .. } in &mut all {
             for item in items {
-                let Item::LongFanout(stanza, _) = item else { continue };
+                let Item::LongFanout(stanza, _) = item else {
+                    continue;
+                };
                 let list = lists[receivers::log_of(stanza)].next_if(|list| list.0 == *number);
-                *item = Item::Fanout(stanza.clone(), list.map(|list| list.1.to_vec()).unwrap_or_default());
+                *item = Item::Fanout(
+                    stanza.clone(),
+                    list.map(|list| list.1.to_vec()).unwrap_or_default(),
+                );
             }
         }
         all
@@ -528,7 +614,9 @@ impl DeliveryTracker {
 
     /// The approximate number of receivers that have not confirmed messages of a large room.
     pub fn pending_receivers(&self) -> usize {
-        self.large.as_ref().map_or(0, |large| large.receivers[receivers::MESSAGES].pending_count())
+        self.large.as_ref().map_or(0, |large| {
+            large.receivers[receivers::MESSAGES].pending_count()
+        })
     }
 
     /// Whether the tracker is empty.
@@ -543,30 +631,39 @@ impl DeliveryTracker {
 
     /// Whether the input was handled before.
     pub fn contains(&self, key: IdempotencyKey) -> bool {
-        let known = self.source(key.source).is_some_and(|source| source.numbers.contains(key.number));
+        let known = self
+            .source(key.source)
+            .is_some_and(|source| source.numbers.contains(key.number));
         known && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
     /// As [`Self::contains`], for a source that also uses its numbers for other receivers.
     pub fn contains_at(&self, key: IdempotencyKey, time: impl Into<TrackerTime>) -> bool {
-        let source = self.source(key.source).filter(|source| source.is_valid(time.into()));
-        source.is_some_and(|it| it.numbers.contains(key.number)) && !sabotage::is_on(sabotage::DEDUP_OFF)
+        let source = self
+            .source(key.source)
+            .filter(|source| source.is_valid(time.into()));
+        source.is_some_and(|it| it.numbers.contains(key.number))
+            && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
     /// Whether the tracker knows the input only by a watermark of its source.
     pub fn is_confirmed(&self, key: IdempotencyKey) -> bool {
-        self.source(key.source).is_some_and(|source| source.numbers.is_confirmed(key.number))
+        self.source(key.source)
+            .is_some_and(|source| source.numbers.is_confirmed(key.number))
     }
 
     /// Whether the input is older than the records of the tracker, and these have nothing of its source or only later inputs.
     pub fn may_have_missed(&self, key: IdempotencyKey) -> bool {
         self.is_before_records(key)
-            && self.source(key.source).is_none_or(|it| it.numbers.has_skipped(key.number))
+            && self
+                .source(key.source)
+                .is_none_or(|it| it.numbers.has_skipped(key.number))
     }
 
     /// Whether the input is a repetition whose first attempt is older than the records of the tracker.
     pub fn is_before_records(&self, key: IdempotencyKey) -> bool {
-        key.first_sent().is_some_and(|sent| sent <= self.complete_since)
+        key.first_sent()
+            .is_some_and(|sent| sent <= self.complete_since)
     }
 
     /// Whether the input was handled before. If not, it is recorded.
@@ -576,14 +673,21 @@ impl DeliveryTracker {
         let members = bit_of(name);
         let source = match self.index_of(name) {
             Some(place) => self.sources.get_mut(place),
-            None => self.large.as_mut().and_then(|large| large.sources.get_mut(&name)),
+            None => self
+                .large
+                .as_mut()
+                .and_then(|large| large.sources.get_mut(&name)),
         };
 
         let is_new = match source {
             Some(source) if source.members == members => source.record(key, time),
             Some(shared) => {
                 shared.members &= !members;
-                let mut source = Source { name, members, ..shared.clone() };
+                let mut source = Source {
+                    name,
+                    members,
+                    ..shared.clone()
+                };
                 let is_new = source.record(key, time);
                 self.add_source(source, time);
                 is_new
@@ -607,7 +711,9 @@ impl DeliveryTracker {
             self.complete_since = self.complete_since.max(removed_at);
         } else {
             self.make_room(time);
-            let place = self.sources.partition_point(|it| range_of(it.name) < range_of(new.name));
+            let place = self
+                .sources
+                .partition_point(|it| range_of(it.name) < range_of(new.name));
             self.sources.insert(place, new);
         }
     }
@@ -621,12 +727,16 @@ impl DeliveryTracker {
             it.members != 0
         };
         self.sources.retain_mut(stays);
-        self.large.iter_mut().for_each(|large| large.sources.retain(|_, it| stays(it)));
+        self.large
+            .iter_mut()
+            .for_each(|large| large.sources.retain(|_, it| stays(it)));
     }
 
     fn source(&self, name: u64) -> Option<&Source> {
         let further = || self.large.as_ref()?.sources.get(&name);
-        self.index_of(name).map(|place| &self.sources[place]).or_else(further)
+        self.index_of(name)
+            .map(|place| &self.sources[place])
+            .or_else(further)
     }
 
     /// The index of a source.
@@ -636,8 +746,12 @@ impl DeliveryTracker {
 
     /// The index of a wanted entry among those that are adjacent to a source.
     fn find_adjacent(&self, name: u64, is_wanted: impl Fn(&Source) -> bool) -> Option<usize> {
-        let first = self.sources.partition_point(|it| range_of(it.name) < range_of(name));
-        let mut adjacent = self.sources[first..].iter().take_while(|it| range_of(it.name) == range_of(name));
+        let first = self
+            .sources
+            .partition_point(|it| range_of(it.name) < range_of(name));
+        let mut adjacent = self.sources[first..]
+            .iter()
+            .take_while(|it| range_of(it.name) == range_of(name));
         Some(first + adjacent.position(is_wanted)?)
     }
 
@@ -647,7 +761,11 @@ impl DeliveryTracker {
             self.sources.shrink_to(self.sources.len() + 2 * GROWTH_MAX);
         }
         if self.sources.len() >= SOURCES_MAX {
-            let oldest = self.sources.iter().enumerate().min_by_key(|(_, source)| source.at);
+            let oldest = self
+                .sources
+                .iter()
+                .enumerate()
+                .min_by_key(|(_, source)| source.at);
             if let Some((oldest, _)) = oldest {
                 self.complete_since = self.complete_since.max(self.sources.remove(oldest).at);
             }
@@ -675,10 +793,14 @@ impl DeliveryTracker {
             self.done(number);
         }
         for mut pending in delta.pending_earlier.into_iter().chain(delta.pending) {
-            debug_assert!(is_ahead(pending.number, self.last), "a replica gets each step once and in order");
+            debug_assert!(
+                is_ahead(pending.number, self.last),
+                "a replica gets each step once and in order"
+            );
             self.last = pending.number;
             for (log, difference) in pending.long_fanouts() {
-                self.large.get_or_insert_default().receivers[log].push(self.last, std::mem::take(difference));
+                self.large.get_or_insert_default().receivers[log]
+                    .push(self.last, std::mem::take(difference));
             }
             self.all_pending.push_back(pending);
         }
@@ -703,7 +825,12 @@ fn bit_of(name: u64) -> u64 {
 impl Source {
     fn new(key: IdempotencyKey, time: TrackerTime) -> Self {
         let numbers = HandledNumbers::new(key.number, key.watermark());
-        Self { name: key.source, members: bit_of(key.source), at: seconds(time.now), numbers }
+        Self {
+            name: key.source,
+            members: bit_of(key.source),
+            at: seconds(time.now),
+            numbers,
+        }
     }
 
     fn is_valid(&self, time: TrackerTime) -> bool {
@@ -738,12 +865,18 @@ mod tests {
 
     #[test]
     fn a_quiet_room_forgets_only_silent_sources() {
-        let after = |seconds: u64| TrackerTime::from(NOW.after_millis(seconds * 1_000)).with_fanout(true);
+        let after =
+            |seconds: u64| TrackerTime::from(NOW.after_millis(seconds * 1_000)).with_fanout(true);
         let mut tracker = DeliveryTracker::default();
         assert!((0..20).all(|source| !tracker.record(key(source, 1), after(source / 19))));
         assert!(tracker.shrink(after(SILENT_SECONDS)).is_some());
         assert!(
-            tracker.shrink(TrackerTime { retention_seconds: 700, ..after(SILENT_SECONDS + 1) }).is_some()
+            tracker
+                .shrink(TrackerTime {
+                    retention_seconds: 700,
+                    ..after(SILENT_SECONDS + 1)
+                })
+                .is_some()
         );
         assert_eq!(tracker.shrink(after(SILENT_SECONDS + 1)), None);
         assert!(tracker.contains(key(19, 1)) && tracker.sources.capacity() == 1);
@@ -751,7 +884,8 @@ mod tests {
 
     #[test]
     fn a_source_is_not_silent_while_no_node_runs() {
-        let after = |seconds: u64| TrackerTime::from(NOW.after_millis(seconds * 1_000)).with_fanout(true);
+        let after =
+            |seconds: u64| TrackerTime::from(NOW.after_millis(seconds * 1_000)).with_fanout(true);
         let mut tracker = DeliveryTracker::default();
         assert!((0..20).all(|source| !tracker.record(key(source, 1), NOW)));
 
@@ -771,14 +905,21 @@ mod tests {
                 (0..20).map(move |name| key(1, 7).derive(KeySource::Effect { actor, name }))
             })
         };
-        assert!(keys().all(|key| !tracker.record(key, NOW)) && keys().all(|key| tracker.record(key, NOW)));
-        assert_eq!((tracker.sources.len(), tracker.sources.capacity()), (130, 3 * GROWTH_MAX));
+        assert!(
+            keys().all(|key| !tracker.record(key, NOW))
+                && keys().all(|key| tracker.record(key, NOW))
+        );
+        assert_eq!(
+            (tracker.sources.len(), tracker.sources.capacity()),
+            (130, 3 * GROWTH_MAX)
+        );
     }
 
     #[test]
     fn sources_that_share_an_entry_stay_independent() {
         for round in 0..100_u8 {
-            let (mut shared, mut separate) = (DeliveryTracker::default(), DeliveryTracker::default());
+            let (mut shared, mut separate) =
+                (DeliveryTracker::default(), DeliveryTracker::default());
             for step in 0..100 {
                 let [source, number, action, ..] = hash64(&[round, step]).to_be_bytes();
                 let (source, number) = (60 + u64::from(source % 8), u32::from(number % 4) * 30);
@@ -793,7 +934,10 @@ mod tests {
                     )
                 };
                 assert_eq!(
-                    apply(&mut shared, IdempotencyKey::from_parts(source, number).with_watermark(number)),
+                    apply(
+                        &mut shared,
+                        IdempotencyKey::from_parts(source, number).with_watermark(number)
+                    ),
                     apply(&mut separate, key(source, number))
                 );
             }
@@ -804,9 +948,19 @@ mod tests {
     fn repeated_deliveries_are_detected_after_reordering() {
         let mut tracker = DeliveryTracker::default();
         let mut see = |number| tracker.record(key(1, number), NOW);
-        assert_eq!([3, 3, 1, 1, 2, 2].map(&mut see), [false, true, false, true, false, true]);
-        assert_eq!([67, 4, 4, 3, 2].map(&mut see), [false, false, true, true, true]);
-        assert_eq!([200, 136, 135].map(&mut see), [false, false, true], "below the watermark");
+        assert_eq!(
+            [3, 3, 1, 1, 2, 2].map(&mut see),
+            [false, true, false, true, false, true]
+        );
+        assert_eq!(
+            [67, 4, 4, 3, 2].map(&mut see),
+            [false, false, true, true, true]
+        );
+        assert_eq!(
+            [200, 136, 135].map(&mut see),
+            [false, false, true],
+            "below the watermark"
+        );
         assert!(!tracker.record(key(2, 3), NOW), "of another source");
     }
 
@@ -814,18 +968,30 @@ mod tests {
     fn sources_are_found_in_whatever_order_they_came() {
         let mut tracker = DeliveryTracker::default();
         let sources = [5, 9, 1, 7, 3, 8, 0, 6, 2, 4];
-        assert!(sources.iter().all(|source| !tracker.record(key(*source, 1), NOW)));
         assert!(
             sources
                 .iter()
-                .all(|source| tracker.contains(key(*source, 1)) && !tracker.contains(key(*source, 2)))
+                .all(|source| !tracker.record(key(*source, 1), NOW))
         );
-        assert!(sources.iter().all(|source| tracker.record(key(*source, 1), NOW)));
+        assert!(
+            sources
+                .iter()
+                .all(|source| tracker.contains(key(*source, 1))
+                    && !tracker.contains(key(*source, 2)))
+        );
+        assert!(
+            sources
+                .iter()
+                .all(|source| tracker.record(key(*source, 1), NOW))
+        );
     }
 
     #[test]
     fn a_very_large_room_recognises_a_repeated_input_of_each_occupant() {
-        let (mut tracker, time) = (DeliveryTracker::default(), TrackerTime::from(NOW).with_fanout(true));
+        let (mut tracker, time) = (
+            DeliveryTracker::default(),
+            TrackerTime::from(NOW).with_fanout(true),
+        );
         assert!((0..50_000).all(|source| !tracker.record(key(source, 1), time)));
         assert!((0..50_000).all(|source| tracker.contains(key(source, 1))));
         assert!((50_000..80_000).all(|source| !tracker.record(key(source, 1), time)));
@@ -844,7 +1010,10 @@ mod tests {
         }
 
         assert!(!receiver.record(sender.key_of(7, late), NOW));
-        assert!(!receiver.record(DeliveryTracker::new(NOW, 2).key_of(7, late), NOW), "the next entity");
+        assert!(
+            !receiver.record(DeliveryTracker::new(NOW, 2).key_of(7, late), NOW),
+            "the next entity"
+        );
     }
 
     #[test]
@@ -876,7 +1045,10 @@ mod tests {
     fn numbers_wrap_around() {
         let mut tracker = DeliveryTracker::default();
         let mut see = |number| tracker.record(key(1, number), NOW);
-        assert_eq!([u32::MAX, 0, 1, u32::MAX, 0].map(&mut see), [false, false, false, true, true]);
+        assert_eq!(
+            [u32::MAX, 0, 1, u32::MAX, 0].map(&mut see),
+            [false, false, false, true, true]
+        );
     }
 
     #[test]
@@ -885,7 +1057,10 @@ mod tests {
         let (next, later) = (key(1, month), NOW.after_millis(u64::from(month)));
         tracker.record(key(1, 0), NOW);
         assert!(tracker.contains_at(key(1, 0), NOW) && !tracker.contains_at(next, later));
-        assert_eq!([tracker.record(next, later), tracker.record(next, later)], [false, true]);
+        assert_eq!(
+            [tracker.record(next, later), tracker.record(next, later)],
+            [false, true]
+        );
     }
 
     #[test]
@@ -895,7 +1070,9 @@ mod tests {
             tracker.record(key(source, 1), NOW.after_millis(source * 20_000));
         }
         assert!(tracker.sources.len() < 80);
-        assert!((70..100).all(|source| tracker.record(key(source, 1), NOW.after_millis(2_000_000))));
+        assert!(
+            (70..100).all(|source| tracker.record(key(source, 1), NOW.after_millis(2_000_000)))
+        );
         for source in 0..5_000 {
             tracker.record(key(source, 1), NOW);
         }
@@ -917,18 +1094,34 @@ mod tests {
             owner.record(key(1, number), NOW);
             let pending = owner.add_pending(&[route("romeo"), route("juliet")], None, NOW);
             copy.apply(
-                TrackerDelta { seen, pending, done: std::mem::take(&mut done), ..TrackerDelta::default() },
+                TrackerDelta {
+                    seen,
+                    pending,
+                    done: std::mem::take(&mut done),
+                    ..TrackerDelta::default()
+                },
                 NOW,
             );
             assert_eq!(owner, copy);
-            let first = owner.all_pending().next().map(|pending| pending.number).expect("it was posted");
+            let first = owner
+                .all_pending()
+                .next()
+                .map(|pending| pending.number)
+                .expect("it was posted");
             owner.done(first);
             done.push(first);
         }
         assert!(owner.is_settled() && !copy.is_settled());
         assert!(
             owner
-                .add_pending(&[Effect::<Session>::Query(query().into(), Box::new(|_, _, _| {}))], None, NOW)
+                .add_pending(
+                    &[Effect::<Session>::Query(
+                        query().into(),
+                        Box::new(|_, _, _| {})
+                    )],
+                    None,
+                    NOW
+                )
                 .is_none()
         );
     }
@@ -939,15 +1132,25 @@ mod tests {
 
     #[test]
     fn a_watermark_does_not_pass_the_pending_effects_of_a_former_owner() {
-        let key = |source, number| IdempotencyKey::from_parts(source, number).with_watermark(number);
+        let key =
+            |source, number| IdempotencyKey::from_parts(source, number).with_watermark(number);
         let mut tracker = DeliveryTracker::new(NOW, 1);
         let inherited = tracker.push(vec![], Some(key(7, 5)), NOW).number;
         tracker.push(vec![], Some(key(8, 5)), NOW);
 
-        assert_eq!(tracker.limit_watermark(key(7, 500), inherited).watermark(), 5);
-        assert_eq!(tracker.limit_watermark(key(8, 500), inherited).watermark(), 500);
+        assert_eq!(
+            tracker.limit_watermark(key(7, 500), inherited).watermark(),
+            5
+        );
+        assert_eq!(
+            tracker.limit_watermark(key(8, 500), inherited).watermark(),
+            500
+        );
 
         tracker.done(inherited);
-        assert_eq!(tracker.limit_watermark(key(7, 500), inherited).watermark(), 500);
+        assert_eq!(
+            tracker.limit_watermark(key(7, 500), inherited).watermark(),
+            500
+        );
     }
 }

@@ -46,13 +46,24 @@ impl Difference {
         if previous == list {
             return Self(vec![Part::Kept(0, list.len())]);
         }
-        let index: HashMap<&str, usize> =
-            previous.iter().enumerate().map(|(at, jid)| (jid.as_str(), at)).collect();
+        let index: HashMap<&str, usize> = previous
+            .iter()
+            .enumerate()
+            .map(|(at, jid)| (jid.as_str(), at))
+            .collect();
         let (mut parts, mut rest) = (Vec::new(), list);
         while let Some(jid) = rest.first() {
             let from = index.get(jid.as_str()).copied().unwrap_or(previous.len());
-            let len = previous[from..].iter().zip(rest).take_while(|(old, new)| old == new).count();
-            parts.push(if len > 0 { Part::Kept(from, len) } else { Part::Added(jid.clone()) });
+            let len = previous[from..]
+                .iter()
+                .zip(rest)
+                .take_while(|(old, new)| old == new)
+                .count();
+            parts.push(if len > 0 {
+                Part::Kept(from, len)
+            } else {
+                Part::Added(jid.clone())
+            });
             rest = &rest[len.max(1)..];
         }
         Self(parts)
@@ -65,7 +76,9 @@ impl Difference {
         let mut list = Vec::with_capacity(previous.len());
         for part in &self.0 {
             match part {
-                Part::Kept(from, len) => list.extend(previous.iter().skip(*from).take(*len).cloned()),
+                Part::Kept(from, len) => {
+                    list.extend(previous.iter().skip(*from).take(*len).cloned())
+                }
                 Part::Added(jid) => list.push(jid.clone()),
             }
         }
@@ -88,7 +101,11 @@ pub(super) struct ReceiverLog {
 impl ReceiverLog {
     /// Adds a list on the owner. Returns the argument for [`Self::push`] on the backup node.
     pub(super) fn append(&mut self, number: u32, list: &[Jid]) -> Difference {
-        let compute = |log: &Self| log.entries.iter().fold(log.base.clone(), |list, it| it.1.apply(list));
+        let compute = |log: &Self| {
+            log.entries
+                .iter()
+                .fold(log.base.clone(), |list, it| it.1.apply(list))
+        };
         let previous = self.newest.take().unwrap_or_else(|| compute(self));
         let difference = Difference::between(&previous, list);
         self.push(number, difference.clone());
@@ -103,7 +120,10 @@ impl ReceiverLog {
 
     /// The fan-outs of this step are safe.
     pub(super) fn done(&mut self, number: u32) {
-        self.entries.iter_mut().filter(|entry| entry.0 == Some(number)).for_each(|entry| entry.0 = None);
+        self.entries
+            .iter_mut()
+            .filter(|entry| entry.0 == Some(number))
+            .for_each(|entry| entry.0 = None);
         while let Some((None, difference)) = self.entries.front() {
             let newest = self.newest.clone().filter(|_| self.entries.len() == 1);
             self.base = newest.unwrap_or_else(|| difference.apply(self.base.clone()));
@@ -122,7 +142,11 @@ impl ReceiverLog {
 
     /// The approximate number of receivers in all pending lists.
     pub(super) fn pending_count(&self) -> usize {
-        let lists = self.entries.iter().filter(|entry| entry.0.is_some()).count();
+        let lists = self
+            .entries
+            .iter()
+            .filter(|entry| entry.0.is_some())
+            .count();
         lists * self.newest.as_ref().unwrap_or(&self.base).len()
     }
 }
@@ -143,7 +167,10 @@ mod tests {
         let to = Vec::from_iter(
             (0..LONG_MIN).map(|number| Jid::new(&format!("u{number}@capulet.lit/r")).unwrap()),
         );
-        let effects = [Effect::<Room>::Fanout { stanza: stanza.clone(), to: to.clone() }];
+        let effects = [Effect::<Room>::Fanout {
+            stanza: stanza.clone(),
+            to: to.clone(),
+        }];
         let mut owner = DeliveryTracker::default();
         let mut replica = DeliveryTracker::default();
 
@@ -151,7 +178,13 @@ mod tests {
         let second = owner.add_routed(Item::routed(&effects), IdempotencyKey::single(1), now);
         assert!(encoded_len(&second) < 100);
         for pending in [first, Some(second)] {
-            replica.apply(TrackerDelta { pending, ..TrackerDelta::default() }, now);
+            replica.apply(
+                TrackerDelta {
+                    pending,
+                    ..TrackerDelta::default()
+                },
+                now,
+            );
         }
 
         assert_eq!(replica.to_repeat()[1].items, [Item::Fanout(stanza, to)]);
@@ -160,7 +193,10 @@ mod tests {
     #[test]
     fn a_replica_gets_each_receiver_once_and_repeats_the_exact_lists() {
         let jid = |number: usize| Jid::new(&format!("u{number}@capulet.lit/r")).unwrap();
-        let (stanza, now) = (Stanza::message(MessageType::Groupchat), ClusterTime::from_millis(1));
+        let (stanza, now) = (
+            Stanza::message(MessageType::Groupchat),
+            ClusterTime::from_millis(1),
+        );
         let mut to: Vec<Jid> = (0..1_000).map(jid).collect();
         let (mut owner, mut replica) = (DeliveryTracker::default(), DeliveryTracker::default());
         let mut expected = Vec::new();
@@ -169,11 +205,20 @@ mod tests {
                 to.remove(step * 7);
                 to.insert(999 - step * 31, jid(1_000 + step));
             }
-            let effect = Effect::<Room>::Fanout { stanza: stanza.clone(), to: to.clone() };
+            let effect = Effect::<Room>::Fanout {
+                stanza: stanza.clone(),
+                to: to.clone(),
+            };
             let pending = owner.add_pending(&[effect], None, now);
             assert!(step == 0 || encoded_len(&pending) < 100);
             let number = pending.as_ref().unwrap().number;
-            replica.apply(TrackerDelta { pending, ..TrackerDelta::default() }, now);
+            replica.apply(
+                TrackerDelta {
+                    pending,
+                    ..TrackerDelta::default()
+                },
+                now,
+            );
             let (done, repeated) = match step % 3 {
                 0 => (number, None),
                 1 => (fanouts_of(number), Some(vec![])),
@@ -189,7 +234,13 @@ mod tests {
         for tracker in [owner, replica] {
             assert!(encoded_len(&tracker) < 2 * encoded_len(&to));
             assert_eq!(tracker.pending_receivers(), 10_000);
-            assert!(tracker.to_repeat().into_iter().flat_map(|it| it.items).eq(expected.clone()));
+            assert!(
+                tracker
+                    .to_repeat()
+                    .into_iter()
+                    .flat_map(|it| it.items)
+                    .eq(expected.clone())
+            );
         }
     }
 }

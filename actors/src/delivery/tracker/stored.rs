@@ -26,9 +26,11 @@ impl StoredKeys {
     /// Removes the sources that have been silent for longer than the retention.
     pub fn expire(&mut self, time: TrackerTime, date: Timestamp) {
         let age_seconds = date.0.saturating_sub(self.date.0) / 1_000;
-        let is_valid = age_seconds <= u64::from(VALID_SECONDS.saturating_add(time.retention_seconds));
+        let is_valid =
+            age_seconds <= u64::from(VALID_SECONDS.saturating_add(time.retention_seconds));
 
-        self.sources.retain(|source| is_valid && source.at >= time.horizon());
+        self.sources
+            .retain(|source| is_valid && source.at >= time.horizon());
         for source in &mut self.sources {
             source.at = source.at.min(seconds(time.now));
         }
@@ -42,13 +44,25 @@ impl StoredKeys {
 
 impl DeliveryTracker {
     /// The newest sources within the retention. `owner` is the node that has handled their inputs.
-    pub fn stored_keys(&self, owner: Incarnation, time: TrackerTime, date: Timestamp) -> StoredKeys {
-        let all = self.sources.iter().chain(self.large.iter().flat_map(|large| large.sources.values()));
+    pub fn stored_keys(
+        &self,
+        owner: Incarnation,
+        time: TrackerTime,
+        date: Timestamp,
+    ) -> StoredKeys {
+        let all = self
+            .sources
+            .iter()
+            .chain(self.large.iter().flat_map(|large| large.sources.values()));
         let mut sources = Vec::from_iter(all.filter(|source| source.at >= time.horizon()).cloned());
 
         sources.sort_by_key(|source| std::cmp::Reverse(source.at));
         sources.truncate(SOURCES_MAX);
-        StoredKeys { owner, date, sources }
+        StoredKeys {
+            owner,
+            date,
+            sources,
+        }
     }
 
     /// Gives stored keys to a tracker that has recorded nothing. Its records do not count as complete for that earlier time.

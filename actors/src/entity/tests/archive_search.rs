@@ -22,18 +22,28 @@ const MESSAGE: &[u8] =
 
 #[actix::test]
 async fn a_separate_store_for_archives_refuses_the_former_owner_after_a_search() {
-    let store = Arc::new(SplitStorage::new(Arc::new(Memory::default()), Arc::new(Memory::default())));
-    let context = testing::context_with_store(store.clone(), Features::new(vec![]), Limits::default()).await;
+    let store = Arc::new(SplitStorage::new(
+        Arc::new(Memory::default()),
+        Arc::new(Memory::default()),
+    ));
+    let context =
+        testing::context_with_store(store.clone(), Features::new(vec![]), Limits::default()).await;
     let message = Stanza::parse(MESSAGE).unwrap();
     let archive_as_former_owner = |id| {
         let writes = vec![ARCHIVE.append(JULIET, id, &message)];
-        store.write(Batch::fenced(Slot::of(JULIET.as_bytes()), Epoch::ZERO, writes))
+        store.write(Batch::fenced(
+            Slot::of(JULIET.as_bytes()),
+            Epoch::ZERO,
+            writes,
+        ))
     };
     // The search finds this entry, so the account itself archives nothing.
     archive_as_former_owner(1 << 52).await.unwrap();
 
     let key = Some(IdempotencyKey::single(1).repeated(0));
-    until_safe(|done| context.route(message.clone(), DeliveryContext::new(done, key))).await.unwrap();
+    until_safe(|done| context.route(message.clone(), DeliveryContext::new(done, key)))
+        .await
+        .unwrap();
 
     assert_eq!(archive_as_former_owner(1).await, Err(StoreError::Stale));
 }
@@ -42,21 +52,41 @@ async fn a_separate_store_for_archives_refuses_the_former_owner_after_a_search()
 #[actix::test]
 async fn an_archived_message_is_dropped_again_after_a_later_message_of_its_source() {
     let store = Arc::new(Memory::default());
-    let context = testing::context_with_store(store.clone(), Features::new(vec![]), Limits::default()).await;
+    let context =
+        testing::context_with_store(store.clone(), Features::new(vec![]), Limits::default()).await;
     let archived = Stanza::parse(MESSAGE).unwrap();
     let later = archived.clone().with_id("m2");
-    store.write(Batch::unfenced(vec![ARCHIVE.append(JULIET, 1 << 52, &archived)])).await.unwrap();
+    store
+        .write(Batch::unfenced(vec![ARCHIVE.append(
+            JULIET,
+            1 << 52,
+            &archived,
+        )]))
+        .await
+        .unwrap();
 
     let key = |number| IdempotencyKey::from_parts(7, number).with_watermark(10);
-    for (message, key) in
-        [(&archived, key(10).repeated(0)), (&later, key(11)), (&archived, key(10).repeated(0))]
-    {
+    for (message, key) in [
+        (&archived, key(10).repeated(0)),
+        (&later, key(11)),
+        (&archived, key(10).repeated(0)),
+    ] {
         until_safe(|done| context.route(message.clone(), DeliveryContext::new(done, Some(key))))
             .await
             .unwrap();
     }
 
-    let page = Page { limit: 10, ..Page::default() };
-    let delivered = OFFLINE.page(JULIET, page).read(&*context.storage).await.unwrap();
-    assert_eq!(Vec::from_iter(delivered.iter().map(|(_, message)| message.id.as_deref())), [Some("m2")]);
+    let page = Page {
+        limit: 10,
+        ..Page::default()
+    };
+    let delivered = OFFLINE
+        .page(JULIET, page)
+        .read(&*context.storage)
+        .await
+        .unwrap();
+    assert_eq!(
+        Vec::from_iter(delivered.iter().map(|(_, message)| message.id.as_deref())),
+        [Some("m2")]
+    );
 }

@@ -29,7 +29,8 @@ use crate::delivery::tracker::DeliveryTracker;
 use crate::message::body::EntitySnapshot;
 use crate::message::call::Call;
 use crate::storage::{
-    Backend, Batch, BatchId, CompressedArchives, Memory, MeteredStorage, Pending, RetryingStorage, Storage,
+    Backend, Batch, BatchId, CompressedArchives, Memory, MeteredStorage, Pending, RetryingStorage,
+    Storage,
 };
 use crate::testing;
 
@@ -67,7 +68,11 @@ impl Storage for CountingStore {
     }
 
     fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
-        assert!(queries.iter().all(|query| query.key().owner == queries[0].key().owner));
+        assert!(
+            queries
+                .iter()
+                .all(|query| query.key().owner == queries[0].key().owner)
+        );
         self.count().query_all(queries)
     }
 
@@ -93,7 +98,9 @@ impl Storage for CountingStore {
 impl Backend for CountingStore {
     fn write_once(&self, batch_id: BatchId, batch: Arc<Batch>) -> Pending<()> {
         let written = self.count().write_once(batch_id, batch);
-        let Some(held) = &mut *self.held.lock() else { return written };
+        let Some(held) = &mut *self.held.lock() else {
+            return written;
+        };
         let (answer, pending) = Pending::later();
         held.push(Box::new(answer));
         pending
@@ -106,13 +113,19 @@ struct Received(Arc<Mutex<Vec<Kind>>>);
 
 impl Feature for Received {
     fn spec(&self) -> Spec {
-        Spec { name: "received", version: "", title: "" }
+        Spec {
+            name: "received",
+            version: "",
+            title: "",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
         let received = self.0.clone();
         hooks.filter(Filter::ToAccount, move |cx, stanza| {
-            received.lock().extend((cx.session.address.as_str() == JULIET).then_some(stanza.kind));
+            received
+                .lock()
+                .extend((cx.session.address.as_str() == JULIET).then_some(stanza.kind));
             Verdict::Pass
         });
     }
@@ -128,13 +141,22 @@ struct Node {
 impl Node {
     async fn start() -> Self {
         let (store, received) = (Arc::new(CountingStore::default()), Received::default());
-        let retrying = RetryingStorage::without_thread(store.clone(), 1 << 24, Duration::from_secs(10));
-        let layers = CompressedArchives::new(Arc::new(MeteredStorage::new(Arc::new(retrying))), true);
+        let retrying =
+            RetryingStorage::without_thread(store.clone(), 1 << 24, Duration::from_secs(10));
+        let layers =
+            CompressedArchives::new(Arc::new(MeteredStorage::new(Arc::new(retrying))), true);
         let mut features = muster_features::all();
         features.push(Box::new(received.clone()));
-        let context =
-            testing::context_with_store(Arc::new(layers), Features::new(features), Limits::default());
-        Self { context: context.await, store, received }
+        let context = testing::context_with_store(
+            Arc::new(layers),
+            Features::new(features),
+            Limits::default(),
+        );
+        Self {
+            context: context.await,
+            store,
+            received,
+        }
     }
 
     /// Gives Romeo this number of mutual contacts, and binds his client.
@@ -155,7 +177,11 @@ impl Node {
     }
 
     async fn write(&self, writes: Vec<Write>) {
-        self.store.memory.write(Batch::unfenced(writes)).await.unwrap();
+        self.store
+            .memory
+            .write(Batch::unfenced(writes))
+            .await
+            .unwrap();
     }
 
     fn accounts_in_memory(&self) -> usize {
@@ -163,7 +189,13 @@ impl Node {
     }
 
     async fn until_presence_arrives(&self) {
-        until(|| self.received.0.lock().contains(&Kind::Presence(PresenceType::Available))).await;
+        until(|| {
+            self.received
+                .0
+                .lock()
+                .contains(&Kind::Presence(PresenceType::Available))
+        })
+        .await;
     }
 }
 
@@ -177,7 +209,9 @@ async fn until(is_reached: impl Fn() -> bool) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(muster_kit::WAIT_TIME_MAX, reached).await.expect("the state is reached");
+    tokio::time::timeout(muster_kit::WAIT_TIME_MAX, reached)
+        .await
+        .expect("the state is reached");
 }
 
 /// Sends the initial presence, and reads until each contact has answered.
@@ -193,7 +227,10 @@ async fn come_online(romeo: &mut TcpStream, contacts: usize) -> String {
 /// Sends a stanza, and waits until the session has handled it.
 async fn send(romeo: &mut TcpStream, xml: &str) {
     let ping = "<iq type='get' id='end' to='capulet.lit'><ping xmlns='urn:xmpp:ping'/></iq>";
-    romeo.write_all(format!("{xml}{ping}").as_bytes()).await.unwrap();
+    romeo
+        .write_all(format!("{xml}{ping}").as_bytes())
+        .await
+        .unwrap();
     hears(romeo, "id='end'").await;
 }
 
@@ -213,7 +250,10 @@ fn a_probe_for_a_removed_account_or_a_former_contact_is_refused_after_one_read()
         let node = Node::start().await;
         node.store.take();
         for account in ["nobody@capulet.lit", ROMEO] {
-            says(&node.context, &format!("<presence type='probe' from='{JULIET}/balcony' to='{account}'/>"));
+            says(
+                &node.context,
+                &format!("<presence type='probe' from='{JULIET}/balcony' to='{account}'/>"),
+            );
         }
         until(|| *node.received.0.lock() == [Kind::Presence(PresenceType::Unsubscribed); 2]).await;
         assert_eq!(node.store.take(), 3, "the answers load Juliet's account");
@@ -225,15 +265,23 @@ fn a_status_change_and_a_logout_cause_no_request_for_offline_contacts() {
     actix::System::new().block_on(async {
         let (node, mut romeo) = Node::with_contacts(50).await;
         come_online(&mut romeo, 50).await;
-        node.context.kinds.of::<Session>().call_each(|it| (it.as_str() != ROMEO).then_some(Call::Evict));
+        node.context
+            .kinds
+            .of::<Session>()
+            .call_each(|it| (it.as_str() != ROMEO).then_some(Call::Evict));
         until(|| node.accounts_in_memory() == 1).await;
         node.store.take();
         // The logout writes Romeo's own last activity (XEP-0012).
-        for (presence, requests) in
-            [("<presence><show>away</show></presence>", 0), ("<presence type='unavailable'/>", 1)]
-        {
+        for (presence, requests) in [
+            ("<presence><show>away</show></presence>", 0),
+            ("<presence type='unavailable'/>", 1),
+        ] {
             send(&mut romeo, presence).await;
-            assert_eq!((node.store.take(), node.accounts_in_memory()), (requests, 1), "{presence}");
+            assert_eq!(
+                (node.store.take(), node.accounts_in_memory()),
+                (requests, 1),
+                "{presence}"
+            );
         }
     });
 }
@@ -243,8 +291,11 @@ fn ignored_presence_is_confirmed_to_its_sender() {
     actix::System::new().block_on(async {
         let node = Node::start().await;
         let (completion, state) = CompletionState::new();
-        let presence = Stanza::presence(PresenceType::Available).with_from(bare(ROMEO)).with_to(bare(JULIET));
-        node.context.route(presence, DeliveryContext::new(completion, None));
+        let presence = Stanza::presence(PresenceType::Available)
+            .with_from(bare(ROMEO))
+            .with_to(bare(JULIET));
+        node.context
+            .route(presence, DeliveryContext::new(completion, None));
         assert!(state.is_safe() && node.accounts_in_memory() == 0);
     });
 }
@@ -253,7 +304,10 @@ fn ignored_presence_is_confirmed_to_its_sender() {
 fn presence_reaches_an_account_that_is_loading() {
     actix::System::new().block_on(async {
         let node = Node::start().await;
-        says(&node.context, &format!("<iq type='result' id='load' from='capulet.lit' to='{JULIET}'/>"));
+        says(
+            &node.context,
+            &format!("<iq type='result' id='load' from='capulet.lit' to='{JULIET}'/>"),
+        );
         says(&node.context, PRESENCE);
         node.until_presence_arrives().await;
     });
@@ -267,7 +321,11 @@ fn bare(address: &str) -> BareJid {
 fn juliet_from_another_node() -> (Slot, EntitySnapshot) {
     let mut machine = Box::new(Session::new(bare(JULIET)));
     machine.apply(muster_proto::session::Change::Exists);
-    let snapshot = EntitySnapshot { machine, tracker: DeliveryTracker::default(), old_holders: vec![] };
+    let snapshot = EntitySnapshot {
+        machine,
+        tracker: DeliveryTracker::default(),
+        old_holders: vec![],
+    };
     (Slot::of(JULIET.as_bytes()), snapshot)
 }
 
@@ -287,20 +345,29 @@ fn presence_reaches_an_account_during_its_failover() {
 async fn a_passive_account_drops_duplicates_and_ends_with_its_keys() {
     let (node, (slot, mut snapshot)) = (Node::start().await, juliet_from_another_node());
     let (sessions, juliet) = (node.context.kinds.of::<Session>(), bare(JULIET));
-    snapshot.tracker.record(IdempotencyKey::new(KeySource::Single(1), 1, 1), node.context.now());
+    snapshot.tracker.record(
+        IdempotencyKey::new(KeySource::Single(1), 1, 1),
+        node.context.now(),
+    );
     sessions.inherit(slot, &juliet, snapshot);
     sessions.call_if_running(slot, &juliet, Call::Resume);
     tokio::time::pause();
     for (number, received) in [(1, 0), (2, 1), (2, 1), (1, 1), (3, 2)] {
-        let presence = Stanza::presence(PresenceType::Available).with_from(bare(ROMEO)).with_to(bare(JULIET));
+        let presence = Stanza::presence(PresenceType::Available)
+            .with_from(bare(ROMEO))
+            .with_to(bare(JULIET));
         let key = Some(IdempotencyKey::new(KeySource::Single(1), number, 1));
-        node.context.route(presence, DeliveryContext::new(Completion::default(), key));
+        node.context
+            .route(presence, DeliveryContext::new(Completion::default(), key));
         sleep(Duration::from_secs(20)).await;
         sessions.activate_due();
         assert!(sessions.is_running(slot, &juliet) && !sessions.has_actor(slot, &juliet));
         assert_eq!(node.received.0.lock().len(), received);
     }
-    sleep(Duration::from_secs(node.context.deliveries.retention.seconds().into())).await;
+    sleep(Duration::from_secs(
+        node.context.deliveries.retention.seconds().into(),
+    ))
+    .await;
     sessions.activate_due();
     sleep(Duration::from_secs(20)).await;
     assert_eq!(node.accounts_in_memory(), 0);
@@ -317,7 +384,9 @@ fn a_member_that_has_missed_too_many_views_applies_only_its_removal() {
             }
             let last = view.with_state(Incarnation(7), state).unwrap();
             let table = Arc::new(context.membership.table().next(last));
-            context.handover().apply_table(table, NodeContext::handle_message);
+            context
+                .handover()
+                .apply_table(table, NodeContext::handle_message);
             context.membership.epoch()
         };
 
@@ -331,18 +400,32 @@ fn a_member_that_has_missed_too_many_views_applies_only_its_removal() {
 fn presence_waits_for_an_account_that_is_handed_over() {
     actix::System::new().block_on(async {
         let (node, (slot, snapshot)) = (Node::start().await, juliet_from_another_node());
-        let table = |epoch, me, other| Arc::new(testing::table(epoch, &[("me", 7, me), ("other", 8, other)]));
-        node.context.membership.set_table(table(2, State::Joining, State::Up));
+        let table = |epoch, me, other| {
+            Arc::new(testing::table(epoch, &[("me", 7, me), ("other", 8, other)]))
+        };
         node.context
-            .handover()
-            .apply_table(table(3, State::Up, State::Draining), NodeContext::handle_message);
+            .membership
+            .set_table(table(2, State::Joining, State::Up));
+        node.context.handover().apply_table(
+            table(3, State::Up, State::Draining),
+            NodeContext::handle_message,
+        );
         says(&node.context, PRESENCE);
         assert_eq!(node.accounts_in_memory(), 0);
         let sessions = node.context.kinds.of::<Session>();
         sessions.adopt(slot, &bare(JULIET), snapshot);
         sessions.call_if_running(slot, &bare(JULIET), Call::Resume);
-        let transfer = muster_cluster::handover::Transfer { epoch: Epoch(3), replicas_of: None };
-        node.context.handover().handle_slots_moved(Incarnation(8), Role::Sessions, &[slot], transfer, false);
+        let transfer = muster_cluster::handover::Transfer {
+            epoch: Epoch(3),
+            replicas_of: None,
+        };
+        node.context.handover().handle_slots_moved(
+            Incarnation(8),
+            Role::Sessions,
+            &[slot],
+            transfer,
+            false,
+        );
         node.until_presence_arrives().await;
     });
 }
@@ -351,23 +434,36 @@ fn presence_waits_for_an_account_that_is_handed_over() {
 fn a_hosted_domain_fills_only_its_share_of_the_queue_of_writes() {
     actix::System::new().block_on(async {
         let Node { context, store, .. } = Node::start().await;
-        context
-            .options
-            .domains
-            .update("capulet.lit", |domain| domain.quota = domain.quota.with_hosted_defaults());
+        context.options.domains.update("capulet.lit", |domain| {
+            domain.quota = domain.quota.with_hosted_defaults()
+        });
         let mut romeo = client(&context).await;
-        let share = crate::entity::memory::MemoryShare::new(&context, &JULIET.parse().unwrap()).unwrap();
+        let share =
+            crate::entity::memory::MemoryShare::new(&context, &JULIET.parse().unwrap()).unwrap();
         *store.held.lock() = Some(vec![]);
         let large = Write::Put(muster_proto::profile::VCARD.key(JULIET), vec![0; 8 << 20]);
         let written = share.write(&*context.storage, Batch::unfenced(vec![large]));
-        let message = b"<message type='chat' to='romeo@capulet.lit/orchard'><body>Hi</body></message>";
+        let message =
+            b"<message type='chat' to='romeo@capulet.lit/orchard'><body>Hi</body></message>";
         romeo.write_all(message).await.unwrap();
-        assert!(hears(&mut romeo, "</message>").await.contains("resource-constraint"));
-        assert_eq!(context.storage.queue_state(), Default::default(), "other domains can still write");
+        assert!(
+            hears(&mut romeo, "</message>")
+                .await
+                .contains("resource-constraint")
+        );
+        assert_eq!(
+            context.storage.queue_state(),
+            Default::default(),
+            "other domains can still write"
+        );
         let held = store.held.lock().take();
         held.into_iter().flatten().for_each(|answer| answer(Ok(())));
         written.await.unwrap();
         romeo.write_all(message).await.unwrap();
-        assert!(!hears(&mut romeo, "</message>").await.contains("resource-constraint"));
+        assert!(
+            !hears(&mut romeo, "</message>")
+                .await
+                .contains("resource-constraint")
+        );
     });
 }

@@ -82,7 +82,10 @@ mod tests {
     use super::*;
 
     fn wait(key: u64) -> Wait {
-        Wait { key, is_for_hash: false }
+        Wait {
+            key,
+            is_for_hash: false,
+        }
     }
 
     #[test]

@@ -39,7 +39,10 @@ pub(super) struct Budget {
 
 impl Default for Budget {
     fn default() -> Self {
-        Self { of_all_turns: COST_INITIAL, of_logins: COST_INITIAL }
+        Self {
+            of_all_turns: COST_INITIAL,
+            of_logins: COST_INITIAL,
+        }
     }
 }
 
@@ -56,7 +59,10 @@ impl Budget {
 
         let cost = self.of_all_turns.max(self.of_logins).max(COST_MIN);
         let capacity = conditions.cores / cost.as_secs_f64();
-        Rate { per_second: share * capacity, burst: BURST.as_secs_f64() * capacity }
+        Rate {
+            per_second: share * capacity,
+            burst: BURST.as_secs_f64() * capacity,
+        }
     }
 
     /// A connection has got its turn. [`Self::count_work`] adds the cost later.
@@ -102,7 +108,10 @@ mod tests {
 
     #[test]
     fn the_share_and_the_measured_cost_determine_the_rate() {
-        let busy = Conditions { delay: 2 * Load::DELAY_TARGET, ..IDLE };
+        let busy = Conditions {
+            delay: 2 * Load::DELAY_TARGET,
+            ..IDLE
+        };
         let mut budget = Budget::default();
 
         play(&mut budget, 4, true);

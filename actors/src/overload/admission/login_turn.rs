@@ -76,7 +76,9 @@ impl LoginTurn {
     /// The processor time is estimated from that, because [its clock](crate::overload::cpu_quota::thread_time) is too costly to read.
     pub(crate) fn count_step(&mut self, elapsed: Duration) {
         let mut state = self.queue.state.lock();
-        let work = elapsed.min(STEP_TIME_MAX).mul_f64(state.conditions.running_part);
+        let work = elapsed
+            .min(STEP_TIME_MAX)
+            .mul_f64(state.conditions.running_part);
 
         self.work += work;
         state.budget.count_work(work);
@@ -91,7 +93,10 @@ impl LoginTurn {
     ///
     /// A wait for a directory or another server must not count, because a tenant or a stranger could prolong it.
     pub(crate) fn begin_wait(&mut self, account: Option<&BareJid>) {
-        self.enter_backlog(Wait { key: self.key(account), is_for_hash: false });
+        self.enter_backlog(Wait {
+            key: self.key(account),
+            is_for_hash: false,
+        });
     }
 
     fn enter_backlog(&mut self, wait: Wait) {
@@ -114,7 +119,10 @@ impl LoginTurn {
             return self.end_wait();
         }
 
-        self.enter_backlog(Wait { key: self.number, is_for_hash: true });
+        self.enter_backlog(Wait {
+            key: self.number,
+            is_for_hash: true,
+        });
     }
 
     /// A password was wrong.
@@ -133,7 +141,8 @@ impl LoginTurn {
     pub(crate) fn note_login(&mut self, account: Option<&BareJid>) {
         if !std::mem::replace(&mut self.has_logged_in, true) {
             let key = self.key(account);
-            self.queue.update(|state| state.peers.count_login(self.path, key, self.turns.into()));
+            self.queue
+                .update(|state| state.peers.count_login(self.path, key, self.turns.into()));
         }
     }
 
@@ -141,7 +150,11 @@ impl LoginTurn {
     /// Otherwise the caller waits for the future.
     pub(crate) fn pace_session(&self) -> Option<impl Future<Output = ()> + use<>> {
         let mut entry = self.queue.enter(Gate::Sessions, self.path);
-        entry.turn.try_recv().is_err().then_some(async move { entry.wait().await })
+        entry
+            .turn
+            .try_recv()
+            .is_err()
+            .then_some(async move { entry.wait().await })
     }
 
     /// The connection has a session.
@@ -198,7 +211,9 @@ impl LoginTurn {
     /// Waits for another turn.
     pub(crate) fn poll_next_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let path = self.path.with_class(PeerClass::Known);
-        let entry = self.next_turn.get_or_insert_with(|| self.queue.enter(Gate::Connections, path));
+        let entry = self
+            .next_turn
+            .get_or_insert_with(|| self.queue.enter(Gate::Connections, path));
         _ = ready!(Pin::new(&mut entry.turn).poll(cx));
 
         self.next_turn = None;
@@ -263,7 +278,8 @@ mod tests {
         let queue = queue();
         let mut turn = admitted(&queue, USER).await;
         close(&queue);
-        let _flood = [(); 500].map(|()| queue.enter(Gate::Connections, Path::new(PeerClass::Client, USER)));
+        let _flood =
+            [(); 500].map(|()| queue.enter(Gate::Connections, Path::new(PeerClass::Client, USER)));
 
         turn.deadline = Duration::MAX;
         assert_eq!(turn.run(1, ready(1)).now_or_never(), Some(1));

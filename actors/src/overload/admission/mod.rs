@@ -104,7 +104,13 @@ struct Conditions {
 
 impl Conditions {
     const fn idle(threads: usize) -> Self {
-        Self { delay: Duration::ZERO, utilization: 0.0, threads, cores: threads as f64, running_part: 1.0 }
+        Self {
+            delay: Duration::ZERO,
+            utilization: 0.0,
+            threads,
+            cores: threads as f64,
+            running_part: 1.0,
+        }
     }
 
     fn do_users_wait(self) -> bool {
@@ -129,7 +135,10 @@ struct GateQueue {
 
 impl GateQueue {
     fn new() -> Self {
-        Self { waiting: Turns::default(), tokens: f64::INFINITY }
+        Self {
+            waiting: Turns::default(),
+            tokens: f64::INFINITY,
+        }
     }
 
     fn refill(&mut self, rate: Rate, passed: Duration) {
@@ -177,7 +186,11 @@ struct State {
 
 impl AdmissionQueue {
     /// The queue of a node with these actor threads.
-    pub fn new(executors: &[Executor], limits: Arc<AddressLimits>, load: Arc<LoadMeter>) -> Arc<Self> {
+    pub fn new(
+        executors: &[Executor],
+        limits: Arc<AddressLimits>,
+        load: Arc<LoadMeter>,
+    ) -> Arc<Self> {
         let state = State {
             connections: GateQueue::new(),
             sessions: GateQueue::new(),
@@ -192,7 +205,12 @@ impl AdmissionQueue {
             is_task_running: false,
         };
         let executor = executors.first().cloned().unwrap_or(Executor::Local);
-        Arc::new(Self { state: Mutex::new(state), load, silent: Arc::default(), executor })
+        Arc::new(Self {
+            state: Mutex::new(state),
+            load,
+            silent: Arc::default(),
+            executor,
+        })
     }
 
     /// Waits until `input` completes. A silent connection takes no turn and no token of its address, so it delays nobody.
@@ -202,7 +220,9 @@ impl AdmissionQueue {
         input: impl Future<Output = ()>,
     ) -> Result<(), NotAdmitted> {
         let _counted = self.silent.clone();
-        timeout(time_max, input).await.map_err(|_| NotAdmitted::Silent)
+        timeout(time_max, input)
+            .await
+            .map_err(|_| NotAdmitted::Silent)
     }
 
     /// Waits for the turn of a new connection.
@@ -219,8 +239,10 @@ impl AdmissionQueue {
         is_rate_limited: bool,
         leaves: impl Future<Output = ()>,
     ) -> Result<LoginTurn, NotAdmitted> {
-        let mut entry =
-            self.enter(Gate::Connections, Path::new(class, address).with_rate_limit(is_rate_limited));
+        let mut entry = self.enter(
+            Gate::Connections,
+            Path::new(class, address).with_rate_limit(is_rate_limited),
+        );
         if entry.turn.try_recv().is_err() {
             tokio::select! {
                 biased;
@@ -256,14 +278,26 @@ impl AdmissionQueue {
         let number = self.update(|state| state.push(gate, path, sender));
 
         let mut state = self.state.lock();
-        let needs_task = state.has_waiting() && !std::mem::replace(&mut state.is_task_running, true);
+        let needs_task =
+            state.has_waiting() && !std::mem::replace(&mut state.is_task_running, true);
         drop(state);
         if needs_task {
             let queue = self.clone();
-            self.executor.run(|| drop(actix_rt::spawn(critical::task("admission", queue.give_turns()))));
+            self.executor.run(|| {
+                drop(actix_rt::spawn(critical::task(
+                    "admission",
+                    queue.give_turns(),
+                )))
+            });
         }
 
-        QueueEntry { queue: self.clone(), gate, path, number, turn }
+        QueueEntry {
+            queue: self.clone(),
+            gate,
+            path,
+            number,
+            turn,
+        }
     }
 
     /// Runs until no login waits.
@@ -309,7 +343,11 @@ impl AdmissionQueue {
     /// The class of an HTTP connection from this address.
     pub fn web_class(&self, address: IpAddr) -> PeerClass {
         let is_administrator = self.state.lock().administrators.contains(&address);
-        if is_administrator { PeerClass::Administrator } else { PeerClass::Web }
+        if is_administrator {
+            PeerClass::Administrator
+        } else {
+            PeerClass::Web
+        }
     }
 
     /// Gives an address all its tokens.
@@ -331,7 +369,11 @@ impl AdmissionQueue {
             0 => 0,
             all => all - state.peers.waiting_strangers(),
         };
-        let delayed = if state.conditions.do_users_wait() { state.backlog.len() } else { 0 };
+        let delayed = if state.conditions.do_users_wait() {
+            state.backlog.len()
+        } else {
+            0
+        };
 
         connections + delayed.max(state.sessions.waiting.len())
     }
@@ -340,15 +382,26 @@ impl AdmissionQueue {
     /// The wait for a password hash counts too, unless most passwords are wrong.
     pub fn longest_wait(&self) -> Duration {
         let state = self.state.lock();
-        let oldest_at = |gate: &GateQueue| gate.waiting.oldest(|network| !state.peers.has_strangers(network));
+        let oldest_at = |gate: &GateQueue| {
+            gate.waiting
+                .oldest(|network| !state.peers.has_strangers(network))
+        };
 
-        let oldest = [&state.connections, &state.sessions].into_iter().filter_map(oldest_at).min();
+        let oldest = [&state.connections, &state.sessions]
+            .into_iter()
+            .filter_map(oldest_at)
+            .min();
         let at_gates = oldest.map_or(Duration::ZERO, |since| clock::now().saturating_sub(since));
         if state.peers.do_most_logins_fail() {
             return at_gates;
         }
 
-        at_gates.max(state.backlog.expected_hash_wait(state.conditions.threads).min(WAIT_MAX))
+        at_gates.max(
+            state
+                .backlog
+                .expected_hash_wait(state.conditions.threads)
+                .min(WAIT_MAX),
+        )
     }
 
     /// Changes the state at the present time, and gives the turns that are due.
@@ -400,16 +453,22 @@ impl State {
 
         self.backlog.advance(passed);
         let has_backlog = self.backlog.is_too_long(self.conditions.threads);
-        self.connections.refill(self.budget.rate(self.conditions, has_backlog), passed);
+        self.connections
+            .refill(self.budget.rate(self.conditions, has_backlog), passed);
 
-        self.session_rate.advance(passed, self.conditions, !self.sessions.waiting.is_empty());
-        self.sessions.refill(self.session_rate.rate(self.conditions), passed);
+        self.session_rate
+            .advance(passed, self.conditions, !self.sessions.waiting.is_empty());
+        self.sessions
+            .refill(self.session_rate.rate(self.conditions), passed);
     }
 
     fn give_turns(&mut self) {
         let now = self.advanced_at;
 
-        while let Some(path) = self.connections.give_turn(|path| self.peers.has_token(path, now), now) {
+        while let Some(path) = self
+            .connections
+            .give_turn(|path| self.peers.has_token(path, now), now)
+        {
             self.peers.network_mut(path.network()).waiting -= 1;
             self.peers.count_turn(path, now);
             self.budget.count_turn();
@@ -437,6 +496,9 @@ impl QueueEntry {
 
 impl Drop for QueueEntry {
     fn drop(&mut self) {
-        self.queue.state.lock().remove(self.gate, self.path, self.number);
+        self.queue
+            .state
+            .lock()
+            .remove(self.gate, self.path, self.number);
     }
 }

@@ -93,15 +93,25 @@ impl Peers {
     }
 
     fn tokens_suffice(&self, path: Path, now: Duration) -> bool {
-        let bucket = self.tokens.get(&path.address()).filter(|_| path.is_rate_limited());
-        bucket.is_none_or(|bucket| bucket.wait_time(1, &self.rate(path.address()), now).is_zero())
+        let bucket = self
+            .tokens
+            .get(&path.address())
+            .filter(|_| path.is_rate_limited());
+        bucket.is_none_or(|bucket| {
+            bucket
+                .wait_time(1, &self.rate(path.address()), now)
+                .is_zero()
+        })
     }
 
     /// Takes a token of the address of this path, if it needs one.
     pub(super) fn take_token(&mut self, path: Path, now: Duration) {
         if path.is_rate_limited() {
             let rate = self.rate(path.address());
-            self.tokens.entry(path.address()).or_default().charge(1, &rate, now);
+            self.tokens
+                .entry(path.address())
+                .or_default()
+                .charge(1, &rate, now);
         }
     }
 
@@ -121,7 +131,11 @@ impl Peers {
     /// A connection of this path has logged in after this number of turns. `account` is a hash.
     pub(super) fn count_login(&mut self, path: Path, account: u64, turns: u64) {
         let rate = self.rate(path.address());
-        if let Some(bucket) = self.tokens.get_mut(&path.address()).filter(|_| path.is_rate_limited()) {
+        if let Some(bucket) = self
+            .tokens
+            .get_mut(&path.address())
+            .filter(|_| path.is_rate_limited())
+        {
             bucket.refund(turns, &rate);
         }
 
@@ -150,7 +164,9 @@ impl Peers {
 
     /// Whether fewer than half of the recent turns of this network have led to a login, or it has reached its rate limit.
     pub(super) fn has_strangers(&self, network: u64) -> bool {
-        self.networks.get(&network).is_some_and(|network| self.consists_of_strangers(network))
+        self.networks
+            .get(&network)
+            .is_some_and(|network| self.consists_of_strangers(network))
     }
 
     fn consists_of_strangers(&self, network: &Network) -> bool {
@@ -159,7 +175,11 @@ impl Peers {
 
     /// The number of waiting connections in the networks of strangers.
     pub(super) fn waiting_strangers(&self) -> usize {
-        self.networks.values().filter(|it| self.consists_of_strangers(it)).map(|it| it.waiting).sum()
+        self.networks
+            .values()
+            .filter(|it| self.consists_of_strangers(it))
+            .map(|it| it.waiting)
+            .sum()
     }
 
     /// Fills the bucket of an address.
@@ -193,7 +213,12 @@ impl Peers {
     }
 
     fn rate(&self, address: IpAddr) -> Rate {
-        let per_second = self.limits.value(AddressLimit::ConnectionsPerAddressPerSecondMax, address);
-        Rate { tokens: per_second.saturating_mul(BURST_SECONDS), period: Duration::from_secs(BURST_SECONDS) }
+        let per_second = self
+            .limits
+            .value(AddressLimit::ConnectionsPerAddressPerSecondMax, address);
+        Rate {
+            tokens: per_second.saturating_mul(BURST_SECONDS),
+            period: Duration::from_secs(BURST_SECONDS),
+        }
     }
 }

@@ -40,7 +40,10 @@ impl SessionRate {
     pub(super) fn rate(&self, conditions: Conditions) -> Rate {
         let divisor = 1.0 + conditions.delay.div_duration_f64(DELAY_HALVING).powi(2);
         let per_second = self.per_second / divisor.min(DIVISOR_MAX);
-        Rate { per_second, burst: per_second }
+        Rate {
+            per_second,
+            burst: per_second,
+        }
     }
 
     /// Adjusts the rate for the time that has passed. `is_needed`: sessions have waited in that time.
@@ -51,7 +54,10 @@ impl SessionRate {
             DECREASE
         } else {
             // This factor would fill the idle time of the node within a second.
-            conditions.utilization.recip().clamp(INCREASE_MIN, INCREASE_MAX)
+            conditions
+                .utilization
+                .recip()
+                .clamp(INCREASE_MIN, INCREASE_MAX)
         };
 
         // After a pause of the process, the conditions are out of date.
@@ -76,27 +82,51 @@ mod tests {
     #[test]
     fn the_rate_grows_faster_with_more_idle_time() {
         for (utilization, expected) in [(0.0, 4_096.0), (0.5, 64.0), (1.0, 18.0)] {
-            let conditions = Conditions { utilization, ..Conditions::idle(1) };
-            assert_eq!(after(&mut SessionRate { per_second: RATE_INITIAL }, 2, conditions, true), expected);
+            let conditions = Conditions {
+                utilization,
+                ..Conditions::idle(1)
+            };
+            assert_eq!(
+                after(
+                    &mut SessionRate {
+                        per_second: RATE_INITIAL
+                    },
+                    2,
+                    conditions,
+                    true
+                ),
+                expected
+            );
         }
     }
 
     #[test]
     fn an_unused_rate_returns_to_its_initial_value() {
-        let mut rate = SessionRate { per_second: 1_000.0 };
-        assert_eq!(after(&mut rate, 12, Conditions::idle(4), false), 4.0 * RATE_INITIAL);
+        let mut rate = SessionRate {
+            per_second: 1_000.0,
+        };
+        assert_eq!(
+            after(&mut rate, 12, Conditions::idle(4), false),
+            4.0 * RATE_INITIAL
+        );
     }
 
     #[test]
     fn a_long_delay_reduces_the_rate_at_once_and_below_its_initial_value() {
-        let busy = Conditions { delay: 2 * DELAY_HALVING, ..Conditions::idle(1) };
+        let busy = Conditions {
+            delay: 2 * DELAY_HALVING,
+            ..Conditions::idle(1)
+        };
         let mut rate = SessionRate { per_second: 800.0 };
 
         assert_eq!(after(&mut rate, 0, busy, true), 160.0);
         assert_eq!(after(&mut rate, 1, busy, true), 152.0);
         assert_eq!(after(&mut rate, 90, busy, true), 3.0);
 
-        let overloaded = Conditions { delay: Duration::from_secs(60), ..busy };
+        let overloaded = Conditions {
+            delay: Duration::from_secs(60),
+            ..busy
+        };
         assert_eq!(after(&mut rate, 60, overloaded, true), 1.0);
     }
 }

@@ -18,7 +18,10 @@ pub(super) fn queue() -> Arc<AdmissionQueue> {
 
 /// The turn of a client at a listener with rate limits.
 pub(super) async fn admitted(queue: &Arc<AdmissionQueue>, address: IpAddr) -> LoginTurn {
-    queue.acquire(PeerClass::Client, address, true, pending()).await.unwrap()
+    queue
+        .acquire(PeerClass::Client, address, true, pending())
+        .await
+        .unwrap()
 }
 
 /// New connections get no more turns.
@@ -57,14 +60,26 @@ async fn a_connection_that_leaves_or_waits_too_long_gives_up_its_place() {
     let queue = queue();
     close(&queue);
 
-    assert_eq!(queue.acquire(PeerClass::Client, USER, false, ready(())).await.err(), Some(NotAdmitted::Left));
+    assert_eq!(
+        queue
+            .acquire(PeerClass::Client, USER, false, ready(()))
+            .await
+            .err(),
+        Some(NotAdmitted::Left)
+    );
 
     let since = tokio::time::Instant::now();
     assert_eq!(
-        queue.acquire(PeerClass::Client, USER, false, pending()).await.err(),
+        queue
+            .acquire(PeerClass::Client, USER, false, pending())
+            .await
+            .err(),
         Some(NotAdmitted::TimedOut)
     );
-    assert_eq!((since.elapsed().as_secs(), queue.waiting()), (WAIT_MAX.as_secs(), 0));
+    assert_eq!(
+        (since.elapsed().as_secs(), queue.waiting()),
+        (WAIT_MAX.as_secs(), 0)
+    );
 }
 
 #[actix::test]
@@ -73,7 +88,8 @@ async fn a_flood_delays_another_address_and_an_administrator_by_one_turn_each() 
     close(&queue);
     let _flood = [(); 500].map(|()| enter(&queue, PeerClass::Web, ATTACKER));
     queue.note_administrator("2001:db8::1".parse().unwrap());
-    let mut others = [USER, "2001:db8::1".parse().unwrap()].map(|it| enter(&queue, queue.web_class(it), it));
+    let mut others =
+        [USER, "2001:db8::1".parse().unwrap()].map(|it| enter(&queue, queue.web_class(it), it));
 
     give_turns(&queue, 3);
 
@@ -202,7 +218,8 @@ async fn hashes_form_no_backlog_while_most_passwords_are_wrong() {
 async fn a_large_request_needs_a_turn_for_each_part() {
     let queue = queue();
     close(&queue);
-    let mut request = std::pin::pin!(queue.acquire_for_request(ATTACKER, 2 * login_turn::TURN_BYTES + 1));
+    let mut request =
+        std::pin::pin!(queue.acquire_for_request(ATTACKER, 2 * login_turn::TURN_BYTES + 1));
 
     for _ in 0..3 {
         assert!((&mut request).now_or_never().is_none());

@@ -28,7 +28,11 @@ pub(super) struct Path([u64; LEVELS]);
 impl Path {
     pub(super) fn new(class: PeerClass, address: IpAddr) -> Self {
         let mut path = match address.to_canonical() {
-            IpAddr::V4(address) => Self([0, u64::from(address.to_bits() >> 8), address.to_bits().into()]),
+            IpAddr::V4(address) => Self([
+                0,
+                u64::from(address.to_bits() >> 8),
+                address.to_bits().into(),
+            ]),
             IpAddr::V6(address) => {
                 let bits = (address.to_bits() >> 64) as u64;
                 Self([0, bits >> 16 | IPV6, bits])
@@ -104,7 +108,11 @@ pub(super) struct Turns<T> {
 
 impl<T> Default for Turns<T> {
     fn default() -> Self {
-        Self { items: BTreeMap::new(), arrivals: BTreeMap::new(), last_turns: BTreeMap::new() }
+        Self {
+            items: BTreeMap::new(),
+            arrivals: BTreeMap::new(),
+            last_turns: BTreeMap::new(),
+        }
     }
 }
 
@@ -119,7 +127,10 @@ impl<T> Turns<T> {
 
     /// The earliest arrival from the selected networks.
     pub(super) fn oldest(&self, is_selected: impl Fn(u64) -> bool) -> Option<Duration> {
-        self.arrivals.values().find(|(_, network)| is_selected(*network)).map(|(since, _)| *since)
+        self.arrivals
+            .values()
+            .find(|(_, network)| is_selected(*network))
+            .map(|(since, _)| *since)
     }
 
     /// Adds an item. Its number must exceed all earlier ones.
@@ -129,29 +140,44 @@ impl<T> Turns<T> {
     }
 
     /// Removes the item that has its turn. Returns it with its path. Paths that are not eligible skip their turns.
-    pub(super) fn pop(&mut self, is_eligible: &impl Fn(Path) -> bool, now: Duration) -> Option<(Path, T)> {
+    pub(super) fn pop(
+        &mut self,
+        is_eligible: &impl Fn(Path) -> bool,
+        now: Duration,
+    ) -> Option<(Path, T)> {
         let path = self.next_path(Path([0; LEVELS]), 0, is_eligible)?;
         for level in 0..LEVELS {
-            self.last_turns.insert((level, path.filled(level, 0)), path.0[level]);
+            self.last_turns
+                .insert((level, path.filled(level, 0)), path.0[level]);
         }
 
         let mut own = self.items.range((path, 0)..=(path, u64::MAX));
         let (oldest, _) = own.next()?;
         let (since, _) = self.arrivals.get(&oldest.1)?;
-        let newest = own.next_back().filter(|_| now.saturating_sub(*since) >= ORDERED_WAIT_MAX);
+        let newest = own
+            .next_back()
+            .filter(|_| now.saturating_sub(*since) >= ORDERED_WAIT_MAX);
         let (_, number) = *newest.map_or(oldest, |(key, _)| key);
         Some((path, self.remove(path, number)?))
     }
 
     /// The eligible path that has the next turn, among those that share the levels of `parent` above `level`.
-    fn next_path(&self, parent: Path, level: usize, is_eligible: &impl Fn(Path) -> bool) -> Option<Path> {
+    fn next_path(
+        &self,
+        parent: Path,
+        level: usize,
+        is_eligible: &impl Fn(Path) -> bool,
+    ) -> Option<Path> {
         let children_from = |least| {
             let first = self.first_child(parent, level, least);
-            std::iter::successors(first, |child| self.first_child(parent, level, child.checked_add(1)?))
+            std::iter::successors(first, |child| {
+                self.first_child(parent, level, child.checked_add(1)?)
+            })
         };
         let last = self.last_turns.get(&(level, parent.filled(level, 0)));
         let next = last.map_or(0, |last| last.wrapping_add(1));
-        let mut in_turn = children_from(next).chain(children_from(0).take_while(|child| *child < next));
+        let mut in_turn =
+            children_from(next).chain(children_from(0).take_while(|child| *child < next));
 
         in_turn.find_map(|child| {
             let path = parent.filled(level, child);
@@ -178,8 +204,10 @@ impl<T> Turns<T> {
     fn first_child(&self, parent: Path, level: usize, least: u64) -> Option<u64> {
         let mut first = parent.filled(level, 0);
         first.0[level] = least;
-        let ((path, _), _) =
-            self.items.range((first, 0)..=(parent.filled(level, u64::MAX), u64::MAX)).next()?;
+        let ((path, _), _) = self
+            .items
+            .range((first, 0)..=(parent.filled(level, u64::MAX), u64::MAX))
+            .next()?;
         Some(path.0[level])
     }
 }
@@ -192,9 +220,16 @@ mod tests {
     fn order(connections: &[(PeerClass, &str)], now: Duration) -> Vec<u64> {
         let mut turns = Turns::default();
         for (number, (class, address)) in (0..).zip(connections) {
-            turns.push(Path::new(*class, address.parse().unwrap()), number, Duration::ZERO, number);
+            turns.push(
+                Path::new(*class, address.parse().unwrap()),
+                number,
+                Duration::ZERO,
+                number,
+            );
         }
-        let order = std::iter::from_fn(|| turns.pop(&|_| true, now)).map(|(_, number)| number).collect();
+        let order = std::iter::from_fn(|| turns.pop(&|_| true, now))
+            .map(|(_, number)| number)
+            .collect();
         assert!(turns.last_turns.is_empty());
         order
     }
@@ -204,10 +239,22 @@ mod tests {
         use PeerClass::{Client, Server};
         for (many, other) in [
             (["192.0.2.1"; 3], (Client, "192.0.2.2")),
-            (["192.0.2.1", "192.0.2.2", "192.0.2.3"], (Client, "198.51.100.1")),
-            (["2001:db8::1", "2001:db8::2", "2001:db8::3"], (Client, "2001:db8:0:1::1")),
-            (["2001:db8:0:1::", "2001:db8:0:2::", "2001:db8:0:3::"], (Client, "2001:db8:1::")),
-            (["192.0.2.1", "198.51.100.1", "203.0.113.1"], (Server, "203.0.113.2")),
+            (
+                ["192.0.2.1", "192.0.2.2", "192.0.2.3"],
+                (Client, "198.51.100.1"),
+            ),
+            (
+                ["2001:db8::1", "2001:db8::2", "2001:db8::3"],
+                (Client, "2001:db8:0:1::1"),
+            ),
+            (
+                ["2001:db8:0:1::", "2001:db8:0:2::", "2001:db8:0:3::"],
+                (Client, "2001:db8:1::"),
+            ),
+            (
+                ["192.0.2.1", "198.51.100.1", "203.0.113.1"],
+                (Server, "203.0.113.2"),
+            ),
         ] {
             let all = Vec::from_iter(many.map(|it| (Client, it)).into_iter().chain([other]));
             assert_eq!(order(&all, Duration::ZERO), [0, 3, 1, 2], "{all:?}");

@@ -38,8 +38,15 @@ impl Request for SiteHasToken {
     type Response = bool;
 
     async fn answer(self, node: Arc<NodeContext>, _: SiteId) -> Result<bool, String> {
-        let is_here = node.requests.answer_here(NodeHasToken(self.0.clone())).await;
+        let is_here = node
+            .requests
+            .answer_here(NodeHasToken(self.0.clone()))
+            .await;
         Ok(is_here.map_err(|error| error.to_string())?
-            || node.requests.ask_all(&NodeHasToken(self.0)).await.contains(&Ok(true)))
+            || node
+                .requests
+                .ask_all(&NodeHasToken(self.0))
+                .await
+                .contains(&Ok(true)))
     }
 }

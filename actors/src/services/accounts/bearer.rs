@@ -21,10 +21,13 @@ impl AccountService {
         let outcome = async {
             let verifier = sources.iter().find_map(|source| source.token_verifier());
             let verifier = verifier.filter(|_| !check.token.is_empty());
-            let verifier = verifier.ok_or_else(|| BearerError::Invalid("the client sent no token".into()))?;
+            let verifier =
+                verifier.ok_or_else(|| BearerError::Invalid("the client sent no token".into()))?;
             let user = verifier.verify(&check.token, share).await?;
             if check.account.is_some_and(|named| named != user.account) {
-                return Err(BearerError::Invalid("the token is for another account".into()));
+                return Err(BearerError::Invalid(
+                    "the token is for another account".into(),
+                ));
             }
             if options.location(&user.account) != Location::Here {
                 return Err(BearerError::OtherHome(user.account));
@@ -32,7 +35,10 @@ impl AccountService {
             let found = self.admit(&user, share).await?;
             Ok((user.account, found))
         };
-        BearerVerdict { outcome: outcome.await, discovery_url: self.providers.discovery_url(&check.domain) }
+        BearerVerdict {
+            outcome: outcome.await,
+            discovery_url: self.providers.discovery_url(&check.domain),
+        }
     }
 
     /// The account of a token's user, which can be disabled. A directory is asked first, because its mirror can be out of date.
@@ -40,14 +46,20 @@ impl AccountService {
     ///
     /// # Errors
     /// The directory has no such user, or the mirror cannot be updated. See also [`single_sign_on::admit`].
-    pub async fn admit(&self, user: &Identity, share: ShareKey) -> Result<Credentials, BearerError> {
+    pub async fn admit(
+        &self,
+        user: &Identity,
+        share: ShareKey,
+    ) -> Result<Credentials, BearerError> {
         if user.id.is_none() {
-            self.confirm(&user.account, user.source, share).await.map_err(|refusal| {
-                match refusal.failure {
-                    Failure::TemporaryAuthFailure => BearerError::Unavailable(refusal.reason.into()),
+            self.confirm(&user.account, user.source, share)
+                .await
+                .map_err(|refusal| match refusal.failure {
+                    Failure::TemporaryAuthFailure => {
+                        BearerError::Unavailable(refusal.reason.into())
+                    }
                     _ => BearerError::Invalid(refusal.reason.into()),
-                }
-            })?;
+                })?;
         }
         single_sign_on::admit(self, user).await
     }

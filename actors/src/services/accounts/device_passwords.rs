@@ -28,17 +28,26 @@ impl AccountService {
         let domain = address.domain().as_str();
         let complete = match self.providers.capabilities(domain).scram {
             [] => None,
-            _ => self.with_source_keys(address, domain.into()).await.ok().and_then(|(found, _)| found),
+            _ => self
+                .with_source_keys(address, domain.into())
+                .await
+                .ok()
+                .and_then(|(found, _)| found),
         };
         let (options, now) = (self.options(), self.now());
         let found = complete.as_ref().unwrap_or(seen);
-        let salts =
-            Salts::of(address.as_str(), found, &options.sasl_secret.current(), options.sasl_iterations);
+        let salts = Salts::of(
+            address.as_str(),
+            found,
+            &options.sasl_secret.current(),
+            options.sasl_iterations,
+        );
         let generated = key_derivation::offload(address.domain().as_str(), move || {
             DevicePassword::generate(&name, &salts, key_derivation::seed(), now)
         });
-        let (password, mut device) =
-            generated.await.map_err(|error| StoreError::Failed(error.to_string()))?;
+        let (password, mut device) = generated
+            .await
+            .map_err(|error| StoreError::Failed(error.to_string()))?;
         device.expires = lifetime.map(|lifetime| Timestamp(now.0 + lifetime.as_secs() * 1_000));
         device_passwords::add(self, address, seen, &device).await?;
         Ok(password)

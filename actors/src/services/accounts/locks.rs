@@ -38,13 +38,18 @@ impl NodeContext {
         self.storage.write(Batch::unfenced(vec![condition])).await?;
 
         // A later holder has not asked this node while it was no member.
-        (self.membership.me() == me && !self.is_fenced()).then_some(reference).ok_or(StoreError::Stale)
+        (self.membership.me() == me && !self.is_fenced())
+            .then_some(reference)
+            .ok_or(StoreError::Stale)
     }
 
     /// Whether all members report that they have no unhandled message under the lock of this account.
     pub(super) async fn are_lock_messages_handled(&self, account: BareJid) -> bool {
         let request = HasLockMessages(account);
-        let answers = self.requests.ask_each(self.membership.active_others(), &request).await;
+        let answers = self
+            .requests
+            .ask_each(self.membership.active_others(), &request)
+            .await;
         !self.deliveries.under_locks.has_open(request.0.as_str())
             && answers.iter().all(|it| matches!(it, Ok(false)))
     }

@@ -60,7 +60,11 @@ enum Process {
 
 impl AccountService {
     /// A service without a cluster. Running nodes complete its operations later.
-    pub fn of_store(storage: Arc<dyn Storage>, options: Options, files: Option<FileDeleter>) -> Self {
+    pub fn of_store(
+        storage: Arc<dyn Storage>,
+        options: Options,
+        files: Option<FileDeleter>,
+    ) -> Self {
         Self {
             providers: AccountProviders::of_store(storage),
             files,
@@ -75,7 +79,10 @@ impl AccountService {
         report_progress();
 
         if let Process::Node(context) = &self.process {
-            let pause = pause_after(began.elapsed(), context.overload.users_delay(&*context.storage));
+            let pause = pause_after(
+                began.elapsed(),
+                context.overload.users_delay(&*context.storage),
+            );
             if !pause.is_zero() {
                 sleep(pause).await;
             }
@@ -84,12 +91,26 @@ impl AccountService {
     }
 
     /// Whether a node has made this site the home of a new name, for an import or a restore.
-    async fn is_claimed_for_maintenance(&self, address: &BareJid, me: SiteId) -> Result<bool, StoreError> {
-        let is_new = Mark::select(address).read(self).await?.is_some_and(|mark| mark.is_new);
+    async fn is_claimed_for_maintenance(
+        &self,
+        address: &BareJid,
+        me: SiteId,
+    ) -> Result<bool, StoreError> {
+        let is_new = Mark::select(address)
+            .read(self)
+            .await?
+            .is_some_and(|mark| mark.is_new);
         let [decision, listed] = StoredHome::queries(address);
-        let home = StoredHome::read(address, self.query(decision).await?, self.query(listed).await?)?;
+        let home = StoredHome::read(
+            address,
+            self.query(decision).await?,
+            self.query(listed).await?,
+        )?;
 
-        Ok(is_new && home.record().is_some_and(|it| it.home == me && it.state == HomeState::Active))
+        Ok(is_new
+            && home
+                .record()
+                .is_some_and(|it| it.home == me && it.state == HomeState::Active))
     }
 
     /// The node that runs the operations.
@@ -99,9 +120,9 @@ impl AccountService {
     pub fn node(&self) -> Result<&Arc<NodeContext>, StoreError> {
         match &self.process {
             Process::Node(context) => Ok(context),
-            Process::CommandLine(_) => {
-                Err(StoreError::Unavailable("only a running node reaches other sites".into()))
-            }
+            Process::CommandLine(_) => Err(StoreError::Unavailable(
+                "only a running node reaches other sites".into(),
+            )),
         }
     }
 }
@@ -134,8 +155,11 @@ impl NodeContext {
         let outcome = self.operate(account.clone(), operation).await;
         if let Some(change) = change {
             // An operation that has failed may still have taken effect.
-            let (requester, account, confirmed) =
-                (self.redacted(&requester), self.redacted(&account), outcome.is_ok());
+            let (requester, account, confirmed) = (
+                self.redacted(&requester),
+                self.redacted(&account),
+                outcome.is_ok(),
+            );
             audit!(self.options, None, credential, %requester, %account, change, confirmed, "change of an account");
         }
         outcome
@@ -148,7 +172,10 @@ impl Store for AccountService {
     }
 
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-        self.providers.write(writes).await.inspect(|()| report_progress())
+        self.providers
+            .write(writes)
+            .await
+            .inspect(|()| report_progress())
     }
 }
 
@@ -179,7 +206,12 @@ impl AccountEnvironment for AccountService {
         self.providers.exists(address).await
     }
 
-    async fn change(&self, address: &BareJid, change: Change<'_>, mut related: Vec<Write>) -> Outcome {
+    async fn change(
+        &self,
+        address: &BareJid,
+        change: Change<'_>,
+        mut related: Vec<Write>,
+    ) -> Outcome {
         if self.options().is_moving(address) {
             return Err(AccountError::moving());
         }
@@ -192,15 +224,27 @@ impl AccountEnvironment for AccountService {
             crate::state::stops::discard_snapshot(self.providers.storage(), address).await?;
         }
         let apply = async |condition: Option<Write>| {
-            self.providers.change(address, change, condition.into_iter().chain(related).collect()).await
+            self.providers
+                .change(
+                    address,
+                    change,
+                    condition.into_iter().chain(related).collect(),
+                )
+                .await
         };
         if matches!(change, Change::Create(_) | Change::Mirror(_, None)) {
             let was_site = self.options().sites.is_enabled();
             self.claim_name(address).await?;
             let domain = self.options().domain(address.domain().as_str());
             let has_quota = domain.is_some_and(|domain| domain.quota.accounts_max.is_some());
-            let _turn = if has_quota { Some(self.providers.creation_turn(address).await) } else { None };
-            let count = self.providers.count(address.domain().as_str(), Selection::All);
+            let _turn = if has_quota {
+                Some(self.providers.creation_turn(address).await)
+            } else {
+                None
+            };
+            let count = self
+                .providers
+                .count(address.domain().as_str(), Selection::All);
             within_quota(self, address, count, apply).await?;
             if !self.has_cluster() {
                 crate::state::stops::discard_snapshot(self.providers.storage(), address).await?;
@@ -236,7 +280,10 @@ impl AccountEnvironment for AccountService {
 
     async fn release_name(&self, address: &BareJid) {
         if let Process::Node(context) = &self.process
-            && let Err(error) = context.sites.change_name(address, NameChange::Release).await
+            && let Err(error) = context
+                .sites
+                .change_name(address, NameChange::Release)
+                .await
         {
             tracing::info!(%error, "the name of a removed account is released later");
         }
@@ -251,7 +298,13 @@ impl AccountEnvironment for AccountService {
     }
 
     async fn query_site(&self, site: SiteId, query: Query) -> Result<Reply, StoreError> {
-        Ok(self.node()?.sites.required()?.read(Some(site), Read::Store(query)).await?.reply)
+        Ok(self
+            .node()?
+            .sites
+            .required()?
+            .read(Some(site), Read::Store(query))
+            .await?
+            .reply)
     }
 
     async fn operate(&self, account: &BareJid, operation: Operation) -> Outcome {
@@ -259,9 +312,13 @@ impl AccountEnvironment for AccountService {
     }
 
     async fn delete_file(&self, place: FileLocation) -> bool {
-        let Some(delete) = self.files.clone() else { return false };
+        let Some(delete) = self.files.clone() else {
+            return false;
+        };
         let deleted = tokio::task::spawn_blocking(move || delete(&place)).await;
-        let Err(error) = deleted.unwrap_or_else(|panic| Err(panic.into())) else { return true };
+        let Err(error) = deleted.unwrap_or_else(|panic| Err(panic.into())) else {
+            return true;
+        };
         tracing::error!(%error, "a file of a removed account was not deleted; the deletion will be repeated");
         false
     }
@@ -271,7 +328,9 @@ impl AccountEnvironment for AccountService {
     }
 
     async fn deliver(&self, messages: Vec<Message>) -> bool {
-        let Process::Node(context) = &self.process else { return false };
+        let Process::Node(context) = &self.process else {
+            return false;
+        };
         let mut routed = vec![];
         let mut locks = vec![];
         let mut is_done = true;
@@ -280,7 +339,9 @@ impl AccountEnvironment for AccountService {
             match message {
                 Message::Barrier => is_done &= context.await_nodes().await,
                 Message::Require(condition) => {
-                    let Ok(lock) = context.check_lock(condition).await else { return false };
+                    let Ok(lock) = context.check_lock(condition).await else {
+                        return false;
+                    };
                     locks.push(lock);
                 }
                 Message::AwaitLockMessages(account) => {
@@ -295,7 +356,11 @@ impl AccountEnvironment for AccountService {
                     is_done &= context.removal_hooks.remove_administrator(account).await
                 }
                 Message::Removed(account, at) => {
-                    is_done &= context.sites.change_name(&account, NameChange::Removed(at)).await.is_ok()
+                    is_done &= context
+                        .sites
+                        .change_name(&account, NameChange::Removed(at))
+                        .await
+                        .is_ok()
                 }
                 Message::Order(..) | Message::Stanza(_) => routed.push(message),
             }
@@ -311,8 +376,12 @@ impl AccountEnvironment for AccountService {
             DeliveryContext::new(handled, None)
         };
         let send = async |message| match message {
-            Message::Order(account, order) => context.order_until_safe(&account, order, delivery).await,
-            Message::Stanza(stanza) => until_safe(|done| context.route(stanza, delivery(done))).await,
+            Message::Order(account, order) => {
+                context.order_until_safe(&account, order, delivery).await
+            }
+            Message::Stanza(stanza) => {
+                until_safe(|done| context.route(stanza, delivery(done))).await
+            }
             Message::Barrier
             | Message::Require(_)
             | Message::AwaitLockMessages(_)
@@ -321,7 +390,11 @@ impl AccountEnvironment for AccountService {
             | Message::Removed(..)
             | Message::RemoveAdministrator(_) => Ok(()),
         };
-        join_all(routed.into_iter().map(send)).await.iter().all(Result::is_ok) && is_done
+        join_all(routed.into_iter().map(send))
+            .await
+            .iter()
+            .all(Result::is_ok)
+            && is_done
     }
 }
 
@@ -338,10 +411,19 @@ mod tests {
         actix::System::new().block_on(async {
             let context = testing::context(Features::new(vec![]), Default::default()).await;
 
-            for (state, is_passed) in [(State::Up, false), (State::Joining, true), (State::Down, true)] {
+            for (state, is_passed) in [
+                (State::Up, false),
+                (State::Joining, true),
+                (State::Down, true),
+            ] {
                 let members = [("me", 7, State::Up), ("silent", 8, state)];
-                context.membership.set_table(Arc::new(testing::table(2, &members)));
-                assert_eq!(context.accounts().deliver(vec![Message::Barrier]).await, is_passed);
+                context
+                    .membership
+                    .set_table(Arc::new(testing::table(2, &members)));
+                assert_eq!(
+                    context.accounts().deliver(vec![Message::Barrier]).await,
+                    is_passed
+                );
             }
         });
     }

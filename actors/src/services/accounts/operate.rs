@@ -42,12 +42,26 @@ impl Request for Operate {
     type State = NodeContext;
     type Response = OperationResult;
 
-    async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<OperationResult, String> {
-        if self.operation.location(&self.account, &context.options.load()) != Location::Here {
+    async fn answer(
+        self,
+        context: Arc<NodeContext>,
+        from: SiteId,
+    ) -> Result<OperationResult, String> {
+        if self
+            .operation
+            .location(&self.account, &context.options.load())
+            != Location::Here
+        {
             return Err(is_moving(&self.account));
         }
-        let change = self.operation.audited_change().unwrap_or("roles and groups");
-        let outcome = context.clone().operate_here(self.account.clone(), self.operation).await;
+        let change = self
+            .operation
+            .audited_change()
+            .unwrap_or("roles and groups");
+        let outcome = context
+            .clone()
+            .operate_here(self.account.clone(), self.operation)
+            .await;
         let (account, confirmed) = (context.redacted(&self.account), outcome.is_ok());
         audit!(context.options, from, audit::SITE_CERTIFICATE, %account, change, confirmed, "change of an account");
         match outcome {
@@ -70,16 +84,22 @@ impl NodeContext {
     }
 
     /// Runs an operation at the site that has its data.
-    pub(crate) async fn operate(self: &Arc<Self>, account: BareJid, operation: Operation) -> Outcome {
+    pub(crate) async fn operate(
+        self: &Arc<Self>,
+        account: BareJid,
+        operation: Operation,
+    ) -> Outcome {
         match operation.location(&account, &self.options.load()) {
             Location::Here => self.clone().operate_here(account, operation).await,
             Location::Moving => Err(AccountError::Site(is_moving(&account))),
-            Location::At(site) => match self.sites.ask(site, Operate { account, operation }).await {
-                Ok(OperationResult::Done) => Ok(()),
-                Ok(OperationResult::Unknown) => Err(AccountError::Unknown),
-                Ok(OperationResult::Unconfirmed) => Err(AccountError::Unconfirmed),
-                Err(error) => Err(AccountError::Site(error.to_string())),
-            },
+            Location::At(site) => {
+                match self.sites.ask(site, Operate { account, operation }).await {
+                    Ok(OperationResult::Done) => Ok(()),
+                    Ok(OperationResult::Unknown) => Err(AccountError::Unknown),
+                    Ok(OperationResult::Unconfirmed) => Err(AccountError::Unconfirmed),
+                    Err(error) => Err(AccountError::Site(error.to_string())),
+                }
+            }
         }
     }
 }

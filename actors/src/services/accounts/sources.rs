@@ -41,7 +41,11 @@ impl AccountService {
         let found = self.providers.scram_keys(address).await?;
         let sources = self.providers.sources_of(address, found.as_ref());
         if sources.is_empty() || password.is_empty() {
-            return match self.providers.check_password(address, password, iterations, share).await? {
+            return match self
+                .providers
+                .check_password(address, password, iterations, share)
+                .await?
+            {
                 (Some(found), true) => Ok(found),
                 (Some(_), false) => Err(Failure::NotAuthorized.into()),
                 (None, _) => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
@@ -49,7 +53,10 @@ impl AccountService {
         }
         for source in sources {
             if let Some(external) = source.authenticate(address, password, share).await? {
-                return self.mirrored(address, &external, found).await?.ok_or_else(name_is_taken);
+                return self
+                    .mirrored(address, &external, found)
+                    .await?
+                    .ok_or_else(name_is_taken);
             }
         }
         Err(Failure::NotAuthorized.because(NO_ACCOUNT))
@@ -66,8 +73,15 @@ impl AccountService {
     ) -> Result<(Option<Credentials>, Option<External>), Refusal> {
         let found = self.providers.scram_keys(address).await?;
         for source in self.providers.sources_of(address, found.as_ref()) {
-            if let Some((external, Credentials { sha1, sha256, sha512, .. })) =
-                source.scram_keys(address, share).await?
+            if let Some((
+                external,
+                Credentials {
+                    sha1,
+                    sha256,
+                    sha512,
+                    ..
+                },
+            )) = source.scram_keys(address, share).await?
             {
                 let known = found.as_ref().and_then(|found| found.external.as_ref());
                 let (account, new_user) = if known.is_some_and(|known| known.id == external.id) {
@@ -79,7 +93,12 @@ impl AccountService {
                     )
                 };
                 return Ok((
-                    account.map(|account| Credentials { sha1, sha256, sha512, ..account }),
+                    account.map(|account| Credentials {
+                        sha1,
+                        sha256,
+                        sha512,
+                        ..account
+                    }),
                     new_user,
                 ));
             }
@@ -96,12 +115,20 @@ impl AccountService {
         share: ShareKey,
     ) -> Result<Credentials, Refusal> {
         let sources = self.providers.sources_of(address, None);
-        let source = sources.iter().find(|source| source.kind() == user.source).ok_or_else(name_is_taken)?;
+        let source = sources
+            .iter()
+            .find(|source| source.kind() == user.source)
+            .ok_or_else(name_is_taken)?;
         match source.scram_keys(address, share).await? {
-            Some((now, _)) if (&now.id, now.password_changed) == (&user.id, user.password_changed) => {
-                self.mirrored(address, &now, None).await?.ok_or_else(name_is_taken)
+            Some((now, _))
+                if (&now.id, now.password_changed) == (&user.id, user.password_changed) =>
+            {
+                self.mirrored(address, &now, None)
+                    .await?
+                    .ok_or_else(name_is_taken)
             }
-            _ => Err(Failure::NotAuthorized.because("the user or the password has changed during the login")),
+            _ => Err(Failure::NotAuthorized
+                .because("the user or the password has changed during the login")),
         }
     }
 
@@ -115,13 +142,17 @@ impl AccountService {
         let found = self.providers.scram_keys(address).await?;
         let sources = self.providers.sources_of(address, found.as_ref());
         // The caller refuses a local account, and that of another source.
-        let Some(source) = sources.iter().find(|source| source.kind() == kind) else { return Ok(()) };
+        let Some(source) = sources.iter().find(|source| source.kind() == kind) else {
+            return Ok(());
+        };
         let known = found.as_ref().and_then(|found| found.external.as_ref());
         let is_mirrored = known.is_some_and(|known| !known.is_unclaimed());
         match source.scram_keys(address, share).await {
-            Ok(Some((external, _))) => {
-                self.mirrored(address, &external, found).await?.map(drop).ok_or_else(name_is_taken)
-            }
+            Ok(Some((external, _))) => self
+                .mirrored(address, &external, found)
+                .await?
+                .map(drop)
+                .ok_or_else(name_is_taken),
             Ok(None) => Err(Failure::NotAuthorized
                 .because("the directory has no user of this name, or the name is ambiguous there")),
             Err(outage) if is_mirrored && outage.failure == Failure::TemporaryAuthFailure => Ok(()),
@@ -141,22 +172,34 @@ impl AccountService {
                 && known.password_changed >= external.password_changed
         };
         // This case needs no store, so cached accounts can log in during its outage.
-        if found.as_ref().and_then(|found| found.external.as_ref()).is_some_and(is_current) {
+        if found
+            .as_ref()
+            .and_then(|found| found.external.as_ref())
+            .is_some_and(is_current)
+        {
             return Ok(found);
         }
         let mirrored = match &self.process {
             // The write has its own task. A login that is cancelled during the write would leave the account locked.
             Process::Node(context) => {
-                let (host, address, external) = (context.accounts(), address.clone(), external.clone());
-                let write = actix_rt::spawn(async move { mirror::mirror(&host, &address, &external).await });
-                write.await.map_err(|error| Failure::TemporaryAuthFailure.because(error.to_string()))?
+                let (host, address, external) =
+                    (context.accounts(), address.clone(), external.clone());
+                let write =
+                    actix_rt::spawn(
+                        async move { mirror::mirror(&host, &address, &external).await },
+                    );
+                write
+                    .await
+                    .map_err(|error| Failure::TemporaryAuthFailure.because(error.to_string()))?
             }
             Process::CommandLine(_) => mirror::mirror(self, address, external).await,
         };
         match mirrored {
             Ok(account) => Ok(Some(account)),
             Err(AccountError::Exists) => Ok(None),
-            Err(error @ AccountError::HasRole) => Err(Failure::NotAuthorized.because(error.to_string())),
+            Err(error @ AccountError::HasRole) => {
+                Err(Failure::NotAuthorized.because(error.to_string()))
+            }
             Err(error) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
         }
     }

@@ -41,15 +41,25 @@ impl Request for SweepPages {
     type Response = Option<String>;
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Option<String>, String> {
-        context.accounts().sweep_pages(self).await.map_err(|error| error.to_string())
+        context
+            .accounts()
+            .sweep_pages(self)
+            .await
+            .map_err(|error| error.to_string())
     }
 }
 
 /// The other nodes that neither join nor drain.
 fn other_nodes(context: &NodeContext) -> Vec<Incarnation> {
     let table = context.membership.table();
-    let up = table.view().members.iter().filter(|member| member.state == State::Up);
-    up.map(|member| member.incarnation).filter(|node| *node != context.membership.me()).collect()
+    let up = table
+        .view()
+        .members
+        .iter()
+        .filter(|member| member.state == State::Up);
+    up.map(|member| member.incarnation)
+        .filter(|node| *node != context.membership.me())
+        .collect()
 }
 
 impl AccountService {
@@ -58,18 +68,37 @@ impl AccountService {
     /// # Errors
     /// The store or the provider has failed before any progress. The next call repeats the step.
     pub async fn sweep_step(&self, (name, kind): (&str, HostKind)) -> Result<bool, StoreError> {
-        let nodes =
-            if let Process::Node(context) = &self.process { other_nodes(context) } else { Vec::new() };
+        let nodes = if let Process::Node(context) = &self.process {
+            other_nodes(context)
+        } else {
+            Vec::new()
+        };
         let (host, has_rooms) = (name.to_owned(), kind == HostKind::Rooms);
-        let visit_after =
-            async move |after| self.sweep_pages(SweepPages { host, has_rooms, after, nodes }).await;
+        let visit_after = async move |after| {
+            self.sweep_pages(SweepPages {
+                host,
+                has_rooms,
+                after,
+                nodes,
+            })
+            .await
+        };
         sweep::step(self, (name, kind), visit_after).await
     }
 
     /// Returns the position up to which all addresses are examined. So a pass ends although each of its steps has a failure.
     async fn sweep_pages(&self, pages: SweepPages) -> Result<Option<String>, StoreError> {
-        let SweepPages { host, has_rooms, after, mut nodes } = pages;
-        let kind = if has_rooms { HostKind::Rooms } else { HostKind::Users };
+        let SweepPages {
+            host,
+            has_rooms,
+            after,
+            mut nodes,
+        } = pages;
+        let kind = if has_rooms {
+            HostKind::Rooms
+        } else {
+            HostKind::Users
+        };
         let read = async |read: Read| self.providers.read(read).await;
         let (addresses, next) = sweep::list((&host, kind), after, read).await?;
         let further = async {
@@ -80,7 +109,15 @@ impl AccountService {
             };
             context
                 .requests
-                .ask(node, &SweepPages { host, has_rooms, after, nodes })
+                .ask(
+                    node,
+                    &SweepPages {
+                        host,
+                        has_rooms,
+                        after,
+                        nodes,
+                    },
+                )
                 .await
                 .inspect_err(|error| log_failure(error))
                 .ok()

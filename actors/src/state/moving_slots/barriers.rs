@@ -30,7 +30,9 @@ impl Barriers {
 
     /// The last epoch that all these nodes have acknowledged.
     pub(crate) fn acknowledged_by(&self, nodes: impl IntoIterator<Item = Incarnation>) -> Epoch {
-        let epochs = nodes.into_iter().map(|node| self.acknowledged.get(&node).copied().unwrap_or_default());
+        let epochs = nodes
+            .into_iter()
+            .map(|node| self.acknowledged.get(&node).copied().unwrap_or_default());
         epochs.min().unwrap_or(Epoch::MAX)
     }
 
@@ -61,7 +63,11 @@ impl Barriers {
 
     /// Ends the running flush if all members have answered. Returns its slots.
     pub(crate) fn end_flush(&mut self) -> Vec<SlotKey> {
-        if self.unanswered.is_empty() { std::mem::take(&mut self.flushing) } else { Vec::new() }
+        if self.unanswered.is_empty() {
+            std::mem::take(&mut self.flushing)
+        } else {
+            Vec::new()
+        }
     }
 
     /// A view has removed that node, so no barrier waits for it.

@@ -79,8 +79,10 @@ impl Moves {
     /// This node has performed an action for these slots.
     pub(crate) fn finish(&mut self, action: Action, slots: &[SlotKey]) {
         for slot_key in slots {
-            if let Some(moving) =
-                self.slots.get_mut(*slot_key).filter(|it| it.handover.running() == Some(action))
+            if let Some(moving) = self
+                .slots
+                .get_mut(*slot_key)
+                .filter(|it| it.handover.running() == Some(action))
             {
                 moving.handover.finish(action);
                 if action == Action::Flush {
@@ -109,7 +111,11 @@ pub(crate) struct MovingSlot {
 
 impl MovingSlot {
     /// Begins the next action: see [`Conditions`] for both epochs.
-    pub(crate) fn next(&mut self, applied_epoch: Epoch, acknowledged_epoch: Epoch) -> Option<Action> {
+    pub(crate) fn next(
+        &mut self,
+        applied_epoch: Epoch,
+        acknowledged_epoch: Epoch,
+    ) -> Option<Action> {
         let action = self.handover.next(Conditions {
             applied_epoch,
             acknowledged_epoch,
@@ -156,7 +162,8 @@ impl Handovers {
     pub(crate) fn with<R>(&self, edit: impl FnOnce(&mut Moves) -> R) -> R {
         let mut moves = self.moves.lock();
         let result = edit(&mut moves);
-        self.has_moves.store(!moves.slots.is_empty(), Ordering::Release);
+        self.has_moves
+            .store(!moves.slots.is_empty(), Ordering::Release);
         result
     }
 
@@ -179,7 +186,8 @@ impl Handovers {
 
     /// Whether a slot is moving to this node.
     pub fn awaits(&self, role: Role, slot: Slot) -> bool {
-        self.with_slot((role, slot), |it| it.handover.is_arriving()).unwrap_or(false)
+        self.with_slot((role, slot), |it| it.handover.is_arriving())
+            .unwrap_or(false)
     }
 
     /// Parks a call if it must wait for its slot. A call without a first epoch gets `epoch`.
@@ -208,14 +216,25 @@ impl Handovers {
         }
 
         // A call of an older view can have had its effect, so it must get no error. The queue of its sender bounds such calls.
-        let parked_max = if input::is_owed(input) { PARKED_MAX + MUST_DELIVER_MAX } else { PARKED_MAX };
+        let parked_max = if input::is_owed(input) {
+            PARKED_MAX + MUST_DELIVER_MAX
+        } else {
+            PARKED_MAX
+        };
         if first_epoch >= epoch && moving.parked.count() >= parked_max {
             return ParkResult::Full(call);
         }
 
         // The call may have waited for the view that has removed its sender: see `ParkedCalls::discard_from`.
-        let parked = ParkedCall { kind: kind.id, address: address.clone(), call };
-        if !parked.replaceable_sender().is_some_and(|node| membership.is_dead(node)) {
+        let parked = ParkedCall {
+            kind: kind.id,
+            address: address.clone(),
+            call,
+        };
+        if !parked
+            .replaceable_sender()
+            .is_some_and(|node| membership.is_dead(node))
+        {
             moving.parked.push(first_epoch, parked);
         }
         ParkResult::Waits
@@ -230,11 +249,23 @@ impl Handovers {
         call: Call,
     ) -> Option<Call> {
         let mut moves = self.moves.lock();
-        let arriving = moves.slots.get_mut((kind.role, slot)).filter(|it| it.handover.is_arriving());
-        let (Some(moving), Call::Input(_, delivery)) = (arriving, &call) else { return Some(call) };
+        let arriving = moves
+            .slots
+            .get_mut((kind.role, slot))
+            .filter(|it| it.handover.is_arriving());
+        let (Some(moving), Call::Input(_, delivery)) = (arriving, &call) else {
+            return Some(call);
+        };
 
         let first_epoch = delivery.first_epoch.unwrap_or_default();
-        moving.parked.push(first_epoch, ParkedCall { kind: kind.id, address: address.clone(), call });
+        moving.parked.push(
+            first_epoch,
+            ParkedCall {
+                kind: kind.id,
+                address: address.clone(),
+                call,
+            },
+        );
         None
     }
 
@@ -250,8 +281,17 @@ impl Handovers {
     }
 
     /// The moving slots whose state machines satisfy the condition.
-    pub(crate) fn select<C: FromIterator<SlotKey>>(&self, condition: impl Fn(&Handover) -> bool) -> C {
-        self.moves.lock().slots.iter().filter(|(_, it)| condition(&it.handover)).map(|(key, _)| key).collect()
+    pub(crate) fn select<C: FromIterator<SlotKey>>(
+        &self,
+        condition: impl Fn(&Handover) -> bool,
+    ) -> C {
+        self.moves
+            .lock()
+            .slots
+            .iter()
+            .filter(|(_, it)| condition(&it.handover))
+            .map(|(key, _)| key)
+            .collect()
     }
 
     /// The slots that wait only for their snapshots in the store.
@@ -261,12 +301,22 @@ impl Handovers {
 
     /// The number of slots that are leaving.
     pub fn leaving_count(&self) -> usize {
-        self.moves.lock().slots.values().filter(|it| it.handover.is_leaving()).count()
+        self.moves
+            .lock()
+            .slots
+            .values()
+            .filter(|it| it.handover.is_leaving())
+            .count()
     }
 
     /// The number of slots that are arriving.
     pub fn arriving_count(&self) -> usize {
-        self.moves.lock().slots.values().filter(|it| it.handover.is_arriving()).count()
+        self.moves
+            .lock()
+            .slots
+            .values()
+            .filter(|it| it.handover.is_arriving())
+            .count()
     }
 
     /// Forgets all moves, because this node is no longer a member.
@@ -281,10 +331,16 @@ impl Handovers {
     }
 
     /// The highest epoch that this message may have to be handled now.
-    pub(crate) fn handled_epoch_max(&self, membership: &Membership, message: &NodeMessage) -> Epoch {
+    pub(crate) fn handled_epoch_max(
+        &self,
+        membership: &Membership,
+        message: &NodeMessage,
+    ) -> Epoch {
         match message {
             // A request for slots needs the complete list of leaving ones. A slot starts after dead nodes' calls are discarded.
-            NodeMessage::RequestSlots { .. } | NodeMessage::SlotsMoved { .. } => self.applied_epoch(),
+            NodeMessage::RequestSlots { .. } | NodeMessage::SlotsMoved { .. } => {
+                self.applied_epoch()
+            }
             _ => membership.epoch(),
         }
     }
@@ -297,7 +353,9 @@ impl Handovers {
         from: Incarnation,
         message: NodeMessage,
     ) -> Option<NodeMessage> {
-        if !self.has_early.load(Ordering::Acquire) && epoch <= self.handled_epoch_max(membership, &message) {
+        if !self.has_early.load(Ordering::Acquire)
+            && epoch <= self.handled_epoch_max(membership, &message)
+        {
             return Some(message);
         }
         let mut ahead = self.early.lock();

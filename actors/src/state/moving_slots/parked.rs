@@ -22,8 +22,12 @@ pub(crate) struct ParkedCall {
 impl ParkedCall {
     /// The node from which the call came, if others repeat the call after the death of that node.
     pub(super) fn replaceable_sender(&self) -> Option<Incarnation> {
-        let Call::Input(_, delivery) = &self.call else { return None };
-        delivery.from_node.filter(|_| delivery.key.is_some_and(|key| !key.is_volatile()))
+        let Call::Input(_, delivery) = &self.call else {
+            return None;
+        };
+        delivery
+            .from_node
+            .filter(|_| delivery.key.is_some_and(|key| !key.is_volatile()))
     }
 }
 
@@ -86,7 +90,10 @@ fn order_events(calls: impl Iterator<Item = ParkedCall>) -> Vec<ParkedCall> {
     }
 
     let mut next_event = |socket| Some(events.get_mut(&socket)?.pop_first()?.1);
-    positions.into_iter().filter_map(|it| it.map_or_else(&mut next_event, Some)).collect()
+    positions
+        .into_iter()
+        .filter_map(|it| it.map_or_else(&mut next_event, Some))
+        .collect()
 }
 
 #[cfg(test)]
@@ -95,10 +102,17 @@ mod tests {
     use crate::delivery::completion::{DeliveryContext, IdempotencyKey};
 
     fn call(name: &str, from: Incarnation, key: IdempotencyKey) -> ParkedCall {
-        let delivery =
-            DeliveryContext { from_node: Some(from), key: Some(key), ..DeliveryContext::default() };
+        let delivery = DeliveryContext {
+            from_node: Some(from),
+            key: Some(key),
+            ..DeliveryContext::default()
+        };
         let call = Call::Input(Input::GroupsChanged, delivery);
-        ParkedCall { kind: KindId(0), address: BareJid::new(name).unwrap(), call }
+        ParkedCall {
+            kind: KindId(0),
+            address: BareJid::new(name).unwrap(),
+            call,
+        }
     }
 
     fn names(calls: &[ParkedCall]) -> Vec<&str> {
@@ -109,22 +123,40 @@ mod tests {
     fn calls_of_older_views_go_first() {
         let mut parked = ParkedCalls::default();
         for (name, epoch) in [("fourth", 9), ("second", 7), ("first", 6), ("third", 7)] {
-            parked.push(Epoch(epoch), call(name, Incarnation(1), IdempotencyKey::single(1)));
+            parked.push(
+                Epoch(epoch),
+                call(name, Incarnation(1), IdempotencyKey::single(1)),
+            );
         }
 
-        assert_eq!(names(&parked.take_before(Epoch(8))), ["first", "second", "third"]);
+        assert_eq!(
+            names(&parked.take_before(Epoch(8))),
+            ["first", "second", "third"]
+        );
         assert_eq!(names(&parked.take_before(Epoch::MAX)), ["fourth"]);
     }
 
     #[test]
     fn only_the_calls_that_others_repeat_die_with_their_sender() {
         let mut parked = ParkedCalls::default();
-        parked.push(Epoch(6), call("repeated", Incarnation(3), IdempotencyKey::single(1)));
-        parked.push(Epoch(7), call("volatile", Incarnation(3), IdempotencyKey::volatile()));
-        parked.push(Epoch(7), call("alive", Incarnation(4), IdempotencyKey::single(2)));
+        parked.push(
+            Epoch(6),
+            call("repeated", Incarnation(3), IdempotencyKey::single(1)),
+        );
+        parked.push(
+            Epoch(7),
+            call("volatile", Incarnation(3), IdempotencyKey::volatile()),
+        );
+        parked.push(
+            Epoch(7),
+            call("alive", Incarnation(4), IdempotencyKey::single(2)),
+        );
 
         parked.discard_from(|node| node == Incarnation(3));
         assert_eq!(parked.oldest_epoch(), Some(Epoch(7)));
-        assert_eq!(names(&parked.take_before(Epoch::MAX)), ["volatile", "alive"]);
+        assert_eq!(
+            names(&parked.take_before(Epoch::MAX)),
+            ["volatile", "alive"]
+        );
     }
 }

@@ -18,12 +18,18 @@ fn index_of((role, slot): SlotKey) -> usize {
 }
 
 fn key_at(index: usize) -> SlotKey {
-    (Role::ALL[index % Role::ALL.len()], Slot((index / Role::ALL.len()) as u16))
+    (
+        Role::ALL[index % Role::ALL.len()],
+        Slot((index / Role::ALL.len()) as u16),
+    )
 }
 
 impl<V> Default for SlotMap<V> {
     fn default() -> Self {
-        Self { entries: Vec::new(), len: 0 }
+        Self {
+            entries: Vec::new(),
+            len: 0,
+        }
     }
 }
 
@@ -49,7 +55,8 @@ impl<V> SlotMap<V> {
     where
         V: Default,
     {
-        self.entries.resize_with(usize::from(Slot::COUNT) * Role::ALL.len(), || None);
+        self.entries
+            .resize_with(usize::from(Slot::COUNT) * Role::ALL.len(), || None);
 
         let entry = &mut self.entries[index_of(key)];
         self.len += usize::from(entry.is_none());
@@ -57,7 +64,12 @@ impl<V> SlotMap<V> {
     }
 
     pub(crate) fn remove(&mut self, key: SlotKey) {
-        if self.entries.get_mut(index_of(key)).and_then(Option::take).is_some() {
+        if self
+            .entries
+            .get_mut(index_of(key))
+            .and_then(Option::take)
+            .is_some()
+        {
             self.len -= 1;
         }
         if self.is_empty() {
@@ -66,7 +78,10 @@ impl<V> SlotMap<V> {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (SlotKey, &V)> {
-        self.entries.iter().enumerate().filter_map(|(index, it)| Some((key_at(index), it.as_deref()?)))
+        self.entries
+            .iter()
+            .enumerate()
+            .filter_map(|(index, it)| Some((key_at(index), it.as_deref()?)))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (SlotKey, &mut V)> {

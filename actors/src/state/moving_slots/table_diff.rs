@@ -36,12 +36,25 @@ impl TableDiff {
     pub(crate) fn between(old: &RoutingTable, new: &RoutingTable, me: Incarnation) -> Self {
         let members = |table: &RoutingTable| -> BTreeSet<Incarnation> {
             let is_there = |member: &&Member| member.state != State::Down;
-            table.view().members.iter().filter(is_there).map(|member| member.incarnation).collect()
+            table
+                .view()
+                .members
+                .iter()
+                .filter(is_there)
+                .map(|member| member.incarnation)
+                .collect()
         };
         let alive = members(new);
         // If this node itself was removed, [`muster_cluster::Liveness`] reports it.
-        let dead = members(old).into_iter().filter(|node| *node != me && !alive.contains(node)).collect();
-        let mut diff = Self { alive, dead, ..Self::default() };
+        let dead = members(old)
+            .into_iter()
+            .filter(|node| *node != me && !alive.contains(node))
+            .collect();
+        let mut diff = Self {
+            alive,
+            dead,
+            ..Self::default()
+        };
         for role in Role::ALL {
             for slot in Slot::all() {
                 diff.compare_slot((role, slot), [old, new], me);
@@ -61,13 +74,21 @@ impl TableDiff {
 
         let previous_backup = node(old.backup(role, slot));
         if owner == Some(me) {
-            self.gained.push(GainedSlot { slot_key, previous_owner, previous_backup });
+            self.gained.push(GainedSlot {
+                slot_key,
+                previous_owner,
+                previous_backup,
+            });
         }
 
-        let Some(previous_owner) = previous_owner else { return };
+        let Some(previous_owner) = previous_owner else {
+            return;
+        };
         if !self.is_alive(previous_owner) {
             // A draining owner stores its entities before it leaves.
-            let was_up = old.owner(role, slot).is_some_and(|member| member.state == State::Up);
+            let was_up = old
+                .owner(role, slot)
+                .is_some_and(|member| member.state == State::Up);
             self.owner_died.push(slot_key);
             if previous_backup.map_or(was_up && owner.is_none(), |node| !self.is_alive(node)) {
                 self.state_lost.insert(slot_key);
@@ -94,15 +115,31 @@ mod tests {
     #[test]
     fn a_node_that_joins_gets_its_slots_from_their_previous_owners() {
         let old = table(1, &[("a", 1, State::Up), ("b", 2, State::Up)]);
-        let new = table(2, &[("a", 1, State::Up), ("b", 2, State::Up), ("c", 3, State::Up)]);
+        let new = table(
+            2,
+            &[
+                ("a", 1, State::Up),
+                ("b", 2, State::Up),
+                ("c", 3, State::Up),
+            ],
+        );
         let joined = TableDiff::between(&old, &new, Incarnation(3));
-        let (at_a, at_b) =
-            (TableDiff::between(&old, &new, Incarnation(1)), TableDiff::between(&old, &new, Incarnation(2)));
-        assert!(joined.owner_died.is_empty() && joined.dead.is_empty() && joined.leaving.is_empty());
+        let (at_a, at_b) = (
+            TableDiff::between(&old, &new, Incarnation(1)),
+            TableDiff::between(&old, &new, Incarnation(2)),
+        );
+        assert!(
+            joined.owner_died.is_empty() && joined.dead.is_empty() && joined.leaving.is_empty()
+        );
         assert!(!joined.gained.is_empty());
 
         let given = [at_a, at_b].map(|diff| HashSet::from_iter(diff.leaving));
-        for GainedSlot { slot_key, previous_owner, previous_backup } in &joined.gained {
+        for GainedSlot {
+            slot_key,
+            previous_owner,
+            previous_backup,
+        } in &joined.gained
+        {
             let from = previous_owner.unwrap();
             assert!(given[from.0 as usize - 1].contains(&(*slot_key, Incarnation(3))));
             assert_eq!(*previous_backup, Some(Incarnation(3 - from.0)));
@@ -132,7 +169,14 @@ mod tests {
     #[test]
     fn copies_outlive_an_owner_that_dies_as_another_joins() {
         let old = table(1, &[("a", 1, State::Up), ("b", 2, State::Up)]);
-        let new = table(2, &[("a", 1, State::Up), ("b", 2, State::Down), ("c", 3, State::Up)]);
+        let new = table(
+            2,
+            &[
+                ("a", 1, State::Up),
+                ("b", 2, State::Down),
+                ("c", 3, State::Up),
+            ],
+        );
         let joined = TableDiff::between(&old, &new, Incarnation(3));
         assert!(!joined.owner_died.is_empty() && joined.state_lost.is_empty());
     }
@@ -142,7 +186,10 @@ mod tests {
         let old = table(1, &[("a", 1, State::Up), ("b", 2, State::Up)]);
         let new = table(2, &[("a", 1, State::Up), ("b", 2, State::Draining)]);
         let leaving = TableDiff::between(&old, &new, Incarnation(2));
-        assert_eq!(leaving.leaving.len(), TableDiff::between(&old, &new, Incarnation(1)).gained.len());
+        assert_eq!(
+            leaving.leaving.len(),
+            TableDiff::between(&old, &new, Incarnation(1)).gained.len()
+        );
         assert!(leaving.leaving.iter().all(|(_, to)| *to == Incarnation(1)));
         assert!(leaving.owner_died.is_empty() && leaving.dead.is_empty());
     }

@@ -8,8 +8,10 @@ use crate::message::NodeMessage;
 
 #[test]
 fn fuzz_records() {
-    let (payloads, readers): (Vec<_>, Vec<_>) =
-        samples::all().iter().filter_map(|record| Some((record.payload(VERSION)?, record.reencode))).unzip();
+    let (payloads, readers): (Vec<_>, Vec<_>) = samples::all()
+        .iter()
+        .filter_map(|record| Some((record.payload(VERSION)?, record.reencode)))
+        .unzip();
     muster_mutation::fuzz(&payloads, 64 << 20, |index, bytes| {
         let mut is_read = false;
         for version in supported() {

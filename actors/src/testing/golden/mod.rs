@@ -120,7 +120,10 @@ fn name<T: Serialize>(value: &T) -> String {
 /// The versions on file.
 fn on_file() -> Vec<(u8, String)> {
     let read = |version| (version, std::fs::read_to_string(file(version)).unwrap());
-    supported().filter(|version| *version < NEXT).map(read).collect()
+    supported()
+        .filter(|version| *version < NEXT)
+        .map(read)
+        .collect()
 }
 
 #[test]
@@ -133,7 +136,8 @@ fn records_have_the_bytes_on_file() {
         let now = records(version);
         // Enums may have new variants at their ends.
         let is_same = |(now, then): &(&str, &str)| {
-            now == then || version < VERSION && then.contains(": ") && now.starts_with(&format!("{then} "))
+            now == then
+                || version < VERSION && then.contains(": ") && now.starts_with(&format!("{then} "))
         };
         let differs = now.lines().zip(then.lines()).find(|lines| !is_same(lines));
         assert!(
@@ -147,8 +151,14 @@ fn records_have_the_bytes_on_file() {
 #[test]
 fn records_on_file_are_read() {
     for (version, text) in on_file() {
-        let records = samples::all().into_iter().filter(|record| record.payload(version).is_some());
-        for (line, record) in text.lines().filter(|line| !line.contains(": ")).zip(records) {
+        let records = samples::all()
+            .into_iter()
+            .filter(|record| record.payload(version).is_some());
+        for (line, record) in text
+            .lines()
+            .filter(|line| !line.contains(": "))
+            .zip(records)
+        {
             let hex = line.rsplit(' ').next().unwrap();
             let payload = HEXLOWER.decode(hex.as_bytes()).unwrap();
             let again = NodeMessage::with_version(version, || (record.reencode)(&payload));
@@ -167,7 +177,10 @@ fn the_configuration_of_a_room_keeps_its_settings_on_links() {
         NodeMessage::with_version(version, || {
             let payload = bench::payload(&config).unwrap();
             assert!(payload.ends_with(&[20, 1]), "{payload:?}");
-            assert_eq!(bench::decode::<room::config::Config>(&payload).unwrap(), config);
+            assert_eq!(
+                bench::decode::<room::config::Config>(&payload).unwrap(),
+                config
+            );
         });
     }
 }
@@ -181,10 +194,19 @@ fn every_variant_has_a_sample() {
             .iter()
             .filter(|name| !names.iter().any(|known| known == *name))
             .collect();
-        assert!(missing.is_empty(), "{}: {missing:?}", std::any::type_name::<T>());
+        assert!(
+            missing.is_empty(),
+            "{}: {missing:?}",
+            std::any::type_name::<T>()
+        );
     }
 
-    covers(&samples::all().into_iter().map(|record| record.message).collect::<Vec<_>>());
+    covers(
+        &samples::all()
+            .into_iter()
+            .map(|record| record.message)
+            .collect::<Vec<_>>(),
+    );
     covers(&samples::session_changes());
     covers(&samples::room_changes());
     covers(&samples::remote_domain_changes());

@@ -10,8 +10,8 @@ use muster_proto::groups::{Member, MemberList};
 use muster_proto::hooks::{FeatureChange, States};
 use muster_proto::host::Host;
 use muster_proto::machine::{
-    self, ClusterTime, Input, Machine, OpenRequest, Order, Resumption, SessionId, SessionRequest, SocketId,
-    StanzaKey, Timestamp, ToSocket, Undo,
+    self, ClusterTime, Input, Machine, OpenRequest, Order, Resumption, SessionId, SessionRequest,
+    SocketId, StanzaKey, Timestamp, ToSocket, Undo,
 };
 use muster_proto::pubsub::{Nodes, PubsubNode};
 use muster_proto::remote_domain::{Direction, RemoteDomain};
@@ -46,7 +46,10 @@ use crate::requests::{RequestError, RequestMessage};
 const ROMEO: &str = "romeo@montague.lit/orchard";
 const JULIET: &str = "juliet@capulet.lit/balcony";
 const ROOM: &str = "coven@conference.capulet.lit/thirdwitch";
-const SOCKET: SocketId = SocketId { node: Incarnation(1_700_000_000_000_001), number: 300 };
+const SOCKET: SocketId = SocketId {
+    node: Incarnation(1_700_000_000_000_001),
+    number: 300,
+};
 const DATE: Timestamp = Timestamp(1_700_000_000_000);
 const AT: ClusterTime = ClusterTime::from_millis(1_700_000_000_000);
 
@@ -66,7 +69,9 @@ pub(super) fn message() -> Stanza {
 }
 
 fn presence() -> Stanza {
-    stanza(&format!("<presence from='{JULIET}'><show>away</show><priority>5</priority></presence>"))
+    stanza(&format!(
+        "<presence from='{JULIET}'><show>away</show><priority>5</priority></presence>"
+    ))
 }
 
 fn iq() -> Stanza {
@@ -97,7 +102,11 @@ fn invitation(invitee: &str) -> Value {
 }
 
 fn key() -> Option<IdempotencyKey> {
-    Some(IdempotencyKey::from_parts(77, 70_000).with_watermark(69_000).repeated(500))
+    Some(
+        IdempotencyKey::from_parts(77, 70_000)
+            .with_watermark(69_000)
+            .repeated(500),
+    )
 }
 
 pub(super) fn writes() -> Vec<Write> {
@@ -114,7 +123,11 @@ pub(super) fn writes() -> Vec<Write> {
     ]
 }
 
-const ORIGIN: Origin = Origin { partition: 1, sid: SessionId(2), number: 3 };
+const ORIGIN: Origin = Origin {
+    partition: 1,
+    sid: SessionId(2),
+    number: 3,
+};
 
 pub(super) fn orders() -> Vec<Order> {
     let error = muster_proto::stanza::Condition::RemoteServerTimeout.into();
@@ -122,7 +135,10 @@ pub(super) fn orders() -> Vec<Order> {
         Order::Remove,
         Order::EndStreams,
         Order::EndResource("balcony".into()),
-        Order::Unreachable(machine::Unreachable { from: "capulet.lit".into(), error }),
+        Order::Unreachable(machine::Unreachable {
+            from: "capulet.lit".into(),
+            error,
+        }),
         Order::Revoke(muster_proto::accounts::Revocation {
             device: Some("phone".into()),
             except: Some(SessionId(5)),
@@ -139,24 +155,32 @@ pub(super) fn orders() -> Vec<Order> {
         Order::Partition(Box::new(PartitionMessage::Acked(ORIGIN))),
         Order::CheckSessions,
         Order::CheckState(muster_proto::accounts::StateChange(7)),
-        Order::RestoreContact(Box::new(muster_proto::accounts::restored_contacts::RestoredContact {
-            account: bare(JULIET),
-            receiver_generation: Some(7),
-            item: Default::default(),
-        })),
+        Order::RestoreContact(Box::new(
+            muster_proto::accounts::restored_contacts::RestoredContact {
+                account: bare(JULIET),
+                receiver_generation: Some(7),
+                item: Default::default(),
+            },
+        )),
     ]
 }
 
 pub(super) fn items() -> Vec<Item> {
     let nodes = FeatureChange::new::<Nodes>(&Default::default());
-    let mut items: Vec<Item> = orders().into_iter().map(|order| Item::Order(bare(JULIET), order)).collect();
+    let mut items: Vec<Item> = orders()
+        .into_iter()
+        .map(|order| Item::Order(bare(JULIET), order))
+        .collect();
     items.extend([
         Item::Route(message()),
         Item::Fanout(presence(), vec![Jid::new(ROMEO).unwrap()]),
         Item::Store(writes()),
         Item::LongFanout(
             message(),
-            Difference::between(&[bare(JULIET).into()], &[bare(JULIET).into(), Jid::new(ROMEO).unwrap()]),
+            Difference::between(
+                &[bare(JULIET).into()],
+                &[bare(JULIET).into(), Jid::new(ROMEO).unwrap()],
+            ),
         ),
         Item::Request(Box::new(OpenRequest {
             stanza: iq(),
@@ -170,7 +194,16 @@ pub(super) fn items() -> Vec<Item> {
                 ),
             ],
         })),
-        Item::Response(SOCKET, StanzaKey { source: 1, number: 2, watermark: 1, failovers: 3 }, iq()),
+        Item::Response(
+            SOCKET,
+            StanzaKey {
+                source: 1,
+                number: 2,
+                watermark: 1,
+                failovers: 3,
+            },
+            iq(),
+        ),
     ]);
     items
 }
@@ -201,7 +234,12 @@ fn tracker() -> DeliveryTracker {
 }
 
 fn managed() -> SmQueue {
-    let queued = UnackedStanza { stanza: message(), at: AT, copy_group: 3, offline_id: 0 };
+    let queued = UnackedStanza {
+        stanza: message(),
+        at: AT,
+        copy_group: 3,
+        offline_id: 0,
+    };
     SmQueue {
         nonce: 11,
         resume_seconds_max: 600,
@@ -209,13 +247,22 @@ fn managed() -> SmQueue {
         sent: 13,
         bytes: 280,
         queue: [queued].into(),
-        detached: Some(Detached { until: AT, sent: 12 }),
+        detached: Some(Detached {
+            until: AT,
+            sent: 12,
+        }),
         ..SmQueue::default()
     }
 }
 
 pub(super) fn session_changes() -> Vec<session::Change> {
-    let list = |it| MemberList::new("house".into(), "House".into(), vec![Member::from(bare(it)).into()]);
+    let list = |it| {
+        MemberList::new(
+            "house".into(),
+            "House".into(),
+            vec![Member::from(bare(it)).into()],
+        )
+    };
     use session::Change;
     let resource = |sid, jid| Resource {
         sid,
@@ -236,7 +283,12 @@ pub(super) fn session_changes() -> Vec<session::Change> {
         ask: false,
         approved: true,
     };
-    let ended = ExpiredResource { sid: SessionId(1), nonce: 2, handled: 3, until: AT };
+    let ended = ExpiredResource {
+        sid: SessionId(1),
+        nonce: 2,
+        handled: 3,
+        until: AT,
+    };
     vec![
         Change::Removed,
         Change::Exists,
@@ -245,11 +297,25 @@ pub(super) fn session_changes() -> Vec<session::Change> {
         Change::Bound(resource(SessionId(2), JULIET), false),
         Change::Managed(SessionId(2), managed()),
         Change::InboundHandled(SessionId(2), 14),
-        Change::Sent(SessionId(2), UnackedStanza { stanza: message(), at: AT, copy_group: 4, offline_id: 0 }),
+        Change::Sent(
+            SessionId(2),
+            UnackedStanza {
+                stanza: message(),
+                at: AT,
+                copy_group: 4,
+                offline_id: 0,
+            },
+        ),
         Change::Acked(SessionId(2), 13),
         Change::SharedReceived(3),
         Change::Attached(SessionId(2), SOCKET, 13),
-        Change::Detached(SessionId(2), Detached { until: AT, sent: 14 }),
+        Change::Detached(
+            SessionId(2),
+            Detached {
+                until: AT,
+                sent: 14,
+            },
+        ),
         Change::ExpiredPruned(AT),
         Change::Expired(ended),
         Change::Presence(SessionId(2), Some((presence(), 5))),
@@ -267,8 +333,13 @@ pub(super) fn session_changes() -> Vec<session::Change> {
         Change::Archived(1_700_000_000_000_002),
         from_json(json!({ "Feature": blocks() })),
         from_json(json!({ "ClientFeature": [2, unknown()] })),
-        from_json(json!({ "ClientFeature": [2, { "name": "delayed", "what": { "Stanza": presence() } }] })),
-        Change::Shared(vec![ListUpdate::New(list(ROMEO)), ListUpdate::New(list(JULIET))]),
+        from_json(
+            json!({ "ClientFeature": [2, { "name": "delayed", "what": { "Stanza": presence() } }] }),
+        ),
+        Change::Shared(vec![
+            ListUpdate::New(list(ROMEO)),
+            ListUpdate::New(list(JULIET)),
+        ]),
         Change::Shared(vec![
             ListUpdate::Kept(1),
             ListUpdate::Patched(0, list(JULIET).patch_from(&list(ROMEO))),
@@ -279,14 +350,23 @@ pub(super) fn session_changes() -> Vec<session::Change> {
 /// A session after all sample changes.
 pub(super) fn session() -> Session {
     let mut session = Session::new(bare(JULIET));
-    session_changes().into_iter().for_each(|change| session.apply(change));
+    session_changes()
+        .into_iter()
+        .for_each(|change| session.apply(change));
     session
 }
 
 pub(super) fn room_changes() -> Vec<room::Change> {
     use room::Change;
-    let config = Config { name: "A Dark Cave".into(), password: Some("x".into()), ..Config::default() };
-    let seat = |jid| OccupantSession { jid: full(jid), presence: presence() };
+    let config = Config {
+        name: "A Dark Cave".into(),
+        password: Some("x".into()),
+        ..Config::default()
+    };
+    let seat = |jid| OccupantSession {
+        jid: full(jid),
+        presence: presence(),
+    };
     let occupant = Occupant {
         is_hidden: false,
         jid: full(ROOM),
@@ -304,23 +384,40 @@ pub(super) fn room_changes() -> Vec<room::Change> {
     };
     vec![
         Change::Destroyed,
-        Change::Created { config: config.clone(), locked: true },
+        Change::Created {
+            config: config.clone(),
+            locked: true,
+        },
         Change::Entered(occupant),
         Change::Presence(full(JULIET), presence()),
         Change::Left(full("juliet@capulet.lit/chamber")),
-        Change::Renamed("thirdwitch".into(), full("coven@conference.capulet.lit/oldhag")),
+        Change::Renamed(
+            "thirdwitch".into(),
+            full("coven@conference.capulet.lit/oldhag"),
+        ),
         Change::AffiliationAndRole("oldhag".into(), Affiliation::Owner, Role::Moderator),
         Change::Affiliation(bare(ROMEO), Some(entry)),
         Change::Configured(config),
-        Change::Subject(Subject { message: Some(message()), at: Some(DATE) }),
-        Change::MessageAdded(HistoryEntry { id: 1_700_000_000_000_000, at: DATE, stanza: message() }),
+        Change::Subject(Subject {
+            message: Some(message()),
+            at: Some(DATE),
+        }),
+        Change::MessageAdded(HistoryEntry {
+            id: 1_700_000_000_000_000,
+            at: DATE,
+            stanza: message(),
+        }),
         Change::Trimmed,
         from_json(json!({ "Feature": unknown() })),
         Change::OpensAt(Some(AT)),
         from_json(json!({ "Invited": invitation("tybalt@capulet.lit") })),
         from_json(json!({ "Invited": invitation("nurse@capulet.lit") })),
         from_json(json!({ "InvitationClosed": invitation("nurse@capulet.lit") })),
-        Change::Replaced(HistoryEntry { id: 1_700_000_000_000_000, at: DATE, stanza: message() }),
+        Change::Replaced(HistoryEntry {
+            id: 1_700_000_000_000_000,
+            at: DATE,
+            stanza: message(),
+        }),
         Change::InputRecorded,
     ]
 }
@@ -328,7 +425,9 @@ pub(super) fn room_changes() -> Vec<room::Change> {
 /// A room after all sample changes.
 pub(super) fn room() -> Room {
     let mut room = Room::new(bare(ROOM));
-    room_changes().into_iter().for_each(|change| room.apply(change));
+    room_changes()
+        .into_iter()
+        .for_each(|change| room.apply(change));
     room
 }
 
@@ -355,12 +454,20 @@ fn external_changes<P: Protocol>(state: P, changes: [P::Change; 2]) -> Vec<exter
 
 pub(super) fn remote_domain_changes() -> Vec<external::Change<Direction>> {
     let local = || "capulet.lit".into();
-    external_changes(Direction::Inbound, [Direction::Outbound(local()), Direction::Bidirectional(local())])
+    external_changes(
+        Direction::Inbound,
+        [
+            Direction::Outbound(local()),
+            Direction::Bidirectional(local()),
+        ],
+    )
 }
 
 fn component_changes() -> Vec<external::Change<ComponentConnection>> {
-    let changes =
-        [RequestChange::answered(&iq()), RequestChange::Sent(component::Request::of(&iq()).unwrap())];
+    let changes = [
+        RequestChange::answered(&iq()),
+        RequestChange::Sent(component::Request::of(&iq()).unwrap()),
+    ];
     external_changes(ComponentConnection::new(7), changes)
 }
 
@@ -371,7 +478,10 @@ pub(super) fn asks() -> Vec<SessionRequest> {
             anonymous: true,
             inline: Some("<bind xmlns='urn:xmpp:bind:0'/>".into()),
         },
-        SessionRequest::Resume { id: "AAAA".into(), h: 5 },
+        SessionRequest::Resume {
+            id: "AAAA".into(),
+            h: 5,
+        },
         SessionRequest::Server(Direction::Inbound),
         SessionRequest::Component,
     ]
@@ -379,7 +489,10 @@ pub(super) fn asks() -> Vec<SessionRequest> {
 
 pub(super) fn words() -> Vec<SmEvent> {
     vec![
-        SmEvent::Enable { resume: true, max: Some(600) },
+        SmEvent::Enable {
+            resume: true,
+            max: Some(600),
+        },
         SmEvent::Stanza(3, message()),
         SmEvent::Answered(4, Some(iq())),
         SmEvent::Acked(5),
@@ -397,9 +510,16 @@ pub(super) fn to_socket() -> Vec<ToSocket> {
         address: Some("[::1]:5222".into()),
         handled_too_high: Some((7, 6)),
     };
-    let refused =
-        muster_proto::stanza::StanzaError::from(Condition::Conflict).text("no").detail("name", "ns");
-    let resumption = Resumption { sid: SessionId(1), jid: full(JULIET), handled: 2, sent: 3, bytes: 400 };
+    let refused = muster_proto::stanza::StanzaError::from(Condition::Conflict)
+        .text("no")
+        .detail("name", "ns");
+    let resumption = Resumption {
+        sid: SessionId(1),
+        jid: full(JULIET),
+        handled: 2,
+        sent: 3,
+        bytes: 400,
+    };
     vec![
         ToSocket::Stanza(iq()),
         ToSocket::Bound {
@@ -410,7 +530,10 @@ pub(super) fn to_socket() -> Vec<ToSocket> {
         ToSocket::Refused(refused),
         ToSocket::End(error.clone()),
         ToSocket::Handled(500),
-        ToSocket::Enabled { id: Some("AAAA".into()), max: 600 },
+        ToSocket::Enabled {
+            id: Some("AAAA".into()),
+            max: 600,
+        },
         ToSocket::NotEnabled(Condition::UnexpectedRequest),
         ToSocket::Resumed(Box::new(resumption)),
         ToSocket::NotResumed(Some(3)),
@@ -423,7 +546,12 @@ pub(super) fn to_socket() -> Vec<ToSocket> {
         ToSocket::SlowDown(8),
         ToSocket::Received(9),
         ToSocket::KeyedStanza(
-            machine::StanzaKey { source: 10, number: 11, watermark: 9, failovers: 1 },
+            machine::StanzaKey {
+                source: 10,
+                number: 11,
+                watermark: 9,
+                failovers: 1,
+            },
             iq(),
         ),
         ToSocket::Unreplicated(Box::new(machine::UnreplicatedOutput {
@@ -437,17 +565,35 @@ pub(super) fn to_socket() -> Vec<ToSocket> {
 }
 
 pub(super) fn mails() -> Vec<Input> {
-    let enter = |request| Input::Login { socket: SOCKET, request, instead_of: Some(SOCKET) };
-    let event = |event| Input::SmEvent { sid: SessionId(1), socket: SOCKET, event };
+    let enter = |request| Input::Login {
+        socket: SOCKET,
+        request,
+        instead_of: Some(SOCKET),
+    };
+    let event = |event| Input::SmEvent {
+        sid: SessionId(1),
+        socket: SOCKET,
+        event,
+    };
     let mut mails: Vec<Input> = asks().into_iter().map(enter).collect();
     mails.extend(words().into_iter().map(event));
     mails.extend([
-        Input::Client { sid: SessionId(1), stanza: message() },
-        Input::Closed { socket: SOCKET, resumable: true },
+        Input::Client {
+            sid: SessionId(1),
+            stanza: message(),
+        },
+        Input::Closed {
+            socket: SOCKET,
+            resumable: true,
+        },
         Input::Stanza(message()),
         Input::Order(Order::Remove),
         Input::Outbox(Box::new(super::site_logs::append())),
-        Input::Reattach { sid: SessionId(1), socket: SOCKET, last_written: Some(3) },
+        Input::Reattach {
+            sid: SessionId(1),
+            socket: SOCKET,
+            last_written: Some(3),
+        },
         Input::Bundle(vec![presence(), message()]),
     ]);
     mails
@@ -457,7 +603,10 @@ pub(super) fn routed() -> Vec<RoutedMessage> {
     vec![
         RoutedMessage::Input(Session::ID, bare(JULIET), Input::Stanza(message())),
         RoutedMessage::Input(Room::ID, bare(ROOM), Input::Stanza(presence())),
-        RoutedMessage::Fanout(message(), vec![Jid::new(JULIET).unwrap(), Jid::new(ROMEO).unwrap()]),
+        RoutedMessage::Fanout(
+            message(),
+            vec![Jid::new(JULIET).unwrap(), Jid::new(ROMEO).unwrap()],
+        ),
     ]
 }
 
@@ -487,31 +636,68 @@ pub(super) fn of_kind<M: EntityKind>(address: &str, changes: Vec<M::Change>) -> 
     let mut all = Vec::new();
     for (index, change) in changes.into_iter().enumerate() {
         machine.apply(change.clone());
-        let delta = if index == 0 { delta() } else { TrackerDelta::default() };
-        let message = NodeMessage::Changes { epoch, lsn, kind, body: body() };
+        let delta = if index == 0 {
+            delta()
+        } else {
+            TrackerDelta::default()
+        };
+        let message = NodeMessage::Changes {
+            epoch,
+            lsn,
+            kind,
+            body: body(),
+        };
         all.push(Record::new(message, (address.clone(), vec![change], delta)));
     }
     let messages = [
-        NodeMessage::Snapshot { epoch, lsn, kind, body: body() },
-        NodeMessage::Handover { epoch, holders: vec![Incarnation(3)], kind, body: body() },
+        NodeMessage::Snapshot {
+            epoch,
+            lsn,
+            kind,
+            body: body(),
+        },
+        NodeMessage::Handover {
+            epoch,
+            holders: vec![Incarnation(3)],
+            kind,
+            body: body(),
+        },
         NodeMessage::Orphan { kind, body: body() },
     ];
-    all.extend(messages.map(|message| Record::new(message, (address.clone(), machine.clone(), tracker()))));
+    all.extend(
+        messages.map(|message| Record::new(message, (address.clone(), machine.clone(), tracker()))),
+    );
     all
 }
 
 /// Records of every kind.
 pub(super) fn all() -> Vec<Record> {
-    let mut all: Vec<_> = without_body().into_iter().map(|message| Record::new(message, ())).collect();
+    let mut all: Vec<_> = without_body()
+        .into_iter()
+        .map(|message| Record::new(message, ()))
+        .collect();
     all.extend(of_kind::<Session>(bare(JULIET).as_str(), session_changes()));
     all.extend(of_kind::<Room>(bare(ROOM).as_str(), room_changes()));
-    all.extend(of_kind::<RemoteDomain>("verona.lit", remote_domain_changes()));
-    all.extend(of_kind::<Component>("gateway.capulet.lit", component_changes()));
-    let config = muster_proto::pubsub::Config { creator: Some(bare(JULIET)), ..Default::default() };
-    let created = FeatureChange::new::<Nodes>(&from_json(json!({ "node": "news", "config": config })));
+    all.extend(of_kind::<RemoteDomain>(
+        "verona.lit",
+        remote_domain_changes(),
+    ));
+    all.extend(of_kind::<Component>(
+        "gateway.capulet.lit",
+        component_changes(),
+    ));
+    let config = muster_proto::pubsub::Config {
+        creator: Some(bare(JULIET)),
+        ..Default::default()
+    };
+    let created =
+        FeatureChange::new::<Nodes>(&from_json(json!({ "node": "news", "config": config })));
     let node = PubsubNode::address_of("pubsub.capulet.lit", "news").unwrap();
     all.extend(of_kind::<PubsubNode>(node.as_str(), vec![created]));
-    all.extend(of_kind::<Host>("capulet.lit", vec![muster_proto::host::Change::InputRecorded]));
+    all.extend(of_kind::<Host>(
+        "capulet.lit",
+        vec![muster_proto::host::Change::InputRecorded],
+    ));
     all.extend(super::site_logs::records());
     all
 }
@@ -528,20 +714,40 @@ fn without_body() -> Vec<NodeMessage> {
         address: address(),
         input,
     }));
-    let transfer = Transfer { epoch: Epoch(2), replicas_of: Some(Incarnation(3)) };
+    let transfer = Transfer {
+        epoch: Epoch(2),
+        replicas_of: Some(Incarnation(3)),
+    };
     let slots = vec![Slot(1), Slot(16_383)];
     let first_epochs = [None, Some(Epoch(0)), Some(Epoch(2))];
-    all.extend(routed().into_iter().zip(first_epochs).map(|(routed, first_epoch)| NodeMessage::Delivery {
-        epoch,
-        number: 251,
-        key: key(),
-        first_epoch,
-        routed,
-        arrival: None,
+    all.extend(
+        routed()
+            .into_iter()
+            .zip(first_epochs)
+            .map(|(routed, first_epoch)| NodeMessage::Delivery {
+                epoch,
+                number: 251,
+                key: key(),
+                first_epoch,
+                routed,
+                arrival: None,
+            }),
+    );
+    all.extend(to_socket().into_iter().map(|message| NodeMessage::Socket {
+        socket: SOCKET,
+        message,
     }));
-    all.extend(to_socket().into_iter().map(|message| NodeMessage::Socket { socket: SOCKET, message }));
-    for why in [ReplicaError::Changes, ReplicaError::Outdated, ReplicaError::Unreadable] {
-        all.push(NodeMessage::ReplicaNack { kind, address: address(), lsn, why });
+    for why in [
+        ReplicaError::Changes,
+        ReplicaError::Outdated,
+        ReplicaError::Unreadable,
+    ] {
+        all.push(NodeMessage::ReplicaNack {
+            kind,
+            address: address(),
+            lsn,
+            why,
+        });
     }
     all.extend([
         batch(|number| NodeMessage::Socket {
@@ -556,10 +762,24 @@ fn without_body() -> Vec<NodeMessage> {
             routed: routed().remove(0),
             arrival: None,
         }),
-        NodeMessage::SlotsMoved { epoch, role, slots, transfer, may_lack_state: true },
-        NodeMessage::DropReplica { kind, address: address() },
+        NodeMessage::SlotsMoved {
+            epoch,
+            role,
+            slots,
+            transfer,
+            may_lack_state: true,
+        },
+        NodeMessage::DropReplica {
+            kind,
+            address: address(),
+        },
         NodeMessage::ViewAck { epoch },
-        NodeMessage::RequestCopy { kind, address: address(), socket: SOCKET, dead_owner: Incarnation(3) },
+        NodeMessage::RequestCopy {
+            kind,
+            address: address(),
+            socket: SOCKET,
+            dead_owner: Incarnation(3),
+        },
         NodeMessage::SocketCopy {
             kind,
             address: address(),
@@ -572,14 +792,29 @@ fn without_body() -> Vec<NodeMessage> {
             }),
         },
         NodeMessage::WriteQueue(QueueState::Full),
-        NodeMessage::KeysChanged { account: "juliet@capulet.lit".into() },
-        NodeMessage::RequestSlots { epoch, role, slots: vec![Slot(2)], transfer },
-        NodeMessage::RevokeReplica { epoch, kind, address: address() },
+        NodeMessage::KeysChanged {
+            account: "juliet@capulet.lit".into(),
+        },
+        NodeMessage::RequestSlots {
+            epoch,
+            role,
+            slots: vec![Slot(2)],
+            transfer,
+        },
+        NodeMessage::RevokeReplica {
+            epoch,
+            kind,
+            address: address(),
+        },
         NodeMessage::ReplicaRevoked,
         NodeMessage::Flush { epoch },
         NodeMessage::Flushed,
         NodeMessage::Unreadable { number: 251 },
-        NodeMessage::LostState(LostState { epoch, slots: vec![(role, Slot(2))], survivors: vec![251] }),
+        NodeMessage::LostState(LostState {
+            epoch,
+            slots: vec![(role, Slot(2))],
+            survivors: vec![251],
+        }),
     ]);
     all.extend(requests().into_iter().map(NodeMessage::Request));
     all

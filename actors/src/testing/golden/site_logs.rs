@@ -35,14 +35,27 @@ pub(super) fn records() -> Vec<Record> {
     let log = json!({ "last": 9, "confirmed": 7, "checkpoints": [checkpoint], "lost_slots": [19] });
     let changes = vec![
         Change::Log(from_value(log).unwrap()),
-        Change::Began(Segment { producer: 77, first: 10 }),
-        Change::Appended { number: 10, at: Timestamp(4), class: Class::Request, sender: 5, bytes: 300 },
+        Change::Began(Segment {
+            producer: 77,
+            first: 10,
+        }),
+        Change::Appended {
+            number: 10,
+            at: Timestamp(4),
+            class: Class::Request,
+            sender: 5,
+            bytes: 300,
+        },
         Change::InputRecorded,
         Change::Confirmed(8),
         Change::Requests(from_value(json!({ "after": 9, "last": 10, "due": 6 })).unwrap()),
     ];
-    let mut records = samples::of_kind::<Outbox>(outbox::address(SITE, PARTITION).as_str(), changes);
-    let cursor = Cursor { producer: 77, number: 10 };
+    let mut records =
+        samples::of_kind::<Outbox>(outbox::address(SITE, PARTITION).as_str(), changes);
+    let cursor = Cursor {
+        producer: 77,
+        number: 10,
+    };
     let arrival = Arrival {
         site: SITE,
         partition: PARTITION,
@@ -52,7 +65,11 @@ pub(super) fn records() -> Vec<Record> {
         is_replay: false,
     };
     let juliet = BareJid::new("juliet@capulet.lit").unwrap();
-    let routed = RoutedMessage::Input(Session::ID, juliet, Input::Order(samples::orders().remove(0)));
+    let routed = RoutedMessage::Input(
+        Session::ID,
+        juliet,
+        Input::Order(samples::orders().remove(0)),
+    );
     let arrival = Some(Box::new(arrival));
     records.push(Record::new(
         NodeMessage::Delivery {
@@ -65,7 +82,11 @@ pub(super) fn records() -> Vec<Record> {
         },
         (),
     ));
-    let since_10 = |Record { message, encode, reencode }| Record {
+    let since_10 = |Record {
+                        message,
+                        encode,
+                        reencode,
+                    }| Record {
         message,
         encode: Box::new(move |message| encode(message).filter(|_| wire::version() >= 10)),
         reencode,

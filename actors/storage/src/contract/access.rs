@@ -24,7 +24,8 @@ pub(crate) async fn open_nodes(config: &Config) -> Vec<Arc<dyn Storage>> {
     for log in &logs {
         let logs = logs.clone();
         log.on_write(move |changes| {
-            logs.iter().for_each(|log| changes.iter().for_each(|change| log.insert(change.clone())));
+            logs.iter()
+                .for_each(|log| changes.iter().for_each(|change| log.insert(change.clone())));
         });
     }
     nodes
@@ -43,24 +44,44 @@ pub(crate) async fn survives(nodes: Vec<Arc<dyn Storage>>, go_back: impl FnOnce(
     join_all((0..8).map(|number| add(number as usize % 2, "a@x", number))).await;
     let before = KEYS.get("a@x").read(&*nodes[0]).await.unwrap();
     assert_eq!(before.as_ref().map(Vec::len), Some(8));
-    let create = vec![KEYS.put("b@x", &vec![]), Write::Put(document("c@x"), vec![1])];
+    let create = vec![
+        KEYS.put("b@x", &vec![]),
+        Write::Put(document("c@x"), vec![1]),
+    ];
     Store::write(&*nodes[0], create).await.unwrap();
-    Store::write(&*nodes[1], vec![KEYS.clear("b@x")]).await.unwrap();
+    Store::write(&*nodes[1], vec![KEYS.clear("b@x")])
+        .await
+        .unwrap();
     nodes[1].close().await;
     go_back();
     for node in [&nodes[2], &nodes[0]] {
         // A write waits for the store, and a query does not.
-        Store::write(&**node, vec![Write::Remove(document("a@x")), Write::Remove(document("b@x"))])
-            .await
-            .unwrap();
+        Store::write(
+            &**node,
+            vec![
+                Write::Remove(document("a@x")),
+                Write::Remove(document("b@x")),
+            ],
+        )
+        .await
+        .unwrap();
         let read = async |owner| loop {
             match KEYS.get(owner).read(&**node).await {
                 Err(StoreError::Unavailable(_)) => tokio::task::yield_now().await,
                 found => break found.unwrap(),
             }
         };
-        assert_eq!((read("a@x").await, read("b@x").await, node.losses()), (before.clone(), None, 0));
+        assert_eq!(
+            (read("a@x").await, read("b@x").await, node.losses()),
+            (before.clone(), None, 0)
+        );
     }
-    assert_eq!(StoreUnderTest(nodes[0].clone()).document("c@x").await, Some(vec![1]));
-    assert!(nodes.iter().any(|node| node.take_rollback().is_some()), "the store has not gone back");
+    assert_eq!(
+        StoreUnderTest(nodes[0].clone()).document("c@x").await,
+        Some(vec![1])
+    );
+    assert!(
+        nodes.iter().any(|node| node.take_rollback().is_some()),
+        "the store has not gone back"
+    );
 }

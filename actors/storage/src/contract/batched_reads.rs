@@ -14,7 +14,10 @@ pub(super) async fn play(store: &StoreUnderTest) {
 
 async fn replies_have_the_order_of_the_queries(store: &StoreUnderTest, map_owner: &str) {
     let owner = "batched@capulet.lit";
-    let (archive, message) = (Key::new(collection::ARCHIVE, owner), b"<message to='romeo@x'/>".to_vec());
+    let (archive, message) = (
+        Key::new(collection::ARCHIVE, owner),
+        b"<message to='romeo@x'/>".to_vec(),
+    );
     let field = (map_owner.to_owned(), vec![2]);
     // A compressed message begins with the same byte.
     let entry = vec![1];
@@ -30,9 +33,18 @@ async fn replies_have_the_order_of_the_queries(store: &StoreUnderTest, map_owner
         (Query::Count(log(owner)), Reply::Count(1)),
         (Query::Page(archive, all()), Reply::Page(vec![(7, message)])),
         (Query::Map(map(map_owner)), Reply::Map(vec![field])),
-        (Query::Field(map(owner), "absent".into()), Reply::Document(None)),
-        (Query::Page(log(owner), all()), Reply::Page(vec![(8, entry)])),
-        (Query::Document(document(owner)), Reply::Document(Some(vec![3]))),
+        (
+            Query::Field(map(owner), "absent".into()),
+            Reply::Document(None),
+        ),
+        (
+            Query::Page(log(owner), all()),
+            Reply::Page(vec![(8, entry)]),
+        ),
+        (
+            Query::Document(document(owner)),
+            Reply::Document(Some(vec![3])),
+        ),
     ]
     .into_iter()
     .unzip();
@@ -43,12 +55,24 @@ async fn all_queries_see_only_earlier_writes(store: &StoreUnderTest) {
     let owner = "batched-order@capulet.lit";
     let (mut written, mut asked) = (Vec::new(), Vec::new());
     for n in 1..100_u8 {
-        let writes = vec![Write::Put(document(owner), vec![n]), Write::Append(log(owner), n.into(), vec![])];
+        let writes = vec![
+            Write::Put(document(owner), vec![n]),
+            Write::Append(log(owner), n.into(), vec![]),
+        ];
         written.push(store.0.write(Batch::unfenced(writes)));
-        asked.push((n, store.0.query_all(vec![Query::Document(document(owner)), Query::Count(log(owner))])));
+        asked.push((
+            n,
+            store.0.query_all(vec![
+                Query::Document(document(owner)),
+                Query::Count(log(owner)),
+            ]),
+        ));
     }
     for (n, replies) in asked.into_iter().rev() {
-        assert_eq!(replies.await, Ok(vec![Reply::Document(Some(vec![n])), Reply::Count(n.into())]));
+        assert_eq!(
+            replies.await,
+            Ok(vec![Reply::Document(Some(vec![n])), Reply::Count(n.into())])
+        );
     }
     for written in written {
         assert_eq!(written.await, Ok(()));

@@ -13,7 +13,9 @@ pub(crate) async fn open_if_unused(config: &Config) -> Result<Arc<dyn Backend>, 
         has_records = true;
         ControlFlow::Break(())
     };
-    crate::scan(config, &mut visit).await.map_err(|error| error.to_string())?;
+    crate::scan(config, &mut visit)
+        .await
+        .map_err(|error| error.to_string())?;
     if has_records {
         return Err("the database has records; name an empty one".to_owned());
     }
@@ -32,7 +34,8 @@ pub(crate) async fn open_if_unused(config: &Config) -> Result<Arc<dyn Backend>, 
 #[ignore = "needs STORE_URL; `make test-long T=store` runs it"]
 fn the_store_at_a_url_holds_the_contract() {
     let setting = |name| env::var(name).ok().filter(|value| !value.is_empty());
-    let url = setting("STORE_URL").expect("name the server: make test-long T=store URL=postgres://…");
+    let url =
+        setting("STORE_URL").expect("name the server: make test-long T=store URL=postgres://…");
     let mut config = Config {
         kind: Kind::Postgres,
         url: url.clone(),
@@ -52,6 +55,8 @@ fn the_store_at_a_url_holds_the_contract() {
     super::run(async { super::backend_holds(open_if_unused(&config).await.unwrap()).await });
     if matches!(config.kind, Kind::Postgres) {
         super::run(postgres::tests::citus::a_move_loses_no_write(&config));
-        super::run(postgres::tests::citus::a_replaced_worker_answers_no_query(&config));
+        super::run(postgres::tests::citus::a_replaced_worker_answers_no_query(
+            &config,
+        ));
     }
 }

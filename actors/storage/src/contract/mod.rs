@@ -54,7 +54,11 @@ pub(crate) async fn backend_holds(store: Arc<dyn Backend>) {
 
 /// Runs a future on a current-thread runtime, like an arbiter does.
 pub(crate) fn run<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap()
+        .block_on(future)
 }
 
 pub(crate) const DOCUMENT: &str = "test-document";
@@ -83,12 +87,17 @@ pub(crate) fn log(owner: &str) -> Key {
 }
 
 pub(crate) fn all() -> Page {
-    Page { limit: usize::MAX, ..Page::default() }
+    Page {
+        limit: usize::MAX,
+        ..Page::default()
+    }
 }
 
 impl StoreUnderTest {
     pub(crate) async fn write(&self, writes: impl Into<Vec<Write>>) {
-        self.try_write(Batch::unfenced(writes.into())).await.unwrap();
+        self.try_write(Batch::unfenced(writes.into()))
+            .await
+            .unwrap();
     }
 
     pub(crate) async fn try_write(&self, batch: Batch) -> Result<(), StoreError> {
@@ -96,14 +105,24 @@ impl StoreUnderTest {
     }
 
     pub(crate) async fn document(&self, owner: &str) -> Option<Vec<u8>> {
-        match self.0.query(Query::Document(document(owner))).await.unwrap() {
+        match self
+            .0
+            .query(Query::Document(document(owner)))
+            .await
+            .unwrap()
+        {
             Reply::Document(value) => value,
             other => panic!("a document was asked for: {other:?}"),
         }
     }
 
     pub(crate) async fn field(&self, owner: &str, field: &str) -> Option<Vec<u8>> {
-        match self.0.query(Query::Field(map(owner), field.to_owned())).await.unwrap() {
+        match self
+            .0
+            .query(Query::Field(map(owner), field.to_owned()))
+            .await
+            .unwrap()
+        {
             Reply::Document(value) => value,
             other => panic!("a field was asked for: {other:?}"),
         }

@@ -22,7 +22,10 @@ async fn a_query_sees_only_earlier_writes(store: &StoreUnderTest) {
     let mut written = Vec::new();
     for n in 1..200u32 {
         asked.push((n - 1, store.0.query(Query::Document(key()))));
-        written.push(store.0.write(Batch::unfenced(vec![Write::Put(key(), n.to_string().into_bytes())])));
+        written.push(store.0.write(Batch::unfenced(vec![Write::Put(
+            key(),
+            n.to_string().into_bytes(),
+        )])));
         asked.push((n, store.0.query(Query::Document(key()))));
         asked.push((n, store.0.query(Query::Document(key()))));
         if n % 7 == 0 {
@@ -33,7 +36,10 @@ async fn a_query_sees_only_earlier_writes(store: &StoreUnderTest) {
     }
     // Awaiting them backwards does not change their order.
     for (n, answer) in asked.into_iter().rev() {
-        assert_eq!(answer.await, Ok(Reply::Document(Some(n.to_string().into_bytes()))));
+        assert_eq!(
+            answer.await,
+            Ok(Reply::Document(Some(n.to_string().into_bytes())))
+        );
     }
     for written in written {
         assert_eq!(written.await, Ok(()));
@@ -76,8 +82,10 @@ async fn concurrent_writes_are_all_stored(store: &StoreUnderTest) {
     }
     for n in 0..100 {
         let found = store.page(&owner(n), all()).await;
-        let expected: Vec<_> =
-            (n..2_000).step_by(100).map(|n| (n as u64, n.to_string().into_bytes())).collect();
+        let expected: Vec<_> = (n..2_000)
+            .step_by(100)
+            .map(|n| (n as u64, n.to_string().into_bytes()))
+            .collect();
         assert_eq!(found, expected);
     }
 }

@@ -12,7 +12,14 @@ use crate::{Batch, Config, Position, Record};
 /// More than one page of Redis.
 const MANY: u64 = 700;
 
-fn line(Record { collection, owner, position, value }: Record<'_>) -> String {
+fn line(
+    Record {
+        collection,
+        owner,
+        position,
+        value,
+    }: Record<'_>,
+) -> String {
     format!("{collection} {owner:?} {position:?} {value:?}")
 }
 
@@ -23,7 +30,12 @@ fn line_of(write: &Write) -> String {
         Write::Append(_, id, value) => (Position::Entry(*id), value),
         other => panic!("{other:?}"),
     };
-    line(Record { collection: write.key().collection, owner: &write.key().owner, position, value })
+    line(Record {
+        collection: write.key().collection,
+        owner: &write.key().owner,
+        position,
+        value,
+    })
 }
 
 /// The records of a store, sorted.
@@ -41,10 +53,22 @@ pub(crate) async fn records(config: &Config, mut meanwhile: impl FnMut()) -> Vec
 
 /// Fills the store of this configuration, which must be empty, and scans it.
 pub(crate) async fn holds(config: &Config) {
-    let config = &Config { compresses_archives: true, ..config.clone() };
+    let config = &Config {
+        compresses_archives: true,
+        ..config.clone()
+    };
     let store = crate::open(config).await.unwrap();
-    store.write(Batch::fenced(Slot(7), Epoch(3), vec![])).await.unwrap();
-    assert!(store.register().compare_and_set(Epoch(0), Epoch(1), b"view".to_vec()).await.unwrap());
+    store
+        .write(Batch::fenced(Slot(7), Epoch(3), vec![]))
+        .await
+        .unwrap();
+    assert!(
+        store
+            .register()
+            .compare_and_set(Epoch(0), Epoch(1), b"view".to_vec())
+            .await
+            .unwrap()
+    );
     assert_eq!(records(config, || ()).await, [""; 0]);
 
     let odd = "a:b}:{*\n李@x";
@@ -53,10 +77,18 @@ pub(crate) async fn holds(config: &Config) {
         Write::Put(document("empty"), vec![]),
         Write::SetField(map(odd), String::new(), vec![]),
         Write::Append(log(odd), (1 << 53) - 1, vec![]),
-        Write::Append(Key::new(collection::ARCHIVE, "a@x"), 1, b"<message to='a@x' from='b@x'/>".to_vec()),
+        Write::Append(
+            Key::new(collection::ARCHIVE, "a@x"),
+            1,
+            b"<message to='a@x' from='b@x'/>".to_vec(),
+        ),
     ];
     for n in 0..MANY {
-        writes.push(Write::SetField(map("large"), format!("field\n{n}"), vec![1; 80]));
+        writes.push(Write::SetField(
+            map("large"),
+            format!("field\n{n}"),
+            vec![1; 80],
+        ));
         writes.push(Write::Append(log("large"), n, n.to_string().into()));
         writes.extend((n % 2 == 0).then(|| Write::Put(document(&format!("{n}@x")), vec![2])));
     }
@@ -64,7 +96,10 @@ pub(crate) async fn holds(config: &Config) {
     for some in writes.chunks(500) {
         store.write(Batch::unfenced(some.to_vec())).await.unwrap();
     }
-    assert!(records(config, || ()).await == expected, "the scan differs from the writes");
+    assert!(
+        records(config, || ()).await == expected,
+        "the scan differs from the writes"
+    );
 
     let mut visits = 0;
     let mut stop = |_: Record<'_>| {
@@ -78,12 +113,21 @@ pub(crate) async fn holds(config: &Config) {
 
 /// A scan does not see a write that is acknowledged after its first record, and does not block it.
 pub(crate) async fn shows_a_snapshot(config: &Config) {
-    let (store, before) = (crate::open(config).await.unwrap(), records(config, || ()).await);
-    let mut late = Some(vec![Write::Append(log("zz"), 1, vec![]), Write::Remove(map("large"))]);
+    let (store, before) = (
+        crate::open(config).await.unwrap(),
+        records(config, || ()).await,
+    );
+    let mut late = Some(vec![
+        Write::Append(log("zz"), 1, vec![]),
+        Write::Remove(map("large")),
+    ]);
     let write = || {
         let Some(writes) = late.take() else { return };
         let written = store.write(Batch::unfenced(writes));
-        std::thread::spawn(|| super::run(written)).join().unwrap().unwrap();
+        std::thread::spawn(|| super::run(written))
+            .join()
+            .unwrap()
+            .unwrap();
     };
     assert!(records(config, write).await == before && records(config, || ()).await != before);
     store.close().await;

@@ -27,7 +27,10 @@ pub(crate) fn archive(owner: &str) -> Key {
 
 pub(crate) fn search(terms: &str) -> Arc<Search> {
     let terms = terms.split_whitespace().map(str::to_owned).collect();
-    Arc::new(Search { terms, text_of: |entry| String::from_utf8_lossy(entry).into_owned() })
+    Arc::new(Search {
+        terms,
+        text_of: |entry| String::from_utf8_lossy(entry).into_owned(),
+    })
 }
 
 /// The id of an entry. The entries are four days apart, from September 2020 on.
@@ -36,7 +39,10 @@ fn id(number: u64) -> u64 {
 }
 
 fn text(number: u64) -> String {
-    let special = TEXTS.iter().zip(1..).find(|(_, position)| position * 10 == number);
+    let special = TEXTS
+        .iter()
+        .zip(1..)
+        .find(|(_, position)| position * 10 == number);
     match special {
         Some((text, _)) => (*text).to_owned(),
         // More n-grams than the index takes for one entry.
@@ -47,7 +53,9 @@ fn text(number: u64) -> String {
 
 async fn fill(store: &StoreUnderTest, log: &Key) {
     let append = |number| Write::Append(log.clone(), id(number), text(number).into_bytes());
-    store.write((1..=ENTRIES).map(append).collect::<Vec<_>>()).await;
+    store
+        .write((1..=ENTRIES).map(append).collect::<Vec<_>>())
+        .await;
 }
 
 /// Reads all pages of a search. Returns the ids that match, and the number of entries that the store has returned.
@@ -55,14 +63,21 @@ async fn read(store: &StoreUnderTest, log: &Key, terms: &str, mut page: Page) ->
     let (search, mut found, mut returned) = (search(terms), Vec::new(), 0);
     loop {
         let query = Query::Search(log.clone(), page.clone(), search.clone());
-        let Reply::Page(entries) = store.0.query(query).await.unwrap() else { panic!("not a page") };
+        let Reply::Page(entries) = store.0.query(query).await.unwrap() else {
+            panic!("not a page")
+        };
         assert!(entries.is_sorted_by(|a, b| a.0 < b.0) && entries.len() <= page.limit);
         match page.newest {
             true => page.before = entries.first().map(|(id, _)| *id),
             false => page.after = entries.last().map(|(id, _)| *id),
         }
         returned += entries.len();
-        found.extend(entries.iter().filter(|(_, value)| search.matches(value)).map(|(id, _)| *id));
+        found.extend(
+            entries
+                .iter()
+                .filter(|(_, value)| search.matches(value))
+                .map(|(id, _)| *id),
+        );
         if entries.len() < page.limit {
             found.sort_unstable();
             return (found, returned);
@@ -72,7 +87,16 @@ async fn read(store: &StoreUnderTest, log: &Key, terms: &str, mut page: Page) ->
 
 /// Searches the whole log, oldest entries first. This indexes all but a few entries.
 pub(crate) async fn find(store: &StoreUnderTest, log: &Key, terms: &str) -> (Vec<u64>, usize) {
-    read(store, log, terms, Page { limit: 25, ..Page::default() }).await
+    read(
+        store,
+        log,
+        terms,
+        Page {
+            limit: 25,
+            ..Page::default()
+        },
+    )
+    .await
 }
 
 pub(super) async fn play(store: &StoreUnderTest) {
@@ -84,26 +108,68 @@ async fn a_search_finds_parts_of_words_in_every_script(store: &StoreUnderTest) {
     let log = Key::new(collection::HISTORY, "search@conference.capulet.lit");
     fill(store, &log).await;
     let long = "the nightingale sings nightingale ingale";
-    let words =
-        ["night", "message", "sage 29", long, "ночи", "ой", "東京", "京", "🌙", "سعيد", "c#", "丁 midnight"];
+    let words = [
+        "night",
+        "message",
+        "sage 29",
+        long,
+        "ночи",
+        "ой",
+        "東京",
+        "京",
+        "🌙",
+        "سعيد",
+        "c#",
+        "丁 midnight",
+    ];
     // The first searches meet an incomplete index.
-    for (terms, newest) in
-        words.into_iter().chain([TEXTS[5]]).flat_map(|terms| [(terms, true), (terms, false)])
+    for (terms, newest) in words
+        .into_iter()
+        .chain([TEXTS[5]])
+        .flat_map(|terms| [(terms, true), (terms, false)])
     {
         let matches = |number: &u64| search(terms).matches(text(*number).as_bytes());
         let expected: Vec<_> = (1..=ENTRIES).filter(matches).map(id).collect();
         assert!(!expected.is_empty(), "{terms}");
-        let page = Page { limit: 40, newest, ..Page::default() };
-        assert_eq!(read(store, &log, terms, page).await.0, expected, "{terms} {newest}");
+        let page = Page {
+            limit: 40,
+            newest,
+            ..Page::default()
+        };
+        assert_eq!(
+            read(store, &log, terms, page).await.0,
+            expected,
+            "{terms} {newest}"
+        );
     }
     for newest in [true, false] {
-        let page = Page { after: Some(id(100)), before: Some(id(120)), limit: 3, newest };
-        assert_eq!(read(store, &log, "message", page).await.0, Vec::from_iter((101..120).map(id)));
+        let page = Page {
+            after: Some(id(100)),
+            before: Some(id(120)),
+            limit: 3,
+            newest,
+        };
+        assert_eq!(
+            read(store, &log, "message", page).await.0,
+            Vec::from_iter((101..120).map(id))
+        );
     }
-    for terms in ["absent", "\"night\" or", "night*", "night:*", "!night", "night')--", "(((", "\\\\\\"] {
+    for terms in [
+        "absent",
+        "\"night\" or",
+        "night*",
+        "night:*",
+        "!night",
+        "night')--",
+        "(((",
+        "\\\\\\",
+    ] {
         assert_eq!(find(store, &log, terms).await.0, [0; 0], "{terms}");
     }
-    assert_eq!(find(store, &archive(&log.owner), "night").await, (vec![], 0));
+    assert_eq!(
+        find(store, &archive(&log.owner), "night").await,
+        (vec![], 0)
+    );
 }
 
 async fn a_search_follows_all_changes_of_an_archive(store: &StoreUnderTest) {
@@ -113,19 +179,41 @@ async fn a_search_follows_all_changes_of_an_archive(store: &StoreUnderTest) {
     assert_eq!(find(store, &log, "night").await.0, [id(10), id(20), id(95)]);
     // A repeated write, a replaced entry, and entries before, between and after the others.
     let new = [5, id(40) + 1, id(50), id(ENTRIES + 1)];
-    store.write([append(id(10), TEXTS[0]), append(id(20), "retracted")]).await;
+    store
+        .write([append(id(10), TEXTS[0]), append(id(20), "retracted")])
+        .await;
     store.write(new.map(|id| append(id, "good night"))).await;
     let expected = [new[0], id(10), new[1], new[2], id(95), new[3]];
     assert_eq!(find(store, &log, "night").await.0, expected);
     // More changes than one query indexes again.
-    store.write((200..280).map(|number| append(id(number), "lark")).collect::<Vec<_>>()).await;
+    store
+        .write(
+            (200..280)
+                .map(|number| append(id(number), "lark"))
+                .collect::<Vec<_>>(),
+        )
+        .await;
     for newest in [true, false] {
-        let page = Page { limit: 7, newest, ..Page::default() };
-        assert_eq!(read(store, &log, "lark", page).await.0, Vec::from_iter((200..280).map(id)));
+        let page = Page {
+            limit: 7,
+            newest,
+            ..Page::default()
+        };
+        assert_eq!(
+            read(store, &log, "lark", page).await.0,
+            Vec::from_iter((200..280).map(id))
+        );
     }
-    store.write([Write::Trim(log.clone(), id(10)), Write::RemoveEntry(log.clone(), id(50))]).await;
+    store
+        .write([
+            Write::Trim(log.clone(), id(10)),
+            Write::RemoveEntry(log.clone(), id(50)),
+        ])
+        .await;
     assert_eq!(find(store, &log, "night").await.0, [new[1], id(95), new[3]]);
-    store.write([Write::Remove(log.clone()), append(id(3), "another night")]).await;
+    store
+        .write([Write::Remove(log.clone()), append(id(3), "another night")])
+        .await;
     assert_eq!(find(store, &log, "night").await, (vec![id(3)], 1));
 }
 
@@ -134,18 +222,33 @@ pub(crate) async fn uses_an_index(store: &StoreUnderTest, rows: impl AsyncFn() -
     let (log, other) = (archive("index@capulet.lit"), archive("other@capulet.lit"));
     fill(store, &log).await;
     fill(store, &other).await;
-    assert_eq!(rows().await, 0, "an archive has no index before its first search");
+    assert_eq!(
+        rows().await,
+        0,
+        "an archive has no index before its first search"
+    );
     find(store, &log, "verona").await;
     let indexed = rows().await;
     let unindexed = usize::try_from(ENTRIES - indexed).unwrap();
     assert!(unindexed < crate::search::STEP_MIN, "{unindexed}");
     // Each search also returns the entry with too many n-grams.
     for (terms, number) in [("verona", 20), ("ночи", 30), ("東京", 40)] {
-        assert_eq!(find(store, &log, terms).await, (vec![id(number)], 2 + unindexed), "{terms}");
+        assert_eq!(
+            find(store, &log, terms).await,
+            (vec![id(number)], 2 + unindexed),
+            "{terms}"
+        );
     }
-    store.write([Write::Append(log.clone(), id(20), b"retracted".to_vec())]).await;
+    store
+        .write([Write::Append(log.clone(), id(20), b"retracted".to_vec())])
+        .await;
     assert_eq!(rows().await, indexed - 1);
-    store.write([Write::Trim(log.clone(), id(10)), Write::RemoveEntry(log.clone(), id(30))]).await;
+    store
+        .write([
+            Write::Trim(log.clone(), id(10)),
+            Write::RemoveEntry(log.clone(), id(30)),
+        ])
+        .await;
     assert_eq!(rows().await, indexed - 12);
     store.write([Write::Remove(log)]).await;
     assert_eq!(rows().await, 0);

@@ -16,14 +16,16 @@ impl BitWriter {
         self.buffer |= (value as u64) << self.buffered;
         self.buffered += bits;
         if self.buffered >= 32 {
-            self.bytes.extend_from_slice(&self.buffer.to_le_bytes()[..4]);
+            self.bytes
+                .extend_from_slice(&self.buffer.to_le_bytes()[..4]);
             (self.buffer, self.buffered) = (self.buffer >> 32, self.buffered - 32);
         }
     }
 
     pub(super) fn finish(mut self) -> Vec<u8> {
         self.write(1, 1);
-        self.bytes.extend_from_slice(&self.buffer.to_le_bytes()[..self.buffered.div_ceil(8)]);
+        self.bytes
+            .extend_from_slice(&self.buffer.to_le_bytes()[..self.buffered.div_ceil(8)]);
         self.bytes
     }
 }
@@ -38,7 +40,11 @@ impl<'a> BitReader<'a> {
     /// `None`: the stream has no final bit.
     pub(super) fn new(bytes: &'a [u8]) -> Option<Self> {
         let (last, full) = bytes.split_last()?;
-        Some(Self { bytes, at: 0, end: 8 * full.len() + last.checked_ilog2()? as usize })
+        Some(Self {
+            bytes,
+            at: 0,
+            end: 8 * full.len() + last.checked_ilog2()? as usize,
+        })
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -50,7 +56,9 @@ impl<'a> BitReader<'a> {
         let rest = &self.bytes[self.at / 8..];
         let word = match rest.first_chunk() {
             Some(bytes) => u64::from_le_bytes(*bytes),
-            None => rest.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)),
+            None => rest
+                .iter()
+                .rfold(0, |word, byte| word << 8 | u64::from(*byte)),
         };
         (word >> (self.at % 8)) as usize
     }
@@ -88,11 +96,22 @@ impl HuffmanCode {
             (words[zero], words[one]) = ((word, bits + 1), (word | 1 << bits, bits + 1));
         }
         let mut shortcuts = [0; 256];
-        for (node, &(word, bits)) in words.iter().enumerate().rev().filter(|(_, (_, bits))| *bits <= 8) {
-            (word..256).step_by(1 << bits).for_each(|start| shortcuts[start] = node as u16);
+        for (node, &(word, bits)) in words
+            .iter()
+            .enumerate()
+            .rev()
+            .filter(|(_, (_, bits))| *bits <= 8)
+        {
+            (word..256)
+                .step_by(1 << bits)
+                .for_each(|start| shortcuts[start] = node as u16);
         }
         words.truncate(symbols);
-        Self { words, children, shortcuts }
+        Self {
+            words,
+            children,
+            shortcuts,
+        }
     }
 
     /// Reads a symbol. `None`: the stream ends too early.

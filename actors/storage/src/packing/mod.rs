@@ -10,8 +10,8 @@ use std::sync::LazyLock;
 
 use bits::{BitReader, BitWriter};
 use symbols::{
-    BASE64_RUN, CLASSES, CODES, Class, DOMAIN, HEX_RUN, MARKUP, NEXT_MARKUP, OWNER, PHRASE, PHRASES, REPEAT,
-    STANZA_ID, UUID,
+    BASE64_RUN, CLASSES, CODES, Class, DOMAIN, HEX_RUN, MARKUP, NEXT_MARKUP, OWNER, PHRASE,
+    PHRASES, REPEAT, STANZA_ID, UUID,
 };
 
 const POSITION_BITS: usize = 12;
@@ -33,11 +33,18 @@ type Phrase<'a> = (usize, &'a [u8]);
 
 /// For each byte, the phrases that begin with it, the longest first.
 static PHRASES_BY_START: LazyLock<Vec<Vec<Phrase<'static>>>> = LazyLock::new(|| {
-    let mut phrases: Vec<Phrase<'static>> =
-        (PHRASE..).zip(PHRASES.iter().map(|(_, text)| text.as_bytes())).collect();
+    let mut phrases: Vec<Phrase<'static>> = (PHRASE..)
+        .zip(PHRASES.iter().map(|(_, text)| text.as_bytes()))
+        .collect();
     phrases.sort_by_key(|(_, text)| Reverse(text.len()));
     (0..=u8::MAX)
-        .map(|start| phrases.iter().copied().filter(|(_, text)| text[0] == start).collect())
+        .map(|start| {
+            phrases
+                .iter()
+                .copied()
+                .filter(|(_, text)| text[0] == start)
+                .collect()
+        })
         .collect()
 });
 
@@ -48,8 +55,13 @@ fn domain(owner: &str) -> &[u8] {
 
 /// Appends the text of [`STANZA_ID`].
 fn write_stanza_id(owner: &str, id: u64, xml: &mut Vec<u8>) {
-    for part in ["<stanza-id xmlns='urn:xmpp:sid:0' by='", owner, "' id='", &id.to_string(), "'/></message>"]
-    {
+    for part in [
+        "<stanza-id xmlns='urn:xmpp:sid:0' by='",
+        owner,
+        "' id='",
+        &id.to_string(),
+        "'/></message>",
+    ] {
         xml.extend_from_slice(part.as_bytes());
     }
 }
@@ -68,7 +80,8 @@ struct Alphabet {
 }
 
 static HEX: Alphabet = Alphabet::new(b"0123456789abcdef");
-static BASE64: Alphabet = Alphabet::new(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/");
+static BASE64: Alphabet =
+    Alphabet::new(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/");
 
 impl Alphabet {
     const fn new(digits: &'static [u8]) -> Self {
@@ -77,7 +90,11 @@ impl Alphabet {
             values[digits[at] as usize] = Some(at as u8);
             at += 1;
         }
-        Self { digits, bits: digits.len().ilog2() as usize, values }
+        Self {
+            digits,
+            bits: digits.len().ilog2() as usize,
+            values,
+        }
     }
 
     fn has(&self, byte: u8) -> bool {
@@ -86,7 +103,10 @@ impl Alphabet {
 
     /// Writes the digits of a text. Skips all other bytes.
     fn write(&self, text: &[u8], packed: &mut BitWriter) {
-        for value in text.iter().filter_map(|byte| self.values[usize::from(*byte)]) {
+        for value in text
+            .iter()
+            .filter_map(|byte| self.values[usize::from(*byte)])
+        {
             packed.write(value.into(), self.bits);
         }
     }
@@ -96,7 +116,8 @@ impl Alphabet {
         let end = xml.len() + count;
         while xml.len() < end {
             let values = packed.read(self.bits * (end - xml.len()).min(4))?;
-            let digit = |at: usize| self.digits[(values >> (at * self.bits)) & (self.digits.len() - 1)];
+            let digit =
+                |at: usize| self.digits[(values >> (at * self.bits)) & (self.digits.len() - 1)];
             xml.extend_from_slice(&[digit(0), digit(1), digit(2), digit(3)]);
         }
         xml.truncate(end);
@@ -112,12 +133,18 @@ struct Context {
 }
 
 impl Context {
-    const START: Self = Self { class: Class::Tag, next_markup: MARKUP };
+    const START: Self = Self {
+        class: Class::Tag,
+        next_markup: MARKUP,
+    };
 
     /// The code word of the next symbol, and its length in bits.
     fn encode(&mut self, symbol: usize) -> (usize, usize) {
-        let word =
-            CODES[self.class as usize].words[if symbol == self.next_markup { NEXT_MARKUP } else { symbol }];
+        let word = CODES[self.class as usize].words[if symbol == self.next_markup {
+            NEXT_MARKUP
+        } else {
+            symbol
+        }];
         self.advance(symbol);
         word
     }
@@ -140,7 +167,10 @@ impl Context {
 
     /// The bits that these symbols would take.
     fn cost(mut self, symbols: impl IntoIterator<Item = usize>) -> usize {
-        symbols.into_iter().map(|symbol| self.encode(symbol).1).sum()
+        symbols
+            .into_iter()
+            .map(|symbol| self.encode(symbol).1)
+            .sum()
     }
 }
 
@@ -148,8 +178,17 @@ impl Context {
 fn first_run(text: &[u8], earlier: &[u8], context: Context) -> Option<(usize, usize)> {
     let bytes = || text.iter().copied().take(RUN_BYTES_MAX);
     // A repetition ends where a phrase can begin.
-    let repeated = bytes().zip(earlier).take_while(|(a, b)| a == *b && !matches!(a, b'<' | b'\'')).count();
-    let fits_uuid = |at: usize| if UUID_HYPHENS.contains(&at) { text[at] == b'-' } else { HEX.has(text[at]) };
+    let repeated = bytes()
+        .zip(earlier)
+        .take_while(|(a, b)| a == *b && !matches!(a, b'<' | b'\''))
+        .count();
+    let fits_uuid = |at: usize| {
+        if UUID_HYPHENS.contains(&at) {
+            text[at] == b'-'
+        } else {
+            HEX.has(text[at])
+        }
+    };
     if repeated < UUID_BYTES && text.len() >= UUID_BYTES && (0..UUID_BYTES).all(fits_uuid) {
         return Some((UUID, UUID_BYTES));
     }
@@ -160,13 +199,19 @@ fn first_run(text: &[u8], earlier: &[u8], context: Context) -> Option<(usize, us
         (BASE64_RUN, base64, 1, BASE64.bits),
         (REPEAT, repeated, POSITION_BITS, 0),
     ];
-    let savings = runs.into_iter().filter(|run| run.1 >= RUN_BYTES_MIN).filter_map(
-        |(symbol, length, fixed_bits, digit_bits)| {
+    let savings = runs
+        .into_iter()
+        .filter(|run| run.1 >= RUN_BYTES_MIN)
+        .filter_map(|(symbol, length, fixed_bits, digit_bits)| {
             let sample = length.min(SAMPLE_BYTES_MAX);
             let as_run = context.cost([symbol]) + LENGTH_BITS + fixed_bits + sample * digit_bits;
-            Some((context.cost(bytes().take(sample).map(usize::from)).checked_sub(as_run)?, (symbol, length)))
-        },
-    );
+            Some((
+                context
+                    .cost(bytes().take(sample).map(usize::from))
+                    .checked_sub(as_run)?,
+                (symbol, length),
+            ))
+        });
     savings.max().map(|(_, run)| run)
 }
 
@@ -177,16 +222,23 @@ pub(super) fn pack(owner: &str, id: u64, xml: &[u8]) -> Option<Vec<u8>> {
     }
     let mut stanza_id = Vec::with_capacity(128);
     write_stanza_id(owner, id, &mut stanza_id);
-    let own = [(OWNER, owner.as_bytes()), (DOMAIN, domain(owner)), (STANZA_ID, &stanza_id[..])];
+    let own = [
+        (OWNER, owner.as_bytes()),
+        (DOMAIN, domain(owner)),
+        (STANZA_ID, &stanza_id[..]),
+    ];
     let (mut packed, mut context, mut at) = (BitWriter::default(), Context::START, 0);
     // The latest position of a word, by a hash of its first bytes.
     let mut positions = [0; 251];
     while let rest @ [first, ..] = &xml[at..] {
         let mut phrases = own.iter().chain(&PHRASES_BY_START[usize::from(*first)]);
-        let phrase = phrases.find(|(_, text)| text.first() == Some(first) && rest.starts_with(text));
+        let phrase =
+            phrases.find(|(_, text)| text.first() == Some(first) && rest.starts_with(text));
         let (mut found, mut earlier) = (phrase.map(|(symbol, text)| (*symbol, text.len())), 0);
-        let starts_word =
-            matches!(context.class, Class::Punctuation | Class::Value | Class::Phrase | Class::Tag);
+        let starts_word = matches!(
+            context.class,
+            Class::Punctuation | Class::Value | Class::Phrase | Class::Tag
+        );
         if found.is_none()
             && starts_word
             && let Some(start) = rest.first_chunk()
@@ -234,11 +286,15 @@ pub(super) fn unpack(owner: &str, id: u64, packed: &[u8]) -> Option<Vec<u8>> {
             }
             UUID => {
                 HEX.read(32, &mut packed, &mut xml)?;
-                UUID_HYPHENS.iter().for_each(|at| xml.insert(start + at, b'-'));
+                UUID_HYPHENS
+                    .iter()
+                    .for_each(|at| xml.insert(start + at, b'-'));
             }
             REPEAT => {
                 let (length, earlier) = (packed.read(LENGTH_BITS)?, packed.read(POSITION_BITS)?);
-                xml.extend_from_within((earlier + length <= start).then_some(earlier..earlier + length)?);
+                xml.extend_from_within(
+                    (earlier + length <= start).then_some(earlier..earlier + length)?,
+                );
             }
             OWNER => xml.extend_from_slice(owner.as_bytes()),
             DOMAIN => xml.extend_from_slice(domain(owner)),
@@ -283,7 +339,10 @@ mod tests {
     #[test]
     fn any_bytes_come_back_unchanged() {
         let check = |owner: &str, xml: &[u8]| {
-            assert_eq!(unpack(owner, 7, &pack(owner, 7, xml).unwrap()).unwrap(), xml);
+            assert_eq!(
+                unpack(owner, 7, &pack(owner, 7, xml).unwrap()).unwrap(),
+                xml
+            );
         };
         for at in 0..RECEIPT.len() {
             let (start, end) = RECEIPT.as_bytes().split_at(at);
@@ -293,11 +352,16 @@ mod tests {
             }
         }
         for length in (0..300).chain([XML_BYTES_MAX]) {
-            [b'f', b'z', b'Z', u8::MAX].iter().for_each(|byte| check("x", &vec![*byte; length]));
+            [b'f', b'z', b'Z', u8::MAX]
+                .iter()
+                .for_each(|byte| check("x", &vec![*byte; length]));
         }
         let many_runs: Vec<_> = (0..580).map(|n| format!("{:06}", n % 290)).collect();
         check("x", many_runs.join(" ").as_bytes());
-        check("x", &Vec::from_iter(PHRASES.iter().flat_map(|(_, text)| text.bytes())));
+        check(
+            "x",
+            &Vec::from_iter(PHRASES.iter().flat_map(|(_, text)| text.bytes())),
+        );
         assert_eq!(pack("x", 7, &[0; XML_BYTES_MAX + 1]), None);
     }
 
@@ -307,8 +371,13 @@ mod tests {
         for at in 0..packed.len() {
             for byte in 0..=u8::MAX {
                 let changed = [&packed[..at], &[byte][..], &packed[at + 1..]].concat();
-                let Some(xml) = unpack("romeo@x", 7, &changed) else { continue };
-                assert_eq!(unpack("romeo@x", 7, &pack("romeo@x", 7, &xml).unwrap()), Some(xml));
+                let Some(xml) = unpack("romeo@x", 7, &changed) else {
+                    continue;
+                };
+                assert_eq!(
+                    unpack("romeo@x", 7, &pack("romeo@x", 7, &xml).unwrap()),
+                    Some(xml)
+                );
             }
         }
     }
@@ -324,8 +393,12 @@ mod tests {
             packed.write((1 << argument_bits) - 1, argument_bits);
             packed.finish()
         };
-        let runs = [HEX_RUN, BASE64_RUN, UUID, REPEAT].map(|run| stream(&[run], LENGTH_BITS + POSITION_BITS));
-        for packed in runs.into_iter().chain([vec![], vec![0], stream(&[MARKUP; 200], 0)]) {
+        let runs = [HEX_RUN, BASE64_RUN, UUID, REPEAT]
+            .map(|run| stream(&[run], LENGTH_BITS + POSITION_BITS));
+        for packed in runs
+            .into_iter()
+            .chain([vec![], vec![0], stream(&[MARKUP; 200], 0)])
+        {
             assert_eq!(unpack("x", 7, &packed), None);
         }
     }

@@ -39,7 +39,10 @@ pub(super) const PHRASES: &[(u32, &str)] = &[
     (1, "' from='"),
     (4, "' id='"),
     (1, "' type='chat'><received xmlns='urn:xmpp:receipts' id='"),
-    (16, "' type='chat'><displayed xmlns='urn:xmpp:chat-markers:0' id='"),
+    (
+        16,
+        "' type='chat'><displayed xmlns='urn:xmpp:chat-markers:0' id='",
+    ),
     (16, "'/><store xmlns='urn:xmpp:hints'/>"),
     (16, "</message>"),
     (4, "<message xmlns='jabber:client' from='"),
@@ -81,7 +84,10 @@ pub(super) const PHRASES: &[(u32, &str)] = &[
     (1, "<reactions xmlns='urn:xmpp:reactions:0' id='"),
     (1, "'><reaction>"),
     (1, "</reaction></reactions>"),
-    (8, "<encrypted xmlns='eu.siacs.conversations.axolotl'><header sid='"),
+    (
+        8,
+        "<encrypted xmlns='eu.siacs.conversations.axolotl'><header sid='",
+    ),
     (1, "'><key rid='"),
     (32, "'>"),
     (2, "</key><key rid='"),
@@ -92,12 +98,16 @@ pub(super) const PHRASES: &[(u32, &str)] = &[
     (4, "<encryption xmlns='urn:xmpp:eme:0"),
     (2, "' name='OMEMO"),
     (2, "' namespace='eu.siacs.conversations.axolotl"),
-    (4, "<body>I sent you an OMEMO encrypted message but your client doesn’t seem to support that."),
+    (
+        4,
+        "<body>I sent you an OMEMO encrypted message but your client doesn’t seem to support that.",
+    ),
 ];
 
 /// The weights of `a` to `z`. They are flatter than in English, for other languages and for names.
-const LETTERS: [u32; 26] =
-    [16, 4, 7, 8, 24, 4, 5, 9, 14, 2, 4, 9, 7, 14, 14, 6, 1, 13, 14, 16, 8, 3, 4, 1, 4, 2];
+const LETTERS: [u32; 26] = [
+    16, 4, 7, 8, 24, 4, 5, 9, 14, 2, 4, 9, 7, 14, 14, 6, 1, 13, 14, 16, 8, 3, 4, 1, 4, 2,
+];
 
 /// A class of symbols. The class of one symbol selects the code for the next.
 #[derive(Clone, Copy)]
@@ -159,19 +169,33 @@ fn estimate(symbol: usize) -> (Class, u32) {
 
 /// The class of each symbol.
 pub(super) static CLASSES: LazyLock<Vec<Class>> = LazyLock::new(|| {
-    let phrases =
-        PHRASES.iter().map(|(_, text)| if text.ends_with('>') { Class::Tag } else { Class::Phrase });
-    (0..PHRASE).map(|symbol| estimate(symbol).0).chain(phrases).collect()
+    let phrases = PHRASES.iter().map(|(_, text)| {
+        if text.ends_with('>') {
+            Class::Tag
+        } else {
+            Class::Phrase
+        }
+    });
+    (0..PHRASE)
+        .map(|symbol| estimate(symbol).0)
+        .chain(phrases)
+        .collect()
 });
 
 /// The code after each class. Each code has all symbols.
 pub(super) static CODES: LazyLock<[HuffmanCode; 9]> = LazyLock::new(|| {
-    let estimates = (0..PHRASE + PHRASES.len()).map(estimate).map(|(class, weight)| (class as usize, weight));
+    let estimates = (0..PHRASE + PHRASES.len())
+        .map(estimate)
+        .map(|(class, weight)| (class as usize, weight));
     let mut totals = [0; 8];
-    estimates.clone().for_each(|(class, weight)| totals[class] += weight);
+    estimates
+        .clone()
+        .for_each(|(class, weight)| totals[class] += weight);
     TRANSITIONS.map(|row| {
         HuffmanCode::new(
-            estimates.clone().map(|(class, weight)| 1 + 1_000 * row[class] * weight / totals[class]),
+            estimates
+                .clone()
+                .map(|(class, weight)| 1 + 1_000 * row[class] * weight / totals[class]),
         )
     })
 });

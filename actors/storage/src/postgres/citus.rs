@@ -72,10 +72,20 @@ impl Shard {
     async fn connect(&self, server: &Server, database: &str) -> Result<(i32, Connection), String> {
         let (host, port) = &self.address;
         let failed = |error: Error| format!("{host}:{port}: {}", errors::text(&error));
-        let client = server.connect_to_worker(host, *port, database).await.map_err(failed)?;
-        let text = format!("SELECT {STARTED} = {} AND to_regclass('slots') IS NOT NULL", self.started);
+        let client = server
+            .connect_to_worker(host, *port, database)
+            .await
+            .map_err(failed)?;
+        let text = format!(
+            "SELECT {STARTED} = {} AND to_regclass('slots') IS NOT NULL",
+            self.started
+        );
         let is_same: bool = run(&client, &text, &[]).await.map_err(failed)?[0].get(0);
-        if is_same { Ok((self.worker, client)) } else { Err(format!("{host}:{port} is another server")) }
+        if is_same {
+            Ok((self.worker, client))
+        } else {
+            Err(format!("{host}:{port} is another server"))
+        }
     }
 }
 
@@ -96,12 +106,26 @@ impl Placement {
         if !is_distributed(client).await? {
             return Ok(None);
         }
-        let text = SHARDS.replace("$started", STARTED).replace("$unavailable", WORKER_UNAVAILABLE);
+        let text = SHARDS
+            .replace("$started", STARTED)
+            .replace("$unavailable", WORKER_UNAVAILABLE);
         let rows = run(client, &text, &[]).await?;
         let shards = rows.iter().map(|row| {
-            let names = row.get::<_, Vec<String>>(3).into_iter().zip(row.get::<_, Vec<String>>(4));
-            let address = (row.get(5), u16::try_from(row.get::<_, i32>(6)).unwrap_or_default());
-            Shard { id: row.get(0), worker: row.get(1), started: row.get(2), address, names: names.collect() }
+            let names = row
+                .get::<_, Vec<String>>(3)
+                .into_iter()
+                .zip(row.get::<_, Vec<String>>(4));
+            let address = (
+                row.get(5),
+                u16::try_from(row.get::<_, i32>(6)).unwrap_or_default(),
+            );
+            Shard {
+                id: row.get(0),
+                worker: row.get(1),
+                started: row.get(2),
+                address,
+                names: names.collect(),
+            }
         });
         let mut shards: Vec<_> = shards.collect();
         shards.sort_by_key(|shard| shard.id);
@@ -112,7 +136,10 @@ impl Placement {
         );
         // After a split between the two statements, a position is `NULL`, which is an error here.
         let positions: Vec<i32> = run(client, &text, &[]).await?[0].try_get(0)?;
-        let of_slot = positions.iter().map(|at| at.unsigned_abs() as usize).collect();
+        let of_slot = positions
+            .iter()
+            .map(|at| at.unsigned_abs() as usize)
+            .collect();
         Ok(Some(Self { shards, of_slot }))
     }
 
@@ -133,7 +160,11 @@ impl Placement {
     /// One line for each worker, with its group id, host name and port.
     pub(super) fn workers(&self) -> String {
         let describe = |slot: Slot| {
-            let Shard { worker, address: (host, port), .. } = self.shard(slot);
+            let Shard {
+                worker,
+                address: (host, port),
+                ..
+            } = self.shard(slot);
             format!("{worker} {host} {port}")
         };
         Vec::from_iter(self.sample_slots().into_iter().map(describe)).join("\n")
@@ -143,14 +174,25 @@ impl Placement {
     ///
     /// # Errors
     /// A worker refuses the node, or its address leads to another server from here.
-    pub(super) async fn connect(&self, server: &Server, database: &str) -> Result<WorkerConnections, String> {
-        let attempts = self.sample_slots().into_iter().map(|slot| self.shard(slot).connect(server, database));
+    pub(super) async fn connect(
+        &self,
+        server: &Server,
+        database: &str,
+    ) -> Result<WorkerConnections, String> {
+        let attempts = self
+            .sample_slots()
+            .into_iter()
+            .map(|slot| self.shard(slot).connect(server, database));
         Ok(try_join_all(attempts).await?.into_iter().collect())
     }
 
     /// A number that changes when another server has any of the shards.
     pub(super) fn identity(&self) -> i64 {
-        let times: Vec<_> = self.shards.iter().flat_map(|shard| shard.started.to_be_bytes()).collect();
+        let times: Vec<_> = self
+            .shards
+            .iter()
+            .flat_map(|shard| shard.started.to_be_bytes())
+            .collect();
         muster_cluster::hash64(&times).cast_signed()
     }
 
@@ -172,14 +214,22 @@ fn binary_search(shards: &[Shard], code: &str) -> String {
         return renamed;
     }
     let (low, high) = shards.split_at(shards.len() / 2);
-    let (id, low, high) = (high[0].id, binary_search(low, code), binary_search(high, code));
+    let (id, low, high) = (
+        high[0].id,
+        binary_search(low, code),
+        binary_search(high, code),
+    );
     format!("IF _shard[i] < {id} THEN {low}; ELSE {high}; END IF")
 }
 
 /// A statement that distributes new tables if the database has Citus. `definitions` has their `CREATE TABLE` statements.
 pub(super) fn distribute(definitions: &str) -> String {
-    let tables = definitions.split("CREATE TABLE ").skip(1).filter_map(|rest| rest.split(' ').next());
-    let tables = Vec::from_iter(tables.filter(|table| !["register", "slots"].contains(table))).join(",");
+    let tables = definitions
+        .split("CREATE TABLE ")
+        .skip(1)
+        .filter_map(|rest| rest.split(' ').next());
+    let tables =
+        Vec::from_iter(tables.filter(|table| !["register", "slots"].contains(table))).join(",");
     format!(
         "DO $$ BEGIN IF to_regclass('pg_dist_partition') IS NOT NULL THEN
             SET LOCAL citus.shard_replication_factor = 1;
@@ -219,7 +269,10 @@ mod tests {
             address: (String::new(), 0),
             names: [("slots".to_owned(), format!("slots_{id}"))].into(),
         };
-        let mut placement = Placement { shards: vec![shard(7, 1), shard(9, 2)], of_slot: vec![1, 1, 0] };
+        let mut placement = Placement {
+            shards: vec![shard(7, 1), shard(9, 2)],
+            of_slot: vec![1, 1, 0],
+        };
         assert_eq!(
             placement.on_shard("f(slots, _slots, 'slots')"),
             "IF _shard[i] < 9 THEN f(slots_7, _slots, 'slots'); ELSE f(slots_9, _slots, 'slots'); END IF"

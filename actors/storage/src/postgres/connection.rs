@@ -37,13 +37,18 @@ impl Connection {
         time_max: Duration,
     ) -> Result<Self, Error> {
         let name = format!("muster {:016x}", rand::random::<u64>());
-        let (client, mut connection) = settings.application_name(&name).connect(tls.clone()).await?;
+        let (client, mut connection) = settings
+            .application_name(&name)
+            .connect(tls.clone())
+            .await?;
         let ((sender, dropped), token) = (oneshot::channel(), client.cancel_token());
         let serve = async move {
             while let Some(message) = poll_fn(|cx| connection.poll_message(cx)).await {
                 match message {
                     // The commit has no second copy. The end of the connection fails its statement.
-                    Ok(AsyncMessage::Notice(notice)) if notice.routine() == Some(STANDBY_WAIT) => return,
+                    Ok(AsyncMessage::Notice(notice)) if notice.routine() == Some(STANDBY_WAIT) => {
+                        return;
+                    }
                     Ok(_) => {}
                     Err(error) => {
                         return tracing::debug!(
@@ -65,7 +70,11 @@ impl Connection {
         tokio::spawn(async move {
             futures_util::future::select(pin!(serve), pin!(cancel)).await;
         });
-        Ok(Self { client, name, _dropped: sender })
+        Ok(Self {
+            client,
+            name,
+            _dropped: sender,
+        })
     }
 }
 

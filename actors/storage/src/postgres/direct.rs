@@ -36,7 +36,9 @@ impl Detour {
     /// Begins to connect. `database` is the name that the coordinator gives its database.
     pub(super) fn begin(server: Arc<Server>, placement: Arc<Placement>, database: String) -> Self {
         muster_storage_citus_detours().increment(1);
-        Self(tokio::spawn(async move { connect(&server, &placement, &database).await }))
+        Self(tokio::spawn(async move {
+            connect(&server, &placement, &database).await
+        }))
     }
 
     /// The connections, once they are open. The caller must then drop the detour.

@@ -18,26 +18,45 @@ pub(super) enum RetryAction {
 
 /// The reaction to this error.
 pub(super) fn retry_action(error: &Error) -> RetryAction {
-    let Some(code) = error.code() else { return RetryAction::Reconnect };
-    if [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED, SqlState::QUERY_CANCELED]
-        .contains(code)
+    let Some(code) = error.code() else {
+        return RetryAction::Reconnect;
+    };
+    if [
+        SqlState::T_R_SERIALIZATION_FAILURE,
+        SqlState::T_R_DEADLOCK_DETECTED,
+        SqlState::QUERY_CANCELED,
+    ]
+    .contains(code)
     {
         return RetryAction::Retry;
     }
     // A new session creates missing functions. Behind a pooler, a failover does not always end the connection.
-    let is_blocked =
-        [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::LOCK_NOT_AVAILABLE, SqlState::UNDEFINED_FUNCTION]
-            .contains(code);
+    let is_blocked = [
+        SqlState::READ_ONLY_SQL_TRANSACTION,
+        SqlState::LOCK_NOT_AVAILABLE,
+        SqlState::UNDEFINED_FUNCTION,
+    ]
+    .contains(code);
     // The error classes: connection, insufficient resources, shutdown, I/O, internal error.
-    let is_of_server = ["08", "53", "57", "58", "XX"].iter().any(|class| code.code().starts_with(class));
-    if is_blocked || is_of_server { RetryAction::Reconnect } else { RetryAction::None }
+    let is_of_server = ["08", "53", "57", "58", "XX"]
+        .iter()
+        .any(|class| code.code().starts_with(class));
+    if is_blocked || is_of_server {
+        RetryAction::Reconnect
+    } else {
+        RetryAction::None
+    }
 }
 
 /// Whether the server refuses the user, the password or the database.
 pub(super) fn is_login_refused(error: &Error) -> bool {
     error.code().is_some_and(|code| {
         code.code().starts_with("28")
-            || [SqlState::INVALID_CATALOG_NAME, SqlState::INSUFFICIENT_PRIVILEGE].contains(code)
+            || [
+                SqlState::INVALID_CATALOG_NAME,
+                SqlState::INSUFFICIENT_PRIVILEGE,
+            ]
+            .contains(code)
     })
 }
 

@@ -48,7 +48,13 @@ impl<'a> Call<'a> {
     /// A call about this key.
     pub(super) fn of(statement: usize, key: &'a Key) -> Self {
         let (owner, collection) = (&*key.owner, key.collection);
-        Self { statement, slot: slots::slot(key), owner, collection, ..Self::default() }
+        Self {
+            statement,
+            slot: slots::slot(key),
+            owner,
+            collection,
+            ..Self::default()
+        }
     }
 
     /// Whether the key is that of an archive of messages.
@@ -58,26 +64,63 @@ impl<'a> Call<'a> {
 }
 
 /// A parameter of a function: an array with one element for each call. It has a name, a type and the source of its elements.
-type Parameter = (&'static str, &'static str, Type, for<'a> fn(&Call<'a>) -> Value<'a>);
+type Parameter = (
+    &'static str,
+    &'static str,
+    Type,
+    for<'a> fn(&Call<'a>) -> Value<'a>,
+);
 
 /// A function has only those parameters that its text uses.
 static PARAMETERS: [Parameter; 16] = [
-    ("_statement", "INT", Type::INT4_ARRAY, |call| Value::index(call.statement)),
-    ("_joined", "INT", Type::INT4_ARRAY, |call| Value::index(call.joined)),
-    ("_request", "INT", Type::INT4_ARRAY, |call| Value::index(call.request)),
-    ("_slot", "INT", Type::INT4_ARRAY, |call| Value::Int(Some(call.slot.0.into()))),
-    ("_shard", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(call.shard))),
-    ("_owner", "BYTEA", Type::BYTEA_ARRAY, |call| Value::Bytes(call.owner.as_bytes())),
-    ("_collection", "TEXT", Type::TEXT_ARRAY, |call| Value::Text(call.collection)),
-    ("_field", "BYTEA", Type::BYTEA_ARRAY, |call| Value::Bytes(call.field.as_bytes())),
-    ("_value", "BYTEA", Type::BYTEA_ARRAY, |call| Value::Bytes(call.value)),
-    ("_expected", "BYTEA", Type::BYTEA_ARRAY, |call| Value::Bytes(call.expected)),
-    ("_id", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(call.id))),
-    ("_before", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(call.before))),
-    ("_limit", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(call.limit))),
-    ("_tag", "INT", Type::INT4_ARRAY, |call| Value::Int(call.tag.map(u32::cast_signed))),
-    ("_epoch", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(signed(call.epoch.0)))),
-    ("_writer", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(call.writer.map(u64::cast_signed))),
+    ("_statement", "INT", Type::INT4_ARRAY, |call| {
+        Value::index(call.statement)
+    }),
+    ("_joined", "INT", Type::INT4_ARRAY, |call| {
+        Value::index(call.joined)
+    }),
+    ("_request", "INT", Type::INT4_ARRAY, |call| {
+        Value::index(call.request)
+    }),
+    ("_slot", "INT", Type::INT4_ARRAY, |call| {
+        Value::Int(Some(call.slot.0.into()))
+    }),
+    ("_shard", "BIGINT", Type::INT8_ARRAY, |call| {
+        Value::Number(Some(call.shard))
+    }),
+    ("_owner", "BYTEA", Type::BYTEA_ARRAY, |call| {
+        Value::Bytes(call.owner.as_bytes())
+    }),
+    ("_collection", "TEXT", Type::TEXT_ARRAY, |call| {
+        Value::Text(call.collection)
+    }),
+    ("_field", "BYTEA", Type::BYTEA_ARRAY, |call| {
+        Value::Bytes(call.field.as_bytes())
+    }),
+    ("_value", "BYTEA", Type::BYTEA_ARRAY, |call| {
+        Value::Bytes(call.value)
+    }),
+    ("_expected", "BYTEA", Type::BYTEA_ARRAY, |call| {
+        Value::Bytes(call.expected)
+    }),
+    ("_id", "BIGINT", Type::INT8_ARRAY, |call| {
+        Value::Number(Some(call.id))
+    }),
+    ("_before", "BIGINT", Type::INT8_ARRAY, |call| {
+        Value::Number(Some(call.before))
+    }),
+    ("_limit", "BIGINT", Type::INT8_ARRAY, |call| {
+        Value::Number(Some(call.limit))
+    }),
+    ("_tag", "INT", Type::INT4_ARRAY, |call| {
+        Value::Int(call.tag.map(u32::cast_signed))
+    }),
+    ("_epoch", "BIGINT", Type::INT8_ARRAY, |call| {
+        Value::Number(Some(signed(call.epoch.0)))
+    }),
+    ("_writer", "BIGINT", Type::INT8_ARRAY, |call| {
+        Value::Number(call.writer.map(u64::cast_signed))
+    }),
 ];
 
 /// Each statement follows one index in its order. Its plan is made once and must not depend on the size of the tables then.
@@ -112,13 +155,16 @@ pub(super) struct Source {
 
 impl Source {
     fn body(&self, placement: Option<&Placement>) -> String {
-        let is_archive = format!("_collection[i] IN ('{}')", compression::ARCHIVES.join("', '"));
+        let is_archive = format!(
+            "_collection[i] IN ('{}')",
+            compression::ARCHIVES.join("', '")
+        );
         let mut cases = "CASE _statement[i]".to_owned();
         for (number, text) in self.statements.iter().enumerate() {
             let code = format!("{}{};", self.prefix, text.replace("$archive", ARCHIVE));
             let code = branch(&code, "$run", "_joined[i] = 0", [RUN_OF_ONE, RUN]);
-            let code =
-                branch(&code, "$log", &is_archive, [ARCHIVE, "entries WHERE $key"]).replace("$key", KEY);
+            let code = branch(&code, "$log", &is_archive, [ARCHIVE, "entries WHERE $key"])
+                .replace("$key", KEY);
             let _ = write!(cases, "\nWHEN {number} THEN {code}");
         }
         cases += "\nEND CASE";
@@ -126,7 +172,11 @@ impl Source {
             None => self.body.replace("$statement", &cases),
             Some(placement) => {
                 // A stable function has one snapshot, which is older than its lock. That snapshot must have the shards too.
-                let check = if self.returns.ends_with("STABLE") { citus::CHECK } else { "" };
+                let check = if self.returns.ends_with("STABLE") {
+                    citus::CHECK
+                } else {
+                    ""
+                };
                 let body = self.body.replace("$statement", &placement.on_shard(&cases));
                 format!("PERFORM {}(_shards); {check} {body}", lock_function().name)
             }
@@ -159,25 +209,41 @@ struct Definition {
 impl Definition {
     /// The name gets a hash of the text, so each version of Muster uses its own function.
     fn new(prefix: &str, text: String) -> Self {
-        Self { name: format!("{prefix}_{:016x}", hash64(text.as_bytes())), text }
+        Self {
+            name: format!("{prefix}_{:016x}", hash64(text.as_bytes())),
+            text,
+        }
     }
 
     /// Creates the function unless it exists.
     async fn create(&self, client: &Client, distribution: Distribution) -> Result<(), Error> {
         let Self { name, text } = self;
-        if run(client, "SELECT to_regproc($1) IS NOT NULL", &[Value::Text(name)]).await?[0].get(0) {
+        if run(
+            client,
+            "SELECT to_regproc($1) IS NOT NULL",
+            &[Value::Text(name)],
+        )
+        .await?[0]
+            .get(0)
+        {
             return Ok(());
         }
 
         let distribute = match distribution {
             Distribution::Local => String::new(),
-            Distribution::Everywhere => format!("SELECT create_distributed_function('{name}'::regproc::oid)"),
+            Distribution::Everywhere => {
+                format!("SELECT create_distributed_function('{name}'::regproc::oid)")
+            }
             Distribution::ByRoute => {
-                format!("SELECT create_distributed_function('{name}'::regproc::oid, '_route', 'slots')")
+                format!(
+                    "SELECT create_distributed_function('{name}'::regproc::oid, '_route', 'slots')"
+                )
             }
         };
-        let create =
-            format!("SELECT {}; CREATE OR REPLACE FUNCTION {name}{text}; {distribute}", schema::LOCK);
+        let create = format!(
+            "SELECT {}; CREATE OR REPLACE FUNCTION {name}{text}; {distribute}",
+            schema::LOCK
+        );
         client.batch_execute(&create).await
     }
 }
@@ -194,7 +260,10 @@ fn lock_function() -> Definition {
 /// A function for the coordinator of Citus. It fails if one of these workers has another address now.
 fn confirm_function() -> Definition {
     let body = citus::CONFIRM_WORKERS;
-    Definition::new("muster_confirm", format!("(_workers TEXT) RETURNS VOID LANGUAGE plpgsql AS $${body}$$"))
+    Definition::new(
+        "muster_confirm",
+        format!("(_workers TEXT) RETURNS VOID LANGUAGE plpgsql AS $${body}$$"),
+    )
 }
 
 /// The functions that only Citus needs.
@@ -207,21 +276,32 @@ impl CitusFunctions {
     /// Creates the functions unless they exist.
     pub(super) async fn create(client: &Client, placement: &Placement) -> Result<Self, Error> {
         let confirm = confirm_function();
-        lock_function().create(client, Distribution::Everywhere).await?;
+        lock_function()
+            .create(client, Distribution::Everywhere)
+            .await?;
         confirm.create(client, Distribution::Local).await?;
-        Ok(Self { confirm: format!("SELECT {}($1)", confirm.name), workers: placement.workers() })
+        Ok(Self {
+            confirm: format!("SELECT {}($1)", confirm.name),
+            workers: placement.workers(),
+        })
     }
 
     /// Fails if the coordinator has replaced a worker of the placement.
     pub(super) async fn confirm_workers(&self, coordinator: &Client) -> Result<(), Error> {
-        run(coordinator, &self.confirm, &[Value::Text(&self.workers)]).await.map(drop)
+        run(coordinator, &self.confirm, &[Value::Text(&self.workers)])
+            .await
+            .map(drop)
     }
 }
 
 /// Code in which a condition chooses between two replacements of a placeholder.
 fn branch(code: &str, placeholder: &str, condition: &str, replacements: [&str; 2]) -> String {
     let [then, otherwise] = replacements.map(|replacement| code.replace(placeholder, replacement));
-    if then == otherwise { then } else { format!("IF {condition} THEN {then} ELSE {otherwise} END IF;") }
+    if then == otherwise {
+        then
+    } else {
+        format!("IF {condition} THEN {then} ELSE {otherwise} END IF;")
+    }
 }
 
 /// A function that exists in the database.
@@ -243,20 +323,35 @@ impl Function {
         placement: Option<Arc<Placement>>,
     ) -> Result<Self, Error> {
         let body = source.body(placement.as_deref());
-        let parameters: Vec<_> =
-            PARAMETERS.iter().filter(|(name, ..)| body.contains(&format!("{name}["))).collect();
-        let declared: Vec<_> = parameters.iter().map(|(name, kind, ..)| format!("{name} {kind}[]")).collect();
+        let parameters: Vec<_> = PARAMETERS
+            .iter()
+            .filter(|(name, ..)| body.contains(&format!("{name}[")))
+            .collect();
+        let declared: Vec<_> = parameters
+            .iter()
+            .map(|(name, kind, ..)| format!("{name} {kind}[]"))
+            .collect();
         let (declared, returns) = (declared.join(", "), source.returns);
-        let routing = if placement.is_some() { "_route INT, _shards BIGINT[], " } else { "" };
+        let routing = if placement.is_some() {
+            "_route INT, _shards BIGINT[], "
+        } else {
+            ""
+        };
         let text = format!(
             "(_started BIGINT, {routing}{declared}) RETURNS {returns} LANGUAGE plpgsql {SETTINGS} AS $${body}$$"
         );
 
         let definition = Definition::new(source.name, text);
-        let distribution = if placement.is_some() { Distribution::ByRoute } else { Distribution::Local };
+        let distribution = if placement.is_some() {
+            Distribution::ByRoute
+        } else {
+            Distribution::Local
+        };
         definition.create(client, distribution).await?;
 
-        let placeholders: Vec<_> = (1..=parameters.len()).map(|number| format!("${number}")).collect();
+        let placeholders: Vec<_> = (1..=parameters.len())
+            .map(|number| format!("${number}"))
+            .collect();
         Ok(Self {
             name: definition.name,
             placeholders: placeholders.join(", "),
@@ -283,15 +378,23 @@ impl Function {
             return self.select(client, self.started.to_string(), calls).await;
         };
         let worker = |call: &Call<'_>| placement.shard(call.slot).worker;
-        let mut calls =
-            Vec::from_iter(calls.iter().map(|call| Call { shard: placement.shard(call.slot).id, ..*call }));
+        let mut calls = Vec::from_iter(calls.iter().map(|call| Call {
+            shard: placement.shard(call.slot).id,
+            ..*call
+        }));
         calls.sort_by_key(|call| (worker(call), call.shard));
         let of_workers: Vec<_> = calls.chunk_by(|a, b| worker(a) == worker(b)).collect();
         let (mut rows, mut direct) = (Vec::new(), Vec::new());
         for calls in of_workers {
-            let (slot, mut shards) = (calls[0].slot, Vec::from_iter(calls.iter().map(|call| call.shard)));
+            let (slot, mut shards) = (
+                calls[0].slot,
+                Vec::from_iter(calls.iter().map(|call| call.shard)),
+            );
             shards.dedup();
-            let first = format!("{}, {slot}, ARRAY{shards:?}::BIGINT[]", placement.shard(slot).started);
+            let first = format!(
+                "{}, {slot}, ARRAY{shards:?}::BIGINT[]",
+                placement.shard(slot).started
+            );
             match workers.get(&placement.shard(slot).worker) {
                 Some(client) => direct.push(self.select(client, first, calls)),
                 None => rows.extend(self.select(client, first, calls).await?),
@@ -304,14 +407,25 @@ impl Function {
     }
 
     /// Calls the function once. `first` has the arguments before those of the calls.
-    async fn select(&self, client: &Client, first: String, calls: &[Call<'_>]) -> Result<Vec<Row>, Error> {
-        let select = format!("SELECT * FROM {}({first}, {})", self.name, self.placeholders);
-        let arrays = self
-            .parameters
-            .iter()
-            .map(|(_, _, kind, element)| (calls.iter().map(element).collect::<Vec<_>>(), kind.clone()));
+    async fn select(
+        &self,
+        client: &Client,
+        first: String,
+        calls: &[Call<'_>],
+    ) -> Result<Vec<Row>, Error> {
+        let select = format!(
+            "SELECT * FROM {}({first}, {})",
+            self.name, self.placeholders
+        );
+        let arrays = self.parameters.iter().map(|(_, _, kind, element)| {
+            (calls.iter().map(element).collect::<Vec<_>>(), kind.clone())
+        });
         let arrays: Vec<_> = arrays.collect();
-        client.query_typed_raw(&select, arrays).await?.try_collect().await
+        client
+            .query_typed_raw(&select, arrays)
+            .await?
+            .try_collect()
+            .await
     }
 }
 

@@ -40,7 +40,11 @@ pub(super) async fn watch<T>(
     work: impl Future<Output = T>,
 ) -> Result<T, String> {
     // The coordinator of Citus does not show whether a worker has been replaced.
-    let timeouts = if is_needed_late && !server.is_distributed { TIMEOUTS_MAX } else { 1 };
+    let timeouts = if is_needed_late && !server.is_distributed {
+        TIMEOUTS_MAX
+    } else {
+        1
+    };
     let cancel_at = Instant::now() + timeouts * server.timeout();
     let lost = async {
         let mut pause = server.timeout();
@@ -67,7 +71,10 @@ async fn is_served(server: &Server, name: &str, cancel_at: Instant) -> Option<bo
     let (mut until, client) = match monitor.take().filter(|(until, _)| Instant::now() < *until) {
         Some(open) => open,
         None => {
-            let client = time::timeout(server.timeout(), server.connect()).await.ok()?.ok()?;
+            let client = time::timeout(server.timeout(), server.connect())
+                .await
+                .ok()?
+                .ok()?;
             (Instant::now() + TIMEOUTS_MAX * server.timeout(), client)
         }
     };
@@ -76,7 +83,9 @@ async fn is_served(server: &Server, name: &str, cancel_at: Instant) -> Option<bo
         Value::Number(Some(signed(server.timeout().as_millis() / 2))),
         Value::Int(Some((Instant::now() >= cancel_at).into())),
     ];
-    let rows = time::timeout(server.timeout(), run(&client, FIND, &values)).await.ok()?;
+    let rows = time::timeout(server.timeout(), run(&client, FIND, &values))
+        .await
+        .ok()?;
     let is_refused = |error: &Error| errors::retry_action(error) == RetryAction::None;
     let is_served = match rows {
         Ok(rows) => {

@@ -29,7 +29,10 @@ pub(super) async fn repeat(server: Arc<Server>) {
         if let Ok(Err(error)) = time::timeout(INTERVAL, run(&server, partitions::DROP_LIMITS)).await
             && !crate::has_outage()
         {
-            tracing::info!(error = errors::text(&error), "the maintenance of PostgreSQL is postponed");
+            tracing::info!(
+                error = errors::text(&error),
+                "the maintenance of PostgreSQL is postponed"
+            );
         }
     }
 }

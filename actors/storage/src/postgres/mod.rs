@@ -52,17 +52,26 @@ const COMMIT_DELAY_UNDER_LOAD: Duration = Duration::from_millis(60);
 pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     let mut server = Server::new(config)?;
     let (connections, has_index) = (config.connections.max(1), config.indexes_archives);
-    let (recent, none) = (RecentWrites::new(config, connections), RecentWrites::new(config, 0));
+    let (recent, none) = (
+        RecentWrites::new(config, connections),
+        RecentWrites::new(config, 0),
+    );
     let connect = move || async move {
         server.is_distributed = schema::prepare(&server, has_index).await?;
         let server = Arc::new(server);
-        let of_slots = (0..connections).map(|_| StoreWorker::new(server.clone(), recent.clone())).collect();
+        let of_slots = (0..connections)
+            .map(|_| StoreWorker::new(server.clone(), recent.clone()))
+            .collect();
         tokio::spawn(muster_cluster::critical::task(
             "store-maintenance",
             maintenance::repeat(server.clone()),
         ));
         let allows_multi_slot = !server.is_distributed;
-        Ok(Workers { of_slots, register: StoreWorker::new(server, none), allows_multi_slot })
+        Ok(Workers {
+            of_slots,
+            register: StoreWorker::new(server, none),
+            allows_multi_slot,
+        })
     };
     let of_slot = |slot: Slot, workers: usize| slot.index() % workers;
     let store = remote::worker::open(config, "store-postgres", of_slot, connect).await?;

@@ -33,8 +33,11 @@ const NAME: &str = r#"'"archives"_YYYY'"#;
 
 /// Creates the missing partitions for these ids. Unlike `PARTITION OF`, `ATTACH` blocks no query, write or backup.
 pub(super) async fn create(session: &PostgresSession, ids: &[i64]) -> Result<(), Error> {
-    let days: BTreeSet<_> =
-        ids.iter().filter(|id| IDS.contains(id)).map(|id| (id / DAY).to_string()).collect();
+    let days: BTreeSet<_> = ids
+        .iter()
+        .filter(|id| IDS.contains(id))
+        .map(|id| (id / DAY).to_string())
+        .collect();
     let days = Vec::from_iter(days).join(", ");
     // The lock is a write, whose commit waits for the standbys. So only a missing partition takes it.
     let exists = format!("EXISTS (SELECT FROM {PARTITIONS} AND relname = to_char(start, {NAME}))");
@@ -68,7 +71,8 @@ pub(super) async fn create_ahead(session: &PostgresSession) -> Result<(), Error>
 }
 
 /// Statements that make a drop give up soon.
-pub(super) const DROP_LIMITS: &str = "SET LOCAL lock_timeout = 100; SET LOCAL statement_timeout = 500;";
+pub(super) const DROP_LIMITS: &str =
+    "SET LOCAL lock_timeout = 100; SET LOCAL statement_timeout = 500;";
 
 /// Drops the empty partitions of past years. This locks the archives for a moment, so `limits` should be [`DROP_LIMITS`].
 ///

@@ -23,7 +23,9 @@ pub(super) fn rounds(group: &[Request]) -> (Vec<Round>, Vec<usize>) {
         match &request.body {
             RequestBody::Query(..) => waiting.push((at, false)),
             RequestBody::Write(..) => waiting.push((at, true)),
-            RequestBody::Load(_) | RequestBody::Swap { .. } | RequestBody::Claim { .. } => register.push(at),
+            RequestBody::Load(_) | RequestBody::Swap { .. } | RequestBody::Claim { .. } => {
+                register.push(at)
+            }
             RequestBody::Close(_) => {}
         }
     }

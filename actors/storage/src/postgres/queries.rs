@@ -34,7 +34,11 @@ pub(super) const SOURCE: Source = Source {
 /// The entries of a page of `$log`, in this order.
 macro_rules! page {
     ($order:literal) => {
-        concat!("$log AND id > _id[i] AND id < _before[i] ORDER BY id ", $order, " LIMIT _limit[i]")
+        concat!(
+            "$log AND id > _id[i] AND id < _before[i] ORDER BY id ",
+            $order,
+            " LIMIT _limit[i]"
+        )
     };
 }
 
@@ -99,7 +103,10 @@ statements! {
 }
 
 /// Runs the queries in one statement. Returns the rows of each.
-pub(super) async fn read(session: &PostgresSession, queries: &[&Query]) -> Result<Vec<Vec<Row>>, Error> {
+pub(super) async fn read(
+    session: &PostgresSession,
+    queries: &[&Query],
+) -> Result<Vec<Vec<Row>>, Error> {
     let mut calls = Vec::with_capacity(queries.len());
     for (request, query) in queries.iter().enumerate() {
         add_calls(request, query, &mut calls);
@@ -138,13 +145,18 @@ async fn execute(session: &PostgresSession, calls: &[Call<'_>]) -> Result<Vec<Ro
         return Ok(Vec::new());
     }
 
-    let rows = session.read.execute(&session.client, &session.workers, calls);
+    let rows = session
+        .read
+        .execute(&session.client, &session.workers, calls);
     let (rows, confirmed) = join(rows, session.confirm_workers()).await;
     confirmed.and(rows)
 }
 
 fn add_calls<'a>(request: usize, query: &'a Query, calls: &mut Vec<Call<'a>>) {
-    let call = |sql: Sql| Call { request, ..Call::of(sql as usize, query.key()) };
+    let call = |sql: Sql| Call {
+        request,
+        ..Call::of(sql as usize, query.key())
+    };
     let paged = |page: &Page, newest, oldest| Call {
         id: page.after.map_or(-1, signed),
         before: page.before.map_or(i64::MAX, signed),
@@ -153,22 +165,33 @@ fn add_calls<'a>(request: usize, query: &'a Query, calls: &mut Vec<Call<'a>>) {
     };
     let only = match query {
         Query::Document(_) => call(Sql::Document),
-        Query::Field(_, field) => Call { field, ..call(Sql::Field) },
+        Query::Field(_, field) => Call {
+            field,
+            ..call(Sql::Field)
+        },
         Query::Fields(_, names) => {
-            return calls.extend(names.iter().map(|field| Call { field, ..call(Sql::Field) }));
+            return calls.extend(names.iter().map(|field| Call {
+                field,
+                ..call(Sql::Field)
+            }));
         }
         Query::Map(_) => call(Sql::Map),
         Query::Names(_, names) | Query::NamesBackwards(_, names) => Call {
             field: &names.after,
             value: names.prefix.as_bytes(),
             limit: signed(names.limit),
-            ..call(if matches!(query, Query::Names(..)) { Sql::Names } else { Sql::NamesBackwards })
+            ..call(if matches!(query, Query::Names(..)) {
+                Sql::Names
+            } else {
+                Sql::NamesBackwards
+            })
         },
         Query::Count(_) => call(Sql::Count),
         Query::Page(_, page) | Query::Search(_, page, _) => paged(page, Sql::Newest, Sql::Oldest),
-        Query::Tagged(_, page, tag) => {
-            Call { tag: Some(*tag), ..paged(page, Sql::NewestTagged, Sql::OldestTagged) }
-        }
+        Query::Tagged(_, page, tag) => Call {
+            tag: Some(*tag),
+            ..paged(page, Sql::NewestTagged, Sql::OldestTagged)
+        },
         Query::Size(_, page) => paged(page, Sql::SizeOfNewest, Sql::SizeOfOldest),
     };
     calls.push(only);
@@ -176,11 +199,18 @@ fn add_calls<'a>(request: usize, query: &'a Query, calls: &mut Vec<Call<'a>>) {
 
 /// Divides the last call, which reads a page from its end, into one for [`RECENT`] entries and one for older ones.
 fn read_recent_first(calls: &mut Vec<Call<'_>>) {
-    let Some(call) = calls.last_mut().filter(|call| call.is_archive()) else { return };
-    let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| signed(time.as_micros()));
+    let Some(call) = calls.last_mut().filter(|call| call.is_archive()) else {
+        return;
+    };
+    let now = SystemTime::UNIX_EPOCH
+        .elapsed()
+        .map_or(0, |time| signed(time.as_micros()));
     let last_older = call.before.min(now) - RECENT;
     if last_older > call.id {
-        let older = Call { before: last_older + 1, ..*call };
+        let older = Call {
+            before: last_older + 1,
+            ..*call
+        };
         (call.id, call.joined) = (last_older, 1);
         calls.push(older);
     }
@@ -191,13 +221,21 @@ pub(super) fn reply(query: &Query, rows: &[Row]) -> Result<Reply, StoreError> {
     let number = |row: &Row| row.get::<_, Option<i64>>(2).map_or(0, i64::unsigned_abs);
     let entry = |row: &Row| (number(row), row.get(3));
     Ok(match query {
-        Query::Document(_) | Query::Field(..) => Reply::Document(rows.first().map(|row| row.get(3))),
+        Query::Document(_) | Query::Field(..) => {
+            Reply::Document(rows.first().map(|row| row.get(3)))
+        }
         Query::Map(_) | Query::Fields(..) | Query::Names(..) | Query::NamesBackwards(..) => {
             let field = |row: &Row| String::from_utf8(row.get(1)).map(|name| (name, row.get(3)));
             let fields: Result<_, _> = rows.iter().map(field).collect();
-            Reply::Map(fields.map_err(|_| StoreError::Failed("the name of a field is not UTF-8".to_owned()))?)
+            Reply::Map(
+                fields.map_err(|_| {
+                    StoreError::Failed("the name of a field is not UTF-8".to_owned())
+                })?,
+            )
         }
-        Query::Page(_, page) | Query::Tagged(_, page, _) | Query::Search(_, page, _) if page.newest => {
+        Query::Page(_, page) | Query::Tagged(_, page, _) | Query::Search(_, page, _)
+            if page.newest =>
+        {
             Reply::Page(rows.iter().rev().map(entry).collect())
         }
         Query::Page(..) | Query::Tagged(..) | Query::Search(..) => {
@@ -205,8 +243,14 @@ pub(super) fn reply(query: &Query, rows: &[Row]) -> Result<Reply, StoreError> {
         }
         Query::Count(_) => Reply::Count(rows.first().map_or(0, number)),
         Query::Size(..) => {
-            let [entries, bytes, first, last] = [0, 1, 2, 3].map(|at| rows.get(at).map_or(0, number));
-            Reply::Size(Size { entries, bytes, first, last })
+            let [entries, bytes, first, last] =
+                [0, 1, 2, 3].map(|at| rows.get(at).map_or(0, number));
+            Reply::Size(Size {
+                entries,
+                bytes,
+                first,
+                last,
+            })
         }
     })
 }

@@ -26,9 +26,12 @@ fn number(number: impl TryInto<i64>) -> Value<'static> {
 /// Reads the view. The server sends it only if it has changed, which can happen within an epoch.
 pub(super) async fn load(session: &PostgresSession) -> Result<Option<Vec<u8>>, Error> {
     let digest = openssl::sha::sha256(&session.view.lock());
-    let text = "SELECT CASE WHEN sha256(value) <> $1 THEN value END FROM register WHERE key = 'view'";
+    let text =
+        "SELECT CASE WHEN sha256(value) <> $1 THEN value END FROM register WHERE key = 'view'";
     let rows = run(&session.client, text, &[Value::Bytes(&digest)]).await?;
-    let Some(row) = rows.first() else { return Ok(None) };
+    let Some(row) = rows.first() else {
+        return Ok(None);
+    };
     let mut view = session.view.lock();
     if let Some(changed) = row.get::<_, Option<Vec<u8>>>(0) {
         *view = changed;
@@ -37,9 +40,24 @@ pub(super) async fn load(session: &PostgresSession) -> Result<Option<Vec<u8>>, E
 }
 
 /// Replaces the view if it has the expected epoch. 0 expects no view. Returns whether it was replaced.
-pub(super) async fn swap(client: &Client, expected: Epoch, epoch: Epoch, view: &[u8]) -> Result<bool, Error> {
-    let text = if expected == Epoch::ZERO { FIRST_VIEW } else { NEXT_VIEW };
-    Ok(!run(client, text, &[number(expected.0), number(epoch.0), Value::Bytes(view)]).await?.is_empty())
+pub(super) async fn swap(
+    client: &Client,
+    expected: Epoch,
+    epoch: Epoch,
+    view: &[u8],
+) -> Result<bool, Error> {
+    let text = if expected == Epoch::ZERO {
+        FIRST_VIEW
+    } else {
+        NEXT_VIEW
+    };
+    Ok(!run(
+        client,
+        text,
+        &[number(expected.0), number(epoch.0), Value::Bytes(view)],
+    )
+    .await?
+    .is_empty())
 }
 
 /// Takes the lease key if the view has this epoch. Returns whether the holder has the key.
@@ -49,6 +67,15 @@ pub(super) async fn claim(
     epoch: Epoch,
     time: Duration,
 ) -> Result<bool, Error> {
-    let (holder, time) = (holder.0.to_be_bytes(), time.min(LEASE_KEY_TIME_MAX).as_millis());
-    Ok(!run(client, CLAIM, &[number(epoch.0), Value::Bytes(&holder), number(time)]).await?.is_empty())
+    let (holder, time) = (
+        holder.0.to_be_bytes(),
+        time.min(LEASE_KEY_TIME_MAX).as_millis(),
+    );
+    Ok(!run(
+        client,
+        CLAIM,
+        &[number(epoch.0), Value::Bytes(&holder), number(time)],
+    )
+    .await?
+    .is_empty())
 }

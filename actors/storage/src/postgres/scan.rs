@@ -40,9 +40,16 @@ fn statements(is_distributed: bool) -> Vec<String> {
     }
     let mut statements = Vec::new();
     for sql in TABLES {
-        let word = if sql.contains("WHERE") { "AND" } else { "WHERE" };
+        let word = if sql.contains("WHERE") {
+            "AND"
+        } else {
+            "WHERE"
+        };
         for first in (0..SLOTS).step_by(CITUS_SLOTS) {
-            let range = format!("{word} slot >= {first} AND slot < {} ORDER BY", first + CITUS_SLOTS);
+            let range = format!(
+                "{word} slot >= {first} AND slot < {} ORDER BY",
+                first + CITUS_SLOTS
+            );
             statements.push(sql.replace("ORDER BY", &range));
         }
     }
@@ -50,10 +57,15 @@ fn statements(is_distributed: bool) -> Vec<String> {
 }
 
 /// Visits the records of one snapshot.
-pub(crate) async fn scan(config: &Config, visit: Visitor<'_>) -> Result<ControlFlow<()>, ScanError> {
+pub(crate) async fn scan(
+    config: &Config,
+    visit: Visitor<'_>,
+) -> Result<ControlFlow<()>, ScanError> {
     let server = Server::new(config)?;
     let silent = |_| StartError::PostgresUnreachable("no answer in time".to_owned());
-    let client = timeout(server.timeout() * 6, server.connect()).await.map_err(silent)?;
+    let client = timeout(server.timeout() * 6, server.connect())
+        .await
+        .map_err(silent)?;
     let client = client.map_err(|error| schema::unavailable(&error))?;
     answer(client.batch_execute(BEGIN)).await?;
     if !answer(schema::exists(&client, "register")).await? {
@@ -63,12 +75,14 @@ pub(crate) async fn scan(config: &Config, visit: Visitor<'_>) -> Result<ControlF
     let placement = answer(citus::newest_placement(&client)).await?;
     if placement.is_some() {
         // Each further connection to a worker would have another snapshot.
-        answer(client.batch_execute("SET LOCAL citus.multi_shard_modify_mode = sequential")).await?;
+        answer(client.batch_execute("SET LOCAL citus.multi_shard_modify_mode = sequential"))
+            .await?;
     }
     // A snapshot does not keep the rows of a partition that is dropped later.
     answer(client.batch_execute("LOCK TABLE archives IN ACCESS SHARE MODE")).await?;
     for sql in statements(placement.is_some()) {
-        let mut rows = pin!(answer(client.query_typed_raw(&sql, std::iter::empty::<(i32, Type)>())).await?);
+        let mut rows =
+            pin!(answer(client.query_typed_raw(&sql, std::iter::empty::<(i32, Type)>())).await?);
         while let Some(row) = answer(rows.try_next()).await? {
             let malformed = || ScanError::Interrupted("a row is malformed".to_owned());
             if visit(record(&row).ok_or_else(malformed)?).is_break() {
@@ -80,7 +94,9 @@ pub(crate) async fn scan(config: &Config, visit: Visitor<'_>) -> Result<ControlF
         answer(client.batch_execute("COMMIT")).await?;
         // The snapshot of a worker lacks the rows of a shard that has arrived later.
         if answer(citus::newest_placement(&client)).await? != placement {
-            return Err(ScanError::Interrupted("Citus has moved a shard meanwhile".to_owned()));
+            return Err(ScanError::Interrupted(
+                "Citus has moved a shard meanwhile".to_owned(),
+            ));
         }
     }
     Ok(ControlFlow::Continue(()))
@@ -93,11 +109,19 @@ async fn answer<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T,
 }
 
 fn record(row: &Row) -> Option<Record<'_>> {
-    let position = match (row.try_get::<_, Option<&[u8]>>(2).ok()?, row.try_get::<_, Option<i64>>(3).ok()?) {
+    let position = match (
+        row.try_get::<_, Option<&[u8]>>(2).ok()?,
+        row.try_get::<_, Option<i64>>(3).ok()?,
+    ) {
         (Some(field), _) => Position::Field(str::from_utf8(field).ok()?),
         (None, Some(id)) => Position::Entry(id.unsigned_abs()),
         (None, None) => Position::Document,
     };
     let owner = str::from_utf8(row.try_get(1).ok()?).ok()?;
-    Some(Record { collection: row.try_get(0).ok()?, owner, position, value: row.try_get(4).ok()? })
+    Some(Record {
+        collection: row.try_get(0).ok()?,
+        owner,
+        position,
+        value: row.try_get(4).ok()?,
+    })
 }

@@ -47,12 +47,24 @@ const TABLES: &str = "
 
 /// Whether a table or an index with this name exists.
 pub(super) async fn exists(client: &Client, name: &str) -> Result<bool, Error> {
-    run(client, "SELECT to_regclass($1) IS NOT NULL", &[Value::Text(name)]).await?[0].try_get(0)
+    run(
+        client,
+        "SELECT to_regclass($1) IS NOT NULL",
+        &[Value::Text(name)],
+    )
+    .await?[0]
+        .try_get(0)
 }
 
 /// The version of the tables. 0: the table `register` has none.
 async fn version(client: &Client) -> Result<i64, Error> {
-    run(client, "SELECT coalesce(max(epoch), 0) FROM register WHERE key = 'schema'", &[]).await?[0].try_get(0)
+    run(
+        client,
+        "SELECT coalesce(max(epoch), 0) FROM register WHERE key = 'schema'",
+        &[],
+    )
+    .await?[0]
+        .try_get(0)
 }
 
 /// Creates all tables in one transaction.
@@ -77,7 +89,11 @@ async fn create(client: &Client, has_index: bool) -> Result<(), Error> {
         );
     }
     // Citus does not support the triggers of the index.
-    if has_index && is_plain { search::create(client).await } else { Ok(()) }
+    if has_index && is_plain {
+        search::create(client).await
+    } else {
+        Ok(())
+    }
 }
 
 /// Creates missing tables, functions and partitions, and the full-text index if `has_index` is set.
@@ -86,7 +102,10 @@ async fn create(client: &Client, has_index: bool) -> Result<(), Error> {
 /// # Errors
 /// PostgreSQL cannot be reached or refuses the user, or the tables have another version.
 pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<bool, StartError> {
-    let client = server.connect().await.map_err(|error| unavailable(&error))?;
+    let client = server
+        .connect()
+        .await
+        .map_err(|error| unavailable(&error))?;
     for attempt in 1.. {
         match create(&client, has_index).await {
             Ok(()) => break,
@@ -101,7 +120,9 @@ pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<bool, St
     check_version(&client).await?;
     let rest = async {
         let session = PostgresSession::new(client).await?;
-        partitions::create_ahead(&session).await.map(|()| session.placement.is_some())
+        partitions::create_ahead(&session)
+            .await
+            .map(|()| session.placement.is_some())
     };
     rest.await.map_err(|error| unavailable(&error))
 }
@@ -117,7 +138,10 @@ pub(super) fn unavailable(error: &Error) -> StartError {
 /// Refuses tables of another version.
 pub(super) async fn check_version(client: &Client) -> Result<(), StartError> {
     match version(client).await.map_err(|error| unavailable(&error))? {
-        found if found > VERSION => Err(StartError::PostgresNewerSchema { found, known: VERSION }),
+        found if found > VERSION => Err(StartError::PostgresNewerSchema {
+            found,
+            known: VERSION,
+        }),
         VERSION => Ok(()),
         _ => Err(StartError::OlderLayout),
     }

@@ -71,9 +71,12 @@ type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 /// Creates the index, unless the archives have its triggers. Rows that no trigger has kept true are removed.
 pub(super) async fn create(client: &Client) -> Result<(), Error> {
-    let sql =
-        "SELECT 1 FROM pg_trigger WHERE tgrelid = to_regclass($1) AND tgname = 'search_entries_removed'";
-    if !client.query_typed(sql, &[(&"archives", Type::TEXT)]).await?.is_empty() {
+    let sql = "SELECT 1 FROM pg_trigger WHERE tgrelid = to_regclass($1) AND tgname = 'search_entries_removed'";
+    if !client
+        .query_typed(sql, &[(&"archives", Type::TEXT)])
+        .await?
+        .is_empty()
+    {
         return Ok(());
     }
     client.batch_execute(SCHEMA).await
@@ -88,19 +91,35 @@ pub(super) async fn find(
     page: &Page,
     search: &Search,
 ) -> Result<Entries, Error> {
-    let index = Index { client: &session.client, archive };
+    let index = Index {
+        client: &session.client,
+        archive,
+    };
     let uses_index = session.placement.is_none() && search::uses_index(search);
-    let indexed = if uses_index { index.extend(search, search::step(page)).await? } else { None };
-    let Some(indexed) = indexed else { return Ok(search::merge(page, index.page(page).await?)) };
+    let indexed = if uses_index {
+        index.extend(search, search::step(page)).await?
+    } else {
+        None
+    };
+    let Some(indexed) = indexed else {
+        return Ok(search::merge(page, index.page(page).await?));
+    };
     let mut unfiltered = index.page(&search::unindexed(page, &indexed)).await?;
     if page.newest && unfiltered.len() >= page.limit {
         return Ok(search::merge(page, unfiltered));
     }
-    unfiltered.extend(index.select(&format!("{ROWS} AND tokens IS NULL"), page, "").await?);
+    unfiltered.extend(
+        index
+            .select(&format!("{ROWS} AND tokens IS NULL"), page, "")
+            .await?,
+    );
     let matching = "search_matches($7::TSQUERY) WHERE owner = $2 AND collection = $3";
     let mut found = Vec::new();
     for expression in search::lookups(archive, page, search, &indexed, OPERATORS) {
-        let rest = Page { limit: page.limit - found.len(), ..page.clone() };
+        let rest = Page {
+            limit: page.limit - found.len(),
+            ..page.clone()
+        };
         found.extend(index.select(matching, &rest, &expression).await?);
         if found.len() >= page.limit {
             break;
@@ -119,37 +138,62 @@ struct Index<'a> {
 impl Index<'_> {
     /// Runs a statement. Its first parameters are the slot, the owner and the collection.
     async fn run(&self, sql: &str, more: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
-        let (slot, owner) = (i32::from(slots::slot(self.archive).0), self.archive.owner.as_bytes());
-        let key: [Parameter<'_>; 3] =
-            [(&slot, Type::INT4), (&owner, Type::BYTEA), (&self.archive.collection, Type::TEXT)];
-        self.client.query_typed(sql, &[&key[..], more].concat()).await
+        let (slot, owner) = (
+            i32::from(slots::slot(self.archive).0),
+            self.archive.owner.as_bytes(),
+        );
+        let key: [Parameter<'_>; 3] = [
+            (&slot, Type::INT4),
+            (&owner, Type::BYTEA),
+            (&self.archive.collection, Type::TEXT),
+        ];
+        self.client
+            .query_typed(sql, &[&key[..], more].concat())
+            .await
     }
 
     /// Runs a statement whose further parameters are the bounds of a page, its limit, and an expression.
     async fn read(&self, sql: &str, page: &Page, expression: &str) -> Result<Vec<Row>, Error> {
-        let (after, before) = (page.after.map_or(-1, signed), page.before.map_or(i64::MAX, signed));
+        let (after, before) = (
+            page.after.map_or(-1, signed),
+            page.before.map_or(i64::MAX, signed),
+        );
         let limit = i64::try_from(page.limit).unwrap_or(i64::MAX);
         self.run(
             sql,
-            &[(&after, Type::INT8), (&before, Type::INT8), (&limit, Type::INT8), (&expression, Type::TEXT)],
+            &[
+                (&after, Type::INT8),
+                (&before, Type::INT8),
+                (&limit, Type::INT8),
+                (&expression, Type::TEXT),
+            ],
         )
         .await
     }
 
     /// The SQL that joins each row of `given` with its entry. For a list of ids, the planner would often read the whole archive.
     fn entry(&self, lock: &str) -> String {
-        format!("LATERAL (SELECT value FROM {} AND id = given.id LIMIT 1 {lock}) AS entry", ENTRIES)
+        format!(
+            "LATERAL (SELECT value FROM {} AND id = given.id LIMIT 1 {lock}) AS entry",
+            ENTRIES
+        )
     }
 
     /// All entries of a page.
     async fn page(&self, page: &Page) -> Result<Entries, Error> {
-        let sql = format!("SELECT id, value FROM {ENTRIES} AND {BOUNDS} ORDER BY {} LIMIT $6", order(page));
+        let sql = format!(
+            "SELECT id, value FROM {ENTRIES} AND {BOUNDS} ORDER BY {} LIMIT $6",
+            order(page)
+        );
         Ok(entries(&self.read(&sql, page, "").await?))
     }
 
     /// The entries of a page that have one of these rows.
     async fn select(&self, rows: &str, page: &Page, expression: &str) -> Result<Entries, Error> {
-        let ids = format!("SELECT id FROM {rows} AND {BOUNDS} ORDER BY {} LIMIT $6", order(page));
+        let ids = format!(
+            "SELECT id FROM {rows} AND {BOUNDS} ORDER BY {} LIMIT $6",
+            order(page)
+        );
         let sql = format!("SELECT id, value FROM ({ids}) AS given, {}", self.entry(""));
         Ok(entries(&self.read(&sql, page, expression).await?))
     }
@@ -165,7 +209,11 @@ impl Index<'_> {
     }
 
     /// Adds up to `limit` of the oldest entries that have no tokens. Returns the indexed ids.
-    async fn extend(&self, search: &Search, limit: usize) -> Result<Option<RangeInclusive<u64>>, Error> {
+    async fn extend(
+        &self,
+        search: &Search,
+        limit: usize,
+    ) -> Result<Option<RangeInclusive<u64>>, Error> {
         let indexed = self.indexed().await?;
         let (entry, locked_entry) = (self.entry(""), self.entry("FOR SHARE"));
         let sql = format!(
@@ -175,15 +223,20 @@ impl Index<'_> {
                     AND id < ((date_part('epoch', now()) - 120) * 1000000)::BIGINT ORDER BY id LIMIT $6)
             ) AS missing ORDER BY id LIMIT $6"
         );
-        let newer = Page { after: indexed.as_ref().map(|indexed| *indexed.end()), limit, ..Page::default() };
+        let newer = Page {
+            after: indexed.as_ref().map(|indexed| *indexed.end()),
+            limit,
+            ..Page::default()
+        };
         let missing = self.read(&sql, &newer, "").await?;
         if missing.len() < search::STEP_MIN {
             return Ok(indexed);
         }
         let tokens = search::tokens(self.archive, search, &entries(&missing));
         let rows = missing[..tokens.len()].iter();
-        let (ids, digests): (Vec<_>, Vec<_>) =
-            rows.map(|row| (row.get::<_, i64>(0), row.get::<_, &[u8]>(2))).unzip();
+        let (ids, digests): (Vec<_>, Vec<_>) = rows
+            .map(|row| (row.get::<_, i64>(0), row.get::<_, &[u8]>(2)))
+            .unzip();
         // Another connection can have changed an entry meanwhile. A later change waits for the lock, so its trigger sees the new row.
         let sql = format!(
             "INSERT INTO search_entries (slot, owner, collection, id, tokens)
@@ -193,7 +246,11 @@ impl Index<'_> {
         );
         self.run(
             &sql,
-            &[(&ids, Type::INT8_ARRAY), (&digests, Type::BYTEA_ARRAY), (&tokens, Type::TEXT_ARRAY)],
+            &[
+                (&ids, Type::INT8_ARRAY),
+                (&digests, Type::BYTEA_ARRAY),
+                (&tokens, Type::TEXT_ARRAY),
+            ],
         )
         .await?;
         self.indexed().await
@@ -205,5 +262,7 @@ fn order(page: &Page) -> &'static str {
 }
 
 fn entries(rows: &[Row]) -> Entries {
-    rows.iter().map(|row| (row.get::<_, i64>(0).unsigned_abs(), row.get(1))).collect()
+    rows.iter()
+        .map(|row| (row.get::<_, i64>(0).unsigned_abs(), row.get(1)))
+        .collect()
 }

@@ -56,7 +56,9 @@ impl Server {
         }
         let timeout = config.timeout();
         // A lost machine does not refuse connections. It must not delay the error for long.
-        let hosts = u32::try_from(settings.get_hosts().len()).unwrap_or(u32::MAX).max(1);
+        let hosts = u32::try_from(settings.get_hosts().len())
+            .unwrap_or(u32::MAX)
+            .max(1);
         settings
             .load_balance_hosts(LoadBalanceHosts::Random)
             .connect_timeout(timeout / hosts)
@@ -97,7 +99,9 @@ impl Server {
         let head_start = HEAD_START_MAX.min(self.timeout / 4);
         while failures.len() < hosts.len() {
             attempts.extend(untried.next().map(|index| attempt(index, Duration::ZERO)));
-            let Ok(Some((index, outcome))) = tokio::time::timeout(head_start, attempts.next()).await else {
+            let Ok(Some((index, outcome))) =
+                tokio::time::timeout(head_start, attempts.next()).await
+            else {
                 continue;
             };
             match outcome {
@@ -107,8 +111,13 @@ impl Server {
             // A standby can become the primary while another host hangs.
             attempts.push(attempt(index, RETRY.max));
         }
-        let rank = |error: &tokio_postgres::Error| (errors::is_login_refused(error), error.code().is_some());
-        Err(failures.into_values().max_by_key(rank).expect("there is a host"))
+        let rank = |error: &tokio_postgres::Error| {
+            (errors::is_login_refused(error), error.code().is_some())
+        };
+        Err(failures
+            .into_values()
+            .max_by_key(rank)
+            .expect("there is a host"))
     }
 
     /// Connects to a worker of Citus, with the user, the password and the TLS settings of the coordinator.
@@ -158,8 +167,12 @@ fn each_host(all: &tokio_postgres::Config) -> Vec<tokio_postgres::Config> {
             Host::Unix(path) => one.host_path(path),
         };
         addresses.get(index).map(|address| one.hostaddr(*address));
-        ports.get(index).or(ports.first()).map(|port| one.port(*port));
-        all.get_connect_timeout().map(|timeout| one.connect_timeout(*timeout));
+        ports
+            .get(index)
+            .or(ports.first())
+            .map(|port| one.port(*port));
+        all.get_connect_timeout()
+            .map(|timeout| one.connect_timeout(*timeout));
         one
     };
     hosts.iter().enumerate().map(of).collect()
@@ -168,14 +181,22 @@ fn each_host(all: &tokio_postgres::Config) -> Vec<tokio_postgres::Config> {
 /// The user, the database, and the settings of TLS and TCP. The library cannot remove a host.
 fn without_hosts(all: &tokio_postgres::Config) -> tokio_postgres::Config {
     let mut settings = tokio_postgres::Config::new();
-    settings.ssl_mode(all.get_ssl_mode()).ssl_negotiation(all.get_ssl_negotiation());
+    settings
+        .ssl_mode(all.get_ssl_mode())
+        .ssl_negotiation(all.get_ssl_negotiation());
     settings.channel_binding(all.get_channel_binding());
-    settings.keepalives(all.get_keepalives()).keepalives_idle(all.get_keepalives_idle());
-    all.get_keepalives_interval().map(|interval| settings.keepalives_interval(interval));
-    all.get_keepalives_retries().map(|retries| settings.keepalives_retries(retries));
-    all.get_tcp_user_timeout().map(|timeout| settings.tcp_user_timeout(*timeout));
+    settings
+        .keepalives(all.get_keepalives())
+        .keepalives_idle(all.get_keepalives_idle());
+    all.get_keepalives_interval()
+        .map(|interval| settings.keepalives_interval(interval));
+    all.get_keepalives_retries()
+        .map(|retries| settings.keepalives_retries(retries));
+    all.get_tcp_user_timeout()
+        .map(|timeout| settings.tcp_user_timeout(*timeout));
     all.get_user().map(|user| settings.user(user));
-    all.get_password().map(|password| settings.password(password));
+    all.get_password()
+        .map(|password| settings.password(password));
     all.get_dbname().map(|database| settings.dbname(database));
     all.get_options().map(|options| settings.options(options));
     settings
@@ -187,7 +208,10 @@ fn connector(config: &Config) -> Result<MakeTlsConnector, StartError> {
     if let Some(path) = &config.ca {
         builder
             .set_ca_file(path)
-            .map_err(|error| StartError::Authority { path: path.clone(), reason: error.to_string() })?;
+            .map_err(|error| StartError::Authority {
+                path: path.clone(),
+                reason: error.to_string(),
+            })?;
     }
     Ok(MakeTlsConnector::new(builder.build()))
 }

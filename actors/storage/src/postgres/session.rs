@@ -15,7 +15,8 @@ use super::server::Server;
 use super::{queries, writes};
 
 /// The start time of the server in microseconds. It identifies the server behind a pooler, where a failover ends no connection.
-pub(super) const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::BIGINT";
+pub(super) const STARTED: &str =
+    "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::BIGINT";
 
 /// A connection to a database that has the tables and the functions.
 pub(super) struct PostgresSession {
@@ -66,10 +67,13 @@ impl PostgresSession {
 
     /// With Citus, begins to connect to the workers.
     pub(super) async fn connect_to_workers(&mut self, server: &Arc<Server>) -> Result<(), Error> {
-        let Some(placement) = self.placement.clone() else { return Ok(()) };
+        let Some(placement) = self.placement.clone() else {
+            return Ok(());
+        };
 
         // A pooler can give the database another name.
-        let database = run(&self.client, "SELECT current_database()::TEXT", &[]).await?[0].try_get(0)?;
+        let database =
+            run(&self.client, "SELECT current_database()::TEXT", &[]).await?[0].try_get(0)?;
         self.detour = Some(Detour::begin(server.clone(), placement, database));
         Ok(())
     }
@@ -150,17 +154,37 @@ pub(super) fn signed(number: impl TryInto<i64>) -> i64 {
 }
 
 /// Plans and executes a statement in one round trip. `Client::query` takes two, which a pooler can send to different servers.
-pub(super) async fn run(client: &Client, text: &str, values: &[Value<'_>]) -> Result<Vec<Row>, Error> {
+pub(super) async fn run(
+    client: &Client,
+    text: &str,
+    values: &[Value<'_>],
+) -> Result<Vec<Row>, Error> {
     let values: Vec<_> = values.iter().map(|value| (*value, value.kind())).collect();
-    client.query_typed_raw(text, values).await?.try_collect().await
+    client
+        .query_typed_raw(text, values)
+        .await?
+        .try_collect()
+        .await
 }
 
 /// Reads [`STARTED`]. Fails if the tables cannot be read.
 pub(super) async fn started(client: &Client) -> Result<i64, Error> {
-    run(client, &format!("SELECT {STARTED}, count(*) FROM register"), &[]).await?[0].try_get(0)
+    run(
+        client,
+        &format!("SELECT {STARTED}, count(*) FROM register"),
+        &[],
+    )
+    .await?[0]
+        .try_get(0)
 }
 
 /// The time of the server, in seconds since 1970.
 pub(super) async fn time(client: &Client) -> Result<f64, Error> {
-    run(client, "SELECT extract(epoch FROM clock_timestamp())::float8", &[]).await?[0].try_get(0)
+    run(
+        client,
+        "SELECT extract(epoch FROM clock_timestamp())::float8",
+        &[],
+    )
+    .await?[0]
+        .try_get(0)
 }

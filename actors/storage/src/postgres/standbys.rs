@@ -43,13 +43,18 @@ pub struct Standbys {
 pub async fn standbys(config: &Config) -> Result<Standbys, String> {
     ask(config, async |client| {
         let row = client.query_typed_one(QUERY, &[]).await?;
-        Ok(Standbys { lag_seconds: row.try_get(0)?, is_one_missing: row.try_get(1)? })
+        Ok(Standbys {
+            lag_seconds: row.try_get(0)?,
+            is_one_missing: row.try_get(1)?,
+        })
     })
     .await
 }
 
 /// See [`crate::asynchronous_standbys`].
-pub(crate) async fn asynchronous_standbys(config: &Config) -> Result<Vec<AsynchronousStandby>, String> {
+pub(crate) async fn asynchronous_standbys(
+    config: &Config,
+) -> Result<Vec<AsynchronousStandby>, String> {
     ask(config, read_asynchronous).await
 }
 
@@ -64,13 +69,22 @@ async fn read_asynchronous(client: &Client) -> Result<Vec<AsynchronousStandby>, 
     for server in servers {
         let waits: bool = server.try_get(0)?;
         let names: Vec<String> = server.try_get(1)?;
-        standbys.extend(names.into_iter().map(|name| AsynchronousStandby { name, is_avoidable: !waits }));
+        standbys.extend(names.into_iter().map(|name| AsynchronousStandby {
+            name,
+            is_avoidable: !waits,
+        }));
     }
     Ok(standbys)
 }
 
-async fn ask<T>(config: &Config, read: impl AsyncFnOnce(&Client) -> Result<T, Error>) -> Result<T, String> {
+async fn ask<T>(
+    config: &Config,
+    read: impl AsyncFnOnce(&Client) -> Result<T, Error>,
+) -> Result<T, String> {
     let server = Server::new(config).map_err(|error| error.to_string())?;
-    let client = server.connect().await.map_err(|error| errors::text(&error))?;
+    let client = server
+        .connect()
+        .await
+        .map_err(|error| errors::text(&error))?;
     read(&client).await.map_err(|error| errors::text(&error))
 }

@@ -47,7 +47,9 @@ impl Worker for StoreWorker {
 
     /// Each slot uses one connection, so a node must not start with only some of them.
     async fn start(&mut self) -> Result<(), StartError> {
-        self.open_session(FIRST_CONNECT_TIME_MAX).await.map_err(StartError::PostgresUnreachable)
+        self.open_session(FIRST_CONNECT_TIME_MAX)
+            .await
+            .map_err(StartError::PostgresUnreachable)
     }
 
     async fn connect(&mut self) -> Result<(), String> {
@@ -55,8 +57,10 @@ impl Worker for StoreWorker {
             session.end_detour();
         }
 
-        if let Some(session) =
-            self.session.as_ref().filter(|it| !it.client.is_closed() && self.is_current(it))
+        if let Some(session) = self
+            .session
+            .as_ref()
+            .filter(|it| !it.client.is_closed() && self.is_current(it))
             && self.has_same_workers(session).await
         {
             return Ok(());
@@ -66,7 +70,13 @@ impl Worker for StoreWorker {
 
     async fn probe(&mut self) -> Result<(), String> {
         let session = self.session.take().ok_or(REPLACED)?;
-        let found = late::watch(&self.server, &session.client.name, false, started(&session.client)).await?;
+        let found = late::watch(
+            &self.server,
+            &session.client.name,
+            false,
+            started(&session.client),
+        )
+        .await?;
         if found.map_err(|error| errors::text(&error))? != session.started {
             drop(session);
             return self.connect().await;
@@ -80,11 +90,23 @@ impl Worker for StoreWorker {
 
     async fn execute(&mut self, group: &[Request]) -> Result<Vec<Outcome>, String> {
         let session = self.session.take().ok_or(REPLACED)?;
-        let writes = group.iter().any(|request| matches!(request.body, RequestBody::Write(..)));
-        let served = late::watch(&self.server, &session.client.name, writes, serve(&session, group)).await?;
+        let writes = group
+            .iter()
+            .any(|request| matches!(request.body, RequestBody::Write(..)));
+        let served = late::watch(
+            &self.server,
+            &session.client.name,
+            writes,
+            serve(&session, group),
+        )
+        .await?;
         self.record(&session, group, served.as_deref().unwrap_or_default())?;
         // `serve` has already handled errors that a single request caused.
-        if served.as_ref().err().is_none_or(|error| errors::retry_action(error) == RetryAction::Retry) {
+        if served
+            .as_ref()
+            .err()
+            .is_none_or(|error| errors::retry_action(error) == RetryAction::Retry)
+        {
             self.session = Some(session);
         }
         served.map_err(|error| errors::text(&error))
@@ -98,7 +120,8 @@ impl Worker for StoreWorker {
         let now = Instant::now();
         // Only these requests prove that the server is still the same.
         let is_confirmed = outcomes.iter().any(|it| {
-            matches!(it, Outcome::Written(Ok(_))) || matches!(it, Outcome::Rows(rows) if !rows.is_empty())
+            matches!(it, Outcome::Written(Ok(_)))
+                || matches!(it, Outcome::Rows(rows) if !rows.is_empty())
         });
         for (request, outcome) in group.into_iter().zip(outcomes) {
             match (request.into_body(), outcome) {
@@ -129,19 +152,31 @@ impl Worker for StoreWorker {
 impl StoreWorker {
     /// A worker that connects when it is first used.
     pub(super) fn new(server: Arc<Server>, recent: Arc<RecentWrites>) -> Self {
-        Self { server, recent, session: None }
+        Self {
+            server,
+            recent,
+            session: None,
+        }
     }
 
     /// Checks once in [`PROBE_TIME`] that each worker of Citus is still the same server.
     /// Otherwise the recent writes of a worker without requests would expire unnoticed after its failover.
     async fn has_same_workers(&self, session: &PostgresSession) -> bool {
-        let Some(placement) = &session.placement else { return true };
+        let Some(placement) = &session.placement else {
+            return true;
+        };
         if self.server.checked_at.lock().elapsed() < PROBE_TIME {
             return true;
         }
         *self.server.checked_at.lock() = Instant::now();
-        let keys: Vec<MarkKey> = placement.sample_slots().into_iter().map(|slot| (slot, 0)).collect();
-        let is_same = within(self.server.timeout(), queries::marks(session, &keys)).await.is_ok();
+        let keys: Vec<MarkKey> = placement
+            .sample_slots()
+            .into_iter()
+            .map(|slot| (slot, 0))
+            .collect();
+        let is_same = within(self.server.timeout(), queries::marks(session, &keys))
+            .await
+            .is_ok();
         if !is_same {
             // All connections stop until they have checked the recent writes.
             *self.server.identity.write() = 0;
@@ -159,10 +194,18 @@ impl StoreWorker {
         let client = within(time_max, self.server.connect()).await?;
         let name = client.name.clone();
         let prepare = async {
-            let mut session = PostgresSession::new(client).await.map_err(|error| errors::text(&error))?;
-            session.connect_to_workers(&self.server).await.map_err(|error| errors::text(&error))?;
+            let mut session = PostgresSession::new(client)
+                .await
+                .map_err(|error| errors::text(&error))?;
+            session
+                .connect_to_workers(&self.server)
+                .await
+                .map_err(|error| errors::text(&error))?;
             *self.server.identity.write() = session.identity;
-            self.recent.replay(&mut session, Instant::now()).await.map(|()| session)
+            self.recent
+                .replay(&mut session, Instant::now())
+                .await
+                .map(|()| session)
         };
         self.session = Some(late::watch(&self.server, &name, true, prepare).await??);
         Ok(())
@@ -185,7 +228,8 @@ impl StoreWorker {
             if let (RequestBody::Write(batch, Some(id), _), Outcome::Written(Ok(changes))) =
                 (&request.body, outcome)
             {
-                self.recent.push(request.slot, batch.clone(), *id, changes.clone(), now);
+                self.recent
+                    .push(request.slot, batch.clone(), *id, changes.clone(), now);
             }
         }
         Ok(())
@@ -194,19 +238,34 @@ impl StoreWorker {
 
 impl Replay for PostgresSession {
     async fn marks(&mut self, keys: &[MarkKey]) -> Result<Vec<u64>, String> {
-        queries::marks(self, keys).await.map_err(|error| errors::text(&error))
+        queries::marks(self, keys)
+            .await
+            .map_err(|error| errors::text(&error))
     }
 
     async fn repeat(&mut self, group: &[Request]) -> Result<Vec<Result<(), StoreError>>, String> {
-        let outcomes = serve(self, group).await.map_err(|error| errors::text(&error))?;
-        let written =
-            |outcome| if let Outcome::Written(written) = outcome { Some(written.map(drop)) } else { None };
+        let outcomes = serve(self, group)
+            .await
+            .map_err(|error| errors::text(&error))?;
+        let written = |outcome| {
+            if let Outcome::Written(written) = outcome {
+                Some(written.map(drop))
+            } else {
+                None
+            }
+        };
         Ok(outcomes.into_iter().filter_map(written).collect())
     }
 }
 
-async fn within<T>(time_max: Duration, work: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
-    time::timeout(time_max, work).await.map_err(|_| LATE)?.map_err(|error| errors::text(&error))
+async fn within<T>(
+    time_max: Duration,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, String> {
+    time::timeout(time_max, work)
+        .await
+        .map_err(|_| LATE)?
+        .map_err(|error| errors::text(&error))
 }
 
 async fn serve(session: &PostgresSession, group: &[Request]) -> Result<Vec<Outcome>, Error> {
@@ -220,24 +279,40 @@ async fn serve(session: &PostgresSession, group: &[Request]) -> Result<Vec<Outco
         for at in &round.queries {
             if let RequestBody::Query(Query::Search(archive, page, terms), _) = &group[*at].body {
                 let found = match search::find(session, archive, page, terms).await {
-                    Err(error) if is_invalid(&error) => Err(StoreError::Failed(errors::text(&error))),
+                    Err(error) if is_invalid(&error) => {
+                        Err(StoreError::Failed(errors::text(&error)))
+                    }
                     found => Ok(found?),
                 };
                 outcomes[*at] = Some(Outcome::Found(found));
             }
         }
         round.queries.retain(|at| outcomes[*at].is_none());
-        let asked = round.queries.iter().filter_map(|at| match &group[*at].body {
-            RequestBody::Query(query, _) => Some(query),
-            _ => None,
-        });
+        let asked = round
+            .queries
+            .iter()
+            .filter_map(|at| match &group[*at].body {
+                RequestBody::Query(query, _) => Some(query),
+                _ => None,
+            });
         let asked: Vec<_> = asked.collect();
         let rows = queries::read(session, &asked).await?;
-        round.queries.iter().zip(rows).for_each(|(at, rows)| outcomes[*at] = Some(Outcome::Rows(rows)));
+        round
+            .queries
+            .iter()
+            .zip(rows)
+            .for_each(|(at, rows)| outcomes[*at] = Some(Outcome::Rows(rows)));
         let written = write(session, group, &round.writes).await?;
-        round.writes.iter().zip(written).for_each(|(at, done)| outcomes[*at] = Some(Outcome::Written(done)));
+        round
+            .writes
+            .iter()
+            .zip(written)
+            .for_each(|(at, done)| outcomes[*at] = Some(Outcome::Written(done)));
     }
-    Ok(outcomes.into_iter().map(|outcome| outcome.expect("each request is in one round")).collect())
+    Ok(outcomes
+        .into_iter()
+        .map(|outcome| outcome.expect("each request is in one round"))
+        .collect())
 }
 
 /// Whether the error concerns only its request, so that a retry cannot help.
@@ -275,12 +350,18 @@ async fn write(
 async fn register_call(session: &PostgresSession, body: &RequestBody) -> Result<Outcome, Error> {
     let client = &session.client;
     Ok(match body {
-        RequestBody::Swap { expected, epoch, view, .. } => {
-            Outcome::Succeeded(register::swap(client, *expected, *epoch, view).await?)
-        }
-        RequestBody::Claim { holder, epoch, time, .. } => {
-            Outcome::Succeeded(register::claim(client, *holder, *epoch, *time).await?)
-        }
+        RequestBody::Swap {
+            expected,
+            epoch,
+            view,
+            ..
+        } => Outcome::Succeeded(register::swap(client, *expected, *epoch, view).await?),
+        RequestBody::Claim {
+            holder,
+            epoch,
+            time,
+            ..
+        } => Outcome::Succeeded(register::claim(client, *holder, *epoch, *time).await?),
         _ => Outcome::View(register::load(session).await?),
     })
 }

@@ -126,17 +126,27 @@ pub(super) async fn write(
         None => calls(batches),
         Some(placement) => calls_by_shard(placement, batches),
     };
-    let rows = match session.write.execute(&session.client, &session.workers, &calls).await {
+    let rows = match session
+        .write
+        .execute(&session.client, &session.workers, &calls)
+        .await
+    {
         // No partition exists for an id, for example for that of an imported message.
         Err(error) if error.code() == Some(&SqlState::CHECK_VIOLATION) => {
-            let appended = calls.iter().filter(|call| call.statement == Sql::Archive as usize);
+            let appended = calls
+                .iter()
+                .filter(|call| call.statement == Sql::Archive as usize);
             let ids: Vec<_> = appended.map(|call| call.id).collect();
             partitions::create(session, &ids).await?;
-            session.write.execute(&session.client, &session.workers, &calls).await?
+            session
+                .write
+                .execute(&session.client, &session.workers, &calls)
+                .await?
         }
         rows => rows?,
     };
-    let rows = BTreeMap::<i32, Option<i64>>::from_iter(rows.iter().map(|row| (row.get(0), row.get(1))));
+    let rows =
+        BTreeMap::<i32, Option<i64>>::from_iter(rows.iter().map(|row| (row.get(0), row.get(1))));
     let number = |slot: Slot| Some((slot, (*rows.get(&slot.0.into())?)?.unsigned_abs()));
     let mut outcomes = Vec::with_capacity(batches.len());
     for (batch, id) in batches {
@@ -150,9 +160,17 @@ pub(super) async fn write(
         let mut changes = Vec::from_iter(slots.iter().copied().filter_map(number));
         // An earlier attempt has written the batch.
         if let Some(id) = id.filter(|_| changes.len() < slots.len()) {
-            let keys = Vec::from_iter(slots.iter().map(|slot| (*slot, access_log::receipt_writer(id))));
+            let keys = Vec::from_iter(
+                slots
+                    .iter()
+                    .map(|slot| (*slot, access_log::receipt_writer(id))),
+            );
             let numbers = queries::marks(session, &keys).await?;
-            changes = slots.into_iter().zip(numbers).filter(|(_, number)| *number > 0).collect();
+            changes = slots
+                .into_iter()
+                .zip(numbers)
+                .filter(|(_, number)| *number > 0)
+                .collect();
         }
         outcomes.push(Ok(changes));
     }
@@ -160,10 +178,15 @@ pub(super) async fn write(
 }
 
 /// The calls for each shard in turn. With Citus, a batch has one slot.
-fn calls_by_shard<'a>(placement: &Placement, batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
+fn calls_by_shard<'a>(
+    placement: &Placement,
+    batches: &[(&'a Batch, Option<BatchId>)],
+) -> Vec<Call<'a>> {
     let mut shards = BTreeMap::<_, Vec<_>>::new();
     for batch in batches {
-        let shard = slots::of_batch(batch.0).first().map(|slot| placement.shard(*slot).id);
+        let shard = slots::of_batch(batch.0)
+            .first()
+            .map(|slot| placement.shard(*slot).id);
         shards.entry(shard).or_default().push(*batch);
     }
     shards.values().flat_map(|batches| calls(batches)).collect()
@@ -174,24 +197,63 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
     let (mut calls, mut records) = (Vec::new(), Vec::new());
     for (batch, batch_id) in batches {
         let slots = slots::of_batch(batch);
-        let Some(request) = slots.first().copied().map(Slot::index) else { continue };
-        let (writer, id) = (batch_id.map(|id| id.writer), batch_id.map_or(0, |id| signed(id.number)));
-        let check =
-            |sql: Sql, slot| Call { statement: sql as usize, request, slot, writer, id, ..Call::default() };
-        if let Some(FencingToken { slot, epoch, source }) = batch.fence {
-            let sql = if source.is_some() { Sql::PartFence } else { Sql::Fence };
+        let Some(request) = slots.first().copied().map(Slot::index) else {
+            continue;
+        };
+        let (writer, id) = (
+            batch_id.map(|id| id.writer),
+            batch_id.map_or(0, |id| signed(id.number)),
+        );
+        let check = |sql: Sql, slot| Call {
+            statement: sql as usize,
+            request,
+            slot,
+            writer,
+            id,
+            ..Call::default()
+        };
+        if let Some(FencingToken {
+            slot,
+            epoch,
+            source,
+        }) = batch.fence
+        {
+            let sql = if source.is_some() {
+                Sql::PartFence
+            } else {
+                Sql::Fence
+            };
             let tag = source.map(|source| source.0.into());
-            calls.push(Call { epoch, tag, ..check(sql, slot) });
+            calls.push(Call {
+                epoch,
+                tag,
+                ..check(sql, slot)
+            });
         }
-        calls.extend(slots.iter().filter(|_| batch_id.is_some()).map(|slot| check(Sql::Mark, *slot)));
+        calls.extend(
+            slots
+                .iter()
+                .filter(|_| batch_id.is_some())
+                .map(|slot| check(Sql::Mark, *slot)),
+        );
         let numbered = access_log::numbered_slots(batch, *batch_id);
-        let number =
-            |slot| Call { writer: batch_id.map(access_log::receipt_writer), ..check(Sql::Number, slot) };
+        let number = |slot| Call {
+            writer: batch_id.map(access_log::receipt_writer),
+            ..check(Sql::Number, slot)
+        };
         calls.extend(numbered.into_iter().map(number));
         for write in &batch.writes {
             match write.is_condition() {
-                true => calls.push(Call { request, writer, id, ..call(write) }),
-                false => records.push(Call { request, ..call(write) }),
+                true => calls.push(Call {
+                    request,
+                    writer,
+                    id,
+                    ..call(write)
+                }),
+                false => records.push(Call {
+                    request,
+                    ..call(write)
+                }),
             }
         }
     }
@@ -200,11 +262,15 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
     records.sort_by_key(key);
     let is_of_one_row =
         |call: &Call<'_>| ![Sql::Trim as usize, Sql::Remove as usize].contains(&call.statement);
-    for rows in records.chunk_by_mut(|a, b| key(a) == key(b) && is_of_one_row(a) && is_of_one_row(b)) {
+    for rows in
+        records.chunk_by_mut(|a, b| key(a) == key(b) && is_of_one_row(a) && is_of_one_row(b))
+    {
         rows.sort_by_key(|call| (call.field, call.id));
     }
     calls.append(&mut records);
-    calls.chunk_by_mut(can_join).for_each(|run| run[0].joined = run.len() - 1);
+    calls
+        .chunk_by_mut(can_join)
+        .for_each(|run| run[0].joined = run.len() - 1);
     calls
 }
 
@@ -216,30 +282,72 @@ fn key<'a>(call: &Call<'a>) -> (bool, &'a str, Slot, &'a str) {
 /// Whether one execution can handle both calls. An `INSERT` must not change a row twice.
 fn can_join(a: &Call<'_>, b: &Call<'_>) -> bool {
     a.statement == b.statement
-        && [Sql::Fence, Sql::Mark, Sql::Number, Sql::Append, Sql::Archive, Sql::SetField, Sql::Put]
-            .iter()
-            .any(|sql| *sql as usize == a.statement)
+        && [
+            Sql::Fence,
+            Sql::Mark,
+            Sql::Number,
+            Sql::Append,
+            Sql::Archive,
+            Sql::SetField,
+            Sql::Put,
+        ]
+        .iter()
+        .any(|sql| *sql as usize == a.statement)
         && (key(a), a.field, a.id) != (key(b), b.field, b.id)
 }
 
 fn call(write: &Write) -> Call<'_> {
     let call = |sql: Sql| Call::of(sql as usize, write.key());
     match write {
-        Write::Put(_, value) => Call { value, ..call(Sql::Put) },
-        Write::Swap(swap) => match &swap.expected {
-            None => Call { value: &swap.value, ..call(Sql::PutIfAbsent) },
-            Some(expected) => Call { value: &swap.value, expected, ..call(Sql::PutIfEqual) },
+        Write::Put(_, value) => Call {
+            value,
+            ..call(Sql::Put)
         },
-        Write::SetField(_, field, value) => Call { field, value, ..call(Sql::SetField) },
-        Write::RemoveField(_, field) => Call { field, ..call(Sql::RemoveField) },
+        Write::Swap(swap) => match &swap.expected {
+            None => Call {
+                value: &swap.value,
+                ..call(Sql::PutIfAbsent)
+            },
+            Some(expected) => Call {
+                value: &swap.value,
+                expected,
+                ..call(Sql::PutIfEqual)
+            },
+        },
+        Write::SetField(_, field, value) => Call {
+            field,
+            value,
+            ..call(Sql::SetField)
+        },
+        Write::RemoveField(_, field) => Call {
+            field,
+            ..call(Sql::RemoveField)
+        },
         Write::Append(key, id, value) => {
-            let sql =
-                if compression::ARCHIVES.contains(&key.collection) { Sql::Archive } else { Sql::Append };
-            Call { id: signed(*id), value, tag: compression::tag(key, value), ..call(sql) }
+            let sql = if compression::ARCHIVES.contains(&key.collection) {
+                Sql::Archive
+            } else {
+                Sql::Append
+            };
+            Call {
+                id: signed(*id),
+                value,
+                tag: compression::tag(key, value),
+                ..call(sql)
+            }
         }
-        Write::Trim(_, id) => Call { id: signed(*id), ..call(Sql::Trim) },
-        Write::RemoveEntry(_, id) => Call { id: signed(*id), ..call(Sql::RemoveEntry) },
+        Write::Trim(_, id) => Call {
+            id: signed(*id),
+            ..call(Sql::Trim)
+        },
+        Write::RemoveEntry(_, id) => Call {
+            id: signed(*id),
+            ..call(Sql::RemoveEntry)
+        },
         Write::Remove(_) => call(Sql::Remove),
-        Write::Require(_, value) => Call { value, ..call(Sql::Require) },
+        Write::Require(_, value) => Call {
+            value,
+            ..call(Sql::Require)
+        },
     }
 }

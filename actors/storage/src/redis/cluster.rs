@@ -21,19 +21,31 @@ impl ClusterConnector {
     /// Checks the settings of the servers, without connecting.
     pub(super) fn new(configured: Vec<ConnectionInfo>, timeout: Duration) -> RedisResult<Self> {
         client(configured.clone(), timeout)?;
-        Ok(Self { known: Mutex::new(configured.clone()), configured, timeout })
+        Ok(Self {
+            known: Mutex::new(configured.clone()),
+            configured,
+            timeout,
+        })
     }
 
     /// Connects to all servers, and remembers their addresses. So the next connection does not depend on a configured server.
     pub(super) async fn connect(&self, password: Option<&str>) -> RedisResult<ClusterConnection> {
         let known = self.known.lock().clone();
-        let known = known.iter().map(|server| with_password(server, password)).collect();
+        let known = known
+            .iter()
+            .map(|server| with_password(server, password))
+            .collect();
         let mut connection = client(known, self.timeout)?.get_async_connection().await?;
-        let ranges: Vec<Vec<Value>> = cmd("CLUSTER").arg("SLOTS").query_async(&mut connection).await?;
+        let ranges: Vec<Vec<Value>> = cmd("CLUSTER")
+            .arg("SLOTS")
+            .query_async(&mut connection)
+            .await?;
         let mut servers = self.configured.clone();
         // A range has its first and last slot, its master, and its replicas.
-        for server in
-            ranges.iter().flat_map(|range| range.iter().skip(2)).filter_map(|entry| self.server(entry))
+        for server in ranges
+            .iter()
+            .flat_map(|range| range.iter().skip(2))
+            .filter_map(|entry| self.server(entry))
         {
             if servers.iter().all(|known| known.addr() != server.addr()) {
                 servers.push(server);
@@ -45,14 +57,19 @@ impl ClusterConnector {
 
     /// The settings for a server in the reply to `CLUSTER SLOTS`. An unknown host is empty or `?` there.
     fn server(&self, entry: &Value) -> Option<ConnectionInfo> {
-        let [Value::BulkString(name), Value::Int(number), ..] = entry.as_sequence()? else { return None };
+        let [Value::BulkString(name), Value::Int(number), ..] = entry.as_sequence()? else {
+            return None;
+        };
         let first = self.configured.first()?;
         let mut address = first.addr().clone();
-        let (ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) = &mut address
+        let (ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) =
+            &mut address
         else {
             return None;
         };
-        *host = String::from_utf8(name.clone()).ok().filter(|name| !name.is_empty() && name != "?")?;
+        *host = String::from_utf8(name.clone())
+            .ok()
+            .filter(|name| !name.is_empty() && name != "?")?;
         *port = u16::try_from(*number).ok()?;
         Some(first.clone().set_addr(address))
     }

@@ -8,19 +8,30 @@ pub(super) const HASH_SLOTS: usize = 16_384;
 
 /// The index of the worker that serves a slot.
 pub(super) fn worker(slot: Slot, workers: usize) -> usize {
-    if workers == 1 { 0 } else { hash_slot(slot.to_string().as_bytes()) * workers / HASH_SLOTS }
+    if workers == 1 {
+        0
+    } else {
+        hash_slot(slot.to_string().as_bytes()) * workers / HASH_SLOTS
+    }
 }
 
 /// A slot that belongs to this worker.
 pub(super) fn slot_of_worker(number: usize, workers: usize) -> Slot {
-    (0..=u16::MAX).map(Slot).find(|slot| worker(*slot, workers) == number).unwrap_or_default()
+    (0..=u16::MAX)
+        .map(Slot)
+        .find(|slot| worker(*slot, workers) == number)
+        .unwrap_or_default()
 }
 
 /// Redis' slot of a hash tag: CRC16 (XMODEM) modulo 16384.
 fn hash_slot(tag: &[u8]) -> usize {
     let crc = tag.iter().fold(0u16, |crc, byte| {
         (0..8).fold(crc ^ (u16::from(*byte) << 8), |crc, _| {
-            if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ 0x1021 }
+            if crc & 0x8000 == 0 {
+                crc << 1
+            } else {
+                (crc << 1) ^ 0x1021
+            }
         })
     });
     usize::from(crc) % HASH_SLOTS
@@ -41,7 +52,10 @@ mod tests {
     fn every_worker_has_its_share_of_the_slots() {
         let mut shares = [0; 16];
         Slot::all().for_each(|slot| shares[worker(slot, 16)] += 1);
-        assert!(shares.iter().all(|share| (900..1_150).contains(share)), "{shares:?}");
+        assert!(
+            shares.iter().all(|share| (900..1_150).contains(share)),
+            "{shares:?}"
+        );
         assert!((0..16).all(|number| worker(slot_of_worker(number, 16), 16) == number));
         assert_eq!(worker(Slot(9_999), 1), 0);
     }

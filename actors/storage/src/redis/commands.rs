@@ -21,13 +21,25 @@ use super::script::{self, ScriptKind, ScriptReference};
 
 /// The key of a record.
 fn redis_key(prefix: &str, key: &Key) -> String {
-    format!("{prefix}:{{{}}}:{}:{}", slots::slot(key), key.collection, key.owner)
+    format!(
+        "{prefix}:{{{}}}:{}:{}",
+        slots::slot(key),
+        key.collection,
+        key.owner
+    )
 }
 
 /// The key of the sorted names of a map, if it has them. Scans skip keys with `mark`.
 fn names_key(prefix: &str, key: &Key) -> Option<String> {
     let is_paged = has_flag(key.collection, Flag::Paged);
-    is_paged.then(|| format!("{prefix}:{{{}}}:mark:names:{}:{}", slots::slot(key), key.collection, key.owner))
+    is_paged.then(|| {
+        format!(
+            "{prefix}:{{{}}}:mark:names:{}:{}",
+            slots::slot(key),
+            key.collection,
+            key.owner
+        )
+    })
 }
 
 /// The key of the number of a writer's last batch in a slot.
@@ -46,20 +58,42 @@ pub(super) fn of_request(
         RequestBody::Query(query, _) => of_query(query, prefix, by),
         RequestBody::Write(batch, batch_id, _) => vec![write(batch, *batch_id, prefix, by)],
         RequestBody::Load(_) => {
-            let digest = openssl::sha::sha1(known_view).map(|byte| format!("{byte:02x}")).concat();
+            let digest = openssl::sha::sha1(known_view)
+                .map(|byte| format!("{byte:02x}"))
+                .concat();
             let mut load = script::call(ScriptKind::Load, by);
             load.arg(1).arg(register::key(prefix)).arg(digest);
             vec![load]
         }
-        RequestBody::Swap { expected, epoch, view, .. } => {
+        RequestBody::Swap {
+            expected,
+            epoch,
+            view,
+            ..
+        } => {
             let mut swap = script::call(ScriptKind::Swap, by);
-            swap.arg(1).arg(register::key(prefix)).arg(expected.0).arg(epoch.0).arg(&view[..]);
+            swap.arg(1)
+                .arg(register::key(prefix))
+                .arg(expected.0)
+                .arg(epoch.0)
+                .arg(&view[..]);
             vec![swap]
         }
-        RequestBody::Claim { holder, epoch, time, .. } => {
+        RequestBody::Claim {
+            holder,
+            epoch,
+            time,
+            ..
+        } => {
             let mut claim = script::call(ScriptKind::Claim, by);
-            claim.arg(2).arg(register::key(prefix)).arg(register::lease_key(prefix));
-            claim.arg(epoch.0).arg(holder.0).arg(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+            claim
+                .arg(2)
+                .arg(register::key(prefix))
+                .arg(register::lease_key(prefix));
+            claim
+                .arg(epoch.0)
+                .arg(holder.0)
+                .arg(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
             vec![claim]
         }
         RequestBody::Close(_) => vec![],
@@ -87,10 +121,15 @@ fn of_query(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
         }
         Query::Map(key) => vec![on("HGETALL", key)],
         Query::Names(key, range) | Query::NamesBackwards(key, range) => {
-            let Some(sorted) = names_key(prefix, key) else { return vec![on("HKEYS", key)] };
+            let Some(sorted) = names_key(prefix, key) else {
+                return vec![on("HKEYS", key)];
+            };
             let mut names = script::call(ScriptKind::Names, by);
             names.arg(2).arg(redis_key(prefix, key)).arg(sorted);
-            names.arg(&name_range(range, matches!(query, Query::NamesBackwards(..))));
+            names.arg(&name_range(
+                range,
+                matches!(query, Query::NamesBackwards(..)),
+            ));
             vec![names]
         }
         // Tags and words have no index, because Redis would have to keep it in memory.
@@ -103,7 +142,12 @@ fn of_query(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
         Query::Size(key, page) => {
             let (command, first, last, limit) = range(page);
             let mut size = script::call(ScriptKind::Size, by);
-            size.arg(1).arg(redis_key(prefix, key)).arg(command).arg(first).arg(last).arg(limit);
+            size.arg(1)
+                .arg(redis_key(prefix, key))
+                .arg(command)
+                .arg(first)
+                .arg(last)
+                .arg(limit);
             vec![size]
         }
         // The key may be a map or a log. The command for the other type answers WRONGTYPE, which counts as zero.
@@ -114,9 +158,15 @@ fn of_query(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
 /// The command that reads a page of sorted names, its bounds, and the number of names.
 fn name_range(range: &FieldRange, is_backwards: bool) -> [String; 4] {
     let (start, end) = range.bounds(is_backwards);
-    let low =
-        if let Bound::Excluded(after) = start { format!("({after}") } else { format!("[{}", range.prefix) };
-    let (high, limit) = (format!("({end}"), i64::try_from(range.limit).unwrap_or(-1).to_string());
+    let low = if let Bound::Excluded(after) = start {
+        format!("({after}")
+    } else {
+        format!("[{}", range.prefix)
+    };
+    let (high, limit) = (
+        format!("({end}"),
+        i64::try_from(range.limit).unwrap_or(-1).to_string(),
+    );
     match is_backwards {
         true => ["ZREVRANGEBYLEX".to_owned(), high, low, limit],
         false => ["ZRANGEBYLEX".to_owned(), low, high, limit],
@@ -126,14 +176,27 @@ fn name_range(range: &FieldRange, is_backwards: bool) -> [String; 4] {
 /// The command that reads a page, its bounds, and the number of entries. Ids stay below 2^53, which a score represents exactly. A
 /// higher bound has no effect.
 fn range(page: &Page) -> (&'static str, String, String, i64) {
-    let low = page.after.map_or_else(|| "-inf".to_owned(), |after| format!("({after}"));
-    let high = page.before.map_or_else(|| "+inf".to_owned(), |before| format!("({before}"));
+    let low = page
+        .after
+        .map_or_else(|| "-inf".to_owned(), |after| format!("({after}"));
+    let high = page
+        .before
+        .map_or_else(|| "+inf".to_owned(), |before| format!("({before}"));
     let limit = i64::try_from(page.limit).unwrap_or(-1);
-    if page.newest { ("ZREVRANGEBYSCORE", high, low, limit) } else { ("ZRANGEBYSCORE", low, high, limit) }
+    if page.newest {
+        ("ZREVRANGEBYSCORE", high, low, limit)
+    } else {
+        ("ZRANGEBYSCORE", low, high, limit)
+    }
 }
 
 /// The script call that writes a batch. With a batch id it is idempotent.
-pub(super) fn write(batch: &Batch, batch_id: Option<BatchId>, prefix: &str, by: ScriptReference) -> Cmd {
+pub(super) fn write(
+    batch: &Batch,
+    batch_id: Option<BatchId>,
+    prefix: &str,
+    by: ScriptReference,
+) -> Cmd {
     let mut keys = Vec::with_capacity(batch.writes.len() + 1);
     let mut arguments: Vec<Vec<u8>> = Vec::with_capacity(batch.writes.len() * 4 + 1);
     match batch.fence.filter(|fence| fence.source.is_none()) {
@@ -147,7 +210,11 @@ pub(super) fn write(batch: &Batch, batch_id: Option<BatchId>, prefix: &str, by: 
     let repeated_change = batch_id.filter(|id| id.writer == ACCESS_WRITER);
     let batch_id = batch_id.filter(|_| repeated_change.is_none());
     let marked = batch_id.map_or_else(Vec::new, |_| slots::of_batch(batch));
-    arguments.push(batch_id.map_or_else(String::new, |batch_id| batch_id.number.to_string()).into_bytes());
+    arguments.push(
+        batch_id
+            .map_or_else(String::new, |batch_id| batch_id.number.to_string())
+            .into_bytes(),
+    );
     arguments.push(marked.len().to_string().into_bytes());
     for (slot, batch_id) in marked.iter().zip(batch_id.iter().cycle()) {
         keys.push(mark_key(prefix, *slot, batch_id.writer));
@@ -158,9 +225,18 @@ pub(super) fn write(batch: &Batch, batch_id: Option<BatchId>, prefix: &str, by: 
         arguments.push(parts.len().to_string().into_bytes());
         arguments.extend(parts.iter().map(|part| part.to_vec()));
     };
-    if let Some(FencingToken { slot, epoch, source: Some(source) }) = batch.fence {
+    if let Some(FencingToken {
+        slot,
+        epoch,
+        source: Some(source),
+    }) = batch.fence
+    {
         let epochs = format!("{prefix}:{{{slot}}}:mark:epochs");
-        add(&epochs, "FENCE", &[source.to_string().as_bytes(), epoch.to_string().as_bytes()]);
+        add(
+            &epochs,
+            "FENCE",
+            &[source.to_string().as_bytes(), epoch.to_string().as_bytes()],
+        );
     }
     for (key, value) in batch.conditions() {
         add(&redis_key(prefix, key), "REQUIRE", &[value]);
@@ -169,15 +245,24 @@ pub(super) fn write(batch: &Batch, batch_id: Option<BatchId>, prefix: &str, by: 
         let counter = mark_key(prefix, slots::slot(first.key()), ACCESS_WRITER);
         add(&counter, "RAISE", &[id.number.to_string().as_bytes()]);
     }
-    for (slot, id) in access_log::numbered_slots(batch, batch_id).into_iter().zip(batch_id.iter().cycle()) {
+    for (slot, id) in access_log::numbered_slots(batch, batch_id)
+        .into_iter()
+        .zip(batch_id.iter().cycle())
+    {
         add(&mark_key(prefix, slot, ACCESS_WRITER), "INCR", &[]);
-        add(&mark_key(prefix, slot, access_log::receipt_writer(*id)), "NOTE", &[]);
+        add(
+            &mark_key(prefix, slot, access_log::receipt_writer(*id)),
+            "NOTE",
+            &[],
+        );
     }
     for write in &batch.writes {
         let key = redis_key(prefix, write.key());
         of_write(write, |command, parts| add(&key, command, parts));
         match (names_key(prefix, write.key()), write) {
-            (Some(names), Write::SetField(_, name, _)) => add(&names, "ZADD", &[b"0", name.as_bytes()]),
+            (Some(names), Write::SetField(_, name, _)) => {
+                add(&names, "ZADD", &[b"0", name.as_bytes()])
+            }
             (Some(names), Write::RemoveField(_, name)) => add(&names, "ZREM", &[name.as_bytes()]),
             (Some(names), Write::Remove(_)) => add(&names, "UNLINK", &[]),
             _ => {}
@@ -223,7 +308,9 @@ pub(super) fn reply(query: &Query, values: Vec<Value>) -> Result<Reply, StoreErr
         Query::Fields(_, names) => values_of(names, next()?).map(Reply::Map),
         Query::Map(_) => fields(next()?).map(Reply::Map),
         Query::Names(_, names) => self::names(next()?).map(|found| names.select(&found, false)),
-        Query::NamesBackwards(_, names) => self::names(next()?).map(|found| names.select(&found, true)),
+        Query::NamesBackwards(_, names) => {
+            self::names(next()?).map(|found| names.select(&found, true))
+        }
         Query::Page(_, page) | Query::Tagged(_, page, _) | Query::Search(_, page, _) => {
             entries(next()?, page.newest).map(Reply::Page)
         }
@@ -249,9 +336,13 @@ fn bytes(value: Value) -> Result<Vec<u8>, StoreError> {
 
 /// The values of these fields, in the same order.
 fn values_of(names: &BTreeSet<String>, value: Value) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-    let Value::Array(values) = value else { return Err(errors::store_error(&value)) };
+    let Value::Array(values) = value else {
+        return Err(errors::store_error(&value));
+    };
     let field = |(name, value): (&String, Value)| {
-        optional(value).map(|value| value.map(|value| (name.clone(), value))).transpose()
+        optional(value)
+            .map(|value| value.map(|value| (name.clone(), value)))
+            .transpose()
     };
     names.iter().zip(values).filter_map(field).collect()
 }
@@ -263,24 +354,40 @@ fn fields(value: Value) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
     };
     let mut fields = found
         .into_iter()
-        .map(|(name, value)| Ok((String::from_utf8(name).map_err(|_| errors::unexpected())?, value)))
+        .map(|(name, value)| {
+            Ok((
+                String::from_utf8(name).map_err(|_| errors::unexpected())?,
+                value,
+            ))
+        })
         .collect::<Result<Vec<_>, StoreError>>()?;
     fields.sort_unstable_by(|(left, _), (right, _)| left.cmp(right));
     Ok(fields)
 }
 
 fn names(value: Value) -> Result<BTreeMap<String, ()>, StoreError> {
-    let Value::Array(found) = value else { return Err(errors::store_error(&value)) };
-    let name = |name| Ok((String::from_utf8(bytes(name)?).map_err(|_| errors::unexpected())?, ()));
+    let Value::Array(found) = value else {
+        return Err(errors::store_error(&value));
+    };
+    let name = |name| {
+        Ok((
+            String::from_utf8(bytes(name)?).map_err(|_| errors::unexpected())?,
+            (),
+        ))
+    };
     found.into_iter().map(name).collect()
 }
 
 fn entries(value: Value, newest: bool) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
-    let Value::Array(members) = value else { return Err(errors::store_error(&value)) };
+    let Value::Array(members) = value else {
+        return Err(errors::store_error(&value));
+    };
     let mut entries = Vec::with_capacity(members.len());
     for member in members {
         let mut member = bytes(member)?;
-        let (id, _) = member.split_first_chunk::<8>().ok_or_else(errors::unexpected)?;
+        let (id, _) = member
+            .split_first_chunk::<8>()
+            .ok_or_else(errors::unexpected)?;
         let id = u64::from_be_bytes(*id);
         member.drain(..8);
         entries.push((id, member));
@@ -292,9 +399,17 @@ fn entries(value: Value, newest: bool) -> Result<Vec<(u64, Vec<u8>)>, StoreError
 }
 
 fn size(value: Value) -> Result<Size, StoreError> {
-    let Value::Array(_) = value else { return Err(errors::store_error(&value)) };
-    let (entries, bytes, first, last) = redis::from_redis_value(value).map_err(|_| errors::unexpected())?;
-    Ok(Size { entries, bytes, first, last })
+    let Value::Array(_) = value else {
+        return Err(errors::store_error(&value));
+    };
+    let (entries, bytes, first, last) =
+        redis::from_redis_value(value).map_err(|_| errors::unexpected())?;
+    Ok(Size {
+        entries,
+        bytes,
+        first,
+        last,
+    })
 }
 
 fn length(value: Value) -> Result<u64, StoreError> {
@@ -311,12 +426,17 @@ pub(super) fn written(
     batch_id: Option<BatchId>,
     mut values: Vec<Value>,
 ) -> Result<Vec<ChangeId>, StoreError> {
-    let Some(Value::Array(numbers)) = values.pop_if(|value| matches!(value, Value::Array(_))) else {
+    let Some(Value::Array(numbers)) = values.pop_if(|value| matches!(value, Value::Array(_)))
+    else {
         return succeeded(values)?.then(Vec::new).ok_or(StoreError::Stale);
     };
     let slots = access_log::numbered_slots(batch, batch_id).into_iter();
-    let known = slots.zip(numbers).filter(|(_, number)| *number != Value::Int(0));
-    known.map(|(slot, number)| Ok((slot, length(number)?))).collect()
+    let known = slots
+        .zip(numbers)
+        .filter(|(_, number)| *number != Value::Int(0));
+    known
+        .map(|(slot, number)| Ok((slot, length(number)?)))
+        .collect()
 }
 
 /// Whether a script returned success.

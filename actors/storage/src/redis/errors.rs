@@ -18,7 +18,9 @@ pub(super) enum RetryAction {
 
 /// The reaction to this answer.
 pub(super) fn retry_action(value: &Value) -> RetryAction {
-    let Value::ServerError(error) = value else { return RetryAction::None };
+    let Value::ServerError(error) = value else {
+        return RetryAction::None;
+    };
     match error.kind() {
         Some(ServerErrorKind::NoScript) => RetryAction::SendScripts,
         // The server is no longer the master, or the slot is no longer there.
@@ -39,12 +41,16 @@ pub(super) fn retry_action(value: &Value) -> RetryAction {
 
 /// The error in an answer, or an error for an answer of the wrong type.
 pub(super) fn store_error(value: &Value) -> StoreError {
-    let Value::ServerError(error) = value else { return unexpected() };
+    let Value::ServerError(error) = value else {
+        return unexpected();
+    };
     let text = error.to_string();
     if text.contains("OOM ") || error.code() == "OOM" {
         StoreError::Unavailable("Redis is out of memory; raise its maxmemory".to_owned())
     } else if text.contains("MISCONF") {
-        StoreError::Unavailable(format!("Redis cannot write to its disk; free some space ({text})"))
+        StoreError::Unavailable(format!(
+            "Redis cannot write to its disk; free some space ({text})"
+        ))
     } else if text.contains("NOREPLICAS") {
         StoreError::Unavailable("Redis has too few replicas to write to".to_owned())
     } else if ["BUSY", "NOAUTH", "NOPERM"].contains(&error.code()) {

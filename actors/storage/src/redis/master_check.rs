@@ -27,7 +27,10 @@ pub(super) struct MasterGeneration {
 impl MasterGeneration {
     /// A master that these sentinels watch.
     pub(super) fn watched_by(sentinels: Sentinels) -> Self {
-        Self { sentinels: Some(tokio::sync::Mutex::new(sentinels)), ..Self::default() }
+        Self {
+            sentinels: Some(tokio::sync::Mutex::new(sentinels)),
+            ..Self::default()
+        }
     }
 
     /// The generation of the master. A connection from an older generation leads to a replaced master.
@@ -42,11 +45,15 @@ impl MasterGeneration {
 
     /// Follows the answers of the sentinels. Never returns.
     pub(super) async fn watch(&self) {
-        let Some(sentinels) = &self.sentinels else { return };
+        let Some(sentinels) = &self.sentinels else {
+            return;
+        };
         let mut sentinels = sentinels.lock().await;
         loop {
             time::sleep(POLL_INTERVAL).await;
-            let Ok(master) = sentinels.master().await else { continue };
+            let Ok(master) = sentinels.master().await else {
+                continue;
+            };
             if self.replace(&master) {
                 tracing::info!("Sentinel reports another master; this node switches to it");
                 self.generation.fetch_add(1, Ordering::AcqRel);

@@ -35,7 +35,10 @@ const CLUSTER_WORKERS: usize = 16;
 /// The settings are invalid, or Redis refuses the login or cannot be reached. The error names the fix.
 pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     let server = Server::new(config)?;
-    remote::worker::open(config, "store-redis", cluster_slot::worker, move || connect(server)).await
+    remote::worker::open(config, "store-redis", cluster_slot::worker, move || {
+        connect(server)
+    })
+    .await
 }
 
 async fn connect(mut server: Server) -> Result<Workers<StoreWorker>, StartError> {
@@ -44,10 +47,23 @@ async fn connect(mut server: Server) -> Result<Workers<StoreWorker>, StartError>
     let watched = Arc::clone(&server);
     let watch = async move { watched.master_generation().watch().await };
     tokio::spawn(muster_cluster::critical::task("sentinels", watch));
-    let count = if server.is_cluster() { CLUSTER_WORKERS } else { 1 };
-    let worker = |number| StoreWorker::new(Arc::clone(&server), cluster_slot::slot_of_worker(number, count));
+    let count = if server.is_cluster() {
+        CLUSTER_WORKERS
+    } else {
+        1
+    };
+    let worker = |number| {
+        StoreWorker::new(
+            Arc::clone(&server),
+            cluster_slot::slot_of_worker(number, count),
+        )
+    };
     let (of_slots, allows_multi_slot) = ((0..count).map(worker).collect(), !server.is_cluster());
-    Ok(Workers { of_slots, register: StoreWorker::new(server, REGISTER_SLOT), allows_multi_slot })
+    Ok(Workers {
+        of_slots,
+        register: StoreWorker::new(server, REGISTER_SLOT),
+        allows_multi_slot,
+    })
 }
 
 /// Reads the clock of the master, or of one server of a Redis Cluster.
@@ -64,7 +80,9 @@ pub(super) async fn clock_offset(config: &Config) -> Result<ClockOffset, String>
         };
         Ok::<_, ::redis::RedisError>(seconds + microseconds / 1e6)
     };
-    ClockOffset::measure(reading).await.map_err(|error| error.to_string())
+    ClockOffset::measure(reading)
+        .await
+        .map_err(|error| error.to_string())
 }
 
 /// See [`crate::asynchronous_standbys`]. A Redis Cluster cannot wait for its replicas.
@@ -79,12 +97,20 @@ pub(super) async fn asynchronous_standbys(
             Link::Single(mut connection) => {
                 let role: (String, u64, Vec<Vec<String>>) =
                     ::redis::cmd("ROLE").query_async(&mut connection).await?;
-                role.2.iter().filter_map(|replica| Some(replica.get(..2)?.join(":"))).collect()
+                role.2
+                    .iter()
+                    .filter_map(|replica| Some(replica.get(..2)?.join(":")))
+                    .collect()
             }
             Link::Cluster(mut connection) => {
-                let nodes: String = ::redis::cmd("CLUSTER").arg("NODES").query_async(&mut connection).await?;
+                let nodes: String = ::redis::cmd("CLUSTER")
+                    .arg("NODES")
+                    .query_async(&mut connection)
+                    .await?;
                 let replicas = nodes.lines().filter(|line| line.contains("slave"));
-                replicas.filter_map(|line| Some(line.split([' ', '@']).nth(1)?.to_owned())).collect()
+                replicas
+                    .filter_map(|line| Some(line.split([' ', '@']).nth(1)?.to_owned()))
+                    .collect()
             }
         };
         Ok::<_, ::redis::RedisError>(names)
@@ -92,5 +118,8 @@ pub(super) async fn asynchronous_standbys(
     let names = reading.await.map_err(|error| error.to_string())?;
 
     let is_avoidable = !server.is_cluster() && config.replicas_min == 0;
-    Ok(names.into_iter().map(|name| crate::AsynchronousStandby { name, is_avoidable }).collect())
+    Ok(names
+        .into_iter()
+        .map(|name| crate::AsynchronousStandby { name, is_avoidable })
+        .collect())
 }

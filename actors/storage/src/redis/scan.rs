@@ -46,22 +46,47 @@ fn failed(reason: impl ToString) -> ScanError {
 }
 
 /// Visits the records of all keys that exist during the whole scan.
-pub(crate) async fn scan(config: &Config, visit: Visitor<'_>) -> Result<ControlFlow<()>, ScanError> {
+pub(crate) async fn scan(
+    config: &Config,
+    visit: Visitor<'_>,
+) -> Result<ControlFlow<()>, ScanError> {
     let mut server = Server::new(config)?;
     server.start().await?;
-    let link = timeout(config.timeout(), server.connect()).await.map_err(failed)?.map_err(failed)?;
-    let (reader, start) = (Reader { link, timeout: config.timeout() }, format!("{}:{{", config.prefix));
-    let pattern: String = start.chars().flat_map(|char| ['\\', char]).chain(['*']).collect();
+    let link = timeout(config.timeout(), server.connect())
+        .await
+        .map_err(failed)?
+        .map_err(failed)?;
+    let (reader, start) = (
+        Reader {
+            link,
+            timeout: config.timeout(),
+        },
+        format!("{}:{{", config.prefix),
+    );
+    let pattern: String = start
+        .chars()
+        .flat_map(|char| ['\\', char])
+        .chain(['*'])
+        .collect();
     let masters = reader.masters().await?;
     for master in &masters {
         let mut cursor = 0_u64;
         loop {
             let mut command = cmd("SCAN");
-            command.arg(cursor).arg("MATCH").arg(&pattern).arg("COUNT").arg(PAGE);
+            command
+                .arg(cursor)
+                .arg("MATCH")
+                .arg(&pattern)
+                .arg("COUNT")
+                .arg(PAGE);
             let (next, keys): (u64, Vec<String>) = reader.run(&command, master.hash_slot).await?;
-            let keys: Vec<_> = keys.iter().filter_map(|key| Some((key, names(key, &start)?))).collect();
+            let keys: Vec<_> = keys
+                .iter()
+                .filter_map(|key| Some((key, names(key, &start)?)))
+                .collect();
             for keys in keys.chunks(KEYS_AT_ONCE) {
-                let pages = try_join_all(keys.iter().map(|(key, _)| reader.first_page(key))).await?;
+                let pages =
+                    try_join_all(keys.iter().map(|(key, _)| reader.first_page(key))).await?;
                 for ((key, names), page) in keys.iter().zip(pages) {
                     if reader.visit_key(key, *names, page, visit).await?.is_break() {
                         return Ok(ControlFlow::Break(()));
@@ -76,7 +101,9 @@ pub(crate) async fn scan(config: &Config, visit: Visitor<'_>) -> Result<ControlF
     }
     // The client follows a failover silently, but a cursor is valid on one process only.
     if reader.masters().await? != masters {
-        return Err(failed("the Redis Cluster had a failover or has moved slots; try again"));
+        return Err(failed(
+            "the Redis Cluster had a failover or has moved slots; try again",
+        ));
     }
     Ok(ControlFlow::Continue(()))
 }
@@ -84,24 +111,40 @@ pub(crate) async fn scan(config: &Config, visit: Visitor<'_>) -> Result<ControlF
 /// The collection and the owner in a key. `None`: the key has the view, the lease, an epoch, a batch id or sorted names.
 fn names<'a>(key: &'a str, start: &str) -> Option<(&'a str, &'a str)> {
     let (_, rest) = key.strip_prefix(start)?.split_once("}:")?;
-    rest.split_once(':').filter(|(collection, _)| *collection != "mark")
+    rest.split_once(':')
+        .filter(|(collection, _)| *collection != "mark")
 }
 
 impl Reader {
     /// Runs a command on the master of this hash slot, or on the server that has its key.
-    async fn run<T: FromRedisValue>(&self, command: &Cmd, hash_slot: Option<u16>) -> Result<T, ScanError> {
+    async fn run<T: FromRedisValue>(
+        &self,
+        command: &Cmd,
+        hash_slot: Option<u16>,
+    ) -> Result<T, ScanError> {
         let answer = async {
             match (&self.link, hash_slot) {
                 (Link::Single(connection), _) => command.query_async(&mut connection.clone()).await,
-                (Link::Cluster(connection), None) => command.query_async(&mut connection.clone()).await,
+                (Link::Cluster(connection), None) => {
+                    command.query_async(&mut connection.clone()).await
+                }
                 (Link::Cluster(connection), Some(hash_slot)) => {
-                    let master = SingleNodeRoutingInfo::SpecificNode(Route::new(hash_slot, SlotAddr::Master));
+                    let master = SingleNodeRoutingInfo::SpecificNode(Route::new(
+                        hash_slot,
+                        SlotAddr::Master,
+                    ));
                     let routing = RoutingInfo::SingleNode(master);
-                    connection.clone().route_command(command.clone(), routing).await?.extract_error()
+                    connection
+                        .clone()
+                        .route_command(command.clone(), routing)
+                        .await?
+                        .extract_error()
                 }
             }
         };
-        let answer = timeout(self.timeout, answer).await.map_err(|_| failed("Redis does not answer"))?;
+        let answer = timeout(self.timeout, answer)
+            .await
+            .map_err(|_| failed("Redis does not answer"))?;
         let value: Value = answer.map_err(failed)?;
         redis::from_redis_value(value).map_err(|_| failed("Redis has sent an unexpected answer"))
     }
@@ -109,13 +152,19 @@ impl Reader {
     /// The masters, which together serve every hash slot.
     async fn masters(&self) -> Result<Vec<Master>, ScanError> {
         if let Link::Single(_) = self.link {
-            return Ok(vec![Master { hash_slot: None, state: String::new() }]);
+            return Ok(vec![Master {
+                hash_slot: None,
+                state: String::new(),
+            }]);
         }
         let (mut masters, mut is_served) = (Vec::new(), vec![false; HASH_SLOTS]);
         while let Some(index) = is_served.iter().position(|is_served| !is_served) {
             let hash_slot = u16::try_from(index).ok();
             let nodes: String = self.run(cmd("CLUSTER").arg("NODES"), hash_slot).await?;
-            let own = nodes.lines().find(|line| line.contains("myself,master")).unwrap_or_default();
+            let own = nodes
+                .lines()
+                .find(|line| line.contains("myself,master"))
+                .unwrap_or_default();
             // The ninth and later words are slots, ranges of slots, and migrations in brackets.
             let ranges: Vec<_> = own.split(' ').skip(8).collect();
             for range in &ranges {
@@ -127,33 +176,59 @@ impl Reader {
                     .fill(true);
             }
             if !is_served[index] {
-                return Err(failed(format!("no master of the Redis Cluster serves the hash slot {index}")));
+                return Err(failed(format!(
+                    "no master of the Redis Cluster serves the hash slot {index}"
+                )));
             }
             let info: String = self.run(cmd("INFO").arg("server"), hash_slot).await?;
-            let process = info.lines().find(|line| line.starts_with("run_id:")).unwrap_or_default();
-            masters.push(Master { hash_slot, state: format!("{process} {ranges:?}") });
+            let process = info
+                .lines()
+                .find(|line| line.starts_with("run_id:"))
+                .unwrap_or_default();
+            masters.push(Master {
+                hash_slot,
+                state: format!("{process} {ranges:?}"),
+            });
         }
         Ok(masters)
     }
 
     async fn first_page(&self, key: &str) -> Result<Page, ScanError> {
-        match self.run::<String>(cmd("TYPE").arg(key), None).await?.as_str() {
+        match self
+            .run::<String>(cmd("TYPE").arg(key), None)
+            .await?
+            .as_str()
+        {
             "hash" => self.fields(key, 0).await,
             "zset" => self.entries(key, "-inf").await,
             // A key that was removed since the scan has found it has the type `none`.
             "none" => Ok(Page::Document(None)),
-            _ => self.run(cmd("GET").arg(key), None).await.map(Page::Document),
+            _ => self
+                .run(cmd("GET").arg(key), None)
+                .await
+                .map(Page::Document),
         }
     }
 
     async fn fields(&self, key: &str, cursor: u64) -> Result<Page, ScanError> {
-        let (next, fields) = self.run(cmd("HSCAN").arg(key).arg(cursor).arg("COUNT").arg(PAGE), None).await?;
+        let (next, fields) = self
+            .run(
+                cmd("HSCAN").arg(key).arg(cursor).arg("COUNT").arg(PAGE),
+                None,
+            )
+            .await?;
         Ok(Page::Fields(next, fields))
     }
 
     async fn entries(&self, key: &str, from: &str) -> Result<Page, ScanError> {
         let mut command = cmd("ZRANGEBYSCORE");
-        command.arg(key).arg(from).arg("+inf").arg("LIMIT").arg(0).arg(PAGE);
+        command
+            .arg(key)
+            .arg(from)
+            .arg("+inf")
+            .arg("LIMIT")
+            .arg(0)
+            .arg(PAGE);
         self.run(&command, None).await.map(Page::Entries)
     }
 
@@ -167,20 +242,32 @@ impl Reader {
     ) -> Result<ControlFlow<()>, ScanError> {
         loop {
             let values: Vec<(Position<'_>, &[u8])> = match &page {
-                Page::Document(value) => value.iter().map(|value| (Position::Document, &value[..])).collect(),
-                Page::Fields(_, all) => {
-                    all.iter().map(|(name, value)| (Position::Field(name), &value[..])).collect()
-                }
+                Page::Document(value) => value
+                    .iter()
+                    .map(|value| (Position::Document, &value[..]))
+                    .collect(),
+                Page::Fields(_, all) => all
+                    .iter()
+                    .map(|(name, value)| (Position::Field(name), &value[..]))
+                    .collect(),
                 Page::Entries(members) => {
                     let entries = members.iter().map(|member| member.split_first_chunk());
-                    let entries = entries
-                        .map(|it| it.map(|(id, value)| (Position::Entry(u64::from_be_bytes(*id)), value)));
-                    entries.collect::<Option<_>>().ok_or_else(|| failed(format!("{key} is malformed")))?
+                    let entries = entries.map(|it| {
+                        it.map(|(id, value)| (Position::Entry(u64::from_be_bytes(*id)), value))
+                    });
+                    entries
+                        .collect::<Option<_>>()
+                        .ok_or_else(|| failed(format!("{key} is malformed")))?
                 }
             };
-            let flow = values
-                .iter()
-                .try_for_each(|&(position, value)| visit(Record { collection, owner, position, value }));
+            let flow = values.iter().try_for_each(|&(position, value)| {
+                visit(Record {
+                    collection,
+                    owner,
+                    position,
+                    value,
+                })
+            });
             page = match (&page, values.last()) {
                 _ if flow.is_break() => return Ok(flow),
                 (&Page::Fields(cursor @ 1.., _), _) => self.fields(key, cursor).await?,

@@ -137,7 +137,15 @@ pub(super) fn call(which: ScriptKind, by: ScriptReference) -> Cmd {
         ScriptKind::Size => (&SIZE_SCRIPT, SIZE),
         ScriptKind::Names => (&NAMES_SCRIPT, NAMES),
     };
-    let mut call = cmd(if by == ScriptReference::Hash { "EVALSHA" } else { "EVAL" });
-    call.arg(if by == ScriptReference::Hash { script.get_hash() } else { text });
+    let mut call = cmd(if by == ScriptReference::Hash {
+        "EVALSHA"
+    } else {
+        "EVAL"
+    });
+    call.arg(if by == ScriptReference::Hash {
+        script.get_hash()
+    } else {
+        text
+    });
     call
 }

@@ -58,14 +58,26 @@ impl Server {
             });
         }
         if config.ca.is_some() && (!config.tls || config.topology != Topology::Standalone) {
-            return Err(StartError::Setting { setting: "ca", reason: CA_NEEDS_SINGLE_SERVER });
+            return Err(StartError::Setting {
+                setting: "ca",
+                reason: CA_NEEDS_SINGLE_SERVER,
+            });
         }
         let servers = servers(config)?;
         let first = match &servers[..] {
-            [] => return Err(StartError::Setting { setting: "addresses", reason: "must name a server" }),
+            [] => {
+                return Err(StartError::Setting {
+                    setting: "addresses",
+                    reason: "must name a server",
+                });
+            }
             [_, _, ..] if config.topology == Topology::Standalone => {
-                let reason = "names several servers; set storage.topology to \"cluster\" or \"sentinel\"";
-                return Err(StartError::Setting { setting: "addresses", reason });
+                let reason =
+                    "names several servers; set storage.topology to \"cluster\" or \"sentinel\"";
+                return Err(StartError::Setting {
+                    setting: "addresses",
+                    reason,
+                });
             }
             [first, ..] => first.clone(),
         };
@@ -80,16 +92,24 @@ impl Server {
                 Connector::Sentinels(Box::new(Mutex::new(Sentinels::new(config)?)))
             }
         };
-        Ok(Self { config: config.clone(), connector, master_generation })
+        Ok(Self {
+            config: config.clone(),
+            connector,
+            master_generation,
+        })
     }
 
     /// Connects for the first time, and detects whether a single address belongs to a cluster.
     pub(super) async fn start(&mut self) -> Result<(), StartError> {
         let outcome = time::timeout(self.config.timeout(), self.detect_topology()).await;
-        let outcome = outcome.unwrap_or_else(|_| Err(RedisError::from((ErrorKind::Io, "no answer in time"))));
+        let outcome =
+            outcome.unwrap_or_else(|_| Err(RedisError::from((ErrorKind::Io, "no answer in time"))));
         outcome.map_err(|error| start_error(&self.config, &error))?;
         if self.is_cluster() && self.config.ca.is_some() {
-            return Err(StartError::Setting { setting: "ca", reason: CA_NEEDS_SINGLE_SERVER });
+            return Err(StartError::Setting {
+                setting: "ca",
+                reason: CA_NEEDS_SINGLE_SERVER,
+            });
         }
         if self.is_cluster() && self.config.replicas_min > 0 {
             return Err(StartError::Setting {
@@ -110,8 +130,10 @@ impl Server {
                 (&self.connector, info.contains("cluster_enabled:1"))
             {
                 let seeds = vec![client.get_connection_info().clone()];
-                self.connector =
-                    Connector::Cluster(Box::new(ClusterConnector::new(seeds, self.config.timeout())?));
+                self.connector = Connector::Cluster(Box::new(ClusterConnector::new(
+                    seeds,
+                    self.config.timeout(),
+                )?));
             }
         }
         if let Connector::Cluster(cluster) = &self.connector {
@@ -144,15 +166,27 @@ impl Server {
         let [password, _] = passwords(&self.config).unwrap_or_default();
         match &self.connector {
             Connector::Standalone(client) => {
-                let client = Client::open(with_password(client.get_connection_info(), password.as_deref()))?;
-                client.get_multiplexed_async_connection_with_config(&config).await.map(Link::Single)
+                let client = Client::open(with_password(
+                    client.get_connection_info(),
+                    password.as_deref(),
+                ))?;
+                client
+                    .get_multiplexed_async_connection_with_config(&config)
+                    .await
+                    .map(Link::Single)
             }
             Connector::Sentinels(client) => {
                 let master = client.lock().await.master().await?;
                 self.master_generation.accept(&master);
-                master.get_multiplexed_async_connection_with_config(&config).await.map(Link::Single)
+                master
+                    .get_multiplexed_async_connection_with_config(&config)
+                    .await
+                    .map(Link::Single)
             }
-            Connector::Cluster(cluster) => cluster.connect(password.as_deref()).await.map(Link::Cluster),
+            Connector::Cluster(cluster) => cluster
+                .connect(password.as_deref())
+                .await
+                .map(Link::Cluster),
         }
     }
 }
@@ -161,19 +195,30 @@ impl Server {
 fn passwords(config: &Config) -> Result<[Option<String>; 2], StartError> {
     Ok([
         read_password("password_file", config.password_file.as_deref())?,
-        read_password("sentinel_password_file", config.sentinel_password_file.as_deref())?,
+        read_password(
+            "sentinel_password_file",
+            config.sentinel_password_file.as_deref(),
+        )?,
     ])
 }
 
 /// The settings of a server with another password. `None` keeps the password.
 pub(super) fn with_password(server: &ConnectionInfo, password: Option<&str>) -> ConnectionInfo {
-    let Some(password) = password else { return server.clone() };
-    server.clone().set_redis_settings(server.redis_settings().clone().set_password(password))
+    let Some(password) = password else {
+        return server.clone();
+    };
+    server
+        .clone()
+        .set_redis_settings(server.redis_settings().clone().set_password(password))
 }
 
 fn servers(config: &Config) -> Result<Vec<ConnectionInfo>, StartError> {
     let [password, _] = passwords(config)?;
-    config.addresses.iter().map(|address| server(address, config, password.as_deref())).collect()
+    config
+        .addresses
+        .iter()
+        .map(|address| server(address, config, password.as_deref()))
+        .collect()
 }
 
 /// A client of the sentinels that follows the password files.
@@ -186,8 +231,13 @@ pub(super) struct Sentinels {
 impl Sentinels {
     fn new(config: &Config) -> Result<Self, StartError> {
         let passwords = passwords(config)?;
-        let client = sentinels(&servers(config)?, config, passwords[1].as_deref()).map_err(invalid)?;
-        Ok(Self { config: config.clone(), passwords, client })
+        let client =
+            sentinels(&servers(config)?, config, passwords[1].as_deref()).map_err(invalid)?;
+        Ok(Self {
+            config: config.clone(),
+            passwords,
+            client,
+        })
     }
 
     /// Asks for the current master.
@@ -203,10 +253,17 @@ impl Sentinels {
 
 /// The client of one server. It accepts the configured authorities, or those of the system.
 fn client(server: ConnectionInfo, config: &Config) -> Result<Client, StartError> {
-    let Some(path) = &config.ca else { return Client::open(server).map_err(invalid) };
-    let root_cert = fs::read(path)
-        .map_err(|error| StartError::Authority { path: path.clone(), reason: error.to_string() })?;
-    let certificates = TlsCertificates { client_tls: None, root_cert: Some(root_cert) };
+    let Some(path) = &config.ca else {
+        return Client::open(server).map_err(invalid);
+    };
+    let root_cert = fs::read(path).map_err(|error| StartError::Authority {
+        path: path.clone(),
+        reason: error.to_string(),
+    })?;
+    let certificates = TlsCertificates {
+        client_tls: None,
+        root_cert: Some(root_cert),
+    };
     Client::build_with_tls(server, certificates).map_err(invalid)
 }
 
@@ -217,24 +274,41 @@ fn invalid(error: RedisError) -> StartError {
 fn start_error(config: &Config, error: &RedisError) -> StartError {
     let reason = error.to_string();
     let is_login_error = matches!(error.kind(), ErrorKind::AuthenticationFailed)
-        || error.code().is_some_and(|code| matches!(code, "NOAUTH" | "WRONGPASS" | "NOPERM"));
+        || error
+            .code()
+            .is_some_and(|code| matches!(code, "NOAUTH" | "WRONGPASS" | "NOPERM"));
     if is_login_error {
         StartError::RedisLoginRefused(reason)
     } else {
-        StartError::RedisUnreachable { addresses: config.addresses.join(", "), reason }
+        StartError::RedisUnreachable {
+            addresses: config.addresses.join(", "),
+            reason,
+        }
     }
 }
 
-fn server(address: &str, config: &Config, password: Option<&str>) -> Result<ConnectionInfo, StartError> {
+fn server(
+    address: &str,
+    config: &Config,
+    password: Option<&str>,
+) -> Result<ConnectionInfo, StartError> {
     let not_one = || StartError::Address(address.to_owned());
     let (host, port) = address.rsplit_once(':').ok_or_else(not_one)?;
-    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+    let host = host
+        .trim_start_matches('[')
+        .trim_end_matches(']')
+        .to_owned();
     let port = port.parse().map_err(|_| not_one())?;
     if host.is_empty() {
         return Err(not_one());
     }
     let place = if config.tls {
-        ConnectionAddr::TcpTls { host, port, insecure: false, tls_params: None }
+        ConnectionAddr::TcpTls {
+            host,
+            port,
+            insecure: false,
+            tls_params: None,
+        }
     } else {
         ConnectionAddr::Tcp(host, port)
     };
@@ -245,7 +319,10 @@ fn server(address: &str, config: &Config, password: Option<&str>) -> Result<Conn
     if let Some(password) = password {
         settings = settings.set_password(password);
     }
-    place.into_connection_info().map(|info| info.set_redis_settings(settings)).map_err(invalid)
+    place
+        .into_connection_info()
+        .map(|info| info.set_redis_settings(settings))
+        .map_err(invalid)
 }
 
 /// The addresses are those of the sentinels. User, password and database are for the servers.
@@ -261,7 +338,10 @@ fn sentinels(
     if let Some(user) = &config.username {
         builder = builder.set_client_to_redis_username(user);
     }
-    if let Some(password) = servers.first().and_then(|info| info.redis_settings().password()) {
+    if let Some(password) = servers
+        .first()
+        .and_then(|info| info.redis_settings().password())
+    {
         builder = builder.set_client_to_redis_password(password);
     }
     if let Some(password) = sentinel_password {
@@ -283,7 +363,8 @@ fn warn(info: &str) {
         );
     }
     let evicts = info.lines().any(|line| {
-        line.strip_prefix("maxmemory_policy:").is_some_and(|policy| policy.trim() != "noeviction")
+        line.strip_prefix("maxmemory_policy:")
+            .is_some_and(|policy| policy.trim() != "noeviction")
     });
     if evicts && !info.contains("maxmemory:0\r") {
         tracing::warn!("Redis may evict keys to save memory; set maxmemory-policy noeviction");

@@ -69,7 +69,9 @@ impl Worker for StoreWorker {
         let mut by = ScriptReference::Hash;
         loop {
             let values = self.attempt(group, by).await?;
-            let Some(refusal) = refusal(&values) else { return Ok(values) };
+            let Some(refusal) = refusal(&values) else {
+                return Ok(values);
+            };
             match errors::retry_action(refusal) {
                 RetryAction::SendScripts if by == ScriptReference::Hash => {
                     // The whole group is repeated to keep its order. All requests are idempotent.
@@ -127,13 +129,19 @@ impl Replay for StoreWorker {
         let mut reads = Vec::new();
         for (slot, writer) in keys {
             let mut read = cmd("GET");
-            read.arg(commands::mark_key(&self.server.config().prefix, *slot, *writer));
+            read.arg(commands::mark_key(
+                &self.server.config().prefix,
+                *slot,
+                *writer,
+            ));
             reads.push((*slot, vec![read]));
         }
         let values = self.exchange(reads, 0).await?;
         let number = |value| {
             let text = commands::optional(value).map_err(|error| error.to_string())?;
-            Ok(String::from_utf8_lossy(&text.unwrap_or_default()).parse::<u64>().unwrap_or(0))
+            Ok(String::from_utf8_lossy(&text.unwrap_or_default())
+                .parse::<u64>()
+                .unwrap_or(0))
         };
         values.into_iter().flatten().map(number).collect()
     }
@@ -143,7 +151,11 @@ impl Replay for StoreWorker {
         if let Some(refusal) = refusal(&values) {
             return Err(errors::store_error(refusal).to_string());
         }
-        let outcome = |values| commands::succeeded(values)?.then_some(()).ok_or(StoreError::Stale);
+        let outcome = |values| {
+            commands::succeeded(values)?
+                .then_some(())
+                .ok_or(StoreError::Stale)
+        };
         Ok(values.into_iter().map(outcome).collect())
     }
 }
@@ -164,13 +176,26 @@ impl StoreWorker {
     }
 
     /// Sends all requests and returns the results of their commands.
-    async fn attempt(&mut self, group: &[Request], by: ScriptReference) -> Result<Vec<Vec<Value>>, String> {
+    async fn attempt(
+        &mut self,
+        group: &[Request],
+        by: ScriptReference,
+    ) -> Result<Vec<Vec<Value>>, String> {
         let config = self.server.config();
         let commands = group
             .iter()
-            .map(|request| (request.slot, commands::of_request(request, &config.prefix, by, &self.view)))
+            .map(|request| {
+                (
+                    request.slot,
+                    commands::of_request(request, &config.prefix, by, &self.view),
+                )
+            })
             .collect();
-        let replicas = if group.iter().any(is_write) { config.replicas_min } else { 0 };
+        let replicas = if group.iter().any(is_write) {
+            config.replicas_min
+        } else {
+            0
+        };
         self.exchange(commands, replicas).await
     }
 
@@ -187,7 +212,11 @@ impl StoreWorker {
 
     /// Removes the recent writes that are safe, after an answer.
     fn trim(&mut self) {
-        self.recent.trim(if self.server.is_cluster() { self.confirmed_at } else { Instant::now() });
+        self.recent.trim(if self.server.is_cluster() {
+            self.confirmed_at
+        } else {
+            Instant::now()
+        });
     }
 
     /// Sends a command for each slot that only its master answers.
@@ -197,8 +226,14 @@ impl StoreWorker {
             probe.arg(format!("{}:{{{slot}}}:epoch", self.server.config().prefix));
             (slot, vec![probe])
         };
-        let values = self.exchange(slots.into_iter().map(probe).collect(), 0).await?;
-        let Some(error) = values.iter().flatten().find(|it| matches!(it, Value::ServerError(_))) else {
+        let values = self
+            .exchange(slots.into_iter().map(probe).collect(), 0)
+            .await?;
+        let Some(error) = values
+            .iter()
+            .flatten()
+            .find(|it| matches!(it, Value::ServerError(_)))
+        else {
             return Ok(());
         };
         self.disconnect();
@@ -211,7 +246,11 @@ impl StoreWorker {
         commands: Vec<(Slot, Vec<Cmd>)>,
         replicas: u32,
     ) -> Result<Vec<Vec<Value>>, String> {
-        let values = within(self.server.config().timeout(), self.round_trip(commands, replicas)).await;
+        let values = within(
+            self.server.config().timeout(),
+            self.round_trip(commands, replicas),
+        )
+        .await;
         values.inspect_err(|_| self.disconnect())
     }
 
@@ -223,27 +262,39 @@ impl StoreWorker {
         let count = commands.len();
         match &mut self.link {
             Some(Link::Single(connection)) => {
-                let counts: Vec<_> = commands.iter().map(|(_, commands)| commands.len()).collect();
-                let mut values =
-                    send(connection, commands.into_iter().flat_map(|(_, commands)| commands), replicas)
-                        .await?
-                        .into_iter();
+                let counts: Vec<_> = commands
+                    .iter()
+                    .map(|(_, commands)| commands.len())
+                    .collect();
+                let mut values = send(
+                    connection,
+                    commands.into_iter().flat_map(|(_, commands)| commands),
+                    replicas,
+                )
+                .await?
+                .into_iter();
                 let mut take = |count: &usize| values.by_ref().take(*count).collect();
                 Ok(counts.iter().map(&mut take).collect())
             }
             Some(Link::Cluster(connection)) => {
                 // A pipeline goes to one server. Different slots have no order.
                 let mut slots: BTreeMap<Slot, (Vec<usize>, Vec<Cmd>)> = BTreeMap::new();
-                let counts: Vec<_> = commands.iter().map(|(_, commands)| commands.len()).collect();
+                let counts: Vec<_> = commands
+                    .iter()
+                    .map(|(_, commands)| commands.len())
+                    .collect();
                 for (at, (slot, commands)) in commands.into_iter().enumerate() {
                     let (places, all) = slots.entry(slot).or_default();
                     places.push(at);
                     all.extend(commands);
                 }
-                let sent = slots.into_values().map(|(places, commands)| {
-                    let mut connection = connection.clone();
-                    async move { RedisResult::Ok((places, send(&mut connection, commands, 0).await?)) }
-                });
+                let sent =
+                    slots.into_values().map(|(places, commands)| {
+                        let mut connection = connection.clone();
+                        async move {
+                            RedisResult::Ok((places, send(&mut connection, commands, 0).await?))
+                        }
+                    });
                 let mut outcome = vec![Vec::new(); count];
                 for (places, values) in try_join_all(sent).await? {
                     let mut values = values.into_iter();
@@ -265,13 +316,22 @@ impl StoreWorker {
     }
 }
 
-async fn within<T>(time_max: Duration, work: impl Future<Output = RedisResult<T>>) -> Result<T, String> {
-    time::timeout(time_max, work).await.map_err(|_| LATE)?.map_err(|error| error.to_string())
+async fn within<T>(
+    time_max: Duration,
+    work: impl Future<Output = RedisResult<T>>,
+) -> Result<T, String> {
+    time::timeout(time_max, work)
+        .await
+        .map_err(|_| LATE)?
+        .map_err(|error| error.to_string())
 }
 
 /// The first answer after which the group must be repeated.
 fn refusal(values: &[Vec<Value>]) -> Option<&Value> {
-    values.iter().flatten().find(|value| errors::retry_action(value) != RetryAction::None)
+    values
+        .iter()
+        .flatten()
+        .find(|value| errors::retry_action(value) != RetryAction::None)
 }
 
 /// Sends commands as one pipeline, and waits until the given number of replicas have confirmed the writes.
@@ -294,5 +354,8 @@ async fn send(
 
 /// Whether replicas must confirm the request.
 fn is_write(request: &Request) -> bool {
-    matches!(request.body, RequestBody::Write(..) | RequestBody::Swap { .. })
+    matches!(
+        request.body,
+        RequestBody::Write(..) | RequestBody::Swap { .. }
+    )
 }

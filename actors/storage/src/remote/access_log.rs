@@ -54,30 +54,43 @@ impl AccessLog {
     /// Calls `written` with each change of this process, before its writer gets the answer. Only the first call has an effect.
     pub fn on_write(&self, written: impl Fn(Vec<AccessChange>) + Send + Sync + 'static) {
         let written: Listener = Arc::new(written);
-        self.parts().for_each(|part| drop(part.listener.set(written.clone())));
+        self.parts()
+            .for_each(|part| drop(part.listener.set(written.clone())));
     }
 
     /// Adds a change of another process. A known change has no effect.
     pub fn insert(&self, change: AccessChange) {
-        self.0.of(change.id.0).state.recent.access.insert(change, Instant::now());
+        self.0
+            .of(change.id.0)
+            .state
+            .recent
+            .access
+            .insert(change, Instant::now());
     }
 
     /// The changes of this last period.
     pub fn recent(&self, age_max: Duration) -> Vec<AccessChange> {
         let now = Instant::now();
-        self.parts().flat_map(|part| part.recent(age_max, now)).collect()
+        self.parts()
+            .flat_map(|part| part.recent(age_max, now))
+            .collect()
     }
 
     /// The workers for PostgreSQL share one part.
     fn parts(&self) -> impl Iterator<Item = &AccessChanges> {
-        let same = self.0.all.chunk_by(|a, b| Arc::ptr_eq(&a.state.recent, &b.state.recent));
+        let same = self
+            .0
+            .all
+            .chunk_by(|a, b| Arc::ptr_eq(&a.state.recent, &b.state.recent));
         same.map(|workers| &workers[0].state.recent.access)
     }
 }
 
 fn is_access(write: &Write) -> bool {
-    let (table, is_removal) =
-        (write.key().collection, matches!(write, Write::Remove(_) | Write::RemoveField(..)));
+    let (table, is_removal) = (
+        write.key().collection,
+        matches!(write, Write::Remove(_) | Write::RemoveField(..)),
+    );
     (has_flag(table, Flag::Access) && !write.is_condition())
         || (is_removal && has_flag(table, Flag::Revocable))
 }
@@ -85,10 +98,16 @@ fn is_access(write: &Write) -> bool {
 /// The writes of a batch that change access, and the removals of records that accompany the removal of their owner's access.
 fn access_writes(batch: &Batch) -> impl Iterator<Item = &Write> {
     let is_removal = |write: &Write| matches!(write, Write::Remove(_));
-    let withdrawals = batch.writes.iter().filter(|write| is_removal(write) && is_access(write));
+    let withdrawals = batch
+        .writes
+        .iter()
+        .filter(|write| is_removal(write) && is_access(write));
     let owners = BTreeSet::from_iter(withdrawals.map(|write| &*write.key().owner));
     let is_erasure = move |write: &Write| is_removal(write) && owners.contains(&*write.key().owner);
-    batch.writes.iter().filter(move |write| is_access(write) || is_erasure(write))
+    batch
+        .writes
+        .iter()
+        .filter(move |write| is_access(write) || is_erasure(write))
 }
 
 /// The writer whose marks hold the numbers that the server has given this batch.
@@ -101,7 +120,12 @@ pub(crate) fn numbered_slots(batch: &Batch, id: Option<BatchId>) -> BTreeSet<Slo
     if id.is_none_or(|id| id.writer == ACCESS_WRITER) {
         return BTreeSet::new();
     }
-    batch.writes.iter().filter(|write| is_access(write)).map(|write| slots::slot(write.key())).collect()
+    batch
+        .writes
+        .iter()
+        .filter(|write| is_access(write))
+        .map(|write| slots::slot(write.key()))
+        .collect()
 }
 
 /// Whether `later` is the same write as `write`, or leaves nothing of it.
@@ -110,7 +134,9 @@ fn covers(later: &Write, write: &Write) -> bool {
     later.key() == write.key()
         && match (later, write) {
             (Put(..) | Remove(_), _) => true,
-            (SetField(_, a, _) | RemoveField(_, a), SetField(_, b, _) | RemoveField(_, b)) => a == b,
+            (SetField(_, a, _) | RemoveField(_, a), SetField(_, b, _) | RemoveField(_, b)) => {
+                a == b
+            }
             _ => later == write,
         }
 }
@@ -157,20 +183,33 @@ pub(super) struct Missing {
 
 impl AccessChanges {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, kept: Mutex::default(), listener: OnceLock::new() }
+        Self {
+            bytes_max,
+            kept: Mutex::default(),
+            listener: OnceLock::new(),
+        }
     }
 
     /// The server has given these numbers to a batch of this process.
     pub(super) fn record(&self, batch: &Batch, ids: &[ChangeId], now: Instant) {
         let mut writes = BTreeMap::<_, Vec<_>>::new();
         for write in access_writes(batch) {
-            writes.entry(slots::slot(write.key())).or_default().push(write.clone());
+            writes
+                .entry(slots::slot(write.key()))
+                .or_default()
+                .push(write.clone());
         }
         let change = |id: &ChangeId| {
-            Some(AccessChange { id: *id, age: Duration::ZERO, writes: writes.remove(&id.0)? })
+            Some(AccessChange {
+                id: *id,
+                age: Duration::ZERO,
+                writes: writes.remove(&id.0)?,
+            })
         };
         let mut changes = Vec::from_iter(ids.iter().filter_map(change));
-        changes.iter().for_each(|change| self.insert(change.clone(), now));
+        changes
+            .iter()
+            .for_each(|change| self.insert(change.clone(), now));
         changes.retain(|change| change.bytes() <= self.bytes_max);
         if let Some(listener) = self.listener.get() {
             listener(changes);
@@ -179,14 +218,25 @@ impl AccessChanges {
 
     fn insert(&self, AccessChange { id, age, writes }: AccessChange, now: Instant) {
         let (kept, at) = (&mut *self.kept.lock(), now.checked_sub(age).unwrap_or(now));
-        if kept.changes.get(&id).is_some_and(|known| known.batch.writes == writes) {
+        if kept
+            .changes
+            .get(&id)
+            .is_some_and(|known| known.batch.writes == writes)
+        {
             return;
         }
         let is_contested = kept.remove(id);
         let share = kept.share(&writes);
         share.bytes += budget::bytes_of(&writes);
         share.by_age.insert((at, id));
-        kept.changes.insert(id, Entry { at, batch: Arc::new(Batch::unfenced(writes)), is_contested });
+        kept.changes.insert(
+            id,
+            Entry {
+                at,
+                batch: Arc::new(Batch::unfenced(writes)),
+                is_contested,
+            },
+        );
         let last = kept.last.entry(id.0).or_insert((id.1, at));
         *last = (last.0.max(id.1), last.1.max(at));
         while kept.shares.values().map(|share| share.bytes).sum::<usize>() > self.bytes_max
@@ -199,16 +249,28 @@ impl AccessChanges {
 
     fn recent(&self, age_max: Duration, now: Instant) -> Vec<AccessChange> {
         let kept = self.kept.lock();
-        let ages = kept.changes.iter().map(|(id, entry)| (*id, now.duration_since(entry.at)));
-        let change = |(id, age)| AccessChange { id, age, writes: kept.changes[&id].batch.writes.clone() };
-        ages.filter(|(_, age)| *age <= age_max).map(change).collect()
+        let ages = kept
+            .changes
+            .iter()
+            .map(|(id, entry)| (*id, now.duration_since(entry.at)));
+        let change = |(id, age)| AccessChange {
+            id,
+            age,
+            writes: kept.changes[&id].batch.writes.clone(),
+        };
+        ages.filter(|(_, age)| *age <= age_max)
+            .map(change)
+            .collect()
     }
 
     /// The server has answered at `now`. Removes the changes that are too old.
     pub(super) fn trim(&self, now: Instant) {
         let mut kept = self.kept.lock();
         let is_old = |(at, _): &&(Instant, ChangeId)| now.duration_since(*at) > AGE_MAX;
-        let old = kept.shares.values().flat_map(|share| share.by_age.iter().take_while(is_old));
+        let old = kept
+            .shares
+            .values()
+            .flat_map(|share| share.by_age.iter().take_while(is_old));
         for (_, id) in Vec::from_iter(old.copied()) {
             kept.remove(id);
         }
@@ -216,7 +278,11 @@ impl AccessChanges {
 
     /// Whether the mark of its slot can stand for another change with this number.
     pub(super) fn is_contested(&self, id: &ChangeId) -> bool {
-        self.kept.lock().changes.get(id).is_some_and(|entry| entry.is_contested)
+        self.kept
+            .lock()
+            .changes
+            .get(id)
+            .is_some_and(|entry| entry.is_contested)
     }
 
     /// A batch of this process with the same slots and marks. Its writes that the log repeats or overwrites have no effect.
@@ -227,20 +293,26 @@ impl AccessChanges {
         let is_covered = |write: &Write| {
             let slot = slots::slot(write.key());
             let number = ids.iter().find(|id| id.0 == slot).map(|id| id.1);
-            let changes = kept.changes.range((slot, number.unwrap_or(0))..=(slot, u64::MAX));
+            let changes = kept
+                .changes
+                .range((slot, number.unwrap_or(0))..=(slot, u64::MAX));
             let mut later = changes.filter(|(_, entry)| number.is_some() || entry.at >= created_at);
             later.any(|(_, entry)| entry.batch.writes.iter().any(|later| covers(later, write)))
         };
         let uncovered = |write: &Write| {
-            let is_logged =
-                [Flag::Access, Flag::Revocable].iter().any(|it| has_flag(write.key().collection, *it));
+            let is_logged = [Flag::Access, Flag::Revocable]
+                .iter()
+                .any(|it| has_flag(write.key().collection, *it));
             // The condition has held when the server acknowledged the batch.
             match write.is_condition() || is_logged && is_covered(write) {
                 true => Write::RemoveEntry(Key::new("no-table", &*write.key().owner), 0),
                 false => write.clone(),
             }
         };
-        Batch { writes: batch.writes.iter().map(uncovered).collect(), ..*batch }
+        Batch {
+            writes: batch.writes.iter().map(uncovered).collect(),
+            ..*batch
+        }
     }
 
     /// Compares the changes with the marks of a server. Each lost change is reported once.
@@ -252,7 +324,8 @@ impl AccessChanges {
         server: &mut impl Replay,
         own: &BTreeSet<Slot>,
     ) -> Result<Missing, String> {
-        let newest = |(slot, (last, at)): (&Slot, &(u64, Instant))| (own.contains(slot), *at, *slot, *last);
+        let newest =
+            |(slot, (last, at)): (&Slot, &(u64, Instant))| (own.contains(slot), *at, *slot, *last);
         let mut slots = Vec::from_iter(self.kept.lock().last.iter().map(newest));
         slots.sort_unstable();
         let (others, own) = slots.split_at(slots.partition_point(|(is_own, ..)| !is_own));
@@ -260,7 +333,11 @@ impl AccessChanges {
         for some in own.chunks(GROUP_MAX).chain(others.rchunks(GROUP_MAX)) {
             let keys = Vec::from_iter(some.iter().map(|(.., slot, _)| (*slot, ACCESS_WRITER)));
             let (marks, before, (is_own, ..)) = (server.marks(&keys).await?, behind.len(), some[0]);
-            behind.extend(some.iter().zip(marks).filter(|((.., last), mark)| mark < last));
+            behind.extend(
+                some.iter()
+                    .zip(marks)
+                    .filter(|((.., last), mark)| mark < last),
+            );
             if behind.len() == before && !is_own {
                 break;
             }
@@ -290,12 +367,16 @@ impl AccessChanges {
 
 impl Kept {
     fn share(&mut self, writes: &[Write]) -> &mut Share {
-        self.shares.entry(writes.iter().map(|write| write.key().collection).collect()).or_default()
+        self.shares
+            .entry(writes.iter().map(|write| write.key().collection).collect())
+            .or_default()
     }
 
     /// Returns whether the change was there.
     fn remove(&mut self, id: ChangeId) -> bool {
-        let Some(entry) = self.changes.remove(&id) else { return false };
+        let Some(entry) = self.changes.remove(&id) else {
+            return false;
+        };
         let share = self.share(&entry.batch.writes);
         share.bytes -= budget::bytes_of(&entry.batch.writes);
         share.by_age.remove(&(entry.at, id))
@@ -330,12 +411,20 @@ mod tests {
     impl Replay for Server {
         async fn marks(&mut self, keys: &[MarkKey]) -> Result<Vec<u64>, String> {
             self.marks_read += keys.len();
-            Ok(keys.iter().map(|key| self.marks.get(key).copied().unwrap_or(0)).collect())
+            Ok(keys
+                .iter()
+                .map(|key| self.marks.get(key).copied().unwrap_or(0))
+                .collect())
         }
 
-        async fn repeat(&mut self, group: &[Request]) -> Result<Vec<Result<(), StoreError>>, String> {
+        async fn repeat(
+            &mut self,
+            group: &[Request],
+        ) -> Result<Vec<Result<(), StoreError>>, String> {
             for request in group {
-                let RequestBody::Write(batch, Some(id), _) = &request.body else { panic!("no write") };
+                let RequestBody::Write(batch, Some(id), _) = &request.body else {
+                    panic!("no write")
+                };
                 let mark = self.marks.entry((request.slot, id.writer)).or_default();
                 if let (true, Write::Put(_, value) | Write::SetField(_, _, value)) =
                     (*mark < id.number, &batch.writes[0])
@@ -355,7 +444,9 @@ mod tests {
             let all = nodes.each_ref().map(Arc::downgrade);
             let share = move |changes: Vec<AccessChange>| {
                 for node in all.iter().filter_map(|node| node.upgrade()) {
-                    changes.iter().for_each(|change| node.access.insert(change.clone(), Instant::now()));
+                    changes
+                        .iter()
+                        .for_each(|change| node.access.insert(change.clone(), Instant::now()));
                 }
             };
             assert!(node.access.listener.set(Arc::new(share)).is_ok());
@@ -369,7 +460,10 @@ mod tests {
 
     /// A node writes a value, and the server gives this number to the change.
     fn write(nodes: &[Arc<RecentWrites>], node: usize, value: u8, number: u64) {
-        let batch = Arc::new(Batch::unfenced(vec![Write::Put(credentials("a@x"), vec![value])]));
+        let batch = Arc::new(Batch::unfenced(vec![Write::Put(
+            credentials("a@x"),
+            vec![value],
+        )]));
         let id = BatchId::new(node as u64 + 1, value.into());
         nodes[node].push(slot(), batch, id, vec![(slot(), number)], Instant::now());
     }
@@ -380,7 +474,14 @@ mod tests {
 
     #[test]
     fn changes_return_once_and_in_order_whichever_node_comes_first() {
-        for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        for order in [
+            [0, 1, 2],
+            [0, 2, 1],
+            [1, 0, 2],
+            [1, 2, 0],
+            [2, 0, 1],
+            [2, 1, 0],
+        ] {
             let (nodes, mut server) = (cluster(&Config::default()), Server::default());
             // The answers can reach the nodes in another order than the server has written the changes.
             for (node, number) in [(1, 2), (0, 1), (0, 3), (1, 4)] {
@@ -388,7 +489,11 @@ mod tests {
             }
             for node in order.into_iter().chain(order) {
                 replay(&nodes[node], &mut server, Duration::ZERO);
-                assert_eq!((&server.values[..], nodes[node].losses()), (&[1, 2, 3, 4][..], 0), "{order:?}");
+                assert_eq!(
+                    (&server.values[..], nodes[node].losses()),
+                    (&[1, 2, 3, 4][..], 0),
+                    "{order:?}"
+                );
             }
         }
     }
@@ -399,7 +504,10 @@ mod tests {
         let erasure = [history("hall@x"), Write::Remove(ROOM.key("hall@x"))];
         let batch = Batch::unfenced([&erasure[..], &[history("porch@x")]].concat());
         assert!(access_writes(&batch).eq(&erasure));
-        let purge = Batch::unfenced(vec![history("hall@x"), Write::Put(ROOM.key("hall@x"), vec![])]);
+        let purge = Batch::unfenced(vec![
+            history("hall@x"),
+            Write::Put(ROOM.key("hall@x"), vec![]),
+        ]);
         assert!(access_writes(&purge).eq(&purge.writes[1..]));
     }
 
@@ -414,8 +522,13 @@ mod tests {
 
     #[test]
     fn a_change_beyond_the_limits_is_reported_once() {
-        for (bytes_max, later, repeated) in [(100, Duration::ZERO, &[2][..]), (1_000, 2 * AGE_MAX, &[])] {
-            let config = Config { recent_writes_bytes_max: bytes_max, ..Config::default() };
+        for (bytes_max, later, repeated) in
+            [(100, Duration::ZERO, &[2][..]), (1_000, 2 * AGE_MAX, &[])]
+        {
+            let config = Config {
+                recent_writes_bytes_max: bytes_max,
+                ..Config::default()
+            };
             let (nodes, mut server) = (cluster(&config), Server::default());
             write(&nodes, 0, 1, 1);
             write(&nodes, 0, 2, 2);
@@ -432,19 +545,36 @@ mod tests {
         let (nodes, mut server) = (cluster(&Config::default()), Server::default());
         write(&nodes, 0, 1, 1);
         write(&nodes, 1, 2, 1);
-        server.marks.extend([((slot(), ACCESS_WRITER), 1), ((slot(), 2), 2)]);
-        nodes.iter().for_each(|node| replay(node, &mut server, Duration::ZERO));
-        assert_eq!((server.values, nodes.map(|node| node.losses())), (vec![1], [1, 0, 0]));
+        server
+            .marks
+            .extend([((slot(), ACCESS_WRITER), 1), ((slot(), 2), 2)]);
+        nodes
+            .iter()
+            .for_each(|node| replay(node, &mut server, Duration::ZERO));
+        assert_eq!(
+            (server.values, nodes.map(|node| node.losses())),
+            (vec![1], [1, 0, 0])
+        );
     }
 
     /// A change of another node.
     fn insert(node: &RecentWrites, id: ChangeId, write: Write, at: Instant) {
-        node.access.insert(AccessChange { id, age: Duration::ZERO, writes: vec![write] }, at);
+        node.access.insert(
+            AccessChange {
+                id,
+                age: Duration::ZERO,
+                writes: vec![write],
+            },
+            at,
+        );
     }
 
     #[test]
     fn many_changes_of_rooms_displace_no_change_of_an_account() {
-        let nodes = cluster(&Config { recent_writes_bytes_max: 5_000, ..Config::default() });
+        let nodes = cluster(&Config {
+            recent_writes_bytes_max: 5_000,
+            ..Config::default()
+        });
         write(&nodes, 0, 1, 1);
         let (room, mut server) = (ROOM.key("hall@x"), Server::default());
         for number in 1..=100 {
@@ -455,7 +585,9 @@ mod tests {
                 Instant::now(),
             );
         }
-        server.marks.insert((Slot(slot().0 ^ 1), ACCESS_WRITER), 100);
+        server
+            .marks
+            .insert((Slot(slot().0 ^ 1), ACCESS_WRITER), 100);
         replay(&nodes[2], &mut server, Duration::ZERO);
         assert_eq!((server.values, nodes[2].losses()), (vec![1], 0));
     }
@@ -463,9 +595,17 @@ mod tests {
     #[test]
     fn the_writer_repeats_a_displaced_change_unless_a_later_one_overwrites_it() {
         for (owner, repeated) in [("other@x", &[2, 1][..]), ("a@x", &[2])] {
-            let nodes = cluster(&Config { recent_writes_bytes_max: 100, ..Config::default() });
+            let nodes = cluster(&Config {
+                recent_writes_bytes_max: 100,
+                ..Config::default()
+            });
             write(&nodes, 0, 1, 1);
-            insert(&nodes[0], (slot(), 2), Write::Put(credentials(owner), vec![2]), Instant::now());
+            insert(
+                &nodes[0],
+                (slot(), 2),
+                Write::Put(credentials(owner), vec![2]),
+                Instant::now(),
+            );
             let mut server = Server::default();
             replay(&nodes[0], &mut server, Duration::ZERO);
             assert_eq!(server.values, repeated);
@@ -475,7 +615,11 @@ mod tests {
     #[test]
     fn only_the_withdrawal_of_a_token_is_numbered_and_no_earlier_write_undoes_it() {
         let (key, second) = (TOKENS.key("a@x"), Duration::from_secs(1));
-        let issue = Arc::new(Batch::unfenced(vec![Write::SetField(key.clone(), "phone".into(), vec![1])]));
+        let issue = Arc::new(Batch::unfenced(vec![Write::SetField(
+            key.clone(),
+            "phone".into(),
+            vec![1],
+        )]));
         let withdraw = |client: &str| Write::RemoveField(key.clone(), client.into());
         let id = BatchId::new(1, 1);
         assert!(numbered_slots(&issue, Some(id)).is_empty());
@@ -485,11 +629,20 @@ mod tests {
             (withdraw("tablet"), id.created_at + second, &[1]),
             (withdraw("phone"), id.created_at - second, &[1]),
         ] {
-            assert_eq!(numbered_slots(&Batch::unfenced(vec![withdrawal.clone()]), Some(id)).len(), 1);
+            assert_eq!(
+                numbered_slots(&Batch::unfenced(vec![withdrawal.clone()]), Some(id)).len(),
+                1
+            );
             let (node, mut server) = (RecentWrites::new(&Config::default(), 1), Server::default());
             insert(&node, (slot(), 1), withdrawal, at);
             // The answer to a retry arrives after the withdrawal.
-            node.push(slot(), issue.clone(), id, vec![], id.created_at + 2 * second);
+            node.push(
+                slot(),
+                issue.clone(),
+                id,
+                vec![],
+                id.created_at + 2 * second,
+            );
             replay(&node, &mut server, Duration::ZERO);
             assert_eq!(server.values, repeated);
         }
@@ -497,10 +650,18 @@ mod tests {
 
     #[test]
     fn a_writer_finds_a_change_that_no_other_node_has_behind_many_newer_ones() {
-        let (nodes, mut server) = ([RecentWrites::new(&Config::default(), 1)], Server::default());
+        let (nodes, mut server) = (
+            [RecentWrites::new(&Config::default(), 1)],
+            Server::default(),
+        );
         write(&nodes, 0, 1, 1);
         for slot in (0..1_000).map(Slot).filter(|it| *it != slot()) {
-            insert(&nodes[0], (slot, 1), Write::Put(credentials("b@x"), vec![2]), Instant::now() + AGE_MAX);
+            insert(
+                &nodes[0],
+                (slot, 1),
+                Write::Put(credentials("b@x"), vec![2]),
+                Instant::now() + AGE_MAX,
+            );
             server.marks.insert((slot, ACCESS_WRITER), 1);
         }
         replay(&nodes[0], &mut server, Duration::ZERO);
@@ -513,10 +674,20 @@ mod tests {
         let mut server = Server::default();
         for slot in (0..4_000).map(Slot) {
             let at = began + Duration::from_millis(slot.0.into());
-            insert(&node, (slot, 1), Write::Put(credentials("a@x"), vec![1]), at);
-            server.marks.extend((slot < Slot(3_400)).then_some(((slot, ACCESS_WRITER), 1)));
+            insert(
+                &node,
+                (slot, 1),
+                Write::Put(credentials("a@x"), vec![1]),
+                at,
+            );
+            server
+                .marks
+                .extend((slot < Slot(3_400)).then_some(((slot, ACCESS_WRITER), 1)));
         }
         replay(&node, &mut server, Duration::ZERO);
-        assert_eq!((server.values.len(), server.marks_read), (600, 3 * GROUP_MAX));
+        assert_eq!(
+            (server.values.len(), server.marks_read),
+            (600, 3 * GROUP_MAX)
+        );
     }
 }

@@ -97,9 +97,19 @@ pub(super) enum RequestBody {
     /// Reads the view register.
     Load(AnswerSender<Option<Vec<u8>>>),
     /// Replaces the view in the register.
-    Swap { expected: Epoch, epoch: Epoch, view: Vec<u8>, answer: AnswerSender<bool> },
+    Swap {
+        expected: Epoch,
+        epoch: Epoch,
+        view: Vec<u8>,
+        answer: AnswerSender<bool>,
+    },
     /// Takes the lease key.
-    Claim { holder: Incarnation, epoch: Epoch, time: Duration, answer: AnswerSender<bool> },
+    Claim {
+        holder: Incarnation,
+        epoch: Epoch,
+        time: Duration,
+        answer: AnswerSender<bool>,
+    },
     /// Ends the worker after all earlier requests, or after the timeout. The worker then drops the sender.
     Close(oneshot::Sender<()>),
 }
@@ -107,7 +117,11 @@ pub(super) enum RequestBody {
 impl RemoteStore {
     /// Sets the times for [`Backend::commit_delay`].
     pub(super) fn with_commit_delay(mut self, time: Duration, time_under_load: Duration) -> Self {
-        self.commit_delay = Some(CommitDelay { time, time_under_load, runtime: self.runtime.clone() });
+        self.commit_delay = Some(CommitDelay {
+            time,
+            time_under_load,
+            runtime: self.runtime.clone(),
+        });
         self
     }
 
@@ -129,11 +143,29 @@ impl RemoteStore {
         if self.workers.allows_multi_slot || touched.len() == 1 {
             let is_collected =
                 self.commit_delay.is_some() && batch_id.is_some() && batch.only_archives_messages();
-            let worker = if is_collected { self.workers.for_messages(slot) } else { self.workers.of(slot) };
-            let request = Request::new(RequestBody::Write(batch, batch_id, answer), slot, Some(permit));
-            worker.submit(Request { other_slots: touched[1..].to_vec(), ..request });
+            let worker = if is_collected {
+                self.workers.for_messages(slot)
+            } else {
+                self.workers.of(slot)
+            };
+            let request = Request::new(
+                RequestBody::Write(batch, batch_id, answer),
+                slot,
+                Some(permit),
+            );
+            worker.submit(Request {
+                other_slots: touched[1..].to_vec(),
+                ..request
+            });
         } else {
-            multi_slot::write(&self.runtime, &self.workers, (&batch, batch_id), &touched, answer, permit);
+            multi_slot::write(
+                &self.runtime,
+                &self.workers,
+                (&batch, batch_id),
+                &touched,
+                answer,
+                permit,
+            );
         }
         pending
     }
@@ -144,7 +176,9 @@ impl RemoteStore {
         }
         if has_timeout && !self.workers.of(slot).is_reachable() {
             // The worker reconnects by itself. Until then requests fail at once, unless they can wait without a limit.
-            return Err(StoreError::Unavailable("the server has not been reached for a while".to_owned()));
+            return Err(StoreError::Unavailable(
+                "the server has not been reached for a while".to_owned(),
+            ));
         }
         self.budget.reserve(bytes)
     }
@@ -159,12 +193,16 @@ impl Storage for RemoteStore {
             Err(error) => return Pending::ready(Err(error)),
         };
         let (answer, pending) = Pending::channel();
-        self.workers.of(slot).send(RequestBody::Query(query, answer), slot, Some(permit));
+        self.workers
+            .of(slot)
+            .send(RequestBody::Query(query, answer), slot, Some(permit));
         pending
     }
 
     fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
-        let Some(slot) = slots::of_queries(&queries) else { return query_each(self, queries) };
+        let Some(slot) = slots::of_queries(&queries) else {
+            return query_each(self, queries);
+        };
         let bytes = queries.iter().map(budget::bytes_of_query).sum();
         let mut permit = match self.admit(slot, bytes, true) {
             Ok(permit) => Some(permit),
@@ -173,13 +211,20 @@ impl Storage for RemoteStore {
         let request = |query| {
             let (answer, pending) = Pending::channel();
             (
-                Request { bytes: 0, ..Request::new(RequestBody::Query(query, answer), slot, permit.take()) },
+                Request {
+                    bytes: 0,
+                    ..Request::new(RequestBody::Query(query, answer), slot, permit.take())
+                },
                 pending,
             )
         };
         let (mut following, replies): (Vec<_>, Vec<_>) = queries.into_iter().map(request).unzip();
         let first = following.remove(0);
-        self.workers.of(slot).submit(Request { following, bytes, ..first });
+        self.workers.of(slot).submit(Request {
+            following,
+            bytes,
+            ..first
+        });
         Pending::all(replies)
     }
 
@@ -200,7 +245,11 @@ impl Storage for RemoteStore {
     }
 
     fn take_rollback(&self) -> Option<std::time::Instant> {
-        self.workers.all.iter().filter_map(|worker| worker.state.recent.take_rollback()).min()
+        self.workers
+            .all
+            .iter()
+            .filter_map(|worker| worker.state.recent.take_rollback())
+            .min()
     }
 
     fn access_log(&self) -> Option<access_log::AccessLog> {
@@ -208,7 +257,11 @@ impl Storage for RemoteStore {
     }
 
     fn losses(&self) -> u64 {
-        self.workers.all.iter().map(|worker| worker.state.recent.losses()).sum()
+        self.workers
+            .all
+            .iter()
+            .map(|worker| worker.state.recent.losses())
+            .sum()
     }
 
     async fn close(&self) {
@@ -246,7 +299,11 @@ impl WorkerPool {
         let own = self.of(slot);
         let shared = self.all.last().unwrap_or(own);
         let has_room = shared.is_reachable() && shared.unanswered() < SHARED_REQUESTS_MAX;
-        if has_room && own.unanswered() == 0 { shared } else { own }
+        if has_room && own.unanswered() == 0 {
+            shared
+        } else {
+            own
+        }
     }
 }
 
@@ -265,7 +322,9 @@ impl WorkerHandle {
 
     /// Sends a request. If the worker has ended, the request fails as unavailable.
     fn submit(&self, request: Request) {
-        self.state.unanswered.fetch_add(1 + request.following.len(), Ordering::SeqCst);
+        self.state
+            .unanswered
+            .fetch_add(1 + request.following.len(), Ordering::SeqCst);
         let _ = self.requests.send(request);
     }
 }
@@ -278,7 +337,15 @@ impl Request {
             _ => 1,
         };
         let (other_slots, following) = (Vec::new(), Vec::new());
-        Self { body, slot, other_slots, bytes, queued_at: Instant::now(), _permit: permit, following }
+        Self {
+            body,
+            slot,
+            other_slots,
+            bytes,
+            queued_at: Instant::now(),
+            _permit: permit,
+            following,
+        }
     }
 
     /// All slots that contain its keys.
@@ -295,7 +362,9 @@ impl Request {
         match &self.body {
             RequestBody::Query(_, answer) => answer.is_abandoned(),
             RequestBody::Load(answer) => answer.is_abandoned(),
-            RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. } => answer.is_abandoned(),
+            RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. } => {
+                answer.is_abandoned()
+            }
             RequestBody::Write(..) | RequestBody::Close(_) => false,
         }
     }

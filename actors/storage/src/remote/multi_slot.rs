@@ -33,15 +33,28 @@ pub(super) fn write(
     let mut later = split(batch, touched);
     let now = take_next(&mut later);
     // These parts are sent before the task is spawned, so they keep the order of the calls.
-    let sent: Vec<_> = now.into_iter().map(|part| send(workers, batch_id, part)).collect();
+    let sent: Vec<_> = now
+        .into_iter()
+        .map(|part| send(workers, batch_id, part))
+        .collect();
     let workers = workers.clone();
     runtime.spawn(async move {
         let _permit = permit;
-        let mut outcome = join_all(sent).await.into_iter().collect::<Result<Vec<()>, _>>().map(drop);
+        let mut outcome = join_all(sent)
+            .await
+            .into_iter()
+            .collect::<Result<Vec<()>, _>>()
+            .map(drop);
         while outcome.is_ok() && !later.is_empty() {
-            let sent: Vec<_> =
-                take_next(&mut later).into_iter().map(|part| send(&workers, batch_id, part)).collect();
-            outcome = join_all(sent).await.into_iter().collect::<Result<Vec<()>, _>>().map(drop);
+            let sent: Vec<_> = take_next(&mut later)
+                .into_iter()
+                .map(|part| send(&workers, batch_id, part))
+                .collect();
+            outcome = join_all(sent)
+                .await
+                .into_iter()
+                .collect::<Result<Vec<()>, _>>()
+                .map(drop);
         }
         answer.send(outcome);
     });
@@ -51,7 +64,10 @@ pub(super) fn write(
 fn take_next(parts: &mut Vec<Part>) -> Vec<Part> {
     let has_own_fence = |part: &Batch| part.fence.is_some_and(|fence| fence.source.is_none());
 
-    match parts.first().is_some_and(|(_, part)| has_own_fence(part) || !locks_of(part).is_empty()) {
+    match parts
+        .first()
+        .is_some_and(|(_, part)| has_own_fence(part) || !locks_of(part).is_empty())
+    {
         true => vec![parts.remove(0)],
         false => std::mem::take(parts),
     }
@@ -59,7 +75,11 @@ fn take_next(parts: &mut Vec<Part>) -> Vec<Part> {
 
 fn send(workers: &WorkerPool, batch_id: Option<BatchId>, (slot, part): Part) -> Pending<()> {
     let (answer, pending) = Pending::channel();
-    workers.of(slot).send(RequestBody::Write(Arc::new(part), batch_id, answer), slot, None);
+    workers.of(slot).send(
+        RequestBody::Write(Arc::new(part), batch_id, answer),
+        slot,
+        None,
+    );
     pending
 }
 
@@ -72,12 +92,25 @@ fn split(batch: &Batch, touched: &[Slot]) -> Vec<Part> {
             ..fence
         })
     };
-    let mut parts: Vec<Part> =
-        touched.iter().map(|slot| (*slot, Batch { fence: fence_in(*slot), ..Batch::default() })).collect();
+    let mut parts: Vec<Part> = touched
+        .iter()
+        .map(|slot| {
+            (
+                *slot,
+                Batch {
+                    fence: fence_in(*slot),
+                    ..Batch::default()
+                },
+            )
+        })
+        .collect();
 
     for write in &batch.writes {
         let slot = slots::slot(write.key());
-        let (_, part) = parts.iter_mut().find(|(of, _)| *of == slot).expect("every slot is listed");
+        let (_, part) = parts
+            .iter_mut()
+            .find(|(of, _)| *of == slot)
+            .expect("every slot is listed");
         part.writes.push(write.clone());
     }
     parts

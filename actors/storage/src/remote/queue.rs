@@ -52,7 +52,16 @@ impl Queue {
         timeout: Duration,
     ) -> Self {
         let (waiting, progress_at) = (VecDeque::new(), Instant::now());
-        Self { channel, state, server, timeout, waiting, progress_at, error: None, closing: None }
+        Self {
+            channel,
+            state,
+            server,
+            timeout,
+            waiting,
+            progress_at,
+            error: None,
+            closing: None,
+        }
     }
 
     /// Waits for a request, at most for `time_max`. Returns whether any request waits.
@@ -63,7 +72,10 @@ impl Queue {
                 self.push(request);
             }
             if self.error.is_none() {
-                self.progress_at = self.waiting.front().map_or_else(Instant::now, |first| first.queued_at);
+                self.progress_at = self
+                    .waiting
+                    .front()
+                    .map_or_else(Instant::now, |first| first.queued_at);
             }
         }
         match &self.closing {
@@ -85,7 +97,10 @@ impl Queue {
     fn push(&mut self, request: Option<Request>) {
         let done = match request {
             None => None,
-            Some(Request { body: RequestBody::Close(done), .. }) => Some(done),
+            Some(Request {
+                body: RequestBody::Close(done),
+                ..
+            }) => Some(done),
             Some(mut request) => {
                 let following = std::mem::take(&mut request.following);
                 self.waiting.push_back(request);
@@ -107,7 +122,11 @@ impl Queue {
                 return Ok(result);
             }
             self.expire(sent);
-            if self.closing.as_ref().is_some_and(|(until, _)| Instant::now() >= *until) {
+            if self
+                .closing
+                .as_ref()
+                .is_some_and(|(until, _)| Instant::now() >= *until)
+            {
                 return Err(Closed);
             }
         }
@@ -120,10 +139,17 @@ impl Queue {
         if self.is_overdue(now) && !self.state.outage.is_failing() {
             self.report_outage();
         }
-        let is_expired = |request: &Request| request.has_timeout() && now >= request.queued_at + timeout;
+        let is_expired =
+            |request: &Request| request.has_timeout() && now >= request.queued_at + timeout;
         let is_failing = self.state.outage.is_failing();
-        let reason = if is_failing { self.error.as_deref().unwrap_or(LATE) } else { "it is overloaded" };
-        sent.iter().filter(|request| is_failing && is_expired(request)).for_each(|it| it.fail(reason));
+        let reason = if is_failing {
+            self.error.as_deref().unwrap_or(LATE)
+        } else {
+            "it is overloaded"
+        };
+        sent.iter()
+            .filter(|request| is_failing && is_expired(request))
+            .for_each(|it| it.fail(reason));
         self.waiting.retain(|request| {
             let is_removed = is_expired(request) || request.is_abandoned();
             if is_removed {
@@ -148,7 +174,8 @@ impl Queue {
         let fits = |next: &Request, count: usize, bytes: usize, parts: usize| {
             next.bytes == 0 || (parts * count < GROUP_MAX && parts * bytes < bytes_max)
         };
-        if self.waiting.len() > GROUP_MAX || self.waiting.iter().map(|it| it.bytes).sum::<usize>() > bytes_max
+        if self.waiting.len() > GROUP_MAX
+            || self.waiting.iter().map(|it| it.bytes).sum::<usize>() > bytes_max
         {
             let mut passed = HashSet::new();
             for request in std::mem::take(&mut self.waiting) {
@@ -164,7 +191,10 @@ impl Queue {
             // The oldest request always gets a place.
             bytes = bytes.min(bytes_max / 2);
         }
-        while let Some(request) = self.waiting.pop_front_if(|next| fits(next, group.len(), bytes, 1)) {
+        while let Some(request) = self
+            .waiting
+            .pop_front_if(|next| fits(next, group.len(), bytes, 1))
+        {
             bytes += request.bytes;
             group.push(request);
         }
@@ -185,10 +215,15 @@ impl Queue {
         if self.is_overdue(now) {
             self.report_outage();
             self.progress_at = now;
-            self.state.unanswered.fetch_sub(group.len(), Ordering::SeqCst);
+            self.state
+                .unanswered
+                .fetch_sub(group.len(), Ordering::SeqCst);
             group.into_iter().for_each(|request| request.fail(&error));
         } else {
-            group.into_iter().rev().for_each(|request| self.waiting.push_front(request));
+            group
+                .into_iter()
+                .rev()
+                .for_each(|request| self.waiting.push_front(request));
         }
         self.expire(&[]);
     }

@@ -96,8 +96,12 @@ impl RecentWrites {
         changes: Vec<ChangeId>,
         at: Instant,
     ) {
-        let acknowledgement =
-            Acknowledgement { mark: (slot, id.writer), number: id.number, at, created_at: id.created_at };
+        let acknowledgement = Acknowledgement {
+            mark: (slot, id.writer),
+            number: id.number,
+            at,
+            created_at: id.created_at,
+        };
         if !changes.is_empty() {
             self.access.record(&batch, &changes, at);
             self.kept.lock().changes.insert(acknowledgement, changes);
@@ -110,17 +114,26 @@ impl RecentWrites {
     /// The slots of the batches that are too old at `now`.
     pub(crate) fn expired_slots(&self, now: Instant) -> BTreeSet<Slot> {
         let kept = self.kept.lock();
-        let expired = kept.batches.iter().take_while(|(it, _)| now.duration_since(it.at) > self.time_max);
+        let expired = kept
+            .batches
+            .iter()
+            .take_while(|(it, _)| now.duration_since(it.at) > self.time_max);
         expired.map(|(it, _)| it.mark.0).collect()
     }
 
     /// The server has answered at `now`. Removes the batches beyond the limits.
     pub(crate) fn trim(&self, now: Instant) {
         self.access.trim(now);
-        let Kept { batches, changes, bytes, removed, .. } = &mut *self.kept.lock();
-        while let Some((acknowledgement, batch)) = batches
-            .pop_front_if(|(it, _)| *bytes > self.bytes_max || now.duration_since(it.at) > self.time_max)
-        {
+        let Kept {
+            batches,
+            changes,
+            bytes,
+            removed,
+            ..
+        } = &mut *self.kept.lock();
+        while let Some((acknowledgement, batch)) = batches.pop_front_if(|(it, _)| {
+            *bytes > self.bytes_max || now.duration_since(it.at) > self.time_max
+        }) {
             *bytes -= budget::bytes_of(&batch.writes);
             changes.remove(&acknowledgement);
             if removed.len() == REMOVED_MAX {
@@ -144,17 +157,37 @@ impl RecentWrites {
     ///
     /// # Errors
     /// The server has failed. The next call continues the work.
-    pub(crate) async fn replay(&self, server: &mut impl Replay, now: Instant) -> Result<(), String> {
-        let own = self.kept.lock().changes.values().flatten().map(|(slot, _)| *slot).collect();
+    pub(crate) async fn replay(
+        &self,
+        server: &mut impl Replay,
+        now: Instant,
+    ) -> Result<(), String> {
+        let own = self
+            .kept
+            .lock()
+            .changes
+            .values()
+            .flatten()
+            .map(|(slot, _)| *slot)
+            .collect();
         let access = self.access.missing(server, &own).await?;
         self.report_loss(access.lost);
         self.note_rollback(access.batches.iter().map(|(it, _)| it.at).min());
         self.repeat(server, access.batches.into()).await?;
         let (mut batches, changes, removed) = {
             let kept = self.kept.lock();
-            (kept.batches.clone(), kept.changes.clone(), kept.removed.clone())
+            (
+                kept.batches.clone(),
+                kept.changes.clone(),
+                kept.removed.clone(),
+            )
         };
-        let keys: BTreeSet<_> = batches.iter().map(|(it, _)| it).chain(&removed).map(|it| it.mark).collect();
+        let keys: BTreeSet<_> = batches
+            .iter()
+            .map(|(it, _)| it)
+            .chain(&removed)
+            .map(|it| it.mark)
+            .collect();
         let (keys, mut marks) = (Vec::from_iter(keys), BTreeMap::new());
         for some in keys.chunks(GROUP_MAX) {
             let numbers = server.marks(some).await?;
@@ -166,11 +199,15 @@ impl RecentWrites {
         };
         if let Some(first) = batches.iter().position(|(it, _)| is_missing(it)) {
             let last_kept = first.checked_sub(1).map(|before| batches[before].0.at);
-            self.note_rollback(last_kept.or_else(|| batches[first].0.at.checked_sub(self.time_max)));
+            self.note_rollback(
+                last_kept.or_else(|| batches[first].0.at.checked_sub(self.time_max)),
+            );
         }
         batches.retain(|(it, _)| is_missing(it));
         let mut lost: BTreeSet<_> = removed.into_iter().filter(is_missing).collect();
-        while let Some((old, _)) = batches.pop_front_if(|(it, _)| now.duration_since(it.at) > AGE_MAX) {
+        while let Some((old, _)) =
+            batches.pop_front_if(|(it, _)| now.duration_since(it.at) > AGE_MAX)
+        {
             lost.insert(old);
         }
         self.record_loss(&lost);
@@ -219,12 +256,21 @@ impl RecentWrites {
             return;
         }
         let writes = {
-            let Kept { batches, changes, bytes, removed, .. } = &mut *self.kept.lock();
+            let Kept {
+                batches,
+                changes,
+                bytes,
+                removed,
+                ..
+            } = &mut *self.kept.lock();
             let before = batches.len() + removed.len();
             batches.retain(|(it, _)| !lost.contains(it));
             changes.retain(|it, _| !lost.contains(it));
             removed.retain(|it| !lost.contains(it));
-            *bytes = batches.iter().map(|(_, batch)| budget::bytes_of(&batch.writes)).sum();
+            *bytes = batches
+                .iter()
+                .map(|(_, batch)| budget::bytes_of(&batch.writes))
+                .sum();
             before - batches.len() - removed.len()
         };
         self.report_loss(writes as u64);
@@ -234,7 +280,10 @@ impl RecentWrites {
         if writes > 0 {
             self.kept.lock().losses += 1;
             muster_storage_missing_writes_total("lost").increment(writes);
-            tracing::error!(writes, "the store has lost acknowledged writes that cannot be repeated");
+            tracing::error!(
+                writes,
+                "the store has lost acknowledged writes that cannot be repeated"
+            );
         }
     }
 
@@ -245,12 +294,19 @@ impl RecentWrites {
 }
 
 /// Takes the first batches, as requests whose answers have no receiver.
-fn next_group(batches: &mut VecDeque<(Acknowledgement, Arc<Batch>)>) -> (Vec<Acknowledgement>, Vec<Request>) {
+fn next_group(
+    batches: &mut VecDeque<(Acknowledgement, Arc<Batch>)>,
+) -> (Vec<Acknowledgement>, Vec<Request>) {
     let (mut sent, mut group, mut bytes) = (Vec::new(), Vec::new(), 0);
-    while let Some((it, batch)) = batches.pop_front_if(|_| group.len() < GROUP_MAX && bytes < GROUP_BYTES) {
+    while let Some((it, batch)) =
+        batches.pop_front_if(|_| group.len() < GROUP_MAX && bytes < GROUP_BYTES)
+    {
         bytes += budget::bytes_of(&batch.writes);
         let ((slot, writer), (answer, _)) = (it.mark, Pending::channel());
-        let (id, other_slots) = (BatchId::new(writer, it.number), slots::of_batch(&batch).split_off(1));
+        let (id, other_slots) = (
+            BatchId::new(writer, it.number),
+            slots::of_batch(&batch).split_off(1),
+        );
         group.push(Request {
             other_slots,
             ..Request::new(RequestBody::Write(batch, Some(id), answer), slot, None)
@@ -279,11 +335,20 @@ mod tests {
             Ok(vec![self.mark])
         }
 
-        async fn repeat(&mut self, group: &[Request]) -> Result<Vec<Result<(), StoreError>>, String> {
+        async fn repeat(
+            &mut self,
+            group: &[Request],
+        ) -> Result<Vec<Result<(), StoreError>>, String> {
             for request in group {
-                let RequestBody::Write(_, Some(id), _) = &request.body else { panic!("no write") };
+                let RequestBody::Write(_, Some(id), _) = &request.body else {
+                    panic!("no write")
+                };
                 self.repeated.push(id.number);
-                self.mark = if self.outcome.is_ok() { id.number } else { self.mark };
+                self.mark = if self.outcome.is_ok() {
+                    id.number
+                } else {
+                    self.mark
+                };
             }
             Ok(vec![self.outcome.clone(); group.len()])
         }
@@ -291,15 +356,27 @@ mod tests {
 
     #[test]
     fn missing_writes_are_repeated_in_order_or_reported_once() {
-        let by_time = Config { recent_writes_seconds_max: 2, ..Config::default() };
-        let by_bytes = Config { recent_writes_bytes_max: 3_000, ..Config::default() };
+        let by_time = Config {
+            recent_writes_seconds_max: 2,
+            ..Config::default()
+        };
+        let by_bytes = Config {
+            recent_writes_bytes_max: 3_000,
+            ..Config::default()
+        };
         // The stored mark, the minutes of the outage, the answer to writes, the repeated batches, and the losses.
         let cases = [
             (5, 1, Ok(()), vec![], 0),
             (2, 1, Ok(()), vec![3, 4, 5], 0),
             (1, 1, Ok(()), vec![3, 4, 5], 1),
             (4, 1, Err(StoreError::Stale), vec![5], 1),
-            (4, 1, Err(StoreError::Unavailable(String::new())), vec![5, 5], 0),
+            (
+                4,
+                1,
+                Err(StoreError::Unavailable(String::new())),
+                vec![5, 5],
+                0,
+            ),
             (4, 99, Ok(()), vec![], 1),
             (0, 99, Ok(()), vec![], 0),
         ];
@@ -309,15 +386,32 @@ mod tests {
                 let at = |second| began + Duration::from_secs(second);
                 for number in 1..=5 {
                     let batch = Batch::unfenced(vec![Write::Put(document("a@x"), vec![0; 900])]);
-                    recent.push(Slot(7), Arc::new(batch), BatchId::new(1, number), vec![], at(number));
+                    recent.push(
+                        Slot(7),
+                        Arc::new(batch),
+                        BatchId::new(1, number),
+                        vec![],
+                        at(number),
+                    );
                     recent.trim(at(number));
                 }
                 let fails = matches!(outcome, Err(StoreError::Unavailable(_)));
-                let mut server = Server { mark, outcome, repeated: vec![] };
+                let mut server = Server {
+                    mark,
+                    outcome,
+                    repeated: vec![],
+                };
                 for _ in 0..2 {
-                    assert_eq!(contract::run(recent.replay(&mut server, at(60 * minutes))).is_err(), fails);
+                    assert_eq!(
+                        contract::run(recent.replay(&mut server, at(60 * minutes))).is_err(),
+                        fails
+                    );
                 }
-                assert_eq!((server.repeated, recent.losses()), (repeated, losses), "{mark} {minutes}");
+                assert_eq!(
+                    (server.repeated, recent.losses()),
+                    (repeated, losses),
+                    "{mark} {minutes}"
+                );
                 if mark >= 4 {
                     assert_eq!(recent.take_rollback(), (mark == 4).then(|| at(4)));
                 }

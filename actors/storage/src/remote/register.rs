@@ -28,7 +28,9 @@ impl ViewRegister for Register {
     async fn load(&self) -> Result<Option<Vec<u8>>, RegisterError> {
         let (answer, pending) = Pending::channel();
         self.worker.send(RequestBody::Load(answer), SLOT, None);
-        pending.await.map_err(|error| RegisterError(error.to_string()))
+        pending
+            .await
+            .map_err(|error| RegisterError(error.to_string()))
     }
 
     async fn compare_and_set(
@@ -38,13 +40,40 @@ impl ViewRegister for Register {
         view: Vec<u8>,
     ) -> Result<bool, RegisterError> {
         let (answer, pending) = Pending::channel();
-        self.worker.send(RequestBody::Swap { expected, epoch, view, answer }, SLOT, None);
-        pending.await.map_err(|error| RegisterError(error.to_string()))
+        self.worker.send(
+            RequestBody::Swap {
+                expected,
+                epoch,
+                view,
+                answer,
+            },
+            SLOT,
+            None,
+        );
+        pending
+            .await
+            .map_err(|error| RegisterError(error.to_string()))
     }
 
-    async fn claim(&self, holder: Incarnation, epoch: Epoch, time: Duration) -> Result<bool, RegisterError> {
+    async fn claim(
+        &self,
+        holder: Incarnation,
+        epoch: Epoch,
+        time: Duration,
+    ) -> Result<bool, RegisterError> {
         let (answer, pending) = Pending::channel();
-        self.worker.send(RequestBody::Claim { holder, epoch, time, answer }, SLOT, None);
-        pending.await.map_err(|error| RegisterError(error.to_string()))
+        self.worker.send(
+            RequestBody::Claim {
+                holder,
+                epoch,
+                time,
+                answer,
+            },
+            SLOT,
+            None,
+        );
+        pending
+            .await
+            .map_err(|error| RegisterError(error.to_string()))
     }
 }

@@ -48,7 +48,11 @@ impl worker::Worker for SlowWorker {
         self.0.lock().groups.push(group.iter().map(owner).collect());
         let time = self.0.lock().request_time * u32::try_from(group.len()).unwrap();
         sleep(time).await;
-        if self.0.lock().fails { Err("told to".to_owned()) } else { Ok(vec![(); group.len()]) }
+        if self.0.lock().fails {
+            Err("told to".to_owned())
+        } else {
+            Ok(vec![(); group.len()])
+        }
     }
 
     fn recent_writes(&self) -> Arc<RecentWrites> {
@@ -73,12 +77,19 @@ fn start(request_time: Duration) -> (RemoteStore, Arc<Mutex<Server>>) {
         tokio::spawn(work);
         handle
     };
-    let server = Arc::new(Mutex::new(Server { request_time, ..Server::default() }));
+    let server = Arc::new(Mutex::new(Server {
+        request_time,
+        ..Server::default()
+    }));
     let all = vec![start(SlowWorker(server.clone()))];
     let store = RemoteStore {
         budget: Budget::new(1 << 20),
         closed: AtomicBool::new(false),
-        workers: WorkerPool { all, of_slot: |_, _| 0, allows_multi_slot: true },
+        workers: WorkerPool {
+            all,
+            of_slot: |_, _| 0,
+            allows_multi_slot: true,
+        },
         register: start(SlowWorker::default()),
         runtime: Handle::current(),
         commit_delay: None,
@@ -91,7 +102,10 @@ fn change(owner: usize) -> Batch {
 }
 
 fn message(owner: usize) -> Batch {
-    Batch { retry: Retry::UntilWritten { held_bytes: 0 }, ..change(owner) }
+    Batch {
+        retry: Retry::UntilWritten { held_bytes: 0 },
+        ..change(owner)
+    }
 }
 
 fn query(owner: usize) -> Query {
@@ -107,9 +121,12 @@ async fn a_slow_store_writes_a_long_backlog_once_and_answers_queries_meanwhile()
     let (request_time, began) = (Duration::from_millis(50), Instant::now());
     let (store, server) = start(request_time);
     join_all((0..20).map(|owner| store.write(message(owner)))).await;
-    let written: Vec<_> = (0..2_000).map(|owner| store.write(message(owner))).collect();
+    let written: Vec<_> = (0..2_000)
+        .map(|owner| store.write(message(owner)))
+        .collect();
     for _ in 0..10 {
-        let (of_other_slot, behind_message) = (store.query(query(5_000)), store.query(query(1_999)));
+        let (of_other_slot, behind_message) =
+            (store.query(query(5_000)), store.query(query(1_999)));
         assert_eq!(of_other_slot.await, Ok(Reply::Done));
         assert!(is_unavailable(behind_message.await) && store.is_reachable());
     }
@@ -119,7 +136,10 @@ async fn a_slow_store_writes_a_long_backlog_once_and_answers_queries_meanwhile()
         2_030,
         "nothing is repeated, and no expired query is sent"
     );
-    assert!(began.elapsed() <= 2_031 * request_time, "the server is never idle");
+    assert!(
+        began.elapsed() <= 2_031 * request_time,
+        "the server is never idle"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,8 +158,17 @@ async fn no_query_is_sent_for_a_caller_that_has_gone() {
     drop(store.query(query(2)).and_then(Ok));
     drop(store.query_all(vec![query(3), query(3)]).and_then(Ok));
     drop(store.write(change(4)));
-    assert!(store.query_all(vec![query(5), query(5)]).and_then(Ok).await.is_ok());
-    assert_eq!(server.lock().groups, [["write 0004", "query 0005", "query 0005"]]);
+    assert!(
+        store
+            .query_all(vec![query(5), query(5)])
+            .and_then(Ok)
+            .await
+            .is_ok()
+    );
+    assert_eq!(
+        server.lock().groups,
+        [["write 0004", "query 0005", "query 0005"]]
+    );
     assert_eq!((store.waiting(), store.workers.all[0].unanswered()), (0, 0));
 }
 
@@ -154,20 +183,32 @@ async fn a_repeated_attempt_leaves_out_the_requests_that_have_expired() {
     assert!(is_unavailable(asked.await));
     server.lock().fails = false;
     assert_eq!(written.await, Ok(()));
-    assert_eq!(server.lock().groups[1..], [vec!["query 0003", "write 0004"], vec!["write 0004"]]);
+    assert_eq!(
+        server.lock().groups[1..],
+        [vec!["query 0003", "write 0004"], vec!["write 0004"]]
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_late_attempt_is_an_outage_and_its_messages_are_not_repeated() {
     let (store, server) = start(HOUR);
-    let (mut sent, asked, began) = (store.write(message(1)), store.query(query(2)), Instant::now());
+    let (mut sent, asked, began) = (
+        store.write(message(1)),
+        store.query(query(2)),
+        Instant::now(),
+    );
     assert!(is_unavailable(asked.await) && !store.is_reachable());
     assert!((TIMEOUT..TIMEOUT * 21 / 20).contains(&began.elapsed()));
-    assert!(is_unavailable(store.write(change(3)).now_or_never().unwrap()));
+    assert!(is_unavailable(
+        store.write(change(3)).now_or_never().unwrap()
+    ));
     let queued = store.write(message(4));
     assert!((&mut sent).now_or_never().is_none());
     server.lock().request_time = Duration::ZERO;
-    assert_eq!((sent.await, queued.await, store.is_reachable()), (Ok(()), Ok(()), true));
+    assert_eq!(
+        (sent.await, queued.await, store.is_reachable()),
+        (Ok(()), Ok(()), true)
+    );
     assert_eq!(server.lock().groups.len(), 2);
 }
 

@@ -67,7 +67,10 @@ pub(crate) struct Workers<W> {
 }
 
 /// Starts the threads of a store. `connect` runs on the first.
-pub(crate) async fn open<W: Worker, F: Future<Output = Result<Workers<W>, StartError>> + Send + 'static>(
+pub(crate) async fn open<
+    W: Worker,
+    F: Future<Output = Result<Workers<W>, StartError>> + Send + 'static,
+>(
     config: &Config,
     thread_name: &str,
     of_slot: fn(Slot, usize) -> usize,
@@ -75,7 +78,11 @@ pub(crate) async fn open<W: Worker, F: Future<Output = Result<Workers<W>, StartE
 ) -> Result<RemoteStore, StartError> {
     let first = Arc::new(RuntimeThread::start(thread_name).await?);
     let runtime = first.runtime.clone();
-    let Workers { of_slots, register, allows_multi_slot } = first.run(connect()).await?;
+    let Workers {
+        of_slots,
+        register,
+        allows_multi_slot,
+    } = first.run(connect()).await?;
     let threads_max = std::thread::available_parallelism().map_or(1, usize::from);
     let mut threads = vec![Arc::clone(&first)];
     for _ in 1..of_slots.len().min(threads_max) {
@@ -83,7 +90,12 @@ pub(crate) async fn open<W: Worker, F: Future<Output = Result<Workers<W>, StartE
     }
     let mut all = Vec::new();
     // The last worker takes the collected messages, so it shares the first thread with the timer of the commit delay.
-    for (mut worker, thread) in of_slots.into_iter().rev().chain([register]).zip((0..threads.len()).cycle()) {
+    for (mut worker, thread) in of_slots
+        .into_iter()
+        .rev()
+        .chain([register])
+        .zip((0..threads.len()).cycle())
+    {
         let thread = &threads[thread];
         let worker = thread
             .run(async move {
@@ -100,9 +112,22 @@ pub(crate) async fn open<W: Worker, F: Future<Output = Result<Workers<W>, StartE
         }));
     }
     let register = all.remove(0);
-    let (workers, budget) =
-        (WorkerPool { all, of_slot, allows_multi_slot }, Budget::new(config.queue_bytes_max));
-    Ok(RemoteStore { budget, closed: AtomicBool::new(false), workers, register, runtime, commit_delay: None })
+    let (workers, budget) = (
+        WorkerPool {
+            all,
+            of_slot,
+            allows_multi_slot,
+        },
+        Budget::new(config.queue_bytes_max),
+    );
+    Ok(RemoteStore {
+        budget,
+        closed: AtomicBool::new(false),
+        workers,
+        register,
+        runtime,
+        commit_delay: None,
+    })
 }
 
 /// The sending side of a worker, and its task. The task ends when the worker is closed or its senders are dropped.
@@ -135,7 +160,10 @@ impl RuntimeThread {
         let serve = move || match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
                 let (stop, stopped) = oneshot::channel();
-                let _ = started.send(Ok(Self { runtime: runtime.handle().clone(), _stop: stop }));
+                let _ = started.send(Ok(Self {
+                    runtime: runtime.handle().clone(),
+                    _stop: stop,
+                }));
                 let _ = runtime.block_on(stopped);
             }
             Err(error) => drop(started.send(Err(StartError::Thread(error)))),
@@ -147,8 +175,12 @@ impl RuntimeThread {
     /// Runs `work` on the thread. The connections that it opens stay there.
     async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
         let (done, result) = oneshot::channel();
-        self.runtime.spawn(critical::task("store", async move { drop(done.send(work.await)) }));
-        result.await.expect("the thread runs as long as `self` exists")
+        self.runtime.spawn(critical::task("store", async move {
+            drop(done.send(work.await))
+        }));
+        result
+            .await
+            .expect("the thread runs as long as `self` exists")
     }
 }
 
@@ -162,11 +194,21 @@ async fn run<W: Worker>(
         let is_idle = !queue.wait(PROBE_TIME).await?;
         let connected = queue.during(&[], worker.connect()).await?;
         // The group is taken after the connection, so it has no request that has expired meanwhile.
-        let group = if connected.is_ok() { queue.take_group(limit.bytes()) } else { Vec::new() };
-        let (bytes, began) = (group.iter().map(|request| request.bytes).sum(), Instant::now());
+        let group = if connected.is_ok() {
+            queue.take_group(limit.bytes())
+        } else {
+            Vec::new()
+        };
+        let (bytes, began) = (
+            group.iter().map(|request| request.bytes).sum(),
+            Instant::now(),
+        );
         let outcomes = match connected {
             Err(error) => Err(error),
-            Ok(()) if group.is_empty() => queue.during(&[], worker.probe()).await?.map(|()| Vec::new()),
+            Ok(()) if group.is_empty() => queue
+                .during(&[], worker.probe())
+                .await?
+                .map(|()| Vec::new()),
             Ok(()) => {
                 let outcomes = queue.during(&group, worker.execute(&group)).await?;
                 match outcomes {
@@ -189,7 +231,9 @@ async fn run<W: Worker>(
                     queue.report_outage();
                     continue;
                 }
-                queue.during(&[], time::sleep(RETRY.pause(failures, rand::random()))).await?;
+                queue
+                    .during(&[], time::sleep(RETRY.pause(failures, rand::random())))
+                    .await?;
                 failures = failures.saturating_add(1);
             }
         }

@@ -31,8 +31,12 @@ const TICK_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duratio
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The states of the queue, by their numbers.
-const STATES: [QueueState; 4] =
-    [QueueState::Normal, QueueState::Stalled, QueueState::Full, QueueState::Overfull];
+const STATES: [QueueState; 4] = [
+    QueueState::Normal,
+    QueueState::Stalled,
+    QueueState::Full,
+    QueueState::Overfull,
+];
 
 /// A store that repeats failed writes.
 pub struct RetryingStorage(Arc<Shared>);
@@ -53,7 +57,11 @@ impl RetryingStorage {
     ///
     /// # Errors
     /// The thread could not be started.
-    pub fn new(store: Arc<dyn Backend>, bytes_max: usize, time_max: Duration) -> Result<Self, StartError> {
+    pub fn new(
+        store: Arc<dyn Backend>,
+        bytes_max: usize,
+        time_max: Duration,
+    ) -> Result<Self, StartError> {
         let Self(shared) = Self::without_thread(store, bytes_max, time_max);
         let weak = Arc::downgrade(&shared);
         let thread = muster_cluster::critical::thread("store-wait", move || run_timer(&weak));
@@ -89,13 +97,21 @@ impl RetryingStorage {
 impl Storage for RetryingStorage {
     fn query(&self, query: Query) -> Pending<Reply> {
         let passes = self.0.can_bypass(&query);
-        if passes { self.0.store.query(query) } else { self.0.queue_query(query) }
+        if passes {
+            self.0.store.query(query)
+        } else {
+            self.0.queue_query(query)
+        }
     }
 
     /// Behind a write of their slot, the queries wait as single requests.
     fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
         let passes = queries.iter().all(|query| self.0.can_bypass(query));
-        if passes { self.0.store.query_all(queries) } else { query_each(self, queries) }
+        if passes {
+            self.0.store.query_all(queries)
+        } else {
+            query_each(self, queries)
+        }
     }
 
     fn write(&self, mut batch: Batch) -> Pending<()> {
@@ -106,10 +122,12 @@ impl Storage for RetryingStorage {
         let (answer, pending) = Pending::channel();
         let sent = {
             let mut queue = self.0.queue();
-            let stored = tokens
-                .clone()
-                .map_or(Ok(()), |tokens| queue.push_write(tokens, Pending::channel().0, Instant::now()));
-            if let Err(error) = stored.and_then(|()| queue.push_write(batch, answer, Instant::now())) {
+            let stored = tokens.clone().map_or(Ok(()), |tokens| {
+                queue.push_write(tokens, Pending::channel().0, Instant::now())
+            });
+            if let Err(error) =
+                stored.and_then(|()| queue.push_write(batch, answer, Instant::now()))
+            {
                 return Pending::ready(Err(error));
             }
             self.0.start(&mut queue)
@@ -154,7 +172,10 @@ impl Storage for RetryingStorage {
     }
 
     fn write_delay(&self) -> Duration {
-        self.0.queue().oldest().map_or(Duration::ZERO, |since| since.elapsed())
+        self.0
+            .queue()
+            .oldest()
+            .map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     async fn close(&self) {
@@ -219,16 +240,24 @@ impl Shared {
     }
 
     fn start_delay(self: &Arc<Self>, is_under_load: bool) {
-        let Some(delay) = self.store.commit_delay() else { return };
-        let time = if is_under_load { delay.time_under_load } else { delay.time };
+        let Some(delay) = self.store.commit_delay() else {
+            return;
+        };
+        let time = if is_under_load {
+            delay.time_under_load
+        } else {
+            delay.time
+        };
         let shared = Arc::downgrade(self);
 
-        delay.runtime.spawn(muster_cluster::critical::task("store-delay", async move {
-            tokio::time::sleep(time).await;
-            if let Some(shared) = shared.upgrade() {
-                shared.end_delay();
-            }
-        }));
+        delay
+            .runtime
+            .spawn(muster_cluster::critical::task("store-delay", async move {
+                tokio::time::sleep(time).await;
+                if let Some(shared) = shared.upgrade() {
+                    shared.end_delay();
+                }
+            }));
     }
 
     /// Sends the messages that wait for the commit delay.
@@ -248,7 +277,9 @@ impl Shared {
             let results = queue.handle_result(id, outcome, Instant::now());
             (self.start(&mut queue), results)
         };
-        results.into_iter().for_each(|(answer, outcome)| answer.send(outcome));
+        results
+            .into_iter()
+            .for_each(|(answer, outcome)| answer.send(outcome));
         self.await_results(sent);
         if unavailable && !self.has_waiting.swap(true, Ordering::AcqRel) {
             let timer_thread = self.timer_thread.lock();
@@ -277,7 +308,13 @@ fn run_timer(shared: &Weak<Shared>) {
     let mut pause = TICK_INTERVALS.1;
     loop {
         thread::park_timeout(pause);
-        let Some(shared) = shared.upgrade() else { return };
-        pause = if shared.tick() { TICK_INTERVALS.0 } else { TICK_INTERVALS.1 };
+        let Some(shared) = shared.upgrade() else {
+            return;
+        };
+        pause = if shared.tick() {
+            TICK_INTERVALS.0
+        } else {
+            TICK_INTERVALS.1
+        };
     }
 }

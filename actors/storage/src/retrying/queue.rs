@@ -86,7 +86,8 @@ impl RequestBody {
     }
 
     fn has_timeout(&self) -> bool {
-        self.batch().is_none_or(|batch| batch.retry == Retry::UntilTimeout)
+        self.batch()
+            .is_none_or(|batch| batch.retry == Retry::UntilTimeout)
     }
 }
 
@@ -117,8 +118,12 @@ pub(super) struct ExpiredRequests {
 impl ExpiredRequests {
     /// Sends the errors to the callers.
     pub(super) fn send_errors(self) {
-        self.writes.into_iter().for_each(|(answer, error)| answer.send(Err(error)));
-        self.queries.into_iter().for_each(|(answer, error)| answer.send(Err(error)));
+        self.writes
+            .into_iter()
+            .for_each(|(answer, error)| answer.send(Err(error)));
+        self.queries
+            .into_iter()
+            .for_each(|(answer, error)| answer.send(Err(error)));
     }
 }
 
@@ -169,10 +174,17 @@ impl Queue {
     /// Whether a query can be sent at once, because no write of its slot waits. In a stalled queue only writes to its key
     /// count, because a store with a full disk still answers queries.
     pub(super) fn can_bypass(&self, query: &Query) -> bool {
-        self.slots.get(&slots::of_query(query)).is_none_or(|waiting| {
-            let batches = waiting.iter().filter_map(|id| self.entries.get(id)?.body.batch());
-            self.is_stalled && batches.flat_map(|batch| &batch.writes).all(|write| write.key() != query.key())
-        })
+        self.slots
+            .get(&slots::of_query(query))
+            .is_none_or(|waiting| {
+                let batches = waiting
+                    .iter()
+                    .filter_map(|id| self.entries.get(id)?.body.batch());
+                self.is_stalled
+                    && batches
+                        .flat_map(|batch| &batch.writes)
+                        .all(|write| write.key() != query.key())
+            })
     }
 
     /// Queues a query behind the writes of its slot.
@@ -182,7 +194,10 @@ impl Queue {
         answer: AnswerSender<Reply>,
         now: Instant,
     ) -> Result<(), StoreError> {
-        let (slots, bytes) = (vec![slots::of_query(&query)], budget::bytes_of_query(&query));
+        let (slots, bytes) = (
+            vec![slots::of_query(&query)],
+            budget::bytes_of_query(&query),
+        );
         self.push(slots, bytes, now, RequestBody::Query(query, answer))
     }
 
@@ -200,7 +215,16 @@ impl Queue {
         }
         // A condition must not apply to the writes of another batch.
         let alone = batch.is_conditional();
-        self.push(slots, bytes, now, RequestBody::Write { batch: Arc::new(batch), answer, alone })
+        self.push(
+            slots,
+            bytes,
+            now,
+            RequestBody::Write {
+                batch: Arc::new(batch),
+                answer,
+                alone,
+            },
+        )
     }
 
     fn push(
@@ -213,7 +237,8 @@ impl Queue {
         if self.closed.is_some() {
             return Err(StoreError::Unavailable("it was closed".to_owned()));
         }
-        let full = self.bytes + bytes > self.bytes_max || self.entries.len() >= budget::REQUESTS_MAX;
+        let full =
+            self.bytes + bytes > self.bytes_max || self.entries.len() >= budget::REQUESTS_MAX;
         // A single large batch is accepted if no other request waits.
         if full && body.has_timeout() && !self.entries.is_empty() {
             self.report.refused(self.bytes, self.entries.len());
@@ -224,11 +249,21 @@ impl Queue {
             self.slots.entry(*slot).or_default().push_back(self.last_id);
             self.busy_slots[slot.index()].store(true, Ordering::Release);
             // The new request can end the delay of its slot.
-            self.ready.extend(self.delay.as_mut().and_then(|delay| delay.take(*slot)));
+            self.ready
+                .extend(self.delay.as_mut().and_then(|delay| delay.take(*slot)));
         }
         self.bytes += bytes;
-        self.timed.extend(body.has_timeout().then_some(self.last_id));
-        self.entries.insert(self.last_id, Entry { slots, bytes, queued_at, body });
+        self.timed
+            .extend(body.has_timeout().then_some(self.last_id));
+        self.entries.insert(
+            self.last_id,
+            Entry {
+                slots,
+                bytes,
+                queued_at,
+                body,
+            },
+        );
         self.ready.push(self.last_id);
         Ok(())
     }
@@ -239,8 +274,14 @@ impl Queue {
     pub(super) fn start(&mut self, store: &dyn Backend) -> Vec<SentRequest> {
         let mut sent = Vec::new();
         while let Some(id) = self.ready.pop() {
-            let Some(entry) = self.entries.get(&id) else { continue };
-            if !entry.slots.iter().all(|slot| self.slots[slot].front() == Some(&id)) {
+            let Some(entry) = self.entries.get(&id) else {
+                continue;
+            };
+            if !entry
+                .slots
+                .iter()
+                .all(|slot| self.slots[slot].front() == Some(&id))
+            {
                 continue;
             }
             match &entry.body {
@@ -250,14 +291,18 @@ impl Queue {
                     if let Some(delay) = &mut self.delay
                         && delay.add(entry.slots[0], id, now)
                     {
-                        sent.push(SentRequest::Delayed { is_under_load: delay.is_under_load(now) });
+                        sent.push(SentRequest::Delayed {
+                            is_under_load: delay.is_under_load(now),
+                        });
                     }
                 }
                 RequestBody::Write { .. } => {
                     self.combine(id);
                     sent.extend(self.send(id, store));
                 }
-                RequestBody::Started { retry_at: Some(_), .. } => sent.extend(self.send(id, store)),
+                RequestBody::Started {
+                    retry_at: Some(_), ..
+                } => sent.extend(self.send(id, store)),
                 RequestBody::Started { retry_at: None, .. } => {}
             }
         }
@@ -270,13 +315,19 @@ impl Queue {
     /// Whether the first write of this slot can wait for the commit delay. It cannot if any request of the slot is not a message.
     fn can_wait(&self, id: u64, slot: Slot) -> bool {
         let is_message = |entry: &Entry| match &entry.body {
-            RequestBody::Write { batch, alone: false, .. } => batch.only_archives_messages(),
+            RequestBody::Write {
+                batch,
+                alone: false,
+                ..
+            } => batch.only_archives_messages(),
             _ => false,
         };
         self.delay.as_ref().is_some_and(|delay| !delay.is_due(id))
             && self.bytes < self.bytes_max / 2
             && self.slots[&slot].len() < COMBINE_MAX.0
-            && self.slots[&slot].iter().all(|id| self.entries.get(id).is_some_and(is_message))
+            && self.slots[&slot]
+                .iter()
+                .all(|id| self.entries.get(id).is_some_and(is_message))
     }
 
     /// Ends the commit delay for all writes so far.
@@ -300,9 +351,19 @@ impl Queue {
 
     /// Combines a batch with the batches of its slot that were queued shortly after it.
     fn combine(&mut self, id: u64) {
-        let Some(entry) = self.entries.get(&id) else { return };
+        let Some(entry) = self.entries.get(&id) else {
+            return;
+        };
         let mut ids = vec![id];
-        if let (RequestBody::Write { alone: false, batch, .. }, [slot]) = (&entry.body, &entry.slots[..]) {
+        if let (
+            RequestBody::Write {
+                alone: false,
+                batch,
+                ..
+            },
+            [slot],
+        ) = (&entry.body, &entry.slots[..])
+        {
             let (fence, until) = (batch.fence, entry.queued_at + COMBINE_MAX.1);
             let joins = |id: &&u64| {
                 self.entries.get(id).is_some_and(|next| {
@@ -312,20 +373,37 @@ impl Queue {
                         && matches!(&next.body, RequestBody::Write { batch, alone: false, .. } if batch.fence == fence)
                 })
             };
-            ids.extend(self.slots[slot].iter().skip(1).take(COMBINE_MAX.0 - 1).take_while(joins));
+            ids.extend(
+                self.slots[slot]
+                    .iter()
+                    .skip(1)
+                    .take(COMBINE_MAX.0 - 1)
+                    .take_while(joins),
+            );
         }
-        let Some(first) = self.entries.get(&id) else { return };
+        let Some(first) = self.entries.get(&id) else {
+            return;
+        };
         let (slots, queued_at) = (first.slots.clone(), first.queued_at);
         let mut parts = Vec::with_capacity(ids.len());
         for id in ids {
-            if let Some(Entry { bytes, body: RequestBody::Write { batch, answer, .. }, .. }) =
-                self.entries.remove(&id)
+            if let Some(Entry {
+                bytes,
+                body: RequestBody::Write { batch, answer, .. },
+                ..
+            }) = self.entries.remove(&id)
             {
                 self.timed.remove(&id);
-                parts.push(SentBatch { batch, answer, bytes });
+                parts.push(SentBatch {
+                    batch,
+                    answer,
+                    bytes,
+                });
                 if parts.len() > 1 {
                     // Both batches have a single slot, and the second one is next in its queue.
-                    self.slots.get_mut(&slots[0]).and_then(|queue| queue.remove(1));
+                    self.slots
+                        .get_mut(&slots[0])
+                        .and_then(|queue| queue.remove(1));
                 }
             }
         }
@@ -333,8 +411,14 @@ impl Queue {
             [one] => one.batch.clone(),
             parts => Arc::new(Batch {
                 fence: parts.first().and_then(|part| part.batch.fence),
-                retry: parts.first().map(|part| part.batch.retry).unwrap_or_default(),
-                writes: parts.iter().flat_map(|part| part.batch.writes.clone()).collect(),
+                retry: parts
+                    .first()
+                    .map(|part| part.batch.retry)
+                    .unwrap_or_default(),
+                writes: parts
+                    .iter()
+                    .flat_map(|part| part.batch.writes.clone())
+                    .collect(),
             }),
         };
         self.batch_number += 1;
@@ -349,18 +433,34 @@ impl Queue {
             retry_at: None,
         };
         self.timed.insert(id);
-        self.entries.insert(id, Entry { slots, bytes, queued_at, body });
+        self.entries.insert(
+            id,
+            Entry {
+                slots,
+                bytes,
+                queued_at,
+                body,
+            },
+        );
     }
 
     fn send(&mut self, id: u64, store: &dyn Backend) -> Option<SentRequest> {
-        let RequestBody::Started { batch, batch_id, retry_at, .. } = &mut self.entries.get_mut(&id)?.body
+        let RequestBody::Started {
+            batch,
+            batch_id,
+            retry_at,
+            ..
+        } = &mut self.entries.get_mut(&id)?.body
         else {
             return None;
         };
         if retry_at.take().is_some() {
             self.backing_off -= 1;
         }
-        Some(SentRequest::Write(id, store.write_once(*batch_id, batch.clone())))
+        Some(SentRequest::Write(
+            id,
+            store.write_once(*batch_id, batch.clone()),
+        ))
     }
 
     /// Handles the answer to a sent request. Returns the senders to inform.
@@ -370,9 +470,17 @@ impl Queue {
         outcome: Result<(), StoreError>,
         now: Instant,
     ) -> Vec<(AnswerSender<()>, Result<(), StoreError>)> {
-        let Some(entry) = self.entries.get_mut(&id) else { return Vec::new() };
+        let Some(entry) = self.entries.get_mut(&id) else {
+            return Vec::new();
+        };
         let is_over = entry.body.has_timeout() && now >= entry.queued_at + self.time_max;
-        let RequestBody::Started { parts, failures, retry_at, .. } = &mut entry.body else {
+        let RequestBody::Started {
+            parts,
+            failures,
+            retry_at,
+            ..
+        } = &mut entry.body
+        else {
             return Vec::new();
         };
         match &outcome {
@@ -392,17 +500,22 @@ impl Queue {
         }
         self.report.record_result(&outcome);
         match self.remove(id).map(|entry| entry.body) {
-            Some(RequestBody::Started { parts, .. }) => {
-                parts.into_iter().map(|part| (part.answer, outcome.clone())).collect()
-            }
+            Some(RequestBody::Started { parts, .. }) => parts
+                .into_iter()
+                .map(|part| (part.answer, outcome.clone()))
+                .collect(),
             _ => Vec::new(),
         }
     }
 
     /// Splits a failed combined batch, and queues its parts again before later requests.
     fn split(&mut self, id: u64) {
-        let Some(Entry { slots, queued_at, body: RequestBody::Started { parts, .. }, .. }) =
-            self.entries.remove(&id)
+        let Some(Entry {
+            slots,
+            queued_at,
+            body: RequestBody::Started { parts, .. },
+            ..
+        }) = self.entries.remove(&id)
         else {
             return;
         };
@@ -410,11 +523,27 @@ impl Queue {
         queue.pop_front();
         for (at, part) in parts.into_iter().enumerate() {
             // The first part keeps the id. The others get new ones.
-            let id = if at == 0 { id } else { self.last_id + at as u64 };
+            let id = if at == 0 {
+                id
+            } else {
+                self.last_id + at as u64
+            };
             queue.insert(at, id);
             self.timed.insert(id);
-            let body = RequestBody::Write { batch: part.batch, answer: part.answer, alone: true };
-            self.entries.insert(id, Entry { slots: slots.clone(), bytes: part.bytes, queued_at, body });
+            let body = RequestBody::Write {
+                batch: part.batch,
+                answer: part.answer,
+                alone: true,
+            };
+            self.entries.insert(
+                id,
+                Entry {
+                    slots: slots.clone(),
+                    bytes: part.bytes,
+                    queued_at,
+                    body,
+                },
+            );
         }
         self.last_id += COMBINE_MAX.0 as u64;
         self.ready.push(id);
@@ -426,7 +555,9 @@ impl Queue {
         self.timed.remove(&id);
         self.bytes -= entry.bytes;
         for slot in &entry.slots {
-            let Some(queue) = self.slots.get_mut(slot) else { continue };
+            let Some(queue) = self.slots.get_mut(slot) else {
+                continue;
+            };
             if let Some(at) = queue.iter().position(|other| *other == id) {
                 queue.remove(at);
             }
@@ -439,7 +570,10 @@ impl Queue {
             }
         }
         if self.entries.is_empty() {
-            self.closed.iter_mut().flat_map(std::mem::take).for_each(|idle| idle.send(Ok(())));
+            self.closed
+                .iter_mut()
+                .flat_map(std::mem::take)
+                .for_each(|idle| idle.send(Ok(())));
         }
         Some(entry)
     }
@@ -448,12 +582,20 @@ impl Queue {
     pub(super) fn expire(&mut self, now: Instant) -> ExpiredRequests {
         let mut over = Vec::new();
         self.is_stalled = false;
-        for (id, entry) in self.timed.iter().filter_map(|id| self.entries.get_key_value(id)) {
+        for (id, entry) in self
+            .timed
+            .iter()
+            .filter_map(|id| self.entries.get_key_value(id))
+        {
             let is_over = entry.body.has_timeout() && now >= entry.queued_at + self.time_max;
             match &entry.body {
                 RequestBody::Query(..) if now >= entry.queued_at + QUERY_TIME_MAX => over.push(*id),
                 RequestBody::Write { .. } if is_over => over.push(*id),
-                RequestBody::Started { first_sent, retry_at, .. } => {
+                RequestBody::Started {
+                    first_sent,
+                    retry_at,
+                    ..
+                } => {
                     self.is_stalled |= now >= *first_sent + STALLED_AFTER;
                     match retry_at {
                         Some(_) if is_over => over.push(*id),
@@ -477,9 +619,13 @@ impl Queue {
         match entry.body {
             RequestBody::Query(_, answer) => expired.queries.push((answer, unavailable())),
             RequestBody::Write { answer, .. } => expired.writes.push((answer, unavailable())),
-            RequestBody::Started { parts, retry_at, .. } => {
+            RequestBody::Started {
+                parts, retry_at, ..
+            } => {
                 self.backing_off -= usize::from(retry_at.is_some());
-                expired.writes.extend(parts.into_iter().map(|part| (part.answer, unavailable())));
+                expired
+                    .writes
+                    .extend(parts.into_iter().map(|part| (part.answer, unavailable())));
             }
         }
         self.report.record_result(&Err(unavailable()));
@@ -519,7 +665,12 @@ impl Queue {
         } else if self.state() == QueueState::Normal {
             self.report.has_room();
         }
-        let oldest = self.entries.values().next().map(|entry| entry.queued_at.elapsed());
-        self.report.tick(self.bytes, oldest.unwrap_or_default(), self.backing_off);
+        let oldest = self
+            .entries
+            .values()
+            .next()
+            .map(|entry| entry.queued_at.elapsed());
+        self.report
+            .tick(self.bytes, oldest.unwrap_or_default(), self.backing_off);
     }
 }

@@ -25,7 +25,11 @@ pub(super) struct OutageReporter {
 
 impl Default for OutageReporter {
     fn default() -> Self {
-        Self { outage: Outage::default(), full_queue: Outage::of("store queue", ""), is_recovering: false }
+        Self {
+            outage: Outage::default(),
+            full_queue: Outage::of("store queue", ""),
+            is_recovering: false,
+        }
     }
 }
 

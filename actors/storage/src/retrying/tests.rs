@@ -57,7 +57,11 @@ fn away<T>() -> Pending<T> {
 impl Storage for FaultyStore {
     fn query(&self, query: Query) -> Pending<Reply> {
         self.queries.fetch_add(1, Ordering::SeqCst);
-        if self.mood() == FaultMode::Away { away() } else { self.memory.query(query) }
+        if self.mood() == FaultMode::Away {
+            away()
+        } else {
+            self.memory.query(query)
+        }
     }
 
     fn write(&self, batch: Batch) -> Pending<()> {
@@ -92,7 +96,12 @@ impl Backend for FaultyStore {
                 drop(self.memory.write_once(batch_id, batch));
                 away()
             }
-            FaultMode::Picky if batch.writes.iter().any(|write| &*write.key().owner == "bad@x") => {
+            FaultMode::Picky
+                if batch
+                    .writes
+                    .iter()
+                    .any(|write| &*write.key().owner == "bad@x") =>
+            {
                 Pending::ready(Err(StoreError::Failed("told to".to_owned())))
             }
             FaultMode::Picky => self.memory.write_once(batch_id, batch),
@@ -111,7 +120,12 @@ impl Backend for FaultyStore {
 
 fn retrying(time_max: Duration) -> (Arc<FaultyStore>, StoreUnderTest) {
     let store = Arc::new(FaultyStore::default());
-    (store.clone(), StoreUnderTest(Arc::new(RetryingStorage::new(store, 100_000, time_max).unwrap())))
+    (
+        store.clone(),
+        StoreUnderTest(Arc::new(
+            RetryingStorage::new(store, 100_000, time_max).unwrap(),
+        )),
+    )
 }
 
 const LONG: Duration = Duration::from_secs(60);
@@ -134,7 +148,11 @@ fn writes_during_an_outage_are_stored_in_order_and_then_confirmed() {
     contract::run(async {
         store.be(FaultMode::Away);
         let written: Vec<_> = (0..50)
-            .map(|n| subject.0.write(Batch::unfenced(vec![Write::Put(document("a@x"), vec![n])])))
+            .map(|n| {
+                subject
+                    .0
+                    .write(Batch::unfenced(vec![Write::Put(document("a@x"), vec![n])]))
+            })
             .chain((0..50).map(|n| subject.0.write(append("b@x", n))))
             .collect();
         // A query behind them sees them all, and one of another slot is not held up.
@@ -164,7 +182,10 @@ fn a_waiting_query_is_not_sent_after_its_caller_has_gone() {
     drop(gone);
     let answer = store.held.lock().remove(0);
     answer.send(Ok(()));
-    assert_eq!((asked.now_or_never(), store.queries.load(Ordering::SeqCst)), (Some(Ok(Reply::Count(0))), 1));
+    assert_eq!(
+        (asked.now_or_never(), store.queries.load(Ordering::SeqCst)),
+        (Some(Ok(Reply::Count(0))), 1)
+    );
 }
 
 #[test]
@@ -188,7 +209,11 @@ fn writes_with_an_unknown_result_take_effect_once() {
         store.be(FaultMode::Unsure);
         let written = subject.0.write(append("a@x", 5));
         // The write is there, and an administrator removes it before the retry.
-        store.memory.write(Batch::unfenced(vec![Write::RemoveEntry(log("a@x"), 5)])).await.unwrap();
+        store
+            .memory
+            .write(Batch::unfenced(vec![Write::RemoveEntry(log("a@x"), 5)]))
+            .await
+            .unwrap();
         store.be(FaultMode::Good);
         assert_eq!(written.await, Ok(()));
         assert_eq!(subject.page("a@x", all()).await, []);
@@ -200,15 +225,31 @@ fn a_full_queue_and_a_timeout_refuse_writes() {
     let (store, subject) = retrying(Duration::from_millis(300));
     contract::run(async {
         store.be(FaultMode::Away);
-        let written: Vec<_> = (0..2_000).map(|n| subject.0.write(append(&format!("{n}@x"), n))).collect();
-        let refused = subject.0.write(append("late@x", 1)).now_or_never().expect("it is refused at once");
-        assert_eq!(refused, Err(StoreError::Unavailable("its queue is full".to_owned())));
+        let written: Vec<_> = (0..2_000)
+            .map(|n| subject.0.write(append(&format!("{n}@x"), n)))
+            .collect();
+        let refused = subject
+            .0
+            .write(append("late@x", 1))
+            .now_or_never()
+            .expect("it is refused at once");
+        assert_eq!(
+            refused,
+            Err(StoreError::Unavailable("its queue is full".to_owned()))
+        );
         for outcome in join_all(written).await {
-            assert!(matches!(outcome, Err(StoreError::Unavailable(_))), "{outcome:?}");
+            assert!(
+                matches!(outcome, Err(StoreError::Unavailable(_))),
+                "{outcome:?}"
+            );
         }
         assert_eq!(subject.0.waiting(), 0);
         store.be(FaultMode::Good);
-        assert_eq!(subject.0.write(append("late@x", 2)).await, Ok(()), "there is room again");
+        assert_eq!(
+            subject.0.write(append("late@x", 2)).await,
+            Ok(()),
+            "there is room again"
+        );
         assert_eq!(subject.page("late@x", all()).await.len(), 1);
     });
 }
@@ -219,7 +260,11 @@ fn waiting_writes_of_a_slot_are_sent_together() {
     contract::run(async {
         store.be(FaultMode::Silent);
         let written: Vec<_> = (0..40).map(|n| subject.0.write(append("a@x", n))).collect();
-        assert_eq!(store.calls.load(Ordering::SeqCst), 1, "one of a slot at a time");
+        assert_eq!(
+            store.calls.load(Ordering::SeqCst),
+            1,
+            "one of a slot at a time"
+        );
         store.be(FaultMode::Good);
         for outcome in join_all(written).await {
             assert_eq!(outcome, Ok(()));
@@ -238,7 +283,11 @@ fn a_failed_request_does_not_affect_others_of_its_group() {
         store.be(FaultMode::Silent);
         let slot = slots::slot(&document("bad@x"));
         let batch = |owner: &str, epoch| {
-            Batch::fenced(slot, Epoch(epoch), vec![Write::Put(document(owner), vec![1])])
+            Batch::fenced(
+                slot,
+                Epoch(epoch),
+                vec![Write::Put(document(owner), vec![1])],
+            )
         };
         // Batches of one slot: only the fence's slot and the owner's own can be the same here.
         let before = subject.0.write(Batch::fenced(slot, Epoch(1), vec![]));
@@ -251,7 +300,11 @@ fn a_failed_request_does_not_affect_others_of_its_group() {
         assert!(matches!(bad.await, Err(StoreError::Failed(_))));
         assert_eq!((after.await, newer.await), (Ok(()), Ok(())));
         let older = subject.0.write(Batch::fenced(slot, Epoch(1), vec![]));
-        assert_eq!(older.await, Err(StoreError::Stale), "which is not tried again");
+        assert_eq!(
+            older.await,
+            Err(StoreError::Stale),
+            "which is not tried again"
+        );
         assert_eq!(subject.0.waiting(), 0);
     });
 }
@@ -264,9 +317,15 @@ fn a_batch_of_several_slots_keeps_its_place_in_each() {
         store.be(FaultMode::Away);
         let written = vec![
             subject.0.write(Batch::unfenced(vec![put("a@x", 1)])),
-            subject.0.write(Batch::unfenced(vec![put("a@x", 2), put("b@x", 2)])),
+            subject
+                .0
+                .write(Batch::unfenced(vec![put("a@x", 2), put("b@x", 2)])),
             subject.0.write(Batch::unfenced(vec![put("b@x", 3)])),
-            subject.0.write(Batch::unfenced(vec![put("b@x", 4), put("c@x", 4), put("a@x", 4)])),
+            subject.0.write(Batch::unfenced(vec![
+                put("b@x", 4),
+                put("c@x", 4),
+                put("a@x", 4),
+            ])),
             subject.0.write(Batch::unfenced(vec![put("c@x", 5)])),
         ];
         store.be(FaultMode::Good);
@@ -291,7 +350,10 @@ fn closing_waits_for_earlier_requests_and_refuses_later_ones() {
             store.be(FaultMode::Good);
         });
         assert_eq!((closed, outcome), ((), Ok(())));
-        assert!(matches!(subject.0.write(append("a@x", 2)).await, Err(StoreError::Unavailable(_))));
+        assert!(matches!(
+            subject.0.write(append("a@x", 2)).await,
+            Err(StoreError::Unavailable(_))
+        ));
     });
 }
 
@@ -301,10 +363,16 @@ fn accepted_writes_outlast_the_timeout_and_the_limit_of_the_queue() {
     contract::run(async {
         store.be(FaultMode::Away);
         let accepted = |id| {
-            subject.0.write(Batch { retry: Retry::UntilWritten { held_bytes: 70_000 }, ..append("a@x", id) })
+            subject.0.write(Batch {
+                retry: Retry::UntilWritten { held_bytes: 70_000 },
+                ..append("a@x", id)
+            })
         };
         let mut written = vec![accepted(1)];
-        assert!(matches!(subject.0.write(append("a@x", 9)).await, Err(StoreError::Unavailable(_))));
+        assert!(matches!(
+            subject.0.write(append("a@x", 9)).await,
+            Err(StoreError::Unavailable(_))
+        ));
         for (id, state) in [(2, QueueState::Full), (3, QueueState::Overfull)] {
             written.push(accepted(id));
             assert_eq!(subject.0.queue_state(), state);
@@ -318,10 +386,19 @@ fn accepted_writes_outlast_the_timeout_and_the_limit_of_the_queue() {
 
 /// A store with this commit delay. It needs a running runtime.
 fn delaying(time: Duration) -> (Arc<FaultyStore>, RetryingStorage) {
-    let commit_delay =
-        Some(CommitDelay { time, time_under_load: LONG, runtime: tokio::runtime::Handle::current() });
-    let store = Arc::new(FaultyStore { commit_delay, ..FaultyStore::default() });
-    (store.clone(), RetryingStorage::without_thread(store, 100_000, LONG))
+    let commit_delay = Some(CommitDelay {
+        time,
+        time_under_load: LONG,
+        runtime: tokio::runtime::Handle::current(),
+    });
+    let store = Arc::new(FaultyStore {
+        commit_delay,
+        ..FaultyStore::default()
+    });
+    (
+        store.clone(),
+        RetryingStorage::without_thread(store, 100_000, LONG),
+    )
 }
 
 fn archive(owner: &str) -> Key {
@@ -331,7 +408,10 @@ fn archive(owner: &str) -> Key {
 fn message(owner: &str, id: u64) -> Batch {
     let writes = vec![Write::Append(archive(owner), id, b"<message/>".to_vec())];
     let retry = Retry::UntilWritten { held_bytes: 0 };
-    Batch { retry, ..Batch::fenced(slots::slot(&archive(owner)), Epoch(1), writes) }
+    Batch {
+        retry,
+        ..Batch::fenced(slots::slot(&archive(owner)), Epoch(1), writes)
+    }
 }
 
 #[test]
@@ -339,14 +419,25 @@ fn messages_are_sent_together_after_the_commit_delay() {
     contract::run(async {
         let (store, subject) = delaying(Duration::from_millis(1));
         for round in 0..2_u32 {
-            let write =
-                |n: u32| subject.write(message(if n < 5 { "a@x" } else { "b@x" }, u64::from(10 * round + n)));
+            let write = |n: u32| {
+                subject.write(message(
+                    if n < 5 { "a@x" } else { "b@x" },
+                    u64::from(10 * round + n),
+                ))
+            };
             let written: Vec<_> = (0..10).map(write).collect();
             assert_eq!(store.calls.load(Ordering::SeqCst), 2 * round);
             assert_eq!(join_all(written).await, vec![Ok(()); 10]);
-            assert_eq!(store.calls.load(Ordering::SeqCst), 2 * round + 2, "one batch for each slot");
+            assert_eq!(
+                store.calls.load(Ordering::SeqCst),
+                2 * round + 2,
+                "one batch for each slot"
+            );
         }
-        assert_eq!(subject.query(Query::Count(archive("a@x"))).await, Ok(Reply::Count(10)));
+        assert_eq!(
+            subject.query(Query::Count(archive("a@x"))).await,
+            Ok(Reply::Count(10))
+        );
     });
 }
 
@@ -359,7 +450,10 @@ fn other_requests_and_limits_end_the_commit_delay_of_their_slot() {
             let written = subject.write(message("a@x", 1));
             assert_eq!(subject.waiting(), 2);
             end();
-            assert_eq!((written.now_or_never(), subject.waiting()), (Some(Ok(())), 1));
+            assert_eq!(
+                (written.now_or_never(), subject.waiting()),
+                (Some(Ok(())), 1)
+            );
         };
         ends_delay(&|| {
             let counted = subject.query(Query::Count(archive("a@x")));
@@ -368,7 +462,12 @@ fn other_requests_and_limits_end_the_commit_delay_of_their_slot() {
         ends_delay(&|| drop(subject.write(append("a@x", 1))));
         ends_delay(&|| (2..=64).for_each(|id| drop(subject.write(message("a@x", id)))));
         let retry = Retry::UntilWritten { held_bytes: 50_000 };
-        ends_delay(&|| drop(subject.write(Batch { retry, ..message("a@x", 65) })));
+        ends_delay(&|| {
+            drop(subject.write(Batch {
+                retry,
+                ..message("a@x", 65)
+            }))
+        });
         assert_eq!(subject.close().now_or_never(), Some(()));
         assert_eq!(other_slot.now_or_never(), Some(Ok(())));
     });
@@ -380,7 +479,8 @@ async fn the_commit_delay_is_longer_after_messages_of_many_slots() {
     let (_store, subject) = delaying(short);
     let time_of_messages = async |owners: u64| {
         let began = tokio::time::Instant::now();
-        join_all((0..owners).map(|owner| subject.write(message(&format!("{owner}@x"), owners)))).await;
+        join_all((0..owners).map(|owner| subject.write(message(&format!("{owner}@x"), owners))))
+            .await;
         began.elapsed()
     };
 

@@ -19,7 +19,10 @@ pub(super) struct ThreadLoads {
 impl Default for ThreadLoads {
     fn default() -> Self {
         let zeros = || (0..SLOTS).map(|_| AtomicU32::new(0)).collect();
-        Self { reader: zeros(), writer: zeros() }
+        Self {
+            reader: zeros(),
+            writer: zeros(),
+        }
     }
 }
 
@@ -28,15 +31,25 @@ impl ThreadLoads {
     pub(super) fn query(&self, slot: Slot) -> bool {
         let slot = slot.index();
         let to_reader = self.reader[slot].load(SeqCst) > 0 || self.writer[slot].load(SeqCst) == 0;
-        let worker = if to_reader { &self.reader } else { &self.writer };
+        let worker = if to_reader {
+            &self.reader
+        } else {
+            &self.writer
+        };
         worker[slot].fetch_add(1, SeqCst);
         to_reader
     }
 
     /// Counts a batch. Returns whether it goes to the reader first.
     pub(super) fn write(&self, slots: &[Slot]) -> bool {
-        let to_reader = slots.iter().any(|slot| self.reader[slot.index()].load(SeqCst) > 0);
-        let worker = if to_reader { &self.reader } else { &self.writer };
+        let to_reader = slots
+            .iter()
+            .any(|slot| self.reader[slot.index()].load(SeqCst) > 0);
+        let worker = if to_reader {
+            &self.reader
+        } else {
+            &self.writer
+        };
         for slot in slots {
             worker[slot.index()].fetch_add(1, SeqCst);
         }
@@ -94,7 +107,10 @@ mod tests {
         workers.reader_done(&[Slot(7)]);
         workers.forwarded(&[Slot(3), Slot(7)]);
         workers.reader_done(&[Slot(3), Slot(7)]);
-        assert!(workers.follows_a_write(Slot(7)), "so the reader passes the second question on");
+        assert!(
+            workers.follows_a_write(Slot(7)),
+            "so the reader passes the second question on"
+        );
         workers.forwarded(&[Slot(7)]);
         workers.reader_done(&[Slot(7)]);
         assert!(!workers.query(Slot(7)));

@@ -17,7 +17,9 @@ pub(super) fn at_start(path: &Path, error: &rusqlite::Error) -> StartError {
             StartError::Permission { path, reason }
         }
         Some(ErrorCode::DiskFull) => StartError::DiskFull(path),
-        Some(ErrorCode::NotADatabase | ErrorCode::DatabaseCorrupt) => StartError::Corrupt { path, reason },
+        Some(ErrorCode::NotADatabase | ErrorCode::DatabaseCorrupt) => {
+            StartError::Corrupt { path, reason }
+        }
         Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => StartError::Locked(path),
         _ => StartError::Sqlite { path, reason },
     }
@@ -28,7 +30,10 @@ pub(super) fn at_creation(path: &Path, error: &io::Error) -> StartError {
     let path = path.to_path_buf();
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StartError::DiskFull(path),
-        _ => StartError::Permission { path, reason: error.to_string() },
+        _ => StartError::Permission {
+            path,
+            reason: error.to_string(),
+        },
     }
 }
 
@@ -38,9 +43,9 @@ pub(super) fn request_error(error: &rusqlite::Error) -> StoreError {
         Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => {
             StoreError::Unavailable("the database file is locked by another process".to_owned())
         }
-        Some(ErrorCode::DiskFull) => {
-            StoreError::Unavailable("no space is left on the disk of the database file; free some".to_owned())
-        }
+        Some(ErrorCode::DiskFull) => StoreError::Unavailable(
+            "no space is left on the disk of the database file; free some".to_owned(),
+        ),
         Some(ErrorCode::SystemIoFailure) => StoreError::Unavailable(format!(
             "the disk of the database file fails, or a quota is reached; see the system's log ({error})"
         )),

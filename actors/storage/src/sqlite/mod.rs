@@ -64,7 +64,11 @@ struct Shared {
 /// A request to a thread.
 enum Request {
     /// Queries of one slot.
-    Query { queries: Queries, slot: Slot, permit: Permit },
+    Query {
+        queries: Queries,
+        slot: Slot,
+        permit: Permit,
+    },
     /// A batch and the slots it touches.
     Write {
         batch: Arc<Batch>,
@@ -74,28 +78,49 @@ enum Request {
         permit: Permit,
     },
     /// Reads the view register.
-    Load { answer: AnswerSender<Option<Vec<u8>>> },
+    Load {
+        answer: AnswerSender<Option<Vec<u8>>>,
+    },
     /// Replaces the view in the register.
-    Swap { expected: Epoch, epoch: Epoch, view: Vec<u8>, answer: AnswerSender<bool> },
+    Swap {
+        expected: Epoch,
+        epoch: Epoch,
+        view: Vec<u8>,
+        answer: AnswerSender<bool>,
+    },
     /// Takes the lease key.
-    Claim { holder: Incarnation, epoch: Epoch, time: Duration, answer: AnswerSender<bool> },
+    Claim {
+        holder: Incarnation,
+        epoch: Epoch,
+        time: Duration,
+        answer: AnswerSender<bool>,
+    },
     /// Ends the thread after all earlier requests.
     Close { done: oneshot::Sender<()> },
 }
 
 impl Request {
     fn is_for_register(&self) -> bool {
-        matches!(self, Self::Load { .. } | Self::Swap { .. } | Self::Claim { .. })
+        matches!(
+            self,
+            Self::Load { .. } | Self::Swap { .. } | Self::Claim { .. }
+        )
     }
 
     /// Its share of a transaction.
     fn bytes(&self) -> usize {
-        if let Self::Query { permit, .. } | Self::Write { permit, .. } = self { permit.bytes() } else { 0 }
+        if let Self::Query { permit, .. } | Self::Write { permit, .. } = self {
+            permit.bytes()
+        } else {
+            0
+        }
     }
 
     /// Whether the request only adds a few accepted messages to archives. Their delivery does not wait for the commit.
     fn can_wait(&self) -> bool {
-        let Self::Write { batch, .. } = self else { return false };
+        let Self::Write { batch, .. } = self else {
+            return false;
+        };
         (1..BACKLOG_WRITES).contains(&batch.writes.len()) && batch.only_archives_messages()
     }
 }
@@ -110,7 +135,12 @@ impl Sqlite {
             Synchronous::Normal => Duration::ZERO,
             Synchronous::Full => COMMIT_INTERVAL,
         };
-        Self::with_connections(schema::open(config)?, schema::open_to_read(config)?, config, interval)
+        Self::with_connections(
+            schema::open(config)?,
+            schema::open_to_read(config)?,
+            config,
+            interval,
+        )
     }
 
     fn with_connections(
@@ -136,7 +166,11 @@ impl Sqlite {
             priority::lower_priority();
             reader::run(&reading, requests, &forward, &known);
         })?;
-        Ok(Self { shared, writer, reader })
+        Ok(Self {
+            shared,
+            writer,
+            reader,
+        })
     }
 }
 
@@ -149,7 +183,9 @@ impl Storage for Sqlite {
     }
 
     fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
-        let Some(slot) = slots::of_queries(&queries) else { return query_each(self, queries) };
+        let Some(slot) = slots::of_queries(&queries) else {
+            return query_each(self, queries);
+        };
         let (answer, pending) = Pending::channel();
         self.send_queries(slot, Queries::Several(queries, answer));
         pending
@@ -164,7 +200,12 @@ impl Storage for Sqlite {
     }
 
     fn is_reachable(&self) -> bool {
-        let Shared { reads, writes, closed, .. } = &*self.shared;
+        let Shared {
+            reads,
+            writes,
+            closed,
+            ..
+        } = &*self.shared;
         !(reads.is_failing() || writes.is_failing() || closed.load(Ordering::Relaxed))
     }
 
@@ -191,12 +232,23 @@ impl Backend for Sqlite {
 
 impl Sqlite {
     fn send_queries(&self, slot: Slot, queries: Queries) {
-        let permit = match self.shared.admit(queries.all().iter().map(budget::bytes_of_query).sum()) {
+        let permit = match self
+            .shared
+            .admit(queries.all().iter().map(budget::bytes_of_query).sum())
+        {
             Ok(permit) => permit,
             Err(error) => return queries.answer(Err(error)),
         };
-        let worker = if self.shared.loads.query(slot) { &self.reader } else { &self.writer };
-        worker.send(Request::Query { queries, slot, permit });
+        let worker = if self.shared.loads.query(slot) {
+            &self.reader
+        } else {
+            &self.writer
+        };
+        worker.send(Request::Query {
+            queries,
+            slot,
+            permit,
+        });
     }
 
     fn send(&self, batch_id: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
@@ -206,8 +258,18 @@ impl Sqlite {
         };
         let (answer, pending) = Pending::channel();
         let slots = slots::of_batch(&batch);
-        let worker = if self.shared.loads.write(&slots) { &self.reader } else { &self.writer };
-        worker.send(Request::Write { batch, batch_id, slots, answer, permit });
+        let worker = if self.shared.loads.write(&slots) {
+            &self.reader
+        } else {
+            &self.writer
+        };
+        worker.send(Request::Write {
+            batch,
+            batch_id,
+            slots,
+            answer,
+            permit,
+        });
         pending
     }
 }

@@ -19,7 +19,10 @@ fn append(owner: &str, id: u64) -> Batch {
 fn a_full_disk_is_waited_out_and_reads_go_on() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("db");
-    let config = Config { path: path.clone(), ..Config::default() };
+    let config = Config {
+        path: path.clone(),
+        ..Config::default()
+    };
     let writing = schema::open(&config).unwrap();
     // This simulates a disk of so many pages, some of which another file takes.
     writing.pragma_update(None, "max_page_count", 300).unwrap();
@@ -29,12 +32,19 @@ fn a_full_disk_is_waited_out_and_reads_go_on() {
             [],
         )
         .unwrap();
-    let store =
-        Sqlite::with_connections(writing, schema::open_to_read(&config).unwrap(), &config, COMMIT_INTERVAL)
-            .unwrap();
-    let store: Arc<dyn Storage> = Arc::new(RetryingStorage::new(Arc::new(store), 64 << 20, LONG).unwrap());
+    let store = Sqlite::with_connections(
+        writing,
+        schema::open_to_read(&config).unwrap(),
+        &config,
+        COMMIT_INTERVAL,
+    )
+    .unwrap();
+    let store: Arc<dyn Storage> =
+        Arc::new(RetryingStorage::new(Arc::new(store), 64 << 20, LONG).unwrap());
     contract::run(async {
-        let written: Vec<_> = (0..700).map(|n| store.write(append(&format!("{}@x", n % 7), n))).collect();
+        let written: Vec<_> = (0..700)
+            .map(|n| store.write(append(&format!("{}@x", n % 7), n)))
+            .collect();
         let (outcomes, ()) = tokio::join!(join_all(written), async {
             let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
             while store.is_reachable() {
@@ -50,7 +60,9 @@ fn a_full_disk_is_waited_out_and_reads_go_on() {
             // An operator frees space.
             let other = rusqlite::Connection::open(&path).unwrap();
             other.busy_timeout(LONG).unwrap();
-            other.execute("DELETE FROM documents WHERE owner = 'log'", []).unwrap();
+            other
+                .execute("DELETE FROM documents WHERE owner = 'log'", [])
+                .unwrap();
         });
         assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
         for account in 0..7 {
@@ -69,23 +81,32 @@ fn a_full_disk_is_waited_out_and_reads_go_on() {
 #[test]
 fn a_file_that_is_held_longer_than_an_attempt_takes_is_waited_for() {
     let directory = tempfile::tempdir().unwrap();
-    let config = Config { path: directory.path().join("db"), ..Config::default() };
+    let config = Config {
+        path: directory.path().join("db"),
+        ..Config::default()
+    };
     let store = Arc::new(Sqlite::open(&config).unwrap());
     let store: Arc<dyn Storage> = Arc::new(RetryingStorage::new(store, 64 << 20, LONG).unwrap());
     let other = rusqlite::Connection::open(&config.path).unwrap();
     contract::run(async {
         other.execute_batch("BEGIN IMMEDIATE").unwrap();
-        let written: Vec<_> = (0..20)
-            .map(|n| store.write(append("a@x", n)))
-            .chain((0..20).map(|n| store.write(Batch::unfenced(vec![Write::Put(document("b@x"), vec![n])]))))
-            .collect();
+        let written: Vec<_> =
+            (0..20)
+                .map(|n| store.write(append("a@x", n)))
+                .chain((0..20).map(|n| {
+                    store.write(Batch::unfenced(vec![Write::Put(document("b@x"), vec![n])]))
+                }))
+                .collect();
         let (outcomes, ()) = tokio::join!(join_all(written), async {
             tokio::time::sleep(schema::LOCK_TIME_MAX + Duration::from_secs(1)).await;
             assert!(!store.is_reachable());
             other.execute_batch("ROLLBACK").unwrap();
         });
         assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
-        assert_eq!(StoreUnderTest(store.clone()).page("a@x", all()).await.len(), 20);
+        assert_eq!(
+            StoreUnderTest(store.clone()).page("a@x", all()).await.len(),
+            20
+        );
         assert_eq!(StoreUnderTest(store).document("b@x").await, Some(vec![19]));
     });
 }

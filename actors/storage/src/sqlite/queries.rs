@@ -26,7 +26,10 @@ impl Queries {
 
     /// Reads one reply for each query.
     pub(super) fn execute(&self, connection: &Connection) -> rusqlite::Result<Vec<Reply>> {
-        self.all().iter().map(|query| statements::query(connection, query)).collect()
+        self.all()
+            .iter()
+            .map(|query| statements::query(connection, query))
+            .collect()
     }
 
     /// Sends the result of [`Queries::execute`] to the caller.
@@ -35,9 +38,13 @@ impl Queries {
             Self::One(_, answer) => {
                 answer.send(replies.and_then(|mut replies| replies.pop().ok_or_else(abandoned)))
             }
-            Self::Several(_, answer) => {
-                answer.send(replies.and_then(|it| if it.is_empty() { Err(abandoned()) } else { Ok(it) }))
-            }
+            Self::Several(_, answer) => answer.send(replies.and_then(|it| {
+                if it.is_empty() {
+                    Err(abandoned())
+                } else {
+                    Ok(it)
+                }
+            })),
         }
     }
 }
@@ -50,7 +57,8 @@ mod tests {
     #[test]
     fn a_query_is_not_executed_after_its_caller_has_gone() {
         // This database has no tables, so each execution fails.
-        let (connection, (answer, pending)) = (Connection::open_in_memory().unwrap(), Pending::channel());
+        let (connection, (answer, pending)) =
+            (Connection::open_in_memory().unwrap(), Pending::channel());
         let queries = Queries::One(Query::Document(contract::document("a@x")), answer);
         assert!(queries.execute(&connection).is_err());
         drop(pending);

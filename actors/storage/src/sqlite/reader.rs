@@ -14,16 +14,34 @@ const GROUP_MAX: usize = 256;
 type ReadRequest = (Queries, Slot, Permit);
 
 /// Serves requests until the thread is told to close or its sender is dropped.
-pub(super) fn run(connection: &Connection, requests: &Receiver<Request>, writer: &Worker, shared: &Shared) {
+pub(super) fn run(
+    connection: &Connection,
+    requests: &Receiver<Request>,
+    writer: &Worker,
+    shared: &Shared,
+) {
     let mut group: Vec<ReadRequest> = Vec::new();
     while let Ok(first) = requests.recv() {
         let rest = requests.try_iter().take(GROUP_MAX - 1);
         let mut close = None;
         for request in std::iter::once(first).chain(rest) {
             match request {
-                Request::Query { queries, slot, permit } => {
+                Request::Query {
+                    queries,
+                    slot,
+                    permit,
+                } => {
                     if shared.loads.follows_a_write(slot) {
-                        forward(Request::Query { queries, slot, permit }, &[slot], writer, shared);
+                        forward(
+                            Request::Query {
+                                queries,
+                                slot,
+                                permit,
+                            },
+                            &[slot],
+                            writer,
+                            shared,
+                        );
                     } else if queries
                         .all()
                         .iter()
@@ -31,17 +49,38 @@ pub(super) fn run(connection: &Connection, requests: &Receiver<Request>, writer:
                     {
                         // Only the writer can extend the index. Earlier queries are answered first.
                         serve(connection, &mut group, shared);
-                        forward(Request::Query { queries, slot, permit }, &[slot], writer, shared);
+                        forward(
+                            Request::Query {
+                                queries,
+                                slot,
+                                permit,
+                            },
+                            &[slot],
+                            writer,
+                            shared,
+                        );
                     } else {
                         group.push((queries, slot, permit));
                     }
                 }
-                Request::Write { batch, batch_id, slots, answer, permit } => {
+                Request::Write {
+                    batch,
+                    batch_id,
+                    slots,
+                    answer,
+                    permit,
+                } => {
                     // Earlier queries must not see this write.
                     serve(connection, &mut group, shared);
                     let touched = slots.clone();
                     forward(
-                        Request::Write { batch, batch_id, slots, answer, permit },
+                        Request::Write {
+                            batch,
+                            batch_id,
+                            slots,
+                            answer,
+                            permit,
+                        },
                         &touched,
                         writer,
                         shared,
@@ -78,7 +117,9 @@ fn serve(connection: &Connection, group: &mut Vec<ReadRequest>, shared: &Shared)
     let is_single = matches!(group[..], [(Queries::One(..), ..)]);
     let snapshot = !is_single && connection.execute_batch("BEGIN").is_ok();
     for (queries, slot, permit) in group.drain(..) {
-        let replies = queries.execute(connection).map_err(|error| errors::request_error(&error));
+        let replies = queries
+            .execute(connection)
+            .map_err(|error| errors::request_error(&error));
         shared.record_read(&replies);
         drop(permit);
         queries.answer(replies);

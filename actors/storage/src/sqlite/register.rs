@@ -25,7 +25,9 @@ impl ViewRegister for Register {
     async fn load(&self) -> Result<Option<Vec<u8>>, RegisterError> {
         let (answer, pending) = Pending::channel();
         self.writer.send(Request::Load { answer });
-        pending.await.map_err(|error| RegisterError(error.to_string()))
+        pending
+            .await
+            .map_err(|error| RegisterError(error.to_string()))
     }
 
     async fn compare_and_set(
@@ -35,13 +37,32 @@ impl ViewRegister for Register {
         view: Vec<u8>,
     ) -> Result<bool, RegisterError> {
         let (answer, pending) = Pending::channel();
-        self.writer.send(Request::Swap { expected, epoch, view, answer });
-        pending.await.map_err(|error| RegisterError(error.to_string()))
+        self.writer.send(Request::Swap {
+            expected,
+            epoch,
+            view,
+            answer,
+        });
+        pending
+            .await
+            .map_err(|error| RegisterError(error.to_string()))
     }
 
-    async fn claim(&self, holder: Incarnation, epoch: Epoch, time: Duration) -> Result<bool, RegisterError> {
+    async fn claim(
+        &self,
+        holder: Incarnation,
+        epoch: Epoch,
+        time: Duration,
+    ) -> Result<bool, RegisterError> {
         let (answer, pending) = Pending::channel();
-        self.writer.send(Request::Claim { holder, epoch, time, answer });
-        pending.await.map_err(|error| RegisterError(error.to_string()))
+        self.writer.send(Request::Claim {
+            holder,
+            epoch,
+            time,
+            answer,
+        });
+        pending
+            .await
+            .map_err(|error| RegisterError(error.to_string()))
     }
 }

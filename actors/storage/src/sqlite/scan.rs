@@ -35,7 +35,14 @@ fn read(connection: &Connection, visit: Visitor<'_>) -> rusqlite::Result<Control
                 field => Position::Field(field.as_str()?),
             };
             let (collection, owner) = (row.get_ref(0)?.as_str()?, row.get_ref(1)?.as_str()?);
-            if visit(Record { collection, owner, position, value: row.get_ref(3)?.as_blob()? }).is_break() {
+            if visit(Record {
+                collection,
+                owner,
+                position,
+                value: row.get_ref(3)?.as_blob()?,
+            })
+            .is_break()
+            {
                 return Ok(ControlFlow::Break(()));
             }
         }

@@ -76,7 +76,9 @@ pub(super) fn open_to_read(config: &Config) -> Result<Connection, StartError> {
 /// Creates the file so that only this user can read it: it holds password keys.
 fn create(config: &Config) -> Result<(), StartError> {
     let path = &config.path;
-    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
+    let directory = path
+        .parent()
+        .filter(|directory| !directory.as_os_str().is_empty());
     if let Some(directory) = directory.filter(|directory| !directory.is_dir()) {
         return Err(StartError::NoDirectory(directory.to_path_buf()));
     }
@@ -95,7 +97,8 @@ fn create(config: &Config) -> Result<(), StartError> {
 
 fn connect(config: &Config) -> Result<Connection, StartError> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    Connection::open_with_flags(&config.path, flags).map_err(|error| errors::at_start(&config.path, &error))
+    Connection::open_with_flags(&config.path, flags)
+        .map_err(|error| errors::at_start(&config.path, &error))
 }
 
 fn prepare(connection: &mut Connection, config: &Config) -> rusqlite::Result<()> {
@@ -133,7 +136,9 @@ fn wait_for_lock(attempt: i32) -> bool {
     if now.duration_since(since) >= LOCK_TIME_MAX {
         return false;
     }
-    thread::sleep(Duration::from_micros(rand::random_range(200..lock_pause_micros_max(attempt))));
+    thread::sleep(Duration::from_micros(rand::random_range(
+        200..lock_pause_micros_max(attempt),
+    )));
     true
 }
 
@@ -146,19 +151,28 @@ fn lock_pause_micros_max(attempt: i32) -> u64 {
 pub(super) fn version(connection: &Connection, config: &Config) -> Result<u32, StartError> {
     let path = &config.path;
     let to_error = |error: rusqlite::Error| errors::at_start(path, &error);
-    let number = |pragma: &str| connection.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));
+    let number =
+        |pragma: &str| connection.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));
     let found = u32::try_from(number("user_version").map_err(to_error)?).unwrap_or(u32::MAX);
     let application = number("application_id").map_err(to_error)?;
-    let tables: i64 =
-        connection.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0)).map_err(to_error)?;
+    let tables: i64 = connection
+        .query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))
+        .map_err(to_error)?;
     if tables > 0 && application != i64::from(APPLICATION_ID) {
         return Err(StartError::ForeignDatabase(path.clone()));
     }
     if found > VERSION {
-        return Err(StartError::NewerSchema { path: path.clone(), found, known: VERSION });
+        return Err(StartError::NewerSchema {
+            path: path.clone(),
+            found,
+            known: VERSION,
+        });
     }
     if found > 0
-        && (found < VERSION || !connection.column_exists(None, "entries", "tag").map_err(to_error)?)
+        && (found < VERSION
+            || !connection
+                .column_exists(None, "entries", "tag")
+                .map_err(to_error)?)
     {
         return Err(StartError::OlderLayout);
     }
@@ -168,12 +182,17 @@ pub(super) fn version(connection: &Connection, config: &Config) -> Result<u32, S
 fn create_tables(connection: &mut Connection, config: &Config) -> Result<(), StartError> {
     let path = &config.path;
     let to_error = |error: rusqlite::Error| errors::at_start(path, &error);
-    let transaction =
-        connection.transaction_with_behavior(TransactionBehavior::Immediate).map_err(to_error)?;
+    let transaction = connection
+        .transaction_with_behavior(TransactionBehavior::Immediate)
+        .map_err(to_error)?;
     if version(&transaction, config)? == 0 {
         transaction.execute_batch(TABLES).map_err(to_error)?;
-        transaction.pragma_update(None, "user_version", VERSION).map_err(to_error)?;
-        transaction.pragma_update(None, "application_id", APPLICATION_ID).map_err(to_error)?;
+        transaction
+            .pragma_update(None, "user_version", VERSION)
+            .map_err(to_error)?;
+        transaction
+            .pragma_update(None, "application_id", APPLICATION_ID)
+            .map_err(to_error)?;
     }
     if config.indexes_archives {
         search::create(&transaction).map_err(to_error)?;
@@ -183,5 +202,8 @@ fn create_tables(connection: &mut Connection, config: &Config) -> Result<(), Sta
 
 #[test]
 fn only_a_long_wait_for_the_lock_has_longer_pauses() {
-    assert_eq!([0, 50, 100, i32::MAX].map(lock_pause_micros_max), [2_000, 2_000, 4_000, 10_000]);
+    assert_eq!(
+        [0, 50, 100, i32::MAX].map(lock_pause_micros_max),
+        [2_000, 2_000, 4_000, 10_000]
+    );
 }

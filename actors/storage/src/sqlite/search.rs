@@ -30,7 +30,10 @@ const SCHEMA: &str = "
     END;
 ";
 
-const OPERATORS: Operators = Operators { and: " AND ", or: " OR " };
+const OPERATORS: Operators = Operators {
+    and: " AND ",
+    or: " OR ",
+};
 
 /// Creates the tables and the triggers.
 pub(super) fn create(connection: &Connection) -> rusqlite::Result<()> {
@@ -49,7 +52,8 @@ pub(super) fn is_behind(connection: &Connection, query: &Query) -> rusqlite::Res
 
 /// Extends the index if the query is a search. The connection must hold the write lock then.
 pub(super) fn extend(connection: &Connection, query: &Query) -> rusqlite::Result<()> {
-    let (Query::Search(archive, page, search), true) = (query, is_behind(connection, query)?) else {
+    let (Query::Search(archive, page, search), true) = (query, is_behind(connection, query)?)
+    else {
         return Ok(());
     };
     let entries = missing(connection, archive, search::step(page))?;
@@ -58,12 +62,16 @@ pub(super) fn extend(connection: &Connection, query: &Query) -> rusqlite::Result
         "INSERT OR REPLACE INTO search_entries (owner, collection, id, is_stale) VALUES (?1, ?2, ?3, 0)",
     )?;
     let rows = entries[..tokens.len()].iter();
-    let numbers = rows.map(|(id, _)| add_row.insert(params![archive.owner, archive.collection, signed(*id)]));
+    let numbers =
+        rows.map(|(id, _)| add_row.insert(params![archive.owner, archive.collection, signed(*id)]));
     // FTS5 writes all tokens as one segment if no other statement runs between its inserts.
     let numbers = numbers.collect::<rusqlite::Result<Vec<_>>>()?;
     let mut add_tokens =
         connection.prepare_cached("INSERT INTO search_tokens (rowid, tokens) VALUES (?1, ?2)")?;
-    numbers.into_iter().zip(tokens).try_for_each(|row| add_tokens.execute(row).map(drop))
+    numbers
+        .into_iter()
+        .zip(tokens)
+        .try_for_each(|row| add_tokens.execute(row).map(drop))
 }
 
 /// The entries of a page that can match, in rising order of id.
@@ -83,7 +91,10 @@ pub(super) fn find(
     unfiltered.extend(stale(connection, archive, page)?);
     let mut found = Vec::new();
     for expression in search::lookups(archive, page, search, &indexed, OPERATORS) {
-        let rest = Page { limit: page.limit - found.len(), ..page.clone() };
+        let rest = Page {
+            limit: page.limit - found.len(),
+            ..page.clone()
+        };
         found.extend(look_up(connection, archive, &rest, &expression)?);
         if found.len() >= page.limit {
             break;
@@ -94,23 +105,42 @@ pub(super) fn find(
 }
 
 /// The lowest and the highest id in the index of an archive. `None`: the archive has no index.
-fn indexed(connection: &Connection, archive: &Key) -> rusqlite::Result<Option<RangeInclusive<u64>>> {
+fn indexed(
+    connection: &Connection,
+    archive: &Key,
+) -> rusqlite::Result<Option<RangeInclusive<u64>>> {
     let sql = "SELECT (SELECT min(id) FROM search_entries WHERE owner = ?1 AND collection = ?2),
                       (SELECT max(id) FROM search_entries WHERE owner = ?1 AND collection = ?2)";
-    connection.prepare_cached(sql)?.query_row(params![archive.owner, archive.collection], |row| {
-        let id = |column| row.get::<_, Option<i64>>(column).map(|id| id.map(i64::unsigned_abs));
-        Ok(id(0)?.zip(id(1)?).map(|(first, last)| first..=last))
-    })
+    connection
+        .prepare_cached(sql)?
+        .query_row(params![archive.owner, archive.collection], |row| {
+            let id = |column| {
+                row.get::<_, Option<i64>>(column)
+                    .map(|id| id.map(i64::unsigned_abs))
+            };
+            Ok(id(0)?.zip(id(1)?).map(|(first, last)| first..=last))
+        })
 }
 
 /// The oldest entries that have no tokens, in rising order of id.
 fn missing(connection: &Connection, archive: &Key, limit: usize) -> rusqlite::Result<Entries> {
-    let mut entries = stale(connection, archive, &Page { limit, ..Page::default() })?;
+    let mut entries = stale(
+        connection,
+        archive,
+        &Page {
+            limit,
+            ..Page::default()
+        },
+    )?;
     let after = indexed(connection, archive)?.map(|indexed| *indexed.end());
     entries.extend(read_page(
         connection,
         archive,
-        &Page { after, limit: limit - entries.len(), ..Page::default() },
+        &Page {
+            after,
+            limit: limit - entries.len(),
+            ..Page::default()
+        },
     )?);
     Ok(entries)
 }
@@ -119,7 +149,12 @@ fn missing(connection: &Connection, archive: &Key, limit: usize) -> rusqlite::Re
 fn stale(connection: &Connection, archive: &Key, page: &Page) -> rusqlite::Result<Entries> {
     let rows = "search_entries INDEXED BY search_entries_stale WHERE is_stale";
     let (after, before, limit) = bounds(page);
-    select(connection, rows, page, params![archive.owner, archive.collection, after, before, limit])
+    select(
+        connection,
+        rows,
+        page,
+        params![archive.owner, archive.collection, after, before, limit],
+    )
 }
 
 /// The entries of a page whose tokens match an expression, in the direction of the page.
@@ -136,7 +171,14 @@ fn look_up(
         connection,
         rows,
         page,
-        params![archive.owner, archive.collection, after, before, limit, expression],
+        params![
+            archive.owner,
+            archive.collection,
+            after,
+            before,
+            limit,
+            expression
+        ],
     )
 }
 
@@ -155,6 +197,8 @@ fn select(
     );
     connection
         .prepare_cached(&sql)?
-        .query_map(params, |row| Ok((row.get::<_, i64>(0)?.unsigned_abs(), row.get(1)?)))?
+        .query_map(params, |row| {
+            Ok((row.get::<_, i64>(0)?.unsigned_abs(), row.get(1)?))
+        })?
         .collect()
 }

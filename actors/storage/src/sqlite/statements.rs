@@ -58,11 +58,14 @@ fn fields(
     key: &Key,
     names: &BTreeSet<String>,
 ) -> rusqlite::Result<Vec<(String, Vec<u8>)>> {
-    let mut field = connection
-        .prepare_cached("SELECT value FROM fields WHERE owner = ?1 AND collection = ?2 AND field = ?3")?;
+    let mut field = connection.prepare_cached(
+        "SELECT value FROM fields WHERE owner = ?1 AND collection = ?2 AND field = ?3",
+    )?;
     let mut found = Vec::with_capacity(names.len());
     for name in names {
-        let value = field.query_row(params![key.owner, key.collection, name], |row| row.get(0)).optional()?;
+        let value = field
+            .query_row(params![key.owner, key.collection, name], |row| row.get(0))
+            .optional()?;
         found.extend(value.map(|value| (name.clone(), value)));
     }
     Ok(found)
@@ -81,13 +84,18 @@ fn names(
     is_backwards: bool,
 ) -> rusqlite::Result<Vec<(String, Vec<u8>)>> {
     let (start, end) = names.bounds(is_backwards);
-    let start = if let Bound::Excluded(after) = start { after } else { &names.prefix };
+    let start = if let Bound::Excluded(after) = start {
+        after
+    } else {
+        &names.prefix
+    };
     let limit = i64::try_from(names.limit).unwrap_or(i64::MAX);
     connection
         .prepare_cached(if is_backwards { NAMES_BACKWARDS } else { NAMES })?
-        .query_map(params![key.owner, key.collection, start, end, names.after, limit], |row| {
-            Ok((row.get(0)?, vec![]))
-        })?
+        .query_map(
+            params![key.owner, key.collection, start, end, names.after, limit],
+            |row| Ok((row.get(0)?, vec![])),
+        )?
         .collect()
 }
 
@@ -120,17 +128,30 @@ page!(NEWEST, NEWEST_TAGGED, SIZE_OF_NEWEST, "id DESC");
 /// The bounds of a page, and the number of its entries.
 pub(super) fn bounds(page: &Page) -> (i64, i64, i64) {
     let limit = i64::try_from(page.limit).unwrap_or(i64::MAX);
-    (page.after.map_or(-1, signed), page.before.map_or(i64::MAX, signed), limit)
+    (
+        page.after.map_or(-1, signed),
+        page.before.map_or(i64::MAX, signed),
+        limit,
+    )
 }
 
 fn size(connection: &Connection, key: &Key, page: &Page) -> rusqlite::Result<Size> {
-    let sql = if page.newest { SIZE_OF_NEWEST } else { SIZE_OF_OLDEST };
+    let sql = if page.newest {
+        SIZE_OF_NEWEST
+    } else {
+        SIZE_OF_OLDEST
+    };
     let (after, before, limit) = bounds(page);
     connection.prepare_cached(sql)?.query_row(
         params![key.owner, key.collection, after, before, limit],
         |row| {
             let number = |column| row.get::<_, i64>(column).map(i64::unsigned_abs);
-            Ok(Size { entries: number(0)?, bytes: number(1)?, first: number(2)?, last: number(3)? })
+            Ok(Size {
+                entries: number(0)?,
+                bytes: number(1)?,
+                first: number(2)?,
+                last: number(3)?,
+            })
         },
     )
 }
@@ -141,7 +162,13 @@ pub(super) fn read_page(
     key: &Key,
     page: &Page,
 ) -> rusqlite::Result<Vec<(u64, Vec<u8>)>> {
-    entries(connection, if page.newest { NEWEST } else { OLDEST }, key, page, &key.collection)
+    entries(
+        connection,
+        if page.newest { NEWEST } else { OLDEST },
+        key,
+        page,
+        &key.collection,
+    )
 }
 
 fn entries(
@@ -185,10 +212,15 @@ pub(super) fn check_fence(connection: &Connection, fence: FencingToken) -> rusql
 }
 
 /// Whether all conditions of the batch hold.
-pub(super) fn check_conditions(connection: &Connection, batch: &crate::Batch) -> rusqlite::Result<bool> {
+pub(super) fn check_conditions(
+    connection: &Connection,
+    batch: &crate::Batch,
+) -> rusqlite::Result<bool> {
     for (key, value) in batch.conditions() {
         let holds = connection
-            .prepare_cached("SELECT 1 FROM documents WHERE owner = ?1 AND collection = ?2 AND value = ?3")?
+            .prepare_cached(
+                "SELECT 1 FROM documents WHERE owner = ?1 AND collection = ?2 AND value = ?3",
+            )?
             .exists(params![key.owner, key.collection, value])?;
         if !holds {
             return Ok(false);
@@ -225,7 +257,11 @@ pub(super) fn has_batch_id(
 ) -> rusqlite::Result<bool> {
     connection
         .prepare_cached("SELECT 1 FROM marks WHERE slot = ?1 AND writer = ?2 AND number >= ?3")?
-        .exists(params![slots.first().map(|slot| slot.0), writer(batch_id), signed(batch_id.number)])
+        .exists(params![
+            slots.first().map(|slot| slot.0),
+            writer(batch_id),
+            signed(batch_id.number)
+        ])
 }
 
 /// The writer id with the same bits, because SQLite has no unsigned integers.
@@ -340,7 +376,9 @@ pub(super) fn claim(
     let found = |key: &str| {
         connection
             .prepare_cached("SELECT epoch, view FROM register WHERE key = ?1")?
-            .query_row([key], |row| Ok((row.get::<_, i64>(0)?, row.get::<_, Vec<u8>>(1)?)))
+            .query_row([key], |row| {
+                Ok((row.get::<_, i64>(0)?, row.get::<_, Vec<u8>>(1)?))
+            })
             .optional()
     };
     let (now, holder) = (clock::now(), holder.0.to_be_bytes());
@@ -369,22 +407,41 @@ mod tests {
     fn a_page_of_names_takes_the_same_steps_in_a_larger_map() {
         let steps = |size: usize| {
             let directory = tempfile::tempdir().unwrap();
-            let config = crate::Config { path: directory.path().join("muster.db"), ..Default::default() };
-            let (connection, key) = (super::super::schema::open(&config).unwrap(), Key::new("test-map", "x"));
+            let config = crate::Config {
+                path: directory.path().join("muster.db"),
+                ..Default::default()
+            };
+            let (connection, key) = (
+                super::super::schema::open(&config).unwrap(),
+                Key::new("test-map", "x"),
+            );
             connection.execute_batch("BEGIN").unwrap();
-            for name in
-                (0..size).flat_map(|number| ["a", "m", "z"].map(|start| format!("{start}{number:04}")))
+            for name in (0..size)
+                .flat_map(|number| ["a", "m", "z"].map(|start| format!("{start}{number:04}")))
             {
                 apply(&connection, &Write::SetField(key.clone(), name, vec![])).unwrap();
             }
             for (prefix, after) in [("m", ""), ("", "m0010"), ("m", "m0010")] {
-                let range = FieldRange { prefix: prefix.into(), after: after.into(), limit: 5 };
+                let range = FieldRange {
+                    prefix: prefix.into(),
+                    after: after.into(),
+                    limit: 5,
+                };
                 for is_backwards in [false, true] {
-                    assert_eq!(names(&connection, &key, &range, is_backwards).unwrap().len(), 5);
+                    assert_eq!(
+                        names(&connection, &key, &range, is_backwards)
+                            .unwrap()
+                            .len(),
+                        5
+                    );
                 }
             }
-            [NAMES, NAMES_BACKWARDS]
-                .map(|sql| connection.prepare_cached(sql).unwrap().get_status(StatementStatus::VmStep))
+            [NAMES, NAMES_BACKWARDS].map(|sql| {
+                connection
+                    .prepare_cached(sql)
+                    .unwrap()
+                    .get_status(StatementStatus::VmStep)
+            })
         };
         assert!(steps(20).iter().all(|steps| *steps > 0));
         assert_eq!(steps(20), steps(2_000));

@@ -22,7 +22,10 @@ impl Worker {
     ) -> Result<Self, StartError> {
         let (requests, receiver) = mpsc::channel();
         let started = muster_cluster::critical::thread(name, move || run(&receiver));
-        Ok(Self { requests, thread: started.map_err(StartError::Thread)? })
+        Ok(Self {
+            requests,
+            thread: started.map_err(StartError::Thread)?,
+        })
     }
 
     /// Queues a request. If the thread has ended, the request fails as unavailable.

@@ -36,21 +36,27 @@ pub(super) fn run(
     shared: &Shared,
     commit_interval: Duration,
 ) {
-    let mut backlog = Backlog { channel: requests, requests: VecDeque::new(), register: Vec::new() };
+    let mut backlog = Backlog {
+        channel: requests,
+        requests: VecDeque::new(),
+        register: Vec::new(),
+    };
     let (mut group, mut commit_time, mut commit_at) = (Vec::new(), Duration::ZERO, Instant::now());
     let (mut limit, mut serves_register) = (GroupLimit::new(GROUP_TIME), false);
     while backlog.wait(commit_time) {
         backlog.gather(commit_at);
         // The register and the other requests take turns.
-        serves_register = !backlog.register.is_empty() && (!serves_register || backlog.requests.is_empty());
+        serves_register =
+            !backlog.register.is_empty() && (!serves_register || backlog.requests.is_empty());
         match serves_register {
             true => group.append(&mut backlog.register),
             false => backlog.fill(&mut group, limit.bytes()),
         }
         let writes = group.iter().any(|request| match request {
-            Request::Query { queries, .. } => {
-                queries.all().iter().any(|query| matches!(query, Query::Search(..)))
-            }
+            Request::Query { queries, .. } => queries
+                .all()
+                .iter()
+                .any(|query| matches!(query, Query::Search(..))),
             request => !matches!(request, Request::Load { .. } | Request::Close { .. }),
         });
         let begun = begin(connection, writes);
@@ -84,11 +90,17 @@ struct Backlog<'a> {
 
 impl Backlog<'_> {
     fn push(&mut self, request: Request) {
-        if request.is_for_register() { self.register.push(request) } else { self.requests.push_back(request) }
+        if request.is_for_register() {
+            self.register.push(request)
+        } else {
+            self.requests.push_back(request)
+        }
     }
 
     fn receive(&mut self) {
-        self.channel.try_iter().for_each(|request| self.push(request));
+        self.channel
+            .try_iter()
+            .for_each(|request| self.push(request));
     }
 
     /// Waits for a request, and returns false if none can come.
@@ -98,7 +110,9 @@ impl Backlog<'_> {
     fn wait(&mut self, commit_time: Duration) -> bool {
         self.receive();
         if self.requests.is_empty() && self.register.is_empty() {
-            let (Ok(request), delay) = (self.channel.recv(), commit_time / 4) else { return false };
+            let (Ok(request), delay) = (self.channel.recv(), commit_time / 4) else {
+                return false;
+            };
             if matches!(request, Request::Write { .. }) && delay >= COMMIT_DELAY.0 {
                 std::thread::sleep(delay.min(COMMIT_DELAY.1));
             }
@@ -124,7 +138,9 @@ impl Backlog<'_> {
     fn fill(&mut self, group: &mut Vec<Request>, bytes_max: usize) {
         self.receive();
         let mut bytes: usize = group.iter().map(Request::bytes).sum();
-        while let Some(request) = self.requests.pop_front_if(|_| group.len() < GROUP_MAX && bytes < bytes_max)
+        while let Some(request) = self
+            .requests
+            .pop_front_if(|_| group.len() < GROUP_MAX && bytes < bytes_max)
         {
             bytes += request.bytes();
             group.push(request);
@@ -134,7 +150,9 @@ impl Backlog<'_> {
 
 /// Removes a `Close` request from the group. Later requests are dropped, so they fail as unavailable.
 fn take_close(group: &mut Vec<Request>) -> Option<oneshot::Sender<()>> {
-    let at = group.iter().position(|request| matches!(request, Request::Close { .. }))?;
+    let at = group
+        .iter()
+        .position(|request| matches!(request, Request::Close { .. }))?;
     match group.drain(at..).next() {
         Some(Request::Close { done }) => Some(done),
         _ => None,
@@ -143,21 +161,31 @@ fn take_close(group: &mut Vec<Request>) -> Option<oneshot::Sender<()>> {
 
 /// Takes the write lock if there is a write, or else a snapshot.
 fn begin(connection: &Connection, writes: bool) -> rusqlite::Result<()> {
-    connection.prepare_cached(if writes { "BEGIN IMMEDIATE" } else { "BEGIN" })?.execute([]).map(drop)
+    connection
+        .prepare_cached(if writes { "BEGIN IMMEDIATE" } else { "BEGIN" })?
+        .execute([])
+        .map(drop)
 }
 
-fn serve(connection: &Connection, group: &mut Vec<Request>, begun: rusqlite::Result<()>, shared: &Shared) {
+fn serve(
+    connection: &Connection,
+    group: &mut Vec<Request>,
+    begun: rusqlite::Result<()>,
+    shared: &Shared,
+) {
     let served = begun.and_then(|()| attempt(connection, group));
     match served {
         Ok(served) => {
             // Queries are answered even if nothing can be written.
-            if !served
-                .iter()
-                .all(|served| matches!(served, RequestResult::Replies(_) | RequestResult::Loaded(_)))
-            {
+            if !served.iter().all(|served| {
+                matches!(served, RequestResult::Replies(_) | RequestResult::Loaded(_))
+            }) {
                 shared.record_write(&Ok(()));
             }
-            group.drain(..).zip(served).for_each(|(request, served)| answer(request, Ok(served), shared));
+            group
+                .drain(..)
+                .zip(served)
+                .for_each(|(request, served)| answer(request, Ok(served), shared));
         }
         Err(error) if group.len() > 1 && !errors::affects_all_requests(&error) => {
             // One request caused the error, so each is executed alone.
@@ -175,7 +203,9 @@ fn serve(connection: &Connection, group: &mut Vec<Request>, begun: rusqlite::Res
             if alarm {
                 shared.record_write(&Err(error.clone()));
             }
-            group.drain(..).for_each(|request| answer(request, Err(error.clone()), shared));
+            group
+                .drain(..)
+                .for_each(|request| answer(request, Err(error.clone()), shared));
         }
     }
 }
@@ -186,7 +216,12 @@ fn attempt(connection: &Connection, group: &[Request]) -> rusqlite::Result<Vec<R
         .iter()
         .map(|request| execute(connection, request))
         .collect::<rusqlite::Result<Vec<_>>>()
-        .and_then(|served| connection.prepare_cached("COMMIT")?.execute([]).map(|_| served));
+        .and_then(|served| {
+            connection
+                .prepare_cached("COMMIT")?
+                .execute([])
+                .map(|_| served)
+        });
     // Some errors have already rolled the transaction back.
     if served.is_err() && !connection.is_autocommit() {
         connection.execute_batch("ROLLBACK")?;
@@ -197,14 +232,26 @@ fn attempt(connection: &Connection, group: &[Request]) -> rusqlite::Result<Vec<R
 fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<RequestResult> {
     match request {
         Request::Query { queries, .. } => {
-            queries.all().iter().try_for_each(|query| search::extend(connection, query))?;
+            queries
+                .all()
+                .iter()
+                .try_for_each(|query| search::extend(connection, query))?;
             queries.execute(connection).map(RequestResult::Replies)
         }
-        Request::Write { batch, batch_id, slots, .. } => {
-            let held = batch.fence.map_or(Ok(true), |fence| statements::check_fence(connection, fence))?
+        Request::Write {
+            batch,
+            batch_id,
+            slots,
+            ..
+        } => {
+            let held = batch
+                .fence
+                .map_or(Ok(true), |fence| statements::check_fence(connection, fence))?
                 && statements::check_conditions(connection, batch)?;
             let first = match batch_id {
-                Some(batch_id) if held => statements::record_batch_id(connection, *batch_id, slots)?,
+                Some(batch_id) if held => {
+                    statements::record_batch_id(connection, *batch_id, slots)?
+                }
                 // The retry of a batch still succeeds if the batch was written before the owner changed.
                 Some(batch_id) => {
                     return statements::has_batch_id(connection, *batch_id, slots)
@@ -213,32 +260,55 @@ fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<Reque
                 None => true,
             };
             if held && first {
-                batch.writes.iter().try_for_each(|write| statements::apply(connection, write))?;
+                batch
+                    .writes
+                    .iter()
+                    .try_for_each(|write| statements::apply(connection, write))?;
             }
             Ok(RequestResult::Written(held))
         }
         Request::Load { .. } => statements::load(connection).map(RequestResult::Loaded),
-        Request::Swap { expected, epoch, view, .. } => {
-            statements::swap(connection, *expected, *epoch, view).map(RequestResult::Swapped)
-        }
-        Request::Claim { holder, epoch, time, .. } => {
-            statements::claim(connection, *holder, *epoch, *time).map(RequestResult::Swapped)
-        }
+        Request::Swap {
+            expected,
+            epoch,
+            view,
+            ..
+        } => statements::swap(connection, *expected, *epoch, view).map(RequestResult::Swapped),
+        Request::Claim {
+            holder,
+            epoch,
+            time,
+            ..
+        } => statements::claim(connection, *holder, *epoch, *time).map(RequestResult::Swapped),
         Request::Close { .. } => unreachable!("a Close request is removed from the group before"),
     }
 }
 
 fn answer(request: Request, served: Result<RequestResult, StoreError>, shared: &Shared) {
     match request {
-        Request::Query { queries, slot, permit } => {
+        Request::Query {
+            queries,
+            slot,
+            permit,
+        } => {
             drop(permit);
             queries.answer(served.map(RequestResult::replies));
             shared.loads.writer_done(&[slot]);
         }
-        Request::Write { slots, answer, permit, .. } => {
+        Request::Write {
+            slots,
+            answer,
+            permit,
+            ..
+        } => {
             drop(permit);
-            let written =
-                served.and_then(|served| if served.succeeded() { Ok(()) } else { Err(StoreError::Stale) });
+            let written = served.and_then(|served| {
+                if served.succeeded() {
+                    Ok(())
+                } else {
+                    Err(StoreError::Stale)
+                }
+            });
             answer.send(written);
             shared.loads.writer_done(&slots);
         }
@@ -272,7 +342,9 @@ impl RequestResult {
     fn succeeded(&self) -> bool {
         match self {
             Self::Written(yes) | Self::Swapped(yes) => *yes,
-            Self::Replies(_) | Self::Loaded(_) => unreachable!("the result of a write is a boolean"),
+            Self::Replies(_) | Self::Loaded(_) => {
+                unreachable!("the result of a write is a boolean")
+            }
         }
     }
 }

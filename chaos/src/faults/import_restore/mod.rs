@@ -61,9 +61,17 @@ struct Device {
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let domain = format!("tenant-{:08x}.localhost", injection.rng.random::<u32>());
-    let tenant = Tenant { domain, password: injection.accounts.password.clone() };
+    let tenant = Tenant {
+        domain,
+        password: injection.accounts.password.clone(),
+    };
     let node = injection.victim();
-    let mut scenario = Scenario { injection, tenant, node, recovery: Recovery::default() };
+    let mut scenario = Scenario {
+        injection,
+        tenant,
+        node,
+        recovery: Recovery::default(),
+    };
 
     scenario.wait_until_recovered()?;
     scenario.import()?;
@@ -77,7 +85,11 @@ impl Scenario<'_, '_> {
         std::fs::write(&source, self.tenant.source())?;
         self.node().run(&["domain", "add", &self.tenant.domain])?;
 
-        self.kill_during(Job::Import, &["import", &source], &Vec::from_iter(ACCOUNT_NUMBERS))?;
+        self.kill_during(
+            Job::Import,
+            &["import", &source],
+            &Vec::from_iter(ACCOUNT_NUMBERS),
+        )?;
         self.read_all(Job::Import)
     }
 
@@ -86,12 +98,23 @@ impl Scenario<'_, '_> {
         let revoked = self.device(self.tenant.address(REVOKED))?;
         let set_password = |node: &Node, password: &str| {
             std::fs::write(&password_file, password)?;
-            node.run(&["user", "password", &revoked.account, "--password-file", &password_file])
+            node.run(&[
+                "user",
+                "password",
+                &revoked.account,
+                "--password-file",
+                &password_file,
+            ])
         };
         self.node().run(&["backup", &backup])?;
         set_password(self.node(), "changed-after-the-backup")?;
 
-        let removed = Vec::from_iter(RESTORED.iter().chain(&[REVOKED]).map(|it| self.tenant.address(*it)));
+        let removed = Vec::from_iter(
+            RESTORED
+                .iter()
+                .chain(&[REVOKED])
+                .map(|it| self.tenant.address(*it)),
+        );
         let mut command = vec!["restore", &backup];
         for account in &removed {
             self.node().run(&["user", "remove", account])?;
@@ -106,7 +129,12 @@ impl Scenario<'_, '_> {
     }
 
     /// Suspends a new account, and kills its owner while a command writes these accounts. Then undoes both.
-    fn kill_during(&mut self, job: Job, command: &[&str], accounts: &[usize]) -> anyhow::Result<()> {
+    fn kill_during(
+        &mut self,
+        job: Job,
+        command: &[&str],
+        accounts: &[usize],
+    ) -> anyhow::Result<()> {
         let account = format!("suspended-{}@{}", command[0], self.tenant.domain);
         let victim = self.owner(&account)?;
         self.node = self.injection.another(victim);
@@ -115,7 +143,8 @@ impl Scenario<'_, '_> {
         self.run_with_kill(job, command, accounts, victim)?;
         self.try_suspended(&suspended)?;
 
-        self.injection.step(format!("{} is started again", self.injection.name(victim)));
+        self.injection
+            .step(format!("{} is started again", self.injection.name(victim)));
         self.injection.testbed.start_node(victim)?;
         self.injection.healed();
         self.wait_until_recovered()?;
@@ -142,21 +171,36 @@ impl Scenario<'_, '_> {
         let deadline = self.injection.now() + WAIT_TIME_MAX;
 
         // Earlier logins would fail as those of unknown users, and would reach the limit for failed logins.
-        let last = self.tenant.address(*accounts.last().context("the command has no accounts")?);
-        while !self.node().run(&["user", "list", "--prefix", &last])?.contains(&last)
+        let last = self
+            .tenant
+            .address(*accounts.last().context("the command has no accounts")?);
+        while !self
+            .node()
+            .run(&["user", "list", "--prefix", &last])?
+            .contains(&last)
             && command.ended().is_none()
         {
             ensure!(self.pause_before(deadline)?, "the {name} hangs: see {log}");
         }
 
-        let period = if command.ended().is_none() { "during" } else { "after" };
+        let period = if command.ended().is_none() {
+            "during"
+        } else {
+            "after"
+        };
         self.injection.record_affected(victim);
-        self.injection.step(format!("{} is killed {period} the {name}", self.injection.name(victim)));
+        self.injection.step(format!(
+            "{} is killed {period} the {name}",
+            self.injection.name(victim)
+        ));
         self.kill(victim, clients)?;
 
         for number in accounts.iter().cycle() {
             if let Some(status) = command.ended() {
-                ensure!(status.success(), "the {name} has failed ({status}): see {log}");
+                ensure!(
+                    status.success(),
+                    "the {name} has failed ({status}): see {log}"
+                );
                 break;
             }
             self.record_reading(job, false, *number, self.tenant.read(self.node(), *number));
@@ -171,8 +215,16 @@ impl Scenario<'_, '_> {
         let began = self.injection.now();
         self.injection.testbed.kill_node(victim)?;
 
-        let stable_since = if is_stable { self.recovery.at } else { Duration::MAX };
-        let kill = Kill { time: began..self.injection.now(), clients, stable_since };
+        let stable_since = if is_stable {
+            self.recovery.at
+        } else {
+            Duration::MAX
+        };
+        let kill = Kill {
+            time: began..self.injection.now(),
+            clients,
+            stable_since,
+        };
         self.record(|provider| provider.kills.push(kill));
         Ok(())
     }
@@ -184,7 +236,11 @@ impl Scenario<'_, '_> {
 
         self.node().run(&["user", "disable", &device.account])?;
         let is_served = request(&mut session, "get", "<query xmlns='jabber:iq:roster'/>").is_ok();
-        self.record_access(AccessState::Suspended, format!("the session {}", session.address), is_served);
+        self.record_access(
+            AccessState::Suspended,
+            format!("the session {}", session.address),
+            is_served,
+        );
         self.try_suspended(&device)?;
         Ok(device)
     }
@@ -217,7 +273,9 @@ impl Scenario<'_, '_> {
             let accepts_password = self.injection.log_in_at_node(node, &device.account).is_ok();
             self.record_access(state, format!("the password {place}"), accepts_password);
 
-            let accepts_token = self.token_client(node, &device.account).is_accepted(&device.token);
+            let accepts_token = self
+                .token_client(node, &device.account)
+                .is_accepted(&device.token);
             self.record_access(state, format!("the token {place}"), accepts_token);
         }
     }
@@ -225,24 +283,36 @@ impl Scenario<'_, '_> {
     /// Gets a token, and checks that it works.
     fn device(&self, account: String) -> anyhow::Result<Device> {
         let mut client = self.token_client(self.node, &account);
-        let token = client.request_token().filter(|token| client.is_accepted(token));
+        let token = client
+            .request_token()
+            .filter(|token| client.is_accepted(token));
         let token = token.with_context(|| format!("{account} got no valid token"))?;
         Ok(Device { account, token })
     }
 
     fn token_client(&self, node: usize, account: &str) -> TokenClient {
-        TokenClient::new(self.injection.testbed.nodes[node].clients, account, &self.tenant.password)
+        TokenClient::new(
+            self.injection.testbed.nodes[node].clients,
+            account,
+            &self.tenant.password,
+        )
     }
 
     /// Reads all accounts, at all nodes in turn. After a restore it waits for the subscriptions, which return later.
     fn read_all(&mut self, job: Job) -> anyhow::Result<()> {
         let deadline = self.injection.now() + WAIT_TIME_MAX;
-        for (number, node) in ACCOUNT_NUMBERS.zip(self.injection.testbed.running().into_iter().cycle()) {
+        for (number, node) in
+            ACCOUNT_NUMBERS.zip(self.injection.testbed.running().into_iter().cycle())
+        {
             let subscriptions = self.tenant.expected(number).subscriptions;
             let found = loop {
-                let found = self.tenant.read(&self.injection.testbed.nodes[node], number);
-                let is_final =
-                    job == Job::Import || found.as_ref().is_ok_and(|it| it.subscriptions == subscriptions);
+                let found = self
+                    .tenant
+                    .read(&self.injection.testbed.nodes[node], number);
+                let is_final = job == Job::Import
+                    || found
+                        .as_ref()
+                        .is_ok_and(|it| it.subscriptions == subscriptions);
                 if is_final || !self.pause_before(deadline)? {
                     break found;
                 }
@@ -257,15 +327,22 @@ impl Scenario<'_, '_> {
         let deadline = self.injection.now() + WAIT_TIME_MAX;
         for number in ACCOUNT_NUMBERS {
             let account = self.tenant.address(number);
-            let was_contact =
-                self.tenant.expected(number).subscriptions.iter().any(|it| removed.contains(it));
+            let was_contact = self
+                .tenant
+                .expected(number)
+                .subscriptions
+                .iter()
+                .any(|it| removed.contains(it));
             if !was_contact || removed.contains(&account) {
                 continue;
             }
 
             let has_removed = |contacts: String| removed.iter().any(|it| contacts.contains(it));
             while has_removed(self.node().run(&["contact", "list", &account, "--json"])?) {
-                ensure!(self.pause_before(deadline)?, "{account} keeps a removed account as its contact");
+                ensure!(
+                    self.pause_before(deadline)?,
+                    "{account} keeps a removed account as its contact"
+                );
             }
         }
         Ok(())
@@ -273,7 +350,10 @@ impl Scenario<'_, '_> {
 
     fn wait_until_recovered(&mut self) -> anyhow::Result<()> {
         self.injection.wait_until_recovered()?;
-        self.recovery = Recovery { epoch: self.epoch(), at: self.injection.now() };
+        self.recovery = Recovery {
+            epoch: self.epoch(),
+            at: self.injection.now(),
+        };
         Ok(())
     }
 
@@ -285,22 +365,39 @@ impl Scenario<'_, '_> {
 
     /// The clients of the load whose accounts a node owns.
     fn clients_of(&self, node: usize) -> anyhow::Result<BTreeSet<ClientId>> {
-        let all = BTreeSet::from_iter(self.injection.history().sessions.iter().map(|session| session.client));
+        let all = BTreeSet::from_iter(
+            self.injection
+                .history()
+                .sessions
+                .iter()
+                .map(|session| session.client),
+        );
         let mut clients = BTreeSet::new();
         for client in all {
-            clients.extend((self.owner(&self.injection.accounts.bare(client))? == node).then_some(client));
+            clients.extend(
+                (self.owner(&self.injection.accounts.bare(client))? == node).then_some(client),
+            );
         }
         Ok(clients)
     }
 
     fn owner(&self, account: &str) -> anyhow::Result<usize> {
         let ring = self.json(&["cluster", "ring", account])?;
-        let owner = self.injection.testbed.nodes.iter().position(|node| ring["owner"] == node.name);
+        let owner = self
+            .injection
+            .testbed
+            .nodes
+            .iter()
+            .position(|node| ring["owner"] == node.name);
         owner.with_context(|| format!("{account} has no owner: {ring}"))
     }
 
     fn epoch(&self) -> Option<u64> {
-        self.node().observer.status().ok().map(|status| status.epoch)
+        self.node()
+            .observer
+            .status()
+            .ok()
+            .map(|status| status.epoch)
     }
 
     fn node(&self) -> &Node {
@@ -308,12 +405,18 @@ impl Scenario<'_, '_> {
     }
 
     fn json(&self, words: &[&str]) -> anyhow::Result<Value> {
-        Ok(serde_json::from_str(&self.node().run(&[words, &["--json"]].concat())?)?)
+        Ok(serde_json::from_str(
+            &self.node().run(&[words, &["--json"]].concat())?,
+        )?)
     }
 
     /// The path of a file of this tenant.
     fn file(&self, name: &str) -> String {
-        format!("{}/{}.{name}", self.injection.testbed.directory().display(), self.tenant.domain)
+        format!(
+            "{}/{}.{name}",
+            self.injection.testbed.directory().display(),
+            self.tenant.domain
+        )
     }
 
     fn record(&self, change: impl FnOnce(&mut ProviderHistory)) {
@@ -321,7 +424,12 @@ impl Scenario<'_, '_> {
     }
 
     fn record_access(&self, state: AccessState, what: String, is_granted: bool) {
-        let access = Access { at: self.injection.now(), state, what, is_granted };
+        let access = Access {
+            at: self.injection.now(),
+            state,
+            what,
+            is_granted,
+        };
         self.record(|provider| provider.accesses.push(access));
     }
 
@@ -334,7 +442,14 @@ impl Scenario<'_, '_> {
     ) {
         let (account, expected) = (self.tenant.address(number), self.tenant.expected(number));
         let found = found.map_err(|error| format!("{error:#}"));
-        let reading = Reading { at: self.injection.now(), job, has_job_ended, account, expected, found };
+        let reading = Reading {
+            at: self.injection.now(),
+            job,
+            has_job_ended,
+            account,
+            expected,
+            found,
+        };
         self.record(|provider| provider.readings.push(reading));
     }
 }

@@ -44,7 +44,9 @@ impl Tenant {
                 .map(|contact| format!("{contact} {CONTACT_NAME}"))
                 .collect(),
             subscriptions: self.contacts(number),
-            archive: (0..ARCHIVED).map(|message| format!("{number}-{message}")).collect(),
+            archive: (0..ARCHIVED)
+                .map(|message| format!("{number}-{message}"))
+                .collect(),
             waiting: WAITING as u64,
         }
     }
@@ -61,20 +63,34 @@ impl Tenant {
     fn user_xml(&self, number: usize) -> String {
         let (own, contacts) = (self.address(number), self.contacts(number));
         let message = |body: &str| {
-            let attributes = format!("xmlns='jabber:client' from='{}/a' to='{own}' type='chat'", contacts[0]);
+            let attributes = format!(
+                "xmlns='jabber:client' from='{}/a' to='{own}' type='chat'",
+                contacts[0]
+            );
             format!("<message {attributes}><body>{body}</body></message>")
         };
         let archived = |(second, body): (usize, &String)| {
-            let delay = format!("<delay xmlns='urn:xmpp:delay' stamp='2026-01-01T00:00:{second:02}Z'/>");
-            let forwarded =
-                format!("<forwarded xmlns='urn:xmpp:forward:0'>{delay}{}</forwarded>", message(body));
+            let delay =
+                format!("<delay xmlns='urn:xmpp:delay' stamp='2026-01-01T00:00:{second:02}Z'/>");
+            let forwarded = format!(
+                "<forwarded xmlns='urn:xmpp:forward:0'>{delay}{}</forwarded>",
+                message(body)
+            );
             format!("<result xmlns='urn:xmpp:mam:2' id='m{second}'>{forwarded}</result>")
         };
-        let item = |contact| format!("<item jid='{contact}' name='{CONTACT_NAME}' subscription='both'/>");
+        let item =
+            |contact| format!("<item jid='{contact}' name='{CONTACT_NAME}' subscription='both'/>");
 
         let roster = String::from_iter(contacts.iter().map(item));
-        let waiting = String::from_iter((0..WAITING).map(|index| message(&format!("waiting {index}"))));
-        let archive = String::from_iter(self.expected(number).archive.iter().enumerate().map(archived));
+        let waiting =
+            String::from_iter((0..WAITING).map(|index| message(&format!("waiting {index}"))));
+        let archive = String::from_iter(
+            self.expected(number)
+                .archive
+                .iter()
+                .enumerate()
+                .map(archived),
+        );
         format!(
             "<user name='user{number:02}' password='{}'><query xmlns='jabber:iq:roster'>{roster}</query>\
              <offline-messages>{waiting}</offline-messages><archive xmlns='urn:xmpp:pie:0#mam'>{archive}</archive></user>",
@@ -91,24 +107,41 @@ impl Tenant {
         let mut client = BlockingClient::log_in(node.clients, &address, &self.password)?;
         let mut data = AccountData::default();
 
-        for item in request(&mut client, "get", "<query xmlns='jabber:iq:roster'/>")?.split("<item ").skip(1)
+        for item in request(&mut client, "get", "<query xmlns='jabber:iq:roster'/>")?
+            .split("<item ")
+            .skip(1)
         {
-            let value = |name| attribute(format!("<item {item}").as_bytes(), name).unwrap_or_default();
-            data.contacts.push(format!("{} {}", value("jid"), value("name")));
-            data.subscriptions.extend((value("subscription") == "both").then(|| value("jid")));
+            let value =
+                |name| attribute(format!("<item {item}").as_bytes(), name).unwrap_or_default();
+            data.contacts
+                .push(format!("{} {}", value("jid"), value("name")));
+            data.subscriptions
+                .extend((value("subscription") == "both").then(|| value("jid")));
         }
         data.contacts.sort();
         data.subscriptions.sort();
 
         // The page has room for doubled messages.
-        let page = format!("<set xmlns='http://jabber.org/protocol/rsm'><max>{}</max></set>", 2 * ARCHIVED);
-        let results = request(&mut client, "set", &format!("<query xmlns='urn:xmpp:mam:2'>{page}</query>"))?;
-        let bodies = results.split("<body>").skip(1).filter_map(|rest| rest.split_once("</body>"));
+        let page = format!(
+            "<set xmlns='http://jabber.org/protocol/rsm'><max>{}</max></set>",
+            2 * ARCHIVED
+        );
+        let results = request(
+            &mut client,
+            "set",
+            &format!("<query xmlns='urn:xmpp:mam:2'>{page}</query>"),
+        )?;
+        let bodies = results
+            .split("<body>")
+            .skip(1)
+            .filter_map(|rest| rest.split_once("</body>"));
         data.archive = bodies.map(|(body, _)| body.to_owned()).collect();
 
-        let account: Value = serde_json::from_str(&node.run(&["user", "show", &address, "--json"])?)?;
-        data.waiting =
-            account["waiting"].as_u64().context("the account has no number of waiting messages")?;
+        let account: Value =
+            serde_json::from_str(&node.run(&["user", "show", &address, "--json"])?)?;
+        data.waiting = account["waiting"]
+            .as_u64()
+            .context("the account has no number of waiting messages")?;
         Ok(data)
     }
 }
@@ -117,15 +150,23 @@ impl Tenant {
 ///
 /// # Errors
 /// The answer is an error, or the session has ended.
-pub(super) fn request(client: &mut BlockingClient, kind: &str, payload: &str) -> anyhow::Result<String> {
+pub(super) fn request(
+    client: &mut BlockingClient,
+    kind: &str,
+    payload: &str,
+) -> anyhow::Result<String> {
     client.send(&format!("<iq type='{kind}' id='request'>{payload}</iq>"))?;
 
     let mut messages = String::new();
     loop {
-        let stanza =
-            client.expect(|stanza| stanza.starts_with("<message") || stanza.contains("id='request'"))?;
+        let stanza = client
+            .expect(|stanza| stanza.starts_with("<message") || stanza.contains("id='request'"))?;
         if stanza.starts_with("<iq") {
-            ensure!(stanza.contains("type='result'"), "{} got {stanza}", client.address);
+            ensure!(
+                stanza.contains("type='result'"),
+                "{} got {stanza}",
+                client.address
+            );
             return Ok(messages + &stanza);
         }
         messages.push_str(&stanza);

@@ -34,20 +34,33 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     for (number, client) in clients.iter_mut().enumerate() {
         client.enter(&room, &format!("n{number}"))?;
         let answer = client.entered()?;
-        ensure!(!answer.contains("type='error'"), "{} could not enter a room: {answer}", client.address);
+        ensure!(
+            !answer.contains("type='error'"),
+            "{} could not enter a room: {answer}",
+            client.address
+        );
         if number == 0 {
             let query = "<query xmlns='http://jabber.org/protocol/muc#owner'><x xmlns='jabber:x:data' type='submit'/></query>";
-            client.send(&format!("<iq type='set' id='open' to='{room}'>{query}</iq>"))?;
+            client.send(&format!(
+                "<iq type='set' id='open' to='{room}'>{query}</iq>"
+            ))?;
             client.expect(|stanza| stanza.starts_with("<iq"))?;
         }
     }
     let (local, remote) = (clients[1].address.clone(), clients[2].address.clone());
-    count(injection, "local messages", &[], || exchange(&mut clients[..2], 0, (&local, "chat"), &[1]))?;
-    count(injection, "remote messages", &[(0, 1)], || exchange(&mut clients, 0, (&remote, "chat"), &[2]))?;
-    let all: Vec<_> = (0..clients.len()).collect();
-    count(injection, "room messages", &[(1, 0), (0, 1), (0, 2)], || {
-        exchange(&mut clients, 2, (&room, "groupchat"), &all)
+    count(injection, "local messages", &[], || {
+        exchange(&mut clients[..2], 0, (&local, "chat"), &[1])
     })?;
+    count(injection, "remote messages", &[(0, 1)], || {
+        exchange(&mut clients, 0, (&remote, "chat"), &[2])
+    })?;
+    let all: Vec<_> = (0..clients.len()).collect();
+    count(
+        injection,
+        "room messages",
+        &[(1, 0), (0, 1), (0, 2)],
+        || exchange(&mut clients, 2, (&room, "groupchat"), &all),
+    )?;
     injection.healed();
     injection.with_sites(|sites| sites.is_paused = false);
     Ok(())
@@ -64,7 +77,9 @@ fn exchange(
         clients[sender].send(&large_message(to, kind, number, MESSAGE_BYTES))?;
     }
     let is_last = |stanza: &str| large_number(stanza) == Some(MESSAGES - 1);
-    receivers.iter().try_for_each(|receiver| clients[*receiver].expect(is_last).map(drop))
+    receivers
+        .iter()
+        .try_for_each(|receiver| clients[*receiver].expect(is_last).map(drop))
 }
 
 /// Records the traffic that `send` causes in each direction. Its messages must cross the directions in `crossed`.
@@ -101,7 +116,10 @@ fn quiet_counters(injection: &mut Injection<'_>) -> anyhow::Result<Vec<Counters>
     let mut last: Vec<Counters> = Vec::new();
     let why = injection.poll(QUIET_TIME_MAX, |injection| match counters(injection) {
         Ok(now) => {
-            let is_quiet = now.iter().map(|it| it.entries).eq(last.iter().map(|it| it.entries));
+            let is_quiet = now
+                .iter()
+                .map(|it| it.entries)
+                .eq(last.iter().map(|it| it.entries));
             last = now;
             (!is_quiet).then(|| "the sites keep sending entries".to_owned())
         }
@@ -116,12 +134,25 @@ fn quiet_counters(injection: &mut Injection<'_>) -> anyhow::Result<Vec<Counters>
 fn counters(injection: &Injection<'_>) -> anyhow::Result<Vec<Counters>> {
     let (wan, mut all) = (injection.wan()?, Vec::new());
     for (from, testbed) in injection.testbeds().into_iter().enumerate() {
-        let metrics = testbed.running().into_iter().map(|node| testbed.nodes[node].observer.metrics());
+        let metrics = testbed
+            .running()
+            .into_iter()
+            .map(|node| testbed.nodes[node].observer.metrics());
         let metrics = metrics.collect::<anyhow::Result<Vec<_>>>()?;
         for to in (0..wan.sites()).filter(|to| *to != from) {
-            let line = format!("muster_site_entries_sent_total{{site=\"{}\"}}", SITE_NAMES[to]);
-            let entries = metrics.iter().filter_map(|metrics| metrics.sum(&line)).sum();
-            all.push(Counters { direction: (from, to), bytes: wan.bytes(from, to), entries });
+            let line = format!(
+                "muster_site_entries_sent_total{{site=\"{}\"}}",
+                SITE_NAMES[to]
+            );
+            let entries = metrics
+                .iter()
+                .filter_map(|metrics| metrics.sum(&line))
+                .sum();
+            all.push(Counters {
+                direction: (from, to),
+                bytes: wan.bytes(from, to),
+                entries,
+            });
         }
     }
     Ok(all)

@@ -33,7 +33,11 @@ pub(super) const ONE_WAY: Fault = Fault {
         let mut cuts = injection.links_of(site);
         cuts.retain(|(_, to)| (*to == site) == is_incoming);
         let direction = if is_incoming { "to" } else { "from" };
-        partial(injection, &cuts, format!("nothing passes {direction} {}", SITE_NAMES[site]))
+        partial(
+            injection,
+            &cuts,
+            format!("nothing passes {direction} {}", SITE_NAMES[site]),
+        )
     },
 };
 
@@ -45,7 +49,10 @@ pub(super) const PAIR: Fault = Fault {
     injection: |injection| {
         let one = injection.testbed.site();
         let other = injection.another_site(one);
-        let what = format!("{} and {} do not reach each other", SITE_NAMES[one], SITE_NAMES[other]);
+        let what = format!(
+            "{} and {} do not reach each other",
+            SITE_NAMES[one], SITE_NAMES[other]
+        );
         partial(injection, &[(one, other), (other, one)], what)
     },
 };
@@ -73,7 +80,11 @@ fn full(injection: &mut Injection<'_>, seconds: Range<f64>) -> anyhow::Result<()
     injection.end_cut()
 }
 
-fn partial(injection: &mut Injection<'_>, cuts: &[(usize, usize)], what: String) -> anyhow::Result<()> {
+fn partial(
+    injection: &mut Injection<'_>,
+    cuts: &[(usize, usize)],
+    what: String,
+) -> anyhow::Result<()> {
     injection.step(what);
     injection.wan()?.set_cuts(cuts);
     let seconds = injection.short_or_long();
@@ -83,7 +94,10 @@ fn partial(injection: &mut Injection<'_>, cuts: &[(usize, usize)], what: String)
 
 fn flap(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     const CUTS: usize = 5;
-    let (site, longest) = (injection.testbed.site(), injection.rng.random_range(0..CUTS));
+    let (site, longest) = (
+        injection.testbed.site(),
+        injection.rng.random_range(0..CUTS),
+    );
     for cut in 0..CUTS {
         if cut > 0 {
             injection.step("all links are open");
@@ -92,7 +106,10 @@ fn flap(injection: &mut Injection<'_>) -> anyhow::Result<()> {
             injection.wait(seconds)?;
         }
         injection.cut_off(site)?;
-        let seconds = injection.rng.random_range(if cut == longest { 13.0..18.0 } else { 0.5..3.0 });
+        let seconds =
+            injection
+                .rng
+                .random_range(if cut == longest { 13.0..18.0 } else { 0.5..3.0 });
         injection.hold(seconds, None)?;
     }
     injection.end_cut()

@@ -19,11 +19,16 @@ pub(super) const LONG_CUT: Fault = Fault {
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let (site, sender) = (injection.testbed.site(), injection.site_count() - 1);
     let receiver = if site == sender { 0 } else { site };
-    let (mut clients, to) =
-        (injection.log_in(sender, usize::MAX)?, injection.spare_accounts(receiver).remove(0));
+    let (mut clients, to) = (
+        injection.log_in(sender, usize::MAX)?,
+        injection.spare_accounts(receiver).remove(0),
+    );
     injection.cut_off(site)?;
     injection.select_site(sender);
-    let (from, rounds) = (injection.now(), ROUNDS.min(injection.outage_seconds as usize));
+    let (from, rounds) = (
+        injection.now(),
+        ROUNDS.min(injection.outage_seconds as usize),
+    );
     let mut middle = None;
     for round in 0..rounds {
         // The first half fills the caches of the store.
@@ -40,7 +45,10 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.record_hold(from, None);
     let (backlog, memory) = backlog_and_memory(injection)?;
     if let Some((backlog_before, memory_before)) = middle {
-        let growth = (backlog.saturating_sub(backlog_before), memory.saturating_sub(memory_before));
+        let growth = (
+            backlog.saturating_sub(backlog_before),
+            memory.saturating_sub(memory_before),
+        );
         injection.step(format!(
             "in the second half, the backlog has grown by {} KiB and the memory by {} KiB",
             growth.0 / 1024,
@@ -54,7 +62,17 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 /// The bytes in the outboxes of the selected site, and the resident bytes of its nodes.
 fn backlog_and_memory(injection: &Injection<'_>) -> anyhow::Result<(u64, u64)> {
     let nodes = &injection.testbed.nodes;
-    let backlog = nodes[0].observer.sites()?.iter().filter_map(|site| site.backlog_bytes).sum();
-    let processes = Processes::new(nodes.iter().filter_map(|node| node.observer.pid()).collect());
+    let backlog = nodes[0]
+        .observer
+        .sites()?
+        .iter()
+        .filter_map(|site| site.backlog_bytes)
+        .sum();
+    let processes = Processes::new(
+        nodes
+            .iter()
+            .filter_map(|node| node.observer.pid())
+            .collect(),
+    );
     Ok((backlog, processes.memory().rss_kib * 1024))
 }

@@ -36,13 +36,19 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 }
 
 fn recover(injection: &mut Injection<'_>) -> anyhow::Result<()> {
-    injection.step(format!("the standby of {} gets no more writes", SITE_NAMES[LOST]));
+    injection.step(format!(
+        "the standby of {} gets no more writes",
+        SITE_NAMES[LOST]
+    ));
     let copied = injection.now();
     injection.testbed.copy_store()?;
     injection.wait(LAG_SECONDS)?;
     let nodes = injection.kill_all()?;
     // An acknowledgement that was written before the death can be read shortly after it.
-    let rollback = Rollback { site: LOST, lag: copied..injection.now() };
+    let rollback = Rollback {
+        site: LOST,
+        lag: copied..injection.now(),
+    };
     injection.with_sites(|sites| sites.rollback = Some(rollback));
     injection.testbed.swap_stores()?;
     injection.step("the standby is promoted, and `muster site recover` runs");
@@ -57,13 +63,22 @@ fn bring_back_old_site(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let generations = generations(injection)?;
     let nodes = injection.kill_all()?;
     injection.testbed.swap_stores()?;
-    let files = nodes.iter().map(|node| injection.testbed.nodes[*node].hide_from_clients());
+    let files = nodes
+        .iter()
+        .map(|node| injection.testbed.nodes[*node].hide_from_clients());
     let files = files.collect::<anyhow::Result<Vec<_>>>()?;
     injection.step("the old site starts with its old store");
-    nodes.iter().try_for_each(|node| injection.testbed.start_node(*node))?;
+    nodes
+        .iter()
+        .try_for_each(|node| injection.testbed.start_node(*node))?;
     let running = injection.poll(STOP_TIME_MAX, |injection| {
-        let node = nodes.iter().find(|node| injection.testbed.nodes[**node].ended().is_none())?;
-        Some(format!("{} of the old site has not stopped", injection.name(*node)))
+        let node = nodes
+            .iter()
+            .find(|node| injection.testbed.nodes[**node].ended().is_none())?;
+        Some(format!(
+            "{} of the old site has not stopped",
+            injection.name(*node)
+        ))
     })?;
     match running {
         Some(why) => injection.record_violation(RECOVERY, why),
@@ -71,8 +86,9 @@ fn bring_back_old_site(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     }
     let after = self::generations(injection)?;
     if after != generations || generations.contains(&0) {
-        let what =
-            format!("the peers knew the generations {generations:?} after the recovery, and now {after:?}");
+        let what = format!(
+            "the peers knew the generations {generations:?} after the recovery, and now {after:?}"
+        );
         injection.record_violation(RECOVERY, what);
     }
     for (node, file) in nodes.iter().zip(files) {
@@ -87,8 +103,17 @@ fn bring_back_old_site(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 
 /// The generation of the lost site, as each other site knows it.
 fn generations(injection: &Injection<'_>) -> anyhow::Result<Vec<u64>> {
-    let peers = injection.testbeds().into_iter().filter(|testbed| testbed.site() != LOST);
+    let peers = injection
+        .testbeds()
+        .into_iter()
+        .filter(|testbed| testbed.site() != LOST);
     peers
-        .map(|peer| Ok(peer.nodes[0].observer.sites()?.get(LOST).map_or(0, |site| site.generation)))
+        .map(|peer| {
+            Ok(peer.nodes[0]
+                .observer
+                .sites()?
+                .get(LOST)
+                .map_or(0, |site| site.generation))
+        })
         .collect()
 }

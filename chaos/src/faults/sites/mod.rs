@@ -65,8 +65,12 @@ impl Injection<'_> {
     }
 
     fn testbeds(&self) -> Vec<&Testbed> {
-        let mut all: Vec<&Testbed> =
-            self.others.iter().map(|other| &**other).chain([&*self.testbed]).collect();
+        let mut all: Vec<&Testbed> = self
+            .others
+            .iter()
+            .map(|other| &**other)
+            .chain([&*self.testbed])
+            .collect();
         all.sort_by_key(|testbed| testbed.site());
         all
     }
@@ -86,7 +90,11 @@ impl Injection<'_> {
 
     /// A duration in seconds that is either too short for a link to be down, or long enough.
     fn short_or_long(&mut self) -> f64 {
-        let range = if self.rng.random_bool(0.5) { SHORT } else { LONG };
+        let range = if self.rng.random_bool(0.5) {
+            SHORT
+        } else {
+            LONG
+        };
         self.rng.random_range(range)
     }
 
@@ -97,7 +105,9 @@ impl Injection<'_> {
     /// Both directions of all links of a site.
     fn links_of(&self, site: usize) -> Vec<(usize, usize)> {
         let others = (0..self.site_count()).filter(|other| *other != site);
-        others.flat_map(|other| [(site, other), (other, site)]).collect()
+        others
+            .flat_map(|other| [(site, other), (other, site)])
+            .collect()
     }
 
     /// Cuts a site off from all others.
@@ -124,13 +134,21 @@ impl Injection<'_> {
     }
 
     fn record_hold(&self, from: Duration, dead: Option<usize>) {
-        self.record(|incident, now| incident.holds.push(Hold { time: from..now, dead }));
+        self.record(|incident, now| {
+            incident.holds.push(Hold {
+                time: from..now,
+                dead,
+            })
+        });
     }
 
     /// The addresses of the accounts of a site that no traffic uses.
     fn spare_accounts(&self, site: usize) -> Vec<String> {
         self.with_sites(|sites| {
-            let ids = sites.spare_accounts.clone().filter(|id| sites.placements[*id].home == site);
+            let ids = sites
+                .spare_accounts
+                .clone()
+                .filter(|id| sites.placements[*id].home == site);
             ids.map(|id| self.accounts.bare(id)).collect()
         })
     }
@@ -138,7 +156,11 @@ impl Injection<'_> {
     /// Logs in with some spare accounts of a site, at its nodes in turn.
     fn log_in(&self, site: usize, count: usize) -> anyhow::Result<Vec<BlockingClient>> {
         let testbed = self.testbeds()[site];
-        let nodes = testbed.running().into_iter().cycle().map(|node| testbed.nodes[node].clients);
+        let nodes = testbed
+            .running()
+            .into_iter()
+            .cycle()
+            .map(|node| testbed.nodes[node].clients);
         let accounts = self.spare_accounts(site).into_iter().take(count);
         nodes
             .zip(accounts)
@@ -152,7 +174,8 @@ impl Injection<'_> {
         time_max: Duration,
         mut why_not: impl FnMut(&mut Self) -> Option<String>,
     ) -> anyhow::Result<Option<String>> {
-        let (deadline, mut report_at) = (Instant::now() + time_max, Instant::now() + REPORT_INTERVAL);
+        let (deadline, mut report_at) =
+            (Instant::now() + time_max, Instant::now() + REPORT_INTERVAL);
         loop {
             match why_not(self) {
                 Some(why) if Instant::now() < deadline => {
@@ -211,11 +234,15 @@ impl Injection<'_> {
             return Ok(());
         }
         let why_not_right = |injection: &mut Self| {
-            let why = injection.with_sites(|sites| sites.discrepancies.values().flatten().next().cloned());
+            let why = injection
+                .with_sites(|sites| sites.discrepancies.values().flatten().next().cloned());
             why.or_else(|| why_registries_differ(&injection.testbeds()))
         };
         if let Some(why) = self.poll(CONVERGE_TIME_MAX, why_not_right)? {
-            self.record_violation(SITES_CONVERGE, format!("a minute after the backlog was delivered: {why}"));
+            self.record_violation(
+                SITES_CONVERGE,
+                format!("a minute after the backlog was delivered: {why}"),
+            );
         }
         Ok(())
     }
@@ -231,5 +258,8 @@ fn large_message(to: &str, kind: &str, number: usize, bytes: usize) -> String {
 
 /// The number of a [`large_message`], or of the error that answers it.
 fn large_number(stanza: &str) -> Option<usize> {
-    muster_testbed::client::attribute(stanza.as_bytes(), "id")?.strip_prefix("large-")?.parse().ok()
+    muster_testbed::client::attribute(stanza.as_bytes(), "id")?
+        .strip_prefix("large-")?
+        .parse()
+        .ok()
 }

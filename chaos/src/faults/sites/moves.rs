@@ -38,7 +38,11 @@ pub(super) const MOVE_CRASH: Fault = Fault {
 
 fn with_crash(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let mut command = MoveCommand::start(injection)?;
-    let site = if injection.rng.random_bool(0.5) { command.from } else { command.to };
+    let site = if injection.rng.random_bool(0.5) {
+        command.from
+    } else {
+        command.to
+    };
     let seconds = injection.rng.random_range(KILL_AFTER);
     injection.wait(seconds)?;
     injection.select_site(site);
@@ -68,16 +72,31 @@ impl MoveCommand {
     fn start(injection: &mut Injection<'_>) -> anyhow::Result<Self> {
         let wants_room = injection.rng.random_ratio(1, 3);
         let candidates = candidates(injection, wants_room);
-        let candidates =
-            if candidates.is_empty() { self::candidates(injection, !wants_room) } else { candidates };
-        let (subject, address) =
-            candidates.choose(injection.rng).cloned().context("no load has an address that may move")?;
-        let from =
-            injection.history().home_at(subject, injection.now()).context("the address has no home")?;
+        let candidates = if candidates.is_empty() {
+            self::candidates(injection, !wants_room)
+        } else {
+            candidates
+        };
+        let (subject, address) = candidates
+            .choose(injection.rng)
+            .cloned()
+            .context("no load has an address that may move")?;
+        let from = injection
+            .history()
+            .home_at(subject, injection.now())
+            .context("the address has no home")?;
         let to = injection.another_site(from);
-        injection.step(format!("{address} moves from {} to {}", SITE_NAMES[from], SITE_NAMES[to]));
+        injection.step(format!(
+            "{address} moves from {} to {}",
+            SITE_NAMES[from], SITE_NAMES[to]
+        ));
         injection.record(|incident, _| incident.moved = Some((subject, to)));
-        Ok(Self { process: spawn(injection, &address, to)?, address, from, to })
+        Ok(Self {
+            process: spawn(injection, &address, to)?,
+            address,
+            from,
+            to,
+        })
     }
 
     /// Waits until the move has ended. A command that fails is repeated, as an operator would do.
@@ -88,8 +107,11 @@ impl MoveCommand {
                 Ok(Some(status)) if status.success() => return None,
                 Ok(None) => {}
                 _ => {
-                    let errors =
-                        self.process.stderr.take().and_then(|pipe| std::io::read_to_string(pipe).ok());
+                    let errors = self
+                        .process
+                        .stderr
+                        .take()
+                        .and_then(|pipe| std::io::read_to_string(pipe).ok());
                     why = errors.unwrap_or_default();
                     match spawn(injection, &self.address, self.to) {
                         Ok(process) => self.process = process,
@@ -100,9 +122,8 @@ impl MoveCommand {
             Some(why.clone())
         })?;
         match failure {
-            Some(why) => {
-                injection.record_violation(ONE_HOME, format!("{} has not moved: {why}", self.address))
-            }
+            Some(why) => injection
+                .record_violation(ONE_HOME, format!("{} has not moved: {why}", self.address)),
             None => injection.step("the move has ended"),
         }
         injection.healed();
@@ -118,18 +139,32 @@ impl Drop for MoveCommand {
 }
 
 fn spawn(injection: &Injection<'_>, address: &str, to: usize) -> std::io::Result<Child> {
-    let mut command = injection.testbed.nodes[0].command(&["site", "move", address, SITE_NAMES[to]]);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()
+    let mut command =
+        injection.testbed.nodes[0].command(&["site", "move", address, SITE_NAMES[to]]);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
 }
 
 /// The persistent rooms with occupants of all sites, or the accounts that may move.
 fn candidates(injection: &Injection<'_>, are_rooms: bool) -> Vec<(Movable, String)> {
     let history = injection.history();
-    let Some(sites) = &history.sites else { return Vec::new() };
+    let Some(sites) = &history.sites else {
+        return Vec::new();
+    };
     if are_rooms {
-        let rooms = history.persistent_rooms.iter().filter(|(room, _)| !sites.local_rooms.contains_key(room));
-        return rooms.map(|(room, address)| (Movable::Room(*room), address.clone())).collect();
+        let rooms = history
+            .persistent_rooms
+            .iter()
+            .filter(|(room, _)| !sites.local_rooms.contains_key(room));
+        return rooms
+            .map(|(room, address)| (Movable::Room(*room), address.clone()))
+            .collect();
     }
     let clients = (0..sites.placements.len()).filter(|id| sites.placements[*id].may_move);
-    clients.map(|id| (Movable::Account(id), injection.accounts.bare(id))).collect()
+    clients
+        .map(|id| (Movable::Account(id), injection.accounts.bare(id)))
+        .collect()
 }

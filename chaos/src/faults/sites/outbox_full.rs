@@ -26,34 +26,55 @@ pub(crate) const OUTBOX_FULL: Fault = Fault {
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let site = injection.testbed.site();
     let other = injection.another_site(site);
-    let (mut sender, mut receiver) =
-        (injection.log_in(site, 1)?.remove(0), injection.log_in(other, 1)?.remove(0));
+    let (mut sender, mut receiver) = (
+        injection.log_in(site, 1)?.remove(0),
+        injection.log_in(other, 1)?.remove(0),
+    );
     injection.record(|incident, _| incident.has_overflow = true);
     injection.cut_off(site)?;
     let end = Instant::now() + Duration::from_secs_f64(LONG.start);
     for number in 0..MESSAGES {
-        sender.send(&large_message(&receiver.address, "chat", number, MESSAGE_BYTES))?;
+        sender.send(&large_message(
+            &receiver.address,
+            "chat",
+            number,
+            MESSAGE_BYTES,
+        ))?;
     }
     let mut refused = Vec::new();
     collect(&mut sender, end, &mut refused)?;
-    if refused.is_empty() || refused.iter().any(|(_, error)| !error.contains("type='wait'")) {
+    if refused.is_empty()
+        || refused
+            .iter()
+            .any(|(_, error)| !error.contains("type='wait'"))
+    {
         let what = format!(
             "a full outbox must refuse with the type `wait`; the first error is {:?}",
             refused.first()
         );
         injection.record_violation(DELIVERED_ACROSS_SITES, what);
     }
-    injection.step(format!("{} of {MESSAGES} large messages were refused", refused.len()));
+    injection.step(format!(
+        "{} of {MESSAGES} large messages were refused",
+        refused.len()
+    ));
     injection.end_cut()?;
     let (deadline, mut arrived) = (Instant::now() + ARRIVE_TIME_MAX, Vec::new());
     while refused.len() + arrived.len() < MESSAGES && Instant::now() < deadline {
-        collect(&mut receiver, Instant::now() + Duration::from_millis(500), &mut arrived)?;
+        collect(
+            &mut receiver,
+            Instant::now() + Duration::from_millis(500),
+            &mut arrived,
+        )?;
         collect(&mut sender, Instant::now(), &mut refused)?;
     }
-    let accepted = (0..MESSAGES).filter(|number| refused.iter().all(|(refused, _)| refused != number));
-    let (accepted, arrived): (Vec<_>, Vec<_>) = (accepted.collect(), arrived.iter().map(|it| it.0).collect());
+    let accepted =
+        (0..MESSAGES).filter(|number| refused.iter().all(|(refused, _)| refused != number));
+    let (accepted, arrived): (Vec<_>, Vec<_>) =
+        (accepted.collect(), arrived.iter().map(|it| it.0).collect());
     if accepted != arrived {
-        let what = format!("an outbox accepted the large messages {accepted:?}, and {arrived:?} arrived");
+        let what =
+            format!("an outbox accepted the large messages {accepted:?}, and {arrived:?} arrived");
         injection.record_violation(DELIVERED_ACROSS_SITES, what);
     }
     Ok(())

@@ -24,13 +24,20 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let one = injection.testbed.site();
     let sites = [one, injection.another_site(one)];
     let name = format!("contested-{:08x}", injection.rng.random::<u32>());
-    injection.step(format!("{} and {} create the same names", SITE_NAMES[sites[0]], SITE_NAMES[sites[1]]));
+    injection.step(format!(
+        "{} and {} create the same names",
+        SITE_NAMES[sites[0]], SITE_NAMES[sites[1]]
+    ));
     // Each site is the registrar of one name.
     for prefix in &SITE_NAMES[..injection.site_count()] {
         let account = format!("{prefix}-{name}@{DOMAIN}");
         let winners = create_accounts(injection, &account, &sites);
         check_account(injection, &account, &winners)?;
-        create_rooms(injection, &format!("{prefix}-{name}@conference.{DOMAIN}"), sites)?;
+        create_rooms(
+            injection,
+            &format!("{prefix}-{name}@conference.{DOMAIN}"),
+            sites,
+        )?;
     }
     injection.cut_off(one)?;
     let account = format!("{}-{name}-in-a-cut@{DOMAIN}", SITE_NAMES[one]);
@@ -53,25 +60,42 @@ fn create_accounts(injection: &Injection<'_>, account: &str, sites: &[usize]) ->
         let start = |site: &usize| {
             let (site, node) = (*site, &testbeds[*site].nodes[0].observer);
             scope.spawn(move || {
-                matches!(node.create_account(account, &password(site)), Ok(200..300)).then_some(site)
+                matches!(node.create_account(account, &password(site)), Ok(200..300))
+                    .then_some(site)
             })
         };
         let threads: Vec<_> = sites.iter().map(start).collect();
-        threads.into_iter().filter_map(|thread| thread.join().ok().flatten()).collect()
+        threads
+            .into_iter()
+            .filter_map(|thread| thread.join().ok().flatten())
+            .collect()
     })
 }
 
 /// Exactly one site must have created the account, and its password must work at all sites.
-fn check_account(injection: &mut Injection<'_>, account: &str, winners: &[usize]) -> anyhow::Result<()> {
+fn check_account(
+    injection: &mut Injection<'_>,
+    account: &str,
+    winners: &[usize],
+) -> anyhow::Result<()> {
     let [winner] = *winners else {
-        injection.record_violation(ONE_HOME, format!("{} sites have created {account}", winners.len()));
+        injection.record_violation(
+            ONE_HOME,
+            format!("{} sites have created {account}", winners.len()),
+        );
         return Ok(());
     };
-    let nodes: Vec<_> = injection.testbeds().iter().map(|site| site.nodes[0].clients).collect();
+    let nodes: Vec<_> = injection
+        .testbeds()
+        .iter()
+        .map(|site| site.nodes[0].clients)
+        .collect();
     let refusal = |node: &_| BlockingClient::log_in(*node, account, &password(winner)).err();
-    let why =
-        injection.poll(RECORD_TIME_MAX, |_| nodes.iter().find_map(refusal).map(|why| format!("{why:#}")))?;
-    why.into_iter().for_each(|why| injection.record_violation(ONE_HOME, why));
+    let why = injection.poll(RECORD_TIME_MAX, |_| {
+        nodes.iter().find_map(refusal).map(|why| format!("{why:#}"))
+    })?;
+    why.into_iter()
+        .for_each(|why| injection.record_violation(ONE_HOME, why));
     Ok(())
 }
 
@@ -82,10 +106,19 @@ fn create_rooms(injection: &Injection<'_>, room: &str, sites: [usize; 2]) -> any
     for (client, site) in clients.iter_mut().zip(sites) {
         client.enter(room, SITE_NAMES[site])?;
     }
-    let answers = clients.iter_mut().map(BlockingClient::entered).collect::<anyhow::Result<Vec<_>>>()?;
-    let creators = answers.iter().filter(|answer| answer.contains("code='201'")).count();
+    let answers = clients
+        .iter_mut()
+        .map(BlockingClient::entered)
+        .collect::<anyhow::Result<Vec<_>>>()?;
+    let creators = answers
+        .iter()
+        .filter(|answer| answer.contains("code='201'"))
+        .count();
     if creators != 1 {
-        injection.record_violation(ONE_HOME, format!("{creators} sites have created {room}: {answers:?}"));
+        injection.record_violation(
+            ONE_HOME,
+            format!("{creators} sites have created {room}: {answers:?}"),
+        );
     }
     Ok(())
 }

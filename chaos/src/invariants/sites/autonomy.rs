@@ -13,14 +13,23 @@ pub(super) const WORKS_ALONE: Invariant = Invariant {
 };
 
 fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
-    let Some(sites) = &history.sites else { return Vec::new() };
+    let Some(sites) = &history.sites else {
+        return Vec::new();
+    };
     let mut found = Vec::new();
     for hold in holds(history).filter(|hold| hold.dead.is_none()) {
-        found.extend((0..sites.count).flat_map(|site| delays(history, sites, site, hold, conditions)));
+        found.extend(
+            (0..sites.count).flat_map(|site| delays(history, sites, site, hold, conditions)),
+        );
     }
     // `no-session-lost` reports the sessions that have ended. A stream error for an overflow often leaves a session that can be resumed.
-    let is_overflow = |why: &str| why.contains("<policy-violation") || why.contains("<resource-constraint");
-    for absence in history.disconnections.iter().filter(|absence| is_overflow(&absence.why)) {
+    let is_overflow =
+        |why: &str| why.contains("<policy-violation") || why.contains("<resource-constraint");
+    for absence in history
+        .disconnections
+        .iter()
+        .filter(|absence| is_overflow(&absence.why))
+    {
         let client = history.sessions[absence.life].client;
         let is_cut = history
             .incidents
@@ -56,12 +65,24 @@ fn delays(
         sites.placements[message.from].fixed_site() == Some(site)
             && history.homes_of(message).is_some_and(|(_, to)| to != site)
     });
-    let logins =
-        history.logins.iter().filter(|it| hold.time.contains(&it.at) && sites.site_of_node[it.node] == site);
+    let logins = history
+        .logins
+        .iter()
+        .filter(|it| hold.time.contains(&it.at) && sites.site_of_node[it.node] == site);
     let logins = logins.map(|login| (login.at, login.took.map(|took| login.at + took)));
     let mut found = vec![
-        delay(&format!("chats in {name}"), local(Kind::Pair), hold, conditions),
-        delay(&format!("room messages in {name}"), local(Kind::Room), hold, conditions),
+        delay(
+            &format!("chats in {name}"),
+            local(Kind::Pair),
+            hold,
+            conditions,
+        ),
+        delay(
+            &format!("room messages in {name}"),
+            local(Kind::Room),
+            hold,
+            conditions,
+        ),
         delay(
             &format!("acknowledgements in {name}"),
             sent.map(|it| (it.composed_at, it.acked_at)),
@@ -90,13 +111,31 @@ mod tests {
     fn local_messages_and_acknowledgements_must_not_wait_for_the_end_of_a_cut() {
         let found = |homes: [usize; 2], acked, arrived| {
             let (acked_at, arrived_at) = (Some(at(acked)), Some(at(arrived)));
-            let holds = vec![Hold { time: at(10)..at(18), dead: None }];
+            let holds = vec![Hold {
+                time: at(10)..at(18),
+                dead: None,
+            }];
             let history = History {
-                messages: vec![Message { composed_at: at(11), acked_at, arrived_at, ..message(Kind::Pair) }],
-                incidents: vec![Incident { holds, ..Incident::default() }],
+                messages: vec![Message {
+                    composed_at: at(11),
+                    acked_at,
+                    arrived_at,
+                    ..message(Kind::Pair)
+                }],
+                incidents: vec![Incident {
+                    holds,
+                    ..Incident::default()
+                }],
                 ..with_sites(&homes)
             };
-            check(&history, &RunConditions { has_only_single_faults: true, latency_max: at(10) }).len()
+            check(
+                &history,
+                &RunConditions {
+                    has_only_single_faults: true,
+                    latency_max: at(10),
+                },
+            )
+            .len()
         };
         assert_eq!([found([1, 1], 12, 12), found([1, 1], 12, 19)], [0, 1]);
         assert_eq!([found([1, 0], 12, 19), found([1, 0], 19, 19)], [0, 1]);

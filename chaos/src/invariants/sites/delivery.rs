@@ -17,7 +17,9 @@ pub(super) const ONCE: Invariant = Invariant {
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut found = recorded_violations(history, DELIVERED_ACROSS_SITES);
     found.extend(archives::errors(history, |message| {
-        history.homes_of(message).is_some_and(|(from, to)| from != to)
+        history
+            .homes_of(message)
+            .is_some_and(|(from, to)| from != to)
     }));
     found
 }
@@ -30,12 +32,20 @@ mod tests {
 
     #[test]
     fn a_message_that_another_site_has_archived_twice_or_never_is_found() {
-        let sent = Message { acked_at: Some(at(1)), ..message(Kind::Pair) };
-        let mut history = History { messages: vec![sent; 2], ..with_sites(&[0, 1]) };
+        let sent = Message {
+            acked_at: Some(at(1)),
+            ..message(Kind::Pair)
+        };
+        let mut history = History {
+            messages: vec![sent; 2],
+            ..with_sites(&[0, 1])
+        };
         history.final_state.restarted = true;
         for (archive, wrong) in [(vec![0, 1], 0), (vec![0, 0, 1], 1), (vec![1], 1)] {
-            history.final_state.archives =
-                vec![(Archive::Account(0), vec![0, 1]), (Archive::Account(1), archive)];
+            history.final_state.archives = vec![
+                (Archive::Account(0), vec![0, 1]),
+                (Archive::Account(1), archive),
+            ];
             assert_eq!(check(&history, &terms()).len(), wrong);
         }
     }

@@ -16,7 +16,9 @@ pub(super) const CONTAINED: Invariant = Invariant {
 const MEMORY_NOISE: u64 = 8 * 1024 * 1024;
 
 fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
-    let Some(sites) = &history.sites else { return Vec::new() };
+    let Some(sites) = &history.sites else {
+        return Vec::new();
+    };
     let grown = sites
         .growth
         .iter()
@@ -29,10 +31,16 @@ fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
     for (hold, dead) in holds(history).filter_map(|hold| Some((hold, hold.dead?))) {
         let alive = || (0..sites.count).filter(move |site| *site != dead);
         for (from, to) in alive().flat_map(|from| alive().map(move |to| (from, to))) {
-            let messages =
-                messages_in(history, hold).iter().filter(|it| history.fixed_sites_of(it) == Some((from, to)));
+            let messages = messages_in(history, hold)
+                .iter()
+                .filter(|it| history.fixed_sites_of(it) == Some((from, to)));
             let what = format!("messages from {} to {}", SITE_NAMES[from], SITE_NAMES[to]);
-            found.extend(delay(&what, messages.map(|it| (it.composed_at, it.arrived_at)), hold, conditions));
+            found.extend(delay(
+                &what,
+                messages.map(|it| (it.composed_at, it.arrived_at)),
+                hold,
+                conditions,
+            ));
         }
     }
     found
@@ -46,11 +54,23 @@ mod tests {
 
     #[test]
     fn growing_memory_and_delays_between_living_sites_are_found() {
-        let late = Message { arrived_at: Some(at(5)), ..message(Kind::Pair) };
-        let mut history = History { messages: vec![late], ..with_sites(&[0, 1, 2]) };
+        let late = Message {
+            arrived_at: Some(at(5)),
+            ..message(Kind::Pair)
+        };
+        let mut history = History {
+            messages: vec![late],
+            ..with_sites(&[0, 1, 2])
+        };
         for (dead, wrong) in [(1, 0), (2, 1)] {
-            let holds = vec![Hold { time: at(0)..at(10), dead: Some(dead) }];
-            history.incidents = vec![Incident { holds, ..Incident::default() }];
+            let holds = vec![Hold {
+                time: at(0)..at(10),
+                dead: Some(dead),
+            }];
+            history.incidents = vec![Incident {
+                holds,
+                ..Incident::default()
+            }];
             assert_eq!(check(&history, &terms()).len(), wrong);
         }
         history.incidents.clear();

@@ -22,7 +22,8 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
         !history.may_be_in_dead_session(message) && !history.may_be_repeated_by_room(message)
     });
     found.extend(
-        changed.map(|number| format!("message {number} has another archive id than at its delivery")),
+        changed
+            .map(|number| format!("message {number} has another archive id than at its delivery")),
     );
     found
 }
@@ -35,10 +36,16 @@ mod tests {
 
     #[test]
     fn only_the_death_of_the_receiving_site_explains_a_new_archive_id() {
-        let mut history = History { messages: vec![message(Kind::Pair)], ..with_sites(&[0, 1]) };
+        let mut history = History {
+            messages: vec![message(Kind::Pair)],
+            ..with_sites(&[0, 1])
+        };
         history.final_state.changed_ids = vec![0];
         for (site, wrong) in [(0, 1), (1, 0)] {
-            history.incidents = vec![Incident { site_death: Some((site, at(1))), ..Incident::default() }];
+            history.incidents = vec![Incident {
+                site_death: Some((site, at(1))),
+                ..Incident::default()
+            }];
             assert_eq!(check(&history, &terms()).len(), wrong);
         }
     }

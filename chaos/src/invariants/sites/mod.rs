@@ -39,13 +39,20 @@ const HOLD_MIN: Duration = Duration::from_secs(4);
 
 /// The periods with only cuts or only a dead site that are long enough to judge.
 fn holds(history: &History) -> impl Iterator<Item = &Hold> {
-    let all = history.incidents.iter().flat_map(|incident| &incident.holds);
+    let all = history
+        .incidents
+        .iter()
+        .flat_map(|incident| &incident.holds);
     all.filter(|hold| hold.time.end - hold.time.start >= HOLD_MIN)
 }
 
 /// The messages that were composed in a period.
 fn messages_in<'a>(history: &'a History, hold: &Hold) -> &'a [Message] {
-    let position = |time: Duration| history.messages.partition_point(|message| message.composed_at < time);
+    let position = |time: Duration| {
+        history
+            .messages
+            .partition_point(|message| message.composed_at < time)
+    };
     &history.messages[position(hold.time.start)..position(hold.time.end)]
 }
 
@@ -60,16 +67,28 @@ fn delay(
 ) -> Option<String> {
     let events: Vec<_> = events.collect();
     // The next step of the fault can kill a node, and with it the last events.
-    let last_events = hold.time.end.saturating_sub((HOLD_MIN / 2).max(conditions.latency_max / 4));
+    let last_events = hold
+        .time
+        .end
+        .saturating_sub((HOLD_MIN / 2).max(conditions.latency_max / 4));
     let latency = |(from, to): &(Duration, Option<Duration>)| match to {
         Some(to) => Some(to.saturating_sub(*from)),
         None => (*from < last_events).then_some(Duration::MAX),
     };
     let mut latencies: Vec<_> = events.iter().filter_map(latency).collect();
     latencies.sort_unstable();
-    let p99 = latencies.get(latencies.len().saturating_sub(1) * 99 / 100).copied().unwrap_or_default();
-    let began_early = events.iter().any(|(from, _)| *from + HOLD_MIN / 2 < hold.time.end);
-    let problem = if began_early && !events.iter().any(|(_, to)| to.is_some_and(|to| to < hold.time.end)) {
+    let p99 = latencies
+        .get(latencies.len().saturating_sub(1) * 99 / 100)
+        .copied()
+        .unwrap_or_default();
+    let began_early = events
+        .iter()
+        .any(|(from, _)| *from + HOLD_MIN / 2 < hold.time.end);
+    let problem = if began_early
+        && !events
+            .iter()
+            .any(|(_, to)| to.is_some_and(|to| to < hold.time.end))
+    {
         "none was complete before the fault ended".to_owned()
     } else if p99 == Duration::MAX {
         "one in a hundred was never complete".to_owned()
@@ -78,5 +97,8 @@ fn delay(
     } else {
         return None;
     };
-    Some(format!("{:.2} s: {what}: {problem}", hold.time.start.as_secs_f64()))
+    Some(format!(
+        "{:.2} s: {what}: {problem}",
+        hold.time.start.as_secs_f64()
+    ))
 }

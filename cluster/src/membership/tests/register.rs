@@ -35,7 +35,11 @@ fn no_node_leaves_while_the_store_is_unreachable() {
     world.run(Duration::from_secs(5));
     world.cut(1, 2, Cut::Silent);
     world.run(Duration::from_secs(60));
-    assert_eq!(world.acting(), [1, 2, 3], "each still serves whom it reaches");
+    assert_eq!(
+        world.acting(),
+        [1, 2, 3],
+        "each still serves whom it reaches"
+    );
 }
 
 #[test]

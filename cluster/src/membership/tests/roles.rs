@@ -35,7 +35,10 @@ fn the_first_owner_waits_for_nobody_that_owns_nothing() {
     let mut world = World::new();
     world.start_with(Roles::EDGE, "e", 1);
     world.run(Duration::from_secs(2));
-    assert!(!world.nodes[&1].is_ready() || world.acting().is_empty(), "nobody serves its clients");
+    assert!(
+        !world.nodes[&1].is_ready() || world.acting().is_empty(),
+        "nobody serves its clients"
+    );
     world.cut(1, 2, Cut::Silent);
     world.start("a", 2);
     world.run(Duration::from_secs(10));

@@ -95,7 +95,10 @@ impl World {
     }
 
     pub(super) fn start_with(&mut self, roles: Roles, name: &str, incarnation: u64) {
-        let me = Member { roles, ..member(name, incarnation) };
+        let me = Member {
+            roles,
+            ..member(name, incarnation)
+        };
         let mut membership = Membership::new(me, DesiredState::Up, false, &Limits::default());
         membership.suspicion.tick(self.now);
         self.nodes.insert(incarnation, membership);
@@ -120,11 +123,17 @@ impl World {
 
     pub(super) fn wake(&mut self, incarnation: u64) {
         let waiting = self.paused.remove(&incarnation).unwrap_or_default();
-        self.queue.extend(waiting.into_iter().map(|input| (incarnation, input)));
+        self.queue
+            .extend(waiting.into_iter().map(|input| (incarnation, input)));
     }
 
     pub(super) fn wake_all(&mut self) {
-        self.paused.keys().copied().collect::<Vec<_>>().into_iter().for_each(|node| self.wake(node));
+        self.paused
+            .keys()
+            .copied()
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|node| self.wake(node));
     }
 
     /// Calls to the store take some time from now on.
@@ -160,7 +169,10 @@ impl World {
                 self.look(*b, *a);
             }
         }
-        let ticks = ids.into_iter().filter(|node| self.runs(*node)).map(|node| (node, Input::Tick));
+        let ticks = ids
+            .into_iter()
+            .filter(|node| self.runs(*node))
+            .map(|node| (node, Input::Tick));
         self.queue.extend(ticks.collect::<Vec<_>>());
         loop {
             if let Some((to, input)) = self.queue.pop_front() {
@@ -176,8 +188,15 @@ impl World {
 
     /// Makes a link if there can be one.
     fn meet(&mut self, a: u64, b: u64) {
-        let can = self.runs(a) && self.runs(b) && !self.is_cut(a, b) && self.wants(a, b) && self.wants(b, a);
-        let half = [(a, b), (b, a)].iter().filter(|receivers| self.up.contains(receivers)).count();
+        let can = self.runs(a)
+            && self.runs(b)
+            && !self.is_cut(a, b)
+            && self.wants(a, b)
+            && self.wants(b, a);
+        let half = [(a, b), (b, a)]
+            .iter()
+            .filter(|receivers| self.up.contains(receivers))
+            .count();
         if half == 1 {
             // The other end is told, or tries and learns it.
             self.lose(a, b);
@@ -187,7 +206,8 @@ impl World {
                 self.up.insert((x, y));
                 self.queue.push_back((x, Input::Up(Incarnation(y))));
                 let view = self.nodes[&y].view.clone();
-                self.queue.push_back((x, Input::EpochKnown(Incarnation(y), view.epoch)));
+                self.queue
+                    .push_back((x, Input::EpochKnown(Incarnation(y), view.epoch)));
                 self.queue.push_back((x, Input::ViewReported(view)));
             }
         }
@@ -214,7 +234,8 @@ impl World {
         let through = self.runs(y) && !self.is_cut(x, y);
         if through && self.up.contains(&(x, y)) && self.up.contains(&(y, x)) {
             let (asker, asked) = (&self.nodes[&x], &self.nodes[&y]);
-            let counts = asked.promises(Incarnation(x), self.now) && asked.view.epoch <= asker.view.epoch;
+            let counts =
+                asked.promises(Incarnation(x), self.now) && asked.view.epoch <= asker.view.epoch;
             let (heard, answered) = self.signs.entry((x, y)).or_default();
             *heard = self.now;
             if counts {
@@ -222,10 +243,25 @@ impl World {
             }
         }
         let (heard, answered) = self.signs.get(&(x, y)).copied().unwrap_or_default();
-        let missing = self.nodes.get(&y).map_or(0, |membership| membership.missing(self.now));
+        let missing = self
+            .nodes
+            .get(&y)
+            .map_or(0, |membership| membership.missing(self.now));
         let register = self.nodes.get(&y).map(Membership::is_register_up);
-        let gossiped = Some(GossipEntry { alive: through || self.hears_of(x, y), missing, register });
-        self.queue.push_back((x, Input::PeerStatus { peer: Incarnation(y), heard, answered, gossiped }));
+        let gossiped = Some(GossipEntry {
+            alive: through || self.hears_of(x, y),
+            missing,
+            register,
+        });
+        self.queue.push_back((
+            x,
+            Input::PeerStatus {
+                peer: Incarnation(y),
+                heard,
+                answered,
+                gossiped,
+            },
+        ));
     }
 
     /// Whether gossip comes from the second to the first, over others.
@@ -245,7 +281,9 @@ impl World {
         if let Some(waiting) = self.paused.get_mut(&to) {
             return waiting.push(input);
         }
-        let Some(membership) = self.nodes.get_mut(&to) else { return };
+        let Some(membership) = self.nodes.get_mut(&to) else {
+            return;
+        };
         let mut effects = Vec::new();
         membership.handle(input, self.now, &mut effects);
         for effect in effects {
@@ -256,14 +294,17 @@ impl World {
     fn tell(&mut self, by: u64, input: impl Fn() -> Input) {
         let linked = |other: &u64| self.up.contains(&(by, *other)) && !self.is_cut(by, *other);
         let peers: Vec<u64> = self.nodes.keys().copied().filter(linked).collect();
-        self.queue.extend(peers.into_iter().map(|peer| (peer, input())));
+        self.queue
+            .extend(peers.into_iter().map(|peer| (peer, input())));
     }
 
     fn perform(&mut self, by: u64, effect: Effect) {
         match effect {
             Effect::Load | Effect::Propose { .. } | Effect::Claim { .. } => {
-                let delay =
-                    self.slow.as_mut().map_or(0, |dice| dice.random_range(0..20u32).saturating_sub(8));
+                let delay = self
+                    .slow
+                    .as_mut()
+                    .map_or(0, |dice| dice.random_range(0..20u32).saturating_sub(8));
                 self.calls.push((self.now + delay * STEP, by, effect));
             }
             Effect::ForwardProposal { to, view } => {
@@ -280,11 +321,27 @@ impl World {
             }
             Effect::RequestVotes { suspect } => {
                 self.askers.insert(by);
-                self.tell(by, || Input::VoteRequested { by: Incarnation(by), suspect })
+                self.tell(by, || Input::VoteRequested {
+                    by: Incarnation(by),
+                    suspect,
+                })
             }
-            Effect::Vote { to, epoch, suspect, agree } => {
+            Effect::Vote {
+                to,
+                epoch,
+                suspect,
+                agree,
+            } => {
                 if !self.is_cut(by, to.0) {
-                    self.queue.push_back((to.0, Input::Voted { by: Incarnation(by), epoch, suspect, agree }));
+                    self.queue.push_back((
+                        to.0,
+                        Input::Voted {
+                            by: Incarnation(by),
+                            epoch,
+                            suspect,
+                            agree,
+                        },
+                    ));
                 }
             }
             Effect::Reset(peer) => {
@@ -299,9 +356,10 @@ impl World {
     /// A call reaches the store, or does not.
     fn call(&mut self, by: u64, effect: Effect) {
         let answer = match effect {
-            Effect::Claim { requested_at, .. } if self.away.contains(&by) => {
-                Input::Claimed { requested_at, granted: false }
-            }
+            Effect::Claim { requested_at, .. } if self.away.contains(&by) => Input::Claimed {
+                requested_at,
+                granted: false,
+            },
             _ if self.away.contains(&by) => Input::RegisterUnavailable,
             Effect::Load => Input::Loaded(self.register.clone()),
             Effect::Propose { expected, view } => {
@@ -312,13 +370,21 @@ impl World {
                 }
                 Input::Proposed(agreed)
             }
-            Effect::Claim { epoch, requested_at } => {
+            Effect::Claim {
+                epoch,
+                requested_at,
+            } => {
                 let is_current = self.register.as_ref().map_or(Epoch::ZERO, |v| v.epoch) == epoch;
-                let is_taken = self.key.is_some_and(|(holder, until)| holder != by && self.now < until);
+                let is_taken = self
+                    .key
+                    .is_some_and(|(holder, until)| holder != by && self.now < until);
                 if is_current && !is_taken {
                     self.key = Some((by, self.now + crate::lease::PROMISE));
                 }
-                Input::Claimed { requested_at, granted: is_current && !is_taken }
+                Input::Claimed {
+                    requested_at,
+                    granted: is_current && !is_taken,
+                }
             }
             _ => unreachable!("only these are calls"),
         };
@@ -329,7 +395,10 @@ impl World {
     fn check(&self) {
         for (node, membership) in &self.nodes {
             let owns = |m: &Member| m.state != State::Joining && m.can_own();
-            let acts = membership.view.member_of(Incarnation(*node)).is_some_and(owns);
+            let acts = membership
+                .view
+                .member_of(Incarnation(*node))
+                .is_some_and(owns);
             if acts && membership.lease() > self.now && !self.ousted.contains(node) {
                 let state = self.state(*node);
                 assert!(
@@ -351,13 +420,19 @@ impl World {
     }
 
     pub(super) fn state(&self, incarnation: u64) -> Option<State> {
-        self.register.as_ref()?.member_of(Incarnation(incarnation)).map(|m| m.state)
+        self.register
+            .as_ref()?
+            .member_of(Incarnation(incarnation))
+            .map(|m| m.state)
     }
 
     /// Nodes that are up in the view that they know themselves, and hold their lease.
     pub(super) fn acting(&self) -> Vec<u64> {
         let acts = |(i, c): (&u64, &Membership)| {
-            let up = c.view.member_of(Incarnation(*i)).is_some_and(|m| m.state == State::Up);
+            let up = c
+                .view
+                .member_of(Incarnation(*i))
+                .is_some_and(|m| m.state == State::Up);
             (up && c.lease() > self.now).then_some(*i)
         };
         self.nodes.iter().filter_map(acts).collect()

@@ -33,7 +33,11 @@ struct Backup<W: Write> {
 ///
 /// # Errors
 /// The store, the file store or the output has failed. The output then has no checksum.
-pub async fn create(config: &Config, has_files: bool, output: impl Write) -> Result<Summary, BackupError> {
+pub async fn create(
+    config: &Config,
+    has_files: bool,
+    output: impl Write,
+) -> Result<Summary, BackupError> {
     let (secret, files) = (secret::current(config)?, FileStore::of(config)?);
     let header = Header {
         created: datetime::stamp(muster_actors::now()),
@@ -41,33 +45,60 @@ pub async fn create(config: &Config, has_files: bool, output: impl Write) -> Res
         // The version before reads all stored data of this one, so it can restore the backup after a rollback.
         records: wire::VERSION - 1,
         store: consistency(&config.storage),
-        domains: config.options.domains.configured().map(|domain| domain.name.clone()).collect(),
-        upload_url: config.options.upload.as_ref().map(|upload| upload.url.clone()),
+        domains: config
+            .options
+            .domains
+            .configured()
+            .map(|domain| domain.name.clone())
+            .collect(),
+        upload_url: config
+            .options
+            .upload
+            .as_ref()
+            .map(|upload| upload.url.clone()),
     };
     let writer = Writer::begin(output, &header)?;
-    let mut backup = Backup { writer, summary: Summary { header, ..Summary::default() } };
-    backup.add(
-        &secret
-            .as_deref()
-            .map_or(Item::LeftOut("The secret, because no node has created it yet."), Item::Secret),
-    )?;
+    let mut backup = Backup {
+        writer,
+        summary: Summary {
+            header,
+            ..Summary::default()
+        },
+    };
+    backup.add(&secret.as_deref().map_or(
+        Item::LeftOut("The secret, because no node has created it yet."),
+        Item::Secret,
+    ))?;
     match files {
-        Some(bucket @ FileStore::Bucket(..)) if has_files => backup.with_bucket(config, &bucket).await?,
+        Some(bucket @ FileStore::Bucket(..)) if has_files => {
+            backup.with_bucket(config, &bucket).await?
+        }
         Some(FileStore::Directory(directory)) if has_files => {
             backup.with_directory(config, &directory).await?
         }
         _ => {
             backup.records(config, &mut io::sink()).await?;
-            let reason = if has_files { "this configuration has uploads off" } else { "of --no-files" };
-            backup.add(&Item::LeftOut(&format!("Uploaded files, because {reason}.")))?;
+            let reason = if has_files {
+                "this configuration has uploads off"
+            } else {
+                "of --no-files"
+            };
+            backup.add(&Item::LeftOut(&format!(
+                "Uploaded files, because {reason}."
+            )))?;
         }
     }
     if secret.is_some() && secret::current(config)? != secret {
-        return Err(refused("the server secret was rotated meanwhile. Run the command again"));
+        return Err(refused(
+            "the server secret was rotated meanwhile. Run the command again",
+        ));
     }
     backup.add(&Item::LeftOut(CONFIGURATION))?;
     backup.add(&Item::LeftOut(PROCESSES))?;
-    Ok(Summary { checksum: backup.writer.finish()?, ..backup.summary })
+    Ok(Summary {
+        checksum: backup.writer.finish()?,
+        ..backup.summary
+    })
 }
 
 fn consistency(store: &storage::Config) -> String {
@@ -95,7 +126,11 @@ impl<W: Write> Backup<W> {
     }
 
     /// Adds all records. `uploads` gets one line for each upload slot of an account.
-    async fn records(&mut self, config: &Config, uploads: &mut dyn Write) -> Result<(), BackupError> {
+    async fn records(
+        &mut self,
+        config: &Config,
+        uploads: &mut dyn Write,
+    ) -> Result<(), BackupError> {
         let mut add = |record: Record<'_>| {
             let is_marker = (record.collection, record.owner) == (LOCK.name, restore_marker::OWNER);
             if is_marker && RestoreMarker::read(record.value).incomplete.is_some() {
@@ -113,7 +148,11 @@ impl<W: Write> Backup<W> {
         let mut outcome = Ok(());
         let mut visit = |record: Record<'_>| {
             outcome = add(record);
-            if outcome.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if outcome.is_ok() {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
         };
         storage::scan(&config.storage, &mut visit).await?;
         outcome
@@ -121,7 +160,8 @@ impl<W: Write> Backup<W> {
 
     /// Adds all records. Returns a temporary file with one line for each upload slot of an account.
     async fn records_with_index(&mut self, config: &Config) -> Result<File, BackupError> {
-        let mut index = tempfile::tempfile_in(&config.node.data).or_else(|_| tempfile::tempfile())?;
+        let mut index =
+            tempfile::tempfile_in(&config.node.data).or_else(|_| tempfile::tempfile())?;
         let mut lines = BufWriter::new(&index);
         self.records(config, &mut lines).await?;
         lines.flush()?;
@@ -138,7 +178,12 @@ impl<W: Write> Backup<W> {
     ) -> Result<(), BackupError> {
         let index = self.records_with_index(config).await?;
         let others = directory.for_each(
-            |location| self.file(location, FileStore::Directory(directory.clone()).download(location)?),
+            |location| {
+                self.file(
+                    location,
+                    FileStore::Directory(directory.clone()).download(location)?,
+                )
+            },
             |error| BackupError::Files(format!("{}: {error}", config.upload.directory.display())),
         )?;
         if others > 0 {
@@ -166,11 +211,17 @@ impl<W: Write> Backup<W> {
     }
 
     /// Adds the records, and the files that they name. The key of a bucket need not have the right to list it.
-    async fn with_bucket(&mut self, config: &Config, bucket: &FileStore) -> Result<(), BackupError> {
+    async fn with_bucket(
+        &mut self,
+        config: &Config,
+        bucket: &FileStore,
+    ) -> Result<(), BackupError> {
         let index = self.records_with_index(config).await?;
         let (mut denied, mut missing) = (0_u64, 0_u64);
         for path in BufReader::new(index).lines() {
-            let Some(location) = unexpired(config, &path?) else { continue };
+            let Some(location) = unexpired(config, &path?) else {
+                continue;
+            };
             let download = bucket.download(&location)?;
             denied += u64::from(matches!(download, Download::Denied));
             missing += u64::from(matches!(download, Download::Missing));
@@ -184,16 +235,24 @@ impl<W: Write> Backup<W> {
             )))?;
         }
         if !config.components.is_empty() {
-            self.add(&Item::LeftOut("Files that components have uploaded to the bucket."))?;
+            self.add(&Item::LeftOut(
+                "Files that components have uploaded to the bucket.",
+            ))?;
         }
         Ok(())
     }
 
     fn file(&mut self, location: &FileLocation, download: Download) -> Result<(), BackupError> {
-        let Download::Found { content, bytes } = download else { return Ok(()) };
-        self.add(&Item::File { location: location.clone(), bytes })?;
-        let failed =
-            |reason: String| BackupError::Files(format!("{} was not copied: {reason}", location.path()));
+        let Download::Found { content, bytes } = download else {
+            return Ok(());
+        };
+        self.add(&Item::File {
+            location: location.clone(),
+            bytes,
+        })?;
+        let failed = |reason: String| {
+            BackupError::Files(format!("{} was not copied: {reason}", location.path()))
+        };
         match io::copy(&mut content.take(bytes), self.writer.content()) {
             Ok(copied) if copied == bytes => Ok(()),
             Ok(_) => Err(failed("it ends too early".to_owned())),

@@ -42,7 +42,9 @@ pub(super) enum Download {
 impl FileStore {
     /// `None`: uploads are off.
     pub fn of(config: &Config) -> Result<Option<Self>, BackupError> {
-        let Some(upload) = &config.options.upload else { return Ok(None) };
+        let Some(upload) = &config.options.upload else {
+            return Ok(None);
+        };
         Ok(Some(match setup::bucket(config).map_err(refused)? {
             Some(bucket) => {
                 // The index has no sizes, and an old or imported file can exceed the present limit for one file.
@@ -62,14 +64,22 @@ impl FileStore {
             Self::Directory(directory) => match File::open(directory.path_of(location)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Download::Missing),
                 file => file.and_then(|it| {
-                    Ok(Download::Found { bytes: it.metadata()?.len(), content: Box::new(it) })
+                    Ok(Download::Found {
+                        bytes: it.metadata()?.len(),
+                        content: Box::new(it),
+                    })
                 }),
             },
             Self::Bucket(bucket, client, bytes_max) => client
-                .open(Request::get(bucket.download_url("GET", location, now())), &[])
+                .open(
+                    Request::get(bucket.download_url("GET", location, now())),
+                    &[],
+                )
                 .and_then(|answer| of_answer(answer, *bytes_max)),
         };
-        download.map_err(|error| BackupError::Files(format!("{} cannot be read: {error}", location.path())))
+        download.map_err(|error| {
+            BackupError::Files(format!("{} cannot be read: {error}", location.path()))
+        })
     }
 
     /// Stores a file of this length. A directory keeps a file that it has already.
@@ -80,37 +90,51 @@ impl FileStore {
         content: &mut dyn Read,
     ) -> Result<(), BackupError> {
         let stored = match self {
-            Self::Directory(directory) => directory.begin(location).and_then(|(upload, mut file)| {
-                directory.reinstate(location)?;
-                match io::copy(content, &mut file)? == bytes {
-                    true => upload.publish(&file),
-                    false => Err(io::ErrorKind::UnexpectedEof.into()),
-                }
-            }),
+            Self::Directory(directory) => {
+                directory.begin(location).and_then(|(upload, mut file)| {
+                    directory.reinstate(location)?;
+                    match io::copy(content, &mut file)? == bytes {
+                        true => upload.publish(&file),
+                        false => Err(io::ErrorKind::UnexpectedEof.into()),
+                    }
+                })
+            }
             Self::Bucket(bucket, client, _) => {
-                let request = UploadRequest { bytes, media_type: None };
+                let request = UploadRequest {
+                    bytes,
+                    media_type: None,
+                };
                 let url = bucket.upload_url(location, &request, TRANSFER_TIME_MAX.as_secs(), now());
-                let answer = client.upload(Request::put(url).header("content-length", bytes), content);
+                let answer =
+                    client.upload(Request::put(url).header("content-length", bytes), content);
                 answer.and_then(|answer| match answer.status().is_success() {
                     true => Ok(()),
                     false => Err(unexpected(answer.status().as_u16(), &error_code(answer))),
                 })
             }
         };
-        stored.map_err(|error| BackupError::Files(format!("{} cannot be written: {error}", location.path())))
+        stored.map_err(|error| {
+            BackupError::Files(format!("{} cannot be written: {error}", location.path()))
+        })
     }
 }
 
 fn of_answer(answer: Streamed, bytes_max: u64) -> io::Result<Download> {
     let status = answer.status().as_u16();
-    let length = answer.headers().get("content-length").and_then(|value| value.to_str().ok()?.parse().ok());
+    let length = answer
+        .headers()
+        .get("content-length")
+        .and_then(|value| value.to_str().ok()?.parse().ok());
     if let (200, Some(bytes)) = (status, length) {
         if bytes > bytes_max {
             return Err(io::Error::other(format!(
                 "the bucket offers {bytes} bytes, more than upload.file_bytes_max and upload.account_bytes_max"
             )));
         }
-        return Ok(Download::Found { content: Box::new(answer.into_body().take(bytes)), bytes });
+        return Ok(Download::Found {
+            content: Box::new(answer.into_body().take(bytes)),
+            bytes,
+        });
     }
     match (status, error_code(answer).as_str()) {
         (404, "NoSuchKey") => Ok(Download::Missing),
@@ -123,7 +147,9 @@ fn of_answer(answer: Streamed, bytes_max: u64) -> io::Result<Download> {
 fn error_code(answer: Streamed) -> String {
     let document = io::read_to_string(answer.into_body().take(ERROR_BYTES_MAX)).unwrap_or_default();
     let code = document.split_once("<Code>").map_or("", |(_, rest)| rest);
-    code.chars().take_while(char::is_ascii_alphanumeric).collect()
+    code.chars()
+        .take_while(char::is_ascii_alphanumeric)
+        .collect()
 }
 
 fn unexpected(status: u16, code: &str) -> io::Error {
@@ -138,7 +164,11 @@ mod tests {
     fn a_file_that_no_account_could_upload_is_refused() {
         let is_read = |bytes: u64| {
             let head = http1::Response::builder().header("content-length", bytes);
-            of_answer(head.body(Box::new(io::empty()) as Box<dyn Read>).unwrap(), 10).is_ok()
+            of_answer(
+                head.body(Box::new(io::empty()) as Box<dyn Read>).unwrap(),
+                10,
+            )
+            .is_ok()
         };
         assert_eq!([10, 11].map(is_read), [true, false]);
     }

@@ -78,7 +78,9 @@ struct Hashed<T> {
 
 impl<W: Write> Write for Hashed<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.stream.write(bytes).inspect(|written| self.hash.update(&bytes[..*written]))
+        self.stream
+            .write(bytes)
+            .inspect(|written| self.hash.update(&bytes[..*written]))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -88,7 +90,9 @@ impl<W: Write> Write for Hashed<W> {
 
 impl<R: Read> Read for Hashed<BufReader<R>> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.stream.read(bytes).inspect(|read| self.hash.update(&bytes[..*read]))
+        self.stream
+            .read(bytes)
+            .inspect(|read| self.hash.update(&bytes[..*read]))
     }
 }
 
@@ -108,9 +112,15 @@ pub(super) struct Writer<W: Write>(BufWriter<Encoder<'static, Hashed<W>>>);
 
 impl<W: Write> Writer<W> {
     pub(super) fn begin(output: W, header: &Header) -> io::Result<Self> {
-        let mut output = Hashed { stream: output, hash: Sha256::new() };
+        let mut output = Hashed {
+            stream: output,
+            hash: Sha256::new(),
+        };
         output.write_all(&[MAGIC, VERSION].concat())?;
-        let mut writer = Self(BufWriter::with_capacity(BUFFER_BYTES, Encoder::new(output, LEVEL)?));
+        let mut writer = Self(BufWriter::with_capacity(
+            BUFFER_BYTES,
+            Encoder::new(output, LEVEL)?,
+        ));
         writer.parts(HEADER, [b"", b"", b"", &serde_json::to_vec(header)?])?;
         Ok(writer)
     }
@@ -118,17 +128,27 @@ impl<W: Write> Writer<W> {
     pub(super) fn item(&mut self, item: &Item<'_>) -> io::Result<()> {
         match item {
             Item::Secret(secret) => self.parts(SECRET, [b"", b"", b"", secret]),
-            Item::Record(Record { collection, owner, position, value }) => {
+            Item::Record(Record {
+                collection,
+                owner,
+                position,
+                value,
+            }) => {
                 let (collection, owner) = (collection.as_bytes(), owner.as_bytes());
                 match position {
                     Position::Document => self.parts(DOCUMENT, [collection, owner, b"", value]),
-                    Position::Field(name) => self.parts(FIELD, [collection, owner, name.as_bytes(), value]),
-                    Position::Entry(id) => self.parts(ENTRY, [collection, owner, &id.to_be_bytes(), value]),
+                    Position::Field(name) => {
+                        self.parts(FIELD, [collection, owner, name.as_bytes(), value])
+                    }
+                    Position::Entry(id) => {
+                        self.parts(ENTRY, [collection, owner, &id.to_be_bytes(), value])
+                    }
                 }
             }
-            Item::File { location, bytes } => {
-                self.parts(FILE, [b"", b"", &bytes.to_be_bytes(), location.path().as_bytes()])
-            }
+            Item::File { location, bytes } => self.parts(
+                FILE,
+                [b"", b"", &bytes.to_be_bytes(), location.path().as_bytes()],
+            ),
             Item::LeftOut(text) => self.parts(LEFT_OUT, [b"", b"", b"", text.as_bytes()]),
         }
     }
@@ -140,7 +160,9 @@ impl<W: Write> Writer<W> {
 
     pub(super) fn parts(&mut self, kind: u8, parts: [&[u8]; 4]) -> io::Result<()> {
         if parts.iter().map(|part| part.len()).sum::<usize>() > ITEM_BYTES_MAX {
-            return Err(io::Error::other(format!("a record has more than {ITEM_BYTES_MAX} bytes")));
+            return Err(io::Error::other(format!(
+                "a record has more than {ITEM_BYTES_MAX} bytes"
+            )));
         }
         self.0.write_all(&[kind])?;
         for part in parts {
@@ -174,7 +196,11 @@ fn damaged(reason: impl ToString) -> BackupError {
 }
 
 fn unreadable(error: io::Error) -> BackupError {
-    if error.kind() == io::ErrorKind::UnexpectedEof { damaged("it ends too early") } else { damaged(error) }
+    if error.kind() == io::ErrorKind::UnexpectedEof {
+        damaged("it ends too early")
+    } else {
+        damaged(error)
+    }
 }
 
 /// Whether a terminal can show this text safely.
@@ -191,7 +217,13 @@ fn is_collection(name: &str) -> bool {
 impl<R: Read> Reader<R> {
     pub(super) fn open(input: R) -> Result<(Self, Header), BackupError> {
         let stream = BufReader::with_capacity(BUFFER_BYTES, input);
-        let (mut input, mut line) = (Hashed { stream, hash: Sha256::new() }, Vec::new());
+        let (mut input, mut line) = (
+            Hashed {
+                stream,
+                hash: Sha256::new(),
+            },
+            Vec::new(),
+        );
         input
             .by_ref()
             .take((MAGIC.len() + VERSION.len()) as u64)
@@ -203,16 +235,31 @@ impl<R: Read> Reader<R> {
             None if !MAGIC.starts_with(&line) => return Err(BackupError::Foreign),
             _ => return Err(damaged("its first line is incomplete")),
         }
-        let decoder = Decoder::with_buffer(input).map_err(unreadable)?.single_frame();
+        let decoder = Decoder::with_buffer(input)
+            .map_err(unreadable)?
+            .single_frame();
         let frame = BufReader::with_capacity(BUFFER_BYTES, decoder).take(0);
-        let mut reader = Self { frame, parts: Default::default() };
+        let mut reader = Self {
+            frame,
+            parts: Default::default(),
+        };
         let is_header = reader.read_parts().map_err(unreadable)? == HEADER;
-        let header = serde_json::from_slice::<Header>(&reader.parts[3]).ok().filter(|header| {
-            let texts = [&header.created, &header.program, &header.store].into_iter();
-            is_header && texts.chain(&header.domains).chain(&header.upload_url).all(|text| is_printable(text))
-        });
+        let header = serde_json::from_slice::<Header>(&reader.parts[3])
+            .ok()
+            .filter(|header| {
+                let texts = [&header.created, &header.program, &header.store].into_iter();
+                is_header
+                    && texts
+                        .chain(&header.domains)
+                        .chain(&header.upload_url)
+                        .all(|text| is_printable(text))
+            });
         let header = header.ok_or_else(|| damaged("its header is malformed"))?;
-        if header.records > wire::VERSION { Err(BackupError::Newer) } else { Ok((reader, header)) }
+        if header.records > wire::VERSION {
+            Err(BackupError::Newer)
+        } else {
+            Ok((reader, header))
+        }
     }
 
     /// Reads the parts of the next item, and returns its kind.
@@ -259,9 +306,16 @@ impl<R: Read> Reader<R> {
             return Err(damaged("it has items after its end"));
         }
         let (Hashed { stream, hash }, mut stored) = (frame.into_inner().finish(), Vec::new());
-        stream.take(33).read_to_end(&mut stored).map_err(unreadable)?;
+        stream
+            .take(33)
+            .read_to_end(&mut stored)
+            .map_err(unreadable)?;
         let checksum = hash.finish();
-        if stored == checksum { Ok(checksum) } else { Err(damaged("its checksum does not match")) }
+        if stored == checksum {
+            Ok(checksum)
+        } else {
+            Err(damaged("its checksum does not match"))
+        }
     }
 }
 
@@ -271,13 +325,25 @@ fn item(kind: u8, [collection, owner, position, value]: &[Vec<u8>; 4]) -> Option
     let position = match kind {
         SECRET => return (value.len() >= SECRET_BYTES_MIN).then_some(Item::Secret(value)),
         // A location has a number, an id and a name without a slash, so it cannot lead out of the directory.
-        FILE => return Some(Item::File { location: FileLocation::from_path(text()?)?, bytes: number()? }),
+        FILE => {
+            return Some(Item::File {
+                location: FileLocation::from_path(text()?)?,
+                bytes: number()?,
+            });
+        }
         LEFT_OUT => return text().map(Item::LeftOut),
         DOCUMENT => Position::Document,
         FIELD => Position::Field(str::from_utf8(position).ok()?),
         ENTRY => Position::Entry(number().filter(|id| *id < ID_LIMIT)?),
         _ => return None,
     };
-    let collection = str::from_utf8(collection).ok().filter(|name| is_collection(name))?;
-    Some(Item::Record(Record { collection, owner: str::from_utf8(owner).ok()?, position, value }))
+    let collection = str::from_utf8(collection)
+        .ok()
+        .filter(|name| is_collection(name))?;
+    Some(Item::Record(Record {
+        collection,
+        owner: str::from_utf8(owner).ok()?,
+        position,
+        value,
+    }))
 }

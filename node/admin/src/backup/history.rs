@@ -35,7 +35,10 @@ pub struct History {
 impl History {
     /// A history that starts now.
     pub(super) fn empty() -> Self {
-        Self { since: muster_actors::now().0, runs: Vec::new() }
+        Self {
+            since: muster_actors::now().0,
+            runs: Vec::new(),
+        }
     }
 
     /// The newest run that has not failed.
@@ -50,7 +53,8 @@ impl History {
         }
         if self.runs.len() > RUNS_MAX {
             let is_oldest_needed = self.last_complete() == self.runs.last();
-            self.runs.remove(self.runs.len() - 1 - usize::from(is_oldest_needed));
+            self.runs
+                .remove(self.runs.len() - 1 - usize::from(is_oldest_needed));
         }
         self
     }
@@ -82,9 +86,18 @@ pub struct BackupRun {
 ///
 /// # Errors
 /// The store cannot be written.
-pub async fn record(config: &Config, file: String, outcome: Result<&Summary, String>) -> Result<(), String> {
+pub async fn record(
+    config: &Config,
+    file: String,
+    outcome: Result<&Summary, String>,
+) -> Result<(), String> {
     let summary = outcome.as_ref().ok();
-    let count = |name: &str| summary.and_then(|it| it.records.get(name)).copied().unwrap_or(0);
+    let count = |name: &str| {
+        summary
+            .and_then(|it| it.records.get(name))
+            .copied()
+            .unwrap_or(0)
+    };
     let run = BackupRun {
         at: muster_actors::now().0,
         node: config.node.id.clone(),
@@ -94,17 +107,24 @@ pub async fn record(config: &Config, file: String, outcome: Result<&Summary, Str
         uploads: summary.map_or(0, |it| it.files),
         uploads_missing: summary.map_or(0, |it| it.files_missing),
         // An error can quote a signed URL of the bucket.
-        error: outcome.err().map(|error| muster_runtime::log::without_url_secrets(&error)),
+        error: outcome
+            .err()
+            .map(|error| muster_runtime::log::without_url_secrets(&error)),
     };
     let add = |old: Option<&History>| {
         Ok::<_, StoreError>(Some(old.cloned().unwrap_or_else(History::empty).with(&run)))
     };
     let write = async {
-        let store = storage::open(&config.storage).await.map_err(|error| error.to_string())?;
+        let store = storage::open(&config.storage)
+            .await
+            .map_err(|error| error.to_string())?;
         let written = BACKUP_RUNS.update(&*store, CLUSTER, add).await;
-        let audited = muster_runtime::audit_log::record_command(config, &*store, "backup", &run.file).await;
+        let audited =
+            muster_runtime::audit_log::record_command(config, &*store, "backup", &run.file).await;
         store.close().await;
         written.and(audited).map_err(|error| error.to_string())
     };
-    tokio::time::timeout(RECORD_TIME_MAX, write).await.map_err(|_| "the store does not answer".to_owned())?
+    tokio::time::timeout(RECORD_TIME_MAX, write)
+        .await
+        .map_err(|_| "the store does not answer".to_owned())?
 }

@@ -101,7 +101,8 @@ impl Summary {
                 None => drop(self.records.insert(record.collection.to_owned(), 1)),
             },
             Item::File { bytes, .. } => {
-                (self.files, self.file_bytes) = (self.files + 1, self.file_bytes.saturating_add(*bytes));
+                (self.files, self.file_bytes) =
+                    (self.files + 1, self.file_bytes.saturating_add(*bytes));
             }
             Item::LeftOut(text) => self.left_out.push((*text).to_owned()),
         }
@@ -127,12 +128,20 @@ pub fn verify(input: impl Read) -> Result<Summary, BackupError> {
     /// A backup has a few of these sentences.
     const LEFT_OUT_MAX: usize = 64;
     let (mut reader, header) = Reader::open(input)?;
-    let mut summary = Summary { header, ..Summary::default() };
+    let mut summary = Summary {
+        header,
+        ..Summary::default()
+    };
     while let Some(item) = reader.next()? {
         summary.add(&item);
         if summary.records.len() > COLLECTIONS_MAX || summary.left_out.len() > LEFT_OUT_MAX {
-            return Err(BackupError::Damaged("it has too many collections or notes".to_owned()));
+            return Err(BackupError::Damaged(
+                "it has too many collections or notes".to_owned(),
+            ));
         }
     }
-    Ok(Summary { checksum: reader.finish()?, ..summary })
+    Ok(Summary {
+        checksum: reader.finish()?,
+        ..summary
+    })
 }

@@ -7,7 +7,9 @@ use jid::BareJid;
 use muster_actors::storage::restore_marker::{self, RestoreMarker};
 use muster_actors::storage::{Batch, Pending, Position, Record, Storage};
 use muster_proto::accounts::{LOCK, PendingOrder, Revocation, StateChange};
-use muster_proto::invitations::{INVITATIONS, ISSUED_INVITATIONS, RESERVATIONS, Reservation, Token};
+use muster_proto::invitations::{
+    INVITATIONS, ISSUED_INVITATIONS, RESERVATIONS, Reservation, Token,
+};
 use muster_proto::store::{Collection, Key, StoreError, Write, catalogue};
 
 use super::files::FileStore;
@@ -62,9 +64,14 @@ async fn claim(storage: &dyn Storage, seen: Option<Vec<u8>>) -> Result<(), Backu
     value.extend(rand::random::<[u8; 16]>());
     let replace = |old: Option<&Vec<u8>>| match old == seen.as_ref() {
         true => Ok(Some(value.clone())),
-        false => Err(refused("another restore has begun to fill this store. Run only one")),
+        false => Err(refused(
+            "another restore has begun to fill this store. Run only one",
+        )),
     };
-    LOCK.raw().update(storage, restore_marker::OWNER, replace).await.map(drop)
+    LOCK.raw()
+        .update(storage, restore_marker::OWNER, replace)
+        .await
+        .map(drop)
 }
 
 /// The changes that a restore will make.
@@ -88,7 +95,11 @@ impl Plan {
         let seen = stored_marker(storage).await?;
         let mut marker = seen.as_deref().map(RestoreMarker::read).unwrap_or_default();
         let removals = match marker.incomplete.replace(summary.checksum) {
-            None => target::replaceable_keys(config).await?.into_iter().map(Write::Remove).collect(),
+            None => target::replaceable_keys(config)
+                .await?
+                .into_iter()
+                .map(Write::Remove)
+                .collect(),
             Some(checksum) if checksum == summary.checksum => Vec::new(),
             Some(_) => {
                 return Err(refused(
@@ -98,8 +109,13 @@ impl Plan {
             }
         };
         let is_same = summary.secret.as_ref().map(|it| &it.0) == secret::current(config)?.as_ref();
-        let wanted = summary.secret.as_ref().filter(|_| choices.secret && !is_same);
-        let replacement = wanted.map(|secret| Replacement::prepare(config, secret)).transpose()?;
+        let wanted = summary
+            .secret
+            .as_ref()
+            .filter(|_| choices.secret && !is_same);
+        let replacement = wanted
+            .map(|secret| Replacement::prepare(config, secret))
+            .transpose()?;
         // An interrupted restore may have replaced the secret already.
         let earlier = marker.replaced_secret.filter(|_| is_same);
         marker.replaced_secret = replacement.as_ref().map_or(earlier, |it| it.replaced);
@@ -113,11 +129,22 @@ impl Plan {
         };
         target::remove_members(config, storage).await?;
         if let Some(FileStore::Directory(_)) = files {
-            FileDirectory::open(&config.upload.directory, config.upload.days_max).map_err(refused)?;
+            FileDirectory::open(&config.upload.directory, config.upload.days_max)
+                .map_err(refused)?;
         }
         claim(storage, seen).await?;
-        let outcome = if is_same { Outcome::Same } else { Outcome::Kept };
-        Ok(Self { marker, removals, replacement, outcome, files })
+        let outcome = if is_same {
+            Outcome::Same
+        } else {
+            Outcome::Kept
+        };
+        Ok(Self {
+            marker,
+            removals,
+            replacement,
+            outcome,
+            files,
+        })
     }
 
     async fn run(
@@ -127,7 +154,12 @@ impl Plan {
         input: impl Read,
     ) -> Result<Outcome, BackupError> {
         storage
-            .write(Batch::unfenced([self.marker.write()].into_iter().chain(self.removals).collect()))
+            .write(Batch::unfenced(
+                [self.marker.write()]
+                    .into_iter()
+                    .chain(self.removals)
+                    .collect(),
+            ))
             .await?;
         muster_actors::invalidate_snapshots(storage).await?;
         let (mut reader, _) = Reader::open(input)?;
@@ -140,7 +172,9 @@ impl Plan {
         };
         while let Some(item) = reader.next()? {
             match (item, &self.files) {
-                (Item::Record(record), _) if !is_of_processes(&record) => batches.add(record).await?,
+                (Item::Record(record), _) if !is_of_processes(&record) => {
+                    batches.add(record).await?
+                }
                 (Item::File { location, bytes }, Some(files)) => {
                     files.upload(&location, bytes, reader.content())?
                 }
@@ -148,12 +182,22 @@ impl Plan {
             }
         }
         if reader.finish()? != summary.checksum {
-            return Err(BackupError::Damaged("it has changed since it was verified".to_owned()));
+            return Err(BackupError::Damaged(
+                "it has changed since it was verified".to_owned(),
+            ));
         }
         batches.send(0).await?;
-        let outcome = self.replacement.map_or(Ok(self.outcome), Replacement::write)?;
+        let outcome = self
+            .replacement
+            .map_or(Ok(self.outcome), Replacement::write)?;
         storage
-            .write(Batch::unfenced(vec![RestoreMarker { incomplete: None, ..self.marker }.write()]))
+            .write(Batch::unfenced(vec![
+                RestoreMarker {
+                    incomplete: None,
+                    ..self.marker
+                }
+                .write(),
+            ]))
             .await?;
         Ok(outcome)
     }
@@ -163,17 +207,29 @@ impl Plan {
 fn with_digest(name: Collection, field: &str, value: &[u8]) -> Option<(String, Vec<u8>)> {
     // The digest does not depend on the owner. A longer text than the random digits names a user, or is invalid.
     let digest = |id: &str| {
-        Token::parse(id, "invalid").filter(|token| token.owner.node().is_none()).map(|token| token.id)
+        Token::parse(id, "invalid")
+            .filter(|token| token.owner.node().is_none())
+            .map(|token| token.id)
     };
     match name {
         _ if name == INVITATIONS.name => Some((digest(field)?, value.to_vec())),
         _ if name == ISSUED_INVITATIONS.name => {
             let old = Token::from_path(field)?;
-            Some((Token::stored(old.owner, digest(&old.id)?).path(), value.to_vec()))
+            Some((
+                Token::stored(old.owner, digest(&old.id)?).path(),
+                value.to_vec(),
+            ))
         }
         _ if name == RESERVATIONS.name => {
             let old: Reservation = serde_json::from_slice(value).ok()?;
-            Some((field.to_owned(), serde_json::to_vec(&Reservation { id: digest(&old.id)?, ..old }).ok()?))
+            Some((
+                field.to_owned(),
+                serde_json::to_vec(&Reservation {
+                    id: digest(&old.id)?,
+                    ..old
+                })
+                .ok()?,
+            ))
         }
         _ => None,
     }
@@ -186,13 +242,23 @@ fn as_order(name: Collection, field: &str, value: &[u8]) -> Option<Write> {
 
     let (receiver, order) = match name {
         "revocations" => {
-            let all = |_| Revocation { device: detail.map(str::to_owned), ..Revocation::default() };
-            (account, PendingOrder::Revoke(serde_json::from_slice(value).unwrap_or_else(all)))
+            let all = |_| Revocation {
+                device: detail.map(str::to_owned),
+                ..Revocation::default()
+            };
+            (
+                account,
+                PendingOrder::Revoke(serde_json::from_slice(value).unwrap_or_else(all)),
+            )
         }
-        "state-changes" => (account, PendingOrder::CheckState(StateChange(detail?.parse().ok()?))),
-        "restored-contacts" => {
-            (detail.unwrap_or(account), PendingOrder::RestoreContact(serde_json::from_slice(value).ok()?))
-        }
+        "state-changes" => (
+            account,
+            PendingOrder::CheckState(StateChange(detail?.parse().ok()?)),
+        ),
+        "restored-contacts" => (
+            detail.unwrap_or(account),
+            PendingOrder::RestoreContact(serde_json::from_slice(value).ok()?),
+        ),
         _ => return None,
     };
     Some(order.record(&BareJid::stored(receiver).ok()?))
@@ -211,20 +277,30 @@ struct Batches<'a> {
 impl Batches<'_> {
     async fn add(
         &mut self,
-        Record { collection, owner, position, value }: Record<'_>,
+        Record {
+            collection,
+            owner,
+            position,
+            value,
+        }: Record<'_>,
     ) -> Result<(), StoreError> {
-        let name = self.names.iter().copied().find(|name| *name == collection).unwrap_or_else(|| {
-            let name: Collection = collection.to_owned().leak();
-            self.names.push(name);
-            name
-        });
+        let name = self
+            .names
+            .iter()
+            .copied()
+            .find(|name| *name == collection)
+            .unwrap_or_else(|| {
+                let name: Collection = collection.to_owned().leak();
+                self.names.push(name);
+                name
+            });
         let key = Key::new(name, owner);
         self.bytes += owner.len() + value.len();
         self.writes.push(match position {
             Position::Document => Write::Put(key, value.to_vec()),
             Position::Field(field) => as_order(name, field, value).unwrap_or_else(|| {
-                let (field, value) =
-                    with_digest(name, field, value).unwrap_or_else(|| (field.to_owned(), value.to_vec()));
+                let (field, value) = with_digest(name, field, value)
+                    .unwrap_or_else(|| (field.to_owned(), value.to_vec()));
                 Write::SetField(key, field, value)
             }),
             Position::Entry(id) => Write::Append(key, id, value.to_vec()),
@@ -238,7 +314,10 @@ impl Batches<'_> {
     /// Sends the collected writes, and waits until at most so many batches are unconfirmed.
     async fn send(&mut self, pending_max: usize) -> Result<(), StoreError> {
         if !self.writes.is_empty() {
-            self.pending.push_back(self.storage.write(Batch::unfenced(std::mem::take(&mut self.writes))));
+            self.pending.push_back(
+                self.storage
+                    .write(Batch::unfenced(std::mem::take(&mut self.writes))),
+            );
             self.bytes = 0;
         }
         let excess = self.pending.len().saturating_sub(pending_max);

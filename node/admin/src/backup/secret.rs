@@ -55,24 +55,42 @@ impl Replacement {
                 path.display()
             ))
         })?;
-        let old = file.as_ref().map(|_| secrets::server_secret(config)).transpose().map_err(refused)?;
+        let old = file
+            .as_ref()
+            .map(|_| secrets::server_secret(config))
+            .transpose()
+            .map_err(refused)?;
         let new = ServerSecret::parse(&secret.0).map_err(refused)?;
-        let replaced =
-            old.filter(|old| !new.keys.contains(&old.keys[0])).map(|old| fingerprint(&old.keys[0].0));
-        Ok(Self { path, file, content, replaced })
+        let replaced = old
+            .filter(|old| !new.keys.contains(&old.keys[0]))
+            .map(|old| fingerprint(&old.keys[0].0));
+        Ok(Self {
+            path,
+            file,
+            content,
+            replaced,
+        })
     }
 
     pub(super) fn write(self) -> Result<Outcome, BackupError> {
         let write = || -> io::Result<()> {
             let Some(mut file) = self.file.as_ref() else {
-                self.path.parent().map(std::fs::create_dir_all).transpose()?;
+                self.path
+                    .parent()
+                    .map(std::fs::create_dir_all)
+                    .transpose()?;
                 return write_private(&self.path, &self.content);
             };
             file.write_all(&self.content)?;
             file.set_len(self.content.len() as u64)?;
             file.sync_all()
         };
-        write().map_err(|error| refused(format!("{} cannot be written: {error}", self.path.display())))?;
+        write().map_err(|error| {
+            refused(format!(
+                "{} cannot be written: {error}",
+                self.path.display()
+            ))
+        })?;
         Ok(Outcome::Written(self.path))
     }
 }

@@ -30,7 +30,10 @@ muster_metrics::declare! {
 
 /// The last run, if it has failed. `days_max` is `admin.backup_days_max`, and 0 turns this report off.
 fn failed_run(history: &History, days_max: u16) -> Option<&BackupRun> {
-    history.runs.first().filter(|run| run.error.is_some() && days_max > 0)
+    history
+        .runs
+        .first()
+        .filter(|run| run.error.is_some() && days_max > 0)
 }
 
 /// Whether the last complete backup is older than `admin.backup_days_max`. Without one, the age of the history counts.
@@ -42,25 +45,34 @@ pub fn is_overdue(history: &History, days_max: u16) -> bool {
 
 /// The last complete run, if it lacks many of the uploads that the store lists.
 pub fn run_without_uploads(history: &History, days_max: u16) -> Option<&BackupRun> {
-    let run = history.last_complete().filter(|run| run.uploads_missing > 0 && days_max > 0)?;
+    let run = history
+        .last_complete()
+        .filter(|run| run.uploads_missing > 0 && days_max > 0)?;
     let listed = run.uploads + run.uploads_missing;
     (run.uploads_missing * 100 >= listed * MISSING_PERCENT_MIN).then_some(run)
 }
 
 /// Starts the history if the store has none, and keeps the metrics up to date while the node runs.
 pub fn watch(system: System, settings: Arc<StoredSettings>) {
-    system.tasks().clone().every("backup-status", INTERVAL, async move || {
-        let start = |old: Option<&History>| Ok::<_, StoreError>(old.is_none().then(History::empty));
-        let history = BACKUP_RUNS.update(&system.accounts(), CLUSTER, start).await?;
-        let history = history.unwrap_or_else(History::empty);
+    system
+        .tasks()
+        .clone()
+        .every("backup-status", INTERVAL, async move || {
+            let start =
+                |old: Option<&History>| Ok::<_, StoreError>(old.is_none().then(History::empty));
+            let history = BACKUP_RUNS
+                .update(&system.accounts(), CLUSTER, start)
+                .await?;
+            let history = history.unwrap_or_else(History::empty);
 
-        let days_max = settings.config().admin.backup_days_max;
-        let last_success = Duration::from_millis(history.last_complete().map_or(0, |run| run.at));
-        muster_backup_failed().set(u8::from(failed_run(&history, days_max).is_some()));
-        muster_backup_overdue().set(u8::from(is_overdue(&history, days_max)));
-        muster_backup_last_success_seconds().set(last_success.as_secs_f64().floor());
-        Ok(Next::Interval)
-    });
+            let days_max = settings.config().admin.backup_days_max;
+            let last_success =
+                Duration::from_millis(history.last_complete().map_or(0, |run| run.at));
+            muster_backup_failed().set(u8::from(failed_run(&history, days_max).is_some()));
+            muster_backup_overdue().set(u8::from(is_overdue(&history, days_max)));
+            muster_backup_last_success_seconds().set(last_success.as_secs_f64().floor());
+            Ok(Next::Interval)
+        });
 }
 
 /// The warnings for the health page. They come from the store, so they end as soon as a backup is complete.
@@ -68,7 +80,9 @@ pub async fn warnings(system: &System, settings: &StoredSettings) -> Vec<Finding
     let read = async {
         let history = BACKUP_RUNS.get(CLUSTER).read(&system.accounts()).await?;
         let days_max = settings.config().admin.backup_days_max;
-        Ok(history.map(|history| findings(&history, days_max)).unwrap_or_default())
+        Ok(history
+            .map(|history| findings(&history, days_max))
+            .unwrap_or_default())
     };
     stored_findings(Check::Backups, "the backups", read).await
 }
@@ -77,10 +91,18 @@ fn findings(history: &History, days_max: u16) -> Vec<Finding> {
     let stamp = |at: u64| datetime::stamp(Timestamp(at - at % 1_000));
     let mut findings = Vec::new();
 
-    if let Some(BackupRun { at, node, error: Some(error), .. }) = failed_run(history, days_max) {
-        let what = format!("The last backup, on {node} at {}, has failed: {error}.", stamp(*at));
-        let fix =
-            "Remove the cause, and run `muster backup` again. `muster backup list` shows the earlier runs.";
+    if let Some(BackupRun {
+        at,
+        node,
+        error: Some(error),
+        ..
+    }) = failed_run(history, days_max)
+    {
+        let what = format!(
+            "The last backup, on {node} at {}, has failed: {error}.",
+            stamp(*at)
+        );
+        let fix = "Remove the cause, and run `muster backup` again. `muster backup list` shows the earlier runs.";
         findings.push(Check::Backups.finding(Severity::Error, what, fix));
     }
 
@@ -99,8 +121,14 @@ fn findings(history: &History, days_max: u16) -> Vec<Finding> {
 
     if is_overdue(history, days_max) {
         let what = match history.last_complete() {
-            Some(run) => format!("A backup is overdue. The last complete one ended at {}.", stamp(run.at)),
-            None => format!("A backup is overdue. None was completed since {}.", stamp(history.since)),
+            Some(run) => format!(
+                "A backup is overdue. The last complete one ended at {}.",
+                stamp(run.at)
+            ),
+            None => format!(
+                "A backup is overdue. None was completed since {}.",
+                stamp(history.since)
+            ),
         };
         let fix = "Check the job that runs `muster backup`. If you make backups less often or with other tools, change \
                    admin.backup_days_max: see docs/backup.md#watch-your-backups.";

@@ -41,13 +41,16 @@ pub(super) async fn replaceable_keys(config: &Config) -> Result<HashSet<Key>, Ba
     ];
     let mut visit = |record: Record<'_>| {
         let is = |name: &str| record.collection == name;
-        if muster_actors::is_record_of_stop(&record) || !is(CERTIFICATES.name) && is_of_processes(&record) {
+        if muster_actors::is_record_of_stop(&record)
+            || !is(CERTIFICATES.name) && is_of_processes(&record)
+        {
             return ControlFlow::Continue(());
         }
-        let is_link =
-            is(DASHBOARD_SESSIONS.name) && matches!(record.position, Position::Field(password_links::FIELD));
+        let is_link = is(DASHBOARD_SESSIONS.name)
+            && matches!(record.position, Position::Field(password_links::FIELD));
         let is_replaceable = of_any_start.contains(&record.collection)
-            || is(ACCOUNTS.name) && matches!(record.position, Position::Field(account) if account == admin)
+            || is(ACCOUNTS.name)
+                && matches!(record.position, Position::Field(account) if account == admin)
             || record.owner == admin && (is_link || is(CREDENTIALS.name) || is(FEATURES.name));
         let Some(table) = catalogue::find(record.collection).filter(|_| is_replaceable) else {
             other = Some(format!("{} of {}", record.collection, record.owner));
@@ -58,7 +61,10 @@ pub(super) async fn replaceable_keys(config: &Config) -> Result<HashSet<Key>, Ba
         ControlFlow::Continue(())
     };
     storage::scan(&config.storage, &mut visit).await?;
-    let is_used = !has_link && keys.iter().any(|key| !of_any_start.contains(&key.collection));
+    let is_used = !has_link
+        && keys
+            .iter()
+            .any(|key| !of_any_start.contains(&key.collection));
     match other.or_else(|| is_used.then(|| format!("the account {admin}"))) {
         None => Ok(keys),
         Some(found) => Err(refused(format!(
@@ -72,7 +78,10 @@ pub(super) async fn replaceable_keys(config: &Config) -> Result<HashSet<Key>, Ba
 ///
 /// # Errors
 /// One of them is running.
-pub(super) async fn remove_members(config: &Config, storage: &dyn Storage) -> Result<(), BackupError> {
+pub(super) async fn remove_members(
+    config: &Config,
+    storage: &dyn Storage,
+) -> Result<(), BackupError> {
     let register = storage.register();
     if register.load().await.map_err(refused)?.is_none() {
         return Ok(());
@@ -83,7 +92,10 @@ pub(super) async fn remove_members(config: &Config, storage: &dyn Storage) -> Re
         Ok(_) => Ok(()),
         Err(RecoverError::Alive(nodes) | RecoverError::Listening(nodes)) => {
             let names: Vec<_> = nodes.iter().map(ToString::to_string).collect();
-            Err(refused(format!("running nodes use the store: {}. Stop all nodes first", names.join(", "))))
+            Err(refused(format!(
+                "running nodes use the store: {}. Stop all nodes first",
+                names.join(", ")
+            )))
         }
         Err(error) => Err(refused(error)),
     }

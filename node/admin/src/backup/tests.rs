@@ -21,7 +21,10 @@ use muster_runtime::data_dir::write_private;
 use muster_runtime::domains::DomainRecord;
 use muster_runtime::setup;
 
-const EVERYTHING: Choices = Choices { files: true, secret: true };
+const EVERYTHING: Choices = Choices {
+    files: true,
+    secret: true,
+};
 const SECRET: &[u8] = b"the secret of the old server";
 const IN_DIRECTORY: &str = "store = \"directory\"\ndirectory = \"files\"\n";
 
@@ -40,7 +43,11 @@ impl Server {
         );
         write_private(&directory.path().join("s3.secret"), b"secret").unwrap();
         let config = Config::parse(&directory.path().join("muster.toml"), &text, &[]).unwrap();
-        Self { storage: storage::open(&config.storage).await.unwrap(), directory, config }
+        Self {
+            storage: storage::open(&config.storage).await.unwrap(),
+            directory,
+            config,
+        }
     }
 
     /// A server with a secret, an uploaded file, and a record in each collection.
@@ -48,32 +55,57 @@ impl Server {
         let server = Self::new(IN_DIRECTORY).await;
         write_private(&server.config.secret_file(), SECRET).unwrap();
         let file = server.file();
-        std::fs::create_dir_all(file.parent().unwrap()).and_then(|()| std::fs::write(file, "rose")).unwrap();
-        let shapes =
-            catalogue::all().map(|table| table.name).chain(["of-a-newer-version"]).flat_map(|name| {
+        std::fs::create_dir_all(file.parent().unwrap())
+            .and_then(|()| std::fs::write(file, "rose"))
+            .unwrap();
+        let shapes = catalogue::all()
+            .map(|table| table.name)
+            .chain(["of-a-newer-version"])
+            .flat_map(|name| {
                 [
                     Write::Put(Key::new(name, "document"), vec![0, 255]),
                     Write::SetField(Key::new(name, "map"), "field\n李".into(), vec![]),
                     Write::Append(Key::new(name, "log"), 7, location().path().into()),
                 ]
             });
-        server.storage.write(Batch::unfenced(shapes.collect())).await.unwrap();
+        server
+            .storage
+            .write(Batch::unfenced(shapes.collect()))
+            .await
+            .unwrap();
         server
     }
 
     fn file(&self) -> std::path::PathBuf {
-        self.config.upload.directory.join(location().day().to_string()).join(location().file())
+        self.config
+            .upload
+            .directory
+            .join(location().day().to_string())
+            .join(location().file())
     }
 
     async fn backup(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let summary = create(&self.config, true, &mut bytes).await.unwrap();
-        assert_eq!(verify(&bytes[..]).unwrap(), Summary { files_missing: 0, ..summary });
+        assert_eq!(
+            verify(&bytes[..]).unwrap(),
+            Summary {
+                files_missing: 0,
+                ..summary
+            }
+        );
         bytes
     }
 
     async fn restore(&self, backup: &[u8]) -> Result<SecretOutcome, BackupError> {
-        restore(&self.config, &*self.storage, &verify(backup)?, EVERYTHING, backup).await
+        restore(
+            &self.config,
+            &*self.storage,
+            &verify(backup)?,
+            EVERYTHING,
+            backup,
+        )
+        .await
     }
 
     async fn records(&self) -> BTreeSet<(String, String)> {
@@ -82,12 +114,18 @@ impl Server {
             found.insert((record.collection.to_owned(), format!("{record:?}")));
             ControlFlow::Continue(())
         };
-        storage::scan(&self.config.storage, &mut visit).await.unwrap();
+        storage::scan(&self.config.storage, &mut visit)
+            .await
+            .unwrap();
         found
     }
 
     async fn start(&self) -> Result<(), StartError> {
-        RestoreMarker::admit(&*self.storage, &setup::auth_secret(&self.config).unwrap_or_default()).await
+        RestoreMarker::admit(
+            &*self.storage,
+            &setup::auth_secret(&self.config).unwrap_or_default(),
+        )
+        .await
     }
 }
 
@@ -104,7 +142,10 @@ async fn every_collection_is_restored_except_those_of_processes() {
         SecretOutcome::Written(new.config.secret_file())
     );
     let (before, after) = (old.records().await, new.records().await);
-    let missing: BTreeSet<_> = before.difference(&after).map(|(name, _)| name.as_str()).collect();
+    let missing: BTreeSet<_> = before
+        .difference(&after)
+        .map(|(name, _)| name.as_str())
+        .collect();
     // docs/backup.md tells operators what a backup leaves out.
     assert_eq!(
         Vec::from_iter(missing),
@@ -134,7 +175,11 @@ async fn every_collection_is_restored_except_those_of_processes() {
             "usage-pass"
         ]
     );
-    assert!(after.difference(&before).all(|(_, record)| record.contains("muster restore")));
+    assert!(
+        after
+            .difference(&before)
+            .all(|(_, record)| record.contains("muster restore"))
+    );
     assert_eq!(std::fs::read(new.file()).unwrap(), b"rose");
     assert_eq!(setup::auth_secret(&new.config).unwrap(), SECRET);
     new.start().await.unwrap();
@@ -147,12 +192,18 @@ fn decodes(record: Record<'_>) -> bool {
         Position::Field(field) => (catalogue::Shape::Map, field),
         Position::Entry(_) => (catalogue::Shape::Log, ""),
     };
-    let Record { collection, owner, value, .. } = record;
+    let Record {
+        collection,
+        owner,
+        value,
+        ..
+    } = record;
     // The keys of a site are plain bytes.
     if collection == "sites" && owner != muster_proto::store::CLUSTER {
         return true;
     }
-    catalogue::find(collection).is_some_and(|table| table.shape == shape && (table.decodes)(field, value))
+    catalogue::find(collection)
+        .is_some_and(|table| table.shape == shape && (table.decodes)(field, value))
         && (collection != FEATURES.name || States::decodes(field, value))
         && (collection != DOMAINS.name || serde_json::from_slice::<DomainRecord>(value).is_ok())
 }
@@ -167,19 +218,28 @@ async fn restore_and_decode(backup: &[u8]) -> (Server, u64) {
     let mut count = 0;
     let mut visit = |record: Record<'_>| {
         if record.collection != "lock" {
-            assert!(decodes(record), "{}: {}", record.collection, String::from_utf8_lossy(record.value));
+            assert!(
+                decodes(record),
+                "{}: {}",
+                record.collection,
+                String::from_utf8_lossy(record.value)
+            );
             count += 1;
         }
         ControlFlow::Continue(())
     };
-    storage::scan(&new.config.storage, &mut visit).await.unwrap();
+    storage::scan(&new.config.storage, &mut visit)
+        .await
+        .unwrap();
     (new, count)
 }
 
 /// `tests/system/release_backups.py` writes these files, and reads them through a running node.
 #[tokio::test]
 async fn each_record_in_the_backups_of_releases_is_decoded() {
-    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/backup/golden")).unwrap() {
+    for entry in
+        std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/backup/golden")).unwrap()
+    {
         let backup = std::fs::read(entry.unwrap().path()).unwrap();
         let saved: u64 = verify(&backup[..]).unwrap().records.values().sum();
         assert_eq!(restore_and_decode(&backup).await.1, saved);
@@ -198,17 +258,43 @@ async fn the_oldest_supported_backup_is_restored() {
     assert_eq!(count, 158);
 
     let (store, hall) = (&*new.storage, "hall@conference.localhost");
-    let keys = CREDENTIALS.get("juliet@localhost").read(store).await.unwrap();
+    let keys = CREDENTIALS
+        .get("juliet@localhost")
+        .read(store)
+        .await
+        .unwrap();
     assert!(sasl::is_password("pw", keys.as_ref(), 10_000));
-    assert!(CREDENTIALS.get("paris@localhost").read(store).await.unwrap().unwrap().disabled);
+    assert!(
+        CREDENTIALS
+            .get("paris@localhost")
+            .read(store)
+            .await
+            .unwrap()
+            .unwrap()
+            .disabled
+    );
     let stored = room::ROOM.get(hall).read(store).await.unwrap();
     assert_eq!(json!(stored)["config"]["password"], "rose");
-    let ban = room::AFFILIATIONS.get(hall, &"tybalt@localhost".parse().unwrap()).read(store).await.unwrap();
+    let ban = room::AFFILIATIONS
+        .get(hall, &"tybalt@localhost".parse().unwrap())
+        .read(store)
+        .await
+        .unwrap();
     assert_eq!(json!(ban)["affiliation"], "outcast");
-    let domain = DOMAINS.with(Codec::<DomainRecord>::JSON).get(CLUSTER, "mantua.example");
-    assert_eq!(domain.read(store).await.unwrap().unwrap().state, DomainState::Suspended);
+    let domain = DOMAINS
+        .with(Codec::<DomainRecord>::JSON)
+        .get(CLUSTER, "mantua.example");
+    assert_eq!(
+        domain.read(store).await.unwrap().unwrap().state,
+        DomainState::Suspended
+    );
     let token = Token::parse("6183f2acc8f42ea27a835ad6", "localhost").unwrap();
-    let invitation = INVITATIONS.get("localhost", &token.id).read(store).await.unwrap().unwrap();
+    let invitation = INVITATIONS
+        .get("localhost", &token.id)
+        .read(store)
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(invitation.name.as_deref(), Some("friar@localhost"));
     let live = LiveSettings::default();
     live.replace(
@@ -218,7 +304,10 @@ async fn the_oldest_supported_backup_is_restored() {
     );
     let settings = live.for_domain("localhost");
     assert!(settings.blocked.contains("spammer@localhost") && !settings.blocks_all());
-    assert!(settings.allowed.contains("verona.example") && settings.admins.contains("benvolio@localhost"));
+    assert!(
+        settings.allowed.contains("verona.example")
+            && settings.admins.contains("benvolio@localhost")
+    );
 }
 
 #[tokio::test]
@@ -229,28 +318,56 @@ async fn the_tokens_of_an_older_backup_are_restored_as_digests() {
     let mut writer = Writer::begin(&mut backup, &Header::default()).unwrap();
     for (collection, field, value) in [
         (INVITATIONS.name, token.to_string(), "{}".to_owned()),
-        (ISSUED_INVITATIONS.name, format!("capulet.lit/{token}"), "{}".to_owned()),
-        (RESERVATIONS.name, "a@capulet.lit".to_owned(), format!(r#"{{"id":"{token}","expires":1}}"#)),
+        (
+            ISSUED_INVITATIONS.name,
+            format!("capulet.lit/{token}"),
+            "{}".to_owned(),
+        ),
+        (
+            RESERVATIONS.name,
+            "a@capulet.lit".to_owned(),
+            format!(r#"{{"id":"{token}","expires":1}}"#),
+        ),
     ] {
         let (position, value) = (Position::Field(&field), value.as_bytes());
-        writer.item(&Item::Record(Record { collection, owner: "capulet.lit", position, value })).unwrap();
+        writer
+            .item(&Item::Record(Record {
+                collection,
+                owner: "capulet.lit",
+                position,
+                value,
+            }))
+            .unwrap();
     }
     writer.finish().unwrap();
     new.restore(&backup).await.unwrap();
     let mut stored = String::new();
     let mut visit = |record: Record<'_>| {
-        stored += &format!("{:?} {}", record.position, String::from_utf8_lossy(record.value));
+        stored += &format!(
+            "{:?} {}",
+            record.position,
+            String::from_utf8_lossy(record.value)
+        );
         ControlFlow::Continue(())
     };
-    storage::scan(&new.config.storage, &mut visit).await.unwrap();
-    assert_eq!([token.to_string(), token.id].map(|text| stored.matches(&text).count()), [0, 3]);
+    storage::scan(&new.config.storage, &mut visit)
+        .await
+        .unwrap();
+    assert_eq!(
+        [token.to_string(), token.id].map(|text| stored.matches(&text).count()),
+        [0, 3]
+    );
 }
 
 #[tokio::test]
 async fn a_backup_says_that_a_file_is_missing() {
     let server = Server::filled().await;
     let has_note = |backup: Vec<u8>| {
-        verify(&backup[..]).unwrap().left_out.iter().any(|text| text.contains("not found: 1."))
+        verify(&backup[..])
+            .unwrap()
+            .left_out
+            .iter()
+            .any(|text| text.contains("not found: 1."))
     };
     assert!(!has_note(server.backup().await));
     std::fs::remove_dir_all(&server.config.upload.directory).unwrap();
@@ -263,27 +380,65 @@ async fn every_changed_byte_and_every_truncation_is_found() {
     for at in 0..backup.len() {
         let mut changed = backup.clone();
         changed[at] ^= 1 << (at % 8);
-        assert!(verify(&changed[..]).is_err() && verify(&backup[..at]).is_err(), "byte {at}");
+        assert!(
+            verify(&changed[..]).is_err() && verify(&backup[..at]).is_err(),
+            "byte {at}"
+        );
     }
-    assert!(matches!(verify(&[&backup[..], b"\n"].concat()[..]), Err(BackupError::Damaged(_))));
-    assert!(matches!(verify(&b"SQLite format 3\0"[..]), Err(BackupError::Foreign)));
-    assert!(matches!(verify(&b"muster backup 2\n"[..]), Err(BackupError::Newer)));
+    assert!(matches!(
+        verify(&[&backup[..], b"\n"].concat()[..]),
+        Err(BackupError::Damaged(_))
+    ));
+    assert!(matches!(
+        verify(&b"SQLite format 3\0"[..]),
+        Err(BackupError::Foreign)
+    ));
+    assert!(matches!(
+        verify(&b"muster backup 2\n"[..]),
+        Err(BackupError::Newer)
+    ));
 }
 
 #[test]
 fn hostile_items_and_newer_records_are_refused_in_spite_of_a_correct_checksum() {
     let verified = |records, kind, parts: [&[u8]; 4]| {
         let mut bytes = Vec::new();
-        let mut writer = Writer::begin(&mut bytes, &Header { records, ..Header::default() }).unwrap();
-        writer.parts(kind, parts).and_then(|()| writer.finish()).unwrap();
+        let mut writer = Writer::begin(
+            &mut bytes,
+            &Header {
+                records,
+                ..Header::default()
+            },
+        )
+        .unwrap();
+        writer
+            .parts(kind, parts)
+            .and_then(|()| writer.finish())
+            .unwrap();
         verify(&bytes[..])
     };
-    let file =
-        |path: &str| verified(1, b'U', [b"", b"", &[0; 8], path.replace("ID", &"A".repeat(24)).as_bytes()]);
+    let file = |path: &str| {
+        verified(
+            1,
+            b'U',
+            [
+                b"",
+                b"",
+                &[0; 8],
+                path.replace("ID", &"A".repeat(24)).as_bytes(),
+            ],
+        )
+    };
     assert_eq!(file("1/ID/a.png").unwrap().files, 1);
-    for path in
-        ["/etc/passwd", "../ID/a", "1/../a", "1/ID/..", "1/ID/..%2F..%2Fa", "1/ID/a%00", "incoming/ID/a"]
-    {
+    for path in [
+        "/etc/passwd",
+        "../ID/a",
+        "1/../a",
+        "1/ID/..",
+        "1/ID/..%2F..%2Fa",
+        "1/ID/a%00",
+        "incoming/ID/a",
+    ] {
         assert!(matches!(file(path), Err(BackupError::Damaged(_))), "{path}");
     }
     assert!(
@@ -292,7 +447,10 @@ fn hostile_items_and_newer_records_are_refused_in_spite_of_a_correct_checksum() 
     );
     assert!(verified(1, b'E', [b"a", b"", &[255; 8], b""]).is_err());
     assert!(verified(1, b'L', [b"", b"", b"", b"\x1b[2J"]).is_err());
-    assert!(matches!(verified(u8::MAX, b'D', [b"a", b"", b"", b""]), Err(BackupError::Newer)));
+    assert!(matches!(
+        verified(u8::MAX, b'D', [b"a", b"", b"", b""]),
+        Err(BackupError::Newer)
+    ));
 }
 
 #[tokio::test]
@@ -300,11 +458,19 @@ async fn a_store_with_any_data_is_refused_and_stays_unchanged() {
     let backup = Server::filled().await.backup().await;
     let new = Server::new(IN_DIRECTORY).await;
     let message = Write::Append(HISTORY.key("hall@conference.capulet.lit"), 1, vec![]);
-    new.storage.write(Batch::unfenced(vec![message])).await.unwrap();
+    new.storage
+        .write(Batch::unfenced(vec![message]))
+        .await
+        .unwrap();
     let before = new.records().await;
     let error = new.restore(&backup).await.unwrap_err().to_string();
-    assert!(error.contains("not empty: it has history of hall@"), "{error}");
-    assert!(new.records().await == before && !new.config.secret_file().exists() && !new.file().exists());
+    assert!(
+        error.contains("not empty: it has history of hall@"),
+        "{error}"
+    );
+    assert!(
+        new.records().await == before && !new.config.secret_file().exists() && !new.file().exists()
+    );
 }
 
 #[tokio::test]
@@ -312,26 +478,54 @@ async fn an_interrupted_restore_keeps_nodes_out_until_it_is_repeated() {
     let (old, new) = (Server::filled().await, Server::new(IN_DIRECTORY).await);
     let backup = old.backup().await;
     let summary = verify(&backup[..]).unwrap();
-    let cut = restore(&new.config, &*new.storage, &summary, EVERYTHING, &backup[..backup.len() - 1]).await;
+    let cut = restore(
+        &new.config,
+        &*new.storage,
+        &summary,
+        EVERYTHING,
+        &backup[..backup.len() - 1],
+    )
+    .await;
     assert!(cut.unwrap_err().to_string().contains("incomplete"));
-    assert!(matches!(new.start().await, Err(StartError::IncompleteRestore)));
+    assert!(matches!(
+        new.start().await,
+        Err(StartError::IncompleteRestore)
+    ));
     assert!(create(&new.config, true, std::io::sink()).await.is_err());
     let other = Server::new(IN_DIRECTORY).await.backup().await;
-    assert!(new.restore(&other).await.unwrap_err().to_string().contains("another backup"));
+    assert!(
+        new.restore(&other)
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("another backup")
+    );
     new.restore(&backup).await.unwrap();
     new.start().await.unwrap();
-    assert!(new.restore(&backup).await.unwrap_err().to_string().contains("not empty"));
+    assert!(
+        new.restore(&backup)
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("not empty")
+    );
 }
 
 #[tokio::test]
 async fn the_secret_goes_into_a_key_file_and_a_node_with_the_replaced_one_is_refused() {
-    let (backup, mut new) = (Server::filled().await.backup().await, Server::new(IN_DIRECTORY).await);
+    let (backup, mut new) = (
+        Server::filled().await.backup().await,
+        Server::new(IN_DIRECTORY).await,
+    );
     let (path, key) = (new.directory.path().join("cluster.key"), [b'k'; 200]);
     new.config.cluster.key_file = Some(path.clone());
     write_private(&path, &key).unwrap();
     new.restore(&backup).await.unwrap();
     let file = KeyFile::read(&path).unwrap();
-    assert_eq!((&file.primary.0[..], &file.auth.unwrap().0[..]), (&key[..], SECRET));
+    assert_eq!(
+        (&file.primary.0[..], &file.auth.unwrap().0[..]),
+        (&key[..], SECRET)
+    );
     new.start().await.unwrap();
     write_private(&path, &key).unwrap();
     assert!(matches!(new.start().await, Err(StartError::ReplacedSecret)));
@@ -341,17 +535,26 @@ async fn the_secret_goes_into_a_key_file_and_a_node_with_the_replaced_one_is_ref
 async fn files_go_to_a_bucket_and_come_back_and_its_errors_end_a_backup() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let codes =
-        ["NoSuchKey", "AccessDenied", "SignatureDoesNotMatch"].map(|code| format!("<Code>{code}</Code>"));
-    let answers =
-        [200, 200, 404, 403, 403].into_iter().zip([String::new(), "rose".into()].into_iter().chain(codes));
+    let codes = ["NoSuchKey", "AccessDenied", "SignatureDoesNotMatch"]
+        .map(|code| format!("<Code>{code}</Code>"));
+    let answers = [200, 200, 404, 403, 403]
+        .into_iter()
+        .zip([String::new(), "rose".into()].into_iter().chain(codes));
     let bucket = std::thread::spawn(move || {
         let serve = |(status, body): (u16, String)| {
             let mut tcp = BufReader::new(listener.accept().unwrap().0);
-            let head: String =
-                tcp.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
+            let head: String = tcp
+                .by_ref()
+                .lines()
+                .map(Result::unwrap)
+                .take_while(|line| !line.is_empty())
+                .collect();
             let sent =
-                io::read_to_string(tcp.by_ref().take(if head.starts_with("PUT") { 4 } else { 0 })).unwrap();
+                io::read_to_string(
+                    tcp.by_ref()
+                        .take(if head.starts_with("PUT") { 4 } else { 0 }),
+                )
+                .unwrap();
             let length = body.len();
             write!(
                 tcp.get_mut(),
@@ -366,13 +569,25 @@ async fn files_go_to_a_bucket_and_come_back_and_its_errors_end_a_backup() {
         "store = \"s3\"\nbucket_url = \"http://{address}\"\naccess_key = \"a\"\nsecret_key_file = \"s3.secret\"\n"
     );
     let server = Server::new(&upload).await;
-    server.restore(&Server::filled().await.backup().await).await.unwrap();
+    server
+        .restore(&Server::filled().await.backup().await)
+        .await
+        .unwrap();
     // Only the entry of the log names a file.
     let summary = async || create(&server.config, true, io::sink()).await;
     assert_eq!(summary().await.unwrap().file_bytes, 4);
     assert_eq!(summary().await.unwrap().files, 0);
     assert!(summary().await.unwrap().left_out[0].contains("AccessDenied"));
-    assert!(summary().await.unwrap_err().to_string().contains("SignatureDoesNotMatch"));
+    assert!(
+        summary()
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("SignatureDoesNotMatch")
+    );
     let put = bucket.join().unwrap().remove(0);
-    assert!(put.starts_with(&format!("PUT /{}?", location().path())) && put.ends_with("rose"), "{put}");
+    assert!(
+        put.starts_with(&format!("PUT /{}?", location().path())) && put.ends_with("rose"),
+        "{put}"
+    );
 }

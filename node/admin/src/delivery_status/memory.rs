@@ -41,7 +41,10 @@ struct TimedStanza {
 
 impl TimedStanza {
     fn of(queued: &UnackedStanza, clocks: Clocks) -> Self {
-        Self { at: clocks.date_of(queued.at).0.saturating_mul(1_000), stanza: queued.stanza.clone() }
+        Self {
+            at: clocks.date_of(queued.at).0.saturating_mul(1_000),
+            stanza: queued.stanza.clone(),
+        }
     }
 }
 
@@ -55,7 +58,8 @@ struct SessionQueues {
 impl InMemory {
     fn add(&mut self, stanzas: &[TimedStanza], observe: impl Fn(&Stanza, u64) -> Vec<Observation>) {
         self.is_cut |= stanzas.len() >= STANZAS_MAX;
-        self.observations.extend(stanzas.iter().flat_map(|it| observe(&it.stanza, it.at)));
+        self.observations
+            .extend(stanzas.iter().flat_map(|it| observe(&it.stanza, it.at)));
     }
 }
 
@@ -74,15 +78,21 @@ pub async fn read_memory(
 
     let pair = [owner.clone(), contact.clone()];
     if options.conference(owner.domain().as_str()).is_some() {
-        let recent = system.inspect(owner, |room: &Room, _| recent_messages(room)).await?;
-        found.add(&recent.unwrap_or_default(), |stanza, at| conversation.of_room_entry(stanza, at));
+        let recent = system
+            .inspect(owner, |room: &Room, _| recent_messages(room))
+            .await?;
+        found.add(&recent.unwrap_or_default(), |stanza, at| {
+            conversation.of_room_entry(stanza, at)
+        });
         // The store has the older messages of a room.
         found.is_cut = false;
     } else {
         let pair = pair.clone();
         let read = move |session: &Session, clocks: Clocks| session_queues(session, &pair, clocks);
         let queues = system.inspect(owner, read).await?.unwrap_or_default();
-        found.add(&queues.unacknowledged, |it, at| conversation.of_queued(it, at, WaitingQueue::Session));
+        found.add(&queues.unacknowledged, |it, at| {
+            conversation.of_queued(it, at, WaitingQueue::Session)
+        });
         found.offline_confirmed = queues.offline_confirmed;
     }
 
@@ -90,27 +100,40 @@ pub async fn read_memory(
     let entity = partition::entity_for(contact, Some(&sent), &options);
     let waiting = match options.remote(contact.domain().as_str()) {
         Some(RemoteKind::Server) => {
-            let read = move |server: &RemoteDomain, clocks: Clocks| unconfirmed(server, &pair, clocks);
+            let read =
+                move |server: &RemoteDomain, clocks: Clocks| unconfirmed(server, &pair, clocks);
             system.inspect(&entity, read).await?
         }
         Some(RemoteKind::Component) => {
-            let read = move |component: &Component, clocks: Clocks| unconfirmed(component, &pair, clocks);
+            let read =
+                move |component: &Component, clocks: Clocks| unconfirmed(component, &pair, clocks);
             system.inspect(&entity, read).await?
         }
         None => None,
     };
-    found.add(&waiting.unwrap_or_default(), |it, at| conversation.of_queued(it, at, WaitingQueue::Server));
+    found.add(&waiting.unwrap_or_default(), |it, at| {
+        conversation.of_queued(it, at, WaitingQueue::Server)
+    });
     Ok(found)
 }
 
 /// The newest messages of a room. A temporary room has no others.
 fn recent_messages(room: &Room) -> Vec<TimedStanza> {
     let newest = room.recent_messages().rev().take(STANZAS_MAX);
-    newest.map(|entry| TimedStanza { at: entry.id, stanza: entry.stanza.clone() }).collect()
+    newest
+        .map(|entry| TimedStanza {
+            at: entry.id,
+            stanza: entry.stanza.clone(),
+        })
+        .collect()
 }
 
 /// The messages of the contact that no client has acknowledged, each once. Offline messages are read from the store instead.
-fn session_queues(session: &Session, [owner, contact]: &[BareJid; 2], clocks: Clocks) -> SessionQueues {
+fn session_queues(
+    session: &Session,
+    [owner, contact]: &[BareJid; 2],
+    clocks: Clocks,
+) -> SessionQueues {
     let conversation = Conversation { owner, contact };
     let mut copy_groups = BTreeSet::new();
     let unacknowledged = session
@@ -124,7 +147,10 @@ fn session_queues(session: &Session, [owner, contact]: &[BareJid; 2], clocks: Cl
         .take(STANZAS_MAX)
         .map(|it| TimedStanza::of(it, clocks))
         .collect();
-    SessionQueues { unacknowledged, offline_confirmed: session.offline.confirmed }
+    SessionQueues {
+        unacknowledged,
+        offline_confirmed: session.offline.confirmed,
+    }
 }
 
 /// The messages of the owner that the server or the component of the contact has not confirmed.
@@ -134,7 +160,14 @@ fn unconfirmed<P: Protocol>(
     clocks: Clocks,
 ) -> Vec<TimedStanza> {
     let conversation = Conversation { owner, contact };
-    let queued = domain.connections.iter().flat_map(|connection| &connection.queue.queue);
-    let of_conversation = queued.filter(|it| conversation.is_queued(&it.stanza, WaitingQueue::Server));
-    of_conversation.take(STANZAS_MAX).map(|it| TimedStanza::of(it, clocks)).collect()
+    let queued = domain
+        .connections
+        .iter()
+        .flat_map(|connection| &connection.queue.queue);
+    let of_conversation =
+        queued.filter(|it| conversation.is_queued(&it.stanza, WaitingQueue::Server));
+    of_conversation
+        .take(STANZAS_MAX)
+        .map(|it| TimedStanza::of(it, clocks))
+        .collect()
 }

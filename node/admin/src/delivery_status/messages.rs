@@ -95,22 +95,44 @@ pub(super) struct Message {
 pub(super) fn join(parties: &[Party; 2]) -> Vec<Message> {
     let mut observations = Vec::new();
     for (index, party) in parties.iter().enumerate() {
-        observations.extend(party.side.iter().flat_map(|side| &side.observations).map(|it| (index, it)));
+        observations.extend(
+            party
+                .side
+                .iter()
+                .flat_map(|side| &side.observations)
+                .map(|it| (index, it)),
+        );
     }
     observations.sort_by_key(|(_, observation)| (rank(observation), observation.at));
 
     let mut by_id: HashMap<(usize, &Option<MessageId>), Vec<Message>> = HashMap::new();
     for (sequence, (party, observation)) in observations.into_iter().enumerate() {
-        let is_answer = matches!(observation.fact, Fact::Refused(_) | Fact::Received | Fact::Displayed);
-        let sender = if observation.is_outgoing == is_answer { 1 - party } else { party };
+        let is_answer = matches!(
+            observation.fact,
+            Fact::Refused(_) | Fact::Received | Fact::Displayed
+        );
+        let sender = if observation.is_outgoing == is_answer {
+            1 - party
+        } else {
+            party
+        };
         let same_id = by_id.entry((sender, &observation.id)).or_default();
 
-        let candidates = same_id.iter_mut().filter(|message| message.accepts(observation));
-        if let Some(message) = candidates.min_by_key(|message| message.at.abs_diff(observation.at)) {
+        let candidates = same_id
+            .iter_mut()
+            .filter(|message| message.accepts(observation));
+        if let Some(message) = candidates.min_by_key(|message| message.at.abs_diff(observation.at))
+        {
             message.add(observation);
         } else if !matches!(observation.fact, Fact::Received | Fact::Displayed) {
             let id = observation.id.clone();
-            let mut message = Message { at: observation.at, sequence, sender, id, ..Message::default() };
+            let mut message = Message {
+                at: observation.at,
+                sequence,
+                sender,
+                id,
+                ..Message::default()
+            };
             message.add(observation);
             same_id.push(message);
         }
@@ -119,8 +141,17 @@ pub(super) fn join(parties: &[Party; 2]) -> Vec<Message> {
     let mut messages: Vec<_> = by_id.into_values().flatten().collect();
     messages.sort_by_key(|message| (message.at, message.sequence));
     for sender in 0..parties.len() {
-        let read_until = parties[1 - sender].side.as_ref().ok().and_then(|side| side.read_until);
-        mark_read(messages.iter_mut().filter(|message| message.sender == sender), read_until);
+        let read_until = parties[1 - sender]
+            .side
+            .as_ref()
+            .ok()
+            .and_then(|side| side.read_until);
+        mark_read(
+            messages
+                .iter_mut()
+                .filter(|message| message.sender == sender),
+            read_until,
+        );
     }
     messages
 }
@@ -139,7 +170,10 @@ fn rank(observation: &Observation) -> u8 {
 /// Applies the markers and the read position of the receiver to the messages of one sender, which come oldest first.
 ///
 /// A marker also covers earlier messages (XEP-0333), but not those that have evidently not arrived.
-fn mark_read<'a>(messages: impl DoubleEndedIterator<Item = &'a mut Message>, read_until: Option<u64>) {
+fn mark_read<'a>(
+    messages: impl DoubleEndedIterator<Item = &'a mut Message>,
+    read_until: Option<u64>,
+) {
     let mut is_later_marked = false;
     let mut receiver_archives = false;
     for message in messages.rev() {
@@ -150,8 +184,12 @@ fn mark_read<'a>(messages: impl DoubleEndedIterator<Item = &'a mut Message>, rea
 
         let has_arrived =
             message.refusal.is_none() && (message.receiver_entry.is_some() || !receiver_archives);
-        let is_before_position = message.receiver_entry.zip(read_until).is_some_and(|(id, last)| id <= last);
-        message.is_read = message.is_marked || (is_later_marked && has_arrived) || is_before_position;
+        let is_before_position = message
+            .receiver_entry
+            .zip(read_until)
+            .is_some_and(|(id, last)| id <= last);
+        message.is_read =
+            message.is_marked || (is_later_marked && has_arrived) || is_before_position;
     }
 }
 
@@ -184,7 +222,12 @@ impl Message {
     /// The queue in which the message waits. The sender's side keeps a message for a moment after the receiver's side has it.
     fn queue(&self) -> Option<WaitingQueue> {
         let of_receiver = self.queues.iter().find(|queue| !queue.is_outgoing());
-        of_receiver.or(self.queues.first().filter(|_| self.receiver_entry.is_none())).copied()
+        of_receiver
+            .or(self
+                .queues
+                .first()
+                .filter(|_| self.receiver_entry.is_none()))
+            .copied()
     }
 
     fn state(&self) -> DeliveryState {
@@ -209,7 +252,8 @@ impl Message {
         let state = self.state();
 
         let archives = [
-            self.is_in_sender_archive.then(|| sender.address.to_string()),
+            self.is_in_sender_archive
+                .then(|| sender.address.to_string()),
             self.receiver_entry.map(|_| receiver.address.to_string()),
         ];
         let explanation = match state {
@@ -226,7 +270,9 @@ impl Message {
             archives: archives.into_iter().flatten().collect(),
             queue: self.queue(),
             confirmed: self.confirmed_at.map(|at| datetime::stamp(time_of(at))),
-            error: self.refusal.map(|refusal| refusal.condition.name().to_owned()),
+            error: self
+                .refusal
+                .map(|refusal| refusal.condition.name().to_owned()),
             explanation: explanation.map(str::to_owned),
         }
     }
@@ -248,7 +294,9 @@ fn causes_of_refusal(refusal: Refusal) -> &'static str {
         Condition::NotAcceptable => {
             "The receiver did not accept the message. A room does so if the sender is no occupant."
         }
-        Condition::Forbidden | Condition::NotAllowed => "The sender had no permission to write there.",
+        Condition::Forbidden | Condition::NotAllowed => {
+            "The sender had no permission to write there."
+        }
         _ => "The receiver or its server has returned an error.",
     }
 }

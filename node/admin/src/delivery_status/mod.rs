@@ -64,12 +64,17 @@ pub struct DeliveryStatusPage {
 /// Joins what both sides know. Each side must have been read with the `after` of these bounds.
 pub fn page(parties: &[Party; 2], bounds: PageBounds) -> DeliveryStatusPage {
     let sides = || parties.iter().filter_map(|party| party.side.as_ref().ok());
-    let early_end = sides().filter_map(|side| side.page_end).min().filter(|end| *end < bounds.until);
+    let early_end = sides()
+        .filter_map(|side| side.page_end)
+        .min()
+        .filter(|end| *end < bounds.until);
     let until = early_end.unwrap_or(bounds.until);
 
     let mut all = messages::join(parties);
     all.retain(|message| bounds.after < message.at && message.at <= until);
-    let last_fitting = all.get(bounds.limit.saturating_sub(1)).map(|message| message.at);
+    let last_fitting = all
+        .get(bounds.limit.saturating_sub(1))
+        .map(|message| message.at);
     let full_at = last_fitting.filter(|at| all.last().is_some_and(|last| last.at > *at));
     all.retain(|message| full_at.is_none_or(|at| message.at <= at));
 
@@ -80,9 +85,17 @@ pub fn page(parties: &[Party; 2], bounds: PageBounds) -> DeliveryStatusPage {
     };
     DeliveryStatusPage {
         messages: all.iter().map(|message| message.status(parties)).collect(),
-        notes: [notes::about(first, &second.address), notes::about(second, &first.address)].concat(),
+        notes: [
+            notes::about(first, &second.address),
+            notes::about(second, &first.address),
+        ]
+        .concat(),
         next: full_at.or(early_end).map(|at| at.to_string()),
-        unanswered: distinct(sides().flat_map(|side| side.unanswered.iter().cloned()).collect()),
+        unanswered: distinct(
+            sides()
+                .flat_map(|side| side.unanswered.iter().cloned())
+                .collect(),
+        ),
         unanswered_sites: distinct(parties.iter().filter_map(unanswered_site).collect()),
     }
 }

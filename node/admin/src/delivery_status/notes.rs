@@ -19,9 +19,16 @@ pub(super) fn about(party: &Party, contact: &BareJid) -> Vec<String> {
         }
     };
 
-    let mut notes = distinct(side.present.iter().map(|fact| present(*fact, address, contact)).collect());
+    let mut notes = distinct(
+        side.present
+            .iter()
+            .map(|fact| present(*fact, address, contact))
+            .collect(),
+    );
     if side.is_room {
-        notes.push(format!("{address} is a room. It does not record which occupant has got a message."));
+        notes.push(format!(
+            "{address} is a room. It does not record which occupant has got a message."
+        ));
     }
     if side.page_end.is_some() {
         notes.push(format!(
@@ -43,11 +50,17 @@ fn unexamined(reason: &Unexamined, address: &BareJid) -> String {
 fn present(fact: PresentFact, address: &BareJid, contact: &BareJid) -> String {
     match fact {
         PresentFact::Missing => {
-            format!("{address} does not exist now. If it was removed, its archive and its queues are gone.")
+            format!(
+                "{address} does not exist now. If it was removed, its archive and its queues are gone."
+            )
         }
-        PresentFact::Disabled => format!("{address} cannot log in now, so no device fetches its messages."),
+        PresentFact::Disabled => {
+            format!("{address} cannot log in now, so no device fetches its messages.")
+        }
         PresentFact::DomainInactive => {
-            format!("The domain of {address} is suspended or closed now, so its messages are refused.")
+            format!(
+                "The domain of {address} is suspended or closed now, so its messages are refused."
+            )
         }
         PresentFact::BlocksContact => {
             format!("{address} blocks {contact} now. A block refuses messages in both directions.")
@@ -60,12 +73,16 @@ fn present(fact: PresentFact, address: &BareJid, contact: &BareJid) -> String {
         PresentFact::ArchivesOnlyRoster => {
             format!("{address} now archives only the conversations with its contacts.")
         }
-        PresentFact::ArchivesOnlyRecent => format!("{address} keeps only its most recent messages."),
+        PresentFact::ArchivesOnlyRecent => {
+            format!("{address} keeps only its most recent messages.")
+        }
         PresentFact::OfflineQueueFull => format!(
             "The offline queue of {address} is full now. Further messages can be refused, unless its archive takes them."
         ),
         PresentFact::QueueTooLong => {
-            format!("A queue of {address} is too long to examine completely. More messages can be waiting.")
+            format!(
+                "A queue of {address} is too long to examine completely. More messages can be waiting."
+            )
         }
     }
 }

@@ -57,7 +57,10 @@ impl MessageId {
     fn new(id: &str) -> Self {
         match is_opaque(id) {
             true => Self(id.to_owned()),
-            false => Self(format!("#{}", HEXLOWER.encode(&sha256(id.as_bytes())[..16]))),
+            false => Self(format!(
+                "#{}",
+                HEXLOWER.encode(&sha256(id.as_bytes())[..16])
+            )),
         }
     }
 
@@ -84,7 +87,8 @@ pub(super) struct Conversation<'a> {
 impl Conversation<'_> {
     /// The facts in an entry of an account's archive.
     pub(super) fn of_account_entry(self, stanza: &Stanza, at: u64) -> Vec<Observation> {
-        let is_outgoing = is_of(stanza.from.as_ref(), self.owner) && is_of(stanza.to.as_ref(), self.contact);
+        let is_outgoing =
+            is_of(stanza.from.as_ref(), self.owner) && is_of(stanza.to.as_ref(), self.contact);
         match is_outgoing || is_of(stanza.from.as_ref(), self.contact) {
             true => observe(stanza, at, is_outgoing, Fact::Archived),
             false => vec![],
@@ -114,7 +118,12 @@ impl Conversation<'_> {
     }
 
     /// The facts in a stanza that waits in a queue of the owner.
-    pub(super) fn of_queued(self, stanza: &Stanza, at: u64, queue: WaitingQueue) -> Vec<Observation> {
+    pub(super) fn of_queued(
+        self,
+        stanza: &Stanza,
+        at: u64,
+        queue: WaitingQueue,
+    ) -> Vec<Observation> {
         let class = classify(stanza);
         let is_other_error = class.content == Content::Error && !class.is_bounce();
         match self.is_queued(stanza, queue) && !is_other_error {
@@ -137,8 +146,15 @@ fn observe(stanza: &Stanza, at: u64, is_outgoing: bool, place: Fact) -> Vec<Obse
         _ => Some(place),
     };
     let id = stanza.id.as_deref().map(MessageId::new);
-    let own = own_fact.map(|fact| Observation { at, is_outgoing, id, fact });
-    own.into_iter().chain(confirmation(stanza, at, is_outgoing)).collect()
+    let own = own_fact.map(|fact| Observation {
+        at,
+        is_outgoing,
+        id,
+        fact,
+    });
+    own.into_iter()
+        .chain(confirmation(stanza, at, is_outgoing))
+        .collect()
 }
 
 /// The receipt or the marker in a message. Those in rooms are for other occupants, and do not count.
@@ -150,20 +166,33 @@ fn confirmation(stanza: &Stanza, at: u64, is_outgoing: bool) -> Option<Observati
         ("received", ns::MARKERS, Fact::Received),
     ];
 
-    let is_direct = matches!(stanza.kind, Kind::Message(MessageType::Chat | MessageType::Normal));
+    let is_direct = matches!(
+        stanza.kind,
+        Kind::Message(MessageType::Chat | MessageType::Normal)
+    );
     if !is_direct || !stanza.facts.intersects(Facts::RECEIPT | Facts::MARKER) {
         return None;
     }
     ELEMENTS.into_iter().find_map(|(name, namespace, fact)| {
         let id = MessageId::new(stanza.child(name, namespace)?.attr("id")?);
-        Some(Observation { at, is_outgoing, id: Some(id), fact })
+        Some(Observation {
+            at,
+            is_outgoing,
+            id: Some(id),
+            fact,
+        })
     })
 }
 
 /// Reads an error (RFC 6120 §8.3.2). A condition that the RFC does not define becomes `undefined-condition`.
 fn refusal(stanza: &Stanza) -> Refusal {
     let error = stanza.child("error", ns::CLIENT);
-    let defined = || error.iter().flat_map(|error| error.children()).filter(|it| it.has_ns(ns::STANZAS));
+    let defined = || {
+        error
+            .iter()
+            .flat_map(|error| error.children())
+            .filter(|it| it.has_ns(ns::STANZAS))
+    };
     let condition = defined().find_map(|child| Condition::parse(child.name()));
     Refusal {
         condition: condition.unwrap_or(Condition::UndefinedCondition),

@@ -30,9 +30,15 @@ const CHUNK: usize = 100;
 /// A scan ends when it has read this number of bytes.
 const SCAN_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The scan from the start of a page. Its second half only supplies the receipts and the errors for the first half.
-const FORWARD: ScanLimits = ScanLimits { entries_max: 10_000, observations_max: 1_000 };
+const FORWARD: ScanLimits = ScanLimits {
+    entries_max: 10_000,
+    observations_max: 1_000,
+};
 /// The scan before the start of a page. It finds the first copy of a message whose later copy would look like another message.
-const BACKWARD: ScanLimits = ScanLimits { entries_max: 1_000, observations_max: 200 };
+const BACKWARD: ScanLimits = ScanLimits {
+    entries_max: 1_000,
+    observations_max: 200,
+};
 /// A side of another site with more observations is invalid. The limits of all scans and entities add up to less.
 const OBSERVATIONS_MAX: usize = 10_000;
 
@@ -95,8 +101,16 @@ impl Side {
             true => facts_of_room(system, owner).await?,
             false => facts_of_account(system, conversation).await?,
         };
-        present.extend(options.unavailability(owner.domain().as_str()).map(|_| PresentFact::DomainInactive));
-        let mut side = Self { is_room, present, ..Self::default() };
+        present.extend(
+            options
+                .unavailability(owner.domain().as_str())
+                .map(|_| PresentFact::DomainInactive),
+        );
+        let mut side = Self {
+            is_room,
+            present,
+            ..Self::default()
+        };
         // The erasure of a removed address can still be in progress.
         if side.present.contains(&PresentFact::Missing) {
             return Ok(side);
@@ -106,8 +120,14 @@ impl Side {
         let offline_confirmed = side.add_memory(system, conversation).await;
         let storage = system.storage();
         match is_room {
-            true => side.add_room_archive(&*storage, conversation, after).await?,
-            false => side.add_account_logs(&*storage, conversation, after, offline_confirmed).await?,
+            true => {
+                side.add_room_archive(&*storage, conversation, after)
+                    .await?
+            }
+            false => {
+                side.add_account_logs(&*storage, conversation, after, offline_confirmed)
+                    .await?
+            }
         }
         side.add_outbox(system, conversation).await?;
         Ok(side)
@@ -120,7 +140,8 @@ impl Side {
 
     /// Adds what all nodes have in memory. Returns the id up to which a client has the offline messages.
     async fn add_memory(&mut self, system: &System, conversation: Conversation<'_>) -> u64 {
-        let request = rpc::ConversationInMemory(conversation.owner.clone(), conversation.contact.clone());
+        let request =
+            rpc::ConversationInMemory(conversation.owner.clone(), conversation.contact.clone());
         let mut offline_confirmed = 0;
         for (node, answer) in query_all(system, &request).await {
             let Some(found) = answer else {
@@ -128,7 +149,8 @@ impl Side {
                 continue;
             };
             self.observations.extend(found.observations);
-            self.present.extend(found.is_cut.then_some(PresentFact::QueueTooLong));
+            self.present
+                .extend(found.is_cut.then_some(PresentFact::QueueTooLong));
             offline_confirmed = offline_confirmed.max(found.offline_confirmed);
         }
         offline_confirmed
@@ -143,12 +165,15 @@ impl Side {
         let select = |page: Page| HISTORY.raw().page(conversation.owner, page);
         let observe = |id: u64, xml: &[u8]| {
             let stanza = parse_if_named(HISTORY.table, conversation, id, xml);
-            stanza.map(|stanza| conversation.of_room_entry(&stanza, id)).unwrap_or_default()
+            stanza
+                .map(|stanza| conversation.of_room_entry(&stanza, id))
+                .unwrap_or_default()
         };
         self.add_log(storage, after, &select, &observe).await?;
 
         // The recent messages of a persistent room are in its memory and in the store.
-        self.observations.sort_by_key(|it| (it.fact != Fact::Archived, it.at));
+        self.observations
+            .sort_by_key(|it| (it.fact != Fact::Archived, it.at));
         self.observations.dedup_by(|one, other| {
             one.fact == Fact::Archived && other.fact == Fact::Archived && one.at == other.at
         });
@@ -169,7 +194,9 @@ impl Side {
         let select = |page: Page| ARCHIVE.raw().tagged(owner, page, tag);
         let observe = |id: u64, xml: &[u8]| {
             let stanza = parse_if_named(ARCHIVE.table, conversation, id, xml);
-            stanza.map(|stanza| conversation.of_account_entry(&stanza, id)).unwrap_or_default()
+            stanza
+                .map(|stanza| conversation.of_account_entry(&stanza, id))
+                .unwrap_or_default()
         };
         self.add_log(storage, after, &select, &observe).await?;
 
@@ -177,12 +204,18 @@ impl Side {
         let observe = |id: u64, xml: &[u8]| {
             let stanza = parse_if_named(OFFLINE.table, conversation, id, xml);
             let waiting = stanza.filter(|_| id > offline_confirmed);
-            waiting.map(|it| conversation.of_queued(&it, id, WaitingQueue::Offline)).unwrap_or_default()
+            waiting
+                .map(|it| conversation.of_queued(&it, id, WaitingQueue::Offline))
+                .unwrap_or_default()
         };
         self.add_log(storage, after, &select, &observe).await?;
 
         let field = content_field(ns::DISPLAYED, contact.as_str());
-        let position = PUBSUB.get(owner, field.as_str()).read(storage).await?.flatten();
+        let position = PUBSUB
+            .get(owner, field.as_str())
+            .read(storage)
+            .await?
+            .flatten();
         self.read_until =
             position.and_then(|it| it.get_child("stanza-id", ns::SID)?.attr("id")?.parse().ok());
         Ok(())
@@ -196,12 +229,20 @@ impl Side {
         select: &SelectPage<'_>,
         observe: &Observe<'_>,
     ) -> Result<(), StoreError> {
-        let backward = Page { before: Some(after.saturating_add(1)), newest: true, ..Page::default() };
+        let backward = Page {
+            before: Some(after.saturating_add(1)),
+            newest: true,
+            ..Page::default()
+        };
         let earlier = scan(storage, backward, BACKWARD, select, observe).await?;
-        let forward = Page { after: Some(after), ..Page::default() };
+        let forward = Page {
+            after: Some(after),
+            ..Page::default()
+        };
         let later = scan(storage, forward, FORWARD, select, observe).await?;
 
-        self.observations.extend(earlier.observations.into_iter().chain(later.observations));
+        self.observations
+            .extend(earlier.observations.into_iter().chain(later.observations));
         self.page_end = self.page_end.into_iter().chain(later.middle).min();
         Ok(())
     }
@@ -212,43 +253,67 @@ impl Side {
         system: &System,
         conversation: Conversation<'_>,
     ) -> Result<(), StoreError> {
-        let Location::At(site) = system.options().location(conversation.contact) else { return Ok(()) };
+        let Location::At(site) = system.options().location(conversation.contact) else {
+            return Ok(());
+        };
         let storage = system.storage();
         let slot = Slot::of(conversation.owner.as_str().as_bytes());
         let address = outbox::address(site, Partition::of_slot(slot));
 
-        let queries = Outbox::load(&address).into_iter().map(|query| Storage::query(&*storage, query));
+        let queries = Outbox::load(&address)
+            .into_iter()
+            .map(|query| Storage::query(&*storage, query));
         let mut stored = Outbox::new(address.clone());
         stored.restore(try_join_all(queries).await?)?;
         let confirmed = stored.status().map(|status| status.confirmed);
 
         let select = |page: Page| SITE_LOG.page(&address, page);
         let observe = |_: u64, entry: &[u8]| {
-            let observations = Header::split(entry).filter(|(header, _)| header.slot == slot).and_then(
-                |(header, content)| of_outbox_entry(conversation, header.at.0.saturating_mul(1_000), content),
-            );
+            let observations = Header::split(entry)
+                .filter(|(header, _)| header.slot == slot)
+                .and_then(|(header, content)| {
+                    of_outbox_entry(conversation, header.at.0.saturating_mul(1_000), content)
+                });
             observations.unwrap_or_default()
         };
-        let unconfirmed = Page { after: confirmed, ..Page::default() };
+        let unconfirmed = Page {
+            after: confirmed,
+            ..Page::default()
+        };
         let waiting = scan(&*storage, unconfirmed, FORWARD, &select, &observe).await?;
         self.observations.extend(waiting.observations);
-        self.present.extend(waiting.middle.map(|_| PresentFact::QueueTooLong));
+        self.present
+            .extend(waiting.middle.map(|_| PresentFact::QueueTooLong));
         Ok(())
     }
 }
 
 /// The facts in the encoded content of an outbox's entry. `None`: it is no stanza for the contact.
-fn of_outbox_entry(conversation: Conversation<'_>, at: u64, content: &[u8]) -> Option<Vec<Observation>> {
+fn of_outbox_entry(
+    conversation: Conversation<'_>,
+    at: u64,
+    content: &[u8],
+) -> Option<Vec<Observation>> {
     let content = Content::decode(content)?;
-    let receiver = content.receivers().iter().find(|to| to.as_bare_str() == conversation.contact.as_str())?;
+    let receiver = content
+        .receivers()
+        .iter()
+        .find(|to| to.as_bare_str() == conversation.contact.as_str())?;
     let stanza = content.stanza()?.clone().with_to(receiver.clone());
     Some(conversation.of_queued(&stanza, at, WaitingQueue::Site))
 }
 
 /// Parses a stored stanza, unless its text does not even contain the address of the contact.
-fn parse_if_named(table: &Table, conversation: Conversation<'_>, id: u64, xml: &[u8]) -> Option<Stanza> {
+fn parse_if_named(
+    table: &Table,
+    conversation: Conversation<'_>,
+    id: u64,
+    xml: &[u8],
+) -> Option<Stanza> {
     let is_named = String::from_utf8_lossy(xml).contains(conversation.contact.as_str());
-    is_named.then(|| codecs::stanza(table, conversation.owner, id, xml)).flatten()
+    is_named
+        .then(|| codecs::stanza(table, conversation.owner, id, xml))
+        .flatten()
 }
 
 /// Gives the query for a page of a log.
@@ -294,14 +359,20 @@ async fn scan(
         }
 
         if entries.len() < CHUNK {
-            return Ok(Scan { observations, middle: None });
+            return Ok(Scan {
+                observations,
+                middle: None,
+            });
         }
         match page.newest {
             true => page.before = entries.first().map(|(id, _)| *id),
             false => page.after = entries.last().map(|(id, _)| *id),
         }
     }
-    Ok(Scan { observations, middle: ids.get(ids.len() / 2).copied() })
+    Ok(Scan {
+        observations,
+        middle: ids.get(ids.len() / 2).copied(),
+    })
 }
 
 /// Sends a request with an empty payload to the entity of an address, in the name of the server.
@@ -311,24 +382,36 @@ async fn ask(
     name: &'static str,
     namespace: &'static str,
 ) -> Result<Stanza, RequestError> {
-    system.request(Stanza::iq(IqType::Get, "", Some(&el(name, namespace))).with_to(to.clone())).await
+    system
+        .request(Stanza::iq(IqType::Get, "", Some(&el(name, namespace))).with_to(to.clone()))
+        .await
 }
 
 /// The error for an answer that lacks the requested payload.
 fn refused(address: &BareJid) -> RequestError {
-    RequestError::Failed(format!("{address} cannot be examined now; please try again"))
+    RequestError::Failed(format!(
+        "{address} cannot be examined now; please try again"
+    ))
 }
 
 async fn facts_of_room(system: &System, room: &BareJid) -> Result<Vec<PresentFact>, SideError> {
     let answer = ask(system, room, "room", ns::INSPECTION).await?;
-    if answer.child("error", ns::CLIENT).is_some_and(|it| it.has_child("item-not-found", ns::STANZAS)) {
+    if answer
+        .child("error", ns::CLIENT)
+        .is_some_and(|it| it.has_child("item-not-found", ns::STANZAS))
+    {
         return Ok(vec![PresentFact::Missing]);
     }
 
-    let details = answer.child("room", ns::INSPECTION).ok_or_else(|| refused(room))?;
+    let details = answer
+        .child("room", ns::INSPECTION)
+        .ok_or_else(|| refused(room))?;
     let details: Value = serde_json::from_str(&details.text()).map_err(RequestError::from)?;
-    let has_archive = details["persistent"] == true && system.options().archive != Preference::Never;
-    Ok(Vec::from_iter((!has_archive).then_some(PresentFact::ArchivesOnlyRecent)))
+    let has_archive =
+        details["persistent"] == true && system.options().archive != Preference::Never;
+    Ok(Vec::from_iter(
+        (!has_archive).then_some(PresentFact::ArchivesOnlyRecent),
+    ))
 }
 
 async fn facts_of_account(
@@ -341,14 +424,20 @@ async fn facts_of_account(
     };
 
     let answer = ask(system, owner, "blocklist", ns::BLOCKING).await?;
-    let list = answer.child("blocklist", ns::BLOCKING).ok_or_else(|| refused(owner))?;
-    let mut blocked = list.children().filter_map(|item| Jid::stored(item.attr("jid")?).ok());
-    let blocks_contact =
-        blocked.any(|it| it.as_bare_str() == contact.as_str() || it.as_str() == contact.domain().as_str());
+    let list = answer
+        .child("blocklist", ns::BLOCKING)
+        .ok_or_else(|| refused(owner))?;
+    let mut blocked = list
+        .children()
+        .filter_map(|item| Jid::stored(item.attr("jid")?).ok());
+    let blocks_contact = blocked
+        .any(|it| it.as_bare_str() == contact.as_str() || it.as_str() == contact.domain().as_str());
 
     // XEP-0441 §2: the lists take precedence over the default.
     let answer = ask(system, owner, "prefs", ns::MAM).await?;
-    let preferences = answer.child("prefs", ns::MAM).ok_or_else(|| refused(owner))?;
+    let preferences = answer
+        .child("prefs", ns::MAM)
+        .ok_or_else(|| refused(owner))?;
     let is_listed = |name: &str| {
         let list = preferences.get_child(name, ns::MAM);
         list.is_some_and(|list| list.children().any(|jid| jid.text() == contact.as_str()))

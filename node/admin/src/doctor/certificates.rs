@@ -42,9 +42,15 @@ pub(super) fn check(run: &Run<'_>) {
 }
 
 /// Why the chain does not lead to a trusted authority.
-fn chain_error(run: &Run<'_>, certificate: &Certificate) -> Result<Option<&'static str>, ErrorStack> {
+fn chain_error(
+    run: &Run<'_>,
+    certificate: &Certificate,
+) -> Result<Option<&'static str>, ErrorStack> {
     let mut chain = Stack::new()?;
-    certificate.intermediates.iter().try_for_each(|issuer| chain.push(issuer.clone()))?;
+    certificate
+        .intermediates
+        .iter()
+        .try_for_each(|issuer| chain.push(issuer.clone()))?;
     X509StoreContext::new()?.init(
         run.network.tls.context().cert_store(),
         &certificate.leaf,

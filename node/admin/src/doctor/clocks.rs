@@ -21,28 +21,50 @@ const FIX: &str = "Run an NTP client on every machine, for example with: timedat
 
 /// The time of this machine, in seconds since 1970.
 pub(crate) fn reading() -> f64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs_f64()
 }
 
 pub(super) async fn check(run: &Run<'_>) {
-    join3(check_nodes(run), check_store(run), check_synchronization(run)).await;
+    join3(
+        check_nodes(run),
+        check_store(run),
+        check_synchronization(run),
+    )
+    .await;
 }
 
 async fn check_nodes(run: &Run<'_>) {
     let Some(system) = run.system else { return };
     let members = system.members().into_iter().map(|seen| seen.member);
-    let others =
-        members.filter(|member| member.state != State::Down && member.node.as_str() != run.config.node.id);
+    let others = members
+        .filter(|member| member.state != State::Down && member.node.as_str() != run.config.node.id);
     let comparisons = others.map(|member| async move {
-        let reading =
-            async { system.requests().ask(member.incarnation, &rpc::Clock).await.map_err(io::Error::other) };
-        report(run, member.node.as_str(), in_time(ClockOffset::measure(reading)).await);
+        let reading = async {
+            system
+                .requests()
+                .ask(member.incarnation, &rpc::Clock)
+                .await
+                .map_err(io::Error::other)
+        };
+        report(
+            run,
+            member.node.as_str(),
+            in_time(ClockOffset::measure(reading)).await,
+        );
     });
     join_all(comparisons).await;
 }
 
 async fn check_store(run: &Run<'_>) {
-    let offset = in_time(async { clock_offset(&run.config.storage).await.map_err(io::Error::other) }).await;
+    let offset = in_time(async {
+        clock_offset(&run.config.storage)
+            .await
+            .map_err(io::Error::other)
+    })
+    .await;
     if let Some(offset) = offset.transpose() {
         report(run, "the store", offset);
     }
@@ -61,10 +83,21 @@ fn report(run: &Run<'_>, other: &str, offset: io::Result<ClockOffset>) {
         }
     };
     let (level, own) = (severity(offset), &run.config.node.id);
-    let direction = if offset.seconds < 0.0 { "behind" } else { "ahead of" };
+    let direction = if offset.seconds < 0.0 {
+        "behind"
+    } else {
+        "ahead of"
+    };
     let (seconds, error) = (offset.seconds.abs(), offset.round_trip.as_secs_f64() / 2.0);
-    let what = format!("The clock of {other} is {seconds:.3} s (± {error:.3} s) {direction} that of {own}.");
-    run.add(Check::Clocks, level, what, if level == Severity::Ok { "" } else { FIX });
+    let what = format!(
+        "The clock of {other} is {seconds:.3} s (± {error:.3} s) {direction} that of {own}."
+    );
+    run.add(
+        Check::Clocks,
+        level,
+        what,
+        if level == Severity::Ok { "" } else { FIX },
+    );
 }
 
 /// Judges the part of an offset that a slow answer cannot explain.
@@ -79,22 +112,53 @@ fn severity(offset: ClockOffset) -> Severity {
 /// Reads the kernel's synchronisation status, which systemd reports for every NTP client.
 async fn check_synchronization(run: &Run<'_>) {
     let query = tokio::task::spawn_blocking(|| {
-        let arguments = ["3", "timedatectl", "show", "--property=NTPSynchronized", "--value"];
-        Command::new("timeout").args(arguments).stdin(Stdio::null()).output()
+        let arguments = [
+            "3",
+            "timedatectl",
+            "show",
+            "--property=NTPSynchronized",
+            "--value",
+        ];
+        Command::new("timeout")
+            .args(arguments)
+            .stdin(Stdio::null())
+            .output()
     });
-    let output = query.await.ok().and_then(Result::ok).map(|output| output.stdout).unwrap_or_default();
+    let output = query
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .map(|output| output.stdout)
+        .unwrap_or_default();
     let own = &run.config.node.id;
     match output.trim_ascii() {
-        b"yes" => run.pass(Check::Clocks, format!("The clock of {own} is synchronised by NTP.")),
+        b"yes" => run.pass(
+            Check::Clocks,
+            format!("The clock of {own} is synchronised by NTP."),
+        ),
         b"no" => {
-            let level = if run.is_local { Severity::Skipped } else { Severity::Warning };
-            run.add(Check::Clocks, level, format!("The clock of {own} is not synchronised by NTP."), FIX);
+            let level = if run.is_local {
+                Severity::Skipped
+            } else {
+                Severity::Warning
+            };
+            run.add(
+                Check::Clocks,
+                level,
+                format!("The clock of {own} is not synchronised by NTP."),
+                FIX,
+            );
         }
         _ => {
             let what = format!(
                 "Whether NTP sets the clock of {own} is unknown, because timedatectl does not answer."
             );
-            run.add(Check::Clocks, Severity::Skipped, what, "In a container, check the clock of the host.");
+            run.add(
+                Check::Clocks,
+                Severity::Skipped,
+                what,
+                "In a container, check the clock of the host.",
+            );
         }
     }
 }
@@ -108,9 +172,15 @@ mod tests {
     #[test]
     fn a_slow_answer_is_not_a_wrong_clock() {
         let of = |seconds, round_trip| {
-            severity(ClockOffset { seconds, round_trip: Duration::from_secs(round_trip) })
+            severity(ClockOffset {
+                seconds,
+                round_trip: Duration::from_secs(round_trip),
+            })
         };
         assert_eq!([of(0.5, 0), of(-2.0, 4)], [Severity::Ok; 2]);
-        assert_eq!([of(-2.0, 0), of(90.0, 4)], [Severity::Warning, Severity::Error]);
+        assert_eq!(
+            [of(-2.0, 0), of(90.0, 4)],
+            [Severity::Warning, Severity::Error]
+        );
     }
 }

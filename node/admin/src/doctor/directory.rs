@@ -14,10 +14,14 @@ const PROBE_SECONDS_MAX: u64 = 8;
 const DOMAINS_MAX: usize = 100;
 
 pub(super) async fn check(run: &Run<'_>, sources: &BTreeMap<String, AccountSources>) {
-    let mut directories =
-        sources.iter().filter_map(|(domain, sources)| Some((domain, sources.ldap.as_ref()?)));
+    let mut directories = sources
+        .iter()
+        .filter_map(|(domain, sources)| Some((domain, sources.ldap.as_ref()?)));
     join_all(
-        directories.by_ref().take(DOMAINS_MAX).map(|(domain, settings)| check_domain(run, domain, settings)),
+        directories
+            .by_ref()
+            .take(DOMAINS_MAX)
+            .map(|(domain, settings)| check_domain(run, domain, settings)),
     )
     .await;
     if directories.next().is_some() {
@@ -32,8 +36,10 @@ pub(super) async fn check(run: &Run<'_>, sources: &BTreeMap<String, AccountSourc
 }
 
 async fn check_domain(run: &Run<'_>, domain: &str, settings: &Settings) {
-    let settings =
-        Settings { timeout_seconds: settings.timeout_seconds.min(PROBE_SECONDS_MAX), ..settings.clone() };
+    let settings = Settings {
+        timeout_seconds: settings.timeout_seconds.min(PROBE_SECONDS_MAX),
+        ..settings.clone()
+    };
     let fix = format!("`muster directory test NAME@{domain}` shows each step of a login.");
     let servers = match Directory::new(domain, &settings) {
         Ok(directory) => directory.probe().await,
@@ -63,9 +69,12 @@ async fn check_domain(run: &Run<'_>, domain: &str, settings: &Settings) {
                 );
             }
             Ok(()) => run.pass(Check::Directory, format!("{server} answers searches.")),
-            Err(error) => {
-                run.add(Check::Directory, level, format!("{server} fails: {error}. {effect}"), &fix)
-            }
+            Err(error) => run.add(
+                Check::Directory,
+                level,
+                format!("{server} fails: {error}. {effect}"),
+                &fix,
+            ),
         }
     }
 }

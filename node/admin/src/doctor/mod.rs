@@ -56,13 +56,17 @@ impl Report {
     /// Adds findings, and keeps the order.
     pub fn extend(&mut self, findings: impl IntoIterator<Item = Finding>) {
         self.findings.extend(findings);
-        self.findings.sort_by(|a, b| (a.check, a.level, &a.what).cmp(&(b.check, b.level, &b.what)));
+        self.findings
+            .sort_by(|a, b| (a.check, a.level, &a.what).cmp(&(b.check, b.level, &b.what)));
         self.findings.dedup();
     }
 
     /// The number of findings of a level.
     pub fn count(&self, level: Severity) -> usize {
-        self.findings.iter().filter(|finding| finding.level == level).count()
+        self.findings
+            .iter()
+            .filter(|finding| finding.level == level)
+            .count()
     }
 }
 
@@ -77,7 +81,11 @@ pub struct Doctor {
 impl Doctor {
     /// A doctor that has no report yet.
     pub fn new(certificates: Arc<Certificates>, domains: Arc<StoredDomains>) -> Self {
-        Self { certificates, domains, last: Mutex::default() }
+        Self {
+            certificates,
+            domains,
+            last: Mutex::default(),
+        }
     }
 
     /// The last report if it is recent, or else a new one. With `is_fresh`, the run must have started after this call.
@@ -86,7 +94,11 @@ impl Doctor {
         let mut last = self.last.lock().await;
         if let Some((started, report)) = &*last {
             let has_problems = report.count(Severity::Error) + report.count(Severity::Warning) > 0;
-            let time_max = if has_problems { PROBLEM_CACHE_TIME } else { CACHE_TIME };
+            let time_max = if has_problems {
+                PROBLEM_CACHE_TIME
+            } else {
+                CACHE_TIME
+            };
             if *started >= asked || !is_fresh && started.elapsed() < time_max {
                 return report.clone();
             }
@@ -117,7 +129,9 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn add(&self, check: Check, level: Severity, what: impl Into<String>, fix: impl Into<String>) {
-        self.findings.borrow_mut().push(check.finding(level, what, fix));
+        self.findings
+            .borrow_mut()
+            .push(check.finding(level, what, fix));
     }
 
     fn pass(&self, check: Check, what: impl Into<String>) {
@@ -132,7 +146,11 @@ pub async fn run(
     sources: &BTreeMap<String, AccountSources>,
     system: Option<&System>,
 ) -> Report {
-    let mut report = Report { node: config.node.id.clone(), at: now(), findings: Vec::new() };
+    let mut report = Report {
+        node: config.node.id.clone(),
+        at: now(),
+        findings: Vec::new(),
+    };
     let network = match Network::new(config).await {
         Ok(network) => network,
         Err(error) => {
@@ -145,25 +163,50 @@ pub async fn run(
             return report;
         }
     };
-    let is_public = config.options.domains.configured().any(|domain| is_public_name(&domain.name));
+    let is_public = config
+        .options
+        .domains
+        .configured()
+        .any(|domain| is_public_name(&domain.name));
     let is_local = config.admin.cluster_directory.is_some() || !is_public;
-    let run = &Run { config, certificates, system, network, is_local, findings: RefCell::default() };
+    let run = &Run {
+        config,
+        certificates,
+        system,
+        network,
+        is_local,
+        findings: RefCell::default(),
+    };
     report.extend(system.and_then(|system| super::health::highest_load(&system.status())));
     certificates::check(run);
     let checks = [
-        (Check::Ports, async { ports::check(run, dns::endpoints(run).await).await }.boxed_local()),
+        (
+            Check::Ports,
+            async { ports::check(run, dns::endpoints(run).await).await }.boxed_local(),
+        ),
         (Check::Turn, turn::check(run).boxed_local()),
         (Check::Clocks, clocks::check(run).boxed_local()),
         (Check::Store, store::check(run).boxed_local()),
         (Check::Store, store::check_standbys(run).boxed_local()),
-        (Check::Directory, directory::check(run, sources).boxed_local()),
+        (
+            Check::Directory,
+            directory::check(run, sources).boxed_local(),
+        ),
         (Check::Sites, sites::check(run).boxed_local()),
         (Check::Uploads, uploads::check(run).boxed_local()),
     ];
     let limited = checks.map(|(check, probes)| async move {
         if tokio::time::timeout(TIME_MAX, probes).await.is_err() {
-            let what = format!("Some probes did not end within {} seconds.", TIME_MAX.as_secs());
-            run.add(check, Severity::Warning, what, "Resolve the other findings, and check again.");
+            let what = format!(
+                "Some probes did not end within {} seconds.",
+                TIME_MAX.as_secs()
+            );
+            run.add(
+                check,
+                Severity::Warning,
+                what,
+                "Resolve the other findings, and check again.",
+            );
         }
     });
     join_all(limited).await;

@@ -64,20 +64,29 @@ impl Network {
         let tls = tokio::task::spawn_blocking(move || {
             let mut builder = SslConnector::builder(SslMethod::tls_client())?;
             for file in files.iter().flatten() {
-                chain_of(file)?.into_iter().try_for_each(|root| builder.cert_store_mut().add_cert(root))?;
+                chain_of(file)?
+                    .into_iter()
+                    .try_for_each(|root| builder.cert_store_mut().add_cert(root))?;
             }
             // The probes report an invalid certificate, and continue.
             builder.set_verify(SslVerifyMode::NONE);
             Ok::<_, ErrorStack>(builder.build())
         });
-        Ok(Self { name_servers: NameServers::new(&config.options.federation.rules()), tls: tls.await?? })
+        Ok(Self {
+            name_servers: NameServers::new(&config.options.federation.rules()),
+            tls: tls.await??,
+        })
     }
 
     /// The addresses of a host as a program on this machine finds them.
     pub(super) async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let mut addresses = NameServers::static_addresses(host);
         if addresses.is_empty() {
-            addresses = self.name_servers.published_addresses(host).await.unwrap_or_default();
+            addresses = self
+                .name_servers
+                .published_addresses(host)
+                .await
+                .unwrap_or_default();
         }
         // The system also knows search domains, such as those of Kubernetes.
         if addresses.is_empty() {
@@ -86,12 +95,17 @@ impl Network {
                 .map(Iterator::collect)
                 .map_err(|_| io::Error::other(format!("{host} has no address")));
         }
-        Ok(addresses.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+        Ok(addresses
+            .into_iter()
+            .map(|ip| SocketAddr::new(ip, port))
+            .collect())
     }
 
     /// Connects to the first address of a host that answers.
     pub(super) async fn connect(&self, host: &str, port: u16) -> io::Result<Stream> {
-        Ok(Box::new(TcpStream::connect(&self.resolve(host, port).await?[..]).await?))
+        Ok(Box::new(
+            TcpStream::connect(&self.resolve(host, port).await?[..]).await?,
+        ))
     }
 
     /// Performs a TLS handshake. `alpn` can be empty.
@@ -109,10 +123,14 @@ impl Network {
         let handshake = Pin::new(&mut stream).connect().await;
         // Another connection of this thread would take the errors of the verification for its own.
         drop(ErrorStack::get());
-        handshake.map_err(|error| io::Error::other(format!("the TLS handshake failed ({error})")))?;
+        handshake
+            .map_err(|error| io::Error::other(format!("the TLS handshake failed ({error})")))?;
         let result = stream.ssl().verify_result();
         let error = (result != X509VerifyResult::OK).then(|| result.error_string());
-        let presented = Presented { leaf: stream.ssl().peer_certificate(), error };
+        let presented = Presented {
+            leaf: stream.ssl().peer_certificate(),
+            error,
+        };
         Ok((Box::new(stream), presented))
     }
 }
@@ -120,7 +138,9 @@ impl Network {
 /// Limits the time of a probe.
 pub(super) async fn in_time<T>(probe: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "no answer came in time");
-    tokio::time::timeout(PROBE_TIME_MAX, probe).await.map_err(late)?
+    tokio::time::timeout(PROBE_TIME_MAX, probe)
+        .await
+        .map_err(late)?
 }
 
 /// The address at which this machine reaches one of its listeners.
@@ -138,10 +158,15 @@ pub(super) async fn connect_locally(listener: &Listener) -> io::Result<Stream> {
     // A listener on [::] also accepts IPv4, and a machine can lack the address ::1.
     let four = SocketAddr::from((Ipv4Addr::LOCALHOST, listener.address.port()));
     let addresses = [local_address(listener), four];
-    let count = if listener.address.ip().is_unspecified() { 2 } else { 1 };
+    let count = if listener.address.ip().is_unspecified() {
+        2
+    } else {
+        1
+    };
     let mut tcp = TcpStream::connect(&addresses[..count]).await?;
     if listener.proxy_protocol && listener.is_proxy(tcp.local_addr()?.ip()) {
-        tcp.write_all(b"PROXY TCP4 127.0.0.1 127.0.0.1 1 1\r\n").await?;
+        tcp.write_all(b"PROXY TCP4 127.0.0.1 127.0.0.1 1 1\r\n")
+            .await?;
     }
     Ok(Box::new(tcp))
 }
@@ -174,17 +199,29 @@ pub(super) async fn http(
     url: &Url,
     body: &str,
 ) -> io::Result<HttpResponse> {
-    let (host, target) = (&url[Position::BeforeHost..Position::AfterPort], &url[Position::BeforePath..]);
+    let (host, target) = (
+        &url[Position::BeforeHost..Position::AfterPort],
+        &url[Position::BeforePath..],
+    );
     let head = format!(
         "host: {host}\r\nuser-agent: muster-doctor\r\nconnection: close\r\ncontent-length: {}",
         body.len()
     );
-    let answer =
-        exchange(&mut stream, &format!("{method} {target} HTTP/1.1\r\n{head}\r\n\r\n{body}"), |_| false)
-            .await?;
+    let answer = exchange(
+        &mut stream,
+        &format!("{method} {target} HTTP/1.1\r\n{head}\r\n\r\n{body}"),
+        |_| false,
+    )
+    .await?;
     let parse = || {
         let (head, body) = answer.split_once("\r\n\r\n")?;
-        let status = head.strip_prefix("HTTP/")?.split(' ').nth(1)?.get(..3)?.parse().ok()?;
+        let status = head
+            .strip_prefix("HTTP/")?
+            .split(' ')
+            .nth(1)?
+            .get(..3)?
+            .parse()
+            .ok()?;
         let mut headers = head.lines().filter_map(|line| line.split_once(':'));
         let location = headers.find(|(name, _)| name.eq_ignore_ascii_case("location"));
         Some(HttpResponse {

@@ -63,7 +63,11 @@ impl Endpoint {
     }
 
     fn check(&self) -> Check {
-        if self.protocol == Protocol::Server { Check::Federation } else { Check::Ports }
+        if self.protocol == Protocol::Server {
+            Check::Federation
+        } else {
+            Check::Ports
+        }
     }
 
     fn purpose(&self) -> &'static str {
@@ -81,10 +85,16 @@ impl Endpoint {
 pub(super) async fn check(run: &Run<'_>, endpoints: Vec<Endpoint>) {
     let config = run.config;
     if !config.federates() {
-        let fix =
-            "To reach other servers and push services, set federation.dns = true: see docs/federation.md.";
-        run.add(Check::Federation, Severity::Skipped, "Federation is off.", fix);
-    } else if config.node.roles.contains(&Role::Edge) && config.listeners(Kind::Server).next().is_none() {
+        let fix = "To reach other servers and push services, set federation.dns = true: see docs/federation.md.";
+        run.add(
+            Check::Federation,
+            Severity::Skipped,
+            "Federation is off.",
+            fix,
+        );
+    } else if config.node.roles.contains(&Role::Edge)
+        && config.listeners(Kind::Server).next().is_none()
+    {
         let fix = "Add a [[listener]] with kind = \"server\" at port 5269.";
         run.add(
             Check::Federation,
@@ -97,45 +107,76 @@ pub(super) async fn check(run: &Run<'_>, endpoints: Vec<Endpoint>) {
         return check_binding(run);
     }
     if !run.is_local {
-        let what =
-            "The probes start on this machine. A firewall can still block connections from the Internet.";
-        run.add(Check::Ports, Severity::Skipped, what, "Connect a client from another network to be sure.");
+        let what = "The probes start on this machine. A firewall can still block connections from the Internet.";
+        run.add(
+            Check::Ports,
+            Severity::Skipped,
+            what,
+            "Connect a client from another network to be sure.",
+        );
     }
-    let targets =
-        endpoints.iter().flat_map(|endpoint| endpoint.addresses.iter().map(move |ip| (endpoint, *ip)));
-    let probes = stream::iter(targets).for_each_concurrent(CONCURRENCY, |(endpoint, ip)| async move {
-        let address = SocketAddr::new(ip, endpoint.port);
-        let connect = async {
-            match &endpoint.listener {
-                Some(listener) => connect_locally(listener).await,
-                None => Ok(Box::new(TcpStream::connect(address).await?) as Stream),
+    let targets = endpoints
+        .iter()
+        .flat_map(|endpoint| endpoint.addresses.iter().map(move |ip| (endpoint, *ip)));
+    let probes =
+        stream::iter(targets).for_each_concurrent(CONCURRENCY, |(endpoint, ip)| async move {
+            let address = SocketAddr::new(ip, endpoint.port);
+            let connect = async {
+                match &endpoint.listener {
+                    Some(listener) => connect_locally(listener).await,
+                    None => Ok(Box::new(TcpStream::connect(address).await?) as Stream),
+                }
+            };
+            match in_time(connect).await {
+                Ok(stream) => report_answer(
+                    run,
+                    endpoint,
+                    address,
+                    in_time(probe(run, endpoint, stream)).await,
+                ),
+                Err(error) => report_unreachable(run, endpoint, address, &error),
             }
-        };
-        match in_time(connect).await {
-            Ok(stream) => report_answer(run, endpoint, address, in_time(probe(run, endpoint, stream)).await),
-            Err(error) => report_unreachable(run, endpoint, address, &error),
-        }
-    });
+        });
     probes.await;
 }
 
 /// Checks that the addresses of a node that does not run are free.
 fn check_binding(run: &Run<'_>) {
-    run.add(Check::Ports, Severity::Skipped, "No connections were tried, because the node does not run.", "");
+    run.add(
+        Check::Ports,
+        Severity::Skipped,
+        "No connections were tried, because the node does not run.",
+        "",
+    );
     // The nodes of one machine can share the address of uploads.
-    for listener in run.config.listeners.iter().filter(|it| ![Kind::Gossip, Kind::Upload].contains(&it.kind))
+    for listener in run
+        .config
+        .listeners
+        .iter()
+        .filter(|it| ![Kind::Gossip, Kind::Upload].contains(&it.kind))
     {
         let (address, port) = (listener.address, listener.address.port());
-        let Err(error) = std::net::TcpListener::bind(address) else { continue };
+        let Err(error) = std::net::TcpListener::bind(address) else {
+            continue;
+        };
         let fix = match error.kind() {
             ErrorKind::AddrInUse => {
-                format!("Unless it is this node, stop the program that `ss -lntp sport = :{port}` shows.")
+                format!(
+                    "Unless it is this node, stop the program that `ss -lntp sport = :{port}` shows."
+                )
             }
-            ErrorKind::AddrNotAvailable => "Give the listener an address of this machine.".to_owned(),
+            ErrorKind::AddrNotAvailable => {
+                "Give the listener an address of this machine.".to_owned()
+            }
             // The service can have a capability that this command lacks.
             _ => continue,
         };
-        run.add(Check::Ports, Severity::Warning, format!("A listener cannot use {address}: {error}."), fix);
+        run.add(
+            Check::Ports,
+            Severity::Warning,
+            format!("A listener cannot use {address}: {error}."),
+            fix,
+        );
     }
 }
 
@@ -158,7 +199,12 @@ fn report_unreachable(run: &Run<'_>, endpoint: &Endpoint, address: SocketAddr, e
             format!("Check that the DNS record has the address of this server, and that a listener or a proxy has port {port} there."),
         ),
     };
-    run.add(endpoint.check(), level, format!("{address} cannot be reached for {purpose}: {error}."), fix);
+    run.add(
+        endpoint.check(),
+        level,
+        format!("{address} cannot be reached for {purpose}: {error}."),
+        fix,
+    );
 }
 
 fn report_answer(
@@ -179,22 +225,32 @@ fn report_answer(
     };
     let own = run.certificates.select(Some(&jid::dns_name(name)));
     // The problems of this node's own certificate are reported once, and not for each port.
-    let other =
-        presented.filter(|presented| own.is_none_or(|own| presented.leaf.as_ref() != Some(&own.leaf)));
+    let other = presented
+        .filter(|presented| own.is_none_or(|own| presented.leaf.as_ref() != Some(&own.leaf)));
     if let Some(why) = other.as_ref().and_then(|other| other.error) {
         let what = format!(
             "{address} presents an invalid certificate for {name}, which is not that of this node: {why}."
         );
-        let fix =
-            "Replace the certificate of the proxy or the node at that address, or correct the DNS record.";
+        let fix = "Replace the certificate of the proxy or the node at that address, or correct the DNS record.";
         run.add(Check::Certificates, Severity::Error, what, fix);
     }
-    let note = if other.is_some() { " Its certificate is not that of this node." } else { "" };
-    run.pass(endpoint.check(), format!("{address} serves {name} for {purpose}.{note}"));
+    let note = if other.is_some() {
+        " Its certificate is not that of this node."
+    } else {
+        ""
+    };
+    run.pass(
+        endpoint.check(),
+        format!("{address} serves {name} for {purpose}.{note}"),
+    );
 }
 
 /// Speaks the protocol of an endpoint. Returns the certificate, if the protocol has TLS.
-async fn probe(run: &Run<'_>, endpoint: &Endpoint, mut stream: Stream) -> io::Result<Option<Presented>> {
+async fn probe(
+    run: &Run<'_>,
+    endpoint: &Endpoint,
+    mut stream: Stream,
+) -> io::Result<Option<Presented>> {
     let host = jid::dns_name(&endpoint.name);
     let url = |base: String| Url::parse(&base).map_err(io::Error::other);
     let (namespace, alpn): (_, &[u8]) = match endpoint.protocol {
@@ -202,17 +258,27 @@ async fn probe(run: &Run<'_>, endpoint: &Endpoint, mut stream: Stream) -> io::Re
         Protocol::Server => ("jabber:server", b"\x0bxmpp-server"),
         Protocol::Https => {
             let (stream, presented) = run.network.encrypt(stream, &host, ALPN_HTTP).await?;
-            return match http(stream, "GET", &url(format!("https://{host}:{}/", endpoint.port))?, "")
-                .await?
-                .status
+            return match http(
+                stream,
+                "GET",
+                &url(format!("https://{host}:{}/", endpoint.port))?,
+                "",
+            )
+            .await?
+            .status
             {
-                421 => Err(io::Error::other("the name is not in the hosts of the listener")),
+                421 => Err(io::Error::other(
+                    "the name is not in the hosts of the listener",
+                )),
                 status @ 500.. => Err(io::Error::other(format!("the answer has status {status}"))),
                 _ => Ok(Some(presented)),
             };
         }
         Protocol::Challenge => {
-            let url = url(format!("http://{host}:{}{CHALLENGE_PATH}{PROBE_TOKEN}", endpoint.port))?;
+            let url = url(format!(
+                "http://{host}:{}{CHALLENGE_PATH}{PROBE_TOKEN}",
+                endpoint.port
+            ))?;
             let response = http(stream, "GET", &url, "").await?;
             return match response.body.contains(PROBE_ANSWER) {
                 true => Ok(None),
@@ -225,15 +291,20 @@ async fn probe(run: &Run<'_>, endpoint: &Endpoint, mut stream: Stream) -> io::Re
     };
     if !endpoint.is_direct {
         open_stream(&mut stream, namespace, &endpoint.name).await?;
-        let answer =
-            exchange(&mut stream, &format!("<starttls xmlns='{}'/>", ns::TLS), |it| it.ends_with('>'))
-                .await?;
+        let answer = exchange(
+            &mut stream,
+            &format!("<starttls xmlns='{}'/>", ns::TLS),
+            |it| it.ends_with('>'),
+        )
+        .await?;
         if !answer.contains("<proceed") {
             return Err(io::Error::other("STARTTLS is refused"));
         }
     }
-    let (mut stream, presented) =
-        run.network.encrypt(stream, &host, if endpoint.is_direct { alpn } else { b"" }).await?;
+    let (mut stream, presented) = run
+        .network
+        .encrypt(stream, &host, if endpoint.is_direct { alpn } else { b"" })
+        .await?;
     open_stream(&mut stream, namespace, &endpoint.name).await?;
     stream.write_all(b"</stream:stream>").await?;
     Ok(Some(presented))
@@ -241,16 +312,20 @@ async fn probe(run: &Run<'_>, endpoint: &Endpoint, mut stream: Stream) -> io::Re
 
 /// Sends a stream header, and waits for the features.
 async fn open_stream(stream: &mut Stream, namespace: &str, to: &str) -> io::Result<()> {
-    let header =
-        format!("<stream:stream xmlns='{namespace}' xmlns:stream='{}' to='{to}' version='1.0'>", ns::STREAM);
+    let header = format!(
+        "<stream:stream xmlns='{namespace}' xmlns:stream='{}' to='{to}' version='1.0'>",
+        ns::STREAM
+    );
     let has_features = |answer: &str| answer.contains("</stream:features>");
-    match exchange(stream, &header, |answer| has_features(answer) || answer.contains("</stream:error>"))
-        .await?
+    match exchange(stream, &header, |answer| {
+        has_features(answer) || answer.contains("</stream:error>")
+    })
+    .await?
     {
         answer if has_features(&answer) => Ok(()),
-        answer if answer.contains("host-unknown") => {
-            Err(io::Error::other("the server there does not have this domain"))
-        }
+        answer if answer.contains("host-unknown") => Err(io::Error::other(
+            "the server there does not have this domain",
+        )),
         _ => Err(io::Error::other("no XMPP stream of this kind was opened")),
     }
 }
@@ -259,29 +334,47 @@ async fn open_stream(stream: &mut Stream, namespace: &str, to: &str) -> io::Resu
 pub async fn ping(system: &System, domain: BareJid) -> Finding {
     let options = &*system.options();
     let failed = |why: &str, fix| {
-        Check::Federation.finding(Severity::Error, format!("{domain} does not answer a ping: {why}"), fix)
+        Check::Federation.finding(
+            Severity::Error,
+            format!("{domain} does not answer a ping: {why}"),
+            fix,
+        )
     };
-    if options.host(domain.as_str()).is_some() || !options.federation.rules().reaches(domain.as_str()) {
+    if options.host(domain.as_str()).is_some()
+        || !options.federation.rules().reaches(domain.as_str())
+    {
         let fix = "Name the domain of another server. Check dns, allow and deny in [federation].";
         return failed("it is local, or the rules of federation exclude it.", fix);
     }
     let fix = "Check outgoing connections to port 5269. The other server must also reach this one, or trust its certificate. \
                The log has the reason.";
     let request = Stanza::iq(IqType::Get, "", Some(&el("ping", ns::PING))).with_to(domain.clone());
-    let Ok(answer) = system.request(request).await else { return failed("no answer came in time.", fix) };
+    let Ok(answer) = system.request(request).await else {
+        return failed("no answer came in time.", fix);
+    };
     let error = answer.child("error", ns::CLIENT);
     let details = || error.iter().flat_map(|error| error.children());
     // These errors come from a server that has received the ping, and does not support it.
-    match details().map(|child| child.name()).find(|name| *name != "text") {
-        None | Some("service-unavailable" | "feature-not-implemented") => Check::Federation.finding(
-            Severity::Ok,
-            format!("{domain} answers a ping, so stanzas pass in both directions."),
-            "",
-        ),
+    match details()
+        .map(|child| child.name())
+        .find(|name| *name != "text")
+    {
+        None | Some("service-unavailable" | "feature-not-implemented") => Check::Federation
+            .finding(
+                Severity::Ok,
+                format!("{domain} answers a ping, so stanzas pass in both directions."),
+                "",
+            ),
         Some(condition) => {
-            let text =
-                details().find(|child| child.name() == "text").map(|text| text.text()).unwrap_or_default();
-            let text: String = text.chars().filter(|c| !c.is_control()).take(QUOTE_CHARS_MAX).collect();
+            let text = details()
+                .find(|child| child.name() == "text")
+                .map(|text| text.text())
+                .unwrap_or_default();
+            let text: String = text
+                .chars()
+                .filter(|c| !c.is_control())
+                .take(QUOTE_CHARS_MAX)
+                .collect();
             failed(format!("{condition}. {text}").trim_end(), fix)
         }
     }

@@ -6,17 +6,22 @@ use super::{Check, Run, Severity};
 use crate::sites::status;
 
 pub(super) async fn check(run: &Run<'_>) {
-    let Some((system, table)) = run.system.and_then(|system| Some((system, system.options().sites.table()?)))
+    let Some((system, table)) = run
+        .system
+        .and_then(|system| Some((system, system.options().sites.table()?)))
     else {
         return;
     };
     for (id, link) in status::links(system).await {
-        let Some(site) = table.get(id).filter(|site| !site.is_removed) else { continue };
+        let Some(site) = table.get(id).filter(|site| !site.is_removed) else {
+            continue;
+        };
         let (name, reason) = (&site.name, link.reason.unwrap_or_default());
         let (what, fix) = match link.state {
-            _ if id == table.me => {
-                (format!("Other sites cannot connect: {reason}."), "The node tries again each second.")
-            }
+            _ if id == table.me => (
+                format!("Other sites cannot connect: {reason}."),
+                "The node tries again each second.",
+            ),
             LinkState::Up => {
                 let millis = link.round_trip.unwrap_or_default().as_millis();
                 run.pass(

@@ -15,10 +15,21 @@ pub(super) async fn check(run: &Run<'_>) {
     let config = &run.config.storage;
     if config.kind == Kind::Memory {
         let fix = "Set storage.kind to \"sqlite\", \"postgres\" or \"redis\".";
-        run.add(Check::Store, Severity::Warning, "The store is in memory, so a restart loses all data.", fix);
+        run.add(
+            Check::Store,
+            Severity::Warning,
+            "The store is in memory, so a restart loses all data.",
+            fix,
+        );
     }
-    if run.system.is_none() && config.kind == Kind::Sqlite && matches!(config.path.try_exists(), Ok(false)) {
-        let what = format!("{} does not exist yet. The node creates it at its start.", config.path.display());
+    if run.system.is_none()
+        && config.kind == Kind::Sqlite
+        && matches!(config.path.try_exists(), Ok(false))
+    {
+        let what = format!(
+            "{} does not exist yet. The node creates it at its start.",
+            config.path.display()
+        );
         return run.add(Check::Store, Severity::Skipped, what, "");
     }
     let probe = async {
@@ -27,7 +38,10 @@ pub(super) async fn check(run: &Run<'_>) {
             None => storage::open(config).await.map_err(io::Error::other)?,
         };
         let started = Instant::now();
-        let result = round_trip(&*storage).await.map(|()| started.elapsed()).map_err(io::Error::other);
+        let result = round_trip(&*storage)
+            .await
+            .map(|()| started.elapsed())
+            .map_err(io::Error::other);
         if run.system.is_none() {
             storage.close().await;
         }
@@ -36,11 +50,19 @@ pub(super) async fn check(run: &Run<'_>) {
     match in_time(probe).await {
         Ok(time) => run.pass(
             Check::Store,
-            format!("The store writes, reads and removes a record in {} ms.", time.as_millis()),
+            format!(
+                "The store writes, reads and removes a record in {} ms.",
+                time.as_millis()
+            ),
         ),
         Err(error) => {
             let fix = "Check that the store runs and has free space, the network to it, and the settings in [storage].";
-            run.add(Check::Store, Severity::Error, format!("The store cannot be used: {error}."), fix);
+            run.add(
+                Check::Store,
+                Severity::Error,
+                format!("The store cannot be used: {error}."),
+                fix,
+            );
         }
     }
 }
@@ -48,18 +70,29 @@ pub(super) async fn check(run: &Run<'_>) {
 pub(super) async fn check_standbys(run: &Run<'_>) {
     let main: &storage::Config = &run.config.storage;
     for config in [main].into_iter().chain(main.archive.as_deref()) {
-        let asked = async { storage::asynchronous_standbys(config).await.map_err(io::Error::other) };
+        let asked = async {
+            storage::asynchronous_standbys(config)
+                .await
+                .map_err(io::Error::other)
+        };
         // `check` reports a store that does not answer.
-        let Ok(standbys) = in_time(asked).await else { continue };
+        let Ok(standbys) = in_time(asked).await else {
+            continue;
+        };
         let remedy = match config.kind {
             Kind::Redis => "Set storage.replicas_min = 1.",
             _ => "Set synchronous_standby_names in PostgreSQL, and keep synchronous_commit on.",
         };
 
         for storage::AsynchronousStandby { name, is_avoidable } in standbys {
-            let (level, fix) = if is_avoidable { (Severity::Warning, remedy) } else { (Severity::Ok, "") };
-            let what =
-                format!("The standby {name} of the store is asynchronous. A failover to it can lose writes.");
+            let (level, fix) = if is_avoidable {
+                (Severity::Warning, remedy)
+            } else {
+                (Severity::Ok, "")
+            };
+            let what = format!(
+                "The standby {name} of the store is asynchronous. A failover to it can lose writes."
+            );
             run.add(Check::Store, level, what, fix);
         }
     }
@@ -69,12 +102,17 @@ async fn round_trip(storage: &dyn Storage) -> Result<(), StoreError> {
     let owner = format!("doctor-{:016x}", rand::random::<u64>());
     let (key, value) = (LOCK.key(owner.as_str()), b"{}".to_vec());
     // Requests take effect in the order of the calls. So the record is removed even if nobody waits for the answers.
-    let written = storage.write(Batch::unfenced(vec![Write::Put(key.clone(), value.clone())]));
+    let written = storage.write(Batch::unfenced(vec![Write::Put(
+        key.clone(),
+        value.clone(),
+    )]));
     let read = storage.query(Query::Document(key.clone()));
     let removed = storage.write(Batch::unfenced(vec![Write::Remove(key)]));
     written.await?;
     if read.await?.document() != Some(&value) {
-        return Err(StoreError::Failed("a written record cannot be read".to_owned()));
+        return Err(StoreError::Failed(
+            "a written record cannot be read".to_owned(),
+        ));
     }
     removed.await?;
     // Archives can have a store of their own.

@@ -59,20 +59,43 @@ enum Outcome {
 
 pub(super) async fn check(run: &Run<'_>) {
     let calls = &run.config.calls;
-    let servers: Vec<_> =
-        calls.servers.iter().filter_map(|uri| Some((uri, CallServer::parse(uri)?))).collect();
+    let servers: Vec<_> = calls
+        .servers
+        .iter()
+        .filter_map(|uri| Some((uri, CallServer::parse(uri)?)))
+        .collect();
     if !servers.iter().any(|(_, server)| server.is_relay()) {
-        let fix = "Without one, many calls between home networks fail. See [calls] in the settings.";
-        run.add(Check::Turn, Severity::Skipped, "No TURN server is configured.", fix);
+        let fix =
+            "Without one, many calls between home networks fail. See [calls] in the settings.";
+        run.add(
+            Check::Turn,
+            Severity::Skipped,
+            "No TURN server is configured.",
+            fix,
+        );
     }
-    let secret = calls.secret_file.as_ref().and_then(|file| file.read().ok()).map(trimmed);
-    join_all(servers.iter().map(|(uri, server)| check_server(run, uri, server, secret.as_deref()))).await;
+    let secret = calls
+        .secret_file
+        .as_ref()
+        .and_then(|file| file.read().ok())
+        .map(trimmed);
+    join_all(
+        servers
+            .iter()
+            .map(|(uri, server)| check_server(run, uri, server, secret.as_deref())),
+    )
+    .await;
 }
 
 async fn check_server(run: &Run<'_>, uri: &str, server: &CallServer, secret: Option<&[u8]>) {
-    let add = |level, what: &str, fix: &str| run.add(Check::Turn, level, format!("{uri} {what}."), fix);
+    let add =
+        |level, what: &str, fix: &str| run.add(Check::Turn, level, format!("{uri} {what}."), fix);
     if server.kind.ends_with('s') && server.transport == "udp" {
-        return add(Severity::Skipped, "uses DTLS, which this check does not support", "");
+        return add(
+            Severity::Skipped,
+            "uses DTLS, which this check does not support",
+            "",
+        );
     }
     let rules = run.config.options.federation.rules();
     match in_time(probe(run, server, secret)).await {
@@ -82,12 +105,18 @@ async fn check_server(run: &Run<'_>, uri: &str, server: &CallServer, secret: Opt
         {
             add(
                 Severity::Error,
-                &format!("offers the relay address {relay}, which clients on the Internet cannot reach"),
+                &format!(
+                    "offers the relay address {relay}, which clients on the Internet cannot reach"
+                ),
                 "Set external-ip in the configuration of coturn to the public address.",
             )
         }
         Ok((_, Outcome::Allocated(relay))) => {
-            add(Severity::Ok, &format!("accepts the secret, and allocates a relay at {relay}"), "");
+            add(
+                Severity::Ok,
+                &format!("accepts the secret, and allocates a relay at {relay}"),
+                "",
+            );
         }
         Ok((_, Outcome::Refused(401))) => add(
             Severity::Error,
@@ -125,12 +154,22 @@ async fn check_server(run: &Run<'_>, uri: &str, server: &CallServer, secret: Opt
 }
 
 /// Probes the first address of a server, and returns that address with the outcome. IPv4 comes first.
-async fn probe(run: &Run<'_>, server: &CallServer, secret: Option<&[u8]>) -> io::Result<(IpAddr, Outcome)> {
+async fn probe(
+    run: &Run<'_>,
+    server: &CallServer,
+    secret: Option<&[u8]>,
+) -> io::Result<(IpAddr, Outcome)> {
     let addresses = run.network.resolve(&server.host, server.port).await?;
-    let address = addresses.into_iter().min_by_key(SocketAddr::is_ipv6).ok_or(io::ErrorKind::NotFound)?;
+    let address = addresses
+        .into_iter()
+        .min_by_key(SocketAddr::is_ipv6)
+        .ok_or(io::ErrorKind::NotFound)?;
     let mut transport = if server.transport == "udp" {
-        let any: IpAddr =
-            if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let any: IpAddr = if address.is_ipv4() {
+            Ipv4Addr::UNSPECIFIED.into()
+        } else {
+            Ipv6Addr::UNSPECIFIED.into()
+        };
         let socket = UdpSocket::bind((any, 0)).await?;
         socket.connect(address).await?;
         Transport::Datagrams(socket)
@@ -159,22 +198,43 @@ async fn probe(run: &Run<'_>, server: &CallServer, secret: Option<&[u8]>) -> io:
 /// Allocates a relay with credentials like those of clients, and releases it.
 async fn allocate(transport: &mut Transport, secret: &[u8]) -> io::Result<Outcome> {
     let release = (LIFETIME, &[0_u8; 4][..]);
-    let challenge = transport.send(&request(ALLOCATE, &[(REQUESTED_TRANSPORT, UDP)], None)).await?;
-    let (realm, nonce) = match (challenge.error(), challenge.attribute(REALM).zip(challenge.attribute(NONCE)))
-    {
+    let challenge = transport
+        .send(&request(ALLOCATE, &[(REQUESTED_TRANSPORT, UDP)], None))
+        .await?;
+    let (realm, nonce) = match (
+        challenge.error(),
+        challenge.attribute(REALM).zip(challenge.attribute(NONCE)),
+    ) {
         (Some(401), Some(parameters)) => parameters,
         (Some(code), _) => return Ok(Outcome::Refused(code)),
         (None, _) => {
-            return transport.send(&request(REFRESH, &[release], None)).await.map(|_| Outcome::OpenRelay);
+            return transport
+                .send(&request(REFRESH, &[release], None))
+                .await
+                .map(|_| Outcome::OpenRelay);
         }
     };
     let user = format!("{}:muster-doctor", now() + 300);
     let password = STANDARD.encode(Hash::Sha1.hmac(secret, user.as_bytes()));
-    let key = hash(MessageDigest::md5(), &[user.as_bytes(), realm, password.as_bytes()].join(&b':'))?;
+    let key = hash(
+        MessageDigest::md5(),
+        &[user.as_bytes(), realm, password.as_bytes()].join(&b':'),
+    )?;
     let signed = |method, first| {
-        request(method, &[first, (USERNAME, user.as_bytes()), (REALM, realm), (NONCE, nonce)], Some(&key))
+        request(
+            method,
+            &[
+                first,
+                (USERNAME, user.as_bytes()),
+                (REALM, realm),
+                (NONCE, nonce),
+            ],
+            Some(&key),
+        )
     };
-    let response = transport.send(&signed(ALLOCATE, (REQUESTED_TRANSPORT, UDP))).await?;
+    let response = transport
+        .send(&signed(ALLOCATE, (REQUESTED_TRANSPORT, UDP)))
+        .await?;
     if let Some(code) = response.error() {
         return Ok(Outcome::Refused(code));
     }
@@ -193,9 +253,18 @@ fn request(method: u16, attributes: &[(u16, &[u8])], key: Option<&[u8]>) -> Vec<
     let length = |bytes: usize| u16::try_from(bytes).unwrap_or(u16::MAX).to_be_bytes();
     let encode = |kind: u16, value: &[u8]| {
         let padding = &[0; 3][..value.len().next_multiple_of(4) - value.len()];
-        [&kind.to_be_bytes()[..], &length(value.len()), value, padding].concat()
+        [
+            &kind.to_be_bytes()[..],
+            &length(value.len()),
+            value,
+            padding,
+        ]
+        .concat()
     };
-    let body: Vec<u8> = attributes.iter().flat_map(|(kind, value)| encode(*kind, value)).collect();
+    let body: Vec<u8> = attributes
+        .iter()
+        .flat_map(|(kind, value)| encode(*kind, value))
+        .collect();
     // The length includes the signature: a header of 4 bytes, and 20 bytes of HMAC-SHA1.
     let total = length(body.len() + if key.is_some() { 24 } else { 0 });
     let id = rand::random::<[u8; 12]>();
@@ -215,7 +284,9 @@ impl Transport {
                 socket.send(request).await?;
                 let mut bytes = vec![0; 2048];
                 let deadline = tokio::time::Instant::now() + RETRANSMIT_AFTER;
-                while let Ok(count) = tokio::time::timeout_at(deadline, socket.recv(&mut bytes)).await {
+                while let Ok(count) =
+                    tokio::time::timeout_at(deadline, socket.recv(&mut bytes)).await
+                {
                     let received = &bytes[..count?];
                     if is_response(received) {
                         return Ok(Response(received.to_vec()));
@@ -229,7 +300,10 @@ impl Transport {
                 if !is_response(&bytes) {
                     return Err(io::Error::other("the answer is not STUN"));
                 }
-                bytes.resize(HEADER_BYTES + usize::from(u16::from_be_bytes([bytes[2], bytes[3]])), 0);
+                bytes.resize(
+                    HEADER_BYTES + usize::from(u16::from_be_bytes([bytes[2], bytes[3]])),
+                    0,
+                );
                 stream.read_exact(&mut bytes[HEADER_BYTES..]).await?;
                 Ok(Response(bytes))
             }
@@ -252,7 +326,9 @@ impl Response {
 
     /// The code of an error response.
     fn error(&self) -> Option<u16> {
-        let &[_, _, class, number, ..] = self.attribute(ERROR_CODE)? else { return None };
+        let &[_, _, class, number, ..] = self.attribute(ERROR_CODE)? else {
+            return None;
+        };
         Some(u16::from(class & 7) * 100 + u16::from(number))
     }
 }
@@ -265,10 +341,17 @@ mod tests {
 
     #[test]
     fn fuzz_answers_of_a_stun_server() {
-        let sample = request(ALLOCATE, &[(REALM, b"realm"), (ERROR_CODE, &[0, 0, 4, 1])], Some(b"key"));
+        let sample = request(
+            ALLOCATE,
+            &[(REALM, b"realm"), (ERROR_CODE, &[0, 0, 4, 1])],
+            Some(b"key"),
+        );
         muster_mutation::fuzz(&[&sample], 2 << 20, |_, answer| {
             let stream = tokio::io::join(io::Cursor::new(answer.to_vec()), tokio::io::sink());
-            let response = Transport::Stream(Box::new(stream)).send(&sample).now_or_never().unwrap();
+            let response = Transport::Stream(Box::new(stream))
+                .send(&sample)
+                .now_or_never()
+                .unwrap();
             response.is_ok_and(|it| it.error().is_some() && it.attribute(NONCE).is_none())
         });
     }

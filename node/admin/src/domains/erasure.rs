@@ -39,8 +39,11 @@ table! {
     owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Skip, flags: [Access];
 }
 
-const TASK: Singleton =
-    Singleton { name: "domain-erasure", interval: Duration::from_secs(1), takes_turns: true };
+const TASK: Singleton = Singleton {
+    name: "domain-erasure",
+    interval: Duration::from_secs(1),
+    takes_turns: true,
+};
 /// Why an erasure pauses without a failure.
 const TURN_IS_OVER: &str = "its turn is over";
 /// After this time, the erasure of a domain gives way to those of the other domains.
@@ -54,17 +57,35 @@ const GROUPS_PER_PAGE: usize = 500;
 pub fn start(system: &System, stored: Arc<StoredDomains>) {
     let removed = |system: &System| {
         let domains = &system.options().domains;
-        let all = domains.has_inactive().then(|| domains.iter()).into_iter().flatten();
-        all.filter(|it| it.state == DomainState::Removing).map(|it| it.name.clone()).collect()
+        let all = domains
+            .has_inactive()
+            .then(|| domains.iter())
+            .into_iter()
+            .flatten();
+        all.filter(|it| it.state == DomainState::Removing)
+            .map(|it| it.name.clone())
+            .collect()
     };
     system.on_owner_of_each(TASK, removed, move |system, name| {
         let stored = stored.clone();
         async move || {
-            let domain = system.options().domain(&name).map(|domain| Domain::clone(&domain));
-            let Some((domain, record)) = domain.zip(stored.record(&name)) else { return Ok(Next::End) };
-            let admin = DomainAdmin { system: system.clone(), stored: &stored };
-            let erasure =
-                Erasure { admin: &admin, domain: &domain, created: record.created, began: Instant::now() };
+            let domain = system
+                .options()
+                .domain(&name)
+                .map(|domain| Domain::clone(&domain));
+            let Some((domain, record)) = domain.zip(stored.record(&name)) else {
+                return Ok(Next::End);
+            };
+            let admin = DomainAdmin {
+                system: system.clone(),
+                stored: &stored,
+            };
+            let erasure = Erasure {
+                admin: &admin,
+                domain: &domain,
+                created: record.created,
+                began: Instant::now(),
+            };
             if erasure.check().is_err() {
                 return Ok(Next::End);
             }
@@ -105,22 +126,38 @@ impl Erasure<'_> {
             return Err(unfinished(muster_proto::archive::HELD));
         }
         let record = self.admin.stored.record(&self.domain.name);
-        let is_removing =
-            record.is_some_and(|it| it.state == DomainState::Removing && it.created == self.created);
+        let is_removing = record
+            .is_some_and(|it| it.state == DomainState::Removing && it.created == self.created);
         let is_own = is_removing && self.admin.system.owns_name(&self.domain.name);
-        is_own.then_some(()).ok_or_else(|| unfinished("another node has the task"))
+        is_own
+            .then_some(())
+            .ok_or_else(|| unfinished("another node has the task"))
     }
 
     /// Fails when the turn is over. Only a step that has erased something asks, so each turn makes progress.
     fn check_turn(&self) -> Result<(), DomainError> {
-        (self.began.elapsed() < TURN_TIME_MAX).then_some(()).ok_or_else(|| unfinished(TURN_IS_OVER))
+        (self.began.elapsed() < TURN_TIME_MAX)
+            .then_some(())
+            .ok_or_else(|| unfinished(TURN_IS_OVER))
     }
 
     async fn run(&self) -> Result<(), DomainError> {
-        let (Domain { name, conference, pubsub, .. }, host) = (self.domain, self.admin.system.accounts());
+        let (
+            Domain {
+                name,
+                conference,
+                pubsub,
+                ..
+            },
+            host,
+        ) = (self.domain, self.admin.system.accounts());
         let is_primary = host.options().sites.is_primary();
         if ERASED_DOMAINS.get(CLUSTER, name).read(&host).await? == Some(self.created) {
-            return if is_primary { self.remove_record().await } else { Ok(()) };
+            return if is_primary {
+                self.remove_record().await
+            } else {
+                Ok(())
+            };
         }
         if !self.admin.notify().await {
             return Err(unfinished("a node has not confirmed the removal"));
@@ -137,12 +174,18 @@ impl Erasure<'_> {
             rules::store(&host, &RuleList::new(name, vec![]).map_err(unfinished)?).await?;
             self.revoke_rooms().await?;
         }
-        self.drain(ROOMS.table, conference, async |room, _| self.destroy_room(room).await).await?;
-        self.drain(PUBSUB_NODES.table, pubsub, async |node, listing| self.delete_node(node, listing).await)
-            .await?;
+        self.drain(ROOMS.table, conference, async |room, _| {
+            self.destroy_room(room).await
+        })
+        .await?;
+        self.drain(PUBSUB_NODES.table, pubsub, async |node, listing| {
+            self.delete_node(node, listing).await
+        })
+        .await?;
         // The ledgers of imported rooms and nodes outlive them.
         for service in [conference, pubsub] {
-            self.drain(IMPORTS.table, service, async |_, _| Ok(())).await?;
+            self.drain(IMPORTS.table, service, async |_, _| Ok(()))
+                .await?;
         }
         self.remove_accounts().await?;
         self.discard_imported_files().await?;
@@ -167,33 +210,67 @@ impl Erasure<'_> {
         if !host.options().sites.is_enabled() {
             return self.remove_record().await;
         }
-        self.write(vec![ERASED_DOMAINS.set(CLUSTER, name, &self.created)]).await
+        self.write(vec![ERASED_DOMAINS.set(CLUSTER, name, &self.created)])
+            .await
     }
 
     /// Frees the name, unless another site still has data of the domain.
     async fn remove_record(&self) -> Result<(), DomainError> {
         let (name, host) = (&self.domain.name, self.admin.system.accounts());
-        for (site, _) in host.options().sites.table().iter().flat_map(|table| table.peers()) {
+        for (site, _) in host
+            .options()
+            .sites
+            .table()
+            .iter()
+            .flat_map(|table| table.peers())
+        {
             let erased = ERASED_DOMAINS.get(CLUSTER, name);
-            if host.query_site(site, erased.query).await.and_then(erased.decode) != Ok(Some(self.created)) {
+            if host
+                .query_site(site, erased.query)
+                .await
+                .and_then(erased.decode)
+                != Ok(Some(self.created))
+            {
                 return Ok(());
             }
         }
         self.admin
-            .change(name, None, |record| Ok(record.filter(|record| record.created != self.created)))
+            .change(name, None, |record| {
+                Ok(record.filter(|record| record.created != self.created))
+            })
             .await?;
-        audit!(host.options(), None, audit::SERVER, domain = name, "the data of a removed domain is erased");
+        audit!(
+            host.options(),
+            None,
+            audit::SERVER,
+            domain = name,
+            "the data of a removed domain is erased"
+        );
         Ok(())
     }
 
     async fn write(&self, writes: Vec<Write>) -> Result<(), DomainError> {
         self.check()?;
-        Ok(self.admin.system.storage().write(Batch::unfenced(writes)).await?)
+        Ok(self
+            .admin
+            .system
+            .storage()
+            .write(Batch::unfenced(writes))
+            .await?)
     }
 
     /// The first fields of a map, also damaged ones.
-    async fn page(&self, table: &'static Table, owner: &str) -> Result<Vec<(String, Vec<u8>)>, DomainError> {
-        Ok(table.map().pages(owner, AT_ONCE).next(&*self.admin.system.storage()).await?.unwrap_or_default())
+    async fn page(
+        &self,
+        table: &'static Table,
+        owner: &str,
+    ) -> Result<Vec<(String, Vec<u8>)>, DomainError> {
+        Ok(table
+            .map()
+            .pages(owner, AT_ONCE)
+            .next(&*self.admin.system.storage())
+            .await?
+            .unwrap_or_default())
     }
 
     /// Erases the entities that an index names, and removes their entries.
@@ -211,7 +288,12 @@ impl Erasure<'_> {
             self.check()?;
             try_join_all(page.iter().map(|(name, value)| erase(name, value))).await?;
             try_join_all(page.iter().map(|(name, _)| self.write(removals(name)))).await?;
-            self.write(page.into_iter().map(|(name, _)| index.map().remove(owner, &name)).collect()).await?;
+            self.write(
+                page.into_iter()
+                    .map(|(name, _)| index.map().remove(owner, &name))
+                    .collect(),
+            )
+            .await?;
             self.check_turn()?;
         }
     }
@@ -222,11 +304,21 @@ impl Erasure<'_> {
             Ok(()) | Err(AccountError::Unknown) => Ok(()),
             Err(error) => Err(unfinished(error)),
         };
-        let mut range = FieldRange { limit: AT_ONCE, ..FieldRange::default() };
-        while let Some(page) = host.providers.next_page(&self.domain.name, &mut range).await? {
+        let mut range = FieldRange {
+            limit: AT_ONCE,
+            ..FieldRange::default()
+        };
+        while let Some(page) = host
+            .providers
+            .next_page(&self.domain.name, &mut range)
+            .await?
+        {
             self.check()?;
             // Each removal runs to its end, because a cancelled one keeps its lock for a minute.
-            join_all(page.into_iter().map(&remove)).await.into_iter().collect::<Result<(), _>>()?;
+            join_all(page.into_iter().map(&remove))
+                .await
+                .into_iter()
+                .collect::<Result<(), _>>()?;
             self.check_turn()?;
         }
         Ok(())
@@ -234,26 +326,50 @@ impl Erasure<'_> {
 
     /// Sends a request that removes an entity. An entity that does not exist is no error.
     async fn request(&self, to: &str, payload: &Element) -> Result<(), DomainError> {
-        let Ok(to) = Jid::stored(to) else { return Ok(()) };
+        let Ok(to) = Jid::stored(to) else {
+            return Ok(());
+        };
         let request = Stanza::iq(IqType::Set, "", Some(payload)).with_to(to.clone());
-        let answer = self.admin.system.request(request).await.map_err(unfinished)?;
+        let answer = self
+            .admin
+            .system
+            .request(request)
+            .await
+            .map_err(unfinished)?;
         match answer.child("error", ns::CLIENT) {
-            Some(error) if !error.children().any(|child| child.name() == "item-not-found") => {
-                Err(unfinished(format!("{to} has answered {}", String::from(&error))))
+            Some(error)
+                if !error
+                    .children()
+                    .any(|child| child.name() == "item-not-found") =>
+            {
+                Err(unfinished(format!(
+                    "{to} has answered {}",
+                    String::from(&error)
+                )))
             }
             _ => Ok(()),
         }
     }
 
     async fn destroy_room(&self, room: &str) -> Result<(), DomainError> {
-        self.request(room, &el("query", ns::MUC_OWNER).child(el("destroy", ns::MUC_OWNER))).await
+        self.request(
+            room,
+            &el("query", ns::MUC_OWNER).child(el("destroy", ns::MUC_OWNER)),
+        )
+        .await
     }
 
     async fn delete_node(&self, address: &str, listing: &[u8]) -> Result<(), DomainError> {
         let listing = PUBSUB_NODES.decode_value(&self.domain.pubsub, &address, listing.to_vec())?;
-        let Some(listing) = listing else { return Ok(()) };
+        let Some(listing) = listing else {
+            return Ok(());
+        };
         let delete = el("delete", ns::PUBSUB_OWNER).with("node", &listing.node);
-        self.request(&self.domain.pubsub, &el("pubsub", ns::PUBSUB_OWNER).child(delete)).await
+        self.request(
+            &self.domain.pubsub,
+            &el("pubsub", ns::PUBSUB_OWNER).child(delete),
+        )
+        .await
     }
 
     /// Removes the rooms of the domain from the groups of other domains.
@@ -261,16 +377,23 @@ impl Erasure<'_> {
         let (system, host) = (&self.admin.system, self.admin.system.accounts());
         let domains = GROUP_DOMAINS.all(CLUSTER).read(&host).await?;
         let is_erased = |room: &BareJid| room.domain().as_str() == self.domain.conference;
-        for (domain, _) in domains.iter().filter(|(name, _)| system.options().domain(name).is_some()) {
+        for (domain, _) in domains
+            .iter()
+            .filter(|(name, _)| system.options().domain(name).is_some())
+        {
             let mut after = String::new();
             loop {
                 let page = groups::list(&host, domain, &after, GROUPS_PER_PAGE).await?;
                 let Some((last, _)) = page.last() else { break };
                 after.clone_from(&last.id);
-                for (id, mut group) in page.into_iter().filter(|(_, group)| group.rooms.iter().any(is_erased))
+                for (id, mut group) in page
+                    .into_iter()
+                    .filter(|(_, group)| group.rooms.iter().any(is_erased))
                 {
                     self.check()?;
-                    group.rooms.retain(|room| is_hosted_room(&system.options(), room));
+                    group
+                        .rooms
+                        .retain(|room| is_hosted_room(&system.options(), room));
                     groups::put(&host, &id, &group).await.map_err(unfinished)?;
                 }
             }
@@ -281,10 +404,23 @@ impl Erasure<'_> {
     /// Queues the imported files that have no account for deletion, as [`accounts::files`] does for an account.
     async fn discard_imported_files(&self) -> Result<(), DomainError> {
         let (name, storage) = (&self.domain.name, self.admin.system.storage());
-        let oldest = || UPLOADS.page(name, Page { limit: AT_ONCE, ..Page::default() });
+        let oldest = || {
+            UPLOADS.page(
+                name,
+                Page {
+                    limit: AT_ONCE,
+                    ..Page::default()
+                },
+            )
+        };
         while let entries @ [.., (last, _)] = &oldest().read(&*storage).await?[..] {
             let due_now = entries.iter().map(|(_, path)| format!("{:016} {path}", 0));
-            self.write(due_now.map(|file| DISCARDED_FILES.set(name, &file, &())).collect()).await?;
+            self.write(
+                due_now
+                    .map(|file| DISCARDED_FILES.set(name, &file, &()))
+                    .collect(),
+            )
+            .await?;
             self.write(vec![UPLOADS.trim(name, *last)]).await?;
         }
         Ok(())
@@ -293,18 +429,35 @@ impl Erasure<'_> {
     /// Waits for the files that are due. Deletions that must be repeated later, or wait for a legal hold, move to the queue of the first domain.
     async fn hand_over_files(&self) -> Result<(), DomainError> {
         let options = &*self.admin.system.options();
-        let first = options.domains.first().map(|first| first.name.clone()).unwrap_or_default();
+        let first = options
+            .domains
+            .first()
+            .map(|first| first.name.clone())
+            .unwrap_or_default();
         let own = &self.domain.name;
         loop {
             let page = self.page(DISCARDED_FILES.table, own).await?;
-            let Some((oldest, _)) = page.first() else { return Ok(()) };
-            if options.upload.is_some() && !options.holds_files() && accounts::files::is_first_attempt(oldest)
+            let Some((oldest, _)) = page.first() else {
+                return Ok(());
+            };
+            if options.upload.is_some()
+                && !options.holds_files()
+                && accounts::files::is_first_attempt(oldest)
             {
                 return Err(unfinished("files remain to be deleted"));
             }
-            self.write(page.iter().map(|(name, _)| DISCARDED_FILES.set(&first, name, &())).collect()).await?;
-            self.write(page.into_iter().map(|(name, _)| DISCARDED_FILES.remove(own, &name)).collect())
-                .await?;
+            self.write(
+                page.iter()
+                    .map(|(name, _)| DISCARDED_FILES.set(&first, name, &()))
+                    .collect(),
+            )
+            .await?;
+            self.write(
+                page.into_iter()
+                    .map(|(name, _)| DISCARDED_FILES.remove(own, &name))
+                    .collect(),
+            )
+            .await?;
         }
     }
 

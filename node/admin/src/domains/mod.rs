@@ -55,9 +55,14 @@ impl From<StoreError> for DomainError {
 
 /// The normal form of a domain's name (RFC 7622 §3.2).
 pub fn normal_name(text: &str) -> Result<String, DomainError> {
-    let name = jid::BareJid::new(text).ok().filter(|jid| jid.node().is_none());
-    let invalid =
-        || DomainError::Invalid(format!("{text:?} is not the name of a domain, such as example.org"));
+    let name = jid::BareJid::new(text)
+        .ok()
+        .filter(|jid| jid.node().is_none());
+    let invalid = || {
+        DomainError::Invalid(format!(
+            "{text:?} is not the name of a domain, such as example.org"
+        ))
+    };
     name.map(|name| name.to_string()).ok_or_else(invalid)
 }
 
@@ -65,15 +70,17 @@ pub fn normal_name(text: &str) -> Result<String, DomainError> {
 pub(crate) fn check_count(options: &Options) -> Result<(), DomainError> {
     match options.domains.count() < DOMAINS_MAX {
         true => Ok(()),
-        false => {
-            Err(DomainError::Conflict(format!("a cluster can have {DOMAINS_MAX} domains; remove one first")))
-        }
+        false => Err(DomainError::Conflict(format!(
+            "a cluster can have {DOMAINS_MAX} domains; remove one first"
+        ))),
     }
 }
 
 /// Whether a group can grant this room: its service is hosted here, and is not being removed.
 pub fn is_hosted_room(options: &Options, room: &jid::BareJid) -> bool {
-    options.conference(room.domain().as_str()).is_some_and(|domain| domain.state != DomainState::Removing)
+    options
+        .conference(room.domain().as_str())
+        .is_some_and(|domain| domain.state != DomainState::Removing)
 }
 
 /// The domains of a running cluster. All names are in their normal form.
@@ -102,7 +109,10 @@ impl DomainAdmin<'_> {
             }
             _ => {
                 check_count(options)?;
-                let new = DomainRecord { created: muster_actors::now().0, ..DomainRecord::default() };
+                let new = DomainRecord {
+                    created: muster_actors::now().0,
+                    ..DomainRecord::default()
+                };
                 patch::apply(self.stored, name, new, settings).map(Some)
             }
         })
@@ -116,7 +126,10 @@ impl DomainAdmin<'_> {
         changes: Map<String, Value>,
         mut draft: Revision,
     ) -> Result<(), DomainError> {
-        self.edit(name, Some(&mut draft), |old| patch::apply(self.stored, name, old, changes)).await
+        self.edit(name, Some(&mut draft), |old| {
+            patch::apply(self.stored, name, old, changes)
+        })
+        .await
     }
 
     /// Applies and completes the draft of an undo. The earlier values pass the checks of new ones.
@@ -125,7 +138,10 @@ impl DomainAdmin<'_> {
         self.edit(name, Some(draft), |old| {
             let new = old.reverted(&undo).map_err(DomainError::Conflict)?;
             if undo.values.contains_key(CERTIFICATE) {
-                let certificate = self.stored.certificate(name, &new).map_err(DomainError::Conflict)?;
+                let certificate = self
+                    .stored
+                    .certificate(name, &new)
+                    .map_err(DomainError::Conflict)?;
                 let uploaded = certificate.filter(|_| new.uploaded.is_some());
                 uploaded
                     .map_or(Ok(()), |it| it.check_usable(&[&jid::dns_name(name)]))
@@ -150,11 +166,19 @@ impl DomainAdmin<'_> {
         reason: Option<SuspensionReason>,
         mut draft: Revision,
     ) -> Result<(), DomainError> {
-        if state == DomainState::Removing && self.stored.record(name).is_some_and(|old| old.state == state) {
+        if state == DomainState::Removing
+            && self
+                .stored
+                .record(name)
+                .is_some_and(|old| old.state == state)
+        {
             return Ok(());
         }
         let options = &*self.system.options();
-        if state == DomainState::Removing && options.domain(name).is_some_and(|it| options.holds_part_of(&it))
+        if state == DomainState::Removing
+            && options
+                .domain(name)
+                .is_some_and(|it| options.holds_part_of(&it))
         {
             return Err(DomainError::Conflict(muster_proto::archive::HELD.into()));
         }
@@ -165,7 +189,11 @@ impl DomainAdmin<'_> {
                 record.settings.remove("push");
                 record.secrets.clear();
             }
-            Ok(DomainRecord { state, reason, ..record })
+            Ok(DomainRecord {
+                state,
+                reason,
+                ..record
+            })
         })
         .await
     }
@@ -201,10 +229,15 @@ impl DomainAdmin<'_> {
 
     /// Makes all nodes read the changes. Returns whether all have confirmed. The others read the changes by themselves.
     async fn notify(&self) -> bool {
-        query_all(&self.system, &rpc::ReadDomains).await.values().all(|answer| *answer == Some(true))
+        query_all(&self.system, &rpc::ReadDomains)
+            .await
+            .values()
+            .all(|answer| *answer == Some(true))
     }
 }
 
 fn is_removing(name: &str) -> DomainError {
-    DomainError::Conflict(format!("{name} is being removed; it can be added again when its data is erased"))
+    DomainError::Conflict(format!(
+        "{name} is being removed; it can be added again when its data is erased"
+    ))
 }

@@ -20,8 +20,13 @@ pub(super) fn apply(
     mut record: DomainRecord,
     mut patch: Map<String, Value>,
 ) -> Result<DomainRecord, DomainError> {
-    if let Some(key) = FIXED.iter().find(|key| patch.contains_key(**key) && stored.record(name).is_some()) {
-        return Err(Invalid(format!("{key} cannot be changed, because stored addresses contain it")));
+    if let Some(key) = FIXED
+        .iter()
+        .find(|key| patch.contains_key(**key) && stored.record(name).is_some())
+    {
+        return Err(Invalid(format!(
+            "{key} cannot be changed, because stored addresses contain it"
+        )));
     }
     let old = flat_keys(name, &record);
     match (patch.remove("certificate"), patch.remove("key")) {
@@ -29,11 +34,18 @@ pub(super) fn apply(
         (Some(Value::Null), None | Some(Value::Null)) => record.uploaded = None,
         (Some(Value::String(chain)), Some(Value::String(key))) => {
             check_certificate(name, &chain, &key).map_err(Invalid)?;
-            record.uploaded = Some(stored.seal(name, CERTIFICATE, format!("{chain}\n{key}").as_bytes())?);
+            record.uploaded =
+                Some(stored.seal(name, CERTIFICATE, format!("{chain}\n{key}").as_bytes())?);
         }
-        _ => return Err(Invalid("give certificate and key together, both as PEM text".into())),
+        _ => {
+            return Err(Invalid(
+                "give certificate and key together, both as PEM text".into(),
+            ));
+        }
     }
-    patch.iter_mut().for_each(|(key, value)| units::resolve(key, value));
+    patch
+        .iter_mut()
+        .for_each(|(key, value)| units::resolve(key, value));
     let changed = WITH_SECRETS.map(|section| patch.contains_key(section));
     for section in WITH_SECRETS {
         if let Some(Value::Object(sources)) = patch.get_mut(section) {
@@ -43,13 +55,19 @@ pub(super) fn apply(
     merge(&mut record.settings, patch);
     let sources = WITH_SECRETS.map(|section| record.settings.get(section));
     let is_used = |purpose: &str| {
-        sources.iter().flatten().find_map(|all| all.get(purpose.split('.').next()?)).is_some()
+        sources
+            .iter()
+            .flatten()
+            .find_map(|all| all.get(purpose.split('.').next()?))
+            .is_some()
     };
     record.secrets.retain(|purpose, _| is_used(purpose));
     // A secret that is given again has a new seal, so it does not count as kept.
     let new = flat_keys(name, &record);
-    let (kept, other): (Vec<_>, Vec<_>) =
-        old.keys().chain(new.keys()).partition(|key| old.get(*key) == new.get(*key));
+    let (kept, other): (Vec<_>, Vec<_>) = old
+        .keys()
+        .chain(new.keys())
+        .partition(|key| old.get(*key) == new.get(*key));
     muster_runtime::settings::check_destinations(other.into_iter(), &kept.into_iter())
         .map_err(|error| Invalid(error.to_string()))?;
     check(stored, name, record, changed)
@@ -63,10 +81,19 @@ pub(super) fn check(
     [has_new_sources, has_new_push]: [bool; 2],
 ) -> Result<DomainRecord, DomainError> {
     if serde_json::to_string(&record.settings).is_ok_and(|json| json.len() > SETTINGS_BYTES_MAX) {
-        return Err(Invalid(format!("the settings of a domain can have {SETTINGS_BYTES_MAX} bytes")));
+        return Err(Invalid(format!(
+            "the settings of a domain can have {SETTINGS_BYTES_MAX} bytes"
+        )));
     }
-    let domain = stored.config.stored_domain(name, &record.settings).map_err(Invalid)?;
-    stored.settings.config().check_names(&domain).map_err(Conflict)?;
+    let domain = stored
+        .config
+        .stored_domain(name, &record.settings)
+        .map_err(Invalid)?;
+    stored
+        .settings
+        .config()
+        .check_names(&domain)
+        .map_err(Conflict)?;
     if has_new_sources {
         stored.check_sources(name, &record).map_err(Invalid)?;
     }
@@ -79,9 +106,16 @@ pub(super) fn check(
 /// The settings and the sealed secrets of a record, with the keys that a domain has among the cluster's settings.
 fn flat_keys(name: &str, record: &DomainRecord) -> Values {
     let secrets = record.secrets.iter().flat_map(|(purpose, sealed)| {
-        WITH_SECRETS.map(|section| (format!("domain.{name}.{section}.{purpose}"), Value::from(&**sealed)))
+        WITH_SECRETS.map(|section| {
+            (
+                format!("domain.{name}.{section}.{purpose}"),
+                Value::from(&**sealed),
+            )
+        })
     });
-    cluster_keys::flatten(secrets.chain([(format!("domain.{name}"), record.settings.clone().into())]))
+    cluster_keys::flatten(
+        secrets.chain([(format!("domain.{name}"), record.settings.clone().into())]),
+    )
 }
 
 /// Moves the contents of files from the tables of a section to the secrets of the record.
@@ -133,7 +167,11 @@ fn merge(target: &mut Map<String, Value>, patch: Map<String, Value>) {
         match (value, target.remove(&key)) {
             (Value::Null, _) => {}
             (Value::Object(patch), old) => {
-                let mut table = if let Some(Value::Object(table)) = old { table } else { Map::new() };
+                let mut table = if let Some(Value::Object(table)) = old {
+                    table
+                } else {
+                    Map::new()
+                };
                 merge(&mut table, patch);
                 target.insert(key, table.into());
             }

@@ -124,13 +124,18 @@ impl ImportKind {
 
 impl ImportRequest {
     fn is_unfinished(&self) -> bool {
-        matches!(self.state, ImportRequestState::Waiting | ImportRequestState::Running)
+        matches!(
+            self.state,
+            ImportRequestState::Waiting | ImportRequestState::Running
+        )
     }
 }
 
 /// The query whether a run may still work. It may not after a stop, a later request, or the takeover by another node.
 pub fn is_current(run: u64) -> Select<bool> {
-    REQUEST.get(CLUSTER).map(move |stored| stored.is_some_and(|stored| stored.run == Some(run)))
+    REQUEST
+        .get(CLUSTER)
+        .map(move |stored| stored.is_some_and(|stored| stored.run == Some(run)))
 }
 
 /// The latest request, unless its result was dismissed.
@@ -138,7 +143,11 @@ pub fn is_current(run: u64) -> Select<bool> {
 /// # Errors
 /// The store has failed.
 pub async fn latest(system: &System) -> std::result::Result<Option<ImportRequest>, StoreError> {
-    Ok(REQUEST.get(CLUSTER).read(&system.accounts()).await?.and_then(|stored| stored.request))
+    Ok(REQUEST
+        .get(CLUSTER)
+        .read(&system.accounts())
+        .await?
+        .and_then(|stored| stored.request))
 }
 
 /// Stores the request for an import or a restore. The caller has found its source with [`sources::path_of`].
@@ -155,15 +164,25 @@ pub async fn submit(system: &System, work: ImportWork, who: &str) -> Result<Impo
 /// The domain has no job, a request for other domains is unfinished, or the store has failed.
 pub async fn cancel(system: &System, domain: &str, who: &str) -> Result<ImportRequest> {
     let Some(job) = JOBS.get(CLUSTER, domain).read(&system.accounts()).await? else {
-        return Err(ImportRequestError::Unknown(format!("{domain} has no unfinished import or restore")));
+        return Err(ImportRequestError::Unknown(format!(
+            "{domain} has no unfinished import or restore"
+        )));
     };
 
-    let work =
-        ImportWork { kind: ImportKind::Cancellation, only: vec![domain.to_owned()], ..ImportWork::default() };
+    let work = ImportWork {
+        kind: ImportKind::Cancellation,
+        only: vec![domain.to_owned()],
+        ..ImportWork::default()
+    };
     replace(system, work, who, job.is_running(now())).await
 }
 
-async fn replace(system: &System, work: ImportWork, who: &str, may_stop: bool) -> Result<ImportRequest> {
+async fn replace(
+    system: &System,
+    work: ImportWork,
+    who: &str,
+    may_stop: bool,
+) -> Result<ImportRequest> {
     let new = ImportRequest {
         id: format!("{:016x}", rand::random::<u64>()),
         work,
@@ -176,14 +195,20 @@ async fn replace(system: &System, work: ImportWork, who: &str, may_stop: bool) -
         error: None,
     };
 
-    let change = |old: Option<&StoredRequest>| match old.and_then(|stored| stored.request.as_ref()) {
+    let change = |old: Option<&StoredRequest>| match old.and_then(|stored| stored.request.as_ref())
+    {
         Some(old) if old.id == new.id => Ok(None),
-        Some(old) if old.is_unfinished() && !may_stop => Err(ImportRequestError::Conflict(format!(
-            "the {} that {} has requested is unfinished. Wait until it ends, or stop it",
-            old.work.kind.name(),
-            old.who
-        ))),
-        _ => Ok(Some(StoredRequest { request: Some(new.clone()), run: None })),
+        Some(old) if old.is_unfinished() && !may_stop => {
+            Err(ImportRequestError::Conflict(format!(
+                "the {} that {} has requested is unfinished. Wait until it ends, or stop it",
+                old.work.kind.name(),
+                old.who
+            )))
+        }
+        _ => Ok(Some(StoredRequest {
+            request: Some(new.clone()),
+            run: None,
+        })),
     };
     REQUEST.update(&system.accounts(), CLUSTER, change).await?;
     Ok(new)
@@ -201,12 +226,22 @@ pub async fn stop(system: &System) -> Result<()> {
 
     // A request that has ended meanwhile keeps its result.
     let change = |old: Option<&StoredRequest>| {
-        let is_same = |old: &&ImportRequest| old.id == seen.id && old.is_unfinished() == seen.is_unfinished();
-        let Some(old) = old.and_then(|stored| stored.request.as_ref()).filter(is_same) else {
+        let is_same =
+            |old: &&ImportRequest| old.id == seen.id && old.is_unfinished() == seen.is_unfinished();
+        let Some(old) = old
+            .and_then(|stored| stored.request.as_ref())
+            .filter(is_same)
+        else {
             return Ok::<_, StoreError>(None);
         };
-        let stopped = || ImportRequest { state: ImportRequestState::Stopped, ..old.clone() };
-        Ok(Some(StoredRequest { request: old.is_unfinished().then(stopped), run: None }))
+        let stopped = || ImportRequest {
+            state: ImportRequestState::Stopped,
+            ..old.clone()
+        };
+        Ok(Some(StoredRequest {
+            request: old.is_unfinished().then(stopped),
+            run: None,
+        }))
     };
     REQUEST.update(&system.accounts(), CLUSTER, change).await?;
     Ok(())
@@ -218,7 +253,11 @@ pub(crate) fn warning(request: ImportRequest) -> Option<Finding> {
         return None;
     }
 
-    let what = format!("The requested {} has failed: {}", request.work.kind.name(), request.error?);
+    let what = format!(
+        "The requested {} has failed: {}",
+        request.work.kind.name(),
+        request.error?
+    );
     let fix = "Remove the cause, and request it again. `muster import status` shows the report, and \
                `muster import stop` dismisses it.";
     Some(Check::Store.finding(Severity::Warning, what, fix))

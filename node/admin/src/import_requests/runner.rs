@@ -18,7 +18,8 @@ use muster_runtime::log::without_url_secrets;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    ImportKind, ImportRequest, ImportRequestState, ImportWork, REQUEST, StoredRequest, is_current, sources,
+    ImportKind, ImportRequest, ImportRequestState, ImportWork, REQUEST, StoredRequest, is_current,
+    sources,
 };
 
 /// The environment variable that gives the command the number of its run. Names that begin with `MUSTER_` are settings.
@@ -54,28 +55,63 @@ struct RunningCommand {
 
 /// Runs the requests while this node owns the task.
 pub fn start(system: System, config: Config) {
-    system.on_owner().every("import-requests", INTERVAL, async move || step(&system, &config).await);
+    system
+        .on_owner()
+        .every("import-requests", INTERVAL, async move || {
+            step(&system, &config).await
+        });
 }
 
 async fn step(system: &System, config: &Config) -> Outcome {
     let (store, run) = (system.accounts(), rand::random());
-    let claimed = REQUEST.update(&store, CLUSTER, |old| Ok::<_, StoreError>(claim(old, run, config))).await?;
-    let Some(request) = claimed.filter(|it| it.run == Some(run)).and_then(|it| it.request) else {
+    let claimed = REQUEST
+        .update(&store, CLUSTER, |old| {
+            Ok::<_, StoreError>(claim(old, run, config))
+        })
+        .await?;
+    let Some(request) = claimed
+        .filter(|it| it.run == Some(run))
+        .and_then(|it| it.request)
+    else {
         return Ok(Next::Interval);
     };
 
     let result = if request.runs > RUNS_MAX {
-        Err(format!("it was interrupted {RUNS_MAX} times. Check why its nodes have ended"))
+        Err(format!(
+            "it was interrupted {RUNS_MAX} times. Check why its nodes have ended"
+        ))
     } else {
         execute(system, config, &request.work, run).await
     };
-    let result = result.unwrap_or_else(|error| Some(RunResult { report: String::new(), error: Some(error) }));
-    let Some(RunResult { report, error }) = result else { return Ok(Next::Interval) };
+    let result = result.unwrap_or_else(|error| {
+        Some(RunResult {
+            report: String::new(),
+            error: Some(error),
+        })
+    });
+    let Some(RunResult { report, error }) = result else {
+        return Ok(Next::Interval);
+    };
 
-    let state = if error.is_some() { ImportRequestState::Failed } else { ImportRequestState::Complete };
-    let ended = StoredRequest { request: Some(ImportRequest { state, report, error, ..request }), run: None };
+    let state = if error.is_some() {
+        ImportRequestState::Failed
+    } else {
+        ImportRequestState::Complete
+    };
+    let ended = StoredRequest {
+        request: Some(ImportRequest {
+            state,
+            report,
+            error,
+            ..request
+        }),
+        run: None,
+    };
     let end = |old: Option<&StoredRequest>| {
-        Ok::<_, StoreError>(old.filter(|old| old.run == Some(run)).map(|_| ended.clone()))
+        Ok::<_, StoreError>(
+            old.filter(|old| old.run == Some(run))
+                .map(|_| ended.clone()),
+        )
     };
     patiently(async || REQUEST.update(&store, CLUSTER, end).await).await?;
     Ok(Next::Interval)
@@ -83,14 +119,21 @@ async fn step(system: &System, config: &Config) -> Outcome {
 
 /// The record with which a run takes an unfinished request over.
 fn claim(old: Option<&StoredRequest>, run: u64, config: &Config) -> Option<StoredRequest> {
-    let old = old.filter(|old| old.run != Some(run))?.request.as_ref().filter(|it| it.is_unfinished())?;
+    let old = old
+        .filter(|old| old.run != Some(run))?
+        .request
+        .as_ref()
+        .filter(|it| it.is_unfinished())?;
     let request = ImportRequest {
         state: ImportRequestState::Running,
         node: Some(config.node.id.clone()),
         runs: old.runs + 1,
         ..old.clone()
     };
-    Some(StoredRequest { request: Some(request), run: Some(run) })
+    Some(StoredRequest {
+        request: Some(request),
+        run: Some(run),
+    })
 }
 
 /// Runs the command. `None`: the run was stopped or taken over, or the node is ending. The error is a text for the operator.
@@ -100,14 +143,23 @@ async fn execute(
     work: &ImportWork,
     run: u64,
 ) -> Result<Option<RunResult>, String> {
-    let failed = |error: io::Error| format!("the node {} cannot run the command: {error}", config.node.id);
+    let failed = |error: io::Error| {
+        format!(
+            "the node {} cannot run the command: {error}",
+            config.node.id
+        )
+    };
     let mut command = command(config, work).await?;
     command.env(RUN_VARIABLE, run.to_string());
     let mut running = RunningCommand::start(command, config).map_err(failed)?;
 
     let replaced = async {
         // The command waits for an unavailable store by itself.
-        while is_current(run).read(&system.accounts()).await.unwrap_or(true) {
+        while is_current(run)
+            .read(&system.accounts())
+            .await
+            .unwrap_or(true)
+        {
             // Health reports a command that has stopped working, by its heartbeat.
             report_progress();
             sleep(INTERVAL).await;
@@ -121,19 +173,31 @@ async fn execute(
         drop(timeout(STOP_TIME_MAX, running.wait()).await);
         return Ok(None);
     };
-    if status.signal().is_some_and(|signal| STOP_SIGNALS.contains(&signal)) {
+    if status
+        .signal()
+        .is_some_and(|signal| STOP_SIGNALS.contains(&signal))
+    {
         return Ok(None);
     }
 
     let report = without_url_secrets(&running.report().map_err(failed)?);
-    Ok(Some(RunResult { error: (!status.success()).then(|| error_of(status, &report)), report }))
+    Ok(Some(RunResult {
+        error: (!status.success()).then(|| error_of(status, &report)),
+        report,
+    }))
 }
 
 /// The command line of a request. No text of the request can become an option or a URL.
 async fn command(config: &Config, work: &ImportWork) -> Result<Command, String> {
     // This path names the running build, even after an upgrade has replaced its file.
     let mut command = Command::new("/proc/self/exe");
-    command.arg0("muster").arg(if work.kind == ImportKind::Restore { "restore" } else { "import" });
+    command
+        .arg0("muster")
+        .arg(if work.kind == ImportKind::Restore {
+            "restore"
+        } else {
+            "import"
+        });
     command.arg("--config").arg(&config.file);
     if work.kind == ImportKind::Cancellation {
         command.args(work.only.iter().map(|domain| format!("--cancel={domain}")));
@@ -141,21 +205,34 @@ async fn command(config: &Config, work: &ImportWork) -> Result<Command, String> 
     }
 
     command.args(work.only.iter().map(|address| format!("--only={address}")));
-    command.args(work.domain.iter().map(|domain| format!("--domain={domain}")));
+    command.args(
+        work.domain
+            .iter()
+            .map(|domain| format!("--domain={domain}")),
+    );
     command.args(work.allow_damaged.then_some("--allow-damaged"));
     command.args(work.dry_run.then_some("--dry-run"));
     if work.dry_run && work.kind == ImportKind::Import {
         // With a file for the complete list, the command prints a summary.
-        command.arg("--report").arg(config.node.data.join("import-dry-run.txt"));
+        command
+            .arg("--report")
+            .arg(config.node.data.join("import-dry-run.txt"));
     }
 
-    command.arg(sources::path_of(config, work).await.map_err(|error| error.to_string())?);
+    command.arg(
+        sources::path_of(config, work)
+            .await
+            .map_err(|error| error.to_string())?,
+    );
     Ok(command)
 }
 
 /// The reason why a command has failed. It prints its error last, after `muster: `.
 fn error_of(status: ExitStatus, report: &str) -> String {
-    match format!("\n{report}").rsplit_once("\nmuster: ").filter(|_| status.code().is_some()) {
+    match format!("\n{report}")
+        .rsplit_once("\nmuster: ")
+        .filter(|_| status.code().is_some())
+    {
         Some((_, error)) => error.trim_end().chars().take(ERROR_CHARS_MAX).collect(),
         None => format!(
             "the command has ended with {status}. If it has run out of memory, run it on the command line, where it has no limit"
@@ -166,13 +243,25 @@ fn error_of(status: ExitStatus, report: &str) -> String {
 impl RunningCommand {
     fn start(mut command: Command, config: &Config) -> io::Result<Self> {
         let output = tempfile::tempfile_in(&config.node.data)?;
-        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?);
-        Ok(Self { child: Some(command.spawn()?), output })
+        command
+            .stdin(Stdio::null())
+            .stdout(output.try_clone()?)
+            .stderr(output.try_clone()?);
+        Ok(Self {
+            child: Some(command.spawn()?),
+            output,
+        })
     }
 
     async fn wait(&mut self) -> io::Result<ExitStatus> {
         loop {
-            if let Some(status) = self.child.as_mut().map(Child::try_wait).transpose()?.flatten() {
+            if let Some(status) = self
+                .child
+                .as_mut()
+                .map(Child::try_wait)
+                .transpose()?
+                .flatten()
+            {
                 self.child = None;
                 return Ok(status);
             }
@@ -184,7 +273,9 @@ impl RunningCommand {
     fn report(&self) -> io::Result<String> {
         let read = |start: u64, bytes: u64| {
             let mut text = vec![0; bytes as usize];
-            self.output.read_exact_at(&mut text, start).map(|()| String::from_utf8_lossy(&text).into_owned())
+            self.output
+                .read_exact_at(&mut text, start)
+                .map(|()| String::from_utf8_lossy(&text).into_owned())
         };
         let (bytes, half) = (self.output.metadata()?.len(), REPORT_BYTES_MAX / 2);
         if bytes <= REPORT_BYTES_MAX {
@@ -192,13 +283,19 @@ impl RunningCommand {
         }
 
         let omitted = bytes - REPORT_BYTES_MAX;
-        Ok(format!("{}\n[{omitted} bytes are left out]\n{}", read(0, half)?, read(bytes - half, half)?))
+        Ok(format!(
+            "{}\n[{omitted} bytes are left out]\n{}",
+            read(0, half)?,
+            read(bytes - half, half)?
+        ))
     }
 }
 
 impl Drop for RunningCommand {
     fn drop(&mut self) {
-        let Some(mut child) = self.child.take() else { return };
+        let Some(mut child) = self.child.take() else {
+            return;
+        };
         // A killed process can stay in a call to a shared file system, so another thread waits for it.
         if child.kill().is_ok() {
             drop(actix_rt::task::spawn_blocking(move || child.wait()));

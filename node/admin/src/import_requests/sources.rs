@@ -36,10 +36,15 @@ pub struct ImportSource {
 /// The node has no import directory, cannot read it, or finds more than 1,000 entries.
 pub async fn list(config: &Config) -> Result<Vec<ImportSource>> {
     in_directory(config, |directory| {
-        let entries = directory.read_dir().and_then(|all| all.take(ENTRIES_MAX + 1).collect());
+        let entries = directory
+            .read_dir()
+            .and_then(|all| all.take(ENTRIES_MAX + 1).collect());
         let entries: Vec<DirEntry> = entries.map_err(|error| unreadable(directory, &error))?;
         if entries.len() > ENTRIES_MAX {
-            let text = format!("{} has more than {ENTRIES_MAX} entries. Remove some", directory.display());
+            let text = format!(
+                "{} has more than {ENTRIES_MAX} entries. Remove some",
+                directory.display()
+            );
             return Err(ImportRequestError::Conflict(text));
         }
 
@@ -58,32 +63,42 @@ pub async fn path_of(config: &Config, work: &ImportWork) -> Result<PathBuf> {
     let (name, is_restore) = (work.source.clone(), work.kind == ImportKind::Restore);
     // Without `--only`, the command would restore the whole store.
     if is_restore && work.only.is_empty() {
-        return Err(ImportRequestError::Invalid("a restore needs an account, a room or a domain".into()));
+        return Err(ImportRequestError::Invalid(
+            "a restore needs an account, a room or a domain".into(),
+        ));
     }
     if !is_plain(&name) {
-        let text =
-            "the source must be the name of a file or a directory in admin.import_directory, without a path";
+        let text = "the source must be the name of a file or a directory in admin.import_directory, without a path";
         return Err(ImportRequestError::Invalid(text.into()));
     }
 
     in_directory(config, move |directory| {
         let path = directory.join(&name);
-        let metadata = path.symlink_metadata().map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => {
-                ImportRequestError::Unknown(format!("{} does not exist on this node", path.display()))
-            }
-            _ => unreadable(&path, &error),
-        })?;
+        let metadata = path
+            .symlink_metadata()
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound => ImportRequestError::Unknown(format!(
+                    "{} does not exist on this node",
+                    path.display()
+                )),
+                _ => unreadable(&path, &error),
+            })?;
         if !metadata.is_file() && !metadata.is_dir() {
-            let text = format!("{name} is no regular file or directory. Symbolic links are not followed");
+            let text =
+                format!("{name} is no regular file or directory. Symbolic links are not followed");
             return Err(ImportRequestError::Invalid(text));
         }
 
-        match (is_backup(&path).map_err(|error| unreadable(&path, &error))?, is_restore) {
-            (false, true) => Err(ImportRequestError::Invalid(format!("{name} is no backup of Muster"))),
-            (true, false) => {
-                Err(ImportRequestError::Invalid(format!("{name} is a backup. Request a restore")))
-            }
+        match (
+            is_backup(&path).map_err(|error| unreadable(&path, &error))?,
+            is_restore,
+        ) {
+            (false, true) => Err(ImportRequestError::Invalid(format!(
+                "{name} is no backup of Muster"
+            ))),
+            (true, false) => Err(ImportRequestError::Invalid(format!(
+                "{name} is a backup. Request a restore"
+            ))),
             _ => Ok(path),
         }
     })
@@ -103,7 +118,13 @@ async fn in_directory<T: Send + 'static>(
         ))
     })?;
 
-    let work = move || work(&directory.canonicalize().map_err(|error| unreadable(&directory, &error))?);
+    let work = move || {
+        work(
+            &directory
+                .canonicalize()
+                .map_err(|error| unreadable(&directory, &error))?,
+        )
+    };
     let done = actix_rt::task::spawn_blocking(work).await;
     done.map_err(|error| ImportRequestError::Conflict(error.to_string()))?
 }
@@ -116,10 +137,21 @@ fn is_plain(name: &str) -> bool {
 }
 
 fn describe(entry: &DirEntry) -> Option<ImportSource> {
-    let name = entry.file_name().into_string().ok().filter(|name| is_plain(name))?;
-    let metadata = entry.metadata().ok().filter(|it| it.is_file() || it.is_dir())?;
+    let name = entry
+        .file_name()
+        .into_string()
+        .ok()
+        .filter(|name| is_plain(name))?;
+    let metadata = entry
+        .metadata()
+        .ok()
+        .filter(|it| it.is_file() || it.is_dir())?;
     let modified = metadata.mtime().try_into().unwrap_or(0);
-    Some(ImportSource { name, is_backup: is_backup(&entry.path()).ok(), modified })
+    Some(ImportSource {
+        name,
+        is_backup: is_backup(&entry.path()).ok(),
+        modified,
+    })
 }
 
 fn is_backup(path: &Path) -> io::Result<bool> {
@@ -131,7 +163,9 @@ fn is_backup(path: &Path) -> io::Result<bool> {
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> ImportRequestError {
-    let text =
-        format!("{} cannot be read: {error}. The user that runs the node needs access", path.display());
+    let text = format!(
+        "{} cannot be read: {error}. The user that runs the node needs access",
+        path.display()
+    );
     ImportRequestError::Conflict(text)
 }

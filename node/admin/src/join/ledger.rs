@@ -68,9 +68,14 @@ impl Proof {
     /// A new secret that is valid for so many minutes.
     pub(crate) fn new(minutes: u64) -> Result<Self, String> {
         if !(1..=MINUTES_MAX).contains(&minutes) {
-            return Err(format!("the lifetime of a token must be 1 to {MINUTES_MAX} minutes"));
+            return Err(format!(
+                "the lifetime of a token must be 1 to {MINUTES_MAX} minutes"
+            ));
         }
-        Ok(Self { expires: now() + minutes * 60, secret: rand::random() })
+        Ok(Self {
+            expires: now() + minutes * 60,
+            secret: rand::random(),
+        })
     }
 }
 
@@ -92,16 +97,35 @@ impl TokenRecord {
         proof: &Proof,
         site: Option<&str>,
     ) -> Self {
-        let key =
-            credentials.map_or_else(|| system.options().server_secret.current(), |it| it.keyring.primary().0);
-        Self { system: Some(system.clone()), ..Self::with_key(system.storage(), &key, proof, site) }
+        let key = credentials.map_or_else(
+            || system.options().server_secret.current(),
+            |it| it.keyring.primary().0,
+        );
+        Self {
+            system: Some(system.clone()),
+            ..Self::with_key(system.storage(), &key, proof, site)
+        }
     }
 
     fn with_key(storage: Arc<dyn Storage>, key: &[u8], proof: &Proof, site: Option<&str>) -> Self {
-        let (expires, purpose) = (proof.expires, site.map(|name| format!("site {name}")).unwrap_or_default());
-        let message = [b"muster join token ", &expires.to_be_bytes()[..], &proof.secret, purpose.as_bytes()];
+        let (expires, purpose) = (
+            proof.expires,
+            site.map(|name| format!("site {name}")).unwrap_or_default(),
+        );
+        let message = [
+            b"muster join token ",
+            &expires.to_be_bytes()[..],
+            &proof.secret,
+            purpose.as_bytes(),
+        ];
         let id = HEXLOWER.encode(&Hash::Sha256.hmac(key, &message.concat()));
-        Self { storage, id, expires, is_for_site: site.is_some(), system: None }
+        Self {
+            storage,
+            id,
+            expires,
+            is_for_site: site.is_some(),
+            system: None,
+        }
     }
 
     /// The part of the id that the audit log shows.
@@ -116,12 +140,24 @@ impl TokenRecord {
         api_token: Option<IssuingToken>,
     ) -> Result<(), String> {
         let add = |entries: &mut Entries| {
-            entries.retain(|id, entry| *id != self.id && site.is_none_or(|site| !entry.is_for(&site.name)));
+            entries.retain(|id, entry| {
+                *id != self.id && site.is_none_or(|site| !entry.is_for(&site.name))
+            });
             if entries.len() >= TOKENS_MAX {
-                return Err(format!("{TOKENS_MAX} tokens have not expired yet. Wait until some expire"));
+                return Err(format!(
+                    "{TOKENS_MAX} tokens have not expired yet. Wait until some expire"
+                ));
             }
             let (site, api_token) = (site.cloned(), api_token.clone());
-            entries.insert(self.id.clone(), Entry { expires: self.expires, used: None, site, api_token });
+            entries.insert(
+                self.id.clone(),
+                Entry {
+                    expires: self.expires,
+                    used: None,
+                    site,
+                    api_token,
+                },
+            );
             Ok(())
         };
         update(&*self.storage, add).await
@@ -130,8 +166,10 @@ impl TokenRecord {
     /// Checks that the token can be used, and returns its site. The sender is not authenticated, so errors name no internal host.
     pub(crate) async fn check(&self) -> Result<Option<Site>, String> {
         let read = JOIN_TOKENS.get(OWNER).read(&*self.storage).await;
-        let read = read.inspect_err(|error| tracing::debug!(%error, "the join tokens could not be read"));
-        let entries = read.map_err(|_| "the issuer of the token cannot read its store. Please try again")?;
+        let read =
+            read.inspect_err(|error| tracing::debug!(%error, "the join tokens could not be read"));
+        let entries =
+            read.map_err(|_| "the issuer of the token cannot read its store. Please try again")?;
         let entry = self.unused(&mut entries.unwrap_or_default())?.clone();
         if let Some((issuer, system)) = entry.api_token.as_ref().zip(self.system.as_ref())
             && system.accounts().has_token(issuer).await != Ok(true)
@@ -143,19 +181,31 @@ impl TokenRecord {
 
     /// Uses up the token for the node or the site with this name. Of concurrent calls on any nodes, one succeeds.
     pub(crate) async fn spend(&self, name: &str, link: Option<SocketAddr>) -> Result<(), String> {
-        let usage = Usage { node: name.to_owned(), link, attempt: rand::random() };
+        let usage = Usage {
+            node: name.to_owned(),
+            link,
+            attempt: rand::random(),
+        };
         let mark = |entries: &mut Entries| {
-            if entries.get(&self.id).is_some_and(|entry| entry.used.as_ref() == Some(&usage)) {
+            if entries
+                .get(&self.id)
+                .is_some_and(|entry| entry.used.as_ref() == Some(&usage))
+            {
                 return Ok(());
             }
             // The view does not have a machine that has joined but not started.
-            let namesakes =
-                entries.values().filter_map(|entry| entry.used.as_ref()).filter(|other| other.node == name);
-            let rival =
-                namesakes.filter_map(|other| other.link).find(|other| link.is_some_and(|own| own != *other));
+            let namesakes = entries
+                .values()
+                .filter_map(|entry| entry.used.as_ref())
+                .filter(|other| other.node == name);
+            let rival = namesakes
+                .filter_map(|other| other.link)
+                .find(|other| link.is_some_and(|own| own != *other));
             self.unused(entries)?.used = Some(usage.clone());
             let Some(link) = rival else { return Ok(()) };
-            Err(format!("the node at {link} has just joined as {name}. Choose another name with --name"))
+            Err(format!(
+                "the node at {link} has just joined as {name}. Choose another name with --name"
+            ))
         };
         update(&*self.storage, mark).await
     }
@@ -169,9 +219,9 @@ impl TokenRecord {
             _ if self.expires <= now() => "has expired",
             None if self.is_for_site => "is unknown, or a newer one or a rotation has revoked it",
             None => "is unknown, or a rotation has revoked it",
-            Some(Entry { used: Some(usage), .. }) => {
-                &format!("was already used, for the {holder} {}", usage.node)
-            }
+            Some(Entry {
+                used: Some(usage), ..
+            }) => &format!("was already used, for the {holder} {}", usage.node),
             Some(entry) => return Ok(entry),
         };
         Err(format!("the token {why}. {command} prints a new one"))
@@ -210,16 +260,31 @@ mod tests {
     #[tokio::test]
     async fn one_of_concurrent_claims_gets_a_token_and_refusals_do_not_use_it_up() {
         let directory = tempfile::tempdir().unwrap();
-        let storage = open(&Config { path: directory.path().join("db"), ..Config::default() }).await.unwrap();
+        let storage = open(&Config {
+            path: directory.path().join("db"),
+            ..Config::default()
+        })
+        .await
+        .unwrap();
         let record = |proof| TokenRecord::with_key(storage.clone(), b"key", &proof, None);
         let [first, second, third] = [60; 3].map(|minutes| record(Proof::new(minutes).unwrap()));
-        let expired = record(Proof { expires: now(), secret: [1; 16] });
+        let expired = record(Proof {
+            expires: now(),
+            secret: [1; 16],
+        });
         for token in [&first, &second, &expired] {
             token.issue(None, None).await.unwrap();
         }
-        let (names, link) = (["a", "b", "c"], |port| Some(SocketAddr::from(([192, 0, 2, 1], port))));
-        let results = futures_util::future::join_all(names.map(|name| first.spend(name, link(1)))).await;
-        assert_eq!(results.iter().filter(|result| result.is_ok()).count(), 1, "{results:?}");
+        let (names, link) = (["a", "b", "c"], |port| {
+            Some(SocketAddr::from(([192, 0, 2, 1], port)))
+        });
+        let results =
+            futures_util::future::join_all(names.map(|name| first.spend(name, link(1)))).await;
+        assert_eq!(
+            results.iter().filter(|result| result.is_ok()).count(),
+            1,
+            "{results:?}"
+        );
         let winner = names[results.iter().position(Result::is_ok).unwrap()];
         for (token, why) in [
             (&first, "already used"),
@@ -227,20 +292,40 @@ mod tests {
             (&expired, "expired"),
             (&third, "unknown"),
         ] {
-            assert!(token.spend(winner, link(9)).await.unwrap_err().contains(why), "{why}");
+            assert!(
+                token
+                    .spend(winner, link(9))
+                    .await
+                    .unwrap_err()
+                    .contains(why),
+                "{why}"
+            );
         }
         second.spend("d", link(9)).await.unwrap();
     }
 
     #[tokio::test]
     async fn a_token_is_bound_to_its_purpose_and_its_key_and_a_site_has_one_token() {
-        let (storage, site) = (Arc::new(Memory::default()), Site { name: "tokyo".into(), ..Site::default() });
-        let record =
-            |key: &str, proof, site| TokenRecord::with_key(storage.clone(), key.as_bytes(), proof, site);
-        let ([node, old, new], tokyo) = ([60; 3].map(|minutes| Proof::new(minutes).unwrap()), Some("tokyo"));
+        let (storage, site) = (
+            Arc::new(Memory::default()),
+            Site {
+                name: "tokyo".into(),
+                ..Site::default()
+            },
+        );
+        let record = |key: &str, proof, site| {
+            TokenRecord::with_key(storage.clone(), key.as_bytes(), proof, site)
+        };
+        let ([node, old, new], tokyo) = (
+            [60; 3].map(|minutes| Proof::new(minutes).unwrap()),
+            Some("tokyo"),
+        );
         record("key", &node, None).issue(None, None).await.unwrap();
         for proof in [&old, &new] {
-            record("key", proof, tokyo).issue(Some(&site), None).await.unwrap();
+            record("key", proof, tokyo)
+                .issue(Some(&site), None)
+                .await
+                .unwrap();
         }
         for (key, proof, site) in [
             ("key", &old, tokyo),
@@ -250,7 +335,11 @@ mod tests {
             ("key", &node, Some("")),
         ] {
             assert!(
-                record(key, proof, site).check().await.unwrap_err().contains("unknown"),
+                record(key, proof, site)
+                    .check()
+                    .await
+                    .unwrap_err()
+                    .contains("unknown"),
                 "{key} {site:?}"
             );
         }

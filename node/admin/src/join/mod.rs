@@ -83,7 +83,9 @@ pub struct Grant {
 pub async fn send(stream: &mut SslStream<TcpStream>, message: &impl Serialize) -> io::Result<()> {
     let json = serde_json::to_vec(message)?;
     let length = u32::try_from(json.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes()[..], &json].concat()).await?;
+    stream
+        .write_all(&[&length.to_be_bytes()[..], &json].concat())
+        .await?;
     stream.flush().await
 }
 
@@ -94,7 +96,9 @@ pub async fn receive<T: DeserializeOwned>(
 ) -> io::Result<T> {
     let length = stream.read_u32().await? as usize;
     if length > bytes_max {
-        return Err(io::Error::other(format!("a message has more than {bytes_max} bytes")));
+        return Err(io::Error::other(format!(
+            "a message has more than {bytes_max} bytes"
+        )));
     }
     let mut json = vec![0; length];
     stream.read_exact(&mut json).await?;

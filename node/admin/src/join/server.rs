@@ -39,9 +39,15 @@ const ADDRESSES_MAX: usize = 3;
 /// The maximum number of concurrent attempts, and of connections that wait for this task.
 const CONCURRENT_MAX: usize = 32;
 /// The rate limit for attempts from one address.
-const RATE: Rate = Rate { tokens: 20, period: Duration::from_secs(60) };
+const RATE: Rate = Rate {
+    tokens: 20,
+    period: Duration::from_secs(60),
+};
 /// The rate limit for attempts from all addresses. It bounds the handshakes, the log lines and the number of token buckets.
-const TOTAL_RATE: Rate = Rate { tokens: 600, period: Duration::from_secs(60) };
+const TOTAL_RATE: Rate = Rate {
+    tokens: 600,
+    period: Duration::from_secs(60),
+};
 /// The timeout for the handshake and the token.
 const HELLO_TIME_MAX: Duration = Duration::from_secs(10);
 /// The timeout for everything after it, including the local checks of the machine.
@@ -64,13 +70,22 @@ pub async fn create_token(
     api_token: Option<IssuingToken>,
 ) -> Result<JoinToken, String> {
     let proof = Proof::new(minutes)?;
-    let authority = credentials.authority().and_then(|authority| Ok(authority.certificate.to_der()?));
+    let authority = credentials
+        .authority()
+        .and_then(|authority| Ok(authority.certificate.to_der()?));
     let fingerprint = sha256(&authority.map_err(|error| error.to_string())?);
-    let mut members: Vec<_> = system.members().into_iter().map(|seen| seen.member).collect();
+    let mut members: Vec<_> = system
+        .members()
+        .into_iter()
+        .map(|seen| seen.member)
+        .collect();
     members.retain(|member| member.state == State::Up);
     members.sort_by_key(|member| member.node.as_str() != credentials.config.node.id);
-    let addresses: Vec<_> =
-        members.iter().filter_map(|member| Some(member.link?.to_string())).take(ADDRESSES_MAX).collect();
+    let addresses: Vec<_> = members
+        .iter()
+        .filter_map(|member| Some(member.link?.to_string()))
+        .take(ADDRESSES_MAX)
+        .collect();
     if addresses.is_empty() {
         return Err("no node is up yet. Wait until `muster cluster status` shows one".to_owned());
     }
@@ -84,24 +99,40 @@ pub async fn create_token(
         minutes,
         "a join token was created"
     );
-    Ok(JoinToken { purpose: Purpose::Node, proof, fingerprint, addresses })
+    Ok(JoinToken {
+        purpose: Purpose::Node,
+        proof,
+        fingerprint,
+        addresses,
+    })
 }
 
 /// Gives the administrators' state the credentials of the node, and returns the connections for [`serve`].
-pub fn attach(config: &Config, cluster: &mut muster_cluster::Config, state: &AdminState) -> Requests {
+pub fn attach(
+    config: &Config,
+    cluster: &mut muster_cluster::Config,
+    state: &AdminState,
+) -> Requests {
     let (sender, requests) = mpsc::channel(CONCURRENT_MAX);
     if let Some(network) = &mut cluster.network {
         network.join_requests = Some(sender);
-        state.credentials.get_or_init(|| Arc::new(Credentials::new(config, network.keys.clone())));
+        state
+            .credentials
+            .get_or_init(|| Arc::new(Credentials::new(config, network.keys.clone())));
     }
     requests
 }
 
 /// Serves connections until the cluster stops.
 pub fn serve(system: System, state: Arc<AdminState>, mut requests: Requests) {
-    let Some(credentials) = state.credentials.get().cloned() else { return };
+    let Some(credentials) = state.credentials.get().cloned() else {
+        return;
+    };
     let (since, permits) = (Instant::now(), Arc::new(Semaphore::new(CONCURRENT_MAX)));
-    let (mut buckets, mut total) = (HashMap::<IpAddr, TokenBucket>::new(), TokenBucket::default());
+    let (mut buckets, mut total) = (
+        HashMap::<IpAddr, TokenBucket>::new(),
+        TokenBucket::default(),
+    );
     system.tasks().clone().serve("node-joins", async move || {
         while let Some(mut tcp) = requests.recv().await {
             let (Ok(peer), now) = (tcp.peer_addr(), since.elapsed()) else { continue };
@@ -149,7 +180,8 @@ impl Attempt {
             return Err("the protocol is unknown".into());
         }
         let session = self.tls_session();
-        tcp.write_u8(if session.is_ok() { READY } else { UNAVAILABLE }).await?;
+        tcp.write_u8(if session.is_ok() { READY } else { UNAVAILABLE })
+            .await?;
         let mut stream = SslStream::new(session?, tcp)?;
         Pin::new(&mut stream).accept().await?;
         let proof = receive(&mut stream, REQUEST_BYTES_MAX).await?;
@@ -158,7 +190,10 @@ impl Attempt {
 
     /// TLS 1.3 with the certificate of this node. The chain has the certificate authority, whose fingerprint is in the token.
     fn tls_session(&self) -> Fallible<Ssl> {
-        let (authority, cluster) = (self.credentials.authority()?, &self.credentials.config.cluster);
+        let (authority, cluster) = (
+            self.credentials.authority()?,
+            &self.credentials.config.cluster,
+        );
         let read = |path| files::read(files::required(path)?);
         let mut acceptor = SslAcceptor::mozilla_modern_v5(SslMethod::tls_server())?;
         acceptor.set_certificate(&*X509::from_pem(&read(&cluster.certificate)?)?)?;
@@ -178,9 +213,9 @@ impl Attempt {
             self.offer(&mut marker)
         };
         answer(stream, offer.await).await?;
-        let claim: Claim = receive(stream, REQUEST_BYTES_MAX)
-            .await
-            .map_err(|_| format!("it has read the settings and left; the token {token} stays valid"))?;
+        let claim: Claim = receive(stream, REQUEST_BYTES_MAX).await.map_err(|_| {
+            format!("it has read the settings and left; the token {token} stays valid")
+        })?;
         let grant = async {
             record().check().await?;
             let grant = self.grant(&claim)?;
@@ -198,7 +233,11 @@ impl Attempt {
     fn current_config(&self) -> Fallible<Config> {
         let config = &self.credentials.config;
         Config::load(&std::path::absolute(&config.file)?).map_err(|_| {
-            format!("the configuration of {} has errors. Run `muster check` there", config.node.id).into()
+            format!(
+                "the configuration of {} has errors. Run `muster check` there",
+                config.node.id
+            )
+            .into()
         })
     }
 
@@ -206,21 +245,31 @@ impl Attempt {
     async fn share_settings(&self, node: &str) -> Fallible<()> {
         let (config, storage) = (self.current_config()?, self.system.storage());
         muster_runtime::secrets::load_server_secret(&config)?;
-        Editor::new(&config, &*storage).change(&format!("join of {node}"), &Edit::Join).await?;
+        Editor::new(&config, &*storage)
+            .change(&format!("join of {node}"), &Edit::Join)
+            .await?;
         Ok(())
     }
 
     fn offer(&self, marker: &mut UploadMarker) -> Fallible<Offer> {
         let config = self.current_config()?;
         if config.upload.store == Store::Directory {
-            let path = config.upload.directory.join(format!(".join-{:016x}", rand::random::<u64>()));
+            let path = config
+                .upload
+                .directory
+                .join(format!(".join-{:016x}", rand::random::<u64>()));
             std::fs::write(&path, "")
                 .map_err(|error| format!("{} cannot be written: {error}", path.display()))?;
             marker.0 = Some(path);
         }
         Ok(Offer {
             settings: config.written.of_node().redacted(),
-            seeds: self.system.members().iter().filter_map(|seen| seen.member.gossip).collect(),
+            seeds: self
+                .system
+                .members()
+                .iter()
+                .filter_map(|seen| seen.member.gossip)
+                .collect(),
             upload_marker: marker.0.clone(),
             node: config.node.id,
         })
@@ -229,15 +278,28 @@ impl Attempt {
     fn check_name(&self, claim: &Claim) -> Fallible<()> {
         let node = NodeId::new(&claim.node).map_err(|_| "the name of the node is invalid")?;
         // A certificate with the name of the cluster is valid for every node.
-        if claim.node.eq_ignore_ascii_case(&self.credentials.config.cluster.name) {
-            return Err(format!("{node} is the name of the cluster. Choose another name with --name").into());
+        if claim
+            .node
+            .eq_ignore_ascii_case(&self.credentials.config.cluster.name)
+        {
+            return Err(format!(
+                "{node} is the name of the cluster. Choose another name with --name"
+            )
+            .into());
         }
-        let why = match self.system.members().into_iter().find(|seen| seen.member.node == node) {
+        let why = match self
+            .system
+            .members()
+            .into_iter()
+            .find(|seen| seen.member.node == node)
+        {
             None => return Ok(()),
-            Some(seen) if seen.member.state != State::Down && !seen.is_removable() => match claim.link {
-                Some(_) => "is running. Choose another name with --name".to_owned(),
-                None => "is running, so it needs no new credentials".to_owned(),
-            },
+            Some(seen) if seen.member.state != State::Down && !seen.is_removable() => {
+                match claim.link {
+                    Some(_) => "is running. Choose another name with --name".to_owned(),
+                    None => "is running, so it needs no new credentials".to_owned(),
+                }
+            }
             Some(_) if claim.link.is_none() => return Ok(()),
             Some(_) => format!(
                 "is down. Choose another name with --name, or run `muster node remove {node}` on a running node first"
@@ -249,14 +311,21 @@ impl Attempt {
     fn grant(&self, claim: &Claim) -> Fallible<Grant> {
         self.check_name(claim)?;
         let (config, authority) = (self.current_config()?, self.credentials.authority()?);
-        let paths = config.written.of_node().files().into_iter().map(|(_, path)| path);
+        let paths = config
+            .written
+            .of_node()
+            .files()
+            .into_iter()
+            .map(|(_, path)| path);
         let read = paths.map(|path| Ok((path.clone(), files::read(path.as_ref())?)));
         let grant = Grant {
             files: read.collect::<Fallible<_>>()?,
             server_secret: muster_runtime::setup::auth_secret(&config)?,
             settings: config.written.of_node(),
             key_file: self.credentials.key_file()?.text(),
-            ca: authority::text(files::read(files::required(&self.credentials.config.cluster.ca)?)?),
+            ca: authority::text(files::read(files::required(
+                &self.credentials.config.cluster.ca,
+            )?)?),
             ca_key: authority.to_pem()?.key,
             certificate: {
                 let key = PKey::public_key_from_pem(claim.public_key.as_bytes())?;
@@ -274,7 +343,10 @@ impl Attempt {
 }
 
 /// Sends a response or a refusal, and returns the refusal.
-async fn answer<T: Serialize>(stream: &mut SslStream<TcpStream>, result: Fallible<T>) -> Fallible<()> {
+async fn answer<T: Serialize>(
+    stream: &mut SslStream<TcpStream>,
+    result: Fallible<T>,
+) -> Fallible<()> {
     send(stream, &result.as_ref().map_err(ToString::to_string)).await?;
     result.map(drop)
 }

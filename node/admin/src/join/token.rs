@@ -50,7 +50,13 @@ impl fmt::Display for JoinToken {
             Purpose::Site { name, primary } => format!("{name} {primary} {addresses}"),
         };
         let Proof { expires, secret } = &self.proof;
-        let bytes = [&expires.to_be_bytes()[..], &self.fingerprint, secret, text.as_bytes()].concat();
+        let bytes = [
+            &expires.to_be_bytes()[..],
+            &self.fingerprint,
+            secret,
+            text.as_bytes(),
+        ]
+        .concat();
         let bytes = [&bytes[..], &sha256(&bytes)[..CHECKSUM_BYTES]].concat();
         write!(out, "{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
     }
@@ -72,18 +78,34 @@ impl FromStr for JoinToken {
 fn decode(encoded: &str) -> Option<JoinToken> {
     let bytes = BASE64URL_NOPAD.decode(encoded.as_bytes()).ok()?;
     let (bytes, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
-    let (&expires, bytes) = sha256(bytes).starts_with(sum).then_some(bytes)?.split_first_chunk()?;
+    let (&expires, bytes) = sha256(bytes)
+        .starts_with(sum)
+        .then_some(bytes)?
+        .split_first_chunk()?;
     let (&fingerprint, bytes) = bytes.split_first_chunk()?;
     let (&secret, bytes) = bytes.split_first_chunk()?;
-    let (purpose, addresses) = match Vec::from_iter(std::str::from_utf8(bytes).ok()?.splitn(3, ' '))[..] {
-        [addresses] => (Purpose::Node, addresses),
-        [name, primary, addresses] => {
-            (Purpose::Site { name: name.into(), primary: primary.into() }, addresses)
-        }
-        _ => return None,
+    let (purpose, addresses) =
+        match Vec::from_iter(std::str::from_utf8(bytes).ok()?.splitn(3, ' '))[..] {
+            [addresses] => (Purpose::Node, addresses),
+            [name, primary, addresses] => (
+                Purpose::Site {
+                    name: name.into(),
+                    primary: primary.into(),
+                },
+                addresses,
+            ),
+            _ => return None,
+        };
+    let proof = Proof {
+        expires: u64::from_be_bytes(expires),
+        secret,
     };
-    let proof = Proof { expires: u64::from_be_bytes(expires), secret };
-    Some(JoinToken { purpose, proof, fingerprint, addresses: addresses.split(',').map(Into::into).collect() })
+    Some(JoinToken {
+        purpose,
+        proof,
+        fingerprint,
+        addresses: addresses.split(',').map(Into::into).collect(),
+    })
 }
 
 #[cfg(test)]
@@ -92,18 +114,36 @@ mod tests {
 
     #[test]
     fn each_changed_or_missing_character_is_detected() {
-        let addresses = ["192.0.2.1:5270", "[2001:db8::1]:5270"].map(String::from).into();
-        let proof = Proof { expires: 1_800_000_000, secret: [2; 16] };
-        let token = JoinToken { purpose: Purpose::Node, proof, fingerprint: [1; 32], addresses };
-        let purpose = Purpose::Site { name: "tokyo".into(), primary: "paris".into() };
-        let of_site = JoinToken { purpose, ..token.clone() };
+        let addresses = ["192.0.2.1:5270", "[2001:db8::1]:5270"]
+            .map(String::from)
+            .into();
+        let proof = Proof {
+            expires: 1_800_000_000,
+            secret: [2; 16],
+        };
+        let token = JoinToken {
+            purpose: Purpose::Node,
+            proof,
+            fingerprint: [1; 32],
+            addresses,
+        };
+        let purpose = Purpose::Site {
+            name: "tokyo".into(),
+            primary: "paris".into(),
+        };
+        let of_site = JoinToken {
+            purpose,
+            ..token.clone()
+        };
         assert!(of_site.to_string().parse() == Ok(of_site));
         let text = token.to_string();
         assert!(format!(" {}\n{}\n", &text[..40], &text[40..]).parse() == Ok(token));
         for at in 0..text.len() {
             let other = if &text[at..=at] == "A" { "B" } else { "A" };
             assert!(
-                format!("{}{other}{}", &text[..at], &text[at + 1..]).parse::<JoinToken>().is_err(),
+                format!("{}{other}{}", &text[..at], &text[at + 1..])
+                    .parse::<JoinToken>()
+                    .is_err(),
                 "{at}"
             );
             assert!(text[..at].parse::<JoinToken>().is_err(), "{at}");

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    EXAMPLES_MAX, check_new_site, check_nodes, describe, local_names, next_serial, of_primary, stored_table,
-    token_record,
+    EXAMPLES_MAX, check_new_site, check_nodes, describe, local_names, next_serial, of_primary,
+    stored_table, token_record,
 };
 use crate::AdminState;
 use crate::join::Proof;
@@ -62,27 +62,50 @@ pub(super) fn serve(system: System, state: Arc<AdminState>) {
 }
 
 async fn answer(system: &System, state: &AdminState, body: Value) -> Result<Value, String> {
-    let application: Application = serde_json::from_value(body)
-        .map_err(|_| "the primary site cannot read the request. Run the same version at both sites")?;
+    let application: Application = serde_json::from_value(body).map_err(
+        |_| "the primary site cannot read the request. Run the same version at both sites",
+    )?;
     let record = token_record(system, state, &application.proof, &application.name);
-    let site = record.check().await?.ok_or("the stored token names no site")?;
+    let site = record
+        .check()
+        .await?
+        .ok_or("the stored token names no site")?;
     let table = of_primary(stored_table(system).await?)?;
     if let Err(why) = check_application(system, &table, &site, &application).await {
-        tracing::warn!(site = application.name, "a cluster with a valid token was refused: {why}");
+        tracing::warn!(
+            site = application.name,
+            "a cluster with a valid token was refused: {why}"
+        );
         return Err(why);
     }
-    let Some(public_key) = &application.public_key else { return Ok(Value::Null) };
+    let Some(public_key) = &application.public_key else {
+        return Ok(Value::Null);
+    };
     let existing = table.find(&application.name);
-    let serial = next_serial(table.sites.iter().max_by_key(|site| site.certificate).unwrap_or(&site));
+    let serial = next_serial(
+        table
+            .sites
+            .iter()
+            .max_by_key(|site| site.certificate)
+            .unwrap_or(&site),
+    );
     let credentials = SiteCredentials::load(system).await?;
     let key = PKey::public_key_from_pem(public_key.as_bytes()).map_err(describe)?;
-    let certificate = credentials.signer()?.sign_site(&application.name, &key, serial);
-    let certificate = text(certificate.and_then(|certificate| certificate.to_pem()).map_err(describe)?);
+    let certificate = credentials
+        .signer()?
+        .sign_site(&application.name, &key, serial);
+    let certificate = text(
+        certificate
+            .and_then(|certificate| certificate.to_pem())
+            .map_err(describe)?,
+    );
     record.spend(&application.name, None).await?;
     let mut me = SiteId::PRIMARY;
     let mut change = |table| {
         let mut table = of_primary(table)?;
-        me = table.find(&application.name).map_or_else(|| table.add(site.clone()), Ok)?;
+        me = table
+            .find(&application.name)
+            .map_or_else(|| table.add(site.clone()), Ok)?;
         table.change(me, |site| {
             site.certificate = serial;
             // An empty store replaces the earlier one, as in a recovery.
@@ -92,10 +115,19 @@ async fn answer(system: &System, state: &AdminState, body: Value) -> Result<Valu
         });
         Ok(table)
     };
-    let table = system.site().links.change_site_table(&mut change).await.map_err(describe)?;
+    let table = system
+        .site()
+        .links
+        .change_site_table(&mut change)
+        .await
+        .map_err(describe)?;
     tracing::info!(site = application.name, "a site has joined");
-    let grant =
-        Grant { table: SiteTable { me, ..table }, authority: credentials.authority, certificate, serial };
+    let grant = Grant {
+        table: SiteTable { me, ..table },
+        authority: credentials.authority,
+        certificate,
+        serial,
+    };
     serde_json::to_value(grant).map_err(describe)
 }
 
@@ -115,15 +147,18 @@ async fn check_application(
     match (table.find(name), &application.table) {
         (None, None) => check_new_site(system, table, site).await,
         (Some(id), None) => match system.options().sites.homes().counts(id) {
-            HomeCounts { accounts: 0, rooms: 0 } => Ok(()),
+            HomeCounts {
+                accounts: 0,
+                rooms: 0,
+            } => Ok(()),
             HomeCounts { accounts, rooms } => Err(format!(
                 "{name} is the home of {accounts} accounts and {rooms} rooms, and this cluster does not have its store. \
                  Recover the site from a standby or a backup, or remove it first"
             )),
         },
-        (Some(id), Some(theirs)) if theirs.me == id => {
-            table.authenticate(theirs, None, None).map_err(|refusal| refusal.text)
-        }
+        (Some(id), Some(theirs)) if theirs.me == id => table
+            .authenticate(theirs, None, None)
+            .map_err(|refusal| refusal.text),
         (_, Some(theirs)) => Err(format!(
             "the token is for the site {name}, and this cluster is the site {}",
             theirs.name(theirs.me)
@@ -143,11 +178,25 @@ pub async fn join(
     };
     check_nodes(system)?;
     let table = stored_table(system).await?;
-    let administrators = if table.is_none() { unused_administrators(system).await? } else { Vec::new() };
+    let administrators = if table.is_none() {
+        unused_administrators(system).await?
+    } else {
+        Vec::new()
+    };
     let addresses = config.addresses.get(primary).unwrap_or(&token.addresses);
     let apply = async |public_key| {
-        let (name, proof, profile) = (name.clone(), token.proof, system.site().links.site_profile());
-        let application = Application { name, proof, profile, table: table.clone(), public_key };
+        let (name, proof, profile) = (
+            name.clone(),
+            token.proof,
+            system.site().links.site_profile(),
+        );
+        let application = Application {
+            name,
+            proof,
+            profile,
+            table: table.clone(),
+            public_key,
+        };
         SiteJoinRequest::send(
             addresses,
             &token.fingerprint,
@@ -160,21 +209,41 @@ pub async fn join(
     remove_accounts(system, &administrators).await?;
     let key = new_key().map_err(describe)?;
     let grant = apply(Some(text(key.public_key_to_pem().map_err(describe)?))).await?;
-    let Grant { table: granted, authority, certificate, serial } =
-        serde_json::from_value(grant).map_err(describe)?;
-    let own = PemPair { certificate, key: text(key.private_key_to_pem_pkcs8().map_err(describe)?) };
-    let again =
-        |error: String| format!("{error}. Run `muster site add {name}` at the primary site, and join again");
-    SiteCredentials { authority, authority_key: None, own, serial, next: None }
-        .store(system)
-        .await
-        .map_err(again)?;
+    let Grant {
+        table: granted,
+        authority,
+        certificate,
+        serial,
+    } = serde_json::from_value(grant).map_err(describe)?;
+    let own = PemPair {
+        certificate,
+        key: text(key.private_key_to_pem_pkcs8().map_err(describe)?),
+    };
+    let again = |error: String| {
+        format!("{error}. Run `muster site add {name}` at the primary site, and join again")
+    };
+    SiteCredentials {
+        authority,
+        authority_key: None,
+        own,
+        serial,
+        next: None,
+    }
+    .store(system)
+    .await
+    .map_err(again)?;
     let mut change = |table: Option<SiteTable>| {
         let mut table = table.unwrap_or_else(|| granted.clone());
         table.merge(&granted);
         Ok(table)
     };
-    system.site().links.change_site_table(&mut change).await.map_err(describe).map_err(again)?;
+    system
+        .site()
+        .links
+        .change_site_table(&mut change)
+        .await
+        .map_err(describe)
+        .map_err(again)?;
     Ok(administrators)
 }
 
@@ -183,13 +252,26 @@ async fn unused_administrators(system: &System) -> Result<Vec<String>, String> {
     let names = local_names(system, "", ADMINISTRATORS_MAX + 1).await?;
     let options = &*system.options();
     let mut administrators = options.roles.admins.clone();
-    options.domains.configured().for_each(|domain| administrators.extend_from_slice(&domain.admins));
+    options
+        .domains
+        .configured()
+        .for_each(|domain| administrators.extend_from_slice(&domain.admins));
     let mut in_use = Vec::new();
     for name in &names {
         let is_unused = administrators.iter().any(|admin| admin.as_str() == name)
             && names.len() <= ADMINISTRATORS_MAX
-            && ROSTER.count(name).read(&*system.storage()).await.map_err(describe)? == 0
-            && ARCHIVE.count(name).read(&*system.storage()).await.map_err(describe)? == 0;
+            && ROSTER
+                .count(name)
+                .read(&*system.storage())
+                .await
+                .map_err(describe)?
+                == 0
+            && ARCHIVE
+                .count(name)
+                .read(&*system.storage())
+                .await
+                .map_err(describe)?
+                == 0;
         if !is_unused && in_use.len() < EXAMPLES_MAX {
             in_use.push(name.as_str());
         }
@@ -206,13 +288,28 @@ async fn unused_administrators(system: &System) -> Result<Vec<String>, String> {
 
 async fn remove_accounts(system: &System, accounts: &[String]) -> Result<(), String> {
     for account in accounts {
-        Users::of_node(system).remove(account).await.map_err(describe)?;
+        Users::of_node(system)
+            .remove(account)
+            .await
+            .map_err(describe)?;
     }
     // A removal that continued after the join would reach the account of that name at another site.
-    for domain in system.options().domains.configured().filter(|_| !system.options().sites.is_enabled()) {
-        if REMOVALS.count(&domain.name).read(&*system.storage()).await.map_err(describe)? > 0 {
+    for domain in system
+        .options()
+        .domains
+        .configured()
+        .filter(|_| !system.options().sites.is_enabled())
+    {
+        if REMOVALS
+            .count(&domain.name)
+            .read(&*system.storage())
+            .await
+            .map_err(describe)?
+            > 0
+        {
             return Err(
-                "the removal of an account is not complete yet. Run the command again in a minute".into()
+                "the removal of an account is not complete yet. Run the command again in a minute"
+                    .into(),
             );
         }
     }

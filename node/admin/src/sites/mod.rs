@@ -65,15 +65,26 @@ impl SiteDescription {
         let Some(site) = existing else {
             return Site::new(&self.name, self.prefix.as_deref(), self.addresses.clone());
         };
-        if self.prefix.as_ref().is_some_and(|prefix| *prefix != site.prefix) {
+        if self
+            .prefix
+            .as_ref()
+            .is_some_and(|prefix| *prefix != site.prefix)
+        {
             return Err(format!(
                 "{} has the prefix {:?}, and a prefix cannot be changed",
                 site.name, site.prefix
             ));
         }
-        let addresses = if self.addresses.is_empty() { &site.addresses } else { &self.addresses };
+        let addresses = if self.addresses.is_empty() {
+            &site.addresses
+        } else {
+            &self.addresses
+        };
         check_addresses(addresses)?;
-        Ok(Site { addresses: addresses.clone(), ..site.clone() })
+        Ok(Site {
+            addresses: addresses.clone(),
+            ..site.clone()
+        })
     }
 }
 
@@ -95,7 +106,9 @@ pub async fn run(system: &System, config: &Config, state: &Arc<AdminState>) -> S
 
 /// Checks that this cluster can become a site.
 fn check_nodes(system: &System) -> Result<(), String> {
-    system.is_ready().map_err(|why| format!("this node is not ready: {why}"))?;
+    system
+        .is_ready()
+        .map_err(|why| format!("this node is not ready: {why}"))?;
     match system.nodes_without_sites().as_slice() {
         [] => Ok(()),
         old => Err(format!(
@@ -114,33 +127,50 @@ fn of_primary(table: Option<SiteTable>) -> Result<SiteTable, String> {
     let table = table.ok_or(NO_SITE)?;
     if table.me != SiteId::PRIMARY {
         let (own, primary) = (table.name(table.me), table.name(SiteId::PRIMARY));
-        return Err(format!("this is the site {own}. Run the command at the primary site, {primary}"));
+        return Err(format!(
+            "this is the site {own}. Run the command at the primary site, {primary}"
+        ));
     }
     Ok(table)
 }
 
 /// A serial number that is higher than that of a restored store, too.
 fn next_serial(site: &Site) -> u64 {
-    muster_actors::now().0.max(site.certificate.saturating_add(1))
+    muster_actors::now()
+        .0
+        .max(site.certificate.saturating_add(1))
 }
 
 /// Makes this cluster the primary site, or changes the addresses or the certificate authority of the primary site.
 pub async fn init(system: &System, description: &SiteDescription) -> Result<(), String> {
     check_nodes(system)?;
-    let before = stored_table(system).await?.map(|table| of_primary(Some(table))).transpose()?;
+    let before = stored_table(system)
+        .await?
+        .map(|table| of_primary(Some(table)))
+        .transpose()?;
     let existing = before.as_ref().and_then(SiteTable::own);
     if let Some(site) = existing.filter(|site| site.name != description.name) {
-        return Err(format!("this cluster is the site {} already, and a site cannot be renamed", site.name));
+        return Err(format!(
+            "this cluster is the site {} already, and a site cannot be renamed",
+            site.name
+        ));
     }
     let mut entry = description.entry(existing)?;
     if existing.is_none() || description.new_authority {
         entry.certificate = next_serial(&entry);
-        SiteCredentials::generate(&entry.name, entry.certificate).map_err(describe)?.store(system).await?;
+        SiteCredentials::generate(&entry.name, entry.certificate)
+            .map_err(describe)?
+            .store(system)
+            .await?;
     }
     let key = |old: Option<&Vec<u8>>| {
         Ok::<_, StoreError>(old.is_none().then(|| rand::random::<[u8; 32]>().to_vec()))
     };
-    SITES.raw().update(&*system.storage(), RECOVERY_KEY, key).await.map_err(describe)?;
+    SITES
+        .raw()
+        .update(&*system.storage(), RECOVERY_KEY, key)
+        .await
+        .map_err(describe)?;
     let mut change = |table: Option<SiteTable>| {
         let mut table = of_primary(table.or_else(|| Some(SiteTable::first(entry.clone()))))?;
         table.change(SiteId::PRIMARY, |site| {
@@ -149,7 +179,13 @@ pub async fn init(system: &System, description: &SiteDescription) -> Result<(), 
         });
         Ok(table)
     };
-    system.site().links.change_site_table(&mut change).await.map(drop).map_err(describe)
+    system
+        .site()
+        .links
+        .change_site_table(&mut change)
+        .await
+        .map(drop)
+        .map_err(describe)
 }
 
 /// Creates the token for a site, and returns it with its expiry. An existing site gets its new addresses at once.
@@ -165,7 +201,9 @@ pub async fn add(
     let entry = description.entry(id.and_then(|id| table.get(id)))?;
     match id {
         Some(SiteId::PRIMARY) => {
-            return Err("this is the primary site. `muster site init` changes its addresses".into());
+            return Err(
+                "this is the primary site. `muster site init` changes its addresses".into(),
+            );
         }
         Some(id) => {
             let mut change = |table| {
@@ -173,7 +211,12 @@ pub async fn add(
                 table.change(id, |site| site.addresses.clone_from(&entry.addresses));
                 Ok(table)
             };
-            system.site().links.change_site_table(&mut change).await.map_err(describe)?;
+            system
+                .site()
+                .links
+                .change_site_table(&mut change)
+                .await
+                .map_err(describe)?;
         }
         None => check_new_site(system, &table, &entry).await?,
     }
@@ -183,15 +226,28 @@ pub async fn add(
     let token = JoinToken {
         fingerprint: digest.map_err(describe)?[..].try_into().map_err(describe)?,
         proof,
-        purpose: Purpose::Site { name: entry.name.clone(), primary: table.name(SiteId::PRIMARY).into() },
-        addresses: table.own().map(|site| site.addresses.clone()).unwrap_or_default(),
+        purpose: Purpose::Site {
+            name: entry.name.clone(),
+            primary: table.name(SiteId::PRIMARY).into(),
+        },
+        addresses: table
+            .own()
+            .map(|site| site.addresses.clone())
+            .unwrap_or_default(),
     };
-    token_record(system, state, &proof, &entry.name).issue(Some(&entry), api_token).await?;
+    token_record(system, state, &proof, &entry.name)
+        .issue(Some(&entry), api_token)
+        .await?;
     Ok((token.to_string(), proof.expires))
 }
 
 fn token_record(system: &System, state: &AdminState, proof: &Proof, site: &str) -> TokenRecord {
-    TokenRecord::of(system, state.credentials.get().map(Arc::as_ref), proof, Some(site))
+    TokenRecord::of(
+        system,
+        state.credentials.get().map(Arc::as_ref),
+        proof,
+        Some(site),
+    )
 }
 
 /// Checks that the prefix of a new site is free.
@@ -200,7 +256,10 @@ async fn check_new_site(system: &System, table: &SiteTable, site: &Site) -> Resu
     if table.own().is_some_and(|own| own.generation > 0) {
         // A recovered store may lack the latest site, whose position a new site would take.
         let links = status::links(system).await;
-        if let Some((_, peer)) = table.peers().find(|(id, _)| !links.get(id).is_some_and(status::is_up)) {
+        if let Some((_, peer)) = table
+            .peers()
+            .find(|(id, _)| !links.get(id).is_some_and(status::is_up))
+        {
             return Err(format!(
                 "this site was recovered, so a new site needs a working link to {}",
                 peer.name
@@ -223,22 +282,45 @@ async fn check_new_site(system: &System, table: &SiteTable, site: &Site) -> Resu
 }
 
 /// Some accounts and rooms of any site that begin with the prefix.
-async fn registered_names(system: &System, table: &SiteTable, prefix: &str) -> Result<Vec<String>, String> {
+async fn registered_names(
+    system: &System,
+    table: &SiteTable,
+    prefix: &str,
+) -> Result<Vec<String>, String> {
     let storage = system.storage();
-    let queries =
-        (0..=u8::MAX).map(|bucket| stored::with_prefix(bucket, prefix, EXAMPLES_MAX).read(&*storage));
-    let all = try_join_all(queries).await.map_err(describe)?.into_iter().flatten();
+    let queries = (0..=u8::MAX)
+        .map(|bucket| stored::with_prefix(bucket, prefix, EXAMPLES_MAX).read(&*storage));
+    let all = try_join_all(queries)
+        .await
+        .map_err(describe)?
+        .into_iter()
+        .flatten();
     let in_use = all.filter(|entry| entry.record.is_in_use(table));
-    Ok(in_use.take(EXAMPLES_MAX).map(|entry| entry.address.to_string()).collect())
+    Ok(in_use
+        .take(EXAMPLES_MAX)
+        .map(|entry| entry.address.to_string())
+        .collect())
 }
 
 /// At most `limit` accounts and rooms of this site that begin with the prefix.
 async fn local_names(system: &System, prefix: &str, limit: usize) -> Result<Vec<String>, String> {
-    let (range, mut found) =
-        (FieldRange { prefix: prefix.to_owned(), after: String::new(), limit }, Vec::new());
+    let (range, mut found) = (
+        FieldRange {
+            prefix: prefix.to_owned(),
+            after: String::new(),
+            limit,
+        },
+        Vec::new(),
+    );
     for domain in system.options().domains.iter() {
         let accounts = AccountQuery::list(&domain.name, Selection::All, range.clone());
-        found.extend(system.providers().select(accounts).await.map_err(describe)?);
+        found.extend(
+            system
+                .providers()
+                .select(accounts)
+                .await
+                .map_err(describe)?,
+        );
         let rooms = ROOMS.name_set().names(&domain.conference, range.clone());
         found.extend(system.providers().select(rooms).await.map_err(describe)?);
         if found.len() >= limit {
@@ -268,8 +350,9 @@ pub async fn remove(
     is_forced: bool,
 ) -> Result<RemovedSite, String> {
     let table = of_primary(stored_table(system).await?)?;
-    let id =
-        table.find(name).ok_or_else(|| format!("there is no site {name:?}: see `muster site status`"))?;
+    let id = table
+        .find(name)
+        .ok_or_else(|| format!("there is no site {name:?}: see `muster site status`"))?;
     if id == SiteId::PRIMARY {
         return Err("the primary site cannot be removed".into());
     }
@@ -280,12 +363,24 @@ pub async fn remove(
              With --force they are lost, together with their contacts, archives and files"
         ));
     }
-    if !is_forced && !status::links(system).await.get(&id).is_some_and(status::is_up) {
+    if !is_forced
+        && !status::links(system)
+            .await
+            .get(&id)
+            .is_some_and(status::is_up)
+    {
         return Err(format!(
             "the link to {name} is not up, so the site may have accounts and rooms that are unknown here. With --force they are lost"
         ));
     }
-    if !is_forced && let days @ 1.. = system.site().homes.days_of_left_files(id).await.map_err(describe)? {
+    if !is_forced
+        && let days @ 1.. = system
+            .site()
+            .homes
+            .days_of_left_files(id)
+            .await
+            .map_err(describe)?
+    {
         return Err(format!(
             "{name} still serves the uploaded files of accounts that have moved away. The last file expires in {days} days. \
              Remove the site then. With --force these files become unreachable"
@@ -298,9 +393,19 @@ pub async fn remove(
         table.change(id, |site| site.is_removed = true);
         Ok(table)
     };
-    system.site().links.change_site_table(&mut change).await.map_err(describe)?;
+    system
+        .site()
+        .links
+        .change_site_table(&mut change)
+        .await
+        .map_err(describe)?;
     tracing::info!(site = name, accounts, rooms, "a site was removed");
-    Ok(RemovedSite { accounts, rooms, backlog_entries, rotate: super::exposure::of_site(domains) })
+    Ok(RemovedSite {
+        accounts,
+        rooms,
+        backlog_entries,
+        rotate: super::exposure::of_site(domains),
+    })
 }
 
 /// Makes a copy of a site's store the current one: raises the generation, and removes the old members from the view.
@@ -313,9 +418,13 @@ pub async fn recover(
     is_forced: bool,
 ) -> Result<(Site, Vec<NodeId>), String> {
     let table = read_site_table(storage).await.map_err(describe)?;
-    let mut table = table
-        .ok_or("this store belongs to no site. For a cluster without sites, run `muster cluster recover`")?;
-    if let Some(own) = table.own().filter(|own| own.superseded_by > 0 && !own.is_removed && !is_forced) {
+    let mut table = table.ok_or(
+        "this store belongs to no site. For a cluster without sites, run `muster cluster recover`",
+    )?;
+    if let Some(own) = table
+        .own()
+        .filter(|own| own.superseded_by > 0 && !own.is_removed && !is_forced)
+    {
         return Err(format!(
             "this store is outdated: the site {} was recovered elsewhere with generation {}, and this store has {}. \
              A recovery here would stop that site, and lose everything that it has stored since. \
@@ -324,15 +433,23 @@ pub async fn recover(
         ));
     }
     table.recover(now());
-    let own = table.sites.get_mut(usize::from(table.me.0)).ok_or("the table of sites is damaged")?;
+    let own = table
+        .sites
+        .get_mut(usize::from(table.me.0))
+        .ok_or("the table of sites is damaged")?;
     if own.is_removed {
-        return Err(format!("the site {} was removed, so it cannot be recovered", own.name));
+        return Err(format!(
+            "the site {} was removed, so it cannot be recovered",
+            own.name
+        ));
     }
     if !addresses.is_empty() {
         check_addresses(addresses)?;
         own.addresses = addresses.to_vec();
     }
-    own.proof = recovery_proof(storage, own.generation).await.map_err(describe)?;
+    own.proof = recovery_proof(storage, own.generation)
+        .await
+        .map_err(describe)?;
     let own = own.clone();
     let store = async {
         // The old site can have continued the sessions that this store has.
@@ -345,7 +462,8 @@ pub async fn recover(
             .map_err(|error| RegisterError(error.to_string()))
     };
     // The old nodes may still run on the original store. The generation keeps them out.
-    let removed =
-        admission::recover_with(cluster, &*storage.register(), true, store).await.map_err(describe)?;
+    let removed = admission::recover_with(cluster, &*storage.register(), true, store)
+        .await
+        .map_err(describe)?;
     Ok((own, removed))
 }

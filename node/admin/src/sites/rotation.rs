@@ -33,14 +33,27 @@ pub struct SiteRotation {
 /// Runs all steps at all sites. After an error the links keep working.
 pub async fn rotate(system: &System) -> Result<(), String> {
     let table = of_primary(stored_table(system).await?)?;
-    let serial = table.sites.iter().map(next_serial).max().unwrap_or_default();
+    let serial = table
+        .sites
+        .iter()
+        .map(next_serial)
+        .max()
+        .unwrap_or_default();
     let authority = Authority::generate().map_err(describe)?;
     let pair = authority.to_pem().map_err(describe)?;
     let run = async |site, step, pem: &str| {
-        let request = SiteRotation { serial, step, pem: pem.to_owned() };
+        let request = SiteRotation {
+            serial,
+            step,
+            pem: pem.to_owned(),
+        };
         let answer = match site {
             SiteId::PRIMARY => execute(system, request, Some(pair.key.clone())).await,
-            _ => Call::SiteRotation(request).send(&system.accounts(), site).await,
+            _ => {
+                Call::SiteRotation(request)
+                    .send(&system.accounts(), site)
+                    .await
+            }
         };
         answer.map_err(|error| stopped(format!("{}: {error}", table.name(site))))
     };
@@ -49,7 +62,8 @@ pub async fn rotate(system: &System) -> Result<(), String> {
     }
     let mut certificates = Vec::new();
     for (id, site) in table.iter() {
-        let key = PKey::public_key_from_pem(run(id, Step::Install, &pair.certificate).await?.as_bytes());
+        let key =
+            PKey::public_key_from_pem(run(id, Step::Install, &pair.certificate).await?.as_bytes());
         let signed = key.and_then(|key| authority.sign_site(&site.name, &key, serial)?.to_pem());
         certificates.push((id, text(signed.map_err(describe)?)));
     }
@@ -59,8 +73,15 @@ pub async fn rotate(system: &System) -> Result<(), String> {
     for (id, _) in table.iter() {
         run(id, Step::Retire, &pair.certificate).await?;
     }
-    let recovery_key = SITES.raw().put(RECOVERY_KEY, &rand::random::<[u8; 32]>().to_vec());
-    system.storage().write(Batch::unfenced(vec![recovery_key])).await.map_err(describe).map_err(stopped)?;
+    let recovery_key = SITES
+        .raw()
+        .put(RECOVERY_KEY, &rand::random::<[u8; 32]>().to_vec());
+    system
+        .storage()
+        .write(Batch::unfenced(vec![recovery_key]))
+        .await
+        .map_err(describe)
+        .map_err(stopped)?;
     // The table ends the connections that have begun with old certificates.
     let mut change = |stored| {
         let mut stored = of_primary(stored)?;
@@ -69,7 +90,14 @@ pub async fn rotate(system: &System) -> Result<(), String> {
         }
         Ok(stored)
     };
-    system.site().links.change_site_table(&mut change).await.map(drop).map_err(describe).map_err(stopped)
+    system
+        .site()
+        .links
+        .change_site_table(&mut change)
+        .await
+        .map(drop)
+        .map_err(describe)
+        .map_err(stopped)
 }
 
 /// Executes a step at this site, and gives its nodes the result. [`Step::Install`] returns the new public key.
@@ -81,19 +109,35 @@ pub async fn execute(
     let SiteRotation { serial, step, pem } = request;
     let (mut stored, mut public_key) = (SiteCredentials::load(system).await?, String::new());
     match (step, stored.next.take()) {
-        (Step::Check | Step::Install, _) if stored.authority.matches("-BEGIN").count() >= AUTHORITIES_MAX => {
-            return Err("too many rotations were interrupted: see \"Certificates\" in docs/sites.md".into());
+        (Step::Check | Step::Install, _)
+            if stored.authority.matches("-BEGIN").count() >= AUTHORITIES_MAX =>
+        {
+            return Err(
+                "too many rotations were interrupted: see \"Certificates\" in docs/sites.md".into(),
+            );
         }
         (Step::Check, _) => return Ok(public_key),
-        (Step::Install, next) if serial > next.as_ref().map_or(stored.serial, |(serial, _)| *serial) => {
+        (Step::Install, next)
+            if serial > next.as_ref().map_or(stored.serial, |(serial, _)| *serial) =>
+        {
             let key = new_key().map_err(describe)?;
             public_key = text(key.public_key_to_pem().map_err(describe)?);
-            stored.next = Some((serial, text(key.private_key_to_pem_pkcs8().map_err(describe)?)));
+            stored.next = Some((
+                serial,
+                text(key.private_key_to_pem_pkcs8().map_err(describe)?),
+            ));
             stored.authority.push_str(&pem);
         }
         (Step::Switch, Some((expected, key))) if expected == serial => {
-            stored =
-                SiteCredentials { own: PemPair { certificate: pem, key }, serial, authority_key, ..stored };
+            stored = SiteCredentials {
+                own: PemPair {
+                    certificate: pem,
+                    key,
+                },
+                serial,
+                authority_key,
+                ..stored
+            };
         }
         (Step::Retire, None) if stored.serial == serial => stored.authority = pem,
         _ => return Err(CredentialError::Superseded.to_string()),
@@ -101,7 +145,20 @@ pub async fn execute(
     stored.tls()?;
     stored.store(system).await?;
     // A node that is down reads the store at its start.
-    let subject = Subject::Site { authorities: stored.authority, own: stored.own };
-    send(system, &members(system).0, &Rotation { number: serial, step, key: Vec::new(), subject }).await?;
+    let subject = Subject::Site {
+        authorities: stored.authority,
+        own: stored.own,
+    };
+    send(
+        system,
+        &members(system).0,
+        &Rotation {
+            number: serial,
+            step,
+            key: Vec::new(),
+            subject,
+        },
+    )
+    .await?;
     Ok(public_key)
 }

@@ -57,16 +57,29 @@ pub(crate) async fn links(system: &System) -> BTreeMap<SiteId, LinkReport> {
     let nodes = system.site().links.site_link_reports().await;
     let mut by_site = BTreeMap::<_, Vec<_>>::new();
     for (node, reports) in &nodes {
-        reports
-            .iter()
-            .for_each(|report| by_site.entry(report.site).or_default().push((node.as_str(), report)));
+        reports.iter().for_each(|report| {
+            by_site
+                .entry(report.site)
+                .or_default()
+                .push((node.as_str(), report))
+        });
     }
     let worst = |reports: Vec<(&str, &LinkReport)>| {
-        let mut worst = reports.iter().map(|(_, it)| *it).max_by_key(|it| (it.state, it.round_trip))?.clone();
-        let affected =
-            Vec::from_iter(reports.iter().filter(|(_, it)| it.state == worst.state).map(|(node, _)| *node));
+        let mut worst = reports
+            .iter()
+            .map(|(_, it)| *it)
+            .max_by_key(|it| (it.state, it.round_trip))?
+            .clone();
+        let affected = Vec::from_iter(
+            reports
+                .iter()
+                .filter(|(_, it)| it.state == worst.state)
+                .map(|(node, _)| *node),
+        );
         if affected.len() < nodes.len() {
-            worst.reason = worst.reason.map(|reason| format!("on {}: {reason}", affected.join(", ")));
+            worst.reason = worst
+                .reason
+                .map(|reason| format!("on {}: {reason}", affected.join(", ")));
         }
         Some((worst.site, worst))
     };
@@ -75,9 +88,14 @@ pub(crate) async fn links(system: &System) -> BTreeMap<SiteId, LinkReport> {
 
 /// Asks all nodes of this site. No request crosses a link.
 pub async fn status(system: &System, runtime: &SiteRuntime) -> SitesStatus {
-    let Some(table) = system.options().sites.table() else { return SitesStatus::default() };
-    let backlogs =
-        join_all(table.peers().map(|(id, _)| async move { (id, system.site().logs.site_backlog(id).await) }));
+    let Some(table) = system.options().sites.table() else {
+        return SitesStatus::default();
+    };
+    let backlogs = join_all(
+        table
+            .peers()
+            .map(|(id, _)| async move { (id, system.site().logs.site_backlog(id).await) }),
+    );
     let (links, backlogs) = join(links(system), backlogs).await;
     let backlogs = BTreeMap::from_iter(backlogs);
     let site = |(id, site): (SiteId, &Site)| {
@@ -92,7 +110,9 @@ pub async fn status(system: &System, runtime: &SiteRuntime) -> SitesStatus {
             is_me: id == table.me,
             link: (id != table.me).then(|| link.map_or(LinkState::Down, |link| link.state)),
             reason: link.and_then(|link| link.reason.clone()),
-            round_trip_ms: link.and_then(|link| link.round_trip).map(|time| time.as_micros() as f64 / 1000.0),
+            round_trip_ms: link
+                .and_then(|link| link.round_trip)
+                .map(|time| time.as_micros() as f64 / 1000.0),
             backlog_entries: backlog.entries,
             backlog_bytes: backlog.bytes,
             oldest_entry_seconds: backlog.oldest_seconds,

@@ -65,7 +65,11 @@ pub struct MissingPart {
 
 impl MissingPart {
     fn new(node: &str, part: &str, reason: &str) -> Self {
-        Self { node: node.to_owned(), part: part.to_owned(), reason: reason.to_owned() }
+        Self {
+            node: node.to_owned(),
+            part: part.to_owned(),
+            reason: reason.to_owned(),
+        }
     }
 }
 
@@ -91,16 +95,22 @@ pub enum BundleError {
 /// # Errors
 /// This node is collecting another bundle, or the archive cannot be created. An absent node or store is no error.
 pub async fn collect(sources: &NodeSources<'_>) -> Result<SupportBundle, BundleError> {
-    let guard = sources.admin.bundle_lock.clone().try_lock_owned().map_err(|_| BundleError::Busy)?;
+    let guard = sources
+        .admin
+        .bundle_lock
+        .clone()
+        .try_lock_owned()
+        .map_err(|_| BundleError::Busy)?;
 
     // This node sends no request to itself, because it may be no member of the view.
     let mut contents = Contents::new(NodePart::of_node(sources));
     match sources.system {
         Some(system) => contents.add_other_nodes(system).await,
         None => {
-            let reason =
-                "This node has not joined its cluster yet. Collect a further bundle at another node.";
-            contents.absent.push(MissingPart::new(OTHER_NODES, ALL_FILES, reason));
+            let reason = "This node has not joined its cluster yet. Collect a further bundle at another node.";
+            contents
+                .absent
+                .push(MissingPart::new(OTHER_NODES, ALL_FILES, reason));
         }
     }
 
@@ -118,11 +128,16 @@ pub async fn collect(sources: &NodeSources<'_>) -> Result<SupportBundle, BundleE
 /// The archive cannot be created.
 pub fn without_node(config: &Config, reason: &'static str) -> Result<SupportBundle, BundleError> {
     let mut part = NodePart::of_settings(config, &SettingsDocument::default());
-    part.note_missing("all files except the versions and the settings of its file", reason);
+    part.note_missing(
+        "all files except the versions and the settings of its file",
+        reason,
+    );
 
     let mut contents = Contents::new(part);
     let reason = "Only a running node can ask them. Collect a further bundle at another node.";
-    contents.absent.push(MissingPart::new(OTHER_NODES, ALL_FILES, reason));
+    contents
+        .absent
+        .push(MissingPart::new(OTHER_NODES, ALL_FILES, reason));
 
     Ok(contents.pack()?)
 }
@@ -140,7 +155,12 @@ struct Contents {
 
 impl Contents {
     fn new(own: NodePart) -> Self {
-        Self { collector: own.node.clone(), parts: vec![own], absent: Vec::new(), findings: None }
+        Self {
+            collector: own.node.clone(),
+            parts: vec![own],
+            absent: Vec::new(),
+            findings: None,
+        }
     }
 
     /// Asks the other members at once, and derives the warnings of Health from the redacted answers.
@@ -155,15 +175,30 @@ impl Contents {
             }
         }
 
-        let health_of = |part: &NodePart| part.health().map(|health| (part.node.clone(), Some(health)));
-        let silent = self.absent.iter().map(|missing| (missing.node.clone(), None));
-        let nodes: BTreeMap<_, _> = self.parts.iter().filter_map(health_of).chain(silent).collect();
+        let health_of = |part: &NodePart| {
+            part.health()
+                .map(|health| (part.node.clone(), Some(health)))
+        };
+        let silent = self
+            .absent
+            .iter()
+            .map(|missing| (missing.node.clone(), None));
+        let nodes: BTreeMap<_, _> = self
+            .parts
+            .iter()
+            .filter_map(health_of)
+            .chain(silent)
+            .collect();
         self.findings = Some(health::warnings(&system.status(), &nodes));
     }
 
     fn pack(mut self) -> io::Result<SupportBundle> {
         self.parts.sort_by(|one, other| one.node.cmp(&other.node));
-        let mut missing: Vec<_> = self.parts.iter_mut().flat_map(|part| part.missing.drain(..)).collect();
+        let mut missing: Vec<_> = self
+            .parts
+            .iter_mut()
+            .flat_map(|part| part.missing.drain(..))
+            .collect();
         missing.append(&mut self.absent);
 
         let now = muster_actors::now();
@@ -179,7 +214,10 @@ impl Contents {
             builder.append_data(&mut header, format!("{DIRECTORY}/{path}"), text.as_bytes())
         };
 
-        append("README.txt", &readme(&self.collector, &datetime::stamp(now), &missing))?;
+        append(
+            "README.txt",
+            &readme(&self.collector, &datetime::stamp(now), &missing),
+        )?;
         if let Some(findings) = &self.findings {
             append("findings.json", &format!("{:#}\n", json!(findings)))?;
         }
@@ -191,21 +229,29 @@ impl Contents {
 
         let archive = BASE64.encode(&builder.into_inner()?.finish()?);
         let nodes = self.parts.into_iter().map(|part| part.node).collect();
-        Ok(SupportBundle { nodes, missing, archive })
+        Ok(SupportBundle {
+            nodes,
+            missing,
+            archive,
+        })
     }
 }
 
 /// The files of another member, or the reason why they are missing.
 async fn ask(system: &System, member: Member) -> Result<NodePart, MissingPart> {
     let missing = |cause: &str| {
-        let reason = format!("{cause}. If its process runs, collect a further bundle on its machine.");
+        let reason =
+            format!("{cause}. If its process runs, collect a further bundle on its machine.");
         MissingPart::new(member.node.as_str(), ALL_FILES, &reason)
     };
     if member.state == State::Down {
         return Err(missing("The node is down"));
     }
 
-    let answer = system.requests().ask(member.incarnation, &rpc::SupportBundlePart).await;
+    let answer = system
+        .requests()
+        .ask(member.incarnation, &rpc::SupportBundlePart)
+        .await;
     answer.map_err(|error| missing(&format!("The node has not answered ({error})")))
 }
 
@@ -217,5 +263,7 @@ fn readme(collector: &str, time: &str, missing: &[MissingPart]) -> String {
         false => format!("These parts are missing:\n{}", lines.concat()),
     };
 
-    format!("Support bundle of Muster, collected on {collector} at {time}.\n\n{INTRODUCTION}\n{gaps}")
+    format!(
+        "Support bundle of Muster, collected on {collector} at {time}.\n\n{INTRODUCTION}\n{gaps}"
+    )
 }

@@ -60,7 +60,9 @@ impl NodePart {
             ..task
         };
         let tasks: Vec<_> = sources.tasks.status().into_iter().map(redacted).collect();
-        let warnings = recent_warnings::all().into_iter().map(|warning| json!(warning).to_string() + "\n");
+        let warnings = recent_warnings::all()
+            .into_iter()
+            .map(|warning| json!(warning).to_string() + "\n");
         part.add_json("tasks.json", &tasks);
         part.add("warnings.jsonl", warnings.collect());
         part.add("metrics.txt", metrics::render());
@@ -82,7 +84,11 @@ impl NodePart {
 
     /// The files that need no running node: the versions and the settings.
     pub(super) fn of_settings(config: &Config, stored: &SettingsDocument) -> Self {
-        let mut part = Self { node: config.node.id.clone(), files: BTreeMap::new(), missing: Vec::new() };
+        let mut part = Self {
+            node: config.node.id.clone(),
+            files: BTreeMap::new(),
+            missing: Vec::new(),
+        };
 
         let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").ok();
         let versions = json!({
@@ -104,7 +110,8 @@ impl NodePart {
     }
 
     pub(super) fn note_missing(&mut self, part: &str, reason: &str) {
-        self.missing.push(MissingPart::new(&self.node, part, reason));
+        self.missing
+            .push(MissingPart::new(&self.node, part, reason));
     }
 
     fn add_json(&mut self, name: &str, value: &impl Serialize) {
@@ -113,7 +120,10 @@ impl NodePart {
 
     fn add(&mut self, name: &str, mut text: String) {
         if text.len() > FILE_BYTES_MAX {
-            let reason = format!("The file has {} bytes, and is cut at {FILE_BYTES_MAX}.", text.len());
+            let reason = format!(
+                "The file has {} bytes, and is cut at {FILE_BYTES_MAX}.",
+                text.len()
+            );
             self.note_missing(&format!("the end of {name}"), &reason);
             text.truncate(text.floor_char_boundary(FILE_BYTES_MAX));
         }

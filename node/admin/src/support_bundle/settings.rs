@@ -14,12 +14,41 @@ const SHOWN_KEYS: &[(&str, &[&str])] = &[
     ("archive", &["default"]),
     ("cluster", &["advertise", "name", "seeds"]),
     ("component", &["rights.rosters", "site", "unconfirmed"]),
-    ("domain", &["conference", "invitations", "name", "pubsub", "room_creators", "upload"]),
-    ("domain", &["accounts.http.scram", "accounts.ldap.preset", "accounts.ldap.scram"]),
-    ("federation", &["allow", "certificates", "deny", "name_server", "private_networks"]),
+    (
+        "domain",
+        &[
+            "conference",
+            "invitations",
+            "name",
+            "pubsub",
+            "room_creators",
+            "upload",
+        ],
+    ),
+    (
+        "domain",
+        &[
+            "accounts.http.scram",
+            "accounts.ldap.preset",
+            "accounts.ldap.scram",
+        ],
+    ),
+    (
+        "federation",
+        &[
+            "allow",
+            "certificates",
+            "deny",
+            "name_server",
+            "private_networks",
+        ],
+    ),
     ("filter", &["domains", "on_failure"]),
     ("limits", &["shared_networks"]),
-    ("listener", &["address", "hosts", "kind", "proxies", "serves", "tls"]),
+    (
+        "listener",
+        &["address", "hosts", "kind", "proxies", "serves", "tls"],
+    ),
     ("log", &["format", "level"]),
     ("node", &["data", "id", "roles", "zone"]),
     ("peer", &["address", "certificates", "tls"]),
@@ -58,14 +87,25 @@ pub(super) fn text(config: &Config, stored: &SettingsDocument) -> String {
         let field = rest.rsplit('.').next().unwrap_or_default();
         let value = redacted(section, field, &setting.value);
         let source = json!(setting.source);
-        _ = writeln!(text, "{} = {value}  # {}", setting.key, source.as_str().unwrap_or_default());
+        _ = writeln!(
+            text,
+            "{} = {value}  # {}",
+            setting.key,
+            source.as_str().unwrap_or_default()
+        );
     }
 
     let list = cluster_settings::list(config, stored, Vec::new());
-    _ = writeln!(text, "\n# The keys of the cluster, at revision {}", list.revision);
+    _ = writeln!(
+        text,
+        "\n# The keys of the cluster, at revision {}",
+        list.revision
+    );
     for setting in list.settings {
         let value = match cluster_keys::find(&setting.key) {
-            Some((definition, _)) => redacted(&definition.section, &definition.field, &setting.value),
+            Some((definition, _)) => {
+                redacted(&definition.section, &definition.field, &setting.value)
+            }
             None => HIDDEN.into(),
         };
         _ = writeln!(text, "{} = {value}  # {}", setting.key, setting.source);
@@ -76,7 +116,10 @@ pub(super) fn text(config: &Config, stored: &SettingsDocument) -> String {
 
 /// The value of a key as the bundle shows it.
 fn redacted(section: &str, field: &str, value: &Value) -> Value {
-    if SHOWN_KEYS.iter().any(|(shown, fields)| *shown == section && fields.contains(&field)) {
+    if SHOWN_KEYS
+        .iter()
+        .any(|(shown, fields)| *shown == section && fields.contains(&field))
+    {
         return value.clone();
     }
 
@@ -84,16 +127,23 @@ fn redacted(section: &str, field: &str, value: &Value) -> Value {
         Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),
         Value::String(text) if text.is_empty() => value.clone(),
         Value::String(text) => {
-            let scheme = SCHEMES.iter().copied().find(|scheme| text.starts_with(scheme));
+            let scheme = SCHEMES
+                .iter()
+                .copied()
+                .find(|scheme| text.starts_with(scheme));
             format!("{}{HIDDEN}", scheme.unwrap_or_default()).into()
         }
         // A list of numbers can be the bytes of a secret.
         Value::Array(values) if values.iter().any(Value::is_number) => HIDDEN.into(),
-        Value::Array(values) => values.iter().map(|value| redacted(section, field, value)).collect(),
+        Value::Array(values) => values
+            .iter()
+            .map(|value| redacted(section, field, value))
+            .collect(),
         // The store for archives has the keys of its section.
-        Value::Object(table) if (section, field) == ("storage", "archive") => {
-            table.iter().map(|(field, value)| (field.clone(), redacted(section, field, value))).collect()
-        }
+        Value::Object(table) if (section, field) == ("storage", "archive") => table
+            .iter()
+            .map(|(field, value)| (field.clone(), redacted(section, field, value)))
+            .collect(),
         Value::Object(table) if table.is_empty() => value.clone(),
         Value::Object(_) => HIDDEN.into(),
     }

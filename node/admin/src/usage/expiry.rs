@@ -8,8 +8,8 @@ use muster_proto::accounts::AccountEnvironment;
 use muster_proto::store::{CLUSTER, Store, StoreError};
 
 use super::{
-    Month, Record, Summary, Tenant, USAGE_ACTIVE, USAGE_MESSAGES, USAGE_MONTHS, USAGE_SUMMARY, USAGE_TENANTS,
-    owner_of_month,
+    Month, Record, Summary, Tenant, USAGE_ACTIVE, USAGE_MESSAGES, USAGE_MONTHS, USAGE_SUMMARY,
+    USAGE_TENANTS, owner_of_month,
 };
 
 const INTERVAL: Duration = Duration::from_secs(3_600);
@@ -22,25 +22,32 @@ const PAGE: usize = 500;
 
 /// Closes and removes months as long as the node runs.
 pub(super) fn start(system: System) {
-    system.on_owner().every("usage-expiry", INTERVAL, async move || {
-        expire(&system.accounts()).await?;
-        Ok(Next::Interval)
-    });
+    system
+        .on_owner()
+        .every("usage-expiry", INTERVAL, async move || {
+            expire(&system.accounts()).await?;
+            Ok(Next::Interval)
+        });
 }
 
 async fn expire(host: &AccountService) -> Result<(), StoreError> {
     let present = Month::of(host.options().retention_clock.date(host.clocks()));
 
     for (name, is_closed) in USAGE_MONTHS.all(CLUSTER).read(host).await? {
-        let Ok(month) = name.parse::<Month>() else { continue };
+        let Ok(month) = name.parse::<Month>() else {
+            continue;
+        };
         let age = present.since(month);
         if age > MONTHS_MAX {
             for_each_record(month, host, remove).await?;
-            host.write(vec![USAGE_TENANTS.clear(owner_of_month(month))]).await?;
-            host.write(vec![USAGE_MONTHS.remove(CLUSTER, &name)]).await?;
+            host.write(vec![USAGE_TENANTS.clear(owner_of_month(month))])
+                .await?;
+            host.write(vec![USAGE_MONTHS.remove(CLUSTER, &name)])
+                .await?;
         } else if age >= CLOSING_AGE && !is_closed {
             for_each_record(month, host, close).await?;
-            host.write(vec![USAGE_MONTHS.set(CLUSTER, &name, &true)]).await?;
+            host.write(vec![USAGE_MONTHS.set(CLUSTER, &name, &true)])
+                .await?;
         }
     }
     Ok(())
@@ -76,5 +83,10 @@ async fn close(owner: &str, host: &AccountService) -> Result<(), StoreError> {
 }
 
 async fn remove(owner: &str, host: &AccountService) -> Result<(), StoreError> {
-    host.write(vec![USAGE_ACTIVE.clear(owner), USAGE_MESSAGES.clear(owner), USAGE_SUMMARY.clear(owner)]).await
+    host.write(vec![
+        USAGE_ACTIVE.clear(owner),
+        USAGE_MESSAGES.clear(owner),
+        USAGE_SUMMARY.clear(owner),
+    ])
+    .await
 }

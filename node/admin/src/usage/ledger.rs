@@ -53,16 +53,20 @@ pub(super) fn start(recorder: UsageRecorder) {
     recorder.system.usage_counters().start();
 
     let mut scanned_month = None;
-    recorder.system.tasks().clone().every("usage", INTERVAL, async move || {
-        recorder.store_counts().await?;
+    recorder
+        .system
+        .tasks()
+        .clone()
+        .every("usage", INTERVAL, async move || {
+            recorder.store_counts().await?;
 
-        let month = Month::now();
-        if scanned_month != Some(month) {
-            recorder.store_online_accounts(month).await?;
-            scanned_month = Some(month);
-        }
-        Ok(Next::Interval)
-    });
+            let month = Month::now();
+            if scanned_month != Some(month) {
+                recorder.store_online_accounts(month).await?;
+                scanned_month = Some(month);
+            }
+            Ok(Next::Interval)
+        });
 }
 
 impl Ledger {
@@ -72,9 +76,21 @@ impl Ledger {
         let options = system.options();
         let with_record = |usage: CountedUsage| {
             let tenant = Tenant::of(&usage.domain, &options, domains)?;
-            Some((Record { month: Month::of(usage.day), tenant }, usage))
+            Some((
+                Record {
+                    month: Month::of(usage.day),
+                    tenant,
+                },
+                usage,
+            ))
         };
-        self.collected.lock().extend(system.usage_counters().take().into_iter().filter_map(with_record));
+        self.collected.lock().extend(
+            system
+                .usage_counters()
+                .take()
+                .into_iter()
+                .filter_map(with_record),
+        );
     }
 }
 
@@ -86,7 +102,10 @@ impl UsageRecorder {
             Ok(Err(error)) => error.to_string(),
             Err(_) => "the store has not answered in time".to_owned(),
         };
-        tracing::warn!(error, "the last usage of this node was not stored; invoices will lack it");
+        tracing::warn!(
+            error,
+            "the last usage of this node was not stored; invoices will lack it"
+        );
     }
 
     async fn store_counts(&self) -> Result<(), StoreError> {
@@ -113,8 +132,11 @@ impl UsageRecorder {
         let host = self.system.accounts();
         let mut changed = Vec::from_iter(tallies.iter_mut().filter(|(_, tally)| tally.has_news()));
         for some in changed.chunks_mut(AT_ONCE) {
-            try_join_all(some.iter_mut().map(|(record, tally)| tally.store(record, &self.node, &host)))
-                .await?;
+            try_join_all(
+                some.iter_mut()
+                    .map(|(record, tally)| tally.store(record, &self.node, &host)),
+            )
+            .await?;
         }
         Ok(())
     }
@@ -123,18 +145,25 @@ impl UsageRecorder {
     async fn store_online_accounts(&self, month: Month) -> Result<(), StoreError> {
         let host = self.system.accounts();
         let options = self.system.options();
-        let tenants = options.domains.iter().filter_map(|it| Tenant::of(&it.name, &options, &self.domains));
+        let tenants = options
+            .domains
+            .iter()
+            .filter_map(|it| Tenant::of(&it.name, &options, &self.domains));
 
         for tenant in Vec::from_iter(tenants) {
-            let mut range =
-                PageRange { limit: BATCH, domains: vec![tenant.domain.clone()], ..PageRange::default() };
+            let mut range = PageRange {
+                limit: BATCH,
+                domains: vec![tenant.domain.clone()],
+                ..PageRange::default()
+            };
             let record = Record { month, tenant };
             while let addresses = self.system.online_addresses(&range)
                 && let Some(last) = addresses.last()
             {
                 range.after = last.to_string();
                 record.list(&host).await?;
-                host.paced(store_accounts(&record, &addresses, &host)).await?;
+                host.paced(store_accounts(&record, &addresses, &host))
+                    .await?;
             }
         }
         Ok(())
@@ -146,7 +175,12 @@ impl Tally {
         self.new_messages > 0 || !self.new_accounts.is_empty()
     }
 
-    async fn store(&mut self, record: &Record, node: &str, host: &AccountService) -> Result<(), StoreError> {
+    async fn store(
+        &mut self,
+        record: &Record,
+        node: &str,
+        host: &AccountService,
+    ) -> Result<(), StoreError> {
         let stored = match self.stored_messages {
             Some(stored) => stored,
             None => {
@@ -158,7 +192,8 @@ impl Tally {
 
         if self.new_messages > 0 {
             let sum = stored + self.new_messages;
-            host.write(vec![USAGE_MESSAGES.set(record.owner(), node, &sum)]).await?;
+            host.write(vec![USAGE_MESSAGES.set(record.owner(), node, &sum)])
+                .await?;
             self.stored_messages = Some(sum);
             self.new_messages = 0;
         }
@@ -207,5 +242,11 @@ async fn store_accounts(
     if hashes.is_empty() {
         return Ok(());
     }
-    host.write(hashes.iter().map(|hash| USAGE_ACTIVE.set(&owner, hash, &())).collect()).await
+    host.write(
+        hashes
+            .iter()
+            .map(|hash| USAGE_ACTIVE.set(&owner, hash, &()))
+            .collect(),
+    )
+    .await
 }

@@ -54,8 +54,15 @@ pub struct Tenant {
 impl Tenant {
     /// The present holder of a name. `None`: the domain is not hosted.
     pub fn of(name: &str, options: &Options, stored: &StoredDomains) -> Option<Self> {
-        let added = if options.domain(name)?.is_stored { stored.record(name)?.created } else { 0 };
-        Some(Self { domain: name.to_owned(), added })
+        let added = if options.domain(name)?.is_stored {
+            stored.record(name)?.created
+        } else {
+            0
+        };
+        Some(Self {
+            domain: name.to_owned(),
+            added,
+        })
     }
 
     /// The name of the tenant in the store, and in the counts of [`crate::top`].
@@ -65,7 +72,10 @@ impl Tenant {
 
     fn from_id(id: &str) -> Option<Self> {
         let (domain, added) = id.split_once('/')?;
-        Some(Self { domain: domain.to_owned(), added: added.parse().ok()? })
+        Some(Self {
+            domain: domain.to_owned(),
+            added: added.parse().ok()?,
+        })
     }
 }
 
@@ -94,7 +104,13 @@ impl Record {
             return Ok(());
         }
 
-        store.write(vec![USAGE_MONTHS.set(CLUSTER, &self.month.to_string(), &false)]).await?;
+        store
+            .write(vec![USAGE_MONTHS.set(
+                CLUSTER,
+                &self.month.to_string(),
+                &false,
+            )])
+            .await?;
         store.write(vec![USAGE_TENANTS.set(&owner, &id, &())]).await
     }
 }

@@ -22,7 +22,9 @@ impl Month {
     /// The month of a date.
     pub fn of(date: Timestamp) -> Self {
         let stamp = datetime::stamp(date);
-        stamp[.."2027-01".len()].parse().expect("each stamp begins with a month")
+        stamp[.."2027-01".len()]
+            .parse()
+            .expect("each stamp begins with a month")
     }
 
     /// The present month.
@@ -42,12 +44,17 @@ impl FromStr for Month {
     fn from_str(text: &str) -> Result<Self, InvalidMonth> {
         let digits = |part: &str, length: usize| {
             let is_valid = part.len() == length && part.bytes().all(|byte| byte.is_ascii_digit());
-            part.parse::<u32>().ok().filter(|_| is_valid).ok_or(InvalidMonth)
+            part.parse::<u32>()
+                .ok()
+                .filter(|_| is_valid)
+                .ok_or(InvalidMonth)
         };
         let (year, month) = text.split_once('-').ok_or(InvalidMonth)?;
 
         match (digits(year, 4)?, digits(month, 2)?) {
-            (year, month @ 1..=12) => Ok(Self { number: year * 12 + month - 1 }),
+            (year, month @ 1..=12) => Ok(Self {
+                number: year * 12 + month - 1,
+            }),
             _ => Err(InvalidMonth),
         }
     }
@@ -55,6 +62,11 @@ impl FromStr for Month {
 
 impl fmt::Display for Month {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{:04}-{:02}", self.number / 12, self.number % 12 + 1)
+        write!(
+            formatter,
+            "{:04}-{:02}",
+            self.number / 12,
+            self.number % 12 + 1
+        )
     }
 }

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{
-    Month, Record, Tenant, USAGE_ACTIVE, USAGE_MESSAGES, USAGE_MONTHS, USAGE_SUMMARY, USAGE_TENANTS,
-    owner_of_month,
+    Month, Record, Tenant, USAGE_ACTIVE, USAGE_MESSAGES, USAGE_MONTHS, USAGE_SUMMARY,
+    USAGE_TENANTS, owner_of_month,
 };
 use crate::site_calls;
 
@@ -81,12 +81,29 @@ pub async fn read(
     limit: usize,
 ) -> Result<UsageRows, StoreError> {
     let owner = owner_of_month(month);
-    let range = |prefix: String| FieldRange { prefix, after: after.to_owned(), limit: limit + 1 };
+    let range = |prefix: String| FieldRange {
+        prefix,
+        after: after.to_owned(),
+        limit: limit + 1,
+    };
     let mut ids = match selection {
-        Selection::All => USAGE_TENANTS.names(&owner, range(String::new())).read(host).await?,
-        Selection::Domain(name) => USAGE_TENANTS.names(&owner, range(format!("{name}/"))).read(host).await?,
+        Selection::All => {
+            USAGE_TENANTS
+                .names(&owner, range(String::new()))
+                .read(host)
+                .await?
+        }
+        Selection::Domain(name) => {
+            USAGE_TENANTS
+                .names(&owner, range(format!("{name}/")))
+                .read(host)
+                .await?
+        }
         Selection::Tenants(tenants) => {
-            let later = tenants.iter().map(Tenant::id).filter(|id| id.as_str() > after);
+            let later = tenants
+                .iter()
+                .map(Tenant::id)
+                .filter(|id| id.as_str() > after);
             let listed = USAGE_TENANTS.get_many(&owner, later).read(host).await?;
             listed.into_iter().map(|(id, ())| id).collect()
         }
@@ -97,9 +114,14 @@ pub async fn read(
     let mut rows = Vec::new();
     for some in ids.chunks(AT_ONCE) {
         let tenants = some.iter().filter_map(|id| Tenant::from_id(id));
-        rows.extend(try_join_all(tenants.map(|tenant| read_row(Record { month, tenant }, host))).await?);
+        rows.extend(
+            try_join_all(tenants.map(|tenant| read_row(Record { month, tenant }, host))).await?,
+        );
     }
-    Ok(UsageRows { rows, next: ids.pop().filter(|_| has_more) })
+    Ok(UsageRows {
+        rows,
+        next: ids.pop().filter(|_| has_more),
+    })
 }
 
 async fn read_row(record: Record, host: &AccountService) -> Result<UsageRow, StoreError> {
@@ -107,7 +129,11 @@ async fn read_row(record: Record, host: &AccountService) -> Result<UsageRow, Sto
     let messages = USAGE_MESSAGES.all(&owner).read(host).await?;
     // The closing of a month sets the number before it empties the set. So the set is read first.
     let accounts_in_set = USAGE_ACTIVE.count(&owner).read(host).await?;
-    let summary = USAGE_SUMMARY.get(&owner).read(host).await?.unwrap_or_default();
+    let summary = USAGE_SUMMARY
+        .get(&owner)
+        .read(host)
+        .await?
+        .unwrap_or_default();
 
     let has_sample = summary.sampled_at.is_some();
     Ok(UsageRow {
@@ -127,7 +153,12 @@ async fn read_row(record: Record, host: &AccountService) -> Result<UsageRow, Sto
 /// No name of a domain or a site has a character that needs quotes.
 pub fn csv(rows: &[UsageRow]) -> String {
     let number = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
-    let time = |millis: Option<u64>| millis.map(Timestamp).map(datetime::stamp).unwrap_or_default();
+    let time = |millis: Option<u64>| {
+        millis
+            .map(Timestamp)
+            .map(datetime::stamp)
+            .unwrap_or_default()
+    };
     let line = |row: &UsageRow| {
         let cells = [
             row.month.clone(),
@@ -142,5 +173,8 @@ pub fn csv(rows: &[UsageRow]) -> String {
         ];
         cells.join(",") + "\n"
     };
-    format!("{CSV_HEADER}\n{}", rows.iter().map(line).collect::<String>())
+    format!(
+        "{CSV_HEADER}\n{}",
+        rows.iter().map(line).collect::<String>()
+    )
 }

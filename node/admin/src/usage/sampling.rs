@@ -29,8 +29,11 @@ table! {
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false
 }
 
-const TASK: Singleton =
-    Singleton { name: "usage-storage", interval: Duration::from_secs(10), takes_turns: true };
+const TASK: Singleton = Singleton {
+    name: "usage-storage",
+    interval: Duration::from_secs(10),
+    takes_turns: true,
+};
 /// The interval at which the owner of a domain checks whether a pass is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The shortest pause between two passes of one month.
@@ -103,12 +106,17 @@ pub struct MeasuredPage {
 pub(super) fn start(system: &System, stored: Arc<StoredDomains>) {
     let names = |system: &System| {
         let domains = system.options().domains.iter();
-        domains.filter(|it| it.state != DomainState::Removing).map(|it| it.name.clone()).collect()
+        domains
+            .filter(|it| it.state != DomainState::Removing)
+            .map(|it| it.name.clone())
+            .collect()
     };
     system.on_owner_of_each(TASK, names, move |system, name| {
         let stored = stored.clone();
         async move || {
-            let Some(tenant) = Tenant::of(&name, &system.options(), &stored) else { return Ok(Next::End) };
+            let Some(tenant) = Tenant::of(&name, &system.options(), &stored) else {
+                return Ok(Next::End);
+            };
             system.accounts().paced(step(&system, tenant)).await
         }
     });
@@ -121,12 +129,19 @@ async fn step(system: &System, tenant: Tenant) -> Outcome {
     let stored = USAGE_PASS.get(&domain).read(&host).await?;
     let current = stored.filter(|pass| pass.tenant == tenant.id() && !pass.is_outdated());
     let mut pass = current.unwrap_or_else(|| Pass::new(tenant.id()));
-    let Some(start) = pass.next.take() else { return Ok(Next::After(CHECK_INTERVAL)) };
+    let Some(start) = pass.next.take() else {
+        return Ok(Next::After(CHECK_INTERVAL));
+    };
 
     let members = system.members().into_iter().map(|seen| seen.member);
-    let chosen = members.filter(|member| member.state == State::Up).min_by_key(|_| rand::random::<u64>());
+    let chosen = members
+        .filter(|member| member.state == State::Up)
+        .min_by_key(|_| rand::random::<u64>());
     let node = chosen.ok_or("no node is up")?.incarnation;
-    let request = rpc::MeasureStorage(StoragePage { domain: domain.clone(), start });
+    let request = rpc::MeasureStorage(StoragePage {
+        domain: domain.clone(),
+        start,
+    });
     let measured = system.requests().ask(node, &request).await?;
 
     pass.sum.archives += measured.bytes.archives;
@@ -134,13 +149,25 @@ async fn step(system: &System, tenant: Tenant) -> Outcome {
     pass.next = measured.next;
     pass.updated = now();
     if pass.next.is_none() {
-        store_sample(&Record { month: Month::of(pass.updated), tenant }, &pass, &host).await?;
+        store_sample(
+            &Record {
+                month: Month::of(pass.updated),
+                tenant,
+            },
+            &pass,
+            &host,
+        )
+        .await?;
     }
     host.write(vec![USAGE_PASS.put(&domain, &pass)]).await?;
     Ok(Next::After(Duration::ZERO))
 }
 
-async fn store_sample(record: &Record, pass: &Pass, host: &AccountService) -> Result<(), StoreError> {
+async fn store_sample(
+    record: &Record,
+    pass: &Pass,
+    host: &AccountService,
+) -> Result<(), StoreError> {
     let add_sample = |old: Option<&Summary>| {
         let mut summary = old.cloned().unwrap_or_default();
         summary.peak.archives = summary.peak.archives.max(pass.sum.archives);
@@ -150,7 +177,9 @@ async fn store_sample(record: &Record, pass: &Pass, host: &AccountService) -> Re
     };
 
     record.list(host).await?;
-    USAGE_SUMMARY.update(host, &record.owner(), add_sample).await?;
+    USAGE_SUMMARY
+        .update(host, &record.owner(), add_sample)
+        .await?;
     Ok(())
 }
 
@@ -159,7 +188,10 @@ async fn store_sample(record: &Record, pass: &Pass, host: &AccountService) -> Re
 /// # Errors
 /// The domain is unknown here, or the store or the provider of accounts has failed.
 pub(crate) async fn measure(system: &System, page: StoragePage) -> Result<MeasuredPage, String> {
-    let domain = system.options().domain(&page.domain).map(|domain| Domain::clone(&domain));
+    let domain = system
+        .options()
+        .domain(&page.domain)
+        .map(|domain| Domain::clone(&domain));
     let mut measurement = Measurement {
         host: system.accounts(),
         domain: domain.ok_or("the node does not know the domain")?,
@@ -169,7 +201,10 @@ pub(crate) async fn measure(system: &System, page: StoragePage) -> Result<Measur
     };
 
     let has_more = measurement.run().await.map_err(|error| error.to_string())?;
-    Ok(MeasuredPage { bytes: measurement.bytes, next: has_more.then_some(measurement.position) })
+    Ok(MeasuredPage {
+        bytes: measurement.bytes,
+        next: has_more.then_some(measurement.position),
+    })
 }
 
 struct Measurement {
@@ -209,14 +244,21 @@ impl Measurement {
                 if domain_quota::is_counted(&self.domain) {
                     self.bytes.files += self.file_bytes(&self.domain.name).await?;
                 }
-                self.position = Position { is_in_rooms: true, ..Position::default() };
+                self.position = Position {
+                    is_in_rooms: true,
+                    ..Position::default()
+                };
             }
         }
         Ok(true)
     }
 
     fn log(&self) -> Log<Stanza> {
-        if self.position.is_in_rooms { HISTORY } else { ARCHIVE }
+        if self.position.is_in_rooms {
+            HISTORY
+        } else {
+            ARCHIVE
+        }
     }
 
     /// Adds the sizes that the store keeps for an address. Its files count here unless the domain has a sum of its own.
@@ -239,15 +281,37 @@ impl Measurement {
         };
         let known = stored.counted();
 
-        let oldest = self.log().size(address, Page { limit: 1, ..Page::default() }).read(&self.host).await?;
-        Ok(if known.entries > 0 && known.first == oldest.first { known } else { Size::default() })
+        let oldest = self
+            .log()
+            .size(
+                address,
+                Page {
+                    limit: 1,
+                    ..Page::default()
+                },
+            )
+            .read(&self.host)
+            .await?;
+        Ok(if known.entries > 0 && known.first == oldest.first {
+            known
+        } else {
+            Size::default()
+        })
     }
 
     /// Adds the entries after the position, up to the end of the archive or the deadline.
     async fn continue_archive(&mut self) -> Result<(), StoreError> {
         while let Some(last) = self.position.last_entry {
-            let page = Page { after: Some(last), limit: ENTRIES_MAX, ..Page::default() };
-            let size = self.log().size(&self.position.after, page).read(&self.host).await?;
+            let page = Page {
+                after: Some(last),
+                limit: ENTRIES_MAX,
+                ..Page::default()
+            };
+            let size = self
+                .log()
+                .size(&self.position.after, page)
+                .read(&self.host)
+                .await?;
             self.bytes.archives += size.bytes;
             self.position.last_entry = (size.entries >= ENTRIES_MAX as u64).then_some(size.last);
 
@@ -259,7 +323,11 @@ impl Measurement {
     }
 
     async fn file_bytes(&self, owner: &str) -> Result<u64, StoreError> {
-        let Some(upload) = &self.host.options().upload else { return Ok(0) };
-        domain_quota::used_bytes(owner, upload, now()).read(&self.host).await
+        let Some(upload) = &self.host.options().upload else {
+            return Ok(0);
+        };
+        domain_quota::used_bytes(owner, upload, now())
+            .read(&self.host)
+            .await
     }
 }

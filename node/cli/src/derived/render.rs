@@ -16,7 +16,9 @@ fn cell(value: &Value, schema: Schema) -> String {
         Value::Bool(yes) => if *yes { "yes" } else { "no" }.to_owned(),
         Value::String(text) => text.clone(),
         Value::Number(number) => match (number.as_u64(), schema.description().to_lowercase()) {
-            (Some(at), unit) if unit.contains("milliseconds since 1970") => stamp(Timestamp(at - at % 1_000)),
+            (Some(at), unit) if unit.contains("milliseconds since 1970") => {
+                stamp(Timestamp(at - at % 1_000))
+            }
             (Some(at), unit) if unit.contains("seconds since 1970") => {
                 stamp(Timestamp(at.saturating_mul(1_000)))
             }
@@ -24,13 +26,19 @@ fn cell(value: &Value, schema: Schema) -> String {
             _ if number.is_f64() => format!("{:.1}", number.as_f64().unwrap_or_default()),
             _ => number.to_string(),
         },
-        Value::Array(all) => all.iter().map(|one| cell(one, schema.item())).collect::<Vec<_>>().join(", "),
+        Value::Array(all) => all
+            .iter()
+            .map(|one| cell(one, schema.item()))
+            .collect::<Vec<_>>()
+            .join(", "),
         Value::Object(all) => {
             // The quotes keep a user's text from imitating other members.
-            let pairs = all.iter().map(|(name, one)| match cell(one, schema.member(name)) {
-                text if text.contains([' ', '"']) => format!("{name}={}", Value::from(text)),
-                text => format!("{name}={text}"),
-            });
+            let pairs = all
+                .iter()
+                .map(|(name, one)| match cell(one, schema.member(name)) {
+                    text if text.contains([' ', '"']) => format!("{name}={}", Value::from(text)),
+                    text => format!("{name}={text}"),
+                });
             pairs.collect::<Vec<_>>().join(" ")
         }
     }
@@ -45,12 +53,22 @@ pub(super) fn table(entries: &[Value], schema: Schema, columns: &str) -> String 
     let mut rows = vec![vec![]; entries.len() + 1];
     for name in names {
         let schema = name.split('.').fold(schema, Schema::member);
-        let text = |entry| cell(name.split('.').fold(entry, |value: &Value, step| &value[step]), schema);
+        let text = |entry| {
+            cell(
+                name.split('.')
+                    .fold(entry, |value: &Value, step| &value[step]),
+                schema,
+            )
+        };
         let cells: Vec<_> = entries.iter().map(text).collect();
         if cells.iter().any(|text| !text.is_empty()) {
             rows[0].push(name.replace(['_', '.'], " ").to_uppercase());
             for (row, text) in rows[1..].iter_mut().zip(cells) {
-                row.push(if text.is_empty() { "-".to_owned() } else { text });
+                row.push(if text.is_empty() {
+                    "-".to_owned()
+                } else {
+                    text
+                });
             }
         }
     }
@@ -63,7 +81,12 @@ pub(super) fn details(object: &Value, schema: Schema) -> String {
     for (name, schema, _) in schema.members() {
         let (label, value) = (name.replace('_', " "), &object[name]);
         match value[0].is_object() {
-            true => tables += &format!("\n\n{label}:\n{}", table(elements(value), schema.item(), "")),
+            true => {
+                tables += &format!(
+                    "\n\n{label}:\n{}",
+                    table(elements(value), schema.item(), "")
+                )
+            }
             false => lines.push([label, cell(value, schema)]),
         }
     }
@@ -83,12 +106,20 @@ pub(super) fn fill(template: &str, values: &Value, schema: Schema) -> String {
                 None if values[name].is_null() => &[],
                 None => std::slice::from_ref(&values[name]),
             };
-            let ends: Vec<_> =
-                all.iter().map(|one| escape::line(&cell(one, schema.member(name))) + rest).collect();
-            lines =
-                lines.iter().flat_map(|start| ends.iter().map(move |end| format!("{start}{end}"))).collect();
+            let ends: Vec<_> = all
+                .iter()
+                .map(|one| escape::line(&cell(one, schema.member(name))) + rest)
+                .collect();
+            lines = lines
+                .iter()
+                .flat_map(|start| ends.iter().map(move |end| format!("{start}{end}")))
+                .collect();
         }
         lines
     };
-    template.lines().flat_map(expand).collect::<Vec<_>>().join("\n")
+    template
+        .lines()
+        .flat_map(expand)
+        .collect::<Vec<_>>()
+        .join("\n")
 }

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use crate::output::elements;
 
-pub(crate) static DOCUMENT: LazyLock<Value> = LazyLock::new(|| json!(muster_routes::api::document()));
+pub(crate) static DOCUMENT: LazyLock<Value> =
+    LazyLock::new(|| json!(muster_routes::api::document()));
 
 /// The name in a segment of a path, such as `{jid}`.
 pub(super) fn parameter(segment: &str) -> Option<&str> {
@@ -18,10 +19,18 @@ pub(super) fn operation(call: &str) -> (&'static str, &'static Value) {
     let (method, path) = call.split_once(' ').unwrap_or_default();
     let fits = |pattern: &str| {
         pattern.split('/').count() == path.split('/').count()
-            && pattern.split('/').zip(path.split('/')).all(|(a, b)| a == b || parameter(a).is_some())
+            && pattern
+                .split('/')
+                .zip(path.split('/'))
+                .all(|(a, b)| a == b || parameter(a).is_some())
     };
-    let paths = DOCUMENT["paths"].as_object().into_iter().flatten().filter(|(pattern, _)| fits(pattern));
-    let found = paths.filter_map(|(pattern, all)| Some((pattern.as_str(), all.get(method.to_lowercase())?)));
+    let paths = DOCUMENT["paths"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(pattern, _)| fits(pattern));
+    let found = paths
+        .filter_map(|(pattern, all)| Some((pattern.as_str(), all.get(method.to_lowercase())?)));
     let closest = found.min_by_key(|(pattern, _)| pattern.matches('{').count());
     closest.unwrap_or_else(|| panic!("the API has no operation {call}"))
 }
@@ -40,13 +49,19 @@ impl Schema {
     fn inner(self) -> Option<Self> {
         match self.0["$ref"].as_str() {
             Some(reference) => DOCUMENT.pointer(&reference[1..]).map(Self),
-            None => elements(&self.0["oneOf"]).iter().find(|one| one["type"] != "null").map(Self),
+            None => elements(&self.0["oneOf"])
+                .iter()
+                .find(|one| one["type"] != "null")
+                .map(Self),
         }
     }
 
     /// The value of a keyword, such as `items`, or null.
     pub(super) fn keyword(self, name: &str) -> &'static Value {
-        self.0.get(name).unwrap_or_else(|| self.inner().map_or(&Value::Null, |inner| inner.keyword(name)))
+        self.0.get(name).unwrap_or_else(|| {
+            self.inner()
+                .map_or(&Value::Null, |inner| inner.keyword(name))
+        })
     }
 
     pub(super) fn is(self, kind: &str) -> bool {
@@ -62,18 +77,33 @@ impl Schema {
     }
 
     pub(super) fn member(self, name: &str) -> Self {
-        let found = self.members().into_iter().find(|(known, ..)| *known == name);
-        found.map_or(Self(self.keyword("additionalProperties")), |(_, schema, _)| schema)
+        let found = self
+            .members()
+            .into_iter()
+            .find(|(known, ..)| *known == name);
+        found.map_or(
+            Self(self.keyword("additionalProperties")),
+            |(_, schema, _)| schema,
+        )
     }
 
     /// The members of an object, and whether each is required. Required ones come first, in the order of their declaration.
     pub(super) fn members(self) -> Vec<(&'static str, Self, bool)> {
-        let position = |name: &str| elements(self.keyword("required")).iter().position(|one| one == name);
+        let position = |name: &str| {
+            elements(self.keyword("required"))
+                .iter()
+                .position(|one| one == name)
+        };
         let own = self.keyword("properties").as_object().into_iter().flatten();
-        let mut all: Vec<_> =
-            own.map(|(name, it)| (name.as_str(), Self(it), position(name).is_some())).collect();
+        let mut all: Vec<_> = own
+            .map(|(name, it)| (name.as_str(), Self(it), position(name).is_some()))
+            .collect();
         all.sort_by_key(|(name, ..)| position(name).unwrap_or(usize::MAX));
-        all.extend(elements(self.keyword("allOf")).iter().flat_map(|part| Self(part).members()));
+        all.extend(
+            elements(self.keyword("allOf"))
+                .iter()
+                .flat_map(|part| Self(part).members()),
+        );
         all
     }
 }

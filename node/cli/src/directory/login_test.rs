@@ -33,8 +33,13 @@ pub(super) fn run(test: &LoginTest) -> Result<(), Failure> {
     let address = address(&config, &test.name)?;
     let domain = address.domain().as_str();
     let directory = Directory::new(domain, &settings(&config, domain)?).map_err(to_failure)?;
-    let password = (test.password || test.source.is_file()).then(|| test.source.read_any()).transpose()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
+    let password = (test.password || test.source.is_file())
+        .then(|| test.source.read_any())
+        .transpose()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(to_failure)?;
     let servers = runtime.block_on(directory.diagnose(&address, password.as_deref()));
     // A lookup of a host name can outlast its timeout.
     runtime.shutdown_background();
@@ -43,7 +48,11 @@ pub(super) fn run(test: &LoginTest) -> Result<(), Failure> {
     for server in &servers {
         steps.extend(show(
             &server.url,
-            server.steps.iter().cloned().chain(scram(server, directory.settings())),
+            server
+                .steps
+                .iter()
+                .cloned()
+                .chain(scram(server, directory.settings())),
         ));
     }
     steps.extend(show(address.as_str(), [account(node.as_ref(), &address)]));
@@ -71,13 +80,22 @@ fn show(title: &str, steps: impl IntoIterator<Item = Step>) -> Vec<Value> {
 }
 
 fn address(config: &Config, name: &str) -> Result<BareJid, Failure> {
-    let domains = config.account_sources.iter().filter(|(_, sources)| sources.ldap.is_some());
-    let text = match domains.map(|(domain, _)| domain).collect::<Vec<_>>().as_slice() {
+    let domains = config
+        .account_sources
+        .iter()
+        .filter(|(_, sources)| sources.ldap.is_some());
+    let text = match domains
+        .map(|(domain, _)| domain)
+        .collect::<Vec<_>>()
+        .as_slice()
+    {
         _ if name.contains('@') => name.to_owned(),
         [only] => format!("{name}@{only}"),
         [] => return Err(no_directory("the configuration")),
         [first, ..] => {
-            return Err(to_failure(format!("several domains have a directory: write {name}@{first}")));
+            return Err(to_failure(format!(
+                "several domains have a directory: write {name}@{first}"
+            )));
         }
     };
     BareJid::new(&text).ok().filter(|address| address.node().is_some()).ok_or_else(|| {
@@ -92,9 +110,17 @@ fn address(config: &Config, name: &str) -> Result<BareJid, Failure> {
 fn settings(config: &Config, domain: &str) -> Result<Settings, Failure> {
     let sources = match config.account_sources.get(domain) {
         Some(configured) => configured.clone(),
-        None if config.options.domain(domain).is_some_and(|domain| !domain.is_stored) => Default::default(),
+        None if config
+            .options
+            .domain(domain)
+            .is_some_and(|domain| !domain.is_stored) =>
+        {
+            Default::default()
+        }
         None => crate::user::with_store(config, async |storage| {
-            muster_runtime::domains::read_sources(config, &*storage, domain).await.map_err(to_failure)
+            muster_runtime::domains::read_sources(config, &*storage, domain)
+                .await
+                .map_err(to_failure)
         })?,
     };
     sources.ldap.ok_or_else(|| no_directory(domain))
@@ -108,15 +134,28 @@ fn no_directory(subject: &str) -> Failure {
 
 /// Whether the entry has keys for each SCRAM mechanism that the domain offers.
 fn scram(server: &Diagnosis, settings: &Settings) -> Option<Step> {
-    let keys = ldap::keys(&server.found.as_ref().filter(|_| !settings.scram.is_empty())?.1);
-    let result = match settings.scram.iter().all(|scram| keys.keys(ldap::hash(*scram)).is_some()) {
+    let keys = ldap::keys(
+        &server
+            .found
+            .as_ref()
+            .filter(|_| !settings.scram.is_empty())?
+            .1,
+    );
+    let result = match settings
+        .scram
+        .iter()
+        .all(|scram| keys.keys(ldap::hash(*scram)).is_some())
+    {
         true => Ok("present for all mechanisms in scram".to_owned()),
         false => Err(format!(
             "{} lacks valid keys (RFC 5803) for a mechanism in scram, or the service account cannot read it; PLAIN still works",
             settings.keys_attribute
         )),
     };
-    Some(Step { name: "SCRAM keys", result })
+    Some(Step {
+        name: "SCRAM keys",
+        result,
+    })
 }
 
 /// Whether the account in Muster permits a login through the directory.
@@ -126,10 +165,15 @@ fn account(node: Option<&Remote>, address: &BareJid) -> Step {
         Some(Ok(Response::Success(account))) if account["source"] != "ldap" => Err(
             "a local account or one of another source has this name, so the directory is not asked; `muster user link --to ldap` moves the account",
         ),
-        Some(Ok(Response::Success(account))) if account["enabled"] == false => Err("it is disabled"),
+        Some(Ok(Response::Success(account))) if account["enabled"] == false => {
+            Err("it is disabled")
+        }
         Some(Ok(Response::Success(_))) => Ok("it belongs to the directory"),
         Some(Ok(Response::Error(404, _))) => Ok("the name is free for a user of the directory"),
         _ => Ok("not checked, because no node answers on this machine"),
     };
-    Step { name: "account", result: result.map(str::to_owned).map_err(str::to_owned) }
+    Step {
+        name: "account",
+        result: result.map(str::to_owned).map_err(str::to_owned),
+    }
 }

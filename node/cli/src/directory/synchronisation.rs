@@ -47,9 +47,9 @@ impl Domains {
             None => parse::<DirectoryList>(node.get("/directories")?)?.directories,
         };
         match all.is_empty() {
-            true => {
-                Err(to_failure("no domain has a directory; see [domain.accounts.ldap] in docs/directory.md"))
-            }
+            true => Err(to_failure(
+                "no domain has a directory; see [domain.accounts.ldap] in docs/directory.md",
+            )),
             false => Ok((node, all)),
         }
     }
@@ -65,22 +65,33 @@ pub(super) fn status(domains: &Domains) -> Result<(), Failure> {
 
 pub(super) fn synchronise(domains: &Domains, is_full: bool) -> Result<(), Failure> {
     let (node, all) = domains.read()?;
-    let results = all.iter().map(|status| run_pass(&node, &status.domain, is_full));
+    let results = all
+        .iter()
+        .map(|status| run_pass(&node, &status.domain, is_full));
     conclude(&results.collect::<Result<Vec<_>, _>>()?)
 }
 
 pub(super) fn confirm(domains: &Domains, id: Option<u32>) -> Result<(), Failure> {
     let (node, all) = domains.read()?;
-    let held: Vec<_> =
-        all.iter().filter_map(|status| Some((&status.domain, status.report.hold.as_ref()?))).collect();
+    let held: Vec<_> = all
+        .iter()
+        .filter_map(|status| Some((&status.domain, status.report.hold.as_ref()?)))
+        .collect();
     let (domain, hold) = match held[..] {
         [only] => only,
         [] => return Err(to_failure("no mass removal waits")),
-        _ => return Err(to_failure("mass removals wait in several domains; name one")),
+        _ => {
+            return Err(to_failure(
+                "mass removals wait in several domains; name one",
+            ));
+        }
     };
     output::confirm(&format!("Carry out the mass removal in {domain}: {hold}?"))?;
-    node.post(&format!("{}/confirm", path(domain)), &json!({ "id": id.unwrap_or(hold.id) }))?
-        .into_result()?;
+    node.post(
+        &format!("{}/confirm", path(domain)),
+        &json!({ "id": id.unwrap_or(hold.id) }),
+    )?
+    .into_result()?;
     say!("Confirmed for {domain}: {hold}. Their data stays.");
     conclude(&[run_pass(&node, domain, false)?])
 }
@@ -88,14 +99,16 @@ pub(super) fn confirm(domains: &Domains, id: Option<u32>) -> Result<(), Failure>
 /// Requests a pass and waits for its end. The request is repeated if another node takes over.
 fn run_pass(node: &Remote, domain: &str, is_full: bool) -> Result<DirectoryStatus, Failure> {
     for _ in 0..ATTEMPTS_MAX {
-        let accepted: AcceptedPass =
-            match node.post(&format!("{}/sync", path(domain)), &json!({ "full": is_full }))? {
-                Response::Error(503, _) => {
-                    std::thread::sleep(POLL_INTERVAL);
-                    continue;
-                }
-                response => parse(response)?,
-            };
+        let accepted: AcceptedPass = match node.post(
+            &format!("{}/sync", path(domain)),
+            &json!({ "full": is_full }),
+        )? {
+            Response::Error(503, _) => {
+                std::thread::sleep(POLL_INTERVAL);
+                continue;
+            }
+            response => parse(response)?,
+        };
         loop {
             std::thread::sleep(POLL_INTERVAL);
             let status: DirectoryStatus = parse(node.get(&path(domain))?)?;
@@ -107,7 +120,9 @@ fn run_pass(node: &Remote, domain: &str, is_full: bool) -> Result<DirectoryStatu
             }
         }
     }
-    Err(to_failure(format!("no node synchronises {domain}; `muster cluster status` shows the nodes")))
+    Err(to_failure(format!(
+        "no node synchronises {domain}; `muster cluster status` shows the nodes"
+    )))
 }
 
 /// Prints the states. Fails if any needs an administrator.
@@ -119,23 +134,47 @@ fn conclude(all: &[DirectoryStatus]) -> Result<(), Failure> {
         ));
     }
     match all.iter().any(|status| status.report.error.is_some()) {
-        true => Err(to_failure("the synchronisation fails; the line `error` above names the cause")),
+        true => Err(to_failure(
+            "the synchronisation fails; the line `error` above names the cause",
+        )),
         false => Ok(()),
     }
 }
 
-fn show(DirectoryStatus { domain, node, report, .. }: &DirectoryStatus) {
-    let time =
-        |seconds: Option<u64>| seconds.map_or("none yet".to_owned(), |at| stamp(Timestamp(at * 1_000)));
-    say!("{domain}\n  node       {}", node.as_deref().unwrap_or("none at the moment"));
-    report.server.iter().for_each(|server| say!("  server     {server}"));
+fn show(
+    DirectoryStatus {
+        domain,
+        node,
+        report,
+        ..
+    }: &DirectoryStatus,
+) {
+    let time = |seconds: Option<u64>| {
+        seconds.map_or("none yet".to_owned(), |at| stamp(Timestamp(at * 1_000)))
+    };
+    say!(
+        "{domain}\n  node       {}",
+        node.as_deref().unwrap_or("none at the moment")
+    );
+    report
+        .server
+        .iter()
+        .for_each(|server| say!("  server     {server}"));
     say!(
         "  last pass  {}{}",
         time(report.last_pass),
-        if report.is_behind { ", more work follows" } else { "" }
+        if report.is_behind {
+            ", more work follows"
+        } else {
+            ""
+        }
     );
     if let Some(error) = &report.error {
-        say!("  error      {}\n  last good  {}", escape::line(error), time(report.last_success));
+        say!(
+            "  error      {}\n  last good  {}",
+            escape::line(error),
+            time(report.last_success)
+        );
     }
     say!(
         "  users      {} with access, {} disabled, {} removed",
@@ -145,16 +184,32 @@ fn show(DirectoryStatus { domain, node, report, .. }: &DirectoryStatus) {
     );
     say!("  groups     {}", report.groups);
     if let Some(hold) = &report.hold {
-        say!("  waiting    mass removal {} since {}: {hold}", hold.id, time(Some(hold.since)));
+        say!(
+            "  waiting    mass removal {} since {}: {hold}",
+            hold.id,
+            time(Some(hold.since))
+        );
         say!("             for example {}", hold.examples.join(", "));
     }
-    report.referrals.iter().for_each(|url| say!("  referral   {url:?} was not followed"));
+    report
+        .referrals
+        .iter()
+        .for_each(|url| say!("  referral   {url:?} was not followed"));
     for skipped in &report.skipped {
-        say!("  skipped    {:?}: {}", skipped.entry, escape::line(&skipped.reason));
+        say!(
+            "  skipped    {:?}: {}",
+            skipped.entry,
+            escape::line(&skipped.reason)
+        );
     }
-    match (report.skipped_count - report.skipped.len(), report.skipped.is_empty()) {
+    match (
+        report.skipped_count - report.skipped.len(),
+        report.skipped.is_empty(),
+    ) {
         (0, _) => {}
-        (count, true) => say!("  skipped    {count}; `muster directory status {domain}` names them"),
+        (count, true) => {
+            say!("  skipped    {count}; `muster directory status {domain}` names them")
+        }
         (count, false) => say!("  skipped    {count} more"),
     }
 }

@@ -32,7 +32,12 @@ pub(super) struct ClusterOptions {
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     redis: Vec<String>,
     /// The addresses of --redis are sentinels, and this is the name of their master
-    #[arg(long, value_name = "NAME", requires = "redis", conflicts_with = "postgres")]
+    #[arg(
+        long,
+        value_name = "NAME",
+        requires = "redis",
+        conflicts_with = "postgres"
+    )]
     redis_master: Option<String>,
     /// A file with the password of the store, which is copied
     #[arg(long, value_name = "FILE")]
@@ -61,7 +66,12 @@ pub(super) struct ClusterOptions {
     #[arg(long, value_name = "URL", requires_all = ["s3_access_key", "s3_secret_file"])]
     s3_bucket: Option<String>,
     /// The region of the bucket
-    #[arg(long, value_name = "NAME", default_value = "us-east-1", requires = "s3_bucket")]
+    #[arg(
+        long,
+        value_name = "NAME",
+        default_value = "us-east-1",
+        requires = "s3_bucket"
+    )]
     s3_region: String,
     /// The id of an access key for the bucket
     #[arg(long, value_name = "ID", requires = "s3_bucket")]
@@ -73,19 +83,35 @@ pub(super) struct ClusterOptions {
 
 /// Lines of a section. A key without a value is left out.
 fn lines<const N: usize>(keys: [(&str, Option<Value>); N]) -> String {
-    keys.into_iter().filter_map(|(key, value)| Some(format!("{key} = {}\n", value?))).collect()
+    keys.into_iter()
+        .filter_map(|(key, value)| Some(format!("{key} = {}\n", value?)))
+        .collect()
 }
 
 impl ClusterOptions {
     /// The address that the node advertises. `None`: it is a stand-alone server.
     pub(super) fn advertise(&self, listen: Option<IpAddr>) -> Result<Option<IpAddr>, Failure> {
         let storage = match self.database() {
-            Some((url, _)) => Storage { kind: Kind::Postgres, url, ..Storage::default() },
+            Some((url, _)) => Storage {
+                kind: Kind::Postgres,
+                url,
+                ..Storage::default()
+            },
             None if self.redis.is_empty() => return Ok(None),
-            None => Storage { kind: Kind::Redis, addresses: self.redis.clone(), ..Storage::default() },
+            None => Storage {
+                kind: Kind::Redis,
+                addresses: self.redis.clone(),
+                ..Storage::default()
+            },
         };
         let found = self.links.address(&storage);
-        found.or_else(|error| listen.filter(|address| !address.is_unspecified()).ok_or(error)).map(Some)
+        found
+            .or_else(|error| {
+                listen
+                    .filter(|address| !address.is_unspecified())
+                    .ok_or(error)
+            })
+            .map(Some)
     }
 
     /// The URL of the database and its password, which belongs in a private file.
@@ -95,13 +121,18 @@ impl ClusterOptions {
             let (scheme, rest) = url.split_once("://")?;
             let (credentials, hosts) = rest.rsplit_once('@')?;
             let (user, password) = credentials.split_once(':')?;
-            Some((format!("{scheme}://{user}@{hosts}"), uri::decode(password).or(Some(password.to_owned()))))
+            Some((
+                format!("{scheme}://{user}@{hosts}"),
+                uri::decode(password).or(Some(password.to_owned())),
+            ))
         };
         split().or(Some((url.to_owned(), None)))
     }
 
     fn password_in_url(&self) -> Option<String> {
-        self.database()?.1.filter(|_| self.store_password_file.is_none())
+        self.database()?
+            .1
+            .filter(|_| self.store_password_file.is_none())
     }
 
     fn node(&self) -> String {
@@ -129,13 +160,35 @@ impl ClusterOptions {
         }
         let has_password = self.store_password_file.is_some() || self.password_in_url().is_some();
         lines([
-            ("kind", Some(if self.postgres.is_some() { "postgres" } else { "redis" }.into())),
+            (
+                "kind",
+                Some(
+                    if self.postgres.is_some() {
+                        "postgres"
+                    } else {
+                        "redis"
+                    }
+                    .into(),
+                ),
+            ),
             ("url", self.database().map(|(url, _)| url.into())),
-            ("addresses", self.postgres.is_none().then(|| self.redis.clone().into())),
-            ("topology", self.redis_master.as_ref().map(|_| "sentinel".into())),
-            ("sentinel_master", self.redis_master.clone().map(Value::from)),
+            (
+                "addresses",
+                self.postgres.is_none().then(|| self.redis.clone().into()),
+            ),
+            (
+                "topology",
+                self.redis_master.as_ref().map(|_| "sentinel".into()),
+            ),
+            (
+                "sentinel_master",
+                self.redis_master.clone().map(Value::from),
+            ),
             ("password_file", has_password.then(|| STORE_PASSWORD.into())),
-            ("tls", (self.store_tls || self.store_ca.is_some()).then(|| true.into())),
+            (
+                "tls",
+                (self.store_tls || self.store_ca.is_some()).then(|| true.into()),
+            ),
             ("ca", self.store_ca.as_ref().map(|_| STORE_CA.into())),
         ])
     }
@@ -143,8 +196,10 @@ impl ClusterOptions {
     /// The keys of `[upload]` besides `url`.
     pub(super) fn upload_settings(&self, data: &str) -> String {
         let Some(bucket) = &self.s3_bucket else {
-            let directory =
-                self.upload_directory.as_deref().map_or_else(|| format!("{data}/files").into(), absolute);
+            let directory = self
+                .upload_directory
+                .as_deref()
+                .map_or_else(|| format!("{data}/files").into(), absolute);
             return format!("store = \"directory\"\ndirectory = {directory}\n");
         };
         lines([
@@ -164,13 +219,18 @@ impl ClusterOptions {
             (STORE_CA, &self.store_ca),
             (S3_SECRET, &self.s3_secret_file),
         ];
-        for (name, source) in given.into_iter().filter_map(|(name, source)| Some((name, source.as_ref()?))) {
-            let content = std::fs::read(source)
-                .map_err(|error| to_failure(format!("{} cannot be read: {error}", source.display())))?;
+        for (name, source) in given
+            .into_iter()
+            .filter_map(|(name, source)| Some((name, source.as_ref()?)))
+        {
+            let content = std::fs::read(source).map_err(|error| {
+                to_failure(format!("{} cannot be read: {error}", source.display()))
+            })?;
             files.push(NewFile::secret(directory.join(name), content));
         }
         files.extend(
-            self.password_in_url().map(|password| NewFile::secret(directory.join(STORE_PASSWORD), password)),
+            self.password_in_url()
+                .map(|password| NewFile::secret(directory.join(STORE_PASSWORD), password)),
         );
         if self.has_shared_store() {
             muster_cluster::NodeId::new(&self.node())

@@ -34,12 +34,19 @@ const DENIED_PEERS: [&str; 17] = [
 /// The whole file.
 pub(super) fn text(plan: &Plan<'_>, secret: &str) -> String {
     let (realm, (first, last)) = (&plan.host, RELAY_PORTS);
-    let given = plan.options.network.public_address.iter().find(|address| address.is_ipv4());
+    let given = plan
+        .options
+        .network
+        .public_address
+        .iter()
+        .find(|address| address.is_ipv4());
     let external = match given.filter(|_| plan.turn_host.as_ref() == Some(realm)) {
         Some(address) => format!("external-ip={address}"),
         None => "# Behind NAT, name the public address:\n# external-ip=192.0.2.1".to_owned(),
     };
-    let denied = DENIED_PEERS.map(|range| format!("denied-peer-ip={range}\n")).concat();
+    let denied = DENIED_PEERS
+        .map(|range| format!("denied-peer-ip={range}\n"))
+        .concat();
     format!(
         "# Written by `muster init`, for coturn. The secret must equal that of calls.secret_file in muster.toml.\n\
          realm={realm}\nuse-auth-secret\nstatic-auth-secret={secret}\nfingerprint\n\

@@ -18,12 +18,20 @@ pub(crate) struct NewFile {
 impl NewFile {
     /// A file that all users can read.
     pub(crate) fn public(path: PathBuf, text: String) -> Self {
-        Self { path, content: text.into(), mode: 0o644 }
+        Self {
+            path,
+            content: text.into(),
+            mode: 0o644,
+        }
     }
 
     /// A file that only its owner can read.
     pub(crate) fn secret(path: PathBuf, content: impl Into<Vec<u8>>) -> Self {
-        Self { path, content: content.into(), mode: 0o600 }
+        Self {
+            path,
+            content: content.into(),
+            mode: 0o600,
+        }
     }
 }
 
@@ -41,15 +49,23 @@ impl<'a> Transaction<'a> {
         files: &[NewFile],
         owner: Option<&'a FileOwner>,
     ) -> Result<Self, Failure> {
-        let existing = files.iter().filter(|file| file.path.symlink_metadata().is_ok());
-        let existing: String = existing.map(|file| format!("  {}\n", file.path.display())).collect();
+        let existing = files
+            .iter()
+            .filter(|file| file.path.symlink_metadata().is_ok());
+        let existing: String = existing
+            .map(|file| format!("  {}\n", file.path.display()))
+            .collect();
         if !existing.is_empty() {
             return Err(to_failure(format!(
                 "nothing was written, because these files exist:\n{existing}\
                  Edit them, move them elsewhere, or choose another directory with --dir."
             )));
         }
-        let mut transaction = Self { owner, files: vec![], directories: vec![] };
+        let mut transaction = Self {
+            owner,
+            files: vec![],
+            directories: vec![],
+        };
         transaction.create_directory(data, 0o750)?;
         files.iter().try_for_each(|file| transaction.add(file))?;
         Ok(transaction)
@@ -57,14 +73,26 @@ impl<'a> Transaction<'a> {
 
     /// Writes a further file, which must not exist.
     pub(crate) fn add(&mut self, file: &NewFile) -> Result<(), Failure> {
-        file.path.parent().map(|parent| self.create_directory(parent, 0o755)).transpose()?;
-        self.write(file).map_err(|error| not_written(&file.path, &error))
+        file.path
+            .parent()
+            .map(|parent| self.create_directory(parent, 0o755))
+            .transpose()?;
+        self.write(file)
+            .map_err(|error| not_written(&file.path, &error))
     }
 
     fn write(&mut self, new: &NewFile) -> io::Result<()> {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(new.mode).open(&new.path)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(new.mode)
+            .open(&new.path)?;
         self.files.push(new.path.clone());
-        fchown(&file, self.owner.map(|owner| owner.user), self.owner.map(|owner| owner.groups[0]))?;
+        fchown(
+            &file,
+            self.owner.map(|owner| owner.user),
+            self.owner.map(|owner| owner.groups[0]),
+        )?;
         file.write_all(&new.content)?;
         file.sync_all()
     }
@@ -74,11 +102,19 @@ impl<'a> Transaction<'a> {
         if path.is_dir() {
             return Ok(());
         }
-        path.parent().map(|parent| self.create_directory(parent, 0o755)).transpose()?;
-        DirBuilder::new().mode(mode).create(path).map_err(|error| not_written(path, &error))?;
+        path.parent()
+            .map(|parent| self.create_directory(parent, 0o755))
+            .transpose()?;
+        DirBuilder::new()
+            .mode(mode)
+            .create(path)
+            .map_err(|error| not_written(path, &error))?;
         self.directories.push(path.to_path_buf());
-        let Some(owner) = self.owner else { return Ok(()) };
-        lchown(path, Some(owner.user), Some(owner.groups[0])).map_err(|error| not_written(path, &error))
+        let Some(owner) = self.owner else {
+            return Ok(());
+        };
+        lchown(path, Some(owner.user), Some(owner.groups[0]))
+            .map_err(|error| not_written(path, &error))
     }
 
     /// Keeps everything, and returns the paths of the files.
@@ -91,8 +127,13 @@ impl<'a> Transaction<'a> {
 impl Drop for Transaction<'_> {
     fn drop(&mut self) {
         // The command reports the error that has ended the transaction. A file that stays is named by the next attempt.
-        self.files.iter().for_each(|file| drop(fs::remove_file(file)));
-        self.directories.iter().rev().for_each(|directory| drop(fs::remove_dir(directory)));
+        self.files
+            .iter()
+            .for_each(|file| drop(fs::remove_file(file)));
+        self.directories
+            .iter()
+            .rev()
+            .for_each(|directory| drop(fs::remove_dir(directory)));
     }
 }
 
@@ -103,5 +144,8 @@ fn not_written(path: &Path, error: &io::Error) -> Failure {
         }
         _ => "Choose another directory with --dir.",
     };
-    to_failure(format!("{} cannot be written: {error}. {fix}", path.display()))
+    to_failure(format!(
+        "{} cannot be written: {error}. {fix}",
+        path.display()
+    ))
 }

@@ -28,7 +28,11 @@ pub(super) const SYSTEM_DIRECTORY: &str = "/etc/muster";
 
 /// The data directory, as the configuration in `directory` names it.
 pub(super) fn data_directory(directory: &Path) -> &'static str {
-    if directory == Path::new(SYSTEM_DIRECTORY) { "/var/lib/muster" } else { "data" }
+    if directory == Path::new(SYSTEM_DIRECTORY) {
+        "/var/lib/muster"
+    } else {
+        "data"
+    }
 }
 
 /// The options of `muster init`.
@@ -117,7 +121,10 @@ struct NetworkOptions {
 pub(super) fn run(init: &Init) -> Result<(), Failure> {
     let plan = Plan::new(init)?;
     let owner = FileOwner::of_service();
-    let (mut files, data) = (new_files(&plan), plan.directory.join(data_directory(&plan.directory)));
+    let (mut files, data) = (
+        new_files(&plan),
+        plan.directory.join(data_directory(&plan.directory)),
+    );
     files.extend(init.cluster.files(&plan.directory, &data)?);
     let mut transaction = Transaction::begin(&data, &files, owner.as_ref())?;
     let config = Config::load(&plan.config_file())?;
@@ -130,13 +137,18 @@ pub(super) fn run(init: &Init) -> Result<(), Failure> {
     }
     let link = first_administrator(&config, plan.admin.as_str())?;
     let written = transaction.commit();
-    say!("{}", report::text(&plan, &config, &written, owner.as_ref(), &link));
+    say!(
+        "{}",
+        report::text(&plan, &config, &written, owner.as_ref(), &link)
+    );
     Ok(())
 }
 
 /// Refuses a shared store that other nodes use or have used. Their secrets differ from the new ones.
 fn check_unused(config: &Config) -> Result<(), Failure> {
-    match with_store(config, async |storage| storage.register().load().await.map_err(to_failure))? {
+    match with_store(config, async |storage| {
+        storage.register().load().await.map_err(to_failure)
+    })? {
         None => Ok(()),
         Some(_) => Err(to_failure(
             "nothing was written, because the store belongs to another server. To add this machine to its cluster, run \
@@ -154,16 +166,26 @@ fn new_files(plan: &Plan<'_>) -> Vec<NewFile> {
     }
     if plan.turn_host.is_some() {
         let secret = random_secret();
-        files.push(NewFile::secret(plan.directory.join(coturn::FILE), coturn::text(plan, &secret)));
-        files.push(NewFile::secret(plan.directory.join(settings::TURN_SECRET), secret));
+        files.push(NewFile::secret(
+            plan.directory.join(coturn::FILE),
+            coturn::text(plan, &secret),
+        ));
+        files.push(NewFile::secret(
+            plan.directory.join(settings::TURN_SECRET),
+            secret,
+        ));
     }
     files
 }
 
 /// Creates the account with a password that nobody knows, and a link that sets another. An existing account keeps its password.
 fn first_administrator(config: &Config, admin: &str) -> Result<PasswordLink, Failure> {
-    with_users(config, async |users| match users.add(admin, &random_secret()).await {
-        Ok(_) | Err(UserError::Exists(_)) => password_links::create(&users, admin, OPERATOR, None).await,
-        Err(error) => Err(error),
+    with_users(config, async |users| {
+        match users.add(admin, &random_secret()).await {
+            Ok(_) | Err(UserError::Exists(_)) => {
+                password_links::create(&users, admin, OPERATOR, None).await
+            }
+            Err(error) => Err(error),
+        }
     })
 }

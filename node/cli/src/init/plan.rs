@@ -33,16 +33,27 @@ pub(super) struct Plan<'a> {
 impl<'a> Plan<'a> {
     pub(super) fn new(options: &'a Init) -> Result<Self, Failure> {
         let (domain, host) = parse_domain("--domain", &options.domain)?;
-        let name = options.admin.strip_suffix(&format!("@{domain}")).unwrap_or(&options.admin);
+        let name = options
+            .admin
+            .strip_suffix(&format!("@{domain}"))
+            .unwrap_or(&options.admin);
         let admin = BareJid::of(name, &domain).map_err(|error| {
             to_failure(format!(
                 "--admin: {name:?} cannot be a user name ({error}); give a name such as admin"
             ))
         })?;
-        let turn_host =
-            options.turn.as_ref().map(|name| parse_domain("--turn", name.as_ref().unwrap_or(&host)));
+        let turn_host = options
+            .turn
+            .as_ref()
+            .map(|name| parse_domain("--turn", name.as_ref().unwrap_or(&host)));
         let has_ipv6 = || UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
-        let all = || if has_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+        let all = || {
+            if has_ipv6() {
+                Ipv6Addr::UNSPECIFIED.into()
+            } else {
+                Ipv4Addr::UNSPECIFIED.into()
+            }
+        };
         let listen = options.network.listen.unwrap_or_else(all);
         let mut public_addresses = options.network.public_address.clone();
         if public_addresses.is_empty() {
@@ -74,8 +85,13 @@ impl<'a> Plan<'a> {
     }
 
     pub(super) fn dashboard_port(&self) -> u16 {
-        let (chosen, https) = (self.options.network.dashboard_port, self.options.network.https_port);
-        chosen.or(https.checked_add(DASHBOARD_PORT_OFFSET)).unwrap_or_else(|| https - DASHBOARD_PORT_OFFSET)
+        let (chosen, https) = (
+            self.options.network.dashboard_port,
+            self.options.network.https_port,
+        );
+        chosen
+            .or(https.checked_add(DASHBOARD_PORT_OFFSET))
+            .unwrap_or_else(|| https - DASHBOARD_PORT_OFFSET)
     }
 
     /// The URL of the HTTPS listener under a host name.
@@ -89,11 +105,18 @@ impl<'a> Plan<'a> {
 
 /// The normal form of a domain name (RFC 7622 §3.2), and its form in DNS.
 fn parse_domain(option: &str, text: &str) -> Result<(String, String), Failure> {
-    let name = BareJid::new(text).ok().filter(|jid| jid.node().is_none()).map(|jid| jid.domain().to_string());
+    let name = BareJid::new(text)
+        .ok()
+        .filter(|jid| jid.node().is_none())
+        .map(|jid| jid.domain().to_string());
     let names = name.map(|name| (name.clone(), jid::dns_name(&name).into_owned()));
-    names.filter(|(_, host)| matches!(url::Host::parse(host), Ok(url::Host::Domain(_)))).ok_or_else(|| {
-        to_failure(format!("{option}: {text:?} is not a domain name; give a name such as chat.example.org"))
-    })
+    names
+        .filter(|(_, host)| matches!(url::Host::parse(host), Ok(url::Host::Domain(_))))
+        .ok_or_else(|| {
+            to_failure(format!(
+                "{option}: {text:?} is not a domain name; give a name such as chat.example.org"
+            ))
+        })
 }
 
 /// The addresses from which this machine reaches other networks. Connecting a UDP socket sends nothing.
@@ -106,15 +129,22 @@ fn local_addresses(listen: IpAddr) -> Vec<IpAddr> {
         socket.connect(target.parse::<SocketAddr>().ok()?).ok()?;
         Some(socket.local_addr().ok()?.ip())
     };
-    let found = [("0.0.0.0:0", "192.0.2.1:9"), ("[::]:0", "[2001:db8::1]:9")].into_iter().filter_map(source);
-    found.filter(|address| address.is_ipv4() || listen.is_ipv6()).collect()
+    let found = [("0.0.0.0:0", "192.0.2.1:9"), ("[::]:0", "[2001:db8::1]:9")]
+        .into_iter()
+        .filter_map(source);
+    found
+        .filter(|address| address.is_ipv4() || listen.is_ipv6())
+        .collect()
 }
 
 fn is_public(address: &IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => {
             let is_carrier_nat = matches!(address.octets(), [100, 64..128, ..]);
-            !(address.is_private() || address.is_loopback() || address.is_link_local() || is_carrier_nat)
+            !(address.is_private()
+                || address.is_loopback()
+                || address.is_link_local()
+                || is_carrier_nat)
         }
         IpAddr::V6(address) => {
             !(address.is_unique_local() || address.is_loopback() || address.is_unicast_link_local())

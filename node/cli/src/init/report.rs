@@ -29,7 +29,9 @@ pub(super) fn text(
         .advertise
         .map(|_| format!("\nMore nodes: {sudo}muster cluster invite{option}"))
         .unwrap_or_default();
-    let warnings = warnings(plan, config, owner).into_iter().map(|warning| format!("\n\nwarning: {warning}"));
+    let warnings = warnings(plan, config, owner)
+        .into_iter()
+        .map(|warning| format!("\n\nwarning: {warning}"));
     format!(
         "Wrote these files:\n{}\n\
          1. Add these DNS records:\n{}\n\
@@ -51,7 +53,10 @@ pub(super) fn text(
 }
 
 fn indent(lines: impl IntoIterator<Item = String>) -> String {
-    lines.into_iter().map(|line| format!("   {line}\n")).collect()
+    lines
+        .into_iter()
+        .map(|line| format!("   {line}\n"))
+        .collect()
 }
 
 /// The records in the format of a zone file. Direct TLS (XEP-0368) has the better priority, because it saves round trips.
@@ -59,37 +64,68 @@ fn dns_records(plan: &Plan<'_>) -> Vec<String> {
     let (host, ports) = (&plan.host, &plan.options.network);
     let names = ["", "conference.", "pubsub.", "upload."].map(|service| format!("{service}{host}"));
     let known = plan.public_addresses.iter();
-    let mut addresses: Vec<_> =
-        known.map(|ip| (if ip.is_ipv4() { "A" } else { "AAAA" }, ip.to_string())).collect();
-    let is_unknown = !plan.public_addresses.iter().any(|address| address.is_ipv4());
+    let mut addresses: Vec<_> = known
+        .map(|ip| (if ip.is_ipv4() { "A" } else { "AAAA" }, ip.to_string()))
+        .collect();
+    let is_unknown = !plan
+        .public_addresses
+        .iter()
+        .any(|address| address.is_ipv4());
     if is_unknown {
         addresses.insert(0, ("A", "PUBLIC_IPV4_ADDRESS".to_owned()));
     }
     let mut records = Vec::new();
     for name in &names {
-        records.extend(addresses.iter().map(|(kind, address)| (format!("{name}."), *kind, address.clone())));
+        records.extend(
+            addresses
+                .iter()
+                .map(|(kind, address)| (format!("{name}."), *kind, address.clone())),
+        );
     }
     let mut add_service = |service, name: &str, direct_port, port| {
-        records.push((format!("_xmpps-{service}._tcp.{name}."), "SRV", format!("5 0 {direct_port} {host}.")));
-        records.push((format!("_xmpp-{service}._tcp.{name}."), "SRV", format!("10 0 {port} {host}.")));
+        records.push((
+            format!("_xmpps-{service}._tcp.{name}."),
+            "SRV",
+            format!("5 0 {direct_port} {host}."),
+        ));
+        records.push((
+            format!("_xmpp-{service}._tcp.{name}."),
+            "SRV",
+            format!("10 0 {port} {host}."),
+        ));
     };
     add_service("client", host, ports.client_tls_port, ports.client_port);
-    names.iter().for_each(|name| add_service("server", name, ports.server_tls_port, ports.server_port));
-    let width = records.iter().map(|(name, ..)| name.len()).max().unwrap_or(0);
-    let mut lines: Vec<_> =
-        records.iter().map(|(name, kind, value)| format!("{name:width$} IN {kind:4} {value}")).collect();
+    names
+        .iter()
+        .for_each(|name| add_service("server", name, ports.server_tls_port, ports.server_port));
+    let width = records
+        .iter()
+        .map(|(name, ..)| name.len())
+        .max()
+        .unwrap_or(0);
+    let mut lines: Vec<_> = records
+        .iter()
+        .map(|(name, kind, value)| format!("{name:width$} IN {kind:4} {value}"))
+        .collect();
     if is_unknown {
         lines.push(
             "; Replace PUBLIC_IPV4_ADDRESS by the address at which the Internet reaches this machine.".into(),
         );
     }
-    if !plan.public_addresses.iter().any(|address| address.is_ipv6()) {
+    if !plan
+        .public_addresses
+        .iter()
+        .any(|address| address.is_ipv6())
+    {
         lines.push(
-            "; If the machine has a public IPv6 address, add an AAAA record beside each A record.".into(),
+            "; If the machine has a public IPv6 address, add an AAAA record beside each A record."
+                .into(),
         );
     }
     if let Some(turn) = plan.turn_host.as_ref().filter(|turn| !names.contains(turn)) {
-        lines.push(format!("; {turn} needs the address of the machine that runs coturn."));
+        lines.push(format!(
+            "; {turn} needs the address of the machine that runs coturn."
+        ));
     }
     lines
 }
@@ -97,16 +133,31 @@ fn dns_records(plan: &Plan<'_>) -> Vec<String> {
 fn ports(plan: &Plan<'_>) -> Vec<String> {
     let ports = &plan.options.network;
     let mut all = vec![
-        (format!("{}/tcp", ports.https_port), "web chat, invitations and files"),
-        (format!("{}/tcp", plan.dashboard_port()), "dashboard; only administrators need it"),
-        (format!("{}/tcp {}/tcp", ports.client_port, ports.client_tls_port), "clients"),
+        (
+            format!("{}/tcp", ports.https_port),
+            "web chat, invitations and files",
+        ),
+        (
+            format!("{}/tcp", plan.dashboard_port()),
+            "dashboard; only administrators need it",
+        ),
+        (
+            format!("{}/tcp {}/tcp", ports.client_port, ports.client_tls_port),
+            "clients",
+        ),
         (
             format!("{}/tcp {}/tcp", ports.server_port, ports.server_tls_port),
             "other servers and push services",
         ),
     ];
     if plan.uses_acme() {
-        all.insert(0, (format!("{}/tcp", ports.http_port), "certificates (ACME) and redirects to HTTPS"));
+        all.insert(
+            0,
+            (
+                format!("{}/tcp", ports.http_port),
+                "certificates (ACME) and redirects to HTTPS",
+            ),
+        );
     }
     if plan.turn_host.is_some() {
         let (port, (first, last)) = (coturn::PORT, coturn::RELAY_PORTS);
@@ -120,7 +171,9 @@ fn ports(plan: &Plan<'_>) -> Vec<String> {
             "other nodes, and nobody else",
         ));
     }
-    all.into_iter().map(|(ports, purpose)| format!("{ports:20} {purpose}")).collect()
+    all.into_iter()
+        .map(|(ports, purpose)| format!("{ports:20} {purpose}"))
+        .collect()
 }
 
 fn commands(plan: &Plan<'_>) -> Vec<String> {
@@ -128,7 +181,9 @@ fn commands(plan: &Plan<'_>) -> Vec<String> {
     if plan.turn_host.is_some() {
         let file = shell::quote(&plan.directory.join(coturn::FILE));
         commands.push("sudo apt install coturn".into());
-        commands.push(format!("sudo install -b -m 640 -g turnserver {file} /etc/turnserver.conf"));
+        commands.push(format!(
+            "sudo install -b -m 640 -g turnserver {file} /etc/turnserver.conf"
+        ));
         commands.push("sudo systemctl restart coturn".into());
     }
     commands.push(match plan.is_system() {
@@ -142,8 +197,10 @@ fn commands(plan: &Plan<'_>) -> Vec<String> {
 fn warnings(plan: &Plan<'_>, config: &Config, owner: Option<&FileOwner>) -> Vec<String> {
     let mut warnings = certificates::file_warnings(config);
     let options = &plan.options.certificates;
-    let files =
-        [&options.certificate, &options.key, &options.acme_ca].into_iter().flatten().chain([&config.file]);
+    let files = [&options.certificate, &options.key, &options.acme_ca]
+        .into_iter()
+        .flatten()
+        .chain([&config.file]);
     for file in files.filter(|file| owner.is_some_and(|owner| owner.is_denied(file))) {
         warnings.push(format!(
             "the user {SERVICE_USER} cannot read {}, so the service cannot start; change the permissions or the path",
@@ -151,15 +208,21 @@ fn warnings(plan: &Plan<'_>, config: &Config, owner: Option<&FileOwner>) -> Vec<
         ));
     }
     if plan.advertise.is_some() && !plan.options.cluster.has_shared_uploads() {
-        let warning =
-            "other machines can join only if they mount upload.directory, or after you change [upload] to S3";
+        let warning = "other machines can join only if they mount upload.directory, or after you change [upload] to S3";
         warnings.push(warning.to_owned());
     }
     let http_port = plan.options.network.http_port;
     if plan.uses_acme() && options.acme_directory.is_none() && http_port != 80 {
-        warnings.push(format!("Let's Encrypt connects to port 80; forward that port to {http_port}"));
+        warnings.push(format!(
+            "Let's Encrypt connects to port 80; forward that port to {http_port}"
+        ));
     }
-    let lowest = config.listeners.iter().map(|listener| listener.address.port()).min().unwrap_or(u16::MAX);
+    let lowest = config
+        .listeners
+        .iter()
+        .map(|listener| listener.address.port())
+        .min()
+        .unwrap_or(u16::MAX);
     if !plan.is_system() && !rustix::process::geteuid().is_root() && lowest < 1024 {
         warnings.push(format!(
             "port {lowest} needs root or the capability CAP_NET_BIND_SERVICE; --http-port and --https-port choose other ports"

@@ -15,7 +15,10 @@ pub(super) const TURN_SECRET: &str = "turn.secret";
 
 /// The whole file.
 pub(super) fn text(plan: &Plan<'_>) -> String {
-    let (domain, admin) = (Value::from(plan.admin.domain().as_str()), Value::from(plan.admin.as_str()));
+    let (domain, admin) = (
+        Value::from(plan.admin.domain().as_str()),
+        Value::from(plan.admin.as_str()),
+    );
     let web_url = plan.url(&plan.host);
     let head = format!(
         "# Written by `muster init`. {web_url}/manual/settings describes all keys, and `muster check` finds errors.\n\
@@ -25,32 +28,48 @@ pub(super) fn text(plan: &Plan<'_>) -> String {
          [auth]\nsecret_file = \"{AUTH_SECRET}\"\n\n\
          # Connections with other servers. Push notifications need them too.\n[federation]\ndns = true\n"
     );
-    let sections =
-        [head, certificates(plan), data(plan)].into_iter().chain(calls(plan)).chain(listeners(plan));
+    let sections = [head, certificates(plan), data(plan)]
+        .into_iter()
+        .chain(calls(plan))
+        .chain(listeners(plan));
     let data = Path::new(data_directory(&plan.directory));
-    let cluster = plan.advertise.map(|address| plan.options.cluster.links.settings(address, data));
+    let cluster = plan
+        .advertise
+        .map(|address| plan.options.cluster.links.settings(address, data));
     sections.chain(cluster).collect::<Vec<_>>().join("\n")
 }
 
 fn certificates(plan: &Plan<'_>) -> String {
     let options = &plan.options.certificates;
     if let (Some(certificate), Some(key)) = (&options.certificate, &options.key) {
-        return format!("[tls]\ncertificate = {}\nkey = {}\n", absolute(certificate), absolute(key));
+        return format!(
+            "[tls]\ncertificate = {}\nkey = {}\n",
+            absolute(certificate),
+            absolute(key)
+        );
     }
     let keys = [
         ("email", options.email.as_deref().map(Value::from)),
-        ("directory_url", options.acme_directory.as_deref().map(Value::from)),
+        (
+            "directory_url",
+            options.acme_directory.as_deref().map(Value::from),
+        ),
         ("ca", options.acme_ca.as_deref().map(absolute)),
     ];
-    let lines = keys.into_iter().filter_map(|(key, value)| Some(format!("{key} = {}\n", value?)));
+    let lines = keys
+        .into_iter()
+        .filter_map(|(key, value)| Some(format!("{key} = {}\n", value?)));
     format!("[acme]\nenabled = true\n{}", lines.collect::<String>())
 }
 
 /// The places of the data, the database and the uploaded files.
 fn data(plan: &Plan<'_>) -> String {
     let (data, options) = (data_directory(&plan.directory), &plan.options.cluster);
-    let (node, storage, upload) =
-        (options.node_settings(), options.storage_settings(data), options.upload_settings(data));
+    let (node, storage, upload) = (
+        options.node_settings(),
+        options.storage_settings(data),
+        options.upload_settings(data),
+    );
     let url = plan.url(&format!("upload.{}", plan.host));
     format!(
         "[node]\n{node}data = \"{data}\"\n\n\
@@ -73,29 +92,57 @@ fn listeners(plan: &Plan<'_>) -> Vec<String> {
     const WEB: &str = "serves = [\"chat\", \"websocket\", \"bosh\", \"upload\", \"manual\"]\n";
     let ports = &plan.options.network;
     let listener = |kind, address, port, more: &str| {
-        format!("[[listener]]\nkind = \"{kind}\"\naddress = \"{}\"\n{more}", SocketAddr::new(address, port))
+        format!(
+            "[[listener]]\nkind = \"{kind}\"\naddress = \"{}\"\n{more}",
+            SocketAddr::new(address, port)
+        )
     };
     let mut all = vec![
         listener("client", plan.listen, ports.client_port, ""),
         listener("client", plan.listen, ports.client_tls_port, DIRECT),
         listener("server", plan.listen, ports.server_port, ""),
         listener("server", plan.listen, ports.server_tls_port, DIRECT),
-        listener("http", plan.listen, ports.https_port, &format!("{DIRECT}{WEB}")),
+        listener(
+            "http",
+            plan.listen,
+            ports.https_port,
+            &format!("{DIRECT}{WEB}"),
+        ),
     ];
     if plan.uses_acme() {
-        all.push(listener("http", plan.listen, ports.http_port, "serves = [\"acme\"]\n"));
+        all.push(listener(
+            "http",
+            plan.listen,
+            ports.http_port,
+            "serves = [\"acme\"]\n",
+        ));
     }
     let dashboard = listener("http", plan.listen, plan.dashboard_port(), DIRECT);
     all.push(format!(
 "# The dashboard has its own port, so browsers keep it apart from the chat.\n{dashboard}serves = [\"dashboard\", \"manual\"]\n"
 ));
-    let loopback = if plan.listen.is_loopback() { plan.listen } else { Ipv4Addr::LOCALHOST.into() };
-    let local =
-        listener("http", loopback, ports.admin_port, "serves = [\"admin\", \"metrics\", \"health\"]\n");
-    all.push(format!("# For this machine only: the command line, metrics and probes.\n{local}"));
+    let loopback = if plan.listen.is_loopback() {
+        plan.listen
+    } else {
+        Ipv4Addr::LOCALHOST.into()
+    };
+    let local = listener(
+        "http",
+        loopback,
+        ports.admin_port,
+        "serves = [\"admin\", \"metrics\", \"health\"]\n",
+    );
+    all.push(format!(
+        "# For this machine only: the command line, metrics and probes.\n{local}"
+    ));
     all
 }
 
 pub(super) fn absolute(path: &Path) -> Value {
-    std::path::absolute(path).as_deref().unwrap_or(path).to_string_lossy().as_ref().into()
+    std::path::absolute(path)
+        .as_deref()
+        .unwrap_or(path)
+        .to_string_lossy()
+        .as_ref()
+        .into()
 }

@@ -21,7 +21,9 @@ pub(super) fn problems(node: &NodeSettings, offer: &Offer, machine: &Machine<'_>
     let mut problems = options(node, machine);
     problems.extend(ports(node));
     problems.extend(
-        ["storage", "storage.archive"].into_iter().filter_map(|key| store(node, key, offer, machine)),
+        ["storage", "storage.archive"]
+            .into_iter()
+            .filter_map(|key| store(node, key, offer, machine)),
     );
     problems.extend(uploads(node, offer, machine));
     problems
@@ -29,15 +31,26 @@ pub(super) fn problems(node: &NodeSettings, offer: &Offer, machine: &Machine<'_>
 
 /// The errors in the keys that the options have set. Other keys name files that do not exist yet.
 fn options(node: &NodeSettings, machine: &Machine<'_>) -> Vec<String> {
-    let parsed = Config::parse(&machine.directory.join(FILE), &node.text("").unwrap_or_default(), &[]);
+    let parsed = Config::parse(
+        &machine.directory.join(FILE),
+        &node.text("").unwrap_or_default(),
+        &[],
+    );
     let is_given = |message: &str| {
         let key = message.split(':').next().unwrap_or_default();
         let is_section = |(name, _): &(String, _)| name.split('.').next() == Some(key);
-        key.starts_with("node.") || machine.options.sets(key) || machine.options.set.iter().any(is_section)
+        key.starts_with("node.")
+            || machine.options.sets(key)
+            || machine.options.set.iter().any(is_section)
     };
-    let issues =
-        parsed.err().into_iter().flat_map(|error| error.issues).filter(|issue| is_given(&issue.message));
-    issues.map(|issue| format!("{} ({})", issue.message, issue.fix)).collect()
+    let issues = parsed
+        .err()
+        .into_iter()
+        .flat_map(|error| error.issues)
+        .filter(|issue| is_given(&issue.message));
+    issues
+        .map(|issue| format!("{} ({})", issue.message, issue.fix))
+        .collect()
 }
 
 fn ports(node: &NodeSettings) -> Option<String> {
@@ -50,8 +63,12 @@ fn ports(node: &NodeSettings) -> Option<String> {
         // The service may have a privilege for low ports that this process lacks.
         bound.is_err_and(|error| error.kind() != ErrorKind::PermissionDenied)
     };
-    let used: Vec<_> =
-        node.listeners().into_iter().filter(is_used).map(|(_, address)| address.to_string()).collect();
+    let used: Vec<_> = node
+        .listeners()
+        .into_iter()
+        .filter(is_used)
+        .map(|(_, address)| address.to_string())
+        .collect();
     (!used.is_empty()).then(|| {
         format!(
             "these addresses are in use or do not exist: {}. Stop the program that uses them. For a second node on one \
@@ -62,17 +79,32 @@ fn ports(node: &NodeSettings) -> Option<String> {
 }
 
 /// Checks the store of a section.
-fn store(node: &NodeSettings, section: &str, offer: &Offer, machine: &Machine<'_>) -> Option<String> {
+fn store(
+    node: &NodeSettings,
+    section: &str,
+    offer: &Offer,
+    machine: &Machine<'_>,
+) -> Option<String> {
     let storage = match node.settings.value(section) {
         Some(keys) => Storage::deserialize(keys).ok()?,
         None => (section == "storage").then(Storage::default)?,
     };
     let (other, servers) = (&offer.node, store_servers(&storage));
-    let addresses: Vec<_> =
-        servers.iter().filter_map(|server| server.to_socket_addrs().ok()).flatten().collect();
-    let key = format!("{section}.{}", if storage.kind == Kind::Redis { "addresses" } else { "url" });
-    let is_local =
-        servers.is_empty() || !addresses.is_empty() && addresses.iter().all(|at| at.ip().is_loopback());
+    let addresses: Vec<_> = servers
+        .iter()
+        .filter_map(|server| server.to_socket_addrs().ok())
+        .flatten()
+        .collect();
+    let key = format!(
+        "{section}.{}",
+        if storage.kind == Kind::Redis {
+            "addresses"
+        } else {
+            "url"
+        }
+    );
+    let is_local = servers.is_empty()
+        || !addresses.is_empty() && addresses.iter().all(|at| at.ip().is_loopback());
     if matches!(storage.kind, Kind::Sqlite | Kind::Memory) {
         return (!machine.has_other_node).then(|| {
             format!(
@@ -88,8 +120,9 @@ fn store(node: &NodeSettings, section: &str, offer: &Offer, machine: &Machine<'_
              has another address for the same store, add --set {key}=VALUE"
         ));
     }
-    let is_reached =
-        addresses.iter().any(|address| TcpStream::connect_timeout(address, CONNECT_TIME_MAX).is_ok());
+    let is_reached = addresses
+        .iter()
+        .any(|address| TcpStream::connect_timeout(address, CONNECT_TIME_MAX).is_ok());
     (!is_reached && !servers.is_empty()).then(|| {
         format!(
             "this machine does not reach the store at {}. Check DNS, the firewall, and the address on which the store listens",
@@ -100,10 +133,16 @@ fn store(node: &NodeSettings, section: &str, offer: &Offer, machine: &Machine<'_
 
 /// Checks that both machines see the same directory of uploads.
 fn uploads(node: &NodeSettings, offer: &Offer, machine: &Machine<'_>) -> Option<String> {
-    let marker =
-        offer.upload_marker.as_ref().filter(|_| node.settings.text("upload.store") == Some("directory"))?;
-    let directory =
-        machine.directory.join(node.settings.text("upload.directory").map(Path::new).or(marker.parent())?);
+    let marker = offer
+        .upload_marker
+        .as_ref()
+        .filter(|_| node.settings.text("upload.store") == Some("directory"))?;
+    let directory = machine.directory.join(
+        node.settings
+            .text("upload.directory")
+            .map(Path::new)
+            .or(marker.parent())?,
+    );
     (!directory.join(marker.file_name()?).exists()).then(|| {
         format!(
             "{other} keeps uploaded files in a directory that this machine does not see at {}, so downloads would fail. \
@@ -125,8 +164,12 @@ mod tests {
 
     /// The configuration and the problems of another machine than that of the answering node.
     fn join(storage: serde_json::Value, options: &str) -> (String, String) {
-        let words = ["muster", "join", "token", "--name=b"].into_iter().chain(options.split_whitespace());
-        let Command::Join(options) = Cli::parse_from(words).command else { unreachable!() };
+        let words = ["muster", "join", "token", "--name=b"]
+            .into_iter()
+            .chain(options.split_whitespace());
+        let Command::Join(options) = Cli::parse_from(words).command else {
+            unreachable!()
+        };
         let listener = |kind, address| json!({ "kind": kind, "address": address });
         let settings = json!({
             "node": { "id": "a", "zone": "east", "drain_delay_seconds": 5 },
@@ -135,7 +178,12 @@ mod tests {
             "listener": [listener("client", "192.0.2.1:5222"), listener("http", "127.0.0.1:5280"), listener("link", "0.0.0.0:5270")],
         });
         let settings = serde_json::from_value(settings).unwrap();
-        let offer = Offer { node: "a".into(), settings, seeds: Vec::new(), upload_marker: None };
+        let offer = Offer {
+            node: "a".into(),
+            settings,
+            seeds: Vec::new(),
+            upload_marker: None,
+        };
         let machine = Machine {
             options: &options,
             directory: "/etc/muster".into(),
@@ -143,12 +191,18 @@ mod tests {
             has_other_node: false,
         };
         let node = NodeSettings::new(offer.settings.clone(), &offer, &machine).unwrap();
-        (node.text("a").unwrap(), store(&node, "storage", &offer, &machine).unwrap_or_default())
+        (
+            node.text("a").unwrap(),
+            store(&node, "storage", &offer, &machine).unwrap_or_default(),
+        )
     }
 
     #[test]
     fn a_node_inherits_no_address_zone_or_path() {
-        let (text, _) = join(json!({}), "--roles=edge --port-offset=100 --set node.weight=0");
+        let (text, _) = join(
+            json!({}),
+            "--roles=edge --port-offset=100 --set node.weight=0",
+        );
         for expected in [
             "127.0.0.2:5322",
             "127.0.0.1:5380",
@@ -169,13 +223,27 @@ mod tests {
     fn a_store_of_another_machine_is_refused_with_its_fix() {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("postgres://muster@{}/muster", server.local_addr().unwrap());
-        let (postgres, option) =
-            (json!({ "kind": "postgres", "url": url }), format!("--set storage.url={url}"));
+        let (postgres, option) = (
+            json!({ "kind": "postgres", "url": url }),
+            format!("--set storage.url={url}"),
+        );
         assert!(join(json!({}), "").1.contains("is SQLite"));
-        assert!(join(json!({ "kind": "redis" }), "").1.contains("--set storage.addresses="));
-        assert!(join(postgres.clone(), "").1.contains("names its own machine"));
+        assert!(
+            join(json!({ "kind": "redis" }), "")
+                .1
+                .contains("--set storage.addresses=")
+        );
+        assert!(
+            join(postgres.clone(), "")
+                .1
+                .contains("names its own machine")
+        );
         assert_eq!(join(postgres.clone(), &option).1, "");
         drop(server);
-        assert!(join(postgres, &option).1.contains("does not reach the store"));
+        assert!(
+            join(postgres, &option)
+                .1
+                .contains("does not reach the store")
+        );
     }
 }

@@ -38,22 +38,36 @@ pub(super) struct Connection {
 impl Connection {
     /// Tries the addresses of the token in their order.
     pub(super) fn open(token: &JoinToken) -> Result<Self, Failure> {
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(to_failure)?;
         let mut problems = String::new();
-        for peer in token.addresses.iter().filter_map(|address| address.parse().ok()) {
-            let attempt = runtime.block_on(async { timeout(CONNECT_TIME_MAX, connect(peer, token)).await });
-            match attempt
-                .unwrap_or_else(|_| Err("no answer. Check that the firewall allows this TCP port".into()))
-            {
+        for peer in token
+            .addresses
+            .iter()
+            .filter_map(|address| address.parse().ok())
+        {
+            let attempt =
+                runtime.block_on(async { timeout(CONNECT_TIME_MAX, connect(peer, token)).await });
+            match attempt.unwrap_or_else(|_| {
+                Err("no answer. Check that the firewall allows this TCP port".into())
+            }) {
                 Ok(stream) => {
                     let local = stream.get_ref().local_addr().map_err(to_failure)?;
-                    return Ok(Self { stream, runtime, local, peer });
+                    return Ok(Self {
+                        stream,
+                        runtime,
+                        local,
+                        peer,
+                    });
                 }
                 Err(problem) => problems.push_str(&format!("\n  {peer}: {problem}")),
             }
         }
-        Err(to_failure(format!("no node of the cluster was reached, and the token was not sent:{problems}")))
+        Err(to_failure(format!(
+            "no node of the cluster was reached, and the token was not sent:{problems}"
+        )))
     }
 
     /// Whether the node runs on this machine.
@@ -61,14 +75,23 @@ impl Connection {
         self.peer.ip().is_loopback() || self.peer.ip() == self.local.ip()
     }
 
-    pub(super) fn request<T: DeserializeOwned>(&mut self, request: &impl Serialize) -> Result<T, Failure> {
+    pub(super) fn request<T: DeserializeOwned>(
+        &mut self,
+        request: &impl Serialize,
+    ) -> Result<T, Failure> {
         let exchange = async {
             join::send(&mut self.stream, request).await?;
             join::receive::<Result<T, String>>(&mut self.stream, RESPONSE_BYTES_MAX).await
         };
-        let response = self.runtime.block_on(async { timeout(RESPONSE_TIME_MAX, exchange).await? });
-        let lost =
-            |error| format!("the connection to {} has failed: {error}. Run the command again", self.peer);
+        let response = self
+            .runtime
+            .block_on(async { timeout(RESPONSE_TIME_MAX, exchange).await? });
+        let lost = |error| {
+            format!(
+                "the connection to {} has failed: {error}. Run the command again",
+                self.peer
+            )
+        };
         response.map_err(lost).flatten().map_err(to_failure)
     }
 }
@@ -82,7 +105,9 @@ async fn connect(
     match tcp.read_u8().await {
         Ok(READY) => {}
         Ok(RATE_LIMITED) => return Err("too many attempts. Try again in a minute".into()),
-        Ok(UNAVAILABLE) => return Err("this node cannot issue certificates. Its log has the reason".into()),
+        Ok(UNAVAILABLE) => {
+            return Err("this node cannot issue certificates. Its log has the reason".into());
+        }
         _ => return Err("this is not a node, or it is busy".into()),
     }
     let mut context = SslContext::builder(SslMethod::tls_client())?;
@@ -99,10 +124,18 @@ async fn connect(
 
 /// Whether the certificate authority with this fingerprint has signed the peer's certificate.
 fn is_certified(ssl: &SslRef, fingerprint: &[u8; 32]) -> bool {
-    let is_pinned =
-        |certificate: &&X509Ref| certificate.to_der().is_ok_and(|der| sha256(&der) == *fingerprint);
+    let is_pinned = |certificate: &&X509Ref| {
+        certificate
+            .to_der()
+            .is_ok_and(|der| sha256(&der) == *fingerprint)
+    };
     let verify = || {
-        let authority = ssl.peer_cert_chain()?.iter().find(is_pinned)?.public_key().ok()?;
+        let authority = ssl
+            .peer_cert_chain()?
+            .iter()
+            .find(is_pinned)?
+            .public_key()
+            .ok()?;
         ssl.peer_certificate()?.verify(&authority).ok()
     };
     verify() == Some(true)

@@ -61,7 +61,10 @@ pub(super) struct Join {
 /// Parses `KEY=VALUE`. A value that is not TOML is a string.
 fn parse_setting(text: &str) -> Result<(String, Value), &'static str> {
     let (key, value) = text.split_once('=').ok_or("write KEY=VALUE")?;
-    let parsed = value.parse::<toml::Value>().ok().and_then(|value| serde_json::to_value(value).ok());
+    let parsed = value
+        .parse::<toml::Value>()
+        .ok()
+        .and_then(|value| serde_json::to_value(value).ok());
     Ok((key.to_owned(), parsed.unwrap_or_else(|| value.into())))
 }
 
@@ -74,17 +77,30 @@ impl Join {
     fn token(&self) -> Result<JoinToken, Failure> {
         let mut text = self.token.clone();
         if text == "-" {
-            text = std::io::stdin().lines().next().transpose().map_err(to_failure)?.unwrap_or_default();
+            text = std::io::stdin()
+                .lines()
+                .next()
+                .transpose()
+                .map_err(to_failure)?
+                .unwrap_or_default();
         }
         match text.parse().map_err(to_failure)? {
-            token @ JoinToken { purpose: Purpose::Node, .. } => Ok(token),
-            _ => Err(to_failure("this token is for a site. Use it with `muster site join`")),
+            token @ JoinToken {
+                purpose: Purpose::Node,
+                ..
+            } => Ok(token),
+            _ => Err(to_failure(
+                "this token is for a site. Use it with `muster site join`",
+            )),
         }
     }
 }
 
 pub(super) fn run(options: &Join) -> Result<(), Failure> {
-    let (token, directory) = (options.token()?, std::path::absolute(&options.dir).map_err(to_failure)?);
+    let (token, directory) = (
+        options.token()?,
+        std::path::absolute(&options.dir).map_err(to_failure)?,
+    );
     let file = directory.join(FILE);
     if options.rejoin {
         return rejoin(&token, &Config::load(&file)?);
@@ -98,7 +114,12 @@ pub(super) fn run(options: &Join) -> Result<(), Failure> {
     }
     let (mut connection, offer) = connect(&token)?;
     let advertise = options.advertise.unwrap_or(connection.local.ip());
-    let machine = Machine { options, directory, advertise, has_other_node: connection.is_local() };
+    let machine = Machine {
+        options,
+        directory,
+        advertise,
+        has_other_node: connection.is_local(),
+    };
     let owner = FileOwner::of_service();
     let planned = NodeSettings::new(offer.settings.clone(), &offer, &machine)?;
     let problems = checks::problems(&planned, &offer, &machine);
@@ -109,20 +130,53 @@ pub(super) fn run(options: &Join) -> Result<(), Failure> {
         )));
     }
     // This trial writes all files empty, and removes them again.
-    let empty = || PemPair { certificate: String::new(), key: String::new() };
-    let trial = NodeCredentials { key_file: String::new(), authority: empty(), node: empty() };
-    drop(write(&planned, &machine, String::new(), trial, |_| Vec::new(), owner.as_ref())?);
+    let empty = || PemPair {
+        certificate: String::new(),
+        key: String::new(),
+    };
+    let trial = NodeCredentials {
+        key_file: String::new(),
+        authority: empty(),
+        node: empty(),
+    };
+    drop(write(
+        &planned,
+        &machine,
+        String::new(),
+        trial,
+        |_| Vec::new(),
+        owner.as_ref(),
+    )?);
 
-    let link =
-        planned.listeners().into_iter().find(|(kind, _)| kind == "link").map(|(_, address)| address.port());
-    let (grant, credentials) =
-        claim(&mut connection, planned.name(), Some((advertise, link.unwrap_or(0)).into()))?;
+    let link = planned
+        .listeners()
+        .into_iter()
+        .find(|(kind, _)| kind == "link")
+        .map(|(_, address)| address.port());
+    let (grant, credentials) = claim(
+        &mut connection,
+        planned.name(),
+        Some((advertise, link.unwrap_or(0)).into()),
+    )?;
     let node = NodeSettings::new(grant.settings, &offer, &machine)?;
     let content = |source: &str| grant.files.get(source).cloned().unwrap_or_default();
-    let written =
-        write(&node, &machine, node.text(&offer.node)?, credentials, content, owner.as_ref())?.commit();
-    say!("{} got its credentials and settings from {}. Wrote these files:", node.name(), offer.node);
-    written.iter().for_each(|path| say!("   {}", path.display()));
+    let written = write(
+        &node,
+        &machine,
+        node.text(&offer.node)?,
+        credentials,
+        content,
+        owner.as_ref(),
+    )?
+    .commit();
+    say!(
+        "{} got its credentials and settings from {}. Wrote these files:",
+        node.name(),
+        offer.node
+    );
+    written
+        .iter()
+        .for_each(|path| say!("   {}", path.display()));
     report(&Config::load(&file)?, advertise)
 }
 
@@ -140,8 +194,8 @@ fn claim(
     link: Option<SocketAddr>,
 ) -> Result<(Grant, NodeCredentials), Failure> {
     let key = authority::new_key().map_err(to_failure)?;
-    let [public_key, key] =
-        [key.public_key_to_pem(), key.private_key_to_pem_pkcs8()].map(|pem| pem.map(authority::text));
+    let [public_key, key] = [key.public_key_to_pem(), key.private_key_to_pem_pkcs8()]
+        .map(|pem| pem.map(authority::text));
     let key = key.map_err(to_failure)?;
     let grant: Grant = connection.request(&Claim {
         node: node.to_owned(),
@@ -150,8 +204,14 @@ fn claim(
     })?;
     let credentials = NodeCredentials {
         key_file: grant.key_file.clone(),
-        authority: PemPair { certificate: grant.ca.clone(), key: grant.ca_key.clone() },
-        node: PemPair { certificate: grant.certificate.clone(), key },
+        authority: PemPair {
+            certificate: grant.ca.clone(),
+            key: grant.ca_key.clone(),
+        },
+        node: PemPair {
+            certificate: grant.certificate.clone(),
+            key,
+        },
     };
     Ok((grant, credentials))
 }
@@ -169,7 +229,9 @@ fn write<'a>(
     // URLs in the settings can contain passwords.
     let mut files = vec![NewFile::secret(directory.join(FILE), text)];
     files.extend(
-        node.copies.iter().map(|(name, source)| NewFile::secret(directory.join(name), content(source))),
+        node.copies
+            .iter()
+            .map(|(name, source)| NewFile::secret(directory.join(name), content(source))),
     );
     files.extend(credentials.into_files(&data));
     Transaction::begin(&data, &files, owner)
@@ -179,10 +241,19 @@ fn write<'a>(
 fn report(config: &Config, advertise: IpAddr) -> Result<(), Failure> {
     say!("\nThe node is {advertise} to the other nodes, and listens on:");
     for listener in &config.listeners {
-        say!("   {:10} {}", format!("{:?}", listener.kind).to_lowercase(), listener.address);
+        say!(
+            "   {:10} {}",
+            format!("{:?}", listener.kind).to_lowercase(),
+            listener.address
+        );
     }
-    say!("\nStart it:\n   {}", start_command(&config.file, "enable --now"));
-    let view = with_store(config, async |storage| storage.register().load().await.map_err(to_failure));
+    say!(
+        "\nStart it:\n   {}",
+        start_command(&config.file, "enable --now")
+    );
+    let view = with_store(config, async |storage| {
+        storage.register().load().await.map_err(to_failure)
+    });
     let why = match view {
         Ok(Some(_)) => return Ok(()),
         Ok(None) => "it is empty, so it is not the store of the cluster".to_owned(),
@@ -204,9 +275,12 @@ fn start_command(file: &Path, action: &str) -> String {
 /// Replaces the files of `[cluster]` and the server secret, and keeps the settings.
 fn rejoin(token: &JoinToken, config: &Config) -> Result<(), Failure> {
     let cluster = &config.cluster;
-    let (Some(key_file), Some(ca), Some(certificate), Some(key)) =
-        (&cluster.key_file, &cluster.ca, &cluster.certificate, &cluster.key)
-    else {
+    let (Some(key_file), Some(ca), Some(certificate), Some(key)) = (
+        &cluster.key_file,
+        &cluster.ca,
+        &cluster.certificate,
+        &cluster.key,
+    ) else {
         return Err(to_failure(format!(
             "{} is not the configuration of a node of a cluster",
             config.file.display()
@@ -216,8 +290,12 @@ fn rejoin(token: &JoinToken, config: &Config) -> Result<(), Failure> {
     if key_file.starts_with(&config.node.data) {
         super::owner::drop_privileges(config)?;
     }
-    let mut paths = [key_file, ca, certificate, key].into_iter().chain(&cluster.ca_key);
-    paths.try_for_each(|path| files::check_writable(path)).map_err(to_failure)?;
+    let mut paths = [key_file, ca, certificate, key]
+        .into_iter()
+        .chain(&cluster.ca_key);
+    paths
+        .try_for_each(|path| files::check_writable(path))
+        .map_err(to_failure)?;
     let (mut connection, offer) = connect(token)?;
     if ["cluster.name", "domain.0.name"]
         .iter()
@@ -230,18 +308,33 @@ fn rejoin(token: &JoinToken, config: &Config) -> Result<(), Failure> {
     }
     let (grant, new) = claim(&mut connection, &config.node.id, None)?;
     if setup::auth_secret(config).map_err(to_failure)? != grant.server_secret {
-        muster_runtime::secrets::write_server_secret(config, &grant.server_secret).map_err(to_failure)?;
+        muster_runtime::secrets::write_server_secret(config, &grant.server_secret)
+            .map_err(to_failure)?;
     }
     let auth = (config.secret_file() == *key_file).then_some(grant.server_secret);
-    let keys =
-        KeyFile { auth: auth.map(Secret), ..KeyFile::parse(new.key_file.into()).map_err(to_failure)? }.text();
-    let mut replaced =
-        vec![(&**ca, new.authority.certificate.as_bytes(), PUBLIC), (key_file, keys.as_bytes(), SECRET)];
-    replaced.extend(cluster.ca_key.as_deref().map(|path| (path, new.authority.key.as_bytes(), SECRET)));
+    let keys = KeyFile {
+        auth: auth.map(Secret),
+        ..KeyFile::parse(new.key_file.into()).map_err(to_failure)?
+    }
+    .text();
+    let mut replaced = vec![
+        (&**ca, new.authority.certificate.as_bytes(), PUBLIC),
+        (key_file, keys.as_bytes(), SECRET),
+    ];
+    replaced.extend(
+        cluster
+            .ca_key
+            .as_deref()
+            .map(|path| (path, new.authority.key.as_bytes(), SECRET)),
+    );
     files::replace_certificate(cluster, &new.node)
         .and_then(|()| files::replace(&replaced))
         .map_err(to_failure)?;
-    say!("{} got new credentials from {}. Start it:", config.node.id, offer.node);
+    say!(
+        "{} got new credentials from {}. Start it:",
+        config.node.id,
+        offer.node
+    );
     say!("   {}", start_command(&config.file, "restart"));
     Ok(())
 }

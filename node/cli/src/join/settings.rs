@@ -50,10 +50,17 @@ impl NodeSettings {
     ) -> Result<Self, Failure> {
         let options = machine.options;
         let given = |key| {
-            options.set.iter().rev().find(|(name, _)| name == key).and_then(|(_, value)| value.as_str())
+            options
+                .set
+                .iter()
+                .rev()
+                .find(|(name, _)| name == key)
+                .and_then(|(_, value)| value.as_str())
         };
         let data = given("node.data").unwrap_or(data_directory(&machine.directory));
-        OWN_KEYS.into_iter().for_each(|key| drop(settings.remove(key)));
+        OWN_KEYS
+            .into_iter()
+            .for_each(|key| drop(settings.remove(key)));
         settings.set("node.id", options.name.clone().unwrap_or_else(host_name));
         settings.set("node.data", data);
         if let Some(zone) = &options.zone {
@@ -71,7 +78,11 @@ impl NodeSettings {
             settings.set(&format!("cluster.{key}"), format!("{data}/{file}"));
         }
         let mut copies = BTreeMap::new();
-        for (key, source) in settings.files().into_iter().filter(|(key, _)| !options.sets(key)) {
+        for (key, source) in settings
+            .files()
+            .into_iter()
+            .filter(|(key, _)| !options.sets(key))
+        {
             settings.set(&key, copy_name(&mut copies, source));
         }
         let mut node = Self { settings, copies };
@@ -98,9 +109,15 @@ impl NodeSettings {
             };
             let port = address.port().checked_add(machine.options.port_offset);
             let port = port.ok_or_else(|| {
-                to_failure(format!("--port-offset moves port {} above 65535", address.port()))
+                to_failure(format!(
+                    "--port-offset moves port {} above 65535",
+                    address.port()
+                ))
             })?;
-            self.settings.set(&format!("listener.{index}.address"), SocketAddr::new(ip, port).to_string());
+            self.settings.set(
+                &format!("listener.{index}.address"),
+                SocketAddr::new(ip, port).to_string(),
+            );
         }
         Ok(())
     }
@@ -109,7 +126,10 @@ impl NodeSettings {
     pub(super) fn listeners(&self) -> Vec<(String, SocketAddr)> {
         let listener = |index: usize| {
             let text = |key: &str| self.settings.text(&format!("listener.{index}.{key}"));
-            Some((text("kind").unwrap_or("client").to_owned(), text("address")?.parse().ok()?))
+            Some((
+                text("kind").unwrap_or("client").to_owned(),
+                text("address")?.parse().ok()?,
+            ))
         };
         (0..).map_while(listener).collect()
     }
@@ -119,7 +139,9 @@ impl NodeSettings {
     }
 
     pub(super) fn data(&self, machine: &Machine<'_>) -> PathBuf {
-        machine.directory.join(self.settings.text("node.data").unwrap_or_default())
+        machine
+            .directory
+            .join(self.settings.text("node.data").unwrap_or_default())
     }
 
     /// The text of the configuration file.
@@ -134,9 +156,14 @@ impl NodeSettings {
 
 /// The name of the copy of a file: its own name, with a number in front if another file has that name.
 fn copy_name(copies: &mut BTreeMap<String, String>, source: String) -> String {
-    let own = Path::new(&source).file_name().unwrap_or("file".as_ref()).to_string_lossy().into_owned();
+    let own = Path::new(&source)
+        .file_name()
+        .unwrap_or("file".as_ref())
+        .to_string_lossy()
+        .into_owned();
     let is_free = |name: &String| {
-        ![FILE, "data"].contains(&name.as_str()) && copies.get(name).is_none_or(|other| *other == source)
+        ![FILE, "data"].contains(&name.as_str())
+            && copies.get(name).is_none_or(|other| *other == source)
     };
     let name = std::iter::once(own.clone())
         .chain((2..).map(|number| format!("{number}-{own}")))

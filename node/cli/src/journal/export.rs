@@ -43,7 +43,9 @@ pub(crate) struct Export {
 }
 
 fn time(text: &str) -> Result<u64, &'static str> {
-    datetime::parse(text).map(|at| at.0).ok_or("write a time as 2026-01-31T08:00:00Z")
+    datetime::parse(text)
+        .map(|at| at.0)
+        .ok_or("write a time as 2026-01-31T08:00:00Z")
 }
 
 fn text<'a>(record: &'a Value, name: &str) -> &'a str {
@@ -59,15 +61,21 @@ impl Export {
 
     pub(super) fn run(&self) -> Result<(), Failure> {
         let (name, user) = (&self.input.name, self.user.as_str());
-        let (start, end) = (self.start.unwrap_or(0), self.end.unwrap_or(muster_actors::now().0));
+        let (start, end) = (
+            self.start.unwrap_or(0),
+            self.end.unwrap_or(muster_actors::now().0),
+        );
         let journal = Journal::open(name, &self.input.file, Some(user))?;
         let is_covered = journal.coverage.covers(user, &journal.config.options);
         let mut rooms = BTreeSet::new();
         records::read(&self.input, &journal.config, |it| {
             rooms.extend((it["user"] == user).then(|| text(&it, "address").to_owned()))
         })?;
-        let is_in_period =
-            |record: &Value| record["at"].as_u64().is_some_and(|at| (start..=end).contains(&at));
+        let is_in_period = |record: &Value| {
+            record["at"]
+                .as_u64()
+                .is_some_and(|at| (start..=end).contains(&at))
+        };
         // The key removes duplicates, and sorts each chain.
         let mut found = BTreeMap::new();
         let collect = |it: &Value| {
@@ -77,7 +85,11 @@ impl Export {
                         || it["event"] == "room_message" && rooms.contains(text(it, "address")))
             {
                 found.insert(
-                    (it["chain"].as_u64(), it["number"].as_u64(), it["hash"].to_string()),
+                    (
+                        it["chain"].as_u64(),
+                        it["number"].as_u64(),
+                        it["hash"].to_string(),
+                    ),
                     it.clone(),
                 );
             }
@@ -87,7 +99,10 @@ impl Export {
             .problems
             .extend((!is_covered).then(|| format!("{user}: the journal does not cover this user")));
         // For each room: the user's clients in it, and an empty name for a membership.
-        let (mut rooms, mut records) = (BTreeMap::<_, BTreeSet<_>>::new(), Vec::from_iter(found.values()));
+        let (mut rooms, mut records) = (
+            BTreeMap::<_, BTreeSet<_>>::new(),
+            Vec::from_iter(found.values()),
+        );
         records.retain(|&record| {
             let clients = rooms.entry(text(record, "address")).or_default();
             match (text(record, "event"), text(record, "affiliation")) {
@@ -101,22 +116,45 @@ impl Export {
         records.sort_by_key(|record| record["at"].as_u64());
         let (start, end, problems) = (stamp(start), stamp(end), &report.problems);
         // The texts stay outside the records, whose hashes cover all their members.
-        let texts = BTreeMap::from_iter(records.iter().map(|it| (text(it, "hash"), texts::of_record(it))));
+        let texts = BTreeMap::from_iter(
+            records
+                .iter()
+                .map(|it| (text(it, "hash"), texts::of_record(it))),
+        );
         let all = json!({
             "journal": name, "user": user, "start": start, "end": end, "problems": problems,
             "omissions": OMISSIONS, "records": records, "texts": texts,
         });
-        output::print(&all, || say!("{}", if self.html { page(&all) } else { format!("{all:#}") }));
+        output::print(&all, || {
+            say!(
+                "{}",
+                if self.html {
+                    page(&all)
+                } else {
+                    format!("{all:#}")
+                }
+            )
+        });
         require_intact(name, &report)
     }
 }
 
 /// One text of a message as HTML. Each text except a plain body has a label.
-fn paragraph(Text { element, language, text }: &Text) -> String {
+fn paragraph(
+    Text {
+        element,
+        language,
+        text,
+    }: &Text,
+) -> String {
     let label = match language {
         None if element == "body" => String::new(),
         None => format!("<small>{}</small>", escape::html(element)),
-        Some(language) => format!("<small>{} ({})</small>", escape::html(element), escape::html(language)),
+        Some(language) => format!(
+            "<small>{} ({})</small>",
+            escape::html(element),
+            escape::html(language)
+        ),
     };
     format!("<div>{label}{}</div>", escape::html(text))
 }
@@ -124,27 +162,45 @@ fn paragraph(Text { element, language, text }: &Text) -> String {
 /// The export as a page without scripts, links or further files.
 fn page(export: &Value) -> String {
     let html = |value: &Value, names: &[&str]| {
-        escape::html(&Vec::from_iter(names.iter().filter_map(|name| value[name].as_str())).join("\n"))
+        escape::html(
+            &Vec::from_iter(names.iter().filter_map(|name| value[name].as_str())).join("\n"),
+        )
     };
     let row = |it: &Value| {
-        let [event, from, to, xml] =
-            [&["event", "affiliation", "rule"][..], &["sender", "user", "from"], &["to", "room"], &["xml"]]
-                .map(|names| html(it, names));
+        let [event, from, to, xml] = [
+            &["event", "affiliation", "rule"][..],
+            &["sender", "user", "from"],
+            &["to", "room"],
+            &["xml"],
+        ]
+        .map(|names| html(it, names));
         let body = String::from_iter(texts::of_record(it).iter().map(paragraph));
-        let xml =
-            if xml.is_empty() { xml } else { format!("<details><summary>XML</summary>{xml}</details>") };
-        let (at, number) = (stamp(it["at"].as_u64().unwrap_or(0)), it["number"].as_u64().unwrap_or(0));
+        let xml = if xml.is_empty() {
+            xml
+        } else {
+            format!("<details><summary>XML</summary>{xml}</details>")
+        };
+        let (at, number) = (
+            stamp(it["at"].as_u64().unwrap_or(0)),
+            it["number"].as_u64().unwrap_or(0),
+        );
         format!(
             "<tr><td>{}<td>{event}<td>{from}<td>{to}<td>{body}{xml}<td>{} #{number}</tr>",
             at.replace('T', " "),
             html(it, &["address"])
         )
     };
-    let problem = |it| format!("<p><strong>Not verified: {}</strong>", escape::html(&output::text(it)));
+    let problem = |it| {
+        format!(
+            "<p><strong>Not verified: {}</strong>",
+            escape::html(&output::text(it))
+        )
+    };
     let problems = String::from_iter(output::elements(&export["problems"]).iter().map(problem));
     let omissions = String::from_iter(OMISSIONS.map(|it| format!("<li>{it}")));
     let rows = Vec::from_iter(output::elements(&export["records"]).iter().map(row)).join("\n");
-    let [journal, user, start, end] = ["journal", "user", "start", "end"].map(|name| html(export, &[name]));
+    let [journal, user, start, end] =
+        ["journal", "user", "start", "end"].map(|name| html(export, &[name]));
     format!(
         "<!doctype html><html lang=en><meta charset=utf-8><title>{user}</title>\n\
          <meta http-equiv=Content-Security-Policy content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\

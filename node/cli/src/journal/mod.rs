@@ -87,7 +87,11 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Verify(input) => {
             let report = Journal::open(&input.name, &input.file, None)?.verify(&input, |_| ())?;
             output::print(&report, || {
-                report.uncovered.iter().chain(&report.problems).for_each(|line| say!("{line}"));
+                report
+                    .uncovered
+                    .iter()
+                    .chain(&report.problems)
+                    .for_each(|line| say!("{line}"));
                 say!("{} records in {} chains", report.records, report.chains);
             });
             require_intact(&input.name, &report)
@@ -109,7 +113,9 @@ fn stamp(at: u64) -> String {
 }
 
 fn snapshots(paths: &[PathBuf]) -> Result<Vec<Snapshot>, Failure> {
-    let read = |path: &PathBuf| -> std::io::Result<_> { Ok(serde_json::from_slice(&std::fs::read(path)?)?) };
+    let read = |path: &PathBuf| -> std::io::Result<_> {
+        Ok(serde_json::from_slice(&std::fs::read(path)?)?)
+    };
     paths
         .iter()
         .map(|path| read(path).map_err(|error| to_failure(format!("{}: {error}", path.display()))))
@@ -124,16 +130,24 @@ impl Journal {
             muster_runtime::setup::upload(&config)?;
             let store = storage::open(&config.storage).await?;
             if let Some(user) = exported {
-                muster_runtime::audit_log::record_command(&config, &*store, "journal export", user).await?;
+                muster_runtime::audit_log::record_command(&config, &*store, "journal export", user)
+                    .await?;
             }
             Ok((
                 coverage::read(&*store, &config.options, name).await?,
                 DeliveryStatus::read(&*store, name).await?,
             ))
         };
-        let ((coverage, keys), status) = as_owner(&config, || block_on(read())?.map_err(to_failure))?;
-        let coverage = coverage.ok_or_else(|| to_failure(format!("the store knows no journal {name:?}")))?;
-        Ok(Self { config, verifier: Verifier::new(name, keys), coverage, waiting: status.waiting })
+        let ((coverage, keys), status) =
+            as_owner(&config, || block_on(read())?.map_err(to_failure))?;
+        let coverage =
+            coverage.ok_or_else(|| to_failure(format!("the store knows no journal {name:?}")))?;
+        Ok(Self {
+            config,
+            verifier: Verifier::new(name, keys),
+            coverage,
+            waiting: status.waiting,
+        })
     }
 
     /// The stored heads. Only a scan also finds the heads of removed addresses.
@@ -144,22 +158,42 @@ impl Journal {
                 match serde_json::from_slice(record.value) {
                     // With an old signature, an attacker could set a chain back.
                     Ok(head) if self.verifier.is_authentic(record.owner, &head) => {
-                        heads.insert(record.owner.to_owned(), Head { signature: String::new(), ..head });
+                        heads.insert(
+                            record.owner.to_owned(),
+                            Head {
+                                signature: String::new(),
+                                ..head
+                            },
+                        );
                     }
                     _ => forged.push(record.owner.to_owned()),
                 }
             }
             ControlFlow::Continue(())
         };
-        let store = storage::Config { archive: None, ..self.config.storage.clone() };
-        as_owner(&self.config, || block_on(storage::scan(&store, &mut visit))?.map_err(to_failure))?;
-        Ok(Snapshot { at, coverage: self.coverage.clone(), heads, forged })
+        let store = storage::Config {
+            archive: None,
+            ..self.config.storage.clone()
+        };
+        as_owner(&self.config, || {
+            block_on(storage::scan(&store, &mut visit))?.map_err(to_failure)
+        })?;
+        Ok(Snapshot {
+            at,
+            coverage: self.coverage.clone(),
+            heads,
+            forged,
+        })
     }
 
     /// Checks all chains, and visits their records.
     fn verify(mut self, input: &Input, mut visit: impl FnMut(&Value)) -> Result<Report, Failure> {
         let (starts, mut ends) = (snapshots(&input.since)?, snapshots(&input.heads)?);
-        let covered_until = ends.iter().map(|it| it.at.saturating_sub(DELAY_MAX)).min().unwrap_or(u64::MAX);
+        let covered_until = ends
+            .iter()
+            .map(|it| it.at.saturating_sub(DELAY_MAX))
+            .min()
+            .unwrap_or(u64::MAX);
         if ends.is_empty() {
             ends.push(self.snapshot(&input.name)?);
         }
@@ -175,24 +209,46 @@ impl Journal {
             visit(&record);
             self.verifier.add(record);
         })?;
-        let (mut report, since) = (self.verifier.finish(covered_until), starts.iter().map(|it| it.at).min());
+        let (mut report, since) = (
+            self.verifier.finish(covered_until),
+            starts.iter().map(|it| it.at).min(),
+        );
         let problems = &mut report.problems;
         if self.waiting > 0 && !problems.is_empty() {
-            problems
-                .push(format!("{} records still wait in the store: see `muster webhook list`", self.waiting));
+            problems.push(format!(
+                "{} records still wait in the store: see `muster webhook list`",
+                self.waiting
+            ));
         }
         problems.extend(
-            ends.iter().flat_map(|it| &it.forged).map(|it| format!("{it}: the stored head was changed")),
+            ends.iter()
+                .flat_map(|it| &it.forged)
+                .map(|it| format!("{it}: the stored head was changed")),
         );
-        let known_since = ends.iter().map(|it| it.coverage.since).min().unwrap_or_default();
-        let is_continued =
-            |start: &Snapshot| ends.iter().any(|it| it.coverage.continues(&start.coverage, start.at));
+        let known_since = ends
+            .iter()
+            .map(|it| it.coverage.since)
+            .min()
+            .unwrap_or_default();
+        let is_continued = |start: &Snapshot| {
+            ends.iter()
+                .any(|it| it.coverage.continues(&start.coverage, start.at))
+        };
         if !starts.iter().all(is_continued) {
-            problems.push("the store has lost the pauses that followed the earlier heads".to_owned());
+            problems
+                .push("the store has lost the pauses that followed the earlier heads".to_owned());
         } else if starts.is_empty() && first.saturating_add(DELAY_MAX) < known_since {
-            problems.push(format!("the store has lost the pauses before {}", stamp(known_since)));
+            problems.push(format!(
+                "the store has lost the pauses before {}",
+                stamp(known_since)
+            ));
         }
-        for Pause { address, start, end } in ends.iter().flat_map(|it| &it.coverage.pauses) {
+        for Pause {
+            address,
+            start,
+            end,
+        } in ends.iter().flat_map(|it| &it.coverage.pauses)
+        {
             let line = format!(
                 "{address}: not recorded from {} until {}",
                 stamp(*start),

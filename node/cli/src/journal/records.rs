@@ -49,7 +49,9 @@ impl<'de> Visitor<'de> for Body {
         let mut event = Map::new();
         while let Some((name, value)) = members.next_entry()? {
             if event.insert(name, value).is_some() {
-                return Err(A::Error::custom("a record was changed: it has a member twice"));
+                return Err(A::Error::custom(
+                    "a record was changed: it has a member twice",
+                ));
             }
         }
         Ok(Self(vec![event.into()]))
@@ -57,19 +59,33 @@ impl<'de> Visitor<'de> for Body {
 }
 
 /// Visits each record. A record that lacks a part is left out, so the verification finds it missing.
-pub(super) fn read(input: &Input, config: &Config, mut visit: impl FnMut(Value)) -> Result<(), Failure> {
+pub(super) fn read(
+    input: &Input,
+    config: &Config,
+    mut visit: impl FnMut(Value),
+) -> Result<(), Failure> {
     let mut incomplete = BTreeMap::<String, BTreeMap<usize, String>>::new();
     let mut take = |event: Value| -> io::Result<()> {
         // These two events have no signature, so they must have no further member.
         let members = event.as_object().map_or(0, Map::len);
         if event["event"] == "part" && members == 6 {
-            let Part { record, part, parts, data } = Part::deserialize(event)?;
+            let Part {
+                record,
+                part,
+                parts,
+                data,
+            } = Part::deserialize(event)?;
             let known = incomplete.entry(record).or_default();
             known.insert(part, data);
             if known.len() == parts {
                 let data = String::from_iter(std::mem::take(known).into_values());
-                let json = data_encoding::BASE64.decode(data.as_bytes()).map_err(io::Error::other)?;
-                serde_json::from_slice::<Body>(&json)?.0.into_iter().for_each(&mut visit);
+                let json = data_encoding::BASE64
+                    .decode(data.as_bytes())
+                    .map_err(io::Error::other)?;
+                serde_json::from_slice::<Body>(&json)?
+                    .0
+                    .into_iter()
+                    .for_each(&mut visit);
             }
         } else if event["event"] != "test" || members > 3 {
             visit(event);
@@ -79,14 +95,17 @@ pub(super) fn read(input: &Input, config: &Config, mut visit: impl FnMut(Value))
     let mut parse = |file: &mut dyn Read| {
         serde_json::Deserializer::from_reader(BufReader::new(file))
             .into_iter()
-            .try_for_each(|body| body.map(|Body(events)| events)?.into_iter().try_for_each(&mut take))
+            .try_for_each(|body| {
+                body.map(|Body(events)| events)?
+                    .into_iter()
+                    .try_for_each(&mut take)
+            })
     };
     let named = |name: &str, error| io::Error::other(format!("{name}: {error}"));
     for source in &input.records {
         let result = match JournalFiles::new(config, &input.name, source) {
-            Some(files) => {
-                files.for_each(|name, mut bytes| parse(&mut bytes).map_err(|error| named(name, error)))
-            }
+            Some(files) => files
+                .for_each(|name, mut bytes| parse(&mut bytes).map_err(|error| named(name, error))),
             None => File::open(source).and_then(|mut file| parse(&mut file)),
         };
         result.map_err(|error| to_failure(named(source, error)))?;

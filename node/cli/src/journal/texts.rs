@@ -9,8 +9,9 @@ use serde::Serialize;
 use serde_json::Value;
 
 /// The attributes that apps show to their users: links, images, labels, and the reason of an invitation.
-const SHOWN_ATTRIBUTES: [&str; 9] =
-    ["href", "src", "alt", "title", "uri", "url", "target", "label", "reason"];
+const SHOWN_ATTRIBUTES: [&str; 9] = [
+    "href", "src", "alt", "title", "uri", "url", "target", "label", "reason",
+];
 /// The namespaces of OMEMO and OpenPGP, whose elements contain only keys and ciphertext.
 const ENCRYPTED: [&str; 5] = [
     "eu.siacs.conversations.axolotl",
@@ -36,9 +37,15 @@ pub(super) struct Text {
 
 /// The texts of a record, in the order of its XML. A record without a stanza has none.
 pub(super) fn of_record(record: &Value) -> Vec<Text> {
-    let Some(source) = record["xml"].as_str() else { return Vec::new() };
+    let Some(source) = record["xml"].as_str() else {
+        return Vec::new();
+    };
     let Some(stanza) = xml::parse(source.as_bytes()) else {
-        return vec![Text { element: "malformed XML".to_owned(), language: None, text: source.to_owned() }];
+        return vec![Text {
+            element: "malformed XML".to_owned(),
+            language: None,
+            text: source.to_owned(),
+        }];
     };
 
     let mut texts = Vec::new();
@@ -62,7 +69,11 @@ fn collect(element: &Element, path: &str, language: Option<&str>, texts: &mut Ve
         append_attributes(element, &mut text);
     }
     if !text.trim().is_empty() {
-        let name = if path.is_empty() { element.name() } else { path };
+        let name = if path.is_empty() {
+            element.name()
+        } else {
+            path
+        };
         texts.push(Text {
             element: name.to_owned(),
             language: language.map(shortened),
@@ -75,7 +86,12 @@ fn collect(element: &Element, path: &str, language: Option<&str>, texts: &mut Ve
     }
     for child in element.children() {
         let child_path = format!("{path}/{}", child.name());
-        collect(child, &shortened(child_path.trim_start_matches('/')), language, texts);
+        collect(
+            child,
+            &shortened(child_path.trim_start_matches('/')),
+            language,
+            texts,
+        );
     }
 }
 

@@ -25,8 +25,8 @@ use muster_runtime::data_dir::DataDir;
 use muster_runtime::error::StartError;
 use muster_runtime::tls::TlsError;
 use muster_runtime::{
-    acme, credentials, directories, drain, duplicate_id, events, file_store, listen, log, members_file,
-    metrics, secrets, setup, tls,
+    acme, credentials, directories, drain, duplicate_id, events, file_store, listen, log,
+    members_file, metrics, secrets, setup, tls,
 };
 
 type CommandReceiver = mpsc::UnboundedReceiver<Command>;
@@ -47,24 +47,48 @@ pub(crate) async fn run(
     let clients = ClientListeners::bind(&config, certificates)?;
     let pages = bind_http(&config, certificates)?;
     let mut addresses = clients.addresses();
-    addresses.extend(pages.iter().filter_map(|(_, socket)| Some((Kind::Http, socket.local_addr().ok()?))));
-    let mut listeners: Vec<_> = pages.iter().map(|(listener, _)| listener.sockets.clone()).collect();
-    let socket = config.admin.socket.as_deref().map(listen::bind_unix).transpose()?;
+    addresses.extend(
+        pages
+            .iter()
+            .filter_map(|(_, socket)| Some((Kind::Http, socket.local_addr().ok()?))),
+    );
+    let mut listeners: Vec<_> = pages
+        .iter()
+        .map(|(listener, _)| listener.sockets.clone())
+        .collect();
+    let socket = config
+        .admin
+        .socket
+        .as_deref()
+        .map(listen::bind_unix)
+        .transpose()?;
     let http_servers = muster_routes::serve(pages, socket, &shared).map_err(StartError::Thread)?;
     let probes = bind_all(&config, Kind::Health)?;
-    addresses.extend(probes.iter().filter_map(|socket| Some((Kind::Health, socket.local_addr().ok()?))));
+    addresses.extend(
+        probes
+            .iter()
+            .filter_map(|socket| Some((Kind::Health, socket.local_addr().ok()?))),
+    );
     let _probes = muster_routes::probes::serve(probes, &shared).map_err(StartError::Thread)?;
     let uploads = upload::bind(&config)?;
     addresses.extend(uploads.addresses());
     // The task `credentials` repeats this, and reports a failure.
     let _ = credentials::renew(&config);
-    let mut setup = muster_actors::Setup { tasks: shared.tasks.clone(), ..setup::setup(&config)? };
+    let mut setup = muster_actors::Setup {
+        tasks: shared.tasks.clone(),
+        ..setup::setup(&config)?
+    };
     extend(&mut setup);
     setup.cluster.lock = data_dir.lock.clone();
     let join_requests = join::server::attach(&config, &mut setup.cluster, &shared.admin);
     let uploads = uploads.serve(&config, certificates, &shared.tasks, shared.clone())?;
     setup.federation = Some(shared.settings.federation(&config)?);
-    listeners.extend(setup.federation.iter().flat_map(|it| [it.starttls.clone(), it.direct.clone()]));
+    listeners.extend(
+        setup
+            .federation
+            .iter()
+            .flat_map(|it| [it.starttls.clone(), it.direct.clone()]),
+    );
     // The caller may have gone already.
     let _ = bound.send(addresses);
 
@@ -75,7 +99,10 @@ pub(crate) async fn run(
     let serve = async {
         wait_for_homes(&system, &mut command_receiver).await?;
         let _answering = answer_requests(&system, &config, &shared);
-        clients.0.iter().for_each(|(_, _, listener)| system.add_listener(listener.clone()));
+        clients
+            .0
+            .iter()
+            .for_each(|(_, _, listener)| system.add_listener(listener.clone()));
         let _directories = start_tasks(&system, &config, &shared).await?;
         join::server::serve(system.clone(), shared.admin.clone(), join_requests);
         listeners.extend(clients.accept(&system));
@@ -96,7 +123,9 @@ pub(crate) async fn run(
         }
     };
     // A node that has not started its tasks has not read the saved history either.
-    shared.system().inspect(|system| logins::save(system, &config));
+    shared
+        .system()
+        .inspect(|system| logins::save(system, &config));
     uploads.stop().await;
     for server in http_servers {
         server.stop(false).await;
@@ -107,7 +136,10 @@ pub(crate) async fn run(
 /// Starts the actors with the stored settings and domains.
 async fn start_system(setup: muster_actors::Setup, shared: &Shared) -> Result<System, StartError> {
     let start = System::start_with(setup, async |store, providers, options| {
-        shared.settings.open(store.clone(), providers.clone(), options).await;
+        shared
+            .settings
+            .open(store.clone(), providers.clone(), options)
+            .await;
         shared.stored_domains.open(store, providers).await;
     });
     let system = start.await?;
@@ -117,7 +149,10 @@ async fn start_system(setup: muster_actors::Setup, shared: &Shared) -> Result<Sy
 }
 
 /// Without the home registry, logins, calls of the API and background tasks would act at the wrong site.
-async fn wait_for_homes(system: &System, command_receiver: &mut CommandReceiver) -> Result<(), StartError> {
+async fn wait_for_homes(
+    system: &System,
+    command_receiver: &mut CommandReceiver,
+) -> Result<(), StartError> {
     tokio::select! {
         biased;
         () = system.site().homes.homes_loaded() => Ok(()),
@@ -130,7 +165,14 @@ async fn wait_for_homes(system: &System, command_receiver: &mut CommandReceiver)
 
 /// Waits until the cluster is a site, and runs the tasks of a site. Returns the reason when the site must stop.
 async fn run_site(system: &System, config: &Config, shared: &Arc<Shared>) -> String {
-    drop(system.site().links.watch_site_table().wait_for(Option::is_some).await);
+    drop(
+        system
+            .site()
+            .links
+            .watch_site_table()
+            .wait_for(Option::is_some)
+            .await,
+    );
     muster_routes::forwarding::serve(system.site().site_calls(), system.clone(), shared.clone());
     muster_admin::sites::run(system, config, &shared.admin).await
 }
@@ -188,9 +230,18 @@ async fn start_tasks(
     shared.stored_domains.clone().follow(system.clone());
     muster_admin::domains::administrators::start(system.clone(), shared.stored_domains.clone());
     muster_admin::domains::erasure::start(system, shared.stored_domains.clone());
-    acme::start(system, config, shared.certificates.clone(), shared.stored_domains.clone());
+    acme::start(
+        system,
+        config,
+        shared.certificates.clone(),
+        shared.stored_domains.clone(),
+    );
     muster_admin::traffic::sample(&shared.tasks, shared.admin.clone());
-    muster_admin::top::start(system.clone(), shared.admin.clone(), shared.stored_domains.clone());
+    muster_admin::top::start(
+        system.clone(),
+        shared.admin.clone(),
+        shared.stored_domains.clone(),
+    );
     usage_recorder(system, config, shared).start();
     muster_admin::member_events::watch_members(system.clone(), shared.admin.clone());
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
@@ -219,21 +270,40 @@ fn follow_credentials(
     let mut loaded_files = tls::file_states(&config);
     let mut certificate_failures = Vec::new();
 
-    shared.tasks.clone().follow("credentials", interval, &reloads, async move |Changes { keys, .. }| {
-        shared.settings.refresher.request(None);
-        let mut failures = shared.admin.credentials.get().map(|it| it.maintain()).unwrap_or_default();
-        let errors = secrets::reload(&config, &system.options());
-        failures.extend(errors.iter().map(|error| format!("a secret was not reloaded: {error}")));
+    shared.tasks.clone().follow(
+        "credentials",
+        interval,
+        &reloads,
+        async move |Changes { keys, .. }| {
+            shared.settings.refresher.request(None);
+            let mut failures = shared
+                .admin
+                .credentials
+                .get()
+                .map(|it| it.maintain())
+                .unwrap_or_default();
+            let errors = secrets::reload(&config, &system.options());
+            failures.extend(
+                errors
+                    .iter()
+                    .map(|error| format!("a secret was not reloaded: {error}")),
+            );
 
-        let files = tls::file_states(&config);
-        if files != loaded_files || !keys.is_empty() {
-            loaded_files = files;
-            certificate_failures = reload_certificates(&config, &listeners, &shared.certificates, &system);
-        }
-        failures.extend_from_slice(&certificate_failures);
+            let files = tls::file_states(&config);
+            if files != loaded_files || !keys.is_empty() {
+                loaded_files = files;
+                certificate_failures =
+                    reload_certificates(&config, &listeners, &shared.certificates, &system);
+            }
+            failures.extend_from_slice(&certificate_failures);
 
-        Ok(if failures.is_empty() { Next::Interval } else { Next::Retry(interval, failures.join("; ")) })
-    });
+            Ok(if failures.is_empty() {
+                Next::Interval
+            } else {
+                Next::Retry(interval, failures.join("; "))
+            })
+        },
+    );
     reloads
 }
 
@@ -278,7 +348,10 @@ fn reload_certificates(
         failures.push(format!("the new certificate is not used: {error}"));
     }
     // New contexts have the current certificate authorities of clients and of other servers.
-    if listeners.iter().any(|listener| listener.context().is_some()) {
+    if listeners
+        .iter()
+        .any(|listener| listener.context().is_some())
+    {
         let contexts = tls::context(&config.tls, certificates).and_then(|xmpp| {
             Ok((
                 xmpp,
@@ -300,7 +373,9 @@ fn reload_certificates(
             }
             Err(error) => {
                 tracing::error!(%error, "the new certificate authorities are not used; the old ones stay");
-                failures.push(format!("the new certificate authorities are not used: {error}"));
+                failures.push(format!(
+                    "the new certificate authorities are not used: {error}"
+                ));
             }
         }
     }
@@ -337,13 +412,19 @@ fn start_monitoring(shared: &Arc<Shared>) {
     metrics::upkeep(&shared.tasks);
     shared.certificates.clone().report(&shared.tasks);
     let shared = shared.clone();
-    shared.tasks.clone().every("heartbeat", Duration::from_millis(500), async move || {
-        shared.record_heartbeat();
-        Ok(Next::Interval)
-    });
+    shared
+        .tasks
+        .clone()
+        .every("heartbeat", Duration::from_millis(500), async move || {
+            shared.record_heartbeat();
+            Ok(Next::Interval)
+        });
 }
 
-fn bind<T>(listener: &Listener, bind: impl Fn(SocketAddr) -> std::io::Result<T>) -> Result<T, StartError> {
+fn bind<T>(
+    listener: &Listener,
+    bind: impl Fn(SocketAddr) -> std::io::Result<T>,
+) -> Result<T, StartError> {
     bind(listener.address).map_err(|error| StartError::Bind {
         address: listener.address,
         kind: listener.kind,
@@ -355,12 +436,20 @@ fn bind_http(
     config: &Config,
     certificates: &Arc<Certificates>,
 ) -> Result<Vec<(Arc<HttpListener>, StdListener)>, StartError> {
-    config.origin_warnings().for_each(|warning| tracing::warn!("{warning}"));
-    let context = context(config, &[Kind::Http], || tls::http_context(&config.tls, certificates))?;
+    config
+        .origin_warnings()
+        .for_each(|warning| tracing::warn!("{warning}"));
+    let context = context(config, &[Kind::Http], || {
+        tls::http_context(&config.tls, certificates)
+    })?;
     let files = upload::Files::open(config)?;
     let listeners = config.listeners(Kind::Http).map(|listener| {
         let tls = muster_actors::ListenerTls::WebSocket;
-        let sockets = Arc::new(ClientListener::new(tls, listener.rate_limited, context.clone()));
+        let sockets = Arc::new(ClientListener::new(
+            tls,
+            listener.rate_limited,
+            context.clone(),
+        ));
         Arc::new(HttpListener::new(config, listener, sockets, files.clone()))
     });
     Ok(listeners.zip(bind_all(config, Kind::Http)?).collect())
@@ -422,21 +511,23 @@ fn context(
     kinds: &[Kind],
     build: impl FnOnce() -> Result<SslContext, TlsError>,
 ) -> Result<Option<SslContext>, StartError> {
-    let is_encrypted = config
-        .listeners
-        .iter()
-        .any(|listener| kinds.contains(&listener.kind) && listener.encryption() != ListenerTls::None);
+    let is_encrypted = config.listeners.iter().any(|listener| {
+        kinds.contains(&listener.kind) && listener.encryption() != ListenerTls::None
+    });
     Ok(is_encrypted.then(build).transpose()?)
 }
 
 /// The listeners for XMPP streams, each with its profile: client, component or server.
 fn streams(config: &Config) -> impl Iterator<Item = (&Listener, Profile)> {
-    config.listeners.iter().filter_map(|listener| match listener.kind {
-        Kind::Client => Some((listener, Profile::Client)),
-        Kind::Component => Some((listener, Profile::Component)),
-        Kind::Server => Some((listener, Profile::Server)),
-        Kind::Http | Kind::Health | Kind::Upload | Kind::Link | Kind::Gossip => None,
-    })
+    config
+        .listeners
+        .iter()
+        .filter_map(|listener| match listener.kind {
+            Kind::Client => Some((listener, Profile::Client)),
+            Kind::Component => Some((listener, Profile::Component)),
+            Kind::Server => Some((listener, Profile::Server)),
+            Kind::Http | Kind::Health | Kind::Upload | Kind::Link | Kind::Gossip => None,
+        })
 }
 
 /// The listeners for streams, bound and not yet listening.
@@ -444,8 +535,9 @@ struct ClientListeners(Vec<(Listener, listen::Port, Arc<ClientListener>)>);
 
 impl ClientListeners {
     fn bind(config: &Config, certificates: &Arc<Certificates>) -> Result<Self, StartError> {
-        let context =
-            context(config, &[Kind::Client, Kind::Component], || tls::context(&config.tls, certificates))?;
+        let context = context(config, &[Kind::Client, Kind::Component], || {
+            tls::context(&config.tls, certificates)
+        })?;
         let servers = config
             .listeners(Kind::Server)
             .next()
@@ -457,16 +549,27 @@ impl ClientListeners {
                 ListenerTls::Direct => muster_actors::ListenerTls::Direct,
                 ListenerTls::None => muster_actors::ListenerTls::None,
             };
-            let context = if profile == Profile::Server { &servers } else { &context };
-            let client_listener =
-                ClientListener::new(tls, listener.rate_limited, context.clone()).with_profile(profile);
-            Ok((listener.clone(), bind(listener, listen::Port::reserve)?, Arc::new(client_listener)))
+            let context = if profile == Profile::Server {
+                &servers
+            } else {
+                &context
+            };
+            let client_listener = ClientListener::new(tls, listener.rate_limited, context.clone())
+                .with_profile(profile);
+            Ok((
+                listener.clone(),
+                bind(listener, listen::Port::reserve)?,
+                Arc::new(client_listener),
+            ))
         });
         bound.collect::<Result<_, _>>().map(Self)
     }
 
     fn addresses(&self) -> Vec<(Kind, SocketAddr)> {
-        self.0.iter().map(|(settings, port, _)| (settings.kind, port.address())).collect()
+        self.0
+            .iter()
+            .map(|(settings, port, _)| (settings.kind, port.address()))
+            .collect()
     }
 
     /// Starts to accept.
@@ -475,10 +578,15 @@ impl ClientListeners {
         let mut listeners = Vec::new();
         for (settings, mut port, listener) in self.0 {
             listeners.push(listener.clone());
-            let acceptor = Acceptor { system: system.clone(), listener, settings, connections_max };
-            system
-                .tasks()
-                .serve("xmpp-listener", async move || listen::accept_all(&mut port, acceptor.clone()).await);
+            let acceptor = Acceptor {
+                system: system.clone(),
+                listener,
+                settings,
+                connections_max,
+            };
+            system.tasks().serve("xmpp-listener", async move || {
+                listen::accept_all(&mut port, acceptor.clone()).await
+            });
         }
         listeners
     }

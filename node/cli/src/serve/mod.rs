@@ -27,7 +27,10 @@ pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
     let config = file.load()?;
     log::start(&config.log, &config.node.id);
     // Signal handlers are installed first, so that no signal kills the node during its start.
-    let signals = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
+    let signals = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(to_failure)?;
     let (mut term, mut int, mut hup) = signals.block_on(async {
         let caught = |kind| signal(kind).map_err(to_failure);
         Ok::<_, Failure>((
@@ -50,7 +53,11 @@ pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
                 () = &mut notification => continue,
                 () = &mut ended => return,
             };
-            let action = if matches!(command, Command::Reload) { "reload its files" } else { "stop" };
+            let action = if matches!(command, Command::Reload) {
+                "reload its files"
+            } else {
+                "stop"
+            };
             tracing::info!("a signal tells this node to {action}");
             // A node that has ended needs no command.
             let _ = commands.send(command);
@@ -76,12 +83,16 @@ pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
     let checked = match check_store(&config) {
         Err(Failure::Other(why)) => {
             // The Debian package looks for these words.
-            Ok(vec![format!("the configuration was not compared with the store: {why}")])
+            Ok(vec![format!(
+                "the configuration was not compared with the store: {why}"
+            )])
         }
         checked => checked,
     };
     let checked = checked.map(|more| warnings.extend(more));
-    warnings.iter().for_each(|warning| say!("warning: {warning}"));
+    warnings
+        .iter()
+        .for_each(|warning| say!("warning: {warning}"));
     checked?;
     check_machine(&config)?;
     super::output::print(&serde_json::json!({ "warnings": warnings }), || {
@@ -98,53 +109,88 @@ fn check_store(config: &Config) -> Result<Vec<String>, Failure> {
     let mut cluster = setup::cluster(config).map_err(StartError::from)?;
     cluster.lock = data_dir::inspect_lock(config);
     // In a container, a sandboxed service sees another boot id than this command, so the ids of their locks differ.
-    let is_running = cluster.lock.as_ref().is_some_and(|lock| !lock.is_held) && cluster.network.is_none();
+    let is_running =
+        cluster.lock.as_ref().is_some_and(|lock| !lock.is_held) && cluster.network.is_none();
     let mut config = config.clone();
-    config.storage.archive.take_if(|archive| is_missing(archive));
+    config
+        .storage
+        .archive
+        .take_if(|archive| is_missing(archive));
     // A node waits for a store that is down, but not for one that refuses it.
     super::block_on(async {
-        let storage = storage::open(&config.storage).await.map_err(|error| match error.is_temporary() {
-            true => to_failure(error),
-            false => StartError::from(muster_actors::StartError::from(error)).into(),
-        })?;
+        let storage =
+            storage::open(&config.storage)
+                .await
+                .map_err(|error| match error.is_temporary() {
+                    true => to_failure(error),
+                    false => StartError::from(muster_actors::StartError::from(error)).into(),
+                })?;
         storage.close().await;
         Ok::<_, Failure>(())
     })??;
-    with_store(&config, async |storage| match admission::check(&cluster, &*storage.register()).await {
-        Ok(()) => check_settings(&config, &*storage).await,
-        Err(muster_cluster::StartError::Conflict(Conflict::StandAlone(node)))
-            if is_running && node == cluster.node =>
-        {
-            check_settings(&config, &*storage).await
+    with_store(&config, async |storage| {
+        match admission::check(&cluster, &*storage.register()).await {
+            Ok(()) => check_settings(&config, &*storage).await,
+            Err(muster_cluster::StartError::Conflict(Conflict::StandAlone(node)))
+                if is_running && node == cluster.node =>
+            {
+                check_settings(&config, &*storage).await
+            }
+            Err(muster_cluster::StartError::Register(error)) => Err(to_failure(error)),
+            Err(error) => Err(StartError::from(muster_actors::StartError::from(error)).into()),
         }
-        Err(muster_cluster::StartError::Register(error)) => Err(to_failure(error)),
-        Err(error) => Err(StartError::from(muster_actors::StartError::from(error)).into()),
     })
 }
 
 /// Names the stored settings that this node would not use, and the keys of its file that have no effect.
-async fn check_settings(config: &Config, storage: &dyn storage::Storage) -> Result<Vec<String>, Failure> {
-    let (usable, note) = super::settings::editor(config, storage).predict().await.map_err(to_failure)?;
+async fn check_settings(
+    config: &Config,
+    storage: &dyn storage::Storage,
+) -> Result<Vec<String>, Failure> {
+    let (usable, note) = super::settings::editor(config, storage)
+        .predict()
+        .await
+        .map_err(to_failure)?;
     Ok(usable.problems.into_iter().chain(note).collect())
 }
 
 /// Finds a directory or a port that would prevent a start here and now.
 fn check_machine(config: &Config) -> Result<(), StartError> {
-    let uploads = Some(&config.upload.directory).filter(|_| config.upload.store == Store::Directory);
-    let is_of_unit =
-        |path: &Path| UNIT_DIRECTORIES.iter().any(|it| path.starts_with(it) && !Path::new(it).exists());
-    let directories = [&config.node.data].into_iter().chain(uploads).filter(|it| !is_of_unit(it));
+    let uploads =
+        Some(&config.upload.directory).filter(|_| config.upload.store == Store::Directory);
+    let is_of_unit = |path: &Path| {
+        UNIT_DIRECTORIES
+            .iter()
+            .any(|it| path.starts_with(it) && !Path::new(it).exists())
+    };
+    let directories = [&config.node.data]
+        .into_iter()
+        .chain(uploads)
+        .filter(|it| !is_of_unit(it));
     let directories = directories.filter_map(|directory| {
         // The node creates missing directories.
         let existing = directory.ancestors().find(|it| it.exists())?;
-        Some(StartError::Data { error: tempfile::tempfile_in(existing).err()?, directory: directory.clone() })
+        Some(StartError::Data {
+            error: tempfile::tempfile_in(existing).err()?,
+            directory: directory.clone(),
+        })
     });
-    let socket = config.admin.socket.iter().filter(|it| !is_of_unit(it)).filter_map(|path| {
-        let directory = super::backup::parent(path);
-        let is_created = config.node.data.starts_with(directory) && !directory.exists();
-        let error = tempfile::tempfile_in(directory).err().filter(|_| !is_created)?;
-        Some(StartError::Socket { path: path.clone(), error })
-    });
+    let socket = config
+        .admin
+        .socket
+        .iter()
+        .filter(|it| !is_of_unit(it))
+        .filter_map(|path| {
+            let directory = super::backup::parent(path);
+            let is_created = config.node.data.starts_with(directory) && !directory.exists();
+            let error = tempfile::tempfile_in(directory)
+                .err()
+                .filter(|_| !is_created)?;
+            Some(StartError::Socket {
+                path: path.clone(),
+                error,
+            })
+        });
     let ports = config.listeners.iter().filter_map(|it| {
         // A running node has its ports, and nodes can share the port of uploads. So these listeners try only their address.
         let is_shared = [Kind::Gossip, Kind::Upload].contains(&it.kind)
@@ -153,10 +199,21 @@ fn check_machine(config: &Config) -> Result<(), StartError> {
         address.set_port(if is_shared { 0 } else { address.port() });
         let error = std::net::TcpListener::bind(address).err()?;
         // The service may have a privilege for low ports.
-        let is_certain = matches!(error.kind(), ErrorKind::AddrInUse | ErrorKind::AddrNotAvailable);
-        is_certain.then_some(StartError::Bind { address: it.address, kind: it.kind, error })
+        let is_certain = matches!(
+            error.kind(),
+            ErrorKind::AddrInUse | ErrorKind::AddrNotAvailable
+        );
+        is_certain.then_some(StartError::Bind {
+            address: it.address,
+            kind: it.kind,
+            error,
+        })
     });
-    directories.chain(socket).chain(ports).next().map_or(Ok(()), Err)
+    directories
+        .chain(socket)
+        .chain(ports)
+        .next()
+        .map_or(Ok(()), Err)
 }
 
 /// Whether opening the store would create its file.

@@ -65,7 +65,12 @@ impl Node {
             })
             .map_err(StartError::Thread)?;
         match is_bound.blocking_recv() {
-            Ok(addresses) => Ok(Running { addresses, commands, shared, thread: Some(thread) }),
+            Ok(addresses) => Ok(Running {
+                addresses,
+                commands,
+                shared,
+                thread: Some(thread),
+            }),
             // The node ended before its ports were bound, and its thread returns the reason.
             Err(_) => Err(finish(thread).err().unwrap_or(StartError::Stopped)),
         }
@@ -83,7 +88,11 @@ pub struct Running {
 impl Running {
     /// The bound addresses of the listeners of a kind, in the order of the configuration.
     pub fn addresses(&self, kind: Kind) -> Vec<SocketAddr> {
-        self.addresses.iter().filter(|(of, _)| *of == kind).map(|(_, address)| *address).collect()
+        self.addresses
+            .iter()
+            .filter(|(of, _)| *of == kind)
+            .map(|(_, address)| *address)
+            .collect()
     }
 
     /// The bound address of the listener for sites, while the cluster is a site.
@@ -162,5 +171,7 @@ impl Drop for Running {
 }
 
 fn finish(thread: JoinHandle<Result<(), StartError>>) -> Result<(), StartError> {
-    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    thread
+        .join()
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

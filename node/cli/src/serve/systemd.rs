@@ -15,14 +15,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Notifies systemd when the node accepts clients. Does nothing if systemd has not asked for it.
 pub(super) async fn notify_when_ready(running: &Running) {
-    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else {
+        return;
+    };
     let ready = async {
         while !running.is_ready() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     if tokio::time::timeout(WAIT_TIME_MAX, ready).await.is_err() {
-        tracing::warn!("the node is not ready yet; it keeps waiting for the store or for other nodes");
+        tracing::warn!(
+            "the node is not ready yet; it keeps waiting for the store or for other nodes"
+        );
     }
     if let Err(error) = send(&socket, "READY=1") {
         tracing::warn!(%error, "systemd was not notified of the start");

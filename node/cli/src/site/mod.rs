@@ -46,21 +46,31 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Secret { output, file } => write_secret(&file, &output),
         Command::Move(arguments) => moves::run(arguments),
-        Command::Recover { addresses, force, file } => recover(&file, &addresses, force),
+        Command::Recover {
+            addresses,
+            force,
+            file,
+        } => recover(&file, &addresses, force),
     }
 }
 
 /// Replaces the token `-` with standard input.
 pub(super) fn read_token(input: &mut Value) -> Result<(), Failure> {
     if input["token"] == "-" {
-        input["token"] = std::io::read_to_string(std::io::stdin()).map_err(to_failure)?.into();
+        input["token"] = std::io::read_to_string(std::io::stdin())
+            .map_err(to_failure)?
+            .into();
     }
     Ok(())
 }
 
 fn write_secret(file: &ConfigFile, output: &Path) -> Result<(), Failure> {
     let secret = setup::auth_secret(&file.load()?).map_err(to_failure)?;
-    let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(output);
+    let created = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(output);
     created
         .and_then(|mut file| file.write_all(&[&secret[..], b"\n"].concat()))
         .map_err(|error| to_failure(format!("{} cannot be created: {error}", output.display())))?;
@@ -75,9 +85,13 @@ fn write_secret(file: &ConfigFile, output: &Path) -> Result<(), Failure> {
 fn recover(file: &ConfigFile, addresses: &[String], is_forced: bool) -> Result<(), Failure> {
     let (config, cluster) = prepare_recovery(file)?;
     let (site, removed) = with_store(&config, async |storage| {
-        sites::recover(&cluster, &*storage, addresses, is_forced).await.map_err(to_failure)
+        sites::recover(&cluster, &*storage, addresses, is_forced)
+            .await
+            .map_err(to_failure)
     })?;
-    output::json(&json!({ "site": site.name, "generation": site.generation, "removed_nodes": removed }));
+    output::json(
+        &json!({ "site": site.name, "generation": site.generation, "removed_nodes": removed }),
+    );
     for node in removed {
         say!("{node} was removed from the cluster");
     }
@@ -87,7 +101,10 @@ fn recover(file: &ConfigFile, addresses: &[String], is_forced: bool) -> Result<(
         site.generation,
         site.addresses.join(", ")
     );
-    say!("Warning: these nodes will stop every other copy of {}, even one with newer data.", site.name);
+    say!(
+        "Warning: these nodes will stop every other copy of {}, even one with newer data.",
+        site.name
+    );
     say!(
         "If `muster site status` at another site shows its link as up, make sure that you want to replace it."
     );

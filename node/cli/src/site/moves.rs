@@ -33,8 +33,15 @@ fn describe(address: &str, status: &Value) -> String {
     let text = |name: &str| status[name].as_str().unwrap_or_default();
     match (text("step"), status["problem"].as_str()) {
         ("", None) => format!("The home of {address} is {}.", text("home")),
-        ("", Some(_)) => format!("The home of {address} is {}, which cannot be reached now.", text("home")),
-        (step, None) => format!("{step} for {}: {} records copied", text("to"), status["copied"]),
+        ("", Some(_)) => format!(
+            "The home of {address} is {}, which cannot be reached now.",
+            text("home")
+        ),
+        (step, None) => format!(
+            "{step} for {}: {} records copied",
+            text("to"),
+            status["copied"]
+        ),
         (step, Some(problem)) => format!("{step} for {}: waiting. {problem}", text("to")),
     }
 }
@@ -48,7 +55,13 @@ fn require_home(status: Value) -> Result<Value, Failure> {
 }
 
 pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
-    let MoveArguments { address, site, cancel, no_wait, file } = arguments;
+    let MoveArguments {
+        address,
+        site,
+        cancel,
+        no_wait,
+        file,
+    } = arguments;
     let remote = Remote::must_find(&file)?.with_timeout(Duration::from_secs(45));
     let path = format!("/sites/moves/{}", uri::encode(&address));
     let mut status = match &site {
@@ -71,14 +84,18 @@ pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
         if status["to"].is_null() {
             output::json(&status);
             return match site.filter(|site| !cancel && status["home"] != **site) {
-                Some(site) => {
-                    Err(to_failure(format!("the move to {site} was cancelled: see the log of the home")))
-                }
+                Some(site) => Err(to_failure(format!(
+                    "the move to {site} was cancelled: see the log of the home"
+                ))),
                 None => Ok(()),
             };
         }
         std::thread::sleep(INTERVAL);
-        match remote.get(&path).and_then(|response| response.into_result()).and_then(require_home) {
+        match remote
+            .get(&path)
+            .and_then(|response| response.into_result())
+            .and_then(require_home)
+        {
             Ok(new) => (status, answered_at) = (new, Instant::now()),
             Err(_) if answered_at.elapsed() < SILENCE_MAX => {}
             Err(error) => {

@@ -36,9 +36,18 @@ muster_proto::with_defaults! {
 impl Http {
     pub(super) fn check(&self, path: &str, errors: &mut ConfigErrors) {
         let key = |name: &str| format!("{path}.{name}");
-        check_url(&self.url, &key("url"), "https://customers.example.org/xmpp", errors);
+        check_url(
+            &self.url,
+            &key("url"),
+            "https://customers.example.org/xmpp",
+            errors,
+        );
         if self.url.contains('?') {
-            errors.at(&key("url"), "has a query", "remove it; Muster appends the method and its own query");
+            errors.at(
+                &key("url"),
+                "has a query",
+                "remove it; Muster appends the method and its own query",
+            );
         }
         check_secret_file(self.secret_file.as_ref(), 1, &key("secret_file"), errors);
         if self.user.is_some() && self.secret_file.is_none() {

@@ -36,7 +36,11 @@ muster_proto::with_defaults! {
 impl Jwt {
     pub(super) fn check(&self, path: &str, errors: &mut ConfigErrors) {
         let key = |name: &str| format!("{path}.{name}");
-        let given = [self.secret_file.is_some(), self.public_key_file.is_some(), self.jwks_url.is_some()];
+        let given = [
+            self.secret_file.is_some(),
+            self.public_key_file.is_some(),
+            self.jwks_url.is_some(),
+        ];
         if given.into_iter().filter(|is_given| *is_given).count() != 1 {
             errors.at(
                 path,
@@ -44,7 +48,12 @@ impl Jwt {
                 "set exactly one of secret_file, public_key_file and jwks_url",
             );
         }
-        check_secret_file(self.secret_file.as_ref(), SECRET_BYTES_MIN, &key("secret_file"), errors);
+        check_secret_file(
+            self.secret_file.as_ref(),
+            SECRET_BYTES_MIN,
+            &key("secret_file"),
+            errors,
+        );
         if let Some(Err(error)) = self.public_key_file.as_ref().map(SecretSource::read_public) {
             errors.at(
                 &key("public_key_file"),
@@ -53,7 +62,12 @@ impl Jwt {
             );
         }
         if let Some(url) = &self.jwks_url {
-            check_url(url, &key("jwks_url"), "https://app.example.org/jwks.json", errors);
+            check_url(
+                url,
+                &key("jwks_url"),
+                "https://app.example.org/jwks.json",
+                errors,
+            );
         }
         if self.name_claim.is_empty() {
             errors.at(&key("name_claim"), "is empty", "write \"jid\" or \"sub\"");

@@ -43,21 +43,43 @@ impl AccountSources {
         if let Some(settings) = &self.ldap {
             ldap::check(settings, &format!("{path}.ldap"), errors);
         }
-        self.http.iter().for_each(|it| it.check(&format!("{path}.http"), errors));
-        self.jwt.iter().for_each(|it| it.check(&format!("{path}.jwt"), errors));
-        self.oidc.iter().for_each(|it| it.check(&format!("{path}.oidc"), errors));
+        self.http
+            .iter()
+            .for_each(|it| it.check(&format!("{path}.http"), errors));
+        self.jwt
+            .iter()
+            .for_each(|it| it.check(&format!("{path}.jwt"), errors));
+        self.oidc
+            .iter()
+            .for_each(|it| it.check(&format!("{path}.oidc"), errors));
     }
 
     /// The settings that name files on the node.
     pub(crate) fn files(&mut self) -> impl Iterator<Item = &mut PathBuf> {
-        let ldap = self.ldap.iter_mut().flat_map(|it| [&mut it.password_file, &mut it.ca_file]);
-        let http = self.http.iter_mut().flat_map(|it| [&mut it.secret_file, &mut it.ca_file]);
-        let jwt = self
-            .jwt
+        let ldap = self
+            .ldap
             .iter_mut()
-            .flat_map(|it| [&mut it.secret_file, &mut it.public_key_file, &mut it.ca_file]);
-        let oidc = self.oidc.iter_mut().flat_map(|it| [&mut it.client_secret_file, &mut it.ca_file]);
-        ldap.chain(http).chain(jwt).chain(oidc).flatten().filter_map(SecretSource::path_mut)
+            .flat_map(|it| [&mut it.password_file, &mut it.ca_file]);
+        let http = self
+            .http
+            .iter_mut()
+            .flat_map(|it| [&mut it.secret_file, &mut it.ca_file]);
+        let jwt = self.jwt.iter_mut().flat_map(|it| {
+            [
+                &mut it.secret_file,
+                &mut it.public_key_file,
+                &mut it.ca_file,
+            ]
+        });
+        let oidc = self
+            .oidc
+            .iter_mut()
+            .flat_map(|it| [&mut it.client_secret_file, &mut it.ca_file]);
+        ldap.chain(http)
+            .chain(jwt)
+            .chain(oidc)
+            .flatten()
+            .filter_map(SecretSource::path_mut)
     }
 
     /// Makes the paths of files relative to this directory.
@@ -68,18 +90,26 @@ impl AccountSources {
 
 fn check_url(url: &str, key: &str, example: &str, errors: &mut ConfigErrors) {
     if !is_confidential(url) || url.split('/').nth(2).is_some_and(|host| host.contains('@')) {
-        let fix =
-            format!("write a URL such as \"{example}\", without a password; only localhost may use http");
+        let fix = format!(
+            "write a URL such as \"{example}\", without a password; only localhost may use http"
+        );
         errors.at(key, "is not an https URL", fix);
     }
 }
 
 /// Checks that only its owner can read a file, and that each of its lines is empty or has `bytes_min` bytes.
-fn check_secret_file(file: Option<&SecretSource>, bytes_min: usize, key: &str, errors: &mut ConfigErrors) {
+fn check_secret_file(
+    file: Option<&SecretSource>,
+    bytes_min: usize,
+    key: &str,
+    errors: &mut ConfigErrors,
+) {
     let is_short = |line: &[u8]| (1..bytes_min).contains(&line.len());
     match file.map(|file| file.read().map(trimmed)) {
         Some(Err(error)) => errors.at(key, error.to_string(), secret::fix(&error)),
-        Some(Ok(secret)) if secret.is_empty() => errors.at(key, "is empty", "write the secret into the file"),
+        Some(Ok(secret)) if secret.is_empty() => {
+            errors.at(key, "is empty", "write the secret into the file")
+        }
         Some(Ok(secret)) if secret.split(|byte| *byte == b'\n').any(is_short) => {
             errors.at(
                 key,

@@ -38,7 +38,12 @@ impl Oidc {
 
     pub(super) fn check(&self, path: &str, errors: &mut ConfigErrors) {
         let key = |name: &str| format!("{path}.{name}");
-        check_url(&self.issuer, &key("issuer"), "https://login.example.org/realms/company", errors);
+        check_url(
+            &self.issuer,
+            &key("issuer"),
+            "https://login.example.org/realms/company",
+            errors,
+        );
         if self.client_id.is_empty() {
             errors.at(
                 &key("client_id"),
@@ -47,7 +52,11 @@ impl Oidc {
             );
         }
         if self.name_claim.is_empty() {
-            errors.at(&key("name_claim"), "is empty", "write \"preferred_username\" or \"email\"");
+            errors.at(
+                &key("name_claim"),
+                "is empty",
+                "write \"preferred_username\" or \"email\"",
+            );
         }
         if !self.scopes.iter().any(|scope| scope == "openid") {
             errors.at(
@@ -56,7 +65,12 @@ impl Oidc {
                 "add it; the provider issues no ID token without it",
             );
         }
-        check_secret_file(self.client_secret_file.as_ref(), 1, &key("client_secret_file"), errors);
+        check_secret_file(
+            self.client_secret_file.as_ref(),
+            1,
+            &key("client_secret_file"),
+            errors,
+        );
         check_ca_file(self.ca_file.as_ref(), &key("ca_file"), errors);
     }
 }

@@ -21,7 +21,10 @@ impl Passwords {
     /// The password of the account with this name.
     pub(super) fn of(&self, plan: &Plan, name: &str) -> &str {
         let jid = format!("{name}@{}", plan.domain);
-        self.accounts.iter().find(|(known, _)| *known == jid).map_or("", |(_, password)| password)
+        self.accounts
+            .iter()
+            .find(|(known, _)| *known == jid)
+            .map_or("", |(_, password)| password)
     }
 
     /// Whether the password of this address was generated at this start.
@@ -34,8 +37,9 @@ impl Passwords {
 pub(super) fn passwords(server: &dyn Server, plan: &Plan) -> Result<Passwords> {
     let file = plan.root.join(ACCOUNTS_FILE);
     let text = std::fs::read_to_string(&file).unwrap_or_default();
-    let mut accounts =
-        server.parse_accounts(&text).map_err(|error| anyhow!("{}: {error}", file.display()))?;
+    let mut accounts = server
+        .parse_accounts(&text)
+        .map_err(|error| anyhow!("{}: {error}", file.display()))?;
     let mut fresh = Vec::new();
     for name in DEMO_USERS.into_iter().chain(["admin"]) {
         let jid = format!("{name}@{}", plan.domain);
@@ -44,10 +48,16 @@ pub(super) fn passwords(server: &dyn Server, plan: &Plan) -> Result<Passwords> {
             fresh.push(jid);
         }
     }
-    let ours = |jid: &str| jid.rsplit_once('@').is_some_and(|(_, domain)| domain == plan.domain);
+    let ours = |jid: &str| {
+        jid.rsplit_once('@')
+            .is_some_and(|(_, domain)| domain == plan.domain)
+    };
     // Accounts of a domain that used this directory before are kept at the end of the file.
     accounts.sort_by_key(|(jid, _)| !ours(jid));
-    let lines: String = accounts.iter().map(|(jid, password)| format!("{jid} {password}\n")).collect();
+    let lines: String = accounts
+        .iter()
+        .map(|(jid, password)| format!("{jid} {password}\n"))
+        .collect();
     write_secret(&file, lines.as_bytes())?;
     accounts.retain(|(jid, _)| ours(jid));
     Ok(Passwords { accounts, fresh })
@@ -66,7 +76,10 @@ pub(super) fn create(
     let room = api_path("rooms", &demo::room(&plans[0]));
     // The cluster is useful without the demonstration, which other settings or a changed password can prevent.
     if with_demo
-        && matches!(plans[0].first().call(server, "GET", &room, None)?, Err((404, _)))
+        && matches!(
+            plans[0].first().call(server, "GET", &room, None)?,
+            Err((404, _))
+        )
         && let Err(error) = demo::create(plans, &passwords.accounts)
     {
         say!("The contacts and the room of romeo and juliet could not be created: {error}");
@@ -82,7 +95,12 @@ fn create_at(server: &dyn Server, plan: &Plan, passwords: &Passwords) -> Result<
         plan.is_home_of(name) && (plan.ldap.is_none() || !DEMO_USERS.contains(&name))
     };
     for (jid, password) in passwords.accounts.iter().filter(|(jid, _)| is_local(jid)) {
-        match node.call(server, "POST", "/accounts", Some(json!({ "jid": jid, "password": password })))? {
+        match node.call(
+            server,
+            "POST",
+            "/accounts",
+            Some(json!({ "jid": jid, "password": password })),
+        )? {
             Ok(_) => {}
             // The account exists. If its password was generated just now, nobody knows the one in the store.
             Err((409, _)) if passwords.is_new(jid) => {

@@ -37,7 +37,12 @@ pub(super) fn room(plan: &Plan) -> String {
 /// Creates the contacts, the room, its messages and the bookmarks. `accounts` has the addresses and the passwords.
 pub(super) fn create(plans: &[Plan], accounts: &[(String, String)]) -> Result<()> {
     let plan = &plans[0];
-    let home = |name| plans.iter().find(|plan| plan.is_home_of(name)).unwrap_or(plan);
+    let home = |name| {
+        plans
+            .iter()
+            .find(|plan| plan.is_home_of(name))
+            .unwrap_or(plan)
+    };
     let [romeo, juliet] = DEMO_USERS.map(|name| Client::log_in(home(name), name, accounts));
     let (mut romeo, mut juliet, room) = (romeo?, juliet?, room(plan));
     // A directory supplies the names, and its group makes them contacts.
@@ -49,13 +54,18 @@ pub(super) fn create(plans: &[Plan], accounts: &[(String, String)]) -> Result<()
     }
 
     romeo.join(&room, "Romeo")?;
-    let field = |(name, value)| format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>");
+    let field = |(name, value)| {
+        format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>")
+    };
     let fields = ROOM_SETTINGS.map(field).concat();
     let form = format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>");
     romeo.set(&room, &format!("<query xmlns='{MUC}#owner'>{form}</query>"))?;
     let owner = |jid: &str, nick| format!("<item jid='{jid}' affiliation='owner' nick='{nick}'/>");
     let owners = owner(&romeo.jid, "Romeo") + &owner(&juliet.jid, "Juliet");
-    romeo.set(&room, &format!("<query xmlns='{MUC}#admin'>{owners}</query>"))?;
+    romeo.set(
+        &room,
+        &format!("<query xmlns='{MUC}#admin'>{owners}</query>"),
+    )?;
     juliet.join(&room, "Juliet")?;
 
     romeo.say(&room, "But, soft! What light through yonder window breaks?")?;
@@ -75,43 +85,69 @@ struct Client {
 impl Client {
     fn log_in(plan: &Plan, name: &str, accounts: &[(String, String)]) -> Result<Self> {
         let jid = format!("{name}@{}", plan.domain);
-        let (_, password) =
-            accounts.iter().find(|(known, _)| *known == jid).context("an account is missing")?;
+        let (_, password) = accounts
+            .iter()
+            .find(|(known, _)| *known == jid)
+            .context("an account is missing")?;
         let mut connector = SslConnector::builder(SslMethod::tls_client())?;
         connector.set_ca_file(plan.root.join("ca.pem"))?;
         let tcp = TcpStream::connect(plan.first().direct)?;
         tcp.set_read_timeout(Some(ANSWER_TIME_MAX))?;
         tcp.set_nodelay(true)?;
-        let stream = connector.build().connect(&jid::dns_name(&plan.domain), tcp)?;
-        let mut client = Self { jid, stream, requests: 0 };
+        let stream = connector
+            .build()
+            .connect(&jid::dns_name(&plan.domain), tcp)?;
+        let mut client = Self {
+            jid,
+            stream,
+            requests: 0,
+        };
         let header = format!(
             "<stream:stream to='{}' version='1.0' xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>",
             plan.domain
         );
         let plain = STANDARD.encode(format!("\0{name}\0{password}"));
         client.send(&header, "</stream:features>")?;
-        client.send(&format!("<auth xmlns='{SASL}' mechanism='PLAIN'>{plain}</auth>"), "<success")?;
+        client.send(
+            &format!("<auth xmlns='{SASL}' mechanism='PLAIN'>{plain}</auth>"),
+            "<success",
+        )?;
         client.send(&header, "</stream:features>")?;
-        client.send(&format!("<iq type='set' id='bind'><bind xmlns='{BIND}'/></iq>"), "</iq>")?;
+        client.send(
+            &format!("<iq type='set' id='bind'><bind xmlns='{BIND}'/></iq>"),
+            "</iq>",
+        )?;
         Ok(client)
     }
 
     fn set_name(&mut self, name: &str) -> Result<()> {
-        let vcard = format!("<vCard xmlns='vcard-temp'><FN>{name}</FN><NICKNAME>{name}</NICKNAME></vCard>");
+        let vcard =
+            format!("<vCard xmlns='vcard-temp'><FN>{name}</FN><NICKNAME>{name}</NICKNAME></vCard>");
         self.set(&self.jid.clone(), &vcard)
     }
 
     /// Asks for the contact's presence, and approves the contact's request in advance (RFC 6121 §3.4).
     fn add_contact(&mut self, contact: &str, name: &str) -> Result<()> {
         let presence = |kind| format!("<presence to='{contact}' type='{kind}'/>");
-        self.stream.write_all(["subscribed", "subscribe"].map(presence).concat().as_bytes())?;
+        self.stream.write_all(
+            ["subscribed", "subscribe"]
+                .map(presence)
+                .concat()
+                .as_bytes(),
+        )?;
         let item = format!("<item jid='{contact}' name='{name}'/>");
-        self.set(&self.jid.clone(), &format!("<query xmlns='jabber:iq:roster'>{item}</query>"))
+        self.set(
+            &self.jid.clone(),
+            &format!("<query xmlns='jabber:iq:roster'>{item}</query>"),
+        )
     }
 
     /// Joins the room, and adds a bookmark with which all clients of the account join it (XEP-0402 §3.3).
     fn join(&mut self, room: &str, nick: &str) -> Result<()> {
-        self.send(&format!("<presence to='{room}/{nick}'><x xmlns='{MUC}'/></presence>"), "code='110'")?;
+        self.send(
+            &format!("<presence to='{room}/{nick}'><x xmlns='{MUC}'/></presence>"),
+            "code='110'",
+        )?;
         let bookmark = format!(
             "<pubsub xmlns='{pubsub}'><publish node='urn:xmpp:bookmarks:1'><item id='{room}'>\
              <conference xmlns='urn:xmpp:bookmarks:1' name='Verona' autojoin='true'><nick>{nick}</nick></conference>\
@@ -128,7 +164,10 @@ impl Client {
     }
 
     fn say(&mut self, room: &str, text: &str) -> Result<()> {
-        self.send(&format!("<message to='{room}' type='groupchat'><body>{text}</body></message>"), text)
+        self.send(
+            &format!("<message to='{room}' type='groupchat'><body>{text}</body></message>"),
+            text,
+        )
     }
 
     fn log_out(mut self) -> Result<()> {
@@ -138,7 +177,10 @@ impl Client {
     fn set(&mut self, to: &str, payload: &str) -> Result<()> {
         self.requests += 1;
         let id = format!("id='request-{}'", self.requests);
-        self.send(&format!("<iq to='{to}' type='set' {id}>{payload}</iq>"), &id)
+        self.send(
+            &format!("<iq to='{to}' type='set' {id}>{payload}</iq>"),
+            &id,
+        )
     }
 
     /// Sends XML, and reads until `expected` has arrived in a complete tag.
@@ -149,9 +191,14 @@ impl Client {
             let mut bytes = [0; 4096];
             let count = self.stream.read(&mut bytes)?;
             received.push_str(&String::from_utf8_lossy(&bytes[..count]));
-            let is_error =
-                ["type='error'", "<failure", "<stream:error"].iter().any(|text| received.contains(text));
-            ensure!(count > 0 && !is_error, "{} was refused: {received}", self.jid);
+            let is_error = ["type='error'", "<failure", "<stream:error"]
+                .iter()
+                .any(|text| received.contains(text));
+            ensure!(
+                count > 0 && !is_error,
+                "{} was refused: {received}",
+                self.jid
+            );
         }
         Ok(())
     }

@@ -24,29 +24,45 @@ const EXAMPLE: &str = "mercutio.ldif";
 
 /// Writes the files of the server, if the cluster has one.
 pub(super) fn create(plan: &Plan, passwords: &Passwords) -> Result<Option<Slapd>> {
-    let Some(ports) = plan.ldap else { return Ok(None) };
+    let Some(ports) = plan.ldap else {
+        return Ok(None);
+    };
     let user = |(site, (name, (full_name, id)))| {
         format!(
             "{}entryUUID: {id}\nl: {SITE_PREFIX}{site}\n",
             slapd::user(name, full_name, passwords.of(plan, name))
         )
     };
-    let ldif = DEMO_USERS.into_iter().zip(ENTRIES).enumerate().map(user).collect::<String>()
+    let ldif = DEMO_USERS
+        .into_iter()
+        .zip(ENTRIES)
+        .enumerate()
+        .map(user)
+        .collect::<String>()
         + &slapd::group(GROUP, &DEMO_USERS);
     let slapd = Slapd::create(&plan.root.join("ldap"), vec![ports], &ldif)?;
     if !slapd.file(EXAMPLE).exists() {
         let mercutio = slapd::user("mercutio", "Mercutio Escalus", &super::accounts::password());
         let (base, dn) = (slapd::BASE, slapd::user_dn("mercutio"));
-        let change =
-            format!("\ndn: cn={GROUP},ou=groups,{base}\nchangetype: modify\nadd: member\nmember: {dn}\n");
-        write_public(&slapd.file(EXAMPLE), (mercutio + &change).trim_start().as_bytes())?;
+        let change = format!(
+            "\ndn: cn={GROUP},ou=groups,{base}\nchangetype: modify\nadd: member\nmember: {dn}\n"
+        );
+        write_public(
+            &slapd.file(EXAMPLE),
+            (mercutio + &change).trim_start().as_bytes(),
+        )?;
     }
     Ok(Some(slapd))
 }
 
 /// The table that connects the domain to the server.
 pub(super) fn table(slapd: &Slapd, plan: &Plan) -> String {
-    slapd.table() + if plan.has_sites() { "site_attribute = \"l\"\n" } else { "" }
+    slapd.table()
+        + if plan.has_sites() {
+            "site_attribute = \"l\"\n"
+        } else {
+            ""
+        }
 }
 
 /// Starts the server, and gives it the passwords that were generated just now.
@@ -58,11 +74,17 @@ pub(super) async fn start(
 ) -> Result<()> {
     let directory = plan.root.join("ldap");
     nodes.spawn("slapd", &directory, slapd.command(0)?)?;
-    nodes.wait_until_listening(slapd.address(0), &directory).await?;
-    for name in DEMO_USERS.into_iter().filter(|name| passwords.is_new(&format!("{name}@{}", plan.domain))) {
+    nodes
+        .wait_until_listening(slapd.address(0), &directory)
+        .await?;
+    for name in DEMO_USERS
+        .into_iter()
+        .filter(|name| passwords.is_new(&format!("{name}@{}", plan.domain)))
+    {
         let (dn, password) = (slapd::user_dn(name), passwords.of(plan, name));
-        let change =
-            format!("dn: {dn}\nchangetype: modify\nreplace: userPassword\nuserPassword: {password}\n");
+        let change = format!(
+            "dn: {dn}\nchangetype: modify\nreplace: userPassword\nuserPassword: {password}\n"
+        );
         slapd.modify(0, &change)?;
     }
     Ok(())
@@ -84,6 +106,11 @@ pub(super) fn print(slapd: &Slapd) {
     let [ca, password, example] =
         ["ca.pem", "admin.password", EXAMPLE].map(|name| shell::quote(&slapd.file(name)));
     let url = slapd.url(0);
-    say!("romeo and juliet are in the group {GROUP} of the LDAP directory at {url}. To add a colleague:");
-    say!("  LDAPTLS_CACERT={ca} ldapmodify -a -x -H {url} -D {} -y {password} -f {example}", slapd::ADMIN);
+    say!(
+        "romeo and juliet are in the group {GROUP} of the LDAP directory at {url}. To add a colleague:"
+    );
+    say!(
+        "  LDAPTLS_CACERT={ca} ldapmodify -a -x -H {url} -D {} -y {password} -f {example}",
+        slapd::ADMIN
+    );
 }

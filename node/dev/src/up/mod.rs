@@ -112,14 +112,18 @@ pub fn up(server: &dyn Server, up: &Up) -> Result<()> {
              another directory on other ports: DIR=var/other{} (--dir, --port)",
             plan.root.display(),
             shell::quote(&shell::program()),
-            plan.free_port().map(|port| format!(" PORT={port}")).unwrap_or_default()
+            plan.free_port()
+                .map(|port| format!(" PORT={port}"))
+                .unwrap_or_default()
         );
     }
     plans.iter().try_for_each(Plan::check_ports)?;
     if up.prepare {
         return prepare(server, up, plan);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     runtime.block_on(async {
         // Signals are caught from here on, so all started processes are stopped whatever happens later.
         let mut term = signal(SignalKind::terminate())?;
@@ -138,7 +142,11 @@ pub fn up(server: &dyn Server, up: &Up) -> Result<()> {
             return Err(failure);
         }
         if up.detach {
-            say!("Stop it with: {} down --dir {}", shell::quote(&shell::program()), shell::quote(&plan.root));
+            say!(
+                "Stop it with: {} down --dir {}",
+                shell::quote(&shell::program()),
+                shell::quote(&plan.root)
+            );
             report::print_link(plan);
             return Ok(());
         }
@@ -176,7 +184,9 @@ fn prepare(server: &dyn Server, up: &Up, plan: &Plan) -> Result<()> {
 
 async fn start(server: &dyn Server, up: &Up, plans: &[Plan], nodes: &mut Nodes) -> Result<()> {
     let first = &plans[0];
-    plans.iter().try_for_each(|plan| files::create_files(server, plan))?;
+    plans
+        .iter()
+        .try_for_each(|plan| files::create_files(server, plan))?;
     let passwords = accounts::passwords(server, first)?;
     let mut storages = Vec::new();
     for plan in plans {
@@ -197,7 +207,9 @@ async fn start(server: &dyn Server, up: &Up, plans: &[Plan], nodes: &mut Nodes) 
             processes::stop_nodes(&first.root).await;
             early.reap();
         }
-        storages.iter_mut().for_each(|storage| storage.push_str(&ldap::table(slapd, first)));
+        storages
+            .iter_mut()
+            .for_each(|storage| storage.push_str(&ldap::table(slapd, first)));
     }
     start_nodes(server, plans, &storages, &passwords, nodes).await?;
     if slapd.is_some() {
@@ -220,7 +232,9 @@ async fn start_nodes(
     for (plan, storage) in plans.iter().zip(storages) {
         let config = files::configure(plan, plan.first(), storage)?;
         let ids: Vec<_> = plan.nodes.iter().map(|node| node.id.as_str()).collect();
-        server.prepare_store(&config, &ids, &ldap::demo_users(plan, passwords)).await?;
+        server
+            .prepare_store(&config, &ids, &ldap::demo_users(plan, passwords))
+            .await?;
         nodes.start(server, plan, storage).await?;
     }
     for plan in plans {
@@ -239,9 +253,14 @@ async fn start_nodes(
 pub fn down(down: &Down) -> Result<()> {
     let dir = std::path::absolute(&down.dir)?;
     if !dir.is_dir() {
-        bail!("{} does not exist: no cluster was started there", dir.display());
+        bail!(
+            "{} does not exist: no cluster was started there",
+            dir.display()
+        );
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     let stopped = runtime.block_on(processes::stop_all(&dir));
     say!("{stopped} processes stopped");
     Ok(())

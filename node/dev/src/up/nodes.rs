@@ -34,19 +34,33 @@ struct Process {
 
 impl Nodes {
     /// Starts every node with this `[storage]` section.
-    pub(super) async fn start(&mut self, server: &dyn Server, plan: &Plan, storage: &str) -> Result<()> {
+    pub(super) async fn start(
+        &mut self,
+        server: &dyn Server,
+        plan: &Plan,
+        storage: &str,
+    ) -> Result<()> {
         for (number, node) in plan.nodes.iter().enumerate() {
             if let Some(earlier) = number.checked_sub(STARTING_NODES_MAX) {
                 let deadline = Instant::now() + READY_TIME_PER_NODE;
                 // The earlier node may need this one for a majority.
-                self.why_not_ready(server, plan.nodes[earlier].http, deadline).await?;
+                self.why_not_ready(server, plan.nodes[earlier].http, deadline)
+                    .await?;
             }
             configure(plan, node, storage)?;
             let child = launch(&node.directory);
-            let child = child.map_err(|error| anyhow!("{} could not be started: {error}", node.id))?;
-            let name =
-                if plan.has_sites() { format!("{} of {}", node.id, plan.name()) } else { node.id.clone() };
-            self.0.push(Process { name, directory: node.directory.clone(), child });
+            let child =
+                child.map_err(|error| anyhow!("{} could not be started: {error}", node.id))?;
+            let name = if plan.has_sites() {
+                format!("{} of {}", node.id, plan.name())
+            } else {
+                node.id.clone()
+            };
+            self.0.push(Process {
+                name,
+                directory: node.directory.clone(),
+                child,
+            });
         }
         Ok(())
     }
@@ -55,17 +69,28 @@ impl Nodes {
     pub(super) fn spawn(&mut self, name: &str, directory: &Path, command: Command) -> Result<()> {
         let child = spawn(directory, command);
         let child = child.map_err(|error| anyhow!("{name} could not be started: {error}"))?;
-        self.0.push(Process { name: name.to_owned(), directory: directory.to_path_buf(), child });
+        self.0.push(Process {
+            name: name.to_owned(),
+            directory: directory.to_path_buf(),
+            child,
+        });
         Ok(())
     }
 
     /// Waits until the server of this directory accepts connections.
-    pub(super) async fn wait_until_listening(&mut self, address: SocketAddr, directory: &Path) -> Result<()> {
+    pub(super) async fn wait_until_listening(
+        &mut self,
+        address: SocketAddr,
+        directory: &Path,
+    ) -> Result<()> {
         let deadline = Instant::now() + crate::START_TIME_MAX;
         while TcpStream::connect(address).is_err() {
             self.check()?;
             if Instant::now() > deadline {
-                bail!("no server answers on {address}; see {}", directory.join("log").display());
+                bail!(
+                    "no server answers on {address}; see {}",
+                    directory.join("log").display()
+                );
             }
             tokio::time::sleep(crate::RETRY_INTERVAL).await;
         }
@@ -73,12 +98,20 @@ impl Nodes {
     }
 
     /// Waits until every node says that it is ready.
-    pub(super) async fn wait_until_ready(&mut self, server: &dyn Server, plan: &Plan) -> Result<()> {
+    pub(super) async fn wait_until_ready(
+        &mut self,
+        server: &dyn Server,
+        plan: &Plan,
+    ) -> Result<()> {
         let nodes = u32::try_from(plan.nodes.len()).unwrap_or(u32::MAX);
         let deadline = Instant::now() + READY_TIME_MAX + READY_TIME_PER_NODE.saturating_mul(nodes);
         for node in &plan.nodes {
             if let Some(why) = self.why_not_ready(server, node.http, deadline).await? {
-                bail!("{} is not ready ({why}); see {}", node.id, node.directory.join("log").display());
+                bail!(
+                    "{} is not ready ({why}); see {}",
+                    node.id,
+                    node.directory.join("log").display()
+                );
             }
         }
         Ok(())
@@ -109,7 +142,11 @@ impl Nodes {
                 let text = std::fs::read_to_string(&log).unwrap_or_default();
                 let lines: Vec<_> = text.lines().collect();
                 let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n  ");
-                bail!("{} ended ({status}). Its log {} ends with:\n  {last}", started.name, log.display());
+                bail!(
+                    "{} ended ({status}). Its log {} ends with:\n  {last}",
+                    started.name,
+                    log.display()
+                );
             }
         }
         Ok(())

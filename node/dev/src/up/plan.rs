@@ -78,25 +78,47 @@ impl Plan {
             bail!("--nodes must be between 1 and 64");
         }
         if !ports_fit(up.port, up.sites, usize::from(up.nodes)) {
-            bail!("--port {} leaves no room for {} nodes: use 5222", up.port, up.nodes);
+            bail!(
+                "--port {} leaves no room for {} nodes: use 5222",
+                up.port,
+                up.nodes
+            );
         }
         let domain = match BareJid::new(&up.domain) {
             Ok(jid) if jid.node().is_none() => jid.domain().to_string(),
             _ => bail!("--domain {:?} is not the name of a domain", up.domain),
         };
         let root = std::path::absolute(&up.dir)?;
-        let full = |name: &str| if name.contains('.') { name.to_owned() } else { format!("{name}.{domain}") };
-        let names = up.components.iter().flat_map(|names| names.split_whitespace());
+        let full = |name: &str| {
+            if name.contains('.') {
+                name.to_owned()
+            } else {
+                format!("{name}.{domain}")
+            }
+        };
+        let names = up
+            .components
+            .iter()
+            .flat_map(|names| names.split_whitespace());
         let components = names.map(full).collect();
-        let peers = up.peers.iter().flat_map(|peers| peers.split_whitespace()).map(peer);
+        let peers = up
+            .peers
+            .iter()
+            .flat_map(|peers| peers.split_whitespace())
+            .map(peer);
         let peers = peers.collect::<Result<_, _>>()?;
         let settings = up.settings.as_deref().map(|file| {
-            std::fs::read_to_string(file).map_err(|error| anyhow!("--settings {}: {error}", file.display()))
+            std::fs::read_to_string(file)
+                .map_err(|error| anyhow!("--settings {}: {error}", file.display()))
         });
         let settings = settings.transpose()?.unwrap_or_default();
-        let (port, sites, plaintext, upload) = (up.port, up.sites, up.plaintext, upload_at(up.port));
+        let (port, sites, plaintext, upload) =
+            (up.port, up.sites, up.plaintext, upload_at(up.port));
         // No port of a node has the last digit of these ports.
-        let ldap = up.directory.map(|_| Ports { ldap: port + 15, ldaps: port + 5 });
+        let ldap = up.directory.map(|_| Ports {
+            ldap: port + 15,
+            ldaps: port + 5,
+        });
         let (dir, nodes) = (root.clone(), Vec::new());
         let common = Self {
             ldap,
@@ -114,15 +136,27 @@ impl Plan {
             upload,
             nodes,
         };
-        Ok((0..sites).map(|site| common.at(port, site, up.nodes)).collect())
+        Ok((0..sites)
+            .map(|site| common.at(port, site, up.nodes))
+            .collect())
     }
 
     /// The plan of one site, if the first site begins at `port`.
     fn at(&self, port: u16, site: u16, nodes: u16) -> Self {
-        let mut plan = Self { port, site, ..self.clone() };
-        plan.dir = if self.has_sites() { self.root.join(plan.name()) } else { self.root.clone() };
+        let mut plan = Self {
+            port,
+            site,
+            ..self.clone()
+        };
+        plan.dir = if self.has_sites() {
+            self.root.join(plan.name())
+        } else {
+            self.root.clone()
+        };
         plan.upload = upload_at(plan.site_port());
-        plan.nodes = (0..nodes).map(|number| NodePlan::new(&plan.dir, plan.site_port(), number)).collect();
+        plan.nodes = (0..nodes)
+            .map(|number| NodePlan::new(&plan.dir, plan.site_port(), number))
+            .collect();
         plan
     }
 
@@ -146,7 +180,9 @@ impl Plan {
 
     /// Whether the account with this name has its home here.
     pub(super) fn is_home_of(&self, name: &str) -> bool {
-        let position = DEMO_USERS.iter().position(|user| *user == name && self.has_sites());
+        let position = DEMO_USERS
+            .iter()
+            .position(|user| *user == name && self.has_sites());
         position.unwrap_or(0) == usize::from(self.site)
     }
 
@@ -167,11 +203,17 @@ impl Plan {
 
     /// Every port of this site, with its user and whether it is for UDP.
     fn ports(&self) -> Vec<(&str, SocketAddr, bool)> {
-        let slapd =
-            self.ldap.into_iter().filter(|_| self.site == 0).flat_map(|ports| [ports.ldaps, ports.ldap]);
+        let slapd = self
+            .ldap
+            .into_iter()
+            .filter(|_| self.site == 0)
+            .flat_map(|ports| [ports.ldaps, ports.ldap]);
         let mut ports = vec![("all nodes", self.upload, false)];
         ports.extend(slapd.map(|port| ("slapd", (Ipv4Addr::LOCALHOST, port).into(), false)));
-        ports.extend(self.other_sites().map(|site| ("the network", self.proxy_to(site), false)));
+        ports.extend(
+            self.other_sites()
+                .map(|site| ("the network", self.proxy_to(site), false)),
+        );
         for node in &self.nodes {
             let NodePlan {
                 id,
@@ -186,7 +228,10 @@ impl Plan {
                 http,
                 site,
             } = node;
-            let optional = [self.plaintext.then_some(plain), self.has_sites().then_some(site)];
+            let optional = [
+                self.plaintext.then_some(plain),
+                self.has_sites().then_some(site),
+            ];
             let tcp = [starttls, direct, component, server, link, http]
                 .into_iter()
                 .chain(optional.into_iter().flatten());
@@ -198,18 +243,27 @@ impl Plan {
 
     /// The first port that cannot be used, with its user and the reason.
     fn port_in_use(&self) -> Option<(&str, u16, std::io::Error)> {
-        self.ports().into_iter().find_map(|(user, address, is_udp)| {
-            let error =
-                if is_udp { UdpSocket::bind(address).err() } else { TcpListener::bind(address).err() };
-            Some((user, address.port(), error?))
-        })
+        self.ports()
+            .into_iter()
+            .find_map(|(user, address, is_udp)| {
+                let error = if is_udp {
+                    UdpSocket::bind(address).err()
+                } else {
+                    TcpListener::bind(address).err()
+                };
+                Some((user, address.port(), error?))
+            })
     }
 
     /// Fails before anything is started if a port is in use, and names ports that are free.
     pub(super) fn check_ports(&self) -> Result<()> {
-        let Some((node, port, error)) = self.port_in_use() else { return Ok(()) };
+        let Some((node, port, error)) = self.port_in_use() else {
+            return Ok(());
+        };
         let other = match self.free_port() {
-            Some(free) => format!("Use other ports, which are free: PORT={free} (--port {free}). Or stop"),
+            Some(free) => {
+                format!("Use other ports, which are free: PORT={free} (--port {free}). Or stop")
+            }
             None => "Stop".to_owned(),
         };
         Err(anyhow!(
@@ -220,11 +274,20 @@ impl Plan {
 
     /// The first port of another range in which every port of this cluster is free.
     pub(super) fn free_port(&self) -> Option<u16> {
-        let above = (self.port..=u16::MAX).step_by(usize::from(RANGE_STEP)).skip(1);
-        let below = (PORT_MIN..=self.port).rev().step_by(usize::from(RANGE_STEP)).skip(1);
+        let above = (self.port..=u16::MAX)
+            .step_by(usize::from(RANGE_STEP))
+            .skip(1);
+        let below = (PORT_MIN..=self.port)
+            .rev()
+            .step_by(usize::from(RANGE_STEP))
+            .skip(1);
         let count = u16::try_from(self.nodes.len()).ok()?;
-        let without_slapd = Self { ldap: None, ..self.clone() };
-        let is_free = |port: u16, site: u16| without_slapd.at(port, site, count).port_in_use().is_none();
+        let without_slapd = Self {
+            ldap: None,
+            ..self.clone()
+        };
+        let is_free =
+            |port: u16, site: u16| without_slapd.at(port, site, count).port_in_use().is_none();
         above
             .chain(below)
             .filter(|port| ports_fit(*port, self.sites, self.nodes.len()))
@@ -236,7 +299,9 @@ impl Plan {
 fn peer(text: &str) -> Result<(String, String)> {
     match text.split_once('=') {
         Some((domain, address)) => Ok((domain.to_owned(), address.to_owned())),
-        None => Err(anyhow!("--peers {text:?} is not like other.example=127.0.0.1:6229")),
+        None => Err(anyhow!(
+            "--peers {text:?} is not like other.example=127.0.0.1:6229"
+        )),
     }
 }
 
@@ -282,7 +347,13 @@ impl NodePlan {
         path: &str,
         body: Option<Value>,
     ) -> Result<Response> {
-        server.call(self.http, self.directory.join("data").join("admin-token"), method, path, body)
+        server.call(
+            self.http,
+            self.directory.join("data").join("admin-token"),
+            method,
+            path,
+            body,
+        )
     }
 }
 
@@ -301,10 +372,20 @@ mod tests {
     #[test]
     fn every_listener_of_every_site_has_a_port_of_its_own() {
         let line = format!("up --sites {SITES_MAX} --nodes 64 --plaintext --directory ldap");
-        let plans = Plan::all(&Arguments::parse_from(line.split(' ')).up).ok().unwrap();
+        let plans = Plan::all(&Arguments::parse_from(line.split(' ')).up)
+            .ok()
+            .unwrap();
         assert_eq!(plans[2].nodes[1].starttls.port(), 7232);
-        assert!(plans[2].nodes[1].directory.ends_with("var/up/site-2/node-1"));
-        let mut ports: Vec<_> = plans.iter().flat_map(Plan::ports).map(|(_, address, _)| address).collect();
+        assert!(
+            plans[2].nodes[1]
+                .directory
+                .ends_with("var/up/site-2/node-1")
+        );
+        let mut ports: Vec<_> = plans
+            .iter()
+            .flat_map(Plan::ports)
+            .map(|(_, address, _)| address)
+            .collect();
         let count = ports.len();
         ports.sort_unstable();
         ports.dedup();

@@ -21,7 +21,11 @@ const LINKS_TIME_MAX: Duration = Duration::from_secs(90);
 
 /// The first two sites are neighbours, and all others are far from every site.
 pub(super) fn round_trip_ms(one: &Plan, other: &Plan) -> u64 {
-    if one.site.max(other.site) < 2 { 80 } else { 150 }
+    if one.site.max(other.site) < 2 {
+        80
+    } else {
+        150
+    }
 }
 
 /// Starts the process that carries the links.
@@ -34,9 +38,17 @@ pub(super) fn start_network(plans: &[Plan], nodes: &mut Nodes) -> Result<()> {
         targets: to.nodes.iter().map(|node| node.site).collect(),
         round_trip_ms: round_trip_ms(from, to),
     };
-    let pairs = plans.iter().flat_map(|from| plans.iter().map(move |to| (from, to)));
-    let links = pairs.filter(|(from, to)| from.site != to.site).map(|(from, to)| link(from, to)).collect();
-    let sites = plans.iter().map(|plan| (plan.name(), plan.first().http.port())).collect();
+    let pairs = plans
+        .iter()
+        .flat_map(|from| plans.iter().map(move |to| (from, to)));
+    let links = pairs
+        .filter(|(from, to)| from.site != to.site)
+        .map(|(from, to)| link(from, to))
+        .collect();
+    let sites = plans
+        .iter()
+        .map(|plan| (plan.name(), plan.first().http.port()))
+        .collect();
     let network = Network(first.root.join(network::DIRECTORY));
     network.create(&Layout { sites, links })?;
     let mut command = Command::new(shell::program());
@@ -53,28 +65,52 @@ pub(super) fn settings(plan: &Plan, listen: std::net::SocketAddr) -> String {
         "[auth]\nsecret_file = \"../../auth.secret\"\n\n[sites]\nlisten = \"{listen}\"\n\n[sites.addresses]\n"
     );
     for site in plan.other_sites() {
-        let _ = writeln!(text, "{}{site} = [\"{}\"]", network::SITE_PREFIX, plan.proxy_to(site));
+        let _ = writeln!(
+            text,
+            "{}{site} = [\"{}\"]",
+            network::SITE_PREFIX,
+            plan.proxy_to(site)
+        );
     }
     text
 }
 
 /// Whether any site still has to join.
 pub(super) fn needs_join(plans: &[Plan]) -> bool {
-    plans.iter().any(|plan| plan.has_sites() && !plan.dir.join(JOINED_FILE).exists())
+    plans
+        .iter()
+        .any(|plan| plan.has_sites() && !plan.dir.join(JOINED_FILE).exists())
 }
 
 /// Joins the running sites with the commands of an operator.
 pub(super) fn join(server: &dyn Server, plans: &[Plan]) -> Result<()> {
-    let [primary, _, ..] = plans else { return Ok(()) };
-    for plan in plans.iter().filter(|plan| !plan.dir.join(JOINED_FILE).exists()) {
+    let [primary, _, ..] = plans else {
+        return Ok(());
+    };
+    for plan in plans
+        .iter()
+        .filter(|plan| !plan.dir.join(JOINED_FILE).exists())
+    {
         // An earlier start may have ended before it wrote the file.
         if status(server, plan)?["me"].is_null() {
-            let addresses = plan.nodes.iter().flat_map(|node| ["--address".into(), node.site.to_string()]);
+            let addresses = plan
+                .nodes
+                .iter()
+                .flat_map(|node| ["--address".into(), node.site.to_string()]);
             let verb = if plan.site == 0 { "init" } else { "add" };
-            let arguments: Vec<_> = [verb.into(), plan.name()].into_iter().chain(addresses).collect();
+            let arguments: Vec<_> = [verb.into(), plan.name()]
+                .into_iter()
+                .chain(addresses)
+                .collect();
             let output = run(primary, &arguments)?;
             if plan.site > 0 {
-                run(plan, &["join".into(), output.lines().last().unwrap_or_default().into()])?;
+                run(
+                    plan,
+                    &[
+                        "join".into(),
+                        output.lines().last().unwrap_or_default().into(),
+                    ],
+                )?;
             }
         }
         write_public(&plan.dir.join(JOINED_FILE), b"")?;
@@ -85,18 +121,29 @@ pub(super) fn join(server: &dyn Server, plans: &[Plan]) -> Result<()> {
 /// Runs `muster site …` at the first node of a site, and returns its output.
 fn run(plan: &Plan, arguments: &[String]) -> Result<String> {
     let mut command = Command::new(shell::program());
-    command.arg("site").args(arguments).env("MUSTER_CONFIG", plan.first().directory.join("muster.toml"));
+    command
+        .arg("site")
+        .args(arguments)
+        .env("MUSTER_CONFIG", plan.first().directory.join("muster.toml"));
     let output = command.output()?;
     if !output.status.success() {
-        let (verb, why) =
-            (arguments.first().map_or("", String::as_str), String::from_utf8_lossy(&output.stderr));
-        bail!("`muster site {verb}` has failed at {}: {}", plan.name(), why.trim());
+        let (verb, why) = (
+            arguments.first().map_or("", String::as_str),
+            String::from_utf8_lossy(&output.stderr),
+        );
+        bail!(
+            "`muster site {verb}` has failed at {}: {}",
+            plan.name(),
+            why.trim()
+        );
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 fn status(server: &dyn Server, plan: &Plan) -> Result<serde_json::Value> {
-    plan.first().call(server, "GET", "/sites", None)?.map_err(|(_, why)| anyhow!(why))
+    plan.first()
+        .call(server, "GET", "/sites", None)?
+        .map_err(|(_, why)| anyhow!(why))
 }
 
 /// Waits until the synchronisation with the directory has created romeo and juliet at their homes.
@@ -107,7 +154,10 @@ pub(super) async fn wait_for_directory(server: &dyn Server, plans: &[Plan]) -> R
         while let Err((_, why)) = plan.first().call(server, "GET", &path, None)? {
             // A developer may have removed the user from the directory.
             if Instant::now() > deadline {
-                say!("The directory has not created {name} at {}: {why}", plan.name());
+                say!(
+                    "The directory has not created {name} at {}: {why}",
+                    plan.name()
+                );
                 break;
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -117,21 +167,38 @@ pub(super) async fn wait_for_directory(server: &dyn Server, plans: &[Plan]) -> R
 }
 
 /// Waits until every site has measured its links to the other started sites.
-pub(super) async fn wait_for_links(server: &dyn Server, plans: &[Plan], nodes: &mut Nodes) -> Result<()> {
+pub(super) async fn wait_for_links(
+    server: &dyn Server,
+    plans: &[Plan],
+    nodes: &mut Nodes,
+) -> Result<()> {
     let deadline = Instant::now() + LINKS_TIME_MAX;
-    for (plan, other) in plans.iter().flat_map(|plan| plan.other_sites().map(move |other| (plan, other))) {
+    for (plan, other) in plans
+        .iter()
+        .flat_map(|plan| plan.other_sites().map(move |other| (plan, other)))
+    {
         let name = format!("{}{other}", network::SITE_PREFIX);
         loop {
             let status = status(server, plan)?;
-            let link = status["sites"].as_array().into_iter().flatten().find(|site| site["name"] == *name);
+            let link = status["sites"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .find(|site| site["name"] == *name);
             if link.is_some_and(|link| link["link"] == "up" && link["round_trip_ms"].is_number()) {
                 break;
             }
             nodes.check()?;
             if Instant::now() > deadline {
-                let why = link.and_then(|link| link["reason"].as_str()).unwrap_or("no answer");
+                let why = link
+                    .and_then(|link| link["reason"].as_str())
+                    .unwrap_or("no answer");
                 let log = plan.first().directory.join("log");
-                bail!("{} has no link to {name} ({why}); see {}", plan.name(), log.display());
+                bail!(
+                    "{} has no link to {name} ({why}); see {}",
+                    plan.name(),
+                    log.display()
+                );
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

@@ -19,15 +19,23 @@ pub(super) async fn start_postgres(plan: &Plan, nodes: &mut Nodes) -> Result<Str
     command.args(["-c", &format!("max_connections={CONNECTIONS_MAX}")]);
     if !server.data().join("PG_VERSION").is_file() {
         write_secret(&directory.join("password"), random_secret().as_bytes())?;
-        let advice = if rustix::process::getuid().is_root() { ROOT_ADVICE } else { "" };
+        let advice = if rustix::process::getuid().is_root() {
+            ROOT_ADVICE
+        } else {
+            ""
+        };
         server
             .create(&["-A", "scram-sha-256", "--pwfile=password"])
             .map_err(|error| anyhow!("{error}{advice}"))?;
     }
     nodes.spawn("postgres", &directory, command)?;
-    nodes.wait_until_listening(server.address, &directory).await?;
+    nodes
+        .wait_until_listening(server.address, &directory)
+        .await?;
     let url = server.url();
-    Ok(format!("[storage]\nkind = \"postgres\"\nurl = \"{url}\"\npassword_file = \"../postgres/password\"\n"))
+    Ok(format!(
+        "[storage]\nkind = \"postgres\"\nurl = \"{url}\"\npassword_file = \"../postgres/password\"\n"
+    ))
 }
 
 pub(super) async fn start_redis(plan: &Plan, nodes: &mut Nodes) -> Result<String> {
@@ -36,7 +44,9 @@ pub(super) async fn start_redis(plan: &Plan, nodes: &mut Nodes) -> Result<String
     write_secret(&directory.join("password"), password.as_bytes())?;
     nodes
         .spawn("redis-server", &directory, server.command())
-        .map_err(|error| anyhow!("{error} (is redis-server installed? `make up STORE=redis` installs it)"))?;
+        .map_err(|error| {
+            anyhow!("{error} (is redis-server installed? `make up STORE=redis` installs it)")
+        })?;
     let address = server.address;
     nodes.wait_until_listening(address, &directory).await?;
     Ok(format!(

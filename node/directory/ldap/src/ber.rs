@@ -32,20 +32,27 @@ impl Content<'_> {
     /// The content as an unsigned number.
     pub(crate) fn number(self) -> Option<u32> {
         let append = |number: u32, byte: &u8| Some(number.checked_mul(256)? + u32::from(*byte));
-        self.0.iter().try_fold(0, append).filter(|_| !self.0.is_empty())
+        self.0
+            .iter()
+            .try_fold(0, append)
+            .filter(|_| !self.0.is_empty())
     }
 }
 
 /// A definite length, and the bytes after it.
 fn length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let (first, rest) = bytes.split_first()?;
-    let Some(count) = first.checked_sub(0x80) else { return Some((usize::from(*first), rest)) };
+    let Some(count) = first.checked_sub(0x80) else {
+        return Some((usize::from(*first), rest));
+    };
     let (digits, rest) = rest.split_at_checked(count.into())?;
     Some((Content(digits).number()? as usize, rest))
 }
 
 /// Reads the header of a message, and returns the length of its content. `None`: the header is malformed.
-pub(crate) async fn read_header(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<usize>> {
+pub(crate) async fn read_header(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> io::Result<Option<usize>> {
     let mut header = [0; HEADER_BYTES_MAX];
     stream.read_exact(&mut header[..2]).await?;
     let end = 2 + usize::from(header[1].saturating_sub(0x80));
@@ -61,7 +68,12 @@ pub(crate) fn element(tag: u8, content: impl AsRef<[u8]>) -> Vec<u8> {
     let content = content.as_ref();
     match u8::try_from(content.len()) {
         Ok(short @ ..0x80) => [&[tag, short], content].concat(),
-        _ => [&[tag, 0x84][..], &(content.len() as u32).to_be_bytes(), content].concat(),
+        _ => [
+            &[tag, 0x84][..],
+            &(content.len() as u32).to_be_bytes(),
+            content,
+        ]
+        .concat(),
     }
 }
 
@@ -73,5 +85,8 @@ pub(crate) fn constructed(tag: u8, children: &[Vec<u8>]) -> Vec<u8> {
 /// Encodes an integer in its shortest form.
 pub(crate) fn integer(number: u16) -> Vec<u8> {
     let number = u32::from(number);
-    element(INTEGER, &number.to_be_bytes()[(number.leading_zeros() as usize - 1) / 8..])
+    element(
+        INTEGER,
+        &number.to_be_bytes()[(number.leading_zeros() as usize - 1) / 8..],
+    )
 }

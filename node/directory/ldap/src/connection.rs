@@ -19,7 +19,9 @@ pub(crate) const REFERRALS_MAX: usize = 8;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The password is empty, too long or has a NUL. No server was asked.
-    #[error("the password is empty, too long or has a NUL character, so it was not sent to the directory")]
+    #[error(
+        "the password is empty, too long or has a NUL character, so it was not sent to the directory"
+    )]
     Unusable,
     /// The password is wrong. OpenLDAP gives this answer for a locked account, too.
     #[error("the directory refused the password")]
@@ -90,7 +92,10 @@ impl Connection {
         settings: &Settings,
         tls: &TlsConnector,
     ) -> Result<Self, Error> {
-        let over = |stream: Box<dyn Stream>| Self { stream: Some(BufReader::new(stream)), last_id: 1 };
+        let over = |stream: Box<dyn Stream>| Self {
+            stream: Some(BufReader::new(stream)),
+            last_id: 1,
+        };
         if url.scheme() == "ldap" {
             if settings.plaintext {
                 return Ok(over(Box::new(tcp)));
@@ -103,13 +108,19 @@ impl Connection {
             }
         }
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-        let stream = tokio_native_tls::TlsConnector::from(tls.clone()).connect(host, tcp).await;
-        Ok(over(Box::new(stream.map_err(|error| Error::Tls(error.to_string()))?)))
+        let stream = tokio_native_tls::TlsConnector::from(tls.clone())
+            .connect(host, tcp)
+            .await;
+        Ok(over(Box::new(
+            stream.map_err(|error| Error::Tls(error.to_string()))?,
+        )))
     }
 
     async fn run(&mut self, request: &Request) -> Result<(LdapResult, Page), Error> {
-        let mut stream =
-            self.stream.take().ok_or_else(|| Error::Connection("an earlier answer was incomplete".into()))?;
+        let mut stream = self
+            .stream
+            .take()
+            .ok_or_else(|| Error::Connection("an earlier answer was incomplete".into()))?;
         self.last_id = self.last_id.checked_add(1).unwrap_or(1);
         let answer = exchange(&mut stream, self.last_id, request).await?;
         self.stream = Some(stream);
@@ -118,14 +129,22 @@ impl Connection {
 
     /// Binds as the service account, if there is one.
     pub(crate) async fn bind_service_account(&mut self, settings: &Settings) -> Result<(), Error> {
-        let Some(file) = &settings.password_file else { return Ok(()) };
+        let Some(file) = &settings.password_file else {
+            return Ok(());
+        };
         let text = String::from_utf8_lossy(&read(file)?).into_owned();
-        let bound = self.bind(&settings.bind_dn, text.trim_end_matches(['\r', '\n'])).await?;
+        let bound = self
+            .bind(&settings.bind_dn, text.trim_end_matches(['\r', '\n']))
+            .await?;
         bound.map_err(|refusal| Error::ServiceAccount(refusal.to_string()))
     }
 
     /// A simple bind (RFC 4513 §5.1.3). Only an answer about the account is a [`Refusal`].
-    pub(crate) async fn bind(&mut self, dn: &str, password: &str) -> Result<Result<(), Refusal>, Error> {
+    pub(crate) async fn bind(
+        &mut self,
+        dn: &str,
+        password: &str,
+    ) -> Result<Result<(), Refusal>, Error> {
         if !is_usable(password) {
             return Ok(Err(Refusal::Unusable));
         }
@@ -146,12 +165,25 @@ impl Connection {
         paging: Option<Paging<'_>>,
     ) -> Result<Page, Error> {
         let (result, page) = self.run(&Request::search(search, paging)?).await?;
-        if result.rc == 0 { Ok(page) } else { Err(failure(&result, search.base)) }
+        if result.rc == 0 {
+            Ok(page)
+        } else {
+            Err(failure(&result, search.base))
+        }
     }
 }
 
-async fn exchange(stream: &mut impl Stream, id: u16, request: &Request) -> Result<(LdapResult, Page), Error> {
-    stream.write_all(&constructed(SEQUENCE, &[integer(id), request.encoded.clone()])).await?;
+async fn exchange(
+    stream: &mut impl Stream,
+    id: u16,
+    request: &Request,
+) -> Result<(LdapResult, Page), Error> {
+    stream
+        .write_all(&constructed(
+            SEQUENCE,
+            &[integer(id), request.encoded.clone()],
+        ))
+        .await?;
     stream.flush().await?;
     request.read_answer(id, stream).await
 }
@@ -168,18 +200,23 @@ pub(crate) fn connector(settings: &Settings) -> Result<TlsConnector, Error> {
     if let Some(file) = &settings.ca_file {
         let roots = Certificate::stack_from_pem(&read(file)?).unwrap_or_default();
         if roots.is_empty() {
-            return Err(Error::Settings(format!("{file} holds no certificate in PEM format")));
+            return Err(Error::Settings(format!(
+                "{file} holds no certificate in PEM format"
+            )));
         }
         builder.disable_built_in_roots(true);
         for root in roots {
             builder.add_root_certificate(root);
         }
     }
-    builder.build().map_err(|error| Error::Settings(error.to_string()))
+    builder
+        .build()
+        .map_err(|error| Error::Settings(error.to_string()))
 }
 
 fn read(file: &SecretSource) -> Result<Vec<u8>, Error> {
-    file.read_public().map_err(|error| Error::Settings(format!("{file} cannot be read: {error}")))
+    file.read_public()
+        .map_err(|error| Error::Settings(format!("{file} cannot be read: {error}")))
 }
 
 /// Active Directory names the reason of `invalidCredentials` by a Windows error code.
@@ -198,7 +235,10 @@ fn refusal(text: &str) -> Refusal {
 fn failure(result: &LdapResult, dn: &str) -> Error {
     match result.rc {
         3 | 4 | 11 => Error::Truncated(describe(result)),
-        8 | 13 => Error::Refused(format!("{}; it requires TLS, so remove plaintext", describe(result))),
+        8 | 13 => Error::Refused(format!(
+            "{}; it requires TLS, so remove plaintext",
+            describe(result)
+        )),
         10 => Error::Referral(result.refs.join(" ")),
         32 => Error::NoBase(dn.to_owned()),
         _ => Error::Refused(describe(result)),
@@ -208,7 +248,11 @@ fn failure(result: &LdapResult, dn: &str) -> Error {
 /// The code of a result with its name, and the server's text.
 fn describe(result: &LdapResult) -> String {
     let all = result.to_string();
-    let code = all.split(',').next().unwrap_or_default().replace("rc=", "result ");
+    let code = all
+        .split(',')
+        .next()
+        .unwrap_or_default()
+        .replace("rc=", "result ");
     match result.text.trim_matches(['\0', '\n', ' ']) {
         "" => code,
         text => format!("{code}, {text:?}"),

@@ -71,13 +71,24 @@ impl Directory {
     /// A setting is invalid, or `ca_file` is unusable.
     pub fn new(domain: &str, settings: &Settings) -> Result<Self, Error> {
         if let Some(problem) = settings.problems().first() {
-            return Err(Error::Settings(format!("{} {}", problem.key, problem.message)));
+            return Err(Error::Settings(format!(
+                "{} {}",
+                problem.key, problem.message
+            )));
         }
-        let (tls, settings) = (connection::connector(settings)?, Arc::new(settings.completed()));
+        let (tls, settings) = (
+            connection::connector(settings)?,
+            Arc::new(settings.completed()),
+        );
         let urls = settings.urls.iter().filter_map(|url| server_url(url));
-        let servers =
-            urls.map(|url| Arc::new(Server::new(domain, url, settings.clone(), tls.clone()))).collect();
-        Ok(Self { settings, servers, monitors: Once::new() })
+        let servers = urls
+            .map(|url| Arc::new(Server::new(domain, url, settings.clone(), tls.clone())))
+            .collect();
+        Ok(Self {
+            settings,
+            servers,
+            monitors: Once::new(),
+        })
     }
 
     /// The settings, completed by the preset.
@@ -88,12 +99,18 @@ impl Directory {
     /// The time for which a query may wait in the caller's queue.
     pub fn wait_max(&self) -> Duration {
         // A server can be back before a probe has noticed it. Then the queue advances within the shorter time.
-        if self.servers.iter().any(|it| it.is_up()) { self.settings.timeout() } else { HEDGE_DELAY }
+        if self.servers.iter().any(|it| it.is_up()) {
+            self.settings.timeout()
+        } else {
+            HEDGE_DELAY
+        }
     }
 
     /// Probes all servers in the background until the directory is dropped. Only the first call in a runtime has an effect.
     pub fn monitor(&self) {
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
+            return;
+        };
         self.monitors.call_once(|| {
             for server in &self.servers {
                 runtime.spawn(Server::monitor(Arc::downgrade(server)));
@@ -103,8 +120,17 @@ impl Directory {
 
     /// Probes all servers now, and returns the result for each URL.
     pub async fn probe(&self) -> Vec<(String, Result<(), Error>)> {
-        let results = join_all(self.servers.iter().map(|server| server.timed(server.probe()))).await;
-        self.servers.iter().map(|server| server.url.to_string()).zip(results).collect()
+        let results = join_all(
+            self.servers
+                .iter()
+                .map(|server| server.timed(server.probe())),
+        )
+        .await;
+        self.servers
+            .iter()
+            .map(|server| server.url.to_string())
+            .zip(results)
+            .collect()
     }
 
     /// Searches the user with this address. Filter characters in its local part have no special meaning (RFC 4515 §3).
@@ -119,7 +145,11 @@ impl Directory {
     ///
     /// # Errors
     /// No server gave an answer.
-    pub async fn check_password(&self, dn: &str, password: &str) -> Result<Result<(), Refusal>, Error> {
+    pub async fn check_password(
+        &self,
+        dn: &str,
+        password: &str,
+    ) -> Result<Result<(), Refusal>, Error> {
         if !connection::is_usable(password) {
             return Ok(Err(Refusal::Unusable));
         }
@@ -133,20 +163,30 @@ impl Directory {
     pub async fn reader(&self) -> Result<Reader, Error> {
         let open = |index: usize| async move {
             let server = &self.servers[index];
-            Ok(Reader::new(server.open_for_searches().await?, self.settings.clone(), server.url.to_string()))
+            Ok(Reader::new(
+                server.open_for_searches().await?,
+                self.settings.clone(),
+                server.url.to_string(),
+            ))
         };
         self.first_answer(open).await
     }
 
     pub(crate) fn search_for(&self, address: &BareJid) -> Search<'_> {
-        let (settings, name) = (&*self.settings, address.node().map_or("", |node| node.as_str()));
+        let (settings, name) = (
+            &*self.settings,
+            address.node().map_or("", |node| node.as_str()),
+        );
         let value = ldap_escape(format!("{name}{}", settings.name_suffix));
         let mut attributes = User::attributes(settings, false);
         attributes.extend((!settings.scram.is_empty()).then_some(settings.keys_attribute.as_str()));
         Search {
             base: &settings.user_base,
             scope: Scope::Subtree,
-            filter: format!("(&{}({}={value}))", settings.user_filter, settings.name_attribute),
+            filter: format!(
+                "(&{}({}={value}))",
+                settings.user_filter, settings.name_attribute
+            ),
             attributes,
             entries_max: MATCHES_MAX,
             bytes_max: LOGIN_BYTES_MAX,
@@ -154,10 +194,16 @@ impl Directory {
     }
 
     /// Interprets the answer to [`Self::search_for`].
-    pub(crate) fn lookup(&self, address: &BareJid, answer: Result<Page, Error>) -> Result<Lookup, Error> {
+    pub(crate) fn lookup(
+        &self,
+        address: &BareJid,
+        answer: Result<Page, Error>,
+    ) -> Result<Lookup, Error> {
         let page = match answer {
             Err(Error::TooManyEntries(count)) => {
-                return Ok(Lookup::Unusable(Unusable::Ambiguous(format!("more than {count}"))));
+                return Ok(Lookup::Unusable(Unusable::Ambiguous(format!(
+                    "more than {count}"
+                ))));
             }
             answer => answer?,
         };
@@ -165,21 +211,28 @@ impl Directory {
             [] => return Ok(Lookup::Absent(page.referrals)),
             [entry] => match User::read(entry, &self.settings, false) {
                 Ok(user) if user.address(address.domain().as_str()).as_ref() == Some(address) => {
-                    let keys = entry.texts(&self.settings.keys_attribute).map(str::to_owned).collect();
+                    let keys = entry
+                        .texts(&self.settings.keys_attribute)
+                        .map(str::to_owned)
+                        .collect();
                     return Ok(Lookup::Found { user, keys });
                 }
                 Ok(user) => Unusable::OtherName(Box::new(user)),
                 Err(malformed) => Unusable::Malformed(malformed),
             },
             entries => {
-                let names: Vec<_> = entries.iter().map(|entry| format!("{:?}", entry.dn)).collect();
+                let names: Vec<_> = entries
+                    .iter()
+                    .map(|entry| format!("{:?}", entry.dn))
+                    .collect();
                 Unusable::Ambiguous(names.join(", "))
             }
         }))
     }
 
     async fn run<O: Operation>(&self, operation: &O) -> Result<O::Output, Error> {
-        self.first_answer(|index| self.servers[index].run(operation)).await
+        self.first_answer(|index| self.servers[index].run(operation))
+            .await
     }
 
     /// Asks the servers in order, those that have failed last. The next one is asked after a failure, or after [`HEDGE_DELAY`].

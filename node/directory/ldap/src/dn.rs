@@ -81,7 +81,10 @@ mod tests {
 
     #[test]
     fn spellings_of_one_name_are_equal() {
-        assert_eq!(Dn::new(r"CN=Doe\, Jo , OU=Staff,DC=a"), Dn::new(r"cn = doe\2C  jo,ou=staff,dc=A"));
+        assert_eq!(
+            Dn::new(r"CN=Doe\, Jo , OU=Staff,DC=a"),
+            Dn::new(r"cn = doe\2C  jo,ou=staff,dc=A")
+        );
         assert_eq!(Dn::new(r"cn=Zo\C3\8B"), Dn::new("cn=zoë"));
         assert_ne!(Dn::new(r"cn=a\,ou=b"), Dn::new("cn=a,ou=b"));
         assert_eq!(Dn::new("cn=a\\").as_str(), "cn=a");

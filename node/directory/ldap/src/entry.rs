@@ -38,15 +38,24 @@ impl Entry {
     /// Reads a `SearchResultEntry`. A malformed one becomes an entry without a name and attributes.
     pub(crate) fn parse(mut fields: Content<'_>, budget: &mut Budget) -> Result<Self, Error> {
         let text = |Content(bytes): Content<'_>| {
-            str::from_utf8(bytes).ok().filter(|text| text.len() <= TEXT_BYTES_MAX).map(str::to_owned)
+            str::from_utf8(bytes)
+                .ok()
+                .filter(|text| text.len() <= TEXT_BYTES_MAX)
+                .map(str::to_owned)
         };
         let mut read = || {
-            let (dn, mut list, mut attributes) =
-                (text(fields.take(STRING)?)?, fields.take(SEQUENCE)?, Vec::new());
+            let (dn, mut list, mut attributes) = (
+                text(fields.take(STRING)?)?,
+                fields.take(SEQUENCE)?,
+                Vec::new(),
+            );
             while !list.0.is_empty() {
                 let mut attribute = list.take(SEQUENCE)?;
-                let (name, mut set, mut values) =
-                    (text(attribute.take(STRING)?)?, attribute.take(SET)?, Vec::new());
+                let (name, mut set, mut values) = (
+                    text(attribute.take(STRING)?)?,
+                    attribute.take(SET)?,
+                    Vec::new(),
+                );
                 budget.spend(2 * VALUE_OVERHEAD_BYTES).ok()?;
                 while !set.0.is_empty() {
                     budget.spend(VALUE_OVERHEAD_BYTES).ok()?;
@@ -62,7 +71,10 @@ impl Entry {
     }
 
     pub(crate) fn values(&self, name: &str) -> &[Vec<u8>] {
-        let found = self.attributes.iter().find(|(other, _)| other.eq_ignore_ascii_case(name));
+        let found = self
+            .attributes
+            .iter()
+            .find(|(other, _)| other.eq_ignore_ascii_case(name));
         found.map_or(&[], |(_, values)| values)
     }
 
@@ -87,8 +99,11 @@ impl Entry {
     pub(crate) fn time(&self, name: &str) -> Option<u64> {
         let text = self.text(name).filter(|text| text.ends_with('Z'))?;
         let part = |at: usize| text.get(at..at + 2)?.parse::<u8>().ok();
-        let date =
-            Date::from_calendar_date(text.get(..4)?.parse().ok()?, Month::try_from(part(4)?).ok()?, part(6)?);
+        let date = Date::from_calendar_date(
+            text.get(..4)?.parse().ok()?,
+            Month::try_from(part(4)?).ok()?,
+            part(6)?,
+        );
         date.ok()?
             .with_hms(part(8)?, part(10)?, part(12)?)
             .ok()?
@@ -106,8 +121,18 @@ impl Entry {
 
     /// One of the values that can name the entry: that of its distinguished name, or else the lowest. Values have no order.
     pub(crate) fn name<'a>(&self, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-        let own = self.dn.split(',').next().and_then(|first| first.split_once('=')).map(|(_, value)| value);
-        names.min_by_key(|name| (!own.is_some_and(|own| own.eq_ignore_ascii_case(name)), *name))
+        let own = self
+            .dn
+            .split(',')
+            .next()
+            .and_then(|first| first.split_once('='))
+            .map(|(_, value)| value);
+        names.min_by_key(|name| {
+            (
+                !own.is_some_and(|own| own.eq_ignore_ascii_case(name)),
+                *name,
+            )
+        })
     }
 
     /// The stable id as text. Binary ids are written in hexadecimal, and `objectGUID` as Windows shows it.
@@ -115,14 +140,22 @@ impl Entry {
         let attribute = &settings.id_attribute;
         let problem = match self.values(attribute) {
             _ if self.dn.is_empty() => "cannot be decoded".to_owned(),
-            [id] if id.len() == 16 && attribute.eq_ignore_ascii_case("objectGUID") => return Ok(guid(id)),
+            [id] if id.len() == 16 && attribute.eq_ignore_ascii_case("objectGUID") => {
+                return Ok(guid(id));
+            }
             [id] if (1..=256).contains(&id.len()) => {
-                let text = str::from_utf8(id).ok().filter(|text| !text.contains(char::is_control));
+                let text = str::from_utf8(id)
+                    .ok()
+                    .filter(|text| !text.contains(char::is_control));
                 return Ok(text.map_or_else(|| hexadecimal(id.iter().copied()), str::to_owned));
             }
             _ => format!("does not have exactly one readable {attribute}; check id_attribute"),
         };
-        Err(Malformed { dn: self.dn.clone(), id: None, problem })
+        Err(Malformed {
+            dn: self.dn.clone(),
+            id: None,
+            problem,
+        })
     }
 
     /// The error for an entry with an id that lacks an attribute.
@@ -146,8 +179,16 @@ fn hexadecimal(bytes: impl Iterator<Item = u8>) -> String {
 ///
 /// [MS-DTYP]: https://learn.microsoft.com/openspecs/windows_protocols/ms-dtyp/
 fn guid(bytes: &[u8]) -> String {
-    let fields: [&[usize]; 5] = [&[3, 2, 1, 0], &[5, 4], &[7, 6], &[8, 9], &[10, 11, 12, 13, 14, 15]];
-    fields.map(|field| hexadecimal(field.iter().map(|at| bytes[*at]))).join("-")
+    let fields: [&[usize]; 5] = [
+        &[3, 2, 1, 0],
+        &[5, 4],
+        &[7, 6],
+        &[8, 9],
+        &[10, 11, 12, 13, 14, 15],
+    ];
+    fields
+        .map(|field| hexadecimal(field.iter().map(|at| bytes[*at])))
+        .join("-")
 }
 
 #[cfg(test)]
@@ -156,7 +197,10 @@ impl Entry {
         let values = |values: &[&[u8]]| values.iter().map(|value| value.to_vec()).collect();
         Self {
             dn: dn.into(),
-            attributes: attributes.iter().map(|(name, all)| ((*name).into(), values(all))).collect(),
+            attributes: attributes
+                .iter()
+                .map(|(name, all)| ((*name).into(), values(all)))
+                .collect(),
         }
     }
 }
@@ -170,18 +214,30 @@ mod tests {
     fn an_entry_that_is_not_ldap_is_malformed() {
         let settings = Settings::default().completed();
         // A name that is not UTF-8, a missing list of attributes, and an attribute without values.
-        for bytes in
-            [&b"\x64\x05\x04\x01\xff\x30\x00"[..], b"\x64\x03\x04\x01a", b"\x64\x07\x04\x01a\x30\x02\x30\x00"]
-        {
+        for bytes in [
+            &b"\x64\x05\x04\x01\xff\x30\x00"[..],
+            b"\x64\x03\x04\x01a",
+            b"\x64\x07\x04\x01a\x30\x02\x30\x00",
+        ] {
             let entry = Entry::parse(Content(&bytes[2..]), &mut Budget::new(1024)).unwrap();
-            assert_eq!(entry.id(&settings).unwrap_err().problem, "cannot be decoded");
+            assert_eq!(
+                entry.id(&settings).unwrap_err().problem,
+                "cannot be decoded"
+            );
         }
     }
 
     #[test]
     fn a_guid_is_binary_even_if_it_is_valid_text() {
-        let settings = Settings { preset: Preset::ActiveDirectory, ..Settings::default() }.completed();
+        let settings = Settings {
+            preset: Preset::ActiveDirectory,
+            ..Settings::default()
+        }
+        .completed();
         let entry = Entry::of("cn=a", &[("objectguid", &[b"0123456789abcdef"])]);
-        assert_eq!(entry.id(&settings).unwrap(), "33323130-3534-3736-3839-616263646566");
+        assert_eq!(
+            entry.id(&settings).unwrap(),
+            "33323130-3534-3736-3839-616263646566"
+        );
     }
 }

@@ -21,7 +21,9 @@ pub enum Error {
     #[error("the connection failed: {0}")]
     Connection(String),
     /// The server did not answer within this number of seconds.
-    #[error("no answer within {0} s; the server hangs or is overloaded, or a firewall drops packets")]
+    #[error(
+        "no answer within {0} s; the server hangs or is overloaded, or a firewall drops packets"
+    )]
     Timeout(u64),
     /// The base of a search does not exist.
     #[error("{0:?} does not exist, or the service account cannot see it; check base")]
@@ -35,7 +37,9 @@ pub enum Error {
     #[error("the server ended the search early: {0}; raise its limits for the service account")]
     Truncated(String),
     /// One answer has more than this number of entries.
-    #[error("the server sent more than {0} entries in one answer; it must support paged results (RFC 2696)")]
+    #[error(
+        "the server sent more than {0} entries in one answer; it must support paged results (RFC 2696)"
+    )]
     TooManyEntries(usize),
     /// An answer or a listing exceeds a limit of this client: its number and its unit.
     #[error(

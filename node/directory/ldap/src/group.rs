@@ -32,8 +32,12 @@ pub enum Member {
 impl Group {
     /// The attributes that [`Self::read`] and [`primary_number`] need.
     pub(crate) fn attributes(settings: &Settings) -> Vec<&str> {
-        let mut names =
-            vec![settings.id_attribute.as_str(), &settings.group_name_attribute, "description", "member"];
+        let mut names = vec![
+            settings.id_attribute.as_str(),
+            &settings.group_name_attribute,
+            "description",
+            "member",
+        ];
         names.extend(match settings.preset {
             Preset::Openldap => &["uniqueMember", "memberUid", "gidNumber", "modifyTimestamp"][..],
             Preset::ActiveDirectory => &["objectSid", "whenChanged"],
@@ -44,25 +48,46 @@ impl Group {
     /// Reads a group without the members that come in ranges or through their primary group.
     pub(crate) fn read(entry: &Entry, settings: &Settings) -> Result<Self, Malformed> {
         let (id, attribute) = (entry.id(settings)?, &settings.group_name_attribute);
-        let name = entry.name(entry.texts(attribute)).ok_or_else(|| entry.lacks(&id, attribute))?;
+        let name = entry
+            .name(entry.texts(attribute))
+            .ok_or_else(|| entry.lacks(&id, attribute))?;
         // A unique member can end with a bit string (RFC 4517 §3.3.21).
-        let unique = entry.texts("uniqueMember").map(|dn| dn.rsplit_once("#'").map_or(dn, |(dn, _)| dn));
-        let by_dn = entry.texts("member").chain(unique).map(|dn| Member::Dn(Dn::new(dn)));
+        let unique = entry
+            .texts("uniqueMember")
+            .map(|dn| dn.rsplit_once("#'").map_or(dn, |(dn, _)| dn));
+        let by_dn = entry
+            .texts("member")
+            .chain(unique)
+            .map(|dn| Member::Dn(Dn::new(dn)));
         Ok(Self {
             dn: entry.dn.clone(),
             id,
             name: name.to_owned(),
-            modified: entry.time("modifyTimestamp").or_else(|| entry.time("whenChanged")).unwrap_or(0),
+            modified: entry
+                .time("modifyTimestamp")
+                .or_else(|| entry.time("whenChanged"))
+                .unwrap_or(0),
             description: entry.text("description").map(str::to_owned),
-            members: by_dn.chain(entry.texts("memberUid").map(|name| Member::Name(name.into()))).collect(),
+            members: by_dn
+                .chain(
+                    entry
+                        .texts("memberUid")
+                        .map(|name| Member::Name(name.into())),
+                )
+                .collect(),
         })
     }
 }
 
 /// The number by which users name this group as their primary one: `gidNumber`, or the last part of the security identifier.
 pub(crate) fn primary_number(entry: &Entry) -> Option<i64> {
-    let relative_id = entry.values("objectSid").first().and_then(|sid| sid.last_chunk());
-    relative_id.map(|bytes| u32::from_le_bytes(*bytes).into()).or_else(|| entry.number("gidNumber"))
+    let relative_id = entry
+        .values("objectSid")
+        .first()
+        .and_then(|sid| sid.last_chunk());
+    relative_id
+        .map(|bytes| u32::from_le_bytes(*bytes).into())
+        .or_else(|| entry.number("gidNumber"))
 }
 
 /// A part of the members of a large group. Active Directory sends `member;range=0-1499`, and `*` as the end of the last part.
@@ -76,13 +101,26 @@ impl Range {
     /// The part that begins at `start`. `None`: the entry has no such part.
     pub(crate) fn read(entry: &Entry, start: u64) -> Option<Self> {
         let prefix = format!("member;range={start}-");
-        let (name, _) =
-            entry.attributes.iter().find(|(name, _)| name.to_ascii_lowercase().starts_with(&prefix))?;
+        let (name, _) = entry
+            .attributes
+            .iter()
+            .find(|(name, _)| name.to_ascii_lowercase().starts_with(&prefix))?;
         let next = match &name[prefix.len()..] {
             "*" => None,
-            end => Some(end.parse::<u64>().ok().filter(|end| *end >= start)?.checked_add(1)?),
+            end => Some(
+                end.parse::<u64>()
+                    .ok()
+                    .filter(|end| *end >= start)?
+                    .checked_add(1)?,
+            ),
         };
-        Some(Self { members: entry.texts(name).map(|dn| Member::Dn(Dn::new(dn))).collect(), next })
+        Some(Self {
+            members: entry
+                .texts(name)
+                .map(|dn| Member::Dn(Dn::new(dn)))
+                .collect(),
+            next,
+        })
     }
 }
 
@@ -92,8 +130,9 @@ mod tests {
 
     #[test]
     fn a_range_names_the_start_of_the_next_one() {
-        let next =
-            |name, start| Range::read(&Entry::of("cn=g", &[(name, &[b"cn=a"])]), start).map(|part| part.next);
+        let next = |name, start| {
+            Range::read(&Entry::of("cn=g", &[(name, &[b"cn=a"])]), start).map(|part| part.next)
+        };
         assert_eq!(next("member;range=0-1499", 0), Some(Some(1500)));
         assert_eq!(next("Member;Range=1500-*", 1500), Some(None));
         assert_eq!(next("member;range=0-1499", 1500), None);

@@ -5,7 +5,9 @@ use muster_mutation::{fuzz, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use crate::ber::{self, Content, ENUMERATED, INTEGER, SEQUENCE, SET, STRING, constructed, element, integer};
+use crate::ber::{
+    self, Content, ENUMERATED, INTEGER, SEQUENCE, SET, STRING, constructed, element, integer,
+};
 use crate::connection::{Page, Search};
 use crate::group::Range;
 use crate::message::{
@@ -21,14 +23,23 @@ fn message(id: u16, content: Vec<u8>) -> Vec<u8> {
 /// An entry whose attributes have each value `count` times.
 fn entry(dn: &str, attributes: &[(&str, &str)], count: usize) -> Vec<u8> {
     let attribute = |(name, value): &(&str, &str)| {
-        constructed(SEQUENCE, &[element(STRING, name), element(SET, element(STRING, value).repeat(count))])
+        constructed(
+            SEQUENCE,
+            &[
+                element(STRING, name),
+                element(SET, element(STRING, value).repeat(count)),
+            ],
+        )
     };
     let attributes = constructed(SEQUENCE, &Vec::from_iter(attributes.iter().map(attribute)));
     constructed(SEARCH_ENTRY, &[element(STRING, dn), attributes])
 }
 
 fn done(id: u16, controls: Vec<u8>) -> Vec<u8> {
-    let result = constructed(SEARCH_DONE, &[element(ENUMERATED, [0]), element(STRING, "").repeat(2)]);
+    let result = constructed(
+        SEARCH_DONE,
+        &[element(ENUMERATED, [0]), element(STRING, "").repeat(2)],
+    );
     message(id, [result, controls].concat())
 }
 
@@ -42,7 +53,11 @@ fn nested() -> Vec<u8> {
 
 fn read(mut answer: &[u8]) -> Result<Page, Error> {
     let request = Request::search(&Search::entry("dc=a", vec![]), None)?;
-    Ok(request.read_answer(1, &mut answer).now_or_never().unwrap()?.1)
+    Ok(request
+        .read_answer(1, &mut answer)
+        .now_or_never()
+        .unwrap()?
+        .1)
 }
 
 /// A directory whose server answers each request of one connection.
@@ -58,8 +73,13 @@ async fn directory(plaintext: bool, answer: fn(u16) -> Vec<u8>) -> Directory {
             let _ = tcp.write_all(&answer(id as u16)).await;
         }
     });
-    let settings =
-        Settings { urls, base: "dc=a".into(), plaintext, timeout_seconds: 20, ..Settings::default() };
+    let settings = Settings {
+        urls,
+        base: "dc=a".into(),
+        plaintext,
+        timeout_seconds: 20,
+        ..Settings::default()
+    };
     Directory::new("example.org", &settings).unwrap()
 }
 
@@ -71,11 +91,20 @@ async fn a_nested_answer_to_starttls_fails_only_the_directory() {
 
 #[test]
 fn nesting_in_an_entry_or_a_control_is_malformed() {
-    let page = read(&[message(1, element(SEARCH_ENTRY, nested())), done(1, vec![])].concat()).unwrap();
+    let page =
+        read(&[message(1, element(SEARCH_ENTRY, nested())), done(1, vec![])].concat()).unwrap();
     assert_eq!(page.entries[0].dn, "");
-    let control =
-        constructed(SEQUENCE, &[element(STRING, "1.2.840.113556.1.4.319"), element(STRING, nested())]);
-    assert!(matches!(read(&done(1, element(0xa0, control))), Err(Error::Connection(_))));
+    let control = constructed(
+        SEQUENCE,
+        &[
+            element(STRING, "1.2.840.113556.1.4.319"),
+            element(STRING, nested()),
+        ],
+    );
+    assert!(matches!(
+        read(&done(1, element(0xa0, control))),
+        Err(Error::Connection(_))
+    ));
 }
 
 #[test]
@@ -86,7 +115,10 @@ fn a_large_answer_is_refused_before_it_takes_memory() {
         message(1, entry("cn=a", &[("uid", "")], 50_000)),
         message(1, element(SEARCH_REFERENCE, "")).repeat(10_000),
     ] {
-        assert!(matches!(within(2 * LOGIN_BYTES_MAX, || read(&answer)), Err(Error::Limit(_, "bytes"))));
+        assert!(matches!(
+            within(2 * LOGIN_BYTES_MAX, || read(&answer)),
+            Err(Error::Limit(_, "bytes"))
+        ));
     }
 }
 
@@ -96,7 +128,11 @@ async fn an_endless_listing_fails() {
         done(id, paging_controls((0, b"more")))
     }
     fn full(id: u16) -> Vec<u8> {
-        [message(id, entry(&"a".repeat(4_000), &[], 0)).repeat(500), empty(id)].concat()
+        [
+            message(id, entry(&"a".repeat(4_000), &[], 0)).repeat(500),
+            empty(id),
+        ]
+        .concat()
     }
     let error_of = async |answer: fn(u16) -> Vec<u8>| {
         let mut reader = directory(true, answer).await.reader().await.unwrap();
@@ -104,7 +140,10 @@ async fn an_endless_listing_fails() {
         while let Ok(Some(_)) = users.next_page().await {}
         users.next_page().await.err()
     };
-    assert_eq!(error_of(empty).await, Some(Error::Limit(PAGES_MAX, "pages")));
+    assert_eq!(
+        error_of(empty).await,
+        Some(Error::Limit(PAGES_MAX, "pages"))
+    );
     assert_eq!(error_of(full).await, Some(Error::Limit(256 << 20, "bytes")));
 }
 
@@ -126,8 +165,11 @@ fn fuzz_answers_of_a_directory() {
     fuzz(&samples, 4 * LOGIN_BYTES_MAX, |_, answer| {
         let Ok(page) = read(answer) else { return false };
         for entry in &page.entries {
-            let _ =
-                (User::read(entry, &settings, true), Group::read(entry, &settings), Range::read(entry, 0));
+            let _ = (
+                User::read(entry, &settings, true),
+                Group::read(entry, &settings),
+                Range::read(entry, 0),
+            );
         }
         true
     });

@@ -47,13 +47,20 @@ pub(crate) struct Budget {
 
 impl Budget {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { bytes: 0, bytes_max }
+        Self {
+            bytes: 0,
+            bytes_max,
+        }
     }
 
     /// Counts bytes. After a failure, all further calls fail.
     pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), Error> {
         self.bytes = self.bytes.saturating_add(bytes);
-        if self.bytes > self.bytes_max { Err(Error::Limit(self.bytes_max, "bytes")) } else { Ok(()) }
+        if self.bytes > self.bytes_max {
+            Err(Error::Limit(self.bytes_max, "bytes"))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -69,11 +76,19 @@ pub(crate) struct Request {
 
 impl Request {
     fn without_entries(encoded: Vec<u8>, result_tag: u8) -> Self {
-        Self { encoded, result_tag, entries_max: 0, bytes_max: LOGIN_BYTES_MAX }
+        Self {
+            encoded,
+            result_tag,
+            entries_max: 0,
+            bytes_max: LOGIN_BYTES_MAX,
+        }
     }
 
     pub(crate) fn start_tls() -> Self {
-        Self::without_entries(element(EXTENDED_REQUEST, element(REQUEST_NAME, START_TLS)), EXTENDED_RESPONSE)
+        Self::without_entries(
+            element(EXTENDED_REQUEST, element(REQUEST_NAME, START_TLS)),
+            EXTENDED_RESPONSE,
+        )
     }
 
     pub(crate) fn bind(dn: &str, password: &str) -> Self {
@@ -84,20 +99,34 @@ impl Request {
     pub(crate) fn search(search: &Search<'_>, paging: Option<Paging<'_>>) -> Result<Self, Error> {
         let invalid = |()| Error::Settings("the filter of a search is invalid".into());
         let mut filter = Default::default();
-        encode_into(&mut filter, ldap3::parse_filter(&search.filter).map_err(invalid)?.into_structure())?;
+        encode_into(
+            &mut filter,
+            ldap3::parse_filter(&search.filter)
+                .map_err(invalid)?
+                .into_structure(),
+        )?;
         let fields = [
             element(STRING, search.base),
             element(ENUMERATED, [search.scope as u8]),
             // The server follows no aliases, applies only its own limits of size and time, and sends values.
-            [element(ENUMERATED, [0]), integer(0), integer(0), element(BOOLEAN, [0])].concat(),
+            [
+                element(ENUMERATED, [0]),
+                integer(0),
+                integer(0),
+                element(BOOLEAN, [0]),
+            ]
+            .concat(),
             filter.to_vec(),
             constructed(
                 SEQUENCE,
                 &Vec::from_iter(search.attributes.iter().map(|name| element(STRING, name))),
             ),
         ];
-        let encoded =
-            [constructed(SEARCH_REQUEST, &fields), paging.map(paging_controls).unwrap_or_default()].concat();
+        let encoded = [
+            constructed(SEARCH_REQUEST, &fields),
+            paging.map(paging_controls).unwrap_or_default(),
+        ]
+        .concat();
         Ok(Self {
             encoded,
             result_tag: SEARCH_DONE,
@@ -122,7 +151,9 @@ impl Request {
             let mut message = Content(&bytes);
             match message.take(INTEGER).and_then(Content::number) {
                 // The notice of disconnection (RFC 4511 §4.4.1).
-                Some(0) => return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into()),
+                Some(0) => {
+                    return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
+                }
                 number if number == Some(id.into()) => {}
                 _ => return Err(not_ldap()),
             }
@@ -146,13 +177,22 @@ impl Request {
 
 pub(crate) fn paging_controls((size, cookie): Paging<'_>) -> Vec<u8> {
     let value = constructed(SEQUENCE, &[integer(size), element(STRING, cookie)]);
-    element(CONTROLS, constructed(SEQUENCE, &[element(STRING, PAGED_RESULTS), element(STRING, value)]))
+    element(
+        CONTROLS,
+        constructed(
+            SEQUENCE,
+            &[element(STRING, PAGED_RESULTS), element(STRING, value)],
+        ),
+    )
 }
 
 /// The cookie in the controls of a result. `None`: the controls are malformed, so further pages can exist.
 fn cookie(mut rest: Content<'_>) -> Option<Vec<u8>> {
-    let mut controls =
-        if rest.0.first() == Some(&CONTROLS) { rest.take(CONTROLS)? } else { Content::default() };
+    let mut controls = if rest.0.first() == Some(&CONTROLS) {
+        rest.take(CONTROLS)?
+    } else {
+        Content::default()
+    };
     while !controls.0.is_empty() {
         let mut control = controls.take(SEQUENCE)?;
         if control.take(STRING)?.0 == PAGED_RESULTS {
@@ -167,11 +207,23 @@ fn cookie(mut rest: Content<'_>) -> Option<Vec<u8>> {
 
 /// Reads an `LDAPResult` (RFC 4511 §4.1.9).
 fn result(mut fields: Content<'_>) -> Option<LdapResult> {
-    let (rc, matched, message) =
-        (fields.take(ENUMERATED)?.number()?, fields.take(STRING)?, fields.take(STRING)?);
+    let (rc, matched, message) = (
+        fields.take(ENUMERATED)?.number()?,
+        fields.take(STRING)?,
+        fields.take(STRING)?,
+    );
     let mut urls = fields.take(REFERRAL).unwrap_or_default();
-    let refs = std::iter::from_fn(|| urls.take(STRING)).take(REFERRALS_MAX).map(text).collect();
-    Some(LdapResult { rc, matched: text(matched), text: text(message), refs, ctrls: Vec::new() })
+    let refs = std::iter::from_fn(|| urls.take(STRING))
+        .take(REFERRALS_MAX)
+        .map(text)
+        .collect();
+    Some(LdapResult {
+        rc,
+        matched: text(matched),
+        text: text(message),
+        refs,
+        ctrls: Vec::new(),
+    })
 }
 
 fn text(Content(bytes): Content<'_>) -> String {

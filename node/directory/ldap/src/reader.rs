@@ -73,13 +73,22 @@ struct Usage {
 
 impl Usage {
     fn new() -> Self {
-        Self { memory: Budget::new(LISTING_BYTES_MAX), pages: 0, waited: Duration::ZERO }
+        Self {
+            memory: Budget::new(LISTING_BYTES_MAX),
+            pages: 0,
+            waited: Duration::ZERO,
+        }
     }
 
     /// Counts an entry. `bytes` returns the length of its texts.
-    fn add_entry<T>(&mut self, entry: &Result<T, Malformed>, bytes: fn(&T) -> usize) -> Result<(), Error> {
+    fn add_entry<T>(
+        &mut self,
+        entry: &Result<T, Malformed>,
+        bytes: fn(&T) -> usize,
+    ) -> Result<(), Error> {
         let of_malformed = |it: &Malformed| it.dn.len() + it.id.as_ref().map_or(0, String::len);
-        self.memory.spend(ENTRY_OVERHEAD_BYTES + entry.as_ref().map_or_else(of_malformed, bytes))
+        self.memory
+            .spend(ENTRY_OVERHEAD_BYTES + entry.as_ref().map_or_else(of_malformed, bytes))
     }
 
     fn add_members(&mut self, members: &[Member]) -> Result<(), Error> {
@@ -87,7 +96,12 @@ impl Usage {
             Member::Dn(dn) => dn.as_str().len(),
             Member::Name(name) => name.len(),
         };
-        self.memory.spend(members.iter().map(|member| VALUE_OVERHEAD_BYTES + bytes(member)).sum())
+        self.memory.spend(
+            members
+                .iter()
+                .map(|member| VALUE_OVERHEAD_BYTES + bytes(member))
+                .sum(),
+        )
     }
 }
 
@@ -125,7 +139,11 @@ impl Reader {
             usage: Usage::new(),
             is_cancelled: Arc::default(),
         };
-        Self { link, settings, url }
+        Self {
+            link,
+            settings,
+            url,
+        }
     }
 
     /// Makes each search fail with [`Error::Cancelled`] once this flag is set. So a listing ends after its current page.
@@ -152,14 +170,31 @@ impl Reader {
             Preset::ActiveDirectory => "whenChanged",
         };
         let filter = match query.changed_since {
-            Some(time) => format!("(&{}({attribute}>={}))", settings.user_filter, generalized_time(time)),
+            Some(time) => format!(
+                "(&{}({attribute}>={}))",
+                settings.user_filter,
+                generalized_time(time)
+            ),
             None => settings.user_filter.clone(),
         };
-        let size = if query.profiles { PROFILES_PER_PAGE } else { SMALL_ENTRIES_PER_PAGE };
-        let cursor =
-            Cursor::new(&settings.user_base, filter, User::attributes(settings, query.profiles), size);
+        let size = if query.profiles {
+            PROFILES_PER_PAGE
+        } else {
+            SMALL_ENTRIES_PER_PAGE
+        };
+        let cursor = Cursor::new(
+            &settings.user_base,
+            filter,
+            User::attributes(settings, query.profiles),
+            size,
+        );
         self.link.usage = Usage::new();
-        Users { link: &mut self.link, settings, cursor, profiles: query.profiles }
+        Users {
+            link: &mut self.link,
+            settings,
+            cursor,
+            profiles: query.profiles,
+        }
     }
 
     /// The user with this [`User::dn`], with the profile. `None`: there is no such user any more.
@@ -177,7 +212,10 @@ impl Reader {
         self.link.usage = Usage::new();
         match self.link.search(&search, None).await {
             Err(Error::NoBase(_)) => Ok(None),
-            page => Ok(page?.entries.first().map(|entry| User::read(entry, settings, true))),
+            page => Ok(page?
+                .entries
+                .first()
+                .map(|entry| User::read(entry, settings, true))),
         }
     }
 
@@ -187,7 +225,12 @@ impl Reader {
         let (filter, attributes) = (settings.group_filter.clone(), Group::attributes(settings));
         let cursor = Cursor::new(&settings.group_base, filter, attributes, GROUPS_PER_PAGE);
         self.link.usage = Usage::new();
-        Groups { link: &mut self.link, settings, cursor, primary: None }
+        Groups {
+            link: &mut self.link,
+            settings,
+            cursor,
+            primary: None,
+        }
     }
 }
 
@@ -197,12 +240,19 @@ impl Users<'_> {
     /// # Errors
     /// The listing is incomplete: the server failed, or ended the search at a limit.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Result<User, Malformed>>>, Error> {
-        let Some(entries) = self.cursor.next_page(self.link).await? else { return Ok(None) };
-        let bytes =
-            |it: &User| it.dn.len() + it.id.len() + it.name.len() + it.site.as_ref().map_or(0, String::len);
-        let users: Vec<_> =
-            entries.into_iter().map(|entry| User::read(&entry, self.settings, self.profiles)).collect();
-        let counted = users.iter().try_for_each(|user| self.link.usage.add_entry(user, bytes));
+        let Some(entries) = self.cursor.next_page(self.link).await? else {
+            return Ok(None);
+        };
+        let bytes = |it: &User| {
+            it.dn.len() + it.id.len() + it.name.len() + it.site.as_ref().map_or(0, String::len)
+        };
+        let users: Vec<_> = entries
+            .into_iter()
+            .map(|entry| User::read(&entry, self.settings, self.profiles))
+            .collect();
+        let counted = users
+            .iter()
+            .try_for_each(|user| self.link.usage.add_entry(user, bytes));
         counted.inspect_err(|error| self.cursor.next = Err(error.clone()))?;
         Ok(Some(users))
     }
@@ -223,19 +273,27 @@ impl Groups<'_> {
         if self.primary.is_none() {
             self.primary = Some(self.primary_groups().await?);
         }
-        let Some(entries) = self.cursor.next_page(self.link).await? else { return Ok(None) };
+        let Some(entries) = self.cursor.next_page(self.link).await? else {
+            return Ok(None);
+        };
         let mut groups = Vec::new();
         for entry in entries {
             let mut group = Group::read(&entry, self.settings);
             let bytes = |it: &Group| {
-                it.dn.len() + it.id.len() + it.name.len() + it.description.as_ref().map_or(0, String::len)
+                it.dn.len()
+                    + it.id.len()
+                    + it.name.len()
+                    + it.description.as_ref().map_or(0, String::len)
             };
             self.link.usage.add_entry(&group, bytes)?;
             if let Ok(group) = &mut group {
                 self.link.usage.add_members(&group.members)?;
                 group.members.extend(self.ranges(&entry).await?);
-                let users = primary_number(&entry).and_then(|number| self.primary.as_ref()?.get(&number));
-                self.link.usage.add_members(users.map_or(&[], Vec::as_slice))?;
+                let users =
+                    primary_number(&entry).and_then(|number| self.primary.as_ref()?.get(&number));
+                self.link
+                    .usage
+                    .add_members(users.map_or(&[], Vec::as_slice))?;
                 group.members.extend(users.into_iter().flatten().cloned());
             }
             groups.push(group);
@@ -250,8 +308,12 @@ impl Groups<'_> {
             Preset::ActiveDirectory => "primaryGroupID",
         };
         let filter = format!("(&{}({attribute}=*))", self.settings.user_filter);
-        let mut cursor =
-            Cursor::new(&self.settings.user_base, filter, vec![attribute], SMALL_ENTRIES_PER_PAGE);
+        let mut cursor = Cursor::new(
+            &self.settings.user_base,
+            filter,
+            vec![attribute],
+            SMALL_ENTRIES_PER_PAGE,
+        );
         let mut groups = HashMap::<i64, Vec<Member>>::new();
         while let Some(users) = cursor.next_page(self.link).await? {
             for user in users {
@@ -272,15 +334,27 @@ impl Groups<'_> {
 
     /// The members that the server sends in ranges.
     async fn ranges(&mut self, entry: &Entry) -> Result<Vec<Member>, Error> {
-        let Some(mut all) = Range::read(entry, 0) else { return Ok(Vec::new()) };
+        let Some(mut all) = Range::read(entry, 0) else {
+            return Ok(Vec::new());
+        };
         self.link.usage.add_members(&all.members)?;
         while let Some(start) = all.next {
             let attribute = format!("member;range={start}-*");
-            let search = Search { bytes_max: PAGE_BYTES_MAX, ..Search::entry(&entry.dn, vec![&attribute]) };
+            let search = Search {
+                bytes_max: PAGE_BYTES_MAX,
+                ..Search::entry(&entry.dn, vec![&attribute])
+            };
             let page = self.link.search(&search, None).await?;
-            let part = page.entries.first().and_then(|entry| Range::read(entry, start));
-            let missing =
-                || Error::Truncated(format!("{:?} has no members from number {start} on", entry.dn));
+            let part = page
+                .entries
+                .first()
+                .and_then(|entry| Range::read(entry, start));
+            let missing = || {
+                Error::Truncated(format!(
+                    "{:?} has no members from number {start} on",
+                    entry.dn
+                ))
+            };
             let part = part.filter(|_| start < MEMBERS_MAX).ok_or_else(missing)?;
             self.link.usage.add_members(&part.members)?;
             all.members.extend(part.members);
@@ -291,7 +365,11 @@ impl Groups<'_> {
 }
 
 impl Link {
-    async fn search(&mut self, search: &Search<'_>, paging: Option<Paging<'_>>) -> Result<Page, Error> {
+    async fn search(
+        &mut self,
+        search: &Search<'_>,
+        paging: Option<Paging<'_>>,
+    ) -> Result<Page, Error> {
         // The listings of one thread take turns, also if a server always has the next page ready.
         tokio::task::yield_now().await;
         if self.is_cancelled.load(Ordering::Relaxed) {
@@ -302,7 +380,8 @@ impl Link {
             return Err(Error::Limit(LISTING_SECONDS_MAX, "seconds"));
         }
         let started = Instant::now();
-        let answer = tokio::time::timeout(self.timeout, self.connection.search(search, paging)).await;
+        let answer =
+            tokio::time::timeout(self.timeout, self.connection.search(search, paging)).await;
         self.usage.pages += 1;
         self.usage.waited += started.elapsed();
         let mut page = answer.map_err(|_| Error::Timeout(self.timeout.as_secs()))??;
@@ -325,11 +404,17 @@ impl<'a> Cursor<'a> {
             entries_max: ENTRIES_MAX,
             bytes_max: PAGE_BYTES_MAX,
         };
-        Self { search, size, next: Ok(Some(Vec::new())) }
+        Self {
+            search,
+            size,
+            next: Ok(Some(Vec::new())),
+        }
     }
 
     async fn next_page(&mut self, link: &mut Link) -> Result<Option<Vec<Entry>>, Error> {
-        let Some(cookie) = self.next.clone()? else { return Ok(None) };
+        let Some(cookie) = self.next.clone()? else {
+            return Ok(None);
+        };
         let page = link.search(&self.search, Some((self.size, &cookie))).await;
         let page = page.inspect_err(|error| self.next = Err(error.clone()))?;
         self.next = Ok(Some(page.cookie).filter(|cookie| !cookie.is_empty()));
@@ -341,5 +426,9 @@ impl<'a> Cursor<'a> {
 fn generalized_time(time: SystemTime) -> String {
     let at = OffsetDateTime::UNIX_EPOCH + time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (month, (hour, minute, second)) = (u8::from(at.month()), at.to_hms());
-    format!("{:04}{month:02}{:02}{hour:02}{minute:02}{second:02}.0Z", at.year(), at.day())
+    format!(
+        "{:04}{month:02}{:02}{hour:02}{minute:02}{second:02}.0Z",
+        at.year(),
+        at.day()
+    )
 }

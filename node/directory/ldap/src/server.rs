@@ -40,7 +40,10 @@ pub(crate) trait Operation: Sync {
     /// Whether the operation changes the identity of its connection. Such connections never search.
     const BINDS: bool;
 
-    fn run(&self, connection: &mut Connection) -> impl Future<Output = Result<Self::Output, Error>> + Send;
+    fn run(
+        &self,
+        connection: &mut Connection,
+    ) -> impl Future<Output = Result<Self::Output, Error>> + Send;
 }
 
 impl Operation for Search<'_> {
@@ -75,7 +78,10 @@ struct Pool {
 
 impl Pool {
     fn new(connections_max: usize) -> Self {
-        Self { permits: Semaphore::new(connections_max), idle: Mutex::default() }
+        Self {
+            permits: Semaphore::new(connections_max),
+            idle: Mutex::default(),
+        }
     }
 
     /// The unused connections that are young enough.
@@ -124,15 +130,23 @@ impl Server {
 
     /// Opens a connection outside the pools. It is not bound.
     pub(crate) async fn open(&self) -> Result<Connection, Error> {
-        let tcp = self.connect().await.map_err(|error| Error::Connect(error.to_string()))?;
+        let tcp = self
+            .connect()
+            .await
+            .map_err(|error| Error::Connect(error.to_string()))?;
         Connection::open(tcp, &self.url, &self.settings, &self.tls).await
     }
 
     async fn connect(&self) -> std::io::Result<TcpStream> {
-        let port = self.url.port().unwrap_or(if self.url.scheme() == "ldaps" { 636 } else { 389 });
+        let port = self.url.port().unwrap_or(if self.url.scheme() == "ldaps" {
+            636
+        } else {
+            389
+        });
         let name = format!("{}:{port}", self.url.host_str().unwrap_or_default());
         let turn = self.lookup.clone().lock_owned().await;
-        let (addresses, turn) = tokio::task::spawn_blocking(move || (name.to_socket_addrs(), turn)).await?;
+        let (addresses, turn) =
+            tokio::task::spawn_blocking(move || (name.to_socket_addrs(), turn)).await?;
         drop(turn);
         let tcp = TcpStream::connect(addresses?.as_slice()).await?;
         tcp.set_nodelay(true)?;
@@ -148,7 +162,11 @@ impl Server {
 
     /// Runs an operation on a pooled connection. A connection that fails or is cancelled does not return to its pool.
     pub(crate) async fn run<O: Operation>(&self, operation: &O) -> Result<O::Output, Error> {
-        let pool = if O::BINDS { &self.binds } else { &self.searches };
+        let pool = if O::BINDS {
+            &self.binds
+        } else {
+            &self.searches
+        };
         let _permit = pool.permits.acquire().await.map_err(|_| Error::Busy)?;
         let mut pooled = pool.idle().pop().map(|(connection, _)| connection);
         loop {
@@ -171,9 +189,14 @@ impl Server {
     }
 
     /// Limits the duration of an attempt.
-    pub(crate) async fn timed<T>(&self, attempt: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    pub(crate) async fn timed<T>(
+        &self,
+        attempt: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         let timeout = Error::Timeout(self.settings.timeout_seconds);
-        tokio::time::timeout(self.settings.timeout(), attempt).await.unwrap_or(Err(timeout))
+        tokio::time::timeout(self.settings.timeout(), attempt)
+            .await
+            .unwrap_or(Err(timeout))
     }
 
     /// Limits the duration of an attempt, and records its result.
@@ -214,21 +237,26 @@ impl Server {
     /// Reads the base of the users as the service account.
     pub(crate) async fn probe(&self) -> Result<(), Error> {
         // The attribute "1.1" requests no attributes (RFC 4511 §4.5.1.8).
-        self.run(&Search::entry(&self.settings.user_base, vec!["1.1"])).await.map(drop)
+        self.run(&Search::entry(&self.settings.user_base, vec!["1.1"]))
+            .await
+            .map(drop)
     }
 
     /// Probes a server until it is dropped. Its gauge then has no value, so that a removed server causes no alert.
     pub(crate) async fn monitor(server: Weak<Self>) {
-        let Some((domain, url)) = server.upgrade().map(|it| (it.domain.clone(), it.url.to_string())) else {
+        let Some((domain, url)) = server
+            .upgrade()
+            .map(|it| (it.domain.clone(), it.url.to_string()))
+        else {
             return;
         };
         let gauge = muster_directory_server_up(domain.clone(), url.clone());
         muster_directory_errors_total(domain.clone(), url.clone()).increment(0);
         muster_directory_queries_total(domain, url).increment(0);
         while let Some(server) = server.upgrade() {
-            server
-                .outage
-                .get_or_init(|| Outage::of("directory", format!("{} {}", server.domain, server.url)));
+            server.outage.get_or_init(|| {
+                Outage::of("directory", format!("{} {}", server.domain, server.url))
+            });
             // A panic counts as a failed probe. The server of a tenant must not end this task or the process.
             let probe = AssertUnwindSafe(server.attempt(server.probe())).catch_unwind();
             let is_up = matches!(probe.await, Ok(Ok(_)));
@@ -236,7 +264,12 @@ impl Server {
             // This closes the connections that logins have not used for a while.
             drop(server.binds.idle());
             drop(server);
-            tokio::time::sleep(if is_up { PROBE_INTERVAL } else { RETRY_INTERVAL }).await;
+            tokio::time::sleep(if is_up {
+                PROBE_INTERVAL
+            } else {
+                RETRY_INTERVAL
+            })
+            .await;
         }
         gauge.set(f64::NAN);
     }

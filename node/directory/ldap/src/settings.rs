@@ -173,7 +173,11 @@ impl Settings {
             (&mut all.name_attribute, "uid", "sAMAccountName"),
             (&mut all.id_attribute, "entryUUID", "objectGUID"),
             (&mut all.keys_attribute, "authPassword", "authPassword"),
-            (&mut all.display_name_attribute, "displayName", "displayName"),
+            (
+                &mut all.display_name_attribute,
+                "displayName",
+                "displayName",
+            ),
             (&mut all.mail_attribute, "mail", "mail"),
             (&mut all.photo_attribute, "jpegPhoto", "thumbnailPhoto"),
             (
@@ -198,36 +202,106 @@ impl Settings {
         let (all, mut problems) = (self.completed(), Vec::new());
         let mut check = |is_valid: bool, key, message: &str, fix| {
             if !is_valid {
-                problems.push(Problem { key, message: message.to_owned(), fix });
+                problems.push(Problem {
+                    key,
+                    message: message.to_owned(),
+                    fix,
+                });
             }
         };
         let example = "for example [\"ldaps://ldap1.example.org\", \"ldaps://ldap2.example.org\"]";
         let count = format!("must name 1 to {SERVERS_MAX} servers");
-        check((1..=SERVERS_MAX).contains(&all.urls.len()), "urls", &count, example);
+        check(
+            (1..=SERVERS_MAX).contains(&all.urls.len()),
+            "urls",
+            &count,
+            example,
+        );
         for (index, url) in all.urls.iter().enumerate() {
             // The text of a malformed URL is not shown, because it can contain a password.
-            let message =
-                format!("entry {} is not ldaps:// or ldap:// with a host and a port only", index + 1);
+            let message = format!(
+                "entry {} is not ldaps:// or ldap:// with a host and a port only",
+                index + 1
+            );
             check(server_url(url).is_some(), "urls", &message, example);
-            check(!all.urls[..index].contains(url), "urls", "has a server twice", "name each server once");
+            check(
+                !all.urls[..index].contains(url),
+                "urls",
+                "has a server twice",
+                "name each server once",
+            );
         }
         let has_bases = all.user_base.contains('=') && all.group_base.contains('=');
-        check(has_bases, "base", "is not the name of an entry", "for example \"dc=example,dc=org\"");
+        check(
+            has_bases,
+            "base",
+            "is not the name of an entry",
+            "for example \"dc=example,dc=org\"",
+        );
         let fix = "set both bind_dn and password_file, or neither for anonymous searches";
-        check(all.bind_dn.is_empty() || all.password_file.is_some(), "password_file", "is missing", fix);
-        check(!all.bind_dn.is_empty() || all.password_file.is_none(), "bind_dn", "is missing", fix);
+        check(
+            all.bind_dn.is_empty() || all.password_file.is_some(),
+            "password_file",
+            "is missing",
+            fix,
+        );
+        check(
+            !all.bind_dn.is_empty() || all.password_file.is_none(),
+            "bind_dn",
+            "is missing",
+            fix,
+        );
         let has_attribute = all.site_values.is_empty() || !all.site_attribute.is_empty();
-        check(has_attribute, "site_attribute", "is missing", "name the attribute that has the site_values");
+        check(
+            has_attribute,
+            "site_attribute",
+            "is missing",
+            "name the attribute that has the site_values",
+        );
         let fix = "leave it out for the default";
-        check((1..=20).contains(&all.timeout_seconds), "timeout_seconds", "must be 1 to 20", fix);
-        check((1..=256).contains(&all.connections_max), "connections_max", "must be 1 to 256", fix);
-        check((1..=86_400).contains(&all.sync_seconds), "sync_seconds", "must be 1 to 86400", fix);
-        check(all.removals_percent_max <= 100, "removals_percent_max", "must be 0 to 100", fix);
-        check(all.photo_bytes_max <= 180_000, "photo_bytes_max", "must be 0 to 180000", fix);
-        for (key, filter) in [("user_filter", &all.user_filter), ("group_filter", &all.group_filter)] {
-            let is_filter =
-                filter.starts_with('(') && is_shallow(filter) && ldap3::parse_filter(filter).is_ok();
-            check(is_filter, key, "is not an LDAP filter", "for example \"(objectClass=inetOrgPerson)\"");
+        check(
+            (1..=20).contains(&all.timeout_seconds),
+            "timeout_seconds",
+            "must be 1 to 20",
+            fix,
+        );
+        check(
+            (1..=256).contains(&all.connections_max),
+            "connections_max",
+            "must be 1 to 256",
+            fix,
+        );
+        check(
+            (1..=86_400).contains(&all.sync_seconds),
+            "sync_seconds",
+            "must be 1 to 86400",
+            fix,
+        );
+        check(
+            all.removals_percent_max <= 100,
+            "removals_percent_max",
+            "must be 0 to 100",
+            fix,
+        );
+        check(
+            all.photo_bytes_max <= 180_000,
+            "photo_bytes_max",
+            "must be 0 to 180000",
+            fix,
+        );
+        for (key, filter) in [
+            ("user_filter", &all.user_filter),
+            ("group_filter", &all.group_filter),
+        ] {
+            let is_filter = filter.starts_with('(')
+                && is_shallow(filter)
+                && ldap3::parse_filter(filter).is_ok();
+            check(
+                is_filter,
+                key,
+                "is not an LDAP filter",
+                "for example \"(objectClass=inetOrgPerson)\"",
+            );
         }
         for (key, name) in [
             ("name_attribute", &all.name_attribute),
@@ -239,8 +313,15 @@ impl Settings {
             ("group_name_attribute", &all.group_name_attribute),
             ("site_attribute", &all.site_attribute),
         ] {
-            let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-;".contains(&byte));
-            check(is_name, key, "is not the name of an attribute", "write letters, digits and - only");
+            let is_name = name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-;".contains(&byte));
+            check(
+                is_name,
+                key,
+                "is not the name of an attribute",
+                "write letters, digits and - only",
+            );
         }
         problems
     }
@@ -276,11 +357,30 @@ mod tests {
 
     #[test]
     fn each_invalid_setting_is_named() {
-        let least = Settings { urls: vec!["ldaps://a".into()], base: "dc=a".into(), ..Settings::default() };
+        let least = Settings {
+            urls: vec!["ldaps://a".into()],
+            base: "dc=a".into(),
+            ..Settings::default()
+        };
         assert_eq!(least.problems(), []);
-        assert_eq!(Settings { preset: Preset::ActiveDirectory, ..least.clone() }.problems(), []);
+        assert_eq!(
+            Settings {
+                preset: Preset::ActiveDirectory,
+                ..least.clone()
+            }
+            .problems(),
+            []
+        );
         let user_filter = format!("{}(a=b){}", "(!".repeat(5_000), ")".repeat(5_000));
-        assert_eq!(Settings { user_filter, ..least.clone() }.problems().len(), 1);
+        assert_eq!(
+            Settings {
+                user_filter,
+                ..least.clone()
+            }
+            .problems()
+            .len(),
+            1
+        );
         let invalid = Settings {
             urls: vec!["ldaps://me:secret@a".into(), "https://a".into()],
             bind_dn: "cn=muster".into(),
@@ -288,8 +388,21 @@ mod tests {
             name_attribute: "uid=*)(cn".into(),
             ..least
         };
-        let keys: Vec<_> = invalid.problems().iter().map(|problem| problem.key).collect();
-        assert_eq!(keys, ["urls", "urls", "password_file", "user_filter", "name_attribute"]);
+        let keys: Vec<_> = invalid
+            .problems()
+            .iter()
+            .map(|problem| problem.key)
+            .collect();
+        assert_eq!(
+            keys,
+            [
+                "urls",
+                "urls",
+                "password_file",
+                "user_filter",
+                "name_attribute"
+            ]
+        );
         assert!(!format!("{:?}", invalid.problems()).contains("secret"));
     }
 }

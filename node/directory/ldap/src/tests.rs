@@ -15,7 +15,13 @@ fn start(servers: usize, ldif: &str) -> (Vec<Process>, Slapd, TempDir) {
     let files = tempfile::tempdir().unwrap();
     let ldif = slapd::user("romeo", "Romeo Montague", "secret") + ldif;
     let slapd = Slapd::create(files.path(), Ports::free(servers).unwrap(), &ldif).unwrap();
-    ((0..servers).map(|index| slapd.start(index).unwrap()).collect(), slapd, files)
+    (
+        (0..servers)
+            .map(|index| slapd.start(index).unwrap())
+            .collect(),
+        slapd,
+        files,
+    )
 }
 
 /// The settings for a client of all servers.
@@ -39,7 +45,9 @@ fn address(name: &str) -> BareJid {
 }
 
 async fn log_in(directory: &Directory, password: &str) -> Result<Result<(), Refusal>, Error> {
-    let Lookup::Found { user, .. } = directory.find(&address("romeo")).await? else { panic!("romeo exists") };
+    let Lookup::Found { user, .. } = directory.find(&address("romeo")).await? else {
+        panic!("romeo exists")
+    };
     directory.check_password(&user.dn, password).await
 }
 
@@ -48,23 +56,45 @@ async fn tls_is_verified_and_never_left_out_silently() {
     let (_servers, slapd, _files) = start(1, "");
     let attempt = async |url: String, has_authority: bool, plaintext| {
         let ca_file = has_authority.then(|| slapd.file("ca.pem").into());
-        log_in(&client(&Settings { urls: vec![url], ca_file, plaintext, ..settings_for(&slapd) }), "secret")
-            .await
+        log_in(
+            &client(&Settings {
+                urls: vec![url],
+                ca_file,
+                plaintext,
+                ..settings_for(&slapd)
+            }),
+            "secret",
+        )
+        .await
     };
     for url in [slapd.url(0), slapd.starttls_url(0)] {
         assert_eq!(attempt(url.clone(), true, false).await, Ok(Ok(())));
-        assert!(matches!(attempt(url.clone(), false, false).await, Err(Error::Tls(_))));
+        assert!(matches!(
+            attempt(url.clone(), false, false).await,
+            Err(Error::Tls(_))
+        ));
         let other_name = url.replace("127.0.0.1", "localhost");
-        assert!(matches!(attempt(other_name, true, false).await, Err(Error::Tls(_))));
+        assert!(matches!(
+            attempt(other_name, true, false).await,
+            Err(Error::Tls(_))
+        ));
     }
-    assert_eq!(attempt(slapd.starttls_url(0), false, true).await, Ok(Ok(())));
-    assert!(matches!(attempt(slapd.url(0), false, true).await, Err(Error::Tls(_))));
+    assert_eq!(
+        attempt(slapd.starttls_url(0), false, true).await,
+        Ok(Ok(()))
+    );
+    assert!(matches!(
+        attempt(slapd.url(0), false, true).await,
+        Err(Error::Tls(_))
+    ));
 }
 
 #[tokio::test]
 async fn bad_input_gets_a_clear_result() {
     let entry = |cn: &str, more: &str| {
-        format!("\ndn: cn={cn},ou=users,{BASE}\nobjectClass: inetOrgPerson\ncn: {cn}\nsn: x\n{more}\n")
+        format!(
+            "\ndn: cn={cn},ou=users,{BASE}\nobjectClass: inetOrgPerson\ncn: {cn}\nsn: x\n{more}\n"
+        )
     };
     let referral = format!(
         "\ndn: ou=far,{BASE}\nobjectClass: referral\nobjectClass: extensibleObject\nou: far\nref: ldap://far.example/ou=far,{BASE}\n"
@@ -78,32 +108,64 @@ async fn bad_input_gets_a_clear_result() {
     ];
     let (_servers, slapd, _files) = start(1, &ldif.concat());
     let directory = client(&settings_for(&slapd));
-    assert_eq!(log_in(&directory, "wrong").await, Ok(Err(Refusal::WrongPassword)));
+    assert_eq!(
+        log_in(&directory, "wrong").await,
+        Ok(Err(Refusal::WrongPassword))
+    );
     assert_eq!(log_in(&directory, "").await, Ok(Err(Refusal::Unusable)));
     let find = async |name| directory.find(&address(name)).await.unwrap();
     for name in ["*", "rom*", "romeo)(uid=*", r"\72omeo"] {
-        assert!(matches!(find(name).await, Lookup::Absent(referrals) if referrals.len() == 1), "{name}");
+        assert!(
+            matches!(find(name).await, Lookup::Absent(referrals) if referrals.len() == 1),
+            "{name}"
+        );
     }
     assert!(matches!(find("(*)").await, Lookup::Found { .. }));
-    assert!(matches!(find("twin").await, Lookup::Unusable(Unusable::Ambiguous(_))));
-    assert!(matches!(find("second").await, Lookup::Unusable(Unusable::OtherName(_))));
+    assert!(matches!(
+        find("twin").await,
+        Lookup::Unusable(Unusable::Ambiguous(_))
+    ));
+    assert!(matches!(
+        find("second").await,
+        Lookup::Unusable(Unusable::OtherName(_))
+    ));
 
     let with = async |settings| client(&settings).find(&address("romeo")).await;
-    let base = |name: &str| Settings { base: format!("{name},{BASE}"), ..settings_for(&slapd) };
-    assert!(matches!(with(base("ou=far")).await, Err(Error::Referral(_))));
+    let base = |name: &str| Settings {
+        base: format!("{name},{BASE}"),
+        ..settings_for(&slapd)
+    };
+    assert!(matches!(
+        with(base("ou=far")).await,
+        Err(Error::Referral(_))
+    ));
     assert!(matches!(with(base("ou=none")).await, Err(Error::NoBase(_))));
-    let no_id = Settings { id_attribute: "employeeNumber".into(), ..settings_for(&slapd) };
-    assert!(matches!(with(no_id).await, Ok(Lookup::Unusable(Unusable::Malformed(_)))));
-    let refused = Settings { bind_dn: slapd::ADMIN.into(), ..settings_for(&slapd) };
+    let no_id = Settings {
+        id_attribute: "employeeNumber".into(),
+        ..settings_for(&slapd)
+    };
+    assert!(matches!(
+        with(no_id).await,
+        Ok(Lookup::Unusable(Unusable::Malformed(_)))
+    ));
+    let refused = Settings {
+        bind_dn: slapd::ADMIN.into(),
+        ..settings_for(&slapd)
+    };
     assert!(matches!(with(refused).await, Err(Error::ServiceAccount(_))));
 }
 
 #[tokio::test]
 async fn a_killed_or_frozen_server_fails_no_login() {
     let (mut servers, slapd, _files) = start(2, "");
-    let directory = client(&Settings { timeout_seconds: 20, ..settings_for(&slapd) });
+    let directory = client(&Settings {
+        timeout_seconds: 20,
+        ..settings_for(&slapd)
+    });
     let many = async || {
-        for result in futures_util::future::join_all((0..40).map(|_| log_in(&directory, "secret"))).await {
+        for result in
+            futures_util::future::join_all((0..40).map(|_| log_in(&directory, "secret"))).await
+        {
             assert_eq!(result, Ok(Ok(())));
         }
     };
@@ -117,34 +179,57 @@ async fn a_killed_or_frozen_server_fails_no_login() {
     servers.push(slapd.start(1).unwrap());
     many().await;
     servers.clear();
-    assert!(matches!(log_in(&directory, "secret").await, Err(Error::Connect(_))));
+    assert!(matches!(
+        log_in(&directory, "secret").await,
+        Err(Error::Connect(_))
+    ));
     servers.push(slapd.start(0).unwrap());
     assert_eq!(log_in(&directory, "secret").await, Ok(Ok(())));
 }
 
 #[tokio::test]
 async fn a_listing_is_complete_or_fails() {
-    let users: String =
-        (0..699).map(|number| slapd::user(&format!("u{number}"), "A User", "secret")).collect();
+    let users: String = (0..699)
+        .map(|number| slapd::user(&format!("u{number}"), "A User", "secret"))
+        .collect();
     let posix = format!(
         "\ndn: uid=u699,ou=users,{BASE}\nobjectClass: inetOrgPerson\nobjectClass: extensibleObject\nuid: u699\ncn: U\nsn: U\ngidNumber: 7\n"
     );
     let staff = format!(
         "\ndn: cn=staff,ou=groups,{BASE}\nobjectClass: posixGroup\ncn: staff\ngidNumber: 7\nmemberUid: romeo\n"
     );
-    let (_servers, slapd, files) = start(1, &[users, posix, staff, slapd::group("team", &["u1"])].concat());
+    let (_servers, slapd, files) = start(
+        1,
+        &[users, posix, staff, slapd::group("team", &["u1"])].concat(),
+    );
     let count = async |settings: &Settings, changed_since| {
         let mut reader = client(settings).reader().await?;
-        let (mut users, mut count) = (reader.users(UserQuery { changed_since, profiles: true }), 0);
+        let (mut users, mut count) = (
+            reader.users(UserQuery {
+                changed_since,
+                profiles: true,
+            }),
+            0,
+        );
         while let Some(page) = users.next_page().await? {
-            count += page.iter().flatten().filter(|user| user.modified > 0).count();
+            count += page
+                .iter()
+                .flatten()
+                .filter(|user| user.modified > 0)
+                .count();
         }
         Ok::<_, Error>(count)
     };
     let hour = Duration::from_secs(3600);
     assert_eq!(count(&settings_for(&slapd), None).await, Ok(701));
-    assert_eq!(count(&settings_for(&slapd), Some(SystemTime::now() - hour)).await, Ok(701));
-    assert_eq!(count(&settings_for(&slapd), Some(SystemTime::now() + hour)).await, Ok(0));
+    assert_eq!(
+        count(&settings_for(&slapd), Some(SystemTime::now() - hour)).await,
+        Ok(701)
+    );
+    assert_eq!(
+        count(&settings_for(&slapd), Some(SystemTime::now() + hour)).await,
+        Ok(0)
+    );
     let password_file = files.path().join("romeo");
     std::fs::write(&password_file, "secret\n").unwrap();
     let limited = Settings {
@@ -152,13 +237,25 @@ async fn a_listing_is_complete_or_fails() {
         password_file: Some(password_file.into()),
         ..settings_for(&slapd)
     };
-    assert!(matches!(count(&limited, None).await, Err(Error::Truncated(_))));
+    assert!(matches!(
+        count(&limited, None).await,
+        Err(Error::Truncated(_))
+    ));
 
     let mut reader = client(&settings_for(&slapd)).reader().await.unwrap();
     let page = reader.groups().next_page().await.unwrap().unwrap();
-    let members =
-        |name: &str| page.iter().flatten().find(|group| group.name == name).unwrap().members.clone();
+    let members = |name: &str| {
+        page.iter()
+            .flatten()
+            .find(|group| group.name == name)
+            .unwrap()
+            .members
+            .clone()
+    };
     let member = |name| Member::Dn(Dn::new(&slapd::user_dn(name)));
-    assert_eq!(members("staff"), [Member::Name("romeo".into()), member("u699")]);
+    assert_eq!(
+        members("staff"),
+        [Member::Name("romeo".into()), member("u699")]
+    );
     assert_eq!(members("team"), [member("u1")]);
 }

@@ -70,42 +70,72 @@ impl User {
                 "modifyTimestamp",
                 "pwdChangedTime",
             ][..],
-            Preset::ActiveDirectory => {
-                &["uSNChanged", "userAccountControl", "accountExpires", "whenChanged", "pwdLastSet"]
-            }
+            Preset::ActiveDirectory => &[
+                "uSNChanged",
+                "userAccountControl",
+                "accountExpires",
+                "whenChanged",
+                "pwdLastSet",
+            ],
         });
         names.extend(Some(settings.site_attribute.as_str()).filter(|name| !name.is_empty()));
         if has_profile {
-            names.extend([settings.display_name_attribute.as_str(), "cn", "givenName", "sn"]);
+            names.extend([
+                settings.display_name_attribute.as_str(),
+                "cn",
+                "givenName",
+                "sn",
+            ]);
             names.extend([settings.mail_attribute.as_str(), &settings.photo_attribute]);
         }
         names
     }
 
-    pub(crate) fn read(entry: &Entry, settings: &Settings, has_profile: bool) -> Result<Self, Malformed> {
+    pub(crate) fn read(
+        entry: &Entry,
+        settings: &Settings,
+        has_profile: bool,
+    ) -> Result<Self, Malformed> {
         let id = entry.id(settings)?;
         let names = entry.texts(&settings.name_attribute).filter_map(|name| {
             let (name, suffix) =
                 name.split_at_checked(name.len().checked_sub(settings.name_suffix.len())?)?;
             (!name.is_empty() && suffix.eq_ignore_ascii_case(&settings.name_suffix)).then_some(name)
         });
-        let name = entry.name(names).ok_or_else(|| entry.lacks(&id, &settings.name_attribute))?;
+        let name = entry
+            .name(names)
+            .ok_or_else(|| entry.lacks(&id, &settings.name_attribute))?;
         let text = |name: &str| entry.text(name).map(str::to_owned);
         let profile = has_profile.then(|| Profile {
             display_name: text(&settings.display_name_attribute).or_else(|| text("cn")),
             given_name: text("givenName"),
             family_name: text("sn"),
-            mail: entry.texts(&settings.mail_attribute).map(str::to_owned).collect(),
-            photo: entry.values(&settings.photo_attribute).iter().find(|photo| !photo.is_empty()).cloned(),
+            mail: entry
+                .texts(&settings.mail_attribute)
+                .map(str::to_owned)
+                .collect(),
+            photo: entry
+                .values(&settings.photo_attribute)
+                .iter()
+                .find(|photo| !photo.is_empty())
+                .cloned(),
         });
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs();
         Ok(Self {
             dn: entry.dn.clone(),
             id,
             name: name.to_owned(),
             is_disabled: is_disabled(entry, now),
-            version: text("entryCSN").or_else(|| text("uSNChanged")).unwrap_or_default(),
-            modified: entry.time("modifyTimestamp").or_else(|| entry.time("whenChanged")).unwrap_or(0),
+            version: text("entryCSN")
+                .or_else(|| text("uSNChanged"))
+                .unwrap_or_default(),
+            modified: entry
+                .time("modifyTimestamp")
+                .or_else(|| entry.time("whenChanged"))
+                .unwrap_or(0),
             password_changed: entry
                 .time("pwdChangedTime")
                 .or_else(|| entry.windows_time("pwdLastSet"))
@@ -118,9 +148,14 @@ impl User {
 
 /// The site that the entry names. Of several values the least counts, because servers return them in any order.
 fn site(entry: &Entry, settings: &Settings) -> Option<String> {
-    let values = entry.texts(&settings.site_attribute).map(|value| value.trim().to_lowercase());
+    let values = entry
+        .texts(&settings.site_attribute)
+        .map(|value| value.trim().to_lowercase());
     let value = values.filter(|value| !value.is_empty()).min()?;
-    let mapped = settings.site_values.iter().find(|(known, _)| known.to_lowercase() == value);
+    let mapped = settings
+        .site_values
+        .iter()
+        .find(|(known, _)| known.to_lowercase() == value);
     Some(mapped.map_or(value, |(_, site)| site.to_lowercase()))
 }
 
@@ -128,11 +163,21 @@ fn site(entry: &Entry, settings: &Settings) -> Option<String> {
 ///
 /// Anybody can cause a temporary lockout with wrong passwords, so a lockout must not end the sessions of a user.
 fn is_disabled(entry: &Entry, now: u64) -> bool {
-    entry.number("userAccountControl").is_some_and(|flags| flags & 2 != 0)
-        || entry.windows_time("accountExpires").is_some_and(|time| time <= now)
-        || entry.number("shadowExpire").is_some_and(|day| day > 0 && day.unsigned_abs() <= now / 86_400)
-        || entry.text("pwdAccountLockedTime").is_some_and(|time| time.starts_with("00000101"))
-        || entry.text("nsAccountLock").is_some_and(|flag| flag.eq_ignore_ascii_case("true"))
+    entry
+        .number("userAccountControl")
+        .is_some_and(|flags| flags & 2 != 0)
+        || entry
+            .windows_time("accountExpires")
+            .is_some_and(|time| time <= now)
+        || entry
+            .number("shadowExpire")
+            .is_some_and(|day| day > 0 && day.unsigned_abs() <= now / 86_400)
+        || entry
+            .text("pwdAccountLockedTime")
+            .is_some_and(|time| time.starts_with("00000101"))
+        || entry
+            .text("nsAccountLock")
+            .is_some_and(|flag| flag.eq_ignore_ascii_case("true"))
 }
 
 #[cfg(test)]
@@ -154,14 +199,22 @@ mod tests {
             ("nsAccountLock", "TRUE", true),
         ] {
             let entry = Entry::of("uid=a", &[(name, &[value.as_bytes()])]);
-            assert_eq!(is_disabled(&entry, 1_800_000_000), expected, "{name}: {value}");
+            assert_eq!(
+                is_disabled(&entry, 1_800_000_000),
+                expected,
+                "{name}: {value}"
+            );
         }
     }
 
     #[test]
     fn an_attribute_names_the_site_directly_or_by_a_table() {
         let site_values = [("New York".to_owned(), "nyc".to_owned())].into();
-        let settings = Settings { site_attribute: "l".into(), site_values, ..Settings::default() };
+        let settings = Settings {
+            site_attribute: "l".into(),
+            site_values,
+            ..Settings::default()
+        };
         let named = |values: &[&[u8]]| site(&Entry::of("uid=a", &[("l", values)]), &settings);
         assert_eq!(named(&[b"Tokyo "]).unwrap(), "tokyo");
         assert_eq!(named(&[b"Tokyo", b"new york"]).unwrap(), "nyc");
@@ -172,13 +225,28 @@ mod tests {
     #[test]
     fn a_user_has_one_name_whatever_the_order_of_the_values() {
         let name = |dn, suffix: &str, names: &[&[u8]]| {
-            let settings = Settings { name_suffix: suffix.into(), ..Settings::default() }.completed();
+            let settings = Settings {
+                name_suffix: suffix.into(),
+                ..Settings::default()
+            }
+            .completed();
             let entry = Entry::of(dn, &[("entryUUID", &[b"1"]), ("uid", names)]);
-            User::read(&entry, &settings, false).map(|user| user.name).ok()
+            User::read(&entry, &settings, false)
+                .map(|user| user.name)
+                .ok()
         };
-        assert_eq!(name("uid=romeo,dc=a", "", &[b"montague", b"romeo"]).unwrap(), "romeo");
-        assert_eq!(name("cn=R,dc=a", "", &[b"romeo", b"montague"]).unwrap(), "montague");
-        assert_eq!(name("cn=R,dc=a", "@a.org", &[b"a@b.org", b"romeo@A.org"]).unwrap(), "romeo");
+        assert_eq!(
+            name("uid=romeo,dc=a", "", &[b"montague", b"romeo"]).unwrap(),
+            "romeo"
+        );
+        assert_eq!(
+            name("cn=R,dc=a", "", &[b"romeo", b"montague"]).unwrap(),
+            "montague"
+        );
+        assert_eq!(
+            name("cn=R,dc=a", "@a.org", &[b"a@b.org", b"romeo@A.org"]).unwrap(),
+            "romeo"
+        );
         assert_eq!(name("cn=R,dc=a", "", &[b"\xff"]), None);
     }
 }

@@ -26,22 +26,41 @@ impl<N: Node> Pass<'_, N> {
         let (mut pages, domain) = (SYNC_CHANGES.pages(self.domain, PAGE_SIZE), self.domain);
         while let Some(mut addresses) = pages.next_names(self.host).await? {
             // The notice of an arriving account can precede its record in the registry.
-            let settled = addresses.iter().filter(|it| self.host.options().location(it) != Location::Moving);
-            let notices = settled.map(|address| SYNC_CHANGES.remove(domain, address)).collect();
+            let settled = addresses
+                .iter()
+                .filter(|it| self.host.options().location(it) != Location::Moving);
+            let notices = settled
+                .map(|address| SYNC_CHANGES.remove(domain, address))
+                .collect();
             addresses.retain(|address| self.host.options().foreign_home(address).is_none());
-            let accounts =
-                try_join_all(addresses.iter().map(|address| mirror::read(self.host, address))).await?;
+            let accounts = try_join_all(
+                addresses
+                    .iter()
+                    .map(|address| mirror::read(self.host, address)),
+            )
+            .await?;
             let mut writes = vec![];
             for (address, account) in addresses.iter().zip(accounts) {
-                let user =
-                    account.and_then(|account| account.external).filter(|user| user.source == Source::Ldap);
+                let user = account
+                    .and_then(|account| account.external)
+                    .filter(|user| user.source == Source::Ldap);
                 // The account can be new although its id is known: an administrator has erased it, and the user has logged in.
                 let record = user.map(|user| {
                     let period = self.host.random() as u32;
                     // The login may have asked any server.
-                    let reading = Reading { server: 0, ..self.reading };
-                    let record = UserRecord::following(self.records.user(address), &user, reading, 0);
-                    UserRecord { is_pending: true, period, version: 0, text: 0, ..record }
+                    let reading = Reading {
+                        server: 0,
+                        ..self.reading
+                    };
+                    let record =
+                        UserRecord::following(self.records.user(address), &user, reading, 0);
+                    UserRecord {
+                        is_pending: true,
+                        period,
+                        version: 0,
+                        text: 0,
+                        ..record
+                    }
                 });
                 writes.extend(self.records.set_user(address, record));
             }
@@ -53,32 +72,60 @@ impl<N: Node> Pass<'_, N> {
 
     /// The record that follows the stored account.
     pub(crate) fn record_for(&self, address: &BareJid, user: &External) -> UserRecord {
-        UserRecord::following(self.records.user(address), user, self.reading, self.host.random())
+        UserRecord::following(
+            self.records.user(address),
+            user,
+            self.reading,
+            self.host.random(),
+        )
     }
 
     /// Carries out a plan, except for the removals that wait for an administrator.
-    pub(crate) async fn update_access(&mut self, plan: Plan, listing: &Listing) -> Result<(), Error> {
-        let is_held = |(address, _): &Update| self.records.user(address).is_some_and(|record| record.is_held);
+    pub(crate) async fn update_access(
+        &mut self,
+        plan: Plan,
+        listing: &Listing,
+    ) -> Result<(), Error> {
+        let is_held = |(address, _): &Update| {
+            self.records
+                .user(address)
+                .is_some_and(|record| record.is_held)
+        };
         let (held, new): (Vec<_>, Vec<_>) = plan.removals.into_iter().partition(is_held);
-        let release = self.release(new.len(), held.len(), listing.users.is_empty()).await?;
+        let release = self
+            .release(new.len(), held.len(), listing.users.is_empty())
+            .await?;
         if listing.error.is_none() {
             let waiting = held.iter().chain(new.iter().filter(|_| !release.new));
-            self.mark_held(waiting.map(|(address, _)| address).collect()).await?;
+            self.mark_held(waiting.map(|(address, _)| address).collect())
+                .await?;
         }
-        let (new, held) =
-            (new.into_iter().filter(|_| release.new), held.into_iter().filter(|_| release.held));
-        self.apply(&new.chain(plan.updates).chain(held).collect::<Vec<_>>()).await
+        let (new, held) = (
+            new.into_iter().filter(|_| release.new),
+            held.into_iter().filter(|_| release.held),
+        );
+        self.apply(&new.chain(plan.updates).chain(held).collect::<Vec<_>>())
+            .await
     }
 
     /// Marks the removals of these users as waiting, and no others.
     async fn mark_held(&mut self, waiting: HashSet<&BareJid>) -> Result<(), Error> {
-        let changed =
-            self.records.users.iter().filter(|(address, record)| record.is_held != waiting.contains(address));
+        let changed = self
+            .records
+            .users
+            .iter()
+            .filter(|(address, record)| record.is_held != waiting.contains(address));
         let changed: Vec<_> = changed.map(|(address, _)| address.clone()).collect();
         for batch in changed.chunks(PAGE_SIZE) {
             let toggle = |address| {
                 let record = self.records.user(address)?.clone();
-                self.records.set_user(address, Some(UserRecord { is_held: !record.is_held, ..record }))
+                self.records.set_user(
+                    address,
+                    Some(UserRecord {
+                        is_held: !record.is_held,
+                        ..record
+                    }),
+                )
             };
             let writes = batch.iter().filter_map(toggle).collect();
             self.write(writes).await?;
@@ -93,14 +140,19 @@ impl<N: Node> Pass<'_, N> {
             if !self.has_time(deadline)? {
                 break;
             }
-            let batch: Vec<_> = batch.iter().filter(|update| !self.must_wait(update)).collect();
+            let batch: Vec<_> = batch
+                .iter()
+                .filter(|update| !self.must_wait(update))
+                .collect();
             let outcomes = join_all(batch.iter().map(|(address, user)| {
                 let is_foreign = self.is_foreign(address);
                 async move {
                     match is_foreign {
                         // The home changes the account. Only its groups change here.
                         true => Ok(Some(user.clone())),
-                        false => mirror::apply(host, address, user).await.map(|account| account.external),
+                        false => mirror::apply(host, address, user)
+                            .await
+                            .map(|account| account.external),
                     }
                 }
             }))
@@ -108,7 +160,9 @@ impl<N: Node> Pass<'_, N> {
             let mut changed = vec![];
             for ((address, _), outcome) in batch.into_iter().zip(outcomes) {
                 match outcome {
-                    Ok(user) => changed.extend(user.map(|user| (address, self.record_for(address, &user)))),
+                    Ok(user) => {
+                        changed.extend(user.map(|user| (address, self.record_for(address, &user))))
+                    }
                     Err(error) => {
                         // An administrator can have given the account another source.
                         if error == AccountError::Exists {
@@ -119,8 +173,9 @@ impl<N: Node> Pass<'_, N> {
                     }
                 }
             }
-            changed
-                .retain(|(address, record)| record.is_pending || self.records.user(address) != Some(record));
+            changed.retain(|(address, record)| {
+                record.is_pending || self.records.user(address) != Some(record)
+            });
             if host.options().sites.is_primary() {
                 self.leave_groups(&mut changed).await?;
             }
@@ -129,14 +184,20 @@ impl<N: Node> Pass<'_, N> {
                 tracing::debug!(domain = self.domain, id = &*record.id, state = ?record.state, "the directory has changed an account");
                 if record.is_active() {
                     for id in std::mem::take(&mut record.left_groups) {
-                        self.change_members(&id, &[address.clone().into()], &[]).await?;
+                        self.change_members(&id, &[address.clone().into()], &[])
+                            .await?;
                     }
                 } else {
                     (record.version, record.text) = (0, 0);
                     writes.push(USER_SEARCH.remove(self.domain, address));
                 }
-                writes
-                    .extend(self.records.set_user(address, Some(UserRecord { is_pending: false, ..record })));
+                writes.extend(self.records.set_user(
+                    address,
+                    Some(UserRecord {
+                        is_pending: false,
+                        ..record
+                    }),
+                ));
                 notices.push(SYNC_CHANGES.remove(self.domain, address));
             }
             self.write([writes, notices].concat()).await?;
@@ -149,12 +210,18 @@ impl<N: Node> Pass<'_, N> {
         let (mut leaving, mut writes) = (BTreeMap::<String, Vec<BareJid>>::new(), vec![]);
         for (address, record) in changed.iter_mut().filter(|(_, record)| !record.is_active()) {
             for id in groups::of_account(self.host, address).await? {
-                if groups::get(self.host, &id).await?.is_some_and(|group| !group.is_from_directory) {
+                if groups::get(self.host, &id)
+                    .await?
+                    .is_some_and(|group| !group.is_from_directory)
+                {
                     record.left_groups.insert(id.id.clone());
-                    writes.extend(
-                        self.records
-                            .set_user(address, Some(UserRecord { is_pending: true, ..record.clone() })),
-                    );
+                    writes.extend(self.records.set_user(
+                        address,
+                        Some(UserRecord {
+                            is_pending: true,
+                            ..record.clone()
+                        }),
+                    ));
                 }
                 leaving.entry(id.id).or_default().push((*address).clone());
             }
@@ -167,7 +234,12 @@ impl<N: Node> Pass<'_, N> {
     }
 
     /// Changes the members of a group, if it still exists.
-    async fn change_members(&self, id: &str, add: &[Member], remove: &[BareJid]) -> Result<(), Error> {
+    async fn change_members(
+        &self,
+        id: &str,
+        add: &[Member],
+        remove: &[BareJid],
+    ) -> Result<(), Error> {
         match groups::change_members(self.host, &GroupId::new(self.domain, id), add, remove).await {
             Err(GroupError::Store(error)) => Err(error.into()),
             _ => Ok(()),

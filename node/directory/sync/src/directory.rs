@@ -38,7 +38,10 @@ impl Reader for muster_ldap::Reader {
         profiles: bool,
         mut each: impl AsyncFnMut(Vec<Result<User, Malformed>>) -> bool,
     ) -> Result<(), Error> {
-        let mut users = self.users(UserQuery { profiles, ..UserQuery::default() });
+        let mut users = self.users(UserQuery {
+            profiles,
+            ..UserQuery::default()
+        });
         while let Some(page) = users.next_page().await? {
             if !each(page).await {
                 break;
@@ -51,7 +54,10 @@ impl Reader for muster_ldap::Reader {
         Ok(self.user(dn).await?.and_then(Result::ok))
     }
 
-    async fn groups(&mut self, mut each: impl FnMut(Result<Group, Malformed>)) -> Result<(), Error> {
+    async fn groups(
+        &mut self,
+        mut each: impl FnMut(Result<Group, Malformed>),
+    ) -> Result<(), Error> {
         let mut groups = self.groups();
         while let Some(page) = groups.next_page().await? {
             page.into_iter().for_each(&mut each);
@@ -63,7 +69,11 @@ impl Reader for muster_ldap::Reader {
 /// The facts about a user that the store mirrors.
 pub fn external(user: &User) -> External {
     External {
-        state: if user.is_disabled { ExternalState::Disabled } else { ExternalState::Active },
+        state: if user.is_disabled {
+            ExternalState::Disabled
+        } else {
+            ExternalState::Active
+        },
         password_changed: user.password_changed,
         modified: user.modified,
         ..External::new(Source::Ldap, &user.id)

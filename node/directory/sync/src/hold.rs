@@ -24,8 +24,15 @@ const EXAMPLES_MAX: usize = 10;
 ///
 /// # Errors
 /// The store failed.
-pub async fn confirm(host: &impl AccountEnvironment, domain: &str, id: u32) -> Result<(), StoreError> {
-    host.write(vec![SYNC_STATE.with(Codec::JSON).set(domain, CONFIRMED, &id)]).await
+pub async fn confirm(
+    host: &impl AccountEnvironment,
+    domain: &str,
+    id: u32,
+) -> Result<(), StoreError> {
+    host.write(vec![
+        SYNC_STATE.with(Codec::JSON).set(domain, CONFIRMED, &id),
+    ])
+    .await
 }
 
 /// The stored hold, with its id and its start, and whether it is confirmed.
@@ -33,16 +40,27 @@ pub(crate) async fn read(
     host: &impl AccountEnvironment,
     domain: &str,
 ) -> Result<(Option<Hold>, bool), StoreError> {
-    let hold: Option<Hold> = SYNC_STATE.with(Codec::JSON).get(domain, HOLD).read(host).await?;
-    let confirmed: Option<u32> = SYNC_STATE.with(Codec::JSON).get(domain, CONFIRMED).read(host).await?;
+    let hold: Option<Hold> = SYNC_STATE
+        .with(Codec::JSON)
+        .get(domain, HOLD)
+        .read(host)
+        .await?;
+    let confirmed: Option<u32> = SYNC_STATE
+        .with(Codec::JSON)
+        .get(domain, CONFIRMED)
+        .read(host)
+        .await?;
     let is_confirmed = hold.as_ref().is_some_and(|hold| Some(hold.id) == confirmed);
     Ok((hold, is_confirmed))
 }
 
 /// Whether the removal of `count` of `total` users is a mass removal.
 pub(crate) fn is_mass(count: usize, total: usize, settings: &Settings) -> bool {
-    let percent_max =
-        if count > 2 * FEW { settings.removals_percent_max } else { settings.removals_percent_max.max(50) };
+    let percent_max = if count > 2 * FEW {
+        settings.removals_percent_max
+    } else {
+        settings.removals_percent_max.max(50)
+    };
     count > FEW && (count > settings.removals_max || count * 100 > total.max(count) * percent_max)
 }
 
@@ -67,11 +85,26 @@ impl<N: Node> Pass<'_, N> {
     ) -> Result<Release, Error> {
         let total = self.records.count(ExternalState::Active);
         let passes = |count| !is_empty && !is_mass(count, total, self.settings);
-        let release = Release { new: passes(new), held: self.is_confirmed || passes(new + held) };
+        let release = Release {
+            new: passes(new),
+            held: self.is_confirmed || passes(new + held),
+        };
         if new > 0 && !release.new {
-            let since = self.hold.as_ref().map_or(self.reading.at, |hold| hold.since);
-            let hold = Hold { id: self.host.random() as u32, since, ..Hold::default() };
-            self.write(vec![SYNC_STATE.with(Codec::JSON).set(self.domain, HOLD, &hold)]).await?;
+            let since = self
+                .hold
+                .as_ref()
+                .map_or(self.reading.at, |hold| hold.since);
+            let hold = Hold {
+                id: self.host.random() as u32,
+                since,
+                ..Hold::default()
+            };
+            self.write(vec![SYNC_STATE.with(Codec::JSON).set(
+                self.domain,
+                HOLD,
+                &hold,
+            )])
+            .await?;
             (self.hold, self.is_confirmed) = (Some(hold), false);
             tracing::warn!(
                 domain = self.domain,
@@ -84,19 +117,44 @@ impl<N: Node> Pass<'_, N> {
 
     /// Reports the removals that wait. Without any, the hold ends.
     pub(crate) async fn finish_hold(&mut self) -> Result<(), Error> {
-        let Some(hold) = self.hold.clone() else { return Ok(()) };
-        let users = self.records.users.iter().filter(|(_, record)| record.is_held);
+        let Some(hold) = self.hold.clone() else {
+            return Ok(());
+        };
+        let users = self
+            .records
+            .users
+            .iter()
+            .filter(|(_, record)| record.is_held);
         let users: BTreeSet<_> = users.map(|(address, _)| address.as_str()).collect();
-        let groups = self.records.groups.values().filter(|record| !record.held.is_empty());
-        let members = groups.clone().flat_map(|record| &record.held).collect::<BTreeSet<_>>().len();
+        let groups = self
+            .records
+            .groups
+            .values()
+            .filter(|record| !record.held.is_empty());
+        let members = groups
+            .clone()
+            .flat_map(|record| &record.held)
+            .collect::<BTreeSet<_>>()
+            .len();
         if users.is_empty() && members == 0 {
             return self.write(vec![SYNC_STATE.clear(self.domain)]).await;
         }
-        let groups = groups.take(EXAMPLES_MAX).map(|record| format!("group {}", record.id));
-        let examples =
-            users.iter().take(EXAMPLES_MAX).map(|address| (*address).to_owned()).chain(groups).collect();
-        self.report.hold =
-            Some(Hold { users: users.len(), members, examples, ..hold }).filter(|_| !self.is_confirmed);
+        let groups = groups
+            .take(EXAMPLES_MAX)
+            .map(|record| format!("group {}", record.id));
+        let examples = users
+            .iter()
+            .take(EXAMPLES_MAX)
+            .map(|address| (*address).to_owned())
+            .chain(groups)
+            .collect();
+        self.report.hold = Some(Hold {
+            users: users.len(),
+            members,
+            examples,
+            ..hold
+        })
+        .filter(|_| !self.is_confirmed);
         Ok(())
     }
 }

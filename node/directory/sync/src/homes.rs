@@ -30,7 +30,10 @@ impl<N: Node> Pass<'_, N> {
     /// Whether another site has the account. This site must then neither create nor change it.
     pub(crate) fn is_foreign(&self, address: &BareJid) -> bool {
         self.host.options().foreign_home(address).is_some()
-            || self.records.user(address).is_some_and(|record| record.home_version != 0)
+            || self
+                .records
+                .user(address)
+                .is_some_and(|record| record.home_version != 0)
     }
 
     /// Whether the account belongs to the user of its record. Another site can have a local account of that name.
@@ -42,9 +45,19 @@ impl<N: Node> Pass<'_, N> {
 
     /// Whether this site gives a user without a record an account.
     pub(crate) fn is_home_of(&self, listed: &Listed) -> bool {
-        let Some(table) = self.host.options().sites.table() else { return true };
-        let named = || listed.site.as_deref().and_then(|name| table.find(name)).unwrap_or(SiteId::PRIMARY);
-        self.registered(&listed.address).map_or_else(named, |record| record.home) == table.me
+        let Some(table) = self.host.options().sites.table() else {
+            return true;
+        };
+        let named = || {
+            listed
+                .site
+                .as_deref()
+                .and_then(|name| table.find(name))
+                .unwrap_or(SiteId::PRIMARY)
+        };
+        self.registered(&listed.address)
+            .map_or_else(named, |record| record.home)
+            == table.me
     }
 
     /// Updates the records of accounts that other sites have created or removed, and of those that have moved.
@@ -58,19 +71,28 @@ impl<N: Node> Pass<'_, N> {
             match options.foreign_home(address) {
                 Some(_) if !options.sites.is_primary() => changed.push((address.clone(), None)),
                 None if record.home_version != 0 => {
-                    let arrived = UserRecord { home_version: 0, is_pending: true, ..(**record).clone() };
+                    let arrived = UserRecord {
+                        home_version: 0,
+                        is_pending: true,
+                        ..(**record).clone()
+                    };
                     changed.push((address.clone(), self.registered(address).map(|_| arrived)));
                 }
                 _ => {}
             }
         }
         for batch in changed.chunks(PAGE_SIZE) {
-            let writes =
-                batch.iter().filter_map(|(address, new)| self.records.set_user(address, new.clone()));
+            let writes = batch
+                .iter()
+                .filter_map(|(address, new)| self.records.set_user(address, new.clone()));
             let writes = writes.collect();
             self.write(writes).await?;
         }
-        if options.sites.is_primary() { self.verify_foreign(listing).await } else { Ok(()) }
+        if options.sites.is_primary() {
+            self.verify_foreign(listing).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Asks the homes whether their new accounts belong to the listed users. A user joins groups only afterwards.
@@ -80,17 +102,26 @@ impl<N: Node> Pass<'_, N> {
         let (host, deadline) = (self.host, self.deadline());
         let mut by_home = BTreeMap::<SiteId, Vec<(&Listed, u64)>>::new();
         for listed in &listing.users {
-            let Some(home) = self.registered(&listed.address).filter(|it| it.home != SiteId::PRIMARY) else {
+            let Some(home) = self
+                .registered(&listed.address)
+                .filter(|it| it.home != SiteId::PRIMARY)
+            else {
                 continue;
             };
-            let known = self.records.user(&listed.address).filter(|record| *record.id == listed.user.id);
+            let known = self
+                .records
+                .user(&listed.address)
+                .filter(|record| *record.id == listed.user.id);
             let is_due = |record: &UserRecord| {
                 record.home_version != home.version
                     || (listed.user.is_active()
                         && (record.version == 0 || host.options().has_role(&listed.address)))
             };
             if known.map_or(listed.user.is_active(), is_due) {
-                by_home.entry(home.home).or_default().push((listed, home.version));
+                by_home
+                    .entry(home.home)
+                    .or_default()
+                    .push((listed, home.version));
             }
         }
         for (home, users) in by_home {
@@ -98,16 +129,22 @@ impl<N: Node> Pass<'_, N> {
                 if !self.has_time(deadline)? {
                     return Ok(());
                 }
-                let select =
-                    SYNC_USERS.get_many(self.domain, batch.iter().map(|(listed, _)| &listed.address));
+                let select = SYNC_USERS
+                    .get_many(self.domain, batch.iter().map(|(listed, _)| &listed.address));
                 // The next pass asks again.
-                let Ok(found) = host.query_site(home, select.query).await.and_then(select.decode) else {
+                let Ok(found) = host
+                    .query_site(home, select.query)
+                    .await
+                    .and_then(select.decode)
+                else {
                     break;
                 };
                 let (found, mut writes) = (BTreeMap::from_iter(found), vec![]);
                 for (listed, version) in batch {
-                    let was_confirmed =
-                        self.records.user(&listed.address).is_some_and(|it| it.home_version == *version);
+                    let was_confirmed = self
+                        .records
+                        .user(&listed.address)
+                        .is_some_and(|it| it.home_version == *version);
                     writes.extend(match found.get(&listed.address) {
                         Some(at_home) => self.adopt(listed, at_home.clone(), *version),
                         None if was_confirmed
@@ -129,23 +166,51 @@ impl<N: Node> Pass<'_, N> {
         if *at_home.id != listed.user.id {
             return None;
         }
-        let known = self.records.user(&listed.address).filter(|known| known.id == at_home.id).cloned();
+        let known = self
+            .records
+            .user(&listed.address)
+            .filter(|known| known.id == at_home.id)
+            .cloned();
         // The home has read the profile, so this site needs to read it only after its next change.
-        let version = if at_home.version == 0 { 0 } else { listed.version };
-        let new =
-            UserRecord { version, is_pending: false, is_held: false, has_unusable_photo: false, ..at_home };
-        self.records.set_user(&listed.address, Some(UserRecord { home_version, ..known.unwrap_or(new) }))
+        let version = if at_home.version == 0 {
+            0
+        } else {
+            listed.version
+        };
+        let new = UserRecord {
+            version,
+            is_pending: false,
+            is_held: false,
+            has_unusable_photo: false,
+            ..at_home
+        };
+        self.records.set_user(
+            &listed.address,
+            Some(UserRecord {
+                home_version,
+                ..known.unwrap_or(new)
+            }),
+        )
     }
 
     /// Moves the accounts for which the directory names another site.
     pub(crate) async fn move_accounts(&mut self, listing: &Listing) {
         let (options, node, deadline) = (self.host.options(), self.node, self.deadline());
-        let Some(table) = options.sites.table() else { return };
+        let Some(table) = options.sites.table() else {
+            return;
+        };
         let (mut due, mut free) = (vec![], MOVES_MAX);
         for listed in &listing.users {
-            let Some(name) = listed.site.as_deref() else { continue };
-            let is_known = self.records.user(&listed.address).is_some_and(|it| *it.id == listed.user.id);
-            let Some(home) = self.registered(&listed.address).filter(|it| is_known && it.home == table.me)
+            let Some(name) = listed.site.as_deref() else {
+                continue;
+            };
+            let is_known = self
+                .records
+                .user(&listed.address)
+                .is_some_and(|it| *it.id == listed.user.id);
+            let Some(home) = self
+                .registered(&listed.address)
+                .filter(|it| is_known && it.home == table.me)
             else {
                 continue;
             };
@@ -160,9 +225,18 @@ impl<N: Node> Pass<'_, N> {
             }
         }
         let mut due = due.into_iter();
-        while free > 0 && due.len() > 0 && self.host.clocks().now < deadline && node.is_responsible() {
+        while free > 0
+            && due.len() > 0
+            && self.host.clocks().now < deadline
+            && node.is_responsible()
+        {
             let batch: Vec<_> = due.by_ref().take(free).collect();
-            let moves = join_all(batch.iter().map(|(address, site)| node.move_account(address, *site))).await;
+            let moves = join_all(
+                batch
+                    .iter()
+                    .map(|(address, site)| node.move_account(address, *site)),
+            )
+            .await;
             for ((address, site), outcome) in batch.into_iter().zip(moves) {
                 match outcome {
                     Ok(()) => free -= 1,

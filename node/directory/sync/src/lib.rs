@@ -40,5 +40,10 @@ enum Error {
 
 /// A hash that is the same in all versions. It detects changes, and is never zero.
 fn hash(parts: &[&[u8]]) -> u64 {
-    parts.iter().fold(0, |seed, part| xxhash_rust::xxh3::xxh3_64_with_seed(part, seed)).max(1)
+    parts
+        .iter()
+        .fold(0, |seed, part| {
+            xxhash_rust::xxh3::xxh3_64_with_seed(part, seed)
+        })
+        .max(1)
 }

@@ -52,17 +52,21 @@ impl Listing {
         report: &mut Report,
     ) -> Self {
         let mut listing = Self::default();
-        let users_max = quota
-            .accounts_max
-            .map_or(USERS_MAX, |max| USERS_MAX.min(SURPLUS_MAX.saturating_add(max as usize)));
+        let users_max = quota.accounts_max.map_or(USERS_MAX, |max| {
+            USERS_MAX.min(SURPLUS_MAX.saturating_add(max as usize))
+        });
         let add = async |page: Vec<_>| {
-            page.into_iter().for_each(|entry| listing.add(entry, domain, report));
+            page.into_iter()
+                .for_each(|entry| listing.add(entry, domain, report));
             listing.users.len() + listing.malformed.len() <= users_max
         };
         let result = reader.users(false, add).await;
         let is_too_large = listing.users.len() + listing.malformed.len() > users_max;
-        let too_large =
-            || muster_ldap::Error::Settings(format!("more than {users_max} users match; narrow user_filter"));
+        let too_large = || {
+            muster_ldap::Error::Settings(format!(
+                "more than {users_max} users match; narrow user_filter"
+            ))
+        };
         listing.error = result.err().or_else(|| is_too_large.then(too_large));
         listing.remove_ambiguous(records, report);
         listing
@@ -79,11 +83,13 @@ impl Listing {
                     site: user.site.map(Into::into),
                 });
             }
-            Ok((None, user)) => {
-                report.skip(user.dn, format_args!("The name {:?} cannot be part of an address.", user.name))
-            }
+            Ok((None, user)) => report.skip(
+                user.dn,
+                format_args!("The name {:?} cannot be part of an address.", user.name),
+            ),
             Err(Malformed { dn, id, problem }) => {
-                self.malformed.extend(id.iter().chain([&dn]).map(|text| hash(&[text.as_bytes()])));
+                self.malformed
+                    .extend(id.iter().chain([&dn]).map(|text| hash(&[text.as_bytes()])));
                 report.skip(dn, format_args!("The entry {problem}."));
             }
         }
@@ -91,9 +97,14 @@ impl Listing {
 
     /// Of several entries with one address, only the entry that has the account already stays.
     fn remove_ambiguous(&mut self, records: &Records, report: &mut Report) {
-        self.users.sort_unstable_by(|a, b| (&a.address, &a.user.id).cmp(&(&b.address, &b.user.id)));
-        self.users.dedup_by(|a, b| a.address == b.address && a.user.id == b.user.id);
-        let pairs = self.users.windows(2).filter(|pair| pair[0].address == pair[1].address);
+        self.users
+            .sort_unstable_by(|a, b| (&a.address, &a.user.id).cmp(&(&b.address, &b.user.id)));
+        self.users
+            .dedup_by(|a, b| a.address == b.address && a.user.id == b.user.id);
+        let pairs = self
+            .users
+            .windows(2)
+            .filter(|pair| pair[0].address == pair[1].address);
         let ambiguous: HashSet<_> = pairs.map(|pair| pair[0].address.clone()).collect();
         self.users.retain(|Listed { address, dn, user, .. }| {
             if ambiguous.is_empty() || !ambiguous.contains(address) {
@@ -106,16 +117,21 @@ impl Listing {
 
     /// The position of the user with this address.
     pub(crate) fn position(&self, address: &BareJid) -> Option<usize> {
-        self.users.binary_search_by(|listed| listed.address.cmp(address)).ok()
+        self.users
+            .binary_search_by(|listed| listed.address.cmp(address))
+            .ok()
     }
 
     /// The entry of the user who has this account.
     pub(crate) fn entry_of(&self, address: &BareJid, record: &UserRecord) -> Option<&Listed> {
-        self.position(address).map(|at| &self.users[at]).filter(|listed| listed.user.id == *record.id)
+        self.position(address)
+            .map(|at| &self.users[at])
+            .filter(|listed| listed.user.id == *record.id)
     }
 
     /// Whether the entry of this user exists, but cannot be read.
     pub(crate) fn is_malformed(&self, record: &UserRecord) -> bool {
-        self.malformed.contains(&record.dn) || self.malformed.contains(&hash(&[record.id.as_bytes()]))
+        self.malformed.contains(&record.dn)
+            || self.malformed.contains(&hash(&[record.id.as_bytes()]))
     }
 }

@@ -54,11 +54,19 @@ fn entry_bytes(entry: &Result<Group, Malformed>) -> usize {
         Member::Dn(dn) => size_of::<Member>() + dn.as_str().len(),
     };
     match entry {
-        Ok(Group { dn, id, description, members, .. }) => {
+        Ok(Group {
+            dn,
+            id,
+            description,
+            members,
+            ..
+        }) => {
             let texts = dn.len() + id.len() + description.as_ref().map_or(0, String::len);
             GROUP_BYTES + texts + members.iter().map(of_member).sum::<usize>()
         }
-        Err(Malformed { dn, id, .. }) => GROUP_BYTES + dn.len() + id.as_ref().map_or(0, String::len),
+        Err(Malformed { dn, id, .. }) => {
+            GROUP_BYTES + dn.len() + id.as_ref().map_or(0, String::len)
+        }
     }
 }
 
@@ -71,9 +79,14 @@ impl Graph {
         quota: Quota,
         report: &mut Report,
     ) -> Result<Self, muster_ldap::Error> {
-        let users: HashMap<_, u32> =
-            listing.users.iter().map(|listed| Dn::new(&listed.dn)).zip(0..).collect();
-        let by_name = |name: &str| u32::try_from(listing.position(&User::address_of(name, domain)?)?).ok();
+        let users: HashMap<_, u32> = listing
+            .users
+            .iter()
+            .map(|listed| Dn::new(&listed.dn))
+            .zip(0..)
+            .collect();
+        let by_name =
+            |name: &str| u32::try_from(listing.position(&User::address_of(name, domain)?)?).ok();
         let (mut graph, mut others, mut unread) = (Self::default(), vec![], HashSet::new());
         let mut bytes_left = Some(quota.group_bytes_max.unwrap_or(u64::MAX));
         let mut fits = |bytes: usize| {
@@ -82,7 +95,14 @@ impl Graph {
         };
         let add = |entry: Result<Group, Malformed>| match entry {
             _ if !fits(entry_bytes(&entry)) => {}
-            Ok(Group { dn, id, name, description, members, modified }) => {
+            Ok(Group {
+                dn,
+                id,
+                name,
+                description,
+                members,
+                modified,
+            }) => {
                 let (mut direct, mut unknown) = (vec![], vec![]);
                 for member in members {
                     match member {
@@ -115,12 +135,20 @@ impl Graph {
             }
         };
         reader.groups(add).await?;
-        let why = "the groups exceed quota.group_bytes_max; narrow group_filter, or raise the quota";
+        let why =
+            "the groups exceed quota.group_bytes_max; narrow group_filter, or raise the quota";
         bytes_left.ok_or_else(|| muster_ldap::Error::Settings(why.into()))?;
-        let positions: HashMap<_, usize> =
-            graph.groups.iter().map(|group| group.dn.clone()).zip(0..).collect();
+        let positions: HashMap<_, usize> = graph
+            .groups
+            .iter()
+            .map(|group| group.dn.clone())
+            .zip(0..)
+            .collect();
         for (group, others) in graph.groups.iter_mut().zip(others) {
-            group.groups = others.iter().filter_map(|dn| positions.get(dn).copied()).collect();
+            group.groups = others
+                .iter()
+                .filter_map(|dn| positions.get(dn).copied())
+                .collect();
             group.has_malformed = others.iter().any(|dn| unread.contains(dn));
         }
         graph.check_size().map(|()| graph)
@@ -132,7 +160,10 @@ impl Graph {
         let rest = all.try_fold(MEMBERSHIPS_MAX, |rest, group| {
             rest.checked_sub(group.users.len() + NESTED_GROUP_WEIGHT * group.groups.len())
         });
-        rest.map(drop).ok_or(muster_ldap::Error::Limit(MEMBERSHIPS_MAX, "direct and indirect memberships"))
+        rest.map(drop).ok_or(muster_ldap::Error::Limit(
+            MEMBERSHIPS_MAX,
+            "direct and indirect memberships",
+        ))
     }
 
     /// The group at this position, and each group that it contains at any depth.
@@ -147,7 +178,11 @@ impl Graph {
 
     /// Follows the nested groups of the group at this position.
     pub(crate) fn expand(&self, position: usize) -> Expansion {
-        let mut all = Expansion { users: vec![], modified: 0, is_partial: false };
+        let mut all = Expansion {
+            users: vec![],
+            modified: 0,
+            is_partial: false,
+        };
         for group in self.reachable(position) {
             all.users.extend(&group.users);
             all.is_partial |= group.has_malformed;
@@ -160,11 +195,17 @@ impl Graph {
 
     /// The positions of the groups that a setting names, by their distinguished name or by their name.
     pub(crate) fn named(&self, name: &str) -> Vec<usize> {
-        let (dn, lower) = (name.contains('=').then(|| Dn::new(name)), name.to_lowercase());
+        let (dn, lower) = (
+            name.contains('=').then(|| Dn::new(name)),
+            name.to_lowercase(),
+        );
         let is_named = |group: &Vertex| {
-            dn.as_ref().map_or_else(|| group.name.to_lowercase() == lower, |dn| group.dn == *dn)
+            dn.as_ref()
+                .map_or_else(|| group.name.to_lowercase() == lower, |dn| group.dn == *dn)
         };
-        (0..self.groups.len()).filter(|position| is_named(&self.groups[*position])).collect()
+        (0..self.groups.len())
+            .filter(|position| is_named(&self.groups[*position]))
+            .collect()
     }
 }
 
@@ -185,7 +226,12 @@ mod tests {
                 groups: vec![(position + 1) % length],
                 has_malformed: false,
             };
-            Graph { groups: (0..length).map(vertex).collect(), ..Graph::default() }.check_size().is_ok()
+            Graph {
+                groups: (0..length).map(vertex).collect(),
+                ..Graph::default()
+            }
+            .check_size()
+            .is_ok()
         };
         assert!(is_accepted(100) && !is_accepted(1_000));
     }

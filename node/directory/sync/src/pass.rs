@@ -29,7 +29,11 @@ pub trait Node {
     /// Sends a request to an account in the name of the server. The error is a text for administrators.
     fn request(&self, request: Stanza) -> impl Future<Output = Result<(), String>>;
     /// Begins to move an account to the site that the directory names. The error is a text for administrators.
-    fn move_account(&self, account: &BareJid, site: SiteId) -> impl Future<Output = Result<(), String>>;
+    fn move_account(
+        &self,
+        account: &BareJid,
+        site: SiteId,
+    ) -> impl Future<Output = Result<(), String>>;
 }
 
 /// The synchronisation of one domain. Drop it when another node becomes responsible, because it keeps a copy of the records.
@@ -59,7 +63,13 @@ impl Synchroniser {
     /// Prepares the synchronisation. The first pass reads the records.
     pub fn new(domain: &str, settings: &Settings) -> Self {
         let (domain, settings) = (domain.to_owned(), settings.clone());
-        Self { domain, settings, records: None, is_full: false, report: Report::default() }
+        Self {
+            domain,
+            settings,
+            records: None,
+            is_full: false,
+            report: Report::default(),
+        }
     }
 
     /// Makes the next passes read all profiles and compare all groups with the store, also those whose entries have not changed.
@@ -79,8 +89,13 @@ impl Synchroniser {
         };
         let (report, now) = (&mut self.report, node.host().now().0 / 1_000);
         if let Some(records) = &self.records {
-            let states = [ExternalState::Active, ExternalState::Disabled, ExternalState::Removed];
-            [report.users, report.disabled, report.removed] = states.map(|state| records.count(state));
+            let states = [
+                ExternalState::Active,
+                ExternalState::Disabled,
+                ExternalState::Removed,
+            ];
+            [report.users, report.disabled, report.removed] =
+                states.map(|state| records.count(state));
             report.groups = records.groups.len();
         }
         report.last_pass = Some(now);
@@ -102,18 +117,44 @@ impl Synchroniser {
             None => self.records.insert(Records::load(host, domain).await?),
         };
         if std::mem::take(&mut self.is_full) {
-            records.users.values_mut().for_each(|record| record.version = 0);
-            records.groups.values_mut().for_each(|record| record.is_stale = true);
+            records
+                .users
+                .values_mut()
+                .for_each(|record| record.version = 0);
+            records
+                .groups
+                .values_mut()
+                .for_each(|record| record.is_stale = true);
         }
         let (hold, is_confirmed) = hold::read(host, domain).await?;
-        let reading = Reading { server: hash(&[reader.server().as_bytes()]), at: host.now().0 / 1_000 };
+        let reading = Reading {
+            server: hash(&[reader.server().as_bytes()]),
+            at: host.now().0 / 1_000,
+        };
         let server = Some(reader.server().to_owned());
-        let report = Report { server, last_success: self.report.last_success, ..Report::default() };
-        let mut pass = Pass { node, host, domain, settings, records, report, reading, hold, is_confirmed };
+        let report = Report {
+            server,
+            last_success: self.report.last_success,
+            ..Report::default()
+        };
+        let mut pass = Pass {
+            node,
+            host,
+            domain,
+            settings,
+            records,
+            report,
+            reading,
+            hold,
+            is_confirmed,
+        };
         let result = pass.steps(&mut reader).await;
         if matches!(result, Ok(()) | Err(Error::Directory(_))) {
             pass.finish_hold().await?;
-            self.report = Report { referrals: reader.referrals().to_vec(), ..pass.report };
+            self.report = Report {
+                referrals: reader.referrals().to_vec(),
+                ..pass.report
+            };
         }
         result
     }
@@ -123,11 +164,19 @@ impl<N: Node> Pass<'_, N> {
     async fn steps(&mut self, reader: &mut impl Reader) -> Result<(), Error> {
         // This comes first. A user who logs in for the first time during the listing must not count as missing.
         self.read_changed_accounts().await?;
-        let listing = Listing::read(reader, self.domain, self.quota(), self.records, &mut self.report).await;
+        let listing = Listing::read(
+            reader,
+            self.domain,
+            self.quota(),
+            self.records,
+            &mut self.report,
+        )
+        .await;
         self.follow_homes(&listing).await?;
         let mut plan = Plan::new(&listing, self.records, self.reading);
         // The home retires an account whose name has another user, and removes it from the groups.
-        plan.removals.retain(|(address, user)| !user.is_active() || !self.is_foreign(address));
+        plan.removals
+            .retain(|(address, user)| !user.is_active() || !self.is_foreign(address));
         self.update_access(plan, &listing).await?;
         // The unread part can have a second entry with the name of a new user. Such users are created when they log in.
         if let Some(error) = listing.error.clone() {
@@ -143,7 +192,11 @@ impl<N: Node> Pass<'_, N> {
 
     /// The quota of the domain.
     pub(crate) fn quota(&self) -> Quota {
-        self.host.options().domain(self.domain).map(|domain| domain.quota).unwrap_or_default()
+        self.host
+            .options()
+            .domain(self.domain)
+            .map(|domain| domain.quota)
+            .unwrap_or_default()
     }
 
     /// The time at which a step that begins now must stop.
@@ -153,14 +206,20 @@ impl<N: Node> Pass<'_, N> {
 
     /// Whether a step may continue. Otherwise the report notes that work remains.
     pub(crate) fn has_time(&mut self, deadline: ClusterTime) -> Result<bool, Error> {
-        self.node.is_responsible().then_some(()).ok_or(Error::NotResponsible)?;
+        self.node
+            .is_responsible()
+            .then_some(())
+            .ok_or(Error::NotResponsible)?;
         let has_time = self.host.clocks().now < deadline;
         self.report.is_behind |= !has_time;
         Ok(has_time)
     }
 
     pub(crate) async fn write(&self, writes: Vec<Write>) -> Result<(), Error> {
-        self.node.is_responsible().then_some(()).ok_or(Error::NotResponsible)?;
+        self.node
+            .is_responsible()
+            .then_some(())
+            .ok_or(Error::NotResponsible)?;
         if !writes.is_empty() {
             self.host.write(writes).await?;
         }

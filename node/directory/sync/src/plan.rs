@@ -25,16 +25,23 @@ impl Plan {
         for (address, record) in &records.users {
             let listed = listing.position(address).map(|at| &listing.users[at]);
             let is_outdated = listed.is_some_and(|listed| is_outdated(listed, record, reading));
-            let is_missing = listing.error.is_none() && !is_outdated && !listing.is_malformed(record);
+            let is_missing =
+                listing.error.is_none() && !is_outdated && !listing.is_malformed(record);
             let removed = || (address.clone(), record.external(ExternalState::Removed));
             match listed.map(|listed| &listed.user) {
-                Some(user) if user.id == *record.id && !is_outdated && !record.agrees_with(user) => {
+                Some(user)
+                    if user.id == *record.id && !is_outdated && !record.agrees_with(user) =>
+                {
                     plan.updates.push((address.clone(), user.clone()));
                 }
-                _ if record.is_pending => plan.updates.push((address.clone(), record.external(record.state))),
+                _ if record.is_pending => plan
+                    .updates
+                    .push((address.clone(), record.external(record.state))),
                 Some(user) if user.id == *record.id => {}
                 _ if !is_missing => {}
-                Some(user) if user.is_active() => plan.removals.push((address.clone(), user.clone())),
+                Some(user) if user.is_active() => {
+                    plan.removals.push((address.clone(), user.clone()))
+                }
                 _ if record.reading.is_in_transit(reading) => {}
                 _ if record.is_active() => plan.removals.push(removed()),
                 _ if record.state == ExternalState::Disabled && !listing.users.is_empty() => {
@@ -51,6 +58,10 @@ impl Plan {
 /// Whether the entry comes from a server that has not received the last change yet. The time of a removal is that of its reading.
 fn is_outdated(listed: &Listed, record: &UserRecord, reading: Reading) -> bool {
     let is_removed = record.state == ExternalState::Removed && listed.user.id == *record.id;
-    let last_change = if is_removed { record.reading.at } else { record.modified };
+    let last_change = if is_removed {
+        record.reading.at
+    } else {
+        record.modified
+    };
     record.reading.may_lag(reading) && listed.user.modified < last_change
 }

@@ -44,7 +44,9 @@ impl<N: Node> Pass<'_, N> {
         }
         let is_due = |listed: &&Listed| match self.records.user(&listed.address) {
             Some(record) => {
-                record.is_active() && *record.id == listed.user.id && record.version != listed.version
+                record.is_active()
+                    && *record.id == listed.user.id
+                    && record.version != listed.version
             }
             None => new.contains(&listed.address),
         };
@@ -57,16 +59,25 @@ impl<N: Node> Pass<'_, N> {
             }
             let mut loaded = vec![];
             for listed in batch {
-                loaded.extend(reader.user(&listed.dn).await?.and_then(|user| self.load(listed, user)));
+                loaded.extend(
+                    reader
+                        .user(&listed.dn)
+                        .await?
+                        .and_then(|user| self.load(listed, user)),
+                );
             }
-            let (known, new): (Vec<_>, Vec<_>) =
-                loaded.into_iter().partition(|it| self.records.user(&it.listed.address).is_some());
+            let (known, new): (Vec<_>, Vec<_>) = loaded
+                .into_iter()
+                .partition(|it| self.records.user(&it.listed.address).is_some());
             self.create(new).await?;
             self.publish(known).await?;
         }
         let max = self.settings.photo_bytes_max;
-        for (address, _) in
-            self.records.users.iter().filter(|(_, it)| it.has_unusable_photo && it.is_active())
+        for (address, _) in self
+            .records
+            .users
+            .iter()
+            .filter(|(_, it)| it.has_unusable_photo && it.is_active())
         {
             self.report.skip(
                 address,
@@ -79,9 +90,14 @@ impl<N: Node> Pass<'_, N> {
     }
 
     /// The new users whose names no account has ever had. The other new users get their accounts here, one by one.
-    async fn unused_names<'a>(&mut self, listing: &'a Listing) -> Result<HashSet<&'a BareJid>, Error> {
+    async fn unused_names<'a>(
+        &mut self,
+        listing: &'a Listing,
+    ) -> Result<HashSet<&'a BareJid>, Error> {
         let is_new = |listed: &&Listed| {
-            listed.user.is_active() && self.records.user(&listed.address).is_none() && self.is_home_of(listed)
+            listed.user.is_active()
+                && self.records.user(&listed.address).is_none()
+                && self.is_home_of(listed)
         };
         let new: Vec<_> = listing.users.iter().filter(is_new).collect();
         let (mut unused, mut used, host) = (HashSet::new(), vec![], self.host);
@@ -89,10 +105,16 @@ impl<N: Node> Pass<'_, N> {
         for batch in new.chunks(PAGE_SIZE) {
             let names = batch.iter().map(|listed| &listed.address);
             let existing = ACCOUNTS.get_many(self.domain, names).read(host).await?;
-            let are_unused =
-                try_join_all(batch.iter().map(|listed| mirror::is_unused(host, &listed.address))).await?;
+            let are_unused = try_join_all(
+                batch
+                    .iter()
+                    .map(|listed| mirror::is_unused(host, &listed.address)),
+            )
+            .await?;
             for (listed, is_unused) in batch.iter().zip(are_unused) {
-                let exists = existing.iter().any(|(name, _)| name == listed.address.as_str());
+                let exists = existing
+                    .iter()
+                    .any(|(name, _)| name == listed.address.as_str());
                 if is_unused
                     && !exists
                     && let Err(error) = mirror::check_unreserved(host, &listed.address)
@@ -101,7 +123,8 @@ impl<N: Node> Pass<'_, N> {
                     continue;
                 }
                 if !exists && free == 0 {
-                    self.report.skip(&listed.dn, "The domain has reached its quota of accounts.");
+                    self.report
+                        .skip(&listed.dn, "The domain has reached its quota of accounts.");
                     continue;
                 }
                 free -= u64::from(!exists);
@@ -118,7 +141,9 @@ impl<N: Node> Pass<'_, N> {
 
     /// The number of further accounts that the quota of the domain allows.
     async fn free_accounts(&self) -> Result<u64, Error> {
-        let Some(max) = self.quota().accounts_max else { return Ok(u64::MAX) };
+        let Some(max) = self.quota().accounts_max else {
+            return Ok(u64::MAX);
+        };
         Ok(max.saturating_sub(ACCOUNTS.count(self.domain).read(self.host).await?))
     }
 
@@ -148,7 +173,8 @@ impl<N: Node> Pass<'_, N> {
     fn load<'a>(&self, listed: &'a Listed, user: User) -> Option<Loaded<'a>> {
         let version = version(&user);
         let entry = user.profile.filter(|_| user.id == listed.user.id)?;
-        let text = |text: Option<String>| text.unwrap_or_default().chars().take(CHARS_MAX).collect();
+        let text =
+            |text: Option<String>| text.unwrap_or_default().chars().take(CHARS_MAX).collect();
         let profile = Profile {
             name: text(entry.display_name),
             given_name: text(entry.given_name),
@@ -156,7 +182,9 @@ impl<N: Node> Pass<'_, N> {
             mail: text(entry.mail.into_iter().next()),
         };
         let (has_photo, max) = (entry.photo.is_some(), self.settings.photo_bytes_max);
-        let photo = entry.photo.filter(|photo| photo.len() <= max && media_type(photo).is_some());
+        let photo = entry
+            .photo
+            .filter(|photo| photo.len() <= max && media_type(photo).is_some());
         Some(Loaded {
             listed,
             profile,
@@ -168,10 +196,20 @@ impl<N: Node> Pass<'_, N> {
 
     /// The record of a user whose profile is published.
     fn published(&self, loaded: &Loaded<'_>, record: UserRecord) -> UserRecord {
-        let Profile { name, given_name, family_name, mail } = &loaded.profile;
+        let Profile {
+            name,
+            given_name,
+            family_name,
+            mail,
+        } = &loaded.profile;
         // A domain that turns the user search on needs the entries of all users.
-        let is_searchable = self.host.options().domain(self.domain).is_some_and(|domain| domain.search);
-        let [name, given, family, mail] = [name, given_name, family_name, mail].map(String::as_bytes);
+        let is_searchable = self
+            .host
+            .options()
+            .domain(self.domain)
+            .is_some_and(|domain| domain.search);
+        let [name, given, family, mail] =
+            [name, given_name, family_name, mail].map(String::as_bytes);
         UserRecord {
             dn: hash(&[loaded.listed.dn.as_bytes()]),
             version: loaded.version,
@@ -189,16 +227,33 @@ impl<N: Node> Pass<'_, N> {
     async fn create(&mut self, new: Vec<Loaded<'_>>) -> Result<(), Error> {
         let host = self.host;
         let account = |loaded: &Loaded<'_>| Credentials::default().mirroring(&loaded.listed.user);
-        let claim =
-            |it: &Loaded<'_>| stored::writes(&it.listed.address, Change::Mirror(&account(it), None), None);
-        self.write(new.iter().flat_map(claim).flatten().collect()).await?;
-        let found = try_join_all(new.iter().map(|loaded| mirror::read(host, &loaded.listed.address))).await?;
+        let claim = |it: &Loaded<'_>| {
+            stored::writes(&it.listed.address, Change::Mirror(&account(it), None), None)
+        };
+        self.write(new.iter().flat_map(claim).flatten().collect())
+            .await?;
+        let found = try_join_all(
+            new.iter()
+                .map(|loaded| mirror::read(host, &loaded.listed.address)),
+        )
+        .await?;
         let (mut data, mut writes) = (vec![], vec![]);
-        for (loaded, _) in new.iter().zip(found).filter(|(loaded, found)| *found == Some(account(loaded))) {
+        for (loaded, _) in new
+            .iter()
+            .zip(found)
+            .filter(|(loaded, found)| *found == Some(account(loaded)))
+        {
             let Listed { address, user, .. } = loaded.listed;
-            let photo = loaded.photo.as_deref().map_or(PhotoChange::Keep, PhotoChange::Set);
+            let photo = loaded
+                .photo
+                .as_deref()
+                .map_or(PhotoChange::Keep, PhotoChange::Set);
             data.push(records::new_account_write(address));
-            data.extend(loaded.profile.first_writes(address, photo, host.options(), host.now()));
+            data.extend(
+                loaded
+                    .profile
+                    .first_writes(address, photo, host.options(), host.now()),
+            );
             let record = self.published(loaded, self.record_for(address, user));
             writes.extend(self.records.set_user(address, Some(record)));
         }
@@ -211,9 +266,16 @@ impl<N: Node> Pass<'_, N> {
         let (mut requests, mut changed) = (vec![], vec![]);
         for loaded in &known {
             let address = &loaded.listed.address;
-            let Some(old) = self.records.user(address) else { continue };
+            let Some(old) = self.records.user(address) else {
+                continue;
+            };
             let new = self.published(loaded, old.clone());
-            if new == (UserRecord { version: new.version, ..old.clone() }) {
+            if new
+                == (UserRecord {
+                    version: new.version,
+                    ..old.clone()
+                })
+            {
                 self.records.set_user(address, Some(new));
                 continue;
             }
@@ -222,10 +284,18 @@ impl<N: Node> Pass<'_, N> {
                 None if old.photo != 0 => PhotoChange::Remove,
                 _ => PhotoChange::Keep,
             };
-            let is_same = (new.text, new.photo) == (old.text, old.photo) || self.is_foreign(address);
-            let (node, request) = (self.node, (!is_same).then(|| loaded.profile.request(address, photo)));
+            let is_same =
+                (new.text, new.photo) == (old.text, old.photo) || self.is_foreign(address);
+            let (node, request) = (
+                self.node,
+                (!is_same).then(|| loaded.profile.request(address, photo)),
+            );
             requests.push(async move {
-                if let Some(request) = request { node.request(request).await } else { Ok(()) }
+                if let Some(request) = request {
+                    node.request(request).await
+                } else {
+                    Ok(())
+                }
             });
             changed.push((address, new));
         }
@@ -235,7 +305,9 @@ impl<N: Node> Pass<'_, N> {
                 Ok(()) => writes.extend(self.records.set_user(address, Some(record))),
                 Err(error) => self.report.skip(
                     address,
-                    format_args!("The profile was not published: {error}. The next pass tries again."),
+                    format_args!(
+                        "The profile was not published: {error}. The next pass tries again."
+                    ),
                 ),
             }
         }

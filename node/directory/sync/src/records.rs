@@ -105,16 +105,26 @@ impl UserRecord {
 
     /// The user of this record in another state.
     pub(crate) fn external(&self, state: ExternalState) -> External {
-        External { state, modified: self.modified, ..External::new(Source::Ldap, &*self.id) }
+        External {
+            state,
+            modified: self.modified,
+            ..External::new(Source::Ldap, &*self.id)
+        }
     }
 
     /// Whether the record has the id, the state and the password of this user.
     pub(crate) fn agrees_with(&self, user: &External) -> bool {
-        (&*self.id, self.state) == (&user.id, user.state) && self.password_changed >= user.password_changed
+        (&*self.id, self.state) == (&user.id, user.state)
+            && self.password_changed >= user.password_changed
     }
 
     /// The record for a stored account. Another id inherits nothing from the previous record.
-    pub(crate) fn following(previous: Option<&Self>, user: &External, reading: Reading, random: u64) -> Self {
+    pub(crate) fn following(
+        previous: Option<&Self>,
+        user: &External,
+        reading: Reading,
+        random: u64,
+    ) -> Self {
         let known = previous.filter(|previous| *previous.id == user.id);
         if let Some(known) = known.filter(|known| known.agrees_with(user)) {
             return known.clone();
@@ -156,16 +166,24 @@ pub(crate) struct GroupRecord {
 
 impl Records {
     /// Reads the records of a domain. The next pass replaces damaged ones, because only a record lets it end access.
-    pub(crate) async fn load(host: &impl AccountEnvironment, domain: &str) -> Result<Self, StoreError> {
+    pub(crate) async fn load(
+        host: &impl AccountEnvironment,
+        domain: &str,
+    ) -> Result<Self, StoreError> {
         let mut records = Self::default();
-        let (mut users, mut groups) =
-            (SYNC_USERS.raw().pages(domain, PAGE_SIZE), SYNC_GROUPS.pages(domain, PAGE_SIZE));
+        let (mut users, mut groups) = (
+            SYNC_USERS.raw().pages(domain, PAGE_SIZE),
+            SYNC_GROUPS.pages(domain, PAGE_SIZE),
+        );
         while let Some(page) = users.next(host).await? {
             for (address, json) in page {
                 match SYNC_USERS.decode_value(domain, &address, json)? {
                     Some(record) => drop(records.users.insert(address, Box::new(record))),
                     // The pass builds a new record from the account.
-                    None => host.write(vec![SYNC_CHANGES.set(domain, &address, &())]).await?,
+                    None => {
+                        host.write(vec![SYNC_CHANGES.set(domain, &address, &())])
+                            .await?
+                    }
                 }
             }
         }
@@ -174,12 +192,20 @@ impl Records {
         }
         if SYNC_GROUPS.count(domain).read(host).await? > records.groups.len() as u64 {
             // The group of a damaged record gets an id that the directory lacks. So the pass removes it, and creates it again.
-            let known: BTreeSet<_> = records.groups.values().map(|record| record.id.clone()).collect();
+            let known: BTreeSet<_> = records
+                .groups
+                .values()
+                .map(|record| record.id.clone())
+                .collect();
             for (id, group) in GROUPS.all(domain).read(host).await? {
                 if group.is_from_directory && !known.contains(&id) {
-                    records
-                        .groups
-                        .insert(format!("damaged {id}"), GroupRecord { id, ..GroupRecord::default() });
+                    records.groups.insert(
+                        format!("damaged {id}"),
+                        GroupRecord {
+                            id,
+                            ..GroupRecord::default()
+                        },
+                    );
                 }
             }
         }
@@ -191,7 +217,11 @@ impl Records {
     }
 
     /// Replaces or removes the record of a user in memory. Returns the write, if the record has changed.
-    pub(crate) fn set_user(&mut self, address: &BareJid, record: Option<UserRecord>) -> Option<Write> {
+    pub(crate) fn set_user(
+        &mut self,
+        address: &BareJid,
+        record: Option<UserRecord>,
+    ) -> Option<Write> {
         if self.user(address) == record.as_ref() {
             return None;
         }
@@ -204,7 +234,12 @@ impl Records {
     }
 
     /// The same for a group.
-    pub(crate) fn set_group(&mut self, domain: &str, id: &str, record: Option<GroupRecord>) -> Option<Write> {
+    pub(crate) fn set_group(
+        &mut self,
+        domain: &str,
+        id: &str,
+        record: Option<GroupRecord>,
+    ) -> Option<Write> {
         if self.groups.get(id) == record.as_ref() {
             return None;
         }
@@ -218,6 +253,9 @@ impl Records {
 
     /// The number of users in this state.
     pub(crate) fn count(&self, state: ExternalState) -> usize {
-        self.users.values().filter(|record| record.state == state).count()
+        self.users
+            .values()
+            .filter(|record| record.state == state)
+            .count()
     }
 }

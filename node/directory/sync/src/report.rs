@@ -72,17 +72,31 @@ impl Report {
     pub(crate) fn skip(&mut self, entry: impl Display, reason: impl Display) {
         self.skipped_count += 1;
         if self.skipped.len() < SKIPPED_MAX {
-            self.skipped.push(Skipped { entry: entry.to_string(), reason: reason.to_string() });
+            self.skipped.push(Skipped {
+                entry: entry.to_string(),
+                reason: reason.to_string(),
+            });
         }
     }
 }
 
 impl Display for Hold {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let users = |count| if count == 1 { "1 user".to_owned() } else { format!("{count} users") };
-        let parts = [(self.users, "would lose access"), (self.members, "would leave groups")];
+        let users = |count| {
+            if count == 1 {
+                "1 user".to_owned()
+            } else {
+                format!("{count} users")
+            }
+        };
+        let parts = [
+            (self.users, "would lose access"),
+            (self.members, "would leave groups"),
+        ];
         let parts = parts.iter().filter(|(count, _)| *count > 0);
-        let parts: Vec<_> = parts.map(|(count, loss)| format!("{} {loss}", users(*count))).collect();
+        let parts: Vec<_> = parts
+            .map(|(count, loss)| format!("{} {loss}", users(*count)))
+            .collect();
         f.write_str(&parts.join(", and "))
     }
 }

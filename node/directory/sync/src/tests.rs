@@ -46,9 +46,20 @@ impl Reader for Server {
         _: bool,
         mut each: impl AsyncFnMut(Vec<Result<User, Malformed>>) -> bool,
     ) -> Result<(), Error> {
-        let users = self.users.iter().take(self.size_limit.unwrap_or(usize::MAX)).cloned().map(Ok);
-        each(users.chain(self.malformed.iter().cloned().map(Err)).collect()).await;
-        self.size_limit.map_or(Ok(()), |_| Err(Error::Truncated("size limit".into())))
+        let users = self
+            .users
+            .iter()
+            .take(self.size_limit.unwrap_or(usize::MAX))
+            .cloned()
+            .map(Ok);
+        each(
+            users
+                .chain(self.malformed.iter().cloned().map(Err))
+                .collect(),
+        )
+        .await;
+        self.size_limit
+            .map_or(Ok(()), |_| Err(Error::Truncated("size limit".into())))
     }
 
     async fn user(&mut self, dn: &str) -> Result<Option<User>, Error> {
@@ -82,7 +93,9 @@ impl<'a> Node for TestNode<'a> {
     }
 
     fn is_responsible(&self) -> bool {
-        self.checks_left.replace(self.checks_left.get().saturating_sub(1)) > 0
+        self.checks_left
+            .replace(self.checks_left.get().saturating_sub(1))
+            > 0
     }
 
     async fn move_account(&self, account: &BareJid, site: SiteId) -> Result<(), String> {
@@ -91,7 +104,11 @@ impl<'a> Node for TestNode<'a> {
     }
 
     async fn request(&self, request: Stanza) -> Result<(), String> {
-        self.host.deliver(vec![Message::Stanza(request.with_from(BareJid::new(DOMAIN).unwrap()))]).await;
+        self.host
+            .deliver(vec![Message::Stanza(
+                request.with_from(BareJid::new(DOMAIN).unwrap()),
+            )])
+            .await;
         Ok(())
     }
 }
@@ -119,14 +136,31 @@ impl Company {
 
     fn before_first_pass(others: usize) -> Self {
         let options = options();
-        options.domains.update(DOMAIN, |domain| domain.search = true);
-        let (world, settings) = (World::with_features(options, muster_features::all()), Settings::default());
-        let (server, synchroniser) =
-            (Server { url: "a", ..Server::default() }, Synchroniser::new(DOMAIN, &settings));
-        let mut company = Self { world, server, settings, synchroniser, passes: 0 };
+        options
+            .domains
+            .update(DOMAIN, |domain| domain.search = true);
+        let (world, settings) = (
+            World::with_features(options, muster_features::all()),
+            Settings::default(),
+        );
+        let (server, synchroniser) = (
+            Server {
+                url: "a",
+                ..Server::default()
+            },
+            Synchroniser::new(DOMAIN, &settings),
+        );
+        let mut company = Self {
+            world,
+            server,
+            settings,
+            synchroniser,
+            passes: 0,
+        };
         company.world.now.0 = 1_800_000_000_000;
-        for name in
-            ["romeo".into(), "juliet".into()].into_iter().chain((0..others).map(|n| format!("user{n}")))
+        for name in ["romeo".into(), "juliet".into()]
+            .into_iter()
+            .chain((0..others).map(|n| format!("user{n}")))
         {
             company.hire(&name, &format!("id of {name}"));
         }
@@ -135,7 +169,10 @@ impl Company {
     }
 
     fn hire(&mut self, name: &str, id: &str) {
-        let profile = Profile { display_name: Some(format!("Name of {name}")), ..Profile::default() };
+        let profile = Profile {
+            display_name: Some(format!("Name of {name}")),
+            ..Profile::default()
+        };
         self.server.users.push(User {
             dn: format!("cn={id}"),
             id: id.into(),
@@ -150,13 +187,21 @@ impl Company {
     }
 
     fn change(&mut self, name: &str, change: impl FnOnce(&mut User)) {
-        let user = self.server.users.iter_mut().find(|user| user.name == name).unwrap();
+        let user = self
+            .server
+            .users
+            .iter_mut()
+            .find(|user| user.name == name)
+            .unwrap();
         user.modified = self.world.now.0 / 1_000;
         change(user);
     }
 
     fn dismiss(&mut self, prefix: &str) -> Vec<User> {
-        self.server.users.extract_if(.., |user| user.name.starts_with(prefix)).collect()
+        self.server
+            .users
+            .extract_if(.., |user| user.name.starts_with(prefix))
+            .collect()
     }
 
     /// Sets the members of a group. Names of groups begin with a capital letter.
@@ -165,10 +210,20 @@ impl Company {
             true => Member::Dn(Dn::new(&format!("CN={name}"))),
             false => Member::Name((*name).into()),
         };
-        let (members, modified) = (members.iter().map(member).collect(), self.world.now.0 / 1_000);
+        let (members, modified) = (
+            members.iter().map(member).collect(),
+            self.world.now.0 / 1_000,
+        );
         self.server.groups.retain(|group| group.id != name);
         let (dn, id) = (format!("cn={name}"), name.to_owned());
-        self.server.groups.push(Group { dn, id, name: name.into(), description: None, members, modified });
+        self.server.groups.push(Group {
+            dn,
+            id,
+            name: name.into(),
+            description: None,
+            members,
+            modified,
+        });
     }
 
     /// Another node takes over.
@@ -183,8 +238,11 @@ impl Company {
     /// Runs a pass, after which 30 seconds go by.
     fn pass_until_death(&mut self, checks: usize) -> Report {
         self.passes += 1;
-        let node =
-            TestNode { host: self.world.host(), checks_left: checks.into(), moves: RefCell::default() };
+        let node = TestNode {
+            host: self.world.host(),
+            checks_left: checks.into(),
+            moves: RefCell::default(),
+        };
         // Each host counts its random numbers from zero.
         (0..self.passes * 1_000).for_each(|_| _ = node.host.random());
         let report = finish(self.synchroniser.pass(&node, Ok(self.server.clone()))).clone();
@@ -205,15 +263,26 @@ impl Company {
     }
 
     fn group(&mut self, id: &str) -> Option<muster_proto::groups::Group> {
-        finish(muster_proto::groups::get(&self.world.host(), &GroupId::new(DOMAIN, id))).unwrap()
+        finish(muster_proto::groups::get(
+            &self.world.host(),
+            &GroupId::new(DOMAIN, id),
+        ))
+        .unwrap()
     }
 
     /// The names of the members of a shared group, separated by spaces.
     fn members(&mut self, id: &str) -> String {
-        let members =
-            finish(muster_proto::groups::members(&self.world.host(), &GroupId::new(DOMAIN, id), "", 1_000));
-        let names: Vec<_> =
-            members.unwrap().iter().map(|it| it.address.node().unwrap().to_string()).collect();
+        let members = finish(muster_proto::groups::members(
+            &self.world.host(),
+            &GroupId::new(DOMAIN, id),
+            "",
+            1_000,
+        ));
+        let names: Vec<_> = members
+            .unwrap()
+            .iter()
+            .map(|it| it.address.node().unwrap().to_string())
+            .collect();
         names.join(" ")
     }
 
@@ -234,14 +303,21 @@ fn an_unchanged_directory_causes_no_writes() {
     company.change("user1", |user| user.is_disabled = true);
     company.dismiss("user2");
     let first = company.pass();
-    assert_eq!((first.skipped_count, first.disabled, first.hold.is_some()), (1, 1, true));
+    assert_eq!(
+        (first.skipped_count, first.disabled, first.hold.is_some()),
+        (1, 1, true)
+    );
 
     let writes = company.world.store.batches;
     assert_eq!(company.pass().hold, first.hold);
     company.restart();
     company.pass();
     company.server.url = "b";
-    company.server.users.iter_mut().for_each(|user| user.version = "of another server".into());
+    company
+        .server
+        .users
+        .iter_mut()
+        .for_each(|user| user.version = "of another server".into());
     company.pass();
     company.synchroniser.request_full_pass();
     assert_eq!(company.pass().error, None);
@@ -261,12 +337,36 @@ fn another_node_completes_a_pass_that_ends_at_any_write() {
         company.set_group("Mantua", &["user0", "user2"]);
         let is_complete = company.pass_until_death(checks).error.is_none();
         company.restart();
-        let Report { users, disabled, removed, groups, skipped, .. } = company.pass();
-        assert_eq!((users, disabled, removed, groups, skipped), (4, 1, 1, 2, vec![]), "{checks}");
-        assert_eq!([company.members("verona"), company.members("mantua")], ["nurse romeo user1", "user2"]);
-        assert!(!company.has_access("juliet") && !company.has_access("user0") && company.has_access("user1"));
-        let profile = company.answer("nurse", "<iq type='get' id='v'><vCard xmlns='vcard-temp'/></iq>");
-        assert!(profile.contains("<FN>Name of nurse</FN>"), "{checks}: {profile}");
+        let Report {
+            users,
+            disabled,
+            removed,
+            groups,
+            skipped,
+            ..
+        } = company.pass();
+        assert_eq!(
+            (users, disabled, removed, groups, skipped),
+            (4, 1, 1, 2, vec![]),
+            "{checks}"
+        );
+        assert_eq!(
+            [company.members("verona"), company.members("mantua")],
+            ["nurse romeo user1", "user2"]
+        );
+        assert!(
+            !company.has_access("juliet")
+                && !company.has_access("user0")
+                && company.has_access("user1")
+        );
+        let profile = company.answer(
+            "nurse",
+            "<iq type='get' id='v'><vCard xmlns='vcard-temp'/></iq>",
+        );
+        assert!(
+            profile.contains("<FN>Name of nurse</FN>"),
+            "{checks}: {profile}"
+        );
         if is_complete {
             return assert!(checks > 8);
         }

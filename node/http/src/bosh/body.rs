@@ -27,7 +27,9 @@ impl Body {
         let (mut reader, mut rest) = (Reader::new(&limits.xml()), bytes);
         // The stream reads each element again, and answers a stanza that exceeds a limit.
         reader.skip_oversized(Profile::Client);
-        let Some(Event::Header(header)) = reader.read(&mut rest).ok()? else { return None };
+        let Some(Event::Header(header)) = reader.read(&mut rest).ok()? else {
+            return None;
+        };
         let mut tag = bytes[..bytes.len() - rest.len()].to_vec();
         // Attribute values cannot contain <, so the last < starts the tag. An XML declaration before it is dropped.
         tag.drain(..tag.iter().rposition(|byte| *byte == b'<')?);
@@ -63,8 +65,13 @@ impl Body {
 
 /// An empty response that terminates the session, with an optional error condition.
 pub(super) fn terminate(condition: Option<&str>) -> String {
-    let condition = condition.map(|condition| format!(" condition='{condition}'")).unwrap_or_default();
-    format!("<body xmlns='{}' type='terminate'{condition}/>", ns::HTTP_BIND)
+    let condition = condition
+        .map(|condition| format!(" condition='{condition}'"))
+        .unwrap_or_default();
+    format!(
+        "<body xmlns='{}' type='terminate'{condition}/>",
+        ns::HTTP_BIND
+    )
 }
 
 #[cfg(test)]
@@ -80,17 +87,29 @@ mod tests {
         let text = "<?xml version='1.0'?>\n<body rid='7' xmlns='http://jabber.org/protocol/httpbind' xmlns:xmpp='urn:xmpp:xbosh' xmpp:restart='true'>\n\
                     <presence xmlns='jabber:client'/> <message xmlns='jabber:client'><body>&lt;</body></message></body>";
         let body = parse(text).unwrap();
-        assert_eq!((body.number("rid"), body.attribute("sid"), body.restarts()), (Some(7), None, true));
+        assert_eq!(
+            (body.number("rid"), body.attribute("sid"), body.restarts()),
+            (Some(7), None, true)
+        );
         let message = b"<message xmlns='jabber:client'><body>&lt;</body></message>";
-        assert_eq!(body.payloads, [&b"<presence xmlns='jabber:client'/>"[..], message].concat());
-        let empty = parse("<body rid='8' sid='a' xmlns='http://jabber.org/protocol/httpbind'/>").unwrap();
-        assert!(empty.attribute("sid") == Some("a") && empty.payloads.is_empty() && !empty.restarts());
+        assert_eq!(
+            body.payloads,
+            [&b"<presence xmlns='jabber:client'/>"[..], message].concat()
+        );
+        let empty =
+            parse("<body rid='8' sid='a' xmlns='http://jabber.org/protocol/httpbind'/>").unwrap();
+        assert!(
+            empty.attribute("sid") == Some("a") && empty.payloads.is_empty() && !empty.restarts()
+        );
     }
 
     #[test]
     fn a_stanza_over_a_limit_is_left_to_the_stream() {
-        let deep =
-            format!("<message xmlns='jabber:client'>{}{}</message>", "<a>".repeat(99), "</a>".repeat(99));
+        let deep = format!(
+            "<message xmlns='jabber:client'>{}{}</message>",
+            "<a>".repeat(99),
+            "</a>".repeat(99)
+        );
         let body = parse(&format!("<body xmlns='{}'>{deep}</body>", ns::HTTP_BIND)).unwrap();
         assert_eq!(body.payloads, deep.as_bytes());
     }

@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use actix_web::http::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_LENGTH,
-    CONTENT_TYPE, ORIGIN, VARY,
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+    CONTENT_LENGTH, CONTENT_TYPE, ORIGIN, VARY,
 };
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::{self, Data, Payload, ServiceConfig};
@@ -82,7 +82,10 @@ pub(super) struct Sessions {
 
 impl Default for Sessions {
     fn default() -> Self {
-        Self { entries: Mutex::default(), users: KeyedSemaphore::new(usize::MAX, usize::MAX) }
+        Self {
+            entries: Mutex::default(),
+            users: KeyedSemaphore::new(usize::MAX, usize::MAX),
+        }
     }
 }
 
@@ -94,7 +97,9 @@ impl Sessions {
     /// Whether the start of this request names an authenticated session.
     fn is_from_user(&self, bytes: &[u8], limits: &Limits) -> Result<bool, Error> {
         let tag = Body::parse_tag(&bytes[..bytes.len().min(START_BYTES)], limits);
-        let Some(sid) = tag.as_ref().and_then(|tag| tag.attribute("sid")) else { return Ok(false) };
+        let Some(sid) = tag.as_ref().and_then(|tag| tag.attribute("sid")) else {
+            return Ok(false);
+        };
 
         let sessions = self.all();
         let (.., is_authenticated) = sessions.get(sid).ok_or(NO_SESSION)?;
@@ -109,8 +114,9 @@ impl Sessions {
 
 /// The route of the endpoint.
 pub fn routes(app: &mut ServiceConfig, backend: Arc<dyn Backend>) {
-    let resource =
-        web::resource(PATH).route(web::post().to(request)).route(web::method(Method::OPTIONS).to(options));
+    let resource = web::resource(PATH)
+        .route(web::post().to(request))
+        .route(web::method(Method::OPTIONS).to(options));
     app.app_data(Data::from(backend)).service(resource);
 }
 
@@ -121,7 +127,9 @@ async fn request(
     listener: Data<HttpListener>,
     backend: Data<dyn Backend>,
 ) -> HttpResponse {
-    let Some(mut response) = response(&request, &listener) else { return HttpResponse::Forbidden().finish() };
+    let Some(mut response) = response(&request, &listener) else {
+        return HttpResponse::Forbidden().finish();
+    };
 
     let (status, condition) = match answer(&request, payload, &listener, &**backend).await {
         Ok(body) => return response.body(body),
@@ -132,7 +140,9 @@ async fn request(
         // The session continues, and the client may repeat its request (XEP-0124 §17.1).
         Err(Error::RateLimited) => return response.status(StatusCode::TOO_MANY_REQUESTS).finish(),
     };
-    response.status(status).body(body::terminate(Some(condition)))
+    response
+        .status(status)
+        .body(body::terminate(Some(condition)))
 }
 
 /// Passes a request to its session, and returns the body of the response.
@@ -144,11 +154,17 @@ async fn answer(
 ) -> Result<String, Error> {
     let body = read(request, payload, listener, backend).await?;
 
-    let turn = request.conn_data::<Rc<Demand>>().and_then(|demand| demand.turn.take());
+    let turn = request
+        .conn_data::<Rc<Demand>>()
+        .and_then(|demand| demand.turn.take());
     let turn = turn.filter(|_| body.attribute("sid").is_none());
-    let entry = body.attribute("sid").map(|sid| listener.sessions.all().get(sid).cloned());
-    let is_user =
-        entry.iter().flatten().any(|(.., is_authenticated)| is_authenticated.load(Ordering::Relaxed));
+    let entry = body
+        .attribute("sid")
+        .map(|sid| listener.sessions.all().get(sid).cloned());
+    let is_user = entry
+        .iter()
+        .flatten()
+        .any(|(.., is_authenticated)| is_authenticated.load(Ordering::Relaxed));
     if is_user {
         exchange::protect_connection(request);
     }
@@ -163,7 +179,14 @@ async fn answer(
 
     let (reply, answered) = oneshot::channel();
     let memory = exchange::take_memory(request, &holder);
-    session.send(Request { body, memory, reply }).await.map_err(|_| NO_SESSION)?;
+    session
+        .send(Request {
+            body,
+            memory,
+            reply,
+        })
+        .await
+        .map_err(|_| NO_SESSION)?;
     answered.await.map_err(|_| NO_SESSION)
 }
 
@@ -193,7 +216,10 @@ async fn read(
 
     // Before a login, the parsing of a larger request counts for the budget of logins.
     let system = backend.system().ok_or(Error::NotServing)?;
-    let turn = system.admission_queue().acquire_for_request(peer.ip(), bytes.len()).await;
+    let turn = system
+        .admission_queue()
+        .acquire_for_request(peer.ip(), bytes.len())
+        .await;
     let mut turn = turn.map_err(|_| POLICY_VIOLATION)?;
     turn.run(listener.settings.threads, async { parse() }).await
 }
@@ -207,11 +233,15 @@ async fn receive(
 ) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
     let bytes_max = limits.stanza_bytes_max + SMALL_BYTES_MAX;
-    let announced = header_text(request.headers(), CONTENT_LENGTH).and_then(|text| text.parse().ok());
+    let announced =
+        header_text(request.headers(), CONTENT_LENGTH).and_then(|text| text.parse().ok());
     while bytes.len().max(announced.unwrap_or(0)) <= bytes_max {
-        let Some(part) = payload.next().await else { return Ok(bytes) };
+        let Some(part) = payload.next().await else {
+            return Ok(bytes);
+        };
         let part = part.map_err(|_| BAD_REQUEST)?;
-        let becomes_large = bytes.len() <= SMALL_BYTES_MAX && bytes.len() + part.len() > SMALL_BYTES_MAX;
+        let becomes_large =
+            bytes.len() <= SMALL_BYTES_MAX && bytes.len() + part.len() > SMALL_BYTES_MAX;
         if becomes_large && !listener.sessions.is_from_user(&bytes, limits)? {
             break;
         }
@@ -237,7 +267,9 @@ fn response(request: &HttpRequest, listener: &HttpListener) -> Option<HttpRespon
         return None;
     }
     let mut response = HttpResponse::Ok();
-    response.insert_header((CONTENT_TYPE, "text/xml; charset=utf-8")).insert_header((VARY, "origin"));
+    response
+        .insert_header((CONTENT_TYPE, "text/xml; charset=utf-8"))
+        .insert_header((VARY, "origin"));
     if let Some(origin) = header_text(request.headers(), ORIGIN) {
         response.insert_header((ACCESS_CONTROL_ALLOW_ORIGIN, origin));
     }
@@ -253,8 +285,13 @@ fn open(
     turn: Option<Box<LoginTurn>>,
 ) -> Result<Entry, Error> {
     let admitted = listener.admit_stream(backend, request.peer_addr());
-    let (system, mut admission) =
-        admitted.map_err(|it| if it == TOO_MANY { POLICY_VIOLATION } else { Error::NotServing })?;
+    let (system, mut admission) = admitted.map_err(|it| {
+        if it == TOO_MANY {
+            POLICY_VIOLATION
+        } else {
+            Error::NotServing
+        }
+    })?;
     admission.login = turn;
     let mut id = [0; 16];
     openssl::rand::rand_bytes(&mut id).map_err(|_| Error::Terminal("internal-server-error"))?;
@@ -262,10 +299,21 @@ fn open(
     let session = BoshSession::new(id.clone(), body).ok_or(BAD_REQUEST)?;
     let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
     let alive = Arc::new(());
-    let stream_end = StreamEnd { pipe: theirs, session: Arc::downgrade(&alive) };
-    system.accept(AcceptedStream::Bosh(Box::new(stream_end)), admission, &listener.sockets);
+    let stream_end = StreamEnd {
+        pipe: theirs,
+        session: Arc::downgrade(&alive),
+    };
+    system.accept(
+        AcceptedStream::Bosh(Box::new(stream_end)),
+        admission,
+        &listener.sockets,
+    );
     let (request_sender, requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
-    let entry = (request_sender, session.holder.clone(), session.is_authenticated.clone());
+    let entry = (
+        request_sender,
+        session.holder.clone(),
+        session.is_authenticated.clone(),
+    );
     listener.sessions.all().insert(id.clone(), entry.clone());
     let listener = listener.clone();
     actix_rt::spawn(async move {
@@ -299,7 +347,11 @@ impl AsyncRead for StreamEnd {
 }
 
 impl AsyncWrite for StreamEnd {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.pipe).poll_write(cx, bytes)
     }
 

@@ -95,8 +95,14 @@ impl BoshSession {
     /// Creates a session from the client's first request.
     pub(super) fn new(id: String, body: &Body) -> Option<Self> {
         let next_rid = body.number("rid").filter(|rid| *rid <= RID_MAX)?;
-        let domain = body.attribute("to").filter(|to| to.len() <= DOMAIN_BYTES_MAX)?.to_owned();
-        let wait = body.number("wait").unwrap_or(WAIT_SECONDS_MAX).min(WAIT_SECONDS_MAX);
+        let domain = body
+            .attribute("to")
+            .filter(|to| to.len() <= DOMAIN_BYTES_MAX)?
+            .to_owned();
+        let wait = body
+            .number("wait")
+            .unwrap_or(WAIT_SECONDS_MAX)
+            .min(WAIT_SECONDS_MAX);
         let hold = body.number("hold").unwrap_or(1).min(HOLD_MAX);
         let creation_attributes = format!(
             " sid='{id}' wait='{wait}' hold='{hold}' requests='{}' inactivity='{INACTIVITY_SECONDS}' ver='1.6' \
@@ -179,7 +185,9 @@ impl BoshSession {
 
     /// Opens a stream.
     fn open(&mut self) {
-        let open = el("open", ns::FRAMING).with("to", self.domain.as_str()).with("version", "1.0");
+        let open = el("open", ns::FRAMING)
+            .with("to", self.domain.as_str())
+            .with("version", "1.0");
         self.send_to_stream(&open);
     }
 
@@ -191,7 +199,9 @@ impl BoshSession {
 
     /// Processes a request, and the later requests that arrived before it (§14.2).
     fn handle_request(&mut self, call: Request) {
-        let Some(rid) = call.body.number("rid") else { return self.end(call.reply, "bad-request") };
+        let Some(rid) = call.body.number("rid") else {
+            return self.end(call.reply, "bad-request");
+        };
         if rid < self.next_rid {
             return self.repeat(rid, call.reply);
         }
@@ -202,27 +212,46 @@ impl BoshSession {
         if let Some(former) = self.out_of_order.insert(rid, call) {
             send(former.reply, empty(RECOVERABLE));
         }
-        while let Some(Request { body, memory, reply }) = self.out_of_order.remove(&self.next_rid) {
+        while let Some(Request {
+            body,
+            memory,
+            reply,
+        }) = self.out_of_order.remove(&self.next_rid)
+        {
             if body.restarts() {
                 self.open();
             }
             self.to_stream.extend_from_slice(&body.payloads);
             self.memory.extend(memory);
-            self.memory.truncate(self.to_stream.len().div_ceil(PERMIT_BYTES));
+            self.memory
+                .truncate(self.to_stream.len().div_ceil(PERMIT_BYTES));
             let is_last = body.attribute("type") == Some("terminate");
             if is_last {
                 self.send_to_stream(&el("close", ns::FRAMING));
             }
-            let until =
-                Instant::now() + if is_last { Duration::from_secs(WAIT_SECONDS_MAX) } else { self.wait };
-            self.held.push_back(HeldRequest { rid: self.next_rid, until, is_last, reply });
+            let until = Instant::now()
+                + if is_last {
+                    Duration::from_secs(WAIT_SECONDS_MAX)
+                } else {
+                    self.wait
+                };
+            self.held.push_back(HeldRequest {
+                rid: self.next_rid,
+                until,
+                is_last,
+                reply,
+            });
             self.next_rid += 1;
         }
     }
 
     /// Handles a request that the client repeats after a broken connection (§14.3).
     fn repeat(&mut self, rid: u64, answer: oneshot::Sender<String>) {
-        if let Some((_, text)) = self.cached_responses.iter().find(|(answered, _)| *answered == rid) {
+        if let Some((_, text)) = self
+            .cached_responses
+            .iter()
+            .find(|(answered, _)| *answered == rid)
+        {
             send(answer, text.clone());
         } else if let Some(held) = self.held.iter_mut().find(|held| held.rid == rid) {
             let former = std::mem::replace(&mut held.reply, answer);
@@ -242,14 +271,21 @@ impl BoshSession {
     fn read_elements(&mut self, count: usize) {
         let is_end = |byte: &u8| *byte == Framing::ELEMENT_END;
         let new = self.from_stream.len() - count;
-        let Some(last) = self.from_stream[new..].iter().rposition(is_end) else { return };
-        for element in self.from_stream.split_to(new + last + 1).split_inclusive(is_end) {
+        let Some(last) = self.from_stream[new..].iter().rposition(is_end) else {
+            return;
+        };
+        for element in self
+            .from_stream
+            .split_to(new + last + 1)
+            .split_inclusive(is_end)
+        {
             let text = String::from_utf8_lossy(&element[..element.len() - 1]);
             if text.starts_with("<close ") {
                 self.is_closed = true;
             } else if !text.starts_with("<open ") {
                 self.has_failed |= text.starts_with("<stream:error");
-                self.is_authenticated.fetch_or(text.starts_with("<success"), Ordering::Relaxed);
+                self.is_authenticated
+                    .fetch_or(text.starts_with("<success"), Ordering::Relaxed);
                 self.outbox.push_str(&text);
             }
         }
@@ -267,9 +303,15 @@ impl BoshSession {
             if self.is_terminated || may_wait && first.until > Instant::now() {
                 return;
             }
-            let Some(HeldRequest { rid, reply, .. }) = self.held.pop_front() else { return };
+            let Some(HeldRequest { rid, reply, .. }) = self.held.pop_front() else {
+                return;
+            };
             let is_open = !reply.is_closed();
-            let text = if is_open { self.build_response() } else { empty("") };
+            let text = if is_open {
+                self.build_response()
+            } else {
+                empty("")
+            };
             self.cache_response(rid, text.clone());
             send(reply, text);
             self.idle_since = Instant::now();
@@ -282,7 +324,12 @@ impl BoshSession {
         self.cached_responses.push_back((rid, text));
         while self.cached_responses.len() > self.hold + 1
             && (self.cached_responses.len() > CACHED_RESPONSES_MAX
-                || self.cached_responses.iter().map(|(_, text)| text.len()).sum::<usize>() > OUTBOX_BYTES_MAX)
+                || self
+                    .cached_responses
+                    .iter()
+                    .map(|(_, text)| text.len())
+                    .sum::<usize>()
+                    > OUTBOX_BYTES_MAX)
         {
             self.cached_responses.pop_front();
         }
@@ -330,13 +377,20 @@ mod tests {
     const DATA: &str = "<message/><r xmlns='urn:xmpp:sm:3'/>";
 
     fn body(rid: u64) -> Body {
-        let text = format!("<body xmlns='{}' to='capulet.lit' rid='{rid}'/>", ns::HTTP_BIND);
+        let text = format!(
+            "<body xmlns='{}' to='capulet.lit' rid='{rid}'/>",
+            ns::HTTP_BIND
+        );
         Body::parse(text.as_bytes(), &Limits::default()).unwrap()
     }
 
     fn request(session: &mut BoshSession, rid: u64) -> oneshot::Receiver<String> {
         let (reply, answered) = oneshot::channel();
-        session.handle_request(Request { body: body(rid), memory: vec![], reply });
+        session.handle_request(Request {
+            body: body(rid),
+            memory: vec![],
+            reply,
+        });
         session.respond_to_held();
         answered
     }
@@ -350,8 +404,10 @@ mod tests {
     fn data_waits_while_the_held_request_is_closed() {
         // The requests that follow the closed request 1, and the one that gets the data.
         let table: [(&[u64], u64); 4] = [(&[1, 2], 1), (&[2], 2), (&[2, 1], 2), (&[3, 2], 2)];
-        for (has_expired, (requests, receiver)) in
-            table.into_iter().map(|row| (false, row)).chain([(true, table[2])])
+        for (has_expired, (requests, receiver)) in table
+            .into_iter()
+            .map(|row| (false, row))
+            .chain([(true, table[2])])
         {
             let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
             drop(request(&mut session, 1));
@@ -359,10 +415,17 @@ mod tests {
                 session.held[0].until = Instant::now();
             }
             receive(&mut session);
-            let answers: Vec<_> = requests.iter().map(|rid| (*rid, request(&mut session, *rid))).collect();
+            let answers: Vec<_> = requests
+                .iter()
+                .map(|rid| (*rid, request(&mut session, *rid)))
+                .collect();
             for (rid, mut answer) in answers {
                 let text = answer.try_recv().unwrap_or_default();
-                assert_eq!(text.contains(DATA), rid == receiver, "{requests:?}: {rid} gets {text}");
+                assert_eq!(
+                    text.contains(DATA),
+                    rid == receiver,
+                    "{requests:?}: {rid} gets {text}"
+                );
                 assert!(!text.contains("terminate"), "{requests:?}: {text}");
             }
         }
@@ -384,7 +447,10 @@ mod tests {
 
     #[test]
     fn a_client_with_two_connections_can_always_send() {
-        let text = format!("<body xmlns='{}' to='capulet.lit' rid='1' hold='2'/>", ns::HTTP_BIND);
+        let text = format!(
+            "<body xmlns='{}' to='capulet.lit' rid='1' hold='2'/>",
+            ns::HTTP_BIND
+        );
         let first = Body::parse(text.as_bytes(), &Limits::default()).unwrap();
         let mut session = BoshSession::new("s".into(), &first).unwrap();
         let (mut older, _newer) = (request(&mut session, 1), request(&mut session, 2));
@@ -397,7 +463,10 @@ mod tests {
         let mut lost = request(&mut session, 1);
         receive(&mut session);
         let _later: Vec<_> = (2..8).map(|rid| request(&mut session, rid)).collect();
-        assert_eq!(request(&mut session, 1).try_recv().unwrap(), lost.try_recv().unwrap());
+        assert_eq!(
+            request(&mut session, 1).try_recv().unwrap(),
+            lost.try_recv().unwrap()
+        );
     }
 
     #[test]
@@ -421,26 +490,48 @@ mod tests {
 
     #[test]
     fn the_answer_to_a_termination_waits_for_the_end_of_the_stream() {
-        let text =
-            format!("<body xmlns='{}' to='a' rid='1' wait='0' hold='0' type='terminate'/>", ns::HTTP_BIND);
+        let text = format!(
+            "<body xmlns='{}' to='a' rid='1' wait='0' hold='0' type='terminate'/>",
+            ns::HTTP_BIND
+        );
         let body = Body::parse(text.as_bytes(), &Limits::default()).unwrap();
-        let (mut session, (reply, mut answered)) =
-            (BoshSession::new("s".into(), &body).unwrap(), oneshot::channel());
-        session.handle_request(Request { body, memory: vec![], reply });
+        let (mut session, (reply, mut answered)) = (
+            BoshSession::new("s".into(), &body).unwrap(),
+            oneshot::channel(),
+        );
+        session.handle_request(Request {
+            body,
+            memory: vec![],
+            reply,
+        });
         receive(&mut session);
         assert!(answered.try_recv().is_err());
         session.is_closed = true;
         session.respond_to_held();
-        assert!(answered.try_recv().unwrap().contains(&format!("type='terminate'>{DATA}")));
+        assert!(
+            answered
+                .try_recv()
+                .unwrap()
+                .contains(&format!("type='terminate'>{DATA}"))
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_eviction_of_its_memory_ends_a_session() {
         let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
-        let (limit, connection) = (muster_actors::NetworkLimit::of_memory(|| ()), PermitHolder::default());
-        let acquire = |network| limit.try_acquire(([10, 0, network, 1].into(), &connection), 8, 8).unwrap();
+        let (limit, connection) = (
+            muster_actors::NetworkLimit::of_memory(|| ()),
+            PermitHolder::default(),
+        );
+        let acquire = |network| {
+            limit
+                .try_acquire(([10, 0, network, 1].into(), &connection), 8, 8)
+                .unwrap()
+        };
         let memory = [1; 7].map(acquire);
-        memory.iter().for_each(|permit| permit.transfer(&session.holder));
+        memory
+            .iter()
+            .for_each(|permit| permit.transfer(&session.holder));
         let (answered, _other) = (request(&mut session, 1), acquire(2));
         let ((_calls, receiver), (stream, _peer)) = (mpsc::channel(1), tokio::io::duplex(1024));
         session.run(receiver, stream).await;
@@ -451,17 +542,29 @@ mod tests {
     fn stanzas_reach_the_stream_once_in_order_and_before_its_end() {
         let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
         for (rid, kind) in [(2, ""), (1, ""), (2, ""), (1, ""), (3, " type='terminate'")] {
-            let message = format!("<message xmlns='jabber:client'><body>line {rid}</body></message>");
-            let text = format!("<body xmlns='{}' rid='{rid}'{kind}>{message}</body>", ns::HTTP_BIND);
+            let message =
+                format!("<message xmlns='jabber:client'><body>line {rid}</body></message>");
+            let text = format!(
+                "<body xmlns='{}' rid='{rid}'{kind}>{message}</body>",
+                ns::HTTP_BIND
+            );
             let body = Body::parse(text.as_bytes(), &Limits::default()).unwrap();
             let (reply, _answered) = oneshot::channel();
-            session.handle_request(Request { body, memory: vec![], reply });
+            session.handle_request(Request {
+                body,
+                memory: vec![],
+                reply,
+            });
             session.respond_to_held();
             assert!(!session.is_terminated, "{text}");
         }
         let sent = String::from_utf8_lossy(&session.to_stream);
         let (stanzas, _) = sent.split_once("<close").unwrap();
-        let lines: String = stanzas.split("line ").skip(1).map(|rest| &rest[..1]).collect();
+        let lines: String = stanzas
+            .split("line ")
+            .skip(1)
+            .map(|rest| &rest[..1])
+            .collect();
         assert_eq!(lines, "123");
     }
 }

@@ -44,10 +44,15 @@ impl Files {
     /// # Errors
     /// A secret or the directory cannot be used.
     pub fn open(config: &Config) -> Result<Option<web::Data<Self>>, StartError> {
-        let Some(upload) = setup::upload(config)? else { return Ok(None) };
+        let Some(upload) = setup::upload(config)? else {
+            return Ok(None);
+        };
         let directory = match upload.bucket {
             Some(_) => None,
-            None => Some(FileDirectory::open(&config.upload.directory, upload.days_max)?),
+            None => Some(FileDirectory::open(
+                &config.upload.directory,
+                upload.days_max,
+            )?),
         };
         Ok(Some(web::Data::new(Self { upload, directory })))
     }
@@ -56,10 +61,15 @@ impl Files {
 /// The routes for files on an HTTP listener. They take all requests for the host name of the files, and no others. So a file
 /// never shares its origin with a page.
 pub fn routes(app: &mut web::ServiceConfig, listener: &Arc<HttpListener>) {
-    let Some((_, files)) = &listener.files else { return };
+    let Some((_, files)) = &listener.files else {
+        return;
+    };
     let listener = listener.clone();
     let is_for_files = guard::fn_guard(move |request| listener.is_for_files(request.head()));
-    let scope = web::scope("").guard(is_for_files).app_data(files.clone()).configure(requests::routes);
+    let scope = web::scope("")
+        .guard(is_for_files)
+        .app_data(files.clone())
+        .configure(requests::routes);
     app.service(scope.default_service(web::to(HttpResponse::NotFound)));
 }
 
@@ -69,8 +79,15 @@ pub fn routes(app: &mut web::ServiceConfig, listener: &Arc<HttpListener>) {
 /// An address cannot be used.
 pub fn bind(config: &Config) -> Result<BoundListeners, StartError> {
     let bound = config.listeners(Kind::Upload).map(|listener| {
-        let failed = |error| StartError::Bind { address: listener.address, kind: listener.kind, error };
-        Ok((bind_shared(listener.address).map_err(failed)?, listener.clone()))
+        let failed = |error| StartError::Bind {
+            address: listener.address,
+            kind: listener.kind,
+            error,
+        };
+        Ok((
+            bind_shared(listener.address).map_err(failed)?,
+            listener.clone(),
+        ))
     });
     Ok(BoundListeners(bound.collect::<Result<_, StartError>>()?))
 }
@@ -78,7 +95,11 @@ pub fn bind(config: &Config) -> Result<BoundListeners, StartError> {
 /// Binds with `SO_REUSEPORT`, so the nodes of one machine can share an address. The URL of a file then stays valid when a node
 /// dies.
 fn bind_shared(address: SocketAddr) -> std::io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
     socket.set_reuseaddr(true)?;
     socket.set_reuseport(true)?;
     socket.bind(address)?;
@@ -88,7 +109,9 @@ fn bind_shared(address: SocketAddr) -> std::io::Result<TcpListener> {
 impl BoundListeners {
     /// The bound addresses.
     pub fn addresses(&self) -> impl Iterator<Item = (Kind, SocketAddr)> {
-        self.0.iter().filter_map(|(socket, _)| Some((Kind::Upload, socket.local_addr().ok()?)))
+        self.0
+            .iter()
+            .filter_map(|(socket, _)| Some((Kind::Upload, socket.local_addr().ok()?)))
     }
 
     /// Starts the servers.
@@ -102,11 +125,16 @@ impl BoundListeners {
         tasks: &Tasks,
         backend: Arc<dyn Backend>,
     ) -> Result<RunningListeners, StartError> {
-        let mut serving = RunningListeners { servers: Vec::new() };
-        let Some(files) = Files::open(config)? else { return Ok(serving) };
+        let mut serving = RunningListeners {
+            servers: Vec::new(),
+        };
+        let Some(files) = Files::open(config)? else {
+            return Ok(serving);
+        };
         for (socket, listener) in self.0 {
             let is_encrypted = listener.encryption() != ListenerTls::None;
-            let context = is_encrypted.then(|| tls::http_context(&config.tls, certificates).map(Arc::new));
+            let context =
+                is_encrypted.then(|| tls::http_context(&config.tls, certificates).map(Arc::new));
             let content = Content::Files(files.clone(), context.transpose()?, backend.clone());
             let server = server::tcp(socket, Arc::new(Clients::new(&listener)), content)
                 .map_err(StartError::Thread)?;

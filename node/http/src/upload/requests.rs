@@ -38,7 +38,10 @@ pub(crate) fn routes(app: &mut ServiceConfig) {
         DefaultHeaders::new()
             // For clients in a browser (§11).
             .add((header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"))
-            .add((header::ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, PUT, OPTIONS"))
+            .add((
+                header::ACCESS_CONTROL_ALLOW_METHODS,
+                "GET, HEAD, PUT, OPTIONS",
+            ))
             .add((header::ACCESS_CONTROL_ALLOW_HEADERS, "Content-Type, Range"))
             .add((header::ACCESS_CONTROL_MAX_AGE, "7200"))
     };
@@ -49,11 +52,19 @@ pub(crate) fn routes(app: &mut ServiceConfig) {
         .route(web::put().to(upload))
         .route(web::method(actix_web::http::Method::OPTIONS).to(HttpResponse::NoContent));
     // The links of imported files can have any number of segments.
-    let imported = web::resource("/{path:.*}").guard(is_download()).wrap(headers()).to(download);
+    let imported = web::resource("/{path:.*}")
+        .guard(is_download())
+        .wrap(headers())
+        .to(download);
     app.service(file).service(imported);
 }
 
-async fn upload(files: Data<Files>, address: Address, request: HttpRequest, body: Payload) -> HttpResponse {
+async fn upload(
+    files: Data<Files>,
+    address: Address,
+    request: HttpRequest,
+    body: Payload,
+) -> HttpResponse {
     match receive(&files, &address, &request, body).await {
         Ok(bytes) => {
             muster_uploads_total().increment(1);
@@ -71,39 +82,61 @@ async fn receive(
     request: &HttpRequest,
     body: Payload,
 ) -> Result<u64, Refusal> {
-    let directory =
-        files.directory.as_ref().ok_or(Refusal(StatusCode::NOT_FOUND, "Files are uploaded elsewhere.\n"))?;
+    let directory = files.directory.as_ref().ok_or(Refusal(
+        StatusCode::NOT_FOUND,
+        "Files are uploaded elsewhere.\n",
+    ))?;
     let location = parse_location(address)?;
-    let slot = files.upload.verify_slot(&location, request.query_string(), muster_actors::now());
+    let slot = files
+        .upload
+        .verify_slot(&location, request.query_string(), muster_actors::now());
     let text = "This address is for another file, or has expired. Please send the file again.\n";
-    let slot =
-        slot.filter(|_| !directory.is_revoked(&location)).ok_or(Refusal(StatusCode::FORBIDDEN, text))?;
-    let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
+    let slot = slot
+        .filter(|_| !directory.is_revoked(&location))
+        .ok_or(Refusal(StatusCode::FORBIDDEN, text))?;
+    let header = |name| {
+        request
+            .headers()
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+    };
     if header(header::CONTENT_LENGTH).and_then(|length| length.parse().ok()) != Some(slot.bytes) {
-        return Err(Refusal(StatusCode::BAD_REQUEST, "The file does not have the announced length.\n"));
+        return Err(Refusal(
+            StatusCode::BAD_REQUEST,
+            "The file does not have the announced length.\n",
+        ));
     }
     if !slot.matches_type(header(header::CONTENT_TYPE)) {
-        return Err(Refusal(StatusCode::BAD_REQUEST, "The file does not have the announced type.\n"));
+        return Err(Refusal(
+            StatusCode::BAD_REQUEST,
+            "The file does not have the announced type.\n",
+        ));
     }
 
     protect_connection(request);
-    save(directory, &location, &slot, body).await.map_err(|error| {
-        match error.kind() {
-            io::ErrorKind::UnexpectedEof | io::ErrorKind::TimedOut => {
-                tracing::debug!(%error, "a client did not finish an upload")
+    save(directory, &location, &slot, body)
+        .await
+        .map_err(|error| {
+            match error.kind() {
+                io::ErrorKind::UnexpectedEof | io::ErrorKind::TimedOut => {
+                    tracing::debug!(%error, "a client did not finish an upload")
+                }
+                _ => tracing::warn!(%error, "an uploaded file could not be stored"),
             }
-            _ => tracing::warn!(%error, "an uploaded file could not be stored"),
-        }
-        match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                Refusal(StatusCode::INSUFFICIENT_STORAGE, "The server has no space left.\n")
+            match error.kind() {
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Refusal(
+                    StatusCode::INSUFFICIENT_STORAGE,
+                    "The server has no space left.\n",
+                ),
+                io::ErrorKind::UnexpectedEof | io::ErrorKind::TimedOut => {
+                    Refusal(StatusCode::BAD_REQUEST, "The upload is incomplete.\n")
+                }
+                _ => Refusal(
+                    StatusCode::INTERNAL_SERVER_ERROR,
+                    "The server cannot save this file.\n",
+                ),
             }
-            io::ErrorKind::UnexpectedEof | io::ErrorKind::TimedOut => {
-                Refusal(StatusCode::BAD_REQUEST, "The upload is incomplete.\n")
-            }
-            _ => Refusal(StatusCode::INTERNAL_SERVER_ERROR, "The server cannot save this file.\n"),
-        }
-    })?;
+        })?;
     Ok(slot.bytes)
 }
 
@@ -117,8 +150,11 @@ async fn save(
     let mut file = tokio::fs::File::from_std(file);
     let mut left = slot.bytes;
     while let Some(chunk) = tokio::time::timeout(PAUSE_MAX, body.next()).await? {
-        let chunk = chunk.map_err(|error| io::Error::new(io::ErrorKind::UnexpectedEof, error.to_string()))?;
-        left = left.checked_sub(chunk.len() as u64).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let chunk = chunk
+            .map_err(|error| io::Error::new(io::ErrorKind::UnexpectedEof, error.to_string()))?;
+        left = left
+            .checked_sub(chunk.len() as u64)
+            .ok_or(io::ErrorKind::UnexpectedEof)?;
         file.write_all(&chunk).await?;
     }
     if left > 0 {
@@ -126,7 +162,9 @@ async fn save(
     }
     file.flush().await?;
     let file = file.into_std().await;
-    web::block(move || incoming.publish(&file)).await.map_err(io::Error::other)?
+    web::block(move || incoming.publish(&file))
+        .await
+        .map_err(io::Error::other)?
 }
 
 async fn download(files: Data<Files>, request: HttpRequest) -> HttpResponse {
@@ -142,14 +180,19 @@ async fn find(files: &Files, request: &HttpRequest) -> Result<HttpResponse, Refu
         ["", day, id, name] => FileLocation::new(day, id, name),
         _ => None,
     };
-    let (location, now) =
-        (own.or_else(|| FileLocation::imported(&path)).ok_or(NO_FILE)?, muster_actors::now());
+    let (location, now) = (
+        own.or_else(|| FileLocation::imported(&path))
+            .ok_or(NO_FILE)?,
+        muster_actors::now(),
+    );
     if files.upload.is_expired(location.day(), now) {
         return Err(NO_FILE);
     }
     if let Some(bucket) = &files.upload.bucket {
         let url = bucket.download_url(request.method().as_str(), &location, now);
-        let found = HttpResponse::Found().insert_header((header::LOCATION, url)).finish();
+        let found = HttpResponse::Found()
+            .insert_header((header::LOCATION, url))
+            .finish();
         return Ok(found);
     }
     let directory = files.directory.as_ref().ok_or(NO_FILE)?;
@@ -163,11 +206,20 @@ async fn find(files: &Files, request: &HttpRequest) -> Result<HttpResponse, Refu
         Some(media_type) => (DispositionType::Inline, media_type),
         None => (DispositionType::Attachment, mime::APPLICATION_OCTET_STREAM),
     };
-    let disposition = ContentDisposition { disposition, parameters: vec![] };
-    Ok(file.set_content_type(media_type).set_content_disposition(disposition).into_response(request))
+    let disposition = ContentDisposition {
+        disposition,
+        parameters: vec![],
+    };
+    Ok(file
+        .set_content_type(media_type)
+        .set_content_disposition(disposition)
+        .into_response(request))
 }
 
-const NO_FILE: Refusal = Refusal(StatusCode::NOT_FOUND, "This file does not exist, or not any more.\n");
+const NO_FILE: Refusal = Refusal(
+    StatusCode::NOT_FOUND,
+    "This file does not exist, or not any more.\n",
+);
 
 fn parse_location(address: &Address) -> Result<FileLocation, Refusal> {
     let (day, id, name) = &**address;

@@ -35,7 +35,10 @@ pub struct Joins {
 impl Joins {
     /// `directory` is for temporary files.
     pub fn new(directory: &Path) -> Self {
-        Self { sorter: Sorter::new(directory), failure: None }
+        Self {
+            sorter: Sorter::new(directory),
+            failure: None,
+        }
     }
 
     /// Adds a row. [`Joins::finish`] reports a failure.
@@ -47,7 +50,10 @@ impl Joins {
             Joined::Rule(_) => (1, 1),
         };
         if self.failure.is_none() {
-            self.failure = self.sorter.push(&sorter::key(kind, &[&number.to_string()], rank, 0), row).err();
+            self.failure = self
+                .sorter
+                .push(&sorter::key(kind, &[&number.to_string()], rank, 0), row)
+                .err();
         }
     }
 
@@ -57,7 +63,9 @@ impl Joins {
         let (mut sorted, mut orphans) = (self.sorter.finish()?, 0);
         while let Some((key, value)) = sorted.pop()? {
             let mut next = || match sorted.pop_within(sorter::prefix(&key))? {
-                Some((_, value)) => Ok::<_, io::Error>(Some(serde_json::from_slice::<Joined>(&value)?)),
+                Some((_, value)) => {
+                    Ok::<_, io::Error>(Some(serde_json::from_slice::<Joined>(&value)?))
+                }
                 None => Ok(None),
             };
             match serde_json::from_slice(&value)? {
@@ -65,9 +73,14 @@ impl Joins {
                     while let Some(row) = next()? {
                         let (owner, name) = (node.owner.clone(), node.name.clone());
                         match row {
-                            Joined::NodePart(part) => {
-                                out.record(Record::Node(Box::new(Node { owner, name, ..*part })), 0)
-                            }
+                            Joined::NodePart(part) => out.record(
+                                Record::Node(Box::new(Node {
+                                    owner,
+                                    name,
+                                    ..*part
+                                })),
+                                0,
+                            ),
                             Joined::Item(item) => {
                                 let order = item.time.unwrap_or_default();
                                 out.push(Fact::Item(owner, name, item), order);

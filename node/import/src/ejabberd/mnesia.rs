@@ -17,20 +17,32 @@ use crate::{Error, stanzas};
 const FIELDS: [(&str, &str); 16] = [
     ("passwd", "us password"),
     ("last_activity", "us timestamp status"),
-    ("roster", "usj us jid name subscription ask groups askmessage xs"),
+    (
+        "roster",
+        "usj us jid name subscription ask groups askmessage xs",
+    ),
     ("vcard", "us vcard"),
     ("private_storage", "usns xml"),
     ("privacy", "us default lists"),
     ("archive_prefs", "us default always never"),
-    ("archive_msg", "us id timestamp peer bare_peer packet nick type"),
+    (
+        "archive_msg",
+        "us id timestamp peer bare_peer packet nick type",
+    ),
     ("offline_msg", "us timestamp expire from to packet"),
     ("sr_group", "group_host opts"),
     ("sr_user", "us group_host"),
     ("muc_room", "name_host opts"),
     ("muc_registered", "us_host nick"),
     ("pubsub_node", "nodeid id parents type owners options"),
-    ("pubsub_state", "stateid nodeidx items affiliation subscriptions"),
-    ("pubsub_item", "itemid nodeidx creation modification payload"),
+    (
+        "pubsub_state",
+        "stateid nodeidx items affiliation subscriptions",
+    ),
+    (
+        "pubsub_item",
+        "itemid nodeidx creation modification payload",
+    ),
 ];
 
 /// Whether a file that begins with these bytes is a text dump.
@@ -48,7 +60,10 @@ struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     fn get(&self, name: &str) -> &'a Term<'a> {
-        self.names.iter().position(|it| it == name).map_or(&Term::Other, |index| self.record.at(index + 1))
+        self.names
+            .iter()
+            .position(|it| it == name)
+            .map_or(&Term::Other, |index| self.record.at(index + 1))
     }
 }
 
@@ -61,7 +76,9 @@ fn address(key: &Term<'_>) -> Parsed<Address> {
 pub fn read(path: &Path, out: &mut Collector<'_>) -> Result<(), Error> {
     let unreadable = |error| Error::unreadable(path, &error);
     let mut window = Window::open(path).map_err(unreadable)?;
-    let split = |(table, names): (&'static str, &str)| (table, names.split(' ').map(str::to_owned).collect());
+    let split = |(table, names): (&'static str, &str)| {
+        (table, names.split(' ').map(str::to_owned).collect())
+    };
     let mut tables: HashMap<&str, Vec<String>> = FIELDS.into_iter().map(split).collect();
     let mut joins = Joins::new(&out.directory);
     out.progress.total += input::size(path);
@@ -77,16 +94,22 @@ pub fn read(path: &Path, out: &mut Collector<'_>) -> Result<(), Error> {
                 length = Some(text.len() - input.0.len());
                 let result = dispatch(&record, &mut tables, &mut joins, out);
                 return result.inspect_err(|_| {
-                    what = address(record.at(1)).map(|it| format!(" for {it}")).unwrap_or_default()
+                    what = address(record.at(1))
+                        .map(|it| format!(" for {it}"))
+                        .unwrap_or_default()
                 });
             }
             length = Some(text.len() - input.0.len());
             Ok(())
         });
         if let Err(reason) = result {
-            let table =
-                Cursor(&window.view()[1..]).take_while(|byte| byte.is_ascii_lowercase() || byte == b'_');
-            let table = String::from_utf8_lossy(if window.view()[0] == b'{' { table } else { b"?" });
+            let table = Cursor(&window.view()[1..])
+                .take_while(|byte| byte.is_ascii_lowercase() || byte == b'_');
+            let table = String::from_utf8_lossy(if window.view()[0] == b'{' {
+                table
+            } else {
+                b"?"
+            });
             out.skip(
                 format_args!("record of table {table}{what}"),
                 format_args!("{}:{}", path.display(), window.line),
@@ -100,7 +123,9 @@ pub fn read(path: &Path, out: &mut Collector<'_>) -> Result<(), Error> {
         .map_err(unreadable)?;
         out.advance(window.offset - before)?;
     }
-    joins.finish(&path.display().to_string(), out).map_err(|error| Error::temporary(&out.directory, &error))
+    joins
+        .finish(&path.display().to_string(), out)
+        .map_err(|error| Error::temporary(&out.directory, &error))
 }
 
 fn dispatch(
@@ -113,8 +138,14 @@ fn dispatch(
     if table == "tables" {
         for definition in record.at(1).items() {
             let names = definition.at(1).get("attributes").items();
-            if let Some(known) = tables.get_mut(definition.at(0).text()?).filter(|_| !names.is_empty()) {
-                *known = names.iter().map(|name| name.text().unwrap_or_default().to_owned()).collect();
+            if let Some(known) = tables
+                .get_mut(definition.at(0).text()?)
+                .filter(|_| !names.is_empty())
+            {
+                *known = names
+                    .iter()
+                    .map(|name| name.text().unwrap_or_default().to_owned())
+                    .collect();
             }
         }
     } else if let Some(names) = tables.get(table) {
@@ -136,48 +167,85 @@ fn of_user(table: &str, fields: &Fields<'_>, out: &mut Collector<'_>) -> Parsed<
     let part = match table {
         "passwd" => match fields.get("password").items() {
             // Before 20.12, the record `scram` had no field for the hash.
-            [_, stored, server, salt, .., count] => {
-                Part::base64_keys([stored.text()?, server.text()?, salt.text()?], count.integer()?)?
-            }
+            [_, stored, server, salt, .., count] => Part::base64_keys(
+                [stored.text()?, server.text()?, salt.text()?],
+                count.integer()?,
+            )?,
             _ => Part::password(fields.get("password").text()?)?,
         },
         "last_activity" => Part::LastSeen(super::time([0, fields.get("timestamp").integer()?, 0])?),
         "vcard" => Part::Vcard(fields.get("vcard").to_xml()?),
         "private_storage" => Part::private(key.at(2).text()?, fields.get("xml").to_xml()?),
-        "archive_prefs" => {
-            super::preferences(fields.get("default").text()?, fields.get("always"), fields.get("never"))?
-        }
+        "archive_prefs" => super::preferences(
+            fields.get("default").text()?,
+            fields.get("always"),
+            fields.get("never"),
+        )?,
         "privacy" => {
             for list in fields.get("lists").items() {
                 let rules = list.at(1).items().iter().map(rule).collect::<Parsed<_>>()?;
-                out.part(&owner, Part::PrivacyList(list.at(0).text()?.to_owned(), rules));
+                out.part(
+                    &owner,
+                    Part::PrivacyList(list.at(0).text()?.to_owned(), rules),
+                );
             }
-            let Some(default) = fields.get("default").filled() else { return Ok(()) };
+            let Some(default) = fields.get("default").filled() else {
+                return Ok(());
+            };
             Part::PrivacyDefault(default)
         }
         "roster" => {
             let [name, subscription, ask, message] =
                 ["name", "subscription", "ask", "askmessage"].map(|it| fields.get(it).text());
             let (jid, message) = (&fields.get("jid").jid()?, message.unwrap_or_default());
-            let groups = fields.get("groups").items().iter().filter_map(Term::filled).collect();
-            return RosterRow { jid, name: name?, subscription: subscription?, ask: ask?, message }
-                .read(&owner, groups, out);
+            let groups = fields
+                .get("groups")
+                .items()
+                .iter()
+                .filter_map(Term::filled)
+                .collect();
+            return RosterRow {
+                jid,
+                name: name?,
+                subscription: subscription?,
+                ask: ask?,
+                message,
+            }
+            .read(&owner, groups, out);
         }
         "offline_msg" => {
-            let (time, message) =
-                (fields.get("timestamp").time()?, Element::parse(&fields.get("packet").to_xml()?)?);
+            let (time, message) = (
+                fields.get("timestamp").time()?,
+                Element::parse(&fields.get("packet").to_xml()?)?,
+            );
             out.record(stanzas::offline(owner, Some(time), message)?, time);
             return Ok(());
         }
         _ => {
-            let (time, xml) = (fields.get("timestamp").time()?, fields.get("packet").to_xml()?);
-            let (id, peer) =
-                (fields.get("id").filled().ok_or("It has no id.")?, fields.get("peer").jid().ok());
-            let message = Archived { owner, is_room: false, id, time, peer, xml };
+            let (time, xml) = (
+                fields.get("timestamp").time()?,
+                fields.get("packet").to_xml()?,
+            );
+            let (id, peer) = (
+                fields.get("id").filled().ok_or("It has no id.")?,
+                fields.get("peer").jid().ok(),
+            );
+            let message = Archived {
+                owner,
+                is_room: false,
+                id,
+                time,
+                peer,
+                xml,
+            };
             let is_room = fields.get("type").is("groupchat");
             let nick = fields.get("nick").text().unwrap_or_default();
             out.record(
-                if is_room { stanzas::in_room(message, Some(nick))? } else { Record::Archived(message) },
+                if is_room {
+                    stanzas::in_room(message, Some(nick))?
+                } else {
+                    Record::Archived(message)
+                },
                 time,
             );
             return Ok(());
@@ -189,10 +257,28 @@ fn of_user(table: &str, fields: &Fields<'_>, out: &mut Collector<'_>) -> Parsed<
 
 /// `{listitem, Type, Value, Action, Order, MatchesAll, …}`
 fn rule(item: &Term<'_>) -> Parsed<Rule> {
-    let kind = if item.at(1).is("none") { "" } else { item.at(1).text()? };
-    let value = if kind == "jid" { item.at(2).jid()? } else { item.at(2).text()?.to_owned() };
-    let (denies, order, covers_all) = (item.at(3).is("deny"), item.at(4).integer()?, item.at(5).is("true"));
-    Ok(Rule { kind: kind.to_owned(), value, denies, order, covers_all })
+    let kind = if item.at(1).is("none") {
+        ""
+    } else {
+        item.at(1).text()?
+    };
+    let value = if kind == "jid" {
+        item.at(2).jid()?
+    } else {
+        item.at(2).text()?.to_owned()
+    };
+    let (denies, order, covers_all) = (
+        item.at(3).is("deny"),
+        item.at(4).integer()?,
+        item.at(5).is("true"),
+    );
+    Ok(Rule {
+        kind: kind.to_owned(),
+        value,
+        denies,
+        order,
+        covers_all,
+    })
 }
 
 /// Reads a record of a group or a room. Returns `None` for other tables.
@@ -207,7 +293,9 @@ fn of_service(table: &str, fields: &Fields<'_>, out: &mut Collector<'_>) -> Opti
         ))
     };
     let fact = match table {
-        "muc_room" => return Some(address(key).and_then(|room| super::room(room, fields.get("opts"), out))),
+        "muc_room" => {
+            return Some(address(key).and_then(|room| super::room(room, fields.get("opts"), out)));
+        }
         "muc_registered" => nickname(),
         "sr_group" => address(key).map(|key| Fact::Record(super::group(key, fields.get("opts")))),
         "sr_user" => member(),
@@ -216,7 +304,12 @@ fn of_service(table: &str, fields: &Fields<'_>, out: &mut Collector<'_>) -> Opti
     Some(fact.map(|fact| out.push(fact, 0)))
 }
 
-fn pubsub(table: &str, fields: &Fields<'_>, joins: &mut Joins, out: &mut Collector<'_>) -> Parsed<()> {
+fn pubsub(
+    table: &str,
+    fields: &Fields<'_>,
+    joins: &mut Joins,
+    out: &mut Collector<'_>,
+) -> Parsed<()> {
     let key = fields.record.at(1);
     let mut node = Box::<Node>::default();
     match table {
@@ -231,21 +324,37 @@ fn pubsub(table: &str, fields: &Fields<'_>, joins: &mut Joins, out: &mut Collect
         }
         "pubsub_state" => {
             let (jid, number) = (key.at(0).jid()?, key.at(1).integer()?);
-            node.affiliations.extend(super::node_affiliation(jid.clone(), fields.get("affiliation").text()?));
+            node.affiliations.extend(super::node_affiliation(
+                jid.clone(),
+                fields.get("affiliation").text()?,
+            ));
             for subscription in fields.get("subscriptions").items() {
                 if subscription.at(0).is("subscribed") {
                     node.subscribers.push(jid.clone());
                 } else {
-                    out.skip(format_args!("subscription to node {number}"), &jid, "It is not active.");
+                    out.skip(
+                        format_args!("subscription to node {number}"),
+                        &jid,
+                        "It is not active.",
+                    );
                 }
             }
             joins.push(number, &Joined::NodePart(node));
         }
         _ => {
             let (id, change) = (key.at(0).text()?.to_owned(), fields.get("modification"));
-            let payload = fields.get("payload").items().iter().find(|child| !child.at(0).is("xmlcdata"));
+            let payload = fields
+                .get("payload")
+                .items()
+                .iter()
+                .find(|child| !child.at(0).is("xmlcdata"));
             let xml = payload.map(Term::to_xml).transpose()?.unwrap_or_default();
-            let item = Item { id, publisher: change.at(1).jid().ok(), time: change.at(0).time().ok(), xml };
+            let item = Item {
+                id,
+                publisher: change.at(1).jid().ok(),
+                time: change.at(0).time().ok(),
+                xml,
+            };
             joins.push(key.at(1).integer()?, &Joined::Item(item));
         }
     }

@@ -8,7 +8,9 @@ mod term;
 use crate::account::{self, Part, filled};
 use crate::collector::Collector;
 use crate::input::Parsed;
-use crate::model::{Address, Affiliation, ArchivePreferences, Form, Group, Record, Request, Room, Subject};
+use crate::model::{
+    Address, Affiliation, ArchivePreferences, Form, Group, Record, Request, Room, Subject,
+};
 use crate::stanzas::set;
 use term::Term;
 
@@ -36,7 +38,9 @@ const ROOM: &str = "muc#roomconfig_";
 
 /// Erlang's megaseconds, seconds and microseconds as microseconds.
 fn time(parts: [i64; 3]) -> Parsed<i64> {
-    let sum = parts.into_iter().try_fold(0_i64, |sum, part| sum.checked_mul(1_000_000)?.checked_add(part));
+    let sum = parts.into_iter().try_fold(0_i64, |sum, part| {
+        sum.checked_mul(1_000_000)?.checked_add(part)
+    });
     sum.filter(|time| *time >= 0).ok_or("It has no valid time.")
 }
 
@@ -56,8 +60,11 @@ impl RosterRow<'_> {
         let mut contact = account::contact(self.jid, Some(self.name), self.subscription)?;
         (contact.ask, contact.groups) = (matches!(self.ask, "out" | "both" | "subscribe"), groups);
         if matches!(self.ask, "in" | "both") {
-            let request =
-                Request { from: self.jid.to_owned(), status: filled(Some(self.message)), nick: None };
+            let request = Request {
+                from: self.jid.to_owned(),
+                status: filled(Some(self.message)),
+                nick: None,
+            };
             out.part(owner, Part::Request(request));
         }
         // ejabberd keeps a request from a stranger as a row that the roster does not show.
@@ -86,11 +93,20 @@ fn group(key: Address, options: &Term<'_>) -> Record {
     Record::Group(Group {
         domain: key.domain,
         id: key.name,
-        name: options.get("label").filled().or(options.get("name").filled()),
+        name: options
+            .get("label")
+            .filled()
+            .or(options.get("name").filled()),
         description: options.get("description").filled(),
-        has_all_users: options.get("all_users").is("true") || options.get("online_users").is("true"),
+        has_all_users: options.get("all_users").is("true")
+            || options.get("online_users").is("true"),
         members: Vec::new(),
-        displayed: options.get("displayed_groups").items().iter().filter_map(Term::filled).collect(),
+        displayed: options
+            .get("displayed_groups")
+            .items()
+            .iter()
+            .filter_map(Term::filled)
+            .collect(),
     })
 }
 
@@ -98,7 +114,10 @@ fn group(key: Address, options: &Term<'_>) -> Record {
 fn values(term: &Term<'_>) -> Option<Vec<String>> {
     Some(match term {
         Term::Integer(number) => vec![number.to_string()],
-        Term::List(terms) => terms.iter().filter_map(|it| filled(it.text().ok())).collect(),
+        Term::List(terms) => terms
+            .iter()
+            .filter_map(|it| filled(it.text().ok()))
+            .collect(),
         _ if term.is("true") || term.is("false") => vec![u8::from(term.is("true")).to_string()],
         _ if term.is("undefined") => return None,
         _ => vec![filled(term.text().ok())?],
@@ -107,47 +126,79 @@ fn values(term: &Term<'_>) -> Option<Vec<String>> {
 
 /// Sets an option of a node. Options have the names of XEP-0060, except for internal ones.
 fn node_option(name: &str, value: &Term<'_>, form: &mut Form) {
-    let values = if value.is("unlimited") { Some(vec!["max".to_owned()]) } else { values(value) };
-    if let Some(values) = values.filter(|values| !values.is_empty() && name != "sql" && name != "rsm") {
+    let values = if value.is("unlimited") {
+        Some(vec!["max".to_owned()])
+    } else {
+        values(value)
+    };
+    if let Some(values) =
+        values.filter(|values| !values.is_empty() && name != "sql" && name != "rsm")
+    {
         form.insert(format!("pubsub#{name}"), values);
     }
 }
 
 /// An affiliation with a node, unless it is `none`.
 fn node_affiliation(jid: String, word: &str) -> Option<Affiliation> {
-    (word != "none").then(|| Affiliation { jid, affiliation: word.replace('_', "-"), reason: None })
+    (word != "none").then(|| Affiliation {
+        jid,
+        affiliation: word.replace('_', "-"),
+        reason: None,
+    })
 }
 
 fn room(address: Address, options: &Term<'_>, out: &mut Collector<'_>) -> Parsed<()> {
     if !matches!(options, Term::List(_)) {
         return Err("It has no configuration.");
     }
-    let mut room = Room { address, config: room_config(options), ..Room::default() };
+    let mut room = Room {
+        address,
+        config: room_config(options),
+        ..Room::default()
+    };
     for entry in options.get("affiliations").items() {
         // Old versions have the word without a reason.
-        let (word, reason) = (entry.at(1).items().first().unwrap_or(entry.at(1)), entry.at(1).at(1).filled());
+        let (word, reason) = (
+            entry.at(1).items().first().unwrap_or(entry.at(1)),
+            entry.at(1).at(1).filled(),
+        );
         match entry.at(0).jid().and_then(|jid| Ok((jid, word.text()?))) {
             Ok((_, "none")) => {}
-            Ok((jid, word)) => {
-                room.affiliations.push(Affiliation { jid, affiliation: word.to_owned(), reason })
-            }
+            Ok((jid, word)) => room.affiliations.push(Affiliation {
+                jid,
+                affiliation: word.to_owned(),
+                reason,
+            }),
             Err(reason) => out.skip("affiliation", &room.address, reason),
         }
     }
     // The subject is a binary or a list of `{text, Language, Text}`. Since 23.10, the author is `{Nick, Jid}`.
     let (subject, author) = (options.get("subject"), options.get("subject_author"));
     let nick = author.filled().or(author.at(0).filled());
-    room.subject =
-        subject.filled().or(subject.at(0).at(2).filled()).map(|text| Subject { text, nick, time: None });
+    room.subject = subject
+        .filled()
+        .or(subject.at(0).at(2).filled())
+        .map(|text| Subject {
+            text,
+            nick,
+            time: None,
+        });
     room.vcard = options.get("vcard").filled();
-    for (option, what) in [("subscribers", "MUC/Sub subscriptions"), ("hats_users", "hats")] {
+    for (option, what) in [
+        ("subscribers", "MUC/Sub subscriptions"),
+        ("hats_users", "hats"),
+    ] {
         let entries = options.get(option).items().len();
         if entries > 0 {
             out.unknown(what, &room.address, entries as u64);
         }
     }
     if options.get("captcha_protected").is("true") {
-        out.skip("CAPTCHA of a room", &room.address, "Users enter the room without it.");
+        out.skip(
+            "CAPTCHA of a room",
+            &room.address,
+            "Users enter the room without it.",
+        );
     }
     out.record(Record::Room(Box::new(room)), 0);
     Ok(())
@@ -165,11 +216,27 @@ fn room_config(options: &Term<'_>) -> Form {
         ("allow_user_invites", "allowinvites", false),
     ] {
         let value = options.get(option);
-        set(&mut form, ROOM, field, u8::from(value.is("true") || default && !value.is("false")));
+        set(
+            &mut form,
+            ROOM,
+            field,
+            u8::from(value.is("true") || default && !value.is("false")),
+        );
     }
-    set(&mut form, ROOM, "whois", if options.get("anonymous").is("false") { "anyone" } else { "moderators" });
-    if let Some(password) =
-        options.get("password").filled().filter(|_| options.get("password_protected").is("true"))
+    set(
+        &mut form,
+        ROOM,
+        "whois",
+        if options.get("anonymous").is("false") {
+            "anyone"
+        } else {
+            "moderators"
+        },
+    );
+    if let Some(password) = options
+        .get("password")
+        .filled()
+        .filter(|_| options.get("password_protected").is("true"))
     {
         set(&mut form, ROOM, "roomsecret", password);
     }

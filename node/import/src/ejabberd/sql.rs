@@ -42,19 +42,24 @@ pub const TABLES: [&str; 21] = [
 /// Reads the schema and the domain from a row. Returns `None` for a row of another application.
 pub fn schema(row: &Row<'_>) -> Option<Schema> {
     let has = |column| row.bytes(column).is_some();
-    if !TABLES.contains(&row.table) || row.table == "users" && !(has("username") && has("password")) {
+    if !TABLES.contains(&row.table) || row.table == "users" && !(has("username") && has("password"))
+    {
         return None;
     } else if has("server_host") {
         return Some(Schema::EjabberdWithHosts);
     }
     let owner = || match row.table {
-        "pubsub_node" => Some(Address::of(row.text("host").ok()?)).filter(|host| !host.name.is_empty()),
+        "pubsub_node" => {
+            Some(Address::of(row.text("host").ok()?)).filter(|host| !host.name.is_empty())
+        }
         "archive" | "spool" => {
             let message = Element::parse(row.text("xml").ok()?).ok()?;
             let [to, from] = ["to", "from"].map(|name| message.attribute(name).map(Address::of));
-            let is_owner =
-                |it: &Address| it.name == row.lossy("username") && it.to_string() != row.lossy("bare_peer");
-            to.filter(is_owner).or(from.filter(|from| row.table == "archive" && is_owner(from)))
+            let is_owner = |it: &Address| {
+                it.name == row.lossy("username") && it.to_string() != row.lossy("bare_peer")
+            };
+            to.filter(is_owner)
+                .or(from.filter(|from| row.table == "archive" && is_owner(from)))
         }
         _ => None,
     };
@@ -71,23 +76,36 @@ pub struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// `directory` is for temporary files.
     pub fn new(domain: &'a str, directory: &Path) -> Self {
-        Self { domain, joins: Joins::new(directory) }
+        Self {
+            domain,
+            joins: Joins::new(directory),
+        }
     }
 
     /// Reads a row of one of the [`TABLES`].
     pub fn row(&mut self, row: &Row<'_>, out: &mut Collector<'_>) {
-        let domain = row.text("server_host").ok().filter(|host| !host.is_empty()).unwrap_or(self.domain);
+        let domain = row
+            .text("server_host")
+            .ok()
+            .filter(|host| !host.is_empty())
+            .unwrap_or(self.domain);
         let result = match row.bytes("username") {
-            Some(_) => {
-                row.text("username").and_then(|name| self.of_user(row, Address::new(name, domain), out))
-            }
+            Some(_) => row
+                .text("username")
+                .and_then(|name| self.of_user(row, Address::new(name, domain), out)),
             None => self.of_service(row, domain, out),
         };
         if let Err(reason) = result {
-            let owner =
-                ["username", "name"].into_iter().map(|column| row.lossy(column)).find(|it| !it.is_empty());
+            let owner = ["username", "name"]
+                .into_iter()
+                .map(|column| row.lossy(column))
+                .find(|it| !it.is_empty());
             let owner = owner.map(|name| format!(" for {name}")).unwrap_or_default();
-            out.skip(format_args!("row of table {}{owner}", row.table), row, reason);
+            out.skip(
+                format_args!("row of table {}{owner}", row.table),
+                row,
+                reason,
+            );
         }
     }
 
@@ -101,10 +119,13 @@ impl<'a> Reader<'a> {
             return Err("It names no domain.");
         }
         let owned = |column| row.text(column).map(str::to_owned);
-        let created = || stanzas::timestamp(&format!("{}Z", row.lossy("created_at").replace(' ', "T")));
+        let created =
+            || stanzas::timestamp(&format!("{}Z", row.lossy("created_at").replace(' ', "T")));
         let part = match row.table {
             "users" => {
-                created().into_iter().for_each(|time| out.part(&owner, Part::Created(time)));
+                created()
+                    .into_iter()
+                    .for_each(|time| out.part(&owner, Part::Created(time)));
                 credentials(row)?
             }
             "last" => Part::LastSeen(super::time([0, row.integer("seconds")?, 0])?),
@@ -112,18 +133,29 @@ impl<'a> Reader<'a> {
             "vcard" => Part::Vcard(owned("vcard")?),
             "private_storage" => Part::private(row.text("namespace")?, owned("data")?),
             "privacy_default_list" => Part::PrivacyDefault(owned("name")?),
-            "archive_prefs" => {
-                super::preferences(row.text("def")?, &term(row, "always")?, &term(row, "never")?)?
-            }
+            "archive_prefs" => super::preferences(
+                row.text("def")?,
+                &term(row, "always")?,
+                &term(row, "never")?,
+            )?,
             "rosterusers" => {
                 let subscription = word(row, "subscription", "N none T to F from B both")
                     .ok_or("The subscription state is unknown.")?;
                 let ask = word(row, "ask", "I in O out B both S subscribe").unwrap_or("none");
-                let (jid, name, message) = (row.text("jid")?, row.text("nick")?, row.text("askmessage")?);
-                return RosterRow { jid, name, subscription, ask, message }.read(&owner, Vec::new(), out);
+                let (jid, name, message) =
+                    (row.text("jid")?, row.text("nick")?, row.text("askmessage")?);
+                return RosterRow {
+                    jid,
+                    name,
+                    subscription,
+                    ask,
+                    message,
+                }
+                .read(&owner, Vec::new(), out);
             }
             "privacy_list" => {
-                self.joins.push(row.integer("id")?, &Joined::List(owner, owned("name")?));
+                self.joins
+                    .push(row.integer("id")?, &Joined::List(owner, owned("name")?));
                 return Ok(());
             }
             "spool" => {
@@ -144,19 +176,32 @@ impl<'a> Reader<'a> {
     fn of_service(&mut self, row: &Row<'_>, domain: &str, out: &mut Collector<'_>) -> Parsed<()> {
         let owned = |column| row.text(column).map(str::to_owned);
         match row.table {
-            "muc_room" => {
-                super::room(Address::new(row.text("name")?, row.text("host")?), &term(row, "opts")?, out)?
-            }
-            "muc_registered" => {
-                out.push(Fact::Nickname(Address::of(row.text("host")?), owned("jid")?, owned("nick")?), 0)
-            }
-            "sr_group" => {
-                out.record(super::group(Address::new(row.text("name")?, domain), &term(row, "opts")?), 0)
-            }
-            "sr_user" => out.push(Fact::Member(Address::new(row.text("grp")?, domain), owned("jid")?), 0),
+            "muc_room" => super::room(
+                Address::new(row.text("name")?, row.text("host")?),
+                &term(row, "opts")?,
+                out,
+            )?,
+            "muc_registered" => out.push(
+                Fact::Nickname(
+                    Address::of(row.text("host")?),
+                    owned("jid")?,
+                    owned("nick")?,
+                ),
+                0,
+            ),
+            "sr_group" => out.record(
+                super::group(Address::new(row.text("name")?, domain), &term(row, "opts")?),
+                0,
+            ),
+            "sr_user" => out.push(
+                Fact::Member(Address::new(row.text("grp")?, domain), owned("jid")?),
+                0,
+            ),
             "privacy_list_data" => {
                 let rule = Rule {
-                    kind: word(row, "t", "j jid g group s subscription").unwrap_or_default().to_owned(),
+                    kind: word(row, "t", "j jid g group s subscription")
+                        .unwrap_or_default()
+                        .to_owned(),
                     value: owned("value")?,
                     denies: row.text("action")? == "d",
                     order: row.integer("ord")?,
@@ -186,13 +231,20 @@ fn credentials(row: &Row<'_>) -> Parsed<Part> {
     if salt.is_empty() && row.lossy("serverkey").is_empty() {
         return Part::password(password);
     }
-    let stored = password.split_once(':').map_or(password, |(_hash, key)| key);
-    Part::base64_keys([stored, row.text("serverkey")?, salt], row.integer("iterationcount")?)
+    let stored = password
+        .split_once(':')
+        .map_or(password, |(_hash, key)| key);
+    Part::base64_keys(
+        [stored, row.text("serverkey")?, salt],
+        row.integer("iterationcount")?,
+    )
 }
 
 fn archived(row: &Row<'_>, owner: Address, out: &mut Collector<'_>) -> Parsed<()> {
     if row.bytes("xml").is_some_and(|xml| xml.starts_with(&[1])) {
-        return Err("ejabberd has compressed it (`compress_xml`), and Muster cannot read that encoding.");
+        return Err(
+            "ejabberd has compressed it (`compress_xml`), and Muster cannot read that encoding.",
+        );
     }
     let (time, peer) = (row.integer("timestamp")?, filled(Some(row.text("peer")?)));
     let message = Archived {
@@ -206,7 +258,10 @@ fn archived(row: &Row<'_>, owner: Address, out: &mut Collector<'_>) -> Parsed<()
     // A room has its whole address in the column `username`.
     let record = match message.owner.name.contains('@') {
         true => stanzas::in_room(
-            Archived { owner: Address::of(&message.owner.name), ..message },
+            Archived {
+                owner: Address::of(&message.owner.name),
+                ..message
+            },
             row.text("nick").ok(),
         )?,
         false => Record::Archived(message),
@@ -219,13 +274,20 @@ fn pubsub(row: &Row<'_>, out: &mut Collector<'_>) -> Parsed<Joined> {
     let mut node = Box::<Node>::default();
     match row.table {
         "pubsub_node" => {
-            (node.owner, node.name) = (Address::of(row.text("host")?), row.text("node")?.to_owned());
+            (node.owner, node.name) =
+                (Address::of(row.text("host")?), row.text("node")?.to_owned());
             return Ok(Joined::Node(node));
         }
         "pubsub_item" => {
-            let mut parts = row.text("modification")?.split(':').map(|part| part.parse().ok());
+            let mut parts = row
+                .text("modification")?
+                .split(':')
+                .map(|part| part.parse().ok());
             let mut time = || super::time([parts.next()??, parts.next()??, parts.next()??]).ok();
-            let (id, publisher) = (row.text("itemid")?.to_owned(), filled(Some(row.text("publisher")?)));
+            let (id, publisher) = (
+                row.text("itemid")?.to_owned(),
+                filled(Some(row.text("publisher")?)),
+            );
             return Ok(Joined::Item(Item {
                 id,
                 publisher,
@@ -233,20 +295,36 @@ fn pubsub(row: &Row<'_>, out: &mut Collector<'_>) -> Parsed<Joined> {
                 xml: row.text("payload")?.trim().to_owned(),
             }));
         }
-        "pubsub_node_option" => super::node_option(row.text("name")?, &term(row, "val")?, &mut node.config),
-        "pubsub_node_owner" => {
-            node.affiliations.extend(node_affiliation(row.text("owner")?.to_owned(), "owner"))
+        "pubsub_node_option" => {
+            super::node_option(row.text("name")?, &term(row, "val")?, &mut node.config)
         }
+        "pubsub_node_owner" => node
+            .affiliations
+            .extend(node_affiliation(row.text("owner")?.to_owned(), "owner")),
         "pubsub_state" => {
             let jid = row.text("jid")?;
-            let affiliation =
-                word(row, "affiliation", "o owner p publisher u publish-only m member c outcast");
-            node.affiliations.extend(node_affiliation(jid.to_owned(), affiliation.unwrap_or("none")));
-            for subscription in row.text("subscriptions")?.split(',').filter(|it| !it.is_empty()) {
+            let affiliation = word(
+                row,
+                "affiliation",
+                "o owner p publisher u publish-only m member c outcast",
+            );
+            node.affiliations.extend(node_affiliation(
+                jid.to_owned(),
+                affiliation.unwrap_or("none"),
+            ));
+            for subscription in row
+                .text("subscriptions")?
+                .split(',')
+                .filter(|it| !it.is_empty())
+            {
                 if subscription.starts_with("s:") {
                     node.subscribers.push(jid.to_owned());
                 } else {
-                    out.skip(format_args!("subscription of {jid}"), row, "It is not active.");
+                    out.skip(
+                        format_args!("subscription of {jid}"),
+                        row,
+                        "It is not active.",
+                    );
                 }
             }
         }

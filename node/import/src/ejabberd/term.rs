@@ -26,7 +26,12 @@ pub fn column(text: &[u8]) -> Parsed<Term<'_>> {
     let mut input = Cursor(text);
     let term = term(&mut input, &mut Budget::default(), 0)?;
     input.token(".");
-    input.0.trim_ascii().is_empty().then_some(term).ok_or(MALFORMED)
+    input
+        .0
+        .trim_ascii()
+        .is_empty()
+        .then_some(term)
+        .ok_or(MALFORMED)
 }
 
 /// Parses a term and its full stop.
@@ -48,7 +53,9 @@ fn term<'a>(input: &mut Cursor<'a>, budget: &mut Budget, depth: usize) -> Parsed
     let mut sequence = |input: &mut Cursor<'a>, end: &str| {
         let mut terms = Vec::new();
         while !input.token(end) {
-            (terms.is_empty() || input.eat(",") || input.eat("|")).then_some(()).ok_or(MALFORMED)?;
+            (terms.is_empty() || input.eat(",") || input.eat("|"))
+                .then_some(())
+                .ok_or(MALFORMED)?;
             let first = term(input, budget, depth + 1)?;
             terms.push(if input.token("=>") {
                 Term::Tuple(vec![first, term(input, budget, depth + 1)?])
@@ -69,9 +76,11 @@ fn term<'a>(input: &mut Cursor<'a>, budget: &mut Budget, depth: usize) -> Parsed
         }
         b'"' => Term::Bytes(quoted(input).ok_or(MALFORMED)?),
         b'\'' => Term::Atom(quoted(input).ok_or(MALFORMED)?),
-        b'a'..=b'z' => {
-            Term::Atom(input.take_while(|it| it.is_ascii_alphanumeric() || b"_@".contains(&it)).into())
-        }
+        b'a'..=b'z' => Term::Atom(
+            input
+                .take_while(|it| it.is_ascii_alphanumeric() || b"_@".contains(&it))
+                .into(),
+        ),
         b'0'..=b'9' | b'-' => {
             let number = utf8(input.take_while(|byte| byte.is_ascii_digit() || byte == b'-'))?;
             if matches!(input.0, [b'.', b'0'..=b'9', ..]) {
@@ -97,7 +106,9 @@ fn binary<'a>(input: &mut Cursor<'a>) -> Option<Cow<'a, [u8]>> {
             }
             input.eat("/utf8");
         } else {
-            bytes.to_mut().push(u8::try_from(input.digits(10, 3)?).ok()?);
+            bytes
+                .to_mut()
+                .push(u8::try_from(input.digits(10, 3)?).ok()?);
         }
         input.token(",");
     }
@@ -133,7 +144,11 @@ fn quoted<'a>(input: &mut Cursor<'a>) -> Option<Cow<'a, [u8]>> {
 impl Term<'_> {
     /// The elements of a tuple or a list.
     pub fn items(&self) -> &[Self] {
-        if let Self::Tuple(terms) | Self::List(terms) = self { terms } else { &[] }
+        if let Self::Tuple(terms) | Self::List(terms) = self {
+            terms
+        } else {
+            &[]
+        }
     }
 
     /// An element of a tuple or a list, from 0.
@@ -143,7 +158,10 @@ impl Term<'_> {
 
     /// The value for a key in a list of pairs.
     pub fn get(&self, key: &str) -> &Self {
-        self.items().iter().find(|pair| pair.at(0).is(key)).map_or(&Self::Other, |pair| pair.at(1))
+        self.items()
+            .iter()
+            .find(|pair| pair.at(0).is(key))
+            .map_or(&Self::Other, |pair| pair.at(1))
     }
 
     /// Whether the term is this atom.
@@ -162,12 +180,19 @@ impl Term<'_> {
 
     /// The text of a binary or a string, unless it is empty.
     pub fn filled(&self) -> Option<String> {
-        self.text().ok().filter(|text| !text.is_empty() && matches!(self, Self::Bytes(_))).map(str::to_owned)
+        self.text()
+            .ok()
+            .filter(|text| !text.is_empty() && matches!(self, Self::Bytes(_)))
+            .map(str::to_owned)
     }
 
     /// An integer.
     pub fn integer(&self) -> Parsed<i64> {
-        if let Self::Integer(number) = self { Ok(*number) } else { Err("A field is not a number.") }
+        if let Self::Integer(number) = self {
+            Ok(*number)
+        } else {
+            Err("A field is not a number.")
+        }
     }
 
     /// An address from `{User, Server, Resource}`, `{User, Server}` or the record `jid`.
@@ -181,12 +206,23 @@ impl Term<'_> {
         };
         let user = user.text()?;
         let separator = |part: &str, text| if part.is_empty() { "" } else { text };
-        Ok([user, separator(user, "@"), server.text()?, separator(resource, "/"), resource].concat())
+        Ok([
+            user,
+            separator(user, "@"),
+            server.text()?,
+            separator(resource, "/"),
+            resource,
+        ]
+        .concat())
     }
 
     /// A time from `{Megaseconds, Seconds, Microseconds}`, in microseconds.
     pub fn time(&self) -> Parsed<i64> {
-        super::time([self.at(0).integer()?, self.at(1).integer()?, self.at(2).integer()?])
+        super::time([
+            self.at(0).integer()?,
+            self.at(1).integer()?,
+            self.at(2).integer()?,
+        ])
     }
 
     /// A record `xmlel` as XML.
@@ -205,7 +241,11 @@ impl Term<'_> {
         let name = xml::checked_name(name.text()?.as_bytes())?;
         out.extend(["<", name]);
         for pair in attributes {
-            xml::write_attribute(xml::checked_name(pair.at(0).text()?.as_bytes())?, pair.at(1).text()?, out);
+            xml::write_attribute(
+                xml::checked_name(pair.at(0).text()?.as_bytes())?,
+                pair.at(1).text()?,
+                out,
+            );
         }
         if children.is_empty() {
             out.push_str("/>");

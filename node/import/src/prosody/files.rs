@@ -17,16 +17,37 @@ use crate::{Error, stanzas};
 /// Whether a directory has the stores of one host.
 pub fn is_host(directory: &Path) -> bool {
     let has_data = |directory: &Path| {
-        let entries = fs::read_dir(directory).into_iter().flatten().flatten().take(50);
-        entries.map(|it| it.path()).any(|path| path.extension().is_some_and(|it| it == "dat" || it == "list"))
+        let entries = fs::read_dir(directory)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .take(50);
+        entries.map(|it| it.path()).any(|path| {
+            path.extension()
+                .is_some_and(|it| it == "dat" || it == "list")
+        })
     };
-    let stores = ["accounts", "roster", "archive", "pep", "vcard", "config", "muc_log", "pubsub_nodes"];
-    stores.iter().filter_map(|store| input::below(directory, Path::new(store))).any(|store| has_data(&store))
+    let stores = [
+        "accounts",
+        "roster",
+        "archive",
+        "pep",
+        "vcard",
+        "config",
+        "muc_log",
+        "pubsub_nodes",
+    ];
+    stores
+        .iter()
+        .filter_map(|store| input::below(directory, Path::new(store)))
+        .any(|store| has_data(&store))
         || input::below(directory, Path::new("uploads.list")).is_some()
 }
 
 fn decode(name: &OsStr) -> String {
-    percent_encoding::percent_decode(name.as_bytes()).decode_utf8_lossy().into_owned()
+    percent_encoding::percent_decode(name.as_bytes())
+        .decode_utf8_lossy()
+        .into_owned()
 }
 
 /// A result of the walk through the data directory.
@@ -53,12 +74,15 @@ fn walk(host: &Path, visit: &mut dyn FnMut(Found<'_>) -> Result<(), Error>) -> R
                 Some(store) if kind.is_file() => {
                     visit(Found::File(&Address::new(stem, &domain), store, &path))?
                 }
-                None if kind.is_file() => visit(Found::File(&Address::new("", &domain), &stem, &path))?,
+                None if kind.is_file() => {
+                    visit(Found::File(&Address::new("", &domain), &stem, &path))?
+                }
                 None if kind.is_dir() && TRANSIENT.iter().any(|store| name == *store) => {}
                 None if kind.is_dir() => directories.push((path, Some(decode(&name)))),
-                _ if kind.is_dir() => {
-                    visit(Found::Unreadable(&path, "A store has no directories.".to_owned()))?
-                }
+                _ if kind.is_dir() => visit(Found::Unreadable(
+                    &path,
+                    "A store has no directories.".to_owned(),
+                ))?,
                 _ => visit(Found::Unreadable(&path, NOT_REGULAR.to_owned()))?,
             }
         }
@@ -75,7 +99,11 @@ pub fn read(
 ) -> Result<(), Error> {
     for host in hosts {
         walk(host, &mut |found| {
-            out.progress.total += if let Found::File(.., path) = found { input::size(path) } else { 0 };
+            out.progress.total += if let Found::File(.., path) = found {
+                input::size(path)
+            } else {
+                0
+            };
             Ok(())
         })?;
     }
@@ -92,15 +120,23 @@ pub fn read(
             let extension = path.extension().unwrap_or_default().as_bytes();
             match (extension, document_reader(store), List::of(store)) {
                 // An index of a list, or a write in progress.
-                _ if extension == b"lidx" || extension.ends_with(b"~") || TRANSIENT.contains(&store) => {}
+                _ if extension == b"lidx"
+                    || extension.ends_with(b"~")
+                    || TRANSIENT.contains(&store) => {}
                 _ if in_sql.replaces(&owner.domain, store) => _ = replaced.insert(host),
                 (b"dat", Some((what, reader)), _) => {
-                    let result = Window::open(path).map_err(|error| error.to_string()).and_then(|window| {
-                        let text = window.shows_all().then(|| window.view()).ok_or(TOO_LARGE)?;
-                        let document = lua::document(text)?;
-                        document.is_table().then_some(()).ok_or("It is not a table.")?;
-                        Ok(reader(owner, &document, out)?)
-                    });
+                    let result = Window::open(path)
+                        .map_err(|error| error.to_string())
+                        .and_then(|window| {
+                            let text =
+                                window.shows_all().then(|| window.view()).ok_or(TOO_LARGE)?;
+                            let document = lua::document(text)?;
+                            document
+                                .is_table()
+                                .then_some(())
+                                .ok_or("It is not a table.")?;
+                            Ok(reader(owner, &document, out)?)
+                        });
                     if let Err(reason) = result {
                         out.skip(format_args!("{what} of {owner}"), path.display(), reason);
                     }
@@ -108,8 +144,14 @@ pub fn read(
                 (b"list", _, Some(list)) => return read_list(list, owner, path, roots, out),
                 // The files of `mod_http_upload` are found in their directory.
                 (b"list", ..) if store == "http_upload" => {}
-                (b"dat" | b"list", ..) => out.unknown(format_args!("store {store}"), &owner.domain, 1),
-                _ => out.skip("file", path.display(), "Its name ends neither with .dat nor with .list."),
+                (b"dat" | b"list", ..) => {
+                    out.unknown(format_args!("store {store}"), &owner.domain, 1)
+                }
+                _ => out.skip(
+                    "file",
+                    path.display(),
+                    "Its name ends neither with .dat nor with .list.",
+                ),
             }
             out.advance(input::size(path))
         })?;
@@ -134,7 +176,11 @@ fn read_list(
     let mut window = match Window::open(path) {
         Ok(window) => window,
         Err(error) => {
-            out.skip(format_args!("every {}", list.describe(owner)), path.display(), error);
+            out.skip(
+                format_args!("every {}", list.describe(owner)),
+                path.display(),
+                error,
+            );
             return Ok(());
         }
     };
@@ -145,8 +191,8 @@ fn read_list(
         let mut input = Cursor(window.view());
         let parsed = lua::item(&mut input);
         let length = parsed.is_ok().then(|| window.view().len() - input.0.len());
-        let result =
-            parsed.and_then(|value| value.map_or(Ok(()), |it| list.read(owner, entry(&it)?, roots, out)));
+        let result = parsed
+            .and_then(|value| value.map_or(Ok(()), |it| list.read(owner, entry(&it)?, roots, out)));
         if let Err(reason) = result {
             let blank = Cursor(window.view()).take_while(|byte| byte == b'\n').len() as u64;
             let reason = window.until(START).err().unwrap_or(reason);
@@ -160,13 +206,19 @@ fn read_list(
             Some(length) => window.advance(length),
             None => {
                 let blank = window.view().len() - window.view().trim_ascii_start().len();
-                window.advance(blank + 1).and_then(|()| next_entry(&mut window, START))
+                window
+                    .advance(blank + 1)
+                    .and_then(|()| next_entry(&mut window, START))
             }
         };
         moved.map_err(|error| Error::unreadable(path, &error))?;
         // Any number of entries can have followed.
         if length.is_none() && window.view().is_empty() {
-            out.skip("rest of the file", path.display(), "The file ends within an entry.");
+            out.skip(
+                "rest of the file",
+                path.display(),
+                "The file ends within an entry.",
+            );
         }
         out.advance(window.offset - before)?;
     }
@@ -190,7 +242,11 @@ fn entry(value: &Value<'_>) -> Parsed<Entry> {
     let stamp = || stanzas::timestamp(value.get("attr").get("stamp").text()?);
     Ok(Entry {
         key: filled(value.get("key").text()),
-        time: value.get("when").number().and_then(stanzas::seconds).or_else(stamp),
+        time: value
+            .get("when")
+            .number()
+            .and_then(stanzas::seconds)
+            .or_else(stamp),
         with: filled(value.get("with").text()),
         xml: value.to_xml(true)?,
         order: 0,

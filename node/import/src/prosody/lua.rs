@@ -41,7 +41,10 @@ pub fn item<'a>(input: &mut Cursor<'a>) -> Parsed<Option<Value<'a>>> {
     }
     input.eat("item(").then_some(()).ok_or(MALFORMED)?;
     let value = value(input, &mut Budget::default(), 0)?;
-    input.token(")").then(|| input.token(";")).ok_or(MALFORMED)?;
+    input
+        .token(")")
+        .then(|| input.token(";"))
+        .ok_or(MALFORMED)?;
     Ok(Some(value))
 }
 
@@ -52,7 +55,9 @@ fn space(input: &mut Cursor<'_>) {
 }
 
 fn word<'a>(input: &mut Cursor<'a>) -> &'a [u8] {
-    input.take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'+' | b'-'))
+    input.take_while(|byte| {
+        byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'+' | b'-')
+    })
 }
 
 fn value<'a>(input: &mut Cursor<'a>, budget: &mut Budget, depth: usize) -> Parsed<Value<'a>> {
@@ -85,7 +90,9 @@ fn table<'a>(input: &mut Cursor<'a>, budget: &mut Budget, depth: usize) -> Parse
         let name = word(&mut ahead);
         if input.eat("[") {
             let key = value(input, budget, depth + 1)?;
-            (input.token("]") && input.token("=")).then_some(()).ok_or(MALFORMED)?;
+            (input.token("]") && input.token("="))
+                .then_some(())
+                .ok_or(MALFORMED)?;
             let value = value(input, budget, depth + 1)?;
             // Old versions write positional values with their index.
             if key == Value::Number((list.len() + 1) as f64) {
@@ -108,7 +115,8 @@ fn table<'a>(input: &mut Cursor<'a>, budget: &mut Budget, depth: usize) -> Parse
 
 fn string<'a>(input: &mut Cursor<'a>) -> Option<Cow<'a, [u8]>> {
     let quote = input.byte()?;
-    let plain = |input: &mut Cursor<'a>| Some(input.take(memchr::memchr3(quote, b'\\', b'\n', input.0)?));
+    let plain =
+        |input: &mut Cursor<'a>| Some(input.take(memchr::memchr3(quote, b'\\', b'\n', input.0)?));
     let mut text = Cow::Borrowed(plain(input)?);
     while input.eat("\\") {
         let out = text.to_mut();
@@ -136,7 +144,9 @@ impl<'a> Value<'a> {
             "boolean" => Self::Boolean(text == "true"),
             "number" => Self::Number(text.parse().map_err(|_| "It is not a number.")?),
             "xml" => Self::Xml(text.into()),
-            "json" => Self::of_json(serde_json::from_str(text).map_err(|_| "Its JSON is malformed.")?),
+            "json" => {
+                Self::of_json(serde_json::from_str(text).map_err(|_| "Its JSON is malformed.")?)
+            }
             _ => return Err("Its type is unknown."),
         })
     }
@@ -148,7 +158,9 @@ impl<'a> Value<'a> {
             Json::Bool(value) => Self::Boolean(value),
             Json::Number(number) => Self::Number(number.as_f64().unwrap_or_default()),
             Json::String(text) => Self::Text(text.into_bytes().into()),
-            Json::Array(values) => Self::Table(values.into_iter().map(Self::of_json).collect(), Vec::new()),
+            Json::Array(values) => {
+                Self::Table(values.into_iter().map(Self::of_json).collect(), Vec::new())
+            }
             Json::Object(fields) => {
                 let (mut list, mut pairs) = (Vec::new(), Vec::new());
                 for (key, value) in fields {
@@ -167,37 +179,59 @@ impl<'a> Value<'a> {
     }
 
     fn pairs(&self) -> &[(Self, Self)] {
-        if let Self::Table(_, pairs) = self { pairs } else { &[] }
+        if let Self::Table(_, pairs) = self {
+            pairs
+        } else {
+            &[]
+        }
     }
 
     /// The positional values of a table.
     pub fn list(&self) -> &[Self] {
-        if let Self::Table(list, _) = self { list } else { &[] }
+        if let Self::Table(list, _) = self {
+            list
+        } else {
+            &[]
+        }
     }
 
     /// The entries of a table whose keys are text. An address with invalid bytes stays invalid.
     pub fn entries(&self) -> impl Iterator<Item = (Cow<'_, str>, &Self)> {
-        self.pairs().iter().filter_map(|(key, value)| Some((String::from_utf8_lossy(key.bytes()?), value)))
+        self.pairs()
+            .iter()
+            .filter_map(|(key, value)| Some((String::from_utf8_lossy(key.bytes()?), value)))
     }
 
     /// The keys of a table that is a set.
     pub fn keys(&self) -> impl Iterator<Item = String> {
-        self.entries().filter(|(_, value)| value.is_true()).map(|(key, _)| key.into_owned())
+        self.entries()
+            .filter(|(_, value)| value.is_true())
+            .map(|(key, _)| key.into_owned())
     }
 
     /// The value for a key, or nil.
     pub fn get(&self, key: &str) -> &Self {
-        self.pairs().iter().find(|it| it.0.bytes() == Some(key.as_bytes())).map_or(&Self::Nil, |it| &it.1)
+        self.pairs()
+            .iter()
+            .find(|it| it.0.bytes() == Some(key.as_bytes()))
+            .map_or(&Self::Nil, |it| &it.1)
     }
 
     /// The value for the key `false`, where Prosody keeps data about a table.
     pub fn metadata(&self) -> &Self {
-        self.pairs().iter().find(|it| it.0 == Self::Boolean(false)).map_or(&Self::Nil, |it| &it.1)
+        self.pairs()
+            .iter()
+            .find(|it| it.0 == Self::Boolean(false))
+            .map_or(&Self::Nil, |it| &it.1)
     }
 
     /// The bytes of a string.
     pub fn bytes(&self) -> Option<&[u8]> {
-        if let Self::Text(bytes) = self { Some(bytes) } else { None }
+        if let Self::Text(bytes) = self {
+            Some(bytes)
+        } else {
+            None
+        }
     }
 
     /// A string in UTF-8.
@@ -207,7 +241,11 @@ impl<'a> Value<'a> {
 
     /// A number, or a string that is one.
     pub fn number(&self) -> Option<f64> {
-        if let Self::Number(number) = self { Some(*number) } else { self.text()?.parse().ok() }
+        if let Self::Number(number) = self {
+            Some(*number)
+        } else {
+            self.text()?.parse().ok()
+        }
     }
 
     /// Whether the value is neither nil nor false.
@@ -238,11 +276,15 @@ impl<'a> Value<'a> {
         let mut attributes: Vec<_> = self.get("attr").entries().collect();
         attributes.sort_by(|a, b| a.0.cmp(&b.0));
         for (index, (key, value)) in attributes.into_iter().enumerate() {
-            if is_listed && (key == "stamp" || key == "stamp_legacy") || key == "xmlns" && ns == inherited {
+            if is_listed && (key == "stamp" || key == "stamp_legacy")
+                || key == "xmlns" && ns == inherited
+            {
                 continue;
             }
             let key = match key.rsplit_once(['\u{1}', '|']) {
-                Some(("http://www.w3.org/XML/1998/namespace", local)) => format!("xml:{local}").into(),
+                Some(("http://www.w3.org/XML/1998/namespace", local)) => {
+                    format!("xml:{local}").into()
+                }
                 Some((ns, local)) => {
                     xml::write_attribute(&format!("xmlns:ns{index}"), ns, out);
                     format!("ns{index}:{local}").into()

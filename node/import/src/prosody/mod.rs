@@ -83,7 +83,11 @@ impl<'a> List<'a> {
             "muc_log" => Self::RoomArchive,
             "offline" => Self::Offline,
             "uploads" => Self::Uploads,
-            _ => Self::Items(store.strip_prefix("pep_").or(store.strip_prefix("pubsub_"))?),
+            _ => Self::Items(
+                store
+                    .strip_prefix("pep_")
+                    .or(store.strip_prefix("pubsub_"))?,
+            ),
         })
     }
 
@@ -97,23 +101,54 @@ impl<'a> List<'a> {
     }
 
     /// Reads an entry. `roots` are the directories that may have uploaded files.
-    fn read(self, owner: &Address, entry: Entry, roots: &[PathBuf], out: &mut Collector<'_>) -> Parsed<()> {
-        let Entry { key, time, with, xml, order } = entry;
+    fn read(
+        self,
+        owner: &Address,
+        entry: Entry,
+        roots: &[PathBuf],
+        out: &mut Collector<'_>,
+    ) -> Parsed<()> {
+        let Entry {
+            key,
+            time,
+            with,
+            xml,
+            order,
+        } = entry;
         let (owner, id) = (owner.clone(), key.ok_or("It has no id."));
         let required_time = time.ok_or("It has no valid time.");
         let fact = match self {
             Self::Archive | Self::RoomArchive => {
-                let message =
-                    Archived { owner, is_room: false, id: id?, time: required_time?, peer: with, xml };
+                let message = Archived {
+                    owner,
+                    is_room: false,
+                    id: id?,
+                    time: required_time?,
+                    peer: with,
+                    xml,
+                };
                 Fact::Record(match self {
                     Self::Archive => Record::Archived(message),
-                    _ => stanzas::in_room(Archived { peer: None, ..message }, None)?,
+                    _ => stanzas::in_room(
+                        Archived {
+                            peer: None,
+                            ..message
+                        },
+                        None,
+                    )?,
                 })
             }
             Self::Offline => Fact::Record(stanzas::offline(owner, time, Element::parse(&xml)?)?),
-            Self::Items(node) => {
-                Fact::Item(owner, node.to_owned(), Item { id: id?, publisher: with, time, xml })
-            }
+            Self::Items(node) => Fact::Item(
+                owner,
+                node.to_owned(),
+                Item {
+                    id: id?,
+                    publisher: with,
+                    time,
+                    xml,
+                },
+            ),
             Self::Uploads => {
                 let (id, request) = (id?, Element::parse(&xml)?);
                 let name = filled(request.attribute("filename")).ok_or("It has no name.")?;
@@ -138,14 +173,26 @@ impl<'a> List<'a> {
 /// Finds `HOST/http_file_share/ID.bin`. A root can also be one of the directories in that path.
 fn uploaded_file(host: &str, id: &str, roots: &[PathBuf]) -> Parsed<PathBuf> {
     let encode = |text: &str| -> String {
-        let byte =
-            |it: u8| if it.is_ascii_alphanumeric() { char::from(it).into() } else { format!("%{it:02x}") };
+        let byte = |it: u8| {
+            if it.is_ascii_alphanumeric() {
+                char::from(it).into()
+            } else {
+                format!("%{it:02x}")
+            }
+        };
         text.bytes().map(byte).collect()
     };
     let name = format!("{}.bin", encode(id));
-    let paths = [format!("{}/http_file_share/{name}", encode(host)), format!("http_file_share/{name}"), name];
-    let mut found =
-        roots.iter().flat_map(|root| paths.iter().filter_map(|path| input::below(root, Path::new(path))));
+    let paths = [
+        format!("{}/http_file_share/{name}", encode(host)),
+        format!("http_file_share/{name}"),
+        name,
+    ];
+    let mut found = roots.iter().flat_map(|root| {
+        paths
+            .iter()
+            .filter_map(|path| input::below(root, Path::new(path)))
+    });
     found.find(|path| path.is_file()).ok_or(
         "The file is missing or is a symbolic link. If Prosody's data directory is elsewhere, name it with --uploads.",
     )

@@ -17,8 +17,11 @@ fn values(value: &Value<'_>) -> Option<Vec<String>> {
         Value::Number(number) if number.is_infinite() => vec!["max".to_owned()],
         Value::Number(number) => vec![number.to_string()],
         Value::Table(list, _) => {
-            let mut values: Vec<_> =
-                list.iter().filter_map(|it| filled(it.text())).chain(value.keys()).collect();
+            let mut values: Vec<_> = list
+                .iter()
+                .filter_map(|it| filled(it.text()))
+                .chain(value.keys())
+                .collect();
             values.sort();
             values
         }
@@ -27,10 +30,17 @@ fn values(value: &Value<'_>) -> Option<Vec<String>> {
 }
 
 fn affiliations(table: &Value<'_>) -> Vec<Affiliation> {
-    let entries = table.entries().filter(|(key, _)| key != "_jid" && key != "jid");
-    let entries = entries.filter_map(|(jid, word)| Some((jid, word.text().filter(|word| *word != "none")?)));
+    let entries = table
+        .entries()
+        .filter(|(key, _)| key != "_jid" && key != "jid");
+    let entries =
+        entries.filter_map(|(jid, word)| Some((jid, word.text().filter(|word| *word != "none")?)));
     entries
-        .map(|(jid, word)| Affiliation { jid: jid.into(), affiliation: word.into(), reason: None })
+        .map(|(jid, word)| Affiliation {
+            jid: jid.into(),
+            affiliation: word.into(),
+            reason: None,
+        })
         .collect()
 }
 
@@ -41,22 +51,35 @@ pub fn room(address: &Address, frozen: &Value<'_>, out: &mut Collector<'_>) -> P
     } else if data.get("destroyed").is_true() {
         return Err("The room was destroyed.");
     }
-    let mut room = Room { address: address.clone(), config: room_config(data), ..Room::default() };
+    let mut room = Room {
+        address: address.clone(),
+        config: room_config(data),
+        ..Room::default()
+    };
     // Before 0.11, the affiliations had a table of their own.
-    room.affiliations = [frozen, frozen.get("_affiliations")].into_iter().flat_map(affiliations).collect();
+    room.affiliations = [frozen, frozen.get("_affiliations")]
+        .into_iter()
+        .flat_map(affiliations)
+        .collect();
     let mut reasons = std::collections::HashMap::new();
     for (jid, details) in frozen.get("_affiliation_data").entries() {
-        room.nicknames
-            .extend(filled(details.get("reserved_nickname").text()).map(|nick| (jid.to_string(), nick)));
+        room.nicknames.extend(
+            filled(details.get("reserved_nickname").text()).map(|nick| (jid.to_string(), nick)),
+        );
         if details.get("hats").entries().next().is_some() {
             out.unknown("hats", address, 1);
         }
         reasons.extend(filled(details.get("reason").text()).map(|reason| (jid, reason)));
     }
-    room.affiliations.iter_mut().for_each(|it| it.reason = reasons.remove(it.jid.as_str()));
+    room.affiliations
+        .iter_mut()
+        .for_each(|it| it.reason = reasons.remove(it.jid.as_str()));
     room.subject = filled(data.get("subject").text()).map(|text| Subject {
         text,
-        nick: data.get("subject_from").text().and_then(|from| filled(Some(from.split_once('/')?.1))),
+        nick: data
+            .get("subject_from")
+            .text()
+            .and_then(|from| filled(Some(from.split_once('/')?.1))),
         time: data.get("subject_time").number().and_then(stanzas::seconds),
     });
     room.occupant_id_salt = filled(data.get("occupant_id_salt").text());
@@ -75,12 +98,22 @@ fn room_config(data: &Value<'_>) -> Form {
         ("moderatedroom", is("moderated")),
         ("changesubject", is("changesubject")),
         ("passwordprotectedroom", password.is_some()),
-        ("allowinvites", is("allow_member_invites") || !is("members_only")),
+        (
+            "allowinvites",
+            is("allow_member_invites") || !is("members_only"),
+        ),
     ] {
         set(&mut form, ROOM, field, u8::from(value));
     }
-    set(&mut form, ROOM, "whois", data.get("whois").text().unwrap_or("moderators"));
-    password.into_iter().for_each(|password| set(&mut form, ROOM, "roomsecret", password));
+    set(
+        &mut form,
+        ROOM,
+        "whois",
+        data.get("whois").text().unwrap_or("moderators"),
+    );
+    password
+        .into_iter()
+        .for_each(|password| set(&mut form, ROOM, "roomsecret", password));
     for (key, field) in [
         ("name", "roomname"),
         ("description", "roomdesc"),
@@ -102,8 +135,9 @@ pub fn room_vcard(room: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> 
 /// A node. Prosody stores only the settings that differ from `defaults`.
 fn node(owner: &Address, name: &str, data: &Value<'_>, defaults: [(&str, &str); 3]) -> Record {
     let mut config = Form::new();
-    for (field, value) in
-        defaults.into_iter().chain([("persist_items", "1"), ("publish_model", "publishers")])
+    for (field, value) in defaults
+        .into_iter()
+        .chain([("persist_items", "1"), ("publish_model", "publishers")])
     {
         set(&mut config, NODE, field, value);
     }
@@ -114,11 +148,16 @@ fn node(owner: &Address, name: &str, data: &Value<'_>, defaults: [(&str, &str); 
             "include_payload" => "deliver_payloads",
             other => other,
         };
-        config
-            .extend(values(value).filter(|_| !key.starts_with('_')).map(|it| (format!("{NODE}{field}"), it)));
+        config.extend(
+            values(value)
+                .filter(|_| !key.starts_with('_'))
+                .map(|it| (format!("{NODE}{field}"), it)),
+        );
     }
-    let (affiliations, subscribers) =
-        (affiliations(data.get("affiliations")), data.get("subscribers").keys().collect());
+    let (affiliations, subscribers) = (
+        affiliations(data.get("affiliations")),
+        data.get("subscribers").keys().collect(),
+    );
     Record::Node(Box::new(Node {
         owner: owner.clone(),
         name: name.to_owned(),
@@ -138,9 +177,19 @@ pub fn pep(owner: &Address, nodes: &Value<'_>, out: &mut Collector<'_>) -> Parse
         out.record(node(owner, &name, data, defaults), 0);
         // `mod_pep_simple` stores the id and the last `<item/>` instead of a configuration.
         let [id, item] = data.list() else { continue };
-        match item.list().iter().find(|child| child.is_table()).unwrap_or(&Value::Nil).to_xml(false) {
+        match item
+            .list()
+            .iter()
+            .find(|child| child.is_table())
+            .unwrap_or(&Value::Nil)
+            .to_xml(false)
+        {
             Ok(xml) => {
-                let item = Item { id: id.text().unwrap_or("current").to_owned(), xml, ..Item::default() };
+                let item = Item {
+                    id: id.text().unwrap_or("current").to_owned(),
+                    xml,
+                    ..Item::default()
+                };
                 out.push(Fact::Item(owner.clone(), name.into_owned(), item), 0);
             }
             Err(reason) => out.skip(format_args!("item in node {name}"), owner, reason),
@@ -151,20 +200,48 @@ pub fn pep(owner: &Address, nodes: &Value<'_>, out: &mut Collector<'_>) -> Parse
 
 /// A node of a pubsub service. The name of the node is in the place of the user.
 pub fn service_node(key: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Parsed<()> {
-    data.get("config").is_table().then_some(()).ok_or("It has no configuration.")?;
-    let defaults = [("access_model", "open"), ("max_items", "20"), ("send_last_published_item", "never")];
-    out.record(node(&Address::new("", &key.domain), &key.name, data, defaults), 0);
+    data.get("config")
+        .is_table()
+        .then_some(())
+        .ok_or("It has no configuration.")?;
+    let defaults = [
+        ("access_model", "open"),
+        ("max_items", "20"),
+        ("send_last_published_item", "never"),
+    ];
+    out.record(
+        node(&Address::new("", &key.domain), &key.name, data, defaults),
+        0,
+    );
     Ok(())
 }
 
 /// A group of `mod_groups_internal`. Its members see each other.
 pub fn group(key: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Parsed<()> {
-    let (domain, id, name) = (key.domain.clone(), key.name.clone(), filled(data.get("name").text()));
-    out.record(Record::Group(Group { domain, displayed: vec![id.clone()], id, name, ..Group::default() }), 0);
+    let (domain, id, name) = (
+        key.domain.clone(),
+        key.name.clone(),
+        filled(data.get("name").text()),
+    );
+    out.record(
+        Record::Group(Group {
+            domain,
+            displayed: vec![id.clone()],
+            id,
+            name,
+            ..Group::default()
+        }),
+        0,
+    );
     Ok(())
 }
 
 pub fn members(group: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Parsed<()> {
-    data.keys().for_each(|name| out.push(Fact::Member(group.clone(), format!("{name}@{}", group.domain)), 0));
+    data.keys().for_each(|name| {
+        out.push(
+            Fact::Member(group.clone(), format!("{name}@{}", group.domain)),
+            0,
+        )
+    });
     Ok(())
 }

@@ -27,7 +27,11 @@ pub struct Stores {
 impl Stores {
     /// All nodes use the same storage driver.
     fn key(host: &str, store: &str) -> (String, String) {
-        let store = if matches!(List::of(store), Some(List::Items(_))) { "items" } else { store };
+        let store = if matches!(List::of(store), Some(List::Items(_))) {
+            "items"
+        } else {
+            store
+        };
         (host.to_owned(), store.to_owned())
     }
 
@@ -50,7 +54,11 @@ pub struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// `directory` is for temporary files. `roots` are the directories that may have uploaded files.
     pub fn new(directory: &Path, stores: &'a mut Stores, roots: &'a [PathBuf]) -> Self {
-        Self { fields: Sorter::new(directory), stores, roots }
+        Self {
+            fields: Sorter::new(directory),
+            stores,
+            roots,
+        }
     }
 
     /// Reads a row of one of the [`TABLES`].
@@ -62,17 +70,30 @@ impl<'a> Reader<'a> {
         let (what, result) = match (row.table, document_reader(&store), List::of(&store)) {
             ("prosody", Some((what, _)), _) => {
                 let columns = ["host", "user", "store", "key", "type", "value"];
-                match columns.iter().map(|column| row.text(column)).collect::<Parsed<Vec<_>>>() {
-                    Ok(field) => {
-                        (String::new(), Ok(self.fields.push(&sorter::key(0, &field[..3], 0, 0), &field)?))
-                    }
+                match columns
+                    .iter()
+                    .map(|column| row.text(column))
+                    .collect::<Parsed<Vec<_>>>()
+                {
+                    Ok(field) => (
+                        String::new(),
+                        Ok(self
+                            .fields
+                            .push(&sorter::key(0, &field[..3], 0, 0), &field)?),
+                    ),
                     Err(reason) => (format!("{what} of {user}@{host}"), Err(reason)),
                 }
             }
             ("prosodyarchive", _, Some(list)) => {
                 let owner = Address::new(&*user, &*host);
                 let result = entry(row).and_then(|entry| list.read(&owner, entry, self.roots, out));
-                (result.err().map(|_| list.describe(&owner)).unwrap_or_default(), result)
+                (
+                    result
+                        .err()
+                        .map(|_| list.describe(&owner))
+                        .unwrap_or_default(),
+                    result,
+                )
             }
             _ => {
                 out.unknown(format_args!("store {store}"), host, 1);
@@ -91,7 +112,8 @@ impl<'a> Reader<'a> {
     pub fn finish(self, out: &mut Collector<'_>) -> io::Result<()> {
         let mut sorted = self.fields.finish()?;
         while let Some((key, first)) = sorted.pop()? {
-            let (mut fields, mut bytes) = (vec![serde_json::from_slice::<Field>(&first)?], first.len());
+            let (mut fields, mut bytes) =
+                (vec![serde_json::from_slice::<Field>(&first)?], first.len());
             while let Some((_, value)) = sorted.pop_within(sorter::prefix(&key))? {
                 bytes += value.len();
                 if bytes <= RECORD_BYTES_MAX {
@@ -99,7 +121,9 @@ impl<'a> Reader<'a> {
                 }
             }
             let [host, user, store, ..] = &fields[0];
-            let Some((what, reader)) = document_reader(store) else { continue };
+            let Some((what, reader)) = document_reader(store) else {
+                continue;
+            };
             let owner = Address::new(user, host);
             let (mut list, mut pairs) = (Vec::new(), Vec::new());
             for [.., key, kind, text] in &fields {
@@ -113,7 +137,9 @@ impl<'a> Reader<'a> {
                     Err(reason) => out.skip(format_args!("entry {key} in {what}"), &owner, reason),
                 }
             }
-            let document = (bytes <= RECORD_BYTES_MAX).then_some(Value::Table(list, pairs)).ok_or(TOO_LARGE);
+            let document = (bytes <= RECORD_BYTES_MAX)
+                .then_some(Value::Table(list, pairs))
+                .ok_or(TOO_LARGE);
             if let Err(reason) = document.and_then(|document| reader(&owner, &document, out)) {
                 out.skip(what, &owner, reason);
             }

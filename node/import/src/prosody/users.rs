@@ -15,10 +15,19 @@ fn time(value: &Value<'_>) -> Option<i64> {
 /// The password or the SCRAM keys. The keys are hexadecimal, and the salt is text.
 pub fn account(owner: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Parsed<()> {
     let key = |name| {
-        let hex = data.get(name).bytes().ok_or("It has neither a password nor complete keys.")?;
-        data_encoding::HEXLOWER_PERMISSIVE.decode(hex).map_err(|_| "A key is not hexadecimal.")
+        let hex = data
+            .get(name)
+            .bytes()
+            .ok_or("It has neither a password nor complete keys.")?;
+        data_encoding::HEXLOWER_PERMISSIVE
+            .decode(hex)
+            .map_err(|_| "A key is not hexadecimal.")
     };
-    let part = match data.get("password").text().filter(|password| !password.is_empty()) {
+    let part = match data
+        .get("password")
+        .text()
+        .filter(|password| !password.is_empty())
+    {
         Some(password) => Part::password(password)?,
         None => {
             let salt = data.get("salt").bytes().unwrap_or_default().to_vec();
@@ -32,11 +41,17 @@ pub fn account(owner: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Pa
 
 /// Times and the mark of a disabled account, from any store that has them.
 pub fn details(owner: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Parsed<()> {
-    let created = time(data.get("registered")).or(time(data.get("created"))).map(Part::Created);
-    let last_seen =
-        time(data.get("timestamp")).or(time(data.get("logout").get("timestamp"))).map(Part::LastSeen);
+    let created = time(data.get("registered"))
+        .or(time(data.get("created")))
+        .map(Part::Created);
+    let last_seen = time(data.get("timestamp"))
+        .or(time(data.get("logout").get("timestamp")))
+        .map(Part::LastSeen);
     let disabled = data.get("disabled").is_true().then_some(Part::Disabled);
-    [created, last_seen, disabled].into_iter().flatten().for_each(|part| out.part(owner, part));
+    [created, last_seen, disabled]
+        .into_iter()
+        .flatten()
+        .for_each(|part| out.part(owner, part));
     Ok(())
 }
 
@@ -48,19 +63,28 @@ pub fn roster(owner: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Par
             pending.push(item);
             continue;
         }
-        let subscription =
-            item.get("subscription").text().unwrap_or(if item.is_table() { "none" } else { "" });
-        let contact = account::contact(&jid, item.get("name").text(), subscription).map(|mut contact| {
-            contact.ask = item.get("ask").is_true();
-            contact.approved = item.get("approved").is_true();
-            contact.groups = item.get("groups").keys().collect();
-            Part::Contact(contact)
-        });
+        let subscription = item
+            .get("subscription")
+            .text()
+            .unwrap_or(if item.is_table() { "none" } else { "" });
+        let contact =
+            account::contact(&jid, item.get("name").text(), subscription).map(|mut contact| {
+                contact.ask = item.get("ask").is_true();
+                contact.approved = item.get("approved").is_true();
+                contact.groups = item.get("groups").keys().collect();
+                Part::Contact(contact)
+            });
         out.parsed(owner, format_args!("contact {jid}"), contact);
     }
     for (from, stanza) in pending.into_iter().flat_map(Value::entries) {
-        let presence = stanza.to_xml(false).and_then(|xml| Element::parse(&xml)).ok();
-        out.part(owner, Part::Request(stanzas::request(&from, presence.as_ref())));
+        let presence = stanza
+            .to_xml(false)
+            .and_then(|xml| Element::parse(&xml))
+            .ok();
+        out.part(
+            owner,
+            Part::Request(stanzas::request(&from, presence.as_ref())),
+        );
     }
     Ok(())
 }
@@ -77,12 +101,17 @@ pub fn privacy(owner: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Pa
         value: item.get("value").text().unwrap_or_default().to_owned(),
         denies: item.get("action").text() == Some("deny"),
         order: item.get("order").number().unwrap_or_default() as i64,
-        covers_all: !["message", "iq", "presence-in", "presence-out"].iter().any(|it| item.get(it).is_true()),
+        covers_all: !["message", "iq", "presence-in", "presence-out"]
+            .iter()
+            .any(|it| item.get(it).is_true()),
     };
     for (name, list) in data.get("lists").entries() {
         out.part(
             owner,
-            Part::PrivacyList(name.into_owned(), list.get("items").list().iter().map(rule).collect()),
+            Part::PrivacyList(
+                name.into_owned(),
+                list.get("items").list().iter().map(rule).collect(),
+            ),
         );
     }
     if let Some(name) = filled(data.get("default").text()) {
@@ -97,9 +126,16 @@ pub fn preferences(owner: &Address, data: &Value<'_>, out: &mut Collector<'_>) -
         Value::Boolean(false) => Some("never"),
         other => other.text(),
     };
-    let never =
-        data.entries().filter(|(_, value)| !value.is_true()).map(|(jid, _)| jid.into_owned()).collect();
-    let preferences = ArchivePreferences { default: filled(default), always: data.keys().collect(), never };
+    let never = data
+        .entries()
+        .filter(|(_, value)| !value.is_true())
+        .map(|(jid, _)| jid.into_owned())
+        .collect();
+    let preferences = ArchivePreferences {
+        default: filled(default),
+        always: data.keys().collect(),
+        never,
+    };
     out.part(owner, Part::Preferences(preferences));
     Ok(())
 }
@@ -111,7 +147,11 @@ pub fn vcard(owner: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Pars
 
 pub fn private(owner: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Parsed<()> {
     for (key, element) in data.entries() {
-        out.parsed(owner, format_args!("private XML {key}"), element.to_xml(false).map(Part::Private));
+        out.parsed(
+            owner,
+            format_args!("private XML {key}"),
+            element.to_xml(false).map(Part::Private),
+        );
     }
     Ok(())
 }

@@ -16,17 +16,25 @@ const NAMES_MAX: usize = 2000;
 /// The first and the last lines of each program.
 const ENDINGS: [(&str, &str); 4] = [
     ("BEGIN TRANSACTION;", "COMMIT;"),
-    ("-- PostgreSQL database dump", "-- PostgreSQL database dump complete"),
+    (
+        "-- PostgreSQL database dump",
+        "-- PostgreSQL database dump complete",
+    ),
     ("-- MariaDB dump", "-- Dump completed"),
     ("-- MySQL dump", "-- Dump completed"),
 ];
 
 /// Whether a file that begins with these bytes is a dump.
 pub fn is_dump(head: &[u8]) -> bool {
-    let mut lexer = Lexer { input: Cursor(head), has_escapes: false };
+    let mut lexer = Lexer {
+        input: Cursor(head),
+        has_escapes: false,
+    };
     while lexer.symbol(";") {}
     let keywords = "pragma begin create insert set drop use lock start delete copy";
-    lexer.symbol("\\restrict") || lexer.symbol("\\connect") || keywords.split(' ').any(|it| lexer.keyword(it))
+    lexer.symbol("\\restrict")
+        || lexer.symbol("\\connect")
+        || keywords.split(' ').any(|it| lexer.keyword(it))
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -55,19 +63,32 @@ pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
     let (declared, has_several_databases, table, columns) = Default::default();
     let is_cut = lacks_ending(path, window.view()).map_err(unreadable)?;
     let has_escapes = is_from_mariadb(window.view());
-    let mut parser =
-        Parser { state: State::Statement, has_escapes, declared, has_several_databases, table, columns };
+    let mut parser = Parser {
+        state: State::Statement,
+        has_escapes,
+        declared,
+        has_several_databases,
+        table,
+        columns,
+    };
     let bad = |parser: &Parser, line, reason: &str| {
         let what = if parser.state == State::Statement {
             "statement".into()
         } else {
             format!("row of table {}", parser.table)
         };
-        Event::Bad(what, format!("{}:{line}", path.display()), reason.to_owned())
+        Event::Bad(
+            what,
+            format!("{}:{line}", path.display()),
+            reason.to_owned(),
+        )
     };
     while !window.view().is_empty() {
         let (offset, line) = (window.offset, window.line);
-        let mut lexer = Lexer { input: Cursor(window.view()), has_escapes: parser.has_escapes };
+        let mut lexer = Lexer {
+            input: Cursor(window.view()),
+            has_escapes: parser.has_escapes,
+        };
         let mut is_broken = false;
         match parser.step(&mut lexer) {
             Ok(None) => {}
@@ -99,7 +120,9 @@ pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
         } else if is_broken {
             parser.recover(&mut window).map_err(unreadable)?;
         } else {
-            window.advance(window.view().len() - lexer.input.0.len()).map_err(unreadable)?;
+            window
+                .advance(window.view().len() - lexer.input.0.len())
+                .map_err(unreadable)?;
         }
         if visit(Event::Advanced(window.offset - offset))?.is_break() {
             return Ok(());
@@ -107,7 +130,11 @@ pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
     }
     if is_cut || parser.state == State::Copy {
         let place = format!("{}:{}", path.display(), window.line);
-        let _ = visit(Event::Bad("rest of the dump".into(), place, "The file ends too early.".into()))?;
+        let _ = visit(Event::Bad(
+            "rest of the dump".into(),
+            place,
+            "The file ends too early.".into(),
+        ))?;
     }
     Ok(())
 }
@@ -119,23 +146,34 @@ fn lacks_ending(path: &Path, view: &[u8]) -> io::Result<bool> {
     file.seek(SeekFrom::Start(input::size(path).saturating_sub(65_536)))?;
     file.take(65_536).read_to_end(&mut tail)?;
     let head = &view[..view.len().min(256)];
-    Ok(ENDINGS.iter().any(|(first, last)| has(head, first) && !has(&tail, last)))
+    Ok(ENDINGS
+        .iter()
+        .any(|(first, last)| has(head, first) && !has(&tail, last)))
 }
 
 /// Only `mysqldump` writes conditional comments. Other tools for MariaDB at least quote names with backticks.
 fn is_from_mariadb(view: &[u8]) -> bool {
     let before_data = Cursor(&view[..view.len().min(4096)]).take_while(|byte| byte != b'\'');
     let has = |text: &str| memchr::memmem::find(before_data, text.as_bytes()).is_some();
-    !has("PRAGMA") && ["/*!", "/*M!", "MySQL dump", "MariaDB dump", " `"].into_iter().any(has)
+    !has("PRAGMA")
+        && ["/*!", "/*M!", "MySQL dump", "MariaDB dump", " `"]
+            .into_iter()
+            .any(has)
 }
 
 impl Parser {
     /// Reads a statement, a row or white space. The error has a reason if the lexer is after the bad row.
-    fn step<'a>(&mut self, lexer: &mut Lexer<'a>) -> Result<Option<Vec<Cell<'a>>>, Option<&'static str>> {
+    fn step<'a>(
+        &mut self,
+        lexer: &mut Lexer<'a>,
+    ) -> Result<Option<Vec<Cell<'a>>>, Option<&'static str>> {
         let start = lexer.input.0;
         let cells = if self.state == State::Copy {
-            let line =
-                lexer.input.through("\n").or_else(|| lexer.input.eat("\\.").then_some(b"\\.")).ok_or(None)?;
+            let line = lexer
+                .input
+                .through("\n")
+                .or_else(|| lexer.input.eat("\\.").then_some(b"\\."))
+                .ok_or(None)?;
             if line.trim_ascii_end() == b"\\." {
                 self.state = State::Statement;
                 return Ok(None);
@@ -157,7 +195,10 @@ impl Parser {
             lexer.values(0).ok_or_else(|| {
                 lexer.input = Cursor(row);
                 let line = lexer.input.take_while(|byte| byte != b'\n');
-                let mut within = Lexer { input: Cursor(line), has_escapes: lexer.has_escapes };
+                let mut within = Lexer {
+                    input: Cursor(line),
+                    has_escapes: lexer.has_escapes,
+                };
                 within.skip_to(b")")?;
                 lexer.input = Cursor(&row[line.len() - within.input.0.len()..]);
                 Some("A value is not a literal.")
@@ -165,15 +206,18 @@ impl Parser {
         };
         match self.columns.len() {
             0 if self.table.starts_with("sqlite_") => Ok(None),
-            0 => Err(Some("The dump does not name the columns. Make a dump that includes the schema.")),
+            0 => Err(Some(
+                "The dump does not name the columns. Make a dump that includes the schema.",
+            )),
             count if count != cells.len() => Err(Some("It has the wrong number of values.")),
             _ => Ok(Some(cells)),
         }
     }
 
     fn statement(&mut self, lexer: &mut Lexer<'_>) -> Option<()> {
-        let optional =
-            |lexer: &mut Lexer<'_>, words: &str| words.split(' ').for_each(|word| _ = lexer.keyword(word));
+        let optional = |lexer: &mut Lexer<'_>, words: &str| {
+            words.split(' ').for_each(|word| _ = lexer.keyword(word))
+        };
         if lexer.symbol("\\") || lexer.keyword("delimiter") {
             lexer.input.take_while(|byte| byte != b'\n');
             return Some(());
@@ -181,15 +225,26 @@ impl Parser {
             optional(lexer, "or replace delayed ignore into");
             self.table = lexer.name()?;
             let declared = || Some(self.declared.get(&self.table).cloned().unwrap_or_default());
-            self.columns = if lexer.symbol("(") { columns(lexer) } else { declared() }?;
+            self.columns = if lexer.symbol("(") {
+                columns(lexer)
+            } else {
+                declared()
+            }?;
             optional(lexer, "overriding system value");
             return lexer.keyword("values").then(|| self.state = State::Values);
         } else if lexer.keyword("copy") {
             self.table = lexer.name()?;
-            self.columns = if lexer.symbol("(") { columns(lexer)? } else { Vec::new() };
+            self.columns = if lexer.symbol("(") {
+                columns(lexer)?
+            } else {
+                Vec::new()
+            };
             (lexer.keyword("from") && lexer.keyword("stdin") && lexer.symbol(";")).then_some(())?;
             return lexer.input.through("\n").map(|_| self.state = State::Copy);
-        } else if lexer.keyword("set") && lexer.keyword("standard_conforming_strings") && lexer.symbol("=") {
+        } else if lexer.keyword("set")
+            && lexer.keyword("standard_conforming_strings")
+            && lexer.symbol("=")
+        {
             self.has_escapes = lexer.keyword("off");
         } else if lexer.keyword("create") && (lexer.keyword("unlogged"), lexer.keyword("table")).1 {
             optional(lexer, "if not exists");
@@ -208,14 +263,19 @@ impl Parser {
         loop {
             window.seek(b"\n")?;
             window.advance(1)?;
-            let line = Cursor(window.view()).take_while(|byte| byte != b'\n').trim_ascii_start();
+            let line = Cursor(window.view())
+                .take_while(|byte| byte != b'\n')
+                .trim_ascii_start();
             let begins = |text: &str| {
-                line.get(..text.len()).is_some_and(|it| it.eq_ignore_ascii_case(text.as_bytes()))
+                line.get(..text.len())
+                    .is_some_and(|it| it.eq_ignore_ascii_case(text.as_bytes()))
             };
             if self.state == State::Copy || self.state == State::Values && begins("(") {
                 return Ok(());
             } else if window.view().is_empty()
-                || ["INSERT ", "REPLACE ", "CREATE ", "COPY "].into_iter().any(begins)
+                || ["INSERT ", "REPLACE ", "CREATE ", "COPY "]
+                    .into_iter()
+                    .any(begins)
             {
                 self.state = State::Statement;
                 return Ok(());
@@ -228,11 +288,13 @@ impl Parser {
 fn columns(lexer: &mut Lexer<'_>) -> Option<Vec<String>> {
     let mut names = Vec::new();
     while names.len() < NAMES_MAX {
-        let mut constraints = "primary unique key index constraint foreign check fulltext".split(' ');
+        let mut constraints =
+            "primary unique key index constraint foreign check fulltext".split(' ');
         let start = lexer.input.0;
         let is_constraint = constraints.any(|word| lexer.keyword(word));
         // PostgreSQL does not quote a column `key`.
-        let is_column = is_constraint && (lexer.keyword("text") || lexer.symbol(",") || lexer.symbol(")"));
+        let is_column =
+            is_constraint && (lexer.keyword("text") || lexer.symbol(",") || lexer.symbol(")"));
         lexer.input = Cursor(start);
         if !is_constraint || is_column {
             names.push(lexer.name()?);

@@ -41,8 +41,9 @@ impl<'a> Lexer<'a> {
     /// The next token.
     pub fn token(&mut self) -> Option<Token<'a>> {
         self.space();
-        let word =
-            self.input.take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | 0x80..));
+        let word = self
+            .input
+            .take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | 0x80..));
         if word.eq_ignore_ascii_case(b"e") && self.input.eat("'") {
             return self.quoted(b'\'', true).map(Token::Text);
         } else if !word.is_empty() {
@@ -52,7 +53,10 @@ impl<'a> Lexer<'a> {
             b'\'' => Token::Text(self.quoted(b'\'', self.has_escapes)?),
             quote @ (b'"' | b'`') => Token::Name(self.quoted(quote, false)?),
             // PostgreSQL writes the body of a function between two equal tags such as `$_$`.
-            b'$' => match ["$$", "$_$"].into_iter().find(|tag| self.input.eat(&tag[1..])) {
+            b'$' => match ["$$", "$_$"]
+                .into_iter()
+                .find(|tag| self.input.eat(&tag[1..]))
+            {
                 Some(tag) => Token::Text(self.input.through(tag)?.into()),
                 None => Token::Symbol(b'$'),
             },
@@ -62,7 +66,8 @@ impl<'a> Lexer<'a> {
 
     fn quoted(&mut self, quote: u8, has_escapes: bool) -> Option<Cow<'a, [u8]>> {
         let escape = if has_escapes { b'\\' } else { quote };
-        let plain = |input: &mut Cursor<'a>| Some(input.take(memchr::memchr2(quote, escape, input.0)?));
+        let plain =
+            |input: &mut Cursor<'a>| Some(input.take(memchr::memchr2(quote, escape, input.0)?));
         let mut text = Cow::Borrowed(plain(&mut self.input)?);
         loop {
             let byte = match (self.input.byte()?, self.input.peek()) {
@@ -83,7 +88,9 @@ impl<'a> Lexer<'a> {
         self.space();
         let mut ahead = Cursor(self.input.0);
         let word = ahead.take_while(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-        word.eq_ignore_ascii_case(keyword.as_bytes()).then(|| self.input = ahead).is_some()
+        word.eq_ignore_ascii_case(keyword.as_bytes())
+            .then(|| self.input = ahead)
+            .is_some()
     }
 
     /// Consumes this symbol if it is next.
@@ -111,7 +118,9 @@ impl<'a> Lexer<'a> {
         let mut depth = 0_usize;
         loop {
             match self.token()? {
-                Token::Symbol(symbol) if depth == 0 && ends.contains(&symbol) => return Some(symbol),
+                Token::Symbol(symbol) if depth == 0 && ends.contains(&symbol) => {
+                    return Some(symbol);
+                }
                 Token::Symbol(b'(') => depth += 1,
                 Token::Symbol(b')') => depth = depth.saturating_sub(1),
                 Token::Symbol(b';') => return None,
@@ -140,10 +149,21 @@ impl<'a> Lexer<'a> {
 
     fn value(&mut self, depth: usize) -> Option<Cell<'a>> {
         self.space();
-        let hex = |digits: &[u8]| Some(Some(data_encoding::HEXLOWER_PERMISSIVE.decode(digits).ok()?.into()));
+        let hex = |digits: &[u8]| {
+            Some(Some(
+                data_encoding::HEXLOWER_PERMISSIVE
+                    .decode(digits)
+                    .ok()?
+                    .into(),
+            ))
+        };
         if matches!(self.input.peek()?, b'0'..=b'9' | b'-' | b'+' | b'.') {
-            let number = self.input.take_while(|byte| byte.is_ascii_alphanumeric() || b"-+.".contains(&byte));
-            return number.strip_prefix(b"0x").map_or(Some(Some(number.into())), hex);
+            let number = self
+                .input
+                .take_while(|byte| byte.is_ascii_alphanumeric() || b"-+.".contains(&byte));
+            return number
+                .strip_prefix(b"0x")
+                .map_or(Some(Some(number.into())), hex);
         }
         let word = match self.token()? {
             Token::Text(text) => return Some(Some(text)),
@@ -154,10 +174,15 @@ impl<'a> Lexer<'a> {
         if is("null") || is("true") || is("false") {
             Some((!is("null")).then_some(word.into()))
         } else if depth < DEPTH_MAX && self.symbol("(") {
-            function(&word.to_ascii_lowercase(), &self.values(depth + 1)?).map(|text| Some(text.into()))
+            function(&word.to_ascii_lowercase(), &self.values(depth + 1)?)
+                .map(|text| Some(text.into()))
         } else if let Token::Text(text) = self.token()? {
             // The word is `X`, or names a character set.
-            if is("x") { hex(&text) } else { (word.starts_with(b"_") || is("n")).then_some(Some(text)) }
+            if is("x") {
+                hex(&text)
+            } else {
+                (word.starts_with(b"_") || is("n")).then_some(Some(text))
+            }
         } else {
             None
         }
@@ -173,7 +198,9 @@ fn function(name: &[u8], arguments: &[Cell<'_>]) -> Option<Vec<u8>> {
                 input::push_char(Cursor(code.as_deref()?).digits(10, 8)?, &mut out)?;
             }
         }
-        (b"replace", [Some(text), Some(old), Some(new)]) if !old.is_empty() && new.len() <= old.len() => {
+        (b"replace", [Some(text), Some(old), Some(new)])
+            if !old.is_empty() && new.len() <= old.len() =>
+        {
             let mut start = 0;
             for at in memchr::memmem::find_iter(text, old) {
                 out.extend_from_slice(&text[start..at]);
@@ -202,8 +229,14 @@ fn function(name: &[u8], arguments: &[Cell<'_>]) -> Option<Vec<u8>> {
 /// The cells of a line in PostgreSQL's text format for `COPY`.
 pub fn copied(line: &[u8]) -> Vec<Cell<'_>> {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
-    let cells = line.strip_suffix(b"\r").unwrap_or(line).split(|byte| *byte == b'\t');
-    cells.take(2000).map(|cell| (cell != b"\\N").then(|| unescape_copied(cell))).collect()
+    let cells = line
+        .strip_suffix(b"\r")
+        .unwrap_or(line)
+        .split(|byte| *byte == b'\t');
+    cells
+        .take(2000)
+        .map(|cell| (cell != b"\\N").then(|| unescape_copied(cell)))
+        .collect()
 }
 
 fn unescape_copied(cell: &[u8]) -> Cow<'_, [u8]> {
@@ -214,7 +247,11 @@ fn unescape_copied(cell: &[u8]) -> Cow<'_, [u8]> {
     loop {
         out.extend_from_slice(input.take_while(|byte| byte != b'\\'));
         input.take(1);
-        match input.digits(8, 3).map(|code| code as u8).or_else(|| input.byte().map(input::unescape)) {
+        match input
+            .digits(8, 3)
+            .map(|code| code as u8)
+            .or_else(|| input.byte().map(input::unescape))
+        {
             Some(byte) => out.push(byte),
             None => return out.into(),
         }

@@ -42,14 +42,20 @@ enum Position<'a> {
 impl Row<'_> {
     /// The bytes in a column. NULL is empty. Returns `None` if the table has no such column.
     pub fn bytes(&self, column: &str) -> Option<&[u8]> {
-        let cell = self.cells.get(self.columns.iter().position(|name| name == column)?)?;
+        let cell = self
+            .cells
+            .get(self.columns.iter().position(|name| name == column)?)?;
         Some(cell.as_deref().unwrap_or_default())
     }
 
     /// The text in a column.
     pub fn text(&self, column: &str) -> Parsed<&str> {
         let bytes = self.bytes(column).ok_or("The table lacks a column.")?;
-        if bytes.len() > RECORD_BYTES_MAX { Err(TOO_LARGE) } else { utf8(bytes) }
+        if bytes.len() > RECORD_BYTES_MAX {
+            Err(TOO_LARGE)
+        } else {
+            utf8(bytes)
+        }
     }
 
     /// The text in a column, for a report.
@@ -59,7 +65,9 @@ impl Row<'_> {
 
     /// The integer in a column.
     pub fn integer(&self, column: &str) -> Parsed<i64> {
-        self.text(column)?.parse().map_err(|_| "A number is invalid.")
+        self.text(column)?
+            .parse()
+            .map_err(|_| "A number is invalid.")
     }
 }
 
@@ -97,10 +105,13 @@ trait Connection: Send {
 
     /// Reads up to `limit` rows of a table.
     fn scan(&mut self, name: &str, limit: Option<u32>, visit: Visitor<'_>) -> Result<(), Error> {
-        let limit = limit.map(|rows| format!(" LIMIT {rows}")).unwrap_or_default();
+        let limit = limit
+            .map(|rows| format!(" LIMIT {rows}"))
+            .unwrap_or_default();
         let (table, mut number) = (name.to_lowercase(), 0);
-        let damage =
-            self.query(&format!("SELECT * FROM {}{limit}", quoted(name)), &mut |columns, cells| {
+        let damage = self.query(
+            &format!("SELECT * FROM {}{limit}", quoted(name)),
+            &mut |columns, cells| {
                 number += 1;
                 let _ = visit(Event::Row(&Row {
                     table: &table,
@@ -109,15 +120,24 @@ trait Connection: Send {
                     position: Position::Number(number),
                 }))?;
                 visit(Event::Advanced(1)).map(drop)
-            })?;
+            },
+        )?;
         let Some(reason) = damage else { return Ok(()) };
-        visit(Event::Bad(format!("rest of table {table}"), format!("after row {number}"), reason)).map(drop)
+        visit(Event::Bad(
+            format!("rest of table {table}"),
+            format!("after row {number}"),
+            reason,
+        ))
+        .map(drop)
     }
 
     /// The number of rows of a table.
     fn count(&mut self, name: &str) -> Result<u64, Error> {
         let query = format!("SELECT count(*) FROM {}", quoted(name));
-        Ok(first_column(self, &query)?.first().and_then(|rows| rows.parse().ok()).unwrap_or(0))
+        Ok(first_column(self, &query)?
+            .first()
+            .and_then(|rows| rows.parse().ok())
+            .unwrap_or(0))
     }
 }
 
@@ -127,10 +147,19 @@ fn quoted(name: &str) -> String {
 }
 
 /// The first value of each row of a small result.
-fn first_column(connection: &mut (impl Connection + ?Sized), query: &str) -> Result<Vec<String>, Error> {
+fn first_column(
+    connection: &mut (impl Connection + ?Sized),
+    query: &str,
+) -> Result<Vec<String>, Error> {
     let mut values = Vec::new();
     connection.query(query, &mut |_, cells| {
-        values.extend(cells.iter().take(1).flatten().map(|cell| String::from_utf8_lossy(cell).into_owned()));
+        values.extend(
+            cells
+                .iter()
+                .take(1)
+                .flatten()
+                .map(|cell| String::from_utf8_lossy(cell).into_owned()),
+        );
         Ok(())
     })?;
     Ok(values)
@@ -166,11 +195,23 @@ impl Database {
     /// Opens an SQLite file or a dump.
     pub fn open(path: &Path, is_sqlite: bool) -> Result<Self, Error> {
         let (storage, tables) = match is_sqlite {
-            true => ("SQLite file", Tables::Connected(Box::new(sqlite::open(path)?))),
+            true => (
+                "SQLite file",
+                Tables::Connected(Box::new(sqlite::open(path)?)),
+            ),
             false => ("SQL dump", Tables::Dump(path.to_owned())),
         };
-        let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        Ok(Self { location: path.display().to_string(), name, storage, tables })
+        let name = path
+            .file_stem()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
+        Ok(Self {
+            location: path.display().to_string(),
+            name,
+            storage,
+            tables,
+        })
     }
 
     /// Connects to a PostgreSQL server.
@@ -189,20 +230,33 @@ impl Database {
     pub fn survey(&mut self) -> Result<Option<Schema>, Error> {
         let mut schema = None;
         let mut visit = |event: Event<'_>| {
-            let is_open = |schema: &Option<Schema>| matches!(schema, None | Some(Schema::Ejabberd(None)));
+            let is_open =
+                |schema: &Option<Schema>| matches!(schema, None | Some(Schema::Ejabberd(None)));
             match event {
-                Event::Row(row) if is_open(&schema) && prosody::sql::TABLES.contains(&row.table) => {
+                Event::Row(row)
+                    if is_open(&schema) && prosody::sql::TABLES.contains(&row.table) =>
+                {
                     schema = Some(Schema::Prosody);
                 }
-                Event::Row(row) if is_open(&schema) => schema = ejabberd::sql::schema(row).or(schema.take()),
+                Event::Row(row) if is_open(&schema) => {
+                    schema = ejabberd::sql::schema(row).or(schema.take())
+                }
                 _ => {}
             }
-            Ok(if is_open(&schema) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+            Ok(if is_open(&schema) {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            })
         };
         match &mut self.tables {
             Tables::Dump(path) => dump::scan(path, &mut visit)?,
             Tables::Connected(connection) => {
-                for table in connection.tables()?.iter().filter(|table| is_read(&table.to_lowercase())) {
+                for table in connection
+                    .tables()?
+                    .iter()
+                    .filter(|table| is_read(&table.to_lowercase()))
+                {
                     connection.scan(table, Some(SURVEY_ROWS), &mut visit)?;
                 }
             }
@@ -212,7 +266,11 @@ impl Database {
 
     /// The size of a dump in bytes. A database adds its rows to the total when it is read.
     pub fn bytes(&self) -> u64 {
-        if let Tables::Dump(path) = &self.tables { input::size(path) } else { 0 }
+        if let Tables::Dump(path) = &self.tables {
+            input::size(path)
+        } else {
+            0
+        }
     }
 
     /// Passes each row of the wanted tables to `read`, and reports the other tables.
@@ -254,7 +312,9 @@ impl Database {
                 rows => unknown(&name, rows.unwrap_or(1), out),
             }
         }
-        tables.iter().try_for_each(|table| connection.scan(table, None, &mut |event| visit(event, out)))
+        tables
+            .iter()
+            .try_for_each(|table| connection.scan(table, None, &mut |event| visit(event, out)))
     }
 }
 

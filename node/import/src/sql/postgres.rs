@@ -21,20 +21,30 @@ pub(super) struct Postgres {
 
 pub(super) fn connect(server: &Server) -> Result<Postgres, Error> {
     let mut config = tokio_postgres::Config::new();
-    config.host(&server.host).port(server.port).user(&server.user).dbname(&server.database);
-    config.application_name("muster import").ssl_mode(if server.uses_tls {
-        SslMode::Require
-    } else {
-        SslMode::Disable
-    });
+    config
+        .host(&server.host)
+        .port(server.port)
+        .user(&server.user)
+        .dbname(&server.database);
+    config
+        .application_name("muster import")
+        .ssl_mode(if server.uses_tls {
+            SslMode::Require
+        } else {
+            SslMode::Disable
+        });
     if let Some(password) = &server.password {
         config.password(password);
     }
-    let mut tls = SslConnector::builder(SslMethod::tls_client()).map_err(|error| server.refused(&error))?;
+    let mut tls =
+        SslConnector::builder(SslMethod::tls_client()).map_err(|error| server.refused(&error))?;
     if let Some(path) = &server.ca {
-        tls.set_ca_file(path).map_err(|error| Error::unreadable(path, &error))?;
+        tls.set_ca_file(path)
+            .map_err(|error| Error::unreadable(path, &error))?;
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
     let runtime = runtime.map_err(|error| server.refused(&error))?;
     let client = runtime.block_on(async {
         let connected = timeout(CONNECT_TIMEOUT, config.connect(MakeTlsConnector::new(tls.build()))).await;
@@ -45,18 +55,38 @@ pub(super) fn connect(server: &Server) -> Result<Postgres, Error> {
         client.batch_execute(begin).await.map_err(|error| failed(&error))?;
         Ok::<_, Error>(client)
     })?;
-    Ok(Postgres { client, runtime: Some(runtime) })
+    Ok(Postgres {
+        client,
+        runtime: Some(runtime),
+    })
 }
 
 impl Postgres {
     async fn copy(&self, query: &str, visit: RowVisitor<'_>) -> Result<(), Error> {
-        let statement = self.client.prepare(query).await.map_err(|error| failed(&error))?;
-        let columns: Vec<_> = statement.columns().iter().map(|column| column.name().to_lowercase()).collect();
-        let lines = self.client.copy_out(&format!("COPY ({query}) TO STDOUT")).await;
+        let statement = self
+            .client
+            .prepare(query)
+            .await
+            .map_err(|error| failed(&error))?;
+        let columns: Vec<_> = statement
+            .columns()
+            .iter()
+            .map(|column| column.name().to_lowercase())
+            .collect();
+        let lines = self
+            .client
+            .copy_out(&format!("COPY ({query}) TO STDOUT"))
+            .await;
         let mut lines = pin!(lines.map_err(|error| failed(&error))?);
         // The server sends one row in each message.
-        while let Some(line) = timeout(READ_TIMEOUT, lines.next()).await.map_err(|error| failed(&error))? {
-            visit(&columns, &lexer::copied(&line.map_err(|error| failed(&error))?))?;
+        while let Some(line) = timeout(READ_TIMEOUT, lines.next())
+            .await
+            .map_err(|error| failed(&error))?
+        {
+            visit(
+                &columns,
+                &lexer::copied(&line.map_err(|error| failed(&error))?),
+            )?;
         }
         Ok(())
     }
@@ -70,12 +100,18 @@ impl Connection for Postgres {
     }
 
     fn query(&mut self, query: &str, visit: RowVisitor<'_>) -> Result<Option<String>, Error> {
-        let Some(runtime) = &self.runtime else { return Ok(None) };
+        let Some(runtime) = &self.runtime else {
+            return Ok(None);
+        };
         runtime.block_on(async {
             let result = self.copy(query, visit).await;
             if result.is_err() {
                 // A refused query must not end the snapshot. If this fails too, the next query reports it.
-                let _ = timeout(CONNECT_TIMEOUT, self.client.batch_execute("ROLLBACK TO start")).await;
+                let _ = timeout(
+                    CONNECT_TIMEOUT,
+                    self.client.batch_execute("ROLLBACK TO start"),
+                )
+                .await;
             }
             result.map(|()| None)
         })
@@ -85,6 +121,9 @@ impl Connection for Postgres {
 impl Drop for Postgres {
     /// An ordinary drop of the runtime panics in asynchronous code.
     fn drop(&mut self) {
-        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+        self.runtime
+            .take()
+            .into_iter()
+            .for_each(Runtime::shutdown_background);
     }
 }

@@ -14,12 +14,22 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The error for the URL of a MariaDB or MySQL server.
 const NEEDS_DUMP: &str = "The import reads MariaDB and MySQL only from a dump. \
     Run `mysqldump --single-transaction DATABASE > old.sql`, and import that file.";
-const PARAMETERS: [&str; 8] =
-    ["sslmode", "sslrootcert", "password_file", "password", "user", "host", "socket", "port"];
+const PARAMETERS: [&str; 8] = [
+    "sslmode",
+    "sslrootcert",
+    "password_file",
+    "password",
+    "user",
+    "host",
+    "socket",
+    "port",
+];
 
 /// Whether a location is a URL instead of a path.
 pub fn is_url(location: &str) -> bool {
-    location.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/'))
+    location
+        .split_once("://")
+        .is_some_and(|(scheme, _)| !scheme.contains('/'))
 }
 
 /// Where and how to connect.
@@ -37,7 +47,9 @@ pub(super) struct Server {
 }
 
 fn decode(text: &str) -> String {
-    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
+    percent_encoding::percent_decode_str(text)
+        .decode_utf8_lossy()
+        .into_owned()
 }
 
 impl Server {
@@ -49,25 +61,44 @@ impl Server {
             Some(("mysql" | "mariadb", _)) => return Err(Error(NEEDS_DUMP.into())),
             _ => return Err(invalid("It must begin with postgres://.")),
         };
-        let is_query =
-            |at: &usize| PARAMETERS.iter().any(|name| rest[at + 1..].starts_with(&format!("{name}=")));
-        let (rest, query) =
-            rest.split_at(rest.match_indices('?').map(|it| it.0).find(is_query).unwrap_or(rest.len()));
+        let is_query = |at: &usize| {
+            PARAMETERS
+                .iter()
+                .any(|name| rest[at + 1..].starts_with(&format!("{name}=")))
+        };
+        let (rest, query) = rest.split_at(
+            rest.match_indices('?')
+                .map(|it| it.0)
+                .find(is_query)
+                .unwrap_or(rest.len()),
+        );
         let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let (user, password) =
-            login.split_once(':').map_or((login, None), |(user, it)| (user, Some(decode(it))));
+        let (user, password) = login
+            .split_once(':')
+            .map_or((login, None), |(user, it)| (user, Some(decode(it))));
         let (address, database) = rest.split_once('/').unwrap_or((rest, ""));
-        let (host, port) = address.rsplit_once(':').filter(|it| !it.1.contains(']')).unwrap_or((address, ""));
+        let (host, port) = address
+            .rsplit_once(':')
+            .filter(|it| !it.1.contains(']'))
+            .unwrap_or((address, ""));
         let (mut user, mut password, mut port) = (decode(user), password, port.to_owned());
         let (mut host, mut ca, mut uses_tls) = (decode(host.trim_matches(['[', ']'])), None, None);
         let unknown = || invalid(&format!("Its parameters can be {}.", PARAMETERS.join(", ")));
-        for parameter in query.get(1..).into_iter().flat_map(|query| query.split('&')) {
-            let (name, value) =
-                parameter.split_once('=').map(|it| (it.0, decode(it.1))).ok_or_else(unknown)?;
+        for parameter in query
+            .get(1..)
+            .into_iter()
+            .flat_map(|query| query.split('&'))
+        {
+            let (name, value) = parameter
+                .split_once('=')
+                .map(|it| (it.0, decode(it.1)))
+                .ok_or_else(unknown)?;
             match (name, value.as_str()) {
                 ("sslmode", "disable") => uses_tls = Some(false),
                 ("sslmode", "require" | "verify-ca" | "verify-full") => uses_tls = Some(true),
-                ("sslmode", _) => return Err(invalid("Its sslmode can be verify-full or disable.")),
+                ("sslmode", _) => {
+                    return Err(invalid("Its sslmode can be verify-full or disable."));
+                }
                 ("sslrootcert", _) => ca = Some(PathBuf::from(value)),
                 ("password_file", _) => {
                     let text = std::fs::read_to_string(&value)
@@ -84,14 +115,24 @@ impl Server {
         if database.contains('?') {
             return Err(unknown());
         } else if database.is_empty() || host.is_empty() {
-            return Err(invalid("It needs a host and a database, as in postgres://user@host/database."));
+            return Err(invalid(
+                "It needs a host and a database, as in postgres://user@host/database.",
+            ));
         }
-        let port = if port.is_empty() { Ok(5432) } else { port.parse() };
+        let port = if port.is_empty() {
+            Ok(5432)
+        } else {
+            port.parse()
+        };
         let is_local = host.starts_with('/')
             || host == "localhost"
             || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
         Ok(Self {
-            user: if user.is_empty() { std::env::var("USER").unwrap_or_default() } else { user },
+            user: if user.is_empty() {
+                std::env::var("USER").unwrap_or_default()
+            } else {
+                user
+            },
             password: password.or_else(|| std::env::var("PGPASSWORD").ok()),
             host,
             port: port.map_err(|_| invalid("Its port is not a number."))?,
@@ -104,7 +145,9 @@ impl Server {
     /// The error for a connection that has failed.
     pub fn refused(&self, error: &dyn std::error::Error) -> Error {
         let reason = reason(error);
-        let is_tls = ["tls", "ssl", "certificate"].iter().any(|word| reason.to_lowercase().contains(word));
+        let is_tls = ["tls", "ssl", "certificate"]
+            .iter()
+            .any(|word| reason.to_lowercase().contains(word));
         let advice = match (is_tls, self.uses_tls) {
             (true, true) => {
                 "Add ?sslrootcert=FILE for a private certificate authority, or ?sslmode=disable for no TLS."
@@ -134,7 +177,11 @@ fn reason(error: &dyn std::error::Error) -> String {
 
 impl fmt::Display for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "postgres://{}@{}:{}/{}", self.user, self.host, self.port, self.database)
+        write!(
+            f,
+            "postgres://{}@{}:{}/{}",
+            self.user, self.host, self.port, self.database
+        )
     }
 }
 
@@ -147,7 +194,10 @@ mod tests {
         for (url, password) in [
             ("postgres://ada:s3cr%40t@db.example/old", "s3cr@t"),
             ("postgres://ada:s3c/r@t?#:@db.example/old", "s3c/r@t?#:"),
-            ("postgresql://db.example:5432/old?user=ada&password=s3cr@t", "s3cr@t"),
+            (
+                "postgresql://db.example:5432/old?user=ada&password=s3cr@t",
+                "s3cr@t",
+            ),
         ] {
             let server = Server::parse(url).unwrap();
             assert_eq!(server.to_string(), "postgres://ada@db.example:5432/old");
@@ -158,7 +208,13 @@ mod tests {
             "oracle://ada:s3cret@db/old",
             "postgres://ada:s3cret@db/old?pass=s3cret",
         ] {
-            assert!(!Server::parse(url).err().unwrap().to_string().contains("s3cret"));
+            assert!(
+                !Server::parse(url)
+                    .err()
+                    .unwrap()
+                    .to_string()
+                    .contains("s3cret")
+            );
         }
         for url in [
             "postgres://a@[::1]:3307/old",

@@ -44,10 +44,14 @@ pub(super) fn open(path: &Path) -> Result<Sqlite, Error> {
         (_, true, true) => ("readonly_shm=1", false),
         (_, true, false) => ("vfs=unix-none", true),
     };
-    let uri = format!("file:{}?{parameters}", percent_encode(path.as_os_str().as_bytes(), NON_ALPHANUMERIC));
+    let uri = format!(
+        "file:{}?{parameters}",
+        percent_encode(path.as_os_str().as_bytes(), NON_ALPHANUMERIC)
+    );
     let connect = || {
-        let flags =
-            OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let flags = OpenFlags::SQLITE_OPEN_READ_ONLY
+            | OpenFlags::SQLITE_OPEN_URI
+            | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let connection = rusqlite::Connection::open_with_flags(uri, flags)?;
         connection.busy_timeout(BUSY_TIMEOUT)?;
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
@@ -70,8 +74,12 @@ impl Connection for Sqlite {
     fn tables(&mut self) -> Result<Vec<String>, Error> {
         let query = "SELECT name FROM sqlite_master AS t WHERE type = 'table' AND rootpage > 0 \
                      AND NOT EXISTS (SELECT 1 FROM pragma_table_xinfo(t.name) WHERE hidden = 2) ORDER BY name";
-        let names =
-            || self.connection.prepare(query)?.query_map([], |row| row.get(0))?.collect::<Result<_, _>>();
+        let names = || {
+            self.connection
+                .prepare(query)?
+                .query_map([], |row| row.get(0))?
+                .collect::<Result<_, _>>()
+        };
         names().map_err(|error| Error::unreadable(&self.path, &error))
     }
 
@@ -79,10 +87,17 @@ impl Connection for Sqlite {
         let unreadable = |error| Error::unreadable(&self.path, &error);
         let mut statement = self.connection.prepare(query).map_err(unreadable)?;
         // `column_names` panics on a name that is not UTF-8, so the names come from a query.
-        let table = query.split_once("* FROM \"").and_then(|it| it.1.split_once('"')).map_or("", |it| it.0);
+        let table = query
+            .split_once("* FROM \"")
+            .and_then(|it| it.1.split_once('"'))
+            .map_or("", |it| it.0);
         let columns = || {
-            let mut names = self.connection.prepare("SELECT lower(name) FROM pragma_table_xinfo(?)")?;
-            names.query_map([table], |row| row.get(0))?.collect::<Result<_, _>>()
+            let mut names = self
+                .connection
+                .prepare("SELECT lower(name) FROM pragma_table_xinfo(?)")?;
+            names
+                .query_map([table], |row| row.get(0))?
+                .collect::<Result<_, _>>()
         };
         let columns: Vec<String> = columns().map_err(unreadable)?;
         let count = statement.column_count();
@@ -91,12 +106,15 @@ impl Connection for Sqlite {
             match rows.next() {
                 Ok(None) => return Ok(None),
                 Ok(Some(row)) => {
-                    let cells: Vec<_> = (0..count).map(|index| cell(row.get_ref(index).ok()?)).collect();
+                    let cells: Vec<_> = (0..count)
+                        .map(|index| cell(row.get_ref(index).ok()?))
+                        .collect();
                     visit(&columns, &cells)?;
                 }
                 Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => {
                     return Ok(Some(
-                        "The file is damaged. `sqlite3 FILE .recover` may save more rows.".to_owned(),
+                        "The file is damaged. `sqlite3 FILE .recover` may save more rows."
+                            .to_owned(),
                     ));
                 }
                 Err(error) => return Err(unreadable(error)),

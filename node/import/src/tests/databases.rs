@@ -7,12 +7,21 @@ use muster_dev::postgres::Postgres;
 use super::*;
 
 /// The server that wrote a dump, and the archive that it had the data from.
-const CASES: [(&str, &str); 2] = [("prosody", "prosody-files"), ("ejabberd", "ejabberd-mnesia")];
+const CASES: [(&str, &str); 2] = [
+    ("prosody", "prosody-files"),
+    ("ejabberd", "ejabberd-mnesia"),
+];
 
 /// Unpacks a dump into a directory.
 fn dump(name: &str, directory: &Path) -> PathBuf {
     let path = directory.join(name);
-    fs::write(&path, run(Command::new("gzip").arg("-dc").arg(data(&format!("{name}.sql.gz"))))).unwrap();
+    fs::write(
+        &path,
+        run(Command::new("gzip")
+            .arg("-dc")
+            .arg(data(&format!("{name}.sql.gz")))),
+    )
+    .unwrap();
     path
 }
 
@@ -22,7 +31,10 @@ fn check(location: &str, case: &str) {
         "prosody-files" => ("", &PROSODY_REPORTS[..]),
         _ => ("upload", &EJABBERD_REPORTS[..]),
     };
-    let options = Options { uploads: Some(archive.path().join(case).join(uploads)), ..Options::default() };
+    let options = Options {
+        uploads: Some(archive.path().join(case).join(uploads)),
+        ..Options::default()
+    };
     let contents = Contents::with(location, &options).unwrap();
     contents.check(case);
     contents.assert_skipped(reports);
@@ -34,7 +46,12 @@ fn dumps_of_postgres_and_mariadb() {
     for (server, case) in CASES {
         for database in ["postgres", "mariadb"] {
             println!("{server} in {database}");
-            check(dump(&format!("{server}-{database}"), directory.path()).to_str().unwrap(), case);
+            check(
+                dump(&format!("{server}-{database}"), directory.path())
+                    .to_str()
+                    .unwrap(),
+                case,
+            );
         }
     }
 }
@@ -52,7 +69,11 @@ impl Server {
         let directory = directory(&[("password", "s3cret\n")]);
         let user = (directory.path().metadata().unwrap().uid() == 0).then_some("postgres");
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o777)).unwrap();
-        let server = Self { directory, port, user };
+        let server = Self {
+            directory,
+            port,
+            user,
+        };
         run(&mut server.command(
             "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost \
              -addext subjectAltName=DNS:localhost -keyout HERE/key.pem -out HERE/certificate.pem",
@@ -62,16 +83,20 @@ impl Server {
 
     /// A command line in which `HERE` is the directory and `PORT` is the port.
     fn command(&self, line: &str) -> Command {
-        let switch =
-            self.user.map(|user| format!("setpriv --reuid={user} --regid=$(id -g {user}) --clear-groups"));
+        let switch = self
+            .user
+            .map(|user| format!("setpriv --reuid={user} --regid=$(id -g {user}) --clear-groups"));
         let line = format!("exec {} {line}", switch.unwrap_or_default());
         let mut command = Command::new("sh");
-        command.args(["-c", &self.expand(&line)]).current_dir(self.directory.path());
+        command
+            .args(["-c", &self.expand(&line)])
+            .current_dir(self.directory.path());
         command
     }
 
     fn expand(&self, text: &str) -> String {
-        text.replace("PORT", &self.port.to_string()).replace("HERE", self.directory.path().to_str().unwrap())
+        text.replace("PORT", &self.port.to_string())
+            .replace("HERE", self.directory.path().to_str().unwrap())
     }
 
     /// Reads both databases with TLS, as a user that can only select. Then tries wrong settings.
@@ -85,15 +110,34 @@ impl Server {
                 case,
             );
         }
-        let source = Source::open(&url("reader:s3cret@127.0.0.1:PORT/prosody"), &Options::default());
-        assert!(source.unwrap().to_string().ends_with(&url("reader@127.0.0.1:PORT/prosody")));
+        let source = Source::open(
+            &url("reader:s3cret@127.0.0.1:PORT/prosody"),
+            &Options::default(),
+        );
+        assert!(
+            source
+                .unwrap()
+                .to_string()
+                .ends_with(&url("reader@127.0.0.1:PORT/prosody"))
+        );
         for (wrong, advice) in [
             ("reader:s3cret-old@localhost:PORT/prosody", "the password"),
-            ("reader:s3cret@localhost:PORT/prosody?sslmode=require", "sslrootcert"),
-            ("reader:s3cret@127.0.0.1:PORT/prosody?sslrootcert=HERE/certificate.pem", "sslrootcert"),
+            (
+                "reader:s3cret@localhost:PORT/prosody?sslmode=require",
+                "sslrootcert",
+            ),
+            (
+                "reader:s3cret@127.0.0.1:PORT/prosody?sslrootcert=HERE/certificate.pem",
+                "sslrootcert",
+            ),
         ] {
-            let error = Source::open(&url(wrong), &Options::default()).unwrap_err().to_string();
-            assert!(error.contains(advice) && !error.contains("s3cret"), "{error}");
+            let error = Source::open(&url(wrong), &Options::default())
+                .unwrap_err()
+                .to_string();
+            assert!(
+                error.contains(advice) && !error.contains("s3cret"),
+                "{error}"
+            );
         }
     }
 }
@@ -110,16 +154,26 @@ fn postgres_by_url() {
     postgres.start().unwrap();
     let client = |program: &str, rest: &str| {
         let arguments = server.expand(&format!("-h 127.0.0.1 -p PORT -U muster {rest}"));
-        postgres.execute(program, &Vec::from_iter(arguments.split(' '))).unwrap()
+        postgres
+            .execute(program, &Vec::from_iter(arguments.split(' ')))
+            .unwrap()
     };
-    postgres.query("CREATE USER reader PASSWORD 's3cret' IN ROLE pg_read_all_data").unwrap();
+    postgres
+        .query("CREATE USER reader PASSWORD 's3cret' IN ROLE pg_read_all_data")
+        .unwrap();
     for (name, _) in CASES {
         dump(&format!("{name}-postgres"), server.directory.path());
         client("createdb", name);
-        client("psql", &format!("-v ON_ERROR_STOP=1 -1 -f HERE/{name}-postgres {name}"));
+        client(
+            "psql",
+            &format!("-v ON_ERROR_STOP=1 -1 -f HERE/{name}-postgres {name}"),
+        );
     }
     server.check();
-    for ((name, case), option) in CASES.into_iter().zip(["--column-inserts", "--rows-per-insert=50"]) {
+    for ((name, case), option) in CASES
+        .into_iter()
+        .zip(["--column-inserts", "--rows-per-insert=50"])
+    {
         client("pg_dump", &format!("{option} -f HERE/inserts {name}"));
         check(&server.expand("HERE/inserts"), case);
     }

@@ -31,10 +31,15 @@ fn a_bad_entry_of_a_list_is_reported_and_not_executed() {
         lua("x", "{ name = 'a><b' }"),
         incomplete,
     ];
-    let list: String =
-        bad.iter().zip(1..).map(|(bad, key)| format!("{bad}{}", lua(&key.to_string(), ""))).collect();
-    let source =
-        directory(&[("a%2eexample/archive/ada.list", &list), ("a%2eexample/accounts/bo.dat", "return f()")]);
+    let list: String = bad
+        .iter()
+        .zip(1..)
+        .map(|(bad, key)| format!("{bad}{}", lua(&key.to_string(), "")))
+        .collect();
+    let source = directory(&[
+        ("a%2eexample/archive/ada.list", &list),
+        ("a%2eexample/accounts/bo.dat", "return f()"),
+    ]);
     let contents = Contents::of(source.path());
     assert_eq!(contents.ids(), ["1", "2", "3", "4", "5"]);
     contents.assert_skipped(&[
@@ -59,18 +64,27 @@ fn a_list_that_ends_within_an_entry_is_reported_as_incomplete() {
 
 #[test]
 fn a_bad_term_is_reported() {
-    let user = |name: &str| format!("{{passwd,{{<<\"{name}\">>,<<\"a.example\">>}},<<\"pw\">>}}.\n");
+    let user =
+        |name: &str| format!("{{passwd,{{<<\"{name}\">>,<<\"a.example\">>}},<<\"pw\">>}}.\n");
     let bad = [
         "{passwd,os:cmd(\"id\")}.\n",
         "{passwd,{<<\"cut\n",
         &format!("{{vcard,{}\n", "[".repeat(100_000)),
         "{passwd,1,2}.\n",
     ];
-    let dump: String =
-        bad.iter().zip(1..).map(|(bad, name)| format!("{bad}{}", user(&name.to_string()))).collect();
+    let dump: String = bad
+        .iter()
+        .zip(1..)
+        .map(|(bad, name)| format!("{bad}{}", user(&name.to_string())))
+        .collect();
     let contents = Contents::of(directory(&[("dump", &format!("{{tables,[]}}.\n{dump}"))]).path());
     assert_eq!(contents.accounts().len(), 4);
-    contents.assert_skipped(&["dump:2: It is not a plain", "dump:4", "dump:6: It is nested", "dump:8"]);
+    contents.assert_skipped(&[
+        "dump:2: It is not a plain",
+        "dump:4",
+        "dump:6: It is nested",
+        "dump:8",
+    ]);
 }
 
 #[test]
@@ -84,7 +98,10 @@ fn a_bad_row_is_reported() {
         COPY users (username, password) FROM stdin;\nx\n6\tp\\tw\n";
     let source = directory(&[("a.example.sql", dump)]);
     let contents = Contents::of(source.path());
-    assert_eq!(contents.accounts().concat().replace("@a.example", ""), "12346");
+    assert_eq!(
+        contents.accounts().concat().replace("@a.example", ""),
+        "12346"
+    );
     contents.assert_skipped(&[
         "not a literal",
         "sql:3: It has the wrong number",
@@ -97,7 +114,8 @@ fn a_bad_row_is_reported() {
 #[test]
 fn a_dump_that_ends_between_two_rows_is_reported() {
     let dump = "BEGIN TRANSACTION;\nINSERT INTO users (username, password) VALUES ('ada', 'pw');\n";
-    Contents::of(directory(&[("a.example.sql", dump)]).path()).assert_skipped(&["rest of the dump"]);
+    Contents::of(directory(&[("a.example.sql", dump)]).path())
+        .assert_skipped(&["rest of the dump"]);
 }
 
 #[test]
@@ -111,11 +129,21 @@ fn a_bad_element_is_reported_and_its_content_creates_nothing() {
         result("x", "<a b='>"),
         "<result id='>".into(),
     ];
-    let archive: String =
-        bad.iter().zip(1..).map(|(bad, id)| format!("{bad}{}", result(&id.to_string(), ""))).collect();
-    let text = format!("<!DOCTYPE a [<!ENTITY secret SYSTEM 'file:///etc/passwd'>]>{}", export(&archive));
-    let contents = Contents::of(directory(&[("a.xml", text.trim_end_matches("</server-data>"))]).path());
-    assert_eq!((contents.ids(), contents.accounts().len()), (vec!["1", "2", "3", "4", "5"], 1));
+    let archive: String = bad
+        .iter()
+        .zip(1..)
+        .map(|(bad, id)| format!("{bad}{}", result(&id.to_string(), "")))
+        .collect();
+    let text = format!(
+        "<!DOCTYPE a [<!ENTITY secret SYSTEM 'file:///etc/passwd'>]>{}",
+        export(&archive)
+    );
+    let contents =
+        Contents::of(directory(&[("a.xml", text.trim_end_matches("</server-data>"))]).path());
+    assert_eq!(
+        (contents.ids(), contents.accounts().len()),
+        (vec!["1", "2", "3", "4", "5"], 1)
+    );
     contents.assert_skipped(&[
         "Entities are not expanded",
         "a.xml:3",
@@ -130,7 +158,9 @@ fn a_bad_element_is_reported_and_its_content_creates_nothing() {
 fn a_record_above_the_limit_is_reported() {
     let large = "x".repeat(RECORD_BYTES_MAX + 1);
     let row = |id: &str, text: &str| {
-        format!("INSERT INTO archive (username, timestamp, peer, xml) VALUES ('ada', {id}, '', '{text}');\n")
+        format!(
+            "INSERT INTO archive (username, timestamp, peer, xml) VALUES ('ada', {id}, '', '{text}');\n"
+        )
     };
     let term = |id: &str, text: &str| {
         format!(
@@ -138,10 +168,16 @@ fn a_record_above_the_limit_is_reported() {
         )
     };
     for (name, text) in [
-        ("a%2eexample/archive/ada.list", lua("0", &format!("'{large}'")) + &lua("1", "")),
+        (
+            "a%2eexample/archive/ada.list",
+            lua("0", &format!("'{large}'")) + &lua("1", ""),
+        ),
         ("a.xml", export(&(result("0", &large) + &result("1", "")))),
         ("a.example.sql", row("0", &large) + &row("1", "")),
-        ("dump", format!("{{tables,[]}}.\n{}{}", term("0", &large), term("1", ""))),
+        (
+            "dump",
+            format!("{{tables,[]}}.\n{}{}", term("0", &large), term("1", "")),
+        ),
     ] {
         let contents = Contents::of(directory(&[(name, &text)]).path());
         assert_eq!(contents.ids(), ["1"], "{name}");
@@ -151,7 +187,8 @@ fn a_record_above_the_limit_is_reported() {
 
 #[test]
 fn nothing_leads_out_of_the_source() {
-    let include = |href: &str| format!("<include xmlns='http://www.w3.org/2001/XInclude' href='{href}'/>");
+    let include =
+        |href: &str| format!("<include xmlns='http://www.w3.org/2001/XInclude' href='{href}'/>");
     let host = "<host xmlns='urn:xmpp:pie:0' jid='outside.example'><user name='eve'/></host>";
     let upload =
         "item({ name = 'request', key = '../../../outside/host', when = 1, attr = { filename = 'a' } });
@@ -160,7 +197,10 @@ fn nothing_leads_out_of_the_source() {
         ("outside/host.xml", host),
         ("outside/host.bin", "secret"),
         ("outside/eve.dat", "return { password = 'pw' };"),
-        ("files/a%2eexample/accounts/ada.dat", "return { password = 'pw' };"),
+        (
+            "files/a%2eexample/accounts/ada.dat",
+            "return { password = 'pw' };",
+        ),
         ("files/a%2eexample/uploads.list", upload),
         ("files/a%2eexample/http_file_share/unused.bin", ""),
         ("xml/upload/user/random/a.png", ""),
@@ -173,11 +213,17 @@ fn nothing_leads_out_of_the_source() {
         ("files/a%2eexample/accounts/eve.dat", "outside/eve.dat"),
         ("files/b%2eexample", "outside"),
         ("files/a%2eexample/roster", "outside"),
-        ("files/a%2eexample/http_file_share/link.bin", "outside/host.bin"),
+        (
+            "files/a%2eexample/http_file_share/link.bin",
+            "outside/host.bin",
+        ),
     ] {
         symlink(path(target), path(link)).unwrap();
     }
-    run(Command::new("mkfifo").args([path("xml/pipe"), path("files/a%2eexample/accounts/pipe.dat")]));
+    run(Command::new("mkfifo").args([
+        path("xml/pipe"),
+        path("files/a%2eexample/accounts/pipe.dat"),
+    ]));
     let absolute = path("outside/host.xml");
     let hrefs = [
         "../outside/host.xml",
@@ -188,11 +234,17 @@ fn nothing_leads_out_of_the_source() {
         "pipe",
         "a.xml",
     ];
-    fs::write(path("xml/a.xml"), format!("<server-data>{}</server-data>", hrefs.map(include).concat()))
-        .unwrap();
+    fs::write(
+        path("xml/a.xml"),
+        format!("<server-data>{}</server-data>", hrefs.map(include).concat()),
+    )
+    .unwrap();
 
     let contents = Contents::of(path("xml/a.xml"));
-    assert_eq!((contents.accounts().len(), all!(contents, Upload).len()), (0, 1));
+    assert_eq!(
+        (contents.accounts().len(), all!(contents, Upload).len()),
+        (0, 1)
+    );
     contents.assert_skipped(&[
         "of ../",
         "of %2e",
@@ -220,7 +272,9 @@ fn nothing_leads_out_of_the_source() {
 fn sqlite_is_read_with_its_log_and_stays_unchanged() {
     let files = |directory: &Path| {
         let entries = input::list(directory).unwrap().into_iter();
-        entries.map(|(name, _)| (fs::read(directory.join(&name)).unwrap(), name)).collect::<Vec<_>>()
+        entries
+            .map(|(name, _)| (fs::read(directory.join(&name)).unwrap(), name))
+            .collect::<Vec<_>>()
     };
     let live = directory(&[]);
     let server = rusqlite::Connection::open(live.path().join("a.example.db")).unwrap();
@@ -230,7 +284,10 @@ fn sqlite_is_read_with_its_log_and_stays_unchanged() {
     server.execute_batch(statements).unwrap();
     let copy = |suffixes: &[&str]| {
         let copy = directory(&[]);
-        for name in suffixes.iter().map(|suffix| format!("a.example.db{suffix}")) {
+        for name in suffixes
+            .iter()
+            .map(|suffix| format!("a.example.db{suffix}"))
+        {
             fs::copy(live.path().join(&name), copy.path().join(name)).unwrap();
         }
         copy
@@ -240,7 +297,11 @@ fn sqlite_is_read_with_its_log_and_stays_unchanged() {
     for source in [crashed, without_index, copy(&[""])] {
         let before = files(source.path());
         assert_eq!(Contents::of(source.path()).accounts(), ["ada@a.example"]);
-        assert!(files(source.path()) == before, "{} files were changed", before.len());
+        assert!(
+            files(source.path()) == before,
+            "{} files were changed",
+            before.len()
+        );
     }
 }
 
@@ -250,13 +311,18 @@ fn no_mutation_causes_a_panic() {
     let rounds = std::env::var("MUTATIONS").map_or(12, |count| count.parse().unwrap());
     let mut state = 0x2545_f491_4f6c_dd1d_u64;
     let mut random = |bound: usize| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) as usize % bound.max(1)
     };
     for (case, file) in [
         ("prosody-files", "harbour%2eexample/archive/ada.list"),
         ("prosody-files", "harbour%2eexample/roster/sleeper.dat"),
-        ("prosody-files", "conference%2eharbour%2eexample/config/board.dat"),
+        (
+            "prosody-files",
+            "conference%2eharbour%2eexample/config/board.dat",
+        ),
         ("prosody-sqlite", "prosody.sqlite"),
         ("prosody-xep0227", "ada@harbour.example.xml"),
         ("ejabberd-sqlite", "harbour.example.sql"),
@@ -272,7 +338,9 @@ fn no_mutation_causes_a_panic() {
                     0 => bytes[at] = random(256) as u8,
                     1 => bytes[at] = b"{}[]()<>'\"\\;,.&/\n-9"[random(19)],
                     2 => drop(bytes.drain(at..(at + random(20)).min(bytes.len() - 1))),
-                    _ => drop(bytes.splice(at..at, original[from..].iter().take(random(40)).copied())),
+                    _ => drop(
+                        bytes.splice(at..at, original[from..].iter().take(random(40)).copied()),
+                    ),
                 }
             }
             bytes.truncate(random(4 * bytes.len()));

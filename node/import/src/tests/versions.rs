@@ -9,7 +9,12 @@ fn base64(bytes: &[u8]) -> String {
 }
 
 fn hashes(account: &Account) -> Vec<ScramHash> {
-    account.credentials.iter().flat_map(|it| &it.scram).map(|keys| keys.hash).collect()
+    account
+        .credentials
+        .iter()
+        .flat_map(|it| &it.scram)
+        .map(|keys| keys.hash)
+        .collect()
 }
 
 fn password(account: &Account) -> Option<&str> {
@@ -40,17 +45,28 @@ fn prosody_13_and_old_stores() {
     let contents = Contents::of(source.path());
     contents.assert_skipped(&["store account_roles", "configuration of node notes"]);
     let ada = contents.account("ada@a.example").unwrap();
-    assert_eq!((password(ada), ada.is_disabled, ada.created), (Some("pw!"), true, Some(5_000_000)));
+    assert_eq!(
+        (password(ada), ada.is_disabled, ada.created),
+        (Some("pw!"), true, Some(5_000_000))
+    );
     assert!(ada.roster.is_empty() && ada.requests[0].from == "bo@b.example");
     let message = all!(contents, Archived)[0];
     assert_eq!(
         (message.time, &*message.xml),
-        (7_250_000, "<message xmlns:ns0='urn:x' ns0:a='&lt;'>hi</message>")
+        (
+            7_250_000,
+            "<message xmlns:ns0='urn:x' ns0:a='&lt;'>hi</message>"
+        )
     );
-    assert_eq!(contents.node("ada@a.example", "notes")["access_model"], "whitelist");
+    assert_eq!(
+        contents.node("ada@a.example", "notes")["access_model"],
+        "whitelist"
+    );
     assert_eq!(all!(contents, Group)[0].members, ["ada@a.example"]);
     let room = all!(contents, Room)[0];
-    assert!(room.affiliations.len() == 1 && room.nicknames == [("ada@a.example".into(), "Ada".into())]);
+    assert!(
+        room.affiliations.len() == 1 && room.nicknames == [("ada@a.example".into(), "Ada".into())]
+    );
     assert_eq!(all!(contents, Upload)[0].url_path, "/upload/random/a.png");
 }
 
@@ -75,12 +91,20 @@ fn ejabberd_25_in_sql() {
     );
     let contents = Contents::of(directory(&[("dump", &dump)]).path());
     contents.assert_skipped(&["compress_xml", "table push_session"]);
-    assert_eq!(hashes(contents.account("ada@a.example").unwrap()), [ScramHash::Sha1, ScramHash::Sha512]);
+    assert_eq!(
+        hashes(contents.account("ada@a.example").unwrap()),
+        [ScramHash::Sha1, ScramHash::Sha512]
+    );
     let banned = contents.account("ada@b.example").unwrap();
-    assert!(banned.is_disabled && banned.private.is_empty() && password(banned) == Some("it's\n\\"));
+    assert!(
+        banned.is_disabled && banned.private.is_empty() && password(banned) == Some("it's\n\\")
+    );
     assert_eq!(contents.ids(), ["8", "9", "11"]);
     let in_room = all!(contents, Archived)[2];
-    assert_eq!(in_room.xml, "<message xmlns='jabber:client' from='hall@rooms.a.example/A&apos;da'/>");
+    assert_eq!(
+        in_room.xml,
+        "<message xmlns='jabber:client' from='hall@rooms.a.example/A&apos;da'/>"
+    );
     assert_eq!(in_room.peer.as_deref(), Some("ada@a.example/r"));
 }
 
@@ -102,7 +126,10 @@ fn ejabberd_25_in_mnesia() {
     let contents = Contents::of(directory(&[("dump", &dump)]).path());
     contents.assert_skipped(&["table oauth_token", "nicknames for a whole service"]);
     let ada = contents.account("ada@a.example").unwrap();
-    assert_eq!((password(ada), hashes(ada)), (Some("zoë\u{1b}"), vec![ScramHash::Sha256]));
+    assert_eq!(
+        (password(ada), hashes(ada)),
+        (Some("zoë\u{1b}"), vec![ScramHash::Sha256])
+    );
     assert_eq!(ada.vcard.as_deref(), Some("<vCard/>"));
     let room = all!(contents, Room)[0];
     assert_eq!(room.subject.as_ref().unwrap().nick.as_deref(), Some("Ada"));
@@ -130,10 +157,16 @@ fn xep_0227_with_prefixes_comments_and_included_users() {
     assert_eq!(contents.accounts(), ["ada@a.example", "empty@a.example"]);
     let ada = contents.account("ada@a.example").unwrap();
     assert_eq!(password(ada), Some("p&w"));
-    assert_eq!(ada.vcard.as_deref(), Some("<vCard xmlns='vcard-temp'><FN>&lt;Ada&gt;</FN></vCard>"));
+    assert_eq!(
+        ada.vcard.as_deref(),
+        Some("<vCard xmlns='vcard-temp'><FN>&lt;Ada&gt;</FN></vCard>")
+    );
     let offline = all!(contents, Offline)[0];
     assert_eq!(
         (offline.time, &*offline.xml),
-        (Some(1_000_000), "<message xmlns='jabber:client'><body/></message>")
+        (
+            Some(1_000_000),
+            "<message xmlns='jabber:client'><body/></message>"
+        )
     );
 }

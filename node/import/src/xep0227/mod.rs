@@ -73,8 +73,9 @@ pub fn root(head: &[u8]) -> Option<String> {
         match xml::token(&mut input)? {
             Token::Start(name, attributes, _) => {
                 let root = Element::open(name, attributes, &mut Scope::new()).ok()?;
-                let is_export =
-                    root.name == "server-data" || root.ns.starts_with(PIE) || root.ns.contains("0227");
+                let is_export = root.name == "server-data"
+                    || root.ns.starts_with(PIE)
+                    || root.ns.contains("0227");
                 return is_export.then_some(root.name);
             }
             Token::Text(text) if text.trim_ascii().is_empty() => {}
@@ -110,15 +111,25 @@ fn read_file(
             return Ok(());
         }
     };
-    let mut document = Document { path, window, scope: Scope::new(), open: Vec::new(), base };
+    let mut document = Document {
+        path,
+        window,
+        scope: Scope::new(),
+        open: Vec::new(),
+        base,
+    };
     while !document.window.view().is_empty() {
         let before = document.window.offset;
-        let include = document.step(out).map_err(|error| Error::unreadable(path, &error))?;
+        let include = document
+            .step(out)
+            .map_err(|error| Error::unreadable(path, &error))?;
         out.advance(document.window.offset - before)?;
         let Some(href) = include else { continue };
         let name = percent_encoding::percent_decode_str(&href).decode_utf8_lossy();
         let directory = path.parent().unwrap_or(path);
-        let target = [&*name, &href].into_iter().find_map(|name| input::below(directory, Path::new(name)));
+        let target = [&*name, &href]
+            .into_iter()
+            .find_map(|name| input::below(directory, Path::new(name)));
         let reason = match target {
             None => {
                 "It names no file in or below the directory of the export. Symbolic links are not followed."
@@ -137,7 +148,11 @@ fn read_file(
         out.skip(format_args!("include of {href}"), document.place(), reason);
     }
     if !document.open.is_empty() {
-        out.skip("rest of the export", document.place(), "The file ends too early.");
+        out.skip(
+            "rest of the export",
+            document.place(),
+            "The file ends too early.",
+        );
     }
     Ok(())
 }
@@ -171,13 +186,15 @@ impl Document<'_> {
             Some(Token::Start(tag, attributes, is_empty)) => {
                 let outer = self.scope.len();
                 let head = Element::open(tag, attributes, &mut self.scope);
-                let opened = head.and_then(|head| Ok(self.container().child(&head)?.map(|it| (it, head))));
+                let opened =
+                    head.and_then(|head| Ok(self.container().child(&head)?.map(|it| (it, head))));
                 let result = match opened {
                     Ok(Some((container, head))) => {
                         if let Container::User(owner) = &container {
                             user::begin(owner, &head, out);
                             // A user whose end tag is missing ends here.
-                            self.open.pop_if(|open| matches!(open.0, Container::User(_)));
+                            self.open
+                                .pop_if(|open| matches!(open.0, Container::User(_)));
                         }
                         if is_empty {
                             self.scope.truncate(outer);
@@ -189,21 +206,35 @@ impl Document<'_> {
                     other => {
                         self.scope.truncate(outer);
                         input = Cursor(view);
-                        other.and_then(|_| Element::read(&mut input, &mut self.scope)).and_then(|element| {
-                            if &*element.ns != "http://www.w3.org/2001/XInclude" {
-                                return user::record(self.container(), element, out);
-                            }
-                            include = element.attribute("href").map(str::to_owned);
-                            let is_xml = element.attribute("parse").is_none_or(|parse| parse == "xml");
-                            include.take_if(|_| !is_xml || element.attribute("xpointer").is_some());
-                            include.as_ref().map(drop).ok_or("Only whole XML files can be included.")
-                        })
+                        other
+                            .and_then(|_| Element::read(&mut input, &mut self.scope))
+                            .and_then(|element| {
+                                if &*element.ns != "http://www.w3.org/2001/XInclude" {
+                                    return user::record(self.container(), element, out);
+                                }
+                                include = element.attribute("href").map(str::to_owned);
+                                let is_xml = element
+                                    .attribute("parse")
+                                    .is_none_or(|parse| parse == "xml");
+                                include.take_if(|_| {
+                                    !is_xml || element.attribute("xpointer").is_some()
+                                });
+                                include
+                                    .as_ref()
+                                    .map(drop)
+                                    .ok_or("Only whole XML files can be included.")
+                            })
                     }
                 };
                 if let Err(reason) = result {
-                    let is_cut = reason == MALFORMED && input.0.is_empty() && !self.window.shows_all();
+                    let is_cut =
+                        reason == MALFORMED && input.0.is_empty() && !self.window.shows_all();
                     let reason = if is_cut { input::TOO_LARGE } else { reason };
-                    out.skip(self.container().describe(&String::from_utf8_lossy(tag)), self.place(), reason);
+                    out.skip(
+                        self.container().describe(&String::from_utf8_lossy(tag)),
+                        self.place(),
+                        reason,
+                    );
                     let tag = tag.to_vec();
                     return self.skip_element(&tag).map(|()| None);
                 }
@@ -241,7 +272,9 @@ impl Document<'_> {
                 Some(_) => {}
             }
             if open.is_empty() {
-                return self.window.advance(self.window.view().len() - input.0.len());
+                return self
+                    .window
+                    .advance(self.window.view().len() - input.0.len());
             }
         }
         let mut depth = 0_u64;
@@ -252,7 +285,8 @@ impl Document<'_> {
                 Some(Token::End(_)) => depth = depth.saturating_sub(1),
                 _ => {}
             }
-            self.window.advance((self.window.view().len() - input.0.len()).max(1))?;
+            self.window
+                .advance((self.window.view().len() - input.0.len()).max(1))?;
             if depth == 0 || self.window.view().is_empty() {
                 return Ok(());
             }
@@ -266,7 +300,9 @@ impl Document<'_> {
             self.window.seek(b"<")?;
             let is_boundary = match xml::token(&mut Cursor(self.window.view())) {
                 Some(Token::Start(name, ..)) => name == tag || tag.is_empty(),
-                Some(Token::End(name)) => name == tag || self.open.iter().any(|open| open.1 == name),
+                Some(Token::End(name)) => {
+                    name == tag || self.open.iter().any(|open| open.1 == name)
+                }
                 _ => self.window.view().is_empty(),
             };
             if is_boundary {

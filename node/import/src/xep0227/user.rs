@@ -11,10 +11,14 @@ use crate::xml::{CLIENT, Element};
 /// Reads the attributes of a user.
 pub(super) fn begin(owner: &Address, user: &Element, out: &mut Collector<'_>) {
     out.part(owner, Part::Exists);
-    let Some(password) = user.attribute("password").filter(|it| !it.is_empty()) else { return };
+    let Some(password) = user.attribute("password").filter(|it| !it.is_empty()) else {
+        return;
+    };
     // Before 21.07, ejabberd wrote `scram:[HASH,]STORED,SERVER,SALT,COUNT` here.
-    let fields: Vec<_> =
-        password.strip_prefix("scram:").map(|it| it.split(',').collect()).unwrap_or_default();
+    let fields: Vec<_> = password
+        .strip_prefix("scram:")
+        .map(|it| it.split(',').collect())
+        .unwrap_or_default();
     let part = match fields[..] {
         [.., stored, server, salt, count] => {
             Part::base64_keys([stored, server, salt], count.parse().unwrap_or(0))
@@ -25,7 +29,11 @@ pub(super) fn begin(owner: &Address, user: &Element, out: &mut Collector<'_>) {
 }
 
 /// Reads a child of a container.
-pub(super) fn record(container: &Container, mut element: Element, out: &mut Collector<'_>) -> Parsed<()> {
+pub(super) fn record(
+    container: &Container,
+    mut element: Element,
+    out: &mut Collector<'_>,
+) -> Parsed<()> {
     match (container, element.name.as_str()) {
         (Container::User(owner), _) => of_user(owner, &element, out)?,
         (Container::Offline(owner), _) => {
@@ -38,8 +46,17 @@ pub(super) fn record(container: &Container, mut element: Element, out: &mut Coll
         }
         (Container::Items(owner, node), "item") => {
             let id = filled(element.attribute("id")).ok_or("It has no id.")?;
-            let xml = element.elements().next().map(Element::to_xml).unwrap_or_default();
-            let item = Item { id, publisher: filled(element.attribute("publisher")), time: None, xml };
+            let xml = element
+                .elements()
+                .next()
+                .map(Element::to_xml)
+                .unwrap_or_default();
+            let item = Item {
+                id,
+                publisher: filled(element.attribute("publisher")),
+                time: None,
+                xml,
+            };
             out.push(Fact::Item(owner.clone(), node.clone(), item), 0);
         }
         (Container::Document, "user") => {
@@ -57,7 +74,10 @@ fn of_user(owner: &Address, element: &Element, out: &mut Collector<'_>) -> Parse
             let iterations = text("iter-count").trim().parse().unwrap_or(0);
             out.part(
                 owner,
-                Part::base64_keys([&text("stored-key"), &text("server-key"), &text("salt")], iterations)?,
+                Part::base64_keys(
+                    [&text("stored-key"), &text("server-key"), &text("salt")],
+                    iterations,
+                )?,
             );
         }
         ("query", "jabber:iq:roster") => {
@@ -67,17 +87,30 @@ fn of_user(owner: &Address, element: &Element, out: &mut Collector<'_>) -> Parse
             }
         }
         ("query", "jabber:iq:private") => {
-            element.elements().for_each(|child| out.part(owner, Part::private(&child.ns, child.to_xml())));
+            element
+                .elements()
+                .for_each(|child| out.part(owner, Part::private(&child.ns, child.to_xml())));
         }
         ("query", "jabber:iq:privacy") => privacy(owner, element, out),
         ("blocklist", "urn:xmpp:blocking") => {
             out.part(
                 owner,
-                Part::Blocked(element.all("item").filter_map(|it| filled(it.attribute("jid"))).collect()),
+                Part::Blocked(
+                    element
+                        .all("item")
+                        .filter_map(|it| filled(it.attribute("jid")))
+                        .collect(),
+                ),
             );
         }
         ("prefs", ns) if ns.starts_with("urn:xmpp:mam:") => {
-            let jids = |name| element.all(name).flat_map(|list| list.all("jid")).map(Element::text).collect();
+            let jids = |name| {
+                element
+                    .all(name)
+                    .flat_map(|list| list.all("jid"))
+                    .map(Element::text)
+                    .collect()
+            };
             let default = filled(element.attribute("default"));
             out.part(
                 owner,
@@ -93,14 +126,21 @@ fn of_user(owner: &Address, element: &Element, out: &mut Collector<'_>) -> Parse
             let from = element.attribute("from").ok_or("It has no sender.")?;
             out.part(owner, Part::Request(stanzas::request(from, Some(element))));
         }
-        (name, ns) => out.unknown(format_args!("element <{name} xmlns='{ns}'>"), &owner.domain, 1),
+        (name, ns) => out.unknown(
+            format_args!("element <{name} xmlns='{ns}'>"),
+            &owner.domain,
+            1,
+        ),
     }
     Ok(())
 }
 
 fn contact(jid: &str, item: &Element) -> Parsed<Part> {
-    let mut contact =
-        account::contact(jid, item.attribute("name"), item.attribute("subscription").unwrap_or("none"))?;
+    let mut contact = account::contact(
+        jid,
+        item.attribute("name"),
+        item.attribute("subscription").unwrap_or("none"),
+    )?;
     contact.ask = item.attribute("ask") == Some("subscribe");
     contact.approved = matches!(item.attribute("approved"), Some("true" | "1"));
     contact.groups = item.all("group").map(Element::text).collect();
@@ -117,7 +157,10 @@ fn privacy(owner: &Address, query: &Element, out: &mut Collector<'_>) {
         covers_all: item.elements().next().is_none(),
     };
     for list in query.all("list") {
-        out.part(owner, Part::PrivacyList(text(list, "name"), list.all("item").map(rule).collect()));
+        out.part(
+            owner,
+            Part::PrivacyList(text(list, "name"), list.all("item").map(rule).collect()),
+        );
     }
     if let Some(default) = query.child("default") {
         out.part(owner, Part::PrivacyDefault(text(default, "name")));
@@ -126,9 +169,15 @@ fn privacy(owner: &Address, query: &Element, out: &mut Collector<'_>) {
 
 fn archived(owner: &Address, mut result: Element) -> Parsed<Record> {
     let id = filled(result.attribute("id")).ok_or("It has no id.")?;
-    let mut forwarded = result.remove(|it| it.name == "forwarded").ok_or("It has no message.")?;
-    let mut message = forwarded.remove(|it| it.name == "message").ok_or("It has no message.")?;
-    let time = forwarded.child("delay").and_then(|delay| stanzas::timestamp(delay.attribute("stamp")?));
+    let mut forwarded = result
+        .remove(|it| it.name == "forwarded")
+        .ok_or("It has no message.")?;
+    let mut message = forwarded
+        .remove(|it| it.name == "message")
+        .ok_or("It has no message.")?;
+    let time = forwarded
+        .child("delay")
+        .and_then(|delay| stanzas::timestamp(delay.attribute("stamp")?));
     let time = time.ok_or("It has no valid time.")?;
     message.move_to(&CLIENT.into());
     Ok(Record::Archived(Archived {
@@ -144,32 +193,54 @@ fn archived(owner: &Address, mut result: Element) -> Parsed<Record> {
 /// Reads the configuration, the affiliations or the subscriptions of a node.
 fn node(owner: &Address, element: &Element, out: &mut Collector<'_>) -> Parsed<()> {
     let name = filled(element.attribute("node")).ok_or("It names no node.")?;
-    let mut node = Node { owner: owner.clone(), name, ..Node::default() };
+    let mut node = Node {
+        owner: owner.clone(),
+        name,
+        ..Node::default()
+    };
     if element.name == "configure" {
         // Prosody leaves out the values that are its defaults.
         stanzas::set(&mut node.config, "pubsub#", "access_model", "presence");
     }
     for field in element.all("x").flat_map(|form| form.all("field")) {
-        let Some(name) = field.attribute("var").filter(|name| *name != "FORM_TYPE") else { continue };
+        let Some(name) = field.attribute("var").filter(|name| *name != "FORM_TYPE") else {
+            continue;
+        };
         let is_boolean = field.attribute("type").is_none_or(|kind| kind == "boolean");
         let value = |value: &Element| match value.text() {
-            text if is_boolean && (text == "true" || text == "false") => u8::from(text == "true").to_string(),
+            text if is_boolean && (text == "true" || text == "false") => {
+                u8::from(text == "true").to_string()
+            }
             text => text,
         };
-        let values: Vec<_> = field.all("value").map(value).filter(|value| !value.is_empty()).collect();
+        let values: Vec<_> = field
+            .all("value")
+            .map(value)
+            .filter(|value| !value.is_empty())
+            .collect();
         if !values.is_empty() {
             node.config.insert(name.to_owned(), values);
         }
     }
     for entry in element.elements() {
-        let Some(jid) = filled(entry.attribute("jid")) else { continue };
+        let Some(jid) = filled(entry.attribute("jid")) else {
+            continue;
+        };
         match (entry.name.as_str(), entry.attribute(&entry.name)) {
             (_, None | Some("none")) => {}
             ("affiliation", Some(word)) => {
-                node.affiliations.push(Affiliation { jid, affiliation: word.to_owned(), reason: None });
+                node.affiliations.push(Affiliation {
+                    jid,
+                    affiliation: word.to_owned(),
+                    reason: None,
+                });
             }
             ("subscription", Some("subscribed")) => node.subscribers.push(jid),
-            _ => out.skip(format_args!("subscription of {jid} to {}", node.name), owner, "It is not active."),
+            _ => out.skip(
+                format_args!("subscription of {jid} to {}", node.name),
+                owner,
+                "It is not active.",
+            ),
         }
     }
     out.record(Record::Node(Box::new(node)), 0);

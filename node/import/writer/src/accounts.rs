@@ -26,8 +26,7 @@ pub(super) const REMOVED_HERE: &str =
 pub(super) const EXISTS_HERE: &str = "Muster has an account of this name that no import created. It gets no data, contacts \
     or rights of the old account. If both belong to one user, remove it with `muster user remove` while a node runs, \
     and import again.";
-const BEING_REMOVED: &str =
-    "An earlier account of this name is being removed. Import again when a running node has finished that.";
+const BEING_REMOVED: &str = "An earlier account of this name is being removed. Import again when a running node has finished that.";
 const TOO_MANY_ITERATIONS: &str =
     "Its keys have more than a million iterations, so login attempts could overload a node.";
 const NO_PASSWORD: &str = "The source has no password for it, so probably it was deleted. If the old server used LDAP, \
@@ -87,11 +86,31 @@ pub(super) struct FreeName {
 fn keys_of(source: &muster_import::Credentials) -> Credentials {
     let of = |hash| {
         let found = source.scram.iter().find(|keys| keys.hash == hash)?.clone();
-        let muster_import::ScramKeys { salt, iterations, stored_key, server_key, .. } = found;
-        Some(Keys { salt, iterations, stored_key, server_key })
+        let muster_import::ScramKeys {
+            salt,
+            iterations,
+            stored_key,
+            server_key,
+            ..
+        } = found;
+        Some(Keys {
+            salt,
+            iterations,
+            stored_key,
+            server_key,
+        })
     };
-    let (sha1, sha256, sha512) = (of(ScramHash::Sha1), of(ScramHash::Sha256), of(ScramHash::Sha512));
-    Credentials { sha1, sha256, sha512, ..Credentials::default() }
+    let (sha1, sha256, sha512) = (
+        of(ScramHash::Sha1),
+        of(ScramHash::Sha256),
+        of(ScramHash::Sha512),
+    );
+    Credentials {
+        sha1,
+        sha256,
+        sha512,
+        ..Credentials::default()
+    }
 }
 
 fn has_too_many_iterations(account: &Account) -> bool {
@@ -114,22 +133,32 @@ impl Import<'_> {
             Ok(address) if self.owner(&address).is_none() => address,
             Ok(_) => {
                 let reason = "Another account of the source has the same address by RFC 7622.";
-                self.report.left_out(Kind::Account, 1, &account.address, reason);
+                self.report
+                    .left_out(Kind::Account, 1, &account.address, reason);
                 return Ok(());
             }
             Err(reason) => {
-                self.report.left_out(Kind::Account, 1, &account.address, &reason);
+                self.report
+                    .left_out(Kind::Account, 1, &account.address, &reason);
                 return Ok(());
             }
         };
         self.update_owner(&address, |_| {});
         let (fields, outcome, mut writes) = loop {
             let may_write = self.target.may_write(&address);
-            let fields = self.target.read(ledger::Ledger::select(address.as_str())).await?;
-            match self.login_change(&address, &account, fields.get(LOGIN)?).await? {
+            let fields = self
+                .target
+                .read(ledger::Ledger::select(address.as_str()))
+                .await?;
+            match self
+                .login_change(&address, &account, fields.get(LOGIN)?)
+                .await?
+            {
                 LoginChange::Refused(reason) => {
                     if may_write {
-                        self.target.end_maintenance(std::slice::from_ref(&address)).await?;
+                        self.target
+                            .end_maintenance(std::slice::from_ref(&address))
+                            .await?;
                     }
                     self.refuse(Kind::Account, &address, reason);
                     return Ok(());
@@ -139,7 +168,9 @@ impl Import<'_> {
                 }
                 // A user can register, change or remove the account until its maintenance begins. So the decision is repeated.
                 LoginChange::Writes(..) | LoginChange::NeedsMaintenance => {
-                    self.target.begin_maintenance(std::slice::from_ref(&address)).await?;
+                    self.target
+                        .begin_maintenance(std::slice::from_ref(&address))
+                        .await?;
                 }
             }
         };
@@ -147,22 +178,33 @@ impl Import<'_> {
         let is_new = outcome == Outcome::New;
 
         let (units, profile) = self.account_units(&address, &mut account);
-        let profile =
-            (profile != (None, None)).then(|| self.spool.borrow_mut().push(&profile)).transpose()?;
+        let profile = (profile != (None, None))
+            .then(|| self.spool.borrow_mut().push(&profile))
+            .transpose()?;
         let has_contacts = !account.roster.is_empty()
             || !account.requests.is_empty()
             || fields.sections.contains_key(ledger::CONTACTS);
         let contacts = has_contacts
-            .then(|| self.spool.borrow_mut().push(&(&account.roster, &account.requests)))
+            .then(|| {
+                self.spool
+                    .borrow_mut()
+                    .push(&(&account.roster, &account.requests))
+            })
             .transpose()?;
         self.update_owner(&address, |owner| {
             (owner.is_new, owner.profile, owner.contacts) = (is_new, profile, contacts);
             owner.has_open_nodes = profile.is_some() || fields.sections.contains_key(ledger::NODES);
             owner.has_open_offline = fields.sections.contains_key(ledger::OFFLINE);
         });
-        let section = fields.get(ledger::DATA)?.filter(|_| !is_new).unwrap_or_default();
+        let section = fields
+            .get(ledger::DATA)?
+            .filter(|_| !is_new)
+            .unwrap_or_default();
         let owner = (&address, address.as_str());
-        writes.extend(self.merge(owner, (ledger::DATA, section), units, is_new).await?);
+        writes.extend(
+            self.merge(owner, (ledger::DATA, section), units, is_new)
+                .await?,
+        );
         self.target.write(address.as_str(), writes);
         Ok(())
     }
@@ -180,14 +222,19 @@ impl Import<'_> {
 
         let before = self.target.read(CREDENTIALS.raw().get(address)).await?;
         let current = before.as_ref().map(|json| stored::decode(address, json));
-        let is_mirrored = current.as_ref().is_some_and(|current| current.external.is_some());
+        let is_mirrored = current
+            .as_ref()
+            .is_some_and(|current| current.external.is_some());
         let is_external = is_mirrored || self.has_sources(address.domain().as_str());
 
         Ok(match (&current, login) {
             _ if account.credentials.is_none() && !is_external => LoginChange::Refused(NO_PASSWORD),
             _ if has_too_many_iterations(account) => LoginChange::Refused(TOO_MANY_ITERATIONS),
             (None, _) => self.create(address, account).await?,
-            (Some(current), Some(login)) => self.update(address, account, (current, before), login).await?,
+            (Some(current), Some(login)) => {
+                self.update(address, account, (current, before), login)
+                    .await?
+            }
             (Some(current), None) if self.is_replacement(address, current).await? => {
                 LoginChange::Refused(REMOVED_HERE)
             }
@@ -204,12 +251,16 @@ impl Import<'_> {
 
     /// Whether the source has a usable record of this account.
     pub(super) fn is_in_source(&self, address: &BareJid) -> bool {
-        self.owner(address).is_some_and(|owner| owner.refusal != Some(NO_PASSWORD))
+        self.owner(address)
+            .is_some_and(|owner| owner.refusal != Some(NO_PASSWORD))
     }
 
     /// Finds out who has a local name. All accounts of the source must be known.
     pub(super) async fn successor(&self, user: &BareJid) -> Result<Successor> {
-        let (refusal, domain) = (self.owner(user).map(|owner| owner.refusal), user.domain().as_str());
+        let (refusal, domain) = (
+            self.owner(user).map(|owner| owner.refusal),
+            user.domain().as_str(),
+        );
         if refusal == Some(None) {
             return Ok(Successor::Same);
         }
@@ -231,12 +282,19 @@ impl Import<'_> {
             && (self.target.read(login).await?
                 || (is_foreign || current.external.is_some())
                     && !self.is_replacement(user, &current).await?);
-        Ok(if is_same { Successor::Same } else { Successor::Other })
+        Ok(if is_same {
+            Successor::Same
+        } else {
+            Successor::Other
+        })
     }
 
     /// Whether this account was created after the removal of an imported one.
     async fn is_replacement(&self, address: &BareJid, current: &Credentials) -> Result<bool> {
-        Ok(self.listing(address).await?.is_some_and(|listing| current.generation >= Some(listing.at)))
+        Ok(self
+            .listing(address)
+            .await?
+            .is_some_and(|listing| current.generation >= Some(listing.at)))
     }
 
     /// Reads the traces of earlier accounts of a name that has none.
@@ -248,12 +306,16 @@ impl Import<'_> {
             patiently(async || accounts::removed_at(host, address).await)
         )?;
 
-        let refusal = match listing.is_some_and(|listing| is_being_removed || generation >= Some(listing.at))
+        let refusal = match listing
+            .is_some_and(|listing| is_being_removed || generation >= Some(listing.at))
         {
             true => Some(REMOVED_HERE),
             false => is_being_removed.then_some(BEING_REMOVED),
         };
-        Ok(FreeName { refusal, generation })
+        Ok(FreeName {
+            refusal,
+            generation,
+        })
     }
 
     /// The writes that create an account, or the reason against it.
@@ -263,7 +325,10 @@ impl Import<'_> {
             return Ok(LoginChange::NeedsMaintenance);
         }
 
-        let FreeName { refusal, generation } = self.free_name(address).await?;
+        let FreeName {
+            refusal,
+            generation,
+        } = self.free_name(address).await?;
         if let Some(reason) = refusal {
             return Ok(LoginChange::Refused(reason));
         }
@@ -271,8 +336,11 @@ impl Import<'_> {
             return Ok(LoginChange::NeedsMaintenance);
         }
 
-        let mut new =
-            Credentials { generation, disabled: account.is_disabled, ..self.keys(address, account).await };
+        let mut new = Credentials {
+            generation,
+            disabled: account.is_disabled,
+            ..self.keys(address, account).await
+        };
         if account.credentials.is_none() {
             new.external = Some(External::new(Source::Ldap, ""));
         }
@@ -286,7 +354,11 @@ impl Import<'_> {
         writes.push(ledger::write(
             address.as_str(),
             LOGIN,
-            &Login { source, stored, is_disabled: new.disabled },
+            &Login {
+                source,
+                stored,
+                is_disabled: new.disabled,
+            },
         ));
         Ok(LoginChange::Writes(Outcome::New, writes))
     }
@@ -311,8 +383,19 @@ impl Import<'_> {
             if self.has_password_of(current, account).await {
                 (login.source, login.stored) = (source, hash64(&current.fingerprint()));
             } else if hash64(&current.fingerprint()) == old.stored {
-                let Credentials { sha1, sha256, sha512, .. } = self.keys(address, account).await;
-                new = Credentials { sha1, sha256, sha512, original: None, ..new };
+                let Credentials {
+                    sha1,
+                    sha256,
+                    sha512,
+                    ..
+                } = self.keys(address, account).await;
+                new = Credentials {
+                    sha1,
+                    sha256,
+                    sha512,
+                    original: None,
+                    ..new
+                };
                 (login.source, login.stored) = (source, hash64(&new.fingerprint()));
                 self.adapt_rules(address, &new).await?;
             } else {
@@ -331,14 +414,27 @@ impl Import<'_> {
             } else {
                 writes.extend(records::login_removals(address));
             }
-            writes.extend(writes_of(address, Change::Mirror(&new, Some(current)), before));
+            writes.extend(writes_of(
+                address,
+                Change::Mirror(&new, Some(current)),
+                before,
+            ));
         }
-        Ok(LoginChange::Writes(if new == *current { Outcome::Unchanged } else { Outcome::Changed }, writes))
+        Ok(LoginChange::Writes(
+            if new == *current {
+                Outcome::Unchanged
+            } else {
+                Outcome::Changed
+            },
+            writes,
+        ))
     }
 
     /// A keyed digest of the password or the keys in the source.
     fn digest(&self, address: &BareJid, account: &Account) -> u64 {
-        let Some(source) = &account.credentials else { return 0 };
+        let Some(source) = &account.credentials else {
+            return 0;
+        };
         match &source.password {
             Some(password) => {
                 hash64(&Hash::Sha256.hmac(&self.secret, format!("{address} {password}").as_bytes()))
@@ -349,12 +445,15 @@ impl Import<'_> {
 
     /// Whether the stored keys belong to the password of the source.
     async fn has_password_of(&self, current: &Credentials, account: &Account) -> bool {
-        let Some(source) = &account.credentials else { return true };
+        let Some(source) = &account.credentials else {
+            return true;
+        };
         let Some(password) = source.password.clone() else {
             let keys = keys_of(source);
-            return Hash::ALL
-                .into_iter()
-                .any(|hash| keys.keys(hash).is_some_and(|it| current.keys(hash) == Some(it)));
+            return Hash::ALL.into_iter().any(|hash| {
+                keys.keys(hash)
+                    .is_some_and(|it| current.keys(hash) == Some(it))
+            });
         };
         let (current, iterations) = (current.clone(), self.installation.iterations());
         run_blocking(move || sasl::is_password(&password, Some(&current), iterations)).await
@@ -362,13 +461,23 @@ impl Import<'_> {
 
     /// The keys of an account. Plain passwords are hashed on all cores.
     async fn keys(&self, address: &BareJid, account: &Account) -> Credentials {
-        let Some(source) = &account.credentials else { return Credentials::default() };
-        let Some(password) = source.password.clone() else { return keys_of(source) };
-        let iterations = if self.settings.is_dry_run { 1 } else { self.installation.iterations() };
-        let derived = run_blocking(move || Credentials::derive(&password, rand::random(), iterations)).await;
+        let Some(source) = &account.credentials else {
+            return Credentials::default();
+        };
+        let Some(password) = source.password.clone() else {
+            return keys_of(source);
+        };
+        let iterations = if self.settings.is_dry_run {
+            1
+        } else {
+            self.installation.iterations()
+        };
+        let derived =
+            run_blocking(move || Credentials::derive(&password, rand::random(), iterations)).await;
         derived.unwrap_or_else(|error| {
-            let reason =
-                format!("It cannot be used: {error}. `muster user reset-link` lets the user choose another.");
+            let reason = format!(
+                "It cannot be used: {error}. `muster user reset-link` lets the user choose another."
+            );
             self.report.detail("password", address, &reason);
             keys_of(source)
         })

@@ -39,10 +39,14 @@ pub async fn cancel(
 ) -> Result<Cancelled> {
     let target = Target::open(installation, storage, JobKind::Cancellation, false).await?;
     if installation.options().domain(domain).is_none() {
-        return Err(ImportError::Refused(format!("{domain} is not served here. Add the domain first")));
+        return Err(ImportError::Refused(format!(
+            "{domain} is not served here. Add the domain first"
+        )));
     }
     if !target.read(JOBS.contains(CLUSTER, domain)).await? {
-        return Err(ImportError::Refused(format!("{domain} has no interrupted import or restore")));
+        return Err(ImportError::Refused(format!(
+            "{domain} has no interrupted import or restore"
+        )));
     }
 
     target.run(cancel_job(&target, domain)).await
@@ -54,10 +58,18 @@ async fn cancel_job(target: &Target<'_>, domain: &str) -> Result<Cancelled> {
 
     let total = target.read(MAINTAINED.count(domain)).await?;
     let mut cancelled = Cancelled::default();
-    let mut range = FieldRange { limit: CONCURRENT_MAX, ..FieldRange::default() };
+    let mut range = FieldRange {
+        limit: CONCURRENT_MAX,
+        ..FieldRange::default()
+    };
     while let Some(page) = target.next_maintained(domain, &mut range).await? {
-        let marks = try_join_all(page.iter().map(|address| target.read(Mark::select(address)))).await?;
-        let is_new = |(address, mark): (&BareJid, Option<Mark>)| mark?.is_new.then(|| address.clone());
+        let marks = try_join_all(
+            page.iter()
+                .map(|address| target.read(Mark::select(address))),
+        )
+        .await?;
+        let is_new =
+            |(address, mark): (&BareJid, Option<Mark>)| mark?.is_new.then(|| address.clone());
         let mut new = Vec::from_iter(page.iter().zip(marks).filter_map(is_new));
 
         target.begin_maintenance(&new).await?;
@@ -76,7 +88,12 @@ async fn cancel_job(target: &Target<'_>, domain: &str) -> Result<Cancelled> {
 
 /// Whether the indexes name an account. A restore writes them before the credentials.
 async fn has_rights_or_files(target: &Target<'_>, account: &str) -> Result<bool> {
-    for index in [REFERENCES.table, MEMBERSHIPS.table, PUBSUB_MEMBERSHIPS.table, UPLOADS.table] {
+    for index in [
+        REFERENCES.table,
+        MEMBERSHIPS.table,
+        PUBSUB_MEMBERSHIPS.table,
+        UPLOADS.table,
+    ] {
         if target.read(index.map().count(account)).await? > 0 {
             return Ok(true);
         }
@@ -95,14 +112,18 @@ async fn erase(target: &Target<'_>, address: &BareJid) -> Result {
     writes.push(IMPORTS.remove(host, address));
 
     let own_tables = catalogue::all().filter(|table| {
-        matches!(table.owner, RecordOwner::Account | RecordOwner::Room | RecordOwner::Address)
-            && table.removal != Removal::Keep
+        matches!(
+            table.owner,
+            RecordOwner::Account | RecordOwner::Room | RecordOwner::Address
+        ) && table.removal != Removal::Keep
     });
     writes.extend(own_tables.map(|table| Write::Remove(table.key(owner))));
 
     match target.host.options().host(host) {
         Some(HostKind::Users) => {
-            if target.account(address).await?.is_some() || has_rights_or_files(target, owner).await? {
+            if target.account(address).await?.is_some()
+                || has_rights_or_files(target, owner).await?
+            {
                 writes.push(REMOVALS.table.name_set().set(host, owner, &()));
             }
             writes.extend(stored::writes(address, Change::Remove, None).unwrap_or_default());

@@ -15,9 +15,15 @@ impl Import<'_> {
     /// The operator's choices that include an address.
     fn choices_of<'a>(&'a self, address: &'a BareJid) -> impl Iterator<Item = &'a BareJid> {
         let host = address.domain().as_str();
-        let domain = self.options().domains.find(host).map(|(domain, _)| domain.name.clone());
+        let domain = self
+            .options()
+            .domains
+            .find(host)
+            .map(|(domain, _)| domain.name.clone());
         self.settings.only.iter().filter(move |choice| {
-            *choice == address || choice.as_str() == host || Some(choice.as_str()) == domain.as_deref()
+            *choice == address
+                || choice.as_str() == host
+                || Some(choice.as_str()) == domain.as_deref()
         })
     }
 
@@ -27,18 +33,26 @@ impl Import<'_> {
             return true;
         }
 
-        let Some(owner) = self.owner_of_part(part) else { return false };
+        let Some(owner) = self.owner_of_part(part) else {
+            return false;
+        };
         let address = match owner.name.is_empty() {
             true => BareJid::new(&owner.domain),
             false => BareJid::of(&owner.name, &owner.domain),
         };
-        let Ok(address) = address.or_else(|_| BareJid::new(&owner.domain)) else { return false };
+        let Ok(address) = address.or_else(|_| BareJid::new(&owner.domain)) else {
+            return false;
+        };
 
         // An account that Muster has in this domain is not the one of the source, even if the run leaves the domain out.
         if matches!(part, Part::Account(_)) {
-            self.hosts.borrow_mut().insert(address.domain().as_str().to_owned());
+            self.hosts
+                .borrow_mut()
+                .insert(address.domain().as_str().to_owned());
         }
-        self.found_choices.borrow_mut().extend(self.choices_of(&address).cloned());
+        self.found_choices
+            .borrow_mut()
+            .extend(self.choices_of(&address).cloned());
         self.is_chosen(&address)
     }
 
@@ -61,7 +75,9 @@ impl Import<'_> {
     /// Tells the operator about choices that are probably misspelled.
     pub(super) fn warn_about_choices(&self) {
         for choice in self.settings.only.difference(&self.found_choices.borrow()) {
-            self.report.warn(format!("The source has no data of {choice}, which --only names."));
+            self.report.warn(format!(
+                "The source has no data of {choice}, which --only names."
+            ));
         }
     }
 }

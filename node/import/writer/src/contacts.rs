@@ -26,10 +26,17 @@ const NO_SUBSCRIPTION: &str = "There is no such account. The contact stays witho
 
 /// The write of an open subscription request (RFC 6121 §3.1.3).
 fn request_write(account: &BareJid, from: &BareJid, request: &Request) -> Write {
-    let mut presence =
-        Stanza::presence(PresenceType::Subscribe).with_from(from.clone()).with_to(account.clone());
-    let status = request.status.iter().map(|text| el("status", ns::CLIENT).text_of(text));
-    let nick = request.nick.iter().map(|text| el("nick", ns::NICK).text_of(text));
+    let mut presence = Stanza::presence(PresenceType::Subscribe)
+        .with_from(from.clone())
+        .with_to(account.clone());
+    let status = request
+        .status
+        .iter()
+        .map(|text| el("status", ns::CLIENT).text_of(text));
+    let nick = request
+        .nick
+        .iter()
+        .map(|text| el("nick", ns::NICK).text_of(text));
     status.chain(nick).for_each(|child| presence.push(&child));
     REQUESTS.set(account, from, &presence)
 }
@@ -49,7 +56,8 @@ impl Import<'_> {
         for (index, ((_, length), account)) in open.iter().enumerate() {
             batch.push(self.account_contacts(account));
             bytes += length;
-            if batch.len() == CONCURRENT_MAX || bytes >= BATCH_BYTES_MAX || index + 1 == open.len() {
+            if batch.len() == CONCURRENT_MAX || bytes >= BATCH_BYTES_MAX || index + 1 == open.len()
+            {
                 try_join_all(std::mem::take(&mut batch)).await?;
                 self.target.flush().await?;
                 bytes = 0;
@@ -60,22 +68,50 @@ impl Import<'_> {
 
     async fn account_contacts(&self, address: &BareJid) -> Result {
         let (owner, mut units) = (self.owner(address).unwrap_or_default(), Units::default());
-        let (roster, requests): (Vec<Contact>, Vec<Request>) = self.spool.borrow().read(owner.contacts)?;
+        let (roster, requests): (Vec<Contact>, Vec<Request>) =
+            self.spool.borrow().read(owner.contacts)?;
         if roster.len() > self.options().limits.roster_items_max {
-            self.report
-                .warn("Some rosters exceed limits.roster_items_max. Their users cannot add contacts.".into());
+            self.report.warn(
+                "Some rosters exceed limits.roster_items_max. Their users cannot add contacts."
+                    .into(),
+            );
         }
-        for Contact { jid, name, to, from, ask, approved, groups } in roster {
-            let Some((contact, exists)) = self.peer(Kind::Contact, address, &jid, &mut units).await? else {
+        for Contact {
+            jid,
+            name,
+            to,
+            from,
+            ask,
+            approved,
+            groups,
+        } in roster
+        {
+            let Some((contact, exists)) =
+                self.peer(Kind::Contact, address, &jid, &mut units).await?
+            else {
                 continue;
             };
-            let mut item = Item { name, ..Item::default() };
+            let mut item = Item {
+                name,
+                ..Item::default()
+            };
             if exists {
-                item = Item { to, from, ask: ask && !to, approved, ..item };
+                item = Item {
+                    to,
+                    from,
+                    ask: ask && !to,
+                    approved,
+                    ..item
+                };
             } else if to || from || ask || approved {
-                self.report.detail(format_args!("subscription of {contact}"), address, NO_SUBSCRIPTION);
+                self.report.detail(
+                    format_args!("subscription of {contact}"),
+                    address,
+                    NO_SUBSCRIPTION,
+                );
             }
-            item.groups.extend(groups.into_iter().filter(|group| !group.is_empty()));
+            item.groups
+                .extend(groups.into_iter().filter(|group| !group.is_empty()));
             units.add(
                 Kind::Contact,
                 &contact,
@@ -83,20 +119,32 @@ impl Import<'_> {
             );
         }
         for request in &requests {
-            match self.peer(Kind::Request, address, &request.from, &mut units).await? {
-                Some((from, true)) => {
-                    units.add(Kind::Request, &from, vec![request_write(address, &from, request)])
-                }
+            match self
+                .peer(Kind::Request, address, &request.from, &mut units)
+                .await?
+            {
+                Some((from, true)) => units.add(
+                    Kind::Request,
+                    &from,
+                    vec![request_write(address, &from, request)],
+                ),
                 Some((from, false)) => {
                     let place = format_args!("{address}, {from}");
-                    self.report.left_out(Kind::Request, 1, place, Successor::Nobody.reason());
+                    self.report
+                        .left_out(Kind::Request, 1, place, Successor::Nobody.reason());
                 }
                 None => {}
             }
         }
-        let section = self.section(address, ledger::CONTACTS, owner.is_new).await?;
-        let writes =
-            self.merge((address, address.as_str()), (ledger::CONTACTS, section), units, owner.is_new);
+        let section = self
+            .section(address, ledger::CONTACTS, owner.is_new)
+            .await?;
+        let writes = self.merge(
+            (address, address.as_str()),
+            (ledger::CONTACTS, section),
+            units,
+            owner.is_new,
+        );
         self.target.write(address.as_str(), writes.await?);
         Ok(())
     }
@@ -110,7 +158,8 @@ impl Import<'_> {
         units: &mut Units,
     ) -> Result<Option<(BareJid, bool)>> {
         let leave_out = |reason: &str| {
-            self.report.left_out(kind, 1, format_args!("{account}, {text}"), reason);
+            self.report
+                .left_out(kind, 1, format_args!("{account}, {text}"), reason);
             Ok(None)
         };
         let peer = match Jid::new(text) {
@@ -125,7 +174,9 @@ impl Import<'_> {
         }
         // The removal clears the rosters. The same entry can belong to a new user of the name by now.
         // An account that has moved to another site keeps its entries.
-        if let Some(reason @ (REMOVED_HERE | ELSEWHERE)) = self.owner(&peer).and_then(|owner| owner.refusal) {
+        if let Some(reason @ (REMOVED_HERE | ELSEWHERE)) =
+            self.owner(&peer).and_then(|owner| owner.refusal)
+        {
             units.keep(kind, &peer);
             return leave_out(reason);
         }
@@ -137,17 +188,36 @@ impl Import<'_> {
     }
 
     /// The units of an account apart from its contacts, and the parts that are converted together with its nodes.
-    pub(super) fn account_units(&self, address: &BareJid, account: &mut Account) -> (Units, Profile) {
+    pub(super) fn account_units(
+        &self,
+        address: &BareJid,
+        account: &mut Account,
+    ) -> (Units, Profile) {
         let mut units = Units::default();
         let blocked = self.addresses("blocked address", address, &account.blocked);
         if !blocked.is_empty() {
-            units.add(Kind::BlockList, "", vec![stored::block_list(address, blocked)]);
+            units.add(
+                Kind::BlockList,
+                "",
+                vec![stored::block_list(address, blocked)],
+            );
         }
-        if let Some(ArchivePreferences { default, always, never }) = &account.archive_preferences {
-            let default = default.as_deref().and_then(|name| serde_json::from_value(name.into()).ok());
+        if let Some(ArchivePreferences {
+            default,
+            always,
+            never,
+        }) = &account.archive_preferences
+        {
+            let default = default
+                .as_deref()
+                .and_then(|name| serde_json::from_value(name.into()).ok());
             let [always, never] =
                 [always, never].map(|list| self.addresses("archive preference", address, list));
-            units.add(Kind::Preferences, "", vec![stored::preferences(address, default, always, never)]);
+            units.add(
+                Kind::Preferences,
+                "",
+                vec![stored::preferences(address, default, always, never)],
+            );
         }
         let mut bookmarks = None;
         for text in std::mem::take(&mut account.private) {
@@ -164,10 +234,19 @@ impl Import<'_> {
     }
 
     /// The valid addresses of a list. The others are reported.
-    pub(super) fn addresses(&self, what: &str, owner: impl std::fmt::Display, list: &[String]) -> Vec<Jid> {
+    pub(super) fn addresses(
+        &self,
+        what: &str,
+        owner: impl std::fmt::Display,
+        list: &[String],
+    ) -> Vec<Jid> {
         let prepare = |text: &String| {
             let refuse = |error| {
-                self.report.detail(format_args!("{what} {text}"), &owner, &convert::invalid_address(error))
+                self.report.detail(
+                    format_args!("{what} {text}"),
+                    &owner,
+                    &convert::invalid_address(error),
+                )
             };
             Jid::new(text).map_err(refuse).ok()
         };

@@ -20,7 +20,8 @@ pub(super) fn time(microseconds: i64) -> Timestamp {
 }
 
 pub(super) fn fields(form: &muster_import::Form) -> impl Iterator<Item = Field> {
-    form.iter().map(|(name, values)| Field::text(name).values(values))
+    form.iter()
+        .map(|(name, values)| Field::text(name).values(values))
 }
 
 pub(super) fn element(text: &str) -> Result<Element, &'static str> {
@@ -34,7 +35,9 @@ pub(super) fn element(text: &str) -> Result<Element, &'static str> {
 pub(super) fn message(text: &str) -> Result<Stanza, &'static str> {
     let head = &text[..text.find('>').unwrap_or(0)];
     let text: Cow<'_, str> = match text.strip_prefix("<message") {
-        Some(rest) if !head.contains(" xmlns=") => format!("<message xmlns='{}'{rest}", ns::CLIENT).into(),
+        Some(rest) if !head.contains(" xmlns=") => {
+            format!("<message xmlns='{}'{rest}", ns::CLIENT).into()
+        }
         _ if head.contains(ns::SERVER) => text.replacen(ns::SERVER, ns::CLIENT, 1).into(),
         _ => text.into(),
     };
@@ -59,14 +62,22 @@ mod tests {
     #[test]
     fn messages_get_the_namespace_of_clients_and_prepared_addresses() {
         for namespace in ["", " xmlns='jabber:client'", " xmlns=\"jabber:server\""] {
-            let read =
-                message(&format!("<message{namespace} from='Ada@A.lit/Desk'><body>hi</body></message>"));
+            let read = message(&format!(
+                "<message{namespace} from='Ada@A.lit/Desk'><body>hi</body></message>"
+            ));
             let xml = String::from_utf8(read.unwrap().to_xml()).unwrap();
-            assert_eq!(xml, "<message xmlns='jabber:client' from='ada@a.lit/Desk'><body>hi</body></message>");
+            assert_eq!(
+                xml,
+                "<message xmlns='jabber:client' from='ada@a.lit/Desk'><body>hi</body></message>"
+            );
         }
         assert!(message("<message from='snow☃@a.lit'/>").is_ok());
-        for bad in ["<presence xmlns='jabber:client'/>", "<message><body></message>", "<message to='@'/>", ""]
-        {
+        for bad in [
+            "<presence xmlns='jabber:client'/>",
+            "<message><body></message>",
+            "<message to='@'/>",
+            "",
+        ] {
             assert!(message(bad).is_err(), "{bad}");
         }
     }

@@ -15,8 +15,14 @@ const HARMLESS: [&str; 9] = [
     "nickname",
 ];
 /// The beginnings of notes about a part of the source that could hold anything.
-const UNREADABLE: [&str; 6] =
-    ["row of ", "record of ", "statement", "rest of ", "include of ", "element <?>"];
+const UNREADABLE: [&str; 6] = [
+    "row of ",
+    "record of ",
+    "statement",
+    "rest of ",
+    "include of ",
+    "element <?>",
+];
 
 /// The data that a skipped record may belong to.
 #[derive(Debug, PartialEq, Eq)]
@@ -30,20 +36,40 @@ pub(super) enum Damage {
 }
 
 impl Damage {
-    pub fn of(Skipped { what, place, reason }: &Skipped) -> Self {
+    pub fn of(
+        Skipped {
+            what,
+            place,
+            reason,
+        }: &Skipped,
+    ) -> Self {
         let subject = format!("{what} ");
-        if HARMLESS.iter().any(|words| subject.contains(words)) || reason.contains("does not import") {
+        if HARMLESS.iter().any(|words| subject.contains(words))
+            || reason.contains("does not import")
+        {
             return Self::None;
         }
         // The owner is the place, or the last word of the subject.
         let last = what.rsplit(' ').next().unwrap_or_default();
-        match [place, last].into_iter().find(|text| text.contains('@') && !text.contains([' ', '/', ':'])) {
+        match [place, last]
+            .into_iter()
+            .find(|text| text.contains('@') && !text.contains([' ', '/', ':']))
+        {
             Some(owner) => Self::Of(Address::of(owner).to_string()),
             None if what.ends_with(&format!(" for {last}")) => Self::Of(last.to_owned()),
-            None if UNREADABLE.iter().any(|start| what.starts_with(start)) || reason.contains("os error") => {
+            None if UNREADABLE.iter().any(|start| what.starts_with(start))
+                || reason.contains("os error") =>
+            {
                 Self::Unknown
             }
-            None => Self::Of(if place.contains(['/', ' ']) { last } else { place }.to_owned()),
+            None => Self::Of(
+                if place.contains(['/', ' ']) {
+                    last
+                } else {
+                    place
+                }
+                .to_owned(),
+            ),
         }
     }
 }
@@ -55,13 +81,29 @@ mod tests {
     #[test]
     fn a_skipped_record_protects_its_owner_or_everybody() {
         let of = |what: &str, place: &str| {
-            Damage::of(&Skipped { what: what.into(), place: place.into(), reason: String::new() })
+            Damage::of(&Skipped {
+                what: what.into(),
+                place: place.into(),
+                reason: String::new(),
+            })
         };
-        assert_eq!(of("roster of ada@a.lit", "/data/a%2elit/roster/ada.dat"), Damage::Of("ada@a.lit".into()));
-        assert_eq!(of("contact bob@b.lit", "ada@a.lit"), Damage::Of("ada@a.lit".into()));
-        assert_eq!(of("row of table rosterusers for ada", "a.sql:7"), Damage::Of("ada".into()));
+        assert_eq!(
+            of("roster of ada@a.lit", "/data/a%2elit/roster/ada.dat"),
+            Damage::Of("ada@a.lit".into())
+        );
+        assert_eq!(
+            of("contact bob@b.lit", "ada@a.lit"),
+            Damage::Of("ada@a.lit".into())
+        );
+        assert_eq!(
+            of("row of table rosterusers for ada", "a.sql:7"),
+            Damage::Of("ada".into())
+        );
         assert_eq!(of("rest of the export", "all.xml:9"), Damage::Unknown);
-        assert_eq!(of("privacy rule 2 for bob@b.lit", "ada@a.lit"), Damage::None);
+        assert_eq!(
+            of("privacy rule 2 for bob@b.lit", "ada@a.lit"),
+            Damage::None
+        );
         assert_eq!(of("row of table archive", "a.sql:7"), Damage::None);
     }
 }

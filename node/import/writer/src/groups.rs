@@ -42,26 +42,50 @@ impl From<GroupError> for ImportError {
 impl Import<'_> {
     pub(super) async fn group(&self, source: &muster_import::Group) -> Result {
         let leave_out = |reason: &str| {
-            self.report.left_out(Kind::Group, 1, Address::new(&source.id, &source.domain), reason);
+            self.report.left_out(
+                Kind::Group,
+                1,
+                Address::new(&source.id, &source.domain),
+                reason,
+            );
             Ok(())
         };
         if self.target.is_branch() {
-            return leave_out("Only the primary site changes shared groups. Create the group there.");
+            return leave_out(
+                "Only the primary site changes shared groups. Create the group there.",
+            );
         }
-        let domain =
-            BareJid::new(&source.domain).map_or_else(|_| source.domain.clone(), |jid| jid.to_string());
-        let (id, host) = (GroupId::new(domain, clean_name(&source.id)), &self.target.host);
+        let domain = BareJid::new(&source.domain)
+            .map_or_else(|_| source.domain.clone(), |jid| jid.to_string());
+        let (id, host) = (
+            GroupId::new(domain, clean_name(&source.id)),
+            &self.target.host,
+        );
         self.groups.borrow_mut().insert(id.clone());
         let settings = self.group_settings(&id, source);
         if let Err(error) = settings.check(&id, self.options()) {
             return leave_out(&error.to_string());
         }
         let field = format!("{PREFIX}{}", id.id);
-        let old = self.target.read(IMPORTED.with(Codec::<Imported>::JSON).get(&id.domain, &field)).await?;
+        let old = self
+            .target
+            .read(
+                IMPORTED
+                    .with(Codec::<Imported>::JSON)
+                    .get(&id.domain, &field),
+            )
+            .await?;
         let current = patiently(async || groups::get(host, &id).await).await?;
         let old = match (old, &current) {
-            (None, Some(_)) => return leave_out("Muster has a group with this id that no import created."),
-            (Some(Imported { settings: Some(_), .. }), None) => return leave_out(REMOVED_HERE),
+            (None, Some(_)) => {
+                return leave_out("Muster has a group with this id that no import created.");
+            }
+            (
+                Some(Imported {
+                    settings: Some(_), ..
+                }),
+                None,
+            ) => return leave_out(REMOVED_HERE),
             (old, _) => old.unwrap_or_default(),
         };
         let mut new = Imported {
@@ -78,37 +102,73 @@ impl Import<'_> {
             && current != new.settings
             && new.settings != old.settings
         {
-            self.report.detail("settings of a shared group", &id, CHANGED_ON_BOTH);
+            self.report
+                .detail("settings of a shared group", &id, CHANGED_ON_BOTH);
             new.settings.clone_from(&old.settings);
         }
         let is_same = (&new.settings, &new.members) == (&old.settings, &old.members);
-        let changed = if is_same { Outcome::Unchanged } else { Outcome::Changed };
-        self.report.count(Kind::Group, if old.settings.is_none() { Outcome::New } else { changed }, 1);
+        let changed = if is_same {
+            Outcome::Unchanged
+        } else {
+            Outcome::Changed
+        };
+        self.report.count(
+            Kind::Group,
+            if old.settings.is_none() {
+                Outcome::New
+            } else {
+                changed
+            },
+            1,
+        );
         if is_same || !self.target.begin().await? {
             return Ok(());
         }
         // The members must exist, and the ledger must claim the group before it exists.
-        self.target.write(&id.domain, vec![ledger::write(&id.domain, &field, &old)]);
+        self.target
+            .write(&id.domain, vec![ledger::write(&id.domain, &field, &old)]);
         self.target.flush().await?;
-        if let Some(settings) = new.settings.as_ref().filter(|_| new.settings != old.settings) {
+        if let Some(settings) = new
+            .settings
+            .as_ref()
+            .filter(|_| new.settings != old.settings)
+        {
             groups::put(host, &id, settings).await?;
         }
-        let added: Vec<_> = new.members.difference(&old.members).cloned().map(Member::from).collect();
+        let added: Vec<_> = new
+            .members
+            .difference(&old.members)
+            .cloned()
+            .map(Member::from)
+            .collect();
         let removed: Vec<_> = old.members.difference(&new.members).cloned().collect();
-        for user in groups::change_members(host, &id, &added, &removed).await?.unknown {
-            self.report.detail(format_args!("member {user}"), &id, NOT_YET);
+        for user in groups::change_members(host, &id, &added, &removed)
+            .await?
+            .unknown
+        {
+            self.report
+                .detail(format_args!("member {user}"), &id, NOT_YET);
             new.members.remove(&user);
         }
-        self.target.write(&id.domain, vec![ledger::write(&id.domain, &field, &new)]);
+        self.target
+            .write(&id.domain, vec![ledger::write(&id.domain, &field, &new)]);
         Ok(())
     }
 
     fn group_settings(&self, id: &GroupId, source: &muster_import::Group) -> Group {
-        let mut group =
-            Group::named(clean_name(source.name.as_deref().filter(|it| !it.is_empty()).unwrap_or(&id.id)));
+        let mut group = Group::named(clean_name(
+            source
+                .name
+                .as_deref()
+                .filter(|it| !it.is_empty())
+                .unwrap_or(&id.id),
+        ));
         group.description = source.description.clone().unwrap_or_default();
         for shown in &source.displayed {
-            match shown.strip_suffix(&format!("@{}", source.domain)).unwrap_or(shown) {
+            match shown
+                .strip_suffix(&format!("@{}", source.domain))
+                .unwrap_or(shown)
+            {
                 other if other.contains('@') => {
                     self.report.detail(
                         format_args!("displayed group {other}"),
@@ -121,8 +181,10 @@ impl Import<'_> {
         }
         group.members_see_each_other = group.sees.remove(&id.id);
         if !group.sees.is_empty() {
-            self.report
-                .warn("Members of a shared group and of a group that it displays now see each other.".into());
+            self.report.warn(
+                "Members of a shared group and of a group that it displays now see each other."
+                    .into(),
+            );
         }
         group
     }
@@ -134,8 +196,14 @@ impl Import<'_> {
         source: &muster_import::Group,
         old: &BTreeSet<BareJid>,
     ) -> Result<BTreeSet<BareJid>> {
-        let (mut members, is_here) = (BTreeSet::new(), |user: &BareJid| user.domain().as_str() == id.domain);
-        for user in self.addresses("member", id, &source.members).into_iter().map(Jid::into_bare) {
+        let (mut members, is_here) = (BTreeSet::new(), |user: &BareJid| {
+            user.domain().as_str() == id.domain
+        });
+        for user in self
+            .addresses("member", id, &source.members)
+            .into_iter()
+            .map(Jid::into_bare)
+        {
             let is_known = old.contains(&user) || self.owner(&user).is_some();
             let reason = match self.successor(&user).await? {
                 _ if !is_here(&user) => "It is no account of the group's domain.",
@@ -146,7 +214,8 @@ impl Import<'_> {
                 Successor::Same => NOT_YET,
                 other => other.reason(),
             };
-            self.report.detail(format_args!("member {user}"), id, reason);
+            self.report
+                .detail(format_args!("member {user}"), id, reason);
         }
         if source.has_all_users {
             self.report.warn(format!(
@@ -168,8 +237,12 @@ impl Import<'_> {
         let host = &self.target.host;
         let ledger = self.target.read(ledger::Ledger::select(domain)).await?;
         for field in ledger.sections.keys() {
-            let Some(id) = field.strip_prefix(PREFIX) else { continue };
-            let Some(old) = ledger.get::<Imported>(field)? else { continue };
+            let Some(id) = field.strip_prefix(PREFIX) else {
+                continue;
+            };
+            let Some(old) = ledger.get::<Imported>(field)? else {
+                continue;
+            };
             let id = GroupId::new(domain, id);
             if self.groups.borrow().contains(&id)
                 || old.format != self.settings.format
@@ -179,9 +252,11 @@ impl Import<'_> {
             }
             let current = patiently(async || groups::get(host, &id).await).await?;
             let members =
-                patiently(async || groups::members(host, &id, "", old.members.len() + 1).await).await?;
+                patiently(async || groups::members(host, &id, "", old.members.len() + 1).await)
+                    .await?;
             if current.is_some()
-                && (current != old.settings || members.iter().any(|it| !old.members.contains(&it.address)))
+                && (current != old.settings
+                    || members.iter().any(|it| !old.members.contains(&it.address)))
             {
                 self.report.left_out(Kind::Group, 1, &id, CHANGED_ON_BOTH);
                 continue;
@@ -189,7 +264,8 @@ impl Import<'_> {
             self.report.count(Kind::Group, Outcome::Removed, 1);
             if self.target.begin().await? {
                 groups::remove(host, &id).await?;
-                self.target.write(domain, vec![IMPORTED.remove(domain, field)]);
+                self.target
+                    .write(domain, vec![IMPORTED.remove(domain, field)]);
             }
         }
         Ok(())

@@ -62,7 +62,9 @@ impl JobKind {
     pub fn advice(self, domain: &str) -> String {
         match self {
             Self::Import | Self::Restore => {
-                format!("Run its command again, or give it up with `muster import --cancel {domain}`")
+                format!(
+                    "Run its command again, or give it up with `muster import --cancel {domain}`"
+                )
             }
             Self::Cancellation => format!("Run `muster import --cancel {domain}` again"),
         }

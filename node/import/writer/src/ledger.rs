@@ -81,27 +81,42 @@ pub(super) struct Ledger {
 impl Ledger {
     pub fn select(owner: &str) -> Select<Self> {
         let owner = owner.to_owned();
-        IMPORTED.all(&owner).map(|sections| Self { owner, sections: BTreeMap::from_iter(sections) })
+        IMPORTED.all(&owner).map(|sections| Self {
+            owner,
+            sections: BTreeMap::from_iter(sections),
+        })
     }
 
     /// The values that imports have written, with their digests.
     pub fn places(&self) -> Result<BTreeMap<Location, u64>> {
         let mut places = BTreeMap::new();
         for name in [DATA, CONTACTS, NODES, OFFLINE] {
-            places
-                .extend(self.get::<Section>(name)?.unwrap_or_default().into_values().flat_map(|unit| unit.2));
+            places.extend(
+                self.get::<Section>(name)?
+                    .unwrap_or_default()
+                    .into_values()
+                    .flat_map(|unit| unit.2),
+            );
         }
         Ok(places)
     }
 
     pub fn get<T: Serialize + DeserializeOwned + 'static>(&self, name: &str) -> Result<Option<T>> {
-        let Some(json) = self.sections.get(name) else { return Ok(None) };
-        Ok(IMPORTED.with(Codec::JSON).decode_value(&self.owner, &name, json.clone())?)
+        let Some(json) = self.sections.get(name) else {
+            return Ok(None);
+        };
+        Ok(IMPORTED
+            .with(Codec::JSON)
+            .decode_value(&self.owner, &name, json.clone())?)
     }
 }
 
 /// The write of one field of a ledger.
-pub(super) fn write<T: Serialize + DeserializeOwned + 'static>(owner: &str, field: &str, value: &T) -> Write {
+pub(super) fn write<T: Serialize + DeserializeOwned + 'static>(
+    owner: &str,
+    field: &str,
+    value: &T,
+) -> Write {
     IMPORTED.with(Codec::JSON).set(owner, field, value)
 }
 
@@ -116,7 +131,10 @@ impl Location {
         };
         let other = if *key.owner == *owner { "" } else { &key.owner };
         let digest = if value.is_empty() { 0 } else { hash64(value) };
-        Some((Self(key.collection.to_owned(), other.to_owned(), position), digest))
+        Some((
+            Self(key.collection.to_owned(), other.to_owned(), position),
+            digest,
+        ))
     }
 
     pub fn is_own(&self) -> bool {
@@ -124,7 +142,10 @@ impl Location {
     }
 
     fn record<'a>(&'a self, owner: &'a str) -> Option<(&'static Table, &'a str)> {
-        Some((catalogue::find(&self.0)?, if self.is_own() { owner } else { &self.1 }))
+        Some((
+            catalogue::find(&self.0)?,
+            if self.is_own() { owner } else { &self.1 },
+        ))
     }
 
     pub fn removal(&self, owner: &str) -> Option<Write> {
@@ -139,7 +160,10 @@ impl Location {
 
 impl Unit {
     fn digest_at(&self, place: &Location) -> Option<u64> {
-        self.2.binary_search_by(|(other, _)| other.cmp(place)).ok().map(|at| self.2[at].1)
+        self.2
+            .binary_search_by(|(other, _)| other.cmp(place))
+            .ok()
+            .map(|at| self.2[at].1)
     }
 }
 
@@ -163,27 +187,43 @@ impl Units {
 
 impl Import<'_> {
     /// The stored section of an owner. A new owner has none.
-    pub(super) async fn section(&self, owner: &BareJid, name: &str, is_new: bool) -> Result<Section> {
+    pub(super) async fn section(
+        &self,
+        owner: &BareJid,
+        name: &str,
+        is_new: bool,
+    ) -> Result<Section> {
         if is_new {
             return Ok(Section::new());
         }
-        Ok(self.target.read(IMPORTED.with(Codec::JSON).get(owner, name)).await?.unwrap_or_default())
+        Ok(self
+            .target
+            .read(IMPORTED.with(Codec::JSON).get(owner, name))
+            .await?
+            .unwrap_or_default())
     }
 
     /// The entry of an address that an import has brought.
     pub(super) async fn listing(&self, address: &BareJid) -> Result<Option<Listing>> {
-        self.target.read(IMPORTS.get(address.domain().as_str(), address)).await
+        self.target
+            .read(IMPORTS.get(address.domain().as_str(), address))
+            .await
     }
 
     /// The write that lists an address as imported.
     pub(super) fn listing_write(&self, address: &BareJid) -> Write {
-        let listing = Listing { format: self.settings.format.clone(), at: muster_actors::now().0 };
+        let listing = Listing {
+            format: self.settings.format.clone(),
+            at: muster_actors::now().0,
+        };
         IMPORTS.set(address.domain().as_str(), address, &listing)
     }
 
     /// The digest of the value that the store has now.
     pub(super) async fn stored_digest(&self, owner: &str, place: &Location) -> Result<Option<u64>> {
-        let Some((table, owner)) = place.record(owner) else { return Ok(None) };
+        let Some((table, owner)) = place.record(owner) else {
+            return Ok(None);
+        };
         let value = match &place.2 {
             Position::Document => self.target.read(table.document().get(owner)).await?,
             Position::Entry(id) => self.target.entry(table, owner, *id).await?,
@@ -194,12 +234,19 @@ impl Import<'_> {
 
     /// Whether each value of a unit is as one of these versions has it. Indexes of other owners do not count.
     async fn is_untouched(&self, owner: &str, versions: [Option<&Unit>; 2]) -> Result<bool> {
-        let places = versions.iter().flatten().flat_map(|unit| &unit.2).map(|(place, _)| place);
+        let places = versions
+            .iter()
+            .flatten()
+            .flat_map(|unit| &unit.2)
+            .map(|(place, _)| place);
         let places: Vec<_> = places.filter(|place| place.is_own()).collect();
         for places in places.chunks(16) {
-            let stored = try_join_all(places.iter().map(|place| self.stored_digest(owner, place))).await?;
+            let stored =
+                try_join_all(places.iter().map(|place| self.stored_digest(owner, place))).await?;
             let is_known = |(place, digest): (&&Location, Option<u64>)| {
-                versions.iter().any(|unit| unit.and_then(|unit| unit.digest_at(place)) == digest)
+                versions
+                    .iter()
+                    .any(|unit| unit.and_then(|unit| unit.digest_at(place)) == digest)
             };
             if !places.iter().zip(stored).all(is_known) {
                 return Ok(false);
@@ -227,26 +274,37 @@ impl Import<'_> {
         units: Units,
         is_new: bool,
     ) -> Result<Vec<Write>> {
-        let (address, format) = (owner.as_str(), hash64(self.settings.format.as_bytes()) as u16);
-        let may_remove = self.settings.removes_missing || !units.is_incomplete && self.is_complete(label);
+        let (address, format) = (
+            owner.as_str(),
+            hash64(self.settings.format.as_bytes()) as u16,
+        );
+        let may_remove =
+            self.settings.removes_missing || !units.is_incomplete && self.is_complete(label);
         let is_gone = |(name, unit): &(&String, &Unit)| {
             unit.1 == format && !units.wanted.contains_key(*name) && !units.kept.contains(*name)
         };
         for (name, _) in section.iter().filter(|it| !may_remove && is_gone(it)) {
-            self.report.detail(format_args!("removal of {name}"), label, MAY_BE_DAMAGED);
+            self.report
+                .detail(format_args!("removal of {name}"), label, MAY_BE_DAMAGED);
         }
         let gone = section.iter().filter(|it| may_remove && is_gone(it));
-        let gone: Vec<_> = gone.map(|(name, unit)| (name.clone(), (unit.0, vec![]))).collect();
+        let gone: Vec<_> = gone
+            .map(|(name, unit)| (name.clone(), (unit.0, vec![])))
+            .collect();
         let (mut writes, mut obsolete, mut has_changed) = (vec![], BTreeSet::new(), false);
         for (name, (kind, unit_writes)) in gone.into_iter().chain(units.wanted) {
-            let places: BTreeMap<_, _> =
-                unit_writes.iter().filter_map(|it| Location::of(it, address)).collect();
-            let new = (!places.is_empty()).then(|| Unit(kind, format, places.into_iter().collect()));
+            let places: BTreeMap<_, _> = unit_writes
+                .iter()
+                .filter_map(|it| Location::of(it, address))
+                .collect();
+            let new =
+                (!places.is_empty()).then(|| Unit(kind, format, places.into_iter().collect()));
             let old = section.get(&name);
             let outcome = match (old, &new) {
                 (Some(old), Some(new)) if old.2 == new.2 => Outcome::Unchanged,
                 _ if !is_new && !self.may_replace(owner, [old, new.as_ref()]).await? => {
-                    self.report.left_out(kind, 1, format_args!("{label}, {name}"), CHANGED_ON_BOTH);
+                    self.report
+                        .left_out(kind, 1, format_args!("{label}, {name}"), CHANGED_ON_BOTH);
                     continue;
                 }
                 (None, _) => Outcome::New,
@@ -263,7 +321,11 @@ impl Import<'_> {
                 Some(new) => section.insert(name, new),
                 None => section.remove(&name),
             };
-            obsolete.extend(old.into_iter().flat_map(|old| old.2).map(|(place, _)| place));
+            obsolete.extend(
+                old.into_iter()
+                    .flat_map(|old| old.2)
+                    .map(|(place, _)| place),
+            );
         }
         for (place, _) in section.values().flat_map(|unit| &unit.2) {
             obsolete.remove(place);

@@ -99,7 +99,8 @@ pub struct Settings {
 }
 
 /// Stores an uploaded file, and can block. The error is a text for the operator.
-pub type FileWriter = Arc<dyn Fn(&FileLocation, File) -> std::result::Result<(), String> + Send + Sync>;
+pub type FileWriter =
+    Arc<dyn Fn(&FileLocation, File) -> std::result::Result<(), String> + Send + Sync>;
 
 /// The configuration and the files of the server that receives the data. Errors are texts for the operator.
 pub trait Installation {
@@ -184,8 +185,11 @@ pub async fn run(
     progress: impl Fn(Progress),
 ) -> Result {
     let target = Target::open(installation, storage, JobKind::Import, settings.is_dry_run).await?;
-    let secret = installation.digest_secret(settings.is_dry_run).map_err(ImportError::File)?;
-    let (owners, hosts, groups, rules, reading_rules, damaged, is_damaged, spool, files) = Default::default();
+    let secret = installation
+        .digest_secret(settings.is_dry_run)
+        .map_err(ImportError::File)?;
+    let (owners, hosts, groups, rules, reading_rules, damaged, is_damaged, spool, files) =
+        Default::default();
     let import = Import {
         installation,
         settings,
@@ -209,7 +213,11 @@ pub async fn run(
 }
 
 impl Import<'_> {
-    async fn work(&self, mut chunks: Receiver<Result<Chunk>>, progress: impl Fn(Progress)) -> Result {
+    async fn work(
+        &self,
+        mut chunks: Receiver<Result<Chunk>>,
+        progress: impl Fn(Progress),
+    ) -> Result {
         let mut archives = messages::Archives::default();
         let mut has_begun = false;
         let mut held = Some(quota::HeldChunks::default());
@@ -219,9 +227,16 @@ impl Import<'_> {
         };
         loop {
             let ended = || ImportError::File("the thread that reads the source has ended".into());
-            let Chunk { skipped, mut parts, position, is_last, .. } =
-                chunks.recv().await.ok_or_else(ended)??;
-            skipped.iter().for_each(|skipped| self.note_skipped(skipped));
+            let Chunk {
+                skipped,
+                mut parts,
+                position,
+                is_last,
+                ..
+            } = chunks.recv().await.ok_or_else(ended)??;
+            skipped
+                .iter()
+                .for_each(|skipped| self.note_skipped(skipped));
             // The readers report unreadable parts before the first record.
             if !has_begun {
                 self.check_damage(&skipped)?;
@@ -261,8 +276,9 @@ impl Import<'_> {
         self.warn_about_mechanisms();
         self.warn_about_choices();
 
-        let is_handled =
-            |address: &BareJid| self.owner(address).is_some() || self.removed.borrow().contains(address);
+        let is_handled = |address: &BareJid| {
+            self.owner(address).is_some() || self.removed.borrow().contains(address)
+        };
         for domain in self.target.finish(is_handled).await? {
             self.report.warn(format!(
                 "An interrupted import has left addresses of {domain} in maintenance, and this run does not include them. {}.",
@@ -274,17 +290,25 @@ impl Import<'_> {
 
     /// Refuses a source that lacks an unknown part, because any account could be incomplete.
     fn check_damage(&self, skipped: &[Skipped]) -> Result {
-        let unreadable = skipped.iter().find(|skipped| Damage::of(skipped) == Damage::Unknown);
+        let unreadable = skipped
+            .iter()
+            .find(|skipped| Damage::of(skipped) == Damage::Unknown);
         match unreadable.filter(|_| !self.settings.allows_damage) {
             None => Ok(()),
             Some(_) if self.settings.is_dry_run => {
-                self.report
-                    .warn("The source is damaged. An import refuses it without --allow-damaged.".into());
+                self.report.warn(
+                    "The source is damaged. An import refuses it without --allow-damaged.".into(),
+                );
                 Ok(())
             }
-            Some(Skipped { what, place, reason }) => {
-                Err(ImportError::Damaged(format!("{what}: {place}: {}.", reason.trim_end_matches('.'))))
-            }
+            Some(Skipped {
+                what,
+                place,
+                reason,
+            }) => Err(ImportError::Damaged(format!(
+                "{what}: {place}: {}.",
+                reason.trim_end_matches('.')
+            ))),
         }
     }
 
@@ -308,18 +332,25 @@ impl Import<'_> {
         let is_same = match (self.options().host(address.domain().as_str()), owner.room) {
             (Some(HostKind::Users), _) => {
                 self.target.account(address).await?.is_some()
-                    && self.target.read(IMPORTED.contains(address, accounts::LOGIN)).await?
+                    && self
+                        .target
+                        .read(IMPORTED.contains(address, accounts::LOGIN))
+                        .await?
             }
             (_, Some((secret, _))) => {
-                self.is_stored(ImportedRoom::new(address.clone(), &secret).key_write()).await?
+                self.is_stored(ImportedRoom::new(address.clone(), &secret).key_write())
+                    .await?
             }
             _ => self.has_states(address).await?,
         };
 
         if !is_same {
             self.target.end_maintenance(addresses).await?;
-            self.update_owner(address, |owner| owner.refusal = Some(accounts::REMOVED_HERE));
-            self.report.detail("changes", address, accounts::REMOVED_HERE);
+            self.update_owner(address, |owner| {
+                owner.refusal = Some(accounts::REMOVED_HERE)
+            });
+            self.report
+                .detail("changes", address, accounts::REMOVED_HERE);
         }
         Ok(is_same)
     }
@@ -328,9 +359,17 @@ impl Import<'_> {
     async fn has_states(&self, address: &BareJid) -> Result<bool> {
         let names = self
             .target
-            .read(FEATURES.names(address, FieldRange { limit: 3, ..FieldRange::default() }))
+            .read(FEATURES.names(
+                address,
+                FieldRange {
+                    limit: 3,
+                    ..FieldRange::default()
+                },
+            ))
             .await?;
-        Ok(names.iter().any(|name| !muster_proto::maintenance::OWN_FIELDS.contains(&name.as_str())))
+        Ok(names
+            .iter()
+            .any(|name| !muster_proto::maintenance::OWN_FIELDS.contains(&name.as_str())))
     }
 
     /// Imports parts of one kind.
@@ -359,8 +398,13 @@ impl Import<'_> {
     /// Merges the nodes and offline messages of the accounts for which the source has none.
     async fn merge_open_sections(&self) -> Result {
         let is_open = |owner: &Owner| owner.has_open_nodes || owner.has_open_offline;
-        let open: Vec<_> =
-            self.owners.borrow().iter().filter(|it| is_open(it.1)).map(|it| it.0.clone()).collect();
+        let open: Vec<_> = self
+            .owners
+            .borrow()
+            .iter()
+            .filter(|it| is_open(it.1))
+            .map(|it| it.0.clone())
+            .collect();
         for accounts in open.chunks(CONCURRENT_MAX) {
             let merge = async |account| {
                 let owner = self.owner(account).unwrap_or_default();
@@ -389,7 +433,10 @@ impl Import<'_> {
 
     /// Whether data of this owner that the source lacks was deleted on the old server.
     fn is_complete(&self, owner: &str) -> bool {
-        let (damaged, name) = (self.damaged.borrow(), owner.split('@').next().unwrap_or_default());
+        let (damaged, name) = (
+            self.damaged.borrow(),
+            owner.split('@').next().unwrap_or_default(),
+        );
         self.settings.removes_missing
             || !self.is_damaged.get() && !damaged.contains(owner) && !damaged.contains(name)
     }
@@ -401,7 +448,10 @@ impl Import<'_> {
     /// Whether another system manages the users of a domain: `[domain.accounts]`.
     fn has_sources(&self, domain: &str) -> bool {
         self.installation.has_account_sources(domain)
-            || self.options().domain(domain).is_some_and(|domain| domain.provider.has_sources)
+            || self
+                .options()
+                .domain(domain)
+                .is_some_and(|domain| domain.provider.has_sources)
     }
 
     fn owner(&self, address: &BareJid) -> Option<Owner> {
@@ -426,7 +476,11 @@ impl Import<'_> {
         };
         let jid = jid.map_err(convert::invalid_address)?;
         let host = jid.domain().as_str();
-        let found = self.options().domains.find(host).filter(|(_, found)| *found == kind);
+        let found = self
+            .options()
+            .domains
+            .find(host)
+            .filter(|(_, found)| *found == kind);
         if let Some((domain, _)) = found {
             if domain.state == DomainState::Removing {
                 return Err(format!("{host} is being removed."));
@@ -437,12 +491,18 @@ impl Import<'_> {
             return Ok(jid);
         }
         let fix = match kind {
-            HostKind::Users => format!("Add it with `muster domain add {host}`, or as a [[domain]]"),
+            HostKind::Users => {
+                format!("Add it with `muster domain add {host}`, or as a [[domain]]")
+            }
             HostKind::Rooms => format!("Set conference = \"{host}\" in its [[domain]]"),
-            HostKind::PubSub | HostKind::Upload => format!("Set pubsub = \"{host}\" in its [[domain]]"),
+            HostKind::PubSub | HostKind::Upload => {
+                format!("Set pubsub = \"{host}\" in its [[domain]]")
+            }
         };
         self.report.note_unknown_host();
-        Err(format!("{host} is not configured. {fix}, and import again."))
+        Err(format!(
+            "{host} is not configured. {fix}, and import again."
+        ))
     }
 
     /// The account or the room that these records belong to. Reports them if their owner is not imported.
@@ -453,7 +513,10 @@ impl Import<'_> {
         kind: Kind,
         count: usize,
     ) -> Option<(BareJid, Owner)> {
-        let reason = match self.hosted(address, host).map(|jid| (self.owner(&jid), jid)) {
+        let reason = match self
+            .hosted(address, host)
+            .map(|jid| (self.owner(&jid), jid))
+        {
             Ok((Some(owner @ Owner { refusal: None, .. }), jid)) => return Some((jid, owner)),
             Ok((Some(_), _)) | Err(_) => "Their account or room is left out.",
             Ok((None, _)) => {

@@ -34,10 +34,18 @@ impl KeyCounts {
     /// The store has failed.
     pub async fn of(host: &AccountService, domain: &str) -> std::result::Result<Self, StoreError> {
         let rules = Imported::select(domain).read(host).await?;
-        let mut totals = Self { accounts: 0, with_keys: [0; 3], rules };
+        let mut totals = Self {
+            accounts: 0,
+            with_keys: [0; 3],
+            rules,
+        };
         for names in host.providers.all(domain).await?.chunks(CONCURRENT_MAX) {
-            let addresses: Vec<_> = names.iter().filter_map(|name| BareJid::stored(name).ok()).collect();
-            let accounts = try_join_all(addresses.iter().map(|address| host.exists(address))).await?;
+            let addresses: Vec<_> = names
+                .iter()
+                .filter_map(|name| BareJid::stored(name).ok())
+                .collect();
+            let accounts =
+                try_join_all(addresses.iter().map(|address| host.exists(address))).await?;
             for account in accounts.into_iter().flatten().filter(Credentials::has_keys) {
                 totals.accounts += 1;
                 for (count, hash) in totals.with_keys.iter_mut().zip(Hash::ALL) {
@@ -51,15 +59,21 @@ impl KeyCounts {
     /// The hashes for which all accounts have keys. `None`: all hashes.
     pub fn common(&self) -> Option<Vec<Hash>> {
         let counts = Hash::ALL.into_iter().zip(self.with_keys);
-        let common: Vec<_> =
-            counts.filter(|(_, count)| *count == self.accounts).map(|(hash, _)| hash).collect();
+        let common: Vec<_> = counts
+            .filter(|(_, count)| *count == self.accounts)
+            .map(|(hash, _)| hash)
+            .collect();
         (common.len() < Hash::ALL.len()).then_some(common)
     }
 }
 
 impl Import<'_> {
     /// Changes the rules of a domain. The first call reads them.
-    pub(super) async fn change_rules(&self, domain: &str, change: impl FnOnce(&mut Imported)) -> Result {
+    pub(super) async fn change_rules(
+        &self,
+        domain: &str,
+        change: impl FnOnce(&mut Imported),
+    ) -> Result {
         if !self.rules.borrow().contains_key(domain) {
             let _reading = self.reading_rules.lock().await;
             if !self.rules.borrow().contains_key(domain) {
@@ -80,13 +94,29 @@ impl Import<'_> {
         if stored.folds_names || self.has_sources(domain) {
             return Ok([stored.clone(), stored]);
         }
-        let mut wanted = Imported { folds_names: true, ..stored.clone() };
-        let conference =
-            self.options().domain(domain).map(|domain| domain.conference.clone()).unwrap_or_default();
-        let all = FieldRange { limit: usize::MAX, ..Default::default() };
-        let accounts = self.target.read(ACCOUNTS.names(domain, all.clone())).await?;
+        let mut wanted = Imported {
+            folds_names: true,
+            ..stored.clone()
+        };
+        let conference = self
+            .options()
+            .domain(domain)
+            .map(|domain| domain.conference.clone())
+            .unwrap_or_default();
+        let all = FieldRange {
+            limit: usize::MAX,
+            ..Default::default()
+        };
+        let accounts = self
+            .target
+            .read(ACCOUNTS.names(domain, all.clone()))
+            .await?;
         let rooms = self.target.read(ROOMS.names(conference, all)).await?;
-        for address in accounts.iter().flat_map(|name| BareJid::stored(name)).chain(rooms) {
+        for address in accounts
+            .iter()
+            .flat_map(|name| BareJid::stored(name))
+            .chain(rooms)
+        {
             keep_spelling(&mut wanted, &address);
         }
         Ok([stored, wanted])
@@ -94,11 +124,17 @@ impl Import<'_> {
 
     /// Makes the rules of its domain fit an account that gets these keys.
     pub(super) async fn adapt_rules(&self, address: &BareJid, new: &Credentials) -> Result {
-        let hashes: Vec<_> = Hash::ALL.into_iter().filter(|hash| new.keys(*hash).is_some()).collect();
+        let hashes: Vec<_> = Hash::ALL
+            .into_iter()
+            .filter(|hash| new.keys(*hash).is_some())
+            .collect();
         let adapt = |rules: &mut Imported| {
             keep_spelling(rules, address);
             if let Some(first) = hashes.first().filter(|_| hashes.len() < Hash::ALL.len()) {
-                rules.scram.get_or_insert_with(|| Hash::ALL.to_vec()).retain(|hash| hashes.contains(hash));
+                rules
+                    .scram
+                    .get_or_insert_with(|| Hash::ALL.to_vec())
+                    .retain(|hash| hashes.contains(hash));
                 rules.keys = rules.keys.or(new.keys(*first).map(KeyParameters::of));
             }
         };
@@ -112,7 +148,12 @@ impl Import<'_> {
             return;
         }
 
-        for (domain, [stored, wanted]) in self.rules.borrow_mut().iter_mut().filter(|(_, [a, b])| a != b) {
+        for (domain, [stored, wanted]) in self
+            .rules
+            .borrow_mut()
+            .iter_mut()
+            .filter(|(_, [a, b])| a != b)
+        {
             self.target.write("", vec![wanted.write(domain)]);
             stored.clone_from(wanted);
         }

@@ -64,7 +64,10 @@ struct Archive {
 /// The id of a new entry. It keeps the order of the source, and is close to the time.
 fn next_id(message: &Archived, previous: u64, imported_last: u64, now: u64) -> u64 {
     // A time in the future would move all later messages there.
-    let time = u64::try_from(message.time).ok().filter(|time| *time < now + DAY).unwrap_or(0);
+    let time = u64::try_from(message.time)
+        .ok()
+        .filter(|time| *time < now + DAY)
+        .unwrap_or(0);
     let base = time.max(previous);
     match (base / STEP + 1) * STEP {
         _ if time > previous && message.id.parse() == Ok(time) => time,
@@ -79,13 +82,24 @@ impl Archives {
     pub async fn import(&mut self, import: &Import<'_>, parts: Vec<Part>) -> Result {
         let mut archives = vec![];
         for part in parts {
-            let Part::Archive(mut messages) = part else { continue };
-            let continued = self.current.take_if(|archive| archive.source == messages[0].owner);
-            let Some(mut archive) = continued.or_else(|| Archive::begin(import, &messages)) else { continue };
-            let names: Vec<_> = messages.iter_mut().map(|message| archive.name(message)).collect();
+            let Part::Archive(mut messages) = part else {
+                continue;
+            };
+            let continued = self
+                .current
+                .take_if(|archive| archive.source == messages[0].owner);
+            let Some(mut archive) = continued.or_else(|| Archive::begin(import, &messages)) else {
+                continue;
+            };
+            let names: Vec<_> = messages
+                .iter_mut()
+                .map(|message| archive.name(message))
+                .collect();
             archives.push((archive, messages, names));
         }
-        let indexes = archives.iter().map(|(archive, _, names)| archive.read_index(import, names));
+        let indexes = archives
+            .iter()
+            .map(|(archive, _, names)| archive.read_index(import, names));
         let indexes = try_join_all(indexes).await?;
         let mut changed = vec![];
         for ((mut archive, messages, names), index) in archives.into_iter().zip(indexes) {
@@ -97,7 +111,9 @@ impl Archives {
 
         let write = async |(owner, batches): (BareJid, Vec<Vec<Write>>)| -> Result {
             if import.take_out_of_service(&owner).await? {
-                batches.into_iter().for_each(|batch| import.target.write(owner.as_str(), batch));
+                batches
+                    .into_iter()
+                    .for_each(|batch| import.target.write(owner.as_str(), batch));
             }
             Ok(())
         };
@@ -107,17 +123,35 @@ impl Archives {
 
     /// Ends the current archive, and notes the limits that would remove messages from it.
     fn check_limits(&mut self, import: &Import<'_>) {
-        let Some(Archive { size: (oldest, count, bytes), room, .. }) = self.current.take() else { return };
+        let Some(Archive {
+            size: (oldest, count, bytes),
+            room,
+            ..
+        }) = self.current.take()
+        else {
+            return;
+        };
         let (options, now) = (import.options(), muster_actors::now().0 * 1_000);
         let limits = [
-            ("archive.days_max", options.archive_days_max, now.saturating_sub(oldest).div_ceil(DAY)),
+            (
+                "archive.days_max",
+                options.archive_days_max,
+                now.saturating_sub(oldest).div_ceil(DAY),
+            ),
             ("archive.messages_max", options.archive_messages_max, count),
             ("archive.bytes_max", options.archive_bytes_max, bytes),
         ];
-        let exceeded = limits.into_iter().filter(|(_, max, value)| (1..*value).contains(max)).map(|it| it.0);
-        let is_trimmed = room.is_some_and(|(room, _)| count > room.room().config().history_max as u64);
-        let never = (is_trimmed && options.archive == Preference::Never).then_some("archive.default");
-        exceeded.chain(never).for_each(|setting| *self.exceeding.entry(setting).or_default() += 1);
+        let exceeded = limits
+            .into_iter()
+            .filter(|(_, max, value)| (1..*value).contains(max))
+            .map(|it| it.0);
+        let is_trimmed =
+            room.is_some_and(|(room, _)| count > room.room().config().history_max as u64);
+        let never =
+            (is_trimmed && options.archive == Preference::Never).then_some("archive.default");
+        exceeded
+            .chain(never)
+            .for_each(|setting| *self.exceeding.entry(setting).or_default() += 1);
     }
 
     /// Warns about settings that would remove imported messages.
@@ -134,18 +168,40 @@ impl Archives {
 
 impl Archive {
     fn kind(is_room: bool) -> Kind {
-        if is_room { Kind::RoomMessage } else { Kind::Archived }
+        if is_room {
+            Kind::RoomMessage
+        } else {
+            Kind::Archived
+        }
     }
 
     fn begin(import: &Import<'_>, messages: &[Archived]) -> Option<Self> {
-        let Archived { owner: source, is_room, .. } = &messages[0];
-        let host = if *is_room { HostKind::Rooms } else { HostKind::Users };
+        let Archived {
+            owner: source,
+            is_room,
+            ..
+        } = &messages[0];
+        let host = if *is_room {
+            HostKind::Rooms
+        } else {
+            HostKind::Users
+        };
         let (owner, known) = import.owner_of(source, host, Self::kind(*is_room), messages.len())?;
-        let room = known
-            .room
-            .map(|(secret, is_anonymous)| (ImportedRoom::new(owner.clone(), &secret), is_anonymous));
-        let (source, imported_last, size) = (source.clone(), known.is_new.then_some(0), (u64::MAX, 0, 0));
-        Some(Self { source, owner, room, imported_last, previous: 0, highest: 0, seen: HashSet::new(), size })
+        let room = known.room.map(|(secret, is_anonymous)| {
+            (ImportedRoom::new(owner.clone(), &secret), is_anonymous)
+        });
+        let (source, imported_last, size) =
+            (source.clone(), known.is_new.then_some(0), (u64::MAX, 0, 0));
+        Some(Self {
+            source,
+            owner,
+            room,
+            imported_last,
+            previous: 0,
+            highest: 0,
+            seen: HashSet::new(),
+            size,
+        })
     }
 
     /// The field of a message in the index. A message whose old id is unusable or repeated loses that id.
@@ -154,7 +210,8 @@ impl Archive {
             self.seen.clear();
         }
         let id = &message.id;
-        let is_usable = (1..=imported::ID_BYTES_MAX).contains(&id.len()) && !id.contains(char::is_control);
+        let is_usable =
+            (1..=imported::ID_BYTES_MAX).contains(&id.len()) && !id.contains(char::is_control);
         if is_usable && self.seen.insert(hash64(id.as_bytes())) {
             return id.clone();
         }
@@ -170,7 +227,8 @@ impl Archive {
         if self.imported_last == Some(0) {
             return Ok(Index::new());
         }
-        let select = ARCHIVE_IDS.get_many(&self.owner, names.iter().map(String::as_str).chain([LAST]));
+        let select =
+            ARCHIVE_IDS.get_many(&self.owner, names.iter().map(String::as_str).chain([LAST]));
         import.target.read(select.map(Index::from_iter)).await
     }
 
@@ -182,9 +240,18 @@ impl Archive {
         index: &Index,
     ) -> Vec<Vec<Write>> {
         let read = |name: &str| index.get(name).copied();
-        let imported_last = *self.imported_last.get_or_insert_with(|| read(LAST).map_or(0, |(id, _)| id));
-        let (kind, now) = (Self::kind(self.room.is_some()), muster_actors::now().0 * 1_000);
-        let log = if self.room.is_some() { HISTORY } else { ARCHIVE };
+        let imported_last = *self
+            .imported_last
+            .get_or_insert_with(|| read(LAST).map_or(0, |(id, _)| id));
+        let (kind, now) = (
+            Self::kind(self.room.is_some()),
+            muster_actors::now().0 * 1_000,
+        );
+        let log = if self.room.is_some() {
+            HISTORY
+        } else {
+            ARCHIVE
+        };
         let mut batches = vec![];
         let mut writes = vec![];
         for (message, name) in messages {
@@ -195,7 +262,10 @@ impl Archive {
                     (id, Outcome::Changed)
                 }
                 Some((id, _)) => (id, Outcome::Unchanged),
-                None => (next_id(message, self.previous, imported_last, now), Outcome::New),
+                None => (
+                    next_id(message, self.previous, imported_last, now),
+                    Outcome::New,
+                ),
             };
             if outcome != Outcome::Unchanged {
                 let entry = match self.convert(message, id) {
@@ -215,7 +285,11 @@ impl Archive {
             }
             import.report.count(kind, outcome, 1);
             (self.previous, self.highest) = (id, self.highest.max(id));
-            self.size = (self.size.0.min(id), self.size.1 + 1, self.size.2 + message.xml.len() as u64);
+            self.size = (
+                self.size.0.min(id),
+                self.size.1 + 1,
+                self.size.2 + message.xml.len() as u64,
+            );
             if writes.len() >= BATCH_WRITES_MAX {
                 batches.push(self.batch(std::mem::take(&mut writes), imported_last));
             }
@@ -233,36 +307,68 @@ impl Archive {
     /// The entry of a message.
     fn convert(&self, source: &Archived, id: u64) -> std::result::Result<Vec<u8>, &'static str> {
         let mut message = convert::message(&source.xml)?;
-        let peer =
-            || source.peer.as_deref().and_then(|peer| Jid::new(peer).or_else(|_| Jid::stored(peer)).ok());
-        let old_id = if source.id.is_empty() { id.to_string() } else { source.id.clone() };
+        let peer = || {
+            source
+                .peer
+                .as_deref()
+                .and_then(|peer| Jid::new(peer).or_else(|_| Jid::stored(peer)).ok())
+        };
+        let old_id = if source.id.is_empty() {
+            id.to_string()
+        } else {
+            source.id.clone()
+        };
         let mark = |message: &mut Stanza| {
-            imported::mark(message, &self.owner, id, &old_id, convert::time(source.time))
+            imported::mark(
+                message,
+                &self.owner,
+                id,
+                &old_id,
+                convert::time(source.time),
+            )
         };
         let Some((room, is_anonymous)) = &self.room else {
-            let is_sent = message.from.as_ref().is_none_or(|from| from.to_bare() == self.owner);
-            message.from.get_or_insert_with(|| self.owner.clone().into());
+            let is_sent = message
+                .from
+                .as_ref()
+                .is_none_or(|from| from.to_bare() == self.owner);
+            message
+                .from
+                .get_or_insert_with(|| self.owner.clone().into());
             message.to.get_or_insert_with(|| {
-                peer().filter(|_| is_sent).unwrap_or_else(|| self.owner.clone().into())
+                peer()
+                    .filter(|_| is_sent)
+                    .unwrap_or_else(|| self.owner.clone().into())
             });
             mark(&mut message);
             return Ok(message.to_xml());
         };
-        if message.from.get_or_insert_with(|| self.owner.clone().into()).to_bare() != self.owner {
+        if message
+            .from
+            .get_or_insert_with(|| self.owner.clone().into())
+            .to_bare()
+            != self.owner
+        {
             return Err("Its sender is not an occupant, so it could reveal a real address.");
         }
         if message.kind == stanza::Kind::Message(MessageType::Chat) {
-            return Err("It is a private message, and all occupants can read the history of a room.");
+            return Err(
+                "It is a private message, and all occupants can read the history of a room.",
+            );
         }
         let author = peer().filter(|author| author.to_bare() != self.owner);
         ImportedRoom::clean(&mut message, author.as_ref(), *is_anonymous);
         if let Some(author) = &author {
             let id = occupant_id::of(room.room(), &author.to_bare());
-            message.remove(Facts::OCCUPANT, |child| child.is("occupant-id", ns::OCCUPANT_ID));
+            message.remove(Facts::OCCUPANT, |child| {
+                child.is("occupant-id", ns::OCCUPANT_ID)
+            });
             message.push(&el("occupant-id", ns::OCCUPANT_ID).with("id", id));
         }
         mark(&mut message);
-        author.iter().for_each(|author| ImportedRoom::add_author(&mut message, author, *is_anonymous));
+        author
+            .iter()
+            .for_each(|author| ImportedRoom::add_author(&mut message, author, *is_anonymous));
         Ok(message.to_xml())
     }
 }
@@ -270,7 +376,12 @@ impl Archive {
 impl Import<'_> {
     /// Imports all offline messages of an account.
     pub(super) async fn offline(&self, messages: Vec<Offline>) -> Result {
-        match self.owner_of(&messages[0].owner, HostKind::Users, Kind::Offline, messages.len()) {
+        match self.owner_of(
+            &messages[0].owner,
+            HostKind::Users,
+            Kind::Offline,
+            messages.len(),
+        ) {
             Some((account, owner)) => self.account_offline(&account, &owner, messages).await,
             None => Ok(()),
         }
@@ -297,11 +408,14 @@ impl Import<'_> {
             };
             message.to.get_or_insert_with(|| account.clone().into());
             if let Some(time) = time {
-                message
-                    .remove(Facts::DELAY, |it| it.is("delay", ns::DELAY) && it.attr("from") == Some(domain));
+                message.remove(Facts::DELAY, |it| {
+                    it.is("delay", ns::DELAY) && it.attr("from") == Some(domain)
+                });
                 let delay = el("delay", ns::DELAY).with("from", domain);
                 message.push(
-                    &delay.with("stamp", datetime::stamp(convert::time(time))).text_of("Offline Storage"),
+                    &delay
+                        .with("stamp", datetime::stamp(convert::time(time)))
+                        .text_of("Offline Storage"),
                 );
             }
             id = time
@@ -309,14 +423,29 @@ impl Import<'_> {
                 .filter(|time| *time < now + DAY)
                 .unwrap_or(0)
                 .max(id + 1);
-            units.add(Kind::Offline, id, vec![OFFLINE.append(account, id, &message), waiting.clone()]);
+            units.add(
+                Kind::Offline,
+                id,
+                vec![OFFLINE.append(account, id, &message), waiting.clone()],
+            );
         }
         let section = self.section(account, ledger::OFFLINE, owner.is_new).await?;
-        let merged = self.merge((account, account.as_str()), (ledger::OFFLINE, section), units, owner.is_new);
+        let merged = self.merge(
+            (account, account.as_str()),
+            (ledger::OFFLINE, section),
+            units,
+            owner.is_new,
+        );
         let mut writes = merged.await?;
         // The account stays in the index while messages wait that arrived on Muster.
-        if let Some(at) = writes.iter().position(|write| matches!(write, Write::RemoveField(..))) {
-            let removed = writes.iter().filter(|write| matches!(write, Write::RemoveEntry(..))).count();
+        if let Some(at) = writes
+            .iter()
+            .position(|write| matches!(write, Write::RemoveField(..)))
+        {
+            let removed = writes
+                .iter()
+                .filter(|write| matches!(write, Write::RemoveEntry(..)))
+                .count();
             if self.target.read(OFFLINE.count(account)).await? > removed as u64 {
                 writes.remove(at);
             }
@@ -334,7 +463,11 @@ mod tests {
     fn ids_keep_the_order_and_leave_room_for_later_runs() {
         const SECOND: u64 = 1_700_000_000_000_000;
         let next = |id: &str, time: u64, previous, last| {
-            let message = Archived { id: id.into(), time: time.cast_signed(), ..Archived::default() };
+            let message = Archived {
+                id: id.into(),
+                time: time.cast_signed(),
+                ..Archived::default()
+            };
             next_id(&message, previous, last, SECOND + DAY) - SECOND
         };
         assert_eq!(next("text", SECOND, 0, 0), STEP);
@@ -342,7 +475,13 @@ mod tests {
         assert_eq!(next("earlier", SECOND - DAY, SECOND + STEP, 0), 2 * STEP);
         assert_eq!(next("future", SECOND + 9 * DAY, SECOND + STEP, 0), 2 * STEP);
         assert_eq!(next(&(SECOND + 5).to_string(), SECOND + 5, SECOND, 0), 5);
-        assert_eq!(next("repaired", SECOND, SECOND + STEP, SECOND + 2 * STEP), STEP + 1);
-        assert_eq!(next("repaired", SECOND, SECOND + 2 * STEP - 1, SECOND + 2 * STEP), 2 * STEP + 1);
+        assert_eq!(
+            next("repaired", SECOND, SECOND + STEP, SECOND + 2 * STEP),
+            STEP + 1
+        );
+        assert_eq!(
+            next("repaired", SECOND, SECOND + 2 * STEP - 1, SECOND + 2 * STEP),
+            2 * STEP + 1
+        );
     }
 }

@@ -43,38 +43,67 @@ impl Import<'_> {
         self.update_owner(account, |owner| owner.has_open_nodes = false);
         let (mut units, mut nodes) = (Units::default(), ImportedNodes::new());
         for node in source {
-            let (name, place) = (node.0.name.clone(), format!("{account}, node {}", node.0.name));
+            let (name, place) = (
+                node.0.name.clone(),
+                format!("{account}, node {}", node.0.name),
+            );
             if !is_name(&name) {
                 self.report.left_out(Kind::PepNode, 1, place, INVALID_NAME);
                 continue;
             }
             let mut node = self.convert_node(node, Config::default(), &place).await?;
             node.members.retain(|(member, _)| member != account);
-            node.items.iter_mut().for_each(|item| drop(item.by.take_if(|by| by == account)));
+            node.items
+                .iter_mut()
+                .for_each(|item| drop(item.by.take_if(|by| by == account)));
             nodes.insert(name, node);
         }
         let (card, bookmarks): Profile = self.spool.borrow().read(owner.profile)?;
         let card = card.and_then(|text| {
             let card = convert::element(&text);
-            let card =
-                card.and_then(|card| card.is("vCard", ns::VCARD).then_some(card).ok_or("It is not a vCard."));
+            let card = card.and_then(|card| {
+                card.is("vCard", ns::VCARD)
+                    .then_some(card)
+                    .ok_or("It is not a vCard.")
+            });
             units.is_incomplete = card.is_err();
-            card.map_err(|reason| self.report.left_out(Kind::Profile, 1, account, reason)).ok()
+            card.map_err(|reason| self.report.left_out(Kind::Profile, 1, account, reason))
+                .ok()
         });
-        units.add(Kind::Profile, "", stored::profile(account, card.as_ref(), &mut nodes, self.options()));
+        units.add(
+            Kind::Profile,
+            "",
+            stored::profile(account, card.as_ref(), &mut nodes, self.options()),
+        );
         let bookmarks = bookmarks.and_then(|text| convert::element(&text).ok());
-        units.add(Kind::Bookmarks, "", Vec::from_iter(stored::bookmarks(account, bookmarks, &mut nodes)));
+        units.add(
+            Kind::Bookmarks,
+            "",
+            Vec::from_iter(stored::bookmarks(account, bookmarks, &mut nodes)),
+        );
         for (name, node) in nodes {
-            units.add(Kind::PepNode, &name, node.writes(account, &name, self.options()));
+            units.add(
+                Kind::PepNode,
+                &name,
+                node.writes(account, &name, self.options()),
+            );
         }
         let section = self.section(account, ledger::NODES, owner.is_new).await?;
-        let writes = self.merge((account, account.as_str()), (ledger::NODES, section), units, owner.is_new);
+        let writes = self.merge(
+            (account, account.as_str()),
+            (ledger::NODES, section),
+            units,
+            owner.is_new,
+        );
         self.target.write(account.as_str(), writes.await?);
         Ok(())
     }
 
     async fn service_node(&self, source: FullNode) -> Result {
-        let (name, place) = (source.0.name.clone(), format!("{}, node {}", source.0.owner, source.0.name));
+        let (name, place) = (
+            source.0.name.clone(),
+            format!("{}, node {}", source.0.owner, source.0.name),
+        );
         let leave_out = |reason: &str| {
             self.report.left_out(Kind::Node, 1, &place, reason);
             Ok(())
@@ -83,7 +112,9 @@ impl Import<'_> {
             Ok(service) => service,
             Err(reason) => return leave_out(&reason),
         };
-        let Some(entity) = PubsubNode::address_of(service.as_str(), &name).filter(|_| is_name(&name)) else {
+        let Some(entity) =
+            PubsubNode::address_of(service.as_str(), &name).filter(|_| is_name(&name))
+        else {
             return leave_out(INVALID_NAME);
         };
         self.update_owner(&entity, |_| {});
@@ -102,16 +133,24 @@ impl Import<'_> {
             }
         }
         match (section.is_empty(), exists) {
-            (true, true) => return leave_out("Muster has a node of this name that no import created."),
+            (true, true) => {
+                return leave_out("Muster has a node of this name that no import created.");
+            }
             (false, false) => return leave_out(REMOVED_HERE),
             _ => {}
         }
-        let mut node = self.convert_node(source, Config::of_service(service.clone()), &place).await?;
+        let mut node = self
+            .convert_node(source, Config::of_service(service.clone()), &place)
+            .await?;
         // A node uses the quota of a local owner. Without one, only administrators own it.
         let is_creator = |(user, it): &(BareJid, _)| {
             *it == Affiliation::Owner && references::is_local(user, self.options())
         };
-        let creator = node.members.iter().position(is_creator).map(|at| node.members.remove(at).0);
+        let creator = node
+            .members
+            .iter()
+            .position(is_creator)
+            .map(|at| node.members.remove(at).0);
         let creator = creator.unwrap_or_else(|| service.clone());
         node.items
             .iter_mut()
@@ -119,9 +158,19 @@ impl Import<'_> {
             .for_each(|item| item.by = Some(creator.clone()));
         node.config.creator = Some(creator);
         let (mut units, is_new) = (Units::default(), section.is_empty());
-        units.add(Kind::Node, &name, node.writes(&entity, &name, self.options()));
-        let mut writes =
-            self.merge((&entity, service.as_str()), (ledger::NODES, section), units, is_new).await?;
+        units.add(
+            Kind::Node,
+            &name,
+            node.writes(&entity, &name, self.options()),
+        );
+        let mut writes = self
+            .merge(
+                (&entity, service.as_str()),
+                (ledger::NODES, section),
+                units,
+                is_new,
+            )
+            .await?;
         writes.extend(is_new.then(|| self.listing_write(&entity)));
         self.target.write(entity.as_str(), writes);
         Ok(())
@@ -134,7 +183,10 @@ impl Import<'_> {
         config: Config,
         place: &str,
     ) -> Result<ImportedNode> {
-        let mut node = ImportedNode { config, ..ImportedNode::default() };
+        let mut node = ImportedNode {
+            config,
+            ..ImportedNode::default()
+        };
         for field in node.configure(convert::fields(&source.config)) {
             let reason = match field.as_str() {
                 "pubsub#access_model" => {
@@ -142,29 +194,57 @@ impl Import<'_> {
                 }
                 _ => "Muster does not support its value.",
             };
-            self.report.detail(format_args!("setting {field}"), place, reason);
+            self.report
+                .detail(format_args!("setting {field}"), place, reason);
         }
-        for muster_import::Affiliation { jid, affiliation, .. } in &source.affiliations {
-            let Some(user) = self.holder(jid, affiliation == "outcast", place).await? else { continue };
+        for muster_import::Affiliation {
+            jid, affiliation, ..
+        } in &source.affiliations
+        {
+            let Some(user) = self.holder(jid, affiliation == "outcast", place).await? else {
+                continue;
+            };
             match Affiliation::parse(affiliation) {
                 Some(affiliation) => node.members.push((user.into_bare(), affiliation)),
-                None => self.report.detail(format_args!("affiliation of {jid}"), place, "It is not known."),
+                None => self.report.detail(
+                    format_args!("affiliation of {jid}"),
+                    place,
+                    "It is not known.",
+                ),
             }
         }
         for jid in &source.subscribers {
-            node.subscribers.extend(self.holder(jid, false, place).await?);
+            node.subscribers
+                .extend(self.holder(jid, false, place).await?);
         }
         let mut ids = BTreeSet::new();
-        for Item { id, publisher, time, xml } in items.into_iter().rev() {
-            let payload = (!xml.is_empty()).then(|| convert::element(&xml)).transpose();
+        for Item {
+            id,
+            publisher,
+            time,
+            xml,
+        } in items.into_iter().rev()
+        {
+            let payload = (!xml.is_empty())
+                .then(|| convert::element(&xml))
+                .transpose();
             match payload.and_then(|payload| is_name(&id).then_some(payload).ok_or(INVALID_NAME)) {
                 Ok(payload) if ids.insert(id.clone()) => {
-                    let by = publisher.and_then(|text| Jid::new(&text).ok()).map(Jid::into_bare);
-                    node.items.push(ImportedItem { id, at: convert::time(time.unwrap_or(0)).0, by, payload });
+                    let by = publisher
+                        .and_then(|text| Jid::new(&text).ok())
+                        .map(Jid::into_bare);
+                    node.items.push(ImportedItem {
+                        id,
+                        at: convert::time(time.unwrap_or(0)).0,
+                        by,
+                        payload,
+                    });
                 }
-                Ok(_) => {
-                    self.report.detail(format_args!("item {id}"), place, "A newer item has the same id.")
-                }
+                Ok(_) => self.report.detail(
+                    format_args!("item {id}"),
+                    place,
+                    "A newer item has the same id.",
+                ),
                 Err(reason) => self.report.detail(format_args!("item {id}"), place, reason),
             }
         }
@@ -177,10 +257,20 @@ impl Import<'_> {
     }
 
     /// The address that a room or a node gives a right, or bans. A local name gets a right only if it keeps its user.
-    pub(super) async fn holder(&self, text: &str, is_ban: bool, place: &str) -> Result<Option<Jid>> {
+    pub(super) async fn holder(
+        &self,
+        text: &str,
+        is_ban: bool,
+        place: &str,
+    ) -> Result<Option<Jid>> {
         let what = format!("{} {text}", if is_ban { "ban of" } else { "right of" });
-        let refuse = |error| self.report.detail(&what, place, &convert::invalid_address(error));
-        let Ok(jid) = Jid::new(text).map_err(refuse) else { return Ok(None) };
+        let refuse = |error| {
+            self.report
+                .detail(&what, place, &convert::invalid_address(error))
+        };
+        let Ok(jid) = Jid::new(text).map_err(refuse) else {
+            return Ok(None);
+        };
         let user = jid.to_bare();
         if is_ban || !references::is_local(&user, self.options()) {
             return Ok(Some(jid));

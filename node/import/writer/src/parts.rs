@@ -59,14 +59,23 @@ pub fn send_all(mut records: Records, chunks: &Sender<Result<Chunk>>) {
     let mut chunk = Chunk::default();
     while let Some(record) = records.next() {
         let full = match record {
-            Ok(record) => chunk.add(record).map(|full| Ok(Chunk { position: records.progress(), ..full })),
+            Ok(record) => chunk.add(record).map(|full| {
+                Ok(Chunk {
+                    position: records.progress(),
+                    ..full
+                })
+            }),
             Err(error) => return drop(chunks.blocking_send(Err(error.into()))),
         };
         if full.is_some_and(|full| chunks.blocking_send(full).is_err()) {
             return;
         }
     }
-    drop(chunks.blocking_send(Ok(Chunk { position: records.progress(), is_last: true, ..chunk })));
+    drop(chunks.blocking_send(Ok(Chunk {
+        position: records.progress(),
+        is_last: true,
+        ..chunk
+    })));
 }
 
 fn weight(record: &Record) -> usize {
@@ -77,10 +86,14 @@ fn weight(record: &Record) -> usize {
             let private: usize = account.private.iter().map(String::len).sum();
             OWNER_WEIGHT + entries * MESSAGE_WEIGHT + private + length(&account.vcard)
         }
-        Record::Room(room) => OWNER_WEIGHT + room.affiliations.len() * MESSAGE_WEIGHT + length(&room.vcard),
+        Record::Room(room) => {
+            OWNER_WEIGHT + room.affiliations.len() * MESSAGE_WEIGHT + length(&room.vcard)
+        }
         Record::Group(group) => OWNER_WEIGHT + group.members.len() * MESSAGE_WEIGHT,
         Record::Node(node) => OWNER_WEIGHT + node.subscribers.len() * MESSAGE_WEIGHT,
-        Record::Item(Item { xml, .. }) | Record::Archived(Archived { xml, .. }) => MESSAGE_WEIGHT + xml.len(),
+        Record::Item(Item { xml, .. }) | Record::Archived(Archived { xml, .. }) => {
+            MESSAGE_WEIGHT + xml.len()
+        }
         Record::Offline(message) => MESSAGE_WEIGHT + message.xml.len(),
         Record::Skipped(_) => MESSAGE_WEIGHT,
         Record::Upload(_) => FILE_WEIGHT,
@@ -95,8 +108,10 @@ impl Chunk {
         if let Record::Skipped(skipped) = record {
             // The last part may continue, so it stays.
             let is_flooded = self.skipped.len() * weight >= CHUNK_WEIGHT_MAX;
-            let full =
-                is_flooded.then(|| Self { skipped: std::mem::take(&mut self.skipped), ..Self::default() });
+            let full = is_flooded.then(|| Self {
+                skipped: std::mem::take(&mut self.skipped),
+                ..Self::default()
+            });
             self.skipped.push(skipped);
             return full;
         }
@@ -105,7 +120,10 @@ impl Chunk {
             self.weight += weight;
             return None;
         };
-        let is_other_kind = self.parts.last().is_some_and(|last| discriminant(last) != discriminant(&part));
+        let is_other_kind = self
+            .parts
+            .last()
+            .is_some_and(|last| discriminant(last) != discriminant(&part));
         let full = (is_full || is_other_kind).then(|| std::mem::take(self));
         self.parts.push(part);
         (self.weight, self.part_weight) = (self.weight + weight, weight);
@@ -116,17 +134,25 @@ impl Chunk {
     fn extend_part(&mut self, record: Record, is_full: bool) -> Option<Part> {
         let fits = self.part_weight <= PART_WEIGHT_MAX;
         let mut leave_out = |what: String, owner: &muster_import::Address, reason: &str| {
-            self.skipped.push(Skipped { what, place: owner.to_string(), reason: reason.to_owned() });
+            self.skipped.push(Skipped {
+                what,
+                place: owner.to_string(),
+                reason: reason.to_owned(),
+            });
         };
         let too_much = "The owner has more than 48 MiB of this kind of data.";
         match (self.parts.last_mut(), record) {
-            (Some(Part::Archive(list)), Record::Archived(new)) if !is_full && list[0].owner == new.owner => {
+            (Some(Part::Archive(list)), Record::Archived(new))
+                if !is_full && list[0].owner == new.owner =>
+            {
                 list.push(new);
             }
-            (Some(Part::Offline(list)), Record::Offline(new)) if list[0].owner == new.owner => match fits {
-                true => list.push(new),
-                false => leave_out("offline message".to_owned(), &new.owner, too_much),
-            },
+            (Some(Part::Offline(list)), Record::Offline(new)) if list[0].owner == new.owner => {
+                match fits {
+                    true => list.push(new),
+                    false => leave_out("offline message".to_owned(), &new.owner, too_much),
+                }
+            }
             (Some(Part::Nodes(list)), Record::Node(new))
                 if list[0].0.owner == new.owner && !new.owner.name.is_empty() =>
             {
@@ -138,8 +164,16 @@ impl Chunk {
                 if items.len() > ITEMS_MAX || !fits {
                     let oldest = items.pop_front()?;
                     self.part_weight -= MESSAGE_WEIGHT + oldest.xml.len();
-                    let reason = if fits { "A node keeps its newest 1,000 items." } else { too_much };
-                    leave_out(format!("item {:?} in node {:?}", oldest.id, node.name), &node.owner, reason);
+                    let reason = if fits {
+                        "A node keeps its newest 1,000 items."
+                    } else {
+                        too_much
+                    };
+                    leave_out(
+                        format!("item {:?} in node {:?}", oldest.id, node.name),
+                        &node.owner,
+                        reason,
+                    );
                 }
             }
             (_, Record::Account(account)) => return Some(Part::Account(account)),

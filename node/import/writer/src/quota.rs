@@ -31,7 +31,8 @@ impl QuotaUse {
     /// The quota of a domain or a conference service, if it has one.
     async fn of(target: &Target<'_>, host: &str) -> Result<Option<Self>> {
         let found = target.host.options().domains.find(host);
-        let Some((domain, quota, kind)) = found.map(|(it, kind)| (it.name.clone(), it.quota, kind)) else {
+        let Some((domain, quota, kind)) = found.map(|(it, kind)| (it.name.clone(), it.quota, kind))
+        else {
             return Ok(None);
         };
         let (unit, max, count) = match kind {
@@ -41,7 +42,12 @@ impl QuotaUse {
         };
         let Some(max) = max else { return Ok(None) };
 
-        Ok(Some(Self { domain, unit, max, used: target.read(count).await? }))
+        Ok(Some(Self {
+            domain,
+            unit,
+            max,
+            used: target.read(count).await?,
+        }))
     }
 
     /// A domain that is above a lowered quota keeps what it has, so a command that adds nothing fits.
@@ -57,11 +63,25 @@ impl QuotaUse {
 pub async fn check_quotas(target: &Target<'_>, new: &BTreeMap<&str, u64>) -> Result {
     let mut reasons = String::new();
     for (host, &count) in new {
-        let exceeded = QuotaUse::of(target, host).await?.filter(|quota| !quota.fits(count));
-        let Some(QuotaUse { domain, unit, max, used }) = exceeded else { continue };
+        let exceeded = QuotaUse::of(target, host)
+            .await?
+            .filter(|quota| !quota.fits(count));
+        let Some(QuotaUse {
+            domain,
+            unit,
+            max,
+            used,
+        }) = exceeded
+        else {
+            continue;
+        };
 
         let needed = used + count;
-        let is_stored = target.host.options().domain(&domain).is_some_and(|it| it.is_stored);
+        let is_stored = target
+            .host
+            .options()
+            .domain(&domain)
+            .is_some_and(|it| it.is_stored);
         let remedy = match is_stored {
             true => format!("with `muster domain set {domain} --set quota.{unit}_max={needed}`"),
             false => format!("with quota.{unit}_max = {needed} in its [[domain]]"),
@@ -91,12 +111,20 @@ pub(super) struct HeldChunks {
 
 impl HeldChunks {
     /// Keeps a chunk of accounts, groups or rooms. Returns the parts of any other chunk.
-    pub fn hold(&mut self, import: &Import<'_>, parts: Vec<Part>, progress: Progress) -> Result<Vec<Part>> {
+    pub fn hold(
+        &mut self,
+        import: &Import<'_>,
+        parts: Vec<Part>,
+        progress: Progress,
+    ) -> Result<Vec<Part>> {
         let mut records = Vec::new();
         let mut others = Vec::new();
         for part in parts {
             if let Some(address) = import.counted_address(&part) {
-                self.addresses.entry(address.domain().as_str().to_owned()).or_default().insert(address);
+                self.addresses
+                    .entry(address.domain().as_str().to_owned())
+                    .or_default()
+                    .insert(address);
             }
             match part {
                 Part::Account(account) => records.push(Record::Account(account)),
@@ -124,7 +152,9 @@ impl HeldChunks {
         };
         for (position, after) in self.chunks {
             let records: Vec<Record> = self.spool.read(Some(position))?;
-            import.import_parts(records.into_iter().filter_map(part).collect()).await?;
+            import
+                .import_parts(records.into_iter().filter_map(part).collect())
+                .await?;
             import.target.flush().await?;
             progress(after);
         }
@@ -154,12 +184,16 @@ impl Import<'_> {
         let mut new = BTreeMap::new();
         for (host, all) in &addresses {
             // The exact count needs queries for each address.
-            if QuotaUse::of(&self.target, host).await?.is_none_or(|quota| quota.fits(all.len() as u64)) {
+            if QuotaUse::of(&self.target, host)
+                .await?
+                .is_none_or(|quota| quota.fits(all.len() as u64))
+            {
                 continue;
             }
             let count: &mut u64 = new.entry(host.as_str()).or_default();
             for some in Vec::from_iter(all).chunks(CONCURRENT_MAX) {
-                let added = try_join_all(some.iter().map(|address| self.would_add(address))).await?;
+                let added =
+                    try_join_all(some.iter().map(|address| self.would_add(address))).await?;
                 *count += added.into_iter().map(u64::from).sum::<u64>();
             }
         }
@@ -171,13 +205,19 @@ impl Import<'_> {
         let host = address.domain().as_str();
         let is_free = match self.options().host(host) {
             Some(HostKind::Users) => {
-                !self.target.read(ACCOUNTS.contains(host, address.as_str())).await?
+                !self
+                    .target
+                    .read(ACCOUNTS.contains(host, address.as_str()))
+                    .await?
                     && self.free_name(address).await?.refusal.is_none()
             }
             // A room of an earlier run does not return after its removal.
             _ => {
                 !self.target.read(ROOMS.contains(host, address)).await?
-                    && !self.target.read(IMPORTED.contains(address, rooms::SECRET)).await?
+                    && !self
+                        .target
+                        .read(IMPORTED.contains(address, rooms::SECRET))
+                        .await?
             }
         };
         Ok(is_free && self.target.site_refusal(address).await?.is_none())
@@ -186,7 +226,13 @@ impl Import<'_> {
     /// Counts the bytes of an imported file, and warns if the files of its domain exceed the quota of uploads.
     pub(super) fn count_upload(&self, owner: &str, bytes: u64) {
         let name = owner.rsplit_once('@').map_or(owner, |(_, domain)| domain);
-        let Some(max) = self.options().domain(name).and_then(|it| it.quota.upload_bytes_max) else { return };
+        let Some(max) = self
+            .options()
+            .domain(name)
+            .and_then(|it| it.quota.upload_bytes_max)
+        else {
+            return;
+        };
 
         let mut totals = self.upload_bytes.borrow_mut();
         let total = totals.entry(name.to_owned()).or_default();

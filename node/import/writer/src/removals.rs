@@ -26,13 +26,19 @@ impl Import<'_> {
     /// Removes what the source lacks, in the domains for which it has data.
     pub(super) async fn remove_missing(&self) -> Result {
         self.target.flush().await?;
-        let domains: Vec<_> =
-            self.hosts.borrow().iter().filter_map(|host| self.options().domain(host)).collect();
+        let domains: Vec<_> = self
+            .hosts
+            .borrow()
+            .iter()
+            .filter_map(|host| self.options().domain(host))
+            .collect();
         for domain in domains {
             if self.missing(&domain.name, HostKind::Users).await?.is_none() {
                 continue;
             }
-            if !self.target.is_branch() && BareJid::stored(&domain.name).is_ok_and(|it| self.is_chosen(&it)) {
+            if !self.target.is_branch()
+                && BareJid::stored(&domain.name).is_ok_and(|it| self.is_chosen(&it))
+            {
                 self.remove_missing_groups(&domain.name).await?;
             }
             for (host, kind) in domain.hosts().filter(|(_, kind)| *kind != HostKind::Upload) {
@@ -44,7 +50,8 @@ impl Import<'_> {
         }
         if self.is_damaged.get() && !self.settings.removes_missing {
             let text = "Parts of the source cannot be read, so this run removes nothing that an earlier run imported.";
-            self.report.warn(format!("{text} --remove-missing overrides that."));
+            self.report
+                .warn(format!("{text} --remove-missing overrides that."));
         }
         Ok(())
     }
@@ -84,18 +91,31 @@ impl Import<'_> {
     }
 
     async fn remove(&self, address: &BareJid, host: HostKind) -> Result {
-        let label = if host == HostKind::PubSub { address.domain().as_str() } else { address.as_str() };
+        let label = if host == HostKind::PubSub {
+            address.domain().as_str()
+        } else {
+            address.as_str()
+        };
         if !self.is_complete(label) {
-            self.report.detail("removal", address, ledger::MAY_BE_DAMAGED);
+            self.report
+                .detail("removal", address, ledger::MAY_BE_DAMAGED);
             return Ok(());
         }
-        let fields = self.target.read(ledger::Ledger::select(address.as_str())).await?;
-        let (places, is_room) = (fields.places()?, fields.sections.contains_key(rooms::SECRET));
+        let fields = self
+            .target
+            .read(ledger::Ledger::select(address.as_str()))
+            .await?;
+        let (places, is_room) = (
+            fields.places()?,
+            fields.sections.contains_key(rooms::SECRET),
+        );
         let mut is_used = self.is_used(address, &places, is_room).await?;
         // The address can be in maintenance since an interrupted run, and returns to service with the others.
         self.removed.borrow_mut().insert(address.clone());
         if !is_used && host != HostKind::Users {
-            self.target.begin_maintenance(std::slice::from_ref(address)).await?;
+            self.target
+                .begin_maintenance(std::slice::from_ref(address))
+                .await?;
             is_used = self.is_used(address, &places, is_room).await?;
         }
         if let Some(reason) = self.target.site_refusal(address).await? {
@@ -103,7 +123,11 @@ impl Import<'_> {
             return Ok(());
         }
 
-        let kind = if host == HostKind::Rooms { Kind::Room } else { Kind::Node };
+        let kind = if host == HostKind::Rooms {
+            Kind::Room
+        } else {
+            Kind::Node
+        };
         let mut writes = vec![];
         if host == HostKind::Users {
             // Without a ledger the imported account is gone, and the name may have another user.
@@ -119,16 +143,22 @@ impl Import<'_> {
             );
         } else {
             self.report.count(kind, Outcome::Removed, 1);
-            writes.extend(places.keys().filter_map(|place| place.removal(address.as_str())));
+            writes.extend(
+                places
+                    .keys()
+                    .filter_map(|place| place.removal(address.as_str())),
+            );
             let rest = catalogue::all().filter(|it| {
-                matches!(it.owner, RecordOwner::Room | RecordOwner::Address) && it.removal != Removal::Keep
+                matches!(it.owner, RecordOwner::Room | RecordOwner::Address)
+                    && it.removal != Removal::Keep
             });
             writes.extend(rest.map(|table| Write::Remove(table.key(address))));
         }
         // The entry goes last, so that an interrupted removal is repeated.
         self.target.write(address.as_str(), writes);
         self.target.flush().await?;
-        self.target.write("", vec![IMPORTS.remove(address.domain().as_str(), address)]);
+        self.target
+            .write("", vec![IMPORTS.remove(address.domain().as_str(), address)]);
         Ok(())
     }
 
@@ -159,38 +189,82 @@ impl Import<'_> {
 
         // An interrupted run can have left its mark, which would refuse the removal.
         if matches!(operation, Operation::Remove) {
-            self.target.end_maintenance(std::slice::from_ref(address)).await?;
+            self.target
+                .end_maintenance(std::slice::from_ref(address))
+                .await?;
         }
-        operation.run(&self.target.host, address).await.map_err(|error| match error {
-            AccountError::Store(error) => error.into(),
-            other => ImportError::Refused(format!("{address}: {other}")),
-        })
+        operation
+            .run(&self.target.host, address)
+            .await
+            .map_err(|error| match error {
+                AccountError::Store(error) => error.into(),
+                other => ImportError::Refused(format!("{address}: {other}")),
+            })
     }
 
     /// Whether an owner has data that no import has written.
     async fn is_used(&self, address: &BareJid, places: &Places, is_room: bool) -> Result<bool> {
         for (place, digest) in places.iter().filter(|(place, _)| place.is_own()) {
-            if self.stored_digest(address.as_str(), place).await?.is_some_and(|stored| stored != *digest) {
+            if self
+                .stored_digest(address.as_str(), place)
+                .await?
+                .is_some_and(|stored| stored != *digest)
+            {
                 return Ok(true);
             }
         }
-        let known: BTreeSet<_> =
-            places.keys().filter(|it| it.is_own()).map(|it| (it.0.as_str(), &it.2)).collect();
-        for table in [ROSTER.table, PRIVATE.table, FEATURES.table, AFFILIATIONS.table] {
-            let all = table.map().names(address, FieldRange { limit: usize::MAX, ..FieldRange::default() });
-            let fields = self.target.read(all).await?.into_iter().map(Position::Field);
-            let of_maintenance = maintenance::OWN_FIELDS.map(|field| Position::Field(field.to_owned()));
-            let fields =
-                fields.filter(|field| table.name != FEATURES.name || !of_maintenance.contains(field));
+        let known: BTreeSet<_> = places
+            .keys()
+            .filter(|it| it.is_own())
+            .map(|it| (it.0.as_str(), &it.2))
+            .collect();
+        for table in [
+            ROSTER.table,
+            PRIVATE.table,
+            FEATURES.table,
+            AFFILIATIONS.table,
+        ] {
+            let all = table.map().names(
+                address,
+                FieldRange {
+                    limit: usize::MAX,
+                    ..FieldRange::default()
+                },
+            );
+            let fields = self
+                .target
+                .read(all)
+                .await?
+                .into_iter()
+                .map(Position::Field);
+            let of_maintenance =
+                maintenance::OWN_FIELDS.map(|field| Position::Field(field.to_owned()));
+            let fields = fields
+                .filter(|field| table.name != FEATURES.name || !of_maintenance.contains(field));
             // The key of a room is no unit.
             let permitted = usize::from(is_room && table.name == FEATURES.name);
-            if fields.filter(|field| !known.contains(&(table.name, field))).count() > permitted {
+            if fields
+                .filter(|field| !known.contains(&(table.name, field)))
+                .count()
+                > permitted
+            {
                 return Ok(true);
             }
         }
-        let after = self.target.read(ARCHIVE_IDS.get(address, messages::LAST)).await?.map(|(id, _)| id);
+        let after = self
+            .target
+            .read(ARCHIVE_IDS.get(address, messages::LAST))
+            .await?
+            .map(|(id, _)| id);
         let log = if is_room { HISTORY } else { ARCHIVE };
-        let newer = log.raw().page(address, Page { after, limit: 1, ..Page::default() });
+        let newer = log.raw().page(
+            address,
+            Page {
+                after,
+                limit: 1,
+                ..Page::default()
+            },
+        );
         Ok(!self.target.read(newer).await?.is_empty())
     }
 }

@@ -124,13 +124,21 @@ impl Report {
     }
 
     /// Reports what a reader has left out.
-    pub(super) fn not_read(&self, Skipped { what, place, reason }: &Skipped) {
+    pub(super) fn not_read(
+        &self,
+        Skipped {
+            what,
+            place,
+            reason,
+        }: &Skipped,
+    ) {
         self.detail(what, place, reason);
     }
 
     fn line(&self, subject: String, reason: &str) {
         // Names from the source must not control the terminal.
-        let [subject, reason] = [&*subject, reason].map(|text| text.replace(char::is_control, "\u{fffd}"));
+        let [subject, reason] =
+            [&*subject, reason].map(|text| text.replace(char::is_control, "\u{fffd}"));
         let state = &mut *self.0.borrow_mut();
         if let Ok(list) = &mut state.list
             && let Err(error) = writeln!(list, "{subject}: {reason}")
@@ -169,16 +177,26 @@ impl Report {
     pub fn counts(&self) -> String {
         let state = self.0.borrow();
         let row = |name: &str, cells: [&dyn Display; 5]| {
-            cells.iter().fold(format!("{name:<22}"), |row, cell| format!("{row}{cell:>11}")) + "\n"
+            cells.iter().fold(format!("{name:<22}"), |row, cell| {
+                format!("{row}{cell:>11}")
+            }) + "\n"
         };
-        let mut text = row("", [&"new", &"changed", &"unchanged", &"removed", &"left out"]);
+        let mut text = row(
+            "",
+            [&"new", &"changed", &"unchanged", &"removed", &"left out"],
+        );
         for (kind, [a, b, c, d, e]) in &state.counts {
             text += &row(&format!("{}s", kind.singular()), [a, b, c, d, e]);
         }
         if state.details > 0 {
-            text += &row("other records or parts", [&"", &"", &"", &"", &state.details]);
+            text += &row(
+                "other records or parts",
+                [&"", &"", &"", &"", &state.details],
+            );
         }
-        state.warnings.iter().fold(text, |text, warning| format!("{text}\nwarning: {warning}\n"))
+        state.warnings.iter().fold(text, |text, warning| {
+            format!("{text}\nwarning: {warning}\n")
+        })
     }
 
     /// The counts, the warnings and the reasons, for programs.
@@ -186,11 +204,23 @@ impl Report {
         let state = self.0.borrow();
         let named = |counts: [u64; 5]| {
             BTreeMap::from_iter(
-                ["new", "changed", "unchanged", "removed", "left_out"].into_iter().zip(counts),
+                ["new", "changed", "unchanged", "removed", "left_out"]
+                    .into_iter()
+                    .zip(counts),
             )
         };
-        let counts = BTreeMap::from_iter(state.counts.iter().map(|(kind, counts)| (kind, named(*counts))));
-        let reasons = BTreeMap::from_iter(state.reasons.iter().map(|(reason, (count, _))| (reason, count)));
+        let counts = BTreeMap::from_iter(
+            state
+                .counts
+                .iter()
+                .map(|(kind, counts)| (kind, named(*counts))),
+        );
+        let reasons = BTreeMap::from_iter(
+            state
+                .reasons
+                .iter()
+                .map(|(reason, (count, _))| (reason, count)),
+        );
         serde_json::json!({ "counts": counts, "warnings": state.warnings, "left_out": state.lines, "reasons": reasons })
     }
 
@@ -203,7 +233,9 @@ impl Report {
                 let _ = writeln!(text, "    and {more} more");
             }
         }
-        if let others @ 1.. = state.lines - state.reasons.values().map(|(count, _)| count).sum::<u64>() {
+        if let others @ 1.. =
+            state.lines - state.reasons.values().map(|(count, _)| count).sum::<u64>()
+        {
             let _ = writeln!(text, "  and {others} with other reasons");
         }
         text

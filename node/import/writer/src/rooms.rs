@@ -27,14 +27,20 @@ impl Import<'_> {
         let address = match self.hosted(&source.address, HostKind::Rooms) {
             Ok(address) => address,
             Err(reason) => {
-                self.report.left_out(Kind::Room, 1, &source.address, &reason);
+                self.report
+                    .left_out(Kind::Room, 1, &source.address, &reason);
                 return Ok(());
             }
         };
-        let fields = self.target.read(ledger::Ledger::select(address.as_str())).await?;
+        let fields = self
+            .target
+            .read(ledger::Ledger::select(address.as_str()))
+            .await?;
         let known: Option<String> = fields.get(SECRET)?;
-        let (is_new, secret) =
-            (known.is_none(), known.unwrap_or_else(|| HEXLOWER.encode(&rand::random::<[u8; 32]>())));
+        let (is_new, secret) = (
+            known.is_none(),
+            known.unwrap_or_else(|| HEXLOWER.encode(&rand::random::<[u8; 32]>())),
+        );
         let mut room = ImportedRoom::new(address.clone(), &secret);
         for field in room.configure(convert::fields(&source.config), &self.options().limits) {
             self.report.detail(
@@ -59,9 +65,14 @@ impl Import<'_> {
         }
         let mut writes = vec![];
         if is_new {
-            let domain =
-                self.options().conference(address.domain().as_str()).map(|domain| domain.name.clone());
-            self.change_rules(&domain.unwrap_or_default(), |rules| keep_spelling(rules, &address)).await?;
+            let domain = self
+                .options()
+                .conference(address.domain().as_str())
+                .map(|domain| domain.name.clone());
+            self.change_rules(&domain.unwrap_or_default(), |rules| {
+                keep_spelling(rules, &address)
+            })
+            .await?;
             writes = vec![
                 self.listing_write(&address),
                 room.key_write(),
@@ -73,45 +84,78 @@ impl Import<'_> {
             (owner.is_new, owner.room) = (is_new, Some((secret.into(), room.is_anonymous())))
         });
         let section = fields.get(ledger::DATA)?.unwrap_or_default();
-        writes
-            .extend(self.merge((&address, address.as_str()), (ledger::DATA, section), units, is_new).await?);
+        writes.extend(
+            self.merge(
+                (&address, address.as_str()),
+                (ledger::DATA, section),
+                units,
+                is_new,
+            )
+            .await?,
+        );
         self.target.write(address.as_str(), writes);
         Ok(())
     }
 
     /// Why a room is left out. `is_new`: no earlier run has imported it.
-    async fn room_refusal(&self, room: &ImportedRoom, is_new: bool) -> Result<Option<&'static str>> {
+    async fn room_refusal(
+        &self,
+        room: &ImportedRoom,
+        is_new: bool,
+    ) -> Result<Option<&'static str>> {
         if let Some(reason) = self.target.site_refusal(&room.room().address).await? {
             return Ok(Some(reason));
         }
 
-        Ok(match self.target.read(ROOM.raw().get(&room.room().address)).await? {
-            _ if !room.room().is_persistent() => {
-                Some("It is temporary, so it ends when its occupants leave.")
-            }
-            None => (!is_new).then_some(REMOVED_HERE),
-            Some(_) if self.is_stored(room.key_write()).await? => None,
-            Some(_) => Some("Muster has a room of this name that no import created."),
-        })
+        Ok(
+            match self
+                .target
+                .read(ROOM.raw().get(&room.room().address))
+                .await?
+            {
+                _ if !room.room().is_persistent() => {
+                    Some("It is temporary, so it ends when its occupants leave.")
+                }
+                None => (!is_new).then_some(REMOVED_HERE),
+                Some(_) if self.is_stored(room.key_write()).await? => None,
+                Some(_) => Some("Muster has a room of this name that no import created."),
+            },
+        )
     }
 
     /// Whether the store has the state of a feature that a write sets.
     pub(super) async fn is_stored(&self, write: Write) -> Result<bool> {
-        let Write::SetField(key, field, value) = write else { return Ok(false) };
-        Ok(self.target.read(FEATURES.raw().get(key.owner, &field)).await? == Some(value))
+        let Write::SetField(key, field, value) = write else {
+            return Ok(false);
+        };
+        Ok(self
+            .target
+            .read(FEATURES.raw().get(key.owner, &field))
+            .await?
+            == Some(value))
     }
 
     async fn room_units(&self, room: &mut ImportedRoom, source: &Room) -> Result<Units> {
         let (address, mut units) = (room.room().address.clone(), Units::default());
         if let Some(subject) = &source.subject {
-            room.set_subject(&subject.text, subject.nick.as_deref(), subject.time.map(convert::time));
+            room.set_subject(
+                &subject.text,
+                subject.nick.as_deref(),
+                subject.time.map(convert::time),
+            );
         }
         units.add(Kind::Room, "", room.description_writes());
-        let prepare = |(jid, nick): &(String, String)| Some((Jid::new(jid).ok()?.into_bare(), nick.clone()));
+        let prepare =
+            |(jid, nick): &(String, String)| Some((Jid::new(jid).ok()?.into_bare(), nick.clone()));
         let mut nicknames: std::collections::BTreeMap<_, _> =
             source.nicknames.iter().filter_map(prepare).collect();
         let mut owners = Vec::<BareJid>::new();
-        for muster_import::Affiliation { jid, affiliation, reason } in &source.affiliations {
+        for muster_import::Affiliation {
+            jid,
+            affiliation,
+            reason,
+        } in &source.affiliations
+        {
             let Some(affiliation) = Affiliation::parse(affiliation) else {
                 self.report.left_out(
                     Kind::Affiliation,
@@ -121,20 +165,43 @@ impl Import<'_> {
                 );
                 continue;
             };
-            let holder = self.holder(jid, affiliation == Affiliation::Outcast, address.as_str()).await?;
-            let Some(user) = holder.map(Jid::into_bare) else { continue };
-            let nick = nicknames.remove(&user).filter(|nick| address.with_resource_str(nick).is_ok());
-            let entry = Entry { affiliation, nick, reason: reason.clone(), ..Entry::default() };
-            units.add(Kind::Affiliation, &user, room.affiliation_writes(&user, &entry));
+            let holder = self
+                .holder(jid, affiliation == Affiliation::Outcast, address.as_str())
+                .await?;
+            let Some(user) = holder.map(Jid::into_bare) else {
+                continue;
+            };
+            let nick = nicknames
+                .remove(&user)
+                .filter(|nick| address.with_resource_str(nick).is_ok());
+            let entry = Entry {
+                affiliation,
+                nick,
+                reason: reason.clone(),
+                ..Entry::default()
+            };
+            units.add(
+                Kind::Affiliation,
+                &user,
+                room.affiliation_writes(&user, &entry),
+            );
             let is_local_owner =
                 affiliation == Affiliation::Owner && references::is_local(&user, self.options());
             owners.extend(is_local_owner.then_some(user));
         }
         for user in nicknames.keys() {
-            self.report.detail(format_args!("nickname of {user}"), &address, "The user has no affiliation.");
+            self.report.detail(
+                format_args!("nickname of {user}"),
+                &address,
+                "The user has no affiliation.",
+            );
         }
         if let Some(owner) = owners.iter().min() {
-            units.add(Kind::RoomPart, "quota", room.quota_writes(owner, self.options()));
+            units.add(
+                Kind::RoomPart,
+                "quota",
+                room.quota_writes(owner, self.options()),
+            );
         }
         if let Some(text) = &source.vcard {
             let refused = |_| "Its picture is not base64, or it has more than four.";

@@ -29,7 +29,12 @@ fn failure(error: impl std::fmt::Display) -> ImportError {
 fn create() -> io::Result<File> {
     let directory = std::env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from);
     let path = directory.join(format!("muster-import-{:016x}", rand::random::<u64>()));
-    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&path)?;
     fs::remove_file(path).map(|()| file)
 }
 
@@ -46,7 +51,9 @@ impl Spool {
     }
 
     pub fn read<T: DeserializeOwned + Default>(&self, position: Option<Position>) -> Result<T> {
-        let (Some(file), Some((offset, length))) = (&self.0, position) else { return Ok(T::default()) };
+        let (Some(file), Some((offset, length))) = (&self.0, position) else {
+            return Ok(T::default());
+        };
         let mut json = vec![0; length];
         file.read_exact_at(&mut json, offset).map_err(failure)?;
         serde_json::from_slice(&json).map_err(failure)

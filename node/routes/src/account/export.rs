@@ -55,25 +55,35 @@ pub(super) fn download(
     token: SessionToken,
 ) -> Result<HttpResponse, ApiError> {
     let share = Share::of(token.account.as_str(), &system.options());
-    let busy = || ApiError::unavailable("Too many downloads are in progress. Please try again later.");
-    let permit = shared.downloads.try_acquire(share.into()).ok_or_else(busy)?;
+    let busy =
+        || ApiError::unavailable("Too many downloads are in progress. Please try again later.");
+    let permit = shared
+        .downloads
+        .try_acquire(share.into())
+        .ok_or_else(busy)?;
 
     // The connection polls the body only while the browser reads. So a task must notice a stall, and release the permit.
     let (sender, mut receiver) = mpsc::channel(1);
     let task = actix_rt::spawn(async move {
         let outcome = send_pages(&shared, &system, &token, &sender).await;
         drop(permit);
-        outcome.inspect_err(|error| tracing::info!(%error, "a download of a user's data has ended early"))
+        outcome.inspect_err(
+            |error| tracing::info!(%error, "a download of a user's data has ended early"),
+        )
     });
 
-    let pieces = stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok::<Bytes, ApiError>);
+    let pieces =
+        stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok::<Bytes, ApiError>);
     let failure = stream::once(task).filter_map(|outcome| {
         let outcome = outcome.unwrap_or_else(|error| Err(ApiError::unavailable(error.to_string())));
         ready(outcome.err().map(Err))
     });
     Ok(HttpResponse::Ok()
         .content_type("application/jsonl")
-        .insert_header((CONTENT_DISPOSITION, "attachment; filename=\"account.jsonl\""))
+        .insert_header((
+            CONTENT_DISPOSITION,
+            "attachment; filename=\"account.jsonl\"",
+        ))
         .insert_header((X_CONTENT_TYPE_OPTIONS, "nosniff"))
         .insert_header((CACHE_CONTROL, "no-store"))
         .streaming(pieces.chain(failure)))
@@ -91,9 +101,9 @@ async fn send_pages(
         let home = other_home(&system.options(), &token.account).map_err(ApiError::unavailable)?;
         let page: Page = match home {
             None => read_page(shared, system, token, after.as_deref()).await?,
-            Some(home) => {
-                forwarding::send(system, home, &Call::Export(token.to_string(), after)).await?.json()?
-            }
+            Some(home) => forwarding::send(system, home, &Call::Export(token.to_string(), after))
+                .await?
+                .json()?,
         };
 
         // A hostile home could send empty pages for ever, and no piece would show that the browser has left.
@@ -101,7 +111,11 @@ async fn send_pages(
         if sender.is_closed() {
             return Err(stalled());
         }
-        let lines: String = page.records.into_iter().map(|record| format!("{record}\n")).collect();
+        let lines: String = page
+            .records
+            .into_iter()
+            .map(|record| format!("{record}\n"))
+            .collect();
         for piece in lines.as_bytes().chunks(PIECE_BYTES) {
             sender
                 .send_timeout(Bytes::copy_from_slice(piece), STALL_TIME_MAX)
@@ -124,7 +138,10 @@ pub(crate) async fn answer_site(
     after: Option<&str>,
 ) -> HttpReply {
     let page = read_page(shared, system, &token.for_account_page(), after).await;
-    HttpReply::of(page.map_or_else(HttpResponse::from_error, |page| HttpResponse::Ok().json(page))).await
+    HttpReply::of(page.map_or_else(HttpResponse::from_error, |page| {
+        HttpResponse::Ok().json(page)
+    }))
+    .await
 }
 
 /// Reads one page at the home of the account, and then pauses if users wait for the node or the store.
@@ -134,9 +151,15 @@ async fn read_page(
     token: &SessionToken,
     after: Option<&str>,
 ) -> Result<Page, ApiError> {
-    credentials_of_session(shared, system, token).await?.ok_or_else(session_ended)?;
+    credentials_of_session(shared, system, token)
+        .await?
+        .ok_or_else(session_ended)?;
 
-    let (archives, options, accounts) = (api::archives_of(system), system.options(), system.accounts());
+    let (archives, options, accounts) = (
+        api::archives_of(system),
+        system.options(),
+        system.accounts(),
+    );
     let read = archives.export_page(token.account.as_str(), after, Some(&*options));
     let (records, next) = accounts.paced(read).await?;
     Ok(Page { records, next })

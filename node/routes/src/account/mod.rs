@@ -62,7 +62,8 @@ enum View {
 impl HomePage for View {
     /// The account that a request logs in to, or else that of its session.
     fn account(request: &HttpRequest, system: &System, body: &str) -> Option<BareJid> {
-        let field = |name: &str| url::form_urlencoded::parse(body.as_bytes()).find(|(key, _)| key == name);
+        let field =
+            |name: &str| url::form_urlencoded::parse(body.as_bytes()).find(|(key, _)| key == name);
         let Some((_, name)) = field("jid") else {
             return Some(token(request, request.app_data::<Data<HttpListener>>()?)?.account);
         };
@@ -73,11 +74,16 @@ impl HomePage for View {
     fn cookie(request: &HttpRequest, account: &BareJid) -> Option<String> {
         let listener = request.app_data::<Data<HttpListener>>()?;
         let token = token(request, listener).filter(|token| token.account == *account)?;
-        Some(host_cookie(listener, COOKIE, token.to_string(), 0).stripped().to_string())
+        Some(
+            host_cookie(listener, COOKIE, token.to_string(), 0)
+                .stripped()
+                .to_string(),
+        )
     }
 
     fn is_allowed(&self, request: &HttpRequest, account: &BareJid) -> bool {
-        let is_own_form = request.method() == Method::POST && !listener::is_cross_origin(request.head());
+        let is_own_form =
+            request.method() == Method::POST && !listener::is_cross_origin(request.head());
         let has_session = Self::cookie(request, account).is_some();
         match self {
             Self::Login(_) => true,
@@ -87,12 +93,22 @@ impl HomePage for View {
         }
     }
 
-    fn render(self, request: &HttpRequest, system: &System, listener: &HttpListener) -> HttpResponse {
+    fn render(
+        self,
+        request: &HttpRequest,
+        system: &System,
+        listener: &HttpListener,
+    ) -> HttpResponse {
         let language = Language::of(request);
         let login = |notice| {
-            let domain =
-                Query::<DomainQuery>::from_query(request.query_string()).ok().and_then(|it| it.0.domain);
-            view::login(language, &sso::domains_with_provider(request, system, domain.as_deref()), &notice)
+            let domain = Query::<DomainQuery>::from_query(request.query_string())
+                .ok()
+                .and_then(|it| it.0.domain);
+            view::login(
+                language,
+                &sso::domains_with_provider(request, system, domain.as_deref()),
+                &notice,
+            )
         };
         match (self, token(request, listener)) {
             (Self::Login(notice), _) => login(notice),
@@ -105,7 +121,9 @@ impl HomePage for View {
                 &notice,
             ),
             (Self::Export, Some(token)) => {
-                let Some(shared) = request.app_data::<Data<Shared>>() else { return starting(request) };
+                let Some(shared) = request.app_data::<Data<Shared>>() else {
+                    return starting(request);
+                };
                 let download = export::download(shared.clone(), system.clone(), token);
                 download.unwrap_or_else(|error| unavailable(request, &error))
             }
@@ -125,7 +143,10 @@ fn named_account(
     domain: Option<&str>,
     name: &str,
 ) -> Option<BareJid> {
-    match sso::page_domains(request, system, domain).first().filter(|_| !name.contains('@')) {
+    match sso::page_domains(request, system, domain)
+        .first()
+        .filter(|_| !name.contains('@'))
+    {
         Some(domain) => BareJid::of(name, domain).ok(),
         None => BareJid::strict(name).ok(),
     }
@@ -133,7 +154,10 @@ fn named_account(
 
 /// The token in the cookie of a request.
 fn token(request: &HttpRequest, listener: &HttpListener) -> Option<SessionToken> {
-    let cookie = sso::read_cookie(request, host_cookie(listener, COOKIE, String::new(), 0).name())?;
+    let cookie = sso::read_cookie(
+        request,
+        host_cookie(listener, COOKIE, String::new(), 0).name(),
+    )?;
     SessionToken::parse(cookie.value()).map(SessionToken::for_account_page)
 }
 
@@ -141,12 +165,29 @@ fn token(request: &HttpRequest, listener: &HttpListener) -> Option<SessionToken>
 #[derive(Deserialize)]
 #[serde(tag = "action", rename_all = "lowercase")]
 enum Action {
-    Login { jid: String, password: String },
-    Create { csrf: String, name: String },
-    Revoke { csrf: String, id: String },
-    Password { csrf: String, current: String, password: String },
-    Export { csrf: String },
-    Logout { csrf: String },
+    Login {
+        jid: String,
+        password: String,
+    },
+    Create {
+        csrf: String,
+        name: String,
+    },
+    Revoke {
+        csrf: String,
+        id: String,
+    },
+    Password {
+        csrf: String,
+        current: String,
+        password: String,
+    },
+    Export {
+        csrf: String,
+    },
+    Logout {
+        csrf: String,
+    },
 }
 
 /// A request for the page.
@@ -161,13 +202,26 @@ struct Visit {
 
 /// The address of the client, if its connection is encrypted or does not leave this machine.
 pub(super) fn confidential_peer(request: &HttpRequest, listener: &HttpListener) -> Option<IpAddr> {
-    request.peer_addr().map(|peer| peer.ip()).filter(|peer| listener.is_secure || peer.is_loopback())
+    request
+        .peer_addr()
+        .map(|peer| peer.ip())
+        .filter(|peer| listener.is_secure || peer.is_loopback())
 }
 
 /// A login with a password on this page, for the login history.
-fn attempt<'a>(request: &'a HttpRequest, account: &'a BareJid, address: IpAddr) -> LoginAttempt<'a> {
+fn attempt<'a>(
+    request: &'a HttpRequest,
+    account: &'a BareJid,
+    address: IpAddr,
+) -> LoginAttempt<'a> {
     let client = listener::header_text(request.headers(), USER_AGENT);
-    LoginAttempt { account, address, transport: "account page", mechanism: "password", client }
+    LoginAttempt {
+        account,
+        address,
+        transport: "account page",
+        mechanism: "password",
+        client,
+    }
 }
 
 /// The credentials of the account, if this session of the account page is valid.
@@ -177,10 +231,21 @@ async fn credentials_of_session(
     token: &SessionToken,
 ) -> Result<Option<Credentials>, ApiError> {
     // The account is read first. So a password that changes after the check of the session also stops the change.
-    let found = system.providers().exists(&token.account).await.map_err(store_failed)?;
-    let validity =
-        shared.admin.sessions.check(system.providers(), token, now()).await.map_err(store_failed)?;
-    let is_active = system.options().unavailability(token.account.domain().as_str()).is_none();
+    let found = system
+        .providers()
+        .exists(&token.account)
+        .await
+        .map_err(store_failed)?;
+    let validity = shared
+        .admin
+        .sessions
+        .check(system.providers(), token, now())
+        .await
+        .map_err(store_failed)?;
+    let is_active = system
+        .options()
+        .unavailability(token.account.domain().as_str())
+        .is_none();
     Ok(found.filter(|_| validity != Validity::Ended && is_active))
 }
 
@@ -192,7 +257,12 @@ pub(super) async fn begin_session(
 ) -> Result<String, ApiError> {
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let token = SessionToken::new(attempt.account.clone()).for_account_page();
-    shared.admin.sessions.begin(&*system.storage(), &token, found, now()).await.map_err(store_failed)?;
+    shared
+        .admin
+        .sessions
+        .begin(&*system.storage(), &token, found, now())
+        .await
+        .map_err(store_failed)?;
     system.record_login(attempt, LoginResult::Succeeded);
     Ok(token.to_string())
 }
@@ -208,9 +278,20 @@ async fn page(
     listener: Data<HttpListener>,
     query: Query<DomainQuery>,
 ) -> HttpResponse {
-    let Some(system) = shared.system() else { return starting(&request) };
-    let visit = Visit { request, shared, listener, system, domain: query.into_inner().domain };
-    visit.show(Notice::None).await.respond(&visit.request, &visit.system)
+    let Some(system) = shared.system() else {
+        return starting(&request);
+    };
+    let visit = Visit {
+        request,
+        shared,
+        listener,
+        system,
+        domain: query.into_inner().domain,
+    };
+    visit
+        .show(Notice::None)
+        .await
+        .respond(&visit.request, &visit.system)
 }
 
 async fn submit(
@@ -219,8 +300,16 @@ async fn submit(
     query: Query<DomainQuery>,
     form: Form<Action>,
 ) -> HttpResponse {
-    let Some(system) = shared.system() else { return starting(&request) };
-    let visit = Visit { request, shared, listener, system, domain: query.into_inner().domain };
+    let Some(system) = shared.system() else {
+        return starting(&request);
+    };
+    let visit = Visit {
+        request,
+        shared,
+        listener,
+        system,
+        domain: query.into_inner().domain,
+    };
     // A change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
     let change = actix_rt::spawn(async move {
         let view = match visit.perform(form.into_inner()).await {
@@ -229,13 +318,17 @@ async fn submit(
         };
         view.respond(&visit.request, &visit.system)
     });
-    change.await.unwrap_or_else(|_| HttpResponse::InternalServerError().finish())
+    change
+        .await
+        .unwrap_or_else(|_| HttpResponse::InternalServerError().finish())
 }
 
 impl Visit {
     /// The session of this browser with its account.
     async fn session(&self) -> Result<Option<(SessionToken, Credentials)>, ApiError> {
-        let Some(token) = token(&self.request, &self.listener) else { return Ok(None) };
+        let Some(token) = token(&self.request, &self.listener) else {
+            return Ok(None);
+        };
         let found = credentials_of_session(&self.shared, &self.system, &token).await?;
         Ok(found.map(|found| (token, found)))
     }
@@ -245,14 +338,23 @@ impl Visit {
             Ok(Some((token, found))) => {
                 let has_local_password =
                     own_account::has_local_password(&self.system.options(), &token.account, &found);
-                let valid = found.devices.into_iter().filter(|device| device.is_valid(now()));
+                let valid = found
+                    .devices
+                    .into_iter()
+                    .filter(|device| device.is_valid(now()));
                 let devices = valid.map(|it| Device {
                     id: it.id,
                     name: it.name,
                     created: it.created,
                     expires: it.expires,
                 });
-                View::Account(Overview { devices: devices.collect(), has_local_password }, notice)
+                View::Account(
+                    Overview {
+                        devices: devices.collect(),
+                        has_local_password,
+                    },
+                    notice,
+                )
             }
             Ok(None) => View::Login(notice),
             Err(error) => View::Login(problem(&error)),
@@ -271,28 +373,53 @@ impl Visit {
                 let (token, found) = self.authorize(&csrf).await?;
                 self.require_trusted_site(&token.account)?;
                 let name = check_name(name.trim(), &found)?;
-                let password = host.create_device_password(&token.account, &found, name.clone(), None).await;
-                self.audit(&token.account, "creation of a device password", password.is_ok());
-                Ok(self.show(Notice::Created { name, password: password? }).await)
+                let password = host
+                    .create_device_password(&token.account, &found, name.clone(), None)
+                    .await;
+                self.audit(
+                    &token.account,
+                    "creation of a device password",
+                    password.is_ok(),
+                );
+                Ok(self
+                    .show(Notice::Created {
+                        name,
+                        password: password?,
+                    })
+                    .await)
             }
             Action::Revoke { csrf, id } => {
                 let (token, found) = self.authorize(&csrf).await?;
                 let device = found.devices.into_iter().find(|device| device.id == id);
-                let device =
-                    device.ok_or_else(|| ApiError::not_found("This device password was revoked already."))?;
+                let device = device.ok_or_else(|| {
+                    ApiError::not_found("This device password was revoked already.")
+                })?;
                 let outcome = device_passwords::revoke(&host, &token.account, &id).await;
-                self.audit(&token.account, "revocation of a device password", outcome.is_ok());
+                self.audit(
+                    &token.account,
+                    "revocation of a device password",
+                    outcome.is_ok(),
+                );
                 outcome?;
                 Ok(self.show(Notice::Revoked(device.name)).await)
             }
-            Action::Password { csrf, current, password } => {
+            Action::Password {
+                csrf,
+                current,
+                password,
+            } => {
                 let (token, found) = self.authorize(&csrf).await?;
-                self.change_password(&token.account, &found, &current, &password).await
+                self.change_password(&token.account, &found, &current, &password)
+                    .await
             }
             Action::Export { csrf } => {
                 let (token, _) = self.authorize(&csrf).await?;
-                if !account_rates::count_export(&host, &token.account).await.map_err(store_failed)? {
-                    let text = "You have downloaded your data too often. Please try again in four hours.";
+                if !account_rates::count_export(&host, &token.account)
+                    .await
+                    .map_err(store_failed)?
+                {
+                    let text =
+                        "You have downloaded your data too often. Please try again in four hours.";
                     return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, text));
                 }
                 self.audit(&token.account, "export of its data", true);
@@ -300,7 +427,10 @@ impl Visit {
             }
             Action::Logout { csrf } => {
                 let (token, _) = self.authorize(&csrf).await?;
-                sessions.end(&*self.system.storage(), &token).await.map_err(store_failed)?;
+                sessions
+                    .end(&*self.system.storage(), &token)
+                    .await
+                    .map_err(store_failed)?;
                 Ok(View::LoggedOut)
             }
         }
@@ -308,21 +438,33 @@ impl Visit {
 
     async fn authorize(&self, csrf: &str) -> Result<(SessionToken, Credentials), ApiError> {
         let (token, found) = self.session().await?.ok_or_else(session_ended)?;
-        is_same_secret(&token.csrf(), csrf).then_some((token, found)).ok_or_else(foreign_request)
+        is_same_secret(&token.csrf(), csrf)
+            .then_some((token, found))
+            .ok_or_else(foreign_request)
     }
 
     /// Refuses a branch that would get a new password of an account with a role.
     fn require_trusted_site(&self, account: &BareJid) -> Result<(), ApiError> {
         let options = self.system.options();
-        match calling_site(&self.request).filter(|site| !options.trusts(*site) && options.has_role(account)) {
-            Some(branch) => Err(ApiError::new(StatusCode::FORBIDDEN, options.site_refusal(branch))),
+        match calling_site(&self.request)
+            .filter(|site| !options.trusts(*site) && options.has_role(account))
+        {
+            Some(branch) => Err(ApiError::new(
+                StatusCode::FORBIDDEN,
+                options.site_refusal(branch),
+            )),
             None => Ok(()),
         }
     }
 
     /// The address of the client, if it may send passwords.
     fn confidential_peer(&self) -> Result<IpAddr, ApiError> {
-        let refusal = || ApiError::new(StatusCode::FORBIDDEN, "This page accepts passwords only over TLS.");
+        let refusal = || {
+            ApiError::new(
+                StatusCode::FORBIDDEN,
+                "This page accepts passwords only over TLS.",
+            )
+        };
         confidential_peer(&self.request, &self.listener).ok_or_else(refusal)
     }
 
@@ -347,7 +489,8 @@ impl Visit {
 
         // A wrong password counts as a failed login, so a stolen session cannot test passwords faster.
         let attempt = attempt(&self.request, account, peer);
-        let checked = api::authenticate(&self.system, &attempt, current, calling_site(&self.request)).await;
+        let checked =
+            api::authenticate(&self.system, &attempt, current, calling_site(&self.request)).await;
         checked.map_err(|error| match error.status_code() {
             StatusCode::UNAUTHORIZED => {
                 ApiError::new(StatusCode::FORBIDDEN, "The current password is wrong.")
@@ -355,7 +498,8 @@ impl Visit {
             _ => error,
         })?;
 
-        let outcome = own_account::change_password(&Users::of_node(&self.system), account, found, new).await;
+        let outcome =
+            own_account::change_password(&Users::of_node(&self.system), account, found, new).await;
         self.audit(account, "change of the password", outcome.is_ok());
         outcome?;
         Ok(View::Login(Notice::PasswordChanged))
@@ -368,14 +512,26 @@ impl Visit {
             return Err(ApiError::new(StatusCode::UNAUTHORIZED, text));
         }
         let account = named_account(&self.request, &self.system, self.domain.as_deref(), name);
-        let account = account.ok_or_else(|| ApiError::bad_request("This is not a chat address."))?;
+        let account =
+            account.ok_or_else(|| ApiError::bad_request("This is not a chat address."))?;
         let attempt = attempt(&self.request, &account, peer);
-        let found = api::authenticate(&self.system, &attempt, password, calling_site(&self.request)).await?;
-        begin_session(&self.shared, &attempt, &found).await.map(View::LoggedIn)
+        let found = api::authenticate(
+            &self.system,
+            &attempt,
+            password,
+            calling_site(&self.request),
+        )
+        .await?;
+        begin_session(&self.shared, &attempt, &found)
+            .await
+            .map(View::LoggedIn)
     }
 
     fn audit(&self, account: &BareJid, change: &str, confirmed: bool) {
-        let peer = self.request.peer_addr().map(|peer| tracing::field::display(peer.ip()));
+        let peer = self
+            .request
+            .peer_addr()
+            .map(|peer| tracing::field::display(peer.ip()));
         let site = calling_site(&self.request);
         audit!(self.system.options(), site, "account page session", %account, change, confirmed, peer, "change of an account");
     }
@@ -388,19 +544,30 @@ fn check_name(name: &str, found: &Credentials) -> Result<String, ApiError> {
             "Please give the device a name of 1 to {NAME_CHARS_MAX} characters."
         )));
     }
-    if found.devices.iter().any(|device| device.name == name && device.expires.is_none()) {
-        let text = "A device of this name has a password already. Revoke it, or choose another name.";
+    if found
+        .devices
+        .iter()
+        .any(|device| device.name == name && device.expires.is_none())
+    {
+        let text =
+            "A device of this name has a password already. Revoke it, or choose another name.";
         return Err(ApiError::new(StatusCode::CONFLICT, text));
     }
     Ok(name.to_owned())
 }
 
 fn foreign_request() -> ApiError {
-    ApiError::new(StatusCode::FORBIDDEN, "The form did not come from this page. Please try again.")
+    ApiError::new(
+        StatusCode::FORBIDDEN,
+        "The form did not come from this page. Please try again.",
+    )
 }
 
 fn session_ended() -> ApiError {
-    ApiError::new(StatusCode::UNAUTHORIZED, "Your session has ended. Please log in again.")
+    ApiError::new(
+        StatusCode::UNAUTHORIZED,
+        "Your session has ended. Please log in again.",
+    )
 }
 
 /// The error of the store can name internal hosts, so the user does not get it.
@@ -419,7 +586,9 @@ impl From<AccountError> for ApiError {
             AccountError::Unknown => StatusCode::UNAUTHORIZED,
             AccountError::ReadOnly => StatusCode::CONFLICT,
             AccountError::Store(_) => {
-                return Self::unavailable("This change may or may not be saved. Please try again later.");
+                return Self::unavailable(
+                    "This change may or may not be saved. Please try again later.",
+                );
             }
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };

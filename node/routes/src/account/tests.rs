@@ -7,7 +7,8 @@ use super::*;
 use crate::forwarding::page_call;
 
 fn sessions() -> [SessionToken; 2] {
-    ["romeo@montague.lit", "prince@montague.lit"].map(|it| SessionToken::new(BareJid::new(it).unwrap()))
+    ["romeo@montague.lit", "prince@montague.lit"]
+        .map(|it| SessionToken::new(BareJid::new(it).unwrap()))
 }
 
 fn post(token: &SessionToken, origin: &str) -> HttpRequest {
@@ -31,15 +32,24 @@ fn a_home_gets_only_the_session_of_its_own_account() {
     ];
     let calls = calls.map(|call| serde_json::to_string(&call).unwrap());
     assert!(!calls.concat().contains("secret"));
-    assert_eq!(calls.map(|call| call.contains(&romeo.to_string())), [true, false, false]);
+    assert_eq!(
+        calls.map(|call| call.contains(&romeo.to_string())),
+        [true, false, false]
+    );
 }
 
 #[test]
 fn a_home_cannot_replace_or_use_the_session_of_another_account() {
     let [romeo, prince] = sessions();
     let is_allowed = |view: View, origin| view.is_allowed(&post(&prince, origin), &romeo.account);
-    assert!(is_allowed(View::LoggedIn(romeo.to_string()), "http://montague.lit"));
-    assert!(!is_allowed(View::LoggedIn(romeo.to_string()), "http://mantua.lit"));
+    assert!(is_allowed(
+        View::LoggedIn(romeo.to_string()),
+        "http://montague.lit"
+    ));
+    assert!(!is_allowed(
+        View::LoggedIn(romeo.to_string()),
+        "http://mantua.lit"
+    ));
     let with_attribute = View::LoggedIn(format!("{romeo}; Domain=lit"));
     for view in [
         View::LoggedIn(prince.to_string()),
@@ -55,17 +65,39 @@ fn a_home_cannot_replace_or_use_the_session_of_another_account() {
 #[test]
 fn the_texts_of_a_home_are_escaped() {
     let text = || "<hostile>".to_owned();
-    let devices = vec![Device { id: text(), name: text(), created: now(), expires: None }];
-    let overview = Overview { devices, has_local_password: true };
+    let devices = vec![Device {
+        id: text(),
+        name: text(),
+        created: now(),
+        expires: None,
+    }];
+    let overview = Overview {
+        devices,
+        has_local_password: true,
+    };
     for tag in ["en", "de"] {
-        let language =
-            Language::of(&TestRequest::get().insert_header(("accept-language", tag)).to_http_request());
-        let created = Notice::Created { name: text(), password: text() };
+        let language = Language::of(
+            &TestRequest::get()
+                .insert_header(("accept-language", tag))
+                .to_http_request(),
+        );
+        let created = Notice::Created {
+            name: text(),
+            password: text(),
+        };
         let in_known_error = Notice::Problem(400, format!("This invitation is for {}.", text()));
-        for notice in [created, Notice::Problem(307, text()), in_known_error, Notice::Revoked(text())] {
+        for notice in [
+            created,
+            Notice::Problem(307, text()),
+            in_known_error,
+            Notice::Revoked(text()),
+        ] {
             let page = view::account(language, &sessions()[0], &overview, 8, &notice);
             assert!(!page.status().is_redirection());
-            assert!(!String::from_utf8_lossy(&page.into_body().try_into_bytes().unwrap()).contains(&text()));
+            assert!(
+                !String::from_utf8_lossy(&page.into_body().try_into_bytes().unwrap())
+                    .contains(&text())
+            );
         }
     }
 }

@@ -71,8 +71,9 @@ impl Notice {
         };
 
         let (title, start) = (language.text("Your account"), language.text("Start page"));
-        let head =
-            format!("<nav><a href=\"/\">{start}</a></nav>\n<h1>{title}</h1>\n<p class=\"lead\">{lead}</p>\n");
+        let head = format!(
+            "<nav><a href=\"/\">{start}</a></nav>\n<h1>{title}</h1>\n<p class=\"lead\">{lead}</p>\n"
+        );
         private(language, &title, status, &format!("{head}{notice}{body}"))
     }
 }
@@ -123,11 +124,19 @@ pub(super) fn account(
     );
     let body = [
         devices_section(language, token, &overview.devices),
-        password_section(language, token, overview.has_local_password, password_chars_min),
+        password_section(
+            language,
+            token,
+            overview.has_local_password,
+            password_chars_min,
+        ),
         export,
         form(token, "logout", &button(&language.text("Log out"))),
     ];
-    let lead = language.format("Your address is {address}.", &[("address", &bold(token.account.as_str()))]);
+    let lead = language.format(
+        "Your address is {address}.",
+        &[("address", &bold(token.account.as_str()))],
+    );
     notice.respond(language, &lead, &body.concat())
 }
 
@@ -139,13 +148,18 @@ fn devices_section(language: Language, token: &SessionToken, devices: &[Device])
             language.format("Revoke {name}", &[("name", &name)]),
             language.text("Revoke"),
         );
-        let (created, expires) =
-            (time(device.created), device.expires.map_or_else(|| language.text("never"), time));
+        let (created, expires) = (
+            time(device.created),
+            device.expires.map_or_else(|| language.text("never"), time),
+        );
         let revoke = form(token, "revoke", &button);
         format!("<tr><td>{name}</td><td>{created}</td><td>{expires}</td><td>{revoke}</td></tr>\n")
     };
     let table = match devices.is_empty() {
-        true => format!("<p>{}</p>\n", language.text("You have no device passwords.")),
+        true => format!(
+            "<p>{}</p>\n",
+            language.text("You have no device passwords.")
+        ),
         false => format!(
             "<table>\n<tr><th>{}</th><th>{}</th><th>{}</th><td></td></tr>\n{}</table>\n",
             language.text("Device"),
@@ -172,7 +186,12 @@ fn devices_section(language: Language, token: &SessionToken, devices: &[Device])
     )
 }
 
-fn password_section(language: Language, token: &SessionToken, is_local: bool, chars_min: usize) -> String {
+fn password_section(
+    language: Language,
+    token: &SessionToken,
+    is_local: bool,
+    chars_min: usize,
+) -> String {
     let title = language.text("Main password");
     if !is_local {
         let text = language.text(
@@ -190,8 +209,12 @@ fn password_section(language: Language, token: &SessionToken, is_local: bool, ch
         new_password_field(language, chars_min, false),
         button(&language.text("Change the password")),
     );
-    let text = language.text("A new password logs out all your devices, and revokes their passwords.");
-    format!("<h2>{title}</h2>\n<p>{text}</p>\n{}", form(token, "password", &fields))
+    let text =
+        language.text("A new password logs out all your devices, and revokes their passwords.");
+    format!(
+        "<h2>{title}</h2>\n<p>{text}</p>\n{}",
+        form(token, "password", &fields)
+    )
 }
 
 fn form(token: &SessionToken, action: &str, content: &str) -> String {
@@ -208,5 +231,11 @@ fn button(label: &str) -> String {
 
 fn time(at: Timestamp) -> String {
     let stamp = datetime::stamp(at);
-    format!("{} UTC", stamp.get(.."2000-01-01T00:00".len()).unwrap_or(&stamp).replace('T', " "))
+    format!(
+        "{} UTC",
+        stamp
+            .get(.."2000-01-01T00:00".len())
+            .unwrap_or(&stamp)
+            .replace('T', " ")
+    )
 }

@@ -29,7 +29,10 @@ use muster_http::HttpListener;
 use muster_runtime::author::{self, NODE_TOKEN, USER_HEADER};
 
 /// The rate limit of each caller or tenant: 200 requests per second, with a burst of the same size.
-const RATE: Rate = Rate { tokens: 200, period: Duration::from_secs(1) };
+const RATE: Rate = Rate {
+    tokens: 200,
+    period: Duration::from_secs(1),
+};
 /// The number of token buckets above which those of idle callers are removed.
 const CALLERS_MAX: usize = 10_000;
 /// The number of requests that the administrators and tokens of one domain can have in progress.
@@ -69,7 +72,10 @@ impl Access {
         if used.len() >= CALLERS_MAX {
             used.retain(|_, bucket| !bucket.is_full(now));
         }
-        !used.entry(caller.to_owned()).or_default().take(1, &RATE, now)
+        !used
+            .entry(caller.to_owned())
+            .or_default()
+            .take(1, &RATE, now)
     }
 }
 
@@ -98,8 +104,13 @@ pub(super) async fn check(
     };
     muster_http::protect_connection(request.request());
 
-    let (peer, method) = (request.peer_addr().map(|peer| peer.ip()), request.method().clone());
-    let system = request.app_data::<Data<Shared>>().and_then(|shared| shared.system());
+    let (peer, method) = (
+        request.peer_addr().map(|peer| peer.ip()),
+        request.method().clone(),
+    );
+    let system = request
+        .app_data::<Data<Shared>>()
+        .and_then(|shared| shared.system());
     if let (Some(system), Some(peer), None) = (system, peer, caller.tenant()) {
         system.admission_queue().note_administrator(peer);
     }
@@ -127,7 +138,9 @@ pub(super) async fn check(
     // A change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
     let change = actix_rt::spawn(async move {
         let answer = answer.await;
-        let status = answer.as_ref().map_or(StatusCode::INTERNAL_SERVER_ERROR, ServiceResponse::status);
+        let status = answer
+            .as_ref()
+            .map_or(StatusCode::INTERNAL_SERVER_ERROR, ServiceResponse::status);
         caller.audit(peer, &method, &path, status);
         answer
     });
@@ -135,7 +148,10 @@ pub(super) async fn check(
 }
 
 /// The permit for one request of a tenant. So a tenant has only a few entries in each queue behind the API.
-fn tenant_permit(caller: &Caller, request: &HttpRequest) -> Result<Option<Permit<String>>, ApiError> {
+fn tenant_permit(
+    caller: &Caller,
+    request: &HttpRequest,
+) -> Result<Option<Permit<String>>, ApiError> {
     let Some((tenant, shared)) = caller.tenant().zip(request.app_data::<Data<Shared>>()) else {
         return Ok(None);
     };
@@ -149,7 +165,11 @@ fn tenant_permit(caller: &Caller, request: &HttpRequest) -> Result<Option<Permit
     )
 }
 
-async fn authorize(caller: &Caller, permission: Permission, request: &HttpRequest) -> Result<(), ApiError> {
+async fn authorize(
+    caller: &Caller,
+    permission: Permission,
+    request: &HttpRequest,
+) -> Result<(), ApiError> {
     let lacks_all = permission.is_for_full_tokens() && caller.is_limited_token();
     if lacks_all || !caller.has_required_scope() {
         if let Some(suspension) = caller.own_suspension() {
@@ -160,21 +180,30 @@ async fn authorize(caller: &Caller, permission: Permission, request: &HttpReques
             Some(_) => Vec::from_iter(permission.account_scopes().into_iter().map(Scope::name)),
             None => permission.token_scope_names(),
         };
-        return Err(caller.forbidden(&format!("it needs the scope \"{}\"", names.join("\" or \""))));
+        return Err(caller.forbidden(&format!(
+            "it needs the scope \"{}\"",
+            names.join("\" or \"")
+        )));
     }
 
     match permission.level {
         ScopeLevel::Cluster => caller.require(Target::Cluster),
         ScopeLevel::Path => {
             let path = Path::<PathAddress>::extract(request).await;
-            caller.authorize(&path.map_err(|error| ApiError::bad_request(error.to_string()))?.jid)
+            caller.authorize(
+                &path
+                    .map_err(|error| ApiError::bad_request(error.to_string()))?
+                    .jid,
+            )
         }
         ScopeLevel::Handler => Ok(()),
     }
 }
 
 async fn admit(permission: Permission, request: &HttpRequest) -> Result<Caller, ApiError> {
-    let Some(shared) = request.app_data::<Data<Shared>>() else { return Err(ApiError::starting()) };
+    let Some(shared) = request.app_data::<Data<Shared>>() else {
+        return Err(ApiError::starting());
+    };
     let caller = Caller::new(
         identify(shared, permission, request).await?,
         calling_site(request),
@@ -187,7 +216,10 @@ async fn admit(permission: Permission, request: &HttpRequest) -> Result<Caller, 
         caller.site.0,
         caller.tenant().unwrap_or(caller.verified_name())
     )) {
-        let why = format!("rate limit exceeded: more than {} requests in a second", RATE.tokens);
+        let why = format!(
+            "rate limit exceeded: more than {} requests in a second",
+            RATE.tokens
+        );
         return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, why));
     }
     Ok(caller)
@@ -198,17 +230,34 @@ async fn identify(
     permission: Permission,
     request: &HttpRequest,
 ) -> Result<Credential, ApiError> {
-    let forwarded = request.extensions().get::<Forwarded>().and_then(|forwarded| forwarded.0.clone());
+    let forwarded = request
+        .extensions()
+        .get::<Forwarded>()
+        .and_then(|forwarded| forwarded.0.clone());
     if let Some(caller) = forwarded {
         return Ok(caller.into());
     }
-    let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
-    if let Some(presented) = header(AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer ")) {
-        if !request.app_data::<Data<HttpListener>>().is_some_and(|listener| listener.serves(Service::Admin)) {
+    let header = |name: &str| {
+        request
+            .headers()
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+    };
+    if let Some(presented) =
+        header(AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer "))
+    {
+        if !request
+            .app_data::<Data<HttpListener>>()
+            .is_some_and(|listener| listener.serves(Service::Admin))
+        {
             let why = "API tokens are not accepted here: the listener needs \"admin\" in serves";
             return Err(ApiError::new(StatusCode::UNAUTHORIZED, why));
         }
-        return identify_token(shared, presented.trim(), header(USER_HEADER).unwrap_or_default());
+        return identify_token(
+            shared,
+            presented.trim(),
+            header(USER_HEADER).unwrap_or_default(),
+        );
     }
     let session = sessions::current(shared, permission, request).await?;
     if *request.method() == Method::GET {
@@ -220,7 +269,8 @@ async fn identify(
     let is_ours = header("x-csrf-token").is_some_and(|presented| {
         csrf.len() == presented.len() && openssl::memcmp::eq(csrf.as_bytes(), presented.as_bytes())
     });
-    let is_json = header(CONTENT_TYPE.as_str()).is_none_or(|kind| kind.starts_with("application/json"));
+    let is_json =
+        header(CONTENT_TYPE.as_str()).is_none_or(|kind| kind.starts_with("application/json"));
     if !is_ours || !is_json {
         let why = "the request did not come from the dashboard: load the page again";
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
@@ -237,11 +287,18 @@ fn identify_token(shared: &Shared, presented: &str, user: &str) -> Result<Creden
             id: None,
         });
     }
-    let (status, digest) = (shared.settings.status(), tokens::StoredToken::digest(presented));
-    let stored = status.tokens.iter().find(|(_, token)| token.digest == digest);
+    let (status, digest) = (
+        shared.settings.status(),
+        tokens::StoredToken::digest(presented),
+    );
+    let stored = status
+        .tokens
+        .iter()
+        .find(|(_, token)| token.digest == digest);
     let domain = stored.and_then(|(_, token)| token.domain.clone());
-    let stored =
-        stored.and_then(|(name, token)| Some((name.clone(), tokens::scopes(&token.scopes.join(",")).ok()?)));
+    let stored = stored.and_then(|(name, token)| {
+        Some((name.clone(), tokens::scopes(&token.scopes.join(",")).ok()?))
+    });
     let found = stored.or_else(|| tokens::find(shared.access.tokens.as_deref()?, presented));
     let (name, scopes) = found.ok_or_else(|| {
         if shared.system().is_none() {
@@ -251,5 +308,10 @@ fn identify_token(shared: &Shared, presented: &str, user: &str) -> Result<Creden
             "the token is wrong: use one from `muster token`, or that in admin-token in the data directory";
         ApiError::new(StatusCode::UNAUTHORIZED, why)
     })?;
-    Ok(Credential::Token { name: format!("token {name}"), scopes, domain, id: Some(tokens::id(&digest)) })
+    Ok(Credential::Token {
+        name: format!("token {name}"),
+        scopes,
+        domain,
+        id: Some(tokens::id(&digest)),
+    })
 }

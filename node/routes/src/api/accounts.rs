@@ -221,13 +221,31 @@ pub(super) async fn read_page(
     cursor: &Cursor,
     domains: Vec<String>,
 ) -> Result<(Vec<String>, Option<String>), ApiError> {
-    let PageRange { prefix, after, limit, domains } = cursor.range(domains);
+    let PageRange {
+        prefix,
+        after,
+        limit,
+        domains,
+    } = cursor.range(domains);
     let mut found = BTreeMap::new();
-    let names = FieldRange { prefix, after, limit };
+    let names = FieldRange {
+        prefix,
+        after,
+        limit,
+    };
     for some in domains.chunks(DOMAINS_AT_ONCE) {
-        let reads = some.iter().map(|domain| system.providers().read(query(domain.clone(), names.clone())));
+        let reads = some.iter().map(|domain| {
+            system
+                .providers()
+                .read(query(domain.clone(), names.clone()))
+        });
         for reply in try_join_all(reads).await? {
-            found.extend(reply.into_map()?.into_iter().map(|(jid, _)| (jid.clone(), jid)));
+            found.extend(
+                reply
+                    .into_map()?
+                    .into_iter()
+                    .map(|(jid, _)| (jid.clone(), jid)),
+            );
         }
         while found.len() > limit {
             found.pop_last();
@@ -254,28 +272,55 @@ pub(super) async fn list(
         (None, None) => |domain, names| List(domain, Selection::All, names).into(),
         (Some(false), None) => |domain, names| List(domain, Selection::Disabled, names).into(),
         (None, Some(true)) => |domain, names| WAITING.names(domain, names).query.into(),
-        _ => return Err(ApiError::bad_request("either enabled=false or waiting=true can be given")),
+        _ => {
+            return Err(ApiError::bad_request(
+                "either enabled=false or waiting=true can be given",
+            ));
+        }
     };
     let (found, next) = read_page(&system, query, &cursor, domain.select(caller.domains())).await?;
     let listed = async |(jid, last_login): (String, Option<u64>)| {
         let account = match BareJid::stored(&jid) {
-            Ok(address) => system.providers().uncached(&address).await?.unwrap_or_default(),
+            Ok(address) => system
+                .providers()
+                .uncached(&address)
+                .await?
+                .unwrap_or_default(),
             Err(_) => Credentials::default(),
         };
         let messages = match filter.waiting {
             Some(_) => Some(OFFLINE.count(&jid).read(&*system.storage()).await?),
             None => None,
         };
-        let (site, enabled, state) =
-            (own_name(&system.options()), !account.disabled, AccountState::of(&account, &jid, &system));
+        let (site, enabled, state) = (
+            own_name(&system.options()),
+            !account.disabled,
+            AccountState::of(&account, &jid, &system),
+        );
         let source = account.external.map(|user| user.source);
-        Ok::<_, ApiError>(ListedAccount { jid, site, enabled, source, state, last_login, messages })
+        Ok::<_, ApiError>(ListedAccount {
+            jid,
+            site,
+            enabled,
+            source,
+            state,
+            last_login,
+            messages,
+        })
     };
     let last_logins = logins::last(&system, &found).await;
-    let accounts = try_join_all(found.into_iter().zip(last_logins).map(&listed)).await?.into_iter();
+    let accounts = try_join_all(found.into_iter().zip(last_logins).map(&listed))
+        .await?
+        .into_iter();
     // An entry can be older than the last message that was fetched or removed.
-    let accounts = accounts.filter(|account| account.messages != Some(0)).collect();
-    Ok(Json(AccountPage { accounts, next, unanswered_sites: vec![] }))
+    let accounts = accounts
+        .filter(|account| account.messages != Some(0))
+        .collect();
+    Ok(Json(AccountPage {
+        accounts,
+        next,
+        unanswered_sites: vec![],
+    }))
 }
 
 pub(super) async fn create(
@@ -284,13 +329,29 @@ pub(super) async fn create(
     account: Json<NewAccount>,
 ) -> Created<Address> {
     caller.authorize_new(&account.jid)?;
-    account.site.as_deref().map(|name| find_site(&shared.options(), name)).transpose()?;
-    let (NewAccount { jid, password, source, subject, .. }, (_, users)) = (account.0, users(&shared)?);
+    account
+        .site
+        .as_deref()
+        .map(|name| find_site(&shared.options(), name))
+        .transpose()?;
+    let (
+        NewAccount {
+            jid,
+            password,
+            source,
+            subject,
+            ..
+        },
+        (_, users),
+    ) = (account.0, users(&shared)?);
     let jid = match (source == SourceName::Local, password) {
         (true, Some(password)) if subject.is_none() => users.add(&jid, &password).await?,
         (false, None) => {
             caller.record_change(json!({ "source": source, "subject": subject }).to_string());
-            let request = &LinkRequest { source, ..LinkRequest::default() };
+            let request = &LinkRequest {
+                source,
+                ..LinkRequest::default()
+            };
             Linker {
                 users: &users,
                 principal: caller.principal(),
@@ -300,16 +361,29 @@ pub(super) async fn create(
             .create(&LinkEntry { jid, subject })
             .await?
         }
-        _ => return Err(ApiError::bad_request("give either a password, or a source other than local")),
+        _ => {
+            return Err(ApiError::bad_request(
+                "give either a password, or a source other than local",
+            ));
+        }
     };
-    Ok(WithStatus(Address { jid: jid.to_string() }))
+    Ok(WithStatus(Address {
+        jid: jid.to_string(),
+    }))
 }
 
 /// Reads a file of accounts. It discards the excess of a tenant's file, so that a client that still sends gets the refusal.
 async fn read_import(mut body: Payload, is_tenant: bool) -> Result<String, ApiError> {
-    let bytes_max = if is_tenant { TENANT_IMPORT_BYTES_MAX } else { IMPORT_BYTES_MAX };
+    let bytes_max = if is_tenant {
+        TENANT_IMPORT_BYTES_MAX
+    } else {
+        IMPORT_BYTES_MAX
+    };
     let too_large = |max: usize, unit: &str| {
-        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("the file may have {max} {unit}; divide it"))
+        ApiError::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!("the file may have {max} {unit}; divide it"),
+        )
     };
     let (mut kept, mut bytes) = (Vec::new(), 0);
     while bytes <= IMPORT_BYTES_MAX
@@ -323,7 +397,8 @@ async fn read_import(mut body: Payload, is_tenant: bool) -> Result<String, ApiEr
     if bytes > bytes_max {
         return Err(too_large(bytes_max, "bytes"));
     }
-    let text = String::from_utf8(kept).map_err(|_| ApiError::bad_request("the file is not UTF-8"))?;
+    let text =
+        String::from_utf8(kept).map_err(|_| ApiError::bad_request("the file is not UTF-8"))?;
     if is_tenant && text.lines().count() > TENANT_IMPORT_LINES_MAX {
         return Err(too_large(TENANT_IMPORT_LINES_MAX, "lines"));
     }
@@ -337,21 +412,35 @@ pub(super) async fn import(
     body: Payload,
 ) -> ApiResult<ImportResult> {
     let accounts = users::parse_accounts(&read_import(body, caller.tenant().is_some()).await?)?;
-    accounts.iter().try_for_each(|(jid, _)| caller.authorize(jid))?;
+    accounts
+        .iter()
+        .try_for_each(|(jid, _)| caller.authorize(jid))?;
     let ((system, users), options, added) = (users(&shared)?, &*shared.options(), accounts.len());
     let (me, mut by_site) = (options.sites.me(), BTreeMap::<_, Vec<_>>::new());
     let for_new = named_site(options, &request)?.unwrap_or(me);
     for (jid, secret) in accounts {
-        let home = BareJid::new(&jid).ok().and_then(|address| options.home_record(&address));
-        by_site.entry(home.map_or(for_new, |record| record.home)).or_default().push((jid, secret));
+        let home = BareJid::new(&jid)
+            .ok()
+            .and_then(|address| options.home_record(&address));
+        by_site
+            .entry(home.map_or(for_new, |record| record.home))
+            .or_default()
+            .push((jid, secret));
     }
-    users.import(by_site.remove(&me).unwrap_or_default()).await?;
+    users
+        .import(by_site.remove(&me).unwrap_or_default())
+        .await?;
     if is_forwarded(&request) && !by_site.is_empty() {
-        return Err(ApiError::unavailable("an account has just changed its home; please repeat the import"));
+        return Err(ApiError::unavailable(
+            "an account has just changed its home; please repeat the import",
+        ));
     }
     for (site, accounts) in by_site {
         for lines in accounts.chunks(LINES_PER_CALL) {
-            let text = lines.iter().map(|(jid, secret)| format!("{jid} {secret}\n")).collect();
+            let text = lines
+                .iter()
+                .map(|(jid, secret)| format!("{jid} {secret}\n"))
+                .collect();
             let mut call = forwarding::call(&request, text, Some(caller.known()));
             if let Call::Http(_, call) = &mut call {
                 // The query can name another site.
@@ -379,15 +468,39 @@ pub(super) async fn show(
     account["state"] = json!(AccountState::of(&found, jid.as_str(), &system));
     account["reason"] = json!(found.reason);
     account["source"] = json!(found.external.map(|external| external.source));
-    account["last_login"] = logins::last(&system, &[jid.to_string()]).await.pop().flatten().into();
+    account["last_login"] = logins::last(&system, &[jid.to_string()])
+        .await
+        .pop()
+        .flatten()
+        .into();
     if details.archive.unwrap_or(true) {
         account["archived"] = ARCHIVE.count(&jid).read(&*system.storage()).await?.into();
     }
-    let device = |(_, ClientTokens { software, device, since, .. })| {
-        json!(Device { software, device, since: since.0 / 1_000 })
+    let device = |(
+        _,
+        ClientTokens {
+            software,
+            device,
+            since,
+            ..
+        },
+    )| {
+        json!(Device {
+            software,
+            device,
+            since: since.0 / 1_000
+        })
     };
-    account["devices"] = TOKENS.all(&jid).read(&*system.storage()).await?.into_iter().map(device).collect();
-    Ok(Json(serde_json::from_value(account).map_err(|error| ApiError::bad_request(error.to_string()))?))
+    account["devices"] = TOKENS
+        .all(&jid)
+        .read(&*system.storage())
+        .await?
+        .into_iter()
+        .map(device)
+        .collect();
+    Ok(Json(serde_json::from_value(account).map_err(|error| {
+        ApiError::bad_request(error.to_string())
+    })?))
 }
 
 /// Asks an account or a room for its details.
@@ -398,7 +511,10 @@ pub(super) async fn inspect<T: DeserializeOwned>(
 ) -> Result<T, ApiError> {
     let request = Stanza::iq(IqType::Get, "", Some(&el(name, ns::INSPECTION))).with_to(jid.clone());
     let answer = check_stanza(system.request(request).await?)?;
-    let text = answer.child(name, ns::INSPECTION).map(|payload| payload.text()).unwrap_or_default();
+    let text = answer
+        .child(name, ns::INSPECTION)
+        .map(|payload| payload.text())
+        .unwrap_or_default();
     serde_json::from_str(&text).map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
@@ -406,10 +522,16 @@ pub(super) async fn inspect<T: DeserializeOwned>(
 fn name_nodes(system: &System, clients: &mut Value) {
     let members = system.members();
     for client in clients.as_array_mut().into_iter().flatten() {
-        let held =
-            |incarnation: Incarnation| members.iter().find(|seen| seen.member.incarnation == incarnation);
-        let node =
-            client["node"].as_u64().map(Incarnation).and_then(held).map(|seen| seen.member.node.to_string());
+        let held = |incarnation: Incarnation| {
+            members
+                .iter()
+                .find(|seen| seen.member.incarnation == incarnation)
+        };
+        let node = client["node"]
+            .as_u64()
+            .map(Incarnation)
+            .and_then(held)
+            .map(|seen| seen.member.node.to_string());
         client["node"] = node.into();
     }
 }
@@ -421,7 +543,9 @@ pub(super) async fn change(
     change: Json<AccountChange>,
 ) -> ApiResult {
     let (_, users) = users(&shared)?;
-    let state = change.enabled.map(|enabled| if enabled { "enable" } else { "disable" });
+    let state = change
+        .enabled
+        .map(|enabled| if enabled { "enable" } else { "disable" });
     let parts = [change.password.as_ref().map(|_| "set password"), state];
     caller.record_change(Vec::from_iter(parts.into_iter().flatten()).join(", "));
     let reason = parse_reason(change.reason.clone(), change.enabled == Some(false))?;
@@ -447,7 +571,9 @@ pub(super) fn parse_reason(
             "a reason can only be given to disable an account or to suspend a domain",
         ));
     }
-    text.map(SuspensionReason::try_from).transpose().map_err(|error| ApiError::bad_request(error.to_string()))
+    text.map(SuspensionReason::try_from)
+        .transpose()
+        .map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
 pub(super) async fn revoke_access(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
@@ -461,7 +587,13 @@ pub(super) async fn password_link(
     jid: Path<String>,
 ) -> Created<PasswordLink> {
     Ok(WithStatus(
-        password_links::create(&users(&shared)?.1, &jid, caller.principal(), caller.issuing_token()).await?,
+        password_links::create(
+            &users(&shared)?.1,
+            &jid,
+            caller.principal(),
+            caller.issuing_token(),
+        )
+        .await?,
     ))
 }
 
@@ -471,7 +603,9 @@ pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> ApiResult
 }
 
 async fn has_sessions(system: &System, jid: &BareJid) -> bool {
-    inspect::<Value>(system, jid, "account").await.is_ok_and(|account| account["clients"][0].is_object())
+    inspect::<Value>(system, jid, "account")
+        .await
+        .is_ok_and(|account| account["clients"][0].is_object())
 }
 
 pub(super) async fn end_sessions(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
@@ -488,6 +622,11 @@ pub(super) async fn end_sessions(shared: Data<Shared>, jid: Path<String>) -> Api
 pub(super) async fn end_session(shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
     let (system, users) = users(&shared)?;
     let (jid, resource) = path.into_inner();
-    system.order(&users.existing(&jid).await?, Order::EndResource(resource.into())).await?;
+    system
+        .order(
+            &users.existing(&jid).await?,
+            Order::EndResource(resource.into()),
+        )
+        .await?;
     Ok(Json(Done {}))
 }

@@ -99,13 +99,23 @@ impl ArchivedMessage {
         let attribute = |name: &str| message.attr(name).map(str::to_owned);
         let kind = attribute("type").unwrap_or_else(|| "normal".to_owned());
         // In other messages, the sender can have forged this element.
-        let author = message.get_child("x", ns::MUC_USER).filter(|_| kind == "groupchat");
-        let sender = author.and_then(|x| x.get_child("item", ns::MUC_USER)?.attr("jid")?.split('/').next());
+        let author = message
+            .get_child("x", ns::MUC_USER)
+            .filter(|_| kind == "groupchat");
+        let sender = author.and_then(|x| {
+            x.get_child("item", ns::MUC_USER)?
+                .attr("jid")?
+                .split('/')
+                .next()
+        });
         let body = message.get_child("body", ns::CLIENT).map(Element::text);
         Some(Self {
             id: message_id(message.attr("id"), result.attr("id")?).to_owned(),
             archive_id: result.attr("id")?.to_owned(),
-            time: forwarded.get_child("delay", ns::DELAY)?.attr("stamp")?.to_owned(),
+            time: forwarded
+                .get_child("delay", ns::DELAY)?
+                .attr("stamp")?
+                .to_owned(),
             from: attribute("from"),
             sender: sender.map(str::to_owned),
             to: attribute("to"),
@@ -180,15 +190,34 @@ async fn query(
     owner: &BareJid,
     filter: ArchiveFilter,
 ) -> ApiResult<ArchivePage> {
-    let ArchiveFilter { with, search, start, end, newest_first, after, limit } = filter;
+    let ArchiveFilter {
+        with,
+        search,
+        start,
+        end,
+        newest_first,
+        after,
+        limit,
+    } = filter;
     let after = match after {
         Some(id) => Some(archive_id(shared, owner, with.as_deref(), &id).await?),
         None => None,
     };
     let full_text = format!("{{{}}}fulltext", ns::FULL_TEXT);
-    let fields = [("with", &with), (full_text.as_str(), &search), ("start", &start), ("end", &end)];
+    let fields = [
+        ("with", &with),
+        (full_text.as_str(), &search),
+        ("start", &start),
+        ("end", &end),
+    ];
     let fields = fields.map(|(name, value)| (name, value.as_deref()));
-    let page = read(shared, owner, &fields, (newest_first == Some(true), after, limit)).await?;
+    let page = read(
+        shared,
+        owner,
+        &fields,
+        (newest_first == Some(true), after, limit),
+    )
+    .await?;
     if let (Some(first), Some(last)) = (page.messages.first(), page.messages.last()) {
         let (count, first, last) = (page.messages.len(), &first.archive_id, &last.archive_id);
         caller.record_change(format!("messages read: {count}, from {first} to {last}"));
@@ -203,18 +232,35 @@ async fn read(
     fields: &[(&str, Option<&str>)],
     (is_reversed, after, limit): (bool, Option<String>, Option<usize>),
 ) -> Result<ArchivePage, ApiError> {
-    let fields = fields.iter().filter_map(|&(name, value)| Some(Field::text(name).value(value?)));
+    let fields = fields
+        .iter()
+        .filter_map(|&(name, value)| Some(Field::text(name).value(value?)));
     let set = el("set", ns::RSM)
         .children_of(limit.map(|limit| el("max", ns::RSM).text_of(limit.max(1).to_string())))
-        .child(el(if is_reversed { "before" } else { "after" }, ns::RSM).text_of(after.unwrap_or_default()));
+        .child(
+            el(if is_reversed { "before" } else { "after" }, ns::RSM)
+                .text_of(after.unwrap_or_default()),
+        );
     let query = el("query", ns::MAM)
-        .child(fields.fold(Form::new(FormKind::Submit, ns::MAM), Form::field).to_element())
+        .child(
+            fields
+                .fold(Form::new(FormKind::Submit, ns::MAM), Form::field)
+                .to_element(),
+        )
         .child(set)
         .children_of(is_reversed.then(|| el("flip-page", ns::MAM)));
-    let answer = request(shared, IqType::Set, owner, &query).await?.children();
+    let answer = request(shared, IqType::Set, owner, &query)
+        .await?
+        .children();
     let messages = Vec::from_iter(answer.iter().filter_map(ArchivedMessage::of_result));
-    let is_complete = answer.iter().any(|child| child.attr("complete") == Some("true"));
-    let next = answer.last().filter(|_| !is_complete).and_then(|last| last.attr("id")).map(str::to_owned);
+    let is_complete = answer
+        .iter()
+        .any(|child| child.attr("complete") == Some("true"));
+    let next = answer
+        .last()
+        .filter(|_| !is_complete)
+        .and_then(|last| last.attr("id"))
+        .map(str::to_owned);
     Ok(ArchivePage { messages, next })
 }
 
@@ -231,7 +277,11 @@ async fn find(
     };
     if is_message_id(id) {
         let fields = [(SENDER_ID, Some(id)), ("with", with)];
-        found.extend(read(shared, owner, &fields, (true, None, Some(SAME_ID_MAX))).await?.messages);
+        found.extend(
+            read(shared, owner, &fields, (true, None, Some(SAME_ID_MAX)))
+                .await?
+                .messages,
+        );
     }
     // A query ignores a blank field.
     found.retain(|it| it.archive_id == id || it.id == id);
@@ -246,13 +296,23 @@ pub(super) async fn archive_id(
     with: Option<&str>,
     id: &str,
 ) -> Result<String, ApiError> {
-    let mut all = if is_message_id(id) { find(shared, owner, with, id).await? } else { vec![] };
-    let found = all.pop().filter(|_| all.iter().all(|it| it.archive_id != id));
+    let mut all = if is_message_id(id) {
+        find(shared, owner, with, id).await?
+    } else {
+        vec![]
+    };
+    let found = all
+        .pop()
+        .filter(|_| all.iter().all(|it| it.archive_id != id));
     Ok(found.map_or_else(|| id.to_owned(), |it| it.archive_id))
 }
 
 /// The entries that a removal of this id concerns. A repeated message has several equal ones.
-async fn to_remove(shared: &Shared, owner: &BareJid, id: &str) -> Result<Vec<ArchivedMessage>, ApiError> {
+async fn to_remove(
+    shared: &Shared,
+    owner: &BareJid,
+    id: &str,
+) -> Result<Vec<ArchivedMessage>, ApiError> {
     if shared.settings.options().is_held(owner) {
         return Err(ArchiveError::Held.into());
     }
@@ -260,14 +320,18 @@ async fn to_remove(shared: &Shared, owner: &BareJid, id: &str) -> Result<Vec<Arc
     let is_cut = found.len() >= SAME_ID_MAX;
     // An error has the id of the refused message.
     found.retain(|it| it.kind != "error" || it.archive_id == id);
-    let first =
-        found.first().ok_or_else(|| ApiError::not_found("the archive has no message with this id"))?;
+    let first = found
+        .first()
+        .ok_or_else(|| ApiError::not_found("the archive has no message with this id"))?;
     if is_cut
-        || found
-            .iter()
-            .any(|it| (it.users(), &it.sender, &it.body) != (first.users(), &first.sender, &first.body))
+        || found.iter().any(|it| {
+            (it.users(), &it.sender, &it.body) != (first.users(), &first.sender, &first.body)
+        })
     {
-        return Err(ApiError::new(StatusCode::CONFLICT, "several messages have this id: use the archive_id"));
+        return Err(ApiError::new(
+            StatusCode::CONFLICT,
+            "several messages have this id: use the archive_id",
+        ));
     }
     Ok(found)
 }
@@ -281,14 +345,20 @@ async fn copies_at(
 ) -> Result<Vec<ArchivedMessage>, ApiError> {
     let id = (message.id != message.archive_id).then_some(message.id.as_str());
     let fields = [(SENDER_ID, id), ("with", Some(account.as_str()))];
-    let mut all = read(shared, peer, &fields, (true, None, None)).await?.messages;
+    let mut all = read(shared, peer, &fields, (true, None, None))
+        .await?
+        .messages;
     // A filter of the receiver can have changed the text.
     all.retain(|it| {
-        it.users() == message.users() && (id.is_some() || it.body.is_some() && it.body == message.body)
+        it.users() == message.users()
+            && (id.is_some() || it.body.is_some() && it.body == message.body)
     });
     let time = |it: &ArchivedMessage| it.archive_id.parse::<u64>().unwrap_or_default();
     all.sort_by_key(|it| (it.body != message.body, time(it).abs_diff(time(message))));
-    let equal = all.iter().take_while(|it| id.is_some() && it.body == all[0].body).count();
+    let equal = all
+        .iter()
+        .take_while(|it| id.is_some() && it.body == all[0].body)
+        .count();
     all.truncate(equal.max(1));
     Ok(all)
 }
@@ -307,12 +377,22 @@ pub(super) async fn remove_from_account(
             && caller.may(Target::Address(peer))
     };
     let remove = async |owner: &BareJid, message: &ArchivedMessage| {
-        request(&shared, IqType::Set, owner, &el("remove", ns::INSPECTION).with("id", &message.archive_id))
-            .await
+        request(
+            &shared,
+            IqType::Set,
+            owner,
+            &el("remove", ns::INSPECTION).with("id", &message.archive_id),
+        )
+        .await
     };
     let mut archives = vec![account.to_string()];
     for message in to_remove(&shared, &account, &id).await? {
-        let peer = message.users().into_iter().flatten().find(|user| *user != account).filter(may_change);
+        let peer = message
+            .users()
+            .into_iter()
+            .flatten()
+            .find(|user| *user != account)
+            .filter(may_change);
         // The copy goes first, so a repeated request still has the text by which it finds the copy.
         if let Some(peer) = peer {
             for copy in copies_at(&shared, &peer, &account, &message).await? {
@@ -327,12 +407,20 @@ pub(super) async fn remove_from_account(
     Ok(Json(RemovedMessage { archives }))
 }
 
-pub(super) async fn remove_from_room(shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
+pub(super) async fn remove_from_room(
+    shared: Data<Shared>,
+    path: Path<(String, String)>,
+) -> ApiResult {
     let (jid, id) = path.into_inner();
     let room = room(&shared, &jid)?;
-    for message in to_remove(&shared, &room, &id).await?.into_iter().filter(|it| !it.removed) {
-        let moderate =
-            el("moderate", ns::MODERATE).with("id", message.archive_id).child(el("retract", ns::RETRACT));
+    for message in to_remove(&shared, &room, &id)
+        .await?
+        .into_iter()
+        .filter(|it| !it.removed)
+    {
+        let moderate = el("moderate", ns::MODERATE)
+            .with("id", message.archive_id)
+            .child(el("retract", ns::RETRACT));
         request(&shared, IqType::Set, &room, &moderate).await?;
     }
     Ok(Json(Done {}))
@@ -345,8 +433,9 @@ pub(super) async fn export(
 ) -> ApiResult<ExportPage> {
     let (system, users) = users(&shared)?;
     let account = users.existing(&jid).await?;
-    let (records, next) =
-        archives(&system).export_page(account.as_str(), cursor.after.as_deref(), None).await?;
+    let (records, next) = archives(&system)
+        .export_page(account.as_str(), cursor.after.as_deref(), None)
+        .await?;
     let records = serde_json::from_value(records.into()).map_err(|error| malformed(&error))?;
     Ok(Json(ExportPage { records, next }))
 }
@@ -362,11 +451,17 @@ pub(super) async fn erase_of_room(shared: Data<Shared>, jid: Path<String>) -> Ap
 
 async fn erase(shared: &Shared, address: &BareJid) -> ApiResult {
     let system = system(shared)?;
-    archives(&system).erase(address.as_str(), &system.options()).await?;
+    archives(&system)
+        .erase(address.as_str(), &system.options())
+        .await?;
     Ok(Json(Done {}))
 }
 
 pub(crate) fn archives(system: &System) -> Archives {
     let (providers, domains) = (system.providers().clone(), system.options().domains.clone());
-    Archives { storage: system.storage(), providers, domains }
+    Archives {
+        storage: system.storage(),
+        providers,
+        domains,
+    }
 }

@@ -18,13 +18,21 @@ use muster_admin::rpc;
 const QUOTA_KEYS: [&str; 3] = ["accounts_max", "rooms_max", "upload_bytes_max"];
 
 /// Refuses all settings except the title and [`QUOTA_KEYS`].
-pub(super) fn authorize_settings(caller: &Caller, settings: &Map<String, Value>) -> Result<(), ApiError> {
+pub(super) fn authorize_settings(
+    caller: &Caller,
+    settings: &Map<String, Value>,
+) -> Result<(), ApiError> {
     let is_permitted = |key: &str, value: &Value| match (key, value) {
         ("title", _) => true,
-        ("quota", Value::Object(quota)) => quota.keys().all(|key| QUOTA_KEYS.contains(&key.as_str())),
+        ("quota", Value::Object(quota)) => {
+            quota.keys().all(|key| QUOTA_KEYS.contains(&key.as_str()))
+        }
         _ => false,
     };
-    let Some((key, _)) = settings.iter().find(|(key, value)| !is_permitted(key, value)) else {
+    let Some((key, _)) = settings
+        .iter()
+        .find(|(key, value)| !is_permitted(key, value))
+    else {
         return Ok(());
     };
 
@@ -67,15 +75,22 @@ pub(super) async fn authorize_addition(
     } else {
         return Ok(());
     };
-    Err(caller.forbidden(&format!("{name} is {other_use}, so adding it needs the scope \"all\"")))
+    Err(caller.forbidden(&format!(
+        "{name} is {other_use}, so adding it needs the scope \"all\""
+    )))
 }
 
 /// Refuses to suspend or resume a domain of the operator's own staff. A suspension would end their access.
-pub(super) fn authorize_state(caller: &Caller, shared: &Shared, name: &str) -> Result<(), ApiError> {
+pub(super) fn authorize_state(
+    caller: &Caller,
+    shared: &Shared,
+    name: &str,
+) -> Result<(), ApiError> {
     if require_all_scopes(caller, shared).is_ok() || !has_staff(shared, name) {
         return Ok(());
     }
-    let why = format!("an account of {name} has a role in the cluster, so this needs the scope \"all\"");
+    let why =
+        format!("an account of {name} has a role in the cluster, so this needs the scope \"all\"");
     Err(caller.forbidden(&why))
 }
 
@@ -83,8 +98,15 @@ pub(super) fn authorize_state(caller: &Caller, shared: &Shared, name: &str) -> R
 fn has_staff(shared: &Shared, name: &str) -> bool {
     let options = shared.options();
     let in_groups = options.groups.role_holders();
-    let mut holders = options.roles.admins.iter().chain(&options.roles.viewers).chain(&in_groups);
-    holders.any(|account: &BareJid| account.domain().as_str() == name && options.has_cluster_role(account))
+    let mut holders = options
+        .roles
+        .admins
+        .iter()
+        .chain(&options.roles.viewers)
+        .chain(&in_groups);
+    holders.any(|account: &BareJid| {
+        account.domain().as_str() == name && options.has_cluster_role(account)
+    })
 }
 
 /// Whether a new domain or one of its services would have the name of another server.
@@ -102,17 +124,30 @@ async fn hides_other_server(shared: &Shared, name: &str) -> Result<bool, ApiErro
 /// # Errors
 /// Status 503: a node has not answered, so its connections are unknown.
 async fn is_other_server(shared: &Shared, name: &str) -> Result<bool, ApiError> {
-    if shared.settings.config().peers.iter().any(|peer| peer.name.eq_ignore_ascii_case(name)) {
+    if shared
+        .settings
+        .config()
+        .peers
+        .iter()
+        .any(|peer| peer.name.eq_ignore_ascii_case(name))
+    {
         return Ok(true);
     }
 
     // The name sorts before all longer names with this prefix.
-    let range = PageRange { prefix: name.to_owned(), after: String::new(), limit: 1, domains: vec![] };
+    let range = PageRange {
+        prefix: name.to_owned(),
+        after: String::new(),
+        limit: 1,
+        domains: vec![],
+    };
     let (answers, unanswered) = ask_nodes(shared, &rpc::Servers(range)).await?;
     if let Some(node) = unanswered.first() {
         return Err(ApiError::unavailable(format!(
             "the node {node} has not answered; please repeat the request"
         )));
     }
-    Ok(answers.iter().any(|(_, servers)| servers.contains_key(name)))
+    Ok(answers
+        .iter()
+        .any(|(_, servers)| servers.contains_key(name)))
 }

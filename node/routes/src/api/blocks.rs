@@ -21,9 +21,20 @@ pub(super) struct BlockList {
 
 pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> ApiResult<BlockList> {
     let account = users(&shared)?.1.existing(&jid).await?;
-    let lists = request(&shared, IqType::Get, &account, &el("blocklist", ns::BLOCKING)).await?.children();
+    let lists = request(
+        &shared,
+        IqType::Get,
+        &account,
+        &el("blocklist", ns::BLOCKING),
+    )
+    .await?
+    .children();
     let items = lists.iter().flat_map(minidom::Element::children);
-    Ok(Json(BlockList { blocked: items.filter_map(|item| item.attr("jid").map(str::to_owned)).collect() }))
+    Ok(Json(BlockList {
+        blocked: items
+            .filter_map(|item| item.attr("jid").map(str::to_owned))
+            .collect(),
+    }))
 }
 
 pub(super) async fn add(shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
@@ -38,6 +49,12 @@ async fn change(verb: &'static str, shared: &Shared, (jid, other): &(String, Str
     let account = users(shared)?.1.existing(jid).await?;
     let other = jid::Jid::new(other).map_err(|error| malformed(&error))?;
     let item = el("item", ns::BLOCKING).with("jid", other.as_str());
-    request(shared, IqType::Set, &account, &el(verb, ns::BLOCKING).child(item)).await?;
+    request(
+        shared,
+        IqType::Set,
+        &account,
+        &el(verb, ns::BLOCKING).child(item),
+    )
+    .await?;
     Ok(Json(Done {}))
 }

@@ -27,7 +27,12 @@ const SUBJECTS_PER_LINE: usize = 100;
 #[derive(Clone)]
 pub(super) enum Credential {
     /// The token of a program or of the node, and the domain to which it is limited. The node's token has no `id`.
-    Token { name: String, scopes: Vec<Scope>, domain: Option<String>, id: Option<String> },
+    Token {
+        name: String,
+        scopes: Vec<Scope>,
+        domain: Option<String>,
+        id: Option<String>,
+    },
     /// A session of the dashboard.
     Session(SessionToken),
 }
@@ -37,7 +42,12 @@ impl From<KnownCaller> for Credential {
         match caller {
             KnownCaller::Token(name, names, domain, id) => {
                 let is_named = |scope: &Scope| names.iter().any(|name| name == scope.name());
-                Self::Token { name, scopes: Scope::ALL.into_iter().filter(is_named).collect(), domain, id }
+                Self::Token {
+                    name,
+                    scopes: Scope::ALL.into_iter().filter(is_named).collect(),
+                    domain,
+                    id,
+                }
             }
             KnownCaller::Account(account) => Self::Session(SessionToken::new(account)),
         }
@@ -74,7 +84,15 @@ impl Caller {
             Credential::Token { .. } => permission.token_scopes(),
             Credential::Session(_) => permission.account_scopes(),
         };
-        Self { credential, site, from, scopes, options, subjects: Rc::default(), change: Rc::default() }
+        Self {
+            credential,
+            site,
+            from,
+            scopes,
+            options,
+            subjects: Rc::default(),
+            change: Rc::default(),
+        }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -86,12 +104,20 @@ impl Caller {
 
     /// The name without the user that the command line has claimed.
     pub(super) fn verified_name(&self) -> &str {
-        if matches!(self.credential, Credential::Token { id: None, .. }) { NODE_TOKEN } else { self.name() }
+        if matches!(self.credential, Credential::Token { id: None, .. }) {
+            NODE_TOKEN
+        } else {
+            self.name()
+        }
     }
 
     /// The credential, for the audit log.
     pub(super) fn credential_name(&self) -> &str {
-        if self.session().is_some() { "dashboard session" } else { self.verified_name() }
+        if self.session().is_some() {
+            "dashboard session"
+        } else {
+            self.verified_name()
+        }
     }
 
     /// The session of the dashboard. `None`: the caller is a program.
@@ -112,8 +138,13 @@ impl Caller {
 
     /// The token with which the caller's links end.
     pub(super) fn issuing_token(&self) -> Option<IssuingToken> {
-        let Credential::Token { id, .. } = &self.credential else { return None };
-        Some(IssuingToken { id: id.clone()?, site: self.site })
+        let Credential::Token { id, .. } = &self.credential else {
+            return None;
+        };
+        Some(IssuingToken {
+            id: id.clone()?,
+            site: self.site,
+        })
     }
 
     /// Whether an operation of another scope may reveal content of this domain. The request is then audited.
@@ -133,7 +164,12 @@ impl Caller {
     /// The caller without its secret, for another site.
     pub(super) fn known(&self) -> KnownCaller {
         match &self.credential {
-            Credential::Token { name, scopes, domain, id } => KnownCaller::Token(
+            Credential::Token {
+                name,
+                scopes,
+                domain,
+                id,
+            } => KnownCaller::Token(
                 name.clone(),
                 scopes.iter().map(|scope| scope.name().to_owned()).collect(),
                 domain.clone(),
@@ -145,9 +181,11 @@ impl Caller {
 
     pub(super) fn principal(&self) -> Principal<'_> {
         match &self.credential {
-            Credential::Token { scopes, domain: Some(domain), .. } => {
-                Principal::DomainToken(scopes, domain, self.site)
-            }
+            Credential::Token {
+                scopes,
+                domain: Some(domain),
+                ..
+            } => Principal::DomainToken(scopes, domain, self.site),
             Credential::Token { scopes, .. } => Principal::Token(scopes, self.site),
             Credential::Session(session) => Principal::Account(&session.account, self.site),
         }
@@ -156,12 +194,18 @@ impl Caller {
     /// Whether the caller has a scope in at least one domain, at any site.
     pub(super) fn has_scope(&self, scope: Scope) -> bool {
         let (options, principal) = (&self.options, self.principal());
-        let own = self.session().map(|session| options.administered_by(&session.account)).unwrap_or_default();
+        let own = self
+            .session()
+            .map(|session| options.administered_by(&session.account))
+            .unwrap_or_default();
         options.role_allows(principal, scope, Target::Cluster)
             || own
                 .iter()
                 .map(|domain| domain.name.as_str())
-                .chain(self.session().map(|session| session.account.domain().as_str()))
+                .chain(
+                    self.session()
+                        .map(|session| session.account.domain().as_str()),
+                )
                 .chain(self.token_domain())
                 .any(|name| options.role_allows(principal, scope, Target::Domain(name)))
     }
@@ -178,12 +222,17 @@ impl Caller {
 
     /// Whether the caller may perform the requested operation on a target.
     pub(super) fn may(&self, target: Target<'_>) -> bool {
-        self.scopes.iter().any(|scope| self.has_scope_on(*scope, target))
+        self.scopes
+            .iter()
+            .any(|scope| self.has_scope_on(*scope, target))
     }
 
     /// A scope of the requested operation that the caller's role or token has on a target. It ignores sites.
     fn granted_scope(&self, target: Target<'_>) -> Option<Scope> {
-        self.scopes.iter().copied().find(|scope| self.options.role_allows(self.principal(), *scope, target))
+        self.scopes
+            .iter()
+            .copied()
+            .find(|scope| self.options.role_allows(self.principal(), *scope, target))
     }
 
     /// The domain for whose limits the request counts. `None`: the caller has the needed rights in the whole cluster.
@@ -197,13 +246,18 @@ impl Caller {
     /// The draft of a revision by this caller.
     pub(super) fn draft(&self) -> Revision {
         let is_tenant = self.tenant().is_some() && self.permitted().any(|domain| domain.is_stored);
-        Revision { is_tenant, ..Revision::by(self.name()) }
+        Revision {
+            is_tenant,
+            ..Revision::by(self.name())
+        }
     }
 
     /// Why the domain of the caller's account or token is inactive. Such a caller has no rights.
     pub(super) fn own_suspension(&self) -> Option<String> {
-        let domain =
-            self.session().map(|session| session.account.domain().as_str()).or(self.token_domain())?;
+        let domain = self
+            .session()
+            .map(|session| session.account.domain().as_str())
+            .or(self.token_domain())?;
         self.options.explanation(domain)
     }
 
@@ -214,9 +268,9 @@ impl Caller {
 
     /// Refuses a token that lacks a scope. The token of an app must not remove the rules that bind that app.
     pub(super) fn require_administrator(&self) -> Result<(), ApiError> {
-        (!self.is_limited_token())
-            .then_some(())
-            .ok_or_else(|| self.forbidden("it changes rules or settings, which needs the scope \"all\""))
+        (!self.is_limited_token()).then_some(()).ok_or_else(|| {
+            self.forbidden("it changes rules or settings, which needs the scope \"all\"")
+        })
     }
 
     /// Names a revision and its keys in the audit log.
@@ -231,12 +285,17 @@ impl Caller {
 
     /// Whether a list for the caller may contain this account.
     pub(super) fn may_list(&self, account: &str) -> bool {
-        account.split_once('@').is_some_and(|(_, domain)| self.may(Target::Domain(domain)))
+        account
+            .split_once('@')
+            .is_some_and(|(_, domain)| self.may(Target::Domain(domain)))
     }
 
     /// The domains in which the caller may perform the requested operation.
     pub(super) fn permitted(&self) -> impl Iterator<Item = DomainRef> {
-        self.options.domains.iter().filter(|domain| self.may(Target::Domain(&domain.name)))
+        self.options
+            .domains
+            .iter()
+            .filter(|domain| self.may(Target::Domain(&domain.name)))
     }
 
     /// The names of these domains.
@@ -246,7 +305,9 @@ impl Caller {
 
     /// The names of their conference services.
     pub(super) fn conferences(&self) -> Vec<String> {
-        self.permitted().map(|domain| domain.conference.clone()).collect()
+        self.permitted()
+            .map(|domain| domain.conference.clone())
+            .collect()
     }
 
     /// Refuses the request with status 403 unless the caller may perform it on this target.
@@ -255,15 +316,23 @@ impl Caller {
             return Ok(());
         }
         if let Some(scope) = self.granted_scope(target) {
-            let why = self.options.site_limit(self.principal(), scope, target).unwrap_or_default();
+            let why = self
+                .options
+                .site_limit(self.principal(), scope, target)
+                .unwrap_or_default();
             return Err(self.forbidden(&why));
         }
 
         let why = match target {
             Target::Cluster | Target::Domain(_) if self.token_domain().is_some() => {
-                format!("it is limited to {}", self.token_domain().unwrap_or_default())
+                format!(
+                    "it is limited to {}",
+                    self.token_domain().unwrap_or_default()
+                )
             }
-            Target::Cluster => "it is for administrators of the cluster ([admin] admins)".to_owned(),
+            Target::Cluster => {
+                "it is for administrators of the cluster ([admin] admins)".to_owned()
+            }
             Target::Domain(name) => format!("it is for administrators of {name}"),
             Target::Address(address) => {
                 self.require(Target::Domain(address.domain().as_str()))?;
@@ -277,13 +346,18 @@ impl Caller {
     }
 
     pub(super) fn forbidden(&self, why: &str) -> ApiError {
-        ApiError::new(StatusCode::FORBIDDEN, format!("{} may not do this: {why}", self.name()))
+        ApiError::new(
+            StatusCode::FORBIDDEN,
+            format!("{} may not do this: {why}", self.name()),
+        )
     }
 
     /// Checks that the caller may act on an account, a room or a domain, and names the address in the audit log.
     pub(super) fn authorize(&self, address: &str) -> Result<(), ApiError> {
         let address = BareJid::new(address).map_err(|error| {
-            ApiError::bad_request(format!("{address:?} is not the address of an account or a room ({error})"))
+            ApiError::bad_request(format!(
+                "{address:?} is not the address of an account or a room ({error})"
+            ))
         })?;
         let authorization = self.require(Target::Address(&address));
         self.record(address);
@@ -293,10 +367,16 @@ impl Caller {
     /// As [`Caller::authorize`], for an address that the request creates. A name of another site is a conflict.
     pub(super) fn authorize_new(&self, address: &str) -> Result<(), ApiError> {
         self.authorize(address).map_err(|refusal| {
-            let listed = BareJid::new(address).ok().filter(|it| self.may_list(it.as_str()));
-            let Some(home) = listed.and_then(|it| self.options.foreign_home(&it)) else { return refusal };
-            let why =
-                format!("{address} exists already, and belongs to the site {}", self.options.site_name(home));
+            let listed = BareJid::new(address)
+                .ok()
+                .filter(|it| self.may_list(it.as_str()));
+            let Some(home) = listed.and_then(|it| self.options.foreign_home(&it)) else {
+                return refusal;
+            };
+            let why = format!(
+                "{address} exists already, and belongs to the site {}",
+                self.options.site_name(home)
+            );
             ApiError::new(StatusCode::CONFLICT, why)
         })
     }
@@ -312,7 +392,13 @@ impl Caller {
     }
 
     /// Writes the audit log of the request. A request on the Unix socket has no `peer`.
-    pub(super) fn audit(&self, peer: Option<IpAddr>, method: &Method, path: &str, status: StatusCode) {
+    pub(super) fn audit(
+        &self,
+        peer: Option<IpAddr>,
+        method: &Method,
+        path: &str,
+        status: StatusCode,
+    ) {
         let peer = peer.map(tracing::field::display);
         let change = self.change.take();
         let log = |subject: Option<String>| {
@@ -324,7 +410,12 @@ impl Caller {
             log(None);
         }
         for line in subjects.chunks(SUBJECTS_PER_LINE) {
-            log(Some(line.iter().map(|address| address.as_str()).collect::<Vec<_>>().join(" ")));
+            log(Some(
+                line.iter()
+                    .map(|address| address.as_str())
+                    .collect::<Vec<_>>()
+                    .join(" "),
+            ));
         }
     }
 }

@@ -64,7 +64,9 @@ impl DomainCertificate {
     /// The certificate of a domain. `None`: the domain does not exist, or the node has no certificate.
     pub(super) fn of_domain(all: &Certificates, name: &str) -> Option<Self> {
         let (name, stored) = (jid::dns_name(name), all.stored_at(&jid::dns_name(name)));
-        let domain = stored.as_deref().or_else(|| all.domains.iter().find(|domain| domain.name == name))?;
+        let domain = stored
+            .as_deref()
+            .or_else(|| all.domains.iter().find(|domain| domain.name == name))?;
         let (certificate, status) = (all.select(Some(&name))?, domain.status.load());
         // The certificate of another domain is of no use, and its names are not for this domain's administrators.
         let is_foreign = domain.is_stored() && !certificate.covers(&name);
@@ -84,8 +86,11 @@ impl DomainCertificate {
 
 pub(super) async fn list(shared: Data<Shared>) -> ApiResult<CertificateList> {
     let domains = shared.options().domains.iter();
-    let certificates = domains.filter_map(|it| DomainCertificate::of_domain(&shared.certificates, &it.name));
-    Ok(Json(CertificateList { certificates: certificates.collect() }))
+    let certificates =
+        domains.filter_map(|it| DomainCertificate::of_domain(&shared.certificates, &it.name));
+    Ok(Json(CertificateList {
+        certificates: certificates.collect(),
+    }))
 }
 
 pub(super) async fn renew(
@@ -93,18 +98,31 @@ pub(super) async fn renew(
     renewal: Json<Renewal>,
 ) -> Result<WithStatus<AcceptedRenewal, 202>, ApiError> {
     let wanted = renewal.domain.as_deref().map(jid::dns_name);
-    let request = RenewalRequest { id: u64::from(rand::random::<u32>()) + 1, force: renewal.force };
-    if let Some(stored) =
-        wanted.as_ref().and_then(|name| shared.certificates.stored_at(name)).filter(|it| it.is_acme)
+    let request = RenewalRequest {
+        id: u64::from(rand::random::<u32>()) + 1,
+        force: renewal.force,
+    };
+    if let Some(stored) = wanted
+        .as_ref()
+        .and_then(|name| shared.certificates.stored_at(name))
+        .filter(|it| it.is_acme)
     {
         let name = muster_admin::domains::normal_name(&stored.name)?;
         super::domains::admin(&shared)?
             .edit(&name, None, |record| Ok(DomainRecord { request, ..record }))
             .await?;
-        return Ok(WithStatus(AcceptedRenewal { request: request.id, domains: vec![stored.name.clone()] }));
+        return Ok(WithStatus(AcceptedRenewal {
+            request: request.id,
+            domains: vec![stored.name.clone()],
+        }));
     }
-    let domains = shared.certificates.domains.iter().filter(|domain| domain.is_acme);
-    let domains = domains.filter(|domain| wanted.as_ref().is_none_or(|wanted| *wanted == domain.name));
+    let domains = shared
+        .certificates
+        .domains
+        .iter()
+        .filter(|domain| domain.is_acme);
+    let domains =
+        domains.filter(|domain| wanted.as_ref().is_none_or(|wanted| *wanted == domain.name));
     let domains: Vec<_> = domains.map(|domain| domain.name.clone()).collect();
     if domains.is_empty() {
         let why = "no such domain gets its certificate by ACME; see [acme] in the configuration";
@@ -113,5 +131,8 @@ pub(super) async fn renew(
     for domain in &domains {
         acme::request_renewal(&*system(&shared)?.storage(), domain, request).await?;
     }
-    Ok(WithStatus(AcceptedRenewal { request: request.id, domains }))
+    Ok(WithStatus(AcceptedRenewal {
+        request: request.id,
+        domains,
+    }))
 }

@@ -32,10 +32,16 @@ pub(super) async fn show(shared: Data<Shared>) -> ApiResult<Report> {
 pub(super) async fn run(shared: Data<Shared>, options: Json<CheckOptions>) -> ApiResult<Report> {
     let system = system(&shared)?;
     let remote = options.remote.as_deref().map(|name| {
-        let domain = BareJid::new(name).ok().filter(|domain| domain.node().is_none());
+        let domain = BareJid::new(name)
+            .ok()
+            .filter(|domain| domain.node().is_none());
         domain.ok_or_else(|| ApiError::bad_request(format!("{name:?} is not the name of a domain")))
     });
-    let ping = OptionFuture::from(remote.transpose()?.map(|domain| doctor::ping(&system, domain)));
+    let ping = OptionFuture::from(
+        remote
+            .transpose()?
+            .map(|domain| doctor::ping(&system, domain)),
+    );
     let (mut report, ping) = join(shared.doctor.report(&system, true), ping).await;
     report.extend(ping);
     Ok(Json(report))

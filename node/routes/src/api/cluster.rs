@@ -145,9 +145,13 @@ struct WaitingSession {
 
 /// The schema of the answers of all nodes. utoipa cannot derive it for a map of options.
 fn by_node<T: ToSchema>() -> ObjectBuilder {
-    let answer = OneOfBuilder::new().item(Object::with_type(Type::Null)).item(T::schema());
+    let answer = OneOfBuilder::new()
+        .item(Object::with_type(Type::Null))
+        .item(T::schema());
     let map = ObjectBuilder::new().additional_properties(Some(RefOr::<Schema>::from(answer)));
-    map.description(Some("The answer of each node by its name; null if the node does not answer."))
+    map.description(Some(
+        "The answer of each node by its name; null if the node does not answer.",
+    ))
 }
 
 pub(super) async fn status(shared: Data<Shared>) -> ApiResult<ClusterStatus> {
@@ -163,15 +167,27 @@ pub(super) struct RingQuery {
 pub(super) async fn ring(shared: Data<Shared>, query: Query<RingQuery>) -> ApiResult<Ring> {
     let jid = Jid::new(&query.jid)
         .map_err(|error| ApiError::bad_request(format!("{:?} is not a JID: {error}", query.jid)))?;
-    let RingStatus { jid, slot, owner, preference } = system(&shared)?.ring(&jid);
-    Ok(Json(Ring { jid, slot: slot.0, owner, preference }))
+    let RingStatus {
+        jid,
+        slot,
+        owner,
+        preference,
+    } = system(&shared)?.ring(&jid);
+    Ok(Json(Ring {
+        jid,
+        slot: slot.0,
+        owner,
+        preference,
+    }))
 }
 
 pub(super) async fn drain(shared: Data<Shared>) -> ApiResult<DrainResult> {
     let system = system(&shared)?;
     // The drain continues if its caller leaves. Otherwise the node would keep a part of its slots.
     let drain =
-        actix_web::rt::spawn(async move { muster_runtime::drain::drain(&system, &shared.node).await });
+        actix_web::rt::spawn(
+            async move { muster_runtime::drain::drain(&system, &shared.node).await },
+        );
     match drain.await.unwrap_or_default() {
         true => Ok(Json(DrainResult { drained: true })),
         false => {
@@ -185,10 +201,21 @@ fn node(node: &NodeStatus, status: &Status) -> Node {
     let member = &node.seen.member;
     let gossip = node.seen.gossip.as_ref();
     let is_own = member.node.as_str() == status.me;
-    let load = if is_own { status.load } else { gossip.map(|gossip| gossip.load).unwrap_or_default() };
-    let load = if member.state == State::Down { Load::default() } else { load };
-    let version =
-        if is_own { Some(env!("CARGO_PKG_VERSION")) } else { gossip.map(|gossip| gossip.version.as_str()) };
+    let load = if is_own {
+        status.load
+    } else {
+        gossip.map(|gossip| gossip.load).unwrap_or_default()
+    };
+    let load = if member.state == State::Down {
+        Load::default()
+    } else {
+        load
+    };
+    let version = if is_own {
+        Some(env!("CARGO_PKG_VERSION"))
+    } else {
+        gossip.map(|gossip| gossip.version.as_str())
+    };
     Node {
         name: member.node.to_string(),
         state: member.state,
@@ -197,7 +224,10 @@ fn node(node: &NodeStatus, status: &Status) -> Node {
         zone: member.zone.clone(),
         since: member.started.unwrap_or(member.incarnation).0 / 1_000_000,
         link: node.seen.link,
-        rtt_ms: node.seen.rtt.map(|rtt| (rtt.as_secs_f64() * 10_000.0).round() / 10.0),
+        rtt_ms: node
+            .seen
+            .rtt
+            .map(|rtt| (rtt.as_secs_f64() * 10_000.0).round() / 10.0),
         overloaded: load.is_overloaded(),
         connections: load.connections,
         sessions: load.sessions,
@@ -210,24 +240,42 @@ fn node(node: &NodeStatus, status: &Status) -> Node {
 pub(super) async fn show(shared: Data<Shared>) -> ApiResult<Cluster> {
     let system = system(&shared)?;
     let status = system.status();
-    let RingSample { epoch, nodes, owners, backups } = system.ring_sample(RING_SLOTS);
+    let RingSample {
+        epoch,
+        nodes,
+        owners,
+        backups,
+    } = system.ring_sample(RING_SLOTS);
     Ok(Json(Cluster {
         epoch: status.epoch.0,
         seen_by: status.me.clone(),
         store: status.register_reachable,
         slots_moving: status.slots_arriving + status.slots_leaving,
-        nodes: status.nodes.iter().map(|seen| node(seen, &status)).collect(),
-        ring: SlotSample { epoch: epoch.0, nodes, owners, backups },
+        nodes: status
+            .nodes
+            .iter()
+            .map(|seen| node(seen, &status))
+            .collect(),
+        ring: SlotSample {
+            epoch: epoch.0,
+            nodes,
+            owners,
+            backups,
+        },
     }))
 }
 
 pub(super) async fn events(shared: Data<Shared>) -> ApiResult<EventList> {
     let seen = query_all(&system(&shared)?, &rpc::Events).await;
-    Ok(Json(EventList { events: member_events::merged(seen.into_values().flatten().flatten()) }))
+    Ok(Json(EventList {
+        events: member_events::merged(seen.into_values().flatten().flatten()),
+    }))
 }
 
 pub(super) async fn traffic(shared: Data<Shared>) -> ApiResult<ClusterTraffic> {
-    Ok(Json(ClusterTraffic { nodes: query_all(&system(&shared)?, &rpc::Traffic).await }))
+    Ok(Json(ClusterTraffic {
+        nodes: query_all(&system(&shared)?, &rpc::Traffic).await,
+    }))
 }
 
 pub(super) async fn health(shared: Data<Shared>) -> ApiResult<ClusterHealth> {
@@ -245,22 +293,34 @@ pub(super) async fn health(shared: Data<Shared>) -> ApiResult<ClusterHealth> {
 }
 
 pub(super) async fn settings(shared: Data<Shared>) -> ApiResult<ClusterSettings> {
-    Ok(Json(settings::of_cluster(query_all(&system(&shared)?, &rpc::Settings).await)))
+    Ok(Json(settings::of_cluster(
+        query_all(&system(&shared)?, &rpc::Settings).await,
+    )))
 }
 
-pub(super) async fn waiting(caller: ReqData<Caller>, shared: Data<Shared>) -> ApiResult<WaitingSessions> {
+pub(super) async fn waiting(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+) -> ApiResult<WaitingSessions> {
     let system = system(&shared)?;
     let answers = query_all(&system, &rpc::LongestQueues).await;
     let mut sessions: Vec<_> = answers.into_values().flatten().flatten().collect();
     sessions.retain(|session| caller.may_list(&session.jid));
     keep_longest(&mut sessions, queued_messages::SESSIONS_MAX);
-    let described = |session::QueuedMessages { jid, messages, since, connected }| WaitingSession {
+    let described = |session::QueuedMessages {
+                         jid,
+                         messages,
+                         since,
+                         connected,
+                     }| WaitingSession {
         jid,
         messages,
         since,
         connected,
     };
-    Ok(Json(WaitingSessions { sessions: sessions.into_iter().map(described).collect() }))
+    Ok(Json(WaitingSessions {
+        sessions: sessions.into_iter().map(described).collect(),
+    }))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -272,13 +332,16 @@ pub(super) struct RemovedNode {
 pub(super) async fn remove(shared: Data<Shared>, node: Path<String>) -> ApiResult<RemovedNode> {
     let node = NodeId::new(&node).map_err(|error| ApiError::bad_request(error.to_string()))?;
     match system(&shared)?.remove_node(&node).await {
-        Ok(()) => Ok(Json(RemovedNode { rotate: muster_admin::exposure::of_node(&shared.stored_domains) })),
+        Ok(()) => Ok(Json(RemovedNode {
+            rotate: muster_admin::exposure::of_node(&shared.stored_domains),
+        })),
         Err(error @ TransitionError::NoMember(_)) => Err(ApiError::not_found(error.to_string())),
         Err(error @ TransitionError::NotDown(_)) => {
             Err(ApiError::new(StatusCode::CONFLICT, error.to_string()))
         }
         Err(error) => {
-            let why = format!("the removal is not confirmed ({error}); check the store, and try again");
+            let why =
+                format!("the removal is not confirmed ({error}); check the store, and try again");
             Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why))
         }
     }
@@ -311,8 +374,14 @@ pub(super) async fn act(
         }
     };
     let members = system.members();
-    let member = members.iter().find(|seen| seen.member.node.as_str() == node);
-    let member = member.ok_or_else(|| ApiError::not_found(format!("there is no {node} in this cluster")))?;
-    system.requests().ask(member.member.incarnation, &rpc::SetDraining(is_draining)).await?;
+    let member = members
+        .iter()
+        .find(|seen| seen.member.node.as_str() == node);
+    let member =
+        member.ok_or_else(|| ApiError::not_found(format!("there is no {node} in this cluster")))?;
+    system
+        .requests()
+        .ask(member.member.incarnation, &rpc::SetDraining(is_draining))
+        .await?;
     Ok(WithStatus(Done {}))
 }

@@ -116,12 +116,21 @@ impl Cursor {
     /// The range with one extra entry, which reveals a further page.
     pub(super) fn range(&self, domains: Vec<String>) -> PageRange {
         let (prefix, after) = (self.prefix.to_lowercase(), self.after.clone());
-        PageRange { prefix, after, limit: self.limit() + 1, domains }
+        PageRange {
+            prefix,
+            after,
+            limit: self.limit() + 1,
+            domains,
+        }
     }
 
     /// The first entries, and the value of `after` for the next page.
     pub(super) fn page<T>(&self, entries: BTreeMap<String, T>) -> (Vec<T>, Option<String>) {
-        let next = entries.keys().nth(self.limit() - 1).filter(|_| entries.len() > self.limit()).cloned();
+        let next = entries
+            .keys()
+            .nth(self.limit() - 1)
+            .filter(|_| entries.len() > self.limit())
+            .cloned();
         (entries.into_values().take(self.limit()).collect(), next)
     }
 
@@ -163,16 +172,46 @@ pub(super) async fn online(
     let (answers, unanswered) = ask_nodes(&shared, &rpc::Online(range)).await?;
     let members = system(&shared)?.members();
     let user = |(jid, account): (String, OnlineAccount)| {
-        let OnlineAccount { sessions, resumable, nodes, since, is_guest: guest } = account;
-        let holders = members.iter().filter(|seen| nodes.contains(&seen.member.incarnation));
+        let OnlineAccount {
+            sessions,
+            resumable,
+            nodes,
+            since,
+            is_guest: guest,
+        } = account;
+        let holders = members
+            .iter()
+            .filter(|seen| nodes.contains(&seen.member.incarnation));
         let nodes: BTreeSet<_> = holders.map(|seen| seen.member.node.to_string()).collect();
         let (nodes, site) = (Vec::from_iter(nodes), own_name(&shared.options()));
-        (jid.clone(), OnlineUser { jid, site, sessions, resumable, nodes, since, guest })
+        (
+            jid.clone(),
+            OnlineUser {
+                jid,
+                site,
+                sessions,
+                resumable,
+                nodes,
+                since,
+                guest,
+            },
+        )
     };
     let total = answers.iter().map(|(_, (total, _))| total).sum();
-    let (accounts, next) =
-        cursor.page(answers.into_iter().flat_map(|(_, (_, page))| page).map(user).collect());
-    Ok(Json(OnlinePage { accounts, total, next, unanswered, unanswered_sites: vec![] }))
+    let (accounts, next) = cursor.page(
+        answers
+            .into_iter()
+            .flat_map(|(_, (_, page))| page)
+            .map(user)
+            .collect(),
+    );
+    Ok(Json(OnlinePage {
+        accounts,
+        total,
+        next,
+        unanswered,
+        unanswered_sites: vec![],
+    }))
 }
 
 pub(super) async fn servers(shared: Data<Shared>, cursor: Query<Cursor>) -> ApiResult<PeerPage> {
@@ -193,21 +232,36 @@ async fn peers(
     let mut peers = BTreeMap::new();
     for (node, page) in answers {
         for (domain, status) in page {
-            let peer = peers.entry(domain.clone()).or_insert_with(|| Peer { domain, ..Peer::default() });
+            let peer = peers.entry(domain.clone()).or_insert_with(|| Peer {
+                domain,
+                ..Peer::default()
+            });
             peer.state = peer.state.max(match status {
                 PeerStatus { waiting: 1.., .. } => PeerState::Connecting,
-                PeerStatus { connections: 1.., .. } => PeerState::Connected,
+                PeerStatus {
+                    connections: 1.., ..
+                } => PeerState::Connected,
                 _ => PeerState::Disconnected,
             });
             peer.connections += status.connections;
             peer.queued += status.queued;
-            peer.queued_since =
-                peer.queued_since.into_iter().chain(status.oldest.map(|at| at.0 / 1_000)).min();
-            let error =
-                status.error.map(|it| LastError { at: it.at.0 / 1_000, node: node.clone(), text: it.text });
+            peer.queued_since = peer
+                .queued_since
+                .into_iter()
+                .chain(status.oldest.map(|at| at.0 / 1_000))
+                .min();
+            let error = status.error.map(|it| LastError {
+                at: it.at.0 / 1_000,
+                node: node.clone(),
+                text: it.text,
+            });
             peer.error = peer.error.take().max(error);
         }
     }
     let (peers, next) = cursor.page(peers);
-    Ok(Json(PeerPage { peers, next, unanswered }))
+    Ok(Json(PeerPage {
+        peers,
+        next,
+        unanswered,
+    }))
 }

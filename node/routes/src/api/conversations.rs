@@ -63,7 +63,10 @@ pub(super) struct ReadPosition {
 }
 
 fn number(element: &Element, name: &str) -> u64 {
-    element.attr(name).and_then(|text| text.parse().ok()).unwrap_or_default()
+    element
+        .attr(name)
+        .and_then(|text| text.parse().ok())
+        .unwrap_or_default()
 }
 
 pub(super) async fn list(
@@ -72,16 +75,29 @@ pub(super) async fn list(
     filter: Query<ConversationFilter>,
 ) -> ApiResult<ConversationPage> {
     let set = el("set", ns::RSM)
-        .children_of(filter.limit.map(|limit| el("max", ns::RSM).text_of(limit.to_string())))
-        .children_of(filter.after.as_ref().map(|after| el("after", ns::RSM).text_of(after)));
-    let request =
-        el("inbox", ns::INBOX).with_some("unread-only", filter.unread_only.map(|it| it.to_string()));
+        .children_of(
+            filter
+                .limit
+                .map(|limit| el("max", ns::RSM).text_of(limit.to_string())),
+        )
+        .children_of(
+            filter
+                .after
+                .as_ref()
+                .map(|after| el("after", ns::RSM).text_of(after)),
+        );
+    let request = el("inbox", ns::INBOX)
+        .with_some("unread-only", filter.unread_only.map(|it| it.to_string()));
     let account = users(&shared)?.1.existing(&jid).await?;
     let answer = rooms::request(&shared, IqType::Get, &account, &request.child(set)).await?;
-    let fin =
-        answer.child("fin", ns::INBOX).ok_or_else(|| ApiError::unavailable("the answer has no list"))?;
+    let fin = answer
+        .child("fin", ns::INBOX)
+        .ok_or_else(|| ApiError::unavailable("the answer has no list"))?;
     let conversation = |entry: &Element| {
-        let (message, archive_id) = (entry.get_child("result", ns::MAM).and_then(preview), entry.attr("id")?);
+        let (message, archive_id) = (
+            entry.get_child("result", ns::MAM).and_then(preview),
+            entry.attr("id")?,
+        );
         Some(Conversation {
             jid: entry.attr("jid")?.to_owned(),
             kind: entry.attr("room").map_or("chat", |_| "room").to_owned(),
@@ -91,7 +107,9 @@ pub(super) async fn list(
             message,
         })
     };
-    let last = fin.get_child("set", ns::RSM).and_then(|set| set.get_child("last", ns::RSM));
+    let last = fin
+        .get_child("set", ns::RSM)
+        .and_then(|set| set.get_child("last", ns::RSM));
     Ok(Json(ConversationPage {
         conversations: fin.children().filter_map(conversation).collect(),
         next: fin.attr("more").and(last).map(Element::text),
@@ -105,7 +123,9 @@ pub(super) async fn list(
 /// A retraction stands for its removed message. Its body is only for old clients (XEP-0424 §3).
 fn preview(result: &Element) -> Option<ArchivedMessage> {
     let mut preview = ArchivedMessage::of_result(result)?;
-    let message = result.get_child("forwarded", ns::FORWARD)?.get_child("message", ns::CLIENT)?;
+    let message = result
+        .get_child("forwarded", ns::FORWARD)?
+        .get_child("message", ns::CLIENT)?;
     if message.has_child("retract", ns::RETRACT) {
         (preview.body, preview.removed) = (None, true);
     }
@@ -123,9 +143,13 @@ pub(super) async fn mark_read(
     let id = match (&position.id, rooms::room(&shared, contact.as_str())) {
         (None, _) => None,
         (Some(id), Ok(room)) => Some(archive_id(&shared, &room, None, id).await?),
-        (Some(id), Err(_)) => Some(archive_id(&shared, &account, Some(contact.as_str()), id).await?),
+        (Some(id), Err(_)) => {
+            Some(archive_id(&shared, &account, Some(contact.as_str()), id).await?)
+        }
     };
-    let request = el("read", ns::CONVERSATIONS).with("jid", contact.as_str()).with_some("id", id);
+    let request = el("read", ns::CONVERSATIONS)
+        .with("jid", contact.as_str())
+        .with_some("id", id);
     rooms::request(&shared, IqType::Set, &account, &request).await?;
     Ok(Json(Done {}))
 }

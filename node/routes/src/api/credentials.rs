@@ -35,7 +35,8 @@ fn conflict(why: impl Into<String>) -> ApiError {
 }
 
 fn credentials(shared: &Shared) -> Result<&Arc<Credentials>, ApiError> {
-    let why = "this is a stand-alone node. `muster cluster create` makes it the first node of a cluster";
+    let why =
+        "this is a stand-alone node. `muster cluster create` makes it the first node of a cluster";
     shared.admin.credentials.get().ok_or_else(|| conflict(why))
 }
 
@@ -45,15 +46,26 @@ pub(super) async fn invite(
     request: Json<NewJoinToken>,
 ) -> Created<IssuedJoinToken> {
     if caller.session().is_some() {
-        return Err(
-            caller.forbidden("a join token gives all secrets, so it needs an API token with all scopes")
-        );
+        return Err(caller.forbidden(
+            "a join token gives all secrets, so it needs an API token with all scopes",
+        ));
     }
-    let (system, minutes) = (system(&shared)?, request.minutes.unwrap_or(join::MINUTES_DEFAULT));
-    let token = join::create_token(&system, credentials(&shared)?, minutes, caller.issuing_token())
-        .await
-        .map_err(conflict)?;
-    Ok(WithStatus(IssuedJoinToken { token: token.to_string(), expires: token.proof.expires }))
+    let (system, minutes) = (
+        system(&shared)?,
+        request.minutes.unwrap_or(join::MINUTES_DEFAULT),
+    );
+    let token = join::create_token(
+        &system,
+        credentials(&shared)?,
+        minutes,
+        caller.issuing_token(),
+    )
+    .await
+    .map_err(conflict)?;
+    Ok(WithStatus(IssuedJoinToken {
+        token: token.to_string(),
+        expires: token.proof.expires,
+    }))
 }
 
 pub(super) async fn rotate(
@@ -62,13 +74,20 @@ pub(super) async fn rotate(
 ) -> ApiResult<RotationResult> {
     let system = system(&shared)?;
     if options.secret.is_some() {
-        let rotated = rotation::rotate_secret(&system, &shared.admin, &shared.stored_domains, &options).await;
+        let rotated =
+            rotation::rotate_secret(&system, &shared.admin, &shared.stored_domains, &options).await;
         return rotated.map(Json).map_err(conflict);
     }
     credentials(&shared)?;
-    rotation::rotate(&system, &options).await.map(Json).map_err(conflict)
+    rotation::rotate(&system, &options)
+        .await
+        .map(Json)
+        .map_err(conflict)
 }
 
 pub(super) async fn rotate_sites(shared: Data<Shared>) -> ApiResult {
-    sites::rotation::rotate(&system(&shared)?).await.map(|()| Json(Done {})).map_err(conflict)
+    sites::rotation::rotate(&system(&shared)?)
+        .await
+        .map(|()| Json(Done {}))
+        .map_err(conflict)
 }

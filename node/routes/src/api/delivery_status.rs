@@ -50,16 +50,27 @@ impl StatusFilter {
         let start = self.start.as_deref().map(micros_of).transpose()?;
         let end = self.end.as_deref().map(micros_of).transpose()?;
         if start.zip(end).is_some_and(|(start, end)| start > end) {
-            return Err(ApiError::bad_request("the start of the period is later than its end"));
+            return Err(ApiError::bad_request(
+                "the start of the period is later than its end",
+            ));
         }
-        let default_start = end.unwrap_or(now().0 * 1_000).saturating_sub(PERIOD.as_secs() * 1_000_000);
+        let default_start = end
+            .unwrap_or(now().0 * 1_000)
+            .saturating_sub(PERIOD.as_secs() * 1_000_000);
 
         let cursor = self.after.as_deref().map(|text| {
-            let cursor = text.parse::<u64>().ok().filter(|micros| *micros < MICROS_MAX);
-            cursor.ok_or_else(|| ApiError::bad_request("`after` must be the `next` of an earlier page"))
+            let cursor = text
+                .parse::<u64>()
+                .ok()
+                .filter(|micros| *micros < MICROS_MAX);
+            cursor.ok_or_else(|| {
+                ApiError::bad_request("`after` must be the `next` of an earlier page")
+            })
         });
         Ok(PageBounds {
-            after: cursor.transpose()?.unwrap_or(start.unwrap_or(default_start).saturating_sub(1)),
+            after: cursor
+                .transpose()?
+                .unwrap_or(start.unwrap_or(default_start).saturating_sub(1)),
             // The end includes its whole millisecond, so the time of a message can be given as the end.
             until: end.map_or(u64::MAX, |end| end + 999),
             limit: self.limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX),
@@ -70,7 +81,9 @@ impl StatusFilter {
 /// Reads a time as microseconds since 1970.
 fn micros_of(text: &str) -> Result<u64, ApiError> {
     let time = datetime::parse(text).ok_or_else(|| {
-        ApiError::bad_request(format!("{text:?} is not a time such as 2026-01-31T08:00:00Z"))
+        ApiError::bad_request(format!(
+            "{text:?} is not a time such as 2026-01-31T08:00:00Z"
+        ))
     })?;
     Ok(time.0.saturating_mul(1_000).min(MICROS_MAX))
 }
@@ -96,7 +109,9 @@ pub(super) async fn show(
     let (first, second) = path.into_inner();
     let (first, second) = (bare_address(&first)?, bare_address(&second)?);
     if !has_archive(&system.options(), &first) {
-        let why = format!("{first} is no account and no room of this server: name the local address first");
+        let why = format!(
+            "{first} is no account and no room of this server: name the local address first"
+        );
         return Err(ApiError::bad_request(why));
     }
     if first == second {
@@ -109,24 +124,36 @@ pub(super) async fn show(
 
     if is_forwarded(&request) {
         if !system.options().is_here(&first) {
-            return Err(ApiError::unavailable("the address has just changed its home; please try again"));
+            return Err(ApiError::unavailable(
+                "the address has just changed its home; please try again",
+            ));
         }
-        return Ok(Either::Right(Json(Side::read(&system, &first, &second, bounds.after).await?)));
+        return Ok(Either::Right(Json(
+            Side::read(&system, &first, &second, bounds.after).await?,
+        )));
     }
 
-    let reader = SideReader { request: &request, caller: &caller, system: &system, after: bounds.after };
+    let reader = SideReader {
+        request: &request,
+        caller: &caller,
+        system: &system,
+        after: bounds.after,
+    };
     let parties = try_join(reader.party(&first, &second), reader.party(&second, &first)).await?;
     let mut page = delivery_status::page(&<[Party; 2]>::from(parties), bounds);
 
     for (from, to) in [(&first, &second), (&second, &first)] {
-        page.notes.extend(rules::note_if_stopped(&system, &caller, from, to).await?);
+        page.notes
+            .extend(rules::note_if_stopped(&system, &caller, from, to).await?);
     }
     Ok(Either::Left(Json(page)))
 }
 
 fn bare_address(text: &str) -> Result<BareJid, ApiError> {
     BareJid::new(text).map_err(|error| {
-        ApiError::bad_request(format!("{text:?} is not an address such as juliet@example.org ({error})"))
+        ApiError::bad_request(format!(
+            "{text:?} is not an address such as juliet@example.org ({error})"
+        ))
     })
 }
 
@@ -158,7 +185,10 @@ impl SideReader<'_> {
         } else {
             Ok(Side::read(self.system, owner, contact, self.after).await?)
         };
-        Ok(Party { address: owner.clone(), side })
+        Ok(Party {
+            address: owner.clone(),
+            side,
+        })
     }
 
     /// The side of an address of another site. That site checks the caller's rights, too. `None`: it has given no valid answer.
@@ -166,10 +196,16 @@ impl SideReader<'_> {
         let mut call = forwarding::call(self.request, String::new(), Some(self.caller.known()));
         if let Call::Http(_, call) = &mut call {
             let [owner, contact] = [owner, contact].map(|address| uri::encode(address.as_str()));
-            call.uri = format!("{PATH}/delivery-status/{owner}/{contact}?after={}", self.after);
+            call.uri = format!(
+                "{PATH}/delivery-status/{owner}/{contact}?after={}",
+                self.after
+            );
         }
 
         let reply = forwarding::send(self.system, home, &call).await.ok()?;
-        reply.json::<Side>().ok().filter(|side| side.is_valid(self.after))
+        reply
+            .json::<Side>()
+            .ok()
+            .filter(|side| side.is_valid(self.after))
     }
 }

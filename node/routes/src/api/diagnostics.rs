@@ -59,7 +59,9 @@ pub(super) async fn logins(shared: Data<Shared>, jid: Path<String>) -> ApiResult
 pub(super) async fn traces(caller: ReqData<Caller>, shared: Data<Shared>) -> ApiResult<TraceList> {
     let mut traces = system(&shared)?.traces();
     let is_permitted = |jid: BareJid| caller.may(Target::Address(&jid));
-    traces.retain(|trace| trace.is_running(now()) && BareJid::new(&trace.jid).is_ok_and(is_permitted));
+    traces.retain(|trace| {
+        trace.is_running(now()) && BareJid::new(&trace.jid).is_ok_and(is_permitted)
+    });
     Ok(Json(TraceList { traces }))
 }
 
@@ -69,19 +71,34 @@ pub(super) async fn start(
     new: Json<NewTrace>,
 ) -> Created<Trace> {
     caller.authorize(&new.jid)?;
-    let (system, jid) = (system(&shared)?, BareJid::new(&new.jid).map_err(|error| malformed(&error))?);
+    let (system, jid) = (
+        system(&shared)?,
+        BareJid::new(&new.jid).map_err(|error| malformed(&error))?,
+    );
     // Its trace would include accounts with more rights than the caller has.
     if jid.node().is_none() && system.options().host(jid.as_str()).is_some() {
-        let why = format!("{jid} is a whole domain of this server: name one of its accounts or rooms");
+        let why =
+            format!("{jid} is a whole domain of this server: name one of its accounts or rooms");
         return Err(ApiError::bad_request(why));
     }
     let seconds = new.seconds.unwrap_or(SECONDS);
     if !(1..=SECONDS_MAX).contains(&seconds) {
-        return Err(ApiError::bad_request(format!("a trace can run for 1 to {SECONDS_MAX} seconds")));
+        return Err(ApiError::bad_request(format!(
+            "a trace can run for 1 to {SECONDS_MAX} seconds"
+        )));
     }
-    super::domains::require_active(&shared.options(), jid.domain().as_str(), StatusCode::CONFLICT)?;
-    let started =
-        system.start_trace(&jid, (caller.name(), caller.tenant()), Duration::from_secs(seconds)).await;
+    super::domains::require_active(
+        &shared.options(),
+        jid.domain().as_str(),
+        StatusCode::CONFLICT,
+    )?;
+    let started = system
+        .start_trace(
+            &jid,
+            (caller.name(), caller.tenant()),
+            Duration::from_secs(seconds),
+        )
+        .await;
     let trace = started.map_err(|error| ApiError::new(StatusCode::CONFLICT, error.to_string()))?;
     let (who, subject) = (caller.name(), jid.as_str());
     audit!(
@@ -100,8 +117,9 @@ pub(super) async fn start(
 /// The trace with this id, if the caller may trace its address.
 fn find(system: &System, caller: &Caller, id: &str) -> Result<Trace, ApiError> {
     let trace = system.traces().into_iter().find(|trace| trace.id == id);
-    let trace =
-        trace.ok_or_else(|| ApiError::not_found("there is no such trace, or it has ended: start another"))?;
+    let trace = trace.ok_or_else(|| {
+        ApiError::not_found("there is no such trace, or it has ended: start another")
+    })?;
     caller.authorize(&trace.jid)?;
     Ok(trace)
 }
@@ -116,16 +134,24 @@ pub(super) async fn events(
     let trace = find(&system, &caller, &id)?;
     // So the audit log names every reader.
     if trace.who != caller.name() {
-        return Err(caller.forbidden(&format!("{} has started this trace; start your own", trace.who)));
+        return Err(caller.forbidden(&format!(
+            "{} has started this trace; start your own",
+            trace.who
+        )));
     }
     let mut page = traces::read(&system, &trace, &query.after).await;
     // The devices and the blocklist of the other party are only for its own administrators.
     let is_hosted = |entity: &BareJid| system.options().host(entity.domain().as_str()).is_some();
-    page.events.retain(|event| !is_hosted(&event.entity) || caller.may(Target::Address(&event.entity)));
+    page.events
+        .retain(|event| !is_hosted(&event.entity) || caller.may(Target::Address(&event.entity)));
     Ok(Json(page))
 }
 
-pub(super) async fn stop(caller: ReqData<Caller>, shared: Data<Shared>, id: Path<String>) -> ApiResult {
+pub(super) async fn stop(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    id: Path<String>,
+) -> ApiResult {
     let system = system(&shared)?;
     system.stop_trace(find(&system, &caller, &id)?).await;
     Ok(Json(Done {}))

@@ -43,19 +43,30 @@ pub struct AcceptedPass {
 
 type Accepted = Result<WithStatus<AcceptedPass, 202>, ApiError>;
 
-pub(super) async fn list(caller: ReqData<Caller>, shared: Data<Shared>) -> ApiResult<DirectoryList> {
+pub(super) async fn list(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+) -> ApiResult<DirectoryList> {
     let mut directories = directories::status(&system(&shared)?, &shared.stored_domains, "").await;
     directories.retain(|status| caller.may(Target::Domain(&status.domain)));
     Ok(Json(DirectoryList { directories }))
 }
 
-async fn status(caller: &Caller, shared: &Shared, domain: &str) -> Result<DirectoryStatus, ApiError> {
+async fn status(
+    caller: &Caller,
+    shared: &Shared,
+    domain: &str,
+) -> Result<DirectoryStatus, ApiError> {
     let name = jid::BareJid::new(domain)
         .map_err(|error| ApiError::bad_request(format!("{domain:?} is not a domain: {error}")))?;
     caller.require(Target::Domain(name.as_str()))?;
-    let found = directories::status(&system(shared)?, &shared.stored_domains, name.as_str()).await.pop();
+    let found = directories::status(&system(shared)?, &shared.stored_domains, name.as_str())
+        .await
+        .pop();
     found.ok_or_else(|| {
-        ApiError::not_found(format!("{name} is not an active domain with [domain.accounts.ldap]"))
+        ApiError::not_found(format!(
+            "{name} is not an active domain with [domain.accounts.ldap]"
+        ))
     })
 }
 
@@ -70,7 +81,8 @@ pub(super) async fn show(
 async fn request_pass(shared: &Shared, domain: &str, is_full: bool) -> Accepted {
     let why = "no node synchronises this domain now; please try again in some seconds";
     let accepted = directories::request_pass(&system(shared)?, domain, is_full).await;
-    let (node, request) = accepted.ok_or_else(|| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why))?;
+    let (node, request) =
+        accepted.ok_or_else(|| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why))?;
     Ok(WithStatus(AcceptedPass { node, request }))
 }
 
@@ -80,7 +92,12 @@ pub(super) async fn synchronise(
     domain: Path<String>,
     request: Json<PassRequest>,
 ) -> Accepted {
-    request_pass(&shared, &status(&caller, &shared, &domain).await?.domain, request.full).await
+    request_pass(
+        &shared,
+        &status(&caller, &shared, &domain).await?.domain,
+        request.full,
+    )
+    .await
 }
 
 pub(super) async fn confirm(

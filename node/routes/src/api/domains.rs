@@ -140,36 +140,62 @@ impl From<DomainError> for ApiError {
 }
 
 pub(super) fn admin(shared: &Shared) -> Result<DomainAdmin<'_>, ApiError> {
-    Ok(DomainAdmin { system: system(shared)?, stored: &shared.stored_domains })
+    Ok(DomainAdmin {
+        system: system(shared)?,
+        stored: &shared.stored_domains,
+    })
 }
 
 /// Refuses a caller without all rights. A domain's provider and administrators decide who can log in, so one scope is too little.
 pub(super) fn require_all_scopes(caller: &Caller, shared: &Shared) -> Result<(), ApiError> {
-    let has = |scope: &Scope| shared.options().allows(caller.principal(), *scope, Target::Cluster);
+    let has = |scope: &Scope| {
+        shared
+            .options()
+            .allows(caller.principal(), *scope, Target::Cluster)
+    };
     let why = "it is for administrators of the cluster, and for tokens with the scope \"all\"";
-    Scope::ALL.iter().all(has).then_some(()).ok_or_else(|| caller.forbidden(why))
+    Scope::ALL
+        .iter()
+        .all(has)
+        .then_some(())
+        .ok_or_else(|| caller.forbidden(why))
 }
 
 /// Refuses a request with `status` if the domain is suspended.
-pub(super) fn require_active(options: &Options, domain: &str, status: StatusCode) -> Result<(), ApiError> {
-    options.unavailability(domain).map_or(Ok(()), |why| Err(ApiError::new(status, why)))
+pub(super) fn require_active(
+    options: &Options,
+    domain: &str,
+    status: StatusCode,
+) -> Result<(), ApiError> {
+    options
+        .unavailability(domain)
+        .map_or(Ok(()), |why| Err(ApiError::new(status, why)))
 }
 
 fn listed(domain: &Domain) -> ListedDomain {
     ListedDomain {
         name: domain.name.clone(),
         title: domain.title.clone(),
-        state: serde_json::json!(domain.state).as_str().unwrap_or_default().to_owned(),
+        state: serde_json::json!(domain.state)
+            .as_str()
+            .unwrap_or_default()
+            .to_owned(),
         source: if domain.is_stored { "store" } else { "file" }.to_owned(),
     }
 }
 
 pub(super) async fn list(caller: ReqData<Caller>, cursor: Query<Cursor>) -> ApiResult<DomainPage> {
     let (range, permitted) = (cursor.range(vec![]), Vec::from_iter(caller.permitted()));
-    let found = permitted.iter().filter(|domain| range.contains(&domain.name));
+    let found = permitted
+        .iter()
+        .filter(|domain| range.contains(&domain.name));
     let (page, next) = cursor.page(found.map(|domain| (domain.name.clone(), domain)).collect());
     let domains = page.into_iter().map(|domain| listed(domain)).collect();
-    Ok(Json(DomainPage { domains, total: permitted.len(), next }))
+    Ok(Json(DomainPage {
+        domains,
+        total: permitted.len(),
+        next,
+    }))
 }
 
 pub(super) async fn show(
@@ -188,34 +214,73 @@ async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainD
     let domain = options.domain(name).map(|domain| Domain::clone(&domain));
     let domain = domain.ok_or_else(|| DomainError::Unknown(name.to_owned()))?;
     let providers = system.providers();
-    let accounts = providers.select(AccountQuery::count(name, Selection::All)).await?;
-    let rooms = providers.select(ListQuery::count(ROOMS.key(&domain.conference))).await?;
-    let upload_bytes = match options.upload.as_ref().filter(|_| domain_quota::is_counted(&domain)) {
-        Some(upload) => {
-            Some(providers.select(domain_quota::used_bytes(name, upload, muster_actors::now())).await?)
-        }
+    let accounts = providers
+        .select(AccountQuery::count(name, Selection::All))
+        .await?;
+    let rooms = providers
+        .select(ListQuery::count(ROOMS.key(&domain.conference)))
+        .await?;
+    let upload_bytes = match options
+        .upload
+        .as_ref()
+        .filter(|_| domain_quota::is_counted(&domain))
+    {
+        Some(upload) => Some(
+            providers
+                .select(domain_quota::used_bytes(name, upload, muster_actors::now()))
+                .await?,
+        ),
         None => None,
     };
     let record = stored.record(name).unwrap_or_default();
     let mut settings = record.settings.clone();
-    let sources =
-        stored.settings.config().account_sources.get(name).map(|sources| serde_json::json!(sources));
-    let sources = sources.or_else(|| settings.get("accounts").cloned()).unwrap_or_default();
+    let sources = stored
+        .settings
+        .config()
+        .account_sources
+        .get(name)
+        .map(|sources| serde_json::json!(sources));
+    let sources = sources
+        .or_else(|| settings.get("accounts").cloned())
+        .unwrap_or_default();
     if !caller.has_scope_on(Scope::Read, Target::Cluster) {
         settings.remove("accounts");
         settings.remove("push");
     }
     let mut admins = options.runtime_settings.for_domain(name).admins.clone();
     admins.extend(domain.admins.iter().map(ToString::to_string));
-    let ListedDomain { name, title, state, source } = listed(&domain);
+    let ListedDomain {
+        name,
+        title,
+        state,
+        source,
+    } = listed(&domain);
     Ok(DomainDetails {
-        services: domain.hosts().skip(1).map(|(name, _)| name.to_owned()).collect(),
+        services: domain
+            .hosts()
+            .skip(1)
+            .map(|(name, _)| name.to_owned())
+            .collect(),
         web_url: domain.web_url.clone(),
         admins: Vec::from_iter(admins),
-        providers: sources.as_object().into_iter().flat_map(Map::keys).cloned().collect(),
-        accounts: Usage { used: Some(accounts), max: domain.quota.accounts_max },
-        rooms: Usage { used: Some(rooms), max: domain.quota.rooms_max },
-        upload_bytes: Usage { used: upload_bytes, max: domain.quota.upload_bytes_max },
+        providers: sources
+            .as_object()
+            .into_iter()
+            .flat_map(Map::keys)
+            .cloned()
+            .collect(),
+        accounts: Usage {
+            used: Some(accounts),
+            max: domain.quota.accounts_max,
+        },
+        rooms: Usage {
+            used: Some(rooms),
+            max: domain.quota.rooms_max,
+        },
+        upload_bytes: Usage {
+            used: upload_bytes,
+            max: domain.quota.upload_bytes_max,
+        },
         group_bytes: Usage {
             used: Some(options.groups.bytes(&name) as u64),
             max: Some(domain.quota.group_bytes_limit()),
@@ -234,7 +299,9 @@ async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainD
 
 /// Names a domain and the changed keys in the audit log.
 fn record(caller: &Caller, name: &str, settings: &Map<String, Value>) {
-    BareJid::new(name).into_iter().for_each(|domain| caller.record(domain));
+    BareJid::new(name)
+        .into_iter()
+        .for_each(|domain| caller.record(domain));
     caller.record_change(Vec::from_iter(settings.keys().take(32).map(String::as_str)).join(" "));
 }
 
@@ -244,15 +311,27 @@ pub(super) async fn add(
     new: Json<DomainPatch>,
 ) -> Created<DomainDetails> {
     let mut settings = new.into_inner().0;
-    let name = normal_name(settings.remove("name").unwrap_or_default().as_str().unwrap_or_default())?;
+    let name = normal_name(
+        settings
+            .remove("name")
+            .unwrap_or_default()
+            .as_str()
+            .unwrap_or_default(),
+    )?;
     record(&caller, &name, &settings);
     billing::authorize_addition(&caller, &shared, &name, &settings).await?;
     // A token of a removed domain must not reach the next tenant with that name.
     let tokens = shared.settings.status().tokens.clone();
-    let stale = tokens.iter().find(|(_, token)| token.domain.as_ref() == Some(&name));
-    let is_gone = shared.options().domain(&name).is_none_or(|domain| domain.state == DomainState::Removing);
+    let stale = tokens
+        .iter()
+        .find(|(_, token)| token.domain.as_ref() == Some(&name));
+    let is_gone = shared
+        .options()
+        .domain(&name)
+        .is_none_or(|domain| domain.state == DomainState::Removing);
     if let Some((token, _)) = stale.filter(|_| is_gone) {
-        let why = format!("a former domain {name} still has a token: run `muster token remove {token}`");
+        let why =
+            format!("a former domain {name} still has a token: run `muster token remove {token}`");
         return Err(ApiError::new(StatusCode::CONFLICT, why));
     }
     admin(&shared)?.add(&name, settings, caller.draft()).await?;
@@ -265,17 +344,25 @@ pub(super) async fn change(
     name: Path<String>,
     changes: Json<DomainPatch>,
 ) -> ApiResult<DomainDetails> {
-    let (name, changes) = (normal_name(&name).unwrap_or_else(|_| name.into_inner()), changes.into_inner().0);
+    let (name, changes) = (
+        normal_name(&name).unwrap_or_else(|_| name.into_inner()),
+        changes.into_inner().0,
+    );
     record(&caller, &name, &changes);
     authorize_change(&caller, &shared, &name, &changes)?;
-    if shared.options().domain(&name).is_some_and(|domain| !domain.is_stored) {
+    if shared
+        .options()
+        .domain(&name)
+        .is_some_and(|domain| !domain.is_stored)
+    {
         let patch = SettingsPatch {
             changes: [(format!("domain.{name}"), changes.into())].into(),
             ..Default::default()
         };
         if shared.options().sites.is_enabled() {
-            let why =
-                format!("each site has its own settings of {name}; run `muster config set` at each site");
+            let why = format!(
+                "each site has its own settings of {name}; run `muster config set` at each site"
+            );
             return Err(ApiError::new(StatusCode::CONFLICT, why));
         }
         super::settings::edit(&caller, &shared, Edit::Patch(&patch)).await?;
@@ -293,17 +380,32 @@ pub(super) fn authorize_change(
     changes: &Map<String, Value>,
 ) -> Result<(), ApiError> {
     caller.require(Target::Domain(name))?;
-    let Err(refusal) = require_all_scopes(caller, shared) else { return Ok(()) };
+    let Err(refusal) = require_all_scopes(caller, shared) else {
+        return Ok(());
+    };
     if caller.has_scope_on(Scope::Domains, Target::Cluster) {
         return billing::authorize_settings(caller, changes);
     }
     caller.session().ok_or(refusal)?;
-    if let Some(key) = changes.keys().find(|key| !OWN_SETTINGS.contains(&key.as_str())) {
-        return Err(caller.forbidden(&format!("only administrators of the cluster can change {key}")));
+    if let Some(key) = changes
+        .keys()
+        .find(|key| !OWN_SETTINGS.contains(&key.as_str()))
+    {
+        return Err(caller.forbidden(&format!(
+            "only administrators of the cluster can change {key}"
+        )));
     }
     // A role takes an account out of the reach of its own administrators.
-    let known = shared.options().domain(name).map(|domain| domain.admins.clone()).unwrap_or_default();
-    let admins = changes.get("admins").and_then(Value::as_array).into_iter().flatten();
+    let known = shared
+        .options()
+        .domain(name)
+        .map(|domain| domain.admins.clone())
+        .unwrap_or_default();
+    let admins = changes
+        .get("admins")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten();
     let mut admins = admins.filter_map(|admin| BareJid::new(admin.as_str()?).ok());
     match admins.find(|admin| admin.domain().as_str() != name && !known.contains(admin)) {
         Some(admin) => Err(caller.forbidden(&format!("{admin} is not an account of {name}"))),
@@ -328,11 +430,20 @@ pub(super) async fn act(
     let state = match path.1.as_str() {
         "suspend" => DomainState::Suspended,
         "resume" => DomainState::Active,
-        _ => return Err(ApiError::not_found("the action is either suspend or resume")),
+        _ => {
+            return Err(ApiError::not_found(
+                "the action is either suspend or resume",
+            ));
+        }
     };
-    let reason = parse_reason(suspension.into_inner().reason, state == DomainState::Suspended)?;
+    let reason = parse_reason(
+        suspension.into_inner().reason,
+        state == DomainState::Suspended,
+    )?;
 
-    admin(&shared)?.set_state(&normal_name(&path.0)?, state, reason, caller.draft()).await?;
+    admin(&shared)?
+        .set_state(&normal_name(&path.0)?, state, reason, caller.draft())
+        .await?;
     Ok(Json(Done {}))
 }
 
@@ -344,10 +455,13 @@ pub(super) async fn remove(
 ) -> Result<WithStatus<Done, 202>, ApiError> {
     let name = normal_name(&name)?;
     if normal_name(&confirmation.confirm).ok().as_ref() != Some(&name) {
-        let why =
-            format!("this erases all accounts, rooms and files of {name}; confirm it with ?confirm={name}");
+        let why = format!(
+            "this erases all accounts, rooms and files of {name}; confirm it with ?confirm={name}"
+        );
         return Err(ApiError::bad_request(why));
     }
-    admin(&shared)?.set_state(&name, DomainState::Removing, None, caller.draft()).await?;
+    admin(&shared)?
+        .set_state(&name, DomainState::Removing, None, caller.draft())
+        .await?;
     Ok(WithStatus(Done {}))
 }

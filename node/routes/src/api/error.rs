@@ -14,14 +14,34 @@ use muster_admin::users::UserError;
 
 /// The statuses that any operation can have, each with its code and its meaning.
 pub(super) const ERRORS: [(u16, &str, &str); 8] = [
-    (400, "bad_request", "The request is invalid, or its receiver has refused it."),
+    (
+        400,
+        "bad_request",
+        "The request is invalid, or its receiver has refused it.",
+    ),
     (401, "unauthorized", "The credential is missing or wrong."),
-    (403, "forbidden", "The caller lacks the scope or the domain."),
+    (
+        403,
+        "forbidden",
+        "The caller lacks the scope or the domain.",
+    ),
     (404, "not_found", "The object does not exist."),
-    (409, "conflict", "The state of the object does not permit this."),
+    (
+        409,
+        "conflict",
+        "The state of the object does not permit this.",
+    ),
     (429, "rate_limited", "Repeat the request later."),
-    (503, "unavailable", "A change may still be saved. Repeat the request at any node."),
-    (504, "timeout", "The outcome is unknown. Repeat the request."),
+    (
+        503,
+        "unavailable",
+        "A change may still be saved. Repeat the request at any node.",
+    ),
+    (
+        504,
+        "timeout",
+        "The outcome is unknown. Repeat the request.",
+    ),
 ];
 
 /// The body of an error.
@@ -53,16 +73,27 @@ pub(crate) struct ApiError {
 
 impl ApiError {
     pub(crate) fn new(status: StatusCode, error: impl Into<String>) -> Self {
-        Self { status, error: error.into(), condition: None, totp: None }
+        Self {
+            status,
+            error: error.into(),
+            condition: None,
+            totp: None,
+        }
     }
 
     /// Adds the name of a condition of RFC 6120 §8.3.3. Other names are ignored.
     pub(crate) fn with_condition(self, name: &str) -> Self {
-        Self { condition: Condition::parse(name), ..self }
+        Self {
+            condition: Condition::parse(name),
+            ..self
+        }
     }
 
     pub(crate) fn with_totp(self, challenge: TotpChallenge) -> Self {
-        Self { totp: Some(challenge), ..self }
+        Self {
+            totp: Some(challenge),
+            ..self
+        }
     }
 
     pub(crate) fn bad_request(error: impl Into<String>) -> Self {
@@ -78,7 +109,10 @@ impl ApiError {
     }
 
     pub(crate) fn starting() -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "the node is still starting")
+        Self::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the node is still starting",
+        )
     }
 }
 
@@ -93,9 +127,15 @@ impl ResponseError for ApiError {
     }
 
     fn error_response(&self) -> HttpResponse {
-        let other = if self.status.is_client_error() { "bad_request" } else { "internal" };
-        let code =
-            ERRORS.iter().find(|(status, ..)| *status == self.status.as_u16()).map_or(other, |it| it.1);
+        let other = if self.status.is_client_error() {
+            "bad_request"
+        } else {
+            "internal"
+        };
+        let code = ERRORS
+            .iter()
+            .find(|(status, ..)| *status == self.status.as_u16())
+            .map_or(other, |it| it.1);
         HttpResponse::build(self.status).json(Refusal {
             error: self.error.clone(),
             code: code.to_owned(),
@@ -108,13 +148,16 @@ impl ResponseError for ApiError {
 impl From<UserError> for ApiError {
     fn from(error: UserError) -> Self {
         let status = match &error {
-            UserError::Jid(..) | UserError::Domain(_) | UserError::Line(_) | UserError::Password(..) => {
-                StatusCode::BAD_REQUEST
-            }
+            UserError::Jid(..)
+            | UserError::Domain(_)
+            | UserError::Line(_)
+            | UserError::Password(..) => StatusCode::BAD_REQUEST,
             UserError::Keys(_) | UserError::AmbiguousDomain | UserError::TooManyInvitations(..) => {
                 StatusCode::BAD_REQUEST
             }
-            UserError::Exists(_) | UserError::ReadOnly(_) | UserError::Disabled(_) => StatusCode::CONFLICT,
+            UserError::Exists(_) | UserError::ReadOnly(_) | UserError::Disabled(_) => {
+                StatusCode::CONFLICT
+            }
             UserError::Source(..)
             | UserError::Elsewhere(..)
             | UserError::Held(_)
@@ -146,8 +189,13 @@ impl From<RequestError> for ApiError {
 /// # Errors
 /// The answer is an error (RFC 6120 §8.3).
 pub(super) fn check_stanza(answer: Stanza) -> Result<Stanza, ApiError> {
-    let Some(error) = answer.child("error", ns::CLIENT) else { return Ok(answer) };
-    let condition = error.children().find(|child| child.name() != "text").map_or("", |child| child.name());
+    let Some(error) = answer.child("error", ns::CLIENT) else {
+        return Ok(answer);
+    };
+    let condition = error
+        .children()
+        .find(|child| child.name() != "text")
+        .map_or("", |child| child.name());
     let status = match condition {
         "item-not-found" => StatusCode::NOT_FOUND,
         "conflict" => StatusCode::CONFLICT,
@@ -158,6 +206,12 @@ pub(super) fn check_stanza(answer: Stanza) -> Result<Stanza, ApiError> {
         }
         _ => StatusCode::BAD_REQUEST,
     };
-    let text = error.children().find(|child| child.name() == "text").map(|text| text.text());
-    Err(ApiError::new(status, text.unwrap_or_else(|| condition.to_owned())).with_condition(condition))
+    let text = error
+        .children()
+        .find(|child| child.name() == "text")
+        .map(|text| text.text());
+    Err(
+        ApiError::new(status, text.unwrap_or_else(|| condition.to_owned()))
+            .with_condition(condition),
+    )
 }

@@ -156,7 +156,10 @@ impl Search {
 impl GroupSettings {
     fn apply(self, old: &Group) -> Result<Group, ApiError> {
         let old = old.clone();
-        let rooms = self.rooms.map(|rooms| rooms.iter().map(|room| parse(room)).collect()).transpose()?;
+        let rooms = self
+            .rooms
+            .map(|rooms| rooms.iter().map(|room| parse(room)).collect())
+            .transpose()?;
         let role = self.role.map(|role| match role {
             GroupRole::None => None,
             GroupRole::Viewer => Some(Role::Viewer),
@@ -168,7 +171,9 @@ impl GroupSettings {
         Ok(Group {
             name: self.name.unwrap_or(old.name),
             description: self.description.unwrap_or(old.description),
-            members_see_each_other: self.members_see_each_other.unwrap_or(old.members_see_each_other),
+            members_see_each_other: self
+                .members_see_each_other
+                .unwrap_or(old.members_see_each_other),
             sees: self.sees.map_or(old.sees, BTreeSet::from_iter),
             rooms: rooms.unwrap_or(old.rooms),
             role: role.unwrap_or(old.role),
@@ -207,14 +212,23 @@ fn parse(address: &str) -> Result<BareJid, ApiError> {
 /// The name of a hosted domain in which the caller may perform the requested operation.
 pub(super) fn hosted(caller: &Caller, system: &System, name: &str) -> Result<String, ApiError> {
     caller.authorize(name)?;
-    let domain = system.options().domain(parse(name)?.as_str()).map(|domain| domain.name.clone());
+    let domain = system
+        .options()
+        .domain(parse(name)?.as_str())
+        .map(|domain| domain.name.clone());
     domain.ok_or_else(|| ApiError::not_found(format!("{name} is not a domain of this server")))
 }
 
-async fn find(caller: &Caller, system: &System, path: GroupPath) -> Result<(GroupId, Group), ApiError> {
+async fn find(
+    caller: &Caller,
+    system: &System,
+    path: GroupPath,
+) -> Result<(GroupId, Group), ApiError> {
     let (domain, id) = path.into_inner();
     let id = GroupId::new(hosted(caller, system, &domain)?, id);
-    let group = groups::get(&system.accounts(), &id).await?.ok_or(GroupError::Unknown)?;
+    let group = groups::get(&system.accounts(), &id)
+        .await?
+        .ok_or(GroupError::Unknown)?;
     Ok((id, group))
 }
 
@@ -230,7 +244,8 @@ pub(super) fn require_grants(
     id: &GroupId,
     group: &Group,
 ) -> Result<(), ApiError> {
-    if system.options().rules.owner_naming(id) == Some(ALL_DOMAINS) && !caller.may(Target::Cluster) {
+    if system.options().rules.owner_naming(id) == Some(ALL_DOMAINS) && !caller.may(Target::Cluster)
+    {
         return Err(caller.forbidden("a delivery rule of the cluster names this group"));
     }
     if system.options().rules.owner_naming(id).is_some() {
@@ -239,14 +254,20 @@ pub(super) fn require_grants(
     let why = "the group grants a role or a room that the caller does not administer";
     // A room whose domain has left grants nothing, and has no administrator.
     let mut group = group.clone();
-    group.rooms.retain(|room| is_hosted_room(&system.options(), room));
-    let may = system.options().may_change_group(caller.principal(), id, &group);
+    group
+        .rooms
+        .retain(|room| is_hosted_room(&system.options(), room));
+    let may = system
+        .options()
+        .may_change_group(caller.principal(), id, &group);
     may.then_some(()).ok_or_else(|| caller.forbidden(why))
 }
 
 fn require_local(group: &Group) -> Result<(), ApiError> {
     let why = "this group comes from the directory: change its name and its members there";
-    (!group.is_from_directory).then_some(()).ok_or_else(|| ApiError::new(StatusCode::CONFLICT, why))
+    (!group.is_from_directory)
+        .then_some(())
+        .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, why))
 }
 
 /// Applies settings to a group, and stores it.
@@ -261,21 +282,36 @@ async fn save(
     }
     let (host, mut new) = (system.accounts(), settings.apply(&old)?);
     let is_hosted = |room: &BareJid| is_hosted_room(&system.options(), room);
-    new.rooms.retain(|room| is_hosted(room) || !old.rooms.contains(room));
+    new.rooms
+        .retain(|room| is_hosted(room) || !old.rooms.contains(room));
     new.check(&id, &system.options())?;
     if let Some(room) = new.rooms.iter().find(|room| !is_hosted(room)) {
-        return Err(ApiError::bad_request(format!("the domain of {room} is being removed")));
+        return Err(ApiError::bad_request(format!(
+            "the domain of {room} is being removed"
+        )));
     }
-    [&old, &new].into_iter().try_for_each(|group| require_grants(caller, system, &id, group))?;
+    [&old, &new]
+        .into_iter()
+        .try_for_each(|group| require_grants(caller, system, &id, group))?;
     if new.name != old.name {
         require_local(&old)?;
     }
     for seen in new.sees.difference(&old.sees) {
-        if groups::get(&host, &GroupId::new(&id.domain, seen)).await?.is_none() {
-            return Err(ApiError::bad_request(format!("{} has no group {seen:?}", id.domain)));
+        if groups::get(&host, &GroupId::new(&id.domain, seen))
+            .await?
+            .is_none()
+        {
+            return Err(ApiError::bad_request(format!(
+                "{} has no group {seen:?}",
+                id.domain
+            )));
         }
     }
-    caller.record_change(format!("group {id}: role {:?}, {} rooms", new.role, new.rooms.len()));
+    caller.record_change(format!(
+        "group {id}: role {:?}, {} rooms",
+        new.role,
+        new.rooms.len()
+    ));
     groups::put(&host, &id, &new).await?;
     read(system, id, new).await
 }
@@ -290,9 +326,18 @@ pub(super) async fn list(
     let domain = hosted(&caller, &system, &domain)?;
     super::domains::require_active(&shared.options(), &domain, StatusCode::CONFLICT)?;
     let mut found =
-        system.options().groups.search(&domain, &search.prefix, &search.after, search.limit() + 1);
+        system
+            .options()
+            .groups
+            .search(&domain, &search.prefix, &search.after, search.limit() + 1);
     let next = search.cut(&mut found, |(id, ..)| id.clone());
-    Ok(Json(GroupPage { groups: found.into_iter().map(|group| details(&system, group)).collect(), next }))
+    Ok(Json(GroupPage {
+        groups: found
+            .into_iter()
+            .map(|group| details(&system, group))
+            .collect(),
+        next,
+    }))
 }
 
 pub(super) async fn of_account(shared: Data<Shared>, jid: Path<String>) -> ApiResult<GroupPage> {
@@ -303,7 +348,10 @@ pub(super) async fn of_account(shared: Data<Shared>, jid: Path<String>) -> ApiRe
             found.push(read(&system, id, group).await?);
         }
     }
-    Ok(Json(GroupPage { groups: found, next: None }))
+    Ok(Json(GroupPage {
+        groups: found,
+        next: None,
+    }))
 }
 
 pub(super) async fn create(
@@ -315,14 +363,23 @@ pub(super) async fn create(
     let system = system(&shared)?;
     let domain = hosted(&caller, &system, &domain)?;
     // A URL cannot have the segment "." or "..".
-    let id = settings.id.clone().filter(|id| !id.trim_matches('.').is_empty());
-    let id = id.ok_or_else(|| ApiError::bad_request("a new group needs an id, such as \"sales\""))?;
+    let id = settings
+        .id
+        .clone()
+        .filter(|id| !id.trim_matches('.').is_empty());
+    let id =
+        id.ok_or_else(|| ApiError::bad_request("a new group needs an id, such as \"sales\""))?;
     let (group, id) = (Group::named(&id), GroupId::new(domain, id));
     group.check(&id, &system.options())?;
     if groups::get(&system.accounts(), &id).await?.is_some() {
-        return Err(ApiError::new(StatusCode::CONFLICT, format!("the group {:?} exists already", id.id)));
+        return Err(ApiError::new(
+            StatusCode::CONFLICT,
+            format!("the group {:?} exists already", id.id),
+        ));
     }
-    Ok(WithStatus(save(&caller, &system, (id, group), settings.into_inner()).await?))
+    Ok(WithStatus(
+        save(&caller, &system, (id, group), settings.into_inner()).await?,
+    ))
 }
 
 pub(super) async fn show(
@@ -343,10 +400,16 @@ pub(super) async fn change(
 ) -> ApiResult<GroupDetails> {
     let system = system(&shared)?;
     let found = find(&caller, &system, path).await?;
-    Ok(Json(save(&caller, &system, found, settings.into_inner()).await?))
+    Ok(Json(
+        save(&caller, &system, found, settings.into_inner()).await?,
+    ))
 }
 
-pub(super) async fn remove(caller: ReqData<Caller>, shared: Data<Shared>, path: GroupPath) -> ApiResult {
+pub(super) async fn remove(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    path: GroupPath,
+) -> ApiResult {
     let system = system(&shared)?;
     let (id, group) = find(&caller, &system, path).await?;
     require_grants(&caller, &system, &id, &group)?;
@@ -369,17 +432,29 @@ pub(super) async fn members(
     let prefix = search.prefix.to_lowercase();
     // All addresses with the prefix follow the prefix without its last character.
     let before_prefix = &prefix[..prefix.char_indices().last().map_or(0, |(at, _)| at)];
-    let (host, mut after, mut found) =
-        (system.accounts(), before_prefix.max(&search.after).to_owned(), vec![]);
+    let (host, mut after, mut found) = (
+        system.accounts(),
+        before_prefix.max(&search.after).to_owned(),
+        vec![],
+    );
     while found.len() <= search.limit() && (after.starts_with(&prefix) || after < prefix) {
         let page = groups::members(&host, &id, &after, PAGE_MAX + 1).await?;
         let Some(last) = page.last() else { break };
         after = last.address.to_string();
-        found.extend(page.into_iter().filter(|member| member.address.as_str().starts_with(&prefix)));
+        found.extend(
+            page.into_iter()
+                .filter(|member| member.address.as_str().starts_with(&prefix)),
+        );
     }
     let next = search.cut(&mut found, |member| member.address.to_string());
-    let listed = |Member { address, name }| GroupMember { jid: address.to_string(), name };
-    Ok(Json(MemberPage { members: found.into_iter().map(listed).collect(), next }))
+    let listed = |Member { address, name }| GroupMember {
+        jid: address.to_string(),
+        name,
+    };
+    Ok(Json(MemberPage {
+        members: found.into_iter().map(listed).collect(),
+        next,
+    }))
 }
 
 pub(super) async fn change_members(
@@ -395,12 +470,28 @@ pub(super) async fn change_members(
     let mut add = vec![];
     for GroupMember { jid, name } in &change.add {
         if parse(jid)?.domain().as_str() != id.domain {
-            return Err(ApiError::bad_request(format!("{jid} is not an account of {}", id.domain)));
+            return Err(ApiError::bad_request(format!(
+                "{jid} is not an account of {}",
+                id.domain
+            )));
         }
-        add.push(Member { address: users.existing(jid).await?, name: name.clone() });
+        add.push(Member {
+            address: users.existing(jid).await?,
+            name: name.clone(),
+        });
     }
-    let remove = change.remove.iter().map(|jid| parse(jid)).collect::<Result<Vec<_>, _>>()?;
-    add.iter().map(|member| &member.address).chain(&remove).for_each(|jid| caller.record(jid.clone()));
+    let remove = change
+        .remove
+        .iter()
+        .map(|jid| parse(jid))
+        .collect::<Result<Vec<_>, _>>()?;
+    add.iter()
+        .map(|member| &member.address)
+        .chain(&remove)
+        .for_each(|jid| caller.record(jid.clone()));
     let changes = groups::change_members(&users.host, &id, &add, &remove).await?;
-    Ok(Json(ChangedMembers { added: changes.added, removed: changes.removed }))
+    Ok(Json(ChangedMembers {
+        added: changes.added,
+        removed: changes.removed,
+    }))
 }

@@ -81,20 +81,43 @@ pub(super) async fn audit(
 ) -> ApiResult<AuditPage> {
     let system = system(&shared)?;
     // The log has logins of users, which only their own site and the primary site may read.
-    if let Some(why) = system.options().site_limit(caller.principal(), Scope::Nodes, Target::Cluster) {
+    if let Some(why) =
+        system
+            .options()
+            .site_limit(caller.principal(), Scope::Nodes, Target::Cluster)
+    {
         return Err(caller.forbidden(&why));
     }
     audit_log::flush(&system).await;
-    Ok(Json(audit_log::read(&system.accounts(), &filter.search, &cursor.after, cursor.limit()).await?))
+    Ok(Json(
+        audit_log::read(
+            &system.accounts(),
+            &filter.search,
+            &cursor.after,
+            cursor.limit(),
+        )
+        .await?,
+    ))
 }
 
 pub(super) async fn backups(shared: Data<Shared>) -> ApiResult<BackupList> {
-    let history = BACKUP_RUNS.get(CLUSTER).read(&system(&shared)?.accounts()).await?;
+    let history = BACKUP_RUNS
+        .get(CLUSTER)
+        .read(&system(&shared)?.accounts())
+        .await?;
     let days_max = shared.settings.config().admin.backup_days_max;
-    let overdue = history.as_ref().is_some_and(|history| is_overdue(history, days_max));
-    let lacks_uploads = history.as_ref().is_some_and(|it| run_without_uploads(it, days_max).is_some());
+    let overdue = history
+        .as_ref()
+        .is_some_and(|history| is_overdue(history, days_max));
+    let lacks_uploads = history
+        .as_ref()
+        .is_some_and(|it| run_without_uploads(it, days_max).is_some());
     let backups = history.map(|history| history.runs).unwrap_or_default();
-    Ok(Json(BackupList { backups, overdue, lacks_uploads }))
+    Ok(Json(BackupList {
+        backups,
+        overdue,
+        lacks_uploads,
+    }))
 }
 
 fn require_domain(caller: &Caller, shared: &Shared, name: &str) -> Result<(), ApiError> {
@@ -110,23 +133,42 @@ pub(super) async fn reports(
     cursor: Query<HistoryCursor>,
 ) -> ApiResult<AbuseReportPage> {
     require_domain(&caller, &shared, &domain)?;
-    let mut pages = REPORTS.pages(domain.as_str(), cursor.limit()).after(&cursor.after);
-    let stored = pages.next(&system(&shared)?.accounts()).await?.unwrap_or_default();
+    let mut pages = REPORTS
+        .pages(domain.as_str(), cursor.limit())
+        .after(&cursor.after);
+    let stored = pages
+        .next(&system(&shared)?.accounts())
+        .await?
+        .unwrap_or_default();
     // Users address their comments to the administrators, who also get them as messages.
-    let shows_text = !stored.is_empty() && (caller.session().is_some() || caller.reads_content(&domain));
+    let shows_text =
+        !stored.is_empty() && (caller.session().is_some() || caller.reads_content(&domain));
     if shows_text {
         caller.record_change("access to content".into());
     }
-    let reports =
-        stored.into_iter().map(|(id, Report { at, reporter, reported, reason, text })| AbuseReport {
+    let reports = stored.into_iter().map(
+        |(
+            id,
+            Report {
+                at,
+                reporter,
+                reported,
+                reason,
+                text,
+            },
+        )| AbuseReport {
             id,
             at: at.0,
             reporter,
             reported,
             reason,
             text: if shows_text { text } else { String::new() },
-        });
-    Ok(Json(AbuseReportPage { reports: reports.collect(), next: pages.position() }))
+        },
+    );
+    Ok(Json(AbuseReportPage {
+        reports: reports.collect(),
+        next: pages.position(),
+    }))
 }
 
 pub(super) async fn close_report(
@@ -137,7 +179,8 @@ pub(super) async fn close_report(
     let ((domain, id), store) = (path.into_inner(), system(&shared)?.accounts());
     require_domain(&caller, &shared, &domain)?;
     let report = REPORTS.get(&domain, &id).read(&store).await?;
-    let report = report.ok_or_else(|| ApiError::not_found("there is no such report, or it is closed"))?;
+    let report =
+        report.ok_or_else(|| ApiError::not_found("there is no such report, or it is closed"))?;
     // An administrator of the domain must not hide a report about an account with more rights.
     if let Ok(reported) = jid::Jid::new(&report.reported).map(|it| it.to_bare()) {
         if reported.domain().as_str() == domain && shared.options().has_role(&reported) {

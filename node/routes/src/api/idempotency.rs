@@ -39,7 +39,10 @@ pub(super) struct IdempotencyKey(pub Option<String>);
 
 impl IdempotencyKey {
     fn of(request: &HttpRequest) -> Result<Self, ApiError> {
-        let mut keys = request.headers().get_all(HEADER).map(|key| key.to_str().unwrap_or_default());
+        let mut keys = request
+            .headers()
+            .get_all(HEADER)
+            .map(|key| key.to_str().unwrap_or_default());
         match (keys.next(), keys.next()) {
             (key, None) if key.is_none_or(|key| (1..=KEY_BYTES_MAX).contains(&key.len())) => {
                 Ok(Self(key.map(str::to_owned)))
@@ -53,7 +56,11 @@ impl IdempotencyKey {
 
 /// Refuses a key that the operation would not honour.
 pub(super) fn check(operation: &Operation, request: &HttpRequest) -> Result<(), ApiError> {
-    match (IdempotencyKey::of(request)?.0, operation.method, operation.path) {
+    match (
+        IdempotencyKey::of(request)?.0,
+        operation.method,
+        operation.path,
+    ) {
         (None, ..) | (_, "get", _) | (_, "post", "/messages") => Ok(()),
         _ => Err(ApiError::bad_request(
             "only POST /messages takes an Idempotency-Key: send this request without it",
@@ -73,7 +80,11 @@ impl FromRequest for IdempotencyKey {
 impl Argument for IdempotencyKey {
     fn describe(description: &mut Description<'_>) {
         let text = "A message with the same key, sender and receiver is sent once in ten minutes. 409: its content differs.";
-        description.parameter(text_parameter(HEADER, ParameterIn::Header).description(Some(text)).build());
+        description.parameter(
+            text_parameter(HEADER, ParameterIn::Header)
+                .description(Some(text))
+                .build(),
+        );
     }
 }
 
@@ -118,7 +129,11 @@ impl KeyUse {
         let (record, now) = (self.key[..4].to_owned(), muster_actors::now().0);
         self.outcome = outcome;
         let change = |stored: Option<&Vec<Self>>| {
-            let valid = stored.into_iter().flatten().filter(|it| it.expires > now).cloned();
+            let valid = stored
+                .into_iter()
+                .flatten()
+                .filter(|it| it.expires > now)
+                .cloned();
             let (mut own, mut all): (Vec<_>, Vec<_>) = valid.partition(|it| it.key == self.key);
             match own.pop() {
                 Some(old) if old.content != self.content && old.outcome != Outcome::Refused => {
@@ -132,7 +147,9 @@ impl KeyUse {
                     return Ok(None);
                 }
                 Some(old) => self.id = old.id,
-                None if all.iter().filter(|it| it.tenant == self.tenant).count() >= TENANT_KEYS_MAX => {
+                None if all.iter().filter(|it| it.tenant == self.tenant).count()
+                    >= TENANT_KEYS_MAX =>
+                {
                     return Err(ApiError::new(
                         StatusCode::TOO_MANY_REQUESTS,
                         "too many idempotency keys are in use",

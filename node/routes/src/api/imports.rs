@@ -4,7 +4,9 @@ use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path, ReqData};
 use jid::BareJid;
 use muster_admin::import_requests::sources::{self, ImportSource};
-use muster_admin::import_requests::{self, ImportKind, ImportRequest, ImportRequestError, ImportWork};
+use muster_admin::import_requests::{
+    self, ImportKind, ImportRequest, ImportRequestError, ImportWork,
+};
 use muster_admin::imports::{self, ImportStatus};
 use muster_proto::authorization::Target;
 use serde::{Deserialize, Serialize};
@@ -80,18 +82,44 @@ impl From<ImportRequestError> for ApiError {
 }
 
 pub(super) async fn list(caller: ReqData<Caller>, shared: Data<Shared>) -> ApiResult<ImportList> {
-    let imports = imports::list(&system(&shared)?, |domain| caller.may(Target::Domain(domain))).await?;
+    let imports = imports::list(&system(&shared)?, |domain| {
+        caller.may(Target::Domain(domain))
+    })
+    .await?;
     Ok(Json(ImportList { imports }))
 }
 
 pub(super) async fn list_sources(shared: Data<Shared>) -> ApiResult<ImportSourceList> {
-    Ok(Json(ImportSourceList { sources: sources::list(&shared.settings.config()).await? }))
+    Ok(Json(ImportSourceList {
+        sources: sources::list(&shared.settings.config()).await?,
+    }))
 }
 
-pub(super) async fn start(caller: ReqData<Caller>, shared: Data<Shared>, new: Json<NewImport>) -> Accepted {
-    let NewImport { source, only, dry_run, domain, allow_damaged } = new.into_inner();
-    let domain = domain.as_deref().map(parse).transpose()?.map(|it| it.to_string());
-    let work = ImportWork { kind: ImportKind::Import, source, only, dry_run, domain, allow_damaged };
+pub(super) async fn start(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    new: Json<NewImport>,
+) -> Accepted {
+    let NewImport {
+        source,
+        only,
+        dry_run,
+        domain,
+        allow_damaged,
+    } = new.into_inner();
+    let domain = domain
+        .as_deref()
+        .map(parse)
+        .transpose()?
+        .map(|it| it.to_string());
+    let work = ImportWork {
+        kind: ImportKind::Import,
+        source,
+        only,
+        dry_run,
+        domain,
+        allow_damaged,
+    };
     submit(&caller, &shared, work).await
 }
 
@@ -100,19 +128,37 @@ pub(super) async fn restore(
     shared: Data<Shared>,
     new: Json<NewRestore>,
 ) -> Accepted {
-    let NewRestore { source, only, dry_run } = new.into_inner();
-    let work = ImportWork { kind: ImportKind::Restore, source, only, dry_run, ..ImportWork::default() };
+    let NewRestore {
+        source,
+        only,
+        dry_run,
+    } = new.into_inner();
+    let work = ImportWork {
+        kind: ImportKind::Restore,
+        source,
+        only,
+        dry_run,
+        ..ImportWork::default()
+    };
     submit(&caller, &shared, work).await
 }
 
-pub(super) async fn cancel(caller: ReqData<Caller>, shared: Data<Shared>, domain: Path<String>) -> Accepted {
+pub(super) async fn cancel(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    domain: Path<String>,
+) -> Accepted {
     let domain = parse(&domain)?;
     caller.record(domain.clone());
-    Ok(WithStatus(import_requests::cancel(&system(&shared)?, domain.as_str(), caller.name()).await?))
+    Ok(WithStatus(
+        import_requests::cancel(&system(&shared)?, domain.as_str(), caller.name()).await?,
+    ))
 }
 
 pub(super) async fn show_request(shared: Data<Shared>) -> ApiResult<LatestImportRequest> {
-    Ok(Json(LatestImportRequest { request: import_requests::latest(&system(&shared)?).await? }))
+    Ok(Json(LatestImportRequest {
+        request: import_requests::latest(&system(&shared)?).await?,
+    }))
 }
 
 pub(super) async fn stop_request(shared: Data<Shared>) -> ApiResult {
@@ -122,7 +168,9 @@ pub(super) async fn stop_request(shared: Data<Shared>) -> ApiResult {
 
 async fn submit(caller: &Caller, shared: &Shared, mut work: ImportWork) -> Accepted {
     if work.only.len() > ADDRESSES_MAX {
-        return Err(ApiError::bad_request(format!("a request can name {ADDRESSES_MAX} addresses at most")));
+        return Err(ApiError::bad_request(format!(
+            "a request can name {ADDRESSES_MAX} addresses at most"
+        )));
     }
     for name in &mut work.only {
         let address = parse(name)?;
@@ -131,8 +179,14 @@ async fn submit(caller: &Caller, shared: &Shared, mut work: ImportWork) -> Accep
     }
 
     sources::path_of(&shared.settings.config(), &work).await?;
-    caller.record_change(format!("{}from {}", if work.dry_run { "dry run " } else { "" }, work.source));
-    Ok(WithStatus(import_requests::submit(&system(shared)?, work, caller.name()).await?))
+    caller.record_change(format!(
+        "{}from {}",
+        if work.dry_run { "dry run " } else { "" },
+        work.source
+    ));
+    Ok(WithStatus(
+        import_requests::submit(&system(shared)?, work, caller.name()).await?,
+    ))
 }
 
 fn parse(address: &str) -> Result<BareJid, ApiError> {

@@ -66,19 +66,30 @@ pub(super) async fn invite(
 ) -> Created<Links> {
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let (domain, owner, name) = invitations::addresses(&system.options(), &request)?;
-    [owner].iter().chain(&name).try_for_each(|address| caller.authorize(address.as_str()))?;
+    [owner]
+        .iter()
+        .chain(&name)
+        .try_for_each(|address| caller.authorize(address.as_str()))?;
     if request.groups.len() > GROUPS_MAX {
-        return Err(ApiError::bad_request(format!("an invitation can name {GROUPS_MAX} groups")));
+        return Err(ApiError::bad_request(format!(
+            "an invitation can name {GROUPS_MAX} groups"
+        )));
     }
     if !request.groups.is_empty() && !system.options().sites.is_primary() {
-        return Err(
-            caller.forbidden("only the primary site changes groups, so this invitation must be stored there")
-        );
+        return Err(caller.forbidden(
+            "only the primary site changes groups, so this invitation must be stored there",
+        ));
     }
     let host = system.accounts();
-    for id in request.groups.iter().map(|id| GroupId::new(&domain.name, id)) {
+    for id in request
+        .groups
+        .iter()
+        .map(|id| GroupId::new(&domain.name, id))
+    {
         let group = groups::get(&host, &id).await?;
-        group.iter().try_for_each(|group| require_grants(&caller, &system, &id, group))?;
+        group
+            .iter()
+            .try_for_each(|group| require_grants(&caller, &system, &id, group))?;
     }
     let issuer = caller.session().map(|session| &session.account);
     let links = invitations::create(&host, &request, issuer, caller.issuing_token()).await?;
@@ -121,38 +132,64 @@ pub(super) async fn list(
     };
     let mut found = Vec::new();
     let list = async |owner: &String| {
-        let owner = BareJid::new(owner)
-            .map_err(|error| ApiError::bad_request(format!("the owner is not an address: {error}")))?;
+        let owner = BareJid::new(owner).map_err(|error| {
+            ApiError::bad_request(format!("the owner is not an address: {error}"))
+        })?;
         caller.authorize(owner.as_str())?;
         Ok::<_, ApiError>(invitations::list(&*storage, &owner).await?)
     };
     for some in owners.chunks(super::accounts::DOMAINS_AT_ONCE) {
-        found.extend(futures_util::future::try_join_all(some.iter().map(list)).await?.into_iter().flatten());
+        found.extend(
+            futures_util::future::try_join_all(some.iter().map(list))
+                .await?
+                .into_iter()
+                .flatten(),
+        );
     }
     if let Some(after) = &page_query.after {
-        let after =
-            cursor(after).ok_or_else(|| ApiError::bad_request("after is not the \"next\" of a page"))?;
+        let after = cursor(after)
+            .ok_or_else(|| ApiError::bad_request("after is not the \"next\" of a page"))?;
         found.retain(|entry| sort_key(entry) > after);
     }
     found.sort_by_key(sort_key);
     let limit = page_query.limit.unwrap_or(PAGE).clamp(1, PAGE_MAX);
-    let next = found.get(limit).and_then(|_| found.get(limit - 1)).map(|entry| {
-        let (Reverse(expires), token) = sort_key(entry);
-        format!("{expires}-{token}")
-    });
+    let next = found
+        .get(limit)
+        .and_then(|_| found.get(limit - 1))
+        .map(|entry| {
+            let (Reverse(expires), token) = sort_key(entry);
+            format!("{expires}-{token}")
+        });
     let page: Vec<_> = found.iter().take(limit).map(to_listed).collect();
-    Ok(Json(InvitationPage { invitations: page, next }))
+    Ok(Json(InvitationPage {
+        invitations: page,
+        next,
+    }))
 }
 
-pub(super) async fn revoke(caller: ReqData<Caller>, shared: Data<Shared>, token: Path<String>) -> ApiResult {
+pub(super) async fn revoke(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    token: Path<String>,
+) -> ApiResult {
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let storage = system.storage();
-    let configured = system.options().domains.configured().map(|domain| domain.name.clone());
+    let configured = system
+        .options()
+        .domains
+        .configured()
+        .map(|domain| domain.name.clone());
     let domains = Vec::from_iter(configured.chain(caller.domains()));
     let found = invitations::find(&*storage, &domains, &token).await?;
-    let (token, invitation) = found.ok_or_else(|| ApiError::not_found("there is no such invitation"))?;
+    let (token, invitation) =
+        found.ok_or_else(|| ApiError::not_found("there is no such invitation"))?;
     caller.authorize(token.owner.as_str())?;
-    invitation.name.iter().try_for_each(|name| caller.authorize(name))?;
-    storage.write(Batch::unfenced(invitation.removal_writes(&token))).await?;
+    invitation
+        .name
+        .iter()
+        .try_for_each(|name| caller.authorize(name))?;
+    storage
+        .write(Batch::unfenced(invitation.removal_writes(&token)))
+        .await?;
     Ok(Json(Done {}))
 }

@@ -46,26 +46,33 @@ pub(super) async fn list(shared: Data<Shared>) -> ApiResult<LimitedAddressList> 
         }
     }
 
-    let entries = merged.into_iter().map(|(limited, nodes)| LimitedAddressEntry {
-        address: limited.address.to_string(),
-        limit: limited.limit,
-        account: limited.account,
-        nodes,
-    });
-    Ok(Json(LimitedAddressList { addresses: entries.collect(), unanswered }))
+    let entries = merged
+        .into_iter()
+        .map(|(limited, nodes)| LimitedAddressEntry {
+            address: limited.address.to_string(),
+            limit: limited.limit,
+            account: limited.account,
+            nodes,
+        });
+    Ok(Json(LimitedAddressList {
+        addresses: entries.collect(),
+        unanswered,
+    }))
 }
 
 pub(super) async fn release(shared: Data<Shared>, address: Path<String>) -> ApiResult {
     let text = address.into_inner();
     let Ok(address) = text.parse::<IpAddr>() else {
-        let why = format!("{text:?} is not an IP address: name one such as 192.0.2.1 or 2001:db8::1");
+        let why =
+            format!("{text:?} is not an IP address: name one such as 192.0.2.1 or 2001:db8::1");
         return Err(ApiError::bad_request(why));
     };
 
     let (_, unanswered) = ask_nodes(&shared, &rpc::ReleaseAddress(address)).await?;
     if !unanswered.is_empty() {
         let nodes = unanswered.join(", ");
-        let why = format!("{address} may still be limited at {nodes}, which did not answer; try again");
+        let why =
+            format!("{address} may still be limited at {nodes}, which did not answer; try again");
         return Err(ApiError::unavailable(why));
     }
     Ok(Json(Done {}))

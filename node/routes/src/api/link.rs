@@ -37,7 +37,9 @@ pub(super) async fn link(
     Json(mut request): Json<LinkRequest>,
 ) -> ApiResult<LinkReport> {
     if request.accounts.len() > ACCOUNTS_MAX {
-        return Err(ApiError::bad_request(format!("a request may have {ACCOUNTS_MAX} accounts; divide it")));
+        return Err(ApiError::bad_request(format!(
+            "a request may have {ACCOUNTS_MAX} accounts; divide it"
+        )));
     }
     caller.record_change(if request.dry_run { "dry run" } else { "source" }.to_owned());
     let (system, users) = users(&shared)?;
@@ -49,33 +51,61 @@ pub(super) async fn link(
             return Err(ApiError::bad_request(format!("{address} appears twice")));
         }
         let home = other_home(&system.options(), &address);
-        by_home.entry(home).or_default().push(LinkEntry { jid: address.to_string(), ..entry });
+        by_home.entry(home).or_default().push(LinkEntry {
+            jid: address.to_string(),
+            ..entry
+        });
     }
     let at_home = async |(home, accounts): (Result<Option<SiteId>, String>, Vec<LinkEntry>)| {
-        let part = LinkRequest { accounts, ..request };
+        let part = LinkRequest {
+            accounts,
+            ..request
+        };
         let results = match home {
             Ok(None) => Ok(link_here(&shared, &users, &http, &caller, &part).await),
             Ok(Some(site)) => link_at(&system, site, &http, &caller, &part).await,
             Err(why) => Err(ApiError::unavailable(why)),
         };
-        results.unwrap_or_else(|error| part.accounts.iter().map(|entry| failure(entry, &error)).collect())
+        results.unwrap_or_else(|error| {
+            part.accounts
+                .iter()
+                .map(|entry| failure(entry, &error))
+                .collect()
+        })
     };
-    let mut accounts: Vec<_> =
-        join_all(by_home.into_iter().map(&at_home)).await.into_iter().flatten().collect();
+    let mut accounts: Vec<_> = join_all(by_home.into_iter().map(&at_home))
+        .await
+        .into_iter()
+        .flatten()
+        .collect();
     accounts.sort_by(|a, b| a.jid.cmp(&b.jid));
-    let failed = accounts.iter().filter(|account| account.result == LinkResult::Failed).count();
+    let failed = accounts
+        .iter()
+        .filter(|account| account.result == LinkResult::Failed)
+        .count();
     Ok(Json(LinkReport { accounts, failed }))
 }
 
 fn failure(entry: &LinkEntry, why: impl ToString) -> LinkedAccount {
-    LinkedAccount { jid: entry.jid.clone(), result: LinkResult::Failed, note: Some(why.to_string()) }
+    LinkedAccount {
+        jid: entry.jid.clone(),
+        result: LinkResult::Failed,
+        note: Some(why.to_string()),
+    }
 }
 
 /// The source of an account and its user there, for the audit log.
 fn binding(account: &Credentials) -> String {
-    let Some(user) = &account.external else { return "local".to_owned() };
-    let (source, subject) = (format!("{:?}", user.source).to_lowercase(), account.subject.as_deref());
-    format!("{source} {} {}", user.id, subject.unwrap_or_default()).trim_end().to_owned()
+    let Some(user) = &account.external else {
+        return "local".to_owned();
+    };
+    let (source, subject) = (
+        format!("{:?}", user.source).to_lowercase(),
+        account.subject.as_deref(),
+    );
+    format!("{source} {} {}", user.id, subject.unwrap_or_default())
+        .trim_end()
+        .to_owned()
 }
 
 async fn link_here(
@@ -107,9 +137,11 @@ async fn link_here(
             );
         };
         match linker.link(entry, audit).await {
-            Ok((result, note)) => {
-                LinkedAccount { jid: entry.jid.clone(), result, note: note.map(Into::into) }
-            }
+            Ok((result, note)) => LinkedAccount {
+                jid: entry.jid.clone(),
+                result,
+                note: note.map(Into::into),
+            },
             Err(UserError::Source(_, why)) => failure(entry, why),
             Err(error) => failure(entry, error),
         }
@@ -125,10 +157,17 @@ async fn link_at(
     request: &LinkRequest,
 ) -> Result<Vec<LinkedAccount>, ApiError> {
     if is_forwarded(http) {
-        return Err(ApiError::unavailable("the account has just changed its home; please try again"));
+        return Err(ApiError::unavailable(
+            "the account has just changed its home; please try again",
+        ));
     }
     let call = forwarding::call(http, json!(request).to_string(), Some(caller.known()));
     let LinkReport { accounts, .. } = forwarding::send(system, site, &call).await?.json()?;
     let asked = BTreeSet::from_iter(request.accounts.iter().map(|entry| &entry.jid));
-    accounts.iter().map(|account| &account.jid).eq(asked).then_some(accounts).ok_or_else(invalid_answer)
+    accounts
+        .iter()
+        .map(|account| &account.jid)
+        .eq(asked)
+        .then_some(accounts)
+        .ok_or_else(invalid_answer)
 }

@@ -25,7 +25,9 @@ use crate::state::Shared;
 use muster_admin::users::{UserError, Users};
 
 /// Clients trust these children if the sender is a bare address, as it is here (XEP-0280 §11, XEP-0313 §8.2).
-const SERVER_PAYLOADS: Facts = Facts::CARBON.union(Facts::RESULT).union(Facts::PUBSUB_EVENT);
+const SERVER_PAYLOADS: Facts = Facts::CARBON
+    .union(Facts::RESULT)
+    .union(Facts::PUBSUB_EVENT);
 
 /// A message.
 #[derive(Default, Deserialize, ToSchema)]
@@ -49,17 +51,29 @@ pub(super) struct Message {
 impl Message {
     /// The stanza without addresses. The reader of client streams checks it, and removes internal elements.
     fn to_stanza(&self, default: MessageType, options: &Options) -> Result<Stanza, ApiError> {
-        let kind = match self.kind.as_deref().map(|name| (name, Kind::parse("message", Some(name)))) {
+        let kind = match self
+            .kind
+            .as_deref()
+            .map(|name| (name, Kind::parse("message", Some(name))))
+        {
             None => Kind::Message(default),
             Some(("chat" | "groupchat" | "normal" | "headline", Some(kind))) => kind,
-            Some(_) => return Err(ApiError::bad_request("the type is chat, groupchat, normal or headline")),
+            Some(_) => {
+                return Err(ApiError::bad_request(
+                    "the type is chat, groupchat, normal or headline",
+                ));
+            }
         };
         let mut texts = Stanza::new(kind);
         for (name, text) in [("subject", &self.subject), ("body", &self.body)] {
-            text.iter().for_each(|text| texts.push(&el(name, ns::CLIENT).text_of(text.as_str())));
+            text.iter()
+                .for_each(|text| texts.push(&el(name, ns::CLIENT).text_of(text.as_str())));
         }
         let payload = self.payload.as_deref().unwrap_or_default().trim();
-        let xml = format!("<message>{}{payload}</message>", String::from_utf8_lossy(&texts.inner));
+        let xml = format!(
+            "<message>{}{payload}</message>",
+            String::from_utf8_lossy(&texts.inner)
+        );
         let mut rest = xml.as_bytes();
         let problem = match Reader::of_messages(&options.limits.xml()).read(&mut rest) {
             Ok(Some(Event::Stanza(stanza))) if stanza.children().is_empty() => {
@@ -76,7 +90,9 @@ impl Message {
             Ok(Some(Event::Skipped(_, _, error))) | Err(error) => error.to_string(),
             Ok(_) => "the payload is not a sequence of complete XML elements".to_owned(),
         };
-        Err(ApiError::bad_request(format!("the message is invalid: {problem}")))
+        Err(ApiError::bad_request(format!(
+            "the message is invalid: {problem}"
+        )))
     }
 }
 
@@ -108,7 +124,9 @@ pub(super) fn must_wait(options: &Options, to: &Jid) -> bool {
 
 /// Refuses a message that cannot wait here for the home of its receiver.
 fn check_queueing(options: &Options, to: &BareJid, has_key: bool) -> Result<(), ApiError> {
-    let problem = if options.domain(to.domain().as_str()).is_some() && options.home_record(to).is_none() {
+    let problem = if options.domain(to.domain().as_str()).is_some()
+        && options.home_record(to).is_none()
+    {
         "only that site knows whether the account exists"
     } else if has_key {
         "only the home can check an Idempotency-Key. Repeat the call later, or send it without the key to let the message wait"
@@ -116,7 +134,9 @@ fn check_queueing(options: &Options, to: &BareJid, has_key: bool) -> Result<(), 
         return Ok(());
     };
     let cause = match (options.location(to), options.sites.table()) {
-        (Location::At(site), Some(table)) => format!("the site {} cannot be reached now", table.name(site)),
+        (Location::At(site), Some(table)) => {
+            format!("the site {} cannot be reached now", table.name(site))
+        }
         _ => format!("{to} is moving to another site"),
     };
     Err(ApiError::unavailable(format!("{cause}, and {problem}")))
@@ -124,7 +144,8 @@ fn check_queueing(options: &Options, to: &BareJid, has_key: bool) -> Result<(), 
 
 /// Whether `from` has the form of an account of this server. Another text is a name in a room.
 pub(super) fn is_account(options: &Options, from: &str) -> bool {
-    Jid::new(from).is_ok_and(|it| it.node().is_some() && options.domain(it.domain().as_str()).is_some())
+    Jid::new(from)
+        .is_ok_and(|it| it.node().is_some() && options.domain(it.domain().as_str()).is_some())
 }
 
 /// The account in whose name the caller sends.
@@ -144,8 +165,9 @@ pub(super) async fn send(
     message: Json<Message>,
 ) -> ApiResult<SendResult> {
     let (system, users) = users(&shared)?;
-    let to = Jid::new(&message.to)
-        .map_err(|error| ApiError::bad_request(format!("{:?} is not an address: {error}", message.to)))?;
+    let to = Jid::new(&message.to).map_err(|error| {
+        ApiError::bad_request(format!("{:?} is not an address: {error}", message.to))
+    })?;
     caller.record(to.to_bare());
     let options = &*system.options();
     let require_receiver = |to: &Jid| match options.host(to.domain().as_str()) {
@@ -154,7 +176,11 @@ pub(super) async fn send(
     };
     require_receiver(&to)?;
     let is_room = options.conference(to.domain().as_str()).is_some();
-    let account = match message.from.as_deref().filter(|from| !is_room || is_account(options, from)) {
+    let account = match message
+        .from
+        .as_deref()
+        .filter(|from| !is_room || is_account(options, from))
+    {
         Some(from) => Some(sender(&caller, &users, from).await?),
         None => None,
     };
@@ -162,32 +188,67 @@ pub(super) async fn send(
     if queued && account.is_none() && to.node().is_some() {
         check_queueing(&system.options(), &to.to_bare(), key.is_some())?;
     }
-    let kind = if is_room && to.is_bare() { MessageType::Groupchat } else { MessageType::Chat };
+    let kind = if is_room && to.is_bare() {
+        MessageType::Groupchat
+    } else {
+        MessageType::Chat
+    };
     let stanza = message.to_stanza(kind, options)?.with_to(to.clone());
-    indirect_receivers(&stanza).iter().try_for_each(require_receiver)?;
+    indirect_receivers(&stanza)
+        .iter()
+        .try_for_each(require_receiver)?;
     if options.domain(to.domain().as_str()).is_some() && !(queued && account.is_some()) {
         users.existing(to.to_bare().as_str()).await?;
     }
-    let from = account.as_ref().map(|it| it.as_str()).or(message.from.as_deref());
+    let from = account
+        .as_ref()
+        .map(|it| it.as_str())
+        .or(message.from.as_deref());
     let key = key.map(|key| json!([key, from, to.as_str()]));
     let stanza = match account {
         Some(account) => submission::envelope(&account, stanza),
         None => {
-            let nick = message.from.as_deref().map(|name| el("nick", ns::NICK).text_of(name));
-            nick.iter().fold(stanza, Stanza::with).with_from(server_address(&caller, options, &to)?)
+            let nick = message
+                .from
+                .as_deref()
+                .map(|name| el("nick", ns::NICK).text_of(name));
+            nick.iter()
+                .fold(stanza, Stanza::with)
+                .with_from(server_address(&caller, options, &to)?)
         }
     };
-    let sender_domain = stanza.from.as_ref().map(|from| from.domain().to_string()).unwrap_or_default();
+    let sender_domain = stanza
+        .from
+        .as_ref()
+        .map(|from| from.domain().to_string())
+        .unwrap_or_default();
     let id = HEXLOWER.encode(&rand::random::<[u8; 12]>());
     let Some(key) = key else {
-        system.send(stanza.with_id(&id), None).await?.map(check_stanza).transpose()?;
+        system
+            .send(stanza.with_id(&id), None)
+            .await?
+            .map(check_stanza)
+            .transpose()?;
         system.usage_counters().count_api_message(&sender_domain);
-        return Ok(Json(SendResult { id, repeated: false, queued }));
+        return Ok(Json(SendResult {
+            id,
+            repeated: false,
+            queued,
+        }));
     };
-    let tenant = caller.session().map(|session| session.account.as_str()).or(caller.token_domain());
+    let tenant = caller
+        .session()
+        .map(|session| session.account.as_str())
+        .or(caller.token_domain());
     let content = json!([message.body, message.subject, message.payload, message.kind]);
-    let key = KeyUse::new(tenant, &key, &content, id).store(Outcome::Unknown, &system).await?;
-    let result = SendResult { id: key.id.clone(), repeated: key.outcome == Outcome::Sent, queued };
+    let key = KeyUse::new(tenant, &key, &content, id)
+        .store(Outcome::Unknown, &system)
+        .await?;
+    let result = SendResult {
+        id: key.id.clone(),
+        repeated: key.outcome == Outcome::Sent,
+        queued,
+    };
     if !result.repeated {
         send_once(&system, stanza, key).await?;
         system.usage_counters().count_api_message(&sender_domain);
@@ -197,16 +258,35 @@ pub(super) async fn send(
 
 /// Sends the message of a key, and stores the outcome.
 async fn send_once(system: &System, stanza: Stanza, key: KeyUse) -> Result<(), ApiError> {
-    let refusal = system.send(stanza.with_id(&key.id), Some(&format!("{} {}", key.id, key.content))).await?;
-    key.store(if refusal.is_some() { Outcome::Refused } else { Outcome::Sent }, system).await?;
+    let refusal = system
+        .send(
+            stanza.with_id(&key.id),
+            Some(&format!("{} {}", key.id, key.content)),
+        )
+        .await?;
+    key.store(
+        if refusal.is_some() {
+            Outcome::Refused
+        } else {
+            Outcome::Sent
+        },
+        system,
+    )
+    .await?;
     refusal.map(check_stanza).transpose().map(drop)
 }
 
 /// The domain of a local receiver, or else the first domain of the caller.
 fn server_address(caller: &Caller, options: &Options, to: &Jid) -> Result<BareJid, ApiError> {
-    let own = options.domains.find(to.domain().as_str()).map(|(domain, _)| domain);
-    let name = own.or_else(|| caller.permitted().next()).map(|domain| domain.name.clone());
-    BareJid::new(&name.unwrap_or_default()).map_err(|error| ApiError::bad_request(error.to_string()))
+    let own = options
+        .domains
+        .find(to.domain().as_str())
+        .map(|(domain, _)| domain);
+    let name = own
+        .or_else(|| caller.permitted().next())
+        .map(|domain| domain.name.clone());
+    BareJid::new(&name.unwrap_or_default())
+        .map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
 pub(super) async fn set_subject(
@@ -216,9 +296,18 @@ pub(super) async fn set_subject(
     new: Json<NewSubject>,
 ) -> ApiResult {
     let (system, room) = (system(&shared)?, Jid::from(rooms::room(&shared, &jid)?));
-    let message = Message { subject: Some(new.into_inner().subject), ..Message::default() };
+    let message = Message {
+        subject: Some(new.into_inner().subject),
+        ..Message::default()
+    };
     let stanza = message.to_stanza(MessageType::Groupchat, &system.options())?;
-    let stanza = stanza.with_from(server_address(&caller, &system.options(), &room)?).with_to(room);
-    system.send(stanza, None).await?.map(check_stanza).transpose()?;
+    let stanza = stanza
+        .with_from(server_address(&caller, &system.options(), &room)?)
+        .with_to(room);
+    system
+        .send(stanza, None)
+        .await?
+        .map(check_stanza)
+        .transpose()?;
     Ok(Json(Done {}))
 }

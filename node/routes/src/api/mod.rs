@@ -73,7 +73,9 @@ pub(super) use error::ApiError;
 pub use error::Refusal;
 pub use muster_http::API_PATH as PATH;
 pub use openapi::document;
-use permission::{ALL, DASHBOARD, DOMAINS, NODES, PUBLIC, Permission, READ, ScopeLevel, by_handler, by_path};
+use permission::{
+    ALL, DASHBOARD, DOMAINS, NODES, PUBLIC, Permission, READ, ScopeLevel, by_handler, by_path,
+};
 pub(super) use sessions::{authenticate, begin_session, end_session, log_in_here, session_cookie};
 
 /// The maximum size of a file of accounts, in bytes.
@@ -120,7 +122,13 @@ struct Operation {
 impl Operation {
     /// An operator needs the other operations to examine and repair a cluster without a majority.
     fn needs_lease(&self) -> bool {
-        let repairs = ["/drain", "/nodes/", "/network/", "/cluster/checks", "/traces"];
+        let repairs = [
+            "/drain",
+            "/nodes/",
+            "/network/",
+            "/cluster/checks",
+            "/traces",
+        ];
         (self.method, self.path) != ("post", "/session")
             && !repairs.iter().any(|it| self.path.starts_with(it))
     }
@@ -134,7 +142,11 @@ fn call<Args: FromRequest + 'static>(
 ) -> LocalBoxFuture<'static, HttpResponse> {
     Box::pin(async move {
         match Args::from_request(&request, &mut payload.into_inner()).await {
-            Ok(arguments) => handler.call(arguments).await.respond_to(&request).map_into_boxed_body(),
+            Ok(arguments) => handler
+                .call(arguments)
+                .await
+                .respond_to(&request)
+                .map_into_boxed_body(),
             Err(error) => HttpResponse::from_error(error),
         }
     })
@@ -444,7 +456,11 @@ fn system(shared: &Shared) -> Result<System, ApiError> {
 
 /// The maximum size of a JSON request to a path below [`PATH`], in bytes.
 pub(super) fn body_bytes_max(path: &str) -> usize {
-    if path == "/rules" { muster_proto::rules::LIST_BYTES_MAX } else { JSON_BYTES_MAX }
+    if path == "/rules" {
+        muster_proto::rules::LIST_BYTES_MAX
+    } else {
+        JSON_BYTES_MAX
+    }
 }
 
 /// The routes.
@@ -459,7 +475,10 @@ pub(crate) fn routes(app: &mut ServiceConfig) {
         scope = scope.service(resource(operations));
     }
     app.service(scope.default_service(web::to(|| async {
-        <ApiResult>::Err(ApiError::new(StatusCode::NOT_FOUND, "unknown path: see /api/v1/openapi.json"))
+        <ApiResult>::Err(ApiError::new(
+            StatusCode::NOT_FOUND,
+            "unknown path: see /api/v1/openapi.json",
+        ))
     })));
 }
 
@@ -470,7 +489,11 @@ fn resource(operations: &'static [Operation]) -> Resource {
     for operation in operations {
         let checked = from_fn(move |request, next| access::check(operation, request, next));
         let route = (operation.route)().to(operation.call);
-        let route = if operation.needs_lease() { with_lease(route) } else { route };
+        let route = if operation.needs_lease() {
+            with_lease(route)
+        } else {
+            route
+        };
         resource = resource.route(route.wrap(checked));
     }
     resource.default_service(web::to(|| async {

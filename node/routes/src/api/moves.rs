@@ -38,24 +38,40 @@ pub(super) struct AddressHome {
 
 fn parse(system: &System, address: &str) -> Result<BareJid, ApiError> {
     if !system.options().sites.is_enabled() {
-        return Err(ApiError::new(StatusCode::CONFLICT, "this cluster is no site: see `muster site init`"));
+        return Err(ApiError::new(
+            StatusCode::CONFLICT,
+            "this cluster is no site: see `muster site init`",
+        ));
     }
-    let parsed = BareJid::new(address).ok().filter(|address| address.node().is_some());
+    let parsed = BareJid::new(address)
+        .ok()
+        .filter(|address| address.node().is_some());
     parsed.ok_or_else(|| {
-        ApiError::bad_request(format!("{address:?} is not the address of an account or a room"))
+        ApiError::bad_request(format!(
+            "{address:?} is not the address of an account or a room"
+        ))
     })
 }
 
 fn report(system: &System, status: Result<MoveStatus, SiteError>) -> ApiResult<AddressHome> {
     let status = status.map_err(|error| match error {
-        SiteError::Unreachable(_) => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+        SiteError::Unreachable(_) => {
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+        }
         SiteError::Unsupported(_) | SiteError::Failed(_) => {
             ApiError::new(StatusCode::CONFLICT, error.to_string())
         }
     })?;
     let table = system.options().sites.table();
-    let name = |site| table.as_ref().map_or("unknown", |table| table.name(site)).to_owned();
-    let step = status.step.and_then(|step| Some(serde_json::to_value(step).ok()?.as_str()?.to_owned()));
+    let name = |site| {
+        table
+            .as_ref()
+            .map_or("unknown", |table| table.name(site))
+            .to_owned()
+    };
+    let step = status
+        .step
+        .and_then(|step| Some(serde_json::to_value(step).ok()?.as_str()?.to_owned()));
     Ok(Json(AddressHome {
         home: name(status.home),
         to: status.to.map(name),
@@ -69,7 +85,10 @@ pub(super) async fn show(shared: Data<Shared>, address: Path<String>) -> ApiResu
     let system = system(&shared)?;
     let address = parse(&system, &address)?;
     let status = system.site().homes.move_status(&address).await;
-    let at_rest = system.options().home_record(&address).filter(|record| record.state == HomeState::Active);
+    let at_rest = system
+        .options()
+        .home_record(&address)
+        .filter(|record| record.state == HomeState::Active);
     let status = match (status, at_rest) {
         (Err(error @ SiteError::Unreachable(_)), Some(record)) => Ok(MoveStatus {
             home: record.home,
@@ -90,18 +109,36 @@ pub(super) async fn start(
 ) -> ApiResult<AddressHome> {
     let system = system(&shared)?;
     let address = parse(&system, &address)?;
-    let site = system.options().sites.table().and_then(|table| table.find(&new.site));
+    let site = system
+        .options()
+        .sites
+        .table()
+        .and_then(|table| table.find(&new.site));
     let site = site.ok_or_else(|| {
-        ApiError::bad_request(format!("there is no site {:?}: see `muster site status`", new.site))
+        ApiError::bad_request(format!(
+            "there is no site {:?}: see `muster site status`",
+            new.site
+        ))
     })?;
     // A caller that disconnects must not leave the account locked.
     let starting = system.clone();
     let started =
-        actix_rt::spawn(async move { starting.site().homes.move_address(&address, site).await }).await;
-    report(&system, started.unwrap_or_else(|error| Err(SiteError::Failed(error.to_string()))))
+        actix_rt::spawn(async move { starting.site().homes.move_address(&address, site).await })
+            .await;
+    report(
+        &system,
+        started.unwrap_or_else(|error| Err(SiteError::Failed(error.to_string()))),
+    )
 }
 
 pub(super) async fn cancel(shared: Data<Shared>, address: Path<String>) -> ApiResult<AddressHome> {
     let system = system(&shared)?;
-    report(&system, system.site().homes.cancel_move(&parse(&system, &address)?).await)
+    report(
+        &system,
+        system
+            .site()
+            .homes
+            .cancel_move(&parse(&system, &address)?)
+            .await,
+    )
 }

@@ -24,22 +24,38 @@ fn network(shared: &Shared) -> Result<Network, ApiError> {
         .cluster_directory
         .as_deref()
         .and_then(Network::of_site)
-        .ok_or_else(|| ApiError::not_found("only a cluster of `muster up --sites` cuts and heals its links"))
+        .ok_or_else(|| {
+            ApiError::not_found("only a cluster of `muster up --sites` cuts and heals its links")
+        })
 }
 
 pub(super) async fn show(shared: Data<Shared>) -> ApiResult<NetworkCuts> {
-    Ok(Json(NetworkCuts { cuts: network(&shared)?.cuts() }))
+    Ok(Json(NetworkCuts {
+        cuts: network(&shared)?.cuts(),
+    }))
 }
 
 pub(super) async fn act(shared: Data<Shared>, path: Path<(String, String, String)>) -> ApiResult {
     let (network, (one, other, action)) = (network(&shared)?, path.into_inner());
     let failed = |error: std::io::Error| ApiError::new(StatusCode::CONFLICT, error.to_string());
-    if !network.layout().map_err(failed)?.links.iter().any(|link| link.from == one && link.to == other) {
-        return Err(ApiError::not_found(format!("there is no link between {one} and {other}")));
+    if !network
+        .layout()
+        .map_err(failed)?
+        .links
+        .iter()
+        .any(|link| link.from == one && link.to == other)
+    {
+        return Err(ApiError::not_found(format!(
+            "there is no link between {one} and {other}"
+        )));
     }
     if !matches!(&*action, "cut" | "heal") {
-        return Err(ApiError::not_found(format!("a link cannot {action:?}: cut or heal")));
+        return Err(ApiError::not_found(format!(
+            "a link cannot {action:?}: cut or heal"
+        )));
     }
-    network.set_cut(&one, &other, action == "cut").map_err(failed)?;
+    network
+        .set_cut(&one, &other, action == "cut")
+        .map_err(failed)?;
     Ok(Json(Done {}))
 }

@@ -7,7 +7,9 @@ use utoipa::openapi::path::{self, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::request_body::RequestBodyBuilder;
 use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, SchemaFormat, Type};
 use utoipa::openapi::security::{ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityScheme};
-use utoipa::openapi::{Components, Content, Ref, RefOr, Required, ResponseBuilder, SecurityRequirement};
+use utoipa::openapi::{
+    Components, Content, Ref, RefOr, Required, ResponseBuilder, SecurityRequirement,
+};
 use utoipa::{IntoParams, OpenApi, PartialSchema, ToSchema};
 
 use super::error::{ApiError, ERRORS, Refusal};
@@ -40,24 +42,39 @@ impl Description<'_> {
     }
 
     pub(super) fn parameter(&mut self, parameter: Parameter) {
-        self.operation.parameters.get_or_insert_default().push(RefOr::T(parameter));
+        self.operation
+            .parameters
+            .get_or_insert_default()
+            .push(RefOr::T(parameter));
     }
 
     fn request_body(&mut self, media_type: &str, content: Content) {
-        let body = RequestBodyBuilder::new().required(Some(Required::True)).content(media_type, content);
+        let body = RequestBodyBuilder::new()
+            .required(Some(Required::True))
+            .content(media_type, content);
         self.operation.request_body = Some(RefOr::T(body.build()));
     }
 
     fn response<T: ToSchema>(&mut self, status: &str, description: &str) {
-        let response = ResponseBuilder::new().description(description).content(JSON, self.content::<T>());
-        self.operation.responses.responses.insert(status.to_owned(), response.into());
+        let response = ResponseBuilder::new()
+            .description(description)
+            .content(JSON, self.content::<T>());
+        self.operation
+            .responses
+            .responses
+            .insert(status.to_owned(), response.into());
     }
 
     /// Describes a success that is JSON, or CSV on request.
     pub(super) fn json_or_csv<T: ToSchema>(&mut self) {
-        let response = ResponseBuilder::new().description("Success").content(JSON, self.content::<T>());
+        let response = ResponseBuilder::new()
+            .description("Success")
+            .content(JSON, self.content::<T>());
         let response = response.content("text/csv", Content::new(Some(String::schema())));
-        self.operation.responses.responses.insert("200".to_owned(), response.into());
+        self.operation
+            .responses
+            .responses
+            .insert("200".to_owned(), response.into());
     }
 
     /// Registers the schemas of a type and of its fields, and returns a reference to them.
@@ -65,7 +82,11 @@ impl Description<'_> {
         let mut schemas = vec![(T::name().into_owned(), T::schema())];
         T::schemas(&mut schemas);
         for (name, schema) in schemas {
-            let known = self.components.schemas.entry(name.clone()).or_insert_with(|| schema.clone());
+            let known = self
+                .components
+                .schemas
+                .entry(name.clone())
+                .or_insert_with(|| schema.clone());
             debug_assert!(*known == schema, "two types have the name {name}");
         }
         Content::new(Some(Ref::from_schema_name(T::name())))
@@ -87,7 +108,9 @@ impl<T> Argument for Path<T> {}
 
 impl<T: IntoParams> Argument for Query<T> {
     fn describe(description: &mut Description<'_>) {
-        T::into_params(|| Some(ParameterIn::Query)).into_iter().for_each(|one| description.parameter(one));
+        T::into_params(|| Some(ParameterIn::Query))
+            .into_iter()
+            .for_each(|one| description.parameter(one));
     }
 }
 
@@ -155,7 +178,11 @@ impl<T: Response> Response for Result<T, ApiError> {
         T::describe(description);
         for (status, code, _) in ERRORS {
             let shared = RefOr::Ref(Ref::from_response_name(code));
-            description.operation.responses.responses.insert(status.to_string(), shared);
+            description
+                .operation
+                .responses
+                .responses
+                .insert(status.to_string(), shared);
         }
         description.response::<Refusal>("default", "Error");
     }
@@ -163,22 +190,40 @@ impl<T: Response> Response for Result<T, ApiError> {
 
 /// A parameter whose value is any text.
 pub(super) fn text_parameter(name: &str, place: ParameterIn) -> ParameterBuilder {
-    ParameterBuilder::new().name(name).parameter_in(place).schema(Some(String::schema()))
+    ParameterBuilder::new()
+        .name(name)
+        .parameter_in(place)
+        .schema(Some(String::schema()))
 }
 
 fn describe(operation: &Operation, components: &mut Components) -> path::Operation {
-    let mut description = Description { operation: path::Operation::new(), components };
-    for name in operation.path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}')) {
-        description.parameter(text_parameter(name, ParameterIn::Path).required(Required::True).build());
+    let mut description = Description {
+        operation: path::Operation::new(),
+        components,
+    };
+    for name in operation
+        .path
+        .split('/')
+        .filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'))
+    {
+        description.parameter(
+            text_parameter(name, ParameterIn::Path)
+                .required(Required::True)
+                .build(),
+        );
     }
     (operation.describe)(&mut description);
     // Each requirement of the list is sufficient.
     let scopes = operation.permission.token_scope_names().into_iter();
     let tokens = scopes.map(|scope| SecurityRequirement::new("token", [scope]));
-    let cookie = (!operation.permission.is_public()).then(|| SecurityRequirement::new("cookie", [""; 0]));
+    let cookie =
+        (!operation.permission.is_public()).then(|| SecurityRequirement::new("cookie", [""; 0]));
     description.operation.security = Some(tokens.chain(cookie).collect());
     let handler = operation.handler.replace(' ', "");
-    description.operation.tags = handler.split("::").next().map(|module| vec![module.to_owned()]);
+    description.operation.tags = handler
+        .split("::")
+        .next()
+        .map(|module| vec![module.to_owned()]);
     description.operation.operation_id = Some(handler.replace("::", "_"));
     description.operation.summary = Some(operation.summary.trim().to_owned());
     description.operation
@@ -190,20 +235,26 @@ pub fn document() -> utoipa::openapi::OpenApi {
     let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer);
     let token = token.description(Some("An API token")).build();
     components.add_security_scheme("token", SecurityScheme::Http(token));
-    let cookie = "Set by POST /session; without TLS it lacks __Host-. Changes need the header x-csrf-token";
+    let cookie =
+        "Set by POST /session; without TLS it lacks __Host-. Changes need the header x-csrf-token";
     let name = format!("__Host-{}", sessions::COOKIE);
     let cookie = ApiKey::Cookie(ApiKeyValue::with_description(name.as_str(), cookie));
     components.add_security_scheme("cookie", SecurityScheme::ApiKey(cookie));
     for (_, code, meaning) in ERRORS {
         let content = Content::new(Some(Ref::from_schema_name(Refusal::name())));
-        let response =
-            ResponseBuilder::new().description(format!("`{code}`: {meaning}")).content(JSON, content);
-        components.responses.insert(code.to_owned(), response.into());
+        let response = ResponseBuilder::new()
+            .description(format!("`{code}`: {meaning}"))
+            .content(JSON, content);
+        components
+            .responses
+            .insert(code.to_owned(), response.into());
     }
     for operation in OPERATIONS {
         let described = describe(operation, &mut components);
         let method = serde_json::from_value(operation.method.into()).expect("an HTTP method");
-        document.paths.add_path_operation(operation.path, vec![method], described);
+        document
+            .paths
+            .add_path_operation(operation.path, vec![method], described);
     }
     document.components = Some(components);
     document

@@ -33,17 +33,24 @@ pub(super) struct SentPasswordLink {
 pub(super) fn can_send(shared: &Shared) -> bool {
     let options = shared.options();
     options.sites.is_enabled()
-        || options.receivers.iter().any(|it| it.kinds.contains(&EventKind::PasswordLink))
+        || options
+            .receivers
+            .iter()
+            .any(|it| it.kinds.contains(&EventKind::PasswordLink))
 }
 
 /// The webhooks that get the password links of this account.
 fn webhooks_for(shared: &Shared, account: &BareJid) -> Vec<Webhook> {
     let (config, options) = (shared.settings.config(), shared.options());
     let covers = |webhook: &Webhook| {
-        let receiver = options.receivers.iter().find(|receiver| receiver.name == webhook.name);
+        let receiver = options
+            .receivers
+            .iter()
+            .find(|receiver| receiver.name == webhook.name);
         receiver.is_some_and(|receiver| receiver.covers(account, &options))
     };
-    let wants = |webhook: &&Webhook| webhook.events.contains(&EventKind::PasswordLink) && covers(webhook);
+    let wants =
+        |webhook: &&Webhook| webhook.events.contains(&EventKind::PasswordLink) && covers(webhook);
     config.webhooks.iter().filter(wants).cloned().collect()
 }
 
@@ -64,7 +71,10 @@ pub(super) async fn send(
         return Err(ApiError::new(StatusCode::CONFLICT, why));
     }
 
-    let permit = shared.access.link_requests.try_acquire(account.domain().as_str().to_owned());
+    let permit = shared
+        .access
+        .link_requests
+        .try_acquire(account.domain().as_str().to_owned());
     let busy = "too many password links wait for a webhook; please try again later";
     let _permit = permit.ok_or_else(|| ApiError::new(StatusCode::TOO_MANY_REQUESTS, busy))?;
 
@@ -86,7 +96,12 @@ pub(super) async fn send(
         "requester": caller.name(),
     });
 
-    let outcomes = join_all(webhooks.iter().map(|it| events::send_unqueued(it, event.clone()))).await;
+    let outcomes = join_all(
+        webhooks
+            .iter()
+            .map(|it| events::send_unqueued(it, event.clone())),
+    )
+    .await;
     for (webhook, outcome) in webhooks.iter().zip(outcomes) {
         // The error can describe the operator's network, so only the log has it.
         if let Err(error) = outcome {

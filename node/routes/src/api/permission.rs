@@ -41,7 +41,10 @@ impl ScopeSet {
     }
 
     fn to_vec(self) -> Vec<Scope> {
-        Scope::ALL.into_iter().filter(|scope| self.contains(*scope)).collect()
+        Scope::ALL
+            .into_iter()
+            .filter(|scope| self.contains(*scope))
+            .collect()
     }
 }
 
@@ -61,31 +64,50 @@ pub(super) const DOMAINS: Permission = in_cluster(Scope::Domains);
 pub(super) const ALL: Permission = NODES.token_needs_all();
 
 const fn in_cluster(scope: Scope) -> Permission {
-    Permission { level: ScopeLevel::Cluster, ..PUBLIC.or(scope) }
+    Permission {
+        level: ScopeLevel::Cluster,
+        ..PUBLIC.or(scope)
+    }
 }
 
 pub(super) const fn by_path(scope: Scope) -> Permission {
-    Permission { level: ScopeLevel::Path, ..PUBLIC.or(scope) }
+    Permission {
+        level: ScopeLevel::Path,
+        ..PUBLIC.or(scope)
+    }
 }
 
 pub(super) const fn by_handler(scope: Scope) -> Permission {
-    Permission { level: ScopeLevel::Handler, ..PUBLIC.or(scope) }
+    Permission {
+        level: ScopeLevel::Handler,
+        ..PUBLIC.or(scope)
+    }
 }
 
 impl Permission {
     /// Adds a scope that is also sufficient.
     pub(super) const fn or(self, scope: Scope) -> Self {
-        Self { account: self.account.with(scope), token: self.token.with(scope), ..self }
+        Self {
+            account: self.account.with(scope),
+            token: self.token.with(scope),
+            ..self
+        }
     }
 
     /// Requires another scope of tokens than of accounts.
     pub(super) const fn token_needs(self, scope: Scope) -> Self {
-        Self { token: ScopeSet::EMPTY.with(scope), ..self }
+        Self {
+            token: ScopeSet::EMPTY.with(scope),
+            ..self
+        }
     }
 
     /// Requires all scopes of tokens. The token of an app must not change the rules or settings that bind that app.
     pub(super) const fn token_needs_all(self) -> Self {
-        Self { is_for_full_tokens: true, ..self }
+        Self {
+            is_for_full_tokens: true,
+            ..self
+        }
     }
 
     pub(super) fn is_public(self) -> bool {

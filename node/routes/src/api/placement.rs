@@ -60,7 +60,11 @@ enum Placement {
 impl Placement {
     fn of(operation: &Operation) -> Self {
         match (operation.method, operation.path) {
-            (_, path) if ["/accounts/{jid}", "/rooms/{jid}"].iter().any(|it| path.starts_with(it)) => {
+            (_, path)
+                if ["/accounts/{jid}", "/rooms/{jid}"]
+                    .iter()
+                    .any(|it| path.starts_with(it)) =>
+            {
                 Self::Home("jid")
             }
             (_, "/session" | "/cluster/join-tokens" | "/sites/members/{name}")
@@ -79,7 +83,9 @@ impl Placement {
             ("put", "/rules") => Self::Primary,
             (_, "/settings/revisions" | "/settings/undo") => Self::History,
             ("get", _) => Self::Asked,
-            (_, path) if path.starts_with("/groups") || path.starts_with("/domains") => Self::Primary,
+            (_, path) if path.starts_with("/groups") || path.starts_with("/domains") => {
+                Self::Primary
+            }
             _ => Self::Asked,
         }
     }
@@ -87,18 +93,29 @@ impl Placement {
 
 fn parameter(request: &HttpRequest, name: &str) -> Option<String> {
     let mut pairs = url::form_urlencoded::parse(request.query_string().as_bytes());
-    pairs.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+    pairs
+        .find(|(key, _)| key == name)
+        .map(|(_, value)| value.into_owned())
 }
 
 /// The site with this name.
 pub(super) fn find_site(options: &Options, name: &str) -> Result<SiteId, ApiError> {
     let site = options.sites.table().and_then(|table| table.find(name));
-    site.ok_or_else(|| ApiError::bad_request(format!("there is no site {name:?}: see `muster site status`")))
+    site.ok_or_else(|| {
+        ApiError::bad_request(format!(
+            "there is no site {name:?}: see `muster site status`"
+        ))
+    })
 }
 
 /// The site that the query names.
-pub(super) fn named_site(options: &Options, request: &HttpRequest) -> Result<Option<SiteId>, ApiError> {
-    parameter(request, "site").map(|name| find_site(options, &name)).transpose()
+pub(super) fn named_site(
+    options: &Options,
+    request: &HttpRequest,
+) -> Result<Option<SiteId>, ApiError> {
+    parameter(request, "site")
+        .map(|name| find_site(options, &name))
+        .transpose()
 }
 
 /// The one site that must run a request. `None`: the request names none.
@@ -108,10 +125,17 @@ fn choose(
     request: &HttpRequest,
     body: &str,
 ) -> Result<Option<SiteId>, ApiError> {
-    let member = |name: &str| Some(serde_json::from_str::<Value>(body).ok()?[name].as_str()?.to_owned());
+    let member = |name: &str| {
+        Some(
+            serde_json::from_str::<Value>(body).ok()?[name]
+                .as_str()?
+                .to_owned(),
+        )
+    };
     let chosen = match placement {
         Placement::Direct => {
-            let is_other = named_site(options, request)?.is_some_and(|site| site != options.sites.me());
+            let is_other =
+                named_site(options, request)?.is_some_and(|site| site != options.sites.me());
             if is_other || is_forwarded(request) {
                 let why = "this call is not passed between sites: send it to a node of that site";
                 return Err(ApiError::new(StatusCode::FORBIDDEN, why));
@@ -120,8 +144,12 @@ fn choose(
         }
         Placement::Primary => Some(SiteId::PRIMARY),
         Placement::History => parameter(request, "domain").map(|_| SiteId::PRIMARY),
-        Placement::Chosen => member("site").map(|name| find_site(options, &name)).transpose()?,
-        Placement::Message if member("from").is_some_and(|from| messages::is_account(options, &from)) => {
+        Placement::Chosen => member("site")
+            .map(|name| find_site(options, &name))
+            .transpose()?,
+        Placement::Message
+            if member("from").is_some_and(|from| messages::is_account(options, &from)) =>
+        {
             return choose(Placement::Home("from"), options, request, body);
         }
         Placement::Message => match member("to").and_then(|to| Jid::new(&to).ok()) {
@@ -131,10 +159,17 @@ fn choose(
             _ => return choose(Placement::Home("to"), options, request, body),
         },
         Placement::Home(name) => {
-            let in_path = request.match_info().get(name).and_then(muster_proto::uri::decode);
-            let text = in_path.or_else(|| member(name)).or_else(|| parameter(request, name));
+            let in_path = request
+                .match_info()
+                .get(name)
+                .and_then(muster_proto::uri::decode);
+            let text = in_path
+                .or_else(|| member(name))
+                .or_else(|| parameter(request, name));
             // The handler refuses a malformed address. A domain has no home.
-            let address = text.and_then(|text| Jid::new(&text).ok()).filter(|it| it.node().is_some());
+            let address = text
+                .and_then(|text| Jid::new(&text).ok())
+                .filter(|it| it.node().is_some());
             let home = address
                 .map(|it| other_home(options, &it.to_bare()))
                 .transpose()
@@ -143,16 +178,25 @@ fn choose(
         }
         _ => None,
     };
-    if chosen.is_some() { Ok(chosen) } else { named_site(options, request) }
+    if chosen.is_some() {
+        Ok(chosen)
+    } else {
+        named_site(options, request)
+    }
 }
 
 /// The call for other sites. It names an invitation only by its digest, because each site could use the token.
 fn call(request: &HttpRequest, body: String, caller: &Caller) -> Call {
     let mut call = forwarding::call(request, body, Some(caller.known()));
-    if let (Call::Http(_, call), Some(digest)) =
-        (&mut call, request.match_info().get("token").and_then(digest))
-    {
-        call.uri = format!("{}/invitations/{}", super::PATH, muster_proto::uri::encode(&digest));
+    if let (Call::Http(_, call), Some(digest)) = (
+        &mut call,
+        request.match_info().get("token").and_then(digest),
+    ) {
+        call.uri = format!(
+            "{}/invitations/{}",
+            super::PATH,
+            muster_proto::uri::encode(&digest)
+        );
     }
     call
 }
@@ -170,17 +214,28 @@ pub(super) async fn dispatch(
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let here = async |request| Ok::<_, Error>(next.call(request).await?.map_into_boxed_body());
-    let system = request.app_data::<Data<Shared>>().and_then(|shared| shared.system());
+    let system = request
+        .app_data::<Data<Shared>>()
+        .and_then(|shared| shared.system());
     let placement = Placement::of(operation);
-    let needs_homes = !matches!(placement, Placement::Asked | Placement::Direct | Placement::History);
+    let needs_homes = !matches!(
+        placement,
+        Placement::Asked | Placement::Direct | Placement::History
+    );
     if needs_homes && !system.as_ref().is_some_and(System::knows_homes) {
         return Ok(request.into_response(ApiError::starting().error_response()));
     }
     let system = system.filter(|system| system.options().sites.is_enabled());
-    let Some(system) = system.filter(|_| placement != Placement::Divided) else { return here(request).await };
+    let Some(system) = system.filter(|_| placement != Placement::Divided) else {
+        return here(request).await;
+    };
     let body = forwarding::read_body(&mut request).await;
-    let chosen =
-        body.and_then(|body| Ok((choose(placement, &system.options(), request.request(), &body)?, body)));
+    let chosen = body.and_then(|body| {
+        Ok((
+            choose(placement, &system.options(), request.request(), &body)?,
+            body,
+        ))
+    });
     let (site, body) = match chosen {
         Ok(chosen) => chosen,
         Err(refused) => return Ok(request.into_response(refused.error_response())),
@@ -190,7 +245,9 @@ pub(super) async fn dispatch(
     if let Some(site) = site.filter(|site| *site != system.options().sites.me()) {
         let reply = match is_first_site {
             true => forwarding::send(&system, site, &call).await,
-            false => Err(ApiError::unavailable("the address has just changed its home; please try again")),
+            false => Err(ApiError::unavailable(
+                "the address has just changed its home; please try again",
+            )),
         };
         let response = reply.and_then(|reply| match placement {
             Placement::List(member) => Ok(HttpResponse::Ok().json(page_of(
@@ -202,20 +259,39 @@ pub(super) async fn dispatch(
             )?)),
             _ => Ok(reply.into_response()),
         });
-        return Ok(request.into_response(response.unwrap_or_else(|refused| refused.error_response())));
+        return Ok(
+            request.into_response(response.unwrap_or_else(|refused| refused.error_response()))
+        );
     }
     match placement {
         Placement::List(member) if is_first_site && site.is_none() => {
             let (own, others) = join(here(request), ask_peers(&system, &call, LIST_TIME_MAX)).await;
             let (request, own) = own?.into_parts();
-            let response = merged(&system.options(), &request, member, HttpReply::of(own).await, others);
-            Ok(ServiceResponse::new(request, response.unwrap_or_else(|refused| refused.error_response())))
+            let response = merged(
+                &system.options(),
+                &request,
+                member,
+                HttpReply::of(own).await,
+                others,
+            );
+            Ok(ServiceResponse::new(
+                request,
+                response.unwrap_or_else(|refused| refused.error_response()),
+            ))
         }
         Placement::Holder if is_first_site && site.is_none() => {
             let own = here(request).await?;
             let is_unknown = own.status() == StatusCode::NOT_FOUND;
-            let other = if is_unknown { from_holder(&system, &call).await } else { None };
-            Ok(if let Some(other) = other { own.into_response(other) } else { own })
+            let other = if is_unknown {
+                from_holder(&system, &call).await
+            } else {
+                None
+            };
+            Ok(if let Some(other) = other {
+                own.into_response(other)
+            } else {
+                own
+            })
         }
         Placement::Primary | Placement::History
             if operation.method != "get" && system.options().sites.is_primary() =>
@@ -237,7 +313,9 @@ async fn ask_peers<T: DeserializeOwned>(
     call: &Call,
     time_max: Duration,
 ) -> Vec<(SiteId, Option<T>)> {
-    let (Some(table), host) = (system.options().sites.table(), &system.accounts()) else { return vec![] };
+    let (Some(table), host) = (system.options().sites.table(), &system.accounts()) else {
+        return vec![];
+    };
     let ask = table.peers().map(|(id, _)| async move {
         let answer = tokio::time::timeout(time_max, call.send(host, id)).await;
         (id, answer.ok().and_then(Result::ok))
@@ -257,7 +335,10 @@ async fn from_holder(system: &System, call: &Call) -> Option<HttpResponse> {
             None => silent = Some(system.options().site_name(site)),
         }
     }
-    let why = format!("no site that answers knows this, and the site {} cannot be reached now", silent?);
+    let why = format!(
+        "no site that answers knows this, and the site {} cannot be reached now",
+        silent?
+    );
     Some(ApiError::unavailable(why).error_response())
 }
 
@@ -271,13 +352,18 @@ fn merged(
 ) -> Result<HttpResponse, ApiError> {
     let own = own.json()?;
     let others = others.into_iter().map(|(site, reply)| {
-        (options.site_name(site), reply.and_then(|reply| page_of(options, request, member, site, reply).ok()))
+        (
+            options.site_name(site),
+            reply.and_then(|reply| page_of(options, request, member, site, reply).ok()),
+        )
     });
     Ok(HttpResponse::Ok().json(merge(&cursor(request)?, member, own, others.collect())))
 }
 
 fn cursor(request: &HttpRequest) -> Result<Cursor, ApiError> {
-    Query::from_query(request.query_string()).map(Query::into_inner).map_err(|error| malformed(&error))
+    Query::from_query(request.query_string())
+        .map(Query::into_inner)
+        .map_err(|error| malformed(&error))
 }
 
 /// The checked page of another site.
@@ -302,20 +388,33 @@ fn page_of(
 
 /// Whether a page has distinct entries within the limit. Its `next` ends the merged page, so `next` must end a full page.
 fn is_page(page: &Value, member: &str, cursor: &Cursor, may_be_short: bool) -> bool {
-    let Some(entries) = page[member].as_array().filter(|it| it.len() <= cursor.limit()) else { return false };
+    let Some(entries) = page[member]
+        .as_array()
+        .filter(|it| it.len() <= cursor.limit())
+    else {
+        return false;
+    };
     let addresses = BTreeSet::from_iter(entries.iter().filter_map(|entry| entry["jid"].as_str()));
-    let is_end =
-        |next: &str| may_be_short || (addresses.len() == cursor.limit() && addresses.last() == Some(&next));
+    let is_end = |next: &str| {
+        may_be_short || (addresses.len() == cursor.limit() && addresses.last() == Some(&next))
+    };
     addresses.len() == entries.len()
-        && page["next"].as_str().is_none_or(|next| next > cursor.after.as_str() && is_end(next))
+        && page["next"]
+            .as_str()
+            .is_none_or(|next| next > cursor.after.as_str() && is_end(next))
 }
 
 /// Writes the sending site into each entry. It removes addresses that are not normalised or have another home.
 fn attribute(entries: &mut Value, site: &str, is_elsewhere: impl Fn(&BareJid) -> bool) {
-    let Some(entries) = entries.as_array_mut() else { return };
+    let Some(entries) = entries.as_array_mut() else {
+        return;
+    };
     let address = |jid: &str| Jid::new(jid).ok().filter(|address| address.as_str() == jid);
     entries.retain(|entry| {
-        entry["jid"].as_str().and_then(address).is_some_and(|it| !is_elsewhere(&it.to_bare()))
+        entry["jid"]
+            .as_str()
+            .and_then(address)
+            .is_some_and(|it| !is_elsewhere(&it.to_bare()))
     });
     for entry in entries.iter_mut().filter_map(Value::as_object_mut) {
         entry.insert("site".into(), site.into());
@@ -323,7 +422,12 @@ fn attribute(entries: &mut Value, site: &str, is_elsewhere: impl Fn(&BareJid) ->
 }
 
 /// Merges pages that are sorted by `jid`. The result ends with the page that ends first, so the next page misses no entry.
-fn merge(cursor: &Cursor, member: &str, mut all: Value, others: Vec<(String, Option<Value>)>) -> Value {
+fn merge(
+    cursor: &Cursor,
+    member: &str,
+    mut all: Value,
+    others: Vec<(String, Option<Value>)>,
+) -> Value {
     let items = |page: &Value, name: &str| page[name].as_array().cloned().unwrap_or_default();
     let (mut pages, mut unanswered) = (vec![], vec![]);
     for (site, page) in others {
@@ -341,11 +445,17 @@ fn merge(cursor: &Cursor, member: &str, mut all: Value, others: Vec<(String, Opt
         pages.push(page);
     }
     let pages = || pages.iter().chain([&all]);
-    let end = pages().filter_map(|page| page["next"].as_str()).min().map(str::to_owned);
+    let end = pages()
+        .filter_map(|page| page["next"].as_str())
+        .min()
+        .map(str::to_owned);
     let entries = pages().flat_map(|page| items(page, member));
     let entries = entries.filter_map(|entry| Some((entry["jid"].as_str()?.to_owned(), entry)));
-    let (entries, next) =
-        cursor.page(entries.filter(|(jid, _)| end.as_ref().is_none_or(|end| jid <= end)).collect());
+    let (entries, next) = cursor.page(
+        entries
+            .filter(|(jid, _)| end.as_ref().is_none_or(|end| jid <= end))
+            .collect(),
+    );
     all[member] = entries.into();
     all["next"] = json!(next.or(end));
     if !unanswered.is_empty() {
@@ -382,9 +492,16 @@ mod tests {
 
     #[test]
     fn a_site_lists_entries_only_in_its_own_name() {
-        let addresses = ["ghost@a.lit", "juliet@a.lit", "Juliet@a.lit", "juliet@a.lit/x"];
+        let addresses = [
+            "ghost@a.lit",
+            "juliet@a.lit",
+            "Juliet@a.lit",
+            "juliet@a.lit/x",
+        ];
         let mut entries = json!(addresses.map(|jid| json!({ "jid": jid, "site": "verona" })));
-        attribute(&mut entries, "mantua", |address| address.as_str() == "juliet@a.lit");
+        attribute(&mut entries, "mantua", |address| {
+            address.as_str() == "juliet@a.lit"
+        });
         assert_eq!(entries, json!([{ "jid": "ghost@a.lit", "site": "mantua" }]));
     }
 
@@ -401,20 +518,35 @@ mod tests {
 
     #[test]
     fn a_merged_page_skips_no_entry() {
-        assert_eq!(merged(page(&["b"], None), page(&["a", "b"], None)), page(&["a", "b"], None));
+        assert_eq!(
+            merged(page(&["b"], None), page(&["a", "b"], None)),
+            page(&["a", "b"], None)
+        );
         assert_eq!(
             merged(page(&["a", "d"], None), page(&["b", "c"], None)),
             page(&["a", "b", "c"], Some("c"))
         );
         // A filter has shortened the first page, and its site can still have "d".
-        assert_eq!(merged(page(&["a"], Some("c")), page(&["b", "e"], None)), page(&["a", "b"], Some("c")));
+        assert_eq!(
+            merged(page(&["a"], Some("c")), page(&["b", "e"], None)),
+            page(&["a", "b"], Some("c"))
+        );
     }
 
     #[test]
     fn a_merged_page_adds_totals_and_names_what_is_missing() {
-        let page = |total: u8, node: &str| json!({ "accounts": [], "total": total, "unanswered": [node] });
-        let others = vec![("mantua".into(), Some(page(2, "b"))), ("padua".into(), None)];
-        let all = merge(&Query::<Cursor>::from_query("").unwrap(), "accounts", page(1, "a"), others);
+        let page =
+            |total: u8, node: &str| json!({ "accounts": [], "total": total, "unanswered": [node] });
+        let others = vec![
+            ("mantua".into(), Some(page(2, "b"))),
+            ("padua".into(), None),
+        ];
+        let all = merge(
+            &Query::<Cursor>::from_query("").unwrap(),
+            "accounts",
+            page(1, "a"),
+            others,
+        );
         let found = json!([all["total"], all["unanswered"], all["unanswered_sites"]]);
         assert_eq!(found, json!([3, ["a", "mantua/b"], ["padua"]]));
     }

@@ -17,7 +17,9 @@ fn failed(error: impl std::fmt::Display) -> ApiError {
 
 /// Kills the process of a node, like a crash.
 pub(super) fn kill(directory: &Path, node: &str) -> Result<(), ApiError> {
-    let found = running(directory).into_iter().find(|(_, of)| of.ends_with(node));
+    let found = running(directory)
+        .into_iter()
+        .find(|(_, of)| of.ends_with(node));
     let (pid, _) = found.ok_or_else(|| failed(format!("{node} does not run")))?;
     let kill = move || rustix::process::kill_process(pid, rustix::process::Signal::KILL);
     if pid == rustix::process::getpid() {
@@ -37,8 +39,12 @@ pub(super) fn start(directory: &Path, node: &str) -> Result<(), ApiError> {
     }
     let directory = directory.canonicalize().map_err(failed)?.join(node);
     // A path in place of a name would start a node with any configuration, for example an uploaded one.
-    if Path::new(node).file_name() != Some(node.as_ref()) || !directory.join("muster.toml").is_file() {
-        return Err(ApiError::not_found(format!("there is no {node} in this cluster")));
+    if Path::new(node).file_name() != Some(node.as_ref())
+        || !directory.join("muster.toml").is_file()
+    {
+        return Err(ApiError::not_found(format!(
+            "there is no {node} in this cluster"
+        )));
     }
     let mut child = launch(&directory).map_err(failed)?;
     // The parent must wait for the process, otherwise it remains as a zombie.

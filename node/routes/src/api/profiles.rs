@@ -61,11 +61,14 @@ struct ClientPresence {
 pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Profile> {
     let (system, users) = users(&shared)?;
     let request = Stanza::iq(IqType::Get, "", Some(&el("vCard", ns::VCARD)));
-    let answer = system.request(request.with_to(users.existing(&jid).await?)).await?;
+    let answer = system
+        .request(request.with_to(users.existing(&jid).await?))
+        .await?;
     let vcard = check_stanza(answer)?.child("vCard", ns::VCARD);
     let text = |path: &[&str]| {
-        let field =
-            path.iter().try_fold(vcard.as_ref()?, |parent, name| parent.get_child(name, ns::VCARD))?;
+        let field = path.iter().try_fold(vcard.as_ref()?, |parent, name| {
+            parent.get_child(name, ns::VCARD)
+        })?;
         Some(field.text()).filter(|text| !text.is_empty())
     };
     Ok(Json(Profile {
@@ -79,10 +82,18 @@ pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> ApiResult<P
 
 pub(super) async fn set(shared: Data<Shared>, jid: Path<String>, new: Json<Profile>) -> ApiResult {
     let (system, users) = users(&shared)?;
-    let Profile { name, given_name, family_name, mail, avatar } = new.into_inner();
+    let Profile {
+        name,
+        given_name,
+        family_name,
+        mail,
+        avatar,
+    } = new.into_inner();
     let texts = [name, given_name, family_name, mail].map(Option::unwrap_or_default);
     if texts.iter().any(|text| text.chars().count() > CHARS_MAX) {
-        return Err(ApiError::bad_request(format!("a field of a profile can have {CHARS_MAX} characters")));
+        return Err(ApiError::bad_request(format!(
+            "a field of a profile can have {CHARS_MAX} characters"
+        )));
     }
     let avatar = avatar.map(|text| BASE64.decode(text.as_bytes()));
     let photo = match &avatar {
@@ -90,12 +101,23 @@ pub(super) async fn set(shared: Data<Shared>, jid: Path<String>, new: Json<Profi
         Some(Ok(bytes)) if bytes.is_empty() => PhotoChange::Remove,
         Some(Ok(bytes)) if media_type(bytes).is_some() => PhotoChange::Set(bytes),
         Some(_) => {
-            return Err(ApiError::bad_request("the avatar is no PNG, JPEG, GIF or WebP image in base64"));
+            return Err(ApiError::bad_request(
+                "the avatar is no PNG, JPEG, GIF or WebP image in base64",
+            ));
         }
     };
     let [name, given_name, family_name, mail] = texts;
-    let profile = managed_profile::Profile { name, given_name, family_name, mail };
-    check_stanza(system.request(profile.request(&users.existing(&jid).await?, photo)).await?)?;
+    let profile = managed_profile::Profile {
+        name,
+        given_name,
+        family_name,
+        mail,
+    };
+    check_stanza(
+        system
+            .request(profile.request(&users.existing(&jid).await?, photo))
+            .await?,
+    )?;
     Ok(Json(Done {}))
 }
 
@@ -103,6 +125,8 @@ pub(super) async fn presence(shared: Data<Shared>, jid: Path<String>) -> ApiResu
     let (system, users) = users(&shared)?;
     let mut presence: Presence = inspect(&system, &users.existing(&jid).await?, "account").await?;
     presence.available = presence.clients.iter().any(|client| client.available);
-    presence.clients.sort_by_key(|client| Reverse((client.available, client.priority)));
+    presence
+        .clients
+        .sort_by_key(|client| Reverse((client.available, client.priority)));
     Ok(Json(presence))
 }

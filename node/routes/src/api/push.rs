@@ -70,22 +70,41 @@ async fn ask(
     kind: IqType,
     request: Element,
 ) -> Result<Vec<PushRegistration>, ApiError> {
-    let answer = check_stanza(system.request(Stanza::iq(kind, "", Some(&request)).with_to(account)).await?)?;
+    let answer = check_stanza(
+        system
+            .request(Stanza::iq(kind, "", Some(&request)).with_to(account))
+            .await?,
+    )?;
     let read = |item: &Element| PushRegistration {
         id: item.attr("id").unwrap_or_default().to_owned(),
         service: item.attr("service").unwrap_or_default().to_owned(),
         resource: item.attr("resource").map(str::to_owned),
-        seen: item.attr("seen").and_then(|millis| millis.parse().ok()).unwrap_or_default(),
+        seen: item
+            .attr("seen")
+            .and_then(|millis| millis.parse().ok())
+            .unwrap_or_default(),
     };
-    Ok(answer.child("list", ns::DIRECT_PUSH).iter().flat_map(Element::children).map(read).collect())
+    Ok(answer
+        .child("list", ns::DIRECT_PUSH)
+        .iter()
+        .flat_map(Element::children)
+        .map(read)
+        .collect())
 }
 
 pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> ApiResult<PushRegistrations> {
     let (system, users) = users(&shared)?;
     let account = users.existing(&jid).await?;
-    let web_push = provider(&system.options(), account.domain().as_str(), Service::WebPush);
+    let web_push = provider(
+        &system.options(),
+        account.domain().as_str(),
+        Service::WebPush,
+    );
     let registrations = ask(&system, account, IqType::Get, el("list", ns::DIRECT_PUSH)).await?;
-    Ok(Json(PushRegistrations { registrations, vapid_public_key: web_push.map(|it| it.key_id.clone()) }))
+    Ok(Json(PushRegistrations {
+        registrations,
+        vapid_public_key: web_push.map(|it| it.key_id.clone()),
+    }))
 }
 
 pub(super) async fn add(
@@ -100,20 +119,34 @@ pub(super) async fn add(
     if provider(options, domain, device.service).is_some_and(|it| it.has_content)
         && !caller.reads_content(domain)
     {
-        return Err(
-            caller.forbidden("the device would get the text of messages, which needs the scope \"content\"")
-        );
+        return Err(caller.forbidden(
+            "the device would get the text of messages, which needs the scope \"content\"",
+        ));
     }
-    let (fields, mut form) = (serde_json::json!(*device), Form::new(FormKind::Submit, ns::PUSH));
-    for (name, value) in fields.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null()) {
-        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        if text.contains(|char: char| char.is_control() || matches!(char, '\u{fffe}' | '\u{ffff}')) {
-            return Err(ApiError::bad_request(format!("{name} has control characters")));
+    let (fields, mut form) = (
+        serde_json::json!(*device),
+        Form::new(FormKind::Submit, ns::PUSH),
+    );
+    for (name, value) in fields
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(_, value)| !value.is_null())
+    {
+        let text = value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned);
+        if text.contains(|char: char| char.is_control() || matches!(char, '\u{fffe}' | '\u{ffff}'))
+        {
+            return Err(ApiError::bad_request(format!(
+                "{name} has control characters"
+            )));
         }
         form = form.field(Field::text(name).value(text));
     }
-    let request =
-        el("add", ns::DIRECT_PUSH).with_some("resource", device.resource.as_deref()).child(form.to_element());
+    let request = el("add", ns::DIRECT_PUSH)
+        .with_some("resource", device.resource.as_deref())
+        .child(form.to_element());
     let added = ask(&system, account, IqType::Set, request).await?.pop();
     added
         .map(WithStatus)
@@ -123,8 +156,8 @@ pub(super) async fn add(
 pub(super) async fn remove(shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
     let (system, users) = users(&shared)?;
     let (jid, id) = path.into_inner();
-    let number =
-        u64::from_str_radix(&id, 16).map_err(|_| ApiError::not_found("no registration has this id"))?;
+    let number = u64::from_str_radix(&id, 16)
+        .map_err(|_| ApiError::not_found("no registration has this id"))?;
     let request = el("remove", ns::DIRECT_PUSH).with("id", format!("{number:x}"));
     ask(&system, users.existing(&jid).await?, IqType::Set, request).await?;
     Ok(Json(Done {}))

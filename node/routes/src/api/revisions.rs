@@ -35,8 +35,11 @@ impl HistoryOwner {
             Some(name) => Some(super::groups::hosted(caller, &system, name)?),
             None => caller.require(Target::Cluster).map(|()| None)?,
         };
-        Ok(History::read(&Editor::new(&shared.settings.config(), &*system.storage()), domain.as_deref())
-            .await?)
+        Ok(History::read(
+            &Editor::new(&shared.settings.config(), &*system.storage()),
+            domain.as_deref(),
+        )
+        .await?)
     }
 }
 
@@ -59,7 +62,9 @@ pub(super) async fn revisions(
     let mut history = owner.read(&caller, &shared).await?;
     if !caller.may(Target::Cluster) {
         history.revisions.retain_mut(|revision| {
-            revision.values.retain(|key, _| !WITH_SECRETS.contains(&&**key));
+            revision
+                .values
+                .retain(|key, _| !WITH_SECRETS.contains(&&**key));
             !revision.values.is_empty()
         });
     }
@@ -72,13 +77,24 @@ pub(super) async fn undo(
     owner: Query<HistoryOwner>,
     undo: Json<Undo>,
 ) -> ApiResult<SettingsOutcome> {
-    let Revision { number, subject, domain, mut values, .. } =
-        owner.read(&caller, &shared).await?.find(undo.revision)?;
+    let Revision {
+        number,
+        subject,
+        domain,
+        mut values,
+        ..
+    } = owner.read(&caller, &shared).await?.find(undo.revision)?;
     values.values_mut().for_each(|pair| pair.reverse());
     let (name, mut failed) = (domain.clone().unwrap_or_default(), vec![]);
-    let mut draft = Revision { undoes: Some(number), domain, values, ..caller.draft() };
+    let mut draft = Revision {
+        undoes: Some(number),
+        domain,
+        values,
+        ..caller.draft()
+    };
     let changes = SettingChange::all(&draft);
-    let mut earlier = serde_json::Map::from_iter(changes.iter().map(|it| (it.key.clone(), it.new.clone())));
+    let mut earlier =
+        serde_json::Map::from_iter(changes.iter().map(|it| (it.key.clone(), it.new.clone())));
     match subject {
         Subject::Keys => return settings::edit(&caller, &shared, Edit::Undo(number)).await,
         Subject::Rules => failed = rules::revert(&shared, &caller, &mut draft).await?,
@@ -91,9 +107,16 @@ pub(super) async fn undo(
             caller.authorize(&name)?;
             earlier.retain(|key, _| key == "admins");
             domains::authorize_change(&caller, &shared, &name, &earlier)?;
-            domains::require_active(&shared.options(), &name, actix_web::http::StatusCode::CONFLICT)?;
+            domains::require_active(
+                &shared.options(),
+                &name,
+                actix_web::http::StatusCode::CONFLICT,
+            )?;
             for SettingChange { key, new, .. } in &changes {
-                let (host, json) = (system(&shared)?.accounts(), (!new.is_null()).then(|| new.to_string()));
+                let (host, json) = (
+                    system(&shared)?.accounts(),
+                    (!new.is_null()).then(|| new.to_string()),
+                );
                 match accounts::configure(&host, &name, key, json, &mut draft).await {
                     Err(late @ AccountError::Unconfirmed) => failed.push(late.to_string()),
                     stored => stored.map_err(failure)?,
@@ -102,5 +125,10 @@ pub(super) async fn undo(
         }
     }
     caller.record_revision(draft.number, draft.values.keys());
-    Ok(Json(SettingsOutcome { revision: draft.number, changes, failed, warnings: vec![] }))
+    Ok(Json(SettingsOutcome {
+        revision: draft.number,
+        changes,
+        failed,
+        warnings: vec![],
+    }))
 }

@@ -119,19 +119,29 @@ pub(super) struct RoleChange {
 
 /// The name of a role or an affiliation, which is the same in JSON and in XML.
 fn name(rank: impl Serialize) -> String {
-    serde_json::json!(rank).as_str().unwrap_or_default().to_owned()
+    serde_json::json!(rank)
+        .as_str()
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// The fields that an owner can change.
 async fn fields(shared: &Shared, room: &BareJid) -> Result<Vec<Field>, ApiError> {
     let answer = request(shared, IqType::Get, room, &el("query", ns::MUC_OWNER)).await?;
-    let form = answer.child("query", ns::MUC_OWNER).and_then(|query| Form::inside(&query).ok()?);
-    let mut fields = form.ok_or_else(|| ApiError::not_found("the room has no configuration"))?.fields;
+    let form = answer
+        .child("query", ns::MUC_OWNER)
+        .and_then(|query| Form::inside(&query).ok()?);
+    let mut fields = form
+        .ok_or_else(|| ApiError::not_found("the room has no configuration"))?
+        .fields;
     fields.retain(|field| !matches!(field.kind, Some(FieldKind::Hidden | FieldKind::Fixed)));
     Ok(fields)
 }
 
-pub(super) async fn configuration(shared: Data<Shared>, jid: Path<String>) -> ApiResult<RoomConfiguration> {
+pub(super) async fn configuration(
+    shared: Data<Shared>,
+    jid: Path<String>,
+) -> ApiResult<RoomConfiguration> {
     let describe = |field: Field| {
         let kind = field.kind.unwrap_or(FieldKind::TextSingle);
         let option = |(value, label): (String, Option<String>)| FormOption {
@@ -142,22 +152,35 @@ pub(super) async fn configuration(shared: Data<Shared>, jid: Path<String>) -> Ap
             label: field.label.unwrap_or_else(|| field.var.clone()),
             name: field.var,
             kind: kind.name().to_owned(),
-            values: if kind == FieldKind::TextPrivate { vec![] } else { field.values },
+            values: if kind == FieldKind::TextPrivate {
+                vec![]
+            } else {
+                field.values
+            },
             options: field.options.into_iter().map(option).collect(),
         }
     };
     let fields = fields(&shared, &room(&shared, &jid)?).await?;
-    Ok(Json(RoomConfiguration { fields: fields.into_iter().map(describe).collect() }))
+    Ok(Json(RoomConfiguration {
+        fields: fields.into_iter().map(describe).collect(),
+    }))
 }
 
 /// A room ignores unknown fields and some impossible values, for the sake of old clients. The API refuses them.
 fn submitted(offered: &[Field], name: &str, values: &[String]) -> Result<Field, ApiError> {
     let refuse = |why: &str| {
-        ApiError::bad_request(format!("{name:?} {why}; see `muster room settings`, or GET on this path"))
+        ApiError::bad_request(format!(
+            "{name:?} {why}; see `muster room settings`, or GET on this path"
+        ))
     };
-    let field = offered.iter().find(|field| field.var == name).ok_or_else(|| refuse("is not a field"))?;
-    let is_list =
-        matches!(field.kind, Some(FieldKind::JidMulti | FieldKind::ListMulti | FieldKind::TextMulti));
+    let field = offered
+        .iter()
+        .find(|field| field.var == name)
+        .ok_or_else(|| refuse("is not a field"))?;
+    let is_list = matches!(
+        field.kind,
+        Some(FieldKind::JidMulti | FieldKind::ListMulti | FieldKind::TextMulti)
+    );
     if !is_list && values.len() != 1 {
         return Err(refuse("takes exactly one value"));
     }
@@ -165,7 +188,12 @@ fn submitted(offered: &[Field], name: &str, values: &[String]) -> Result<Field, 
     if !field.options.is_empty() && !values.iter().all(is_offered) {
         return Err(refuse("does not offer this value"));
     }
-    Ok(Field { label: None, values: values.to_vec(), options: vec![], ..field.clone() })
+    Ok(Field {
+        label: None,
+        values: values.to_vec(),
+        options: vec![],
+        ..field.clone()
+    })
 }
 
 pub(super) async fn configure(
@@ -180,12 +208,28 @@ pub(super) async fn configure(
     for (name, values) in &change.values {
         let field = submitted(&offered, name, values)?;
         if field.kind == Some(FieldKind::JidMulti) {
-            values.iter().filter_map(|user| BareJid::new(user).ok()).for_each(|user| caller.record(user));
+            values
+                .iter()
+                .filter_map(|user| BareJid::new(user).ok())
+                .for_each(|user| caller.record(user));
         }
         form.fields.push(field);
     }
-    caller.record_change(change.values.keys().map(String::as_str).collect::<Vec<_>>().join(" "));
-    request(&shared, IqType::Set, &room, &el("query", ns::MUC_OWNER).child(form.to_element())).await?;
+    caller.record_change(
+        change
+            .values
+            .keys()
+            .map(String::as_str)
+            .collect::<Vec<_>>()
+            .join(" "),
+    );
+    request(
+        &shared,
+        IqType::Set,
+        &room,
+        &el("query", ns::MUC_OWNER).child(form.to_element()),
+    )
+    .await?;
     Ok(Json(Done {}))
 }
 
@@ -196,21 +240,43 @@ pub(super) async fn affiliations(
     filter: Query<AffiliationFilter>,
 ) -> ApiResult<AffiliationPage> {
     let (room, range) = (room(&shared, &jid)?, cursor.range(vec![]));
-    let all = [Affiliation::Owner, Affiliation::Admin, Affiliation::Member, Affiliation::Outcast];
+    let all = [
+        Affiliation::Owner,
+        Affiliation::Admin,
+        Affiliation::Member,
+        Affiliation::Outcast,
+    ];
     let list = async |affiliation: Affiliation| {
         let item = el("item", ns::MUC_ADMIN).with("affiliation", name(affiliation));
-        let answer = request(&shared, IqType::Get, &room, &el("query", ns::MUC_ADMIN).child(item)).await?;
+        let answer = request(
+            &shared,
+            IqType::Get,
+            &room,
+            &el("query", ns::MUC_ADMIN).child(item),
+        )
+        .await?;
         Ok::<_, ApiError>((affiliation, answer.child("query", ns::MUC_ADMIN)))
     };
-    let wanted = filter.affiliation.map_or(all.to_vec(), |affiliation| vec![affiliation]);
+    let wanted = filter
+        .affiliation
+        .map_or(all.to_vec(), |affiliation| vec![affiliation]);
     let mut entries = BTreeMap::new();
     for (affiliation, query) in try_join_all(wanted.into_iter().map(list)).await? {
         for item in query.iter().flat_map(Element::children) {
-            let Some(jid) = item.attr("jid").filter(|jid| range.contains(jid)) else { continue };
+            let Some(jid) = item.attr("jid").filter(|jid| range.contains(jid)) else {
+                continue;
+            };
             let reason = item.get_child("reason", ns::MUC_ADMIN).map(Element::text);
             let nick = item.attr("nick").map(str::to_owned);
-            entries
-                .insert(jid.to_owned(), AffiliationEntry { jid: jid.to_owned(), affiliation, nick, reason });
+            entries.insert(
+                jid.to_owned(),
+                AffiliationEntry {
+                    jid: jid.to_owned(),
+                    affiliation,
+                    nick,
+                    reason,
+                },
+            );
         }
     }
     let (affiliations, next) = cursor.page(entries);
@@ -225,7 +291,10 @@ pub(super) async fn set_affiliation(
 ) -> ApiResult {
     let (room, affiliation) = (room(&shared, &jid)?, name(entry.affiliation));
     let user = BareJid::new(&entry.jid).map_err(|error| {
-        ApiError::bad_request(format!("{:?} is not the address of a user or a domain ({error})", entry.jid))
+        ApiError::bad_request(format!(
+            "{:?} is not the address of a user or a domain ({error})",
+            entry.jid
+        ))
     })?;
     let item = el("item", ns::MUC_ADMIN)
         .with("jid", user.as_str())
@@ -244,17 +313,35 @@ pub(super) async fn set_role(
 ) -> ApiResult {
     let (room, role) = (room(&shared, &jid)?, name(change.role));
     let details: Room = inspect(&system(&shared)?, &room, "room").await?;
-    let occupant = details.occupants.iter().find(|occupant| occupant.nick == change.nick);
-    let occupant =
-        occupant.ok_or_else(|| ApiError::not_found("the room has no occupant with this nickname"))?;
-    BareJid::stored(&occupant.jid).into_iter().for_each(|user| caller.record(user));
+    let occupant = details
+        .occupants
+        .iter()
+        .find(|occupant| occupant.nick == change.nick);
+    let occupant = occupant
+        .ok_or_else(|| ApiError::not_found("the room has no occupant with this nickname"))?;
+    BareJid::stored(&occupant.jid)
+        .into_iter()
+        .for_each(|user| caller.record(user));
     caller.record_change(format!("role {role}"));
-    let item = el("item", ns::MUC_ADMIN).with("nick", change.nick.as_str()).with("role", role);
+    let item = el("item", ns::MUC_ADMIN)
+        .with("nick", change.nick.as_str())
+        .with("role", role);
     administer(&shared, &room, item, change.reason.as_deref()).await
 }
 
-async fn administer(shared: &Shared, room: &BareJid, item: Element, reason: Option<&str>) -> ApiResult {
+async fn administer(
+    shared: &Shared,
+    room: &BareJid,
+    item: Element,
+    reason: Option<&str>,
+) -> ApiResult {
     let item = item.children_of(reason.map(|reason| el("reason", ns::MUC_ADMIN).text_of(reason)));
-    request(shared, IqType::Set, room, &el("query", ns::MUC_ADMIN).child(item)).await?;
+    request(
+        shared,
+        IqType::Set,
+        room,
+        &el("query", ns::MUC_ADMIN).child(item),
+    )
+    .await?;
     Ok(Json(Done {}))
 }

@@ -93,10 +93,25 @@ pub(super) struct Occupant {
 }
 
 pub(super) fn room(shared: &Shared, jid: &str) -> Result<BareJid, ApiError> {
-    let room = BareJid::strict(jid).ok().filter(|room| room.node().is_some());
-    room.filter(|room| shared.options().conference(room.domain().as_str()).is_some()).ok_or_else(|| {
-        let example = shared.options().domains.first().map(|it| it.conference.clone()).unwrap_or_default();
-        ApiError::bad_request(format!("{jid:?} is not the address of a room, such as hall@{example}"))
+    let room = BareJid::strict(jid)
+        .ok()
+        .filter(|room| room.node().is_some());
+    room.filter(|room| {
+        shared
+            .options()
+            .conference(room.domain().as_str())
+            .is_some()
+    })
+    .ok_or_else(|| {
+        let example = shared
+            .options()
+            .domains
+            .first()
+            .map(|it| it.conference.clone())
+            .unwrap_or_default();
+        ApiError::bad_request(format!(
+            "{jid:?} is not the address of a room, such as hall@{example}"
+        ))
     })
 }
 
@@ -111,17 +126,34 @@ pub(super) async fn list(
     // The filter names a service, or the domain that has it.
     let mut services = domain.select(caller.conferences());
     if services.is_empty() {
-        let service = |name: String| system.options().domain(&name).map(|it| it.conference.clone());
-        services.extend(domain.select(caller.domains()).into_iter().filter_map(service));
+        let service = |name: String| {
+            system
+                .options()
+                .domain(&name)
+                .map(|it| it.conference.clone())
+        };
+        services.extend(
+            domain
+                .select(caller.domains())
+                .into_iter()
+                .filter_map(service),
+        );
     }
     let (found, next) = read_page(&system, query, &cursor, services).await?;
     let storage = system.storage();
     let found: Vec<_> = found.iter().flat_map(|jid| BareJid::stored(jid)).collect();
-    let listings = found.iter().map(|jid| ROOMS.get(jid.domain().as_str(), jid).read(&*storage));
+    let listings = found
+        .iter()
+        .map(|jid| ROOMS.get(jid.domain().as_str(), jid).read(&*storage));
     let mut rooms = Vec::new();
     for (jid, listing) in found.iter().zip(try_join_all(listings).await?) {
         // An administrator must also see a room with a damaged listing.
-        let Listing { name, public, is_open: open, .. } = listing.unwrap_or_default();
+        let Listing {
+            name,
+            public,
+            is_open: open,
+            ..
+        } = listing.unwrap_or_default();
         rooms.push(ListedRoom {
             jid: jid.to_string(),
             site: own_name(&system.options()),
@@ -130,7 +162,11 @@ pub(super) async fn list(
             open,
         });
     }
-    Ok(Json(RoomPage { rooms, next, unanswered_sites: vec![] }))
+    Ok(Json(RoomPage {
+        rooms,
+        next,
+        unanswered_sites: vec![],
+    }))
 }
 
 pub(super) async fn show(
@@ -141,8 +177,13 @@ pub(super) async fn show(
     let room = room(&shared, &jid)?;
     let mut shown: Room = inspect(&system(&shared)?, &room, "room").await?;
     let is_private = shown.members_only || shown.password;
-    shown.subject.take_if(|_| is_private && !caller.reads_content(room.domain().as_str()));
-    Ok(Json(Room { site: own_name(&shared.options()), ..shown }))
+    shown
+        .subject
+        .take_if(|_| is_private && !caller.reads_content(room.domain().as_str()));
+    Ok(Json(Room {
+        site: own_name(&shared.options()),
+        ..shown
+    }))
 }
 
 pub(super) async fn create(
@@ -152,25 +193,39 @@ pub(super) async fn create(
 ) -> Created<Address> {
     let room = room(&shared, &new.jid)?;
     caller.authorize_new(room.as_str())?;
-    new.site.as_deref().map(|name| find_site(&shared.options(), name)).transpose()?;
+    new.site
+        .as_deref()
+        .map(|name| find_site(&shared.options(), name))
+        .transpose()?;
     let owner = new.owner.as_deref().map(BareJid::new).transpose();
-    let owner =
-        owner.map_err(|error| ApiError::bad_request(format!("the owner is not an address: {error}")))?;
+    let owner = owner
+        .map_err(|error| ApiError::bad_request(format!("the owner is not an address: {error}")))?;
     owner.iter().for_each(|owner| caller.record(owner.clone()));
     let payload = el("room", ns::INSPECTION)
         .with("name", new.name.as_str())
         .with_some("owner", owner.as_ref().map(|owner| owner.as_str()))
         .with_some("public", new.public.map(|public| public.to_string()))
-        .with_some("members-only", new.members_only.map(|only| only.to_string()));
+        .with_some(
+            "members-only",
+            new.members_only.map(|only| only.to_string()),
+        );
     request(&shared, IqType::Set, &room, &payload).await?;
-    Ok(WithStatus(Address { jid: room.to_string() }))
+    Ok(WithStatus(Address {
+        jid: room.to_string(),
+    }))
 }
 
 pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
     let room = room(&shared, &jid)?;
     let reason = el("reason", ns::MUC_OWNER).text_of("An administrator has removed this room.");
     let destroy = el("destroy", ns::MUC_OWNER).child(reason);
-    request(&shared, IqType::Set, &room, &el("query", ns::MUC_OWNER).child(destroy)).await?;
+    request(
+        &shared,
+        IqType::Set,
+        &room,
+        &el("query", ns::MUC_OWNER).child(destroy),
+    )
+    .await?;
     Ok(Json(Done {}))
 }
 

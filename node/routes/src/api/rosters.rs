@@ -70,13 +70,18 @@ pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> ApiResult<R
         subscription: item.attr("subscription").map(str::to_owned),
         groups: item.children().map(minidom::Element::text).collect(),
     };
-    let contacts: Vec<_> = query.iter().flat_map(|query| query.children()).map(contact).collect();
+    let contacts: Vec<_> = query
+        .iter()
+        .flat_map(|query| query.children())
+        .map(contact)
+        .collect();
     Ok(Json(Roster { contacts }))
 }
 
 fn parse_contact(contact: &str) -> Result<String, ApiError> {
-    let jid = Jid::new(contact)
-        .map_err(|error| ApiError::bad_request(format!("{contact:?} is not an address: {error}")))?;
+    let jid = Jid::new(contact).map_err(|error| {
+        ApiError::bad_request(format!("{contact:?} is not an address: {error}"))
+    })?;
     Ok(jid.into_bare().to_string())
 }
 
@@ -93,20 +98,37 @@ pub(super) async fn set(
         Subscription::From => "from",
         Subscription::Both => "both",
     });
-    let groups = contact.groups.iter().map(|group| el("group", ns::ROSTER).text_of(group.as_str()));
+    let groups = contact
+        .groups
+        .iter()
+        .map(|group| el("group", ns::ROSTER).text_of(group.as_str()));
     let item = el("item", ns::ROSTER)
         .with("jid", parse_contact(&other)?)
         .with_some("name", contact.name.as_deref())
         .with_some("subscription", subscription)
         .children_of(groups);
-    roster_request(&system, users.existing(&jid).await?, IqType::Set, Some(item)).await?;
+    roster_request(
+        &system,
+        users.existing(&jid).await?,
+        IqType::Set,
+        Some(item),
+    )
+    .await?;
     Ok(Json(Done {}))
 }
 
 pub(super) async fn remove(shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
     let (system, users) = users(&shared)?;
     let (jid, other) = path.into_inner();
-    let item = el("item", ns::ROSTER).with("jid", parse_contact(&other)?).with("subscription", "remove");
-    roster_request(&system, users.existing(&jid).await?, IqType::Set, Some(item)).await?;
+    let item = el("item", ns::ROSTER)
+        .with("jid", parse_contact(&other)?)
+        .with("subscription", "remove");
+    roster_request(
+        &system,
+        users.existing(&jid).await?,
+        IqType::Set,
+        Some(item),
+    )
+    .await?;
     Ok(Json(Done {}))
 }

@@ -155,7 +155,9 @@ struct RuleMatch {
 
 /// Converts between a type of the API and the type of [`rules`] with the same JSON.
 fn convert<T: DeserializeOwned>(value: &impl Serialize) -> Result<T, ApiError> {
-    serde_json::to_value(value).and_then(serde_json::from_value).map_err(|error| malformed(&error))
+    serde_json::to_value(value)
+        .and_then(serde_json::from_value)
+        .map_err(|error| malformed(&error))
 }
 
 fn unavailable(error: impl ToString) -> ApiError {
@@ -167,7 +169,9 @@ impl ListOwner {
     fn authorized(&self, caller: &Caller, system: &System) -> Result<String, ApiError> {
         match &self.domain {
             Some(name) => super::groups::hosted(caller, system, name),
-            None => caller.require(Target::Cluster).map(|()| ALL_DOMAINS.to_owned()),
+            None => caller
+                .require(Target::Cluster)
+                .map(|()| ALL_DOMAINS.to_owned()),
         }
     }
 }
@@ -178,8 +182,13 @@ pub(super) async fn list(
     owner: Query<ListOwner>,
 ) -> ApiResult<DeliveryRules> {
     let system = system(&shared)?;
-    let stored = RULES.get(CLUSTER, &owner.authorized(&caller, &system)?).read(&system.accounts()).await;
-    Ok(Json(DeliveryRules { rules: convert(&stored.map_err(unavailable)?.unwrap_or_default())? }))
+    let stored = RULES
+        .get(CLUSTER, &owner.authorized(&caller, &system)?)
+        .read(&system.accounts())
+        .await;
+    Ok(Json(DeliveryRules {
+        rules: convert(&stored.map_err(unavailable)?.unwrap_or_default())?,
+    }))
 }
 
 pub(super) async fn replace(
@@ -190,7 +199,14 @@ pub(super) async fn replace(
 ) -> ApiResult<RuleCounters> {
     let system = system(&shared)?;
     let owner = owner.authorized(&caller, &system)?;
-    store(&shared, &caller, owner, convert(&new.rules)?, &mut caller.draft()).await
+    store(
+        &shared,
+        &caller,
+        owner,
+        convert(&new.rules)?,
+        &mut caller.draft(),
+    )
+    .await
 }
 
 /// Applies and completes the draft of an undo. Returns the nodes that have not answered.
@@ -200,10 +216,21 @@ pub(super) async fn revert(
     draft: &mut Revision,
 ) -> Result<Vec<String>, ApiError> {
     let system = system(shared)?;
-    let owner = ListOwner { domain: draft.domain.clone() }.authorized(caller, &system)?;
-    let now = RULES.get(CLUSTER, &owner).read(&system.accounts()).await.map_err(unavailable)?;
-    let earlier = rules::reverted(&now.unwrap_or_default(), draft).map_err(SettingsError::Conflict)?;
-    Ok(store(shared, caller, owner, earlier, draft).await?.0.unanswered)
+    let owner = ListOwner {
+        domain: draft.domain.clone(),
+    }
+    .authorized(caller, &system)?;
+    let now = RULES
+        .get(CLUSTER, &owner)
+        .read(&system.accounts())
+        .await
+        .map_err(unavailable)?;
+    let earlier =
+        rules::reverted(&now.unwrap_or_default(), draft).map_err(SettingsError::Conflict)?;
+    Ok(store(shared, caller, owner, earlier, draft)
+        .await?
+        .0
+        .unanswered)
 }
 
 /// Checks and stores a list. Each change of rules passes here.
@@ -216,16 +243,25 @@ async fn store(
 ) -> ApiResult<RuleCounters> {
     let system = system(shared)?;
     let host = system.accounts();
-    if system.options().domain(&owner).is_some_and(|domain| domain.state == DomainState::Removing) {
+    if system
+        .options()
+        .domain(&owner)
+        .is_some_and(|domain| domain.state == DomainState::Removing)
+    {
         return Err(ApiError::not_found(format!("{owner} is being removed")));
     }
     let config = shared.settings.config();
-    given.iter().try_for_each(|rule| config.check_rule(rule, &owner)).map_err(ApiError::bad_request)?;
+    given
+        .iter()
+        .try_for_each(|rule| config.check_rule(rule, &owner))
+        .map_err(ApiError::bad_request)?;
     // Counters and refusals would reveal the text of other users.
     if given.iter().any(|rule| !rule.text.is_empty())
         && super::domains::require_all_scopes(caller, shared).is_err()
     {
-        return Err(ApiError::bad_request("only administrators of the cluster can set a list with `text`"));
+        return Err(ApiError::bad_request(
+            "only administrators of the cluster can set a list with `text`",
+        ));
     }
     let list = RuleList::new(&owner, given).map_err(ApiError::bad_request)?;
     // A misspelt group would leave a wall without effect.
@@ -233,8 +269,13 @@ async fn store(
         let group = groups::get(&host, id).await.map_err(unavailable)?;
         group.ok_or_else(|| ApiError::bad_request(format!("the group {id} does not exist")))?;
     }
-    BareJid::new(&owner).into_iter().filter(|_| owner != ALL_DOMAINS).for_each(|it| caller.record(it));
-    rules::replace(&host, &list, draft).await.map_err(super::revisions::failure)?;
+    BareJid::new(&owner)
+        .into_iter()
+        .filter(|_| owner != ALL_DOMAINS)
+        .for_each(|it| caller.record(it));
+    rules::replace(&host, &list, draft)
+        .await
+        .map_err(super::revisions::failure)?;
     caller.record_revision(draft.number, draft.values.keys());
     Ok(Json(count(&system, owner).await))
 }
@@ -245,20 +286,33 @@ pub(super) async fn counters(
     owner: Query<ListOwner>,
 ) -> ApiResult<RuleCounters> {
     let system = system(&shared)?;
-    Ok(Json(count(&system, owner.authorized(&caller, &system)?).await))
+    Ok(Json(
+        count(&system, owner.authorized(&caller, &system)?).await,
+    ))
 }
 
 /// Lets all nodes read the rules, and adds their counters.
 async fn count(system: &System, owner: String) -> RuleCounters {
     let nodes = query_all(system, &rpc::ReadRules(owner.clone())).await;
     let counter = |(name, _): (String, u64)| RuleCounter {
-        matches: nodes.values().flatten().filter_map(|it| it.get(&name)).sum(),
+        matches: nodes
+            .values()
+            .flatten()
+            .filter_map(|it| it.get(&name))
+            .sum(),
         name,
     };
     let list = system.options().rules.list(&owner).unwrap_or_default();
     let counters = list.counts().map(counter).collect();
-    let unanswered = nodes.into_iter().filter(|(_, counts)| counts.is_none()).map(|(node, _)| node).collect();
-    RuleCounters { counters, unanswered }
+    let unanswered = nodes
+        .into_iter()
+        .filter(|(_, counts)| counts.is_none())
+        .map(|(node, _)| node)
+        .collect();
+    RuleCounters {
+        counters,
+        unanswered,
+    }
 }
 
 pub(super) async fn explain(
@@ -273,9 +327,8 @@ pub(super) async fn explain(
         caller.require(Target::Domain(to.domain().as_str()))?;
     }
     let stanza = match &question.stanza {
-        Some(xml) => {
-            parse_stanza(xml).ok_or_else(|| ApiError::bad_request("`stanza` is not a valid stanza"))?
-        }
+        Some(xml) => parse_stanza(xml)
+            .ok_or_else(|| ApiError::bad_request("`stanza` is not a valid stanza"))?,
         None => Stanza::message(MessageType::Chat)
             .with(&el("body", ns::CLIENT).text_of(question.text.as_deref().unwrap_or_default())),
     };
@@ -285,17 +338,32 @@ pub(super) async fn explain(
         None => Traffic::of(&stanza, &system.options()),
     };
     let Some(mut traffic) = traffic else {
-        return Ok(Json(RuleExplanation { action: RuleAction::Pass, matches: vec![] }));
+        return Ok(Json(RuleExplanation {
+            action: RuleAction::Pass,
+            matches: vec![],
+        }));
     };
-    let is_service =
-        |jid: &Jid| system.options().host(jid.domain().as_str()).is_some_and(|it| it != HostKind::Users);
+    let is_service = |jid: &Jid| {
+        system
+            .options()
+            .host(jid.domain().as_str())
+            .is_some_and(|it| it != HostKind::Users)
+    };
     let is_account = |jid: &Jid| is_local(&jid.to_bare(), &system.options());
     if question.kind.as_deref() == Some("groupchat") && is_account(&from) && is_account(&to) {
-        return Err(ApiError::bad_request("the receiver of a room message is the room; name that room"));
+        return Err(ApiError::bad_request(
+            "the receiver of a room message is the room; name that room",
+        ));
     }
     traffic.is_contact = match question.contact {
-        _ if is_service(&from) || is_service(&to) || question.kind.as_deref() == Some("room") => None,
-        None => Some(are_contacts(&system, &from.to_bare(), &to.to_bare()).await.map_err(unavailable)?),
+        _ if is_service(&from) || is_service(&to) || question.kind.as_deref() == Some("room") => {
+            None
+        }
+        None => Some(
+            are_contacts(&system, &from.to_bare(), &to.to_bare())
+                .await
+                .map_err(unavailable)?,
+        ),
         given => given,
     };
     let decision = traffic.decide(&system.options());
@@ -308,17 +376,29 @@ pub(super) async fn explain(
             decides: rule.decides(),
         })
     };
-    let readable = decision.matches.iter().filter(|it| may_read(&caller, &it.list));
+    let readable = decision
+        .matches
+        .iter()
+        .filter(|it| may_read(&caller, &it.list));
     let matches = readable.map(describe).collect::<Result<_, _>>()?;
-    let asking = decision.matches.iter().map(Match::rule).find(|rule| rule.asks().is_some());
-    let action =
-        asking.or(decision.stopped_by()).map_or(Ok(RuleAction::Pass), |rule| convert(&rule.action))?;
+    let asking = decision
+        .matches
+        .iter()
+        .map(Match::rule)
+        .find(|rule| rule.asks().is_some());
+    let action = asking
+        .or(decision.stopped_by())
+        .map_or(Ok(RuleAction::Pass), |rule| convert(&rule.action))?;
     Ok(Json(RuleExplanation { action, matches }))
 }
 
 /// Whether the caller may read the rules of a list, whichever operation it has requested.
 fn may_read(caller: &Caller, list: &RuleList) -> bool {
-    let target = if list.owner == ALL_DOMAINS { Target::Cluster } else { Target::Domain(&list.owner) };
+    let target = if list.owner == ALL_DOMAINS {
+        Target::Cluster
+    } else {
+        Target::Domain(&list.owner)
+    };
     caller.has_scope_on(Scope::Read, target)
 }
 
@@ -336,15 +416,29 @@ pub(super) async fn note_if_stopped(
         return Ok(None);
     }
 
-    let kind = if to_host == Some(HostKind::Rooms) { MessageType::Groupchat } else { MessageType::Chat };
-    let message =
-        Stanza::message(kind).with(&el("body", ns::CLIENT)).with_from(from.clone()).with_to(to.clone());
-    let Some(mut traffic) = Traffic::of(&message, &options) else { return Ok(None) };
-    if [from_host, to_host].into_iter().flatten().all(|host| host == HostKind::Users) {
+    let kind = if to_host == Some(HostKind::Rooms) {
+        MessageType::Groupchat
+    } else {
+        MessageType::Chat
+    };
+    let message = Stanza::message(kind)
+        .with(&el("body", ns::CLIENT))
+        .with_from(from.clone())
+        .with_to(to.clone());
+    let Some(mut traffic) = Traffic::of(&message, &options) else {
+        return Ok(None);
+    };
+    if [from_host, to_host]
+        .into_iter()
+        .flatten()
+        .all(|host| host == HostKind::Users)
+    {
         traffic.is_contact = Some(are_contacts(system, from, to).await?);
     }
     let decision = traffic.decide(&options);
-    let Some(stopping) = decision.matches.last().filter(|it| it.rule().stops()) else { return Ok(None) };
+    let Some(stopping) = decision.matches.last().filter(|it| it.rule().stops()) else {
+        return Ok(None);
+    };
 
     let name = &stopping.rule().name;
     let subject = match stopping.list.owner.as_str() {
@@ -352,20 +446,24 @@ pub(super) async fn note_if_stopped(
         ALL_DOMAINS => format!("The delivery rule {name:?} of the cluster"),
         domain => format!("The delivery rule {name:?} of {domain}"),
     };
-    Ok(Some(format!("{subject} now stops messages from {from} to {to}. The list can lack such messages.")))
+    Ok(Some(format!(
+        "{subject} now stops messages from {from} to {to}. The list can lack such messages."
+    )))
 }
 
 /// Reads a stanza, which may omit its namespace.
 fn parse_stanza(xml: &str) -> Option<Stanza> {
-    let stream =
-        muster_proto::xml::parse(format!("<stream xmlns='{}'>{xml}</stream>", ns::CLIENT).as_bytes())?;
+    let stream = muster_proto::xml::parse(
+        format!("<stream xmlns='{}'>{xml}</stream>", ns::CLIENT).as_bytes(),
+    )?;
     Stanza::from_element(stream.children().next()?).ok()
 }
 
 /// [`Traffic::is_contact`], from the stored contact lists.
 async fn are_contacts(system: &System, from: &BareJid, to: &BareJid) -> Result<bool, StoreError> {
-    for (own, other) in
-        [(to, from), (from, to)].into_iter().filter(|(own, _)| is_local(own, &system.options()))
+    for (own, other) in [(to, from), (from, to)]
+        .into_iter()
+        .filter(|(own, _)| is_local(own, &system.options()))
     {
         for contact in [other, &other.to_domain()] {
             let item = ROSTER.get(own, contact).read(&system.accounts()).await?;
@@ -374,5 +472,10 @@ async fn are_contacts(system: &System, from: &BareJid, to: &BareJid) -> Result<b
             }
         }
     }
-    Ok(system.options().groups.visible(to, &system.options()).iter().any(|list| list.member(from).is_some()))
+    Ok(system
+        .options()
+        .groups
+        .visible(to, &system.options())
+        .iter()
+        .any(|list| list.member(from).is_some()))
 }

@@ -34,11 +34,20 @@ type WithCookie<T> = Result<CustomizeResponder<Json<T>>, ApiError>;
 
 /// Refuses requests that do not come from the dashboard. Browsers send the cookie to all ports of a host, and for all its pages.
 fn require_dashboard(request: &HttpRequest) -> Result<(), ApiError> {
-    if !request.app_data::<Data<HttpListener>>().is_some_and(|listener| listener.serves(Service::Dashboard)) {
-        return Err(ApiError::new(StatusCode::UNAUTHORIZED, "this listener needs an API token"));
+    if !request
+        .app_data::<Data<HttpListener>>()
+        .is_some_and(|listener| listener.serves(Service::Dashboard))
+    {
+        return Err(ApiError::new(
+            StatusCode::UNAUTHORIZED,
+            "this listener needs an API token",
+        ));
     }
     if listener::is_cross_origin(request.head()) {
-        return Err(ApiError::new(StatusCode::FORBIDDEN, "pages of other origins cannot use the dashboard"));
+        return Err(ApiError::new(
+            StatusCode::FORBIDDEN,
+            "pages of other origins cannot use the dashboard",
+        ));
     }
     Ok(())
 }
@@ -57,14 +66,23 @@ pub(super) async fn current(
         .and_then(|cookie| SessionToken::parse(cookie.value()))
         .ok_or_else(unauthorized)?;
     let system = shared.system().ok_or_else(ApiError::starting)?;
-    let validity = match other_home(&system.options(), &token.account).map_err(ApiError::unavailable)? {
-        None => shared.admin.sessions.check(system.providers(), &token, now()).await?,
-        Some(_) if !system.options().has_role(&token.account) => Validity::Ended,
-        Some(home) => {
-            let checked = Call::CheckSession(token.to_string()).send(&system.accounts(), home).await;
-            checked.map_err(ApiError::unavailable)?
-        }
-    };
+    let validity =
+        match other_home(&system.options(), &token.account).map_err(ApiError::unavailable)? {
+            None => {
+                shared
+                    .admin
+                    .sessions
+                    .check(system.providers(), &token, now())
+                    .await?
+            }
+            Some(_) if !system.options().has_role(&token.account) => Validity::Ended,
+            Some(home) => {
+                let checked = Call::CheckSession(token.to_string())
+                    .send(&system.accounts(), home)
+                    .await;
+                checked.map_err(ApiError::unavailable)?
+            }
+        };
     match validity {
         Validity::Ended => Err(unauthorized()),
         Validity::Cached if !permission.admits(Scope::Read) => {
@@ -114,15 +132,24 @@ pub(super) async fn log_in(
     login: Json<LoginRequest>,
 ) -> WithCookie<Session> {
     let peer = request.peer_addr().map(|peer| peer.ip());
-    let peer =
-        peer.filter(|peer| listener.serves(Service::Dashboard) && (listener.is_secure || peer.is_loopback()));
+    let peer = peer.filter(|peer| {
+        listener.serves(Service::Dashboard) && (listener.is_secure || peer.is_loopback())
+    });
     if peer.is_none() {
-        let why = "passwords are not accepted here: the listener needs TLS and \"dashboard\" in serves";
+        let why =
+            "passwords are not accepted here: the listener needs TLS and \"dashboard\" in serves";
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     }
     require_dashboard(&request)?;
-    let LoginRequest { jid, password, code } = login.into_inner();
-    let jid = match listener.domain_of(request.head()).or_else(|| shared.options().domains.first()) {
+    let LoginRequest {
+        jid,
+        password,
+        code,
+    } = login.into_inner();
+    let jid = match listener
+        .domain_of(request.head())
+        .or_else(|| shared.options().domains.first())
+    {
         Some(domain) if !jid.contains('@') => format!("{jid}@{}", domain.name),
         _ => jid,
     };
@@ -133,12 +160,22 @@ pub(super) async fn log_in(
         None => log_in_here(&shared, &origin, &account, &password, code.as_deref()).await?,
         Some(home) => {
             let call = Call::LogIn(origin, account.clone(), password, code);
-            reply::session_of(&account, &forwarding::send(&system, home, &call).await?.text()?)?
+            reply::session_of(
+                &account,
+                &forwarding::send(&system, home, &call).await?.text()?,
+            )?
         }
     };
     let cookie = session_cookie(&token, &listener);
-    let caller = Caller::new(Credential::Session(token), None, DASHBOARD, shared.settings.options());
-    Ok(Json(describe_session(&caller, &shared, &listener)).customize().add_cookie(&cookie))
+    let caller = Caller::new(
+        Credential::Session(token),
+        None,
+        DASHBOARD,
+        shared.settings.options(),
+    );
+    Ok(Json(describe_session(&caller, &shared, &listener))
+        .customize()
+        .add_cookie(&cookie))
 }
 
 /// Checks the password of an account whose home is this site, and begins its session.
@@ -149,8 +186,17 @@ pub(crate) async fn log_in_here(
     password: &str,
     code: Option<&str>,
 ) -> Result<SessionToken, ApiError> {
-    let (address, client) = (origin.address.ok_or_else(wrong_credentials)?, origin.software.as_deref());
-    let attempt = LoginAttempt { account, address, transport: "dashboard", mechanism: "password", client };
+    let (address, client) = (
+        origin.address.ok_or_else(wrong_credentials)?,
+        origin.software.as_deref(),
+    );
+    let attempt = LoginAttempt {
+        account,
+        address,
+        transport: "dashboard",
+        mechanism: "password",
+        client,
+    };
     let system = super::system(shared)?;
     let credentials = authenticate(&system, &attempt, password, origin.site).await?;
     if shared.options().roles.totp_required && shared.options().has_role(account) {
@@ -166,21 +212,40 @@ pub(crate) async fn begin_session(
     credentials: &Credentials,
     site: Option<SiteId>,
 ) -> Result<SessionToken, ApiError> {
-    let (system, account) = (shared.system().ok_or_else(ApiError::starting)?, attempt.account);
-    require_active(&system.options(), account.domain().as_str(), StatusCode::FORBIDDEN)?;
+    let (system, account) = (
+        shared.system().ok_or_else(ApiError::starting)?,
+        attempt.account,
+    );
+    require_active(
+        &system.options(),
+        account.domain().as_str(),
+        StatusCode::FORBIDDEN,
+    )?;
     let token = SessionToken::new(account.clone()).through(site);
-    let caller = Caller::new(Credential::Session(token.clone()), None, DASHBOARD, shared.settings.options());
+    let caller = Caller::new(
+        Credential::Session(token.clone()),
+        None,
+        DASHBOARD,
+        shared.settings.options(),
+    );
     if !caller.has_required_scope() {
         system.record_login(
             attempt,
-            LoginResult::Failed { reason: "the account is not an administrator", exists: true },
+            LoginResult::Failed {
+                reason: "the account is not an administrator",
+                exists: true,
+            },
         );
         let why = format!(
             "the account {account} is not an administrator: name it in admins of [admin] or a [[domain]], or in [admin] viewers"
         );
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     }
-    shared.admin.sessions.begin(&*system.storage(), &token, credentials, now()).await?;
+    shared
+        .admin
+        .sessions
+        .begin(&*system.storage(), &token, credentials, now())
+        .await?;
     system.record_login(attempt, LoginResult::Succeeded);
     Ok(token)
 }
@@ -193,7 +258,11 @@ pub(crate) fn session_cookie(token: &SessionToken, listener: &HttpListener) -> C
 /// Ends the session of an account whose home is this site.
 pub(crate) async fn end_session(shared: &Shared, session: &SessionToken) -> Result<(), ApiError> {
     let system = super::system(shared)?;
-    shared.admin.sessions.end(&*system.storage(), session).await?;
+    shared
+        .admin
+        .sessions
+        .end(&*system.storage(), session)
+        .await?;
     query_all(&system, &rpc::Logout).await;
     Ok(())
 }
@@ -211,23 +280,38 @@ pub(crate) async fn authenticate(
     if let Some(text) = system.options().refusal_before_login(domain) {
         return Err(ApiError::new(StatusCode::FORBIDDEN, text));
     }
-    let record = |reason: &str, exists| system.record_login(attempt, LoginResult::Failed { reason, exists });
+    let record =
+        |reason: &str, exists| system.record_login(attempt, LoginResult::Failed { reason, exists });
     let source = muster_actors::LoginSource::new(peer, site);
     let secret = muster_actors::Secret::Password(account.clone());
     let mut counted = system.login_attempt(source, &secret).await.ok_or_else(|| {
         record(RATE_LIMITED, false);
-        ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
+        ApiError::new(
+            StatusCode::TOO_MANY_REQUESTS,
+            "too many logins have failed: please wait a minute",
+        )
     })?;
     let share = ShareKey::of_network(domain, peer);
-    let checked = system.accounts().log_in(account, password, system.iterations(), share).await;
-    if let Err(Refusal { failure: Failure::TemporaryAuthFailure, reason, .. }) = &checked {
+    let checked = system
+        .accounts()
+        .log_in(account, password, system.iterations(), share)
+        .await;
+    if let Err(Refusal {
+        failure: Failure::TemporaryAuthFailure,
+        reason,
+        ..
+    }) = &checked
+    {
         record(reason, false);
         counted.is_failure = false;
         let text = "the password cannot be checked now, because the store or the directory is unavailable: please try again later";
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text));
     }
     let result = checked.and_then(|found| {
-        match found.explanation().or_else(|| system.options().explanation(domain)) {
+        match found
+            .explanation()
+            .or_else(|| system.options().explanation(domain))
+        {
             Some(explanation) => Err(Refusal::explained(explanation)),
             None => Ok(found),
         }
@@ -236,8 +320,12 @@ pub(crate) async fn authenticate(
     let credentials = result.map_err(|refusal| {
         record(&refusal.reason, refusal.reason != NO_ACCOUNT);
         counted.is_failure &= refusal.explanation.is_none();
-        let text = refusal.explanation.or_else(|| system.options().unavailability(domain));
-        text.map_or_else(wrong_credentials, |text| ApiError::new(StatusCode::FORBIDDEN, text))
+        let text = refusal
+            .explanation
+            .or_else(|| system.options().unavailability(domain));
+        text.map_or_else(wrong_credentials, |text| {
+            ApiError::new(StatusCode::FORBIDDEN, text)
+        })
     })?;
     counted.is_failure = false;
     system.login_succeeded(source, account);
@@ -245,7 +333,10 @@ pub(crate) async fn authenticate(
 }
 
 fn wrong_credentials() -> ApiError {
-    ApiError::new(StatusCode::UNAUTHORIZED, "the account or the password is wrong")
+    ApiError::new(
+        StatusCode::UNAUTHORIZED,
+        "the account or the password is wrong",
+    )
 }
 
 fn cookie(listener: &HttpListener, value: String, seconds: u32) -> Cookie<'static> {
@@ -255,7 +346,9 @@ fn cookie(listener: &HttpListener, value: String, seconds: u32) -> Cookie<'stati
 }
 
 fn describe_session(caller: &Caller, shared: &Shared, listener: &HttpListener) -> Session {
-    let scopes = Scope::ALL.into_iter().filter(|scope| caller.has_scope(*scope));
+    let scopes = Scope::ALL
+        .into_iter()
+        .filter(|scope| caller.has_scope(*scope));
     Session {
         name: caller.name().to_owned(),
         scopes: scopes.map(|scope| scope.name().to_owned()).collect(),
@@ -266,7 +359,11 @@ fn describe_session(caller: &Caller, shared: &Shared, listener: &HttpListener) -
         others: listener.peer_origins.clone(),
         development: shared.access.cluster_directory.is_some(),
         sends_password_links: super::password_links::can_send(shared),
-        site: shared.options().sites.table().map(|table| table.name(table.me).to_owned()),
+        site: shared
+            .options()
+            .sites
+            .table()
+            .map(|table| table.name(table.me).to_owned()),
         sites: shared
             .options()
             .sites
@@ -295,10 +392,14 @@ pub(super) async fn log_out(
         match other_home(&system.options(), &session.account).map_err(ApiError::unavailable)? {
             None => end_session(&shared, session).await?,
             Some(home) => {
-                let ended = Call::EndSession(session.to_string()).send::<()>(&system.accounts(), home).await;
+                let ended = Call::EndSession(session.to_string())
+                    .send::<()>(&system.accounts(), home)
+                    .await;
                 ended.map_err(ApiError::unavailable)?;
             }
         }
     }
-    Ok(Json(Done {}).customize().add_cookie(&cookie(&listener, String::new(), 0)))
+    Ok(Json(Done {})
+        .customize()
+        .add_cookie(&cookie(&listener, String::new(), 0)))
 }

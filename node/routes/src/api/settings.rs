@@ -131,27 +131,47 @@ impl From<SettingsError> for ApiError {
 }
 
 /// Makes a change for a caller with all rights, and names its keys in the audit log.
-pub(super) async fn edit(caller: &Caller, shared: &Shared, edit: Edit<'_>) -> ApiResult<SettingsOutcome> {
+pub(super) async fn edit(
+    caller: &Caller,
+    shared: &Shared,
+    edit: Edit<'_>,
+) -> ApiResult<SettingsOutcome> {
     require_all_scopes(caller, shared)?;
-    let outcome =
-        cluster_settings::change(&system(shared)?, &shared.settings.config(), caller.name(), &edit).await?;
+    let outcome = cluster_settings::change(
+        &system(shared)?,
+        &shared.settings.config(),
+        caller.name(),
+        &edit,
+    )
+    .await?;
     match edit {
-        Edit::Patch(SettingsPatch { dry_run: true, .. }) => caller.record_change("dry run".to_owned()),
-        _ => caller.record_revision(outcome.revision, outcome.changes.iter().map(|change| &change.key)),
+        Edit::Patch(SettingsPatch { dry_run: true, .. }) => {
+            caller.record_change("dry run".to_owned())
+        }
+        _ => caller.record_revision(
+            outcome.revision,
+            outcome.changes.iter().map(|change| &change.key),
+        ),
     }
     Ok(Json(outcome))
 }
 
 /// The key of a token or a webhook.
 fn key(prefix: &str, name: &str) -> Result<String, ApiError> {
-    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    let is_plain = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     let key = (is_plain && (1..=64).contains(&name.len())).then(|| format!("{prefix}{name}"));
     key.ok_or_else(|| ApiError::bad_request("a name has 1 to 64 letters, digits, - and _"))
 }
 
 pub(super) async fn list(shared: Data<Shared>) -> ApiResult<SettingList> {
     let notes = cluster_settings::notes(&system(&shared)?).await;
-    Ok(Json(cluster_settings::list(&shared.settings.config(), &shared.settings.status().document, notes)))
+    Ok(Json(cluster_settings::list(
+        &shared.settings.config(),
+        &shared.settings.status().document,
+        notes,
+    )))
 }
 
 pub(super) async fn change(
@@ -164,14 +184,32 @@ pub(super) async fn change(
 
 pub(super) async fn tokens(shared: Data<Shared>) -> ApiResult<TokenList> {
     system(&shared)?;
-    let listed = |(name, StoredToken { scopes, domain, created, author, .. })| ListedToken {
+    let listed = |(
+        name,
+        StoredToken {
+            scopes,
+            domain,
+            created,
+            author,
+            ..
+        },
+    )| ListedToken {
         name,
         scopes,
         domain,
         created,
         author,
     };
-    Ok(Json(TokenList { tokens: shared.settings.status().tokens.clone().into_iter().map(listed).collect() }))
+    Ok(Json(TokenList {
+        tokens: shared
+            .settings
+            .status()
+            .tokens
+            .clone()
+            .into_iter()
+            .map(listed)
+            .collect(),
+    }))
 }
 
 pub(super) async fn create_token(
@@ -179,14 +217,28 @@ pub(super) async fn create_token(
     shared: Data<Shared>,
     new: Json<NewToken>,
 ) -> Created<IssuedToken> {
-    let (NewToken { name, scopes, domain }, secret) = (new.into_inner(), random_secret());
+    let (
+        NewToken {
+            name,
+            scopes,
+            domain,
+        },
+        secret,
+    ) = (new.into_inner(), random_secret());
     let granted = tokens::scopes(&scopes.join(",")).map_err(ApiError::bad_request)?;
-    if let Some(unknown) = domain.as_ref().filter(|name| shared.options().domain(name).is_none()) {
+    if let Some(unknown) = domain
+        .as_ref()
+        .filter(|name| shared.options().domain(name).is_none())
+    {
         return Err(ApiError::bad_request(format!(
             "there is no domain {unknown:?}: see `muster domain list`"
         )));
     }
-    if domain.is_some() && granted.iter().all(|scope| matches!(scope, Scope::Nodes | Scope::Domains)) {
+    if domain.is_some()
+        && granted
+            .iter()
+            .all(|scope| matches!(scope, Scope::Nodes | Scope::Domains))
+    {
         return Err(ApiError::bad_request(
             "the scopes nodes and domains apply only to the whole cluster, so a token of one domain could not use them",
         ));
@@ -196,13 +248,31 @@ pub(super) async fn create_token(
         && domain.is_none()
         && Scope::ALL.iter().all(|scope| granted.contains(scope))
     {
-        return Err(caller.forbidden("a token with all scopes needs the command line, or another such token"));
+        return Err(caller
+            .forbidden("a token with all scopes needs the command line, or another such token"));
     }
     let (created, author) = (muster_actors::now().0, caller.name().to_owned());
-    let token =
-        StoredToken { scopes: scopes.clone(), domain, digest: StoredToken::digest(&secret), created, author };
-    let failed = edit(&caller, &shared, Edit::Create(key(TOKEN, &name)?, json!(token))).await?.0.failed;
-    Ok(WithStatus(IssuedToken { name, scopes, secret, failed }))
+    let token = StoredToken {
+        scopes: scopes.clone(),
+        domain,
+        digest: StoredToken::digest(&secret),
+        created,
+        author,
+    };
+    let failed = edit(
+        &caller,
+        &shared,
+        Edit::Create(key(TOKEN, &name)?, json!(token)),
+    )
+    .await?
+    .0
+    .failed;
+    Ok(WithStatus(IssuedToken {
+        name,
+        scopes,
+        secret,
+        failed,
+    }))
 }
 
 pub(super) async fn revoke_token(
@@ -214,7 +284,9 @@ pub(super) async fn revoke_token(
     // These tokens stay, because a program can replace its own token.
     let (status, author) = (shared.settings.status(), format!("token {name}"));
     let created = status.tokens.iter().filter(|(_, it)| it.author == author);
-    outcome.warnings.extend(created.map(|(it, _)| format!("{name} has created the token {it}, which stays")));
+    outcome
+        .warnings
+        .extend(created.map(|(it, _)| format!("{name} has created the token {it}, which stays")));
     Ok(outcome)
 }
 
@@ -224,7 +296,10 @@ pub(super) async fn webhooks(shared: Data<Shared>) -> ApiResult<WebhookList> {
         webhooks.push(ListedWebhook {
             status: DeliveryStatus::read(&*store, &it.name).await?,
             name: it.name,
-            url: without_secrets(&it.url.into(), true).as_str().unwrap_or_default().to_owned(),
+            url: without_secrets(&it.url.into(), true)
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
             journal: it.journal,
             events: it.events,
             addresses: it.addresses,
@@ -238,17 +313,38 @@ pub(super) async fn add_webhook(
     shared: Data<Shared>,
     new: Json<NewWebhook>,
 ) -> Created<AddedWebhook> {
-    let NewWebhook { name, url, events, batch_max, journal, addresses, secret } = new.into_inner();
-    let secret = secret.unwrap_or_else(|| format!("whsec_{}", BASE64.encode(&rand::random::<[u8; 32]>())));
-    let mut keys = json!({ "url": url, "events": events, "addresses": addresses, "secret": secret });
+    let NewWebhook {
+        name,
+        url,
+        events,
+        batch_max,
+        journal,
+        addresses,
+        secret,
+    } = new.into_inner();
+    let secret =
+        secret.unwrap_or_else(|| format!("whsec_{}", BASE64.encode(&rand::random::<[u8; 32]>())));
+    let mut keys =
+        json!({ "url": url, "events": events, "addresses": addresses, "secret": secret });
     if let Some(batch_max) = batch_max {
         keys["batch_max"] = batch_max.into();
     }
     if journal {
         keys["journal"] = true.into();
     }
-    let failed = edit(&caller, &shared, Edit::Create(key("webhook.", &name)?, keys)).await?.0.failed;
-    Ok(WithStatus(AddedWebhook { name, secret, failed }))
+    let failed = edit(
+        &caller,
+        &shared,
+        Edit::Create(key("webhook.", &name)?, keys),
+    )
+    .await?
+    .0
+    .failed;
+    Ok(WithStatus(AddedWebhook {
+        name,
+        secret,
+        failed,
+    }))
 }
 
 pub(super) async fn remove_webhook(
@@ -257,10 +353,13 @@ pub(super) async fn remove_webhook(
     name: Path<String>,
 ) -> ApiResult<SettingsOutcome> {
     let key = key("webhook.", &name)?;
-    let waiting = DeliveryStatus::read(&*system(&shared)?.storage(), &name).await?.waiting;
+    let waiting = DeliveryStatus::read(&*system(&shared)?.storage(), &name)
+        .await?
+        .waiting;
     let mut outcome = edit(&caller, &shared, Edit::Delete(key)).await?;
-    let warning =
-        format!("{waiting} events or records were not delivered. They wait for a new webhook named {name}");
+    let warning = format!(
+        "{waiting} events or records were not delivered. They wait for a new webhook named {name}"
+    );
     outcome.warnings.extend((waiting > 0).then_some(warning));
     Ok(outcome)
 }

@@ -47,15 +47,17 @@ fn conflict(why: String) -> ApiError {
 /// The actors, for a caller that may change the membership.
 fn authorised(caller: &Caller, shared: &Shared) -> Result<System, ApiError> {
     if caller.session().is_some() {
-        return Err(
-            caller.forbidden("a site gets the shared secret, so this needs an API token with all scopes")
-        );
+        return Err(caller.forbidden(
+            "a site gets the shared secret, so this needs an API token with all scopes",
+        ));
     }
     system(shared)
 }
 
 pub(super) async fn show(shared: Data<Shared>) -> ApiResult<SitesStatus> {
-    Ok(Json(status::status(&system(&shared)?, &shared.admin.site).await))
+    Ok(Json(
+        status::status(&system(&shared)?, &shared.admin.site).await,
+    ))
 }
 
 pub(super) async fn init(
@@ -63,7 +65,9 @@ pub(super) async fn init(
     shared: Data<Shared>,
     site: Json<SiteDescription>,
 ) -> ApiResult {
-    sites::init(&authorised(&caller, &shared)?, &site).await.map_err(conflict)?;
+    sites::init(&authorised(&caller, &shared)?, &site)
+        .await
+        .map_err(conflict)?;
     Ok(Json(Done {}))
 }
 
@@ -72,10 +76,14 @@ pub(super) async fn add(
     shared: Data<Shared>,
     site: Json<SiteDescription>,
 ) -> Created<IssuedSiteToken> {
-    let (token, expires) =
-        sites::add(&authorised(&caller, &shared)?, &shared.admin, &site, caller.issuing_token())
-            .await
-            .map_err(conflict)?;
+    let (token, expires) = sites::add(
+        &authorised(&caller, &shared)?,
+        &shared.admin,
+        &site,
+        caller.issuing_token(),
+    )
+    .await
+    .map_err(conflict)?;
     Ok(WithStatus(IssuedSiteToken { token, expires }))
 }
 
@@ -87,8 +95,13 @@ pub(super) async fn join(
     let system = authorised(&caller, &shared)?;
     // A caller that disconnects must not interrupt the join.
     let joined =
-        actix_rt::spawn(async move { sites::join::join(&system, &shared.sites, &request.token).await });
-    let removed_accounts = joined.await.unwrap_or_else(|error| Err(error.to_string())).map_err(conflict)?;
+        actix_rt::spawn(
+            async move { sites::join::join(&system, &shared.sites, &request.token).await },
+        );
+    let removed_accounts = joined
+        .await
+        .unwrap_or_else(|error| Err(error.to_string()))
+        .map_err(conflict)?;
     Ok(Json(JoinedSite { removed_accounts }))
 }
 
@@ -99,8 +112,13 @@ pub(super) async fn remove(
     options: Query<SiteRemoval>,
 ) -> ApiResult<RemovedSite> {
     let system = authorised(&caller, &shared)?;
-    sites::remove(&system, &shared.stored_domains, &name, options.force == Some(true))
-        .await
-        .map(Json)
-        .map_err(conflict)
+    sites::remove(
+        &system,
+        &shared.stored_domains,
+        &name,
+        options.force == Some(true),
+    )
+    .await
+    .map(Json)
+    .map_err(conflict)
 }

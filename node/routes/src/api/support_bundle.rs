@@ -19,11 +19,14 @@ pub(super) async fn collect(shared: Data<Shared>) -> ApiResult<SupportBundle> {
         domains: &shared.stored_domains,
     };
 
-    support_bundle::collect(&sources).await.map(Json).map_err(|error| {
-        let status = match error {
-            BundleError::Busy => StatusCode::TOO_MANY_REQUESTS,
-            BundleError::Archive(_) => StatusCode::INTERNAL_SERVER_ERROR,
-        };
-        ApiError::new(status, error.to_string())
-    })
+    support_bundle::collect(&sources)
+        .await
+        .map(Json)
+        .map_err(|error| {
+            let status = match error {
+                BundleError::Busy => StatusCode::TOO_MANY_REQUESTS,
+                BundleError::Archive(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            };
+            ApiError::new(status, error.to_string())
+        })
 }

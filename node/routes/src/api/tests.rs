@@ -6,20 +6,46 @@ use super::*;
 fn every_operation_is_described_completely() {
     let document = json!(openapi::document());
     let paths = document["paths"].as_object().unwrap().values();
-    assert_eq!(paths.map(|methods| methods.as_object().unwrap().len()).sum::<usize>(), OPERATIONS.len());
+    assert_eq!(
+        paths
+            .map(|methods| methods.as_object().unwrap().len())
+            .sum::<usize>(),
+        OPERATIONS.len()
+    );
     let mut ids = std::collections::BTreeSet::new();
-    for Operation { method, path, permission, .. } in OPERATIONS {
+    for Operation {
+        method,
+        path,
+        permission,
+        ..
+    } in OPERATIONS
+    {
         let operation = &document["paths"][path][method];
-        assert!(operation["summary"].as_str().is_some_and(|text| text.ends_with('.')), "{method} {path}");
-        let tokens = permission.token_scope_names().into_iter().map(|scope| json!({ "token": [scope] }));
+        assert!(
+            operation["summary"]
+                .as_str()
+                .is_some_and(|text| text.ends_with('.')),
+            "{method} {path}"
+        );
+        let tokens = permission
+            .token_scope_names()
+            .into_iter()
+            .map(|scope| json!({ "token": [scope] }));
         let cookie = (!permission.is_public()).then(|| json!({ "cookie": [] }));
-        assert_eq!(operation["security"], tokens.chain(cookie).collect::<Value>(), "{method} {path}");
+        assert_eq!(
+            operation["security"],
+            tokens.chain(cookie).collect::<Value>(),
+            "{method} {path}"
+        );
         let responses = operation["responses"].as_object().unwrap();
         let statuses: Vec<_> = responses.keys().collect();
         assert!(statuses[0].starts_with("20") && statuses.len() == error::ERRORS.len() + 2);
         assert!(responses[statuses[0]]["content"]["application/json"]["schema"].is_object());
         let id = operation["operationId"].as_str().unwrap();
-        assert!(ids.insert(id) && id.starts_with(operation["tags"][0].as_str().unwrap()), "{id}");
+        assert!(
+            ids.insert(id) && id.starts_with(operation["tags"][0].as_str().unwrap()),
+            "{id}"
+        );
         let has_body = matches!(*method, "post" | "put" | "patch");
         let is_action = [
             "/drain",
@@ -32,11 +58,19 @@ fn every_operation_is_described_completely() {
         ]
         .iter()
         .any(|end| path.ends_with(end));
-        assert_eq!(operation["requestBody"].is_object(), has_body && !is_action, "{method} {path}");
+        assert_eq!(
+            operation["requestBody"].is_object(),
+            has_body && !is_action,
+            "{method} {path}"
+        );
         let parameters = operation["parameters"].as_array().into_iter().flatten();
-        let (in_path, others): (Vec<&Value>, Vec<_>) = parameters.partition(|one| one["in"] == "path");
+        let (in_path, others): (Vec<&Value>, Vec<_>) =
+            parameters.partition(|one| one["in"] == "path");
         assert_eq!(in_path.len(), path.matches('{').count(), "{method} {path}");
-        assert!(others.iter().all(|one| one["description"].is_string()), "{method} {path}");
+        assert!(
+            others.iter().all(|one| one["description"].is_string()),
+            "{method} {path}"
+        );
     }
     for reference in document.to_string().split("\"$ref\":\"#").skip(1) {
         let pointer = reference.split('"').next().unwrap();
@@ -48,19 +82,32 @@ fn every_operation_is_described_completely() {
 fn query_and_header_parameters_come_from_the_handler() {
     let document = json!(openapi::document());
     let names = |path: &str, method: &str| {
-        let parameters = document["paths"][path][method]["parameters"].as_array().unwrap().iter();
-        parameters.map(|one| json!([one["in"], one["name"], one["required"]])).collect::<Vec<_>>()
+        let parameters = document["paths"][path][method]["parameters"]
+            .as_array()
+            .unwrap()
+            .iter();
+        parameters
+            .map(|one| json!([one["in"], one["name"], one["required"]]))
+            .collect::<Vec<_>>()
     };
     let optional = ["prefix", "after", "limit", "domain", "enabled", "waiting"];
-    assert_eq!(names("/accounts", "get"), optional.map(|name| json!(["query", name, false])));
+    assert_eq!(
+        names("/accounts", "get"),
+        optional.map(|name| json!(["query", name, false]))
+    );
     assert_eq!(names("/ring", "get"), [json!(["query", "jid", true])]);
-    assert_eq!(names("/messages", "post"), [json!(["header", "idempotency-key", false])]);
+    assert_eq!(
+        names("/messages", "post"),
+        [json!(["header", "idempotency-key", false])]
+    );
 }
 
 #[test]
 fn the_routes_of_one_path_follow_each_other() {
-    let mut paths: Vec<_> =
-        OPERATIONS.chunk_by(|one, next| one.path == next.path).map(|some| some[0].path).collect();
+    let mut paths: Vec<_> = OPERATIONS
+        .chunk_by(|one, next| one.path == next.path)
+        .map(|some| some[0].path)
+        .collect();
     let count = paths.len();
     paths.sort_unstable();
     paths.dedup();

@@ -94,7 +94,10 @@ impl Merge<'_> {
             total += counts.total;
 
             for (name, count) in &counts.counts {
-                let new = || TopEntry { name: name.clone(), ..TopEntry::default() };
+                let new = || TopEntry {
+                    name: name.clone(),
+                    ..TopEntry::default()
+                };
                 let entry = by_name.entry(name).or_insert_with(new);
                 entry.count += count;
                 entry.per_second += *count as f64 / seconds;
@@ -105,14 +108,22 @@ impl Merge<'_> {
         let mut entries = Vec::from_iter(by_name.into_values());
         entries.sort_by_key(|entry| Reverse(entry.count));
         entries.truncate(self.limit);
-        TopList { unit, entries, error_max, total: self.sees_all.then_some(total) }
+        TopList {
+            unit,
+            entries,
+            error_max,
+            total: self.sees_all.then_some(total),
+        }
     }
 }
 
 /// The value of a parameter that must lie between 1 and `max`.
 fn in_range(name: &str, value: usize, max: usize) -> Result<usize, ApiError> {
     let refusal = || ApiError::bad_request(format!("{name} must be between 1 and {max}"));
-    (1..=max).contains(&value).then_some(value).ok_or_else(refusal)
+    (1..=max)
+        .contains(&value)
+        .then_some(value)
+        .ok_or_else(refusal)
 }
 
 /// The present holders of the caller's domains.
@@ -139,13 +150,23 @@ pub(super) async fn show(
         answers.retain(|(node, _)| node == wanted);
         unanswered.retain(|node| node == wanted);
         if answers.is_empty() && unanswered.is_empty() {
-            return Err(ApiError::not_found(format!("no node {wanted:?} runs: see `muster node list`")));
+            return Err(ApiError::not_found(format!(
+                "no node {wanted:?} runs: see `muster node list`"
+            )));
         }
     }
 
-    let merge = Merge { answers: &answers, sees_all, limit };
+    let merge = Merge {
+        answers: &answers,
+        sees_all,
+        limit,
+    };
     Ok(Json(Top {
-        seconds: answers.iter().map(|(_, answer)| answer.period.as_secs()).max().unwrap_or(0),
+        seconds: answers
+            .iter()
+            .map(|(_, answer)| answer.period.as_secs())
+            .max()
+            .unwrap_or(0),
         accounts: merge.list("stanzas", |lists| &lists.accounts),
         rooms: merge.list("deliveries", |lists| &lists.rooms),
         domains: merge.list("stanzas", |lists| &lists.domains),

@@ -34,33 +34,62 @@ pub(super) async fn require(
     site: Option<SiteId>,
 ) -> Result<(), ApiError> {
     let (account, key) = (attempt.account, totp::sealing_key(&system.options()));
-    let outcome = totp::check(&*system.storage(), &key, account, code, system.accounts().clocks()).await?;
+    let outcome = totp::check(
+        &*system.storage(),
+        &key,
+        account,
+        code,
+        system.accounts().clocks(),
+    )
+    .await?;
     if code.is_some() {
         let (peer, right) = (attempt.address, outcome == Outcome::Accepted);
         audit!(system.options(), site, "one-time code", who = %account, %peer, right, "second factor for the dashboard");
     }
-    let ask = |text, challenge| Err(ApiError::new(StatusCode::UNAUTHORIZED, text).with_totp(challenge));
+    let ask =
+        |text, challenge| Err(ApiError::new(StatusCode::UNAUTHORIZED, text).with_totp(challenge));
     let (status, reason) = match outcome {
         Outcome::Accepted => return Ok(()),
         Outcome::CodeMissing => {
-            return ask("enter the code from your authenticator app", TotpChallenge::default());
+            return ask(
+                "enter the code from your authenticator app",
+                TotpChallenge::default(),
+            );
         }
         Outcome::Enrol(secret) => {
             let link = format!(
                 "otpauth://totp/Muster:{}?secret={secret}&issuer=Muster",
                 uri::encode(account.as_str())
             );
-            let challenge =
-                TotpChallenge { secret: Some(secret), qr: qr_code(&link, "QR code of this secret") };
-            return ask("add this secret to an authenticator app, and enter its code", challenge);
+            let challenge = TotpChallenge {
+                secret: Some(secret),
+                qr: qr_code(&link, "QR code of this secret"),
+            };
+            return ask(
+                "add this secret to an authenticator app, and enter its code",
+                challenge,
+            );
         }
-        Outcome::Wrong => (StatusCode::UNAUTHORIZED, "the code is wrong, or was used before"),
-        Outcome::RateLimited => {
-            (StatusCode::TOO_MANY_REQUESTS, "too many codes were wrong: please wait five minutes")
-        }
-        Outcome::Conflict => (StatusCode::CONFLICT, "another login is in progress: please try the next code"),
+        Outcome::Wrong => (
+            StatusCode::UNAUTHORIZED,
+            "the code is wrong, or was used before",
+        ),
+        Outcome::RateLimited => (
+            StatusCode::TOO_MANY_REQUESTS,
+            "too many codes were wrong: please wait five minutes",
+        ),
+        Outcome::Conflict => (
+            StatusCode::CONFLICT,
+            "another login is in progress: please try the next code",
+        ),
     };
-    system.record_login(attempt, LoginResult::Failed { reason, exists: true });
+    system.record_login(
+        attempt,
+        LoginResult::Failed {
+            reason,
+            exists: true,
+        },
+    );
     Err(ApiError::new(status, reason))
 }
 

@@ -65,7 +65,10 @@ impl Responder for UsageResponse {
             Self::Json(page) => HttpResponse::Ok().json(page),
             Self::Csv { month, text } => HttpResponse::Ok()
                 .content_type("text/csv; charset=utf-8")
-                .insert_header((CONTENT_DISPOSITION, format!("attachment; filename=\"usage-{month}.csv\"")))
+                .insert_header((
+                    CONTENT_DISPOSITION,
+                    format!("attachment; filename=\"usage-{month}.csv\""),
+                ))
                 .body(text),
         }
     }
@@ -84,11 +87,15 @@ fn select(caller: &Caller, shared: &Shared, domain: Option<String>) -> Result<Se
     }
 
     let names = match domain {
-        Some(name) => caller.require(Target::Domain(&name)).map(|()| vec![name.clone()])?,
+        Some(name) => caller
+            .require(Target::Domain(&name))
+            .map(|()| vec![name.clone()])?,
         None => caller.domains(),
     };
     let options = shared.options();
-    let tenants = names.iter().filter_map(|name| Tenant::of(name, &options, &shared.stored_domains));
+    let tenants = names
+        .iter()
+        .filter_map(|name| Tenant::of(name, &options, &shared.stored_domains));
     Ok(Selection::Tenants(tenants.collect()))
 }
 
@@ -118,7 +125,11 @@ pub(super) async fn list(
         Some(text) => text.parse::<Month>().map_err(|error| malformed(&error))?,
         None => Month::now(),
     };
-    let selection = select(&caller, &shared, query.domain.as_deref().map(str::to_lowercase))?;
+    let selection = select(
+        &caller,
+        &shared,
+        query.domain.as_deref().map(str::to_lowercase),
+    )?;
 
     match query.format.as_deref() {
         None | Some("json") => {}
@@ -137,8 +148,17 @@ pub(super) async fn list(
     let page = usage::read(&host, month, &selection, &query.after, limit).await?;
     let months = usage::months(&host).await?;
     let sites = shared.options().sites.table();
-    let other_sites =
-        sites.iter().flat_map(|table| table.peers()).map(|(_, site)| site.name.clone()).collect();
+    let other_sites = sites
+        .iter()
+        .flat_map(|table| table.peers())
+        .map(|(_, site)| site.name.clone())
+        .collect();
     let month = month.to_string();
-    Ok(UsageResponse::Json(UsagePage { month, domains: page.rows, next: page.next, months, other_sites }))
+    Ok(UsageResponse::Json(UsagePage {
+        month,
+        domains: page.rows,
+        next: page.next,
+        months,
+        other_sites,
+    }))
 }

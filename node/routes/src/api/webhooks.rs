@@ -28,14 +28,27 @@ pub(super) struct ReplayOutcome {
 }
 
 fn find(shared: &Shared, name: &str) -> Result<Webhook, ApiError> {
-    let webhook = shared.settings.config().webhooks.iter().find(|it| it.name == name).cloned();
-    webhook.ok_or_else(|| ApiError::not_found("there is no such webhook: see `muster webhook list`"))
+    let webhook = shared
+        .settings
+        .config()
+        .webhooks
+        .iter()
+        .find(|it| it.name == name)
+        .cloned();
+    webhook
+        .ok_or_else(|| ApiError::not_found("there is no such webhook: see `muster webhook list`"))
 }
 
 pub(super) async fn test(shared: Data<Shared>, name: Path<String>) -> ApiResult {
-    let failed =
-        |why| ApiError::new(StatusCode::CONFLICT, format!("the webhook has not accepted the event: {why}"));
-    events::test(&shared.settings.config(), &find(&shared, &name)?).await.map_err(failed)?;
+    let failed = |why| {
+        ApiError::new(
+            StatusCode::CONFLICT,
+            format!("the webhook has not accepted the event: {why}"),
+        )
+    };
+    events::test(&shared.settings.config(), &find(&shared, &name)?)
+        .await
+        .map_err(failed)?;
     Ok(Json(Done {}))
 }
 
@@ -46,18 +59,39 @@ pub(super) async fn replay(
     period: Json<ReplayPeriod>,
 ) -> ApiResult<ReplayOutcome> {
     if !find(&shared, &name)?.replay {
-        return Err(ApiError::new(StatusCode::CONFLICT, format!("webhook.{name}.replay is off")));
+        return Err(ApiError::new(
+            StatusCode::CONFLICT,
+            format!("webhook.{name}.replay is off"),
+        ));
     }
     let time = |text| {
-        datetime::parse(text).ok_or_else(|| ApiError::bad_request("write a time as 2026-01-31T08:00:00Z"))
+        datetime::parse(text)
+            .ok_or_else(|| ApiError::bad_request("write a time as 2026-01-31T08:00:00Z"))
     };
-    let (start, end) = (time(&period.start)?, period.end.as_deref().map_or(Ok(muster_actors::now()), time)?);
+    let (start, end) = (
+        time(&period.start)?,
+        period
+            .end
+            .as_deref()
+            .map_or(Ok(muster_actors::now()), time)?,
+    );
     if period.end.is_some() && end.0 < start.0 {
-        return Err(ApiError::bad_request("the end of the period is before its start"));
+        return Err(ApiError::bad_request(
+            "the end of the period is before its start",
+        ));
     }
-    caller.record_change(format!("replay to {name}: {} to {}", datetime::stamp(start), datetime::stamp(end)));
+    caller.record_change(format!(
+        "replay to {name}: {} to {}",
+        datetime::stamp(start),
+        datetime::stamp(end)
+    ));
     let events = events::replay(&system(&shared)?.accounts(), &name, start.0..=end.0).await?;
-    let too_many =
-        || ApiError::bad_request(format!("the period has more than {REPLAY_MAX} events: divide it"));
-    Ok(Json(ReplayOutcome { events: events.ok_or_else(too_many)? }))
+    let too_many = || {
+        ApiError::bad_request(format!(
+            "the period has more than {REPLAY_MAX} events: divide it"
+        ))
+    };
+    Ok(Json(ReplayOutcome {
+        events: events.ok_or_else(too_many)?,
+    }))
 }

@@ -33,7 +33,12 @@ fn pages() -> &'static [Rendered] {
     if pages.is_empty() {
         return &[];
     }
-    PAGES.get_or_init(|| pages.iter().map(|page| Rendered::new(page, pages)).collect())
+    PAGES.get_or_init(|| {
+        pages
+            .iter()
+            .map(|page| Rendered::new(page, pages))
+            .collect()
+    })
 }
 
 /// The results of a search. The first search builds the index.
@@ -47,9 +52,17 @@ fn results(query: &str) -> String {
 
 /// The table of contents, or the results of a search.
 pub(super) async fn contents(query: Query<SearchQuery>) -> HttpResponse {
-    let query: String = query.q.trim().chars().take(search::QUERY_CHARS_MAX).collect();
+    let query: String = query
+        .q
+        .trim()
+        .chars()
+        .take(search::QUERY_CHARS_MAX)
+        .collect();
     if query.is_empty() {
-        let body = format!("<h1>Manual</h1>\n<div class=\"parts\">\n{}</div>\n", links(None));
+        let body = format!(
+            "<h1>Manual</h1>\n<div class=\"parts\">\n{}</div>\n",
+            links(None)
+        );
         return layout("Contents", None, "", &body);
     }
     layout("Search", None, &query, &results(&query))
@@ -57,7 +70,11 @@ pub(super) async fn contents(query: Query<SearchQuery>) -> HttpResponse {
 
 /// The content of a picture that is built in.
 fn picture(name: &str) -> Option<&'static [u8]> {
-    Assets::installed().pictures.iter().find(|(file, _)| *file == name).map(|(_, bytes)| *bytes)
+    Assets::installed()
+        .pictures
+        .iter()
+        .find(|(file, _)| *file == name)
+        .map(|(_, bytes)| *bytes)
 }
 
 /// A page or a picture of the manual.
@@ -65,9 +82,11 @@ pub(super) async fn page(request: HttpRequest, name: Path<String>) -> HttpRespon
     if let Some(bytes) = picture(&name) {
         return static_file::respond(&request, &name, bytes, false, POLICY);
     }
-    let Some(found) = pages().iter().find(|rendered| rendered.page.name == name.as_str()) else {
-        let body =
-            "<h1>Not found</h1>\n<p>The manual has no such page. Use the search or the contents.</p>\n";
+    let Some(found) = pages()
+        .iter()
+        .find(|rendered| rendered.page.name == name.as_str())
+    else {
+        let body = "<h1>Not found</h1>\n<p>The manual has no such page. Use the search or the contents.</p>\n";
         let mut response = layout("Not found", None, "", body);
         *response.status_mut() = StatusCode::NOT_FOUND;
         return response;
@@ -97,13 +116,27 @@ fn links(current: Option<&Rendered>) -> String {
         }
         let main = rendered.sections.iter().filter(|section| section.is_main);
         let sections: String = main
-            .map(|it| format!("<li><a href=\"#{}\">{}</a></li>", it.anchor, escaped(&it.title)))
+            .map(|it| {
+                format!(
+                    "<li><a href=\"#{}\">{}</a></li>",
+                    it.anchor,
+                    escaped(&it.title)
+                )
+            })
             .collect();
-        format!("<li><a href=\"/manual/{name}\" aria-current=\"page\">{title}</a><ul>{sections}</ul></li>\n")
+        format!(
+            "<li><a href=\"/manual/{name}\" aria-current=\"page\">{title}</a><ul>{sections}</ul></li>\n"
+        )
     };
     let part = |part: Part| {
-        let links: String = pages().iter().filter(|rendered| rendered.page.part == part).map(link).collect();
+        let links: String = pages()
+            .iter()
+            .filter(|rendered| rendered.page.part == part)
+            .map(link)
+            .collect();
         format!("<section><b>{part:?}</b><ul>\n{links}</ul></section>\n")
     };
-    [Part::Start, Part::Deploy, Part::Operate, Part::Reference].map(part).concat()
+    [Part::Start, Part::Deploy, Part::Operate, Part::Reference]
+        .map(part)
+        .concat()
 }

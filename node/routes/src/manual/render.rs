@@ -39,18 +39,38 @@ impl Rendered {
                 let anchor = anchors.next()?;
                 Some(Event::Html(format!("<{level} id=\"{anchor}\">").into()))
             }
-            Event::Start(Tag::Link { link_type, dest_url, title, id }) => {
+            Event::Start(Tag::Link {
+                link_type,
+                dest_url,
+                title,
+                id,
+            }) => {
                 let address = address(page, &dest_url, pages);
                 in_plain_link = address.is_none();
-                Some(Event::Start(Tag::Link { link_type, dest_url: address?.into(), title, id }))
+                Some(Event::Start(Tag::Link {
+                    link_type,
+                    dest_url: address?.into(),
+                    title,
+                    id,
+                }))
             }
             Event::End(TagEnd::Link) if in_plain_link => None,
             // A picture that is not built in becomes its description.
-            Event::Start(Tag::Image { link_type, dest_url, title, id }) => {
+            Event::Start(Tag::Image {
+                link_type,
+                dest_url,
+                title,
+                id,
+            }) => {
                 let name = dest_url.trim_start_matches("docs/");
                 in_picture = super::picture(name).is_some();
                 let dest_url = format!("/manual/{name}").into();
-                in_picture.then_some(Event::Start(Tag::Image { link_type, dest_url, title, id }))
+                in_picture.then_some(Event::Start(Tag::Image {
+                    link_type,
+                    dest_url,
+                    title,
+                    id,
+                }))
             }
             Event::End(TagEnd::Image) if !in_picture => None,
             other => Some(other),
@@ -58,8 +78,14 @@ impl Rendered {
         let mut html = String::new();
         pulldown_cmark::html::push_html(&mut html, events);
         // Wide code and tables scroll, so the keyboard must reach them.
-        let html = html.replace("<pre>", "<pre tabindex=\"0\">").replace("<table>", "<table tabindex=\"0\">");
-        Self { page, html, sections }
+        let html = html
+            .replace("<pre>", "<pre tabindex=\"0\">")
+            .replace("<table>", "<table tabindex=\"0\">");
+        Self {
+            page,
+            html,
+            sections,
+        }
     }
 }
 
@@ -71,8 +97,13 @@ fn markdown(page: &Page) -> Cow<'static, str> {
     if page.file == "muster.toml" {
         return muster_config::reference::markdown().into();
     }
-    format!("# {}\n\nThis is the file `{}`.\n\n~~~~\n{}\n~~~~\n", page.title, page.file, page.text.trim_end())
-        .into()
+    format!(
+        "# {}\n\nThis is the file `{}`.\n\n~~~~\n{}\n~~~~\n",
+        page.title,
+        page.file,
+        page.text.trim_end()
+    )
+    .into()
 }
 
 /// One section for each heading.
@@ -81,29 +112,46 @@ fn sections(events: &[Event<'_>]) -> Vec<Section> {
     let mut in_heading = false;
     for event in events {
         if let Event::Start(Tag::Heading { level, .. }) = event {
-            sections.push(Section { is_main: *level == HeadingLevel::H2, ..Section::default() });
+            sections.push(Section {
+                is_main: *level == HeadingLevel::H2,
+                ..Section::default()
+            });
             in_heading = true;
         }
-        let Some(section) = sections.last_mut() else { continue };
+        let Some(section) = sections.last_mut() else {
+            continue;
+        };
         match event {
             Event::End(TagEnd::Heading(_)) => in_heading = false,
             Event::Text(text) | Event::Code(text) if in_heading => section.title.push_str(text),
             Event::Text(text) | Event::Code(text) => section.text.push_str(text),
             Event::Html(html) => section.keywords.extend(html.strip_prefix("<!-- search:")),
             Event::End(TagEnd::TableCell) => section.text.push_str(" · "),
-            Event::SoftBreak | Event::End(TagEnd::Paragraph | TagEnd::Item) => section.text.push(' '),
+            Event::SoftBreak | Event::End(TagEnd::Paragraph | TagEnd::Item) => {
+                section.text.push(' ')
+            }
             _ => {}
         }
     }
     let mut slugs = Vec::new();
     for section in &mut sections {
         let is_kept = |char: &char| char.is_alphanumeric() || " -_".contains(*char);
-        let slug = section.title.to_lowercase().chars().filter(is_kept).collect::<String>().replace(' ', "-");
+        let slug = section
+            .title
+            .to_lowercase()
+            .chars()
+            .filter(is_kept)
+            .collect::<String>()
+            .replace(' ', "-");
         section.anchor = match slugs.iter().filter(|earlier| **earlier == slug).count() {
             0 => slug.clone(),
             repeated => format!("{slug}-{repeated}"),
         };
-        section.text = section.text.split_whitespace().collect::<Vec<_>>().join(" ");
+        section.text = section
+            .text
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ");
         slugs.push(slug);
     }
     sections
@@ -125,7 +173,10 @@ fn address(page: &Page, target: &str, pages: &[Page]) -> Option<String> {
         }
     }
     let file = path.join("/");
-    pages.iter().find(|page| page.file == file).map(|page| format!("/manual/{}{anchor}", page.name))
+    pages
+        .iter()
+        .find(|page| page.file == file)
+        .map(|page| format!("/manual/{}{anchor}", page.name))
 }
 
 #[cfg(test)]
@@ -134,15 +185,23 @@ mod tests {
     use crate::assets::Part;
 
     const fn page(name: &'static str, file: &'static str, text: &'static str) -> Page {
-        Page { part: Part::Start, name, title: "Title", file, text }
+        Page {
+            part: Part::Start,
+            name,
+            title: "Title",
+            file,
+            text,
+        }
     }
 
     #[test]
     fn links_lead_to_pages_that_exist() {
-        const TEXT: &str =
-            "[a](b.md#health) [b](../muster.toml) [c](../node/b.md) [d](https://xmpp.org) ![e](e.svg)";
-        static PAGES: [Page; 3] =
-            [page("a", "docs/a.md", TEXT), page("b", "docs/b.md", ""), page("settings", "muster.toml", "")];
+        const TEXT: &str = "[a](b.md#health) [b](../muster.toml) [c](../node/b.md) [d](https://xmpp.org) ![e](e.svg)";
+        static PAGES: [Page; 3] = [
+            page("a", "docs/a.md", TEXT),
+            page("b", "docs/b.md", ""),
+            page("settings", "muster.toml", ""),
+        ];
         assert_eq!(
             Rendered::new(&PAGES[0], &PAGES).html,
             "<p><a href=\"/manual/b#health\">a</a> <a href=\"/manual/settings\">b</a> c \
@@ -154,7 +213,14 @@ mod tests {
     fn each_table_of_the_settings_is_a_section_with_its_own_anchor() {
         static PAGE: Page = page("settings", "muster.toml", "");
         let Rendered { html, sections, .. } = Rendered::new(&PAGE, &[]);
-        assert!(sections.iter().any(|it| it.anchor == "limits" && it.text.contains("resources_max = 32")));
-        assert!(html.contains("<h2 id=\"listener\">") && html.contains("conference.&lt;name&gt;"), "{html}");
+        assert!(
+            sections
+                .iter()
+                .any(|it| it.anchor == "limits" && it.text.contains("resources_max = 32"))
+        );
+        assert!(
+            html.contains("<h2 id=\"listener\">") && html.contains("conference.&lt;name&gt;"),
+            "{html}"
+        );
     }
 }

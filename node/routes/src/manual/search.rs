@@ -67,14 +67,20 @@ pub(super) struct Index<'a> {
 
 impl<'a> Index<'a> {
     pub(super) fn new(pages: &'a [Rendered]) -> Self {
-        let sections: Vec<_> =
-            pages.iter().flat_map(|page| page.sections.iter().map(move |section| (page, section))).collect();
+        let sections: Vec<_> = pages
+            .iter()
+            .flat_map(|page| page.sections.iter().map(move |section| (page, section)))
+            .collect();
         let mut weights: BTreeMap<String, BTreeMap<usize, f64>> = BTreeMap::new();
         for (at, (page, section)) in sections.iter().enumerate() {
-            let mut add =
-                |term, weight: f64| *weights.entry(term).or_default().entry(at).or_default() += weight;
+            let mut add = |term, weight: f64| {
+                *weights.entry(term).or_default().entry(at).or_default() += weight
+            };
             for (it, weight) in [(*section, HEADING_WEIGHT), (&page.sections[0], PAGE_WEIGHT)] {
-                for term in terms(&it.title).chain(terms(&it.keywords)).collect::<BTreeSet<_>>() {
+                for term in terms(&it.title)
+                    .chain(terms(&it.keywords))
+                    .collect::<BTreeSet<_>>()
+                {
                     add(term, weight);
                 }
             }
@@ -94,8 +100,12 @@ impl<'a> Index<'a> {
         let phrase = query.to_ascii_lowercase();
         let (mut terms, mut unknown) = (BTreeSet::new(), Vec::new());
         let spaced = format!(" {} ", words(&phrase).collect::<Vec<_>>().join(" "));
-        let joined = PHRASAL_VERBS.iter().fold(spaced, |text, (verb, word)| text.replace(verb, word));
-        for word in words(&joined).filter(|word| !STOP_WORDS.split(' ').any(|it| it == *word)).take(WORDS_MAX)
+        let joined = PHRASAL_VERBS
+            .iter()
+            .fold(spaced, |text, (verb, word)| text.replace(verb, word));
+        for word in words(&joined)
+            .filter(|word| !STOP_WORDS.split(' ').any(|it| it == *word))
+            .take(WORDS_MAX)
         {
             // A typing error can look like an ending, so the whole word is tried too.
             // It can also keep the stemmer from turning a final y into i.
@@ -111,18 +121,35 @@ impl<'a> Index<'a> {
         } else if unknown.is_empty() {
             "The best matches come first.".to_owned()
         } else {
-            format!("The manual does not mention: {}.", escaped(&unknown.join(", ")))
+            format!(
+                "The manual does not mention: {}.",
+                escaped(&unknown.join(", "))
+            )
         };
         let item = |at: usize| {
-            let (rendered, Section { anchor, title, text, .. }) = self.sections[at];
+            let (
+                rendered,
+                Section {
+                    anchor,
+                    title,
+                    text,
+                    ..
+                },
+            ) = self.sections[at];
             let (name, page) = (rendered.page.name, rendered.page.title);
             let is_first = *anchor == rendered.sections[0].anchor;
-            let title = if is_first { escaped(page) } else { format!("{page} › {}", escaped(title)) };
+            let title = if is_first {
+                escaped(page)
+            } else {
+                format!("{page} › {}", escaped(title))
+            };
             let excerpt = marked(&excerpt(text, &phrase, &terms), &terms);
             format!("<li><a href=\"/manual/{name}#{anchor}\">{title}</a><p>{excerpt}</p></li>\n")
         };
         let items: String = found.into_iter().map(item).collect();
-        format!("<h1>Search</h1>\n<p class=\"lead\">{summary}</p>\n<ol class=\"results\">\n{items}</ol>\n")
+        format!(
+            "<h1>Search</h1>\n<p class=\"lead\">{summary}</p>\n<ol class=\"results\">\n{items}</ol>\n"
+        )
     }
 
     /// The term itself if it is known. Otherwise the most common term that completes it, or differs by one typing error.
@@ -135,10 +162,12 @@ impl<'a> Index<'a> {
             let is_similar = term.len() >= 5
                 && known.len().abs_diff(term.len()) <= 1
                 && known.chars().next() == term.chars().next();
-            term.len() >= 3 && known.starts_with(term) || is_similar && strsim::osa_distance(known, term) == 1
+            term.len() >= 3 && known.starts_with(term)
+                || is_similar && strsim::osa_distance(known, term) == 1
         };
         let near = self.weights.iter().filter(|(known, _)| is_near(known));
-        near.max_by_key(|(_, sections)| sections.len()).map(|(known, _)| known.as_str())
+        near.max_by_key(|(_, sections)| sections.len())
+            .map(|(known, _)| known.as_str())
     }
 
     /// The positions of the best sections for known terms. A missing term lowers the score by its rarity.
@@ -167,8 +196,10 @@ impl<'a> Index<'a> {
         });
         let mut scored: Vec<_> = scored.collect();
         scored.sort_by(|a, b| b.1.total_cmp(&a.1));
-        let good =
-            scored.iter().take(RESULTS_MAX).filter(|(_, score)| *score >= scored[0].1 * SCORE_SHARE_MIN);
+        let good = scored
+            .iter()
+            .take(RESULTS_MAX)
+            .filter(|(_, score)| *score >= scored[0].1 * SCORE_SHARE_MIN);
         good.map(|(at, _)| *at).collect()
     }
 }
@@ -183,14 +214,22 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 
 /// The form of a word in the index.
 fn term(word: &str) -> String {
-    let stem = Stemmer::create(Algorithm::English).stem(&word.to_lowercase()).into_owned();
+    let stem = Stemmer::create(Algorithm::English)
+        .stem(&word.to_lowercase())
+        .into_owned();
     let synonyms = SYNONYMS.iter().find(|stems| stems.contains(&stem.as_str()));
     synonyms.map_or(stem, |stems| stems[0].to_owned())
 }
 
 /// The terms of a text. A name such as `days_max` gives itself and its parts.
 fn terms(text: &str) -> impl Iterator<Item = String> {
-    words(text).flat_map(|word| word.split('_').filter(move |part| *part != word).chain([word])).map(term)
+    words(text)
+        .flat_map(|word| {
+            word.split('_')
+                .filter(move |part| *part != word)
+                .chain([word])
+        })
+        .map(term)
 }
 
 fn has_term(text: &str, wanted: &BTreeSet<&str>) -> bool {
@@ -201,11 +240,23 @@ fn has_term(text: &str, wanted: &BTreeSet<&str>) -> bool {
 fn excerpt(text: &str, phrase: &str, terms: &BTreeSet<&str>) -> String {
     // The limit keeps a search cheap, although some sections are long lists.
     let word = || text.find(words(text).take(200).find(|word| has_term(word, terms))?);
-    let first = text.to_ascii_lowercase().find(phrase).or_else(word).unwrap_or(0);
+    let first = text
+        .to_ascii_lowercase()
+        .find(phrase)
+        .or_else(word)
+        .unwrap_or(0);
     let spaces = || text.match_indices(' ').map(|(at, _)| at);
-    let start = spaces().take_while(|at| at + EXCERPT_BYTES.0 < first).last().map_or(0, |at| at + 1);
-    let end = spaces().find(|at| *at > first + EXCERPT_BYTES.1).unwrap_or(text.len());
-    let (before, after) = (if start > 0 { "… " } else { "" }, if end < text.len() { " …" } else { "" });
+    let start = spaces()
+        .take_while(|at| at + EXCERPT_BYTES.0 < first)
+        .last()
+        .map_or(0, |at| at + 1);
+    let end = spaces()
+        .find(|at| *at > first + EXCERPT_BYTES.1)
+        .unwrap_or(text.len());
+    let (before, after) = (
+        if start > 0 { "… " } else { "" },
+        if end < text.len() { " …" } else { "" },
+    );
     format!("{before}{}{after}", &text[start..end])
 }
 
@@ -230,14 +281,23 @@ mod tests {
     fn search(query: &str) -> String {
         const TEXT: &str = "# Nodes\nA full disk: `<b>` é.\n## Memory\n<!-- search: RAM -->\n\nRemove `bytes_max`.\n\
                             ## The disk\nIt is FULL.";
-        static PAGE: Page = Page { part: Part::Start, name: "n", title: "Nodes", file: "n.md", text: TEXT };
+        static PAGE: Page = Page {
+            part: Part::Start,
+            name: "n",
+            title: "Nodes",
+            file: "n.md",
+            text: TEXT,
+        };
         Index::new(&[Rendered::new(&PAGE, &[])]).results(query)
     }
 
     #[test]
     fn headings_rank_first_and_excerpts_are_escaped() {
         let html = search("Why are my disks full?");
-        let items: Vec<_> = html.lines().filter(|line| line.starts_with("<li>")).collect();
+        let items: Vec<_> = html
+            .lines()
+            .filter(|line| line.starts_with("<li>"))
+            .collect();
         assert_eq!(
             items,
             [
@@ -250,19 +310,38 @@ mod tests {
 
     #[test]
     fn a_query_need_not_have_the_words_of_the_text() {
-        for query in ["ram", "deleting", "memroy", "mem", "byte", "bytes_max", "memory zebra"] {
+        for query in [
+            "ram",
+            "deleting",
+            "memroy",
+            "mem",
+            "byte",
+            "bytes_max",
+            "memory zebra",
+        ] {
             let html = search(query);
-            assert!(html.contains("n#memory") && html.matches("<li>").count() == 1, "{query}: {html}");
+            assert!(
+                html.contains("n#memory") && html.matches("<li>").count() == 1,
+                "{query}: {html}"
+            );
         }
         assert!(search("memory zebra").contains("does not mention: zebra."));
-        assert!(["zebra", "the", "?"].iter().all(|query| search(query).contains("Nothing was found")));
+        assert!(
+            ["zebra", "the", "?"]
+                .iter()
+                .all(|query| search(query).contains("Nothing was found"))
+        );
     }
 
     #[test]
     fn an_excerpt_is_a_short_part_around_the_match() {
         let text = format!("{0}needle {0}", "héy ".repeat(150));
         let excerpt = excerpt(&text, "needles", &BTreeSet::from(["needl"]));
-        assert!(excerpt.starts_with("… héy") && excerpt.contains("needle") && excerpt.ends_with("héy …"));
+        assert!(
+            excerpt.starts_with("… héy")
+                && excerpt.contains("needle")
+                && excerpt.ends_with("héy …")
+        );
         assert!(excerpt.len() < 320);
     }
 }

@@ -15,8 +15,11 @@ use muster_proto::audit;
 use muster_proto::sasl::Refusal;
 use muster_proto::store::FieldRange;
 
-const TASK: Singleton =
-    Singleton { name: "cancellations", interval: Duration::from_secs(1), takes_turns: false };
+const TASK: Singleton = Singleton {
+    name: "cancellations",
+    interval: Duration::from_secs(1),
+    takes_turns: false,
+};
 /// The number of accounts that are listed at once.
 const PAGE_SIZE: usize = 1_000;
 /// A pass disables this many accounts, or a tenth of the enabled ones if that is more. More suggest a fault of the service.
@@ -42,12 +45,17 @@ pub fn start(system: &System) {
     let domains = |system: &System| {
         let all = system.options().domains.iter();
         let active = all.filter(|it| it.provider.has_sources && it.unavailability().is_none());
-        active.map(|it| it.name.clone()).filter(|name| checked_source(system, name).is_some()).collect()
+        active
+            .map(|it| it.name.clone())
+            .filter(|name| checked_source(system, name).is_some())
+            .collect()
     };
     system.on_owner_of_each(TASK, domains, |system, domain| {
         let outage = Outage::of("cancellations", &domain);
         async move || {
-            let Some((pause, source)) = checked_source(&system, &domain) else { return Ok(Next::End) };
+            let Some((pause, source)) = checked_source(&system, &domain) else {
+                return Ok(Next::End);
+            };
             let checked = check(&system.accounts(), &domain, &*source).await;
             log_outcome(&outage, &domain, checked.as_ref().err());
 
@@ -69,27 +77,47 @@ fn log_outcome(outage: &Outage, domain: &str, refusal: Option<&Refusal>) {
             tracing::warn!(domain, %reason, "the check for cancelled customers failed and will be repeated");
         }
     } else if let Some(seconds) = outage.ends() {
-        tracing::info!(domain, seconds, "the check for cancelled customers works again");
+        tracing::info!(
+            domain,
+            seconds,
+            "the check for cancelled customers works again"
+        );
     }
 }
 
 /// The source of a domain that wants checks, and the pause between them.
 fn checked_source(system: &System, domain: &str) -> Option<(Duration, Arc<dyn AccountSource>)> {
-    system.providers().sources(domain).into_iter().find_map(|source| Some((source.check_interval()?, source)))
+    system
+        .providers()
+        .sources(domain)
+        .into_iter()
+        .find_map(|source| Some((source.check_interval()?, source)))
 }
 
 /// One pass. Any error ends it before it has disabled an account.
-async fn check(host: &AccountService, domain: &str, source: &dyn AccountSource) -> Result<Pass, Refusal> {
+async fn check(
+    host: &AccountService,
+    domain: &str,
+    source: &dyn AccountSource,
+) -> Result<Pass, Refusal> {
     let (mut enabled, mut cancelled) = (0, Vec::new());
-    let mut range = FieldRange { limit: PAGE_SIZE, ..FieldRange::default() };
+    let mut range = FieldRange {
+        limit: PAGE_SIZE,
+        ..FieldRange::default()
+    };
     while let Some(page) = host.providers.next_page(domain, &mut range).await? {
         for address in page {
             if host.options().unavailability(domain).is_some() {
                 return Ok(Pass::Complete);
             }
-            let found = mirror::read(host, &address).await?.filter(|found| !found.disabled);
+            let found = mirror::read(host, &address)
+                .await?
+                .filter(|found| !found.disabled);
             report_progress();
-            if found.and_then(|found| found.external).is_some_and(|known| known.source == source.kind()) {
+            if found
+                .and_then(|found| found.external)
+                .is_some_and(|known| known.source == source.kind())
+            {
                 enabled += 1;
                 if !source.has_user(&address).await? {
                     cancelled.push(address);
@@ -124,7 +152,9 @@ async fn check(host: &AccountService, domain: &str, source: &dyn AccountSource) 
 async fn cancel(host: &AccountService, address: &BareJid) -> Outcome {
     match Operation::RevokeAccess.run(host, address).await {
         // The store has recorded an unconfirmed revocation.
-        Ok(()) | Err(AccountError::Unconfirmed) => Operation::Disable(None).run(host, address).await,
+        Ok(()) | Err(AccountError::Unconfirmed) => {
+            Operation::Disable(None).run(host, address).await
+        }
         Err(error) => Err(error),
     }
 }
@@ -148,12 +178,18 @@ mod tests {
             Source::Http
         }
 
-        async fn authenticate(&self, _: &BareJid, _: &str, _: ShareKey) -> Result<Option<External>, Refusal> {
+        async fn authenticate(
+            &self,
+            _: &BareJid,
+            _: &str,
+            _: ShareKey,
+        ) -> Result<Option<External>, Refusal> {
             Ok(None)
         }
 
         async fn has_user(&self, address: &BareJid) -> Result<bool, Refusal> {
-            Ok(address.node().unwrap().as_str().parse::<usize>().unwrap() >= self.0.load(Ordering::Relaxed))
+            Ok(address.node().unwrap().as_str().parse::<usize>().unwrap()
+                >= self.0.load(Ordering::Relaxed))
         }
     }
 
@@ -161,16 +197,28 @@ mod tests {
     async fn few_cancellations_disable_accounts_and_many_disable_none() {
         let host = AccountService::of_store(Arc::new(Memory::default()), Default::default(), None);
         let address = |number: usize| BareJid::new(&format!("{number}@isp.example")).unwrap();
-        Operation::Create(Box::default()).run(&host, &address(0)).await.unwrap();
+        Operation::Create(Box::default())
+            .run(&host, &address(0))
+            .await
+            .unwrap();
         for number in 1..=20 {
-            mirror::mirror(&host, &address(number), &External::new(Source::Http, "1")).await.unwrap();
+            mirror::mirror(&host, &address(number), &External::new(Source::Http, "1"))
+                .await
+                .unwrap();
         }
         for (denied, expected) in [(99, vec![]), (3, vec![1, 2]), (0, vec![1, 2])] {
-            check(&host, "isp.example", &Service(denied.into())).await.unwrap();
+            check(&host, "isp.example", &Service(denied.into()))
+                .await
+                .unwrap();
             let mut disabled = vec![];
             for number in 0..=20 {
-                disabled
-                    .extend(host.providers.is_disabled(&address(number)).await.unwrap().then_some(number));
+                disabled.extend(
+                    host.providers
+                        .is_disabled(&address(number))
+                        .await
+                        .unwrap()
+                        .then_some(number),
+                );
             }
             assert_eq!(disabled, expected);
         }

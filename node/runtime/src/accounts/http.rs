@@ -21,9 +21,17 @@ pub(super) struct HttpSource {
 impl HttpSource {
     pub(super) fn new(settings: &Http) -> Self {
         let time_max = Duration::from_secs(settings.timeout_seconds);
-        let client =
-            WebClient::new("http", &settings.url, settings.ca_file.as_ref(), time_max, settings.requests_max);
-        Self { settings: settings.clone(), client }
+        let client = WebClient::new(
+            "http",
+            &settings.url,
+            settings.ca_file.as_ref(),
+            time_max,
+            settings.requests_max,
+        );
+        Self {
+            settings: settings.clone(),
+            client,
+        }
     }
 
     async fn call(
@@ -33,17 +41,41 @@ impl HttpSource {
         password: Option<&str>,
         share: ShareKey,
     ) -> Result<Response, Refusal> {
-        let Http { url, user, secret_file, password_in_url, .. } = &self.settings;
+        let Http {
+            url,
+            user,
+            secret_file,
+            password_in_url,
+            ..
+        } = &self.settings;
         let name = address.node().map(|node| node.as_str()).unwrap_or_default();
-        let fields =
-            [("user", name), ("server", address.domain().as_str()), ("pass", password.unwrap_or_default())];
+        let fields = [
+            ("user", name),
+            ("server", address.domain().as_str()),
+            ("pass", password.unwrap_or_default()),
+        ];
         let body = (password.is_some() && !password_in_url).then_some(&fields[..]);
-        let query = if body.is_some() { String::new() } else { format!("?{}", form(&fields)) };
+        let query = if body.is_some() {
+            String::new()
+        } else {
+            format!("?{}", form(&fields))
+        };
         let url = format!("{}/{method}{query}", url.trim_end_matches('/'));
-        let secret = secret_file.as_ref().map(secret_text).transpose().map_err(unavailable)?;
-        let authorization =
-            secret.map(|it| user.as_ref().map_or_else(|| format!("Bearer {it}"), |user| basic(user, &it)));
-        let request = Request { url: &url, form: body, authorization: authorization.as_deref(), share };
+        let secret = secret_file
+            .as_ref()
+            .map(secret_text)
+            .transpose()
+            .map_err(unavailable)?;
+        let authorization = secret.map(|it| {
+            user.as_ref()
+                .map_or_else(|| format!("Bearer {it}"), |user| basic(user, &it))
+        });
+        let request = Request {
+            url: &url,
+            form: body,
+            authorization: authorization.as_deref(),
+            share,
+        };
         self.client.send(request).await.map_err(unavailable)
     }
 
@@ -63,9 +95,13 @@ impl HttpSource {
             (200, ["true", seconds]) => seconds.parse().ok(),
             _ => None,
         };
-        let password_changed = password_changed.ok_or_else(|| self.unexpected(method, &response))?;
+        let password_changed =
+            password_changed.ok_or_else(|| self.unexpected(method, &response))?;
         // The service has no ids. So a cancelled customer's account stays disabled, whoever gets the name.
-        Ok(Some(External { password_changed, ..External::new(Source::Http, NO_ID) }))
+        Ok(Some(External {
+            password_changed,
+            ..External::new(Source::Http, NO_ID)
+        }))
     }
 
     fn unexpected(&self, method: &str, response: &Response) -> Refusal {
@@ -84,11 +120,15 @@ impl AccountSource for HttpSource {
     }
 
     fn serves(&self, wanted: Hash) -> bool {
-        self.settings.scram.iter().any(|scram| hash(*scram) == wanted)
+        self.settings
+            .scram
+            .iter()
+            .any(|scram| hash(*scram) == wanted)
     }
 
     fn check_interval(&self) -> Option<Duration> {
-        Some(Duration::from_secs(self.settings.check_seconds)).filter(|interval| !interval.is_zero())
+        Some(Duration::from_secs(self.settings.check_seconds))
+            .filter(|interval| !interval.is_zero())
     }
 
     async fn authenticate(
@@ -98,10 +138,15 @@ impl AccountSource for HttpSource {
         share: ShareKey,
     ) -> Result<Option<External>, Refusal> {
         let user = if self.settings.scram.is_empty() {
-            self.ask("check_password", address, Some(password), share).await?
+            self.ask("check_password", address, Some(password), share)
+                .await?
         } else {
-            let Some((user, keys)) = self.scram_keys(address, share).await? else { return Ok(None) };
-            key_derivation::is_password(password, Some(keys), sasl::ITERATIONS, share).await?.then_some(user)
+            let Some((user, keys)) = self.scram_keys(address, share).await? else {
+                return Ok(None);
+            };
+            key_derivation::is_password(password, Some(keys), sasl::ITERATIONS, share)
+                .await?
+                .then_some(user)
         };
         user.map(Some).ok_or_else(|| {
             Failure::NotAuthorized.because("the account service refuses the name or the password")
@@ -113,32 +158,50 @@ impl AccountSource for HttpSource {
         address: &BareJid,
         share: ShareKey,
     ) -> Result<Option<(External, Credentials)>, Refusal> {
-        let Some(user) = self.ask("user_exists", address, None, share).await? else { return Ok(None) };
+        let Some(user) = self.ask("user_exists", address, None, share).await? else {
+            return Ok(None);
+        };
         if self.settings.scram.is_empty() {
             return Ok(Some((user, Credentials::default())));
         }
         let response = self.call("get_password", address, None, share).await?;
-        let keys =
-            Some(read_keys(response.body.trim())).filter(|keys| response.status == 200 && keys.has_keys());
-        Ok(Some((user, keys.ok_or_else(|| self.unexpected("get_password", &response))?)))
+        let keys = Some(read_keys(response.body.trim()))
+            .filter(|keys| response.status == 200 && keys.has_keys());
+        Ok(Some((
+            user,
+            keys.ok_or_else(|| self.unexpected("get_password", &response))?,
+        )))
     }
 
     async fn has_user(&self, address: &BareJid) -> Result<bool, Refusal> {
-        Ok(self.ask("user_exists", address, None, address.domain().as_str().into()).await?.is_some())
+        Ok(self
+            .ask(
+                "user_exists",
+                address,
+                None,
+                address.domain().as_str().into(),
+            )
+            .await?
+            .is_some())
     }
 }
 
 /// Reads SCRAM keys as RFC 5803 writes them, or in one of MongooseIM's two formats.
 fn read_keys(text: &str) -> Credentials {
-    const HASHES: [(&str, &str); 3] = [("===SHA1===", "1"), ("==SHA256==", "256"), ("==SHA512==", "512")];
+    const HASHES: [(&str, &str); 3] = [
+        ("===SHA1===", "1"),
+        ("==SHA256==", "256"),
+        ("==SHA512==", "512"),
+    ];
     let sets: Vec<_> = match text.split(',').collect::<Vec<_>>().as_slice() {
         ["==SCRAM==", stored, server, salt, rounds] => {
             vec![format!("SCRAM-SHA-1${rounds}:{salt}${stored}:{server}")]
         }
         ["==MULTI_SCRAM==", rounds, sets @ ..] => {
             let convert = |set: &&str| {
-                let (bits, rest) =
-                    HASHES.iter().find_map(|(mark, bits)| Some((bits, set.strip_prefix(mark)?)))?;
+                let (bits, rest) = HASHES
+                    .iter()
+                    .find_map(|(mark, bits)| Some((bits, set.strip_prefix(mark)?)))?;
                 Some(format!(
                     "SCRAM-SHA-{bits}${rounds}:{}",
                     rest.replacen('|', "$", 1).replacen('|', ":", 1)
@@ -178,7 +241,13 @@ mod tests {
             format!("==SCRAM==,{stored},{server},{salt},2"),
             format!("SCRAM-SHA-1$2:{salt}${stored}:{server}"),
         ] {
-            assert_eq!(read_keys(&text), Credentials { sha1: all.sha1.clone(), ..Credentials::default() });
+            assert_eq!(
+                read_keys(&text),
+                Credentials {
+                    sha1: all.sha1.clone(),
+                    ..Credentials::default()
+                }
+            );
         }
         assert!(!read_keys("pencil").has_keys());
     }

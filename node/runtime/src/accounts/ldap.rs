@@ -26,7 +26,9 @@ pub(crate) struct LdapSource {
 
 /// The SCRAM keys among the values of an attribute (RFC 5803 §3). Values of other schemes are ignored.
 pub fn keys(values: &[String]) -> Credentials {
-    let sets = values.iter().filter_map(|value| auth_password::read(&value.replace(' ', "")));
+    let sets = values
+        .iter()
+        .filter_map(|value| auth_password::read(&value.replace(' ', "")));
     sets.fold(Credentials::default(), |all, set| Credentials {
         sha1: all.sha1.or(set.sha1),
         sha256: all.sha256.or(set.sha256),
@@ -48,13 +50,20 @@ impl LdapSource {
     pub(crate) fn new(directory: Directory) -> Self {
         let connections_max = directory.settings().connections_max;
         let queue = || FairSemaphore::new(connections_max, connections_max);
-        Self { directory, searches: queue(), binds: queue() }
+        Self {
+            directory,
+            searches: queue(),
+            binds: queue(),
+        }
     }
 
     async fn find(&self, address: &BareJid, share: ShareKey) -> Result<Lookup, Refusal> {
         self.directory.monitor();
 
-        let _turn = self.turn(&self.searches, share).await.map_err(unavailable)?;
+        let _turn = self
+            .turn(&self.searches, share)
+            .await
+            .map_err(unavailable)?;
         self.directory.find(address).await.map_err(unavailable)
     }
 
@@ -62,11 +71,19 @@ impl LdapSource {
     /// Otherwise a long queue would close working connections, and send each query to all servers.
     async fn turn(&self, queue: &FairSemaphore, share: ShareKey) -> Result<FairPermit, Error> {
         let since = Instant::now();
-        let permit = timeout(self.directory.wait_max(), queue.acquire_bounded(share, WAITING_MAX)).await;
+        let permit = timeout(
+            self.directory.wait_max(),
+            queue.acquire_bounded(share, WAITING_MAX),
+        )
+        .await;
 
         // The limit is shorter if all servers have failed meanwhile.
         let is_in_time = since.elapsed() <= self.directory.wait_max();
-        permit.ok().flatten().filter(|_| is_in_time).ok_or(Error::Busy)
+        permit
+            .ok()
+            .flatten()
+            .filter(|_| is_in_time)
+            .ok_or(Error::Busy)
     }
 }
 
@@ -77,7 +94,11 @@ impl AccountSource for LdapSource {
     }
 
     fn serves(&self, wanted: Hash) -> bool {
-        self.directory.settings().scram.iter().any(|scram| hash(*scram) == wanted)
+        self.directory
+            .settings()
+            .scram
+            .iter()
+            .any(|scram| hash(*scram) == wanted)
     }
 
     async fn authenticate(
@@ -93,7 +114,11 @@ impl AccountSource for LdapSource {
         };
 
         let _turn = self.turn(&self.binds, share).await.map_err(unavailable)?;
-        let checked = self.directory.check_password(&user.dn, password).await.map_err(unavailable)?;
+        let checked = self
+            .directory
+            .check_password(&user.dn, password)
+            .await
+            .map_err(unavailable)?;
         checked.map(|()| Some(external(&user))).map_err(|refusal| {
             let failure = match refusal {
                 muster_ldap::Refusal::Disabled => Failure::AccountDisabled,
@@ -117,7 +142,11 @@ impl AccountSource for LdapSource {
 
     async fn site_of(&self, address: &BareJid) -> Result<Option<String>, Refusal> {
         let found = self.find(address, address.domain().as_str().into()).await?;
-        Ok(if let Lookup::Found { user, .. } = found { user.site } else { None })
+        Ok(if let Lookup::Found { user, .. } = found {
+            user.site
+        } else {
+            None
+        })
     }
 
     async fn has_user(&self, address: &BareJid) -> Result<bool, Refusal> {
@@ -176,13 +205,17 @@ mod tests {
     async fn a_network_that_fills_the_queue_is_refused_and_another_gets_its_turn() {
         let source = source();
         let busy = source.searches.try_acquire(network(1));
-        let mut flood =
-            Vec::from_iter((0..WAITING_MAX).map(|_| Box::pin(source.turn(&source.searches, network(1)))));
+        let mut flood = Vec::from_iter(
+            (0..WAITING_MAX).map(|_| Box::pin(source.turn(&source.searches, network(1)))),
+        );
         assert!(flood.iter_mut().all(|turn| turn.now_or_never().is_none()));
 
         let mut other = Box::pin(source.turn(&source.searches, network(2)));
         assert!((&mut other).now_or_never().is_none());
-        assert!(matches!(flood.pop().unwrap().now_or_never(), Some(Err(Error::Busy))));
+        assert!(matches!(
+            flood.pop().unwrap().now_or_never(),
+            Some(Err(Error::Busy))
+        ));
 
         drop(busy);
         assert!((&mut flood[0]).await.is_ok());

@@ -31,10 +31,25 @@ pub struct SourceError {
 /// Checks that the sources of all domains in a configuration can be prepared. It connects to none of them.
 pub fn check(config: &Config) -> Result<(), SourceError> {
     for (domain, settings) in &config.account_sources {
-        if let Some(Err(error)) = settings.ldap.as_ref().map(|it| muster_ldap::Directory::new(domain, it)) {
-            return Err(SourceError { domain: domain.clone(), table: "ldap", problem: error.to_string() });
+        if let Some(Err(error)) = settings
+            .ldap
+            .as_ref()
+            .map(|it| muster_ldap::Directory::new(domain, it))
+        {
+            return Err(SourceError {
+                domain: domain.clone(),
+                table: "ldap",
+                problem: error.to_string(),
+            });
         }
-        sources(domain, &AccountSources { ldap: None, ..settings.clone() }, &config.options.federation)?;
+        sources(
+            domain,
+            &AccountSources {
+                ldap: None,
+                ..settings.clone()
+            },
+            &config.options.federation,
+        )?;
     }
     Ok(())
 }
@@ -62,7 +77,11 @@ pub(crate) fn sources(
     settings: &AccountSources,
     rules: &Federation,
 ) -> Result<Vec<Arc<dyn AccountSource>>, SourceError> {
-    let failed = |table, problem: String| SourceError { domain: domain.to_owned(), table, problem };
+    let failed = |table, problem: String| SourceError {
+        domain: domain.to_owned(),
+        table,
+        problem,
+    };
     let mut sources = Vec::<Arc<dyn AccountSource>>::new();
     if let Some(settings) = &settings.ldap {
         let directory = muster_ldap::Directory::new(domain, settings);
@@ -73,8 +92,8 @@ pub(crate) fn sources(
     if let Some(settings) = &settings.http {
         sources.push(Arc::new(http::HttpSource::new(settings)));
     }
-    if let Some(tokens) =
-        tokens::TokenSource::new(domain, settings, rules).map_err(|problem| failed("jwt", problem))?
+    if let Some(tokens) = tokens::TokenSource::new(domain, settings, rules)
+        .map_err(|problem| failed("jwt", problem))?
     {
         sources.push(Arc::new(tokens));
     }

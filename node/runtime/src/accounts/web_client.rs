@@ -71,7 +71,11 @@ impl WebClient {
         time_max: Duration,
         requests_max: usize,
     ) -> Self {
-        let limits = Limits { time_max, body_bytes_max: RESPONSE_BYTES_MAX, requests_max };
+        let limits = Limits {
+            time_max,
+            body_bytes_max: RESPONSE_BYTES_MAX,
+            requests_max,
+        };
         let ca = ca.map(|it| it.read_public().unwrap_or_default());
         Self {
             client: HttpClient::trusting(url, ca.as_deref(), limits),
@@ -82,7 +86,10 @@ impl WebClient {
 
     /// See [`HttpClient::with_other_hosts`].
     pub(super) fn with_other_hosts(self, rules: &Federation) -> Self {
-        Self { client: self.client.with_other_hosts(rules), ..self }
+        Self {
+            client: self.client.with_other_hosts(rules),
+            ..self
+        }
     }
 
     /// Sends a request when fewer than `requests_max` are open. The wait counts against the time limit.
@@ -91,18 +98,35 @@ impl WebClient {
     /// The service cannot be reached, is too slow, or reports a fault or an overload.
     pub(super) async fn send(&self, request: Request<'_>) -> Result<Response, String> {
         let response = match self.exchange(request).await {
-            Ok(Response { status: status @ (429 | 500..), .. }) => Err(format!("HTTP status {status}")),
+            Ok(Response {
+                status: status @ (429 | 500..),
+                ..
+            }) => Err(format!("HTTP status {status}")),
             response => response.map_err(|error| error.to_string()),
         };
-        let result = if response.is_ok() { "answered" } else { "failed" };
+        let result = if response.is_ok() {
+            "answered"
+        } else {
+            "failed"
+        };
         muster_login_service_requests_total(self.source, result).increment(1);
         let address = request.url.split('?').next().unwrap_or_default();
         if let Err(error) = &response {
             if self.outage.begins() {
-                tracing::warn!(source = self.source, address, error, "a login service does not answer");
+                tracing::warn!(
+                    source = self.source,
+                    address,
+                    error,
+                    "a login service does not answer"
+                );
             }
         } else if let Some(seconds) = self.outage.ends() {
-            tracing::info!(source = self.source, address, seconds, "a login service answers again");
+            tracing::info!(
+                source = self.source,
+                address,
+                seconds,
+                "a login service answers again"
+            );
         }
         response.map_err(|why| format!("the request to {address} failed ({why})"))
     }
@@ -118,10 +142,16 @@ impl WebClient {
             head = head.header(AUTHORIZATION, value);
         }
         if request.form.is_some() {
-            head = head.method("POST").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+            head = head
+                .method("POST")
+                .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         }
         let body = request.form.map(form).unwrap_or_default();
-        let (head, body) = self.client.exchange_for(request.share, head, body.into()).await?.into_parts();
+        let (head, body) = self
+            .client
+            .exchange_for(request.share, head, body.into())
+            .await?
+            .into_parts();
         Ok(Response {
             status: head.status.as_u16(),
             body: String::from_utf8(body).map_err(io::Error::other)?,
@@ -131,7 +161,9 @@ impl WebClient {
 
 /// Encodes a form or a query.
 pub(super) fn form(pairs: &[(&str, &str)]) -> String {
-    form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish()
+    form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(pairs)
+        .finish()
 }
 
 /// The value of `Authorization` for HTTP Basic authentication (RFC 7617).

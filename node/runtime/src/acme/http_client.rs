@@ -16,8 +16,11 @@ use muster_proto::federation::Federation;
 use crate::http_client::{self, Limits};
 use muster_config::Acme;
 
-const LIMITS: Limits =
-    Limits { time_max: Duration::from_secs(30), body_bytes_max: 1024 * 1024, requests_max: 1 };
+const LIMITS: Limits = Limits {
+    time_max: Duration::from_secs(30),
+    body_bytes_max: 1024 * 1024,
+    requests_max: 1,
+};
 /// The longest delay that an authority can demand, in seconds.
 const RETRY_AFTER_MAX: u64 = 7 * 86_400;
 
@@ -32,7 +35,10 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(acme: &Acme, rules: &Federation) -> Self {
         let client = http_client::HttpClient::new(&acme.directory_url, acme.ca.as_deref(), LIMITS);
-        Self { client: client.with_other_hosts(rules), retry_after: Arc::default() }
+        Self {
+            client: client.with_other_hosts(rules),
+            retry_after: Arc::default(),
+        }
     }
 
     /// Seconds that the authority has asked this client to wait (RFC 8555 §6.6).
@@ -44,11 +50,19 @@ impl Client {
         let host = head.uri.host().unwrap_or_default().to_owned();
         let failed = |error| Error::Other(format!("the request to {host} failed ({error})").into());
         let request = Request::builder().method(head.method).uri(head.uri);
-        let request = head.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
-        let response = self.client.spawn(move |client| client.fetch(request, &body)).await;
+        let request = head.headers.iter().fold(request, |request, (name, value)| {
+            request.header(name, value)
+        });
+        let response = self
+            .client
+            .spawn(move |client| client.fetch(request, &body))
+            .await;
         let (mut parts, body) = response.map_err(failed)?.into_parts();
         // `instant_acme` adds the header to the present time, and panics if the sum overflows.
-        if let Some(delay) = parts.headers.remove(RETRY_AFTER).and_then(|value| seconds(value.to_str().ok()?))
+        if let Some(delay) = parts
+            .headers
+            .remove(RETRY_AFTER)
+            .and_then(|value| seconds(value.to_str().ok()?))
         {
             let delay = delay.min(RETRY_AFTER_MAX);
             parts.headers.insert(RETRY_AFTER, delay.into());
@@ -57,9 +71,14 @@ impl Client {
             }
         }
         if !parts.status.is_success() && !body.trim_ascii_start().starts_with(b"{") {
-            return Err(Error::Other(format!("{host} answered with HTTP status {}", parts.status).into()));
+            return Err(Error::Other(
+                format!("{host} answered with HTTP status {}", parts.status).into(),
+            ));
         }
-        Ok(BytesResponse { parts, body: Box::new(Bytes::from(body)) })
+        Ok(BytesResponse {
+            parts,
+            body: Box::new(Bytes::from(body)),
+        })
     }
 }
 
@@ -97,17 +116,37 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().unwrap());
         std::thread::spawn(move || {
             let (mut tcp, _) = listener.accept().unwrap();
-            BufReader::new(&tcp).lines().map(Result::unwrap).find(String::is_empty);
-            write!(tcp, "HTTP/1.1 429 -\r\nretry-after: {}\r\ncontent-length: 2\r\n\r\n{{}}", u64::MAX)
-                .unwrap();
+            BufReader::new(&tcp)
+                .lines()
+                .map(Result::unwrap)
+                .find(String::is_empty);
+            write!(
+                tcp,
+                "HTTP/1.1 429 -\r\nretry-after: {}\r\ncontent-length: 2\r\n\r\n{{}}",
+                u64::MAX
+            )
+            .unwrap();
         });
-        let client =
-            Client::new(&Acme { directory_url: url.clone(), ..Acme::default() }, &Federation::default());
-        let response = client.request(Request::get(url).body(BodyWrapper::default()).unwrap()).await;
+        let client = Client::new(
+            &Acme {
+                directory_url: url.clone(),
+                ..Acme::default()
+            },
+            &Federation::default(),
+        );
+        let response = client
+            .request(Request::get(url).body(BodyWrapper::default()).unwrap())
+            .await;
         let parts = response.unwrap().parts;
-        assert_eq!((parts.status.as_u16(), client.retry_after()), (429, RETRY_AFTER_MAX));
+        assert_eq!(
+            (parts.status.as_u16(), client.retry_after()),
+            (429, RETRY_AFTER_MAX)
+        );
         assert_eq!(parts.headers[RETRY_AFTER], RETRY_AFTER_MAX.to_string());
         assert_eq!(seconds("900"), Some(900));
-        assert_eq!(seconds("Fri, 31 Dec 2100 23:59:59 GMT").map(|delay| delay > RETRY_AFTER_MAX), Some(true));
+        assert_eq!(
+            seconds("Fri, 31 Dec 2100 23:59:59 GMT").map(|delay| delay > RETRY_AFTER_MAX),
+            Some(true)
+        );
     }
 }

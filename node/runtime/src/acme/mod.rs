@@ -55,11 +55,23 @@ struct DomainState {
 }
 
 /// Keeps the certificates of this node up to date as long as it runs.
-pub fn start(system: &System, config: &Config, certificates: Arc<Certificates>, stored: Arc<StoredDomains>) {
+pub fn start(
+    system: &System,
+    config: &Config,
+    certificates: Arc<Certificates>,
+    stored: Arc<StoredDomains>,
+) {
     if config.acme.enabled {
         let store = Store::new(system);
         let (node, settings) = (config.node.id.clone(), config.acme.clone());
-        Renewer { system: system.clone(), node, settings, store, stored }.start(certificates);
+        Renewer {
+            system: system.clone(),
+            node,
+            settings,
+            store,
+            stored,
+        }
+        .start(certificates);
     }
 }
 
@@ -67,42 +79,72 @@ impl Renewer {
     fn start(self, certificates: Arc<Certificates>) {
         let mut states = BTreeMap::<String, DomainState>::new();
         let mut round = stored::Round::default();
-        self.system.tasks().clone().every("acme", POLL_INTERVAL, async move || {
-            let mut domains = certificates.domains.iter().filter(|domain| domain.is_acme);
-            let mut failure = None;
-            for domain in domains.clone() {
-                let state = states.entry(domain.name.clone()).or_default();
-                let error = match self.update(domain, state).await {
-                    Err(error) => Some(error.to_string()),
-                    Ok(()) if matches!(state.last_record, Some((_, None))) => {
-                        Some("its record in the store cannot be decrypted".to_owned())
-                    }
-                    Ok(()) => None,
+        self.system
+            .tasks()
+            .clone()
+            .every("acme", POLL_INTERVAL, async move || {
+                let mut domains = certificates.domains.iter().filter(|domain| domain.is_acme);
+                let mut failure = None;
+                for domain in domains.clone() {
+                    let state = states.entry(domain.name.clone()).or_default();
+                    let error = match self.update(domain, state).await {
+                        Err(error) => Some(error.to_string()),
+                        Ok(()) if matches!(state.last_record, Some((_, None))) => {
+                            Some("its record in the store cannot be decrypted".to_owned())
+                        }
+                        Ok(()) => None,
+                    };
+                    failure = failure.or(error
+                        .as_ref()
+                        .map(|error| format!("{}: {error}", domain.name)));
+                    domain.sync_error.store(error.map(Arc::new));
+                    report_progress();
+                }
+                self.update_stored(&certificates, &mut round).await?;
+                let is_complete = domains.all(|domain| domain.issued().is_some());
+                let pause = if is_complete {
+                    POLL_INTERVAL
+                } else {
+                    FIRST_POLL_INTERVAL
                 };
-                failure = failure.or(error.as_ref().map(|error| format!("{}: {error}", domain.name)));
-                domain.sync_error.store(error.map(Arc::new));
-                report_progress();
-            }
-            self.update_stored(&certificates, &mut round).await?;
-            let is_complete = domains.all(|domain| domain.issued().is_some());
-            let pause = if is_complete { POLL_INTERVAL } else { FIRST_POLL_INTERVAL };
-            Ok(failure.map_or(Next::After(pause), |failure| Next::Retry(pause, failure)))
-        });
+                Ok(failure.map_or(Next::After(pause), |failure| Next::Retry(pause, failure)))
+            });
     }
 
     /// Reads the records of a domain, and renews its certificate if that is the task of this node.
-    async fn update(&self, domain: &DomainCertificate, state: &mut DomainState) -> Result<(), StoreError> {
+    async fn update(
+        &self,
+        domain: &DomainCertificate,
+        state: &mut DomainState,
+    ) -> Result<(), StoreError> {
         let mut records = self.store.read(&domain.name).await?;
         let stored = self.receive(domain, state, records.certificate.take());
         domain.status.store(Arc::new(records.status.clone()));
 
-        let members: Vec<_> = self.system.members().into_iter().map(|seen| seen.member).collect();
-        let Some(me) = members.iter().find(|member| member.node.as_str() == self.node) else { return Ok(()) };
-        let names =
-            Names::clone(&domain.names.load()).into_iter().filter(|(name, _)| is_public_name(name)).collect();
-        let own = NodeNames { incarnation: me.incarnation, names };
+        let members: Vec<_> = self
+            .system
+            .members()
+            .into_iter()
+            .map(|seen| seen.member)
+            .collect();
+        let Some(me) = members
+            .iter()
+            .find(|member| member.node.as_str() == self.node)
+        else {
+            return Ok(());
+        };
+        let names = Names::clone(&domain.names.load())
+            .into_iter()
+            .filter(|(name, _)| is_public_name(name))
+            .collect();
+        let own = NodeNames {
+            incarnation: me.incarnation,
+            names,
+        };
         if records.nodes.get(&self.node) != Some(&own) {
-            self.store.set(&domain.name, &format!("{NODE}{}", self.node), to_json(&own)).await?;
+            self.store
+                .set(&domain.name, &format!("{NODE}{}", self.node), to_json(&own))
+                .await?;
             records.nodes.insert(self.node.clone(), own);
         }
         if !self.is_responsible(&records.nodes) {
@@ -110,14 +152,19 @@ impl Renewer {
         }
 
         // The store lacks the certificate after a failed write, a restore from a backup, or a change of the secret.
-        if domain.issued().is_some_and(|own| Some(own.issued()) > stored) {
+        if domain
+            .issued()
+            .is_some_and(|own| Some(own.issued()) > stored)
+        {
             self.publish(domain).await?;
             state.last_record = None;
         }
         let mut names = Names::new();
         for (node, record) in records.nodes {
             if !members.iter().any(|member| member.node.as_str() == node) {
-                self.store.remove(&domain.name, &format!("{NODE}{node}")).await?;
+                self.store
+                    .remove(&domain.name, &format!("{NODE}{node}"))
+                    .await?;
                 continue;
             }
             for (name, is_required) in record.names {
@@ -127,7 +174,12 @@ impl Renewer {
         if renewal::is_ordering_elsewhere(&records.status, &members, me) {
             return Ok(());
         }
-        let renewal = renewal::Renewal { renewer: self, domain, names, status: records.status };
+        let renewal = renewal::Renewal {
+            renewer: self,
+            domain,
+            names,
+            status: records.status,
+        };
         renewal.run(records.request, me.incarnation, state).await
     }
 
@@ -144,9 +196,14 @@ impl Renewer {
                 let certificate = clear.and_then(|clear| Certificate::from_record(&clear));
                 let issued = certificate.as_ref().map(Certificate::issued);
                 let is_newer = |new: &Certificate| {
-                    domain.issued().is_none_or(|own| new.issued() >= own.issued() && new.leaf != own.leaf)
+                    domain
+                        .issued()
+                        .is_none_or(|own| new.issued() >= own.issued() && new.leaf != own.leaf)
                 };
-                certificate.into_iter().filter(is_newer).for_each(|new| domain.install(new));
+                certificate
+                    .into_iter()
+                    .filter(is_newer)
+                    .for_each(|new| domain.install(new));
                 (record, issued)
             });
         }
@@ -158,16 +215,27 @@ impl Renewer {
         if domain.is_stored() {
             return self.publish_stored(domain).await;
         }
-        let Some(record) = domain.issued().and_then(|certificate| certificate.to_record()) else {
+        let Some(record) = domain
+            .issued()
+            .and_then(|certificate| certificate.to_record())
+        else {
             return Ok(());
         };
-        self.store.set(&domain.name, CERTIFICATE, self.store.key.encrypt(&domain.name, &record)?).await
+        self.store
+            .set(
+                &domain.name,
+                CERTIFICATE,
+                self.store.key.encrypt(&domain.name, &record)?,
+            )
+            .await
     }
 
     /// Whether this node orders the certificates. `nodes` are those that use ACME for the domain.
     fn is_responsible(&self, nodes: &BTreeMap<String, NodeNames>) -> bool {
         self.system.owns_name_among("acme", |member| {
-            nodes.values().any(|record| record.incarnation == member.incarnation)
+            nodes
+                .values()
+                .any(|record| record.incarnation == member.incarnation)
         })
     }
 }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use instant_acme::{
-    Account, AccountCredentials, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier,
-    NewAccount, NewOrder, Order, Problem, RetryPolicy,
+    Account, AccountCredentials, AuthorizationStatus, ChallengeStatus, ChallengeType, Error,
+    Identifier, NewAccount, NewOrder, Order, Problem, RetryPolicy,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,9 @@ const ORDERS_MAX: usize = 3;
 /// The interval at which a pending validation is queried.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The queries of an order that is being processed.
-const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(90));
+const POLLING: RetryPolicy = RetryPolicy::new()
+    .backoff(1.5)
+    .timeout(Duration::from_secs(90));
 /// The length of the longest error text that is kept, in characters.
 const REASON_CHARS_MAX: usize = 400;
 
@@ -53,16 +55,21 @@ impl Attempt<'_> {
         is_sufficient: impl Fn(&BTreeSet<String>) -> bool,
     ) -> Result<Option<(String, String)>, Error> {
         let surplus = names.iter().skip(NAMES_MAX);
-        self.refused.extend(
-            surplus.map(|name| (name.clone(), format!("a certificate has {NAMES_MAX} names at most"))),
-        );
+        self.refused.extend(surplus.map(|name| {
+            (
+                name.clone(),
+                format!("a certificate has {NAMES_MAX} names at most"),
+            )
+        }));
         let account = self.account().await?;
         for _ in 0..ORDERS_MAX {
             names.retain(|name| !self.refused.contains_key(name));
             if names.is_empty() || !is_sufficient(&names) {
                 break;
             }
-            let Some(mut order) = self.new_order(&account, &names).await? else { continue };
+            let Some(mut order) = self.new_order(&account, &names).await? else {
+                continue;
+            };
             let validated = self.validate(&mut order).await;
             self.store.close_challenges().await.map_err(other)?;
             validated?;
@@ -75,21 +82,36 @@ impl Attempt<'_> {
 
     /// The stored account, or a new one.
     async fn account(&self) -> Result<Account, Error> {
-        let Acme { directory_url, email, .. } = self.settings;
+        let Acme {
+            directory_url,
+            email,
+            ..
+        } = self.settings;
         let address = format!("mailto:{email}");
-        let contact = if email.is_empty() { vec![] } else { vec![address.as_str()] };
+        let contact = if email.is_empty() {
+            vec![]
+        } else {
+            vec![address.as_str()]
+        };
         let builder = Account::builder_with_http(Box::new(self.client.clone()));
         let stored: Option<StoredAccount<serde_json::Value>> =
             self.store.account(directory_url).await.map_err(other)?;
         let (account, credentials) = match stored {
             Some(mut stored) => {
-                let credentials: AccountCredentials = serde_json::from_str(&stored.credentials.to_string())?;
+                let credentials: AccountCredentials =
+                    serde_json::from_str(&stored.credentials.to_string())?;
                 let mut account = builder.from_credentials(credentials).await?;
                 if self.replaces_account_key {
                     // After a failure it is unknown which key the authority has, so the next attempt creates another account.
-                    self.store.remove_account(directory_url).await.map_err(other)?;
+                    self.store
+                        .remove_account(directory_url)
+                        .await
+                        .map_err(other)?;
                     stored.credentials = serde_json::to_value(account.update_key().await?)?;
-                    self.store.save_account(directory_url, &stored).await.map_err(other)?;
+                    self.store
+                        .save_account(directory_url, &stored)
+                        .await
+                        .map_err(other)?;
                     tracing::info!("the key of the ACME account was replaced");
                 }
                 if stored.email == *email {
@@ -97,7 +119,10 @@ impl Attempt<'_> {
                 }
                 // The certificate matters more than the address. The next attempt repeats the update.
                 if let Err(error) = account.update_contacts(&contact).await {
-                    tracing::warn!(error = reason(&error), "the certificate authority refuses acme.email");
+                    tracing::warn!(
+                        error = reason(&error),
+                        "the certificate authority refuses acme.email"
+                    );
                     return Ok(account);
                 }
                 (account, stored.credentials)
@@ -108,12 +133,19 @@ impl Attempt<'_> {
                     terms_of_service_agreed: true,
                     only_return_existing: false,
                 };
-                let (account, credentials) = builder.create(&new, directory_url.clone(), None).await?;
+                let (account, credentials) =
+                    builder.create(&new, directory_url.clone(), None).await?;
                 (account, serde_json::to_value(credentials)?)
             }
         };
-        let stored = StoredAccount { email: email.clone(), credentials };
-        self.store.save_account(directory_url, &stored).await.map_err(other)?;
+        let stored = StoredAccount {
+            email: email.clone(),
+            credentials,
+        };
+        self.store
+            .save_account(directory_url, &stored)
+            .await
+            .map_err(other)?;
         Ok(account)
     }
 
@@ -128,17 +160,27 @@ impl Attempt<'_> {
             Err(Error::Api(problem)) => problem,
             result => return result.map(Some),
         };
-        let kind = problem.r#type.as_deref().and_then(|urn| urn.rsplit(':').next());
+        let kind = problem
+            .r#type
+            .as_deref()
+            .and_then(|urn| urn.rsplit(':').next());
         match kind {
             // The next attempt creates another account.
             Some("accountDoesNotExist" | "unauthorized") => {
-                self.store.remove_account(&self.settings.directory_url).await.map_err(other)?;
+                self.store
+                    .remove_account(&self.settings.directory_url)
+                    .await
+                    .map_err(other)?;
             }
             Some("rejectedIdentifier" | "malformed") => {
-                let rejected: Vec<_> =
-                    names.iter().filter(|name| concerns(&problem, name)).cloned().collect();
+                let rejected: Vec<_> = names
+                    .iter()
+                    .filter(|name| concerns(&problem, name))
+                    .cloned()
+                    .collect();
                 if !rejected.is_empty() {
-                    self.refused.extend(rejected.into_iter().map(|name| (name, detail(&problem))));
+                    self.refused
+                        .extend(rejected.into_iter().map(|name| (name, detail(&problem))));
                     return Ok(None);
                 }
             }
@@ -161,7 +203,10 @@ impl Attempt<'_> {
                 .challenge(ChallengeType::Http01)
                 .ok_or_else(|| other("the certificate authority offers no HTTP challenge"))?;
             let answer = challenge.key_authorization();
-            self.store.open_challenge(&challenge.token, answer.as_str()).await.map_err(other)?;
+            self.store
+                .open_challenge(&challenge.token, answer.as_str())
+                .await
+                .map_err(other)?;
             if challenge.status == ChallengeStatus::Pending {
                 // The error is that of the request, or that of a validation that has failed at once.
                 errors.extend(challenge.set_ready().await.err().map(|error| (name, error)));
@@ -176,8 +221,14 @@ impl Attempt<'_> {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             if authorization.status != AuthorizationStatus::Valid {
-                let problem = authorization.challenges.iter().find_map(|challenge| challenge.error.as_ref());
-                self.refused.insert(name, problem.map_or_else(|| "no reason was given".to_owned(), detail));
+                let problem = authorization
+                    .challenges
+                    .iter()
+                    .find_map(|challenge| challenge.error.as_ref());
+                self.refused.insert(
+                    name,
+                    problem.map_or_else(|| "no reason was given".to_owned(), detail),
+                );
             }
         }
         Ok(())
@@ -187,25 +238,40 @@ impl Attempt<'_> {
 /// Has a new key signed.
 async fn finalize(order: &mut Order, names: &BTreeSet<String>) -> Result<(String, String), Error> {
     order.poll_ready(&POLLING).await?;
-    let mut params = CertificateParams::new(Vec::from_iter(names.iter().cloned())).map_err(other)?;
+    let mut params =
+        CertificateParams::new(Vec::from_iter(names.iter().cloned())).map_err(other)?;
     params.distinguished_name = DistinguishedName::new();
     let key = KeyPair::generate().map_err(other)?;
-    order.finalize_csr(params.serialize_request(&key).map_err(other)?.der()).await?;
+    order
+        .finalize_csr(params.serialize_request(&key).map_err(other)?.der())
+        .await?;
     Ok((order.poll_certificate(&POLLING).await?, key.serialize_pem()))
 }
 
 /// Whether a problem names this identifier. Authorities use subproblems only if several identifiers are rejected.
 fn concerns(problem: &Problem, name: &str) -> bool {
     let identifier = Some(Identifier::Dns(name.to_owned()));
-    problem.subproblems.iter().any(|subproblem| subproblem.identifier == identifier)
-        || problem.detail.as_ref().is_some_and(|detail| detail.contains(&format!("\"{name}\"")))
+    problem
+        .subproblems
+        .iter()
+        .any(|subproblem| subproblem.identifier == identifier)
+        || problem
+            .detail
+            .as_ref()
+            .is_some_and(|detail| detail.contains(&format!("\"{name}\"")))
 }
 
 /// The text of a problem, on one line.
 fn detail(problem: &Problem) -> String {
-    let text =
-        problem.detail.as_ref().or(problem.r#type.as_ref()).map_or("no reason was given", String::as_str);
-    let line = text.trim_end_matches(['.', ' ', '\n']).chars().map(|c| if c.is_control() { ' ' } else { c });
+    let text = problem
+        .detail
+        .as_ref()
+        .or(problem.r#type.as_ref())
+        .map_or("no reason was given", String::as_str);
+    let line = text
+        .trim_end_matches(['.', ' ', '\n'])
+        .chars()
+        .map(|c| if c.is_control() { ' ' } else { c });
     line.take(REASON_CHARS_MAX).collect()
 }
 

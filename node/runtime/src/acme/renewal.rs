@@ -36,9 +36,14 @@ pub(super) struct Renewal<'a> {
 }
 
 /// Whether a node that was responsible before is still running an attempt.
-pub(super) fn is_ordering_elsewhere(status: &RenewalStatus, members: &[Member], me: &Member) -> bool {
+pub(super) fn is_ordering_elsewhere(
+    status: &RenewalStatus,
+    members: &[Member],
+    me: &Member,
+) -> bool {
     status.ordering.is_some_and(|(incarnation, since)| {
-        let is_alive = |member: &Member| member.incarnation == incarnation && member.state != State::Down;
+        let is_alive =
+            |member: &Member| member.incarnation == incarnation && member.state != State::Down;
         !is_alive(me) && members.iter().any(is_alive) && now() < since + ATTEMPT_TIME_MAX.as_secs()
     })
 }
@@ -53,16 +58,25 @@ impl Renewal<'_> {
     ) -> Result<(), StoreError> {
         let before = self.status.clone();
         let is_requested = request.id != self.status.handled_request;
-        let account = format!("{} {}", self.renewer.settings.directory_url, self.renewer.settings.email);
+        let account = format!(
+            "{} {}",
+            self.renewer.settings.directory_url, self.renewer.settings.email
+        );
         if self.status.names != self.names || self.status.account != account {
             self.status.reset();
         }
         self.status.is_forced |= is_requested && request.force;
-        let is_complete = self.current().is_some_and(|old| self.names.keys().all(|name| old.covers(name)));
+        let is_complete = self
+            .current()
+            .is_some_and(|old| self.names.keys().all(|name| old.covers(name)));
         if is_complete && !self.is_due() {
             self.status.reset();
             self.status.handled_request = request.id;
-            return if self.status == before { Ok(()) } else { self.save().await };
+            return if self.status == before {
+                Ok(())
+            } else {
+                self.save().await
+            };
         }
         if !is_requested && self.status.is_in_backoff(now()) && !self.has_dns_changed(state).await {
             return Ok(());
@@ -81,9 +95,16 @@ impl Renewal<'_> {
     async fn save(&self) -> Result<(), StoreError> {
         match self.domain.is_stored() {
             true => {
-                self.renewer.edit_record(self.domain, |record| record.renewal = self.status.clone()).await?
+                self.renewer
+                    .edit_record(self.domain, |record| record.renewal = self.status.clone())
+                    .await?
             }
-            false => self.renewer.store.set(&self.domain.name, STATUS, to_json(&self.status)).await?,
+            false => {
+                self.renewer
+                    .store
+                    .set(&self.domain.name, STATUS, to_json(&self.status))
+                    .await?
+            }
         }
         self.domain.status.store(Arc::new(self.status.clone()));
         Ok(())
@@ -99,12 +120,17 @@ impl Renewal<'_> {
 
     /// Whether the certificate must be replaced, even without new names.
     fn is_due(&self) -> bool {
-        self.status.is_forced || self.current().is_none_or(|old| is_in_last(&old, RENEWAL_DIVISOR))
+        self.status.is_forced
+            || self
+                .current()
+                .is_none_or(|old| is_in_last(&old, RENEWAL_DIVISOR))
     }
 
     /// Whether a certificate with only these names should replace the current one.
     fn is_sufficient(&self, accepted: &BTreeSet<String>) -> bool {
-        let Some(old) = self.current() else { return true };
+        let Some(old) = self.current() else {
+            return true;
+        };
         let is_lost = |(name, is_required): (&String, &bool)| {
             *is_required && old.covers(name) && !accepted.contains(name)
         };
@@ -116,7 +142,9 @@ impl Renewal<'_> {
 
     /// Orders a certificate, installs it, and updates the status. `answers` is the result of [`Renewal::look_up`].
     async fn attempt(&mut self, answers: &[(String, String)]) {
-        let Renewer { settings, store, .. } = self.renewer;
+        let Renewer {
+            settings, store, ..
+        } = self.renewer;
         tracing::info!(
             domain = self.domain.name,
             directory = settings.directory_url,
@@ -129,16 +157,22 @@ impl Renewal<'_> {
             replaces_account_key: self.status.is_forced,
             refused: Default::default(),
         };
-        let ordered = attempt.run(self.names.keys().cloned().collect(), |names| self.is_sufficient(names));
+        let ordered = attempt.run(self.names.keys().cloned().collect(), |names| {
+            self.is_sufficient(names)
+        });
         let result = tokio::time::timeout(ATTEMPT_TIME_MAX, ordered).await;
+        let result = result
+            .unwrap_or_else(|_| Err(other("the certificate authority did not finish in time")));
         let result =
-            result.unwrap_or_else(|_| Err(other("the certificate authority did not finish in time")));
-        let result = result.and_then(|pem| pem.map(|(chain, key)| self.parse(&chain, &key)).transpose());
+            result.and_then(|pem| pem.map(|(chain, key)| self.parse(&chain, &key)).transpose());
         self.status.error = result.as_ref().err().map(reason);
         if let Ok(Some(certificate)) = result {
             // Without a recorded failure, the next poll would order again.
             for name in self.names.keys().filter(|name| !certificate.covers(name)) {
-                attempt.refused.entry(name.clone()).or_insert_with(|| "the certificate lacks it".to_owned());
+                attempt
+                    .refused
+                    .entry(name.clone())
+                    .or_insert_with(|| "the certificate lacks it".to_owned());
             }
             self.domain.install(certificate);
             self.status.is_forced = false;
@@ -151,11 +185,28 @@ impl Renewal<'_> {
         if self.status.watches_dns() && !self.status.dns_answers.contains(&answer) {
             self.status.dns_answers.push(answer);
         }
-        let valid = self.current().filter(|certificate| certificate.seconds_left() > 0);
-        self.status.record_failure(now(), valid.map_or(u64::MAX, |valid| valid.lifetime() / DELAY_DIVISOR));
-        self.status.next_attempt = self.status.next_attempt.max(now() + attempt.client.retry_after());
-        let (domain, seconds) = (&self.domain.name, self.status.next_attempt.saturating_sub(now()));
-        let refused = self.status.refused.keys().cloned().collect::<Vec<_>>().join(" ");
+        let valid = self
+            .current()
+            .filter(|certificate| certificate.seconds_left() > 0);
+        self.status.record_failure(
+            now(),
+            valid.map_or(u64::MAX, |valid| valid.lifetime() / DELAY_DIVISOR),
+        );
+        self.status.next_attempt = self
+            .status
+            .next_attempt
+            .max(now() + attempt.client.retry_after());
+        let (domain, seconds) = (
+            &self.domain.name,
+            self.status.next_attempt.saturating_sub(now()),
+        );
+        let refused = self
+            .status
+            .refused
+            .keys()
+            .cloned()
+            .collect::<Vec<_>>()
+            .join(" ");
         tracing::info!(
             domain,
             refused,
@@ -167,7 +218,10 @@ impl Renewal<'_> {
 
     fn parse(&self, chain: &str, key: &str) -> Result<Certificate, instant_acme::Error> {
         let issued = now().max(self.domain.issued().map_or(0, |old| old.issued() + 1));
-        let source = Source::Acme { directory_url: self.renewer.settings.directory_url.clone(), issued };
+        let source = Source::Acme {
+            directory_url: self.renewer.settings.directory_url.clone(),
+            issued,
+        };
         let names = Vec::from_iter(self.names.keys().map(String::as_str));
         let mut certificate = read_issued(chain, key, &names).map_err(other)?;
         certificate.source = source;
@@ -180,28 +234,43 @@ impl Renewal<'_> {
 
     /// Whether a refused name has addresses that the authority has not tried yet.
     async fn has_dns_changed(&self, state: &mut DomainState) -> bool {
-        let allowed_from = self.status.rate_limited_until().max(state.dns_checked + DNS_INTERVAL);
+        let allowed_from = self
+            .status
+            .rate_limited_until()
+            .max(state.dns_checked + DNS_INTERVAL);
         if !self.status.watches_dns() || self.status.error.is_some() || now() < allowed_from {
             return false;
         }
         state.dns_checked = now();
         let answers = self.look_up(self.status.refused.keys()).await;
         let is_answered = answers.len() == self.status.refused.len();
-        is_answered && !self.status.dns_answers.contains(&self.describe_refused(&answers))
+        is_answered
+            && !self
+                .status
+                .dns_answers
+                .contains(&self.describe_refused(&answers))
     }
 
     /// Each name with its addresses as text. A name whose lookup fails is missing.
     async fn look_up(&self, names: impl Iterator<Item = &String>) -> Vec<(String, String)> {
         let servers = &NameServers::new(&self.renewer.system.options().federation.rules());
         let lookups = names.map(|name| async move {
-            Some((name.clone(), format!("{:?}", servers.published_addresses(name).await?)))
+            Some((
+                name.clone(),
+                format!("{:?}", servers.published_addresses(name).await?),
+            ))
         });
         join_all(lookups).await.into_iter().flatten().collect()
     }
 
     fn describe_refused(&self, answers: &[(String, String)]) -> String {
-        let refused = answers.iter().filter(|(name, _)| self.status.refused.contains_key(name));
-        refused.map(|(name, addresses)| format!("{name} {addresses}")).collect::<Vec<_>>().join(", ")
+        let refused = answers
+            .iter()
+            .filter(|(name, _)| self.status.refused.contains_key(name));
+        refused
+            .map(|(name, addresses)| format!("{name} {addresses}"))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }
 
@@ -211,7 +280,10 @@ fn read_issued(chain: &str, key: &str, names: &[&str]) -> Result<Certificate, St
     let certificate = Certificate::from_upload(format!("{key}\n{chain}").as_bytes())?;
     // Such a certificate would be ordered again at once, until the rate limit is reached.
     if is_in_last(&certificate, RENEWAL_DIVISOR) {
-        return Err("the new certificate is already due for renewal; check the clock of this machine".into());
+        return Err(
+            "the new certificate is already due for renewal; check the clock of this machine"
+                .into(),
+        );
     }
     certificate.check_usable(names).map(|()| certificate)
 }
@@ -232,10 +304,12 @@ mod tests {
         let key = KeyPair::generate().unwrap();
         let issue = |name: &str, names, seconds_ahead, key: &KeyPair| {
             let mut params = CertificateParams::new(vec![name.to_owned(); names]).unwrap();
-            params.not_before = (std::time::UNIX_EPOCH + Duration::from_secs(now() + seconds_ahead)).into();
+            params.not_before =
+                (std::time::UNIX_EPOCH + Duration::from_secs(now() + seconds_ahead)).into();
             params.self_signed(key).unwrap().pem()
         };
-        let error = |chain: String| read_issued(&chain, &key.serialize_pem(), &["a.test", "b.test"]).err();
+        let error =
+            |chain: String| read_issued(&chain, &key.serialize_pem(), &["a.test", "b.test"]).err();
         assert_eq!(error(issue("a.test", 1, 120, &key)), None);
         let foreign = KeyPair::generate().unwrap();
         for (chain, expected) in [
@@ -243,9 +317,15 @@ mod tests {
             (issue("a.test", 1, 86_400, &key), "valid only from"),
             (issue("a.test", 3_000, 0, &key), "a chain may have"),
             (issue("a.test", 1, 0, &key).repeat(7), "a chain may have"),
-            (issue("a.test", 1, 0, &foreign) + &foreign.serialize_pem(), "cannot be used together"),
+            (
+                issue("a.test", 1, 0, &foreign) + &foreign.serialize_pem(),
+                "cannot be used together",
+            ),
         ] {
-            assert!(error(chain).is_some_and(|it| it.contains(expected)), "{expected}");
+            assert!(
+                error(chain).is_some_and(|it| it.contains(expected)),
+                "{expected}"
+            );
         }
     }
 }

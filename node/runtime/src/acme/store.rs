@@ -77,19 +77,31 @@ pub(super) fn to_json(value: &impl Serialize) -> Vec<u8> {
 }
 
 fn from_json<T: DeserializeOwned>(owner: &str, field: &str, bytes: &[u8]) -> Option<T> {
-    serde_json::from_slice(bytes).map_err(|_| CERTIFICATES.report_damage(owner, field)).ok()
+    serde_json::from_slice(bytes)
+        .map_err(|_| CERTIFICATES.report_damage(owner, field))
+        .ok()
 }
 
 /// The answer to the challenge with this token (RFC 8555 §8.3), if the challenge is open at any site.
-pub async fn key_authorization(system: &System, token: &str) -> Result<Option<Vec<u8>>, StoreError> {
+pub async fn key_authorization(
+    system: &System,
+    token: &str,
+) -> Result<Option<Vec<u8>>, StoreError> {
     /// Anybody can request a challenge, so only few requests at once reach the other sites.
     static LOOKUPS: Semaphore = Semaphore::const_new(8);
-    let own = CERTIFICATES.get(CHALLENGES, token).read(&*system.storage()).await?;
+    let own = CERTIFICATES
+        .get(CHALLENGES, token)
+        .read(&*system.storage())
+        .await?;
     if own.is_some() || !system.options().sites.is_enabled() {
         return Ok(own);
     }
     let _permit = LOOKUPS.acquire().await;
-    system.gather(CERTIFICATES.get(CHALLENGES, token).query.into()).await?.reply.into_document()
+    system
+        .gather(CERTIFICATES.get(CHALLENGES, token).query.into())
+        .await?
+        .reply
+        .into_document()
 }
 
 /// Asks the node that renews to try now.
@@ -98,26 +110,50 @@ pub async fn request_renewal(
     domain: &str,
     request: RenewalRequest,
 ) -> Result<(), StoreError> {
-    storage.write(Batch::unfenced(vec![CERTIFICATES.with(Codec::JSON).set(domain, REQUEST, &request)])).await
+    storage
+        .write(Batch::unfenced(vec![
+            CERTIFICATES
+                .with(Codec::JSON)
+                .set(domain, REQUEST, &request),
+        ]))
+        .await
 }
 
 /// Reseals the accounts, and the certificates of the configured domains. Returns the number of outdated records.
 pub async fn reseal(system: &System) -> Result<usize, StoreError> {
-    let (Store { storage, key: sealing }, mut outdated) = (Store::new(system), 0);
+    let (
+        Store {
+            storage,
+            key: sealing,
+        },
+        mut outdated,
+    ) = (Store::new(system), 0);
     for url in &CERTIFICATES.all_names(ACCOUNTS).read(&*storage).await? {
-        outdated += sealing.reseal_stored(&*storage, CERTIFICATES.table, ACCOUNTS, Some(url), url).await?;
+        outdated += sealing
+            .reseal_stored(&*storage, CERTIFICATES.table, ACCOUNTS, Some(url), url)
+            .await?;
     }
     for domain in system.options().domains.configured() {
         let name = jid::dns_name(&domain.name);
-        outdated +=
-            sealing.reseal_stored(&*storage, CERTIFICATES.table, &name, Some(CERTIFICATE), &name).await?;
+        outdated += sealing
+            .reseal_stored(
+                &*storage,
+                CERTIFICATES.table,
+                &name,
+                Some(CERTIFICATE),
+                &name,
+            )
+            .await?;
     }
     Ok(outdated)
 }
 
 impl Store {
     pub(super) fn new(system: &System) -> Self {
-        Self { storage: system.storage(), key: SealingKey::new(&system.options(), "acme") }
+        Self {
+            storage: system.storage(),
+            key: SealingKey::new(&system.options(), "acme"),
+        }
     }
 
     pub(super) async fn read(&self, domain: &str) -> Result<DomainRecords, StoreError> {
@@ -127,9 +163,11 @@ impl Store {
                 CERTIFICATE => records.certificate = Some(value),
                 STATUS => records.status = from_json(domain, &name, &value).unwrap_or_default(),
                 REQUEST => records.request = from_json(domain, &name, &value).unwrap_or_default(),
-                _ => records
-                    .nodes
-                    .extend(name.strip_prefix(NODE).map(str::to_owned).zip(from_json(domain, &name, &value))),
+                _ => records.nodes.extend(
+                    name.strip_prefix(NODE)
+                        .map(str::to_owned)
+                        .zip(from_json(domain, &name, &value)),
+                ),
             }
         }
         Ok(records)
@@ -139,7 +177,12 @@ impl Store {
         self.storage.write(Batch::unfenced(vec![write])).await
     }
 
-    pub(super) async fn set(&self, owner: &str, field: &str, value: Vec<u8>) -> Result<(), StoreError> {
+    pub(super) async fn set(
+        &self,
+        owner: &str,
+        field: &str,
+        value: Vec<u8>,
+    ) -> Result<(), StoreError> {
         self.write(CERTIFICATES.set(owner, field, &value)).await
     }
 
@@ -152,9 +195,17 @@ impl Store {
         &self,
         directory: &str,
     ) -> Result<Option<T>, StoreError> {
-        let encrypted = CERTIFICATES.get(ACCOUNTS, directory).read(&*self.storage).await?;
-        Ok(encrypted
-            .and_then(|encrypted| from_json(ACCOUNTS, directory, &self.key.decrypt(directory, &encrypted)?)))
+        let encrypted = CERTIFICATES
+            .get(ACCOUNTS, directory)
+            .read(&*self.storage)
+            .await?;
+        Ok(encrypted.and_then(|encrypted| {
+            from_json(
+                ACCOUNTS,
+                directory,
+                &self.key.decrypt(directory, &encrypted)?,
+            )
+        }))
     }
 
     pub(super) async fn save_account(
@@ -162,7 +213,12 @@ impl Store {
         directory: &str,
         account: &impl Serialize,
     ) -> Result<(), StoreError> {
-        self.set(ACCOUNTS, directory, self.key.encrypt(directory, &to_json(account))?).await
+        self.set(
+            ACCOUNTS,
+            directory,
+            self.key.encrypt(directory, &to_json(account))?,
+        )
+        .await
     }
 
     pub(super) async fn remove_account(&self, directory: &str) -> Result<(), StoreError> {

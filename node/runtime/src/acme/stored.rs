@@ -46,23 +46,43 @@ impl Renewer {
         if !self.system.options().sites.is_primary() {
             return Ok(());
         }
-        let members: Vec<_> = self.system.members().into_iter().map(|seen| seen.member).collect();
-        let Some(me) = members.iter().find(|member| member.node.as_str() == self.node) else { return Ok(()) };
+        let members: Vec<_> = self
+            .system
+            .members()
+            .into_iter()
+            .map(|seen| seen.member)
+            .collect();
+        let Some(me) = members
+            .iter()
+            .find(|member| member.node.as_str() == self.node)
+        else {
+            return Ok(());
+        };
         if round.announced != me.incarnation {
-            let own = NodeNames { incarnation: me.incarnation, names: Default::default() };
-            self.store.set(NODES, &format!("{NODE}{}", self.node), to_json(&own)).await?;
+            let own = NodeNames {
+                incarnation: me.incarnation,
+                names: Default::default(),
+            };
+            self.store
+                .set(NODES, &format!("{NODE}{}", self.node), to_json(&own))
+                .await?;
             round.announced = own.incarnation;
         }
         let mut domains = certificates.stored();
         domains.retain(|domain| domain.is_acme);
-        round.states.retain(|name, _| certificates.stored_at(name).is_some());
+        round
+            .states
+            .retain(|name, _| certificates.stored_at(name).is_some());
         if domains.is_empty() || !self.is_responsible(&self.store.read(NODES).await?.nodes) {
             return Ok(());
         }
         let (start, after) = (Instant::now(), std::mem::take(&mut round.after));
         for domain in domains.iter().filter(|domain| domain.name > after) {
-            let Some(record) = self.stored.record(&address(&domain.name)) else { continue };
-            if record.state != Stage::Active || is_ordering_elsewhere(&record.renewal, &members, me) {
+            let Some(record) = self.stored.record(&address(&domain.name)) else {
+                continue;
+            };
+            if record.state != Stage::Active || is_ordering_elsewhere(&record.renewal, &members, me)
+            {
                 continue;
             }
             // The store lacks the certificate after a failed write.
@@ -73,7 +93,12 @@ impl Renewer {
                 .into_iter()
                 .filter(|(name, _)| is_public_name(name))
                 .collect();
-            let renewal = Renewal { renewer: self, domain, names, status: record.renewal.clone() };
+            let renewal = Renewal {
+                renewer: self,
+                domain,
+                names,
+                status: record.renewal.clone(),
+            };
             let state = round.states.entry(domain.name.clone()).or_default();
             renewal.run(record.request, me.incarnation, state).await?;
             if start.elapsed() > ROUND_TIME_MAX {
@@ -85,13 +110,25 @@ impl Renewer {
     }
 
     /// Writes the certificate of this node to the record of the domain.
-    pub(super) async fn publish_stored(&self, domain: &DomainCertificate) -> Result<(), StoreError> {
-        let Some((clear, at)) = domain.issued().and_then(|own| Some((own.to_record()?, own.issued()))) else {
+    pub(super) async fn publish_stored(
+        &self,
+        domain: &DomainCertificate,
+    ) -> Result<(), StoreError> {
+        let Some((clear, at)) = domain
+            .issued()
+            .and_then(|own| Some((own.to_record()?, own.issued())))
+        else {
             return Ok(());
         };
-        let sealed = self.stored.seal(&address(&domain.name), CERTIFICATE, &clear)?;
+        let sealed = self
+            .stored
+            .seal(&address(&domain.name), CERTIFICATE, &clear)?;
         self.edit_record(domain, |record| {
-            if record.issued.as_ref().is_none_or(|(_, before)| *before < at) {
+            if record
+                .issued
+                .as_ref()
+                .is_none_or(|(_, before)| *before < at)
+            {
                 record.issued = Some((sealed, at));
             }
         })
@@ -108,7 +145,10 @@ impl Renewer {
             record.as_mut().map(edit);
             Ok::<_, AccountError>(record)
         };
-        let changed = self.stored.change(&self.system, &address(&domain.name), None, edit).await;
+        let changed = self
+            .stored
+            .change(&self.system, &address(&domain.name), None, edit)
+            .await;
         changed.map_err(|error| StoreError::Unavailable(error.to_string()))
     }
 }

@@ -54,7 +54,12 @@ impl Certificate {
     pub(crate) fn from_pem(source: Source, chain: &[u8], key: &[u8]) -> Result<Self, ErrorStack> {
         let leaf = X509::from_pem(chain)?;
         let intermediates: Vec<_> = X509::stack_from_pem(chain)?.into_iter().skip(1).collect();
-        Self::new(source, leaf, intermediates, PKey::private_key_from_pem_passphrase(key, b"")?)
+        Self::new(
+            source,
+            leaf,
+            intermediates,
+            PKey::private_key_from_pem_passphrase(key, b"")?,
+        )
     }
 
     /// Fails unless OpenSSL can use the parts together.
@@ -68,18 +73,32 @@ impl Certificate {
         trial.set_certificate(&leaf)?;
         trial.set_private_key(&key)?;
         trial.check_private_key()?;
-        intermediates.iter().try_for_each(|issuer| trial.add_extra_chain_cert(issuer.clone()))?;
+        intermediates
+            .iter()
+            .try_for_each(|issuer| trial.add_extra_chain_cert(issuer.clone()))?;
         let names = leaf.subject_alt_names().into_iter().flatten();
-        let names = names.filter_map(|name| name.dnsname().map(str::to_lowercase)).collect();
+        let names = names
+            .filter_map(|name| name.dnsname().map(str::to_lowercase))
+            .collect();
         let (not_before, not_after) = (seconds(leaf.not_before())?, seconds(leaf.not_after())?);
-        Ok(Self { source, leaf, intermediates, key, names, not_before, not_after })
+        Ok(Self {
+            source,
+            leaf,
+            intermediates,
+            key,
+            names,
+            not_before,
+            not_after,
+        })
     }
 
     /// Reads the files of the operator.
     pub fn read(files: &CertificateFiles) -> Result<Self, TlsError> {
         let path = &files.certificate;
-        let chain =
-            std::fs::read(path).map_err(|error| TlsError::Unreadable { path: path.clone(), error })?;
+        let chain = std::fs::read(path).map_err(|error| TlsError::Unreadable {
+            path: path.clone(),
+            error,
+        })?;
         Self::from_pem(Source::File(path.clone()), &chain, &read_secret(&files.key)?).map_err(|error| {
             let what = format!(
                 "certificate {} and key {} cannot be used together (give the two files that belong together)",
@@ -93,18 +112,34 @@ impl Certificate {
     /// A self-signed certificate. `None`: a name is invalid.
     pub(super) fn temporary(names: Vec<String>) -> Option<Self> {
         let mut params = CertificateParams::new(names).ok()?;
-        params.distinguished_name.push(DnType::CommonName, "Temporary certificate of Muster");
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "Temporary certificate of Muster");
         // Browsers refuse two certificates with one issuer and one serial number. rcgen derives the number from the key.
-        let (today, day) = (std::time::SystemTime::now(), std::time::Duration::from_secs(DAY));
+        let (today, day) = (
+            std::time::SystemTime::now(),
+            std::time::Duration::from_secs(DAY),
+        );
         (params.not_before, params.not_after) = ((today - day).into(), (today + day * 365).into());
         let key = KeyPair::generate().ok()?;
         let chain = params.self_signed(&key).ok()?.pem();
-        Self::from_pem(Source::Temporary, chain.as_bytes(), key.serialize_pem().as_bytes()).ok()
+        Self::from_pem(
+            Source::Temporary,
+            chain.as_bytes(),
+            key.serialize_pem().as_bytes(),
+        )
+        .ok()
     }
 
     /// A certificate of an authority as text: a comment with its source, the chain, and the key. `None` for other sources.
     pub(crate) fn to_record(&self) -> Option<Vec<u8>> {
-        let Source::Acme { directory_url, issued } = &self.source else { return None };
+        let Source::Acme {
+            directory_url,
+            issued,
+        } = &self.source
+        else {
+            return None;
+        };
         let mut record = format!("# {issued} {directory_url}\n").into_bytes();
         for certificate in std::iter::once(&self.leaf).chain(&self.intermediates) {
             record.extend(certificate.to_pem().ok()?);
@@ -117,7 +152,10 @@ impl Certificate {
     pub(crate) fn from_record(record: &[u8]) -> Option<Self> {
         let comment = std::str::from_utf8(record).ok()?.lines().next()?;
         let (issued, directory_url) = comment.strip_prefix("# ")?.split_once(' ')?;
-        let source = Source::Acme { directory_url: directory_url.to_owned(), issued: issued.parse().ok()? };
+        let source = Source::Acme {
+            directory_url: directory_url.to_owned(),
+            issued: issued.parse().ok()?,
+        };
         let certificate = Self::from_pem(source, record, record).ok();
         // The next TLS connection of this thread would take errors in OpenSSL's queue for its own.
         drop(ErrorStack::get());
@@ -136,12 +174,16 @@ impl Certificate {
     pub(crate) fn present(&self, ssl: &mut SslRef) -> Result<(), ErrorStack> {
         ssl.set_certificate(&self.leaf)?;
         ssl.set_private_key(&self.key)?;
-        self.intermediates.iter().try_for_each(|issuer| ssl.add_chain_cert(issuer.clone()))
+        self.intermediates
+            .iter()
+            .try_for_each(|issuer| ssl.add_chain_cert(issuer.clone()))
     }
 
     /// Whether the certificate is valid for a name.
     pub fn covers(&self, name: &str) -> bool {
-        self.names.iter().any(|pattern| matches_wildcard(pattern, name))
+        self.names
+            .iter()
+            .any(|pattern| matches_wildcard(pattern, name))
     }
 
     /// The length of its validity, in seconds.
@@ -162,7 +204,12 @@ impl Certificate {
     /// The file, or another description of the source.
     pub fn origin(&self) -> String {
         match &self.source {
-            Source::File(path) => path.canonicalize().as_ref().unwrap_or(path).display().to_string(),
+            Source::File(path) => path
+                .canonicalize()
+                .as_ref()
+                .unwrap_or(path)
+                .display()
+                .to_string(),
             Source::Acme { directory_url, .. } => format!("ACME ({directory_url})"),
             Source::Uploaded => "uploaded".to_owned(),
             Source::Temporary => "temporary, self-signed".to_owned(),
@@ -173,7 +220,10 @@ impl Certificate {
 /// Seconds since 1970.
 fn seconds(time: &Asn1TimeRef) -> Result<u64, ErrorStack> {
     let since = Asn1Time::from_unix(0)?.diff(time)?;
-    Ok(u64::try_from(i64::from(since.days) * DAY.cast_signed() + i64::from(since.secs)).unwrap_or(0))
+    Ok(
+        u64::try_from(i64::from(since.days) * DAY.cast_signed() + i64::from(since.secs))
+            .unwrap_or(0),
+    )
 }
 
 #[cfg(test)]

@@ -100,19 +100,35 @@ impl Certificates {
     /// # Errors
     /// A file of the operator cannot be used.
     pub fn load(config: &Config) -> Result<Arc<Self>, TlsError> {
-        let entries = config.options.domains.configured().zip(names::of_domains(config));
-        let domains = entries.zip(&config.domain_certificates).map(|((domain, names), files)| {
-            DomainCertificate::new(config, jid::dns_name(&domain.name).into_owned(), names, files.clone())
-        });
+        let entries = config
+            .options
+            .domains
+            .configured()
+            .zip(names::of_domains(config));
+        let domains = entries
+            .zip(&config.domain_certificates)
+            .map(|((domain, names), files)| {
+                DomainCertificate::new(
+                    config,
+                    jid::dns_name(&domain.name).into_owned(),
+                    names,
+                    files.clone(),
+                )
+            });
         let default_files = config.tls.certificate.clone().zip(config.tls.key.clone());
         let certificates = Self {
             domains: domains.collect(),
             tickets: Arc::new(TicketKeys::new(config.options.server_secret.clone())),
             stored: RwLock::default(),
-            default_files: default_files.map(|(certificate, key)| CertificateFiles { certificate, key }),
+            default_files: default_files
+                .map(|(certificate, key)| CertificateFiles { certificate, key }),
             default: ArcSwapOption::empty(),
         };
-        certificates.reload_files().into_iter().next().map_or_else(|| Ok(Arc::new(certificates)), Err)
+        certificates
+            .reload_files()
+            .into_iter()
+            .next()
+            .map_or_else(|| Ok(Arc::new(certificates)), Err)
     }
 
     /// Follows the settings of the cluster: components and federation need further names.
@@ -125,11 +141,20 @@ impl Certificates {
 
     /// Reads the files of the operator again. A file with an error leaves its old certificate in use.
     pub fn reload_files(&self) -> Vec<TlsError> {
-        let of_domains = self.domains.iter().map(|domain| (&domain.files, &domain.current));
-        let reload = |(files, current): (&Option<CertificateFiles>, &ArcSwapOption<Certificate>)| {
-            Certificate::read(files.as_ref()?).map(|read| current.store(Some(Arc::new(read)))).err()
-        };
-        of_domains.chain([(&self.default_files, &self.default)]).filter_map(reload).collect()
+        let of_domains = self
+            .domains
+            .iter()
+            .map(|domain| (&domain.files, &domain.current));
+        let reload =
+            |(files, current): (&Option<CertificateFiles>, &ArcSwapOption<Certificate>)| {
+                Certificate::read(files.as_ref()?)
+                    .map(|read| current.store(Some(Arc::new(read))))
+                    .err()
+            };
+        of_domains
+            .chain([(&self.default_files, &self.default)])
+            .filter_map(reload)
+            .collect()
     }
 
     /// The certificate for a name in lower case. Without a name, it is that of the first domain.
@@ -137,11 +162,18 @@ impl Certificates {
         let first = self.domains.first()?;
         let name = name.unwrap_or(&first.name);
         let stored = self.stored_at(name);
-        let configured = self.domains.iter().find(|domain| domain.names.load().contains_key(name));
+        let configured = self
+            .domains
+            .iter()
+            .find(|domain| domain.names.load().contains_key(name));
         let owner = stored.as_deref().or(configured);
         let own = owner.and_then(DomainCertificate::issued);
         let others = self.domains.iter().filter_map(DomainCertificate::issued);
-        let mut candidates = own.clone().into_iter().chain(self.default.load_full()).chain(others);
+        let mut candidates = own
+            .clone()
+            .into_iter()
+            .chain(self.default.load_full())
+            .chain(others);
         candidates
             .find(|certificate| certificate.covers(name))
             .or(own)
@@ -153,7 +185,10 @@ impl Certificates {
 
     /// Each domain of the configuration file with the certificate that its clients see.
     pub fn in_use(&self) -> Vec<(&DomainCertificate, Arc<Certificate>)> {
-        self.domains.iter().filter_map(|domain| Some((domain, self.select(Some(&domain.name))?))).collect()
+        self.domains
+            .iter()
+            .filter_map(|domain| Some((domain, self.select(Some(&domain.name))?)))
+            .collect()
     }
 
     /// Keeps the metrics up to date, and logs the problems.
@@ -165,7 +200,12 @@ impl Certificates {
                 (logged, logged_at) = (Vec::new(), now());
             }
             let problems = self.problems();
-            for Problem { is_error, what, fix } in problems.iter().filter(|new| !logged.contains(*new)) {
+            for Problem {
+                is_error,
+                what,
+                fix,
+            } in problems.iter().filter(|new| !logged.contains(*new))
+            {
                 match is_error {
                     // An order that fails is another problem.
                     _ if fix == problems::FIRST_ORDER => tracing::info!("{what} {fix}"),
@@ -183,11 +223,19 @@ impl Certificates {
         muster_domain_certificate_problems().set(self.stored_with_problems().len() as f64);
         for (domain, certificate) in self.in_use() {
             let is_temporary = certificate.source == Source::Temporary;
-            let seconds = if is_temporary { 0 } else { certificate.seconds_left() };
+            let seconds = if is_temporary {
+                0
+            } else {
+                certificate.seconds_left()
+            };
             muster_certificate_expiry_seconds(domain.name.clone()).set(seconds as f64);
             if domain.is_acme {
                 let status = domain.status.load();
-                let failures = if status.is_failing() { status.failures } else { 0 };
+                let failures = if status.is_failing() {
+                    status.failures
+                } else {
+                    0
+                };
                 muster_certificate_renewal_failures(domain.name.clone()).set(failures);
             }
         }
@@ -197,8 +245,14 @@ impl Certificates {
 impl DomainCertificate {
     fn new(config: &Config, name: String, names: Names, files: Option<CertificateFiles>) -> Self {
         let is_acme = config.acme.enabled && files.is_none();
-        let local_copy = config.node.data.join("certificates").join(format!("{name}.pem"));
-        let copy = is_acme.then(|| Certificate::from_record(&std::fs::read(&local_copy).ok()?)).flatten();
+        let local_copy = config
+            .node
+            .data
+            .join("certificates")
+            .join(format!("{name}.pem"));
+        let copy = is_acme
+            .then(|| Certificate::from_record(&std::fs::read(&local_copy).ok()?))
+            .flatten();
         Self {
             name,
             names: ArcSwap::from_pointee(names),
@@ -214,8 +268,11 @@ impl DomainCertificate {
 
     /// The certificate until the authority issues the first one.
     fn temporary(&self) -> Option<Arc<Certificate>> {
-        let create = || Certificate::temporary(self.names.load().keys().cloned().collect()).map(Arc::new);
-        self.temporary.get_or_init(|| self.is_acme.then(create).flatten()).clone()
+        let create =
+            || Certificate::temporary(self.names.load().keys().cloned().collect()).map(Arc::new);
+        self.temporary
+            .get_or_init(|| self.is_acme.then(create).flatten())
+            .clone()
     }
 
     /// The certificate from the domain's file, or from the authority.
@@ -235,8 +292,16 @@ impl DomainCertificate {
             let file = file.display();
             tracing::warn!(%error, %file, "the certificate cannot be saved; after a restart it comes from the store");
         }
-        let (names, until) = (certificate.names.join(" "), certificate.leaf.not_after().to_string());
-        tracing::info!(domain = self.name, names, until, "new connections use a new certificate");
+        let (names, until) = (
+            certificate.names.join(" "),
+            certificate.leaf.not_after().to_string(),
+        );
+        tracing::info!(
+            domain = self.name,
+            names,
+            until,
+            "new connections use a new certificate"
+        );
         self.current.store(Some(Arc::new(certificate)));
     }
 }

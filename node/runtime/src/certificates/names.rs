@@ -15,41 +15,64 @@ fn ascii(name: &str) -> String {
 }
 
 fn encrypted(config: &Config, kind: Kind) -> impl Iterator<Item = &Listener> {
-    config.listeners(kind).filter(|listener| listener.encryption() != ListenerTls::None)
+    config
+        .listeners(kind)
+        .filter(|listener| listener.encryption() != ListenerTls::None)
 }
 
 /// The names of a domain, its services and its web host.
 pub(super) fn of_domain(config: &Config, domain: &Domain) -> Names {
     // Clients reach the services through their domain. Only other servers connect to these names.
-    let mut names: Names = domain.hosts().map(|(name, _)| (ascii(name), config.federation.dns)).collect();
+    let mut names: Names = domain
+        .hosts()
+        .map(|(name, _)| (ascii(name), config.federation.dns))
+        .collect();
     names.insert(ascii(&domain.name), true);
     // The node that orders the certificate of a stored domain need not be one with an HTTP listener.
     let is_served = |host: &String| match domain.is_stored {
         true => domain.web_hosts.contains(host),
         false => encrypted(config, Kind::Http).next().is_some(),
     };
-    names.extend(https_host(&domain.web_url).filter(is_served).map(|host| (host, true)));
+    names.extend(
+        https_host(&domain.web_url)
+            .filter(is_served)
+            .map(|host| (host, true)),
+    );
     names
 }
 
 /// The names for each domain, in the order of the configuration.
 pub(super) fn of_domains(config: &Config) -> Vec<Names> {
     let (encrypted, needs_services) = (|kind| encrypted(config, kind), config.federation.dns);
-    let mut all: Vec<_> =
-        config.options.domains.configured().map(|domain| of_domain(config, &domain)).collect();
+    let mut all: Vec<_> = config
+        .options
+        .domains
+        .configured()
+        .map(|domain| of_domain(config, &domain))
+        .collect();
 
-    let components = config.components.iter().map(|component| (ascii(&component.name), needs_services));
+    let components = config
+        .components
+        .iter()
+        .map(|component| (ascii(&component.name), needs_services));
     // With certificate files, `hosts` can have internal names that only a proxy uses.
     let hosts = encrypted(Kind::Http).flat_map(|listener| &listener.hosts);
     let hosts = hosts.map(|host| (ascii(host), config.acme.enabled));
     let serves_files = encrypted(Kind::Upload).next().is_some()
         || encrypted(Kind::Http).any(|listener| listener.services().contains(&Service::Upload));
-    let upload = config.upload.url.as_deref().filter(|_| serves_files && config.upload.store != Store::Off);
+    let upload = config
+        .upload
+        .url
+        .as_deref()
+        .filter(|_| serves_files && config.upload.store != Store::Off);
     let upload = upload.and_then(https_host).map(|host| (host, true));
     for (name, is_required) in components.chain(hosts).chain(upload) {
         let index = all.iter().position(|names| names.contains_key(&name));
         let index = index.unwrap_or_else(|| owner(config, &name));
-        if let Some(names) = all.get_mut(index).filter(|_| name.parse::<std::net::IpAddr>().is_err()) {
+        if let Some(names) = all
+            .get_mut(index)
+            .filter(|_| name.parse::<std::net::IpAddr>().is_err())
+        {
             *names.entry(name).or_default() |= is_required;
         }
     }
@@ -65,12 +88,20 @@ fn owner(config: &Config, name: &str) -> usize {
         .map(|domain| jid::dns_name(&domain.name).into_owned())
         .enumerate();
     let parents = domains.filter(|(_, domain)| name.ends_with(&format!(".{domain}")));
-    let parent = parents.max_by_key(|(_, domain)| domain.len()).map(|(index, _)| index);
-    parent.or_else(|| config.domain_certificates.iter().position(Option::is_none)).unwrap_or(0)
+    let parent = parents
+        .max_by_key(|(_, domain)| domain.len())
+        .map(|(index, _)| index);
+    parent
+        .or_else(|| config.domain_certificates.iter().position(Option::is_none))
+        .unwrap_or(0)
 }
 
 fn https_host(url: &str) -> Option<String> {
-    Url::parse(url).ok().filter(|url| url.scheme() == "https")?.domain().map(str::to_owned)
+    Url::parse(url)
+        .ok()
+        .filter(|url| url.scheme() == "https")?
+        .domain()
+        .map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -86,13 +117,28 @@ mod tests {
                     [[listener]]\nkind = 'http'\naddress = '0.0.0.0:443'\ntls = 'direct'\n\
                     serves = ['chat', 'upload']\nhosts = ['Other.example', '192.0.2.1']\n";
         let required = |more: &str| {
-            let config = Config::parse("muster.toml".as_ref(), &format!("{text}{more}"), &[]).unwrap();
+            let config =
+                Config::parse("muster.toml".as_ref(), &format!("{text}{more}"), &[]).unwrap();
             let join = |names: Names| {
-                names.into_iter().filter(|name| name.1).map(|name| name.0).collect::<Vec<_>>().join(" ")
+                names
+                    .into_iter()
+                    .filter(|name| name.1)
+                    .map(|name| name.0)
+                    .collect::<Vec<_>>()
+                    .join(" ")
             };
-            of_domains(&config).into_iter().map(join).collect::<Vec<_>>()
+            of_domains(&config)
+                .into_iter()
+                .map(join)
+                .collect::<Vec<_>>()
         };
-        assert_eq!(required(""), ["a.example chat.example other.example", "b.a.example files.b.a.example"]);
+        assert_eq!(
+            required(""),
+            [
+                "a.example chat.example other.example",
+                "b.a.example files.b.a.example"
+            ]
+        );
         assert_eq!(
             required("[federation]\ndns = true\n")[1],
             "b.a.example conference.b.a.example files.b.a.example pubsub.b.a.example upload.b.a.example"

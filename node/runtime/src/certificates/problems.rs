@@ -11,8 +11,7 @@ const WARN_SECONDS: u64 = 14 * DAY;
 const STORED_DOMAINS_MAX: usize = 10;
 
 /// The fix of the problem that each first start with ACME has.
-pub(super) const FIRST_ORDER: &str =
-    "The first certificate normally arrives within a minute. It needs DNS records and an open port 80.";
+pub(super) const FIRST_ORDER: &str = "The first certificate normally arrives within a minute. It needs DNS records and an open port 80.";
 
 /// Something that an operator should repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,12 +30,22 @@ impl Certificates {
         let mut problems = self.file_problems();
         for domain in self.domains.iter().filter(|domain| domain.is_acme) {
             problems.extend(self.renewal_problems(domain));
-            problems.extend(domain.issued().and_then(|certificate| validity(&certificate)));
+            problems.extend(
+                domain
+                    .issued()
+                    .and_then(|certificate| validity(&certificate)),
+            );
         }
         let stored = self.stored_with_problems();
         // One customer's certificate is no error of the whole server.
-        let listed = stored.iter().take(STORED_DOMAINS_MAX).flat_map(|domain| self.stored_problems(domain));
-        problems.extend(listed.map(|problem| Problem { is_error: false, ..problem }));
+        let listed = stored
+            .iter()
+            .take(STORED_DOMAINS_MAX)
+            .flat_map(|domain| self.stored_problems(domain));
+        problems.extend(listed.map(|problem| Problem {
+            is_error: false,
+            ..problem
+        }));
         if stored.len() > STORED_DOMAINS_MAX {
             let what = format!(
                 "More than {STORED_DOMAINS_MAX} added domains have problems with their certificates."
@@ -54,23 +63,36 @@ impl Certificates {
     pub(super) fn stored_with_problems(&self) -> Vec<Arc<DomainCertificate>> {
         let mut stored = self.stored();
         stored.retain(|domain| match domain.issued() {
-            Some(own) => validity(&own).is_some() || (domain.is_acme && domain.status.load().is_failing()),
+            Some(own) => {
+                validity(&own).is_some() || (domain.is_acme && domain.status.load().is_failing())
+            }
             None => {
-                domain.is_acme || self.select(Some(&domain.name)).is_some_and(|it| !it.covers(&domain.name))
+                domain.is_acme
+                    || self
+                        .select(Some(&domain.name))
+                        .is_some_and(|it| !it.covers(&domain.name))
             }
         });
         stored
     }
 
     fn stored_problems(&self, domain: &DomainCertificate) -> Vec<Problem> {
-        let mut problems = if domain.is_acme { self.renewal_problems(domain) } else { vec![] };
+        let mut problems = if domain.is_acme {
+            self.renewal_problems(domain)
+        } else {
+            vec![]
+        };
         match domain.issued() {
             Some(own) => problems.extend(validity(&own)),
             None if domain.is_acme => {}
             None => problems.push(Problem {
                 is_error: true,
-                what: format!("No certificate names {}, so clients refuse the connection.", domain.name),
-                fix: "Upload one with `muster domain set --certificate`, or enable [acme].".to_owned(),
+                what: format!(
+                    "No certificate names {}, so clients refuse the connection.",
+                    domain.name
+                ),
+                fix: "Upload one with `muster domain set --certificate`, or enable [acme]."
+                    .to_owned(),
             }),
         }
         problems
@@ -78,7 +100,10 @@ impl Certificates {
 
     /// The problems of the certificates that come from files.
     pub(super) fn file_problems(&self) -> Vec<Problem> {
-        let in_use = self.in_use().into_iter().map(|(_, certificate)| certificate);
+        let in_use = self
+            .in_use()
+            .into_iter()
+            .map(|(_, certificate)| certificate);
         let files = in_use.filter(|certificate| matches!(certificate.source, Source::File(_)));
         let mut problems = Vec::new();
         for problem in files.filter_map(|certificate| validity(&certificate)) {
@@ -87,8 +112,14 @@ impl Certificates {
             }
         }
         for domain in self.domains.iter().filter(|domain| !domain.is_acme) {
-            for (name, _) in domain.names.load().iter().filter(|(_, is_required)| **is_required) {
-                let Some(certificate) = self.select(Some(name)).filter(|found| !found.covers(name)) else {
+            for (name, _) in domain
+                .names
+                .load()
+                .iter()
+                .filter(|(_, is_required)| **is_required)
+            {
+                let Some(certificate) = self.select(Some(name)).filter(|found| !found.covers(name))
+                else {
                     continue;
                 };
                 problems.push(Problem {
@@ -106,10 +137,20 @@ impl Certificates {
         let (status, name) = (domain.status.load(), &domain.name);
         let retry = "The node tries again by itself; `muster certificate renew` tries now.";
         let mut problems = Vec::new();
-        let mut add = |is_error, what, fix| problems.push(Problem { is_error, what, fix });
-        if self.select(Some(name)).is_some_and(|certificate| certificate.source == Source::Temporary) {
-            let what =
-                format!("{name} has no certificate yet. Clients refuse the temporary, self-signed one.");
+        let mut add = |is_error, what, fix| {
+            problems.push(Problem {
+                is_error,
+                what,
+                fix,
+            })
+        };
+        if self
+            .select(Some(name))
+            .is_some_and(|certificate| certificate.source == Source::Temporary)
+        {
+            let what = format!(
+                "{name} has no certificate yet. Clients refuse the temporary, self-signed one."
+            );
             add(true, what, FIRST_ORDER.to_owned());
         }
         if let Some(error) = &status.error {
@@ -146,7 +187,10 @@ fn validity(certificate: &Certificate) -> Option<Problem> {
             "Renew it and replace the file. The node reloads it without a restart.",
         ),
         Source::Uploaded => (
-            format!("The uploaded certificate for {}", certificate.names.join(", ")),
+            format!(
+                "The uploaded certificate for {}",
+                certificate.names.join(", ")
+            ),
             "Renew it, and upload it with `muster domain set --certificate`.",
         ),
         _ => (
@@ -156,13 +200,33 @@ fn validity(certificate: &Certificate) -> Option<Problem> {
     };
     let (leaf, now) = (&certificate.leaf, now());
     let (is_error, what, fix) = if certificate.not_after < now {
-        (true, format!("expired on {}. Clients refuse it", leaf.not_after()), renew)
+        (
+            true,
+            format!("expired on {}. Clients refuse it", leaf.not_after()),
+            renew,
+        )
     } else if certificate.not_before > now + 60 {
-        (true, format!("is not valid before {}", leaf.not_before()), "Check the clock of this machine.")
+        (
+            true,
+            format!("is not valid before {}", leaf.not_before()),
+            "Check the clock of this machine.",
+        )
     } else if certificate.not_after - now < WARN_SECONDS.min(certificate.lifetime() / 4) {
-        (false, format!("expires in {} days, on {}", certificate.days_left(), leaf.not_after()), renew)
+        (
+            false,
+            format!(
+                "expires in {} days, on {}",
+                certificate.days_left(),
+                leaf.not_after()
+            ),
+            renew,
+        )
     } else {
         return None;
     };
-    Some(Problem { is_error, what: format!("{subject} {what}."), fix: fix.to_owned() })
+    Some(Problem {
+        is_error,
+        what: format!("{subject} {what}."),
+        fix: fix.to_owned(),
+    })
 }

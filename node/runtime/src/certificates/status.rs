@@ -54,7 +54,9 @@ pub struct RenewalStatus {
 impl RenewalStatus {
     /// The refused names that a service needs, with the reasons.
     pub(crate) fn refused_required(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.refused.iter().filter(|(name, _)| self.names.get(*name) == Some(&true))
+        self.refused
+            .iter()
+            .filter(|(name, _)| self.names.get(*name) == Some(&true))
     }
 
     /// Whether an operator must act.
@@ -65,7 +67,11 @@ impl RenewalStatus {
     /// Forgets all failures, after a success or a change of the settings.
     pub(crate) fn reset(&mut self) {
         let failed_validations = std::mem::take(&mut self.failed_validations);
-        *self = Self { handled_request: self.handled_request, failed_validations, ..Self::default() };
+        *self = Self {
+            handled_request: self.handled_request,
+            failed_validations,
+            ..Self::default()
+        };
     }
 
     /// Counts the failure in `error` and `refused`, and sets the time of the next attempt.
@@ -78,10 +84,16 @@ impl RenewalStatus {
         };
         if !self.refused.is_empty() {
             self.failed_validations.push(now);
-            self.failed_validations
-                .drain(..self.failed_validations.len().saturating_sub(VALIDATIONS_PER_HOUR_MAX));
+            self.failed_validations.drain(
+                ..self
+                    .failed_validations
+                    .len()
+                    .saturating_sub(VALIDATIONS_PER_HOUR_MAX),
+            );
         }
-        let delay = (first << self.failures.min(16)).min(longest).min(delay_max.max(ERROR_DELAY));
+        let delay = (first << self.failures.min(16))
+            .min(longest)
+            .min(delay_max.max(ERROR_DELAY));
         self.failures = self.failures.saturating_add(1);
         self.next_attempt = (now + delay).max(self.rate_limited_until());
     }
@@ -122,10 +134,16 @@ mod tests {
 
     #[test]
     fn failed_validations_stay_within_the_rate_limits() {
-        let status = RenewalStatus { refused: [("a".into(), "why".into())].into(), ..Default::default() };
+        let status = RenewalStatus {
+            refused: [("a".into(), "why".into())].into(),
+            ..Default::default()
+        };
         let times = attempts(status.clone(), u64::MAX);
         assert_eq!(times[..7], [0, 120, 360, 840, 1_800, 3_720, 7_560]);
-        assert!(times.len() < 200, "Let's Encrypt pauses a name after 1,152 failures");
+        assert!(
+            times.len() < 200,
+            "Let's Encrypt pauses a name after 1,152 failures"
+        );
         assert_eq!(attempts(status, 1)[..7], [0, 10, 20, 30, 40, 760, 1_480]);
     }
 

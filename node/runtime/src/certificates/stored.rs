@@ -20,8 +20,9 @@ impl Certificates {
 
     /// The entries of all stored domains, sorted by name.
     pub(crate) fn stored(&self) -> Vec<Arc<DomainCertificate>> {
-        let own =
-            |(name, entry): (&String, &Arc<DomainCertificate>)| (*name == entry.name).then(|| entry.clone());
+        let own = |(name, entry): (&String, &Arc<DomainCertificate>)| {
+            (*name == entry.name).then(|| entry.clone())
+        };
         let mut entries: Vec<_> = self.stored.read().iter().filter_map(own).collect();
         entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         entries
@@ -34,13 +35,22 @@ impl Certificates {
         domain: &Domain,
         is_uploaded: bool,
     ) -> Arc<DomainCertificate> {
-        let (name, names) = (jid::dns_name(&domain.name).into_owned(), names::of_domain(config, domain));
+        let (name, names) = (
+            jid::dns_name(&domain.name).into_owned(),
+            names::of_domain(config, domain),
+        );
         let mut required = names.iter().filter(|(_, is_required)| **is_required);
-        let is_covered =
-            self.default.load().as_ref().is_some_and(|it| required.all(|(name, _)| it.covers(name)));
+        let is_covered = self
+            .default
+            .load()
+            .as_ref()
+            .is_some_and(|it| required.all(|(name, _)| it.covers(name)));
         let is_acme = config.acme.enabled && !is_uploaded && !is_covered && is_public_name(&name);
         let old = self.stored_at(&name).filter(|old| old.name == name);
-        if let Some(old) = old.as_ref().filter(|old| **old.names.load() == names && old.is_acme == is_acme) {
+        if let Some(old) = old
+            .as_ref()
+            .filter(|old| **old.names.load() == names && old.is_acme == is_acme)
+        {
             return old.clone();
         }
         let entry = Arc::new(DomainCertificate {
@@ -55,17 +65,33 @@ impl Certificates {
             sync_error: ArcSwapOption::empty(),
         });
         let mut by_name = self.stored.write();
-        old.iter().for_each(|old| old.names.load().keys().for_each(|name| drop(by_name.remove(name))));
-        by_name.extend(entry.names.load().keys().map(|name| (name.clone(), entry.clone())));
+        old.iter().for_each(|old| {
+            old.names
+                .load()
+                .keys()
+                .for_each(|name| drop(by_name.remove(name)))
+        });
+        by_name.extend(
+            entry
+                .names
+                .load()
+                .keys()
+                .map(|name| (name.clone(), entry.clone())),
+        );
         entry
     }
 
     /// Forgets a stored domain.
     pub(crate) fn remove_stored(&self, domain: &str) {
         let name = jid::dns_name(domain);
-        let Some(old) = self.stored_at(&name).filter(|old| old.name == name) else { return };
+        let Some(old) = self.stored_at(&name).filter(|old| old.name == name) else {
+            return;
+        };
         let mut by_name = self.stored.write();
-        old.names.load().keys().for_each(|name| drop(by_name.remove(name)));
+        old.names
+            .load()
+            .keys()
+            .for_each(|name| drop(by_name.remove(name)));
     }
 }
 

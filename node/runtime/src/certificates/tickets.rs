@@ -68,43 +68,63 @@ impl Request for KeyExchange {
 impl TicketKeys {
     /// Starts without keys. The keys of tickets follow each replacement of `server_secret`.
     pub(super) fn new(server_secret: LiveSecret<Vec<u8>>) -> Self {
-        Self { keys: Mutex::default(), exchanges: Refresher::default(), server_secret }
+        Self {
+            keys: Mutex::default(),
+            exchanges: Refresher::default(),
+            server_secret,
+        }
     }
 
     /// Exchanges keys with all nodes: now, after this node has created one, and at an interval.
     pub fn share(self: Arc<Self>, system: &System) {
         system.requests().register::<KeyExchange>(&self);
         let (keys, node, mut failures) = (self.clone(), system.clone(), 0_u32);
-        system.tasks().follow("ticket-keys", EXCHANGE_INTERVAL, &self.exchanges, async move |_| {
-            let responses = node.requests().ask_all(&keys.export(Instant::now())).await;
-            let is_complete = responses.iter().all(Result::is_ok);
-            responses.into_iter().flatten().for_each(|response| keys.merge(response, Instant::now()));
-            if is_complete {
-                failures = 0;
-                return Ok(Next::Interval);
-            }
-            // A node that starts or has just died does not answer, so this is no failure of the task.
-            failures = failures.saturating_add(1);
-            Ok(Next::After(RETRY.pause(failures - 1, simulation::random())))
-        });
+        system.tasks().follow(
+            "ticket-keys",
+            EXCHANGE_INTERVAL,
+            &self.exchanges,
+            async move |_| {
+                let responses = node.requests().ask_all(&keys.export(Instant::now())).await;
+                let is_complete = responses.iter().all(Result::is_ok);
+                responses
+                    .into_iter()
+                    .flatten()
+                    .for_each(|response| keys.merge(response, Instant::now()));
+                if is_complete {
+                    failures = 0;
+                    return Ok(Next::Interval);
+                }
+                // A node that starts or has just died does not answer, so this is no failure of the task.
+                failures = failures.saturating_add(1);
+                Ok(Next::After(RETRY.pause(failures - 1, simulation::random())))
+            },
+        );
     }
 
     /// Lets a context issue and accept tickets with these keys.
-    pub(crate) fn install(self: &Arc<Self>, builder: &mut SslContextBuilder) -> Result<(), ErrorStack> {
+    pub(crate) fn install(
+        self: &Arc<Self>,
+        builder: &mut SslContextBuilder,
+    ) -> Result<(), ErrorStack> {
         builder.set_num_tickets(1)?;
         muster_openssl::set_tickets(builder, TICKET_LIFETIME, self.clone())
     }
 
     fn export(&self, now: Instant) -> KeyExchange {
         let keys = self.keys.lock();
-        KeyExchange(keys.iter().map(|(name, (secret, expiry))| (*name, *secret, *expiry - now)).collect())
+        KeyExchange(
+            keys.iter()
+                .map(|(name, (secret, expiry))| (*name, *secret, *expiry - now))
+                .collect(),
+        )
     }
 
     /// Adds the unknown keys, and erases the expired ones. A known key keeps its expiry, so exchanges do not prolong it.
     fn merge(&self, other: KeyExchange, now: Instant) {
         let mut keys = self.keys.lock();
         for (name, secret, lifetime) in other.0.into_iter().take(KEYS_MAX) {
-            keys.entry(name).or_insert((secret, now + lifetime.min(KEY_LIFETIME)));
+            keys.entry(name)
+                .or_insert((secret, now + lifetime.min(KEY_LIFETIME)));
         }
         keys.retain(|_, (_, expiry)| *expiry > now);
         while keys.len() > KEYS_MAX
@@ -116,8 +136,15 @@ impl TicketKeys {
 
     /// The newest key. It is created if no key would outlive a ticket.
     fn current(&self, now: Instant) -> (KeyName, KeySecret) {
-        let newest = self.keys.lock().iter().map(|(name, (secret, expiry))| (*expiry, *name, *secret)).max();
-        if let Some((_, name, secret)) = newest.filter(|(expiry, ..)| *expiry >= now + TICKET_LIFETIME) {
+        let newest = self
+            .keys
+            .lock()
+            .iter()
+            .map(|(name, (secret, expiry))| (*expiry, *name, *secret))
+            .max();
+        if let Some((_, name, secret)) =
+            newest.filter(|(expiry, ..)| *expiry >= now + TICKET_LIFETIME)
+        {
             return (name, secret);
         }
         let (name, secret) = rand::random();
@@ -143,14 +170,18 @@ impl Tickets for TicketKeys {
     fn issuing_key(&self, ssl: &SslRef) -> (KeyName, KeySecret) {
         // A ticket of TLS 1.2 contains the secret of its connection. A ticket with a client's certificate would outlast its
         // expiry and the removal of its authority. Both get a key that no node keeps, because OpenSSL has announced a ticket.
-        let may_resume = ssl.version2() == Some(SslVersion::TLS1_3) && ssl.peer_certificate().is_none();
+        let may_resume =
+            ssl.version2() == Some(SslVersion::TLS1_3) && ssl.peer_certificate().is_none();
         if !may_resume {
             return rand::random();
         }
 
         let (name, random_key) = self.current(Instant::now());
         let server_secret = self.server_secret.current();
-        (masked_name(&name, &server_secret), derived_key(&random_key, &server_secret))
+        (
+            masked_name(&name, &server_secret),
+            derived_key(&random_key, &server_secret),
+        )
     }
 
     fn accepted_key(&self, name: &KeyName) -> Option<KeySecret> {
@@ -191,13 +222,23 @@ mod tests {
     async fn connect(keys: &Arc<TicketKeys>, session: Option<&[u8]>) -> (bool, Vec<u8>) {
         let [mut server, client] = [(); 2].map(|()| SslContext::builder(SslMethod::tls()).unwrap());
         keys.install(&mut server).unwrap();
-        let [mut server, mut client] = [server, client].map(|builder| Ssl::new(&builder.build()).unwrap());
-        Certificate::temporary(vec!["capulet.lit".into()]).unwrap().present(&mut server).unwrap();
+        let [mut server, mut client] =
+            [server, client].map(|builder| Ssl::new(&builder.build()).unwrap());
+        Certificate::temporary(vec!["capulet.lit".into()])
+            .unwrap()
+            .present(&mut server)
+            .unwrap();
         session.inspect(|session| muster_openssl::offer_session(&mut client, session).unwrap());
         let (near, far) = duplex(16 * 1024);
-        let (mut server, mut client) =
-            (SslStream::new(server, near).unwrap(), SslStream::new(client, far).unwrap());
-        tokio::try_join!(Pin::new(&mut server).accept(), Pin::new(&mut client).connect()).unwrap();
+        let (mut server, mut client) = (
+            SslStream::new(server, near).unwrap(),
+            SslStream::new(client, far).unwrap(),
+        );
+        tokio::try_join!(
+            Pin::new(&mut server).accept(),
+            Pin::new(&mut client).connect()
+        )
+        .unwrap();
         // The client takes the ticket with its first read.
         server.write_u8(0).await.unwrap();
         client.read_u8().await.unwrap();
@@ -207,7 +248,10 @@ mod tests {
     }
 
     async fn exchange(asking: &TicketKeys, answering: &Arc<TicketKeys>) {
-        let response = asking.export(Instant::now()).answer(answering.clone(), SiteId(0)).await;
+        let response = asking
+            .export(Instant::now())
+            .answer(answering.clone(), SiteId(0))
+            .await;
         asking.merge(response.unwrap(), Instant::now());
     }
 
@@ -223,7 +267,10 @@ mod tests {
 
         advance(2 * HOUR).await;
         let (is_resumed, new) = connect(&second, Some(&old)).await;
-        assert!(is_resumed && !connect(&first, Some(&new)).await.0, "the new ticket has a new key");
+        assert!(
+            is_resumed && !connect(&first, Some(&new)).await.0,
+            "the new ticket has a new key"
+        );
 
         // A node that learns a key late keeps it no longer than the others.
         advance(142 * HOUR).await;
@@ -244,8 +291,12 @@ mod tests {
         exchange(&removed, &first).await;
 
         // Only the first node has switched to the new secret.
-        first.server_secret.replace(vec![NEW.to_vec(), OLD.to_vec()]);
-        second.server_secret.replace(vec![OLD.to_vec(), NEW.to_vec()]);
+        first
+            .server_secret
+            .replace(vec![NEW.to_vec(), OLD.to_vec()]);
+        second
+            .server_secret
+            .replace(vec![OLD.to_vec(), NEW.to_vec()]);
         let (is_resumed, new) = connect(&first, Some(&old)).await;
         assert!(is_resumed && connect(&second, Some(&new)).await.0);
 
@@ -257,7 +308,10 @@ mod tests {
         assert!(!connect(&removed, Some(&new)).await.0);
         let (name, _) = first.current(Instant::now());
         let new_key = first.accepted_key(&masked_name(&name, NEW)).unwrap();
-        assert_ne!(new_key, removed.accepted_key(&masked_name(&name, OLD)).unwrap());
+        assert_ne!(
+            new_key,
+            removed.accepted_key(&masked_name(&name, OLD)).unwrap()
+        );
     }
 
     #[test]
@@ -271,7 +325,9 @@ mod tests {
                 start + Duration::from_secs(second),
             );
         }
-        let last_erased = names.iter().rposition(|name| keys.accepted_key(&masked_name(name, OLD)).is_none());
+        let last_erased = names
+            .iter()
+            .rposition(|name| keys.accepted_key(&masked_name(name, OLD)).is_none());
         assert_eq!(last_erased, Some(0));
     }
 }

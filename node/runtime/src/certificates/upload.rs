@@ -35,8 +35,7 @@ const ALGORITHMS: [&[u8]; 3] = [
     b"\x06\x03\x2b\x65\x70",
 ];
 
-const UNUSABLE: &str =
-    "the certificate and the key cannot be used together; give the PEM chain and its unencrypted private key";
+const UNUSABLE: &str = "the certificate and the key cannot be used together; give the PEM chain and its unencrypted private key";
 
 impl Certificate {
     /// Reads a chain and its key from one PEM text.
@@ -64,21 +63,38 @@ impl Certificate {
         }
         if self.not_before > now() + CLOCK_SKEW_MAX || self.seconds_left() <= 0 {
             let (from, until) = (self.leaf.not_before(), self.leaf.not_after());
-            return Err(format!("the certificate is valid only from {from} until {until}"));
+            return Err(format!(
+                "the certificate is valid only from {from} until {until}"
+            ));
         }
         Ok(())
     }
 }
 
 fn read(pem: &str) -> Result<Certificate, String> {
-    let blocks: Vec<_> =
-        pem.split("-----BEGIN ").skip(1).map(block).collect::<Option<_>>().ok_or(UNUSABLE)?;
-    let chain =
-        Vec::from_iter(blocks.iter().filter(|(label, _)| *label == "CERTIFICATE").map(|(_, der)| der));
-    if chain.len() > CHAIN_LEN_MAX || chain.iter().map(|der| der.len()).sum::<usize>() > CHAIN_BYTES_MAX {
-        return Err(format!("a chain may have {CHAIN_LEN_MAX} certificates and {CHAIN_BYTES_MAX} bytes"));
+    let blocks: Vec<_> = pem
+        .split("-----BEGIN ")
+        .skip(1)
+        .map(block)
+        .collect::<Option<_>>()
+        .ok_or(UNUSABLE)?;
+    let chain = Vec::from_iter(
+        blocks
+            .iter()
+            .filter(|(label, _)| *label == "CERTIFICATE")
+            .map(|(_, der)| der),
+    );
+    if chain.len() > CHAIN_LEN_MAX
+        || chain.iter().map(|der| der.len()).sum::<usize>() > CHAIN_BYTES_MAX
+    {
+        return Err(format!(
+            "a chain may have {CHAIN_LEN_MAX} certificates and {CHAIN_BYTES_MAX} bytes"
+        ));
     }
-    let (label, der) = blocks.iter().find(|(label, _)| label.ends_with("PRIVATE KEY")).ok_or(UNUSABLE)?;
+    let (label, der) = blocks
+        .iter()
+        .find(|(label, _)| label.ends_with("PRIVATE KEY"))
+        .ok_or(UNUSABLE)?;
     let key = cheap_key(label, der).ok_or_else(|| {
         format!(
             "the key must be unencrypted, and be ECDSA (P-256, P-384 or P-521), Ed25519, \
@@ -86,7 +102,11 @@ fn read(pem: &str) -> Result<Certificate, String> {
         )
     })?;
     let mut chain = chain.into_iter().map(|der| X509::from_der(der).ok());
-    let (leaf, intermediates) = chain.next().flatten().zip(chain.collect()).ok_or(UNUSABLE)?;
+    let (leaf, intermediates) = chain
+        .next()
+        .flatten()
+        .zip(chain.collect())
+        .ok_or(UNUSABLE)?;
     Certificate::new(Source::Uploaded, leaf, intermediates, key).map_err(|_| UNUSABLE.to_owned())
 }
 
@@ -101,8 +121,12 @@ fn block(text: &str) -> Option<(&str, Vec<u8>)> {
 fn cheap_key(label: &str, der: &[u8]) -> Option<PKey<Private>> {
     let key = match label {
         _ if der.len() > KEY_BYTES_MAX => return None,
-        "RSA PRIVATE KEY" => Rsa::private_key_from_der(der).and_then(PKey::from_rsa).ok()?,
-        "EC PRIVATE KEY" => EcKey::private_key_from_der(der).and_then(PKey::from_ec_key).ok()?,
+        "RSA PRIVATE KEY" => Rsa::private_key_from_der(der)
+            .and_then(PKey::from_rsa)
+            .ok()?,
+        "EC PRIVATE KEY" => EcKey::private_key_from_der(der)
+            .and_then(PKey::from_ec_key)
+            .ok()?,
         "PRIVATE KEY" if has_known_algorithm(der) => PKey::private_key_from_pkcs8(der).ok()?,
         _ => return None,
     };
@@ -116,7 +140,8 @@ fn cheap_key(label: &str, der: &[u8]) -> Option<PKey<Private>> {
 
 /// RFC 5958 §2: a key is a sequence that begins with its version and its algorithm.
 fn has_known_algorithm(der: &[u8]) -> bool {
-    let ([0x30, 0..=0x7f, body @ ..] | [0x30, 0x81, _, body @ ..] | [0x30, 0x82, _, _, body @ ..]) = der
+    let ([0x30, 0..=0x7f, body @ ..] | [0x30, 0x81, _, body @ ..] | [0x30, 0x82, _, _, body @ ..]) =
+        der
     else {
         return false;
     };
@@ -125,9 +150,17 @@ fn has_known_algorithm(der: &[u8]) -> bool {
 
 /// Whether an RSA key costs what its size suggests. Each of its numbers can make a signature slow.
 fn is_ordinary(key: &Rsa<Private>) -> Option<bool> {
-    let within = |number: &BigNumRef, bits_max| number.to_owned().ok().filter(|it| it.num_bits() <= bits_max);
+    let within = |number: &BigNumRef, bits_max| {
+        number
+            .to_owned()
+            .ok()
+            .filter(|it| it.num_bits() <= bits_max)
+    };
     let with_exponent = |d| {
-        let (n, e) = (within(key.n(), RSA_BITS_MAX)?, within(key.e(), RSA_EXPONENT_BITS_MAX)?);
+        let (n, e) = (
+            within(key.n(), RSA_BITS_MAX)?,
+            within(key.e(), RSA_EXPONENT_BITS_MAX)?,
+        );
         let [p, q, dp, dq, inverse] = [key.p(), key.q(), key.dmp1(), key.dmq1(), key.iqmp()]
             .map(|it| within(it?, RSA_BITS_MAX / 2 + 64));
         Rsa::from_private_components(n, e, d, p?, q?, dp?, dq?, inverse?).ok()
@@ -136,8 +169,12 @@ fn is_ordinary(key: &Rsa<Private>) -> Option<bool> {
     // With wrong primes, OpenSSL repeats each signature slowly with the private exponent. This copy cannot do that.
     let only_primes = with_exponent(BigNum::from_u32(1).ok()?)?;
     let [mut signature, mut text] = [(); 2].map(|()| vec![0; key.size() as usize]);
-    only_primes.private_encrypt(b"trial", &mut signature, Padding::PKCS1).ok()?;
-    only_primes.public_decrypt(&signature, &mut text, Padding::PKCS1).ok()?;
+    only_primes
+        .private_encrypt(b"trial", &mut signature, Padding::PKCS1)
+        .ok()?;
+    only_primes
+        .public_decrypt(&signature, &mut text, Padding::PKCS1)
+        .ok()?;
     Some(
         key.e().num_bits() > 1
             && with_two_primes.private_key_to_der().ok()? == key.private_key_to_der().ok()?,
@@ -160,20 +197,41 @@ mod tests {
     #[test]
     fn only_keys_of_a_known_cost_are_accepted() {
         let on_curve = |name| EcKey::generate(&EcGroup::from_curve_name(name).unwrap()).unwrap();
-        assert!(CURVES.into_iter().all(|name| is_accepted(on_curve(name).private_key_to_pem())));
+        assert!(
+            CURVES
+                .into_iter()
+                .all(|name| is_accepted(on_curve(name).private_key_to_pem()))
+        );
         assert!(!is_accepted(on_curve(Nid::SECP256K1).private_key_to_pem()));
         let edwards = PKey::generate_ed25519().unwrap();
         assert!(is_accepted(edwards.private_key_to_pem_pkcs8()));
-        assert!(!is_accepted(edwards.private_key_to_pem_pkcs8_passphrase(Cipher::aes_128_cbc(), b"")));
-        assert!(!has_known_algorithm(&PKey::generate_ed448().unwrap().private_key_to_pkcs8().unwrap()));
+        assert!(!is_accepted(edwards.private_key_to_pem_pkcs8_passphrase(
+            Cipher::aes_128_cbc(),
+            b""
+        )));
+        assert!(!has_known_algorithm(
+            &PKey::generate_ed448()
+                .unwrap()
+                .private_key_to_pkcs8()
+                .unwrap()
+        ));
 
         let key = Rsa::generate(2_048).unwrap();
         let with_dp = |dp| {
-            let numbers =
-                [Some(key.n()), Some(key.e()), Some(key.d()), key.p(), key.q(), key.dmq1(), key.iqmp()];
+            let numbers = [
+                Some(key.n()),
+                Some(key.e()),
+                Some(key.d()),
+                key.p(),
+                key.q(),
+                key.dmq1(),
+                key.iqmp(),
+            ];
             let [n, e, d, p, q, dq, inverse] = numbers.map(|it| it.unwrap().to_owned().unwrap());
             is_accepted(
-                Rsa::from_private_components(n, e, d, p, q, dp, dq, inverse).unwrap().private_key_to_pem(),
+                Rsa::from_private_components(n, e, d, p, q, dp, dq, inverse)
+                    .unwrap()
+                    .private_key_to_pem(),
             )
         };
         let (dp, one) = (key.dmp1().unwrap(), BigNum::from_u32(1).unwrap());
@@ -183,6 +241,10 @@ mod tests {
             [true, false, false]
         );
         let exponent = BigNum::from_u32((1 << RSA_EXPONENT_BITS_MAX) + 1).unwrap();
-        assert!(!is_accepted(Rsa::generate_with_e(2_048, &exponent).unwrap().private_key_to_pem()));
+        assert!(!is_accepted(
+            Rsa::generate_with_e(2_048, &exponent)
+                .unwrap()
+                .private_key_to_pem()
+        ));
     }
 }

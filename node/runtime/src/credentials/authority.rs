@@ -44,7 +44,10 @@ pub struct PemPair {
 
 impl PemPair {
     pub(crate) fn new(certificate: &X509, key: &PKey<Private>) -> Result<Self, ErrorStack> {
-        Ok(Self { certificate: text(certificate.to_pem()?), key: text(key.private_key_to_pem_pkcs8()?) })
+        Ok(Self {
+            certificate: text(certificate.to_pem()?),
+            key: text(key.private_key_to_pem_pkcs8()?),
+        })
     }
 }
 
@@ -55,30 +58,48 @@ pub fn text(pem: Vec<u8>) -> String {
 
 /// A new P-256 key.
 pub fn new_key() -> Result<PKey<Private>, ErrorStack> {
-    PKey::from_ec_key(EcKey::generate(&*EcGroup::from_curve_name(Nid::X9_62_PRIME256V1)?)?)
+    PKey::from_ec_key(EcKey::generate(&*EcGroup::from_curve_name(
+        Nid::X9_62_PRIME256V1,
+    )?)?)
 }
 
 impl Authority {
     /// A new certificate authority. Its name is unique, because a node trusts two of them during a rotation.
     pub fn generate() -> Result<Self, ErrorStack> {
         let key = new_key()?;
-        let subject = name(&format!("Muster cluster CA {}", HEXLOWER.encode(&rand::random::<[u8; 4]>())))?;
+        let subject = name(&format!(
+            "Muster cluster CA {}",
+            HEXLOWER.encode(&rand::random::<[u8; 4]>())
+        ))?;
         let mut builder = builder(&subject, &key, AUTHORITY_DAYS)?;
         builder.set_issuer_name(&subject)?;
         builder.append_extension(BasicConstraints::new().critical().ca().pathlen(0).build()?)?;
         builder.append_extension(KeyUsage::new().critical().key_cert_sign().build()?)?;
-        builder.append_extension(SubjectKeyIdentifier::new().build(&builder.x509v3_context(None, None))?)?;
+        builder.append_extension(
+            SubjectKeyIdentifier::new().build(&builder.x509v3_context(None, None))?,
+        )?;
         builder.sign(&key, MessageDigest::sha256())?;
-        Ok(Self { certificate: builder.build(), key })
+        Ok(Self {
+            certificate: builder.build(),
+            key,
+        })
     }
 
     /// The certificate authority among `certificates` to which the key belongs. Both arguments are PEM.
     pub fn parse(certificates: &[u8], key: &[u8]) -> Result<Self, CredentialError> {
         let key = PKey::private_key_from_pem(key)?;
-        let has_key =
-            |certificate: &X509| certificate.public_key().is_ok_and(|public| public.public_eq(&key));
-        let certificate = X509::stack_from_pem(certificates)?.into_iter().find(has_key);
-        Ok(Self { certificate: certificate.ok_or(CredentialError::ForeignKey)?, key })
+        let has_key = |certificate: &X509| {
+            certificate
+                .public_key()
+                .is_ok_and(|public| public.public_eq(&key))
+        };
+        let certificate = X509::stack_from_pem(certificates)?
+            .into_iter()
+            .find(has_key);
+        Ok(Self {
+            certificate: certificate.ok_or(CredentialError::ForeignKey)?,
+            key,
+        })
     }
 
     /// Its certificate and its key.
@@ -99,7 +120,8 @@ impl Authority {
         serial: u64,
     ) -> Result<X509, ErrorStack> {
         let mut builder = builder(&name(site)?, key, AUTHORITY_DAYS)?;
-        builder.set_serial_number(&*BigNum::from_slice(&serial.to_be_bytes())?.to_asn1_integer()?)?;
+        builder
+            .set_serial_number(&*BigNum::from_slice(&serial.to_be_bytes())?.to_asn1_integer()?)?;
         builder.set_not_after(self.certificate.not_after())?;
         self.complete(builder, site)
     }
@@ -110,11 +132,19 @@ impl Authority {
         let extensions = [
             BasicConstraints::new().critical().build()?,
             KeyUsage::new().critical().digital_signature().build()?,
-            ExtendedKeyUsage::new().server_auth().client_auth().build()?,
+            ExtendedKeyUsage::new()
+                .server_auth()
+                .client_auth()
+                .build()?,
             SubjectAlternativeName::new().dns(node).build(&context)?,
-            AuthorityKeyIdentifier::new().keyid(false).issuer(false).build(&context)?,
+            AuthorityKeyIdentifier::new()
+                .keyid(false)
+                .issuer(false)
+                .build(&context)?,
         ];
-        extensions.into_iter().try_for_each(|extension| builder.append_extension(extension))?;
+        extensions
+            .into_iter()
+            .try_for_each(|extension| builder.append_extension(extension))?;
         builder.sign(&self.key, MessageDigest::sha256())?;
         Ok(builder.build())
     }
@@ -132,16 +162,24 @@ fn name(common_name: &str) -> Result<X509Name, ErrorStack> {
     Ok(name.build())
 }
 
-fn builder(subject: &X509Name, key: &PKeyRef<impl HasPublic>, days: u32) -> Result<X509Builder, ErrorStack> {
+fn builder(
+    subject: &X509Name,
+    key: &PKeyRef<impl HasPublic>,
+    days: u32,
+) -> Result<X509Builder, ErrorStack> {
     let mut serial = BigNum::new()?;
     serial.rand(127, MsbOption::ONE, false)?;
-    let start = (SystemTime::now() - BACKDATING).duration_since(UNIX_EPOCH).unwrap_or_default();
+    let start = (SystemTime::now() - BACKDATING)
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     let mut builder = X509::builder()?;
     builder.set_version(2)?;
     builder.set_serial_number(&*serial.to_asn1_integer()?)?;
     builder.set_subject_name(subject)?;
     builder.set_pubkey(key)?;
-    builder.set_not_before(&*Asn1Time::from_unix(start.as_secs().try_into().unwrap_or_default())?)?;
+    builder.set_not_before(&*Asn1Time::from_unix(
+        start.as_secs().try_into().unwrap_or_default(),
+    )?)?;
     builder.set_not_after(&*Asn1Time::days_from_now(days)?)?;
     Ok(builder)
 }

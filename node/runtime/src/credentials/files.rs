@@ -24,9 +24,16 @@ impl Replacement {
         // A symbolic link stays, and its target is replaced.
         let target = path.canonicalize().or_else(|_| std::path::absolute(path))?;
         let temporary = target.with_extension(format!("{:016x}.new", rand::random::<u64>()));
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&temporary)?;
         let replacement = Self { temporary, target };
-        if let (true, Ok(old)) = (rustix::process::geteuid().is_root(), replacement.target.metadata()) {
+        if let (true, Ok(old)) = (
+            rustix::process::geteuid().is_root(),
+            replacement.target.metadata(),
+        ) {
             fchown(&file, Some(old.uid()), Some(old.gid()))?;
         }
         file.write_all(content)?;
@@ -36,7 +43,9 @@ impl Replacement {
 
     fn commit(&self) -> io::Result<()> {
         fs::rename(&self.temporary, &self.target)?;
-        self.target.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+        self.target
+            .parent()
+            .map_or(Ok(()), |directory| File::open(directory)?.sync_all())
     }
 }
 
@@ -57,7 +66,9 @@ pub fn replace(files: &[(&Path, &[u8], u32)]) -> Result<(), CredentialError> {
         .iter()
         .map(|(path, text, mode)| Replacement::write(path, text, *mode).map_err(unwritable(path)));
     let written = written.collect::<Result<Vec<_>, _>>()?;
-    written.iter().try_for_each(|file| file.commit().map_err(unwritable(&file.target)))
+    written
+        .iter()
+        .try_for_each(|file| file.commit().map_err(unwritable(&file.target)))
 }
 
 /// Replaces a secret file whose readers ignore final line ends. In a read-only directory, one write changes the file in place.
@@ -68,7 +79,9 @@ pub(crate) fn overwrite(path: &Path, mut content: Vec<u8>) -> Result<(), Credent
     let mut file = open_in_place(path)?;
     // The padding replaces a truncation, which would be a second step.
     content.resize(content.len().max(read(path)?.len()), b'\n');
-    file.write_all(&content).and_then(|()| file.sync_all()).map_err(unwritable(path))
+    file.write_all(&content)
+        .and_then(|()| file.sync_all())
+        .map_err(unwritable(path))
 }
 
 /// Checks that [`overwrite`] can write a file.
@@ -77,21 +90,33 @@ pub(crate) fn check_overwritable(path: &Path) -> Result<(), CredentialError> {
 }
 
 fn open_in_place(path: &Path) -> Result<File, CredentialError> {
-    OpenOptions::new().write(true).open(path).map_err(unwritable(path))
+    OpenOptions::new()
+        .write(true)
+        .open(path)
+        .map_err(unwritable(path))
 }
 
 /// Replaces the certificate and the private key of a node. Both may be in one file.
 pub fn replace_certificate(cluster: &Cluster, new: &PemPair) -> Result<(), CredentialError> {
     let (certificate, key) = (required(&cluster.certificate)?, required(&cluster.key)?);
     if certificate == key {
-        return replace(&[(key, format!("{}{}", new.certificate, new.key).as_bytes(), SECRET)]);
+        return replace(&[(
+            key,
+            format!("{}{}", new.certificate, new.key).as_bytes(),
+            SECRET,
+        )]);
     }
-    replace(&[(key, new.key.as_bytes(), SECRET), (certificate, new.certificate.as_bytes(), PUBLIC)])
+    replace(&[
+        (key, new.key.as_bytes(), SECRET),
+        (certificate, new.certificate.as_bytes(), PUBLIC),
+    ])
 }
 
 /// Checks that [`replace`] can write a file.
 pub fn check_writable(path: &Path) -> Result<(), CredentialError> {
-    Replacement::write(path, b"", SECRET).map(drop).map_err(unwritable(path))
+    Replacement::write(path, b"", SECRET)
+        .map(drop)
+        .map_err(unwritable(path))
 }
 
 /// Reads a file. The error names it.

@@ -72,7 +72,11 @@ pub struct Credentials {
 impl Credentials {
     /// The credentials of a node that starts with these keys.
     pub fn new(config: &Config, keyring: Keyring) -> Self {
-        Self { config: config.clone(), keyring, rotation: AtomicU64::new(0) }
+        Self {
+            config: config.clone(),
+            keyring,
+            rotation: AtomicU64::new(0),
+        }
     }
 
     /// Reloads the keys, and renews the certificate if it is due. Returns a description of each failure, which it also logs.
@@ -97,7 +101,10 @@ impl Credentials {
     pub fn key_file(&self) -> Result<KeyFile, CredentialError> {
         let path = files::required(&self.config.cluster.key_file)?;
         let file = KeyFile::read(path).map_err(CredentialError::KeyFile)?;
-        Ok(KeyFile { auth: file.auth.filter(|_| self.config.secret_file() == path), ..file })
+        Ok(KeyFile {
+            auth: file.auth.filter(|_| self.config.secret_file() == path),
+            ..file
+        })
     }
 
     fn reload_keys(&self) -> Result<(), CredentialError> {
@@ -137,7 +144,9 @@ pub fn renew(config: &Config) -> Result<(), CredentialError> {
     let attempt = || -> Result<(), CredentialError> {
         let current = X509::from_pem(&files::read(files::required(&config.cluster.certificate)?)?)?;
         let authority = authority(config)?;
-        let is_ours = current.verify(&*authority.certificate.public_key()?).unwrap_or(false);
+        let is_ours = current
+            .verify(&*authority.certificate.public_key()?)
+            .unwrap_or(false);
         if !is_ours || current.not_after() < Asn1Time::days_from_now(RENEWAL_DAYS)? {
             files::replace_certificate(&config.cluster, &authority.issue(&config.node.id)?)?;
             tracing::info!("the link certificate was renewed");

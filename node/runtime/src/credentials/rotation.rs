@@ -58,7 +58,11 @@ pub enum Subject {
 
 impl Rotation {
     /// A key ring after this step. The key in use comes first. `latest` is the highest number that the node has seen.
-    fn advance(&self, mut keys: Vec<Secret>, latest: &AtomicU64) -> Result<Vec<Secret>, CredentialError> {
+    fn advance(
+        &self,
+        mut keys: Vec<Secret>,
+        latest: &AtomicU64,
+    ) -> Result<Vec<Secret>, CredentialError> {
         let key = Secret(self.key.clone());
         let position = keys.iter().position(|known| *known == key);
         match (self.step, position) {
@@ -85,7 +89,9 @@ impl Rotation {
         match self.step {
             Step::Check => return files::check_overwritable(&config.secret_file()),
             Step::Reseal => {
-                return (secret.keys[0].0 == self.key).then_some(()).ok_or(CredentialError::OtherSecret);
+                return (secret.keys[0].0 == self.key)
+                    .then_some(())
+                    .ok_or(CredentialError::OtherSecret);
             }
             Step::Install | Step::Switch => {}
             Step::Retire => secret.login_key = login_key,
@@ -121,20 +127,32 @@ impl Credentials {
         files::check_writable(files::required(&cluster.key_file)?)?;
         if has_certificates {
             self.authority()?;
-            let paths = [&cluster.ca, &cluster.ca_key, &cluster.certificate, &cluster.key];
-            paths.into_iter().flatten().try_for_each(|path| files::check_writable(path))?;
+            let paths = [
+                &cluster.ca,
+                &cluster.ca_key,
+                &cluster.certificate,
+                &cluster.key,
+            ];
+            paths
+                .into_iter()
+                .flatten()
+                .try_for_each(|path| files::check_writable(path))?;
         }
         Ok(())
     }
 
     fn rotate_authority(&self, step: Step, new: &PemPair) -> Result<(), CredentialError> {
         let cluster = &self.config.cluster;
-        let (ca, ca_key) = (files::required(&cluster.ca)?, files::required(&cluster.ca_key)?);
+        let (ca, ca_key) = (
+            files::required(&cluster.ca)?,
+            files::required(&cluster.ca_key)?,
+        );
         match step {
             Step::Check | Step::Reseal => Ok(()),
             Step::Install => {
                 // Nodes of one machine may share the file.
-                let trusted = String::from_utf8_lossy(&files::read(ca)?).replace(&new.certificate, "");
+                let trusted =
+                    String::from_utf8_lossy(&files::read(ca)?).replace(&new.certificate, "");
                 let trusted = format!("{}\n{}", trusted.trim_end(), new.certificate);
                 files::replace(&[(ca, trusted.as_bytes(), PUBLIC)])
             }

@@ -80,7 +80,11 @@ muster_metrics::declare! {
 #[allow(clippy::cast_precision_loss)] // metrics are floating point
 fn record_metrics(states: &[DomainState], failing: usize) {
     use DomainState::{Active, Removing, Suspended};
-    for (state, label) in [(Active, "active"), (Suspended, "suspended"), (Removing, "removing")] {
+    for (state, label) in [
+        (Active, "active"),
+        (Suspended, "suspended"),
+        (Removing, "removing"),
+    ] {
         muster_domains(label).set(states.iter().filter(|it| **it == state).count() as f64);
     }
     muster_domains_failing().set(failing as f64);
@@ -94,8 +98,9 @@ pub async fn load_into(config: &Config, storage: &dyn Storage) -> Result<(), Sto
     let records = record::read(storage, None).await?.records.into_iter();
     let stored = records.filter(|(name, _)| !is_configured(config, name));
     config.options.domains.apply(stored.map(|(name, record)| {
-        let domain = record
-            .map(|record| options(config, &name, &record).unwrap_or_else(|_| closed(config, &name, &record)));
+        let domain = record.map(|record| {
+            options(config, &name, &record).unwrap_or_else(|_| closed(config, &name, &record))
+        });
         (name, domain)
     }));
     Ok(())
@@ -112,17 +117,31 @@ pub async fn set_state_in_store(
     reason: Option<SuspensionReason>,
 ) -> Result<(), AccountError> {
     let storage = host.providers.storage();
-    if read_site_table(storage).await?.is_some_and(|table| table.me != SiteId::PRIMARY) {
-        return Err(AccountError::Site("only the primary site changes domains".into()));
+    if read_site_table(storage)
+        .await?
+        .is_some_and(|table| table.me != SiteId::PRIMARY)
+    {
+        return Err(AccountError::Site(
+            "only the primary site changes domains".into(),
+        ));
     }
     let write = async |condition| {
         let mut all = record::read(storage, None).await?;
-        let old = all.records.remove(name).flatten().filter(|old| old.state != DomainState::Removing);
-        let unknown = || format!("{name} was not added with `muster domain add`, or is being removed");
-        let new =
-            DomainRecord { state, reason, ..old.clone().ok_or_else(|| AccountError::Domain(unknown()))? };
+        let old = all
+            .records
+            .remove(name)
+            .flatten()
+            .filter(|old| old.state != DomainState::Removing);
+        let unknown =
+            || format!("{name} was not added with `muster domain add`, or is being removed");
+        let new = DomainRecord {
+            state,
+            reason,
+            ..old.clone().ok_or_else(|| AccountError::Domain(unknown()))?
+        };
         let mut draft = Revision::by(&crate::author::of_command());
-        let mut writes = revisions::writes(host, name, &mut draft, [old.as_ref(), Some(&new)]).await?;
+        let mut writes =
+            revisions::writes(host, name, &mut draft, [old.as_ref(), Some(&new)]).await?;
         writes.extend(all.position.writes(name, Some(&new))?);
         writes.insert(0, condition);
         Ok(storage.write(Batch::unfenced(writes)).await?)
@@ -163,7 +182,11 @@ pub async fn add_in_store(
 
 /// Whether the configuration file has this name. The file wins over the store.
 fn is_configured(config: &Config, name: &str) -> bool {
-    config.options.domains.find(name).is_some_and(|(domain, _)| !domain.is_stored)
+    config
+        .options
+        .domains
+        .find(name)
+        .is_some_and(|(domain, _)| !domain.is_stored)
 }
 
 fn options(config: &Config, name: &str, record: &DomainRecord) -> Result<Domain, String> {
@@ -176,7 +199,11 @@ fn options(config: &Config, name: &str, record: &DomainRecord) -> Result<Domain,
 
 /// The state of a domain that this node cannot serve.
 fn inactive(state: DomainState) -> DomainState {
-    if state == DomainState::Active { DomainState::Suspended } else { state }
+    if state == DomainState::Active {
+        DomainState::Suspended
+    } else {
+        state
+    }
 }
 
 /// The options of a domain whose settings cannot be read. It keeps the names of its services, which an erasure needs.
@@ -184,8 +211,15 @@ fn closed(config: &Config, name: &str, record: &DomainRecord) -> Domain {
     let mut services = record.settings.clone();
     services.retain(|key, _| ["conference", "pubsub", "upload"].contains(&key.as_str()));
     let domain = config.stored_domain(name, &services);
-    let domain = domain.or_else(|_| config.stored_domain(name, &serde_json::Map::new())).unwrap_or_default();
-    Domain { name: name.to_owned(), is_stored: true, state: inactive(record.state), ..domain }
+    let domain = domain
+        .or_else(|_| config.stored_domain(name, &serde_json::Map::new()))
+        .unwrap_or_default();
+    Domain {
+        name: name.to_owned(),
+        is_stored: true,
+        state: inactive(record.state),
+        ..domain
+    }
 }
 
 impl StoredDomains {
@@ -220,8 +254,7 @@ impl StoredDomains {
 
     /// The first of these problems, for the health page.
     pub fn problems(&self) -> Vec<String> {
-        let fix =
-            "check that all nodes have the same auth.secret_file, or repair it with `muster domain set`";
+        let fix = "check that all nodes have the same auth.secret_file, or repair it with `muster domain set`";
         let problem = |(name, why)| format!("the domain {name} cannot be loaded ({why}): {fix}");
         self.known().problems.iter().take(10).map(problem).collect()
     }
@@ -247,23 +280,31 @@ impl StoredDomains {
     pub fn follow(self: Arc<Self>, system: System) {
         self.system.get_or_init(|| system.clone());
         let (mut epoch, mut poll) = (system.epoch(), 0);
-        system.tasks().clone().every("domains", POLL_INTERVAL, async move || {
-            let read = self.refresh().await;
-            poll += 1;
-            if poll % RETRY_POLLS == 0 {
-                let _position = self.position.lock().await;
-                let names = Vec::from_iter(self.known().problems.keys().cloned());
-                self.apply(names.iter().map(|name| (name.clone(), self.record(name))).collect());
-            }
-            if std::mem::replace(&mut epoch, system.epoch()) != epoch {
-                self.known().closing_polls = CLOSING_POLLS;
-            }
-            self.close_sessions(&system);
-            let left = self.known().closing_polls.saturating_sub(1);
-            self.known().closing_polls = left;
-            read?;
-            Ok(Next::Interval)
-        });
+        system
+            .tasks()
+            .clone()
+            .every("domains", POLL_INTERVAL, async move || {
+                let read = self.refresh().await;
+                poll += 1;
+                if poll % RETRY_POLLS == 0 {
+                    let _position = self.position.lock().await;
+                    let names = Vec::from_iter(self.known().problems.keys().cloned());
+                    self.apply(
+                        names
+                            .iter()
+                            .map(|name| (name.clone(), self.record(name)))
+                            .collect(),
+                    );
+                }
+                if std::mem::replace(&mut epoch, system.epoch()) != epoch {
+                    self.known().closing_polls = CLOSING_POLLS;
+                }
+                self.close_sessions(&system);
+                let left = self.known().closing_polls.saturating_sub(1);
+                self.known().closing_polls = left;
+                read?;
+                Ok(Next::Interval)
+            });
     }
 
     /// Ends the sessions of inactive domains, if one has become inactive lately.
@@ -282,7 +323,10 @@ impl StoredDomains {
     }
 
     fn storage(&self) -> Result<&dyn Storage, StoreError> {
-        let store = self.store.get().ok_or_else(|| StoreError::Unavailable("it is not open yet".into()))?;
+        let store = self
+            .store
+            .get()
+            .ok_or_else(|| StoreError::Unavailable("it is not open yet".into()))?;
         Ok(&*store.0)
     }
 
@@ -297,17 +341,31 @@ impl StoredDomains {
             .filter(|(_, it)| it.is_damaged)
             .map(|(name, _)| name.clone())
             .collect();
-        changes.records.extend(record::read_records(self.storage()?, damaged).await?);
-        let mut records: BTreeMap<_, _> =
-            changes.records.into_iter().map(|(name, record)| (name, record.map(Arc::new))).collect();
+        changes
+            .records
+            .extend(record::read_records(self.storage()?, damaged).await?);
+        let mut records: BTreeMap<_, _> = changes
+            .records
+            .into_iter()
+            .map(|(name, record)| (name, record.map(Arc::new)))
+            .collect();
         if changes.is_complete {
-            for domain in self.config.options.domains.iter().filter(|domain| domain.is_stored) {
+            for domain in self
+                .config
+                .options
+                .domains
+                .iter()
+                .filter(|domain| domain.is_stored)
+            {
                 records.entry(domain.name.clone()).or_default();
             }
         }
         records.retain(|name, record| record.is_none() || *record != self.record(name));
         for (name, record) in &records {
-            if record.as_ref().is_some_and(|record| record.state == DomainState::Active) {
+            if record
+                .as_ref()
+                .is_some_and(|record| record.state == DomainState::Active)
+            {
                 self.restore_groups(name).await;
             }
         }
@@ -318,8 +376,14 @@ impl StoredDomains {
     /// Reads the groups of a suspended domain. So no session or room finds them missing when the suspension ends.
     async fn restore_groups(&self, name: &str) {
         let options = &self.config.options;
-        if let Some(system) = self.system.get().filter(|_| options.unavailability(name).is_some()) {
-            options.domains.update(name, |domain| domain.is_resuming = true);
+        if let Some(system) = self
+            .system
+            .get()
+            .filter(|_| options.unavailability(name).is_some())
+        {
+            options
+                .domains
+                .update(name, |domain| domain.is_resuming = true);
             system.reload_groups().await;
         }
     }
@@ -336,8 +400,16 @@ impl StoredDomains {
         draft: Option<&mut Revision>,
         edit: impl FnOnce(Option<DomainRecord>) -> Result<Option<DomainRecord>, E>,
     ) -> Result<(), E> {
-        if let Some(table) = system.options().sites.table().filter(|table| table.me != SiteId::PRIMARY) {
-            let why = format!("only the primary site changes domains; ask {}", table.name(SiteId::PRIMARY));
+        if let Some(table) = system
+            .options()
+            .sites
+            .table()
+            .filter(|table| table.me != SiteId::PRIMARY)
+        {
+            let why = format!(
+                "only the primary site changes domains; ask {}",
+                table.name(SiteId::PRIMARY)
+            );
             return Err(AccountError::Site(why).into());
         }
         let _turn = self.turn.acquire(name.into()).await;
@@ -346,15 +418,26 @@ impl StoredDomains {
             let old = self.record(name);
             let new = edit(old.as_deref().cloned())?;
             if new.as_ref() != old.as_deref() {
-                let mut writes = position.writes(name, new.as_ref()).map_err(AccountError::from)?;
+                let mut writes = position
+                    .writes(name, new.as_ref())
+                    .map_err(AccountError::from)?;
                 if let Some(draft) = draft {
                     writes.extend(
-                        revisions::writes(&system.accounts(), name, draft, [old.as_deref(), new.as_ref()])
-                            .await?,
+                        revisions::writes(
+                            &system.accounts(),
+                            name,
+                            draft,
+                            [old.as_deref(), new.as_ref()],
+                        )
+                        .await?,
                     );
                 }
                 writes.insert(0, condition);
-                system.storage().write(Batch::unfenced(writes)).await.map_err(AccountError::from)?;
+                system
+                    .storage()
+                    .write(Batch::unfenced(writes))
+                    .await
+                    .map_err(AccountError::from)?;
             }
             Ok::<_, E>(())
         };
@@ -381,13 +464,18 @@ impl StoredDomains {
                 None => self.unload(&name),
             };
             if new.as_ref() != self.config.options.domain(&name).as_deref() {
-                if new.as_ref().is_some_and(|new| new.state != DomainState::Active) {
+                if new
+                    .as_ref()
+                    .is_some_and(|new| new.state != DomainState::Active)
+                {
                     self.known().closing_polls = CLOSING_POLLS;
                 }
                 changed.push((name, new));
             }
         }
-        let added = changed.iter().filter(|(name, new)| new.is_some() && domains.find(name).is_none());
+        let added = changed
+            .iter()
+            .filter(|(name, new)| new.is_some() && domains.find(name).is_none());
         let added = Vec::from_iter(added.map(|(name, _)| name.clone()));
         domains.apply(changed);
         if let Some(system) = self.system.get() {
@@ -397,17 +485,22 @@ impl StoredDomains {
     }
 
     fn report(&self) {
-        let states: Vec<_> = self.config.options.domains.iter().map(|domain| domain.state).collect();
+        let states: Vec<_> = self
+            .config
+            .options
+            .domains
+            .iter()
+            .map(|domain| domain.state)
+            .collect();
         record_metrics(&states, self.known().problems.len());
     }
 
     /// Prepares the provider and the certificate of a domain. A domain without its provider serves no user.
     fn load(&self, name: &str, record: Arc<DomainRecord>) -> Domain {
         let old = self.known().records.insert(name.to_owned(), record.clone());
-        if old
-            .as_ref()
-            .is_some_and(|old| old.created != record.created && !old.is_damaged && !record.is_damaged)
-        {
+        if old.as_ref().is_some_and(|old| {
+            old.created != record.created && !old.is_damaged && !record.is_damaged
+        }) {
             self.config.options.runtime_settings.remove(name);
         }
         let note = |problem: String| {
@@ -418,25 +511,40 @@ impl StoredDomains {
             .map_err(note)
             .unwrap_or_else(|()| closed(&self.config, name, &record));
         let is_same = old.as_ref().is_some_and(|old| {
-            old.secrets == record.secrets && old.settings.get("accounts") == record.settings.get("accounts")
+            old.secrets == record.secrets
+                && old.settings.get("accounts") == record.settings.get("accounts")
         });
-        if !(is_same && record.state == DomainState::Active && self.known().sources.contains_key(name))
+        if !(is_same
+            && record.state == DomainState::Active
+            && self.known().sources.contains_key(name))
             && self.load_provider(name, &record).map_err(note).is_err()
         {
             domain.state = inactive(record.state);
         }
-        domain.push = self.push_providers(name, &record).map_err(note).unwrap_or_default();
-        domain.provider =
-            self.store.get().map(|(_, providers)| providers.capabilities(name)).unwrap_or_default();
+        domain.push = self
+            .push_providers(name, &record)
+            .map_err(note)
+            .unwrap_or_default();
+        domain.provider = self
+            .store
+            .get()
+            .map(|(_, providers)| providers.capabilities(name))
+            .unwrap_or_default();
         // A key from ACME was made by a node. It stays in use, so that clients can show the reason of a suspension.
-        if record.state != DomainState::Active && (record.uploaded.is_some() || record.issued.is_none()) {
+        if record.state != DomainState::Active
+            && (record.uploaded.is_some() || record.issued.is_none())
+        {
             self.certificates.remove_stored(name);
             return domain;
         }
-        let entry = self.certificates.set_stored(&self.settings.config(), &domain, record.uploaded.is_some());
+        let entry = self.certificates.set_stored(
+            &self.settings.config(),
+            &domain,
+            record.uploaded.is_some(),
+        );
         entry.status.store(Arc::new(record.renewal.clone()));
-        let is_same =
-            old.is_some_and(|old| (&old.uploaded, &old.issued) == (&record.uploaded, &record.issued));
+        let is_same = old
+            .is_some_and(|old| (&old.uploaded, &old.issued) == (&record.uploaded, &record.issued));
         if !is_same || entry.issued().is_none() {
             entry.replace(self.certificate(name, &record).map_err(note).ok().flatten());
         }
@@ -444,15 +552,21 @@ impl StoredDomains {
     }
 
     fn load_provider(&self, name: &str, record: &DomainRecord) -> Result<(), String> {
-        let Some((storage, providers)) = self.store.get() else { return Ok(()) };
+        let Some((storage, providers)) = self.store.get() else {
+            return Ok(());
+        };
         self.known().sources.remove(name);
         if record.state != DomainState::Active {
             providers.replace(name, None);
             return Ok(());
         }
         let sources = self.sources(name, record)?;
-        let provider =
-            super::accounts::provider(name, &sources, &self.config.options.federation, storage.clone());
+        let provider = super::accounts::provider(
+            name,
+            &sources,
+            &self.config.options.federation,
+            storage.clone(),
+        );
         providers.replace(name, provider.map_err(|error| error.to_string())?);
         if sources != AccountSources::default() {
             self.known().sources.insert(name.to_owned(), sources);
@@ -461,7 +575,11 @@ impl StoredDomains {
     }
 
     /// The certificate of a record.
-    pub fn certificate(&self, name: &str, record: &DomainRecord) -> Result<Option<Certificate>, String> {
+    pub fn certificate(
+        &self,
+        name: &str,
+        record: &DomainRecord,
+    ) -> Result<Option<Certificate>, String> {
         let unseal = |sealed| self.unseal(name, CERTIFICATE, sealed);
         match (&record.uploaded, &record.issued) {
             (Some(sealed), _) => Certificate::from_upload(&unseal(sealed)?).map(Some),
@@ -473,7 +591,10 @@ impl StoredDomains {
     fn unload(&self, name: &str) -> Option<Domain> {
         self.known().records.remove(name);
         self.known().sources.remove(name);
-        self.store.get().into_iter().for_each(|(_, providers)| providers.replace(name, None));
+        self.store
+            .get()
+            .into_iter()
+            .for_each(|(_, providers)| providers.replace(name, None));
         self.certificates.remove_stored(name);
         self.config.options.runtime_settings.remove(name);
         None

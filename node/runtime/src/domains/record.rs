@@ -64,13 +64,19 @@ impl Position {
     ///
     /// # Errors
     /// The record is damaged, and the change is no removal. It would replace the settings with defaults.
-    pub(super) fn writes(&self, name: &str, record: Option<&DomainRecord>) -> Result<Vec<Write>, StoreError> {
+    pub(super) fn writes(
+        &self,
+        name: &str,
+        record: Option<&DomainRecord>,
+    ) -> Result<Vec<Write>, StoreError> {
         if record.is_some_and(|record| record.is_damaged && record.state != DomainState::Removing) {
             return Err(StoreError::Damaged(DOMAINS.name));
         }
         let id = self.0.as_ref().map_or(1, |(id, _)| id + 1);
         Ok(vec![
-            DOMAINS.with(Codec::JSON).set_or_remove(CLUSTER, name, record),
+            DOMAINS
+                .with(Codec::JSON)
+                .set_or_remove(CLUSTER, name, record),
             DOMAIN_CHANGES.append(CLUSTER, id, &Some((name.to_owned(), rand::random()))),
             DOMAIN_CHANGES.trim(CLUSTER, id.saturating_sub(CHANGES_KEPT)),
         ])
@@ -78,25 +84,49 @@ impl Position {
 }
 
 /// Reads the changes after a position. Without a position, it reads all records.
-pub(super) async fn read(storage: &dyn Storage, known: Option<&Position>) -> Result<Changes, StoreError> {
+pub(super) async fn read(
+    storage: &dyn Storage,
+    known: Option<&Position>,
+) -> Result<Changes, StoreError> {
     let log = |page| DOMAIN_CHANGES.raw().page(CLUSTER, page).read(storage);
     if let Some(Position(known)) = known {
         let after = known.as_ref().map(|(id, _)| id.saturating_sub(1));
-        let entries = log(Page { after, limit: PAGE_SIZE, ..Page::default() }).await?;
+        let entries = log(Page {
+            after,
+            limit: PAGE_SIZE,
+            ..Page::default()
+        })
+        .await?;
         if entries.first() == known.as_ref()
             && let Some(names) = changed_names(entries.iter().skip(1))
         {
             let records = read_records(storage, names).await?;
-            return Ok(Changes { position: Position(entries.last().cloned()), records, is_complete: false });
+            return Ok(Changes {
+                position: Position(entries.last().cloned()),
+                records,
+                is_complete: false,
+            });
         }
     }
     // The position is read first, so the records are at least as new.
-    let position = Position(log(Page { limit: 1, newest: true, ..Page::default() }).await?.pop());
+    let position = Position(
+        log(Page {
+            limit: 1,
+            newest: true,
+            ..Page::default()
+        })
+        .await?
+        .pop(),
+    );
     let (mut records, mut pages) = (BTreeMap::new(), DOMAINS.pages(CLUSTER, PAGE_SIZE));
     while let Some(page) = pages.next(storage).await? {
         records.extend(page.into_iter().map(decode));
     }
-    Ok(Changes { position, records, is_complete: true })
+    Ok(Changes {
+        position,
+        records,
+        is_complete: true,
+    })
 }
 
 /// The records of these names. `None`: there is no such domain.
@@ -105,15 +135,30 @@ pub(super) async fn read_records(
     names: BTreeSet<String>,
 ) -> Result<BTreeMap<String, Option<DomainRecord>>, StoreError> {
     let mut records: BTreeMap<_, _> = names.iter().map(|name| (name.clone(), None)).collect();
-    records.extend(DOMAINS.get_many(CLUSTER, names).read(storage).await?.into_iter().map(decode));
+    records.extend(
+        DOMAINS
+            .get_many(CLUSTER, names)
+            .read(storage)
+            .await?
+            .into_iter()
+            .map(decode),
+    );
     Ok(records)
 }
 
 /// A damaged record keeps its name and its data, and serves no user.
 fn decode((name, json): (String, Vec<u8>)) -> (String, Option<DomainRecord>) {
-    let damaged =
-        |_| Some(DomainRecord { state: DomainState::Suspended, is_damaged: true, ..DomainRecord::default() });
-    let record = DOMAINS.with(Codec::JSON).decode_value(CLUSTER, &name, json).unwrap_or_else(damaged);
+    let damaged = |_| {
+        Some(DomainRecord {
+            state: DomainState::Suspended,
+            is_damaged: true,
+            ..DomainRecord::default()
+        })
+    };
+    let record = DOMAINS
+        .with(Codec::JSON)
+        .decode_value(CLUSTER, &name, json)
+        .unwrap_or_else(damaged);
     (name, record)
 }
 
@@ -128,18 +173,30 @@ mod tests {
         let storage = Memory::default();
         let change = async |name: &str, record: Option<&DomainRecord>| {
             let position = read(&storage, None).await.unwrap().position;
-            storage.write(Batch::unfenced(position.writes(name, record).unwrap())).await.unwrap();
+            storage
+                .write(Batch::unfenced(position.writes(name, record).unwrap()))
+                .await
+                .unwrap();
         };
         let record = DomainRecord::default();
         let empty = read(&storage, None).await.unwrap().position;
         change("a.example", Some(&record)).await;
         let first = read(&storage, Some(&empty)).await.unwrap();
         assert_eq!(first.records.len(), 1);
-        assert!(read(&storage, Some(&first.position)).await.unwrap().records.is_empty());
+        assert!(
+            read(&storage, Some(&first.position))
+                .await
+                .unwrap()
+                .records
+                .is_empty()
+        );
 
         change("a.example", None).await;
         let second = read(&storage, Some(&first.position)).await.unwrap();
-        assert_eq!((second.is_complete, &second.records["a.example"]), (false, &None));
+        assert_eq!(
+            (second.is_complete, &second.records["a.example"]),
+            (false, &None)
+        );
 
         for _ in 0..CHANGES_KEPT {
             change("b.example", Some(&record)).await;

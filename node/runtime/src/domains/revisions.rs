@@ -22,27 +22,56 @@ impl DomainRecord {
     fn snapshot(&self) -> Snapshot {
         let setting = |(key, value): (&String, &Value)| {
             let mut secrets = self.secrets.clone();
-            secrets.retain(|purpose, _| purpose.split('.').next().and_then(|it| value.get(it)).is_some());
-            let sealed =
-                || Stored::Sealed(json!([value, secrets]).to_string(), without_secrets(value, false));
+            secrets.retain(|purpose, _| {
+                purpose
+                    .split('.')
+                    .next()
+                    .and_then(|it| value.get(it))
+                    .is_some()
+            });
+            let sealed = || {
+                Stored::Sealed(
+                    json!([value, secrets]).to_string(),
+                    without_secrets(value, false),
+                )
+            };
             (
                 key.clone(),
-                if WITH_SECRETS.contains(&&**key) { sealed() } else { Stored::Plain(value.clone()) },
+                if WITH_SECRETS.contains(&&**key) {
+                    sealed()
+                } else {
+                    Stored::Plain(value.clone())
+                },
             )
         };
-        let certificate =
-            self.uploaded.clone().map(|it| (CERTIFICATE.into(), Stored::Sealed(it, HIDDEN.into())));
+        let certificate = self
+            .uploaded
+            .clone()
+            .map(|it| (CERTIFICATE.into(), Stored::Sealed(it, HIDDEN.into())));
         let state = (STATE.into(), Stored::Plain(json!(self.state)));
-        let reason = self.reason.as_ref().map(|reason| (REASON.into(), Stored::Plain(json!(reason))));
-        self.settings.iter().map(setting).chain(certificate).chain([state]).chain(reason).collect()
+        let reason = self
+            .reason
+            .as_ref()
+            .map(|reason| (REASON.into(), Stored::Plain(json!(reason))));
+        self.settings
+            .iter()
+            .map(setting)
+            .chain(certificate)
+            .chain([state])
+            .chain(reason)
+            .collect()
     }
 
     /// The record after the draft of an undo. The error is for administrators.
     pub fn reverted(self, draft: &Revision) -> Result<Self, String> {
         let mut values = draft.applied_to(self.snapshot())?;
-        let state = values.remove(STATE).and_then(|state| serde_json::from_value(state.shown()).ok());
+        let state = values
+            .remove(STATE)
+            .and_then(|state| serde_json::from_value(state.shown()).ok());
         let state: DomainState = state.ok_or("an undo erases no data; remove the domain with `muster domain remove`, or name an earlier revision")?;
-        let reason = values.remove(REASON).and_then(|reason| serde_json::from_value(reason.shown()).ok());
+        let reason = values
+            .remove(REASON)
+            .and_then(|reason| serde_json::from_value(reason.shown()).ok());
         let reason = reason.filter(|_| state == DomainState::Suspended);
         let mut new = Self {
             state,
@@ -57,7 +86,8 @@ impl DomainRecord {
                 Stored::Plain(value) => drop(new.settings.insert(key, value)),
                 Stored::Sealed(sealed, _) if key == CERTIFICATE => new.uploaded = Some(sealed),
                 Stored::Sealed(json, _) => {
-                    let (table, mut secrets) = serde_json::from_str(&json).map_err(|it| it.to_string())?;
+                    let (table, mut secrets) =
+                        serde_json::from_str(&json).map_err(|it| it.to_string())?;
                     new.settings.insert(key, table);
                     new.secrets.append(&mut secrets);
                 }
@@ -78,6 +108,10 @@ pub(super) async fn writes(
     let mut values = records.map(|it| it.map(DomainRecord::snapshot).unwrap_or_default());
     // The history of a domain is erased with it, so the cluster keeps the fact of its removal.
     let is_removal = records[1].is_some_and(|it| it.state == DomainState::Removing);
-    values.iter_mut().for_each(|it| it.retain(|key, _| !is_removal || key == STATE));
-    draft.writes(host, if is_removal { CLUSTER } else { name }, values).await
+    values
+        .iter_mut()
+        .for_each(|it| it.retain(|key, _| !is_removal || key == STATE));
+    draft
+        .writes(host, if is_removal { CLUSTER } else { name }, values)
+        .await
 }

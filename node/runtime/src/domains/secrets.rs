@@ -31,20 +31,36 @@ pub async fn read_sources(
     name: &str,
 ) -> Result<AccountSources, String> {
     let records = super::record::read_records(storage, [name.to_owned()].into()).await;
-    let record = records.map_err(|error| error.to_string())?.into_values().flatten().next();
-    if record.as_ref().is_some_and(|record| !record.secrets.is_empty()) {
+    let record = records
+        .map_err(|error| error.to_string())?
+        .into_values()
+        .flatten()
+        .next();
+    if record
+        .as_ref()
+        .is_some_and(|record| !record.secrets.is_empty())
+    {
         load_server_secret(config).map_err(|error| error.to_string())?;
     }
-    let domains = StoredDomains::new(config, Certificates::load(config).map_err(|error| error.to_string())?);
+    let domains = StoredDomains::new(
+        config,
+        Certificates::load(config).map_err(|error| error.to_string())?,
+    );
     domains.sources(name, &record.unwrap_or_default())
 }
 
 impl StoredDomains {
     /// The domains that have sealed secrets, with their records.
     pub fn with_secrets(&self) -> BTreeMap<String, Arc<DomainRecord>> {
-        let has_secrets =
-            |it: &DomainRecord| !it.secrets.is_empty() || it.uploaded.is_some() || it.issued.is_some();
-        self.known().records.clone().into_iter().filter(|(_, record)| has_secrets(record)).collect()
+        let has_secrets = |it: &DomainRecord| {
+            !it.secrets.is_empty() || it.uploaded.is_some() || it.issued.is_some()
+        };
+        self.known()
+            .records
+            .clone()
+            .into_iter()
+            .filter(|(_, record)| has_secrets(record))
+            .collect()
     }
 
     /// Reseals all domains, and returns the number of outdated ones. Other sites copy the records of the primary site.
@@ -71,10 +87,19 @@ impl StoredDomains {
         Ok(outdated)
     }
 
-    fn resealed(&self, domain: &str, mut record: DomainRecord) -> Result<DomainRecord, AccountError> {
-        let certificates =
-            record.uploaded.iter_mut().chain(record.issued.iter_mut().map(|(sealed, _)| sealed));
-        let secrets = record.secrets.iter_mut().map(|(purpose, sealed)| (purpose.as_str(), sealed));
+    fn resealed(
+        &self,
+        domain: &str,
+        mut record: DomainRecord,
+    ) -> Result<DomainRecord, AccountError> {
+        let certificates = record
+            .uploaded
+            .iter_mut()
+            .chain(record.issued.iter_mut().map(|(sealed, _)| sealed));
+        let secrets = record
+            .secrets
+            .iter_mut()
+            .map(|(purpose, sealed)| (purpose.as_str(), sealed));
         for (purpose, sealed) in secrets.chain(certificates.map(|sealed| (CERTIFICATE, sealed))) {
             let old = STANDARD.decode(&*sealed).unwrap_or_default();
             if let Some(new) = self.key.reseal(&format!("{domain} {purpose}"), &old)? {
@@ -89,31 +114,62 @@ impl StoredDomains {
         Ok(STANDARD.encode(self.key.encrypt(&format!("{domain} {purpose}"), clear)?))
     }
 
-    pub(super) fn unseal(&self, domain: &str, purpose: &str, sealed: &str) -> Result<Vec<u8>, String> {
-        let clear =
-            STANDARD.decode(sealed).ok().and_then(|it| self.key.decrypt(&format!("{domain} {purpose}"), &it));
-        clear.ok_or_else(|| format!("its {purpose} cannot be decrypted with the secret of this server"))
+    pub(super) fn unseal(
+        &self,
+        domain: &str,
+        purpose: &str,
+        sealed: &str,
+    ) -> Result<Vec<u8>, String> {
+        let clear = STANDARD
+            .decode(sealed)
+            .ok()
+            .and_then(|it| self.key.decrypt(&format!("{domain} {purpose}"), &it));
+        clear.ok_or_else(|| {
+            format!("its {purpose} cannot be decrypted with the secret of this server")
+        })
     }
 
     /// The table `accounts` or `push` of a record, with its decrypted secrets.
-    fn unsealed(&self, name: &str, record: &DomainRecord, section: &str) -> Result<Option<Value>, String> {
-        let Some(mut table) = record.settings.get(section).cloned() else { return Ok(None) };
+    fn unsealed(
+        &self,
+        name: &str,
+        record: &DomainRecord,
+        section: &str,
+    ) -> Result<Option<Value>, String> {
+        let Some(mut table) = record.settings.get(section).cloned() else {
+            return Ok(None);
+        };
         for (purpose, sealed) in &record.secrets {
             let (source, key) = purpose.split_once('.').unwrap_or_default();
-            let Some(settings) = table.get_mut(source).and_then(Value::as_object_mut) else { continue };
-            settings.insert(format!("{key}{FILE_SUFFIX}"), self.unseal(name, purpose, sealed)?.into());
+            let Some(settings) = table.get_mut(source).and_then(Value::as_object_mut) else {
+                continue;
+            };
+            settings.insert(
+                format!("{key}{FILE_SUFFIX}"),
+                self.unseal(name, purpose, sealed)?.into(),
+            );
         }
         Ok(Some(table))
     }
 
     /// The checked sources of a record.
-    pub(super) fn sources(&self, name: &str, record: &DomainRecord) -> Result<AccountSources, String> {
-        self.unsealed(name, record, "accounts")?.map_or(Ok(AccountSources::default()), sources_from_json)
+    pub(super) fn sources(
+        &self,
+        name: &str,
+        record: &DomainRecord,
+    ) -> Result<AccountSources, String> {
+        self.unsealed(name, record, "accounts")?
+            .map_or(Ok(AccountSources::default()), sources_from_json)
     }
 
     /// The checked push services of a record.
-    pub fn push_providers(&self, name: &str, record: &DomainRecord) -> Result<Vec<Arc<Provider>>, String> {
-        self.unsealed(name, record, "push")?.map_or(Ok(vec![]), push_from_json)
+    pub fn push_providers(
+        &self,
+        name: &str,
+        record: &DomainRecord,
+    ) -> Result<Vec<Arc<Provider>>, String> {
+        self.unsealed(name, record, "push")?
+            .map_or(Ok(vec![]), push_from_json)
     }
 
     /// Checks the sources of a record that is not stored yet.
@@ -121,8 +177,11 @@ impl StoredDomains {
     /// # Errors
     /// The reason why a node could not use them.
     pub fn check_sources(&self, name: &str, record: &DomainRecord) -> Result<(), String> {
-        let sources =
-            crate::accounts::sources(name, &self.sources(name, record)?, &self.config.options.federation);
+        let sources = crate::accounts::sources(
+            name,
+            &self.sources(name, record)?,
+            &self.config.options.federation,
+        );
         sources.map(drop).map_err(|error| error.to_string())
     }
 }

@@ -51,7 +51,10 @@ pub struct Pause {
 impl Coverage {
     /// Whether the journal now has all records of this account, room, domain or `*`.
     pub fn covers(&self, address: &str, options: &Options) -> bool {
-        let journal = Receiver { addresses: self.addresses.clone(), ..Receiver::default() };
+        let journal = Receiver {
+            addresses: self.addresses.clone(),
+            ..Receiver::default()
+        };
         self.addresses.iter().any(|it| it == "*")
             || BareJid::new(address).is_ok_and(|address| journal.covers(&address, options))
     }
@@ -64,13 +67,23 @@ impl Coverage {
     fn set(&mut self, addresses: &[String], options: &Options, now: u64) {
         let before = std::mem::replace(&mut self.addresses, addresses.to_vec());
         let mut pauses = std::mem::take(&mut self.pauses);
-        for pause in pauses.iter_mut().filter(|it| it.end.is_none() && self.covers(&it.address, options)) {
+        for pause in pauses
+            .iter_mut()
+            .filter(|it| it.end.is_none() && self.covers(&it.address, options))
+        {
             pause.end = Some(now);
         }
         let removed = before.into_iter().filter(|it| !self.covers(it, options));
-        pauses.extend(removed.map(|address| Pause { address, start: now, end: None }));
+        pauses.extend(removed.map(|address| Pause {
+            address,
+            start: now,
+            end: None,
+        }));
         self.pauses = pauses;
-        for forgotten in self.pauses.drain(..self.pauses.len().saturating_sub(PAUSES_MAX)) {
+        for forgotten in self
+            .pauses
+            .drain(..self.pauses.len().saturating_sub(PAUSES_MAX))
+        {
             self.since = self.since.max(forgotten.end.unwrap_or(now));
         }
     }
@@ -81,7 +94,11 @@ fn sealing(options: &Options) -> SealingKey {
 }
 
 /// A damaged record counts as empty, and the verification of earlier records then fails.
-fn open<T: DeserializeOwned + Default>(options: &Options, owner: &str, sealed: Option<&Vec<u8>>) -> T {
+fn open<T: DeserializeOwned + Default>(
+    options: &Options,
+    owner: &str,
+    sealed: Option<&Vec<u8>>,
+) -> T {
     sealed
         .and_then(|it| serde_json::from_slice(&sealing(options).decrypt(owner, it)?).ok())
         .unwrap_or_default()
@@ -106,22 +123,38 @@ async fn update<T: Serialize + DeserializeOwned + Default + Clone + PartialEq>(
 
 /// Records the journals that this node uses. So a pause also shows if somebody has edited the settings in the store.
 pub(crate) async fn record(storage: &dyn Storage, config: &Config) -> Result<(), StoreError> {
-    let (mut journals, now) = (muster_config::receivers(&config.webhooks, &[]), muster_actors::now().0);
+    let (mut journals, now) = (
+        muster_config::receivers(&config.webhooks, &[]),
+        muster_actors::now().0,
+    );
     journals.retain(|it| it.journal_max.is_some());
     let change = |all: &mut BTreeMap<String, Coverage>| {
         for journal in &journals {
-            all.entry(journal.name.clone()).or_insert(Coverage { since: now, ..Coverage::default() });
+            all.entry(journal.name.clone()).or_insert(Coverage {
+                since: now,
+                ..Coverage::default()
+            });
         }
         for (name, coverage) in all {
             let journal = journals.iter().find(|it| it.name == *name);
-            coverage.set(journal.map_or(&[], |it| &it.addresses), &config.options, now);
+            coverage.set(
+                journal.map_or(&[], |it| &it.addresses),
+                &config.options,
+                now,
+            );
         }
     };
     update(storage, &config.options, COVERAGE, change).await
 }
 
 fn add_present_keys(options: &Options, keys: &mut Vec<SigningKey>) {
-    let present = Vec::from_iter(options.server_secret.accepted().iter().map(|it| SigningKey::of(it)));
+    let present = Vec::from_iter(
+        options
+            .server_secret
+            .accepted()
+            .iter()
+            .map(|it| SigningKey::of(it)),
+    );
     keys.retain(|key| !present.contains(key));
     keys.splice(..0, present);
 }
@@ -132,9 +165,16 @@ pub async fn read(
     options: &Options,
     journal: &str,
 ) -> Result<(Option<Coverage>, Vec<SigningKey>), StoreError> {
-    let mut all: BTreeMap<String, _> =
-        open(options, COVERAGE, JOURNAL_FACTS.get(COVERAGE).read(storage).await?.as_ref());
-    let mut keys = open(options, KEYS, JOURNAL_FACTS.get(KEYS).read(storage).await?.as_ref());
+    let mut all: BTreeMap<String, _> = open(
+        options,
+        COVERAGE,
+        JOURNAL_FACTS.get(COVERAGE).read(storage).await?.as_ref(),
+    );
+    let mut keys = open(
+        options,
+        KEYS,
+        JOURNAL_FACTS.get(KEYS).read(storage).await?.as_ref(),
+    );
     add_present_keys(options, &mut keys);
     Ok((all.remove(journal), keys))
 }
@@ -142,8 +182,13 @@ pub async fn read(
 /// Keeps the keys through a rotation of the server secret. Returns the number of records that had an old seal.
 pub async fn reseal(storage: &dyn Storage, options: &Options) -> Result<usize, StoreError> {
     // The key in use comes first, so each rotation changes the list and seals it again.
-    update(storage, options, KEYS, |keys| add_present_keys(options, keys)).await?;
-    sealing(options).reseal_stored(storage, JOURNAL_FACTS.table, COVERAGE, None, COVERAGE).await
+    update(storage, options, KEYS, |keys| {
+        add_present_keys(options, keys)
+    })
+    .await?;
+    sealing(options)
+        .reseal_stored(storage, JOURNAL_FACTS.table, COVERAGE, None, COVERAGE)
+        .await
 }
 
 #[cfg(test)]
@@ -155,12 +200,27 @@ mod tests {
         let coverage = |since, pauses| Coverage {
             since,
             addresses: vec![],
-            pauses: vec![Pause { address: "*".into(), start: since, end: None }; pauses],
+            pauses: vec![
+                Pause {
+                    address: "*".into(),
+                    start: since,
+                    end: None
+                };
+                pauses
+            ],
         };
-        for (since, pauses, continues) in
-            [(5, 1, true), (6, 0, false), (10, 0, false), (9, PAUSES_MAX, true), (10, PAUSES_MAX, false)]
-        {
-            assert_eq!(coverage(since, pauses).continues(&coverage(5, 1), 9), continues, "{since} {pauses}");
+        for (since, pauses, continues) in [
+            (5, 1, true),
+            (6, 0, false),
+            (10, 0, false),
+            (9, PAUSES_MAX, true),
+            (10, PAUSES_MAX, false),
+        ] {
+            assert_eq!(
+                coverage(since, pauses).continues(&coverage(5, 1), 9),
+                continues,
+                "{since} {pauses}"
+            );
         }
     }
 }

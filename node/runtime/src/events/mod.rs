@@ -28,8 +28,11 @@ use webhook::Webhook;
 pub use webhook::{NewClient, WebhookClient, send_unqueued, test};
 
 /// An empty queue is read again after the interval.
-const TASK: Singleton =
-    Singleton { name: "events", interval: Duration::from_millis(500), takes_turns: false };
+const TASK: Singleton = Singleton {
+    name: "events",
+    interval: Duration::from_millis(500),
+    takes_turns: false,
+};
 /// The time limit for the answer of a receiver.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
 /// The number of events in one read.
@@ -76,12 +79,20 @@ impl Event {
     fn field_aside(&self) -> String {
         let (start, id) = self.field.rsplit_once(' ').unwrap_or_default();
         let start = start.replacen(' ', &format!("{ASIDE_MARK} "), 1);
-        format!("{start}{ASIDE_MARK}{} {id}", id.split('/').next().unwrap_or(id))
+        format!(
+            "{start}{ASIDE_MARK}{} {id}",
+            id.split('/').next().unwrap_or(id)
+        )
     }
 
     /// The name of its field before it was set aside.
     fn original_field(&self) -> String {
-        Vec::from_iter(self.field.split(' ').filter_map(|word| word.split(ASIDE_MARK).next())).join(" ")
+        Vec::from_iter(
+            self.field
+                .split(' ')
+                .filter_map(|word| word.split(ASIDE_MARK).next()),
+        )
+        .join(" ")
     }
 }
 
@@ -97,7 +108,11 @@ struct SendError {
 
 impl From<String> for SendError {
     fn from(text: String) -> Self {
-        Self { text, status: None, is_rejection: false }
+        Self {
+            text,
+            status: None,
+            is_rejection: false,
+        }
     }
 }
 
@@ -167,18 +182,32 @@ fn queues(config: &Config, new_client: &NewClient) -> Vec<Queue> {
         .filter_map(|it| Webhook::new(it, webhook::client(config, it, new_client)))
         .map(Box::new)
         .map(Receiver::Webhook);
-    let streams =
-        config.redis_streams.iter().filter_map(RedisStream::new).map(Box::new).map(Receiver::RedisStream);
+    let streams = config
+        .redis_streams
+        .iter()
+        .filter_map(RedisStream::new)
+        .map(Box::new)
+        .map(Receiver::RedisStream);
     let receivers: Vec<_> = webhooks.chain(streams).map(Arc::new).collect();
     // Without a receiver, the counters exist with an empty label.
-    for name in receivers.iter().map(|receiver| receiver.name()).chain(receivers.is_empty().then_some("")) {
+    for name in receivers
+        .iter()
+        .map(|receiver| receiver.name())
+        .chain(receivers.is_empty().then_some(""))
+    {
         muster_events_sent_total(name.to_owned()).increment(0);
         muster_events_refused_total(name.to_owned()).increment(0);
         muster_events_dropped_total(name.to_owned()).increment(0);
     }
-    let all = receivers.iter().flat_map(|receiver| (0..QUEUES).map(|number| (receiver.clone(), number)));
-    all.map(|(receiver, number)| Queue { name: format!("{}.{number}", receiver.name()), number, receiver })
-        .collect()
+    let all = receivers
+        .iter()
+        .flat_map(|receiver| (0..QUEUES).map(|number| (receiver.clone(), number)));
+    all.map(|(receiver, number)| Queue {
+        name: format!("{}.{number}", receiver.name()),
+        number,
+        receiver,
+    })
+    .collect()
 }
 
 /// Sends events as long as the node runs.
@@ -201,8 +230,13 @@ pub fn start_with(system: System, settings: Arc<StoredSettings>, new_client: Box
         }
         all.clone()
     };
-    system.on_owner_of_partition().for_each(TASK, Assignments::<Queue>::default(), list, move |assignment| {
-        let sender = Sender::new(system.clone(), assignment);
-        async move || Ok(sender.run().await?)
-    });
+    system.on_owner_of_partition().for_each(
+        TASK,
+        Assignments::<Queue>::default(),
+        list,
+        move |assignment| {
+            let sender = Sender::new(system.clone(), assignment);
+            async move || Ok(sender.run().await?)
+        },
+    );
 }

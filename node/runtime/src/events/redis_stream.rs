@@ -16,7 +16,9 @@ impl RedisStream {
     pub(super) fn new(stream: &config::RedisStream) -> Option<Self> {
         let opened = stream
             .client()
-            .map_err(|error| tracing::error!(error, "a redis_stream cannot be used and gets no events"))
+            .map_err(|error| {
+                tracing::error!(error, "a redis_stream cannot be used and gets no events")
+            })
             .ok()?;
         Some(Self {
             name: stream.name.clone(),
@@ -27,13 +29,23 @@ impl RedisStream {
 
     /// Adds all events or none.
     pub(super) async fn send(&self, events: &[Event]) -> Result<(), String> {
-        let ids: Vec<_> =
-            events.iter().map(|event| muster_proto::events::event_id(&self.name, &event.field)).collect();
+        let ids: Vec<_> = events
+            .iter()
+            .map(|event| muster_proto::events::event_id(&self.name, &event.field))
+            .collect();
         let entries = events.iter().zip(&ids).map(|(event, id)| {
-            vec![("id", id.as_bytes()), ("address", event.address.as_bytes()), ("event", &event.json[..])]
+            vec![
+                ("id", id.as_bytes()),
+                ("address", event.address.as_bytes()),
+                ("event", &event.json[..]),
+            ]
         });
         let entries: Vec<_> = entries.collect();
-        let added = self.stream.load_full().add(&entries, RESPONSE_TIME_MAX).await;
+        let added = self
+            .stream
+            .load_full()
+            .add(&entries, RESPONSE_TIME_MAX)
+            .await;
         if added.is_err() {
             // The password may have changed.
             self.stream.store(self.settings.client()?.into());

@@ -18,8 +18,11 @@ table! {
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false, flags: [Paged];
 }
 
-const TASK: Singleton =
-    Singleton { name: "sent-events", interval: Duration::from_secs(60), takes_turns: false };
+const TASK: Singleton = Singleton {
+    name: "sent-events",
+    interval: Duration::from_secs(60),
+    takes_turns: false,
+};
 /// The number of events in one replay.
 pub const REPLAY_MAX: usize = 100_000;
 /// The number of names in one read.
@@ -32,28 +35,54 @@ fn owner(queue: u8) -> String {
 /// The write that keeps an accepted event.
 pub(super) fn keep(receiver: &str, queue: u8, event: &Event) -> Write {
     let at = parse_field(&event.field).map_or(0, |(_, at)| at.0);
-    SENT_EVENTS.set(owner(queue), &format!("{at:020} {receiver} {}", event.original_field()), &event.json)
+    SENT_EVENTS.set(
+        owner(queue),
+        &format!("{at:020} {receiver} {}", event.original_field()),
+        &event.json,
+    )
 }
 
 /// Removes the events that are older than a day, also those of removed webhooks.
 pub(super) fn start(system: System) {
     let owners = || (0..QUEUES).map(owner).collect();
-    system.on_owner_of_partition().for_each(TASK, Arc::default(), owners, move |assignment| {
-        let system = system.clone();
-        async move || {
-            let (store, owner): (_, &String) = (system.accounts(), &assignment.work);
-            let end = format!(
-                "{:020}",
-                system.options().retention_clock.date(store.clocks()).0.saturating_sub(AGE_MAX)
-            );
-            let mut names = SENT_EVENTS.pages(owner, NAMES).next_names(&store).await?.unwrap_or_default();
-            names.retain(|name| *name < end);
-            if !names.is_empty() {
-                store.write(names.iter().map(|name| SENT_EVENTS.remove(owner, name)).collect()).await?;
+    system
+        .on_owner_of_partition()
+        .for_each(TASK, Arc::default(), owners, move |assignment| {
+            let system = system.clone();
+            async move || {
+                let (store, owner): (_, &String) = (system.accounts(), &assignment.work);
+                let end = format!(
+                    "{:020}",
+                    system
+                        .options()
+                        .retention_clock
+                        .date(store.clocks())
+                        .0
+                        .saturating_sub(AGE_MAX)
+                );
+                let mut names = SENT_EVENTS
+                    .pages(owner, NAMES)
+                    .next_names(&store)
+                    .await?
+                    .unwrap_or_default();
+                names.retain(|name| *name < end);
+                if !names.is_empty() {
+                    store
+                        .write(
+                            names
+                                .iter()
+                                .map(|name| SENT_EVENTS.remove(owner, name))
+                                .collect(),
+                        )
+                        .await?;
+                }
+                Ok(if names.len() < NAMES {
+                    Next::Interval
+                } else {
+                    Next::After(Duration::ZERO)
+                })
             }
-            Ok(if names.len() < NAMES { Next::Interval } else { Next::After(Duration::ZERO) })
-        }
-    });
+        });
 }
 
 /// Queues the kept events of a period again, and returns their number. `None`: they exceed [`REPLAY_MAX`], and none is queued.
@@ -62,11 +91,18 @@ pub async fn replay(
     receiver: &str,
     period: RangeInclusive<u64>,
 ) -> Result<Option<usize>, StoreError> {
-    let (start, end, mut found) =
-        (format!("{:020}", period.start()), format!("{:020}!", period.end()), vec![]);
+    let (start, end, mut found) = (
+        format!("{:020}", period.start()),
+        format!("{:020}!", period.end()),
+        vec![],
+    );
     for queue in 0..QUEUES {
         let mut pages = SENT_EVENTS.pages(owner(queue), NAMES).after(&start);
-        while let Some(mut names) = pages.next_names(store).await?.filter(|it| it.first() < Some(&end)) {
+        while let Some(mut names) = pages
+            .next_names(store)
+            .await?
+            .filter(|it| it.first() < Some(&end))
+        {
             names.retain(|name| *name < end && name.split(' ').nth(1) == Some(receiver));
             found.extend(names.into_iter().map(|name| (queue, name)));
             if found.len() > REPLAY_MAX {
@@ -74,8 +110,14 @@ pub async fn replay(
             }
         }
     }
-    for page in found.chunk_by(|one, next| one.0 == next.0).flat_map(|queue| queue.chunks(PAGE)) {
-        let kept = SENT_EVENTS.get_many(owner(page[0].0), page.iter().map(|it| &it.1)).read(store).await?;
+    for page in found
+        .chunk_by(|one, next| one.0 == next.0)
+        .flat_map(|queue| queue.chunks(PAGE))
+    {
+        let kept = SENT_EVENTS
+            .get_many(owner(page[0].0), page.iter().map(|it| &it.1))
+            .read(store)
+            .await?;
         let queue = events::queue(receiver, page[0].0);
         let writes = kept
             .iter()

@@ -28,8 +28,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::status::{DeliveryError, EVENT_ERRORS};
 use super::{
-    AGE_MAX, ASIDE_MARK, BATCH_BYTES_MAX, Event, PAGE, Queue, Receiver, SendError, TASK, is_set_aside,
-    muster_events_dropped_total, muster_events_refused_total, muster_events_sent_total, replay,
+    AGE_MAX, ASIDE_MARK, BATCH_BYTES_MAX, Event, PAGE, Queue, Receiver, SendError, TASK,
+    is_set_aside, muster_events_dropped_total, muster_events_refused_total,
+    muster_events_sent_total, replay,
 };
 
 // queue: Events for webhooks and Redis streams | one day in the store; {SEQUENCES_MAX} requests for each queue | FIFO for each address, domains in turn | {RETRY} | The event is dropped and counted. A journal drops none. A sender's full share refuses its stanzas and logins.
@@ -83,8 +84,12 @@ fn address_of(field: &str) -> &str {
 impl Sender {
     pub(super) fn new(system: System, assignment: Arc<Assignment<Queue>>) -> Self {
         let name = assignment.work.receiver.name();
-        let (queue, outage) = (events::queue(name, assignment.work.number), Outage::of("receiver", name));
-        let (busy, idle, backoffs, error, has_failed, last_rejection, last_stored_error) = Default::default();
+        let (queue, outage) = (
+            events::queue(name, assignment.work.number),
+            Outage::of("receiver", name),
+        );
+        let (busy, idle, backoffs, error, has_failed, last_rejection, last_stored_error) =
+            Default::default();
         Self {
             system,
             assignment,
@@ -105,9 +110,14 @@ impl Sender {
         // A panic leaves addresses behind.
         self.busy.borrow_mut().clear();
         let (output, mut sequences) = mpsc::channel::<Sequence>(1);
-        let max = if self.receiver().batch_size() > 1 { BATCH_SEQUENCES_MAX } else { SEQUENCES_MAX };
-        let sends =
-            stream::poll_fn(|cx| sequences.poll_recv(cx)).for_each_concurrent(max, |fields| async move {
+        let max = if self.receiver().batch_size() > 1 {
+            BATCH_SEQUENCES_MAX
+        } else {
+            SEQUENCES_MAX
+        };
+        let sends = stream::poll_fn(|cx| sequences.poll_recv(cx)).for_each_concurrent(
+            max,
+            |fields| async move {
                 if let Err(error) = self.send_in_order(&fields).await {
                     self.error.replace(Some(error));
                 }
@@ -118,9 +128,13 @@ impl Sender {
                 if busy.is_empty() {
                     self.idle.notify_waiters();
                 }
-            });
+            },
+        );
         let (next, ()) = future::join(self.scan(output), sends).await;
-        self.error.take().map_or(next, Err).inspect_err(|_| self.has_failed.set(true))
+        self.error
+            .take()
+            .map_or(next, Err)
+            .inspect_err(|_| self.has_failed.set(true))
     }
 
     fn receiver(&self) -> &Receiver {
@@ -155,7 +169,13 @@ impl Sender {
         mut previous: Positions,
         output: &mpsc::Sender<Sequence>,
     ) -> Result<Positions, StoreError> {
-        let (mut following, mut next) = (FieldRange { limit: 1, ..FieldRange::default() }, Positions::new());
+        let (mut following, mut next) = (
+            FieldRange {
+                limit: 1,
+                ..FieldRange::default()
+            },
+            Positions::new(),
+        );
         while let Some(first) = self.fields(&following).await?.pop() {
             let domain = first.split(' ').next().unwrap_or_default();
             // A space ends the name of the domain, and this character follows the space.
@@ -168,7 +188,11 @@ impl Sender {
                 .map(|(it, _)| it.state);
             if self.receiver().is_journal() || state != Some(DomainState::Suspended) {
                 let after = previous.remove(domain).unwrap_or_default();
-                let range = FieldRange { prefix: format!("{domain} "), after, limit: PAGE };
+                let range = FieldRange {
+                    prefix: format!("{domain} "),
+                    after,
+                    limit: PAGE,
+                };
                 let position = self.scan_turn(range, output).await?;
                 next.extend(position.map(|position| (domain.to_owned(), position)));
             }
@@ -189,12 +213,23 @@ impl Sender {
             // The next page begins with the next address, because a sequence must begin with the oldest event.
             let last = fields.get(PAGE - 1).and_then(|last| last.rsplit_once(' '));
             let position = last.map(|(address, _)| format!("{address}!"));
-            let skipped = fields.iter().filter(|field| self.is_in_backoff(address_of(field))).count() as u32;
-            fields.retain(|field| parse_field(field).is_some_and(|(address, _)| self.is_due(address)));
-            self.busy.borrow_mut().extend(fields.iter().map(|field| address_of(field).to_owned()));
-            for sequence in fields.chunk_by(|one, next| takes_batches || address_of(one) == address_of(next))
+            let skipped = fields
+                .iter()
+                .filter(|field| self.is_in_backoff(address_of(field)))
+                .count() as u32;
+            fields.retain(|field| {
+                parse_field(field).is_some_and(|(address, _)| self.is_due(address))
+            });
+            self.busy
+                .borrow_mut()
+                .extend(fields.iter().map(|field| address_of(field).to_owned()));
+            for sequence in
+                fields.chunk_by(|one, next| takes_batches || address_of(one) == address_of(next))
             {
-                output.send(sequence.to_vec()).await.expect("the sends end after the scan");
+                output
+                    .send(sequence.to_vec())
+                    .await
+                    .expect("the sends end after the scan");
             }
             if skipped > 0 {
                 sleep(SKIP_TIME * skipped).await;
@@ -207,7 +242,10 @@ impl Sender {
     }
 
     async fn fields(&self, range: &FieldRange) -> Result<Vec<String>, StoreError> {
-        EVENTS.names(&self.queue, range.clone()).read(&*self.system.storage()).await
+        EVENTS
+            .names(&self.queue, range.clone())
+            .read(&*self.system.storage())
+            .await
     }
 
     fn is_due(&self, address: &str) -> bool {
@@ -215,29 +253,44 @@ impl Sender {
     }
 
     fn is_in_backoff(&self, address: &str) -> bool {
-        self.backoffs.borrow().get(address).is_some_and(|(_, until)| *until > Instant::now())
+        self.backoffs
+            .borrow()
+            .get(address)
+            .is_some_and(|(_, until)| *until > Instant::now())
     }
 
     /// Whether the event in the field `later` must wait, because the one in `earlier` was refused.
     fn blocks(&self, earlier: &str, later: &str) -> bool {
-        address_of(earlier) == address_of(later) && self.backoffs.borrow().contains_key(address_of(earlier))
+        address_of(earlier) == address_of(later)
+            && self.backoffs.borrow().contains_key(address_of(earlier))
     }
 
     fn attempts(&self, address: &str) -> u32 {
-        self.backoffs.borrow().get(address).map_or(0, |(attempts, _)| *attempts)
+        self.backoffs
+            .borrow()
+            .get(address)
+            .map_or(0, |(attempts, _)| *attempts)
     }
 
     fn record_failure(&self, address: &str) {
         let attempts = self.attempts(address);
         let wait = RETRY.pause(attempts, simulation::random());
-        self.backoffs.borrow_mut().insert(address.to_owned(), (attempts + 1, Instant::now() + wait));
+        self.backoffs
+            .borrow_mut()
+            .insert(address.to_owned(), (attempts + 1, Instant::now() + wait));
     }
 
     /// Sends events one batch after the other.
     async fn send_in_order(&self, mut fields: &[String]) -> Result<(), StoreError> {
         while let Some(first) = fields.first() {
-            let address = address_of(first).split(ASIDE_MARK).next().unwrap_or_default();
-            let _permit = self.receiver().permit(Share::of(address, &self.system.options()).into()).await;
+            let address = address_of(first)
+                .split(ASIDE_MARK)
+                .next()
+                .unwrap_or_default();
+            let _permit = self
+                .receiver()
+                .permit(Share::of(address, &self.system.options()).into())
+                .await;
             if self.must_stop() {
                 break;
             }
@@ -251,45 +304,82 @@ impl Sender {
                 });
                 let count = fitting.count().max(1);
                 let last = events[count - 1].field.clone();
-                match self.receiver().send(&events[..count], self.may_probe(&events[..count])).await {
+                match self
+                    .receiver()
+                    .send(&events[..count], self.may_probe(&events[..count]))
+                    .await
+                {
                     Err(error) if error.is_rejection && count > 1 => {
                         self.last_rejection.set(Some(Instant::now()));
                         count_max = count / 2;
                         continue;
                     }
-                    result => self.store_result(&Vec::from_iter(events.drain(..count)), result).await?,
+                    result => {
+                        self.store_result(&Vec::from_iter(events.drain(..count)), result)
+                            .await?
+                    }
                 }
                 events.retain(|event| !self.blocks(&last, &event.field));
                 report_progress();
             }
-            fields = &later[later.partition_point(|field| self.blocks(&chunk[chunk.len() - 1], field))..];
+            fields = &later
+                [later.partition_point(|field| self.blocks(&chunk[chunk.len() - 1], field))..];
         }
         Ok(())
     }
 
     /// Reads the events that still wait.
     async fn read(&self, fields: &[String]) -> Result<Vec<Event>, StoreError> {
-        let date = self.system.options().retention_clock.date(self.system.accounts().clocks());
+        let date = self
+            .system
+            .options()
+            .retention_clock
+            .date(self.system.accounts().clocks());
         let event = |(field, json): (String, Vec<u8>)| {
             let (address, at) = parse_field(&field)?;
             let is_expired = date.0.saturating_sub(at.0) > AGE_MAX;
-            Some(Event { address: address.to_owned(), is_expired, field, json })
+            Some(Event {
+                address: address.to_owned(),
+                is_expired,
+                field,
+                json,
+            })
         };
-        let values = EVENTS.get_many(&self.queue, fields).read(&*self.system.storage()).await?;
+        let values = EVENTS
+            .get_many(&self.queue, fields)
+            .read(&*self.system.storage())
+            .await?;
         Ok(values.into_iter().filter_map(event).collect())
     }
 
     fn may_probe(&self, events: &[Event]) -> bool {
         !is_set_aside(&events[0].field)
-            && (self.last_rejection.get().is_some_and(|at| at.elapsed() < PROBE_TIME)
-                || events.iter().any(|event| self.attempts(&event.address) >= ATTEMPTS_BEFORE_PROBE))
+            && (self
+                .last_rejection
+                .get()
+                .is_some_and(|at| at.elapsed() < PROBE_TIME)
+                || events
+                    .iter()
+                    .any(|event| self.attempts(&event.address) >= ATTEMPTS_BEFORE_PROBE))
     }
 
-    async fn store_result(&self, events: &[Event], result: Result<(), SendError>) -> Result<(), StoreError> {
-        let writes = result.map_or_else(|error| self.on_failure(events, error), |()| self.on_success(events));
+    async fn store_result(
+        &self,
+        events: &[Event],
+        result: Result<(), SendError>,
+    ) -> Result<(), StoreError> {
+        let writes = result.map_or_else(
+            |error| self.on_failure(events, error),
+            |()| self.on_success(events),
+        );
         match writes.is_empty() {
             true => Ok(()),
-            false => self.system.storage().write(Batch::unfenced(writes)).await.map(drop),
+            false => self
+                .system
+                .storage()
+                .write(Batch::unfenced(writes))
+                .await
+                .map(drop),
         }
     }
 
@@ -304,14 +394,22 @@ impl Sender {
         if let Some(seconds) = self.outage.ends() {
             tracing::info!(receiver = name, seconds, "a receiver accepts events again");
         }
-        let kept =
-            events.iter().filter(|_| matches!(self.receiver(), Receiver::Webhook(it) if it.settings.replay));
+        let kept = events
+            .iter()
+            .filter(|_| matches!(self.receiver(), Receiver::Webhook(it) if it.settings.replay));
         let kept = kept.map(|event| replay::keep(name, self.assignment.work.number, event));
-        kept.chain(events.iter().map(|event| self.remove(event))).collect()
+        kept.chain(events.iter().map(|event| self.remove(event)))
+            .collect()
     }
 
     /// Sets a rejected event aside. Other events wait for their next attempt, unless they are too old.
-    fn on_failure(&self, events: &[Event], SendError { text, is_rejection, .. }: SendError) -> Vec<Write> {
+    fn on_failure(
+        &self,
+        events: &[Event],
+        SendError {
+            text, is_rejection, ..
+        }: SendError,
+    ) -> Vec<Write> {
         let (name, first, mut writes) = (self.receiver().name(), &events[0], vec![]);
         muster_events_refused_total(name.to_owned()).increment(events.len() as u64);
         let is_aside = is_set_aside(&first.field);
@@ -322,30 +420,52 @@ impl Sender {
                 "a receiver does not accept events; they wait in the store"
             );
         }
-        if self.last_stored_error.get().is_none_or(|at| at.elapsed() >= ERROR_INTERVAL) {
+        if self
+            .last_stored_error
+            .get()
+            .is_none_or(|at| at.elapsed() >= ERROR_INTERVAL)
+        {
             self.last_stored_error.set(Some(Instant::now()));
-            writes.push(EVENT_ERRORS.put(&self.queue, &DeliveryError { at: muster_actors::now().0, text }));
+            writes.push(EVENT_ERRORS.put(
+                &self.queue,
+                &DeliveryError {
+                    at: muster_actors::now().0,
+                    text,
+                },
+            ));
         }
         if is_rejection && !is_aside {
             self.last_rejection.set(Some(Instant::now()));
-            writes.extend([EVENTS.set(&self.queue, &first.field_aside(), &first.json), self.remove(first)]);
+            writes.extend([
+                EVENTS.set(&self.queue, &first.field_aside(), &first.json),
+                self.remove(first),
+            ]);
             return writes;
         }
         events
             .chunk_by(|one, next| one.address == next.address)
             .for_each(|it| self.record_failure(&it[0].address));
-        let expired =
-            Vec::from_iter(events.iter().filter(|it| it.is_expired && !self.receiver().is_journal()));
+        let expired = Vec::from_iter(
+            events
+                .iter()
+                .filter(|it| it.is_expired && !self.receiver().is_journal()),
+        );
         if let dropped @ 1.. = expired.len() {
             muster_events_dropped_total(name.to_owned()).increment(dropped as u64);
-            tracing::error!(receiver = name, dropped, "events are dropped after a day of attempts");
+            tracing::error!(
+                receiver = name,
+                dropped,
+                "events are dropped after a day of attempts"
+            );
         }
         // An address with further events keeps its pause.
-        writes.extend(
-            expired
-                .iter()
-                .map(|it| if is_aside { self.remove(it) } else { EVENTS.remove(&self.queue, &it.field) }),
-        );
+        writes.extend(expired.iter().map(|it| {
+            if is_aside {
+                self.remove(it)
+            } else {
+                EVENTS.remove(&self.queue, &it.field)
+            }
+        }));
         writes
     }
 }

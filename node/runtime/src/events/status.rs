@@ -18,8 +18,11 @@ table! {
 /// The number of events of each queue that give the lag and the rejected events.
 const EXAMINED_MAX: usize = 2_000;
 /// The task that fails while a receiver does not accept its events.
-const TASK: Singleton =
-    Singleton { name: "event-receivers", interval: Duration::from_secs(10), takes_turns: false };
+const TASK: Singleton = Singleton {
+    name: "event-receivers",
+    interval: Duration::from_secs(10),
+    takes_turns: false,
+};
 /// A sender repeats a refused event several times within this time. After an older error, events wait for another reason, such
 /// as the suspension of their domain.
 const ERROR_AGE_MAX: Duration = Duration::from_secs(900);
@@ -50,13 +53,25 @@ pub struct DeliveryStatus {
 
 /// Reports each failing receiver to the supervisor. The senders cannot do that, because their steps last while requests are open.
 pub(super) fn watch(system: &System) {
-    let names = |system: &System| system.options().receivers.iter().map(|it| it.name.clone()).collect();
+    let names = |system: &System| {
+        system
+            .options()
+            .receivers
+            .iter()
+            .map(|it| it.name.clone())
+            .collect()
+    };
     system.on_owner_of_each(TASK, names, |system, name| {
         async move || {
             let status = DeliveryStatus::read(&system.accounts(), &name).await?;
-            let Some(error) = status.current_error() else { return Ok(Next::Interval) };
+            let Some(error) = status.current_error() else {
+                return Ok(Next::Interval);
+            };
             let error = crate::log::without_url_secrets(&error.text);
-            Ok(Next::Retry(TASK.interval, format!("the receiver {name} does not accept events: {error}")))
+            Ok(Next::Retry(
+                TASK.interval,
+                format!("the receiver {name} does not accept events: {error}"),
+            ))
         }
     });
 }
@@ -71,10 +86,19 @@ impl DeliveryStatus {
 
     /// Reads the state of a receiver.
     pub async fn read(store: &(impl Store + ?Sized), receiver: &str) -> Result<Self, StoreError> {
-        let (mut status, now) = (Self { state: "ok", ..Self::default() }, muster_actors::now().0);
+        let (mut status, now) = (
+            Self {
+                state: "ok",
+                ..Self::default()
+            },
+            muster_actors::now().0,
+        );
         for queue in (0..QUEUES).map(|number| events::queue(receiver, number)) {
             let error = EVENT_ERRORS.get(&queue).read(store).await?;
-            let range = FieldRange { limit: EXAMINED_MAX, ..FieldRange::default() };
+            let range = FieldRange {
+                limit: EXAMINED_MAX,
+                ..FieldRange::default()
+            };
             for field in EVENTS.names(&queue, range).read(store).await? {
                 if super::is_set_aside(&field) {
                     status.rejected += 1;
@@ -89,7 +113,10 @@ impl DeliveryStatus {
             status.error = status.error.max(error);
         }
         Ok(if status.state == "ok" && status.rejected > 0 {
-            Self { state: "rejecting", ..status }
+            Self {
+                state: "rejecting",
+                ..status
+            }
         } else {
             status
         })

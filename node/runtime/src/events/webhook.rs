@@ -16,7 +16,11 @@ use crate::http_client::{HttpClient, Limits, signed_post};
 use muster_config::{self as config, Config};
 
 /// Only the status of an answer is read. Each open request of this node needs a thread.
-const LIMITS: Limits = Limits { time_max: RESPONSE_TIME_MAX, body_bytes_max: 0, requests_max: 40 };
+const LIMITS: Limits = Limits {
+    time_max: RESPONSE_TIME_MAX,
+    body_bytes_max: 0,
+    requests_max: 40,
+};
 /// The open requests for the events of one domain.
 const DOMAIN_REQUESTS_MAX: usize = 32;
 /// The bytes of a record in one part. With base64, a request stays below 64 kB.
@@ -32,7 +36,8 @@ pub trait WebhookClient: Send + Sync {
 #[async_trait]
 impl WebhookClient for HttpClient {
     async fn post(&self, request: Builder, body: Vec<u8>) -> io::Result<StatusCode> {
-        self.spawn(move |client| Ok(client.open(request, &body)?.status())).await
+        self.spawn(move |client| Ok(client.open(request, &body)?.status()))
+            .await
     }
 }
 
@@ -57,8 +62,8 @@ pub(super) fn client(
 
 /// Sends the event `test` from this node, without the queue.
 pub async fn test(config: &Config, webhook: &config::Webhook) -> Result<(), String> {
-    let webhook =
-        Webhook::new(webhook, client(config, webhook, &http_client)).ok_or("its secret is unusable")?;
+    let webhook = Webhook::new(webhook, client(config, webhook, &http_client))
+        .ok_or("its secret is unusable")?;
     webhook.probe().await.map_err(|error| error.text)
 }
 
@@ -67,11 +72,15 @@ pub async fn test(config: &Config, webhook: &config::Webhook) -> Result<(), Stri
 /// # Errors
 /// The reason why the webhook has not accepted the event. The webhook may have received it.
 pub async fn send_unqueued(webhook: &config::Webhook, mut event: Value) -> Result<(), String> {
-    let webhook = Webhook::new(webhook, http_client(&webhook.url, LIMITS)).ok_or("its secret is unusable")?;
+    let webhook =
+        Webhook::new(webhook, http_client(&webhook.url, LIMITS)).ok_or("its secret is unusable")?;
     let id = event_id(&webhook.name, &event.to_string());
     event["event_id"] = id.as_str().into();
 
-    webhook.post(&id, event.to_string().as_bytes()).await.map_err(|error| error.text)
+    webhook
+        .post(&id, event.to_string().as_bytes())
+        .await
+        .map_err(|error| error.text)
 }
 
 pub(super) struct Webhook {
@@ -106,19 +115,24 @@ impl Webhook {
     ///
     /// Few statuses show whether the receiver or the event is at fault. A failure directly after an accepted probe shows it.
     pub(super) async fn send(&self, events: &[Event], may_probe: bool) -> Result<(), SendError> {
-        let id = event_id(&self.name, &Vec::from_iter(events.iter().map(Event::original_field)).join("\n"));
+        let id = event_id(
+            &self.name,
+            &Vec::from_iter(events.iter().map(Event::original_field)).join("\n"),
+        );
         let json = Vec::from_iter(events.iter().map(|event| &event.json[..])).join(&b',');
         let can_divide = self.settings.journal && events.len() == 1;
         let attempt = async || match can_divide && json.len() > BATCH_BYTES_MAX {
             true => self.post_parts(&id, &json).await,
             false => self.post(&id, &json).await,
         };
-        let is_open = |error: &SendError| !error.is_rejection && !matches!(error.status, Some(429 | 503));
+        let is_open =
+            |error: &SendError| !error.is_rejection && !matches!(error.status, Some(429 | 503));
         let mut result = attempt().await;
         if may_probe && result.as_ref().is_err_and(is_open) && self.probe().await.is_ok() {
-            result = attempt()
-                .await
-                .map_err(|it| SendError { is_rejection: it.is_rejection || is_open(&it), ..it });
+            result = attempt().await.map_err(|it| SendError {
+                is_rejection: it.is_rejection || is_open(&it),
+                ..it
+            });
         }
         match result {
             Err(error) if error.is_rejection && can_divide && json.len() > PART_BYTES => {
@@ -133,7 +147,12 @@ impl Webhook {
         let (id, json) = self.accepted.lock().clone().unwrap_or_else(|| {
             let at = muster_actors::now().0;
             let id = event_id(&self.name, &at.to_string());
-            (id.clone(), json!({ "event": "test", "event_id": id, "at": at }).to_string().into())
+            (
+                id.clone(),
+                json!({ "event": "test", "event_id": id, "at": at })
+                    .to_string()
+                    .into(),
+            )
         });
         self.post(&id, &json).await
     }
@@ -142,7 +161,10 @@ impl Webhook {
     async fn post_parts(&self, record: &str, json: &[u8]) -> Result<(), SendError> {
         let parts = json.len().div_ceil(PART_BYTES);
         for (part, bytes) in (1..).zip(json.chunks(PART_BYTES)) {
-            let (id, data) = (format!("{record}-{part}"), data_encoding::BASE64.encode(bytes));
+            let (id, data) = (
+                format!("{record}-{part}"),
+                data_encoding::BASE64.encode(bytes),
+            );
             let event = json!({ "event": "part", "event_id": id, "record": record, "part": part, "parts": parts, "data": data });
             self.post(&id, event.to_string().as_bytes()).await?;
         }
@@ -150,9 +172,18 @@ impl Webhook {
     }
 
     async fn post(&self, id: &str, json: &[u8]) -> Result<(), SendError> {
-        let body = if self.settings.batch_max > 1 { [b"[", json, b"]"].concat() } else { json.to_vec() };
+        let body = if self.settings.batch_max > 1 {
+            [b"[", json, b"]"].concat()
+        } else {
+            json.to_vec()
+        };
         let request = signed_post(&self.url, &self.settings.key()?, id, &body);
-        let status = self.client.post(request, body).await.map_err(|error| error.to_string())?.as_u16();
+        let status = self
+            .client
+            .post(request, body)
+            .await
+            .map_err(|error| error.to_string())?
+            .as_u16();
         if !(200..300).contains(&status) {
             return Err(SendError {
                 text: format!("http status: {status}"),
@@ -178,20 +209,35 @@ mod tests {
         let server = std::thread::spawn(move || {
             for status in [204, 301] {
                 let (mut tcp, _) = listener.accept().unwrap();
-                BufReader::new(&tcp).lines().map(Result::unwrap).find(|line| line == "{}").unwrap();
+                BufReader::new(&tcp)
+                    .lines()
+                    .map(Result::unwrap)
+                    .find(|line| line == "{}")
+                    .unwrap();
                 let headers = "location: /new\r\nconnection: close\r\ncontent-length: 0";
                 write!(tcp, "HTTP/1.1 {status} -\r\n{headers}\r\n\r\n").unwrap();
             }
         });
         let mut secret = tempfile::NamedTempFile::new().unwrap();
         secret.write_all(&[b'A'; 32]).unwrap();
-        let config = config::Webhook { url, secret_file: Some(secret.path().into()), ..Default::default() };
+        let config = config::Webhook {
+            url,
+            secret_file: Some(secret.path().into()),
+            ..Default::default()
+        };
         let webhook = Webhook::new(&config, http_client(&config.url, LIMITS)).unwrap();
-        let event =
-            [Event { field: "1".into(), address: "a".into(), is_expired: false, json: b"{}\n".into() }];
+        let event = [Event {
+            field: "1".into(),
+            address: "a".into(),
+            is_expired: false,
+            json: b"{}\n".into(),
+        }];
         assert_eq!(
-            [webhook.send(&event, false).await, webhook.send(&event, false).await]
-                .map(|it| it.map_err(|it| it.text)),
+            [
+                webhook.send(&event, false).await,
+                webhook.send(&event, false).await
+            ]
+            .map(|it| it.map_err(|it| it.text)),
             [Ok(()), Err("http status: 301".into())]
         );
         server.join().unwrap();

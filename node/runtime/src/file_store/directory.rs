@@ -51,18 +51,26 @@ impl FileDirectory {
     /// This user cannot write there.
     pub fn open(path: &Path, days_max: u64) -> Result<Self, StartError> {
         let made = fs::create_dir_all(path.join(INCOMING));
-        made.map_err(|error| StartError::Data { directory: path.to_path_buf(), error })?;
+        made.map_err(|error| StartError::Data {
+            directory: path.to_path_buf(),
+            error,
+        })?;
         Ok(Self::at(path, days_max))
     }
 
     /// The directory at this path. Nothing is created.
     pub fn at(path: &Path, days_max: u64) -> Self {
-        Self { path: path.into(), days_max }
+        Self {
+            path: path.into(),
+            days_max,
+        }
     }
 
     /// The marker of a revoked slot: an empty directory among the incomplete uploads. It is removed after a day.
     fn revocation_of(&self, location: &FileLocation) -> PathBuf {
-        self.path.join(INCOMING).join(format!("revoked-{}", location.id()))
+        self.path
+            .join(INCOMING)
+            .join(format!("revoked-{}", location.id()))
     }
 
     /// Whether the account of this slot was removed.
@@ -72,8 +80,17 @@ impl FileDirectory {
 
     /// Deletes a file, and revokes its slot. Fails if this machine does not have the directory.
     pub(crate) fn delete(&self, location: &FileLocation) -> io::Result<()> {
-        let except = |kind| move |error: io::Error| if error.kind() == kind { Ok(()) } else { Err(error) };
-        fs::create_dir(self.revocation_of(location)).or_else(except(io::ErrorKind::AlreadyExists))?;
+        let except = |kind| {
+            move |error: io::Error| {
+                if error.kind() == kind {
+                    Ok(())
+                } else {
+                    Err(error)
+                }
+            }
+        };
+        fs::create_dir(self.revocation_of(location))
+            .or_else(except(io::ErrorKind::AlreadyExists))?;
         fs::remove_file(self.path_of(location)).or_else(except(io::ErrorKind::NotFound))
     }
 
@@ -87,7 +104,9 @@ impl FileDirectory {
 
     /// The path of a file.
     pub fn path_of(&self, location: &FileLocation) -> PathBuf {
-        self.path.join(location.day().to_string()).join(location.file())
+        self.path
+            .join(location.day().to_string())
+            .join(location.file())
     }
 
     /// Begins an upload.
@@ -98,7 +117,11 @@ impl FileDirectory {
             target: self.path_of(location),
             revoked: self.revocation_of(location),
         };
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&incoming.path)?;
+        let file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&incoming.path)?;
         Ok((incoming, file))
     }
 
@@ -112,7 +135,9 @@ impl FileDirectory {
         // No node may have created the directory yet, and a node may remove the directory of a day at any time.
         let entries = |path: &Path| match fs::read_dir(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None.into_iter().flatten()),
-            entries => entries.map(|entries| Some(entries).into_iter().flatten()).map_err(&failed),
+            entries => entries
+                .map(|entries| Some(entries).into_iter().flatten())
+                .map_err(&failed),
         };
         let mut others = 0;
         for day in entries(&self.path)? {
@@ -124,8 +149,10 @@ impl FileDirectory {
             }
             for file in entries(&day.path())? {
                 let file = file.map_err(&failed)?;
-                let location =
-                    file.file_name().to_str().and_then(|file| FileLocation::from_file(&name, file));
+                let location = file
+                    .file_name()
+                    .to_str()
+                    .and_then(|file| FileLocation::from_file(&name, file));
                 match location.filter(|_| file.file_type().is_ok_and(|kind| kind.is_file())) {
                     Some(location) => visit(&location)?,
                     None => others += 1,
@@ -142,12 +169,16 @@ impl FileDirectory {
     pub(crate) fn sweep(&self, now: Timestamp) -> io::Result<()> {
         let failed = |path: &Path, error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => Ok(()),
-            kind => Err(io::Error::new(kind, format!("expired files stay in {}: {error}", path.display()))),
+            kind => Err(io::Error::new(
+                kind,
+                format!("expired files stay in {}: {error}", path.display()),
+            )),
         };
-        let entries = match fs::read_dir(&*self.path).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
-            Ok(entries) => entries,
-            Err(error) => return failed(&self.path, error),
-        };
+        let entries =
+            match fs::read_dir(&*self.path).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
+                Ok(entries) => entries,
+                Err(error) => return failed(&self.path, error),
+            };
 
         let mut result = Ok(());
         for entry in entries {
@@ -163,7 +194,11 @@ impl FileDirectory {
             }
         }
 
-        for entry in fs::read_dir(self.path.join(INCOMING)).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(self.path.join(INCOMING))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
             let changed = entry
                 .metadata()
                 .and_then(|metadata| metadata.modified())
@@ -194,7 +229,9 @@ impl PartialUpload {
         // The check follows the move, so a simultaneous deletion cannot miss the file.
         if self.revoked.exists() {
             fs::remove_file(&self.target)?;
-            return Err(io::Error::other("the account was removed during the upload"));
+            return Err(io::Error::other(
+                "the account was removed during the upload",
+            ));
         }
         File::open(directory)?.sync_all()
     }
@@ -213,9 +250,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let directory = FileDirectory::open(dir.path(), 30).unwrap();
         let location = FileLocation::new("100", &"A".repeat(24), "a.jpg").unwrap();
-        let [(first, file), (second, other)] = [(); 2].map(|()| directory.begin(&location).unwrap());
+        let [(first, file), (second, other)] =
+            [(); 2].map(|()| directory.begin(&location).unwrap());
         first.publish(&file).unwrap();
-        directory.delete(&location).and_then(|()| directory.delete(&location)).unwrap();
+        directory
+            .delete(&location)
+            .and_then(|()| directory.delete(&location))
+            .unwrap();
         assert!(second.publish(&other).is_err() && !directory.path_of(&location).exists());
     }
 

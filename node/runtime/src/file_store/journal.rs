@@ -36,7 +36,11 @@ pub struct JournalFiles {
 impl JournalFiles {
     /// The place that a URL names: `files:`, or `s3:` and the URL of a bucket. `None`: the URL has another form.
     pub fn new(config: &Config, name: &str, url: &str) -> Option<Self> {
-        let uploads = config.options.upload.as_ref().and_then(|upload| upload.bucket.as_ref());
+        let uploads = config
+            .options
+            .upload
+            .as_ref()
+            .and_then(|upload| upload.bucket.as_ref());
         let access_key = uploads.map(|it| it.access_key.clone()).unwrap_or_default();
         let bucket = Bucket {
             url: url.trim_start_matches("s3:").parse().ok()?,
@@ -60,13 +64,21 @@ impl JournalFiles {
         body: &[u8],
     ) -> io::Result<String> {
         if bucket.access_key.accepted().is_empty() {
-            return Err(io::Error::other("a bucket needs upload.store = \"s3\", whose access key it uses"));
+            return Err(io::Error::other(
+                "a bucket needs upload.store = \"s3\", whose access key it uses",
+            ));
         }
-        let request = Request::builder().method(method).uri(bucket.signed_url(method, path, query, now()));
+        let request =
+            Request::builder()
+                .method(method)
+                .uri(bucket.signed_url(method, path, query, now()));
         let (head, answer) = self.client.open(request, body)?.into_parts();
         match head.status.is_success() {
             true => io::read_to_string(io::Read::take(answer, ANSWER_BYTES_MAX)),
-            false => Err(io::Error::other(format!("the bucket answered {method} with {}", head.status))),
+            false => Err(io::Error::other(format!(
+                "the bucket answered {method} with {}",
+                head.status
+            ))),
         }
     }
 
@@ -74,11 +86,17 @@ impl JournalFiles {
     fn write(&self, json: &[u8]) -> io::Result<()> {
         serde_json::from_slice::<serde::de::IgnoredAny>(json)?;
         let id = data_encoding::HEXLOWER.encode(&openssl::sha::sha256(json)[..12]);
-        let location =
-            FileLocation::new(&day(now()).to_string(), &id, "records.json").expect("an id has 24 characters");
+        let location = FileLocation::new(&day(now()).to_string(), &id, "records.json")
+            .expect("an id has 24 characters");
         if let Some(bucket) = &self.bucket {
             return self
-                .request(bucket, "PUT", &format!("{}/{}", self.name, location.path()), &[], json)
+                .request(
+                    bucket,
+                    "PUT",
+                    &format!("{}/{}", self.name, location.path()),
+                    &[],
+                    json,
+                )
                 .map(drop);
         }
         let (partial, mut file) = FileDirectory::open(&self.directory, 0)
@@ -93,21 +111,35 @@ impl JournalFiles {
         let Some(bucket) = &self.bucket else {
             let directory = FileDirectory::at(&self.directory, 0);
             return directory
-                .for_each(|it| visit(&it.file(), &std::fs::read(directory.path_of(it))?), |error| error)
+                .for_each(
+                    |it| visit(&it.file(), &std::fs::read(directory.path_of(it))?),
+                    |error| error,
+                )
                 .map(drop);
         };
         let prefix = format!("{}/", self.name);
         let mut after = prefix.clone();
         loop {
-            let query = [("list-type", "2"), ("prefix", &prefix), ("start-after", &after)];
-            let page: Element =
-                self.request(bucket, "GET", "", &query, &[])?.parse().map_err(io::Error::other)?;
+            let query = [
+                ("list-type", "2"),
+                ("prefix", &prefix),
+                ("start-after", &after),
+            ];
+            let page: Element = self
+                .request(bucket, "GET", "", &query, &[])?
+                .parse()
+                .map_err(io::Error::other)?;
             let keys = Vec::from_iter(
-                page.children().filter_map(|it| it.get_child("Key", NSChoice::Any)).map(Element::text),
+                page.children()
+                    .filter_map(|it| it.get_child("Key", NSChoice::Any))
+                    .map(Element::text),
             );
-            let Some(last) = keys.last().filter(|last| **last > after) else { return Ok(()) };
-            keys.iter()
-                .try_for_each(|key| visit(key, self.request(bucket, "GET", key, &[], &[])?.as_bytes()))?;
+            let Some(last) = keys.last().filter(|last| **last > after) else {
+                return Ok(());
+            };
+            keys.iter().try_for_each(|key| {
+                visit(key, self.request(bucket, "GET", key, &[], &[])?.as_bytes())
+            })?;
             after.clone_from(last);
         }
     }
@@ -117,6 +149,9 @@ impl JournalFiles {
 impl WebhookClient for JournalFiles {
     async fn post(&self, _: Builder, body: Vec<u8>) -> io::Result<StatusCode> {
         let files = self.clone();
-        self.client.spawn(move |_| files.write(&body)).await.map(|()| StatusCode::OK)
+        self.client
+            .spawn(move |_| files.write(&body))
+            .await
+            .map(|()| StatusCode::OK)
     }
 }

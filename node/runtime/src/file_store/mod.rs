@@ -32,14 +32,21 @@ pub fn expire(system: System, config: &Config, upload: &Upload) {
     }
     let directory = FileDirectory::at(&config.upload.directory, upload.days_max);
     let clock = muster_proto::archive::RetentionClock::default();
-    system.tasks().clone().every("upload-expiry", SWEEP_EVERY, async move || {
-        let (clocks, directory) = (muster_actors::local_clocks(), directory.clone());
-        clock.observe(clocks);
-        // No file has expired at the date 0.
-        let date = if system.options().holds_files() { Default::default() } else { clock.date(clocks) };
-        actix_rt::task::spawn_blocking(move || directory.sweep(date)).await??;
-        Ok(Next::Interval)
-    });
+    system
+        .tasks()
+        .clone()
+        .every("upload-expiry", SWEEP_EVERY, async move || {
+            let (clocks, directory) = (muster_actors::local_clocks(), directory.clone());
+            clock.observe(clocks);
+            // No file has expired at the date 0.
+            let date = if system.options().holds_files() {
+                Default::default()
+            } else {
+                clock.date(clocks)
+            };
+            actix_rt::task::spawn_blocking(move || directory.sweep(date)).await??;
+            Ok(Next::Interval)
+        });
 }
 
 /// The function that deletes a file from the configured file store.
@@ -56,7 +63,11 @@ pub fn client(bucket: &Bucket, time_max: Duration) -> HttpClient {
     HttpClient::new(
         bucket.url.as_str(),
         None,
-        Limits { time_max, body_bytes_max: 0, requests_max: REQUESTS_MAX },
+        Limits {
+            time_max,
+            body_bytes_max: 0,
+            requests_max: REQUESTS_MAX,
+        },
     )
 }
 
@@ -67,7 +78,9 @@ fn of_bucket(bucket: Bucket) -> FileDeleter {
         let answer = client.try_run(|client| client.open(request, &[]))?;
         match answer.status().as_u16() {
             200..300 | 404 => Ok(()),
-            status => Err(io::Error::other(format!("the bucket answered DELETE with status {status}"))),
+            status => Err(io::Error::other(format!(
+                "the bucket answered DELETE with status {status}"
+            ))),
         }
     })
 }
@@ -81,7 +94,9 @@ mod tests {
     #[test]
     fn a_bucket_gets_a_signed_request_and_its_refusal_is_an_error() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap())
+            .parse()
+            .unwrap();
         let server = std::thread::spawn(move || {
             [204, 403].map(|status| {
                 let (mut tcp, _) = listener.accept().unwrap();
@@ -90,7 +105,11 @@ mod tests {
                     .map(Result::unwrap)
                     .take_while(|line| !line.is_empty())
                     .collect();
-                write!(tcp, "HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").unwrap();
+                write!(
+                    tcp,
+                    "HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
+                )
+                .unwrap();
                 head
             })
         });
@@ -99,9 +118,13 @@ mod tests {
             region: "r".into(),
             access_key: ("a".to_owned(), "s".to_owned()).into(),
         });
-        let location = muster_proto::upload::FileLocation::new("100", &"A".repeat(24), "a.jpg").unwrap();
+        let location =
+            muster_proto::upload::FileLocation::new("100", &"A".repeat(24), "a.jpg").unwrap();
         assert!(delete(&location).is_ok() && delete(&location).is_err());
         let [head, _] = server.join().unwrap();
-        assert!(head.starts_with("DELETE /100/AAAA") && head.contains("X-Amz-Signature="), "{head}");
+        assert!(
+            head.starts_with("DELETE /100/AAAA") && head.contains("X-Amz-Signature="),
+            "{head}"
+        );
     }
 }

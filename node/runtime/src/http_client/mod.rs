@@ -68,14 +68,22 @@ impl HttpClient {
     /// A client for the host of `url`. It trusts the certificate authorities in `ca`, or else those of the system.
     /// With an empty `url` it reaches only [other hosts](Self::with_other_hosts).
     pub(crate) fn new(url: &str, ca: Option<&Path>, limits: Limits) -> Self {
-        Self::trusting(url, ca.map(|file| std::fs::read(file).unwrap_or_default()).as_deref(), limits)
+        Self::trusting(
+            url,
+            ca.map(|file| std::fs::read(file).unwrap_or_default())
+                .as_deref(),
+            limits,
+        )
     }
 
     /// Like [`Self::new`], with the certificate authorities as PEM text.
     pub(crate) fn trusting(url: &str, ca: Option<&[u8]>, limits: Limits) -> Self {
         Self::with_agent(
             url,
-            tcp_agent(settings(tls(ca), limits).build(), DefaultResolver::default()),
+            tcp_agent(
+                settings(tls(ca), limits).build(),
+                DefaultResolver::default(),
+            ),
             limits,
         )
     }
@@ -84,9 +92,11 @@ impl HttpClient {
     pub fn local(url: &str, socket: Option<&Path>, limits: Limits) -> Self {
         let config = settings(tls(None), limits).proxy(None).build();
         let agent = match socket {
-            Some(path) => {
-                Agent::with_parts(config, unix::UnixConnector(path.into()), DefaultResolver::default())
-            }
+            Some(path) => Agent::with_parts(
+                config,
+                unix::UnixConnector(path.into()),
+                DefaultResolver::default(),
+            ),
             None => tcp_agent(config, DefaultResolver::default()),
         };
         Self::with_agent(url, agent, limits)
@@ -106,15 +116,24 @@ impl HttpClient {
     /// Lets the service name other hosts, at the addresses that these rules allow.
     pub(crate) fn with_other_hosts(self, rules: &Federation) -> Self {
         // A proxy would resolve the name again, and could get another address.
-        let config = settings(self.agent.config().tls_config().clone(), self.limits).proxy(None).build();
+        let config = settings(self.agent.config().tls_config().clone(), self.limits)
+            .proxy(None)
+            .build();
         let agent = tcp_agent(config, AllowedAddresses(rules.clone()));
-        Self { other_hosts: Some(agent), ..self }
+        Self {
+            other_hosts: Some(agent),
+            ..self
+        }
     }
 
     /// Sends a request that is safe to repeat, and reads its whole response. It waits for a thread as [`Self::spawn`] does.
     ///
     /// The request is repeated once if the service closes the connection, which it can do to an idle connection at any time.
-    pub(crate) async fn exchange(&self, request: Builder, body: Vec<u8>) -> io::Result<Response<Vec<u8>>> {
+    pub(crate) async fn exchange(
+        &self,
+        request: Builder,
+        body: Vec<u8>,
+    ) -> io::Result<Response<Vec<u8>>> {
         self.exchange_for(ShareKey::default(), request, body).await
     }
 
@@ -128,7 +147,12 @@ impl HttpClient {
         let (head, ()) = request.body(()).map_err(io::Error::other)?.into_parts();
         let attempt = move |client: &Self| {
             let request = Builder::new().method(&head.method).uri(&head.uri);
-            client.fetch(head.headers.iter().fold(request, |it, (name, value)| it.header(name, value)), &body)
+            client.fetch(
+                head.headers
+                    .iter()
+                    .fold(request, |it, (name, value)| it.header(name, value)),
+                &body,
+            )
         };
         self.spawn_for(share, move |client| match attempt(client) {
             Err(error) if is_closed(error.kind()) => attempt(client),
@@ -161,7 +185,10 @@ impl HttpClient {
         let thread = std::thread::Builder::new().name("http-client".into());
         thread.spawn(move || drop((sender.send(work(&client)), permit)))?;
         let late = |_| io::Error::other(format!("no answer within {} s", time_max.as_secs_f32()));
-        timeout(time_max, result).await.map_err(late)?.map_err(io::Error::other)?
+        timeout(time_max, result)
+            .await
+            .map_err(late)?
+            .map_err(io::Error::other)?
     }
 
     /// Runs blocking requests on a shared thread. It fails at once if [`Limits::requests_max`] threads wait already.
@@ -176,7 +203,9 @@ impl HttpClient {
         let (head, reader) = self.open(request, body)?.into_parts();
         let (mut body, bytes_max) = (Vec::new(), self.limits.body_bytes_max);
         if reader.take(bytes_max as u64 + 1).read_to_end(&mut body)? > bytes_max {
-            return Err(io::Error::other(format!("the answer has more than {bytes_max} bytes")));
+            return Err(io::Error::other(format!(
+                "the answer has more than {bytes_max} bytes"
+            )));
         }
         if matches!(body.trim_ascii_start(), [b'{' | b'[', ..]) {
             json::check(&body, JSON_EXPANSION_MAX * bytes_max)?;
@@ -200,8 +229,13 @@ impl HttpClient {
     fn send(&self, request: Builder, body: impl AsSendBody) -> io::Result<Streamed> {
         let request = request.body(body).map_err(io::Error::other)?;
         let is_own = !self.host.0.is_empty() && host_and_port(request.uri()) == self.host;
-        let agent = if is_own { Some(&self.agent) } else { self.other_hosts.as_ref() };
-        let agent = agent.ok_or_else(|| io::Error::other("the URL does not name the configured host"))?;
+        let agent = if is_own {
+            Some(&self.agent)
+        } else {
+            self.other_hosts.as_ref()
+        };
+        let agent =
+            agent.ok_or_else(|| io::Error::other("the URL does not name the configured host"))?;
         overhead::reset();
         let response = agent.run(request).map_err(ureq::Error::into_io)?;
         Ok(response.map(|body: Body| Box::new(Counted(body.into_reader())) as Box<dyn Read>))
@@ -209,7 +243,10 @@ impl HttpClient {
 }
 
 fn is_closed(kind: ErrorKind) -> bool {
-    matches!(kind, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
+    matches!(
+        kind,
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+    )
 }
 
 fn tcp_agent(config: Config, resolver: impl Resolver) -> Agent {
@@ -217,8 +254,15 @@ fn tcp_agent(config: Config, resolver: impl Resolver) -> Agent {
 }
 
 fn host_and_port(uri: &Uri) -> (String, u16) {
-    let default = if uri.scheme_str() == Some("https") { 443 } else { 80 };
-    (uri.host().unwrap_or_default().to_ascii_lowercase(), uri.port_u16().unwrap_or(default))
+    let default = if uri.scheme_str() == Some("https") {
+        443
+    } else {
+        80
+    };
+    (
+        uri.host().unwrap_or_default().to_ascii_lowercase(),
+        uri.port_u16().unwrap_or(default),
+    )
 }
 
 fn settings(tls: TlsConfig, limits: Limits) -> ConfigBuilder<AgentScope> {
@@ -234,10 +278,18 @@ fn settings(tls: TlsConfig, limits: Limits) -> ConfigBuilder<AgentScope> {
 
 fn tls(ca: Option<&[u8]>) -> TlsConfig {
     let roots = ca.map_or(RootCerts::PlatformVerifier, |pem| {
-        let encoded = X509::stack_from_pem(pem).into_iter().flatten().filter_map(|root| root.to_der().ok());
-        RootCerts::new_with_certs(&Vec::from_iter(encoded.map(|der| Certificate::from_der(&der).to_owned())))
+        let encoded = X509::stack_from_pem(pem)
+            .into_iter()
+            .flatten()
+            .filter_map(|root| root.to_der().ok());
+        RootCerts::new_with_certs(&Vec::from_iter(
+            encoded.map(|der| Certificate::from_der(&der).to_owned()),
+        ))
     });
-    TlsConfig::builder().provider(TlsProvider::NativeTls).root_certs(roots).build()
+    TlsConfig::builder()
+        .provider(TlsProvider::NativeTls)
+        .root_certs(roots)
+        .build()
 }
 
 /// A resolver that returns only allowed addresses. The agent connects to exactly these, so a second lookup cannot change them.
@@ -251,10 +303,20 @@ impl Resolver for AllowedAddresses {
         config: &Config,
         timeout: NextTimeout,
     ) -> Result<ResolvedSocketAddrs, ureq::Error> {
-        let (found, rules) = (DefaultResolver::default().resolve(uri, config, timeout)?, self.0.rules());
+        let (found, rules) = (
+            DefaultResolver::default().resolve(uri, config, timeout)?,
+            self.0.rules(),
+        );
         let mut allowed = self.empty();
-        found.iter().filter(|it| rules.allows_address(it.ip())).for_each(|address| allowed.push(*address));
+        found
+            .iter()
+            .filter(|it| rules.allows_address(it.ip()))
+            .for_each(|address| allowed.push(*address));
         let why = "its address is not public, and not in federation.private_networks";
-        if allowed.is_empty() { Err(io::Error::other(why).into()) } else { Ok(allowed) }
+        if allowed.is_empty() {
+            Err(io::Error::other(why).into())
+        } else {
+            Ok(allowed)
+        }
     }
 }

@@ -50,7 +50,8 @@ impl<T: Transport> Transport for Counted<T> {
 
     fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
         if OVERHEAD.get() > OVERHEAD_BYTES_MAX {
-            let why = format!("the answer has more than {OVERHEAD_BYTES_MAX} bytes without content");
+            let why =
+                format!("the answer has more than {OVERHEAD_BYTES_MAX} bytes without content");
             return Err(io::Error::other(why).into());
         }
         let before = self.buffers().input().len();
@@ -71,7 +72,11 @@ impl<T: Transport> Transport for Counted<T> {
 impl<R: Read> Read for Counted<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.0.read(buffer)?;
-        OVERHEAD.set(OVERHEAD.get().saturating_sub(count * BYTES_PER_CONTENT_BYTE));
+        OVERHEAD.set(
+            OVERHEAD
+                .get()
+                .saturating_sub(count * BYTES_PER_CONTENT_BYTE),
+        );
         Ok(count)
     }
 }

@@ -12,5 +12,8 @@ pub(crate) fn signed_post(url: &str, key: &[u8], id: &str, json: &[u8]) -> Build
         .header("content-type", "application/json")
         .header("webhook-id", id)
         .header("webhook-timestamp", seconds)
-        .header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)))
+        .header(
+            "webhook-signature",
+            format!("v1,{}", STANDARD.encode(signature)),
+        )
 }

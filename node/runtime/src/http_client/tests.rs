@@ -11,8 +11,11 @@ use muster_proto::federation::Rules;
 
 use super::*;
 
-const LIMITS: Limits =
-    Limits { time_max: Duration::from_secs(60), body_bytes_max: 64 * 1024, requests_max: 1 };
+const LIMITS: Limits = Limits {
+    time_max: Duration::from_secs(60),
+    body_bytes_max: 64 * 1024,
+    requests_max: 1,
+};
 const MEMORY_BYTES_MAX: usize = 2 << 20;
 const OK: &str = "HTTP/1.1 200 OK\r\n";
 
@@ -22,7 +25,10 @@ fn serve(answer: impl Fn(&mut TcpStream) -> io::Result<()> + Send + 'static) -> 
     let url = format!("http://{}/", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         for mut tcp in listener.incoming().flatten() {
-            BufReader::new(&tcp).lines().map_while(Result::ok).find(String::is_empty);
+            BufReader::new(&tcp)
+                .lines()
+                .map_while(Result::ok)
+                .find(String::is_empty);
             let _ = answer(&mut tcp);
         }
     });
@@ -36,13 +42,21 @@ fn get(url: &str, limits: Limits) -> io::Result<Response<Vec<u8>>> {
 #[test]
 fn a_large_or_deep_answer_is_refused() {
     for (answer, expected) in [
-        (format!("a: {}\r\n\r\n", "a".repeat(HEAD_BYTES_MAX)), "header is too big"),
-        (format!("\r\n{}", "a".repeat(2 * MEMORY_BYTES_MAX)), "more than 65536 bytes"),
+        (
+            format!("a: {}\r\n\r\n", "a".repeat(HEAD_BYTES_MAX)),
+            "header is too big",
+        ),
+        (
+            format!("\r\n{}", "a".repeat(2 * MEMORY_BYTES_MAX)),
+            "more than 65536 bytes",
+        ),
         (format!("\r\n {}", "[".repeat(200)), "levels"),
         (format!("\r\n[{}0]", r#"{"":0},"#.repeat(9_000)), "memory"),
     ] {
         let url = serve(move |tcp| write!(tcp, "{OK}{answer}"));
-        let error = within(MEMORY_BYTES_MAX, || get(&url, LIMITS)).unwrap_err().to_string();
+        let error = within(MEMORY_BYTES_MAX, || get(&url, LIMITS))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -50,14 +64,20 @@ fn a_large_or_deep_answer_is_refused() {
 #[test]
 fn an_endless_answer_without_content_fails() {
     let trailers = format!("{OK}transfer-encoding: chunked\r\n\r\n0\r\n");
-    for (start, repeated) in [(String::new(), "HTTP/1.1 102 -\r\n\r\n"), (trailers, "a: b\r\n")] {
+    for (start, repeated) in [
+        (String::new(), "HTTP/1.1 102 -\r\n\r\n"),
+        (trailers, "a: b\r\n"),
+    ] {
         let url = serve(move |tcp| {
             tcp.write_all(start.as_bytes())?;
             loop {
                 tcp.write_all(repeated.as_bytes())?;
             }
         });
-        let limits = Limits { time_max: Duration::from_millis(300), ..LIMITS };
+        let limits = Limits {
+            time_max: Duration::from_millis(300),
+            ..LIMITS
+        };
         assert!(within(MEMORY_BYTES_MAX, || get(&url, limits)).is_err());
     }
 }
@@ -65,35 +85,68 @@ fn an_endless_answer_without_content_fails() {
 #[test]
 fn trailers_are_limited_and_streamed_content_is_not() {
     let read = |chunks: String| {
-        let url = serve(move |tcp| write!(tcp, "{OK}transfer-encoding: chunked\r\n\r\n{chunks}\r\n"));
+        let url =
+            serve(move |tcp| write!(tcp, "{OK}transfer-encoding: chunked\r\n\r\n{chunks}\r\n"));
         let answer = HttpClient::local(&url, None, LIMITS).open(Request::get(&url), &[])?;
         io::copy(&mut answer.into_body(), &mut io::sink())
     };
     let error = read(format!("0\r\n{}", "a: b\r\n".repeat(300_000))).unwrap_err();
     assert!(error.to_string().contains("without content"), "{error}");
-    assert_eq!(read("1\r\na\r\n".repeat(300_000) + "0\r\na: b\r\n").unwrap(), 300_000);
+    assert_eq!(
+        read("1\r\na\r\n".repeat(300_000) + "0\r\na: b\r\n").unwrap(),
+        300_000
+    );
 }
 
 #[test]
 fn another_host_needs_an_allowed_address_and_a_redirect_is_not_followed() {
-    let url = serve(|tcp| write!(tcp, "HTTP/1.1 302 -\r\nlocation: /next\r\nconnection: close\r\n\r\n"));
-    let (client, rules) = (HttpClient::new("https://127.0.0.1", None, LIMITS), Federation::default());
+    let url = serve(|tcp| {
+        write!(
+            tcp,
+            "HTTP/1.1 302 -\r\nlocation: /next\r\nconnection: close\r\n\r\n"
+        )
+    });
+    let (client, rules) = (
+        HttpClient::new("https://127.0.0.1", None, LIMITS),
+        Federation::default(),
+    );
     assert!(client.fetch(Request::get(&url), &[]).is_err());
     let client = client.with_other_hosts(&rules);
-    for host in
-        ["127.0.0.1", "localhost", "2130706433", "0.0.0.0", "[::ffff:127.0.0.1]", "login.example@127.0.0.1"]
-    {
-        let error = client.fetch(Request::get(url.replace("127.0.0.1", host)), &[]).unwrap_err();
-        assert!(error.to_string().contains("private_networks"), "{host}: {error}");
+    for host in [
+        "127.0.0.1",
+        "localhost",
+        "2130706433",
+        "0.0.0.0",
+        "[::ffff:127.0.0.1]",
+        "login.example@127.0.0.1",
+    ] {
+        let error = client
+            .fetch(Request::get(url.replace("127.0.0.1", host)), &[])
+            .unwrap_err();
+        assert!(
+            error.to_string().contains("private_networks"),
+            "{host}: {error}"
+        );
     }
-    rules.replace(Rules { private_networks: vec!["127.0.0.0/8".parse().unwrap()], ..Rules::default() });
+    rules.replace(Rules {
+        private_networks: vec!["127.0.0.0/8".parse().unwrap()],
+        ..Rules::default()
+    });
     assert_eq!(client.fetch(Request::get(&url), &[]).unwrap().status(), 302);
 }
 
 #[tokio::test]
 async fn a_thread_counts_until_it_ends_even_without_its_caller() {
-    let (client, (finish, finished)) = (HttpClient::new("http://a", None, LIMITS), mpsc::channel::<()>());
-    assert!(client.spawn(move |_| Ok(finished.recv())).now_or_never().is_none());
+    let (client, (finish, finished)) = (
+        HttpClient::new("http://a", None, LIMITS),
+        mpsc::channel::<()>(),
+    );
+    assert!(
+        client
+            .spawn(move |_| Ok(finished.recv()))
+            .now_or_never()
+            .is_none()
+    );
     assert!(client.try_run(|_| Ok(())).is_err());
     drop(finish);
     client.spawn(|_| Ok(())).await.unwrap();
@@ -103,27 +156,45 @@ async fn a_thread_counts_until_it_ends_even_without_its_caller() {
 fn fuzz_answers_of_a_web_service() {
     let samples = [
         format!("{OK}content-length: 4\r\n\r\ntrue"),
-        format!("HTTP/1.1 100 -\r\n\r\n{OK}transfer-encoding: chunked\r\n\r\n2;a\r\n[]\r\n0\r\na: b\r\n\r\n"),
-        format!("{OK}\r\n{}", r#"{"keys":[{"a":1},{"a":1},[[0]],"\"\u00e9"]}"#),
+        format!(
+            "HTTP/1.1 100 -\r\n\r\n{OK}transfer-encoding: chunked\r\n\r\n2;a\r\n[]\r\n0\r\na: b\r\n\r\n"
+        ),
+        format!(
+            "{OK}\r\n{}",
+            r#"{"keys":[{"a":1},{"a":1},[[0]],"\"\u00e9"]}"#
+        ),
         "HTTP/1.0 302 -\r\nlocation: /a\r\n\r\n".to_owned(),
     ];
     let (answers, next) = mpsc::channel::<Vec<u8>>();
     let url = serve(move |tcp| tcp.write_all(&next.recv().unwrap()));
     fuzz(&samples, MEMORY_BYTES_MAX, |_, answer| {
         answers.send(answer.to_vec()).unwrap();
-        get(&url, LIMITS).is_ok_and(|it| serde_json::from_slice::<serde_json::Value>(it.body()).is_ok())
+        get(&url, LIMITS)
+            .is_ok_and(|it| serde_json::from_slice::<serde_json::Value>(it.body()).is_ok())
     });
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_wait_for_a_thread_does_not_shorten_the_time_of_a_request() {
-    let (client, (finish, finished)) = (HttpClient::new("http://a", None, LIMITS), mpsc::channel::<()>());
-    let (busy, almost) = (client.permits.try_acquire(ShareKey::default()), LIMITS.time_max * 9 / 10);
+    let (client, (finish, finished)) = (
+        HttpClient::new("http://a", None, LIMITS),
+        mpsc::channel::<()>(),
+    );
+    let (busy, almost) = (
+        client.permits.try_acquire(ShareKey::default()),
+        LIMITS.time_max * 9 / 10,
+    );
     let mut request = Box::pin(client.spawn(move |_| Ok(finished.recv())));
     assert!(timeout(almost, &mut request).await.is_err());
     drop(busy);
-    assert!(timeout(almost, &mut request).await.is_err(), "the request is still open");
-    assert_eq!(client.spawn(|_| Ok(())).await.unwrap_err().to_string(), "too many requests wait");
+    assert!(
+        timeout(almost, &mut request).await.is_err(),
+        "the request is still open"
+    );
+    assert_eq!(
+        client.spawn(|_| Ok(())).await.unwrap_err().to_string(),
+        "too many requests wait"
+    );
     drop(finish);
 }
 
@@ -133,10 +204,15 @@ async fn networks_take_turns_in_the_wait_for_a_thread() {
     let busy = client.permits.try_acquire(ShareKey::default());
 
     let mut requests = [1_u8, 1, 2].map(|network| {
-        let share = ShareKey::of_network("capulet.lit", std::net::IpAddr::from([10, 0, network, 1]));
+        let share =
+            ShareKey::of_network("capulet.lit", std::net::IpAddr::from([10, 0, network, 1]));
         Box::pin(client.spawn_for(share, |_| Ok(())))
     });
-    assert!(requests.iter_mut().all(|request| request.now_or_never().is_none()));
+    assert!(
+        requests
+            .iter_mut()
+            .all(|request| request.now_or_never().is_none())
+    );
 
     // The second request is not polled again, so it would keep the only permit.
     drop(busy);

@@ -23,7 +23,10 @@ impl Connector for UnixConnector {
     ) -> Result<Option<UnixTransport>, Error> {
         let config = &details.config;
         let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
-        Ok(Some(UnixTransport { stream: UnixStream::connect(&self.0)?, buffers }))
+        Ok(Some(UnixTransport {
+            stream: UnixStream::connect(&self.0)?,
+            buffers,
+        }))
     }
 }
 
@@ -40,13 +43,15 @@ impl Transport for UnixTransport {
     }
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
-        self.stream.set_write_timeout(timeout.not_zero().map(|time| *time))?;
+        self.stream
+            .set_write_timeout(timeout.not_zero().map(|time| *time))?;
         let written = self.stream.write_all(&self.buffers.output()[..amount]);
         written.map_err(|error| convert_error(error, timeout))
     }
 
     fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
-        self.stream.set_read_timeout(timeout.not_zero().map(|time| *time))?;
+        self.stream
+            .set_read_timeout(timeout.not_zero().map(|time| *time))?;
         let read = self.stream.read(self.buffers.input_append_buf());
         let count = read.map_err(|error| convert_error(error, timeout))?;
         self.buffers.input_appended(count);

@@ -12,7 +12,10 @@ use super::http2::Http2Client;
 use super::{Failure, Sender, json_body, lifetime_seconds, unix_seconds};
 
 /// The production and the development environment.
-const URLS: [&str; 2] = ["https://api.push.apple.com", "https://api.sandbox.push.apple.com"];
+const URLS: [&str; 2] = [
+    "https://api.push.apple.com",
+    "https://api.sandbox.push.apple.com",
+];
 /// Apple refuses a token after 60 minutes, and a new one within 20 minutes. So an error does not renew the token.
 const TOKEN_SECONDS: u64 = 30 * 60;
 
@@ -26,14 +29,27 @@ pub(super) struct Apns {
 
 impl Apns {
     pub(super) async fn send(&self, sender: &Sender, push: &DirectPush) -> Result<(), Failure> {
-        if let Some(token) = push.device.voip_token.as_ref().filter(|_| push.urgency == Urgency::Call) {
+        if let Some(token) = push
+            .device
+            .voip_token
+            .as_ref()
+            .filter(|_| push.urgency == Urgency::Call)
+        {
             match self.post(sender, push, "voip", token).await {
                 // The other token can still be valid.
-                Err(it) if matches!(it.error.reason, PushFailure::Refused | PushFailure::Rejected) => {}
+                Err(it)
+                    if matches!(
+                        it.error.reason,
+                        PushFailure::Refused | PushFailure::Rejected
+                    ) => {}
                 outcome => return outcome,
             }
         }
-        let kind = if push.urgency == Urgency::Background { "background" } else { "alert" };
+        let kind = if push.urgency == Urgency::Background {
+            "background"
+        } else {
+            "alert"
+        };
         self.post(sender, push, kind, &push.device.token).await
     }
 
@@ -45,19 +61,47 @@ impl Apns {
         device: &str,
     ) -> Result<(), Failure> {
         let (provider, environment) = (&sender.provider, usize::from(push.device.is_sandbox));
-        let url = if provider.url.is_empty() { URLS[environment] } else { &provider.url };
-        let topic = provider.topics.iter().find(|it| push.device.topic.as_ref().is_none_or(|own| own == *it));
-        let topic =
-            topic.ok_or_else(|| Failure::new(PushFailure::Rejected, "the topic is no longer listed"))?;
+        let url = if provider.url.is_empty() {
+            URLS[environment]
+        } else {
+            &provider.url
+        };
+        let topic = provider
+            .topics
+            .iter()
+            .find(|it| push.device.topic.as_ref().is_none_or(|own| own == *it));
+        let topic = topic
+            .ok_or_else(|| Failure::new(PushFailure::Rejected, "the topic is no longer listed"))?;
         let lifetime = lifetime_seconds(push.urgency);
         let request = Request::post(format!("{url}/3/device/{device}"))
             .header("authorization", format!("bearer {}", self.token(sender)?))
-            .header("apns-topic", format!("{topic}{}", if kind == "voip" { ".voip" } else { "" }))
+            .header(
+                "apns-topic",
+                format!("{topic}{}", if kind == "voip" { ".voip" } else { "" }),
+            )
             .header("apns-push-type", kind)
-            .header("apns-priority", if push.urgency == Urgency::Background { "5" } else { "10" })
-            .header("apns-expiration", if lifetime == 0 { 0 } else { unix_seconds() + lifetime });
-        let request = request.body(payload(push).to_string()).map_err(io::Error::other)?;
-        let response = self.clients[environment].exchange(request, provider.ca.as_deref()).await?;
+            .header(
+                "apns-priority",
+                if push.urgency == Urgency::Background {
+                    "5"
+                } else {
+                    "10"
+                },
+            )
+            .header(
+                "apns-expiration",
+                if lifetime == 0 {
+                    0
+                } else {
+                    unix_seconds() + lifetime
+                },
+            );
+        let request = request
+            .body(payload(push).to_string())
+            .map_err(io::Error::other)?;
+        let response = self.clients[environment]
+            .exchange(request, provider.ca.as_deref())
+            .await?;
         if response.status().is_success() {
             return Ok(());
         }
@@ -72,7 +116,10 @@ impl Apns {
     fn token(&self, sender: &Sender) -> Result<String, Failure> {
         let (mut token, now) = (self.token.lock(), unix_seconds());
         if now.abs_diff(token.0) >= TOKEN_SECONDS {
-            *token = (now, sender.sign(&json!({ "iss": sender.provider.issuer, "iat": now }))?);
+            *token = (
+                now,
+                sender.sign(&json!({ "iss": sender.provider.issuer, "iat": now }))?,
+            );
         }
         Ok(token.1.clone())
     }
@@ -85,7 +132,11 @@ fn payload(push: &DirectPush) -> Value {
         payload["aps"] = json!({ "content-available": 1 });
         return payload;
     }
-    let default = if push.urgency == Urgency::Call { "Call" } else { "New message" };
+    let default = if push.urgency == Urgency::Call {
+        "Call"
+    } else {
+        "New message"
+    };
     let body = push.data["message"].as_str().unwrap_or(default);
     payload["aps"] = json!({ "alert": { "body": body }, "sound": "default", "mutable-content": 1 });
     for (line, member) in [("title", "sender"), ("subtitle", "nickname")] {

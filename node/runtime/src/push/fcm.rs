@@ -28,14 +28,24 @@ pub(super) struct Fcm {
 impl Fcm {
     pub(super) fn new(provider: &Provider) -> Self {
         let client = |url: &str| HttpClient::trusting(url, provider.ca.as_deref(), LIMITS);
-        Self { messages: client(&provider.url), tokens: client(&provider.token_url), token: Mutex::default() }
+        Self {
+            messages: client(&provider.url),
+            tokens: client(&provider.token_url),
+            token: Mutex::default(),
+        }
     }
 
     pub(super) async fn send(&self, sender: &Sender, push: &DirectPush) -> Result<(), Failure> {
         let request = Request::post(&sender.provider.url)
-            .header("authorization", format!("Bearer {}", self.token(sender).await?))
+            .header(
+                "authorization",
+                format!("Bearer {}", self.token(sender).await?),
+            )
             .header("content-type", "application/json");
-        let response = self.messages.exchange(request, message(push).to_string().into_bytes()).await?;
+        let response = self
+            .messages
+            .exchange(request, message(push).to_string().into_bytes())
+            .await?;
         if response.status().is_success() {
             return Ok(());
         }
@@ -45,7 +55,11 @@ impl Fcm {
             *until = (*until).min(Instant::now() + FAILURE_PAUSE);
         }
         let error = &json_body(&response)["error"];
-        Err(Failure::of(&response, &error["status"], entries(&error["details"]).any(is_about_device)))
+        Err(Failure::of(
+            &response,
+            &error["status"],
+            entries(&error["details"]).any(is_about_device),
+        ))
     }
 
     async fn token(&self, sender: &Sender) -> Result<String, Failure> {
@@ -62,28 +76,53 @@ impl Fcm {
 
     /// An access token and its lifetime.
     async fn request_token(&self, sender: &Sender) -> Result<(String, Duration), Failure> {
-        let (Provider { issuer, token_url, .. }, now) = (&*sender.provider, unix_seconds());
+        let (
+            Provider {
+                issuer, token_url, ..
+            },
+            now,
+        ) = (&*sender.provider, unix_seconds());
         let end = now + TOKEN_SECONDS_MAX;
-        let claims = json!({ "iss": issuer, "scope": SCOPE, "aud": token_url, "iat": now, "exp": end });
-        let form = format!("grant_type={GRANT_TYPE}&assertion={}", sender.sign(&claims)?);
-        let request = Request::post(token_url).header("content-type", "application/x-www-form-urlencoded");
+        let claims =
+            json!({ "iss": issuer, "scope": SCOPE, "aud": token_url, "iat": now, "exp": end });
+        let form = format!(
+            "grant_type={GRANT_TYPE}&assertion={}",
+            sender.sign(&claims)?
+        );
+        let request =
+            Request::post(token_url).header("content-type", "application/x-www-form-urlencoded");
         let response = self.tokens.exchange(request, form.into_bytes()).await?;
         let body = json_body(&response);
-        let token =
-            body["access_token"].as_str().ok_or_else(|| Failure::of(&response, &body["error"], false))?;
-        let seconds = body["expires_in"].as_u64().unwrap_or(u64::MAX).min(TOKEN_SECONDS_MAX);
+        let token = body["access_token"]
+            .as_str()
+            .ok_or_else(|| Failure::of(&response, &body["error"], false))?;
+        let seconds = body["expires_in"]
+            .as_u64()
+            .unwrap_or(u64::MAX)
+            .min(TOKEN_SECONDS_MAX);
         Ok((token.to_owned(), Duration::from_secs(seconds)))
     }
 }
 
 fn message(push: &DirectPush) -> Value {
     // FCM takes only strings.
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let text = |value: &Value| {
+        value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned)
+    };
     let members = push.data.as_object().into_iter().flatten();
-    let data: Value = members.map(|(name, value)| (name.clone(), text(value))).collect();
+    let data: Value = members
+        .map(|(name, value)| (name.clone(), text(value)))
+        .collect();
     // Android restricts an app that shows nothing for messages of high priority.
-    let priority = if push.urgency == Urgency::Background { "NORMAL" } else { "HIGH" };
-    let android = json!({ "priority": priority, "ttl": format!("{}s", lifetime_seconds(push.urgency)) });
+    let priority = if push.urgency == Urgency::Background {
+        "NORMAL"
+    } else {
+        "HIGH"
+    };
+    let android =
+        json!({ "priority": priority, "ttl": format!("{}s", lifetime_seconds(push.urgency)) });
     json!({ "message": { "token": push.device.token, "data": data, "android": android } })
 }
 
@@ -94,5 +133,6 @@ fn entries(list: &Value) -> impl Iterator<Item = &Value> {
 /// Whether a detail of an error says that the device token is invalid. Status 400 or 404 alone can concern the payload or the project.
 fn is_about_device(detail: &Value) -> bool {
     detail["errorCode"] == "UNREGISTERED"
-        || entries(&detail["fieldViolations"]).any(|violation| violation["field"] == "message.token")
+        || entries(&detail["fieldViolations"])
+            .any(|violation| violation["field"] == "message.token")
 }

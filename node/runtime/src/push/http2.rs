@@ -71,13 +71,18 @@ impl Http2Client {
         request: Request<String>,
         ca: Option<&[u8]>,
     ) -> io::Result<Response<Vec<u8>>> {
-        self.connection(request.uri(), ca).await?.exchange(request).await
+        self.connection(request.uri(), ca)
+            .await?
+            .exchange(request)
+            .await
     }
 
     async fn connection(&self, uri: &Uri, ca: Option<&[u8]>) -> io::Result<Connection> {
         let mut state = self.0.lock().await;
         match &*state {
-            State::Open(open) if open.requests.clone().ready().await.is_ok() => return Ok(open.clone()),
+            State::Open(open) if open.requests.clone().ready().await.is_ok() => {
+                return Ok(open.clone());
+            }
             State::Failed(at, why) if at.elapsed() < FAILURE_PAUSE => {
                 return Err(io::Error::other(why.clone()));
             }
@@ -100,8 +105,10 @@ async fn send(
     request: Request<String>,
 ) -> Result<Response<Vec<u8>>, h2::Error> {
     let (head, body) = request.into_parts();
-    let (response, mut stream) =
-        requests.ready().await?.send_request(Request::from_parts(head, ()), false)?;
+    let (response, mut stream) = requests
+        .ready()
+        .await?
+        .send_request(Request::from_parts(head, ()), false)?;
     stream.send_data(body.into(), true)?;
     let ((head, mut chunks), mut body) = (response.await?.into_parts(), Vec::new());
     while body.len() < LIMITS.body_bytes_max
@@ -120,10 +127,16 @@ async fn connect(uri: &Uri, ca: Option<&[u8]>) -> io::Result<Connection> {
     let (host, ca) = (host.to_owned(), ca.map(<[u8]>::to_vec));
     let tls = tokio::task::spawn_blocking(move || tls(&host, ca.as_deref())).await??;
     let mut stream = SslStream::new(tls, socket)?;
-    Pin::new(&mut stream).connect().await.map_err(io::Error::other)?;
+    Pin::new(&mut stream)
+        .connect()
+        .await
+        .map_err(io::Error::other)?;
     // APNs allows one stream until it has seen a valid token, and then raises its limit.
     let mut settings = h2::client::Builder::new();
-    settings.initial_max_send_streams(1).enable_push(false).max_header_list_size(HEAD_BYTES_MAX);
+    settings
+        .initial_max_send_streams(1)
+        .enable_push(false)
+        .max_header_list_size(HEAD_BYTES_MAX);
     let (requests, mut connection) = settings.handshake(stream).await.map_err(io::Error::other)?;
     let (pings, (close, mut closed)) = (connection.ping_pong(), mpsc::channel(1));
     tokio::spawn(async move {
@@ -133,7 +146,11 @@ async fn connect(uri: &Uri, ca: Option<&[u8]>) -> io::Result<Connection> {
             _ = until_silent(pings) => {}
         }
     });
-    Ok(Connection { requests, close, responses: Arc::default() })
+    Ok(Connection {
+        requests,
+        close,
+        responses: Arc::default(),
+    })
 }
 
 /// It blocks while it reads the certificate authorities of the system.
@@ -142,7 +159,9 @@ fn tls(host: &str, ca: Option<&[u8]>) -> io::Result<Ssl> {
     tls.set_alpn_protos(b"\x02h2")?;
     if let Some(pem) = ca {
         let mut store = X509StoreBuilder::new()?;
-        X509::stack_from_pem(pem)?.into_iter().try_for_each(|authority| store.add_cert(authority))?;
+        X509::stack_from_pem(pem)?
+            .into_iter()
+            .try_for_each(|authority| store.add_cert(authority))?;
         tls.set_cert_store(store.build());
     }
     Ok(tls.build().configure()?.into_ssl(host)?)
@@ -152,7 +171,10 @@ fn tls(host: &str, ca: Option<&[u8]>) -> io::Result<Ssl> {
 async fn until_silent(mut pings: Option<PingPong>) -> Option<()> {
     loop {
         tokio::time::sleep(PING_INTERVAL).await;
-        timeout(ANSWER_TIME_MAX, pings.as_mut()?.ping(Ping::opaque())).await.ok()?.ok()?;
+        timeout(ANSWER_TIME_MAX, pings.as_mut()?.ping(Ping::opaque()))
+            .await
+            .ok()?
+            .ok()?;
     }
 }
 
@@ -175,11 +197,17 @@ mod tests {
         let ((requests, driver), (close, mut closed)) =
             (h2::client::handshake(near).await.unwrap(), mpsc::channel(1));
         tokio::spawn(driver);
-        let connection = Connection { requests, close, responses: Arc::default() };
+        let connection = Connection {
+            requests,
+            close,
+            responses: Arc::default(),
+        };
         let post = |path| {
-            connection
-                .clone()
-                .exchange(Request::post(format!("https://a/{path}")).body(String::new()).unwrap())
+            connection.clone().exchange(
+                Request::post(format!("https://a/{path}"))
+                    .body(String::new())
+                    .unwrap(),
+            )
         };
         let (slow, quick) = tokio::join!(post("slow"), post("quick"));
         assert!(slow.is_err() && quick.is_ok() && closed.try_recv().is_err());

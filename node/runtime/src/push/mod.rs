@@ -17,7 +17,9 @@ use http1::Response;
 use muster_actors::{FairSemaphore, ShareKey, System};
 use muster_metrics::Outage;
 use muster_proto::options::Options;
-use muster_proto::push::{DirectPush, Provider, PushError, PushFailure, Service, Urgency, provider};
+use muster_proto::push::{
+    DirectPush, Provider, PushError, PushFailure, Service, Urgency, provider,
+};
 use muster_proto::share::Share;
 use openssl::ecdsa::EcdsaSig;
 use openssl::error::ErrorStack;
@@ -33,8 +35,11 @@ use super::http_client::Limits;
 // queue: Requests to APNs, FCM and Web Push | {PENDING_MAX} for each domain and service, in shares; {WAIT_MAX} of waiting | FIFO for each device | no connection for {FAILURE_PAUSE} after a failed one | The account repeats its notification.
 
 /// The limits of an attempt. `requests_max` also limits the HTTP/1 requests of the whole node, because each takes a thread.
-const LIMITS: Limits =
-    Limits { time_max: Duration::from_secs(10), body_bytes_max: 16 * 1024, requests_max: 512 };
+const LIMITS: Limits = Limits {
+    time_max: Duration::from_secs(10),
+    body_bytes_max: 16 * 1024,
+    requests_max: 512,
+};
 /// The HTTP/1 requests of one domain to one host. So a host that does not answer leaves threads for the others.
 const HOST_REQUESTS_MAX: usize = 128;
 /// The notifications of one domain for one service that wait or are being sent.
@@ -53,7 +58,10 @@ struct Failure {
 
 impl Failure {
     fn new(reason: PushFailure, text: impl Into<String>) -> Self {
-        Self { error: reason.into(), text: text.into() }
+        Self {
+            error: reason.into(),
+            text: text.into(),
+        }
     }
 
     /// The failure for an HTTP error. `code` is the service's name of the error, and `is_gone` ends the registration.
@@ -64,9 +72,14 @@ impl Failure {
             408 | 429 | 500.. => PushFailure::Error,
             _ => PushFailure::Rejected,
         };
-        let mut failure =
-            Self::new(reason, format!("status {status} {:.64}", code.as_str().unwrap_or_default()));
-        let pause = response.headers().get("retry-after").and_then(|value| value.to_str().ok()?.parse().ok());
+        let mut failure = Self::new(
+            reason,
+            format!("status {status} {:.64}", code.as_str().unwrap_or_default()),
+        );
+        let pause = response
+            .headers()
+            .get("retry-after")
+            .and_then(|value| value.to_str().ok()?.parse().ok());
         failure.error.retry_seconds = pause.unwrap_or(0);
         failure
     }
@@ -125,22 +138,37 @@ pub fn start(system: &System) {
 impl Senders {
     async fn send(self: Arc<Self>, push: &DirectPush) -> Result<(), PushError> {
         let (domain, service) = (push.account.domain().as_str(), push.device.service.name());
-        let sender = self.sender(domain, push.device.service).ok_or(PushFailure::Rejected)?;
+        let sender = self
+            .sender(domain, push.device.service)
+            .ok_or(PushFailure::Rejected)?;
         let Err(Failure { error, text }) = self.attempt(&sender, push).await else {
             if let Some(seconds) = sender.outage.ends() {
-                tracing::info!(domain, service, seconds, "push notifications are accepted again");
+                tracing::info!(
+                    domain,
+                    service,
+                    seconds,
+                    "push notifications are accepted again"
+                );
             }
             return Ok(());
         };
         if error.reason != PushFailure::Refused && sender.outage.begins() {
-            tracing::warn!(domain, service, error = text, "push notifications fail, and are repeated");
+            tracing::warn!(
+                domain,
+                service,
+                error = text,
+                "push notifications fail, and are repeated"
+            );
         }
         Err(error)
     }
 
     /// The sender for the present settings. `None`: the domain has none for this service.
     fn sender(&self, domain: &str, service: Service) -> Option<Arc<Sender>> {
-        let (current, name) = (provider(&self.options, domain, service)?, (domain.to_owned(), service));
+        let (current, name) = (
+            provider(&self.options, domain, service)?,
+            (domain.to_owned(), service),
+        );
         let mut senders = self.by_domain.lock();
         if let Some(known) = senders.get(&name).filter(|known| known.provider == current) {
             return Some(known.clone());
@@ -164,19 +192,38 @@ impl Senders {
     }
 
     async fn attempt(&self, sender: &Sender, push: &DirectPush) -> Result<(), Failure> {
-        let busy = || Failure::new(PushFailure::Timeout, "too many notifications wait for the service");
+        let busy = || {
+            Failure::new(
+                PushFailure::Timeout,
+                "too many notifications wait for the service",
+            )
+        };
         let share = Share::of(push.account.as_str(), &self.options);
         let _pending = sender.pending.try_acquire(share.into()).ok_or_else(busy)?;
         let turn = async {
-            let device = format!("{} {} {}", push.account, push.device.token, push.urgency == Urgency::Call);
+            let device = format!(
+                "{} {} {}",
+                push.account,
+                push.device.token,
+                push.urgency == Urgency::Call
+            );
             let device = self.devices.acquire(device.as_str().into()).await;
             if push.device.service == Service::Apns {
                 return (device, None);
             }
             // The token of FCM names no host.
             let host = push.device.token.split('/').nth(2).unwrap_or_default();
-            let host = ShareKey::from(Share { domain: &format!("{} {host}", share.domain), ..share });
-            (device, Some([self.hosts.acquire(host).await, self.threads.acquire(share.into()).await]))
+            let host = ShareKey::from(Share {
+                domain: &format!("{} {host}", share.domain),
+                ..share
+            });
+            (
+                device,
+                Some([
+                    self.hosts.acquire(host).await,
+                    self.threads.acquire(share.into()).await,
+                ]),
+            )
         };
         let _turn = timeout(WAIT_MAX, turn).await.map_err(|_| busy())?;
         let request = async {
@@ -200,13 +247,19 @@ impl Sender {
         if self.provider.service != Service::WebPush {
             header["kid"] = self.provider.key_id.as_str().into();
         }
-        let signed = [&header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-        let mut signature =
-            Signer::new(MessageDigest::sha256(), &self.key)?.sign_oneshot_to_vec(signed.as_bytes())?;
+        let signed = [&header, claims]
+            .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+            .join(".");
+        let mut signature = Signer::new(MessageDigest::sha256(), &self.key)?
+            .sign_oneshot_to_vec(signed.as_bytes())?;
         if is_ecdsa {
             // OpenSSL writes DER, but a token has the two numbers with 32 bytes each.
             let numbers = EcdsaSig::from_der(&signature)?;
-            signature = [numbers.r().to_vec_padded(32)?, numbers.s().to_vec_padded(32)?].concat();
+            signature = [
+                numbers.r().to_vec_padded(32)?,
+                numbers.s().to_vec_padded(32)?,
+            ]
+            .concat();
         }
         Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
@@ -214,7 +267,11 @@ impl Sender {
 
 /// The time that a service keeps a notification for a device that is offline. 0: it delivers at once or never.
 fn lifetime_seconds(urgency: Urgency) -> u64 {
-    if urgency == Urgency::Call { 0 } else { 14 * 86_400 }
+    if urgency == Urgency::Call {
+        0
+    } else {
+        14 * 86_400
+    }
 }
 
 fn unix_seconds() -> u64 {

@@ -35,23 +35,58 @@ impl WebPush {
     pub(super) async fn send(&self, sender: &Sender, push: &DirectPush) -> Result<(), Failure> {
         let malformed = || Failure::new(PushFailure::Refused, "the subscription is malformed");
         let endpoint = &push.device.token;
-        let url = Url::parse(endpoint).ok().filter(|_| is_confidential(endpoint)).ok_or_else(malformed)?;
-        let [receiver, secret] =
-            push.device.keys.as_ref().ok_or_else(malformed)?.each_ref().map(|it| decode(it));
+        let url = Url::parse(endpoint)
+            .ok()
+            .filter(|_| is_confidential(endpoint))
+            .ok_or_else(malformed)?;
+        let [receiver, secret] = push
+            .device
+            .keys
+            .as_ref()
+            .ok_or_else(malformed)?
+            .each_ref()
+            .map(|it| decode(it));
         let own = EcKey::generate(&*EcGroup::from_curve_name(Nid::X9_62_PRIME256V1)?)?;
-        let body = encrypt(push.data.to_string().as_bytes(), &receiver, &secret, own, rand::random());
-        let (origin, end) = (url.origin().ascii_serialization(), unix_seconds() + TOKEN_SECONDS);
-        let token = sender.sign(&json!({ "aud": origin, "exp": end, "sub": sender.provider.issuer }))?;
+        let body = encrypt(
+            push.data.to_string().as_bytes(),
+            &receiver,
+            &secret,
+            own,
+            rand::random(),
+        );
+        let (origin, end) = (
+            url.origin().ascii_serialization(),
+            unix_seconds() + TOKEN_SECONDS,
+        );
+        let token =
+            sender.sign(&json!({ "aud": origin, "exp": end, "sub": sender.provider.issuer }))?;
         let request = Request::post(url.as_str())
-            .header("authorization", format!("vapid t={token}, k={}", sender.provider.key_id))
+            .header(
+                "authorization",
+                format!("vapid t={token}, k={}", sender.provider.key_id),
+            )
             .header("content-encoding", "aes128gcm")
             .header("content-type", "application/octet-stream")
             .header("ttl", lifetime_seconds(push.urgency))
-            .header("urgency", if push.urgency == Urgency::Background { "normal" } else { "high" });
-        let response = self.0.exchange(request, body.map_err(|_| malformed())?).await?;
+            .header(
+                "urgency",
+                if push.urgency == Urgency::Background {
+                    "normal"
+                } else {
+                    "high"
+                },
+            );
+        let response = self
+            .0
+            .exchange(request, body.map_err(|_| malformed())?)
+            .await?;
         match response.status().as_u16() {
             200..300 => Ok(()),
-            status => Err(Failure::of(&response, &Value::Null, matches!(status, 404 | 410))),
+            status => Err(Failure::of(
+                &response,
+                &Value::Null,
+                matches!(status, 404 | 410),
+            )),
         }
     }
 }
@@ -78,14 +113,32 @@ fn encrypt(
     let derive = |salt: &[u8], input: &[u8], info: &[u8]| {
         Hash::Sha256.hmac(&Hash::Sha256.hmac(salt, input), &[info, &[1]].concat())
     };
-    let input =
-        derive(secret, &agreement.derive_to_vec()?, &[&b"WebPush: info\0"[..], receiver, &public].concat());
+    let input = derive(
+        secret,
+        &agreement.derive_to_vec()?,
+        &[&b"WebPush: info\0"[..], receiver, &public].concat(),
+    );
     let key = derive(&salt, &input, b"Content-Encoding: aes128gcm\0");
     let nonce = derive(&salt, &input, b"Content-Encoding: nonce\0");
     // The byte 2 marks the last record.
     let (record, mut tag) = ([content, &[2]].concat(), [0; 16]);
-    let record = encrypt_aead(Cipher::aes_128_gcm(), &key[..16], Some(&nonce[..12]), &[], &record, &mut tag)?;
-    Ok([&salt[..], &RECORD_BYTES.to_be_bytes(), &[65], &public, &record, &tag].concat())
+    let record = encrypt_aead(
+        Cipher::aes_128_gcm(),
+        &key[..16],
+        Some(&nonce[..12]),
+        &[],
+        &record,
+        &mut tag,
+    )?;
+    Ok([
+        &salt[..],
+        &RECORD_BYTES.to_be_bytes(),
+        &[65],
+        &public,
+        &record,
+        &tag,
+    ]
+    .concat())
 }
 
 #[cfg(test)]
@@ -96,18 +149,23 @@ mod tests {
 
     #[test]
     fn the_example_of_rfc_8291_is_reproduced() {
-        let public =
-            "BP4z9KsN6nGRTbVYI_c7VJSPQTBtkgcy27mlmlMoZIIgDll6e3vCYLocInmYWAmS6TlzAC8wEqKK6PBru3jl7A8";
-        let receiver =
-            "BCVxsr7N_eNgVRqvHtD0zTZsEc6-VV-JvLexhqUzORcxaOzi6-AYWXvTBHm4bjyPjs7Vd8pZGH6SRpkNtoIAiw4";
+        let public = "BP4z9KsN6nGRTbVYI_c7VJSPQTBtkgcy27mlmlMoZIIgDll6e3vCYLocInmYWAmS6TlzAC8wEqKK6PBru3jl7A8";
+        let receiver = "BCVxsr7N_eNgVRqvHtD0zTZsEc6-VV-JvLexhqUzORcxaOzi6-AYWXvTBHm4bjyPjs7Vd8pZGH6SRpkNtoIAiw4";
         let group = EcGroup::from_curve_name(Nid::X9_62_PRIME256V1).unwrap();
-        let point = EcPoint::from_bytes(&group, &decode(public), &mut BigNumContext::new().unwrap()).unwrap();
-        let number = BigNum::from_slice(&decode("yfWPiYE-n46HLnH0KqZOF1fJJU3MYrct3AELtAQ-oRw")).unwrap();
+        let point =
+            EcPoint::from_bytes(&group, &decode(public), &mut BigNumContext::new().unwrap())
+                .unwrap();
+        let number =
+            BigNum::from_slice(&decode("yfWPiYE-n46HLnH0KqZOF1fJJU3MYrct3AELtAQ-oRw")).unwrap();
         let own = EcKey::from_private_components(&group, &number, &point).unwrap();
         let salt = decode("DGv6ra1nlYgDCS1FRnbzlw").try_into().unwrap();
-        let (text, secret) = (b"When I grow up, I want to be a watermelon", decode("BTBZMqHH6r4Tts7J_aSIgg"));
+        let (text, secret) = (
+            b"When I grow up, I want to be a watermelon",
+            decode("BTBZMqHH6r4Tts7J_aSIgg"),
+        );
         assert_eq!(
-            URL_SAFE_NO_PAD.encode(encrypt(text, &decode(receiver), &secret, own.clone(), salt).unwrap()),
+            URL_SAFE_NO_PAD
+                .encode(encrypt(text, &decode(receiver), &secret, own.clone(), salt).unwrap()),
             "DGv6ra1nlYgDCS1FRnbzlwAAEABBBP4z9KsN6nGRTbVYI_c7VJSPQTBtkgcy27mlmlMoZIIgDll6e3vCYLocInmYWAmS6Tlz\
              AC8wEqKK6PBru3jl7A_yl95bQpu6cVPTpK4Mqgkf1CXztLVBSt2Ks3oZwbuwXPXLWyouBWLVWGNWQexSgSxsj_Qulcy4a-fN"
         );

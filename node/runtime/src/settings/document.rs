@@ -71,7 +71,10 @@ pub(super) fn seal(sealing: &SealingKey, key: &str, value: &Value) -> Result<Sto
     if shown == *value {
         return Ok(Stored::Plain(shown));
     }
-    Ok(Stored::Sealed(BASE64.encode(&sealing.encrypt(key, value.to_string().as_bytes())?), shown))
+    Ok(Stored::Sealed(
+        BASE64.encode(&sealing.encrypt(key, value.to_string().as_bytes())?),
+        shown,
+    ))
 }
 
 /// `None`: the value cannot be decrypted.
@@ -80,7 +83,8 @@ pub(super) fn open(sealing: &SealingKey, key: &str, stored: &Stored) -> Option<V
         // Access to the store alone must not create a token.
         Stored::Plain(value) => (!key.starts_with(TOKEN)).then(|| value.clone()),
         Stored::Sealed(sealed, _) => {
-            serde_json::from_slice(&sealing.decrypt(key, &BASE64.decode(sealed.as_bytes()).ok()?)?).ok()
+            serde_json::from_slice(&sealing.decrypt(key, &BASE64.decode(sealed.as_bytes()).ok()?)?)
+                .ok()
         }
     }
 }
@@ -90,7 +94,13 @@ impl SettingChange {
     pub fn all(revision: &Revision) -> Vec<Self> {
         let shown = |value: &Option<Stored>| value.as_ref().map(Stored::shown).unwrap_or_default();
         let changes = revision.values.iter();
-        changes.map(|(key, [old, new])| Self { key: key.clone(), old: shown(old), new: shown(new) }).collect()
+        changes
+            .map(|(key, [old, new])| Self {
+                key: key.clone(),
+                old: shown(old),
+                new: shown(new),
+            })
+            .collect()
     }
 }
 
@@ -102,7 +112,9 @@ impl SettingsDocument {
 
     /// The keys that are set.
     pub fn stored(&self) -> impl Iterator<Item = (&String, &Stored)> {
-        self.entries.iter().filter_map(|(key, entry)| Some((key, entry.value.as_ref()?)))
+        self.entries
+            .iter()
+            .filter_map(|(key, entry)| Some((key, entry.value.as_ref()?)))
     }
 
     /// The keys that are set, in the clear. A value that cannot be decrypted is null.
@@ -127,9 +139,16 @@ impl SettingsDocument {
 
     /// Seals all values with the secret in use, also those of revisions.
     pub(super) fn reseal(&mut self, sealing: &SealingKey) -> Result<(), StoreError> {
-        let earlier = self.revisions.iter_mut().flat_map(|revision| &mut revision.values);
+        let earlier = self
+            .revisions
+            .iter_mut()
+            .flat_map(|revision| &mut revision.values);
         let earlier = earlier.flat_map(|(key, [old, new])| [(key, old), (key, new)]);
-        for (key, value) in self.entries.iter_mut().map(|(key, entry)| (key, &mut entry.value)).chain(earlier)
+        for (key, value) in self
+            .entries
+            .iter_mut()
+            .map(|(key, entry)| (key, &mut entry.value))
+            .chain(earlier)
         {
             if let Some(Stored::Sealed(sealed, _)) = value
                 && let Some(new) =

@@ -92,20 +92,32 @@ pub struct Editor<'a> {
 impl<'a> Editor<'a> {
     /// An editor for the settings in this store.
     pub fn new(config: &'a Config, storage: &'a dyn Storage) -> Self {
-        Self { config, storage, sealing: SealingKey::new(&config.options, "settings") }
+        Self {
+            config,
+            storage,
+            sealing: SealingKey::new(&config.options, "settings"),
+        }
     }
 
     /// Reads the stored document.
     pub async fn read(&self) -> Result<SettingsDocument, StoreError> {
-        Ok(CLUSTER_SETTINGS.get(CLUSTER).read(self.storage).await?.unwrap_or_default())
+        Ok(CLUSTER_SETTINGS
+            .get(CLUSTER)
+            .read(self.storage)
+            .await?
+            .unwrap_or_default())
     }
 
     /// The name of an API token that is limited to this domain, if there is one.
     pub async fn token_of_domain(&self, domain: &str) -> Result<Option<String>, StoreError> {
         let values = self.effective(&self.read().await?);
-        let mut tokens = values.iter().filter_map(|(key, value)| Some((key.strip_prefix(TOKEN)?, value)));
+        let mut tokens = values
+            .iter()
+            .filter_map(|(key, value)| Some((key.strip_prefix(TOKEN)?, value)));
 
-        Ok(tokens.find(|(_, token)| token["domain"] == domain).map(|(name, _)| name.to_owned()))
+        Ok(tokens
+            .find(|(_, token)| token["domain"] == domain)
+            .map(|(name, _)| name.to_owned()))
     }
 
     /// Seals the settings with the secret in use. Returns the number of outdated records.
@@ -113,24 +125,40 @@ impl<'a> Editor<'a> {
         let mut outdated = 0;
         let reseal = |old: Option<&SettingsDocument>| {
             let mut new = old.cloned();
-            new.iter_mut().try_for_each(|new| new.reseal(&self.sealing))?;
+            new.iter_mut()
+                .try_for_each(|new| new.reseal(&self.sealing))?;
             Ok::<_, StoreError>(new.filter(|new| Some(new) != old).inspect(|_| outdated = 1))
         };
-        CLUSTER_SETTINGS.update(self.storage, CLUSTER, reseal).await?;
+        CLUSTER_SETTINGS
+            .update(self.storage, CLUSTER, reseal)
+            .await?;
         Ok(outdated)
     }
 
     /// Checks a change together with all other settings, and stores it as one revision.
-    pub async fn change(&self, author: &str, edit: &Edit<'_>) -> Result<SettingsOutcome, SettingsError> {
-        let mut draft = Revision { id: random(), at: muster_actors::now().0, ..Revision::by(author) };
+    pub async fn change(
+        &self,
+        author: &str,
+        edit: &Edit<'_>,
+    ) -> Result<SettingsOutcome, SettingsError> {
+        let mut draft = Revision {
+            id: random(),
+            at: muster_actors::now().0,
+            ..Revision::by(author)
+        };
         // The first attempt has no number, so a refused change uses none.
         for _ in 0..ATTEMPTS_MAX {
             match self.attempt(&draft, edit).await? {
                 Ok(outcome) => return Ok(outcome),
-                Err(last) => draft.number = revisions::next_number(self.storage, last, draft.id).await?,
+                Err(last) => {
+                    draft.number = revisions::next_number(self.storage, last, draft.id).await?
+                }
             }
         }
-        Err(StoreError::Unavailable("other administrators keep changing the settings".into()).into())
+        Err(
+            StoreError::Unavailable("other administrators keep changing the settings".into())
+                .into(),
+        )
     }
 
     /// The inner error is the number of the last revision, which that of the draft does not exceed.
@@ -144,21 +172,36 @@ impl<'a> Editor<'a> {
             let old = match bytes.map(|bytes| serde_json::from_slice::<SettingsDocument>(bytes)) {
                 Some(Ok(old)) => old,
                 // Only `muster config apply` replaces a damaged document.
-                Some(Err(_)) if !matches!(edit, Edit::Patch(SettingsPatch { file: Some(_), .. })) => {
+                Some(Err(_))
+                    if !matches!(edit, Edit::Patch(SettingsPatch { file: Some(_), .. })) =>
+                {
                     return Err(StoreError::Damaged(CLUSTER_SETTINGS.name).into());
                 }
                 _ => SettingsDocument::default(),
             };
             // Another writer can follow before this one has read its own write.
             let is_stored = old.revisions.iter().any(|revision| revision.id == id);
-            let new = if is_stored { old.clone() } else { self.edited(&old, draft, edit)? };
+            let new = if is_stored {
+                old.clone()
+            } else {
+                self.edited(&old, draft, edit)?
+            };
             let is_dry = matches!(edit, Edit::Patch(SettingsPatch { dry_run: true, .. }));
             let needs_number = !is_dry && new.revision() > old.revision().max(draft.number);
-            let bytes = serde_json::to_vec(&new).ok().filter(|_| new != old && !is_dry && !needs_number);
-            result = if needs_number { Err(old.revision()) } else { Ok(new) };
+            let bytes = serde_json::to_vec(&new)
+                .ok()
+                .filter(|_| new != old && !is_dry && !needs_number);
+            result = if needs_number {
+                Err(old.revision())
+            } else {
+                Ok(new)
+            };
             Ok::<_, SettingsError>(bytes)
         };
-        CLUSTER_SETTINGS.raw().update(self.storage, CLUSTER, update).await?;
+        CLUSTER_SETTINGS
+            .raw()
+            .update(self.storage, CLUSTER, update)
+            .await?;
         Ok(result.map(|result| self.outcome(&result, id)))
     }
 
@@ -171,7 +214,10 @@ impl<'a> Editor<'a> {
             )
         };
         let (values, of_file) = (self.effective(result), result.left_to_file(self.config));
-        let returned = own.iter().flat_map(|own| own.values.keys()).filter(|key| of_file.contains_key(*key));
+        let returned = own
+            .iter()
+            .flat_map(|own| own.values.keys())
+            .filter(|key| of_file.contains_key(*key));
         let returned = returned.map(|key| format!("{key} now has the value in the node's file"));
         SettingsOutcome {
             warnings: own
@@ -196,8 +242,10 @@ impl<'a> Editor<'a> {
         let (before, mut new, mut revision) = (self.effective(old), old.clone(), draft.clone());
         let (changes, stored) = (self.changes(old, &before, edit)?, old.values(&self.sealing));
         // The first stored key of a group overrides the others in the file, so they are stored with it.
-        let (groups, mut all) =
-            (BTreeSet::from_iter(changes.keys().map(|key| cluster_keys::group(key))), Values::new());
+        let (groups, mut all) = (
+            BTreeSet::from_iter(changes.keys().map(|key| cluster_keys::group(key))),
+            Values::new(),
+        );
         match edit {
             Edit::Undo(number) => revision.undoes = Some(*number),
             Edit::Join => revision.is_join = true,
@@ -208,10 +256,13 @@ impl<'a> Editor<'a> {
         for (key, value) in &all {
             let value = Some(value).filter(|value| !value.is_null());
             if value != stored.get(key) {
-                let sealed = value.map(|value| document::seal(&self.sealing, key, value)).transpose()?;
-                revision
-                    .values
-                    .insert(key.clone(), [old.entries.get(key).and_then(|it| it.value.clone()), sealed]);
+                let sealed = value
+                    .map(|value| document::seal(&self.sealing, key, value))
+                    .transpose()?;
+                revision.values.insert(
+                    key.clone(),
+                    [old.entries.get(key).and_then(|it| it.value.clone()), sealed],
+                );
             }
         }
         if !revision.values.is_empty() {
@@ -219,7 +270,9 @@ impl<'a> Editor<'a> {
             new.push(revision.clone());
             // An outdated or incomplete file must not lock users out.
             let is_file = matches!(edit, Edit::Patch(SettingsPatch { file: Some(_), .. }));
-            if is_file && let Some(source) = removed_sources(&revision, &self.effective(&new)).first() {
+            if is_file
+                && let Some(source) = removed_sources(&revision, &self.effective(&new)).first()
+            {
                 return Err(Invalid(format!(
                     "{source}: the file lacks this source of accounts, so its users could not log in \
                      (restore the table, or first run `muster config unset {source}`)"
@@ -227,13 +280,18 @@ impl<'a> Editor<'a> {
             }
             self.check(before, self.effective(&new)).map_err(Invalid)?;
         }
-        let is_unremovable = |key: &&String| changes.contains_key(*key) && !stored.contains_key(*key);
+        let is_unremovable =
+            |key: &&String| changes.contains_key(*key) && !stored.contains_key(*key);
         if let Some(key) = new.left_to_file(self.config).keys().find(is_unremovable) {
             return Err(Invalid(format!(
                 "{key}: the node's file or environment sets this key (delete it there)"
             )));
         }
-        for (_, entry) in new.entries.iter_mut().filter(|(key, _)| changes.contains_key(*key)) {
+        for (_, entry) in new
+            .entries
+            .iter_mut()
+            .filter(|(key, _)| changes.contains_key(*key))
+        {
             match edit {
                 Edit::Patch(patch) => entry.file.clone_from(&patch.file),
                 Edit::Create(..) | Edit::Join => entry.file = None,
@@ -241,7 +299,9 @@ impl<'a> Editor<'a> {
             }
         }
         if document::bytes(&new.entries) > SETTINGS_BYTES_MAX.max(document::bytes(&old.entries)) {
-            return Err(Invalid(format!("the settings of a cluster can have {SETTINGS_BYTES_MAX} bytes")));
+            return Err(Invalid(format!(
+                "the settings of a cluster can have {SETTINGS_BYTES_MAX} bytes"
+            )));
         }
         Ok(new)
     }
@@ -253,7 +313,11 @@ impl<'a> Editor<'a> {
             let known = Usable::of(self.config, before)?.problems;
             problems.retain(|problem| !known.contains(problem));
         }
-        if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
+        if problems.is_empty() {
+            Ok(())
+        } else {
+            Err(problems.join("\n"))
+        }
     }
 
     /// The new value of each key that a change names. Null unsets a key.
@@ -264,18 +328,33 @@ impl<'a> Editor<'a> {
         edit: &Edit<'_>,
     ) -> Result<Values, SettingsError> {
         let set_by = |file: &str| {
-            let entries = document.entries.iter().filter(|(_, entry)| entry.file.as_deref() == Some(file));
+            let entries = document
+                .entries
+                .iter()
+                .filter(|(_, entry)| entry.file.as_deref() == Some(file));
             Values::from_iter(entries.map(|(key, _)| (key.clone(), Value::Null)))
         };
         match edit {
-            Edit::Patch(patch) if patch.revision.is_some_and(|seen| seen != document.revision()) => Err(
-                Conflict(format!("the settings have changed meanwhile, in revision {}", document.revision())),
-            ),
+            Edit::Patch(patch)
+                if patch
+                    .revision
+                    .is_some_and(|seen| seen != document.revision()) =>
+            {
+                Err(Conflict(format!(
+                    "the settings have changed meanwhile, in revision {}",
+                    document.revision()
+                )))
+            }
             Edit::Patch(patch) => {
-                let mut changes =
-                    patch.file.as_deref().filter(|name| !name.is_empty()).map(set_by).unwrap_or_default();
+                let mut changes = patch
+                    .file
+                    .as_deref()
+                    .filter(|name| !name.is_empty())
+                    .map(set_by)
+                    .unwrap_or_default();
                 changes.extend(self.resolve(patch.changes.clone(), values)?);
-                let is_changed = |key: &&String| values.get(*key).unwrap_or(&Value::Null) != &changes[*key];
+                let is_changed =
+                    |key: &&String| values.get(*key).unwrap_or(&Value::Null) != &changes[*key];
                 let kept = values.keys().filter(|key| !changes.contains_key(*key));
                 check_destinations(changes.keys().filter(is_changed), &kept)?;
                 Ok(changes)
@@ -284,9 +363,13 @@ impl<'a> Editor<'a> {
             Edit::Create(key, _) if !unset(key, values).is_empty() => {
                 Err(Conflict(format!("{key} exists already")))
             }
-            Edit::Create(key, value) if key.starts_with(TOKEN) => Ok([(key.clone(), value.clone())].into()),
+            Edit::Create(key, value) if key.starts_with(TOKEN) => {
+                Ok([(key.clone(), value.clone())].into())
+            }
             Edit::Create(key, value) => self.resolve([(key.clone(), value.clone())].into(), values),
-            Edit::Delete(key) if unset(key, values).is_empty() => Err(Unknown(format!("there is no {key}"))),
+            Edit::Delete(key) if unset(key, values).is_empty() => {
+                Err(Unknown(format!("there is no {key}")))
+            }
             Edit::Delete(key) => Ok(unset(key, values)),
             Edit::Join => self.resolve(document.left_to_file(self.config), values),
         }
@@ -294,35 +377,57 @@ impl<'a> Editor<'a> {
 
     /// Turns the input of an administrator into complete keys with typed values.
     fn resolve(&self, given: Values, values: &Values) -> Result<Values, SettingsError> {
-        let (domains, mut changes, mut errors) = (self.config.domain_names(), Values::new(), Vec::new());
-        let is_added =
-            |name| self.config.options.domains.find(name).is_some_and(|(domain, _)| domain.is_stored);
+        let (domains, mut changes, mut errors) =
+            (self.config.domain_names(), Values::new(), Vec::new());
+        let is_added = |name| {
+            self.config
+                .options
+                .domains
+                .find(name)
+                .is_some_and(|(domain, _)| domain.is_stored)
+        };
         let given = cluster_keys::flatten(given).into_iter();
-        let given =
-            Values::from_iter(given.map(|(key, value)| (cluster_keys::with_domain(&key, &domains), value)));
+        let given = Values::from_iter(
+            given.map(|(key, value)| (cluster_keys::with_domain(&key, &domains), value)),
+        );
         for (key, value) in &given {
             let is_table = |it: &cluster_keys::Definition| {
-                domains.iter().any(|name| cluster_keys::is_within(&it.key(name), key))
+                domains
+                    .iter()
+                    .any(|name| cluster_keys::is_within(&it.key(name), key))
             };
             match cluster_keys::find(key) {
-                _ if value.is_null() && !unset(key, values).is_empty() => changes.extend(unset(key, values)),
+                _ if value.is_null() && !unset(key, values).is_empty() => {
+                    changes.extend(unset(key, values))
+                }
                 None if value.is_null() && cluster_keys::definitions().any(is_table) => {}
                 None => errors.push(cluster_keys::refusal(key)),
-                Some((it, name)) if it.section == "domain" && !domains.iter().any(|own| own == name) => {
+                Some((it, name))
+                    if it.section == "domain" && !domains.iter().any(|own| own == name) =>
+                {
                     errors.push(format!("{key}: {name} is no [[domain]] of the nodes (`muster domain` manages further domains)"));
                 }
                 Some((it, name)) if it.section == "component" && is_added(name) => {
-                    errors.push(format!("{key}: the name {name} is taken by a hosted domain"));
+                    errors.push(format!(
+                        "{key}: the name {name} is taken by a hosted domain"
+                    ));
                 }
                 Some((it, _))
-                    if (it.is_secret || it.field.ends_with("url")) && value.to_string().contains(HIDDEN) =>
+                    if (it.is_secret || it.field.ends_with("url"))
+                        && value.to_string().contains(HIDDEN) =>
                 {
-                    errors.push(format!("{key}: {HIDDEN} stands for a hidden text (give the whole value)"));
+                    errors.push(format!(
+                        "{key}: {HIDDEN} stands for a hidden text (give the whole value)"
+                    ));
                 }
                 Some((it, _)) => drop(changes.insert(key.clone(), it.typed(value.clone()))),
             }
         }
-        if errors.is_empty() { Ok(changes) } else { Err(Invalid(errors.join("\n"))) }
+        if errors.is_empty() {
+            Ok(changes)
+        } else {
+            Err(Invalid(errors.join("\n")))
+        }
     }
 
     /// The values before a revision.
@@ -333,13 +438,21 @@ impl<'a> Editor<'a> {
         number: u64,
     ) -> Result<Values, SettingsError> {
         let revision = document.revisions.iter().rfind(|it| it.number == number);
-        let revision = revision.ok_or_else(|| Unknown("the history has no such revision".into()))?;
+        let revision =
+            revision.ok_or_else(|| Unknown("the history has no such revision".into()))?;
         // The first later change of a key has its value at the time of this revision.
-        let later = document.revisions.iter().rev().take_while(|it| it.number > revision.number);
+        let later = document
+            .revisions
+            .iter()
+            .rev()
+            .take_while(|it| it.number > revision.number);
         let mut changed = std::collections::BTreeMap::new();
         changed.extend(later.flat_map(|it| &it.values));
         changed.retain(|key, [old, _]| {
-            old.as_ref().and_then(|it| document::open(&self.sealing, key, it)).as_ref() != values.get(*key)
+            old.as_ref()
+                .and_then(|it| document::open(&self.sealing, key, it))
+                .as_ref()
+                != values.get(*key)
         });
         check_destinations(changed.keys().copied(), &revision.values.keys())?;
         check_destinations(revision.values.keys(), &changed.keys().copied())?;
@@ -349,28 +462,44 @@ impl<'a> Editor<'a> {
                 [_, new] if new.as_ref() != values.get(key) => {
                     Err(format!("a later revision has changed {key}"))
                 }
-                [Some(_), _] if key.starts_with(TOKEN) => {
-                    Err(format!("{key} stays revoked; create a new token, or name an earlier revision"))
+                [Some(_), _] if key.starts_with(TOKEN) => Err(format!(
+                    "{key} stays revoked; create a new token, or name an earlier revision"
+                )),
+                [Some(Value::Null), _] => {
+                    Err(format!("the earlier value of {key} cannot be decrypted"))
                 }
-                [Some(Value::Null), _] => Err(format!("the earlier value of {key} cannot be decrypted")),
                 [old, _] => Ok((key.clone(), old.unwrap_or_default())),
             }
         };
-        revision.values.iter().map(reverse).collect::<Result<_, _>>().map_err(Conflict)
+        revision
+            .values
+            .iter()
+            .map(reverse)
+            .collect::<Result<_, _>>()
+            .map_err(Conflict)
     }
 }
 
 /// The sources of accounts that a revision has removed, such as `domain.example.org.accounts.ldap`.
 fn removed_sources<'a>(revision: &'a Revision, after: &Values) -> BTreeSet<&'a str> {
-    let is_of_source =
-        |key: &&String| cluster_keys::find(key).is_some_and(|(it, _)| it.field.starts_with("accounts."));
-    let changed = revision.values.keys().filter(is_of_source).map(|key| cluster_keys::group(key));
-    changed.filter(|source| !after.keys().any(|key| cluster_keys::is_within(key, source))).collect()
+    let is_of_source = |key: &&String| {
+        cluster_keys::find(key).is_some_and(|(it, _)| it.field.starts_with("accounts."))
+    };
+    let changed = revision
+        .values
+        .keys()
+        .filter(is_of_source)
+        .map(|key| cluster_keys::group(key));
+    changed
+        .filter(|source| !after.keys().any(|key| cluster_keys::is_within(key, source)))
+        .collect()
 }
 
 /// The changes that unset a key, or all keys below it.
 fn unset(prefix: &str, values: &Values) -> Values {
-    let keys = values.keys().filter(|key| cluster_keys::is_within(key, prefix));
+    let keys = values
+        .keys()
+        .filter(|key| cluster_keys::is_within(key, prefix));
     keys.map(|key| (key.clone(), Value::Null)).collect()
 }
 
@@ -382,9 +511,19 @@ pub fn check_destinations<'a>(
     let is = |key: &str, ends: &[&str]| ends.iter().any(|end| key.ends_with(end));
     for key in changed.filter(|key| is(key, &[".url", ".urls", ".issuer", ".ca", ".plaintext"])) {
         let mut secrets = kept.clone().filter(|it| {
-            is(it, &[".password", ".client_secret", ".accounts.http.secret", ".apns.key", ".fcm.key"])
+            is(
+                it,
+                &[
+                    ".password",
+                    ".client_secret",
+                    ".accounts.http.secret",
+                    ".apns.key",
+                    ".fcm.key",
+                ],
+            )
         });
-        if let Some(secret) = secrets.find(|it| cluster_keys::group(it) == cluster_keys::group(key)) {
+        if let Some(secret) = secrets.find(|it| cluster_keys::group(it) == cluster_keys::group(key))
+        {
             return Err(Invalid(format!(
                 "{key}: another server would get {secret} (set both keys in one change)"
             )));

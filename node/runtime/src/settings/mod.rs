@@ -76,14 +76,18 @@ pub struct Status {
 impl Status {
     /// All that an administrator should repair.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
-        self.problems.iter().map(|why| format!("a setting is not used: {why}")).chain(self.refusal.clone())
+        self.problems
+            .iter()
+            .map(|why| format!("a setting is not used: {why}"))
+            .chain(self.refusal.clone())
     }
 }
 
 impl StoredSettings {
     /// The settings of a node that has read only its file.
     pub fn new(config: &Config, certificates: Arc<Certificates>) -> Self {
-        let outgoing = |tls| Arc::new(ClientListener::new(tls, false, None).with_profile(Profile::Server));
+        let outgoing =
+            |tls| Arc::new(ClientListener::new(tls, false, None).with_profile(Profile::Server));
         let file = Arc::new(config.clone());
         Self {
             config: file.clone().into(),
@@ -117,7 +121,9 @@ impl StoredSettings {
         let [starttls, direct] = self.outgoing.clone();
         if config.federates() && direct.context().is_none() {
             let context = tls::server_context(config, &self.certificates)?;
-            self.outgoing.iter().for_each(|listener| listener.reload(context.clone()));
+            self.outgoing
+                .iter()
+                .for_each(|listener| listener.reload(context.clone()));
         }
         Ok(Federation { starttls, direct })
     }
@@ -151,32 +157,52 @@ impl StoredSettings {
     /// Follows the changes as long as the node runs.
     pub fn follow(self: &Arc<Self>, system: System) {
         let (settings, mut poll) = (self.clone(), 0);
-        system.tasks().clone().follow("cluster-settings", POLL_INTERVAL, &self.refresher, async move |_| {
-            poll += 1;
-            settings.refresh(Some(&system), poll % RETRY_POLLS == 0).await?;
-            Ok(Next::Interval)
-        });
+        system.tasks().clone().follow(
+            "cluster-settings",
+            POLL_INTERVAL,
+            &self.refresher,
+            async move |_| {
+                poll += 1;
+                settings
+                    .refresh(Some(&system), poll % RETRY_POLLS == 0)
+                    .await?;
+                Ok(Next::Interval)
+            },
+        );
     }
 
     async fn refresh(&self, system: Option<&System>, may_retry: bool) -> Result<(), StoreError> {
-        let Some((storage, _)) = self.store.get() else { return Ok(()) };
-        let (config, old, file) = (self.config(), self.status(), self.file.load().cluster_values());
-        let is_due = old.file.as_ref() != Some(&file) || may_retry && old.warnings().next().is_some();
+        let Some((storage, _)) = self.store.get() else {
+            return Ok(());
+        };
+        let (config, old, file) = (
+            self.config(),
+            self.status(),
+            self.file.load().cluster_values(),
+        );
+        let is_due =
+            old.file.as_ref() != Some(&file) || may_retry && old.warnings().next().is_some();
         let editor = Editor::new(&config, &**storage);
         let read = editor.read().await;
         if !is_due && read.as_ref() == Ok(&old.document) {
             return Ok(());
         }
-        let mut new = Status { file: Some(file.clone()), ..Status::clone(&old) };
+        let mut new = Status {
+            file: Some(file.clone()),
+            ..Status::clone(&old)
+        };
         match read {
             // The node keeps its settings if the store has none that could replace them.
             Err(StoreError::Damaged(_)) => {
-                new.problems =
-                    vec!["the stored settings are damaged (`muster config apply` replaces them)".into()];
+                new.problems = vec![
+                    "the stored settings are damaged (`muster config apply` replaces them)".into(),
+                ];
             }
             Ok(empty) if empty.revision() == 0 && old.document.revision() > 0 => {
-                new.problems =
-                    vec!["the store has lost the settings (restore it, or run `muster config apply`)".into()];
+                new.problems = vec![
+                    "the store has lost the settings (restore it, or run `muster config apply`)"
+                        .into(),
+                ];
             }
             read => {
                 new.document = read?;
@@ -211,31 +237,40 @@ impl StoredSettings {
         system: Option<&System>,
         status: &mut Status,
     ) -> Result<(), String> {
-        let Some((storage, providers)) = self.store.get() else { return Ok(()) };
+        let Some((storage, providers)) = self.store.get() else {
+            return Ok(());
+        };
         let values = editor.effective(&status.document);
         (status.tokens, status.problems) = Default::default();
-        for (name, value) in values.iter().filter_map(|(key, value)| Some((key.strip_prefix(TOKEN)?, value)))
+        for (name, value) in values
+            .iter()
+            .filter_map(|(key, value)| Some((key.strip_prefix(TOKEN)?, value)))
         {
             match StoredToken::deserialize(value) {
                 Ok(token) => drop(status.tokens.insert(name.to_owned(), token)),
-                Err(_) => {
-                    status.problems.push(format!("{TOKEN}{name}: cannot be decrypted (remove the token)"))
-                }
+                Err(_) => status.problems.push(format!(
+                    "{TOKEN}{name}: cannot be decrypted (remove the token)"
+                )),
             }
         }
         let old = self.config();
         let mut usable = Usable::of(editor.config, values)?;
         status.problems.append(&mut usable.problems);
         let new = &usable.combined.config;
-        let is_same = new.file_values == old.file_values && new.account_sources == old.account_sources;
+        let is_same =
+            new.file_values == old.file_values && new.account_sources == old.account_sources;
         if is_same && status.used.as_ref() == Some(&usable.values) {
             return Ok(());
         }
         self.federation(new).map_err(|error| error.to_string())?;
         system.inspect(|system| system.replace_options(new.options.clone()));
         for domain in &mut usable.combined.domains {
-            let [before, sources] =
-                [&*old, new].map(|it| it.account_sources.get(&domain.name).cloned().unwrap_or_default());
+            let [before, sources] = [&*old, new].map(|it| {
+                it.account_sources
+                    .get(&domain.name)
+                    .cloned()
+                    .unwrap_or_default()
+            });
             if sources != before {
                 match super::accounts::provider(
                     &domain.name,
@@ -259,14 +294,27 @@ impl StoredSettings {
 }
 
 fn log_changes(old: &Status, new: &Status) {
-    if let Some(last) = new.document.revisions.last().filter(|last| last.number != old.document.revision()) {
-        tracing::info!(revision = last.number, "the node uses a new revision of the cluster's settings");
+    if let Some(last) = new
+        .document
+        .revisions
+        .last()
+        .filter(|last| last.number != old.document.revision())
+    {
+        tracing::info!(
+            revision = last.number,
+            "the node uses a new revision of the cluster's settings"
+        );
     }
-    for warning in new.warnings().filter(|warning| old.warnings().all(|known| known != *warning)) {
+    for warning in new
+        .warnings()
+        .filter(|warning| old.warnings().all(|known| known != *warning))
+    {
         tracing::warn!("{warning}");
     }
-    if let Some(difference) =
-        new.difference.as_ref().filter(|_| old.file != new.file || old.difference != new.difference)
+    if let Some(difference) = new
+        .difference
+        .as_ref()
+        .filter(|_| old.file != new.file || old.difference != new.difference)
     {
         tracing::warn!("{difference}");
     }

@@ -8,14 +8,22 @@ use muster_config::{Kind, Listener};
 const LIMIT: &str = "limits.resources_max";
 
 fn node(id: &str, keys: &str) -> Config {
-    let text = format!("[node]\nid = '{id}'\ndata = 'absent'\n[[domain]]\nname = 'capulet.lit'\n{keys}");
+    let text =
+        format!("[node]\nid = '{id}'\ndata = 'absent'\n[[domain]]\nname = 'capulet.lit'\n{keys}");
     let mut config = Config::parse("muster.toml".as_ref(), &text, &[]).unwrap();
-    config.listeners.push(Listener { kind: Kind::Link, ..Listener::default() });
+    config.listeners.push(Listener {
+        kind: Kind::Link,
+        ..Listener::default()
+    });
     config.options.server_secret.replace(vec![vec![1]]);
     config
 }
 
-async fn set(editor: &Editor<'_>, file: Option<&str>, changes: Value) -> Result<u64, SettingsError> {
+async fn set(
+    editor: &Editor<'_>,
+    file: Option<&str>,
+    changes: Value,
+) -> Result<u64, SettingsError> {
     let patch = serde_json::from_value(json!({ "changes": changes, "file": file })).unwrap();
     Ok(editor.change("test", &Edit::Patch(&patch)).await?.revision)
 }
@@ -29,14 +37,28 @@ async fn a_file_applies_to_its_node_until_the_cluster_has_the_key() {
     let (store, config) = (Memory::default(), node("a", "[limits]\nresources_max = 3"));
     let editor = Editor::new(&config, &store);
     let state = async || {
-        editor.predict().await.map(|(it, note)| (it.values[LIMIT].as_u64(), note.is_some())).unwrap()
+        editor
+            .predict()
+            .await
+            .map(|(it, note)| (it.values[LIMIT].as_u64(), note.is_some()))
+            .unwrap()
     };
-    assert_eq!((state().await, values(&editor).await), ((Some(3), false), json!({})));
+    assert_eq!(
+        (state().await, values(&editor).await),
+        ((Some(3), false), json!({}))
+    );
     let refused = set(&editor, None, json!({ LIMIT: null })).await;
     assert!(refused.is_err_and(|error| error.to_string().contains("delete it there")));
     set(&editor, None, json!({ LIMIT: 4 })).await.unwrap();
     assert_eq!(state().await, (Some(4), true));
-    assert!(editor.change("test", &Edit::Undo(1)).await.unwrap().warnings[0].contains("node's file"));
+    assert!(
+        editor
+            .change("test", &Edit::Undo(1))
+            .await
+            .unwrap()
+            .warnings[0]
+            .contains("node's file")
+    );
     assert_eq!(state().await, (Some(3), false));
 }
 
@@ -44,33 +66,75 @@ async fn a_file_applies_to_its_node_until_the_cluster_has_the_key() {
 async fn a_secret_of_the_file_reaches_no_stored_address() {
     let (store, mut config) = (Memory::default(), node("a", ""));
     let key = |name| format!("domain.capulet.lit.accounts.http.{name}");
-    let file =
-        |secret| Values::from([(key("url"), json!("https://own.lit")), (key("secret"), json!(secret))]);
+    let file = |secret| {
+        Values::from([
+            (key("url"), json!("https://own.lit")),
+            (key("secret"), json!(secret)),
+        ])
+    };
     config.file_values = Some(muster_config::FileValues(file("real")));
     let editor = Editor::new(&config, &store);
     assert!(
-        editor.with_file(&SettingsDocument::default(), file("")).is_err(),
+        editor
+            .with_file(&SettingsDocument::default(), file(""))
+            .is_err(),
         "a half-written secret is refused"
     );
-    assert!(set(&editor, None, json!({ key("url"): "https://other.lit" })).await.is_err());
-    set(&editor, None, json!({ key("url"): "https://other.lit", key("secret"): null })).await.unwrap();
-    assert_eq!(json!(editor.predict().await.unwrap().0.values), json!({ key("url"): "https://other.lit" }));
+    assert!(
+        set(&editor, None, json!({ key("url"): "https://other.lit" }))
+            .await
+            .is_err()
+    );
+    set(
+        &editor,
+        None,
+        json!({ key("url"): "https://other.lit", key("secret"): null }),
+    )
+    .await
+    .unwrap();
+    assert_eq!(
+        json!(editor.predict().await.unwrap().0.values),
+        json!({ key("url"): "https://other.lit" })
+    );
 }
 
 #[tokio::test]
 async fn an_applied_file_unsets_only_its_own_keys_and_replaces_a_damaged_document() {
     let (store, config) = (Memory::default(), node("a", ""));
     let editor = Editor::new(&config, &store);
-    store.write(Batch::unfenced(vec![CLUSTER_SETTINGS.raw().put(CLUSTER, &b"{".to_vec())])).await.unwrap();
-    assert!(set(&editor, None, json!({ LIMIT: 1 })).await.is_err());
-    set(&editor, Some("one"), json!({ LIMIT: 1, "rooms": { "public": false } })).await.unwrap();
-    set(&editor, Some("other"), json!({ "domain": [{ "name": "Capulet.lit", "search": true }] }))
+    store
+        .write(Batch::unfenced(vec![
+            CLUSTER_SETTINGS.raw().put(CLUSTER, &b"{".to_vec()),
+        ]))
         .await
         .unwrap();
+    assert!(set(&editor, None, json!({ LIMIT: 1 })).await.is_err());
+    set(
+        &editor,
+        Some("one"),
+        json!({ LIMIT: 1, "rooms": { "public": false } }),
+    )
+    .await
+    .unwrap();
+    set(
+        &editor,
+        Some("other"),
+        json!({ "domain": [{ "name": "Capulet.lit", "search": true }] }),
+    )
+    .await
+    .unwrap();
     for _ in 0..2 {
-        assert_eq!(set(&editor, Some("one"), json!({ LIMIT: 1 })).await.unwrap(), 3);
+        assert_eq!(
+            set(&editor, Some("one"), json!({ LIMIT: 1 }))
+                .await
+                .unwrap(),
+            3
+        );
     }
-    assert_eq!(values(&editor).await, json!({ LIMIT: 1, "domain.capulet.lit.search": true }));
+    assert_eq!(
+        values(&editor).await,
+        json!({ LIMIT: 1, "domain.capulet.lit.search": true })
+    );
 }
 
 #[tokio::test]
@@ -83,14 +147,34 @@ async fn no_applied_file_removes_a_source_of_accounts_and_a_command_warns() {
     let remove = async || set(&editor, Some("one"), json!({})).await;
     set(&editor, Some("one"), keys).await.unwrap();
     let before = values(&editor).await;
-    assert!(remove().await.unwrap_err().to_string().contains(&format!("muster config unset {SOURCE}")));
+    assert!(
+        remove()
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains(&format!("muster config unset {SOURCE}"))
+    );
     assert_eq!(values(&editor).await, before);
 
     let patch = serde_json::from_value(json!({ "changes": { SOURCE: null } })).unwrap();
-    let warnings = editor.change("test", &Edit::Patch(&patch)).await.unwrap().warnings;
-    assert!(matches!(&warnings[..], [only] if only.contains("cannot log in")), "{warnings:?}");
+    let warnings = editor
+        .change("test", &Edit::Patch(&patch))
+        .await
+        .unwrap()
+        .warnings;
+    assert!(
+        matches!(&warnings[..], [only] if only.contains("cannot log in")),
+        "{warnings:?}"
+    );
     remove().await.unwrap();
-    assert!(editor.change("test", &Edit::Undo(2)).await.unwrap().warnings.is_empty());
+    assert!(
+        editor
+            .change("test", &Edit::Undo(2))
+            .await
+            .unwrap()
+            .warnings
+            .is_empty()
+    );
 }
 
 #[tokio::test]
@@ -98,15 +182,37 @@ async fn a_secret_is_sealed_and_its_loss_leaves_the_other_settings_in_use() {
     let (store, config) = (Memory::default(), node("a", ""));
     let (editor, keys) = (Editor::new(&config, &store), &config.options.server_secret);
     for secret in ["first mandrake", "second mandrake"] {
-        set(&editor, None, json!({ LIMIT: 7, "component.irc.lit.secret": secret })).await.unwrap();
+        set(
+            &editor,
+            None,
+            json!({ LIMIT: 7, "component.irc.lit.secret": secret }),
+        )
+        .await
+        .unwrap();
     }
-    assert!(!json!(editor.read().await.unwrap()).to_string().contains("mandrake"));
+    assert!(
+        !json!(editor.read().await.unwrap())
+            .to_string()
+            .contains("mandrake")
+    );
     keys.replace(vec![vec![2], vec![1]]);
-    assert_eq!([editor.reseal().await, editor.reseal().await], [Ok(1), Ok(0)]);
+    assert_eq!(
+        [editor.reseal().await, editor.reseal().await],
+        [Ok(1), Ok(0)]
+    );
     keys.replace(vec![vec![2]]);
     editor.change("test", &Edit::Undo(2)).await.unwrap();
     assert_eq!(
-        editor.predict().await.unwrap().0.publish().options.components[0].secret.current(),
+        editor
+            .predict()
+            .await
+            .unwrap()
+            .0
+            .publish()
+            .options
+            .components[0]
+            .secret
+            .current(),
         b"first mandrake"
     );
 
@@ -122,24 +228,36 @@ async fn the_history_is_bounded() {
     let (store, config) = (Memory::default(), node("a", ""));
     let editor = Editor::new(&config, &store);
     for number in 1..=101 {
-        assert_eq!(set(&editor, None, json!({ LIMIT: number })).await.unwrap(), number);
+        assert_eq!(
+            set(&editor, None, json!({ LIMIT: number })).await.unwrap(),
+            number
+        );
     }
-    assert!(matches!(editor.change("test", &Edit::Undo(1)).await, Err(SettingsError::Unknown(_))));
-    assert!(matches!(editor.change("test", &Edit::Undo(2)).await, Err(SettingsError::Conflict(_))));
+    assert!(matches!(
+        editor.change("test", &Edit::Undo(1)).await,
+        Err(SettingsError::Unknown(_))
+    ));
+    assert!(matches!(
+        editor.change("test", &Edit::Undo(2)).await,
+        Err(SettingsError::Conflict(_))
+    ));
 }
 
 #[tokio::test]
 async fn a_stored_password_cannot_be_sent_to_another_server() {
     let (store, config) = (Memory::default(), node("a", ""));
     let editor = Editor::new(&config, &store);
-    let change = async |keys: Value| set(&editor, None, json!({ "domain.accounts.ldap": keys })).await;
+    let change =
+        async |keys: Value| set(&editor, None, json!({ "domain.accounts.ldap": keys })).await;
     change(json!({ "urls": "ldaps://own.lit", "base": "dc=lit", "bind_dn": "cn=m", "password": "real" }))
         .await
         .unwrap();
     let refused = change(json!({ "urls": "ldaps://other.lit" })).await;
     assert!(refused.is_err_and(|error| error.to_string().contains("another server")));
     let replaced = change(json!({ "password": "known" })).await.unwrap();
-    change(json!({ "urls": "ldaps://other.lit", "password": "known" })).await.unwrap();
+    change(json!({ "urls": "ldaps://other.lit", "password": "known" }))
+        .await
+        .unwrap();
     assert!(editor.change("test", &Edit::Undo(replaced)).await.is_err());
     for revision in [replaced + 1, replaced] {
         editor.change("test", &Edit::Undo(revision)).await.unwrap();
@@ -153,7 +271,12 @@ async fn a_restored_key_of_another_version_is_reported_and_can_be_unset() {
     let (editor, mut restored) = (Editor::new(&config, &store), SettingsDocument::default());
     let value = muster_proto::revisions::Stored::Plain(json!(3));
     restored.entries.entry(UNKNOWN.into()).or_default().value = Some(value);
-    store.write(Batch::unfenced(vec![CLUSTER_SETTINGS.put(CLUSTER, &restored)])).await.unwrap();
+    store
+        .write(Batch::unfenced(vec![
+            CLUSTER_SETTINGS.put(CLUSTER, &restored),
+        ]))
+        .await
+        .unwrap();
     set(&editor, None, json!({ LIMIT: 8 })).await.unwrap();
     let (usable, _) = editor.predict().await.unwrap();
     assert!(matches!(&usable.problems[..], [only] if only.contains(UNKNOWN)));

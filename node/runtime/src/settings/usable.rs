@@ -25,40 +25,73 @@ fn prepare(config: &Config, values: &Values) -> Result<Combined, Vec<String>> {
     }
     let mut combined = config.combine(values)?;
     accounts::check(&combined.config).map_err(|error| vec![error.to_string()])?;
-    combined.config.options = setup::options(&combined.config).map_err(|error| vec![error.to_string()])?;
+    combined.config.options =
+        setup::options(&combined.config).map_err(|error| vec![error.to_string()])?;
     Ok(combined)
 }
 
 impl Usable {
     /// Adds the groups of keys to a configuration. It halves each refused list of groups, so few checks find a mistake.
     pub(super) fn of(config: &Config, values: Values) -> Result<Self, String> {
-        let (mut groups, own) = (BTreeMap::<_, Values>::new(), config.cluster_values().unwrap_or_default());
-        for (key, value) in values.into_iter().filter(|(key, _)| !key.starts_with(TOKEN)) {
+        let (mut groups, own) = (
+            BTreeMap::<_, Values>::new(),
+            config.cluster_values().unwrap_or_default(),
+        );
+        for (key, value) in values
+            .into_iter()
+            .filter(|(key, _)| !key.starts_with(TOKEN))
+        {
             // After the loss of the server secret, the node's own file can still have the value.
-            let value = own.get(&key).filter(|_| value.is_null()).cloned().unwrap_or(value);
-            groups.entry(cluster_keys::group(&key).to_owned()).or_default().insert(key, value);
+            let value = own
+                .get(&key)
+                .filter(|_| value.is_null())
+                .cloned()
+                .unwrap_or(value);
+            groups
+                .entry(cluster_keys::group(&key).to_owned())
+                .or_default()
+                .insert(key, value);
         }
         let groups = Vec::from_iter(groups.into_values());
         let (mut open, mut values, mut problems, mut last) =
             (VecDeque::from([&groups[..]]), Values::new(), vec![], None);
         while let Some(some) = open.pop_front() {
-            let candidate = values.clone().into_iter().chain(some.iter().flat_map(Values::clone)).collect();
+            let candidate = values
+                .clone()
+                .into_iter()
+                .chain(some.iter().flat_map(Values::clone))
+                .collect();
             match prepare(config, &candidate) {
                 Ok(combined) => (values, last) = (candidate, Some(combined)),
                 Err(errors) if some.len() <= 1 => problems.extend(errors),
-                Err(_) => some.rchunks(some.len().div_ceil(2)).for_each(|half| open.push_front(half)),
+                Err(_) => some
+                    .rchunks(some.len().div_ceil(2))
+                    .for_each(|half| open.push_front(half)),
             }
         }
-        let combined =
-            last.map_or_else(|| prepare(config, &values), Ok).map_err(|errors| errors.join("\n"))?;
-        Ok(Self { combined, values, problems })
+        let combined = last
+            .map_or_else(|| prepare(config, &values), Ok)
+            .map_err(|errors| errors.join("\n"))?;
+        Ok(Self {
+            combined,
+            values,
+            problems,
+        })
     }
 
     /// Changes the parts that all clones of the configuration share, and returns the new configuration.
     pub fn publish(self) -> Config {
-        let Combined { config, domains, rules } = self.combined;
+        let Combined {
+            config,
+            domains,
+            rules,
+        } = self.combined;
         config.options.federation.replace(rules);
-        config.options.domains.apply(domains.into_iter().map(|domain| (domain.name.clone(), Some(domain))));
+        config.options.domains.apply(
+            domains
+                .into_iter()
+                .map(|domain| (domain.name.clone(), Some(domain))),
+        );
         config
     }
 }

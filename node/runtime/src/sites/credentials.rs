@@ -33,7 +33,8 @@ pub struct SiteCredentials {
 }
 
 fn sealing_key(system: &System) -> SealingKey {
-    let derivation = |secret: &[u8]| sha256(&[b"site credentials ", &derive(secret, "sasl")[..]].concat());
+    let derivation =
+        |secret: &[u8]| sha256(&[b"site credentials ", &derive(secret, "sasl")[..]].concat());
     SealingKey::with_derivation(&system.options(), Box::new(derivation))
 }
 
@@ -43,13 +44,23 @@ impl SiteCredentials {
         let (authority, key) = (Authority::generate()?, new_key()?);
         let own = PemPair::new(&authority.sign_site(name, &key, serial)?, &key)?;
         let authority_key = Some(authority.to_pem()?.key);
-        Ok(Self { authority: text(authority.certificate.to_pem()?), authority_key, own, serial, next: None })
+        Ok(Self {
+            authority: text(authority.certificate.to_pem()?),
+            authority_key,
+            own,
+            serial,
+            next: None,
+        })
     }
 
     /// The certificate authority with its key.
     pub fn signer(&self) -> Result<Authority, String> {
-        let key = self.authority_key.as_ref().ok_or("only the primary site has the certificate authority")?;
-        Authority::parse(self.authority.as_bytes(), key.as_bytes()).map_err(|error| error.to_string())
+        let key = self
+            .authority_key
+            .as_ref()
+            .ok_or("only the primary site has the certificate authority")?;
+        Authority::parse(self.authority.as_bytes(), key.as_bytes())
+            .map_err(|error| error.to_string())
     }
 
     /// The TLS contexts for links to other sites.
@@ -63,7 +74,8 @@ impl SiteCredentials {
         let stored = SITES.raw().get(OWNER).read(&*system.storage()).await;
         let Some(sealed) = stored.map_err(|error| error.to_string())? else {
             return Err(
-                "the store has no certificate of this site: see \"Certificates\" in docs/sites.md".into()
+                "the store has no certificate of this site: see \"Certificates\" in docs/sites.md"
+                    .into(),
             );
         };
         let clear = sealing_key(system).decrypt(OWNER, &sealed).ok_or(
@@ -75,14 +87,22 @@ impl SiteCredentials {
 
     /// See `SealingKey::reseal_stored`.
     pub async fn reseal(system: &System) -> Result<usize, StoreError> {
-        sealing_key(system).reseal_stored(&*system.storage(), SITES.table, OWNER, None, OWNER).await
+        sealing_key(system)
+            .reseal_stored(&*system.storage(), SITES.table, OWNER, None, OWNER)
+            .await
     }
 
     /// Writes the credentials to the store.
     pub async fn store(&self, system: &System) -> Result<(), String> {
         let clear = serde_json::to_vec(self).map_err(|error| error.to_string())?;
-        let sealed = sealing_key(system).encrypt(OWNER, &clear).map_err(|error| error.to_string())?;
+        let sealed = sealing_key(system)
+            .encrypt(OWNER, &clear)
+            .map_err(|error| error.to_string())?;
         let write = SITES.raw().put(OWNER, &sealed);
-        system.storage().write(Batch::unfenced(vec![write])).await.map_err(|error| error.to_string())
+        system
+            .storage()
+            .write(Batch::unfenced(vec![write]))
+            .await
+            .map_err(|error| error.to_string())
     }
 }

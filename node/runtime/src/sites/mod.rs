@@ -38,10 +38,15 @@ pub struct SiteRuntime {
 impl SiteRuntime {
     /// Starts the tasks of a site.
     pub fn start(self: &Arc<Self>, system: &System, config: &Config) {
-        system.site().links.replace_site_addresses(config.sites.addresses.clone());
-        self.clone().follow_table(system.clone(), config.sites.listen);
+        system
+            .site()
+            .links
+            .replace_site_addresses(config.sites.addresses.clone());
+        self.clone()
+            .follow_table(system.clone(), config.sites.listen);
         if config.storage.kind == Kind::Postgres {
-            self.clone().follow_standbys(system.tasks(), config.storage.clone());
+            self.clone()
+                .follow_standbys(system.tasks(), config.storage.clone());
         }
     }
 
@@ -99,14 +104,22 @@ impl SiteRuntime {
             }
             // PostgreSQL reports nothing about a standby that is cut off, and its lag grows with the cut.
             let lag = standbys.and_then(|standbys| match standbys.is_one_missing {
-                true => Some(complete_at.elapsed().as_secs_f64().max(standbys.lag_seconds.unwrap_or(0.0))),
+                true => Some(
+                    complete_at
+                        .elapsed()
+                        .as_secs_f64()
+                        .max(standbys.lag_seconds.unwrap_or(0.0)),
+                ),
                 false => standbys.lag_seconds,
             });
             let before = std::mem::replace(&mut *self.standby_lag_seconds.lock(), lag);
             if lag.or(before).is_some() {
                 muster_site_standby_lag_seconds().set(lag.unwrap_or(f64::NAN));
             }
-            Ok(answer.map_or_else(|error| Next::Retry(STANDBY_INTERVAL, error), |_| Next::Interval))
+            Ok(answer.map_or_else(
+                |error| Next::Retry(STANDBY_INTERVAL, error),
+                |_| Next::Interval,
+            ))
         });
     }
 }

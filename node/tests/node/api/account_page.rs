@@ -22,34 +22,69 @@ struct Browser<'a> {
 
 impl<'a> Browser<'a> {
     fn new(api: &'a Api, language: &'static str) -> Self {
-        Self { api, language, cookie: String::new(), csrf: String::new() }
+        Self {
+            api,
+            language,
+            cookie: String::new(),
+            csrf: String::new(),
+        }
     }
 
     fn logged_in(api: &'a Api, jid: &str, password: &str) -> Self {
         let mut browser = Self::new(api, "en");
-        let response = browser.post("/account", &[("action", "login"), ("jid", jid), ("password", password)]);
-        browser.cookie = header(&response, "set-cookie").split(';').next().unwrap().to_owned();
+        let response = browser.post(
+            "/account",
+            &[("action", "login"), ("jid", jid), ("password", password)],
+        );
+        browser.cookie = header(&response, "set-cookie")
+            .split(';')
+            .next()
+            .unwrap()
+            .to_owned();
         let page = text(browser.get("/account"));
-        browser.csrf =
-            page.split_once("name=\"csrf\" value=\"").unwrap().1.split('"').next().unwrap().to_owned();
+        browser.csrf = page
+            .split_once("name=\"csrf\" value=\"")
+            .unwrap()
+            .1
+            .split('"')
+            .next()
+            .unwrap()
+            .to_owned();
         browser
     }
 
     fn get(&self, path: &str) -> Response<Body> {
-        let request = self.api.agent.get(format!("http://{}{path}", self.api.address));
-        request.header("accept-language", self.language).header("cookie", &self.cookie).call().unwrap()
+        let request = self
+            .api
+            .agent
+            .get(format!("http://{}{path}", self.api.address));
+        request
+            .header("accept-language", self.language)
+            .header("cookie", &self.cookie)
+            .call()
+            .unwrap()
     }
 
     fn post(&self, path: &str, fields: &[(&str, &str)]) -> Response<Body> {
-        let request = self.api.agent.post(format!("http://{}{path}", self.api.address));
-        let request = request.header("accept-language", self.language).header("cookie", &self.cookie);
+        let request = self
+            .api
+            .agent
+            .post(format!("http://{}{path}", self.api.address));
+        let request = request
+            .header("accept-language", self.language)
+            .header("cookie", &self.cookie);
         request.send_form(fields.to_vec()).unwrap()
     }
 
     fn change_password(&self, current: &str, new: &str) -> Response<Body> {
         self.post(
             "/account",
-            &[("action", "password"), ("csrf", &self.csrf), ("current", current), ("password", new)],
+            &[
+                ("action", "password"),
+                ("csrf", &self.csrf),
+                ("current", current),
+                ("password", new),
+            ],
         )
     }
 
@@ -63,7 +98,10 @@ impl<'a> Browser<'a> {
 }
 
 fn header<'a>(response: &'a Response<Body>, name: &str) -> &'a str {
-    response.headers().get(name).map_or("", |value| value.to_str().unwrap())
+    response
+        .headers()
+        .get(name)
+        .map_or("", |value| value.to_str().unwrap())
 }
 
 fn text(mut response: Response<Body>) -> String {
@@ -73,7 +111,11 @@ fn text(mut response: Response<Body>) -> String {
 #[track_caller]
 fn expect(response: Response<Body>, status: u16, part: &str) {
     let (found, page) = (response.status().as_u16(), text(response));
-    assert!(found == status && page.contains(part), "{found} {}", page.split("<main>").last().unwrap());
+    assert!(
+        found == status && page.contains(part),
+        "{found} {}",
+        page.split("<main>").last().unwrap()
+    );
 }
 
 #[test]
@@ -94,18 +136,42 @@ fn the_pages_have_the_language_that_the_browser_prefers() {
         ("<script>;q=x, , es", "es"),
     ] {
         let response = Browser::new(&api, accepted).get("/");
-        assert_eq!(header(&response, "content-language"), expected, "{accepted}");
+        assert_eq!(
+            header(&response, "content-language"),
+            expected,
+            "{accepted}"
+        );
         expect(response, 200, &format!("<html lang=\"{expected}\">"));
     }
 
     for (language, path, status, part) in [
-        ("de", "/", 200, "Ihre Adresse hat die Form <b>name@capulet.lit</b>."),
+        (
+            "de",
+            "/",
+            200,
+            "Ihre Adresse hat die Form <b>name@capulet.lit</b>.",
+        ),
         ("fr", "/account", 200, "<button>Se connecter</button>"),
         ("es", "/invite/unknown", 404, "Esta invitación no es válida"),
         ("de", "/password/unknown", 404, "Dieser Link ist ungültig"),
-        ("de", "/sso/callback/capulet.lit", 400, "begonnen. Bitte melden Sie sich erneut an."),
-        ("es", "/chat/settings.json", 200, "\"Find a group\":\"Buscar un grupo\""),
-        ("de", "/chat/settings.json", 200, "\"Its data is kept.\":\"Seine Daten bleiben erhalten.\""),
+        (
+            "de",
+            "/sso/callback/capulet.lit",
+            400,
+            "begonnen. Bitte melden Sie sich erneut an.",
+        ),
+        (
+            "es",
+            "/chat/settings.json",
+            200,
+            "\"Find a group\":\"Buscar un grupo\"",
+        ),
+        (
+            "de",
+            "/chat/settings.json",
+            200,
+            "\"Its data is kept.\":\"Seine Daten bleiben erhalten.\"",
+        ),
     ] {
         let response = Browser::new(&api, language).get(path);
         assert_eq!(header(&response, "vary"), "accept-language", "{path}");
@@ -119,14 +185,39 @@ fn errors_of_other_crates_are_translated_with_their_values() {
     api.add(JULIET);
     let browser = Browser::new(&api, "de");
     let login = [("action", "login"), ("jid", JULIET), ("password", "wrong")];
-    expect(browser.post("/account", &login), 401, ">Das Konto oder das Passwort ist falsch.<");
+    expect(
+        browser.post("/account", &login),
+        401,
+        ">Das Konto oder das Passwort ist falsch.<",
+    );
 
     let invitation = api.does("POST", "/invitations", "/invitations", json!({ "days": 1 }));
-    let path = format!("/invite/{}", invitation["uri"].as_str().unwrap().rsplit('=').next().unwrap());
-    let register = |name, password| browser.post(&path, &[("username", name), ("password", password)]);
-    expect(register("peter", "short"), 400, ">Ein Passwort muss mindestens 8 Zeichen haben.<");
-    expect(register("juliet", PASSWORD), 400, ">Dieser Benutzername ist vergeben.<");
-    expect(register("peter", PASSWORD), 200, "Ihre Adresse lautet <b>peter@capulet.lit</b>.");
+    let path = format!(
+        "/invite/{}",
+        invitation["uri"]
+            .as_str()
+            .unwrap()
+            .rsplit('=')
+            .next()
+            .unwrap()
+    );
+    let register =
+        |name, password| browser.post(&path, &[("username", name), ("password", password)]);
+    expect(
+        register("peter", "short"),
+        400,
+        ">Ein Passwort muss mindestens 8 Zeichen haben.<",
+    );
+    expect(
+        register("juliet", PASSWORD),
+        400,
+        ">Dieser Benutzername ist vergeben.<",
+    );
+    expect(
+        register("peter", PASSWORD),
+        200,
+        "Ihre Adresse lautet <b>peter@capulet.lit</b>.",
+    );
 }
 
 #[test]
@@ -134,17 +225,44 @@ fn a_new_password_needs_the_current_one_and_ends_all_access() {
     let api = Api::new();
     api.add(JULIET);
     let [browser, other] = [(); 2].map(|()| Browser::logged_in(&api, JULIET, PASSWORD));
-    let create = [("action", "create"), ("csrf", &browser.csrf), ("name", "phone")];
-    expect(browser.post("/account", &create), 200, "The password for phone");
+    let create = [
+        ("action", "create"),
+        ("csrf", &browser.csrf),
+        ("name", "phone"),
+    ];
+    expect(
+        browser.post("/account", &create),
+        200,
+        "The password for phone",
+    );
 
-    let forged =
-        Browser { csrf: other.csrf.clone(), cookie: browser.cookie.clone(), ..Browser::new(&api, "en") };
-    expect(forged.change_password(PASSWORD, NEW_PASSWORD), 403, "did not come from this page");
-    expect(browser.change_password("wrong", NEW_PASSWORD), 403, "The current password is wrong.");
-    expect(browser.change_password(PASSWORD, "short"), 400, "needs 8 characters");
+    let forged = Browser {
+        csrf: other.csrf.clone(),
+        cookie: browser.cookie.clone(),
+        ..Browser::new(&api, "en")
+    };
+    expect(
+        forged.change_password(PASSWORD, NEW_PASSWORD),
+        403,
+        "did not come from this page",
+    );
+    expect(
+        browser.change_password("wrong", NEW_PASSWORD),
+        403,
+        "The current password is wrong.",
+    );
+    expect(
+        browser.change_password(PASSWORD, "short"),
+        400,
+        "needs 8 characters",
+    );
     assert!(other.is_logged_in());
 
-    expect(browser.change_password(PASSWORD, NEW_PASSWORD), 200, "Your password is changed");
+    expect(
+        browser.change_password(PASSWORD, NEW_PASSWORD),
+        200,
+        "Your password is changed",
+    );
     assert!(!browser.is_logged_in() && !other.is_logged_in());
     let old = [("action", "login"), ("jid", JULIET), ("password", PASSWORD)];
     expect(browser.post("/account", &old), 401, "password is wrong");
@@ -164,7 +282,8 @@ fn a_user_cannot_overwrite_a_reset_that_came_after_the_check_of_the_password() {
         let juliet = users.existing(JULIET).await.unwrap();
         let seen = users.host.exists(&juliet).await.unwrap().unwrap();
         users.set_password(JULIET, NEW_PASSWORD).await.unwrap();
-        let outcome = own_account::change_password(&users, &juliet, &seen, "the choice of a thief").await;
+        let outcome =
+            own_account::change_password(&users, &juliet, &seen, "the choice of a thief").await;
         assert_eq!(outcome, Err(AccountError::Busy));
     });
     assert!(Browser::logged_in(&api, JULIET, NEW_PASSWORD).is_logged_in());
@@ -178,7 +297,11 @@ fn wrong_current_passwords_count_as_failed_logins() {
     let browser = Browser::logged_in(&api, JULIET, PASSWORD);
     let mut guesses =
         (0..200).map(|number| browser.change_password(&format!("guess {number}"), NEW_PASSWORD));
-    expect(guesses.find(|response| response.status() != 403).unwrap(), 429, "Too many logins have failed");
+    expect(
+        guesses.find(|response| response.status() != 403).unwrap(),
+        429,
+        "Too many logins have failed",
+    );
 }
 
 #[test]
@@ -200,33 +323,58 @@ fn a_user_downloads_all_of_their_own_data_a_few_times_a_day() {
     /// More than one page of an export.
     const MESSAGES: usize = 120;
     let mut api = Api::new();
-    ["juliet", "romeo", "tybalt"].into_iter().for_each(|name| api.add(&format!("{name}@capulet.lit")));
+    ["juliet", "romeo", "tybalt"]
+        .into_iter()
+        .for_each(|name| api.add(&format!("{name}@capulet.lit")));
     let token = vec![("authorization", api.token.clone())];
     let send = |to: &str, body: String| {
         let message = json!({ "from": "romeo@capulet.lit", "to": to, "body": body });
-        assert_eq!(api.send(&token, &format!("POST /messages {message}")).0, 200);
+        assert_eq!(
+            api.send(&token, &format!("POST /messages {message}")).0,
+            200
+        );
     };
     send("tybalt@capulet.lit", "not for Juliet".into());
     (0..MESSAGES).for_each(|number| send(JULIET, format!("verse {number} {}", "la ".repeat(400))));
 
     let browser = Browser::logged_in(&api, JULIET, PASSWORD);
-    expect(Browser::new(&api, "en").export(), 401, "Your session has ended.");
+    expect(
+        Browser::new(&api, "en").export(),
+        401,
+        "Your session has ended.",
+    );
     let response = browser.export();
     assert!(header(&response, "content-disposition").starts_with("attachment"));
     let file = text(response);
-    let records = Vec::from_iter(file.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()));
+    let records = Vec::from_iter(
+        file.lines()
+            .map(|line| serde_json::from_str::<Value>(line).unwrap()),
+    );
     let archived = Vec::from_iter(records.iter().filter(|record| record["kind"] == "archive"));
     assert_eq!(archived.len(), MESSAGES);
     for (number, record) in archived.into_iter().enumerate() {
-        assert!(record["value"].as_str().unwrap().contains(&format!("verse {number} ")));
+        assert!(
+            record["value"]
+                .as_str()
+                .unwrap()
+                .contains(&format!("verse {number} "))
+        );
     }
     assert!(!file.contains("not for Juliet") && !file.contains("stored_key"));
 
     // The store has the count, so another session at another node gets no further export.
     (1..6).for_each(|_| expect(browser.export(), 200, "verse 0"));
     api.restart();
-    expect(Browser::logged_in(&api, JULIET, PASSWORD).export(), 429, "too often");
-    expect(Browser::logged_in(&api, "tybalt@capulet.lit", PASSWORD).export(), 200, "not for Juliet");
+    expect(
+        Browser::logged_in(&api, JULIET, PASSWORD).export(),
+        429,
+        "too often",
+    );
+    expect(
+        Browser::logged_in(&api, "tybalt@capulet.lit", PASSWORD).export(),
+        200,
+        "not for Juliet",
+    );
 }
 
 #[test]
@@ -237,12 +385,25 @@ fn a_download_fails_visibly_when_its_session_ends() {
     let token = vec![("authorization", api.token.clone())];
     // The archive has 20 MB, which exceeds the buffers of the connection.
     let message = json!({ "to": JULIET, "from": JULIET, "body": "a".repeat(50_000) });
-    (0..400).for_each(|_| assert_eq!(api.send(&token, &format!("POST /messages {message}")).0, 200));
+    (0..400).for_each(|_| {
+        assert_eq!(
+            api.send(&token, &format!("POST /messages {message}")).0,
+            200
+        )
+    });
 
     let browser = Browser::logged_in(&api, JULIET, PASSWORD);
     let download = browser.export();
     assert_eq!(download.status(), 200);
-    assert_eq!(browser.post("/account", &[("action", "logout"), ("csrf", &browser.csrf)]).status(), 303);
-    let outcome = std::io::copy(&mut download.into_body().into_reader(), &mut std::io::sink());
+    assert_eq!(
+        browser
+            .post("/account", &[("action", "logout"), ("csrf", &browser.csrf)])
+            .status(),
+        303
+    );
+    let outcome = std::io::copy(
+        &mut download.into_body().into_reader(),
+        &mut std::io::sink(),
+    );
     assert!(outcome.is_err(), "{outcome:?}");
 }

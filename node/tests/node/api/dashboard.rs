@@ -10,15 +10,31 @@ use super::*;
 const ADMIN: &str = "admin@capulet.lit";
 
 fn add_admin(api: &Api) {
-    api.does("POST", "/accounts", "/accounts", json!({ "jid": ADMIN, "password": PASSWORD }));
+    api.does(
+        "POST",
+        "/accounts",
+        "/accounts",
+        json!({ "jid": ADMIN, "password": PASSWORD }),
+    );
 }
 
 fn log_in(api: &Api, code: Option<&str>) -> Answer {
-    api.call("POST", "/session", &[], &json!({ "jid": ADMIN, "password": PASSWORD, "code": code }))
+    api.call(
+        "POST",
+        "/session",
+        &[],
+        &json!({ "jid": ADMIN, "password": PASSWORD, "code": code }),
+    )
 }
 
 fn session_status(api: &Api, cookie: &str, header: (&str, &str)) -> u16 {
-    api.call("GET", "/session", &[("cookie", cookie.split(';').next().unwrap()), header], &Value::Null).0
+    api.call(
+        "GET",
+        "/session",
+        &[("cookie", cookie.split(';').next().unwrap()), header],
+        &Value::Null,
+    )
+    .0
 }
 
 const OWN: (&str, &str) = ("sec-fetch-site", "same-origin");
@@ -26,14 +42,21 @@ const OWN: (&str, &str) = ("sec-fetch-site", "same-origin");
 /// Begins an enrolment. Returns the current code and the next one.
 fn enrol(api: &Api) -> [String; 2] {
     let Answer(status, answer, cookie) = log_in(api, None);
-    assert!(status == 401 && cookie.is_empty() && answer["totp"]["qr"].is_string(), "{answer}");
-    let secret =
-        data_encoding::BASE32_NOPAD.decode(answer["totp"]["secret"].as_str().unwrap().as_bytes()).unwrap();
+    assert!(
+        status == 401 && cookie.is_empty() && answer["totp"]["qr"].is_string(),
+        "{answer}"
+    );
+    let secret = data_encoding::BASE32_NOPAD
+        .decode(answer["totp"]["secret"].as_str().unwrap().as_bytes())
+        .unwrap();
     let step = muster_actors::now().0 / 30_000;
     [step, step + 1].map(|step| {
         let hash = Hash::Sha1.hmac(&secret, &step.to_be_bytes());
         let part = hash[usize::from(hash[19] & 0xf)..][..4].try_into().unwrap();
-        format!("{:06}", (u32::from_be_bytes(part) & 0x7fff_ffff) % 1_000_000)
+        format!(
+            "{:06}",
+            (u32::from_be_bytes(part) & 0x7fff_ffff) % 1_000_000
+        )
     })
 }
 
@@ -47,9 +70,16 @@ fn a_session_needs_its_own_origin_and_ends_when_totp_becomes_required() {
     let mut api = Api::new();
     add_admin(&api);
     let cookie = log_in(&api, None).2;
-    let headers =
-        [OWN, ("sec-fetch-site", "same-site"), ("origin", "http://127.0.0.1:1"), ("origin", "null")];
-    assert_eq!(headers.map(|header| session_status(&api, &cookie, header)), [200, 403, 403, 403]);
+    let headers = [
+        OWN,
+        ("sec-fetch-site", "same-site"),
+        ("origin", "http://127.0.0.1:1"),
+        ("origin", "null"),
+    ];
+    assert_eq!(
+        headers.map(|header| session_status(&api, &cookie, header)),
+        [200, 403, 403, 403]
+    );
     require_totp(&mut api);
     assert_eq!(session_status(&api, &cookie, OWN), 401);
     api.running.unwrap().stop().unwrap();
@@ -62,7 +92,12 @@ fn a_totp_secret_outlasts_the_server_secret() {
     require_totp(&mut api);
     add_admin(&api);
     let [_, code] = enrol(&api);
-    api.does("POST", "/cluster/rotation", "/cluster/rotation", json!({ "secret": "revoke-tokens" }));
+    api.does(
+        "POST",
+        "/cluster/rotation",
+        "/cluster/rotation",
+        json!({ "secret": "revoke-tokens" }),
+    );
     assert_eq!(log_in(&api, Some(&code)).0, 200);
     api.running.unwrap().stop().unwrap();
 }
@@ -79,15 +114,31 @@ fn all_nodes_share_used_codes_and_the_limit_of_guesses() {
     let [code, next] = enrol(&one);
     let cookie = log_in(&other, Some(&code)).2;
     assert_eq!(session_status(&one, &cookie, OWN), 200);
-    assert_eq!([&one, &other, &one, &other, &one].map(|node| log_in(node, Some(&code)).0), [401; 5]);
+    assert_eq!(
+        [&one, &other, &one, &other, &one].map(|node| log_in(node, Some(&code)).0),
+        [401; 5]
+    );
     assert_eq!(log_in(&other, Some(&next)).0, 429);
 
     let path = format!("/accounts/{ADMIN}");
-    one.does("DELETE", "/accounts/{jid}/totp", &format!("{path}/totp"), Value::Null);
+    one.does(
+        "DELETE",
+        "/accounts/{jid}/totp",
+        &format!("{path}/totp"),
+        Value::Null,
+    );
     assert_eq!(session_status(&other, &cookie, OWN), 401);
     assert_eq!(log_in(&one, Some(&enrol(&other)[0])).0, 200);
-    one.does("PATCH", "/accounts/{jid}", &path, json!({ "password": PASSWORD }));
-    assert_eq!(log_in(&one, None).1["totp"], json!({ "secret": null, "qr": null }));
+    one.does(
+        "PATCH",
+        "/accounts/{jid}",
+        &path,
+        json!({ "password": PASSWORD }),
+    );
+    assert_eq!(
+        log_in(&one, None).1["totp"],
+        json!({ "secret": null, "qr": null })
+    );
     one.does("DELETE", "/accounts/{jid}", &path, Value::Null);
     add_admin(&one);
     enrol(&one);
@@ -106,10 +157,22 @@ fn with_totp_a_password_runs_no_command_of_administrators() {
         let mut world = World::with_features(api.config.options.clone(), muster_features::all());
         let admin = world.enter(&format!("{ADMIN}/desk"));
         let command = "<command xmlns='http://jabber.org/protocol/commands' node='http://jabber.org/protocol/admin#add-user'/>";
-        world.says(admin, &format!("<iq type='set' id='a' to='capulet.lit'>{command}</iq>"));
-        assert_eq!(world.hears_xml(admin).concat().contains("<forbidden"), is_required);
-        world.says(admin, "<iq type='set' id='b'><query xmlns='jabber:iq:register'><remove/></query></iq>");
-        assert_eq!(world.hears_xml(admin).concat().contains("one-time code"), is_required);
+        world.says(
+            admin,
+            &format!("<iq type='set' id='a' to='capulet.lit'>{command}</iq>"),
+        );
+        assert_eq!(
+            world.hears_xml(admin).concat().contains("<forbidden"),
+            is_required
+        );
+        world.says(
+            admin,
+            "<iq type='set' id='b'><query xmlns='jabber:iq:register'><remove/></query></iq>",
+        );
+        assert_eq!(
+            world.hears_xml(admin).concat().contains("one-time code"),
+            is_required
+        );
         api.running.unwrap().stop().unwrap();
     }
 }

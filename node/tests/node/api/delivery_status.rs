@@ -42,21 +42,39 @@ fn answer(to: &str, name: &str, namespace: &str, id: &str) -> String {
 fn lines(page: &Value) -> Vec<String> {
     let line = |message: &Value| {
         let members = ["from", "id", "state", "queue", "error"].map(|name| &message[name]);
-        let values = members.into_iter().chain(message["archives"].as_array().unwrap());
-        let words = values.filter_map(Value::as_str).map(|text| text.split('@').next().unwrap());
+        let values = members
+            .into_iter()
+            .chain(message["archives"].as_array().unwrap());
+        let words = values
+            .filter_map(Value::as_str)
+            .map(|text| text.split('@').next().unwrap());
         words.collect::<Vec<_>>().join(" ")
     };
     assert!(!page.to_string().contains(SECRET), "{page}");
-    page["messages"].as_array().unwrap().iter().map(line).collect()
+    page["messages"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(line)
+        .collect()
 }
 
 fn has_note(page: &Value, text: &str) -> bool {
-    page["notes"].as_array().unwrap().iter().any(|note| note.as_str().unwrap().contains(text))
+    page["notes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .any(|note| note.as_str().unwrap().contains(text))
 }
 
 impl Api {
     fn delivery_status(&self, first: &str, rest: &str) -> Value {
-        self.does("GET", ROUTE, &format!("/delivery-status/{first}/{rest}"), Value::Null)
+        self.does(
+            "GET",
+            ROUTE,
+            &format!("/delivery-status/{first}/{rest}"),
+            Value::Null,
+        )
     }
 
     /// Waits until the page has exactly these [`lines`].
@@ -65,7 +83,11 @@ impl Api {
         eventually(|| {
             let page = self.delivery_status(first, rest);
             let found = lines(&page);
-            if found == expected { Ok(page) } else { Err(format!("{found:?} is not {expected:?}: {page}")) }
+            if found == expected {
+                Ok(page)
+            } else {
+                Err(format!("{found:?} is not {expected:?}: {page}"))
+            }
         })
     }
 
@@ -78,12 +100,20 @@ impl Api {
     ) -> Vec<(&'static str, String)> {
         let token = json!({ "name": name, "scopes": scopes, "domain": domain });
         let token = self.does("POST", "/tokens", "/tokens", token);
-        vec![("authorization", format!("Bearer {}", token["secret"].as_str().unwrap()))]
+        vec![(
+            "authorization",
+            format!("Bearer {}", token["secret"].as_str().unwrap()),
+        )]
     }
 
     fn block(&self, account: &str, contact: &str) {
         let path = format!("/accounts/{account}/blocks/{contact}");
-        self.does("PUT", "/accounts/{jid}/blocks/{contact}", &path, Value::Null);
+        self.does(
+            "PUT",
+            "/accounts/{jid}/blocks/{contact}",
+            &path,
+            Value::Null,
+        );
     }
 }
 
@@ -92,10 +122,14 @@ fn a_message_waits_is_stored_is_confirmed_and_is_read() {
     let api = node("");
     api.add_users();
     let mut juliet = api.bind(JULIET, SECRET);
-    send(&mut juliet, &["a", "b", "c", "d"].map(|id| message(ROMEO, id)).concat());
+    send(
+        &mut juliet,
+        &["a", "b", "c", "d"].map(|id| message(ROMEO, id)).concat(),
+    );
     let expect = |states: [&str; 4]| {
         let ids = ["a", "b", "c", "d"].into_iter().zip(states);
-        let expected = Vec::from_iter(ids.map(|(id, state)| format!("juliet {id} {state} juliet romeo")));
+        let expected =
+            Vec::from_iter(ids.map(|(id, state)| format!("juliet {id} {state} juliet romeo")));
         let expected = Vec::from_iter(expected.iter().map(String::as_str));
         api.expect_status(ROMEO, JULIET, &expected);
         api.expect_status(JULIET, ROMEO, &expected)
@@ -113,8 +147,12 @@ fn a_message_waits_is_stored_is_confirmed_and_is_read() {
     send(&mut romeo, &answer(JULIET, "displayed", ns::MARKERS, "b"));
     expect(["read", "read", "confirmed", "stored"]);
 
-    let archive =
-        api.does("GET", "/accounts/{jid}/archive", &format!("/accounts/{ROMEO}/archive"), Value::Null);
+    let archive = api.does(
+        "GET",
+        "/accounts/{jid}/archive",
+        &format!("/accounts/{ROMEO}/archive"),
+        Value::Null,
+    );
     let position = format!(
         "<pubsub xmlns='{}'><publish node='{mds}'><item id='{JULIET}'><displayed xmlns='{mds}'>\
          <stanza-id xmlns='{}' by='{ROMEO}' id={}/></displayed></item></publish></pubsub>",
@@ -132,7 +170,11 @@ fn no_part_of_a_message_or_of_an_error_is_shown() {
     let api = node("");
     api.add_users();
     let (mut juliet, mut romeo) = (api.bind(JULIET, SECRET), api.bind(ROMEO, SECRET));
-    let ids = [format!("the {SECRET} sings"), format!("https://{SECRET}.example/a"), SECRET.repeat(6)];
+    let ids = [
+        format!("the {SECRET} sings"),
+        format!("https://{SECRET}.example/a"),
+        SECRET.repeat(6),
+    ];
     for id in &ids {
         juliet.say(&format!(
             "<message type='chat' to='{ROMEO}/{SECRET}' id='{id}'><subject>{SECRET}</subject><body>{SECRET}</body>\
@@ -140,7 +182,10 @@ fn no_part_of_a_message_or_of_an_error_is_shown() {
         ));
         romeo.until("</message>");
     }
-    send(&mut romeo, &answer(JULIET, "received", ns::RECEIPTS, &ids[0]));
+    send(
+        &mut romeo,
+        &answer(JULIET, "received", ns::RECEIPTS, &ids[0]),
+    );
     let error = format!(
         "<message type='error' to='{JULIET}/{SECRET}' id='{}'><body>{SECRET}</body><error type='cancel'>\
          <{SECRET} xmlns='{stanzas}'/><text xmlns='{stanzas}'>{SECRET}</text></error></message>",
@@ -156,9 +201,17 @@ fn no_part_of_a_message_or_of_an_error_is_shown() {
 
     // The receiver's side does not keep the error, and a note says so.
     let tenant = api.tenant_token("tenant", &["support"], "montague.lit");
-    let page = api.send(&tenant, &format!("GET /delivery-status/{ROMEO}/{JULIET}")).1;
+    let page = api
+        .send(&tenant, &format!("GET /delivery-status/{ROMEO}/{JULIET}"))
+        .1;
     assert_eq!(lines(&page)[1], "juliet stored romeo");
-    assert!(has_note(&page, &format!("If {ROMEO} has answered a message with an error")), "{page}");
+    assert!(
+        has_note(
+            &page,
+            &format!("If {ROMEO} has answered a message with an error")
+        ),
+        "{page}"
+    );
 }
 
 #[test]
@@ -171,20 +224,39 @@ fn a_tenant_sees_only_its_own_side() {
     api.block(ROMEO, JULIET);
     send(&mut juliet, &message(ROMEO, "b"));
     let refused = "juliet b refused service-unavailable juliet";
-    let page = api.expect_status(JULIET, ROMEO, &["juliet a waiting offline juliet romeo", refused]);
-    assert!(has_note(&page, &format!("{ROMEO} blocks {JULIET}")), "{page}");
+    let page = api.expect_status(
+        JULIET,
+        ROMEO,
+        &["juliet a waiting offline juliet romeo", refused],
+    );
+    assert!(
+        has_note(&page, &format!("{ROMEO} blocks {JULIET}")),
+        "{page}"
+    );
 
     let headers = api.tenant_token("tenant", &["support"], "capulet.lit");
-    let as_tenant =
-        |first: &str, second: &str| api.send(&headers, &format!("GET /delivery-status/{first}/{second}"));
+    let as_tenant = |first: &str, second: &str| {
+        api.send(&headers, &format!("GET /delivery-status/{first}/{second}"))
+    };
     let before = as_tenant(JULIET, ROMEO).1;
     assert_eq!(lines(&before), ["juliet a sent juliet", refused]);
-    assert!(has_note(&before, "no rights") && !has_note(&before, "blocks"), "{before}");
+    assert!(
+        has_note(&before, "no rights") && !has_note(&before, "blocks"),
+        "{before}"
+    );
     assert_eq!(as_tenant(ROMEO, JULIET).0, 403);
 
-    api.does("DELETE", "/accounts/{jid}", &format!("/accounts/{ROMEO}"), Value::Null);
+    api.does(
+        "DELETE",
+        "/accounts/{jid}",
+        &format!("/accounts/{ROMEO}"),
+        Value::Null,
+    );
     let page = api.expect_status(ROMEO, JULIET, &["juliet a sent juliet", refused]);
-    assert!(has_note(&page, &format!("{ROMEO} does not exist")), "{page}");
+    assert!(
+        has_note(&page, &format!("{ROMEO} does not exist")),
+        "{page}"
+    );
     assert_eq!(as_tenant(JULIET, ROMEO).1, before);
 }
 
@@ -210,8 +282,13 @@ fn a_note_says_that_a_rule_stops_messages_and_names_only_a_readable_rule() {
         assert!(has_note(&page, &stops) && has_note(&page, "feud"), "{page}");
         assert!(!has_note(&page, &format!("from {ROMEO}")), "{page}");
         for (headers, sees_name) in [(&reader, is_readable), (&helpdesk, false)] {
-            let page = api.send(headers, &format!("GET /delivery-status/{JULIET}/{ROMEO}")).1;
-            assert!(has_note(&page, &stops) && has_note(&page, "feud") == sees_name, "{path}: {page}");
+            let page = api
+                .send(headers, &format!("GET /delivery-status/{JULIET}/{ROMEO}"))
+                .1;
+            assert!(
+                has_note(&page, &stops) && has_note(&page, "feud") == sees_name,
+                "{path}: {page}"
+            );
         }
         api.does("PUT", "/rules", path, json!({ "rules": [] }));
     }
@@ -226,16 +303,35 @@ fn without_archives_only_the_queues_know_a_message() {
     juliet.ask(&format!("<enable xmlns='{}'/>", ns::SM), &["<enabled"]);
 
     // Juliet does not acknowledge the error, so her session keeps it.
-    juliet.ask(&[message(ROMEO, "a"), message(ROMEO, "b")].concat(), &["service-unavailable"]);
+    juliet.ask(
+        &[message(ROMEO, "a"), message(ROMEO, "b")].concat(),
+        &["service-unavailable"],
+    );
     let page = eventually(|| {
         let page = api.delivery_status(JULIET, ROMEO);
         let mut found = lines(&page);
         found.sort();
-        let is_complete = found == ["juliet a waiting offline", "juliet b refused service-unavailable"];
-        if is_complete { Ok(page) } else { Err(page.to_string()) }
+        let is_complete = found
+            == [
+                "juliet a waiting offline",
+                "juliet b refused service-unavailable",
+            ];
+        if is_complete {
+            Ok(page)
+        } else {
+            Err(page.to_string())
+        }
     });
-    assert!(page["messages"].to_string().contains("offline queue of the receiver was full"), "{page}");
-    assert!(has_note(&page, "is full now") && has_note(&page, "does not archive"), "{page}");
+    assert!(
+        page["messages"]
+            .to_string()
+            .contains("offline queue of the receiver was full"),
+        "{page}"
+    );
+    assert!(
+        has_note(&page, "is full now") && has_note(&page, "does not archive"),
+        "{page}"
+    );
 
     juliet.say(&format!("<a xmlns='{}' h='1'/>", ns::SM));
     // Romeo stays connected. The message would wait again if he left before his connection has reported it as written.
@@ -266,8 +362,17 @@ fn a_room_lists_the_messages_of_one_author() {
         let page = api.delivery_status(ROMEO, HALL);
         let mut found = lines(&page);
         found.sort();
-        assert_eq!(found, ["romeo b stored hall", "romeo outside refused not-acceptable"]);
-        assert!(has_note(&api.delivery_status("inn@conference.capulet.lit", JULIET), "does not exist"));
+        assert_eq!(
+            found,
+            [
+                "romeo b stored hall",
+                "romeo outside refused not-acceptable"
+            ]
+        );
+        assert!(has_note(
+            &api.delivery_status("inn@conference.capulet.lit", JULIET),
+            "does not exist"
+        ));
     }
 }
 
@@ -276,9 +381,16 @@ fn a_message_waits_for_another_server() {
     // This server accepts the connection, and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let signed =
-        rcgen::generate_simple_self_signed(["capulet.lit", "montague.lit"].map(String::from)).unwrap();
+        rcgen::generate_simple_self_signed(["capulet.lit", "montague.lit"].map(String::from))
+            .unwrap();
     let mut pem = tempfile::NamedTempFile::new().unwrap();
-    write!(pem, "{}{}", signed.cert.pem(), signed.signing_key.serialize_pem()).unwrap();
+    write!(
+        pem,
+        "{}{}",
+        signed.cert.pem(),
+        signed.signing_key.serialize_pem()
+    )
+    .unwrap();
     let api = node(&format!(
         "[tls]\ncertificate = {pem:?}\nkey = {pem:?}\n[[peer]]\nname = 'mantua.lit'\naddress = '{}'\n",
         silent.local_addr().unwrap(),
@@ -286,14 +398,31 @@ fn a_message_waits_for_another_server() {
     ));
     api.add_users();
     let mut juliet = api.bind(JULIET, "balcony");
-    send(&mut juliet, &[message("friar@mantua.lit", "a"), message("other@mantua.lit", "b")].concat());
-    let page = api.expect_status(JULIET, "friar@mantua.lit", &["juliet a waiting server juliet"]);
-    assert!(has_note(&page, "no account and no room of this server"), "{page}");
+    send(
+        &mut juliet,
+        &[
+            message("friar@mantua.lit", "a"),
+            message("other@mantua.lit", "b"),
+        ]
+        .concat(),
+    );
+    let page = api.expect_status(
+        JULIET,
+        "friar@mantua.lit",
+        &["juliet a waiting server juliet"],
+    );
+    assert!(
+        has_note(&page, "no account and no room of this server"),
+        "{page}"
+    );
 
     drop(silent);
     eventually(|| {
         let found = lines(&api.delivery_status(JULIET, "friar@mantua.lit")).concat();
-        found.starts_with("juliet a refused remote-server-").then_some(()).ok_or(found)
+        found
+            .starts_with("juliet a refused remote-server-")
+            .then_some(())
+            .ok_or(found)
     });
 }
 
@@ -320,7 +449,11 @@ fn pages_list_each_message_of_a_long_conversation_once() {
     actix_rt::Runtime::new().unwrap().block_on(write).unwrap();
 
     let mut page = api.delivery_status(JULIET, &format!("{ROMEO}?limit=1000"));
-    assert!(has_note(&page, "more messages than one page examines"), "{}", page["notes"]);
+    assert!(
+        has_note(&page, "more messages than one page examines"),
+        "{}",
+        page["notes"]
+    );
     let mut found = lines(&page);
     assert_eq!(found.len(), 500);
     while let Some(next) = page["next"].as_str() {
@@ -330,10 +463,17 @@ fn pages_list_each_message_of_a_long_conversation_once() {
     let line = |number: u64| format!("juliet {number} stored juliet romeo");
     assert_eq!(found, Vec::from_iter((0..MESSAGES).map(line)));
 
-    let time =
-        |number: u64| muster_proto::datetime::stamp(muster_proto::archive::time_of(first + number * SECOND));
-    let page = api.delivery_status(JULIET, &format!("{ROMEO}?start={}&end={}", time(40), time(42)));
-    assert_eq!((lines(&page), &page["next"]), (Vec::from([40, 41, 42].map(line)), &Value::Null));
+    let time = |number: u64| {
+        muster_proto::datetime::stamp(muster_proto::archive::time_of(first + number * SECOND))
+    };
+    let page = api.delivery_status(
+        JULIET,
+        &format!("{ROMEO}?start={}&end={}", time(40), time(42)),
+    );
+    assert_eq!(
+        (lines(&page), &page["next"]),
+        (Vec::from([40, 41, 42].map(line)), &Value::Null)
+    );
 
     let headers = vec![("authorization", api.token.clone())];
     for rest in [
@@ -343,7 +483,12 @@ fn pages_list_each_message_of_a_long_conversation_once() {
         format!("{JULIET}/{ROMEO}?start={}&end={}", time(2), time(1)),
         format!("{JULIET}/{ROMEO}?after={}", u64::MAX),
     ] {
-        assert_eq!(api.send(&headers, &format!("GET /delivery-status/{rest}")).0, 400, "{rest}");
+        assert_eq!(
+            api.send(&headers, &format!("GET /delivery-status/{rest}"))
+                .0,
+            400,
+            "{rest}"
+        );
     }
 }
 
@@ -359,15 +504,30 @@ fn each_node_finds_an_unacknowledged_message_also_after_its_owner_has_stopped() 
     };
     let position = eventually(|| {
         let status = nodes[0].does("GET", "/cluster", "/cluster", Value::Null);
-        let up = status["nodes"].as_array().unwrap().iter().filter(|node| node["state"] == "up").count();
-        let position = nodes.iter().position(|node| node.config.node.id == owner(&nodes[0]));
-        position.filter(|_| up == 3 && status["slots_moving"] == 0).ok_or(status.to_string())
+        let up = status["nodes"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|node| node["state"] == "up")
+            .count();
+        let position = nodes
+            .iter()
+            .position(|node| node.config.node.id == owner(&nodes[0]));
+        position
+            .filter(|_| up == 3 && status["slots_moving"] == 0)
+            .ok_or(status.to_string())
     });
     let mut owner = nodes.remove(position);
 
     let mut romeo = nodes[0].bind(ROMEO, "orchard");
-    romeo.ask(&format!("<enable xmlns='{}' resume='true'/>", ns::SM), &["<enabled"]);
-    send(&mut nodes[1].bind(JULIET, "balcony"), &message(&format!("{ROMEO}/orchard"), "a"));
+    romeo.ask(
+        &format!("<enable xmlns='{}' resume='true'/>", ns::SM),
+        &["<enabled"],
+    );
+    send(
+        &mut nodes[1].bind(JULIET, "balcony"),
+        &message(&format!("{ROMEO}/orchard"), "a"),
+    );
     romeo.until("id='a'");
     let waiting = ["juliet a waiting session juliet romeo"];
     for node in nodes.iter().chain([&owner]) {
@@ -388,7 +548,10 @@ fn each_site_supplies_its_side_and_a_cut_leaves_the_message_in_the_outbox() {
     let mut secret = tempfile::NamedTempFile::new().unwrap();
     secret.write_all(PASSWORD.repeat(4).as_bytes()).unwrap();
     let addresses = [free_address(), free_address()];
-    let environment = [("MUSTER_AUTH__SECRET_FILE".to_owned(), secret.path().display().to_string())];
+    let environment = [(
+        "MUSTER_AUTH__SECRET_FILE".to_owned(),
+        secret.path().display().to_string(),
+    )];
     let [verona, mut mantua] = addresses.map(|address| {
         let sections = format!(
             "[[listener]]\nkind = 'client'\naddress = '{}'\ntls = 'none'\n[auth]\niterations = 4096\n\
@@ -399,15 +562,36 @@ fn each_site_supplies_its_side_and_a_cut_leaves_the_message_in_the_outbox() {
     });
     let succeeds = |api: &Api, path: &str, body: Value| {
         eventually(|| {
-            let Answer(status, answer, _) = api.call("POST", path, &[("authorization", &api.token)], &body);
-            if status < 300 { Ok(answer) } else { Err(answer.to_string()) }
+            let Answer(status, answer, _) =
+                api.call("POST", path, &[("authorization", &api.token)], &body);
+            if status < 300 {
+                Ok(answer)
+            } else {
+                Err(answer.to_string())
+            }
         })
     };
-    succeeds(&verona, "/sites/init", json!({ "name": "verona", "addresses": [addresses[0]] }));
-    let token = succeeds(&verona, "/sites/tokens", json!({ "name": "mantua", "addresses": [addresses[1]] }));
+    succeeds(
+        &verona,
+        "/sites/init",
+        json!({ "name": "verona", "addresses": [addresses[0]] }),
+    );
+    let token = succeeds(
+        &verona,
+        "/sites/tokens",
+        json!({ "name": "mantua", "addresses": [addresses[1]] }),
+    );
     succeeds(&mantua, "/sites/join", json!({ "token": token["token"] }));
-    succeeds(&verona, "/accounts", json!({ "jid": JULIET, "password": PASSWORD }));
-    succeeds(&verona, "/accounts", json!({ "jid": ROMEO, "password": PASSWORD, "site": "mantua" }));
+    succeeds(
+        &verona,
+        "/accounts",
+        json!({ "jid": JULIET, "password": PASSWORD }),
+    );
+    succeeds(
+        &verona,
+        "/accounts",
+        json!({ "jid": ROMEO, "password": PASSWORD, "site": "mantua" }),
+    );
 
     let mut juliet = verona.bind(JULIET, "balcony");
     send(&mut juliet, &message(ROMEO, "a"));
@@ -415,11 +599,18 @@ fn each_site_supplies_its_side_and_a_cut_leaves_the_message_in_the_outbox() {
     verona.expect_status(JULIET, ROMEO, &[delivered]);
     verona.expect_status(ROMEO, JULIET, &[delivered]);
     let page = mantua.expect_status(ROMEO, JULIET, &["juliet a waiting offline romeo"]);
-    assert!(has_note(&page, "no rights"), "a branch examines only its own addresses: {page}");
+    assert!(
+        has_note(&page, "no rights"),
+        "a branch examines only its own addresses: {page}"
+    );
 
     mantua.running.take().unwrap().stop().unwrap();
     send(&mut juliet, &message(ROMEO, "b"));
-    let page = verona.expect_status(JULIET, ROMEO, &["juliet a sent juliet", "juliet b waiting site juliet"]);
+    let page = verona.expect_status(
+        JULIET,
+        ROMEO,
+        &["juliet a sent juliet", "juliet b waiting site juliet"],
+    );
     assert_eq!(page["unanswered_sites"], json!(["mantua"]));
 }
 
@@ -439,10 +630,21 @@ fn the_command_prints_the_notes_and_the_messages() {
     );
     std::fs::write(&file, settings).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
-    let output = command.args(["message", "status", JULIET, ROMEO, "--config"]).arg(file).output().unwrap();
+    let output = command
+        .args(["message", "status", JULIET, ROMEO, "--config"])
+        .arg(file)
+        .output()
+        .unwrap();
 
-    let [list, notes] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    assert!(output.status.success() && notes.contains(&format!("{ROMEO} blocks {JULIET}")), "{notes}");
+    let [list, notes] =
+        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(
+        output.status.success() && notes.contains(&format!("{ROMEO} blocks {JULIET}")),
+        "{notes}"
+    );
     let list = Vec::from_iter(list.split_whitespace()).join(" ");
-    assert!(list.ends_with(&format!("Z {JULIET} a waiting offline {JULIET}, {ROMEO}")), "{list}");
+    assert!(
+        list.ends_with(&format!("Z {JULIET} a waiting offline {JULIET}, {ROMEO}")),
+        "{list}"
+    );
 }

@@ -42,15 +42,25 @@ impl Cluster {
             std::fs::write(directory.path().join(name), text).unwrap();
             make_private(directory.path().join(name));
         };
-        let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+        let (key, mut params) = (
+            rcgen::KeyPair::generate().unwrap(),
+            rcgen::CertificateParams::default(),
+        );
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        params.distinguished_name.push(rcgen::DnType::CommonName, "Verona");
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, "Verona");
         write("ca.pem", &params.self_signed(&key).unwrap().pem());
         let issuer = rcgen::Issuer::new(params, key);
         for node in ["node-0", "node-1", "node-2"] {
-            let (key, params) =
-                (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::new([node.to_owned()]));
-            write(&format!("{node}.crt"), &params.unwrap().signed_by(&key, &issuer).unwrap().pem());
+            let (key, params) = (
+                rcgen::KeyPair::generate().unwrap(),
+                rcgen::CertificateParams::new([node.to_owned()]),
+            );
+            write(
+                &format!("{node}.crt"),
+                &params.unwrap().signed_by(&key, &issuer).unwrap().pem(),
+            );
             write(&format!("{node}.key"), &key.serialize_pem());
         }
         write("secret", &PASSWORD.repeat(4));
@@ -95,7 +105,9 @@ impl Cluster {
                 ("STORAGE__ADDRESSES", format!("[\"{redis}\"]")),
             ]);
         }
-        let environment = environment.into_iter().map(|(name, value)| (format!("MUSTER_{name}"), value));
+        let environment = environment
+            .into_iter()
+            .map(|(name, value)| (format!("MUSTER_{name}"), value));
         (sections, environment.collect())
     }
 }
@@ -109,7 +121,13 @@ impl Api {
     }
 
     /// Logs in by SASL2 with further requests, and waits for the answer.
-    pub(super) fn authenticate(&self, jid: &str, mechanism: &str, password: &str, more: &str) -> Client {
+    pub(super) fn authenticate(
+        &self,
+        jid: &str,
+        mechanism: &str,
+        password: &str,
+        more: &str,
+    ) -> Client {
         let (user, domain) = jid.split_once('@').unwrap();
         let mut client = self.connect(domain);
         client.say_sasl2(mechanism, format!("\0{user}\0{password}").as_bytes(), more);
@@ -121,7 +139,10 @@ impl Api {
         let mut client = self.authenticate(jid, "PLAIN", PASSWORD, "");
         client.request(
             "",
-            &format!("<bind xmlns='{}'><resource>{resource}</resource></bind>", muster_proto::ns::BIND),
+            &format!(
+                "<bind xmlns='{}'><resource>{resource}</resource></bind>",
+                muster_proto::ns::BIND
+            ),
         );
         client
     }
@@ -142,13 +163,22 @@ pub(super) fn message(to: &str, id: &str) -> String {
 impl Api {
     pub(super) fn add_users(&self) {
         for jid in [JULIET, ROMEO, ADMIN] {
-            self.does("POST", "/accounts", "/accounts", json!({ "jid": jid, "password": PASSWORD }));
+            self.does(
+                "POST",
+                "/accounts",
+                "/accounts",
+                json!({ "jid": jid, "password": PASSWORD }),
+            );
         }
     }
 
     fn logins(&self, jid: &str) -> Vec<Value> {
-        let answer =
-            self.does("GET", "/accounts/{jid}/logins", &format!("/accounts/{jid}/logins"), Value::Null);
+        let answer = self.does(
+            "GET",
+            "/accounts/{jid}/logins",
+            &format!("/accounts/{jid}/logins"),
+            Value::Null,
+        );
         answer["logins"].as_array().unwrap().clone()
     }
 
@@ -158,7 +188,10 @@ impl Api {
 
     fn trace(&self, jid: &str) -> Reader {
         let trace = self.does("POST", "/traces", "/traces", json!({ "jid": jid }));
-        Reader { path: format!("/traces/{}", trace["id"].as_str().unwrap()), ..Reader::default() }
+        Reader {
+            path: format!("/traces/{}", trace["id"].as_str().unwrap()),
+            ..Reader::default()
+        }
     }
 
     pub(super) fn owner(&self, jid: &str) -> String {
@@ -176,8 +209,12 @@ fn find(records: &[Value], texts: &[&str]) -> Result<(), String> {
             .values()
             .any(|value| value.as_str().is_some_and(|it| it.starts_with(text)))
     };
-    let found = records.iter().any(|record| texts.iter().all(|text| has(record, text)));
-    found.then_some(()).ok_or_else(|| format!("{texts:?} is not in {}", json!(records)))
+    let found = records
+        .iter()
+        .any(|record| texts.iter().all(|text| has(record, text)));
+    found
+        .then_some(())
+        .ok_or_else(|| format!("{texts:?} is not in {}", json!(records)))
 }
 
 /// Collects the events of a trace.
@@ -192,12 +229,17 @@ struct Reader {
 impl Reader {
     fn expect(&mut self, node: &Api, fields: &[&str]) {
         eventually(|| {
-            let page =
-                node.does("GET", "/traces/{id}", &format!("{}?after={}", self.path, self.after), Value::Null);
+            let page = node.does(
+                "GET",
+                "/traces/{id}",
+                &format!("{}?after={}", self.path, self.after),
+                Value::Null,
+            );
             assert!(!page.to_string().contains(SECRET), "{page}");
             self.after = page["next"].as_str().unwrap().to_owned();
             self.lost += page["lost"].as_u64().unwrap();
-            self.events.extend(page["events"].as_array().unwrap().clone());
+            self.events
+                .extend(page["events"].as_array().unwrap().clone());
             find(&self.events, fields)
         });
     }
@@ -212,10 +254,19 @@ fn cause_outcomes(nodes: &[Api], trace: &mut Reader) {
     juliet.say("<enable xmlns='urn:xmpp:sm:3' resume='true'/>");
     juliet.say(&format!("<presence><status>{SECRET}</status></presence>"));
     let received = juliet.until("id='offline'");
-    let count: usize = ["<presence", "<message"].iter().map(|tag| received.matches(tag).count()).sum();
+    let count: usize = ["<presence", "<message"]
+        .iter()
+        .map(|tag| received.matches(tag).count())
+        .sum();
     juliet.say(&format!("<a xmlns='urn:xmpp:sm:3' h='{count}'/>"));
-    juliet.request("", &format!("<enable xmlns='urn:xmpp:push:0' jid='{COMPONENT}' node='{SECRET}'/>"));
-    for (to, id) in [("nobody@capulet.lit", "unknown"), ("tybalt@mantua.lit", "remote")] {
+    juliet.request(
+        "",
+        &format!("<enable xmlns='urn:xmpp:push:0' jid='{COMPONENT}' node='{SECRET}'/>"),
+    );
+    for (to, id) in [
+        ("nobody@capulet.lit", "unknown"),
+        ("tybalt@mantua.lit", "remote"),
+    ] {
         juliet.say(&message(to, id));
         juliet.until(&format!("id='{id}'"));
     }
@@ -227,24 +278,41 @@ fn cause_outcomes(nodes: &[Api], trace: &mut Reader) {
             .then_some(())
             .ok_or(page.to_string())
     });
-    let error =
-        format!("<forbidden xmlns='{0}'/><text xmlns='{0}'>{SECRET}</text>", muster_proto::ns::STANZAS);
+    let error = format!(
+        "<forbidden xmlns='{0}'/><text xmlns='{0}'>{SECRET}</text>",
+        muster_proto::ns::STANZAS
+    );
     let head = format!("type='error' id='bot' from='{COMPONENT}' to='{JULIET}/phone'");
-    bot.say(&format!("<message {head}><error type='auth'>{error}</error></message>"));
+    bot.say(&format!(
+        "<message {head}><error type='auth'>{error}</error></message>"
+    ));
     juliet.until("id='bot'");
     nodes[0].does("POST", "/rooms", "/rooms", json!({ "jid": HALL }));
-    juliet.say(&format!("<presence to='{HALL}/J'><x xmlns='{}'/></presence>", muster_proto::ns::MUC));
+    juliet.say(&format!(
+        "<presence to='{HALL}/J'><x xmlns='{}'/></presence>",
+        muster_proto::ns::MUC
+    ));
     juliet.say(&message(HALL, "feast&#x9b;"));
     juliet.until("id='feast");
-    juliet.request("", &format!("<block xmlns='urn:xmpp:blocking'><item jid='{ROMEO}'/></block>"));
+    juliet.request(
+        "",
+        &format!("<block xmlns='urn:xmpp:blocking'><item jid='{ROMEO}'/></block>"),
+    );
     romeo.say(&message(JULIET, "unwelcome"));
     romeo.until("id='unwelcome'");
     juliet.request("", "<unblock xmlns='urn:xmpp:blocking'/>");
     drop(juliet);
     let (until, last_active) = eventually(|| {
-        let account = nodes[0].does("GET", "/accounts/{jid}", &format!("/accounts/{JULIET}"), Value::Null);
+        let account = nodes[0].does(
+            "GET",
+            "/accounts/{jid}",
+            &format!("/accounts/{JULIET}"),
+            Value::Null,
+        );
         let until = account["clients"][0]["resumable_until"].as_u64();
-        until.zip(account["last_active"].as_u64()).ok_or(account.to_string())
+        until
+            .zip(account["last_active"].as_u64())
+            .ok_or(account.to_string())
     });
     assert!(until > last_active, "{until} is no date");
     romeo.say(&message(JULIET, "asleep"));
@@ -256,13 +324,32 @@ fn cause_outcomes(nodes: &[Api], trace: &mut Reader) {
 
 /// The texts that one event of Juliet's trace must have.
 const OUTCOMES: [&[&str]; 16] = [
-    &["offline", "in", "message chat", "routed", "romeo@montague.lit/orchard", JULIET],
+    &[
+        "offline",
+        "in",
+        "message chat",
+        "routed",
+        "romeo@montague.lit/orchard",
+        JULIET,
+    ],
     &["offline", "archived", "for juliet@"],
     &["offline", "delivered", "device phone"],
     &["offline", "acknowledged", "device phone"],
     &["request", "out", "iq set", "handled"],
-    &["unknown", "out", "refused", "service-unavailable", "there is no such account"],
-    &["unknown", "in", "message error", "delivered", "service-unavailable"],
+    &[
+        "unknown",
+        "out",
+        "refused",
+        "service-unavailable",
+        "there is no such account",
+    ],
+    &[
+        "unknown",
+        "in",
+        "message error",
+        "delivered",
+        "service-unavailable",
+    ],
     &["remote", "out", "refused", "tybalt@mantua.lit"],
     &["bot", "out", "sent"],
     &["bot", "out", "confirmed"],
@@ -280,11 +367,14 @@ fn traces_and_logins_cover_a_cluster_and_survive_its_changes() {
     let cluster = Cluster::new();
     let mut nodes = vec![cluster.start(0), cluster.start(1)];
     nodes[0].add_users();
-    let [mut trace, mut room, mut component] = [JULIET, HALL, COMPONENT].map(|jid| nodes[0].trace(jid));
+    let [mut trace, mut room, mut component] =
+        [JULIET, HALL, COMPONENT].map(|jid| nodes[0].trace(jid));
     // This node joins after the start of the traces.
     nodes.push(cluster.start(2));
     cause_outcomes(&nodes, &mut trace);
-    OUTCOMES.iter().for_each(|fields| trace.expect(&nodes[2], fields));
+    OUTCOMES
+        .iter()
+        .for_each(|fields| trace.expect(&nodes[2], fields));
     room.expect(&nodes[1], &["feast", "out", "delivered", "device phone"]);
     component.expect(&nodes[1], &["bot", "in", "sent"]);
     assert!(find(&component.events, &["bot", "not_delivered"]).is_err());
@@ -293,15 +383,36 @@ fn traces_and_logins_cover_a_cluster_and_survive_its_changes() {
     let owner = nodes[0].owner(JULIET);
     let index = usize::from(owner.as_bytes()[5] - b'0');
     nodes[index].authenticate(ROMEO, "PLAIN", "wrong", "");
-    let successor = nodes[(index + 1) % 3].running.as_ref().unwrap().system().unwrap();
-    let has_copy = || successor.logins().of(ROMEO).iter().any(|record| record.failure.is_some());
-    eventually(|| has_copy().then_some(()).ok_or("the failure was not copied".to_owned()));
+    let successor = nodes[(index + 1) % 3]
+        .running
+        .as_ref()
+        .unwrap()
+        .system()
+        .unwrap();
+    let has_copy = || {
+        successor
+            .logins()
+            .of(ROMEO)
+            .iter()
+            .any(|record| record.failure.is_some())
+    };
+    eventually(|| {
+        has_copy()
+            .then_some(())
+            .ok_or("the failure was not copied".to_owned())
+    });
     drop(nodes.remove(index));
     let send = |node: &Api| {
-        let (token, message) = ([("authorization", &*node.token)], json!({ "to": JULIET, "body": SECRET }));
+        let (token, message) = (
+            [("authorization", &*node.token)],
+            json!({ "to": JULIET, "body": SECRET }),
+        );
         let answer = || node.call("POST", "/messages", &token, &message).1;
         eventually(|| {
-            answer()["id"].as_str().map(str::to_owned).ok_or("no owner takes the message".to_owned())
+            answer()["id"]
+                .as_str()
+                .map(str::to_owned)
+                .ok_or("no owner takes the message".to_owned())
         })
     };
     let id = send(&nodes[0]);
@@ -313,8 +424,16 @@ fn traces_and_logins_cover_a_cluster_and_survive_its_changes() {
     let id = send(&nodes[0]);
     trace.expect(&nodes[2], &[&id, "queued", &owner]);
     nodes[2].does("DELETE", "/traces/{id}", &trace.path, Value::Null);
-    assert_eq!(nodes[0].does("GET", "/traces/{id}", &trace.path, Value::Null)["running"], false);
-    nodes[2].does("DELETE", "/accounts/{jid}", &format!("/accounts/{ROMEO}"), Value::Null);
+    assert_eq!(
+        nodes[0].does("GET", "/traces/{id}", &trace.path, Value::Null)["running"],
+        false
+    );
+    nodes[2].does(
+        "DELETE",
+        "/accounts/{jid}",
+        &format!("/accounts/{ROMEO}"),
+        Value::Null,
+    );
     assert_eq!(nodes[2].logins(ROMEO), [Value::Null; 0]);
 }
 
@@ -323,24 +442,50 @@ fn traces_and_logins_cover_a_cluster_and_survive_its_changes() {
 fn each_failed_login_has_its_reason_also_after_a_restart_and_without_the_store() {
     let mut api = Api::with(&SETTINGS.replace("CLIENT", &free_port().to_string()));
     api.add_users();
-    api.does("PATCH", "/accounts/{jid}", &format!("/accounts/{ROMEO}"), json!({ "enabled": false }));
+    api.does(
+        "PATCH",
+        "/accounts/{jid}",
+        &format!("/accounts/{ROMEO}"),
+        json!({ "enabled": false }),
+    );
     let agent = "<user-agent id='1'><software>Gajim</software><device>laptop</device></user-agent>";
     let token = format!("{agent}<fast xmlns='urn:xmpp:fast:0'/>");
     let resume = "<resume xmlns='urn:xmpp:sm:3' previd='old' h='0'/>";
     for (jid, mechanism, password, more, expected) in [
         (JULIET, "PLAIN", PASSWORD, agent, "Gajim on laptop"),
         (JULIET, "PLAIN", "wrong", "", "the password is wrong"),
-        (JULIET, "DIGEST-MD5", PASSWORD, "", "the mechanism is not offered"),
-        (JULIET, "SCRAM-SHA-1-PLUS", PASSWORD, "", "the mechanism needs TLS"),
+        (
+            JULIET,
+            "DIGEST-MD5",
+            PASSWORD,
+            "",
+            "the mechanism is not offered",
+        ),
+        (
+            JULIET,
+            "SCRAM-SHA-1-PLUS",
+            PASSWORD,
+            "",
+            "the mechanism needs TLS",
+        ),
         (JULIET, "PLAIN", PASSWORD, resume, "the resumption failed"),
         (ROMEO, "PLAIN", PASSWORD, "", "the account is disabled"),
-        ("julia@capulet.lit", "PLAIN", PASSWORD, "", "there is no such account"),
+        (
+            "julia@capulet.lit",
+            "PLAIN",
+            PASSWORD,
+            "",
+            "there is no such account",
+        ),
     ] {
         api.authenticate(jid, mechanism, password, more);
         api.expect_login(jid, &[expected, mechanism, "127.0.0.1", "TCP without TLS"]);
     }
     let mut client = api.connect("capulet.lit");
-    let proof = format!("<initial-response>{}</initial-response>", STANDARD.encode("juliet\0proof"));
+    let proof = format!(
+        "<initial-response>{}</initial-response>",
+        STANDARD.encode("juliet\0proof")
+    );
     client.say(&format!(
         "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='HT-SHA-256-NONE'>{proof}{token}</authenticate>"
     ));
@@ -349,10 +494,16 @@ fn each_failed_login_has_its_reason_also_after_a_restart_and_without_the_store()
     api.expect_login(JULIET, &["two"]);
     (0..4).for_each(|_| drop(api.authenticate("tybalt@capulet.lit", "PLAIN", "wrong", "")));
     api.expect_login("tybalt@capulet.lit", &["rate limit"]);
-    for (jid, password, expected) in
-        [(ADMIN, "wrong", "the password is wrong"), (JULIET, PASSWORD, "the account is not an admin")]
-    {
-        api.call("POST", "/session", &[], &json!({ "jid": jid, "password": password }));
+    for (jid, password, expected) in [
+        (ADMIN, "wrong", "the password is wrong"),
+        (JULIET, PASSWORD, "the account is not an admin"),
+    ] {
+        api.call(
+            "POST",
+            "/session",
+            &[],
+            &json!({ "jid": jid, "password": password }),
+        );
         api.expect_login(jid, &[expected, "dashboard"]);
     }
 
@@ -371,16 +522,42 @@ fn each_failed_login_has_its_reason_also_after_a_restart_and_without_the_store()
 fn a_trace_is_bounded_and_shows_the_administrator_of_a_domain_no_other_domain() {
     let api = Api::with(&SETTINGS.replace("CLIENT", &free_port().to_string()));
     api.add_users();
-    let Answer(_, session, cookie) =
-        api.call("POST", "/session", &[], &json!({ "jid": ADMIN, "password": PASSWORD }));
-    let admin =
-        [("cookie", cookie.split(';').next().unwrap()), ("x-csrf-token", session["csrf"].as_str().unwrap())];
-    let start =
-        |jid, seconds: u32| api.call("POST", "/traces", &admin, &json!({ "jid": jid, "seconds": seconds }));
-    let refused = [(ROMEO, 60), (COMPONENT, 60), ("capulet.lit", 60), (JULIET, 3_601)];
-    assert_eq!(refused.map(|(jid, seconds)| start(jid, seconds).0), [403, 403, 400, 400]);
+    let Answer(_, session, cookie) = api.call(
+        "POST",
+        "/session",
+        &[],
+        &json!({ "jid": ADMIN, "password": PASSWORD }),
+    );
+    let admin = [
+        ("cookie", cookie.split(';').next().unwrap()),
+        ("x-csrf-token", session["csrf"].as_str().unwrap()),
+    ];
+    let start = |jid, seconds: u32| {
+        api.call(
+            "POST",
+            "/traces",
+            &admin,
+            &json!({ "jid": jid, "seconds": seconds }),
+        )
+    };
+    let refused = [
+        (ROMEO, 60),
+        (COMPONENT, 60),
+        ("capulet.lit", 60),
+        (JULIET, 3_601),
+    ];
+    assert_eq!(
+        refused.map(|(jid, seconds)| start(jid, seconds).0),
+        [403, 403, 400, 400]
+    );
     let read = |trace: &Answer| {
-        api.call("GET", &format!("/traces/{}", trace.1["id"].as_str().unwrap()), &admin, &Value::Null).1
+        api.call(
+            "GET",
+            &format!("/traces/{}", trace.1["id"].as_str().unwrap()),
+            &admin,
+            &Value::Null,
+        )
+        .1
     };
     let (own, brief, mut all) = (start(JULIET, 600), start(JULIET, 1), api.trace(JULIET));
     assert_eq!(api.call("GET", &all.path, &admin, &Value::Null).0, 403);
@@ -393,13 +570,17 @@ fn a_trace_is_bounded_and_shows_the_administrator_of_a_domain_no_other_domain() 
         "{seen:?}"
     );
     eventually(|| {
-        (read(&brief)["running"] == false).then_some(()).ok_or("the trace has not expired".to_owned())
+        (read(&brief)["running"] == false)
+            .then_some(())
+            .ok_or("the trace has not expired".to_owned())
     });
     assert_eq!([(); 4].map(|()| start(ADMIN, 600).0), [201, 201, 201, 409]);
 
     // Each request causes two events, and the buffer has 2000.
-    let ping =
-        format!("<iq type='get' id='p' to='capulet.lit'><ping xmlns='{}'/></iq>", muster_proto::ns::PING);
+    let ping = format!(
+        "<iq type='get' id='p' to='capulet.lit'><ping xmlns='{}'/></iq>",
+        muster_proto::ns::PING
+    );
     for _ in 0..11 {
         juliet.say(&ping.repeat(100));
         juliet.request("", "<unblock xmlns='urn:xmpp:blocking'/>");

@@ -33,24 +33,42 @@ impl Server {
         let log = directory.path().join("log");
         let http = free_address();
         let (sections, environment) = cluster.settings(number, "");
-        let text =
-            format!("[node]\ndata = 'data'\n[[listener]]\nkind = 'http'\naddress = '{http}'\n{sections}");
+        let text = format!(
+            "[node]\ndata = 'data'\n[[listener]]\nkind = 'http'\naddress = '{http}'\n{sections}"
+        );
         std::fs::write(&file, &text).unwrap();
         let config = Config::parse(&file, &text, &environment).unwrap();
 
         let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
-        command.args(["serve", "--config"]).arg(&file).envs(environment);
+        command
+            .args(["serve", "--config"])
+            .arg(&file)
+            .envs(environment);
         let process = Process::start(command, &log).unwrap();
 
         eventually(|| {
-            let response = http_client().get(format!("http://{http}/ready")).call().ok();
-            response.filter(|it| it.status() == 200).ok_or_else(|| std::fs::read_to_string(&log).unwrap())
+            let response = http_client()
+                .get(format!("http://{http}/ready"))
+                .call()
+                .ok();
+            response
+                .filter(|it| it.status() == 200)
+                .ok_or_else(|| std::fs::read_to_string(&log).unwrap())
         });
-        Self { process, config, _directory: directory }
+        Self {
+            process,
+            config,
+            _directory: directory,
+        }
     }
 
     fn address(&self, kind: Kind) -> SocketAddr {
-        self.config.listeners.iter().find(|listener| listener.kind == kind).unwrap().address
+        self.config
+            .listeners
+            .iter()
+            .find(|listener| listener.kind == kind)
+            .unwrap()
+            .address
     }
 
     fn call(&self, method: &str, path: &str, body: &str) -> Value {
@@ -60,14 +78,20 @@ impl Server {
             .uri(format!("http://{}/api/v1{path}", self.address(Kind::Http)))
             .header("authorization", format!("Bearer {token}"))
             .header("content-type", "application/json");
-        http_client().run(request.body(body).unwrap()).unwrap().body_mut().read_json().unwrap()
+        http_client()
+            .run(request.body(body).unwrap())
+            .unwrap()
+            .body_mut()
+            .read_json()
+            .unwrap()
     }
 
     /// Waits until this number of nodes is up, and no slot moves.
     fn wait_for_nodes(&self, count: usize) {
         let is_reached = |status: &Value| {
             let nodes = status["nodes"].as_array().into_iter().flatten();
-            nodes.filter(|node| node["state"] == "up").count() == count && status["slots_moving"] == 0
+            nodes.filter(|node| node["state"] == "up").count() == count
+                && status["slots_moving"] == 0
         };
         poll_until("the nodes", || self.call("GET", "/cluster", ""), is_reached);
     }
@@ -84,7 +108,10 @@ impl Server {
         self.call("POST", "/accounts", &account.to_string());
 
         let mut client = self.log_in(user);
-        client.request("", &format!("<bind xmlns='{BIND}'><resource>phone</resource></bind>"));
+        client.request(
+            "",
+            &format!("<bind xmlns='{BIND}'><resource>phone</resource></bind>"),
+        );
         client.say(&format!("<enable xmlns='{SM}' resume='true'/>"));
         client.until("<enabled");
         client.until(" id='");
@@ -97,7 +124,9 @@ impl Server {
 fn send(client: &mut Client, user: usize, numbers: Range<usize>) {
     let to = format!("user{}@capulet.lit/phone", (user + 1) % USERS);
     for number in numbers {
-        client.say(&format!("<message to='{to}' type='chat'><body>{number}</body></message>"));
+        client.say(&format!(
+            "<message to='{to}' type='chat'><body>{number}</body></message>"
+        ));
     }
 }
 
@@ -126,7 +155,10 @@ fn each_acknowledged_message_arrives_once_after_a_process_is_killed() {
         let mut client = survivors[user % 2].log_in(user);
         client.say(&format!("<resume xmlns='{SM}' previd='{id}' h='0'/>"));
         let answer = client.until(">");
-        assert!(answer.contains("<resumed") && answer.contains(&all_handled), "user {user}: {answer}");
+        assert!(
+            answer.contains("<resumed") && answer.contains(&all_handled),
+            "user {user}: {answer}"
+        );
         send(&mut client, user, MESSAGES..2 * MESSAGES);
         clients.push(client);
     }

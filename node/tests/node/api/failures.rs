@@ -7,7 +7,8 @@ use super::*;
 
 impl Api {
     fn status_of(&self, token: &str, request: &str) -> u16 {
-        self.send(&vec![("authorization", token.to_owned())], request).0
+        self.send(&vec![("authorization", token.to_owned())], request)
+            .0
     }
 
     fn kill(&mut self) {
@@ -17,7 +18,11 @@ impl Api {
     /// The number of changes of access that the node could repeat.
     fn access_changes(&self) -> usize {
         let storage = self.running.as_ref().unwrap().system().unwrap().storage();
-        storage.access_log().unwrap().recent(std::time::Duration::MAX).len()
+        storage
+            .access_log()
+            .unwrap()
+            .recent(std::time::Duration::MAX)
+            .len()
     }
 }
 
@@ -29,9 +34,16 @@ fn withdrawn_access_outlasts_the_store_and_the_nodes_that_have_written_it() {
     redis.start().unwrap();
     let cluster = Cluster::with_redis(redis.address);
     let [a, b] = [0, 1].map(|number| cluster.start(number));
-    ["juliet", "nurse"].iter().for_each(|name| a.add(&format!("{name}@capulet.lit")));
+    ["juliet", "nurse"]
+        .iter()
+        .for_each(|name| a.add(&format!("{name}@capulet.lit")));
     let token = |name| {
-        let token = a.does("POST", "/tokens", "/tokens", json!({ "name": name, "scopes": ["read"] }));
+        let token = a.does(
+            "POST",
+            "/tokens",
+            "/tokens",
+            json!({ "name": name, "scopes": ["read"] }),
+        );
         format!("Bearer {}", token["secret"].as_str().unwrap())
     };
     let tokens = ["one", "two"].map(token);
@@ -46,15 +58,35 @@ fn withdrawn_access_outlasts_the_store_and_the_nodes_that_have_written_it() {
     );
 
     let changes = [
-        (&a, json!({ "jid": "paris@capulet.lit", "password": PASSWORD }), "POST /accounts"),
+        (
+            &a,
+            json!({ "jid": "paris@capulet.lit", "password": PASSWORD }),
+            "POST /accounts",
+        ),
         (&b, Value::Null, "DELETE /accounts/paris@capulet.lit"),
-        (&a, json!({ "password": "another day" }), "PATCH /accounts/juliet@capulet.lit"),
-        (&b, json!({ "enabled": false }), "PATCH /accounts/juliet@capulet.lit"),
+        (
+            &a,
+            json!({ "password": "another day" }),
+            "PATCH /accounts/juliet@capulet.lit",
+        ),
+        (
+            &b,
+            json!({ "enabled": false }),
+            "PATCH /accounts/juliet@capulet.lit",
+        ),
         (&b, Value::Null, "DELETE /accounts/nurse@capulet.lit"),
         (&a, Value::Null, "DELETE /tokens/one"),
         (&b, Value::Null, "DELETE /tokens/two"),
-        (&b, json!({ "rules": [{ "name": "wall", "action": "drop" }] }), "PUT /rules"),
-        (&a, json!({ "jid": "hall@conference.capulet.lit" }), "POST /rooms"),
+        (
+            &b,
+            json!({ "rules": [{ "name": "wall", "action": "drop" }] }),
+            "PUT /rules",
+        ),
+        (
+            &a,
+            json!({ "jid": "hall@conference.capulet.lit" }),
+            "POST /rooms",
+        ),
         (
             &b,
             json!({ "jid": "romeo@montague.lit", "affiliation": "outcast" }),
@@ -62,8 +94,15 @@ fn withdrawn_access_outlasts_the_store_and_the_nodes_that_have_written_it() {
         ),
     ];
     for (node, body, request) in changes {
-        let body = if body.is_null() { String::new() } else { format!(" {body}") };
-        assert!(node.status_of(&node.token, &format!("{request}{body}")) < 300, "{request}");
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            format!(" {body}")
+        };
+        assert!(
+            node.status_of(&node.token, &format!("{request}{body}")) < 300,
+            "{request}"
+        );
     }
     // The third node has seen none of these changes.
     let mut c = cluster.start(2);
@@ -75,29 +114,66 @@ fn withdrawn_access_outlasts_the_store_and_the_nodes_that_have_written_it() {
     redis.start().unwrap();
 
     let get = |path: &str| {
-        let answer = || c.send(&vec![("authorization", c.token.clone())], &format!("GET {path}"));
-        eventually(|| Some(answer()).filter(|it| it.0 < 500).ok_or(path.to_owned()))
+        let answer = || {
+            c.send(
+                &vec![("authorization", c.token.clone())],
+                &format!("GET {path}"),
+            )
+        };
+        eventually(|| {
+            Some(answer())
+                .filter(|it| it.0 < 500)
+                .ok_or(path.to_owned())
+        })
     };
-    assert_eq!(["paris", "nurse"].map(|name| get(&format!("/accounts/{name}@capulet.lit")).0), [404; 2]);
+    assert_eq!(
+        ["paris", "nurse"].map(|name| get(&format!("/accounts/{name}@capulet.lit")).0),
+        [404; 2]
+    );
     assert_eq!(get("/accounts/juliet@capulet.lit").1["enabled"], false);
     // The other writes of the stopped nodes are lost.
-    muster_kit::wait_until(|| c.running.as_ref().unwrap().system().unwrap().has_found_lost_writes());
+    muster_kit::wait_until(|| {
+        c.running
+            .as_ref()
+            .unwrap()
+            .system()
+            .unwrap()
+            .has_found_lost_writes()
+    });
     c.restart();
-    assert_eq!(tokens.map(|token| c.status_of(&token, "GET /status")), [401; 2]);
-    assert_eq!(c.does("GET", "/rules", "/rules", Value::Null)["rules"][0]["name"], "wall");
-    assert_eq!(c.does("GET", "/rooms/{jid}", "/rooms/hall@conference.capulet.lit", Value::Null)["banned"], 1);
+    assert_eq!(
+        tokens.map(|token| c.status_of(&token, "GET /status")),
+        [401; 2]
+    );
+    assert_eq!(
+        c.does("GET", "/rules", "/rules", Value::Null)["rules"][0]["name"],
+        "wall"
+    );
+    assert_eq!(
+        c.does(
+            "GET",
+            "/rooms/{jid}",
+            "/rooms/hall@conference.capulet.lit",
+            Value::Null
+        )["banned"],
+        1
+    );
 }
 
 #[test]
 #[ignore = "needs Redis: make test-all"]
 fn the_doctor_names_an_asynchronous_standby() {
     let mut master = Redis::temporary("repl-diskless-sync-delay 0").unwrap();
-    let mut replica = Redis::temporary(&format!("replicaof 127.0.0.1 {}", master.address.port())).unwrap();
+    let mut replica =
+        Redis::temporary(&format!("replicaof 127.0.0.1 {}", master.address.port())).unwrap();
     master.start().unwrap();
     replica.start().unwrap();
     let cluster = Cluster::with_redis(master.address);
     let node = cluster.start(0);
-    let warning = format!("The standby {} of the store is asynchronous.", replica.address);
+    let warning = format!(
+        "The standby {} of the store is asynchronous.",
+        replica.address
+    );
     let finding = eventually(|| {
         let report = node.does("POST", "/cluster/checks", "/cluster/checks", json!({}));
         let mut findings = report["findings"].as_array().unwrap().iter();
@@ -116,11 +192,21 @@ fn a_node_without_a_lease_refuses_all_changes_except_those_of_nodes() {
     let [mut a, mut b, mut c] = [0, 1, 2].map(|number| cluster.start(number));
     let system = a.running.as_ref().unwrap().system().unwrap();
     std::thread::scope(|threads| [&mut b, &mut c].map(|node| drop(threads.spawn(|| node.kill()))));
-    muster_kit::wait_until(|| system.is_ready().is_err_and(|why| why.starts_with("no lease")));
+    muster_kit::wait_until(|| {
+        system
+            .is_ready()
+            .is_err_and(|why| why.starts_with("no lease"))
+    });
     let requests = [
-        (r#"PUT /rules {"rules":[{"name":"wall","action":"drop"}]}"#, 503),
+        (
+            r#"PUT /rules {"rules":[{"name":"wall","action":"drop"}]}"#,
+            503,
+        ),
         (r#"POST /tokens {"name":"one","scopes":["read"]}"#, 503),
-        (r#"POST /accounts {"jid":"paris@capulet.lit","password":"correct horse"}"#, 503),
+        (
+            r#"POST /accounts {"jid":"paris@capulet.lit","password":"correct horse"}"#,
+            503,
+        ),
         ("DELETE /nodes/node-9", 404),
         ("POST /nodes/node-9/drain", 404),
         ("GET /status", 200),
@@ -131,6 +217,9 @@ fn a_node_without_a_lease_refuses_all_changes_except_those_of_nodes() {
             threads.spawn(move || assert_eq!(a.status_of(&a.token, request), status, "{request}"));
         }
     });
-    assert_eq!(a.does("GET", "/rules", "/rules", Value::Null)["rules"], json!([]));
+    assert_eq!(
+        a.does("GET", "/rules", "/rules", Value::Null)["rules"],
+        json!([])
+    );
     a.kill();
 }

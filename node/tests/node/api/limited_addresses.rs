@@ -11,7 +11,8 @@ const RELEASE: &str = "/limited-addresses/{address}";
 
 /// The end of the answer to a login of Juliet.
 fn log_in(node: &Api, password: &str) -> String {
-    node.authenticate(JULIET, "PLAIN", password, "").ask("", &["</success>", "</failure>"])
+    node.authenticate(JULIET, "PLAIN", password, "")
+        .ask("", &["</success>", "</failure>"])
 }
 
 #[test]
@@ -54,9 +55,18 @@ fn a_release_needs_one_ip_address() {
     }
     for address in [JULIET, "192.0.2", "192.0.2.0%2F24"] {
         let path = format!("{LIST}/{address}");
-        let answer = api.call("DELETE", &path, &[("authorization", &api.token)], &Value::Null);
+        let answer = api.call(
+            "DELETE",
+            &path,
+            &[("authorization", &api.token)],
+            &Value::Null,
+        );
         assert_eq!(answer.0, 400, "{address}");
-        assert!(answer.1.to_string().contains("is not an IP address"), "{}", answer.1);
+        assert!(
+            answer.1.to_string().contains("is not an IP address"),
+            "{}",
+            answer.1
+        );
     }
 
     api.running.unwrap().stop().unwrap();

@@ -18,11 +18,21 @@ impl Api {
     }
 
     fn submit(&self, link: &str, password: &str) -> u16 {
-        self.agent.post(link).send_form([("password", password)]).unwrap().status().as_u16()
+        self.agent
+            .post(link)
+            .send_form([("password", password)])
+            .unwrap()
+            .status()
+            .as_u16()
     }
 
     fn change(&self, jid: &str, change: Value) {
-        self.does("PATCH", "/accounts/{jid}", &format!("/accounts/{jid}"), change);
+        self.does(
+            "PATCH",
+            "/accounts/{jid}",
+            &format!("/accounts/{jid}"),
+            change,
+        );
     }
 }
 
@@ -33,13 +43,29 @@ fn a_link_sets_the_password_once_and_ends_sessions() {
     api.add(ADMIN);
     let session = api.log_in(ADMIN);
     let (replaced, link) = (api.link_of(ADMIN), api.link_of(ADMIN));
-    assert_eq!([api.open(&replaced), api.open(&link), api.open(&link)], [404, 200, 200]);
+    assert_eq!(
+        [api.open(&replaced), api.open(&link), api.open(&link)],
+        [404, 200, 200]
+    );
     assert_eq!(api.submit(&link, "short"), 400);
     assert_eq!(api.send(&session, "GET /session").0, 200);
-    assert_eq!([api.submit(&link, "a new password"), api.submit(&link, "another password")], [200, 404]);
+    assert_eq!(
+        [
+            api.submit(&link, "a new password"),
+            api.submit(&link, "another password")
+        ],
+        [200, 404]
+    );
     assert_eq!(api.send(&session, "GET /session").0, 401);
-    let log_in =
-        |password| api.call("POST", "/session", &[], &json!({ "jid": ADMIN, "password": password })).0;
+    let log_in = |password| {
+        api.call(
+            "POST",
+            "/session",
+            &[],
+            &json!({ "jid": ADMIN, "password": password }),
+        )
+        .0
+    };
     assert_eq!([log_in(PASSWORD), log_in("a new password")], [401, 200]);
 }
 
@@ -50,9 +76,18 @@ fn a_link_ends_with_its_account_and_with_the_access_of_its_issuer() {
     api.add(JULIET);
     api.add(ADMIN);
     let link = api.link_of(JULIET);
-    api.does("DELETE", "/accounts/{jid}", &format!("/accounts/{JULIET}"), Value::Null);
+    api.does(
+        "DELETE",
+        "/accounts/{jid}",
+        &format!("/accounts/{JULIET}"),
+        Value::Null,
+    );
     api.add(JULIET);
-    assert_eq!(api.submit(&link, "taken over"), 404, "the new account of this name");
+    assert_eq!(
+        api.submit(&link, "taken over"),
+        404,
+        "the new account of this name"
+    );
 
     let link = api.link_of(JULIET);
     let request = format!("POST /accounts/{JULIET}/password-link");
@@ -74,21 +109,42 @@ fn the_links_of_a_token_end_with_it_in_each_way() {
     let api = Api::with("[admin]\ntokens_file = 'tokens'\n[[domain]]\nname = 'capulet.lit'\n");
     api.add(JULIET);
     let file = api.folder.path().join("tokens");
-    for revocation in [Some("DELETE /tokens/shop"), Some("POST /settings/undo {}"), None] {
+    for revocation in [
+        Some("DELETE /tokens/shop"),
+        Some("POST /settings/undo {}"),
+        None,
+    ] {
         let mut secret = "fedcba9876543210".to_owned();
         std::fs::write(&file, format!("shop accounts {secret}")).unwrap();
         if revocation.is_some() {
-            let token =
-                api.does("POST", "/tokens", "/tokens", json!({ "name": "shop", "scopes": ["accounts"] }));
+            let token = api.does(
+                "POST",
+                "/tokens",
+                "/tokens",
+                json!({ "name": "shop", "scopes": ["accounts"] }),
+            );
             secret = token["secret"].as_str().unwrap().into();
         }
-        let send = |request: &str| api.send(&vec![("authorization", format!("Bearer {secret}"))], request).1;
+        let send = |request: &str| {
+            api.send(
+                &vec![("authorization", format!("Bearer {secret}"))],
+                request,
+            )
+            .1
+        };
         let (password, invitation) = (
             send(&format!("POST /accounts/{JULIET}/password-link")),
             send(r#"POST /invitations {"days":1}"#),
         );
-        let invitation =
-            format!("/invite/{}", invitation["uri"].as_str().unwrap().split_once('=').unwrap().1);
+        let invitation = format!(
+            "/invite/{}",
+            invitation["uri"]
+                .as_str()
+                .unwrap()
+                .split_once('=')
+                .unwrap()
+                .1
+        );
         let open = || {
             [password["url"].as_str().unwrap(), &invitation]
                 .map(|path| api.open(&format!("http://{}{path}", api.address)))
@@ -96,7 +152,11 @@ fn the_links_of_a_token_end_with_it_in_each_way() {
         assert_eq!(open(), [200; 2]);
         match revocation {
             Some(request) => {
-                assert_eq!(api.send(&vec![("authorization", api.token.clone())], request).0, 200)
+                assert_eq!(
+                    api.send(&vec![("authorization", api.token.clone())], request)
+                        .0,
+                    200
+                )
             }
             None => std::fs::write(&file, "shop accounts another-secret-of-this-name").unwrap(),
         }
@@ -107,9 +167,20 @@ fn the_links_of_a_token_end_with_it_in_each_way() {
 #[test]
 fn a_revocation_names_the_tokens_that_the_token_has_created() {
     let api = Api::new();
-    let token = api.does("POST", "/tokens", "/tokens", json!({ "name": "stolen", "scopes": ["all"] }));
-    let thief = vec![("authorization", format!("Bearer {}", token["secret"].as_str().unwrap()))];
+    let token = api.does(
+        "POST",
+        "/tokens",
+        "/tokens",
+        json!({ "name": "stolen", "scopes": ["all"] }),
+    );
+    let thief = vec![(
+        "authorization",
+        format!("Bearer {}", token["secret"].as_str().unwrap()),
+    )];
     api.send(&thief, r#"POST /tokens {"name":"spare","scopes":["all"]}"#);
     let outcome = api.does("DELETE", "/tokens/{name}", "/tokens/stolen", Value::Null);
-    assert!(outcome["warnings"].to_string().contains("spare"), "{outcome}");
+    assert!(
+        outcome["warnings"].to_string().contains("spare"),
+        "{outcome}"
+    );
 }

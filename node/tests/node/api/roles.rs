@@ -32,7 +32,9 @@ const ACCOUNTS: [&str; 5] = [
     "viewer@capulet.lit",
 ];
 /// Each of these tokens has the scope of its name.
-const TOKENS: [&str; 7] = ["all", "read", "accounts", "rooms", "messages", "content", "nodes"];
+const TOKENS: [&str; 7] = [
+    "all", "read", "accounts", "rooms", "messages", "content", "nodes",
+];
 
 /// Accounts, and the roles that may change them. Here and below, `root` and `all` may do everything.
 const TARGETS: [(&str, &str); 6] = [
@@ -72,7 +74,8 @@ const CHANGES: &[&str] = &[
 const READERS: &str = "capulet appointed viewer read";
 const ALL_READERS: &str = "capulet appointed montague viewer read";
 const HALL: &str = "hall@conference.capulet.lit";
-const BAN: &str = r#"POST /rooms/{jid}/affiliations {"jid":"tybalt@mantua.lit","affiliation":"outcast"}"#;
+const BAN: &str =
+    r#"POST /rooms/{jid}/affiliations {"jid":"tybalt@mantua.lit","affiliation":"outcast"}"#;
 const SEND_TO: &str = r#"POST /messages {"to":"{jid}","body":"a"}"#;
 const SEND_AS: &str = r#"POST /messages {"to":"a@mantua.lit","from":"{jid}","body":"a"}"#;
 
@@ -87,12 +90,24 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("DELETE /domains/{name}", "", ""),
     ("PATCH /settings {}", "", ""),
     (r#"POST /settings/undo {"revision":0}"#, "", ""),
-    (r#"POST /settings/undo?domain={jid} {"revision":0}"#, "capulet.lit", "capulet appointed"),
+    (
+        r#"POST /settings/undo?domain={jid} {"revision":0}"#,
+        "capulet.lit",
+        "capulet appointed",
+    ),
     ("GET /settings/revisions", "", "viewer read"),
-    ("GET /settings/revisions?domain={jid}", "capulet.lit", READERS),
+    (
+        "GET /settings/revisions?domain={jid}",
+        "capulet.lit",
+        READERS,
+    ),
     (r#"POST /tokens {"name":"a","scopes":[]}"#, "", ""),
     ("DELETE /tokens/{name}", "", ""),
-    (r#"POST /webhooks {"name":"a","url":"","events":[],"addresses":[]}"#, "", ""),
+    (
+        r#"POST /webhooks {"name":"a","url":"","events":[],"addresses":[]}"#,
+        "",
+        "",
+    ),
     ("DELETE /webhooks/{name}", "", ""),
     ("POST /webhooks/{name}/test", "", ""),
     (r#"POST /webhooks/{name}/replay {"start":""}"#, "", ""),
@@ -117,62 +132,154 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("DELETE /accounts/{jid}", "%72oot2%40capulet.lit", ""),
     ("GET /accounts/{jid}/logins", "user2@capulet.lit", READERS),
     ("GET /accounts/{jid}/groups", "user2@capulet.lit", READERS),
-    ("GET /delivery-status/{jid}/{contact}", "user2@capulet.lit", "capulet appointed accounts"),
+    (
+        "GET /delivery-status/{jid}/{contact}",
+        "user2@capulet.lit",
+        "capulet appointed accounts",
+    ),
     ("GET /imports", "", ALL_READERS),
     (r#"POST /imports {"source":"a"}"#, "", ""),
     ("DELETE /imports/{domain}", "", ""),
-    (r#"POST /restores {"source":"a","only":["capulet.lit"]}"#, "", ""),
+    (
+        r#"POST /restores {"source":"a","only":["capulet.lit"]}"#,
+        "",
+        "",
+    ),
     ("GET /import-sources", "", ""),
     ("GET /import-request", "", ""),
     ("DELETE /import-request", "", ""),
     ("GET /directories", "", ALL_READERS),
     ("GET /directories/{domain}", "", READERS),
-    ("POST /directories/{domain}/sync {}", "", "capulet appointed accounts"),
-    (r#"POST /directories/{domain}/confirm {"id":1}"#, "", "capulet appointed accounts"),
+    (
+        "POST /directories/{domain}/sync {}",
+        "",
+        "capulet appointed accounts",
+    ),
+    (
+        r#"POST /directories/{domain}/confirm {"id":1}"#,
+        "",
+        "capulet appointed accounts",
+    ),
     ("GET /groups/{domain}", "", READERS),
     ("GET /groups/{domain}/{id}", "", READERS),
     ("GET /groups/{domain}/{id}/members", "", READERS),
     ("POST /groups/{domain} {}", "", "capulet appointed accounts"),
-    ("PATCH /groups/{domain}/{id} {}", "", "capulet appointed accounts"),
-    ("DELETE /groups/{domain}/{id}", "", "capulet appointed accounts"),
-    ("POST /groups/{domain}/{id}/members {}", "", "capulet appointed accounts"),
+    (
+        "PATCH /groups/{domain}/{id} {}",
+        "",
+        "capulet appointed accounts",
+    ),
+    (
+        "DELETE /groups/{domain}/{id}",
+        "",
+        "capulet appointed accounts",
+    ),
+    (
+        "POST /groups/{domain}/{id}/members {}",
+        "",
+        "capulet appointed accounts",
+    ),
     ("GET /rules", "", "viewer read"),
     ("GET /rules?domain={jid}", "capulet.lit", READERS),
     (r#"PUT /rules {"rules":[]}"#, "", ""),
-    (r#"PUT /rules?domain={jid} {"rules":[]}"#, "capulet.lit", "capulet appointed"),
+    (
+        r#"PUT /rules?domain={jid} {"rules":[]}"#,
+        "capulet.lit",
+        "capulet appointed",
+    ),
     ("GET /rules/counters?domain={jid}", "capulet.lit", READERS),
-    ("GET /rules/explain?from=a@mantua.lit&to={jid}", "user2@capulet.lit", READERS),
+    (
+        "GET /rules/explain?from=a@mantua.lit&to={jid}",
+        "user2@capulet.lit",
+        READERS,
+    ),
     ("GET /reports/{domain}", "", "capulet appointed accounts"),
-    ("DELETE /reports/{domain}/{id}", "", "capulet appointed accounts"),
+    (
+        "DELETE /reports/{domain}/{id}",
+        "",
+        "capulet appointed accounts",
+    ),
     ("GET /traces", "", "capulet appointed montague accounts"),
-    ("GET /traces/{id}", "", "capulet appointed montague accounts"),
-    ("DELETE /traces/{id}", "", "capulet appointed montague accounts"),
-    ("DELETE /invitations/{token}", "", "capulet appointed montague accounts"),
-    (r#"POST /rooms {"jid":"{jid}"}"#, HALL, "capulet appointed rooms"),
+    (
+        "GET /traces/{id}",
+        "",
+        "capulet appointed montague accounts",
+    ),
+    (
+        "DELETE /traces/{id}",
+        "",
+        "capulet appointed montague accounts",
+    ),
+    (
+        "DELETE /invitations/{token}",
+        "",
+        "capulet appointed montague accounts",
+    ),
+    (
+        r#"POST /rooms {"jid":"{jid}"}"#,
+        HALL,
+        "capulet appointed rooms",
+    ),
     ("GET /rooms/{jid}", HALL, READERS),
     ("GET /rooms/{jid}/configuration", HALL, READERS),
     ("GET /rooms/{jid}/affiliations", HALL, READERS),
-    (r#"PATCH /rooms/{jid}/configuration {"values":{}}"#, HALL, "capulet appointed rooms"),
+    (
+        r#"PATCH /rooms/{jid}/configuration {"values":{}}"#,
+        HALL,
+        "capulet appointed rooms",
+    ),
     (BAN, HALL, "capulet appointed rooms"),
-    (r#"POST /rooms/{jid}/roles {"nick":"a","role":"none"}"#, HALL, "capulet appointed rooms"),
-    (r#"PUT /rooms/{jid}/subject {"subject":""}"#, HALL, "capulet appointed rooms"),
+    (
+        r#"POST /rooms/{jid}/roles {"nick":"a","role":"none"}"#,
+        HALL,
+        "capulet appointed rooms",
+    ),
+    (
+        r#"PUT /rooms/{jid}/subject {"subject":""}"#,
+        HALL,
+        "capulet appointed rooms",
+    ),
     ("GET /rooms/{jid}/archive", HALL, "content"),
-    ("DELETE /rooms/{jid}/archive/{id}", HALL, "capulet appointed rooms"),
-    ("GET /accounts/{jid}/archive", "user2@capulet.lit", "content"),
+    (
+        "DELETE /rooms/{jid}/archive/{id}",
+        HALL,
+        "capulet appointed rooms",
+    ),
+    (
+        "GET /accounts/{jid}/archive",
+        "user2@capulet.lit",
+        "content",
+    ),
     ("GET /accounts/{jid}/archive", "root2@capulet.lit", ""),
-    ("GET /accounts/{jid}/conversations", "user2@capulet.lit", "content"),
+    (
+        "GET /accounts/{jid}/conversations",
+        "user2@capulet.lit",
+        "content",
+    ),
     (
         "POST /accounts/{jid}/conversations/{contact}/read {}",
         "user2@capulet.lit",
         "capulet appointed messages",
     ),
     ("GET /accounts/{jid}/export", "user2@capulet.lit", "content"),
-    ("DELETE /accounts/{jid}/archive/{id}", "user2@capulet.lit", "capulet appointed accounts"),
-    ("PUT /accounts/{jid}/profile {}", "user2@capulet.lit", "capulet appointed accounts"),
+    (
+        "DELETE /accounts/{jid}/archive/{id}",
+        "user2@capulet.lit",
+        "capulet appointed accounts",
+    ),
+    (
+        "PUT /accounts/{jid}/profile {}",
+        "user2@capulet.lit",
+        "capulet appointed accounts",
+    ),
     ("GET /accounts/{jid}/profile", "user2@capulet.lit", READERS),
     ("GET /accounts/{jid}/presence", "user2@capulet.lit", READERS),
     (SEND_TO, HALL, "capulet appointed messages"),
-    ("DELETE /rooms/{jid}/archive", HALL, "capulet appointed rooms"),
+    (
+        "DELETE /rooms/{jid}/archive",
+        HALL,
+        "capulet appointed rooms",
+    ),
     ("DELETE /rooms/{jid}", HALL, "capulet appointed rooms"),
     (SEND_TO, "root2@capulet.lit", "capulet appointed messages"),
     (SEND_AS, "user2@capulet.lit", "capulet appointed messages"),
@@ -187,21 +294,38 @@ impl Api {
     /// Sends a request of the tables. It repeats a request that the rate limit refuses.
     pub(super) fn send(&self, headers: &Headers, request: &str) -> Answer {
         let words: Vec<_> = request.splitn(3, ' ').collect();
-        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        let headers: Vec<_> = headers
+            .iter()
+            .map(|(name, value)| (*name, value.as_str()))
+            .collect();
         let send = || self.call(words[0], words[1], &headers, &json!(words.get(2)));
-        std::iter::repeat_with(send).find(|answer| answer.0 != 429).unwrap()
+        std::iter::repeat_with(send)
+            .find(|answer| answer.0 != 429)
+            .unwrap()
     }
 
     pub(super) fn add(&self, jid: &str) {
-        self.does("POST", "/accounts", "/accounts", json!({ "jid": jid, "password": PASSWORD }));
+        self.does(
+            "POST",
+            "/accounts",
+            "/accounts",
+            json!({ "jid": jid, "password": PASSWORD }),
+        );
     }
 
     pub(super) fn log_in(&self, jid: &str) -> Headers {
-        let Answer(status, session, cookie) =
-            self.call("POST", "/session", &[], &json!({ "jid": jid, "password": PASSWORD }));
+        let Answer(status, session, cookie) = self.call(
+            "POST",
+            "/session",
+            &[],
+            &json!({ "jid": jid, "password": PASSWORD }),
+        );
         assert_eq!(status, 200, "{session}");
         let cookie = cookie.split(';').next().unwrap().to_owned();
-        vec![("cookie", cookie), ("x-csrf-token", session["csrf"].as_str().unwrap().to_owned())]
+        vec![
+            ("cookie", cookie),
+            ("x-csrf-token", session["csrf"].as_str().unwrap().to_owned()),
+        ]
     }
 
     fn options(&self) -> muster_proto::options::Options {
@@ -210,27 +334,47 @@ impl Api {
 }
 
 fn is_among(caller: &str, roles: &str) -> bool {
-    roles.split(' ').chain(["root", "all"]).any(|role| caller.split('@').next() == Some(role))
+    roles
+        .split(' ')
+        .chain(["root", "all"])
+        .any(|role| caller.split('@').next() == Some(role))
 }
 
 /// All requests with their roles.
 pub(super) fn table(api: &Api) -> Vec<(String, &'static str)> {
-    let changes = CHANGES.iter().flat_map(|request| TARGETS.map(|(jid, roles)| (*request, jid, roles)));
+    let changes = CHANGES
+        .iter()
+        .flat_map(|request| TARGETS.map(|(jid, roles)| (*request, jid, roles)));
     let named: Vec<_> = changes.chain(OTHERS.iter().copied()).collect();
     let mut rows: Vec<_> = named
         .iter()
         .map(|(request, jid, roles)| {
-            (request.replace("{jid}", jid).replace("/{domain}", "/capulet.lit"), *roles)
+            (
+                request
+                    .replace("{jid}", jid)
+                    .replace("/{domain}", "/capulet.lit"),
+                *roles,
+            )
         })
         .collect();
     for (path, methods) in api.document["paths"].as_object().unwrap() {
-        for method in methods.as_object().unwrap().keys().map(|method| method.to_uppercase()) {
-            let is_named =
-                named.iter().any(|(request, ..)| request.split([' ', '?']).take(2).eq([&method, path]));
+        for method in methods
+            .as_object()
+            .unwrap()
+            .keys()
+            .map(|method| method.to_uppercase())
+        {
+            let is_named = named
+                .iter()
+                .any(|(request, ..)| request.split([' ', '?']).take(2).eq([&method, path]));
             if !is_named && path != "/session" && path != "/openapi.json" {
                 rows.push((
                     format!("{method} {path}"),
-                    if method == "GET" { "viewer read" } else { "nodes" },
+                    if method == "GET" {
+                        "viewer read"
+                    } else {
+                        "nodes"
+                    },
                 ));
             }
         }
@@ -241,14 +385,28 @@ pub(super) fn table(api: &Api) -> Vec<(String, &'static str)> {
 /// Sends a request by XMPP, and returns whether its answer is a result.
 fn succeeds(world: &mut World, account: &str, kind: &str, to: &str, payload: &str) -> bool {
     let client = world.enter(&format!("{account}/desk"));
-    world.says(client, &format!("<iq id='q' type='{kind}' to='{to}'>{payload}</iq>"));
-    let answer = world.hears_xml(client).into_iter().find(|xml| xml.contains("id='q'"));
+    world.says(
+        client,
+        &format!("<iq id='q' type='{kind}' to='{to}'>{payload}</iq>"),
+    );
+    let answer = world
+        .hears_xml(client)
+        .into_iter()
+        .find(|xml| xml.contains("id='q'"));
     world.closes(client);
-    answer.unwrap().split('>').next().unwrap().contains("type='result'")
+    answer
+        .unwrap()
+        .split('>')
+        .next()
+        .unwrap()
+        .contains("type='result'")
 }
 
 fn command(name: &str, accounts: &[&str]) -> String {
-    let values: String = accounts.iter().map(|jid| format!("<value>{jid}</value>")).collect();
+    let values: String = accounts
+        .iter()
+        .map(|jid| format!("<value>{jid}</value>"))
+        .collect();
     format!(
         "<command xmlns='{}' node='{}#{name}'><x xmlns='jabber:x:data' type='submit'>\
          <field var='accountjid'>{values}</field><field var='accountjids'>{values}</field>\
@@ -260,12 +418,36 @@ fn command(name: &str, accounts: &[&str]) -> String {
 
 fn walk_xmpp(mut world: World) {
     let creator = world.enter("creator@capulet.lit/room");
-    world.says(creator, &format!("<presence to='{HALL}/creator'><x xmlns='{}'/></presence>", ns::MUC));
-    let unlock = format!("<query xmlns='{}'><x xmlns='jabber:x:data' type='submit'/></query>", ns::MUC_OWNER);
-    assert!(succeeds(&mut world, "creator@capulet.lit", "set", HALL, &unlock));
+    world.says(
+        creator,
+        &format!(
+            "<presence to='{HALL}/creator'><x xmlns='{}'/></presence>",
+            ns::MUC
+        ),
+    );
+    let unlock = format!(
+        "<query xmlns='{}'><x xmlns='jabber:x:data' type='submit'/></query>",
+        ns::MUC_OWNER
+    );
+    assert!(succeeds(
+        &mut world,
+        "creator@capulet.lit",
+        "set",
+        HALL,
+        &unlock
+    ));
     let create = format!("<pubsub xmlns='{}'><create node='n'/></pubsub>", ns::PUBSUB);
-    assert!(succeeds(&mut world, "creator@capulet.lit", "set", "pubsub.capulet.lit", &create));
-    let node = format!("<pubsub xmlns='{}#owner'><configure node='n'/></pubsub>", ns::PUBSUB);
+    assert!(succeeds(
+        &mut world,
+        "creator@capulet.lit",
+        "set",
+        "pubsub.capulet.lit",
+        &create
+    ));
+    let node = format!(
+        "<pubsub xmlns='{}#owner'><configure node='n'/></pubsub>",
+        ns::PUBSUB
+    );
     let room = format!("<query xmlns='{}'/>", ns::MUC_OWNER);
     for account in ACCOUNTS.into_iter().chain(["user@capulet.lit"]) {
         let mut check = |kind, to, payload: &str, roles| {
@@ -277,7 +459,12 @@ fn walk_xmpp(mut world: World) {
         };
         check("get", "pubsub.capulet.lit", &node, "capulet appointed");
         check("get", HALL, &room, "capulet appointed");
-        check("set", "capulet.lit", &command("get-user-roster", &["root2@capulet.lit"]), "capulet appointed");
+        check(
+            "set",
+            "capulet.lit",
+            &command("get-user-roster", &["root2@capulet.lit"]),
+            "capulet appointed",
+        );
         for (jid, roles) in TARGETS {
             for name in [
                 "change-user-password",
@@ -287,7 +474,12 @@ fn walk_xmpp(mut world: World) {
                 "end-user-session",
                 "delete-user",
             ] {
-                check("set", jid.split_once('@').unwrap().1, &command(name, &[jid]), roles);
+                check(
+                    "set",
+                    jid.split_once('@').unwrap().1,
+                    &command(name, &[jid]),
+                    roles,
+                );
             }
         }
     }
@@ -301,17 +493,35 @@ fn each_role_may_do_exactly_what_the_table_says() {
     std::fs::write(api.folder.path().join("tokens"), tokens.concat()).unwrap();
     appoint(&api, "appointed@capulet.lit");
     ACCOUNTS.iter().for_each(|jid| api.add(jid));
-    let programs = TOKENS.map(|scope| (scope, vec![("authorization", format!("Bearer {scope:-<16}"))]));
-    let callers: Vec<_> = ACCOUNTS.iter().map(|jid| (*jid, api.log_in(jid))).chain(programs).collect();
+    let programs = TOKENS.map(|scope| {
+        (
+            scope,
+            vec![("authorization", format!("Bearer {scope:-<16}"))],
+        )
+    });
+    let callers: Vec<_> = ACCOUNTS
+        .iter()
+        .map(|jid| (*jid, api.log_in(jid)))
+        .chain(programs)
+        .collect();
     for (request, roles) in table(&api) {
         for (caller, headers) in &callers {
             // No account gets the secrets of the cluster.
-            let secret = ["join-tokens", "/sites/init", "/sites/tokens", "/sites/join", "/sites/members"];
+            let secret = [
+                "join-tokens",
+                "/sites/init",
+                "/sites/tokens",
+                "/sites/join",
+                "/sites/members",
+            ];
             let is_secret = secret.iter().any(|path| request.contains(path));
             let may = is_among(caller, roles) && !(is_secret && caller.contains('@'));
             if !(may && request == "POST /drain") {
                 let Answer(status, answer, _) = api.send(headers, &request);
-                assert!(status != 401 && (status != 403) == may, "{caller}: {request}: {status} {answer}");
+                assert!(
+                    status != 401 && (status != 403) == may,
+                    "{caller}: {request}: {status} {answer}"
+                );
             }
         }
     }
@@ -320,11 +530,22 @@ fn each_role_may_do_exactly_what_the_table_says() {
 
 /// Has the same effect as the command "Edit Admin List".
 fn appoint(api: &Api, account: &str) {
-    let (system, list) = (api.running.as_ref().unwrap().system().unwrap(), json!([account]).to_string());
+    let (system, list) = (
+        api.running.as_ref().unwrap().system().unwrap(),
+        json!([account]).to_string(),
+    );
     let write = SETTINGS.set("capulet.lit", "admins", &list);
-    let write = async { system.storage().write(muster_actors::storage::Batch::unfenced(vec![write])).await };
+    let write = async {
+        system
+            .storage()
+            .write(muster_actors::storage::Batch::unfenced(vec![write]))
+            .await
+    };
     actix_rt::Runtime::new().unwrap().block_on(write).unwrap();
-    system.options().runtime_settings.set("capulet.lit", "admins", Some(&list));
+    system
+        .options()
+        .runtime_settings
+        .set("capulet.lit", "admins", Some(&list));
 }
 
 #[test]
@@ -333,28 +554,71 @@ fn the_administrator_of_a_domain_sees_nothing_of_another() {
     let api = Api::with(ROLES);
     api.add("juliet@capulet.lit");
     api.add("montague@montague.lit");
-    let (node, montague) = (vec![("authorization", api.token.clone())], api.log_in("montague@montague.lit"));
+    let (node, montague) = (
+        vec![("authorization", api.token.clone())],
+        api.log_in("montague@montague.lit"),
+    );
     api.does("POST", "/rooms", "/rooms", json!({ "jid": HALL }));
     let invite = r#"POST /invitations {"domain":"capulet.lit","days":1}"#;
-    assert_eq!((api.send(&montague, invite).0, api.send(&node, invite).0), (403, 201));
-    for path in ["/session", "/accounts", "/accounts?domain=capulet.lit", "/rooms", "/invitations"] {
-        let sees = |headers| api.send(headers, &format!("GET {path}")).1.to_string().contains("capulet");
+    assert_eq!(
+        (api.send(&montague, invite).0, api.send(&node, invite).0),
+        (403, 201)
+    );
+    for path in [
+        "/session",
+        "/accounts",
+        "/accounts?domain=capulet.lit",
+        "/rooms",
+        "/invitations",
+    ] {
+        let sees = |headers| {
+            api.send(headers, &format!("GET {path}"))
+                .1
+                .to_string()
+                .contains("capulet")
+        };
         assert!(sees(&node) && !sees(&montague), "{path}");
     }
     let token = &api.send(&node, "GET /invitations").1["invitations"][0]["token"];
-    assert_eq!(api.send(&montague, &format!("DELETE /invitations/{}", token.as_str().unwrap())).0, 403);
+    assert_eq!(
+        api.send(
+            &montague,
+            &format!("DELETE /invitations/{}", token.as_str().unwrap())
+        )
+        .0,
+        403
+    );
 }
 
 #[test]
 fn an_invited_stranger_cannot_take_a_name_with_rights() {
     let api = Api::with(ROLES);
-    let links =
-        api.does("POST", "/invitations", "/invitations", json!({ "domain": "capulet.lit", "days": 1 }));
+    let links = api.does(
+        "POST",
+        "/invitations",
+        "/invitations",
+        json!({ "domain": "capulet.lit", "days": 1 }),
+    );
     let token = links["uri"].as_str().unwrap().rsplit('=').next().unwrap();
-    assert!(!api.does("GET", "/invitations", "/invitations", Value::Null).to_string().contains(token));
+    assert!(
+        !api.does("GET", "/invitations", "/invitations", Value::Null)
+            .to_string()
+            .contains(token)
+    );
     let page = format!("http://{}/invite/{token}", api.address);
-    for name in ["root2", "Viewer2", "capulet2", "montague2", "abuse", "juliet"] {
-        let answer = api.agent.post(&page).send_form([("username", name), ("password", PASSWORD)]).unwrap();
+    for name in [
+        "root2",
+        "Viewer2",
+        "capulet2",
+        "montague2",
+        "abuse",
+        "juliet",
+    ] {
+        let answer = api
+            .agent
+            .post(&page)
+            .send_form([("username", name), ("password", PASSWORD)])
+            .unwrap();
         assert_eq!(answer.status() == 200, name == "juliet", "{name}");
     }
 }
@@ -368,7 +632,8 @@ fn a_session_that_has_ended_never_works_again() {
     let (first, second) = (api.log_in(jid), api.log_in(jid));
     assert_eq!(api.send(&first, "DELETE /session").0, 200);
     assert_eq!((status(&first), status(&second)), (401, 200));
-    let change = |method, body| api.does(method, "/accounts/{jid}", &format!("/accounts/{jid}"), body);
+    let change =
+        |method, body| api.does(method, "/accounts/{jid}", &format!("/accounts/{jid}"), body);
     // In the second round the stored credentials end up exactly as they were at the login.
     for _ in 0..2 {
         let session = api.log_in(jid);
@@ -385,7 +650,10 @@ fn a_session_that_has_ended_never_works_again() {
 fn the_audit_log_names_every_account() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let writer = std::sync::Mutex::new(file.reopen().unwrap());
-    tracing_subscriber::fmt().with_env_filter("muster::audit=info").with_writer(writer).init();
+    tracing_subscriber::fmt()
+        .with_env_filter("muster::audit=info")
+        .with_writer(writer)
+        .init();
     let is_logged = |who: &str, jid: &str| {
         std::fs::read_to_string(file.path())
             .unwrap()
@@ -393,27 +661,56 @@ fn the_audit_log_names_every_account() {
             .any(|line| line.contains(who) && line.contains(jid))
     };
     let api = Api::with(ROLES);
-    for (index, request) in CHANGES.iter().enumerate().filter(|(_, request)| !request.starts_with("GET")) {
+    for (index, request) in CHANGES
+        .iter()
+        .enumerate()
+        .filter(|(_, request)| !request.starts_with("GET"))
+    {
         let jid = format!("audited{index}@capulet.lit");
-        api.send(&vec![("authorization", api.token.clone())], &request.replace("{jid}", &jid));
+        api.send(
+            &vec![("authorization", api.token.clone())],
+            &request.replace("{jid}", &jid),
+        );
         assert!(
-            is_logged("node token", &jid) && is_logged("credential", &jid) && is_logged("local", &jid),
+            is_logged("node token", &jid)
+                && is_logged("credential", &jid)
+                && is_logged("local", &jid),
             "{request}"
         );
     }
-    api.send(&vec![("authorization", api.token.clone())], &BAN.replace("{jid}", HALL));
-    assert!(is_logged("affiliation outcast", &format!("{HALL} tybalt@mantua.lit")));
-    for path in ["/accounts/read@capulet.lit/archive", "/accounts/read@capulet.lit/export"] {
-        api.send(&vec![("authorization", api.token.clone())], &format!("GET {path}"));
+    api.send(
+        &vec![("authorization", api.token.clone())],
+        &BAN.replace("{jid}", HALL),
+    );
+    assert!(is_logged(
+        "affiliation outcast",
+        &format!("{HALL} tybalt@mantua.lit")
+    ));
+    for path in [
+        "/accounts/read@capulet.lit/archive",
+        "/accounts/read@capulet.lit/export",
+    ] {
+        api.send(
+            &vec![("authorization", api.token.clone())],
+            &format!("GET {path}"),
+        );
         assert!(is_logged("node token", path));
     }
     api.send(
         &vec![("authorization", api.token.clone())],
         "GET /delivery-status/read@capulet.lit/a@mantua.lit",
     );
-    assert!(is_logged("delivery status read", "read@capulet.lit a@mantua.lit"));
-    let many: Vec<_> = (0..101).map(|index| format!("many{index}@capulet.lit")).collect();
-    let disable = command("disable-user", &many.iter().map(String::as_str).collect::<Vec<_>>());
+    assert!(is_logged(
+        "delivery status read",
+        "read@capulet.lit a@mantua.lit"
+    ));
+    let many: Vec<_> = (0..101)
+        .map(|index| format!("many{index}@capulet.lit"))
+        .collect();
+    let disable = command(
+        "disable-user",
+        &many.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
     assert!(succeeds(
         &mut World::with_features(api.options(), muster_features::all()),
         "capulet@capulet.lit",
@@ -430,12 +727,23 @@ fn invitations_from_the_dashboard_end_with_the_access_of_their_administrator() {
     let (api, jid) = (Api::with(ROLES), "root@montague.lit");
     api.add(jid);
     let open = || {
-        api.does("GET", "/invitations", "/invitations", Value::Null)["invitations"].as_array().unwrap().len()
+        api.does("GET", "/invitations", "/invitations", Value::Null)["invitations"]
+            .as_array()
+            .unwrap()
+            .len()
     };
-    for (method, change) in [("PATCH", json!({ "password": PASSWORD })), ("DELETE", Value::Null)] {
+    for (method, change) in [
+        ("PATCH", json!({ "password": PASSWORD })),
+        ("DELETE", Value::Null),
+    ] {
         let invite = r#"POST /invitations {"domain":"capulet.lit","days":1}"#;
         assert_eq!((api.send(&api.log_in(jid), invite).0, open()), (201, 1));
-        api.does(method, "/accounts/{jid}", &format!("/accounts/{jid}"), change);
+        api.does(
+            method,
+            "/accounts/{jid}",
+            &format!("/accounts/{jid}"),
+            change,
+        );
         assert_eq!(open(), 0, "{method}");
     }
 }
@@ -443,12 +751,26 @@ fn invitations_from_the_dashboard_end_with_the_access_of_their_administrator() {
 #[test]
 fn a_device_password_has_no_administrative_rights() {
     let mut world = World::with_features(Api::with(ROLES).options(), muster_features::all());
-    let [creator, root] = ["creator@capulet.lit/room", "root@montague.lit/room"].map(|jid| world.enter(jid));
+    let [creator, root] =
+        ["creator@capulet.lit/room", "root@montague.lit/room"].map(|jid| world.enter(jid));
     let owner = |inner: &str| format!("<query xmlns='{}'>{inner}</query>", ns::MUC_OWNER);
-    let pubsub = |ns, request: &str| format!("<pubsub xmlns='{ns}'><{request} node='news'/></pubsub>");
+    let pubsub =
+        |ns, request: &str| format!("<pubsub xmlns='{ns}'><{request} node='news'/></pubsub>");
     let closed = "<x xmlns='jabber:x:data' type='submit'><field var='muc#roomconfig_membersonly'><value>1</value></field></x>";
-    world.says(creator, &format!("<presence to='{HALL}/creator'><x xmlns='{}'/></presence>", ns::MUC));
-    assert!(succeeds(&mut world, "creator@capulet.lit", "set", HALL, &owner(closed)));
+    world.says(
+        creator,
+        &format!(
+            "<presence to='{HALL}/creator'><x xmlns='{}'/></presence>",
+            ns::MUC
+        ),
+    );
+    assert!(succeeds(
+        &mut world,
+        "creator@capulet.lit",
+        "set",
+        HALL,
+        &owner(closed)
+    ));
     assert!(succeeds(
         &mut world,
         "creator@capulet.lit",
@@ -456,12 +778,21 @@ fn a_device_password_has_no_administrative_rights() {
         "pubsub.capulet.lit",
         &pubsub(ns::PUBSUB, "create")
     ));
-    world.says(root, &format!("<presence to='{HALL}/root'><x xmlns='{}'/></presence>", ns::MUC));
+    world.says(
+        root,
+        &format!(
+            "<presence to='{HALL}/root'><x xmlns='{}'/></presence>",
+            ns::MUC
+        ),
+    );
     for (to, payload) in [
         (HALL, "<query xmlns='urn:xmpp:mam:2'/>".to_owned()),
         (HALL, owner("<destroy/>")),
         ("pubsub.capulet.lit", pubsub(ns::PUBSUB_OWNER, "delete")),
-        ("capulet.lit", command("disable-user", &["creator@capulet.lit"])),
+        (
+            "capulet.lit",
+            command("disable-user", &["creator@capulet.lit"]),
+        ),
     ] {
         let senders = ["root@montague.lit/~abcdefgh", "root@montague.lit"];
         assert_eq!(

@@ -68,7 +68,10 @@ impl Api {
     /// Creates the objects that the requests name, unless they exist.
     fn create_objects(&self) {
         for request in [
-            format!("POST /accounts {}", json!({ "jid": USER, "password": roles::PASSWORD })),
+            format!(
+                "POST /accounts {}",
+                json!({ "jid": USER, "password": roles::PASSWORD })
+            ),
             format!("POST /rooms {}", json!({ "jid": ROOM })),
             format!("POST /groups/{DOMAIN} {}", json!({ "id": "staff" })),
         ] {
@@ -85,7 +88,11 @@ impl Api {
     /// The headers of a token with these scopes. It replaces the token of the previous call.
     pub(super) fn token_with(&self, scopes: &str) -> Headers {
         let secret = "a-secret-for-any-scopes";
-        std::fs::write(self.folder.path().join("tokens"), format!("program {scopes} {secret}\n")).unwrap();
+        std::fs::write(
+            self.folder.path().join("tokens"),
+            format!("program {scopes} {secret}\n"),
+        )
+        .unwrap();
         vec![("authorization", format!("Bearer {secret}"))]
     }
 
@@ -94,20 +101,30 @@ impl Api {
         let mut routes = Vec::new();
         for (path, methods) in self.document["paths"].as_object().unwrap() {
             for (method, operation) in methods.as_object().unwrap() {
-                let scopes =
-                    elements(&operation["security"]).filter_map(|it| it["token"][0].as_str()).collect();
-                routes.push(Route { method: method.to_uppercase(), path, scopes, operation });
+                let scopes = elements(&operation["security"])
+                    .filter_map(|it| it["token"][0].as_str())
+                    .collect();
+                routes.push(Route {
+                    method: method.to_uppercase(),
+                    path,
+                    scopes,
+                    operation,
+                });
             }
         }
 
         let public = routes.iter().filter(|route| route.scopes.is_empty());
-        let mut public = Vec::from_iter(public.map(|route| format!("{} {}", route.method, route.path)));
+        let mut public =
+            Vec::from_iter(public.map(|route| format!("{} {}", route.method, route.path)));
         public.sort();
         assert_eq!(public, ["GET /openapi.json", "POST /session"]);
 
         routes.retain(|route| !route.scopes.is_empty());
         routes.sort_by_key(|route| {
-            (route.path == "/drain", route.path == "/session" && route.method == "DELETE")
+            (
+                route.path == "/drain",
+                route.path == "/session" && route.method == "DELETE",
+            )
         });
         routes
     }
@@ -115,7 +132,12 @@ impl Api {
     /// A value of this schema, with only the required members.
     fn sample(&self, schema: &Value, path: &str, name: &str, account: &str) -> Value {
         if let Some(reference) = schema["$ref"].as_str() {
-            return self.sample(self.document.pointer(&reference[1..]).unwrap(), path, name, account);
+            return self.sample(
+                self.document.pointer(&reference[1..]).unwrap(),
+                path,
+                name,
+                account,
+            );
         }
         if let Some(value) = schema["enum"].get(0) {
             return value.clone();
@@ -132,7 +154,14 @@ impl Api {
             Some("null") => Value::Null,
             _ => {
                 let required = elements(&schema["required"]).filter_map(Value::as_str);
-                required.map(|it| (it, self.sample(&schema["properties"][it], path, it, account))).collect()
+                required
+                    .map(|it| {
+                        (
+                            it,
+                            self.sample(&schema["properties"][it], path, it, account),
+                        )
+                    })
+                    .collect()
             }
         }
     }
@@ -140,7 +169,9 @@ impl Api {
     /// The path and the query of a request.
     fn sample_uri(&self, route: &Route<'_>, account: &str) -> String {
         let (mut path, mut query) = (route.path.to_owned(), Vec::new());
-        for parameter in elements(&route.operation["parameters"]).filter(|it| it["required"] == true) {
+        for parameter in
+            elements(&route.operation["parameters"]).filter(|it| it["required"] == true)
+        {
             let name = parameter["name"].as_str().unwrap();
             let value = self.sample(&parameter["schema"], route.path, name, account);
             let text = value.as_str().map_or(value.to_string(), str::to_owned);
@@ -154,9 +185,16 @@ impl Api {
     }
 
     /// Sends a request of a route that acts on this account, if it acts on one. The response can have any media type.
-    pub(super) fn try_route(&self, route: &Route<'_>, headers: &Headers, account: &str) -> Response {
+    pub(super) fn try_route(
+        &self,
+        route: &Route<'_>,
+        headers: &Headers,
+        account: &str,
+    ) -> Response {
         let schema = &route.operation["requestBody"]["content"]["application/json"]["schema"];
-        let body = schema.is_object().then(|| self.sample(schema, route.path, "", account).to_string());
+        let body = schema
+            .is_object()
+            .then(|| self.sample(schema, route.path, "", account).to_string());
 
         loop {
             // The server closes a connection whose body it has not read.
@@ -169,11 +207,17 @@ impl Api {
                 request = request.header(*name, value.as_str());
             }
 
-            let mut response =
-                self.agent.run(request.body(body.clone().unwrap_or_default()).unwrap()).unwrap();
-            let text = String::from_utf8_lossy(&response.body_mut().read_to_vec().unwrap()).into_owned();
+            let mut response = self
+                .agent
+                .run(request.body(body.clone().unwrap_or_default()).unwrap())
+                .unwrap();
+            let text =
+                String::from_utf8_lossy(&response.body_mut().read_to_vec().unwrap()).into_owned();
             if !text.contains("rate limit exceeded") {
-                return Response { status: response.status().as_u16(), text };
+                return Response {
+                    status: response.status().as_u16(),
+                    text,
+                };
             }
         }
     }
@@ -182,8 +226,9 @@ impl Api {
 /// The largest sets of scopes that must be insufficient for a route.
 fn insufficient_scopes(route: &Route<'_>) -> Vec<String> {
     let all = Scope::ALL.map(Scope::name);
-    let without =
-        |missing: &[&str]| Vec::from_iter(all.into_iter().filter(|it| !missing.contains(it))).join(",");
+    let without = |missing: &[&str]| {
+        Vec::from_iter(all.into_iter().filter(|it| !missing.contains(it))).join(",")
+    };
     if route.scopes == ["all"] {
         Vec::from(all.map(|scope| without(&[scope])))
     } else {
@@ -201,14 +246,19 @@ fn each_route_needs_exactly_its_documented_scope() {
         let name = format!("{} {}", route.method, route.path);
         for scopes in insufficient_scopes(&route) {
             let Response { status, text } = api.try_route(&route, &api.token_with(&scopes), USER);
-            faults.extend((status != 403).then(|| format!("{name} admits {scopes}: {status} {text}")));
+            faults.extend(
+                (status != 403).then(|| format!("{name} admits {scopes}: {status} {text}")),
+            );
         }
 
         for scope in &route.scopes {
             let response = api.try_route(&route, &api.token_with(scope), USER);
             // A request that lacks a value does not reach the handler, and proves nothing about its checks.
             if !response.is_admitted() || response.text.contains("missing field") {
-                faults.push(format!("{name} refuses {scope}: {} {}", response.status, response.text));
+                faults.push(format!(
+                    "{name} refuses {scope}: {} {}",
+                    response.status, response.text
+                ));
             }
             if route.method == "DELETE" {
                 api.create_objects();

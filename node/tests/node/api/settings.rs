@@ -6,7 +6,12 @@ use super::*;
 
 impl Api {
     pub(super) fn configure(&self, changes: Value) {
-        let outcome = self.does("PATCH", "/settings", "/settings", json!({ "changes": changes }));
+        let outcome = self.does(
+            "PATCH",
+            "/settings",
+            "/settings",
+            json!({ "changes": changes }),
+        );
         assert_eq!(outcome["failed"], json!([]));
     }
 
@@ -24,21 +29,40 @@ fn an_invalid_change_is_refused_whole_and_reads_no_file() {
         ("limits.colour", json!(1), "no such key"),
         ("admin.tokens_file", json!("/etc/passwd"), "one node"),
         ("calls.secret_file", json!("/etc/passwd"), "read no files"),
-        ("domain.accounts.jwt", json!({ "public_key_file": "/etc/passwd" }), "read no files"),
-        ("domain.accounts.jwt", json!([null, "/etc/passwd"]), "no such key"),
+        (
+            "domain.accounts.jwt",
+            json!({ "public_key_file": "/etc/passwd" }),
+            "read no files",
+        ),
+        (
+            "domain.accounts.jwt",
+            json!([null, "/etc/passwd"]),
+            "no such key",
+        ),
         ("domain.accounts.jwt.public_key", json!("no key"), "jwt"),
         ("domain.other.lit.title", json!("a"), "other.lit is no"),
         ("token.mine", json!({ "digest": "" }), "no such key"),
-        ("component.irc.lit.secret", json!("short"), "component.irc.lit.secret: the value has 5 bytes"),
+        (
+            "component.irc.lit.secret",
+            json!("short"),
+            "component.irc.lit.secret: the value has 5 bytes",
+        ),
     ] {
         api.is_refused(
-            &format!("PATCH /settings {}", json!({ "changes": { key: value, "rooms.public": false } })),
+            &format!(
+                "PATCH /settings {}",
+                json!({ "changes": { key: value, "rooms.public": false } })
+            ),
             400,
             why,
         );
     }
     api.is_refused(r#"PATCH /settings {"revision":7}"#, 409, "meanwhile");
-    api.at("PATCH", "/settings", json!({ "changes": { "rooms.public": false }, "dry_run": true }));
+    api.at(
+        "PATCH",
+        "/settings",
+        json!({ "changes": { "rooms.public": false }, "dry_run": true }),
+    );
     assert_eq!(api.at("GET", "/settings", Value::Null)["revision"], 0);
 }
 
@@ -46,12 +70,27 @@ fn an_invalid_change_is_refused_whole_and_reads_no_file() {
 fn the_first_domain_gets_and_loses_a_source_of_accounts() {
     let api = Api::new();
     let system = api.running.as_ref().unwrap().system().unwrap();
-    let has_sources = || system.options().domain("capulet.lit").unwrap().provider.has_sources;
-    let patch = json!({ "title": "Verona", "accounts": { "jwt": { "secret": "mandrake".repeat(4) } } });
-    assert_eq!(api.does("PATCH", "/domains/{name}", "/domains/capulet.lit", patch)["title"], "Verona");
+    let has_sources = || {
+        system
+            .options()
+            .domain("capulet.lit")
+            .unwrap()
+            .provider
+            .has_sources
+    };
+    let patch =
+        json!({ "title": "Verona", "accounts": { "jwt": { "secret": "mandrake".repeat(4) } } });
+    assert_eq!(
+        api.does("PATCH", "/domains/{name}", "/domains/capulet.lit", patch)["title"],
+        "Verona"
+    );
     assert!(has_sources());
     for path in ["/settings", "/settings/revisions"] {
-        assert!(!api.at("GET", path, Value::Null).to_string().contains("mandrake"));
+        assert!(
+            !api.at("GET", path, Value::Null)
+                .to_string()
+                .contains("mandrake")
+        );
     }
     api.at("POST", "/settings/undo", json!({}));
     assert!(!has_sources());
@@ -60,12 +99,31 @@ fn the_first_domain_gets_and_loses_a_source_of_accounts() {
 #[test]
 fn a_token_has_its_scopes_until_it_is_revoked() {
     let api = Api::new();
-    let issued = api.at("POST", "/tokens", json!({ "name": "shop", "scopes": ["read"] }));
+    let issued = api.at(
+        "POST",
+        "/tokens",
+        json!({ "name": "shop", "scopes": ["read"] }),
+    );
     let bearer = format!("Bearer {}", issued["secret"].as_str().unwrap());
-    let status = |method| api.call(method, "/settings", &[("authorization", &bearer)], &Value::Null).0;
+    let status = |method| {
+        api.call(
+            method,
+            "/settings",
+            &[("authorization", &bearer)],
+            &Value::Null,
+        )
+        .0
+    };
     assert_eq!(["GET", "PATCH"].map(status), [200, 403]);
-    assert_eq!(api.at("GET", "/tokens", Value::Null)["tokens"][0]["author"], "node token");
-    api.is_refused(r#"POST /tokens {"name":"shop","scopes":["all"]}"#, 409, "exists");
+    assert_eq!(
+        api.at("GET", "/tokens", Value::Null)["tokens"][0]["author"],
+        "node token"
+    );
+    api.is_refused(
+        r#"POST /tokens {"name":"shop","scopes":["all"]}"#,
+        409,
+        "exists",
+    );
     api.does("DELETE", "/tokens/{name}", "/tokens/shop", Value::Null);
     api.is_refused("POST /settings/undo {}", 409, "stays revoked");
     assert_eq!(status("GET"), 401);
@@ -76,33 +134,62 @@ fn a_token_has_its_scopes_until_it_is_revoked() {
 fn a_new_webhook_gets_the_next_event() {
     let (api, receiver) = (Api::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     let url = format!("http://{}/mandrake", receiver.local_addr().unwrap());
-    api.at("POST", "/accounts", json!({ "jid": "juliet@capulet.lit", "password": "secret" }));
+    api.at(
+        "POST",
+        "/accounts",
+        json!({ "jid": "juliet@capulet.lit", "password": "secret" }),
+    );
     api.at(
         "POST",
         "/webhooks",
         json!({ "name": "shop", "url": url, "events": ["message"], "addresses": ["*"] }),
     );
-    api.at("POST", "/messages", json!({ "to": "juliet@capulet.lit", "body": "Hist!" }));
+    api.at(
+        "POST",
+        "/messages",
+        json!({ "to": "juliet@capulet.lit", "body": "Hist!" }),
+    );
     receiver.set_nonblocking(true).unwrap();
     let (socket, _) = eventually(|| receiver.accept().map_err(|error| error.to_string()));
-    assert!(BufReader::new(socket).lines().next().unwrap().unwrap().starts_with("POST /mandrake"));
+    assert!(
+        BufReader::new(socket)
+            .lines()
+            .next()
+            .unwrap()
+            .unwrap()
+            .starts_with("POST /mandrake")
+    );
     for path in ["/webhooks", "/settings"] {
-        assert!(!api.at("GET", path, Value::Null).to_string().contains("mandrake"));
+        assert!(
+            !api.at("GET", path, Value::Null)
+                .to_string()
+                .contains("mandrake")
+        );
     }
     api.does("DELETE", "/webhooks/{name}", "/webhooks/shop", Value::Null);
-    assert_eq!(api.at("GET", "/webhooks", Value::Null)["webhooks"], json!([]));
+    assert_eq!(
+        api.at("GET", "/webhooks", Value::Null)["webhooks"],
+        json!([])
+    );
 }
 
 #[test]
 fn a_claimed_user_cannot_imitate_another_author() {
     let (api, long) = (Api::new(), "a".repeat(99));
     for (token, user, expected) in [
-        (api.token.as_str(), "admin@capulet.lit", "admin_capulet.lit (node token)"),
+        (
+            api.token.as_str(),
+            "admin@capulet.lit",
+            "admin_capulet.lit (node token)",
+        ),
         (&api.token, "token x\t\"(<", "token_x____ (node token)"),
         (&api.token, &long, &format!("{} (node token)", &long[..32])),
         ("Bearer 0123456789abcdef", "laurence", "token grafana"),
     ] {
         let headers = [("authorization", token), ("x-muster-user", user)];
-        assert_eq!(api.call("GET", "/session", &headers, &Value::Null).1["name"], expected);
+        assert_eq!(
+            api.call("GET", "/session", &headers, &Value::Null).1["name"],
+            expected
+        );
     }
 }

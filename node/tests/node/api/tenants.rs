@@ -30,7 +30,12 @@ const MEMBERS: &str = "POST /groups/{domain}/{id}/members";
 const AFFILIATION: &str = "POST /rooms/{jid}/affiliations";
 
 /// A route or an ad-hoc command, a maximum, a part of the refusal above it, and the request of a given size.
-type Limit = (&'static str, usize, &'static str, fn(&Tenant, usize) -> Value);
+type Limit = (
+    &'static str,
+    usize,
+    &'static str,
+    fn(&Tenant, usize) -> Value,
+);
 
 /// Limits for the size of one request.
 #[rustfmt::skip]
@@ -107,7 +112,9 @@ fn text(bytes: usize) -> String {
 }
 
 fn names(count: usize, suffix: &str) -> Vec<String> {
-    (0..count).map(|number| format!("n{number}{suffix}")).collect()
+    (0..count)
+        .map(|number| format!("n{number}{suffix}"))
+        .collect()
 }
 
 /// The result of `build` for the text that gives it this size.
@@ -117,11 +124,17 @@ fn padded(bytes: usize, build: impl Fn(String) -> Value) -> Value {
 
 fn keys(iterations: usize, salt_bytes: usize) -> Value {
     let [salt, key] = [salt_bytes, 20].map(|bytes| STANDARD.encode(text(bytes)));
-    json!(format!("{USER} SCRAM-SHA-1${iterations}:{salt}${key}:{key}"))
+    json!(format!(
+        "{USER} SCRAM-SHA-1${iterations}:{salt}${key}:{key}"
+    ))
 }
 
 fn link(count: usize) -> Value {
-    let accounts = Vec::from_iter(names(count, "@a.test").iter().map(|jid| json!({ "jid": jid })));
+    let accounts = Vec::from_iter(
+        names(count, "@a.test")
+            .iter()
+            .map(|jid| json!({ "jid": jid })),
+    );
     json!({ "source": "local", "accounts": accounts })
 }
 
@@ -133,11 +146,19 @@ fn rsa(bits: usize) -> PKey<Private> {
 fn upload(key: &PKey<Private>, chain_len: usize) -> Value {
     let mut leaf = X509::builder().unwrap();
     leaf.set_pubkey(key).unwrap();
-    leaf.set_not_before(&Asn1Time::days_from_now(0).unwrap()).unwrap();
-    leaf.set_not_after(&Asn1Time::days_from_now(9).unwrap()).unwrap();
-    let name = SubjectAlternativeName::new().dns(DOMAIN).build(&leaf.x509v3_context(None, None));
+    leaf.set_not_before(&Asn1Time::days_from_now(0).unwrap())
+        .unwrap();
+    leaf.set_not_after(&Asn1Time::days_from_now(9).unwrap())
+        .unwrap();
+    let name = SubjectAlternativeName::new()
+        .dns(DOMAIN)
+        .build(&leaf.x509v3_context(None, None));
     leaf.append_extension(name.unwrap()).unwrap();
-    leaf.sign(&PKey::generate_ed25519().unwrap(), openssl::hash::MessageDigest::null()).unwrap();
+    leaf.sign(
+        &PKey::generate_ed25519().unwrap(),
+        openssl::hash::MessageDigest::null(),
+    )
+    .unwrap();
     let [leaf, key] = [leaf.build().to_pem(), key.private_key_to_pem_pkcs8()]
         .map(|pem| String::from_utf8(pem.unwrap()).unwrap());
     json!({ "certificate": leaf.repeat(chain_len), "key": key })
@@ -153,17 +174,31 @@ impl Tenant {
             "[[listener]]\nkind = 'client'\naddress = '{address}'\ntls = 'none'\n[auth]\niterations = 4096\n\
              [limits]\nroom_affiliations_max = 4\n[[domain]]\nname = 'capulet.lit'\n{sections}"
         ));
-        api.does("POST", "/domains", "/domains", json!({ "name": DOMAIN, "admins": [BOSS] }));
+        api.does(
+            "POST",
+            "/domains",
+            "/domains",
+            json!({ "name": DOMAIN, "admins": [BOSS] }),
+        );
         api.add(BOSS);
         api.add(USER);
         api.does("POST", "/rooms", "/rooms", json!({ "jid": ROOM }));
-        api.does("POST", "/groups/{domain}", "/groups/a.test", json!({ "id": "staff" }));
+        api.does(
+            "POST",
+            "/groups/{domain}",
+            "/groups/a.test",
+            json!({ "id": "staff" }),
+        );
         let headers = api.log_in(BOSS);
         Self(api, headers)
     }
 
     fn call(&self, route: &str, body: &Value) -> Answer {
-        let jid = if route.contains("/rooms/") { ROOM } else { USER };
+        let jid = if route.contains("/rooms/") {
+            ROOM
+        } else {
+            USER
+        };
         let values = [
             ("{jid}", jid),
             ("{name}", DOMAIN),
@@ -172,8 +207,18 @@ impl Tenant {
             ("{contact}", BOSS),
             ("/rules", "/rules?domain=a.test"),
         ];
-        let request = values.iter().fold(route.to_owned(), |route, (name, value)| route.replace(name, value));
-        self.0.send(&self.1, &format!("{request} {}", body.as_str().map_or(body.to_string(), str::to_owned)))
+        let request = values
+            .iter()
+            .fold(route.to_owned(), |route, (name, value)| {
+                route.replace(name, value)
+            });
+        self.0.send(
+            &self.1,
+            &format!(
+                "{request} {}",
+                body.as_str().map_or(body.to_string(), str::to_owned)
+            ),
+        )
     }
 
     /// Calls a route, or runs a command with these fields. The error is the answer.
@@ -184,15 +229,26 @@ impl Tenant {
             return (status < 300).then_some(()).ok_or(answer.to_string());
         }
         let field = |(name, values): (&String, &Value)| {
-            let values = Vec::from_iter(values.as_array().unwrap().iter().filter_map(Value::as_str));
-            format!("<field var='{name}'><value>{}</value></field>", values.join("</value><value>"))
+            let values =
+                Vec::from_iter(values.as_array().unwrap().iter().filter_map(Value::as_str));
+            format!(
+                "<field var='{name}'><value>{}</value></field>",
+                values.join("</value><value>")
+            )
         };
         let fields: String = body.as_object().unwrap().iter().map(field).collect();
-        let prefix = if fields.is_empty() { "urn:xmpp:invite" } else { ns::ADMIN };
+        let prefix = if fields.is_empty() {
+            "urn:xmpp:invite"
+        } else {
+            ns::ADMIN
+        };
         let form = format!("<x xmlns='{}' type='submit'>{fields}</x>", ns::DATA);
         client.request(
             "to='a.test'",
-            &format!("<command xmlns='{}' node='{prefix}#{operation}'>{form}</command>", ns::COMMANDS),
+            &format!(
+                "<command xmlns='{}' node='{prefix}#{operation}'>{form}</command>",
+                ns::COMMANDS
+            ),
         );
         let answer = client.until("</iq>");
         (!answer.contains("error")).then_some(()).ok_or(answer)
@@ -200,11 +256,17 @@ impl Tenant {
 
     /// Changes settings as the operator, and returns the domain.
     fn set(&self, patch: Value) -> Value {
-        self.0.does("PATCH", "/domains/{name}", "/domains/a.test", patch)
+        self.0
+            .does("PATCH", "/domains/{name}", "/domains/a.test", patch)
     }
 
     fn act(&self, action: &str) {
-        self.0.does("POST", "/domains/{name}/{action}", &format!("/domains/a.test/{action}"), Value::Null);
+        self.0.does(
+            "POST",
+            "/domains/{name}/{action}",
+            &format!("/domains/a.test/{action}"),
+            Value::Null,
+        );
     }
 
     fn system(&self) -> muster_actors::System {
@@ -212,7 +274,12 @@ impl Tenant {
     }
 
     fn store(&self, writes: impl Iterator<Item = Write>) {
-        let write = async { self.system().storage().write(Batch::unfenced(writes.collect())).await };
+        let write = async {
+            self.system()
+                .storage()
+                .write(Batch::unfenced(writes.collect()))
+                .await
+        };
         actix_rt::Runtime::new().unwrap().block_on(write).unwrap();
     }
 
@@ -229,23 +296,29 @@ impl Tenant {
     /// Creates groups, and returns their ids.
     fn groups(&self, count: usize) -> Vec<String> {
         let ids = names(count, "");
-        ids.iter().for_each(|id| drop(self.call("POST /groups/{domain}", &json!({ "id": id }))));
+        ids.iter()
+            .for_each(|id| drop(self.call("POST /groups/{domain}", &json!({ "id": id }))));
         ids
     }
 
     /// The request for the administrator's invitation with this number.
     fn invitation_number(&self, number: usize) -> Value {
-        let json =
-            json!({ "expires": i64::MAX, "account": false, "contact": false, "name": null, "used_by": null });
+        let json = json!({ "expires": i64::MAX, "account": false, "contact": false, "name": null, "used_by": null });
         self.store([INVITATIONS.clear(BOSS)].into_iter());
-        self.store((1..number).map(|id| INVITATIONS.with(Codec::JSON).set(BOSS, &id.to_string(), &json)));
+        self.store((1..number).map(|id| {
+            INVITATIONS
+                .with(Codec::JSON)
+                .set(BOSS, &id.to_string(), &json)
+        }));
         json!({ "from": BOSS, "days": 1 })
     }
 
     /// The request for the user's block with this number.
     fn block_number(&self, number: usize) -> Value {
-        let items: String =
-            names(number - 1, ".test").iter().map(|jid| format!("<item jid='{jid}'/>")).collect();
+        let items: String = names(number - 1, ".test")
+            .iter()
+            .map(|jid| format!("<item jid='{jid}'/>"))
+            .collect();
         self.0.does(
             "PATCH",
             "/accounts/{jid}",
@@ -254,7 +327,10 @@ impl Tenant {
         );
         let mut client = self.0.bind(USER, "desk");
         client.request("", &format!("<unblock xmlns='{}'/>", ns::BLOCKING));
-        client.request("", &format!("<block xmlns='{}'>{items}</block>", ns::BLOCKING));
+        client.request(
+            "",
+            &format!("<block xmlns='{}'>{items}</block>", ns::BLOCKING),
+        );
         json!({})
     }
 
@@ -274,11 +350,17 @@ fn each_limit_permits_its_maximum_and_refuses_more() {
     let (tenant, mut faults) = (Tenant::new(""), vec![]);
     let defaults = tenant.set(json!({}));
     assert!(
-        ["accounts", "rooms", "upload_bytes", "group_bytes"].iter().all(|it| defaults[it]["max"].is_u64())
+        ["accounts", "rooms", "upload_bytes", "group_bytes"]
+            .iter()
+            .all(|it| defaults[it]["max"].is_u64())
     );
-    tenant.set(json!({ "quota": { "accounts_max": 4, "rooms_max": 4, "group_bytes_max": 300_000 } }));
+    tenant
+        .set(json!({ "quota": { "accounts_max": 4, "rooms_max": 4, "group_bytes_max": 300_000 } }));
     let mut client = tenant.0.bind(BOSS, "desk");
-    let rows = SIZES.iter().map(|row| (row, row.1)).chain(NUMBERS.iter().map(|row| (row, 1)));
+    let rows = SIZES
+        .iter()
+        .map(|row| (row, row.1))
+        .chain(NUMBERS.iter().map(|row| (row, 1)));
     for ((operation, max, refusal, request), first) in rows {
         for size in first..=max + 1 {
             match tenant.run(&mut client, operation, &request(&tenant, size)) {
@@ -296,22 +378,47 @@ fn each_limit_permits_its_maximum_and_refuses_more() {
 fn each_operation_of_an_administrator_is_in_the_tables_and_in_the_manual() {
     let (tenant, mut open) = (Tenant::new(""), vec![]);
     for (path, methods) in tenant.0.document["paths"].as_object().unwrap() {
-        let methods = methods.as_object().unwrap().keys().filter(|it| *it != "get" && *it != "delete");
+        let methods = methods
+            .as_object()
+            .unwrap()
+            .keys()
+            .filter(|it| *it != "get" && *it != "delete");
         let routes = methods.map(|method| format!("{} {path}", method.to_uppercase()));
-        open.extend(routes.filter(|route| path != "/session" && tenant.call(route, &json!({})).0 != 403));
+        open.extend(
+            routes.filter(|route| path != "/session" && tenant.call(route, &json!({})).0 != 403),
+        );
     }
     let mut client = tenant.0.bind(BOSS, "desk");
-    let query = format!("<query xmlns='{}' node='{}'/>", ns::DISCO_ITEMS, ns::COMMANDS);
-    client.say(&format!("<iq type='get' id='list' to='{DOMAIN}'>{query}</iq>"));
+    let query = format!(
+        "<query xmlns='{}' node='{}'/>",
+        ns::DISCO_ITEMS,
+        ns::COMMANDS
+    );
+    client.say(&format!(
+        "<iq type='get' id='list' to='{DOMAIN}'>{query}</iq>"
+    ));
     client.until("<item ");
     let list = client.until("</iq>");
-    let commands = list.split('#').skip(1).map(|rest| rest.split('\'').next().unwrap().to_owned());
-    open.extend(
-        commands.filter(|name| !["get-", "delete-", "user-stats"].iter().any(|it| name.starts_with(it))),
+    let commands = list
+        .split('#')
+        .skip(1)
+        .map(|rest| rest.split('\'').next().unwrap().to_owned());
+    open.extend(commands.filter(|name| {
+        !["get-", "delete-", "user-stats"]
+            .iter()
+            .any(|it| name.starts_with(it))
+    }));
+    let known = BTreeSet::from_iter(
+        SIZES
+            .iter()
+            .chain(NUMBERS)
+            .map(|row| row.0)
+            .chain(WITHOUT_GROWTH),
     );
-    let known = BTreeSet::from_iter(SIZES.iter().chain(NUMBERS).map(|row| row.0).chain(WITHOUT_GROWTH));
     assert_eq!(BTreeSet::from_iter(open.iter().map(String::as_str)), known);
-    open.retain(|operation| !include_str!("../../../../docs/domains.md").contains(&format!("`{operation}`")));
+    open.retain(|operation| {
+        !include_str!("../../../../docs/domains.md").contains(&format!("`{operation}`"))
+    });
     assert!(open.is_empty(), "docs/domains.md lacks {open:?}");
 }
 
@@ -320,7 +427,10 @@ fn each_operation_of_an_administrator_is_in_the_tables_and_in_the_manual() {
 fn the_requests_of_a_domain_in_progress_are_limited() {
     let tenant = Tenant::new("");
     let headers = Vec::from_iter(tenant.1.iter().map(|(name, value)| (*name, value.as_str())));
-    let lines: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+    let lines: String = headers
+        .iter()
+        .map(|(name, value)| format!("{name}: {value}\r\n"))
+        .collect();
     let (address, mut unfinished) = (tenant.0.address, vec![]);
     eventually(|| {
         let mut socket = TcpStream::connect(address).unwrap();
@@ -330,8 +440,15 @@ fn the_requests_of_a_domain_in_progress_are_limited() {
         )
         .unwrap();
         unfinished.push(socket);
-        let answer = tenant.0.call("GET", "/session", &headers, &Value::Null).1.to_string();
-        answer.contains("16 requests in progress").then_some(()).ok_or(answer)
+        let answer = tenant
+            .0
+            .call("GET", "/session", &headers, &Value::Null)
+            .1
+            .to_string();
+        answer
+            .contains("16 requests in progress")
+            .then_some(())
+            .ok_or(answer)
     });
     assert!(unfinished.len() >= 16);
     tenant.act("suspend");
@@ -341,7 +458,11 @@ fn the_requests_of_a_domain_in_progress_are_limited() {
 #[ignore = "slow: make test-all"]
 fn a_suspension_ends_the_groups_traces_and_sources_of_a_domain() {
     let tenant = Tenant::new("[admin]\ntokens_file = 'tokens'\n");
-    std::fs::write(tenant.0.folder.path().join("tokens"), "shop accounts 0123456789abcdef\n").unwrap();
+    std::fs::write(
+        tenant.0.folder.path().join("tokens"),
+        "shop accounts 0123456789abcdef\n",
+    )
+    .unwrap();
     tenant.call(GROUP, &json!({ "role": "domain-admin" }));
     tenant.call(MEMBERS, &json!({ "add": [{ "jid": USER }] }));
     tenant.call("POST /traces", &json!({ "jid": USER }));
@@ -349,13 +470,30 @@ fn a_suspension_ends_the_groups_traces_and_sources_of_a_domain() {
     let system = tenant.system();
     let work = || {
         let has_trace = system.traces().iter().any(|trace| !trace.stopped);
-        [system.options().groups.bytes(DOMAIN) > 0, !system.providers().sources(DOMAIN).is_empty(), has_trace]
+        [
+            system.options().groups.bytes(DOMAIN) > 0,
+            !system.providers().sources(DOMAIN).is_empty(),
+            has_trace,
+        ]
     };
     assert_eq!(work(), [true; 3]);
     tenant.act("suspend");
-    eventually(|| (work() == [false; 3]).then_some(()).ok_or(format!("{:?}", work())));
+    eventually(|| {
+        (work() == [false; 3])
+            .then_some(())
+            .ok_or(format!("{:?}", work()))
+    });
     let shop = vec![("authorization", "Bearer 0123456789abcdef".to_owned())];
-    assert_eq!(tenant.0.send(&shop, r#"PATCH /accounts/user@a.test {"password":"taken over"}"#).0, 403);
+    assert_eq!(
+        tenant
+            .0
+            .send(
+                &shop,
+                r#"PATCH /accounts/user@a.test {"password":"taken over"}"#
+            )
+            .0,
+        403
+    );
     tenant.act("resume");
     assert_eq!(work(), [true, true, false]);
 }
@@ -364,12 +502,23 @@ fn a_suspension_ends_the_groups_traces_and_sources_of_a_domain() {
 pub(crate) fn next_event(webhook: &TcpListener) -> String {
     let (mut socket, _) = eventually(|| webhook.accept().map_err(|error| error.to_string()));
     let (mut reader, mut body) = (BufReader::new(&socket), String::new());
-    let head = reader.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty());
+    let head = reader
+        .by_ref()
+        .lines()
+        .map(Result::unwrap)
+        .take_while(|line| !line.is_empty());
     let bytes = head
-        .filter_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse::<u64>().ok())
+        .filter_map(|line| {
+            line.to_lowercase()
+                .strip_prefix("content-length: ")?
+                .parse::<u64>()
+                .ok()
+        })
         .sum();
     reader.take(bytes).read_to_string(&mut body).unwrap();
-    socket.write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").unwrap();
+    socket
+        .write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n")
+        .unwrap();
     body
 }
 
@@ -380,21 +529,29 @@ fn a_domain_without_memory_gets_no_session_until_its_queues_shrink() {
     tenant.0.add(other);
     tenant.set(json!({ "quota": { "memory_bytes_max": 150_000 } }));
     let binds = |jid| {
-        let mut client = tenant.0.authenticate(jid, "PLAIN", super::roles::PASSWORD, "");
+        let mut client = tenant
+            .0
+            .authenticate(jid, "PLAIN", super::roles::PASSWORD, "");
         client.say("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>");
         !client.until("</iq>").contains("no capacity")
     };
     let becomes = |expected| {
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
         while binds(BOSS) != expected {
-            assert!(std::time::Instant::now() < deadline, "a session was expected: {expected}");
+            assert!(
+                std::time::Instant::now() < deadline,
+                "a session was expected: {expected}"
+            );
         }
     };
     let mut user = tenant.0.bind(USER, "phone");
     user.say("<enable xmlns='urn:xmpp:sm:3' resume='true'/>");
     user.until("<enabled");
     assert!(binds(BOSS));
-    user.say(&format!("<message type='headline' to='{USER}/phone'><body>{}</body></message>", text(160_000)));
+    user.say(&format!(
+        "<message type='headline' to='{USER}/phone'><body>{}</body></message>",
+        text(160_000)
+    ));
     user.until("</message>");
     becomes(false);
     assert!(binds(other));
@@ -408,7 +565,12 @@ fn an_unfinished_stanza_counts_for_the_memory_of_its_domain() {
     let tenant = Tenant::new("");
     tenant.set(json!({ "quota": { "memory_bytes_max": 30_000 } }));
     let mut user = tenant.0.bind(USER, "phone");
-    let start = |bytes| format!("<message type='headline' to='{USER}/phone'><body>{}", text(bytes));
+    let start = |bytes| {
+        format!(
+            "<message type='headline' to='{USER}/phone'><body>{}",
+            text(bytes)
+        )
+    };
     for _ in 0..5 {
         user.say(&(start(40_000) + "</body></message>"));
         assert!(!user.until("</message>").contains("<error"));

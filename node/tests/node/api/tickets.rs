@@ -37,45 +37,61 @@ impl TlsCluster {
         let (authority, folder) = (Authority::new(), tempfile::tempdir().unwrap());
         write(folder.path(), "ca.pem", &authority.pem);
         authority.server(folder.path());
-        Self { cluster: Cluster::new(), authority, folder }
+        Self {
+            cluster: Cluster::new(),
+            authority,
+            folder,
+        }
     }
 
     fn start(&self, number: usize) -> Api {
-        let listeners =
-            [("client", "starttls"), ("client", "direct"), ("http", "direct"), ("server", "direct")].map(
-                |(kind, tls)| {
-                    format!(
-                        "[[listener]]\nkind = \"{kind}\"\naddress = \"{}\"\ntls = \"{tls}\"\n",
-                        free_address()
-                    )
-                },
-            );
+        let listeners = [
+            ("client", "starttls"),
+            ("client", "direct"),
+            ("http", "direct"),
+            ("server", "direct"),
+        ]
+        .map(|(kind, tls)| {
+            format!(
+                "[[listener]]\nkind = \"{kind}\"\naddress = \"{}\"\ntls = \"{tls}\"\n",
+                free_address()
+            )
+        });
         let at = self.folder.path().display();
         let tls = format!(
             "[tls]\ncertificate = \"{at}/tls.crt\"\nkey = \"{at}/tls.key\"\nclient_ca = \"{at}/ca.pem\"\n"
         );
-        self.cluster.start_with(number, &(listeners.concat() + &tls))
+        self.cluster
+            .start_with(number, &(listeners.concat() + &tls))
     }
 }
 
 /// The TLS client of one connection. It offers a session, if there is one.
 fn offer(session: Option<&[u8]>) -> Ssl {
-    let mut ssl = Ssl::new(&SslContext::builder(SslMethod::tls_client()).unwrap().build()).unwrap();
+    let mut ssl = Ssl::new(
+        &SslContext::builder(SslMethod::tls_client())
+            .unwrap()
+            .build(),
+    )
+    .unwrap();
     ssl.set_hostname(DOMAIN).unwrap();
     session.inspect(|session| muster_openssl::offer_session(&mut ssl, session).unwrap());
     ssl
 }
 
 fn handshake(node: &Api, port: Port, ssl: Ssl) -> SslStream<TcpStream> {
-    let mut tcp = TcpStream::connect(node.running.as_ref().unwrap().addresses(port.0)[port.1]).unwrap();
-    tcp.set_read_timeout(Some(muster_kit::client::PATIENCE)).unwrap();
+    let mut tcp =
+        TcpStream::connect(node.running.as_ref().unwrap().addresses(port.0)[port.1]).unwrap();
+    tcp.set_read_timeout(Some(muster_kit::client::PATIENCE))
+        .unwrap();
     if port == STARTTLS {
         let request = format!(
             "<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' to='{DOMAIN}' version='1.0'>"
         );
-        for (request, end) in
-            [(&*request, "</stream:features>"), ("<starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>", "/>")]
-        {
+        for (request, end) in [
+            (&*request, "</stream:features>"),
+            ("<starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>", "/>"),
+        ] {
             tcp.write_all(request.as_bytes()).unwrap();
             let (mut answer, mut byte) = (Vec::new(), [0]);
             while !answer.ends_with(end.as_bytes()) {
@@ -97,7 +113,9 @@ fn session(node: &Api, port: Port, ssl: Ssl) -> Vec<u8> {
 }
 
 fn resumes(node: &Api, port: Port, session: &[u8]) -> bool {
-    handshake(node, port, offer(Some(session))).ssl().session_reused()
+    handshake(node, port, offer(Some(session)))
+        .ssl()
+        .session_reused()
 }
 
 #[test]
@@ -113,8 +131,10 @@ fn older_clients_bind_their_login_to_tls_1_2_with_the_default_of_scram() {
     };
     let ticket = session(&node, DIRECT, older(None));
     for session in [None, Some(&ticket[..])] {
-        let mut client =
-            Client::new(Box::new(Tls(handshake(&node, DIRECT, older(session)))), Default::default());
+        let mut client = Client::new(
+            Box::new(Tls(handshake(&node, DIRECT, older(session)))),
+            Default::default(),
+        );
         assert!(String::from(&client.open(DOMAIN)).contains("tls-unique"));
         assert_eq!(
             client.log_in("SCRAM-SHA-1-PLUS", "juliet", PASSWORD, Some("tls-unique")),
@@ -138,9 +158,18 @@ fn a_ticket_of_a_killed_node_resumes_at_other_nodes_and_after_a_new_certificate(
 
     let renewed = X509::from_pem(files.authority.server(files.folder.path()).as_bytes()).unwrap();
     third.running.as_ref().unwrap().send(Command::Reload);
-    wait_until(|| handshake(&third, DIRECT, offer(None)).ssl().peer_certificate().unwrap() == renewed);
+    wait_until(|| {
+        handshake(&third, DIRECT, offer(None))
+            .ssl()
+            .peer_certificate()
+            .unwrap()
+            == renewed
+    });
     for (port, session) in &sessions {
-        assert!(resumes(&second, *port, session) && resumes(&third, *port, session), "{port:?}");
+        assert!(
+            resumes(&second, *port, session) && resumes(&third, *port, session),
+            "{port:?}"
+        );
     }
     // The client knows only the old certificate, also with the ticket of a resumed session.
     let next = session(&third, DIRECT, offer(Some(&sessions[1].1)));
@@ -149,7 +178,10 @@ fn a_ticket_of_a_killed_node_resumes_at_other_nodes_and_after_a_new_certificate(
         assert!(stream.ssl().session_reused());
         let mut client = Client::new(Box::new(Tls(stream)), Default::default());
         client.open(DOMAIN);
-        assert_eq!(client.log_in("SCRAM-SHA-256-PLUS", "juliet", PASSWORD, Some(binding)), Outcome::Success);
+        assert_eq!(
+            client.log_in("SCRAM-SHA-256-PLUS", "juliet", PASSWORD, Some(binding)),
+            Outcome::Success
+        );
     }
 }
 
@@ -160,7 +192,10 @@ fn a_rotation_of_the_server_secret_ends_older_tickets() {
     Authority::new().server(folder.path());
     let at = folder.path().display();
     let listener = |tls: &str| {
-        format!("[[listener]]\nkind = \"client\"\naddress = \"{}\"\ntls = \"{tls}\"\n", free_address())
+        format!(
+            "[[listener]]\nkind = \"client\"\naddress = \"{}\"\ntls = \"{tls}\"\n",
+            free_address()
+        )
     };
     let listeners = ["starttls", "starttls", "direct"].map(listener).concat();
     let node = Api::with(&format!(
@@ -169,7 +204,12 @@ fn a_rotation_of_the_server_secret_ends_older_tickets() {
     let old = session(&node, DIRECT, offer(None));
     assert!(resumes(&node, DIRECT, &old));
 
-    node.does("POST", "/cluster/rotation", "/cluster/rotation", json!({ "secret": "replace" }));
+    node.does(
+        "POST",
+        "/cluster/rotation",
+        "/cluster/rotation",
+        json!({ "secret": "replace" }),
+    );
 
     assert!(!resumes(&node, DIRECT, &old));
     assert!(resumes(&node, DIRECT, &session(&node, DIRECT, offer(None))));
@@ -177,7 +217,8 @@ fn a_rotation_of_the_server_secret_ends_older_tickets() {
 
 #[test]
 #[ignore = "slow: make test-all"]
-fn a_ticket_is_valid_only_for_its_protocol_and_name_with_tls_1_3_and_without_a_client_certificate() {
+fn a_ticket_is_valid_only_for_its_protocol_and_name_with_tls_1_3_and_without_a_client_certificate()
+{
     let files = TlsCluster::new();
     let node = files.start(0);
     let ports = [STARTTLS, DIRECT, HTTPS, SERVERS];
@@ -185,18 +226,30 @@ fn a_ticket_is_valid_only_for_its_protocol_and_name_with_tls_1_3_and_without_a_c
         let session = session(&node, from, offer(None));
         for to in ports {
             let is_valid = from.0 == to.0 && to != SERVERS;
-            assert_eq!(resumes(&node, to, &session), is_valid, "from {from:?} to {to:?}");
+            assert_eq!(
+                resumes(&node, to, &session),
+                is_valid,
+                "from {from:?} to {to:?}"
+            );
         }
     }
     let [mut other_name, mut old_version, mut certified] = [None; 3].map(offer);
     other_name.set_hostname("montague.lit").unwrap();
-    old_version.set_max_proto_version(Some(SslVersion::TLS1_2)).unwrap();
+    old_version
+        .set_max_proto_version(Some(SslVersion::TLS1_2))
+        .unwrap();
     let (certificate, key) = files.authority.client("juliet@capulet.lit");
-    certified.set_certificate(&X509::from_pem(certificate.as_bytes()).unwrap()).unwrap();
-    certified.set_private_key(&PKey::private_key_from_pem(key.as_bytes()).unwrap()).unwrap();
+    certified
+        .set_certificate(&X509::from_pem(certificate.as_bytes()).unwrap())
+        .unwrap();
+    certified
+        .set_private_key(&PKey::private_key_from_pem(key.as_bytes()).unwrap())
+        .unwrap();
     assert!(!resumes(&node, DIRECT, &session(&node, DIRECT, other_name)));
     assert!(!resumes(&node, DIRECT, &session(&node, DIRECT, certified)));
     let mut again = offer(Some(&session(&node, DIRECT, old_version)));
-    again.set_max_proto_version(Some(SslVersion::TLS1_2)).unwrap();
+    again
+        .set_max_proto_version(Some(SslVersion::TLS1_2))
+        .unwrap();
     assert!(!handshake(&node, DIRECT, again).ssl().session_reused());
 }

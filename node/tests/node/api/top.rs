@@ -23,7 +23,12 @@ pub(super) fn send_all(client: &mut Client, stanzas: &str) {
 }
 
 fn names(list: &Value) -> Vec<&str> {
-    list["entries"].as_array().unwrap().iter().map(|entry| entry["name"].as_str().unwrap()).collect()
+    list["entries"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|entry| entry["name"].as_str().unwrap())
+        .collect()
 }
 
 #[test]
@@ -57,10 +62,17 @@ fn one_busy_account_is_found_among_more_accounts_than_a_summary_holds() {
     let count = accounts["entries"][0]["count"].as_u64().unwrap();
     let error_max = accounts["error_max"].as_u64().unwrap();
     let total = MESSAGES + 1 + GUESTS;
-    assert_eq!((names(accounts)[0], names(accounts).len()), (JULIET, 3), "{top}");
+    assert_eq!(
+        (names(accounts)[0], names(accounts).len()),
+        (JULIET, 3),
+        "{top}"
+    );
     assert_eq!(accounts["total"], total);
     assert!((1..=total / 50).contains(&error_max), "{top}");
-    assert!((count..=count + error_max).contains(&(MESSAGES + 1)), "{top}");
+    assert!(
+        (count..=count + error_max).contains(&(MESSAGES + 1)),
+        "{top}"
+    );
     assert_eq!(top["domains"]["entries"][0]["count"], total);
     assert_eq!(names(&top["addresses"]), ["127.0.0.1"]);
 }
@@ -82,7 +94,10 @@ fn any_node_answers_for_all_nodes_or_for_one_and_a_tenant_sees_only_its_domain()
         client.until("<subject");
     }
     let before = other.top("")["rooms"]["total"].as_u64().unwrap();
-    send_all(&mut romeo, &(message(HALL, "a").repeat(9) + &message(HALL, "last")));
+    send_all(
+        &mut romeo,
+        &(message(HALL, "a").repeat(9) + &message(HALL, "last")),
+    );
     juliet.until("id='last'");
     bot.say(&format!(
         "<message from='bot.capulet.lit' to='{JULIET}/balcony' id='bot'><body>a</body></message>"
@@ -91,22 +106,43 @@ fn any_node_answers_for_all_nodes_or_for_one_and_a_tenant_sees_only_its_domain()
 
     let all = one.top("");
     assert_eq!(names(&all["accounts"]), [ROMEO, JULIET]);
-    assert_eq!(all["accounts"]["entries"][0]["nodes"], json!({ "node-1": 12 }));
-    assert_eq!(names(&all["domains"]), ["montague.lit", "bot.capulet.lit", "capulet.lit"]);
-    assert_eq!(all["addresses"]["entries"][0]["nodes"], json!({ "node-0": 2, "node-1": 12 }));
+    assert_eq!(
+        all["accounts"]["entries"][0]["nodes"],
+        json!({ "node-1": 12 })
+    );
+    assert_eq!(
+        names(&all["domains"]),
+        ["montague.lit", "bot.capulet.lit", "capulet.lit"]
+    );
+    assert_eq!(
+        all["addresses"]["entries"][0]["nodes"],
+        json!({ "node-0": 2, "node-1": 12 })
+    );
     let hall = &all["rooms"]["entries"][0];
-    assert!(hall["name"] == HALL && hall["count"].as_u64().unwrap() >= before + 20, "{all}");
+    assert!(
+        hall["name"] == HALL && hall["count"].as_u64().unwrap() >= before + 20,
+        "{all}"
+    );
     assert_eq!(names(&other.top("node=node-0")["accounts"]), [JULIET]);
 
-    let tenant = other.send(&other.log_in("admin@capulet.lit"), &format!("GET {TOP}")).1;
+    let tenant = other
+        .send(&other.log_in("admin@capulet.lit"), &format!("GET {TOP}"))
+        .1;
     assert_eq!(names(&tenant["accounts"]), [JULIET]);
     assert_eq!(names(&tenant["rooms"]), [HALL]);
     assert_eq!(names(&tenant["domains"]), ["capulet.lit"]);
-    assert!(tenant["addresses"].is_null() && tenant["accounts"]["total"].is_null(), "{tenant}");
+    assert!(
+        tenant["addresses"].is_null() && tenant["accounts"]["total"].is_null(),
+        "{tenant}"
+    );
 
     for (query, status) in [("node=node-7", 404), ("minutes=11", 400), ("limit=0", 400)] {
-        let answer =
-            one.call("GET", &format!("{TOP}?{query}"), &[("authorization", &one.token)], &Value::Null);
+        let answer = one.call(
+            "GET",
+            &format!("{TOP}?{query}"),
+            &[("authorization", &one.token)],
+            &Value::Null,
+        );
         assert_eq!(answer.0, status, "{query}");
     }
 }
@@ -124,9 +160,20 @@ fn the_next_holder_of_a_name_does_not_see_the_former_tenant() {
     };
 
     send_all(&mut add_tenant(FORMER), "");
-    api.does("DELETE", "/domains/{name}", "/domains/a.test?confirm=a.test", Value::Null);
+    api.does(
+        "DELETE",
+        "/domains/{name}",
+        "/domains/a.test?confirm=a.test",
+        Value::Null,
+    );
     wait_until(|| {
-        api.call("GET", "/domains/a.test", &[("authorization", &api.token)], &Value::Null).0 == 404
+        api.call(
+            "GET",
+            "/domains/a.test",
+            &[("authorization", &api.token)],
+            &Value::Null,
+        )
+        .0 == 404
     });
     send_all(&mut add_tenant(NEXT), "");
     let token = api.tenant_token("next", &["read"], "a.test");
@@ -143,8 +190,20 @@ fn the_next_holder_of_a_name_does_not_see_the_former_tenant() {
     };
     check();
 
-    let tasks = api.running.as_ref().unwrap().system().unwrap().tasks().clone();
+    let tasks = api
+        .running
+        .as_ref()
+        .unwrap()
+        .system()
+        .unwrap()
+        .tasks()
+        .clone();
     api.hasten("top");
-    wait_until(|| tasks.status().iter().any(|it| it.name == "top" && it.panics == 1 && it.failing == 0));
+    wait_until(|| {
+        tasks
+            .status()
+            .iter()
+            .any(|it| it.name == "top" && it.panics == 1 && it.failing == 0)
+    });
     check();
 }

@@ -32,23 +32,35 @@ impl Api {
     /// The active accounts and the messages of each holder of a name.
     fn usage_counts(&self, domain: &str) -> Value {
         let rows = self.usage_rows(&format!("domain={domain}"));
-        rows.iter().map(|row| json!([row["active_accounts"], row["messages"]])).collect()
+        rows.iter()
+            .map(|row| json!([row["active_accounts"], row["messages"]]))
+            .collect()
     }
 
     /// Makes a task run its next step now. The supervisor restarts a task soon after a panic.
     pub(super) fn hasten(&self, task: &str) {
-        self.running.as_ref().unwrap().system().unwrap().tasks().inject_panic(task);
+        self.running
+            .as_ref()
+            .unwrap()
+            .system()
+            .unwrap()
+            .tasks()
+            .inject_panic(task);
     }
 
     fn write_to_store(&self, writes: Vec<Write>) {
         let store = self.running.as_ref().unwrap().system().unwrap().storage();
-        actix_rt::System::new().block_on(store.write(Batch::unfenced(writes))).unwrap();
+        actix_rt::System::new()
+            .block_on(store.write(Batch::unfenced(writes)))
+            .unwrap();
     }
 
     fn count_in_store(&self, table: &str, owner: &str) -> u64 {
         let store = self.running.as_ref().unwrap().system().unwrap().storage();
         let count = catalogue::find(table).unwrap().map().count(owner);
-        actix_rt::System::new().block_on(count.read(&*store)).unwrap()
+        actix_rt::System::new()
+            .block_on(count.read(&*store))
+            .unwrap()
     }
 }
 
@@ -58,16 +70,28 @@ fn messages_and_active_accounts_count_once_through_restarts_and_removals() {
     for name in ["juliet", "nurse", "idle"] {
         api.add(&format!("{name}@capulet.lit"));
     }
-    let typing =
-        format!("<message to='{JULIET}' type='chat'><composing xmlns='{}'/></message>", ns::CHAT_STATES);
+    let typing = format!(
+        "<message to='{JULIET}' type='chat'><composing xmlns='{}'/></message>",
+        ns::CHAT_STATES
+    );
     let mut nurse = api.bind("nurse@capulet.lit", "kitchen");
     nurse.ask(&format!("<enable xmlns='{}'/>", ns::SM), &["<enabled"]);
     send_all(&mut nurse, &(message(JULIET, "a").repeat(3) + &typing));
     let mut guest = api.connect("capulet.lit");
     guest.sasl2("ANONYMOUS", b"", "");
     guest.request("", &format!("<bind xmlns='{}'/>", ns::BIND));
-    drop([nurse, guest, api.bind(JULIET, "balcony"), api.bind(JULIET, "garden")]);
-    api.does("DELETE", "/accounts/{jid}", "/accounts/nurse@capulet.lit", Value::Null);
+    drop([
+        nurse,
+        guest,
+        api.bind(JULIET, "balcony"),
+        api.bind(JULIET, "garden"),
+    ]);
+    api.does(
+        "DELETE",
+        "/accounts/{jid}",
+        "/accounts/nurse@capulet.lit",
+        Value::Null,
+    );
 
     api.restart();
     assert_eq!(api.usage_counts("capulet.lit"), json!([[2, 3]]));
@@ -75,21 +99,47 @@ fn messages_and_active_accounts_count_once_through_restarts_and_removals() {
     send_all(&mut api.bind(JULIET, "balcony"), &message(JULIET, "b"));
     let headers = [("authorization", &*api.token), ("idempotency-key", "once")];
     for _ in 0..2 {
-        assert_eq!(api.call("POST", "/messages", &headers, &json!({ "to": JULIET, "body": "a" })).0, 200);
+        assert_eq!(
+            api.call(
+                "POST",
+                "/messages",
+                &headers,
+                &json!({ "to": JULIET, "body": "a" })
+            )
+            .0,
+            200
+        );
     }
     api.restart();
     assert_eq!(api.usage_counts("capulet.lit"), json!([[2, 5]]));
 
-    let request = api.agent.get(format!("http://{}/api/v1/usage?format=csv", api.address));
+    let request = api
+        .agent
+        .get(format!("http://{}/api/v1/usage?format=csv", api.address));
     let mut response = request.header("authorization", &api.token).call().unwrap();
-    assert_eq!(response.headers()["content-type"], "text/csv; charset=utf-8");
+    assert_eq!(
+        response.headers()["content-type"],
+        "text/csv; charset=utf-8"
+    );
     let text = response.body_mut().read_to_string().unwrap();
-    let start = format!("file_bytes,sampled_at\n{},,capulet.lit,,2,5,", month_before(0));
+    let start = format!(
+        "file_bytes,sampled_at\n{},,capulet.lit,,2,5,",
+        month_before(0)
+    );
     assert!(text.contains(&start), "{text}");
 
-    for query in ["month=2027-13", "month=27-01", "month=2027-01/a", "format=xml"] {
-        let answer =
-            api.call("GET", &format!("{USAGE}?{query}"), &[("authorization", &api.token)], &Value::Null);
+    for query in [
+        "month=2027-13",
+        "month=27-01",
+        "month=2027-01/a",
+        "format=xml",
+    ] {
+        let answer = api.call(
+            "GET",
+            &format!("{USAGE}?{query}"),
+            &[("authorization", &api.token)],
+            &Value::Null,
+        );
         assert_eq!(answer.0, 400, "{query}");
     }
 }
@@ -118,7 +168,10 @@ fn no_added_element_hides_a_message_from_the_count() {
     api.add(JULIET);
     let mut juliet = api.bind(JULIET, "balcony");
     let mut send = |kind: &str, children: &str| {
-        send_all(&mut juliet, &format!("<message to='{JULIET}' type='{kind}'>{children}</message>"));
+        send_all(
+            &mut juliet,
+            &format!("<message to='{JULIET}' type='{kind}'>{children}</message>"),
+        );
     };
 
     for addition in additions {
@@ -131,7 +184,10 @@ fn no_added_element_hides_a_message_from_the_count() {
 
     drop(juliet);
     api.restart();
-    assert_eq!(api.usage_counts("capulet.lit"), json!([[1, contents.len() * additions.len() + 1]]));
+    assert_eq!(
+        api.usage_counts("capulet.lit"),
+        json!([[1, contents.len() * additions.len() + 1]])
+    );
 }
 
 #[test]
@@ -139,17 +195,36 @@ fn no_added_element_hides_a_message_from_the_count() {
 fn the_usage_outlives_a_tenant_and_the_next_holder_of_its_name_cannot_see_it() {
     let mut api = Api::for_usage("");
     let add_tenant = |api: &Api, messages: usize| {
-        api.does("POST", "/domains", "/domains", json!({ "name": "a.test", "admins": [BOSS] }));
+        api.does(
+            "POST",
+            "/domains",
+            "/domains",
+            json!({ "name": "a.test", "admins": [BOSS] }),
+        );
         api.add(BOSS);
-        send_all(&mut api.bind(BOSS, "desk"), &message(BOSS, "a").repeat(messages));
+        send_all(
+            &mut api.bind(BOSS, "desk"),
+            &message(BOSS, "a").repeat(messages),
+        );
     };
     api.add(JULIET);
     drop(api.bind(JULIET, "balcony"));
 
     add_tenant(&api, 4);
-    api.does("DELETE", "/domains/{name}", "/domains/a.test?confirm=a.test", Value::Null);
+    api.does(
+        "DELETE",
+        "/domains/{name}",
+        "/domains/a.test?confirm=a.test",
+        Value::Null,
+    );
     wait_until(|| {
-        api.call("GET", "/domains/a.test", &[("authorization", &api.token)], &Value::Null).0 == 404
+        api.call(
+            "GET",
+            "/domains/a.test",
+            &[("authorization", &api.token)],
+            &Value::Null,
+        )
+        .0 == 404
     });
     add_tenant(&api, 1);
     api.restart();
@@ -157,7 +232,10 @@ fn the_usage_outlives_a_tenant_and_the_next_holder_of_its_name_cannot_see_it() {
 
     let first = api.does("GET", USAGE, "/usage?limit=2", Value::Null);
     let rest = api.usage_rows(&format!("after={}", first["next"].as_str().unwrap()));
-    assert!(rest.len() == 1 && rest[0]["domain"] == "capulet.lit", "{rest:?}");
+    assert!(
+        rest.len() == 1 && rest[0]["domain"] == "capulet.lit",
+        "{rest:?}"
+    );
 
     let boss = api.log_in(BOSS);
     for request in ["GET /usage", "GET /usage?domain=a.test"] {
@@ -182,7 +260,11 @@ fn the_stored_counts_of_a_killed_node_stay_and_an_account_counts_once_on_all_nod
     for node in [&one, &two, &three] {
         node.hasten("usage");
     }
-    poll_until("the counts", || one.usage_counts("montague.lit"), |counts| *counts == json!([[12, 12]]));
+    poll_until(
+        "the counts",
+        || one.usage_counts("montague.lit"),
+        |counts| *counts == json!([[12, 12]]),
+    );
 
     three.running.take().unwrap().kill();
     for user in &users {
@@ -192,7 +274,11 @@ fn the_stored_counts_of_a_killed_node_stay_and_an_account_counts_once_on_all_nod
     for node in [&one, &two] {
         node.hasten("usage");
     }
-    poll_until("the counts", || two.usage_counts("montague.lit"), |counts| *counts == json!([[12, 24]]));
+    poll_until(
+        "the counts",
+        || two.usage_counts("montague.lit"),
+        |counts| *counts == json!([[12, 24]]),
+    );
 }
 
 #[test]
@@ -205,29 +291,47 @@ fn a_sample_has_the_bytes_of_all_archives_and_files() {
     ));
     // The accounts fill more than one page.
     let lines = (0..300).map(|number| format!("user{number}@capulet.lit correct horse\n"));
-    api.does("POST", "/accounts/import", "/accounts/import", json!(lines.collect::<String>()));
+    api.does(
+        "POST",
+        "/accounts/import",
+        "/accounts/import",
+        json!(lines.collect::<String>()),
+    );
     api.does("POST", "/rooms", "/rooms", json!({ "jid": HALL }));
     api.does("POST", "/domains", "/domains", json!({ "name": "a.test" }));
     for (user, domain) in [(JULIET, "capulet.lit"), (BOSS, "a.test")] {
         api.add(user);
-        let slot = format!("<request xmlns='{}' filename='a.png' size='700000'/>", ns::HTTP_UPLOAD);
+        let slot = format!(
+            "<request xmlns='{}' filename='a.png' size='700000'/>",
+            ns::HTTP_UPLOAD
+        );
         let request = format!("<iq type='get' id='slot' to='upload.{domain}'>{slot}</iq>");
         api.bind(user, "desk").ask(&request, &["</slot>"]);
     }
 
     let entry = |table, owner: &str, id| Write::Append(Key::new(table, owner), id, vec![b'x'; 10]);
     // One archive needs two queries. The stored size of another covers its first two entries, and that of a third is outdated.
-    api.write_to_store((1..=5_000).map(|id| entry("archive", "user99@capulet.lit", id)).collect());
+    api.write_to_store(
+        (1..=5_000)
+            .map(|id| entry("archive", "user99@capulet.lit", id))
+            .collect(),
+    );
     api.write_to_store((1..=3).map(|id| entry("archive", JULIET, id)).collect());
     api.write_to_store(vec![entry("history", HALL, 7)]);
     for owner in [JULIET, HALL] {
         let size = json!({ "first": 1, "last": 2, "entries": 2, "bytes": 900 }).to_string();
-        api.write_to_store(vec![Write::Put(Key::new("archive-size", owner), size.into())]);
+        api.write_to_store(vec![Write::Put(
+            Key::new("archive-size", owner),
+            size.into(),
+        )]);
     }
 
     // A pass can have run before the data existed.
-    let sample =
-        |api: &Api, domain: &str| api.usage_rows(&format!("domain={domain}")).pop().unwrap_or_default();
+    let sample = |api: &Api, domain: &str| {
+        api.usage_rows(&format!("domain={domain}"))
+            .pop()
+            .unwrap_or_default()
+    };
     for domain in ["capulet.lit", "a.test"] {
         wait_until(|| sample(&api, domain)["sampled_at"].is_u64());
     }
@@ -240,7 +344,8 @@ fn a_sample_has_the_bytes_of_all_archives_and_files() {
     // The store adds one byte to each entry.
     let measured_bytes = (5_000 + 1 + 1) * 11;
     for (domain, archive_bytes) in [("capulet.lit", 900 + measured_bytes), ("a.test", 0)] {
-        let is_expected = |row: &Value| row["archive_bytes"] == archive_bytes && row["file_bytes"] == 700_000;
+        let is_expected =
+            |row: &Value| row["archive_bytes"] == archive_bytes && row["file_bytes"] == 700_000;
         poll_until("the sample", || sample(&api, domain), is_expected);
     }
 }
@@ -248,7 +353,8 @@ fn a_sample_has_the_bytes_of_all_archives_and_files() {
 /// The month that lies so many months before the present one.
 fn month_before(months: u32) -> String {
     let stamp = datetime::stamp(muster_actors::now());
-    let number = stamp[..4].parse::<u32>().unwrap() * 12 + stamp[5..7].parse::<u32>().unwrap() - 1 - months;
+    let number =
+        stamp[..4].parse::<u32>().unwrap() * 12 + stamp[5..7].parse::<u32>().unwrap() - 1 - months;
     format!("{}-{:02}", number / 12, number % 12 + 1)
 }
 
@@ -257,13 +363,22 @@ fn old_months_keep_only_their_numbers_and_expire_after_two_years() {
     let api = Api::for_usage("");
     let owner = |age| format!("usage/{}/capulet.lit/0", month_before(age));
     let set = |table, owner: &str, field: &str, value: &str| {
-        api.write_to_store(vec![Write::SetField(Key::new(table, owner), field.into(), value.into())]);
+        api.write_to_store(vec![Write::SetField(
+            Key::new(table, owner),
+            field.into(),
+            value.into(),
+        )]);
     };
     for age in [1, 2, 24, 25] {
         set("usage-active", &owner(age), "one", "");
         set("usage-active", &owner(age), "other", "");
         set("usage-messages", &owner(age), "node", "7");
-        set("usage-tenants", &format!("usage/{}", month_before(age)), "capulet.lit/0", "");
+        set(
+            "usage-tenants",
+            &format!("usage/{}", month_before(age)),
+            "capulet.lit/0",
+            "",
+        );
         set("usage-months", CLUSTER, &month_before(age), "false");
     }
 
@@ -273,8 +388,14 @@ fn old_months_keep_only_their_numbers_and_expire_after_two_years() {
 
     for age in [1, 2, 24] {
         let rows = api.usage_rows(&format!("month={}", month_before(age)));
-        assert!(rows[0]["active_accounts"] == 2 && rows[0]["messages"] == 7, "{rows:?}");
+        assert!(
+            rows[0]["active_accounts"] == 2 && rows[0]["messages"] == 7,
+            "{rows:?}"
+        );
     }
-    assert!(api.usage_rows(&format!("month={}", month_before(25))).is_empty());
+    assert!(
+        api.usage_rows(&format!("month={}", month_before(25)))
+            .is_empty()
+    );
     assert_eq!(api.count_in_store("usage-messages", &owner(25)), 0);
 }

@@ -37,9 +37,15 @@ fn scene() -> Scene {
 
 impl Server {
     fn start(scene: Scene, table: &str) -> Self {
-        scene.file("muster.toml", &(std::fs::read_to_string(&scene.config).unwrap() + table));
+        scene.file(
+            "muster.toml",
+            &(std::fs::read_to_string(&scene.config).unwrap() + table),
+        );
         let mut config = scene.config();
-        config.listeners.iter_mut().for_each(|listener| listener.address.set_port(0));
+        config
+            .listeners
+            .iter_mut()
+            .for_each(|listener| listener.address.set_port(0));
         let node = start_node(config);
         Self { node, scene }
     }
@@ -53,7 +59,8 @@ impl Server {
 
     #[track_caller]
     fn plain(&self, user: &str, password: &str, inline: &str, expected: &str) -> (Client, String) {
-        let (client, answer) = self.authenticate("PLAIN", format!("\0{user}\0{password}").as_bytes(), inline);
+        let (client, answer) =
+            self.authenticate("PLAIN", format!("\0{user}\0{password}").as_bytes(), inline);
         assert!(answer.contains(&format!("<{expected}")), "{user}: {answer}");
         (client, answer)
     }
@@ -62,31 +69,61 @@ impl Server {
     fn accepts_token(&self, user: &str, answer: &str) -> bool {
         let proof = Hash::Sha256.hmac(between(answer, " token='", "'").as_bytes(), b"Initiator");
         let message = [user.as_bytes(), &[0], &proof].concat();
-        self.authenticate("HT-SHA-256-NONE", &message, "<fast xmlns='urn:xmpp:fast:0'/>")
-            .1
-            .contains("<success")
+        self.authenticate(
+            "HT-SHA-256-NONE",
+            &message,
+            "<fast xmlns='urn:xmpp:fast:0'/>",
+        )
+        .1
+        .contains("<success")
     }
 
     fn post(&self, path: &str) -> ureq::RequestBuilder<ureq::typestate::WithBody> {
-        http_client().post(format!("http://{}{path}", self.node.addresses(Kind::Http)[0]))
+        http_client().post(format!(
+            "http://{}{path}",
+            self.node.addresses(Kind::Http)[0]
+        ))
     }
 
     /// Submits a form of the account page. Returns the status and the page.
     fn submit(&self, cookie: &str, fields: &[(&str, &str)]) -> (u16, String) {
-        let mut response = self.post("/account").header("cookie", cookie).send_form(fields.to_vec()).unwrap();
-        (response.status().as_u16(), response.body_mut().read_to_string().unwrap())
+        let mut response = self
+            .post("/account")
+            .header("cookie", cookie)
+            .send_form(fields.to_vec())
+            .unwrap();
+        (
+            response.status().as_u16(),
+            response.body_mut().read_to_string().unwrap(),
+        )
     }
 
     /// Logs in to the account page. Returns the cookie and the token of its forms.
     fn open_account_page(&self, jid: &str, password: &str) -> (String, String) {
-        let response =
-            self.post("/account").send_form([("action", "login"), ("jid", jid), ("password", password)]);
-        let cookie =
-            response.unwrap().headers()["set-cookie"].to_str().unwrap().split(';').next().unwrap().to_owned();
-        let (status, page) =
-            self.submit(&cookie, &[("action", "create"), ("csrf", "forged"), ("name", "thief")]);
-        assert!(status == 403 && page.contains("no device passwords"), "{page}");
-        (cookie, between(&page, "name=\"csrf\" value=\"", "\"").to_owned())
+        let response = self.post("/account").send_form([
+            ("action", "login"),
+            ("jid", jid),
+            ("password", password),
+        ]);
+        let cookie = response.unwrap().headers()["set-cookie"]
+            .to_str()
+            .unwrap()
+            .split(';')
+            .next()
+            .unwrap()
+            .to_owned();
+        let (status, page) = self.submit(
+            &cookie,
+            &[("action", "create"), ("csrf", "forged"), ("name", "thief")],
+        );
+        assert!(
+            status == 403 && page.contains("no device passwords"),
+            "{page}"
+        );
+        (
+            cookie,
+            between(&page, "name=\"csrf\" value=\"", "\"").to_owned(),
+        )
     }
 }
 
@@ -96,8 +133,13 @@ fn jwt(user: &str, secret: &str) -> String {
 
 pub(super) fn sign(claims: &str, secret: &str) -> String {
     let claims = format!(r#"{{{claims},"exp":9999999999}}"#);
-    let message = [r#"{"alg":"HS256"}"#, &claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
-    format!("{message}.{}", URL_SAFE_NO_PAD.encode(Hash::Sha256.hmac(secret.as_bytes(), message.as_bytes())))
+    let message = [r#"{"alg":"HS256"}"#, &claims]
+        .map(|part| URL_SAFE_NO_PAD.encode(part))
+        .join(".");
+    format!(
+        "{message}.{}",
+        URL_SAFE_NO_PAD.encode(Hash::Sha256.hmac(secret.as_bytes(), message.as_bytes()))
+    )
 }
 
 #[test]
@@ -113,7 +155,12 @@ fn a_jwt_logs_in_as_a_password_and_as_a_bearer_token() {
         server.plain(user, &token, "", "not-authorized");
     }
     server.plain("nurse", "well a day", "", "success");
-    assert!(server.authenticate("SCRAM-SHA-1", b"n,,n=juliet,r=r", "").1.contains("<invalid-mechanism"));
+    assert!(
+        server
+            .authenticate("SCRAM-SHA-1", b"n,,n=juliet,r=r", "")
+            .1
+            .contains("<invalid-mechanism")
+    );
 
     let bearer = |token: &str| {
         server.authenticate(
@@ -125,7 +172,10 @@ fn a_jwt_logs_in_as_a_password_and_as_a_bearer_token() {
     assert!(server.accepts_token("romeo", &bearer(&jwt("romeo", SECRET)).1));
     let (mut client, answer) = bearer("");
     assert!(answer.contains("<challenge"), "{answer}");
-    client.ask("<response xmlns='urn:xmpp:sasl:2'>AQ==</response>", &["<not-authorized"]);
+    client.ask(
+        "<response xmlns='urn:xmpp:sasl:2'>AQ==</response>",
+        &["<not-authorized"],
+    );
 }
 
 #[test]
@@ -137,7 +187,9 @@ fn a_login_token_outlasts_the_server_secret_unless_the_rotation_revokes_it() {
     let (_, answer) = server.plain("nurse", "well a day", &request_token(), "success");
     server.scene.says(&["cluster", "rotate-secret"], "");
     assert!(server.accepts_token("nurse", &answer));
-    server.scene.says(&["cluster", "rotate-secret", "--revoke-tokens"], "");
+    server
+        .scene
+        .says(&["cluster", "rotate-secret", "--revoke-tokens"], "");
     assert!(!server.accepts_token("nurse", &answer));
     server.plain("nurse", "well a day", "", "success");
 }
@@ -147,43 +199,83 @@ fn a_login_token_outlasts_the_server_secret_unless_the_rotation_revokes_it() {
 fn a_device_password_has_fewer_rights_and_ends_alone() {
     let server = Server::start(scene(), "");
     let (cookie, csrf) = server.open_account_page("nurse", "well a day");
-    let create =
-        |name: &str| server.submit(&cookie, &[("action", "create"), ("csrf", &csrf), ("name", name)]);
-    let [phone, tablet] =
-        ["<phone>", "tablet"].map(|name| format!("device-{}", between(&create(name).1, ">device-", "<")));
+    let create = |name: &str| {
+        server.submit(
+            &cookie,
+            &[("action", "create"), ("csrf", &csrf), ("name", name)],
+        )
+    };
+    let [phone, tablet] = ["<phone>", "tablet"]
+        .map(|name| format!("device-{}", between(&create(name).1, ">device-", "<")));
     let (status, page) = create("tablet");
-    assert!(status == 409 && page.contains("&lt;phone&gt;") && !page.contains(&tablet), "{page}");
+    assert!(
+        status == 409 && page.contains("&lt;phone&gt;") && !page.contains(&tablet),
+        "{page}"
+    );
 
     let login = [("action", "login"), ("jid", "nurse"), ("password", &phone)];
     assert_eq!(server.submit("", &login).0, 401);
-    let foreign = server.post("/account").header("origin", "https://montague.lit").send_form(login).unwrap();
+    let foreign = server
+        .post("/account")
+        .header("origin", "https://montague.lit")
+        .send_form(login)
+        .unwrap();
     assert_eq!(foreign.status(), 403);
     let dashboard = |password| {
-        server.post("/api/v1/session").send_json(serde_json::json!({"jid": "nurse", "password": password}))
+        server
+            .post("/api/v1/session")
+            .send_json(serde_json::json!({"jid": "nurse", "password": password}))
     };
-    assert_eq!([&*phone, "well a day"].map(|it| dashboard(it).unwrap().status().as_u16()), [401, 200]);
+    assert_eq!(
+        [&*phone, "well a day"].map(|it| dashboard(it).unwrap().status().as_u16()),
+        [401, 200]
+    );
 
     let (mut client, answer) = server.plain("nurse", &phone, &(request_token() + BIND), "bound");
     assert!(
-        register(&mut client, "<username>nurse</username><password>a new password</password>")
-            .contains("<not-allowed")
+        register(
+            &mut client,
+            "<username>nurse</username><password>a new password</password>"
+        )
+        .contains("<not-allowed")
     );
     let command = "<command xmlns='http://jabber.org/protocol/commands' node='http://jabber.org/protocol/admin#add-user'/>";
-    client.ask(&format!("<iq type='set' id='c' to='capulet.lit'>{command}</iq>"), &["<forbidden"]);
+    client.ask(
+        &format!("<iq type='set' id='c' to='capulet.lit'>{command}</iq>"),
+        &["<forbidden"],
+    );
     assert!(server.accepts_token("nurse", &answer));
     let mut other = server.plain("nurse", &tablet, "", "success").0;
     let bind = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>tablet</resource></bind>";
-    assert!(other.ask(&format!("<iq type='set' id='b'>{bind}</iq>"), &["</iq>"]).contains("/tablet/~"));
+    assert!(
+        other
+            .ask(&format!("<iq type='set' id='b'>{bind}</iq>"), &["</iq>"])
+            .contains("/tablet/~")
+    );
 
     let id = between(&page, "name=\"id\" value=\"", "\"");
-    assert_eq!(server.submit(&cookie, &[("action", "revoke"), ("csrf", &csrf), ("id", id)]).0, 200);
+    assert_eq!(
+        server
+            .submit(
+                &cookie,
+                &[("action", "revoke"), ("csrf", &csrf), ("id", id)]
+            )
+            .0,
+        200
+    );
     client.ask("", &["<not-authorized"]);
     assert!(!server.accepts_token("nurse", &answer));
     server.plain("nurse", &phone, "", "not-authorized");
-    other.ask("<iq type='get' id='alive'><ping xmlns='urn:xmpp:ping'/></iq>", &["id='alive'"]);
+    other.ask(
+        "<iq type='get' id='alive'><ping xmlns='urn:xmpp:ping'/></iq>",
+        &["id='alive'"],
+    );
 
     let mut owner = server.plain("nurse", "well a day", BIND, "bound").0;
-    register(&mut owner, "<username>nurse</username><password>a new password</password>");
+    register(
+        &mut owner,
+        "<username>nurse</username><password>a new password</password>",
+    );
     other.ask("", &["<not-authorized"]);
     server.plain("nurse", &tablet, "", "not-authorized");
     assert_eq!(create("late").0, 401);
@@ -199,11 +291,27 @@ impl Drop for Service {
 }
 
 fn example(scene: &Scene, arguments: &[&str], input: &str) -> Child {
-    let program = between(include_str!("../../../../docs/account-services.md"), "# customers.py\n", "```");
+    let program = between(
+        include_str!("../../../../docs/account-services.md"),
+        "# customers.py\n",
+        "```",
+    );
     let mut command = Command::new("python3");
-    command.args(["-c", program, "customers.db"]).args(arguments).current_dir(scene.folder.path());
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+    command
+        .args(["-c", program, "customers.db"])
+        .args(arguments)
+        .current_dir(scene.folder.path());
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    child
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(input.as_bytes())
+        .unwrap();
     child
 }
 
@@ -212,34 +320,73 @@ fn example(scene: &Scene, arguments: &[&str], input: &str) -> Child {
 fn the_example_service_admits_customers_until_they_cancel() {
     let scene = scene();
     for name in ["juliet", "romeo", "nurse"] {
-        assert!(example(&scene, &["add", name], "a & b = c\n").wait().unwrap().success());
+        assert!(
+            example(&scene, &["add", name], "a & b = c\n")
+                .wait()
+                .unwrap()
+                .success()
+        );
     }
-    let (mut service, mut url) = (Service(example(&scene, &["secret", "0"], "")), String::new());
-    BufReader::new(service.0.stdout.take().unwrap()).read_line(&mut url).unwrap();
+    let (mut service, mut url) = (
+        Service(example(&scene, &["secret", "0"], "")),
+        String::new(),
+    );
+    BufReader::new(service.0.stdout.take().unwrap())
+        .read_line(&mut url)
+        .unwrap();
     let table = "secret_file = \"secret\"\ncheck_seconds = 1\ntimeout_seconds = 30\n";
-    let server = Server::start(scene, &format!("[domain.accounts.http]\nurl = {:?}\n{table}", url.trim()));
-    for (user, password) in [("juliet", "wrong"), ("paris", "a & b = c"), ("nurse", "a & b = c")] {
+    let server = Server::start(
+        scene,
+        &format!("[domain.accounts.http]\nurl = {:?}\n{table}", url.trim()),
+    );
+    for (user, password) in [
+        ("juliet", "wrong"),
+        ("paris", "a & b = c"),
+        ("nurse", "a & b = c"),
+    ] {
         server.plain(user, password, "", "not-authorized");
     }
-    let (mut romeo, answer) = server.plain("romeo", "a & b = c", &(request_token() + BIND), "bound");
-    assert!(example(&server.scene, &["cancel", "romeo"], "").wait().unwrap().success());
+    let (mut romeo, answer) =
+        server.plain("romeo", "a & b = c", &(request_token() + BIND), "bound");
+    assert!(
+        example(&server.scene, &["cancel", "romeo"], "")
+            .wait()
+            .unwrap()
+            .success()
+    );
     romeo.ask("", &["<not-authorized"]);
     assert!(!server.accepts_token("romeo", &answer));
 
     let (cookie, csrf) = server.open_account_page("juliet", "a & b = c");
-    let page = server.submit(&cookie, &[("action", "create"), ("csrf", &csrf), ("name", "phone")]).1;
-    let change =
-        [("action", "password"), ("csrf", &csrf), ("current", "a & b = c"), ("password", "her own choice")];
+    let page = server
+        .submit(
+            &cookie,
+            &[("action", "create"), ("csrf", &csrf), ("name", "phone")],
+        )
+        .1;
+    let change = [
+        ("action", "password"),
+        ("csrf", &csrf),
+        ("current", "a & b = c"),
+        ("password", "her own choice"),
+    ];
     let (status, refusal) = server.submit(&cookie, &change);
     assert!(
         status == 409 && !refusal.contains("name=\"current\""),
         "the service has the password: {refusal}"
     );
-    server.scene.file("secret", "a secret that the service refuses");
+    server
+        .scene
+        .file("secret", "a secret that the service refuses");
     server.plain("juliet", "a & b = c", "", "temporary-auth-failure");
     drop(service);
     server.plain("juliet", "a & b = c", "", "temporary-auth-failure");
-    server.plain("juliet", &format!("device-{}", between(&page, ">device-", "<")), BIND, "bound");
+    server.plain(
+        "juliet",
+        &format!("device-{}", between(&page, ">device-", "<")),
+        BIND,
+        "bound",
+    );
 }
 
 #[test]
@@ -255,10 +402,18 @@ fn an_administrator_is_linked_to_one_subject_and_an_account_precedes_its_first_l
         server.scene.file("list", "nurse@capulet.lit 7\n").display()
     ));
     says("user add peter@capulet.lit --source jwt --subject 8");
-    for (user, subject, expected) in
-        [("nurse", 8, "failure"), ("peter", 7, "failure"), ("nurse", 7, "success"), ("peter", 8, "success")]
-    {
-        server.plain(user, &sign(&format!(r#""jid":"{user}","sub":{subject}"#), SECRET), "", expected);
+    for (user, subject, expected) in [
+        ("nurse", 8, "failure"),
+        ("peter", 7, "failure"),
+        ("nurse", 7, "success"),
+        ("peter", 8, "success"),
+    ] {
+        server.plain(
+            user,
+            &sign(&format!(r#""jid":"{user}","sub":{subject}"#), SECRET),
+            "",
+            expected,
+        );
     }
     server.plain("nurse", "well a day", "", "failure");
 }

@@ -21,15 +21,29 @@ fn start(scene: &Scene) -> muster_cli::serve::Running {
 fn a_running_server_moves_to_a_machine_on_which_init_has_run() {
     let (old, new) = (Scene::new(""), Scene::empty());
     let file = old.folder.path().join("backup");
-    assert!(old.refuses(&["backup", text(&file)], "").1.contains("does not exist"));
+    assert!(
+        old.refuses(&["backup", text(&file)], "")
+            .1
+            .contains("does not exist")
+    );
     let running = start(&old);
     old.says(&["user", "add", "juliet@capulet.lit"], "r0m30\n");
     let report = old.says(&["backup", text(&file)], "");
-    assert!(report.contains("accounts  1\n") && report.contains("left out  The configuration"), "{report}");
+    assert!(
+        report.contains("accounts  1\n") && report.contains("left out  The configuration"),
+        "{report}"
+    );
     assert_eq!(mode(&file), 0o600);
     old.says(&["backup", text(&file)], "");
-    assert!(old.refuses(&["backup", text(&old.config)], "").1.contains("is not a backup"));
-    assert!(new.says(&["restore", "--verify", text(&file)], "").contains("1 credentials"));
+    assert!(
+        old.refuses(&["backup", text(&old.config)], "")
+            .1
+            .contains("is not a backup")
+    );
+    assert!(
+        new.says(&["restore", "--verify", text(&file)], "")
+            .contains("1 credentials")
+    );
     let secret = running.system().unwrap().options().sasl_secret.current();
     running.stop().unwrap();
 
@@ -37,17 +51,37 @@ fn a_running_server_moves_to_a_machine_on_which_init_has_run() {
     let running = start(&new);
     // The first sample of the usage must not make the store count as used.
     wait_until(|| new.says(&["usage", "csv"], "").contains(",capulet.lit,"));
-    assert!(new.refuses(&["restore", text(&file)], "").1.contains("Stop all nodes"));
+    assert!(
+        new.refuses(&["restore", text(&file)], "")
+            .1
+            .contains("Stop all nodes")
+    );
     running.stop().unwrap();
     let (cut, bytes) = (old.folder.path().join("cut"), std::fs::read(&file).unwrap());
     std::fs::write(&cut, &bytes[..bytes.len() - 1]).unwrap();
-    assert!(new.refuses(&["restore", text(&cut)], "").1.contains("damaged"));
+    assert!(
+        new.refuses(&["restore", text(&cut)], "")
+            .1
+            .contains("damaged")
+    );
     assert_eq!(new.says(&["user", "list"], ""), "admin@capulet.lit\n");
 
     new.says(&["restore", text(&file)], "");
     assert_eq!(new.says(&["user", "list"], ""), "juliet@capulet.lit\n");
-    assert!(new.refuses(&["restore", text(&file)], "").1.contains("not empty"));
-    assert_eq!(start(&new).system().unwrap().options().sasl_secret.current(), secret);
+    assert!(
+        new.refuses(&["restore", text(&file)], "")
+            .1
+            .contains("not empty")
+    );
+    assert_eq!(
+        start(&new)
+            .system()
+            .unwrap()
+            .options()
+            .sasl_secret
+            .current(),
+        secret
+    );
 }
 
 /// Starts a node that accepts clients.
@@ -68,17 +102,28 @@ fn log_in(node: &muster_cli::serve::Running, user: &str, inline: &str) -> (Clien
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_backup_after_a_stop_has_the_waiting_messages_and_no_sessions() {
-    const LISTENER: &str = "[[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:1\"\ntls = \"none\"\n";
-    const BIND: &str = "<bind xmlns='urn:xmpp:bind:0'><enable xmlns='urn:xmpp:sm:3' resume='true'/></bind>";
+    const LISTENER: &str =
+        "[[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:1\"\ntls = \"none\"\n";
+    const BIND: &str =
+        "<bind xmlns='urn:xmpp:bind:0'><enable xmlns='urn:xmpp:sm:3' resume='true'/></bind>";
     let old = Scene::new(LISTENER);
     let new = Scene::new(LISTENER);
     let file = old.folder.path().join("backup");
-    old.says(&["user", "import", "-"], "juliet@capulet.lit r0m30\nnurse@capulet.lit r0m30\n");
+    old.says(
+        &["user", "import", "-"],
+        "juliet@capulet.lit r0m30\nnurse@capulet.lit r0m30\n",
+    );
 
     let running = start_with_clients(&old);
     let (mut phone, answer) = log_in(&running, "juliet", BIND);
     let enabled = answer.split_once("<enabled").unwrap().1;
-    let id = enabled.split_once(" id='").unwrap().1.split_once('\'').unwrap().0;
+    let id = enabled
+        .split_once(" id='")
+        .unwrap()
+        .1
+        .split_once('\'')
+        .unwrap()
+        .0;
     phone.ask("<presence/>", &["<presence"]);
     drop(phone);
     let (mut nurse, _) = log_in(&running, "nurse", BIND);
@@ -101,7 +146,8 @@ fn a_backup_after_a_stop_has_the_waiting_messages_and_no_sessions() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_backup_passes_through_a_pipe_but_not_into_a_store_with_an_administrator_in_use() {
-    let [old, new, used] = [(); 3].map(|()| Scene::new("[admin]\nadmins = [\"admin@capulet.lit\"]\n"));
+    let [old, new, used] =
+        [(); 3].map(|()| Scene::new("[admin]\nadmins = [\"admin@capulet.lit\"]\n"));
     old.says(&["user", "add", "juliet@capulet.lit"], "r0m30\n");
     used.says(&["user", "add", "admin@capulet.lit"], "r0m30\n");
     let command = |scene: &Scene, name| {
@@ -114,9 +160,18 @@ fn a_backup_passes_through_a_pipe_but_not_into_a_store_with_an_administrator_in_
     };
     for (target, is_restored) in [(&new, true), (&used, false)] {
         let mut backup = command(&old, "backup").spawn().unwrap();
-        let restore = command(target, "restore").stdin(backup.stdout.take().unwrap()).output().unwrap();
-        assert_eq!((backup.wait().unwrap().success(), restore.status.success()), (true, is_restored));
-        assert_eq!(target.says(&["user", "list"], "").contains("juliet"), is_restored);
+        let restore = command(target, "restore")
+            .stdin(backup.stdout.take().unwrap())
+            .output()
+            .unwrap();
+        assert_eq!(
+            (backup.wait().unwrap().success(), restore.status.success()),
+            (true, is_restored)
+        );
+        assert_eq!(
+            target.says(&["user", "list"], "").contains("juliet"),
+            is_restored
+        );
     }
 }
 
@@ -124,27 +179,57 @@ fn a_backup_passes_through_a_pipe_but_not_into_a_store_with_an_administrator_in_
 #[ignore = "slow: make test-all"]
 fn an_export_has_the_keys_of_the_chosen_domains() {
     let scene = Scene::new("[[domain]]\nname = \"montague.lit\"\n");
-    scene.says(&["user", "import", "-"], "juliet@capulet.lit r0m30\nromeo@montague.lit jul13t\n");
+    scene.says(
+        &["user", "import", "-"],
+        "juliet@capulet.lit r0m30\nromeo@montague.lit jul13t\n",
+    );
     let directory = scene.folder.path().join("export");
-    assert!(scene.says(&["export", text(&directory)], "").contains("accounts  2\n"));
+    assert!(
+        scene
+            .says(&["export", text(&directory)], "")
+            .contains("accounts  2\n")
+    );
     let file = directory.join("juliet@capulet.lit.xml");
     assert_eq!((mode(&directory), mode(&file)), (0o700, 0o600));
-    assert!(std::fs::read_to_string(file).unwrap().contains("mechanism='SCRAM-SHA-1'"));
-    assert!(scene.refuses(&["export", text(&directory)], "").1.contains("exists"));
-    let document: minidom::Element =
-        scene.says(&["export", "-", "--domain", "montague.lit"], "").parse().unwrap();
+    assert!(
+        std::fs::read_to_string(file)
+            .unwrap()
+            .contains("mechanism='SCRAM-SHA-1'")
+    );
+    assert!(
+        scene
+            .refuses(&["export", text(&directory)], "")
+            .1
+            .contains("exists")
+    );
+    let document: minidom::Element = scene
+        .says(&["export", "-", "--domain", "montague.lit"], "")
+        .parse()
+        .unwrap();
     let users = document.children().flat_map(minidom::Element::children);
-    assert_eq!(Vec::from_iter(users.map(|user| user.attr("name").unwrap())), ["romeo"]);
-    assert!(scene.refuses(&["export", "-", "--domain", "verona.lit"], "").1.contains("not a domain"));
+    assert_eq!(
+        Vec::from_iter(users.map(|user| user.attr("name").unwrap())),
+        ["romeo"]
+    );
+    assert!(
+        scene
+            .refuses(&["export", "-", "--domain", "verona.lit"], "")
+            .1
+            .contains("not a domain")
+    );
 }
 
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_directory_keeps_the_newest_backups_and_all_other_files() {
     let scene = Scene::new("");
-    let (directory, old) = (scene.folder.path(), ["2020-01-01T000000Z", "2021-01-01T000000Z", "mine"]);
+    let (directory, old) = (
+        scene.folder.path(),
+        ["2020-01-01T000000Z", "2021-01-01T000000Z", "mine"],
+    );
     let old = old.map(|name| directory.join(format!("muster-{name}.backup")));
-    old.iter().for_each(|file| std::fs::write(file, "old").unwrap());
+    old.iter()
+        .for_each(|file| std::fs::write(file, "old").unwrap());
     scene.says(&["user", "list"], "");
     let backup = ["backup", text(directory), "--keep", "2"];
     assert!(scene.refuses(&backup, "").1.contains("no accounts"));
@@ -152,5 +237,9 @@ fn a_directory_keeps_the_newest_backups_and_all_other_files() {
     scene.says(&["user", "add", "juliet@capulet.lit"], "r0m30\n");
     scene.says(&backup, "");
     assert_eq!(old.map(|file| file.exists()), [false, true, true]);
-    assert!(scene.says(&["restore", "--verify", text(directory)], "").contains("1 credentials"));
+    assert!(
+        scene
+            .says(&["restore", "--verify", text(directory)], "")
+            .contains("1 credentials")
+    );
 }

@@ -18,7 +18,8 @@ use super::Scene;
 use crate::start_node;
 
 const TOKEN: &str = "HT-SHA-256-NONE";
-const BIND: &str = "<bind xmlns='urn:xmpp:bind:0'><enable xmlns='urn:xmpp:sm:3' resume='true'/></bind>";
+const BIND: &str =
+    "<bind xmlns='urn:xmpp:bind:0'><enable xmlns='urn:xmpp:sm:3' resume='true'/></bind>";
 const SALT: &[u8] = b"salt of juliet";
 
 /// A node with the local account `nurse`, and a directory that has romeo, juliet, a disabled tybalt and another nurse.
@@ -32,7 +33,8 @@ struct Company {
 /// The `ClientKey` and the `ServerKey` of juliet's password (RFC 5802 §3).
 fn scram_keys() -> [Vec<u8>; 2] {
     let mut salted = [0; 32];
-    openssl::pkcs5::pbkdf2_hmac(b"balcony", SALT, 4096, MessageDigest::sha256(), &mut salted).unwrap();
+    openssl::pkcs5::pbkdf2_hmac(b"balcony", SALT, 4096, MessageDigest::sha256(), &mut salted)
+        .unwrap();
     [b"Client Key", b"Server Key"].map(|name| Hash::Sha256.hmac(&salted, name))
 }
 
@@ -55,18 +57,31 @@ impl Company {
             slapd::user("tybalt", "Tybalt Capulet", "cats"),
             "shadowExpire: 1\n".to_owned(),
         ];
-        let slapd = Slapd::create(&scene.folder.path().join("ldap"), Ports::free(2).unwrap(), &ldif.concat())
-            .unwrap();
+        let slapd = Slapd::create(
+            &scene.folder.path().join("ldap"),
+            Ports::free(2).unwrap(),
+            &ldif.concat(),
+        )
+        .unwrap();
         let servers = (0..2).map(|index| slapd.start(index).unwrap()).collect();
         let text = std::fs::read_to_string(&scene.config).unwrap();
-        let text = text.replace("lit\"\n", &format!("lit\"\nregistration = true\n{}{more}\n", slapd.table()));
-        let listener = "[[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:1\"\ntls = \"none\"\n";
+        let text = text.replace(
+            "lit\"\n",
+            &format!("lit\"\nregistration = true\n{}{more}\n", slapd.table()),
+        );
+        let listener =
+            "[[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:1\"\ntls = \"none\"\n";
         std::fs::write(&scene.config, text + listener).unwrap();
         scene.says(&["user", "add", "nurse@capulet.lit"], "well a day\n");
         let mut config = scene.config();
         config.listeners[1].address.set_port(0);
         let node = start_node(config);
-        Self { node, servers, slapd, scene }
+        Self {
+            node,
+            servers,
+            slapd,
+            scene,
+        }
     }
 
     /// Opens a stream whose header names the user.
@@ -92,8 +107,17 @@ impl Company {
     /// Tries a FAST token, and returns the answer.
     fn token(&self, user: &str, token: &str, inline: &str) -> (Client, String) {
         let mut client = self.connect(user).0;
-        let proof = [user.as_bytes(), &[0], &Hash::Sha256.hmac(token.as_bytes(), b"Initiator")].concat();
-        let answer = client.sasl2(TOKEN, &proof, &format!("<fast xmlns='urn:xmpp:fast:0'/>{inline}"));
+        let proof = [
+            user.as_bytes(),
+            &[0],
+            &Hash::Sha256.hmac(token.as_bytes(), b"Initiator"),
+        ]
+        .concat();
+        let answer = client.sasl2(
+            TOKEN,
+            &proof,
+            &format!("<fast xmlns='urn:xmpp:fast:0'/>{inline}"),
+        );
         (client, answer)
     }
 
@@ -102,8 +126,13 @@ impl Company {
     }
 
     fn test(&self, arguments: &[&str], input: &str) -> (bool, String) {
-        let output = self.scene.muster(&[&["directory", "test"], arguments].concat(), input);
-        (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+        let output = self
+            .scene
+            .muster(&[&["directory", "test"], arguments].concat(), input);
+        (
+            output.status.success(),
+            String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+        )
     }
 }
 
@@ -114,11 +143,21 @@ pub(super) fn scram(client: &mut Client, user: &str, inline: &str) -> String {
     if !answer.contains("<challenge") {
         return answer;
     }
-    let challenge = String::from_utf8(STANDARD.decode(between(&answer, "'>", "<")).unwrap()).unwrap();
-    let (last, [key, _]) = (format!("c=biws,r={}", between(&challenge, "r=", ",")), scram_keys());
-    let signature =
-        Hash::Sha256.hmac(&openssl::sha::sha256(&key), format!("{first},{challenge},{last}").as_bytes());
-    let proof: Vec<u8> = key.iter().zip(signature).map(|(key, signature)| key ^ signature).collect();
+    let challenge =
+        String::from_utf8(STANDARD.decode(between(&answer, "'>", "<")).unwrap()).unwrap();
+    let (last, [key, _]) = (
+        format!("c=biws,r={}", between(&challenge, "r=", ",")),
+        scram_keys(),
+    );
+    let signature = Hash::Sha256.hmac(
+        &openssl::sha::sha256(&key),
+        format!("{first},{challenge},{last}").as_bytes(),
+    );
+    let proof: Vec<u8> = key
+        .iter()
+        .zip(signature)
+        .map(|(key, signature)| key ^ signature)
+        .collect();
     let response = STANDARD.encode(format!("{last},p={}", STANDARD.encode(proof)));
     client.ask(
         &format!("<response xmlns='urn:xmpp:sasl:2'>{response}</response>"),
@@ -134,7 +173,9 @@ pub(super) fn register(client: &mut Client, content: &str) -> String {
 }
 
 pub(super) fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
-    text.split_once(start).and_then(|(_, rest)| rest.split(end).next()).unwrap_or_else(|| panic!("{text}"))
+    text.split_once(start)
+        .and_then(|(_, rest)| rest.split(end).next())
+        .unwrap_or_else(|| panic!("{text}"))
 }
 
 /// The request to resume the session that this answer has enabled.
@@ -152,7 +193,10 @@ pub(super) fn request_token() -> String {
 fn users_of_the_directory_log_in_beside_local_accounts() {
     let company = Company::start("");
     let features = company.connect("romeo").1;
-    assert!(features.contains(">PLAIN<") && !features.contains("SCRAM"), "{features}");
+    assert!(
+        features.contains(">PLAIN<") && !features.contains("SCRAM"),
+        "{features}"
+    );
     for (user, password, expected) in [
         ("romeo", "rosaline", "success"),
         ("romeo", "wrong", "not-authorized"),
@@ -165,30 +209,55 @@ fn users_of_the_directory_log_in_beside_local_accounts() {
         company.expect(user, password, expected);
     }
 
-    let fields = |user| format!("<username>{user}</username><password>a long new password</password>");
+    let fields =
+        |user| format!("<username>{user}</username><password>a long new password</password>");
     assert!(register(&mut company.connect("juliet").0, &fields("juliet")).contains("<conflict"));
     assert!(register(&mut company.connect("peter").0, &fields("peter")).contains("type='result'"));
-    let mut romeo = company.plain("romeo", "rosaline", "<bind xmlns='urn:xmpp:bind:0'/>").0;
+    let mut romeo = company
+        .plain("romeo", "rosaline", "<bind xmlns='urn:xmpp:bind:0'/>")
+        .0;
     for change in [fields("romeo"), "<remove/>".to_owned()] {
         let answer = register(&mut romeo, &change);
-        assert!(answer.contains("<not-allowed") && answer.contains("managed in another system"), "{answer}");
+        assert!(
+            answer.contains("<not-allowed") && answer.contains("managed in another system"),
+            "{answer}"
+        );
     }
     for command in ["password", "reset-link"] {
-        let input = if command == "password" { "a long new password\n" } else { "" };
-        let (_, words) = company.scene.refuses(&["user", command, "romeo@capulet.lit"], input);
+        let input = if command == "password" {
+            "a long new password\n"
+        } else {
+            ""
+        };
+        let (_, words) = company
+            .scene
+            .refuses(&["user", command, "romeo@capulet.lit"], input);
         assert!(words.contains("managed in another system"), "{words}");
     }
 
     for (arguments, input, passes, expected) in [
         (&["romeo", "--password"][..], "rosaline\n", true, "accepted"),
-        (&["romeo", "--password"], "wrong\n", false, "refused the password"),
-        (&["romeo", "--password"], "\n", false, "the password is empty"),
+        (
+            &["romeo", "--password"],
+            "wrong\n",
+            false,
+            "refused the password",
+        ),
+        (
+            &["romeo", "--password"],
+            "\n",
+            false,
+            "the password is empty",
+        ),
         (&["*"], "", false, "(uid=\\2a)"),
         (&["tybalt"], "", false, "is disabled"),
         (&["nurse"], "", false, "a local account"),
     ] {
         let (has_passed, output) = company.test(arguments, input);
-        assert!(has_passed == passes && output.contains(expected), "{arguments:?}: {output}");
+        assert!(
+            has_passed == passes && output.contains(expected),
+            "{arguments:?}: {output}"
+        );
     }
 }
 
@@ -197,18 +266,33 @@ fn users_of_the_directory_log_in_beside_local_accounts() {
 fn scram_uses_the_keys_of_the_directory() {
     let mut company = Company::start("scram = [\"SCRAM-SHA-256\"]");
     let answer = company.scram("juliet", &request_token());
-    assert!(company.token("juliet", between(&answer, "token='", "'"), "").1.contains("<success"));
+    assert!(
+        company
+            .token("juliet", between(&answer, "token='", "'"), "")
+            .1
+            .contains("<success")
+    );
     for user in ["juliet", "paris"] {
         let features = company.connect(user).1;
-        assert!(features.contains(">SCRAM-SHA-256<") && !features.contains("SCRAM-SHA-1"), "{features}");
+        assert!(
+            features.contains(">SCRAM-SHA-256<") && !features.contains("SCRAM-SHA-1"),
+            "{features}"
+        );
     }
     for user in ["romeo", "paris", "nurse"] {
-        assert!(company.scram(user, "").contains("<not-authorized"), "{user}");
+        assert!(
+            company.scram(user, "").contains("<not-authorized"),
+            "{user}"
+        );
     }
     company.expect("romeo", "rosaline", "success");
     assert!(company.test(&["romeo"], "").1.contains("lacks valid keys"));
     company.servers.clear();
-    assert!(company.scram("juliet", "").contains("<temporary-auth-failure"));
+    assert!(
+        company
+            .scram("juliet", "")
+            .contains("<temporary-auth-failure")
+    );
 }
 
 #[test]
@@ -219,14 +303,23 @@ fn logins_survive_one_server_and_sessions_survive_all() {
     let token = between(&answer, "token='", "'");
 
     // The second server learns of a new user by replication.
-    company.slapd.modify(0, &slapd::user("paris", "Count Paris", "county")).unwrap();
-    assert!((0..600).any(|_| company.test(&["paris"], "").0), "both servers have paris");
+    company
+        .slapd
+        .modify(0, &slapd::user("paris", "Count Paris", "county"))
+        .unwrap();
+    assert!(
+        (0..600).any(|_| company.test(&["paris"], "").0),
+        "both servers have paris"
+    );
     company.servers[0].signal(Signal::STOP).unwrap();
     company.expect("paris", "county", "success");
     company.servers.remove(0);
     company.expect("romeo", "rosaline", "success");
     let report = String::from_utf8(company.scene.muster(&["doctor"], "").stdout).unwrap();
-    assert!(report.contains(&format!("{} of capulet.lit fails", company.slapd.url(0))), "{report}");
+    assert!(
+        report.contains(&format!("{} of capulet.lit fails", company.slapd.url(0))),
+        "{report}"
+    );
 
     company.servers.clear();
     // These are more attempts than the rate limit allows wrong passwords.
@@ -238,7 +331,10 @@ fn logins_survive_one_server_and_sessions_survive_all() {
     drop(phone);
     let (mut phone, answer) = company.token("romeo", token, &resume(&answer));
     assert!(answer.contains("<resumed"), "{answer}");
-    phone.ask("<iq type='get' id='1'><query xmlns='jabber:iq:roster'/></iq>", &["jabber:iq:roster"]);
+    phone.ask(
+        "<iq type='get' id='1'><query xmlns='jabber:iq:roster'/></iq>",
+        &["jabber:iq:roster"],
+    );
     phone.ask(
         "<presence/><message to='romeo@capulet.lit' type='chat'><body>Ay me</body></message>",
         &["Ay me"],
@@ -258,23 +354,47 @@ fn clients_with_passwords_resume_and_nothing_else_while_no_server_answers() {
     company.servers.clear();
     company.expect("romeo", "rosaline", "temporary-auth-failure");
     drop(phone);
-    for (password, inline) in [("wrong", &*romeo), ("rosaline", &*juliet), ("rosaline", BIND)] {
+    for (password, inline) in [
+        ("wrong", &*romeo),
+        ("rosaline", &*juliet),
+        ("rosaline", BIND),
+    ] {
         let answer = company.plain("romeo", password, inline).1;
-        assert!(answer.contains("<temporary-auth-failure"), "{password} {inline}: {answer}");
+        assert!(
+            answer.contains("<temporary-auth-failure"),
+            "{password} {inline}: {answer}"
+        );
     }
 
     // This login does not name its session, like one without SASL2.
     let (mut phone, answer) = company.plain("romeo", "rosaline", &request_token());
-    assert!(answer.contains("<success") && !answer.contains("<token"), "{answer}");
+    assert!(
+        answer.contains("<success") && !answer.contains("<token"),
+        "{answer}"
+    );
     let bind = "<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>";
     assert!(phone.ask(bind, &["</iq>"]).contains("type='wait'"));
-    assert!(phone.ask(&romeo, &["<resumed", "<failed"]).contains("<resumed"));
-    assert!(company.plain("romeo", "rosaline", &romeo).1.contains("<resumed"));
+    assert!(
+        phone
+            .ask(&romeo, &["<resumed", "<failed"])
+            .contains("<resumed")
+    );
+    assert!(
+        company
+            .plain("romeo", "rosaline", &romeo)
+            .1
+            .contains("<resumed")
+    );
     assert!(company.scram("juliet", &juliet).contains("<resumed"));
 
     // Guesses count against the rate limit, which then refuses the right password too.
     for _ in 0..30 {
         company.expect("romeo", "wrong", "temporary-auth-failure");
     }
-    assert!(company.plain("romeo", "rosaline", &romeo).1.contains("<temporary-auth-failure"));
+    assert!(
+        company
+            .plain("romeo", "rosaline", &romeo)
+            .1
+            .contains("<temporary-auth-failure")
+    );
 }

@@ -24,10 +24,17 @@ impl Scene {
         let token = std::fs::read_to_string(config.admin_token_file()).unwrap();
         let request = ureq::http::Request::builder()
             .method(method)
-            .uri(format!("http://{}/api/v1{path}", config.admin_listener().unwrap().address))
+            .uri(format!(
+                "http://{}/api/v1{path}",
+                config.admin_listener().unwrap().address
+            ))
             .header("authorization", format!("Bearer {token}"))
             .header("content-type", "application/json");
-        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
 
         let mut response = http_client().run(request.body(body).unwrap()).unwrap();
         let text = response.body_mut().read_to_string().unwrap();
@@ -54,12 +61,20 @@ impl Scene {
 
 /// Runs a test on a virtual clock. The tasks that it starts run on the same thread, so they have that clock too.
 fn on_virtual_clock(test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build();
     tokio::task::LocalSet::new().block_on(&runtime.unwrap(), test);
 }
 
 fn overdue(tasks: &Tasks) -> Vec<String> {
-    tasks.status().into_iter().filter(|task| task.overdue > 0).map(|task| task.name).collect()
+    tasks
+        .status()
+        .into_iter()
+        .filter(|task| task.overdue > 0)
+        .map(|task| task.name)
+        .collect()
 }
 
 #[test]
@@ -80,15 +95,27 @@ fn a_step_that_hangs_is_overdue_until_it_ends() {
 
         sleep(2 * MINUTE).await;
         assert_eq!(overdue(&tasks), ["hanging"]);
-        assert!(scene.health_warnings().contains("the task hanging is overdue"));
-        assert!(scene.doctor_report().contains("the task hanging is overdue"));
+        assert!(
+            scene
+                .health_warnings()
+                .contains("the task hanging is overdue")
+        );
+        assert!(
+            scene
+                .doctor_report()
+                .contains("the task hanging is overdue")
+        );
         scene.wait_for_metric("muster_task_overdue{task=\"hanging\"} 1");
 
         answer.notify_one();
         sleep(MINUTE).await;
         assert!(!scene.health_warnings().contains("hanging"));
         scene.wait_for_metric("muster_task_overdue{task=\"hanging\"} 0");
-        let task = tasks.status().into_iter().find(|task| task.name == "hanging").unwrap();
+        let task = tasks
+            .status()
+            .into_iter()
+            .find(|task| task.name == "hanging")
+            .unwrap();
         assert!(task.last_success_at.is_some(), "the step was not cancelled");
     });
 }
@@ -109,9 +136,15 @@ fn only_a_step_without_progress_is_overdue() {
         tasks.every("hourly", HOUR, work_for(50 * MINUTE));
         tasks.every("daily", MINUTE, async || Ok(Next::After(24 * HOUR)));
         // The last name waits 40 minutes for its turn.
-        let turns = Singleton { name: "turns", interval: MINUTE, takes_turns: true };
+        let turns = Singleton {
+            name: "turns",
+            interval: MINUTE,
+            takes_turns: true,
+        };
         let names = || vec!["a", "b", "c", "d", "e"];
-        tasks.on_owner(|_| true).for_each(turns, Arc::default(), names, |_| work_for(10 * MINUTE));
+        tasks
+            .on_owner(|_| true)
+            .for_each(turns, Arc::default(), names, |_| work_for(10 * MINUTE));
         // This step has no progress from minute 120 to minute 150.
         tasks.every("sweep", MINUTE, async || {
             for minutes in [10; 12].into_iter().chain([30]).chain([10; 12]) {
@@ -145,8 +178,16 @@ const REJECTIONS: [Rejection; 10] = [
         event: "DELETE ON fields",
         condition: "old.collection = 'discarded-files'",
     },
-    Rejection { task: "audit-expiry", event: "DELETE ON fields", condition: "old.collection = 'audit-log'" },
-    Rejection { task: "audit-log", event: "INSERT ON fields", condition: "new.collection = 'audit-log'" },
+    Rejection {
+        task: "audit-expiry",
+        event: "DELETE ON fields",
+        condition: "old.collection = 'audit-log'",
+    },
+    Rejection {
+        task: "audit-log",
+        event: "INSERT ON fields",
+        condition: "new.collection = 'audit-log'",
+    },
     Rejection {
         task: "backup-status",
         event: "INSERT ON documents",
@@ -162,8 +203,16 @@ const REJECTIONS: [Rejection; 10] = [
         event: "INSERT ON documents",
         condition: "new.collection = 'archive-sweep' AND new.owner = 'montague.lit'",
     },
-    Rejection { task: "sent-events", event: "DELETE ON fields", condition: "old.collection = 'sent-events'" },
-    Rejection { task: "usage", event: "INSERT ON fields", condition: "new.collection = 'usage-messages'" },
+    Rejection {
+        task: "sent-events",
+        event: "DELETE ON fields",
+        condition: "old.collection = 'sent-events'",
+    },
+    Rejection {
+        task: "usage",
+        event: "INSERT ON fields",
+        condition: "new.collection = 'usage-messages'",
+    },
     Rejection {
         task: "usage-expiry",
         event: "DELETE ON fields",
@@ -182,10 +231,27 @@ fn expired_records() -> Vec<Write> {
         Write::SetField(Key::new(table, owner), name.into(), value.into())
     };
     vec![
-        ARCHIVE.raw().append(JULIET, 1, &b"<message xmlns='jabber:client'/>".to_vec()),
-        field("discarded-files", "capulet.lit", &format!("{:016} 100/{}/a.jpg", 0, "A".repeat(24)), ""),
-        field("audit-log", "audit/cluster", &format!("{:016x}", !1_u64), "{}"),
-        field("sent-events", "sent-events.0", &format!("{:020} shop a", 1), "{}"),
+        ARCHIVE
+            .raw()
+            .append(JULIET, 1, &b"<message xmlns='jabber:client'/>".to_vec()),
+        field(
+            "discarded-files",
+            "capulet.lit",
+            &format!("{:016} 100/{}/a.jpg", 0, "A".repeat(24)),
+            "",
+        ),
+        field(
+            "audit-log",
+            "audit/cluster",
+            &format!("{:016x}", !1_u64),
+            "{}",
+        ),
+        field(
+            "sent-events",
+            "sent-events.0",
+            &format!("{:020} shop a", 1),
+            "{}",
+        ),
         field("usage-months", CLUSTER, "2000-01", "false"),
         Write::Put(Key::new("archive-sweep", "a.test"), b"{}".to_vec()),
     ]
@@ -207,31 +273,57 @@ fn health_reports_all_scheduled_work_that_the_store_rejects() {
     for account in [JULIET, NURSE] {
         scene.says(&["user", "add", account], "r0m30\n");
     }
-    expired_records().into_iter().for_each(|write| scene.write_to_store(write));
+    expired_records()
+        .into_iter()
+        .for_each(|write| scene.write_to_store(write));
 
     let reject = |name: &str, event: &str, condition: &str| {
         let action = format!("SELECT RAISE(ABORT, 'no {name}')");
-        scene
-            .run_sql(&format!("CREATE TRIGGER '{name}' BEFORE {event} WHEN {condition} BEGIN {action}; END"));
+        scene.run_sql(&format!(
+            "CREATE TRIGGER '{name}' BEFORE {event} WHEN {condition} BEGIN {action}; END"
+        ));
     };
     reject("trim", "DELETE ON entries", "old.collection = 'archive'");
-    for Rejection { task, event, condition } in REJECTIONS {
+    for Rejection {
+        task,
+        event,
+        condition,
+    } in REJECTIONS
+    {
         reject(task, event, condition);
     }
 
     let _node = scene.start_process();
-    scene.call_api("POST", "/messages", &json!({ "to": NURSE, "body": "Good morrow" }));
+    scene.call_api(
+        "POST",
+        "/messages",
+        &json!({ "to": NURSE, "body": "Good morrow" }),
+    );
     scene.call_api("POST", "/domains", &json!({ "name": "a.test" }));
     scene.call_api("DELETE", "/domains/a.test?confirm=a.test", &Value::Null);
 
     let check = |report: String| {
         let is_reported = |task: &str| {
-            let (warning, error) = (format!("the task {task} keeps failing"), format!("no {task}"));
-            report.lines().any(|line| line.contains(&warning) && line.contains(&error))
+            let (warning, error) = (
+                format!("the task {task} keeps failing"),
+                format!("no {task}"),
+            );
+            report
+                .lines()
+                .any(|line| line.contains(&warning) && line.contains(&error))
         };
-        let mut missing = Vec::from_iter(REJECTIONS.iter().map(|it| it.task).filter(|it| !is_reported(it)));
+        let mut missing = Vec::from_iter(
+            REJECTIONS
+                .iter()
+                .map(|it| it.task)
+                .filter(|it| !is_reported(it)),
+        );
         missing.extend((!report.contains(TRIM)).then_some("the trim"));
-        if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?} are missing in:\n{report}")) }
+        if missing.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("{missing:?} are missing in:\n{report}"))
+        }
     };
     muster_dev::retry(REPORT_TIME_MAX, || check(scene.health_warnings())).unwrap();
     check(scene.doctor_report()).unwrap();
@@ -250,7 +342,9 @@ fn the_state_of_imports_and_backups_is_unknown_if_the_store_cannot_be_read() {
     let _node = scene.start_process();
     assert!(!scene.health_warnings().contains("is unknown"));
 
-    scene.run_sql("ALTER TABLE fields RENAME TO lost_fields; ALTER TABLE documents RENAME TO lost_documents");
+    scene.run_sql(
+        "ALTER TABLE fields RENAME TO lost_fields; ALTER TABLE documents RENAME TO lost_documents",
+    );
     let warnings = scene.health_warnings();
     for subject in ["imports and restores", "the backups"] {
         let warning = format!("The state of {subject} is unknown, because the store failed");

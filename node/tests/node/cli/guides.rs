@@ -43,10 +43,26 @@ muster() {
 /// The blocks of code in a language below a heading, such as `backup#Make a backup`.
 fn blocks(section: &str, language: &str) -> Vec<&'static str> {
     let (name, heading) = section.split_once('#').unwrap();
-    let page = embedded::ASSETS.manual.iter().find(|page| page.name == name).expect(section);
-    let text = page.text.split_once(&format!("# {heading}\n")).expect(section).1;
-    let code = text.split("\n##").next().unwrap().split("```").skip(1).step_by(2);
-    let found: Vec<_> = code.filter_map(|block| block.strip_prefix(language)).collect();
+    let page = embedded::ASSETS
+        .manual
+        .iter()
+        .find(|page| page.name == name)
+        .expect(section);
+    let text = page
+        .text
+        .split_once(&format!("# {heading}\n"))
+        .expect(section)
+        .1;
+    let code = text
+        .split("\n##")
+        .next()
+        .unwrap()
+        .split("```")
+        .skip(1)
+        .step_by(2);
+    let found: Vec<_> = code
+        .filter_map(|block| block.strip_prefix(language))
+        .collect();
     assert!(!found.is_empty(), "{section} has no code in {language}");
     found
 }
@@ -60,7 +76,11 @@ struct Machine {
 
 impl Machine {
     fn new(options: String) -> Self {
-        Self { node: None, scene: Scene::empty(), options }
+        Self {
+            node: None,
+            scene: Scene::empty(),
+            options,
+        }
     }
 
     fn write(&self, name: &str, content: &str) {
@@ -73,11 +93,17 @@ impl Machine {
     }
 
     fn run(&mut self, script: &str) -> String {
-        let Some((before, rest)) = script.split_once("sudo systemctl ") else { return self.shell(script) };
+        let Some((before, rest)) = script.split_once("sudo systemctl ") else {
+            return self.shell(script);
+        };
         let (output, (action, after)) = (self.shell(before), rest.split_once('\n').unwrap());
         match action {
             "stop muster" | "disable --now muster" => {
-                self.node.take().unwrap().stop(Signal::TERM, WAIT_TIME_MAX).unwrap();
+                self.node
+                    .take()
+                    .unwrap()
+                    .stop(Signal::TERM, WAIT_TIME_MAX)
+                    .unwrap();
             }
             "start muster" | "enable --now muster" => self.start(),
             _ => panic!("unknown action: {action}"),
@@ -86,26 +112,37 @@ impl Machine {
     }
 
     fn shell(&self, script: &str) -> String {
-        let mut script =
-            script.replace("/etc/muster/", "").replace("/var/backups/", "").replace("-o muster", "");
+        let mut script = script
+            .replace("/etc/muster/", "")
+            .replace("/var/backups/", "")
+            .replace("-o muster", "");
         if script.contains("localhost:5280") {
             script = script.replace("localhost:5280", &self.admin_address());
         }
         let output = Command::new("bash")
             .args(["-c", &format!("{PRELUDE}{script}")])
             .current_dir(self.scene.folder.path())
-            .envs([("PROGRAM", env!("CARGO_BIN_EXE_muster")), ("MUSTER_CONFIG", text(&self.scene.config))])
+            .envs([
+                ("PROGRAM", env!("CARGO_BIN_EXE_muster")),
+                ("MUSTER_CONFIG", text(&self.scene.config)),
+            ])
             .envs([("OPTIONS", self.options.as_str()), ("PASSWORD", PASSWORD)])
             .output()
             .unwrap();
-        let [printed, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+        let [printed, errors] =
+            [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
         println!("{script}\n{printed}{errors}");
         assert!(output.status.success(), "this has failed: {script}");
         printed
     }
 
     fn admin_address(&self) -> String {
-        self.scene.config().admin_listener().unwrap().address.to_string()
+        self.scene
+            .config()
+            .admin_listener()
+            .unwrap()
+            .address
+            .to_string()
     }
 
     fn start(&mut self) {
@@ -115,12 +152,24 @@ impl Machine {
         self.node = Some(Process::start(command, &log).unwrap());
         let agent: ureq::Agent = ureq::Agent::config_builder().proxy(None).build().into();
         let url = format!("http://{}/ready", self.admin_address());
-        muster_kit::eventually(|| agent.get(&url).call().map_err(|_| fs::read_to_string(&log).unwrap()));
+        muster_kit::eventually(|| {
+            agent
+                .get(&url)
+                .call()
+                .map_err(|_| fs::read_to_string(&log).unwrap())
+        });
     }
 
     fn connect(&self, domain: &str) -> Client {
         // The second listener of `muster init` has direct TLS.
-        let mut client = Client::connect(self.scene.config().listeners(Kind::Client).nth(1).unwrap().address);
+        let mut client = Client::connect(
+            self.scene
+                .config()
+                .listeners(Kind::Client)
+                .nth(1)
+                .unwrap()
+                .address,
+        );
         let mut connector = SslConnector::builder(SslMethod::tls_client()).unwrap();
         connector.set_verify(SslVerifyMode::NONE);
         client.secure(&connector.build(), domain);
@@ -134,17 +183,21 @@ impl Machine {
     }
 
     fn accepts(&self, user: &str, domain: &str, password: &str) -> bool {
-        self.login_answer(user, domain, password).contains("<success")
+        self.login_answer(user, domain, password)
+            .contains("<success")
     }
 }
 
 /// Starts a server with these further options of `muster init`.
 fn first_machine(options: &str) -> Machine {
-    let ports = init::PORTS.map(|name| format!("--{name}-port={}", free_port())).join(" ");
+    let ports = init::PORTS
+        .map(|name| format!("--{name}-port={}", free_port()))
+        .join(" ");
     let mut first = Machine::new(format!(
         "--dir=. --listen=127.0.0.1 --certificate=tls.crt --key=tls.key {ports} {options}"
     ));
-    let signed = rcgen::generate_simple_self_signed([DOMAIN.to_owned(), format!("*.{DOMAIN}")]).unwrap();
+    let signed =
+        rcgen::generate_simple_self_signed([DOMAIN.to_owned(), format!("*.{DOMAIN}")]).unwrap();
     first.write("tls.crt", &signed.cert.pem());
     first.write("tls.key", &signed.signing_key.serialize_pem());
     first.follow("install#2. Write the configuration");
@@ -169,24 +222,34 @@ fn install() -> Machine {
 
 fn move_to_postgres(first: &mut Machine, postgres: &Postgres) {
     let section = "backup#From SQLite to PostgreSQL";
-    let [save, restore] = blocks(section, "sh")[..] else { panic!("{section} has other steps") };
+    let [save, restore] = blocks(section, "sh")[..] else {
+        panic!("{section} has other steps")
+    };
     postgres.query("CREATE DATABASE muster").unwrap();
     first.write("db.password", PASSWORD);
     first.run(save);
     let file = fs::read_to_string(&first.scene.config).unwrap();
-    let old = file.split("\n\n").find(|table| table.starts_with("[storage]")).unwrap();
+    let old = file
+        .split("\n\n")
+        .find(|table| table.starts_with("[storage]"))
+        .unwrap();
     let new = blocks(section, "toml")[0].replace("10.0.0.9", &postgres.address.to_string());
     first.scene.file("muster.toml", &file.replace(old, &new));
-    first.options =
-        format!("--advertise=127.0.0.1 --link-port={} --gossip-port={}", free_port(), free_port());
+    first.options = format!(
+        "--advertise=127.0.0.1 --link-port={} --gossip-port={}",
+        free_port(),
+        free_port()
+    );
     first.run(restore);
 }
 
 /// An empty machine that can join the cluster of `first`.
 fn new_machine(first: &Machine, name: &str) -> Machine {
     let config = first.scene.config();
-    let mut options =
-        vec![format!("--dir=. --name={name} --set=upload.directory={}", text(&config.upload.directory))];
+    let mut options = vec![format!(
+        "--dir=. --name={name} --set=upload.directory={}",
+        text(&config.upload.directory)
+    )];
     options.extend(
         (0..config.listeners.len())
             .map(|at| format!("--set=listener.{at}.address=127.0.0.1:{}", free_port())),
@@ -202,15 +265,26 @@ fn add_machine(first: &mut Machine, name: &str) -> Machine {
 }
 
 fn connect_directory(machine: &mut Machine) -> Process {
-    let users = slapd::user("romeo", "Romeo", PASSWORD) + &slapd::user("juliet", "Juliet", COMPANY_PASSWORD);
-    let slapd =
-        Slapd::create(&machine.scene.folder.path().join("ldap"), Ports::free(1).unwrap(), &users).unwrap();
+    let users = slapd::user("romeo", "Romeo", PASSWORD)
+        + &slapd::user("juliet", "Juliet", COMPANY_PASSWORD);
+    let slapd = Slapd::create(
+        &machine.scene.folder.path().join("ldap"),
+        Ports::free(1).unwrap(),
+        &users,
+    )
+    .unwrap();
     let (server, section) = (slapd.start(0).unwrap(), "directory#Connect a directory");
-    for (name, source) in [("ldap.password", "muster.password"), ("ldap-ca.pem", "ca.pem")] {
+    for (name, source) in [
+        ("ldap.password", "muster.password"),
+        ("ldap-ca.pem", "ca.pem"),
+    ] {
         machine.write(name, &fs::read_to_string(slapd.file(source)).unwrap());
     }
     let table = blocks(section, "toml")[0].replace("ldaps://ldap1.example.org", &slapd.url(0));
-    machine.write("ldap.toml", &table.replace("ldaps://ldap2.example.org", &slapd.starttls_url(0)));
+    machine.write(
+        "ldap.toml",
+        &table.replace("ldaps://ldap2.example.org", &slapd.starttls_url(0)),
+    );
     machine.follow(section);
     machine.run("rm ldap.password");
     assert!(machine.accepts("juliet", DOMAIN, PASSWORD));
@@ -223,18 +297,27 @@ fn restore(machines: &mut [Machine], postgres: &Postgres) {
     let [stop, empty, restore, start] = blocks(section, "sh")[..] else {
         panic!("{section} has other steps")
     };
-    machines.iter_mut().for_each(|machine| drop(machine.run(stop)));
-    machines[0]
-        .run(&format!("export PGHOST=127.0.0.1 PGPORT={} PGUSER=muster{empty}", postgres.address.port()));
+    machines
+        .iter_mut()
+        .for_each(|machine| drop(machine.run(stop)));
+    machines[0].run(&format!(
+        "export PGHOST=127.0.0.1 PGPORT={} PGUSER=muster{empty}",
+        postgres.address.port()
+    ));
     machines[0].run(restore);
-    machines.iter_mut().for_each(|machine| drop(machine.run(start)));
+    machines
+        .iter_mut()
+        .for_each(|machine| drop(machine.run(start)));
 }
 
 /// Sections that work on any node, each with a part of its output.
 const DAILY_WORK: &[(&str, &str)] = &[
     ("cluster#4. Check the cluster", "third"),
     ("operations#Commands", "owner"),
-    ("configuration#Change a setting", "limits.resume_seconds_max"),
+    (
+        "configuration#Change a setting",
+        "limits.resume_seconds_max",
+    ),
     ("security#Change a limit", "64"),
     ("groups#Manage groups", "Sales"),
     ("security#Roles", ""),
@@ -270,9 +353,16 @@ fn one_server_grows_to_a_cluster_with_a_directory_and_is_restored() {
     let files = machines.each_ref().map(file);
 
     let _directory = connect_directory(&mut machines[1]);
-    assert!(machines.iter().all(|machine| machine.accepts("juliet", DOMAIN, COMPANY_PASSWORD)));
+    assert!(
+        machines
+            .iter()
+            .all(|machine| machine.accepts("juliet", DOMAIN, COMPANY_PASSWORD))
+    );
     for (at, (section, expected)) in DAILY_WORK.iter().enumerate() {
-        assert!(machines[at % 3].follow(section).contains(expected), "{section} does not print {expected}");
+        assert!(
+            machines[at % 3].follow(section).contains(expected),
+            "{section} does not print {expected}"
+        );
     }
     machines[0].follow("backup#Make a backup");
     machines[1].follow("accounts#Removal");
@@ -285,7 +375,9 @@ fn one_server_grows_to_a_cluster_with_a_directory_and_is_restored() {
         );
         assert!(machine.accepts("escalus", "verona.example", PASSWORD));
         let settings = machine.run("muster config show");
-        assert!(settings.contains("archive.days_max") && !settings.contains("limits.resources_max"));
+        assert!(
+            settings.contains("archive.days_max") && !settings.contains("limits.resources_max")
+        );
     }
     machines[2].follow("privacy#Give a user a copy");
     machines[2].run("grep -q 'Written in the pilot' juliet.json");

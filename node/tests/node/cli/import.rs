@@ -43,7 +43,10 @@ const OUT_OF_SERVICE: &str = "being imported or restored";
 
 /// The password as ejabberd exports it. With plain passwords, the import would derive three keys for each account.
 static KEYS: LazyLock<String> = LazyLock::new(|| {
-    let keys = Credentials::derive(PASSWORD, [7; 32], 4_096).unwrap().sha1.unwrap();
+    let keys = Credentials::derive(PASSWORD, [7; 32], 4_096)
+        .unwrap()
+        .sha1
+        .unwrap();
     let parts = [keys.stored_key, keys.server_key, keys.salt].map(|part| BASE64.encode(&part));
     format!("scram:{},{}", parts.join(","), keys.iterations)
 });
@@ -68,10 +71,17 @@ fn user_xml(user: usize, nickname: &str, messages: u64) -> String {
     let keys = &*KEYS;
     let mut archive = String::new();
     for number in 0..messages {
-        let delay = format!("<delay xmlns='urn:xmpp:delay' stamp='2026-01-01T00:00:{number:02}Z'/>");
-        let forwarded =
-            format!("<forwarded xmlns='urn:xmpp:forward:0'>{delay}{}</forwarded>", message("archived"));
-        write!(archive, "<result xmlns='urn:xmpp:mam:2' id='m{number}'>{forwarded}</result>").unwrap();
+        let delay =
+            format!("<delay xmlns='urn:xmpp:delay' stamp='2026-01-01T00:00:{number:02}Z'/>");
+        let forwarded = format!(
+            "<forwarded xmlns='urn:xmpp:forward:0'>{delay}{}</forwarded>",
+            message("archived")
+        );
+        write!(
+            archive,
+            "<result xmlns='urn:xmpp:mam:2' id='m{number}'>{forwarded}</result>"
+        )
+        .unwrap();
     }
     format!(
         "<user name='{}' password='{keys}'>\
@@ -105,14 +115,25 @@ impl Server {
         let listener = format!(
             "[[listener]]\nkind = 'client'\naddress = '{xmpp}'\ntls = 'none'\nrate_limited = false\n"
         );
-        scene.edit("[storage]", &format!("{listener}[auth]\niterations = 4096\n[storage]"));
+        scene.edit(
+            "[storage]",
+            &format!("{listener}[auth]\niterations = 4096\n[storage]"),
+        );
         Self { scene, xmpp }
     }
 
     fn start(&self) -> Process {
         let process = self.scene.serve();
-        let ready = format!("http://{}/ready", self.scene.config().admin_listener().unwrap().address);
-        wait_until(|| http_client().get(&ready).call().is_ok_and(|response| response.status() == 200));
+        let ready = format!(
+            "http://{}/ready",
+            self.scene.config().admin_listener().unwrap().address
+        );
+        wait_until(|| {
+            http_client()
+                .get(&ready)
+                .call()
+                .is_ok_and(|response| response.status() == 200)
+        });
         process
     }
 
@@ -154,12 +175,15 @@ impl Server {
         self.write(LOCK.put(address(USERS - 1), &(expiry, ClusterTime::default(), 1)));
 
         let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
-        command.arg("import").arg(self.scene.file("old.xml", &first_export(USERS)));
+        command
+            .arg("import")
+            .arg(self.scene.file("old.xml", &first_export(USERS)));
         command.arg("--config").arg(&self.scene.config);
         let process = Process::start(command, &self.scene.file("import.log", "")).unwrap();
 
         muster_kit::eventually(|| {
-            self.read(Mark::select(&address(USERS - 1).parse().unwrap())).ok_or_else(|| self.import_log())
+            self.read(Mark::select(&address(USERS - 1).parse().unwrap()))
+                .ok_or_else(|| self.import_log())
         });
         assert!(self.read(CREDENTIALS.raw().get(address(0))).is_some());
         process
@@ -179,7 +203,8 @@ impl Server {
 
     fn import(&self, source: &str, options: &[&str]) -> String {
         let file = self.scene.file("old.xml", source);
-        self.scene.says(&[&["import", text(&file)], options].concat(), "")
+        self.scene
+            .says(&[&["import", text(&file)], options].concat(), "")
     }
 
     /// Writes the files of a Prosody server that has only these persistent rooms.
@@ -207,7 +232,9 @@ impl Server {
         let backup = self.back_up();
         self.scene.says(&["user", "remove", account, "--yes"], "");
         muster_kit::eventually(|| {
-            let output = self.scene.muster(&["restore", text(&backup), "--only", account], "");
+            let output = self
+                .scene
+                .muster(&["restore", text(&backup), "--only", account], "");
             output
                 .status
                 .success()
@@ -217,23 +244,35 @@ impl Server {
     }
 
     fn imports(&self) -> Value {
-        serde_json::from_str::<Value>(&self.scene.says(&["import", "list", "--json"], "")).unwrap()["imports"]
+        serde_json::from_str::<Value>(&self.scene.says(&["import", "list", "--json"], "")).unwrap()
+            ["imports"]
             .take()
     }
 
     /// The imports that the API shows to the administrator of a domain.
     fn imports_for(&self, admin: &str) -> Value {
-        let api = format!("http://{}/api/v1", self.scene.config().admin_listener().unwrap().address);
+        let api = format!(
+            "http://{}/api/v1",
+            self.scene.config().admin_listener().unwrap().address
+        );
         let login = json!({ "jid": admin, "password": PASSWORD }).to_string();
         let session = http_client()
             .post(format!("{api}/session"))
             .content_type("application/json")
             .send(login)
             .unwrap();
-        let cookie = session.headers()["set-cookie"].to_str().unwrap().split(';').next().unwrap();
+        let cookie = session.headers()["set-cookie"]
+            .to_str()
+            .unwrap()
+            .split(';')
+            .next()
+            .unwrap();
 
-        let mut response =
-            http_client().get(format!("{api}/imports")).header("cookie", cookie).call().unwrap();
+        let mut response = http_client()
+            .get(format!("{api}/imports"))
+            .header("cookie", cookie)
+            .call()
+            .unwrap();
         serde_json::from_str::<Value>(&response.body_mut().read_to_string().unwrap()).unwrap()["imports"]
             .take()
     }
@@ -249,14 +288,25 @@ impl Server {
     fn assert_complete(&self, users: usize) {
         assert_eq!(self.imports(), json!([]));
         let offer = Client::connect(self.xmpp).features(&format!("to='{DOMAIN}'"));
-        assert!(offer.contains("SCRAM-SHA-1") && !offer.contains("SCRAM-SHA-256"), "{offer}");
+        assert!(
+            offer.contains("SCRAM-SHA-1") && !offer.contains("SCRAM-SHA-256"),
+            "{offer}"
+        );
 
         self.with_store(async |store| {
             assert_eq!(ACCOUNTS.count(DOMAIN).read(store).await, Ok(users as u64));
             for account in (0..users).map(address) {
                 assert_eq!(ROSTER.count(&account).read(store).await, Ok(1), "{account}");
-                assert_eq!(OFFLINE.count(&account).read(store).await, Ok(1), "{account}");
-                assert_eq!(ARCHIVE.count(&account).read(store).await, Ok(MESSAGES), "{account}");
+                assert_eq!(
+                    OFFLINE.count(&account).read(store).await,
+                    Ok(1),
+                    "{account}"
+                );
+                assert_eq!(
+                    ARCHIVE.count(&account).read(store).await,
+                    Ok(MESSAGES),
+                    "{account}"
+                );
             }
         });
 
@@ -277,12 +327,17 @@ fn roster(client: &mut Client) -> String {
 
 fn archived(client: &mut Client) -> u64 {
     client.say("<iq type='set' id='archive'><query xmlns='urn:xmpp:mam:2'/></iq>");
-    client.until("</iq>").matches("<body>archived</body>").count() as u64
+    client
+        .until("</iq>")
+        .matches("<body>archived</body>")
+        .count() as u64
 }
 
 /// Sends a message that must be refused, and returns the error.
 fn refusal(client: &mut Client, to: &str) -> String {
-    client.say(&format!("<message to='{to}' type='chat'><body>early</body></message>"));
+    client.say(&format!(
+        "<message to='{to}' type='chat'><body>early</body></message>"
+    ));
     client.until("</message>")
 }
 
@@ -292,13 +347,19 @@ fn chat(server: &Server, pair: usize, has_ended: &AtomicBool) -> usize {
     let [mut sender, mut receiver] = users.each_ref().map(|user| server.enter(user));
     // Without stream management, the death of a node can lose a stanza in transit.
     for client in [&mut sender, &mut receiver] {
-        client.ask("<enable xmlns='urn:xmpp:sm:3' resume='true'/>", &["<enabled"]);
+        client.ask(
+            "<enable xmlns='urn:xmpp:sm:3' resume='true'/>",
+            &["<enabled"],
+        );
     }
 
     let mut count = 0;
     while !has_ended.load(Ordering::Relaxed) {
         count += 1;
-        sender.say(&format!("<message to='{}/phone' type='chat'><body>{count}</body></message>", users[1]));
+        sender.say(&format!(
+            "<message to='{}/phone' type='chat'><body>{count}</body></message>",
+            users[1]
+        ));
         receiver.until("<body>");
         assert_eq!(receiver.until("</body>"), count.to_string());
         receiver.say(&format!("<a xmlns='urn:xmpp:sm:3' h='{count}'/>"));
@@ -325,20 +386,27 @@ fn an_import_survives_the_death_of_a_node_while_other_users_chat() {
     postgres.start_empty("fsync = off").unwrap();
     let servers = members(["node-a", "node-b", "node-c"]).map(Server::new);
     let store = format!("kind = 'postgres'\nurl = '{}'", postgres.url());
-    servers.iter().for_each(|server| server.scene.edit("path = \"db\"", &store));
+    servers
+        .iter()
+        .for_each(|server| server.scene.edit("path = \"db\"", &store));
     let [_process_a, _process_b, mut process_c] = servers.each_ref().map(Server::start);
     let [a, b, _] = &servers;
 
     a.add_users();
-    let pair =
-        |number| format!("sender{number}@capulet.lit {PASSWORD}\nreceiver{number}@capulet.lit {PASSWORD}\n");
-    a.scene.says(&["user", "import", "-"], &String::from_iter((0..PAIRS).map(pair)));
+    let pair = |number| {
+        format!("sender{number}@capulet.lit {PASSWORD}\nreceiver{number}@capulet.lit {PASSWORD}\n")
+    };
+    a.scene.says(
+        &["user", "import", "-"],
+        &String::from_iter((0..PAIRS).map(pair)),
+    );
     wait_until(|| !a.scene.says(&["cluster", "health"], "").contains("slots"));
 
     let has_ended = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         let end = EndOnDrop(has_ended);
-        let chats = Vec::from_iter((0..PAIRS).map(|pair| scope.spawn(move || chat(b, pair, has_ended))));
+        let chats =
+            Vec::from_iter((0..PAIRS).map(|pair| scope.spawn(move || chat(b, pair, has_ended))));
 
         // The command runs on the machine of the node that dies. The next owners of its slots must confirm the remaining names.
         let mut import = servers[2].begin_import();
@@ -355,10 +423,17 @@ fn an_import_survives_the_death_of_a_node_while_other_users_chat() {
         a.write(MAINTENANCE_REQUESTS.remove(CLUSTER, DELAY_FIELD));
         wait_until(is_answered);
         a.release_name();
-        assert_eq!(servers[2].await_end(&mut import), Some(0), "{}", servers[2].import_log());
+        assert_eq!(
+            servers[2].await_end(&mut import),
+            Some(0),
+            "{}",
+            servers[2].import_log()
+        );
 
         drop(end);
-        chats.into_iter().for_each(|chat| assert!(chat.join().unwrap() > 0));
+        chats
+            .into_iter()
+            .for_each(|chat| assert!(chat.join().unwrap() > 0));
     });
     a.assert_complete(USERS);
 }
@@ -367,10 +442,19 @@ fn an_import_survives_the_death_of_a_node_while_other_users_chat() {
 #[ignore = "slow: make test-all"]
 fn nobody_sees_half_an_account_and_a_killed_import_continues() {
     let server = Server::new(Scene::new("serves = ['health', 'admin', 'dashboard']\n"));
-    server.scene.edit("path = \"db\"", "path = \"db\"\narchive = { path = \"archive.db\" }");
-    server.scene.edit("name = \"capulet.lit\"", "name = \"capulet.lit\"\nadmins = [\"nurse@capulet.lit\"]");
+    server.scene.edit(
+        "path = \"db\"",
+        "path = \"db\"\narchive = { path = \"archive.db\" }",
+    );
+    server.scene.edit(
+        "name = \"capulet.lit\"",
+        "name = \"capulet.lit\"\nadmins = [\"nurse@capulet.lit\"]",
+    );
     let mut node = server.start_with_users();
-    server.scene.says(&["domain", "set", DOMAIN, "--admin", "juliet@capulet.lit"], "");
+    server.scene.says(
+        &["domain", "set", DOMAIN, "--admin", "juliet@capulet.lit"],
+        "",
+    );
     let mut juliet = server.enter("juliet@capulet.lit");
 
     // The node has these addresses in memory, as accounts that do not exist.
@@ -385,18 +469,31 @@ fn nobody_sees_half_an_account_and_a_killed_import_continues() {
         assert_eq!(early.bind(None), Err("resource-constraint".to_owned()));
 
         let error = refusal(juliet, &address(0));
-        assert!(error.contains("type='wait'") && error.contains(OUT_OF_SERVICE), "{error}");
         assert!(
-            server.scene.refuses(&["user", "remove", &address(0), "--yes"], "").1.contains(OUT_OF_SERVICE)
+            error.contains("type='wait'") && error.contains(OUT_OF_SERVICE),
+            "{error}"
+        );
+        assert!(
+            server
+                .scene
+                .refuses(&["user", "remove", &address(0), "--yes"], "")
+                .1
+                .contains(OUT_OF_SERVICE)
         );
     };
     assert_out_of_service(&mut juliet);
-    assert_eq!(server.imports_for("juliet@capulet.lit")[0]["domain"], DOMAIN);
+    assert_eq!(
+        server.imports_for("juliet@capulet.lit")[0]["domain"],
+        DOMAIN
+    );
     assert_eq!(server.imports_for("nurse@capulet.lit"), json!([]));
 
     let source = server.scene.folder.path().join("old.xml");
     let (code, words) = server.scene.refuses(&["import", text(&source)], "");
-    assert!(code == 69 && words.contains("another import"), "{code} {words}");
+    assert!(
+        code == 69 && words.contains("another import"),
+        "{code} {words}"
+    );
 
     // The marks outlast the command and the node.
     import.kill().unwrap();
@@ -404,20 +501,27 @@ fn nobody_sees_half_an_account_and_a_killed_import_continues() {
     server.release_name();
     let _node = server.start();
     assert_out_of_service(&mut server.enter("juliet@capulet.lit"));
-    let registration = server.scene.refuses(&["user", "add", &address(USERS - 1)], "another user\n");
+    let registration = server
+        .scene
+        .refuses(&["user", "add", &address(USERS - 1)], "another user\n");
     assert!(registration.1.contains(OUT_OF_SERVICE), "{registration:?}");
 
     // A run that leaves accounts out does not return them to service.
     let addresses = server.imports()[0]["addresses"].as_u64().unwrap();
-    let report =
-        server.import(&first_export(USERS), &["--only", &address(5), "--only", "nobody@montague.lit"]);
+    let report = server.import(
+        &first_export(USERS),
+        &["--only", &address(5), "--only", "nobody@montague.lit"],
+    );
     assert!(
         report.contains("An interrupted import has left") && report.contains("no data of nobody@"),
         "{report}"
     );
     assert_eq!(server.imports()[0]["addresses"], addresses - 1);
     assert!(
-        server.scene.says(&["cluster", "health"], "").contains("The import in montague.lit was interrupted")
+        server
+            .scene
+            .says(&["cluster", "health"], "")
+            .contains("The import in montague.lit was interrupted")
     );
 
     server.import(&first_export(USERS), &[]);
@@ -429,18 +533,27 @@ fn nobody_sees_half_an_account_and_a_killed_import_continues() {
 fn a_second_run_ends_only_the_sessions_of_changed_accounts() {
     let server = Server::new(Scene::new(""));
     let _node = server.start_with_users();
-    server.scene.says(&["user", "add", &address(5)], &format!("{PASSWORD}\n"));
+    server
+        .scene
+        .says(&["user", "add", &address(5)], &format!("{PASSWORD}\n"));
     let mut juliet = server.enter("juliet@capulet.lit");
 
     // The first run follows a message that has loaded the account.
     assert!(refusal(&mut juliet, &address(0)).contains("service-unavailable"));
-    assert!(server.import(&first_export(6), &[]).contains("no import created"));
+    assert!(
+        server
+            .import(&first_export(6), &[])
+            .contains("no import created")
+    );
     let [mut changed, mut unchanged, mut on_both, mut native] =
         [0, 1, 2, 5].map(|user| server.enter(&address(user)));
     assert!(roster(&mut changed).contains("name='Friend'"));
     on_both.request(
         "",
-        &format!("<query xmlns='jabber:iq:roster'><item jid='{}' name='Mine'/></query>", address(3)),
+        &format!(
+            "<query xmlns='jabber:iq:roster'><item jid='{}' name='Mine'/></query>",
+            address(3)
+        ),
     );
     on_both.until(">");
 
@@ -451,8 +564,10 @@ fn a_second_run_ends_only_the_sessions_of_changed_accounts() {
         (4, "Friend", MESSAGES),
     ];
     let users = users.into_iter().chain([(5, "Cousin", MESSAGES)]);
-    let report =
-        server.import(&export(users.map(|(user, nickname, count)| user_xml(user, nickname, count))), &[]);
+    let report = server.import(
+        &export(users.map(|(user, nickname, count)| user_xml(user, nickname, count))),
+        &[],
+    );
 
     changed.until("<reset");
     let mut changed = server.enter(&address(0));
@@ -480,15 +595,22 @@ fn a_damaged_file_changes_nothing() {
     let mut client = server.enter(&address(0));
 
     let newer = export((0..4).map(|user| user_xml(user, "Cousin", MESSAGES + 1)));
-    let truncated = server.scene.file("truncated.xml", &newer[..newer.len() - 400]);
+    let truncated = server
+        .scene
+        .file("truncated.xml", &newer[..newer.len() - 400]);
     let (code, words) = server.scene.refuses(&["import", text(&truncated)], "");
-    assert!(code == 65 && words.contains("the source is damaged, so nothing was written"), "{code} {words}");
+    assert!(
+        code == 65 && words.contains("the source is damaged, so nothing was written"),
+        "{code} {words}"
+    );
 
     assert!(roster(&mut client).contains("name='Friend'"));
     client.hang_up();
     server.assert_complete(2);
 
-    server.scene.says(&["import", text(&truncated), "--allow-damaged"], "");
+    server
+        .scene
+        .says(&["import", text(&truncated), "--allow-damaged"], "");
     assert_eq!(server.read(ACCOUNTS.count(DOMAIN)), 4);
 }
 
@@ -497,28 +619,49 @@ fn a_damaged_file_changes_nothing() {
 fn a_cancellation_erases_the_new_accounts_and_stops_a_paused_command() {
     let server = Server::new(Scene::new(""));
     let _node = server.start_with_users();
-    server.scene.says(&["user", "add", "benvolio@montague.lit"], &format!("{PASSWORD}\n"));
+    server.scene.says(
+        &["user", "add", "benvolio@montague.lit"],
+        &format!("{PASSWORD}\n"),
+    );
 
     let mut import = server.begin_import();
-    assert!(server.scene.refuses(&["import", "--cancel", DOMAIN], "").1.contains("another import"));
+    assert!(
+        server
+            .scene
+            .refuses(&["import", "--cancel", DOMAIN], "")
+            .1
+            .contains("another import")
+    );
     // The command must not stop inside a transaction, which would block the file of SQLite.
     wait_until(|| {
         import.signal(Signal::STOP).unwrap();
-        let is_free =
-            server.with_store(async |store| Store::write(store, vec![LOCK.clear("probe")]).await.is_ok());
+        let is_free = server
+            .with_store(async |store| Store::write(store, vec![LOCK.clear("probe")]).await.is_ok());
         is_free || import.signal(Signal::CONT).is_err()
     });
     server.release_name();
     server.scene.says(&["import", "--cancel", DOMAIN], "");
 
     import.signal(Signal::CONT).unwrap();
-    assert_eq!(server.await_end(&mut import), Some(69), "{}", server.import_log());
+    assert_eq!(
+        server.await_end(&mut import),
+        Some(69),
+        "{}",
+        server.import_log()
+    );
     assert_eq!(server.imports(), json!([]));
-    assert_eq!(server.read(ACCOUNTS.all_names(DOMAIN)), ["benvolio@montague.lit"]);
+    assert_eq!(
+        server.read(ACCOUNTS.all_names(DOMAIN)),
+        ["benvolio@montague.lit"]
+    );
 
     // A new user of a name inherits nothing, and the other names can be imported again.
     wait_until(|| {
-        server.scene.muster(&["user", "add", &address(0)], &format!("{PASSWORD}\n")).status.success()
+        server
+            .scene
+            .muster(&["user", "add", &address(0)], &format!("{PASSWORD}\n"))
+            .status
+            .success()
     });
     assert!(!roster(&mut server.enter(&address(0))).contains("<item"));
     wait_until(|| {
@@ -534,7 +677,9 @@ fn the_erasure_of_a_domain_waits_for_its_import() {
     let _node = server.start_with_users();
     let mut import = server.begin_import();
 
-    server.scene.says(&["domain", "remove", DOMAIN, "--yes"], "");
+    server
+        .scene
+        .says(&["domain", "remove", DOMAIN, "--yes"], "");
     wait_until(|| {
         server
             .scene
@@ -554,7 +699,11 @@ fn the_erasure_of_a_domain_waits_for_its_import() {
 fn an_import_or_a_restore_that_exceeds_a_quota_writes_nothing() {
     let server = Server::new(Scene::new(""));
     let _node = server.start_with_users();
-    let set_quota = |quota: &str| server.scene.says(&["domain", "set", DOMAIN, "--set", quota], "");
+    let set_quota = |quota: &str| {
+        server
+            .scene
+            .says(&["domain", "set", DOMAIN, "--set", quota], "")
+    };
     let assert_refused = |command: &[&str], numbers: &str| {
         for options in [&["--dry-run"][..], &[]] {
             let (code, words) = server.scene.refuses(&[command, options].concat(), "");
@@ -564,7 +713,9 @@ fn an_import_or_a_restore_that_exceeds_a_quota_writes_nothing() {
     };
 
     // The excess is in a later chunk. The name that exists already counts once.
-    server.scene.says(&["user", "add", &address(0)], &format!("{PASSWORD}\n"));
+    server
+        .scene
+        .says(&["user", "add", &address(0)], &format!("{PASSWORD}\n"));
     set_quota("quota.accounts_max=299");
     let accounts = server.scene.file("old.xml", &first_export(USERS));
     assert_refused(
@@ -584,7 +735,10 @@ fn an_import_or_a_restore_that_exceeds_a_quota_writes_nothing() {
     let hall = format!("hall@conference.{DOMAIN}");
     let rooms = server.prosody_rooms(&["hall", "garden"]);
     set_quota("quota.rooms_max=1");
-    assert_refused(&["import", text(&rooms)], "has 0 rooms and would get 2 more, but its quota is 1");
+    assert_refused(
+        &["import", text(&rooms)],
+        "has 0 rooms and would get 2 more, but its quota is 1",
+    );
     set_quota("quota.rooms_max=2");
     server.scene.says(&["import", text(&rooms)], "");
 
@@ -592,7 +746,10 @@ fn an_import_or_a_restore_that_exceeds_a_quota_writes_nothing() {
     server.scene.says(&["room", "remove", &hall], "");
     wait_until(|| server.read(ROOMS.count(format!("conference.{DOMAIN}"))) == 1);
     set_quota("quota.rooms_max=1");
-    assert_refused(&["restore", text(&backup), "--only", &hall], "--set quota.rooms_max=2");
+    assert_refused(
+        &["restore", text(&backup), "--only", &hall],
+        "--set quota.rooms_max=2",
+    );
     assert_eq!(server.read(ROOM.raw().get(&hall)), None);
 }
 
@@ -602,7 +759,10 @@ fn an_import_and_a_restore_work_on_redis() {
     let mut redis = Redis::temporary("").unwrap();
     redis.start().unwrap();
     let [server] = members(["node-a"]).map(Server::new);
-    server.scene.edit("path = \"db\"", &format!("kind = 'redis'\naddresses = ['{}']", redis.address));
+    server.scene.edit(
+        "path = \"db\"",
+        &format!("kind = 'redis'\naddresses = ['{}']", redis.address),
+    );
     let _node = server.start_with_users();
 
     server.begin_import().kill().unwrap();
@@ -628,8 +788,13 @@ fn an_interrupted_import_continues_after_the_restore_of_a_backup() {
     let _node = server.start();
     assert_eq!(server.imports()[0]["domain"], DOMAIN);
     assert!(refusal(&mut server.enter("juliet@capulet.lit"), &address(0)).contains(OUT_OF_SERVICE));
-    let (_, words) = server.scene.refuses(&["restore", text(&backup), "--only", &address(0)], "");
-    assert!(words.contains("The backup was made during its import"), "{words}");
+    let (_, words) = server
+        .scene
+        .refuses(&["restore", text(&backup), "--only", &address(0)], "");
+    assert!(
+        words.contains("The backup was made during its import"),
+        "{words}"
+    );
 
     server.import(&first_export(USERS), &[]);
     server.assert_complete(USERS);
@@ -640,7 +805,9 @@ fn two_sites() -> ([Server; 2], [Process; 2]) {
     let addresses = [(); 2].map(|()| free_address().to_string());
     let servers = addresses.each_ref().map(|address| {
         let server = Server::new(Scene::new(&format!("[sites]\nlisten = '{address}'\n")));
-        server.scene.edit("[auth]", "[auth]\nsecret_file = 'secret'");
+        server
+            .scene
+            .edit("[auth]", "[auth]\nsecret_file = 'secret'");
         crate::make_private(server.scene.file("secret", &PASSWORD.repeat(4)));
         server
     });
@@ -650,7 +817,12 @@ fn two_sites() -> ([Server; 2], [Process; 2]) {
     primary.says(&["domain", "add", DOMAIN], "");
     primary.says(&["site", "init", "verona", "--address", &addresses[0]], "");
     let token = primary.says(&["site", "add", "mantua", "--address", &addresses[1]], "");
-    wait_until(|| branch.muster(&["site", "join", &token], "").status.success());
+    wait_until(|| {
+        branch
+            .muster(&["site", "join", &token], "")
+            .status
+            .success()
+    });
     wait_until(|| branch.says(&["domain", "list"], "").contains(DOMAIN));
     (servers, nodes)
 }
@@ -661,27 +833,51 @@ fn a_site_claims_its_new_names_and_leaves_out_those_of_another_site() {
     const ELSEWHERE: &str = "has its home at another site";
     let ([primary, branch], _nodes) = two_sites();
     let add = |server: &Server, user| {
-        server.scene.muster(&["user", "add", &address(user)], &format!("{PASSWORD}\n")).status.success()
+        server
+            .scene
+            .muster(&["user", "add", &address(user)], &format!("{PASSWORD}\n"))
+            .status
+            .success()
     };
     wait_until(|| add(&primary, 2));
     let mut native = primary.enter(&address(2));
 
     let report = branch.import(&first_export(3), &[]);
-    assert!(report.contains(ELSEWHERE) && report.contains("--offer SCRAM-SHA-1"), "{report}");
-    assert_eq!(branch.read(ACCOUNTS.all_names(DOMAIN)), [address(0), address(1)]);
+    assert!(
+        report.contains(ELSEWHERE) && report.contains("--offer SCRAM-SHA-1"),
+        "{report}"
+    );
+    assert_eq!(
+        branch.read(ACCOUNTS.all_names(DOMAIN)),
+        [address(0), address(1)]
+    );
     assert!(!add(&primary, 0));
-    native.say(&format!("<message to='{}' type='chat'><body>welcome</body></message>", address(1)));
+    native.say(&format!(
+        "<message to='{}' type='chat'><body>welcome</body></message>",
+        address(1)
+    ));
     wait_until(|| branch.read(OFFLINE.count(address(1))) == 2);
 
     let report = primary.import(&first_export(4), &[]);
     assert!(report.contains(ELSEWHERE), "{report}");
-    assert_eq!(primary.read(ACCOUNTS.all_names(DOMAIN)), [address(2), address(3)]);
+    assert_eq!(
+        primary.read(ACCOUNTS.all_names(DOMAIN)),
+        [address(2), address(3)]
+    );
 
     let hall = format!("hall@conference.{DOMAIN}");
-    branch.scene.says(&["import", text(&branch.prosody_rooms(&["hall"]))], "");
-    let report = primary.scene.says(&["import", text(&primary.prosody_rooms(&["hall", "garden"]))], "");
+    branch
+        .scene
+        .says(&["import", text(&branch.prosody_rooms(&["hall"]))], "");
+    let report = primary.scene.says(
+        &["import", text(&primary.prosody_rooms(&["hall", "garden"]))],
+        "",
+    );
     assert!(report.contains(ELSEWHERE), "{report}");
-    assert!(branch.read(ROOM.raw().get(&hall)).is_some() && primary.read(ROOM.raw().get(&hall)).is_none());
+    assert!(
+        branch.read(ROOM.raw().get(&hall)).is_some()
+            && primary.read(ROOM.raw().get(&hall)).is_none()
+    );
 
     branch.remove_and_restore(&address(0));
     assert_eq!(archived(&mut branch.enter(&address(0))), MESSAGES);
@@ -693,12 +889,18 @@ fn a_site_claims_its_new_names_and_leaves_out_those_of_another_site() {
 fn an_interrupted_import_keeps_its_names_at_its_site_until_it_is_cancelled() {
     let ([primary, branch], _nodes) = two_sites();
     let last = address(USERS - 1);
-    let add = |account: &str| primary.scene.muster(&["user", "add", account], &format!("{PASSWORD}\n"));
+    let add = |account: &str| {
+        primary
+            .scene
+            .muster(&["user", "add", account], &format!("{PASSWORD}\n"))
+    };
 
     // The primary site takes a name after the command has marked it, so only the registrar can refuse it.
     let mut import = branch.begin_import();
     assert!(add(&last).status.success());
-    let (_, words) = branch.scene.refuses(&["site", "move", &address(0), "verona"], "");
+    let (_, words) = branch
+        .scene
+        .refuses(&["site", "move", &address(0), "verona"], "");
     assert!(words.contains(OUT_OF_SERVICE), "{words}");
     branch.release_name();
     wait_until(|| branch.read(Mark::select(&last.parse().unwrap())).is_none());
@@ -710,7 +912,10 @@ fn an_interrupted_import_keeps_its_names_at_its_site_until_it_is_cancelled() {
     wait_until(|| !branch.read(REMOVALS.contains(DOMAIN, &address(0))));
 
     // A site releases a name that was unused for ten minutes, so the test moves its last use into the past.
-    let decision = Decision { used: Timestamp(0), ..branch.read(HOME.get(address(0))).unwrap() };
+    let decision = Decision {
+        used: Timestamp(0),
+        ..branch.read(HOME.get(address(0))).unwrap()
+    };
     branch.write(HOME.put(address(0), &decision));
     branch.write(stored::check(&address(0).parse().unwrap(), Timestamp(0)));
     wait_until(|| add(&address(0)).status.success());

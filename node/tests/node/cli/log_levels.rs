@@ -29,11 +29,18 @@ impl Scene {
 
     pub(super) fn log_lines(&self, level: &str, text: &str) -> Vec<String> {
         let log = std::fs::read_to_string(self.folder.path().join("log")).unwrap();
-        log.lines().filter(|line| line.contains(level) && line.contains(text)).map(Into::into).collect()
+        log.lines()
+            .filter(|line| line.contains(level) && line.contains(text))
+            .map(Into::into)
+            .collect()
     }
 
     pub(super) fn await_line(&self, level: &str, text: &str) {
-        eventually(|| self.log_lines(level, text).pop().ok_or_else(|| self.log_lines("", "").join("\n")));
+        eventually(|| {
+            self.log_lines(level, text)
+                .pop()
+                .ok_or_else(|| self.log_lines("", "").join("\n"))
+        });
     }
 }
 
@@ -50,7 +57,12 @@ fn exports_and_an_administrators_reads_by_xmpp_are_audited() {
     }
     let _node = scene.serve();
     eventually(|| {
-        scene.muster(&["audit", "list"], "").status.success().then_some(()).ok_or_else(String::new)
+        scene
+            .muster(&["audit", "list"], "")
+            .status
+            .success()
+            .then_some(())
+            .ok_or_else(String::new)
     });
     says("room add hall@conference.capulet.lit --members-only");
     says("archive export nurse@capulet.lit");
@@ -58,27 +70,50 @@ fn exports_and_an_administrators_reads_by_xmpp_are_audited() {
     says(&format!("backup {}", text(scene.folder.path())));
     let mut nurse = Client::connect(xmpp);
     nurse.enter("nurse", "capulet.lit", "well a day", None);
-    nurse.request("to='hall@conference.capulet.lit'", "<query xmlns='urn:xmpp:mam:2'/>");
+    nurse.request(
+        "to='hall@conference.capulet.lit'",
+        "<query xmlns='urn:xmpp:mam:2'/>",
+    );
     nurse.join("hall@conference.capulet.lit", "Nurse");
     let item = "<item affiliation='member' jid='nurse@capulet.lit'/>";
     nurse.request(
         "to='hall@conference.capulet.lit'",
-        &format!("<query xmlns='{}'>{item}</query>", muster_proto::ns::MUC_ADMIN),
+        &format!(
+            "<query xmlns='{}'>{item}</query>",
+            muster_proto::ns::MUC_ADMIN
+        ),
     );
-    let pubsub = |namespace: &str, child: &str| format!("<pubsub xmlns='{namespace}'>{child}</pubsub>");
+    let pubsub =
+        |namespace: &str, child: &str| format!("<pubsub xmlns='{namespace}'>{child}</pubsub>");
     let whitelist = "<field var='pubsub#access_model'><value>whitelist</value></field>";
     let create = format!(
         "<create node='n'/><configure><x xmlns='jabber:x:data' type='submit'>{whitelist}</x></configure>"
     );
     let mut juliet = Client::connect(xmpp);
     juliet.enter("juliet", "capulet.lit", "well a day", None);
-    juliet.request("to='pubsub.capulet.lit'", &pubsub(muster_proto::ns::PUBSUB, &create));
-    let owner =
-        "<affiliations node='n'><affiliation jid='nurse@capulet.lit' affiliation='owner'/></affiliations>";
-    nurse.request("to='pubsub.capulet.lit'", &pubsub(muster_proto::ns::PUBSUB_OWNER, owner));
+    juliet.request(
+        "to='pubsub.capulet.lit'",
+        &pubsub(muster_proto::ns::PUBSUB, &create),
+    );
+    let owner = "<affiliations node='n'><affiliation jid='nurse@capulet.lit' affiliation='owner'/></affiliations>";
+    nurse.request(
+        "to='pubsub.capulet.lit'",
+        &pubsub(muster_proto::ns::PUBSUB_OWNER, owner),
+    );
     let log = says("audit list --search content --json");
-    let (membership, ownership) = ("affiliation member for nurse@capulet.lit", "set affiliations of node n");
-    for entry in ["archive export", "export", "backup", "urn:xmpp:mam:2", "join", membership, ownership] {
+    let (membership, ownership) = (
+        "affiliation member for nurse@capulet.lit",
+        "set affiliations of node n",
+    );
+    for entry in [
+        "archive export",
+        "export",
+        "backup",
+        "urn:xmpp:mam:2",
+        "join",
+        membership,
+        ownership,
+    ] {
         assert!(log.contains(&format!("{entry:?}")), "{entry}: {log}");
     }
 }
@@ -91,7 +126,10 @@ fn start_webhook() -> String {
         for (number, mut tcp) in listener.incoming().flatten().enumerate() {
             let status = if number < 2 { 503 } else { 200 };
             _ = tcp.read_exact(&mut [0]);
-            _ = write!(tcp, "HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+            _ = write!(
+                tcp,
+                "HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
+            );
             _ = tcp.read_to_end(&mut vec![]);
         }
     });
@@ -105,16 +143,27 @@ fn each_outage_gives_one_warning_and_one_line_at_its_end() {
     let mut redis = Redis::temporary("").unwrap();
     redis.start().unwrap();
     let romeo = slapd::user("romeo", "Romeo Montague", "rosaline");
-    let slapd = Slapd::create(&a.folder.path().join("ldap"), Ports::free(1).unwrap(), &romeo).unwrap();
+    let slapd = Slapd::create(
+        &a.folder.path().join("ldap"),
+        Ports::free(1).unwrap(),
+        &romeo,
+    )
+    .unwrap();
     let (mut ldap, url, xmpp) = (slapd.start(0).unwrap(), start_webhook(), free_address());
     let secret = a.file("secret", &"A".repeat(32));
     make_private(&secret);
     for scene in [&a, &b] {
-        scene.edit("path = \"db\"", &format!("kind = \"redis\"\naddresses = [\"{}\"]", redis.address));
+        scene.edit(
+            "path = \"db\"",
+            &format!("kind = \"redis\"\naddresses = [\"{}\"]", redis.address),
+        );
         let webhook = format!(
             "name = 'shop'\nurl = '{url}'\nsecret_file = {secret:?}\nevents = ['connected']\naddresses = ['*']"
         );
-        scene.edit("lit\"\n", &format!("lit\"\n{}\n[[webhook]]\n{webhook}\n", slapd.table()));
+        scene.edit(
+            "lit\"\n",
+            &format!("lit\"\n{}\n[[webhook]]\n{webhook}\n", slapd.table()),
+        );
     }
     a.edit(
         "[cluster]",
@@ -123,7 +172,13 @@ fn each_outage_gives_one_warning_and_one_line_at_its_end() {
     let log_in = || {
         let mut client = Client::connect(xmpp);
         client.features("to='capulet.lit'");
-        client.sasl2("PLAIN", b"\0romeo\0rosaline", "<bind xmlns='urn:xmpp:bind:0'/>").contains("<success")
+        client
+            .sasl2(
+                "PLAIN",
+                b"\0romeo\0rosaline",
+                "<bind xmlns='urn:xmpp:bind:0'/>",
+            )
+            .contains("<success")
     };
 
     let mut node = a.serve();
@@ -146,16 +201,27 @@ fn each_outage_gives_one_warning_and_one_line_at_its_end() {
     a.await_line("WARN", "a node has failed");
     node.stop(Signal::TERM, Duration::from_secs(60)).unwrap();
 
-    let mut warnings =
-        [&a, &b].map(|it| [it.log_lines("WARN", ""), it.log_lines("ERROR", "")].concat()).concat();
+    let mut warnings = [&a, &b]
+        .map(|it| [it.log_lines("WARN", ""), it.log_lines("ERROR", "")].concat())
+        .concat();
     // One of two nodes is no majority, and a slow machine can delay the renewal of a lease.
     warnings.retain(|line| !line.contains("lost contact with the majority"));
     // The kill can interrupt a handshake of the new node.
     warnings.retain(|line| !line.contains("a link between nodes was refused"));
-    let expected =
-        ["does not accept events", "directory has failed", "store is unavailable", "node has failed"];
+    let expected = [
+        "does not accept events",
+        "directory has failed",
+        "store is unavailable",
+        "node has failed",
+    ];
     assert_eq!(warnings.len(), expected.len(), "{warnings:#?}");
-    assert!(warnings.iter().zip(expected).all(|(line, text)| line.contains(text)), "{warnings:#?}");
+    assert!(
+        warnings
+            .iter()
+            .zip(expected)
+            .all(|(line, text)| line.contains(text)),
+        "{warnings:#?}"
+    );
     for end in ["events again", "answers again", "available again"] {
         assert_eq!(a.log_lines("INFO", end).len(), 1, "{end}");
     }

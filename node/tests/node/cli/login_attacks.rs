@@ -25,16 +25,24 @@ fn start_service() -> String {
     std::thread::spawn(move || {
         for mut tcp in listener.incoming().flatten() {
             let mut reader = BufReader::new(&tcp);
-            let head: Vec<_> =
-                (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
-            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-            reader.read_exact(&mut vec![0; length.unwrap_or(0)]).unwrap();
+            let head: Vec<_> = (&mut reader)
+                .lines()
+                .map_while(Result::ok)
+                .take_while(|line| !line.is_empty())
+                .collect();
+            let length = head
+                .iter()
+                .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            reader
+                .read_exact(&mut vec![0; length.unwrap_or(0)])
+                .unwrap();
             let body = match head[0].split(['/', '?']).nth(1).unwrap() {
                 "user_exists" => "true".to_owned(),
                 "get_password" => stored_keys(),
                 "hostile" => {
                     let mut metadata = metadata.clone();
-                    metadata["issuer"] = format!("{}/hostile", metadata["issuer"].as_str().unwrap()).into();
+                    metadata["issuer"] =
+                        format!("{}/hostile", metadata["issuer"].as_str().unwrap()).into();
                     metadata["token_endpoint"] = "https://127.0.0.1:1/\nforged\n".into();
                     metadata.to_string()
                 }
@@ -85,9 +93,18 @@ impl Server {
         let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
         command.args(["serve", "--config"]).arg(&scene.config);
         let _process = Process::start(command, scene.file("log", "").as_ref()).unwrap();
-        let server = Self { _process, http: scene.config().listeners[0].address, xmpp, scene };
+        let server = Self {
+            _process,
+            http: scene.config().listeners[0].address,
+            xmpp,
+            scene,
+        };
         eventually(|| {
-            server.get("/ready", "").ok().filter(|it| it.status() == 200).ok_or_else(|| server.log())
+            server
+                .get("/ready", "")
+                .ok()
+                .filter(|it| it.status() == 200)
+                .ok_or_else(|| server.log())
         });
         server
     }
@@ -96,23 +113,42 @@ impl Server {
         std::fs::read_to_string(self.scene.folder.path().join("log")).unwrap()
     }
 
-    fn get(&self, path: &str, cookie: &str) -> Result<ureq::http::Response<ureq::Body>, ureq::Error> {
-        http_client().get(format!("http://{}{path}", self.http)).header("cookie", cookie).call()
+    fn get(
+        &self,
+        path: &str,
+        cookie: &str,
+    ) -> Result<ureq::http::Response<ureq::Body>, ureq::Error> {
+        http_client()
+            .get(format!("http://{}{path}", self.http))
+            .header("cookie", cookie)
+            .call()
     }
 
     /// Begins a single sign-on for one domain, and returns at the redirect URI of another or the same one.
     fn sign_on(&self, domain: &str, responder: &str) -> u16 {
-        let [own, other] =
-            [domain, responder].map(|it| self.get(&format!("/sso/login?page=chat&domain={it}"), "").unwrap());
-        let [state, uri] = [(&own, "state="), (&other, "redirect_uri=")].map(|(response, name)| {
-            muster_proto::uri::decode(between(response.headers()["location"].to_str().unwrap(), name, "&"))
+        let [own, other] = [domain, responder].map(|it| {
+            self.get(&format!("/sso/login?page=chat&domain={it}"), "")
                 .unwrap()
         });
-        let path = format!("{}?code=apothecary&state={state}", url::Url::parse(&uri).unwrap().path());
-        self.get(&path, between(own.headers()["set-cookie"].to_str().unwrap(), "", ";"))
+        let [state, uri] = [(&own, "state="), (&other, "redirect_uri=")].map(|(response, name)| {
+            muster_proto::uri::decode(between(
+                response.headers()["location"].to_str().unwrap(),
+                name,
+                "&",
+            ))
             .unwrap()
-            .status()
-            .as_u16()
+        });
+        let path = format!(
+            "{}?code=apothecary&state={state}",
+            url::Url::parse(&uri).unwrap().path()
+        );
+        self.get(
+            &path,
+            between(own.headers()["set-cookie"].to_str().unwrap(), "", ";"),
+        )
+        .unwrap()
+        .status()
+        .as_u16()
     }
 
     fn connect(&self) -> Client {
@@ -122,7 +158,9 @@ impl Server {
     }
 
     fn accepts(&self, user: &str, password: &str) -> bool {
-        self.connect().sasl2("PLAIN", format!("\0{user}\0{password}").as_bytes(), "").contains("<success")
+        self.connect()
+            .sasl2("PLAIN", format!("\0{user}\0{password}").as_bytes(), "")
+            .contains("<success")
     }
 }
 
@@ -133,7 +171,10 @@ fn a_provider_gets_no_code_of_another_provider_and_writes_no_line_of_the_log() {
     assert_eq!(server.sign_on("v%C3%A9rone.lit", "capulet.lit"), 400);
     assert_eq!(server.sign_on("v%C3%A9rone.lit", "v%C3%A9rone.lit"), 503);
     let log = server.log();
-    assert!(log.contains("single sign-on failed") && !log.contains("\nforged"), "{log}");
+    assert!(
+        log.contains("single sign-on failed") && !log.contains("\nforged"),
+        "{log}"
+    );
 }
 
 #[test]
@@ -151,7 +192,11 @@ fn a_token_needs_the_exact_name_and_the_subject_of_its_account() {
         (r#""jid":"juliet""#, false),
         (r#""jid":"juliet@capulet.lit","sub":"1""#, true),
     ] {
-        assert_eq!(server.accepts("juliet", &sign(claims, SECRET)), expected, "{claims}");
+        assert_eq!(
+            server.accepts("juliet", &sign(claims, SECRET)),
+            expected,
+            "{claims}"
+        );
     }
 }
 
@@ -161,10 +206,29 @@ fn a_name_alone_opens_no_account_with_a_role() {
     let server = Server::start();
     let accepts = |claims| server.accepts("juliet", &sign(claims, SECRET));
     assert!(accepts(r#""jid":"juliet""#));
-    server
-        .scene
-        .says(&["group", "add", "operators", "--role", "cluster-admin", "--domain", "capulet.lit"], "");
-    server.scene.says(&["group", "add-member", "operators", "juliet", "--domain", "capulet.lit"], "");
+    server.scene.says(
+        &[
+            "group",
+            "add",
+            "operators",
+            "--role",
+            "cluster-admin",
+            "--domain",
+            "capulet.lit",
+        ],
+        "",
+    );
+    server.scene.says(
+        &[
+            "group",
+            "add-member",
+            "operators",
+            "juliet",
+            "--domain",
+            "capulet.lit",
+        ],
+        "",
+    );
     assert!(!accepts(r#""jid":"juliet""#) && !accepts(r#""jid":"juliet","sub":"2""#));
 }
 
@@ -172,10 +236,25 @@ fn a_name_alone_opens_no_account_with_a_role() {
 #[ignore = "slow: make test-all"]
 fn scram_creates_an_account_only_after_the_proof() {
     let server = Server::start();
-    assert!(server.connect().sasl2("SCRAM-SHA-256", b"n,,n=romeo,r=r", "").contains("<challenge"));
-    assert!(scram(&mut server.connect(), "juliet", "<bind xmlns='urn:xmpp:bind:0'/>").contains("<bound"));
+    assert!(
+        server
+            .connect()
+            .sasl2("SCRAM-SHA-256", b"n,,n=romeo,r=r", "")
+            .contains("<challenge")
+    );
+    assert!(
+        scram(
+            &mut server.connect(),
+            "juliet",
+            "<bind xmlns='urn:xmpp:bind:0'/>"
+        )
+        .contains("<bound")
+    );
     let accounts = server.scene.says(&["user", "list"], "");
-    assert!(accounts.contains("juliet@") && !accounts.contains("romeo@"), "{accounts}");
+    assert!(
+        accounts.contains("juliet@") && !accounts.contains("romeo@"),
+        "{accounts}"
+    );
 }
 
 #[test]
@@ -183,7 +262,9 @@ fn scram_creates_an_account_only_after_the_proof() {
 fn the_most_verbose_log_has_no_secret() {
     let server = Server::start();
     let jwt = sign(r#""jid":"romeo""#, SECRET);
-    server.scene.says(&["user", "add", "nurse@capulet.lit"], "wormwood\n");
+    server
+        .scene
+        .says(&["user", "add", "nurse@capulet.lit"], "wormwood\n");
     assert!(
         server.accepts("nurse", "wormwood")
             && server.accepts("paris", "balcony")
@@ -192,16 +273,31 @@ fn the_most_verbose_log_has_no_secret() {
     assert!(!server.accepts("paris", "mandrake") && !server.accepts("paris", &jwt));
     assert_eq!(server.sign_on("capulet.lit", "capulet.lit"), 403);
     let answer = scram(&mut server.connect(), "juliet", &request_token());
-    let api_token = std::fs::read_to_string(server.scene.folder.path().join("data/admin-token")).unwrap();
-    let (log, keys, plain) = (server.log(), stored_keys(), STANDARD.encode("\0nurse\0wormwood"));
-    let generated =
-        [&jwt, between(&answer, " token='", "'"), api_token.trim(), keys.rsplit(':').next().unwrap(), &plain];
-    for secret in [SECRET, "wormwood", "balcony", "mandrake", "apothecary"].into_iter().chain(generated) {
+    let api_token =
+        std::fs::read_to_string(server.scene.folder.path().join("data/admin-token")).unwrap();
+    let (log, keys, plain) = (
+        server.log(),
+        stored_keys(),
+        STANDARD.encode("\0nurse\0wormwood"),
+    );
+    let generated = [
+        &jwt,
+        between(&answer, " token='", "'"),
+        api_token.trim(),
+        keys.rsplit(':').next().unwrap(),
+        &plain,
+    ];
+    for secret in [SECRET, "wormwood", "balcony", "mandrake", "apothecary"]
+        .into_iter()
+        .chain(generated)
+    {
         assert!(!log.contains(secret), "{secret}");
     }
     // The HTTP client would write its requests in rows of 16 bytes, in which no search finds a whole secret.
-    let mut verbose =
-        log.lines().filter(|line| line.contains("Z TRACE ") || line.contains("Z DEBUG ")).peekable();
+    let mut verbose = log
+        .lines()
+        .filter(|line| line.contains("Z TRACE ") || line.contains("Z DEBUG "))
+        .peekable();
     assert!(verbose.peek().is_some());
     assert_eq!(verbose.find(|line| !line.contains(" muster")), None);
 }
@@ -210,5 +306,8 @@ fn the_most_verbose_log_has_no_secret() {
 #[ignore = "slow: make test-all"]
 fn the_command_line_prints_no_control_character() {
     let (_, error) = Scene::new("[\"\\u001b[2J\"]\n").refuses(&["check"], "");
-    assert!(error.contains("\\u001b[2J") && !error.contains('\u{1b}'), "{error}");
+    assert!(
+        error.contains("\\u001b[2J") && !error.contains('\u{1b}'),
+        "{error}"
+    );
 }

@@ -15,26 +15,46 @@ fn root() -> PathBuf {
 /// The paths of the Markdown files in a directory of the repository, and below it.
 fn documents(directory: &str) -> Vec<String> {
     let entries = std::fs::read_dir(root().join(directory)).unwrap();
-    let paths = entries.map(|entry| format!("{directory}/{}", entry.unwrap().file_name().display()));
     let paths =
-        paths.flat_map(|path| if root().join(&path).is_dir() { documents(&path) } else { vec![path] });
+        entries.map(|entry| format!("{directory}/{}", entry.unwrap().file_name().display()));
+    let paths = paths.flat_map(|path| {
+        if root().join(&path).is_dir() {
+            documents(&path)
+        } else {
+            vec![path]
+        }
+    });
     paths.filter(|path| path.ends_with(".md")).collect()
 }
 
 /// The results of a search, each as `page#anchor`.
 fn hits(get: impl Fn(&str) -> String, query: &str) -> Vec<String> {
     let html = get(&format!("/manual?q={}", query.replace(' ', "+")));
-    let links = html.split_once("<ol class=\"results\">").unwrap().1.split("href=\"/manual/").skip(1);
-    links.map(|rest| rest.split_once('"').unwrap().0.to_owned()).collect()
+    let links = html
+        .split_once("<ol class=\"results\">")
+        .unwrap()
+        .1
+        .split("href=\"/manual/")
+        .skip(1);
+    links
+        .map(|rest| rest.split_once('"').unwrap().0.to_owned())
+        .collect()
 }
 
 /// The lines of `questions.txt` without a right section among the first three results.
 fn unanswered_questions(get: impl Fn(&str) -> String) -> Vec<&'static str> {
     let is_answered = |line: &str| {
         let (sections, question) = line.split_once(": ").unwrap();
-        hits(&get, question).iter().take(3).any(|hit| sections.split(' ').any(|section| section == hit))
+        hits(&get, question)
+            .iter()
+            .take(3)
+            .any(|hit| sections.split(' ').any(|section| section == hit))
     };
-    include_str!("questions.txt").lines().skip(1).filter(|line| !is_answered(line)).collect()
+    include_str!("questions.txt")
+        .lines()
+        .skip(1)
+        .filter(|line| !is_answered(line))
+        .collect()
 }
 
 /// The queries of `searches.txt` whose first result is on another page.
@@ -43,9 +63,14 @@ fn failed_searches(get: impl Fn(&str) -> String) -> Vec<String> {
     for line in include_str!("searches.txt").lines().skip(1) {
         let (page, queries) = line.split_once(": ").unwrap();
         for query in queries.split("; ") {
-            let first = hits(&get, query).into_iter().next().unwrap_or_else(|| "nothing".to_owned());
+            let first = hits(&get, query)
+                .into_iter()
+                .next()
+                .unwrap_or_else(|| "nothing".to_owned());
             if !first.starts_with(&format!("{page}#")) {
-                faults.push(format!("the search for \"{query}\" finds {first}, and not {page}"));
+                faults.push(format!(
+                    "the search for \"{query}\" finds {first}, and not {page}"
+                ));
             }
         }
     }
@@ -59,37 +84,74 @@ fn the_sidebar_the_links_and_the_search_lead_to_the_documents() {
     let address = scene.config().admin_listener().unwrap().address;
     let agent: ureq::Agent = ureq::Agent::config_builder().proxy(None).build().into();
     let get = |path: &str| {
-        let mut response =
-            agent.get(format!("http://{address}{path}")).header("connection", "close").call().unwrap();
-        (path.to_owned(), response.body_mut().read_to_string().unwrap())
+        let mut response = agent
+            .get(format!("http://{address}{path}"))
+            .header("connection", "close")
+            .call()
+            .unwrap();
+        (
+            path.to_owned(),
+            response.body_mut().read_to_string().unwrap(),
+        )
     };
     let pages = embedded::ASSETS.manual;
-    let mut served: BTreeMap<_, _> =
-        pages.iter().map(|page| get(&format!("/manual/{}", page.name))).collect();
+    let mut served: BTreeMap<_, _> = pages
+        .iter()
+        .map(|page| get(&format!("/manual/{}", page.name)))
+        .collect();
     assert_eq!(served.len(), pages.len(), "two pages have one name");
-    let (search, attack) = ("/manual?q=drain_seconds_max", "/manual?q=%22%3E%3Cscript%3E");
+    let (search, attack) = (
+        "/manual?q=drain_seconds_max",
+        "/manual?q=%22%3E%3Cscript%3E",
+    );
     served.extend(["/manual", search, attack].map(get));
     let mut faults = failed_searches(|path| get(path).1);
     let unanswered = unanswered_questions(|path| get(path).1);
     running.stop().unwrap();
-    assert!(unanswered.len() <= 5, "the search must answer 35 of 40 questions: {unanswered:#?}");
+    assert!(
+        unanswered.len() <= 5,
+        "the search must answer 35 of 40 questions: {unanswered:#?}"
+    );
     assert!(served[search].contains("href=\"/manual/settings#node\""));
     assert!(!served[attack].contains("<script"));
 
-    let sidebar = served["/manual/readme"].split("<nav").nth(1).unwrap().split("</nav>").next().unwrap();
+    let sidebar = served["/manual/readme"]
+        .split("<nav")
+        .nth(1)
+        .unwrap()
+        .split("</nav>")
+        .next()
+        .unwrap();
     for file in documents("docs") {
         let page = pages.iter().find(|page| page.file == file);
         if !page.is_some_and(|page| sidebar.contains(&format!("href=\"/manual/{}\"", page.name))) {
-            faults.push(format!("{file} is not in the sidebar: add it to node/src/embedded.rs"));
+            faults.push(format!(
+                "{file} is not in the sidebar: add it to node/src/embedded.rs"
+            ));
         }
     }
-    let help = include_str!("../../../web/admin/main.js").split("help: \"").skip(1);
-    served.insert("the dashboard".to_owned(), help.map(|rest| format!("<a href=\"/manual/{rest}")).collect());
+    let help = include_str!("../../../web/admin/main.js")
+        .split("help: \"")
+        .skip(1);
+    served.insert(
+        "the dashboard".to_owned(),
+        help.map(|rest| format!("<a href=\"/manual/{rest}"))
+            .collect(),
+    );
     for (path, html) in &served {
-        for link in html.split("<a href=\"").skip(1).filter_map(|rest| rest.split('"').next()) {
+        for link in html
+            .split("<a href=\"")
+            .skip(1)
+            .filter_map(|rest| rest.split('"').next())
+        {
             let (target, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let target = served.get(if target.is_empty() { path.as_str() } else { target });
-            let has_anchor = |html: &String| anchor.is_empty() || html.contains(&format!(" id=\"{anchor}\""));
+            let target = served.get(if target.is_empty() {
+                path.as_str()
+            } else {
+                target
+            });
+            let has_anchor =
+                |html: &String| anchor.is_empty() || html.contains(&format!(" id=\"{anchor}\""));
             if !link.contains(':') && !target.is_some_and(has_anchor) {
                 faults.push(format!("{path}: the link to {link} is broken"));
             }
@@ -102,15 +164,30 @@ fn the_sidebar_the_links_and_the_search_lead_to_the_documents() {
 #[test]
 fn documents_link_to_files_that_exist() {
     let mut faults = Vec::new();
-    for page in embedded::ASSETS.manual.iter().filter(|page| page.file.ends_with(".md")) {
+    for page in embedded::ASSETS
+        .manual
+        .iter()
+        .filter(|page| page.file.ends_with(".md"))
+    {
         for event in Parser::new_ext(page.text, Options::ENABLE_TABLES) {
-            let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) = event else {
+            let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) = event
+            else {
                 continue;
             };
-            let file = root().join(page.file).parent().unwrap().join(dest_url.split('#').next().unwrap());
-            let is_built_in = embedded::ASSETS.pictures.iter().any(|(name, _)| file.ends_with(name));
+            let file = root()
+                .join(page.file)
+                .parent()
+                .unwrap()
+                .join(dest_url.split('#').next().unwrap());
+            let is_built_in = embedded::ASSETS
+                .pictures
+                .iter()
+                .any(|(name, _)| file.ends_with(name));
             if dest_url.ends_with(".png") && !is_built_in {
-                faults.push(format!("{}: add {dest_url} to node/src/embedded.rs", page.file));
+                faults.push(format!(
+                    "{}: add {dest_url} to node/src/embedded.rs",
+                    page.file
+                ));
             }
             if !dest_url.contains(':') && !file.exists() {
                 faults.push(format!("{}: {dest_url} does not exist", page.file));

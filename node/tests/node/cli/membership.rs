@@ -15,7 +15,12 @@ impl Scene {
     }
 
     pub(super) fn edit(&self, from: &str, to: &str) {
-        self.file("muster.toml", &std::fs::read_to_string(&self.config).unwrap().replace(from, to));
+        self.file(
+            "muster.toml",
+            &std::fs::read_to_string(&self.config)
+                .unwrap()
+                .replace(from, to),
+        );
     }
 
     pub(super) fn on_store_of(self, other: &Scene) -> Self {
@@ -26,7 +31,10 @@ impl Scene {
     pub(super) fn is_refused(&self, reason: &str) {
         for command in ["check", "serve"] {
             let (code, words) = self.refuses(&[command], "");
-            assert!(code == 64 && words.contains(reason), "{command}: {code} {words}");
+            assert!(
+                code == 64 && words.contains(reason),
+                "{command}: {code} {words}"
+            );
         }
     }
 }
@@ -54,16 +62,24 @@ pub(super) fn members<const N: usize>(ids: [&str; N]) -> [Scene; N] {
 fn a_second_stand_alone_node_is_refused_and_the_first_is_undisturbed() {
     let first = Scene::new("");
     first.says(&["check"], "");
-    assert!(!first.config().storage.path.exists(), "the check creates no store");
+    assert!(
+        !first.config().storage.path.exists(),
+        "the check creates no store"
+    );
     let _running = first.run();
     // The last column has the load, which varies.
     let status = || {
         let text = first.says(&["cluster", "status"], "");
-        Vec::from_iter(text.lines().filter_map(|line| Some(line.rsplit_once(' ')?.0.to_owned())))
+        Vec::from_iter(
+            text.lines()
+                .filter_map(|line| Some(line.rsplit_once(' ')?.0.to_owned())),
+        )
     };
     let before = status();
     first.says(&["check"], "");
-    Scene::new("").on_store_of(&first).is_refused("in use by the running stand-alone node");
+    Scene::new("")
+        .on_store_of(&first)
+        .is_refused("in use by the running stand-alone node");
     assert_eq!(first.refuses(&["serve"], "").0, 69, "its ports are in use");
     assert_eq!(status(), before);
 }
@@ -72,7 +88,15 @@ fn a_second_stand_alone_node_is_refused_and_the_first_is_undisturbed() {
 #[ignore = "slow: make test-all"]
 fn a_single_server_keeps_its_secret_over_a_kill_and_a_new_name() {
     let scene = Scene::new("");
-    let secret = |scene: &Scene| scene.run().system().unwrap().options().sasl_secret.current();
+    let secret = |scene: &Scene| {
+        scene
+            .run()
+            .system()
+            .unwrap()
+            .options()
+            .sasl_secret
+            .current()
+    };
     let before = secret(&scene);
     scene.edit("[node]", "[node]\nid = \"renamed\"");
     assert_eq!(secret(&scene), before);
@@ -89,12 +113,19 @@ fn a_node_on_a_restored_store_names_the_command_that_repairs_it() {
     let [old, new] = members(["old", "new"]);
     let new = new.on_store_of(&old);
     let running = old.run();
-    assert!(new.refuses(&["cluster", "recover"], "").1.contains("old members are alive"));
+    assert!(
+        new.refuses(&["cluster", "recover"], "")
+            .1
+            .contains("old members are alive")
+    );
     running.kill();
     let running = Node::start(new.config()).unwrap();
     let reason = || running.system()?.is_ready().err();
     wait_until(|| reason().is_some_and(|why| why.contains("muster cluster recover")));
-    assert!(new.says(&["cluster", "recover"], "").contains("old was removed"));
+    assert!(
+        new.says(&["cluster", "recover"], "")
+            .contains("old was removed")
+    );
     assert!(running.wait_until_ready(PATIENCE));
 }
 
@@ -104,11 +135,23 @@ fn a_cluster_refuses_a_stand_alone_node_and_removes_a_stopped_member() {
     let [a, b] = members(["node-a", "node-b"]);
     let b = b.on_store_of(&a);
     let (_stays, leaves) = (a.run(), b.run());
-    Scene::new("").on_store_of(&a).is_refused("no link and gossip listeners");
-    assert!(a.refuses(&["node", "remove", "node-b"], "").1.contains("is not down"));
+    Scene::new("")
+        .on_store_of(&a)
+        .is_refused("no link and gossip listeners");
+    assert!(
+        a.refuses(&["node", "remove", "node-b"], "")
+            .1
+            .contains("is not down")
+    );
     leaves.stop().unwrap();
-    wait_until(|| a.says(&["cluster", "status"], "").contains("muster node remove node-b"));
+    wait_until(|| {
+        a.says(&["cluster", "status"], "")
+            .contains("muster node remove node-b")
+    });
     let advice = a.says(&["node", "remove", "node-b"], "");
-    assert!(advice.contains("cluster.ca") && advice.contains("rotate-secret --revoke-tokens"), "{advice}");
+    assert!(
+        advice.contains("cluster.ca") && advice.contains("rotate-secret --revoke-tokens"),
+        "{advice}"
+    );
     assert!(!a.says(&["cluster", "status"], "").contains("node-b"));
 }

@@ -55,7 +55,10 @@ impl Scene {
     /// A directory without a configuration.
     fn empty() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        Self { config: folder.path().join("muster.toml"), folder }
+        Self {
+            config: folder.path().join("muster.toml"),
+            folder,
+        }
     }
 
     fn muster(&self, arguments: &[&str], input: &str) -> Output {
@@ -69,19 +72,31 @@ impl Scene {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+        child
+            .stdin
+            .take()
+            .unwrap()
+            .write_all(input.as_bytes())
+            .unwrap();
         child.wait_with_output().unwrap()
     }
 
     fn says(&self, arguments: &[&str], input: &str) -> String {
         let output = self.muster(arguments, input);
-        assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{arguments:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8(output.stdout).unwrap()
     }
 
     fn refuses(&self, arguments: &[&str], input: &str) -> (i32, String) {
         let output = self.muster(arguments, input);
-        (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
+        (
+            output.status.code().unwrap(),
+            String::from_utf8(output.stderr).unwrap(),
+        )
     }
 
     fn config(&self) -> Config {
@@ -105,7 +120,8 @@ fn the_check_fails_like_the_start() {
     let (port, store) = (Scene::new(""), Scene::new(""));
     let _other_program = std::net::TcpListener::bind(port.config().listeners[0].address).unwrap();
     store.file("db", &"not a database\n".repeat(100));
-    let listener = |kind, address| format!("[[listener]]\nkind = '{kind}'\naddress = '{address}'\n");
+    let listener =
+        |kind, address| format!("[[listener]]\nkind = '{kind}'\naddress = '{address}'\n");
     let shared_port = free_port();
     let wrong = [
         "[admin]\nsocket = 'absent/socket'".to_owned(),
@@ -114,7 +130,10 @@ fn the_check_fails_like_the_start() {
         "[storage.archive]\npath = 'muster.toml'".to_owned(),
         ["0.0.0.0", "127.0.0.1"].map(|ip| listener("health", format!("{ip}:{shared_port}"))).concat(),
     ];
-    for scene in [port, store].into_iter().chain(wrong.iter().map(|more| Scene::new(more))) {
+    for scene in [port, store]
+        .into_iter()
+        .chain(wrong.iter().map(|more| Scene::new(more)))
+    {
         scene.muster(&["user", "list"], "");
         let (check, start) = (scene.refuses(&["check"], ""), scene.refuses(&["serve"], ""));
         assert_eq!(check.0, start.0, "{}", start.1);
@@ -124,8 +143,16 @@ fn the_check_fails_like_the_start() {
     let _running = scene.run();
     scene.says(&["check"], "");
     let text = std::fs::read_to_string(&scene.config).unwrap();
-    scene.file("muster.toml", &(text + &listener("health", "192.0.2.1:5282".to_owned())));
-    assert!(scene.refuses(&["check"], "").1.contains("does not have that address"));
+    scene.file(
+        "muster.toml",
+        &(text + &listener("health", "192.0.2.1:5282".to_owned())),
+    );
+    assert!(
+        scene
+            .refuses(&["check"], "")
+            .1
+            .contains("does not have that address")
+    );
 }
 
 #[test]
@@ -160,7 +187,10 @@ fn a_port_that_is_taken_is_named_and_ends_with_69() {
 #[ignore = "slow: make test-all"]
 fn accounts_are_kept_without_a_node_and_with_one() {
     let scene = Scene::new("");
-    let import = scene.file("import", "nurse@capulet.lit well a day\ntybalt@capulet.lit king-of-cats\n");
+    let import = scene.file(
+        "import",
+        "nurse@capulet.lit well a day\ntybalt@capulet.lit king-of-cats\n",
+    );
     scene.says(&["user", "add", "juliet@capulet.lit"], "r0m30\n");
     let (code, words) = scene.refuses(&["user", "add", "juliet@capulet.lit"], "again\n");
     assert!(code == 1 && words.contains("exists already"), "{words}");
@@ -170,16 +200,28 @@ fn accounts_are_kept_without_a_node_and_with_one() {
     scene.says(&["user", "import", text(&import)], "");
     scene.says(&["user", "password", "tybalt@capulet.lit"], "rat-catcher\n");
     scene.says(&["user", "remove", "nurse@capulet.lit"], "");
-    assert_eq!(scene.says(&["user", "list"], ""), "juliet@capulet.lit\ntybalt@capulet.lit\n");
+    assert_eq!(
+        scene.says(&["user", "list"], ""),
+        "juliet@capulet.lit\ntybalt@capulet.lit\n"
+    );
     let (_, words) = scene.refuses(&["user", "add", "romeo@montague.lit"], "x\n");
     assert!(words.contains("not a domain of this server"), "{words}");
 
     let status = scene.says(&["cluster", "status"], "");
-    assert!(status.contains(&scene.config().node.id) && status.contains("16384+16384"), "{status}");
+    assert!(
+        status.contains(&scene.config().node.id) && status.contains("16384+16384"),
+        "{status}"
+    );
     let ring = scene.says(&["cluster", "ring", "juliet@capulet.lit"], "");
-    assert!(ring.contains(&format!("owner       {}", scene.config().node.id)), "{ring}");
+    assert!(
+        ring.contains(&format!("owner       {}", scene.config().node.id)),
+        "{ring}"
+    );
     running.stop().unwrap();
-    assert_eq!(scene.says(&["user", "list"], ""), "juliet@capulet.lit\ntybalt@capulet.lit\n");
+    assert_eq!(
+        scene.says(&["user", "list"], ""),
+        "juliet@capulet.lit\ntybalt@capulet.lit\n"
+    );
 }
 
 #[test]
@@ -188,7 +230,10 @@ fn the_command_line_speaks_to_a_node_by_its_unix_socket_alone() {
     let scene = Scene::new("serves = [\"metrics\"]\n[admin]\nsocket = \"admin\"\n");
     assert!(scene.config().admin_listener().is_none());
     let (_, words) = scene.refuses(&["cluster", "status"], "");
-    assert!(words.contains("no node answers on") && words.contains("admin"), "{words}");
+    assert!(
+        words.contains("no node answers on") && words.contains("admin"),
+        "{words}"
+    );
     let running = start_node(scene.config());
     scene.says(&["user", "add", "juliet@capulet.lit"], "r0m30\n");
     let status = scene.says(&["cluster", "status"], "");
@@ -205,13 +250,26 @@ fn health_is_for_everybody_and_administration_for_those_with_the_token() {
     let address = scene.config().admin_listener().unwrap().address;
     let agent = http_client();
     let status = |path: &str, token: &str| {
-        let request = agent.get(format!("http://{address}{path}")).header("authorization", token);
+        let request = agent
+            .get(format!("http://{address}{path}"))
+            .header("authorization", token);
         request.call().unwrap().status().as_u16()
     };
-    for path in ["/", "/manual", "/manual/readme", "/live", "/ready", "/metrics"] {
+    for path in [
+        "/",
+        "/manual",
+        "/manual/readme",
+        "/live",
+        "/ready",
+        "/metrics",
+    ] {
         assert_eq!(status(path, ""), 200, "{path}");
     }
-    for wrong in ["", "Bearer ", "Bearer 0000000000000000000000000000000000000000000000000000000000000000"] {
+    for wrong in [
+        "",
+        "Bearer ",
+        "Bearer 0000000000000000000000000000000000000000000000000000000000000000",
+    ] {
         assert_eq!(status("/api/v1/status", wrong), 401);
     }
     let token = std::fs::read_to_string(scene.config().admin_token_file()).unwrap();
@@ -225,16 +283,37 @@ fn a_cluster_whose_ports_are_in_use_is_told_free_ones() {
     let folder = tempfile::tempdir().unwrap();
     let up = |port: u16| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
-        command.args(["up", "--prepare", "--nodes", "2", "--port", &port.to_string(), "--dir"]);
+        command.args([
+            "up",
+            "--prepare",
+            "--nodes",
+            "2",
+            "--port",
+            &port.to_string(),
+            "--dir",
+        ]);
         command.arg(folder.path()).output().unwrap()
     };
     // Neither the kernel nor another test takes these ports, so the suggested ones stay free.
-    let taken = (61_000..62_000).find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).unwrap();
+    let taken = (61_000..62_000)
+        .find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok())
+        .unwrap();
     let port = taken.local_addr().unwrap().port();
     let refused = up(port);
     let words = String::from_utf8(refused.stderr).unwrap();
-    assert!(!refused.status.success() && words.contains(&format!("port {port} of node-0")), "{words}");
-    let free = words.split_once("PORT=").unwrap().1.split(' ').next().unwrap().parse().unwrap();
+    assert!(
+        !refused.status.success() && words.contains(&format!("port {port} of node-0")),
+        "{words}"
+    );
+    let free = words
+        .split_once("PORT=")
+        .unwrap()
+        .1
+        .split(' ')
+        .next()
+        .unwrap()
+        .parse()
+        .unwrap();
     assert_ne!(free, port);
     assert!(up(free).status.success(), "{words}");
 }
@@ -259,7 +338,12 @@ fn a_command_of_root_does_not_follow_links_of_the_service_user() {
     std::fs::write(&scene.config, config.replace("\"db\"", "\"data/db\"")).unwrap();
 
     symlink(folder.join("made-by-root"), data.join("db")).unwrap();
-    assert!(!scene.muster(&["user", "add", "juliet@capulet.lit"], "wherefore\n").status.success());
+    assert!(
+        !scene
+            .muster(&["user", "add", "juliet@capulet.lit"], "wherefore\n")
+            .status
+            .success()
+    );
     assert!(!folder.join("made-by-root").exists());
 
     std::fs::remove_file(data.join("db")).unwrap();

@@ -61,7 +61,12 @@ impl Server {
         ));
         crate::make_private(scene.file("secret", REMOTE_SECRET));
 
-        let server = Self { _node: Some(scene.run()), scene, xmpp, components };
+        let server = Self {
+            _node: Some(scene.run()),
+            scene,
+            xmpp,
+            components,
+        };
         server.add(accounts);
         server
     }
@@ -72,13 +77,35 @@ impl Server {
         let listener = format!(
             "[[listener]]\nkind = 'client'\naddress = '{xmpp}'\ntls = 'none'\nrate_limited = false\n"
         );
-        scene.edit("[storage]", &format!("{listener}[auth]\niterations = 4096\n[storage]"));
-        scene.edit("path = \"db\"", &format!("kind = 'postgres'\nurl = '{}'", postgres.url()));
+        scene.edit(
+            "[storage]",
+            &format!("{listener}[auth]\niterations = 4096\n[storage]"),
+        );
+        scene.edit(
+            "path = \"db\"",
+            &format!("kind = 'postgres'\nurl = '{}'", postgres.url()),
+        );
 
         let process = scene.serve();
-        let ready = format!("http://{}/ready", scene.config().admin_listener().unwrap().address);
-        wait_until(|| http_client().get(&ready).call().is_ok_and(|response| response.status() == 200));
-        (Self { _node: None, scene, xmpp, components }, process)
+        let ready = format!(
+            "http://{}/ready",
+            scene.config().admin_listener().unwrap().address
+        );
+        wait_until(|| {
+            http_client()
+                .get(&ready)
+                .call()
+                .is_ok_and(|response| response.status() == 200)
+        });
+        (
+            Self {
+                _node: None,
+                scene,
+                xmpp,
+                components,
+            },
+            process,
+        )
     }
 
     fn run(&self, line: &str) -> String {
@@ -86,7 +113,11 @@ impl Server {
     }
 
     fn add(&self, accounts: &[&str]) {
-        let lines = String::from_iter(accounts.iter().map(|account| format!("{account} {PASSWORD}\n")));
+        let lines = String::from_iter(
+            accounts
+                .iter()
+                .map(|account| format!("{account} {PASSWORD}\n")),
+        );
         self.scene.says(&["user", "import", "-"], &lines);
     }
 
@@ -104,15 +135,18 @@ impl Server {
 
     /// Restores a name with further options, and returns the plan.
     fn restore(&self, name_and_options: &str) -> Value {
-        serde_json::from_str(
-            &self.run(&format!("restore {} --json --only {name_and_options}", text(&self.file()))),
-        )
+        serde_json::from_str(&self.run(&format!(
+            "restore {} --json --only {name_and_options}",
+            text(&self.file())
+        )))
         .unwrap()
     }
 
     /// The error of a restore that must fail.
     fn refusal(&self, name: &str) -> String {
-        let (code, error) = self.scene.refuses(&["restore", text(&self.file()), "--only", name], "");
+        let (code, error) = self
+            .scene
+            .refuses(&["restore", text(&self.file()), "--only", name], "");
         assert_ne!(code, 0, "{error}");
         error
     }
@@ -141,7 +175,9 @@ impl Server {
             tables.extend((record.owner == owner).then(|| record.collection.to_owned()));
             ControlFlow::Continue(())
         };
-        actix_rt::System::new().block_on(storage::scan(&self.scene.config().storage, &mut visit)).unwrap();
+        actix_rt::System::new()
+            .block_on(storage::scan(&self.scene.config().storage, &mut visit))
+            .unwrap();
         tables
     }
 
@@ -156,7 +192,9 @@ impl Server {
     fn await_subscriptions(&self, one: &str, other: &str) {
         let items = || [self.item(one, other), self.item(other, one)];
         poll_until("both are subscribed", items, |items| {
-            items.iter().all(|it| it.as_ref().is_some_and(|it| it.to && it.from))
+            items
+                .iter()
+                .all(|it| it.as_ref().is_some_and(|it| it.to && it.from))
         });
     }
 
@@ -165,7 +203,11 @@ impl Server {
         let (user, domain) = account.split_once('@').unwrap();
         let mut client = Client::connect(self.xmpp);
         client.enter(user, domain, PASSWORD, Some("phone"));
-        ask(&mut client, "type='get'", "<query xmlns='jabber:iq:roster'/>");
+        ask(
+            &mut client,
+            "type='get'",
+            "<query xmlns='jabber:iq:roster'/>",
+        );
         client.say("<presence/>");
         client
     }
@@ -174,13 +216,16 @@ impl Server {
         let (user, domain) = account.split_once('@').unwrap();
         let mut client = Client::connect(self.xmpp);
         client.features(&format!("to='{domain}' from='{account}'"));
-        client.sasl2("PLAIN", format!("\0{user}\0{password}").as_bytes(), inline).contains("<success")
+        client
+            .sasl2("PLAIN", format!("\0{user}\0{password}").as_bytes(), inline)
+            .contains("<success")
     }
 
     /// Subscribes two accounts to each other. The second one names the first "Friend".
     fn connect(&self, one: &str, other: &str) {
         let [mut first, mut second] = [one, other].map(|account| self.enter(account));
-        let item = format!("<query xmlns='jabber:iq:roster'><item jid='{one}' name='Friend'/></query>");
+        let item =
+            format!("<query xmlns='jabber:iq:roster'><item jid='{one}' name='Friend'/></query>");
         ask(&mut second, "type='set'", &item);
 
         first.say(&format!("<presence type='subscribed' to='{other}'/>"));
@@ -201,19 +246,39 @@ impl Server {
 
     /// Logs in to the account page, and creates a device password.
     fn add_device_password(&self, account: &str) {
-        let url = format!("http://{}/account", self.scene.config().listeners[0].address);
-        let login = [("action", "login"), ("jid", account), ("password", PASSWORD)];
+        let url = format!(
+            "http://{}/account",
+            self.scene.config().listeners[0].address
+        );
+        let login = [
+            ("action", "login"),
+            ("jid", account),
+            ("password", PASSWORD),
+        ];
         let response = http_client().post(&url).send_form(login).unwrap();
-        let cookie = response.headers()["set-cookie"].to_str().unwrap().split(';').next().unwrap();
+        let cookie = response.headers()["set-cookie"]
+            .to_str()
+            .unwrap()
+            .split(';')
+            .next()
+            .unwrap();
 
-        let mut response = http_client().get(&url).header("cookie", cookie).call().unwrap();
+        let mut response = http_client()
+            .get(&url)
+            .header("cookie", cookie)
+            .call()
+            .unwrap();
         let page = response.body_mut().read_to_string().unwrap();
         let form = [
             ("action", "create"),
             ("csrf", between(&page, "name=\"csrf\" value=\"", "\"")),
             ("name", "tablet"),
         ];
-        http_client().post(&url).header("cookie", cookie).send_form(form).unwrap();
+        http_client()
+            .post(&url)
+            .header("cookie", cookie)
+            .send_form(form)
+            .unwrap();
     }
 }
 
@@ -236,34 +301,65 @@ fn ask(client: &mut Client, attributes: &str, payload: &str) -> String {
 }
 
 fn send_message(sender: &mut Client, receiver: &mut Client, to: &str, body: &str) {
-    sender.say(&format!("<message to='{to}/phone' type='chat'><body>{body}</body></message>"));
+    sender.say(&format!(
+        "<message to='{to}/phone' type='chat'><body>{body}</body></message>"
+    ));
     receiver.until(&format!("<body>{body}</body>"));
 }
 
 fn archive(client: &mut Client, attributes: &str) -> String {
-    ask(client, &format!("type='set' {attributes}"), "<query xmlns='urn:xmpp:mam:2'/>")
+    ask(
+        client,
+        &format!("type='set' {attributes}"),
+        "<query xmlns='urn:xmpp:mam:2'/>",
+    )
 }
 
 fn publish(client: &mut Client, attributes: &str, node: &str, text: &str) {
     let item = format!("<item id='one'><note xmlns='urn:notes'>{text}</note></item>");
-    let request = format!("<pubsub xmlns='{}'><publish node='{node}'>{item}</publish></pubsub>", ns::PUBSUB);
+    let request = format!(
+        "<pubsub xmlns='{}'><publish node='{node}'>{item}</publish></pubsub>",
+        ns::PUBSUB
+    );
     let answer = ask(client, &format!("type='set' {attributes}"), &request);
     assert!(!answer.contains("<error"), "{answer}");
 }
 
 fn items(client: &mut Client, attributes: &str, node: &str) -> String {
-    let request = format!("<pubsub xmlns='{}'><items node='{node}'/></pubsub>", ns::PUBSUB);
+    let request = format!(
+        "<pubsub xmlns='{}'><items node='{node}'/></pubsub>",
+        ns::PUBSUB
+    );
     ask(client, &format!("type='get' {attributes}"), &request)
 }
 
 /// Uploads a file, and returns its link.
 fn upload(client: &mut Client, content: &str) -> String {
-    let request = format!("<request xmlns='{}' filename='a.txt' size='{}'/>", ns::HTTP_UPLOAD, content.len());
+    let request = format!(
+        "<request xmlns='{}' filename='a.txt' size='{}'/>",
+        ns::HTTP_UPLOAD,
+        content.len()
+    );
     let answer = ask(client, "type='get' to='upload.capulet.lit'", &request);
-    let slot: Element = format!("<slot{}</slot>", between(&answer, "<slot", "</slot>")).parse().unwrap();
-    let url = |name| slot.get_child(name, ns::HTTP_UPLOAD).unwrap().attr("url").unwrap().to_owned();
+    let slot: Element = format!("<slot{}</slot>", between(&answer, "<slot", "</slot>"))
+        .parse()
+        .unwrap();
+    let url = |name| {
+        slot.get_child(name, ns::HTTP_UPLOAD)
+            .unwrap()
+            .attr("url")
+            .unwrap()
+            .to_owned()
+    };
 
-    assert!(http_client().put(url("put")).send(content).unwrap().status().is_success());
+    assert!(
+        http_client()
+            .put(url("put"))
+            .send(content)
+            .unwrap()
+            .status()
+            .is_success()
+    );
     url("get")
 }
 
@@ -284,7 +380,11 @@ fn a_removed_account_returns_with_its_data_and_a_dry_run_writes_nothing() {
     server.run("group add-member family juliet");
     let [mut juliet, mut nurse] = [JULIET, NURSE].map(|account| server.enter(account));
     send_message(&mut nurse, &mut juliet, JULIET, "Madam!");
-    ask(&mut juliet, "type='set'", "<vCard xmlns='vcard-temp'><FN>Juliet Capulet</FN></vCard>");
+    ask(
+        &mut juliet,
+        "type='set'",
+        "<vCard xmlns='vcard-temp'><FN>Juliet Capulet</FN></vCard>",
+    );
     ask(
         &mut juliet,
         "type='set'",
@@ -299,15 +399,28 @@ fn a_removed_account_returns_with_its_data_and_a_dry_run_writes_nothing() {
     assert!(!server.accepts(JULIET, PASSWORD, ""));
 
     let planned = server.restore(&format!("{JULIET} --dry-run"));
-    assert_eq!((&planned["accounts"]["restored"], &planned["files"]), (&json!(1), &json!(1)), "{planned}");
+    assert_eq!(
+        (&planned["accounts"]["restored"], &planned["files"]),
+        (&json!(1), &json!(1)),
+        "{planned}"
+    );
     assert_eq!(server.tables_of(JULIET), [""; 0]);
     assert_eq!(download(&link), None);
 
     assert_eq!(server.restore(JULIET), planned);
     let mut juliet = server.enter(JULIET);
     assert!(archive(&mut juliet, "").contains("Madam!"));
-    assert!(ask(&mut juliet, "type='get'", "<vCard xmlns='vcard-temp'/>").contains("Juliet Capulet"));
-    assert!(ask(&mut juliet, "type='get'", "<blocklist xmlns='urn:xmpp:blocking'/>").contains(PARIS));
+    assert!(
+        ask(&mut juliet, "type='get'", "<vCard xmlns='vcard-temp'/>").contains("Juliet Capulet")
+    );
+    assert!(
+        ask(
+            &mut juliet,
+            "type='get'",
+            "<blocklist xmlns='urn:xmpp:blocking'/>"
+        )
+        .contains(PARIS)
+    );
     assert!(items(&mut juliet, "", "urn:diary").contains("dagger"));
     assert!(items(&mut juliet, "", "urn:xmpp:omemo:2:devices").contains("item-not-found"));
     assert_eq!(download(&link).as_deref(), Some("a letter"));
@@ -315,7 +428,10 @@ fn a_removed_account_returns_with_its_data_and_a_dry_run_writes_nothing() {
 
     // A second run finds nothing missing, so it ends no session.
     let report = server.run(&format!("restore {} --only {JULIET}", text(&server.file())));
-    assert!(report.contains("0 restored, 0 completed, 1 unchanged, 0 refused"), "{report}");
+    assert!(
+        report.contains("0 restored, 0 completed, 1 unchanged, 0 refused"),
+        "{report}"
+    );
     send_message(&mut nurse, &mut juliet, JULIET, "Anon!");
 }
 
@@ -323,23 +439,31 @@ fn a_removed_account_returns_with_its_data_and_a_dry_run_writes_nothing() {
 #[ignore = "slow: make test-all"]
 fn contacts_work_again_on_both_sides_unless_they_have_decided_otherwise() {
     let server = Server::start(&[JULIET, NURSE, TYBALT, PARIS, PETER]);
-    [NURSE, TYBALT, PARIS, PETER].into_iter().for_each(|contact| server.connect(JULIET, contact));
+    [NURSE, TYBALT, PARIS, PETER]
+        .into_iter()
+        .for_each(|contact| server.connect(JULIET, contact));
     let mut remote = Client::component(server.components, REMOTE, REMOTE_SECRET);
     remote.until("<handshake");
     let mut juliet = server.enter(JULIET);
-    let romeo_says = |kind: &str| format!("<presence type='{kind}' from='romeo@{REMOTE}' to='{JULIET}'/>");
+    let romeo_says =
+        |kind: &str| format!("<presence type='{kind}' from='romeo@{REMOTE}' to='{JULIET}'/>");
     juliet.say(&format!(
         "<presence type='subscribed' to='romeo@{REMOTE}'/><presence type='subscribe' to='romeo@{REMOTE}'/>"
     ));
     remote.until("type='subscribe'");
     remote.say(&(romeo_says("subscribed") + &romeo_says("subscribe")));
-    let romeo_is_subscribed = || server.item(JULIET, "romeo@montague.lit").is_some_and(|it| it.to && it.from);
+    let romeo_is_subscribed = || {
+        server
+            .item(JULIET, "romeo@montague.lit")
+            .is_some_and(|it| it.to && it.from)
+    };
     wait_until(romeo_is_subscribed);
     server.back_up();
 
     server.remove(JULIET);
     remote.until("type='unsubscribed'");
-    let [mut nurse, mut tybalt, mut peter] = [NURSE, TYBALT, PETER].map(|account| server.enter(account));
+    let [mut nurse, mut tybalt, mut peter] =
+        [NURSE, TYBALT, PETER].map(|account| server.enter(account));
     ask(
         &mut tybalt,
         "type='set'",
@@ -359,7 +483,10 @@ fn contacts_work_again_on_both_sides_unless_they_have_decided_otherwise() {
 
     // The session of the nurse has lasted. The other server is asked although Juliet has not logged in.
     let push = nurse.until("</query>");
-    assert!(push.contains("name='Friend'") && push.contains("subscription='both'"), "{push}");
+    assert!(
+        push.contains("name='Friend'") && push.contains("subscription='both'"),
+        "{push}"
+    );
     remote.until("type='subscribe'");
     remote.say(&(romeo_says("subscribed") + &romeo_says("subscribe")));
     wait_until(romeo_is_subscribed);
@@ -370,15 +497,25 @@ fn contacts_work_again_on_both_sides_unless_they_have_decided_otherwise() {
     juliet.until(&format!("from='{NURSE}/phone'"));
     nurse.until(&format!("from='{JULIET}/phone'"));
     assert_eq!(
-        [server.item(TYBALT, JULIET), server.item(PARIS, JULIET), server.item(JULIET, PARIS)],
+        [
+            server.item(TYBALT, JULIET),
+            server.item(PARIS, JULIET),
+            server.item(JULIET, PARIS)
+        ],
         [None, None, None]
     );
-    assert_eq!(server.item(PETER, JULIET), Some(Item { name: Some("Former".into()), ..Item::default() }));
-    assert!(
-        [TYBALT, PETER]
-            .iter()
-            .all(|contact| server.item(JULIET, contact).is_some_and(|it| !it.to && !it.from))
+    assert_eq!(
+        server.item(PETER, JULIET),
+        Some(Item {
+            name: Some("Former".into()),
+            ..Item::default()
+        })
     );
+    assert!([TYBALT, PETER].iter().all(|contact| {
+        server
+            .item(JULIET, contact)
+            .is_some_and(|it| !it.to && !it.from)
+    }));
 
     // The indexes are complete, so later removals reach both rosters.
     server.remove(NURSE);
@@ -405,20 +542,36 @@ fn no_revoked_credential_returns_and_no_protection_is_dropped() {
             !server.credentials(JULIET).devices.is_empty(),
         )
     };
-    poll_until("the account has all kinds of access", logins, |it| *it == ([true; 3], true, true));
+    poll_until("the account has all kinds of access", logins, |it| {
+        *it == ([true; 3], true, true)
+    });
     let bind = |account, subject: Option<&str>| {
-        let (external, subject) = (Some(External::new(Source::Ldap, account)), subject.map(str::to_owned));
-        server.write(CREDENTIALS.put(account, &Credentials { external, subject, ..Credentials::default() }));
+        let (external, subject) = (
+            Some(External::new(Source::Ldap, account)),
+            subject.map(str::to_owned),
+        );
+        server.write(CREDENTIALS.put(
+            account,
+            &Credentials {
+                external,
+                subject,
+                ..Credentials::default()
+            },
+        ));
     };
     bind(PARIS, None);
     bind(PETER, Some("peter"));
     server.back_up();
 
     server.write(TOTP.put(JULIET, &b"new phone".to_vec()));
-    server.scene.says(&["user", "password", NURSE], "well a day\n");
+    server
+        .scene
+        .says(&["user", "password", NURSE], "well a day\n");
     server.run(&format!("user disable {TYBALT}"));
     bind(PARIS, Some("paris"));
-    [JULIET, NURSE, TYBALT, PARIS, PETER].into_iter().for_each(|account| server.remove(account));
+    [JULIET, NURSE, TYBALT, PARIS, PETER]
+        .into_iter()
+        .for_each(|account| server.remove(account));
     let plan = server.restore("capulet.lit");
 
     assert!(server.accepts(JULIET, PASSWORD, ""));
@@ -429,13 +582,17 @@ fn no_revoked_credential_returns_and_no_protection_is_dropped() {
     let subjects = |text: &str| {
         let all = plan["notes"].as_array().unwrap().iter();
         Vec::from_iter(
-            all.filter(|it| it["text"].as_str().unwrap().contains(text)).map(|it| it["subject"].clone()),
+            all.filter(|it| it["text"].as_str().unwrap().contains(text))
+                .map(|it| it["subject"].clone()),
         )
     };
     assert_eq!(subjects("reset-link"), [NURSE]);
     server.run(&format!("user reset-link {NURSE}"));
 
-    assert_eq!([TYBALT, PARIS, PETER].map(|it| server.credentials(it).disabled), [true, true, false]);
+    assert_eq!(
+        [TYBALT, PARIS, PETER].map(|it| server.credentials(it).disabled),
+        [true, true, false]
+    );
     assert_eq!(subjects("bound to another login"), [PARIS]);
     assert_eq!(server.credentials(PETER).subject.as_deref(), Some("peter"));
     server.run(&format!("user enable {TYBALT}"));
@@ -450,7 +607,11 @@ fn a_name_with_a_new_holder_and_a_damaged_file_are_refused() {
     server.run(&add_room);
     server.run("domain add verona.example");
     server.add(&["prince@verona.example"]);
-    ask(&mut server.enter(JULIET), "type='set'", "<vCard xmlns='vcard-temp'><FN>Juliet Capulet</FN></vCard>");
+    ask(
+        &mut server.enter(JULIET),
+        "type='set'",
+        "<vCard xmlns='vcard-temp'><FN>Juliet Capulet</FN></vCard>",
+    );
     server.back_up();
 
     server.remove(JULIET);
@@ -467,7 +628,11 @@ fn a_name_with_a_new_holder_and_a_damaged_file_are_refused() {
     }
     assert!(server.refusal(TYBALT).contains("no such account"));
     let plan = server.restore("capulet.lit");
-    assert_eq!((&plan["accounts"]["refused"], &plan["rooms"]["refused"]), (&json!(1), &json!(1)), "{plan}");
+    assert_eq!(
+        (&plan["accounts"]["refused"], &plan["rooms"]["refused"]),
+        (&json!(1), &json!(1)),
+        "{plan}"
+    );
     assert!(!server.tables_of(JULIET).contains(&"vcard".to_owned()));
 
     server.remove(JULIET);
@@ -491,10 +656,14 @@ fn an_existing_account_keeps_what_it_has_and_gets_what_is_missing() {
     let card = |name: &str| format!("<vCard xmlns='vcard-temp'><FN>{name}</FN></vCard>");
     send_message(&mut nurse, &mut juliet, JULIET, "before");
     ask(&mut juliet, "type='set'", &card("Capulet"));
-    server.scene.says(&["user", "password", JULIET], "an old password\n");
+    server
+        .scene
+        .says(&["user", "password", JULIET], "an old password\n");
     server.back_up();
 
-    server.scene.says(&["user", "password", JULIET], &format!("{PASSWORD}\n"));
+    server
+        .scene
+        .says(&["user", "password", JULIET], &format!("{PASSWORD}\n"));
     server.run(&format!("archive erase {JULIET}"));
     let mut juliet = server.enter(JULIET);
     send_message(&mut nurse, &mut juliet, JULIET, "after");
@@ -515,7 +684,12 @@ fn an_existing_account_keeps_what_it_has_and_gets_what_is_missing() {
         "{messages}"
     );
     assert!(ask(&mut juliet, "type='get'", "<vCard xmlns='vcard-temp'/>").contains("Montague"));
-    send_message(&mut nurse, &mut juliet, JULIET, "the nurse is still connected");
+    send_message(
+        &mut nurse,
+        &mut juliet,
+        JULIET,
+        "the nurse is still connected",
+    );
 }
 
 #[test]
@@ -528,11 +702,12 @@ fn a_room_returns_without_the_rights_of_names_that_have_new_holders() {
     server.run(&format!("room ban {HALL} {TYBALT}"));
     let mut juliet = server.enter(JULIET);
     juliet.join(HALL, "Juliet");
-    juliet.say(&format!("<message to='{HALL}' type='groupchat'><body>Welcome</body></message>"));
+    juliet.say(&format!(
+        "<message to='{HALL}' type='groupchat'><body>Welcome</body></message>"
+    ));
     juliet.until("<body>Welcome");
     assert!(archive(&mut juliet, &format!("to='{HALL}'")).contains("Welcome"));
-    let hats =
-        |worn: Value| json!({ "hats": [{ "uri": "urn:host", "title": "Host", "hue": null }], "worn": worn });
+    let hats = |worn: Value| json!({ "hats": [{ "uri": "urn:host", "title": "Host", "hue": null }], "worn": worn });
     server.write(FEATURES.set(
         HALL,
         "hats",
@@ -542,11 +717,17 @@ fn a_room_returns_without_the_rights_of_names_that_have_new_holders() {
 
     server.run(&format!("room remove {HALL}"));
     wait_until(|| server.read(ROOM.raw().get(HALL)).is_none());
-    [PARIS, TYBALT].into_iter().for_each(|account| server.remove(account));
+    [PARIS, TYBALT]
+        .into_iter()
+        .for_each(|account| server.remove(account));
     server.add(&[PARIS]);
     assert!(notes(&server.restore(HALL)).contains(PARIS));
 
-    let expected = [format!("{JULIET} owner"), format!("{NURSE} member"), format!("{TYBALT} outcast")];
+    let expected = [
+        format!("{JULIET} owner"),
+        format!("{NURSE} member"),
+        format!("{TYBALT} outcast"),
+    ];
     assert_eq!(server.affiliated(HALL), expected);
     let restored_hats: Value =
         serde_json::from_str(&server.read(FEATURES.get(HALL, "hats")).unwrap()).unwrap();
@@ -561,7 +742,10 @@ fn a_room_returns_without_the_rights_of_names_that_have_new_holders() {
     // The removal of a member finds the room, and the membership returns after the account.
     server.remove(NURSE);
     assert_eq!(server.affiliated(HALL).len(), 2);
-    assert_eq!(server.restore(&format!("{NURSE} --only {HALL}"))["rooms"]["completed"], 1);
+    assert_eq!(
+        server.restore(&format!("{NURSE} --only {HALL}"))["rooms"]["completed"],
+        1
+    );
     assert_eq!(server.affiliated(HALL), expected);
 }
 
@@ -574,22 +758,40 @@ const SERVICE: &str = "to='pubsub.verona.example'";
 /// A server with a backup of a domain that was removed afterwards.
 fn without_verona() -> Server {
     let server = Server::start(&[JULIET, PARIS]);
-    server.run(&format!("domain add {VERONA} --accounts-max 5 --title Verona"));
+    server.run(&format!(
+        "domain add {VERONA} --accounts-max 5 --title Verona"
+    ));
     server.add(&[PRINCE, MERCUTIO]);
-    server.run(&format!("domain set {VERONA} --admin {PRINCE} --admin {PARIS}"));
+    server.run(&format!(
+        "domain set {VERONA} --admin {PRINCE} --admin {PARIS}"
+    ));
     server.connect(PRINCE, MERCUTIO);
     server.connect(PRINCE, JULIET);
     server.run(&format!("room add {COURT} --owner {PRINCE}"));
-    server.run(&format!("group add guard --domain {VERONA} --rooms {COURT}"));
-    server.run(&format!("group add-member guard mercutio --domain {VERONA}"));
+    server.run(&format!(
+        "group add guard --domain {VERONA} --rooms {COURT}"
+    ));
+    server.run(&format!(
+        "group add-member guard mercutio --domain {VERONA}"
+    ));
     let rules = "[[rules]]\nname = 'peace'\nfrom = ['tybalt@capulet.lit']\naction = 'refuse'\n";
-    server.run(&format!("rules set {} --domain {VERONA}", text(&server.scene.file("rules.toml", rules))));
-    server.write(SETTINGS.set(VERONA, "motd", &json!({ "text": "Keep the peace", "since": 1 }).to_string()));
+    server.run(&format!(
+        "rules set {} --domain {VERONA}",
+        text(&server.scene.file("rules.toml", rules))
+    ));
+    server.write(SETTINGS.set(
+        VERONA,
+        "motd",
+        &json!({ "text": "Keep the peace", "since": 1 }).to_string(),
+    ));
     let mut prince = server.enter(PRINCE);
     ask(
         &mut prince,
         &format!("type='set' {SERVICE}"),
-        &format!("<pubsub xmlns='{}'><create node='laws'/></pubsub>", ns::PUBSUB),
+        &format!(
+            "<pubsub xmlns='{}'><create node='laws'/></pubsub>",
+            ns::PUBSUB
+        ),
     );
     publish(&mut prince, SERVICE, "laws", "No duels");
     server.back_up();
@@ -617,8 +819,15 @@ fn a_removed_domain_returns_with_all_its_parts() {
     assert_eq!(server.restore(VERONA), planned);
 
     let shown = server.run(&format!("domain show {VERONA}"));
-    assert!(shown.contains("2 of 5") && shown.contains(PRINCE) && !shown.contains(PARIS), "{shown}");
-    assert!(server.run(&format!("rules list --domain {VERONA}")).contains("peace"));
+    assert!(
+        shown.contains("2 of 5") && shown.contains(PRINCE) && !shown.contains(PARIS),
+        "{shown}"
+    );
+    assert!(
+        server
+            .run(&format!("rules list --domain {VERONA}"))
+            .contains("peace")
+    );
     let group = server.run(&format!("group show guard --domain {VERONA}"));
     assert!(group.contains(MERCUTIO) && group.contains(COURT), "{group}");
     assert_eq!(server.affiliated(COURT), [format!("{PRINCE} owner")]);
@@ -668,7 +877,11 @@ fn nobody_sees_an_interrupted_restore_and_it_can_be_continued_or_cancelled() {
             .contains("being imported or restored")
     );
     server.run(&format!("import --cancel {VERONA}"));
-    wait_until(|| [PRINCE, MERCUTIO].iter().all(|account| server.tables_of(account).is_empty()));
+    wait_until(|| {
+        [PRINCE, MERCUTIO]
+            .iter()
+            .all(|account| server.tables_of(account).is_empty())
+    });
 
     interrupt();
     // A killed command can leave the lock. The next one waits for its end.
@@ -691,7 +904,9 @@ fn a_restore_in_a_cluster_outlasts_the_death_of_a_node() {
     let contacts = [NURSE, TYBALT, PARIS, PETER];
     a.add(&[JULIET, NURSE, TYBALT, PARIS, PETER]);
     wait_until(|| !a.run("cluster health").contains("slots"));
-    contacts.into_iter().for_each(|contact| a.connect(JULIET, contact));
+    contacts
+        .into_iter()
+        .for_each(|contact| a.connect(JULIET, contact));
     let [mut juliet, mut nurse] = [JULIET, NURSE].map(|account| b.enter(account));
     send_message(&mut nurse, &mut juliet, JULIET, "Madam!");
     assert!(archive(&mut juliet, "").contains("Madam!"));
@@ -703,7 +918,9 @@ fn a_restore_in_a_cluster_outlasts_the_death_of_a_node() {
     process_c.kill().unwrap();
     assert_eq!(a.restore(JULIET)["accounts"]["restored"], 1);
 
-    contacts.into_iter().for_each(|contact| a.await_subscriptions(JULIET, contact));
+    contacts
+        .into_iter()
+        .for_each(|contact| a.await_subscriptions(JULIET, contact));
     let mut juliet = b.enter(JULIET);
     assert_eq!(archive(&mut juliet, "").matches("Madam!").count(), 1);
     send_message(&mut nurse, &mut juliet, JULIET, "Anon!");

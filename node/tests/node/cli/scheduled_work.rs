@@ -22,7 +22,11 @@ impl Scene {
         let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
         command.args(["serve", "--config", text(&self.config)]);
         let process = Process::start(command, &self.folder.path().join("log")).unwrap();
-        poll_until("the node is ready", || self.page("/ready"), |page| page.starts_with("ready"));
+        poll_until(
+            "the node is ready",
+            || self.page("/ready"),
+            |page| page.starts_with("ready"),
+        );
         process
     }
 
@@ -30,11 +34,17 @@ impl Scene {
     fn page(&self, path: &str) -> String {
         let address = self.config().admin_listener().unwrap().address;
         let response = http_client().get(format!("http://{address}{path}")).call();
-        response.and_then(|mut it| it.body_mut().read_to_string()).unwrap_or_default()
+        response
+            .and_then(|mut it| it.body_mut().read_to_string())
+            .unwrap_or_default()
     }
 
     pub(super) fn wait_for_metric(&self, line: &str) {
-        poll_until(line, || self.page("/metrics"), |page| page.lines().any(|it| it == line));
+        poll_until(
+            line,
+            || self.page("/metrics"),
+            |page| page.lines().any(|it| it == line),
+        );
     }
 
     fn result_of(&self, command: &[&str]) -> Value {
@@ -44,9 +54,19 @@ impl Scene {
     /// The findings of Health about backups, each as its level and its text.
     fn backup_findings(&self) -> Vec<String> {
         let health = self.result_of(&["cluster", "health"]);
-        let findings = health["warnings"].as_array().unwrap().iter().filter(|it| it["check"] == "backups");
+        let findings = health["warnings"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|it| it["check"] == "backups");
         findings
-            .map(|it| format!("{}: {}", it["level"].as_str().unwrap(), it["what"].as_str().unwrap()))
+            .map(|it| {
+                format!(
+                    "{}: {}",
+                    it["level"].as_str().unwrap(),
+                    it["what"].as_str().unwrap()
+                )
+            })
             .collect()
     }
 
@@ -78,11 +98,19 @@ fn each_node_reports_a_failed_backup_also_after_the_death_of_the_node_that_ran_i
     let b = b.on_store_of(&a);
     let (_first, mut second) = (a.start_process(), b.start_process());
     let file = b.folder.path().join("backup");
-    poll_until("the cluster is healthy", || a.says(&["cluster", "health"], ""), |report| report == HEALTHY);
+    poll_until(
+        "the cluster is healthy",
+        || a.says(&["cluster", "health"], ""),
+        |report| report == HEALTHY,
+    );
     a.wait_for_metric("muster_backup_failed 0");
 
     // The volume of the backups is not mounted.
-    assert!(b.refuses(&["backup", "/missing/backups", "--keep", "7"], "").1.contains("existing directory"));
+    assert!(
+        b.refuses(&["backup", "/missing/backups", "--keep", "7"], "")
+            .1
+            .contains("existing directory")
+    );
     second.kill().unwrap();
     poll_until(
         "the death",
@@ -96,7 +124,8 @@ fn each_node_reports_a_failed_backup_also_after_the_death_of_the_node_that_ran_i
         "{findings:?}"
     );
     let report = String::from_utf8(a.muster(&["doctor"], "").stdout).unwrap();
-    let is_failure = |line: &str| line.starts_with("ERROR    backups") && line.contains("existing directory");
+    let is_failure =
+        |line: &str| line.starts_with("ERROR    backups") && line.contains("existing directory");
     assert!(report.lines().any(is_failure), "{report}");
     a.wait_for_metric("muster_backup_failed 1");
 
@@ -107,8 +136,13 @@ fn each_node_reports_a_failed_backup_also_after_the_death_of_the_node_that_ran_i
     b.says(&["backup", text(&file)], "");
     assert_eq!(a.backup_findings(), [""; 0]);
     a.wait_for_metric("muster_backup_failed 0");
-    let at = a.result_of(&["backup", "list"])["backups"][0]["at"].as_u64().unwrap();
-    a.wait_for_metric(&format!("muster_backup_last_success_seconds {}", at / 1_000));
+    let at = a.result_of(&["backup", "list"])["backups"][0]["at"]
+        .as_u64()
+        .unwrap();
+    a.wait_for_metric(&format!(
+        "muster_backup_last_success_seconds {}",
+        at / 1_000
+    ));
 }
 
 #[test]
@@ -121,21 +155,46 @@ fn a_backup_is_overdue_after_the_configured_days() {
     assert!(!is_overdue(), "a new server has time for its first backup");
 
     scene.set_backup_runs(&[]);
-    assert!(scene.backup_findings()[0].starts_with("warning: A backup is overdue. None was completed since"));
+    assert!(
+        scene.backup_findings()[0]
+            .starts_with("warning: A backup is overdue. None was completed since")
+    );
     scene.wait_for_metric("muster_backup_overdue 1");
     scene.set_backup_runs(&[backup_run(1, None)]);
     assert!(!is_overdue());
 
     // The list is full, and its only complete run is the oldest one.
-    scene.set_backup_runs(&[vec![backup_run(1, Some("no space")); 49], vec![backup_run(3, None)]].concat());
+    scene.set_backup_runs(
+        &[
+            vec![backup_run(1, Some("no space")); 49],
+            vec![backup_run(3, None)],
+        ]
+        .concat(),
+    );
     scene.muster(&["backup", "/missing/backup"], "");
-    assert_eq!(scene.result_of(&["backup", "list"])["backups"].as_array().unwrap().len(), 50);
+    assert_eq!(
+        scene.result_of(&["backup", "list"])["backups"]
+            .as_array()
+            .unwrap()
+            .len(),
+        50
+    );
     let findings = scene.backup_findings();
-    assert!(is_overdue() && findings[1].contains("The last complete one ended at"), "{findings:?}");
+    assert!(
+        is_overdue() && findings[1].contains("The last complete one ended at"),
+        "{findings:?}"
+    );
 
     for (days, expected) in [(4, 1), (0, 0)] {
-        scene.says(&["config", "set", &format!("admin.backup_days_max={days}")], "");
-        poll_until("the setting", || scene.backup_findings(), |findings| findings.len() == expected);
+        scene.says(
+            &["config", "set", &format!("admin.backup_days_max={days}")],
+            "",
+        );
+        poll_until(
+            "the setting",
+            || scene.backup_findings(),
+            |findings| findings.len() == expected,
+        );
         assert!(!is_overdue());
     }
 }
@@ -164,7 +223,11 @@ fn health_warns_if_a_backup_lacks_uploaded_files() {
     for number in 0..12 {
         let day = if number == 0 { "100" } else { &today };
         let location = FileLocation::new(day, &format!("{number:A>24}"), "a.jpg").unwrap();
-        scene.write_to_store(UPLOADS.append("juliet@capulet.lit", now * 1_000 + number, &location.path()));
+        scene.write_to_store(UPLOADS.append(
+            "juliet@capulet.lit",
+            now * 1_000 + number,
+            &location.path(),
+        ));
         if number > 1 {
             std::fs::write(directory.join(location.file()), "rose").unwrap();
         }
@@ -175,7 +238,10 @@ fn health_warns_if_a_backup_lacks_uploaded_files() {
     std::fs::remove_dir_all(directory).unwrap();
     assert_eq!(missing_after_backup(&[]), 11);
     let findings = scene.backup_findings();
-    assert!(findings.len() == 1 && findings[0].ends_with("lacks 11 of 11 uploaded files."), "{findings:?}");
+    assert!(
+        findings.len() == 1 && findings[0].ends_with("lacks 11 of 11 uploaded files."),
+        "{findings:?}"
+    );
     assert_eq!(scene.result_of(&["backup", "list"])["lacks_uploads"], true);
 
     assert_eq!(missing_after_backup(&["--no-files"]), 0);
@@ -186,9 +252,17 @@ fn health_warns_if_a_backup_lacks_uploaded_files() {
 #[track_caller]
 fn wait_for_task(node: &Running, name: &str, error: Option<&str>) {
     eventually(|| {
-        let task = node.system().unwrap().tasks().status().into_iter().find(|task| task.name == name);
+        let task = node
+            .system()
+            .unwrap()
+            .tasks()
+            .status()
+            .into_iter()
+            .find(|task| task.name == name);
         let is_expected = task.as_ref().is_some_and(|task| match error {
-            Some(text) => task.failing > 0 && task.last_error.as_ref().is_some_and(|it| it.contains(text)),
+            Some(text) => {
+                task.failing > 0 && task.last_error.as_ref().is_some_and(|it| it.contains(text))
+            }
             None => task.failing == 0,
         });
         is_expected.then_some(()).ok_or(format!("{task:?}"))
@@ -211,7 +285,11 @@ fn files_that_cannot_be_deleted_are_failures_of_their_tasks() {
 
     let node = scene.run();
     wait_for_task(&node, "upload-expiry", Some("expired files stay in"));
-    wait_for_task(&node, "account-operations", Some("capulet.lit: a file of a removed account"));
+    wait_for_task(
+        &node,
+        "account-operations",
+        Some("capulet.lit: a file of a removed account"),
+    );
 
     std::fs::remove_file(day).unwrap();
     wait_for_task(&node, "upload-expiry", None);
@@ -253,5 +331,9 @@ fn an_unreachable_webhook_is_a_failing_task() {
     wait_for_task(&node, "event-receivers", None);
 
     scene.says(&["user", "add", "juliet@capulet.lit"], "r0m30\n");
-    wait_for_task(&node, "event-receivers", Some("the receiver shop does not accept events"));
+    wait_for_task(
+        &node,
+        "event-receivers",
+        Some("the receiver shop does not accept events"),
+    );
 }

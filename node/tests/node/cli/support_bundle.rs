@@ -128,11 +128,21 @@ struct Bundle {
 impl Bundle {
     fn unpack(archive: &[u8], is_complete: bool) -> Self {
         let mut files = BTreeMap::new();
-        for entry in tar::Archive::new(flate2::read::GzDecoder::new(archive)).entries().unwrap() {
+        for entry in tar::Archive::new(flate2::read::GzDecoder::new(archive))
+            .entries()
+            .unwrap()
+        {
             let (mut entry, mut content) = (entry.unwrap(), String::new());
             entry.read_to_string(&mut content).unwrap();
             files.insert(
-                text(entry.path().unwrap().strip_prefix("muster-support").unwrap()).to_owned(),
+                text(
+                    entry
+                        .path()
+                        .unwrap()
+                        .strip_prefix("muster-support")
+                        .unwrap(),
+                )
+                .to_owned(),
                 content,
             );
         }
@@ -140,12 +150,19 @@ impl Bundle {
     }
 
     fn files_of(&self, node: &str) -> Vec<&str> {
-        self.files.keys().filter_map(|path| path.strip_prefix(&format!("nodes/{node}/"))).collect()
+        self.files
+            .keys()
+            .filter_map(|path| path.strip_prefix(&format!("nodes/{node}/")))
+            .collect()
     }
 
     #[track_caller]
     fn assert_has(&self, file: &str, wanted: &str) {
-        assert!(self.files[file].contains(wanted), "{file} lacks {wanted:?}:\n{}", self.files[file]);
+        assert!(
+            self.files[file].contains(wanted),
+            "{file} lacks {wanted:?}:\n{}",
+            self.files[file]
+        );
     }
 
     #[track_caller]
@@ -164,7 +181,11 @@ impl Scene {
         let errors = String::from_utf8_lossy(&output.stderr);
         let result: Value = serde_json::from_slice(&output.stdout).expect(&errors);
         let is_complete = result["missing"] == json!([]);
-        assert_eq!(output.status.code(), Some(i32::from(!is_complete)), "{errors}");
+        assert_eq!(
+            output.status.code(),
+            Some(i32::from(!is_complete)),
+            "{errors}"
+        );
 
         let file = Path::new(result["file"].as_str().unwrap());
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
@@ -181,8 +202,13 @@ impl Scene {
     /// Writes the files that [`SETTINGS`] names, and returns a line of each private key.
     fn plant_files(&self) -> [String; 2] {
         let p256 = rcgen::KeyPair::generate().unwrap().serialize_pem();
-        let rsa = String::from_utf8(openssl::rsa::Rsa::generate(2048).unwrap().private_key_to_pem().unwrap())
-            .unwrap();
+        let rsa = String::from_utf8(
+            openssl::rsa::Rsa::generate(2048)
+                .unwrap()
+                .private_key_to_pem()
+                .unwrap(),
+        )
+        .unwrap();
         let firebase = json!({
             "project_id": MARK, "private_key": rsa, "client_email": MARK, "token_uri": "https://127.0.0.1:1/mandrake",
         });
@@ -198,10 +224,19 @@ impl Scene {
 /// Fails if the cluster has a kind of secret that [`SETTINGS`] lacks.
 fn assert_all_secrets_are_planted(config: &Config) {
     let values = config.cluster_values().unwrap();
-    let planted: Vec<_> = values.keys().map(|key| cluster_keys::find(key).unwrap().0.key("")).collect();
+    let planted: Vec<_> = values
+        .keys()
+        .map(|key| cluster_keys::find(key).unwrap().0.key(""))
+        .collect();
     let is_public = |key: &str| key.ends_with(".ca") || key.ends_with(".public_key");
-    for key in cluster_keys::definitions().filter(|it| it.is_secret).map(|it| it.key("")) {
-        assert!(planted.contains(&key) || is_public(&key), "SETTINGS lacks {key}");
+    for key in cluster_keys::definitions()
+        .filter(|it| it.is_secret)
+        .map(|it| it.key(""))
+    {
+        assert!(
+            planted.contains(&key) || is_public(&key),
+            "SETTINGS lacks {key}"
+        );
     }
 }
 
@@ -209,8 +244,9 @@ fn assert_all_secrets_are_planted(config: &Config) {
 #[ignore = "slow: make test-all"]
 fn a_bundle_has_no_secret_and_no_message() {
     let xmpp = free_address();
-    let scene =
-        Scene::new(&format!("[[listener]]\nkind = 'client'\naddress = '{xmpp}'\ntls = 'none'\n{SETTINGS}"));
+    let scene = Scene::new(&format!(
+        "[[listener]]\nkind = 'client'\naddress = '{xmpp}'\ntls = 'none'\n{SETTINGS}"
+    ));
     scene.edit("path = \"db\"\n", STORAGE);
     scene.edit("[node]", "[node]\nid = 'verona'");
     let mut secrets = Vec::from(scene.plant_files());
@@ -220,19 +256,41 @@ fn a_bundle_has_no_secret_and_no_message() {
     // The node creates further secrets.
     let mut node = scene.serve_api();
     scene.says(&["user", "add", "mandrake@montague.lit"], "mandrake root\n");
-    scene.says(&["config", "set", "webhook.shop.batch_max=7", &format!("calls.secret=new-{SECRET}")], "");
-    let token: Value =
-        serde_json::from_str(&scene.says(&["token", "add", "app", "--scopes", "read", "--json"], ""))
-            .unwrap();
-    let link = scene.says(&["user", "reset-link", "mandrake@montague.lit", "--json"], "");
+    scene.says(
+        &[
+            "config",
+            "set",
+            "webhook.shop.batch_max=7",
+            &format!("calls.secret=new-{SECRET}"),
+        ],
+        "",
+    );
+    let token: Value = serde_json::from_str(
+        &scene.says(&["token", "add", "app", "--scopes", "read", "--json"], ""),
+    )
+    .unwrap();
+    let link = scene.says(
+        &["user", "reset-link", "mandrake@montague.lit", "--json"],
+        "",
+    );
     secrets.push(token["secret"].as_str().unwrap().to_owned());
-    secrets.push(std::fs::read_to_string(scene.config().admin_token_file()).unwrap().trim().to_owned());
+    secrets.push(
+        std::fs::read_to_string(scene.config().admin_token_file())
+            .unwrap()
+            .trim()
+            .to_owned(),
+    );
     secrets.extend(
-        link.split(|char: char| !char.is_alphanumeric()).max_by_key(|word| word.len()).map(str::to_owned),
+        link.split(|char: char| !char.is_alphanumeric())
+            .max_by_key(|word| word.len())
+            .map(str::to_owned),
     );
 
     // The filter, the webhook and the stream fail to take a message.
-    let rules = scene.file("rules.toml", "[[rules]]\nname = 'ask'\naction = 'ask'\nfilter = 'moderation'\n");
+    let rules = scene.file(
+        "rules.toml",
+        "[[rules]]\nname = 'ask'\naction = 'ask'\nfilter = 'moderation'\n",
+    );
     scene.says(&["rules", "set", text(&rules)], "");
     scene.says(&["user", "add", "romeo@montague.lit"], "mandrake root\n");
     let stanza = "<message to='romeo@montague.lit' type='chat'><body>shrieks like mandrakes</body></message>";
@@ -244,7 +302,9 @@ fn a_bundle_has_no_secret_and_no_message() {
         "a receiver does not accept events",
         "a server of the directory has failed",
     ];
-    expected.iter().for_each(|warning| scene.await_line("WARN", warning));
+    expected
+        .iter()
+        .for_each(|warning| scene.await_line("WARN", warning));
 
     // The error for a wrong setting quotes its value.
     scene.edit(
@@ -267,7 +327,10 @@ fn a_bundle_has_no_secret_and_no_message() {
 
     assert!(bundle.is_complete && !without_node.is_complete);
     assert_eq!(bundle.files_of("verona"), FILES);
-    assert_eq!(without_node.files_of("verona"), ["settings.txt", "versions.json"]);
+    assert_eq!(
+        without_node.files_of("verona"),
+        ["settings.txt", "versions.json"]
+    );
     for line in [
         "storage.kind = \"sqlite\"",
         "webhook.shop.url = \"https://…\"",
@@ -275,7 +338,10 @@ fn a_bundle_has_no_secret_and_no_message() {
     ] {
         bundle.assert_has("nodes/verona/settings.txt", line);
     }
-    for part in expected.into_iter().chain(["\"receiver\":\"shop\"", "connection refused"]) {
+    for part in expected
+        .into_iter()
+        .chain(["\"receiver\":\"shop\"", "connection refused"])
+    {
         bundle.assert_has("nodes/verona/warnings.jsonl", part);
     }
     let reloads = bundle.files["nodes/verona/warnings.jsonl"].matches(NOT_RELOADED);
@@ -289,7 +355,12 @@ fn a_bundle_needs_no_store_no_majority_and_not_all_nodes() {
     postgres.start_empty("fsync = off").unwrap();
     let url = postgres.url().replace("muster@", "muster:mandrake@");
     let scenes = members(["node-a", "node-b", "node-c"]);
-    scenes.iter().for_each(|scene| scene.edit("path = \"db\"", &format!("kind = 'postgres'\nurl = '{url}'")));
+    scenes.iter().for_each(|scene| {
+        scene.edit(
+            "path = \"db\"",
+            &format!("kind = 'postgres'\nurl = '{url}'"),
+        )
+    });
     let [_process_a, mut process_b, mut process_c] = scenes.each_ref().map(Scene::serve_api);
     let [a, b, c] = &scenes;
     let collect = |scene: &Scene| {
@@ -307,7 +378,10 @@ fn a_bundle_needs_no_store_no_majority_and_not_all_nodes() {
     postgres.stop(Signal::QUIT).unwrap();
     wait_until(|| collect(a).files["findings.json"].contains("The store is unavailable."));
     let bundle = collect(a);
-    assert_eq!([bundle.files_of("node-a"), bundle.files_of("node-b")], [FILES; 2]);
+    assert_eq!(
+        [bundle.files_of("node-a"), bundle.files_of("node-b")],
+        [FILES; 2]
+    );
     bundle.assert_has("README.txt", "node-c, all files: The node is down.");
     bundle.assert_has("nodes/node-a/warnings.jsonl", "\"member\":\"node-c\"");
 
@@ -321,9 +395,19 @@ fn a_bundle_needs_no_store_no_majority_and_not_all_nodes() {
 
     // The last other node is frozen, so no majority is left.
     process_b.signal(Signal::STOP).unwrap();
-    let ready = format!("http://{}/ready", a.config().admin_listener().unwrap().address);
+    let ready = format!(
+        "http://{}/ready",
+        a.config().admin_listener().unwrap().address
+    );
     wait_until(|| {
-        http_client().get(&ready).call().unwrap().body_mut().read_to_string().unwrap().contains("no lease")
+        http_client()
+            .get(&ready)
+            .call()
+            .unwrap()
+            .body_mut()
+            .read_to_string()
+            .unwrap()
+            .contains("no lease")
     });
     let bundle = collect(a);
     assert_eq!(bundle.files_of("node-a"), FILES);
@@ -334,8 +418,9 @@ fn a_bundle_needs_no_store_no_majority_and_not_all_nodes() {
 
 #[test]
 fn a_bundle_names_a_file_that_is_cut_and_replaces_no_file() {
-    let domains: Vec<_> =
-        (0..5_000).map(|number| format!("{}{number}.example", "abcdefgh.".repeat(25))).collect();
+    let domains: Vec<_> = (0..5_000)
+        .map(|number| format!("{}{number}.example", "abcdefgh.".repeat(25)))
+        .collect();
     let scene = Scene::new(&format!("[federation]\ndeny = {domains:?}\n"));
 
     let output = scene.muster(&["support-bundle", "-"], "");

@@ -17,7 +17,10 @@ fn pipelined_requests_with_all_kinds_of_bodies_are_answered_in_order() {
     let mut stream = dial(clear);
     stream.write_all(requests.as_bytes()).unwrap();
     let answers = until(&mut stream, "\r\nlive\n");
-    assert_eq!(Vec::from_iter(answers.split("HTTP/1.1 ").skip(1).map(|it| &it[..3])), ["200", "404", "200"]);
+    assert_eq!(
+        Vec::from_iter(answers.split("HTTP/1.1 ").skip(1).map(|it| &it[..3])),
+        ["200", "404", "200"]
+    );
     assert!(answers.contains("item-not-found"), "{answers}");
     running.stop().unwrap();
 }
@@ -28,14 +31,31 @@ fn each_listener_limits_heads_and_sends_protective_headers() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, encrypted) = node(folder.path());
     for address in [clear, running.addresses(Kind::Upload)[0]] {
-        let answer =
-            |bytes| head(dial(address), "GET /", &format!("Host: localhost\r\nA: {}", "a".repeat(bytes)));
+        let answer = |bytes| {
+            head(
+                dial(address),
+                "GET /",
+                &format!("Host: localhost\r\nA: {}", "a".repeat(bytes)),
+            )
+        };
         assert!(answer(33_000).starts_with("HTTP/1.1 431"));
         let answer = answer(32_000);
-        assert!(answer.contains("referrer-policy") && !answer.contains("strict-transport"), "{answer}");
+        assert!(
+            answer.contains("referrer-policy") && !answer.contains("strict-transport"),
+            "{answer}"
+        );
     }
-    let page = head(encrypt(encrypted, b"\x08http/1.1"), "GET /", "Host: capulet.lit");
-    for text in ["strict-transport-security", "nosniff", "frame-ancestors 'none'", "opener-policy"] {
+    let page = head(
+        encrypt(encrypted, b"\x08http/1.1"),
+        "GET /",
+        "Host: capulet.lit",
+    );
+    for text in [
+        "strict-transport-security",
+        "nosniff",
+        "frame-ancestors 'none'",
+        "opener-policy",
+    ] {
         assert!(page.contains(text), "{text}: {page}");
     }
     running.stop().unwrap();
@@ -48,14 +68,26 @@ fn bosh_reads_a_large_body_only_after_the_login() {
     let (running, clear, _) = node(folder.path());
     let spaces = " ".repeat(70_000);
     let opened = post(clear, "to='capulet.lit' rid='1' wait='1'>");
-    let sid = opened.split_once("sid='").and_then(|(_, rest)| rest.split_once('\'')).unwrap().0;
-    for attributes in ["to='capulet.lit' rid='1'".to_owned(), format!("sid='{sid}' rid='2'")] {
-        let answer = until(&mut start_post(clear, &format!("{attributes}>{spaces}")), "\r\n");
+    let sid = opened
+        .split_once("sid='")
+        .and_then(|(_, rest)| rest.split_once('\''))
+        .unwrap()
+        .0;
+    for attributes in [
+        "to='capulet.lit' rid='1'".to_owned(),
+        format!("sid='{sid}' rid='2'"),
+    ] {
+        let answer = until(
+            &mut start_post(clear, &format!("{attributes}>{spaces}")),
+            "\r\n",
+        );
         assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
     }
     let mut client = BoshClient::login(clear);
-    let message =
-        format!("><message xmlns='jabber:client' to='{}'><body>{spaces}end</body></message>", client.jid);
+    let message = format!(
+        "><message xmlns='jabber:client' to='{}'><body>{spaces}end</body></message>",
+        client.jid
+    );
     client.exchange(&message, "end</body>");
     running.stop().unwrap();
 }

@@ -9,7 +9,8 @@ use minidom::Element;
 use muster_proto::archive::{self, ARCHIVE, ArchiveQuery, Preference};
 use muster_proto::classify::classify;
 use muster_proto::hooks::{
-    AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, IqAnswer, RoomCx, Spec, State, Verdict,
+    AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, IqAnswer, RoomCx, Spec, State,
+    Verdict,
 };
 use muster_proto::machine::Env;
 use muster_proto::ns;
@@ -58,14 +59,21 @@ impl Feature for Archive {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::MAM]);
-        hooks.announce(AddressKind::Account, &[ns::MAM, ns::MAM_EXTENDED, ns::MAM_GROUPCHAT, ns::SID]);
+        hooks.announce(
+            AddressKind::Account,
+            &[ns::MAM, ns::MAM_EXTENDED, ns::MAM_GROUPCHAT, ns::SID],
+        );
         hooks.iq_get(AddressKind::Account, ns::MAM, "query", |cx, iq| {
             require_owner(cx, iq)
                 .map(|()| IqAnswer::Result(Some(archive::form(AddressKind::Account, cx.step))))
                 .into()
         });
-        hooks.iq_get(AddressKind::Account, ns::MAM, "metadata", |cx, iq| metadata(cx, iq).into());
-        hooks.iq_set(AddressKind::Account, ns::MAM, "query", |cx, iq| search(cx, iq).into());
+        hooks.iq_get(AddressKind::Account, ns::MAM, "metadata", |cx, iq| {
+            metadata(cx, iq).into()
+        });
+        hooks.iq_set(AddressKind::Account, ns::MAM, "query", |cx, iq| {
+            search(cx, iq).into()
+        });
         hooks.filter(Filter::ToAccount, on_incoming);
         hooks.on(HookPoint::Sent, on_sent);
         hooks.announce(AddressKind::Room, &[ns::MAM, ns::MAM_EXTENDED, ns::SID]);
@@ -75,22 +83,34 @@ impl Feature for Archive {
                 .map(|()| IqAnswer::Result(Some(archive::form(AddressKind::Room, cx.step))))
                 .into()
         });
-        hooks.room_iq(IqType::Get, ns::MAM, "metadata", |cx, iq| room_metadata(cx, iq).into());
-        hooks.room_iq(IqType::Set, ns::MAM, "query", |cx, iq| room_search(cx, iq).into());
+        hooks.room_iq(IqType::Get, ns::MAM, "metadata", |cx, iq| {
+            room_metadata(cx, iq).into()
+        });
+        hooks.room_iq(IqType::Set, ns::MAM, "query", |cx, iq| {
+            room_search(cx, iq).into()
+        });
     }
 }
 
 impl Feature for ArchivePreferences {
     fn spec(&self) -> Spec {
-        Spec::xep("XEP-0441", "0.2.0", "Message Archive Management Preferences")
+        Spec::xep(
+            "XEP-0441",
+            "0.2.0",
+            "Message Archive Management Preferences",
+        )
     }
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.state::<Preferences>();
         hooks.iq_get(AddressKind::Account, ns::MAM, "prefs", |cx, iq| {
-            require_owner(cx, iq).map(|()| IqAnswer::Result(Some(preferences(cx.session, cx.step)))).into()
+            require_owner(cx, iq)
+                .map(|()| IqAnswer::Result(Some(preferences(cx.session, cx.step))))
+                .into()
         });
-        hooks.iq_set(AddressKind::Account, ns::MAM, "prefs", |cx, iq| set_preferences(cx, iq).into());
+        hooks.iq_set(AddressKind::Account, ns::MAM, "prefs", |cx, iq| {
+            set_preferences(cx, iq).into()
+        });
     }
 }
 
@@ -132,11 +152,18 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     if !matches!(message.kind, Kind::Message(_)) {
         return Verdict::Pass;
     }
-    let peer = message.from.as_ref().filter(|from| !cx.session.is_own(from)).or(message.to.as_ref());
+    let peer = message
+        .from
+        .as_ref()
+        .filter(|from| !cx.session.is_own(from))
+        .or(message.to.as_ref());
     // A message that the account refuses is not archived (§5.1).
     let is_accepted = || {
         let decision = cx.session.delivery_decision(message, cx.step);
-        matches!(decision, DeliveryDecision::Deliver(_) | DeliveryDecision::StoreOffline)
+        matches!(
+            decision,
+            DeliveryDecision::Deliver(_) | DeliveryDecision::StoreOffline
+        )
     };
     let class = classify(message);
     // A private message to the user's own nickname in a room was archived when it was sent.
@@ -156,7 +183,14 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     let id = copies::id_for(cx.session, message, new);
     archive::stamp(message, &cx.session.address, Some(id));
     if id == new {
-        store(cx, id, is_bounce.then(|| bounces::without_content(message)).as_ref().unwrap_or(message));
+        store(
+            cx,
+            id,
+            is_bounce
+                .then(|| bounces::without_content(message))
+                .as_ref()
+                .unwrap_or(message),
+        );
     } else {
         // The change replicates the idempotency key of the copy, as the change for a new entry does.
         cx.commit(Change::Archived(cx.session.last_archive_id));
@@ -169,7 +203,10 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
 fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Sent(message) = event else { return };
     let is_to_self = message.to.as_ref().is_none_or(|to| cx.session.is_own(to));
-    if !is_to_self && classify(message).is_for_account_archive() && should_archive(cx, message.to.as_ref()) {
+    if !is_to_self
+        && classify(message).is_for_account_archive()
+        && should_archive(cx, message.to.as_ref())
+    {
         let id = archive::next_id(cx.session.last_archive_id, cx.step.date);
         // Results take their ids from the entries, so an id that the client has added must not be stored.
         let mut message = Stanza::clone(message);
@@ -190,7 +227,9 @@ fn store(cx: &mut Cx<'_, '_>, id: u64, message: &Stanza) {
 
 /// XEP-0441 §2: the lists take precedence over the default.
 fn should_archive(cx: &Cx<'_, '_>, peer: Option<&Jid>) -> bool {
-    let Some(peer) = peer.filter(|_| cx.session.exists && !cx.session.anonymous) else { return false };
+    let Some(peer) = peer.filter(|_| cx.session.exists && !cx.session.anonymous) else {
+        return false;
+    };
     let preferences = cx.session.features.get::<Preferences>();
     let lists = |list: fn(&Preferences) -> &Vec<Jid>| {
         let matches = |listed: &Jid| match listed.resource() {
@@ -199,7 +238,10 @@ fn should_archive(cx: &Cx<'_, '_>, peer: Option<&Jid>) -> bool {
         };
         preferences.is_some_and(|preferences| list(preferences).iter().any(matches))
     };
-    match preferences.and_then(|preferences| preferences.default).unwrap_or(cx.step.options.archive) {
+    match preferences
+        .and_then(|preferences| preferences.default)
+        .unwrap_or(cx.step.options.archive)
+    {
         _ if lists(|preferences| &preferences.never) => false,
         _ if lists(|preferences| &preferences.always) => true,
         Preference::Always => true,
@@ -217,12 +259,22 @@ fn name(preference: Preference) -> &'static str {
 }
 
 fn preferences(session: &Session, env: &Env<'_>) -> Element {
-    let preferences = session.features.get::<Preferences>().cloned().unwrap_or_default();
+    let preferences = session
+        .features
+        .get::<Preferences>()
+        .cloned()
+        .unwrap_or_default();
     let list = |name, list: &[Jid]| {
-        el(name, ns::MAM).children_of(list.iter().map(|jid| el("jid", ns::MAM).text_of(jid.as_str())))
+        el(name, ns::MAM).children_of(
+            list.iter()
+                .map(|jid| el("jid", ns::MAM).text_of(jid.as_str())),
+        )
     };
     el("prefs", ns::MAM)
-        .with("default", name(preferences.default.unwrap_or(env.options.archive)))
+        .with(
+            "default",
+            name(preferences.default.unwrap_or(env.options.archive)),
+        )
         .child(list("always", &preferences.always))
         .child(list("never", &preferences.never))
 }
@@ -234,12 +286,20 @@ fn set_preferences(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaE
         Some("always") => Preference::Always,
         Some("roster") => Preference::Roster,
         Some("never") => Preference::Never,
-        _ => return Err(StanzaError::from(Condition::BadRequest).text("default is always, roster or never.")),
+        _ => {
+            return Err(StanzaError::from(Condition::BadRequest)
+                .text("default is always, roster or never."));
+        }
     };
     let list = |name| -> Result<Vec<Jid>, StanzaError> {
-        let jids =
-            element.get_child(name, ns::MAM).into_iter().flat_map(Element::children).map(Element::text);
-        jids.take(LISTED_MAX + 1).map(|jid| Ok(Jid::new(&jid)?)).collect()
+        let jids = element
+            .get_child(name, ns::MAM)
+            .into_iter()
+            .flat_map(Element::children)
+            .map(Element::text);
+        jids.take(LISTED_MAX + 1)
+            .map(|jid| Ok(Jid::new(&jid)?))
+            .collect()
     };
     let (always, never) = (list("always")?, list("never")?);
     if always.len().max(never.len()) > LISTED_MAX {
@@ -247,7 +307,11 @@ fn set_preferences(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaE
         return Err(StanzaError::from(Condition::PolicyViolation).text(text));
     }
     let iq = iq.clone();
-    let change = Preferences { default: Some(default), always, never };
+    let change = Preferences {
+        default: Some(default),
+        always,
+        never,
+    };
     cx.save::<Preferences>(&change, move |session, saved, step| match saved {
         Ok(()) => step.route(iq.result(Some(&preferences(session, step)))),
         Err(error) => step.refuse(&iq, error),

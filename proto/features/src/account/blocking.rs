@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 use jid::{FullJid, Jid};
 use minidom::Element;
 use muster_proto::classify::classify;
-use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, Hooks, IqAnswer, Spec, State, Verdict};
+use muster_proto::hooks::{
+    AddressKind, Cx, Feature, Filter, Hooks, IqAnswer, Spec, State, Verdict,
+};
 use muster_proto::machine::{Effect, Env, Step};
 use muster_proto::session::strangers::Relation;
 use muster_proto::session::{ProbeScope, Session};
@@ -39,7 +41,9 @@ pub struct Blocking;
 pub struct Blocked(#[serde(deserialize_with = "prepared")] BTreeSet<Jid>);
 
 /// Refuses an invalid address, because it would block no sender.
-fn prepared<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+fn prepared<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
     jid::untrusted(|| T::deserialize(deserializer))
 }
 
@@ -78,7 +82,9 @@ impl Blocked {
             return false;
         }
         let bare = jid.to_bare();
-        self.0.contains(jid) || self.0.contains::<Jid>(&bare) || self.0.contains::<Jid>(&bare.to_domain())
+        self.0.contains(jid)
+            || self.0.contains::<Jid>(&bare)
+            || self.0.contains::<Jid>(&bare.to_domain())
     }
 }
 
@@ -107,8 +113,12 @@ impl Feature for Blocking {
         hooks.state::<WantsPushes>();
         hooks.state::<indirect::BlockedOccupants>();
         hooks.iq_get(AddressKind::Account, ns::BLOCKING, "blocklist", list);
-        hooks.iq_set(AddressKind::Account, ns::BLOCKING, "block", |cx, iq| block(cx, iq).into());
-        hooks.iq_set(AddressKind::Account, ns::BLOCKING, "unblock", |cx, iq| unblock(cx, iq).into());
+        hooks.iq_set(AddressKind::Account, ns::BLOCKING, "block", |cx, iq| {
+            block(cx, iq).into()
+        });
+        hooks.iq_set(AddressKind::Account, ns::BLOCKING, "unblock", |cx, iq| {
+            unblock(cx, iq).into()
+        });
         hooks.filter(Filter::FromClient, outgoing);
         hooks.filter(Filter::ToAccount, incoming);
         hooks.room_iq(IqType::Get, ns::OCCUPANTS, "find", indirect::find_in_room);
@@ -119,12 +129,20 @@ impl Feature for Blocking {
 }
 
 fn is_blocked(session: &Session, jid: &Jid) -> bool {
-    session.features.get::<Blocked>().is_some_and(|blocked| blocked.blocks(jid)) && !session.is_own(jid)
+    session
+        .features
+        .get::<Blocked>()
+        .is_some_and(|blocked| blocked.blocks(jid))
+        && !session.is_own(jid)
 }
 
 /// The blocked full addresses of other users.
 fn blocked_resources(session: &Session) -> Vec<FullJid> {
-    let all = session.features.get::<Blocked>().into_iter().flat_map(|blocked| &blocked.0);
+    let all = session
+        .features
+        .get::<Blocked>()
+        .into_iter()
+        .flat_map(|blocked| &blocked.0);
     all.filter(|jid| jid.is_full() && !session.is_own(jid))
         .filter_map(|jid| jid.clone().try_into().ok())
         .collect()
@@ -137,9 +155,14 @@ pub(super) fn is_blocked_sender(session: &Session, from: &Jid) -> bool {
 
 /// §3.5: the user learns that the address is blocked.
 fn outgoing(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    match stanza.to.as_ref().filter(|_| cx.session.features.get::<Blocked>().is_some()) {
+    match stanza
+        .to
+        .as_ref()
+        .filter(|_| cx.session.features.get::<Blocked>().is_some())
+    {
         Some(to) if is_blocked(cx.session, to) || indirect::invites_blocked(cx.session, stanza) => {
-            let error = StanzaError::from(Condition::NotAcceptable).detail("blocked", ns::BLOCKING_ERRORS);
+            let error =
+                StanzaError::from(Condition::NotAcceptable).detail("blocked", ns::BLOCKING_ERRORS);
             // XEP-0191 §3.2, the last example.
             let error = error.of_type(ErrorType::Cancel);
             Verdict::Refuse(error.text("You have blocked this address."))
@@ -150,7 +173,11 @@ fn outgoing(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 
 /// Whether a blocked address has sent the stanza, directly or through a service.
 fn is_from_blocked(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
-    let Some(from) = stanza.from.as_ref().filter(|_| session.features.get::<Blocked>().is_some()) else {
+    let Some(from) = stanza
+        .from
+        .as_ref()
+        .filter(|_| session.features.get::<Blocked>().is_some())
+    else {
         return false;
     };
     match stanza.kind {
@@ -159,9 +186,10 @@ fn is_from_blocked(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
         Kind::Message(MessageType::Groupchat) if !stanza.facts.contains(Facts::AUTHOR) => {
             is_blocked(session, from)
         }
-        Kind::Message(_) | Kind::Iq(_) => {
-            author::all(stanza, env.options).iter().chain([from]).any(|jid| is_blocked_sender(session, jid))
-        }
+        Kind::Message(_) | Kind::Iq(_) => author::all(stanza, env.options)
+            .iter()
+            .chain([from])
+            .any(|jid| is_blocked_sender(session, jid)),
     }
 }
 
@@ -171,8 +199,11 @@ fn is_withheld(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
     if session.features.get::<Blocked>().is_none() || stanza.is_answer() {
         return false;
     }
-    let original =
-        stanza.facts.contains(Facts::CARBON).then(|| classify(stanza).carbon_original(session)).flatten();
+    let original = stanza
+        .facts
+        .contains(Facts::CARBON)
+        .then(|| classify(stanza).carbon_original(session))
+        .flatten();
     is_from_blocked(session, original.as_ref().unwrap_or(stanza), env)
 }
 
@@ -191,7 +222,12 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     match stanza.kind {
         Kind::Presence(_) => Verdict::Drop,
         // The service is not blocked, and could end a subscription after an error.
-        Kind::Message(_) if stanza.from.as_ref().is_some_and(|from| !is_blocked(cx.session, from)) => {
+        Kind::Message(_)
+            if stanza
+                .from
+                .as_ref()
+                .is_some_and(|from| !is_blocked(cx.session, from)) =>
+        {
             Verdict::Drop
         }
         // A room removes an occupant who answers a message with an error (XEP-0045 §18.1.2).
@@ -199,7 +235,10 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
             if kind == MessageType::Groupchat
                 || stanza.facts.contains(Facts::MUC_USER)
                 || cx.session.relation(stanza.from.as_ref()) == Relation::Room
-                || stanza.from.as_ref().is_some_and(|from| sleep::is_of_room(cx.session, from)) =>
+                || stanza
+                    .from
+                    .as_ref()
+                    .is_some_and(|from| sleep::is_of_room(cx.session, from)) =>
         {
             Verdict::Drop
         }
@@ -213,35 +252,53 @@ fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
         None if cx.step.options.is_node_request(iq) => {}
         None => return IqAnswer::Error(Condition::Forbidden.into()),
     }
-    let blocked = cx.session.features.get::<Blocked>().cloned().unwrap_or_default();
+    let blocked = cx
+        .session
+        .features
+        .get::<Blocked>()
+        .cloned()
+        .unwrap_or_default();
     IqAnswer::Result(Some(payload("blocklist", &blocked.0)))
 }
 
 fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let new = addresses(cx, iq, "block")?;
     if new.is_empty() {
-        return Err(StanzaError::from(Condition::BadRequest).text("The request names no address to block."));
+        return Err(
+            StanzaError::from(Condition::BadRequest).text("The request names no address to block.")
+        );
     }
-    let known = cx.session.features.get::<Blocked>().into_iter().flat_map(|blocked| &blocked.0);
+    let known = cx
+        .session
+        .features
+        .get::<Blocked>()
+        .into_iter()
+        .flat_map(|blocked| &blocked.0);
     let all = BTreeSet::from_iter(known.chain(&new));
-    if all.len() > BLOCKED_MAX || all.iter().map(|jid| jid.as_str().len()).sum::<usize>() > BLOCKED_BYTES_MAX
+    if all.len() > BLOCKED_MAX
+        || all.iter().map(|jid| jid.as_str().len()).sum::<usize>() > BLOCKED_BYTES_MAX
     {
         let text = format!("An account may block {BLOCKED_MAX} addresses of usual length.");
-        return Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Cancel));
+        return Err(Condition::ResourceConstraint
+            .text(text)
+            .of_type(ErrorType::Cancel));
     }
     let added = Blocked(new.iter().cloned().collect());
     indirect::block_known_occupants(cx, &added);
     // Contacts that see the user now must see the user go offline.
     let mut before = contacts(cx.session, &added);
-    before
-        .retain(|contact| cx.session.roster.is_from(&contact.to_bare()) && !is_blocked(cx.session, contact));
+    before.retain(|contact| {
+        cx.session.roster.is_from(&contact.to_bare()) && !is_blocked(cx.session, contact)
+    });
     let push = payload("block", &new);
     let iq = iq.clone();
     cx.save::<Blocked>(&Change::Block(new), move |session, saved, step| {
         if let Err(error) = saved {
             return step.refuse(&iq, error);
         }
-        before.iter().for_each(|contact| session.send_unavailable_to(contact, step));
+        before
+            .iter()
+            .for_each(|contact| session.send_unavailable_to(contact, step));
         session.end_directed_presence(is_blocked, step);
         discard_requests(session, step);
         push_to_clients(session, &push, step);
@@ -256,12 +313,25 @@ fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
 fn unblock(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let old = addresses(cx, iq, "unblock")?;
     let push = payload("unblock", &old);
-    let mut unblocked = cx.session.features.get::<Blocked>().cloned().unwrap_or_default();
+    let mut unblocked = cx
+        .session
+        .features
+        .get::<Blocked>()
+        .cloned()
+        .unwrap_or_default();
     if !old.is_empty() {
-        unblocked.0 = old.iter().filter(|jid| unblocked.0.contains(*jid)).cloned().collect();
+        unblocked.0 = old
+            .iter()
+            .filter(|jid| unblocked.0.contains(*jid))
+            .cloned()
+            .collect();
     }
     let hidden = contacts(cx.session, &unblocked);
-    let change = if old.is_empty() { Change::UnblockAll } else { Change::Unblock(old) };
+    let change = if old.is_empty() {
+        Change::UnblockAll
+    } else {
+        Change::Unblock(old)
+    };
     let iq = iq.clone();
     cx.save::<Blocked>(&change, move |session, saved, step| {
         if let Err(error) = saved {
@@ -293,19 +363,32 @@ fn addresses(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<Vec<Jid>, Stanz
 
 /// The addresses of contacts that a list covers: whole contacts, and single resources of other contacts.
 fn contacts(session: &Session, list: &Blocked) -> Vec<Jid> {
-    let whole =
-        session.roster.addresses(None, |_| true).into_iter().map(|contact| Jid::from(contact.clone()));
+    let whole = session
+        .roster
+        .addresses(None, |_| true)
+        .into_iter()
+        .map(|contact| Jid::from(contact.clone()));
     let is_resource = |jid: &&Jid| {
         let contact = jid.to_bare();
         session.roster.contains(&contact) && !list.blocks(&contact)
     };
-    whole.filter(|contact| list.blocks(contact)).chain(list.0.iter().filter(is_resource).cloned()).collect()
+    whole
+        .filter(|contact| list.blocks(contact))
+        .chain(list.0.iter().filter(is_resource).cloned())
+        .collect()
 }
 
 /// Removes the waiting subscription requests of blocked addresses.
 fn discard_requests(session: &mut Session, step: &mut Step<'_, Session>) {
-    let blocked: Vec<_> = session.requests.keys().filter(|from| is_blocked(session, from)).cloned().collect();
-    blocked.into_iter().for_each(|from| session.discard_request(from, step));
+    let blocked: Vec<_> = session
+        .requests
+        .keys()
+        .filter(|from| is_blocked(session, from))
+        .cloned()
+        .collect();
+    blocked
+        .into_iter()
+        .for_each(|from| session.discard_request(from, step));
 }
 
 /// §3.4: unblocked contacts get the user's presence. Probes bring theirs, with their last personal events.
@@ -318,11 +401,17 @@ fn restore_presence(session: &mut Session, mut contacts: Vec<Jid>, step: &mut St
     }
     contacts.retain(|contact| session.roster.is_to(&contact.to_bare()));
     let clients = session.available().filter(|_| !contacts.is_empty());
-    for (sid, jid) in clients.map(|client| (client.sid, client.jid.clone())).collect::<Vec<_>>() {
+    for (sid, jid) in clients
+        .map(|client| (client.sid, client.jid.clone()))
+        .collect::<Vec<_>>()
+    {
         let probe = Stanza::presence(PresenceType::Probe).with_from(jid);
         match contacts.len() > PROBES_MAX {
             true => session.probe_contacts(sid, probe, ProbeScope::All, step),
-            false => step.out.effects.push(Effect::Fanout { stanza: probe, to: contacts.clone() }),
+            false => step.out.effects.push(Effect::Fanout {
+                stanza: probe,
+                to: contacts.clone(),
+            }),
         }
     }
 }
@@ -334,11 +423,18 @@ fn payload<'a>(name: &'static str, addresses: impl IntoIterator<Item = &'a Jid>)
 
 /// §3.3: sends a change to all clients that have requested the list.
 fn push_to_clients(session: &mut Session, push: &Element, step: &mut Step<'_, Session>) {
-    let following = session.resources.iter().filter(|client| client.features.get::<WantsPushes>().is_some());
-    let following: Vec<_> = following.map(|client| (client.sid, client.jid.clone())).collect();
+    let following = session
+        .resources
+        .iter()
+        .filter(|client| client.features.get::<WantsPushes>().is_some());
+    let following: Vec<_> = following
+        .map(|client| (client.sid, client.jid.clone()))
+        .collect();
     for (sid, jid) in following {
         let id = format!("block-{:016x}", step.random);
-        let push = Stanza::iq(IqType::Set, &id, Some(push)).with_from(session.address.clone()).with_to(jid);
+        let push = Stanza::iq(IqType::Set, &id, Some(push))
+            .with_from(session.address.clone())
+            .with_to(jid);
         session.deliver(sid, push, step);
     }
 }

@@ -33,8 +33,10 @@ const CHILDREN: [&str; 2] = ["nick", "password"];
 /// Bytes of bookmarks that are read for one point of `limits.work_per_minute_max`.
 const BYTES_PER_POINT: usize = 64 * 1024;
 
-const SOURCE: Source =
-    Source { document: |account| PRIVATE.get(account, &private::field(&empty())), nodes: &[ns::BOOKMARKS] };
+const SOURCE: Source = Source {
+    document: |account| PRIVATE.get(account, &private::field(&empty())),
+    nodes: &[ns::BOOKMARKS],
+};
 
 /// XEP-0402.
 pub struct Bookmarks;
@@ -52,13 +54,29 @@ impl Feature for Bookmarks {
             "urn:xmpp:bookmarks-conversion:0",
         ];
         hooks.announce(AddressKind::Account, &conversions);
-        hooks.intercept_iq(Handler { at_session: intercept, at_host: |_, _| None });
+        hooks.intercept_iq(Handler {
+            at_session: intercept,
+            at_host: |_, _| None,
+        });
         hooks.state::<granted::GrantedRooms>();
         hooks.on(HookPoint::Groups, granted::follow_groups);
         let deleted: fn(&BareJid) -> Write = |account| document(account, &empty());
         let none = NodeHooks::default();
-        hooks.node(ns::BOOKMARKS, NodeHooks { deleted: Some(deleted), changed: Some(on_change), ..none });
-        hooks.node(ns::STORAGE_BOOKMARKS, NodeHooks { last_item: Some(send_last_item), ..none });
+        hooks.node(
+            ns::BOOKMARKS,
+            NodeHooks {
+                deleted: Some(deleted),
+                changed: Some(on_change),
+                ..none
+            },
+        );
+        hooks.node(
+            ns::STORAGE_BOOKMARKS,
+            NodeHooks {
+                last_item: Some(send_last_item),
+                ..none
+            },
+        );
     }
 }
 
@@ -73,26 +91,46 @@ pub(super) fn is_storage(element: &Element) -> bool {
 
 /// The write that stores the element of older clients.
 pub(super) fn document(account: &BareJid, storage: &Element) -> Write {
-    PRIVATE.set_or_remove(account, &private::field(storage), storage.children().next().map(|_| storage))
+    PRIVATE.set_or_remove(
+        account,
+        &private::field(storage),
+        storage.children().next().map(|_| storage),
+    )
 }
 
 /// The room of a child of `<storage/>`. `None`: the child is something else, for example the bookmark of a web page.
 pub(super) fn room_of(child: &Element) -> Option<Jid> {
-    Jid::new(child.attr("jid").filter(|_| child.is("conference", ns::STORAGE_BOOKMARKS))?).ok()
+    Jid::new(
+        child
+            .attr("jid")
+            .filter(|_| child.is("conference", ns::STORAGE_BOOKMARKS))?,
+    )
+    .ok()
 }
 
 /// The rooms that the node has, with the ids of their items.
 fn rooms<'a>(cx: &'a Cx<'_, '_>) -> impl Iterator<Item = (Jid, &'a str)> {
-    let items = node(cx.session, ns::BOOKMARKS).into_iter().flat_map(|node| &node.items);
+    let items = node(cx.session, ns::BOOKMARKS)
+        .into_iter()
+        .flat_map(|node| &node.items);
     items.filter_map(|item| Some((Jid::new(&item.id).ok()?, item.id.as_str())))
 }
 
 /// Whether two bookmarks agree in all that both formats can express.
 fn is_same(one: &Element, other: &Element) -> bool {
     let shared = |bookmark: &Element| {
-        let text = |name| bookmark.get_child(name, &*bookmark.ns()).map(Element::text).unwrap_or_default();
+        let text = |name| {
+            bookmark
+                .get_child(name, &*bookmark.ns())
+                .map(Element::text)
+                .unwrap_or_default()
+        };
         let autojoin = matches!(bookmark.attr("autojoin"), Some("1" | "true"));
-        (bookmark.attr("name").unwrap_or_default().to_owned(), autojoin, CHILDREN.map(text))
+        (
+            bookmark.attr("name").unwrap_or_default().to_owned(),
+            autojoin,
+            CHILDREN.map(text),
+        )
     };
     shared(one) == shared(other)
 }
@@ -101,16 +139,29 @@ fn is_same(one: &Element, other: &Element) -> bool {
 pub(super) fn convert(bookmark: &Element, to: &'static str, previous: Option<&Element>) -> Element {
     let mut new = el("conference", to);
     let is_shared = |child: &&Element| CHILDREN.iter().any(|name| child.is(*name, to));
-    for ((namespace, name), value) in previous.into_iter().flat_map(|previous| previous.attrs().iter()) {
+    for ((namespace, name), value) in previous
+        .into_iter()
+        .flat_map(|previous| previous.attrs().iter())
+    {
         if !ATTRIBUTES.contains(&name.as_str()) {
-            new.attrs_mut().insert(namespace.clone(), name.clone(), value.clone());
+            new.attrs_mut()
+                .insert(namespace.clone(), name.clone(), value.clone());
         }
     }
-    let text =
-        |name| bookmark.get_child(name, &*bookmark.ns()).map(|child| el(name, to).text_of(child.text()));
-    let others = previous.into_iter().flat_map(Element::children).filter(|child| !is_shared(child));
-    let new = ATTRIBUTES.into_iter().fold(new, |new, name| new.with_some(name, bookmark.attr(name)));
-    new.children_of(CHILDREN.into_iter().filter_map(text)).children_of(others.cloned())
+    let text = |name| {
+        bookmark
+            .get_child(name, &*bookmark.ns())
+            .map(|child| el(name, to).text_of(child.text()))
+    };
+    let others = previous
+        .into_iter()
+        .flat_map(Element::children)
+        .filter(|child| !is_shared(child));
+    let new = ATTRIBUTES
+        .into_iter()
+        .fold(new, |new, name| new.with_some(name, bookmark.attr(name)));
+    new.children_of(CHILDREN.into_iter().filter_map(text))
+        .children_of(others.cloned())
 }
 
 /// The element of older clients: the bookmarks of the node, in the order and with the additions that such a client has stored.
@@ -120,26 +171,46 @@ fn view(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Element {
     if node(cx.session, ns::BOOKMARKS).is_none() {
         return stored.clone();
     }
-    granted::with_nicknames(cx, merge(stored, rooms(cx).collect(), |id| snapshot.payload(ns::BOOKMARKS, id)))
+    granted::with_nicknames(
+        cx,
+        merge(stored, rooms(cx).collect(), |id| {
+            snapshot.payload(ns::BOOKMARKS, id)
+        }),
+    )
 }
 
 /// The [`view`] for an export. `None`: there are no bookmarks.
 pub(super) fn exported(stored: Option<Element>, nodes: &PersonalNodes) -> Option<Element> {
-    let Some(node) = nodes.get(ns::BOOKMARKS) else { return stored };
-    let rooms = node.items.iter().filter_map(|item| Some((Jid::new(&item.id).ok()?, item.id.as_str())));
-    let view = merge(&stored.unwrap_or_else(empty), rooms.collect(), |id| nodes.payload(ns::BOOKMARKS, id));
+    let Some(node) = nodes.get(ns::BOOKMARKS) else {
+        return stored;
+    };
+    let rooms = node
+        .items
+        .iter()
+        .filter_map(|item| Some((Jid::new(&item.id).ok()?, item.id.as_str())));
+    let view = merge(&stored.unwrap_or_else(empty), rooms.collect(), |id| {
+        nodes.payload(ns::BOOKMARKS, id)
+    });
     Some(view).filter(|view| view.children().next().is_some())
 }
 
 /// The stored element with the bookmarks of these rooms. `payload` reads the item with an id.
-fn merge(stored: &Element, rooms: Vec<(Jid, &str)>, payload: impl Fn(&str) -> Option<Element>) -> Element {
+fn merge(
+    stored: &Element,
+    rooms: Vec<(Jid, &str)>,
+    payload: impl Fn(&str) -> Option<Element>,
+) -> Element {
     let mut remaining: BTreeMap<_, _> = rooms.iter().cloned().collect();
     let mut bookmark = |room: Jid, previous: Option<&Element>| {
         let published = payload(remaining.remove(&room)?)?;
-        Some(match previous.filter(|previous| is_same(previous, &published)) {
-            Some(previous) => previous.clone(),
-            None => convert(&published, ns::STORAGE_BOOKMARKS, previous).with("jid", room.as_str()),
-        })
+        Some(
+            match previous.filter(|previous| is_same(previous, &published)) {
+                Some(previous) => previous.clone(),
+                None => {
+                    convert(&published, ns::STORAGE_BOOKMARKS, previous).with("jid", room.as_str())
+                }
+            },
+        )
     };
     let known = stored.children().filter_map(|child| match room_of(child) {
         Some(room) => bookmark(room, Some(child)),
@@ -148,7 +219,11 @@ fn merge(stored: &Element, rooms: Vec<(Jid, &str)>, payload: impl Fn(&str) -> Op
     let known: Vec<_> = known.collect();
     with_children(
         stored,
-        known.into_iter().chain(rooms.into_iter().filter_map(|(room, _)| bookmark(room, None))),
+        known.into_iter().chain(
+            rooms
+                .into_iter()
+                .filter_map(|(room, _)| bookmark(room, None)),
+        ),
     )
 }
 
@@ -157,10 +232,16 @@ fn load(
     cx: &mut Cx<'_, '_>,
     then: impl FnOnce(&mut Cx<'_, '_>, Result<Snapshot, StanzaError>) + Send + 'static,
 ) {
-    let items = node(cx.session, ns::BOOKMARKS).into_iter().flat_map(|node| &node.items);
+    let items = node(cx.session, ns::BOOKMARKS)
+        .into_iter()
+        .flat_map(|node| &node.items);
     let points = items.map(|item| item.bytes).sum::<usize>() / BYTES_PER_POINT;
     cx.session.charge_work(points as u64, cx.step);
-    let select = |cx: &Cx<'_, '_>| rooms(cx).map(|(_, id)| (ns::BOOKMARKS, id.to_owned())).collect();
+    let select = |cx: &Cx<'_, '_>| {
+        rooms(cx)
+            .map(|(_, id)| (ns::BOOKMARKS, id.to_owned()))
+            .collect()
+    };
     conversion::read(cx, SOURCE, select, then);
 }
 
@@ -178,7 +259,12 @@ pub(super) fn read(cx: &mut Cx<'_, '_>, iq: &Stanza, wrap: fn(Element) -> Elemen
 }
 
 /// Replaces all bookmarks by the element of an older client, and answers its request with `result`.
-pub(super) fn write(cx: &mut Cx<'_, '_>, iq: &Stanza, storage: Element, result: Option<Element>) -> IqAnswer {
+pub(super) fn write(
+    cx: &mut Cx<'_, '_>,
+    iq: &Stanza,
+    storage: Element,
+    result: Option<Element>,
+) -> IqAnswer {
     let iq = iq.clone();
     load(cx, move |cx, snapshot| match snapshot {
         Ok(snapshot) => replace(cx, &snapshot, &storage, move |cx, saved| match saved {
@@ -198,24 +284,40 @@ fn replace(
     then: impl FnOnce(&mut Cx<'_, '_>, Result<(), StanzaError>) + Send + 'static,
 ) {
     let config = Config::default().for_node(ns::BOOKMARKS);
-    let mut edit = Edit { node: ns::BOOKMARKS.to_owned(), config, ..Edit::default() };
+    let mut edit = Edit {
+        node: ns::BOOKMARKS.to_owned(),
+        config,
+        ..Edit::default()
+    };
     let (ids, mut wanted, mut bytes) = (rooms(cx).collect::<BTreeMap<_, _>>(), BTreeSet::new(), 0);
-    for (room, bookmark) in storage.children().filter_map(|child| Some((room_of(child)?, child))) {
+    for (room, bookmark) in storage
+        .children()
+        .filter_map(|child| Some((room_of(child)?, child)))
+    {
         let id = ids.get(&room).copied().unwrap_or(room.as_str());
         let previous = snapshot.payload(ns::BOOKMARKS, id);
-        if !wanted.insert(room.clone()) || previous.as_ref().is_some_and(|old| is_same(old, bookmark)) {
+        if !wanted.insert(room.clone())
+            || previous.as_ref().is_some_and(|old| is_same(old, bookmark))
+        {
             continue;
         }
         // All changed bookmarks exist as trees at the same time, so a small request must not change many large ones.
-        bytes += previous.as_ref().map_or(0, |previous| to_xml(previous).len());
+        bytes += previous
+            .as_ref()
+            .map_or(0, |previous| to_xml(previous).len());
         if bytes > cx.step.options.limits.stanza_bytes_max {
             let text = "These bookmarks have too much data of other apps. Change fewer at once.";
             return then(cx, Err(Condition::PolicyViolation.text(text)));
         }
-        edit.published.push((id.to_owned(), Some(convert(bookmark, ns::BOOKMARKS, previous.as_ref()))));
+        edit.published.push((
+            id.to_owned(),
+            Some(convert(bookmark, ns::BOOKMARKS, previous.as_ref())),
+        ));
     }
-    edit.retracted =
-        rooms(cx).filter(|(room, _)| !wanted.contains(room)).map(|(_, id)| id.to_owned()).collect();
+    edit.retracted = rooms(cx)
+        .filter(|(room, _)| !wanted.contains(room))
+        .map(|(_, id)| id.to_owned())
+        .collect();
     let writes = vec![document(&cx.session.address, storage)];
     conversion::save(cx, vec![edit], writes, |cx, saved| {
         // The element can change without any item.
@@ -230,7 +332,8 @@ fn replace(
 fn intercept(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<IqAnswer> {
     const WORD: &[u8] = b"bookmarks";
     let namespace = iq.payload.as_ref().map(|payload| &*payload.ns);
-    let namespace = namespace.filter(|namespace| [ns::PUBSUB, ns::PUBSUB_OWNER].contains(namespace))?;
+    let namespace =
+        namespace.filter(|namespace| [ns::PUBSUB, ns::PUBSUB_OWNER].contains(namespace))?;
     let is_for_bookmarks = || iq.inner.windows(WORD.len()).any(|bytes| bytes == WORD);
     if cx.address_kind != AddressKind::Account || !is_own(cx, iq) || !is_for_bookmarks() {
         return None;
@@ -238,40 +341,66 @@ fn intercept(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<IqAnswer> {
     let pubsub = iq.child("pubsub", namespace)?;
     let request = pubsub.children().next()?;
     let of_node = |name, namespace| el(name, namespace).with("node", ns::STORAGE_BOOKMARKS);
-    Some(match (request.attr("node")?, iq.kind == Kind::Iq(IqType::Set), request.name()) {
-        (ns::BOOKMARKS, false, "items") if node(cx.session, ns::BOOKMARKS).is_none() => {
-            convert_stored(cx, iq)
-        }
-        (ns::STORAGE_BOOKMARKS, false, "items") => read(cx, iq, legacy_items),
-        (ns::STORAGE_BOOKMARKS, true, "publish") => {
-            let storage = request.children().flat_map(Element::children).find(|child| is_storage(child));
-            let published =
-                of_node("publish", ns::PUBSUB).child(el("item", ns::PUBSUB).with("id", LEGACY_ITEM_ID));
-            match storage {
-                Some(storage) => {
-                    write(cx, iq, storage.clone(), Some(el("pubsub", ns::PUBSUB).child(published)))
-                }
-                None => IqAnswer::Error(Condition::BadRequest.text("The item has no bookmarks.")),
+    Some(
+        match (
+            request.attr("node")?,
+            iq.kind == Kind::Iq(IqType::Set),
+            request.name(),
+        ) {
+            (ns::BOOKMARKS, false, "items") if node(cx.session, ns::BOOKMARKS).is_none() => {
+                convert_stored(cx, iq)
             }
-        }
-        (ns::STORAGE_BOOKMARKS, true, "retract" | "purge" | "delete") => write(cx, iq, empty(), None),
-        // The configuration is fixed.
-        (ns::STORAGE_BOOKMARKS, true, "create" | "configure") => IqAnswer::Result(None),
-        (ns::STORAGE_BOOKMARKS, false, "configure") => {
-            let form = Config::default().for_node(ns::STORAGE_BOOKMARKS).form().to_element();
-            let configure = of_node("configure", ns::PUBSUB_OWNER).child(form);
-            IqAnswer::Result(Some(el("pubsub", ns::PUBSUB_OWNER).child(configure)))
-        }
-        _ => return None,
-    })
+            (ns::STORAGE_BOOKMARKS, false, "items") => read(cx, iq, legacy_items),
+            (ns::STORAGE_BOOKMARKS, true, "publish") => {
+                let storage = request
+                    .children()
+                    .flat_map(Element::children)
+                    .find(|child| is_storage(child));
+                let published = of_node("publish", ns::PUBSUB)
+                    .child(el("item", ns::PUBSUB).with("id", LEGACY_ITEM_ID));
+                match storage {
+                    Some(storage) => write(
+                        cx,
+                        iq,
+                        storage.clone(),
+                        Some(el("pubsub", ns::PUBSUB).child(published)),
+                    ),
+                    None => {
+                        IqAnswer::Error(Condition::BadRequest.text("The item has no bookmarks."))
+                    }
+                }
+            }
+            (ns::STORAGE_BOOKMARKS, true, "retract" | "purge" | "delete") => {
+                write(cx, iq, empty(), None)
+            }
+            // The configuration is fixed.
+            (ns::STORAGE_BOOKMARKS, true, "create" | "configure") => IqAnswer::Result(None),
+            (ns::STORAGE_BOOKMARKS, false, "configure") => {
+                let form = Config::default()
+                    .for_node(ns::STORAGE_BOOKMARKS)
+                    .form()
+                    .to_element();
+                let configure = of_node("configure", ns::PUBSUB_OWNER).child(form);
+                IqAnswer::Result(Some(el("pubsub", ns::PUBSUB_OWNER).child(configure)))
+            }
+            _ => return None,
+        },
+    )
 }
 
 /// The node of older clients has one item, unless there are no bookmarks (XEP-0048 §3.1).
 fn legacy_items(storage: Element) -> Element {
     let is_used = storage.children().next().is_some();
-    let item = is_used.then(|| el("item", ns::PUBSUB).with("id", LEGACY_ITEM_ID).child(storage));
-    el("pubsub", ns::PUBSUB)
-        .child(el("items", ns::PUBSUB).with("node", ns::STORAGE_BOOKMARKS).children_of(item))
+    let item = is_used.then(|| {
+        el("item", ns::PUBSUB)
+            .with("id", LEGACY_ITEM_ID)
+            .child(storage)
+    });
+    el("pubsub", ns::PUBSUB).child(
+        el("items", ns::PUBSUB)
+            .with("node", ns::STORAGE_BOOKMARKS)
+            .children_of(item),
+    )
 }
 
 /// A client asks for the node and there is none. Bookmarks from before the conversion existed may be in private XML.
@@ -285,7 +414,11 @@ fn convert_stored(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
         Ok(IqAnswer::Deferred) => {}
     };
     load(cx, |cx, snapshot| match snapshot {
-        Ok(snapshot @ Snapshot { document: Some(_), .. }) => {
+        Ok(
+            snapshot @ Snapshot {
+                document: Some(_), ..
+            },
+        ) => {
             let storage = view(cx, &snapshot);
             replace(cx, &snapshot, &storage, answer);
         }
@@ -299,7 +432,13 @@ fn send_last_item(cx: &mut Cx<'_, '_>, sid: SessionId) {
     load(cx, move |cx, snapshot| {
         let storage = snapshot.ok().map(|snapshot| view(cx, &snapshot));
         if let Some(storage) = storage.filter(|storage| storage.children().next().is_some()) {
-            pubsub::notify_own_clients(cx, Some(sid), ns::STORAGE_BOOKMARKS, LEGACY_ITEM_ID, storage);
+            pubsub::notify_own_clients(
+                cx,
+                Some(sid),
+                ns::STORAGE_BOOKMARKS,
+                LEGACY_ITEM_ID,
+                storage,
+            );
         }
     });
 }
@@ -346,7 +485,11 @@ mod tests {
 
     fn asks(world: &mut World, client: Client, kind: &str, payload: &str) -> String {
         world.says(client, &format!("<iq id='x' type='{kind}'>{payload}</iq>"));
-        let heard = world.hears(client).into_iter().find(|stanza| stanza.is_answer()).expect("an answer");
+        let heard = world
+            .hears(client)
+            .into_iter()
+            .find(|stanza| stanza.is_answer())
+            .expect("an answer");
         String::from_utf8(heard.to_xml()).unwrap()
     }
 
@@ -366,8 +509,9 @@ mod tests {
         let juliet = world.enter("juliet@capulet.lit/balcony");
         let items = pubsub("<items node='urn:xmpp:bookmarks:1'/>");
         assert!(asks(&mut world, juliet, "get", &items).contains("item-not-found"));
-        let hall =
-            format!("<conference jid='{ROOM}' name='Hall' autojoin='true'><nick>J</nick></conference>");
+        let hall = format!(
+            "<conference jid='{ROOM}' name='Hall' autojoin='true'><nick>J</nick></conference>"
+        );
         let url = "<url name='x' url='https://capulet.lit'/>";
         let answer = asks(&mut world, juliet, "set", &private(&(hall.clone() + url)));
         assert!(answer.contains("type='result'"), "{answer}");
@@ -376,16 +520,27 @@ mod tests {
             found.contains(&format!("<item id='{ROOM}'><conference")) && found.contains("<nick>J"),
             "{found}"
         );
-        let tomb = "<item id='tomb@x'><conference xmlns='urn:xmpp:bookmarks:1' name='Tomb'/></item>";
+        let tomb =
+            "<item id='tomb@x'><conference xmlns='urn:xmpp:bookmarks:1' name='Tomb'/></item>";
         asks(
             &mut world,
             juliet,
             "set",
-            &pubsub(&format!("<publish node='urn:xmpp:bookmarks:1'>{tomb}</publish>")),
+            &pubsub(&format!(
+                "<publish node='urn:xmpp:bookmarks:1'>{tomb}</publish>"
+            )),
         );
         let found = asks(&mut world, juliet, "get", &private(""));
-        assert!(found.contains("jid='tomb@x'") && found.contains(ROOM) && found.contains("<url"), "{found}");
-        asks(&mut world, juliet, "set", &private("<conference jid='tomb@x' name='Tomb'/>"));
+        assert!(
+            found.contains("jid='tomb@x'") && found.contains(ROOM) && found.contains("<url"),
+            "{found}"
+        );
+        asks(
+            &mut world,
+            juliet,
+            "set",
+            &private("<conference jid='tomb@x' name='Tomb'/>"),
+        );
         let found = asks(&mut world, juliet, "get", &items);
         assert!(found.contains("tomb@x") && !found.contains(ROOM), "{found}");
     }
@@ -397,48 +552,97 @@ mod tests {
         let juliet = world.enter("juliet@capulet.lit/balcony");
         let older = pubsub("<items node='storage:bookmarks'/>");
         let publish = |node: &str, id: &str, content: &str| {
-            pubsub(&format!("<publish node='{node}'><item id='{id}'>{content}</item></publish>"))
+            pubsub(&format!(
+                "<publish node='{node}'><item id='{id}'>{content}</item></publish>"
+            ))
         };
         let storage = format!(
             "<storage xmlns='storage:bookmarks'><conference jid='{ROOM}' name='Hall'/><url name='x' url='y'/></storage>"
         );
-        let answer = asks(&mut world, juliet, "set", &publish("storage:bookmarks", "current", &storage));
+        let answer = asks(
+            &mut world,
+            juliet,
+            "set",
+            &publish("storage:bookmarks", "current", &storage),
+        );
         assert!(answer.contains("type='result'"), "{answer}");
-        let found = asks(&mut world, juliet, "get", &pubsub("<items node='urn:xmpp:bookmarks:1'/>"));
-        assert!(found.contains(&format!("<item id='{ROOM}'><conference")), "{found}");
+        let found = asks(
+            &mut world,
+            juliet,
+            "get",
+            &pubsub("<items node='urn:xmpp:bookmarks:1'/>"),
+        );
+        assert!(
+            found.contains(&format!("<item id='{ROOM}'><conference")),
+            "{found}"
+        );
 
         let desk = world.enter("juliet@capulet.lit/desk");
         let caps = "<c xmlns='http://jabber.org/protocol/caps' hash='sha-1' node='old' ver='1'/>";
         world.says(desk, &format!("<presence>{caps}</presence>"));
-        let question = world.hears(desk).into_iter().find(|stanza| stanza.is_request()).expect("a question");
+        let question = world
+            .hears(desk)
+            .into_iter()
+            .find(|stanza| stanza.is_request())
+            .expect("a question");
         let feature = "<feature var='storage:bookmarks+notify'/>";
-        let info = format!("<query xmlns='http://jabber.org/protocol/disco#info'>{feature}</query>");
+        let info =
+            format!("<query xmlns='http://jabber.org/protocol/disco#info'>{feature}</query>");
         let id = question.id.as_deref().unwrap();
-        world.says(desk, &format!("<iq type='result' id='{id}' to='juliet@capulet.lit'>{info}</iq>"));
+        world.says(
+            desk,
+            &format!("<iq type='result' id='{id}' to='juliet@capulet.lit'>{info}</iq>"),
+        );
         world.hears(desk);
         let tomb = "<conference xmlns='urn:xmpp:bookmarks:1' name='Tomb'/>";
-        asks(&mut world, juliet, "set", &publish("urn:xmpp:bookmarks:1", "tomb@x", tomb));
+        asks(
+            &mut world,
+            juliet,
+            "set",
+            &publish("urn:xmpp:bookmarks:1", "tomb@x", tomb),
+        );
         let event = world.hears_xml(desk).concat();
-        for expected in ["<items node='storage:bookmarks'><item id='current'>", "jid='tomb@x'", ROOM, "<url"]
-        {
+        for expected in [
+            "<items node='storage:bookmarks'><item id='current'>",
+            "jid='tomb@x'",
+            ROOM,
+            "<url",
+        ] {
             assert!(event.contains(expected), "{expected} in {event}");
         }
         assert!(asks(&mut world, desk, "get", &older).contains("jid='tomb@x'"));
         let romeo = world.enter("romeo@montague.lit/orchard");
-        world.says(romeo, &format!("<iq id='x' type='get' to='juliet@capulet.lit'>{older}</iq>"));
-        assert!(world.hears_xml(romeo).concat().contains("item-not-found"), "they are private");
+        world.says(
+            romeo,
+            &format!("<iq id='x' type='get' to='juliet@capulet.lit'>{older}</iq>"),
+        );
+        assert!(
+            world.hears_xml(romeo).concat().contains("item-not-found"),
+            "they are private"
+        );
     }
 
     #[test]
     fn bookmarks_from_before_are_converted_when_a_newer_client_asks() {
         let mut world = crate::testing::new_world();
-        let stored =
-            format!("<storage xmlns='storage:bookmarks'><conference jid='{ROOM}' name='Hall'/></storage>");
+        let stored = format!(
+            "<storage xmlns='storage:bookmarks'><conference jid='{ROOM}' name='Hall'/></storage>"
+        );
         let field = "storage storage:bookmarks".to_owned();
-        world.store.set_field(&PRIVATE, "juliet@capulet.lit", &field, stored);
+        world
+            .store
+            .set_field(&PRIVATE, "juliet@capulet.lit", &field, stored);
         let juliet = world.enter("juliet@capulet.lit/balcony");
-        let found = asks(&mut world, juliet, "get", &pubsub("<items node='urn:xmpp:bookmarks:1'/>"));
-        assert!(found.contains(&format!("<item id='{ROOM}'><conference")), "{found}");
+        let found = asks(
+            &mut world,
+            juliet,
+            "get",
+            &pubsub("<items node='urn:xmpp:bookmarks:1'/>"),
+        );
+        assert!(
+            found.contains(&format!("<item id='{ROOM}'><conference")),
+            "{found}"
+        );
     }
 
     #[test]
@@ -450,8 +654,12 @@ mod tests {
             world.hears_xml(juliet).concat()
         };
         assert!(
-            set(format!("<query xmlns='{}' queryid='{}'/>", ns::MAM, "q".repeat(999)))
-                .contains("<bad-request")
+            set(format!(
+                "<query xmlns='{}' queryid='{}'/>",
+                ns::MAM,
+                "q".repeat(999)
+            ))
+            .contains("<bad-request")
         );
 
         let (node, extensions) = (ns::BOOKMARKS, "y".repeat(150_000));
@@ -459,12 +667,16 @@ mod tests {
             let item = format!(
                 "<item id='{id}'><conference xmlns='{node}'><extensions>{extensions}</extensions></conference></item>"
             );
-            set(format!("<pubsub xmlns='{}'><publish node='{node}'>{item}</publish></pubsub>", ns::PUBSUB));
+            set(format!(
+                "<pubsub xmlns='{}'><publish node='{node}'>{item}</publish></pubsub>",
+                ns::PUBSUB
+            ));
         }
         let rooms = "<conference jid='a@b' name='new'/><conference jid='c@d' name='new'/>";
         let storage = format!("<storage xmlns='storage:bookmarks'>{rooms}</storage>");
         assert!(
-            set(format!("<query xmlns='{}'>{storage}</query>", ns::PRIVATE)).contains("<policy-violation")
+            set(format!("<query xmlns='{}'>{storage}</query>", ns::PRIVATE))
+                .contains("<policy-violation")
         );
     }
 }

@@ -6,7 +6,9 @@
 use bytes::Bytes;
 use muster_proto::archive;
 use muster_proto::classify::{Content, classify};
-use muster_proto::hooks::{AddressKind, Cx, Event, Feature, HookPoint, Hooks, IqAnswer, Spec, State};
+use muster_proto::hooks::{
+    AddressKind, Cx, Event, Feature, HookPoint, Hooks, IqAnswer, Spec, State,
+};
 use muster_proto::machine::SessionId;
 use muster_proto::ns;
 use muster_proto::options::Options;
@@ -42,7 +44,11 @@ enum Direction {
 
 impl Feature for Carbons {
     fn spec(&self) -> Spec {
-        Spec { name: "XEP-0280", version: "1.0.1", title: "Message Carbons" }
+        Spec {
+            name: "XEP-0280",
+            version: "1.0.1",
+            title: "Message Carbons",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
@@ -50,10 +56,16 @@ impl Feature for Carbons {
             hooks.announce(place, &[ns::CARBONS, ns::CARBONS_RULES]);
         }
         hooks.state::<WantsCopies>();
-        hooks.iq_set(AddressKind::Account, ns::CARBONS, "enable", |cx, iq| set_enabled(cx, iq, true));
-        hooks.iq_set(AddressKind::Account, ns::CARBONS, "disable", |cx, iq| set_enabled(cx, iq, false));
+        hooks.iq_set(AddressKind::Account, ns::CARBONS, "enable", |cx, iq| {
+            set_enabled(cx, iq, true)
+        });
+        hooks.iq_set(AddressKind::Account, ns::CARBONS, "disable", |cx, iq| {
+            set_enabled(cx, iq, false)
+        });
         hooks.on_inline_bind(ns::CARBONS, "enable", |cx, _| {
-            cx.sid.into_iter().for_each(|sid| cx.change_client::<WantsCopies>(sid, &true));
+            cx.sid
+                .into_iter()
+                .for_each(|sid| cx.change_client::<WantsCopies>(sid, &true));
             None
         });
         hooks.on(HookPoint::Sent, on_sent);
@@ -81,8 +93,14 @@ fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 
 /// A message has arrived.
 fn on_delivered(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
-    let Event::Delivered(stanza, recipients) = *event else { return };
-    let side = if is_own(cx, stanza) { Direction::Sent } else { Direction::Received };
+    let Event::Delivered(stanza, recipients) = *event else {
+        return;
+    };
+    let side = if is_own(cx, stanza) {
+        Direction::Sent
+    } else {
+        Direction::Received
+    };
     if !was_refused(stanza, recipients) && is_eligible(stanza, side, cx.step.options) {
         copy(cx, stanza, recipients, side, cx.sid);
     }
@@ -90,7 +108,9 @@ fn on_delivered(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 
 /// The rules of §6.1, all of them (§6.2).
 fn is_eligible(message: &Stanza, side: Direction, options: &Options) -> bool {
-    let Kind::Message(kind) = message.kind else { return false };
+    let Kind::Message(kind) = message.kind else {
+        return false;
+    };
     let facts = message.facts;
     // A copy of a copy would let a stranger forge one, and an error for a copy goes no further (§10.3, §12).
     if facts.intersects(Facts::PRIVATE | Facts::NO_COPY | Facts::CARBON) {
@@ -100,7 +120,8 @@ fn is_eligible(message: &Stanza, side: Direction, options: &Options) -> bool {
     if side == Direction::Received && is_from_occupant(message, options) {
         return false;
     }
-    let is_im = facts.intersects(Facts::CHAT_STATE | Facts::RECEIPT | Facts::RECEIPT_REQUEST | Facts::MARKER);
+    let is_im = facts
+        .intersects(Facts::CHAT_STATE | Facts::RECEIPT | Facts::RECEIPT_REQUEST | Facts::MARKER);
     let content = classify(message).content;
     match kind {
         MessageType::Groupchat => false,
@@ -115,7 +136,10 @@ fn is_eligible(message: &Stanza, side: Direction, options: &Options) -> bool {
 /// Whether the sender was told that no client got the message (RFC 6121 §8.5.2.2.1, §8.5.3.2.1). Then no client must
 /// get a copy.
 fn was_refused(message: &Stanza, recipients: &[SessionId]) -> bool {
-    let to_resource = message.to.as_ref().is_some_and(|to| to.resource().is_some());
+    let to_resource = message
+        .to
+        .as_ref()
+        .is_some_and(|to| to.resource().is_some());
     let cannot_wait = message.kind == Kind::Message(MessageType::Normal) && to_resource
         || message.facts.contains(Facts::NO_STORE);
     cannot_wait && recipients.is_empty()
@@ -123,9 +147,13 @@ fn was_refused(message: &Stanza, recipients: &[SessionId]) -> bool {
 
 /// Whether the message is a private message from an occupant of a room (XEP-0045 §7.5).
 fn is_from_occupant(message: &Stanza, options: &Options) -> bool {
-    let from = message.from.as_ref().filter(|from| from.resource().is_some());
+    let from = message
+        .from
+        .as_ref()
+        .filter(|from| from.resource().is_some());
     from.is_some_and(|from| {
-        message.facts.contains(Facts::MUC_USER) || options.conference(from.domain().as_str()).is_some()
+        message.facts.contains(Facts::MUC_USER)
+            || options.conference(from.domain().as_str()).is_some()
     })
 }
 
@@ -139,12 +167,21 @@ fn copy(
     sender: Option<SessionId>,
 ) {
     let is_target = |client: &&Resource| {
-        client.features.get::<WantsCopies>().is_some_and(|wants| wants.0)
+        client
+            .features
+            .get::<WantsCopies>()
+            .is_some_and(|wants| wants.0)
             && !recipients.contains(&client.sid)
             && sender != Some(client.sid)
             && !(is_inactive(client) && classify(message).content == Content::Typing)
     };
-    let targets: Vec<_> = cx.session.resources.iter().filter(is_target).map(|client| client.sid).collect();
+    let targets: Vec<_> = cx
+        .session
+        .resources
+        .iter()
+        .filter(is_target)
+        .map(|client| client.sid)
+        .collect();
     if targets.is_empty() {
         return;
     }
@@ -178,7 +215,12 @@ fn wrap(message: &Stanza, side: Direction) -> Bytes {
     let message = message.to_xml();
     let mut bytes = Vec::with_capacity(message.len() + 128);
     bytes.extend_from_slice(
-        format!("<{name} xmlns='{}'><forwarded xmlns='{}'>", ns::CARBONS, ns::FORWARD).as_bytes(),
+        format!(
+            "<{name} xmlns='{}'><forwarded xmlns='{}'>",
+            ns::CARBONS,
+            ns::FORWARD
+        )
+        .as_bytes(),
     );
     bytes.extend_from_slice(&message);
     bytes.extend_from_slice(format!("</forwarded></{name}>").as_bytes());

@@ -35,7 +35,11 @@ impl Feature for ClientAccess {
 
 /// Whether a session belongs to the client of these tokens.
 fn is_of(client: &Resource, name: &str, session: &Session, env: &Env<'_>) -> bool {
-    let id = device_id(session.address.as_str(), name, &env.options.sasl_secret.current());
+    let id = device_id(
+        session.address.as_str(),
+        name,
+        &env.options.sasl_secret.current(),
+    );
     tokens::is_device(client.jid.resource().as_str(), &id)
 }
 
@@ -44,13 +48,16 @@ fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
         return IqAnswer::Error(Condition::ServiceUnavailable.into());
     }
     let iq = iq.clone();
-    cx.step.query(tokens::TOKENS.all(&cx.session.address), move |session, reply, step| match reply {
-        Ok(tokens) => {
-            let clients = clients(session, &tokens, step);
-            step.route(iq.result(Some(&el("clients", ns::CLIENT_ACCESS).children_of(clients))));
-        }
-        Err(error) => step.refuse(&iq, store_error(&error)),
-    });
+    cx.step.query(
+        tokens::TOKENS.all(&cx.session.address),
+        move |session, reply, step| match reply {
+            Ok(tokens) => {
+                let clients = clients(session, &tokens, step);
+                step.route(iq.result(Some(&el("clients", ns::CLIENT_ACCESS).children_of(clients))));
+            }
+            Err(error) => step.refuse(&iq, store_error(&error)),
+        },
+    );
     IqAnswer::Deferred
 }
 
@@ -58,19 +65,42 @@ fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
 fn clients(session: &Session, tokens: &[(String, ClientTokens)], env: &Env<'_>) -> Vec<Element> {
     let mut others: Vec<&Resource> = session.resources.iter().collect();
     let mut clients = vec![];
-    for (name, tokens) in tokens.iter().filter(|(_, tokens)| tokens.expires() > env.date) {
-        let connected = others.iter().position(|client| is_of(client, name, session, env));
+    for (name, tokens) in tokens
+        .iter()
+        .filter(|(_, tokens)| tokens.expires() > env.date)
+    {
+        let connected = others
+            .iter()
+            .position(|client| is_of(client, name, session, env));
         let connected = connected.map(|at| others.remove(at));
-        let seen = if connected.is_some() { env.date } else { tokens.renewed() };
+        let seen = if connected.is_some() {
+            env.date
+        } else {
+            tokens.renewed()
+        };
         let names = [("software", &tokens.software), ("device", &tokens.device)];
-        let names = names.into_iter().filter_map(|(name, text)| Some((name, text.as_deref()?)));
-        clients.push(describe(name, connected.is_some(), (tokens.since, seen), &["password", "fast"], names));
+        let names = names
+            .into_iter()
+            .filter_map(|(name, text)| Some((name, text.as_deref()?)));
+        clients.push(describe(
+            name,
+            connected.is_some(),
+            (tokens.since, seen),
+            &["password", "fast"],
+            names,
+        ));
     }
     for client in others {
         let id = format!("{SESSION_ID_PREFIX}{}", client.jid.resource());
         let since = client.sid.started_at().min(env.date);
         let name = client.jid.resource().as_str().to_owned();
-        clients.push(describe(&id, true, (since, env.date), &["password"], [("device", name.as_str())]));
+        clients.push(describe(
+            &id,
+            true,
+            (since, env.date),
+            &["password"],
+            [("device", name.as_str())],
+        ));
     }
     clients
 }
@@ -83,7 +113,9 @@ fn describe<'a>(
     names: impl IntoIterator<Item = (&'static str, &'a str)>,
 ) -> Element {
     let bare = |name: &'static str| el(name, ns::CLIENT_ACCESS);
-    let names = names.into_iter().map(|(name, text)| bare(name).text_of(text));
+    let names = names
+        .into_iter()
+        .map(|(name, text)| bare(name).text_of(text));
     bare("client")
         .with("id", id)
         .with("connected", is_connected.to_string())
@@ -99,7 +131,11 @@ fn describe<'a>(
 /// The client may know the password, and the answer warns the user of this (§3.2).
 fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let revoke = iq.child("revoke", ns::CLIENT_ACCESS);
-    let Some(id) = revoke.as_ref().and_then(|revoke| revoke.attr("id")).filter(|_| is_own(cx, iq)) else {
+    let Some(id) = revoke
+        .as_ref()
+        .and_then(|revoke| revoke.attr("id"))
+        .filter(|_| is_own(cx, iq))
+    else {
         return IqAnswer::Error(Condition::BadRequest.into());
     };
     if cx.session.anonymous {
@@ -111,7 +147,11 @@ fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
         None if id.len() <= ID_BYTES_MAX => {
             device_id(address.as_str(), id, &cx.step.options.sasl_secret.current())
         }
-        _ => return IqAnswer::Error(Condition::ItemNotFound.text("This client is not connected any more.")),
+        _ => {
+            return IqAnswer::Error(
+                Condition::ItemNotFound.text("This client is not connected any more."),
+            );
+        }
     };
     // A client that revokes itself gets the answer before its stream ends.
     let requester = iq.from.as_ref().and_then(|from| from.resource());
@@ -120,19 +160,28 @@ fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
         cx.step.refuse(iq, password_reset_required());
     }
     let credential = device_passwords::credential(iq.from.as_ref());
-    let (iq, operation) = (iq.clone(), Operation::RevokeDevice { client: id.to_owned(), device, credential });
-    cx.step.operate(address, operation, move |_, outcome, step| match outcome {
-        Ok(()) if is_requester => {}
-        Ok(()) => step.refuse(&iq, password_reset_required()),
-        Err(error) => step.refuse(&iq, error),
-    });
+    let (iq, operation) = (
+        iq.clone(),
+        Operation::RevokeDevice {
+            client: id.to_owned(),
+            device,
+            credential,
+        },
+    );
+    cx.step
+        .operate(address, operation, move |_, outcome, step| match outcome {
+            Ok(()) if is_requester => {}
+            Ok(()) => step.refuse(&iq, password_reset_required()),
+            Err(error) => step.refuse(&iq, error),
+        });
     IqAnswer::Deferred
 }
 
 fn password_reset_required() -> StanzaError {
-    let text =
-        "This client was logged out. It may still know your password: change the password to keep it out.";
-    Condition::ServiceUnavailable.text(text).detail("password-reset-required", ns::CLIENT_ACCESS)
+    let text = "This client was logged out. It may still know your password: change the password to keep it out.";
+    Condition::ServiceUnavailable
+        .text(text)
+        .detail("password-reset-required", ns::CLIENT_ACCESS)
 }
 
 #[cfg(test)]
@@ -143,16 +192,32 @@ mod tests {
         let mut world = crate::testing::new_world();
         let juliet = world.enter("juliet@capulet.lit/balcony");
         let thief = world.enter("juliet@capulet.lit/street");
-        world.says(juliet, "<iq id='l' type='get'><list xmlns='urn:xmpp:cam:0'/></iq>");
+        world.says(
+            juliet,
+            "<iq id='l' type='get'><list xmlns='urn:xmpp:cam:0'/></iq>",
+        );
         let heard = world.hears_xml(juliet).concat();
-        assert!(heard.contains("id='session/street'") && heard.contains("id='session/balcony'"), "{heard}");
-        world.says(juliet, "<iq id='r' type='set'><revoke xmlns='urn:xmpp:cam:0' id='session/street'/></iq>");
+        assert!(
+            heard.contains("id='session/street'") && heard.contains("id='session/balcony'"),
+            "{heard}"
+        );
+        world.says(
+            juliet,
+            "<iq id='r' type='set'><revoke xmlns='urn:xmpp:cam:0' id='session/street'/></iq>",
+        );
         let heard = world.hears_xml(juliet).concat();
         assert!(heard.contains("<password-reset-required"), "{heard}");
         assert!(world.ended(thief).is_some() && world.ended(juliet).is_none());
         let romeo = world.enter("romeo@montague.lit/orchard");
-        world
-            .says(romeo, "<iq id='l' type='get' to='juliet@capulet.lit'><list xmlns='urn:xmpp:cam:0'/></iq>");
-        assert!(world.hears_xml(romeo).concat().contains("<service-unavailable"));
+        world.says(
+            romeo,
+            "<iq id='l' type='get' to='juliet@capulet.lit'><list xmlns='urn:xmpp:cam:0'/></iq>",
+        );
+        assert!(
+            world
+                .hears_xml(romeo)
+                .concat()
+                .contains("<service-unavailable")
+        );
     }
 }

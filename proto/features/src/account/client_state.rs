@@ -30,7 +30,9 @@ impl State for Delayed {
     const NAME: &'static str = "delayed";
 
     fn apply(&mut self, change: Option<Stanza>) {
-        let Some(stanza) = change else { return self.0.clear() };
+        let Some(stanza) = change else {
+            return self.0.clear();
+        };
         self.0.retain(|older| !replaces(&stanza, older));
         self.0.push(stanza);
     }
@@ -78,7 +80,9 @@ impl Feature for ClientState {
             None
         });
         hooks.on(HookPoint::ClientState, |cx, event| {
-            let Event::ClientState(is_active) = *event else { return };
+            let Event::ClientState(is_active) = *event else {
+                return;
+            };
             set_active(cx, is_active);
         });
         // A new connection is active until it says otherwise (§5).
@@ -103,15 +107,21 @@ pub(crate) fn is_inactive(client: &Resource) -> bool {
 }
 
 fn delayed<'a>(cx: &'a Cx<'_, '_>, sid: SessionId) -> &'a [Stanza] {
-    let delayed = cx.session.resource(sid).and_then(|client| client.features.get::<Delayed>());
+    let delayed = cx
+        .session
+        .resource(sid)
+        .and_then(|client| client.features.get::<Delayed>());
     delayed.map_or(&[], |delayed| &delayed.0)
 }
 
 /// Whether one more stanza can be held back for a client.
 fn can_delay(cx: &Cx<'_, '_>, sid: SessionId, stanza: &Stanza) -> bool {
-    let staying = delayed(cx, sid).iter().filter(|older| !replaces(stanza, older));
-    let (count, bytes) =
-        staying.fold((1, stanza.bytes()), |(count, bytes), it| (count + 1, bytes + it.bytes()));
+    let staying = delayed(cx, sid)
+        .iter()
+        .filter(|older| !replaces(stanza, older));
+    let (count, bytes) = staying.fold((1, stanza.bytes()), |(count, bytes), it| {
+        (count + 1, bytes + it.bytes())
+    });
     count <= DELAYED_MAX && bytes <= DELAYED_BYTES_MAX
 }
 
@@ -120,7 +130,10 @@ fn flush(cx: &mut Cx<'_, '_>, sid: SessionId) {
     let delayed = delayed(cx, sid).to_vec();
     if !delayed.is_empty() {
         // `Cx::change_client` would copy all held stanzas.
-        cx.commit(Change::ClientFeature(sid, FeatureChange::new::<Delayed>(&None)));
+        cx.commit(Change::ClientFeature(
+            sid,
+            FeatureChange::new::<Delayed>(&None),
+        ));
     }
     for stanza in delayed {
         cx.session.write_held(sid, stanza, cx.step);
@@ -128,14 +141,20 @@ fn flush(cx: &mut Cx<'_, '_>, sid: SessionId) {
 }
 
 fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    let Some(sid) = cx.sid.filter(|sid| cx.session.resource(*sid).is_some_and(is_inactive)) else {
+    let Some(sid) = cx
+        .sid
+        .filter(|sid| cx.session.resource(*sid).is_some_and(is_inactive))
+    else {
         return Verdict::Pass;
     };
     match classify(stanza).urgency(cx.session) {
         Urgency::Never => Verdict::Drop,
         Urgency::Later if can_delay(cx, sid, stanza) => {
             cx.step.out.derivable += usize::from(cx.session.can_probe_for(sid, stanza, cx.step));
-            cx.commit(Change::ClientFeature(sid, FeatureChange::stanza::<Delayed>(stanza.clone())));
+            cx.commit(Change::ClientFeature(
+                sid,
+                FeatureChange::stanza::<Delayed>(stanza.clone()),
+            ));
             Verdict::Drop
         }
         Urgency::Later | Urgency::Now => {
@@ -160,15 +179,25 @@ mod tests {
         world.hears(phone);
         world.handle_sm_event(phone, SmEvent::Active(false));
         for status in ["one", "two"] {
-            world.says(desk, &format!("<presence><status>{status}</status></presence>"));
+            world.says(
+                desk,
+                &format!("<presence><status>{status}</status></presence>"),
+            );
         }
-        let chat =
-            |content: &str| format!("<message to='juliet@capulet.lit/phone' type='chat'>{content}</message>");
-        world.says(romeo, &chat("<composing xmlns='http://jabber.org/protocol/chatstates'/>"));
+        let chat = |content: &str| {
+            format!("<message to='juliet@capulet.lit/phone' type='chat'>{content}</message>")
+        };
+        world.says(
+            romeo,
+            &chat("<composing xmlns='http://jabber.org/protocol/chatstates'/>"),
+        );
         assert!(world.hears(phone).is_empty());
         world.says(romeo, &chat("<body>Hist!</body>"));
         let heard = world.hears_xml(phone);
-        assert!(heard.len() == 2 && heard[0].contains("two") && heard[1].contains("Hist!"), "{heard:?}");
+        assert!(
+            heard.len() == 2 && heard[0].contains("two") && heard[1].contains("Hist!"),
+            "{heard:?}"
+        );
         world.says(desk, "<presence><status>three</status></presence>");
         assert!(world.hears(phone).is_empty());
         world.handle_sm_event(phone, SmEvent::Active(true));
@@ -200,8 +229,11 @@ mod tests {
         let last = 2 * DELAYED_MAX + 10;
         (DELAYED_MAX + 1..=last).for_each(|id| world.arrives(&presence(&id.to_string(), id, "")));
         world.handle_sm_event(phone, SmEvent::Active(true));
-        let ids: Vec<usize> =
-            world.hears(phone).iter().map(|it| it.id.as_ref().unwrap().parse().unwrap()).collect();
+        let ids: Vec<usize> = world
+            .hears(phone)
+            .iter()
+            .map(|it| it.id.as_ref().unwrap().parse().unwrap())
+            .collect();
         assert_eq!(ids, (1..=last).collect::<Vec<_>>());
     }
 }

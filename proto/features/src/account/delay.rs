@@ -17,7 +17,9 @@ impl Feature for Delay {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::DELAY]);
-        hooks.filter(Filter::FromClient, |cx, stanza| remove_forged(cx.step, stanza));
+        hooks.filter(Filter::FromClient, |cx, stanza| {
+            remove_forged(cx.step, stanza)
+        });
         hooks.filter_external(|env, _, stanza| remove_forged(env, stanza));
     }
 }
@@ -25,8 +27,9 @@ impl Feature for Delay {
 fn remove_forged(env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
     if stanza.facts.contains(Facts::DELAY) {
         let sender = stanza.from.as_ref().map(Jid::to_bare);
-        let is_forged =
-            |child: &Element| child.is("delay", ns::DELAY) && is_foreign(env, child, sender.as_ref());
+        let is_forged = |child: &Element| {
+            child.is("delay", ns::DELAY) && is_foreign(env, child, sender.as_ref())
+        };
         let children = stanza.children();
         if children.iter().any(is_forged) {
             stanza.set_children(children.iter().filter(|child| !is_forged(child)));
@@ -37,8 +40,12 @@ fn remove_forged(env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
 
 /// Whether a stamp names a local address other than the sender: the server, a room or another account.
 fn is_foreign(env: &Env<'_>, delay: &Element, sender: Option<&BareJid>) -> bool {
-    let Some(from) = delay.attr("from") else { return false };
-    let Ok(from) = Jid::new(from) else { return true };
+    let Some(from) = delay.attr("from") else {
+        return false;
+    };
+    let Ok(from) = Jid::new(from) else {
+        return true;
+    };
     let is_ours = env.options.host(from.domain().as_str()).is_some();
     is_ours && sender != Some(&from.into_bare())
 }
@@ -49,8 +56,10 @@ mod tests {
     #[test]
     fn delay_stamps_in_the_name_of_other_local_addresses_are_removed() {
         let mut world = crate::testing::new_world();
-        let (romeo, juliet) =
-            (world.enter("romeo@montague.lit/orchard"), world.enter("juliet@capulet.lit/balcony"));
+        let (romeo, juliet) = (
+            world.enter("romeo@montague.lit/orchard"),
+            world.enter("juliet@capulet.lit/balcony"),
+        );
         for (from, passes) in [
             ("romeo@montague.lit/orchard", true),
             ("romeo@montague.lit", true),
@@ -62,7 +71,9 @@ mod tests {
             ("orchard@conference.montague.lit/juliet", false),
             ("@", false),
         ] {
-            let delay = format!("<delay xmlns='urn:xmpp:delay' from='{from}' stamp='2001-01-01T00:00:00Z'/>");
+            let delay = format!(
+                "<delay xmlns='urn:xmpp:delay' from='{from}' stamp='2001-01-01T00:00:00Z'/>"
+            );
             world.says(
                 romeo,
                 &format!("<message to='juliet@capulet.lit' type='chat'><body>Hist!</body>{delay}</message>"),

@@ -31,13 +31,22 @@ pub enum Receiver {
 pub fn contents(mut stored: Stored, receiver: Receiver, now: Timestamp) -> Vec<u8> {
     let nodes = PersonalNodes::take(&mut stored, now);
     let may_read = |name: &str| {
-        receiver == Receiver::User || nodes.get(name).is_none_or(|node| node.config.access == Access::Open)
+        receiver == Receiver::User
+            || nodes
+                .get(name)
+                .is_none_or(|node| node.config.access == Access::Open)
     };
     stored.vcard = vcard::exported(stored.vcard.take(), &nodes, &may_read);
     let field = private::field(&bookmarks::empty());
-    let document = stored.private.extract_if(.., |(name, _)| *name == field).next();
-    let document = document.and_then(|(_, xml)| codecs::element(&PRIVATE, &stored.account, &field, &xml));
-    stored.private.extend(bookmarks::exported(document, &nodes).map(|storage| (field, to_xml(&storage))));
+    let document = stored
+        .private
+        .extract_if(.., |(name, _)| *name == field)
+        .next();
+    let document =
+        document.and_then(|(_, xml)| codecs::element(&PRIVATE, &stored.account, &field, &xml));
+    stored
+        .private
+        .extend(bookmarks::exported(document, &nodes).map(|storage| (field, to_xml(&storage))));
     let blocked = privacy_list(&stored);
     export::contents(stored, &nodes, blocked)
 }
@@ -45,8 +54,13 @@ pub fn contents(mut stored: Stored, receiver: Receiver, now: Timestamp) -> Vec<u
 /// The block list as the default privacy list (XEP-0227 §4.8, XEP-0191 §5).
 fn privacy_list(stored: &Stored) -> Option<Element> {
     // A command without a node has not registered the type of this state.
-    let (table, json) = (FEATURES.with(Codec::<Vec<String>>::JSON), stored.states.json(Blocked::NAME)?);
-    let blocked = table.decode_value(stored.account.as_str(), &Blocked::NAME, json.into()).ok()?;
+    let (table, json) = (
+        FEATURES.with(Codec::<Vec<String>>::JSON),
+        stored.states.json(Blocked::NAME)?,
+    );
+    let blocked = table
+        .decode_value(stored.account.as_str(), &Blocked::NAME, json.into())
+        .ok()?;
     let blocked = blocked.filter(|all| !all.is_empty())?;
     let items = blocked.into_iter().zip(1_u32..).map(|(jid, order)| {
         el("item", PRIVACY)
@@ -56,5 +70,9 @@ fn privacy_list(stored: &Stored) -> Option<Element> {
             .with("order", order.to_string())
     });
     let named = |element| el(element, PRIVACY).with("name", LIST);
-    Some(el("query", PRIVACY).child(named("default")).child(named("list").children_of(items)))
+    Some(
+        el("query", PRIVACY)
+            .child(named("default"))
+            .child(named("list").children_of(items)),
+    )
 }

@@ -46,7 +46,14 @@ pub fn preferences(
     always: Vec<Jid>,
     never: Vec<Jid>,
 ) -> Write {
-    state_write(account, &Preferences { default, always, never })
+    state_write(
+        account,
+        &Preferences {
+            default,
+            always,
+            never,
+        },
+    )
 }
 
 /// The name and the write of an element of private XML (XEP-0049). `None`: the element is for [`bookmarks()`].
@@ -61,32 +68,68 @@ fn newest<'a>(nodes: &'a ImportedNodes, name: &str) -> Option<&'a Element> {
 
 /// Adds an item. `config` applies only if the node does not exist.
 fn publish(nodes: &mut ImportedNodes, name: &str, config: Config, id: &str, payload: Element) {
-    let node = nodes.entry(name.to_owned()).or_insert_with(|| ImportedNode { config, ..Default::default() });
+    let node = nodes
+        .entry(name.to_owned())
+        .or_insert_with(|| ImportedNode {
+            config,
+            ..Default::default()
+        });
     let at = node.items.last().map_or(0, |item| item.at);
     node.items.retain(|item| item.id != id);
-    node.items.push(ImportedItem { id: id.to_owned(), at, by: None, payload: Some(payload) });
+    node.items.push(ImportedItem {
+        id: id.to_owned(),
+        at,
+        by: None,
+        payload: Some(payload),
+    });
 }
 
 /// Adds the bookmarks of older clients to the node of XEP-0402. Returns the write of their element.
-pub fn bookmarks(account: &BareJid, stored: Option<Element>, nodes: &mut ImportedNodes) -> Option<Write> {
-    let published = newest(nodes, ns::STORAGE_BOOKMARKS).filter(|it| bookmarks::is_storage(it)).cloned();
+pub fn bookmarks(
+    account: &BareJid,
+    stored: Option<Element>,
+    nodes: &mut ImportedNodes,
+) -> Option<Write> {
+    let published = newest(nodes, ns::STORAGE_BOOKMARKS)
+        .filter(|it| bookmarks::is_storage(it))
+        .cloned();
     nodes.remove(ns::STORAGE_BOOKMARKS);
     let elements: Vec<_> = stored.into_iter().chain(published).collect();
     let mut seen = BTreeSet::new();
     let is_new = |child: &&Element| {
-        seen.insert(bookmarks::room_of(child).map_or_else(|| to_xml(child), |room| room.as_str().into()))
+        seen.insert(
+            bookmarks::room_of(child).map_or_else(|| to_xml(child), |room| room.as_str().into()),
+        )
     };
-    let children = elements.iter().flat_map(Element::children).filter(is_new).cloned();
+    let children = elements
+        .iter()
+        .flat_map(Element::children)
+        .filter(is_new)
+        .cloned();
     let storage = with_children(elements.first()?, children);
-    for (room, bookmark) in storage.children().filter_map(|child| Some((bookmarks::room_of(child)?, child))) {
+    for (room, bookmark) in storage
+        .children()
+        .filter_map(|child| Some((bookmarks::room_of(child)?, child)))
+    {
         let items = nodes.get(ns::BOOKMARKS).map_or(&[][..], |node| &node.items);
-        let is_known = items.iter().any(|item| Jid::new(&item.id).is_ok_and(|id| id == room));
+        let is_known = items
+            .iter()
+            .any(|item| Jid::new(&item.id).is_ok_and(|id| id == room));
         if !is_known && items.len() < ITEMS_MAX && is_name(room.as_str()) {
             let converted = bookmarks::convert(bookmark, ns::BOOKMARKS, None);
-            publish(nodes, ns::BOOKMARKS, Config::default(), room.as_str(), converted);
+            publish(
+                nodes,
+                ns::BOOKMARKS,
+                Config::default(),
+                room.as_str(),
+                converted,
+            );
         }
     }
-    storage.children().next().map(|_| bookmarks::document(account, &storage))
+    storage
+        .children()
+        .next()
+        .map(|_| bookmarks::document(account, &storage))
 }
 
 /// Publishes the parts of a vCard that the nodes lack. Returns the writes of its document and of the entry for searches.
@@ -96,20 +139,36 @@ pub fn profile(
     nodes: &mut ImportedNodes,
     options: &Options,
 ) -> Vec<Write> {
-    let open = || Config { access: Access::Open, ..Config::default() };
+    let open = || Config {
+        access: Access::Open,
+        ..Config::default()
+    };
     let picture = card.and_then(|card| card.children().find_map(Picture::of));
     if let Some(picture) = picture.filter(|_| newest(nodes, ns::AVATAR_METADATA).is_none()) {
-        let other = nodes.get(ns::AVATAR_DATA).or(nodes.get(ns::AVATAR_METADATA)).map(|node| &node.config);
-        let config =
-            other.map_or_else(open, |it| Config { access: it.access, groups: it.groups.clone(), ..open() });
+        let other = nodes
+            .get(ns::AVATAR_DATA)
+            .or(nodes.get(ns::AVATAR_METADATA))
+            .map(|node| &node.config);
+        let config = other.map_or_else(open, |it| Config {
+            access: it.access,
+            groups: it.groups.clone(),
+            ..open()
+        });
         for edit in picture.publications() {
-            for (id, payload) in edit.published.into_iter().filter_map(|(id, payload)| Some((id, payload?))) {
+            for (id, payload) in edit
+                .published
+                .into_iter()
+                .filter_map(|(id, payload)| Some((id, payload?)))
+            {
                 publish(nodes, &edit.node, config.clone(), &id, payload);
             }
         }
     }
     let text = card.map(vcard::without_picture);
-    if let Some(text) = text.as_ref().filter(|_| newest(nodes, ns::VCARD4_NODE).is_none()) {
+    if let Some(text) = text
+        .as_ref()
+        .filter(|_| newest(nodes, ns::VCARD4_NODE).is_none())
+    {
         let converted = vcard4::merge(&el("vcard", ns::VCARD4), text);
         match converted.children().next() {
             Some(_) => publish(nodes, ns::VCARD4_NODE, open(), "current", converted),
@@ -117,10 +176,16 @@ pub fn profile(
             None => drop(nodes.remove(ns::VCARD4_NODE)),
         }
     }
-    let is_public = nodes.get(ns::VCARD4_NODE).is_some_and(|node| node.config.access == Access::Open);
+    let is_public = nodes
+        .get(ns::VCARD4_NODE)
+        .is_some_and(|node| node.config.access == Access::Open);
     let public = newest(nodes, ns::VCARD4_NODE).filter(|_| is_public);
     let public = public.map(|published| vcard4::merge(&vcard::empty(), published));
-    let listed = public.and_then(|public| user_search::search_entry_write(account, &public, options));
+    let listed =
+        public.and_then(|public| user_search::search_entry_write(account, &public, options));
     let document = text.map(|text| VCARD.put(account, &text));
-    document.into_iter().chain(listed.filter(|write| matches!(write, Write::SetField(..)))).collect()
+    document
+        .into_iter()
+        .chain(listed.filter(|write| matches!(write, Write::SetField(..))))
+        .collect()
 }

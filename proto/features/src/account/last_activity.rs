@@ -33,7 +33,11 @@ pub struct LastLogout {
 impl LastLogout {
     /// The time of that client's login, or else of its logout, in seconds since 1970.
     pub fn login_seconds(&self) -> u64 {
-        if self.log_in > 0 { self.log_in } else { self.at }
+        if self.log_in > 0 {
+            self.log_in
+        } else {
+            self.at
+        }
     }
 
     /// The time of the logout, in seconds since 1970.
@@ -62,7 +66,13 @@ impl Feature for LastActivity {
         hooks.announce(AddressKind::Host, &[ns::LAST]);
         hooks.announce(AddressKind::Account, &[ns::LAST]);
         hooks.state::<LastLogout>();
-        hooks.host_iq(AddressKind::Host, IqType::Get, ns::LAST, "query", handler!(uptime));
+        hooks.host_iq(
+            AddressKind::Host,
+            IqType::Get,
+            ns::LAST,
+            "query",
+            handler!(uptime),
+        );
         hooks.iq_get(AddressKind::Account, ns::LAST, "query", last_activity);
         hooks.on(HookPoint::Unavailable, on_unavailable);
     }
@@ -70,7 +80,11 @@ impl Feature for LastActivity {
 
 fn seconds(cx: &Cx<'_, '_, impl Responder>, since: u64, status: &str) -> IqAnswer {
     let seconds = (cx.step.date.0 / 1_000).saturating_sub(since);
-    IqAnswer::Result(Some(el("query", ns::LAST).with("seconds", seconds.to_string()).text_of(status)))
+    IqAnswer::Result(Some(
+        el("query", ns::LAST)
+            .with("seconds", seconds.to_string())
+            .text_of(status),
+    ))
 }
 
 /// §5: the time since this node started.
@@ -94,17 +108,38 @@ fn last_activity(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
 
 /// The time of the last login, if it is known.
 pub(crate) fn last_login(session: &Session) -> Option<Timestamp> {
-    let now = session.resources.iter().map(|client| client.sid.started_at()).max();
-    let before = || session.features.get::<LastLogout>().filter(|logout| logout.log_in > 0);
+    let now = session
+        .resources
+        .iter()
+        .map(|client| client.sid.started_at())
+        .max();
+    let before = || {
+        session
+            .features
+            .get::<LastLogout>()
+            .filter(|logout| logout.log_in > 0)
+    };
     now.or_else(|| before().map(|logout| Timestamp(logout.log_in * 1_000)))
 }
 
 fn on_unavailable(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
-    let Event::Unavailable(presence) = event else { return };
+    let Event::Unavailable(presence) = event else {
+        return;
+    };
     if cx.session.available().next().is_none() {
-        let status = if presence.inner.is_empty() { None } else { presence.child_text("status") };
-        let log_in = cx.sid.map_or(0, |sid| sid.started_at().min(cx.step.date).0 / 1_000);
-        let logout = LastLogout { at: cx.step.date.0 / 1_000, status: status.unwrap_or_default(), log_in };
+        let status = if presence.inner.is_empty() {
+            None
+        } else {
+            presence.child_text("status")
+        };
+        let log_in = cx
+            .sid
+            .map_or(0, |sid| sid.started_at().min(cx.step.date).0 / 1_000);
+        let logout = LastLogout {
+            at: cx.step.date.0 / 1_000,
+            status: status.unwrap_or_default(),
+            log_in,
+        };
         cx.persist::<LastLogout>(&logout);
     }
 }
@@ -117,7 +152,10 @@ mod tests {
     use crate::testing::{Client, World};
 
     fn asks(world: &mut World, client: Client, to: &str) -> String {
-        world.says(client, &format!("<iq id='l' type='get' to='{to}'><query xmlns='jabber:iq:last'/></iq>"));
+        world.says(
+            client,
+            &format!("<iq id='l' type='get' to='{to}'><query xmlns='jabber:iq:last'/></iq>"),
+        );
         world.hears_xml(client).pop().expect("an answer")
     }
 
@@ -125,11 +163,16 @@ mod tests {
     fn a_contact_learns_when_the_user_left_and_what_they_said() {
         let mut world = crate::testing::new_world();
         let item = br#"{"from":true}"#.to_vec();
-        world.store.set_field(&ROSTER, "juliet@capulet.lit", "romeo@montague.lit", item);
+        world
+            .store
+            .set_field(&ROSTER, "juliet@capulet.lit", "romeo@montague.lit", item);
         let romeo = world.enter("romeo@montague.lit/orchard");
         let juliet = world.enter("juliet@capulet.lit/balcony");
         assert!(asks(&mut world, romeo, "juliet@capulet.lit").contains("seconds='0'"));
-        world.says(juliet, "<presence type='unavailable'><status>Heading home</status></presence>");
+        world.says(
+            juliet,
+            "<presence type='unavailable'><status>Heading home</status></presence>",
+        );
         world.closes(juliet);
         world.hears(romeo);
         world.now = Timestamp(world.now.0 + 903_000);

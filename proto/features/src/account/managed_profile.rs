@@ -56,7 +56,21 @@ pub fn media_type(picture: &[u8]) -> Option<&'static str> {
         [0xff, 0xd8, ..] => Some("image/jpeg"),
         [0x89, b'P', b'N', b'G', ..] => Some("image/png"),
         [b'G', b'I', b'F', b'8', ..] => Some("image/gif"),
-        [b'R', b'I', b'F', b'F', _, _, _, _, b'W', b'E', b'B', b'P', ..] => Some("image/webp"),
+        [
+            b'R',
+            b'I',
+            b'F',
+            b'F',
+            _,
+            _,
+            _,
+            _,
+            b'W',
+            b'E',
+            b'B',
+            b'P',
+            ..,
+        ] => Some("image/webp"),
         _ => None,
     }
 }
@@ -64,7 +78,13 @@ pub fn media_type(picture: &[u8]) -> Option<&'static str> {
 /// A field of a vCard. Characters that XML does not allow are left out.
 fn field(name: &'static str, text: &str) -> Element {
     let is_text = |c: &char| !c.is_control() && !matches!(c, '\u{fffe}' | '\u{ffff}');
-    el(name, ns::VCARD).text_of(text.trim().chars().filter(is_text).take(CHARS_MAX).collect::<String>())
+    el(name, ns::VCARD).text_of(
+        text.trim()
+            .chars()
+            .filter(is_text)
+            .take(CHARS_MAX)
+            .collect::<String>(),
+    )
 }
 
 impl PhotoChange<'_> {
@@ -95,9 +115,15 @@ impl Profile {
 
     /// The request that changes the profile of an account. The sender must be a hosted domain.
     pub fn request(&self, account: &BareJid, photo: PhotoChange<'_>) -> Stanza {
-        let vcard = vcard::empty().children_of(self.fields()).children_of(photo.to_field());
-        Stanza::iq(IqType::Set, "profile", Some(&el("profile", NAMESPACE).child(vcard)))
-            .with_to(account.clone())
+        let vcard = vcard::empty()
+            .children_of(self.fields())
+            .children_of(photo.to_field());
+        Stanza::iq(
+            IqType::Set,
+            "profile",
+            Some(&el("profile", NAMESPACE).child(vcard)),
+        )
+        .with_to(account.clone())
     }
 
     /// The writes that give this profile to an account that has no data yet.
@@ -110,36 +136,60 @@ impl Profile {
     ) -> Vec<Write> {
         let text = vcard::empty().children_of(self.fields().into_iter().filter(has_text));
         let nick = el("nick", ns::NICK).text_of(vcard::nickname_in(&text));
-        let items = [(ns::VCARD4_NODE, vcard4::merge(&el("vcard", ns::VCARD4), &text)), (ns::NICK, nick)];
+        let items = [
+            (
+                ns::VCARD4_NODE,
+                vcard4::merge(&el("vcard", ns::VCARD4), &text),
+            ),
+            (ns::NICK, nick),
+        ];
         let items = items.into_iter().filter(|(_, payload)| has_text(payload));
-        let edits =
-            items.map(|(node, payload)| conversion::publication(node, Access::Open, "current", payload));
+        let edits = items
+            .map(|(node, payload)| conversion::publication(node, Access::Open, "current", payload));
         let picture = photo.to_field().as_ref().and_then(Picture::of);
         let edits = edits.chain(picture.into_iter().flat_map(Picture::publications));
-        let listing = user_search::search_entry_write(account, &text, options).filter(|_| has_text(&text));
-        edits.flat_map(|edit| edit.first_writes(account, now)).chain(listing).collect()
+        let listing =
+            user_search::search_entry_write(account, &text, options).filter(|_| has_text(&text));
+        edits
+            .flat_map(|edit| edit.first_writes(account, now))
+            .chain(listing)
+            .collect()
     }
 }
 
 /// Answers [`Profile::request`].
 pub(super) fn update(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    if !iq.from.as_ref().is_some_and(|from| cx.step.options.is_host_address(from)) {
+    if !iq
+        .from
+        .as_ref()
+        .is_some_and(|from| cx.step.options.is_host_address(from))
+    {
         return Err(Condition::ServiceUnavailable.into());
     }
-    let request = iq.child("profile", NAMESPACE).ok_or(Condition::BadRequest)?;
-    let fields = request.get_child("vCard", ns::VCARD).ok_or(Condition::BadRequest)?.clone();
+    let request = iq
+        .child("profile", NAMESPACE)
+        .ok_or(Condition::BadRequest)?;
+    let fields = request
+        .get_child("vCard", ns::VCARD)
+        .ok_or(Condition::BadRequest)?
+        .clone();
     let result = iq.result(None);
     let iq = iq.clone();
-    conversion::read(cx, vcard::SOURCE, vcard::text_items, move |cx, snapshot| match snapshot {
-        Ok(snapshot) => {
-            let (edits, writes) = changes(cx, &snapshot, &fields);
-            conversion::save(cx, edits, writes, move |cx, saved| match saved {
-                Ok(()) => cx.step.route(result),
-                Err(error) => cx.step.refuse(&iq, error),
-            });
-        }
-        Err(error) => cx.step.refuse(&iq, error),
-    });
+    conversion::read(
+        cx,
+        vcard::SOURCE,
+        vcard::text_items,
+        move |cx, snapshot| match snapshot {
+            Ok(snapshot) => {
+                let (edits, writes) = changes(cx, &snapshot, &fields);
+                conversion::save(cx, edits, writes, move |cx, saved| match saved {
+                    Ok(()) => cx.step.route(result),
+                    Err(error) => cx.step.refuse(&iq, error),
+                });
+            }
+            Err(error) => cx.step.refuse(&iq, error),
+        },
+    );
     Ok(IqAnswer::Deferred)
 }
 
@@ -151,7 +201,9 @@ fn changes(cx: &Cx<'_, '_>, snapshot: &Snapshot, fields: &Element) -> (Vec<Edit>
         match (field.name(), Picture::of(field)) {
             (_, Some(picture)) => edits.extend(picture.edits(cx)),
             ("PHOTO", None) => edits.extend(avatars::removal(cx, false)),
-            (name, None) => text = vcard::replace(&text, name, has_text(field).then(|| field.clone())),
+            (name, None) => {
+                text = vcard::replace(&text, name, has_text(field).then(|| field.clone()))
+            }
         }
     }
     edits.extend(vcard4::edit(cx, snapshot, &text, false));
@@ -161,5 +213,11 @@ fn changes(cx: &Cx<'_, '_>, snapshot: &Snapshot, fields: &Element) -> (Vec<Edit>
         edits.push(conversion::replacement(cx, ns::NICK, payload));
     }
     let document = VCARD.put(&cx.session.address, &text);
-    (edits, [document].into_iter().chain(vcard::search_entry_write(cx, Some(text), nick)).collect())
+    (
+        edits,
+        [document]
+            .into_iter()
+            .chain(vcard::search_entry_write(cx, Some(text), nick))
+            .collect(),
+    )
 }

@@ -29,20 +29,30 @@ fn written(session: &mut Session) -> &mut u64 {
 
 impl Feature for Private {
     fn spec(&self) -> Spec {
-        Spec { name: "XEP-0049", version: "1.2", title: "Private XML Storage" }
+        Spec {
+            name: "XEP-0049",
+            version: "1.2",
+            title: "Private XML Storage",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::PRIVATE]);
-        hooks.iq_get(AddressKind::Account, ns::PRIVATE, "query", |cx, iq| read(cx, iq).into());
-        hooks.iq_set(AddressKind::Account, ns::PRIVATE, "query", |cx, iq| write(cx, iq).into());
+        hooks.iq_get(AddressKind::Account, ns::PRIVATE, "query", |cx, iq| {
+            read(cx, iq).into()
+        });
+        hooks.iq_set(AddressKind::Account, ns::PRIVATE, "query", |cx, iq| {
+            write(cx, iq).into()
+        });
     }
 }
 
 /// Only the owner of the account has access. Anonymous users have none.
 fn may_use(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
     match () {
-        () if !is_own(cx, iq) => Err(StanzaError::from(Condition::Forbidden).of_type(ErrorType::Cancel)),
+        () if !is_own(cx, iq) => {
+            Err(StanzaError::from(Condition::Forbidden).of_type(ErrorType::Cancel))
+        }
         () if cx.session.anonymous => Err(Condition::NotAllowed.into()),
         () => Ok(()),
     }
@@ -50,13 +60,17 @@ fn may_use(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
 
 fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     may_use(cx, iq)?;
-    let query = iq.child("query", ns::PRIVATE).ok_or(Condition::BadRequest)?;
+    let query = iq
+        .child("query", ns::PRIVATE)
+        .ok_or(Condition::BadRequest)?;
     let mut children = query.children();
     let (Some(wanted), None) = (children.next(), children.next()) else {
         return Err(Condition::BadRequest.into());
     };
     if bookmarks::is_storage(wanted) {
-        return Ok(bookmarks::read(cx, iq, |storage| el("query", ns::PRIVATE).child(storage)));
+        return Ok(bookmarks::read(cx, iq, |storage| {
+            el("query", ns::PRIVATE).child(storage)
+        }));
     }
     let (wanted, iq) = (wanted.clone(), iq.clone());
     let query = PRIVATE.get(&cx.session.address, &field(&wanted));
@@ -72,36 +86,48 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
 
 fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     may_use(cx, iq)?;
-    let query = iq.child("query", ns::PRIVATE).ok_or(Condition::BadRequest)?;
+    let query = iq
+        .child("query", ns::PRIVATE)
+        .ok_or(Condition::BadRequest)?;
     let mut children: Vec<&Element> = query.children().collect();
     if children.is_empty() || children.iter().any(|child| child.ns() == ns::PRIVATE) {
         return Err(Condition::NotAcceptable.into());
     }
-    let storage = children.iter().copied().rfind(|child| bookmarks::is_storage(child)).cloned();
+    let storage = children
+        .iter()
+        .copied()
+        .rfind(|child| bookmarks::is_storage(child))
+        .cloned();
     children.retain(|child| !bookmarks::is_storage(child));
     if let (Some(storage), []) = (&storage, &children[..]) {
         return Ok(bookmarks::write(cx, iq, storage.clone(), None));
     }
-    let writes = children.iter().map(|child| PRIVATE.set(&cx.session.address, &field(child), child));
+    let writes = children
+        .iter()
+        .map(|child| PRIVATE.set(&cx.session.address, &field(child), child));
     let (writes, first, iq) = (writes.collect::<Vec<_>>(), field(children[0]), iq.clone());
     let before = *written(cx.session);
-    cx.step.query(PRIVATE.count(&cx.session.address), move |session, reply, step| match reply {
-        // The store answers in order, so this count does not include writes that were requested later.
-        Ok(count) if count + *written(session) - before + writes.len() as u64 <= FIELDS_MAX => {
-            *written(session) += writes.len() as u64;
-            store(writes, storage, iq, step);
-        }
-        // An account at its limit may still replace existing elements.
-        Ok(_) if writes.len() == 1 => {
-            step.query(PRIVATE.contains(&session.address, &first), move |_, reply, step| match reply {
-                Ok(true) => store(writes, storage, iq, step),
-                Ok(_) => step.refuse(&iq, too_many()),
-                Err(error) => step.refuse(&iq, store_error(&error)),
-            })
-        }
-        Ok(_) => step.refuse(&iq, too_many()),
-        Err(error) => step.refuse(&iq, store_error(&error)),
-    });
+    cx.step.query(
+        PRIVATE.count(&cx.session.address),
+        move |session, reply, step| match reply {
+            // The store answers in order, so this count does not include writes that were requested later.
+            Ok(count) if count + *written(session) - before + writes.len() as u64 <= FIELDS_MAX => {
+                *written(session) += writes.len() as u64;
+                store(writes, storage, iq, step);
+            }
+            // An account at its limit may still replace existing elements.
+            Ok(_) if writes.len() == 1 => step.query(
+                PRIVATE.contains(&session.address, &first),
+                move |_, reply, step| match reply {
+                    Ok(true) => store(writes, storage, iq, step),
+                    Ok(_) => step.refuse(&iq, too_many()),
+                    Err(error) => step.refuse(&iq, store_error(&error)),
+                },
+            ),
+            Ok(_) => step.refuse(&iq, too_many()),
+            Err(error) => step.refuse(&iq, store_error(&error)),
+        },
+    );
     Ok(IqAnswer::Deferred)
 }
 
@@ -163,7 +189,13 @@ mod tests {
         world.account("hamlet@capulet.lit");
         let macbeth = world.enter("macbeth@capulet.lit/castle");
         for kind in ["get", "set"] {
-            let heard = asks(&mut world, macbeth, kind, " to='hamlet@capulet.lit'", "<a xmlns='b'/>");
+            let heard = asks(
+                &mut world,
+                macbeth,
+                kind,
+                " to='hamlet@capulet.lit'",
+                "<a xmlns='b'/>",
+            );
             assert!(heard.contains("<forbidden"), "{heard}");
         }
     }
@@ -173,7 +205,16 @@ mod tests {
         let mut world = crate::testing::new_world();
         let hamlet = world.enter("hamlet@capulet.lit/denmark");
         assert!(asks(&mut world, hamlet, "get", "", "").contains("<bad-request"));
-        assert!(asks(&mut world, hamlet, "get", "", "<a xmlns='a'/><b xmlns='b'/>").contains("<bad-request"));
+        assert!(
+            asks(
+                &mut world,
+                hamlet,
+                "get",
+                "",
+                "<a xmlns='a'/><b xmlns='b'/>"
+            )
+            .contains("<bad-request")
+        );
         assert!(asks(&mut world, hamlet, "set", "", "").contains("<not-acceptable"));
         assert!(asks(&mut world, hamlet, "set", "", "<a/>").contains("<not-acceptable"));
     }
@@ -183,7 +224,9 @@ mod tests {
         let mut world = crate::testing::new_world();
         let hamlet = world.enter("hamlet@capulet.lit/denmark");
         let fields = |first: u64, count: u64| -> String {
-            (first..first + count).map(|number| format!("<a xmlns='urn:{number}'/>")).collect()
+            (first..first + count)
+                .map(|number| format!("<a xmlns='urn:{number}'/>"))
+                .collect()
         };
         world.store_waits();
         for number in 0..10 {
@@ -196,7 +239,11 @@ mod tests {
             );
         }
         world.store_answers();
-        let taken = world.hears_xml(hamlet).iter().filter(|answer| answer.contains("type='result'")).count();
+        let taken = world
+            .hears_xml(hamlet)
+            .iter()
+            .filter(|answer| answer.contains("type='result'"))
+            .count();
         assert_eq!(taken, 2, "of ten times 30, twice fits into {FIELDS_MAX}");
     }
 
@@ -205,12 +252,22 @@ mod tests {
         let mut world = crate::testing::new_world();
         let hamlet = world.enter("hamlet@capulet.lit/denmark");
         for number in 0..FIELDS_MAX {
-            let heard = asks(&mut world, hamlet, "set", "", &format!("<a xmlns='urn:{number}'/>"));
+            let heard = asks(
+                &mut world,
+                hamlet,
+                "set",
+                "",
+                &format!("<a xmlns='urn:{number}'/>"),
+            );
             assert!(heard.contains("type='result'"), "{heard}");
         }
         assert!(
-            asks(&mut world, hamlet, "set", "", "<a xmlns='urn:more'/>").contains("<resource-constraint")
+            asks(&mut world, hamlet, "set", "", "<a xmlns='urn:more'/>")
+                .contains("<resource-constraint")
         );
-        assert!(asks(&mut world, hamlet, "set", "", "<a xmlns='urn:1'>new</a>").contains("type='result'"));
+        assert!(
+            asks(&mut world, hamlet, "set", "", "<a xmlns='urn:1'>new</a>")
+                .contains("type='result'")
+        );
     }
 }

@@ -4,7 +4,9 @@
 use jid::{BareJid, Jid};
 use minidom::Element;
 use muster_proto::handler;
-use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, Hooks, IqAnswer, Responder, Spec, Verdict};
+use muster_proto::hooks::{
+    AddressKind, Cx, Feature, Filter, Hooks, IqAnswer, Responder, Spec, Verdict,
+};
 use muster_proto::machine::Env;
 use muster_proto::ns;
 use muster_proto::options::{Access, Component, Rights};
@@ -26,8 +28,18 @@ impl Feature for PrivilegedEntity {
         hooks.greet_component(advertisements);
         hooks.filter_external(|env, _, message| message_of_component(env, message));
         hooks.filter(Filter::ToAccount, message_for_account);
-        hooks.iq_get(AddressKind::Account, ns::PRIVILEGE, "privileged_iq", |cx, iq| request(cx, iq).into());
-        hooks.iq_set(AddressKind::Account, ns::PRIVILEGE, "privileged_iq", |cx, iq| request(cx, iq).into());
+        hooks.iq_get(
+            AddressKind::Account,
+            ns::PRIVILEGE,
+            "privileged_iq",
+            |cx, iq| request(cx, iq).into(),
+        );
+        hooks.iq_set(
+            AddressKind::Account,
+            ns::PRIVILEGE,
+            "privileged_iq",
+            |cx, iq| request(cx, iq).into(),
+        );
     }
 }
 
@@ -53,7 +65,11 @@ fn inner_stanza(outer: &Element, name: &str) -> Option<Result<Stanza, StanzaErro
     let mut bytes = vec![];
     writer::element(outer.get_child(name, ns::COMPONENT)?, "", &mut bytes);
     // The first tag declares the namespace, and all children of the stanza share it.
-    Some(Stanza::parse(String::from_utf8_lossy(&bytes).replacen(ns::COMPONENT, ns::CLIENT, 1).as_bytes()))
+    Some(Stanza::parse(
+        String::from_utf8_lossy(&bytes)
+            .replacen(ns::COMPONENT, ns::CLIENT, 1)
+            .as_bytes(),
+    ))
 }
 
 /// The message inside `<privilege/>`, and the account or domain on whose behalf it is sent.
@@ -74,12 +90,20 @@ fn forwarded(message: &Stanza) -> Option<Result<(BareJid, Stanza), StanzaError>>
 /// as usual.
 fn message_of_component(env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
     let is_message = matches!(stanza.kind, Kind::Message(_));
-    let to = stanza.to.as_ref().filter(|to| is_message && to.node().is_none());
+    let to = stanza
+        .to
+        .as_ref()
+        .filter(|to| is_message && to.node().is_none());
     if to.is_none_or(|to| env.options.domain(to.domain().as_str()).is_none()) {
         return Verdict::Pass;
     }
-    let Some(forwarded) = forwarded(stanza) else { return Verdict::Pass };
-    let is_allowed = env.options.component_rights(stanza.from.as_ref()).is_some_and(|rights| rights.messages);
+    let Some(forwarded) = forwarded(stanza) else {
+        return Verdict::Pass;
+    };
+    let is_allowed = env
+        .options
+        .component_rights(stanza.from.as_ref())
+        .is_some_and(|rights| rights.messages);
     match forwarded {
         Ok((from, _)) if !is_allowed || env.options.domain(from.domain().as_str()).is_none() => {
             Verdict::Refuse(Condition::Forbidden.into())
@@ -100,14 +124,19 @@ fn message_of_component(env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
 fn message_for_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_message = matches!(stanza.kind, Kind::Message(_));
     if !is_message
-        || !cx.step.options.component_rights(stanza.from.as_ref()).is_some_and(|rights| rights.messages)
+        || !cx
+            .step
+            .options
+            .component_rights(stanza.from.as_ref())
+            .is_some_and(|rights| rights.messages)
     {
         return Verdict::Pass;
     }
     match forwarded(stanza) {
-        Some(Ok((from, message))) if from == cx.session.address && cx.session.exists => {
-            cx.session.send_as_account(message, cx.step).map_or_else(Verdict::Refuse, |()| Verdict::Drop)
-        }
+        Some(Ok((from, message))) if from == cx.session.address && cx.session.exists => cx
+            .session
+            .send_as_account(message, cx.step)
+            .map_or_else(Verdict::Refuse, |()| Verdict::Drop),
         Some(_) => Verdict::Refuse(Condition::Forbidden.into()),
         None => Verdict::Pass,
     }
@@ -115,92 +144,153 @@ fn message_for_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 
 /// Sends the request of a component on behalf of the account (XEP-0356 §4.3).
 fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    let outer = iq.child("privileged_iq", ns::PRIVILEGE).ok_or(Condition::BadRequest)?;
+    let outer = iq
+        .child("privileged_iq", ns::PRIVILEGE)
+        .ok_or(Condition::BadRequest)?;
     let inner = inner_stanza(&outer, "iq").ok_or(Condition::Forbidden)??;
-    let payload = inner.children().into_iter().next().ok_or(Condition::BadRequest)?;
-    let rights = cx.step.options.component_rights(iq.from.as_ref()).ok_or(Condition::Forbidden)?;
-    let access = rights.requests.get(&payload.ns()).copied().unwrap_or_default();
-    let is_own = inner.from.as_ref().is_none_or(|from| from.as_str() == cx.session.address.as_str());
-    let (Kind::Iq(kind), true, true) = (inner.kind, is_own && cx.session.exists, inner.kind == iq.kind)
-    else {
+    let payload = inner
+        .children()
+        .into_iter()
+        .next()
+        .ok_or(Condition::BadRequest)?;
+    let rights = cx
+        .step
+        .options
+        .component_rights(iq.from.as_ref())
+        .ok_or(Condition::Forbidden)?;
+    let access = rights
+        .requests
+        .get(&payload.ns())
+        .copied()
+        .unwrap_or_default();
+    let is_own = inner
+        .from
+        .as_ref()
+        .is_none_or(|from| from.as_str() == cx.session.address.as_str());
+    let (Kind::Iq(kind), true, true) = (
+        inner.kind,
+        is_own && cx.session.exists,
+        inner.kind == iq.kind,
+    ) else {
         return Err(Condition::Forbidden.into());
     };
     if !access.allows(inner.kind) {
         return Err(Condition::Forbidden.into());
     }
-    let to = inner.to.clone().unwrap_or_else(|| cx.session.address.clone().into());
+    let to = inner
+        .to
+        .clone()
+        .unwrap_or_else(|| cx.session.address.clone().into());
     let iq = iq.clone();
-    cx.session.request(kind, to, &payload, cx.step, move |_, answer, step| {
-        let Some(answer) = answer else { return step.refuse(&iq, Condition::RemoteServerTimeout) };
-        let mut answer = answer.clone();
-        answer.id = inner.id.clone();
-        let forwarded = el("forwarded", ns::FORWARD).child(answer.to_element());
-        step.route(iq.result(Some(&el("privilege", ns::PRIVILEGE).child(forwarded))));
-    });
+    cx.session
+        .request(kind, to, &payload, cx.step, move |_, answer, step| {
+            let Some(answer) = answer else {
+                return step.refuse(&iq, Condition::RemoteServerTimeout);
+            };
+            let mut answer = answer.clone();
+            answer.id = inner.id.clone();
+            let forwarded = el("forwarded", ns::FORWARD).child(answer.to_element());
+            step.route(iq.result(Some(&el("privilege", ns::PRIVILEGE).child(forwarded))));
+        });
     Ok(IqAnswer::Deferred)
 }
 
 /// The component that answers this request in place of the server (XEP-0355 §4.2). Its own requests are answered here.
 fn delegate<'a>(env: &Env<'a>, place: AddressKind, iq: &Stanza) -> Option<&'a Component> {
-    let payload =
-        iq.payload.as_ref().filter(|_| matches!(place, AddressKind::Host | AddressKind::Account))?;
-    let answers =
-        |component: &&Component| component.rights.delegated.iter().any(|name| **name == *payload.ns);
+    let payload = iq
+        .payload
+        .as_ref()
+        .filter(|_| matches!(place, AddressKind::Host | AddressKind::Account))?;
+    let answers = |component: &&Component| {
+        component
+            .rights
+            .delegated
+            .iter()
+            .any(|name| **name == *payload.ns)
+    };
     let component = env.options.components.iter().find(answers)?;
-    let is_requester = iq.from.as_ref().is_some_and(|from| from.domain().as_str() == component.name);
+    let is_requester = iq
+        .from
+        .as_ref()
+        .is_some_and(|from| from.domain().as_str() == component.name);
     (!is_requester).then_some(component)
 }
 
 /// Forwards a request to a component, and relays the response.
 fn forward_to_component(cx: &mut Cx<'_, '_, impl Responder>, to: &Component, iq: &Stanza) {
-    let Ok(component) = Jid::new(&to.name) else { return cx.step.refuse(iq, Condition::ServiceUnavailable) };
+    let Ok(component) = Jid::new(&to.name) else {
+        return cx.step.refuse(iq, Condition::ServiceUnavailable);
+    };
     let forwarded = el("forwarded", ns::FORWARD).child(iq.to_element());
     let wrapped = el("delegation", ns::DELEGATION).child(forwarded);
     let iq = iq.clone();
-    cx.session.request(IqType::Set, component, &wrapped, cx.step, move |_, answer, step| {
-        let answer = answer.and_then(|answer| answer.child("delegation", ns::DELEGATION));
-        let inner = answer.as_ref().and_then(|answer| answer.get_child("forwarded", ns::FORWARD));
-        let inner = inner.and_then(|forwarded| self::inner_stanza(forwarded, "iq")?.ok());
-        let is_answer = |inner: &Stanza| {
-            inner.id == iq.id && inner.to == iq.from && inner.kind == Kind::Iq(IqType::Result)
-        };
-        match inner.filter(is_answer) {
-            Some(mut inner) => {
-                inner.from = iq.to.clone();
-                step.route(inner);
+    cx.session.request(
+        IqType::Set,
+        component,
+        &wrapped,
+        cx.step,
+        move |_, answer, step| {
+            let answer = answer.and_then(|answer| answer.child("delegation", ns::DELEGATION));
+            let inner = answer
+                .as_ref()
+                .and_then(|answer| answer.get_child("forwarded", ns::FORWARD));
+            let inner = inner.and_then(|forwarded| self::inner_stanza(forwarded, "iq")?.ok());
+            let is_answer = |inner: &Stanza| {
+                inner.id == iq.id && inner.to == iq.from && inner.kind == Kind::Iq(IqType::Result)
+            };
+            match inner.filter(is_answer) {
+                Some(mut inner) => {
+                    inner.from = iq.to.clone();
+                    step.route(inner);
+                }
+                None => step.refuse(&iq, Condition::ServiceUnavailable),
             }
-            None => step.refuse(&iq, Condition::ServiceUnavailable),
-        }
-    });
+        },
+    );
 }
 
 /// The permissions that a component is informed of when it connects (XEP-0356 §4.1.2, XEP-0355 §4.1).
 fn advertisements(env: &Env<'_>, name: &str) -> Vec<Stanza> {
-    let Some(component) = env.options.component(name).filter(|it| it.rights != Rights::default()) else {
+    let Some(component) = env
+        .options
+        .component(name)
+        .filter(|it| it.rights != Rights::default())
+    else {
         return vec![];
     };
     let rights = &component.rights;
     let perm = |access: &str| el("perm", ns::PRIVILEGE).with("access", access);
     let mut perms: Vec<Element> = vec![];
     if rights.rosters != Access::None {
-        perms.push(perm("roster").with("type", rights.rosters.name()).with("push", "false"));
+        perms.push(
+            perm("roster")
+                .with("type", rights.rosters.name())
+                .with("push", "false"),
+        );
     }
     if rights.messages {
         perms.push(perm("message").with("type", "outgoing"));
     }
     if !rights.requests.is_empty() {
         let namespace = |(name, access): (&String, &Access)| {
-            el("namespace", ns::PRIVILEGE).with("ns", name).with("type", access.name())
+            el("namespace", ns::PRIVILEGE)
+                .with("ns", name)
+                .with("type", access.name())
         };
         perms.push(perm("iq").children_of(rights.requests.iter().map(namespace)));
     }
     let delegated = |name: &String| el("delegated", ns::DELEGATION).with("namespace", name);
-    let delegation = el("delegation", ns::DELEGATION).children_of(rights.delegated.iter().map(delegated));
+    let delegation =
+        el("delegation", ns::DELEGATION).children_of(rights.delegated.iter().map(delegated));
     let privilege = el("privilege", ns::PRIVILEGE).children_of(perms);
     let messages_for = |domain: &muster_proto::options::Domain| {
         let message = |content: &Element| {
             let message = Stanza::message(MessageType::Normal).with(content);
-            Some(message.with_from(Jid::new(&domain.name).ok()?).with_to(Jid::new(name).ok()?))
+            Some(
+                message
+                    .with_from(Jid::new(&domain.name).ok()?)
+                    .with_to(Jid::new(name).ok()?),
+            )
         };
         [&privilege, &delegation]
             .into_iter()
@@ -209,7 +299,11 @@ fn advertisements(env: &Env<'_>, name: &str) -> Vec<Stanza> {
             .collect()
     };
     // The queue of a component has no room for the messages of all domains that were added at run time.
-    env.options.domains.configured().flat_map(|domain| -> Vec<Stanza> { messages_for(&domain) }).collect()
+    env.options
+        .domains
+        .configured()
+        .flat_map(|domain| -> Vec<Stanza> { messages_for(&domain) })
+        .collect()
 }
 
 #[cfg(test)]

@@ -20,7 +20,11 @@ pub struct Register;
 
 impl Feature for Register {
     fn spec(&self) -> Spec {
-        Spec { name: "XEP-0077", version: "2.4", title: "In-Band Registration" }
+        Spec {
+            name: "XEP-0077",
+            version: "2.4",
+            title: "In-Band Registration",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
@@ -37,7 +41,10 @@ fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     if !is_own(cx, iq) {
         return IqAnswer::Error(Condition::ServiceUnavailable.into());
     }
-    let at_home = iq.to.as_ref().is_none_or(|to| to.domain() == cx.session.address.domain());
+    let at_home = iq
+        .to
+        .as_ref()
+        .is_none_or(|to| to.domain() == cx.session.address.domain());
     if !at_home || cx.session.anonymous {
         let text = "You can change or remove only the account that you are logged in with.";
         return IqAnswer::Error(Condition::NotAllowed.text(text));
@@ -49,8 +56,11 @@ fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let done = match query {
         _ if device_passwords::is_session(iq.from.as_ref()) => Err(Condition::NotAllowed
             .text("A device password, or a login through a branch, cannot change the account.")),
-        _ if cx.step.options.roles.totp_required && cx.step.options.has_role(&cx.session.address) => {
-            Err(Condition::NotAllowed.text("This change needs a one-time code. Please use the dashboard."))
+        _ if cx.step.options.roles.totp_required
+            && cx.step.options.has_role(&cx.session.address) =>
+        {
+            Err(Condition::NotAllowed
+                .text("This change needs a one-time code. Please use the dashboard."))
         }
         Some(query) if query.has_child("remove", ns::REGISTER) => remove(cx, iq, &query),
         Some(query) => change_password(cx, iq, &query),
@@ -82,32 +92,52 @@ fn change_password(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<
     let value = |name| value(query, form.as_ref(), name);
     let missing = || Condition::BadRequest.text("A user name and a new password are needed.");
     let username = value("username").ok_or_else(missing)?;
-    let password = value("password").filter(|password| !password.is_empty()).ok_or_else(missing)?;
+    let password = value("password")
+        .filter(|password| !password.is_empty())
+        .ok_or_else(missing)?;
     if !is_username_of(&username, &cx.session.address) {
         return Err(StanzaError::from(Condition::NotAllowed).text("That is not your account."));
     }
     let domain = cx.step.options.domain(cx.session.address.domain().as_str());
-    check(&password, domain.map_or(0, |domain| domain.password_chars_min))?;
+    check(
+        &password,
+        domain.map_or(0, |domain| domain.password_chars_min),
+    )?;
     let (iq, by) = (without_content(iq), cx.sid);
-    cx.step.derive_keys(password, move |session, credentials, step| {
-        if by.is_some_and(|sid| session.resource(sid).is_none()) {
-            return step
-                .refuse(&iq, Condition::NotAuthorized.text("Your session has ended. Please log in again."));
-        }
-        let operation = Operation::SetPassword { new: Box::new(credentials), by, expected: None };
-        step.operate(session.address.clone(), operation, move |_, outcome, step| match outcome {
-            // The client must know that the new password is stored.
-            Ok(()) | Err(AccountError::Unconfirmed) => step.route(iq.result(None)),
-            Err(error) => step.refuse(&iq, error),
+    cx.step
+        .derive_keys(password, move |session, credentials, step| {
+            if by.is_some_and(|sid| session.resource(sid).is_none()) {
+                return step.refuse(
+                    &iq,
+                    Condition::NotAuthorized.text("Your session has ended. Please log in again."),
+                );
+            }
+            let operation = Operation::SetPassword {
+                new: Box::new(credentials),
+                by,
+                expected: None,
+            };
+            step.operate(
+                session.address.clone(),
+                operation,
+                move |_, outcome, step| match outcome {
+                    // The client must know that the new password is stored.
+                    Ok(()) | Err(AccountError::Unconfirmed) => step.route(iq.result(None)),
+                    Err(error) => step.refuse(&iq, error),
+                },
+            );
         });
-    });
     Ok(())
 }
 
 /// Whether a user name means this account; some clients send the whole address.
 fn is_username_of(username: &str, address: &BareJid) -> bool {
     let domain = address.domain().as_str();
-    let jid = if username.contains('@') { BareJid::new(username) } else { BareJid::of(username, domain) };
+    let jid = if username.contains('@') {
+        BareJid::new(username)
+    } else {
+        BareJid::of(username, domain)
+    };
     jid.is_ok_and(|jid| jid == *address)
 }
 
@@ -116,18 +146,25 @@ fn remove(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<(), Stanz
         return Err(Condition::BadRequest.into());
     }
     let iq = iq.clone();
-    cx.step.operate(cx.session.address.clone(), Operation::Close, move |session, closed, step| {
-        if let Err(error) = closed {
-            return step.refuse(&iq, error);
-        }
-        // The result goes first, because the purge ends the stream.
-        step.route(iq.result(None));
-        step.operate(session.address.clone(), Operation::Purge, |_, purged, _| {
-            if let Err(error) = purged {
-                tracing::warn!(?error, "the removal of an account is not complete and will be repeated");
+    cx.step.operate(
+        cx.session.address.clone(),
+        Operation::Close,
+        move |session, closed, step| {
+            if let Err(error) = closed {
+                return step.refuse(&iq, error);
             }
-        });
-    });
+            // The result goes first, because the purge ends the stream.
+            step.route(iq.result(None));
+            step.operate(session.address.clone(), Operation::Purge, |_, purged, _| {
+                if let Err(error) = purged {
+                    tracing::warn!(
+                        ?error,
+                        "the removal of an account is not complete and will be repeated"
+                    );
+                }
+            });
+        },
+    );
     Ok(())
 }
 

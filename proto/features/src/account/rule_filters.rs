@@ -15,7 +15,11 @@ pub struct DeliveryRules;
 
 impl Feature for DeliveryRules {
     fn spec(&self) -> Spec {
-        Spec { name: "delivery-rules", version: "1", title: "Delivery Rules" }
+        Spec {
+            name: "delivery-rules",
+            version: "1",
+            title: "Delivery Rules",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
@@ -50,7 +54,9 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 
 /// A membership gives its inviter no further way to the user. Unless the user has chosen the room, the inviter counts as the sender.
 fn is_unwanted(cx: &mut Cx<'_, '_>, stanza: &Stanza, inviter: Jid) -> bool {
-    let (session, Some(from)) = (&*cx.session, &stanza.from) else { return false };
+    let (session, Some(from)) = (&*cx.session, &stanza.from) else {
+        return false;
+    };
     let is_blocked = blocking::is_blocked_sender(session, &inviter);
     let mut direct = stanza.clone().with_from(inviter);
     direct.kind = Kind::Message(MessageType::Chat);
@@ -59,12 +65,17 @@ fn is_unwanted(cx: &mut Cx<'_, '_>, stanza: &Stanza, inviter: Jid) -> bool {
         && session.relation(Some(from)) != Relation::Room
         && !sleep::is_of_room(session, from)
         && !inbox::item_ids(session, ns::BOOKMARKS).any(|room| room == from.as_bare_str());
-    decision.iter().filter(|_| is_unwanted).for_each(|decision| record_at_account(decision, stanza, cx));
+    decision
+        .iter()
+        .filter(|_| is_unwanted)
+        .for_each(|decision| record_at_account(decision, stanza, cx));
     is_unwanted
 }
 
 fn stops_stranger(decision: &Decision) -> bool {
-    decision.stopped_by().is_some_and(|rule| rule.contact == Some(false))
+    decision
+        .stopped_by()
+        .is_some_and(|rule| rule.contact == Some(false))
 }
 
 /// An error can answer the user's own message, so it passes the rules against strangers. Its other children do not.
@@ -74,8 +85,11 @@ fn remove_content_of_error(cx: &Cx<'_, '_>, stanza: &mut Stanza) {
     }
     let mut message = stanza.clone();
     message.kind = Kind::Message(MessageType::Chat);
-    let traffic = Traffic::of(&message, cx.step.options).filter(|it| !sleep::is_of_room(cx.session, it.from));
+    let traffic =
+        Traffic::of(&message, cx.step.options).filter(|it| !sleep::is_of_room(cx.session, it.from));
     if traffic.is_some_and(|it| stops_stranger(&cx.session.decide(it, cx.step))) {
-        stanza.remove(Facts::BODY | Facts::SUBJECT | Facts::OTHER, |child| child.name() != "error");
+        stanza.remove(Facts::BODY | Facts::SUBJECT | Facts::OTHER, |child| {
+            child.name() != "error"
+        });
     }
 }

@@ -88,7 +88,10 @@ impl State for Sleepers {
                 }
             }
             Change::Schedule(sid, schedule) => {
-                self.0.iter_mut().filter(|it| it.sid == sid).for_each(|it| it.schedule = schedule);
+                self.0
+                    .iter_mut()
+                    .filter(|it| it.sid == sid)
+                    .for_each(|it| it.schedule = schedule);
             }
         }
     }
@@ -105,7 +108,14 @@ impl Sleeper {
         let occupancies = client.features.get::<Occupancies>()?.occupied_by(client);
         occupancies.rooms().next()?;
         let (jid, until) = (client.jid.clone(), Timestamp(date.0 + SLEEP_MILLIS_MAX));
-        Some(Self { sid: client.sid, jid, registration, occupancies, until, schedule: Schedule::default() })
+        Some(Self {
+            sid: client.sid,
+            jid,
+            registration,
+            occupancies,
+            until,
+            schedule: Schedule::default(),
+        })
     }
 
     /// Whether a client is a later session of the same device.
@@ -121,14 +131,23 @@ impl Sleeper {
 
 impl Feature for Sleep {
     fn spec(&self) -> Spec {
-        Spec { name: "sleep", version: "1", title: "Sleeping Devices in Rooms" }
+        Spec {
+            name: "sleep",
+            version: "1",
+            title: "Sleeping Devices in Rooms",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.state::<Occupancies>();
         hooks.state::<Sleepers>();
         hooks.state::<stored::NextWrite>();
-        hooks.sleeping_devices(SleepHooks { count, summary: summary::of, device_in, check: on_check });
+        hooks.sleeping_devices(SleepHooks {
+            count,
+            summary: summary::of,
+            device_in,
+            check: on_check,
+        });
         hooks.filter(Filter::ToAccount, on_incoming);
         hooks.on(HookPoint::Sent, |cx, event| {
             let Event::Sent(stanza) = event else { return };
@@ -138,11 +157,19 @@ impl Feature for Sleep {
         hooks.on(HookPoint::Closing, |cx, _| on_session_closing(cx));
         hooks.on(HookPoint::Evicted, |cx, event| {
             let Event::Evicted(name) = *event else { return };
-            let is_evicted = |it: &Sleeper| name.is_none_or(|name| it.jid.resource().as_str() == name);
-            select(cx.session, is_evicted).into_iter().for_each(|sid| leave_all(cx, sid));
+            let is_evicted =
+                |it: &Sleeper| name.is_none_or(|name| it.jid.resource().as_str() == name);
+            select(cx.session, is_evicted)
+                .into_iter()
+                .for_each(|sid| leave_all(cx, sid));
         });
         hooks.on(HookPoint::SiteRefresh, check_rooms);
-        let changes = [HookPoint::Available, HookPoint::Detached, HookPoint::Resumed, HookPoint::Closed];
+        let changes = [
+            HookPoint::Available,
+            HookPoint::Detached,
+            HookPoint::Resumed,
+            HookPoint::Closed,
+        ];
         for point in changes.into_iter().chain([HookPoint::Timer]) {
             hooks.on(point, |cx, event| {
                 reconcile(cx);
@@ -158,13 +185,20 @@ impl Feature for Sleep {
 }
 
 fn sleepers(session: &Session) -> &[Sleeper] {
-    session.features.get::<Sleepers>().map_or(&[], |sleepers| &sleepers.0)
+    session
+        .features
+        .get::<Sleepers>()
+        .map_or(&[], |sleepers| &sleepers.0)
 }
 
 fn count(session: &Session) -> usize {
     match sleepers(session) {
         [] => 0,
-        all => all.iter().map(|sleeper| sleeper.registration).collect::<BTreeSet<_>>().len(),
+        all => all
+            .iter()
+            .map(|sleeper| sleeper.registration)
+            .collect::<BTreeSet<_>>()
+            .len(),
     }
 }
 
@@ -173,12 +207,18 @@ fn find(session: &Session, sid: SessionId) -> Option<&Sleeper> {
 }
 
 fn select(session: &Session, is_selected: impl Fn(&Sleeper) -> bool) -> Vec<SessionId> {
-    sleepers(session).iter().filter(|sleeper| is_selected(sleeper)).map(|sleeper| sleeper.sid).collect()
+    sleepers(session)
+        .iter()
+        .filter(|sleeper| is_selected(sleeper))
+        .map(|sleeper| sleeper.sid)
+        .collect()
 }
 
 /// A session ends. If its device has a registration, its rooms get no unavailable presence.
 fn on_session_closing(cx: &mut Cx<'_, '_>) {
-    let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return };
+    let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else {
+        return;
+    };
     let Some(sleeper) = Sleeper::of(cx.session, client, cx.step.date) else {
         // The store may have the client with rooms that it has left.
         if client.features.get::<Occupancies>().is_some()
@@ -189,8 +229,12 @@ fn on_session_closing(cx: &mut Cx<'_, '_>) {
         return;
     };
     let sid = sleeper.sid;
-    let addresses: Vec<_> =
-        client.directed.iter().filter(|to| sleeper.occupancies.of(to).is_some()).cloned().collect();
+    let addresses: Vec<_> = client
+        .directed
+        .iter()
+        .filter(|to| sleeper.occupancies.of(to).is_some())
+        .cloned()
+        .collect();
     for address in addresses {
         cx.commit(session::Change::Directed(sid, address, false));
     }
@@ -205,31 +249,54 @@ fn on_session_closing(cx: &mut Cx<'_, '_>) {
 /// The hourly check: ends the sleepers whose time has passed, and asks the rooms that can have lost the others.
 fn on_check(cx: &mut Cx<'_, '_>) {
     if sleepers(cx.session).is_empty() && cx.session.resources.is_empty() {
-        return cx.step.persist(vec![sleeping::index_write(&cx.session.address, false)]);
+        return cx
+            .step
+            .persist(vec![sleeping::index_write(&cx.session.address, false)]);
     }
     reconcile(cx);
     for sid in select(cx.session, |_| true) {
-        let Some(sleeper) = find(cx.session, sid) else { continue };
-        sleeper.occupancies.unstored_addresses().for_each(|to| cx.step.route(self_ping(&sleeper.jid, to)));
+        let Some(sleeper) = find(cx.session, sid) else {
+            continue;
+        };
+        sleeper
+            .occupancies
+            .unstored_addresses()
+            .for_each(|to| cx.step.route(self_ping(&sleeper.jid, to)));
         let schedule = sleeper.schedule;
         if schedule.is_woken {
-            cx.change::<Sleepers>(&Change::Schedule(sid, Schedule { is_woken: false, ..schedule }));
+            cx.change::<Sleepers>(&Change::Schedule(
+                sid,
+                Schedule {
+                    is_woken: false,
+                    ..schedule
+                },
+            ));
         }
     }
 }
 
 /// Asks a room whether the device still has this occupant address (XEP-0410).
 fn self_ping(device: &FullJid, occupant: FullJid) -> Stanza {
-    Stanza::iq(IqType::Get, PING_ID, Some(&el("ping", ns::PING))).with_from(device.clone()).with_to(occupant)
+    Stanza::iq(IqType::Get, PING_ID, Some(&el("ping", ns::PING)))
+        .with_from(device.clone())
+        .with_to(occupant)
 }
 
 /// Checks that the sleepers are still in their rooms at another site. A room answers only if it has lost one.
 fn check_rooms(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
-    let Event::SiteRefresh(site) = *event else { return };
+    let Event::SiteRefresh(site) = *event else {
+        return;
+    };
     let options = cx.step.options;
     for sleeper in sleepers(cx.session) {
-        let rooms = sleeper.occupancies.addresses().filter(|it| options.may_be_room_of(it, site));
-        rooms.for_each(|room| cx.step.route(check(sleeper.jid.clone(), SLEEPER_CHECK_ID).with_to(room)));
+        let rooms = sleeper
+            .occupancies
+            .addresses()
+            .filter(|it| options.may_be_room_of(it, site));
+        rooms.for_each(|room| {
+            cx.step
+                .route(check(sleeper.jid.clone(), SLEEPER_CHECK_ID).with_to(room))
+        });
     }
 }
 
@@ -241,16 +308,23 @@ pub(super) fn on_registrations_changed(cx: &mut Cx<'_, '_>) {
 
 /// Whether the address belongs to a room in which a device of the account sleeps.
 pub(super) fn is_of_room(session: &Session, address: &Jid) -> bool {
-    sleepers(session).iter().any(|sleeper| sleeper.occupancies.of(address).is_some())
+    sleepers(session)
+        .iter()
+        .any(|sleeper| sleeper.occupancies.of(address).is_some())
 }
 
 fn device_in(session: &Session, room: &BareJid) -> Option<FullJid> {
-    sleepers(session).iter().rfind(|it| it.occupancies.get(room).is_some()).map(|it| it.jid.clone())
+    sleepers(session)
+        .iter()
+        .rfind(|it| it.occupancies.get(room).is_some())
+        .map(|it| it.jid.clone())
 }
 
 /// The rooms in which devices of the account sleep. A room can occur several times.
 pub(super) fn rooms(session: &Session) -> impl Iterator<Item = &BareJid> {
-    sleepers(session).iter().flat_map(|sleeper| sleeper.occupancies.rooms())
+    sleepers(session)
+        .iter()
+        .flat_map(|sleeper| sleeper.occupancies.rooms())
 }
 
 /// Updates the sleepers after a change of the registrations or the clients, and runs their timers.
@@ -258,11 +332,18 @@ fn reconcile(cx: &mut Cx<'_, '_>) {
     for sid in select(cx.session, |_| true) {
         leave_unwanted(cx, sid);
         let (session, now) = (&*cx.session, cx.step.now);
-        let Some(sleeper) = find(session, sid) else { continue };
+        let Some(sleeper) = find(session, sid) else {
+            continue;
+        };
         let mut schedule = sleeper.schedule;
-        let is_online = session.available().any(|it| it.is_attached() && sleeper.is_device(session, it));
-        schedule.leave_at = is_online.then(|| schedule.leave_at.unwrap_or(now.after_millis(REJOIN_MILLIS)));
-        if sleeper.registrations(session).is_empty() || schedule.leave_at.is_some_and(|at| at <= now) {
+        let is_online = session
+            .available()
+            .any(|it| it.is_attached() && sleeper.is_device(session, it));
+        schedule.leave_at =
+            is_online.then(|| schedule.leave_at.unwrap_or(now.after_millis(REJOIN_MILLIS)));
+        if sleeper.registrations(session).is_empty()
+            || schedule.leave_at.is_some_and(|at| at <= now)
+        {
             leave_all(cx, sid);
             continue;
         }
@@ -281,22 +362,40 @@ fn reconcile(cx: &mut Cx<'_, '_>) {
 /// the other occupants notice nothing (XEP-0045 §7.2.8), and a temporary room is never empty.
 fn leave_unwanted(cx: &mut Cx<'_, '_>, sid: SessionId) {
     let session = &*cx.session;
-    let Some(sleeper) = find(session, sid) else { return };
-    let clients =
-        session.resources.iter().filter(|it| it.jid != sleeper.jid && sleeper.is_device(session, it));
-    let joined: Vec<_> = clients.filter_map(|client| client.features.get::<Occupancies>()).collect();
+    let Some(sleeper) = find(session, sid) else {
+        return;
+    };
+    let clients = session
+        .resources
+        .iter()
+        .filter(|it| it.jid != sleeper.jid && sleeper.is_device(session, it));
+    let joined: Vec<_> = clients
+        .filter_map(|client| client.features.get::<Occupancies>())
+        .collect();
     let is_unwanted = |room: &&BareJid| {
-        joined.iter().any(|occupancies| occupancies.get(room).is_some())
+        joined
+            .iter()
+            .any(|occupancies| occupancies.get(room).is_some())
             || session.hides_presence(room, cx.step)
     };
-    let rooms: Vec<_> = sleeper.occupancies.rooms().filter(is_unwanted).cloned().collect();
+    let rooms: Vec<_> = sleeper
+        .occupancies
+        .rooms()
+        .filter(is_unwanted)
+        .cloned()
+        .collect();
     rooms.iter().for_each(|room| leave(cx, sid, room));
 }
 
 fn leave_all(cx: &mut Cx<'_, '_>, sid: SessionId) {
-    let Some(sleeper) = find(cx.session, sid) else { return };
+    let Some(sleeper) = find(cx.session, sid) else {
+        return;
+    };
     let gone = gone_presence(sleeper.jid.clone());
-    sleeper.occupancies.addresses().for_each(|address| cx.step.route(gone.clone().with_to(address)));
+    sleeper
+        .occupancies
+        .addresses()
+        .for_each(|address| cx.step.route(gone.clone().with_to(address)));
     remove(cx, sid);
 }
 
@@ -311,17 +410,26 @@ fn set_occupancy(cx: &mut Cx<'_, '_>, sid: SessionId, room: BareJid, occupancy: 
 }
 
 fn leave(cx: &mut Cx<'_, '_>, sid: SessionId, room: &BareJid) {
-    let Some(sleeper) = find(cx.session, sid) else { return };
-    let Some(address) = sleeper.occupancies.get(room).and_then(|occupancy| occupancy.address(room)) else {
+    let Some(sleeper) = find(cx.session, sid) else {
         return;
     };
-    cx.step.route(gone_presence(sleeper.jid.clone()).with_to(address));
+    let Some(address) = sleeper
+        .occupancies
+        .get(room)
+        .and_then(|occupancy| occupancy.address(room))
+    else {
+        return;
+    };
+    cx.step
+        .route(gone_presence(sleeper.jid.clone()).with_to(address));
     remove_room(cx, sid, room);
 }
 
 /// Removes a room of a sleeper without telling the room. The sleeper ends with its last room.
 fn remove_room(cx: &mut Cx<'_, '_>, sid: SessionId, room: &BareJid) {
-    match find(cx.session, sid).is_some_and(|sleeper| sleeper.occupancies.rooms().all(|it| it == room)) {
+    match find(cx.session, sid)
+        .is_some_and(|sleeper| sleeper.occupancies.rooms().all(|it| it == room))
+    {
         true => remove(cx, sid),
         false => set_occupancy(cx, sid, room.clone(), None),
     }
@@ -329,23 +437,33 @@ fn remove_room(cx: &mut Cx<'_, '_>, sid: SessionId, room: &BareJid) {
 
 /// A fault has removed a sleeper from a room. Only the app can join again, because it knows the password of the room.
 fn on_room_lost(cx: &mut Cx<'_, '_>, sid: SessionId, room: &BareJid) {
-    let Some(&Sleeper { schedule, .. }) = find(cx.session, sid) else { return };
+    let Some(&Sleeper { schedule, .. }) = find(cx.session, sid) else {
+        return;
+    };
     if !schedule.is_woken {
-        cx.change::<Sleepers>(&Change::Schedule(sid, Schedule { is_woken: true, ..schedule }));
+        cx.change::<Sleepers>(&Change::Schedule(
+            sid,
+            Schedule {
+                is_woken: true,
+                ..schedule
+            },
+        ));
         wake(cx, sid);
     }
     remove_room(cx, sid, room);
 }
 
 fn wake(cx: &mut Cx<'_, '_>, sid: SessionId) {
-    let Some((jid, number)) = find(cx.session, sid).map(|it| (it.jid.clone(), it.registration)) else {
+    let Some((jid, number)) = find(cx.session, sid).map(|it| (it.jid.clone(), it.registration))
+    else {
         return;
     };
     push::wake_sleeper(cx, &jid, number);
 }
 
 fn notify(cx: &mut Cx<'_, '_>, sid: SessionId, stanza: &Stanza) {
-    let Some((jid, number)) = find(cx.session, sid).map(|it| (it.jid.clone(), it.registration)) else {
+    let Some((jid, number)) = find(cx.session, sid).map(|it| (it.jid.clone(), it.registration))
+    else {
         return;
     };
     push::notify_sleeper(cx, &jid, number, stanza);
@@ -356,10 +474,17 @@ fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let session = &*cx.session;
     let is_relevant = || {
         is_ping(stanza)
-            || matches!(stanza.kind, Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
+            || matches!(
+                stanza.kind,
+                Kind::Presence(PresenceType::Available | PresenceType::Unavailable)
+            )
     };
-    let sender = cx.sid.filter(|_| !sleepers(session).is_empty() && is_relevant());
-    let Some(client) = sender.and_then(|sid| session.resource(sid)) else { return };
+    let sender = cx
+        .sid
+        .filter(|_| !sleepers(session).is_empty() && is_relevant());
+    let Some(client) = sender.and_then(|sid| session.resource(sid)) else {
+        return;
+    };
     let (client_sid, jid) = (client.sid, client.jid.clone());
     for sid in select(session, |sleeper| sleeper.is_device(session, client)) {
         let Some(to) = &stanza.to else {
@@ -368,8 +493,15 @@ fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
             }
             continue;
         };
-        let (Some(sleeper), room) = (find(cx.session, sid), to.to_bare()) else { continue };
-        let Some(occupancy) = sleeper.occupancies.get(&room).filter(|_| to.is_full()).cloned() else {
+        let (Some(sleeper), room) = (find(cx.session, sid), to.to_bare()) else {
+            continue;
+        };
+        let Some(occupancy) = sleeper
+            .occupancies
+            .get(&room)
+            .filter(|_| to.is_full())
+            .cloned()
+        else {
             continue;
         };
         match (stanza.kind, sleeper.jid == jid) {
@@ -396,13 +528,26 @@ fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
 fn on_room_message(cx: &mut Cx<'_, '_>, message: &Stanza) -> bool {
     inbox::on_room_message(cx, message);
     let is_copy = message.to.as_ref().is_some_and(Jid::is_bare) && is_member_copy(message);
-    let (session, Some(from), true) = (&*cx.session, &message.from, is_copy) else { return false };
-    let is_inside =
-        |client: &&Resource| client.directed.iter().any(|to| to.as_bare_str() == from.as_bare_str());
-    let clients =
-        session.resources.iter().filter(is_inside).map(|it| push::registration_numbers(session, it.sid));
-    let asleep = sleepers(session).iter().filter(|it| it.occupancies.of(from).is_some());
-    let occupants: Vec<_> = clients.chain(asleep.map(|it| it.registrations(session))).collect();
+    let (session, Some(from), true) = (&*cx.session, &message.from, is_copy) else {
+        return false;
+    };
+    let is_inside = |client: &&Resource| {
+        client
+            .directed
+            .iter()
+            .any(|to| to.as_bare_str() == from.as_bare_str())
+    };
+    let clients = session
+        .resources
+        .iter()
+        .filter(is_inside)
+        .map(|it| push::registration_numbers(session, it.sid));
+    let asleep = sleepers(session)
+        .iter()
+        .filter(|it| it.occupancies.of(from).is_some());
+    let occupants: Vec<_> = clients
+        .chain(asleep.map(|it| it.registrations(session)))
+        .collect();
     if !is_silent_copy(message) {
         push::notify_member(cx, message, &occupants);
     }
@@ -419,8 +564,13 @@ fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if is_of_room && on_room_message(cx, stanza) || occupancies::on_incoming(cx, stanza) {
         return Verdict::Drop;
     }
-    let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return Verdict::Pass };
-    let mut addressed = sleepers(cx.session).iter().filter(|sleeper| sleeper.jid == *to).peekable();
+    let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
+        return Verdict::Pass;
+    };
+    let mut addressed = sleepers(cx.session)
+        .iter()
+        .filter(|sleeper| sleeper.jid == *to)
+        .peekable();
     if addressed.peek().is_none() {
         return Verdict::Pass;
     }
@@ -428,13 +578,17 @@ fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_bound = cx.session.resources.iter().any(|client| client.jid == *to);
     if is_ping(stanza)
         && !is_bound
-        && addressed.clone().any(|sleeper| sleeper.occupancies.are_served_by(from))
+        && addressed
+            .clone()
+            .any(|sleeper| sleeper.occupancies.are_served_by(from))
     {
         cx.step.route(stanza.result(None));
         return Verdict::Drop;
     }
     let room = from.to_bare();
-    let Some((sleeper, occupancy)) = addressed.find_map(|it| Some((it, it.occupancies.get(&room)?))) else {
+    let Some((sleeper, occupancy)) =
+        addressed.find_map(|it| Some((it, it.occupancies.get(&room)?)))
+    else {
         return Verdict::Pass;
     };
     let sid = sleeper.sid;
@@ -446,7 +600,9 @@ fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         }
         Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => {
             match OwnPresence::read(stanza, Some(occupancy)) {
-                Some(OwnPresence::Renamed(occupancy)) => set_occupancy(cx, sid, room, Some(occupancy)),
+                Some(OwnPresence::Renamed(occupancy)) => {
+                    set_occupancy(cx, sid, room, Some(occupancy))
+                }
                 Some(OwnPresence::Removed) => remove_room(cx, sid, &room),
                 Some(OwnPresence::Lost) => on_room_lost(cx, sid, &room),
                 Some(OwnPresence::Joined(_)) | None => {}
@@ -463,9 +619,13 @@ fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         // The room sends a private message to each address with that nickname. The account takes one copy.
         Kind::Message(MessageType::Chat | MessageType::Normal) if !is_bound => {
             let has_nick = |(_, occupancies): &(SessionId, &Occupancies)| {
-                occupancies.get(&room).is_some_and(|it| it.nick == occupancy.nick)
+                occupancies
+                    .get(&room)
+                    .is_some_and(|it| it.nick == occupancy.nick)
             };
-            let first = occupancies::all(cx.session).find(has_nick).map_or(sid, |(first, _)| first);
+            let first = occupancies::all(cx.session)
+                .find(has_nick)
+                .map_or(sid, |(first, _)| first);
             if first == sid {
                 // An error from the full address would remove the device from the room (XEP-0045 §18.1.2).
                 stanza.to = Some(Jid::from(cx.session.address.clone()));
@@ -482,7 +642,11 @@ fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 }
 
 fn is_ping(stanza: &Stanza) -> bool {
-    stanza.kind == Kind::Iq(IqType::Get) && stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::PING)
+    stanza.kind == Kind::Iq(IqType::Get)
+        && stanza
+            .payload
+            .as_ref()
+            .is_some_and(|it| *it.ns == *ns::PING)
 }
 
 /// Whether the answer to a self-ping says that the sender is not an occupant (XEP-0410 §3.1). Temporary errors say nothing.
@@ -495,7 +659,10 @@ fn is_not_joined_error(answer: &Stanza) -> bool {
         "remote-server-timeout",
     ];
     answer.child("error", ns::CLIENT).is_some_and(|error| {
-        error.attr("type") != Some("wait") && !harmless.iter().any(|name| error.has_child(name, ns::STANZAS))
+        error.attr("type") != Some("wait")
+            && !harmless
+                .iter()
+                .any(|name| error.has_child(name, ns::STANZAS))
     })
 }
 

@@ -20,7 +20,12 @@ use crate::server::user_search;
 
 pub(super) const SOURCE: Source = Source {
     document: |account| VCARD.get(account),
-    nodes: &[ns::VCARD4_NODE, ns::NICK, ns::AVATAR_DATA, ns::AVATAR_METADATA],
+    nodes: &[
+        ns::VCARD4_NODE,
+        ns::NICK,
+        ns::AVATAR_DATA,
+        ns::AVATAR_METADATA,
+    ],
 };
 
 /// XEP-0054.
@@ -28,18 +33,35 @@ pub struct Vcard;
 
 impl Feature for Vcard {
     fn spec(&self) -> Spec {
-        Spec { name: "XEP-0054", version: "1.3.0", title: "vcard-temp" }
+        Spec {
+            name: "XEP-0054",
+            version: "1.3.0",
+            title: "vcard-temp",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::VCARD]);
         hooks.announce(AddressKind::Account, &[ns::VCARD]);
-        hooks.iq_get(AddressKind::Account, ns::VCARD, "vCard", |cx, iq| read(cx, iq).into());
-        hooks.iq_set(AddressKind::Account, ns::VCARD, "vCard", |cx, iq| write(cx, iq).into());
-        hooks.iq_set(AddressKind::Account, managed_profile::NAMESPACE, "profile", |cx, iq| {
-            managed_profile::update(cx, iq).into()
+        hooks.iq_get(AddressKind::Account, ns::VCARD, "vCard", |cx, iq| {
+            read(cx, iq).into()
         });
-        hooks.node(ns::NICK, NodeHooks { changed: Some(nickname_changed), ..NodeHooks::default() });
+        hooks.iq_set(AddressKind::Account, ns::VCARD, "vCard", |cx, iq| {
+            write(cx, iq).into()
+        });
+        hooks.iq_set(
+            AddressKind::Account,
+            managed_profile::NAMESPACE,
+            "profile",
+            |cx, iq| managed_profile::update(cx, iq).into(),
+        );
+        hooks.node(
+            ns::NICK,
+            NodeHooks {
+                changed: Some(nickname_changed),
+                ..NodeHooks::default()
+            },
+        );
     }
 }
 
@@ -49,20 +71,43 @@ pub(super) fn empty() -> Element {
 
 /// The items with the text of a profile.
 pub(super) fn text_items(cx: &Cx<'_, '_>) -> Vec<ItemName> {
-    [ns::VCARD4_NODE, ns::NICK].into_iter().filter_map(|node| conversion::newest(cx, node)).collect()
+    [ns::VCARD4_NODE, ns::NICK]
+        .into_iter()
+        .filter_map(|node| conversion::newest(cx, node))
+        .collect()
 }
 
 /// A vCard in which these fields replace those of this name.
-pub(super) fn replace(vcard: &Element, name: &str, fields: impl IntoIterator<Item = Element>) -> Element {
-    with_children(vcard, vcard.children().filter(|field| !field.is(name, ns::VCARD)).cloned().chain(fields))
+pub(super) fn replace(
+    vcard: &Element,
+    name: &str,
+    fields: impl IntoIterator<Item = Element>,
+) -> Element {
+    with_children(
+        vcard,
+        vcard
+            .children()
+            .filter(|field| !field.is(name, ns::VCARD))
+            .cloned()
+            .chain(fields),
+    )
 }
 
 pub(super) fn without_picture(vcard: &Element) -> Element {
-    with_children(vcard, vcard.children().filter(|field| Picture::of(field).is_none()).cloned())
+    with_children(
+        vcard,
+        vcard
+            .children()
+            .filter(|field| Picture::of(field).is_none())
+            .cloned(),
+    )
 }
 
 pub(super) fn nickname_in(vcard: &Element) -> String {
-    vcard.get_child("NICKNAME", ns::VCARD).map(|field| field.text().trim().to_owned()).unwrap_or_default()
+    vcard
+        .get_child("NICKNAME", ns::VCARD)
+        .map(|field| field.text().trim().to_owned())
+        .unwrap_or_default()
 }
 
 /// The published nickname (XEP-0172 §4.3).
@@ -73,7 +118,11 @@ pub(super) fn nickname(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Option<String> {
 /// The part of the vCard that has the access of the vCard4.
 pub(super) fn profile(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Option<Element> {
     let published = || snapshot.newest(cx, ns::VCARD4_NODE);
-    profile_of(snapshot.document.as_ref(), |name| node(cx.session, name), published)
+    profile_of(
+        snapshot.document.as_ref(),
+        |name| node(cx.session, name),
+        published,
+    )
 }
 
 fn profile_of<'a>(
@@ -82,8 +131,17 @@ fn profile_of<'a>(
     published: impl FnOnce() -> Option<Element>,
 ) -> Option<Element> {
     // A restored document can have a copy of the avatar.
-    let is_converted = SOURCE.nodes.iter().any(|name| *name != ns::NICK && node(name).is_some());
-    let stored = stored.map(|stored| if is_converted { without_picture(stored) } else { stored.clone() });
+    let is_converted = SOURCE
+        .nodes
+        .iter()
+        .any(|name| *name != ns::NICK && node(name).is_some());
+    let stored = stored.map(|stored| {
+        if is_converted {
+            without_picture(stored)
+        } else {
+            stored.clone()
+        }
+    });
     if !node(ns::VCARD4_NODE).is_some_and(|node| node.config.persist) {
         return stored;
     }
@@ -100,8 +158,14 @@ fn text_for(
     nick: Option<String>,
 ) -> Option<Element> {
     let profile = profile.filter(|_| reader.may_read(cx, ns::VCARD4_NODE));
-    let Some(nick) = nick.filter(|_| reader.may_read(cx, ns::NICK)) else { return profile };
-    Some(replace(&profile.unwrap_or_else(empty), "NICKNAME", [el("NICKNAME", ns::VCARD).text_of(nick)]))
+    let Some(nick) = nick.filter(|_| reader.may_read(cx, ns::NICK)) else {
+        return profile;
+    };
+    Some(replace(
+        &profile.unwrap_or_else(empty),
+        "NICKNAME",
+        [el("NICKNAME", ns::VCARD).text_of(nick)],
+    ))
 }
 
 /// The vCard for an export, with the parts from the nodes that `may_read` selects.
@@ -110,14 +174,27 @@ pub(super) fn exported(
     nodes: &PersonalNodes,
     may_read: &dyn Fn(&str) -> bool,
 ) -> Option<Element> {
-    let profile = profile_of(stored.as_ref(), |name| nodes.get(name), || nodes.newest(ns::VCARD4_NODE));
-    let nick = nodes.newest(ns::NICK).filter(|nick| has_text(nick) && may_read(ns::NICK));
+    let profile = profile_of(
+        stored.as_ref(),
+        |name| nodes.get(name),
+        || nodes.newest(ns::VCARD4_NODE),
+    );
+    let nick = nodes
+        .newest(ns::NICK)
+        .filter(|nick| has_text(nick) && may_read(ns::NICK));
     let nick = nick.map(|nick| el("NICKNAME", ns::VCARD).text_of(nick.text().trim()));
-    let photo =
-        avatars::exported(nodes).filter(|_| may_read(ns::AVATAR_METADATA) && may_read(ns::AVATAR_DATA));
-    nick.into_iter().chain(photo).fold(profile.filter(|_| may_read(ns::VCARD4_NODE)), |vcard, field| {
-        Some(replace(&vcard.unwrap_or_else(empty), field.name(), [field.clone()]))
-    })
+    let photo = avatars::exported(nodes)
+        .filter(|_| may_read(ns::AVATAR_METADATA) && may_read(ns::AVATAR_DATA));
+    nick.into_iter().chain(photo).fold(
+        profile.filter(|_| may_read(ns::VCARD4_NODE)),
+        |vcard, field| {
+            Some(replace(
+                &vcard.unwrap_or_else(empty),
+                field.name(),
+                [field.clone()],
+            ))
+        },
+    )
 }
 
 /// The write that lists the public part of a profile for searches.
@@ -141,7 +218,9 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     };
     let picture_for = Some(reader.clone()).filter(|_| !user_search::is_search_request(iq));
     let select = move |cx: &Cx<'_, '_>| {
-        let picture = picture_for.as_ref().and_then(|reader| avatars::item_for(cx, reader));
+        let picture = picture_for
+            .as_ref()
+            .and_then(|reader| avatars::item_for(cx, reader));
         text_items(cx).into_iter().chain(picture).collect()
     };
     let iq = iq.clone();
@@ -150,7 +229,9 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
             let text = text_for(cx, &reader, profile(cx, &snapshot), nickname(cx, &snapshot));
             match avatars::photo(cx, &snapshot, &reader) {
                 Some(photo) => Ok(replace(&text.unwrap_or_else(empty), "PHOTO", [photo])),
-                None => text.or(default).ok_or_else(|| Condition::ServiceUnavailable.into()),
+                None => text
+                    .or(default)
+                    .ok_or_else(|| Condition::ServiceUnavailable.into()),
             }
         });
         match vcard {
@@ -167,11 +248,18 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
         return Err(Condition::Forbidden.into());
     }
     let vcard = iq.child("vCard", ns::VCARD).ok_or(Condition::BadRequest)?;
-    let (picture, mut text) = (vcard.children().find_map(Picture::of), without_picture(&vcard));
+    let (picture, mut text) = (
+        vcard.children().find_map(Picture::of),
+        without_picture(&vcard),
+    );
     // A client must be able to save the avatar that the server has put into its vCard.
-    let is_known = picture.as_ref().is_some_and(|picture| picture.is_current(cx));
-    let (bytes, max) =
-        (to_xml(if is_known { &text } else { &vcard }).len(), cx.step.options.limits.vcard_bytes_max);
+    let is_known = picture
+        .as_ref()
+        .is_some_and(|picture| picture.is_current(cx));
+    let (bytes, max) = (
+        to_xml(if is_known { &text } else { &vcard }).len(),
+        cx.step.options.limits.vcard_bytes_max,
+    );
     if bytes > max {
         let text = format!("A vCard may have {max} bytes, this one has {bytes}.");
         return Err(StanzaError::from(Condition::PolicyViolation).text(text));
@@ -183,11 +271,19 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
             Err(error) => return cx.step.refuse(&iq, error),
         };
         let (nick, nick_edit) = take_nickname(cx, &snapshot, &mut text);
-        let mut edits: Vec<_> =
-            vcard4::edit(cx, &snapshot, &text, is_empty).into_iter().chain(nick_edit).collect();
-        edits.extend(picture.map_or_else(|| avatars::removal(cx, is_empty), |picture| picture.edits(cx)));
+        let mut edits: Vec<_> = vcard4::edit(cx, &snapshot, &text, is_empty)
+            .into_iter()
+            .chain(nick_edit)
+            .collect();
+        edits.extend(picture.map_or_else(
+            || avatars::removal(cx, is_empty),
+            |picture| picture.edits(cx),
+        ));
         let document = VCARD.put(&cx.session.address, &text);
-        let writes = [document].into_iter().chain(search_entry_write(cx, Some(text), nick)).collect();
+        let writes = [document]
+            .into_iter()
+            .chain(search_entry_write(cx, Some(text), nick))
+            .collect();
         conversion::save(cx, edits, writes, move |cx, saved| match saved {
             Ok(()) => cx.step.route(iq.result(None)),
             Err(error) => cx.step.refuse(&iq, error),
@@ -206,11 +302,16 @@ fn take_nickname(
     if !node(cx.session, ns::NICK).is_some_and(|node| node.config.persist) {
         return (None, None);
     }
-    let (profile, published) = (profile(cx, snapshot).unwrap_or_else(empty), nickname(cx, snapshot));
+    let (profile, published) = (
+        profile(cx, snapshot).unwrap_or_else(empty),
+        nickname(cx, snapshot),
+    );
     let (written, in_profile) = (nickname_in(vcard), nickname_in(&profile));
     let shown = published.as_ref().unwrap_or(&in_profile);
     if !written.is_empty() && (in_profile.is_empty() || in_profile != *shown) {
-        let before = profile.children().filter(|field| field.is("NICKNAME", ns::VCARD));
+        let before = profile
+            .children()
+            .filter(|field| field.is("NICKNAME", ns::VCARD));
         *vcard = replace(vcard, "NICKNAME", before.cloned());
     }
     if written == *shown {
@@ -232,7 +333,14 @@ pub(super) enum Obsolete {
 }
 
 fn nickname_changed(cx: &mut Cx<'_, '_>, change: NodeChange) {
-    refresh(cx, if change == NodeChange::Configured { Obsolete::Fields } else { Obsolete::Nickname });
+    refresh(
+        cx,
+        if change == NodeChange::Configured {
+            Obsolete::Fields
+        } else {
+            Obsolete::Nickname
+        },
+    );
 }
 
 /// Updates the document and the entry for searches after a node has changed.
@@ -255,7 +363,10 @@ pub(super) fn refresh(cx: &mut Cx<'_, '_>, obsolete: Obsolete) {
             Some(profile) => VCARD.put(&cx.session.address, profile),
             None => VCARD.clear(&cx.session.address),
         });
-        let writes = document.into_iter().chain(search_entry_write(cx, profile, nick)).collect();
+        let writes = document
+            .into_iter()
+            .chain(search_entry_write(cx, profile, nick))
+            .collect();
         conversion::update(cx, edit, writes);
     });
 }
@@ -271,7 +382,8 @@ mod tests {
         answers.remove(0)
     }
 
-    const SET: &str = "<iq id='s' type='set'><vCard xmlns='vcard-temp'><FN>Juliet &amp; co</FN></vCard></iq>";
+    const SET: &str =
+        "<iq id='s' type='set'><vCard xmlns='vcard-temp'><FN>Juliet &amp; co</FN></vCard></iq>";
     const GET: &str = "<iq id='g' type='get'><vCard xmlns='vcard-temp'/></iq>";
 
     #[test]
@@ -284,8 +396,15 @@ mod tests {
         assert!(asks(&mut world, juliet, GET).ends_with(card));
 
         let romeo = world.enter("romeo@montague.lit/orchard");
-        let heard = asks(&mut world, romeo, &GET.replace("<iq", "<iq to='juliet@capulet.lit'"));
-        assert!(heard.contains("from='juliet@capulet.lit'") && heard.ends_with(card), "{heard}");
+        let heard = asks(
+            &mut world,
+            romeo,
+            &GET.replace("<iq", "<iq to='juliet@capulet.lit'"),
+        );
+        assert!(
+            heard.contains("from='juliet@capulet.lit'") && heard.ends_with(card),
+            "{heard}"
+        );
     }
 
     #[test]
@@ -294,8 +413,15 @@ mod tests {
         world.account("juliet@capulet.lit");
         let romeo = world.enter("romeo@montague.lit/orchard");
         for name in ["juliet", "nobody"] {
-            let heard = asks(&mut world, romeo, &GET.replace("<iq", &format!("<iq to='{name}@capulet.lit'")));
-            assert!(heard.contains("type='cancel'><service-unavailable"), "{heard}");
+            let heard = asks(
+                &mut world,
+                romeo,
+                &GET.replace("<iq", &format!("<iq to='{name}@capulet.lit'")),
+            );
+            assert!(
+                heard.contains("type='cancel'><service-unavailable"),
+                "{heard}"
+            );
         }
     }
 
@@ -304,7 +430,11 @@ mod tests {
         let mut world = crate::testing::new_world();
         world.account("juliet@capulet.lit");
         let romeo = world.enter("romeo@montague.lit/orchard");
-        let heard = asks(&mut world, romeo, &SET.replace("<iq", "<iq to='juliet@capulet.lit'"));
+        let heard = asks(
+            &mut world,
+            romeo,
+            &SET.replace("<iq", "<iq to='juliet@capulet.lit'"),
+        );
         assert!(heard.contains("<forbidden"), "{heard}");
         world.options.limits.vcard_bytes_max = 20;
         assert!(asks(&mut world, romeo, SET).contains("<policy-violation"));

@@ -4,7 +4,9 @@
 use jid::Jid;
 use muster_proto::authorization::Requester;
 use muster_proto::domains::DomainRef;
-use muster_proto::hooks::{AddressKind, Cx, Event, Filter, HookPoint, Hooks, RoomFilter, State, Verdict};
+use muster_proto::hooks::{
+    AddressKind, Cx, Event, Filter, HookPoint, Hooks, RoomFilter, State, Verdict,
+};
 use muster_proto::machine::{Env, Timestamp};
 use muster_proto::ns;
 use muster_proto::options::Domain;
@@ -40,8 +42,9 @@ pub(crate) fn register(hooks: &mut Hooks) {
         let (domain, is_exempt) = domain_and_exemption(cx);
         let other = stanza.to.as_ref();
         // The server itself answers all users with an account.
-        let other =
-            other.filter(|to| !is_exempt && cx.address_kind != AddressKind::Host && !cx.session.is_own(to));
+        let other = other.filter(|to| {
+            !is_exempt && cx.address_kind != AddressKind::Host && !cx.session.is_own(to)
+        });
         // Local accounts on the blacklist cannot communicate.
         let own = other.map(|_| Jid::from(cx.session.address.clone()));
         match check_lists(cx.step, domain.as_deref(), own.as_ref()) {
@@ -51,10 +54,17 @@ pub(crate) fn register(hooks: &mut Hooks) {
     });
     hooks.filter(Filter::ToAccount, |cx, stanza| {
         let (domain, is_exempt) = domain_and_exemption(cx);
-        check_lists(cx.step, domain.as_deref(), stanza.from.as_ref().filter(|_| !is_exempt))
+        check_lists(
+            cx.step,
+            domain.as_deref(),
+            stanza.from.as_ref().filter(|_| !is_exempt),
+        )
     });
     hooks.room_filter(RoomFilter::Incoming, |cx, stanza| {
-        let domain = cx.step.options.conference(cx.room.address.domain().as_str());
+        let domain = cx
+            .step
+            .options
+            .conference(cx.room.address.domain().as_str());
         check_lists(cx.step, domain.as_deref(), stanza.from.as_ref())
     });
 }
@@ -63,22 +73,38 @@ pub(crate) fn register(hooks: &mut Hooks) {
 pub(crate) fn message(domain: &str, subject: &str, text: &str) -> Stanza {
     let mut message = Stanza::message(MessageType::Headline);
     message.from = Jid::new(domain).ok();
-    message.with(&el("subject", ns::CLIENT).text_of(subject)).with(&el("body", ns::CLIENT).text_of(text))
+    message
+        .with(&el("subject", ns::CLIENT).text_of(subject))
+        .with(&el("body", ns::CLIENT).text_of(text))
 }
 
 /// A client has become available: its user gets new notices.
 fn deliver_notices(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
     let Some(sid) = cx.sid else { return };
     let domain = cx.session.address.domain().as_str().to_owned();
-    let received = cx.session.features.get::<ReceivedNotices>().cloned().unwrap_or_default();
+    let received = cx
+        .session
+        .features
+        .get::<ReceivedNotices>()
+        .cloned()
+        .unwrap_or_default();
     let settings = cx.step.options.runtime_settings.for_domain(&domain);
-    let motd = settings.motd.as_ref().filter(|notice| notice.since != received.motd);
+    let motd = settings
+        .motd
+        .as_ref()
+        .filter(|notice| notice.since != received.motd);
     if motd.is_none() && !received.is_new || cx.session.anonymous {
         return;
     }
-    let welcome = settings.welcome.as_ref().filter(|_| received.is_new).map(|text| ("Welcome", text));
+    let welcome = settings
+        .welcome
+        .as_ref()
+        .filter(|_| received.is_new)
+        .map(|text| ("Welcome", text));
     let motd_since = motd.map_or(received.motd, |notice| notice.since);
-    let notices = welcome.into_iter().chain(motd.map(|notice| ("Message of the day", &notice.text)));
+    let notices = welcome
+        .into_iter()
+        .chain(motd.map(|notice| ("Message of the day", &notice.text)));
     let to = cx.session.resource(sid).map(|client| client.jid.clone());
     for (subject, text) in notices {
         let notice = message(&domain, subject, text);
@@ -86,7 +112,10 @@ fn deliver_notices(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
             cx.deliver(sid, notice.with_to(to.clone()));
         }
     }
-    cx.persist::<ReceivedNotices>(&ReceivedNotices { is_new: false, motd: motd_since });
+    cx.persist::<ReceivedNotices>(&ReceivedNotices {
+        is_new: false,
+        motd: motd_since,
+    });
 }
 
 /// The domain whose lists apply to an account. Administrators are exempt, because otherwise they could lock themselves
@@ -98,14 +127,22 @@ fn domain_and_exemption(cx: &Cx<'_, '_>) -> (Option<DomainRef>, bool) {
     let domain = cx.step.options.domain(cx.session.address.domain().as_str());
     let client = cx.sid.and_then(|sid| cx.session.resource(sid));
     let is_exempt = domain.as_ref().is_none_or(|domain| match client {
-        Some(client) => cx.step.options.administers(&Requester::of(&client.jid), &domain.name),
-        None => cx.step.options.is_administrator(&cx.session.address, &domain.name),
+        Some(client) => cx
+            .step
+            .options
+            .administers(&Requester::of(&client.jid), &domain.name),
+        None => cx
+            .step
+            .options
+            .is_administrator(&cx.session.address, &domain.name),
     });
     (domain, is_exempt)
 }
 
 fn check_lists(env: &Env<'_>, domain: Option<&Domain>, other: Option<&Jid>) -> Verdict {
-    let (Some(domain), Some(other), true) = (domain, other, env.options.runtime_settings.has_lists()) else {
+    let (Some(domain), Some(other), true) =
+        (domain, other, env.options.runtime_settings.has_lists())
+    else {
         return Verdict::Pass;
     };
     let settings = env.options.runtime_settings.for_domain(&domain.name);
@@ -124,7 +161,9 @@ fn check_lists(env: &Env<'_>, domain: Option<&Domain>, other: Option<&Jid>) -> V
 }
 
 fn refusal(other: &Jid) -> StanzaError {
-    let text =
-        format!("The administrators of this server do not allow messages from and to {}.", other.to_bare());
+    let text = format!(
+        "The administrators of this server do not allow messages from and to {}.",
+        other.to_bare()
+    );
     Condition::PolicyViolation.text(text)
 }

@@ -29,7 +29,10 @@ const TEXT_CHARS_MAX: usize = 200;
 /// The sort keys of a page.
 const ORDERS: [(&str, &str); 2] = [
     ("{urn:xmpp:channel-search:0:order}address", "Address"),
-    ("{urn:xmpp:channel-search:0:order}nusers", "Number of online users"),
+    (
+        "{urn:xmpp:channel-search:0:order}nusers",
+        "Number of online users",
+    ),
 ];
 
 /// XEP-0433.
@@ -61,25 +64,45 @@ impl Feature for ChannelSearch {
         hooks.announce(AddressKind::Rooms, &[ns::CHANNEL_SEARCH, ns::RSM]);
         occupants::register(hooks);
         let answer = handler!(|cx, iq| search(cx, iq).into());
-        hooks.host_iq(AddressKind::Rooms, IqType::Get, ns::CHANNEL_SEARCH, "search", answer);
+        hooks.host_iq(
+            AddressKind::Rooms,
+            IqType::Get,
+            ns::CHANNEL_SEARCH,
+            "search",
+            answer,
+        );
     }
 }
 
 impl PublicRoom {
     fn of((sort_key, entry): (String, Entry)) -> Self {
-        Self { listing: entry.listing(), address: entry.address, occupants: entry.occupants, sort_key }
+        Self {
+            listing: entry.listing(),
+            address: entry.address,
+            occupants: entry.occupants,
+            sort_key,
+        }
     }
 
     fn bytes(&self) -> usize {
-        let Listing { name, description, .. } = &self.listing;
+        let Listing {
+            name, description, ..
+        } = &self.listing;
         2 * self.address.len() + name.len() + description.len() + 100
     }
 }
 
 impl Page {
     fn parse(set: Option<&Element>) -> Result<Self, StanzaError> {
-        let text = |name| set.and_then(|set| set.get_child(name, ns::RSM)).map(Element::text);
-        let max = text("max").map(|max| max.trim().parse::<usize>().map_err(|_| invalid_value("max", &max)));
+        let text = |name| {
+            set.and_then(|set| set.get_child(name, ns::RSM))
+                .map(Element::text)
+        };
+        let max = text("max").map(|max| {
+            max.trim()
+                .parse::<usize>()
+                .map_err(|_| invalid_value("max", &max))
+        });
         Ok(Self {
             max: max.transpose()?.unwrap_or(PAGE_MAX).min(PAGE_MAX),
             after: text("after").filter(|id| !id.is_empty()),
@@ -89,10 +112,13 @@ impl Page {
 
     /// The index of the first room of the page, and its rooms. The list must be sorted.
     fn slice<'a>(&self, all: &'a [PublicRoom]) -> (usize, &'a [PublicRoom]) {
-        let start =
-            self.after.as_ref().map_or(0, |after| all.partition_point(|room| room.sort_key <= *after));
+        let start = self.after.as_ref().map_or(0, |after| {
+            all.partition_point(|room| room.sort_key <= *after)
+        });
         let before = self.before.as_ref().filter(|before| !before.is_empty());
-        let end = before.map_or(all.len(), |before| all.partition_point(|room| room.sort_key < *before));
+        let end = before.map_or(all.len(), |before| {
+            all.partition_point(|room| room.sort_key < *before)
+        });
         let part = &all[start..end.max(start)];
         let mut bytes = 0;
         let fits = |room: &&PublicRoom| {
@@ -114,7 +140,11 @@ fn result_set((start, page): (usize, &[PublicRoom]), all: Option<usize>) -> Elem
     let ends = [("first", page.first()), ("last", page.last())];
     let end = |(name, room): (&'static str, Option<&PublicRoom>)| {
         let index = all.filter(|_| name == "first").map(|_| start.to_string());
-        Some(el(name, ns::RSM).text_of(&room?.sort_key).with_some("index", index))
+        Some(
+            el(name, ns::RSM)
+                .text_of(&room?.sort_key)
+                .with_some("index", index),
+        )
     };
     el("set", ns::RSM)
         .children_of(ends.into_iter().filter_map(end))
@@ -131,50 +161,80 @@ fn answer<M: Responder>(
     write: impl FnOnce(&[PublicRoom], Element, bool) -> Element + Send + 'static,
 ) -> IqAnswer {
     let search = Search {
-        owner: iq.to.as_ref().map(|to| to.domain().to_string()).unwrap_or_default(),
+        owner: iq
+            .to
+            .as_ref()
+            .map(|to| to.domain().to_string())
+            .unwrap_or_default(),
         filter,
-        after: page.before.clone().or_else(|| page.after.clone()).unwrap_or_default(),
+        after: page
+            .before
+            .clone()
+            .or_else(|| page.after.clone())
+            .unwrap_or_default(),
         is_backwards: page.before.is_some(),
         // One more room shows that the list continues.
         limit: page.max + 1,
     };
     let iq = iq.clone();
-    cx.step.gather(search.select(), move |responder, gathered, step| {
-        let Gathered { reply, unanswered } = match gathered {
-            Ok(gathered) => gathered,
-            Err(error) => return step.refuse(&iq, store_error(&error)),
-        };
-        let Matches { entries, is_whole, is_cut, records } = reply;
-        if let Some((session, step)) = responder.account_mut(step) {
-            session.charge_work((records / RECORDS_PER_POINT) as u64, step);
-        }
-        let rooms = Vec::from_iter(entries.into_iter().map(PublicRoom::of));
-        let (start, found) = page.slice(&rooms);
-        // An empty page would say that the list has ended.
-        if is_cut && found.is_empty() && page.max > 0 {
-            let error = Condition::BadRequest.text("Each of these terms is too frequent. Add a rarer word.");
-            return step.refuse(&iq, error.detail("invalid-search-terms", ns::CHANNEL_SEARCH_ERROR));
-        }
-        let set = result_set((start, found), is_whole.then_some(rooms.len()));
-        let result = write(found, set, found.len() == rooms.len() && !is_cut);
-        step.route(iq.result(Some(&result.children_of(unanswered_elements(&unanswered)))));
-    });
+    cx.step
+        .gather(search.select(), move |responder, gathered, step| {
+            let Gathered { reply, unanswered } = match gathered {
+                Ok(gathered) => gathered,
+                Err(error) => return step.refuse(&iq, store_error(&error)),
+            };
+            let Matches {
+                entries,
+                is_whole,
+                is_cut,
+                records,
+            } = reply;
+            if let Some((session, step)) = responder.account_mut(step) {
+                session.charge_work((records / RECORDS_PER_POINT) as u64, step);
+            }
+            let rooms = Vec::from_iter(entries.into_iter().map(PublicRoom::of));
+            let (start, found) = page.slice(&rooms);
+            // An empty page would say that the list has ended.
+            if is_cut && found.is_empty() && page.max > 0 {
+                let error = Condition::BadRequest
+                    .text("Each of these terms is too frequent. Add a rarer word.");
+                return step.refuse(
+                    &iq,
+                    error.detail("invalid-search-terms", ns::CHANNEL_SEARCH_ERROR),
+                );
+            }
+            let set = result_set((start, found), is_whole.then_some(rooms.len()));
+            let result = write(found, set, found.len() == rooms.len() && !is_cut);
+            step.route(iq.result(Some(&result.children_of(unanswered_elements(&unanswered)))));
+        });
     IqAnswer::Deferred
 }
 
 /// Lists the rooms for disco#items. A client that requests no page gets the first one.
 pub fn list(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let query = iq.child("query", ns::DISCO_ITEMS);
-    let asked = query.as_ref().and_then(|query| query.get_child("set", ns::RSM));
+    let asked = query
+        .as_ref()
+        .and_then(|query| query.get_child("set", ns::RSM));
     let (page, is_paged) = (Page::parse(asked)?, asked.is_some());
-    Ok(answer(cx, iq, Filter::PublicRooms, page, move |found, set, is_all| {
-        let item = |room: &PublicRoom| {
-            let name = Some(shortened(&room.listing.name)).filter(|name| !name.is_empty());
-            el("item", ns::DISCO_ITEMS).with("jid", &room.address).with_some("name", name)
-        };
-        let set = (is_paged || !is_all).then_some(set);
-        el("query", ns::DISCO_ITEMS).children_of(found.iter().map(item)).children_of(set)
-    }))
+    Ok(answer(
+        cx,
+        iq,
+        Filter::PublicRooms,
+        page,
+        move |found, set, is_all| {
+            let item = |room: &PublicRoom| {
+                let name = Some(shortened(&room.listing.name)).filter(|name| !name.is_empty());
+                el("item", ns::DISCO_ITEMS)
+                    .with("jid", &room.address)
+                    .with_some("name", name)
+            };
+            let set = (is_paged || !is_all).then_some(set);
+            el("query", ns::DISCO_ITEMS)
+                .children_of(found.iter().map(item))
+                .children_of(set)
+        },
+    ))
 }
 
 fn shortened(text: &str) -> String {
@@ -188,20 +248,35 @@ fn form() -> Form {
         .field(Field::boolean("sinname", true).label("Search in name"))
         .field(Field::boolean("sindescription", true).label("Search in description"))
         .field(Field::boolean("sinaddress", true).label("Search in address"))
-        .field(Field::text("min_users").label("Minimum number of users").value("0"))
-        .field(Field::choices("types", &[("xep-0045", "XEP-0045 Multi-User Chats")]).value("xep-0045"))
-        .field(Field::choice("key", &ORDERS).label("Sort results by").value(ORDERS[0].0))
+        .field(
+            Field::text("min_users")
+                .label("Minimum number of users")
+                .value("0"),
+        )
+        .field(
+            Field::choices("types", &[("xep-0045", "XEP-0045 Multi-User Chats")]).value("xep-0045"),
+        )
+        .field(
+            Field::choice("key", &ORDERS)
+                .label("Sort results by")
+                .value(ORDERS[0].0),
+        )
 }
 
 fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    let element = iq.child("search", ns::CHANNEL_SEARCH).ok_or(Condition::BadRequest)?;
+    let element = iq
+        .child("search", ns::CHANNEL_SEARCH)
+        .ok_or(Condition::BadRequest)?;
     let Some(asked) = Form::inside(&element)? else {
         let form = el("search", ns::CHANNEL_SEARCH).child(form().to_element());
         return Ok(IqAnswer::Result(Some(form)));
     };
     let page = Page::parse(element.get_child("set", ns::RSM))?;
     let fault = |error: StanzaError, name| error.detail(name, ns::CHANNEL_SEARCH_ERROR);
-    if asked.filled("key").is_some_and(|key| ORDERS.iter().all(|(known, _)| *known != key)) {
+    if asked
+        .filled("key")
+        .is_some_and(|key| ORDERS.iter().all(|(known, _)| *known != key))
+    {
         let error = Condition::FeatureNotImplemented
             .text("Rooms cannot be sorted by this.")
             .of_type(ErrorType::Modify);
@@ -211,41 +286,77 @@ fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, 
         .map_err(|error| fault(error, "invalid-search-terms"))?;
     match (asked.boolean("all")?.unwrap_or(false), words.is_empty()) {
         (true, false) => {
-            let error = Condition::BadRequest.text("Search for words, or for all rooms, not for both.");
+            let error =
+                Condition::BadRequest.text("Search for words, or for all rooms, not for both.");
             return Err(fault(error, "conflicting-fields"));
         }
         (false, true) => {
-            return Err(fault(Condition::BadRequest.text("Enter a search term."), "no-search-conditions"));
+            return Err(fault(
+                Condition::BadRequest.text("Enter a search term."),
+                "no-search-conditions",
+            ));
         }
         _ => {}
     }
     let flag = |name| asked.boolean(name).map(|flag| flag.unwrap_or(true));
-    let places = [flag("sinname")?, flag("sindescription")?, flag("sinaddress")? && flag("sinaddr")?];
-    let min_users =
-        asked.value("min_users").map(str::trim).filter(|min_users| !min_users.is_empty()).unwrap_or("0");
-    let occupants_min = min_users.parse().map_err(|_| invalid_value("min_users", min_users))?;
+    let places = [
+        flag("sinname")?,
+        flag("sindescription")?,
+        flag("sinaddress")? && flag("sinaddr")?,
+    ];
+    let min_users = asked
+        .value("min_users")
+        .map(str::trim)
+        .filter(|min_users| !min_users.is_empty())
+        .unwrap_or("0");
+    let occupants_min = min_users
+        .parse()
+        .map_err(|_| invalid_value("min_users", min_users))?;
     let by_occupants = asked.filled("key") == Some(ORDERS[1].0);
     let types = asked.values("types").unwrap_or_default();
     let result = |found: &[PublicRoom], set: Element, _: bool| {
-        el("result", ns::CHANNEL_SEARCH).children_of(found.iter().map(item)).child(set)
+        el("result", ns::CHANNEL_SEARCH)
+            .children_of(found.iter().map(item))
+            .child(set)
     };
     if !types.is_empty() && types.iter().all(|kind| kind != "xep-0045") {
-        return Ok(IqAnswer::Result(Some(result(&[], result_set((0, &[]), Some(0)), true))));
+        return Ok(IqAnswer::Result(Some(result(
+            &[],
+            result_set((0, &[]), Some(0)),
+            true,
+        ))));
     }
     if let Some((session, step)) = cx.session.account_mut(cx.step) {
         session.charge_work(SEARCH_POINTS, step);
     }
-    let filter = RoomFilter { words, places, occupants_min, by_occupants, now: cx.step.date };
+    let filter = RoomFilter {
+        words,
+        places,
+        occupants_min,
+        by_occupants,
+        now: cx.step.date,
+    };
     Ok(answer(cx, iq, Filter::Rooms(filter), page, result))
 }
 
 /// A room as XEP-0433 §7.2 describes it.
 fn item(room: &PublicRoom) -> Element {
-    let Listing { name, description, lang, is_open, is_anonymous, .. } = &room.listing;
-    let text =
-        |name, text: &str| (!text.is_empty()).then(|| el(name, ns::CHANNEL_SEARCH).text_of(shortened(text)));
-    let anonymity =
-        if *is_anonymous { "muc_semianonymous" } else { "{urn:xmpp:channel-search:0:anonymity}none" };
+    let Listing {
+        name,
+        description,
+        lang,
+        is_open,
+        is_anonymous,
+        ..
+    } = &room.listing;
+    let text = |name, text: &str| {
+        (!text.is_empty()).then(|| el(name, ns::CHANNEL_SEARCH).text_of(shortened(text)))
+    };
+    let anonymity = if *is_anonymous {
+        "muc_semianonymous"
+    } else {
+        "{urn:xmpp:channel-search:0:anonymity}none"
+    };
     el("item", ns::CHANNEL_SEARCH)
         .with("address", &room.address)
         .children_of(text("name", name))
@@ -268,7 +379,10 @@ mod tests {
 
     fn asks(world: &mut World, payload: &str) -> String {
         let juliet = world.enter("juliet@capulet.lit/balcony");
-        world.says(juliet, &format!("<iq to='conference.capulet.lit' type='get' id='q'>{payload}</iq>"));
+        world.says(
+            juliet,
+            &format!("<iq to='conference.capulet.lit' type='get' id='q'>{payload}</iq>"),
+        );
         world.hears_xml(juliet).concat()
     }
 
@@ -276,8 +390,12 @@ mod tests {
         let mut world = crate::testing::new_world();
         let list = || ROOMS.key("conference.capulet.lit");
         for number in 0..count {
-            let listing =
-                Listing { name: name.to_owned(), public: true, is_open: true, ..Listing::default() };
+            let listing = Listing {
+                name: name.to_owned(),
+                public: true,
+                is_open: true,
+                ..Listing::default()
+            };
             let field = format!("r{number:03}@conference.capulet.lit");
             let write = Write::SetField(list(), field, muster_proto::room::ROOMS.encode(&listing));
             world.store.write(&[write]).unwrap();
@@ -293,24 +411,41 @@ mod tests {
         while found < 300 {
             let heard = asks(&mut world, &items(&after));
             let count = heard.matches("<item ").count();
-            assert!(count > 0 && heard.len() < 2 * PAGE_BYTES_MAX, "{count} rooms in {} bytes", heard.len());
+            assert!(
+                count > 0 && heard.len() < 2 * PAGE_BYTES_MAX,
+                "{count} rooms in {} bytes",
+                heard.len()
+            );
             found += count;
             let (_, last) = heard.split_once("<last>").unwrap();
             let last = last.split_once('<').unwrap().0;
             after = format!("<set xmlns='{}'><after>{last}</after></set>", ns::RSM);
         }
         assert_eq!(found, 300);
-        let last = asks(&mut world, &items(&format!("<set xmlns='{}'><max>2</max><before/></set>", ns::RSM)));
-        assert!(last.contains("<first index='298'>r298@") && last.contains("<count>300</count>"), "{last}");
-        assert!(!asks(&mut rooms(2, "Hall"), &items("")).contains("<set"), "a short list is whole");
+        let last = asks(
+            &mut world,
+            &items(&format!(
+                "<set xmlns='{}'><max>2</max><before/></set>",
+                ns::RSM
+            )),
+        );
+        assert!(
+            last.contains("<first index='298'>r298@") && last.contains("<count>300</count>"),
+            "{last}"
+        );
+        assert!(
+            !asks(&mut rooms(2, "Hall"), &items("")).contains("<set"),
+            "a short list is whole"
+        );
     }
 
     #[test]
     fn rooms_are_found_by_words() {
         let mut world = rooms(3, "The Great Hall");
         let search = |fields: &[(&str, &str)]| {
-            let field =
-                |(var, value): &(&str, &str)| format!("<field var='{var}'><value>{value}</value></field>");
+            let field = |(var, value): &(&str, &str)| {
+                format!("<field var='{var}'><value>{value}</value></field>")
+            };
             let fields: String = fields.iter().map(field).collect();
             let form = format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>");
             format!("<search xmlns='{}'>{form}</search>", ns::CHANNEL_SEARCH)
@@ -331,24 +466,54 @@ mod tests {
             );
         }
         assert!(asks(&mut world, &search(&[])).contains("<no-search-conditions"));
-        assert!(asks(&mut world, &search(&[("q", &"hall ".repeat(17))])).contains("<invalid-search-terms"));
-        assert!(asks(&mut world, &search(&[("all", "1"), ("q", "x")])).contains("<conflicting-fields"));
+        assert!(
+            asks(&mut world, &search(&[("q", &"hall ".repeat(17))]))
+                .contains("<invalid-search-terms")
+        );
+        assert!(
+            asks(&mut world, &search(&[("all", "1"), ("q", "x")])).contains("<conflicting-fields")
+        );
         let heard = asks(&mut world, &search(&[("all", "1"), ("key", "x")]));
-        assert!(heard.contains("<invalid-sort-key") && heard.contains("<error type='modify'"), "{heard}");
+        assert!(
+            heard.contains("<invalid-sort-key") && heard.contains("<error type='modify'"),
+            "{heard}"
+        );
     }
 
     /// The rooms with the most occupants, as `name:number`, read in pages of two.
     fn largest(world: &mut World, min_users: usize) -> Vec<String> {
-        let fields = [("all", "1"), ("key", ORDERS[1].0), ("min_users", &min_users.to_string())]
-            .map(|(var, value)| format!("<field var='{var}'><value>{value}</value></field>"));
-        let form = format!("<x xmlns='jabber:x:data' type='submit'>{}</x>", fields.concat());
-        let between = |text: &str, start, end| Some(text.split_once(start)?.1.split_once(end)?.0.to_owned());
+        let fields = [
+            ("all", "1"),
+            ("key", ORDERS[1].0),
+            ("min_users", &min_users.to_string()),
+        ]
+        .map(|(var, value)| format!("<field var='{var}'><value>{value}</value></field>"));
+        let form = format!(
+            "<x xmlns='jabber:x:data' type='submit'>{}</x>",
+            fields.concat()
+        );
+        let between =
+            |text: &str, start, end| Some(text.split_once(start)?.1.split_once(end)?.0.to_owned());
         let (mut found, mut after) = (vec![], Some(String::new()));
         while let Some(last) = after {
-            let set = format!("<set xmlns='{}'><max>2</max><after>{last}</after></set>", ns::RSM);
-            let heard = asks(world, &format!("<search xmlns='{}'>{form}{set}</search>", ns::CHANNEL_SEARCH));
-            let brief =
-                |item: &str| format!("{}:{}", &item[..1], between(item, "<nusers>", '<').unwrap_or_default());
+            let set = format!(
+                "<set xmlns='{}'><max>2</max><after>{last}</after></set>",
+                ns::RSM
+            );
+            let heard = asks(
+                world,
+                &format!(
+                    "<search xmlns='{}'>{form}{set}</search>",
+                    ns::CHANNEL_SEARCH
+                ),
+            );
+            let brief = |item: &str| {
+                format!(
+                    "{}:{}",
+                    &item[..1],
+                    between(item, "<nusers>", '<').unwrap_or_default()
+                )
+            };
             found.extend(heard.split("<item address='").skip(1).map(brief));
             after = between(&heard, "<last>", '<');
         }
@@ -359,12 +524,20 @@ mod tests {
     fn rooms_are_sorted_by_their_occupants() {
         let mut world = crate::testing::new_world();
         world.options.rooms.persistent = true;
-        let users: Vec<_> = (0..20).map(|number| world.enter(&format!("u{number}@capulet.lit/r"))).collect();
-        for (room, count, members_only) in [("a", 2, 0), ("b", 20, 0), ("c", 3, 1), ("d", 3, 0), ("e", 2, 0)]
-        {
+        let users: Vec<_> = (0..20)
+            .map(|number| world.enter(&format!("u{number}@capulet.lit/r")))
+            .collect();
+        for (room, count, members_only) in [
+            ("a", 2, 0),
+            ("b", 20, 0),
+            ("c", 3, 1),
+            ("d", 3, 0),
+            ("e", 2, 0),
+        ] {
             let room = format!("{room}@conference.capulet.lit");
-            let field =
-                format!("<field var='muc#roomconfig_membersonly'><value>{members_only}</value></field>");
+            let field = format!(
+                "<field var='muc#roomconfig_membersonly'><value>{members_only}</value></field>"
+            );
             let form = format!(
                 "<query xmlns='{}'><x xmlns='jabber:x:data' type='submit'>{field}</x></query>",
                 ns::MUC_OWNER
@@ -372,27 +545,45 @@ mod tests {
             for (nick, user) in users[..count].iter().enumerate() {
                 world.says(
                     *user,
-                    &format!("<presence to='{room}/{nick}'><x xmlns='{}'/></presence>", ns::MUC),
+                    &format!(
+                        "<presence to='{room}/{nick}'><x xmlns='{}'/></presence>",
+                        ns::MUC
+                    ),
                 );
-                world.says(users[0], &format!("<iq to='{room}' type='set' id='c'>{form}</iq>"));
+                world.says(
+                    users[0],
+                    &format!("<iq to='{room}' type='set' id='c'>{form}</iq>"),
+                );
             }
         }
-        assert!(!largest(&mut world, 0).contains(&"b:20".to_owned()), "a room writes many changes together");
+        assert!(
+            !largest(&mut world, 0).contains(&"b:20".to_owned()),
+            "a room writes many changes together"
+        );
         world.wait(5);
         assert_eq!(largest(&mut world, 0), ["b:20", "d:3", "a:2", "e:2", "c:"]);
         world.closes(users[2]);
         world.wait(2 * 3_600);
         assert_eq!(largest(&mut world, 2), ["b:19", "a:2", "d:2", "e:2"]);
-        world.lose(std::sync::Arc::new(|address| address.as_str().starts_with("b@")));
+        world.lose(std::sync::Arc::new(|address| {
+            address.as_str().starts_with("b@")
+        }));
         world.wait(3_600);
-        assert_eq!(largest(&mut world, 1), ["a:2", "d:2", "e:2"], "the number of a lost room expires");
+        assert_eq!(
+            largest(&mut world, 1),
+            ["a:2", "d:2", "e:2"],
+            "the number of a lost room expires"
+        );
     }
 
     #[test]
     fn a_user_who_returns_at_once_causes_no_write() {
         let mut world = crate::testing::new_world();
         let join = |nick: &str| {
-            format!("<presence to='a@conference.capulet.lit/{nick}'><x xmlns='{}'/></presence>", ns::MUC)
+            format!(
+                "<presence to='a@conference.capulet.lit/{nick}'><x xmlns='{}'/></presence>",
+                ns::MUC
+            )
         };
         let owner = world.enter("juliet@capulet.lit/r");
         world.says(owner, &join("juliet"));

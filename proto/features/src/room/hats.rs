@@ -71,12 +71,16 @@ impl State for RoomHats {
     const IS_RESTORED: bool = true;
 
     fn references(&self) -> Vec<(BareJid, String)> {
-        self.worn.keys().map(|user| (user.clone(), REFERENCE.to_owned())).collect()
+        self.worn
+            .keys()
+            .map(|user| (user.clone(), REFERENCE.to_owned()))
+            .collect()
     }
 
     fn revocations(&self, account: &BareJid) -> Vec<HatChange> {
         let worn = self.worn.get(account).into_iter().flatten();
-        worn.map(|uri| HatChange::Unassigned(account.clone(), uri.clone())).collect()
+        worn.map(|uri| HatChange::Unassigned(account.clone(), uri.clone()))
+            .collect()
     }
 
     fn apply(&mut self, change: HatChange) {
@@ -87,7 +91,9 @@ impl State for RoomHats {
             },
             HatChange::Destroyed(uri) => {
                 self.hats.retain(|hat| hat.uri != uri);
-                self.worn.values_mut().for_each(|worn| worn.retain(|other| *other != uri));
+                self.worn
+                    .values_mut()
+                    .for_each(|worn| worn.retain(|other| *other != uri));
             }
             HatChange::Assigned(user, uri) => {
                 let worn = self.worn.entry(user).or_default();
@@ -95,7 +101,10 @@ impl State for RoomHats {
                 worn.push(uri);
             }
             HatChange::Unassigned(user, uri) => {
-                self.worn.entry(user).or_default().retain(|other| *other != uri);
+                self.worn
+                    .entry(user)
+                    .or_default()
+                    .retain(|other| *other != uri);
             }
         }
         self.worn.retain(|_, worn| !worn.is_empty());
@@ -108,7 +117,11 @@ impl RoomHats {
     }
 
     fn of(&self, user: &BareJid) -> impl Iterator<Item = &Hat> {
-        self.worn.get(user).into_iter().flatten().filter_map(|uri| self.hat(uri))
+        self.worn
+            .get(user)
+            .into_iter()
+            .flatten()
+            .filter_map(|uri| self.hat(uri))
     }
 
     /// The users whose presence shows a change.
@@ -125,12 +138,21 @@ impl RoomHats {
 
 /// The nodes and names of the commands of a room (§4).
 const COMMANDS: [(&str, &str); 6] = [
-    ("urn:xmpp:hats:commands:create", "Create a hat, or change it"),
+    (
+        "urn:xmpp:hats:commands:create",
+        "Create a hat, or change it",
+    ),
     ("urn:xmpp:hats:commands:destroy", "Destroy a hat"),
     ("urn:xmpp:hats:commands:list", "List all hats"),
     ("urn:xmpp:hats:commands:assign", "Assign a hat to a user"),
-    ("urn:xmpp:hats:commands:unassign", "Remove a hat from a user"),
-    ("urn:xmpp:hats:commands:list-assigned", "List the assigned hats"),
+    (
+        "urn:xmpp:hats:commands:unassign",
+        "Remove a hat from a user",
+    ),
+    (
+        "urn:xmpp:hats:commands:list-assigned",
+        "List the assigned hats",
+    ),
 ];
 
 impl Feature for Hats {
@@ -141,7 +163,9 @@ impl Feature for Hats {
     fn register(&self, hooks: &mut Hooks) {
         hooks.state::<RoomHats>();
         hooks.announce(AddressKind::Room, &[ns::HATS, ns::COMMANDS]);
-        hooks.room_iq(IqType::Set, ns::COMMANDS, "command", |cx, iq| command(cx, iq).into());
+        hooks.room_iq(IqType::Set, ns::COMMANDS, "command", |cx, iq| {
+            command(cx, iq).into()
+        });
         hooks.room_commands(&COMMANDS);
         hooks.room_reserve(ns::HATS, "hats");
         hooks.room_presence(add_to_presence);
@@ -153,9 +177,14 @@ impl Feature for Hats {
 
 /// Adds the hats of an occupant to its presence.
 fn add_to_presence(room: &Room, occupant: &Occupant, presence: &mut Stanza) {
-    let Some(room_hats) = room.features.get::<RoomHats>() else { return };
+    let Some(room_hats) = room.features.get::<RoomHats>() else {
+        return;
+    };
     let hat = |hat: &Hat| {
-        el("hat", ns::HATS).with("title", &hat.title).with("uri", &hat.uri).with_some("hue", hat.hue.as_ref())
+        el("hat", ns::HATS)
+            .with("title", &hat.title)
+            .with("uri", &hat.uri)
+            .with_some("hue", hat.hue.as_ref())
     };
     let mut hats = room_hats.of(&occupant.user).map(hat).peekable();
     if hats.peek().is_some() && presence.kind != Kind::Presence(PresenceType::Unavailable) {
@@ -165,8 +194,14 @@ fn add_to_presence(room: &Room, occupant: &Occupant, presence: &mut Stanza) {
 
 /// Takes all hats from a user whose account was deleted.
 fn on_account_removed(RoomCx { room, step, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
-    let RoomEvent::AccountRemoved(user) = *event else { return };
-    let worn = room.features.get::<RoomHats>().and_then(|room_hats| room_hats.worn.get(user)).cloned();
+    let RoomEvent::AccountRemoved(user) = *event else {
+        return;
+    };
+    let worn = room
+        .features
+        .get::<RoomHats>()
+        .and_then(|room_hats| room_hats.worn.get(user))
+        .cloned();
     for uri in worn.into_iter().flatten() {
         room.persist_state::<RoomHats>(&HatChange::Unassigned(user.clone(), uri), step);
     }
@@ -176,14 +211,28 @@ fn on_account_removed(RoomCx { room, step, .. }: &mut RoomCx<'_, '_>, event: &Ro
 fn index(cx: &RoomCx<'_, '_>, mut room_hats: RoomHats, change: &HatChange) -> Vec<Write> {
     let users = room_hats.affected_users(change);
     room_hats.apply(change.clone());
-    let write =
-        |user| references::write(user, &cx.room.address, REFERENCE, room_hats.worn.contains_key(user));
-    users.iter().filter(|user| references::is_local(user, cx.step.options)).map(write).collect()
+    let write = |user| {
+        references::write(
+            user,
+            &cx.room.address,
+            REFERENCE,
+            room_hats.worn.contains_key(user),
+        )
+    };
+    users
+        .iter()
+        .filter(|user| references::is_local(user, cx.step.options))
+        .map(write)
+        .collect()
 }
 
 /// Removes all hats of a room from the index of references to accounts.
 fn unindex(cx: &mut RoomCx<'_, '_>, _: &RoomEvent<'_>) {
-    if let Some(room_hats) = cx.room.features.get::<RoomHats>().filter(|room_hats| !room_hats.worn.is_empty())
+    if let Some(room_hats) = cx
+        .room
+        .features
+        .get::<RoomHats>()
+        .filter(|room_hats| !room_hats.worn.is_empty())
     {
         let write = |user| references::write(user, &cx.room.address, REFERENCE, false);
         cx.step.persist(room_hats.worn.keys().map(write).collect());
@@ -200,15 +249,23 @@ fn info_field(room: &Room, with_content: bool) -> Option<Field> {
 
 /// Executes a command. All commands have one form, so the room keeps no state between requests.
 fn command(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    let command = iq.child("command", ns::COMMANDS).ok_or(Condition::BadRequest)?;
+    let command = iq
+        .child("command", ns::COMMANDS)
+        .ok_or(Condition::BadRequest)?;
     let node = command.attr("node").unwrap_or_default();
-    let (node, _) = COMMANDS.into_iter().find(|(known, _)| *known == node).ok_or_else(no_command)?;
+    let (node, _) = COMMANDS
+        .into_iter()
+        .find(|(known, _)| *known == node)
+        .ok_or_else(no_command)?;
     let user = Requester::of(iq.from.as_ref().ok_or(Condition::BadRequest)?);
     if cx.room.affiliation(&user, cx.step) < Affiliation::Admin {
-        return Err(Condition::Forbidden.text("Only administrators and owners of this room may do that."));
+        return Err(
+            Condition::Forbidden.text("Only administrators and owners of this room may do that.")
+        );
     }
-    let session =
-        command.attr("sessionid").map_or_else(|| format!("{:016x}", cx.step.random), ToOwned::to_owned);
+    let session = command
+        .attr("sessionid")
+        .map_or_else(|| format!("{:016x}", cx.step.random), ToOwned::to_owned);
     let answer = move |status: &str, form: Option<Element>| {
         el("command", ns::COMMANDS)
             .with("node", node)
@@ -219,15 +276,31 @@ fn command(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError
     if command.attr("action") == Some("cancel") {
         return Ok(IqAnswer::Result(Some(answer("canceled", None))));
     }
-    let room_hats = cx.room.features.get::<RoomHats>().cloned().unwrap_or_default();
+    let room_hats = cx
+        .room
+        .features
+        .get::<RoomHats>()
+        .cloned()
+        .unwrap_or_default();
     let form = Form::inside(&command)?.filter(|form| form.kind == FormKind::Submit);
     let change = match (node.rsplit(':').next().unwrap_or_default(), form) {
-        ("list", _) => return Ok(IqAnswer::Result(Some(answer("completed", Some(list(&room_hats)))))),
+        ("list", _) => {
+            return Ok(IqAnswer::Result(Some(answer(
+                "completed",
+                Some(list(&room_hats)),
+            ))));
+        }
         ("list-assigned", _) => {
-            return Ok(IqAnswer::Result(Some(answer("completed", Some(assigned(&room_hats))))));
+            return Ok(IqAnswer::Result(Some(answer(
+                "completed",
+                Some(assigned(&room_hats)),
+            ))));
         }
         (step, None) => {
-            return Ok(IqAnswer::Result(Some(answer("executing", Some(command_form(step, &room_hats))))));
+            return Ok(IqAnswer::Result(Some(answer(
+                "executing",
+                Some(command_form(step, &room_hats)),
+            ))));
         }
         (step, Some(form)) => parse_form(step, &form, &room_hats)?,
     };
@@ -235,13 +308,19 @@ fn command(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError
     let users = room_hats.affected_users(&change);
     cx.room.charge_rebroadcast(&users, &user, cx.step)?;
     let writes = index(cx, room_hats, &change);
-    cx.room.save_state::<RoomHats>(&change, writes, iq.clone(), cx.step, move |room, iq, step| {
-        step.route(iq.result(Some(&answer("completed", None))));
-        room.rebroadcast_presence(&users, step);
-        if is_for_all {
-            room.broadcast_status(&[104], step);
-        }
-    });
+    cx.room.save_state::<RoomHats>(
+        &change,
+        writes,
+        iq.clone(),
+        cx.step,
+        move |room, iq, step| {
+            step.route(iq.result(Some(&answer("completed", None))));
+            room.rebroadcast_presence(&users, step);
+            if is_for_all {
+                room.broadcast_status(&[104], step);
+            }
+        },
+    );
     Ok(IqAnswer::Deferred)
 }
 
@@ -252,14 +331,24 @@ fn no_command() -> StanzaError {
 /// The form that a command needs.
 fn command_form(step: &str, room_hats: &RoomHats) -> Element {
     let form = Form::new(FormKind::Form, ns::HATS_COMMANDS);
-    let options: Vec<_> = room_hats.hats.iter().map(|hat| (hat.uri.as_str(), hat.title.as_str())).collect();
+    let options: Vec<_> = room_hats
+        .hats
+        .iter()
+        .map(|hat| (hat.uri.as_str(), hat.title.as_str()))
+        .collect();
     let hat = Field::choice("hats#uri", &options).label("Hat").required();
-    let user = Field::new(FieldKind::JidSingle, "hats#jid").label("Address of the user").required();
+    let user = Field::new(FieldKind::JidSingle, "hats#jid")
+        .label("Address of the user")
+        .required();
     let form = match step {
         "create" => form
             .title("Create a hat")
             .field(Field::text("hats#title").label("Title").required())
-            .field(Field::text("hats#uri").label("URI that names the hat").required())
+            .field(
+                Field::text("hats#uri")
+                    .label("URI that names the hat")
+                    .required(),
+            )
             .field(Field::text("hats#hue").label("Colour, as an angle from 0 to 360")),
         "destroy" => form.title("Destroy a hat").field(hat),
         _ => form.title("User of the hat").field(user).field(hat),
@@ -268,26 +357,40 @@ fn command_form(step: &str, room_hats: &RoomHats) -> Element {
 }
 
 fn parse_form(step: &str, form: &Form, room_hats: &RoomHats) -> Result<HatChange, StanzaError> {
-    let text =
-        |var: &str| match form.value(var).map(str::trim).filter(|text| !text.is_empty()) {
-            Some(text) if text.len() > TEXT_BYTES_MAX => Err(Condition::NotAcceptable
-                .text(format!("This text is longer than {TEXT_BYTES_MAX} bytes: {var}."))),
-            text => Ok(text.map(ToOwned::to_owned)),
-        };
+    let text = |var: &str| match form
+        .value(var)
+        .map(str::trim)
+        .filter(|text| !text.is_empty())
+    {
+        Some(text) if text.len() > TEXT_BYTES_MAX => Err(Condition::NotAcceptable.text(format!(
+            "This text is longer than {TEXT_BYTES_MAX} bytes: {var}."
+        ))),
+        text => Ok(text.map(ToOwned::to_owned)),
+    };
     let required = |var: &str| {
-        text(var)?.ok_or_else(|| Condition::BadRequest.text(format!("The form lacks a value: {var}.")))
+        text(var)?
+            .ok_or_else(|| Condition::BadRequest.text(format!("The form lacks a value: {var}.")))
     };
     let uri = required("hats#uri")?;
     let is_known = room_hats.hat(&uri).is_some();
     if step == "create" {
         if !is_known && room_hats.hats.len() >= HATS_MAX {
-            return Err(Condition::ResourceConstraint.text(format!("A room can have {HATS_MAX} hats.")));
+            return Err(
+                Condition::ResourceConstraint.text(format!("A room can have {HATS_MAX} hats."))
+            );
         }
         let hue = text("hats#hue")?;
-        if hue.as_ref().is_some_and(|hue| !hue.parse().is_ok_and(|hue: f64| (0.0..=360.0).contains(&hue))) {
+        if hue.as_ref().is_some_and(|hue| {
+            !hue.parse()
+                .is_ok_and(|hue: f64| (0.0..=360.0).contains(&hue))
+        }) {
             return Err(Condition::NotAcceptable.text("The colour is an angle from 0 to 360."));
         }
-        return Ok(HatChange::Made(Hat { uri, title: required("hats#title")?, hue }));
+        return Ok(HatChange::Made(Hat {
+            uri,
+            title: required("hats#title")?,
+            hue,
+        }));
     }
     if !is_known {
         return Err(Condition::ItemNotFound.text("This room has no such hat."));
@@ -296,12 +399,15 @@ fn parse_form(step: &str, form: &Form, room_hats: &RoomHats) -> Result<HatChange
         return Ok(HatChange::Destroyed(uri));
     }
     let user = form.jids("hats#jid")?.into_iter().flatten().next();
-    let user = user.ok_or_else(|| Condition::BadRequest.text("The form names no user."))?.into_bare();
+    let user = user
+        .ok_or_else(|| Condition::BadRequest.text("The form names no user."))?
+        .into_bare();
     if step == "unassign" {
         return Ok(HatChange::Unassigned(user, uri));
     }
     if room_hats.worn.len() >= USERS_MAX && !room_hats.worn.contains_key(&user) {
-        return Err(Condition::ResourceConstraint.text(format!("{USERS_MAX} users can have hats in a room.")));
+        return Err(Condition::ResourceConstraint
+            .text(format!("{USERS_MAX} users can have hats in a room.")));
     }
     Ok(HatChange::Assigned(user, uri))
 }
@@ -327,7 +433,10 @@ fn table<'a>(title: &str, rows: impl Iterator<Item = (Option<&'a BareJid>, &'a H
             .children_of(user.map(|user| field("hats#jid", Some(user.as_str()))))
             .child(field("hats#title", Some(&hat.title)))
             .child(field("hats#uri", Some(&hat.uri)))
-            .child(field("hats#hue", Some(hat.hue.as_deref().unwrap_or_default())))
+            .child(field(
+                "hats#hue",
+                Some(hat.hue.as_deref().unwrap_or_default()),
+            ))
     };
     let names = ["hats#jid", "hats#title", "hats#uri", "hats#hue"];
     el("x", ns::DATA)

@@ -39,15 +39,25 @@ impl Feature for Mentions {
         let label = "Forward messages to members who are mentioned and absent?";
         hooks.room_setting(Field::boolean(ENABLED, false).label(label), |_| true);
         hooks.on_room(RoomHookPoint::MessageSent, |cx, event| {
-            let RoomEvent::MessageSent { message, is_kept } = *event else { return };
-            let mentioned = cx.room.setting(ENABLED).is_some().then(|| forward(cx.room, message, cx.step));
+            let RoomEvent::MessageSent { message, is_kept } = *event else {
+                return;
+            };
+            let mentioned = cx
+                .room
+                .setting(ENABLED)
+                .is_some()
+                .then(|| forward(cx.room, message, cx.step));
             if is_kept && cx.step.options.inbox {
                 copy_to_members(cx.room, message, &mentioned.unwrap_or_default(), cx.step);
             }
         });
         // The room would take the refusal of a member copy for that of an invitation.
         hooks.room_filter(RoomFilter::Incoming, |_, stanza| {
-            if stanza.is_answer() && is_member_copy(stanza) { Verdict::Drop } else { Verdict::Pass }
+            if stanza.is_answer() && is_member_copy(stanza) {
+                Verdict::Drop
+            } else {
+                Verdict::Pass
+            }
         });
     }
 }
@@ -59,11 +69,18 @@ pub(crate) fn is_member_copy(message: &Stanza) -> bool {
 
 /// Whether a member copy causes no push notification, because its receiver is the author or gets a mention.
 pub(crate) fn is_silent_copy(message: &Stanza) -> bool {
-    message.child("member", ns::CONVERSATIONS).is_some_and(|mark| mark.attr("silent").is_some())
+    message
+        .child("member", ns::CONVERSATIONS)
+        .is_some_and(|mark| mark.attr("silent").is_some())
 }
 
 /// Occupants get a copy too, because only an account knows whether all its devices are in the room.
-fn copy_to_members(room: &Room, message: &Stanza, mentioned: &[BareJid], step: &mut Step<'_, Room>) {
+fn copy_to_members(
+    room: &Room,
+    message: &Stanza,
+    mentioned: &[BareJid],
+    step: &mut Step<'_, Room>,
+) {
     if !matches!(
         classify(message).content,
         Content::Text | Content::Call | Content::Amendment | Content::Other
@@ -84,14 +101,24 @@ fn copy_to_members(room: &Room, message: &Stanza, mentioned: &[BareJid], step: &
     let mut by_marks = BTreeMap::<_, Vec<Jid>>::new();
     for user in members {
         let is_informed = room.shows_addresses(&Requester::of(user), step);
-        let marks = (is_informed, room.inviter_of(user, step), mentioned.contains(user));
+        let marks = (
+            is_informed,
+            room.inviter_of(user, step),
+            mentioned.contains(user),
+        );
         by_marks.entry(marks).or_default().push(user.clone().into());
     }
     for ((is_informed, inviter, is_mentioned), users) in by_marks {
-        let mark = el("member", ns::CONVERSATIONS).with_some("silent", is_mentioned.then_some("true"));
+        let mark =
+            el("member", ns::CONVERSATIONS).with_some("silent", is_mentioned.then_some("true"));
         let mut copy = message.clone().with(&mark);
-        sender.iter().filter(|_| is_informed).for_each(|sender| author::add(&mut copy, &sender.shown().jid));
-        inviter.iter().for_each(|inviter| author::add_inviter(&mut copy, inviter));
+        sender
+            .iter()
+            .filter(|_| is_informed)
+            .for_each(|sender| author::add(&mut copy, &sender.shown().jid));
+        inviter
+            .iter()
+            .for_each(|inviter| author::add_inviter(&mut copy, inviter));
         deliver(copy, users, step);
     }
 }
@@ -100,16 +127,28 @@ fn copy_to_members(room: &Room, message: &Stanza, mentioned: &[BareJid], step: &
 /// registered with the room. Returns the notified members.
 fn forward(room: &mut Room, original: &Stanza, step: &mut Step<'_, Room>) -> Vec<BareJid> {
     let children = original.children();
-    let is_mention =
-        |child: &&Element| child.is("reference", ns::REFERENCE) && child.attr("type") == Some("mention");
-    let uris = children.iter().filter(is_mention).filter_map(|child| child.attr("uri"));
-    let mut absent: Vec<BareJid> =
-        uris.take(MENTIONS_MAX).filter_map(|uri| room.absent_member(uri.strip_prefix("xmpp:")?)).collect();
+    let is_mention = |child: &&Element| {
+        child.is("reference", ns::REFERENCE) && child.attr("type") == Some("mention")
+    };
+    let uris = children
+        .iter()
+        .filter(is_mention)
+        .filter_map(|child| child.attr("uri"));
+    let mut absent: Vec<BareJid> = uris
+        .take(MENTIONS_MAX)
+        .filter_map(|uri| room.absent_member(uri.strip_prefix("xmpp:")?))
+        .collect();
     absent.sort_unstable();
     absent.dedup();
     absent.retain(|user| room.shows_content(&Requester::of(user), step));
-    absent.retain(|user| room.author_of(original).is_none_or(|it| !room.hides_author(&it.user, user, step)));
-    let Some(message) = (!absent.is_empty()).then(|| parse(&original.to_xml())).flatten() else {
+    absent.retain(|user| {
+        room.author_of(original)
+            .is_none_or(|it| !room.hides_author(&it.user, user, step))
+    });
+    let Some(message) = (!absent.is_empty())
+        .then(|| parse(&original.to_xml()))
+        .flatten()
+    else {
         return vec![];
     };
     let notice = |message: Element| {
@@ -120,21 +159,40 @@ fn forward(room: &mut Room, original: &Stanza, step: &mut Step<'_, Room>) -> Vec
             .with_from(room.address.clone())
             .with(&el("mentions", ns::MENTIONS).child(forwarded))
             .with(&el("store", ns::HINTS));
-        original.from.iter().for_each(|occupant| author::add(&mut notice, occupant));
+        original
+            .from
+            .iter()
+            .for_each(|occupant| author::add(&mut notice, occupant));
         notice
     };
     // A member who may know the author gets the real address, as from the archive.
-    let real = room.author_of(original).map(|occupant| &occupant.shown().jid);
+    let real = room
+        .author_of(original)
+        .map(|occupant| &occupant.shown().jid);
     let item = real.map(|real| el("item", ns::MUC_USER).with("jid", real.as_str()));
-    let mut signed = notice(message.clone().children_of(item.map(|item| el("x", ns::MUC_USER).child(item))));
-    real.into_iter().for_each(|real| author::add(&mut signed, real));
+    let mut signed = notice(
+        message
+            .clone()
+            .children_of(item.map(|item| el("x", ns::MUC_USER).child(item))),
+    );
+    real.into_iter()
+        .for_each(|real| author::add(&mut signed, real));
     let anonymous = notice(message);
     absent.truncate((BYTES_MAX / signed.bytes()).clamp(1, NOTIFIED_MAX));
-    let author = room.author_of(original).map_or(&room.address, |it| &it.user).clone();
+    let author = room
+        .author_of(original)
+        .map_or(&room.address, |it| &it.user)
+        .clone();
     for user in &absent {
-        let notice = if room.shows_addresses(&Requester::of(user), step) { &signed } else { &anonymous };
+        let notice = if room.shows_addresses(&Requester::of(user), step) {
+            &signed
+        } else {
+            &anonymous
+        };
         let mut notice = notice.clone().with_to(user.clone());
-        room.inviter_of(user, step).iter().for_each(|inviter| author::add_inviter(&mut notice, inviter));
+        room.inviter_of(user, step)
+            .iter()
+            .for_each(|inviter| author::add_inviter(&mut notice, inviter));
         room.send_for(&author, notice, step);
     }
     absent
@@ -152,16 +210,33 @@ mod tests {
             let romeo = world.enter("romeo@montague.lit/orchard");
             let nurse = world.enter("nurse@capulet.lit/hall");
             let room = "hall@conference.capulet.lit";
-            world.says(juliet, &format!("<presence to='{room}/J'><x xmlns='{}'/></presence>", ns::MUC));
-            let field =
-                format!("<field var='muc#roomconfig_forwardmentions'><value>{wanted}</value></field>");
+            world.says(
+                juliet,
+                &format!(
+                    "<presence to='{room}/J'><x xmlns='{}'/></presence>",
+                    ns::MUC
+                ),
+            );
+            let field = format!(
+                "<field var='muc#roomconfig_forwardmentions'><value>{wanted}</value></field>"
+            );
             let form = format!("<x xmlns='jabber:x:data' type='submit'>{field}</x>");
             let set = |query: String| format!("<iq to='{room}' type='set' id='c'>{query}</iq>");
-            world.says(juliet, &set(format!("<query xmlns='{}'>{form}</query>", ns::MUC_OWNER)));
+            world.says(
+                juliet,
+                &set(format!("<query xmlns='{}'>{form}</query>", ns::MUC_OWNER)),
+            );
             let item = "<item affiliation='member' jid='romeo@montague.lit' nick='Montague'/>";
-            world.says(juliet, &set(format!("<query xmlns='{}'>{item}</query>", ns::MUC_ADMIN)));
-            let mention =
-                |uri: &str| format!("<reference xmlns='{}' type='mention' uri='xmpp:{uri}'/>", ns::REFERENCE);
+            world.says(
+                juliet,
+                &set(format!("<query xmlns='{}'>{item}</query>", ns::MUC_ADMIN)),
+            );
+            let mention = |uri: &str| {
+                format!(
+                    "<reference xmlns='{}' type='mention' uri='xmpp:{uri}'/>",
+                    ns::REFERENCE
+                )
+            };
             let mentions = [
                 &format!("{room}/Montague"),
                 "romeo@montague.lit",
@@ -172,13 +247,19 @@ mod tests {
             world.hears(juliet);
             world.says(
                 juliet,
-                &format!("<message to='{room}' type='groupchat'><body>Hist!</body>{mentions}</message>"),
+                &format!(
+                    "<message to='{room}' type='groupchat'><body>Hist!</body>{mentions}</message>"
+                ),
             );
             let heard = world.hears_xml(romeo);
-            let told: Vec<_> = heard.iter().filter(|heard| heard.contains("<mentions ")).collect();
+            let told: Vec<_> = heard
+                .iter()
+                .filter(|heard| heard.contains("<mentions "))
+                .collect();
             assert_eq!(told.len(), usize::from(wanted), "{heard:?}");
             assert!(
-                told.iter().all(|told| told.contains("Hist!") && told.contains("<stanza-id")),
+                told.iter()
+                    .all(|told| told.contains("Hist!") && told.contains("<stanza-id")),
                 "{told:?}"
             );
             assert!(world.hears(nurse).is_empty(), "she is no member");

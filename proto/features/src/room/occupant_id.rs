@@ -46,7 +46,11 @@ impl State for Generations {
 
 impl Feature for OccupantIds {
     fn spec(&self) -> Spec {
-        Spec::xep("XEP-0421", "1.0.1", "Occupant identifiers for semi-anonymous MUCs")
+        Spec::xep(
+            "XEP-0421",
+            "1.0.1",
+            "Occupant identifiers for semi-anonymous MUCs",
+        )
     }
 
     fn register(&self, hooks: &mut Hooks) {
@@ -63,9 +67,15 @@ impl Feature for OccupantIds {
 
 /// Rooms of all versions remove an `<occupant-id/>` from presence, so that element carries the generation.
 fn add_generation(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    if stanza.kind == Kind::Presence(PresenceType::Available) && cx.address_kind == AddressKind::Room {
-        stanza.remove(Facts::OCCUPANT, |child| child.is("occupant-id", ns::OCCUPANT_ID));
-        generation(cx.session).iter().for_each(|element| stanza.push(element));
+    if stanza.kind == Kind::Presence(PresenceType::Available)
+        && cx.address_kind == AddressKind::Room
+    {
+        stanza.remove(Facts::OCCUPANT, |child| {
+            child.is("occupant-id", ns::OCCUPANT_ID)
+        });
+        generation(cx.session)
+            .iter()
+            .for_each(|element| stanza.push(element));
     }
     Verdict::Pass
 }
@@ -78,14 +88,21 @@ pub fn generation(session: &Session) -> Option<Element> {
 
 /// Records the generation of a local user who enters a room.
 fn joining(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
-    let RoomEvent::Joining(user, presence) = *event else { return };
+    let RoomEvent::Joining(user, presence) = *event else {
+        return;
+    };
     if !presence.facts.contains(Facts::OCCUPANT) || !references::is_local(user, step.options) {
         return;
     }
     let element = presence.child("occupant-id", ns::OCCUPANT_ID);
-    let Some(generation) = element.and_then(|element| element.attr("id")?.parse().ok()) else { return };
+    let Some(generation) = element.and_then(|element| element.attr("id")?.parse().ok()) else {
+        return;
+    };
     let is_due = |count: usize| count <= CHECKED_ALWAYS_MAX || count > 2 * room.occupant_count();
-    let known = room.features.get::<Generations>().filter(|known| is_due(known.0.len()));
+    let known = room
+        .features
+        .get::<Generations>()
+        .filter(|known| is_due(known.0.len()));
     let users = known.into_iter().flat_map(|known| known.0.keys());
     let left = users.filter(|user| !room.has_user(user)).cloned().collect();
     room.change_state::<Generations>(&(user.clone(), generation, left), step);
@@ -93,7 +110,11 @@ fn joining(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
 
 /// The id of a user in a room.
 pub fn of(room: &Room, user: &BareJid) -> String {
-    match room.features.get::<Generations>().and_then(|known| known.0.get(user)) {
+    match room
+        .features
+        .get::<Generations>()
+        .and_then(|known| known.0.get(user))
+    {
         Some(generation) => room.digest(format!("{user} {generation}").as_bytes()),
         None => room.digest(user.as_str().as_bytes()),
     }

@@ -12,7 +12,9 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 use minidom::Element;
 use muster_proto::archive::{ARCHIVE, attribute, conversation};
-use muster_proto::hooks::{AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, Verdict};
+use muster_proto::hooks::{
+    AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, Verdict,
+};
 use muster_proto::machine::{Step, Timestamp};
 use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza};
@@ -33,7 +35,10 @@ const PAGE_SIZE: usize = 250;
 /// How often a failed query of an archive is repeated.
 const RETRIES_MAX: u8 = 8;
 /// The rate limit for archive reads that the retractions of a peer cause. They do not count toward the user's own limit.
-const PEER_READS: Rate = Rate { tokens: 120, period: Duration::from_secs(60) };
+const PEER_READS: Rate = Rate {
+    tokens: 120,
+    period: Duration::from_secs(60),
+};
 /// The number of budgets for contacts, and of those for strangers. A hash of the peer chooses one.
 const PEER_BUDGETS: usize = 16;
 
@@ -54,21 +59,32 @@ impl Feature for Retraction {
             hooks.announce(place, &[ns::RETRACT, ns::RETRACT_TOMBSTONE]);
         }
         hooks.filter(Filter::FromClient, |cx, it| {
-            if corrects_retracted(cx, it) { refuse_correction() } else { Verdict::Pass }
+            if corrects_retracted(cx, it) {
+                refuse_correction()
+            } else {
+                Verdict::Pass
+            }
         });
         hooks.filter(Filter::ToAccount, on_incoming);
         hooks.on(HookPoint::Sent, on_sent);
         hooks.state::<in_accounts::RetractedIds>();
         hooks.state::<in_accounts::RemovedIds>();
         hooks.withhold(|session, stanza, _| in_accounts::is_withheld(session, stanza));
-        hooks.iq_set(AddressKind::Account, ns::INSPECTION, "remove", by_administrator::remove);
+        hooks.iq_set(
+            AddressKind::Account,
+            ns::INSPECTION,
+            "remove",
+            by_administrator::remove,
+        );
         in_rooms::register(hooks);
     }
 }
 
 /// The element that says that a message was retracted, when, and by which message (§5).
 pub fn retracted(by: Option<&str>, at: Timestamp) -> Element {
-    el("retracted", ns::RETRACT).with_some("id", by).with("stamp", datetime::stamp(at))
+    el("retracted", ns::RETRACT)
+        .with_some("id", by)
+        .with("stamp", datetime::stamp(at))
 }
 
 /// The id that a message retracts, in this version of the specification or the one before. Other messages are rarely parsed.
@@ -82,20 +98,31 @@ pub(crate) fn retracted_id(message: &Stanza) -> Option<String> {
         child.is("retract", ns::RETRACT)
             || child.is("apply-to", ns::FASTEN) && child.has_child("retract", ns::RETRACT_0)
     };
-    Some(message.children().into_iter().find(is_retraction)?.attr("id")?.to_owned())
+    Some(
+        message
+            .children()
+            .into_iter()
+            .find(is_retraction)?
+            .attr("id")?
+            .to_owned(),
+    )
 }
 
 /// The tombstone of a retracted message: its attributes, and the ids that a server gave it.
 fn tombstone(message: &Stanza, retracted: &Element) -> Stanza {
     let children = message.children();
-    let is_id = |child: &&Element| child.is("stanza-id", ns::SID) || child.is("occupant-id", ns::OCCUPANT_ID);
+    let is_id = |child: &&Element| {
+        child.is("stanza-id", ns::SID) || child.is("occupant-id", ns::OCCUPANT_ID)
+    };
     let mut tombstone = message.clone();
     tombstone.set_children(children.iter().filter(is_id).chain([retracted]));
     tombstone
 }
 
 fn refuse_correction() -> Verdict {
-    Verdict::Refuse(Condition::NotAllowed.text("This message was removed, so you cannot correct it."))
+    Verdict::Refuse(
+        Condition::NotAllowed.text("This message was removed, so you cannot correct it."),
+    )
 }
 
 fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
@@ -121,8 +148,13 @@ fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 
 /// Looks for the message that is retracted in the account's archive.
 fn retract_in_archive(cx: &mut Cx<'_, '_>, message: &Stanza) {
-    let is_direct = matches!(message.kind, Kind::Message(MessageType::Normal | MessageType::Chat));
-    let id = message.child("retract", ns::RETRACT).and_then(|retract| Some(retract.attr("id")?.to_owned()));
+    let is_direct = matches!(
+        message.kind,
+        Kind::Message(MessageType::Normal | MessageType::Chat)
+    );
+    let id = message
+        .child("retract", ns::RETRACT)
+        .and_then(|retract| Some(retract.attr("id")?.to_owned()));
     if let Some(id) = id.filter(|_| is_direct && cx.session.exists && !cx.session.anonymous) {
         in_accounts::remember(cx, message, [id.as_str()]);
         Search::new(cx, message, id, None).run(cx.session, cx.step);
@@ -149,19 +181,28 @@ struct Search {
 
 impl Search {
     fn new(cx: &Cx<'_, '_>, message: &Stanza, id: String, removal: Option<Removal>) -> Self {
-        let [from, to] = [&message.from, &message.to]
-            .map(|it| it.as_ref().map_or_else(|| cx.session.address.clone(), Jid::to_bare));
+        let [from, to] = [&message.from, &message.to].map(|it| {
+            it.as_ref()
+                .map_or_else(|| cx.session.address.clone(), Jid::to_bare)
+        });
         Self {
             id,
             from,
             to,
             retraction: message.clone(),
-            retracted: retracted(message.id.as_deref().filter(|_| removal.is_none()), cx.step.date),
+            retracted: retracted(
+                message.id.as_deref().filter(|_| removal.is_none()),
+                cx.step.date,
+            ),
             corrections: vec![],
             before: None,
             retries: 0,
             is_of_peer: !is_own(cx, message),
-            remaining: if removal.is_some() { SEARCHED_FOR_REMOVAL_MAX } else { SEARCHED_MAX },
+            remaining: if removal.is_some() {
+                SEARCHED_FOR_REMOVAL_MAX
+            } else {
+                SEARCHED_MAX
+            },
             removal,
         }
     }
@@ -173,7 +214,8 @@ impl Search {
             _ if self.removal.is_some() => true,
             true => {
                 let class = usize::from(session.roster.contains(&self.from));
-                let number = crate::hash(step.options.quota_key(&self.from)) as usize % PEER_BUDGETS;
+                let number =
+                    crate::hash(step.options.quota_key(&self.from)) as usize % PEER_BUDGETS;
                 session.transient().value::<PeerReads>().0[class][number].take(
                     1,
                     &PEER_READS,
@@ -185,9 +227,17 @@ impl Search {
         if !may_read {
             return self.finish(None, &mut Cx::of_account(session, step));
         }
-        let page = Page { before: self.before, limit: PAGE_SIZE, newest: true, ..Page::default() };
-        let conversation =
-            conversation::between(session.address.as_str(), self.from.as_str(), self.to.as_str());
+        let page = Page {
+            before: self.before,
+            limit: PAGE_SIZE,
+            newest: true,
+            ..Page::default()
+        };
+        let conversation = conversation::between(
+            session.address.as_str(),
+            self.from.as_str(),
+            self.to.as_str(),
+        );
         let entries = ARCHIVE.raw().tagged(&session.address, page, conversation);
         step.query(entries, move |session, reply, step| {
             let Ok(entries) = reply else {
@@ -200,9 +250,12 @@ impl Search {
             };
             for (id, xml) in entries.iter().rev() {
                 let is_named = attribute(xml, "id").is_some_and(|id| id == self.id)
-                    && self.removal.as_ref().is_none_or(|removal| *id <= removal.entry);
-                let is_relevant =
-                    (is_named || memchr::memmem::find(xml, b"replace").is_some()) && self.is_of_author(xml);
+                    && self
+                        .removal
+                        .as_ref()
+                        .is_none_or(|removal| *id <= removal.entry);
+                let is_relevant = (is_named || memchr::memmem::find(xml, b"replace").is_some())
+                    && self.is_of_author(xml);
                 let old = is_relevant.then(|| codecs::stanza(&ARCHIVE, &session.address, id, xml));
                 let Some(old) = old.flatten() else { continue };
                 if self.is_of_peer && self.is_of_other_occupant(&old) {
@@ -214,11 +267,14 @@ impl Search {
                         if is_named {
                             corrected.clone_into(&mut self.id);
                         }
-                        self.corrections.extend(tombstone.map(|it| (*id, corrected.to_owned(), it)));
+                        self.corrections
+                            .extend(tombstone.map(|it| (*id, corrected.to_owned(), it)));
                     }
                     None if is_named => {
-                        return self
-                            .finish(tombstone.map(|it| (*id, it)), &mut Cx::of_account(session, step));
+                        return self.finish(
+                            tombstone.map(|it| (*id, it)),
+                            &mut Cx::of_account(session, step),
+                        );
                     }
                     None => {}
                 }
@@ -251,21 +307,26 @@ impl Search {
                 return;
             }
             cx.step.persist(
-                tombstones.iter().map(|(id, it)| ARCHIVE.append(&cx.session.address, *id, it)).collect(),
+                tombstones
+                    .iter()
+                    .map(|(id, it)| ARCHIVE.append(&cx.session.address, *id, it))
+                    .collect(),
             );
         }
     }
 
     /// A retraction stays, unless an administrator removes it (§6).
     fn tombstone(&self, old: &Stanza) -> Option<Stanza> {
-        let stays = || old.facts.contains(Facts::RETRACT) || old.child("retracted", ns::RETRACT).is_some();
+        let stays =
+            || old.facts.contains(Facts::RETRACT) || old.child("retracted", ns::RETRACT).is_some();
         (self.removal.is_some() || !stays()).then(|| tombstone(old, &self.retracted))
     }
 
     /// Whether an archived message has the same sender and receiver as the retraction (§6).
     fn is_of_author(&self, xml: &[u8]) -> bool {
         let is = |name, user: &BareJid| {
-            attribute(xml, name).is_some_and(|address| address.split('/').next() == Some(user.as_str()))
+            attribute(xml, name)
+                .is_some_and(|address| address.split('/').next() == Some(user.as_str()))
         };
         is("from", &self.from) && is("to", &self.to)
     }
@@ -274,7 +335,9 @@ impl Search {
     /// nickname does (§6).
     fn is_of_other_occupant(&self, old: &Stanza) -> bool {
         let id = |message: &Stanza| {
-            message.child("occupant-id", ns::OCCUPANT_ID).and_then(|it| it.attr("id").map(str::to_owned))
+            message
+                .child("occupant-id", ns::OCCUPANT_ID)
+                .and_then(|it| it.attr("id").map(str::to_owned))
         };
         (old.facts | self.retraction.facts).contains(Facts::MUC_USER)
             && match id(old) {

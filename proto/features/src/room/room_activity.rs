@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jid::{BareJid, Jid};
 use muster_proto::authorization::Requester;
 use muster_proto::hooks::{
-    AddressKind, Cx, Feature, Filter, HookPoint, Hooks, IqAnswer, RoomCx, RoomEvent, RoomHookPoint, Spec,
-    State, Verdict,
+    AddressKind, Cx, Feature, Filter, HookPoint, Hooks, IqAnswer, RoomCx, RoomEvent, RoomHookPoint,
+    Spec, State, Verdict,
 };
 use muster_proto::machine::{Env, Step, store_error};
 use muster_proto::ns;
@@ -87,7 +87,8 @@ impl State for Watchers {
                 for jid in &clients {
                     let user = self.0.get_mut(&jid.to_bare());
                     let all = user.into_iter().flat_map(|user| &mut user.clients);
-                    all.filter(|client| is_at(client, jid)).for_each(|client| client.told = true);
+                    all.filter(|client| is_at(client, jid))
+                        .for_each(|client| client.told = true);
                 }
             }
             Change::Reset => self.0.clear(),
@@ -96,14 +97,18 @@ impl State for Watchers {
 
     fn from_fields(fields: &[(&str, &str)]) -> Option<Self> {
         let read = |(user, json): &(&str, &str)| {
-            Some((BareJid::stored(user).ok()?, serde_json::from_str(json).ok()?))
+            Some((
+                BareJid::stored(user).ok()?,
+                serde_json::from_str(json).ok()?,
+            ))
         };
         fields.iter().map(read).collect::<Option<_>>().map(Self)
     }
 }
 
 fn is_at(client: &Client, jid: &Jid) -> bool {
-    jid.resource().is_some_and(|resource| resource.as_str() == &*client.resource)
+    jid.resource()
+        .is_some_and(|resource| resource.as_str() == &*client.resource)
 }
 
 impl Feature for RoomActivity {
@@ -123,7 +128,9 @@ impl Feature for RoomActivity {
         });
         hooks.filter(Filter::ToClient, only_for_subscribers);
         hooks.on(HookPoint::Unavailable, |cx, _| {
-            cx.sid.into_iter().for_each(|sid| cx.change_client::<Subscribed>(sid, &false));
+            cx.sid
+                .into_iter()
+                .for_each(|sid| cx.change_client::<Subscribed>(sid, &false));
         });
         hooks.room_iq(IqType::Set, ns::RAI, "watch", watch);
         hooks.on_room(RoomHookPoint::MessageSent, on_event);
@@ -134,7 +141,9 @@ impl Feature for RoomActivity {
 }
 
 fn on_event(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
-    let Some(watchers) = room.features.get::<Watchers>() else { return };
+    let Some(watchers) = room.features.get::<Watchers>() else {
+        return;
+    };
     match *event {
         RoomEvent::MessageSent { is_kept: true, .. } => notify_watchers(room, step),
         RoomEvent::Left(user) => on_left(room, user, step),
@@ -165,44 +174,71 @@ fn presence(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
 /// Registers a client with the rooms of its user.
 fn register(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let stanza = stanza.clone();
-    cx.step.query(MEMBERSHIPS.all_names(&cx.session.address), move |session, reply, step| {
-        let rooms = match reply {
-            Ok(rooms) => rooms,
-            Err(error) => return step.refuse(&stanza, store_error(&error)),
-        };
-        let (Some(from), Some(service)) = (&stanza.from, &stanza.to) else { return };
-        let client = from.resource().map(|resource| resource.as_str().to_owned());
-        let payload = el("watch", ns::RAI).with_some("client", client);
-        let mut here: Vec<_> = rooms.into_iter().filter(|room| room.domain() == service.domain()).collect();
-        if here.len() > ROOMS_MAX {
-            // Strangers can grant memberships, but only the user adds bookmarks.
-            let node = session.features.get::<Nodes>().and_then(|nodes| nodes.get(ns::BOOKMARKS));
-            let bookmarks: BTreeSet<_> =
-                node.into_iter().flat_map(|node| &node.items).map(|item| item.id.as_str()).collect();
-            here.sort_by_key(|room| !bookmarks.contains(room.as_str()));
-            here.truncate(ROOMS_MAX);
-        }
-        session.charge_work(here.len() as u64, step);
-        for room in here {
-            let iq = Stanza::iq(IqType::Set, "watch", Some(&payload)).with_from(session.address.clone());
-            step.route(iq.with_to(room));
-        }
-    });
+    cx.step.query(
+        MEMBERSHIPS.all_names(&cx.session.address),
+        move |session, reply, step| {
+            let rooms = match reply {
+                Ok(rooms) => rooms,
+                Err(error) => return step.refuse(&stanza, store_error(&error)),
+            };
+            let (Some(from), Some(service)) = (&stanza.from, &stanza.to) else {
+                return;
+            };
+            let client = from.resource().map(|resource| resource.as_str().to_owned());
+            let payload = el("watch", ns::RAI).with_some("client", client);
+            let mut here: Vec<_> = rooms
+                .into_iter()
+                .filter(|room| room.domain() == service.domain())
+                .collect();
+            if here.len() > ROOMS_MAX {
+                // Strangers can grant memberships, but only the user adds bookmarks.
+                let node = session
+                    .features
+                    .get::<Nodes>()
+                    .and_then(|nodes| nodes.get(ns::BOOKMARKS));
+                let bookmarks: BTreeSet<_> = node
+                    .into_iter()
+                    .flat_map(|node| &node.items)
+                    .map(|item| item.id.as_str())
+                    .collect();
+                here.sort_by_key(|room| !bookmarks.contains(room.as_str()));
+                here.truncate(ROOMS_MAX);
+            }
+            session.charge_work(here.len() as u64, step);
+            for room in here {
+                let iq = Stanza::iq(IqType::Set, "watch", Some(&payload))
+                    .with_from(session.address.clone());
+                step.route(iq.with_to(room));
+            }
+        },
+    );
 }
 
 /// Rooms do not know when a client unsubscribes.
 fn only_for_subscribers(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    let is_from_service = stanza.from.as_ref().is_some_and(|from| from.node().is_none());
-    let is_indicator = || matches!(stanza.kind, Kind::Message(_)) && stanza.child("rai", ns::RAI).is_some();
+    let is_from_service = stanza
+        .from
+        .as_ref()
+        .is_some_and(|from| from.node().is_none());
+    let is_indicator =
+        || matches!(stanza.kind, Kind::Message(_)) && stanza.child("rai", ns::RAI).is_some();
     let client = cx.sid.and_then(|sid| cx.session.resource(sid));
-    let is_subscribed = || client.is_some_and(|client| client.features.get::<Subscribed>().is_some());
-    if is_from_service && is_indicator() && !is_subscribed() { Verdict::Drop } else { Verdict::Pass }
+    let is_subscribed =
+        || client.is_some_and(|client| client.features.get::<Subscribed>().is_some());
+    if is_from_service && is_indicator() && !is_subscribed() {
+        Verdict::Drop
+    } else {
+        Verdict::Pass
+    }
 }
 
 /// The account of a member registers a client.
 fn watch(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
-    let client = iq.child("watch", ns::RAI).and_then(|watch| watch.attr("client").map(Box::<str>::from));
-    let (Some(from), Some(resource)) = (iq.from.as_ref().filter(|from| from.is_bare()), client) else {
+    let client = iq
+        .child("watch", ns::RAI)
+        .and_then(|watch| watch.attr("client").map(Box::<str>::from));
+    let (Some(from), Some(resource)) = (iq.from.as_ref().filter(|from| from.is_bare()), client)
+    else {
         let text = "Subscribe to the activity of rooms at their service, not at the room.";
         return IqAnswer::Error(Condition::NotAllowed.text(text));
     };
@@ -211,8 +247,15 @@ fn watch(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
         return IqAnswer::Error(Condition::Forbidden.into());
     }
     let newest = cx.room.newest_message_id();
-    let known = cx.room.features.get::<Watchers>().and_then(|watchers| watchers.0.get(&user));
-    let mut watcher = known.cloned().unwrap_or(Watcher { seen: newest, clients: vec![] });
+    let known = cx
+        .room
+        .features
+        .get::<Watchers>()
+        .and_then(|watchers| watchers.0.get(&user));
+    let mut watcher = known.cloned().unwrap_or(Watcher {
+        seen: newest,
+        clients: vec![],
+    });
     if cx.room.has_user(&user) {
         watcher.seen = newest;
     }
@@ -220,7 +263,9 @@ fn watch(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
     watcher.clients.retain(|client| client.resource != resource);
     let jid = user.with_resource_str(&resource).map(Jid::from);
     watcher.clients.push(Client { resource, told });
-    watcher.clients.drain(..watcher.clients.len().saturating_sub(CLIENTS_MAX));
+    watcher
+        .clients
+        .drain(..watcher.clients.len().saturating_sub(CLIENTS_MAX));
     set(cx.room, user, Some(watcher), cx.step);
     if told {
         deliver(indicator(cx.room), jid.into_iter().collect(), cx.step);
@@ -230,18 +275,24 @@ fn watch(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
 
 /// A message was added to the history of a room. Notifies the clients that are not in the room, once (§4).
 fn notify_watchers(room: &mut Room, step: &mut Step<'_, Room>) {
-    let Some(watchers) = room.features.get::<Watchers>() else { return };
+    let Some(watchers) = room.features.get::<Watchers>() else {
+        return;
+    };
     let (mut told, mut gone) = (vec![], vec![]);
     for (user, watcher) in &watchers.0 {
         let waiting = watcher.clients.iter().filter(|client| !client.told);
         let jids = waiting.filter_map(|client| user.with_resource_str(&client.resource).ok());
-        let absent: Vec<_> = jids.map(Jid::from).filter(|jid| !room.has_client(jid)).collect();
+        let absent: Vec<_> = jids
+            .map(Jid::from)
+            .filter(|jid| !room.has_client(jid))
+            .collect();
         match absent.is_empty() || may_read(room, user, step) {
             true => told.extend(absent),
             false => gone.push(user.clone()),
         }
     }
-    gone.into_iter().for_each(|user| set(room, user, None, step));
+    gone.into_iter()
+        .for_each(|user| set(room, user, None, step));
     if !told.is_empty() {
         room.change_state::<Watchers>(&Change::Told(told.clone()), step);
         deliver(indicator(room), told, step);
@@ -250,16 +301,24 @@ fn notify_watchers(room: &mut Room, step: &mut Step<'_, Room>) {
 
 /// A client of this user has left the room. The user has seen all messages so far, so the next one causes a notification.
 fn on_left(room: &mut Room, user: &BareJid, step: &mut Step<'_, Room>) {
-    let known = room.features.get::<Watchers>().and_then(|watchers| watchers.0.get(user));
+    let known = room
+        .features
+        .get::<Watchers>()
+        .and_then(|watchers| watchers.0.get(user));
     if let Some(mut watcher) = known.cloned() {
         watcher.seen = room.newest_message_id();
-        watcher.clients.iter_mut().for_each(|client| client.told = false);
+        watcher
+            .clients
+            .iter_mut()
+            .for_each(|client| client.told = false);
         set(room, user.clone(), Some(watcher), step);
     }
 }
 
 fn set(room: &mut Room, user: BareJid, watcher: Option<Watcher>, step: &mut Step<'_, Room>) {
-    let json = watcher.as_ref().and_then(|watcher| serde_json::to_string(watcher).ok());
+    let json = watcher
+        .as_ref()
+        .and_then(|watcher| serde_json::to_string(watcher).ok());
     let field = user.to_string();
     room.persist_field::<Watchers>(&Change::Set(user, watcher), &field, json, step);
 }
@@ -275,7 +334,9 @@ fn indicator(room: &Room) -> Stanza {
     let from = room.address.to_domain();
     let message = Stanza::message(MessageType::Normal).with_from(from);
     // An old indicator is useless, so it is not stored.
-    message.with(&el("rai", ns::RAI).child(activity)).with(&el("no-store", ns::HINTS))
+    message
+        .with(&el("rai", ns::RAI).child(activity))
+        .with(&el("no-store", ns::HINTS))
 }
 
 #[cfg(test)]
@@ -294,24 +355,39 @@ mod tests {
         let field = "<field var='muc#roomconfig_persistentroom'><value>1</value></field>";
         let form = format!("<x xmlns='jabber:x:data' type='submit'>{field}</x>");
         let set = |query: String| format!("<iq to='{ROOM}' type='set' id='c'>{query}</iq>");
-        world.says(juliet, &set(format!("<query xmlns='{}'>{form}</query>", ns::MUC_OWNER)));
+        world.says(
+            juliet,
+            &set(format!("<query xmlns='{}'>{form}</query>", ns::MUC_OWNER)),
+        );
         let item = "<item affiliation='member' jid='romeo@montague.lit'/>";
-        world.says(juliet, &set(format!("<query xmlns='{}'>{item}</query>", ns::MUC_ADMIN)));
+        world.says(
+            juliet,
+            &set(format!("<query xmlns='{}'>{item}</query>", ns::MUC_ADMIN)),
+        );
         world.hears(romeo);
         (world, juliet, romeo)
     }
 
     fn enter(nick: &str) -> String {
-        format!("<presence to='{ROOM}/{nick}'><x xmlns='{}'/></presence>", ns::MUC)
+        format!(
+            "<presence to='{ROOM}/{nick}'><x xmlns='{}'/></presence>",
+            ns::MUC
+        )
     }
 
     fn says(world: &mut World, client: testing::Client) {
-        world.says(client, &format!("<message to='{ROOM}' type='groupchat'><body>Hist!</body></message>"));
+        world.says(
+            client,
+            &format!("<message to='{ROOM}' type='groupchat'><body>Hist!</body></message>"),
+        );
     }
 
     fn subscribes(world: &mut World, client: testing::Client) {
         let rai = format!("<rai xmlns='{}'/>", ns::RAI);
-        world.says(client, &format!("<presence to='conference.capulet.lit'>{rai}</presence>"));
+        world.says(
+            client,
+            &format!("<presence to='conference.capulet.lit'>{rai}</presence>"),
+        );
     }
 
     /// The number of indicators that a client got, and nothing else.
@@ -319,9 +395,16 @@ mod tests {
         let heard = world.hears_xml(client);
         let is_indicator = |heard: &&String| {
             heard.contains("from='conference.capulet.lit'")
-                && heard.contains(&format!("<rai xmlns='{}'><activity>{ROOM}</activity></rai>", ns::RAI))
+                && heard.contains(&format!(
+                    "<rai xmlns='{}'><activity>{ROOM}</activity></rai>",
+                    ns::RAI
+                ))
         };
-        assert_eq!(heard.iter().filter(is_indicator).count(), heard.len(), "{heard:?}");
+        assert_eq!(
+            heard.iter().filter(is_indicator).count(),
+            heard.len(),
+            "{heard:?}"
+        );
         heard.len()
     }
 
@@ -338,7 +421,10 @@ mod tests {
         // In the room he hears the messages themselves; after that the next message is news again.
         world.says(romeo, &enter("R"));
         says(&mut world, juliet);
-        world.says(romeo, &format!("<presence to='{ROOM}/R' type='unavailable'/>"));
+        world.says(
+            romeo,
+            &format!("<presence to='{ROOM}/R' type='unavailable'/>"),
+        );
         assert!(!world.hears_xml(romeo).concat().contains(ns::RAI));
         says(&mut world, juliet);
         assert_eq!(indicators(&mut world, romeo), 1);
@@ -348,7 +434,10 @@ mod tests {
     fn a_new_subscription_tells_what_was_missed_and_an_ended_one_nothing() {
         let (mut world, juliet, romeo) = world();
         subscribes(&mut world, romeo);
-        world.says(romeo, "<presence to='conference.capulet.lit' type='unavailable'/>");
+        world.says(
+            romeo,
+            "<presence to='conference.capulet.lit' type='unavailable'/>",
+        );
         says(&mut world, juliet);
         assert_eq!(indicators(&mut world, romeo), 0);
         subscribes(&mut world, romeo);
@@ -358,9 +447,15 @@ mod tests {
         world.hears(romeo);
         let item = "<item affiliation='none' jid='romeo@montague.lit'/>";
         let query = format!("<query xmlns='{}'>{item}</query>", ns::MUC_ADMIN);
-        world.says(juliet, &format!("<iq to='{ROOM}' type='set' id='c'>{query}</iq>"));
+        world.says(
+            juliet,
+            &format!("<iq to='{ROOM}' type='set' id='c'>{query}</iq>"),
+        );
         world.says(romeo, &enter("R"));
-        world.says(romeo, &format!("<presence to='{ROOM}/R' type='unavailable'/>"));
+        world.says(
+            romeo,
+            &format!("<presence to='{ROOM}/R' type='unavailable'/>"),
+        );
         world.hears(romeo);
         says(&mut world, juliet);
         assert_eq!(indicators(&mut world, romeo), 0);
@@ -372,7 +467,10 @@ mod tests {
     fn nobody_registers_with_a_room_directly() {
         let (mut world, _, romeo) = world();
         let watch = format!("<watch xmlns='{}' client='phone'/>", ns::RAI);
-        world.says(romeo, &format!("<iq to='{ROOM}' type='set' id='w'>{watch}</iq>"));
+        world.says(
+            romeo,
+            &format!("<iq to='{ROOM}' type='set' id='w'>{watch}</iq>"),
+        );
         assert!(world.hears_xml(romeo).concat().contains("<not-allowed "));
     }
 
@@ -381,13 +479,21 @@ mod tests {
         let (mut world, juliet, romeo) = world();
         for number in 0..ROOMS_MAX {
             let room = format!("a{number}@conference.capulet.lit");
-            world.store.set_field(&MEMBERSHIPS, "romeo@montague.lit", &room, vec![]);
+            world
+                .store
+                .set_field(&MEMBERSHIPS, "romeo@montague.lit", &room, vec![]);
         }
-        let item = format!("<item id='{ROOM}'><conference xmlns='{}'/></item>", ns::BOOKMARKS);
+        let item = format!(
+            "<item id='{ROOM}'><conference xmlns='{}'/></item>",
+            ns::BOOKMARKS
+        );
         let publish = format!("<publish node='{}'>{item}</publish>", ns::BOOKMARKS);
         world.says(
             romeo,
-            &format!("<iq type='set' id='b'><pubsub xmlns='{}'>{publish}</pubsub></iq>", ns::PUBSUB),
+            &format!(
+                "<iq type='set' id='b'><pubsub xmlns='{}'>{publish}</pubsub></iq>",
+                ns::PUBSUB
+            ),
         );
         subscribes(&mut world, romeo);
         world.hears(romeo);

@@ -68,23 +68,41 @@ impl Feature for RoomAvatar {
         hooks.announce(AddressKind::Room, &[ns::VCARD]);
         hooks.room_info(info_field);
         hooks.room_iq(IqType::Get, ns::VCARD, "vCard", read);
-        hooks.room_iq(IqType::Set, ns::VCARD, "vCard", |cx, iq| write(cx, iq).into());
+        hooks.room_iq(IqType::Set, ns::VCARD, "vCard", |cx, iq| {
+            write(cx, iq).into()
+        });
         hooks.on_room(RoomHookPoint::Configured, relocate);
         hooks.on_room(RoomHookPoint::Destroying, |cx, _| {
             if is_stored(cx.room) {
                 cx.step.persist(vec![VCARD.clear(&cx.room.address)]);
             }
         });
-        hooks.room_relay(ns::VCARD, "vCard", RelayRule { is_for_account: true, anonymous: picture_only });
+        hooks.room_relay(
+            ns::VCARD,
+            "vCard",
+            RelayRule {
+                is_for_account: true,
+                anonymous: picture_only,
+            },
+        );
         let anonymous = |_: &Element| el("vcard", ns::VCARD4);
-        hooks.room_relay(ns::VCARD4, "vcard", RelayRule { is_for_account: false, anonymous });
+        hooks.room_relay(
+            ns::VCARD4,
+            "vcard",
+            RelayRule {
+                is_for_account: false,
+                anonymous,
+            },
+        );
     }
 }
 
 /// Clients read the avatars of occupants from their vCards (XEP-0153).
 fn picture_only(vcard: &Element) -> Element {
     let picture = vcard.get_child("PHOTO", ns::VCARD).map(|photo| {
-        let parts = photo.children().filter(|part| matches!(part.name(), "TYPE" | "BINVAL"));
+        let parts = photo
+            .children()
+            .filter(|part| matches!(part.name(), "TYPE" | "BINVAL"));
         el("PHOTO", ns::VCARD).children_of(parts.cloned())
     });
     el("vCard", ns::VCARD).children_of(picture)
@@ -107,7 +125,9 @@ fn relocate(RoomCx { room, step, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_
         (false, _) if was_persistent => {
             let hashes = room.features.get::<Hashes>().cloned();
             step.query(VCARD.get(&room.address), move |room, reply, step| {
-                let (Ok(Some(vcard)), false) = (reply, room.is_persistent()) else { return };
+                let (Ok(Some(vcard)), false) = (reply, room.is_persistent()) else {
+                    return;
+                };
                 if room.features.get::<Hashes>() == hashes.as_ref()
                     && room.features.get::<TemporaryVcard>().is_none()
                 {
@@ -131,20 +151,31 @@ fn info_field(room: &Room, _: bool) -> Option<Field> {
 }
 
 fn read(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
-    if !iq.from.as_ref().is_some_and(|from| cx.room.shows_description(&Requester::of(from), cx.step)) {
-        return IqAnswer::Error(Condition::Forbidden.text("You may not see the picture of this room."));
+    if !iq
+        .from
+        .as_ref()
+        .is_some_and(|from| cx.room.shows_description(&Requester::of(from), cx.step))
+    {
+        return IqAnswer::Error(
+            Condition::Forbidden.text("You may not see the picture of this room."),
+        );
     }
     let none = || Condition::ItemNotFound.text("This room has no picture.");
     if !is_stored(cx.room) {
-        let Some(TemporaryVcard(xml)) = cx.room.features.get() else { return IqAnswer::Error(none()) };
+        let Some(TemporaryVcard(xml)) = cx.room.features.get() else {
+            return IqAnswer::Error(none());
+        };
         return IqAnswer::Result(parse(xml.as_bytes()));
     }
     let iq = iq.clone();
-    cx.step.query(VCARD.get(&cx.room.address), move |_, reply, step| match reply {
-        Ok(Some(stored)) => step.route(iq.result(Some(&stored))),
-        Ok(_) => step.refuse(&iq, none()),
-        Err(error) => step.refuse(&iq, store_error(&error)),
-    });
+    cx.step.query(
+        VCARD.get(&cx.room.address),
+        move |_, reply, step| match reply {
+            Ok(Some(stored)) => step.route(iq.result(Some(&stored))),
+            Ok(_) => step.refuse(&iq, none()),
+            Err(error) => step.refuse(&iq, store_error(&error)),
+        },
+    );
     IqAnswer::Deferred
 }
 
@@ -163,37 +194,56 @@ fn write(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> 
     }
     let is_empty = vcard.children().next().is_none();
     let (writes, unstored) = match (is_empty, cx.room.is_persistent()) {
-        (true, _) => (Vec::from_iter(is_stored(cx.room).then(|| VCARD.clear(&cx.room.address))), vec![]),
+        (true, _) => (
+            Vec::from_iter(is_stored(cx.room).then(|| VCARD.clear(&cx.room.address))),
+            vec![],
+        ),
         (false, true) => (vec![VCARD.put(&cx.room.address, &vcard)], vec![]),
         (false, false) => (vec![], bytes),
     };
     let unstored = TemporaryVcard(String::from_utf8_lossy(&unstored).into_owned());
-    cx.room.save_state::<Hashes>(&hashes, writes, iq.clone(), cx.step, move |room, iq, step| {
-        if !room.is_persistent() {
-            room.change_state::<TemporaryVcard>(&unstored, step);
-        }
-        step.route(iq.result(None));
-        room.broadcast_status(&[104], step);
-    });
+    cx.room.save_state::<Hashes>(
+        &hashes,
+        writes,
+        iq.clone(),
+        cx.step,
+        move |room, iq, step| {
+            if !room.is_persistent() {
+                room.change_state::<TemporaryVcard>(&unstored, step);
+            }
+            step.route(iq.result(None));
+            room.broadcast_status(&[104], step);
+        },
+    );
     Ok(IqAnswer::Deferred)
 }
 
 /// The hashes as XEP-0153 §2.1 has them: SHA-1 of the picture, in hexadecimal digits.
 fn hashes(vcard: &Element) -> Result<Hashes, StanzaError> {
-    let photos: Vec<_> = vcard.children().filter(|child| child.is("PHOTO", ns::VCARD)).collect();
+    let photos: Vec<_> = vcard
+        .children()
+        .filter(|child| child.is("PHOTO", ns::VCARD))
+        .collect();
     if photos.len() > PHOTOS_MAX {
-        return Err(
-            Condition::NotAcceptable.text(format!("A room can have {PHOTOS_MAX} forms of its picture."))
-        );
+        return Err(Condition::NotAcceptable.text(format!(
+            "A room can have {PHOTOS_MAX} forms of its picture."
+        )));
     }
     let hash = |photo: &&Element| {
-        let base64 = photo.get_child("BINVAL", ns::VCARD).map(Element::text).unwrap_or_default();
+        let base64 = photo
+            .get_child("BINVAL", ns::VCARD)
+            .map(Element::text)
+            .unwrap_or_default();
         let picture = STANDARD.decode(base64.split_ascii_whitespace().collect::<String>());
-        let picture = picture.map_err(|_| Condition::BadRequest.text("The picture is not valid base64."))?;
+        let picture =
+            picture.map_err(|_| Condition::BadRequest.text("The picture is not valid base64."))?;
         let hash = || HEXLOWER.encode(&Sha1::digest(&picture));
         Ok((!picture.is_empty()).then(hash))
     };
-    let hashes = photos.iter().map(hash).collect::<Result<Vec<_>, StanzaError>>()?;
+    let hashes = photos
+        .iter()
+        .map(hash)
+        .collect::<Result<Vec<_>, StanzaError>>()?;
     Ok(Hashes(hashes.into_iter().flatten().collect()))
 }
 
@@ -204,7 +254,10 @@ fn hashes(vcard: &Element) -> Result<Hashes, StanzaError> {
 pub fn import_writes(room: &Room, vcard: &Element) -> Result<Vec<Write>, StanzaError> {
     let hashes = Some(hashes(vcard)?).filter(|hashes| !hashes.0.is_empty());
     let state = hashes.map(|hashes| crate::account::import::state_write(&room.address, &hashes));
-    Ok([VCARD.put(&room.address, vcard)].into_iter().chain(state).collect())
+    Ok([VCARD.put(&room.address, vcard)]
+        .into_iter()
+        .chain(state)
+        .collect())
 }
 
 #[cfg(test)]
@@ -216,16 +269,29 @@ mod tests {
     fn an_owner_gives_a_persistent_room_a_picture() {
         let mut world = crate::testing::new_world();
         world.options.rooms.persistent = true;
-        let (juliet, romeo) =
-            (world.enter("juliet@capulet.lit/balcony"), world.enter("romeo@montague.lit/orchard"));
+        let (juliet, romeo) = (
+            world.enter("juliet@capulet.lit/balcony"),
+            world.enter("romeo@montague.lit/orchard"),
+        );
         let room = "hall@conference.capulet.lit";
         for (client, nick) in [(juliet, "J"), (romeo, "R")] {
-            world.says(client, &format!("<presence to='{room}/{nick}'><x xmlns='{}'/></presence>", ns::MUC));
-            world.says(juliet, &format!("<message to='{room}' type='groupchat'><body>open</body></message>"));
+            world.says(
+                client,
+                &format!(
+                    "<presence to='{room}/{nick}'><x xmlns='{}'/></presence>",
+                    ns::MUC
+                ),
+            );
+            world.says(
+                juliet,
+                &format!("<message to='{room}' type='groupchat'><body>open</body></message>"),
+            );
         }
         let photo = "<PHOTO><TYPE>image/png</TYPE><BINVAL>aGk=</BINVAL></PHOTO>";
         let set = |photo: &str| {
-            format!("<iq to='{room}' type='set' id='s'><vCard xmlns='vcard-temp'>{photo}</vCard></iq>")
+            format!(
+                "<iq to='{room}' type='set' id='s'><vCard xmlns='vcard-temp'>{photo}</vCard></iq>"
+            )
         };
         let asks = |world: &mut World, client, iq: &str| {
             world.hears(client);
@@ -234,10 +300,16 @@ mod tests {
         };
         assert!(asks(&mut world, romeo, &set(photo)).contains("<forbidden"));
         let heard = asks(&mut world, juliet, &set(photo));
-        assert!(heard.contains("type='result'") && heard.contains("code='104'"), "{heard}");
+        assert!(
+            heard.contains("type='result'") && heard.contains("code='104'"),
+            "{heard}"
+        );
         let get = format!("<iq to='{room}' type='get' id='g'><vCard xmlns='vcard-temp'/></iq>");
         assert!(asks(&mut world, romeo, &get).contains(photo));
-        let info = format!("<iq to='{room}' type='get' id='i'><query xmlns='{}'/></iq>", ns::DISCO_INFO);
+        let info = format!(
+            "<iq to='{room}' type='get' id='i'><query xmlns='{}'/></iq>",
+            ns::DISCO_INFO
+        );
         // The SHA-1 of "hi".
         let hash = "c22b5f9178342609428d6f51b2c5af4c0bde6a42";
         assert!(asks(&mut world, romeo, &info).contains(hash));

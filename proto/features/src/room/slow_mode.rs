@@ -49,12 +49,16 @@ impl Feature for SlowMode {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.state::<RecentSenders>();
-        let field = Field::text(DURATION).label("Seconds between two messages of a user (0: no limit)");
-        hooks.room_setting(field.value("0"), |value| value.trim().parse::<u32>().is_ok());
+        let field =
+            Field::text(DURATION).label("Seconds between two messages of a user (0: no limit)");
+        hooks.room_setting(field.value("0"), |value| {
+            value.trim().parse::<u32>().is_ok()
+        });
         hooks.room_filter(RoomFilter::Outgoing, check_message);
         hooks.room_info(|room, _| {
             let seconds = Some(duration(room)).filter(|seconds| *seconds > 0)?;
-            let field = Field::text("muc#roominfo_slow_mode_duration").label("Seconds between two messages");
+            let field = Field::text("muc#roominfo_slow_mode_duration")
+                .label("Seconds between two messages");
             Some(field.value(seconds.to_string()))
         });
     }
@@ -62,7 +66,10 @@ impl Feature for SlowMode {
 
 /// The seconds between two messages; 0 means no limit.
 fn duration(room: &Room) -> u32 {
-    room.setting(DURATION).and_then(|value| value.trim().parse().ok()).unwrap_or(0).min(SECONDS_MAX)
+    room.setting(DURATION)
+        .and_then(|value| value.trim().parse().ok())
+        .unwrap_or(0)
+        .min(SECONDS_MAX)
 }
 
 /// All connections and nicknames of a user count together (§9).
@@ -71,7 +78,9 @@ fn check_message(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
     if seconds == 0 || !message.facts.contains(Facts::BODY) {
         return Verdict::Pass;
     }
-    let Some(author) = cx.room.author_of(message) else { return Verdict::Pass };
+    let Some(author) = cx.room.author_of(message) else {
+        return Verdict::Pass;
+    };
     if author.affiliation >= Affiliation::Admin {
         return Verdict::Pass;
     }
@@ -79,13 +88,29 @@ fn check_message(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
     let written = cx.step.backlog_time();
     let at = written.unwrap_or(cx.step.now);
     let forgotten = at.before_millis(u64::from(seconds) * 1_000);
-    let last = cx.room.features.get::<RecentSenders>().and_then(|writers| writers.0.get(&user));
+    let last = cx
+        .room
+        .features
+        .get::<RecentSenders>()
+        .and_then(|writers| writers.0.get(&user));
     // The clock of another site can differ from that of the room.
     if last.is_some_and(|last| *last > forgotten && written.is_none_or(|at| *last <= at)) {
-        let text = format!("This room is in slow mode: wait {seconds} seconds between two messages.");
-        return Verdict::Refuse(Condition::PolicyViolation.text(text).of_type(ErrorType::Wait));
+        let text =
+            format!("This room is in slow mode: wait {seconds} seconds between two messages.");
+        return Verdict::Refuse(
+            Condition::PolicyViolation
+                .text(text)
+                .of_type(ErrorType::Wait),
+        );
     }
-    cx.room.change_state::<RecentSenders>(&MessageSent { user, at, forgotten }, cx.step);
+    cx.room.change_state::<RecentSenders>(
+        &MessageSent {
+            user,
+            at,
+            forgotten,
+        },
+        cx.step,
+    );
     Verdict::Pass
 }
 
@@ -101,25 +126,46 @@ mod tests {
         let juliet = world.enter("juliet@capulet.lit/balcony");
         let romeo = world.enter("romeo@montague.lit/orchard");
         let room = "hall@conference.capulet.lit";
-        let enter = |nick: &str| format!("<presence to='{room}/{nick}'><x xmlns='{}'/></presence>", ns::MUC);
+        let enter = |nick: &str| {
+            format!(
+                "<presence to='{room}/{nick}'><x xmlns='{}'/></presence>",
+                ns::MUC
+            )
+        };
         world.says(juliet, &enter("J"));
         let field = "<field var='muc#roomconfig_slow_mode_duration'><value>20</value></field>";
         let form = format!(
             "<query xmlns='{}'><x xmlns='jabber:x:data' type='submit'>{field}</x></query>",
             ns::MUC_OWNER
         );
-        world.says(juliet, &format!("<iq to='{room}' type='set' id='c'>{form}</iq>"));
+        world.says(
+            juliet,
+            &format!("<iq to='{room}' type='set' id='c'>{form}</iq>"),
+        );
         world.says(romeo, &enter("R"));
         let says = |world: &mut World, client, more: &str| {
             world.hears(client);
-            world.says(client, &format!("<message to='{room}' type='groupchat'>{more}</message>"));
-            !world.hears_xml(client).concat().contains("<policy-violation")
+            world.says(
+                client,
+                &format!("<message to='{room}' type='groupchat'>{more}</message>"),
+            );
+            !world
+                .hears_xml(client)
+                .concat()
+                .contains("<policy-violation")
         };
         let body = "<body>Hist!</body>";
         assert!(says(&mut world, romeo, body));
         assert!(!says(&mut world, romeo, body));
-        assert!(says(&mut world, romeo, "<composing xmlns='http://jabber.org/protocol/chatstates'/>"));
-        assert!(says(&mut world, juliet, body) && says(&mut world, juliet, body), "she owns the room");
+        assert!(says(
+            &mut world,
+            romeo,
+            "<composing xmlns='http://jabber.org/protocol/chatstates'/>"
+        ));
+        assert!(
+            says(&mut world, juliet, body) && says(&mut world, juliet, body),
+            "she owns the room"
+        );
         world.now.0 += 20_000;
         assert!(says(&mut world, romeo, body));
     }

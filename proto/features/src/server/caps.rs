@@ -19,7 +19,11 @@ pub struct Caps;
 
 impl Feature for Caps {
     fn spec(&self) -> Spec {
-        Spec { name: "XEP-0115", version: "1.6.0", title: "Entity Capabilities" }
+        Spec {
+            name: "XEP-0115",
+            version: "1.6.0",
+            title: "Entity Capabilities",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
@@ -30,7 +34,10 @@ impl Feature for Caps {
 }
 
 fn stream_feature(domain: &Domain, env: &Env<'_>) -> Element {
-    el("c", ns::CAPS).with("hash", "sha-1").with("node", NODE).with("ver", host(domain, env).ver())
+    el("c", ns::CAPS)
+        .with("hash", "sha-1")
+        .with("node", NODE)
+        .with("ver", host(domain, env).ver())
 }
 
 /// The identities and features of a domain.
@@ -39,7 +46,10 @@ pub fn host(domain: &Domain, env: &Env<'_>) -> Info {
     let info = Info::new("server", "im", "Muster")
         .with_features(env.features.announced(AddressKind::Host))
         .with_features(search);
-    env.features.disco_forms(domain).into_iter().fold(info, Info::with_form)
+    env.features
+        .disco_forms(domain)
+        .into_iter()
+        .fold(info, Info::with_form)
 }
 
 /// The disco node of the current capabilities of the server (§6.2).

@@ -6,7 +6,9 @@ use muster_proto::ns;
 use muster_proto::options::Domain;
 
 /// The purposes of contact addresses (§5.1).
-pub const PURPOSES: [&str; 7] = ["abuse", "admin", "feedback", "sales", "security", "status", "support"];
+pub const PURPOSES: [&str; 7] = [
+    "abuse", "admin", "feedback", "sales", "security", "status", "support",
+];
 
 /// XEP-0157.
 pub struct ContactAddresses;
@@ -45,7 +47,8 @@ mod tests {
         world.says(juliet, ask);
         let answer = &world.hears_xml(juliet)[0];
         assert!(
-            answer.contains("serverinfo") && answer.contains("<value>mailto:abuse@capulet.lit</value>"),
+            answer.contains("serverinfo")
+                && answer.contains("<value>mailto:abuse@capulet.lit</value>"),
             "{answer}"
         );
     }

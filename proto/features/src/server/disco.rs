@@ -18,7 +18,11 @@ pub struct Disco;
 
 impl Feature for Disco {
     fn spec(&self) -> Spec {
-        Spec { name: "XEP-0030", version: "2.5.0", title: "Service Discovery" }
+        Spec {
+            name: "XEP-0030",
+            version: "2.5.0",
+            title: "Service Discovery",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
@@ -28,11 +32,19 @@ impl Feature for Disco {
         // A room answers for itself, and so does a node of a publish-subscribe service.
         for place in AddressKind::HOSTS {
             hooks.host_iq(place, IqType::Get, ns::DISCO_INFO, "query", handler!(info));
-            hooks.host_iq(place, IqType::Get, ns::DISCO_ITEMS, "query", handler!(items_of));
+            hooks.host_iq(
+                place,
+                IqType::Get,
+                ns::DISCO_ITEMS,
+                "query",
+                handler!(items_of),
+            );
         }
         hooks.iq_get(AddressKind::Account, ns::DISCO_INFO, "query", |cx, iq| {
             let query = iq.child("query", ns::DISCO_INFO);
-            account_info(cx, iq, node_of(query.as_ref())).map(|query| IqAnswer::Result(Some(query))).into()
+            account_info(cx, iq, node_of(query.as_ref()))
+                .map(|query| IqAnswer::Result(Some(query)))
+                .into()
         });
         hooks.iq_get(AddressKind::Account, ns::DISCO_ITEMS, "query", |cx, iq| {
             let query = iq.child("query", ns::DISCO_ITEMS);
@@ -61,7 +73,9 @@ fn items_of(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> IqAnswer {
         AddressKind::Upload => IqAnswer::Result(Some(items(node, []))),
         AddressKind::Rooms if node.is_some() => IqAnswer::Error(Condition::ItemNotFound.into()),
         AddressKind::Rooms => channel_search::list(cx, iq).into(),
-        _ => host_items(cx, iq, node).map(|query| IqAnswer::Result(Some(query))).into(),
+        _ => host_items(cx, iq, node)
+            .map(|query| IqAnswer::Result(Some(query)))
+            .into(),
     }
 }
 
@@ -74,8 +88,16 @@ fn host_info(
     iq: &Stanza,
     node: Option<&str>,
 ) -> Result<Element, StanzaError> {
-    let name = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
-    let domain = &*cx.step.options.domain(name).ok_or(Condition::ItemNotFound)?;
+    let name = iq
+        .to
+        .as_ref()
+        .map(|to| to.domain().as_str())
+        .unwrap_or_default();
+    let domain = &*cx
+        .step
+        .options
+        .domain(name)
+        .ok_or(Condition::ItemNotFound)?;
     match node {
         None => Ok(caps::host(domain, cx.step).to_element(None)),
         Some(asked) if asked == caps::node(domain, cx.step) => {
@@ -89,7 +111,9 @@ fn host_info(
         Some(asked) => {
             let command = adhoc::find(cx, iq, asked)?;
             let info = Info::new("automation", "command-node", command.name);
-            Ok(info.with_features([ns::DISCO_INFO, ns::COMMANDS, ns::DATA]).to_element(node))
+            Ok(info
+                .with_features([ns::DISCO_INFO, ns::COMMANDS, ns::DATA])
+                .to_element(node))
         }
     }
 }
@@ -99,25 +123,45 @@ fn host_items(
     iq: &Stanza,
     node: Option<&str>,
 ) -> Result<Element, StanzaError> {
-    let name = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
+    let name = iq
+        .to
+        .as_ref()
+        .map(|to| to.domain().as_str())
+        .unwrap_or_default();
     match node {
         None => {
             let options = cx.step.options;
             let domain = options.domain(name);
             let services = domain.iter().flat_map(|domain| {
                 let (rooms, pubsub, upload) = (&domain.conference, &domain.pubsub, &domain.upload);
-                [(rooms.as_str(), "Rooms"), (pubsub, "Publish-subscribe"), (upload, "Files")]
+                [
+                    (rooms.as_str(), "Rooms"),
+                    (pubsub, "Publish-subscribe"),
+                    (upload, "Files"),
+                ]
             });
             let services = services.filter(|(address, _)| !address.is_empty());
             let services = services.map(|(address, name)| (address, None, Some(name)));
-            let is_below = |other: &str| other.strip_suffix(name).is_some_and(|rest| rest.ends_with('.'));
-            let components = options.components.iter().map(|component| component.name.as_str());
-            let components = components.filter(|name| is_below(name)).map(|name| (name, None, None));
+            let is_below = |other: &str| {
+                other
+                    .strip_suffix(name)
+                    .is_some_and(|rest| rest.ends_with('.'))
+            };
+            let components = options
+                .components
+                .iter()
+                .map(|component| component.name.as_str());
+            let components = components
+                .filter(|name| is_below(name))
+                .map(|name| (name, None, None));
             Ok(items(None, services.chain(components)))
         }
         Some(ns::COMMANDS) => {
             let commands = adhoc::commands_for(cx, iq);
-            Ok(items(node, commands.map(|command| (name, Some(command.node), Some(command.name)))))
+            Ok(items(
+                node,
+                commands.map(|command| (name, Some(command.node), Some(command.name))),
+            ))
         }
         // A command has no items of its own.
         Some(asked) => adhoc::find(cx, iq, asked).map(|_| items(node, [])),
@@ -134,13 +178,21 @@ fn account_info(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Elem
     }
     let kind = match () {
         () if cx.session.anonymous => "anonymous",
-        () if cx.step.options.is_administrator(&cx.session.address, cx.session.address.domain().as_str()) => {
+        () if cx
+            .step
+            .options
+            .is_administrator(&cx.session.address, cx.session.address.domain().as_str()) =>
+        {
             "admin"
         }
         () => "registered",
     };
     let mut info = Info::new("account", kind, "");
-    info.identities.push(Identity { category: "pubsub", kind: "pep", name: String::new() });
+    info.identities.push(Identity {
+        category: "pubsub",
+        kind: "pep",
+        name: String::new(),
+    });
     let full_text = cx.step.options.archive_search.then_some(ns::FULL_TEXT);
     Ok(info
         .with_features(cx.step.features.announced(AddressKind::Account))
@@ -155,12 +207,21 @@ fn account_items(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Element {
         _ if !is_trusted_sender(cx, iq) => items(node, []),
         Some(ns::COMMANDS) => {
             let (address, commands) = (cx.session.address.as_str(), adhoc::commands_for(cx, iq));
-            items(node, commands.map(|command| (address, Some(command.node), Some(command.name))))
+            items(
+                node,
+                commands.map(|command| (address, Some(command.node), Some(command.name))),
+            )
         }
         Some(name) => pubsub::items_of(cx, iq, name).unwrap_or_else(|_| items(node, [])),
         None => {
             let resources = cx.session.available();
-            nodes(cx, iq, resources.map(|resource| (resource.jid.as_str(), None, None)).collect())
+            nodes(
+                cx,
+                iq,
+                resources
+                    .map(|resource| (resource.jid.as_str(), None, None))
+                    .collect(),
+            )
         }
     }
 }
@@ -169,20 +230,28 @@ fn account_items(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Element {
 fn nodes<'a>(cx: &'a Cx<'_, '_>, iq: &Stanza, mut others: Vec<Item<'a>>) -> Element {
     let address = cx.session.address.as_str();
     let visible = pubsub::visible(cx, iq);
-    others.extend(visible.into_iter().map(|(name, title)| (address, Some(name), title)));
+    others.extend(
+        visible
+            .into_iter()
+            .map(|(name, title)| (address, Some(name), title)),
+    );
     items(None, others)
 }
 
 fn service_info(cx: &Cx<'_, '_, impl Responder>) -> Element {
     let features = cx.step.features.announced(AddressKind::PubSub);
-    Info::new("pubsub", "service", "Publish-subscribe").with_features(features).to_element(None)
+    Info::new("pubsub", "service", "Publish-subscribe")
+        .with_features(features)
+        .to_element(None)
 }
 
 fn rooms_info(cx: &Cx<'_, '_, impl Responder>, node: Option<&str>) -> Result<Element, StanzaError> {
     match node {
         None => {
             let features = cx.step.features.announced(AddressKind::Rooms);
-            Ok(Info::new("conference", "text", "Rooms").with_features(features).to_element(None))
+            Ok(Info::new("conference", "text", "Rooms")
+                .with_features(features)
+                .to_element(None))
         }
         Some(_) => Err(Condition::ItemNotFound.into()),
     }

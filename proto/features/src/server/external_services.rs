@@ -8,7 +8,9 @@ use data_encoding::HEXLOWER;
 use minidom::Element;
 use muster_proto::datetime;
 use muster_proto::handler;
-use muster_proto::hooks::{AddressKind, Cx, Feature, HookPoint, Hooks, IqAnswer, Responder, Spec, State};
+use muster_proto::hooks::{
+    AddressKind, Cx, Feature, HookPoint, Hooks, IqAnswer, Responder, Spec, State,
+};
 use muster_proto::machine::{ClusterTime, Env, Timestamp};
 use muster_proto::ns;
 use muster_proto::sasl::Hash;
@@ -50,9 +52,21 @@ impl Feature for ExternalServices {
         hooks.announce(AddressKind::Host, &[ns::EXTERNAL_SERVICES]);
         hooks.state::<Renewal>();
         let answer = handler!(|cx, iq| services(cx, iq).into());
-        hooks.host_iq(AddressKind::Host, IqType::Get, ns::EXTERNAL_SERVICES, "services", answer);
+        hooks.host_iq(
+            AddressKind::Host,
+            IqType::Get,
+            ns::EXTERNAL_SERVICES,
+            "services",
+            answer,
+        );
         let answer = handler!(|cx, iq| credentials(cx, iq).into());
-        hooks.host_iq(AddressKind::Host, IqType::Get, ns::EXTERNAL_SERVICES, "credentials", answer);
+        hooks.host_iq(
+            AddressKind::Host,
+            IqType::Get,
+            ns::EXTERNAL_SERVICES,
+            "credentials",
+            answer,
+        );
         hooks.on(HookPoint::Timer, |cx, _| renew(cx));
     }
 }
@@ -60,25 +74,41 @@ impl Feature for ExternalServices {
 /// §3.1, §3.2.
 fn services(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let cx = &mut cx.as_account().ok_or_else(not_local)?;
-    let request = iq.child("services", ns::EXTERNAL_SERVICES).ok_or(Condition::BadRequest)?;
+    let request = iq
+        .child("services", ns::EXTERNAL_SERVICES)
+        .ok_or(Condition::BadRequest)?;
     let kind = request.attr("type");
     let found = offer_services(cx, |server| kind.is_none_or(|kind| server.kind == kind));
     Ok(IqAnswer::Result(Some(
-        el("services", ns::EXTERNAL_SERVICES).with_some("type", kind).children_of(found),
+        el("services", ns::EXTERNAL_SERVICES)
+            .with_some("type", kind)
+            .children_of(found),
     )))
 }
 
 /// §3.3.
 fn credentials(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let cx = &mut cx.as_account().ok_or_else(not_local)?;
-    let request = iq.child("credentials", ns::EXTERNAL_SERVICES).ok_or(Condition::BadRequest)?;
-    let wanted = request.get_child("service", ns::EXTERNAL_SERVICES).ok_or(Condition::BadRequest)?;
+    let request = iq
+        .child("credentials", ns::EXTERNAL_SERVICES)
+        .ok_or(Condition::BadRequest)?;
+    let wanted = request
+        .get_child("service", ns::EXTERNAL_SERVICES)
+        .ok_or(Condition::BadRequest)?;
     let found = offer_services(cx, |server| {
-        let port = wanted.attr("port").is_none_or(|port| port == server.port.to_string());
-        port && wanted.attr("host") == Some(&server.host) && wanted.attr("type") == Some(&server.kind)
+        let port = wanted
+            .attr("port")
+            .is_none_or(|port| port == server.port.to_string());
+        port && wanted.attr("host") == Some(&server.host)
+            && wanted.attr("type") == Some(&server.kind)
     });
-    match found.iter().any(|service| service.attr("password").is_some()) {
-        true => Ok(IqAnswer::Result(Some(el("credentials", ns::EXTERNAL_SERVICES).children_of(found)))),
+    match found
+        .iter()
+        .any(|service| service.attr("password").is_some())
+    {
+        true => Ok(IqAnswer::Result(Some(
+            el("credentials", ns::EXTERNAL_SERVICES).children_of(found),
+        ))),
         false => Err(Condition::ItemNotFound.text("There are no credentials for this service.")),
     }
 }
@@ -89,10 +119,18 @@ fn not_local() -> StanzaError {
 
 /// The selected servers. If they have credentials, a renewal is scheduled for the client.
 fn offer_services(cx: &mut Cx<'_, '_>, is_wanted: impl Fn(&CallServer) -> bool) -> Vec<Element> {
-    let Some(calls) = cx.step.options.calls.clone() else { return vec![] };
+    let Some(calls) = cx.step.options.calls.clone() else {
+        return vec![];
+    };
     let wanted = calls.servers.iter().filter(|server| is_wanted(server));
-    let services: Vec<_> = wanted.map(|server| service(server, &calls, cx.session, cx.step)).collect();
-    if let Some(sid) = cx.sid.filter(|_| services.iter().any(|service| service.attr("password").is_some())) {
+    let services: Vec<_> = wanted
+        .map(|server| service(server, &calls, cx.session, cx.step))
+        .collect();
+    if let Some(sid) = cx.sid.filter(|_| {
+        services
+            .iter()
+            .any(|service| service.attr("password").is_some())
+    }) {
         cx.change_client::<Renewal>(sid, &renewal(cx.step));
     }
     services
@@ -109,7 +147,9 @@ fn service(server: &CallServer, calls: &CallServers, session: &Session, env: &En
         .with("host", &*server.host)
         .with("port", server.port.to_string())
         .with("transport", &*server.transport);
-    let Some(secret) = calls.secret.as_ref().filter(|_| server.is_relay()) else { return service };
+    let Some(secret) = calls.secret.as_ref().filter(|_| server.is_relay()) else {
+        return service;
+    };
     let secret = &secret.current();
     let until = env.date.0 / 1_000 + CREDENTIAL_SECONDS;
     // The relay can distinguish its users, but does not learn their addresses.
@@ -118,7 +158,10 @@ fn service(server: &CallServer, calls: &CallServers, session: &Session, env: &En
     let name = format!("{until}:{user}");
     service
         .with("restricted", "1")
-        .with("password", STANDARD.encode(Hash::Sha1.hmac(secret, name.as_bytes())))
+        .with(
+            "password",
+            STANDARD.encode(Hash::Sha1.hmac(secret, name.as_bytes())),
+        )
         .with("username", name)
         .with("expires", datetime::stamp(Timestamp(until * 1_000)))
 }
@@ -126,14 +169,22 @@ fn service(server: &CallServer, calls: &CallServers, session: &Session, env: &En
 /// §3.2: the server sends new credentials by itself.
 fn renew(cx: &mut Cx<'_, '_>) {
     let is_due = |renewal: &Renewal| renewal.0.is_some_and(|at| at <= cx.step.now);
-    let clients = cx.session.resources.iter().filter(|client| client.features.get().is_some_and(is_due));
-    let clients: Vec<_> = clients.map(|client| (client.sid, client.jid.clone())).collect();
+    let clients = cx
+        .session
+        .resources
+        .iter()
+        .filter(|client| client.features.get().is_some_and(is_due));
+    let clients: Vec<_> = clients
+        .map(|client| (client.sid, client.jid.clone()))
+        .collect();
     for (sid, jid) in clients {
-        let Some(calls) = cx.step.options.calls.clone() else { return };
+        let Some(calls) = cx.step.options.calls.clone() else {
+            return;
+        };
         cx.change_client::<Renewal>(sid, &renewal(cx.step));
         let relays = calls.servers.iter().filter(|server| server.is_relay());
-        let services =
-            relays.map(|server| service(server, &calls, cx.session, cx.step).with("action", "modify"));
+        let services = relays
+            .map(|server| service(server, &calls, cx.session, cx.step).with("action", "modify"));
         let services = el("services", ns::EXTERNAL_SERVICES).children_of(services);
         let id = format!("calls-{:016x}", cx.step.random);
         let push = Stanza::iq(IqType::Set, &id, Some(&services));

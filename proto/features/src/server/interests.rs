@@ -96,7 +96,11 @@ pub(crate) fn register(hooks: &mut Hooks) {
     hooks.on(HookPoint::Sent, on_sent);
     hooks.on(HookPoint::Delivered, to_negative_priorities);
     hooks.on(HookPoint::Available, own_last_items);
-    hooks.on(HookPoint::Resumed, |cx, _| cx.sid.into_iter().for_each(|sid| repeat_query(cx, sid, OPEN_MAX)));
+    hooks.on(HookPoint::Resumed, |cx, _| {
+        cx.sid
+            .into_iter()
+            .for_each(|sid| repeat_query(cx, sid, OPEN_MAX))
+    });
     hooks.filter(Filter::Probe, request_last_items);
     hooks.filter(Filter::ToAccount, on_subscription_approved);
     hooks.filter(Filter::ToClient, filter);
@@ -108,24 +112,40 @@ fn id_of(client: &Resource) -> Option<&str> {
 
 fn cached<'a>(session: &'a Session, id: &str) -> Option<&'a [String]> {
     let cache = session.features.get::<CapsCache>()?;
-    cache.0.iter().find(|(known, _)| known == id).map(|(_, nodes)| nodes.as_slice())
+    cache
+        .0
+        .iter()
+        .find(|(known, _)| known == id)
+        .map(|(_, nodes)| nodes.as_slice())
 }
 
 /// The answer that a client has given for its current capabilities, unless the cache has it.
 fn own_answer(client: &Resource) -> Option<&OwnInterests> {
-    client.features.get::<OwnInterests>().filter(|own| id_of(client) == Some(&own.caps))
+    client
+        .features
+        .get::<OwnInterests>()
+        .filter(|own| id_of(client) == Some(&own.caps))
 }
 
 /// The nodes that a client wants. `None`: it has announced capabilities, but their meaning is unknown.
 fn wanted_nodes<'a>(session: &'a Session, client: &'a Resource) -> Option<&'a [String]> {
-    let Some(id) = id_of(client) else { return Some(&[]) };
-    let own = own_answer(client).filter(|own| !own.has_failed).map(|own| own.nodes.as_slice());
+    let Some(id) = id_of(client) else {
+        return Some(&[]);
+    };
+    let own = own_answer(client)
+        .filter(|own| !own.has_failed)
+        .map(|own| own.nodes.as_slice());
     own.or_else(|| cached(session, id))
 }
 
 /// The nodes whose last items a client has got, or gets when it becomes available.
 fn effective_nodes<'a>(session: &'a Session, client: &'a Resource) -> &'a [String] {
-    let before = || client.features.get::<OwnInterests>().map(|own| own.nodes.as_slice());
+    let before = || {
+        client
+            .features
+            .get::<OwnInterests>()
+            .map(|own| own.nodes.as_slice())
+    };
     wanted_nodes(session, client)
         .or_else(before)
         .or_else(|| cached(session, id_of(client)?))
@@ -134,14 +154,16 @@ fn effective_nodes<'a>(session: &'a Session, client: &'a Resource) -> &'a [Strin
 
 /// Whether a client of the user can want the events of a node.
 pub fn is_wanted(session: &Session, node: &str) -> bool {
-    session
-        .available()
-        .any(|client| wanted_nodes(session, client).is_none_or(|all| all.iter().any(|it| it == node)))
+    session.available().any(|client| {
+        wanted_nodes(session, client).is_none_or(|all| all.iter().any(|it| it == node))
+    })
 }
 
 /// A client has sent a stanza. Its presence to all contacts can announce its capabilities for the first time, or changed ones.
 fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
-    let (Event::Sent(stanza), Some(sid)) = (event, cx.sid) else { return };
+    let (Event::Sent(stanza), Some(sid)) = (event, cx.sid) else {
+        return;
+    };
     // An answer can come after its timeout, or reach a new owner of the account. Then the query is repeated.
     if stanza.kind == Kind::Iq(IqType::Result) {
         return retry_query(cx, sid);
@@ -149,7 +171,12 @@ fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     if stanza.kind != Kind::Presence(PresenceType::Available) || stanza.to.is_some() {
         return;
     }
-    let repeated = || Some(Caps { id: id_of(cx.session.resource(sid)?)?.to_owned(), node: None });
+    let repeated = || {
+        Some(Caps {
+            id: id_of(cx.session.resource(sid)?)?.to_owned(),
+            node: None,
+        })
+    };
     if let Some(caps) = Caps::of(stanza).or_else(repeated) {
         resolve_caps(cx, sid, caps);
     }
@@ -162,59 +189,112 @@ fn retry_query(cx: &mut Cx<'_, '_>, sid: SessionId) {
 
 /// As [`retry_query`], while fewer than `open_max` queries are open.
 fn repeat_query(cx: &mut Cx<'_, '_>, sid: SessionId, open_max: usize) {
-    let query = cx.session.transient().existing().and_then(|Queries(all)| all.get(&sid));
+    let query = cx
+        .session
+        .transient()
+        .existing()
+        .and_then(|Queries(all)| all.get(&sid));
     let is_asked = query.is_some_and(|query| query.open >= open_max);
-    let Some(client) = cx.session.resource(sid).filter(|client| !is_asked && client.is_attached()) else {
+    let Some(client) = cx
+        .session
+        .resource(sid)
+        .filter(|client| !is_asked && client.is_attached())
+    else {
         return;
     };
-    if let (Some(id), None, None) = (id_of(client), own_answer(client), wanted_nodes(cx.session, client)) {
+    if let (Some(id), None, None) = (
+        id_of(client),
+        own_answer(client),
+        wanted_nodes(cx.session, client),
+    ) {
         let caps = client.presence.as_ref().and_then(Caps::of);
-        let caps = caps.unwrap_or_else(|| Caps { id: id.to_owned(), node: None });
+        let caps = caps.unwrap_or_else(|| Caps {
+            id: id.to_owned(),
+            node: None,
+        });
         resolve_caps(cx, sid, caps);
     }
 }
 
 /// Finds the nodes for the capabilities of a client: in the cache, or by a query.
 fn resolve_caps(cx: &mut Cx<'_, '_>, sid: SessionId, caps: Caps) {
-    let Some(client) = cx.session.resource(sid) else { return };
+    let Some(client) = cx.session.resource(sid) else {
+        return;
+    };
     if id_of(client) == Some(&caps.id) && wanted_nodes(cx.session, client).is_some() {
         return;
     }
-    let (before, to) = (effective_nodes(cx.session, client).to_vec(), client.jid.clone().into());
+    let (before, to) = (
+        effective_nodes(cx.session, client).to_vec(),
+        client.jid.clone().into(),
+    );
     cx.change_client::<CapsId>(sid, &caps.id);
     if cached(cx.session, &caps.id).is_some() {
         return on_resolved(cx, sid, &OwnInterests::default(), &before);
     }
-    cx.change_client::<OwnInterests>(sid, &OwnInterests { nodes: before, ..OwnInterests::default() });
-    cx.session.transient().value::<Queries>().0.entry(sid).or_default().open += 1;
+    cx.change_client::<OwnInterests>(
+        sid,
+        &OwnInterests {
+            nodes: before,
+            ..OwnInterests::default()
+        },
+    );
+    cx.session
+        .transient()
+        .value::<Queries>()
+        .0
+        .entry(sid)
+        .or_default()
+        .open += 1;
     let query = caps.query();
-    cx.session.request(IqType::Get, to, &query, cx.step, move |session, answer, step| {
-        if let Some(answer) = answer {
-            on_response(&mut Cx::of_account(session, step), sid, caps, answer);
-        }
-        // Events that still wait are replaced by the last items, when the client answers a later query.
-        let Queries(all) = session.transient().value();
-        all.entry(sid).and_modify(|asked| asked.open -= 1);
-        all.retain(|_, asked| asked.open > 0);
-    });
+    cx.session.request(
+        IqType::Get,
+        to,
+        &query,
+        cx.step,
+        move |session, answer, step| {
+            if let Some(answer) = answer {
+                on_response(&mut Cx::of_account(session, step), sid, caps, answer);
+            }
+            // Events that still wait are replaced by the last items, when the client answers a later query.
+            let Queries(all) = session.transient().value();
+            all.entry(sid).and_modify(|asked| asked.open -= 1);
+            all.retain(|_, asked| asked.open > 0);
+        },
+    );
 }
 
 fn on_response(cx: &mut Cx<'_, '_>, sid: SessionId, caps: Caps, answer: &Stanza) {
-    let is_waiting =
-        |client: &&Resource| id_of(client) == Some(&caps.id) && wanted_nodes(cx.session, client).is_none();
+    let is_waiting = |client: &&Resource| {
+        id_of(client) == Some(&caps.id) && wanted_nodes(cx.session, client).is_none()
+    };
     let waiting = cx.session.resources.iter().filter(is_waiting);
-    let mut waiting: BTreeMap<_, _> =
-        waiting.map(|it| (it.sid, effective_nodes(cx.session, it).to_vec())).collect();
+    let mut waiting: BTreeMap<_, _> = waiting
+        .map(|it| (it.sid, effective_nodes(cx.session, it).to_vec()))
+        .collect();
     match caps.interests(answer) {
         Some(interests) if interests.is_verified && !waiting.is_empty() => {
             cx.persist::<CapsCache>(&(caps.id, interests.nodes));
-            waiting.iter().for_each(|(sid, before)| on_resolved(cx, *sid, &OwnInterests::default(), before));
+            waiting
+                .iter()
+                .for_each(|(sid, before)| on_resolved(cx, *sid, &OwnInterests::default(), before));
         }
         interests => {
-            let Some(before) = waiting.remove(&sid) else { return };
+            let Some(before) = waiting.remove(&sid) else {
+                return;
+            };
             let has_failed = interests.is_none();
             let nodes = interests.map_or_else(|| before.clone(), |interests| interests.nodes);
-            on_resolved(cx, sid, &OwnInterests { caps: caps.id, has_failed, nodes }, &before);
+            on_resolved(
+                cx,
+                sid,
+                &OwnInterests {
+                    caps: caps.id,
+                    has_failed,
+                    nodes,
+                },
+                &before,
+            );
         }
     }
 }
@@ -231,15 +311,28 @@ fn on_resolved(cx: &mut Cx<'_, '_>, sid: SessionId, own: &OwnInterests, before: 
         }
         cx.deliver(sid, event);
     }
-    let Some(client) = cx.session.resource(sid).filter(|client| client.is_available()) else { return };
-    let new: Vec<_> =
-        effective_nodes(cx.session, client).iter().filter(|it| !before.contains(it)).cloned().collect();
+    let Some(client) = cx
+        .session
+        .resource(sid)
+        .filter(|client| client.is_available())
+    else {
+        return;
+    };
+    let new: Vec<_> = effective_nodes(cx.session, client)
+        .iter()
+        .filter(|it| !before.contains(it))
+        .cloned()
+        .collect();
     if new.is_empty() {
         return;
     }
     let new_at = |account: &Jid| -> Vec<String> {
-        let is_published = |node: &String| published.get(account).is_some_and(|all| all.contains(node));
-        new.iter().filter(|node| !is_published(node)).cloned().collect()
+        let is_published =
+            |node: &String| published.get(account).is_some_and(|all| all.contains(node));
+        new.iter()
+            .filter(|node| !is_published(node))
+            .cloned()
+            .collect()
     };
     let jid: Jid = client.jid.clone().into();
     let own_nodes = new_at(&cx.session.address);
@@ -249,7 +342,10 @@ fn on_resolved(cx: &mut Cx<'_, '_>, sid: SessionId, own: &OwnInterests, before: 
             .with_from(jid.clone())
             .with(&last::request(last::ADDITIONAL, nodes))
     };
-    for contact in published.keys().filter_map(|from| BareJid::try_from(from.clone()).ok()) {
+    for contact in published
+        .keys()
+        .filter_map(|from| BareJid::try_from(from.clone()).ok())
+    {
         let is_probed = cx.session.roster.is_to(&contact) && !remote::is_remote(&contact, cx.step);
         if is_probed && !cx.session.hides_presence(&contact, cx.step) {
             cx.step.route(probe(&new_at(&contact)).with_to(contact));
@@ -261,15 +357,23 @@ fn on_resolved(cx: &mut Cx<'_, '_>, sid: SessionId, own: &OwnInterests, before: 
 
 /// A client has come online, and gets the last items of its own account.
 fn own_last_items(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
-    let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return };
-    let (jid, nodes) = (client.jid.clone(), effective_nodes(cx.session, client).to_vec());
+    let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else {
+        return;
+    };
+    let (jid, nodes) = (
+        client.jid.clone(),
+        effective_nodes(cx.session, client).to_vec(),
+    );
     last::to_client(cx, &jid, &nodes, SendLast::OnPresence);
 }
 
 /// A client has come online. Its probe tells local contacts which last items it wants.
 fn request_last_items(cx: &mut Cx<'_, '_>, probe: &mut Stanza) -> Verdict {
     if let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) {
-        probe.push(&last::request(last::AT_LOGIN, effective_nodes(cx.session, client)));
+        probe.push(&last::request(
+            last::AT_LOGIN,
+            effective_nodes(cx.session, client),
+        ));
     }
     Verdict::Pass
 }
@@ -278,12 +382,23 @@ fn request_last_items(cx: &mut Cx<'_, '_>, probe: &mut Stanza) -> Verdict {
 /// clients are online.
 fn on_subscription_approved(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if stanza.kind == Kind::Presence(PresenceType::Subscribed)
-        && let Some(contact) =
-            stanza.from.as_ref().filter(|it| remote::is_remote(it, cx.step)).map(Jid::to_bare)
-        && cx.session.roster.item(&contact).is_some_and(|item| item.ask && !item.from)
+        && let Some(contact) = stanza
+            .from
+            .as_ref()
+            .filter(|it| remote::is_remote(it, cx.step))
+            .map(Jid::to_bare)
+        && cx
+            .session
+            .roster
+            .item(&contact)
+            .is_some_and(|item| item.ask && !item.from)
         && !cx.session.hides_presence(&contact, cx.step)
     {
-        for client in cx.session.available().filter(|client| id_of(client).is_some()) {
+        for client in cx
+            .session
+            .available()
+            .filter(|client| id_of(client).is_some())
+        {
             let probe = Stanza::presence(PresenceType::Probe).with_from(client.jid.clone());
             cx.step.route(probe.with_to(contact.clone()));
         }
@@ -293,8 +408,10 @@ fn on_subscription_approved(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict
 
 /// The node of [`filtered_node`]. The usual event of a local contact is not parsed.
 fn filtered_name<'a>(cx: &Cx<'_, '_>, stanza: &'a Stanza) -> Option<Cow<'a, str>> {
-    let is_local =
-        stanza.from.as_ref().is_some_and(|it| it.node().is_some() && !remote::is_remote(it, cx.step));
+    let is_local = stanza
+        .from
+        .as_ref()
+        .is_some_and(|it| it.node().is_some() && !remote::is_remote(it, cx.step));
     if is_local
         && stanza.tags("headers").next().is_none()
         && let Some(node) = notify::node_of_items(stanza)
@@ -314,25 +431,46 @@ fn filtered_node(cx: &Cx<'_, '_>, stanza: &Stanza) -> Option<(String, bool)> {
         true => message.has_child(notify::UNFILTERED, ns::UNFILTERED),
         false => !message.has_child("headers", ns::SHIM),
     };
-    let event = message.get_child("event", ns::PUBSUB_EVENT).filter(|_| is_filtered)?.children().next();
-    let node = event.and_then(|event| event.attr("node")).unwrap_or_default();
-    Some((node.to_owned(), event.is_some_and(|event| event.has_child("item", ns::PUBSUB_EVENT))))
+    let event = message
+        .get_child("event", ns::PUBSUB_EVENT)
+        .filter(|_| is_filtered)?
+        .children()
+        .next();
+    let node = event
+        .and_then(|event| event.attr("node"))
+        .unwrap_or_default();
+    Some((
+        node.to_owned(),
+        event.is_some_and(|event| event.has_child("item", ns::PUBSUB_EVENT)),
+    ))
 }
 
 /// A message to the bare address skips clients with a negative priority. They get the events that they want (XEP-0163 §4.3.2).
 fn to_negative_priorities(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
-    let Event::Delivered(stanza, _) = event else { return };
+    let Event::Delivered(stanza, _) = event else {
+        return;
+    };
     if !stanza.facts.contains(Facts::PUBSUB_EVENT) || stanza.to.as_ref().is_none_or(Jid::is_full) {
         return;
     }
-    let skipped: Vec<_> = cx.session.available().filter(|it| !it.wants_messages()).map(|it| it.sid).collect();
+    let skipped: Vec<_> = cx
+        .session
+        .available()
+        .filter(|it| !it.wants_messages())
+        .map(|it| it.sid)
+        .collect();
     if !skipped.is_empty() && filtered_name(cx, stanza).is_some() {
-        skipped.into_iter().for_each(|sid| cx.deliver(sid, (*stanza).clone()));
+        skipped
+            .into_iter()
+            .for_each(|sid| cx.deliver(sid, (*stanza).clone()));
     }
 }
 
 fn take_held(session: &mut Session, sid: SessionId) -> Vec<Stanza> {
-    let asked = session.transient().existing().and_then(|Queries(all)| all.get_mut(&sid));
+    let asked = session
+        .transient()
+        .existing()
+        .and_then(|Queries(all)| all.get_mut(&sid));
     asked.map_or_else(Vec::new, |asked| {
         asked.bytes = 0;
         std::mem::take(&mut asked.events)
@@ -341,24 +479,41 @@ fn take_held(session: &mut Session, sid: SessionId) -> Vec<Stanza> {
 
 /// Keeps an event until the client has answered. A disconnected client that was not asked gets the last items later.
 fn hold(cx: &mut Cx<'_, '_>, sid: SessionId, event: &Stanza) {
-    let Some(asked) = cx.session.transient().existing().and_then(|Queries(all)| all.get_mut(&sid)) else {
+    let Some(asked) = cx
+        .session
+        .transient()
+        .existing()
+        .and_then(|Queries(all)| all.get_mut(&sid))
+    else {
         return;
     };
     asked.events.push(event.clone());
     asked.bytes += event.bytes();
     if asked.bytes > HELD_BYTES_MAX {
-        take_held(cx.session, sid).into_iter().for_each(|event| cx.session.write(sid, event, cx.step));
+        take_held(cx.session, sid)
+            .into_iter()
+            .for_each(|event| cx.session.write(sid, event, cx.step));
     }
 }
 
 fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    let Some(sid) = cx.sid.filter(|_| stanza.facts.contains(Facts::PUBSUB_EVENT)) else {
+    let Some(sid) = cx
+        .sid
+        .filter(|_| stanza.facts.contains(Facts::PUBSUB_EVENT))
+    else {
         return Verdict::Pass;
     };
-    let Some(node) = filtered_name(cx, stanza) else { return Verdict::Pass };
+    let Some(node) = filtered_name(cx, stanza) else {
+        return Verdict::Pass;
+    };
     retry_query(cx, sid);
-    let Some(client) = cx.session.resource(sid) else { return Verdict::Drop };
-    if effective_nodes(cx.session, client).iter().any(|wanted| *wanted == node) {
+    let Some(client) = cx.session.resource(sid) else {
+        return Verdict::Drop;
+    };
+    if effective_nodes(cx.session, client)
+        .iter()
+        .any(|wanted| *wanted == node)
+    {
         return Verdict::Pass;
     }
     if wanted_nodes(cx.session, client).is_none() && own_answer(client).is_none() {

@@ -12,13 +12,23 @@ pub struct Ping;
 
 impl Feature for Ping {
     fn spec(&self) -> Spec {
-        Spec { name: "XEP-0199", version: "2.0.1", title: "XMPP Ping" }
+        Spec {
+            name: "XEP-0199",
+            version: "2.0.1",
+            title: "XMPP Ping",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
         for place in AddressKind::HOSTS {
             hooks.announce(place, &[ns::PING]);
-            hooks.host_iq(place, IqType::Get, ns::PING, "ping", handler!(|_, _| IqAnswer::Result(None)));
+            hooks.host_iq(
+                place,
+                IqType::Get,
+                ns::PING,
+                "ping",
+                handler!(|_, _| IqAnswer::Result(None)),
+            );
         }
         hooks.announce(AddressKind::Account, &[ns::PING]);
         hooks.iq_get(AddressKind::Account, ns::PING, "ping", answer);
@@ -40,9 +50,19 @@ mod tests {
     fn the_server_its_rooms_and_the_own_account_answer() {
         let mut world = crate::testing::new_world();
         let juliet = world.enter("juliet@capulet.lit/balcony");
-        for to in ["", " to='capulet.lit'", " to='juliet@capulet.lit'", " to='conference.capulet.lit'"] {
-            world.says(juliet, &format!("<iq id='p' type='get'{to}><ping xmlns='urn:xmpp:ping'/></iq>"));
-            let [answer] = &world.hears_xml(juliet)[..] else { panic!("one answer") };
+        for to in [
+            "",
+            " to='capulet.lit'",
+            " to='juliet@capulet.lit'",
+            " to='conference.capulet.lit'",
+        ] {
+            world.says(
+                juliet,
+                &format!("<iq id='p' type='get'{to}><ping xmlns='urn:xmpp:ping'/></iq>"),
+            );
+            let [answer] = &world.hears_xml(juliet)[..] else {
+                panic!("one answer")
+            };
             assert!(answer.contains("id='p' type='result'"), "{answer}");
         }
     }
@@ -53,9 +73,13 @@ mod tests {
         world.account("romeo@montague.lit");
         let juliet = world.enter("juliet@capulet.lit/balcony");
         for to in ["romeo@montague.lit", "nobody@montague.lit"] {
-            world
-                .says(juliet, &format!("<iq id='p' type='get' to='{to}'><ping xmlns='urn:xmpp:ping'/></iq>"));
-            let [answer] = &world.hears_xml(juliet)[..] else { panic!("one answer") };
+            world.says(
+                juliet,
+                &format!("<iq id='p' type='get' to='{to}'><ping xmlns='urn:xmpp:ping'/></iq>"),
+            );
+            let [answer] = &world.hears_xml(juliet)[..] else {
+                panic!("one answer")
+            };
             assert!(answer.contains("service-unavailable"), "{answer}");
         }
     }

@@ -12,12 +12,22 @@ pub struct Time;
 
 impl Feature for Time {
     fn spec(&self) -> Spec {
-        Spec { name: "XEP-0202", version: "2.0", title: "Entity Time" }
+        Spec {
+            name: "XEP-0202",
+            version: "2.0",
+            title: "Entity Time",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::TIME]);
-        hooks.host_iq(AddressKind::Host, IqType::Get, ns::TIME, "time", handler!(now));
+        hooks.host_iq(
+            AddressKind::Host,
+            IqType::Get,
+            ns::TIME,
+            "time",
+            handler!(now),
+        );
     }
 }
 
@@ -36,8 +46,16 @@ mod tests {
         let mut world = crate::testing::new_world();
         let juliet = world.enter("juliet@capulet.lit/balcony");
         world.now = Timestamp(1_031_699_305_500);
-        world.says(juliet, "<iq id='t' type='get' to='capulet.lit'><time xmlns='urn:xmpp:time'/></iq>");
-        let [answer] = &world.hears_xml(juliet)[..] else { panic!("one answer") };
-        assert!(answer.contains("<tzo>+00:00</tzo><utc>2002-09-10T23:08:25.500Z</utc>"), "{answer}");
+        world.says(
+            juliet,
+            "<iq id='t' type='get' to='capulet.lit'><time xmlns='urn:xmpp:time'/></iq>",
+        );
+        let [answer] = &world.hears_xml(juliet)[..] else {
+            panic!("one answer")
+        };
+        assert!(
+            answer.contains("<tzo>+00:00</tzo><utc>2002-09-10T23:08:25.500Z</utc>"),
+            "{answer}"
+        );
     }
 }

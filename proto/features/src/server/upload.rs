@@ -67,30 +67,51 @@ impl Feature for FileUpload {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        hooks.announce(AddressKind::Upload, &[ns::HTTP_UPLOAD, ns::UPLOAD_FOR_MESSAGES]);
+        hooks.announce(
+            AddressKind::Upload,
+            &[ns::HTTP_UPLOAD, ns::UPLOAD_FOR_MESSAGES],
+        );
         hooks.state::<UploadUsage>();
         let answer = Handler {
             at_session: |cx, iq| for_account(cx, iq).into(),
             at_host: |cx, iq| for_component(cx, iq).into(),
         };
-        hooks.host_iq(AddressKind::Upload, IqType::Get, ns::HTTP_UPLOAD, "request", answer);
+        hooks.host_iq(
+            AddressKind::Upload,
+            IqType::Get,
+            ns::HTTP_UPLOAD,
+            "request",
+            answer,
+        );
         let count = Handler {
             at_session: |_, _| IqAnswer::Error(Condition::Forbidden.into()),
             at_host: |cx, iq| domain_quota::count(cx, iq).into(),
         };
-        hooks.host_iq(AddressKind::Host, IqType::Set, ns::INSPECTION, domain_quota::REQUEST, count);
+        hooks.host_iq(
+            AddressKind::Host,
+            IqType::Set,
+            ns::INSPECTION,
+            domain_quota::REQUEST,
+            count,
+        );
     }
 }
 
 /// The answer of the file service to disco#info (§3).
-pub(crate) fn info(cx: &Cx<'_, '_, impl Responder>, node: Option<&str>) -> Result<Element, StanzaError> {
+pub(crate) fn info(
+    cx: &Cx<'_, '_, impl Responder>,
+    node: Option<&str>,
+) -> Result<Element, StanzaError> {
     let Some(upload) = cx.step.options.upload.as_ref().filter(|_| node.is_none()) else {
         return Err(Condition::ItemNotFound.into());
     };
     let size = Field::text("max-file-size").value(upload.file_bytes_max.to_string());
     let form = Form::new(FormKind::Result, ns::HTTP_UPLOAD).field(size);
     let features = cx.step.features.announced(AddressKind::Upload);
-    Ok(Info::new("store", "file", "Files").with_features(features).with_form(form).to_element(None))
+    Ok(Info::new("store", "file", "Files")
+        .with_features(features)
+        .with_form(form)
+        .to_element(None))
 }
 
 fn forbidden() -> StanzaError {
@@ -102,19 +123,32 @@ fn for_account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError
     if cx.session.anonymous {
         return Err(forbidden());
     }
-    let Some((slot, granted)) = grant_to_account(cx, iq)? else { return Ok(IqAnswer::Deferred) };
+    let Some((slot, granted)) = grant_to_account(cx, iq)? else {
+        return Ok(IqAnswer::Deferred);
+    };
     let domain = cx.step.options.domain(cx.session.address.domain().as_str());
     if !domain.is_some_and(|domain| domain_quota::is_counted(&domain)) {
         save(cx, iq, slot, granted);
         return Ok(IqAnswer::Deferred);
     }
-    let bytes = iq.child("request", ns::HTTP_UPLOAD).and_then(|request| request.attr("size")?.parse().ok());
-    domain_quota::charge(cx, iq.clone(), bytes.unwrap_or(granted.bytes), |session, iq, step| {
-        // The account may have got other slots meanwhile.
-        let mut cx = Cx::of_account(session, step);
-        let granted = grant_to_account(&mut cx, iq).map_err(|error| cx.step.refuse(iq, error));
-        granted.ok().flatten().map(|(slot, granted)| save(&mut cx, iq, slot, granted)).is_some()
-    });
+    let bytes = iq
+        .child("request", ns::HTTP_UPLOAD)
+        .and_then(|request| request.attr("size")?.parse().ok());
+    domain_quota::charge(
+        cx,
+        iq.clone(),
+        bytes.unwrap_or(granted.bytes),
+        |session, iq, step| {
+            // The account may have got other slots meanwhile.
+            let mut cx = Cx::of_account(session, step);
+            let granted = grant_to_account(&mut cx, iq).map_err(|error| cx.step.refuse(iq, error));
+            granted
+                .ok()
+                .flatten()
+                .map(|(slot, granted)| save(&mut cx, iq, slot, granted))
+                .is_some()
+        },
+    );
     Ok(IqAnswer::Deferred)
 }
 
@@ -122,15 +156,30 @@ fn grant_to_account(
     cx: &mut Cx<'_, '_>,
     iq: &Stanza,
 ) -> Result<Option<(UploadSlot, UploadSlotGranted)>, StanzaError> {
-    let upload = cx.step.options.upload.as_deref().ok_or(Condition::ServiceUnavailable)?;
-    grant(iq, upload, cx.session.features.get::<UploadUsage>(), upload.account_bytes_max, cx.step)
+    let upload = cx
+        .step
+        .options
+        .upload
+        .as_deref()
+        .ok_or(Condition::ServiceUnavailable)?;
+    grant(
+        iq,
+        upload,
+        cx.session.features.get::<UploadUsage>(),
+        upload.account_bytes_max,
+        cx.step,
+    )
 }
 
 /// Counts a slot for the account, and then answers with it.
 fn save(cx: &mut Cx<'_, '_>, iq: &Stanza, slot: UploadSlot, granted: UploadSlotGranted) {
     let iq = iq.clone();
     let id = cx.session.next_upload(cx.step.date);
-    let first_day = if cx.step.options.holds_files() { 0 } else { granted.since };
+    let first_day = if cx.step.options.holds_files() {
+        0
+    } else {
+        granted.since
+    };
     let writes = files::record(&cx.session.address, id, &slot.location, first_day);
     cx.save_with::<UploadUsage>(&granted, writes, move |_, saved, step| match saved {
         Ok(()) => step.route(iq.result(Some(&element(&slot)))),
@@ -140,27 +189,51 @@ fn save(cx: &mut Cx<'_, '_>, iq: &Stanza, slot: UploadSlot, granted: UploadSlotG
 
 /// Answers a component. It can invent addresses, so all of them share one quota.
 fn for_component(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    let upload = cx.step.options.upload.clone().ok_or(Condition::ServiceUnavailable)?;
-    let component = iq.from.as_ref().and_then(|from| cx.step.options.component(from.domain().as_str()));
-    let field = format!("{} {}", UploadUsage::NAME, component.ok_or_else(forbidden)?.name);
+    let upload = cx
+        .step
+        .options
+        .upload
+        .clone()
+        .ok_or(Condition::ServiceUnavailable)?;
+    let component = iq
+        .from
+        .as_ref()
+        .and_then(|from| cx.step.options.component(from.domain().as_str()));
+    let field = format!(
+        "{} {}",
+        UploadUsage::NAME,
+        component.ok_or_else(forbidden)?.name
+    );
     let (table, iq) = (FEATURES.with(Codec::<UploadUsage>::JSON), iq.clone());
-    cx.step.query(table.get(&cx.session.address, &field), move |host, reply, step| {
-        let stored = match reply {
-            Ok(stored) => stored.unwrap_or_default(),
-            Err(error) => return step.refuse(&iq, store_error(&error)),
-        };
-        let usage = host.transient.value::<ComponentUsage>().0.entry(field.clone()).or_insert(stored);
-        let (slot, given) = match grant(&iq, &upload, Some(usage), upload.component_bytes_max, step) {
-            Ok(Some(granted)) => granted,
-            Ok(None) => return,
-            Err(error) => return step.refuse(&iq, error),
-        };
-        usage.apply(given);
-        step.store(vec![table.set(&host.address, &field, usage)], move |_, reply, step| match reply {
-            Ok(_) => step.route(iq.result(Some(&element(&slot)))),
-            Err(error) => step.refuse(&iq, error),
-        });
-    });
+    cx.step.query(
+        table.get(&cx.session.address, &field),
+        move |host, reply, step| {
+            let stored = match reply {
+                Ok(stored) => stored.unwrap_or_default(),
+                Err(error) => return step.refuse(&iq, store_error(&error)),
+            };
+            let usage = host
+                .transient
+                .value::<ComponentUsage>()
+                .0
+                .entry(field.clone())
+                .or_insert(stored);
+            let (slot, given) =
+                match grant(&iq, &upload, Some(usage), upload.component_bytes_max, step) {
+                    Ok(Some(granted)) => granted,
+                    Ok(None) => return,
+                    Err(error) => return step.refuse(&iq, error),
+                };
+            usage.apply(given);
+            step.store(
+                vec![table.set(&host.address, &field, usage)],
+                move |_, reply, step| match reply {
+                    Ok(_) => step.route(iq.result(Some(&element(&slot)))),
+                    Err(error) => step.refuse(&iq, error),
+                },
+            );
+        },
+    );
     Ok(IqAnswer::Deferred)
 }
 
@@ -172,20 +245,31 @@ fn grant(
     quota: u64,
     step: &mut Step<'_, impl Machine>,
 ) -> Result<Option<(UploadSlot, UploadSlotGranted)>, StanzaError> {
-    let request = iq.child("request", ns::HTTP_UPLOAD).ok_or(Condition::BadRequest)?;
-    let bytes = request.attr("size").and_then(|size| size.parse::<u64>().ok()).filter(|bytes| *bytes > 0);
+    let request = iq
+        .child("request", ns::HTTP_UPLOAD)
+        .ok_or(Condition::BadRequest)?;
+    let bytes = request
+        .attr("size")
+        .and_then(|size| size.parse::<u64>().ok())
+        .filter(|bytes| *bytes > 0);
     let (Some(name), Some(bytes), Some(from)) = (request.attr("filename"), bytes, &iq.from) else {
         return Err(Condition::BadRequest.text("The request must name a file and its size."));
     };
     // A file for another purpose would need another retention time (§5).
-    if request.children().any(|child| child.ns() == ns::UPLOAD_PURPOSE && child.name() != "message") {
+    if request
+        .children()
+        .any(|child| child.ns() == ns::UPLOAD_PURPOSE && child.name() != "message")
+    {
         let text = "This server keeps files for messages only.";
         return Err(Condition::FeatureNotImplemented.text(text));
     }
     let today = day(step.date);
     let since = today.saturating_sub(upload.days_max);
-    let granted =
-        UploadSlotGranted { day: today, bytes: bytes.max(upload.account_bytes_max / SLOTS_MAX), since };
+    let granted = UploadSlotGranted {
+        day: today,
+        bytes: bytes.max(upload.account_bytes_max / SLOTS_MAX),
+        since,
+    };
     let refusal = match bytes > upload.file_bytes_max {
         true => Some(too_large(upload.file_bytes_max)),
         false => usage
@@ -193,24 +277,52 @@ fn grant(
             .map(|retry_at| quota_exceeded(quota, upload.days_max, retry_at)),
     };
     if let Some((error, detail)) = refusal {
-        iq.error_with(&error.to_element().child(detail)).into_iter().for_each(|answer| step.route(answer));
+        iq.error_with(&error.to_element().child(detail))
+            .into_iter()
+            .for_each(|answer| step.route(answer));
         return Ok(None);
     }
-    let media_type = request.attr("content-type").filter(|kind| !kind.is_empty()).map(ToOwned::to_owned);
+    let media_type = request
+        .attr("content-type")
+        .filter(|kind| !kind.is_empty())
+        .map(ToOwned::to_owned);
     let unique = format!("{from}\n{}\n{}", step.date.0, step.random);
-    Ok(Some((upload.slot(name, &UploadRequest { bytes, media_type }, &unique, step.date), granted)))
+    Ok(Some((
+        upload.slot(
+            name,
+            &UploadRequest { bytes, media_type },
+            &unique,
+            step.date,
+        ),
+        granted,
+    )))
 }
 
 fn element(slot: &UploadSlot) -> Element {
     let url = |name: &'static str, url: &str| el(name, ns::HTTP_UPLOAD).with("url", url);
-    el("slot", ns::HTTP_UPLOAD).child(url("put", &slot.put)).child(url("get", &slot.get))
+    el("slot", ns::HTTP_UPLOAD)
+        .child(url("put", &slot.put))
+        .child(url("get", &slot.get))
 }
 
 /// The time at which the slot fits into the quota. `None`: it fits now.
-fn retry_time(usage: &UploadUsage, slot: &UploadSlotGranted, quota: u64, days_max: u64) -> Option<Timestamp> {
-    let mut days: Vec<_> = usage.0.iter().filter(|(day, _)| *day >= slot.since).collect();
+fn retry_time(
+    usage: &UploadUsage,
+    slot: &UploadSlotGranted,
+    quota: u64,
+    days_max: u64,
+) -> Option<Timestamp> {
+    let mut days: Vec<_> = usage
+        .0
+        .iter()
+        .filter(|(day, _)| *day >= slot.since)
+        .collect();
     days.sort_unstable();
-    let mut sum = days.iter().map(|(_, sum)| sum).sum::<u64>().saturating_add(slot.bytes);
+    let mut sum = days
+        .iter()
+        .map(|(_, sum)| sum)
+        .sum::<u64>()
+        .saturating_add(slot.bytes);
     let mut retry_at = None;
     for (day, bytes) in days {
         if sum <= quota {
@@ -224,14 +336,23 @@ fn retry_time(usage: &UploadUsage, slot: &UploadSlotGranted, quota: u64, days_ma
 
 /// §6: the client learns the limit.
 fn too_large(bytes_max: u64) -> (StanzaError, Element) {
-    let text = format!("This file is too large. The server takes files of up to {}.", size(bytes_max));
+    let text = format!(
+        "This file is too large. The server takes files of up to {}.",
+        size(bytes_max)
+    );
     let limit = el("max-file-size", ns::HTTP_UPLOAD).text_of(bytes_max.to_string());
-    (Condition::NotAcceptable.text(text), el("file-too-large", ns::HTTP_UPLOAD).child(limit))
+    (
+        Condition::NotAcceptable.text(text),
+        el("file-too-large", ns::HTTP_UPLOAD).child(limit),
+    )
 }
 
 /// §6: the client learns when to try again.
 fn quota_exceeded(quota: u64, days_max: u64, retry_at: Timestamp) -> (StanzaError, Element) {
-    let text = format!("You have sent too many files. You can send {} in {days_max} days.", size(quota));
+    let text = format!(
+        "You have sent too many files. You can send {} in {days_max} days.",
+        size(quota)
+    );
     let retry = el("retry", ns::HTTP_UPLOAD).with("stamp", datetime::stamp(retry_at));
     (Condition::ResourceConstraint.text(text), retry)
 }

@@ -54,12 +54,21 @@ struct Entry {
 }
 
 /// The fields, with their labels.
-const FIELDS: [(&str, &str); 4] =
-    [("first", "Given name"), ("last", "Family name"), ("nick", "Nickname"), ("email", "Email address")];
+const FIELDS: [(&str, &str); 4] = [
+    ("first", "Given name"),
+    ("last", "Family name"),
+    ("nick", "Nickname"),
+    ("email", "Email address"),
+];
 
 impl Entry {
     fn fields(&self) -> [(&'static str, &str); 4] {
-        [("first", &self.first), ("last", &self.last), ("nick", &self.nick), ("email", &self.email)]
+        [
+            ("first", &self.first),
+            ("last", &self.last),
+            ("nick", &self.nick),
+            ("email", &self.email),
+        ]
     }
 
     /// Whether each requested field is the beginning of a word in the same field of the entry.
@@ -74,17 +83,29 @@ impl Entry {
     fn of(vcard: &Element) -> Self {
         let text = |path: &[&str]| -> String {
             let start = Some(vcard);
-            let found = path.iter().fold(start, |at, name| at.and_then(|at| at.get_child(*name, ns::VCARD)));
-            found.map(|found| found.text().trim().chars().take(CHARS_MAX).collect()).unwrap_or_default()
+            let found = path.iter().fold(start, |at, name| {
+                at.and_then(|at| at.get_child(*name, ns::VCARD))
+            });
+            found
+                .map(|found| found.text().trim().chars().take(CHARS_MAX).collect())
+                .unwrap_or_default()
         };
         let (mut first, mut last) = (text(&["N", "GIVEN"]), text(&["N", "FAMILY"]));
         if first.is_empty() && last.is_empty() {
             first = text(&["FN"]);
-            if let Some((given, family)) = first.rsplit_once(' ').map(|(a, b)| (a.to_owned(), b.to_owned())) {
+            if let Some((given, family)) = first
+                .rsplit_once(' ')
+                .map(|(a, b)| (a.to_owned(), b.to_owned()))
+            {
                 (first, last) = (given, family);
             }
         }
-        Self { first, last, nick: text(&["NICKNAME"]), email: text(&["EMAIL", "USERID"]) }
+        Self {
+            first,
+            last,
+            nick: text(&["NICKNAME"]),
+            email: text(&["EMAIL", "USERID"]),
+        }
     }
 }
 
@@ -94,20 +115,38 @@ impl Feature for UserSearch {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        hooks.iq_get(AddressKind::Host, ns::SEARCH, "query", |cx, iq| handle_search(cx, iq).into());
-        hooks.iq_set(AddressKind::Host, ns::SEARCH, "query", |cx, iq| handle_search(cx, iq).into());
+        hooks.iq_get(AddressKind::Host, ns::SEARCH, "query", |cx, iq| {
+            handle_search(cx, iq).into()
+        });
+        hooks.iq_set(AddressKind::Host, ns::SEARCH, "query", |cx, iq| {
+            handle_search(cx, iq).into()
+        });
     }
 }
 
 /// The write that puts the public part of a user's vCard into the list of users.
-pub(crate) fn search_entry_write(account: &BareJid, vcard: &Element, options: &Options) -> Option<Write> {
-    let domain = options.domain(account.domain().as_str()).filter(|domain| domain.search)?;
+pub(crate) fn search_entry_write(
+    account: &BareJid,
+    vcard: &Element,
+    options: &Options,
+) -> Option<Write> {
+    let domain = options
+        .domain(account.domain().as_str())
+        .filter(|domain| domain.search)?;
     let entry = Some(Entry::of(vcard)).filter(|entry| *entry != Entry::default());
-    Some(USER_SEARCH.with(Codec::JSON).set_or_remove(&domain.name, account, entry.as_ref()))
+    Some(
+        USER_SEARCH
+            .with(Codec::JSON)
+            .set_or_remove(&domain.name, account, entry.as_ref()),
+    )
 }
 
 fn handle_search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    let name = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
+    let name = iq
+        .to
+        .as_ref()
+        .map(|to| to.domain().as_str())
+        .unwrap_or_default();
     let domain = cx.step.options.domain(name).filter(|domain| domain.search);
     // Users of other domains cannot search this one.
     let domain = domain.filter(|_| is_own(cx, iq) && cx.session.address.domain().as_str() == name);
@@ -120,43 +159,86 @@ fn handle_search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaErr
     let text = |name: &str| {
         let plain = query.get_child(name, ns::SEARCH).map(Element::text);
         let text = plain.or_else(|| form.as_ref()?.value(name).map(ToOwned::to_owned));
-        text.map(|text| text.trim().to_lowercase()).filter(|text| !text.is_empty())
+        text.map(|text| text.trim().to_lowercase())
+            .filter(|text| !text.is_empty())
     };
-    let wanted: Vec<_> = FIELDS.iter().filter_map(|(name, _)| Some((*name, text(name)?))).collect();
+    let wanted: Vec<_> = FIELDS
+        .iter()
+        .filter_map(|(name, _)| Some((*name, text(name)?)))
+        .collect();
     if wanted.is_empty() {
         return Err(Condition::NotAcceptable.text("Fill in at least one field."));
     }
-    wanted.iter().try_for_each(|(_, text)| search_words(text).map(drop))?;
+    wanted
+        .iter()
+        .try_for_each(|(_, text)| search_words(text).map(drop))?;
     // Users without a vCard are found by their user names.
     let prefix = text("nick").filter(|_| wanted.len() == 1);
     let (iq, has_form) = (iq.clone(), form.is_some());
-    let words = wanted.iter().map(|(name, text)| ((*name).to_owned(), text.clone())).collect();
+    let words = wanted
+        .iter()
+        .map(|(name, text)| ((*name).to_owned(), text.clone()))
+        .collect();
     let (owner, filter) = (domain.name.clone(), Filter::Users(words));
-    let read = lists::Search { owner, filter, after: String::new(), is_backwards: false, limit: RESULTS_MAX };
-    cx.step.gather(read.select(), move |session, gathered, step| match gathered {
-        Ok(Gathered { reply, unanswered }) => {
-            let Matches { entries, is_cut, records, .. } = reply;
-            let candidates = entries.iter().filter_map(|(_, entry)| BareJid::new(&entry.address).ok());
-            let candidates = Vec::from_iter(candidates.take(RESULTS_MAX)).into_iter();
-            let points = (records / RECORDS_PER_POINT) as u64 + candidates.len() as u64 * CHECK_POINTS;
-            session.charge_work(points, step);
-            if is_cut && candidates.len() == 0 {
-                return step.refuse(&iq, Condition::NotAcceptable.text(TOO_FREQUENT));
+    let read = lists::Search {
+        owner,
+        filter,
+        after: String::new(),
+        is_backwards: false,
+        limit: RESULTS_MAX,
+    };
+    cx.step.gather(
+        read.select(),
+        move |session, gathered, step| match gathered {
+            Ok(Gathered { reply, unanswered }) => {
+                let Matches {
+                    entries,
+                    is_cut,
+                    records,
+                    ..
+                } = reply;
+                let candidates = entries
+                    .iter()
+                    .filter_map(|(_, entry)| BareJid::new(&entry.address).ok());
+                let candidates = Vec::from_iter(candidates.take(RESULTS_MAX)).into_iter();
+                let points =
+                    (records / RECORDS_PER_POINT) as u64 + candidates.len() as u64 * CHECK_POINTS;
+                session.charge_work(points, step);
+                if is_cut && candidates.len() == 0 {
+                    return step.refuse(&iq, Condition::NotAcceptable.text(TOO_FREQUENT));
+                }
+                let (checks, found) = (
+                    if step.options.sites.is_enabled() {
+                        CHECKS_AT_ONCE
+                    } else {
+                        1
+                    },
+                    vec![],
+                );
+                let search = Search {
+                    iq,
+                    has_form,
+                    wanted,
+                    prefix,
+                    candidates,
+                    found,
+                    unanswered,
+                    is_cut,
+                    checks,
+                };
+                let search = Arc::new(Mutex::new(Some(search)));
+                (0..checks).for_each(|_| check_next(search.clone(), session, step));
             }
-            let (checks, found) = (if step.options.sites.is_enabled() { CHECKS_AT_ONCE } else { 1 }, vec![]);
-            let search =
-                Search { iq, has_form, wanted, prefix, candidates, found, unanswered, is_cut, checks };
-            let search = Arc::new(Mutex::new(Some(search)));
-            (0..checks).for_each(|_| check_next(search.clone(), session, step));
-        }
-        Err(error) => step.refuse(&iq, store_error(&error)),
-    });
+            Err(error) => step.refuse(&iq, store_error(&error)),
+        },
+    );
     Ok(IqAnswer::Deferred)
 }
 
 /// Whether a request for a vCard comes from a search, which needs no picture.
 pub(crate) fn is_search_request(iq: &Stanza) -> bool {
-    iq.child("vCard", ns::VCARD).is_some_and(|vcard| vcard.has_child("query", ns::SEARCH))
+    iq.child("vCard", ns::VCARD)
+        .is_some_and(|vcard| vcard.has_child("query", ns::SEARCH))
 }
 
 /// A search in progress.
@@ -194,50 +276,72 @@ fn check_next(shared: SharedSearch, session: &mut Session, step: &mut Step<'_, S
     };
     drop(state);
     let request = el("vCard", ns::VCARD).child(el("query", ns::SEARCH));
-    session.request(IqType::Get, account.clone().into(), &request, step, move |session, answer, step| {
-        let mut state = shared.lock();
-        if let Some(search) = state.take_if(|search| !search.add(&account, answer, step.options)) {
-            let error = Condition::ResourceConstraint.text("The search failed. Please try again later.");
-            step.refuse(&search.iq, error.of_type(ErrorType::Wait));
-        }
-        drop(state);
-        check_next(shared, session, step);
-    });
+    session.request(
+        IqType::Get,
+        account.clone().into(),
+        &request,
+        step,
+        move |session, answer, step| {
+            let mut state = shared.lock();
+            if let Some(search) =
+                state.take_if(|search| !search.add(&account, answer, step.options))
+            {
+                let error = Condition::ResourceConstraint
+                    .text("The search failed. Please try again later.");
+                step.refuse(&search.iq, error.of_type(ErrorType::Wait));
+            }
+            drop(state);
+            check_next(shared, session, step);
+        },
+    );
 }
 
 impl Search {
     /// Notes the answer of a candidate. Returns `false` if an account of this site has given none.
     fn add(&mut self, account: &BareJid, answer: Option<&Stanza>, options: &Options) -> bool {
         let is_temporary = |error: Element| error.attr("type") == Some("wait");
-        let Some(answer) = answer.filter(|it| !it.child("error", ns::CLIENT).is_some_and(is_temporary))
+        let Some(answer) =
+            answer.filter(|it| !it.child("error", ns::CLIENT).is_some_and(is_temporary))
         else {
-            let Some((home, table)) = options.foreign_home(account).zip(options.sites.table()) else {
+            let Some((home, table)) = options.foreign_home(account).zip(options.sites.table())
+            else {
                 return false;
             };
             self.unanswered.push(table.name(home).to_owned());
             return true;
         };
-        let entry = answer.child("vCard", ns::VCARD).map(|vcard| Entry::of(&vcard));
+        let entry = answer
+            .child("vCard", ns::VCARD)
+            .map(|vcard| Entry::of(&vcard));
         let entry = entry.filter(|entry| entry.matches(&self.wanted));
-        self.found.extend(entry.map(|entry| (account.to_string(), entry)));
+        self.found
+            .extend(entry.map(|entry| (account.to_string(), entry)));
         true
     }
 
     fn finish(mut self, session: &Session, step: &mut Step<'_, Session>) {
         self.found.sort_by(|(one, _), (other, _)| one.cmp(other));
-        let Some(prefix) = self.prefix.take() else { return self.answer(step) };
-        let names = FieldRange { prefix, limit: RESULTS_MAX, ..FieldRange::default() };
+        let Some(prefix) = self.prefix.take() else {
+            return self.answer(step);
+        };
+        let names = FieldRange {
+            prefix,
+            limit: RESULTS_MAX,
+            ..FieldRange::default()
+        };
         let domain = session.address.domain().to_string();
         let [all, disabled] = [Selection::All, Selection::Disabled]
             .map(|selection| AccountQuery::list(&domain, selection, names.clone()));
         step.gather(all, move |_, named, step| match named {
             Ok(mut named) => step.gather(disabled, move |session, disabled, step| match disabled {
                 Ok(disabled) => {
-                    named
-                        .reply
-                        .retain(|it| BareJid::stored(it).is_ok_and(|it| !session.hides_presence(&it, step)));
-                    self.unanswered.extend([named.unanswered, disabled.unanswered].concat());
-                    self.found = with_names(std::mem::take(&mut self.found), named.reply, disabled.reply);
+                    named.reply.retain(|it| {
+                        BareJid::stored(it).is_ok_and(|it| !session.hides_presence(&it, step))
+                    });
+                    self.unanswered
+                        .extend([named.unanswered, disabled.unanswered].concat());
+                    self.found =
+                        with_names(std::mem::take(&mut self.found), named.reply, disabled.reply);
                     self.answer(step);
                 }
                 Err(error) => step.refuse(&self.iq, store_error(&error)),
@@ -249,7 +353,9 @@ impl Search {
     fn answer(mut self, step: &mut Step<'_, Session>) {
         self.unanswered.sort();
         self.unanswered.dedup();
-        let note = self.is_cut.then(|| el("instructions", ns::SEARCH).text_of(TOO_FREQUENT));
+        let note = self
+            .is_cut
+            .then(|| el("instructions", ns::SEARCH).text_of(TOO_FREQUENT));
         let result = result(&self.found, self.has_form)
             .children_of(note)
             .children_of(unanswered_elements(&self.unanswered));
@@ -277,34 +383,51 @@ fn instructions() -> Element {
 }
 
 fn fields() -> Element {
-    let plain = FIELDS.iter().map(|(name, _)| Element::bare(*name, ns::SEARCH));
-    let form = Form::new(muster_proto::form::FormKind::Form, ns::SEARCH).title("Search for Users");
-    let form = FIELDS
+    let plain = FIELDS
         .iter()
-        .fold(form, |form, (name, label)| form.field(muster_proto::form::Field::text(*name).label(*label)));
-    el("query", ns::SEARCH).child(instructions()).children_of(plain).child(form.to_element())
+        .map(|(name, _)| Element::bare(*name, ns::SEARCH));
+    let form = Form::new(muster_proto::form::FormKind::Form, ns::SEARCH).title("Search for Users");
+    let form = FIELDS.iter().fold(form, |form, (name, label)| {
+        form.field(muster_proto::form::Field::text(*name).label(*label))
+    });
+    el("query", ns::SEARCH)
+        .child(instructions())
+        .children_of(plain)
+        .child(form.to_element())
 }
 
 fn result(found: &[(String, Entry)], has_form: bool) -> Element {
     let query = el("query", ns::SEARCH);
     if !has_form {
         let item = |(jid, entry): &(String, Entry)| {
-            let fields = entry.fields().map(|(name, text)| el(name, ns::SEARCH).text_of(text));
+            let fields = entry
+                .fields()
+                .map(|(name, text)| el(name, ns::SEARCH).text_of(text));
             el("item", ns::SEARCH).with("jid", jid).children_of(fields)
         };
         return query.children_of(found.iter().map(item));
     }
     let field = |name: &str| el("field", ns::DATA).with("var", name);
-    let reported =
-        FIELDS.iter().map(|(name, label)| field(name).with("label", *label).with("type", "text-single"));
-    let jid = field("jid").with("label", "Address").with("type", "jid-single");
+    let reported = FIELDS.iter().map(|(name, label)| {
+        field(name)
+            .with("label", *label)
+            .with("type", "text-single")
+    });
+    let jid = field("jid")
+        .with("label", "Address")
+        .with("type", "jid-single");
     let item = |(jid, entry): &(String, Entry)| {
         let value = |text: &str| el("value", ns::DATA).text_of(text);
-        let fields = entry.fields().map(|(name, text)| field(name).child(value(text)));
-        el("item", ns::DATA).child(field("jid").child(value(jid))).children_of(fields)
+        let fields = entry
+            .fields()
+            .map(|(name, text)| field(name).child(value(text)));
+        el("item", ns::DATA)
+            .child(field("jid").child(value(jid)))
+            .children_of(fields)
     };
-    let form_type =
-        field("FORM_TYPE").with("type", "hidden").child(el("value", ns::DATA).text_of(ns::SEARCH));
+    let form_type = field("FORM_TYPE")
+        .with("type", "hidden")
+        .child(el("value", ns::DATA).text_of(ns::SEARCH));
     let form = el("x", ns::DATA).with("type", "result").child(form_type);
     let form = form.child(el("reported", ns::DATA).child(jid).children_of(reported));
     query.child(form.children_of(found.iter().map(item)))
@@ -324,29 +447,40 @@ mod tests {
         let romeo = world.enter("romeo@montague.lit/orchard");
         let search = |world: &mut World, client, text: &str| {
             let query = format!("<query xmlns='jabber:iq:search'>{text}</query>");
-            world.says(client, &format!("<iq id='s' type='set' to='capulet.lit'>{query}</iq>"));
+            world.says(
+                client,
+                &format!("<iq id='s' type='set' to='capulet.lit'>{query}</iq>"),
+            );
             world.hears_xml(client).concat()
         };
         assert!(search(&mut world, nurse, "<nick>J</nick>").contains("<service-unavailable"));
-        world.options.domains.update("capulet.lit", |domain| domain.search = true);
+        world
+            .options
+            .domains
+            .update("capulet.lit", |domain| domain.search = true);
         let vcard = "<vCard xmlns='vcard-temp'><NICKNAME>Sweet Jule</NICKNAME><N><FAMILY>Capulet</FAMILY></N></vCard>";
         world.says(juliet, &format!("<iq id='v' type='set'>{vcard}</iq>"));
         assert!(search(&mut world, nurse, "<nick>jul</nick>").contains("jid='juliet@capulet.lit'"));
         let form = "<x xmlns='jabber:x:data' type='submit'><field var='last'><value>cap</value></field></x>";
         assert!(search(&mut world, nurse, form).contains("<value>juliet@capulet.lit</value>"));
         assert!(!search(&mut world, nurse, "<nick>tyb</nick>").contains("juliet"));
-        world.store.set_field(&ACCOUNTS, "capulet.lit", "nurse@capulet.lit", vec![]);
+        world
+            .store
+            .set_field(&ACCOUNTS, "capulet.lit", "nurse@capulet.lit", vec![]);
         assert!(
             search(&mut world, juliet, "<nick>nur</nick>").contains("jid='nurse@capulet.lit'"),
             "no vCard"
         );
-        let vcard =
-            "<vcard xmlns='urn:ietf:params:xml:ns:vcard-4.0'><fn><text>Angelica Nurse</text></fn></vcard>";
-        let publish = format!("<publish node='urn:xmpp:vcard4'><item id='current'>{vcard}</item></publish>");
+        let vcard = "<vcard xmlns='urn:ietf:params:xml:ns:vcard-4.0'><fn><text>Angelica Nurse</text></fn></vcard>";
+        let publish =
+            format!("<publish node='urn:xmpp:vcard4'><item id='current'>{vcard}</item></publish>");
         let open = "<field var='pubsub#access_model'><value>open</value></field>";
-        let options =
-            format!("<publish-options><x xmlns='jabber:x:data' type='submit'>{open}</x></publish-options>");
-        let pubsub = format!("<pubsub xmlns='http://jabber.org/protocol/pubsub'>{publish}{options}</pubsub>");
+        let options = format!(
+            "<publish-options><x xmlns='jabber:x:data' type='submit'>{open}</x></publish-options>"
+        );
+        let pubsub = format!(
+            "<pubsub xmlns='http://jabber.org/protocol/pubsub'>{publish}{options}</pubsub>"
+        );
         world.says(nurse, &format!("<iq id='p' type='set'>{pubsub}</iq>"));
         assert!(
             search(&mut world, juliet, "<first>ang</first>").contains("jid='nurse@capulet.lit'"),

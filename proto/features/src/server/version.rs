@@ -11,7 +11,11 @@ pub struct Version;
 
 impl Feature for Version {
     fn spec(&self) -> Spec {
-        Spec { name: "XEP-0092", version: "1.1", title: "Software Version" }
+        Spec {
+            name: "XEP-0092",
+            version: "1.1",
+            title: "Software Version",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
@@ -35,10 +39,19 @@ mod tests {
     fn the_server_reports_its_name_and_version() {
         let mut world = crate::testing::new_world();
         let juliet = world.enter("juliet@capulet.lit/balcony");
-        world.says(juliet, "<iq id='v' type='get' to='capulet.lit'><query xmlns='jabber:iq:version'/></iq>");
-        let [answer] = &world.hears(juliet)[..] else { panic!("one answer") };
+        world.says(
+            juliet,
+            "<iq id='v' type='get' to='capulet.lit'><query xmlns='jabber:iq:version'/></iq>",
+        );
+        let [answer] = &world.hears(juliet)[..] else {
+            panic!("one answer")
+        };
         let query = answer.child("query", "jabber:iq:version").expect("a query");
-        let text = |name: &str| query.get_child(name, "jabber:iq:version").map(minidom::Element::text);
+        let text = |name: &str| {
+            query
+                .get_child(name, "jabber:iq:version")
+                .map(minidom::Element::text)
+        };
         assert_eq!(text("name").as_deref(), Some("Muster"));
         assert_eq!(text("version").as_deref(), Some(env!("CARGO_PKG_VERSION")));
         assert_eq!(text("os"), None);

@@ -26,14 +26,20 @@ fn message(to: &str, body: &str) -> String {
 }
 
 fn query(archive: &str, form: &str) -> String {
-    format!("<iq id='q' type='set' to='{archive}'><query xmlns='{}'>{form}</query></iq>", ns::MAM)
+    format!(
+        "<iq id='q' type='set' to='{archive}'><query xmlns='{}'>{form}</query></iq>",
+        ns::MAM
+    )
 }
 
 #[test]
 fn a_step_changes_neither_rate_limits_nor_the_time_to_resume() {
     for seconds in [-300, -DAY, DAY] {
         let mut world = new_world();
-        let (romeo, juliet) = (world.enter("romeo@montague.lit/a"), world.enter("juliet@capulet.lit/a"));
+        let (romeo, juliet) = (
+            world.enter("romeo@montague.lit/a"),
+            world.enter("juliet@capulet.lit/a"),
+        );
         world.enables(juliet, true, None);
         world.leaves(juliet);
         world.says(romeo, &message(JULIET, "one"));
@@ -41,7 +47,11 @@ fn a_step_changes_neither_rate_limits_nor_the_time_to_resume() {
         assert_eq!(ask(&mut world, romeo, &message(JULIET, "two")), "");
         for (wait, sessions) in [(599, 1), (62, 0)] {
             world.wait(wait);
-            assert_eq!(world.session(JULIET).map_or(0, |it| it.resources.len()), sessions, "{seconds}");
+            assert_eq!(
+                world.session(JULIET).map_or(0, |it| it.resources.len()),
+                sessions,
+                "{seconds}"
+            );
         }
     }
 }
@@ -50,11 +60,17 @@ fn a_step_changes_neither_rate_limits_nor_the_time_to_resume() {
 fn messages_after_a_correction_keep_their_order_and_have_the_right_date() {
     let mut world = new_world();
     let (juliet, date) = (world.enter("juliet@capulet.lit/a"), stamp(world.now));
-    let join = format!("<presence to='{ROOM}/Juliet'><x xmlns='{}'/></presence>", ns::MUC);
+    let join = format!(
+        "<presence to='{ROOM}/Juliet'><x xmlns='{}'/></presence>",
+        ns::MUC
+    );
     world.says(juliet, &join);
     let form = "<x xmlns='jabber:x:data' type='submit'>";
     let owner = format!("<query xmlns='{}'>{form}</x></query>", ns::MUC_OWNER);
-    world.says(juliet, &format!("<iq id='c' type='set' to='{ROOM}'>{owner}</iq>"));
+    world.says(
+        juliet,
+        &format!("<iq id='c' type='set' to='{ROOM}'>{owner}</iq>"),
+    );
     let until_now = format!("{form}<field var='end'><value>{date}</value></field></x>");
     for archive in [JULIET, ROOM] {
         for (seconds, body) in [(400 * DAY, "one"), (-400 * DAY, "two")] {
@@ -62,7 +78,11 @@ fn messages_after_a_correction_keep_their_order_and_have_the_right_date() {
             world.says(juliet, &message(archive, body));
         }
         let all = ask(&mut world, juliet, &query(archive, ""));
-        assert_eq!(all.split_once(">one<").unwrap().1.matches(&date).count(), 1, "{all}");
+        assert_eq!(
+            all.split_once(">one<").unwrap().1.matches(&date).count(),
+            1,
+            "{all}"
+        );
         let past = ask(&mut world, juliet, &query(archive, &until_now));
         assert!(past.contains(">two<") && !past.contains(">one<"), "{past}");
     }
@@ -74,13 +94,24 @@ fn messages_after_a_correction_keep_their_order_and_have_the_right_date() {
 fn an_item_after_a_correction_has_the_right_date() {
     let mut world = new_world();
     let juliet = world.enter("juliet@capulet.lit/a");
-    let request =
-        |xml: &str| format!("<iq id='p' type='set'><pubsub xmlns='{}'>{xml}</pubsub></iq>", ns::PUBSUB);
+    let request = |xml: &str| {
+        format!(
+            "<iq id='p' type='set'><pubsub xmlns='{}'>{xml}</pubsub></iq>",
+            ns::PUBSUB
+        )
+    };
     for seconds in [DAY, -DAY] {
         world.step_clock(seconds);
-        world.says(juliet, &request("<publish node='n'><item><a xmlns='urn:a'/></item></publish>"));
+        world.says(
+            juliet,
+            &request("<publish node='n'><item><a xmlns='urn:a'/></item></publish>"),
+        );
     }
-    let last = ask(&mut world, juliet, &request("<subscribe node='n' jid='juliet@capulet.lit/a'/>"));
+    let last = ask(
+        &mut world,
+        juliet,
+        &request("<subscribe node='n' jid='juliet@capulet.lit/a'/>"),
+    );
     assert!(last.contains(&stamp(world.now)), "{last}");
 }
 
@@ -95,7 +126,10 @@ fn retention_follows_a_jump_forward_after_a_day() {
     for is_kept in [true, false] {
         world.options.retention_clock.observe(world.clocks());
         world.says(juliet, &message(JULIET, "new"));
-        assert_eq!(ask(&mut world, juliet, &query(JULIET, "")).contains(">old<"), is_kept);
+        assert_eq!(
+            ask(&mut world, juliet, &query(JULIET, "")).contains(">old<"),
+            is_kept
+        );
         world.wait(DAY.unsigned_abs());
     }
 }
@@ -105,12 +139,20 @@ fn the_lock_of_a_dead_holder_lasts_one_minute_on_any_clock() {
     for seconds in [-DAY, DAY] {
         let mut world = new_world();
         {
-            let (host, mut cx) = (world.host(), std::task::Context::from_waker(std::task::Waker::noop()));
-            let mut holder = Box::pin(with_lock(&host, "name", async |_| std::future::pending::<()>().await));
+            let (host, mut cx) = (
+                world.host(),
+                std::task::Context::from_waker(std::task::Waker::noop()),
+            );
+            let mut holder = Box::pin(with_lock(&host, "name", async |_| {
+                std::future::pending::<()>().await
+            }));
             (0..20).for_each(|_| assert!(holder.as_mut().poll(&mut cx).is_pending()));
         }
         world.step_clock(seconds);
-        assert!(matches!(finish(with_lock(&world.host(), "name", async |_| ())), Err(AccountError::Busy)));
+        assert!(matches!(
+            finish(with_lock(&world.host(), "name", async |_| ())),
+            Err(AccountError::Busy)
+        ));
         world.wait(60);
         assert!(finish(with_lock(&world.host(), "name", async |_| ())).is_ok());
     }
@@ -130,13 +172,22 @@ fn a_holder_that_has_lost_its_lock_neither_changes_the_account_nor_releases_the_
             break;
         }
 
-        let Some((date, time, number)) = finish(LOCK.get(JULIET).read(&host)).unwrap() else { continue };
+        let Some((date, time, number)) = finish(LOCK.get(JULIET).read(&host)).unwrap() else {
+            continue;
+        };
         let next_holder = (date, time, !number);
         finish(host.write(vec![LOCK.put(JULIET, &next_holder)])).unwrap();
         let existed = finish(host.exists(&juliet)).unwrap().is_some();
 
-        assert_eq!(finish(holder).is_err(), existed, "after {requests} requests");
+        assert_eq!(
+            finish(holder).is_err(),
+            existed,
+            "after {requests} requests"
+        );
         assert_eq!(finish(host.exists(&juliet)).unwrap().is_some(), existed);
-        assert_eq!(finish(LOCK.get(JULIET).read(&host)).unwrap(), Some(next_holder));
+        assert_eq!(
+            finish(LOCK.get(JULIET).read(&host)).unwrap(),
+            Some(next_holder)
+        );
     }
 }

@@ -10,7 +10,11 @@ use crate::account::export::{Receiver, contents};
 use crate::testing::World;
 
 fn stored(world: &World, account: &str) -> Stored {
-    finish(Stored::read(&ReadOnly(&world.store), &account.parse().unwrap())).unwrap()
+    finish(Stored::read(
+        &ReadOnly(&world.store),
+        &account.parse().unwrap(),
+    ))
+    .unwrap()
 }
 
 #[test]
@@ -26,20 +30,37 @@ fn an_account_is_written_as_xep_0227_says() {
     ] {
         world.says(romeo, &format!("<iq type='set' id='i'>{iq}</iq>"));
     }
-    world.says(romeo, "<message to='juliet@capulet.lit' type='chat'><body>Ay &lt;me&gt;</body></message>");
+    world.says(
+        romeo,
+        "<message to='juliet@capulet.lit' type='chat'><body>Ay &lt;me&gt;</body></message>",
+    );
     let account = BareJid::new("romeo@montague.lit").unwrap();
     let [host, user] = [host("montague.lit"), user(&account)];
     let mut document = [DOCUMENT[0], &host[0], &user[0]].concat();
-    document.extend(contents(stored(&world, "romeo@montague.lit"), Receiver::User, Timestamp(0)));
-    let messages =
-        world.store.select(archive::ARCHIVE.raw().page(&account, Page { limit: 9, ..Page::default() }));
+    document.extend(contents(
+        stored(&world, "romeo@montague.lit"),
+        Receiver::User,
+        Timestamp(0),
+    ));
+    let messages = world.store.select(archive::ARCHIVE.raw().page(
+        &account,
+        Page {
+            limit: 9,
+            ..Page::default()
+        },
+    ));
     document.extend_from_slice(ARCHIVE[0]);
-    messages.iter().for_each(|(id, xml)| document.extend(archived(&account, *id, xml)));
+    messages
+        .iter()
+        .for_each(|(id, xml)| document.extend(archived(&account, *id, xml)));
     document.extend_from_slice(ARCHIVE[1]);
     document.extend([&user[1], &host[1], DOCUMENT[1]].concat());
     let text = String::from_utf8(document.clone()).unwrap();
     let document = xml::parse(&document).unwrap_or_else(|| panic!("not well-formed: {text}"));
-    let user = document.get_child("host", ns::PIE).and_then(|host| host.get_child("user", ns::PIE)).unwrap();
+    let user = document
+        .get_child("host", ns::PIE)
+        .and_then(|host| host.get_child("user", ns::PIE))
+        .unwrap();
     assert_eq!(user.attr("name"), Some("romeo"));
     for part in [
         "<group>Servants</group>",
@@ -50,11 +71,17 @@ fn an_account_is_written_as_xep_0227_says() {
     ] {
         assert!(text.contains(part), "{part} is missing: {text}");
     }
-    let result =
-        user.get_child("archive", "urn:xmpp:pie:0#mam").and_then(|all| all.get_child("result", ns::MAM));
-    let forwarded = result.and_then(|result| result.get_child("forwarded", ns::FORWARD)).unwrap();
+    let result = user
+        .get_child("archive", "urn:xmpp:pie:0#mam")
+        .and_then(|all| all.get_child("result", ns::MAM));
+    let forwarded = result
+        .and_then(|result| result.get_child("forwarded", ns::FORWARD))
+        .unwrap();
     let message = forwarded.get_child("message", ns::CLIENT).unwrap();
-    assert_eq!(message.get_child("body", ns::CLIENT).unwrap().text(), "Ay <me>");
+    assert_eq!(
+        message.get_child("body", ns::CLIENT).unwrap().text(),
+        "Ay <me>"
+    );
 }
 
 #[test]
@@ -77,7 +104,12 @@ fn old_formats_are_computed_and_a_server_gets_only_the_public_part_of_a_vcard() 
             assert!(world.hears_xml(juliet).concat().contains("type='result'"), "{request}");
         }
     let [own, public] = [Receiver::User, Receiver::Server].map(|receiver| {
-        String::from_utf8(contents(stored(&world, "juliet@capulet.lit"), receiver, Timestamp(0))).unwrap()
+        String::from_utf8(contents(
+            stored(&world, "juliet@capulet.lit"),
+            receiver,
+            Timestamp(0),
+        ))
+        .unwrap()
     });
     for part in [
         "<FN>Juliet</FN>",
@@ -86,7 +118,13 @@ fn old_formats_are_computed_and_a_server_gets_only_the_public_part_of_a_vcard() 
         "value='paris@verona.lit'",
         ">Jule</nick>",
     ] {
-        assert!(own.contains(part) && public.contains(part), "{part}: {public}");
+        assert!(
+            own.contains(part) && public.contains(part),
+            "{part}: {public}"
+        );
     }
-    assert!(own.contains("<NICKNAME>Jule") && !public.contains("<NICKNAME>"), "{public}");
+    assert!(
+        own.contains("<NICKNAME>Jule") && !public.contains("<NICKNAME>"),
+        "{public}"
+    );
 }

@@ -29,37 +29,88 @@ fn world() -> World {
     let credentials = Credentials::derive("r0m30", std::array::from_fn(|at| at as u8), 16).unwrap();
     let juliet = JULIET.parse().unwrap();
     let account = stored::writes(&juliet, Change::Create(&credentials), None).unwrap();
-    world.store.write(&[records::creation_writes(&juliet), account].concat()).unwrap();
+    world
+        .store
+        .write(&[records::creation_writes(&juliet), account].concat())
+        .unwrap();
     let romeo = world.enter("romeo@montague.lit/orchard");
     let juliet = world.enter("juliet@capulet.lit/balcony");
-    world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit'/>");
-    world.says(juliet, "<presence type='subscribed' to='romeo@montague.lit'/>");
+    world.says(
+        romeo,
+        "<presence type='subscribe' to='juliet@capulet.lit'/>",
+    );
+    world.says(
+        juliet,
+        "<presence type='subscribed' to='romeo@montague.lit'/>",
+    );
     let item = "<item jid='romeo@montague.lit' name='Romeo'><group>Friends</group></item>";
-    world.says(juliet, &format!("<iq type='set' id='1'><query xmlns='{}'>{item}</query></iq>", ns::ROSTER));
-    world.says(juliet, "<iq type='set' id='2'><vCard xmlns='vcard-temp'><FN>Juliet</FN></vCard></iq>");
+    world.says(
+        juliet,
+        &format!(
+            "<iq type='set' id='1'><query xmlns='{}'>{item}</query></iq>",
+            ns::ROSTER
+        ),
+    );
+    world.says(
+        juliet,
+        "<iq type='set' id='2'><vCard xmlns='vcard-temp'><FN>Juliet</FN></vCard></iq>",
+    );
     let notes = "<notes xmlns='urn:notes'>dagger</notes>";
-    world.says(juliet, &format!("<iq type='set' id='3'><query xmlns='{}'>{notes}</query></iq>", ns::PRIVATE));
+    world.says(
+        juliet,
+        &format!(
+            "<iq type='set' id='3'><query xmlns='{}'>{notes}</query></iq>",
+            ns::PRIVATE
+        ),
+    );
     open_room(&mut world, juliet);
     world.closes(juliet);
-    world.says(romeo, "<message to='juliet@capulet.lit' type='chat'><body>Art thou there?</body></message>");
+    world.says(
+        romeo,
+        "<message to='juliet@capulet.lit' type='chat'><body>Art thou there?</body></message>",
+    );
     let tybalt = world.enter("tybalt@montague.lit/street");
-    world.says(tybalt, "<presence type='subscribe' to='juliet@capulet.lit'/>");
+    world.says(
+        tybalt,
+        "<presence type='subscribe' to='juliet@capulet.lit'/>",
+    );
     world
 }
 
 fn open_room(world: &mut World, juliet: Client) {
-    let enter = format!("<presence to='{ROOM}/witch'><x xmlns='{}'/></presence>", ns::MUC);
+    let enter = format!(
+        "<presence to='{ROOM}/witch'><x xmlns='{}'/></presence>",
+        ns::MUC
+    );
     world.says(juliet, &enter);
-    let fields = [("roomconfig_persistentroom", "1"), ("roomconfig_roomname", "Cave")]
-        .map(|(name, value)| format!("<field var='muc#{name}'><value>{value}</value></field>"))
-        .concat();
+    let fields = [
+        ("roomconfig_persistentroom", "1"),
+        ("roomconfig_roomname", "Cave"),
+    ]
+    .map(|(name, value)| format!("<field var='muc#{name}'><value>{value}</value></field>"))
+    .concat();
     let form = format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>");
     let set = |query: &str| format!("<iq to='{ROOM}' type='set' id='4'>{query}</iq>");
-    world.says(juliet, &set(&format!("<query xmlns='{}'>{form}</query>", ns::MUC_OWNER)));
+    world.says(
+        juliet,
+        &set(&format!("<query xmlns='{}'>{form}</query>", ns::MUC_OWNER)),
+    );
     let member = "<item affiliation='member' jid='romeo@montague.lit' nick='r'/>";
-    world.says(juliet, &set(&format!("<query xmlns='{}'>{member}</query>", ns::MUC_ADMIN)));
-    world.says(juliet, &format!("<message to='{ROOM}' type='groupchat'><subject>Fire</subject></message>"));
-    world.says(juliet, &format!("<message to='{ROOM}' type='groupchat'><body>Thrice</body></message>"));
+    world.says(
+        juliet,
+        &set(&format!(
+            "<query xmlns='{}'>{member}</query>",
+            ns::MUC_ADMIN
+        )),
+    );
+    world.says(
+        juliet,
+        &format!("<message to='{ROOM}' type='groupchat'><subject>Fire</subject></message>"),
+    );
+    world.says(
+        juliet,
+        &format!("<message to='{ROOM}' type='groupchat'><body>Thrice</body></message>"),
+    );
 }
 
 /// The writes that create a store, one on each line: collection, owner, name or id, value.
@@ -73,7 +124,10 @@ fn lines(writes: Vec<Write>) -> String {
         };
         let Key { collection, owner } = write.key();
         let name = name.replace('\n', LINE_BREAK);
-        format!("{collection}\t{owner}\t{name}\t{}\n", String::from_utf8_lossy(value))
+        format!(
+            "{collection}\t{owner}\t{name}\t{}\n",
+            String::from_utf8_lossy(value)
+        )
     };
     writes.into_iter().map(line).collect()
 }
@@ -84,7 +138,9 @@ fn read(text: &str) -> World {
         let [collection, owner, name, value] = line.split('\t').collect::<Vec<_>>()[..] else {
             panic!("four fields: {line}");
         };
-        let collection = muster_proto::store::catalogue::find(collection).unwrap().name;
+        let collection = muster_proto::store::catalogue::find(collection)
+            .unwrap()
+            .name;
         let (key, value) = (Key::new(collection, owner), value.as_bytes().to_vec());
         let write = match (name, name.parse()) {
             ("", _) => Write::Put(key, value),
@@ -99,15 +155,35 @@ fn read(text: &str) -> World {
 /// Checks that all stored data is found.
 fn holds(mut world: World) {
     let juliet = world.bind("juliet@capulet.lit/balcony");
-    world.says(juliet, &format!("<iq type='get' id='1'><query xmlns='{}'/></iq>", ns::ROSTER));
-    world.says(juliet, "<iq type='get' id='2'><vCard xmlns='vcard-temp'/></iq>");
+    world.says(
+        juliet,
+        &format!("<iq type='get' id='1'><query xmlns='{}'/></iq>", ns::ROSTER),
+    );
+    world.says(
+        juliet,
+        "<iq type='get' id='2'><vCard xmlns='vcard-temp'/></iq>",
+    );
     let notes = "<notes xmlns='urn:notes'/>";
-    world.says(juliet, &format!("<iq type='get' id='3'><query xmlns='{}'>{notes}</query></iq>", ns::PRIVATE));
+    world.says(
+        juliet,
+        &format!(
+            "<iq type='get' id='3'><query xmlns='{}'>{notes}</query></iq>",
+            ns::PRIVATE
+        ),
+    );
     world.says(juliet, "<presence/>");
-    let enter = format!("<presence to='{ROOM}/witch'><x xmlns='{}'/></presence>", ns::MUC);
+    let enter = format!(
+        "<presence to='{ROOM}/witch'><x xmlns='{}'/></presence>",
+        ns::MUC
+    );
     world.says(juliet, &enter);
-    world
-        .says(juliet, &format!("<iq type='get' to='{ROOM}' id='5'><query xmlns='{}'/></iq>", ns::DISCO_INFO));
+    world.says(
+        juliet,
+        &format!(
+            "<iq type='get' to='{ROOM}' id='5'><query xmlns='{}'/></iq>",
+            ns::DISCO_INFO
+        ),
+    );
     let heard = world.hears_xml(juliet).concat();
     let all = [
         "name='Romeo' subscription='from'",
@@ -129,7 +205,9 @@ fn holds(mut world: World) {
 fn later(text: &str) -> String {
     let line = |line: &str| match line.rsplit_once('\t') {
         // These types omit members, so they refuse unknown ones.
-        Some((key, _)) if key.starts_with(CREDENTIALS.name) || key.ends_with("\\nc") => format!("{line}\n"),
+        Some((key, _)) if key.starts_with(CREDENTIALS.name) || key.ends_with("\\nc") => {
+            format!("{line}\n")
+        }
         Some((key, value)) if value.starts_with('{') => {
             let value: serde_json::Value = serde_json::from_str(value).unwrap();
             format!("{key}\t{}\n", with_more(value))
@@ -147,7 +225,11 @@ fn with_more(value: serde_json::Value) -> serde_json::Value {
     match value {
         serde_json::Value::Object(fields) => {
             let more = ("later".to_owned(), serde_json::json!({ "added": [1] }));
-            fields.into_iter().map(|(name, value)| (name, with_more(value))).chain([more]).collect()
+            fields
+                .into_iter()
+                .map(|(name, value)| (name, with_more(value)))
+                .chain([more])
+                .collect()
         }
         other => other,
     }
@@ -156,20 +238,36 @@ fn with_more(value: serde_json::Value) -> serde_json::Value {
 #[test]
 fn settings_keep_their_place_in_the_stored_configuration() {
     let stored = std::fs::read_to_string(file(NEXT - 1)).unwrap();
-    let fields =
-        |seconds: u32, flag: bool| format!(r#""slow_mode_seconds":{seconds},"forward_mentions":{flag}}}"#);
+    let fields = |seconds: u32, flag: bool| {
+        format!(r#""slow_mode_seconds":{seconds},"forward_mentions":{flag}}}"#)
+    };
     let mut world = read(&stored.replace(&fields(0, false), &fields(20, true)));
     let juliet = world.enter("juliet@capulet.lit/balcony");
-    world.says(juliet, &format!("<presence to='{ROOM}/witch'><x xmlns='{}'/></presence>", ns::MUC));
-    let vars = ["muc#roomconfig_slow_mode_duration", "muc#roomconfig_forwardmentions"];
-    assert_eq!(vars.map(|var| world.room(ROOM).unwrap().setting(var)), [Some("20"), Some("1")]);
+    world.says(
+        juliet,
+        &format!(
+            "<presence to='{ROOM}/witch'><x xmlns='{}'/></presence>",
+            ns::MUC
+        ),
+    );
+    let vars = [
+        "muc#roomconfig_slow_mode_duration",
+        "muc#roomconfig_forwardmentions",
+    ];
+    assert_eq!(
+        vars.map(|var| world.room(ROOM).unwrap().setting(var)),
+        [Some("20"), Some("1")]
+    );
     let form = format!(
         "<x xmlns='jabber:x:data' type='submit'><field var='{}'><value>5</value></field></x>",
         vars[0]
     );
     world.says(
         juliet,
-        &format!("<iq to='{ROOM}' type='set' id='c'><query xmlns='{}'>{form}</query></iq>", ns::MUC_OWNER),
+        &format!(
+            "<iq to='{ROOM}' type='set' id='c'><query xmlns='{}'>{form}</query></iq>",
+            ns::MUC_OWNER
+        ),
     );
     assert!(lines(world.store.writes()).contains(&fields(5, true)));
 }
@@ -192,7 +290,10 @@ fn stores_on_file_and_of_a_later_version_are_read() {
     for text in (0..NEXT).filter_map(|version| std::fs::read_to_string(file(version)).ok()) {
         holds(read(&text));
         holds(read(&later(&text)));
-        let credentials = text.lines().find(|line| line.starts_with(CREDENTIALS.name)).unwrap();
+        let credentials = text
+            .lines()
+            .find(|line| line.starts_with(CREDENTIALS.name))
+            .unwrap();
         let json = credentials.rsplit('\t').next().unwrap();
         assert!(serde_json::from_str::<Credentials>(json).is_ok());
     }

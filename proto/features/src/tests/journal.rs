@@ -27,53 +27,107 @@ const HALL: &str = "hall@conference.capulet.lit";
 fn stage(receiver: Receiver) -> (World, Client, Client) {
     let mut features = crate::all();
     features.push(Box::new(Events));
-    let mut world = World::with_features(Options { receivers: vec![receiver], ..options() }, features);
-    let (juliet, romeo) = (world.enter("juliet@capulet.lit/a"), world.enter("romeo@montague.lit/b"));
+    let mut world = World::with_features(
+        Options {
+            receivers: vec![receiver],
+            ..options()
+        },
+        features,
+    );
+    let (juliet, romeo) = (
+        world.enter("juliet@capulet.lit/a"),
+        world.enter("romeo@montague.lit/b"),
+    );
     (world, juliet, romeo)
 }
 
 fn queued(world: &World, address: &str) -> Vec<Value> {
-    let read = |number| world.store.select(EVENTS.with(Codec::<Value>::JSON).all(events::queue("j", number)));
-    (0..QUEUES).flat_map(read).map(|(_, event)| event).filter(|event| event["address"] == address).collect()
+    let read = |number| {
+        world.store.select(
+            EVENTS
+                .with(Codec::<Value>::JSON)
+                .all(events::queue("j", number)),
+        )
+    };
+    (0..QUEUES)
+        .flat_map(read)
+        .map(|(_, event)| event)
+        .filter(|event| event["address"] == address)
+        .collect()
 }
 
 /// One member of all events of an address that have it.
 fn column(world: &World, address: &str, name: &str) -> String {
-    Vec::from_iter(queued(world, address).iter().filter_map(|event| event[name].as_str())).join(" ")
+    Vec::from_iter(
+        queued(world, address)
+            .iter()
+            .filter_map(|event| event[name].as_str()),
+    )
+    .join(" ")
 }
 
 fn problems(world: &World, address: &str, records: Vec<Value>) -> String {
-    let mut verifier = Verifier::new("j", vec![SigningKey::of(&world.options.server_secret.current())]);
-    verifier.expect(address, &world.store.select(JOURNAL_HEADS.get(address, "j")).unwrap());
+    let mut verifier = Verifier::new(
+        "j",
+        vec![SigningKey::of(&world.options.server_secret.current())],
+    );
+    verifier.expect(
+        address,
+        &world.store.select(JOURNAL_HEADS.get(address, "j")).unwrap(),
+    );
     records.into_iter().for_each(|record| verifier.add(record));
     let report = verifier.finish(u64::MAX);
     assert_eq!(report.uncovered.len(), 0);
-    report.problems.join("; ").replace(&format!("{address}: "), "")
+    report
+        .problems
+        .join("; ")
+        .replace(&format!("{address}: "), "")
 }
 
 /// Sends a message, and returns what its sender gets.
 fn say(world: &mut World, client: Client, to: &str, children: &str) -> String {
     let kind = if to == HALL { "groupchat" } else { "chat" };
-    let id = if children.starts_with("<body") { "m" } else { "other" };
-    world.says(client, &format!("<message to='{to}' type='{kind}' id='{id}'>{children}</message>"));
+    let id = if children.starts_with("<body") {
+        "m"
+    } else {
+        "other"
+    };
+    world.says(
+        client,
+        &format!("<message to='{to}' type='{kind}' id='{id}'>{children}</message>"),
+    );
     world.hears_xml(client).concat()
 }
 
 fn join(world: &mut World, client: Client, nick: &str) {
-    world.says(client, &format!("<presence to='{HALL}/{nick}'><x xmlns='{}'/></presence>", ns::MUC));
+    world.says(
+        client,
+        &format!(
+            "<presence to='{HALL}/{nick}'><x xmlns='{}'/></presence>",
+            ns::MUC
+        ),
+    );
 }
 
 fn as_owner(world: &mut World, client: Client, child: &str) -> String {
     world.says(
         client,
-        &format!("<iq to='{HALL}' type='set' id='o'><query xmlns='{}'>{child}</query></iq>", ns::MUC_OWNER),
+        &format!(
+            "<iq to='{HALL}' type='set' id='o'><query xmlns='{}'>{child}</query></iq>",
+            ns::MUC_OWNER
+        ),
     );
     world.hears_xml(client).concat()
 }
 
 fn set_persistent(world: &mut World, client: Client, value: bool) -> String {
-    let field = format!("<field var='muc#roomconfig_persistentroom'><value>{value}</value></field>");
-    as_owner(world, client, &format!("<x xmlns='jabber:x:data' type='submit'>{field}</x>"))
+    let field =
+        format!("<field var='muc#roomconfig_persistentroom'><value>{value}</value></field>");
+    as_owner(
+        world,
+        client,
+        &format!("<x xmlns='jabber:x:data' type='submit'>{field}</x>"),
+    )
 }
 
 fn retraction(id: &str) -> String {
@@ -81,16 +135,30 @@ fn retraction(id: &str) -> String {
 }
 
 fn has_secret(world: &World, log: Log<muster_proto::Stanza>, owner: &str) -> bool {
-    let entries = world.store.select(log.page(owner, Page { limit: 100, ..Page::default() }));
-    entries.iter().any(|(_, message)| message.child_text("body").is_some_and(|body| body == "secret"))
+    let entries = world.store.select(log.page(
+        owner,
+        Page {
+            limit: 100,
+            ..Page::default()
+        },
+    ));
+    entries.iter().any(|(_, message)| {
+        message
+            .child_text("body")
+            .is_some_and(|body| body == "secret")
+    })
 }
 
 #[test]
 fn a_receiver_for_a_domain_gets_nothing_of_a_hosted_subdomain() {
     for (domain, is_covered) in [("capulet.lit", true), ("lit", false)] {
         let (kinds, addresses) = (vec![EventKind::Message], vec![domain.into()]);
-        let (mut world, _, romeo) =
-            stage(Receiver { name: "j".into(), kinds, addresses, ..Receiver::default() });
+        let (mut world, _, romeo) = stage(Receiver {
+            name: "j".into(),
+            kinds,
+            addresses,
+            ..Receiver::default()
+        });
         say(&mut world, romeo, JULIET, "<body>a</body>");
         assert_eq!(!queued(&world, JULIET).is_empty(), is_covered);
     }
@@ -98,9 +166,17 @@ fn a_receiver_for_a_domain_gets_nothing_of_a_hosted_subdomain() {
 
 #[test]
 fn a_receiver_gets_the_chosen_events_for_every_payload() {
-    let kinds = vec![EventKind::Message, EventKind::MessageSent, EventKind::RoomMessage];
-    let (mut world, juliet, romeo) =
-        stage(Receiver { name: "j".into(), kinds, addresses: vec!["capulet.lit".into()], journal_max: None });
+    let kinds = vec![
+        EventKind::Message,
+        EventKind::MessageSent,
+        EventKind::RoomMessage,
+    ];
+    let (mut world, juliet, romeo) = stage(Receiver {
+        name: "j".into(),
+        kinds,
+        addresses: vec!["capulet.lit".into()],
+        journal_max: None,
+    });
     join(&mut world, juliet, "J");
     set_persistent(&mut world, juliet, true);
     for children in [
@@ -117,25 +193,48 @@ fn a_receiver_gets_the_chosen_events_for_every_payload() {
         say(&mut world, juliet, HALL, children);
     }
     for address in [JULIET, HALL] {
-        assert_eq!(column(&world, address, "content"), "text correction reaction other other retraction");
+        assert_eq!(
+            column(&world, address, "content"),
+            "text correction reaction other other retraction"
+        );
     }
     say(&mut world, juliet, "paris@example.org", "<body>c</body>");
     let sent = queued(&world, JULIET).pop().unwrap();
     let id = world.session(JULIET).unwrap().last_archive_id.to_string();
-    assert_eq!(json!([sent["event"], sent["archive_id"]]), json!(["message_sent", id]));
+    assert_eq!(
+        json!([sent["event"], sent["archive_id"]]),
+        json!(["message_sent", id])
+    );
     let said = queued(&world, HALL).pop().unwrap();
     let id = world.room(HALL).unwrap().newest_message_id().to_string();
-    assert_eq!(json!([said["sender"], said["archive_id"]]), json!([JULIET, id]));
+    assert_eq!(
+        json!([said["sender"], said["archive_id"]]),
+        json!([JULIET, id])
+    );
     assert!(queued(&world, ROMEO).is_empty());
 }
 
 #[test]
 fn a_user_cannot_avoid_the_journal() {
     let (mut world, juliet, romeo) = stage(Receiver::journal("j", &[JULIET]));
-    world.says(juliet, &format!("<iq type='set' id='p'><prefs xmlns='{}' default='never'/></iq>", ns::MAM));
-    say(&mut world, juliet, ROMEO, "<body>hint</body><no-store xmlns='urn:xmpp:hints'/>");
+    world.says(
+        juliet,
+        &format!(
+            "<iq type='set' id='p'><prefs xmlns='{}' default='never'/></iq>",
+            ns::MAM
+        ),
+    );
+    say(
+        &mut world,
+        juliet,
+        ROMEO,
+        "<body>hint</body><no-store xmlns='urn:xmpp:hints'/>",
+    );
     for kind in ["headline", "error"] {
-        world.says(juliet, &format!("<message to='{ROMEO}/b' type='{kind}'><body>{kind}</body></message>"));
+        world.says(
+            juliet,
+            &format!("<message to='{ROMEO}/b' type='{kind}'><body>{kind}</body></message>"),
+        );
     }
     join(&mut world, romeo, "R");
     set_persistent(&mut world, romeo, false);
@@ -144,7 +243,10 @@ fn a_user_cannot_avoid_the_journal() {
     world.closes(juliet);
     say(&mut world, romeo, JULIET, "<body>offline</body>");
     world.enter("juliet@capulet.lit/a");
-    assert_eq!(column(&world, JULIET, "body"), "hint headline error room offline");
+    assert_eq!(
+        column(&world, JULIET, "body"),
+        "hint headline error room offline"
+    );
     assert!(column(&world, JULIET, "event").ends_with("joined message message left message"));
 }
 
@@ -155,13 +257,18 @@ fn the_chain_of_an_account_continues_after_unloading_and_removal() {
         world.account(JULIET);
         say(&mut world, romeo, JULIET, "<body>a</body>");
         if removes {
-            world.operate(&JULIET.parse().unwrap(), Operation::Remove).unwrap();
+            world
+                .operate(&JULIET.parse().unwrap(), Operation::Remove)
+                .unwrap();
         }
         world.lose_silently(&|address| unloads && address.as_str() == JULIET);
         world.step_clock(-1);
     }
     let records = queued(&world, JULIET);
-    assert_eq!(Vec::from_iter(records.iter().map(|it| it["number"].clone())), [1, 2, 3, 4]);
+    assert_eq!(
+        Vec::from_iter(records.iter().map(|it| it["number"].clone())),
+        [1, 2, 3, 4]
+    );
     assert_eq!(problems(&world, JULIET, records), "");
 }
 
@@ -173,14 +280,23 @@ fn a_room_records_its_occupants_and_its_chain_outlives_it() {
         set_persistent(&mut world, juliet, true);
         join(&mut world, romeo, "R");
         say(&mut world, juliet, HALL, "<subject>a</subject>");
-        say(&mut world, juliet, &format!("{HALL}/R"), "<body>private</body>");
+        say(
+            &mut world,
+            juliet,
+            &format!("{HALL}/R"),
+            "<body>private</body>",
+        );
         as_owner(&mut world, juliet, "<destroy/>");
         world.lose_silently(&|address| round == 1 && address.as_str() == HALL);
     }
     let round = "affiliation joined joined room_message room_private_message left left";
     assert_eq!(column(&world, HALL, "event"), [round; 3].join(" "));
     assert_eq!(problems(&world, HALL, queued(&world, HALL)), "");
-    assert_eq!(queued(&world, ROMEO).len(), 3, "an occupant has only the private messages");
+    assert_eq!(
+        queued(&world, ROMEO).len(),
+        3,
+        "an occupant has only the private messages"
+    );
 }
 
 #[test]
@@ -188,8 +304,10 @@ fn a_room_records_its_invitations() {
     let (mut world, juliet, _) = stage(Receiver::journal("j", &[HALL]));
     join(&mut world, juliet, "J");
     set_persistent(&mut world, juliet, true);
-    let invite =
-        format!("<x xmlns='{}'><invite to='{ROMEO}'><reason>buy</reason></invite></x>", ns::MUC_USER);
+    let invite = format!(
+        "<x xmlns='{}'><invite to='{ROMEO}'><reason>buy</reason></invite></x>",
+        ns::MUC_USER
+    );
     world.says(juliet, &format!("<message to='{HALL}'>{invite}</message>"));
     let record = queued(&world, HALL).pop().unwrap();
     assert_eq!(
@@ -202,7 +320,15 @@ fn a_room_records_its_invitations() {
 fn take_over(mut machine: impl Machine, world: &mut World) {
     let (clocks, options, features) = (world.clocks(), &world.options, &world.features);
     let (now, date, queue) = (clocks.now, clocks.date, Default::default());
-    let mut step = Step::new(Env { now, date, random: 0, options, features, queue, arrival: None });
+    let mut step = Step::new(Env {
+        now,
+        date,
+        random: 0,
+        options,
+        features,
+        queue,
+        arrival: None,
+    });
     machine.on_takeover(1, &mut step);
     for effect in step.out.effects {
         if let Effect::Persist(writes, _) = effect {
@@ -246,11 +372,23 @@ fn the_verifier_finds_each_missing_and_changed_record() {
         (vec![&real[0], &real[1]], "record 3 is missing"),
         (vec![], "records 1 to 3 are missing"),
         (vec![&real[0], &edited, &real[2]], "record 2 was changed"),
-        (vec![&real[0], &forged[1], &real[2]], "record 3 does not follow record 2"),
-        (vec![&real[0], &forged[1], &forged[2]], "record 3 or an earlier one was changed"),
-        (vec![&real[0], &real[1], &forged[1], &real[2]], "record 2 exists in two versions"),
+        (
+            vec![&real[0], &forged[1], &real[2]],
+            "record 3 does not follow record 2",
+        ),
+        (
+            vec![&real[0], &forged[1], &forged[2]],
+            "record 3 or an earlier one was changed",
+        ),
+        (
+            vec![&real[0], &real[1], &forged[1], &real[2]],
+            "record 2 exists in two versions",
+        ),
     ] {
-        assert_eq!(problems(&world, JULIET, records.into_iter().cloned().collect()), expected);
+        assert_eq!(
+            problems(&world, JULIET, records.into_iter().cloned().collect()),
+            expected
+        );
     }
 }
 
@@ -260,15 +398,26 @@ fn fill_last(world: &World, state: QueueState) -> String {
     let (last, _) = fields.max().unwrap();
     let path = path_of_field(&last, &world.options);
     let full = [(path[0].into(), [(path[1..].join(" "), state)].into())].into();
-    world.options.event_backlogs.store(Arc::new([("j".into(), Backlog { waiting: 1, full })].into()));
+    world.options.event_backlogs.store(Arc::new(
+        [("j".into(), Backlog { waiting: 1, full })].into(),
+    ));
     path.join(" ")
 }
 
 /// Marks these shares as full.
 fn fill(world: &World, shares: &[(&str, &str)]) {
-    let full =
-        shares.iter().map(|it| (it.0.to_owned(), [(it.1.to_owned(), QueueState::Full)].into())).collect();
-    world.options.event_backlogs.store(Arc::new([("j".into(), Backlog { waiting: 1, full })].into()));
+    let full = shares
+        .iter()
+        .map(|it| {
+            (
+                it.0.to_owned(),
+                [(it.1.to_owned(), QueueState::Full)].into(),
+            )
+        })
+        .collect();
+    world.options.event_backlogs.store(Arc::new(
+        [("j".into(), Backlog { waiting: 1, full })].into(),
+    ));
 }
 
 #[test]
@@ -283,14 +432,27 @@ fn records_count_for_their_sender_and_its_full_share_stops_nobody_else() {
     assert_eq!(Vec::from_iter(senders), [ROMEO; 4]);
     fill(&world, &[("montague.lit", ROMEO)]);
     join(&mut world, juliet, "J");
-    for (client, to, is_refused) in
-        [(romeo, JULIET, true), (romeo, HALL, true), (juliet, ROMEO, false), (juliet, HALL, false)]
-    {
-        assert_eq!(say(&mut world, client, to, "<body>a</body>").contains("resource-constraint"), is_refused);
+    for (client, to, is_refused) in [
+        (romeo, JULIET, true),
+        (romeo, HALL, true),
+        (juliet, ROMEO, false),
+        (juliet, HALL, false),
+    ] {
+        assert_eq!(
+            say(&mut world, client, to, "<body>a</body>").contains("resource-constraint"),
+            is_refused
+        );
     }
     let guest = format!("{}@masks.lit", "a".repeat(32));
-    let masks = Domain { name: "masks.lit".into(), anonymous: true, ..Domain::default() };
-    world.options.domains.apply([(masks.name.clone(), Some(masks))]);
+    let masks = Domain {
+        name: "masks.lit".into(),
+        anonymous: true,
+        ..Domain::default()
+    };
+    world
+        .options
+        .domains
+        .apply([(masks.name.clone(), Some(masks))]);
     for (sender, domain, account) in [
         ("a@b.far.example", "other servers", "far.example"),
         ("0123abcd:far.example", "other servers", "far.example"),
@@ -305,9 +467,17 @@ fn records_count_for_their_sender_and_its_full_share_stops_nobody_else() {
 
 #[test]
 fn a_full_share_of_an_ordinary_webhook_refuses_only_its_sender() {
-    let kinds = vec![EventKind::Message, EventKind::RoomMessage, EventKind::Connected];
-    let (mut world, juliet, romeo) =
-        stage(Receiver { name: "j".into(), kinds, addresses: vec!["capulet.lit".into()], journal_max: None });
+    let kinds = vec![
+        EventKind::Message,
+        EventKind::RoomMessage,
+        EventKind::Connected,
+    ];
+    let (mut world, juliet, romeo) = stage(Receiver {
+        name: "j".into(),
+        kinds,
+        addresses: vec!["capulet.lit".into()],
+        journal_max: None,
+    });
     say(&mut world, romeo, JULIET, "<body>a</body>");
     let fields = (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))));
     let senders = fields.filter_map(|(field, _)| Some(field.split_once('&')?.1.to_owned()));
@@ -316,17 +486,32 @@ fn a_full_share_of_an_ordinary_webhook_refuses_only_its_sender() {
     join(&mut world, romeo, "R");
     set_persistent(&mut world, romeo, true);
     join(&mut world, juliet, "J");
-    assert!(world.hears_xml(romeo).concat().contains(&format!("{HALL}/J")), "Romeo has entered");
-    for (client, to, is_refused) in
-        [(romeo, JULIET, true), (romeo, HALL, true), (juliet, ROMEO, false), (juliet, HALL, false)]
-    {
-        assert_eq!(say(&mut world, client, to, "<body>a</body>").contains("resource-constraint"), is_refused);
+    assert!(
+        world
+            .hears_xml(romeo)
+            .concat()
+            .contains(&format!("{HALL}/J")),
+        "Romeo has entered"
+    );
+    for (client, to, is_refused) in [
+        (romeo, JULIET, true),
+        (romeo, HALL, true),
+        (juliet, ROMEO, false),
+        (juliet, HALL, false),
+    ] {
+        assert_eq!(
+            say(&mut world, client, to, "<body>a</body>").contains("resource-constraint"),
+            is_refused
+        );
     }
 }
 
 #[test]
 fn a_full_share_refuses_each_presence_that_would_cause_an_event() {
-    let enter = format!("<presence to='{HALL}/J'><x xmlns='{}'/></presence>", ns::MUC);
+    let enter = format!(
+        "<presence to='{HALL}/J'><x xmlns='{}'/></presence>",
+        ns::MUC
+    );
     let subscribe = format!("<presence to='{ROMEO}' type='subscribe'/>");
     let cases = [
         (EventKind::Available, "<presence/>"),
@@ -335,25 +520,45 @@ fn a_full_share_refuses_each_presence_that_would_cause_an_event() {
     ];
     for (kind, _) in cases {
         let addresses = vec!["capulet.lit".into()];
-        let (mut world, juliet, _) =
-            stage(Receiver { name: "j".into(), kinds: vec![kind], addresses, journal_max: None });
-        let full = [("capulet.lit".into(), [(JULIET.into(), QueueState::Overfull)].into())].into();
-        world.options.event_backlogs.store(Arc::new([("j".into(), Backlog { waiting: 1, full })].into()));
+        let (mut world, juliet, _) = stage(Receiver {
+            name: "j".into(),
+            kinds: vec![kind],
+            addresses,
+            journal_max: None,
+        });
+        let full = [(
+            "capulet.lit".into(),
+            [(JULIET.into(), QueueState::Overfull)].into(),
+        )]
+        .into();
+        world.options.event_backlogs.store(Arc::new(
+            [("j".into(), Backlog { waiting: 1, full })].into(),
+        ));
         for (caused, presence) in cases {
             world.says(juliet, presence);
-            let is_refused = world.hears_xml(juliet).concat().contains("resource-constraint");
+            let is_refused = world
+                .hears_xml(juliet)
+                .concat()
+                .contains("resource-constraint");
             assert_eq!(is_refused, caused == kind, "{kind:?}: {presence}");
         }
     }
 }
 
 fn webhook(kind: EventKind, address: &str) -> Receiver {
-    Receiver { name: "j".into(), kinds: vec![kind], addresses: vec![address.into()], journal_max: None }
+    Receiver {
+        name: "j".into(),
+        kinds: vec![kind],
+        addresses: vec![address.into()],
+        journal_max: None,
+    }
 }
 
 #[test]
 fn a_full_share_refuses_only_the_stanzas_whose_events_the_receiver_takes() {
-    use EventKind::{Account, Connected, Message, MessageSent, PushNeeded, RoomMessage, RoomPrivateMessage};
+    use EventKind::{
+        Account, Connected, Message, MessageSent, PushNeeded, RoomMessage, RoomPrivateMessage,
+    };
     for (kind, expected) in [
         (Connected, [false, false, false]),
         (Account, [false, false, false]),
@@ -368,15 +573,28 @@ fn a_full_share_refuses_only_the_stanzas_whose_events_the_receiver_takes() {
         set_persistent(&mut world, romeo, true);
         join(&mut world, juliet, "J");
         fill(&world, &[("montague.lit", ROMEO)]);
-        let heard =
-            [JULIET, HALL, &format!("{HALL}/J")].map(|to| say(&mut world, romeo, to, "<body>a</body>"));
-        assert_eq!(heard.map(|it| it.contains("resource-constraint")), expected, "{kind:?}");
+        let heard = [JULIET, HALL, &format!("{HALL}/J")]
+            .map(|to| say(&mut world, romeo, to, "<body>a</body>"));
+        assert_eq!(
+            heard.map(|it| it.contains("resource-constraint")),
+            expected,
+            "{kind:?}"
+        );
         let fields = "<username>romeo</username><password>Wherefore art thou</password>";
         world.says(
             romeo,
-            &format!("<iq type='set' id='p'><query xmlns='{}'>{fields}</query></iq>", ns::REGISTER),
+            &format!(
+                "<iq type='set' id='p'><query xmlns='{}'>{fields}</query></iq>",
+                ns::REGISTER
+            ),
         );
-        assert_eq!(world.hears_xml(romeo).concat().contains("resource-constraint"), kind == Account);
+        assert_eq!(
+            world
+                .hears_xml(romeo)
+                .concat()
+                .contains("resource-constraint"),
+            kind == Account
+        );
     }
 }
 
@@ -397,22 +615,39 @@ fn a_room_refuses_the_member_whose_notifications_fill_a_share() {
         let (mut world, _, romeo) = stage(webhook(EventKind::PushNeeded, JULIET));
         world.options.inbox = true;
         join(&mut world, romeo, "R");
-        let fields = [("membersonly", "1"), ("persistentroom", "1"), ("whois", whois)]
-            .map(|(var, it)| format!("<field var='muc#roomconfig_{var}'><value>{it}</value></field>"));
+        let fields = [
+            ("membersonly", "1"),
+            ("persistentroom", "1"),
+            ("whois", whois),
+        ]
+        .map(|(var, it)| format!("<field var='muc#roomconfig_{var}'><value>{it}</value></field>"));
         as_owner(
             &mut world,
             romeo,
-            &format!("<x xmlns='jabber:x:data' type='submit'>{}</x>", fields.concat()),
+            &format!(
+                "<x xmlns='jabber:x:data' type='submit'>{}</x>",
+                fields.concat()
+            ),
         );
-        let items =
-            [JULIET, "tybalt@capulet.lit"].map(|it| format!("<item affiliation='member' jid='{it}'/>"));
-        let query = format!("<query xmlns='{}'>{}</query>", ns::MUC_ADMIN, items.concat());
-        world.says(romeo, &format!("<iq to='{HALL}' type='set' id='a'>{query}</iq>"));
+        let items = [JULIET, "tybalt@capulet.lit"]
+            .map(|it| format!("<item affiliation='member' jid='{it}'/>"));
+        let query = format!(
+            "<query xmlns='{}'>{}</query>",
+            ns::MUC_ADMIN,
+            items.concat()
+        );
+        world.says(
+            romeo,
+            &format!("<iq to='{HALL}' type='set' id='a'>{query}</iq>"),
+        );
         let absent = format!(
             "<message from='tybalt@capulet.lit' to='{HALL}' type='groupchat'><body>a</body></message>"
         );
         world.arrives(&absent);
-        assert_eq!(fill_last(&world, QueueState::Full).contains("tybalt"), whois == "anyone");
+        assert_eq!(
+            fill_last(&world, QueueState::Full).contains("tybalt"),
+            whois == "anyone"
+        );
         world.arrives(&absent);
         for is_refused in [false, true] {
             assert_eq!(
@@ -440,10 +675,28 @@ fn a_flood_in_a_room_of_another_server_stops_only_its_nickname() {
     fill_last(&world, QueueState::Overfull);
     assert!(is_heard(&mut world, "paris@far.example/a", "chat"));
     for (client, nick, is_refused) in [(flooder, "T", true), (juliet, "J", false)] {
-        world.says(client, &format!("<presence to='{FAR}/{nick}'><x xmlns='{}'/></presence>", ns::MUC));
-        world.says(client, &format!("<message to='{FAR}' type='groupchat'><body>a</body></message>"));
-        assert_eq!(world.hears_xml(client).concat().contains("resource-constraint"), is_refused);
-        assert_eq!(is_heard(&mut world, &format!("{FAR}/{nick}"), "groupchat"), !is_refused);
+        world.says(
+            client,
+            &format!(
+                "<presence to='{FAR}/{nick}'><x xmlns='{}'/></presence>",
+                ns::MUC
+            ),
+        );
+        world.says(
+            client,
+            &format!("<message to='{FAR}' type='groupchat'><body>a</body></message>"),
+        );
+        assert_eq!(
+            world
+                .hears_xml(client)
+                .concat()
+                .contains("resource-constraint"),
+            is_refused
+        );
+        assert_eq!(
+            is_heard(&mut world, &format!("{FAR}/{nick}"), "groupchat"),
+            !is_refused
+        );
     }
     fill(&world, &[("other servers", "far.example")]);
     assert!(!is_heard(&mut world, "invented@new.far.example/a", "chat"));
@@ -453,40 +706,73 @@ fn a_flood_in_a_room_of_another_server_stops_only_its_nickname() {
 fn the_nicknames_of_an_account_at_another_server_have_one_share() {
     const FAR: &str = "hall@rooms.far.example";
     let (mut world, juliet, _) = stage(Receiver::journal("j", &["capulet.lit"]));
-    world.says(juliet, &format!("<presence to='{FAR}/J'><x xmlns='{}'/></presence>", ns::MUC));
+    world.says(
+        juliet,
+        &format!("<presence to='{FAR}/J'><x xmlns='{}'/></presence>", ns::MUC),
+    );
     let own = format!("<x xmlns='{}'><status code='110'/></x>", ns::MUC_USER);
-    world.arrives(&format!("<presence from='{FAR}/J' to='{JULIET}/a'>{own}</presence>"));
+    world.arrives(&format!(
+        "<presence from='{FAR}/J' to='{JULIET}/a'>{own}</presence>"
+    ));
     for nick in ["J", "T"] {
         world.arrives(&format!(
             "<message from='{FAR}/{nick}' to='{JULIET}/a' type='groupchat'><body>a</body></message>"
         ));
     }
-    let fields =
-        Vec::from_iter((0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it)))));
+    let fields = Vec::from_iter(
+        (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it)))),
+    );
     assert_eq!(
         Vec::from_iter(fields.iter().map(|it| author_of_field(&it.0))),
         [Some(JULIET), Some(JULIET), None]
     );
     let tybalt = world.enter("tybalt@capulet.lit/a");
-    fill(&world, &[("other servers", &format!("far.example {JULIET}"))]);
-    for (client, room, is_refused) in
-        [(juliet, "new@rooms.far.example", true), (juliet, "hall@near.example", false), (tybalt, FAR, false)]
-    {
-        world.says(client, &format!("<message to='{room}' type='groupchat'><body>a</body></message>"));
-        assert_eq!(world.hears_xml(client).concat().contains("resource-constraint"), is_refused);
+    fill(
+        &world,
+        &[("other servers", &format!("far.example {JULIET}"))],
+    );
+    for (client, room, is_refused) in [
+        (juliet, "new@rooms.far.example", true),
+        (juliet, "hall@near.example", false),
+        (tybalt, FAR, false),
+    ] {
+        world.says(
+            client,
+            &format!("<message to='{room}' type='groupchat'><body>a</body></message>"),
+        );
+        assert_eq!(
+            world
+                .hears_xml(client)
+                .concat()
+                .contains("resource-constraint"),
+            is_refused
+        );
     }
 }
 
 #[test]
 fn only_a_changed_subscription_is_an_event() {
     let (kinds, addresses) = (vec![EventKind::Subscription], vec![JULIET.into()]);
-    let (mut world, juliet, romeo) =
-        stage(Receiver { name: "j".into(), kinds, addresses, journal_max: None });
-    let item = format!("<query xmlns='{}'><item jid='{ROMEO}' name='R'/></query>", ns::ROSTER);
+    let (mut world, juliet, romeo) = stage(Receiver {
+        name: "j".into(),
+        kinds,
+        addresses,
+        journal_max: None,
+    });
+    let item = format!(
+        "<query xmlns='{}'><item jid='{ROMEO}' name='R'/></query>",
+        ns::ROSTER
+    );
     world.says(juliet, &format!("<iq type='set' id='r'>{item}</iq>"));
-    world.says(juliet, &format!("<presence to='{ROMEO}' type='subscribe'/>"));
+    world.says(
+        juliet,
+        &format!("<presence to='{ROMEO}' type='subscribe'/>"),
+    );
     assert_eq!(column(&world, JULIET, "event"), "");
-    world.says(romeo, &format!("<presence to='{JULIET}' type='subscribed'/>"));
+    world.says(
+        romeo,
+        &format!("<presence to='{JULIET}' type='subscribed'/>"),
+    );
     assert_eq!(column(&world, JULIET, "event"), "subscription");
 }
 
@@ -494,13 +780,22 @@ fn only_a_changed_subscription_is_an_event() {
 fn a_request_for_approval_counts_for_the_subscriber() {
     let (mut world, juliet, romeo) = stage(Receiver::journal("j", &[JULIET]));
     let iq = |it: &str| {
-        format!("<iq to='{JULIET}' type='set' id='p'><pubsub xmlns='{}'>{it}</pubsub></iq>", ns::PUBSUB)
+        format!(
+            "<iq to='{JULIET}' type='set' id='p'><pubsub xmlns='{}'>{it}</pubsub></iq>",
+            ns::PUBSUB
+        )
     };
     let field = "<field var='pubsub#access_model'><value>authorize</value></field>";
-    let form = format!("<configure><x xmlns='{}' type='submit'>{field}</x></configure>", ns::DATA);
+    let form = format!(
+        "<configure><x xmlns='{}' type='submit'>{field}</x></configure>",
+        ns::DATA
+    );
     for node in ["first", "second"] {
         world.says(juliet, &iq(&format!("<create node='{node}'/>{form}")));
-        world.says(romeo, &iq(&format!("<subscribe node='{node}' jid='{ROMEO}'/>")));
+        world.says(
+            romeo,
+            &iq(&format!("<subscribe node='{node}' jid='{ROMEO}'/>")),
+        );
         assert_eq!(column(&world, JULIET, "sender"), ROMEO);
         fill(&world, &[("montague.lit", ROMEO)]);
     }
@@ -512,9 +807,14 @@ fn receipts_and_each_occupant_of_a_room_outside_the_journal_have_their_own_share
     join(&mut world, romeo, "R");
     set_persistent(&mut world, romeo, true);
     join(&mut world, juliet, "J");
-    for (flooder, to, children) in
-        [(romeo, HALL, "<body>a</body>"), (juliet, ROMEO, "<received xmlns='urn:xmpp:receipts' id='m'/>")]
-    {
+    for (flooder, to, children) in [
+        (romeo, HALL, "<body>a</body>"),
+        (
+            juliet,
+            ROMEO,
+            "<received xmlns='urn:xmpp:receipts' id='m'/>",
+        ),
+    ] {
         say(&mut world, flooder, to, children);
         fill_last(&world, QueueState::Full);
         assert!(say(&mut world, flooder, to, children).contains("resource-constraint"));
@@ -526,17 +826,32 @@ fn receipts_and_each_occupant_of_a_room_outside_the_journal_have_their_own_share
 fn private_messages_and_invitations_of_an_occupant_silence_no_other_occupant() {
     let private = format!("<message to='{HALL}/J' type='chat' id='m'><body>a</body></message>");
     let invite = format!("<x xmlns='{}'><invite to='{JULIET}'/></x>", ns::MUC_USER);
-    for flood in [private, format!("<message to='{HALL}' id='m'>{invite}</message>")] {
+    for flood in [
+        private,
+        format!("<message to='{HALL}' id='m'>{invite}</message>"),
+    ] {
         let (mut world, juliet, romeo) = stage(Receiver::journal("j", &[JULIET]));
         join(&mut world, romeo, "R");
         set_persistent(&mut world, romeo, true);
         join(&mut world, juliet, "J");
         world.says(romeo, &flood);
-        assert_eq!(column(&world, JULIET, "event").rsplit(' ').next(), Some("message"));
+        assert_eq!(
+            column(&world, JULIET, "event").rsplit(' ').next(),
+            Some("message")
+        );
         fill_last(&world, QueueState::Full);
-        assert!(!say(&mut world, juliet, HALL, "<body>a</body>").contains("resource-constraint"), "{flood}");
+        assert!(
+            !say(&mut world, juliet, HALL, "<body>a</body>").contains("resource-constraint"),
+            "{flood}"
+        );
         world.says(romeo, &flood);
-        assert!(world.hears_xml(romeo).concat().contains("resource-constraint"), "{flood}");
+        assert!(
+            world
+                .hears_xml(romeo)
+                .concat()
+                .contains("resource-constraint"),
+            "{flood}"
+        );
     }
 }
 
@@ -547,12 +862,23 @@ fn a_message_that_a_rule_keeps_from_a_member_is_a_refused_attempt() {
     join(&mut world, romeo, "R");
     let fields = "<field var='muc#roomconfig_membersonly'><value>1</value></field>\
         <field var='muc#roomconfig_persistentroom'><value>1</value></field>";
-    as_owner(&mut world, romeo, &format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>"));
-    let query =
-        format!("<query xmlns='{}'><item affiliation='member' jid='{JULIET}'/></query>", ns::MUC_ADMIN);
-    world.says(romeo, &format!("<iq to='{HALL}' type='set' id='a'>{query}</iq>"));
+    as_owner(
+        &mut world,
+        romeo,
+        &format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>"),
+    );
+    let query = format!(
+        "<query xmlns='{}'><item affiliation='member' jid='{JULIET}'/></query>",
+        ns::MUC_ADMIN
+    );
+    world.says(
+        romeo,
+        &format!("<iq to='{HALL}' type='set' id='a'>{query}</iq>"),
+    );
     let rule = json!([{ "name": "a", "to": [JULIET], "contact": false, "action": "drop" }]);
-    world.options.rules.set(vec![RuleList::new(ALL_DOMAINS, serde_json::from_value(rule).unwrap()).unwrap()]);
+    world.options.rules.set(vec![
+        RuleList::new(ALL_DOMAINS, serde_json::from_value(rule).unwrap()).unwrap(),
+    ]);
     say(&mut world, romeo, HALL, "<body>sell</body>");
     let last = queued(&world, JULIET).pop().unwrap();
     assert_eq!([&last["event"], &last["body"]], ["refused", "sell"]);
@@ -564,16 +890,31 @@ fn a_full_journal_refuses_the_messages_of_its_addresses() {
     join(&mut world, romeo, "R");
     set_persistent(&mut world, romeo, true);
     for is_full in [true, false] {
-        fill(&world, if is_full { &[("capulet.lit", ""), ("montague.lit", "")] } else { &[] });
-        for (client, to, log) in [(juliet, ROMEO, ARCHIVE), (romeo, JULIET, ARCHIVE), (romeo, HALL, HISTORY)]
-        {
+        fill(
+            &world,
+            if is_full {
+                &[("capulet.lit", ""), ("montague.lit", "")]
+            } else {
+                &[]
+            },
+        );
+        for (client, to, log) in [
+            (juliet, ROMEO, ARCHIVE),
+            (romeo, JULIET, ARCHIVE),
+            (romeo, HALL, HISTORY),
+        ] {
             let heard = say(&mut world, client, to, "<body>secret</body>");
             assert_eq!(
-                (heard.contains("resource-constraint"), has_secret(&world, log, to)),
+                (
+                    heard.contains("resource-constraint"),
+                    has_secret(&world, log, to)
+                ),
                 (is_full, !is_full)
             );
         }
-        assert!(!say(&mut world, romeo, ROMEO, "<body>note</body>").contains("resource-constraint"));
+        assert!(
+            !say(&mut world, romeo, ROMEO, "<body>note</body>").contains("resource-constraint")
+        );
     }
 }
 
@@ -581,23 +922,42 @@ fn a_full_journal_refuses_the_messages_of_its_addresses() {
 fn an_affiliation_counts_for_the_user_who_changes_it() {
     let (mut world, _, romeo) = stage(Receiver::journal("j", &["capulet.lit"]));
     join(&mut world, romeo, "R");
-    let query =
-        format!("<query xmlns='{}'><item affiliation='outcast' jid='a@b.lit'/></query>", ns::MUC_ADMIN);
-    world.says(romeo, &format!("<iq to='{HALL}' type='set' id='a'>{query}</iq>"));
+    let query = format!(
+        "<query xmlns='{}'><item affiliation='outcast' jid='a@b.lit'/></query>",
+        ns::MUC_ADMIN
+    );
+    world.says(
+        romeo,
+        &format!("<iq to='{HALL}' type='set' id='a'>{query}</iq>"),
+    );
     assert_eq!(column(&world, HALL, "affiliation"), "owner outcast");
-    for (field, _) in (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it)))) {
-        assert!(!field.contains(HALL) || path_of_field(&field, &world.options)[1] == ROMEO, "{field}");
+    for (field, _) in
+        (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))))
+    {
+        assert!(
+            !field.contains(HALL) || path_of_field(&field, &world.options)[1] == ROMEO,
+            "{field}"
+        );
     }
 }
 
 #[test]
 fn a_head_that_is_lost_or_older_than_a_saved_one_is_a_problem() {
-    let head = |number| Head { chain: 1, number, ..Head::default() };
+    let head = |number| Head {
+        chain: 1,
+        number,
+        ..Head::default()
+    };
     for (end, is_intact) in [(None, false), (Some(1), false), (Some(2), true)] {
         let mut verifier = Verifier::default();
         verifier.start_after(JULIET, &head(2));
-        end.iter().for_each(|number| verifier.expect(JULIET, &head(*number)));
-        assert_eq!(verifier.finish(u64::MAX).problems.is_empty(), is_intact, "{end:?}");
+        end.iter()
+            .for_each(|number| verifier.expect(JULIET, &head(*number)));
+        assert_eq!(
+            verifier.finish(u64::MAX).problems.is_empty(),
+            is_intact,
+            "{end:?}"
+        );
     }
 }
 
@@ -605,18 +965,38 @@ fn a_head_that_is_lost_or_older_than_a_saved_one_is_a_problem() {
 fn only_the_server_secret_makes_records_and_heads() {
     let (mut world, _, romeo) = stage(Receiver::journal("j", &[JULIET]));
     let mut write = |change: &dyn Fn(Head) -> Option<Head>| {
-        let head = world.store.select(JOURNAL_HEADS.get(JULIET, "j")).and_then(change);
-        world.store.persist(&[JOURNAL_HEADS.set_or_remove(JULIET, "j", head.as_ref())]);
+        let head = world
+            .store
+            .select(JOURNAL_HEADS.get(JULIET, "j"))
+            .and_then(change);
+        world
+            .store
+            .persist(&[JOURNAL_HEADS.set_or_remove(JULIET, "j", head.as_ref())]);
         world.lose_silently(&|address| address.as_str() == JULIET);
         world.now.0 += 1_000;
         say(&mut world, romeo, JULIET, "<body>a</body>");
-        (queued(&world, JULIET).pop().unwrap(), problems(&world, JULIET, queued(&world, JULIET)))
+        (
+            queued(&world, JULIET).pop().unwrap(),
+            problems(&world, JULIET, queued(&world, JULIET)),
+        )
     };
     let (first, found) = write(&Some);
     assert_eq!(found, "");
-    let from_record = |head| Some(Head { signature: first["signature"].as_str()?.into(), ..head });
-    assert_eq!(write(&from_record).1, "the stored head was changed before record 2");
-    assert!(write(&|_| None).1.contains("no head covers the records from 1 on; a second chain begins"));
+    let from_record = |head| {
+        Some(Head {
+            signature: first["signature"].as_str()?.into(),
+            ..head
+        })
+    };
+    assert_eq!(
+        write(&from_record).1,
+        "the stored head was changed before record 2"
+    );
+    assert!(
+        write(&|_| None)
+            .1
+            .contains("no head covers the records from 1 on; a second chain begins")
+    );
     world.options.server_secret.replace(vec![b"other".to_vec()]);
     assert!(problems(&world, JULIET, vec![first]).contains("record 1 was changed"));
 }
@@ -625,15 +1005,21 @@ fn only_the_server_secret_makes_records_and_heads() {
 fn the_journal_of_either_party_has_the_attempts_that_a_rule_has_stopped() {
     for (covered, action, of_room) in [(ROMEO, "refuse", "wall"), (JULIET, "drop", "")] {
         let (mut world, juliet, romeo) = stage(Receiver::journal("j", &[covered]));
-        let wall =
-            json!([{ "name": "wall", "from": [ROMEO], "to": [JULIET], "both_ways": true, "action": action }]);
-        world
-            .options
-            .rules
-            .set(vec![RuleList::new(ALL_DOMAINS, serde_json::from_value(wall).unwrap()).unwrap()]);
+        let wall = json!([{ "name": "wall", "from": [ROMEO], "to": [JULIET], "both_ways": true, "action": action }]);
+        world.options.rules.set(vec![
+            RuleList::new(ALL_DOMAINS, serde_json::from_value(wall).unwrap()).unwrap(),
+        ]);
         say(&mut world, romeo, JULIET, "<body>sell</body>");
-        say(&mut world, romeo, JULIET, "<composing xmlns='http://jabber.org/protocol/chatstates'/>");
-        world.says(romeo, &format!("<presence to='{JULIET}' type='subscribe'/>"));
+        say(
+            &mut world,
+            romeo,
+            JULIET,
+            "<composing xmlns='http://jabber.org/protocol/chatstates'/>",
+        );
+        world.says(
+            romeo,
+            &format!("<presence to='{JULIET}' type='subscribe'/>"),
+        );
         assert_eq!(
             ["event", "type", "body"].map(|it| column(&world, ROMEO, it)),
             ["refused refused", "chat subscribe", "sell"]
@@ -654,17 +1040,29 @@ fn a_room_records_what_a_rule_stops_between_it_and_another_server() {
         "<presence from='a@far.example/r' to='{HALL}/A'><x xmlns='{}'/></presence>",
         ns::MUC
     ));
-    let rule =
-        json!([{ "name": "a", "from": [HALL], "to": ["b.example"], "both_ways": true, "action": "drop" }]);
-    world.options.rules.set(vec![RuleList::new(ALL_DOMAINS, serde_json::from_value(rule).unwrap()).unwrap()]);
+    let rule = json!([{ "name": "a", "from": [HALL], "to": ["b.example"], "both_ways": true, "action": "drop" }]);
+    world.options.rules.set(vec![
+        RuleList::new(ALL_DOMAINS, serde_json::from_value(rule).unwrap()).unwrap(),
+    ]);
     let invite = format!("<x xmlns='{}'><invite to='b@b.example'/></x>", ns::MUC_USER);
     let invite = format!("<message from='a@far.example/r' to='{HALL}'>{invite}</message>");
     world.arrives(&invite);
     let last = queued(&world, HALL).pop().unwrap();
-    assert_eq!([&last["event"], &last["from"], &last["to"]], ["refused", "a@far.example/r", "b@b.example"]);
-    assert!(world.outside.iter().all(|it| it.to.as_ref().is_none_or(|to| to.as_str() != "b@b.example")));
+    assert_eq!(
+        [&last["event"], &last["from"], &last["to"]],
+        ["refused", "a@far.example/r", "b@b.example"]
+    );
+    assert!(
+        world
+            .outside
+            .iter()
+            .all(|it| it.to.as_ref().is_none_or(|to| to.as_str() != "b@b.example"))
+    );
     let fields = (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))));
-    assert_eq!(path_of_field(&fields.max().unwrap().0, &world.options)[1], "far.example");
+    assert_eq!(
+        path_of_field(&fields.max().unwrap().0, &world.options)[1],
+        "far.example"
+    );
     world.arrives(&format!(
         "<message from='b@b.example/r' to='{HALL}' type='groupchat'><body>a</body></message>"
     ));
@@ -684,12 +1082,31 @@ fn a_legal_hold_stops_retraction_moderation_and_removal() {
         }
         let id = world.room(HALL).unwrap().newest_message_id().to_string();
         say(&mut world, juliet, ROMEO, &retraction("m"));
-        let moderate = format!("<moderate xmlns='{}' id='{id}'>{}</moderate>", ns::MODERATE, retraction(&id));
-        world.says(juliet, &format!("<iq to='{HALL}' type='set' id='r'>{moderate}</iq>"));
+        let moderate = format!(
+            "<moderate xmlns='{}' id='{id}'>{}</moderate>",
+            ns::MODERATE,
+            retraction(&id)
+        );
+        world.says(
+            juliet,
+            &format!("<iq to='{HALL}' type='set' id='r'>{moderate}</iq>"),
+        );
         assert!(say(&mut world, juliet, HALL, &retraction(&id)).contains("<moderated"));
-        assert_eq!([has_secret(&world, ARCHIVE, JULIET), has_secret(&world, HISTORY, HALL)], [is_held; 2]);
-        assert_eq!(set_persistent(&mut world, juliet, false).contains("legal hold"), is_held);
-        assert_eq!(as_owner(&mut world, juliet, "<destroy/>").contains("legal hold"), is_held);
+        assert_eq!(
+            [
+                has_secret(&world, ARCHIVE, JULIET),
+                has_secret(&world, HISTORY, HALL)
+            ],
+            [is_held; 2]
+        );
+        assert_eq!(
+            set_persistent(&mut world, juliet, false).contains("legal hold"),
+            is_held
+        );
+        assert_eq!(
+            as_owner(&mut world, juliet, "<destroy/>").contains("legal hold"),
+            is_held
+        );
         let removed = world.operate(&JULIET.parse().unwrap(), Operation::Remove);
         assert_eq!(removed.err(), is_held.then_some(AccountError::Held));
     }
@@ -698,7 +1115,10 @@ fn a_legal_hold_stops_retraction_moderation_and_removal() {
 #[test]
 fn the_files_of_a_removed_account_stay_until_the_hold_of_another_one_ends() {
     let (mut world, ..) = stage(Receiver::default());
-    let (romeo, file) = (ROMEO.parse().unwrap(), FileLocation::new("1", &"A".repeat(24), "a.jpg").unwrap());
+    let (romeo, file) = (
+        ROMEO.parse().unwrap(),
+        FileLocation::new("1", &"A".repeat(24), "a.jpg").unwrap(),
+    );
     world.store.persist(&files::record(&romeo, 1, &file, 0));
     world.options.legal_hold = [JULIET.to_owned()].into();
     world.operate(&romeo, Operation::Remove).unwrap();
@@ -712,14 +1132,22 @@ fn the_files_of_a_removed_account_stay_until_the_hold_of_another_one_ends() {
 
 #[test]
 fn retention_follows_the_domain_and_stops_for_a_hold() {
-    for (cluster, own, hold, kept) in
-        [(0, Some(1), "", [false, true]), (1, Some(0), "", [true, false]), (1, None, JULIET, [true, false])]
-    {
+    for (cluster, own, hold, kept) in [
+        (0, Some(1), "", [false, true]),
+        (1, Some(0), "", [true, false]),
+        (1, None, JULIET, [true, false]),
+    ] {
         let (mut world, juliet, _) = stage(Receiver::default());
-        let domain =
-            Domain { archive_days_max: own, ..Domain::clone(&world.options.domain("capulet.lit").unwrap()) };
-        world.options.domains.apply([(domain.name.clone(), Some(domain))]);
-        (world.options.archive_days_max, world.options.legal_hold) = (cluster, [hold.to_owned()].into());
+        let domain = Domain {
+            archive_days_max: own,
+            ..Domain::clone(&world.options.domain("capulet.lit").unwrap())
+        };
+        world
+            .options
+            .domains
+            .apply([(domain.name.clone(), Some(domain))]);
+        (world.options.archive_days_max, world.options.legal_hold) =
+            (cluster, [hold.to_owned()].into());
         say(&mut world, juliet, ROMEO, "<body>secret</body>");
         world.now.0 += 2 * DAY / 1_000;
         let found = [JULIET, ROMEO].map(|account| {

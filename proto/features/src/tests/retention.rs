@@ -20,8 +20,17 @@ fn archive() -> Key {
 }
 
 fn page(world: &World, archive: Key, limit: usize) -> Vec<(u64, Vec<u8>)> {
-    let page = Page { limit, newest: true, ..Page::default() };
-    world.store.query(&Query::Page(archive, page)).unwrap().into_page().unwrap()
+    let page = Page {
+        limit,
+        newest: true,
+        ..Page::default()
+    };
+    world
+        .store
+        .query(&Query::Page(archive, page))
+        .unwrap()
+        .into_page()
+        .unwrap()
 }
 
 fn entries(world: &World, archive: Key) -> Vec<(u64, Vec<u8>)> {
@@ -33,23 +42,41 @@ fn bytes(entries: &[(u64, Vec<u8>)]) -> u64 {
 }
 
 fn measured(world: &World, archive: &Key) -> StoredSize {
-    world.store.select(ARCHIVE_SIZE.get(&archive.owner)).unwrap_or_default()
+    world
+        .store
+        .select(ARCHIVE_SIZE.get(&archive.owner))
+        .unwrap_or_default()
 }
 
 /// Sends a message with this number to another server, from which no error returns. Returns whether the archive was checked.
 fn say(world: &mut World, client: Client, number: usize, padding: usize) -> bool {
     let before = measured(world, &archive());
     let body = format!("{number}:{}", "x".repeat(padding));
-    world
-        .says(client, &format!("<message to='juliet@example.org' type='chat'><body>{body}</body></message>"));
-    let newest = page(world, archive(), 1).pop().expect("the newest message stays").1;
-    assert!(String::from_utf8(newest).unwrap().contains(&format!(">{number}:")));
+    world.says(
+        client,
+        &format!("<message to='juliet@example.org' type='chat'><body>{body}</body></message>"),
+    );
+    let newest = page(world, archive(), 1)
+        .pop()
+        .expect("the newest message stays")
+        .1;
+    assert!(
+        String::from_utf8(newest)
+            .unwrap()
+            .contains(&format!(">{number}:"))
+    );
     measured(world, &archive()) != before
 }
 
 #[test]
 fn an_archive_with_too_many_messages_loses_the_oldest() {
-    let mut world = World::with_features(Options { archive_messages_max: 20, ..options() }, crate::all());
+    let mut world = World::with_features(
+        Options {
+            archive_messages_max: 20,
+            ..options()
+        },
+        crate::all(),
+    );
     let romeo = world.enter("romeo@montague.lit/orchard");
     let mut checks = 0;
     for number in 0..1_000 {
@@ -58,7 +85,10 @@ fn an_archive_with_too_many_messages_loses_the_oldest() {
             checks += 1;
         }
     }
-    assert!((3..100).contains(&checks), "{checks} of 1,000 messages caused a check");
+    assert!(
+        (3..100).contains(&checks),
+        "{checks} of 1,000 messages caused a check"
+    );
     let kept = entries(&world, archive()).len() as u64;
     assert!(measured(&world, &archive()).removed >= 1_000 - kept - CHECKED_EVERY);
 }
@@ -67,7 +97,13 @@ fn an_archive_with_too_many_messages_loses_the_oldest() {
 fn an_archive_with_too_many_bytes_loses_no_more_than_necessary() {
     const BYTES_MAX: u64 = 50_000;
     const LARGEST: u64 = 11_000;
-    let mut world = World::with_features(Options { archive_bytes_max: BYTES_MAX, ..options() }, crate::all());
+    let mut world = World::with_features(
+        Options {
+            archive_bytes_max: BYTES_MAX,
+            ..options()
+        },
+        crate::all(),
+    );
     let romeo = world.enter("romeo@montague.lit/orchard");
     let mut removals = 0;
     for number in 0..1_000 {
@@ -88,9 +124,18 @@ fn an_archive_with_too_many_bytes_loses_no_more_than_necessary() {
 
 #[test]
 fn messages_that_are_too_old_go_in_small_steps() {
-    let mut world = World::with_features(Options { archive_days_max: 30, ..options() }, crate::all());
+    let mut world = World::with_features(
+        Options {
+            archive_days_max: 30,
+            ..options()
+        },
+        crate::all(),
+    );
     let old = |id: u64| Write::Append(archive(), id, b"<message xmlns='jabber:client'/>".to_vec());
-    world.store.write(&(1..=2_100).map(old).collect::<Vec<_>>()).unwrap();
+    world
+        .store
+        .write(&(1..=2_100).map(old).collect::<Vec<_>>())
+        .unwrap();
     world.now = Timestamp(40 * DAY / 1_000);
     let romeo = world.enter("romeo@montague.lit/orchard");
     assert!(say(&mut world, romeo, 1, 0), "the first message of a day");
@@ -106,7 +151,13 @@ fn messages_that_are_too_old_go_in_small_steps() {
 
 #[test]
 fn an_archive_that_the_operator_has_erased_is_counted_anew() {
-    let mut world = World::with_features(Options { archive_bytes_max: 20_000, ..options() }, crate::all());
+    let mut world = World::with_features(
+        Options {
+            archive_bytes_max: 20_000,
+            ..options()
+        },
+        crate::all(),
+    );
     let romeo = world.enter("romeo@montague.lit/orchard");
     for number in 0..500 {
         say(&mut world, romeo, number, 0);
@@ -119,13 +170,23 @@ fn an_archive_that_the_operator_has_erased_is_counted_anew() {
         say(&mut world, romeo, 500 + said, 0);
         said += 1;
     }
-    assert_eq!(entries(&world, archive()).len(), said, "nothing was removed before the limit was reached");
+    assert_eq!(
+        entries(&world, archive()).len(),
+        said,
+        "nothing was removed before the limit was reached"
+    );
     assert_eq!(measured(&world, &archive()).removed, removed);
 }
 
 #[test]
 fn the_size_is_corrected_after_messages_were_replaced_by_smaller_ones() {
-    let mut world = World::with_features(Options { archive_bytes_max: 50_000, ..options() }, crate::all());
+    let mut world = World::with_features(
+        Options {
+            archive_bytes_max: 50_000,
+            ..options()
+        },
+        crate::all(),
+    );
     let romeo = world.enter("romeo@montague.lit/orchard");
     for number in 0..1_500 {
         say(&mut world, romeo, number, 100);
@@ -133,7 +194,10 @@ fn the_size_is_corrected_after_messages_were_replaced_by_smaller_ones() {
         if number % 2 == 0
             && let Some((id, _)) = page(&world, archive(), 100).first()
         {
-            world.store.write(&[Write::Append(archive(), *id, b"<message/>".to_vec())]).unwrap();
+            world
+                .store
+                .write(&[Write::Append(archive(), *id, b"<message/>".to_vec())])
+                .unwrap();
         }
     }
     let kept = bytes(&entries(&world, archive()));
@@ -146,7 +210,8 @@ const OWNER: &str = "http://jabber.org/protocol/muc#owner";
 fn create_room(world: &mut World) -> Client {
     world.options.rooms.persistent = true;
     let romeo = world.enter("romeo@montague.lit/orchard");
-    let enter = format!("<presence to='{ROOM}/R'><x xmlns='http://jabber.org/protocol/muc'/></presence>");
+    let enter =
+        format!("<presence to='{ROOM}/R'><x xmlns='http://jabber.org/protocol/muc'/></presence>");
     world.says(romeo, &enter);
     let submit = format!(
         "<iq id='c' type='set' to='{ROOM}'><query xmlns='{OWNER}'><x xmlns='jabber:x:data' type='submit'/></query></iq>"
@@ -157,14 +222,23 @@ fn create_room(world: &mut World) -> Client {
 
 #[test]
 fn rooms_have_the_same_limits() {
-    let mut world = World::with_features(Options { archive_bytes_max: 10_000, ..options() }, crate::all());
+    let mut world = World::with_features(
+        Options {
+            archive_bytes_max: 10_000,
+            ..options()
+        },
+        crate::all(),
+    );
     let romeo = create_room(&mut world);
     for number in 0..101 {
         if number == 100 {
             // The first message of a day causes a check.
             world.now.0 += DAY / 1_000;
         }
-        world.says(romeo, &format!("<message to='{ROOM}' type='groupchat'><body>{number}</body></message>"));
+        world.says(
+            romeo,
+            &format!("<message to='{ROOM}' type='groupchat'><body>{number}</body></message>"),
+        );
         world.hears(romeo);
     }
     let archive = HISTORY.key(ROOM);
@@ -173,14 +247,20 @@ fn rooms_have_the_same_limits() {
     assert_eq!(measured(&world, &archive).removed, 101 - kept.len() as u64);
     world.says(
         romeo,
-        &format!("<iq id='d' type='set' to='{ROOM}'><query xmlns='{OWNER}'><destroy/></query></iq>"),
+        &format!(
+            "<iq id='d' type='set' to='{ROOM}'><query xmlns='{OWNER}'><destroy/></query></iq>"
+        ),
     );
     assert!(!world.store.has(ARCHIVE_SIZE.name, ROOM));
 }
 
 /// Runs one step of the pass over the accounts or rooms of `montague.lit`, as a node does that knows nothing of earlier steps.
 fn sweep_step(world: &mut World, kind: HostKind) -> Result<bool, StoreError> {
-    let name = if kind == HostKind::Users { "montague.lit" } else { "conference.montague.lit" };
+    let name = if kind == HostKind::Users {
+        "montague.lit"
+    } else {
+        "conference.montague.lit"
+    };
     let host = world.host();
     let read = async |read| match read {
         Read::Store(query) => host.query(query).await,
@@ -198,31 +278,67 @@ fn add_idle_account(world: &mut World, address: &str, ids: impl IntoIterator<Ite
     let credentials = world.store.select(CREDENTIALS.raw().get(ROMEO)).unwrap();
     world.store.put(CREDENTIALS.name, address, &credentials);
     let archive = ARCHIVE.key(address);
-    let entry = |id| Write::Append(archive.clone(), id, b"<message xmlns='jabber:client'/>".to_vec());
+    let entry = |id| {
+        Write::Append(
+            archive.clone(),
+            id,
+            b"<message xmlns='jabber:client'/>".to_vec(),
+        )
+    };
     let listed = Write::SetField(ACCOUNTS.key("montague.lit"), address.into(), vec![]);
-    world.store.write(&ids.into_iter().map(entry).chain([listed]).collect::<Vec<_>>()).unwrap();
+    world
+        .store
+        .write(
+            &ids.into_iter()
+                .map(entry)
+                .chain([listed])
+                .collect::<Vec<_>>(),
+        )
+        .unwrap();
     archive
 }
 
 #[test]
 fn a_daily_pass_removes_the_old_messages_of_idle_accounts_and_continues_after_a_failure() {
-    let mut world = World::with_features(Options { archive_days_max: 30, ..options() }, crate::all());
+    let mut world = World::with_features(
+        Options {
+            archive_days_max: 30,
+            ..options()
+        },
+        crate::all(),
+    );
     world.enter("romeo@montague.lit/orchard");
     world.now = Timestamp(40 * DAY / 1_000);
-    let add =
-        |number| add_idle_account(&mut world, &format!("a{number:03}@montague.lit"), [DAY, 10 * DAY + 1]);
+    let add = |number| {
+        add_idle_account(
+            &mut world,
+            &format!("a{number:03}@montague.lit"),
+            [DAY, 10 * DAY + 1],
+        )
+    };
     let archives: Vec<_> = (0..=sweep::STEP).map(add).collect();
     let large = add_idle_account(&mut world, "large@montague.lit", 1..60_000);
-    let kept = |world: &World| archives.iter().map(|it| entries(world, it.clone()).len()).sum::<usize>();
+    let kept = |world: &World| {
+        archives
+            .iter()
+            .map(|it| entries(world, it.clone()).len())
+            .sum::<usize>()
+    };
     assert_eq!(sweep_step(&mut world, HostKind::Users), Ok(true));
     assert_eq!(kept(&world), archives.len() + 1);
     world.store.is_unavailable = true;
     assert!(sweep_step(&mut world, HostKind::Users).is_err());
     world.store.is_unavailable = false;
     assert_eq!(sweep_step(&mut world, HostKind::Users), Ok(false));
-    assert_eq!((kept(&world), measured(&world, &large).removed), (archives.len(), 59_999));
+    assert_eq!(
+        (kept(&world), measured(&world, &large).removed),
+        (archives.len(), 59_999)
+    );
     world.now.0 += DAY / 2_000;
-    assert_eq!((sweep_step(&mut world, HostKind::Users), kept(&world)), (Ok(false), archives.len()));
+    assert_eq!(
+        (sweep_step(&mut world, HostKind::Users), kept(&world)),
+        (Ok(false), archives.len())
+    );
     world.now.0 += DAY / 2_000;
     while sweep_step(&mut world, HostKind::Users).unwrap() {}
     assert_eq!(kept(&world), 0, "the last message goes, too");
@@ -243,10 +359,19 @@ fn a_lower_limit_reaches_an_idle_archive_at_once() {
 
 #[test]
 fn a_silent_room_loses_its_old_messages() {
-    let mut world = World::with_features(Options { archive_days_max: 30, ..options() }, crate::all());
+    let mut world = World::with_features(
+        Options {
+            archive_days_max: 30,
+            ..options()
+        },
+        crate::all(),
+    );
     let romeo = create_room(&mut world);
     for body in ["lark", "nightingale"] {
-        world.says(romeo, &format!("<message to='{ROOM}' type='groupchat'><body>{body}</body></message>"));
+        world.says(
+            romeo,
+            &format!("<message to='{ROOM}' type='groupchat'><body>{body}</body></message>"),
+        );
         world.now.0 += 20 * DAY / 1_000;
     }
     assert_eq!(sweep_step(&mut world, HostKind::Rooms), Ok(false));
@@ -257,7 +382,10 @@ fn a_silent_room_loses_its_old_messages() {
         &format!("<presence to='{ROOM}/J'><x xmlns='http://jabber.org/protocol/muc'/></presence>"),
     );
     let history = world.hears_xml(juliet).concat();
-    assert!(history.contains("nightingale") && !history.contains("lark"), "{history}");
+    assert!(
+        history.contains("nightingale") && !history.contains("lark"),
+        "{history}"
+    );
 }
 
 #[test]
@@ -271,7 +399,13 @@ fn a_pass_removes_expired_files_from_the_index_of_uploads() {
         days_max: 30,
         bucket: None,
     };
-    let mut world = World::with_features(Options { upload: Some(upload.into()), ..options() }, crate::all());
+    let mut world = World::with_features(
+        Options {
+            upload: Some(upload.into()),
+            ..options()
+        },
+        crate::all(),
+    );
     world.enter("romeo@montague.lit/orchard");
     world.now = Timestamp(40 * DAY / 1_000);
     let archive = add_idle_account(&mut world, "idle@montague.lit", [1]);
@@ -281,5 +415,8 @@ fn a_pass_removes_expired_files_from_the_index_of_uploads() {
         .write(&[1, 10 * DAY - 1, 10 * DAY].map(|id| Write::Append(index.clone(), id, vec![])))
         .unwrap();
     assert_eq!(sweep_step(&mut world, HostKind::Users), Ok(false));
-    assert_eq!((entries(&world, index), entries(&world, archive).len()), (vec![(10 * DAY, vec![])], 1));
+    assert_eq!(
+        (entries(&world, index), entries(&world, archive).len()),
+        (vec![(10 * DAY, vec![])], 1)
+    );
 }

@@ -8,11 +8,17 @@ const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../muster.doap");
 
 /// The specifications that are implemented in part, each with the missing part.
 const PARTIAL: [(&str, &str); 9] = [
-    ("XEP-0060", "The only option of a subscription is pubsub#deliver."),
+    (
+        "XEP-0060",
+        "The only option of a subscription is pubsub#deliver.",
+    ),
     ("XEP-0124", "One stream for each session."),
     ("XEP-0133", "No commands that restart or stop the service."),
     ("XEP-0227", "Export only, without passwords."),
-    ("XEP-0355", "Admin mode only. Service discovery is not nested."),
+    (
+        "XEP-0355",
+        "Admin mode only. Service discovery is not nested.",
+    ),
     ("XEP-0356", "No roster pushes and no presence."),
     ("XEP-0463", "The room sends complete lists, not deltas."),
     ("XEP-0484", "TLS early data is not accepted."),
@@ -40,7 +46,10 @@ fn implements(Spec { name, version, .. }: Spec) -> Option<String> {
     }
     let number = name.strip_prefix("XEP-")?;
     let (status, note) = match PARTIAL.iter().find(|(partial, _)| *partial == name) {
-        Some((_, note)) => ("partial", format!("\n        <xmpp:note xml:lang='en'>{note}</xmpp:note>")),
+        Some((_, note)) => (
+            "partial",
+            format!("\n        <xmpp:note xml:lang='en'>{note}</xmpp:note>"),
+        ),
         None => ("complete", String::new()),
     };
     Some(format!(
@@ -57,12 +66,22 @@ fn implements(Spec { name, version, .. }: Spec) -> Option<String> {
 
 #[test]
 fn the_doap_file_lists_every_specification() {
-    let specifications: String = muster_features::table().into_iter().filter_map(implements).collect();
+    let specifications: String = muster_features::table()
+        .into_iter()
+        .filter_map(implements)
+        .collect();
     let doap = format!("{HEAD}{specifications}  </Project>\n</rdf:RDF>\n");
     doap.parse::<Element>().unwrap();
-    assert_eq!(doap.matches(">partial<").count(), PARTIAL.len(), "PARTIAL names an unknown specification");
+    assert_eq!(
+        doap.matches(">partial<").count(),
+        PARTIAL.len(),
+        "PARTIAL names an unknown specification"
+    );
     if std::env::var_os("MUSTER_BLESS").is_some() {
         std::fs::write(FILE, &doap).unwrap();
     }
-    assert!(std::fs::read_to_string(FILE).unwrap() == doap, "MUSTER_BLESS=1 generates muster.doap again");
+    assert!(
+        std::fs::read_to_string(FILE).unwrap() == doap,
+        "MUSTER_BLESS=1 generates muster.doap again"
+    );
 }

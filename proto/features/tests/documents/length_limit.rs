@@ -12,7 +12,11 @@ pub struct LengthLimit;
 
 impl Feature for LengthLimit {
     fn spec(&self) -> Spec {
-        Spec { name: "length-limit", version: "1", title: "Length Limit" }
+        Spec {
+            name: "length-limit",
+            version: "1",
+            title: "Length Limit",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
@@ -24,10 +28,17 @@ impl Feature for LengthLimit {
 
 /// Runs before the room sends a message to its occupants. Rooms without a limit do not parse the body.
 fn check_length(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
-    let Some(limit) = cx.room.setting(CHARS_MAX).and_then(|value| value.parse::<usize>().ok()) else {
+    let Some(limit) = cx
+        .room
+        .setting(CHARS_MAX)
+        .and_then(|value| value.parse::<usize>().ok())
+    else {
         return Verdict::Pass;
     };
-    if message.child_text("body").is_some_and(|body| body.chars().count() > limit) {
+    if message
+        .child_text("body")
+        .is_some_and(|body| body.chars().count() > limit)
+    {
         let text = format!("A message in this room can have {limit} characters.");
         return Verdict::Refuse(Condition::PolicyViolation.text(text));
     }
@@ -58,9 +69,12 @@ mod tests {
                  <field var='{CHARS_MAX}'><value>{limit}</value></field></x></query></iq>"
             )
         };
-        let message = |body| format!("<message to='{ROOM}' type='groupchat'><body>{body}</body></message>");
+        let message =
+            |body| format!("<message to='{ROOM}' type='groupchat'><body>{body}</body></message>");
 
-        answer_to(format!("<presence to='{ROOM}/Juliet'><x xmlns='{MUC}'/></presence>"));
+        answer_to(format!(
+            "<presence to='{ROOM}/Juliet'><x xmlns='{MUC}'/></presence>"
+        ));
         assert!(answer_to(configure("five")).contains("<bad-request"));
         answer_to(configure("5"));
         assert!(answer_to(message("Hist!")).contains("type='groupchat'"));

@@ -7,5 +7,8 @@ pub mod length_limit;
 fn the_guide_for_contributors_shows_the_tested_feature() {
     let block = format!("```rust\n{}```", include_str!("length_limit.rs"));
     let guide = include_str!("../../../../CONTRIBUTING.md");
-    assert!(guide.contains(&block), "copy length_limit.rs into CONTRIBUTING.md");
+    assert!(
+        guide.contains(&block),
+        "copy length_limit.rs into CONTRIBUTING.md"
+    );
 }

@@ -11,8 +11,11 @@ impl Exchange {
     pub(super) fn oauth_bearer(&mut self, message: &str) -> Result<Step, Refusal> {
         let (authzid, token) = bearer::parse(message)?;
         if let Some(name) = authzid {
-            let account =
-                if name.contains('@') { BareJid::strict(&name).ok() } else { self.account_of(&name) };
+            let account = if name.contains('@') {
+                BareJid::strict(&name).ok()
+            } else {
+                self.account_of(&name)
+            };
             let is_ours = |account: &BareJid| account.domain().as_str() == self.context.domain;
             self.account = Some(account.filter(is_ours).ok_or(Failure::InvalidAuthzid)?);
         }
@@ -22,12 +25,19 @@ impl Exchange {
     pub(super) fn verify_bearer(&mut self, token: &str) -> Step {
         self.state = State::Bearer;
         let (domain, account) = (self.context.domain.clone(), self.account.clone());
-        Step::VerifyBearer(BearerCheck { domain, token: token.to_owned(), account })
+        Step::VerifyBearer(BearerCheck {
+            domain,
+            token: token.to_owned(),
+            account,
+        })
     }
 
     /// Handles the provider's verdict on a bearer token.
     pub fn handle_bearer(&mut self, verdict: BearerVerdict) -> Step {
-        let step = match (std::mem::replace(&mut self.state, State::Finished), verdict.outcome) {
+        let step = match (
+            std::mem::replace(&mut self.state, State::Finished),
+            verdict.outcome,
+        ) {
             (State::Bearer, Ok((account, found))) => {
                 self.account = Some(account);
                 self.note_account(&found);
@@ -40,7 +50,10 @@ impl Exchange {
             // The client answers the error, and then gets the failure (RFC 7628 §3.2.3).
             (_, Err(error)) if self.mechanism == Mechanism::OAuthBearer => {
                 self.state = State::Rejected(Failure::NotAuthorized.because(error.to_string()));
-                Ok(Step::Challenge(bearer::error_challenge(&error, verdict.discovery_url)))
+                Ok(Step::Challenge(bearer::error_challenge(
+                    &error,
+                    verdict.discovery_url,
+                )))
             }
             (_, Err(error)) => Err(Failure::NotAuthorized.because(error.to_string())),
         };

@@ -8,7 +8,11 @@ use crate::sasl::{Failure, Refusal};
 impl Exchange {
     /// The certificate names the accounts (XEP-0178 §3). If there are several, the client chooses one.
     pub(super) fn external(&mut self, authzid: &str) -> Result<Step, Refusal> {
-        let tls = self.context.tls.as_ref().ok_or(Failure::EncryptionRequired)?;
+        let tls = self
+            .context
+            .tls
+            .as_ref()
+            .ok_or(Failure::EncryptionRequired)?;
         let names = tls.identities_at(&self.context.domain);
         let account = match (authzid, names.as_slice()) {
             (_, []) => {
@@ -17,7 +21,8 @@ impl Exchange {
             }
             ("", [only]) => (*only).clone(),
             ("", _) => {
-                let why = "the client's certificate names several accounts, and the client chose none";
+                let why =
+                    "the client's certificate names several accounts, and the client chose none";
                 return Err(Failure::InvalidAuthzid.because(why));
             }
             (authzid, names) => {

@@ -6,7 +6,11 @@ use crate::sasl::{Credentials, Failure, Hash, Refusal};
 
 impl Exchange {
     /// Handles the source's refusal. During an outage, the sessions of the account can still have a verifier.
-    pub(super) fn source_refused(&mut self, state: State, refusal: Refusal) -> Result<Step, Refusal> {
+    pub(super) fn source_refused(
+        &mut self,
+        state: State,
+        refusal: Refusal,
+    ) -> Result<Step, Refusal> {
         let wanted = match &state {
             State::SourceKeys { hash, .. } => Some(WantedVerifier::Scram(*hash)),
             _ => self.verifier.take().map(WantedVerifier::Password),
@@ -25,14 +29,26 @@ impl Exchange {
 
     /// Handles the verifier that a session of the account has for this login.
     pub fn handle_verifier(&mut self, found: Option<Verifier>) -> Step {
-        let step = match (std::mem::replace(&mut self.state, State::Finished), found, self.outage.clone()) {
+        let step = match (
+            std::mem::replace(&mut self.state, State::Finished),
+            found,
+            self.outage.clone(),
+        ) {
             (State::Comparison { .. }, Some(Verifier::Password(_)), Some(_)) => self.success(None),
             (
-                State::SourceKeys { first, hash, binding, devices },
+                State::SourceKeys {
+                    first,
+                    hash,
+                    binding,
+                    devices,
+                },
                 Some(Verifier::Scram(_, keys)),
                 Some(_),
             ) => {
-                let mut found = Credentials { devices, ..Credentials::default() };
+                let mut found = Credentials {
+                    devices,
+                    ..Credentials::default()
+                };
                 *match hash {
                     Hash::Sha1 => &mut found.sha1,
                     Hash::Sha256 => &mut found.sha256,
@@ -40,9 +56,10 @@ impl Exchange {
                 } = Some(keys);
                 Ok(self.challenge(first, hash, &binding, Some(found), None))
             }
-            (state, _, outage) => {
-                self.without_verifier(state, outage.unwrap_or_else(|| Failure::TemporaryAuthFailure.into()))
-            }
+            (state, _, outage) => self.without_verifier(
+                state,
+                outage.unwrap_or_else(|| Failure::TemporaryAuthFailure.into()),
+            ),
         };
         self.or_failure(step)
     }
@@ -50,8 +67,16 @@ impl Exchange {
     /// Only device passwords work without the source and without a verifier.
     fn without_verifier(&mut self, state: State, refusal: Refusal) -> Result<Step, Refusal> {
         match state {
-            State::SourceKeys { first, hash, binding, devices } if !devices.is_empty() => {
-                let found = Credentials { devices, ..Credentials::default() };
+            State::SourceKeys {
+                first,
+                hash,
+                binding,
+                devices,
+            } if !devices.is_empty() => {
+                let found = Credentials {
+                    devices,
+                    ..Credentials::default()
+                };
                 Ok(self.challenge(first, hash, &binding, Some(found), Some(refusal)))
             }
             _ => Err(refusal),

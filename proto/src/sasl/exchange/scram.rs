@@ -8,7 +8,12 @@ use crate::sasl::{Credentials, Failure, Hash, Keys, Refusal};
 const LOGGED_CHARS_MAX: usize = 32;
 
 impl Exchange {
-    pub(super) fn scram(&mut self, hash: Hash, bound: bool, message: &str) -> Result<Step, Refusal> {
+    pub(super) fn scram(
+        &mut self,
+        hash: Hash,
+        bound: bool,
+        message: &str,
+    ) -> Result<Step, Refusal> {
         let first = ClientFirst::parse(message)?;
         self.account = self.account_of(&first.user);
         let binding = match (&first.binding, bound) {
@@ -16,7 +21,10 @@ impl Exchange {
             // An attacker has removed `-PLUS` from the offered mechanisms (RFC 5802 §6).
             (Binding::NotOffered, false) if self.context.binding_offered => {
                 let why = "the client did not see that channel binding is offered: possible downgrade attack";
-                return Err(Refusal { is_guess: false, ..Failure::NotAuthorized.because(why) });
+                return Err(Refusal {
+                    is_guess: false,
+                    ..Failure::NotAuthorized.because(why)
+                });
             }
             (Binding::NotOffered, false) => Vec::new(),
             (Binding::Used(name), true) => self.binding(name).ok_or_else(|| {
@@ -24,14 +32,19 @@ impl Exchange {
                 Failure::MalformedRequest.because(format!("channel binding {name} is not offered"))
             })?,
             (Binding::Used(_), false) | (Binding::Unsupported | Binding::NotOffered, true) => {
-                let why = "the client uses channel binding with one of the mechanism's two names only";
+                let why =
+                    "the client uses channel binding with one of the mechanism's two names only";
                 return Err(Failure::MalformedRequest.because(why));
             }
         };
         self.check_authzid(first.authzid.as_deref())?;
         Ok(match self.account.clone() {
             Some(account) => {
-                self.state = State::Keys { first, hash, binding };
+                self.state = State::Keys {
+                    first,
+                    hash,
+                    binding,
+                };
                 Step::Lookup(account)
             }
             // An account of this name cannot exist. The client is not told before its proof.
@@ -52,13 +65,27 @@ impl Exchange {
         outage: Option<Refusal>,
     ) -> Step {
         let found = found.unwrap_or_default();
-        let why = if self.exists { "the account has no keys for this mechanism" } else { NO_ACCOUNT };
-        let no_keys =
-            outage.or_else(|| found.keys(hash).is_none().then(|| Failure::NotAuthorized.because(why)));
-        let keys = found.challenge_keys(hash).cloned().unwrap_or_else(|| self.fake_keys(hash, &first.user));
+        let why = if self.exists {
+            "the account has no keys for this mechanism"
+        } else {
+            NO_ACCOUNT
+        };
+        let no_keys = outage.or_else(|| {
+            found
+                .keys(hash)
+                .is_none()
+                .then(|| Failure::NotAuthorized.because(why))
+        });
+        let keys = found
+            .challenge_keys(hash)
+            .cloned()
+            .unwrap_or_else(|| self.fake_keys(hash, &first.user));
         let (message, challenged) =
             AwaitingProof::new(first, hash, keys, found.devices, &self.context, binding);
-        self.state = State::Proof { challenged, no_keys };
+        self.state = State::Proof {
+            challenged,
+            no_keys,
+        };
         Step::Challenge(message.into_bytes())
     }
 
@@ -79,7 +106,10 @@ impl Exchange {
             (Err(Failure::MalformedRequest), _) => Err(Failure::MalformedRequest.into()),
             (Ok((proof, None)), None) if self.is_unclaimed => {
                 self.state = State::Claim(proof.into_bytes());
-                self.account.clone().map(Step::Claim).ok_or(Failure::NotAuthorized.into())
+                self.account
+                    .clone()
+                    .map(Step::Claim)
+                    .ok_or(Failure::NotAuthorized.into())
             }
             (Ok((proof, id @ Some(_))), _) | (Ok((proof, id)), None) => {
                 self.note_device_password(id);
@@ -87,10 +117,9 @@ impl Exchange {
             }
             (_, Some(refusal)) => Err(refusal),
             // The keys of a verifier can be outdated, so only the source can call a password wrong.
-            (Err(failure), None) => Err(self
-                .outage
-                .take()
-                .unwrap_or_else(|| failure.because("the password or the channel binding is wrong"))),
+            (Err(failure), None) => Err(self.outage.take().unwrap_or_else(|| {
+                failure.because("the password or the channel binding is wrong")
+            })),
         }
     }
 
@@ -104,7 +133,11 @@ impl Exchange {
         };
         let keys = Keys::fake(hash, &owner, &self.context.secret, self.context.iterations);
         match self.context.imported.keys {
-            Some(like) => Keys { salt: like.salt(&keys.salt), iterations: like.iterations, ..keys },
+            Some(like) => Keys {
+                salt: like.salt(&keys.salt),
+                iterations: like.iterations,
+                ..keys
+            },
             None => keys,
         }
     }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{
-    CLIENTS_FREE, DEBT_MAX, PRESENCE_BYTES_MAX, RECOVERY_DIVISOR, Session, WAIT_MAX, check_size, points,
-    work_rate,
+    CLIENTS_FREE, DEBT_MAX, PRESENCE_BYTES_MAX, RECOVERY_DIVISOR, Session, WAIT_MAX, check_size,
+    points, work_rate,
 };
 use crate::hooks::AddressKind;
 use crate::machine::{ClusterTime, Env, SessionId, Step};
@@ -22,7 +22,10 @@ const OWED_MAX: Duration = Duration::from_secs(3 * 60);
 /// The reserve lets [`CLIENTS_FREE`] clients each discover and join the maximum number of rooms, and query their archives.
 fn reserve_rate(limits: &Limits) -> Rate {
     let rooms = (CLIENTS_FREE * limits.directed_presence_max) as u64;
-    Rate { tokens: rooms * (points::QUERY + points::JOIN + points::ARCHIVE), period: RESERVE_PERIOD }
+    Rate {
+        tokens: rooms * (points::QUERY + points::JOIN + points::ARCHIVE),
+        period: RESERVE_PERIOD,
+    }
 }
 
 impl Session {
@@ -49,20 +52,36 @@ impl Session {
                 .work
                 .wait_time(with_margin(cost, limits), &work_rate(limits), now)
                 .is_zero()
-            && self.transient.budget.extra.get_or_insert_default().reserve.take(
-                cost,
-                &reserve_rate(limits),
-                now,
-            )
+            && self
+                .transient
+                .budget
+                .extra
+                .get_or_insert_default()
+                .reserve
+                .take(cost, &reserve_rate(limits), now)
     }
 
     /// The time until the budget or the reserve can pay for a request or a presence.
-    pub(in crate::session) fn work_delay(&self, sid: SessionId, stanza: &Stanza, env: &Env<'_>) -> Duration {
+    pub(in crate::session) fn work_delay(
+        &self,
+        sid: SessionId,
+        stanza: &Stanza,
+        env: &Env<'_>,
+    ) -> Duration {
         let (now, limits) = (Duration::from_millis(env.now.0), &env.options.limits);
-        let (address_kind, budget) = (self.address_kind(stanza.to.as_ref(), env), &self.transient.budget);
+        let (address_kind, budget) = (
+            self.address_kind(stanza.to.as_ref(), env),
+            &self.transient.budget,
+        );
         let cost = self.work_cost(sid, stanza, address_kind);
-        let delay = budget.work.wait_time(with_margin(cost, limits), &work_rate(limits), now);
-        let spent = budget.extra.as_ref().map(|extra| extra.reserve).unwrap_or_default();
+        let delay = budget
+            .work
+            .wait_time(with_margin(cost, limits), &work_rate(limits), now);
+        let spent = budget
+            .extra
+            .as_ref()
+            .map(|extra| extra.reserve)
+            .unwrap_or_default();
         match self.is_for_room(stanza, address_kind) {
             // The charge resets the budget.
             _ if delay > WAIT_MAX => Duration::ZERO,
@@ -82,13 +101,21 @@ impl Session {
     }
 
     /// The cost of a request or a presence, in points.
-    pub(in crate::session) fn cost_of(&self, sid: SessionId, stanza: &Stanza, env: &Env<'_>) -> u64 {
+    pub(in crate::session) fn cost_of(
+        &self,
+        sid: SessionId,
+        stanza: &Stanza,
+        env: &Env<'_>,
+    ) -> u64 {
         self.work_cost(sid, stanza, self.address_kind(stanza.to.as_ref(), env))
     }
 
     /// Whether the debt stays within [`OWED_MAX`] if these points are charged at once.
     pub(in crate::session) fn may_owe(&self, points: u64, env: &Env<'_>) -> bool {
-        let (now, rate) = (Duration::from_millis(env.now.0), work_rate(&env.options.limits));
+        let (now, rate) = (
+            Duration::from_millis(env.now.0),
+            work_rate(&env.options.limits),
+        );
         let mut work = self.transient.budget.work;
         work.charge(points, &rate, now);
         work.wait_time(0, &rate, now) <= OWED_MAX || self.is_exempt(env)
@@ -134,8 +161,15 @@ impl Session {
         if self.is_exempt(env) {
             return Ok(());
         }
-        let (cost, budget) = (self.work_cost(sid, stanza, address_kind), &mut self.transient.budget);
-        budget.work.charge(cost, &work_rate(&env.options.limits), Duration::from_millis(env.now.0));
+        let (cost, budget) = (
+            self.work_cost(sid, stanza, address_kind),
+            &mut self.transient.budget,
+        );
+        budget.work.charge(
+            cost,
+            &work_rate(&env.options.limits),
+            Duration::from_millis(env.now.0),
+        );
         budget.extra.get_or_insert_default().repaid_at = budget.work.full_at();
         Ok(())
     }
@@ -145,7 +179,8 @@ impl Session {
     pub(in crate::session) fn reserve_timer(&self) -> Option<ClusterTime> {
         let extra = self.transient.budget.extra.as_ref()?;
         let full_at = extra.reserve.full_at().max(extra.repaid_at);
-        (!full_at.is_zero()).then(|| ClusterTime(u64::try_from(full_at.as_millis()).unwrap_or_default()))
+        (!full_at.is_zero())
+            .then(|| ClusterTime(u64::try_from(full_at.as_millis()).unwrap_or_default()))
     }
 
     /// Forgets a reserve that has recovered, and a debt that is paid.

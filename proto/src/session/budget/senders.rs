@@ -15,11 +15,17 @@ use crate::token_bucket::{Rate, TokenBucket};
 /// Other users with their own budget at an account.
 const USERS_MAX: usize = 10_000;
 /// Bytes of last items that an account sends to one contact. A batch below [`ITEMS_FREE`] is not counted.
-const LAST_ITEMS_RATE: Rate = Rate { tokens: 4 * 1024 * 1024, period: MINUTE };
+const LAST_ITEMS_RATE: Rate = Rate {
+    tokens: 4 * 1024 * 1024,
+    period: MINUTE,
+};
 const ITEMS_FREE: usize = 8 * 1024;
 
 /// Logins at which the account does not pay for the subscription requests that wait for its answer.
-const FREE_LOGINS: Rate = Rate { tokens: 6, period: MINUTE };
+const FREE_LOGINS: Rate = Rate {
+    tokens: 6,
+    period: MINUTE,
+};
 
 /// The remaining budget of all senders with one [`Relation`] to the user.
 #[derive(Clone, Debug, Default)]
@@ -43,19 +49,34 @@ impl Session {
 
     /// Whether strangers who have subscribed to nodes of the account may get so many bytes of events now.
     pub(crate) fn may_notify_strangers(&mut self, bytes: usize, step: &mut Step<'_, Self>) -> bool {
-        let (points, now) = (bytes as u64 / points::SENT_BYTES, Duration::from_millis(step.now.0));
+        let (points, now) = (
+            bytes as u64 / points::SENT_BYTES,
+            Duration::from_millis(step.now.0),
+        );
         let may = points == 0
-            || self.budget_of(Relation::Stranger).events.take(points, &work_rate(&step.options.limits), now);
+            || self.budget_of(Relation::Stranger).events.take(
+                points,
+                &work_rate(&step.options.limits),
+                now,
+            );
         if !may {
-            step.out.budget_excess =
-                Some(self.transient.budget.excess(self.address.clone(), "work_per_minute_max", true, step));
+            step.out.budget_excess = Some(self.transient.budget.excess(
+                self.address.clone(),
+                "work_per_minute_max",
+                true,
+                step,
+            ));
         }
         may
     }
 
     /// Whether a client gets the waiting subscription requests without charge once more.
     pub(super) fn try_free_login(&mut self, env: &Env<'_>) -> bool {
-        self.budget_of(Relation::Stranger).logins.take(1, &FREE_LOGINS, Duration::from_millis(env.now.0))
+        self.budget_of(Relation::Stranger).logins.take(
+            1,
+            &FREE_LOGINS,
+            Duration::from_millis(env.now.0),
+        )
     }
 
     /// Does work that another user has paid for. The account is not charged.
@@ -76,7 +97,10 @@ impl Session {
         {
             return None;
         }
-        let (now, rate) = (Duration::from_millis(step.now.0), message_rate(&step.options.limits));
+        let (now, rate) = (
+            Duration::from_millis(step.now.0),
+            message_rate(&step.options.limits),
+        );
         let budget = self.budget_of(self.relation(answer.to.as_ref()));
         budget.unanswered = budget.unanswered.checked_sub(1)?;
         if budget.answers.wait_time(0, &rate, now) > MINUTE {
@@ -88,12 +112,19 @@ impl Session {
             ));
             return Some(Err(Condition::ResourceConstraint.into()));
         }
-        budget.answers.charge(answer.content_bytes() as u64, &rate, now);
+        budget
+            .answers
+            .charge(answer.content_bytes() as u64, &rate, now);
         Some(Ok(()))
     }
 
     /// Whether a user may send so many bytes to the subscribers of a node here. The limit is that of messages to a room.
-    pub(crate) fn may_publish(&mut self, by: &BareJid, bytes: usize, step: &mut Step<'_, Self>) -> bool {
+    pub(crate) fn may_publish(
+        &mut self,
+        by: &BareJid,
+        bytes: usize,
+        step: &mut Step<'_, Self>,
+    ) -> bool {
         let now = Duration::from_millis(step.now.0);
         let rate = event_rate(&step.options.limits);
         if self
@@ -102,19 +133,28 @@ impl Session {
         {
             return true;
         }
-        step.out.budget_excess =
-            Some(self.transient.budget.excess(by.clone(), "room_sent_bytes_per_minute_max", true, step));
+        step.out.budget_excess = Some(self.transient.budget.excess(
+            by.clone(),
+            "room_sent_bytes_per_minute_max",
+            true,
+            step,
+        ));
         false
     }
 
     /// Whether the budget of the sender allows this stanza to the account now.
-    pub(in crate::session) fn may_receive(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> bool {
+    pub(in crate::session) fn may_receive(
+        &mut self,
+        stanza: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) -> bool {
         let is_for_one_client = || stanza.to.as_ref().is_some_and(Jid::is_full);
         let copies = match stanza.kind {
             // The other clients get no copies of notifications and of results from archives.
             Kind::Message(MessageType::Headline) if is_for_one_client() => 0,
             Kind::Message(MessageType::Normal)
-                if stanza.facts & (Facts::RESULT | Facts::BODY) == Facts::RESULT && is_for_one_client() =>
+                if stanza.facts & (Facts::RESULT | Facts::BODY) == Facts::RESULT
+                    && is_for_one_client() =>
             {
                 0
             }
@@ -125,7 +165,12 @@ impl Session {
                 self.copy_cost(stanza)
             }
             // No client gets this stanza.
-            Kind::Iq(_) if !self.resources.iter().any(|client| stanza.to.as_ref() == Some(&client.jid)) => {
+            Kind::Iq(_)
+                if !self
+                    .resources
+                    .iter()
+                    .any(|client| stanza.to.as_ref() == Some(&client.jid)) =>
+            {
                 return true;
             }
             _ => 0,
@@ -140,41 +185,69 @@ impl Session {
         };
         let is_full = self.has_full_queue(step) && !is_awaited();
         // The account itself asks its user to approve the subscription of a stranger (XEP-0060 §8.6).
-        let is_form =
-            || stanza.kind == Kind::Message(MessageType::Normal) && stanza.child("x", ns::DATA).is_some();
+        let is_form = || {
+            stanza.kind == Kind::Message(MessageType::Normal)
+                && stanza.child("x", ns::DATA).is_some()
+        };
         let is_counted = |from: &Jid| match self.is_own(from) {
             true => is_full && from.is_bare() && is_form(),
             false => !self.hides_presence(&from.to_bare(), step),
         };
-        if (copies == 0 && !is_full && !stanza.is_request()) || !stanza.from.as_ref().is_some_and(is_counted)
+        if (copies == 0 && !is_full && !stanza.is_request())
+            || !stanza.from.as_ref().is_some_and(is_counted)
         {
             return true;
         }
-        let (relation, now) = (self.relation(stanza.from.as_ref()), Duration::from_millis(step.now.0));
+        let (relation, now) = (
+            self.relation(stanza.from.as_ref()),
+            Duration::from_millis(step.now.0),
+        );
         let is_request = stanza.is_request() && relation != Relation::Contact;
         let (limits, budget) = (&step.options.limits, self.budget_of(relation));
         let limit = match () {
             () if is_full && relation == Relation::Stranger => "resume_queue_max",
-            () if is_request && !budget.answers.wait_time(1, &message_rate(limits), now).is_zero() => {
+            () if is_request
+                && !budget
+                    .answers
+                    .wait_time(1, &message_rate(limits), now)
+                    .is_zero() =>
+            {
                 "sent_bytes_per_minute_max"
             }
-            () if copies > 0 && !budget.copies.take(copies, &work_rate(limits), now) => "work_per_minute_max",
+            () if copies > 0 && !budget.copies.take(copies, &work_rate(limits), now) => {
+                "work_per_minute_max"
+            }
             () => {
                 budget.unanswered = budget.unanswered.saturating_add(is_request.into());
                 return true;
             }
         };
-        step.out.budget_excess = Some(self.transient.budget.excess(self.address.clone(), limit, true, step));
+        step.out.budget_excess = Some(self.transient.budget.excess(
+            self.address.clone(),
+            limit,
+            true,
+            step,
+        ));
         false
     }
 
     /// The time until a contact may get the last items of the account once more. Zero: it gets them now, and is charged.
-    pub(crate) fn delay_of_items(&mut self, contact: &BareJid, bytes: usize, env: &Env<'_>) -> Duration {
-        let (now, cost) = (Duration::from_millis(env.now.0), LAST_ITEMS_RATE.tokens.min(bytes as u64));
+    pub(crate) fn delay_of_items(
+        &mut self,
+        contact: &BareJid,
+        bytes: usize,
+        env: &Env<'_>,
+    ) -> Duration {
+        let (now, cost) = (
+            Duration::from_millis(env.now.0),
+            LAST_ITEMS_RATE.tokens.min(bytes as u64),
+        );
         if bytes < ITEMS_FREE {
             return Duration::ZERO;
         }
-        let Some(bucket) = self.user_bucket(contact.as_str(), now) else { return MINUTE };
+        let Some(bucket) = self.user_bucket(contact.as_str(), now) else {
+            return MINUTE;
+        };
         match bucket.take(cost, &LAST_ITEMS_RATE, now) {
             true => Duration::ZERO,
             false => bucket.wait_time(cost, &LAST_ITEMS_RATE, now).min(MINUTE),
@@ -182,9 +255,18 @@ impl Session {
     }
 
     /// Reports that last items for a contact were delayed or refused.
-    pub(crate) fn report_items(&mut self, contact: BareJid, is_refused: bool, step: &mut Step<'_, Self>) {
-        step.out.budget_excess =
-            Some(self.transient.budget.excess(contact, "work_per_minute_max", is_refused, step));
+    pub(crate) fn report_items(
+        &mut self,
+        contact: BareJid,
+        is_refused: bool,
+        step: &mut Step<'_, Self>,
+    ) {
+        step.out.budget_excess = Some(self.transient.budget.excess(
+            contact,
+            "work_per_minute_max",
+            is_refused,
+            step,
+        ));
     }
 
     /// The bucket of another user. `None`: too many users have used theirs lately.

@@ -14,8 +14,10 @@ impl Session {
         contacts: Vec<(BareJid, bool)>,
         step: &mut Step<'_, Self>,
     ) {
-        let clients =
-            self.resources.iter().filter(|it| !contacts.is_empty() && (it.interested || it.is_available()));
+        let clients = self
+            .resources
+            .iter()
+            .filter(|it| !contacts.is_empty() && (it.interested || it.is_available()));
         let sids: Vec<_> = clients.map(|client| client.sid).collect();
         let change = DeferredChange::Contacts(contacts);
         for sid in sids {
@@ -27,37 +29,61 @@ impl Session {
 
     /// The number of changed contacts that a client does not know yet.
     pub(in crate::session) fn unannounced_len(&self, sid: SessionId) -> usize {
-        self.deferred(sid).map_or(0, |deferred| deferred.contacts.len())
+        self.deferred(sid)
+            .map_or(0, |deferred| deferred.contacts.len())
     }
 
     /// Announces the next contacts when half of the window is free. A disconnected client gets them after its resumption.
     pub(super) fn release_contacts(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         while let len @ 1.. = self.unannounced_len(sid)
-            && self.resource(sid).is_some_and(|client| client.is_attached())
-            && let free = WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load))
+            && self
+                .resource(sid)
+                .is_some_and(|client| client.is_attached())
+            && let free =
+                WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load))
             && free >= WINDOW / 2
             && self.has_read_enough(sid, step)
         {
-            let next = self.deferred(sid).into_iter().flat_map(|deferred| &deferred.contacts).take(free);
-            let next: Vec<_> = next.map(|(contact, is_probed)| (contact.clone(), *is_probed)).collect();
+            let next = self
+                .deferred(sid)
+                .into_iter()
+                .flat_map(|deferred| &deferred.contacts)
+                .take(free);
+            let next: Vec<_> = next
+                .map(|(contact, is_probed)| (contact.clone(), *is_probed))
+                .collect();
             self.change_deferred(sid, &DeferredChange::Announced(next.len()), step);
             for ((contact, _), remaining) in next.iter().zip((0..len).rev()) {
                 self.push_to_client(sid, contact, remaining, step);
             }
-            let is_visible =
-                |contact: &BareJid| self.roster.is_to(contact) && !self.hides_presence(contact, step);
-            let probed = next.into_iter().filter(|(contact, is_probed)| *is_probed && is_visible(contact));
+            let is_visible = |contact: &BareJid| {
+                self.roster.is_to(contact) && !self.hides_presence(contact, step)
+            };
+            let probed = next
+                .into_iter()
+                .filter(|(contact, is_probed)| *is_probed && is_visible(contact));
             self.probe_new_contacts(sid, probed.map(|(contact, _)| contact).collect(), step);
         }
     }
 
-    fn probe_new_contacts(&mut self, sid: SessionId, contacts: Vec<BareJid>, step: &mut Step<'_, Self>) {
-        if contacts.is_empty() || !self.resource(sid).is_some_and(|client| client.is_available()) {
+    fn probe_new_contacts(
+        &mut self,
+        sid: SessionId,
+        contacts: Vec<BareJid>,
+        step: &mut Step<'_, Self>,
+    ) {
+        if contacts.is_empty()
+            || !self
+                .resource(sid)
+                .is_some_and(|client| client.is_available())
+        {
             return;
         }
         let probe = self.probe_of(sid, step);
         let window = self.transient.windows.entry(sid);
-        contacts.iter().for_each(|contact| window.expect(contact.clone(), Expected::Presence, step));
+        contacts
+            .iter()
+            .for_each(|contact| window.expect(contact.clone(), Expected::Presence, step));
         self.send_probe(sid, self.marked(probe), contacts, step);
     }
 }

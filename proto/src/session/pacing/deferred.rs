@@ -87,7 +87,9 @@ impl State for DeferredWork {
                 self.stanzas.push_back(stanza);
             }
             DeferredChange::Remove(index) => {
-                let Some(stanza) = self.stanzas.remove(index) else { return };
+                let Some(stanza) = self.stanzas.remove(index) else {
+                    return;
+                };
                 self.bytes -= stanza.xml.len();
                 self.points = self.points.saturating_sub(stanza.points);
             }
@@ -104,7 +106,9 @@ impl State for DeferredWork {
                     .into_iter()
                     .for_each(|(it, is_probed)| *self.contacts.entry(it).or_default() |= is_probed);
             }
-            DeferredChange::Announced(count) => (0..count).for_each(|_| drop(self.contacts.pop_first())),
+            DeferredChange::Announced(count) => {
+                (0..count).for_each(|_| drop(self.contacts.pop_first()))
+            }
         }
     }
 }
@@ -118,14 +122,19 @@ impl DeferredWork {
     /// Whether a request or a presence must wait behind the deferred stanzas.
     pub(super) fn precedes(&self, stanza: &Stanza, is_bulk: bool) -> bool {
         // Unavailable presence also leaves all rooms (RFC 6121 §4.6.3).
-        let leaves = stanza.kind == Kind::Presence(PresenceType::Unavailable) && stanza.to.is_none();
-        self.stanzas.iter().any(|deferred| match &deferred.precedes {
-            Precedes::Requests => true,
-            Precedes::Nothing => is_bulk,
-            Precedes::RequestsTo(address) | Precedes::AllTo(address) => {
-                is_bulk || leaves || stanza.to.as_ref().is_some_and(|to| belongs_to(to, address))
-            }
-        })
+        let leaves =
+            stanza.kind == Kind::Presence(PresenceType::Unavailable) && stanza.to.is_none();
+        self.stanzas
+            .iter()
+            .any(|deferred| match &deferred.precedes {
+                Precedes::Requests => true,
+                Precedes::Nothing => is_bulk,
+                Precedes::RequestsTo(address) | Precedes::AllTo(address) => {
+                    is_bulk
+                        || leaves
+                        || stanza.to.as_ref().is_some_and(|to| belongs_to(to, address))
+                }
+            })
     }
 
     /// The index of the first stanza to a room, if a join of that room waits.

@@ -41,12 +41,19 @@ impl Session {
             contacts.retain(|contact| !self.skips_probe(sid, contact, step));
         }
 
-        let (hosted, others): (Vec<_>, Vec<_>) =
-            contacts.into_iter().partition(|contact| is_hosted(contact, step));
+        let (hosted, others): (Vec<_>, Vec<_>) = contacts
+            .into_iter()
+            .partition(|contact| is_hosted(contact, step));
         let mut plain = Stanza::presence(PresenceType::Probe);
         plain.from.clone_from(&probe.from);
-        for (stanza, to) in [(plain, others), (probe, hosted)].into_iter().filter(|(_, to)| !to.is_empty()) {
-            step.out.effects.push(Effect::Fanout { stanza, to: to.into_iter().map(Into::into).collect() });
+        for (stanza, to) in [(plain, others), (probe, hosted)]
+            .into_iter()
+            .filter(|(_, to)| !to.is_empty())
+        {
+            step.out.effects.push(Effect::Fanout {
+                stanza,
+                to: to.into_iter().map(Into::into).collect(),
+            });
         }
     }
 
@@ -64,14 +71,26 @@ impl Session {
             return self.send_probe(sid, probe, contacts, step);
         }
         let xml = String::from_utf8_lossy(&probe.to_xml()).into_owned();
-        self.change_deferred(sid, &DeferredChange::Probe(DeferredProbe { xml, scope, after: None }), step);
+        self.change_deferred(
+            sid,
+            &DeferredChange::Probe(DeferredProbe {
+                xml,
+                scope,
+                after: None,
+            }),
+            step,
+        );
         self.transient.windows.entry(sid).wake_at(step.now);
         self.release_probes(sid, step);
     }
 
     /// Marks the probe of an account with shared contacts, so that it can wait at a contact who does not know the group yet.
     pub(super) fn marked(&self, probe: Stanza) -> Stanza {
-        if self.roster.has_shared() { probe.with_id(PROBE_ID) } else { probe }
+        if self.roster.has_shared() {
+            probe.with_id(PROBE_ID)
+        } else {
+            probe
+        }
     }
 
     /// Up to `count` receivers of a probe that follow this contact.
@@ -84,7 +103,9 @@ impl Session {
     ) -> Vec<BareJid> {
         let is_in_scope = |contact: &BareJid| match scope {
             ProbeScope::All => true,
-            ProbeScope::HostedExcept(except) => is_hosted(contact, env) && !except.contains::<Jid>(contact),
+            ProbeScope::HostedExcept(except) => {
+                is_hosted(contact, env) && !except.contains::<Jid>(contact)
+            }
             ProbeScope::Site(site) => env.options.is_at(contact, *site),
         };
         let contacts = self.roster.addresses(after, |item| item.to).into_iter();
@@ -95,15 +116,21 @@ impl Session {
     /// Sends the next probes when half of the window is free. The answers would end the session of a disconnected client.
     pub(super) fn release_probes(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         while let Some(client) = self.resource(sid).filter(|client| client.is_attached())
-            && let Some(next) = self.deferred(sid).and_then(|deferred| deferred.probes.first())
-            && let free = WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load))
+            && let Some(next) = self
+                .deferred(sid)
+                .and_then(|deferred| deferred.probes.first())
+            && let free =
+                WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load))
             && free >= WINDOW / 2
         {
             let (next, is_available) = (next.clone(), client.is_available());
             if !self.has_read_enough(sid, step) {
                 return;
             }
-            let Some(probe) = Stanza::parse(next.xml.as_bytes()).ok().filter(|_| is_available) else {
+            let Some(probe) = Stanza::parse(next.xml.as_bytes())
+                .ok()
+                .filter(|_| is_available)
+            else {
                 self.change_deferred(sid, &DeferredChange::Probed(None), step);
                 continue;
             };
@@ -115,7 +142,9 @@ impl Session {
                 ProbeScope::HostedExcept(_) => Expected::Optional,
             };
             let window = self.transient.windows.entry(sid);
-            contacts.iter().for_each(|contact| window.expect(contact.clone(), expected.clone(), step));
+            contacts
+                .iter()
+                .for_each(|contact| window.expect(contact.clone(), expected.clone(), step));
             self.send_probe(sid, probe, contacts, step);
         }
     }

@@ -73,10 +73,22 @@ impl Window {
             Expected::JoinComplete if is_hosted => JOIN_LOAD,
             Expected::JoinComplete | Expected::Answer(_) => QUERY_LOAD,
         };
-        let is_certain = is_hosted && location == Location::Here && !matches!(expected, Expected::Optional);
-        let until =
-            ClusterTime(env.now.0 + if is_certain { CERTAIN_ANSWER_MILLIS } else { UNCERTAIN_ANSWER_MILLIS });
-        self.open.push(OpenRequest { from, expected, load, until });
+        let is_certain =
+            is_hosted && location == Location::Here && !matches!(expected, Expected::Optional);
+        let until = ClusterTime(
+            env.now.0
+                + if is_certain {
+                    CERTAIN_ANSWER_MILLIS
+                } else {
+                    UNCERTAIN_ANSWER_MILLIS
+                },
+        );
+        self.open.push(OpenRequest {
+            from,
+            expected,
+            load,
+            until,
+        });
         self.wake_at(until);
     }
 
@@ -111,16 +123,25 @@ impl Windows {
 
     /// The window of a client. It is created if needed.
     pub(super) fn entry(&mut self, sid: SessionId) -> &mut Window {
-        let index = self.0.iter().position(|window| window.sid == sid).unwrap_or_else(|| {
-            self.0.push(Window { sid, ..Window::default() });
-            self.0.len() - 1
-        });
+        let index = self
+            .0
+            .iter()
+            .position(|window| window.sid == sid)
+            .unwrap_or_else(|| {
+                self.0.push(Window {
+                    sid,
+                    ..Window::default()
+                });
+                self.0.len() - 1
+            });
         &mut self.0[index]
     }
 
     /// Removes the window of a client if nothing needs it.
     pub(super) fn end_release(&mut self, sid: SessionId, is_bound: bool, has_work: bool) {
-        self.0.retain(|window| window.sid != sid || is_bound && (has_work || !window.open.is_empty()));
+        self.0.retain(|window| {
+            window.sid != sid || is_bound && (has_work || !window.open.is_empty())
+        });
         if self.0.is_empty() {
             self.0 = Vec::new();
         }
@@ -128,7 +149,9 @@ impl Windows {
 
     /// Notes a stanza for a client, which can complete a request.
     pub(in crate::session) fn note(&mut self, sid: SessionId, stanza: &Stanza, now: ClusterTime) {
-        let Some(window) = self.0.iter_mut().find(|window| window.sid == sid) else { return };
+        let Some(window) = self.0.iter_mut().find(|window| window.sid == sid) else {
+            return;
+        };
         window.unreported += stanza.bytes();
         let Some(from) = &stanza.from else { return };
         let is_completed = |request: &OpenRequest| {
@@ -136,7 +159,10 @@ impl Windows {
                 && match &request.expected {
                     Expected::Presence | Expected::Optional => true,
                     Expected::JoinComplete => {
-                        matches!(stanza.kind, Kind::Message(_) | Kind::Presence(PresenceType::Error))
+                        matches!(
+                            stanza.kind,
+                            Kind::Message(_) | Kind::Presence(PresenceType::Error)
+                        )
                     }
                     Expected::Answer(id) => stanza.is_answer() && stanza.id.as_ref() == Some(id),
                 }

@@ -63,7 +63,10 @@ pub struct Item {
 impl Roster {
     /// An item as clients see it.
     pub fn item(&self, contact: &BareJid) -> Option<Cow<'_, Item>> {
-        merge(self.personal(contact), self.shared().and_then(|shared| shared.item(contact)))
+        merge(
+            self.personal(contact),
+            self.shared().and_then(|shared| shared.item(contact)),
+        )
     }
 
     /// Whether the roster has an item for this address.
@@ -73,14 +76,22 @@ impl Roster {
 
     /// All items as clients see them, in order of their addresses.
     pub fn iter(&self) -> impl Iterator<Item = (&BareJid, Cow<'_, Item>)> {
-        self.addresses(None, |_| true).into_iter().filter_map(|contact| Some((contact, self.item(contact)?)))
+        self.addresses(None, |_| true)
+            .into_iter()
+            .filter_map(|contact| Some((contact, self.item(contact)?)))
     }
 
     /// The addresses that follow `after`, in order: all shared contacts, and the personal ones that are selected.
-    pub fn addresses(&self, after: Option<&BareJid>, is_selected: impl Fn(&Item) -> bool) -> Vec<&BareJid> {
+    pub fn addresses(
+        &self,
+        after: Option<&BareJid>,
+        is_selected: impl Fn(&Item) -> bool,
+    ) -> Vec<&BareJid> {
         let personal = self.items.after(after).iter();
-        let mut all: Vec<_> =
-            personal.filter(|(_, item)| is_selected(item)).map(|(contact, _)| contact).collect();
+        let mut all: Vec<_> = personal
+            .filter(|(_, item)| is_selected(item))
+            .map(|(contact, _)| contact)
+            .collect();
         if let Some(shared) = self.shared() {
             all.extend(shared.addresses(after));
             all.sort();
@@ -106,12 +117,20 @@ impl Roster {
 
     /// An upper bound of the number of items that is fast to compute. It is exact without shared contacts.
     pub(super) fn len_max(&self) -> usize {
-        self.items.len() + self.lists().iter().map(|list| list.members().len()).sum::<usize>()
+        self.items.len()
+            + self
+                .lists()
+                .iter()
+                .map(|list| list.members().len())
+                .sum::<usize>()
     }
 
     /// The approximate memory of the personal items, in bytes.
     pub fn bytes(&self) -> usize {
-        self.items.iter().map(|(contact, item)| contact.as_str().len() + item.bytes()).sum()
+        self.items
+            .iter()
+            .map(|(contact, item)| contact.as_str().len() + item.bytes())
+            .sum()
     }
 
     /// Whether the roster has no contacts.
@@ -122,7 +141,12 @@ impl Roster {
     /// The version of the roster (RFC 6121 §2.6). It is derived from the content, so it needs no counter in the store.
     pub fn version(&self) -> String {
         let personal = format!("{:016x}-{}", self.digest, self.items.len());
-        match self.lists().iter().map(MemberList::digest).reduce(|all, one| all ^ one) {
+        match self
+            .lists()
+            .iter()
+            .map(MemberList::digest)
+            .reduce(|all, one| all ^ one)
+        {
             Some(shared) => format!("{personal}-{shared:032x}"),
             None => personal,
         }
@@ -155,21 +179,39 @@ impl Item {
     /// The approximate memory of the item, in bytes.
     fn bytes(&self) -> usize {
         const ITEM_BYTES: usize = 128;
-        let groups: usize = self.groups.iter().map(|group| group.len() + size_of::<String>()).sum();
+        let groups: usize = self
+            .groups
+            .iter()
+            .map(|group| group.len() + size_of::<String>())
+            .sum();
         ITEM_BYTES + self.name.as_ref().map_or(0, String::len) + groups
     }
 
     fn digest(&self, contact: &BareJid) -> u64 {
         let mut hash = Sha256::new();
-        let flags = [self.to, self.from, self.ask, self.approved, self.name.is_some()].map(u8::from);
+        let flags = [
+            self.to,
+            self.from,
+            self.ask,
+            self.approved,
+            self.name.is_some(),
+        ]
+        .map(u8::from);
         hash.update(flags);
         // Lengths keep two different items from looking alike.
         let texts = [contact.as_str(), self.name.as_deref().unwrap_or_default()];
-        for text in texts.into_iter().chain(self.groups.iter().map(String::as_str)) {
+        for text in texts
+            .into_iter()
+            .chain(self.groups.iter().map(String::as_str))
+        {
             hash.update((text.len() as u64).to_be_bytes());
             hash.update(text);
         }
         let digest: [u8; 32] = hash.finalize().into();
-        u64::from_be_bytes(*digest.first_chunk().expect("a SHA-256 has more than 8 bytes"))
+        u64::from_be_bytes(
+            *digest
+                .first_chunk()
+                .expect("a SHA-256 has more than 8 bytes"),
+        )
     }
 }

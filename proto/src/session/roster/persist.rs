@@ -23,7 +23,9 @@ impl Session {
         request: Option<Stanza>,
         step: &mut Step<'_, Self>,
     ) {
-        if let Some(writes) = self.change_contact(&contact, &self.contact(&contact), &(item, request), step) {
+        if let Some(writes) =
+            self.change_contact(&contact, &self.contact(&contact), &(item, request), step)
+        {
             step.persist(writes);
         }
     }
@@ -43,7 +45,9 @@ impl Session {
         };
         step.on_repetition(|| Undo::Contact(contact.clone(), Box::new([old.clone(), new.clone()])));
         step.store(writes, move |session, reply, step| {
-            let Err(error) = reply else { return then(session, Ok(()), step) };
+            let Err(error) = reply else {
+                return then(session, Ok(()), step);
+            };
             if session.revert_contact(&contact, [old, new], step) {
                 session.push_roster_item(&contact, step);
             }
@@ -53,7 +57,10 @@ impl Session {
 
     /// The item and the subscription request of a contact.
     pub(in crate::session) fn contact(&self, contact: &BareJid) -> StoredContact {
-        (self.roster.personal(contact).cloned(), self.requests.get(contact).cloned())
+        (
+            self.roster.personal(contact).cloned(),
+            self.requests.get(contact).cloned(),
+        )
     }
 
     /// Applies a change and returns its writes, if it has any. Each change is pushed at once, so that clients see all
@@ -69,7 +76,12 @@ impl Session {
         if old.0 != new.0 {
             writes.push(ROSTER.set_or_remove(&self.address, contact, new.0.as_ref()));
             if old.0.is_some() != new.0.is_some() && references::is_local(contact, step.options) {
-                writes.push(references::write(contact, &self.address, references::CONTACT, new.0.is_some()));
+                writes.push(references::write(
+                    contact,
+                    &self.address,
+                    references::CONTACT,
+                    new.0.is_some(),
+                ));
             }
             let before = self.roster.item(contact).map(Cow::into_owned);
             self.commit(Change::Item(contact.clone(), new.0.clone()), step);
@@ -108,8 +120,14 @@ type StoredContact = (Option<Item>, Option<Stanza>);
 
 impl FromIterator<(BareJid, Item)> for Roster {
     fn from_iter<I: IntoIterator<Item = (BareJid, Item)>>(items: I) -> Self {
-        let mut roster = Self { items: BTreeMap::from_iter(items).into(), ..Self::default() };
-        roster.digest = roster.items.iter().fold(0, |digest, (contact, item)| digest ^ item.digest(contact));
+        let mut roster = Self {
+            items: BTreeMap::from_iter(items).into(),
+            ..Self::default()
+        };
+        roster.digest = roster
+            .items
+            .iter()
+            .fold(0, |digest, (contact, item)| digest ^ item.digest(contact));
         roster
     }
 }

@@ -31,10 +31,14 @@ impl Session {
         // §2.3.3: only the account's clients, privileged components and the server (for administrators) may read or change the
         // roster.
         let sid = self.sid_of_sender(iq);
-        let is_server =
-            self.exists && iq.from.as_ref().is_some_and(|from| step.options.is_host_address(from));
+        let is_server = self.exists
+            && iq
+                .from
+                .as_ref()
+                .is_some_and(|from| step.options.is_host_address(from));
         let rights = step.options.component_rights(iq.from.as_ref());
-        let is_privileged = self.exists && rights.is_some_and(|rights| rights.rosters.allows(iq.kind));
+        let is_privileged =
+            self.exists && rights.is_some_and(|rights| rights.rosters.allows(iq.kind));
         if sid.is_none() && !is_server && !is_privileged {
             let text = "Only its owner may see or change a contact list.";
             return step.refuse(iq, Condition::Forbidden.text(text));
@@ -54,8 +58,14 @@ impl Session {
             Ok(RosterUpdate { contact, .. }) if contact == self.address => {
                 step.refuse(iq, Condition::NotAllowed.text("This is your own address."));
             }
-            Ok(RosterUpdate { contact, content: None }) => self.roster_remove(contact, iq.clone(), step),
-            Ok(RosterUpdate { contact, content: Some((name, groups)) }) => {
+            Ok(RosterUpdate {
+                contact,
+                content: None,
+            }) => self.roster_remove(contact, iq.clone(), step),
+            Ok(RosterUpdate {
+                contact,
+                content: Some((name, groups)),
+            }) => {
                 let bytes_before = self.roster.personal(&contact).map(Item::bytes);
                 let mut item = self.roster.personal_part(&contact, name, groups);
                 let is_full = match bytes_before {
@@ -103,7 +113,9 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) {
         if let Some(sid) = sid
-            && self.resource(sid).is_some_and(|resource| !resource.interested)
+            && self
+                .resource(sid)
+                .is_some_and(|resource| !resource.interested)
         {
             self.commit(Change::Interested(sid), step);
         }
@@ -111,8 +123,13 @@ impl Session {
         if query.attr("ver") == Some(&version) {
             return step.route(iq.result(None)); // §2.6.3: the client has this version
         }
-        let items = self.roster.iter().map(|(contact, item)| element(contact, Some(&item)));
-        let roster = el("query", ns::ROSTER).with("ver", version).children_of(items);
+        let items = self
+            .roster
+            .iter()
+            .map(|(contact, item)| element(contact, Some(&item)));
+        let roster = el("query", ns::ROSTER)
+            .with("ver", version)
+            .children_of(items);
         step.route(iq.result(Some(&roster)));
     }
 
@@ -124,9 +141,14 @@ impl Session {
             self.push_roster_item(&contact, step); // §2.3.2: a set is pushed, whatever it changes
         }
         // A subscription answers the request for it.
-        let request =
-            self.requests.get(&contact).filter(|_| !item.as_ref().is_some_and(|item| item.from)).cloned();
-        self.save(contact, item, request, step, move |_, done, step| answer(&iq, done, step));
+        let request = self
+            .requests
+            .get(&contact)
+            .filter(|_| !item.as_ref().is_some_and(|item| item.from))
+            .cloned();
+        self.save(contact, item, request, step, move |_, done, step| {
+            answer(&iq, done, step)
+        });
     }
 
     /// §2.5: a removed contact is also informed that the subscriptions have ended.
@@ -139,10 +161,15 @@ impl Session {
             return step.refuse(&iq, error);
         }
         let state = self.subscription_state(&contact);
-        let presence_of_type =
-            |kind| Stanza::presence(kind).with_from(self.address.clone()).with_to(contact.clone());
-        let (unsubscribe, unsubscribed) =
-            (presence_of_type(PresenceType::Unsubscribe), presence_of_type(PresenceType::Unsubscribed));
+        let presence_of_type = |kind| {
+            Stanza::presence(kind)
+                .with_from(self.address.clone())
+                .with_to(contact.clone())
+        };
+        let (unsubscribe, unsubscribed) = (
+            presence_of_type(PresenceType::Unsubscribe),
+            presence_of_type(PresenceType::Unsubscribed),
+        );
         if state.to || state.ask {
             step.route(unsubscribe);
         }
@@ -152,11 +179,17 @@ impl Session {
         if state.from || state.pending_in {
             step.route(unsubscribed);
         }
-        self.save(contact, None, None, step, move |_, done, step| answer(&iq, done, step));
+        self.save(contact, None, None, step, move |_, done, step| {
+            answer(&iq, done, step)
+        });
     }
 
     /// Sends a roster push to the interested resources (§2.1.6).
-    pub(in crate::session) fn push_roster_item(&mut self, contact: &BareJid, step: &mut Step<'_, Self>) {
+    pub(in crate::session) fn push_roster_item(
+        &mut self,
+        contact: &BareJid,
+        step: &mut Step<'_, Self>,
+    ) {
         for sid in self.sids() {
             self.push_to_client(sid, contact, self.unannounced_len(sid), step);
         }
@@ -171,11 +204,23 @@ impl Session {
         remaining: usize,
         step: &mut Step<'_, Self>,
     ) {
-        let Some(client) = self.resource(sid).filter(|client| client.interested) else { return };
-        let suffix = if remaining > 0 { format!(".{remaining}") } else { String::new() };
+        let Some(client) = self.resource(sid).filter(|client| client.interested) else {
+            return;
+        };
+        let suffix = if remaining > 0 {
+            format!(".{remaining}")
+        } else {
+            String::new()
+        };
         let item = element(contact, self.roster.item(contact).as_deref());
-        let query = el("query", ns::ROSTER).with("ver", self.roster.version() + &suffix).child(item);
-        let push = Stanza::iq(IqType::Set, &format!("push-{:016x}{suffix}", step.random), Some(&query));
+        let query = el("query", ns::ROSTER)
+            .with("ver", self.roster.version() + &suffix)
+            .child(item);
+        let push = Stanza::iq(
+            IqType::Set,
+            &format!("push-{:016x}{suffix}", step.random),
+            Some(&query),
+        );
         self.deliver(sid, push.with_to(client.jid.clone()), step);
     }
 }
@@ -211,14 +256,26 @@ fn parse_update(query: &Element) -> Result<RosterUpdate, StanzaError> {
     let jid = item.attr("jid").ok_or(Condition::BadRequest)?;
     let contact = Jid::new(jid)?.into_bare();
     if item.attr("subscription") == Some("remove") {
-        return Ok(RosterUpdate { contact, content: None });
+        return Ok(RosterUpdate {
+            contact,
+            content: None,
+        });
     }
-    let name = item.attr("name").filter(|name| !name.is_empty()).map(ToOwned::to_owned);
-    if name.as_ref().is_some_and(|name| name.len() > NAME_BYTES_MAX) {
+    let name = item
+        .attr("name")
+        .filter(|name| !name.is_empty())
+        .map(ToOwned::to_owned);
+    if name
+        .as_ref()
+        .is_some_and(|name| name.len() > NAME_BYTES_MAX)
+    {
         return Err(too_long());
     }
     let mut groups = BTreeSet::new();
-    for group in item.children().filter(|child| child.is("group", ns::ROSTER)) {
+    for group in item
+        .children()
+        .filter(|child| child.is("group", ns::ROSTER))
+    {
         let group = group.text();
         if group.is_empty() {
             return Err(Condition::NotAcceptable.text("A group needs a name."));
@@ -234,7 +291,10 @@ fn parse_update(query: &Element) -> Result<RosterUpdate, StanzaError> {
             return Err(Condition::BadRequest.text("This names a group twice."));
         }
     }
-    Ok(RosterUpdate { contact, content: Some((name, groups)) })
+    Ok(RosterUpdate {
+        contact,
+        content: Some((name, groups)),
+    })
 }
 
 fn too_long() -> StanzaError {
@@ -245,14 +305,19 @@ fn too_long() -> StanzaError {
 /// An item as the protocol writes it; `None`: it was removed.
 pub(crate) fn element(contact: &BareJid, item: Option<&Item>) -> Element {
     let element = el("item", ns::ROSTER).with("jid", contact.to_string());
-    let Some(item) = item else { return element.with("subscription", "remove") };
+    let Some(item) = item else {
+        return element.with("subscription", "remove");
+    };
     let subscription = match (item.to, item.from) {
         (false, false) => "none",
         (true, false) => "to",
         (false, true) => "from",
         (true, true) => "both",
     };
-    let groups = item.groups.iter().map(|group| el("group", ns::ROSTER).text_of(group));
+    let groups = item
+        .groups
+        .iter()
+        .map(|group| el("group", ns::ROSTER).text_of(group));
     element
         .with("subscription", subscription)
         .with_some("name", item.name.as_deref())

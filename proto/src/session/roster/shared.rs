@@ -44,7 +44,12 @@ impl Eq for Unreplicated {}
 
 impl SharedContacts {
     fn of(own: &BareJid, lists: Vec<MemberList>) -> Option<Box<Self>> {
-        (!lists.is_empty()).then(|| Box::new(Self { own: own.clone(), lists }))
+        (!lists.is_empty()).then(|| {
+            Box::new(Self {
+                own: own.clone(),
+                lists,
+            })
+        })
     }
 
     pub(super) fn contains(&self, contact: &BareJid) -> bool {
@@ -56,16 +61,27 @@ impl SharedContacts {
         let mut addresses = vec![];
         for members in self.lists.iter().map(MemberList::members) {
             let first = members.partition_point(|member| Some(&member.address) <= after);
-            addresses.extend(members[first..].iter().map(|it| &it.address).filter(|it| **it != self.own));
+            addresses.extend(
+                members[first..]
+                    .iter()
+                    .map(|it| &it.address)
+                    .filter(|it| **it != self.own),
+            );
         }
         addresses
     }
 
     /// The item that the groups alone give a contact.
     pub(super) fn item(&self, contact: &BareJid) -> Option<Item> {
-        let mut item = Item { to: true, from: true, ..Item::default() };
+        let mut item = Item {
+            to: true,
+            from: true,
+            ..Item::default()
+        };
         for list in self.lists.iter().filter(|_| *contact != self.own) {
-            let Some(member) = list.member(contact) else { continue };
+            let Some(member) = list.member(contact) else {
+                continue;
+            };
             item.groups.insert(list.name().to_owned());
             item.name = item.name.or_else(|| member.name.clone());
         }
@@ -75,7 +91,9 @@ impl SharedContacts {
 
 /// A personal item keeps its name and its groups. The subscription is `both` as long as a group shares the contact.
 pub(super) fn merge(personal: Option<&Item>, shared: Option<Item>) -> Option<Cow<'_, Item>> {
-    let Some(mut item) = shared else { return personal.map(Cow::Borrowed) };
+    let Some(mut item) = shared else {
+        return personal.map(Cow::Borrowed);
+    };
     if let Some(personal) = personal {
         item.name = personal.name.clone().or(item.name);
         item.groups.extend(personal.groups.iter().cloned());
@@ -91,7 +109,10 @@ pub fn with_shared_contacts(
 ) -> Vec<(BareJid, Item)> {
     let mut roster = Roster::from_iter(stored);
     roster.share_offline(account, lists);
-    roster.iter().map(|(contact, item)| (BareJid::clone(contact), Item::clone(&item))).collect()
+    roster
+        .iter()
+        .map(|(contact, item)| (BareJid::clone(contact), Item::clone(&item)))
+        .collect()
 }
 
 impl Roster {
@@ -122,11 +143,19 @@ impl Roster {
         groups: BTreeSet<String>,
     ) -> Item {
         let known = self.personal(contact).cloned().unwrap_or_default();
-        let shared = self.shared().and_then(|shared| shared.item(contact)).unwrap_or_default();
-        let name =
-            name.filter(|name| known.name.as_ref() == Some(name) || shared.name.as_ref() != Some(name));
-        let is_personal = |group: &String| known.groups.contains(group) || !shared.groups.contains(group);
-        Item { name, groups: groups.into_iter().filter(is_personal).collect(), ..known }
+        let shared = self
+            .shared()
+            .and_then(|shared| shared.item(contact))
+            .unwrap_or_default();
+        let name = name
+            .filter(|name| known.name.as_ref() == Some(name) || shared.name.as_ref() != Some(name));
+        let is_personal =
+            |group: &String| known.groups.contains(group) || !shared.groups.contains(group);
+        Item {
+            name,
+            groups: groups.into_iter().filter(is_personal).collect(),
+            ..known
+        }
     }
 
     /// The change that leads to these lists. `None`: the roster has them already.
@@ -153,9 +182,15 @@ impl Roster {
                 None => contacts.extend(list.addresses().cloned()),
             }
         }
-        let left = self.lists().iter().filter(|old| !lists.iter().any(|list| is_same_group(old, list)));
+        let left = self
+            .lists()
+            .iter()
+            .filter(|old| !lists.iter().any(|list| is_same_group(old, list)));
         contacts.extend(left.flat_map(MemberList::addresses).cloned());
-        let new = SharedContacts { own: own.clone(), lists: lists.to_vec() };
+        let new = SharedContacts {
+            own: own.clone(),
+            lists: lists.to_vec(),
+        };
         let difference = |contact: BareJid| {
             let before = self.item(&contact);
             let is_changed = before != merge(self.personal(&contact), new.item(&contact));
@@ -166,7 +201,11 @@ impl Roster {
 
     /// Applies a change of the shared contacts.
     pub(in crate::session) fn share(&mut self, own: &BareJid, updates: Vec<ListUpdate>) {
-        let old = self.shared.take().map(|shared| shared.lists).unwrap_or_default();
+        let old = self
+            .shared
+            .take()
+            .map(|shared| shared.lists)
+            .unwrap_or_default();
         let list = |update| match update {
             ListUpdate::Kept(index) => old.get(index).cloned(),
             ListUpdate::Patched(index, patch) => old.get(index).map(|old| old.patched(patch)),
@@ -182,7 +221,11 @@ impl Roster {
 
     /// Only an account with clients replicates its shared contacts, because its next owner must know what the clients have.
     pub(in crate::session) fn set_online(&mut self, is_online: bool) {
-        self.offline.0 = if is_online { None } else { self.shared.take().or(self.offline.0.take()) };
+        self.offline.0 = if is_online {
+            None
+        } else {
+            self.shared.take().or(self.offline.0.take())
+        };
     }
 }
 

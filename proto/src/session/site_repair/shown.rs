@@ -45,11 +45,15 @@ impl State for ShownClients {
     fn apply(&mut self, change: ShownChange) {
         match change {
             ShownChange::Available(jid, site) => drop(self.clients.insert(jid, (site, None))),
-            ShownChange::Unavailable(all) => all.iter().for_each(|jid| _ = self.clients.remove(jid)),
+            ShownChange::Unavailable(all) => {
+                all.iter().for_each(|jid| _ = self.clients.remove(jid))
+            }
             ShownChange::Doubted(all, at) => {
                 let earlier = |old: Option<ClusterTime>| Some(old.map_or(at, |old| old.min(at)));
                 for jid in all {
-                    self.clients.entry(jid).and_modify(|(_, due)| *due = earlier(*due));
+                    self.clients
+                        .entry(jid)
+                        .and_modify(|(_, due)| *due = earlier(*due));
                 }
                 self.next = earlier(self.next);
             }
@@ -69,17 +73,34 @@ impl Session {
     }
 
     fn change_shown(&mut self, change: &ShownChange, step: &mut Step<'_, Self>) {
-        self.commit(Change::Feature(FeatureChange::new::<ShownClients>(change)), step);
+        self.commit(
+            Change::Feature(FeatureChange::new::<ShownClients>(change)),
+            step,
+        );
     }
 
     /// Records the presence of an account or a client, if it has another home.
-    pub(super) fn track_client(&mut self, from: &Jid, is_available: bool, step: &mut Step<'_, Self>) {
+    pub(super) fn track_client(
+        &mut self,
+        from: &Jid,
+        is_available: bool,
+        step: &mut Step<'_, Self>,
+    ) {
         if !is_available {
-            let Some(ShownClients { clients, .. }) = self.shown() else { return };
-            let mut gone: Vec<_> =
-                clients.get_key_value(from).map(|(jid, _)| jid.clone()).into_iter().collect();
+            let Some(ShownClients { clients, .. }) = self.shown() else {
+                return;
+            };
+            let mut gone: Vec<_> = clients
+                .get_key_value(from)
+                .map(|(jid, _)| jid.clone())
+                .into_iter()
+                .collect();
             if from.is_bare() {
-                gone.extend(clients.range(from.to_bare().resources()).map(|(jid, _)| jid.clone()));
+                gone.extend(
+                    clients
+                        .range(from.to_bare().resources())
+                        .map(|(jid, _)| jid.clone()),
+                );
             }
             if !gone.is_empty() {
                 self.change_shown(&ShownChange::Unavailable(gone), step);
@@ -91,10 +112,12 @@ impl Session {
         if site == step.options.sites.me() {
             return;
         }
-        let is_new = self.shown().is_none_or(|shown| match shown.clients.get(from) {
-            Some(known) => *known != (site, None),
-            None => shown.clients.len() < SHOWN_MAX,
-        });
+        let is_new = self
+            .shown()
+            .is_none_or(|shown| match shown.clients.get(from) {
+                Some(known) => *known != (site, None),
+                None => shown.clients.len() < SHOWN_MAX,
+            });
         if is_new
             && step.options.domain(from.domain().as_str()).is_some()
             && self.available().next().is_some()
@@ -123,15 +146,30 @@ impl Session {
 
     /// Sends unavailable presence for the next doubted clients whose time has come.
     pub(in crate::session) fn hide_doubted(&mut self, step: &mut Step<'_, Self>) {
-        let Some(shown) = self.shown().filter(|shown| shown.next.is_some_and(|at| at <= step.now)) else {
+        let Some(shown) = self
+            .shown()
+            .filter(|shown| shown.next.is_some_and(|at| at <= step.now))
+        else {
             return;
         };
-        let mut doubted: Vec<_> =
-            shown.clients.iter().filter_map(|(jid, (_, at))| Some(((*at)?, jid))).collect();
+        let mut doubted: Vec<_> = shown
+            .clients
+            .iter()
+            .filter_map(|(jid, (_, at))| Some(((*at)?, jid)))
+            .collect();
         doubted.sort();
-        let count = doubted.iter().take(HIDDEN_PER_STEP).take_while(|(at, _)| *at <= step.now).count();
-        let next = doubted.get(count).map(|(at, _)| ClusterTime(at.0.max(step.now.0 + PAUSE_MILLIS)));
-        let gone: Vec<_> = doubted[..count].iter().map(|(_, jid)| (*jid).clone()).collect();
+        let count = doubted
+            .iter()
+            .take(HIDDEN_PER_STEP)
+            .take_while(|(at, _)| *at <= step.now)
+            .count();
+        let next = doubted
+            .get(count)
+            .map(|(at, _)| ClusterTime(at.0.max(step.now.0 + PAUSE_MILLIS)));
+        let gone: Vec<_> = doubted[..count]
+            .iter()
+            .map(|(_, jid)| (*jid).clone())
+            .collect();
         self.change_shown(&ShownChange::Unavailable(gone.clone()), step);
         self.change_shown(&ShownChange::Next(next), step);
         for client in gone {
@@ -143,7 +181,10 @@ impl Session {
     /// Forgets all clients when the user has no available client any more.
     pub(in crate::session) fn forget_shown(&mut self, step: &mut Step<'_, Self>) {
         if self.shown().is_some() && self.available().next().is_none() {
-            self.commit(Change::Feature(FeatureChange::replace::<ShownClients>(None)), step);
+            self.commit(
+                Change::Feature(FeatureChange::replace::<ShownClients>(None)),
+                step,
+            );
         }
     }
 }

@@ -35,10 +35,18 @@ pub fn grant(
 ) -> Grant {
     match known {
         Some(known) if known.is_in_use(table) => Grant::InUse(known),
-        Some(known) if known.home != claimant && Some(known) != confirmed => Grant::Unconfirmed(known),
+        Some(known) if known.home != claimant && Some(known) != confirmed => {
+            Grant::Unconfirmed(known)
+        }
         _ => {
-            let version = known.map_or(0, |known| known.version.saturating_add(1)).max(now.0);
-            Grant::Free(HomeRecord { version, home: claimant, state: HomeState::Active })
+            let version = known
+                .map_or(0, |known| known.version.saturating_add(1))
+                .max(now.0);
+            Grant::Free(HomeRecord {
+                version,
+                home: claimant,
+                state: HomeState::Active,
+            })
         }
     }
 }
@@ -70,19 +78,39 @@ pub enum Upkeep {
 }
 
 /// Checks a name that does not move. No name is released during a cut, because its home could not claim it again.
-pub fn upkeep(stored: &StoredHome, usage: Usage, me: SiteId, is_cut: bool, now: Timestamp) -> Upkeep {
-    let Some(record) = stored.record().filter(|record| record.home == me) else { return Upkeep::Done };
+pub fn upkeep(
+    stored: &StoredHome,
+    usage: Usage,
+    me: SiteId,
+    is_cut: bool,
+    now: Timestamp,
+) -> Upkeep {
+    let Some(record) = stored.record().filter(|record| record.home == me) else {
+        return Upkeep::Done;
+    };
     let used = stored.decision.used.0;
-    let after =
-        |time: u64, then| if now.0 < used + time { Upkeep::Wait(Timestamp(used + time)) } else { then };
-    let unless_cut = |then| if is_cut { Upkeep::Wait(Timestamp(now.0 + GRACE / 10)) } else { then };
+    let after = |time: u64, then| {
+        if now.0 < used + time {
+            Upkeep::Wait(Timestamp(used + time))
+        } else {
+            then
+        }
+    };
+    let unless_cut = |then| {
+        if is_cut {
+            Upkeep::Wait(Timestamp(now.0 + GRACE / 10))
+        } else {
+            then
+        }
+    };
     match (record.state, usage) {
         (HomeState::Active, Usage::Stored) => Upkeep::Done,
         _ if stored.decision.record != Some(record) => Upkeep::Renew,
         (HomeState::Removed, _) => after(REMOVED_KEPT, unless_cut(Upkeep::Forget(record))),
-        (_, Usage::Unused) => {
-            after(GRACE, unless_cut(Upkeep::Release(record.with_state(HomeState::Removed))))
-        }
+        (_, Usage::Unused) => after(
+            GRACE,
+            unless_cut(Upkeep::Release(record.with_state(HomeState::Removed))),
+        ),
         _ => after(GRACE / 2, Upkeep::Renew),
     }
 }

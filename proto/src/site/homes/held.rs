@@ -60,13 +60,21 @@ pub enum Change {
 
 /// The error for a stanza that cannot be held.
 pub fn refusal() -> StanzaError {
-    let text =
-        "The recipient is moving to another site, and too many messages wait for it. Please try again later.";
-    Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait)
+    let text = "The recipient is moving to another site, and too many messages wait for it. Please try again later.";
+    Condition::ResourceConstraint
+        .text(text)
+        .of_type(ErrorType::Wait)
 }
 
 fn size_query(address: &BareJid) -> Select<Size> {
-    MOVE_HELD.size(address, Page { limit: 2 * HELD_MAX as usize, newest: true, ..Page::default() })
+    MOVE_HELD.size(
+        address,
+        Page {
+            limit: 2 * HELD_MAX as usize,
+            newest: true,
+            ..Page::default()
+        },
+    )
 }
 
 impl Machine for HeldStanzas {
@@ -78,7 +86,12 @@ impl Machine for HeldStanzas {
     }
 
     fn new(address: BareJid) -> Self {
-        Self { address, last_id: 0, size: (0, 0), measured_at: ClusterTime(0) }
+        Self {
+            address,
+            last_id: 0,
+            size: (0, 0),
+            measured_at: ClusterTime(0),
+        }
     }
 
     fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
@@ -91,13 +104,18 @@ impl Machine for HeldStanzas {
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
         let content = match input {
             Input::Stanza(stanza) => Content::Stanza(stanza),
-            Input::Order(order) => Content::Order { to: self.address.clone(), order },
+            Input::Order(order) => Content::Order {
+                to: self.address.clone(),
+                order,
+            },
             _ => return,
         };
         if let Some(error) = self.refusal(content.class(step.options), step) {
             self.commit(Change::Measured(self.size.0, self.size.1), step);
             let refused = content.stanza().filter(|_| !step.is_replay());
-            return refused.into_iter().for_each(|stanza| step.refuse(stanza, error.clone()));
+            return refused
+                .into_iter()
+                .for_each(|stanza| step.refuse(stanza, error.clone()));
         }
         let id = crate::archive::next_id(self.last_id, step.date);
         let entry = MOVE_HELD.encode(&HeldEntry {
@@ -108,7 +126,12 @@ impl Machine for HeldStanzas {
         });
         self.commit(Change::Appended(id, entry.len() as u64), step);
         let append = Write::Append(MOVE_HELD.key(&self.address), id, entry);
-        step.persist([append].into_iter().chain(step.options.name_check(&self.address, step.date)).collect());
+        step.persist(
+            [append]
+                .into_iter()
+                .chain(step.options.name_check(&self.address, step.date))
+                .collect(),
+        );
     }
 
     fn apply(&mut self, change: Change) {

@@ -47,12 +47,17 @@ pub enum HomeState {
 impl HomeRecord {
     /// Whether a site has the name. The names of a removed site are free.
     pub fn is_in_use(&self, table: &SiteTable) -> bool {
-        self.state != HomeState::Removed && !table.get(self.home).is_some_and(|site| site.is_removed)
+        self.state != HomeState::Removed
+            && !table.get(self.home).is_some_and(|site| site.is_removed)
     }
 
     /// The next version, in another state.
     pub fn with_state(self, state: HomeState) -> Self {
-        Self { version: self.version.saturating_add(1), state, ..self }
+        Self {
+            version: self.version.saturating_add(1),
+            state,
+            ..self
+        }
     }
 }
 
@@ -86,19 +91,32 @@ impl Options {
     /// asks the registrar. Every site serves the hosted domains and the other servers.
     #[inline]
     pub fn location(&self, address: &Jid) -> Location {
-        if self.sites.is_enabled() { self.location_among_sites(address) } else { Location::Here }
+        if self.sites.is_enabled() {
+            self.location_among_sites(address)
+        } else {
+            Location::Here
+        }
     }
 
     /// The site that stores the data of an address. During a move, this is the old home.
     pub fn home(&self, address: &Jid) -> SiteId {
-        self.sites.0.table.load().as_deref().map_or(SiteId::PRIMARY, |table| self.home_in(table, address).0)
+        self.sites
+            .0
+            .table
+            .load()
+            .as_deref()
+            .map_or(SiteId::PRIMARY, |table| self.home_in(table, address).0)
     }
 
     /// Whether the data of an address must not change, because it is about to be copied to another site.
     pub fn is_moving(&self, address: &BareJid) -> bool {
-        let is_moving = |record: HomeRecord| matches!(record.state, HomeState::Moving | HomeState::Copying);
+        let is_moving =
+            |record: HomeRecord| matches!(record.state, HomeState::Moving | HomeState::Copying);
         self.sites.table().is_some_and(|table| {
-            self.sites.homes().get(address.as_str()).is_some_and(|it| it.is_in_use(&table) && is_moving(it))
+            self.sites
+                .homes()
+                .get(address.as_str())
+                .is_some_and(|it| it.is_in_use(&table) && is_moving(it))
         })
     }
 
@@ -113,22 +131,33 @@ impl Options {
 
     /// The prefix of the names that this site grants. Empty without sites.
     pub fn own_prefix(&self) -> String {
-        self.sites.table().and_then(|table| Some(table.get(table.me)?.prefix.clone())).unwrap_or_default()
+        self.sites
+            .table()
+            .and_then(|table| Some(table.get(table.me)?.prefix.clone()))
+            .unwrap_or_default()
     }
 
     /// The write that lets this site release a name that is not needed any more. `None`: this cluster is no site.
     pub(crate) fn name_check(&self, address: &BareJid, now: Timestamp) -> Option<Write> {
-        self.sites.is_enabled().then(|| stored::check(address, Timestamp(now.0 + decisions::RETRY)))
+        self.sites
+            .is_enabled()
+            .then(|| stored::check(address, Timestamp(now.0 + decisions::RETRY)))
     }
 
     /// The site that serves the component of this name. `None`: no component has the name.
     fn component_site(&self, table: &SiteTable, name: &str) -> Option<SiteId> {
-        Some(table.find(&self.component(name)?.site).unwrap_or(SiteId::PRIMARY))
+        Some(
+            table
+                .find(&self.component(name)?.site)
+                .unwrap_or(SiteId::PRIMARY),
+        )
     }
 
     fn location_among_sites(&self, address: &Jid) -> Location {
         let table = self.sites.0.table.load();
-        let Some(table) = table.as_deref() else { return Location::Here };
+        let Some(table) = table.as_deref() else {
+            return Location::Here;
+        };
         match self.home_in(table, address) {
             (_, HomeState::Copying | HomeState::Releasing) => Location::Moving,
             (home, _) if home == table.me => Location::Here,

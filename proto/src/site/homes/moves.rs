@@ -85,7 +85,8 @@ impl IncomingCopy {
     pub fn follows(self, old: HomeRecord) -> bool {
         // A discarded copy has the version of its cancellation.
         self.is_complete
-            && (self.version > old.version || self.version == old.version && old.state == HomeState::Copying)
+            && (self.version > old.version
+                || self.version == old.version && old.state == HomeState::Copying)
     }
 }
 
@@ -130,7 +131,8 @@ impl<'a> Part<'a> {
     fn value(self) -> Option<Select<Option<Vec<u8>>>> {
         match self.domain() {
             Some(domain) => Some(self.table.map().get(domain, self.address.as_str())),
-            None => (self.table.shape == Shape::Document).then(|| self.table.document().get(self.address)),
+            None => (self.table.shape == Shape::Document)
+                .then(|| self.table.document().get(self.address)),
         }
     }
 
@@ -165,29 +167,62 @@ impl<'a> Part<'a> {
             value: STANDARD.encode(value),
         };
         if let Some(value) = self.value() {
-            return Ok((Vec::from_iter(value.read(store).await?.map(|it| row(String::new(), it))), None));
+            return Ok((
+                Vec::from_iter(value.read(store).await?.map(|it| row(String::new(), it))),
+                None,
+            ));
         }
         if self.table.shape == Shape::Log {
-            let page = Page { after: after.parse().ok(), limit: ROWS_PER_PAGE, ..Page::default() };
-            let entries = self.table.log().page(self.address, page).read(store).await?;
+            let page = Page {
+                after: after.parse().ok(),
+                limit: ROWS_PER_PAGE,
+                ..Page::default()
+            };
+            let entries = self
+                .table
+                .log()
+                .page(self.address, page)
+                .read(store)
+                .await?;
             let last = entries.get(ROWS_PER_PAGE - 1).map(|(id, _)| id.to_string());
-            return Ok((entries.into_iter().map(|(id, value)| row(id.to_string(), value)).collect(), last));
+            return Ok((
+                entries
+                    .into_iter()
+                    .map(|(id, value)| row(id.to_string(), value))
+                    .collect(),
+                last,
+            ));
         }
-        let mut pages = self.table.map().pages(self.address, ROWS_PER_PAGE).after(after);
+        let mut pages = self
+            .table
+            .map()
+            .pages(self.address, ROWS_PER_PAGE)
+            .after(after);
         let fields = pages.next(store).await?.unwrap_or_default();
-        Ok((fields.into_iter().map(|(name, value)| row(name, value)).collect(), pages.position()))
+        Ok((
+            fields
+                .into_iter()
+                .map(|(name, value)| row(name, value))
+                .collect(),
+            pages.position(),
+        ))
     }
 
     /// The value to store for a row of a branch. `None`: the row is refused.
     fn checked(self, field: &str, value: Vec<u8>) -> Option<Vec<u8>> {
         let name = self.table.name;
-        let field = if self.domain().is_some() { self.address.as_str() } else { field };
+        let field = if self.domain().is_some() {
+            self.address.as_str()
+        } else {
+            field
+        };
         let decodes = || match name == FEATURES.name {
             true => States::decodes(field, &value),
             false => (self.table.decodes)(field, &value),
         };
         // Readers trust the store. A value that they cannot decode either is only damaged, and moves as it is.
-        if (!jid::untrusted(decodes) && decodes()) || has_foreign_stanza(self.address, name, &value) {
+        if (!jid::untrusted(decodes) && decodes()) || has_foreign_stanza(self.address, name, &value)
+        {
             return None;
         }
         // Only the primary site grants memberships of groups.
@@ -203,7 +238,11 @@ impl<'a> Part<'a> {
     /// The write of a row of this part. `None`: the row is malformed, or its site is not trusted and may not send it.
     pub fn write(self, row: &Row, is_trusted: bool) -> Option<Write> {
         let (Self { table, address }, value) = (self, STANDARD.decode(&row.value).ok()?);
-        let value = if is_trusted { value } else { self.checked(&row.name, value)? };
+        let value = if is_trusted {
+            value
+        } else {
+            self.checked(&row.name, value)?
+        };
         Some(match (self.domain(), table.shape) {
             (Some(domain), _) => table.map().set(domain, address.as_str(), &value),
             (None, Shape::Document) => table.document().put(address, &value),
@@ -233,7 +272,11 @@ impl Row {
     /// As [`Row::bytes`], but 0 for the tables of messages. A node never loads those as a whole.
     pub fn state_bytes(&self) -> usize {
         let of_messages = [ARCHIVE.name, ARCHIVE_IDS.name, HISTORY.name, OFFLINE.name];
-        if of_messages.contains(&self.collection.as_str()) { 0 } else { self.bytes() }
+        if of_messages.contains(&self.collection.as_str()) {
+            0
+        } else {
+            self.bytes()
+        }
     }
 }
 
@@ -244,17 +287,32 @@ mod tests {
     #[test]
     fn only_a_complete_copy_of_the_last_move_follows_a_record() {
         let follows = |version, is_complete, state| {
-            IncomingCopy { version, is_complete }.follows(HomeRecord { version: 5, home: SiteId(1), state })
+            IncomingCopy {
+                version,
+                is_complete,
+            }
+            .follows(HomeRecord {
+                version: 5,
+                home: SiteId(1),
+                state,
+            })
         };
         assert!(follows(5, true, HomeState::Copying) && follows(7, true, HomeState::Active));
         assert!(!follows(5, false, HomeState::Copying) && !follows(3, true, HomeState::Active));
-        assert!(!follows(5, true, HomeState::Active), "the copy was discarded");
+        assert!(
+            !follows(5, true, HomeState::Active),
+            "the copy was discarded"
+        );
     }
 
     #[test]
     fn a_move_copies_logins_late_and_lists_last() {
         let juliet = BareJid::new("juliet@capulet.lit").unwrap();
-        let at = |name| Part::all(&juliet).iter().position(|part| part.table.name == name);
+        let at = |name| {
+            Part::all(&juliet)
+                .iter()
+                .position(|part| part.table.name == name)
+        };
         assert!(
             ["archive", "roster", "tokens", "credentials", "accounts"]
                 .map(|name| at(name).unwrap())
@@ -265,8 +323,16 @@ mod tests {
 
     fn write(table: &str, field: &str, value: &str, is_trusted: bool) -> Option<Write> {
         let address = BareJid::new("a@b").unwrap();
-        let row = Row { collection: table.into(), name: field.into(), value: STANDARD.encode(value) };
-        Part { table: catalogue::find(table).unwrap(), address: &address }.write(&row, is_trusted)
+        let row = Row {
+            collection: table.into(),
+            name: field.into(),
+            value: STANDARD.encode(value),
+        };
+        Part {
+            table: catalogue::find(table).unwrap(),
+            address: &address,
+        }
+        .write(&row, is_trusted)
     }
 
     #[test]
@@ -279,7 +345,12 @@ mod tests {
         for (table, field, value, (good, bad)) in [
             ("memberships", "a@b", "", ("a@", "A@")),
             ("offline", "1", message, ("a@", "A@")),
-            ("features", "kept-sessions\nc@d/e", r#"{"occupant":"a@b/n","join":""}"#, ("a@", "A@")),
+            (
+                "features",
+                "kept-sessions\nc@d/e",
+                r#"{"occupant":"a@b/n","join":""}"#,
+                ("a@", "A@"),
+            ),
             ("history", "1", message, ("a@", "admin@")),
             ("history", "1", message, ("message", "iq type='set'")),
             ("room", "", &document, ("a@", "admin@")),
@@ -294,9 +365,21 @@ mod tests {
     #[test]
     fn an_invitation_of_a_branch_loses_its_groups() {
         let stored = |it: Invitation, is_trusted| {
-            write("invitations", "id", &serde_json::to_string(&it).unwrap(), is_trusted).unwrap()
+            write(
+                "invitations",
+                "id",
+                &serde_json::to_string(&it).unwrap(),
+                is_trusted,
+            )
+            .unwrap()
         };
-        let with_groups = Invitation { groups: ["board".into()].into(), ..Invitation::default() };
-        assert_eq!(stored(with_groups, false), stored(Invitation::default(), true));
+        let with_groups = Invitation {
+            groups: ["board".into()].into(),
+            ..Invitation::default()
+        };
+        assert_eq!(
+            stored(with_groups, false),
+            stored(Invitation::default(), true)
+        );
     }
 }

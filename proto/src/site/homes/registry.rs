@@ -81,7 +81,11 @@ pub(super) fn bucket_of(address: &str) -> u8 {
 
 impl Packed {
     fn record(self) -> HomeRecord {
-        HomeRecord { version: self.version, home: self.home, state: self.state }
+        HomeRecord {
+            version: self.version,
+            home: self.home,
+            state: self.state,
+        }
     }
 }
 
@@ -113,7 +117,10 @@ impl Bucket {
 impl Tables {
     fn new() -> Box<Self> {
         let buckets = (0..BUCKETS).map(|_| LockedBucket::default()).collect();
-        Box::new(Self { buckets, counts: std::array::from_fn(|_| Default::default()) })
+        Box::new(Self {
+            buckets,
+            counts: std::array::from_fn(|_| Default::default()),
+        })
     }
 
     /// Adds a record to the counts and to a digest, or takes it out again. Removed records are in neither.
@@ -123,7 +130,8 @@ impl Tables {
         }
         let name = u64::from_le_bytes(std::array::from_fn(|at| key[8 + at]));
         // The factors are odd, so two versions of one record never give the same value.
-        *digest ^= (name | 1).wrapping_mul(packed.version << 7 | u64::from(packed.home.0 % 64) << 1 | 1);
+        *digest ^=
+            (name | 1).wrapping_mul(packed.version << 7 | u64::from(packed.home.0 % 64) << 1 | 1);
         if let Some(counts) = self.counts.get(usize::from(packed.home.0)) {
             counts[usize::from(packed.is_room)]
                 .fetch_add(if is_added { 1 } else { u64::MAX }, Ordering::Relaxed);
@@ -135,13 +143,23 @@ impl HomeRegistry {
     /// The record of a bare address.
     pub fn get(&self, address: &str) -> Option<HomeRecord> {
         let (tables, key) = (self.tables.get()?, key_of(address));
-        tables.buckets[usize::from(key[0])].read().records.get(&key).map(|packed| packed.record())
+        tables.buckets[usize::from(key[0])]
+            .read()
+            .records
+            .get(&key)
+            .map(|packed| packed.record())
     }
 
     /// Whether a bare address is moving, or has begun a move since this node has started.
     pub fn has_moved(&self, address: &str) -> bool {
-        let (Some(tables), key) = (self.tables.get(), key_of(address)) else { return false };
-        tables.buckets[usize::from(key[0])].read().records.get(&key).is_some_and(|packed| packed.has_moved)
+        let (Some(tables), key) = (self.tables.get(), key_of(address)) else {
+            return false;
+        };
+        tables.buckets[usize::from(key[0])]
+            .read()
+            .records
+            .get(&key)
+            .is_some_and(|packed| packed.has_moved)
     }
 
     /// Keeps the record of an account if it is newer than the known one. Returns whether it was.
@@ -167,8 +185,19 @@ impl HomeRegistry {
             has_moved |= known.has_moved;
             tables.count(&mut bucket.digest, &key, *known, false);
         }
-        let HomeRecord { version, home, state } = record;
-        let packed = Packed { version, home, state, is_room, has_moved, pass };
+        let HomeRecord {
+            version,
+            home,
+            state,
+        } = record;
+        let packed = Packed {
+            version,
+            home,
+            state,
+            is_room,
+            has_moved,
+            pass,
+        };
         bucket.records.insert(key, packed);
         tables.count(&mut bucket.digest, &key, packed, true);
         bucket.limit_memory();
@@ -177,9 +206,16 @@ impl HomeRegistry {
 
     /// Removes the record of an address, unless it is newer than this one.
     pub fn forget(&self, entry: &HomeEntry) {
-        let (Some(tables), key) = (self.tables.get(), key_of(entry.address.as_str())) else { return };
+        let (Some(tables), key) = (self.tables.get(), key_of(entry.address.as_str())) else {
+            return;
+        };
         let bucket = &mut *tables.buckets[usize::from(key[0])].write();
-        if let Some(known) = bucket.records.get(&key).copied().filter(|it| it.record() <= entry.record) {
+        if let Some(known) = bucket
+            .records
+            .get(&key)
+            .copied()
+            .filter(|it| it.record() <= entry.record)
+        {
             bucket.records.remove(&key);
             tables.count(&mut bucket.digest, &key, known, false);
             bucket.limit_memory();
@@ -193,7 +229,9 @@ impl HomeRegistry {
 
     /// See [`HomeRegistry::begin_pass`].
     pub fn end_pass(&self) {
-        let (Some(tables), pass) = (self.tables.get(), self.pass.load(Ordering::Relaxed)) else { return };
+        let (Some(tables), pass) = (self.tables.get(), self.pass.load(Ordering::Relaxed)) else {
+            return;
+        };
         for bucket in &tables.buckets {
             let bucket = &mut *bucket.write();
             for (key, packed) in bucket.records.extract_if(|_, packed| packed.pass != pass) {
@@ -205,21 +243,35 @@ impl HomeRegistry {
 
     /// The numbers of accounts and rooms that have their home at a site.
     pub fn counts(&self, site: SiteId) -> HomeCounts {
-        let counts = self.tables.get().and_then(|tables| tables.counts.get(usize::from(site.0)));
-        let [accounts, rooms] =
-            counts.map_or([0, 0], |it| it.each_ref().map(|it| it.load(Ordering::Relaxed)));
+        let counts = self
+            .tables
+            .get()
+            .and_then(|tables| tables.counts.get(usize::from(site.0)));
+        let [accounts, rooms] = counts.map_or([0, 0], |it| {
+            it.each_ref().map(|it| it.load(Ordering::Relaxed))
+        });
         HomeCounts { accounts, rooms }
     }
 
     /// One value for each bucket. Two registries with the same records in use have the same values.
     pub fn digests(&self) -> Vec<u64> {
-        let digests = |tables: &Tables| tables.buckets.iter().map(|bucket| bucket.read().digest).collect();
-        self.tables.get().map_or_else(|| vec![0; BUCKETS], |tables| digests(tables))
+        let digests = |tables: &Tables| {
+            tables
+                .buckets
+                .iter()
+                .map(|bucket| bucket.read().digest)
+                .collect()
+        };
+        self.tables
+            .get()
+            .map_or_else(|| vec![0; BUCKETS], |tables| digests(tables))
     }
 
     /// The allocated memory in bytes.
     pub fn bytes(&self) -> usize {
-        let Some(tables) = self.tables.get() else { return 0 };
+        let Some(tables) = self.tables.get() else {
+            return 0;
+        };
         let bytes = |bucket: &LockedBucket| size_of::<LockedBucket>() + bucket.read().bytes();
         size_of::<Tables>() + tables.buckets.iter().map(bytes).sum::<usize>()
     }

@@ -15,7 +15,9 @@ use super::registry::bucket_of;
 use super::{HomeEntry, HomeRecord, HomeState};
 use crate::machine::Timestamp;
 use crate::site::{SiteId, SiteTable};
-use crate::store::{CLUSTER, Field, FieldRange, Pages, Query, Reply, Select, StoreError, Write, table};
+use crate::store::{
+    CLUSTER, Field, FieldRange, Pages, Query, Reply, Select, StoreError, Write, table,
+};
 
 table! {
     /// The records of one bucket.
@@ -64,13 +66,27 @@ pub fn pages(bucket: u8, limit: usize) -> Pages<HomeEntry, ()> {
 
 /// Some records of one bucket whose addresses begin with the prefix.
 pub fn with_prefix(bucket: u8, prefix: &str, limit: usize) -> Select<Vec<HomeEntry>> {
-    HOMES.names(index(bucket), FieldRange { prefix: prefix.to_owned(), limit, ..FieldRange::default() })
+    HOMES.names(
+        index(bucket),
+        FieldRange {
+            prefix: prefix.to_owned(),
+            limit,
+            ..FieldRange::default()
+        },
+    )
 }
 
 impl fmt::Display for HomeEntry {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let HomeRecord { version, home, state } = self.record;
-        let state = STATES.iter().find(|(it, _)| *it == state).map_or("", |(_, name)| name);
+        let HomeRecord {
+            version,
+            home,
+            state,
+        } = self.record;
+        let state = STATES
+            .iter()
+            .find(|(it, _)| *it == state)
+            .map_or("", |(_, name)| name);
         let kind = if self.is_room { "room" } else { "account" };
         write!(out, "{}\n{version} {} {state} {kind}", self.address, home.0)
     }
@@ -86,10 +102,21 @@ impl HomeEntry {
     fn from_field(field: &str) -> Option<Self> {
         let (address, rest) = field.split_once('\n')?;
         let mut words = rest.split(' ');
-        let (version, home) = (words.next()?.parse().ok()?, SiteId(words.next()?.parse().ok()?));
+        let (version, home) = (
+            words.next()?.parse().ok()?,
+            SiteId(words.next()?.parse().ok()?),
+        );
         let state = words.next()?;
-        let record = HomeRecord { version, home, state: STATES.iter().find(|(_, it)| *it == state)?.0 };
-        Some(Self { address: BareJid::stored(address).ok()?, is_room: words.next()? == "room", record })
+        let record = HomeRecord {
+            version,
+            home,
+            state: STATES.iter().find(|(_, it)| *it == state)?.0,
+        };
+        Some(Self {
+            address: BareJid::stored(address).ok()?,
+            is_room: words.next()? == "room",
+            record,
+        })
     }
 
     /// The write that adds this record to the index.
@@ -104,14 +131,26 @@ impl HomeEntry {
 
     /// The same address with another record.
     pub fn with(&self, record: HomeRecord) -> Self {
-        Self { record, ..self.clone() }
+        Self {
+            record,
+            ..self.clone()
+        }
     }
 }
 
 /// The write that gives an address a home in a store that no node uses yet. Every site needs it.
 pub fn seed(address: &BareJid, is_room: bool, home: SiteId) -> Write {
-    let record = HomeRecord { version: 1, home, state: HomeState::Active };
-    HomeEntry { address: address.clone(), is_room, record }.write()
+    let record = HomeRecord {
+        version: 1,
+        home,
+        state: HomeState::Active,
+    };
+    HomeEntry {
+        address: address.clone(),
+        is_room,
+        record,
+    }
+    .write()
 }
 
 /// The last change that this site has made to the record of an address, and its unfinished work. Stored as JSON.
@@ -157,8 +196,17 @@ pub struct StoredHome {
 impl StoredHome {
     /// The queries whose answers [`StoredHome::read`] takes.
     pub fn queries(address: &BareJid) -> [Query; 2] {
-        let versions = FieldRange { prefix: format!("{address}\n"), after: String::new(), limit: 1_000 };
-        [HOME.get(address).query, HOMES.names(index(bucket_of(address.as_str())), versions).query]
+        let versions = FieldRange {
+            prefix: format!("{address}\n"),
+            after: String::new(),
+            limit: 1_000,
+        };
+        [
+            HOME.get(address).query,
+            HOMES
+                .names(index(bucket_of(address.as_str())), versions)
+                .query,
+        ]
     }
 
     /// Reads the answers to [`StoredHome::queries`].
@@ -167,41 +215,65 @@ impl StoredHome {
     /// A value is damaged. The name must not count as free.
     pub fn read(address: &BareJid, decision: Reply, listed: Reply) -> Result<Self, StoreError> {
         let document = decision.document().map(<[u8]>::to_vec);
-        let damaged = |name: String| HOMES.report_damage(&index(bucket_of(address.as_str())), &name);
-        let listed = listed.into_map()?.into_iter().map(|(name, _)| HomeEntry::decode(name).map_err(damaged));
+        let damaged =
+            |name: String| HOMES.report_damage(&index(bucket_of(address.as_str())), &name);
+        let listed = listed
+            .into_map()?
+            .into_iter()
+            .map(|(name, _)| HomeEntry::decode(name).map_err(damaged));
         let decision = HOME.decode(address.as_str(), decision)?.unwrap_or_default();
-        Ok(Self { decision, listed: listed.collect::<Result<_, _>>()?, document })
+        Ok(Self {
+            decision,
+            listed: listed.collect::<Result<_, _>>()?,
+            document,
+        })
     }
 
     /// The valid record.
     pub fn record(&self) -> Option<HomeRecord> {
-        self.listed.iter().map(|entry| entry.record).max().max(self.decision.record)
+        self.listed
+            .iter()
+            .map(|entry| entry.record)
+            .max()
+            .max(self.decision.record)
     }
 
     /// Whether the address is a room.
     pub fn is_room(&self) -> bool {
-        self.listed.first().map_or(self.decision.is_room, |entry| entry.is_room)
+        self.listed
+            .first()
+            .map_or(self.decision.is_room, |entry| entry.is_room)
     }
 
     /// Whether this site is the home, and still waits for the data: see [`Decision::awaits_copy_until`].
     pub fn awaits_copy(&self, me: SiteId) -> bool {
         self.decision.awaits_copy_until != Timestamp::default()
-            && self.record().is_some_and(|it| it.home == me && it.state != HomeState::Removed)
+            && self
+                .record()
+                .is_some_and(|it| it.home == me && it.state != HomeState::Removed)
     }
 
     /// The decided record, if the index does not have it yet. Then the other sites can lack it, too.
     pub fn unpublished(&self) -> Option<HomeRecord> {
-        self.decision.record.filter(|record| self.listed.iter().all(|entry| entry.record < *record))
+        self.decision
+            .record
+            .filter(|record| self.listed.iter().all(|entry| entry.record < *record))
     }
 
     /// The condition that the decision has not changed. `None`: the store has no decision.
     pub fn condition(&self, address: &BareJid) -> Option<Write> {
-        self.document.clone().map(|document| Write::Require(HOME.key(address), document))
+        self.document
+            .clone()
+            .map(|document| Write::Require(HOME.key(address), document))
     }
 
     /// The compare-and-set that replaces the decision.
     pub fn swap(&self, address: &BareJid, decision: &Decision) -> Write {
-        Write::swap(HOME.key(address), self.document.clone(), HOME.encode(decision))
+        Write::swap(
+            HOME.key(address),
+            self.document.clone(),
+            HOME.encode(decision),
+        )
     }
 }
 
@@ -237,10 +309,16 @@ impl HomeChanges {
 
     /// The writes that append these changes to a log. `end` is advanced.
     pub fn append(&self, writer: &str, end: &mut LogEnd, now: Timestamp) -> [Write; 3] {
-        *end = LogEnd { records: end.records + (self.kept.len() + self.forgotten.len()) as u64, at: now };
+        *end = LogEnd {
+            records: end.records + (self.kept.len() + self.forgotten.len()) as u64,
+            at: now,
+        };
         [
             HOME_CHANGES.append(Self::owner(writer), end.records, self),
-            HOME_CHANGES.trim(Self::owner(writer), end.records.saturating_sub(Self::KEPT_MAX)),
+            HOME_CHANGES.trim(
+                Self::owner(writer),
+                end.records.saturating_sub(Self::KEPT_MAX),
+            ),
             HOME_WRITERS.set(CLUSTER, writer, end),
         ]
     }
@@ -259,7 +337,10 @@ impl fmt::Display for Check {
 impl Field for Check {
     fn decode(name: String) -> Result<Self, String> {
         let read = |(due, address): (&str, &str)| {
-            Some(Self(Timestamp(due.parse().ok()?), BareJid::stored(address).ok()?))
+            Some(Self(
+                Timestamp(due.parse().ok()?),
+                BareJid::stored(address).ok()?,
+            ))
         };
         name.split_once(' ').and_then(read).ok_or(name)
     }
@@ -302,8 +383,9 @@ impl Progress {
     /// The sites that can know grants which this site lacks. A new site needs the primary site, and a recovered site needs all.
     pub fn sources(&self, table: &SiteTable) -> Vec<SiteId> {
         let generation = Self::generation(table);
-        let is_source =
-            |id: &SiteId| self.merged != Some(generation) && (generation > 0 || *id == SiteId::PRIMARY);
+        let is_source = |id: &SiteId| {
+            self.merged != Some(generation) && (generation > 0 || *id == SiteId::PRIMARY)
+        };
         table.peers().map(|(id, _)| id).filter(is_source).collect()
     }
 

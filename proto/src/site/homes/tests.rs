@@ -9,16 +9,32 @@ const MANTUA: SiteId = SiteId(1);
 const PADUA: SiteId = SiteId(2);
 
 fn table(me: SiteId) -> SiteTable {
-    let site = |name: &str| Site { name: name.into(), prefix: format!("{name}-"), ..Site::default() };
-    SiteTable { me, version: 1, sites: ["verona", "mantua", "padua"].map(site).into() }
+    let site = |name: &str| Site {
+        name: name.into(),
+        prefix: format!("{name}-"),
+        ..Site::default()
+    };
+    SiteTable {
+        me,
+        version: 1,
+        sites: ["verona", "mantua", "padua"].map(site).into(),
+    }
 }
 
 fn record(version: u64, home: SiteId, state: HomeState) -> HomeRecord {
-    HomeRecord { version, home, state }
+    HomeRecord {
+        version,
+        home,
+        state,
+    }
 }
 
 fn entry(address: &str, record: HomeRecord) -> HomeEntry {
-    HomeEntry { address: BareJid::stored(address).unwrap(), is_room: address.contains("@conference"), record }
+    HomeEntry {
+        address: BareJid::stored(address).unwrap(),
+        is_room: address.contains("@conference"),
+        record,
+    }
 }
 
 #[test]
@@ -26,59 +42,116 @@ fn the_registry_takes_at_most_100_bytes_for_an_address_while_it_grows_and_shrink
     let (homes, count) = (HomeRegistry::default(), 60_000);
     assert_eq!(homes.bytes(), 0);
     let long = "x".repeat(40);
-    let nth = |n| entry(&format!("{long}{n}@capulet.lit"), record(1, MANTUA, HomeState::Active));
+    let nth = |n| {
+        entry(
+            &format!("{long}{n}@capulet.lit"),
+            record(1, MANTUA, HomeState::Active),
+        )
+    };
     let check = |records: u64| {
         if records >= 10_000 && records.is_multiple_of(250) {
-            assert!(homes.bytes() as u64 <= 100 * records, "{} bytes for {records}", homes.bytes());
-            assert!(homes.bytes() as u64 >= 33 * records, "the bytes are not counted");
+            assert!(
+                homes.bytes() as u64 <= 100 * records,
+                "{} bytes for {records}",
+                homes.bytes()
+            );
+            assert!(
+                homes.bytes() as u64 >= 33 * records,
+                "the bytes are not counted"
+            );
         }
     };
     for n in 1..=count {
         assert!(homes.merge_entry(&nth(n)));
         check(n);
     }
-    assert_eq!(homes.counts(MANTUA), HomeCounts { accounts: count, rooms: 0 });
+    assert_eq!(
+        homes.counts(MANTUA),
+        HomeCounts {
+            accounts: count,
+            rooms: 0
+        }
+    );
     for n in (1..=count).rev() {
         check(n);
         homes.forget(&nth(n));
     }
-    assert_eq!((homes.counts(MANTUA), homes.digests()), (HomeCounts::default(), vec![0; BUCKETS]));
+    assert_eq!(
+        (homes.counts(MANTUA), homes.digests()),
+        (HomeCounts::default(), vec![0; BUCKETS])
+    );
 }
 
 #[test]
 fn registries_agree_whatever_the_order_of_the_records() {
     let history = [
-        entry("ball@conference.capulet.lit", record(1, VERONA, HomeState::Active)),
-        entry("ball@conference.capulet.lit", record(2, VERONA, HomeState::Moving)),
-        entry("ball@conference.capulet.lit", record(3, MANTUA, HomeState::Active)),
+        entry(
+            "ball@conference.capulet.lit",
+            record(1, VERONA, HomeState::Active),
+        ),
+        entry(
+            "ball@conference.capulet.lit",
+            record(2, VERONA, HomeState::Moving),
+        ),
+        entry(
+            "ball@conference.capulet.lit",
+            record(3, MANTUA, HomeState::Active),
+        ),
         entry("tybalt@capulet.lit", record(1, VERONA, HomeState::Active)),
         entry("tybalt@capulet.lit", record(2, VERONA, HomeState::Removed)),
     ];
     let [one, other, late] = [(); 3].map(|()| HomeRegistry::default());
-    history.iter().for_each(|entry| assert!(one.merge_entry(entry)));
-    history.iter().rev().for_each(|entry| _ = other.merge_entry(entry));
+    history
+        .iter()
+        .for_each(|entry| assert!(one.merge_entry(entry)));
+    history
+        .iter()
+        .rev()
+        .for_each(|entry| _ = other.merge_entry(entry));
     late.merge_entry(&history[1]);
     assert_eq!(one.digests(), other.digests());
     assert_ne!(one.digests(), late.digests());
     late.merge_entry(&history[2]);
-    assert_eq!(one.digests(), late.digests(), "a removed record does not count");
-    assert_eq!([VERONA, MANTUA].map(|site| other.counts(site).rooms), [0, 1]);
+    assert_eq!(
+        one.digests(),
+        late.digests(),
+        "a removed record does not count"
+    );
+    assert_eq!(
+        [VERONA, MANTUA].map(|site| other.counts(site).rooms),
+        [0, 1]
+    );
 
     one.forget(&history[3]);
-    assert_eq!(one.get("tybalt@capulet.lit"), Some(history[4].record), "a newer record stays");
+    assert_eq!(
+        one.get("tybalt@capulet.lit"),
+        Some(history[4].record),
+        "a newer record stays"
+    );
     one.begin_pass();
     one.merge_entry(&history[4]);
     one.end_pass();
-    assert_eq!((one.get("ball@conference.capulet.lit"), one.counts(MANTUA).rooms), (None, 0));
+    assert_eq!(
+        (
+            one.get("ball@conference.capulet.lit"),
+            one.counts(MANTUA).rooms
+        ),
+        (None, 0)
+    );
     assert!(one.get("tybalt@capulet.lit").is_some());
 }
 
 #[test]
 fn every_kind_of_address_has_its_location() {
     let mut options = crate::testing::options();
-    let component =
-        |name: &str, site: &str| Component { name: name.into(), site: site.into(), ..Default::default() };
-    options.components.extend([component("sms.lit", ""), component("fax.lit", "padua")]);
+    let component = |name: &str, site: &str| Component {
+        name: name.into(),
+        site: site.into(),
+        ..Default::default()
+    };
+    options
+        .components
+        .extend([component("sms.lit", ""), component("fax.lit", "padua")]);
     let at = |address: &str| options.location(&Jid::new(address).unwrap());
     assert_eq!(at("padua-kate@capulet.lit"), Location::Here);
     options.sites.set_table(table(MANTUA));
@@ -90,7 +163,10 @@ fn every_kind_of_address_has_its_location() {
         ("tybalt@capulet.lit", PADUA, HomeState::Removed),
         ("ball@conference.capulet.lit", VERONA, HomeState::Active),
     ] {
-        options.sites.homes().merge_entry(&entry(address, record(1, home, state)));
+        options
+            .sites
+            .homes()
+            .merge_entry(&entry(address, record(1, home, state)));
     }
     for (address, location) in [
         ("juliet@capulet.lit/a@b/c", Location::At(PADUA)),
@@ -119,38 +195,80 @@ fn a_name_is_granted_once_and_again_only_after_all_sites_have_confirmed_its_remo
     let (mut table, now) = (table(VERONA), Timestamp(500));
     let first = record(500, MANTUA, HomeState::Active);
     assert_eq!(grant(None, None, MANTUA, &table, now), Grant::Free(first));
-    assert_eq!(grant(Some(first), None, PADUA, &table, now), Grant::InUse(first));
+    assert_eq!(
+        grant(Some(first), None, PADUA, &table, now),
+        Grant::InUse(first)
+    );
     let removed = first.with_state(HomeState::Removed);
-    assert_eq!(grant(Some(removed), None, PADUA, &table, now), Grant::Unconfirmed(removed));
+    assert_eq!(
+        grant(Some(removed), None, PADUA, &table, now),
+        Grant::Unconfirmed(removed)
+    );
     let again = |home| Grant::Free(record(502, home, HomeState::Active));
-    assert_eq!(grant(Some(removed), Some(removed), PADUA, &table, now), again(PADUA));
-    assert_eq!(grant(Some(removed), None, MANTUA, &table, now), again(MANTUA));
+    assert_eq!(
+        grant(Some(removed), Some(removed), PADUA, &table, now),
+        again(PADUA)
+    );
+    assert_eq!(
+        grant(Some(removed), None, MANTUA, &table, now),
+        again(MANTUA)
+    );
     table.sites[1].is_removed = true;
-    assert!(matches!(grant(Some(first), Some(first), PADUA, &table, now), Grant::Free(_)));
+    assert!(matches!(
+        grant(Some(first), Some(first), PADUA, &table, now),
+        Grant::Free(_)
+    ));
 }
 
 #[test]
 fn a_home_releases_an_unused_name_after_the_grace_period_but_not_during_a_cut() {
-    let active = entry("ball@conference.capulet.lit", record(7, MANTUA, HomeState::Active));
+    let active = entry(
+        "ball@conference.capulet.lit",
+        record(7, MANTUA, HomeState::Active),
+    );
     let mut store = crate::testing::MemoryStore::default();
     store.persist(&[active.write()]);
-    let [decision, listed] = StoredHome::queries(&active.address).map(|query| store.query(&query).unwrap());
+    let [decision, listed] =
+        StoredHome::queries(&active.address).map(|query| store.query(&query).unwrap());
     let mut stored = StoredHome::read(&active.address, decision, listed).unwrap();
     assert_eq!(stored.listed, std::slice::from_ref(&active));
-    let check =
-        |stored: &StoredHome, usage, is_cut, now| upkeep(stored, usage, MANTUA, is_cut, Timestamp(now));
-    assert_eq!(check(&stored, Usage::Unused, false, GRACE), Upkeep::Renew, "the period begins now");
-    assert_eq!(upkeep(&stored, Usage::Unused, PADUA, false, Timestamp(GRACE)), Upkeep::Done);
+    let check = |stored: &StoredHome, usage, is_cut, now| {
+        upkeep(stored, usage, MANTUA, is_cut, Timestamp(now))
+    };
+    assert_eq!(
+        check(&stored, Usage::Unused, false, GRACE),
+        Upkeep::Renew,
+        "the period begins now"
+    );
+    assert_eq!(
+        upkeep(&stored, Usage::Unused, PADUA, false, Timestamp(GRACE)),
+        Upkeep::Done
+    );
     stored.decision.record = Some(active.record);
     let removed = active.record.with_state(HomeState::Removed);
     assert_eq!(check(&stored, Usage::Stored, false, GRACE), Upkeep::Done);
-    assert_eq!(check(&stored, Usage::Temporary, false, GRACE), Upkeep::Renew);
-    assert_eq!(check(&stored, Usage::Unused, false, 1), Upkeep::Wait(Timestamp(GRACE)));
-    assert!(matches!(check(&stored, Usage::Unused, true, GRACE), Upkeep::Wait(_)));
-    assert_eq!(check(&stored, Usage::Unused, false, GRACE), Upkeep::Release(removed));
+    assert_eq!(
+        check(&stored, Usage::Temporary, false, GRACE),
+        Upkeep::Renew
+    );
+    assert_eq!(
+        check(&stored, Usage::Unused, false, 1),
+        Upkeep::Wait(Timestamp(GRACE))
+    );
+    assert!(matches!(
+        check(&stored, Usage::Unused, true, GRACE),
+        Upkeep::Wait(_)
+    ));
+    assert_eq!(
+        check(&stored, Usage::Unused, false, GRACE),
+        Upkeep::Release(removed)
+    );
     stored.decision.record = Some(removed);
     assert_eq!(stored.unpublished(), Some(removed));
-    assert_eq!(check(&stored, Usage::Unused, false, REMOVED_KEPT), Upkeep::Forget(removed));
+    assert_eq!(
+        check(&stored, Usage::Unused, false, REMOVED_KEPT),
+        Upkeep::Forget(removed)
+    );
 }
 
 #[test]
@@ -158,17 +276,26 @@ fn a_new_site_needs_the_primary_site_and_a_recovered_site_needs_all() {
     let (mut padua, new) = (table(PADUA), Progress::default());
     assert!(!new.is_complete(&table(VERONA)) && new.is_serving(&padua));
     assert_eq!(new.sources(&padua), [VERONA]);
-    let merged = Progress { merged: Some(0), ..new };
+    let merged = Progress {
+        merged: Some(0),
+        ..new
+    };
     assert!(merged.is_complete(&padua));
     padua.sites[2].generation = 9;
-    assert_eq!((merged.sources(&padua), merged.is_serving(&padua)), (vec![VERONA, MANTUA], false));
+    assert_eq!(
+        (merged.sources(&padua), merged.is_serving(&padua)),
+        (vec![VERONA, MANTUA], false)
+    );
 }
 
 #[test]
 fn a_recovered_site_believes_a_branch_only_about_its_own_names_without_a_role() {
     let options = crate::testing::options();
     options.sites.set_table(table(VERONA));
-    options.sites.homes().merge("kate@capulet.lit", record(1, PADUA, HomeState::Active));
+    options
+        .sites
+        .homes()
+        .merge("kate@capulet.lit", record(1, PADUA, HomeState::Active));
     for (address, home, state, is_accepted) in [
         ("juliet@capulet.lit", MANTUA, HomeState::Active, true),
         ("juliet@capulet.lit", SiteId(9), HomeState::Active, false),
@@ -180,6 +307,10 @@ fn a_recovered_site_believes_a_branch_only_about_its_own_names_without_a_role() 
         ("capulet.lit", MANTUA, HomeState::Active, false),
     ] {
         let entry = entry(address, record(9, home, state));
-        assert_eq!(options.accepts_lost_record(&entry), is_accepted, "{entry:?}");
+        assert_eq!(
+            options.accepts_lost_record(&entry),
+            is_accepted,
+            "{entry:?}"
+        );
     }
 }

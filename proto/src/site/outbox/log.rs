@@ -66,13 +66,21 @@ impl Log {
         for (number, entry) in newest {
             if *number > log.last {
                 let header = Header::split(entry);
-                let after = header.map(|(header, content)| header.before.with(content.len() as u64));
-                log.push(*number, header.map_or(log.head_at, |(header, _)| header.at), entry.len() as u64);
+                let after =
+                    header.map(|(header, content)| header.before.with(content.len() as u64));
+                log.push(
+                    *number,
+                    header.map_or(log.head_at, |(header, _)| header.at),
+                    entry.len() as u64,
+                );
                 log.tail = after.unwrap_or(log.tail);
             }
         }
         if log.segments.is_empty() && log.last > 0 {
-            log.segments.push(Segment { producer: 0, first: 0 });
+            log.segments.push(Segment {
+                producer: 0,
+                first: 0,
+            });
         }
         log
     }
@@ -102,7 +110,11 @@ impl Log {
     pub(super) fn confirm(&mut self, number: u64) {
         self.delivered = self.delivered.max(self.confirmed).max(number);
         self.confirmed = number;
-        while self.checkpoints.pop_back_if(|checkpoint| checkpoint.number > number).is_some() {}
+        while self
+            .checkpoints
+            .pop_back_if(|checkpoint| checkpoint.number > number)
+            .is_some()
+        {}
         if number >= self.expired {
             self.kept = 0;
         }
@@ -113,7 +125,9 @@ impl Log {
 
     /// Ages the confirmed entries. Returns whether the checkpoints must be stored.
     pub(super) fn age(&mut self, millis: u64, limits: &LinkLimits) -> bool {
-        self.checkpoints.iter_mut().for_each(|checkpoint| checkpoint.age_millis += millis);
+        self.checkpoints
+            .iter_mut()
+            .for_each(|checkpoint| checkpoint.age_millis += millis);
         let has_new = self.checkpoints.back().unwrap_or(&self.trimmed).number < self.confirmed;
         if has_new {
             self.checkpoints.push_back(Checkpoint {
@@ -138,7 +152,9 @@ impl Log {
     /// Forgets the entries up to a position, and their producers except for the last one.
     pub(super) fn trim(&mut self, until: Checkpoint) {
         self.trimmed = until;
-        let begun = self.segments.partition_point(|segment| segment.first <= until.number);
+        let begun = self
+            .segments
+            .partition_point(|segment| segment.first <= until.number);
         self.segments.drain(..begun.saturating_sub(1));
     }
 
@@ -188,7 +204,10 @@ pub struct Status {
 impl Status {
     /// The producer of the entry of that number.
     pub fn producer_of(&self, number: u64) -> u64 {
-        self.segments.iter().rfind(|segment| segment.first <= number).map_or(0, |segment| segment.producer)
+        self.segments
+            .iter()
+            .rfind(|segment| segment.first <= number)
+            .map_or(0, |segment| segment.producer)
     }
 
     /// The number up to which an inbox with these cursors has the entries. `None`: it knows none of their producers.
@@ -197,7 +216,10 @@ impl Status {
     pub fn position_of(&self, cursors: &[Cursor]) -> Option<u64> {
         let mut end = self.written;
         for segment in self.segments.iter().rev() {
-            if let Some(cursor) = cursors.iter().find(|cursor| cursor.producer == segment.producer) {
+            if let Some(cursor) = cursors
+                .iter()
+                .find(|cursor| cursor.producer == segment.producer)
+            {
                 return Some(cursor.number.min(end));
             }
             end = end.min(segment.first.saturating_sub(1));
@@ -207,8 +229,16 @@ impl Status {
 
     /// The waiting entries at this time.
     pub fn backlog(&self, now: Timestamp) -> Backlog {
-        let oldest_seconds = if self.entries == 0 { 0 } else { now.0.saturating_sub(self.oldest.0) / 1_000 };
-        Backlog { entries: self.entries, bytes: self.bytes, oldest_seconds }
+        let oldest_seconds = if self.entries == 0 {
+            0
+        } else {
+            now.0.saturating_sub(self.oldest.0) / 1_000
+        };
+        Backlog {
+            entries: self.entries,
+            bytes: self.bytes,
+            oldest_seconds,
+        }
     }
 }
 

@@ -28,12 +28,16 @@ impl Outbox {
     /// The time at which an entry of this time expires. The entries for a removed site expire at once.
     fn expiry(&self, at: Timestamp, env: &Env<'_>) -> Timestamp {
         // A restored log can have entries that were delivered since. They must wait for the cursors of the other site.
-        let at = env.options.sites.recovered_at().map_or(at, |recovered_at| at.max(recovered_at));
+        let at = env
+            .options
+            .sites
+            .recovered_at()
+            .map_or(at, |recovered_at| at.max(recovered_at));
         match self.is_removed(env) {
             true => Timestamp(0),
-            false => {
-                Timestamp(at.0.saturating_add(env.options.links.backlog_seconds_max.saturating_mul(1_000)))
-            }
+            false => Timestamp(
+                at.0.saturating_add(env.options.links.backlog_seconds_max.saturating_mul(1_000)),
+            ),
         }
     }
 
@@ -44,23 +48,31 @@ impl Outbox {
         let has_head = self.log.head != self.log.tail;
         let needs_refresh = self.progress.is_dirty || has_entries && !self.progress.is_head_current;
         if self.log.has_replay() {
-            self.progress.replay_at.get_or_insert(after(replay_step(env)));
+            self.progress
+                .replay_at
+                .get_or_insert(after(replay_step(env)));
         }
         let times = [
             self.progress.timer,
             needs_refresh.then(|| after(REFRESH_MILLIS)),
             has_entries.then(|| after(CHECK_MILLIS_MAX)),
             has_head.then(|| env.clocks().time_of(self.expiry(self.log.head_at, env))),
-            self.requests.map(|requests| env.clocks().time_of(requests.due)),
+            self.requests
+                .map(|requests| env.clocks().time_of(requests.due)),
             self.progress.replay_at,
         ];
         self.progress.timer = times.into_iter().flatten().min();
     }
 
     pub(super) fn maintain(&mut self, step: &mut Step<'_, Self>) {
-        let Some(written) = self.progress.written else { return };
+        let Some(written) = self.progress.written else {
+            return;
+        };
         let start = self.log.start();
-        if self.is_removed(step) && start >= self.log.last && self.log.trimmed.number < self.log.last {
+        if self.is_removed(step)
+            && start >= self.log.last
+            && self.log.trimmed.number < self.log.last
+        {
             return self.remove_all(step);
         }
         self.age_confirmed(step);
@@ -76,28 +88,43 @@ impl Outbox {
                 outbox.expire(page, end, step)
             });
         }
-        if let Some(requests) = self.requests.filter(|it| !it.due.is_pending(step.date, REQUEST_MILLIS_MAX)) {
+        if let Some(requests) = self
+            .requests
+            .filter(|it| !it.due.is_pending(step.date, REQUEST_MILLIS_MAX))
+        {
             self.check_requests(requests, written, step);
         }
     }
 
     /// Reads at most `limit` entries with numbers above `after` and up to `until`.
-    fn read<F>(&mut self, (after, until, limit): (u64, u64, usize), step: &mut Step<'_, Self>, then: F)
-    where
+    fn read<F>(
+        &mut self,
+        (after, until, limit): (u64, u64, usize),
+        step: &mut Step<'_, Self>,
+        then: F,
+    ) where
         F: FnOnce(&mut Self, Entries, &mut Step<'_, Self>) + Send + 'static,
     {
         self.progress.open_queries += 1;
-        let page = Page { after: Some(after), before: Some(until + 1), limit, newest: false };
-        step.query(SITE_LOG.page(self.address(), page), move |outbox, reply, step| {
-            outbox.progress.open_queries -= 1;
-            outbox.progress.timer = None;
-            if let Ok(entries) = reply {
-                then(outbox, entries, step);
-                return outbox.schedule(step);
-            }
-            outbox.progress.is_head_current = false;
-            outbox.progress.timer = Some(ClusterTime(step.now.0 + REFRESH_MILLIS));
-        });
+        let page = Page {
+            after: Some(after),
+            before: Some(until + 1),
+            limit,
+            newest: false,
+        };
+        step.query(
+            SITE_LOG.page(self.address(), page),
+            move |outbox, reply, step| {
+                outbox.progress.open_queries -= 1;
+                outbox.progress.timer = None;
+                if let Ok(entries) = reply {
+                    then(outbox, entries, step);
+                    return outbox.schedule(step);
+                }
+                outbox.progress.is_head_current = false;
+                outbox.progress.timer = Some(ClusterTime(step.now.0 + REFRESH_MILLIS));
+            },
+        );
     }
 
     /// Removes the expired entries at the start of the backlog, and notes the first other one. `end` has the last number and
@@ -128,7 +155,8 @@ impl Outbox {
             {
                 log.kept += 1;
             } else {
-                log.lost_slots.extend(header.class.needs_repair().then_some(header.slot));
+                log.lost_slots
+                    .extend(header.class.needs_repair().then_some(header.slot));
                 writes.extend(self.give_up(number, &entry, step));
             }
         }
@@ -141,39 +169,64 @@ impl Outbox {
     }
 
     /// Answers the requests in the next page of their range that have waited too long.
-    fn check_requests(&mut self, requests: WaitingRequests, written: u64, step: &mut Step<'_, Self>) {
-        let (after, until) = (requests.after.max(self.log.start()), requests.last.min(written));
-        self.read((after, until, PAGE_ENTRIES), step, move |outbox, page, step| {
-            let Some(mut requests) = outbox.requests else { return };
-            let mut writes = vec![];
-            if page.is_empty() {
-                requests.after = requests.after.max(until);
-                requests.due = Timestamp(step.date.0 + REFRESH_MILLIS);
-            }
-            for (number, entry) in page {
-                let request = Header::split(&entry).filter(|(header, _)| header.class == Class::Request);
-                if let Some((header, _)) = request.filter(|_| number > outbox.log.start()) {
-                    requests.due = Timestamp(header.at.0.saturating_add(REQUEST_MILLIS_MAX));
-                    if requests.due.is_pending(step.date, REQUEST_MILLIS_MAX) {
-                        break;
-                    }
-                    writes.extend(outbox.give_up(number, &entry, step));
+    fn check_requests(
+        &mut self,
+        requests: WaitingRequests,
+        written: u64,
+        step: &mut Step<'_, Self>,
+    ) {
+        let (after, until) = (
+            requests.after.max(self.log.start()),
+            requests.last.min(written),
+        );
+        self.read(
+            (after, until, PAGE_ENTRIES),
+            step,
+            move |outbox, page, step| {
+                let Some(mut requests) = outbox.requests else {
+                    return;
+                };
+                let mut writes = vec![];
+                if page.is_empty() {
+                    requests.after = requests.after.max(until);
+                    requests.due = Timestamp(step.date.0 + REFRESH_MILLIS);
                 }
-                requests.after = requests.after.max(number);
-            }
-            outbox.commit(Change::Requests(Some(requests).filter(|it| it.after < it.last)), step);
-            if !writes.is_empty() {
-                outbox.progress.is_head_current = false;
-                step.persist(writes);
-            }
-        });
+                for (number, entry) in page {
+                    let request =
+                        Header::split(&entry).filter(|(header, _)| header.class == Class::Request);
+                    if let Some((header, _)) = request.filter(|_| number > outbox.log.start()) {
+                        requests.due = Timestamp(header.at.0.saturating_add(REQUEST_MILLIS_MAX));
+                        if requests.due.is_pending(step.date, REQUEST_MILLIS_MAX) {
+                            break;
+                        }
+                        writes.extend(outbox.give_up(number, &entry, step));
+                    }
+                    requests.after = requests.after.max(number);
+                }
+                outbox.commit(
+                    Change::Requests(Some(requests).filter(|it| it.after < it.last)),
+                    step,
+                );
+                if !writes.is_empty() {
+                    outbox.progress.is_head_current = false;
+                    step.persist(writes);
+                }
+            },
+        );
     }
 
     /// Returns an entry to its sender. The result removes it from the log.
     fn give_up(&mut self, number: u64, entry: &[u8], step: &mut Step<'_, Self>) -> Vec<Write> {
-        let decoded = Header::split(entry).and_then(|(header, json)| Some((header, Content::decode(json)?)));
-        let Some((header, content)) = decoded else { return self.set_aside(number, entry) };
-        let refusal = if self.is_removed(step) { Refusal::Removed } else { Refusal::Expired };
+        let decoded =
+            Header::split(entry).and_then(|(header, json)| Some((header, Content::decode(json)?)));
+        let Some((header, content)) = decoded else {
+            return self.set_aside(number, entry);
+        };
+        let refusal = if self.is_removed(step) {
+            Refusal::Removed
+        } else {
+            Refusal::Expired
+        };
         self.progress.events.push(Event::Refused(refusal));
         if number > self.log.delivered
             && let Some(error) = content.error(header.class, refusal.error(self.site, step.options))
@@ -186,12 +239,19 @@ impl Outbox {
     fn set_aside(&mut self, number: u64, entry: &[u8]) -> Vec<Write> {
         self.progress.events.push(Event::Unreadable(number));
         let address = self.address();
-        vec![entry::set_aside(address.as_str(), number, entry), SITE_LOG.remove(&address, number)]
+        vec![
+            entry::set_aside(address.as_str(), number, entry),
+            SITE_LOG.remove(&address, number),
+        ]
     }
 
     /// Removes the confirmed entries whose replay period has ended. The period pauses while the link is down.
     fn age_confirmed(&mut self, step: &mut Step<'_, Self>) {
-        if self.progress.replay_at.take_if(|at| *at <= step.now).is_none()
+        if self
+            .progress
+            .replay_at
+            .take_if(|at| *at <= step.now)
+            .is_none()
             || step.options.sites.is_down(self.site)
         {
             return;
@@ -200,18 +260,25 @@ impl Outbox {
         if !log.age(replay_step(step), &step.options.links) {
             return self.commit(Change::Log(Box::new(log)), step);
         }
-        let trim =
-            (log.trimmed != self.log.trimmed).then(|| SITE_LOG.trim(self.address(), log.trimmed.number));
+        let trim = (log.trimmed != self.log.trimmed)
+            .then(|| SITE_LOG.trim(self.address(), log.trimmed.number));
         self.store(log, trim.into_iter().collect(), step);
     }
 
     /// Removes the log for a removed site.
     fn remove_all(&mut self, step: &mut Step<'_, Self>) {
         let last = self.log.last;
-        let mut log =
-            Log { checkpoints: Default::default(), lost_slots: Default::default(), ..self.log.clone() };
+        let mut log = Log {
+            checkpoints: Default::default(),
+            lost_slots: Default::default(),
+            ..self.log.clone()
+        };
         log.confirm(last);
-        log.trim(Checkpoint { number: last, bytes: log.tail.bytes, age_millis: 0 });
+        log.trim(Checkpoint {
+            number: last,
+            bytes: log.tail.bytes,
+            age_millis: 0,
+        });
         self.progress.replay_at = None;
         self.store(log, vec![SITE_LOG.trim(self.address(), last)], step);
     }

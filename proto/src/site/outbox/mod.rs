@@ -131,7 +131,8 @@ pub struct Append {
 impl Append {
     /// The error for the sender, if it gets one.
     pub fn error(&self, refusal: Refusal, options: &Options) -> Option<Stanza> {
-        Content::decode(self.content.as_bytes())?.error(self.class, refusal.error(self.site, options))
+        Content::decode(self.content.as_bytes())?
+            .error(self.class, refusal.error(self.site, options))
     }
 }
 
@@ -183,13 +184,20 @@ pub enum Change {
 
 /// The address of the outbox for that site and partition. It is also the owner of its records.
 pub fn address(site: SiteId, partition: Partition) -> BareJid {
-    BareJid::stored(&format!("outbox-{}-{}.site.invalid", site.0, partition.0)).expect("a valid domain name")
+    BareJid::stored(&format!("outbox-{}-{}.site.invalid", site.0, partition.0))
+        .expect("a valid domain name")
 }
 
 fn parse_address(address: &BareJid) -> Option<(SiteId, Partition)> {
-    let numbers = address.as_str().strip_prefix("outbox-")?.strip_suffix(".site.invalid")?;
+    let numbers = address
+        .as_str()
+        .strip_prefix("outbox-")?
+        .strip_suffix(".site.invalid")?;
     let (site, partition) = numbers.split_once('-')?;
-    Some((SiteId(site.parse().ok()?), Partition(partition.parse().ok()?)))
+    Some((
+        SiteId(site.parse().ok()?),
+        Partition(partition.parse().ok()?),
+    ))
 }
 
 impl Machine for Outbox {
@@ -197,20 +205,41 @@ impl Machine for Outbox {
     type Change = Change;
 
     fn load(address: &BareJid) -> Vec<Query> {
-        let newest = Page { limit: LOADED_ENTRIES, newest: true, ..Page::default() };
-        vec![SITE_OUTBOX.get(address).query, SITE_LOG.page(address, newest).query]
+        let newest = Page {
+            limit: LOADED_ENTRIES,
+            newest: true,
+            ..Page::default()
+        };
+        vec![
+            SITE_OUTBOX.get(address).query,
+            SITE_LOG.page(address, newest).query,
+        ]
     }
 
     fn new(address: BareJid) -> Self {
         let (site, partition) = parse_address(&address).unwrap_or((SiteId(u8::MAX), Partition(0)));
         let log = Log::default();
-        let progress = Progress { written: Some(log.last), ..Progress::default() };
-        Self { site, partition, log, has_producer: false, senders: BTreeMap::new(), requests: None, progress }
+        let progress = Progress {
+            written: Some(log.last),
+            ..Progress::default()
+        };
+        Self {
+            site,
+            partition,
+            log,
+            has_producer: false,
+            senders: BTreeMap::new(),
+            requests: None,
+            progress,
+        }
     }
 
     fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
         let [positions, newest] = answers(replies)?;
-        self.log = Log::read(SITE_OUTBOX.decode(self.address().as_str(), positions)?, &newest.into_page()?);
+        self.log = Log::read(
+            SITE_OUTBOX.decode(self.address().as_str(), positions)?,
+            &newest.into_page()?,
+        );
         self.progress.written = Some(self.log.last);
         Ok(())
     }
@@ -241,12 +270,22 @@ impl Machine for Outbox {
                 self.log.segments.push(segment);
                 self.has_producer = true;
             }
-            Change::Appended { number, at, class, sender, bytes } => {
+            Change::Appended {
+                number,
+                at,
+                class,
+                sender,
+                bytes,
+            } => {
                 self.log.push(number, at, bytes);
                 self.charge(sender, bytes, number);
                 if class == Class::Request {
                     let due = Timestamp(at.0 + REQUEST_AGE_MAX.as_secs() * 1_000);
-                    let first = WaitingRequests { after: number - 1, last: number, due };
+                    let first = WaitingRequests {
+                        after: number - 1,
+                        last: number,
+                        due,
+                    };
                     self.requests.get_or_insert(first).last = number;
                 }
             }
@@ -264,7 +303,9 @@ impl Machine for Outbox {
     }
 
     fn next_timer(&self) -> Option<ClusterTime> {
-        self.progress.timer.filter(|_| self.progress.open_queries == 0)
+        self.progress
+            .timer
+            .filter(|_| self.progress.open_queries == 0)
     }
 
     fn on_timer(&mut self, step: &mut Step<'_, Self>) {
@@ -318,8 +359,15 @@ impl Outbox {
 
     fn admit(&self, append: &Append, env: &Env<'_>) -> Result<(), Refusal> {
         let (limits, bytes) = (&env.options.links, append.content.len() as u64);
-        let (waiting, waiting_max) = (self.log.waiting_bytes() + bytes, limits.partition_bytes_max());
-        let of_sender = self.senders.get(&append.sender).map_or(0, |(bytes, _)| *bytes) + bytes;
+        let (waiting, waiting_max) = (
+            self.log.waiting_bytes() + bytes,
+            limits.partition_bytes_max(),
+        );
+        let of_sender = self
+            .senders
+            .get(&append.sender)
+            .map_or(0, |(bytes, _)| *bytes)
+            + bytes;
         match append.class {
             _ if self.is_removed(env) => Err(Refusal::Removed),
             Class::Reserved => Ok(()),
@@ -339,26 +387,57 @@ impl Outbox {
         let mut writes = Vec::with_capacity(1);
         let number = previous + if self.has_producer { 1 } else { PRODUCER_GAP };
         if !self.has_producer {
-            self.commit(Change::Began(Segment { producer: step.random, first: number }), step);
+            self.commit(
+                Change::Began(Segment {
+                    producer: step.random,
+                    first: number,
+                }),
+                step,
+            );
             writes.push(SITE_OUTBOX.put(&address, &self.log));
         }
-        let Append { class, slot, sender, ref content, .. } = *append;
-        let entry = Header { at: step.date, class, slot, before: self.log.tail }.encode(content);
+        let Append {
+            class,
+            slot,
+            sender,
+            ref content,
+            ..
+        } = *append;
+        let entry = Header {
+            at: step.date,
+            class,
+            slot,
+            before: self.log.tail,
+        }
+        .encode(content);
         writes.push(SITE_LOG.append(&address, number, &entry));
         self.commit(
-            Change::Appended { number, at: step.date, class, sender, bytes: content.len() as u64 },
+            Change::Appended {
+                number,
+                at: step.date,
+                class,
+                sender,
+                bytes: content.len() as u64,
+            },
             step,
         );
         step.persist_then(writes, move |outbox, _| {
             outbox.progress.written = outbox.progress.written.max(Some(number));
-            outbox.progress.events.push(Event::Written { previous, number, entry });
+            outbox.progress.events.push(Event::Written {
+                previous,
+                number,
+                entry,
+            });
         });
     }
 
     fn refuse(&mut self, append: &Append, refusal: Refusal, step: &mut Step<'_, Self>) {
         self.commit(Change::InputRecorded, step);
         self.progress.events.push(Event::Refused(refusal));
-        append.error(refusal, step.options).into_iter().for_each(|error| step.route(error));
+        append
+            .error(refusal, step.options)
+            .into_iter()
+            .for_each(|error| step.route(error));
         if append.class.needs_repair() && !self.log.lost_slots.contains(&append.slot) {
             let mut log = self.log.clone();
             log.lost_slots.insert(append.slot);
@@ -376,7 +455,11 @@ impl Outbox {
 
     fn charge(&mut self, sender: u64, bytes: u64, number: u64) {
         if self.senders.len() >= SENDERS_MAX && !self.senders.contains_key(&sender) {
-            let smallest = self.senders.iter().min_by_key(|(_, (bytes, _))| *bytes).map(|(other, _)| *other);
+            let smallest = self
+                .senders
+                .iter()
+                .min_by_key(|(_, (bytes, _))| *bytes)
+                .map(|(other, _)| *other);
             self.senders.retain(|other, _| Some(*other) != smallest);
         }
         let usage = self.senders.entry(sender).or_default();

@@ -37,7 +37,9 @@ fn own_address() -> BareJid {
 }
 
 fn load(store: &MemoryStore) -> Outbox {
-    let replies = Outbox::load(&own_address()).into_iter().map(|query| store.query(&query).unwrap());
+    let replies = Outbox::load(&own_address())
+        .into_iter()
+        .map(|query| store.query(&query).unwrap());
     let mut outbox = Outbox::new(own_address());
     outbox.restore(replies.collect()).unwrap();
     outbox
@@ -80,16 +82,22 @@ impl Fixture {
         let (mut step, mut effects) = (Step::new(env), VecDeque::new());
         run(&mut self.outbox, &mut step);
         loop {
-            step.out.changes.drain(..).for_each(|change| self.replica.apply(change));
+            step.out
+                .changes
+                .drain(..)
+                .for_each(|change| self.replica.apply(change));
             assert_eq!(self.outbox, self.replica);
             effects.extend(step.out.effects.drain(..));
             match effects.pop_front() {
                 Some(Effect::Route(error)) => self.errors.push(error),
-                Some(Effect::Query(read, then)) => then(&mut self.outbox, self.store.read(read), &mut step),
+                Some(Effect::Query(read, then)) => {
+                    then(&mut self.outbox, self.store.read(read), &mut step)
+                }
                 Some(Effect::Persist(writes, then)) => {
                     self.store.persist(&writes);
                     self.writes += 1;
-                    then.into_iter().for_each(|then| then(&mut self.outbox, (), &mut step));
+                    then.into_iter()
+                        .for_each(|then| then(&mut self.outbox, (), &mut step));
                 }
                 Some(_) => panic!("an unexpected effect"),
                 None => return,
@@ -118,7 +126,10 @@ impl Fixture {
     /// Advances the clock, and runs the timers on the way.
     fn wait(&mut self, millis: u64) {
         let end = Timestamp(self.now.0 + millis);
-        while let Some(due) = self.outbox.next_timer().map(|due| Timestamp(due.0.max(self.now.0 + 100)))
+        while let Some(due) = self
+            .outbox
+            .next_timer()
+            .map(|due| Timestamp(due.0.max(self.now.0 + 100)))
             && due <= end
         {
             self.now = due;
@@ -136,12 +147,18 @@ impl Fixture {
     }
 
     fn take_errors(&mut self) -> Vec<String> {
-        self.errors.drain(..).map(|error| String::from_utf8(error.to_xml()).unwrap()).collect()
+        self.errors
+            .drain(..)
+            .map(|error| String::from_utf8(error.to_xml()).unwrap())
+            .collect()
     }
 }
 
 fn notice() -> Content {
-    Content::Notice { name: "news".into(), notice: 7.into() }
+    Content::Notice {
+        name: "news".into(),
+        notice: 7.into(),
+    }
 }
 
 fn request(id: &str) -> Content {
@@ -152,9 +169,13 @@ fn request(id: &str) -> Content {
 }
 
 fn room_message() -> Content {
-    let stanza =
-        stanza("<message type='groupchat' from='ball@conference.capulet.lit/r'><body>hi</body></message>");
-    Content::Fanout { stanza, to: vec!["juliet@capulet.lit/j".parse().unwrap()] }
+    let stanza = stanza(
+        "<message type='groupchat' from='ball@conference.capulet.lit/r'><body>hi</body></message>",
+    );
+    Content::Fanout {
+        stanza,
+        to: vec!["juliet@capulet.lit/j".parse().unwrap()],
+    }
 }
 
 #[test]
@@ -164,7 +185,14 @@ fn an_entry_can_be_sent_only_after_the_store_has_it() {
     fixture.step(|outbox, step| {
         let (partition, class, content) = (Partition(3), Class::Message, chat("a").encode());
         outbox.handle(
-            Input::Append(Append { site: TOKYO, partition, class, slot: Slot(0), sender: 1, content }),
+            Input::Append(Append {
+                site: TOKYO,
+                partition,
+                class,
+                slot: Slot(0),
+                sender: 1,
+                content,
+            }),
             step,
         );
         held = std::mem::take(&mut step.out.effects);
@@ -172,15 +200,28 @@ fn an_entry_can_be_sent_only_after_the_store_has_it() {
     assert!(fixture.outbox.take_events().is_empty());
     assert_eq!(fixture.status().written, 0);
     // A successor knows no written entry before it has repeated the write.
-    let mut successor =
-        Fixture { outbox: fixture.outbox.clone(), replica: fixture.outbox.clone(), ..Fixture::new() };
+    let mut successor = Fixture {
+        outbox: fixture.outbox.clone(),
+        replica: fixture.outbox.clone(),
+        ..Fixture::new()
+    };
     successor.step(|outbox, step| outbox.on_takeover(1, step));
     assert_eq!(successor.outbox.status(), None);
     successor.step(|outbox, step| outbox.on_takeover(0, step));
     assert_eq!(successor.status().written, PRODUCER_GAP);
     fixture.step(|_, step| step.out.effects = held);
     let events = fixture.outbox.take_events();
-    assert!(matches!(events[..], [Event::Written { previous: 0, number: PRODUCER_GAP, .. }]), "{events:?}");
+    assert!(
+        matches!(
+            events[..],
+            [Event::Written {
+                previous: 0,
+                number: PRODUCER_GAP,
+                ..
+            }]
+        ),
+        "{events:?}"
+    );
 }
 
 #[test]
@@ -190,19 +231,38 @@ fn a_restart_keeps_the_backlog_and_begins_a_new_producer() {
     fixture.input(Input::Confirmed(numbers[0]));
     fixture.wait(5 * SECOND);
     let before = fixture.status().backlog(fixture.now);
-    assert_eq!(before, Backlog { entries: 2, bytes: 2 * chat("b").encode().len() as u64, oldest_seconds: 5 });
+    assert_eq!(
+        before,
+        Backlog {
+            entries: 2,
+            bytes: 2 * chat("b").encode().len() as u64,
+            oldest_seconds: 5
+        }
+    );
     fixture.restart();
     fixture.wait(SECOND);
-    assert_eq!(fixture.status().backlog(fixture.now), Backlog { oldest_seconds: 6, ..before });
+    assert_eq!(
+        fixture.status().backlog(fixture.now),
+        Backlog {
+            oldest_seconds: 6,
+            ..before
+        }
+    );
     let newer = fixture.append(1, &chat("d"));
     let status = fixture.status();
     let (old, new) = (status.producer_of(numbers[2]), status.producer_of(newer));
     assert_ne!(old, new);
     let at = |producer, number| Cursor { producer, number };
     assert_eq!(status.position_of(&[at(old, numbers[1])]), Some(numbers[1]));
-    assert_eq!(status.position_of(&[at(new, newer), at(old, numbers[1])]), Some(newer));
+    assert_eq!(
+        status.position_of(&[at(new, newer), at(old, numbers[1])]),
+        Some(newer)
+    );
     // This site was restored, and the peer has entries of the old producer that the store has forgotten.
-    assert_eq!(status.position_of(&[at(old, newer + 9), at(999, newer)]), Some(newer - 1));
+    assert_eq!(
+        status.position_of(&[at(old, newer + 9), at(999, newer)]),
+        Some(newer - 1)
+    );
     assert_eq!(status.position_of(&[at(999, newer)]), None);
 }
 
@@ -210,8 +270,10 @@ fn a_restart_keeps_the_backlog_and_begins_a_new_producer() {
 fn a_full_outbox_refuses_messages_and_takes_notices_and_errors() {
     let mut fixture = Fixture::new();
     let bytes = chat("a").encode().len() as u64;
-    (fixture.options.links.link_bytes_max, fixture.options.links.sender_bytes_max) =
-        (16 * 4 * bytes, 3 * bytes);
+    (
+        fixture.options.links.link_bytes_max,
+        fixture.options.links.sender_bytes_max,
+    ) = (16 * 4 * bytes, 3 * bytes);
     (0..4).for_each(|_| _ = fixture.append(1, &chat("a")));
     let errors = fixture.take_errors();
     assert!(
@@ -225,7 +287,14 @@ fn a_full_outbox_refuses_messages_and_takes_notices_and_errors() {
         "{errors:?}"
     );
     fixture.append(3, &room_message());
-    assert_eq!((fixture.stored(), fixture.status().lost_slots, fixture.errors.len()), (4, vec![Slot(19)], 0));
+    assert_eq!(
+        (
+            fixture.stored(),
+            fixture.status().lost_slots,
+            fixture.errors.len()
+        ),
+        (4, vec![Slot(19)], 0)
+    );
     let mut error = chat("a").stanza().unwrap().clone();
     error.kind = Kind::Message(MessageType::Error);
     fixture.append(1, &Content::Stanza(error));
@@ -256,7 +325,10 @@ fn the_state_does_not_grow_with_the_backlog() {
         });
     }
     assert_eq!(fixture.outbox.senders.len(), SENDERS_MAX);
-    assert!(!fixture.outbox.senders.contains_key(&49), "the smallest senders are forgotten");
+    assert!(
+        !fixture.outbox.senders.contains_key(&49),
+        "the smallest senders are forgotten"
+    );
 }
 
 #[test]
@@ -278,7 +350,11 @@ fn expired_messages_return_once_and_notices_stay() {
     assert_eq!(errors.len(), 300);
     assert!(errors[299].contains("id='m299'") && errors[299].contains("remote-server-timeout"));
     assert_eq!(
-        (fixture.stored(), fixture.status().entries, fixture.status().lost_slots),
+        (
+            fixture.stored(),
+            fixture.status().entries,
+            fixture.status().lost_slots
+        ),
         (2, 2, vec![Slot(19)])
     );
     fixture.input(Input::Confirmed(last));
@@ -294,7 +370,14 @@ fn a_delivered_message_does_not_expire_when_a_recovered_site_needs_it_again() {
     fixture.now.0 += 8 * DAY;
     fixture.wait(30 * SECOND);
     fixture.restart();
-    assert_eq!((fixture.errors.len(), fixture.stored(), fixture.status().delivered), (0, 1, last));
+    assert_eq!(
+        (
+            fixture.errors.len(),
+            fixture.stored(),
+            fixture.status().delivered
+        ),
+        (0, 1, last)
+    );
 }
 
 #[test]
@@ -356,9 +439,25 @@ fn an_unreadable_entry_is_set_aside_and_does_not_stop_the_expiry() {
     ]);
     fixture.now.0 += 8 * DAY;
     fixture.wait(20 * SECOND);
-    assert!(fixture.outbox.take_events().contains(&Event::Unreadable(numbers[0])));
-    assert!(fixture.store.has(SITE_UNREADABLE.name, own_address().as_str()));
-    assert_eq!((fixture.errors.len(), fixture.stored(), fixture.status().entries), (1, 0, 0));
+    assert!(
+        fixture
+            .outbox
+            .take_events()
+            .contains(&Event::Unreadable(numbers[0]))
+    );
+    assert!(
+        fixture
+            .store
+            .has(SITE_UNREADABLE.name, own_address().as_str())
+    );
+    assert_eq!(
+        (
+            fixture.errors.len(),
+            fixture.stored(),
+            fixture.status().entries
+        ),
+        (1, 0, 0)
+    );
 }
 
 #[test]
@@ -371,5 +470,12 @@ fn the_entries_for_a_removed_site_return_as_errors() {
     fixture.options.sites.set_table(table);
     fixture.wait(30 * SECOND);
     assert!(matches!(&fixture.take_errors()[..], [error] if error.contains("tokyo was removed")));
-    assert_eq!((fixture.stored(), fixture.status().entries, fixture.outbox.next_timer()), (0, 0, None));
+    assert_eq!(
+        (
+            fixture.stored(),
+            fixture.status().entries,
+            fixture.outbox.next_timer()
+        ),
+        (0, 0, None)
+    );
 }

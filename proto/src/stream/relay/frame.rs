@@ -88,13 +88,19 @@ impl RelayFrame {
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Data(bytes) => Self::write_data(bytes, out),
-            control => write(CONTROL, &serde_json::to_vec(control).unwrap_or_default(), out),
+            control => write(
+                CONTROL,
+                &serde_json::to_vec(control).unwrap_or_default(),
+                out,
+            ),
         }
     }
 
     /// Writes [`Self::Data`] without a copy of the bytes.
     pub fn write_data(bytes: &[u8], out: &mut Vec<u8>) {
-        bytes.chunks(DATA_BYTES_MAX).for_each(|chunk| write(DATA, chunk, out));
+        bytes
+            .chunks(DATA_BYTES_MAX)
+            .for_each(|chunk| write(DATA, chunk, out));
     }
 
     /// The first frame of `bytes` with its size. `None`: the frame is incomplete.
@@ -109,7 +115,9 @@ impl RelayFrame {
         if *kind > CONTROL || length > FRAME_BYTES_MAX - HEADER_BYTES {
             return Err(BadFrame);
         }
-        let Some(content) = rest.get(..length) else { return Ok(None) };
+        let Some(content) = rest.get(..length) else {
+            return Ok(None);
+        };
         let frame = match *kind {
             DATA => Self::Data(content.to_vec()),
             _ => jid::untrusted(|| serde_json::from_slice(content)).map_err(|_| BadFrame)?,
@@ -120,6 +128,10 @@ impl RelayFrame {
 
 fn write(kind: u8, content: &[u8], out: &mut Vec<u8>) {
     out.push(kind);
-    out.extend_from_slice(&u32::try_from(content.len()).unwrap_or(u32::MAX).to_be_bytes());
+    out.extend_from_slice(
+        &u32::try_from(content.len())
+            .unwrap_or(u32::MAX)
+            .to_be_bytes(),
+    );
     out.extend_from_slice(content);
 }

@@ -23,25 +23,44 @@ pub(in crate::stream) struct RelayedLogin {
 impl Stream {
     /// Continues the stream of a client that is connected to another site. `seed` is as in [`Stream::new`].
     /// `None`: the domain is unknown, or the start tag cannot be read.
-    pub fn relayed(relayed: RelayedStream, visited: SiteId, seed: [u8; 16], env: &Env<'_>) -> Option<Self> {
-        let RelayedStream { id, framing, mut tls, start_tag, domain, lang, mechanisms } = relayed;
+    pub fn relayed(
+        relayed: RelayedStream,
+        visited: SiteId,
+        seed: [u8; 16],
+        env: &Env<'_>,
+    ) -> Option<Self> {
+        let RelayedStream {
+            id,
+            framing,
+            mut tls,
+            start_tag,
+            domain,
+            lang,
+            mechanisms,
+        } = relayed;
         env.options.domain(&domain)?;
         let is_of_branch = visited != SiteId::PRIMARY;
         // The home cannot verify that a branch has seen a client certificate.
-        tls.iter_mut().filter(|_| is_of_branch).for_each(|tls| tls.client_identities.clear());
+        tls.iter_mut()
+            .filter(|_| is_of_branch)
+            .for_each(|tls| tls.client_identities.clear());
         let mut stream = Self {
             id,
             state: State::Unauthenticated,
             is_header_sent: true,
             domain: Some(domain),
-            peer: Peer::Relayed(Box::new(RelayedLogin { mechanisms, is_of_branch, is_answer_due: false })),
+            peer: Peer::Relayed(Box::new(RelayedLogin {
+                mechanisms,
+                is_of_branch,
+                is_answer_due: false,
+            })),
             lang: lang.filter(|lang| is_language(lang)),
             ..Self::new(tls.map_or(Channel::Plain, Channel::tls), seed).framed(framing)
         };
         let mut reader = stream.new_reader(env);
-        if start_tag
-            .is_some_and(|tag| !matches!(reader.read(&mut tag.as_bytes()), Ok(Some(Event::Header(_)))))
-        {
+        if start_tag.is_some_and(|tag| {
+            !matches!(reader.read(&mut tag.as_bytes()), Ok(Some(Event::Header(_))))
+        }) {
             return None;
         }
         stream.reader = Some(reader);
@@ -55,7 +74,9 @@ impl Stream {
         element: &str,
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        let (Peer::Relayed(login), Some(element)) = (&mut self.peer, xml::parse(element.as_bytes())) else {
+        let (Peer::Relayed(login), Some(element)) =
+            (&mut self.peer, xml::parse(element.as_bytes()))
+        else {
             return Err(StreamCondition::BadFormat.into());
         };
         login.is_answer_due = true;

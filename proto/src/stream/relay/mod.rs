@@ -11,7 +11,9 @@ use std::borrow::Cow;
 use jid::BareJid;
 use minidom::Element;
 
-pub use self::frame::{BadFrame, DATA_BYTES_MAX, FRAME_BYTES_MAX, RelayFrame, RelayedClient, RelayedStream};
+pub use self::frame::{
+    BadFrame, DATA_BYTES_MAX, FRAME_BYTES_MAX, RelayFrame, RelayedClient, RelayedStream,
+};
 pub(super) use self::home::RelayedLogin;
 use super::framing::StreamStep;
 use super::login::{LoginMethod, LoginState};
@@ -65,7 +67,10 @@ impl RemoteLogin {
             (Framing::WebSocket, 127) => 10,
             (Framing::WebSocket, _) => 2,
         };
-        let (xml, tag) = (self.answer.get(header_bytes..)?, format!("<success xmlns='{}'", self.ns));
+        let (xml, tag) = (
+            self.answer.get(header_bytes..)?,
+            format!("<success xmlns='{}'", self.ns),
+        );
         (!tag.as_bytes().starts_with(xml)).then(|| xml.starts_with(tag.as_bytes()))
     }
 }
@@ -88,7 +93,9 @@ fn login_frame(element: &Element) -> RelayFrame {
 
 /// The element that begins a login, with the client's first response as its initial response.
 pub(super) fn with_initial_response(mut begin: Element, response: &Element) -> Element {
-    let text = Some(response.text()).filter(|text| !text.trim().is_empty()).unwrap_or_else(|| "=".into());
+    let text = Some(response.text())
+        .filter(|text| !text.trim().is_empty())
+        .unwrap_or_else(|| "=".into());
     match begin.ns() == ns::SASL2 {
         true => drop(begin.append_child(el("initial-response", ns::SASL2).text_of(text))),
         false => begin.append_text_node(text),
@@ -97,14 +104,22 @@ pub(super) fn with_initial_response(mut begin: Element, response: &Element) -> E
 }
 
 /// Passes on a further element of a login.
-pub(super) fn pass_on(mut login: Box<RemoteLogin>, element: &Element, step: &mut StreamStep<'_>) -> State {
+pub(super) fn pass_on(
+    mut login: Box<RemoteLogin>,
+    element: &Element,
+    step: &mut StreamStep<'_>,
+) -> State {
     login.answer.clear();
     send(login_frame(element), step);
     State::AwaitingHome(login)
 }
 
 /// Handles any input except bytes, after the home has taken over.
-pub(super) fn handle_relayed_input(state: State, input: Input<'_>, step: &mut StreamStep<'_>) -> State {
+pub(super) fn handle_relayed_input(
+    state: State,
+    input: Input<'_>,
+    step: &mut StreamStep<'_>,
+) -> State {
     let last = match (&state, input) {
         (_, Input::RelayLost(_)) => {
             step.push(Effect::Close(CloseReason::Lost));
@@ -143,9 +158,11 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         match &next {
-            Step::Lookup(account) | Step::VerifyBearer(BearerCheck { account: Some(account), .. })
-                if step.options.location(account) != Location::Here =>
-            {
+            Step::Lookup(account)
+            | Step::VerifyBearer(BearerCheck {
+                account: Some(account),
+                ..
+            }) if step.options.location(account) != Location::Here => {
                 return self.relay_login(&login, account.clone(), &begin, step);
             }
             // The client's response or its token will name the account.
@@ -182,7 +199,11 @@ impl Stream {
             }
             (Location::At(home), _) => {
                 let stream = Box::new(self.to_relayed(step));
-                step.push(Effect::Relay(RelayEffect::Connect(home, stream, login_frame(begin))));
+                step.push(Effect::Relay(RelayEffect::Connect(
+                    home,
+                    stream,
+                    login_frame(begin),
+                )));
                 return Ok(State::AwaitingHome(login));
             }
         };
@@ -191,7 +212,10 @@ impl Stream {
 
     fn to_relayed(&self, env: &Env<'_>) -> RelayedStream {
         let domain = self.domain.clone().unwrap_or_default();
-        let mechanisms = env.options.domain(&domain).map(|domain| self.mechanisms(&domain, env));
+        let mechanisms = env
+            .options
+            .domain(&domain)
+            .map(|domain| self.mechanisms(&domain, env));
         RelayedStream {
             id: self.id,
             framing: self.framing,
@@ -206,7 +230,11 @@ impl Stream {
                 .map(Reader::start_tag),
             domain,
             lang: self.lang.clone(),
-            mechanisms: mechanisms.into_iter().flatten().map(|it| it.name().to_owned()).collect(),
+            mechanisms: mechanisms
+                .into_iter()
+                .flatten()
+                .map(|it| it.name().to_owned())
+                .collect(),
         }
     }
 
@@ -222,11 +250,17 @@ impl Stream {
                 Ok(State::AwaitingRelayedResponse(login))
             }
             // The home has written, logged and counted the failure.
-            (State::AwaitingHome(_), Input::Relay(RelayFrame::Failed)) => self.end_remote_login(step),
+            (State::AwaitingHome(_), Input::Relay(RelayFrame::Failed)) => {
+                self.end_remote_login(step)
+            }
             (state, Input::Relay(RelayFrame::Data(bytes))) => {
                 step.write(|_, out| out.extend_from_slice(&bytes));
-                let State::AwaitingHome(mut login) = state else { return Ok(state) };
-                login.answer.extend(bytes.iter().take(ANSWER_BYTES_MAX - login.answer.len()));
+                let State::AwaitingHome(mut login) = state else {
+                    return Ok(state);
+                };
+                login
+                    .answer
+                    .extend(bytes.iter().take(ANSWER_BYTES_MAX - login.answer.len()));
                 Ok(self.check_takeover(login, step))
             }
             (State::AwaitingHome(mut login), Input::Relay(RelayFrame::TakenOver)) => {
@@ -243,14 +277,20 @@ impl Stream {
     }
 
     /// Ends a login that has failed at the home, or that the client has abandoned.
-    pub(super) fn end_remote_login(&mut self, step: &mut StreamStep<'_>) -> Result<State, StreamError> {
+    pub(super) fn end_remote_login(
+        &mut self,
+        step: &mut StreamStep<'_>,
+    ) -> Result<State, StreamError> {
         step.push(Effect::Relay(RelayEffect::Disconnect));
         self.count_failure(false)
     }
 
     /// Gives the stream to the home once it has asked for that and has written a success. With SASL2 the request can come first.
     fn check_takeover(&mut self, login: Box<RemoteLogin>, step: &mut StreamStep<'_>) -> State {
-        match login.is_success(self.framing).filter(|_| login.is_takeover_requested) {
+        match login
+            .is_success(self.framing)
+            .filter(|_| login.is_takeover_requested)
+        {
             None => State::AwaitingHome(login),
             Some(false) => end_relay(step),
             Some(true) => {

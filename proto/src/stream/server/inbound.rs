@@ -30,9 +30,15 @@ impl Stream {
         }
         self.domain = Some(to.as_str().into());
         let peer = parse_domain(header.from.as_deref());
-        if peer.as_ref().is_some_and(|peer| !is_federated(step.options, peer)) {
+        if peer
+            .as_ref()
+            .is_some_and(|peer| !is_federated(step.options, peer))
+        {
             let why = "this server does not federate with yours";
-            return Err(StreamError::with_text(StreamCondition::PolicyViolation, why));
+            return Err(StreamError::with_text(
+                StreamCondition::PolicyViolation,
+                why,
+            ));
         }
         self.write_header(peer.as_ref(), step);
         let mut features = vec![];
@@ -48,13 +54,20 @@ impl Stream {
                 Phase::Unauthenticated
             }
             _ => {
-                if peer.as_ref().is_some_and(|peer| self.has_certificate_for(peer)) {
+                if peer
+                    .as_ref()
+                    .is_some_and(|peer| self.has_certificate_for(peer))
+                {
                     let external = el("mechanism", ns::SASL).text_of("EXTERNAL");
                     features.push(el("mechanisms", ns::SASL).child(external));
                 }
-                features.extend(may_be_bidirectional(step.options).then(|| el("bidi", ns::BIDI_FEATURE)));
+                features.extend(
+                    may_be_bidirectional(step.options).then(|| el("bidi", ns::BIDI_FEATURE)),
+                );
                 // XEP-0220 §2.4.2.
-                features.push(el("dialback", ns::DIALBACK_FEATURE).child(el("errors", ns::DIALBACK_FEATURE)));
+                features.push(
+                    el("dialback", ns::DIALBACK_FEATURE).child(el("errors", ns::DIALBACK_FEATURE)),
+                );
                 // No further features follow a dialback.
                 features.push(oversize::announcement(step));
                 Phase::Unauthenticated
@@ -79,9 +92,10 @@ impl Stream {
                 step.push(Effect::StartTls);
                 Ok(State::TlsHandshake)
             }
-            _ if is_clear => {
-                Err(StreamError::with_text(StreamCondition::PolicyViolation, "this server requires TLS"))
-            }
+            _ if is_clear => Err(StreamError::with_text(
+                StreamCondition::PolicyViolation,
+                "this server requires TLS",
+            )),
             // XEP-0288 §2.2: the other server announces this before it authenticates.
             (state @ State::Server(Phase::Unauthenticated), "bidi", ns::BIDI) => {
                 self.server().is_bidirectional = true;
@@ -96,8 +110,12 @@ impl Stream {
             }
             (State::Open(jid), "result", ns::DIALBACK) => {
                 // The other server is authenticated already, and addresses another local domain.
-                let claim = self.parse_claim(element, step).ok_or(StreamCondition::ImproperAddressing)?;
-                match claim.from.as_str() == jid.domain().as_str() && is_served(step.options, &claim.to) {
+                let claim = self
+                    .parse_claim(element, step)
+                    .ok_or(StreamCondition::ImproperAddressing)?;
+                match claim.from.as_str() == jid.domain().as_str()
+                    && is_served(step.options, &claim.to)
+                {
                     true => write_result(&claim, "valid", step),
                     false => write_error(&claim, Condition::NotAllowed, step),
                 }
@@ -123,19 +141,26 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let text = element.text();
-        let named = STANDARD.decode(text.trim()).ok().and_then(|name| String::from_utf8(name).ok());
+        let named = STANDARD
+            .decode(text.trim())
+            .ok()
+            .and_then(|name| String::from_utf8(name).ok());
         let named = named.filter(|name| !name.is_empty());
         let peer = match named {
             Some(name) => parse_domain(Some(&name)),
             None => self.server().peer.clone(),
         };
-        let peer = peer.filter(|peer| self.has_certificate_for(peer) && is_federated(step.options, peer));
+        let peer =
+            peer.filter(|peer| self.has_certificate_for(peer) && is_federated(step.options, peer));
         let (Some(peer), Some("EXTERNAL")) = (peer, element.attr("mechanism")) else {
             step.element(&el("failure", ns::SASL).child(el("not-authorized", ns::SASL)));
             return self.count_auth_failure();
         };
         step.element(&el("success", ns::SASL));
-        self.peer = Peer::LoggedIn(super::AuthenticatedClient { account: peer, anonymous: false });
+        self.peer = Peer::LoggedIn(super::AuthenticatedClient {
+            account: peer,
+            anonymous: false,
+        });
         self.restart();
         Ok(State::Reopening)
     }
@@ -144,7 +169,10 @@ impl Stream {
     fn count_auth_failure(&mut self) -> Result<State, StreamError> {
         self.failures += 1;
         match self.failures >= FAILURES_MAX {
-            true => Err(StreamError::with_text(StreamCondition::PolicyViolation, "too many failed attempts")),
+            true => Err(StreamError::with_text(
+                StreamCondition::PolicyViolation,
+                "too many failed attempts",
+            )),
             false => Ok(State::Server(Phase::Unauthenticated)),
         }
     }
@@ -156,19 +184,32 @@ impl Stream {
             to: to.as_str().into(),
             id: self.id().into(),
             key: element.text().trim().into(),
-            key_suffices: !env.options.federation.rules().rule_for(from.as_str()).certificate_required,
+            key_suffices: !env
+                .options
+                .federation
+                .rules()
+                .rule_for(from.as_str())
+                .certificate_required,
             from,
         })
     }
 
     /// Handles a dialback key. The authoritative server of the claimed domain must confirm it (XEP-0220 §2.2).
-    fn handle_claim(&mut self, element: &Element, step: &mut StreamStep<'_>) -> Result<State, StreamError> {
-        let claim = self.parse_claim(element, step).ok_or(StreamCondition::ImproperAddressing)?;
+    fn handle_claim(
+        &mut self,
+        element: &Element,
+        step: &mut StreamStep<'_>,
+    ) -> Result<State, StreamError> {
+        let claim = self
+            .parse_claim(element, step)
+            .ok_or(StreamCondition::ImproperAddressing)?;
         let refusal = match () {
             () if !is_served(step.options, &claim.to) => Condition::ItemNotFound,
             () if !is_federated(step.options, &claim.from) => Condition::NotAllowed,
             // A valid certificate makes the verification unnecessary (XEP-0344 §2.1).
-            () if self.has_certificate_for(&claim.from) => return Ok(self.accept_claim(claim, step)),
+            () if self.has_certificate_for(&claim.from) => {
+                return Ok(self.accept_claim(claim, step));
+            }
             () => {
                 step.push(Effect::VerifyDialback(claim.clone()));
                 return Ok(State::Server(Phase::Verifying(Box::new(claim))));
@@ -189,7 +230,10 @@ impl Stream {
             Ok(true) => Ok(self.accept_claim(claim, step)),
             Ok(false) => {
                 write_result(&claim, "invalid", step);
-                Err(StreamError::with_text(StreamCondition::NotAuthorized, "the key is not valid"))
+                Err(StreamError::with_text(
+                    StreamCondition::NotAuthorized,
+                    "the key is not valid",
+                ))
             }
             Err(why) => {
                 write_error(&claim, why, step);
@@ -205,19 +249,38 @@ impl Stream {
     }
 
     /// Answers a request to verify a key of this server (XEP-0220 §2.3). Every node can verify it.
-    fn verify_own_key(&self, element: &Element, step: &mut StreamStep<'_>) -> Result<(), StreamError> {
-        let (from, to) = (parse_domain(element.attr("from")), parse_domain(element.attr("to")));
+    fn verify_own_key(
+        &self,
+        element: &Element,
+        step: &mut StreamStep<'_>,
+    ) -> Result<(), StreamError> {
+        let (from, to) = (
+            parse_domain(element.attr("from")),
+            parse_domain(element.attr("to")),
+        );
         let (Some(from), Some(to), Some(id)) = (from, to, element.attr("id")) else {
             return Err(StreamCondition::ImproperAddressing.into());
         };
         let is_valid = step.options.server_secret.accepted().iter().any(|secret| {
             let expected = dialback_key(secret, from.as_str(), to.as_str(), id);
-            expected.as_bytes().ct_eq(element.text().trim().as_bytes()).into()
+            expected
+                .as_bytes()
+                .ct_eq(element.text().trim().as_bytes())
+                .into()
         });
-        let verdict = if is_valid && is_served(step.options, to.as_str()) { "valid" } else { "invalid" };
+        let verdict = if is_valid && is_served(step.options, to.as_str()) {
+            "valid"
+        } else {
+            "invalid"
+        };
         write(
             "verify",
-            &[("from", to.as_str()), ("to", from.as_str()), ("id", id), ("type", verdict)],
+            &[
+                ("from", to.as_str()),
+                ("to", from.as_str()),
+                ("id", id),
+                ("type", verdict),
+            ],
             "",
             step,
         );
@@ -227,19 +290,48 @@ impl Stream {
 
 /// Writes the result of a claim.
 pub(super) fn write_result(claim: &DialbackClaim, verdict: &str, step: &mut StreamStep<'_>) {
-    write("result", &[("from", &claim.to), ("to", claim.from.as_str()), ("type", verdict)], "", step);
+    write(
+        "result",
+        &[
+            ("from", &claim.to),
+            ("to", claim.from.as_str()),
+            ("type", verdict),
+        ],
+        "",
+        step,
+    );
 }
 
 fn write_error(claim: &DialbackClaim, condition: Condition, step: &mut StreamStep<'_>) {
-    let error = format!("<error type='cancel'><{} xmlns='{}'/></error>", condition.name(), ns::STANZAS);
-    write("result", &[("from", &claim.to), ("to", claim.from.as_str()), ("type", "error")], &error, step);
+    let error = format!(
+        "<error type='cancel'><{} xmlns='{}'/></error>",
+        condition.name(),
+        ns::STANZAS
+    );
+    write(
+        "result",
+        &[
+            ("from", &claim.to),
+            ("to", claim.from.as_str()),
+            ("type", "error"),
+        ],
+        &error,
+        step,
+    );
 }
 
 /// Writes a dialback element. Old servers recognise it only by the prefix `db` (XEP-0220 §2.1).
-pub(super) fn write(name: &str, attributes: &[(&str, &str)], content: &str, step: &mut StreamStep<'_>) {
+pub(super) fn write(
+    name: &str,
+    attributes: &[(&str, &str)],
+    content: &str,
+    step: &mut StreamStep<'_>,
+) {
     step.write(|_, bytes| {
         bytes.extend_from_slice(format!("<db:{name}").as_bytes());
-        attributes.iter().for_each(|(name, value)| writer::attribute(name, value, bytes));
+        attributes
+            .iter()
+            .for_each(|(name, value)| writer::attribute(name, value, bytes));
         bytes.extend_from_slice(format!(">{content}</db:{name}>").as_bytes());
     });
 }

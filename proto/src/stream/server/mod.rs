@@ -13,7 +13,8 @@ use minidom::Element;
 
 use super::framing::StreamStep;
 use super::{
-    AuthenticatedClient, Channel, CloseReason, Effect, Peer, State, Stream, StreamCondition, StreamError,
+    AuthenticatedClient, Channel, CloseReason, Effect, Peer, State, Stream, StreamCondition,
+    StreamError,
 };
 use crate::machine::SessionRequest;
 use crate::ns;
@@ -107,7 +108,9 @@ impl Stream {
 
     /// Whether this side opened the stream.
     pub(super) fn is_outgoing(&self) -> bool {
-        self.server.as_ref().is_some_and(|server| server.outgoing.is_some())
+        self.server
+            .as_ref()
+            .is_some_and(|server| server.outgoing.is_some())
     }
 
     /// Handles the stream header of another server.
@@ -118,7 +121,11 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         // Without a version there is neither TLS nor SASL (RFC 6120 §4.7.5).
-        if header.version.as_deref().is_none_or(|version| version.starts_with("0.")) {
+        if header
+            .version
+            .as_deref()
+            .is_none_or(|version| version.starts_with("0."))
+        {
             return Err(StreamCondition::UnsupportedVersion.into());
         }
         if self.is_outgoing() {
@@ -136,10 +143,19 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         if element.is("error", ns::STREAM) {
-            let condition = element.children().find(|child| child.name() != "text").map_or("", Element::name);
-            let text = element.get_child("text", ns::STREAMS).map(Element::text).unwrap_or_default();
-            let text: String =
-                text.chars().filter(|char| !char.is_control()).take(REASON_CHARS_MAX).collect();
+            let condition = element
+                .children()
+                .find(|child| child.name() != "text")
+                .map_or("", Element::name);
+            let text = element
+                .get_child("text", ns::STREAMS)
+                .map(Element::text)
+                .unwrap_or_default();
+            let text: String = text
+                .chars()
+                .filter(|char| !char.is_control())
+                .take(REASON_CHARS_MAX)
+                .collect();
             let why = format!("the other server says: {condition} {text}");
             let error = StreamError::with_text(StreamCondition::RemoteConnectionFailed, why);
             return Ok(step.answer_close(&state, CloseReason::Failed(error)));
@@ -169,11 +185,16 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> State {
         self.raise_size_limit(step);
-        self.peer = Peer::LoggedIn(AuthenticatedClient { account: domain, anonymous: false });
+        self.peer = Peer::LoggedIn(AuthenticatedClient {
+            account: domain,
+            anonymous: false,
+        });
         if let Channel::Tls(tls_info) = &mut self.channel {
             *tls_info = None;
         }
-        step.push(Effect::RequestSession(SessionRequest::Server(self.direction(local_domain))));
+        step.push(Effect::RequestSession(SessionRequest::Server(
+            self.direction(local_domain),
+        )));
         State::AwaitingDomain
     }
 
@@ -200,19 +221,28 @@ impl Stream {
 
     /// Whether both sides write stanzas.
     pub(super) fn is_bidirectional(&self) -> bool {
-        self.server.as_ref().is_some_and(|server| server.is_bidirectional)
+        self.server
+            .as_ref()
+            .is_some_and(|server| server.is_bidirectional)
     }
 
     /// Whether the other side acknowledges written stanzas.
     pub(super) fn is_acknowledged(&self) -> bool {
-        self.server.as_ref().is_some_and(|server| server.acknowledges)
+        self.server
+            .as_ref()
+            .is_some_and(|server| server.acknowledges)
     }
 
     /// Whether the certificate of the other side is valid for this domain (RFC 6125 §6.4).
     fn has_certificate_for(&self, domain: &BareJid) -> bool {
-        let Channel::Tls(Some(tls_info)) = &self.channel else { return false };
+        let Channel::Tls(Some(tls_info)) = &self.channel else {
+            return false;
+        };
         let domain = dns_name(domain.as_str()).to_lowercase();
-        tls_info.server_names.iter().any(|name| matches_wildcard(&name.to_lowercase(), &domain))
+        tls_info
+            .server_names
+            .iter()
+            .any(|name| matches_wildcard(&name.to_lowercase(), &domain))
     }
 }
 
@@ -247,5 +277,7 @@ pub(super) fn dialback_key(server_secret: &[u8], to: &str, from: &str, id: &str)
 
 /// Parses an attribute as a domain.
 fn parse_domain(value: Option<&str>) -> Option<BareJid> {
-    value.and_then(|value| BareJid::new(value).ok()).filter(|domain| domain.node().is_none())
+    value
+        .and_then(|value| BareJid::new(value).ok())
+        .filter(|domain| domain.node().is_none())
 }

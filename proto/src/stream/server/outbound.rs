@@ -4,7 +4,9 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
 
 use super::super::framing::StreamStep;
-use super::super::{Channel, CloseReason, Effect, State, Stream, StreamCondition, StreamError, oversize};
+use super::super::{
+    Channel, CloseReason, Effect, State, Stream, StreamCondition, StreamError, oversize,
+};
 use super::{Outgoing, Phase, dialback_key, inbound, may_be_bidirectional};
 use crate::ns;
 use crate::xml::{Build, el};
@@ -49,10 +51,16 @@ impl Stream {
             (State::Server(Phase::External), "failure", ns::SASL) => {
                 Ok(self.send_dialback_key(&outgoing, step))
             }
-            (State::Server(Phase::Dialback), "result", ns::DIALBACK) => match element.attr("type") {
-                Some("valid") => Ok(self.request_server_session(outgoing.to, &outgoing.from, step)),
-                _ => Err(refused("the other server has refused the authentication of our domain")),
-            },
+            (State::Server(Phase::Dialback), "result", ns::DIALBACK) => {
+                match element.attr("type") {
+                    Some("valid") => {
+                        Ok(self.request_server_session(outgoing.to, &outgoing.from, step))
+                    }
+                    _ => Err(refused(
+                        "the other server has refused the authentication of our domain",
+                    )),
+                }
+            }
             (State::Server(Phase::Dialback), "verify", ns::DIALBACK) => {
                 step.push(Effect::Verified(element.attr("type") == Some("valid")));
                 Ok(step.end(CloseReason::Closed))
@@ -90,13 +98,22 @@ impl Stream {
             self.server().acknowledges = features.has_child("sm", ns::SM);
             return Ok(self.request_server_session(outgoing.to.clone(), &outgoing.from, step));
         }
-        if step.options.federation.rules().rule_for(outgoing.to.as_str()).certificate_required
+        if step
+            .options
+            .federation
+            .rules()
+            .rule_for(outgoing.to.as_str())
+            .certificate_required
             && !self.has_certificate_for(&outgoing.to)
         {
             return Err(refused("the other server has no valid certificate"));
         }
         if let Some(claim) = &outgoing.claim {
-            let attributes = [("from", &*claim.to), ("to", claim.from.as_str()), ("id", &*claim.id)];
+            let attributes = [
+                ("from", &*claim.to),
+                ("to", claim.from.as_str()),
+                ("id", &*claim.id),
+            ];
             inbound::write("verify", &attributes, &escaped(&claim.key), step);
             return Ok(State::Server(Phase::Dialback));
         }
@@ -105,7 +122,8 @@ impl Stream {
             self.server().is_bidirectional = true;
         }
         let mechanisms = features.get_child("mechanisms", ns::SASL);
-        let has_external = mechanisms.is_some_and(|all| all.children().any(|it| it.text() == "EXTERNAL"));
+        let has_external =
+            mechanisms.is_some_and(|all| all.children().any(|it| it.text() == "EXTERNAL"));
         if has_external {
             let auth = el("auth", ns::SASL).with("mechanism", "EXTERNAL");
             step.element(&auth.text_of(STANDARD.encode(outgoing.from.as_bytes())));
@@ -117,8 +135,18 @@ impl Stream {
     /// Sends the dialback key of the local domain (XEP-0220 §2.1).
     fn send_dialback_key(&mut self, outgoing: &Outgoing, step: &mut StreamStep<'_>) -> State {
         let secret = step.options.server_secret.current();
-        let key = dialback_key(&secret, outgoing.to.as_str(), &outgoing.from, &self.server().peer_id);
-        inbound::write("result", &[("from", &outgoing.from), ("to", outgoing.to.as_str())], &key, step);
+        let key = dialback_key(
+            &secret,
+            outgoing.to.as_str(),
+            &outgoing.from,
+            &self.server().peer_id,
+        );
+        inbound::write(
+            "result",
+            &[("from", &outgoing.from), ("to", outgoing.to.as_str())],
+            &key,
+            step,
+        );
         State::Server(Phase::Dialback)
     }
 }

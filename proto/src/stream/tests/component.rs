@@ -30,7 +30,13 @@ fn open() -> Scene {
     scene.says(&format!("<handshake>{hash}</handshake>"));
     assert!(matches!(scene.next(), Effect::RequestSession(_)));
     let jid = "gateway.capulet.lit/1".parse().unwrap();
-    scene.answers(Input::Resumed(Resumption { sid: SessionId(1), jid, handled: 0, sent: 4, bytes: 0 }));
+    scene.answers(Input::Resumed(Resumption {
+        sid: SessionId(1),
+        jid,
+        handled: 0,
+        sent: 4,
+        bytes: 0,
+    }));
     assert_eq!(scene.hears(), format!("<handshake/>{}", ping(4)));
     scene
 }
@@ -45,9 +51,14 @@ fn ping(number: u32) -> String {
 fn writes(scene: &mut Scene, after: u32, count: u32) -> String {
     let (mut bytes, message) = (vec![], Stanza::message(crate::stanza::MessageType::Chat));
     for number in after + 1..=after + count {
-        assert_eq!(scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Written);
+        assert_eq!(
+            scene.stream.write_counted(number, &message, &mut bytes),
+            WriteOutcome::Written
+        );
     }
-    String::from_utf8(bytes).unwrap().replace("<message type='chat'/>", "")
+    String::from_utf8(bytes)
+        .unwrap()
+        .replace("<message type='chat'/>", "")
 }
 
 #[test]
@@ -55,8 +66,16 @@ fn a_component_that_answers_pings_confirms_what_it_has_read() {
     let mut scene = open();
     scene.says("<iq type='error' id='read-4' from='gateway.capulet.lit' to='capulet.lit'/>");
     assert!(scene.effects.is_empty());
-    assert_eq!(writes(&mut scene, 4, 8), ping(12), "it is asked after every eighth stanza");
-    assert_eq!(scene.stream.confirm_flushed(), None, "that it has left says nothing any more");
+    assert_eq!(
+        writes(&mut scene, 4, 8),
+        ping(12),
+        "it is asked after every eighth stanza"
+    );
+    assert_eq!(
+        scene.stream.confirm_flushed(),
+        None,
+        "that it has left says nothing any more"
+    );
     scene.says("<iq type='result' id='read-12' from='gateway.capulet.lit' to='capulet.lit'/>");
     assert!(matches!(scene.next(), Effect::SmEvent(SmEvent::Acked(12))));
     assert_eq!(writes(&mut scene, 12, 1), "");
@@ -64,8 +83,13 @@ fn a_component_that_answers_pings_confirms_what_it_has_read() {
     scene.answers(Input::Timeout(Timeout::Ack));
     assert_eq!(scene.hears(), ping(13), "and after a while");
     for wrong in ["id='read-14'", "id='read-12'", "id='read-x'"] {
-        scene.says(&format!("<iq type='result' {wrong} from='gateway.capulet.lit' to='capulet.lit'/>"));
-        let confirmed = scene.effects.iter().any(|effect| matches!(effect, Effect::SmEvent(_)));
+        scene.says(&format!(
+            "<iq type='result' {wrong} from='gateway.capulet.lit' to='capulet.lit'/>"
+        ));
+        let confirmed = scene
+            .effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::SmEvent(_)));
         assert!(!confirmed, "{wrong}");
     }
 }
@@ -74,15 +98,26 @@ fn a_component_that_answers_pings_confirms_what_it_has_read() {
 fn a_component_is_let_in_by_its_secret_and_speaks_for_its_domain() {
     let mut scene = open();
     scene.says("<message xmlns='jabber:component:accept' from='nurse@gateway.capulet.lit' to='a@b'><body>Hi</body></message>");
-    let Effect::Stanza(stanza) = scene.next() else { panic!() };
-    assert_eq!(stanza.child_text("body").as_deref(), Some("Hi"), "read as a client's");
+    let Effect::Stanza(stanza) = scene.next() else {
+        panic!()
+    };
+    assert_eq!(
+        stanza.child_text("body").as_deref(),
+        Some("Hi"),
+        "read as a client's"
+    );
     scene.says("<presence to='a@b'/>");
     assert!(
         matches!(scene.next(), Effect::Stanza(it) if it.from.as_ref().unwrap().as_str() == "gateway.capulet.lit")
     );
-    for from in ["group@gateway.capulet.lit/ The joker", "#☃@gateway.capulet.lit"] {
+    for from in [
+        "group@gateway.capulet.lit/ The joker",
+        "#☃@gateway.capulet.lit",
+    ] {
         scene.says(&format!("<presence from='{from}' to='a@b'/>"));
-        assert!(matches!(scene.next(), Effect::Stanza(it) if it.from.as_ref().unwrap().as_str() == from));
+        assert!(
+            matches!(scene.next(), Effect::Stanza(it) if it.from.as_ref().unwrap().as_str() == from)
+        );
     }
 }
 
@@ -90,9 +125,15 @@ fn a_component_is_let_in_by_its_secret_and_speaks_for_its_domain() {
 fn a_faulty_stanza_is_refused_alone() {
     let heads = [
         ("from='a b@gateway.capulet.lit' to='a@b'", "jid-malformed"),
-        ("from='group@gateway.capulet.lit/' to='a@b'", "jid-malformed"),
+        (
+            "from='group@gateway.capulet.lit/' to='a@b'",
+            "jid-malformed",
+        ),
         ("from='romeo@montague.lit' to='a@b'", "forbidden"),
-        ("from='\u{3}&@gateway.capulet.lit' to='a@b'", "jid-malformed"),
+        (
+            "from='\u{3}&@gateway.capulet.lit' to='a@b'",
+            "jid-malformed",
+        ),
         ("to='a b@b'", "jid-malformed"),
         ("to='☃@capulet.lit'", "jid-malformed"),
         ("to='a@b' to='a@b'", "bad-request"),
@@ -110,15 +151,27 @@ fn a_faulty_stanza_is_refused_alone() {
         "<?a ></message>?>",
     ];
     let heads = heads.map(|(head, condition)| (format!("<message id='odd' {head}/>"), condition));
-    let contents = contents.map(|xml| (format!("<message id='odd' to='a@b'>{xml}</message>"), "bad-request"));
+    let contents = contents.map(|xml| {
+        (
+            format!("<message id='odd' to='a@b'>{xml}</message>"),
+            "bad-request",
+        )
+    });
     for (xml, condition) in heads.into_iter().chain(contents) {
         for size in [1, 5, 1_000] {
             let (mut scene, text) = (open(), format!("{xml}<presence to='a@b' id='next'/>"));
-            text.as_bytes().chunks(size).for_each(|chunk| scene.answers(Input::Bytes(chunk)));
+            text.as_bytes()
+                .chunks(size)
+                .for_each(|chunk| scene.answers(Input::Bytes(chunk)));
             assert!(matches!(scene.next(), Effect::Refused { .. }), "{xml}");
             let heard = scene.hears();
-            assert!(heard.contains(condition) && heard.contains("id='odd'"), "{xml}: {heard}");
-            assert!(matches!(&scene.effects[..], [Effect::Stanza(it)] if it.id.as_deref() == Some("next")));
+            assert!(
+                heard.contains(condition) && heard.contains("id='odd'"),
+                "{xml}: {heard}"
+            );
+            assert!(
+                matches!(&scene.effects[..], [Effect::Stanza(it)] if it.id.as_deref() == Some("next"))
+            );
         }
     }
 }
@@ -126,7 +179,10 @@ fn a_faulty_stanza_is_refused_alone() {
 #[test]
 fn malformed_xml_without_an_end_ends_the_stream() {
     let mut scene = open();
-    scene.says(&format!("<message><!--{}", " ".repeat(2 * scene.options.limits.stanza_bytes_max)));
+    scene.says(&format!(
+        "<message><!--{}",
+        " ".repeat(2 * scene.options.limits.stanza_bytes_max)
+    ));
     scene.ends_with(StreamCondition::PolicyViolation);
 }
 
@@ -139,7 +195,10 @@ fn internal_elements_are_not_written_but_similar_text_is() {
     let mut bytes = vec![];
     open().stream.write_counted(5, &message, &mut bytes);
     Scene::bound().stream.write(&message, &mut bytes);
-    assert_eq!(String::from_utf8(bytes).unwrap(), format!("<message>{text}<x></x></message>").repeat(2));
+    assert_eq!(
+        String::from_utf8(bytes).unwrap(),
+        format!("<message>{text}<x></x></message>").repeat(2)
+    );
 }
 
 #[test]
@@ -147,7 +206,13 @@ fn without_answers_to_pings_written_stanzas_count_as_read() {
     let mut scene = open();
     assert_eq!(scene.stream.confirm_flushed(), None);
     assert_eq!(writes(&mut scene, 4, 20), "", "it is not asked again");
-    assert_eq!((scene.stream.confirm_flushed(), scene.stream.confirm_flushed()), (Some(24), None));
+    assert_eq!(
+        (
+            scene.stream.confirm_flushed(),
+            scene.stream.confirm_flushed()
+        ),
+        (Some(24), None)
+    );
 }
 
 #[test]
@@ -166,7 +231,10 @@ fn others_are_refused() {
 
 /// Makes the proof for the stream.
 fn proof(scene: &Scene) -> String {
-    format!("<handshake>{}</handshake>", super::super::component::handshake(&scene.stream.id(), b"hush"))
+    format!(
+        "<handshake>{}</handshake>",
+        super::super::component::handshake(&scene.stream.id(), b"hush")
+    )
 }
 
 #[test]
@@ -188,7 +256,13 @@ fn early_stanzas_of_a_component_are_handled_after_its_handshake() {
     scene.says(&format!("{}{}", proof(&scene), message(5)));
     assert!(matches!(scene.next(), Effect::RequestSession(_)));
     let jid = "gateway.capulet.lit/1".parse().unwrap();
-    scene.answers(Input::Resumed(Resumption { sid: SessionId(1), jid, handled: 0, sent: 0, bytes: 0 }));
+    scene.answers(Input::Resumed(Resumption {
+        sid: SessionId(1),
+        jid,
+        handled: 0,
+        sent: 0,
+        bytes: 0,
+    }));
     assert_eq!(scene.hears(), format!("<handshake/>{}", ping(0)));
     let ids = scene.effects.iter().map(|effect| match effect {
         Effect::Stanza(stanza) => stanza.child_text("body").unwrap(),
@@ -200,7 +274,9 @@ fn early_stanzas_of_a_component_are_handled_after_its_handshake() {
 #[test]
 fn early_stanzas_without_a_handshake_are_dropped_and_bounded() {
     let mut wrong = scene();
-    wrong.says(&format!("<presence from='gateway.capulet.lit' to='a@b'/>{HEADER}"));
+    wrong.says(&format!(
+        "<presence from='gateway.capulet.lit' to='a@b'/>{HEADER}"
+    ));
     wrong.hears();
     wrong.says("<handshake>da39a3ee5e6b4b0d3255bfef95601890afd80709</handshake>");
     wrong.fails_to_log_in();
@@ -221,18 +297,27 @@ fn a_stanza_over_a_limit_costs_only_itself_in_both_directions() {
         "<message from='n@gateway.capulet.lit' to='a@b'>{deep}</message><presence to='a@b'/>"
     ));
     assert!(matches!(scene.next(), Effect::TooLarge { .. }));
-    assert!(is_refusal(&crate::testing::stanza(&scene.hears()), "n@gateway.capulet.lit"));
+    assert!(is_refusal(
+        &crate::testing::stanza(&scene.hears()),
+        "n@gateway.capulet.lit"
+    ));
     assert!(matches!(scene.next(), Effect::Stanza(_)));
 
-    let (message, mut bytes) =
-        (crate::testing::stanza(&format!("<message from='a@b'>{deep}</message>")), vec![]);
+    let (message, mut bytes) = (
+        crate::testing::stanza(&format!("<message from='a@b'>{deep}</message>")),
+        vec![],
+    );
     let wrote = scene.stream.write_counted(5, &message, &mut bytes);
     assert!(
-        matches!(wrote, WriteOutcome::Refused(Some(error)) if is_refusal(&error, "a@b")) && bytes.is_empty()
+        matches!(wrote, WriteOutcome::Refused(Some(error)) if is_refusal(&error, "a@b"))
+            && bytes.is_empty()
     );
     let mut roster = crate::testing::stanza("<iq type='result' id='1'/>");
     roster.inner = "<item jid='a@b'/>".repeat(20_000).into();
-    assert_eq!(scene.stream.write_counted(6, &roster, &mut bytes), WriteOutcome::Written);
+    assert_eq!(
+        scene.stream.write_counted(6, &roster, &mut bytes),
+        WriteOutcome::Written
+    );
     assert_eq!(scene.stream.confirm_flushed(), Some(6));
 }
 
@@ -246,7 +331,10 @@ fn a_component_at_the_wrong_site_learns_its_site() {
     let hash = super::super::component::handshake(&scene.stream.id(), b"hush");
     scene.says(&format!("<handshake>{hash}</handshake>"));
     let heard = scene.hears();
-    assert!(heard.contains("<host-unknown") && heard.contains("belongs to the site mantua"), "{heard}");
+    assert!(
+        heard.contains("<host-unknown") && heard.contains("belongs to the site mantua"),
+        "{heard}"
+    );
 }
 
 #[test]
@@ -261,14 +349,23 @@ fn a_planned_close_waits_for_a_ping_and_reads_until_the_component_is_silent() {
     scene.says(&reply(5));
     scene.effects.clear();
     scene.waits(0);
-    assert!(scene.hears().ends_with("</stream:error></stream:stream>") && scene.stream.is_settled());
+    assert!(
+        scene.hears().ends_with("</stream:error></stream:stream>") && scene.stream.is_settled()
+    );
     for _ in 0..3 {
         scene.waits(2_000);
         scene.says("<message/><message to='juliet@capulet.lit'/>");
-        scene.effects.retain(|effect| !matches!(effect, Effect::Refused { .. }));
-        assert!(matches!(scene.effects[..], [Effect::Stanza(_)]), "no error follows the closing tag");
+        scene
+            .effects
+            .retain(|effect| !matches!(effect, Effect::Refused { .. }));
+        assert!(
+            matches!(scene.effects[..], [Effect::Stanza(_)]),
+            "no error follows the closing tag"
+        );
         scene.effects.clear();
-        scene.answers(Input::ContinueClose { is_peer_silent: false });
+        scene.answers(Input::ContinueClose {
+            is_peer_silent: false,
+        });
     }
     scene.waits(3_000);
     assert!(matches!(scene.effects[..], [Effect::Close(_)]));

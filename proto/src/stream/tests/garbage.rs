@@ -43,9 +43,10 @@ fn play(mut scene: Scene, chunks: &[&[u8]]) -> (String, Vec<String>) {
                 }
                 Effect::Lookup(_) => scene.answers(Input::Credentials(Ok(juliet()))),
                 Effect::Derive(derivation) => scene.answers(Input::Derived(derivation.run())),
-                Effect::RequestSession(_) => {
-                    scene.answers(Input::Bound("juliet@capulet.lit/balcony".parse().unwrap(), None))
-                }
+                Effect::RequestSession(_) => scene.answers(Input::Bound(
+                    "juliet@capulet.lit/balcony".parse().unwrap(),
+                    None,
+                )),
                 Effect::AwaitSafe => scene.answers(Input::Safe),
                 Effect::Close(ending) => {
                     assert!(scene.effects.is_empty() && scene.stream.is_closed());

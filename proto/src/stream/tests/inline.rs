@@ -24,7 +24,9 @@ fn logs_in(requests: &str) -> Scene {
     assert!(scene.hears().starts_with(GREETING));
     assert!(matches!(scene.next(), Effect::Lookup(_)));
     scene.answers(Input::Credentials(Ok(juliet())));
-    let Effect::Derive(derivation) = scene.next() else { panic!() };
+    let Effect::Derive(derivation) = scene.next() else {
+        panic!()
+    };
     scene.answers(Input::Derived(derivation.run()));
     assert!(matches!(scene.next(), Effect::LoggedIn(..)));
     scene
@@ -32,9 +34,9 @@ fn logs_in(requests: &str) -> Scene {
 
 fn binds(scene: &mut Scene) -> (String, String) {
     match scene.next() {
-        Effect::RequestSession(SessionRequest::Bind { resource, inline, .. }) => {
-            (resource.unwrap(), inline.unwrap().into())
-        }
+        Effect::RequestSession(SessionRequest::Bind {
+            resource, inline, ..
+        }) => (resource.unwrap(), inline.unwrap().into()),
         other => panic!("{other:?}"),
     }
 }
@@ -47,12 +49,16 @@ fn a_sasl2_login_without_inline_requests_does_not_restart_the_stream() {
         format!("{SUCCESS}juliet@capulet.lit</authorization-identifier></success>{BIND}")
     );
     scene.says("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>");
-    assert!(matches!(scene.next(), Effect::RequestSession(SessionRequest::Bind { inline: None, .. })));
+    assert!(matches!(
+        scene.next(),
+        Effect::RequestSession(SessionRequest::Bind { inline: None, .. })
+    ));
 }
 
 #[test]
 fn a_resource_comes_with_the_log_in_and_is_the_same_each_time() {
-    let request = "<bind xmlns='urn:xmpp:bind:0'><tag>Dino</tag><enable xmlns='urn:xmpp:sm:3'/></bind>";
+    let request =
+        "<bind xmlns='urn:xmpp:bind:0'><tag>Dino</tag><enable xmlns='urn:xmpp:sm:3'/></bind>";
     let mut scene = logs_in(request);
     let (name, inline) = binds(&mut scene);
     assert!(name.starts_with("Dino/") && name.len() == 17, "{name}");
@@ -64,23 +70,37 @@ fn a_resource_comes_with_the_log_in_and_is_the_same_each_time() {
     scene.features = offers();
     scene.answers(Input::Bound(jid.clone(), Some(answer.into())));
     let heard = scene.hears();
-    let expected =
-        format!("{SUCCESS}{jid}</authorization-identifier>{answer}</success><stream:features><ver ");
-    assert!(heard.starts_with(&expected) && !heard.contains("xmpp-bind"), "{heard}");
-    assert!(scene.stream.is_managed() && !heard.contains("<sm "), "it is not offered again: {heard}");
+    let expected = format!(
+        "{SUCCESS}{jid}</authorization-identifier>{answer}</success><stream:features><ver "
+    );
+    assert!(
+        heard.starts_with(&expected) && !heard.contains("xmpp-bind"),
+        "{heard}"
+    );
+    assert!(
+        scene.stream.is_managed() && !heard.contains("<sm "),
+        "it is not offered again: {heard}"
+    );
     let mut other = logs_in("<bind xmlns='urn:xmpp:bind:0'/>");
     other.features = offers();
     binds(&mut other);
     other.answers(Input::Bound(jid, None));
     assert!(other.hears().contains("<sm "));
     // More may be said than before.
-    scene.says(&format!("<message><body>{}</body></message>", "a".repeat(100_000)));
-    assert!(matches!(scene.next(), Effect::SmEvent(SmEvent::Stanza(1, _))));
+    scene.says(&format!(
+        "<message><body>{}</body></message>",
+        "a".repeat(100_000)
+    ));
+    assert!(matches!(
+        scene.next(),
+        Effect::SmEvent(SmEvent::Stanza(1, _))
+    ));
 }
 
 #[test]
 fn a_sasl2_login_resumes_a_session_or_binds_a_new_one() {
-    let request = "<resume xmlns='urn:xmpp:sm:3' previd='AAAA' h='3'/><bind xmlns='urn:xmpp:bind:0'/>";
+    let request =
+        "<resume xmlns='urn:xmpp:sm:3' previd='AAAA' h='3'/><bind xmlns='urn:xmpp:bind:0'/>";
     let mut scene = logs_in(request);
     assert!(
         matches!(scene.next(), Effect::RequestSession(SessionRequest::Resume { id, h: 3 }) if id == "AAAA")
@@ -94,7 +114,10 @@ fn a_sasl2_login_resumes_a_session_or_binds_a_new_one() {
         bytes: 0,
     }));
     let resumed = "<resumed xmlns='urn:xmpp:sm:3' h='5' previd='AAAA'/>";
-    assert_eq!(scene.hears(), format!("{SUCCESS}{jid}</authorization-identifier>{resumed}</success>"));
+    assert_eq!(
+        scene.hears(),
+        format!("{SUCCESS}{jid}</authorization-identifier>{resumed}</success>")
+    );
     assert_eq!(scene.stream.jid(), Some(&jid));
 
     let mut scene = logs_in(request);
@@ -104,8 +127,14 @@ fn a_sasl2_login_resumes_a_session_or_binds_a_new_one() {
     assert_eq!(name.len(), 12);
     scene.answers(Input::Bound(jid, None));
     let heard = scene.hears();
-    assert!(heard.contains("<failed xmlns='urn:xmpp:sm:3' h='4'><item-not-found"), "{heard}");
-    assert!(heard.contains("<bound xmlns='urn:xmpp:bind:0'/></success><stream:features>"), "{heard}");
+    assert!(
+        heard.contains("<failed xmlns='urn:xmpp:sm:3' h='4'><item-not-found"),
+        "{heard}"
+    );
+    assert!(
+        heard.contains("<bound xmlns='urn:xmpp:bind:0'/></success><stream:features>"),
+        "{heard}"
+    );
 }
 
 #[test]
@@ -124,10 +153,13 @@ fn a_failure_uses_the_namespace_of_the_sasl_profile() {
     scene.says("<authenticate xmlns='urn:xmpp:sasl:2' mechanism='PLAIN'/>");
     assert_eq!(scene.hears(), "<challenge xmlns='urn:xmpp:sasl:2'/>");
     // The other profile has no part in this login.
-    scene.says("<response xmlns='urn:ietf:params:xml:ns:xmpp-sasl'>AGp1bGlldAByMG0zMA==</response>");
+    scene
+        .says("<response xmlns='urn:ietf:params:xml:ns:xmpp-sasl'>AGp1bGlldAByMG0zMA==</response>");
     scene.fails_to_log_in();
     assert!(scene.hears().contains("<malformed-request"));
-    scene.says("<authenticate xmlns='urn:xmpp:sasl:2' mechanism='PLAIN'/><abort xmlns='urn:xmpp:sasl:2'/>");
+    scene.says(
+        "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='PLAIN'/><abort xmlns='urn:xmpp:sasl:2'/>",
+    );
     scene.hears();
     scene.fails_to_log_in();
     assert_eq!(scene.hears(), failure("aborted"));
@@ -136,7 +168,10 @@ fn a_failure_uses_the_namespace_of_the_sasl_profile() {
 #[test]
 fn offered_mechanisms_depend_on_the_named_account() {
     let header = HEADER.replace("to=", "from='juliet@capulet.lit' to=");
-    let old = juliet().map(|keys| Credentials { sha512: None, ..keys });
+    let old = juliet().map(|keys| Credentials {
+        sha512: None,
+        ..keys
+    });
     for (found, has) in [(juliet(), true), (None, true), (old, false)] {
         let mut scene = Scene::on(Channel::Plain);
         scene.says(&header);
@@ -152,7 +187,9 @@ fn offered_mechanisms_depend_on_the_named_account() {
     let mut scene = Scene::on(Channel::Plain);
     scene.says(&header);
     scene.effects.clear();
-    scene.answers(Input::Credentials(Err(StoreError::Unavailable("gone".into()))));
+    scene.answers(Input::Credentials(Err(StoreError::Unavailable(
+        "gone".into(),
+    ))));
     assert!(scene.hears().ends_with(MECHANISMS));
     scene.says(&authenticate(""));
     assert!(matches!(scene.next(), Effect::Lookup(_)));
@@ -199,20 +236,45 @@ fn uses_token(token: &str, stored: &ClientTokens, attributes: &str) -> Scene {
 #[test]
 fn a_client_gets_a_token_logs_in_with_it_and_ends_it() {
     let mut scene = logs_in("<request-token xmlns='urn:xmpp:fast:0' mechanism='HT-SHA-256-NONE'/>");
-    let Effect::SaveTokens { client, tokens: Some(stored), .. } = scene.next() else { panic!() };
+    let Effect::SaveTokens {
+        client,
+        tokens: Some(stored),
+        ..
+    } = scene.next()
+    else {
+        panic!()
+    };
     assert!(!client.contains("d4565fa7") && stored.software.as_deref() == Some("Dino"));
-    assert!(scene.effects.is_empty(), "nothing is said before the token is stored");
+    assert!(
+        scene.effects.is_empty(),
+        "nothing is said before the token is stored"
+    );
     scene.answers(Input::TokensSaved(Ok(())));
     let heard = scene.hears();
-    let token = heard.split_once(" token='").unwrap().1.split_once('\'').unwrap().0;
+    let token = heard
+        .split_once(" token='")
+        .unwrap()
+        .1
+        .split_once('\'')
+        .unwrap()
+        .0;
 
     let mut scene = uses_token(token, &stored, "");
     assert!(matches!(scene.next(), Effect::LoggedIn(..)));
-    let Effect::SaveTokens { tokens: Some(stored), .. } = scene.next() else { panic!() };
+    let Effect::SaveTokens {
+        tokens: Some(stored),
+        ..
+    } = scene.next()
+    else {
+        panic!()
+    };
     scene.answers(Input::TokensSaved(Ok(())));
     let proof = STANDARD.encode(Hash::Sha256.hmac(token.as_bytes(), b"Responder"));
     let heard = scene.hears();
-    assert!(heard.contains(&format!("<additional-data>{proof}</additional-data>")), "{heard}");
+    assert!(
+        heard.contains(&format!("<additional-data>{proof}</additional-data>")),
+        "{heard}"
+    );
     assert!(!heard.contains("<token"), "{heard}");
     // Used again, it changes nothing in the store.
     let mut scene = uses_token(token, &stored, "");
@@ -223,14 +285,22 @@ fn a_client_gets_a_token_logs_in_with_it_and_ends_it() {
         "<iq type='set' id='b'><bind xmlns='{}'><resource>r</resource></bind></iq>",
         ns::BIND
     ));
-    let Effect::RequestSession(SessionRequest::Bind { resource, .. }) = scene.next() else { panic!() };
+    let Effect::RequestSession(SessionRequest::Bind { resource, .. }) = scene.next() else {
+        panic!()
+    };
     assert!(resource.unwrap().starts_with("r/"));
 
     let mut scene = uses_token(token, &stored, "invalidate='true'");
     assert!(matches!(scene.next(), Effect::LoggedIn(..)));
-    assert!(matches!(scene.next(), Effect::SaveTokens { tokens: None, .. }));
+    assert!(matches!(
+        scene.next(),
+        Effect::SaveTokens { tokens: None, .. }
+    ));
     scene.answers(Input::TokensSaved(Ok(())));
-    assert!(matches!(scene.next(), Effect::Order(_, crate::machine::Order::LogOut(_))));
+    assert!(matches!(
+        scene.next(),
+        Effect::Order(_, crate::machine::Order::LogOut(_))
+    ));
     let mut scene = uses_token("another", &stored, "");
     assert_eq!(
         scene.fails_to_log_in().2,
@@ -243,9 +313,15 @@ fn an_imported_account_is_offered_only_the_mechanisms_of_its_keys() {
     let mut scene = Scene::on(Channel::Plain);
     scene.says(&HEADER.replace("to=", "from='juliet@capulet.lit' to="));
     scene.next();
-    scene.answers(Input::Credentials(Ok(juliet().map(|keys| Credentials { sha256: None, ..keys }))));
+    scene.answers(Input::Credentials(Ok(juliet().map(|keys| Credentials {
+        sha256: None,
+        ..keys
+    }))));
     let heard = scene.hears();
-    assert!(heard.contains(">SCRAM-SHA-1<") && !heard.contains(">SCRAM-SHA-256<"), "{heard}");
+    assert!(
+        heard.contains(">SCRAM-SHA-1<") && !heard.contains(">SCRAM-SHA-256<"),
+        "{heard}"
+    );
 }
 
 /// Offers stream management after the login.

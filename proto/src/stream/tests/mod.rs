@@ -75,7 +75,10 @@ impl Scene {
         let domains = vec![domain("capulet.lit", false), domain("masks.lit", true)];
         Self {
             stream: Stream::new(channel, [7; 16]),
-            options: Options { registries: Registries::new(domains.into()), ..Options::default() },
+            options: Options {
+                registries: Registries::new(domains.into()),
+                ..Options::default()
+            },
             features: Features::new(vec![]),
             effects: vec![],
             now: ClusterTime(1),
@@ -90,7 +93,9 @@ impl Scene {
             "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>AGp1bGlldAByMG0zMA==</auth>",
         );
         scene.answers(Input::Credentials(Ok(juliet())));
-        let Some(Effect::Derive(derivation)) = scene.effects.pop() else { panic!() };
+        let Some(Effect::Derive(derivation)) = scene.effects.pop() else {
+            panic!()
+        };
         scene.answers(Input::Derived(derivation.run()));
         scene.says(HEADER);
         scene.effects.clear();
@@ -101,7 +106,10 @@ impl Scene {
     fn bound() -> Self {
         let mut scene = Self::logged_in();
         scene.says("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>");
-        scene.answers(Input::Bound("juliet@capulet.lit/balcony".parse().unwrap(), None));
+        scene.answers(Input::Bound(
+            "juliet@capulet.lit/balcony".parse().unwrap(),
+            None,
+        ));
         scene.effects.clear();
         scene
     }
@@ -122,7 +130,9 @@ impl Scene {
     /// Lets a planned close continue after so many silent milliseconds.
     fn waits(&mut self, millis: u64) {
         self.now.0 += millis;
-        self.answers(Input::ContinueClose { is_peer_silent: true });
+        self.answers(Input::ContinueClose {
+            is_peer_silent: true,
+        });
     }
 
     fn says(&mut self, text: &str) {
@@ -143,9 +153,15 @@ impl Scene {
     /// The next effect is a login that failed: account, mechanism and reason.
     fn fails_to_log_in(&mut self) -> (Option<String>, String, String) {
         match self.next() {
-            Effect::LoginFailed { account, method, refusal } => {
-                (account.map(|account| account.to_string()), method.mechanism, refusal.reason.into_owned())
-            }
+            Effect::LoginFailed {
+                account,
+                method,
+                refusal,
+            } => (
+                account.map(|account| account.to_string()),
+                method.mechanism,
+                refusal.reason.into_owned(),
+            ),
             other => panic!("{other:?}"),
         }
     }
@@ -166,8 +182,15 @@ impl Scene {
     #[track_caller]
     fn ends_with(&mut self, condition: StreamCondition) {
         let heard = self.hears();
-        let error = format!("<stream:error><{} xmlns='{}'", condition.name(), crate::ns::STREAMS);
-        assert!(heard.contains(&error) && heard.ends_with("</stream:error></stream:stream>"), "{heard}");
+        let error = format!(
+            "<stream:error><{} xmlns='{}'",
+            condition.name(),
+            crate::ns::STREAMS
+        );
+        assert!(
+            heard.contains(&error) && heard.ends_with("</stream:error></stream:stream>"),
+            "{heard}"
+        );
         match self.next() {
             Effect::Close(CloseReason::Failed(error)) => assert_eq!(error.condition, condition),
             other => panic!("{other:?}"),
@@ -207,6 +230,9 @@ fn nested(depth: usize) -> String {
 fn is_refusal(stanza: &Stanza, to: &str) -> bool {
     let error = stanza.child("error", ns::CLIENT);
     stanza.kind.type_name() == Some("error")
-        && stanza.to.as_ref().is_some_and(|address| address.as_str() == to)
+        && stanza
+            .to
+            .as_ref()
+            .is_some_and(|address| address.as_str() == to)
         && error.is_some_and(|error| error.has_child("policy-violation", ns::STANZAS))
 }

@@ -5,37 +5,59 @@ use crate::stanza::{Condition, Kind, PresenceType};
 
 fn error(attributes: &str, inner: &str, kind: &str, condition: &str) -> String {
     let ns = crate::ns::STANZAS;
-    let text = Condition::parse(condition).expect("a condition").usual_text();
+    let text = Condition::parse(condition)
+        .expect("a condition")
+        .usual_text();
     let text = format!("<text xmlns='{ns}' xml:lang='en'>{text}</text>");
-    format!("<iq {attributes}>{inner}<error type='{kind}'><{condition} xmlns='{ns}'/>{text}</error></iq>")
+    format!(
+        "<iq {attributes}>{inner}<error type='{kind}'><{condition} xmlns='{ns}'/>{text}</error></iq>"
+    )
 }
 
 /// The same error with a text that explains the fault of an address.
 fn because(error: &str, condition: Condition, why: &str) -> String {
-    error.replace(condition.usual_text(), &format!("This address is not valid: {why}."))
+    error.replace(
+        condition.usual_text(),
+        &format!("This address is not valid: {why}."),
+    )
 }
 
 #[test]
 fn a_resource_is_bound_as_the_account_says() {
     let mut scene = Scene::logged_in();
-    let bind =
-        "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>balcony</resource><required/></bind>";
+    let bind = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>balcony</resource><required/></bind>";
     scene.says(&format!("<iq type='set' id='b'>{bind}</iq><presence/>"));
     match scene.next() {
-        Effect::RequestSession(SessionRequest::Bind { resource, anonymous, .. }) => {
+        Effect::RequestSession(SessionRequest::Bind {
+            resource,
+            anonymous,
+            ..
+        }) => {
             assert!(
-                scene.stream.account().is_some_and(|it| is_account(it, "juliet@capulet.lit")) && !anonymous
+                scene
+                    .stream
+                    .account()
+                    .is_some_and(|it| is_account(it, "juliet@capulet.lit"))
+                    && !anonymous
             );
             assert_eq!(resource.as_deref(), Some("balcony"));
         }
         other => panic!("{other:?}"),
     }
     assert!(!scene.stream.wants_bytes() && scene.effects.is_empty());
-    scene.answers(Input::Bound("juliet@capulet.lit/balcony".parse().unwrap(), None));
+    scene.answers(Input::Bound(
+        "juliet@capulet.lit/balcony".parse().unwrap(),
+        None,
+    ));
     let jid = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><jid>juliet@capulet.lit/balcony</jid></bind>";
-    assert_eq!(scene.hears(), format!("<iq id='b' type='result'>{jid}</iq>"));
+    assert_eq!(
+        scene.hears(),
+        format!("<iq id='b' type='result'>{jid}</iq>")
+    );
     assert!(scene.stream.is_bound());
-    let Effect::Stanza(presence) = scene.next() else { panic!() };
+    let Effect::Stanza(presence) = scene.next() else {
+        panic!()
+    };
     assert_eq!(presence.kind, Kind::Presence(PresenceType::Available));
 }
 
@@ -44,26 +66,43 @@ fn a_resource_that_is_refused_may_be_asked_for_again() {
     let mut scene = Scene::logged_in();
     let bind = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>";
     scene.says(&format!("<iq type='set' id='b'>{bind}</iq>"));
-    assert!(matches!(scene.next(), Effect::RequestSession(SessionRequest::Bind { resource: None, .. })));
+    assert!(matches!(
+        scene.next(),
+        Effect::RequestSession(SessionRequest::Bind { resource: None, .. })
+    ));
     scene.answers(Input::Refused(Condition::ResourceConstraint.into()));
-    assert_eq!(scene.hears(), error("id='b' type='error'", bind, "wait", "resource-constraint"));
+    assert_eq!(
+        scene.hears(),
+        error("id='b' type='error'", bind, "wait", "resource-constraint")
+    );
     let long = "x".repeat(2000);
-    let bad = format!("<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>{long}</resource></bind>");
+    let bad = format!(
+        "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>{long}</resource></bind>"
+    );
     scene.says(&format!("<iq type='set' id='c'>{bad}</iq>"));
     let refusal = error("id='c' type='error'", &bad, "modify", "bad-request");
     assert_eq!(
         scene.hears(),
-        because(&refusal, Condition::BadRequest, "the name after the / is longer than 1023 bytes")
+        because(
+            &refusal,
+            Condition::BadRequest,
+            "the name after the / is longer than 1023 bytes"
+        )
     );
     scene.says(&format!("<iq type='set' id='d'>{bind}</iq>"));
-    assert!(matches!(scene.next(), Effect::RequestSession(SessionRequest::Bind { .. })));
+    assert!(matches!(
+        scene.next(),
+        Effect::RequestSession(SessionRequest::Bind { .. })
+    ));
 }
 
 #[test]
 fn stanzas_are_refused_before_a_resource_is_bound() {
-    for stanza in
-        ["<presence/>", "<message/>", "<iq type='get' id='1'><query xmlns='jabber:iq:roster'/></iq>"]
-    {
+    for stanza in [
+        "<presence/>",
+        "<message/>",
+        "<iq type='get' id='1'><query xmlns='jabber:iq:roster'/></iq>",
+    ] {
         let mut scene = Scene::logged_in();
         scene.says(stanza);
         scene.ends_with(StreamCondition::NotAuthorized);
@@ -78,20 +117,34 @@ fn a_second_bind_is_refused_and_a_session_request_has_no_effect() {
     let head = "to='juliet@capulet.lit/balcony' id='b' type='error'";
     assert_eq!(scene.hears(), error(head, bind, "cancel", "not-allowed"));
     scene.says("<iq type='set' id='s'><session xmlns='urn:ietf:params:xml:ns:xmpp-session'/></iq>");
-    assert_eq!(scene.hears(), "<iq to='juliet@capulet.lit/balcony' id='s' type='result'/>");
+    assert_eq!(
+        scene.hears(),
+        "<iq to='juliet@capulet.lit/balcony' id='s' type='result'/>"
+    );
 }
 
 #[test]
 fn a_client_cannot_send_from_another_account() {
-    for from in
-        ["juliet@capulet.lit", "juliet@capulet.lit/balcony", "juliet@capulet.lit/chamber", "capulet.lit", ""]
-    {
+    for from in [
+        "juliet@capulet.lit",
+        "juliet@capulet.lit/balcony",
+        "juliet@capulet.lit/chamber",
+        "capulet.lit",
+        "",
+    ] {
         let mut scene = Scene::bound();
         scene.says(&format!("<message from='{from}' to='romeo@montague.lit'/>"));
-        let Effect::Stanza(message) = scene.next() else { panic!() };
+        let Effect::Stanza(message) = scene.next() else {
+            panic!()
+        };
         assert_eq!(message.from, None);
     }
-    for from in ["romeo@montague.lit", "nurse@capulet.lit/chamber", "montague.lit", "@"] {
+    for from in [
+        "romeo@montague.lit",
+        "nurse@capulet.lit/chamber",
+        "montague.lit",
+        "@",
+    ] {
         for to in ["romeo@montague.lit", "@"] {
             let mut scene = Scene::bound();
             scene.says(&format!("<message from='{from}' to='{to}'/>"));
@@ -106,8 +159,16 @@ fn malformed_stanzas_are_answered_with_an_error() {
     scene.says("<iq type='get' id='1' to='@'><ping xmlns='urn:xmpp:ping'/></iq>");
     assert!(matches!(scene.next(), Effect::Refused { invalid: Some(text), .. } if text == "@"));
     let head = "to='juliet@capulet.lit/balcony' id='1' type='error' from='@'";
-    let refusal = error(head, "<ping xmlns='urn:xmpp:ping'/>", "modify", "jid-malformed");
-    assert_eq!(scene.hears(), because(&refusal, Condition::JidMalformed, "the domain is empty"));
+    let refusal = error(
+        head,
+        "<ping xmlns='urn:xmpp:ping'/>",
+        "modify",
+        "jid-malformed",
+    );
+    assert_eq!(
+        scene.hears(),
+        because(&refusal, Condition::JidMalformed, "the domain is empty")
+    );
     scene.says("<iq type='get' id='1' to='romeo@montague.lit'/>");
     let head = "to='juliet@capulet.lit/balcony' from='romeo@montague.lit' id='1' type='error'";
     assert_eq!(scene.hears(), error(head, "", "modify", "bad-request"));
@@ -122,11 +183,16 @@ fn the_language_of_the_stream_is_that_of_its_stanzas() {
     scene.stream.state = State::Reopening;
     scene.says(&HEADER.replace("to=", "xml:lang='it' to="));
     scene.says("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>");
-    scene.answers(Input::Bound("juliet@capulet.lit/balcony".parse().unwrap(), None));
+    scene.answers(Input::Bound(
+        "juliet@capulet.lit/balcony".parse().unwrap(),
+        None,
+    ));
     scene.effects.clear();
     scene.says("<message/><message xml:lang='de'/>");
     for expected in ["it", "de"] {
-        let Effect::Stanza(message) = scene.next() else { panic!() };
+        let Effect::Stanza(message) = scene.next() else {
+            panic!()
+        };
         assert_eq!(message.lang.as_deref(), Some(expected));
     }
     let mut scene = Scene::bound();
@@ -153,9 +219,14 @@ fn an_idle_client_is_pinged_once() {
     scene.answers(Input::Timeout(Timeout::Login));
     assert!(scene.effects.is_empty());
     scene.answers(Input::Timeout(Timeout::Idle));
-    let Effect::Write(bytes) = scene.next() else { panic!() };
+    let Effect::Write(bytes) = scene.next() else {
+        panic!()
+    };
     let ping = crate::stanza::Stanza::parse(
-        &String::from_utf8(bytes).unwrap().replace("<iq", "<iq xmlns='jabber:client'").into_bytes(),
+        &String::from_utf8(bytes)
+            .unwrap()
+            .replace("<iq", "<iq xmlns='jabber:client'")
+            .into_bytes(),
     );
     let id = ping.unwrap().id.clone().unwrap();
     // The answer does not reach any other account.
@@ -172,8 +243,9 @@ fn an_idle_client_is_pinged_once() {
 
 #[test]
 fn stanzas_come_out_in_the_order_they_went_in_however_their_bytes_arrive() {
-    let text: String =
-        (0..50).map(|n| format!("<message id='{n}'><body>&lt;{n}</body></message>\n")).collect();
+    let text: String = (0..50)
+        .map(|n| format!("<message id='{n}'><body>&lt;{n}</body></message>\n"))
+        .collect();
     for size in [1, 7, 64, 1000] {
         let mut scene = Scene::bound();
         for chunk in text.as_bytes().chunks(size) {
@@ -183,7 +255,10 @@ fn stanzas_come_out_in_the_order_they_went_in_however_their_bytes_arrive() {
             Effect::Stanza(stanza) => stanza.id.as_deref().unwrap().to_owned(),
             other => panic!("{other:?}"),
         });
-        assert_eq!(ids.collect::<Vec<_>>(), (0..50).map(|n| n.to_string()).collect::<Vec<_>>());
+        assert_eq!(
+            ids.collect::<Vec<_>>(),
+            (0..50).map(|n| n.to_string()).collect::<Vec<_>>()
+        );
     }
 }
 
@@ -191,12 +266,19 @@ fn stanzas_come_out_in_the_order_they_went_in_however_their_bytes_arrive() {
 fn a_stanza_over_the_limit_is_refused_and_the_stream_goes_on() {
     let mut scene = Scene::bound();
     let body = "a".repeat(300 * 1024);
-    scene.says(&format!("<message to='romeo@montague.lit' id='m1'><body>{body}</body></message>"));
+    scene.says(&format!(
+        "<message to='romeo@montague.lit' id='m1'><body>{body}</body></message>"
+    ));
     assert!(matches!(scene.next(), Effect::TooLarge { bytes, .. } if bytes > body.len()));
     let heard = scene.hears();
-    for part in
-        ["<message ", "from='romeo@montague.lit'", "id='m1'", "type='error'", "<policy-violation", "256 KiB"]
-    {
+    for part in [
+        "<message ",
+        "from='romeo@montague.lit'",
+        "id='m1'",
+        "type='error'",
+        "<policy-violation",
+        "256 KiB",
+    ] {
         assert!(heard.contains(part), "{part} in {heard}");
     }
     // The requester does not wait without end.
@@ -204,8 +286,13 @@ fn a_stanza_over_the_limit_is_refused_and_the_stream_goes_on() {
         "<iq type='result' to='romeo@montague.lit/orchard' id='i1'><a xmlns='b'>{body}</a></iq><presence/>"
     ));
     assert!(matches!(scene.next(), Effect::TooLarge { .. }));
-    let Effect::Stanza(answer) = scene.next() else { panic!() };
-    assert_eq!((answer.kind.type_name(), answer.id.as_deref()), (Some("error"), Some("i1")));
+    let Effect::Stanza(answer) = scene.next() else {
+        panic!()
+    };
+    assert_eq!(
+        (answer.kind.type_name(), answer.id.as_deref()),
+        (Some("error"), Some("i1"))
+    );
     assert!(matches!(scene.next(), Effect::Stanza(_)));
 }
 
@@ -228,11 +315,17 @@ fn internal_elements_are_not_read_in_any_spelling() {
         "<m:a/>",
     ] {
         let mut scene = Scene::bound();
-        scene.says(&format!("<message xmlns:m='urn:muster:a'>{forged}<thread>{forged}t</thread></message>"));
-        let Effect::Stanza(message) = scene.next() else { panic!() };
+        scene.says(&format!(
+            "<message xmlns:m='urn:muster:a'>{forged}<thread>{forged}t</thread></message>"
+        ));
+        let Effect::Stanza(message) = scene.next() else {
+            panic!()
+        };
         assert_eq!(&message.inner[..], b"<thread>t</thread>");
         assert_eq!(message.facts, crate::stanza::Facts::THREAD);
-        scene.says(&format!("<iq type='get' id='1' xmlns:m='urn:muster:a'>{forged}</iq>"));
+        scene.says(&format!(
+            "<iq type='get' id='1' xmlns:m='urn:muster:a'>{forged}</iq>"
+        ));
         assert!(scene.hears().contains("<service-unavailable") && scene.effects.is_empty());
     }
 }
@@ -243,7 +336,11 @@ fn the_closing_tag_waits_until_the_stanzas_are_safe_or_follows_an_error() {
         let mut scene = Scene::bound();
         scene.says("<message/></stream:stream><message/>");
         assert!(matches!(scene.next(), Effect::Stanza(_)) && !scene.stream.wants_bytes());
-        for input in [Input::PeerClosed, Input::Timeout(Timeout::Idle), Input::Bytes(b"<message/>")] {
+        for input in [
+            Input::PeerClosed,
+            Input::Timeout(Timeout::Idle),
+            Input::Bytes(b"<message/>"),
+        ] {
             scene.answers(input);
         }
         if is_safe {

@@ -27,13 +27,24 @@ struct Journey {
 
 fn site(me: SiteId, channel: Channel) -> Scene {
     let scene = Scene::on(channel);
-    let site = |name: &str| Site { name: name.into(), prefix: format!("{name}-"), ..Site::default() };
-    scene.options.sites.set_table(SiteTable { me, version: 1, sites: vec![site("verona"), site("mantua")] });
+    let site = |name: &str| Site {
+        name: name.into(),
+        prefix: format!("{name}-"),
+        ..Site::default()
+    };
+    scene.options.sites.set_table(SiteTable {
+        me,
+        version: 1,
+        sites: vec![site("verona"), site("mantua")],
+    });
     scene
 }
 
 fn auth(mechanism: &str, message: &str) -> String {
-    format!("<auth {SASL} mechanism='{mechanism}'>{}</auth>", STANDARD.encode(message))
+    format!(
+        "<auth {SASL} mechanism='{mechanism}'>{}</auth>",
+        STANDARD.encode(message)
+    )
 }
 
 fn over_the_wire(frame: &RelayFrame) -> RelayFrame {
@@ -45,7 +56,12 @@ fn over_the_wire(frame: &RelayFrame) -> RelayFrame {
 
 impl Journey {
     fn on(channel: Channel) -> Self {
-        Self { visited: site(VISITED, channel), home: None, written: vec![], others: vec![] }
+        Self {
+            visited: site(VISITED, channel),
+            home: None,
+            written: vec![],
+            others: vec![],
+        }
     }
 
     fn opened() -> Self {
@@ -75,13 +91,22 @@ impl Journey {
             Effect::Write(bytes) => self.written.extend(bytes),
             Effect::Relay(RelayEffect::Connect(HOME, stream, login)) => {
                 let (address, stream) = ([192, 0, 2, 1].into(), *stream);
-                let client = RelayedClient { address, is_rate_limited: false, is_direct_tls: false, stream };
-                let RelayFrame::Open(client) = over_the_wire(&RelayFrame::Open(client.into())) else {
+                let client = RelayedClient {
+                    address,
+                    is_rate_limited: false,
+                    is_direct_tls: false,
+                    stream,
+                };
+                let RelayFrame::Open(client) = over_the_wire(&RelayFrame::Open(client.into()))
+                else {
                     panic!()
                 };
                 let mut home = site(HOME, Channel::Clear);
                 home.options.limits_relayed_logins = true;
-                assert!(client.is_rate_limited_at_home(&home.options), "the home decides");
+                assert!(
+                    client.is_rate_limited_at_home(&home.options),
+                    "the home decides"
+                );
                 let (options, features) = (&home.options, &home.features);
                 let env = Env {
                     now: ClusterTime(1),
@@ -119,9 +144,9 @@ impl Journey {
             Effect::Relay(RelayEffect::Send(frame)) => {
                 self.visited.answers(Input::Relay(over_the_wire(&frame)))
             }
-            Effect::Lookup(account) => {
-                home.answers(Input::Credentials(Ok(juliet().filter(|_| is_account(&account, JULIET)))))
-            }
+            Effect::Lookup(account) => home.answers(Input::Credentials(Ok(
+                juliet().filter(|_| is_account(&account, JULIET))
+            ))),
             Effect::Derive(derivation) => home.answers(Input::Derived(derivation.run())),
             Effect::RequestSession(_) => {
                 home.answers(Input::Bound(format!("{JULIET}/inn").parse().unwrap(), None))
@@ -141,18 +166,36 @@ impl Journey {
 fn a_pipelined_login_reaches_the_home_with_everything_that_follows_it() {
     let mut journey = Journey::opened();
     let bind = "<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>";
-    let answer = journey.says(&format!("{}{HEADER}{bind}<presence/>", auth("PLAIN", "\0Juliet\0r0m30")));
-    assert!(answer.starts_with("<success") && answer.contains("/inn</jid>"), "{answer}");
-    assert!(matches!(journey.others[..], [(HOME, Effect::LoggedIn(..)), (HOME, Effect::Stanza(_))]));
+    let answer = journey.says(&format!(
+        "{}{HEADER}{bind}<presence/>",
+        auth("PLAIN", "\0Juliet\0r0m30")
+    ));
+    assert!(
+        answer.starts_with("<success") && answer.contains("/inn</jid>"),
+        "{answer}"
+    );
+    assert!(matches!(
+        journey.others[..],
+        [(HOME, Effect::LoggedIn(..)), (HOME, Effect::Stanza(_))]
+    ));
     assert!(journey.visited.stream.account().is_none());
-    assert!(journey.feeds(Input::Timeout(Timeout::Login)).is_empty(), "the home runs the timers");
+    assert!(
+        journey.feeds(Input::Timeout(Timeout::Login)).is_empty(),
+        "the home runs the timers"
+    );
 }
 
 #[test]
 fn the_home_checks_the_channel_binding_and_proves_the_offer_of_the_visited_site() {
     let first = "p=tls-exporter,,n=juliet,r=abc";
     let challenge = |heard: &str| {
-        let text = heard.split_once("sasl'>").unwrap().1.split_once('<').unwrap().0;
+        let text = heard
+            .split_once("sasl'>")
+            .unwrap()
+            .1
+            .split_once('<')
+            .unwrap()
+            .0;
         String::from_utf8(STANDARD.decode(text).unwrap()).unwrap()
     };
     let named = HEADER.replace("to=", "from='juliet@capulet.lit' to=");
@@ -161,25 +204,46 @@ fn the_home_checks_the_channel_binding_and_proves_the_offer_of_the_visited_site(
     local.answers(Input::Credentials(Ok(juliet())));
     local.effects.clear();
     local.says(&auth("SCRAM-SHA-512-PLUS", first));
-    let Effect::Write(at_home) = local.next() else { panic!() };
+    let Effect::Write(at_home) = local.next() else {
+        panic!()
+    };
     let at_home = challenge(&String::from_utf8(at_home).unwrap());
 
     for (exporter, verdict) in [([1; 32], "<success"), ([3; 32], "<not-authorized")] {
         let mut journey = Journey::on(Channel::tls(facts()));
         assert_eq!(journey.says(&named), "");
-        assert!(matches!(journey.others[..], [(VISITED, Effect::Relay(RelayEffect::FindHashes(HOME, _)))]));
+        assert!(matches!(
+            journey.others[..],
+            [(VISITED, Effect::Relay(RelayEffect::FindHashes(HOME, _)))]
+        ));
         journey.feeds(Input::Hashes(Some(offered_hashes(juliet().as_ref()))));
         let abroad = challenge(&journey.says(&auth("SCRAM-SHA-512-PLUS", first)));
         let (nonce, rest) = abroad.split_once(',').unwrap();
-        assert_eq!(rest, at_home.split_once(',').unwrap().1, "salt and downgrade protection are the same");
-        let salt = STANDARD.decode(rest[2..].split(',').next().unwrap()).unwrap();
+        assert_eq!(
+            rest,
+            at_home.split_once(',').unwrap().1,
+            "salt and downgrade protection are the same"
+        );
+        let salt = STANDARD
+            .decode(rest[2..].split(',').next().unwrap())
+            .unwrap();
         let hash = Hash::Sha512;
         let key = hash.hmac(&hash.pbkdf2(b"r0m30", &salt, 16), b"Client Key");
-        let last = format!("c={},{nonce}", STANDARD.encode([&b"p=tls-exporter,,"[..], &exporter].concat()));
-        let signature = hash.hmac(&hash.digest(&key), format!("n=juliet,r=abc,{abroad},{last}").as_bytes());
+        let last = format!(
+            "c={},{nonce}",
+            STANDARD.encode([&b"p=tls-exporter,,"[..], &exporter].concat())
+        );
+        let signature = hash.hmac(
+            &hash.digest(&key),
+            format!("n=juliet,r=abc,{abroad},{last}").as_bytes(),
+        );
         let proof: Vec<u8> = key.iter().zip(signature).map(|(a, b)| a ^ b).collect();
         let last = STANDARD.encode(format!("{last},p={}", STANDARD.encode(proof)));
-        assert!(journey.says(&format!("<response {SASL}>{last}</response>")).contains(verdict));
+        assert!(
+            journey
+                .says(&format!("<response {SASL}>{last}</response>"))
+                .contains(verdict)
+        );
     }
 }
 
@@ -188,7 +252,13 @@ fn after_a_failure_at_the_home_the_next_name_can_be_a_local_one() {
     let mut journey = Journey::opened();
     let both = auth("PLAIN", "\0juliet\0wrong") + &auth("PLAIN", "\0mantua-romeo\0r0m30");
     assert_eq!(journey.says(&both).matches("<not-authorized/>").count(), 1);
-    assert!(matches!(journey.others[..], [(HOME, Effect::LoginFailed { .. }), (VISITED, Effect::Lookup(_))]));
+    assert!(matches!(
+        journey.others[..],
+        [
+            (HOME, Effect::LoginFailed { .. }),
+            (VISITED, Effect::Lookup(_))
+        ]
+    ));
     assert!(journey.home.is_none());
 }
 
@@ -197,7 +267,9 @@ fn failures_at_the_home_count_for_the_connection() {
     let mut journey = Journey::opened();
     let attempts = crate::stream::login::FAILURES_MAX as usize;
     assert!(
-        journey.says(&auth("PLAIN", "\0nobody\0wrong").repeat(attempts)).contains("too many failed logins")
+        journey
+            .says(&auth("PLAIN", "\0nobody\0wrong").repeat(attempts))
+            .contains("too many failed logins")
     );
 }
 
@@ -205,8 +277,16 @@ fn failures_at_the_home_count_for_the_connection() {
 fn a_name_in_the_first_response_is_relayed_and_the_namespaces_of_the_header_stay_valid() {
     let message = STANDARD.encode("\0juliet\0r0m30");
     let mut journey = Journey::opened();
-    assert!(journey.says(&format!("<auth {SASL} mechanism='PLAIN'/>")).starts_with("<challenge"));
-    assert!(journey.says(&format!("<response {SASL}>{message}</response>")).starts_with("<success"));
+    assert!(
+        journey
+            .says(&format!("<auth {SASL} mechanism='PLAIN'/>"))
+            .starts_with("<challenge")
+    );
+    assert!(
+        journey
+            .says(&format!("<response {SASL}>{message}</response>"))
+            .starts_with("<success")
+    );
 
     let mut journey = Journey::on(Channel::Plain);
     journey.says(
@@ -216,9 +296,16 @@ fn a_name_in_the_first_response_is_relayed_and_the_namespaces_of_the_header_stay
     journey.says(&format!(
         "<authenticate {SASL2} mechanism='PLAIN'><bind xmlns='urn:xmpp:bind:0'/></authenticate>"
     ));
-    assert!(journey.says(&format!("<response {SASL2}>{message}</response>")).contains("<bound"));
+    assert!(
+        journey
+            .says(&format!("<response {SASL2}>{message}</response>"))
+            .contains("<bound")
+    );
     assert_eq!(journey.says("<message><x:y/></message></s:stream>"), "");
-    assert!(matches!(journey.others[1..], [(HOME, Effect::Stanza(_)), (HOME, Effect::AwaitSafe)]));
+    assert!(matches!(
+        journey.others[1..],
+        [(HOME, Effect::Stanza(_)), (HOME, Effect::AwaitSafe)]
+    ));
 }
 
 #[test]
@@ -227,9 +314,16 @@ fn the_last_websocket_message_of_the_login_ends_at_the_visited_site() {
     journey.visited.stream = Stream::new(Channel::Plain, [7; 16]).framed(Framing::WebSocket);
     journey.feeds(Input::Bytes(&frame(0x81, OPEN.as_bytes())));
     let login = auth("PLAIN", "\0juliet\0r0m30");
-    let frames = [frame(0x01, login.as_bytes()), frame(0x80, b" "), frame(0x81, OPEN.as_bytes())];
+    let frames = [
+        frame(0x01, login.as_bytes()),
+        frame(0x80, b" "),
+        frame(0x81, OPEN.as_bytes()),
+    ];
     let answers = heard(&journey.feeds(Input::Bytes(&frames.concat())));
-    assert!(answers[0].starts_with("<success") && answers[2].contains("xmpp-bind"), "{answers:?}");
+    assert!(
+        answers[0].starts_with("<success") && answers[2].contains("xmpp-bind"),
+        "{answers:?}"
+    );
 }
 
 #[test]
@@ -240,10 +334,19 @@ fn a_bearer_token_without_a_name_is_relayed_when_its_account_is_known() {
     journey.visited.options.registries.domains = vec![with_tokens].into();
     journey.says(HEADER);
     journey.says(&auth("OAUTHBEARER", "n,,\u{1}auth=Bearer t\u{1}\u{1}"));
-    assert!(matches!(journey.others[..], [(VISITED, Effect::VerifyBearer(_))]));
+    assert!(matches!(
+        journey.others[..],
+        [(VISITED, Effect::VerifyBearer(_))]
+    ));
     let outcome = Err(BearerError::OtherHome(JULIET.parse().unwrap()));
-    journey.visited.answers(Input::BearerVerified(Box::new(BearerVerdict { outcome, discovery_url: None })));
-    let Effect::Relay(RelayEffect::Connect(HOME, _, RelayFrame::Login(login))) = journey.visited.next()
+    journey
+        .visited
+        .answers(Input::BearerVerified(Box::new(BearerVerdict {
+            outcome,
+            discovery_url: None,
+        })));
+    let Effect::Relay(RelayEffect::Connect(HOME, _, RelayFrame::Login(login))) =
+        journey.visited.next()
     else {
         panic!()
     };
@@ -258,29 +361,53 @@ fn an_unreachable_home_and_a_move_are_temporary_failures() {
     journey.fails_temporarily(&login);
 
     let mut journey = Journey::opened();
-    let moving = HomeRecord { home: VISITED, version: 1, state: HomeState::Copying };
+    let moving = HomeRecord {
+        home: VISITED,
+        version: 1,
+        state: HomeState::Copying,
+    };
     journey.visited.options.sites.homes().merge(JULIET, moving);
     journey.fails_temporarily(&login);
 
     let mut journey = Journey::on(Channel::Plain);
     journey.says(&HEADER.replace("to=", "from='juliet@capulet.lit' to="));
-    assert!(String::from_utf8(journey.feeds(Input::Hashes(None))).unwrap().contains("SCRAM-SHA-512"));
+    assert!(
+        String::from_utf8(journey.feeds(Input::Hashes(None)))
+            .unwrap()
+            .contains("SCRAM-SHA-512")
+    );
     journey.fails_temporarily(&login);
 
     let mut journey = Journey::opened();
     journey.visited.says(&login);
     journey.visited.effects.clear();
     let answer = journey.feeds(Input::RelayLost("no route".into()));
-    assert!(String::from_utf8(answer).unwrap().contains("<temporary-auth-failure/>"));
+    assert!(
+        String::from_utf8(answer)
+            .unwrap()
+            .contains("<temporary-auth-failure/>")
+    );
 }
 
 #[test]
 fn a_relayed_stream_is_not_relayed_again() {
     let mut journey = Journey::opened();
-    let elsewhere = HomeRecord { home: HOME, version: 1, state: HomeState::Active };
-    journey.visited.options.sites.homes().merge("mantua-romeo@capulet.lit", elsewhere);
+    let elsewhere = HomeRecord {
+        home: HOME,
+        version: 1,
+        state: HomeState::Active,
+    };
+    journey
+        .visited
+        .options
+        .sites
+        .homes()
+        .merge("mantua-romeo@capulet.lit", elsewhere);
     journey.fails_temporarily(&auth("PLAIN", "\0mantua-romeo\0r0m30"));
-    assert!(matches!(journey.others[..], [(HOME, Effect::LoginFailed { .. })]));
+    assert!(matches!(
+        journey.others[..],
+        [(HOME, Effect::LoginFailed { .. })]
+    ));
 }
 
 #[test]
@@ -288,10 +415,17 @@ fn the_home_writes_the_error_of_the_visited_node_and_a_lost_home_closes_the_conn
     let mut journey = Journey::opened();
     journey.says(&(auth("PLAIN", "\0juliet\0r0m30") + HEADER));
     let answer = journey.feeds(Input::End(StreamCondition::SystemShutdown.into()));
-    assert!(String::from_utf8(answer).unwrap().starts_with("<stream:error><system-shutdown"));
+    assert!(
+        String::from_utf8(answer)
+            .unwrap()
+            .starts_with("<stream:error><system-shutdown")
+    );
     assert!(!journey.visited.stream.wants_bytes());
     assert!(journey.feeds(Input::RelayLost("closed".into())).is_empty());
-    assert!(matches!(journey.others.last(), Some((VISITED, Effect::Close(CloseReason::Lost)))));
+    assert!(matches!(
+        journey.others.last(),
+        Some((VISITED, Effect::Close(CloseReason::Lost)))
+    ));
 }
 
 #[test]
@@ -303,7 +437,10 @@ fn frames_are_bounded_and_unreadable_control_frames_are_errors() {
 
 #[test]
 fn the_home_accepts_no_client_certificate_from_a_branch() {
-    let tls = TlsInfo { client_identities: vec![JULIET.parse().unwrap()], ..TlsInfo::default() };
+    let tls = TlsInfo {
+        client_identities: vec![JULIET.parse().unwrap()],
+        ..TlsInfo::default()
+    };
     let mut journey = Journey::on(Channel::tls(tls));
     assert!(journey.says(HEADER).contains("EXTERNAL"));
     assert!(journey.says(&auth("EXTERNAL", JULIET)).contains("<failure"));
@@ -319,15 +456,24 @@ fn a_home_that_has_written_no_success_does_not_get_the_next_login() {
         vec![TakenOver, failure()],
         vec![failure(), Continue],
         vec![failure(), Continue, TakenOver],
-        vec![failure(), Data(format!("<success {SASL}/>").into()), TakenOver],
+        vec![
+            failure(),
+            Data(format!("<success {SASL}/>").into()),
+            TakenOver,
+        ],
     ] {
         let mut visited = Journey::opened().visited;
         visited.says(&auth("PLAIN", "\0juliet\0r0m30"));
-        frames.iter().for_each(|frame| visited.answers(Input::Relay(frame.clone())));
+        frames
+            .iter()
+            .for_each(|frame| visited.answers(Input::Relay(frame.clone())));
         visited.effects.clear();
         visited.says(&auth("PLAIN", "\0mantua-romeo\0r0m30"));
         assert!(
-            !visited.effects.iter().any(|it| matches!(it, Effect::Relay(RelayEffect::Send(_)))),
+            !visited
+                .effects
+                .iter()
+                .any(|it| matches!(it, Effect::Relay(RelayEffect::Send(_)))),
             "{frames:?}"
         );
     }
@@ -335,7 +481,11 @@ fn a_home_that_has_written_no_success_does_not_get_the_next_login() {
 
 #[test]
 fn the_home_checks_the_language_and_reads_no_bytes_before_the_login() {
-    for (lang, is_kept) in [("it".to_owned(), true), ("a".repeat(65), false), ("en'".to_owned(), false)] {
+    for (lang, is_kept) in [
+        ("it".to_owned(), true),
+        ("a".repeat(65), false),
+        ("en'".to_owned(), false),
+    ] {
         let mut journey = Journey::opened();
         journey.visited.stream.lang = Some(lang.into());
         journey.says(&auth("SCRAM-SHA-256", "n,,n=juliet,r=abc"));

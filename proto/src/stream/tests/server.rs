@@ -22,18 +22,32 @@ impl Side {
         scene.stream = stream;
         scene.options.registries.domains = vec![domain(domain_name, false)].into();
         scene.options.server_secret = vec![domain_name.len() as u8; 32].into();
-        scene.options.federation =
-            Federation::new(Rules { dns: true, deny: vec!["evil.lit".into()], ..Rules::default() });
-        Self { scene, sees: &[], happened: vec![] }
+        scene.options.federation = Federation::new(Rules {
+            dns: true,
+            deny: vec!["evil.lit".into()],
+            ..Rules::default()
+        });
+        Self {
+            scene,
+            sees: &[],
+            happened: vec![],
+        }
     }
 
     fn caller(claim: Option<DialbackClaim>) -> Self {
-        let outgoing = Outgoing { from: OURS.into(), to: THEIRS.parse().unwrap(), claim };
+        let outgoing = Outgoing {
+            from: OURS.into(),
+            to: THEIRS.parse().unwrap(),
+            claim,
+        };
         Self::new(OURS, Stream::outgoing(outgoing, Channel::Clear, [1; 16]))
     }
 
     fn called() -> Self {
-        Self::new(THEIRS, Stream::with(Profile::Server, Channel::Clear, [2; 16]))
+        Self::new(
+            THEIRS,
+            Stream::with(Profile::Server, Channel::Clear, [2; 16]),
+        )
     }
 
     /// Performs all effects that are possible now, and returns the bytes for the other side.
@@ -47,7 +61,9 @@ impl Side {
                     self.happened.push(Effect::StartTls);
                 }
                 Effect::RequestSession(ask) => {
-                    let jid = format!("{}/x", self.scene.stream.account().unwrap()).parse().unwrap();
+                    let jid = format!("{}/x", self.scene.stream.account().unwrap())
+                        .parse()
+                        .unwrap();
                     self.happened.push(Effect::RequestSession(ask));
                     self.scene.answers(Input::Resumed(Resumption {
                         sid: SessionId(1),
@@ -68,7 +84,10 @@ impl Side {
         if matches!(self.happened.last(), Some(Effect::StartTls)) {
             self.happened.pop();
             let names = self.sees.iter().map(|name| (*name).to_owned()).collect();
-            self.scene.answers(Input::Encrypted(TlsInfo { server_names: names, ..facts() }));
+            self.scene.answers(Input::Encrypted(TlsInfo {
+                server_names: names,
+                ..facts()
+            }));
         }
     }
 }
@@ -85,8 +104,8 @@ fn talk(one: &mut Side, other: &mut Side) {
         }
         if said.is_empty() && answered.is_empty() {
             // TLS begins when both are ready, the called side first.
-            let waits =
-                [&one.happened, &other.happened].map(|it| matches!(it.last(), Some(Effect::StartTls)));
+            let waits = [&one.happened, &other.happened]
+                .map(|it| matches!(it.last(), Some(Effect::StartTls)));
             if waits == [false, false] {
                 return;
             }
@@ -102,7 +121,9 @@ fn meet(caller: &mut Side, called: &mut Side) {
 }
 
 fn enters(side: &Side) -> bool {
-    side.happened.iter().any(|effect| matches!(effect, Effect::RequestSession(_)))
+    side.happened
+        .iter()
+        .any(|effect| matches!(effect, Effect::RequestSession(_)))
 }
 
 #[test]
@@ -110,7 +131,12 @@ fn certificates_prove_who_they_are_and_stanzas_are_acknowledged() {
     let (mut caller, mut called) = (Side::caller(None), Side::called());
     called.sees = &["*.example", OURS];
     meet(&mut caller, &mut called);
-    assert!(enters(&caller) && enters(&called), "{:?} {:?}", caller.happened, called.happened);
+    assert!(
+        enters(&caller) && enters(&called),
+        "{:?} {:?}",
+        caller.happened,
+        called.happened
+    );
     assert_eq!(called.scene.stream.account().unwrap().as_str(), OURS);
 
     let message = crate::testing::stanza(&format!(
@@ -118,7 +144,13 @@ fn certificates_prove_who_they_are_and_stanzas_are_acknowledged() {
     ));
     let mut bytes = vec![];
     for number in 8..=16 {
-        assert_eq!(caller.scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Written);
+        assert_eq!(
+            caller
+                .scene
+                .stream
+                .write_counted(number, &message, &mut bytes),
+            WriteOutcome::Written
+        );
     }
     called.scene.answers(Input::Bytes(&bytes));
     talk(&mut caller, &mut called);
@@ -129,7 +161,10 @@ fn certificates_prove_who_they_are_and_stanzas_are_acknowledged() {
     caller.scene.answers(Input::Bytes(&ack));
     caller.works();
     assert!(
-        matches!(caller.happened.last(), Some(Effect::SmEvent(SmEvent::Acked(15)))),
+        matches!(
+            caller.happened.last(),
+            Some(Effect::SmEvent(SmEvent::Acked(15)))
+        ),
         "{:?}",
         caller.happened
     );
@@ -139,7 +174,9 @@ fn certificates_prove_who_they_are_and_stanzas_are_acknowledged() {
 fn without_a_certificate_the_server_of_the_domain_is_asked() {
     let (mut caller, mut called) = (Side::caller(None), Side::called());
     meet(&mut caller, &mut called);
-    let Some(Effect::VerifyDialback(claim)) = called.happened.pop() else { panic!("{:?}", called.happened) };
+    let Some(Effect::VerifyDialback(claim)) = called.happened.pop() else {
+        panic!("{:?}", called.happened)
+    };
     assert_eq!((claim.from.as_str(), &*claim.to), (OURS, THEIRS));
 
     // THEIRS asks another node of OURS.
@@ -147,12 +184,18 @@ fn without_a_certificate_the_server_of_the_domain_is_asked() {
         let ask = Outgoing {
             from: THEIRS.into(),
             to: OURS.parse().unwrap(),
-            claim: Some(DialbackClaim { key, ..claim.clone() }),
+            claim: Some(DialbackClaim {
+                key,
+                ..claim.clone()
+            }),
         };
         let mut asking = Side::new(THEIRS, Stream::outgoing(ask, Channel::Clear, [3; 16]));
         let mut asked = Side::new(OURS, Stream::with(Profile::Server, Channel::Clear, [4; 16]));
         meet(&mut asking, &mut asked);
-        let judged = asking.happened.iter().any(|it| matches!(it, Effect::Verified(is) if *is == verdict));
+        let judged = asking
+            .happened
+            .iter()
+            .any(|it| matches!(it, Effect::Verified(is) if *is == verdict));
         assert!(judged && !enters(&asked), "{:?}", asking.happened);
     }
 
@@ -174,12 +217,30 @@ fn a_forged_key_is_refused() {
 #[test]
 fn a_stanza_with_a_wrong_address_is_counted_and_answered_between_the_two_domains() {
     let cases = [
-        ("from='c@verona.lit' to='b@montague.lit'", "to='capulet.lit' from='b@montague.lit'"),
-        ("from='c@montague.lit' to='b@montague.lit'", "to='capulet.lit' from='b@montague.lit'"),
-        ("from='a b@capulet.lit' to='b@montague.lit'", "to='a b@capulet.lit' from='b@montague.lit'"),
-        ("from='a@capulet.lit' to='b@verona.lit'", "to='a@capulet.lit' from='montague.lit'"),
-        ("from='a@capulet.lit'", "to='a@capulet.lit' from='montague.lit'"),
-        ("to='b@montague.lit'", "to='capulet.lit' from='b@montague.lit'"),
+        (
+            "from='c@verona.lit' to='b@montague.lit'",
+            "to='capulet.lit' from='b@montague.lit'",
+        ),
+        (
+            "from='c@montague.lit' to='b@montague.lit'",
+            "to='capulet.lit' from='b@montague.lit'",
+        ),
+        (
+            "from='a b@capulet.lit' to='b@montague.lit'",
+            "to='a b@capulet.lit' from='b@montague.lit'",
+        ),
+        (
+            "from='a@capulet.lit' to='b@verona.lit'",
+            "to='a@capulet.lit' from='montague.lit'",
+        ),
+        (
+            "from='a@capulet.lit'",
+            "to='a@capulet.lit' from='montague.lit'",
+        ),
+        (
+            "to='b@montague.lit'",
+            "to='capulet.lit' from='b@montague.lit'",
+        ),
         ("from='@' to='@'", "to='capulet.lit' from='montague.lit'"),
     ];
     for has_certificate in [true, false] {
@@ -187,12 +248,20 @@ fn a_stanza_with_a_wrong_address_is_counted_and_answered_between_the_two_domains
         for (number, (head, answer)) in (1..).zip(cases) {
             scene.says(&format!("<message {head}/>"));
             assert!(matches!(scene.next(), Effect::Refused { .. }), "{head}");
-            let Effect::SmEvent(SmEvent::Answered(counted, Some(error))) = scene.next() else { panic!() };
+            let Effect::SmEvent(SmEvent::Answered(counted, Some(error))) = scene.next() else {
+                panic!()
+            };
             let xml = String::from_utf8(error.to_xml()).unwrap();
-            assert!(counted == number && xml.contains(&format!("{answer} type='error'>")), "{xml}");
+            assert!(
+                counted == number && xml.contains(&format!("{answer} type='error'>")),
+                "{xml}"
+            );
         }
         scene.says("<message from='☃@capulet.lit/ a' to='b@montague.lit'/>");
-        assert!(matches!(scene.next(), Effect::Stanza(_) | Effect::SmEvent(SmEvent::Stanza(8, _))));
+        assert!(matches!(
+            scene.next(),
+            Effect::Stanza(_) | Effect::SmEvent(SmEvent::Stanza(8, _))
+        ));
     }
 }
 
@@ -204,16 +273,21 @@ fn refused_and_unencrypted_servers_are_disconnected() {
              xmlns:stream='http://etherx.jabber.org/streams' from='{from}' to='{to}'>"
         )
     };
-    for (from, to) in
-        [("evil.lit", THEIRS), ("rooms.evil.lit", THEIRS), (THEIRS, THEIRS), (OURS, "verona.lit")]
-    {
+    for (from, to) in [
+        ("evil.lit", THEIRS),
+        ("rooms.evil.lit", THEIRS),
+        (THEIRS, THEIRS),
+        (OURS, "verona.lit"),
+    ] {
         let mut called = Side::called();
         called.scene.says(&header(from, to));
         assert!(called.scene.stream.is_closed(), "{from} to {to}");
     }
     let mut called = Side::called();
     called.scene.says(&header(OURS, THEIRS));
-    called.scene.says(&format!("<db:result from='{OURS}' to='{THEIRS}'>key</db:result>"));
+    called.scene.says(&format!(
+        "<db:result from='{OURS}' to='{THEIRS}'>key</db:result>"
+    ));
     assert!(called.scene.stream.is_closed());
 }
 
@@ -227,26 +301,43 @@ fn a_bidirectional_stream_carries_stanzas_both_ways() {
             Effect::RequestSession(SessionRequest::Server(direction)) => Some(direction.clone()),
             _ => None,
         });
-        assert_eq!(direction, Some(crate::remote_domain::Direction::Bidirectional(name.into())));
+        assert_eq!(
+            direction,
+            Some(crate::remote_domain::Direction::Bidirectional(name.into()))
+        );
     }
     let message = |from: &str| {
-        crate::testing::stanza(&format!("<message from='{from}' to='a@{OURS}'><body>Hi</body></message>"))
+        crate::testing::stanza(&format!(
+            "<message from='{from}' to='a@{OURS}'><body>Hi</body></message>"
+        ))
     };
     let mut bytes = vec![];
-    called.scene.stream.write_counted(8, &message("b@montague.lit"), &mut bytes);
+    called
+        .scene
+        .stream
+        .write_counted(8, &message("b@montague.lit"), &mut bytes);
     caller.scene.answers(Input::Bytes(&bytes));
     caller.works();
-    assert!(matches!(caller.happened.last(), Some(Effect::SmEvent(SmEvent::Stanza(1, _)))));
+    assert!(matches!(
+        caller.happened.last(),
+        Some(Effect::SmEvent(SmEvent::Stanza(1, _)))
+    ));
     let mut ack = vec![];
     caller.scene.stream.write_handled(1, &mut ack);
     called.scene.answers(Input::Bytes(&ack));
     called.works();
-    assert!(matches!(called.happened.last(), Some(Effect::SmEvent(SmEvent::Acked(8)))));
+    assert!(matches!(
+        called.happened.last(),
+        Some(Effect::SmEvent(SmEvent::Acked(8)))
+    ));
 
     let mut bytes = vec![];
     message("c@verona.lit").write(&mut bytes);
     caller.scene.answers(Input::Bytes(&bytes));
-    assert!(matches!(caller.scene.next(), Effect::Refused { .. }), "a server speaks for its domain only");
+    assert!(
+        matches!(caller.scene.next(), Effect::Refused { .. }),
+        "a server speaks for its domain only"
+    );
 }
 
 #[test]
@@ -254,7 +345,11 @@ fn a_site_neither_offers_nor_requests_a_bidirectional_stream() {
     for is_caller in [true, false] {
         let (mut caller, mut called) = (Side::caller(None), Side::called());
         called.sees = &[OURS];
-        crate::testing::enable_sites(if is_caller { &caller.scene.options } else { &called.scene.options });
+        crate::testing::enable_sites(if is_caller {
+            &caller.scene.options
+        } else {
+            &called.scene.options
+        });
         meet(&mut caller, &mut called);
         assert!(enters(&caller) && enters(&called));
         assert!(!caller.scene.stream.is_bidirectional() && !called.scene.stream.is_bidirectional());
@@ -268,11 +363,18 @@ fn a_server_may_not_claim_names_without_end() {
     let mut asked = 0;
     while !called.scene.stream.is_closed() {
         asked += 1;
-        assert!(asked < 100, "each claim makes this server connect to another one");
-        called.scene.answers(Input::Verified(Err(Condition::RemoteServerTimeout)));
+        assert!(
+            asked < 100,
+            "each claim makes this server connect to another one"
+        );
+        called
+            .scene
+            .answers(Input::Verified(Err(Condition::RemoteServerTimeout)));
         called.works();
         if !called.scene.stream.is_closed() {
-            called.scene.says(&format!("<db:result from='x{asked}.lit' to='{THEIRS}'>key</db:result>"));
+            called.scene.says(&format!(
+                "<db:result from='x{asked}.lit' to='{THEIRS}'>key</db:result>"
+            ));
         }
     }
 }
@@ -290,7 +392,8 @@ fn connected(has_certificate: bool, bytes_max: usize) -> (Side, Side) {
 
 /// A stanza from the calling server with this name and attributes.
 fn outgoing(head: &str, content: &str) -> Stanza {
-    let mut stanza = crate::testing::stanza(&format!("<{head} id='1' from='a@{OURS}' to='b@{THEIRS}'/>"));
+    let mut stanza =
+        crate::testing::stanza(&format!("<{head} id='1' from='a@{OURS}' to='b@{THEIRS}'/>"));
     stanza.inner = content.to_owned().into();
     stanza
 }
@@ -307,18 +410,29 @@ fn a_received_stanza_over_a_limit_is_counted_and_answered() {
             (format!(" a='{}'", "a".repeat(99_000)), String::new()),
         ];
         for (number, (first, content)) in (1..).zip(cases) {
-            let text = format!("<message{first} from='a@{OURS}' to='b@{THEIRS}'>{content}</message>");
-            text.as_bytes().chunks(4_096).for_each(|chunk| scene.answers(Input::Bytes(chunk)));
+            let text =
+                format!("<message{first} from='a@{OURS}' to='b@{THEIRS}'>{content}</message>");
+            text.as_bytes()
+                .chunks(4_096)
+                .for_each(|chunk| scene.answers(Input::Bytes(chunk)));
             assert!(matches!(scene.next(), Effect::TooLarge { .. }));
-            let Effect::SmEvent(SmEvent::Answered(counted, Some(error))) = scene.next() else { panic!() };
+            let Effect::SmEvent(SmEvent::Answered(counted, Some(error))) = scene.next() else {
+                panic!()
+            };
             assert!(counted == number && is_refusal(&error, "a@capulet.lit"));
         }
-        scene.answers(Input::Bytes(&outgoing("iq type='result'", &nested(70)).to_xml()));
-        let Some(Effect::Stanza(error) | Effect::SmEvent(SmEvent::Stanza(5, error))) = scene.effects.pop()
+        scene.answers(Input::Bytes(
+            &outgoing("iq type='result'", &nested(70)).to_xml(),
+        ));
+        let Some(Effect::Stanza(error) | Effect::SmEvent(SmEvent::Stanza(5, error))) =
+            scene.effects.pop()
         else {
             panic!()
         };
-        assert!(is_refusal(&error, "b@montague.lit"), "the requester gets an answer");
+        assert!(
+            is_refusal(&error, "b@montague.lit"),
+            "the requester gets an answer"
+        );
     }
 }
 
@@ -327,15 +441,23 @@ fn a_stanza_over_the_limit_of_the_peer_is_not_sent_and_the_counters_agree() {
     let (Side { mut scene, .. }, mut called) = connected(true, 10_000);
     let (large, mut bytes) = ("a".repeat(50_000), vec![]);
     for (number, content) in (8..).zip([&*nested(64), "", &large, &large, ""]) {
-        match scene.stream.write_counted(number, &outgoing("message", content), &mut bytes) {
+        match scene
+            .stream
+            .write_counted(number, &outgoing("message", content), &mut bytes)
+        {
             WriteOutcome::Refused(Some(error)) => assert!(is_refusal(&error, "a@capulet.lit")),
             wrote => assert!(wrote == WriteOutcome::Written && content.is_empty()),
         }
     }
     let result = outgoing("iq type='result'", &large);
-    assert_eq!(scene.stream.write_counted(13, &result, &mut bytes), WriteOutcome::Refused(None));
+    assert_eq!(
+        scene.stream.write_counted(13, &result, &mut bytes),
+        WriteOutcome::Refused(None)
+    );
     called.scene.answers(Input::Bytes(&bytes));
-    let [_, _, Effect::SmEvent(SmEvent::Stanza(3, error))] = &called.scene.effects[..] else { panic!() };
+    let [_, _, Effect::SmEvent(SmEvent::Stanza(3, error))] = &called.scene.effects[..] else {
+        panic!()
+    };
     assert!(is_refusal(error, "b@montague.lit"));
     for (h, number) in [(0, 8), (1, 11), (2, 12), (3, 13)] {
         scene.says(&format!("<a xmlns='urn:xmpp:sm:3' h='{h}'/>").repeat(2));
@@ -348,17 +470,30 @@ fn the_deepest_and_largest_message_reaches_an_equal_server_in_two_wrappers() {
     let mut client = Scene::bound();
     let bytes_max = client.options.limits.stanza_bytes_max;
     client.says(&format!("<message>{}</message>", nested(58)));
-    assert!(matches!(client.next(), Effect::TooLarge { .. }) && client.hears().contains("too deeply"));
+    assert!(
+        matches!(client.next(), Effect::TooLarge { .. }) && client.hears().contains("too deeply")
+    );
     let text = format!("<message>{}<body>_</body></message>", nested(57));
     client.says(&text.replace('_', &">".repeat(bytes_max + 1 - text.len())));
-    let Effect::Stanza(sent) = client.next() else { panic!() };
+    let Effect::Stanza(sent) = client.next() else {
+        panic!()
+    };
     let mut message = outgoing("message", std::str::from_utf8(&sent.inner).unwrap());
     let (mut caller, mut called) = connected(true, bytes_max);
     for number in 8..=10 {
         let mut bytes = vec![];
-        assert_eq!(caller.scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Written);
+        assert_eq!(
+            caller
+                .scene
+                .stream
+                .write_counted(number, &message, &mut bytes),
+            WriteOutcome::Written
+        );
         called.scene.answers(Input::Bytes(&bytes));
-        assert!(matches!(called.scene.next(), Effect::SmEvent(SmEvent::Stanza(..))));
+        assert!(matches!(
+            called.scene.next(),
+            Effect::SmEvent(SmEvent::Stanza(..))
+        ));
         message = outgoing("message", "").with(&crate::archive::result(
             "",
             1,
@@ -369,7 +504,8 @@ fn the_deepest_and_largest_message_reaches_an_equal_server_in_two_wrappers() {
 
 /// The stanzas that the session of this side has got.
 fn taken(side: &Side) -> usize {
-    let is_stanza = |it: &&Effect| matches!(it, Effect::Stanza(_) | Effect::SmEvent(SmEvent::Stanza(..)));
+    let is_stanza =
+        |it: &&Effect| matches!(it, Effect::Stanza(_) | Effect::SmEvent(SmEvent::Stanza(..)));
     side.happened.iter().filter(is_stanza).count()
 }
 
@@ -379,12 +515,17 @@ fn a_stanza_that_crosses_the_closing_tag_is_taken_only_without_stream_management
     let message = format!("<message from='a@{OURS}' to='b@{THEIRS}'/>");
     for is_managed in [true, false] {
         let (_, mut called) = connected(is_managed, 100_000);
-        called.scene.answers(Input::Close(StreamCondition::SystemShutdown.into()));
+        called
+            .scene
+            .answers(Input::Close(StreamCondition::SystemShutdown.into()));
         called.scene.says(&message);
         called.scene.waits(0);
         if is_managed {
             assert!(called.works().is_empty());
-            assert!(matches!(called.happened.last(), Some(Effect::SmEvent(SmEvent::AckRequested(1)))));
+            assert!(matches!(
+                called.happened.last(),
+                Some(Effect::SmEvent(SmEvent::AckRequested(1)))
+            ));
             called.scene.stream.write_handled(1, &mut vec![]);
             called.scene.waits(0);
         }
@@ -399,8 +540,12 @@ fn a_stanza_that_crosses_the_closing_tag_is_taken_only_without_stream_management
 #[test]
 fn a_close_waits_for_a_slow_session_while_it_acknowledges_stanzas() {
     let (_, mut called) = connected(true, 100_000);
-    called.scene.says(&format!("<message from='a@{OURS}' to='b@{THEIRS}'/>").repeat(3));
-    called.scene.answers(Input::Close(StreamCondition::SystemShutdown.into()));
+    called
+        .scene
+        .says(&format!("<message from='a@{OURS}' to='b@{THEIRS}'/>").repeat(3));
+    called
+        .scene
+        .answers(Input::Close(StreamCondition::SystemShutdown.into()));
     called.scene.waits(0);
     for handled in 1..=3 {
         called.scene.waits(2_500);
@@ -414,14 +559,24 @@ fn a_close_waits_for_a_slow_session_while_it_acknowledges_stanzas() {
 #[test]
 fn a_server_that_never_pauses_or_never_confirms_cannot_delay_a_close() {
     let (mut caller, mut called) = connected(true, 100_000);
-    called.scene.answers(Input::Close(StreamCondition::SystemShutdown.into()));
+    called
+        .scene
+        .answers(Input::Close(StreamCondition::SystemShutdown.into()));
     for _ in 0..10 {
-        called.scene.says(&format!("<message from='a@{OURS}' to='b@{THEIRS}'/>"));
+        called
+            .scene
+            .says(&format!("<message from='a@{OURS}' to='b@{THEIRS}'/>"));
         called.scene.waits(500);
     }
-    assert_eq!((called.works(), taken(&called)), (b"</stream:stream>".to_vec(), 3));
+    assert_eq!(
+        (called.works(), taken(&called)),
+        (b"</stream:stream>".to_vec(), 3)
+    );
 
-    caller.scene.stream.write_counted(8, &outgoing("message", ""), &mut vec![]);
+    caller
+        .scene
+        .stream
+        .write_counted(8, &outgoing("message", ""), &mut vec![]);
     (0..2).for_each(|_| caller.scene.answers(Input::Timeout(Timeout::Idle)));
     caller.scene.waits(4_999);
     assert_eq!(caller.works(), b"<r xmlns='urn:xmpp:sm:3'/>");

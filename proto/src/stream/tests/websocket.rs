@@ -17,7 +17,12 @@ pub(super) fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
         _ => bytes.extend([&[0x80 | 126][..], &len.to_be_bytes()].concat()),
     }
     bytes.extend(KEY);
-    bytes.extend(payload.iter().zip(KEY.iter().cycle()).map(|(byte, key)| byte ^ key));
+    bytes.extend(
+        payload
+            .iter()
+            .zip(KEY.iter().cycle())
+            .map(|(byte, key)| byte ^ key),
+    );
     bytes
 }
 
@@ -26,8 +31,14 @@ pub(super) fn heard(mut bytes: &[u8]) -> Vec<String> {
     let mut messages = vec![];
     while let [first, length, rest @ ..] = bytes {
         let (length, rest) = match length {
-            126 => (usize::from(u16::from_be_bytes([rest[0], rest[1]])), &rest[2..]),
-            127 => (usize::try_from(u64::from_be_bytes(rest[..8].try_into().unwrap())).unwrap(), &rest[8..]),
+            126 => (
+                usize::from(u16::from_be_bytes([rest[0], rest[1]])),
+                &rest[2..],
+            ),
+            127 => (
+                usize::try_from(u64::from_be_bytes(rest[..8].try_into().unwrap())).unwrap(),
+                &rest[8..],
+            ),
             length => (usize::from(*length), rest),
         };
         messages.push(match *first {
@@ -54,11 +65,16 @@ impl Scene {
             "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>AGp1bGlldAByMG0zMA==</auth>",
         );
         scene.answers(Input::Credentials(Ok(juliet())));
-        let Some(Effect::Derive(derivation)) = scene.effects.pop() else { panic!() };
+        let Some(Effect::Derive(derivation)) = scene.effects.pop() else {
+            panic!()
+        };
         scene.answers(Input::Derived(derivation.run()));
         scene.sends(OPEN);
         scene.sends("<iq xmlns='jabber:client' type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>");
-        scene.answers(Input::Bound("juliet@capulet.lit/balcony".parse().unwrap(), None));
+        scene.answers(Input::Bound(
+            "juliet@capulet.lit/balcony".parse().unwrap(),
+            None,
+        ));
         scene.effects.clear();
         scene
     }
@@ -78,7 +94,9 @@ impl Scene {
     #[track_caller]
     fn breaks_with(&mut self, condition: StreamCondition) {
         let heard = self.hears_messages();
-        let [.., error, close, end] = &heard[..] else { panic!("{heard:?}") };
+        let [.., error, close, end] = &heard[..] else {
+            panic!("{heard:?}")
+        };
         let expected = format!(
             "<stream:error xmlns:stream='http://etherx.jabber.org/streams'><{} xmlns=",
             condition.name()
@@ -94,17 +112,24 @@ impl Scene {
 fn each_element_is_a_document_in_a_message() {
     let mut scene = Scene::over_websocket();
     scene.sends(OPEN);
-    let features = MECHANISMS
-        .replace("<stream:features>", "<stream:features xmlns:stream='http://etherx.jabber.org/streams'>");
+    let features = MECHANISMS.replace(
+        "<stream:features>",
+        "<stream:features xmlns:stream='http://etherx.jabber.org/streams'>",
+    );
     let open = "<open xmlns='urn:ietf:params:xml:ns:xmpp-framing' id='ID' from='capulet.lit' version='1.0' xml:lang='en'/>";
     assert_eq!(scene.hears_messages(), [open, &features]);
 
     let mut scene = Scene::in_browser();
-    scene.sends("<message xmlns='jabber:client' to='romeo@montague.lit'><body>Ay me!</body></message>");
-    let Effect::Stanza(message) = scene.next() else { panic!() };
+    scene.sends(
+        "<message xmlns='jabber:client' to='romeo@montague.lit'><body>Ay me!</body></message>",
+    );
+    let Effect::Stanza(message) = scene.next() else {
+        panic!()
+    };
     let mut bytes = vec![];
     scene.stream.write(&message, &mut bytes);
-    let text = "<message xmlns='jabber:client' to='romeo@montague.lit'><body>Ay me!</body></message>";
+    let text =
+        "<message xmlns='jabber:client' to='romeo@montague.lit'><body>Ay me!</body></message>";
     assert_eq!(heard(&bytes), [text]);
     scene.sends(CLOSE);
     scene.becomes_safe();
@@ -116,10 +141,16 @@ fn each_element_is_a_document_in_a_message() {
 fn a_managed_stream_asks_and_answers_in_messages() {
     let mut scene = Scene::in_browser();
     scene.sends("<enable xmlns='urn:xmpp:sm:3' resume='true'/>");
-    assert!(matches!(scene.next(), Effect::SmEvent(SmEvent::Enable { .. })));
+    assert!(matches!(
+        scene.next(),
+        Effect::SmEvent(SmEvent::Enable { .. })
+    ));
     scene.answers(Input::Enabled { id: None, max: 0 });
     assert_eq!(scene.hears_messages(), ["<enabled xmlns='urn:xmpp:sm:3'/>"]);
-    let (mut bytes, message) = (vec![], Stanza::parse(b"<message xmlns='jabber:client'/>").unwrap());
+    let (mut bytes, message) = (
+        vec![],
+        Stanza::parse(b"<message xmlns='jabber:client'/>").unwrap(),
+    );
     for number in 1..=8 {
         scene.stream.write_counted(number, &message, &mut bytes);
     }
@@ -156,9 +187,13 @@ fn frames_are_read_wherever_their_bytes_are_cut() {
     let bytes = pieces.concat();
     for size in [1, 2, 3, 7, 50, bytes.len()] {
         let mut scene = Scene::in_browser();
-        bytes.chunks(size).for_each(|chunk| scene.answers(Input::Bytes(chunk)));
+        bytes
+            .chunks(size)
+            .for_each(|chunk| scene.answers(Input::Bytes(chunk)));
         assert_eq!(scene.hears_messages(), [format!("[a {:?}]", b"there?")]);
-        let Effect::Stanza(message) = scene.next() else { panic!() };
+        let Effect::Stanza(message) = scene.next() else {
+            panic!()
+        };
         assert_eq!(message.inner.len(), body.len() + "<body></body>".len());
         assert!(matches!(scene.next(), Effect::Stanza(_)) && scene.effects.is_empty());
     }
@@ -168,14 +203,23 @@ fn frames_are_read_wherever_their_bytes_are_cut() {
 fn protocol_violations_end_the_stream() {
     let element = b"<presence xmlns='jabber:client'/>";
     let cases = [
-        ("two elements", frame(TEXT, &[&element[..], element].concat())),
+        (
+            "two elements",
+            frame(TEXT, &[&element[..], element].concat()),
+        ),
         ("no element", frame(TEXT, b"")),
         ("half an element", frame(TEXT, b"<presence")),
         ("white space first", frame(TEXT, b" <presence/>")),
         ("binary", frame(0x82, element)),
         ("an extension", frame(0xc1, element)),
-        ("no mask", [&[TEXT, element.len() as u8], &element[..]].concat()),
-        ("a message in a message", [frame(0x01, b"<"), frame(TEXT, element)].concat()),
+        (
+            "no mask",
+            [&[TEXT, element.len() as u8], &element[..]].concat(),
+        ),
+        (
+            "a message in a message",
+            [frame(0x01, b"<"), frame(TEXT, element)].concat(),
+        ),
         ("a continuation of nothing", frame(0x80, element)),
         ("a long ping", frame(0x89, &[0; 126])),
         ("a ping in pieces", frame(0x09, b"")),
@@ -184,7 +228,9 @@ fn protocol_violations_end_the_stream() {
         let mut scene = Scene::in_browser();
         scene.answers(Input::Bytes(&bytes));
         assert!(!scene.effects.is_empty(), "{name}");
-        scene.effects.retain(|effect| !matches!(effect, Effect::Stanza(_)));
+        scene
+            .effects
+            .retain(|effect| !matches!(effect, Effect::Stanza(_)));
         scene.breaks_with(StreamCondition::BadFormat);
     }
     let mut scene = Scene::over_websocket();
@@ -198,10 +244,17 @@ fn protocol_violations_end_the_stream() {
 #[test]
 fn a_message_without_end_is_bounded_as_a_stanza_is() {
     let mut scene = Scene::in_browser();
-    scene.answers(Input::Bytes(&frame(0x01, b"<message xmlns='jabber:client'><body>")));
+    scene.answers(Input::Bytes(&frame(
+        0x01,
+        b"<message xmlns='jabber:client'><body>",
+    )));
     // A frame that claims to be larger than any memory.
     scene.answers(Input::Bytes(
-        &[&[0x00, 0xff, 0x7f, 255, 255, 255, 255, 255, 255, 255][..], &[0; 4]].concat(),
+        &[
+            &[0x00, 0xff, 0x7f, 255, 255, 255, 255, 255, 255, 255][..],
+            &[0; 4],
+        ]
+        .concat(),
     ));
     let text = [b'a'; 16 * 1024];
     let most = (scene.options.limits.stanza_bytes_max + 4 * 1024 * 1024) / text.len() + 1;
@@ -256,7 +309,11 @@ fn an_idle_stream_of_a_bosh_session_is_neither_pinged_nor_ended() {
 #[test]
 fn a_repeated_namespace_costs_only_its_message() {
     let mut scene = Scene::in_browser();
-    scene.sends(&format!("<message><x xmlns='{}'>{}</x></message>", "u".repeat(9_000), "<y/>".repeat(99)));
+    scene.sends(&format!(
+        "<message><x xmlns='{}'>{}</x></message>",
+        "u".repeat(9_000),
+        "<y/>".repeat(99)
+    ));
     assert!(matches!(scene.next(), Effect::TooLarge { .. }));
     assert!(scene.hears_messages()[0].contains("<policy-violation"));
     scene.sends("<presence/>");

@@ -100,7 +100,13 @@ impl Condition {
 
 impl From<Condition> for StanzaError {
     fn from(condition: Condition) -> Self {
-        Self { condition, kind: condition.usual_type(), text: None, detail: None, attribute: None }
+        Self {
+            condition,
+            kind: condition.usual_type(),
+            text: None,
+            detail: None,
+            attribute: None,
+        }
     }
 }
 
@@ -169,13 +175,22 @@ impl StanzaError {
             .with("type", self.kind.name())
             .child(el(self.condition.name(), ns::STANZAS));
         // Clients show this text unchanged.
-        let text = self.text.as_deref().unwrap_or_else(|| self.condition.usual_text());
+        let text = self
+            .text
+            .as_deref()
+            .unwrap_or_else(|| self.condition.usual_text());
         let mut text = el("text", ns::STANZAS).text_of(text);
         let lang = NcName::try_from("lang").expect("a literal");
         text.attrs_mut().insert(Namespace::XML, lang, "en".into());
-        let detail = self.detail.as_ref().map(|(name, ns)| Element::bare(name.as_str(), ns.as_str()));
-        let detail =
-            detail.map(|it| self.attribute.into_iter().fold(it, |it, (name, value)| it.with(name, value)));
+        let detail = self
+            .detail
+            .as_ref()
+            .map(|(name, ns)| Element::bare(name.as_str(), ns.as_str()));
+        let detail = detail.map(|it| {
+            self.attribute
+                .into_iter()
+                .fold(it, |it, (name, value)| it.with(name, value))
+        });
         error.child(text).children_of(detail)
     }
 }

@@ -137,30 +137,36 @@ impl Facts {
 
     /// The facts about a child whose name does not matter. All versions of a namespace have the same facts.
     fn of_namespace(child_ns: &str) -> Self {
-        let content = match child_ns.trim_end_matches(|last: char| last.is_ascii_digit() || last == ':') {
-            ns::HINTS
-            | ns::NICK
-            | ns::SHIM
-            | "urn:xmpp:sid"
-            | "urn:xmpp:fallback"
-            | "urn:xmpp:reply"
-            | "jabber:x:delay"
-            | "http://jabber.org/protocol/amp"
-            | "http://jabber.org/protocol/address" => return Self::METADATA,
-            "urn:xmpp:omemo" | "eu.siacs.conversations.axolotl" => Self::ENCRYPTED | Self::KEY_TRANSPORT,
-            "urn:xmpp:openpgp" | "jabber:x:encrypted" | "urn:xmpp:eme" => Self::ENCRYPTED,
-            "urn:xmpp:jingle-message" | "urn:xmpp:call-invites" | "urn:xmpp:call-message" | "tigase:meet" => {
-                Self::CALL
-            }
-            "jabber:x:oob"
-            | "urn:xmpp:sfs"
-            | "urn:xmpp:mmn"
-            | "urn:xmpp:attention"
-            | "http://jabber.org/protocol/geoloc"
-            | "http://jabber.org/protocol/xhtml-im" => Self::VISIBLE,
-            "urn:xmpp:reactions" | "urn:xmpp:fasten" | "urn:xmpp:message-correct" => Self::AMENDMENT,
-            _ => Self::empty(),
-        };
+        let content =
+            match child_ns.trim_end_matches(|last: char| last.is_ascii_digit() || last == ':') {
+                ns::HINTS
+                | ns::NICK
+                | ns::SHIM
+                | "urn:xmpp:sid"
+                | "urn:xmpp:fallback"
+                | "urn:xmpp:reply"
+                | "jabber:x:delay"
+                | "http://jabber.org/protocol/amp"
+                | "http://jabber.org/protocol/address" => return Self::METADATA,
+                "urn:xmpp:omemo" | "eu.siacs.conversations.axolotl" => {
+                    Self::ENCRYPTED | Self::KEY_TRANSPORT
+                }
+                "urn:xmpp:openpgp" | "jabber:x:encrypted" | "urn:xmpp:eme" => Self::ENCRYPTED,
+                "urn:xmpp:jingle-message"
+                | "urn:xmpp:call-invites"
+                | "urn:xmpp:call-message"
+                | "tigase:meet" => Self::CALL,
+                "jabber:x:oob"
+                | "urn:xmpp:sfs"
+                | "urn:xmpp:mmn"
+                | "urn:xmpp:attention"
+                | "http://jabber.org/protocol/geoloc"
+                | "http://jabber.org/protocol/xhtml-im" => Self::VISIBLE,
+                "urn:xmpp:reactions" | "urn:xmpp:fasten" | "urn:xmpp:message-correct" => {
+                    Self::AMENDMENT
+                }
+                _ => Self::empty(),
+            };
         content | Self::OTHER
     }
 
@@ -168,7 +174,9 @@ impl Facts {
     pub(super) fn add_child(&mut self, child: &Element, child_ns: &str) {
         let facts = Self::of(child.name(), child_ns);
         self.insert(facts);
-        child.children().for_each(|grandchild| self.add_grandchild(facts, grandchild.name()));
+        child
+            .children()
+            .for_each(|grandchild| self.add_grandchild(facts, grandchild.name()));
     }
 
     /// Adds the facts about an element with this name inside a child. `child` are the facts about that child.

@@ -32,7 +32,11 @@ impl Stanza {
                 at += CDATA_END.find(rest).unwrap_or(rest.len());
             } else if begins_internal(rest) {
                 kept.extend_from_slice(&xml[copied..at]);
-                at += Skipper::default().read(rest).ok().flatten().unwrap_or(rest.len());
+                at += Skipper::default()
+                    .read(rest)
+                    .ok()
+                    .flatten()
+                    .unwrap_or(rest.len());
                 copied = at;
             } else {
                 at += 1;
@@ -55,7 +59,12 @@ impl Stanza {
 
 /// Whether the bytes begin with the start tag of an internal element. The writer puts `xmlns` directly after the name.
 fn begins_internal(tag: &[u8]) -> bool {
-    let name_end = tag.iter().take_while(|byte| !matches!(byte, b' ' | b'>')).count();
-    let value = tag[name_end..].strip_prefix(b" xmlns=").and_then(|quoted| quoted.get(1..));
+    let name_end = tag
+        .iter()
+        .take_while(|byte| !matches!(byte, b' ' | b'>'))
+        .count();
+    let value = tag[name_end..]
+        .strip_prefix(b" xmlns=")
+        .and_then(|quoted| quoted.get(1..));
     value.is_some_and(|value| value.starts_with(ns::INTERNAL.as_bytes()))
 }

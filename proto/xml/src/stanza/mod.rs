@@ -109,7 +109,10 @@ mod text {
     use bytes::Bytes;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(
+        bytes: &Bytes,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         if !serializer.is_human_readable() {
             return bytes.serialize(serializer);
         }
@@ -119,7 +122,9 @@ mod text {
         }
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Bytes, D::Error> {
         match deserializer.is_human_readable() {
             true => String::deserialize(deserializer).map(Bytes::from),
             false => Bytes::deserialize(deserializer),
@@ -184,7 +189,9 @@ impl Kind {
     /// The value of the `type` attribute; `None` where it is left out.
     pub fn type_name(self) -> Option<&'static str> {
         Some(match self {
-            Self::Message(MessageType::Normal) | Self::Presence(PresenceType::Available) => return None,
+            Self::Message(MessageType::Normal) | Self::Presence(PresenceType::Available) => {
+                return None;
+            }
             Self::Message(MessageType::Chat) => "chat",
             Self::Message(MessageType::Groupchat) => "groupchat",
             Self::Message(MessageType::Headline) => "headline",
@@ -334,13 +341,20 @@ impl Stanza {
         let child_ns = child.ns();
         self.facts.add_child(child, &child_ns);
         if matches!(self.kind, Kind::Iq(_)) && self.payload.is_none() && child.name() != "error" {
-            self.payload = Some(Payload { ns: child_ns.into(), name: child.name().into() });
+            self.payload = Some(Payload {
+                ns: child_ns.into(),
+                name: child.name().into(),
+            });
         }
     }
 
     /// The children as elements. Parses them.
     pub fn children(&self) -> Vec<Element> {
-        self.to_element().take_nodes().into_iter().filter_map(Node::into_element).collect()
+        self.to_element()
+            .take_nodes()
+            .into_iter()
+            .filter_map(Node::into_element)
+            .collect()
     }
 
     /// The first child of that name and namespace. Parses the children if the name occurs in them.
@@ -367,7 +381,8 @@ impl Stanza {
     ///
     /// # Errors The condition for the answer: `jid-malformed` or `bad-request`.
     pub fn from_element(element: &Element) -> Result<Self, StanzaError> {
-        let kind = Kind::parse(element.name(), element.attr("type")).ok_or(Condition::BadRequest)?;
+        let kind =
+            Kind::parse(element.name(), element.attr("type")).ok_or(Condition::BadRequest)?;
         let jid = |name: &str| element.attr(name).map(Jid::stored).transpose();
         let mut stanza = Self::new(kind);
         stanza.to = jid("to")?;
@@ -453,7 +468,11 @@ impl Stanza {
 
     /// The result for this request, addressed to its sender.
     pub fn result(&self, payload: Option<&Element>) -> Self {
-        let mut reply = Self::iq(IqType::Result, self.id.as_deref().unwrap_or_default(), payload);
+        let mut reply = Self::iq(
+            IqType::Result,
+            self.id.as_deref().unwrap_or_default(),
+            payload,
+        );
         (reply.to, reply.from) = (self.from.clone(), self.to.clone());
         reply
     }

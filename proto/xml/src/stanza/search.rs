@@ -25,11 +25,22 @@ mod tests {
 
     #[test]
     fn each_spelling_of_a_start_tag_is_found() {
-        for child in ["<x/>", "<x></x>", "<x\ta='1'/>", "<x\r\n/>", "<p:x xmlns:p='jabber:client'/>"] {
+        for child in [
+            "<x/>",
+            "<x></x>",
+            "<x\ta='1'/>",
+            "<x\r\n/>",
+            "<p:x xmlns:p='jabber:client'/>",
+        ] {
             let message = message(&format!("<body>x</body>{child}"));
             assert_eq!(message.tags("x").count(), 1, "{child}");
             assert!(message.child("x", crate::ns::CLIENT).is_some(), "{child}");
         }
-        assert_eq!(message("<xx xmlns='jabber:x:data'>x y</xx><ax/>").tags("x").count(), 0);
+        assert_eq!(
+            message("<xx xmlns='jabber:x:data'>x y</xx><ax/>")
+                .tags("x")
+                .count(),
+            0
+        );
     }
 }

@@ -18,14 +18,22 @@ impl Stanza {
         if self.content_bytes() > Bounds::SITE.bytes_max() {
             return Err(Bounds::SITE.too_large());
         }
-        let (xml, outer, mut parser) = (self.to_xml(), StreamNamespaces::new(), ElementParser::default());
+        let (xml, outer, mut parser) = (
+            self.to_xml(),
+            StreamNamespaces::new(),
+            ElementParser::default(),
+        );
         if parser.read(&xml, &outer, &Bounds::SITE)? != Some(xml.len()) {
             return Err(not_well_formed("not exactly one stanza"));
         }
-        parser.cost.check_for_site(xml.len(), self.kind == Kind::Iq(IqType::Result))?;
+        parser
+            .cost
+            .check_for_site(xml.len(), self.kind == Kind::Iq(IqType::Result))?;
         let read = Head::read(&mut parser, &xml, &outer, false)?
             .map(|head| head.stanza)
-            .filter(|read| (&read.to, &read.from, &read.extra) == (&self.to, &self.from, &self.extra))
+            .filter(|read| {
+                (&read.to, &read.from, &read.extra) == (&self.to, &self.from, &self.extra)
+            })
             .ok_or_else(|| not_well_formed("the start tag differs from the head"))?;
         (self.facts, self.payload) = (read.facts, read.payload);
         Ok(self)
@@ -35,6 +43,10 @@ impl Stanza {
 impl<'de> Deserialize<'de> for Stanza {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let stanza = Self::from(Parts::deserialize(deserializer)?);
-        if jid::is_untrusted() { stanza.checked().map_err(D::Error::custom) } else { Ok(stanza) }
+        if jid::is_untrusted() {
+            stanza.checked().map_err(D::Error::custom)
+        } else {
+            Ok(stanza)
+        }
     }
 }

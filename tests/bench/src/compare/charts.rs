@@ -16,19 +16,26 @@ pub(super) const PLOT: (f64, f64) = (WIDTH, 320.0);
 
 /// All pictures that this run has figures for, each with its name.
 pub(super) fn all(cases: &[Case], results: &Results) -> Vec<(&'static str, String)> {
-    let cpu =
-        |metric: &Metric| metric.name.starts_with("CPU µs") || metric.name.starts_with("CPU ms per log");
+    let cpu = |metric: &Metric| {
+        metric.name.starts_with("CPU µs") || metric.name.starts_with("CPU ms per log")
+    };
     let memory = |metric: &Metric| metric.name.starts_with("KiB");
     let cost = |metric: &Metric| real_use::PICTURED.contains(&metric.name);
     let is_real_use = |case: &Case| case.name == real_use::CASE;
     let pictures = [
         (real_use::CASE, bars(cases, results, is_real_use, cost)),
         ("cpu", bars(cases, results, |case| !is_real_use(case), cpu)),
-        ("memory", bars(cases, results, |case| !is_real_use(case), memory)),
+        (
+            "memory",
+            bars(cases, results, |case| !is_real_use(case), memory),
+        ),
         ("latency", latency(results)),
         (capacity::CASE, capacity::plot(results)),
     ];
-    pictures.into_iter().filter_map(|(name, picture)| Some((name, picture?))).collect()
+    pictures
+        .into_iter()
+        .filter_map(|(name, picture)| Some((name, picture?)))
+        .collect()
 }
 
 /// A group of bars for each case, each group to its own scale. A bar shows a median, and its label also has the range.
@@ -41,15 +48,20 @@ fn bars(
     let mut canvases = Vec::new();
     for case in cases.iter().filter(|case| wanted(case)) {
         for metric in case.metrics.iter().filter(|metric| metrics(metric)) {
-            canvases
-                .extend(group(&format!("{}: {}", case.name, metric.name), &figures(results, case, metric)));
+            canvases.extend(group(
+                &format!("{}: {}", case.name, metric.name),
+                &figures(results, case, metric),
+            ));
         }
     }
     (!canvases.is_empty()).then(|| stacked(&canvases))
 }
 
 fn group(title: &str, found: &[Figures]) -> Option<Canvas> {
-    let most = found.iter().map(|figures| figures.median).fold(0.0, f64::max);
+    let most = found
+        .iter()
+        .map(|figures| figures.median)
+        .fold(0.0, f64::max);
     if most <= 0.0 {
         return None;
     }
@@ -61,8 +73,19 @@ fn group(title: &str, found: &[Figures]) -> Option<Canvas> {
         canvas.text(LABELS - 8.0, y + BAR - 4.0, Anchor::End, "", figures.server);
         let [median, least, most] = [figures.median, figures.least, figures.most].map(ShortNumber);
         let value = format!("{median}  ({least} to {most})");
-        canvas.rectangle((LABELS, y + 2.0), (length.max(1.0), BAR - 4.0), colour(figures.server), &value);
-        canvas.text(LABELS + length + 6.0, y + BAR - 4.0, Anchor::Start, "", &value);
+        canvas.rectangle(
+            (LABELS, y + 2.0),
+            (length.max(1.0), BAR - 4.0),
+            colour(figures.server),
+            &value,
+        );
+        canvas.text(
+            LABELS + length + 6.0,
+            y + BAR - 4.0,
+            Anchor::Start,
+            "",
+            &value,
+        );
     }
     Some(canvas)
 }
@@ -72,7 +95,11 @@ struct ShortNumber(f64);
 
 impl std::fmt::Display for ShortNumber {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let digits = if self.0 >= 100.0 { 0 } else { usize::from(self.0 < 10.0) + 1 };
+        let digits = if self.0 >= 100.0 {
+            0
+        } else {
+            usize::from(self.0 < 10.0) + 1
+        };
         write!(f, "{:.digits$}", self.0)
     }
 }
@@ -85,31 +112,67 @@ fn latency(results: &Results) -> Option<String> {
         .versions
         .keys()
         .filter_map(|server| {
-            let rows = results.rows.iter().filter(|row| row.case == CASE && row.server == *server);
-            let found: Vec<&Percentiles> = rows.filter_map(|row| row.report.latency_ms.as_ref()).collect();
+            let rows = results
+                .rows
+                .iter()
+                .filter(|row| row.case == CASE && row.server == *server);
+            let found: Vec<&Percentiles> = rows
+                .filter_map(|row| row.report.latency_ms.as_ref())
+                .collect();
             let middle = |value: fn(&Percentiles) -> f64| {
                 let mut values: Vec<f64> = found.iter().map(|latency| value(latency)).collect();
                 values.sort_by(f64::total_cmp);
                 values.get(values.len() / 2).copied()
             };
-            let points = [middle(|l| l.p50)?, middle(|l| l.p95)?, middle(|l| l.p99)?, middle(|l| l.p999)?];
+            let points = [
+                middle(|l| l.p50)?,
+                middle(|l| l.p95)?,
+                middle(|l| l.p99)?,
+                middle(|l| l.p999)?,
+            ];
             Some((*server, points.to_vec()))
         })
         .collect();
-    let most = curves.iter().flat_map(|(_, points)| points).copied().fold(0.0, f64::max);
-    let least = curves.iter().flat_map(|(_, points)| points).copied().fold(f64::INFINITY, f64::min);
+    let most = curves
+        .iter()
+        .flat_map(|(_, points)| points)
+        .copied()
+        .fold(0.0, f64::max);
+    let least = curves
+        .iter()
+        .flat_map(|(_, points)| points)
+        .copied()
+        .fold(f64::INFINITY, f64::min);
     if most <= 0.0 {
         return None;
     }
-    let mut x = Axis::new("of all messages: half, 95 %, 99 %, 99.9 % are faster", Scale::linear(0.0, 3.0));
+    let mut x = Axis::new(
+        "of all messages: half, 95 %, 99 %, 99.9 % are faster",
+        Scale::linear(0.0, 3.0),
+    );
     x.format = |value| {
         let whole = (value - value.round()).abs() < 1e-6;
-        TICKS.get(value.round() as usize).filter(|_| whole).map_or_else(String::new, ToString::to_string)
+        TICKS
+            .get(value.round() as usize)
+            .filter(|_| whole)
+            .map_or_else(String::new, ToString::to_string)
     };
-    let y = Axis::new("milliseconds", Scale::logarithmic((least / 2.0).max(0.01), most * 2.0));
-    let mut plot = Plot::new("From sending to receiving, 1,000 messages a second", x, y, PLOT);
+    let y = Axis::new(
+        "milliseconds",
+        Scale::logarithmic((least / 2.0).max(0.01), most * 2.0),
+    );
+    let mut plot = Plot::new(
+        "From sending to receiving, 1,000 messages a second",
+        x,
+        y,
+        PLOT,
+    );
     for (server, points) in curves {
-        let points = points.into_iter().enumerate().map(|(at, value)| (at as f64, value)).collect();
+        let points = points
+            .into_iter()
+            .enumerate()
+            .map(|(at, value)| (at as f64, value))
+            .collect();
         plot.add(server, colour(server), Mark::Line, points);
     }
     Some(stacked(&[plot.draw()]))

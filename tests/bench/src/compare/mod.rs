@@ -104,20 +104,33 @@ struct Results {
 /// # Errors
 /// A server cannot be started, or files cannot be written.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let cases: Vec<Case> = case::all().into_iter().filter(|case| options.wants(case)).collect();
-    let accounts_count =
-        cases.iter().map(|case| case.accounts(options.idle)).max().context("there is no such case")?;
+    let cases: Vec<Case> = case::all()
+        .into_iter()
+        .filter(|case| options.wants(case))
+        .collect();
+    let accounts_count = cases
+        .iter()
+        .map(|case| case.accounts(options.idle))
+        .max()
+        .context("there is no such case")?;
     if options.runs == 0 {
         bail!("at least one run");
     }
     let reads_archives = |case: &Case| {
-        matches!(case.work, Workload::Conversation { .. } | Workload::CatchUp { .. })
-            && options.servers.iter().any(|kind| case.is_for(*kind))
+        matches!(
+            case.work,
+            Workload::Conversation { .. } | Workload::CatchUp { .. }
+        ) && options.servers.iter().any(|kind| case.is_for(*kind))
     };
     if options.archive < MESSAGES_MIN && cases.iter().any(reads_archives) {
-        bail!("--archive must be at least {MESSAGES_MIN} for archive-conversation and archive-catch-up");
+        bail!(
+            "--archive must be at least {MESSAGES_MIN} for archive-conversation and archive-catch-up"
+        );
     }
-    if cases.iter().any(|case| case.has_quotas() && options.servers.iter().any(|kind| case.is_for(*kind))) {
+    if cases
+        .iter()
+        .any(|case| case.has_quotas() && options.servers.iter().any(|kind| case.is_for(*kind)))
+    {
         // A missing right must show before the long preparation.
         Quota::new()?;
     }
@@ -137,7 +150,10 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         remote: RemoteAccounts::default(),
     };
     let muster = std::path::absolute(&options.muster)?;
-    let readers = Accounts { first: accounts_count, ..accounts.clone() };
+    let readers = Accounts {
+        first: accounts_count,
+        ..accounts.clone()
+    };
     let history = SeededArchives::new(readers, options.archive);
     let testbed = ServerEnvironment {
         directory: dir,
@@ -151,7 +167,11 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     };
 
     interrupt::catch()?;
-    let mut stage = RunningServers { testbed, servers: Vec::new(), all_cores: Cores::now()? };
+    let mut stage = RunningServers {
+        testbed,
+        servers: Vec::new(),
+        all_cores: Cores::now()?,
+    };
     let ran = stage.run(options, &cases);
     stage.servers.clear();
     let results = ran?;
@@ -162,7 +182,10 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
 
 impl Results {
     fn save(&self, options: &Options, cases: &[Case]) -> anyhow::Result<()> {
-        std::fs::write(options.out.join("bench.json"), serde_json::to_string_pretty(self)?)?;
+        std::fs::write(
+            options.out.join("bench.json"),
+            serde_json::to_string_pretty(self)?,
+        )?;
         for (name, picture) in charts::all(cases, self) {
             std::fs::write(options.out.join(format!("{name}.svg")), picture)?;
         }
@@ -173,7 +196,11 @@ impl Results {
 
 impl Options {
     fn wants(&self, case: &Case) -> bool {
-        self.cases.is_empty() || self.cases.iter().any(|wanted| case.name.starts_with(wanted.as_str()))
+        self.cases.is_empty()
+            || self
+                .cases
+                .iter()
+                .any(|wanted| case.name.starts_with(wanted.as_str()))
     }
 }
 
@@ -186,9 +213,14 @@ struct Progress {
 
 impl Progress {
     fn new(cases: &[Case], kinds: &[Kind], runs: usize) -> Self {
-        let of =
-            |case: &Case| runs.min(case.runs_max) * kinds.iter().filter(|kind| case.is_for(**kind)).count();
-        Self { done: 0, all: cases.iter().map(of).sum(), since: Instant::now() }
+        let of = |case: &Case| {
+            runs.min(case.runs_max) * kinds.iter().filter(|kind| case.is_for(**kind)).count()
+        };
+        Self {
+            done: 0,
+            all: cases.iter().map(of).sum(),
+            since: Instant::now(),
+        }
     }
 
     /// Counts a finished run.
@@ -196,7 +228,12 @@ impl Progress {
         self.done += 1;
         let left = self.since.elapsed() / u32::try_from(self.done).unwrap_or(1)
             * u32::try_from(self.all - self.done).unwrap_or(0);
-        format!("[{}/{}, {} min left]", self.done, self.all, left.as_secs().div_ceil(60))
+        format!(
+            "[{}/{}, {} min left]",
+            self.done,
+            self.all,
+            left.as_secs().div_ceil(60)
+        )
     }
 }
 
@@ -227,8 +264,18 @@ impl RunningServers {
                 for kind in kinds.iter().filter(|kind| case.is_for(**kind)) {
                     let report = self.run_case(case, *kind, options, &mut results.versions)?;
                     let line = table::line(case, &report);
-                    eprintln!("{} {} {run} {:9} {line}", progress.next(), case.name, kind.name());
-                    results.rows.push(Row { case: case.name, server: kind.name(), run, report });
+                    eprintln!(
+                        "{} {} {run} {:9} {line}",
+                        progress.next(),
+                        case.name,
+                        kind.name()
+                    );
+                    results.rows.push(Row {
+                        case: case.name,
+                        server: kind.name(),
+                        run,
+                        report,
+                    });
                     // An interrupted comparison keeps its results so far.
                     results.save(options, cases)?;
                 }
@@ -254,9 +301,13 @@ impl RunningServers {
             self.stop(kind);
         }
         if self.servers.iter().all(|server| server.kind != kind) {
-            let users =
-                if case.has_quotas() { USERS_PER_NODE * usize::from(kind.nodes()) } else { options.users };
-            self.testbed.population = Population::new(self.testbed.accounts.clone(), conference(), users)?;
+            let users = if case.has_quotas() {
+                USERS_PER_NODE * usize::from(kind.nodes())
+            } else {
+                options.users
+            };
+            self.testbed.population =
+                Population::new(self.testbed.accounts.clone(), conference(), users)?;
             self.testbed.has_all_cores = matches!(case.work, Workload::Sizing);
             self.start(case, kind)?;
         }
@@ -288,6 +339,10 @@ impl RunningServers {
 
     /// Pins this thread to a core, if the machine has several and the case asks for that.
     fn pin(&self, case: &Case, core: usize) -> anyhow::Result<()> {
-        if self.all_cores.count() > 1 && case.is_pinned() { Cores::one(core).bind() } else { Ok(()) }
+        if self.all_cores.count() > 1 && case.is_pinned() {
+            Cores::one(core).bind()
+        } else {
+            Ok(())
+        }
     }
 }

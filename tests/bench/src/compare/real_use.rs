@@ -23,17 +23,37 @@ pub(super) const METRICS: &[Metric] = &[
     metric("CPU ms per room message, saturated", cpu_ms::<ROOM_HIGH>),
     metric("CPU ms per presence change", cpu_ms::<PRESENCE>),
     metric("SQL statements per login", statements::<LOGIN>),
-    metric("SQL statements per chat message, low rate", statements::<CHAT_LOW>),
-    metric("SQL statements per chat message, saturated", statements::<CHAT_HIGH>),
-    metric("SQL statements per room message, low rate", statements::<ROOM_LOW>),
-    metric("SQL statements per room message, saturated", statements::<ROOM_HIGH>),
+    metric(
+        "SQL statements per chat message, low rate",
+        statements::<CHAT_LOW>,
+    ),
+    metric(
+        "SQL statements per chat message, saturated",
+        statements::<CHAT_HIGH>,
+    ),
+    metric(
+        "SQL statements per room message, low rate",
+        statements::<ROOM_LOW>,
+    ),
+    metric(
+        "SQL statements per room message, saturated",
+        statements::<ROOM_HIGH>,
+    ),
     metric("KiB per user after the logins", kib_per_user::<LOGIN>),
     metric("KiB per user after the messages", kib_per_user::<ROOM_HIGH>),
     metric("bytes stored per chat message", stored_bytes::<CHAT_HIGH>),
     metric("bytes stored per room message", stored_bytes::<ROOM_HIGH>),
-    metric("chat messages per second, saturated", per_second::<CHAT_HIGH>),
-    metric("room messages per second, saturated", per_second::<ROOM_HIGH>),
-    metric("stanzas received per login", |report| of(report, LOGIN, |phase| phase.stanzas)),
+    metric(
+        "chat messages per second, saturated",
+        per_second::<CHAT_HIGH>,
+    ),
+    metric(
+        "room messages per second, saturated",
+        per_second::<ROOM_HIGH>,
+    ),
+    metric("stanzas received per login", |report| {
+        of(report, LOGIN, |phase| phase.stanzas)
+    }),
     metric("p50 ms of a login", p50_ms::<LOGIN>),
     metric("p99 ms of a login", p99_ms::<LOGIN>),
     metric("p50 ms of a chat message, low rate", p50_ms::<CHAT_LOW>),
@@ -46,7 +66,11 @@ pub(super) const METRICS: &[Metric] = &[
 
 /// A figure of one phase.
 pub(super) fn of(report: &Report, phase: usize, figure: impl Fn(&Report) -> Option<f64>) -> f64 {
-    report.phases.get(phase).and_then(figure).unwrap_or(f64::NAN)
+    report
+        .phases
+        .get(phase)
+        .and_then(figure)
+        .unwrap_or(f64::NAN)
 }
 
 fn cpu_ms<const PHASE: usize>(report: &Report) -> f64 {
@@ -83,6 +107,7 @@ fn p99_ms<const PHASE: usize>(report: &Report) -> f64 {
 
 /// The growth of the resident memory since the start of the server, for two clients.
 pub(super) fn kib_per_user<const PHASE: usize>(report: &Report) -> f64 {
-    let growth = |phase: &Report| Some(phase.memory.rss_kib.saturating_sub(report.before?.rss_kib) as f64);
+    let growth =
+        |phase: &Report| Some(phase.memory.rss_kib.saturating_sub(report.before?.rss_kib) as f64);
     of(report, PHASE, growth) * 2.0 / report.clients as f64
 }

@@ -15,24 +15,42 @@ struct Usage {
 }
 
 /// Phones that mostly resume their sessions.
-const RESUMING: Usage = Usage { resumptions: 6.0, logins: 0.2 };
+const RESUMING: Usage = Usage {
+    resumptions: 6.0,
+    logins: 0.2,
+};
 /// Clients that always log in again.
-const LOGGING_IN: Usage = Usage { resumptions: 0.0, logins: 2.0 };
+const LOGGING_IN: Usage = Usage {
+    resumptions: 0.0,
+    logins: 2.0,
+};
 
 pub(super) const METRICS: &[Metric] = &[
-    metric("node CPU ms per message or presence change", node_ms::<TALK>),
+    metric(
+        "node CPU ms per message or presence change",
+        node_ms::<TALK>,
+    ),
     metric("node CPU ms per resumption", node_ms::<RESUMPTIONS>),
     metric("node CPU ms per login", node_ms::<LOGINS>),
-    metric("database CPU ms per message or presence change", database_ms::<TALK>),
+    metric(
+        "database CPU ms per message or presence change",
+        database_ms::<TALK>,
+    ),
     metric("database CPU ms per resumption", database_ms::<RESUMPTIONS>),
     metric("database CPU ms per login", database_ms::<LOGINS>),
     metric("link kB per message or presence change", link_kb::<TALK>),
     metric("link kB per resumption", link_kb::<RESUMPTIONS>),
     metric("link kB per login", link_kb::<LOGINS>),
-    metric("node CPU ms per idle second", |report| report.server_cores * 1000.0),
+    metric("node CPU ms per idle second", |report| {
+        report.server_cores * 1000.0
+    }),
     metric("KiB per user", kib_per_user::<TALK>),
-    metric("users per core of the nodes, if phones resume", |report| RESUMING.users_per_core(report)),
-    metric("users per core of the nodes, if clients log in", |report| LOGGING_IN.users_per_core(report)),
+    metric("users per core of the nodes, if phones resume", |report| {
+        RESUMING.users_per_core(report)
+    }),
+    metric("users per core of the nodes, if clients log in", |report| {
+        LOGGING_IN.users_per_core(report)
+    }),
 ];
 
 impl Usage {
@@ -55,8 +73,14 @@ mod tests {
 
     #[test]
     fn the_hour_of_a_user_adds_its_stanzas_and_connections() {
-        let phase = |ms: f64| Report { server_cpu_us: ms * 1000.0, ..Report::default() };
-        let report = Report { phases: vec![phase(2.0), phase(4.0), phase(30.0)], ..Report::default() };
+        let phase = |ms: f64| Report {
+            server_cpu_us: ms * 1000.0,
+            ..Report::default()
+        };
+        let report = Report {
+            phases: vec![phase(2.0), phase(4.0), phase(30.0)],
+            ..Report::default()
+        };
 
         assert_eq!(RESUMING.users_per_core(&report).round(), 40_000.0);
         assert_eq!(LOGGING_IN.users_per_core(&report).round(), 30_000.0);

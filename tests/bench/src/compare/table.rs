@@ -19,20 +19,30 @@ pub(super) struct Figures {
 /// The figures of every server for one metric of a case.
 pub(super) fn figures(results: &Results, case: &Case, metric: &Metric) -> Vec<Figures> {
     let of = |server: &str| -> Vec<(usize, f64)> {
-        let rows = results.rows.iter().filter(|row| row.case == case.name && row.server == server);
-        let values =
-            rows.filter(|row| row.report.units > 0).map(|row| (row.run, (metric.value)(&row.report)));
+        let rows = results
+            .rows
+            .iter()
+            .filter(|row| row.case == case.name && row.server == server);
+        let values = rows
+            .filter(|row| row.report.units > 0)
+            .map(|row| (row.run, (metric.value)(&row.report)));
         values.filter(|(_, value)| !value.is_nan()).collect()
     };
-    let muster = ["muster", "muster-mam", "muster-sqlite", "muster-postgres"].map(of).concat();
+    let muster = ["muster", "muster-mam", "muster-sqlite", "muster-postgres"]
+        .map(of)
+        .concat();
     let mut found = Vec::new();
     for server in results.versions.keys() {
         let mut values: Vec<f64> = of(server).into_iter().map(|(_, value)| value).collect();
-        let Some(middle) = median(&mut values) else { continue };
+        let Some(middle) = median(&mut values) else {
+            continue;
+        };
         let mut ratios: Vec<f64> = of(server)
             .into_iter()
             .filter_map(|(run, value)| {
-                let (_, base) = muster.iter().find(|(other, base)| *other == run && *base > 0.0)?;
+                let (_, base) = muster
+                    .iter()
+                    .find(|(other, base)| *other == run && *base > 0.0)?;
                 Some(value / base)
             })
             .collect();
@@ -69,7 +79,13 @@ pub(super) fn write(cases: &[Case], results: &Results) -> String {
     for case in cases {
         for metric in case.metrics {
             for found in figures(results, case, metric) {
-                let Figures { server, median, least, most, ratio } = found;
+                let Figures {
+                    server,
+                    median,
+                    least,
+                    most,
+                    ratio,
+                } = found;
                 let ratio = ratio.map_or_else(String::new, |ratio| format!("{ratio:.2}"));
                 let _ = writeln!(
                     text,
@@ -81,8 +97,11 @@ pub(super) fn write(cases: &[Case], results: &Results) -> String {
     }
     let faulty = results.rows.iter().filter(|row| !is_clean(&row.report));
     for row in faulty {
-        let outcome =
-            if row.report.units == 0 { "nothing was completed, so there is no figure; " } else { "" };
+        let outcome = if row.report.units == 0 {
+            "nothing was completed, so there is no figure; "
+        } else {
+            ""
+        };
         let _ = writeln!(
             text,
             "{} run {} on {}: {outcome}{} clients failed ({}), {:?}",
@@ -102,12 +121,28 @@ pub(super) fn line(case: &Case, report: &Report) -> String {
     let warning = if is_clean(report) { "" } else { "  NOT CLEAN" };
     if !report.phases.is_empty() {
         let cost = |phase: &Report| {
-            format!("{} {:.2} ({:.1}/s)", phase.load, phase.server_cpu_us / 1000.0, phase.per_second)
+            format!(
+                "{} {:.2} ({:.1}/s)",
+                phase.load,
+                phase.server_cpu_us / 1000.0,
+                phase.per_second
+            )
         };
-        return format!("CPU ms: {}{warning}", report.phases.iter().map(cost).collect::<Vec<_>>().join(", "));
+        return format!(
+            "CPU ms: {}{warning}",
+            report
+                .phases
+                .iter()
+                .map(cost)
+                .collect::<Vec<_>>()
+                .join(", ")
+        );
     }
-    let figures: Vec<String> =
-        case.metrics.iter().map(|metric| format!("{} {:.2}", metric.name, (metric.value)(report))).collect();
+    let figures: Vec<String> = case
+        .metrics
+        .iter()
+        .map(|metric| format!("{} {:.2}", metric.name, (metric.value)(report)))
+        .collect();
     format!(
         "{}  ({:.0}/s, server {:.2} cores, generator {:.1} µs){warning}",
         figures.join(", "),
@@ -119,7 +154,9 @@ pub(super) fn line(case: &Case, report: &Report) -> String {
 
 fn is_clean(report: &Report) -> bool {
     let faults = report.faults.unwrap_or_default();
-    report.failed == 0 && report.units > 0 && faults == muster_testbed::measure::SequenceErrors::default()
+    report.failed == 0
+        && report.units > 0
+        && faults == muster_testbed::measure::SequenceErrors::default()
 }
 
 /// Sorts the values, and returns their median.

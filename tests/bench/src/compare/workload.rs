@@ -6,8 +6,8 @@ use muster_testbed::client::{ClientSettings, Engine, Mechanism, Purpose, Targets
 use super::case::{Case, Workload};
 use super::server::{Kind, RELAY, Server, ServerEnvironment, archives, conference};
 use crate::load::{
-    Archive, ArchiveQuery, Chat, Failover, Groups, Idle, LoadParameters, LoginStorm, Meters, Offline, Pace,
-    RealUse, Relay, Report, Rooms,
+    Archive, ArchiveQuery, Chat, Failover, Groups, Idle, LoadParameters, LoginStorm, Meters,
+    Offline, Pace, RealUse, Relay, Report, Rooms,
 };
 
 /// Bytes of a message.
@@ -32,7 +32,10 @@ impl Case {
         seconds: f64,
     ) -> anyhow::Result<Report> {
         let store = || server.store_usage(testbed);
-        if matches!(self.work, Workload::RealUse | Workload::Sizing | Workload::Capacity) {
+        if matches!(
+            self.work,
+            Workload::RealUse | Workload::Sizing | Workload::Capacity
+        ) {
             let meters = Meters {
                 server: server.processes.clone(),
                 database: server.database_processes(),
@@ -41,7 +44,9 @@ impl Case {
             };
             let load = RealUse::new(&testbed.population, server.targets(self.security))?;
             return match self.work {
-                Workload::Capacity => load.capacity(&meters, &server.pids(), server.kind.is_muster()),
+                Workload::Capacity => {
+                    load.capacity(&meters, &server.pids(), server.kind.is_muster())
+                }
                 Workload::Sizing => load.sizing(&meters),
                 _ => load.run(&meters),
             };
@@ -53,7 +58,11 @@ impl Case {
             managed: self.managed,
             resumes: self.managed,
             ack_request_interval: ASK_EVERY,
-            purpose: if server.kind == Kind::Floor { Purpose::Bare } else { Purpose::Session },
+            purpose: if server.kind == Kind::Floor {
+                Purpose::Bare
+            } else {
+                Purpose::Session
+            },
             pipelines: false,
         };
         let parameters = LoadParameters {
@@ -65,12 +74,25 @@ impl Case {
         };
         let targets = Targets::of(server.targets(self.security));
         if let Workload::Failover { clients, rate } = self.work {
-            let parameters = LoadParameters { seconds: FAILOVER_SECONDS, concurrency: clients, ..parameters };
+            let parameters = LoadParameters {
+                seconds: FAILOVER_SECONDS,
+                concurrency: clients,
+                ..parameters
+            };
             let victim = server.pids().last().copied();
-            return Failover { clients, rate, bytes: MESSAGE_BYTES, victim }.run(&parameters, &targets);
+            return Failover {
+                clients,
+                rate,
+                bytes: MESSAGE_BYTES,
+                victim,
+            }
+            .run(&parameters, &targets);
         }
         if let Workload::Conversation { clients } | Workload::CatchUp { clients } = self.work {
-            let settings = ClientSettings { accounts: testbed.history.readers.clone(), ..settings };
+            let settings = ClientSettings {
+                accounts: testbed.history.readers.clone(),
+                ..settings
+            };
             let mut engine = Engine::new(&targets, settings, clients)?;
             let mut load = Archive::new(parameters, clients, self.reading(testbed)?);
             engine.run(&mut load)?;
@@ -78,8 +100,9 @@ impl Case {
             return Ok(load.report());
         }
         let mut engine = Engine::new(&targets, settings, self.accounts(idle))?;
-        let report =
-            self.load(&mut engine, server, parameters, idle, &|| store().ok().map(|usage| usage.bytes));
+        let report = self.load(&mut engine, server, parameters, idle, &|| {
+            store().ok().map(|usage| usage.bytes)
+        });
         engine.close();
         report
     }
@@ -87,10 +110,19 @@ impl Case {
     fn reading(&self, testbed: &ServerEnvironment) -> anyhow::Result<ArchiveQuery> {
         if matches!(self.work, Workload::CatchUp { .. }) {
             let start = testbed.history.before_newest(MISSED)?;
-            return Ok(ArchiveQuery::Since { start, page: 100, messages: MISSED });
+            return Ok(ArchiveQuery::Since {
+                start,
+                page: 100,
+                messages: MISSED,
+            });
         }
-        let contacts = (0..archives::CONTACTS).map(|number| testbed.history.contact(number)).collect();
-        Ok(ArchiveQuery::Conversation { contacts, messages: 50 })
+        let contacts = (0..archives::CONTACTS)
+            .map(|number| testbed.history.contact(number))
+            .collect();
+        Ok(ArchiveQuery::Conversation {
+            contacts,
+            messages: 50,
+        })
     }
 
     fn load(
@@ -106,9 +138,14 @@ impl Case {
                 let before = stored();
                 let mut load = Chat::new(parameters, clients, Pace::Closed(1), ARCHIVED_BYTES);
                 engine.run(&mut load)?;
-                let bytes = before.zip(stored()).map(|(before, after)| after.saturating_sub(before) as f64);
+                let bytes = before
+                    .zip(stored())
+                    .map(|(before, after)| after.saturating_sub(before) as f64);
                 let entries = (2 * load.arrived()).max(1) as f64;
-                Report { stored_bytes: bytes.map(|bytes| bytes / entries), ..load.report() }
+                Report {
+                    stored_bytes: bytes.map(|bytes| bytes / entries),
+                    ..load.report()
+                }
             }
             Workload::Chat { clients } => {
                 let mut load = Chat::new(parameters, clients, Pace::Closed(1), MESSAGE_BYTES);
@@ -116,7 +153,10 @@ impl Case {
                 load.report()
             }
             Workload::Relay { clients } => {
-                let (address, secret) = server.component.as_ref().context("this server has no component")?;
+                let (address, secret) = server
+                    .component
+                    .as_ref()
+                    .context("this server has no component")?;
                 let relay = Relay::connect(*address, RELAY, secret, &parameters.settings.accounts)?;
                 let chat = Chat::new(parameters, clients, Pace::Closed(1), MESSAGE_BYTES);
                 let mut load = chat.through(RELAY, MESSAGE_BYTES);
@@ -130,7 +170,14 @@ impl Case {
                 load.report()
             }
             Workload::Room { rooms, occupants } => {
-                let mut load = Rooms::new(parameters, &conference(), rooms, occupants, 1, MESSAGE_BYTES);
+                let mut load = Rooms::new(
+                    parameters,
+                    &conference(),
+                    rooms,
+                    occupants,
+                    1,
+                    MESSAGE_BYTES,
+                );
                 engine.run(&mut load)?;
                 load.report()
             }

@@ -85,7 +85,11 @@ impl Archive {
     /// The result of the run. A unit is a page of a conversation, or all pages of a catch-up.
     #[must_use]
     pub fn report(&self) -> Report {
-        let mut report = Report { load: "archive".into(), clients: self.ramp_up.ready, ..Report::default() };
+        let mut report = Report {
+            load: "archive".into(),
+            clients: self.ramp_up.ready,
+            ..Report::default()
+        };
         if let Some(window) = &self.window {
             window.fill(&mut report, self.done);
         }
@@ -104,11 +108,20 @@ impl Archive {
 
     fn begin(&mut self, id: ClientId, clients: &mut Clients) {
         let reader = &mut self.readers[id];
-        *reader = Reader { began: clients.now(), number: reader.number + 1, received: 0 };
+        *reader = Reader {
+            began: clients.now(),
+            number: reader.number + 1,
+            received: 0,
+        };
         match &self.query {
             ArchiveQuery::Conversation { contacts, messages } => {
                 let contact = &contacts[(id + reader.number) % contacts.len()];
-                ask(id, ("with", contact), &format!("<max>{messages}</max><before/>"), clients);
+                ask(
+                    id,
+                    ("with", contact),
+                    &format!("<max>{messages}</max><before/>"),
+                    clients,
+                );
             }
             ArchiveQuery::Since { start, page, .. } => {
                 ask(id, ("start", start), &format!("<max>{page}</max>"), clients);
@@ -117,8 +130,12 @@ impl Archive {
     }
 
     fn page(&mut self, id: ClientId, answer: &str, clients: &mut Clients) {
-        let last = answer.split_once("<last>").and_then(|(_, rest)| rest.split_once("</last>"));
-        let is_complete = ["complete='true'", "complete=\"true\""].iter().any(|text| answer.contains(text));
+        let last = answer
+            .split_once("<last>")
+            .and_then(|(_, rest)| rest.split_once("</last>"));
+        let is_complete = ["complete='true'", "complete=\"true\""]
+            .iter()
+            .any(|text| answer.contains(text));
         let expected = match (&self.query, last) {
             (ArchiveQuery::Since { start, page, .. }, Some((last, _))) if !is_complete => {
                 return ask(
@@ -128,15 +145,19 @@ impl Archive {
                     clients,
                 );
             }
-            (ArchiveQuery::Conversation { messages, .. } | ArchiveQuery::Since { messages, .. }, _) => {
-                *messages
-            }
+            (
+                ArchiveQuery::Conversation { messages, .. } | ArchiveQuery::Since { messages, .. },
+                _,
+            ) => *messages,
         };
         let reader = &self.readers[id];
         if reader.received != expected {
             self.faults += 1;
             self.why.get_or_insert_with(|| {
-                format!("{} messages came, not {expected}: {answer}", reader.received)
+                format!(
+                    "{} messages came, not {expected}: {answer}",
+                    reader.received
+                )
             });
         }
         let is_measured = self.window.is_some();
@@ -144,7 +165,9 @@ impl Archive {
             self.done += 1;
             self.latency.add(clients.now().saturating_sub(reader.began));
         }
-        if self.until.is_some_and(|until| clients.now() < until) || (is_measured && self.done < UNITS_MIN) {
+        if self.until.is_some_and(|until| clients.now() < until)
+            || (is_measured && self.done < UNITS_MIN)
+        {
             self.begin(id, clients);
         } else {
             self.reading = self.reading.saturating_sub(1);
@@ -196,10 +219,14 @@ impl Load for Archive {
                 return Some(TICK);
             }
             self.faults += self.reading as u64;
-            self.why.get_or_insert_with(|| format!("queries were unfinished {OVERTIME_MAX:?} after the end"));
+            self.why.get_or_insert_with(|| {
+                format!("queries were unfinished {OVERTIME_MAX:?} after the end")
+            });
         } else if self.window.is_none() {
             self.parameters.warm_up_seconds = 0.0;
-            self.window.insert(Window::after(now, &self.parameters)).tick(now);
+            self.window
+                .insert(Window::after(now, &self.parameters))
+                .tick(now);
             self.read_for(self.parameters.seconds, clients);
             return Some(TICK);
         }

@@ -57,7 +57,9 @@ impl Chat {
         let (count, run) = (count - count % 2, RunId::new());
         let to = |id: usize| parameters.settings.accounts.full(id ^ 1);
         Self {
-            templates: (0..count).map(|id| MessageTemplate::of(run, &to(id), "chat", bytes)).collect(),
+            templates: (0..count)
+                .map(|id| MessageTemplate::of(run, &to(id), "chat", bytes))
+                .collect(),
             ramp_up: RampUp::new(count, parameters.concurrency),
             parameters,
             pace,
@@ -79,7 +81,10 @@ impl Chat {
 
     /// Lets only the first client of each pair write.
     pub(crate) fn one_way(self) -> Self {
-        Self { sender_step: 2, ..self }
+        Self {
+            sender_step: 2,
+            ..self
+        }
     }
 
     /// Waits for this time before missing messages count as lost.
@@ -103,12 +108,19 @@ impl Chat {
             Pace::Closed(_) => "chat",
             Pace::Open(_) => "chat at a rate",
         };
-        let mut report = Report { load: load.into(), clients: self.ramp_up.ready, ..Report::default() };
+        let mut report = Report {
+            load: load.into(),
+            clients: self.ramp_up.ready,
+            ..Report::default()
+        };
         if let Some(window) = &self.window {
             window.fill(&mut report, self.delivered);
         }
         let mut faults = SequenceErrors::default();
-        self.orders.iter().enumerate().for_each(|(id, order)| faults += order.faults(self.sent[id ^ 1]));
+        self.orders
+            .iter()
+            .enumerate()
+            .for_each(|(id, order)| faults += order.faults(self.sent[id ^ 1]));
         report.faults = Some(faults);
         report.latency_ms = Some(self.latency.percentiles());
         report.failed = self.ramp_up.failed;
@@ -144,7 +156,9 @@ impl Chat {
 
     /// Sends all messages that are due, and returns the time until the next one.
     fn keep_pace(&mut self, now: Duration, clients: &mut Clients) -> Duration {
-        let Pace::Open(rate) = self.pace else { return TICK };
+        let Pace::Open(rate) = self.pace else {
+            return TICK;
+        };
         let step = Duration::from_secs_f64(1.0 / rate.max(0.001));
         while self.next_at <= now {
             self.send(self.next_from, self.next_at, clients);
@@ -152,7 +166,11 @@ impl Chat {
             self.next_at += step;
         }
         let wait = self.next_at.saturating_sub(now);
-        if wait > POLL_MIN { TICK.min(wait - POLL_MIN) } else { Duration::ZERO }
+        if wait > POLL_MIN {
+            TICK.min(wait - POLL_MIN)
+        } else {
+            Duration::ZERO
+        }
     }
 }
 
@@ -168,7 +186,9 @@ impl Load for Chat {
         if !stanza.starts_with(b"<message") {
             return;
         }
-        let Some((at, number)) = self.reader.read(stanza) else { return };
+        let Some((at, number)) = self.reader.read(stanza) else {
+            return;
+        };
         let now = clients.now();
         self.last_received_at = now;
         if !self.orders[id].see(number) {

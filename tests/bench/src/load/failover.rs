@@ -48,13 +48,22 @@ impl Failover {
             Duration::from_secs_f64(parameters.warm_up_seconds),
             Duration::from_secs_f64(parameters.seconds),
         );
-        let victim = self.victim.and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
+        let victim = self
+            .victim
+            .and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
         let controller = move |now: Duration, status: &Status| {
-            course.borrow_mut().next(now, status, warm_up, seconds, victim)
+            course
+                .borrow_mut()
+                .next(now, status, warm_up, seconds, victim)
         };
         let mut engine = Engine::new(targets, parameters.settings.clone(), self.clients)?;
-        let mut hold =
-            HeldSessions::new(parameters, self.clients, self.rate, self.bytes, Box::new(controller));
+        let mut hold = HeldSessions::new(
+            parameters,
+            self.clients,
+            self.rate,
+            self.bytes,
+            Box::new(controller),
+        );
         engine.run(&mut hold)?;
         engine.close();
         let (status, faults) = (hold.status(), hold.faults());
@@ -63,7 +72,8 @@ impl Failover {
             clients: status.came,
             units: status.delivered,
             seconds: parameters.seconds,
-            per_second: status.delivered as f64 / (parameters.seconds + parameters.warm_up_seconds).max(1e-9),
+            per_second: status.delivered as f64
+                / (parameters.seconds + parameters.warm_up_seconds).max(1e-9),
             latency_ms: Some(hold.latency().percentiles()),
             resume_ms: Some(hold.resume_latency().percentiles()),
             broken: Some(status.broken),
@@ -71,7 +81,10 @@ impl Failover {
             ended: Some(status.ended),
             faults: Some(faults),
             failed: status.gone + (status.clients - status.came) as u64,
-            why: status.why.clone().filter(|_| status.came < status.clients || status.gone > 0),
+            why: status
+                .why
+                .clone()
+                .filter(|_| status.came < status.clients || status.gone > 0),
             memory: parameters.server.memory(),
             ..Report::default()
         })
@@ -114,7 +127,8 @@ impl FailoverPhase {
         if status.delivered > *delivered {
             (*delivered, *since) = (status.delivered, now);
         }
-        let all_back = status.connected + usize::try_from(status.gone).unwrap_or_default() >= status.clients;
+        let all_back =
+            status.connected + usize::try_from(status.gone).unwrap_or_default() >= status.clients;
         let over = (all_back && status.delivered >= status.sent) || now > *since + QUIET_MAX;
         if over { Phase::End } else { Phase::Hold }
     }

@@ -152,7 +152,10 @@ impl HeldSessions {
             addresses: Box::new(move |id| accounts.full(id)),
             reader: StampReader::new(run),
             controller,
-            status: Status { clients: count, ..Status::default() },
+            status: Status {
+                clients: count,
+                ..Status::default()
+            },
             rate,
             factor: 1.0,
             is_calibrating: false,
@@ -205,7 +208,8 @@ impl HeldSessions {
             let member = &mut self.members[id];
             member.opening = true;
             // The node of the previous connection may be dead, so another one is tried.
-            let hop = usize::from(member.attempts) + usize::from(member.state == MemberState::Disconnected);
+            let hop = usize::from(member.attempts)
+                + usize::from(member.state == MemberState::Disconnected);
             let ticket = member.session.resume_state(clients.received(id));
             clients.open_at(id, clients.target(id, hop), ticket);
         }
@@ -255,15 +259,21 @@ impl Load for HeldSessions {
         let member = &mut self.members[id];
         if let Some(h) = login_result.resumed {
             member.session.acked(h);
-            member.session.unacked().for_each(|stanza| clients.send_raw(id, stanza));
+            member
+                .session
+                .unacked()
+                .for_each(|stanza| clients.send_raw(id, stanza));
             self.status.resumed += 1;
-            self.resume_latency.add(clients.now().saturating_sub(member.since));
+            self.resume_latency
+                .add(clients.now().saturating_sub(member.since));
             return;
         }
         member.session = ResumableSession::new(login_result.id);
         match before {
             MemberState::New => self.status.came += 1,
-            MemberState::Up | MemberState::Disconnected | MemberState::GaveUp => self.status.ended += 1,
+            MemberState::Up | MemberState::Disconnected | MemberState::GaveUp => {
+                self.status.ended += 1
+            }
         }
     }
 
@@ -275,7 +285,9 @@ impl Load for HeldSessions {
         if !stanza.starts_with(b"<message") {
             return;
         }
-        let Some((at, number)) = self.reader.read(stanza) else { return };
+        let Some((at, number)) = self.reader.read(stanza) else {
+            return;
+        };
         if self.members[id].order.see(number) {
             self.status.delivered += 1;
             self.latency.add(clients.now().saturating_sub(at));

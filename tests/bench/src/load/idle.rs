@@ -61,7 +61,11 @@ impl Idle {
     /// The result of the run.
     #[must_use]
     pub fn report(&self) -> Report {
-        let mut report = Report { load: "idle".into(), clients: self.ramp_up.ready, ..Report::default() };
+        let mut report = Report {
+            load: "idle".into(),
+            clients: self.ramp_up.ready,
+            ..Report::default()
+        };
         if let Some(window) = &self.window {
             window.fill(&mut report, self.ramp_up.ready as u64);
             report.per_second = 0.0;
@@ -69,8 +73,10 @@ impl Idle {
         report.memory = self.after.least;
         let sessions = self.ramp_up.ready.max(1) as f64;
         let each = |after: u64, before: u64| (after as f64 - before as f64) / sessions;
-        report.rss_kib_per_session = Some(each(self.after.least.rss_kib, self.before.least.rss_kib));
-        report.pss_kib_per_session = Some(each(self.after.least.pss_kib, self.before.least.pss_kib));
+        report.rss_kib_per_session =
+            Some(each(self.after.least.rss_kib, self.before.least.rss_kib));
+        report.pss_kib_per_session =
+            Some(each(self.after.least.pss_kib, self.before.least.pss_kib));
         report.before = Some(self.before.least);
         report.failed = self.ramp_up.failed;
         report.why = self.ramp_up.why.clone();
@@ -103,7 +109,9 @@ impl Load for Idle {
         if self.ramp_up.is_done()
             && (self.window.is_some() || self.after.sample(now, self.parameters.server.memory()))
         {
-            let window = self.window.get_or_insert_with(|| Window::after(now, &self.parameters));
+            let window = self
+                .window
+                .get_or_insert_with(|| Window::after(now, &self.parameters));
             window.tick(now);
             if window.is_over() {
                 return None;
@@ -121,8 +129,14 @@ mod tests {
     fn memory_is_what_is_left_when_nothing_is_given_back_any_more() {
         let mut settling = MemorySettling::default();
         let mut look = |ms: u64, rss_kib| {
-            let memory = Memory { rss_kib, pss_kib: 0 };
-            (settling.sample(Duration::from_millis(ms), memory), settling.least.rss_kib)
+            let memory = Memory {
+                rss_kib,
+                pss_kib: 0,
+            };
+            (
+                settling.sample(Duration::from_millis(ms), memory),
+                settling.least.rss_kib,
+            )
         };
         assert_eq!(look(1_000, 22_000), (false, 22_000));
         assert_eq!(look(3_000, 20_000), (false, 20_000), "it gives back");
@@ -131,9 +145,16 @@ mod tests {
             (false, 20_000),
             "the first look was long ago, the last gift was not"
         );
-        assert_eq!(look(5_500, 19_990), (true, 20_000), "that little is nothing");
+        assert_eq!(
+            look(5_500, 19_990),
+            (true, 20_000),
+            "that little is nothing"
+        );
         let mut settling = MemorySettling::default();
-        let gives = |n: u64| Memory { rss_kib: 100_000 - 1_000 * n, pss_kib: 0 };
+        let gives = |n: u64| Memory {
+            rss_kib: 100_000 - 1_000 * n,
+            pss_kib: 0,
+        };
         let ends = (0..).find(|n| settling.sample(Duration::from_secs(*n), gives(*n)));
         assert_eq!(ends, Some(15), "who gives back for ever is not waited for");
     }

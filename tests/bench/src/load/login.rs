@@ -49,7 +49,11 @@ impl LoginStorm {
     /// The result of the run.
     #[must_use]
     pub fn report(&self) -> Report {
-        let mut report = Report { load: "login".into(), clients: self.began.len(), ..Report::default() };
+        let mut report = Report {
+            load: "login".into(),
+            clients: self.began.len(),
+            ..Report::default()
+        };
         if let Some(window) = &self.window {
             window.fill(&mut report, self.done);
         }
@@ -64,7 +68,8 @@ impl LoginStorm {
 impl Load for LoginStorm {
     fn ready(&mut self, id: ClientId, clients: &mut Clients) {
         if self.window.as_ref().is_some_and(Window::is_open) {
-            self.latency.add(clients.now().saturating_sub(self.began[id]));
+            self.latency
+                .add(clients.now().saturating_sub(self.began[id]));
             self.done += 1;
         }
         self.close.push(id);
@@ -86,7 +91,9 @@ impl Load for LoginStorm {
             self.in_flight = self.in_flight.saturating_sub(1);
             self.waiting.push_back(id);
         }
-        let window = self.window.get_or_insert_with(|| Window::after(now, &self.parameters));
+        let window = self
+            .window
+            .get_or_insert_with(|| Window::after(now, &self.parameters));
         window.tick(now);
         if window.is_over() || self.failed > FAILED_MAX {
             self.resumed_tls = clients.resumed_tls();

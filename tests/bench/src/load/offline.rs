@@ -66,7 +66,9 @@ impl Offline {
             since: Duration::ZERO,
             ramp_up: RampUp::of((0..pairs).map(|pair| 2 * pair), parameters.concurrency),
             waiting: (0..pairs).map(|pair| 2 * pair + 1).collect(),
-            templates: (0..pairs).map(|pair| MessageTemplate::of(run, &to(pair), "chat", bytes)).collect(),
+            templates: (0..pairs)
+                .map(|pair| MessageTemplate::of(run, &to(pair), "chat", bytes))
+                .collect(),
             sent: vec![0; pairs],
             answered: vec![0; pairs],
             orders: (0..pairs).map(|_| SequenceChecker::default()).collect(),
@@ -88,7 +90,10 @@ impl Offline {
         let each = |used: Duration| used.as_secs_f64() * 1e6 / total.max(1) as f64;
         let rate = |took: Duration| total as f64 / took.as_secs_f64().max(1e-9);
         let mut faults = SequenceErrors::default();
-        self.orders.iter().zip(&self.sent).for_each(|(order, sent)| faults += order.faults(*sent));
+        self.orders
+            .iter()
+            .zip(&self.sent)
+            .for_each(|(order, sent)| faults += order.faults(*sent));
         Report {
             load: "offline".into(),
             clients: 2 * self.sent.len(),
@@ -126,7 +131,10 @@ impl Offline {
             clients.send(2 * pair, self.templates[pair].write(now, number));
             self.sent[pair] += 1;
         }
-        let ping = format!("<iq type='get' id='p-{}'><ping xmlns='urn:xmpp:ping'/></iq>", self.run.name());
+        let ping = format!(
+            "<iq type='get' id='p-{}'><ping xmlns='urn:xmpp:ping'/></iq>",
+            self.run.name()
+        );
         clients.send(2 * pair, ping.as_bytes());
     }
 
@@ -154,16 +162,16 @@ impl Offline {
                     } else {
                         self.set_phase(OfflinePhase::Fetch, now);
                         self.last_received_at = now;
-                        (0..self.sent.len()).for_each(|pair| clients.send(2 * pair + 1, b"<presence/>"));
+                        (0..self.sent.len())
+                            .for_each(|pair| clients.send(2 * pair + 1, b"<presence/>"));
                     }
                 }
             }
             OfflinePhase::Store => {
                 let all = self.sent.iter().all(|sent| *sent >= self.each);
-                let answered =
-                    self.answered.iter().zip(&self.sent).all(|(n, sent)| {
-                        u64::from(*n) * self.each.div_ceil(u64::from(CHUNKS)).max(1) >= *sent
-                    });
+                let answered = self.answered.iter().zip(&self.sent).all(|(n, sent)| {
+                    u64::from(*n) * self.each.div_ceil(u64::from(CHUNKS)).max(1) >= *sent
+                });
                 if all && answered {
                     self.stored.0 = now.saturating_sub(self.since);
                     self.phase = OfflinePhase::WaitUntilIdle;

@@ -71,7 +71,11 @@ impl Groups {
     /// The result of the run.
     #[must_use]
     pub fn report(&self) -> Report {
-        let mut report = Report { load: "presence".into(), clients: self.ramp_up.ready, ..Report::default() };
+        let mut report = Report {
+            load: "presence".into(),
+            clients: self.ramp_up.ready,
+            ..Report::default()
+        };
         if let Some(window) = &self.window {
             window.fill(&mut report, self.delivered);
         }
@@ -103,7 +107,10 @@ impl Groups {
         self.wanted[id] = Some(self.members - 1);
         for other in self.others(id) {
             let to = clients.settings().accounts.bare(other);
-            clients.send(id, format!("<presence type='subscribe' to='{to}'/>").as_bytes());
+            clients.send(
+                id,
+                format!("<presence type='subscribe' to='{to}'/>").as_bytes(),
+            );
         }
     }
 
@@ -113,10 +120,17 @@ impl Groups {
                 *wanted = wanted.saturating_sub(1);
             }
         } else if has(stanza, "subscribe") {
-            let from = self.others(id).map(|other| clients.settings().accounts.bare(other));
-            let from = from.into_iter().find(|from| find(stanza, from.as_bytes()).is_some());
+            let from = self
+                .others(id)
+                .map(|other| clients.settings().accounts.bare(other));
+            let from = from
+                .into_iter()
+                .find(|from| find(stanza, from.as_bytes()).is_some());
             if let Some(from) = from {
-                clients.send(id, format!("<presence type='subscribed' to='{from}'/>").as_bytes());
+                clients.send(
+                    id,
+                    format!("<presence type='subscribed' to='{from}'/>").as_bytes(),
+                );
             }
         }
     }
@@ -136,7 +150,9 @@ impl Groups {
     }
 
     fn on_presence(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
-        let Some((at, number)) = self.reader.read(stanza) else { return };
+        let Some((at, number)) = self.reader.read(stanza) else {
+            return;
+        };
         let own = usize::try_from(number).unwrap_or(0) % self.members == id % self.members;
         if own || self.window.is_none() {
             return;
@@ -160,7 +176,9 @@ impl Groups {
     fn prepare(&mut self, now: Duration, clients: &mut Clients) -> Option<Duration> {
         self.ramp_up.tick(clients);
         if self.ramp_up.has_failed(now) || self.subscribe_deadline.is_some_and(|by| now > by) {
-            self.ramp_up.why.get_or_insert_with(|| "not all became contacts".to_owned());
+            self.ramp_up
+                .why
+                .get_or_insert_with(|| "not all became contacts".to_owned());
             return None;
         }
         if self.ramp_up.is_done() && !self.asked {
@@ -202,7 +220,9 @@ impl Load for Groups {
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
         let now = clients.now();
-        let Some(window) = &mut self.window else { return self.prepare(now, clients) };
+        let Some(window) = &mut self.window else {
+            return self.prepare(now, clients);
+        };
         window.tick(now);
         if !window.is_over() {
             return Some(TICK);
@@ -210,7 +230,10 @@ impl Load for Groups {
         self.stopped = true;
         let quiet = now.saturating_sub(self.last_received_at) > QUIET_MAX;
         let others = self.members as u64 - 1;
-        let all = self.groups.iter().all(|group| group.received >= group.sent * others);
+        let all = self
+            .groups
+            .iter()
+            .all(|group| group.received >= group.sent * others);
         (!quiet && !all).then_some(TICK)
     }
 }

@@ -30,7 +30,8 @@ impl RampUp {
 
     /// The logins of some of the clients.
     pub(super) fn of(clients: impl IntoIterator<Item = ClientId>, concurrency: usize) -> Self {
-        let (waiting, concurrency): (VecDeque<_>, _) = (clients.into_iter().collect(), concurrency.max(1));
+        let (waiting, concurrency): (VecDeque<_>, _) =
+            (clients.into_iter().collect(), concurrency.max(1));
         Self {
             total: waiting.len(),
             begun: false,

@@ -17,7 +17,10 @@ impl Register {
     /// Makes the accounts 0 to `count`.
     #[must_use]
     pub fn new(parameters: &LoadParameters, count: usize) -> Self {
-        Self { ramp_up: RampUp::new(count, parameters.concurrency), close: Vec::new() }
+        Self {
+            ramp_up: RampUp::new(count, parameters.concurrency),
+            close: Vec::new(),
+        }
     }
 
     /// The result of the run.

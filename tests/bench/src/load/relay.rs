@@ -43,35 +43,53 @@ impl Relay {
         )?;
         let mut framer = Framer::default();
         let mut frames = read(&mut stream, &mut framer)?;
-        let id =
-            frames.first().and_then(|header| attribute(header, "id")).context("a stream without an id")?;
+        let id = frames
+            .first()
+            .and_then(|header| attribute(header, "id"))
+            .context("a stream without an id")?;
         let proof = HEXLOWER.encode(&sha1(format!("{id}{secret}").as_bytes()));
         write!(stream, "<handshake>{proof}</handshake>")?;
         while !frames.iter().any(|frame| frame.starts_with(b"<handshake")) {
             frames = read(&mut stream, &mut framer)?;
-            if frames.iter().any(|frame| frame.starts_with(b"<stream:error")) {
+            if frames
+                .iter()
+                .any(|frame| frame.starts_with(b"<stream:error"))
+            {
                 bail!("the server refuses the component");
             }
         }
         stream.set_read_timeout(None)?;
-        let (mut own, domain, accounts) = (stream.try_clone()?, domain.to_owned(), accounts.clone());
+        let (mut own, domain, accounts) =
+            (stream.try_clone()?, domain.to_owned(), accounts.clone());
         let notifications = Arc::new(AtomicUsize::new(0));
         let counter = notifications.clone();
-        let thread = std::thread::Builder::new().name("relay".into()).spawn(move || {
-            let mut out = Vec::new();
-            loop {
-                out.clear();
-                let pushes = frames.iter().filter_map(|frame| memchr::memmem::find(frame, b"<notification"));
-                counter.fetch_add(pushes.count(), Ordering::Relaxed);
-                frames.iter().for_each(|frame| answer(frame, &domain, &accounts, &mut out));
-                if own.write_all(&out).is_err() {
-                    return;
+        let thread = std::thread::Builder::new()
+            .name("relay".into())
+            .spawn(move || {
+                let mut out = Vec::new();
+                loop {
+                    out.clear();
+                    let pushes = frames
+                        .iter()
+                        .filter_map(|frame| memchr::memmem::find(frame, b"<notification"));
+                    counter.fetch_add(pushes.count(), Ordering::Relaxed);
+                    frames
+                        .iter()
+                        .for_each(|frame| answer(frame, &domain, &accounts, &mut out));
+                    if own.write_all(&out).is_err() {
+                        return;
+                    }
+                    let Ok(more) = read(&mut own, &mut framer) else {
+                        return;
+                    };
+                    frames = more;
                 }
-                let Ok(more) = read(&mut own, &mut framer) else { return };
-                frames = more;
-            }
-        })?;
-        Ok(Self { stream, thread: Some(thread), notifications })
+            })?;
+        Ok(Self {
+            stream,
+            thread: Some(thread),
+            notifications,
+        })
     }
 }
 
@@ -102,8 +120,13 @@ fn read(stream: &mut TcpStream, framer: &mut Framer) -> anyhow::Result<Vec<Vec<u
 
 /// Relays a message, or answers an IQ request.
 fn answer(stanza: &[u8], domain: &str, accounts: &Accounts, out: &mut Vec<u8>) {
-    let [Some(from), Some(to)] = ["from", "to"].map(|name| attribute(stanza, name)) else { return };
-    let (id, kind) = (attribute(stanza, "id").unwrap_or_default(), attribute(stanza, "type"));
+    let [Some(from), Some(to)] = ["from", "to"].map(|name| attribute(stanza, name)) else {
+        return;
+    };
+    let (id, kind) = (
+        attribute(stanza, "id").unwrap_or_default(),
+        attribute(stanza, "type"),
+    );
     match kind.as_deref() {
         Some("get" | "set") => {
             out.extend_from_slice(
@@ -131,7 +154,11 @@ mod tests {
 
     #[test]
     fn a_message_goes_on_to_the_account_of_that_name() {
-        let accounts = Accounts { domain: "home".into(), resource: "r".into(), ..Accounts::default() };
+        let accounts = Accounts {
+            domain: "home".into(),
+            resource: "r".into(),
+            ..Accounts::default()
+        };
         let mut out = Vec::new();
         answer(
             b"<message from='a@home/r' to='b@relay' type='chat' id='1'><body>x</body></message>",
@@ -139,8 +166,18 @@ mod tests {
             &accounts,
             &mut out,
         );
-        answer(b"<message from='b@home' to='a@relay' type='error'/>", "relay", &accounts, &mut out);
-        answer(b"<iq from='home' to='relay' type='get' id='2'><ping/></iq>", "relay", &accounts, &mut out);
+        answer(
+            b"<message from='b@home' to='a@relay' type='error'/>",
+            "relay",
+            &accounts,
+            &mut out,
+        );
+        answer(
+            b"<iq from='home' to='relay' type='get' id='2'><ping/></iq>",
+            "relay",
+            &accounts,
+            &mut out,
+        );
         let text = String::from_utf8(out).unwrap();
         assert_eq!(
             text,

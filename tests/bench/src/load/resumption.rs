@@ -15,12 +15,18 @@ pub(super) struct ResumableSession {
 impl ResumableSession {
     /// A session that has just begun.
     pub(super) fn new(id: Option<String>) -> Self {
-        Self { id: id.map(String::into_boxed_str), ..Self::default() }
+        Self {
+            id: id.map(String::into_boxed_str),
+            ..Self::default()
+        }
     }
 
     /// The resumption request of a client that has received this number of stanzas.
     pub(super) fn resume_state(&self, taken: u32) -> Option<ResumeState> {
-        self.id.as_ref().map(|id| ResumeState { previd: id.to_string(), h: taken })
+        self.id.as_ref().map(|id| ResumeState {
+            previd: id.to_string(),
+            h: taken,
+        })
     }
 
     /// A stanza was sent.
@@ -63,13 +69,23 @@ mod tests {
     #[test]
     fn unhandled_stanzas_are_repeated() {
         let mut kept = ResumableSession::new(Some("id".into()));
-        for stanza in ["<message id='1'/>", "<message id='2'/>", "<message id='3'/>"] {
+        for stanza in [
+            "<message id='1'/>",
+            "<message id='2'/>",
+            "<message id='3'/>",
+        ] {
             kept.sent(stanza.as_bytes());
         }
         kept.handle_sm_element(b"<r xmlns='urn:xmpp:sm:3'/>");
         kept.handle_sm_element(b"<a xmlns='urn:xmpp:sm:3' h='1'/>");
         assert_eq!(kept.unacked().count(), 2);
-        assert_eq!(kept.resume_state(7), Some(ResumeState { previd: "id".into(), h: 7 }));
+        assert_eq!(
+            kept.resume_state(7),
+            Some(ResumeState {
+                previd: "id".into(),
+                h: 7
+            })
+        );
         kept.acked(2);
         assert_eq!(kept.unacked().collect::<Vec<_>>(), [b"<message id='3'/>"]);
     }

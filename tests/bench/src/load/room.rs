@@ -96,7 +96,11 @@ impl Rooms {
     /// The result of the run.
     #[must_use]
     pub fn report(&self) -> Report {
-        let mut report = Report { load: "room".into(), clients: self.inside, ..Report::default() };
+        let mut report = Report {
+            load: "room".into(),
+            clients: self.inside,
+            ..Report::default()
+        };
         if let Some(window) = &self.window {
             window.fill(&mut report, self.delivered);
         }
@@ -137,7 +141,8 @@ impl Rooms {
 
     fn send(&mut self, number: usize, clients: &mut Clients) {
         let room = &mut self.rooms[number];
-        let from = number * self.occupants + usize::try_from(room.sent).unwrap_or(0) % self.occupants;
+        let from =
+            number * self.occupants + usize::try_from(room.sent).unwrap_or(0) % self.occupants;
         let stanza = room.template.write(clients.now(), room.sent);
         room.sent += 1;
         clients.send(from, stanza);
@@ -147,7 +152,9 @@ impl Rooms {
     }
 
     fn on_message(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
-        let Some((at, number)) = self.reader.read(stanza) else { return };
+        let Some((at, number)) = self.reader.read(stanza) else {
+            return;
+        };
         let now = clients.now();
         self.last_received_at = now;
         if !self.orders[id].see(number) {
@@ -161,7 +168,8 @@ impl Rooms {
         room.received += 1;
         // The next message is sent when all occupants have received the oldest one.
         if !self.stopped
-            && room.received >= (room.sent + 1).saturating_sub(self.window_size) * self.occupants as u64
+            && room.received
+                >= (room.sent + 1).saturating_sub(self.window_size) * self.occupants as u64
         {
             self.send(id / self.occupants, clients);
         }
@@ -199,7 +207,9 @@ impl Load for Rooms {
         let Some(window) = &mut self.window else {
             self.ramp_up.tick(clients);
             if self.ramp_up.has_failed(now) || self.enter_by.is_some_and(|by| now > by) {
-                self.ramp_up.why.get_or_insert_with(|| "not all could enter".to_owned());
+                self.ramp_up
+                    .why
+                    .get_or_insert_with(|| "not all could enter".to_owned());
                 return None;
             }
             if self.ramp_up.is_done() && self.enter_by.is_none() {
@@ -221,7 +231,10 @@ impl Load for Rooms {
         }
         self.stopped = true;
         let quiet = now.saturating_sub(self.last_received_at) > QUIET_MAX;
-        let all = self.rooms.iter().all(|room| room.received >= room.sent * self.occupants as u64);
+        let all = self
+            .rooms
+            .iter()
+            .all(|room| room.received >= room.sent * self.occupants as u64);
         (!quiet && !all).then_some(TICK)
     }
 }

@@ -20,7 +20,13 @@ impl Window {
     pub(super) fn after(now: Duration, parameters: &LoadParameters) -> Self {
         let open_at = now + Duration::from_secs_f64(parameters.warm_up_seconds);
         let close_at = open_at + Duration::from_secs_f64(parameters.seconds);
-        Self { server: parameters.server.clone(), open_at, close_at, opened: None, used: None }
+        Self {
+            server: parameters.server.clone(),
+            open_at,
+            close_at,
+            opened: None,
+            used: None,
+        }
     }
 
     /// Whether the measurement is running.

@@ -16,10 +16,17 @@ const FACTOR_MAX: f64 = 1024.0;
 const PRECISION: f64 = 1.1;
 
 /// Measures the capacity, and sets the rate of the generators to a percentage of it. Returns both, in messages a second.
-pub(super) fn calibrate(options: &Options, percent: u8, fleet: &mut Fleet) -> anyhow::Result<(f64, f64)> {
+pub(super) fn calibrate(
+    options: &Options,
+    percent: u8,
+    fleet: &mut Fleet,
+) -> anyhow::Result<(f64, f64)> {
     let capacity = search(|factor| trial(fleet, options.rate, factor))?;
     let factor = capacity * f64::from(percent) / 100.0;
-    ensure!(trial(fleet, options.rate, factor)?, "{percent} % of the measured capacity is not carried");
+    ensure!(
+        trial(fleet, options.rate, factor)?,
+        "{percent} % of the measured capacity is not carried"
+    );
     Ok((capacity * options.rate, factor * options.rate))
 }
 
@@ -33,14 +40,20 @@ fn trial(fleet: &mut Fleet, rate: f64, factor: f64) -> anyhow::Result<bool> {
     let (rate, began, before) = (rate * factor, Instant::now(), fleet.status()?.sent);
     fleet.set_phase(Phase::Calibrate(factor))?;
     // A trial ends early when the backlog grows, so that it leaves no long overload behind.
-    let status =
-        wait(fleet, "measure", |status| began.elapsed() >= TRIAL || backlog_seconds(status, rate) > 2.0)?;
+    let status = wait(fleet, "measure", |status| {
+        began.elapsed() >= TRIAL || backlog_seconds(status, rate) > 2.0
+    })?;
     // The reports of the generators are up to a second old.
     let is_sent = (status.sent - before) as f64 >= rate * (began.elapsed().as_secs_f64() - 2.0);
     let is_carried = is_sent && backlog_seconds(&status, rate) <= 1.0;
-    eprintln!("{rate:.0} messages a second are {}", if is_carried { "carried" } else { "too many" });
+    eprintln!(
+        "{rate:.0} messages a second are {}",
+        if is_carried { "carried" } else { "too many" }
+    );
     fleet.set_phase(Phase::Hold)?;
-    wait(fleet, "empty the backlog", |status| !status.is_talking && status.delivered >= status.sent)?;
+    wait(fleet, "empty the backlog", |status| {
+        !status.is_talking && status.delivered >= status.sent
+    })?;
     Ok(is_carried)
 }
 
@@ -48,14 +61,21 @@ fn trial(fleet: &mut Fleet, rate: f64, factor: f64) -> anyhow::Result<bool> {
 fn search(mut is_carried: impl FnMut(f64) -> anyhow::Result<bool>) -> anyhow::Result<f64> {
     let (mut carried, mut refused, mut factor) = (None, None, 1.0);
     loop {
-        *if is_carried(factor)? { &mut carried } else { &mut refused } = Some(factor);
+        *if is_carried(factor)? {
+            &mut carried
+        } else {
+            &mut refused
+        } = Some(factor);
         factor = match (carried, refused) {
             (Some(low), Some(high)) if high <= low * PRECISION => return Ok(low),
             (Some(low), Some(high)) => f64::sqrt(low * high),
             (Some(_), None) => factor * 2.0,
             (None, _) => factor / 2.0,
         };
-        ensure!((1.0 / FACTOR_MAX..=FACTOR_MAX).contains(&factor), "the capacity is too far from --rate");
+        ensure!(
+            (1.0 / FACTOR_MAX..=FACTOR_MAX).contains(&factor),
+            "the capacity is too far from --rate"
+        );
     }
 }
 
@@ -67,7 +87,10 @@ mod tests {
     fn the_search_finds_a_carried_rate_close_to_the_capacity() {
         for capacity in [0.01, 0.7, 1.0, 37.0] {
             let found = search(|factor| Ok(factor <= capacity)).unwrap();
-            assert!(found <= capacity && capacity < found * PRECISION, "{found} for {capacity}");
+            assert!(
+                found <= capacity && capacity < found * PRECISION,
+                "{found} for {capacity}"
+            );
         }
         assert!(search(|_| Ok(false)).is_err() && search(|_| Ok(true)).is_err());
     }

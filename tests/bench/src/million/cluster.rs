@@ -41,15 +41,23 @@ pub(super) struct Cluster<'a> {
 }
 
 fn borrowed<'a>(settings: &'a [(&'static str, String)]) -> Vec<(&'a str, &'a str)> {
-    settings.iter().map(|(name, value)| (*name, value.as_str())).collect()
+    settings
+        .iter()
+        .map(|(name, value)| (*name, value.as_str()))
+        .collect()
 }
 
 impl<'a> Cluster<'a> {
     /// Creates the accounts, and starts the nodes.
     pub(super) fn start(options: &'a Options, count: usize) -> anyhow::Result<Self> {
-        let (program, dir) = (std::path::absolute(&options.muster)?, prepare(&options.dir)?);
-        let (count, domain) =
-            (u16::from(u8::try_from(count).context("too many nodes")?), options.users.domain.as_str());
+        let (program, dir) = (
+            std::path::absolute(&options.muster)?,
+            prepare(&options.dir)?,
+        );
+        let (count, domain) = (
+            u16::from(u8::try_from(count).context("too many nodes")?),
+            options.users.domain.as_str(),
+        );
         let mut settings = vec![
             ("MUSTER_NODE__THREADS", options.threads.to_string()),
             // The default, which `muster up` shortens.
@@ -58,27 +66,55 @@ impl<'a> Cluster<'a> {
         ];
         let mut database = options.postgres.then(Postgres::temporary).transpose()?;
         if let Some(database) = &mut database {
-            database.start_empty(&format!("{POSTGRES_SETTINGS}max_connections = {CONNECTIONS_MAX}"))?;
+            database.start_empty(&format!(
+                "{POSTGRES_SETTINGS}max_connections = {CONNECTIONS_MAX}"
+            ))?;
             settings.push(("MUSTER_STORAGE__KIND", "postgres".into()));
             settings.push(("MUSTER_STORAGE__URL", database.url()));
         }
         let backup = create_accounts(options, &program, &dir.join("originals"))?;
         let (port, variables) = (free_range(count + 1)?.to_string(), borrowed(&settings));
-        let arguments = ["--port", port.as_str(), "--components", "relay", "--no-demo"];
+        let arguments = [
+            "--port",
+            port.as_str(),
+            "--components",
+            "relay",
+            "--no-demo",
+        ];
         // The node that joins later needs its files, too.
         let mut up = Command::new(&program);
-        up.args(["up", "--prepare", "--plaintext", "--no-rate-limits", "--domain", domain, "--nodes"])
-            .arg((count + 1).to_string());
+        up.args([
+            "up",
+            "--prepare",
+            "--plaintext",
+            "--no-rate-limits",
+            "--domain",
+            domain,
+            "--nodes",
+        ])
+        .arg((count + 1).to_string());
         execute(up.args(arguments).arg("--dir").arg(&dir))?;
         let (began, mut restore) = (Instant::now(), Command::new(&program));
-        restore.arg("restore").arg(backup).arg("--config").arg(dir.join("node-0/muster.toml"));
+        restore
+            .arg("restore")
+            .arg(backup)
+            .arg("--config")
+            .arg(dir.join("node-0/muster.toml"));
         execute(restore.envs(variables.iter().copied()))?;
         eprintln!("the store was filled in {} s", began.elapsed().as_secs());
         let nodes = Nodes::start_with(&program, &dir, count, domain, &variables, &arguments)?;
         let (name, secret) = (format!("relay.{domain}"), nodes.component_secret()?);
-        let push_service = Relay::connect(nodes.component, &name, &secret, &options.users.accounts(0))?;
+        let push_service =
+            Relay::connect(nodes.component, &name, &secret, &options.users.accounts(0))?;
         wait_for_checks(&nodes, options.first_sleeper() + options.sleepers)?;
-        Ok(Self { options, nodes, settings, directory: dir, push_service, _database: database })
+        Ok(Self {
+            options,
+            nodes,
+            settings,
+            directory: dir,
+            push_service,
+            _database: database,
+        })
     }
 
     /// The addresses for the clients.
@@ -94,7 +130,8 @@ impl<'a> Cluster<'a> {
     /// Starts one more node, and waits until it is ready.
     pub(super) fn add_node(&mut self) -> anyhow::Result<()> {
         let address = self.nodes.add(&borrowed(&self.settings))?;
-        wait_until(JOIN_TIME_MAX, || fetch(address, "/ready").is_ok()).context("the added node is not ready")
+        wait_until(JOIN_TIME_MAX, || fetch(address, "/ready").is_ok())
+            .context("the added node is not ready")
     }
 
     /// Writes to a sample of the rooms of sleeping phones. Fails unless each occupant gets a notification, and no phone got one before.
@@ -103,10 +140,15 @@ impl<'a> Cluster<'a> {
         let arrived = || self.push_service.notifications.load(Ordering::Relaxed);
         ensure!(arrived() == 0, "{} were woken without a message", arrived());
         let (first, rooms) = (options.first_sleeper(), groups.min(ROOMS_CHECKED_MAX));
-        let guests = options.users.population(first + options.sleepers, MEMBERS)?;
+        let guests = options
+            .users
+            .population(first + options.sleepers, MEMBERS)?;
         let mut load = RealUse::with(&guests, Targets::of(&self.nodes.plain), Security::Plain, 1)?;
         for at in 0..rooms {
-            let room = options.users.population(first + at * groups / rooms * MEMBERS, MEMBERS)?.room(0);
+            let room = options
+                .users
+                .population(first + at * groups / rooms * MEMBERS, MEMBERS)?
+                .room(0);
             load.play(std::iter::once(phone(0)), |_, _| stanzas::visit(&room))?;
         }
         load.log_out()?;
@@ -129,16 +171,33 @@ impl Drop for Cluster<'_> {
 /// of each through XMPP, and the others are copies.
 fn create_accounts(options: &Options, program: &Path, dir: &Path) -> anyhow::Result<PathBuf> {
     let (users, first_sleeper) = (&options.users, options.first_sleeper());
-    let (size, guest) =
-        (users.accounts_for(users.group_sessions(options.sessions)), first_sleeper + options.sleepers);
+    let (size, guest) = (
+        users.accounts_for(users.group_sessions(options.sessions)),
+        first_sleeper + options.sleepers,
+    );
     let groups = [
-        Group { numbers: 0..size, copies: first_sleeper / size },
-        Group { numbers: first_sleeper..first_sleeper + MEMBERS, copies: options.sleepers / MEMBERS },
-        Group { numbers: guest..guest + 1, copies: 1 },
+        Group {
+            numbers: 0..size,
+            copies: first_sleeper / size,
+        },
+        Group {
+            numbers: first_sleeper..first_sleeper + MEMBERS,
+            copies: options.sleepers / MEMBERS,
+        },
+        Group {
+            numbers: guest..guest + 1,
+            copies: 1,
+        },
     ];
     eprintln!("creating {guest} accounts");
-    let node =
-        Nodes::start_with(program, dir, 1, &users.domain, &[], &["--components", "relay", "--no-demo"])?;
+    let node = Nodes::start_with(
+        program,
+        dir,
+        1,
+        &users.domain,
+        &[],
+        &["--components", "relay", "--no-demo"],
+    )?;
     for Group { numbers, .. } in groups.iter().filter(|group| group.copies > 0) {
         Nodes::import(program, dir, &users.accounts(numbers.start), numbers.len())?;
     }
@@ -146,8 +205,10 @@ fn create_accounts(options: &Options, program: &Path, dir: &Path) -> anyhow::Res
         RealUse::new(&users.population(0, size)?, &node.starttls)?.prepare()?;
     }
     if options.sleepers > 0 {
-        let (sleepers, service) =
-            (users.population(first_sleeper, MEMBERS)?, format!("relay.{}", users.domain));
+        let (sleepers, service) = (
+            users.population(first_sleeper, MEMBERS)?,
+            format!("relay.{}", users.domain),
+        );
         let mut load = RealUse::new(&sleepers, &node.starttls)?;
         load.play_on_phones(stanzas::create_rooms)?;
         load.play_on_phones(|population, id| stanzas::register_for_push(population, id, &service))?;
@@ -156,14 +217,24 @@ fn create_accounts(options: &Options, program: &Path, dir: &Path) -> anyhow::Res
     }
     drop(node);
     let (backup, config) = (dir.join("backup"), dir.join("node-0/muster.toml"));
-    execute(Command::new(program).args(["backup", "--no-files"]).arg(&backup).arg("--config").arg(config))?;
+    execute(
+        Command::new(program)
+            .args(["backup", "--no-files"])
+            .arg(&backup)
+            .arg("--config")
+            .arg(config),
+    )?;
     std::fs::write(&backup, multiply(&std::fs::read(&backup)?, &groups)?)?;
     Ok(backup)
 }
 
 fn execute(command: &mut Command) -> anyhow::Result<()> {
     let output = command.output()?;
-    ensure!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));
+    ensure!(
+        output.status.success(),
+        "{command:?} failed: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     Ok(())
 }
 
@@ -173,14 +244,21 @@ fn fetch(address: SocketAddr, path: &str) -> anyhow::Result<String> {
     stream.set_read_timeout(Some(STALL_MAX))?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
     stream.read_to_string(&mut response)?;
-    ensure!(response.split(' ').nth(1) == Some("200"), "{address}{path}: {response}");
+    ensure!(
+        response.split(' ').nth(1) == Some("200"),
+        "{address}{path}: {response}"
+    );
     Ok(response)
 }
 
 fn wait_until(time_max: Duration, is_done: impl Fn() -> bool) -> anyhow::Result<()> {
     let began = Instant::now();
     while !is_done() {
-        ensure!(began.elapsed() < time_max, "{} s have passed", time_max.as_secs());
+        ensure!(
+            began.elapsed() < time_max,
+            "{} s have passed",
+            time_max.as_secs()
+        );
         interrupt::sleep(POLL_INTERVAL)?;
     }
     Ok(())
@@ -206,9 +284,11 @@ fn wait_for_checks(nodes: &Nodes, accounts: usize) -> anyhow::Result<()> {
     for task in CHECK_TASKS.repeat(2) {
         let since = std::time::UNIX_EPOCH.elapsed()?.as_secs_f64();
         for address in &nodes.websockets {
-            let is_done =
-                || fetch(*address, "/metrics").is_ok_and(|it| last_success(&it, task) > Some(since));
-            wait_until(time_max, is_done).with_context(|| format!("{address} has not finished {task}"))?;
+            let is_done = || {
+                fetch(*address, "/metrics").is_ok_and(|it| last_success(&it, task) > Some(since))
+            };
+            wait_until(time_max, is_done)
+                .with_context(|| format!("{address} has not finished {task}"))?;
         }
     }
     Ok(())
@@ -217,5 +297,7 @@ fn wait_for_checks(nodes: &Nodes, accounts: usize) -> anyhow::Result<()> {
 /// The end of a task's last successful step, in seconds since 1970.
 fn last_success(metrics: &str, task: &str) -> Option<f64> {
     let series = format!("muster_task_last_success_seconds{{task=\"{task}\"}} ");
-    metrics.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok())
+    metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(&series)?.parse().ok())
 }

@@ -28,22 +28,38 @@ pub(super) fn multiply(backup: &[u8], groups: &[Group]) -> anyhow::Result<Vec<u8
     let content = content(backup).context("the backup has an unknown format")?;
     let mut items = items(&content).context("the backup is damaged")?;
     let mut out = BufWriter::new(zstd::Encoder::new(FIRST_LINE.to_vec(), 1)?);
-    write(&mut out, *items.first().context("the backup has no header")?, 0)?;
+    write(
+        &mut out,
+        *items.first().context("the backup has no header")?,
+        0,
+    )?;
     // The names in this index have a hash of the address. Nodes build it from the plain list of older backups.
-    for (_, parts) in items.iter_mut().filter(|(_, parts)| parts[0] == b"sleeping-by-slot") {
+    for (_, parts) in items
+        .iter_mut()
+        .filter(|(_, parts)| parts[0] == b"sleeping-by-slot")
+    {
         let field = parts[2];
-        let after = |separator: u8| field.rsplit(|byte| *byte == separator).next().unwrap_or_default();
+        let after = |separator: u8| {
+            field
+                .rsplit(|byte| *byte == separator)
+                .next()
+                .unwrap_or_default()
+        };
         *parts = [b"sleeping", after(b'@'), after(b' '), b""];
     }
     // A store writes the records of one owner together.
     items.sort_by_key(|(_, parts)| parts[1]);
     for Group { numbers, copies } in groups {
         let is_member = |(_, [_, owner, position, _]): &&Item<'_>| {
-            find_number(owner).or_else(|| find_number(position)).is_some_and(|it| numbers.contains(&it.0))
+            find_number(owner)
+                .or_else(|| find_number(position))
+                .is_some_and(|it| numbers.contains(&it.0))
         };
         let members: Vec<_> = items.iter().filter(is_member).collect();
         for copy in 0..*copies {
-            members.iter().try_for_each(|item| write(&mut out, **item, copy * numbers.len()))?;
+            members
+                .iter()
+                .try_for_each(|item| write(&mut out, **item, copy * numbers.len()))?;
         }
     }
     write(&mut out, (b'Z', [b""; 4]), 0)?;
@@ -53,7 +69,13 @@ pub(super) fn multiply(backup: &[u8], groups: &[Group]) -> anyhow::Result<Vec<u8
 }
 
 fn content(backup: &[u8]) -> Option<Vec<u8>> {
-    zstd::decode_all(backup.strip_prefix(FIRST_LINE)?.split_last_chunk::<CHECKSUM_BYTES>()?.0).ok()
+    zstd::decode_all(
+        backup
+            .strip_prefix(FIRST_LINE)?
+            .split_last_chunk::<CHECKSUM_BYTES>()?
+            .0,
+    )
+    .ok()
 }
 
 fn items(mut content: &[u8]) -> Option<Vec<Item<'_>>> {
@@ -89,7 +111,9 @@ fn write(out: &mut impl Write, (kind, parts): Item<'_>, offset: usize) -> anyhow
 /// The number of the first name, and the place of its digits. Random text in base64 has no names.
 fn find_number(text: &[u8]) -> Option<(usize, Range<usize>)> {
     memchr::memchr2_iter(b'u', b'r', text).find_map(|at| {
-        let rest = text[at..].strip_prefix(b"user").or_else(|| text[at..].strip_prefix(b"room"))?;
+        let rest = text[at..]
+            .strip_prefix(b"user")
+            .or_else(|| text[at..].strip_prefix(b"room"))?;
         let count = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let number = str::from_utf8(&rest[..count]).ok()?.parse().ok()?;
         (count >= 6 || rest.get(count) == Some(&b'@')).then_some((number, at + 4..at + 4 + count))
@@ -104,18 +128,60 @@ mod tests {
     fn each_copy_has_its_own_names_and_other_records_are_left_out() {
         let item = |kind: u8, parts: [&'static str; 4]| (kind, parts.map(str::as_bytes));
         let (header, end) = (item(b'H', ["", "", "", "{}"]), item(b'Z', [""; 4]));
-        let room = item(b'F', ["features", "room9@c", "user000010@d", "room9@c/user000010 Auser7x"]);
-        let index = item(b'F', ["sleeping-by-slot", "slots-0", "00007 user000009@d", ""]);
+        let room = item(
+            b'F',
+            [
+                "features",
+                "room9@c",
+                "user000010@d",
+                "room9@c/user000010 Auser7x",
+            ],
+        );
+        let index = item(
+            b'F',
+            ["sleeping-by-slot", "slots-0", "00007 user000009@d", ""],
+        );
         let mut original = Vec::new();
-        for item in [header, room, index, item(b'D', ["credentials", "admin@d", "", ""]), end] {
+        for item in [
+            header,
+            room,
+            index,
+            item(b'D', ["credentials", "admin@d", "", ""]),
+            end,
+        ] {
             write(&mut original, item, 0).unwrap();
         }
         let frame = zstd::encode_all(&original[..], 1).unwrap();
         let backup = [FIRST_LINE, &frame[..], &[0; CHECKSUM_BYTES][..]].concat();
-        let result = content(&multiply(&backup, &[Group { numbers: 9..11, copies: 2 }]).unwrap()).unwrap();
+        let result = content(
+            &multiply(
+                &backup,
+                &[Group {
+                    numbers: 9..11,
+                    copies: 2,
+                }],
+            )
+            .unwrap(),
+        )
+        .unwrap();
         let listed = |account| item(b'F', ["sleeping", "d", account, ""]);
-        let copy = item(b'F', ["features", "room11@c", "user000012@d", "room11@c/user000012 Auser7x"]);
-        let expected = [header, listed("user000009@d"), room, listed("user000011@d"), copy, end];
+        let copy = item(
+            b'F',
+            [
+                "features",
+                "room11@c",
+                "user000012@d",
+                "room11@c/user000012 Auser7x",
+            ],
+        );
+        let expected = [
+            header,
+            listed("user000009@d"),
+            room,
+            listed("user000011@d"),
+            copy,
+            end,
+        ];
         assert_eq!(items(&result).unwrap(), expected);
     }
 }

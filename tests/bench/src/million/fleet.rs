@@ -41,10 +41,15 @@ impl Fleet {
     /// Starts a process for each generator. The commands in `via` are used in turn; without any, this program starts itself.
     pub(super) fn start(parts: &[Generator], via: &[String]) -> anyhow::Result<Self> {
         let program = std::env::current_exe()?;
-        let mut fleet = Self { generators: Vec::new() };
+        let mut fleet = Self {
+            generators: Vec::new(),
+        };
         let mut via = via.iter().cycle();
         for _ in parts {
-            let mut words = via.next().into_iter().flat_map(|command| command.split_whitespace());
+            let mut words = via
+                .next()
+                .into_iter()
+                .flat_map(|command| command.split_whitespace());
             let mut child = Command::new(words.next().map_or(program.as_path(), Path::new))
                 .args(words)
                 .arg("part")
@@ -57,18 +62,26 @@ impl Fleet {
                 let report = report.clone();
                 std::thread::spawn(move || {
                     for line in BufReader::new(out).lines().map_while(Result::ok) {
-                        if let (Ok(new), Ok(mut report)) = (serde_json::from_str(&line), report.lock()) {
+                        if let (Ok(new), Ok(mut report)) =
+                            (serde_json::from_str(&line), report.lock())
+                        {
                             *report = new;
                         }
                     }
                 })
             });
             let stdin = child.stdin.take();
-            fleet.generators.push(Running { child, stdin, report, reader });
+            fleet.generators.push(Running {
+                child,
+                stdin,
+                report,
+                reader,
+            });
         }
         for (running, part) in fleet.generators.iter_mut().zip(parts) {
             let stdin = running.stdin.as_mut().context("a generator has no input")?;
-            writeln!(stdin, "{}", serde_json::to_string(part)?).context("a generator does not listen")?;
+            writeln!(stdin, "{}", serde_json::to_string(part)?)
+                .context("a generator does not listen")?;
         }
         Ok(fleet)
     }
@@ -78,7 +91,8 @@ impl Fleet {
         let line = format!("{}\n", serde_json::to_string(&phase)?);
         for part in &mut self.generators {
             if let Some(say) = &mut part.stdin {
-                say.write_all(line.as_bytes()).context("a generator does not listen")?;
+                say.write_all(line.as_bytes())
+                    .context("a generator does not listen")?;
             }
         }
         Ok(())
@@ -91,7 +105,9 @@ impl Fleet {
             if let Some(ended) = part.child.try_wait()? {
                 bail!("a generator ended: {ended}");
             }
-            let Ok(report) = part.report.lock() else { continue };
+            let Ok(report) = part.report.lock() else {
+                continue;
+            };
             let one = &report.status;
             all.clients += one.clients;
             all.came += one.came;
@@ -131,8 +147,17 @@ impl Fleet {
                 // A reader that panicked has reported nothing, which is detected below.
                 let _ = reader.join();
             }
-            match part.report.lock().ok().and_then(|mut report| report.last.take()) {
-                Some(FinalFigures { faults, latency, away }) => {
+            match part
+                .report
+                .lock()
+                .ok()
+                .and_then(|mut report| report.last.take())
+            {
+                Some(FinalFigures {
+                    faults,
+                    latency,
+                    away,
+                }) => {
                     found.faults += faults;
                     found.latency.add_recorded(&latency);
                     found.resume_latency.add_recorded(&away);

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_testbed::client::{
-    Accounts, ClientSettings, Engine, Mechanism, PairPlacement, Purpose, Security, SourceAddresses, Targets,
+    Accounts, ClientSettings, Engine, Mechanism, PairPlacement, Purpose, Security, SourceAddresses,
+    Targets,
 };
 use muster_testbed::measure::Processes;
 use muster_testbed::phones::population::GROUP_USERS;
@@ -65,11 +66,20 @@ impl Users {
     /// The accounts from this number on.
     pub(super) fn accounts(&self, first: usize) -> Accounts {
         let (domain, password) = (self.domain.clone(), self.password.clone());
-        Accounts { domain, password, resource: "bench".into(), first, ..Accounts::default() }
+        Accounts {
+            domain,
+            password,
+            resource: "bench".into(),
+            first,
+            ..Accounts::default()
+        }
     }
 
     pub(super) fn population(&self, first: usize, users: usize) -> anyhow::Result<Population> {
-        let conference = self.conference.clone().unwrap_or_else(|| format!("conference.{}", self.domain));
+        let conference = self
+            .conference
+            .clone()
+            .unwrap_or_else(|| format!("conference.{}", self.domain));
         Population::new(self.accounts(first), conference, users)
     }
 
@@ -80,7 +90,11 @@ impl Users {
 
     /// The sessions of one group of users, or of one pair. Each generator has a multiple of them.
     pub(super) fn group_sessions(&self, sessions: usize) -> usize {
-        if self.phones { sessions.min(2 * GROUP_USERS) } else { 2 }
+        if self.phones {
+            sessions.min(2 * GROUP_USERS)
+        } else {
+            2
+        }
     }
 }
 
@@ -132,8 +146,10 @@ impl Generator {
                 return phase;
             }
             next = now + REPORT_INTERVAL;
-            let status =
-                Status { is_talking: matches!(phase, Phase::Talk | Phase::Calibrate(_)), ..status.clone() };
+            let status = Status {
+                is_talking: matches!(phase, Phase::Talk | Phase::Calibrate(_)),
+                ..status.clone()
+            };
             match print_report(&GeneratorReport { status, last: None }) {
                 Ok(()) => phase,
                 Err(_) => Phase::End,
@@ -149,17 +165,28 @@ impl Generator {
             let population = self.users.population(self.first, self.clients / 2)?;
             let load = RealUse::with(&population, targets, self.users.security, self.concurrency)?;
             let (status, last) = load.hold(self.users.prepared, self.rate, Box::new(controller))?;
-            return print_report(&GeneratorReport { status, last: Some(last) });
+            return print_report(&GeneratorReport {
+                status,
+                last: Some(last),
+            });
         }
-        let mut hold =
-            HeldSessions::new(&parameters, self.clients, self.rate, MESSAGE_BYTES, Box::new(controller));
+        let mut hold = HeldSessions::new(
+            &parameters,
+            self.clients,
+            self.rate,
+            MESSAGE_BYTES,
+            Box::new(controller),
+        );
         Engine::new(&targets, parameters.settings.clone(), self.clients)?.run(&mut hold)?;
         let last = FinalFigures {
             faults: hold.faults(),
             latency: hold.latency().recorded(),
             away: hold.resume_latency().recorded(),
         };
-        print_report(&GeneratorReport { status: hold.status().clone(), last: Some(last) })
+        print_report(&GeneratorReport {
+            status: hold.status().clone(),
+            last: Some(last),
+        })
     }
 }
 

@@ -54,12 +54,21 @@ impl OsLimits {
             .split_whitespace()
             .filter_map(|port| port.parse().ok())
             .collect();
-        let limit = |which| getrlimit(which).maximum.and_then(|most| usize::try_from(most).ok());
+        let limit = |which| {
+            getrlimit(which)
+                .maximum
+                .and_then(|most| usize::try_from(most).ok())
+        };
         Self {
             files_of_process: limit(Resource::Nofile).unwrap_or(usize::MAX),
             files_of_system: number("/proc/sys/fs/file-max"),
-            ports: range.last().zip(range.first()).map_or(0, |(last, first)| last.saturating_sub(*first)),
-            processes: limit(Resource::Nproc).unwrap_or(usize::MAX).min(number("/proc/sys/kernel/pid_max")),
+            ports: range
+                .last()
+                .zip(range.first())
+                .map_or(0, |(last, first)| last.saturating_sub(*first)),
+            processes: limit(Resource::Nproc)
+                .unwrap_or(usize::MAX)
+                .min(number("/proc/sys/kernel/pid_max")),
             packets: number("/proc/sys/net/core/netdev_max_backlog"),
             free_kib: free_kib(),
             unused_kib: meminfo("MemFree"),
@@ -68,7 +77,8 @@ impl OsLimits {
 
     /// The numbers of nodes and generators. All sessions still fit after one node has died.
     pub(super) fn divide(&self, sessions: usize) -> SessionDistribution {
-        let room = |files: usize, most: usize| self.files_of_process.saturating_sub(files).clamp(1, most);
+        let room =
+            |files: usize, most: usize| self.files_of_process.saturating_sub(files).clamp(1, most);
         let node = room(NODE_FILES, NODE_SESSIONS_MAX);
         let part = room(GENERATOR_FILES, GENERATOR_CLIENTS_MAX);
         SessionDistribution {
@@ -83,29 +93,72 @@ impl OsLimits {
         let mut faults = Vec::new();
         let mut need = |has: usize, wants: usize, what: &str, raise: &str| {
             if has < wants {
-                faults.push(format!("{what}: {wants} are needed, {has} allowed; raise {raise}"));
+                faults.push(format!(
+                    "{what}: {wants} are needed, {has} allowed; raise {raise}"
+                ));
             }
         };
-        need(NODES_MAX, nodes, "nodes", "the files of a process (ulimit -Hn), so that fewer nodes do");
-        need(self.files_of_process, NODE_FILES + 1_000, "files of a process", "ulimit -Hn");
+        need(
+            NODES_MAX,
+            nodes,
+            "nodes",
+            "the files of a process (ulimit -Hn), so that fewer nodes do",
+        );
+        need(
+            self.files_of_process,
+            NODE_FILES + 1_000,
+            "files of a process",
+            "ulimit -Hn",
+        );
         let links = nodes * nodes;
         let files = 2 * sessions + links + nodes * NODE_FILES + generators * GENERATOR_FILES;
-        need(self.files_of_system, files, "files of the system", "fs.file-max (sysctl)");
-        need(self.ports, 12_000, "ports of one address", "net.ipv4.ip_local_port_range (sysctl)");
+        need(
+            self.files_of_system,
+            files,
+            "files of the system",
+            "fs.file-max (sysctl)",
+        );
+        need(
+            self.ports,
+            12_000,
+            "ports of one address",
+            "net.ipv4.ip_local_port_range (sysctl)",
+        );
         need(
             self.processes,
             nodes * 16 + generators * 3,
             "processes and threads",
             "ulimit -u, kernel.pid_max",
         );
-        let if_many = |wants| if sessions < LARGE_RUN_SESSIONS_MIN { 0 } else { wants };
+        let if_many = |wants| {
+            if sessions < LARGE_RUN_SESSIONS_MIN {
+                0
+            } else {
+                wants
+            }
+        };
         let probes = if_many(sessions / SESSIONS_PER_PACKET);
-        need(self.packets, probes, "packets that wait in loopback", "net.core.netdev_max_backlog (sysctl)");
+        need(
+            self.packets,
+            probes,
+            "packets that wait in loopback",
+            "net.core.netdev_max_backlog (sysctl)",
+        );
         let memory = (sessions as f64 * SESSION_KIB) as usize + nodes * NODE_KIB;
-        need(self.free_kib, memory, "KiB of memory", "memory, or ask for fewer sessions (N=…)");
+        need(
+            self.free_kib,
+            memory,
+            "KiB of memory",
+            "memory, or ask for fewer sessions (N=…)",
+        );
         // If the kernel must reclaim file caches under load, all processes stand still for seconds.
         let files = "it: sync; echo 1 >/proc/sys/vm/drop_caches";
-        need(self.unused_kib, if_many(memory), "KiB of memory without what files keep", files);
+        need(
+            self.unused_kib,
+            if_many(memory),
+            "KiB of memory without what files keep",
+            files,
+        );
         faults
     }
 
@@ -118,14 +171,20 @@ impl OsLimits {
 /// Free memory including the page cache. `MemAvailable` is too high, because it counts half of the sockets' kernel memory as
 /// reclaimable.
 pub(super) fn free_kib() -> usize {
-    ["MemFree", "Buffers", "Cached"].into_iter().map(meminfo).sum()
+    ["MemFree", "Buffers", "Cached"]
+        .into_iter()
+        .map(meminfo)
+        .sum()
 }
 
 /// A line of /proc/meminfo, in KiB.
 pub(super) fn meminfo(name: &str) -> usize {
     let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or_default()
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    line.and_then(|line| line.split_whitespace().next()?.parse().ok())
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -146,7 +205,10 @@ mod tests {
     fn a_million_sessions_have_a_place_even_when_a_node_is_gone() {
         let SessionDistribution { nodes, generators } = MACHINE.divide(1_020_000);
         assert!((nodes - 1) * (20_000 - NODE_FILES) >= 1_020_000, "{nodes}");
-        assert!(generators * (20_000 - GENERATOR_FILES) >= 1_020_000, "{generators}");
+        assert!(
+            generators * (20_000 - GENERATOR_FILES) >= 1_020_000,
+            "{generators}"
+        );
         assert_eq!(MACHINE.faults(1_020_000), Vec::<String>::new());
     }
 
@@ -160,10 +222,19 @@ mod tests {
             ..MACHINE
         };
         let faults = low.faults(1_020_000);
-        let raised = ["fs.file-max", "netdev_max_backlog", "memory, or ask", "drop_caches"];
+        let raised = [
+            "fs.file-max",
+            "netdev_max_backlog",
+            "memory, or ask",
+            "drop_caches",
+        ];
         for (fault, raise) in faults.iter().zip(raised) {
             assert!(fault.contains(raise), "{faults:?}");
         }
-        assert_eq!((faults.len(), low.faults(20_000).len()), (4, 0), "{faults:?}");
+        assert_eq!(
+            (faults.len(), low.faults(20_000).len()),
+            (4, 0),
+            "{faults:?}"
+        );
     }
 }

@@ -126,8 +126,14 @@ impl Options {
             ));
         }
         faults.iter().for_each(|fault| println!("{fault}"));
-        println!("memory allows about {} bare sessions", machine.sessions_for_memory(nodes));
-        ensure!(faults.is_empty() || self.anyway, "a limit is too low; --anyway tries nevertheless");
+        println!(
+            "memory allows about {} bare sessions",
+            machine.sessions_for_memory(nodes)
+        );
+        ensure!(
+            faults.is_empty() || self.anyway,
+            "a limit is too low; --anyway tries nevertheless"
+        );
         Ok(())
     }
 
@@ -141,7 +147,11 @@ impl Options {
             Generator {
                 users: users.clone(),
                 targets: targets.to_vec(),
-                placement: if self.drain { PairPlacement::Last } else { PairPlacement::Apart },
+                placement: if self.drain {
+                    PairPlacement::Last
+                } else {
+                    PairPlacement::Apart
+                },
                 first: self.users.accounts_for(first(part)),
                 clients,
                 rate: self.rate * clients as f64 / self.sessions as f64,
@@ -152,7 +162,10 @@ impl Options {
                 },
             }
         };
-        (0..count).map(part).filter(|part| part.clients > 0).collect()
+        (0..count)
+            .map(part)
+            .filter(|part| part.clients > 0)
+            .collect()
     }
 }
 
@@ -161,15 +174,36 @@ impl Options {
 /// # Errors
 /// A limit is too low, something cannot be started, the run was interrupted, or a session or a message was lost.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let (machine, sessions, group) =
-        (OsLimits::this(), options.sessions, options.users.group_sessions(options.sessions));
-    ensure!(sessions > 0 && sessions.is_multiple_of(group), "--sessions must be a multiple of {group}");
-    ensure!(options.sleepers.is_multiple_of(MEMBERS), "--sleepers must be a multiple of {MEMBERS}");
-    ensure!(options.rate.is_finite() && options.rate >= 1.0, "--rate must be at least 1");
+    let (machine, sessions, group) = (
+        OsLimits::this(),
+        options.sessions,
+        options.users.group_sessions(options.sessions),
+    );
+    ensure!(
+        sessions > 0 && sessions.is_multiple_of(group),
+        "--sessions must be a multiple of {group}"
+    );
+    ensure!(
+        options.sleepers.is_multiple_of(MEMBERS),
+        "--sleepers must be a multiple of {MEMBERS}"
+    );
+    ensure!(
+        options.rate.is_finite() && options.rate >= 1.0,
+        "--rate must be at least 1"
+    );
     let (mut division, is_local) = (machine.divide(sessions), options.target.is_empty());
-    division.nodes = if is_local { options.nodes.unwrap_or(division.nodes) } else { options.target.len() };
-    division.generators = division.generators.next_multiple_of(options.via.len().max(1));
-    println!("{sessions} sessions: {} nodes, {} generators", division.nodes, division.generators);
+    division.nodes = if is_local {
+        options.nodes.unwrap_or(division.nodes)
+    } else {
+        options.target.len()
+    };
+    division.generators = division
+        .generators
+        .next_multiple_of(options.via.len().max(1));
+    println!(
+        "{sessions} sessions: {} nodes, {} generators",
+        division.nodes, division.generators
+    );
     if is_local {
         options.check_limits(&machine, division.nodes)?;
     }
@@ -178,10 +212,15 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     }
     std::fs::create_dir_all(&options.out)?;
     interrupt::catch()?;
-    let mut cluster = is_local.then(|| Cluster::start(options, division.nodes)).transpose()?;
+    let mut cluster = is_local
+        .then(|| Cluster::start(options, division.nodes))
+        .transpose()?;
     let outcome = MillionRun { options, division }.run(cluster.as_mut())?;
     let text = outcome.text();
-    std::fs::write(options.out.join("run.json"), serde_json::to_string_pretty(&outcome)?)?;
+    std::fs::write(
+        options.out.join("run.json"),
+        serde_json::to_string_pretty(&outcome)?,
+    )?;
     std::fs::write(options.out.join("run.md"), &text)?;
     print!("{text}");
     outcome.check(options.thread_percent_max)
@@ -196,7 +235,10 @@ impl MillionRun<'_> {
     fn run(&self, mut cluster: Option<&mut Cluster<'_>>) -> anyhow::Result<Outcome> {
         let options = self.options;
         let (targets, servers) = match &cluster {
-            Some(cluster) => (cluster.targets().to_vec(), Processes::new(cluster.nodes.pids.clone())),
+            Some(cluster) => (
+                cluster.targets().to_vec(),
+                Processes::new(cluster.nodes.pids.clone()),
+            ),
             None => (options.target.clone(), Processes::new(options.pids.clone())),
         };
         let mut outcome = Outcome::new(options.sessions, self.division, options.rate);
@@ -204,9 +246,14 @@ impl MillionRun<'_> {
         outcome.empty = ProcessMemory::now(&servers, &Processes::default());
 
         let (began, busy) = (Instant::now(), servers.cpu());
-        let mut fleet = Fleet::start(&options.parts(self.division.generators, &targets), &options.via)?;
+        let mut fleet = Fleet::start(
+            &options.parts(self.division.generators, &targets),
+            &options.via,
+        )?;
         let generators = Processes::new(fleet.pids());
-        wait(&mut fleet, "log in", |status| status.came + usize_of(status.gone) >= options.sessions)?;
+        wait(&mut fleet, "log in", |status| {
+            status.came + usize_of(status.gone) >= options.sessions
+        })?;
         outcome.log_in_seconds = began.elapsed().as_secs_f64();
         outcome.log_in_cpu_seconds = (servers.cpu().saturating_sub(busy)).as_secs_f64();
         outcome.held = ProcessMemory::now(&servers, &generators);
@@ -235,7 +282,9 @@ impl MillionRun<'_> {
             let is_complete = status.delivered >= status.sent && status.connected == status.clients;
             !status.is_talking && (is_complete || last.1.elapsed() > QUIET_MAX)
         })?;
-        outcome.sleepers_fault = cluster.and_then(|it| it.check_sleepers().err()).map(|it| format!("{it:#}"));
+        outcome.sleepers_fault = cluster
+            .and_then(|it| it.check_sleepers().err())
+            .map(|it| format!("{it:#}"));
         outcome.finish(fleet.status()?, fleet.end()?);
         Ok(outcome)
     }
@@ -258,13 +307,24 @@ impl MillionRun<'_> {
     }
 
     /// Kills or drains the last node, and waits until its clients are back and the other nodes carry the rate.
-    fn end_node(&self, nodes: &Nodes, fleet: &mut Fleet, outcome: &mut Outcome) -> anyhow::Result<()> {
-        let victim = nodes.pids.last().and_then(|pid| Pid::from_raw(i32::try_from(*pid).ok()?));
+    fn end_node(
+        &self,
+        nodes: &Nodes,
+        fleet: &mut Fleet,
+        outcome: &mut Outcome,
+    ) -> anyhow::Result<()> {
+        let victim = nodes
+            .pids
+            .last()
+            .and_then(|pid| Pid::from_raw(i32::try_from(*pid).ok()?));
         let victim = victim.context("there is a node")?;
         let began = Instant::now();
         let before = fleet.status()?.broken;
-        let (signal, clients_min) =
-            if self.options.drain { (Signal::TERM, self.options.sessions) } else { (Signal::KILL, 1) };
+        let (signal, clients_min) = if self.options.drain {
+            (Signal::TERM, self.options.sessions)
+        } else {
+            (Signal::KILL, 1)
+        };
         eprintln!("ending process {victim:?}");
         kill_process(victim, signal)?;
         let mut last = (0, began);
@@ -278,21 +338,31 @@ impl MillionRun<'_> {
             is_late() || back && (broken >= clients_min || last.1.elapsed() > CLOSE_PAUSE_MAX)
         })?;
         let broken = usize_of(fleet.status()?.broken - before);
-        ensure!(broken >= clients_min, "the end of the node has closed only {broken} connections");
+        ensure!(
+            broken >= clients_min,
+            "the end of the node has closed only {broken} connections"
+        );
         outcome.back_seconds = began.elapsed().as_secs_f64();
         // The server holds back messages for inactive phones, so their backlog says nothing about its load.
         let is_prompt = |status: &Status| {
             self.options.users.phones || capacity::backlog_seconds(status, outcome.rate) <= 1.0
         };
         let status = wait(fleet, "catch up", |status| is_late() || is_prompt(status))?;
-        ensure!(!is_late(), "the cluster has not recovered within {RECOVERY_TIME_MAX:?}: {status:?}");
+        ensure!(
+            !is_late(),
+            "the cluster has not recovered within {RECOVERY_TIME_MAX:?}: {status:?}"
+        );
         outcome.recovered_seconds = began.elapsed().as_secs_f64();
         Ok(())
     }
 }
 
 /// Polls the generators until `done` holds, and prints the progress. Fails if the run makes no progress.
-fn wait(fleet: &mut Fleet, what: &str, mut done: impl FnMut(&Status) -> bool) -> anyhow::Result<Status> {
+fn wait(
+    fleet: &mut Fleet,
+    what: &str,
+    mut done: impl FnMut(&Status) -> bool,
+) -> anyhow::Result<Status> {
     let (mut seen, mut moved_at) = ((0, 0, 0), Instant::now());
     for round in 0u32.. {
         let status = fleet.status()?;
@@ -351,8 +421,15 @@ mod tests {
         let line = "run --phones --sessions 2000 --rate 50".split(' ');
         let matches = Options::augment_args(clap::Command::new("run")).get_matches_from(line);
         let options = Options::from_arg_matches(&matches).unwrap();
-        let parts: Vec<_> = options.parts(2, &[]).iter().map(|it| (it.first, it.clients, it.rate)).collect();
+        let parts: Vec<_> = options
+            .parts(2, &[])
+            .iter()
+            .map(|it| (it.first, it.clients, it.rate))
+            .collect();
         assert_eq!(parts, [(0, 800, 20.0), (400, 1200, 30.0)]);
-        assert_eq!((options.parts(9, &[]).len(), options.first_sleeper()), (5, 1000));
+        assert_eq!(
+            (options.parts(9, &[]).len(), options.first_sleeper()),
+            (5, 1000)
+        );
     }
 }

@@ -46,7 +46,12 @@ pub(super) struct PeriodReport {
 }
 
 impl PeriodReport {
-    pub(super) fn between(took: Duration, delivered: u64, servers: Duration, generators: Duration) -> Self {
+    pub(super) fn between(
+        took: Duration,
+        delivered: u64,
+        servers: Duration,
+        generators: Duration,
+    ) -> Self {
         let (seconds, units) = (took.as_secs_f64().max(1e-9), delivered.max(1) as f64);
         Self {
             seconds,
@@ -80,9 +85,16 @@ impl ThreadReport {
     pub(super) fn between(before: &ThreadTimes, after: ThreadTimes) -> Vec<Self> {
         let (mut threads, mut totals) = (Vec::new(), BTreeMap::<u32, f64>::new());
         for (key, time) in after {
-            let seconds = time.saturating_sub(before.get(&key).copied().unwrap_or_default()).as_secs_f64();
+            let seconds = time
+                .saturating_sub(before.get(&key).copied().unwrap_or_default())
+                .as_secs_f64();
             *totals.entry(key.0).or_default() += seconds;
-            threads.push(Self { process: key.0, name: key.2.replace('|', " "), seconds, percent: 0.0 });
+            threads.push(Self {
+                process: key.0,
+                name: key.2.replace('|', " "),
+                seconds,
+                percent: 0.0,
+            });
         }
         for thread in &mut threads {
             thread.percent = 100.0 * (thread.seconds / totals[&thread.process].max(1e-9));
@@ -158,9 +170,24 @@ impl Outcome {
 
     /// Fails if a session or a message was lost, or a thread has more than this percentage of its process.
     pub(super) fn check(&self, thread_percent_max: f64) -> anyhow::Result<()> {
-        let Status { ended, gone, failed, connected, delivered, .. } = self.end;
-        ensure!(self.silent_generators == 0, "{} generators sent no results", self.silent_generators);
-        ensure!(ended + gone + failed == 0 && connected == self.sessions, "clients failed: {:?}", self.end);
+        let Status {
+            ended,
+            gone,
+            failed,
+            connected,
+            delivered,
+            ..
+        } = self.end;
+        ensure!(
+            self.silent_generators == 0,
+            "{} generators sent no results",
+            self.silent_generators
+        );
+        ensure!(
+            ended + gone + failed == 0 && connected == self.sessions,
+            "clients failed: {:?}",
+            self.end
+        );
         ensure!(
             delivered > 0 && self.faults == SequenceErrors::default(),
             "{delivered} deliveries: {:?}",
@@ -170,7 +197,10 @@ impl Outcome {
             bail!("sleeping phones: {fault}");
         }
         if let Some(ThreadReport { name, percent, .. }) = self.threads.first() {
-            ensure!(*percent <= thread_percent_max, "the thread {name} has {percent:.1} % of its process");
+            ensure!(
+                *percent <= thread_percent_max,
+                "the thread {name} has {percent:.1} % of its process"
+            );
         }
         Ok(())
     }
@@ -180,14 +210,26 @@ impl Outcome {
         let mut text = self.summary()
             + &self.recovery()
             + "\n| process | thread | CPU s | % of the process |\n|---|---|---:|---:|\n";
-        for ThreadReport { process, name, seconds, percent } in self.threads.iter().take(THREADS_SHOWN) {
+        for ThreadReport {
+            process,
+            name,
+            seconds,
+            percent,
+        } in self.threads.iter().take(THREADS_SHOWN)
+        {
             let _ = writeln!(text, "| {process} | {name} | {seconds:.2} | {percent:.1} |");
         }
         text
     }
 
     fn recovery(&self) -> String {
-        let Self { capacity: Some(capacity), rate, recovered_seconds, .. } = self else {
+        let Self {
+            capacity: Some(capacity),
+            rate,
+            recovered_seconds,
+            ..
+        } = self
+        else {
             return String::new();
         };
         format!(
@@ -199,10 +241,10 @@ impl Outcome {
     fn summary(&self) -> String {
         let mut text = String::new();
         if self.held.nodes == 0 {
-            text +=
-                "The server's CPU time and memory were not measured, and appear as 0. They need --pids.\n\n";
+            text += "The server's CPU time and memory were not measured, and appear as 0. They need --pids.\n\n";
         }
-        let each = |after: u64, before: u64| (after as f64 - before as f64) / self.came.max(1) as f64;
+        let each =
+            |after: u64, before: u64| (after as f64 - before as f64) / self.came.max(1) as f64;
         let _ = writeln!(
             text,
             "{} sessions of {} beside {} sleeping accounts on {} nodes ({} generators), logged in within {:.0} s ({:.0} a second, {:.2} ms of \
@@ -221,10 +263,22 @@ impl Outcome {
             "| memory | without sessions, MiB | with them, MiB | KiB per session |\n|---|---:|---:|---:|"
         );
         let rows = [
-            ("nodes, including sleeping accounts", self.held.nodes, self.empty.nodes),
-            ("kernel (both ends of each connection)", self.held.kernel, self.empty.kernel),
+            (
+                "nodes, including sleeping accounts",
+                self.held.nodes,
+                self.empty.nodes,
+            ),
+            (
+                "kernel (both ends of each connection)",
+                self.held.kernel,
+                self.empty.kernel,
+            ),
             ("generators", self.held.generators, self.empty.generators),
-            ("all, by what is no longer free", self.empty.free, self.held.free),
+            (
+                "all, by what is no longer free",
+                self.empty.free,
+                self.held.free,
+            ),
         ];
         for (name, after, before) in rows {
             let (mib, first) = (after as f64 / 1024.0, before as f64 / 1024.0);
@@ -234,8 +288,14 @@ impl Outcome {
                 false => writeln!(text, "| {name} | {first:.0} | {mib:.0} | {kib:.1} |"),
             };
         }
-        let periods = [("steady load", &self.talk), ("after one node ended and one joined", &self.after)];
-        for (name, account) in periods.into_iter().filter(|(_, period)| period.seconds > 0.0) {
+        let periods = [
+            ("steady load", &self.talk),
+            ("after one node ended and one joined", &self.after),
+        ];
+        for (name, account) in periods
+            .into_iter()
+            .filter(|(_, period)| period.seconds > 0.0)
+        {
             let _ = writeln!(
                 text,
                 "\n{name}: {:.0} messages delivered a second for {:.0} s, {:.1} µs of the nodes' CPU each ({:.2} cores), {:.1} µs \
@@ -247,14 +307,27 @@ impl Outcome {
                 account.generator_cpu_us,
             );
         }
-        let Status { broken, resumed, ended, gone, refused, sent, delivered, .. } = self.end;
+        let Status {
+            broken,
+            resumed,
+            ended,
+            gone,
+            refused,
+            sent,
+            delivered,
+            ..
+        } = self.end;
         let _ = writeln!(
             text,
             "\n{broken} connections broke, {resumed} sessions resumed, {ended} ended, {gone} clients gave up, all \
              back after {:.1} s; from break to resumed p50 {:.0} ms, p99 {:.0} ms, at most {:.0} ms; {refused} attempts refused",
             self.back_seconds, self.resume_ms.p50, self.resume_ms.p99, self.resume_ms.max,
         );
-        let SequenceErrors { lost, doubled, reordered } = self.faults;
+        let SequenceErrors {
+            lost,
+            doubled,
+            reordered,
+        } = self.faults;
         let _ = writeln!(
             text,
             "{sent} messages sent, {delivered} delivered: {lost} lost, {doubled} doubled, {reordered} reordered; latency p50 {:.1} \
@@ -272,10 +345,24 @@ mod tests {
     #[test]
     fn a_run_fails_with_a_lost_message_a_lost_session_or_a_busy_thread() {
         let times = |seconds: [u64; 2]| -> ThreadTimes {
-            (0..2).map(|id| (1, id, String::new())).zip(seconds.map(Duration::from_secs)).collect()
+            (0..2)
+                .map(|id| (1, id, String::new()))
+                .zip(seconds.map(Duration::from_secs))
+                .collect()
         };
-        let mut outcome = Outcome::new(2, SessionDistribution { nodes: 3, generators: 1 }, 1.0);
-        outcome.end = Status { connected: 2, delivered: 1, ..Status::default() };
+        let mut outcome = Outcome::new(
+            2,
+            SessionDistribution {
+                nodes: 3,
+                generators: 1,
+            },
+            1.0,
+        );
+        outcome.end = Status {
+            connected: 2,
+            delivered: 1,
+            ..Status::default()
+        };
         outcome.threads = ThreadReport::between(&times([50, 0]), times([51, 3]));
         assert!(outcome.check(75.0).is_ok() && outcome.check(74.0).is_err());
         for (lost, ended) in [(1, 0), (0, 1)] {

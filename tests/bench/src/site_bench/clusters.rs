@@ -47,7 +47,10 @@ pub(super) fn config(options: &Options, name: &str) -> anyhow::Result<TestbedCon
 
 /// The same configuration without archives.
 pub(super) fn without_archives(config: TestbedConfig) -> TestbedConfig {
-    TestbedConfig { environment: vec![("MUSTER_ARCHIVE__DEFAULT".into(), "never".into())], ..config }
+    TestbedConfig {
+        environment: vec![("MUSTER_ARCHIVE__DEFAULT".into(), "never".into())],
+        ..config
+    }
 }
 
 /// Starts a cluster, and creates the accounts with these numbers.
@@ -58,12 +61,20 @@ pub(super) fn start(config: TestbedConfig, numbers: Range<usize>) -> anyhow::Res
 }
 
 /// Creates accounts with ready keys, so that the server derives none.
-pub(super) fn import(testbed: &Testbed, numbers: impl Iterator<Item = usize>) -> anyhow::Result<()> {
+pub(super) fn import(
+    testbed: &Testbed,
+    numbers: impl Iterator<Item = usize>,
+) -> anyhow::Result<()> {
     /// The lines of one request stay below the API's limit.
     const BATCH: usize = 50_000;
-    let accounts = Accounts { password: scram_keys(PASSWORD, SCRAM_ROUNDS)?, ..accounts(0) };
+    let accounts = Accounts {
+        password: scram_keys(PASSWORD, SCRAM_ROUNDS)?,
+        ..accounts(0)
+    };
     let numbers: Vec<_> = numbers.collect();
-    numbers.chunks(BATCH).try_for_each(|batch| testbed.import(&accounts.file(batch, DOMAIN)))
+    numbers
+        .chunks(BATCH)
+        .try_for_each(|batch| testbed.import(&accounts.file(batch, DOMAIN)))
 }
 
 /// Two joined sites.
@@ -76,8 +87,10 @@ impl TwoSites {
     /// Starts the sites. The accounts before `remote` live at the first site. Those in `remote` alternate between both.
     pub(super) fn start(config: &TestbedConfig, remote: Range<usize>) -> anyhow::Result<Self> {
         let wan = Wan::open(2)?;
-        let sites =
-            [start(config.for_site(0, &wan)?, 0..remote.start)?, start(config.for_site(1, &wan)?, 0..0)?];
+        let sites = [
+            start(config.for_site(0, &wan)?, 0..remote.start)?,
+            start(config.for_site(1, &wan)?, 0..0)?,
+        ];
         import(&sites[0], remote.clone().step_by(2))?;
         join_sites(&sites, &wan)?;
         import(&sites[1], remote.skip(1).step_by(2))?;
@@ -88,12 +101,24 @@ impl TwoSites {
 
 fn accounts(first: usize) -> Accounts {
     let (domain, password, resource) = (DOMAIN.into(), PASSWORD.into(), "bench".into());
-    Accounts { domain, password, resource, first, ..Accounts::default() }
+    Accounts {
+        domain,
+        password,
+        resource,
+        first,
+        ..Accounts::default()
+    }
 }
 
 /// The processes of the nodes of some clusters.
 pub(super) fn processes(clusters: &[Testbed]) -> Processes {
-    Processes::new(clusters.iter().flat_map(|it| &it.nodes).filter_map(|node| node.observer.pid()).collect())
+    Processes::new(
+        clusters
+            .iter()
+            .flat_map(|it| &it.nodes)
+            .filter_map(|node| node.observer.pid())
+            .collect(),
+    )
 }
 
 /// An engine whose clients use these accounts and connect to the clusters in turn, and the parameters of a load for it.
@@ -113,13 +138,20 @@ pub(super) fn clients(
         pipelines: false,
     };
     let nodes = 0..clusters[0].nodes.len();
-    let addresses: Vec<_> =
-        nodes.flat_map(|node| clusters.iter().map(move |it| it.nodes[node].clients)).collect();
+    let addresses: Vec<_> = nodes
+        .flat_map(|node| clusters.iter().map(move |it| it.nodes[node].clients))
+        .collect();
     let engine = Engine::new(&Targets::of(&addresses), settings.clone(), numbers.len())?;
     let server = processes(clusters);
     Ok((
         engine,
-        LoadParameters { settings, server, warm_up_seconds: seconds / 3.0, seconds, concurrency: 50 },
+        LoadParameters {
+            settings,
+            server,
+            warm_up_seconds: seconds / 3.0,
+            seconds,
+            concurrency: 50,
+        },
     ))
 }
 
@@ -132,11 +164,22 @@ pub(super) fn chat(
 ) -> anyhow::Result<Report> {
     let count = numbers.len();
     let (mut engine, parameters) = clients(clusters, numbers, seconds)?;
-    let mut chat = Chat::new(parameters, count, pace, MESSAGE_BYTES).one_way().with_quiet_max(QUIET_MAX);
+    let mut chat = Chat::new(parameters, count, pace, MESSAGE_BYTES)
+        .one_way()
+        .with_quiet_max(QUIET_MAX);
     engine.run(&mut chat)?;
     engine.close();
     let report = chat.report();
-    ensure!(report.failed == 0, "{} clients have failed: {:?}", report.failed, report.why);
-    ensure!(report.faults == Some(SequenceErrors::default()), "messages went wrong: {:?}", report.faults);
+    ensure!(
+        report.failed == 0,
+        "{} clients have failed: {:?}",
+        report.failed,
+        report.why
+    );
+    ensure!(
+        report.faults == Some(SequenceErrors::default()),
+        "messages went wrong: {:?}",
+        report.faults
+    );
     Ok(report)
 }

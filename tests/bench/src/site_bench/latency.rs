@@ -16,15 +16,27 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
     let (pace, mut rows) = (Pace::Open(options.rate), Vec::new());
     let (mut alone, mut at_site) = (Vec::new(), Vec::new());
     for run in 0..usize::from(options.runs) {
-        two.wan.set_round_trip(0, 1, ROUND_TRIPS[run % ROUND_TRIPS.len()]);
+        two.wan
+            .set_round_trip(0, 1, ROUND_TRIPS[run % ROUND_TRIPS.len()]);
         // The order alternates, so that a trend in the load of the machine affects both sides alike.
         let mut sides = [(&lone, &mut alone), (&two.sites[0], &mut at_site)];
         sides.rotate_left(run % 2);
         for (cluster, reports) in sides {
-            reports.push(chat(slice::from_ref(cluster), 0..CLIENTS, pace, options.seconds)?);
+            reports.push(chat(
+                slice::from_ref(cluster),
+                0..CLIENTS,
+                pace,
+                options.seconds,
+            )?);
         }
     }
-    let p50 = |reports: &[Report]| median(reports.iter().filter_map(|it| Some(it.latency_ms.as_ref()?.p50)));
+    let p50 = |reports: &[Report]| {
+        median(
+            reports
+                .iter()
+                .filter_map(|it| Some(it.latency_ms.as_ref()?.p50)),
+        )
+    };
     let (alone, at_site) = (p50(&alone), p50(&at_site));
     let more = percent_above(at_site, alone);
     let row = Row::new(
@@ -34,8 +46,16 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
     rows.push(row.with_aim("at most +10 %", more <= LOCAL_PERCENT_MAX));
     for round_trip in ROUND_TRIPS {
         two.wan.set_round_trip(0, 1, round_trip);
-        let report = chat(&two.sites, CLIENTS..2 * CLIENTS, pace, options.seconds * 3.0)?;
-        let (latency, one_way) = (report.latency_ms.unwrap_or_default(), round_trip.as_secs_f64() * 500.0);
+        let report = chat(
+            &two.sites,
+            CLIENTS..2 * CLIENTS,
+            pace,
+            options.seconds * 3.0,
+        )?;
+        let (latency, one_way) = (
+            report.latency_ms.unwrap_or_default(),
+            round_trip.as_secs_f64() * 500.0,
+        );
         let (p50, p99) = (latency.p50 - one_way, latency.p99 - one_way);
         let figure = format!(
             "remote latency above the one-way delay, round trip {} ms: median / p99",

@@ -57,11 +57,18 @@ struct Row {
 
 impl Row {
     fn new(figure: impl Into<String>, measured: String) -> Self {
-        Self { figure: figure.into(), measured, aim: None }
+        Self {
+            figure: figure.into(),
+            measured,
+            aim: None,
+        }
     }
 
     fn with_aim(self, aim: &'static str, is_met: bool) -> Self {
-        Self { aim: Some((aim, is_met)), ..self }
+        Self {
+            aim: Some((aim, is_met)),
+            ..self
+        }
     }
 }
 
@@ -73,10 +80,21 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     interrupt::catch()?;
     let mut table = "| figure | measured | aim | met |\n|---|---|---|---|\n".to_owned();
     print!("{table}");
-    for measure in [latency::measure, throughput::measure, memory::measure, regression::measure] {
-        for Row { figure, measured, aim } in measure(options)? {
-            let (aim, is_met) =
-                aim.map_or(("", ""), |(aim, is_met)| (aim, if is_met { "yes" } else { "**no**" }));
+    for measure in [
+        latency::measure,
+        throughput::measure,
+        memory::measure,
+        regression::measure,
+    ] {
+        for Row {
+            figure,
+            measured,
+            aim,
+        } in measure(options)?
+        {
+            let (aim, is_met) = aim.map_or(("", ""), |(aim, is_met)| {
+                (aim, if is_met { "yes" } else { "**no**" })
+            });
             let line = format!("| {figure} | {measured} | {aim} | {is_met} |\n");
             print!("{line}");
             table.push_str(&line);

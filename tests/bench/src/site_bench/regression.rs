@@ -15,19 +15,34 @@ const WINDOW: u32 = 2;
 const NOISE_PERCENT: f64 = 3.0;
 
 pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
-    let Some(older) = &options.other else { return Ok(Vec::new()) };
+    let Some(older) = &options.other else {
+        return Ok(Vec::new());
+    };
     let start = |name, muster: &std::path::Path| {
-        let config = TestbedConfig { muster: muster.to_owned(), ..clusters::config(options, name)? };
-        clusters::start(clusters::without_archives(config), 0..options.sessions.max(CLIENTS))
+        let config = TestbedConfig {
+            muster: muster.to_owned(),
+            ..clusters::config(options, name)?
+        };
+        clusters::start(
+            clusters::without_archives(config),
+            0..options.sessions.max(CLIENTS),
+        )
     };
     let mut builds = [start("this", &options.muster)?, start("older", older)?];
     // Memory comes first, because messages leave buffers behind.
-    let bytes = [bytes_per_session(&mut builds[0], options)?, bytes_per_session(&mut builds[1], options)?];
+    let bytes = [
+        bytes_per_session(&mut builds[0], options)?,
+        bytes_per_session(&mut builds[1], options)?,
+    ];
     let mut cpu_us = [Vec::new(), Vec::new()];
     for run in 0..usize::from(options.runs) {
         for build in [run % 2, 1 - run % 2] {
-            let report =
-                chat(slice::from_ref(&builds[build]), 0..CLIENTS, Pace::Closed(WINDOW), options.seconds)?;
+            let report = chat(
+                slice::from_ref(&builds[build]),
+                0..CLIENTS,
+                Pace::Closed(WINDOW),
+                options.seconds,
+            )?;
             cpu_us[build].push(report.server_cpu_us);
         }
     }
@@ -51,11 +66,17 @@ fn bytes_per_session(cluster: &mut Testbed, options: &Options) -> anyhow::Result
     nodes.iter().try_for_each(|node| cluster.kill_node(*node))?;
     cluster.heal()?;
     cluster.wait_until_ready(&nodes)?;
-    let (mut engine, parameters) = clusters::clients(slice::from_ref(cluster), 0..options.sessions, 0.1)?;
+    let (mut engine, parameters) =
+        clusters::clients(slice::from_ref(cluster), 0..options.sessions, 0.1)?;
     let mut idle = Idle::new(parameters, options.sessions);
     engine.run(&mut idle)?;
     engine.close();
     let report = idle.report();
-    ensure!(report.failed == 0, "{} clients have failed: {:?}", report.failed, report.why);
+    ensure!(
+        report.failed == 0,
+        "{} clients have failed: {:?}",
+        report.failed,
+        report.why
+    );
     Ok(report.rss_kib_per_session.unwrap_or(f64::NAN) * 1024.0)
 }

@@ -20,7 +20,11 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
     let (mut rows, mut bytes_per_second_max) = (Vec::new(), 0.0_f64);
     let config = || clusters::config(options, "throughput");
     for archives in ["with", "without"] {
-        let config = if archives == "with" { config()? } else { clusters::without_archives(config()?) };
+        let config = if archives == "with" {
+            config()?
+        } else {
+            clusters::without_archives(config()?)
+        };
         let two = TwoSites::start(&config, 0..CLIENTS)?;
         let mut cpu_us = Vec::new();
         for round_trip in [Duration::ZERO].into_iter().chain(ROUND_TRIPS) {
@@ -28,13 +32,17 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
             let (before, seconds) = (two.wan.bytes(0, 1), options.seconds * 2.0);
             let report = chat(&two.sites, 0..CLIENTS, Pace::Closed(WINDOW), seconds)?;
             // The bytes include those of the warm-up, so this rate is an upper bound.
-            bytes_per_second_max = bytes_per_second_max.max((two.wan.bytes(0, 1) - before) as f64 / seconds);
+            bytes_per_second_max =
+                bytes_per_second_max.max((two.wan.bytes(0, 1) - before) as f64 / seconds);
             let figure = format!(
                 "messages a second on one link, {archives} archives, round trip {} ms",
                 round_trip.as_millis()
             );
             let row = Row::new(figure, format!("{:.0}", report.per_second));
-            rows.push(row.with_aim("at least 5,000", report.per_second >= MESSAGES_PER_SECOND_MIN));
+            rows.push(row.with_aim(
+                "at least 5,000",
+                report.per_second >= MESSAGES_PER_SECOND_MIN,
+            ));
             cpu_us.push(report.server_cpu_us);
         }
         let figure = format!("CPU time of both sites for a remote message, {archives} archives");

@@ -34,13 +34,22 @@ impl Client {
             other => panic!("a stream header should have come, but: {other:?}"),
         }
         let features = self.element();
-        assert!(features.is("features", ns::STREAM), "features follow the header: {features:?}");
+        assert!(
+            features.is("features", ns::STREAM),
+            "features follow the header: {features:?}"
+        );
         features
     }
 
     /// Logs in with a mechanism: PLAIN, EXTERNAL, ANONYMOUS, or SCRAM. A channel is bound with the named type, as `-PLUS`
     /// wants it.
-    pub fn log_in(&mut self, mechanism: &str, user: &str, password: &str, binding: Option<&str>) -> Outcome {
+    pub fn log_in(
+        &mut self,
+        mechanism: &str,
+        user: &str,
+        password: &str,
+        binding: Option<&str>,
+    ) -> Outcome {
         let user = &self.mask.name(user);
         match mechanism {
             "PLAIN" => self.say_auth(mechanism, Some(&format!("\0{user}\0{password}"))),
@@ -68,9 +77,16 @@ impl Client {
     ///
     /// # Panics
     /// The server does not let the user in.
-    pub fn enter(&mut self, user: &str, domain: &str, password: &str, resource: Option<&str>) -> String {
+    pub fn enter(
+        &mut self,
+        user: &str,
+        domain: &str,
+        password: &str,
+        resource: Option<&str>,
+    ) -> String {
         self.authenticate(user, domain, password);
-        self.bind(resource).unwrap_or_else(|error| panic!("{user}@{domain} may bind: {error}"))
+        self.bind(resource)
+            .unwrap_or_else(|error| panic!("{user}@{domain} may bind: {error}"))
     }
 
     /// Binds a resource (RFC 6120 §7); yields the full JID.
@@ -79,14 +95,23 @@ impl Client {
     /// The server refuses, with this condition.
     pub fn bind(&mut self, resource: Option<&str>) -> Result<String, String> {
         let wish = resource.map_or(String::new(), |name| format!("<resource>{name}</resource>"));
-        self.say(&format!("<iq type='set' id='bind'><bind xmlns='{}'>{wish}</bind></iq>", ns::BIND));
+        self.say(&format!(
+            "<iq type='set' id='bind'><bind xmlns='{}'>{wish}</bind></iq>",
+            ns::BIND
+        ));
         let answer = self.element();
         if answer.attr("type") == Some("error") {
-            let error = answer.get_child("error", ns::CLIENT).and_then(|error| error.children().next());
+            let error = answer
+                .get_child("error", ns::CLIENT)
+                .and_then(|error| error.children().next());
             return Err(error.map_or(String::new(), |condition| condition.name().to_owned()));
         }
-        let bound = answer.get_child("bind", ns::BIND).and_then(|bind| bind.get_child("jid", ns::BIND));
-        Ok(bound.unwrap_or_else(|| panic!("a JID in the answer: {answer:?}")).text())
+        let bound = answer
+            .get_child("bind", ns::BIND)
+            .and_then(|bind| bind.get_child("jid", ns::BIND));
+        Ok(bound
+            .unwrap_or_else(|| panic!("a JID in the answer: {answer:?}"))
+            .text())
     }
 
     fn log_in_by_scram(
@@ -126,11 +151,18 @@ impl Client {
             return outcome(&challenge);
         }
         let answer = scram.answer(&decode(&challenge));
-        self.say(&format!("<response xmlns='{}'>{}</response>", ns::SASL, STANDARD.encode(answer)));
+        self.say(&format!(
+            "<response xmlns='{}'>{}</response>",
+            ns::SASL,
+            STANDARD.encode(answer)
+        ));
         let last = self.element();
         let outcome = outcome(&last);
         if outcome == Outcome::Success {
-            assert!(scram.accepts(&decode(&last)), "the server must prove that it knows the password");
+            assert!(
+                scram.accepts(&decode(&last)),
+                "the server must prove that it knows the password"
+            );
         }
         outcome
     }
@@ -142,7 +174,10 @@ impl Client {
             Some("") => "=".to_owned(),
             Some(text) => STANDARD.encode(text),
         };
-        self.say(&format!("<auth xmlns='{}' mechanism='{mechanism}'>{response}</auth>", ns::SASL));
+        self.say(&format!(
+            "<auth xmlns='{}' mechanism='{mechanism}'>{response}</auth>",
+            ns::SASL
+        ));
     }
 
     /// How the exchange ends.
@@ -190,7 +225,9 @@ fn outcome(element: &Element) -> Outcome {
         "success" => Outcome::Success,
         "failure" => {
             let condition = element.children().find(|child| child.name() != "text");
-            Outcome::Failure(condition.map_or(String::new(), |condition| condition.name().to_owned()))
+            Outcome::Failure(
+                condition.map_or(String::new(), |condition| condition.name().to_owned()),
+            )
         }
         _ => panic!("the log-in should have ended, but: {element:?}"),
     }

@@ -28,13 +28,20 @@ impl LocalpartSuffix {
         }
         DOMAINS.iter().fold(text.to_owned(), |text, domain| {
             text.replace(&format!("@{domain}"), &format!("{}@{domain}", self.0))
-                .replace(&format!("@conference.{domain}"), &format!("{}@conference.{domain}", self.0))
+                .replace(
+                    &format!("@conference.{domain}"),
+                    &format!("{}@conference.{domain}", self.0),
+                )
         })
     }
 
     /// Removes the mask from received text.
     pub fn show(&self, text: String) -> String {
-        if self.0.is_empty() { text } else { text.replace(&self.0, "") }
+        if self.0.is_empty() {
+            text
+        } else {
+            text.replace(&self.0, "")
+        }
     }
 }
 
@@ -44,12 +51,12 @@ mod tests {
 
     #[test]
     fn addresses_are_masked_and_unmasked() {
-        let text =
-            "<message to='romeo@montague.lit/orchard'><x jid='hall@conference.capulet.lit'/></message>";
+        let text = "<message to='romeo@montague.lit/orchard'><x jid='hall@conference.capulet.lit'/></message>";
         let mask = LocalpartSuffix::of(7);
         let hidden = mask.hide(text);
         assert!(
-            hidden.contains("romeo~00007@montague.lit/orchard") && hidden.contains("hall~00007@conference"),
+            hidden.contains("romeo~00007@montague.lit/orchard")
+                && hidden.contains("hall~00007@conference"),
             "{hidden}"
         );
         assert_eq!(mask.show(hidden), text);

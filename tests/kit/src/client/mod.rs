@@ -62,7 +62,11 @@ impl Client {
             if let Some(heard) = self.heard.pop_front() {
                 return Some(heard);
             }
-            match self.pipe.as_mut().map_or(Received::Closed, |pipe| pipe.receive(deadline)) {
+            match self
+                .pipe
+                .as_mut()
+                .map_or(Received::Closed, |pipe| pipe.receive(deadline))
+            {
                 Received::Bytes(bytes) => self.heard.extend(self.wire.feed(&bytes)),
                 Received::Closed => return Some(StreamEvent::Closed),
                 Received::Nothing => return None,
@@ -74,7 +78,11 @@ impl Client {
     pub fn closes(&mut self, patience: Duration) -> bool {
         let deadline = Instant::now() + patience;
         loop {
-            match self.pipe.as_mut().map_or(Received::Closed, |pipe| pipe.receive(deadline)) {
+            match self
+                .pipe
+                .as_mut()
+                .map_or(Received::Closed, |pipe| pipe.receive(deadline))
+            {
                 Received::Bytes(_) => {}
                 Received::Closed => return true,
                 Received::Nothing => return false,

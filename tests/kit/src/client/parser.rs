@@ -30,7 +30,10 @@ pub struct StreamParser {
 impl StreamParser {
     /// A new stream of a scene that wears this mask.
     pub fn new(mask: LocalpartSuffix) -> Self {
-        Self { mask, ..Self::default() }
+        Self {
+            mask,
+            ..Self::default()
+        }
     }
 
     /// Returns the elements that these bytes complete.
@@ -50,7 +53,11 @@ impl StreamParser {
                     let element = text(mask, element);
                     let stream = parse(&format!("{header}{element}</stream:stream>"));
                     let child = stream.children().next();
-                    StreamEvent::Element(child.unwrap_or_else(|| panic!("not an element: {element}")).clone())
+                    StreamEvent::Element(
+                        child
+                            .unwrap_or_else(|| panic!("not an element: {element}"))
+                            .clone(),
+                    )
                 }
                 Frame::End => StreamEvent::End,
             });
@@ -66,7 +73,8 @@ fn text(mask: &LocalpartSuffix, bytes: &[u8]) -> String {
 }
 
 fn parse(text: &str) -> Element {
-    text.parse().unwrap_or_else(|error| panic!("the server sent invalid XML ({error}): {text}"))
+    text.parse()
+        .unwrap_or_else(|error| panic!("the server sent invalid XML ({error}): {text}"))
 }
 
 #[cfg(test)]
@@ -80,9 +88,15 @@ mod tests {
         let text = format!("{HEADER} <a b='/>'><c/>&lt;<![CDATA[<b>]]></a>\n<d/></stream:stream>");
         for size in 1..text.len() {
             let mut wire = StreamParser::default();
-            let heard: Vec<_> = text.as_bytes().chunks(size).flat_map(|chunk| wire.feed(chunk)).collect();
+            let heard: Vec<_> = text
+                .as_bytes()
+                .chunks(size)
+                .flat_map(|chunk| wire.feed(chunk))
+                .collect();
             assert_eq!(heard.len(), 4, "in pieces of {size}");
-            let StreamEvent::Element(element) = &heard[1] else { panic!("{heard:?}") };
+            let StreamEvent::Element(element) = &heard[1] else {
+                panic!("{heard:?}")
+            };
             assert_eq!(
                 (element.name(), element.attr("b"), element.text().as_str()),
                 ("a", Some("/>"), "<<b>")

@@ -47,7 +47,8 @@ impl Tcp {
         let tcp = TcpStream::connect_timeout(&address, super::PATIENCE);
         let tcp = tcp.unwrap_or_else(|error| panic!("nobody answers at {address}: {error}"));
         tcp.set_nodelay(true).expect("a connected socket");
-        tcp.set_write_timeout(Some(super::PATIENCE)).expect("a connected socket");
+        tcp.set_write_timeout(Some(super::PATIENCE))
+            .expect("a connected socket");
         Self(Some(tcp))
     }
 
@@ -68,8 +69,11 @@ impl Pipe for Tcp {
 
     fn secure(mut self: Box<Self>, connector: &SslConnector, domain: &str) -> Box<dyn Pipe> {
         let tcp = self.0.take().expect("taken only here, with the pipe");
-        tcp.set_read_timeout(Some(super::PATIENCE)).expect("a connected socket");
-        Box::new(Tls(connector.connect(domain, tcp).expect("the certificate is for this domain")))
+        tcp.set_read_timeout(Some(super::PATIENCE))
+            .expect("a connected socket");
+        Box::new(Tls(connector
+            .connect(domain, tcp)
+            .expect("the certificate is for this domain")))
     }
 }
 
@@ -101,7 +105,9 @@ impl Pipe for Tls {
 
 /// Makes reads give up at the deadline. A timeout of zero would mean none.
 fn wait_until(tcp: &TcpStream, deadline: Instant) {
-    let left = deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
+    let left = deadline
+        .saturating_duration_since(Instant::now())
+        .max(Duration::from_millis(1));
     let _ = tcp.set_read_timeout(Some(left));
 }
 

@@ -18,10 +18,16 @@ impl Client {
     /// Connects as a component, and sends its handshake (XEP-0114 §3).
     pub fn component(address: SocketAddr, domain: &str, secret: &str) -> Self {
         let mut component = Self::connect(address);
-        component.say(&header("jabber:component:accept", &format!("to='{domain}'")));
+        component.say(&header(
+            "jabber:component:accept",
+            &format!("to='{domain}'"),
+        ));
         component.until(" id='");
         let proof = openssl::sha::sha1((component.until("'") + secret).as_bytes());
-        component.say(&format!("<handshake>{}</handshake>", data_encoding::HEXLOWER.encode(&proof)));
+        component.say(&format!(
+            "<handshake>{}</handshake>",
+            data_encoding::HEXLOWER.encode(&proof)
+        ));
         component
     }
 
@@ -47,26 +53,38 @@ impl Client {
 
     /// The same for the device `phone`. Returns the first answer.
     pub fn sasl2(&mut self, mechanism: &str, initial: &[u8], inline: &str) -> String {
-        self.say_sasl2(mechanism, initial, &format!("<user-agent id='phone'/>{inline}"));
+        self.say_sasl2(
+            mechanism,
+            initial,
+            &format!("<user-agent id='phone'/>{inline}"),
+        );
         self.ask("", &["</success>", "</failure>", "</challenge>"])
     }
 
     /// Sends a request of the type `set`, and reads up to the id of its answer.
     pub fn request(&mut self, attributes: &str, payload: &str) {
-        self.say(&format!("<iq type='set' id='request' {attributes}>{payload}</iq>"));
+        self.say(&format!(
+            "<iq type='set' id='request' {attributes}>{payload}</iq>"
+        ));
         self.until("id='request'");
     }
 
     /// Asks to join a room.
     pub fn join(&mut self, room: &str, nick: &str) {
-        self.say(&format!("<presence to='{room}/{nick}'><x xmlns='{}'/></presence>", ns::MUC));
+        self.say(&format!(
+            "<presence to='{room}/{nick}'><x xmlns='{}'/></presence>",
+            ns::MUC
+        ));
     }
 
     /// Sends text, and reads until one of `ends` has arrived. Returns all unread text.
     #[track_caller]
     pub fn ask(&mut self, text: &str, ends: &[&str]) -> String {
         self.say(text);
-        let (mut read, deadline) = (std::mem::take(&mut self.unread), Instant::now() + crate::WAIT_TIME_MAX);
+        let (mut read, deadline) = (
+            std::mem::take(&mut self.unread),
+            Instant::now() + crate::WAIT_TIME_MAX,
+        );
         while !ends.iter().any(|end| read.contains(end)) {
             match self.pipe.as_mut().map(|pipe| pipe.receive(deadline)) {
                 Some(Received::Bytes(bytes)) => read += &String::from_utf8_lossy(&bytes),
@@ -87,5 +105,8 @@ impl Client {
 }
 
 fn header(namespace: &str, attributes: &str) -> String {
-    format!("<stream:stream xmlns='{namespace}' xmlns:stream='{}' version='1.0' {attributes}>", ns::STREAM)
+    format!(
+        "<stream:stream xmlns='{namespace}' xmlns:stream='{}' version='1.0' {attributes}>",
+        ns::STREAM
+    )
 }

@@ -37,8 +37,18 @@ impl PlatformProbe {
         let colleague = bare(&addresses[user ^ 1]).to_owned();
         let room = format!("{}@{conference}", GROUPS[user / 2]);
         let wall = WallProbe::new(user, addresses, conference);
-        let unread = (user % 2 == 1).then(|| UnreadProbe::new(bare(&addresses[user]), &colleague, &room));
-        Self { loses_markers: false, colleague, room, user, is_in_room: false, turn: 0, wall, unread }
+        let unread =
+            (user % 2 == 1).then(|| UnreadProbe::new(bare(&addresses[user]), &colleague, &room));
+        Self {
+            loses_markers: false,
+            colleague,
+            room,
+            user,
+            is_in_room: false,
+            turn: 0,
+            wall,
+            unread,
+        }
     }
 
     /// The first stanzas of a new session.
@@ -54,7 +64,9 @@ impl PlatformProbe {
         let (colleague, room, user, turn) = (&self.colleague, &self.room, &self.user, &self.turn);
         let mut stanzas = Vec::from(self.wall.compose(*turn));
         if !self.is_in_room {
-            stanzas.push(format!("<presence to='{room}/n{user}'><x xmlns='{MUC}'/></presence>"));
+            stanzas.push(format!(
+                "<presence to='{room}/n{user}'><x xmlns='{MUC}'/></presence>"
+            ));
         }
         match &mut self.unread {
             Some(unread) => stanzas.extend(unread.compose(*turn)),
@@ -82,7 +94,9 @@ impl PlatformProbe {
         {
             self.is_in_room = attribute(xml, "type").is_empty();
         }
-        self.unread.iter_mut().for_each(|unread| unread.receive(xml));
+        self.unread
+            .iter_mut()
+            .for_each(|unread| unread.receive(xml));
         self.wall.receive(xml)
     }
 
@@ -93,7 +107,10 @@ impl PlatformProbe {
 
     /// The lists of conversations that were wrong.
     pub fn unread_violations(&self) -> Vec<String> {
-        self.unread.iter().flat_map(UnreadProbe::violations).collect()
+        self.unread
+            .iter()
+            .flat_map(UnreadProbe::violations)
+            .collect()
     }
 }
 
@@ -127,7 +144,8 @@ fn publication(node: &str, item: &str, access: &str) -> String {
          <field var='pubsub#access_model'><value>{access}</value></field>\
          <field var='pubsub#max_items'><value>max</value></field>"
     );
-    let options =
-        format!("<publish-options><x xmlns='jabber:x:data' type='submit'>{fields}</x></publish-options>");
+    let options = format!(
+        "<publish-options><x xmlns='jabber:x:data' type='submit'>{fields}</x></publish-options>"
+    );
     format!("<pubsub xmlns='{PUBSUB}'><publish node='{node}'>{item}</publish>{options}</pubsub>")
 }

@@ -16,9 +16,15 @@ pub(super) fn write(kind: &str, to: &str, turn: usize) -> String {
     if !turn.is_multiple_of(5) {
         return message(kind, to, &format!("{TEXT}{turn}"), "<body>Hist!</body>");
     }
-    let reaction =
-        format!("<reactions xmlns='urn:xmpp:reactions:0' id='{TEXT}2'><reaction>👍</reaction></reactions>");
-    message(kind, to, "reaction", &format!("{reaction}<store xmlns='urn:xmpp:hints'/>"))
+    let reaction = format!(
+        "<reactions xmlns='urn:xmpp:reactions:0' id='{TEXT}2'><reaction>👍</reaction></reactions>"
+    );
+    message(
+        kind,
+        to,
+        "reaction",
+        &format!("{reaction}<store xmlns='urn:xmpp:hints'/>"),
+    )
 }
 
 #[derive(Default)]
@@ -89,7 +95,11 @@ impl UnreadProbe {
             archive: archive.into(),
             ..Conversation::default()
         });
-        Self { account: account.into(), conversations, ..Self::default() }
+        Self {
+            account: account.into(),
+            conversations,
+            ..Self::default()
+        }
     }
 
     pub fn begin_session(&mut self) {
@@ -108,10 +118,18 @@ impl UnreadProbe {
     /// Reads by a marker (XEP-0333), a published position (XEP-0490) or a reply. The first two leave the newest text unread.
     fn mark_read(&mut self, round: usize) -> Option<String> {
         let conversation = &mut self.conversations[round % 2];
-        let Conversation { peer, archive, received, .. } = &*conversation;
+        let Conversation {
+            peer,
+            archive,
+            received,
+            ..
+        } = &*conversation;
         let (mut target, archive_id) = received.iter().nth_back(1)?.clone();
-        let (kind, marked) =
-            if peer == archive { ("groupchat", archive_id.to_string()) } else { ("chat", target.clone()) };
+        let (kind, marked) = if peer == archive {
+            ("groupchat", archive_id.to_string())
+        } else {
+            ("chat", target.clone())
+        };
         let mut id = format!("marker-{round}");
         let stanza = match round % 5 {
             0 => {
@@ -128,21 +146,42 @@ impl UnreadProbe {
             _ => {
                 let position =
                     format!("<stanza-id xmlns='urn:xmpp:sid:0' by='{archive}' id='{archive_id}'/>");
-                let item =
-                    format!("<item id='{peer}'><displayed xmlns='{MDS}'>{position}</displayed></item>");
-                iq("set", &self.account, &id, &publication(MDS, &item, "whitelist"))
+                let item = format!(
+                    "<item id='{peer}'><displayed xmlns='{MDS}'>{position}</displayed></item>"
+                );
+                iq(
+                    "set",
+                    &self.account,
+                    &id,
+                    &publication(MDS, &item, "whitelist"),
+                )
             }
         };
-        conversation.markers.push(Marker { id, target, session: self.session, lists: self.lists.len() });
+        conversation.markers.push(Marker {
+            id,
+            target,
+            session: self.session,
+            lists: self.lists.len(),
+        });
         Some(stanza)
     }
 
     fn request_list(&mut self, is_final: bool) -> String {
         let received = self.conversations.each_ref().map(|it| it.received.len());
-        self.lists.push(List { session: self.session, received, is_final, ..List::default() });
+        self.lists.push(List {
+            session: self.session,
+            received,
+            is_final,
+            ..List::default()
+        });
         self.is_waiting = true;
         let id = format!("list-{}", self.lists.len());
-        iq("get", &self.account, &id, "<inbox xmlns='urn:xmpp:inbox:1' messages='false'/>")
+        iq(
+            "get",
+            &self.account,
+            &id,
+            "<inbox xmlns='urn:xmpp:inbox:1' messages='false'/>",
+        )
     }
 
     pub fn query_final_state(&mut self) -> Option<String> {
@@ -153,7 +192,11 @@ impl UnreadProbe {
             return Some(self.request_list(true));
         };
         self.is_waiting = true;
-        let after = conversation.after.as_ref().map(|id| format!("<after>{id}</after>")).unwrap_or_default();
+        let after = conversation
+            .after
+            .as_ref()
+            .map(|id| format!("<after>{id}</after>"))
+            .unwrap_or_default();
         Some(iq(
             "set",
             &conversation.archive,
@@ -163,71 +206,118 @@ impl UnreadProbe {
     }
 
     pub fn is_done(&self) -> bool {
-        self.lists.last().is_some_and(|list| list.is_final && list.is_complete)
+        self.lists
+            .last()
+            .is_some_and(|list| list.is_final && list.is_complete)
     }
 
     pub fn receive(&mut self, xml: &str) {
         let (id, is_error) = (attribute(xml, "id"), attribute(xml, "type") == "error");
         // A new session can get the result of an older session's request, without the entries.
-        let is_current = self.lists.last().is_some_and(|list| list.session == self.session);
+        let is_current = self
+            .lists
+            .last()
+            .is_some_and(|list| list.session == self.session);
         let ends_list = is_current && id == format!("list-{}", self.lists.len());
         self.is_waiting &= !ends_list && id != "page";
         if is_error {
             self.refused.insert(id.to_owned());
         } else if id == "page" || inner(xml, "<result", "queryid") == Some("page") {
             let open = self.conversations.iter_mut().find(|it| !it.is_archive_read);
-            open.into_iter().for_each(|conversation| conversation.receive_page(xml));
+            open.into_iter()
+                .for_each(|conversation| conversation.receive_page(xml));
         } else if id.starts_with(TEXT) {
             let from = bare(attribute(xml, "from"));
             for conversation in self.conversations.iter_mut().filter(|it| it.peer == from) {
-                conversation.received.extend(number(xml, "<stanza-id", "id").map(|it| (id.to_owned(), it)));
+                conversation
+                    .received
+                    .extend(number(xml, "<stanza-id", "id").map(|it| (id.to_owned(), it)));
             }
         } else if let Some(list) = self.lists.last_mut().filter(|list| list.total.is_none()) {
             let counts = number(xml, "<entry", "id").zip(number(xml, "<entry", "unread"));
-            list.entries.extend(inner(xml, "<entry", "jid").map(str::to_owned).zip(counts));
+            list.entries
+                .extend(inner(xml, "<entry", "jid").map(str::to_owned).zip(counts));
             if ends_list {
                 list.total = number(xml, "<fin", "all-unread");
-                list.is_complete = list.total.is_some() && inner(xml, "<fin", "complete") != Some("false");
+                list.is_complete =
+                    list.total.is_some() && inner(xml, "<fin", "complete") != Some("false");
             }
         }
     }
 
     pub fn violations(&self) -> Vec<String> {
         if !self.is_done() {
-            return vec![format!("{} could not read its archives and its list", self.account)];
+            return vec![format!(
+                "{} could not read its archives and its list",
+                self.account
+            )];
         }
         let mut found = vec![];
         for (number, list) in (1..).zip(&self.lists) {
             let sum: u64 = list.entries.values().map(|(_, unread)| unread).sum();
             let wrong = list.total.filter(|total| *total != sum);
-            found.extend(
-                wrong.map(|total| format!("list {number} has the total {total}, and entries with {sum}")),
-            );
+            found.extend(wrong.map(|total| {
+                format!("list {number} has the total {total}, and entries with {sum}")
+            }));
         }
         found.extend((0..2).flat_map(|index| self.wrong_counts(index)));
-        found.iter().map(|what| format!("{}: {what}", self.account)).collect()
+        found
+            .iter()
+            .map(|what| format!("{}: {what}", self.account))
+            .collect()
     }
 
     fn wrong_counts(&self, index: usize) -> Vec<String> {
-        let Conversation { peer, archive, received, markers, archived, .. } = &self.conversations[index];
-        let (is_room, all) = (peer == archive, BTreeSet::from_iter(archived.values().copied()));
-        let texts = BTreeSet::from_iter(archived.iter().filter(|it| it.0.starts_with(TEXT)).map(|it| *it.1));
+        let Conversation {
+            peer,
+            archive,
+            received,
+            markers,
+            archived,
+            ..
+        } = &self.conversations[index];
+        let (is_room, all) = (
+            peer == archive,
+            BTreeSet::from_iter(archived.values().copied()),
+        );
+        let texts = BTreeSet::from_iter(
+            archived
+                .iter()
+                .filter(|it| it.0.starts_with(TEXT))
+                .map(|it| *it.1),
+        );
         let (mut found, mut markers) = (vec![], markers.iter().peekable());
         // A marker that was refused, or whose session has ended, may have had an effect or not.
         let mut positions = BTreeSet::from([0]);
-        for (number, list) in (1..).zip(&self.lists).filter(|(_, list)| list.total.is_some()) {
+        for (number, list) in (1..)
+            .zip(&self.lists)
+            .filter(|(_, list)| list.total.is_some())
+        {
             while let Some(marker) = markers.next_if(|marker| marker.lists < number) {
                 let stored = archived.get(&marker.target).copied();
-                let seen = || received.iter().find(|it| it.0 == marker.target).map(|it| it.1);
-                let Some(new) = stored.or_else(seen) else { continue };
+                let seen = || {
+                    received
+                        .iter()
+                        .find(|it| it.0 == marker.target)
+                        .map(|it| it.1)
+                };
+                let Some(new) = stored.or_else(seen) else {
+                    continue;
+                };
                 let moved = Vec::from_iter(positions.iter().map(|old| new.max(*old)));
-                if stored.is_some() && marker.session == list.session && !self.refused.contains(&marker.id) {
+                if stored.is_some()
+                    && marker.session == list.session
+                    && !self.refused.contains(&marker.id)
+                {
                     positions.clear();
                 }
                 positions.extend(moved);
             }
             let (last, unread) = list.entries.get(peer).copied().unwrap_or_default();
-            let known = received[..list.received[index]].iter().map(|it| &it.1).rfind(|id| all.contains(id));
+            let known = received[..list.received[index]]
+                .iter()
+                .map(|it| &it.1)
+                .rfind(|id| all.contains(id));
             let newest = if list.is_final { all.last() } else { known };
             if newest.is_some_and(|newest| last < *newest) && (list.is_complete || !is_room) {
                 found.push(format!(
@@ -236,15 +326,25 @@ impl UnreadProbe {
             }
             let count_max = if is_room { 100 } else { 1_000 };
             let count = |read: &u64| {
-                texts.range(read + 1..).take_while(|id| **id <= last).take(count_max).count() as u64
+                texts
+                    .range(read + 1..)
+                    .take_while(|id| **id <= last)
+                    .take(count_max)
+                    .count() as u64
             };
             let right = Vec::from_iter(positions.iter().map(count));
             // The death of all nodes can lose an unacknowledged message that a list has shown.
             if !right.contains(&unread) && (list.is_final || all.contains(&last)) {
-                found.push(format!("list {number} counts {unread} for {peer}, in place of {right:?}"));
+                found.push(format!(
+                    "list {number} counts {unread} for {peer}, in place of {right:?}"
+                ));
             }
         }
-        found.extend(texts.is_empty().then(|| format!("{peer} has written nothing, so no count was tested")));
+        found.extend(
+            texts
+                .is_empty()
+                .then(|| format!("{peer} has written nothing, so no count was tested")),
+        );
         found
     }
 }
@@ -253,12 +353,18 @@ impl Conversation {
     /// Records an entry or the end of a page of the archive.
     fn receive_page(&mut self, xml: &str) {
         if let Some((_, forwarded)) = xml.split_once("<forwarded") {
-            let id =
-                inner(forwarded, "<message", "id").filter(|id| id.starts_with(TEXT) || id.starts_with(REPLY));
+            let id = inner(forwarded, "<message", "id")
+                .filter(|id| id.starts_with(TEXT) || id.starts_with(REPLY));
             let id = id.filter(|_| inner(forwarded, "<message", "type") != Some("error"));
-            return self.archived.extend(id.map(str::to_owned).zip(number(xml, "<result", "id")));
+            return self
+                .archived
+                .extend(id.map(str::to_owned).zip(number(xml, "<result", "id")));
         }
-        self.after = xml.split_once("<last>").and_then(|(_, rest)| rest.split('<').next()).map(str::to_owned);
-        self.is_archive_read = self.after.is_none() || inner(xml, "<fin", "complete") == Some("true");
+        self.after = xml
+            .split_once("<last>")
+            .and_then(|(_, rest)| rest.split('<').next())
+            .map(str::to_owned);
+        self.is_archive_read =
+            self.after.is_none() || inner(xml, "<fin", "complete") == Some("true");
     }
 }

@@ -20,7 +20,13 @@ fn mark(user: usize) -> String {
 impl WallProbe {
     pub fn new(user: usize, addresses: &[String; USERS], conference: &str) -> Self {
         let lobby = format!("open-lobby@{conference}");
-        Self { user, addresses: addresses.clone(), lobby, was_refused: false, crossings: vec![] }
+        Self {
+            user,
+            addresses: addresses.clone(),
+            lobby,
+            was_refused: false,
+            crossings: vec![],
+        }
     }
 
     /// Publishes a presence, a vCard and a public nickname.
@@ -29,7 +35,12 @@ impl WallProbe {
         let nick = format!("<item id='current'><nick xmlns='{NICK}'>{mark}</nick></item>");
         vec![
             format!("<presence><status>{mark}</status></presence>"),
-            iq("set", account, "vcard", &format!("<vCard xmlns='vcard-temp'><FN>{mark}</FN></vCard>")),
+            iq(
+                "set",
+                account,
+                "vcard",
+                &format!("<vCard xmlns='vcard-temp'><FN>{mark}</FN></vCard>"),
+            ),
             iq("set", account, "nick", &publication(NICK, &nick, "open")),
         ]
     }
@@ -39,10 +50,14 @@ impl WallProbe {
         let Self { user, lobby, .. } = self;
         let (other, mark) = (user ^ 2, mark(*user));
         let (client, account) = (&self.addresses[other], bare(&self.addresses[other]));
-        let (body, status) = (format!("<body>{mark}</body>"), format!("<status>{mark}</status>"));
+        let (body, status) = (
+            format!("<body>{mark}</body>"),
+            format!("<status>{mark}</status>"),
+        );
         let call = format!("<propose xmlns='urn:xmpp:jingle-message:0' id='{turn}'/>");
-        let invitation =
-            format!("<x xmlns='{MUC}#user'><invite to='{account}'><reason>{mark}</reason></invite></x>");
+        let invitation = format!(
+            "<x xmlns='{MUC}#user'><invite to='{account}'><reason>{mark}</reason></invite></x>"
+        );
         let direct = match turn % 10 {
             0 => message("headline", client, "headline", &body),
             1 => message("chat", account, "chat", &body),
@@ -71,7 +86,12 @@ impl WallProbe {
             3 => message("chat", &format!("{lobby}/n{other}"), "private", &body),
             4 => message("normal", lobby, "mediated", &invitation),
             5 => format!("<presence to='{lobby}/n{user}' type='unavailable'>{status}</presence>"),
-            6 => iq("set", lobby, "history", &archive_query("history", "<max>3</max><before/>")),
+            6 => iq(
+                "set",
+                lobby,
+                "history",
+                &archive_query("history", "<max>3</max><before/>"),
+            ),
             _ => message("groupchat", lobby, "groupchat", &body),
         };
         [direct, in_lobby]
@@ -79,18 +99,29 @@ impl WallProbe {
 
     pub fn receive(&mut self, xml: &str) -> Option<String> {
         let from = bare(attribute(xml, "from"));
-        let is_from_other = [2, 3].iter().any(|bits| from == bare(&self.addresses[self.user ^ bits]));
+        let is_from_other = [2, 3]
+            .iter()
+            .any(|bits| from == bare(&self.addresses[self.user ^ bits]));
         // The server itself sends these types in the name of the other user.
-        let is_by_server = matches!(attribute(xml, "type"), "error" | "unavailable" | "unsubscribed");
+        let is_by_server = matches!(
+            attribute(xml, "type"),
+            "error" | "unavailable" | "unsubscribed"
+        );
         self.was_refused |= is_from_other && xml.contains("<policy-violation");
         if xml.contains(&mark(self.user ^ 2)) || is_from_other && !is_by_server {
-            self.crossings.push(format!("{} receives {xml}", self.addresses[self.user]));
+            self.crossings
+                .push(format!("{} receives {xml}", self.addresses[self.user]));
         }
         // A new room waits for its configuration (XEP-0045 §10.1.2). A persistent room keeps the messages of both groups.
         (from == self.lobby && xml.contains("code='201'")).then(|| {
             let field = "<field var='muc#roomconfig_persistentroom'><value>1</value></field>";
             let form = format!("<x xmlns='jabber:x:data' type='submit'>{field}</x>");
-            iq("set", from, "open", &format!("<query xmlns='{MUC}#owner'>{form}</query>"))
+            iq(
+                "set",
+                from,
+                "open",
+                &format!("<query xmlns='{MUC}#owner'>{form}</query>"),
+            )
         })
     }
 

@@ -62,12 +62,20 @@ pub struct Used {
 
 impl World {
     fn next_in_script(&self) -> Option<&(Event, RangeInclusive<u32>)> {
-        let Used { planned, faults, repairs } = self.used;
-        self.bounds.script.get(usize::from(u8::from(planned) + faults + repairs))
+        let Used {
+            planned,
+            faults,
+            repairs,
+        } = self.used;
+        self.bounds
+            .script
+            .get(usize::from(u8::from(planned) + faults + repairs))
     }
 
     fn scripted_events(&self, events: &mut Vec<Event>) {
-        let Some((event, rounds)) = self.next_in_script() else { return events.push(Event::Continue) };
+        let Some((event, rounds)) = self.next_in_script() else {
+            return events.push(Event::Continue);
+        };
         let round = self.round - START;
         events.extend(rounds.contains(&round).then_some(*event));
         events.extend((round <= *rounds.end()).then_some(Event::Continue));
@@ -78,11 +86,15 @@ impl World {
     }
 
     fn may_repair(&self) -> bool {
-        self.used.repairs < self.bounds.repairs && self.round <= REPAIR_ROUND_MAX && !self.faults.is_empty()
+        self.used.repairs < self.bounds.repairs
+            && self.round <= REPAIR_ROUND_MAX
+            && !self.faults.is_empty()
     }
 
     fn possible_operation(&self) -> Option<Planned> {
-        self.bounds.planned.filter(|_| !self.used.planned && self.round <= FAULT_ROUND_MAX)
+        self.bounds
+            .planned
+            .filter(|_| !self.used.planned && self.round <= FAULT_ROUND_MAX)
     }
 
     /// Whether the bounds permit a further deviation.
@@ -108,7 +120,11 @@ impl World {
 
         if self.may_fail() {
             let faults = self.possible_faults().into_iter();
-            events.extend(faults.filter(|fault| !self.faults.contains(fault)).map(Event::Fail));
+            events.extend(
+                faults
+                    .filter(|fault| !self.faults.contains(fault))
+                    .map(Event::Fail),
+            );
         }
         if self.may_repair() {
             events.extend(self.faults.iter().copied().map(Event::Repair));
@@ -116,7 +132,11 @@ impl World {
         match self.possible_operation() {
             Some(Planned::Join) => events.push(Event::Join),
             Some(Planned::Drain) => {
-                events.extend((0..self.nodes.len()).filter(|node| self.runs(*node)).map(Event::Drain));
+                events.extend(
+                    (0..self.nodes.len())
+                        .filter(|node| self.runs(*node))
+                        .map(Event::Drain),
+                );
             }
             None => {}
         }
@@ -145,8 +165,11 @@ impl World {
             faults.extend(of_node(node));
         }
         if self.runs(node) && from != to {
-            let timeout =
-                if [from, to].contains(&STORE) { Fault::Timeout(node) } else { Fault::Reset(to, from) };
+            let timeout = if [from, to].contains(&STORE) {
+                Fault::Timeout(node)
+            } else {
+                Fault::Reset(to, from)
+            };
             faults.extend([Fault::Stall(from, to), timeout]);
         }
         faults
@@ -164,7 +187,10 @@ impl World {
         self.used.planned |= matches!(event, Event::Join | Event::Drain(_));
 
         // The faults decide again which messages wait.
-        for message in take(&mut self.delayed).into_iter().chain(take(&mut self.queue)) {
+        for message in take(&mut self.delayed)
+            .into_iter()
+            .chain(take(&mut self.queue))
+        {
             self.post(message.from, message.to, message.body);
         }
     }

@@ -39,12 +39,16 @@ impl World {
     /// Whether the node's view has the peer as a member that is not down.
     pub fn wants_link(&self, node: usize, peer: usize) -> bool {
         let member = self.view(node).member_of(incarnation(peer));
-        self.nodes[node].name != self.nodes[peer].name && member.is_some_and(|it| it.state != State::Down)
+        self.nodes[node].name != self.nodes[peer].name
+            && member.is_some_and(|it| it.state != State::Down)
     }
 
     /// Whether the network works in both directions.
     pub fn is_open(&self, node: usize, peer: usize) -> bool {
-        !self.faults.iter().any(|fault| fault.blocks(node, peer) || fault.blocks(peer, node))
+        !self
+            .faults
+            .iter()
+            .any(|fault| fault.blocks(node, peer) || fault.blocks(peer, node))
     }
 
     /// Tries to establish a missing link. The handshake takes no time.
@@ -68,14 +72,26 @@ impl World {
 
     fn connect(&mut self, node: usize, peer: usize) {
         let answered = self.nodes[node].links[peer].answered;
-        self.nodes[node].links[peer] =
-            Link { is_up: true, heard: self.now(node), answered, ..Link::default() };
+        self.nodes[node].links[peer] = Link {
+            is_up: true,
+            heard: self.now(node),
+            answered,
+            ..Link::default()
+        };
         self.drop_frames(node, peer);
 
         let epoch = self.view(node).epoch;
-        self.send(node, peer, Frame::Input(Input::EpochKnown(incarnation(node), epoch)));
+        self.send(
+            node,
+            peer,
+            Frame::Input(Input::EpochKnown(incarnation(node), epoch)),
+        );
         if epoch > self.view(peer).epoch {
-            self.send(node, peer, Frame::Input(Input::ViewReported(self.view(node).clone())));
+            self.send(
+                node,
+                peer,
+                Frame::Input(Input::ViewReported(self.view(node).clone())),
+            );
         }
         self.step(node, Input::Up(incarnation(peer)));
     }
@@ -168,13 +184,26 @@ impl World {
         let own = &self.nodes[node];
         let is_heard = own.links[peer].unanswered < UNANSWERED_MAX;
         // At time zero, no resignation has taken effect.
-        let at = if self.bounds.has(Fence::Resignation) { own.stepped_at } else { Duration::ZERO };
-        let promises = own.membership.promises(incarnation(peer), at) || !self.bounds.has(Fence::BindingVote);
-        self.send(node, peer, Frame::Pong((is_heard && promises).then_some(sent)));
+        let at = if self.bounds.has(Fence::Resignation) {
+            own.stepped_at
+        } else {
+            Duration::ZERO
+        };
+        let promises =
+            own.membership.promises(incarnation(peer), at) || !self.bounds.has(Fence::BindingVote);
+        self.send(
+            node,
+            peer,
+            Frame::Pong((is_heard && promises).then_some(sent)),
+        );
     }
 
     fn count_promise(&mut self, node: usize, peer: usize, sent: Duration) {
-        let since = if self.bounds.has(Fence::PingTime) { sent } else { self.now(node) };
+        let since = if self.bounds.has(Fence::PingTime) {
+            sent
+        } else {
+            self.now(node)
+        };
         if self.nodes[node].links[peer].known_epoch <= self.view(node).epoch
             || !self.bounds.has(Fence::PongEpoch)
         {

@@ -90,7 +90,14 @@ impl World {
 
         let own = self.view(node).member_of(incarnation(node));
         let is_drained = own.is_some_and(|own| own.state == State::Draining);
-        self.step(node, if is_drained { Input::DesiredState(DesiredState::Gone) } else { Input::Tick });
+        self.step(
+            node,
+            if is_drained {
+                Input::DesiredState(DesiredState::Gone)
+            } else {
+                Input::Tick
+            },
+        );
     }
 
     /// Tells a node what its link and gossip know about a peer. Gossip passes at once, also through a third node.
@@ -99,8 +106,16 @@ impl World {
         let gossiped = self.bounds.has_gossip.then(|| {
             let alive = self.runs(peer) && (0..self.nodes.len()).any(relays);
             let theirs = &self.nodes[peer].membership;
-            let missing = if alive { theirs.missing(self.now(peer)) } else { 0 };
-            GossipEntry { alive, missing, register: Some(theirs.is_register_up()) }
+            let missing = if alive {
+                theirs.missing(self.now(peer))
+            } else {
+                0
+            };
+            GossipEntry {
+                alive,
+                missing,
+                register: Some(theirs.is_register_up()),
+            }
         });
 
         let link = self.nodes[node].links[peer];
@@ -148,22 +163,60 @@ impl World {
         let by = incarnation(node);
         match effect {
             Effect::Load => self.call(node, Request::Load),
-            Effect::Claim { epoch, requested_at } => self.call(node, Request::Claim { epoch, requested_at }),
-            Effect::Propose { expected, view } => {
-                self.call(node, Request::Propose { expected, view: Arc::new(view) })
-            }
+            Effect::Claim {
+                epoch,
+                requested_at,
+            } => self.call(
+                node,
+                Request::Claim {
+                    epoch,
+                    requested_at,
+                },
+            ),
+            Effect::Propose { expected, view } => self.call(
+                node,
+                Request::Propose {
+                    expected,
+                    view: Arc::new(view),
+                },
+            ),
             Effect::ForwardProposal { to, view } => {
-                self.send(node, index(to), Frame::Input(Input::ProposalForwarded(view)));
+                self.send(
+                    node,
+                    index(to),
+                    Frame::Input(Input::ProposalForwarded(view)),
+                );
             }
             Effect::Adopt { view, broadcast } => self.adopt(node, view, broadcast),
             Effect::RequestVotes { suspect } if !self.bounds.has(Fence::Majority) => {
                 let epoch = self.view(node).epoch;
-                self.forge(node, |by| Input::Voted { by, epoch, suspect, agree: true });
+                self.forge(node, |by| Input::Voted {
+                    by,
+                    epoch,
+                    suspect,
+                    agree: true,
+                });
             }
-            Effect::RequestVotes { suspect } => self.broadcast(node, &Input::VoteRequested { by, suspect }),
-            Effect::Vote { to, epoch, suspect, agree } => {
+            Effect::RequestVotes { suspect } => {
+                self.broadcast(node, &Input::VoteRequested { by, suspect })
+            }
+            Effect::Vote {
+                to,
+                epoch,
+                suspect,
+                agree,
+            } => {
                 let agree = agree || !self.bounds.has(Fence::Promise);
-                self.send(node, index(to), Frame::Input(Input::Voted { by, epoch, suspect, agree }));
+                self.send(
+                    node,
+                    index(to),
+                    Frame::Input(Input::Voted {
+                        by,
+                        epoch,
+                        suspect,
+                        agree,
+                    }),
+                );
             }
             Effect::Reset(peer) => self.close(node, index(peer)),
             Effect::Evicted | Effect::Replaced | Effect::Refused(_) => self.end(node),
@@ -204,6 +257,9 @@ impl World {
         }
 
         self.seen.departure |= self.nodes[node].membership.left();
-        self.nodes[node] = Node { has_ended: true, ..Node::new(self.nodes[node].name, node) };
+        self.nodes[node] = Node {
+            has_ended: true,
+            ..Node::new(self.nodes[node].name, node)
+        };
     }
 }

@@ -29,7 +29,11 @@ impl World {
             Some(Fence::WaitAfterChange) => self.changes_only_voters(node, &input),
             _ => false,
         };
-        if is_backdated { self.handle_backdated(node, input) } else { self.handle(node, input) }
+        if is_backdated {
+            self.handle_backdated(node, input)
+        } else {
+            self.handle(node, input)
+        }
     }
 
     /// Whether the input changes the voters and adds no member. Backdating would make a new member seem silent.
@@ -39,7 +43,10 @@ impl World {
 
         let (old, new) = (self.view(node), trial.view());
         old.voters().count() != new.voters().count()
-            && new.members.iter().all(|member| old.member_of(member.incarnation).is_some())
+            && new
+                .members
+                .iter()
+                .all(|member| old.member_of(member.incarnation).is_some())
     }
 
     /// Handles an input at time zero: no lease has expired then, and a wait that begins then ends too early.
@@ -51,7 +58,12 @@ impl World {
         membership.handle(input, time, &mut effects);
 
         // A status of the node itself only advances its clock. One jump would look like a pause.
-        let idle = Input::PeerStatus { peer: incarnation(node), heard: time, answered: time, gossiped: None };
+        let idle = Input::PeerStatus {
+            peer: incarnation(node),
+            heard: time,
+            answered: time,
+            gossiped: None,
+        };
         while time < now {
             time = now.min(time + CLOCK_STEP);
             membership.handle(idle.clone(), time, &mut effects);
@@ -63,6 +75,8 @@ impl World {
     pub fn keeps_lease(&self, node: usize) -> bool {
         // Such a node has voted against itself.
         !self.bounds.has(Fence::LeaseGivenUp)
-            && !self.nodes[node].membership.promises(incarnation(node), Duration::ZERO)
+            && !self.nodes[node]
+                .membership
+                .promises(incarnation(node), Duration::ZERO)
     }
 }

@@ -54,31 +54,95 @@ const UNNOTICED_DEPARTURE: Script = &[
     (Repair(Crash(0)), 1..=2),
 ];
 /// Node 0 misses that it is no longer the only voter. A new process of node 1 does not know of that change, and removes it.
-const RESTART_OF_SECOND_VOTER: Script =
-    &[(Join, 0..=0), (Fail(Isolate(0)), 2..=3), (Fail(Crash(1)), 3..=4), (Repair(Crash(1)), 4..=4)];
+const RESTART_OF_SECOND_VOTER: Script = &[
+    (Join, 0..=0),
+    (Fail(Isolate(0)), 2..=3),
+    (Fail(Crash(1)), 3..=4),
+    (Repair(Crash(1)), 4..=4),
+];
 
 /// Explores all scenarios. Panics unless exactly the omissions of necessary fences have a counterexample.
 pub fn check_all() {
     let join = Some(Planned::Join);
     let drain = Some(Planned::Drain);
-    let cut = Views { first: Some(Cut(0, 1)), faults: 2, ..TWO };
+    let cut = Views {
+        first: Some(Cut(0, 1)),
+        faults: 2,
+        ..TWO
+    };
 
     let omissions = [
         (Fence::Promise, THREE),
         (Fence::BindingVote, Views { repairs: 2, ..cut }),
         (Fence::Majority, THREE),
-        (Fence::CompareAndSet, Views { planned: drain, ..THREE }),
+        (
+            Fence::CompareAndSet,
+            Views {
+                planned: drain,
+                ..THREE
+            },
+        ),
         (Fence::ExclusiveKey, TWO),
-        (Fence::KeyEpoch, Views { script: KEY_AFTER_THIRD_VOTER, ..TWO }),
-        (Fence::FutureVoters, Views { nodes: 1, script: RESTART_OF_SECOND_VOTER, ..TWO }),
+        (
+            Fence::KeyEpoch,
+            Views {
+                script: KEY_AFTER_THIRD_VOTER,
+                ..TWO
+            },
+        ),
+        (
+            Fence::FutureVoters,
+            Views {
+                nodes: 1,
+                script: RESTART_OF_SECOND_VOTER,
+                ..TWO
+            },
+        ),
         (Fence::Expiry, THREE),
-        (Fence::PingTime, Views { repairs: 1, is_fine: true, ..TWO }),
-        (Fence::ClockSpeed, Views { has_drift: true, ..THREE }),
+        (
+            Fence::PingTime,
+            Views {
+                repairs: 1,
+                is_fine: true,
+                ..TWO
+            },
+        ),
+        (
+            Fence::ClockSpeed,
+            Views {
+                has_drift: true,
+                ..THREE
+            },
+        ),
         (Fence::KeyOnlyExtends, Views { repairs: 1, ..cut }),
-        (Fence::WaitAfterChange, Views { script: KEY_BEFORE_THIRD_VOTER, ..TWO }),
-        (Fence::LeaseGivenUp, Views { planned: drain, ..TWO }),
-        (Fence::Resignation, Views { script: UNNOTICED_DEPARTURE, ..THREE }),
-        (Fence::VoteEpoch, Views { script: LATE_VOTE, ..THREE }),
+        (
+            Fence::WaitAfterChange,
+            Views {
+                script: KEY_BEFORE_THIRD_VOTER,
+                ..TWO
+            },
+        ),
+        (
+            Fence::LeaseGivenUp,
+            Views {
+                planned: drain,
+                ..TWO
+            },
+        ),
+        (
+            Fence::Resignation,
+            Views {
+                script: UNNOTICED_DEPARTURE,
+                ..THREE
+            },
+        ),
+        (
+            Fence::VoteEpoch,
+            Views {
+                script: LATE_VOTE,
+                ..THREE
+            },
+        ),
     ];
     for (fence, scenario) in omissions {
         // The same bounds are safe with the fence, so its omission causes the counterexample.
@@ -87,20 +151,79 @@ pub fn check_all() {
     }
 
     // `docs/testing.md` explains why these two rules are redundant with three nodes.
-    Views { without: Some(Fence::PongEpoch), nodes: 3, planned: drain, ..cut }.check();
-    Views { without: Some(Fence::KnownVoters), nodes: 1, planned: join, ..TWO }.check();
+    Views {
+        without: Some(Fence::PongEpoch),
+        nodes: 3,
+        planned: drain,
+        ..cut
+    }
+    .check();
+    Views {
+        without: Some(Fence::KnownVoters),
+        nodes: 1,
+        planned: join,
+        ..TWO
+    }
+    .check();
 
     let scenarios = [
-        Views { repairs: 1, is_fine: true, has_drift: true, ..TWO },
-        Views { repairs: 1, is_fine: true, ..THREE },
-        Views { faults: 2, has_drift: true, ..TWO },
-        Views { faults: 2, has_drift: true, ..THREE },
-        Views { faults: 2, repairs: 1, has_gossip: true, ..TWO },
-        Views { faults: 2, repairs: 1, has_gossip: true, ..THREE },
-        Views { faults: 2, planned: drain, ..TWO },
-        Views { faults: 2, planned: drain, has_gossip: true, ..THREE },
-        Views { faults: 2, repairs: 1, planned: join, nodes: 1, ..TWO },
-        Views { faults: 2, planned: join, has_gossip: true, ..TWO },
+        Views {
+            repairs: 1,
+            is_fine: true,
+            has_drift: true,
+            ..TWO
+        },
+        Views {
+            repairs: 1,
+            is_fine: true,
+            ..THREE
+        },
+        Views {
+            faults: 2,
+            has_drift: true,
+            ..TWO
+        },
+        Views {
+            faults: 2,
+            has_drift: true,
+            ..THREE
+        },
+        Views {
+            faults: 2,
+            repairs: 1,
+            has_gossip: true,
+            ..TWO
+        },
+        Views {
+            faults: 2,
+            repairs: 1,
+            has_gossip: true,
+            ..THREE
+        },
+        Views {
+            faults: 2,
+            planned: drain,
+            ..TWO
+        },
+        Views {
+            faults: 2,
+            planned: drain,
+            has_gossip: true,
+            ..THREE
+        },
+        Views {
+            faults: 2,
+            repairs: 1,
+            planned: join,
+            nodes: 1,
+            ..TWO
+        },
+        Views {
+            faults: 2,
+            planned: join,
+            has_gossip: true,
+            ..TWO
+        },
     ];
     scenarios.into_iter().for_each(Views::check);
 }

@@ -18,8 +18,14 @@ pub const CALL_ROUNDS_MAX: u32 = 3 * SECOND;
 #[derive(Clone, Debug, Hash)]
 pub enum Request {
     Load,
-    Claim { epoch: Epoch, requested_at: Duration },
-    Propose { expected: Epoch, view: Arc<View> },
+    Claim {
+        epoch: Epoch,
+        requested_at: Duration,
+    },
+    Propose {
+        expected: Epoch,
+        view: Arc<View>,
+    },
 }
 
 /// A request on its way to the store.
@@ -55,7 +61,10 @@ pub struct Store {
 impl Store {
     /// A store with a first view.
     pub fn new(view: View) -> Store {
-        Store { views: vec![Arc::new(view)], key: None }
+        Store {
+            views: vec![Arc::new(view)],
+            key: None,
+        }
     }
 
     /// The current view.
@@ -65,7 +74,11 @@ impl Store {
 
     /// Whether the store has accepted this view, and no different one of its epoch.
     pub fn is_only_view_of_epoch(&self, view: &View) -> bool {
-        let mut accepted = self.views.iter().filter(|it| it.epoch == view.epoch).peekable();
+        let mut accepted = self
+            .views
+            .iter()
+            .filter(|it| it.epoch == view.epoch)
+            .peekable();
         accepted.peek().is_some() && accepted.all(|it| **it == *view)
     }
 }
@@ -73,16 +86,28 @@ impl Store {
 impl World {
     /// Sends a request to the store.
     pub fn call(&mut self, node: usize, request: Request) {
-        self.post(node, STORE, Body::Call(Call { request, round: self.round, has_timed_out: false }));
+        self.post(
+            node,
+            STORE,
+            Body::Call(Call {
+                request,
+                round: self.round,
+                has_timed_out: false,
+            }),
+        );
     }
 
     /// Executes a call, even if its caller no longer waits.
     pub fn execute(&mut self, node: usize, call: Call) {
         let answer = match call.request {
             Request::Load => Input::Loaded(Some(self.store.view().clone())),
-            Request::Claim { epoch, requested_at } => {
-                Input::Claimed { requested_at, granted: self.claim(node, epoch) }
-            }
+            Request::Claim {
+                epoch,
+                requested_at,
+            } => Input::Claimed {
+                requested_at,
+                granted: self.claim(node, epoch),
+            },
             Request::Propose { expected, view } => {
                 let is_accepted =
                     expected == self.store.view().epoch || !self.bounds.has(Fence::CompareAndSet);
@@ -100,7 +125,10 @@ impl World {
 
     fn claim(&mut self, node: usize, epoch: Epoch) -> bool {
         let now = self.now(STORE);
-        let is_taken = self.store.key.is_some_and(|key| key.holder != node && now < key.until);
+        let is_taken = self
+            .store
+            .key
+            .is_some_and(|key| key.holder != node && now < key.until);
         let is_outdated = epoch != self.store.view().epoch;
         if (is_taken && self.bounds.has(Fence::ExclusiveKey))
             || (is_outdated && self.bounds.has(Fence::KeyEpoch))
@@ -108,7 +136,10 @@ impl World {
             return false;
         }
 
-        self.store.key = Some(Key { holder: node, until: now + PROMISE });
+        self.store.key = Some(Key {
+            holder: node,
+            until: now + PROMISE,
+        });
         true
     }
 
@@ -130,18 +161,26 @@ impl World {
         let mut failures = Vec::new();
         let mut stays = |message: &mut Message| match &mut message.body {
             Body::Call(call)
-                if message.from == node && !call.has_timed_out && call.round + rounds <= self.round =>
+                if message.from == node
+                    && !call.has_timed_out
+                    && call.round + rounds <= self.round =>
             {
                 call.has_timed_out = true;
                 failures.push(match call.request {
-                    Request::Claim { requested_at, .. } => Input::Claimed { requested_at, granted: false },
+                    Request::Claim { requested_at, .. } => Input::Claimed {
+                        requested_at,
+                        granted: false,
+                    },
                     _ => Input::RegisterUnavailable,
                 });
                 true
             }
             Body::Answer(round, answer) if message.to == node && *round + rounds <= self.round => {
                 failures.push(match *answer {
-                    Input::Claimed { requested_at, .. } => Input::Claimed { requested_at, granted: false },
+                    Input::Claimed { requested_at, .. } => Input::Claimed {
+                        requested_at,
+                        granted: false,
+                    },
                     _ => Input::RegisterUnavailable,
                 });
                 false

@@ -65,7 +65,10 @@ pub struct Seen {
 
 /// All nodes, the network and the store.
 #[derive(Clone, Debug, Hash)]
-#[allow(clippy::derived_hash_with_manual_eq, reason = "equality compares the hashes")]
+#[allow(
+    clippy::derived_hash_with_manual_eq,
+    reason = "equality compares the hashes"
+)]
 pub struct World {
     pub bounds: Views,
     pub round: u32,
@@ -100,13 +103,23 @@ impl PartialEq for World {
 impl World {
     /// A healthy cluster.
     pub fn new(bounds: Views, slow: Option<usize>) -> World {
-        let up = |node| Member { state: State::Up, voter: true, ..member(node, node) };
-        let view = View { epoch: Epoch(1), members: (0..bounds.nodes).map(up).collect(), ..View::default() };
+        let up = |node| Member {
+            state: State::Up,
+            voter: true,
+            ..member(node, node)
+        };
+        let view = View {
+            epoch: Epoch(1),
+            members: (0..bounds.nodes).map(up).collect(),
+            ..View::default()
+        };
         let mut world = World {
             bounds,
             round: 0,
             slow,
-            nodes: (0..bounds.nodes).map(|node| Node::new(node, node)).collect(),
+            nodes: (0..bounds.nodes)
+                .map(|node| Node::new(node, node))
+                .collect(),
             store: Store::new(view),
             queue: VecDeque::new(),
             delayed: VecDeque::new(),
@@ -136,17 +149,35 @@ impl World {
     /// Describes the current point of the schedule.
     pub fn position(&self) -> String {
         let round = self.round - START;
-        let Some(next) = self.queue.front() else { return format!("after round {round}") };
+        let Some(next) = self.queue.front() else {
+            return format!("after round {round}");
+        };
 
-        let name = next.decisive_name().map_or_else(|| format!("{:?}", next.body), String::from);
-        let end = |end: usize| if end == STORE { "the store".into() } else { end.to_string() };
-        format!("in round {round} before the {name} from {} to {}", end(next.from), end(next.to))
+        let name = next
+            .decisive_name()
+            .map_or_else(|| format!("{:?}", next.body), String::from);
+        let end = |end: usize| {
+            if end == STORE {
+                "the store".into()
+            } else {
+                end.to_string()
+            }
+        };
+        format!(
+            "in round {round} before the {name} from {} to {}",
+            end(next.from),
+            end(next.to)
+        )
     }
 
     /// Sends a message.
     pub fn post(&mut self, from: usize, to: usize, body: Body) {
         let is_delayed = self.faults.iter().any(|fault| fault.delays(from, to));
-        let queue = if is_delayed { &mut self.delayed } else { &mut self.queue };
+        let queue = if is_delayed {
+            &mut self.delayed
+        } else {
+            &mut self.queue
+        };
         queue.push_back(Message { from, to, body });
     }
 
@@ -156,7 +187,9 @@ impl World {
             self.advance();
 
             let stops = match self.queue.front() {
-                Some(next) => self.may_deviate() && (self.bounds.is_fine || next.decisive_name().is_some()),
+                Some(next) => {
+                    self.may_deviate() && (self.bounds.is_fine || next.decisive_name().is_some())
+                }
                 None => self.may_deviate() || self.round.is_multiple_of(SECOND),
             };
             if stops {
@@ -167,7 +200,9 @@ impl World {
 
     /// Delivers the oldest message, or begins the next round.
     fn advance(&mut self) {
-        let Some(Message { from, to, body }) = self.queue.pop_front() else { return self.begin_round() };
+        let Some(Message { from, to, body }) = self.queue.pop_front() else {
+            return self.begin_round();
+        };
         match body {
             Body::Call(call) => self.execute(from, call),
             _ if !self.runs(to) => {}
@@ -193,8 +228,13 @@ impl World {
 
     /// Whether a node may act as an owner. A paused node counts, because it can continue at any moment.
     fn acts(&self, node: usize) -> bool {
-        let now = if self.bounds.has(Fence::Expiry) { self.now(node) } else { Duration::ZERO };
-        let is_unlimited = !self.bounds.has(Fence::FutureVoters) && self.view(node).voters().count() == 1;
+        let now = if self.bounds.has(Fence::Expiry) {
+            self.now(node)
+        } else {
+            Duration::ZERO
+        };
+        let is_unlimited =
+            !self.bounds.has(Fence::FutureVoters) && self.view(node).voters().count() == 1;
         (is_unlimited || self.nodes[node].lease > now) && is_active(self.view(node), node)
     }
 
@@ -205,7 +245,8 @@ impl World {
 
     /// Whether the node of the planned join acts.
     pub fn has_joined(&self) -> bool {
-        (0..self.nodes.len()).any(|node| self.nodes[node].name == self.bounds.nodes && self.acts(node))
+        (0..self.nodes.len())
+            .any(|node| self.nodes[node].name == self.bounds.nodes && self.acts(node))
     }
 
     /// Records violations. Each node that acts by a later view without a removed node can own slots of that node.
@@ -216,7 +257,8 @@ impl World {
             }
 
             let succeeds = |view: &View| view.epoch > self.view(old).epoch && !is_active(view, old);
-            let has_successor = (0..self.nodes.len()).any(|new| self.acts(new) && succeeds(self.view(new)));
+            let has_successor =
+                (0..self.nodes.len()).any(|new| self.acts(new) && succeeds(self.view(new)));
             self.seen.lease_after_removal = true;
             self.seen.two_owners |= has_successor;
         }
@@ -225,5 +267,6 @@ impl World {
 
 /// Whether a node is up or draining in that view.
 pub fn is_active(view: &View, node: usize) -> bool {
-    view.member_of(incarnation(node)).is_some_and(Member::is_active)
+    view.member_of(incarnation(node))
+        .is_some_and(Member::is_active)
 }

@@ -49,7 +49,11 @@ pub struct Connection {
 impl Connection {
     /// A connection on which nothing was sent yet.
     pub fn new(end: End) -> Self {
-        Self { end, parser: Parser::default(), patience: ANSWER_TIME_MAX }
+        Self {
+            end,
+            parser: Parser::default(),
+            patience: ANSWER_TIME_MAX,
+        }
     }
 
     /// Changes the time limit for each write and each answer.
@@ -69,7 +73,11 @@ impl Connection {
         to: HostId,
         port: Port,
     ) -> Result<Self, DisconnectReason> {
-        let dialled = timeout(ANSWER_TIME_MAX, network.dial_from(address, OUTSIDE, to, port)).await;
+        let dialled = timeout(
+            ANSWER_TIME_MAX,
+            network.dial_from(address, OUTSIDE, to, port),
+        )
+        .await;
         dialled
             .map_err(|_| DisconnectReason::because("it does not answer"))?
             .map(Self::new)
@@ -104,7 +112,9 @@ impl Connection {
         self.header().await?;
 
         let plain = STANDARD.encode(format!("\0{user}\0{password}"));
-        let auth = format!("<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{plain}</auth>");
+        let auth = format!(
+            "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{plain}</auth>"
+        );
         self.send(&auth).await?;
         self.expect("success").await?;
 
@@ -125,7 +135,8 @@ impl Connection {
     /// Sends text.
     pub async fn send(&mut self, text: &str) -> Result<(), DisconnectReason> {
         let sent = timeout(self.patience, self.end.write_all(text.as_bytes())).await;
-        sent.map_err(|_| DisconnectReason::because("it does not read"))?.map_err(DisconnectReason::because)
+        sent.map_err(|_| DisconnectReason::because("it does not read"))?
+            .map_err(DisconnectReason::because)
     }
 
     /// Waits for the next element.
@@ -160,7 +171,10 @@ impl Connection {
         if received.name == name {
             Ok(received)
         } else {
-            Err(DisconnectReason(format!("{name} was expected: {}", received.xml)))
+            Err(DisconnectReason(format!(
+                "{name} was expected: {}",
+                received.xml
+            )))
         }
     }
 }

@@ -35,7 +35,9 @@ pub const PERSISTENT_ROOM: usize = 0;
 
 /// The request that unlocks a new room.
 pub fn configuration(is_persistent: bool) -> String {
-    let field = format!("<field var='muc#roomconfig_persistentroom'><value>{is_persistent}</value></field>");
+    let field = format!(
+        "<field var='muc#roomconfig_persistentroom'><value>{is_persistent}</value></field>"
+    );
     format!(
         "<query xmlns='http://jabber.org/protocol/muc#owner'><x xmlns='jabber:x:data' type='submit'>{field}</x></query>"
     )
@@ -107,22 +109,34 @@ impl Client {
 
     /// Sets whether a chat state precedes each direct message. Its step changes nothing, unlike that of the message.
     pub fn with_chat_states(self, sends_chat_states: bool) -> Self {
-        Self { sends_chat_states, ..self }
+        Self {
+            sends_chat_states,
+            ..self
+        }
     }
 
     /// The client chooses a site with this function before each connection.
     pub fn among_sites(self, locate: impl FnMut() -> FaultTargets + 'static) -> Self {
-        Self { locate: Some(Box::new(locate)), ..self }
+        Self {
+            locate: Some(Box::new(locate)),
+            ..self
+        }
     }
 
     /// With `true`, the client ends each session after about a second.
     pub fn with_short_sessions(self, has_short_sessions: bool) -> Self {
-        Self { has_short_sessions, ..self }
+        Self {
+            has_short_sessions,
+            ..self
+        }
     }
 
     /// The client sends the stanzas of this probe.
     pub fn with_probe(self, probe: Rc<RefCell<PlatformProbe>>) -> Self {
-        Self { probe: Some(probe), ..self }
+        Self {
+            probe: Some(probe),
+            ..self
+        }
     }
 
     /// Calls the probe, if there is one, and sends its stanzas. The session keeps all of them, even if the connection fails.
@@ -131,7 +145,12 @@ impl Client {
         connection: &mut Connection,
         call: impl FnOnce(&mut PlatformProbe) -> T,
     ) -> Result<(), DisconnectReason> {
-        let (stanzas, mut result) = (self.probe.as_ref().map(|probe| call(&mut probe.borrow_mut())), Ok(()));
+        let (stanzas, mut result) = (
+            self.probe
+                .as_ref()
+                .map(|probe| call(&mut probe.borrow_mut())),
+            Ok(()),
+        );
         for xml in stanzas.into_iter().flatten() {
             self.oracle.note(self.role.number, "sends", &xml);
             result = result.and(self.send(connection, xml, None).await);
@@ -160,7 +179,11 @@ impl Client {
         let mut connection = Connection::open(&self.network, node, &user).await?;
         if let Some(session) = &self.session {
             let (h, id) = (session.received, &session.id);
-            connection.send(&format!("<resume xmlns='urn:xmpp:sm:3' h='{h}' previd='{id}'/>")).await?;
+            connection
+                .send(&format!(
+                    "<resume xmlns='urn:xmpp:sm:3' h='{h}' previd='{id}'/>"
+                ))
+                .await?;
             let answer = connection.answer().await?;
             if answer.name == "resumed" {
                 self.resumed(&mut connection, &answer, node).await?;
@@ -178,7 +201,10 @@ impl Client {
         answer: &Element,
         node: HostId,
     ) -> Result<(), DisconnectReason> {
-        let h = answer.attr("h").and_then(|h| h.parse().ok()).unwrap_or(u32::MAX);
+        let h = answer
+            .attr("h")
+            .and_then(|h| h.parse().ok())
+            .unwrap_or(u32::MAX);
         self.oracle.resumed(self.role.number, node, h);
         self.acknowledged(h);
         let again: Vec<String> = self
@@ -194,23 +220,37 @@ impl Client {
 
     /// The server does not know the session any more. Unacknowledged messages are sent again in a new session.
     fn session_is_lost(&mut self, why: &str) {
-        let Some(session) = self.session.take() else { return };
-        self.oracle.session_lost(self.role.number, session.number, why);
+        let Some(session) = self.session.take() else {
+            return;
+        };
+        self.oracle
+            .session_lost(self.role.number, session.number, why);
         self.again.extend(session.unacknowledged());
     }
 
-    async fn begin(&mut self, connection: &mut Connection, node: HostId) -> Result<(), DisconnectReason> {
+    async fn begin(
+        &mut self,
+        connection: &mut Connection,
+        node: HostId,
+    ) -> Result<(), DisconnectReason> {
         connection
             .send("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>x</resource></bind></iq>")
             .await?;
         connection.expect("iq").await?;
-        connection.send("<enable xmlns='urn:xmpp:sm:3' resume='true'/>").await?;
+        connection
+            .send("<enable xmlns='urn:xmpp:sm:3' resume='true'/>")
+            .await?;
         let enabled = connection.expect("enabled").await?;
         self.sessions += 1;
         let id = enabled.attr("id").unwrap_or_default().to_owned();
-        self.session = Some(Session { number: self.sessions, id, ..Session::default() });
+        self.session = Some(Session {
+            number: self.sessions,
+            id,
+            ..Session::default()
+        });
         self.oracle.began(self.role.number, self.sessions, node);
-        self.run_probe(connection, PlatformProbe::begin_session).await?;
+        self.run_probe(connection, PlatformProbe::begin_session)
+            .await?;
         self.send(connection, "<presence/>".into(), None).await?;
         self.enter(connection).await?;
         for message in std::mem::take(&mut self.again) {
@@ -223,8 +263,13 @@ impl Client {
     async fn enter(&mut self, connection: &mut Connection) -> Result<(), DisconnectReason> {
         let nick = self.nick();
         for room in self.role.rooms.clone() {
-            let Some(session) = &mut self.session else { continue };
-            let asked = session.asked.get(&room).is_some_and(|asked| asked.elapsed() < ASK_EVERY);
+            let Some(session) = &mut self.session else {
+                continue;
+            };
+            let asked = session
+                .asked
+                .get(&room)
+                .is_some_and(|asked| asked.elapsed() < ASK_EVERY);
             if session.is_in(room, &nick) || asked {
                 continue;
             }
@@ -245,7 +290,9 @@ impl Client {
     }
 
     fn is_in(&self, room: usize) -> bool {
-        self.session.as_ref().is_some_and(|session| session.is_in(room, &self.nick()))
+        self.session
+            .as_ref()
+            .is_some_and(|session| session.is_in(room, &self.nick()))
     }
 
     /// Sends a stanza, and keeps it until it is acknowledged.
@@ -257,7 +304,10 @@ impl Client {
     ) -> Result<(), DisconnectReason> {
         if let Some(session) = &mut self.session {
             session.sent = session.sent.wrapping_add(1);
-            session.unacked.push_back(UnackedStanza { xml: xml.clone(), message });
+            session.unacked.push_back(UnackedStanza {
+                xml: xml.clone(),
+                message,
+            });
         }
         connection.send(&xml).await
     }
@@ -277,8 +327,9 @@ impl Client {
 
         if self.sends_chat_states && message.kind == Kind::Chat {
             let state = "<composing xmlns='http://jabber.org/protocol/chatstates'/>";
-            let xml =
-                format!("<message to='{to}' type='chat' id='{CHAT_STATE_PREFIX}{id}'>{state}</message>");
+            let xml = format!(
+                "<message to='{to}' type='chat' id='{CHAT_STATE_PREFIX}{id}'>{state}</message>"
+            );
             // A failed connection must not keep the message out of the unacknowledged ones.
             drop(self.send(connection, xml, None).await);
         }
@@ -290,11 +341,22 @@ impl Client {
     fn next_message(&mut self, kind: Kind, to: usize) -> Message {
         let number = self.numbers.entry((kind.clone(), to)).or_default();
         *number += 1;
-        Message { kind, from: self.role.number, to, number: *number }
+        Message {
+            kind,
+            from: self.role.number,
+            to,
+            number: *number,
+        }
     }
 
     fn something(&mut self) -> Message {
-        let rooms: Vec<usize> = self.role.rooms.iter().copied().filter(|room| self.is_in(*room)).collect();
+        let rooms: Vec<usize> = self
+            .role
+            .rooms
+            .iter()
+            .copied()
+            .filter(|room| self.is_in(*room))
+            .collect();
         match self.rng.below(self.role.peers.len() + rooms.len()) {
             at if at < rooms.len() => self.next_message(Kind::Room, rooms[at]),
             at => self.next_message(Kind::Chat, self.role.peers[at - rooms.len()]),
@@ -305,7 +367,10 @@ impl Client {
         self.oracle.connected(self.role.number, node);
         self.roams = match self.has_short_sessions {
             true => Some(Instant::now() + self.rng.millis(500, 1_500)),
-            false => self.rng.one_in(3).then(|| Instant::now() + self.rng.millis(1_000, 12_000)),
+            false => self
+                .rng
+                .one_in(3)
+                .then(|| Instant::now() + self.rng.millis(1_000, 12_000)),
         };
         let mut speaks = Instant::now() + self.rng.millis(0, self.role.pace);
         let mut asks = Instant::now();
@@ -363,7 +428,8 @@ impl Client {
             }
             Phase::Rest => Ok(()),
             Phase::Last => {
-                self.run_probe(connection, PlatformProbe::query_final_state).await?;
+                self.run_probe(connection, PlatformProbe::query_final_state)
+                    .await?;
                 if std::mem::replace(&mut self.said_last, true) {
                     return Ok(());
                 }
@@ -390,7 +456,10 @@ impl Client {
         if let Err(lost) = connection.send("</stream:stream>").await {
             return lost;
         }
-        self.session.take().into_iter().for_each(|session| self.again.extend(session.unacknowledged()));
+        self.session
+            .take()
+            .into_iter()
+            .for_each(|session| self.again.extend(session.unacknowledged()));
         DisconnectReason("ends its session".into())
     }
 
@@ -402,12 +471,19 @@ impl Client {
     ) -> Result<bool, DisconnectReason> {
         match received.name.as_str() {
             "a" => {
-                self.acknowledged(received.attr("h").and_then(|h| h.parse().ok()).unwrap_or(u32::MAX));
+                self.acknowledged(
+                    received
+                        .attr("h")
+                        .and_then(|h| h.parse().ok())
+                        .unwrap_or(u32::MAX),
+                );
                 return Ok(true);
             }
             "r" => {
                 let h = self.session.as_ref().map_or(0, |session| session.received);
-                connection.send(&format!("<a xmlns='urn:xmpp:sm:3' h='{h}'/>")).await?;
+                connection
+                    .send(&format!("<a xmlns='urn:xmpp:sm:3' h='{h}'/>"))
+                    .await?;
             }
             _ if received.is_stanza() => {
                 if let Some(session) = &mut self.session {
@@ -415,16 +491,21 @@ impl Client {
                 }
                 self.take(received);
                 if self.probe.is_some() {
-                    self.oracle.note(self.role.number, "receives", &received.xml);
-                    self.run_probe(connection, |probe| probe.receive(&received.xml)).await?;
+                    self.oracle
+                        .note(self.role.number, "receives", &received.xml);
+                    self.run_probe(connection, |probe| probe.receive(&received.xml))
+                        .await?;
                 }
                 // A new room waits for the configuration by its owner (XEP-0045 §10.1.2).
-                if let (true, Some(room)) =
-                    (received.has("code='201'"), received.attr("from").and_then(occupant))
-                {
+                if let (true, Some(room)) = (
+                    received.has("code='201'"),
+                    received.attr("from").and_then(occupant),
+                ) {
                     let submit = configuration(room.0 == PERSISTENT_ROOM);
-                    let iq =
-                        format!("<iq type='set' id='i' to='r{}@conference.{DOMAIN}'>{submit}</iq>", room.0);
+                    let iq = format!(
+                        "<iq type='set' id='i' to='r{}@conference.{DOMAIN}'>{submit}</iq>",
+                        room.0
+                    );
                     self.send(connection, iq, None).await?;
                 }
             }
@@ -434,7 +515,9 @@ impl Client {
     }
 
     fn acknowledged(&mut self, h: u32) {
-        let Some(session) = &mut self.session else { return };
+        let Some(session) = &mut self.session else {
+            return;
+        };
         match session.acknowledged(h) {
             Ok(sent) => {
                 for message in sent.into_iter().filter_map(|sent| sent.message) {
@@ -449,17 +532,23 @@ impl Client {
     }
 
     fn take(&mut self, received: &Element) {
-        let (me, Some(session)) = (self.role.number, &mut self.session) else { return };
+        let (me, Some(session)) = (self.role.number, &mut self.session) else {
+            return;
+        };
         match received.name.as_str() {
             "message" if received.has("<composing") && received.attr("type") == Some("chat") => {
-                let next =
-                    received.attr("id").and_then(|id| Message::read(id.strip_prefix(CHAT_STATE_PREFIX)?));
+                let next = received
+                    .attr("id")
+                    .and_then(|id| Message::read(id.strip_prefix(CHAT_STATE_PREFIX)?));
                 if let Some((message, of)) = next {
-                    self.oracle.received_chat_state(me, session.number, &message, of);
+                    self.oracle
+                        .received_chat_state(me, session.number, &message, of);
                 }
             }
             "message" => {
-                let Some((message, of)) = received.attr("id").and_then(Message::read) else { return };
+                let Some((message, of)) = received.attr("id").and_then(Message::read) else {
+                    return;
+                };
                 match received.attr("type") {
                     Some("error") => {
                         let is_room = message.kind == Kind::Room;
@@ -474,14 +563,16 @@ impl Client {
                         }
                         self.oracle.refused(&message, &received.xml, may_speak);
                     }
-                    _ if received.has("urn:xmpp:delay") && message.kind == Kind::Chat => {
-                        self.oracle.received_stored(me, session.number, &message, of)
-                    }
+                    _ if received.has("urn:xmpp:delay") && message.kind == Kind::Chat => self
+                        .oracle
+                        .received_stored(me, session.number, &message, of),
                     _ => self.oracle.received(me, session.number, &message, of),
                 }
             }
             "presence" => {
-                let Some((room, nick)) = received.attr("from").and_then(occupant) else { return };
+                let Some((room, nick)) = received.attr("from").and_then(occupant) else {
+                    return;
+                };
                 let own = nick == format!("u{me}");
                 let was_in = session.is_in(room, &format!("u{me}"));
                 let occupants = session.rooms.entry(room).or_default();
@@ -516,6 +607,9 @@ impl Client {
 /// The room and the nickname of an occupant.
 fn occupant(from: &str) -> Option<(usize, &str)> {
     let (room, nick) = from.split_once('/')?;
-    let number = room.strip_suffix(DOMAIN)?.strip_suffix("@conference.")?.strip_prefix('r')?;
+    let number = room
+        .strip_suffix(DOMAIN)?
+        .strip_suffix("@conference.")?
+        .strip_prefix('r')?;
     Some((number.parse().ok()?, nick))
 }

@@ -44,7 +44,15 @@ impl Message {
         let mut number = || parts.next()?.parse::<u32>().ok();
         let (from, to, count, session) = (number()?, number()?, number()?, number()?);
         let at = |number: u32| usize::try_from(number).unwrap_or_default();
-        Some((Self { kind, from: at(from), to: at(to), number: count }, session))
+        Some((
+            Self {
+                kind,
+                from: at(from),
+                to: at(to),
+                number: count,
+            },
+            session,
+        ))
     }
 }
 
@@ -104,6 +112,8 @@ impl Session {
 
     /// Whether the client is in a room.
     pub fn is_in(&self, room: usize, nick: &str) -> bool {
-        self.rooms.get(&room).is_some_and(|occupants| occupants.contains(nick))
+        self.rooms
+            .get(&room)
+            .is_some_and(|occupants| occupants.contains(nick))
     }
 }

@@ -70,25 +70,43 @@ fn counters() -> impl Iterator<Item = String> {
 /// Sends one stanza to each counter, and expects that count from each.
 async fn count(client: &mut Connection, expected: u32) {
     for counter in counters() {
-        client.send(&format!("<message to='{counter}'/>")).await.unwrap();
+        client
+            .send(&format!("<message to='{counter}'/>"))
+            .await
+            .unwrap();
         let answer = wait_for(client, &counter).await;
-        assert_eq!(answer.attr("id"), Some(expected.to_string().as_str()), "{}", answer.xml);
+        assert_eq!(
+            answer.attr("id"),
+            Some(expected.to_string().as_str()),
+            "{}",
+            answer.xml
+        );
     }
 }
 
 fn owns_a_counter(scene: &FaultTargets, place: usize) -> bool {
-    let owner = |counter: String| scene.nodes.ask(0, |system| system.ring(&counter.parse().unwrap()).owner);
+    let owner = |counter: String| {
+        scene
+            .nodes
+            .ask(0, |system| system.ring(&counter.parse().unwrap()).owner)
+    };
     counters().any(|counter| owner(counter).flatten() == Some(name(place).to_string()))
 }
 
 #[test]
 fn an_added_kind_survives_its_owner_and_moves_to_a_new_node() {
     for seed in 0..3 {
-        let script =
-            Script { nodes: Some(3), more_kinds: vec![KindSpec::of::<Counter>()], ..Script::default() };
+        let script = Script {
+            nodes: Some(3),
+            more_kinds: vec![KindSpec::of::<Counter>()],
+            ..Script::default()
+        };
         on_nodes(seed, script, 1, async |scene, mut clients| {
             // Only a managed session drops an answer that a new owner repeats after the session has moved, too.
-            clients[0].send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+            clients[0]
+                .send("<enable xmlns='urn:xmpp:sm:3'/>")
+                .await
+                .unwrap();
             // The first change sends a snapshot, and the second one is sent alone.
             count(&mut clients[0], 1).await;
             count(&mut clients[0], 2).await;
@@ -114,19 +132,34 @@ fn an_added_kind_survives_its_owner_and_moves_to_a_new_node() {
 
 #[test]
 fn a_new_owner_of_an_added_kind_does_not_repeat_a_confirmed_write() {
-    let script = Script { nodes: Some(3), more_kinds: vec![KindSpec::of::<Counter>()], ..Script::default() };
+    let script = Script {
+        nodes: Some(3),
+        more_kinds: vec![KindSpec::of::<Counter>()],
+        ..Script::default()
+    };
     on_nodes(0, script, 1, async |scene, mut clients| {
         let owner = super::bystander(&scene, &format!("u0@{}", super::DOMAIN));
-        let counter = counters().find(|counter| owner_of(&scene, counter) == owner).unwrap();
-        clients[0].send(&format!("<message to='{counter}' id='erase'/>")).await.unwrap();
+        let counter = counters()
+            .find(|counter| owner_of(&scene, counter) == owner)
+            .unwrap();
+        clients[0]
+            .send(&format!("<message to='{counter}' id='erase'/>"))
+            .await
+            .unwrap();
         wait_for(&mut clients[0], &counter).await;
 
         let entry = WAITING.set(RECORD_OWNER, &counter.parse().unwrap(), &());
         scene.store.put(Batch::unfenced(vec![entry])).await;
         scene.nodes.kill(owner, false);
 
-        clients[0].send(&format!("<message to='{counter}' id='flush'/>")).await.unwrap();
-        assert_eq!(wait_for(&mut clients[0], &counter).await.attr("id"), Some("2"));
+        clients[0]
+            .send(&format!("<message to='{counter}' id='flush'/>"))
+            .await
+            .unwrap();
+        assert_eq!(
+            wait_for(&mut clients[0], &counter).await.attr("id"),
+            Some("2")
+        );
         assert_eq!(scene.store.select(WAITING.count(RECORD_OWNER)).await, 1);
     });
 }

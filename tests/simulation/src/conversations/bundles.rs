@@ -11,7 +11,11 @@ const OCCUPANTS: usize = 8;
 const MESSAGES: usize = 20;
 
 /// Creates a room with occupants and archived messages. The node `owner` owns it, and the occupants connect to the node `place`.
-async fn prepare_room(scene: &FaultTargets, owner: HostId, place: HostId) -> (String, Vec<Connection>) {
+async fn prepare_room(
+    scene: &FaultTargets,
+    owner: HostId,
+    place: HostId,
+) -> (String, Vec<Connection>) {
     let mut names = (0..100).map(|number| format!("hall{number}@conference.{DOMAIN}"));
     let room = names.find(|name| owner_of(scene, name) == owner).unwrap();
 
@@ -19,25 +23,42 @@ async fn prepare_room(scene: &FaultTargets, owner: HostId, place: HostId) -> (St
     for number in 0..OCCUPANTS {
         let mut client = Connection::open(&scene.network, place, "u0").await.unwrap();
         ask(&mut client, "", &format!("<bind xmlns='{}'/>", ns::BIND)).await;
-        client.send(&join(&room, &number.to_string())).await.unwrap();
+        client
+            .send(&join(&room, &number.to_string()))
+            .await
+            .unwrap();
         wait_for(&mut client, "<subject").await;
         if number == 0 {
-            ask(&mut client, &format!("to='{room}'"), &crate::client::configuration(true)).await;
+            ask(
+                &mut client,
+                &format!("to='{room}'"),
+                &crate::client::configuration(true),
+            )
+            .await;
         }
         occupants.push(client);
     }
 
-    occupants[0].send(&burst(&room, "groupchat", MESSAGES)).await.unwrap();
+    occupants[0]
+        .send(&burst(&room, "groupchat", MESSAGES))
+        .await
+        .unwrap();
     receives_burst(&mut occupants[0], MESSAGES).await;
     (room, occupants)
 }
 
 fn join(room: &str, nick: &str) -> String {
-    format!("<presence to='{room}/{nick}'><x xmlns='{}'><history maxstanzas='0'/></x></presence>", ns::MUC)
+    format!(
+        "<presence to='{room}/{nick}'><x xmlns='{}'><history maxstanzas='0'/></x></presence>",
+        ns::MUC
+    )
 }
 
 fn query(room: &str) -> String {
-    format!("<iq type='set' id='page' to='{room}'><query xmlns='{}'/></iq>", ns::MAM)
+    format!(
+        "<iq type='set' id='page' to='{room}'><query xmlns='{}'/></iq>",
+        ns::MAM
+    )
 }
 
 /// All stanzas until the client has got this text, and has then got nothing for the time of a failover.
@@ -55,18 +76,34 @@ async fn stanzas_around(client: &mut Connection, text: &str) -> Vec<Element> {
 }
 
 fn assert_is_list(stanzas: &[Element]) {
-    let nicks = stanzas.iter().map(|it| it.attr("from").unwrap().split_once('/').map_or("", |parts| parts.1));
+    let nicks = stanzas.iter().map(|it| {
+        it.attr("from")
+            .unwrap()
+            .split_once('/')
+            .map_or("", |parts| parts.1)
+    });
     let mut nicks = Vec::from_iter(nicks);
-    assert_eq!(nicks.split_off(OCCUPANTS), ["reader", ""], "the own presence and the subject come last");
+    assert_eq!(
+        nicks.split_off(OCCUPANTS),
+        ["reader", ""],
+        "the own presence and the subject come last"
+    );
 
     nicks.sort_unstable();
-    assert_eq!(nicks, Vec::from_iter((0..OCCUPANTS).map(|number| number.to_string())));
+    assert_eq!(
+        nicks,
+        Vec::from_iter((0..OCCUPANTS).map(|number| number.to_string()))
+    );
 }
 
 fn assert_is_page(stanzas: &[Element]) {
     assert_eq!(stanzas.len(), MESSAGES + 1);
     for (number, result) in stanzas[..MESSAGES].iter().enumerate() {
-        assert!(result.has(&format!("<body>{number}</body>")), "{number}: {}", result.xml);
+        assert!(
+            result.has(&format!("<body>{number}</body>")),
+            "{number}: {}",
+            result.xml
+        );
     }
     assert!(stanzas[MESSAGES].has("<fin"));
 }
@@ -87,7 +124,10 @@ fn a_page_is_one_bundle() {
 }
 
 /// The owner of the reader's account or the owner of the room dies so many milliseconds after a request.
-fn with_kills(test: impl AsyncFn(&mut Connection, &str, &dyn Fn()) + Copy + 'static, is_managed: bool) {
+fn with_kills(
+    test: impl AsyncFn(&mut Connection, &str, &dyn Fn()) + Copy + 'static,
+    is_managed: bool,
+) {
     for (millis, is_room) in (0..10).flat_map(|millis| [(millis, false), (millis, true)]) {
         around_owner(millis, async move |scene, [owner, _, third, fourth]| {
             let (room, _occupants) = prepare_room(&scene, fourth, third).await;

@@ -8,9 +8,16 @@ use crate::external::{self, COMPONENT, domain_of};
 /// Replies to each message, and answers each ping.
 async fn echo(mut connection: Connection, before_reply: impl Fn()) {
     while let Ok(stanza) = connection.receive().await {
-        let addresses = format!("from='{}' to='{}'", domain_of(COMPONENT), stanza.attr("from").unwrap());
+        let addresses = format!(
+            "from='{}' to='{}'",
+            domain_of(COMPONENT),
+            stanza.attr("from").unwrap()
+        );
         let reply = match stanza.name.as_str() {
-            "iq" => format!("<iq type='result' id='{}' {addresses}/>", stanza.attr("id").unwrap()),
+            "iq" => format!(
+                "<iq type='result' id='{}' {addresses}/>",
+                stanza.attr("id").unwrap()
+            ),
             _ => {
                 before_reply();
                 format!("<message type='chat' {addresses}><body>echo</body></message>")
@@ -28,15 +35,29 @@ async fn echo(mut connection: Connection, before_reply: impl Fn()) {
 fn a_reply_is_not_lost_after_the_component_has_confirmed_its_cause() {
     const USERS: usize = 12;
     for step in [1, 2] {
-        let script = Script { nodes: Some(3), ..Script::default() };
+        let script = Script {
+            nodes: Some(3),
+            ..Script::default()
+        };
         on_nodes(0, script, USERS, async move |scene, _| {
             let domain = domain_of(COMPONENT);
             let owner = owner_of(&scene, domain);
             let place = (owner + step) % 3;
-            let user = (0..USERS).find(|it| owner_of(&scene, &format!("u{it}@{DOMAIN}")) == place).unwrap();
-            let mut client = Connection::open(&scene.network, place, &format!("u{user}")).await.unwrap();
-            ask(&mut client, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").await;
-            let first = external::connect(&scene.network, COMPONENT, owner).await.unwrap();
+            let user = (0..USERS)
+                .find(|it| owner_of(&scene, &format!("u{it}@{DOMAIN}")) == place)
+                .unwrap();
+            let mut client = Connection::open(&scene.network, place, &format!("u{user}"))
+                .await
+                .unwrap();
+            ask(
+                &mut client,
+                "",
+                "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>",
+            )
+            .await;
+            let first = external::connect(&scene.network, COMPONENT, owner)
+                .await
+                .unwrap();
             let targets = scene.clone();
             spawn_local(echo(first, move || stall(&targets, owner, place)));
             sleep(Duration::from_secs(2)).await;
@@ -45,7 +66,9 @@ fn a_reply_is_not_lost_after_the_component_has_confirmed_its_cause() {
             sleep(Duration::from_secs(2)).await;
             scene.nodes.kill(owner, true);
             sleep(Duration::from_secs(6)).await;
-            let second = external::connect(&scene.network, COMPONENT, place).await.unwrap();
+            let second = external::connect(&scene.network, COMPONENT, place)
+                .await
+                .unwrap();
             spawn_local(echo(second, || ()));
 
             wait_for(&mut client, "<body>echo").await;
@@ -62,10 +85,19 @@ fn a_repeated_message_of_a_component_arrives_once_whatever_its_queue_holds() {
             let owner = owner_of(&scene, domain);
             let place = (owner + 1 + seed as usize % 2) % 3;
             let user = format!("u{}", seed / 2);
-            let mut client = Connection::open(&scene.network, place, &user).await.unwrap();
-            ask(&mut client, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").await;
+            let mut client = Connection::open(&scene.network, place, &user)
+                .await
+                .unwrap();
+            ask(
+                &mut client,
+                "",
+                "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>",
+            )
+            .await;
             client.send("<presence/>").await.unwrap();
-            let mut component = external::connect(&scene.network, COMPONENT, place).await.unwrap();
+            let mut component = external::connect(&scene.network, COMPONENT, place)
+                .await
+                .unwrap();
             let message = |body| {
                 format!(
                     "<message type='chat' from='{domain}' to='{user}@{DOMAIN}'><body>{body}</body></message>"

@@ -25,7 +25,15 @@ fn account() -> BareJid {
 pub(super) async fn operate(scene: &FaultTargets, place: HostId, operation: Operation) -> bool {
     let (answer, answered) = oneshot::channel();
     scene.nodes.spawn(place, async move |system: System| {
-        answer.send(system.accounts().operate(&account(), operation).await.is_ok()).unwrap();
+        answer
+            .send(
+                system
+                    .accounts()
+                    .operate(&account(), operation)
+                    .await
+                    .is_ok(),
+            )
+            .unwrap();
     });
     answered.await.unwrap()
 }
@@ -43,7 +51,11 @@ fn a_new_owner_does_not_repeat_the_erasure_of_the_previous_account() {
     around_owner(0, async |scene, [owner, _, third]| {
         assert!(operate(&scene, third, Operation::Close).await);
         assert!(operate(&scene, third, creation()).await);
-        let contact = ROSTER.set(account(), &"nurse@verona.lit".parse().unwrap(), &Default::default());
+        let contact = ROSTER.set(
+            account(),
+            &"nurse@verona.lit".parse().unwrap(),
+            &Default::default(),
+        );
         scene.store.put(Batch::unfenced(vec![contact])).await;
 
         scene.nodes.kill(owner, false);
@@ -63,12 +75,21 @@ fn a_name_stays_blocked_while_a_notice_of_its_removal_is_on_its_way() {
 
         // The purge sends its order after a barrier of three seconds. Then it loses its lock.
         scene.nodes.spawn(third, async |system| {
-            _ = system.accounts().operate(&account(), Operation::Purge).await;
+            _ = system
+                .accounts()
+                .operate(&account(), Operation::Purge)
+                .await;
         });
         sleep(Duration::from_secs(4)).await;
-        scene.store.put(Batch::unfenced(vec![LOCK.clear(account())])).await;
+        scene
+            .store
+            .put(Batch::unfenced(vec![LOCK.clear(account())]))
+            .await;
 
-        assert!(!operate(&scene, backup, creation()).await, "the late order would erase this account");
+        assert!(
+            !operate(&scene, backup, creation()).await,
+            "the late order would erase this account"
+        );
         stall.await.unwrap();
         sleep(Duration::from_secs(1)).await;
 
@@ -96,7 +117,11 @@ fn all_nodes_stop_promptly_at_any_moment_of_their_start() {
 
             let since = Instant::now();
             stop_each(&scene.nodes, &[0, 1, 2], Duration::ZERO, false).await;
-            assert!(since.elapsed() < Duration::from_secs(5), "seed {seed}: {:?}", since.elapsed());
+            assert!(
+                since.elapsed() < Duration::from_secs(5),
+                "seed {seed}: {:?}",
+                since.elapsed()
+            );
         });
     }
 }
@@ -104,19 +129,29 @@ fn all_nodes_stop_promptly_at_any_moment_of_their_start() {
 /// A journal makes the sender's account replicate its message. Both copies of that step can be lost.
 #[test]
 fn a_room_message_with_a_journal_is_not_acknowledged_before_its_room_has_it() {
-    let script = Script { nodes: Some(3), platform: true, ..Script::default() };
+    let script = Script {
+        nodes: Some(3),
+        platform: true,
+        ..Script::default()
+    };
     on_nodes(0, script, 12, async |scene, mut clients| {
         let mut rooms = (0..).map(|number| format!("r{number}@conference.{DOMAIN}"));
         let room = rooms.find(|room| owner_of(&scene, room) == 1).unwrap();
         for client in &mut clients {
-            client.send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+            client
+                .send("<enable xmlns='urn:xmpp:sm:3'/>")
+                .await
+                .unwrap();
             wait_for(client, "<enabled").await;
         }
 
         stall(&scene, 0, 1);
         stall(&scene, 2, 1);
         for client in &mut clients {
-            client.send(&(burst(&room, "groupchat", 1) + "<r xmlns='urn:xmpp:sm:3'/>")).await.unwrap();
+            client
+                .send(&(burst(&room, "groupchat", 1) + "<r xmlns='urn:xmpp:sm:3'/>"))
+                .await
+                .unwrap();
         }
 
         for client in &mut clients {
@@ -144,14 +179,22 @@ fn a_message_arrives_once_if_only_its_repetition_is_replicated() {
                 "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>{resource}</resource></bind>"
             );
             ask(&mut client, "", &bind).await;
-            client.send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+            client
+                .send("<enable xmlns='urn:xmpp:sm:3'/>")
+                .await
+                .unwrap();
             wait_for(&mut client, "<enabled").await;
             clients.push(client);
         }
-        let [peer, phone, desk] = &mut clients[..] else { unreachable!() };
+        let [peer, phone, desk] = &mut clients[..] else {
+            unreachable!()
+        };
         let hint = "<no-store xmlns='urn:xmpp:hints'/>";
-        let message =
-            |body| format!("<message type='chat' to='u0@{DOMAIN}/peer'><body>{body}</body>{hint}</message>");
+        let message = |body| {
+            format!(
+                "<message type='chat' to='u0@{DOMAIN}/peer'><body>{body}</body>{hint}</message>"
+            )
+        };
 
         phone.send(&message("first")).await.unwrap();
         wait_for(peer, "<body>first").await;

@@ -24,18 +24,32 @@ async fn start_filter(scene: &FaultTargets) -> Asked {
         let asked = asked.clone();
         scene.nodes.spawn(place, async move |system| {
             system.ask_filters_with(Box::new(move |id, question: Question| {
-                let number: u64 = question.message.child_text("body").unwrap().parse().unwrap();
+                let number: u64 = question
+                    .message
+                    .child_text("body")
+                    .unwrap()
+                    .parse()
+                    .unwrap();
                 asked.lock().entry(number).or_default().push(id);
                 Box::pin(async move {
                     sleep(Duration::from_millis(1_000 + number * 130 % 2_000)).await;
                     match number % 2 {
-                        0 => FilterAnswer::Change { body: Some((number / 2).to_string()), payload: None },
+                        0 => FilterAnswer::Change {
+                            body: Some((number / 2).to_string()),
+                            payload: None,
+                        },
                         _ => FilterAnswer::Refuse { reason: None },
                     }
                 })
             }));
-            let list = serde_json::from_str(r#"[{"name":"a","action":"ask","filter":"f"}]"#).unwrap();
-            rules::store(&system.accounts(), &RuleList::new(ALL_DOMAINS, list).unwrap()).await.unwrap();
+            let list =
+                serde_json::from_str(r#"[{"name":"a","action":"ask","filter":"f"}]"#).unwrap();
+            rules::store(
+                &system.accounts(),
+                &RuleList::new(ALL_DOMAINS, list).unwrap(),
+            )
+            .await
+            .unwrap();
         });
     }
     sleep(Duration::from_secs(12)).await;
@@ -48,18 +62,33 @@ fn filtered_messages_arrive_once_and_in_order_and_keep_their_ids() {
         around_owner(case, async move |scene, [owner, _, third, fourth]| {
             let (asked, is_managed) = (start_filter(&scene).await, case & 1 == 0);
             let mut writer = log_in(&scene, third, "writer", is_managed).await;
-            let mut reader = Connection::open(&scene.network, fourth, "u0").await.unwrap();
+            let mut reader = Connection::open(&scene.network, fourth, "u0")
+                .await
+                .unwrap();
             ask(
                 &mut reader,
                 "",
                 "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>f</resource></bind>",
             )
             .await;
-            reader.send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+            reader
+                .send("<enable xmlns='urn:xmpp:sm:3'/>")
+                .await
+                .unwrap();
             let to = format!("u0@{DOMAIN}/f");
             writer.send(&burst(&to, "chat", COUNT)).await.unwrap();
-            writer.send(&format!("<iq to='{to}' type='get' id='last'><a xmlns='b'/></iq>")).await.unwrap();
-            sleep(Duration::from_millis(if case & 2 == 0 { 100 } else { 1_600 })).await;
+            writer
+                .send(&format!(
+                    "<iq to='{to}' type='get' id='last'><a xmlns='b'/></iq>"
+                ))
+                .await
+                .unwrap();
+            sleep(Duration::from_millis(if case & 2 == 0 {
+                100
+            } else {
+                1_600
+            }))
+            .await;
             match case / 4 {
                 0 => scene.nodes.drain(owner).await,
                 how => scene.nodes.kill(owner, how == 1),
@@ -70,7 +99,10 @@ fn filtered_messages_arrive_once_and_in_order_and_keep_their_ids() {
                 wait_for(&mut writer, "policy-violation").await;
             }
             let ids = Vec::from_iter(asked.lock().values().flatten().copied());
-            assert!(ids.len() > COUNT || case / 4 == 0, "no question was repeated");
+            assert!(
+                ids.len() > COUNT || case / 4 == 0,
+                "no question was repeated"
+            );
             assert_eq!(BTreeSet::from_iter(ids).len(), COUNT);
         });
     }
@@ -81,7 +113,10 @@ fn a_room_message_causes_one_question_and_is_acknowledged_after_the_answer() {
     on_three_nodes(0, 3, 0, async |scene, mut clients| {
         enter_room(&mut clients).await;
         let (asked, since) = (start_filter(&scene).await, Instant::now());
-        clients[1].send(&(burst(ROOM, "groupchat", 1) + "<r xmlns='urn:xmpp:sm:3'/>")).await.unwrap();
+        clients[1]
+            .send(&(burst(ROOM, "groupchat", 1) + "<r xmlns='urn:xmpp:sm:3'/>"))
+            .await
+            .unwrap();
         wait_for(&mut clients[1], "h='2'").await;
         assert!(since.elapsed() >= Duration::from_secs(1));
         receives_burst(&mut clients[2], 1).await;

@@ -25,7 +25,10 @@ fn user(number: u64) -> BareJid {
 fn change_members(scene: &FaultTargets, place: usize, mut rng: Rng) {
     scene.nodes.spawn(place, async move |system| {
         for _ in 0..CHANGES {
-            let (add, remove) = ([user(rng.draw() % CLIENTS).into()], [user(rng.draw() % CLIENTS)]);
+            let (add, remove) = (
+                [user(rng.draw() % CLIENTS).into()],
+                [user(rng.draw() % CLIENTS)],
+            );
             // A change can fail with the store. The store decides who is a member.
             let _ = groups::change_members(&system.accounts(), &id(), &add, &remove).await;
             sleep(rng.millis(0, 200)).await;
@@ -40,13 +43,19 @@ async fn view(client: &mut Connection) -> [BTreeSet<String>; 2] {
         let element = element.unwrap();
         let (set, address, is_gone) = match element.xml.split_once(" jid='") {
             Some((_, rest)) => (&mut contacts, rest, element.has("subscription='remove'")),
-            None if element.has("<presence") => {
-                (&mut available, element.attr("from").unwrap(), element.has("unavailable"))
-            }
+            None if element.has("<presence") => (
+                &mut available,
+                element.attr("from").unwrap(),
+                element.has("unavailable"),
+            ),
             None => continue,
         };
         let address = address.split(['\'', '/']).next().unwrap().to_owned();
-        _ = if is_gone { set.remove(&address) } else { set.insert(address) };
+        _ = if is_gone {
+            set.remove(&address)
+        } else {
+            set.insert(address)
+        };
     }
     [contacts, available]
 }
@@ -54,11 +63,18 @@ async fn view(client: &mut Connection) -> [BTreeSet<String>; 2] {
 async fn play(scene: FaultTargets, mut clients: Vec<Connection>, act: ScheduledFault, seed: u64) {
     for client in &mut clients {
         let roster = "<iq type='get' id='r'><query xmlns='jabber:iq:roster'/></iq>";
-        client.send(&format!("<enable xmlns='urn:xmpp:sm:3'/>{roster}<presence/>")).await.unwrap();
+        client
+            .send(&format!(
+                "<enable xmlns='urn:xmpp:sm:3'/>{roster}<presence/>"
+            ))
+            .await
+            .unwrap();
         wait_for(client, "<presence").await;
     }
     scene.nodes.spawn(0, async |system| {
-        groups::put(&system.accounts(), &id(), &Group::named("House")).await.unwrap();
+        groups::put(&system.accounts(), &id(), &Group::named("House"))
+            .await
+            .unwrap();
     });
     sleep(Duration::from_secs(1)).await;
     (1..3).for_each(|place| change_members(&scene, place, Rng::new(seed * 3 + place as u64)));
@@ -68,16 +84,31 @@ async fn play(scene: FaultTargets, mut clients: Vec<Connection>, act: ScheduledF
     let (sender, stored) = oneshot::channel();
     scene.nodes.spawn(0, async |system| {
         accounts::resume(&system.accounts(), DOMAIN).await.unwrap();
-        sender.send(groups::members(&system.accounts(), &id(), "", 100).await.unwrap()).unwrap();
+        sender
+            .send(
+                groups::members(&system.accounts(), &id(), "", 100)
+                    .await
+                    .unwrap(),
+            )
+            .unwrap();
     });
-    let members: BTreeSet<_> = stored.await.unwrap().iter().map(|it| it.address.to_string()).collect();
+    let members: BTreeSet<_> = stored
+        .await
+        .unwrap()
+        .iter()
+        .map(|it| it.address.to_string())
+        .collect();
     sleep(Duration::from_secs(12)).await;
     for (number, client) in (0..).zip(&mut clients) {
         let mut expected = members.clone();
         if !expected.remove(user(number).as_str()) {
             expected.clear();
         }
-        assert_eq!(view(client).await, [expected.clone(), expected], "u{number}, seed {seed}, {fault:?}");
+        assert_eq!(
+            view(client).await,
+            [expected.clone(), expected],
+            "u{number}, seed {seed}, {fault:?}"
+        );
     }
     assert_eq!(scene.nodes.commits().faults(), Vec::<String>::new());
 }

@@ -35,7 +35,10 @@ struct Command {
 
 impl Command {
     fn new(scene: &FaultTargets, address: &str) -> Self {
-        Self { scene: scene.clone(), address: address.parse().unwrap() }
+        Self {
+            scene: scene.clone(),
+            address: address.parse().unwrap(),
+        }
     }
 
     async fn write(&self, write: Write) {
@@ -43,7 +46,14 @@ impl Command {
     }
 
     async fn begin(&self) {
-        self.write(Mark { id: 1, is_new: false }.write(&self.address)).await;
+        self.write(
+            Mark {
+                id: 1,
+                is_new: false,
+            }
+            .write(&self.address),
+        )
+        .await;
         self.ask_nodes().await;
     }
 
@@ -53,26 +63,47 @@ impl Command {
     }
 
     async fn ask_nodes(&self) {
-        let field = MaintenanceRequest { address: self.address.clone(), id: 1 }.to_string();
-        self.write(MAINTENANCE_REQUESTS.set(CLUSTER, &field, &())).await;
+        let field = MaintenanceRequest {
+            address: self.address.clone(),
+            id: 1,
+        }
+        .to_string();
+        self.write(MAINTENANCE_REQUESTS.set(CLUSTER, &field, &()))
+            .await;
 
         let since = Instant::now();
-        while self.scene.store.select(MAINTENANCE_REQUESTS.contains(CLUSTER, &field)).await {
-            assert!(since.elapsed() < Duration::from_secs(120), "no node confirms the request");
+        while self
+            .scene
+            .store
+            .select(MAINTENANCE_REQUESTS.contains(CLUSTER, &field))
+            .await
+        {
+            assert!(
+                since.elapsed() < Duration::from_secs(120),
+                "no node confirms the request"
+            );
             sleep(Duration::from_millis(5)).await;
         }
     }
 
     async fn has_keys(&self) -> bool {
-        self.scene.store.select(FEATURES.contains(&self.address, KEYS_FIELD)).await
+        self.scene
+            .store
+            .select(FEATURES.contains(&self.address, KEYS_FIELD))
+            .await
     }
 }
 
 /// As [`around_owner`], on nodes that serve the requests of commands.
-fn with_maintenance<const N: usize>(seed: u64, test: impl AsyncFnOnce(FaultTargets, [HostId; N]) + 'static) {
+fn with_maintenance<const N: usize>(
+    seed: u64,
+    test: impl AsyncFnOnce(FaultTargets, [HostId; N]) + 'static,
+) {
     around_owner(seed, async move |scene, places: [HostId; N]| {
         for place in places {
-            scene.nodes.spawn(place, async |system: System| system.serve_maintenance_requests());
+            scene.nodes.spawn(place, async |system: System| {
+                system.serve_maintenance_requests()
+            });
         }
         test(scene, places).await;
     });
@@ -80,18 +111,26 @@ fn with_maintenance<const N: usize>(seed: u64, test: impl AsyncFnOnce(FaultTarge
 
 /// Sends a message without an id, which no search of an archive finds.
 fn send(sender: &User, to: &str, kind: &str, body: &str) {
-    sender.send(&format!("<message to='{to}' type='{kind}'><body>{body}</body></message>"));
+    sender.send(&format!(
+        "<message to='{to}' type='{kind}'><body>{body}</body></message>"
+    ));
 }
 
 /// The number of entries of a log that contain this text.
 async fn count_in(scene: &FaultTargets, log: Key, text: &str) -> usize {
     let entries = scene.store.log(log).await;
-    entries.iter().filter(|entry| String::from_utf8_lossy(entry).contains(text)).count()
+    entries
+        .iter()
+        .filter(|entry| String::from_utf8_lossy(entry).contains(text))
+        .count()
 }
 
 /// Takes the errors that a client has got for its messages.
 fn take_errors(user: &User) -> Vec<Element> {
-    user.take().into_iter().filter(|it| it.name == "message" && it.attr("type") == Some("error")).collect()
+    user.take()
+        .into_iter()
+        .filter(|it| it.name == "message" && it.attr("type") == Some("error"))
+        .collect()
 }
 
 /// The moment of the first attempt or of the repetition of a message.
@@ -110,7 +149,10 @@ fn repeat(is_room: bool, first: Moment, second: Moment) {
             let sender = occupant(&scene, [third, backup], &room, "sender").await;
             (room.clone(), "groupchat", HISTORY.key(&room), sender)
         } else {
-            let to = format!("{}@{DOMAIN}", account_at(&scene, [owner, backup], "away").await);
+            let to = format!(
+                "{}@{DOMAIN}",
+                account_at(&scene, [owner, backup], "away").await
+            );
             let account = account_at(&scene, [third, backup], "sender").await;
             let sender = User::connect(&scene, third, &account, "r").await.unwrap();
             (to.clone(), "chat", OFFLINE.key(&to), sender)
@@ -125,7 +167,11 @@ fn repeat(is_room: bool, first: Moment, second: Moment) {
             command.begin().await;
         } else {
             command.begin().await;
-            assert_eq!(command.has_keys().await, is_room, "only the room has had an input");
+            assert_eq!(
+                command.has_keys().await,
+                is_room,
+                "only the room has had an input"
+            );
 
             // The error uses the same link as the confirmation, so the owner dies between the two.
             scene.network.slow(third, owner, Duration::from_millis(200));
@@ -144,7 +190,10 @@ fn repeat(is_room: bool, first: Moment, second: Moment) {
         scene.network.stall(third, backup, None);
         sleep(SETTLE).await;
 
-        let outcome = (count_in(&scene, log, "Hist!").await, take_errors(&sender).len());
+        let outcome = (
+            count_in(&scene, log, "Hist!").await,
+            take_errors(&sender).len(),
+        );
         let expected = (usize::from(first == Moment::Before), 0);
         assert_eq!(outcome, expected, "the repetition has another outcome");
     });
@@ -184,7 +233,10 @@ fn stored_keys_expire_and_go_with_their_account() {
         let sender = User::connect(&scene, third, "u0", "r").await.unwrap();
         let mut commands = Vec::new();
         for prefix in ["kept", "removed", "silent"] {
-            let to = format!("{}@{DOMAIN}", account_at(&scene, [owner, backup], prefix).await);
+            let to = format!(
+                "{}@{DOMAIN}",
+                account_at(&scene, [owner, backup], prefix).await
+            );
             let is_written_to = prefix != "silent";
             if is_written_to {
                 sender.chat(&to, "Hist!");
@@ -200,7 +252,11 @@ fn stored_keys_expire_and_go_with_their_account() {
 
         let removed = commands[1].address.clone();
         scene.nodes.spawn(third, async move |system: System| {
-            system.accounts().operate(&removed, Operation::Remove).await.unwrap();
+            system
+                .accounts()
+                .operate(&removed, Operation::Remove)
+                .await
+                .unwrap();
         });
         sleep(SETTLE).await;
         assert!(!commands[1].has_keys().await);
@@ -247,19 +303,31 @@ async fn talk_during(send: impl Fn(&str), work: impl Future<Output = ()>) -> usi
 }
 
 /// Each message is in the log once, or its sender has one error. Both outcomes occur.
-async fn assert_one_outcome(scene: &FaultTargets, log: Key, sender: &User, count: usize, seed: u64) {
+async fn assert_one_outcome(
+    scene: &FaultTargets,
+    log: Key,
+    sender: &User,
+    count: usize,
+    seed: u64,
+) {
     let errors = take_errors(sender);
     for number in 0..count {
         let id = format!("m{number}.");
         let stored = count_in(scene, log.clone(), &format!("<body>{id}")).await;
-        let refused = errors.iter().filter(|error| error.attr("id") == Some(id.as_str())).count();
+        let refused = errors
+            .iter()
+            .filter(|error| error.attr("id") == Some(id.as_str()))
+            .count();
         assert_eq!(
             stored + refused,
             1,
             "seed {seed}: {id} is stored {stored} times, and refused {refused} times"
         );
     }
-    assert!(errors.len() < count && errors.iter().any(|error| error.has(REFUSAL)), "seed {seed}");
+    assert!(
+        errors.len() < count && errors.iter().any(|error| error.has(REFUSAL)),
+        "seed {seed}"
+    );
 }
 
 /// The command adds two contacts, one after the other. Each session must see none or both.
@@ -276,12 +344,19 @@ fn each_message_to_an_account_has_one_outcome_if_its_owner_dies_in_a_maintenance
             spawn_local(watch_roster(scene.clone(), backup, name, contacts.clone()));
             sleep(Duration::from_secs(5)).await;
 
-            fail_owner(&scene, [owner, third], Duration::from_millis(500 + 130 * seed), seed);
+            fail_owner(
+                &scene,
+                [owner, third],
+                Duration::from_millis(500 + 130 * seed),
+                seed,
+            );
             let work = async {
                 sleep(Duration::from_secs(1)).await;
                 command.begin().await;
                 for contact in ["nurse@verona.lit", "tybalt@verona.lit"] {
-                    command.write(ROSTER.set(&to, &contact.parse().unwrap(), &Default::default())).await;
+                    command
+                        .write(ROSTER.set(&to, &contact.parse().unwrap(), &Default::default()))
+                        .await;
                     sleep(Duration::from_millis(700)).await;
                 }
                 command.end().await;
@@ -290,10 +365,18 @@ fn each_message_to_an_account_has_one_outcome_if_its_owner_dies_in_a_maintenance
             let count = talk_during(|body| sender.chat(&to, body), work).await;
 
             assert_one_outcome(&scene, OFFLINE.key(&to), &sender, count, seed).await;
-            assert_eq!(contacts.get(), 2, "seed {seed}: a session has seen this number of contacts");
+            assert_eq!(
+                contacts.get(),
+                2,
+                "seed {seed}: a session has seen this number of contacts"
+            );
             sender.chat(&to, "last");
             sleep(Duration::from_secs(1)).await;
-            assert_eq!(count_in(&scene, OFFLINE.key(&to), "<body>last").await, 1, "seed {seed}");
+            assert_eq!(
+                count_in(&scene, OFFLINE.key(&to), "<body>last").await,
+                1,
+                "seed {seed}"
+            );
         });
     }
 }
@@ -321,11 +404,19 @@ fn each_message_to_a_room_has_one_outcome_if_its_owner_dies_in_a_maintenance() {
             let command = Command::new(&scene, &room);
             sleep(Duration::from_secs(5)).await;
 
-            fail_owner(&scene, [owner, third], Duration::from_millis(500 + 130 * seed), seed);
+            fail_owner(
+                &scene,
+                [owner, third],
+                Duration::from_millis(500 + 130 * seed),
+                seed,
+            );
             let work = async {
                 sleep(Duration::from_secs(1)).await;
                 command.begin().await;
-                assert!(visitor.enter(&room, "visitor").await.has(REFUSAL), "seed {seed}");
+                assert!(
+                    visitor.enter(&room, "visitor").await.has(REFUSAL),
+                    "seed {seed}"
+                );
                 sleep(Duration::from_millis(1_400)).await;
                 command.end().await;
                 sleep(Duration::from_secs(1)).await;
@@ -334,7 +425,11 @@ fn each_message_to_a_room_has_one_outcome_if_its_owner_dies_in_a_maintenance() {
 
             assert_one_outcome(&scene, HISTORY.key(&room), &sender, count, seed).await;
             let own = visitor.enter(&room, "visitor").await;
-            assert!(own.attr("type").is_none() && !own.has("code='201'"), "seed {seed}: {}", own.xml);
+            assert!(
+                own.attr("type").is_none() && !own.has("code='201'"),
+                "seed {seed}: {}",
+                own.xml
+            );
             visitor.say(&room, "last");
             visitor.expect("<body>last").await;
         });

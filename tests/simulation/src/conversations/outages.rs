@@ -11,7 +11,10 @@ const RECEIVER: &str = "u1@verona.lit";
 
 /// The type of a message, its address, and the archive that gets it.
 fn destinations() -> [(&'static str, &'static str, Key); 2] {
-    [("chat", RECEIVER, ARCHIVE.key(RECEIVER)), ("groupchat", ROOM, HISTORY.key(ROOM))]
+    [
+        ("chat", RECEIVER, ARCHIVE.key(RECEIVER)),
+        ("groupchat", ROOM, HISTORY.key(ROOM)),
+    ]
 }
 
 fn message(kind: &str, to: &str, number: usize) -> String {
@@ -22,7 +25,14 @@ fn message(kind: &str, to: &str, number: usize) -> String {
 pub(super) async fn acknowledged(client: &mut Connection) -> usize {
     client.send("<r xmlns='urn:xmpp:sm:3'/>").await.unwrap();
     let elements = drain(client).await;
-    elements.iter().rfind(|element| element.name == "a").unwrap().attr("h").unwrap().parse().unwrap()
+    elements
+        .iter()
+        .rfind(|element| element.name == "a")
+        .unwrap()
+        .attr("h")
+        .unwrap()
+        .parse()
+        .unwrap()
 }
 
 /// All elements that arrive until the server is silent for 15 s of simulated time.
@@ -46,7 +56,10 @@ fn messages_are_delivered_at_once_and_acknowledged_when_they_are_stored() {
         for (kind, to, archive) in destinations() {
             on_nodes(
                 0,
-                Script { nodes: Some(nodes), ..Script::default() },
+                Script {
+                    nodes: Some(nodes),
+                    ..Script::default()
+                },
                 2,
                 async move |scene, mut clients| {
                     let before = meet(&mut clients).await;
@@ -54,8 +67,11 @@ fn messages_are_delivered_at_once_and_acknowledged_when_they_are_stored() {
                     // More messages than the window of a socket, for longer than the timeouts of writes and deliveries.
                     for number in 0..200 {
                         clients[0].send(&message(kind, to, number)).await.unwrap();
-                        let received =
-                            timeout(Duration::from_millis(200), wait_for(&mut clients[1], "<body>")).await;
+                        let received = timeout(
+                            Duration::from_millis(200),
+                            wait_for(&mut clients[1], "<body>"),
+                        )
+                        .await;
                         assert!(received.unwrap().has(&format!("<body>{number}<")));
                         clients[1].send(" ").await.unwrap();
                         sleep(Duration::from_millis(400)).await;
@@ -74,10 +90,17 @@ fn messages_are_delivered_at_once_and_acknowledged_when_they_are_stored() {
 fn a_full_queue_refuses_messages_before_anybody_receives_them() {
     for (seed, nodes) in [(0, 1), (1, 3)] {
         for (kind, to, archive) in destinations() {
-            let storage = storage::Config { queue_bytes_max: 30_000, ..storage::Config::default() };
+            let storage = storage::Config {
+                queue_bytes_max: 30_000,
+                ..storage::Config::default()
+            };
             on_nodes(
                 seed,
-                Script { nodes: Some(nodes), storage, ..Script::default() },
+                Script {
+                    nodes: Some(nodes),
+                    storage,
+                    ..Script::default()
+                },
                 2,
                 async move |scene, mut clients| {
                     meet(&mut clients).await;
@@ -99,7 +122,10 @@ fn a_full_queue_refuses_messages_before_anybody_receives_them() {
                     assert!(!received.is_empty() && !refused.is_empty());
                     assert_eq!(scene.store.log(archive).await.len(), received.len());
                     assert!(
-                        received.into_iter().chain(refused).eq((0..200).map(|number| format!("m{number}")))
+                        received
+                            .into_iter()
+                            .chain(refused)
+                            .eq((0..200).map(|number| format!("m{number}")))
                     );
                     clients[0].send(&message(kind, to, 200)).await.unwrap();
                     wait_for(&mut clients[1], "<body>200<").await;
@@ -111,7 +137,10 @@ fn a_full_queue_refuses_messages_before_anybody_receives_them() {
 
 #[test]
 fn a_write_that_the_store_rejects_is_repeated() {
-    for error in [StoreError::Failed("permission denied".into()), StoreError::Stale] {
+    for error in [
+        StoreError::Failed("permission denied".into()),
+        StoreError::Stale,
+    ] {
         on_three_nodes(0, 2, 0, async move |scene, mut clients| {
             let [(kind, to, archive), _] = destinations();
             let before = meet(&mut clients).await;
@@ -136,7 +165,12 @@ fn a_user_who_returns_during_an_outage_gets_the_waiting_messages() {
         clients[0].send(&burst(RECEIVER, "chat", 3)).await.unwrap();
         receives_burst(&mut clients[1], 3).await;
         scene.store.heal();
-        assert!(!drain(&mut clients[1]).await.iter().any(|element| element.has("<body>")));
+        assert!(
+            !drain(&mut clients[1])
+                .await
+                .iter()
+                .any(|element| element.has("<body>"))
+        );
         assert!(scene.store.log(OFFLINE.key(RECEIVER)).await.is_empty());
     });
 }
@@ -167,22 +201,40 @@ fn the_id_of_a_message_that_a_crash_has_lost_works_for_catching_up() {
     on_three_nodes(0, 2, 0, async |scene, mut clients| {
         meet(&mut clients).await;
         scene.store.set_unavailable(true);
-        clients[0].send(&message("chat", RECEIVER, 0)).await.unwrap();
+        clients[0]
+            .send(&message("chat", RECEIVER, 0))
+            .await
+            .unwrap();
         let lost = wait_for(&mut clients[1], "<body>").await.xml;
-        let id = lost.rsplit_once(" id='").unwrap().1.split('\'').next().unwrap();
+        let id = lost
+            .rsplit_once(" id='")
+            .unwrap()
+            .1
+            .split('\'')
+            .next()
+            .unwrap();
         (0..3).for_each(|place| scene.nodes.kill(place, false));
         scene.store.heal();
         sleep(Duration::from_secs(1)).await;
         (0..3).for_each(|place| scene.nodes.start(place));
         sleep(crate::nodes::SETTLE_LONG).await;
         let mut client = Connection::open(&scene.network, 0, "u1").await.unwrap();
-        ask(&mut client, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").await;
+        ask(
+            &mut client,
+            "",
+            "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>",
+        )
+        .await;
         client.send(&message("chat", RECEIVER, 1)).await.unwrap();
         let set = format!("<set xmlns='http://jabber.org/protocol/rsm'><after>{id}</after></set>");
         assert!(
-            ask(&mut client, "", &format!("<query xmlns='urn:xmpp:mam:2'>{set}</query>"))
-                .await
-                .has("<first>")
+            ask(
+                &mut client,
+                "",
+                &format!("<query xmlns='urn:xmpp:mam:2'>{set}</query>")
+            )
+            .await
+            .has("<first>")
         );
     });
 }
@@ -194,14 +246,29 @@ fn a_node_that_cannot_write_hands_its_writes_over() {
             let before = meet(&mut clients).await;
             scene.store.cut(place, true);
             for number in 1..6 {
-                clients[0].send(&message("chat", &format!("u{number}@{DOMAIN}/r"), number)).await.unwrap();
+                clients[0]
+                    .send(&message("chat", &format!("u{number}@{DOMAIN}/r"), number))
+                    .await
+                    .unwrap();
                 wait_for(&mut clients[number], "<body>").await;
             }
             scene.nodes.drain(place).await;
             assert_eq!(acknowledged(&mut clients[0]).await, before + 5);
             for (number, client) in clients.iter_mut().enumerate().skip(1) {
-                assert!(!drain(client).await.iter().any(|element| element.has("<body>")));
-                assert_eq!(scene.store.log(ARCHIVE.key(format!("u{number}@{DOMAIN}"))).await.len(), 1);
+                assert!(
+                    !drain(client)
+                        .await
+                        .iter()
+                        .any(|element| element.has("<body>"))
+                );
+                assert_eq!(
+                    scene
+                        .store
+                        .log(ARCHIVE.key(format!("u{number}@{DOMAIN}")))
+                        .await
+                        .len(),
+                    1
+                );
             }
         });
     }
@@ -211,18 +278,32 @@ fn a_node_that_cannot_write_hands_its_writes_over() {
 fn new_messages_overtake_unreadable_offline_messages_only_in_a_long_outage() {
     for (seconds, order) in [(12, ["m0", "m1", "m2"]), (60, ["m1", "m2", "m0"])] {
         on_three_nodes(0, 2, 0, async move |scene, mut clients| {
-            clients[0].send(&message("chat", RECEIVER, 0)).await.unwrap();
+            clients[0]
+                .send(&message("chat", RECEIVER, 0))
+                .await
+                .unwrap();
             drain(&mut clients[0]).await;
             scene.store.set_unavailable(true);
-            clients[0].send(&message("chat", RECEIVER, 1)).await.unwrap();
+            clients[0]
+                .send(&message("chat", RECEIVER, 1))
+                .await
+                .unwrap();
             clients[1].send("<presence/>").await.unwrap();
             sleep(Duration::from_secs(seconds - 1)).await;
-            clients[0].send(&message("chat", RECEIVER, 2)).await.unwrap();
+            clients[0]
+                .send(&message("chat", RECEIVER, 2))
+                .await
+                .unwrap();
             sleep(Duration::from_secs(1)).await;
             scene.store.heal();
             let received = drain(&mut clients[1]).await;
             let messages = received.iter().filter(|element| element.has("<body>"));
-            assert_eq!(messages.filter_map(|message| message.attr("id")).collect::<Vec<_>>(), order);
+            assert_eq!(
+                messages
+                    .filter_map(|message| message.attr("id"))
+                    .collect::<Vec<_>>(),
+                order
+            );
         });
     }
 }

@@ -14,16 +14,27 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const CLIENTS: usize = 500;
 
 /// Runs a test on three nodes with this share of a core each, in percent. The crowd is connected to the first node.
-fn with_crowd<T: 'static>(percent: u32, test: impl AsyncFnOnce(FaultTargets, Rc<Crowd>) -> T + 'static) -> T {
-    simulate(0, Script { nodes: Some(3), ..Script::default() }, false, async move |scene, script, mut rng| {
-        start(&scene, 0, script.slow, &mut rng).await;
-        let crowd = Crowd::start(&scene, CLIENTS, false).await;
-        (0..3).for_each(|place| scene.nodes.cpu(place).limit(percent));
+fn with_crowd<T: 'static>(
+    percent: u32,
+    test: impl AsyncFnOnce(FaultTargets, Rc<Crowd>) -> T + 'static,
+) -> T {
+    simulate(
+        0,
+        Script {
+            nodes: Some(3),
+            ..Script::default()
+        },
+        false,
+        async move |scene, script, mut rng| {
+            start(&scene, 0, script.slow, &mut rng).await;
+            let crowd = Crowd::start(&scene, CLIENTS, false).await;
+            (0..3).for_each(|place| scene.nodes.cpu(place).limit(percent));
 
-        // A node reads its CPU quota once a second.
-        sleep(Duration::from_secs(1)).await;
-        test(scene, crowd).await
-    })
+            // A node reads its CPU quota once a second.
+            sleep(Duration::from_secs(1)).await;
+            test(scene, crowd).await
+        },
+    )
 }
 
 /// Waits until all clients have resumed, and checks their progress. Returns the time from the first to the last.
@@ -35,7 +46,11 @@ async fn recovery(crowd: &Crowd) -> Duration {
             last = (crowd.resumed.get(), Instant::now());
             first.get_or_insert(last.1);
         }
-        assert!(last.1.elapsed() < PROGRESS_INTERVAL, "no client resumes after {} of {CLIENTS}", last.0);
+        assert!(
+            last.1.elapsed() < PROGRESS_INTERVAL,
+            "no client resumes after {} of {CLIENTS}",
+            last.0
+        );
     }
     first.unwrap().elapsed()
 }
@@ -47,7 +62,11 @@ fn kill(percent: u32) -> Duration {
         scene.nodes.kill(0, false);
         let took = recovery(&crowd).await;
         crowd.expect(1).await;
-        assert_eq!(scene.nodes.status(1).unwrap().epoch, epoch.next(), "only the dead node is removed");
+        assert_eq!(
+            scene.nodes.status(1).unwrap().epoch,
+            epoch.next(),
+            "only the dead node is removed"
+        );
         took
     })
 }
@@ -69,10 +88,18 @@ fn without_the_admission_queue_the_cluster_does_not_recover() {
 }
 
 /// Lets a user write to itself, with one message in flight. Notes the longest round trip, and counts the messages.
-async fn chat(mut client: Connection, user: String, longest: Rc<Cell<Duration>>, count: Rc<Cell<usize>>) {
+async fn chat(
+    mut client: Connection,
+    user: String,
+    longest: Rc<Cell<Duration>>,
+    count: Rc<Cell<usize>>,
+) {
     loop {
         let since = Instant::now();
-        client.send(&burst(&format!("{user}@{DOMAIN}/r"), "headline", 1)).await.unwrap();
+        client
+            .send(&burst(&format!("{user}@{DOMAIN}/r"), "headline", 1))
+            .await
+            .unwrap();
         wait_for(&mut client, "<body>").await;
         longest.set(longest.get().max(since.elapsed()));
         count.set(count.get() + 1);
@@ -103,8 +130,15 @@ fn online_users_and_logins_each_keep_a_share_of_the_time() {
         let (before, beside) = (crowd.resumed.get(), rate(5).await);
         // Without online users, two nodes could do 200 handshakes in that time.
         let resumed = crowd.resumed.get() - before;
-        assert!(resumed >= 35 && beside >= alone / 2, "{resumed} logins; {beside} of {alone} messages");
-        assert!(longest.get() < Duration::from_secs(2), "{:?}", longest.get());
+        assert!(
+            resumed >= 35 && beside >= alone / 2,
+            "{resumed} logins; {beside} of {alone} messages"
+        );
+        assert!(
+            longest.get() < Duration::from_secs(2),
+            "{:?}",
+            longest.get()
+        );
     });
 }
 
@@ -115,7 +149,11 @@ fn a_drain_closes_connections_only_as_fast_as_the_other_nodes_admit_them() {
         tokio::task::spawn_local(async move { nodes.drain(0).await });
         recovery(&crowd).await;
         crowd.expect(1).await;
-        assert!(crowd.longest_absence.get() <= Duration::from_secs(15), "{:?}", crowd.longest_absence.get());
+        assert!(
+            crowd.longest_absence.get() <= Duration::from_secs(15),
+            "{:?}",
+            crowd.longest_absence.get()
+        );
     });
 }
 
@@ -123,7 +161,13 @@ fn a_drain_closes_connections_only_as_fast_as_the_other_nodes_admit_them() {
 async fn chat_until_closed(mut client: Connection, user: String, closed: Rc<Cell<usize>>) {
     let message = burst(&format!("{user}@{DOMAIN}/r"), "headline", 1);
     let mut handled = 0;
-    while client.send(&format!("{message}<a xmlns='urn:xmpp:sm:3' h='{handled}'/>")).await.is_ok() {
+    while client
+        .send(&format!(
+            "{message}<a xmlns='urn:xmpp:sm:3' h='{handled}'/>"
+        ))
+        .await
+        .is_ok()
+    {
         while let Ok(element) = client.receive().await {
             handled += usize::from(element.is_stanza());
             if element.has("<body>") {
@@ -142,7 +186,10 @@ fn a_slow_node_keeps_the_clients_that_it_can_serve() {
         let closed = overload_first_node(&scene, 1_000).await;
         sleep(Duration::from_secs(40)).await;
         let status = scene.nodes.status(1).unwrap();
-        assert_eq!((status.epoch, status.nodes[0].seen.member.state), (epoch.next(), State::Draining));
+        assert_eq!(
+            (status.epoch, status.nodes[0].seen.member.state),
+            (epoch.next(), State::Draining)
+        );
         assert_eq!((closed.get(), crowd.resumed.get()), (0, 0));
     });
 }
@@ -154,7 +201,10 @@ async fn overload_first_node(scene: &FaultTargets, peer_percent: u32) -> Rc<Cell
     let mut chats = Vec::new();
     for user in (0..150).map(|number| format!("active{number}")) {
         let mut client = log_in(scene, 0, &user).await;
-        client.send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+        client
+            .send("<enable xmlns='urn:xmpp:sm:3'/>")
+            .await
+            .unwrap();
         wait_for(&mut client, "<enabled").await;
         chats.push(chat_until_closed(client, user, closed.clone()));
     }
@@ -176,9 +226,15 @@ fn a_node_that_only_has_more_work_than_its_peers_stays() {
         let closed = overload_first_node(&scene, 1).await;
         sleep(Duration::from_secs(40)).await;
 
-        assert_eq!((scene.nodes.status(1).unwrap().epoch, closed.get()), (epoch, 0));
+        assert_eq!(
+            (scene.nodes.status(1).unwrap().epoch, closed.get()),
+            (epoch, 0)
+        );
         let load = scene.nodes.status(0).unwrap().load;
-        assert!(load.delay_millis >= 250 && load.utilization_percent >= 90, "{load:?}");
+        assert!(
+            load.delay_millis >= 250 && load.utilization_percent >= 90,
+            "{load:?}"
+        );
         assert!((8..=10).contains(&load.thread_millicores), "{load:?}");
     });
 }
@@ -197,7 +253,12 @@ fn a_node_that_is_too_slow_for_the_work_of_its_peers_gives_up_its_clients() {
 
         let closed = overload_first_node(&scene, 20).await;
         sleep(Duration::from_secs(20)).await;
-        assert_eq!(closed.get(), 150, "{:?}", scene.nodes.status(1).unwrap().load);
+        assert_eq!(
+            closed.get(),
+            150,
+            "{:?}",
+            scene.nodes.status(1).unwrap().load
+        );
     });
 }
 
@@ -206,7 +267,11 @@ fn silent_connections_hold_up_a_login_only_briefly() {
     on_three_nodes(0, 0, 0, async |scene, _| {
         let mut silent = Vec::new();
         for _ in 0..400 {
-            silent.push(Connection::dial(&scene.network, 0, Port::Clients).await.unwrap());
+            silent.push(
+                Connection::dial(&scene.network, 0, Port::Clients)
+                    .await
+                    .unwrap(),
+            );
         }
         // All connections have one address here, so the order of addresses does not help.
         log_in(&scene, 0, "romeo").await;
@@ -217,23 +282,46 @@ fn silent_connections_hold_up_a_login_only_briefly() {
 
 #[test]
 fn a_login_that_waits_for_the_server_has_more_time() {
-    simulate(0, Script { nodes: Some(2), ..Script::default() }, false, async |scene, script, mut rng| {
-        scene.nodes.configure(|options| options.limits.login_seconds_max = 1);
-        start(&scene, 0, script.slow, &mut rng).await;
-        let owner =
-            scene.nodes.ask(0, |system| system.ring(&format!("romeo@{DOMAIN}").parse().unwrap()).owner);
-        let owner = usize::from(owner.flatten().unwrap() != crate::environment::name(0).to_string());
-        let mut stranger = Connection::dial(&scene.network, 1 - owner, Port::Clients).await.unwrap();
-        stranger.header().await.unwrap();
-        scene.nodes.pause(owner, true);
-        let nodes = scene.nodes.clone();
-        tokio::task::spawn_local(async move {
-            sleep(Duration::from_millis(1_300)).await;
-            nodes.pause(owner, false);
-        });
-        let since = Instant::now();
-        log_in(&scene, 1 - owner, "romeo").await;
-        assert!(since.elapsed() > Duration::from_secs(1));
-        assert!(stranger.answer().await.unwrap_err().0.contains("<connection-timeout"));
-    });
+    simulate(
+        0,
+        Script {
+            nodes: Some(2),
+            ..Script::default()
+        },
+        false,
+        async |scene, script, mut rng| {
+            scene
+                .nodes
+                .configure(|options| options.limits.login_seconds_max = 1);
+            start(&scene, 0, script.slow, &mut rng).await;
+            let owner = scene.nodes.ask(0, |system| {
+                system
+                    .ring(&format!("romeo@{DOMAIN}").parse().unwrap())
+                    .owner
+            });
+            let owner =
+                usize::from(owner.flatten().unwrap() != crate::environment::name(0).to_string());
+            let mut stranger = Connection::dial(&scene.network, 1 - owner, Port::Clients)
+                .await
+                .unwrap();
+            stranger.header().await.unwrap();
+            scene.nodes.pause(owner, true);
+            let nodes = scene.nodes.clone();
+            tokio::task::spawn_local(async move {
+                sleep(Duration::from_millis(1_300)).await;
+                nodes.pause(owner, false);
+            });
+            let since = Instant::now();
+            log_in(&scene, 1 - owner, "romeo").await;
+            assert!(since.elapsed() > Duration::from_secs(1));
+            assert!(
+                stranger
+                    .answer()
+                    .await
+                    .unwrap_err()
+                    .0
+                    .contains("<connection-timeout")
+            );
+        },
+    );
 }

@@ -19,11 +19,18 @@ fn pubsub(request: &str) -> String {
 }
 
 fn publish(node: usize, id: &str) -> String {
-    pubsub(&format!("<publish node='n{node}'><item id='{id}'><a xmlns='urn:a'/></item></publish>"))
+    pubsub(&format!(
+        "<publish node='n{node}'><item id='{id}'><a xmlns='urn:a'/></item></publish>"
+    ))
 }
 
 async fn get(client: &mut Connection, payload: &str) -> String {
-    client.send(&format!("<iq type='get' id='get' to='{SERVICE}'>{payload}</iq>")).await.unwrap();
+    client
+        .send(&format!(
+            "<iq type='get' id='get' to='{SERVICE}'>{payload}</iq>"
+        ))
+        .await
+        .unwrap();
     let answer = wait_for(client, "id='get'").await;
     assert_eq!(answer.attr("type"), Some("result"), "{}", answer.xml);
     answer.xml
@@ -41,7 +48,10 @@ async fn publish_rounds(client: &mut Connection) -> Vec<String> {
     for round in 0..ROUNDS {
         for node in 0..NODES {
             let id = format!("{node}-{round}");
-            let iq = format!("<iq type='set' id='{id}' to='{SERVICE}'>{}</iq>", publish(node, &id));
+            let iq = format!(
+                "<iq type='set' id='{id}' to='{SERVICE}'>{}</iq>",
+                publish(node, &id)
+            );
             client.send(&iq).await.unwrap();
         }
         sleep(Duration::from_millis(600)).await;
@@ -49,8 +59,12 @@ async fn publish_rounds(client: &mut Connection) -> Vec<String> {
     let mut confirmed = vec![];
     while let Ok(answer) = timeout(Duration::from_secs(8), client.receive()).await {
         let answer = answer.unwrap();
-        confirmed
-            .extend(answer.attr("id").filter(|_| answer.attr("type") == Some("result")).map(str::to_owned));
+        confirmed.extend(
+            answer
+                .attr("id")
+                .filter(|_| answer.attr("type") == Some("result"))
+                .map(str::to_owned),
+        );
     }
     confirmed
 }
@@ -65,27 +79,60 @@ async fn play(
     let (to, mut owners) = (format!("to='{SERVICE}'"), BTreeSet::new());
     subscriber.send("<presence/>").await.unwrap();
     for node in 0..NODES {
-        ask(publisher, &to, &pubsub(&format!("<create node='n{node}'/>"))).await;
-        ask(subscriber, &to, &pubsub(&format!("<subscribe node='n{node}' jid='u1@{DOMAIN}'/>"))).await;
+        ask(
+            publisher,
+            &to,
+            &pubsub(&format!("<create node='n{node}'/>")),
+        )
+        .await;
+        ask(
+            subscriber,
+            &to,
+            &pubsub(&format!("<subscribe node='n{node}' jid='u1@{DOMAIN}'/>")),
+        )
+        .await;
         let address = PubsubNode::address_of(SERVICE, &format!("n{node}")).unwrap();
-        owners.extend(scene.nodes.ask(0, |system| system.ring(&address).owner).flatten());
+        owners.extend(
+            scene
+                .nodes
+                .ask(0, |system| system.ring(&address).owner)
+                .flatten(),
+        );
     }
-    assert_eq!(owners.len(), 3, "the nodes of the service are spread over the cluster");
+    assert_eq!(
+        owners.len(),
+        3,
+        "the nodes of the service are spread over the cluster"
+    );
 
     let fault = act.fault.clone();
-    let (confirmed, ()) = tokio::join!(publish_rounds(publisher), act.play(scene.clone(), Rng::new(seed)));
+    let (confirmed, ()) = tokio::join!(
+        publish_rounds(publisher),
+        act.play(scene.clone(), Rng::new(seed))
+    );
     assert!(confirmed.len() >= 2 * NODES, "{fault:?}: {confirmed:?}");
     assert_eq!(listed(subscriber).await, [NODES; 2], "{fault:?}");
     for node in 0..NODES {
         ask(publisher, &to, &publish(node, &format!("last-{node}"))).await;
         wait_for(subscriber, &format!("id='last-{node}'")).await;
         let items = get(subscriber, &pubsub(&format!("<items node='n{node}'/>"))).await;
-        for id in confirmed.iter().filter(|id| id.starts_with(&format!("{node}-"))) {
-            assert!(items.contains(&format!("id='{id}'")), "{fault:?} has lost {id}: {items}");
+        for id in confirmed
+            .iter()
+            .filter(|id| id.starts_with(&format!("{node}-")))
+        {
+            assert!(
+                items.contains(&format!("id='{id}'")),
+                "{fault:?} has lost {id}: {items}"
+            );
         }
     }
 
-    ask(publisher, "", &format!("<query xmlns='{}'><remove/></query>", ns::REGISTER)).await;
+    ask(
+        publisher,
+        "",
+        &format!("<query xmlns='{}'><remove/></query>", ns::REGISTER),
+    )
+    .await;
     for _ in 0..NODES {
         wait_for(subscriber, "<delete").await;
     }
@@ -107,9 +154,15 @@ fn confirmed_items_lists_and_the_removal_of_a_creator_survive_faults() {
     ];
     for (seed, fault) in (0..).zip(faults) {
         // The fault begins while the third round is in progress.
-        let act = ScheduledFault { at: Duration::from_millis(1_205), lasts: Duration::from_secs(4), fault };
+        let act = ScheduledFault {
+            at: Duration::from_millis(1_205),
+            lasts: Duration::from_secs(4),
+            fault,
+        };
         on_three_nodes(seed, 2, 2, async move |scene, mut clients| {
-            let [publisher, subscriber] = &mut clients[..] else { unreachable!("there are two clients") };
+            let [publisher, subscriber] = &mut clients[..] else {
+                unreachable!("there are two clients")
+            };
             play(scene, publisher, subscriber, act, seed).await;
         });
     }

@@ -25,32 +25,60 @@ fn with_waiting_message(
         let mut ids = Vec::new();
         for (number, client) in clients.iter_mut().enumerate() {
             if number < 2 {
-                client.send(&format!("<enable xmlns='{SM}' resume='true'/>")).await.unwrap();
-                ids.push(wait_for(client, "<enabled").await.attr("id").unwrap().to_owned());
+                client
+                    .send(&format!("<enable xmlns='{SM}' resume='true'/>"))
+                    .await
+                    .unwrap();
+                ids.push(
+                    wait_for(client, "<enabled")
+                        .await
+                        .attr("id")
+                        .unwrap()
+                        .to_owned(),
+                );
             }
             client
-                .send(&format!("<presence to='{ROOM}/{number}'><x xmlns='{MUC}'/></presence>"))
+                .send(&format!(
+                    "<presence to='{ROOM}/{number}'><x xmlns='{MUC}'/></presence>"
+                ))
                 .await
                 .unwrap();
             wait_for(client, "<subject").await;
             if number == 0 {
-                ask(client, &format!("to='{ROOM}'"), &crate::client::configuration(false)).await;
+                ask(
+                    client,
+                    &format!("to='{ROOM}'"),
+                    &crate::client::configuration(false),
+                )
+                .await;
             }
         }
         drop(clients.remove(1));
         sleep(Duration::from_secs(1)).await;
-        clients[0].send(&format!("{MESSAGE}<r xmlns='{SM}'/>")).await.unwrap();
+        clients[0]
+            .send(&format!("{MESSAGE}<r xmlns='{SM}'/>"))
+            .await
+            .unwrap();
         wait_for(&mut clients[0], "h='3'").await;
         test(scene, ids).await;
     });
 }
 
 fn nodes(count: usize) -> Script {
-    Script { nodes: Some(count), ..Script::default() }
+    Script {
+        nodes: Some(count),
+        ..Script::default()
+    }
 }
 
 async fn stop_all(scene: &FaultTargets) {
-    stop_each(&scene.nodes, &Vec::from_iter(0..scene.nodes.count()), Duration::ZERO, false).await;
+    stop_each(
+        &scene.nodes,
+        &Vec::from_iter(0..scene.nodes.count()),
+        Duration::ZERO,
+        false,
+    )
+    .await;
 }
 
 async fn start_node(scene: &FaultTargets, place: usize) {
@@ -61,7 +89,10 @@ async fn start_node(scene: &FaultTargets, place: usize) {
 /// Returns the connection and the answer.
 async fn resume(scene: &FaultTargets, place: usize, user: &str, id: &str) -> (Connection, Element) {
     let mut client = Connection::open(&scene.network, place, user).await.unwrap();
-    client.send(&format!("<resume xmlns='{SM}' h='0' previd='{id}'/>")).await.unwrap();
+    client
+        .send(&format!("<resume xmlns='{SM}' h='0' previd='{id}'/>"))
+        .await
+        .unwrap();
     let answer = client.answer().await.unwrap();
     (client, answer)
 }
@@ -78,11 +109,21 @@ async fn count(client: &mut Connection, text: &str) -> usize {
 /// Both clients resume with the exact count, and are still in the room. The third one has left it.
 async fn sessions_continue(scene: &FaultTargets, place: usize, ids: &[String]) {
     let (mut sender, resumed) = resume(scene, place, "u0", &ids[0]).await;
-    assert_eq!((resumed.name.as_str(), resumed.attr("h")), ("resumed", Some("3")));
-    assert!(wait_for(&mut sender, "type='unavailable'").await.has(&format!("{ROOM}/2")));
+    assert_eq!(
+        (resumed.name.as_str(), resumed.attr("h")),
+        ("resumed", Some("3"))
+    );
+    assert!(
+        wait_for(&mut sender, "type='unavailable'")
+            .await
+            .has(&format!("{ROOM}/2"))
+    );
     sender.send(&burst(ROOM, "groupchat", 1)).await.unwrap();
     let (mut phone, resumed) = resume(scene, place, "u1", &ids[1]).await;
-    assert_eq!((resumed.name.as_str(), resumed.attr("h")), ("resumed", Some("1")));
+    assert_eq!(
+        (resumed.name.as_str(), resumed.attr("h")),
+        ("resumed", Some("1"))
+    );
     wait_for(&mut phone, "Hist!").await;
     receives_burst(&mut phone, 1).await;
     assert_eq!(count(&mut phone, "<body>").await, 0);
@@ -91,7 +132,13 @@ async fn sessions_continue(scene: &FaultTargets, place: usize, ids: &[String]) {
 /// The session of `u1` has ended, and a new one gets the message once.
 async fn message_waits_offline(scene: &FaultTargets, ids: &[String]) {
     sleep(Duration::from_secs(2)).await;
-    assert!(scene.store.find("Hist!").iter().any(|(table, _)| table == "offline"));
+    assert!(
+        scene
+            .store
+            .find("Hist!")
+            .iter()
+            .any(|(table, _)| table == "offline")
+    );
     assert_eq!(resume(scene, 0, "u1", &ids[1]).await.1.name, "failed");
     let mut phone = handovers::log_in(scene, 0, "again", false).await;
     phone.send("<presence/>").await.unwrap();
@@ -99,14 +146,18 @@ async fn message_waits_offline(scene: &FaultTargets, ids: &[String]) {
 }
 
 pub(super) fn store_of_command(scene: &FaultTargets) -> Arc<dyn Storage> {
-    let (store, lane) = scene.store.connect(0, &Default::default(), crate::rng::Rng::new(0));
+    let (store, lane) = scene
+        .store
+        .connect(0, &Default::default(), crate::rng::Rng::new(0));
     tokio::task::spawn_local(lane);
     store
 }
 
 fn has_records_of_stop(scene: &FaultTargets) -> bool {
     let mut has_records = false;
-    scene.store.scan(|record| has_records |= record.collection.starts_with("stop"));
+    scene
+        .store
+        .scan(|record| has_records |= record.collection.starts_with("stop"));
     has_records
 }
 
@@ -116,7 +167,11 @@ fn sessions_and_a_temporary_room_continue_after_two_restarts_with_other_nodes() 
         with_waiting_message(seed as u64, nodes(count), async move |scene, ids| {
             stop_all(&scene).await;
             sleep(Duration::from_secs(20)).await;
-            let places = if count == 1 { vec![0] } else { vec![scene.nodes.add(), 1] };
+            let places = if count == 1 {
+                vec![0]
+            } else {
+                vec![scene.nodes.add(), 1]
+            };
             for _ in 0..2 {
                 stop_all(&scene).await;
                 for place in &places {
@@ -140,9 +195,21 @@ fn a_message_that_its_client_repeats_after_half_an_hour_is_stored_once() {
             });
             start(&scene, 2, script.slow, &mut rng).await;
             let mut sender = Connection::open(&scene.network, place, "u0").await.unwrap();
-            ask(&mut sender, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").await;
-            sender.send(&format!("<enable xmlns='{SM}' resume='true'/>")).await.unwrap();
-            let id = wait_for(&mut sender, "<enabled").await.attr("id").unwrap().to_owned();
+            ask(
+                &mut sender,
+                "",
+                "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>",
+            )
+            .await;
+            sender
+                .send(&format!("<enable xmlns='{SM}' resume='true'/>"))
+                .await
+                .unwrap();
+            let id = wait_for(&mut sender, "<enabled")
+                .await
+                .attr("id")
+                .unwrap()
+                .to_owned();
 
             sender.send(MESSAGE).await.unwrap();
             sleep(Duration::from_millis(500)).await;
@@ -150,8 +217,15 @@ fn a_message_that_its_client_repeats_after_half_an_hour_is_stored_once() {
             sleep(Duration::from_secs(1_800)).await;
 
             let (mut sender, resumed) = resume(&scene, (place + 1) % 3, "u0", &id).await;
-            let repeated = if resumed.attr("h") == Some("0") { MESSAGE } else { "" };
-            sender.send(&format!("{repeated}<r xmlns='{SM}'/>")).await.unwrap();
+            let repeated = if resumed.attr("h") == Some("0") {
+                MESSAGE
+            } else {
+                ""
+            };
+            sender
+                .send(&format!("{repeated}<r xmlns='{SM}'/>"))
+                .await
+                .unwrap();
             wait_for(&mut sender, "h='1'").await;
             assert_eq!(scene.store.find("Hist!").len(), 1);
         });
@@ -172,16 +246,23 @@ fn a_session_that_expires_while_the_server_is_down_stores_its_messages_without_a
 #[test]
 fn the_next_version_continues_the_sessions_and_the_previous_one_delivers_their_messages() {
     for restarts in [1, 2] {
-        with_waiting_message(0, Script { two_versions: true, ..nodes(1) }, async move |scene, ids| {
-            for _ in 0..restarts {
-                stop_all(&scene).await;
-                start_node(&scene, 0).await;
-            }
-            match restarts {
-                1 => sessions_continue(&scene, 0, &ids).await,
-                _ => message_waits_offline(&scene, &ids).await,
-            }
-        });
+        with_waiting_message(
+            0,
+            Script {
+                two_versions: true,
+                ..nodes(1)
+            },
+            async move |scene, ids| {
+                for _ in 0..restarts {
+                    stop_all(&scene).await;
+                    start_node(&scene, 0).await;
+                }
+                match restarts {
+                    1 => sessions_continue(&scene, 0, &ids).await,
+                    _ => message_waits_offline(&scene, &ids).await,
+                }
+            },
+        );
     }
 }
 
@@ -189,7 +270,9 @@ fn the_next_version_continues_the_sessions_and_the_previous_one_delivers_their_m
 fn only_the_messages_continue_after_a_command_has_replaced_stored_data() {
     with_waiting_message(0, nodes(1), async |scene, ids| {
         stop_all(&scene).await;
-        muster_actors::invalidate_snapshots(&*store_of_command(&scene)).await.unwrap();
+        muster_actors::invalidate_snapshots(&*store_of_command(&scene))
+            .await
+            .unwrap();
         start_node(&scene, 0).await;
         message_waits_offline(&scene, &ids).await;
     });
@@ -200,10 +283,19 @@ fn only_the_messages_continue_after_a_command_has_replaced_stored_data() {
 fn a_message_of_an_outdated_snapshot_is_not_archived_again_when_its_slot_moves() {
     for seed in 0..6 {
         with_waiting_message(seed, nodes(3), async move |scene, ids| {
-            let archived = || scene.store.find("Hist!").iter().filter(|it| it.0.contains("archive")).count();
+            let archived = || {
+                scene
+                    .store
+                    .find("Hist!")
+                    .iter()
+                    .filter(|it| it.0.contains("archive"))
+                    .count()
+            };
             stop_all(&scene).await;
             assert_eq!(archived(), 2);
-            muster_actors::invalidate_snapshots(&*store_of_command(&scene)).await.unwrap();
+            muster_actors::invalidate_snapshots(&*store_of_command(&scene))
+                .await
+                .unwrap();
             for place in 0..3 {
                 scene.nodes.start(place);
                 sleep(Duration::from_millis(40 * seed)).await;
@@ -222,19 +314,38 @@ fn an_account_that_a_command_removes_has_no_session_and_leaves_its_room() {
     for count in [1, 2] {
         with_waiting_message(0, nodes(1), async move |scene, ids| {
             stop_all(&scene).await;
-            let command = AccountService::of_store(store_of_command(&scene), crate::runner::options(), None);
-            for change in
-                [Change::Remove, Change::Create(&crate::runner::credentials())].into_iter().take(count)
+            let command =
+                AccountService::of_store(store_of_command(&scene), crate::runner::options(), None);
+            for change in [
+                Change::Remove,
+                Change::Create(&crate::runner::credentials()),
+            ]
+            .into_iter()
+            .take(count)
             {
-                command.change(&format!("u1@{DOMAIN}").parse().unwrap(), change, vec![]).await.unwrap();
+                command
+                    .change(&format!("u1@{DOMAIN}").parse().unwrap(), change, vec![])
+                    .await
+                    .unwrap();
             }
-            assert_eq!(scene.store.find("Hist!").iter().find(|it| it.0 == "stop-snapshots"), None);
+            assert_eq!(
+                scene
+                    .store
+                    .find("Hist!")
+                    .iter()
+                    .find(|it| it.0 == "stop-snapshots"),
+                None
+            );
             start_node(&scene, 0).await;
             if count == 2 {
                 assert_eq!(resume(&scene, 0, "u1", &ids[1]).await.1.name, "failed");
             }
             let (mut sender, _) = resume(&scene, 0, "u0", &ids[0]).await;
-            assert!(wait_for(&mut sender, "code='333'").await.has(&format!("{ROOM}/1")));
+            assert!(
+                wait_for(&mut sender, "code='333'")
+                    .await
+                    .has(&format!("{ROOM}/1"))
+            );
         });
     }
 }
@@ -268,10 +379,21 @@ fn a_node_that_has_stored_its_sessions_does_not_wait_for_a_handover_that_waits_f
                 start_node(&scene, new).await;
             };
             scene.network.slow(0, 1, Duration::from_millis(400));
-            tokio::join!(stop_each(&scene.nodes, &[0, 1], Duration::from_millis(100 * seed), false), join);
+            tokio::join!(
+                stop_each(
+                    &scene.nodes,
+                    &[0, 1],
+                    Duration::from_millis(100 * seed),
+                    false
+                ),
+                join
+            );
 
             let longest = scene.nodes.longest_drain();
-            assert!(longest < Duration::from_secs(12), "seed {seed}: {longest:?}");
+            assert!(
+                longest < Duration::from_secs(12),
+                "seed {seed}: {longest:?}"
+            );
             sessions_continue(&scene, new, &ids).await;
         });
     }
@@ -305,7 +427,11 @@ fn a_stop_waits_for_the_store_for_a_limited_time() {
                 store.set_unavailable(false);
             });
             stop_all(&scene).await;
-            assert!(since.elapsed() < Duration::from_secs(90), "{:?}", since.elapsed());
+            assert!(
+                since.elapsed() < Duration::from_secs(90),
+                "{:?}",
+                since.elapsed()
+            );
             if since.elapsed() > outage {
                 start_node(&scene, 0).await;
                 sessions_continue(&scene, 0, &ids).await;
@@ -317,12 +443,18 @@ fn a_stop_waits_for_the_store_for_a_limited_time() {
 }
 
 /// Signals a node twice, with this time between the signals. Returns when its process has ended.
-async fn signal_twice(scene: &FaultTargets, place: usize, interval: Duration) -> Result<(), IncompleteStop> {
+async fn signal_twice(
+    scene: &FaultTargets,
+    place: usize,
+    interval: Duration,
+) -> Result<(), IncompleteStop> {
     let (sender, outcome) = tokio::sync::oneshot::channel();
     scene.nodes.spawn(place, async move |system| {
         let second_signal = Instant::now() + interval;
         _ = tokio::time::timeout_at(second_signal, system.drain(Duration::from_secs(20))).await;
-        sender.send(system.stop(tokio::time::sleep_until(second_signal)).await).unwrap();
+        sender
+            .send(system.stop(tokio::time::sleep_until(second_signal)).await)
+            .unwrap();
     });
 
     let outcome = outcome.await.unwrap();
@@ -334,7 +466,10 @@ async fn signal_twice(scene: &FaultTargets, place: usize, interval: Duration) ->
 async fn wait_until(condition: impl Fn() -> bool) {
     let since = Instant::now();
     while !condition() {
-        assert!(since.elapsed() < Duration::from_secs(60), "the condition does not hold");
+        assert!(
+            since.elapsed() < Duration::from_secs(60),
+            "the condition does not hold"
+        );
         sleep(Duration::from_millis(1)).await;
     }
 }
@@ -351,11 +486,15 @@ fn complete_stops(scene: &FaultTargets) -> usize {
 fn a_stop_without_the_store_is_an_error() {
     for (count, reason) in [(1, IncompleteStop::Store), (2, IncompleteStop::NoSuccessor)] {
         with_waiting_message(0, nodes(count), async move |scene, _| {
-            let place =
-                (0..count).find(|place| scene.nodes.status(*place).unwrap().load.sessions > 0).unwrap();
+            let place = (0..count)
+                .find(|place| scene.nodes.status(*place).unwrap().load.sessions > 0)
+                .unwrap();
             scene.store.set_unavailable(true);
 
-            assert_eq!(signal_twice(&scene, place, Duration::ZERO).await, Err(reason));
+            assert_eq!(
+                signal_twice(&scene, place, Duration::ZERO).await,
+                Err(reason)
+            );
         });
     }
 }
@@ -363,7 +502,9 @@ fn a_stop_without_the_store_is_an_error() {
 #[test]
 fn a_stop_during_a_handover_is_not_marked_complete() {
     with_waiting_message(0, nodes(2), async |scene, _| {
-        scene.nodes.spawn(1, async |system| _ = system.drain(Duration::from_secs(20)).await);
+        scene.nodes.spawn(1, async |system| {
+            _ = system.drain(Duration::from_secs(20)).await
+        });
         wait_until(|| scene.nodes.status(0).unwrap().slots_arriving > 0).await;
         scene.nodes.pause(1, true);
 
@@ -387,14 +528,23 @@ fn a_stop_of_all_nodes_beside_a_cut_link_loses_no_waiting_message() {
                 let place = |number: usize| (owner + number) % 3;
                 scene.network.cut(owner, place(unreachable), true);
                 scene.network.cut(place(unreachable), owner, true);
-                stop_each(&scene.nodes, &order.map(place), Duration::from_millis(100), false).await;
+                stop_each(
+                    &scene.nodes,
+                    &order.map(place),
+                    Duration::from_millis(100),
+                    false,
+                )
+                .await;
 
                 let has_resumed = message_arrives_once_after_restart(&scene, &ids[1]).await;
                 lost_sessions.set(lost_sessions.get() + usize::from(!has_resumed));
             });
         }
     }
-    assert!(lost_sessions.get() > 0, "no stop has left a session in a link");
+    assert!(
+        lost_sessions.get() > 0,
+        "no stop has left a session in a link"
+    );
 }
 
 /// The slow link delivers a session after its receiver has written its snapshots, and before its sender writes any.
@@ -403,7 +553,9 @@ fn a_session_that_arrives_late_in_a_hurried_stop_is_stored() {
     with_waiting_message(0, nodes(2), async |scene, ids| {
         let sender = owner_of(&scene, &format!("u1@{DOMAIN}"));
         let receiver = 1 - sender;
-        scene.network.set_distance(sender, receiver, Duration::from_millis(800));
+        scene
+            .network
+            .set_distance(sender, receiver, Duration::from_millis(800));
 
         let stop_receiver = async {
             wait_until(|| scene.nodes.status(receiver).unwrap().slots_arriving > 0).await;
@@ -452,7 +604,11 @@ async fn message_arrives_once_after_restart(scene: &FaultTargets, id: &str) -> b
         phone.send("<presence/>").await.unwrap();
     }
 
-    assert_eq!(count(&mut phone, "Hist!").await, 1, "resumed: {has_resumed}");
+    assert_eq!(
+        count(&mut phone, "Hist!").await,
+        1,
+        "resumed: {has_resumed}"
+    );
     has_resumed
 }
 
@@ -463,7 +619,8 @@ fn the_store_refuses_the_late_snapshots_of_a_removed_node() {
             let delay_writes = async {
                 wait_until(|| scene.store.find("is_complete").len() == 2).await;
                 scene.store.cut(late, true);
-                wait_until(|| complete_stops(&scene) == 1 && scene.store.failed_at().is_some()).await;
+                wait_until(|| complete_stops(&scene) == 1 && scene.store.failed_at().is_some())
+                    .await;
                 scene.nodes.pause(late, true);
 
                 wait_until(|| !scene.nodes.exists(other)).await;
@@ -487,7 +644,9 @@ fn a_last_owner_that_is_removed_during_its_drain_reports_an_incomplete_stop() {
     with_waiting_message(0, nodes(2), async |scene, _| {
         let last = owner_of(&scene, &format!("u1@{DOMAIN}"));
         let other = 1 - last;
-        scene.nodes.spawn(other, async |system| _ = system.drain(Duration::from_secs(20)).await);
+        scene.nodes.spawn(other, async |system| {
+            _ = system.drain(Duration::from_secs(20)).await
+        });
         sleep(Duration::from_secs(5)).await;
 
         let freeze = async {
@@ -496,7 +655,10 @@ fn a_last_owner_that_is_removed_during_its_drain_reports_an_incomplete_stop() {
             sleep(Duration::from_secs(10)).await;
             scene.nodes.pause(last, false);
         };
-        let (outcome, ()) = tokio::join!(signal_twice(&scene, last, Duration::from_secs(3_600)), freeze);
+        let (outcome, ()) = tokio::join!(
+            signal_twice(&scene, last, Duration::from_secs(3_600)),
+            freeze
+        );
 
         assert_eq!(outcome, Err(IncompleteStop::Removed));
     });
@@ -509,9 +671,18 @@ fn a_room_that_dies_before_it_has_a_replica_again_is_reported_to_its_occupants()
     on_nodes(0, nodes(2), USERS, async |scene, _| {
         let owner = owner_of(&scene, ROOM);
         let other = 1 - owner;
-        let user = (0..USERS).find(|it| owner_of(&scene, &format!("u{it}@{DOMAIN}")) == other).unwrap();
-        let mut clients = [Connection::open(&scene.network, other, &format!("u{user}")).await.unwrap()];
-        ask(&mut clients[0], "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").await;
+        let user = (0..USERS)
+            .find(|it| owner_of(&scene, &format!("u{it}@{DOMAIN}")) == other)
+            .unwrap();
+        let mut clients = [Connection::open(&scene.network, other, &format!("u{user}"))
+            .await
+            .unwrap()];
+        ask(
+            &mut clients[0],
+            "",
+            "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>",
+        )
+        .await;
         enter_room(&mut clients).await;
         sleep(Duration::from_secs(3)).await;
 
@@ -524,7 +695,11 @@ fn a_room_that_dies_before_it_has_a_replica_again_is_reported_to_its_occupants()
         sleep(Duration::from_secs(1)).await;
         scene.nodes.kill(owner, true);
 
-        assert!(wait_for(&mut clients[0], "type='unavailable'").await.has(ROOM));
+        assert!(
+            wait_for(&mut clients[0], "type='unavailable'")
+                .await
+                .has(ROOM)
+        );
     });
 }
 
@@ -532,12 +707,18 @@ fn a_room_that_dies_before_it_has_a_replica_again_is_reported_to_its_occupants()
 fn two_signals_during_a_start_lose_no_session() {
     for millis in [0, 5, 20, 60, 120, 250, 500] {
         with_waiting_message(millis, nodes(1), async move |scene, ids| {
-            assert_eq!(signal_twice(&scene, 0, Duration::from_millis(millis)).await, Ok(()));
+            assert_eq!(
+                signal_twice(&scene, 0, Duration::from_millis(millis)).await,
+                Ok(())
+            );
 
             scene.nodes.start(0);
             sleep(Duration::from_millis(millis)).await;
             let outcome = signal_twice(&scene, 0, Duration::ZERO).await;
-            assert!(matches!(outcome, Ok(()) | Err(IncompleteStop::Handover)), "{outcome:?}");
+            assert!(
+                matches!(outcome, Ok(()) | Err(IncompleteStop::Handover)),
+                "{outcome:?}"
+            );
 
             start_node(&scene, 0).await;
             sessions_continue(&scene, 0, &ids).await;
@@ -560,7 +741,9 @@ fn a_crash_during_a_restore_is_reported_to_the_remaining_sessions() {
         for (user, id) in ["u0", "u1"].into_iter().zip(&ids) {
             let (mut client, _) = resume(&scene, 0, user, id).await;
             while let Ok(stanza) = client.answer().await {
-                notices += usize::from(stanza.has("type='unavailable'") && !stanza.has(&format!("{ROOM}/2")));
+                notices += usize::from(
+                    stanza.has("type='unavailable'") && !stanza.has(&format!("{ROOM}/2")),
+                );
             }
         }
         assert!(notices > 0);
@@ -584,9 +767,20 @@ fn a_client_that_has_seen_newer_state_does_not_resume_and_loses_no_message() {
         scene.store.restore(&copy);
         start_node(&scene, 0).await;
         let mut phone = Connection::open(&scene.network, 0, "u1").await.unwrap();
-        phone.send(&format!("<resume xmlns='{SM}' h='{h}' previd='{}'/>", ids[1])).await.unwrap();
+        phone
+            .send(&format!(
+                "<resume xmlns='{SM}' h='{h}' previd='{}'/>",
+                ids[1]
+            ))
+            .await
+            .unwrap();
 
-        assert!(!phone.answer().await.is_ok_and(|answer| answer.name == "resumed"));
+        assert!(
+            !phone
+                .answer()
+                .await
+                .is_ok_and(|answer| answer.name == "resumed")
+        );
         message_waits_offline(&scene, &ids).await;
     });
 }

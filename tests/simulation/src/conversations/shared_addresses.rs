@@ -16,12 +16,23 @@ async fn add_accounts(scene: &FaultTargets, users: impl Iterator<Item = String>)
     scene.store.put(Batch::unfenced(writes.collect())).await;
 }
 
-async fn logs_in(scene: &FaultTargets, address: IpAddr, place: usize, user: &str, password: &str) -> bool {
-    Connection::open_from(address, &scene.network, place, user, password).await.is_ok()
+async fn logs_in(
+    scene: &FaultTargets,
+    address: IpAddr,
+    place: usize,
+    user: &str,
+    password: &str,
+) -> bool {
+    Connection::open_from(address, &scene.network, place, user, password)
+        .await
+        .is_ok()
 }
 
 fn limits_of(scene: &FaultTargets, place: usize) -> Vec<AddressLimit> {
-    let listed = scene.nodes.ask(place, |system| system.limited_addresses()).unwrap();
+    let listed = scene
+        .nodes
+        .ask(place, |system| system.limited_addresses())
+        .unwrap();
     listed.into_iter().map(|entry| entry.limit).collect()
 }
 
@@ -34,9 +45,9 @@ fn a_crowd_behind_one_address_logs_in_at_the_first_attempt() {
 
         let log_in = |user: String| {
             let scene = scene.clone();
-            tokio::task::spawn_local(
-                async move { logs_in(&scene, address_of("u0"), 0, &user, PASSWORD).await },
-            )
+            tokio::task::spawn_local(async move {
+                logs_in(&scene, address_of("u0"), 0, &user, PASSWORD).await
+            })
         };
         for login in Vec::from_iter(users().map(log_in)) {
             assert!(login.await.unwrap());
@@ -53,7 +64,10 @@ fn devices_with_an_old_password_do_not_keep_new_users_of_their_address_out() {
         sleep(Duration::from_secs(25)).await;
 
         for user in users() {
-            assert!(logs_in(&scene, address_of("u0"), 0, &user, PASSWORD).await, "{user}");
+            assert!(
+                logs_in(&scene, address_of("u0"), 0, &user, PASSWORD).await,
+                "{user}"
+            );
             sleep(Duration::from_millis(200)).await;
         }
         assert!(limits_of(&scene, 0).contains(&AddressLimit::FailuresPerAddressMax));
@@ -90,7 +104,8 @@ fn flood(scene: &FaultTargets, address: IpAddr, text: String, pause: Duration) {
     let network = scene.network.clone();
     tokio::task::spawn_local(async move {
         loop {
-            let Ok(mut stranger) = Connection::dial_from(address, &network, 0, Port::Clients).await else {
+            let Ok(mut stranger) = Connection::dial_from(address, &network, 0, Port::Clients).await
+            else {
                 continue;
             };
             if stranger.header().await.is_ok() {
@@ -115,10 +130,17 @@ fn strangers_of_one_network_neither_delay_other_networks_nor_raise_the_load() {
             sleep(Duration::from_millis(700)).await;
             let began = Instant::now();
             assert!(logs_in(&scene, [192, 0, 2, 1].into(), 0, "juliet", PASSWORD).await);
-            assert!(began.elapsed() < Duration::from_millis(200), "{:?}", began.elapsed());
+            assert!(
+                began.elapsed() < Duration::from_millis(200),
+                "{:?}",
+                began.elapsed()
+            );
             assert!(scene.nodes.status(0).unwrap().load.level() < 0.1);
         }
-        assert!(scene.nodes.status(0).unwrap().load.connections >= 300, "the strangers are still connected");
+        assert!(
+            scene.nodes.status(0).unwrap().load.connections >= 300,
+            "the strangers are still connected"
+        );
     });
 }
 
@@ -126,11 +148,19 @@ fn strangers_of_one_network_neither_delay_other_networks_nor_raise_the_load() {
 fn input_before_a_login_uses_up_the_rate_of_its_address() {
     on_three_nodes(0, 0, 0, async |scene, _| {
         for _ in 0..10 {
-            flood(&scene, [198, 51, 100, 1].into(), " ".repeat(4_096), Duration::from_millis(20));
+            flood(
+                &scene,
+                [198, 51, 100, 1].into(),
+                " ".repeat(4_096),
+                Duration::from_millis(20),
+            );
         }
 
         sleep(Duration::from_secs(5)).await;
 
-        assert_eq!(limits_of(&scene, 0), [AddressLimit::ConnectionsPerAddressPerSecondMax]);
+        assert_eq!(
+            limits_of(&scene, 0),
+            [AddressLimit::ConnectionsPerAddressPerSecondMax]
+        );
     });
 }

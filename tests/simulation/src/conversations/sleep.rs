@@ -25,7 +25,9 @@ pub(super) async fn listen(scene: FaultTargets, stanzas: UnboundedSender<Element
         spawn_local(async move {
             let mut inbound = Inbound::default();
             while let Ok(received) = inbound.receive(&mut connection).await {
-                received.into_iter().for_each(|stanza| drop(stanzas.send(stanza)));
+                received
+                    .into_iter()
+                    .for_each(|stanza| drop(stanzas.send(stanza)));
             }
         });
     }
@@ -34,17 +36,27 @@ pub(super) async fn listen(scene: FaultTargets, stanzas: UnboundedSender<Element
 /// Waits for a stanza to the other server. No stanza before it may take the phone out of the room.
 async fn far_gets(stanzas: &mut UnboundedReceiver<Element>, text: &str) -> Element {
     loop {
-        let stanza = timeout(Duration::from_secs(60), stanzas.recv()).await.expect(text).unwrap();
+        let stanza = timeout(Duration::from_secs(60), stanzas.recv())
+            .await
+            .expect(text)
+            .unwrap();
         if stanza.has(text) {
             return stanza;
         }
-        assert!(!matches!(stanza.attr("type"), Some("error" | "unavailable")), "{}", stanza.xml);
+        assert!(
+            !matches!(stanza.attr("type"), Some("error" | "unavailable")),
+            "{}",
+            stanza.xml
+        );
     }
 }
 
 async fn far_sends(scene: &FaultTargets, stanza: &str) {
     let mut connection = external::connect(&scene.network, SERVER, 0).await.unwrap();
-    connection.send(&format!("{stanza}<r xmlns='urn:xmpp:sm:3'/>")).await.unwrap();
+    connection
+        .send(&format!("{stanza}<r xmlns='urn:xmpp:sm:3'/>"))
+        .await
+        .unwrap();
     wait_for(&mut connection, "h='1'").await;
 }
 
@@ -52,13 +64,23 @@ async fn far_sends(scene: &FaultTargets, stanza: &str) {
 async fn is_notified(scene: &FaultTargets, stanzas: &mut UnboundedReceiver<Element>) {
     let notification = far_gets(stanzas, "<publish node='phone'").await;
     let id = notification.attr("id").unwrap();
-    far_sends(scene, &format!("<iq from='mantua.lit' to='{ACCOUNT}' type='result' id='{id}'/>")).await;
+    far_sends(
+        scene,
+        &format!("<iq from='mantua.lit' to='{ACCOUNT}' type='result' id='{id}'/>"),
+    )
+    .await;
 }
 
 /// Kills or drains the owner of the phone's account, and starts that node again. Returns its place.
 async fn restart_owner(scene: &FaultTargets, is_killed: bool) -> usize {
-    let owner = scene.nodes.ask(0, |system| system.ring(&ACCOUNT.parse().unwrap()).owner).flatten().unwrap();
-    let place = (0..3).find(|place| name(*place).to_string() == owner).unwrap();
+    let owner = scene
+        .nodes
+        .ask(0, |system| system.ring(&ACCOUNT.parse().unwrap()).owner)
+        .flatten()
+        .unwrap();
+    let place = (0..3)
+        .find(|place| name(*place).to_string() == owner)
+        .unwrap();
     match is_killed {
         true => scene.nodes.kill(place, false),
         false => scene.nodes.drain(place).await,
@@ -72,35 +94,63 @@ async fn restart_owner(scene: &FaultTargets, is_killed: bool) -> usize {
 /// As [`restart_owner`]. The node then checks its sleeping accounts.
 async fn replace_owner(scene: &FaultTargets, is_killed: bool) {
     let place = restart_owner(scene, is_killed).await;
-    scene.nodes.spawn(place, async |system| system.check_sleeping_accounts());
+    scene
+        .nodes
+        .spawn(place, async |system| system.check_sleeping_accounts());
     sleep(Duration::from_secs(8)).await;
 }
 
 /// Logs `u0` in and joins the local room.
 async fn friend(scene: &FaultTargets) -> Connection {
     let mut friend = Connection::open(&scene.network, 0, "u0").await.unwrap();
-    ask(&mut friend, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>r</resource></bind>")
-        .await;
-    friend.send(&format!("<presence to='{ROOM}/0'>{JOIN}</presence>")).await.unwrap();
+    ask(
+        &mut friend,
+        "",
+        "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>r</resource></bind>",
+    )
+    .await;
+    friend
+        .send(&format!("<presence to='{ROOM}/0'>{JOIN}</presence>"))
+        .await
+        .unwrap();
     wait_for(&mut friend, "<subject").await;
     friend
 }
 
 fn start_checks(scene: &FaultTargets) {
-    (0..3).for_each(|place| scene.nodes.spawn(place, async |system| system.check_sleeping_accounts()));
+    (0..3).for_each(|place| {
+        scene
+            .nodes
+            .spawn(place, async |system| system.check_sleeping_accounts())
+    });
 }
 
 /// The phone joins both rooms and ends its session. Returns the stanzas that the other server gets.
-async fn fall_asleep(scene: &FaultTargets, mut clients: Vec<Connection>) -> UnboundedReceiver<Element> {
+async fn fall_asleep(
+    scene: &FaultTargets,
+    mut clients: Vec<Connection>,
+) -> UnboundedReceiver<Element> {
     let (sender, mut far) = unbounded_channel();
     scene.network.listen(OUTSIDE, Port::Servers);
     spawn_local(listen(scene.clone(), sender));
-    ask(&mut clients[1], "", "<enable xmlns='urn:xmpp:push:0' jid='mantua.lit' node='phone'/>").await;
+    ask(
+        &mut clients[1],
+        "",
+        "<enable xmlns='urn:xmpp:push:0' jid='mantua.lit' node='phone'/>",
+    )
+    .await;
     enter_room(&mut clients).await;
-    clients[1].send(&format!("<presence to='{FAR_ROOM}/1'>{JOIN}</presence>")).await.unwrap();
+    clients[1]
+        .send(&format!("<presence to='{FAR_ROOM}/1'>{JOIN}</presence>"))
+        .await
+        .unwrap();
     far_gets(&mut far, "<presence").await;
     let x = "<x xmlns='http://jabber.org/protocol/muc#user'><status code='100'/><status code='110'/></x>";
-    far_sends(scene, &format!("<presence from='{FAR_ROOM}/1' to='{ACCOUNT}/r'>{x}</presence>")).await;
+    far_sends(
+        scene,
+        &format!("<presence from='{FAR_ROOM}/1' to='{ACCOUNT}/r'>{x}</presence>"),
+    )
+    .await;
     wait_for(&mut clients[1], FAR_ROOM).await;
     drop(clients);
     sleep(Duration::from_secs(2)).await;
@@ -108,20 +158,34 @@ async fn fall_asleep(scene: &FaultTargets, mut clients: Vec<Connection>) -> Unbo
 }
 
 fn has_entity(scene: &FaultTargets) -> bool {
-    (0..3).any(|place| scene.nodes.ask(place, |it| it.has_entity(&ACCOUNT.parse().unwrap())) == Some(true))
+    (0..3).any(|place| {
+        scene
+            .nodes
+            .ask(place, |it| it.has_entity(&ACCOUNT.parse().unwrap()))
+            == Some(true)
+    })
 }
 
 fn has_actor(scene: &FaultTargets) -> bool {
-    (0..3).any(|place| scene.nodes.ask(place, |it| it.has_actor(&ACCOUNT.parse().unwrap())) == Some(true))
+    (0..3).any(|place| {
+        scene
+            .nodes
+            .ask(place, |it| it.has_actor(&ACCOUNT.parse().unwrap()))
+            == Some(true)
+    })
 }
 
 fn far_message() -> String {
-    format!("<message from='{FAR_ROOM}/host' to='{ACCOUNT}/r' type='groupchat'><body>supper</body></message>")
+    format!(
+        "<message from='{FAR_ROOM}/host' to='{ACCOUNT}/r' type='groupchat'><body>supper</body></message>"
+    )
 }
 
 async fn mention(friend: &mut Connection) {
     friend
-        .send(&format!("<message to='{ROOM}' type='groupchat'><body>1: supper</body></message>"))
+        .send(&format!(
+            "<message to='{ROOM}' type='groupchat'><body>1: supper</body></message>"
+        ))
         .await
         .unwrap();
 }
@@ -139,7 +203,11 @@ fn while_asleep(test: impl AsyncFnOnce(FaultTargets, UnboundedReceiver<Element>)
 #[test]
 fn a_sleeping_account_gets_an_entity_only_for_a_notification() {
     while_asleep(async |scene, mut far| {
-        far_sends(&scene, &format!("<presence from='{FAR_ROOM}/host' to='{ACCOUNT}/r'/>")).await;
+        far_sends(
+            &scene,
+            &format!("<presence from='{FAR_ROOM}/host' to='{ACCOUNT}/r'/>"),
+        )
+        .await;
         assert!(!has_entity(&scene));
         start_checks(&scene);
         far_gets(&mut far, "id='sleep-ping'").await;
@@ -149,7 +217,10 @@ fn a_sleeping_account_gets_an_entity_only_for_a_notification() {
         far_sends(&scene, &far_message()).await;
         is_notified(&scene, &mut far).await;
         sleep(Duration::from_secs(30)).await;
-        assert!(has_entity(&scene), "the account must recognise a repetition of the message");
+        assert!(
+            has_entity(&scene),
+            "the account must recognise a repetition of the message"
+        );
         replace_owner(&scene, true).await;
         far_sends(&scene, &far_message()).await;
         is_notified(&scene, &mut far).await;
@@ -163,13 +234,20 @@ fn a_notified_account_in_a_busy_room_is_passive_through_a_failover_and_a_handove
             far_sends(&scene, &far_message()).await;
             is_notified(&scene, &mut far).await;
             for second in 0..20 {
-                far_sends(&scene, &format!("<presence from='{FAR_ROOM}/host' to='{ACCOUNT}/r'/>")).await;
+                far_sends(
+                    &scene,
+                    &format!("<presence from='{FAR_ROOM}/host' to='{ACCOUNT}/r'/>"),
+                )
+                .await;
                 sleep(Duration::from_secs(1)).await;
                 assert!(second < 12 || !has_actor(&scene));
             }
             restart_owner(&scene, is_killed).await;
             sleep(Duration::from_secs(30)).await;
-            assert!(has_entity(&scene) && !has_actor(&scene), "the idempotency keys have moved");
+            assert!(
+                has_entity(&scene) && !has_actor(&scene),
+                "the idempotency keys have moved"
+            );
         }
         sleep(crate::leftovers::key_retention() + Duration::from_secs(40)).await;
         assert!(!has_entity(&scene));
@@ -209,7 +287,10 @@ fn the_sleeping_phones_of_a_suspended_domain_leave_their_rooms() {
         far_gets(&mut far, "id='sleep-ping'").await;
         for place in 0..3 {
             scene.nodes.spawn(place, async |system| {
-                system.options().domains.update(DOMAIN, |domain| domain.state = DomainState::Suspended);
+                system
+                    .options()
+                    .domains
+                    .update(DOMAIN, |domain| domain.state = DomainState::Suspended);
                 system.close_inactive_domains();
             });
         }
@@ -221,11 +302,19 @@ fn the_sleeping_phones_of_a_suspended_domain_leave_their_rooms() {
 fn the_sleeping_accounts_of_an_old_backup_are_checked() {
     while_asleep(async |scene, mut far| {
         let account = ACCOUNT.parse().unwrap();
-        let old = vec![index_write(&account, false), UNINDEXED.set(DOMAIN, &account, &())];
+        let old = vec![
+            index_write(&account, false),
+            UNINDEXED.set(DOMAIN, &account, &()),
+        ];
         scene.store.put(Batch::unfenced(old)).await;
         replace_owner(&scene, true).await;
         far_gets(&mut far, "id='sleep-ping'").await;
-        assert!(!scene.store.select(UNINDEXED.contains(DOMAIN, &account)).await);
+        assert!(
+            !scene
+                .store
+                .select(UNINDEXED.contains(DOMAIN, &account))
+                .await
+        );
     });
 }
 
@@ -260,9 +349,9 @@ fn a_phone_rings_and_gets_no_retracted_message_through_a_failover_and_a_handover
         let (sender, mut far) = unbounded_channel();
         scene.network.listen(OUTSIDE, Port::Servers);
         spawn_local(listen(scene.clone(), sender));
-        let key =
-            "<encrypt xmlns='tigase:push:encrypt:0' alg='aes-128-gcm'>AAAAAAAAAAAAAAAAAAAAAA==</encrypt>";
-        let enable = format!("<enable xmlns='urn:xmpp:push:0' jid='mantua.lit' node='phone'>{key}</enable>");
+        let key = "<encrypt xmlns='tigase:push:encrypt:0' alg='aes-128-gcm'>AAAAAAAAAAAAAAAAAAAAAA==</encrypt>";
+        let enable =
+            format!("<enable xmlns='urn:xmpp:push:0' jid='mantua.lit' node='phone'>{key}</enable>");
         ask(&mut clients[1], "", &enable).await;
         clients[1].send("</stream:stream>").await.unwrap();
         sleep(Duration::from_secs(2)).await;
@@ -272,7 +361,11 @@ fn a_phone_rings_and_gets_no_retracted_message_through_a_failover_and_a_handover
             )
         };
         far_sends(&scene, &message("a", "<body>wrong</body>")).await;
-        far_sends(&scene, &message("b", "<retract xmlns='urn:xmpp:message-retract:1' id='a'/>")).await;
+        far_sends(
+            &scene,
+            &message("b", "<retract xmlns='urn:xmpp:message-retract:1' id='a'/>"),
+        )
+        .await;
         for is_killed in [true, false] {
             replace_owner(&scene, is_killed).await;
             let call = format!("<propose xmlns='urn:xmpp:jingle-message:0' id='{is_killed}'/>");
@@ -280,7 +373,12 @@ fn a_phone_rings_and_gets_no_retracted_message_through_a_failover_and_a_handover
             far_gets(&mut far, "type='voip'").await;
         }
         let mut phone = Connection::open(&scene.network, 0, "u1").await.unwrap();
-        ask(&mut phone, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").await;
+        ask(
+            &mut phone,
+            "",
+            "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>",
+        )
+        .await;
         phone.send("<presence/>").await.unwrap();
         assert_eq!(wait_for(&mut phone, "<message").await.attr("id"), Some("b"));
     });

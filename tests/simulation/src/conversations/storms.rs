@@ -101,7 +101,12 @@ impl Parameters {
         let address = number % self.addresses;
         let network = address % self.networks;
         let host = 1 + address / self.networks;
-        IpAddr::from([100, 64 + (network / 256) as u8, (network % 256) as u8, host as u8])
+        IpAddr::from([
+            100,
+            64 + (network / 256) as u8,
+            (network % 256) as u8,
+            host as u8,
+        ])
     }
 
     /// The nodes that must stay members.
@@ -116,9 +121,21 @@ impl Parameters {
 impl fmt::Display for Parameters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?} cpu={:?}% ", self.cause, self.cpu_percent)?;
-        write!(f, "addresses={} networks={} ", self.addresses, self.networks)?;
-        write!(f, "patience={:?} pause={:?} rtt={:?} ", self.patience, self.pause_max, self.round_trip)?;
-        write!(f, "resuming={}% contacts={} ", self.resuming_percent, self.contacts)?;
+        write!(
+            f,
+            "addresses={} networks={} ",
+            self.addresses, self.networks
+        )?;
+        write!(
+            f,
+            "patience={:?} pause={:?} rtt={:?} ",
+            self.patience, self.pause_max, self.round_trip
+        )?;
+        write!(
+            f,
+            "resuming={}% contacts={} ",
+            self.resuming_percent, self.contacts
+        )?;
         write!(f, "store={:?}", self.store_latency)
     }
 }
@@ -164,8 +181,15 @@ struct Client {
 impl Client {
     async fn run(mut self) {
         let storm = self.storm.clone();
-        let first_node = if storm.parameters.cause == Cause::Disconnect { self.number % NODES } else { 0 };
-        let mut connection = self.connect(first_node).await.expect("an idle cluster admits the client");
+        let first_node = if storm.parameters.cause == Cause::Disconnect {
+            self.number % NODES
+        } else {
+            0
+        };
+        let mut connection = self
+            .connect(first_node)
+            .await
+            .expect("an idle cluster admits the client");
         let mut has_returned = false;
 
         loop {
@@ -187,7 +211,11 @@ impl Client {
 
     async fn reconnect(&mut self) -> Connection {
         loop {
-            sleep(self.rng.millis(50, self.storm.parameters.pause_max.as_millis() as u64)).await;
+            sleep(
+                self.rng
+                    .millis(50, self.storm.parameters.pause_max.as_millis() as u64),
+            )
+            .await;
             let place = self.storm.scene.nodes.choose(&mut self.rng);
             match self.connect(place).await {
                 Ok(connection) => return connection,
@@ -205,7 +233,12 @@ impl Client {
         connection.log_in(&user(self.number), PASSWORD).await?;
 
         if let Some(id) = &self.session_id {
-            connection.send(&format!("<resume xmlns='{SM}' previd='{id}' h='{}'/>", self.handled)).await?;
+            connection
+                .send(&format!(
+                    "<resume xmlns='{SM}' previd='{id}' h='{}'/>",
+                    self.handled
+                ))
+                .await?;
             let answer = connection.answer().await?;
             if answer.name == "resumed" {
                 return Ok(connection);
@@ -220,17 +253,31 @@ impl Client {
 
     /// Binds a resource, reads the roster and becomes available.
     async fn start_session(&mut self, connection: &mut Connection) -> Result<(), DisconnectReason> {
-        self.ask(connection, "set", &format!("<bind xmlns='{BIND}'><resource>r</resource></bind>")).await?;
+        self.ask(
+            connection,
+            "set",
+            &format!("<bind xmlns='{BIND}'><resource>r</resource></bind>"),
+        )
+        .await?;
 
         let mut session_id = None;
         if self.can_resume {
-            connection.send(&format!("<enable xmlns='{SM}' resume='true'/>")).await?;
-            let enabled = self.wait_for(connection, |element| element.name == "enabled").await?;
+            connection
+                .send(&format!("<enable xmlns='{SM}' resume='true'/>"))
+                .await?;
+            let enabled = self
+                .wait_for(connection, |element| element.name == "enabled")
+                .await?;
             session_id = enabled.attr("id").map(str::to_owned);
             self.handled = 0;
         }
 
-        self.ask(connection, "get", &format!("<query xmlns='{}'/>", ns::ROSTER)).await?;
+        self.ask(
+            connection,
+            "get",
+            &format!("<query xmlns='{}'/>", ns::ROSTER),
+        )
+        .await?;
 
         let own_address = format!("{}/r", account(self.number));
         let is_own_presence = |element: &Element| {
@@ -251,9 +298,17 @@ impl Client {
         kind: &str,
         payload: &str,
     ) -> Result<(), DisconnectReason> {
-        connection.send(&format!("<iq type='{kind}' id='q'>{payload}</iq>")).await?;
-        let answer = self.wait_for(connection, |element| element.attr("id") == Some("q")).await?;
-        if answer.attr("type") == Some("result") { Ok(()) } else { Err(DisconnectReason(answer.xml)) }
+        connection
+            .send(&format!("<iq type='{kind}' id='q'>{payload}</iq>"))
+            .await?;
+        let answer = self
+            .wait_for(connection, |element| element.attr("id") == Some("q"))
+            .await?;
+        if answer.attr("type") == Some("result") {
+            Ok(())
+        } else {
+            Err(DisconnectReason(answer.xml))
+        }
     }
 
     async fn wait_for(
@@ -287,10 +342,14 @@ impl Client {
         self.handled += usize::from(element.is_stanza());
 
         if element.name == "r" {
-            connection.send(&format!("<a xmlns='{SM}' h='{}'/>", self.handled)).await?;
+            connection
+                .send(&format!("<a xmlns='{SM}' h='{}'/>", self.handled))
+                .await?;
         } else if element.name == "iq" && element.attr("type") == Some("get") {
             let id = element.attr("id").unwrap_or_default();
-            connection.send(&format!("<iq type='result' id='{id}' to='{DOMAIN}'/>")).await?;
+            connection
+                .send(&format!("<iq type='result' id='{id}' to='{DOMAIN}'/>"))
+                .await?;
         }
         Ok(())
     }
@@ -299,13 +358,22 @@ impl Client {
 impl Storm {
     /// Creates the accounts and their rosters, and connects all clients.
     async fn start(scene: FaultTargets, parameters: Parameters, rng: &mut Rng) -> Rc<Self> {
-        let item = serde_json::to_vec(&Item { to: true, from: true, ..Item::default() }).unwrap();
+        let item = serde_json::to_vec(&Item {
+            to: true,
+            from: true,
+            ..Item::default()
+        })
+        .unwrap();
         for number in 0..CLIENTS {
             let mut writes = vec![crate::runner::account(&account(number))];
             for distance in 1..=parameters.contacts / 2 {
                 for contact in [number + distance, number + CLIENTS - distance] {
                     let roster = ROSTER.key(account(number));
-                    writes.push(Write::SetField(roster, account(contact % CLIENTS), item.clone()));
+                    writes.push(Write::SetField(
+                        roster,
+                        account(contact % CLIENTS),
+                        item.clone(),
+                    ));
                 }
             }
             scene.store.put(Batch::unfenced(writes)).await;
@@ -350,7 +418,12 @@ impl Storm {
 
     /// Slows down the processors, the store and the clients' network. The preparation runs without these limits.
     fn apply_limits(&self) {
-        let FaultTargets { nodes, network, store, .. } = &self.scene;
+        let FaultTargets {
+            nodes,
+            network,
+            store,
+            ..
+        } = &self.scene;
         for place in 0..NODES {
             nodes.cpu(place).limit(self.parameters.cpu_percent[place]);
             network.set_distance(OUTSIDE, place, self.parameters.round_trip / 2);
@@ -387,7 +460,9 @@ impl Storm {
                 }
                 handled += usize::from(element.is_stanza());
                 if element.name == "r" {
-                    connection.send(&format!("<a xmlns='{SM}' h='{handled}'/>")).await?;
+                    connection
+                        .send(&format!("<a xmlns='{SM}' h='{handled}'/>"))
+                        .await?;
                 }
                 if element.has("<body>") {
                     let since: Instant = sent_at.pop_front().expect("each message arrives once");
@@ -396,7 +471,10 @@ impl Storm {
                 continue;
             }
 
-            if sent_at.front().is_some_and(|since| since.elapsed() > STALL_TIME_MAX) {
+            if sent_at
+                .front()
+                .is_some_and(|since| since.elapsed() > STALL_TIME_MAX)
+            {
                 return Err(DisconnectReason("no answer".to_owned()));
             }
             if !self.is_over.get() {
@@ -411,10 +489,16 @@ impl Storm {
     /// Checks that each healthy node has the others in its view. A slower node may drain.
     fn check_members(&self) {
         for observer in self.parameters.healthy_nodes() {
-            let members = self.scene.nodes.ask(observer, |system| system.members()).unwrap();
+            let members = self
+                .scene
+                .nodes
+                .ask(observer, |system| system.members())
+                .unwrap();
             for place in self.parameters.healthy_nodes() {
                 let seen = members.iter().find(|seen| seen.member.node == name(place));
-                if !seen.is_some_and(|seen| matches!(seen.member.state, State::Up | State::Draining)) {
+                if !seen
+                    .is_some_and(|seen| matches!(seen.member.state, State::Up | State::Draining))
+                {
                     self.report(format!("node {place} is removed"));
                 }
             }
@@ -437,7 +521,10 @@ impl Storm {
                 progress_at = Instant::now();
             }
             if longest_stall > STALL_TIME_MAX {
-                self.report(format!("{returned} clients have returned, and {} are in", self.connected.get()));
+                self.report(format!(
+                    "{returned} clients have returned, and {} are in",
+                    self.connected.get()
+                ));
                 break;
             }
         }
@@ -448,74 +535,94 @@ impl Storm {
 /// Plays the storm of a seed, and prints its line. Returns whether it has passed all checks.
 fn play(seed: u64, is_loud: bool) -> bool {
     let parameters = Parameters::draw(seed);
-    let script = Script { nodes: Some(NODES), ..Script::default() };
+    let script = Script {
+        nodes: Some(NODES),
+        ..Script::default()
+    };
 
-    simulate(seed, script, is_loud, async move |scene, script, mut rng| {
-        start(&scene, 0, script.slow, &mut rng).await;
-        let storm = Storm::start(scene.clone(), parameters, &mut rng).await;
+    simulate(
+        seed,
+        script,
+        is_loud,
+        async move |scene, script, mut rng| {
+            start(&scene, 0, script.slow, &mut rng).await;
+            let storm = Storm::start(scene.clone(), parameters, &mut rng).await;
 
-        let mut chats = Vec::new();
-        for (number, place) in parameters.healthy_nodes().cycle().take(ONLINE_USERS).enumerate() {
-            let user = format!("online{number}");
-            let connection = log_in(&scene, place, &user).await;
-            let storm = storm.clone();
-            chats.push(spawn_local(async move {
-                if let Err(reason) = storm.chat(connection, &user).await {
-                    storm.report(format!("an online user is not served: {}", reason.0));
-                }
-            }));
-        }
-        storm.apply_limits();
-        sleep(Duration::from_secs(3)).await;
+            let mut chats = Vec::new();
+            for (number, place) in parameters
+                .healthy_nodes()
+                .cycle()
+                .take(ONLINE_USERS)
+                .enumerate()
+            {
+                let user = format!("online{number}");
+                let connection = log_in(&scene, place, &user).await;
+                let storm = storm.clone();
+                chats.push(spawn_local(async move {
+                    if let Err(reason) = storm.chat(connection, &user).await {
+                        storm.report(format!("an online user is not served: {}", reason.0));
+                    }
+                }));
+            }
+            storm.apply_limits();
+            sleep(Duration::from_secs(3)).await;
 
-        let epoch = || scene.nodes.status(1).unwrap().epoch.0;
-        let first_epoch = epoch();
-        let began = Instant::now();
-        storm.round_trips.borrow_mut().clear();
-        storm.begin_fault();
-        let longest_stall = storm.wait_for_clients().await;
-        let took = began.elapsed();
+            let epoch = || scene.nodes.status(1).unwrap().epoch.0;
+            let first_epoch = epoch();
+            let began = Instant::now();
+            storm.round_trips.borrow_mut().clear();
+            storm.begin_fault();
+            let longest_stall = storm.wait_for_clients().await;
+            let took = began.elapsed();
 
-        // The presence of the last clients still causes work.
-        sleep(Duration::from_secs(2)).await;
-        storm.is_over.set(true);
-        for chat in chats {
-            chat.await.unwrap();
-        }
-        storm.check_members();
+            // The presence of the last clients still causes work.
+            sleep(Duration::from_secs(2)).await;
+            storm.is_over.set(true);
+            for chat in chats {
+                chat.await.unwrap();
+            }
+            storm.check_members();
 
-        let mut round_trips = storm.round_trips.take();
-        round_trips.sort();
-        let p95 = round_trips.get(round_trips.len() * 95 / 100).copied().unwrap_or_default();
-        let longest = round_trips.last().copied().unwrap_or_default();
-        if longest > ROUND_TRIP_MAX {
-            storm.report("online users wait too long".to_owned());
-        }
-        if longest_stall > PROGRESS_INTERVAL + parameters.pause_max {
-            storm.report("the progress is not steady".to_owned());
-        }
+            let mut round_trips = storm.round_trips.take();
+            round_trips.sort();
+            let p95 = round_trips
+                .get(round_trips.len() * 95 / 100)
+                .copied()
+                .unwrap_or_default();
+            let longest = round_trips.last().copied().unwrap_or_default();
+            if longest > ROUND_TRIP_MAX {
+                storm.report("online users wait too long".to_owned());
+            }
+            if longest_stall > PROGRESS_INTERVAL + parameters.pause_max {
+                storm.report("the progress is not steady".to_owned());
+            }
 
-        let violations = storm.violations.take();
-        let verdict = if violations.is_empty() {
-            "ok".to_owned()
-        } else {
-            format!("FAILED: {}", violations.join("; "))
-        };
-        println!(
-            "seed {seed}: {parameters} | all_in={took:.1?} stall={longest_stall:.1?} failed_attempts={} \
+            let violations = storm.violations.take();
+            let verdict = if violations.is_empty() {
+                "ok".to_owned()
+            } else {
+                format!("FAILED: {}", violations.join("; "))
+            };
+            println!(
+                "seed {seed}: {parameters} | all_in={took:.1?} stall={longest_stall:.1?} failed_attempts={} \
              p95={}ms longest={}ms views={} | {verdict}",
-            storm.failed_attempts.get(),
-            p95.as_millis(),
-            longest.as_millis(),
-            epoch() - first_epoch,
-        );
-        violations.is_empty()
-    })
+                storm.failed_attempts.get(),
+                p95.as_millis(),
+                longest.as_millis(),
+                epoch() - first_epoch,
+            );
+            violations.is_empty()
+        },
+    )
 }
 
 #[test]
 fn all_clients_get_in_while_online_users_are_served() {
-    let number = |variable: &str| std::env::var(variable).ok().and_then(|text| text.parse::<u64>().ok());
+    let number = |variable: &str| {
+        std::env::var(variable)
+            .ok()
+            .and_then(|text| text.parse::<u64>().ok())
+    };
     if let Some(seed) = number("SEED") {
         crate::log::aloud();
         assert!(play(seed, true));
@@ -524,6 +631,8 @@ fn all_clients_get_in_while_online_users_are_served() {
 
     let first = number("FIRST").unwrap_or(0);
     let count = number("SEEDS").unwrap_or(DEFAULT_SEEDS);
-    let failed: Vec<u64> = (first..first + count).filter(|seed| !play(*seed, false)).collect();
+    let failed: Vec<u64> = (first..first + count)
+        .filter(|seed| !play(*seed, false))
+        .collect();
     assert!(failed.is_empty(), "these seeds fail: {failed:?}");
 }

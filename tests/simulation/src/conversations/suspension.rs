@@ -29,7 +29,10 @@ fn a_disabled_account_gets_no_session_through_a_failover_and_returns_with_its_pa
             let disable = Operation::Disable(Some(REASON.to_owned().try_into().unwrap()));
             let since = Instant::now();
             while !operate(&scene, third, disable.clone()).await {
-                assert!(since.elapsed() < Duration::from_secs(120), "seed {seed}: no confirmation");
+                assert!(
+                    since.elapsed() < Duration::from_secs(120),
+                    "seed {seed}: no confirmation"
+                );
                 sleep(Duration::from_millis(100)).await;
             }
 
@@ -45,9 +48,15 @@ fn a_disabled_account_gets_no_session_through_a_failover_and_returns_with_its_pa
                 sleep(Duration::from_secs(2)).await;
             }
             death.await.unwrap();
-            assert!(phone.end().is_some() && tablet.end().is_some(), "seed {seed}: a session continues");
+            assert!(
+                phone.end().is_some() && tablet.end().is_some(),
+                "seed {seed}: a session continues"
+            );
 
-            assert!(operate(&scene, third, Operation::Enable).await, "seed {seed}");
+            assert!(
+                operate(&scene, third, Operation::Enable).await,
+                "seed {seed}"
+            );
             for place in [backup, third] {
                 let user = User::connect(&scene, place, "u1", "phone").await.unwrap();
                 user.chat(&user.address, "paid");

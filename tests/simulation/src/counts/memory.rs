@@ -28,8 +28,13 @@ const QUIET: Duration = Duration::from_secs(4);
 /// # Panics
 /// A node panics, or a request is refused.
 pub fn measure(seed: u64, live_bytes: fn() -> usize) -> [(&'static str, u64); 2] {
-    let instruments = Instruments { allocations: || 0, callgrind: None };
-    on_cluster(seed, NODES, instruments, move |scene, meter| measure_groups(scene, meter, live_bytes))
+    let instruments = Instruments {
+        allocations: || 0,
+        callgrind: None,
+    };
+    on_cluster(seed, NODES, instruments, move |scene, meter| {
+        measure_groups(scene, meter, live_bytes)
+    })
 }
 
 async fn measure_groups(
@@ -59,8 +64,11 @@ async fn measure_groups(
     (0..NODES).for_each(|node| scene.nodes.pause(node, true));
     drop(devices);
     sleep(QUIET).await;
-    [("sleeping phone", second - first), ("online user", heap() - second)]
-        .map(|(name, bytes)| (name, (bytes / USERS) as u64))
+    [
+        ("sleeping phone", second - first),
+        ("online user", heap() - second),
+    ]
+    .map(|(name, bytes)| (name, (bytes / USERS) as u64))
 }
 
 /// Each phone of a new group registers for push notifications, joins its rooms and ends its session.

@@ -40,7 +40,11 @@ pub(super) struct Meter {
 
 impl Meter {
     /// Starts the task that polls the nodes. They must run already, and no other task may poll them.
-    pub(super) fn start(scene: &FaultTargets, metrics: PrometheusHandle, instruments: Instruments) -> Self {
+    pub(super) fn start(
+        scene: &FaultTargets,
+        metrics: PrometheusHandle,
+        instruments: Instruments,
+    ) -> Self {
         let allocations = Rc::new(Cell::new(0));
         let (nodes, sum) = (scene.nodes.clone(), allocations.clone());
         tokio::task::spawn_local(poll_fn(move |cx| {
@@ -49,11 +53,21 @@ impl Meter {
             sum.set(sum.get() + (instruments.allocations)() - before);
             Poll::<()>::Pending
         }));
-        Self { scene: scene.clone(), metrics, callgrind: instruments.callgrind, allocations }
+        Self {
+            scene: scene.clone(),
+            metrics,
+            callgrind: instruments.callgrind,
+            allocations,
+        }
     }
 
     /// Runs the operation once in each window, with the number of the window. Returns the median of each count.
-    pub(super) async fn median(&self, name: &str, windows: usize, operation: impl AsyncFn(usize)) -> Counts {
+    pub(super) async fn median(
+        &self,
+        name: &str,
+        windows: usize,
+        operation: impl AsyncFn(usize),
+    ) -> Counts {
         let mut samples: BTreeMap<String, Vec<u64>> = BTreeMap::new();
         let profile = format!("{name}-{}", self.scene.nodes.count());
         self.instructions(&profile);
@@ -61,12 +75,20 @@ impl Meter {
             let (before, end) = (self.totals(), Instant::now() + WINDOW);
             operation(window).await;
             sleep_until(end).await;
-            let instructions = self.instructions(&profile).map(|count| ("instructions".to_owned(), count));
-            for (name, count) in subtract(&self.totals(), &before).into_iter().chain(instructions) {
+            let instructions = self
+                .instructions(&profile)
+                .map(|count| ("instructions".to_owned(), count));
+            for (name, count) in subtract(&self.totals(), &before)
+                .into_iter()
+                .chain(instructions)
+            {
                 samples.entry(name).or_default().push(count);
             }
         }
-        samples.into_iter().map(|(name, mut all)| (name, *all.select_nth_unstable(windows / 2).1)).collect()
+        samples
+            .into_iter()
+            .map(|(name, mut all)| (name, *all.select_nth_unstable(windows / 2).1))
+            .collect()
     }
 
     /// The counts since the start, without instructions.
@@ -74,7 +96,9 @@ impl Meter {
         let text = self.metrics.render();
         let sent = |name: &str| {
             let series = format!("{name}{{direction=\"out\"}} ");
-            let value = text.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok());
+            let value = text
+                .lines()
+                .find_map(|line| line.strip_prefix(&series)?.parse().ok());
             value.unwrap_or_default()
         };
         let counts = [
@@ -93,14 +117,19 @@ impl Meter {
         let file = output.with_file_name(profile);
         std::fs::rename(dump_profile(output), &file).expect("callgrind has written a profile");
         let text = std::fs::read_to_string(file).expect("the profile is text");
-        let total = text.lines().find_map(|line| line.strip_prefix("totals: ")?.parse().ok());
+        let total = text
+            .lines()
+            .find_map(|line| line.strip_prefix("totals: ")?.parse().ok());
         Some(total.expect("the profile has a total"))
     }
 }
 
 /// The difference of each count. It is zero if the second count is higher.
 pub(super) fn subtract(counts: &Counts, other: &Counts) -> Counts {
-    counts.iter().map(|(name, count)| (name.clone(), count.saturating_sub(other[name]))).collect()
+    counts
+        .iter()
+        .map(|(name, count)| (name.clone(), count.saturating_sub(other[name])))
+        .collect()
 }
 
 /// callgrind counts only within this function. `make bench-counts` names it.

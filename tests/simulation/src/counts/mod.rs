@@ -46,14 +46,18 @@ pub struct Measurement {
 /// A node panics, an operation does not reach its receivers, or a file of callgrind cannot be read.
 pub fn measure(seed: u64, instruments: &Instruments) -> BTreeMap<String, Measurement> {
     let cases = |(nodes, label)| {
-        let operations = on_cluster(seed, nodes, instruments.clone(), measure_operations).into_iter();
+        let operations =
+            on_cluster(seed, nodes, instruments.clone(), measure_operations).into_iter();
         operations.map(move |(operation, counts)| (format!("{label}, {operation}"), counts))
     };
     // A message costs least on one node, so the rules have their largest share there.
     let with_rules = on_cluster(seed, 1, instruments.clone(), rules::measure);
     let full_login = on_cluster(seed, 3, instruments.clone(), measure_full_login);
 
-    let mut all: BTreeMap<_, _> = [(1, "1 node"), (3, "3 nodes")].into_iter().flat_map(cases).collect();
+    let mut all: BTreeMap<_, _> = [(1, "1 node"), (3, "3 nodes")]
+        .into_iter()
+        .flat_map(cases)
+        .collect();
     all.extend(with_rules);
     all.insert("3 nodes, full login".to_owned(), full_login);
     all
@@ -73,7 +77,10 @@ async fn measure_full_login(scene: FaultTargets, meter: Meter) -> Measurement {
         connected.borrow_mut().push(client);
     };
     let counts = meter.median("full-login", WINDOWS, log_in).await;
-    Measurement { counts: meter::subtract(&counts, &idle), idle }
+    Measurement {
+        counts: meter::subtract(&counts, &idle),
+        idle,
+    }
 }
 
 async fn measure_operations(scene: FaultTargets, meter: Meter) -> Vec<(&'static str, Measurement)> {
@@ -81,14 +88,40 @@ async fn measure_operations(scene: FaultTargets, meter: Meter) -> Vec<(&'static 
     sleep(SETTLE).await;
     let idle = meter.median("idle", WINDOWS, async |_| ()).await;
     let counts = [
-        ("chat message", meter.median("chat", WINDOWS, async |at| users.chat(at).await).await),
-        ("room message", meter.median("room", WINDOWS, async |at| users.say(at).await).await),
-        ("presence", meter.median("presence", WINDOWS, async |at| users.change_status(at).await).await),
-        ("login", meter.median("login", WINDOWS, async |at| users.log_in(at).await).await),
+        (
+            "chat message",
+            meter
+                .median("chat", WINDOWS, async |at| users.chat(at).await)
+                .await,
+        ),
+        (
+            "room message",
+            meter
+                .median("room", WINDOWS, async |at| users.say(at).await)
+                .await,
+        ),
+        (
+            "presence",
+            meter
+                .median("presence", WINDOWS, async |at| {
+                    users.change_status(at).await
+                })
+                .await,
+        ),
+        (
+            "login",
+            meter
+                .median("login", WINDOWS, async |at| users.log_in(at).await)
+                .await,
+        ),
     ];
-    let measurement =
-        |counts: Counts| Measurement { counts: meter::subtract(&counts, &idle), idle: idle.clone() };
-    counts.map(|(operation, counts)| (operation, measurement(counts))).into()
+    let measurement = |counts: Counts| Measurement {
+        counts: meter::subtract(&counts, &idle),
+        idle: idle.clone(),
+    };
+    counts
+        .map(|(operation, counts)| (operation, measurement(counts)))
+        .into()
 }
 
 /// Starts `count` nodes with their meter, and runs the work.
@@ -99,33 +132,52 @@ fn on_cluster<F: Future + 'static>(
     work: impl FnOnce(FaultTargets, Meter) -> F + 'static,
 ) -> F::Output {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
-    let (_installed, metrics) = (metrics::set_default_local_recorder(&recorder), recorder.handle());
+    let (_installed, metrics) = (
+        metrics::set_default_local_recorder(&recorder),
+        recorder.handle(),
+    );
     muster_metrics::register();
-    runner::run(seed, false, |clusters, network, history, mut rng| async move {
-        let config = NodeConfig {
-            options: runner::options(),
-            more_kinds: vec![],
-            limits: Limits::default(),
-            storage: storage::Config::default(),
-            owners: count,
-            two_versions: false,
-            uplink: None,
-            clock_ahead: Duration::ZERO,
-        };
-        let store = Store::default();
-        // Nodes combine frames that are ready at the same time. So random delays would change their number.
-        network.remove_jitter();
-        store.remove_jitter();
-        crate::environment::skip_no_numbers();
-        let nodes = Nodes::new(count, config, network.clone(), store.clone(), history.clone(), rng.fork());
-        let scene = FaultTargets { nodes, network, store, history };
-        clusters.borrow_mut().push(scene.nodes.clone());
-        runner::start(&scene, 0, Duration::ZERO, &mut rng).await;
-        // The meter polls the nodes in place of the runner, which gets them back to stop them.
-        let polled = clusters.take();
-        let meter = Meter::start(&scene, metrics, instruments);
-        let result = work(scene, meter).await;
-        clusters.replace(polled);
-        result
-    })
+    runner::run(
+        seed,
+        false,
+        |clusters, network, history, mut rng| async move {
+            let config = NodeConfig {
+                options: runner::options(),
+                more_kinds: vec![],
+                limits: Limits::default(),
+                storage: storage::Config::default(),
+                owners: count,
+                two_versions: false,
+                uplink: None,
+                clock_ahead: Duration::ZERO,
+            };
+            let store = Store::default();
+            // Nodes combine frames that are ready at the same time. So random delays would change their number.
+            network.remove_jitter();
+            store.remove_jitter();
+            crate::environment::skip_no_numbers();
+            let nodes = Nodes::new(
+                count,
+                config,
+                network.clone(),
+                store.clone(),
+                history.clone(),
+                rng.fork(),
+            );
+            let scene = FaultTargets {
+                nodes,
+                network,
+                store,
+                history,
+            };
+            clusters.borrow_mut().push(scene.nodes.clone());
+            runner::start(&scene, 0, Duration::ZERO, &mut rng).await;
+            // The meter polls the nodes in place of the runner, which gets them back to stop them.
+            let polled = clusters.take();
+            let meter = Meter::start(&scene, metrics, instruments);
+            let result = work(scene, meter).await;
+            clusters.replace(polled);
+            result
+        },
+    )
 }

@@ -42,17 +42,33 @@ pub(super) async fn play(client: &User, script: Script) {
                     client.send(&presence);
                     answers.push(("code='110'", format!("from='{room}/"), None));
                 }
-                Action::Request { kind, to, payload, expected } => {
-                    let to = if to.is_empty() { to } else { format!(" to='{to}'") };
-                    client.send(&format!("<iq type='{kind}' id='step-{number}'{to}>{payload}</iq>"));
+                Action::Request {
+                    kind,
+                    to,
+                    payload,
+                    expected,
+                } => {
+                    let to = if to.is_empty() {
+                        to
+                    } else {
+                        format!(" to='{to}'")
+                    };
+                    client.send(&format!(
+                        "<iq type='{kind}' id='step-{number}'{to}>{payload}</iq>"
+                    ));
                     answers.push(("<iq", format!("id='step-{number}'"), expected));
                 }
             }
         }
         for (mark, key, expected) in answers {
             let answer = client.expect_all(&[mark, &key]).await;
-            let is_complete = expected.is_none_or(|(text, count)| answer.xml.matches(text).count() == count);
-            assert!(is_complete && answer.attr("type") != Some("error"), "{}", answer.xml);
+            let is_complete =
+                expected.is_none_or(|(text, count)| answer.xml.matches(text).count() == count);
+            assert!(
+                is_complete && answer.attr("type") != Some("error"),
+                "{}",
+                answer.xml
+            );
         }
     }
 }
@@ -69,41 +85,66 @@ pub(super) struct Devices {
 impl Devices {
     /// Creates `users` accounts from the number `first` on, with their contacts, keys and rooms. No client stays connected.
     pub(super) async fn prepare(scene: FaultTargets, first: usize, users: usize) -> Self {
-        let accounts = Accounts { domain: DOMAIN.into(), first, ..Accounts::default() };
+        let accounts = Accounts {
+            domain: DOMAIN.into(),
+            first,
+            ..Accounts::default()
+        };
         let population = Population::new(accounts, format!("conference.{DOMAIN}"), users)
             .expect("the users fill their rooms");
         let name = |user: usize| population.accounts.account(user).name;
         for user in 0..users {
             let mut writes = vec![runner::account(&population.accounts.bare(user))];
-            let earlier = population.contacts(user).into_iter().filter(|other| *other < user);
-            writes.extend(earlier.flat_map(|other| super::users::contacts(&name(user), &name(other))));
+            let earlier = population
+                .contacts(user)
+                .into_iter()
+                .filter(|other| *other < user);
+            writes.extend(
+                earlier.flat_map(|other| super::users::contacts(&name(user), &name(other))),
+            );
             scene.store.put(Batch::unfenced(writes)).await;
         }
         let clients = (0..2 * users).map(|_| OnceCell::new()).collect();
-        let devices = Self { scene, population, clients, logins: Cell::new(0) };
+        let devices = Self {
+            scene,
+            population,
+            clients,
+            logins: Cell::new(0),
+        };
         for device in (0..users).map(phone) {
-            play(&devices.connect(device).await, stanzas::first_use(&devices.population, device)).await;
+            play(
+                &devices.connect(device).await,
+                stanzas::first_use(&devices.population, device),
+            )
+            .await;
         }
         devices
     }
 
     pub(super) async fn connect(&self, device: ClientId) -> User {
         // Each node gets both kinds of devices.
-        let (account, node) =
-            (self.population.account(device), device.div_ceil(2) % self.scene.nodes.count());
-        let client = User::connect_with(&self.scene, node, &account.name, &account.resource, ENABLE).await;
+        let (account, node) = (
+            self.population.account(device),
+            device.div_ceil(2) % self.scene.nodes.count(),
+        );
+        let client =
+            User::connect_with(&self.scene, node, &account.name, &account.resource, ENABLE).await;
         let client = client.expect("the client logs in");
         client.set_responder(move |element| respond(device, element));
         client
     }
 
     fn client(&self, device: ClientId) -> &User {
-        self.clients[device].get().expect("the device has logged in")
+        self.clients[device]
+            .get()
+            .expect("the device has logged in")
     }
 
     /// All phones log in, and then all desktops. Each device must get the presence and the nickname of each contact.
     pub(super) async fn log_in(self: &Rc<Self>) {
-        for task in [(); CONCURRENCY].map(|()| tokio::task::spawn_local(self.clone().log_in_remaining())) {
+        for task in
+            [(); CONCURRENCY].map(|()| tokio::task::spawn_local(self.clone().log_in_remaining()))
+        {
             task.await.expect("the logins succeed");
         }
         self.wake_phones().await;
@@ -126,7 +167,11 @@ impl Devices {
                 desktop(number - self.population.users)
             };
             let client = self.connect(device).await;
-            play(self.clients[device].get_or_init(|| client), stanzas::login(&self.population, device)).await;
+            play(
+                self.clients[device].get_or_init(|| client),
+                stanzas::login(&self.population, device),
+            )
+            .await;
         }
     }
 
@@ -153,8 +198,16 @@ impl Devices {
 
         let client = self.connect(device).await;
         play(&client, stanzas::login(&self.population, device)).await;
-        let results = client.take().into_iter().filter(|element| element.xml.contains("<forwarded")).count();
-        assert_eq!(results, (ROOMS + 1) * PAGE_MESSAGES, "the login has read a full page of each archive");
+        let results = client
+            .take()
+            .into_iter()
+            .filter(|element| element.xml.contains("<forwarded"))
+            .count();
+        assert_eq!(
+            results,
+            (ROOMS + 1) * PAGE_MESSAGES,
+            "the login has read a full page of each archive"
+        );
         client
     }
 

@@ -18,11 +18,21 @@ pub(super) async fn measure(scene: FaultTargets, meter: Meter) -> [(String, Meas
     let users = Users::start(&scene, WINDOWS).await;
     store(&scene).await;
     let idle = meter.median("idle-rules", WINDOWS, async |_| ()).await;
-    let chat = meter.median("chat-rules", WINDOWS, async |at| users.chat(at).await).await;
-    let room = meter.median("room-rules", WINDOWS, async |at| users.say(at).await).await;
+    let chat = meter
+        .median("chat-rules", WINDOWS, async |at| users.chat(at).await)
+        .await;
+    let room = meter
+        .median("room-rules", WINDOWS, async |at| users.say(at).await)
+        .await;
     [("chat", chat), ("room", room)].map(|(kind, counts)| {
         let counts = meter::subtract(&counts, &idle);
-        (format!("1 node, {kind} message, rules"), Measurement { counts, idle: idle.clone() })
+        (
+            format!("1 node, {kind} message, rules"),
+            Measurement {
+                counts,
+                idle: idle.clone(),
+            },
+        )
     })
 }
 
@@ -36,22 +46,42 @@ async fn store(scene: &FaultTargets) {
             1 => {
                 json!({ "from": [format!("group:{domain}/staff")], "to": [format!("group:{domain}/g{number}")] })
             }
-            _ => json!({ "text": [format!("{} {number}", ["meet", "station", "the", "eight"][number % 4])] }),
+            _ => {
+                json!({ "text": [format!("{} {number}", ["meet", "station", "the", "eight"][number % 4])] })
+            }
         };
         (rule["name"], rule["action"], rule["both_ways"]) =
             (json!(number.to_string()), json!("refuse"), json!(true));
         rule
     };
-    let rules = Value::from_iter((0..1_000).map(rule)).to_string().into_bytes();
+    let rules = Value::from_iter((0..1_000).map(rule))
+        .to_string()
+        .into_bytes();
     let mut writes = vec![
         RULES.raw().set(CLUSTER, ALL_DOMAINS, &rules),
         RULE_REVISIONS.set(CLUSTER, ALL_DOMAINS, &revision),
-        GROUPS.set(domain, "staff", &Group { members_see_each_other: false, ..Group::named("Staff") }),
+        GROUPS.set(
+            domain,
+            "staff",
+            &Group {
+                members_see_each_other: false,
+                ..Group::named("Staff")
+            },
+        ),
         GROUP_REVISIONS.set(domain, "staff", &revision),
         GROUP_DOMAINS.set(CLUSTER, domain, &revision),
     ];
-    writes.extend(members.iter().map(|it| GROUP_MEMBERS.set(format!("{domain}/staff"), it, &String::new())));
+    writes.extend(
+        members
+            .iter()
+            .map(|it| GROUP_MEMBERS.set(format!("{domain}/staff"), it, &String::new())),
+    );
     scene.store.put(Batch::unfenced(writes)).await;
     tokio::time::sleep(super::SETTLE).await;
-    assert_eq!(scene.nodes.ask(0, |system| system.options().rules.is_empty()), Some(false));
+    assert_eq!(
+        scene
+            .nodes
+            .ask(0, |system| system.options().rules.is_empty()),
+        Some(false)
+    );
 }

@@ -35,19 +35,30 @@ fn visitor(number: usize) -> String {
 
 /// The writes that make two accounts contacts of each other.
 pub(super) fn contacts(one: &str, other: &str) -> [Write; 2] {
-    let item = serde_json::to_vec(&Item { to: true, from: true, ..Item::default() }).expect("plain data");
-    [(one, other), (other, one)]
-        .map(|(owner, contact)| Write::SetField(ROSTER.key(account(owner)), account(contact), item.clone()))
+    let item = serde_json::to_vec(&Item {
+        to: true,
+        from: true,
+        ..Item::default()
+    })
+    .expect("plain data");
+    [(one, other), (other, one)].map(|(owner, contact)| {
+        Write::SetField(ROSTER.key(account(owner)), account(contact), item.clone())
+    })
 }
 
 /// Logs in, enables carbons, reads the roster and becomes available.
 async fn log_in(scene: &FaultTargets, node: usize, name: &str, resource: &str) -> User {
     let node = node % scene.nodes.count();
-    let user = User::connect(scene, node, name, resource).await.expect("the client logs in");
-    user.ask("set", "", "<enable xmlns='urn:xmpp:carbons:2'/>").await;
-    user.ask("get", "", "<query xmlns='jabber:iq:roster'/>").await;
+    let user = User::connect(scene, node, name, resource)
+        .await
+        .expect("the client logs in");
+    user.ask("set", "", "<enable xmlns='urn:xmpp:carbons:2'/>")
+        .await;
+    user.ask("get", "", "<query xmlns='jabber:iq:roster'/>")
+        .await;
     user.send("<presence/>");
-    user.expect_all(&["<presence", &format!("from='{}'", user.address)]).await;
+    user.expect_all(&["<presence", &format!("from='{}'", user.address)])
+        .await;
     user
 }
 
@@ -55,10 +66,20 @@ impl Users {
     /// Creates the accounts and connects their clients. `visitors` further accounts stay offline until [`Users::log_in`].
     /// They are contacts of all users except the first, whose presence is measured.
     pub(super) async fn start(scene: &FaultTargets, visitors: usize) -> Self {
-        let names: Vec<_> = (0..USERS).map(resident).chain((0..visitors).map(visitor)).collect();
-        let mut writes: Vec<_> = names.iter().map(|name| runner::account(&account(name))).collect();
+        let names: Vec<_> = (0..USERS)
+            .map(resident)
+            .chain((0..visitors).map(visitor))
+            .collect();
+        let mut writes: Vec<_> = names
+            .iter()
+            .map(|name| runner::account(&account(name)))
+            .collect();
         for (number, name) in names.iter().enumerate() {
-            let others = if number < USERS { &names[..number] } else { &names[1..USERS] };
+            let others = if number < USERS {
+                &names[..number]
+            } else {
+                &names[1..USERS]
+            };
             writes.extend(others.iter().flat_map(|other| contacts(name, other)));
         }
         scene.store.put(Batch::unfenced(writes)).await;
@@ -70,8 +91,15 @@ impl Users {
                 client.enter(&room("hall"), name).await;
             }
         }
-        phones.iter().for_each(|phone| phone.send("<inactive xmlns='urn:xmpp:csi:0'/>"));
-        Self { scene: scene.clone(), desktops, phones, visitors: RefCell::default() }
+        phones
+            .iter()
+            .for_each(|phone| phone.send("<inactive xmlns='urn:xmpp:csi:0'/>"));
+        Self {
+            scene: scene.clone(),
+            desktops,
+            phones,
+            visitors: RefCell::default(),
+        }
     }
 
     /// A chat message to a desktop. It goes into two archives, and both phones get a carbon copy.

@@ -68,16 +68,29 @@ pub async fn prepare(world: &World, rng: &mut Rng) {
     rng.pick(&users).enter(&room(LOBBY), "founder").await;
     let stored = world.on_site(VERONA, async |system| {
         let id = GroupId::new(DOMAIN, "office");
-        let members = GROUP.map(|number| BareJid::new(&account(&nick(number))).expect("an address").into());
-        groups::put(&system.accounts(), &id, &Group::named("Office")).await.expect("the group is stored");
-        groups::change_members(&system.accounts(), &id, &members, &[]).await.expect("its members are stored");
+        let members = GROUP.map(|number| {
+            BareJid::new(&account(&nick(number)))
+                .expect("an address")
+                .into()
+        });
+        groups::put(&system.accounts(), &id, &Group::named("Office"))
+            .await
+            .expect("the group is stored");
+        groups::change_members(&system.accounts(), &id, &members, &[])
+            .await
+            .expect("its members are stored");
     });
     stored.await;
 }
 
 impl Colleagues {
     /// Starts all clients.
-    pub fn start(world: &World, oracle: &Rc<Oracle>, contest: Instant, has_new_friends: bool) -> Self {
+    pub fn start(
+        world: &World,
+        oracle: &Rc<Oracle>,
+        contest: Instant,
+        has_new_friends: bool,
+    ) -> Self {
         let all = Self {
             world: world.clone(),
             oracle: oracle.clone(),
@@ -95,8 +108,14 @@ impl Colleagues {
         loop {
             let place = self.world.site(HOMES[number]).nodes.choose(&mut rng);
             let mut has_logged_out = false;
-            if let Ok(user) = self.world.connect(HOMES[number], place, &nick(number), "r").await {
-                self.views.borrow_mut().insert(nick(number), View::default());
+            if let Ok(user) = self
+                .world
+                .connect(HOMES[number], place, &nick(number), "r")
+                .await
+            {
+                self.views
+                    .borrow_mut()
+                    .insert(nick(number), View::default());
                 has_logged_out = self.talk(number, &user, &mut rng).await;
                 self.views.borrow_mut().remove(&nick(number));
             }
@@ -113,20 +132,32 @@ impl Colleagues {
         let (mut next, mut has_contested, mut is_in_lobby) = (Instant::now(), false, false);
         self.set_status(number, user, rng);
         while user.end().is_none() && pinged.is_none_or(|at| at.elapsed() < PING_TIME_MAX) {
-            let wakes = if has_contested { next } else { next.min(self.contest) };
-            if let Some(element) = user.within(wakes.saturating_duration_since(Instant::now()), &[]).await {
+            let wakes = if has_contested {
+                next
+            } else {
+                next.min(self.contest)
+            };
+            if let Some(element) = user
+                .within(wakes.saturating_duration_since(Instant::now()), &[])
+                .await
+            {
                 pinged = None;
                 self.receive(number, user, &element);
             } else if !has_contested && Instant::now() >= self.contest {
                 has_contested = true;
                 set_occupancy(user, CONTESTED_ROOM, number, true);
                 for (_, other) in self.new_friends().filter(|(one, _)| *one == number) {
-                    user.send(&format!("<presence to='{}' type='subscribe'/>", account(&nick(other))));
+                    user.send(&format!(
+                        "<presence to='{}' type='subscribe'/>",
+                        account(&nick(other))
+                    ));
                 }
             } else {
                 next = Instant::now() + rng.millis(1_000, 6_000);
                 pinged.get_or_insert_with(Instant::now);
-                user.send(&format!("<iq type='get' id='p' to='{DOMAIN}'><ping xmlns='urn:xmpp:ping'/></iq>"));
+                user.send(&format!(
+                    "<iq type='get' id='p' to='{DOMAIN}'><ping xmlns='urn:xmpp:ping'/></iq>"
+                ));
                 match rng.below(7) {
                     _ if self.oracle.phase() != Phase::Talk => {}
                     0 => return true,
@@ -136,7 +167,12 @@ impl Colleagues {
                         set_occupancy(user, LOBBY, number, is_in_lobby);
                         // A lost room does not confirm a departure.
                         if !is_in_lobby {
-                            self.views.borrow_mut().entry(nick(number)).or_default().occupants.remove(LOBBY);
+                            self.views
+                                .borrow_mut()
+                                .entry(nick(number))
+                                .or_default()
+                                .occupants
+                                .remove(LOBBY);
                         }
                     }
                 }
@@ -147,36 +183,61 @@ impl Colleagues {
 
     fn new_friends(&self) -> impl Iterator<Item = (usize, usize)> {
         let (one, other) = NEW_FRIENDS;
-        [(one, other), (other, one)].into_iter().filter(|_| self.has_new_friends)
+        [(one, other), (other, one)]
+            .into_iter()
+            .filter(|_| self.has_new_friends)
     }
 
     fn set_status(&self, number: usize, user: &User, rng: &mut Rng) {
         let status = rng.below(1_000_000).to_string();
         user.send(&format!("<presence><status>{status}</status></presence>"));
-        self.views.borrow_mut().entry(nick(number)).or_default().status = status;
+        self.views
+            .borrow_mut()
+            .entry(nick(number))
+            .or_default()
+            .status = status;
     }
 
     fn receive(&self, number: usize, user: &User, element: &Element) {
-        let Some(from) = element.attr("from").filter(|_| element.name == "presence") else { return };
+        let Some(from) = element.attr("from").filter(|_| element.name == "presence") else {
+            return;
+        };
         let (bare, resource) = from.split_once('/').unwrap_or((from, ""));
-        let (name, me) = (bare.split('@').next().unwrap_or_default().to_owned(), nick(number));
+        let (name, me) = (
+            bare.split('@').next().unwrap_or_default().to_owned(),
+            nick(number),
+        );
         let mut views = self.views.borrow_mut();
         let view = views.entry(me.clone()).or_default();
         match (bare == room(&name), element.attr("type")) {
-            (false, Some("subscribe")) => user.send(&format!("<presence to='{bare}' type='subscribed'/>")),
+            (false, Some("subscribe")) => {
+                user.send(&format!("<presence to='{bare}' type='subscribed'/>"))
+            }
             (false, None) if name != me => {
-                let status = element.xml.split_once("<status>").and_then(|(_, rest)| rest.split('<').next());
-                view.contacts.insert(name, status.unwrap_or_default().to_owned());
+                let status = element
+                    .xml
+                    .split_once("<status>")
+                    .and_then(|(_, rest)| rest.split('<').next());
+                view.contacts
+                    .insert(name, status.unwrap_or_default().to_owned());
             }
             (false, Some("unavailable")) => drop(view.contacts.remove(&name)),
             (true, None) => {
-                view.occupants.entry(name).or_default().insert(resource.to_owned());
+                view.occupants
+                    .entry(name)
+                    .or_default()
+                    .insert(resource.to_owned());
                 if element.has("code='201'") {
-                    user.send(&format!("<iq type='set' id='c' to='{bare}'>{}</iq>", configuration(true)));
+                    user.send(&format!(
+                        "<iq type='set' id='c' to='{bare}'>{}</iq>",
+                        configuration(true)
+                    ));
                 }
             }
             (true, Some("unavailable")) if resource == me => drop(view.occupants.remove(&name)),
-            (true, Some("unavailable")) => drop(view.occupants.entry(name).or_default().remove(resource)),
+            (true, Some("unavailable")) => {
+                drop(view.occupants.entry(name).or_default().remove(resource))
+            }
             _ => {}
         }
     }
@@ -190,17 +251,24 @@ impl Colleagues {
     /// The contacts and occupants that a client sees differently from the truth.
     pub fn wrong_views(&self) -> Vec<String> {
         let (views, mut found) = (self.views.borrow(), vec![]);
-        let online = || (0..HOMES.len()).filter_map(|number| Some((number, views.get(&nick(number))?)));
+        let online =
+            || (0..HOMES.len()).filter_map(|number| Some((number, views.get(&nick(number))?)));
         for (number, view) in online() {
             let contacts = online().filter(|(other, _)| self.are_contacts(number, *other));
-            let truth: BTreeMap<_, _> =
-                contacts.map(|(other, view)| (nick(other), view.status.clone())).collect();
+            let truth: BTreeMap<_, _> = contacts
+                .map(|(other, view)| (nick(other), view.status.clone()))
+                .collect();
             if view.contacts != truth {
-                found.push(format!("p{number} sees the contacts {:?}, not {truth:?}", view.contacts));
+                found.push(format!(
+                    "p{number} sees the contacts {:?}, not {truth:?}",
+                    view.contacts
+                ));
             }
         }
         for room in [LOBBY, CONTESTED_ROOM] {
-            let lists = views.iter().filter_map(|(nick, view)| Some((nick, view.occupants.get(room)?)));
+            let lists = views
+                .iter()
+                .filter_map(|(nick, view)| Some((nick, view.occupants.get(room)?)));
             let lists: Vec<_> = lists.filter(|(nick, list)| list.contains(*nick)).collect();
             let truth: BTreeSet<String> = lists.iter().map(|(nick, _)| (*nick).clone()).collect();
             for (nick, list) in lists.iter().filter(|(_, list)| **list != truth) {
@@ -214,7 +282,9 @@ impl Colleagues {
 fn set_occupancy(user: &User, name: &str, number: usize, enters: bool) {
     let to = format!("{}/p{number}", room(name));
     user.send(&match enters {
-        true => format!("<presence to='{to}'><x xmlns='http://jabber.org/protocol/muc'/></presence>"),
+        true => {
+            format!("<presence to='{to}'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+        }
         false => format!("<presence to='{to}' type='unavailable'/>"),
     });
 }

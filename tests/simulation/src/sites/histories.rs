@@ -45,10 +45,21 @@ pub fn play(seed: u64, loud: bool) -> Outcome {
 /// # Panics
 /// A node panics.
 pub fn play_plan(seed: u64, mut plan: Plan, loud: bool) -> Outcome {
-    let Plan { clocks_ahead, two_versions, .. } = plan;
+    let Plan {
+        clocks_ahead,
+        two_versions,
+        ..
+    } = plan;
     let options = plan.options();
-    let mut layout =
-        Layout { seed, nodes: NODES, clocks_ahead, options, two_versions, loud, ..Layout::default() };
+    let mut layout = Layout {
+        seed,
+        nodes: NODES,
+        clocks_ahead,
+        options,
+        two_versions,
+        loud,
+        ..Layout::default()
+    };
     if plan.small_outboxes {
         layout.configure = |_, options| shrink_outboxes(options);
     }
@@ -62,7 +73,16 @@ pub fn play_plan(seed: u64, mut plan: Plan, loud: bool) -> Outcome {
         let oracle = Rc::new(Oracle::new(world.history.clone(), stores));
         let roles = roles(&mut world.rng());
         let (standby_time, data) = (Cell::new(None), StoredData::default());
-        Rc::new(Checks { world, plan, oracle, roles, standby_time, data }).direct().await
+        Rc::new(Checks {
+            world,
+            plan,
+            oracle,
+            roles,
+            standby_time,
+            data,
+        })
+        .direct()
+        .await
     })
 }
 
@@ -72,9 +92,19 @@ fn roles(rng: &mut Rng) -> Vec<Role> {
     let role = |number| {
         let (peers, rooms) = match number {
             _ if number == awake => (vec![], vec![]),
-            _ => (vec![(number + 3) % awake, (number + 1) % awake, awake], (0..=rng.below(2)).collect()),
+            _ => (
+                vec![(number + 3) % awake, (number + 1) % awake, awake],
+                (0..=rng.below(2)).collect(),
+            ),
         };
-        Role { number, peers, rooms, pace: 500 + rng.draw() % 1_000, asks_again: false, ends: rng.one_in(4) }
+        Role {
+            number,
+            peers,
+            rooms,
+            pace: 500 + rng.draw() % 1_000,
+            asks_again: false,
+            ends: rng.one_in(4),
+        }
     };
     (0..HOMES.len()).map(role).collect()
 }
@@ -84,32 +114,54 @@ async fn request_token(world: &World, site: SiteId, user: &str) -> Result<(), Di
     let mut connection = Connection::dial(&world.site(site).network, 0, Port::Clients).await?;
     connection.header().await?;
     let plain = STANDARD.encode(format!("\0{user}\0{PASSWORD}"));
-    let request =
-        "<user-agent id='phone'/><request-token xmlns='urn:xmpp:fast:0' mechanism='HT-SHA-256-NONE'/>";
+    let request = "<user-agent id='phone'/><request-token xmlns='urn:xmpp:fast:0' mechanism='HT-SHA-256-NONE'/>";
     let start = "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='PLAIN'>";
     connection
-        .send(&format!("{start}<initial-response>{plain}</initial-response>{request}</authenticate>"))
+        .send(&format!(
+            "{start}<initial-response>{plain}</initial-response>{request}</authenticate>"
+        ))
         .await?;
     let success = connection.expect("success").await?;
-    success.has("<token").then_some(()).ok_or(DisconnectReason(success.xml))
+    success
+        .has("<token")
+        .then_some(())
+        .ok_or(DisconnectReason(success.xml))
 }
 
 impl Checks {
     async fn direct(self: Rc<Self>) -> Outcome {
-        let Self { world, plan, oracle, roles, .. } = &*self;
+        let Self {
+            world,
+            plan,
+            oracle,
+            roles,
+            ..
+        } = &*self;
         self.prepare().await;
-        let platform = if plan.platform { Some(self.start_platform().await) } else { None };
-        let (awake, sleepers): (Vec<_>, Vec<_>) = roles.iter().partition(|role| !role.peers.is_empty());
+        let platform = if plan.platform {
+            Some(self.start_platform().await)
+        } else {
+            None
+        };
+        let (awake, sleepers): (Vec<_>, Vec<_>) =
+            roles.iter().partition(|role| !role.peers.is_empty());
         awake.into_iter().for_each(|role| self.start_client(role));
         // A recovered site can forget a grant and a subscription, and a full outbox refuses a subscription.
         let contest = Instant::now() + WARM_UP + world.rng().millis(0, 5_000);
-        let colleagues =
-            Colleagues::start(world, oracle, contest, !plan.small_outboxes && plan.recovered().is_none());
+        let colleagues = Colleagues::start(
+            world,
+            oracle,
+            contest,
+            !plan.small_outboxes && plan.recovered().is_none(),
+        );
         let creations = spawn_local(self.clone().create_one_name_everywhere(contest));
         sleep(WARM_UP).await;
         self.data.remember(&self.world);
-        let acts: Vec<_> =
-            plan.acts.iter().map(|act| spawn_local(self.clone().perform(act.clone()))).collect();
+        let acts: Vec<_> = plan
+            .acts
+            .iter()
+            .map(|act| spawn_local(self.clone().perform(act.clone())))
+            .collect();
         sleep(Duration::from_secs(6)).await;
         for task in acts {
             task.await.expect("faults do not panic");
@@ -117,22 +169,33 @@ impl Checks {
         sleep(world.rng().millis(500, 2_000)).await;
 
         world.heal();
-        SITES.into_iter().for_each(|site| runner::heal(&world.site(site)));
+        SITES
+            .into_iter()
+            .for_each(|site| runner::heal(&world.site(site)));
         oracle.set_phase(Phase::Rest);
         platform.iter().for_each(Platform::rest);
         self.sites_converge(&colleagues).await;
         for site in SITES {
             runner::look_under_way(&world.site(site), oracle).await;
         }
-        sleepers.into_iter().for_each(|role| self.start_client(role));
+        sleepers
+            .into_iter()
+            .for_each(|role| self.start_client(role));
         runner::exchange_last_messages(oracle, roles).await;
         let epochs = SITES.map(|site| runner::converged(&world.site(site), oracle));
         creations.await.expect("creations do not panic");
         self.check_all().await;
         if let Some(platform) = platform {
-            platform.check(&SITES.map(|site| world.site(site).store), oracle).await;
+            platform
+                .check(&SITES.map(|site| world.site(site).store), oracle)
+                .await;
         }
-        runner::verdict(oracle, |invariant, what| plan.demands(invariant, what), epochs[0], &world.history)
+        runner::verdict(
+            oracle,
+            |invariant, what| plan.demands(invariant, what),
+            epochs[0],
+            &world.history,
+        )
     }
 
     /// Creates the accounts with a token and a contact each, and the persistent room.
@@ -140,7 +203,9 @@ impl Checks {
         let mut users = vec![];
         for (number, home) in HOMES.into_iter().enumerate() {
             users.push(self.world.user(home, &format!("u{number}")).await);
-            request_token(&self.world, home, &format!("u{number}")).await.expect("it gets a token");
+            request_token(&self.world, home, &format!("u{number}"))
+                .await
+                .expect("it gets a token");
         }
         users[0].enter(&room("r0"), "founder").await;
         for (one, other) in [(0, 1), (2, 3), (4, 5), (5, 6)] {
@@ -153,28 +218,53 @@ impl Checks {
 
     async fn start_platform(&self) -> Platform {
         for (user, home) in platform::users().iter().zip(SITES.into_iter().cycle()) {
-            self.world.create_account(home, user).await.expect("the account is created");
-            self.world.wait_home(&account(user), home, Duration::from_secs(2)).await;
+            self.world
+                .create_account(home, user)
+                .await
+                .expect("the account is created");
+            self.world
+                .wait_home(&account(user), home, Duration::from_secs(2))
+                .await;
         }
-        Platform::start(&SITES.map(|site| self.world.site(site)), None, &mut self.world.rng()).await
+        Platform::start(
+            &SITES.map(|site| self.world.site(site)),
+            None,
+            &mut self.world.rng(),
+        )
+        .await
     }
 
     /// A client connects at the present home of its account. A traveller connects anywhere.
     fn start_client(&self, role: &Role) {
         let (world, mut rng) = (self.world.clone(), self.world.rng());
-        let (address, travels) =
-            (account(&format!("u{}", role.number)), self.plan.traveller == Some(role.number));
+        let (address, travels) = (
+            account(&format!("u{}", role.number)),
+            self.plan.traveller == Some(role.number),
+        );
         let first = world.site(HOMES[role.number]);
-        let client = Client::new(role.clone(), rng.fork(), first.network, first.nodes, self.oracle.clone());
+        let client = Client::new(
+            role.clone(),
+            rng.fork(),
+            first.network,
+            first.nodes,
+            self.oracle.clone(),
+        );
         let locate = move || {
-            world.site(if travels { *rng.pick(&SITES) } else { world.home(&address).unwrap_or(VERONA) })
+            world.site(if travels {
+                *rng.pick(&SITES)
+            } else {
+                world.home(&address).unwrap_or(VERONA)
+            })
         };
         spawn_local(client.among_sites(locate).run());
     }
 
     /// All sites try to create the same account at the same moment.
     async fn create_one_name_everywhere(self: Rc<Self>, at: Instant) {
-        let user = *self.world.rng().pick(&["twin", "mantua-twin", "padua-twin"]);
+        let user = *self
+            .world
+            .rng()
+            .pick(&["twin", "mantua-twin", "padua-twin"]);
         sleep_until(at).await;
         let attempts = SITES.map(|site| {
             let world = self.world.clone();
@@ -192,12 +282,17 @@ impl Checks {
         sleep(at).await;
         note!(world.history, "** {fault:?} for {lasts:?}");
         let both_ways = |one, other| vec![(one, other), (other, one)];
-        let all_ways = |site| others(site).flat_map(|other| both_ways(site, other)).collect::<Vec<_>>();
+        let all_ways = |site| {
+            others(site)
+                .flat_map(|other| both_ways(site, other))
+                .collect::<Vec<_>>()
+        };
         match fault {
             SiteFault::CutOff(site) => self.cut(&all_ways(site), sleep(lasts)).await,
             SiteFault::CutOffForDays(site) => {
                 let are_connected = || self.oracle.online_count() == HOMES.len() - 1;
-                self.cut(&all_ways(site), world.pass_two_days(lasts, are_connected)).await;
+                self.cut(&all_ways(site), world.pass_two_days(lasts, are_connected))
+                    .await;
             }
             SiteFault::Cut(one, other) => self.cut(&both_ways(one, other), sleep(lasts)).await,
             SiteFault::CutOneWay(one, other) => self.cut(&[(one, other)], sleep(lasts)).await,
@@ -205,7 +300,11 @@ impl Checks {
                 let end = Instant::now() + lasts;
                 while Instant::now() < end {
                     let longest = *rng.pick(&[500, 4_000, 18_000]);
-                    self.cut(&both_ways(one, other), sleep(rng.millis(longest * 3 / 4, longest))).await;
+                    self.cut(
+                        &both_ways(one, other),
+                        sleep(rng.millis(longest * 3 / 4, longest)),
+                    )
+                    .await;
                     sleep(rng.millis(0, 400)).await;
                     if rng.one_in(2) {
                         world.links.reset(one, other);
@@ -221,23 +320,34 @@ impl Checks {
                 }
             }
             SiteFault::Inside(site, fault) => {
-                ScheduledFault { at: Duration::ZERO, lasts, fault }.play(world.site(site), rng).await;
+                ScheduledFault {
+                    at: Duration::ZERO,
+                    lasts,
+                    fault,
+                }
+                .play(world.site(site), rng)
+                .await;
             }
             SiteFault::Recover(site, returns) => self.recover(site, lasts, returns).await,
             SiteFault::Move(address, to) => {
                 self.data.remember(world);
                 if let Err(error) = world.move_address(&address, to).await {
-                    self.oracle.fault(Invariant::SitesConverge, &format!("{address} does not move: {error}"));
+                    self.oracle.fault(
+                        Invariant::SitesConverge,
+                        &format!("{address} does not move: {error}"),
+                    );
                 }
             }
         }
     }
 
     async fn cut(&self, ways: &[(SiteId, SiteId)], until: impl Future<Output = ()>) {
-        ways.iter().for_each(|(from, to)| self.world.cut_one_way(*from, *to));
+        ways.iter()
+            .for_each(|(from, to)| self.world.cut_one_way(*from, *to));
         until.await;
         note!(self.world.history, "** the cut of {ways:?} ends");
-        ways.iter().for_each(|(from, to)| self.world.links.set_cut(*from, *to, false));
+        ways.iter()
+            .for_each(|(from, to)| self.world.links.set_cut(*from, *to, false));
     }
 
     /// Recovers a site from a standby with this lag. If the old site returns, it has a message for a peer in its outbox.
@@ -249,29 +359,47 @@ impl Checks {
         world.cut_off(site);
         if returns {
             // The accounts `p0`, `p1` and `p2` have their homes at the three sites.
-            let user = world.connect(site, 0, &format!("p{}", site.0), "old").await.expect("it logs in");
-            others(site).for_each(|other| user.chat(&account(&format!("p{}", other.0)), OLD_MESSAGE));
+            let user = world
+                .connect(site, 0, &format!("p{}", site.0), "old")
+                .await
+                .expect("it logs in");
+            others(site)
+                .for_each(|other| user.chat(&account(&format!("p{}", other.0)), OLD_MESSAGE));
             user.acknowledged().await;
         } else {
             world.kill(site, true);
         }
         sleep(world.rng().millis(1_000, 20_000)).await;
         let old = world.recover(site, &standby).await;
-        let is_known =
-            || others(site).all(|peer| world.generations(peer, site).iter().all(|known| *known > 0));
+        let is_known = || {
+            others(site).all(|peer| world.generations(peer, site).iter().all(|known| *known > 0))
+        };
         if !world.until(RECOVERY_TIME_MAX, is_known).await {
-            self.oracle.fault(Invariant::Recovery, "the peers do not learn the new generation");
+            self.oracle.fault(
+                Invariant::Recovery,
+                "the peers do not learn the new generation",
+            );
         }
         world.heal();
         let places = 0..old.nodes.count();
-        if !world.until(RECOVERY_TIME_MAX, || !places.clone().any(|place| old.nodes.is_ready(place))).await {
-            self.oracle.fault(Invariant::Recovery, "the old site does not stop");
+        if !world
+            .until(RECOVERY_TIME_MAX, || {
+                !places.clone().any(|place| old.nodes.is_ready(place))
+            })
+            .await
+        {
+            self.oracle
+                .fault(Invariant::Recovery, "the old site does not stop");
         }
         sleep(Duration::from_secs(1)).await;
         places.for_each(|place| old.nodes.kill(place, false));
-        for peer in others(site).filter(|peer| !world.site(*peer).store.find(OLD_MESSAGE).is_empty()) {
-            self.oracle
-                .fault(Invariant::Recovery, &format!("{} accepts a message of the old site", name(peer)));
+        for peer in
+            others(site).filter(|peer| !world.site(*peer).store.find(OLD_MESSAGE).is_empty())
+        {
+            self.oracle.fault(
+                Invariant::Recovery,
+                &format!("{} accepts a message of the old site", name(peer)),
+            );
         }
     }
 }

@@ -42,24 +42,43 @@ pub fn address(site: SiteId, place: HostId) -> String {
 impl Links {
     pub(super) fn new(network: Network) -> Self {
         network.record();
-        Self { network, clusters: Arc::default() }
+        Self {
+            network,
+            clusters: Arc::default(),
+        }
     }
 
     /// Connects a new cluster, which takes over the addresses of its site.
     pub(super) fn attach(&self, site: SiteId) -> Uplink {
         let mut clusters = self.clusters.lock();
         clusters.push(site);
-        Uplink { links: self.clone(), cluster: clusters.len() - 1, site }
+        Uplink {
+            links: self.clone(),
+            cluster: clusters.len() - 1,
+            site,
+        }
     }
 
     fn first_host(&self, site: SiteId) -> Option<HostId> {
-        Some(self.clusters.lock().iter().rposition(|known| *known == site)? * NODES_MAX)
+        Some(
+            self.clusters
+                .lock()
+                .iter()
+                .rposition(|known| *known == site)?
+                * NODES_MAX,
+        )
     }
 
     /// All pairs of a host of the first site and a host of the second.
     fn ways(&self, from: SiteId, to: SiteId) -> Vec<(HostId, HostId)> {
-        let hosts = |site| self.first_host(site).into_iter().flat_map(|first| first..first + NODES_MAX);
-        hosts(from).flat_map(|from| hosts(to).map(move |to| (from, to))).collect()
+        let hosts = |site| {
+            self.first_host(site)
+                .into_iter()
+                .flat_map(|first| first..first + NODES_MAX)
+        };
+        hosts(from)
+            .flat_map(|from| hosts(to).map(move |to| (from, to)))
+            .collect()
     }
 
     /// Sets the delay of each direction between two sites.
@@ -72,7 +91,9 @@ impl Links {
 
     /// Interrupts or restores one direction.
     pub fn set_cut(&self, from: SiteId, to: SiteId, is_cut: bool) {
-        self.ways(from, to).into_iter().for_each(|(from, to)| self.network.cut(from, to, is_cut));
+        self.ways(from, to)
+            .into_iter()
+            .for_each(|(from, to)| self.network.cut(from, to, is_cut));
     }
 
     /// Interrupts the traffic between one node and another site.
@@ -86,7 +107,9 @@ impl Links {
 
     /// Resets all connections between two sites. Data in transit is lost.
     pub fn reset(&self, one: SiteId, other: SiteId) {
-        self.ways(one, other).into_iter().for_each(|(one, other)| self.network.reset(one, other));
+        self.ways(one, other)
+            .into_iter()
+            .for_each(|(one, other)| self.network.reset(one, other));
     }
 
     /// Ends all cuts, including those of replaced clusters.
@@ -102,7 +125,9 @@ impl Links {
     /// All bytes that one site has written to another, as text.
     pub fn written(&self, from: SiteId, to: SiteId) -> String {
         let sites = self.clusters.lock().clone();
-        let bytes = self.network.recorded(|a, b| (sites[a / NODES_MAX], sites[b / NODES_MAX]) == (from, to));
+        let bytes = self
+            .network
+            .recorded(|a, b| (sites[a / NODES_MAX], sites[b / NODES_MAX]) == (from, to));
         String::from_utf8_lossy(&bytes).into_owned()
     }
 }
@@ -120,10 +145,22 @@ impl Uplink {
 
     /// Opens a connection to an [`address`].
     pub async fn dial(&self, from: HostId, to: SocketAddr) -> io::Result<End> {
-        let IpAddr::V4(ip) = to.ip() else { return Err(io::ErrorKind::NetworkUnreachable.into()) };
+        let IpAddr::V4(ip) = to.ip() else {
+            return Err(io::ErrorKind::NetworkUnreachable.into());
+        };
         let [_, _, site, number] = ip.octets();
-        let first = self.links.first_host(SiteId(site)).ok_or(io::ErrorKind::NetworkUnreachable)?;
-        self.links.network.dial(self.host(from), first + usize::from(number) - 1, Port::Sites).await
+        let first = self
+            .links
+            .first_host(SiteId(site))
+            .ok_or(io::ErrorKind::NetworkUnreachable)?;
+        self.links
+            .network
+            .dial(
+                self.host(from),
+                first + usize::from(number) - 1,
+                Port::Sites,
+            )
+            .await
     }
 
     /// Opens the port of a node. The returned task passes connections to the node.
@@ -132,7 +169,10 @@ impl Uplink {
         network.listen(host, Port::Sites);
         async move {
             loop {
-                system.site().links.connect_site(Box::new(network.accept(host, Port::Sites).await));
+                system
+                    .site()
+                    .links
+                    .connect_site(Box::new(network.accept(host, Port::Sites).await));
             }
         }
     }

@@ -16,8 +16,10 @@ const MESSAGES: usize = 600;
 /// This variable is set in the process that runs a test alone.
 const IS_ALONE: &str = "SIMULATION_IS_ALONE";
 /// With these variables, glibc returns each freed body to the system. So gaps in the heap do not count as growth.
-const RETURN_MEMORY: [(&str, &str); 2] =
-    [("MALLOC_MMAP_THRESHOLD_", "16384"), ("MALLOC_TRIM_THRESHOLD_", "0")];
+const RETURN_MEMORY: [(&str, &str); 2] = [
+    ("MALLOC_MMAP_THRESHOLD_", "16384"),
+    ("MALLOC_TRIM_THRESHOLD_", "0"),
+];
 
 /// Runs the test with this full name in a process of its own. There, `test` is called.
 ///
@@ -35,24 +37,41 @@ pub fn run_alone(name: &str, test: impl FnOnce()) {
         .output()
         .expect("the test program starts");
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && text.contains(" 1 passed"), "{text}");
+    assert!(
+        output.status.success() && text.contains(" 1 passed"),
+        "{text}"
+    );
 }
 
 /// The resident memory of the process without the records of the stores, in bytes.
 fn memory_outside_stores(world: &World) -> f64 {
-    let status = std::fs::read_to_string("/proc/self/status").expect("Linux shows the status of a process");
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("it has this line");
-    let kilobytes: f64 = line.trim_end_matches("kB").trim().parse().expect("a number");
+    let status =
+        std::fs::read_to_string("/proc/self/status").expect("Linux shows the status of a process");
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("RssAnon:"))
+        .expect("it has this line");
+    let kilobytes: f64 = line
+        .trim_end_matches("kB")
+        .trim()
+        .parse()
+        .expect("a number");
     let mut stored = 0;
-    SITES.into_iter().for_each(|site| world.site(site).store.scan(|record| stored += record.value.len()));
+    SITES.into_iter().for_each(|site| {
+        world
+            .site(site)
+            .store
+            .scan(|record| stored += record.value.len())
+    });
     kilobytes * 1_024.0 - stored as f64
 }
 
 async fn write(sender: &User, to: &str, numbers: std::ops::Range<usize>) {
     let padding = "x".repeat(BODY_BYTES);
     for number in numbers {
-        sender
-            .send(&format!("<message to='{to}' type='chat' id='m{number}'><body>{padding}</body></message>"));
+        sender.send(&format!(
+            "<message to='{to}' type='chat' id='m{number}'><body>{padding}</body></message>"
+        ));
         sleep(Duration::from_millis(30)).await;
     }
     sleep(Duration::from_secs(2)).await;
@@ -71,7 +90,10 @@ pub fn memory_growth_during_a_cut() -> f64 {
         ..Layout::default()
     };
     simulate(layout, async |world| {
-        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(MANTUA, "juliet").await);
+        let (romeo, juliet) = (
+            world.user(VERONA, "romeo").await,
+            world.user(MANTUA, "juliet").await,
+        );
         world.cut_off(MANTUA);
         sleep(Duration::from_secs(16)).await;
         write(&romeo, juliet.bare(), 0..FIRST_MESSAGES).await;

@@ -32,20 +32,35 @@ pub(super) fn shrink_outboxes(options: &mut Options) {
 impl World {
     /// The home of an address, by the newest record that a running node has.
     pub fn home(&self, address: &str) -> Option<SiteId> {
-        let records = SITES.into_iter().flat_map(|site| self.records(site, address)).flatten();
-        records.max_by_key(|record| record.version).map(|record| record.home)
+        let records = SITES
+            .into_iter()
+            .flat_map(|site| self.records(site, address))
+            .flatten();
+        records
+            .max_by_key(|record| record.version)
+            .map(|record| record.home)
     }
 
     /// The generation of a site, as each running node of a peer knows it.
     pub fn generations(&self, peer: SiteId, site: SiteId) -> Vec<u64> {
         let nodes = self.site(peer).nodes;
-        let table = |place| nodes.ask(place, |system| system.options().sites.table()).flatten();
-        (0..nodes.count()).filter_map(|place| Some(table(place)?.get(site)?.generation)).collect()
+        let table = |place| {
+            nodes
+                .ask(place, |system| system.options().sites.table())
+                .flatten()
+        };
+        (0..nodes.count())
+            .filter_map(|place| Some(table(place)?.get(site)?.generation))
+            .collect()
     }
 
     /// A number that rises with each write to a store or to a link.
     pub fn activity(&self) -> usize {
-        self.links.bytes() + SITES.into_iter().map(|site| self.site(site).store.batches()).sum::<usize>()
+        self.links.bytes()
+            + SITES
+                .into_iter()
+                .map(|site| self.site(site).store.batches())
+                .sum::<usize>()
     }
 
     /// Lets two days pass on the wall clocks, in steps of four hours, while this time passes for timers.
@@ -94,13 +109,14 @@ impl World {
         let (end, mut is_accepted, mut last) = (Instant::now() + MOVE_TIME_MAX, false, None);
         while Instant::now() < end {
             let jid = jid.clone();
-            last =
-                self.on_site(if is_accepted { to } else { SiteId::PRIMARY }, async move |system| {
-                    match is_accepted {
+            last = self
+                .on_site(
+                    if is_accepted { to } else { SiteId::PRIMARY },
+                    async move |system| match is_accepted {
                         true => system.site().homes.move_status(&jid).await,
                         false => system.site().homes.move_address(&jid, to).await,
-                    }
-                })
+                    },
+                )
                 .await;
             match &last {
                 Some(Ok(status)) if status.home == to && status.to.is_none() => return Ok(()),
@@ -119,12 +135,16 @@ impl World {
     pub async fn recover(&self, site: SiteId, standby: &Snapshot) -> FaultTargets {
         let old = self.replace(site, standby);
         let store = self.site(site).store;
-        let mut table =
-            store.select(muster_proto::site::table::SITES.get(CLUSTER)).await.expect("the standby is a site");
+        let mut table = store
+            .select(muster_proto::site::table::SITES.get(CLUSTER))
+            .await
+            .expect("the standby is a site");
         table.recover(muster_cluster::simulation::wall_clock().as_secs());
         store.put(Batch::unfenced(vec![table.write()])).await;
         let config = Config::stand_alone(environment::name(0));
-        admission::recover(&config, store.register(), true).await.expect("no member uses the standby");
+        admission::recover(&config, store.register(), true)
+            .await
+            .expect("no member uses the standby");
         self.start(site);
         self.wait_ready(site).await;
         old

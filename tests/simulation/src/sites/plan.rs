@@ -77,31 +77,57 @@ impl Plan {
             1 | 2 => vec![link_fault(rng)],
             3 => vec![inner_fault(site, rng)],
             4 => vec![link_fault(rng), inner_fault(site, rng)],
-            5 => SITES.map(|site| inner_fault(site, rng)).into_iter().chain([link_fault(rng)]).collect(),
+            5 => SITES
+                .map(|site| inner_fault(site, rng))
+                .into_iter()
+                .chain([link_fault(rng)])
+                .collect(),
             6 => {
                 let store_fault = SiteFault::Inside(site, Fault::StoreCut(0));
                 vec![
                     SiteFault::Inside(site, Fault::KillAll),
-                    if rng.one_in(3) { store_fault } else { link_fault(rng) },
+                    if rng.one_in(3) {
+                        store_fault
+                    } else {
+                        link_fault(rng)
+                    },
                 ]
             }
             7 => vec![account_move(rng), room_move(rng)],
             8 => {
-                let operation = if rng.one_in(2) { account_move(rng) } else { room_move(rng) };
-                vec![operation, if rng.one_in(3) { link_fault(rng) } else { inner_fault(site, rng) }]
+                let operation = if rng.one_in(2) {
+                    account_move(rng)
+                } else {
+                    room_move(rng)
+                };
+                vec![
+                    operation,
+                    if rng.one_in(3) {
+                        link_fault(rng)
+                    } else {
+                        inner_fault(site, rng)
+                    },
+                ]
             }
             _ => vec![SiteFault::Recover(site, rng.one_in(2))],
         };
         let acts = faults.into_iter().map(|fault| {
             let lasts = match fault {
                 // A link is down after 15 seconds.
-                _ if fault.cuts(VERONA, MANTUA) || fault.cuts(VERONA, PADUA) || fault.cuts(MANTUA, PADUA) => {
+                _ if fault.cuts(VERONA, MANTUA)
+                    || fault.cuts(VERONA, PADUA)
+                    || fault.cuts(MANTUA, PADUA) =>
+                {
                     rng.millis(3_000, 35_000)
                 }
                 SiteFault::Inside(_, Fault::KillAll) => rng.millis(300, 22_000),
                 _ => rng.millis(300, 7_000),
             };
-            SiteAct { at: rng.millis(500, 6_000), lasts, fault }
+            SiteAct {
+                at: rng.millis(500, 6_000),
+                lasts,
+                fault,
+            }
         });
         let acts = acts.collect();
         let is_skewed = rng.one_in(3);
@@ -160,7 +186,8 @@ impl Plan {
 
     /// Whether this site loses all its sessions and occupants.
     pub(super) fn loses(&self, site: SiteId) -> bool {
-        self.recovered() == Some(site) || self.has(|fault| *fault == SiteFault::Inside(site, Fault::KillAll))
+        self.recovered() == Some(site)
+            || self.has(|fault| *fault == SiteFault::Inside(site, Fault::KillAll))
     }
 
     /// Whether any site does.
@@ -171,9 +198,13 @@ impl Plan {
     /// Whether a violation with this description counts under these faults. `docs/sites.md` lists what is not promised.
     pub(super) fn demands(&self, invariant: Invariant, what: &str) -> bool {
         let loses_room_traffic = self.small_outboxes;
-        let is_named = |client: usize| what.split([' ', ':']).any(|word| word == format!("u{client}"));
+        let is_named = |client: usize| {
+            what.split([' ', ':'])
+                .any(|word| word == format!("u{client}"))
+        };
         // A move ends the sessions of its account.
-        let is_moved = |client: usize| is_named(client) && self.moves(&account(&format!("u{client}")));
+        let is_moved =
+            |client: usize| is_named(client) && self.moves(&account(&format!("u{client}")));
         // After the death of its node, a session is detached before its client notices. The clocks can then skip four hours,
         // and the session must expire. A resident of a healthy site has no such node.
         let can_expire = |client: usize| {
@@ -184,14 +215,20 @@ impl Plan {
         };
         match invariant {
             Invariant::SessionSurvives if (0..HOMES.len()).any(can_expire) => false,
-            Invariant::SessionSurvives | Invariant::RoomSurvives if (0..HOMES.len()).any(is_moved) => false,
+            Invariant::SessionSurvives | Invariant::RoomSurvives
+                if (0..HOMES.len()).any(is_moved) =>
+            {
+                false
+            }
             Invariant::NotRefused | Invariant::RoomSurvives if loses_room_traffic => false,
             Invariant::Kept | Invariant::NoGap
                 if loses_room_traffic && what.split(' ').any(|word| word.starts_with("r-")) =>
             {
                 false
             }
-            Invariant::NotDoubled | Invariant::PairOrder | Invariant::NoGap => self.recovered().is_none(),
+            Invariant::NotDoubled | Invariant::PairOrder | Invariant::NoGap => {
+                self.recovered().is_none()
+            }
             Invariant::Archived | Invariant::RoomOrder => self.recovered().is_none(),
             _ => invariant.demand() == FaultTolerance::Always || !self.loses_a_site(),
         }
@@ -233,7 +270,12 @@ fn link_fault(rng: &mut Rng) -> SiteFault {
 fn inner_fault(site: SiteId, rng: &mut Rng) -> SiteFault {
     let fault = match NODES[usize::from(site.0)] {
         1 => rng
-            .pick(&[Fault::KillAll, Fault::StopAll(Duration::ZERO), Fault::StoreAway, Fault::DiskFull])
+            .pick(&[
+                Fault::KillAll,
+                Fault::StopAll(Duration::ZERO),
+                Fault::StoreAway,
+                Fault::DiskFull,
+            ])
             .clone(),
         nodes => match rng.below(6) {
             0 => Fault::StoreAway,
@@ -260,11 +302,26 @@ mod tests {
 
     #[test]
     fn days_of_a_cut_excuse_only_the_sessions_that_a_fault_within_a_site_can_detach() {
-        let act = |fault| SiteAct { at: Duration::ZERO, lasts: Duration::ZERO, fault };
-        let faults = [SiteFault::CutOffForDays(PADUA), SiteFault::Inside(MANTUA, Fault::Kill(0, true))];
-        let plan = Plan { acts: faults.map(act).into(), traveller: Some(3), ..Plan::default() };
-        let must_survive =
-            |client| plan.demands(Invariant::SessionSurvives, &format!("session 1 of u{client}: expired"));
+        let act = |fault| SiteAct {
+            at: Duration::ZERO,
+            lasts: Duration::ZERO,
+            fault,
+        };
+        let faults = [
+            SiteFault::CutOffForDays(PADUA),
+            SiteFault::Inside(MANTUA, Fault::Kill(0, true)),
+        ];
+        let plan = Plan {
+            acts: faults.map(act).into(),
+            traveller: Some(3),
+            ..Plan::default()
+        };
+        let must_survive = |client| {
+            plan.demands(
+                Invariant::SessionSurvives,
+                &format!("session 1 of u{client}: expired"),
+            )
+        };
         assert_eq!([0, 1, 2, 3].map(must_survive), [true, false, true, false]);
     }
 }

@@ -53,7 +53,14 @@ impl User {
         name: &str,
         resource: &str,
     ) -> Result<Self, DisconnectReason> {
-        Self::connect_with(site, place, name, resource, "<enable xmlns='urn:xmpp:sm:3'/>").await
+        Self::connect_with(
+            site,
+            place,
+            name,
+            resource,
+            "<enable xmlns='urn:xmpp:sm:3'/>",
+        )
+        .await
     }
 
     /// As `connect`, with the element that enables stream management.
@@ -65,14 +72,21 @@ impl User {
         enable: &str,
     ) -> Result<Self, DisconnectReason> {
         let mut connection = Connection::open(&site.network, place, name).await?;
-        let bind =
-            format!("<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>{resource}</resource></bind>");
-        connection.send(&format!("<iq type='set' id='b'>{bind}</iq>")).await?;
+        let bind = format!(
+            "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>{resource}</resource></bind>"
+        );
+        connection
+            .send(&format!("<iq type='set' id='b'>{bind}</iq>"))
+            .await?;
         connection.expect("iq").await?;
         connection.send(enable).await?;
         connection.expect("enabled").await?;
         let ((output, queue), input) = (mpsc::unbounded_channel(), Rc::new(Input::default()));
-        let (shared, history, label) = (input.clone(), site.history.clone(), format!("{name}/{resource}"));
+        let (shared, history, label) = (
+            input.clone(),
+            site.history.clone(),
+            format!("{name}/{resource}"),
+        );
         tokio::task::spawn_local(async move {
             let result = exchange(connection, queue, &shared, &history, &label).await;
             shared.end.replace(result.err().map(|reason| reason.0));
@@ -93,7 +107,9 @@ impl User {
 
     /// Sends a chat message. Its body is also its id.
     pub fn chat(&self, to: &str, body: &str) {
-        self.send(&format!("<message to='{to}' type='chat' id='{body}'><body>{body}</body></message>"));
+        self.send(&format!(
+            "<message to='{to}' type='chat' id='{body}'><body>{body}</body></message>"
+        ));
     }
 
     /// Sends a message to a room. Its body is also its id.
@@ -105,8 +121,15 @@ impl User {
 
     /// Sends a request of the type `get` or `set`, and returns the result or the error. An empty `to` is left out.
     pub async fn ask(&self, kind: &str, to: &str, payload: &str) -> Element {
-        let id = format!("request-{}-", self.requests.replace(self.requests.get() + 1));
-        let to = if to.is_empty() { String::new() } else { format!(" to='{to}'") };
+        let id = format!(
+            "request-{}-",
+            self.requests.replace(self.requests.get() + 1)
+        );
+        let to = if to.is_empty() {
+            String::new()
+        } else {
+            format!(" to='{to}'")
+        };
         self.send(&format!("<iq type='{kind}' id='{id}'{to}>{payload}</iq>"));
         self.expect(&id).await
     }
@@ -117,7 +140,9 @@ impl User {
         self.send(&format!(
             "<presence to='{occupant}'><x xmlns='http://jabber.org/protocol/muc'/></presence>"
         ));
-        let own = self.expect_all(&["<presence", &format!("from='{occupant}'")]).await;
+        let own = self
+            .expect_all(&["<presence", &format!("from='{occupant}'")])
+            .await;
         if own.has("code='201'") {
             self.ask("set", room, &configuration(true)).await;
         }
@@ -127,10 +152,18 @@ impl User {
     /// Subscribes both clients to the presence of each other.
     pub async fn befriend(&self, other: &User) {
         for (asker, asked) in [(self, other), (other, self)] {
-            asker.send(&format!("<presence to='{}' type='subscribe'/>", asked.bare()));
+            asker.send(&format!(
+                "<presence to='{}' type='subscribe'/>",
+                asked.bare()
+            ));
             asked.expect_all(&["type='subscribe'", asker.bare()]).await;
-            asked.send(&format!("<presence to='{}' type='subscribed'/>", asker.bare()));
-            asker.expect_all(&["<presence", &format!("from='{}'", asked.address)]).await;
+            asked.send(&format!(
+                "<presence to='{}' type='subscribed'/>",
+                asker.bare()
+            ));
+            asker
+                .expect_all(&["<presence", &format!("from='{}'", asked.address)])
+                .await;
         }
     }
 
@@ -149,14 +182,17 @@ impl User {
 
     /// As [`User::expect`], for an element that contains all these texts.
     pub async fn expect_all(&self, texts: &[&str]) -> Element {
-        self.within(EXPECT_TIME_MAX, texts).await.unwrap_or_else(|| {
-            let others: Vec<String> = self.take().into_iter().map(|element| element.xml).collect();
-            panic!(
-                "{} does not receive {texts:?}; end: {:?}; received: {others:#?}",
-                self.address,
-                self.end()
-            )
-        })
+        self.within(EXPECT_TIME_MAX, texts)
+            .await
+            .unwrap_or_else(|| {
+                let others: Vec<String> =
+                    self.take().into_iter().map(|element| element.xml).collect();
+                panic!(
+                    "{} does not receive {texts:?}; end: {:?}; received: {others:#?}",
+                    self.address,
+                    self.end()
+                )
+            })
     }
 
     /// Takes the first element that contains all these texts, if it arrives in time.
@@ -180,7 +216,10 @@ impl User {
 
     /// Makes the client answer elements in the background.
     pub(crate) fn set_responder(&self, responder: impl Fn(&Element) -> Option<String> + 'static) {
-        assert!(self.input.responder.set(Box::new(responder)).is_ok(), "a client has one responder");
+        assert!(
+            self.input.responder.set(Box::new(responder)).is_ok(),
+            "a client has one responder"
+        );
     }
 
     /// Takes all elements that have arrived.
@@ -227,10 +266,23 @@ async fn exchange(
         };
         stanzas += u32::from(element.is_stanza());
         match element.name.as_str() {
-            "r" => connection.send(&format!("<a xmlns='urn:xmpp:sm:3' h='{stanzas}'/>")).await?,
-            "a" => input.acknowledged.set(element.attr("h").and_then(|h| h.parse().ok()).unwrap_or_default()),
+            "r" => {
+                connection
+                    .send(&format!("<a xmlns='urn:xmpp:sm:3' h='{stanzas}'/>"))
+                    .await?
+            }
+            "a" => input.acknowledged.set(
+                element
+                    .attr("h")
+                    .and_then(|h| h.parse().ok())
+                    .unwrap_or_default(),
+            ),
             _ => {
-                note!(history, "{label} receives {:.NOTED_CHARS_MAX$}", element.xml);
+                note!(
+                    history,
+                    "{label} receives {:.NOTED_CHARS_MAX$}",
+                    element.xml
+                );
                 if let Some(answer) = input.responder.get().and_then(|respond| respond(&element)) {
                     connection.send(&answer).await?;
                 }

@@ -90,12 +90,23 @@ pub fn simulate<T: 'static>(layout: Layout, script: impl AsyncFnOnce(World) -> T
     if is_logged {
         crate::aloud();
     }
-    runner::run(layout.seed, layout.loud || is_logged, |clusters, network, history, rng| async move {
-        let (links, rng) = (Links::new(network), Rc::new(RefCell::new(rng)));
-        let world = World { links, history, layout, sites: Rc::default(), clusters, rng };
-        world.begin().await;
-        script(world).await
-    })
+    runner::run(
+        layout.seed,
+        layout.loud || is_logged,
+        |clusters, network, history, rng| async move {
+            let (links, rng) = (Links::new(network), Rc::new(RefCell::new(rng)));
+            let world = World {
+                links,
+                history,
+                layout,
+                sites: Rc::default(),
+                clusters,
+                rng,
+            };
+            world.begin().await;
+            script(world).await
+        },
+    )
 }
 
 impl World {
@@ -103,7 +114,12 @@ impl World {
         for site in SITES {
             let cluster = self.new_cluster(site);
             let table = (self.layout.table)(self.table(site));
-            cluster.store.put(Batch::unfenced(table.iter().map(SiteTable::write).collect())).await;
+            cluster
+                .store
+                .put(Batch::unfenced(
+                    table.iter().map(SiteTable::write).collect(),
+                ))
+                .await;
             self.sites.borrow_mut().push(cluster);
         }
         SITES.into_iter().for_each(|site| self.start(site));
@@ -120,11 +136,18 @@ impl World {
             addresses: (0..nodes).map(|place| links::address(id, place)).collect(),
             ..Site::default()
         };
-        SiteTable { me, version: 1, sites: SITES.into_iter().zip(self.layout.nodes).map(site).collect() }
+        SiteTable {
+            me,
+            version: 1,
+            sites: SITES.into_iter().zip(self.layout.nodes).map(site).collect(),
+        }
     }
 
     fn new_cluster(&self, site: SiteId) -> FaultTargets {
-        let (count, mut options) = (self.layout.nodes[usize::from(site.0)], (self.layout.options)());
+        let (count, mut options) = (
+            self.layout.nodes[usize::from(site.0)],
+            (self.layout.options)(),
+        );
         options.sasl_iterations = 1;
         (self.layout.configure)(site, &mut options);
         let config = NodeConfig {
@@ -140,9 +163,21 @@ impl World {
         others(site).for_each(|other| self.links.set_delay(site, other, self.layout.delay));
         let (network, store) = (Network::new(self.rng()), Store::default());
         let history = self.history.of_site(name(site));
-        let nodes = Nodes::new(count, config, network.clone(), store.clone(), history.clone(), self.rng());
+        let nodes = Nodes::new(
+            count,
+            config,
+            network.clone(),
+            store.clone(),
+            history.clone(),
+            self.rng(),
+        );
         self.clusters.borrow_mut().push(nodes.clone());
-        FaultTargets { nodes, network, store, history }
+        FaultTargets {
+            nodes,
+            network,
+            store,
+            history,
+        }
     }
 
     pub(super) fn rng(&self) -> Rng {
@@ -157,7 +192,9 @@ impl World {
     /// Starts all nodes of a site that do not run.
     pub fn start(&self, site: SiteId) {
         let nodes = self.site(site).nodes;
-        (0..nodes.count()).filter(|place| !nodes.exists(*place)).for_each(|place| nodes.start(place));
+        (0..nodes.count())
+            .filter(|place| !nodes.exists(*place))
+            .for_each(|place| nodes.start(place));
     }
 
     /// Kills all nodes of a site at once, or their machines so that the other sides are not told.
@@ -195,7 +232,12 @@ impl World {
 
     /// Interrupts the traffic from one site to another. The other direction stays.
     pub fn cut_one_way(&self, from: SiteId, to: SiteId) {
-        note!(self.history, "** {} does not reach {}", name(from), name(to));
+        note!(
+            self.history,
+            "** {} does not reach {}",
+            name(from),
+            name(to)
+        );
         self.links.set_cut(from, to, true);
     }
 
@@ -225,7 +267,11 @@ impl World {
     /// Gives a site new machines, whose store has the content of the snapshot. The new nodes are not started.
     /// Returns the old cluster. It continues to run and can dial other sites, but the addresses of the site lead to the new one.
     pub fn replace(&self, site: SiteId, snapshot: &Snapshot) -> FaultTargets {
-        note!(self.history, "** {} gets new machines and an older store", name(site));
+        note!(
+            self.history,
+            "** {} gets new machines and an older store",
+            name(site)
+        );
         let cluster = self.new_cluster(site);
         cluster.store.restore(snapshot);
         std::mem::replace(&mut self.sites.borrow_mut()[usize::from(site.0)], cluster)
@@ -239,7 +285,9 @@ impl World {
         task: impl AsyncFnOnce(System) -> T + 'static,
     ) -> Option<T> {
         let (sender, result) = oneshot::channel();
-        self.site(site).nodes.spawn(place, async move |system| drop(sender.send(task(system).await)));
+        self.site(site).nodes.spawn(place, async move |system| {
+            drop(sender.send(task(system).await))
+        });
         result.await.ok()
     }
 
@@ -249,7 +297,8 @@ impl World {
         site: SiteId,
         task: impl AsyncFnOnce(System) -> T + 'static,
     ) -> Option<T> {
-        self.on_node(site, self.site(site).nodes.choose(&mut self.rng()), task).await
+        self.on_node(site, self.site(site).nodes.choose(&mut self.rng()), task)
+            .await
     }
 
     /// Asks a site to create an account, as an administrator does.
@@ -260,9 +309,15 @@ impl World {
         let address = BareJid::new(&account(name)).map_err(|error| error.to_string())?;
         let create = async move |system: System| {
             let operation = Operation::Create(Box::new(runner::credentials()));
-            operation.run(&system.accounts(), &address).await.map(drop).map_err(|error| error.to_string())
+            operation
+                .run(&system.accounts(), &address)
+                .await
+                .map(drop)
+                .map_err(|error| error.to_string())
         };
-        self.on_site(site, create).await.unwrap_or_else(|| Err("the node has died".into()))
+        self.on_site(site, create)
+            .await
+            .unwrap_or_else(|| Err("the node has died".into()))
     }
 
     /// The record of a bare address at each running node of a site.
@@ -274,8 +329,15 @@ impl World {
 
     /// Waits until all running nodes have a record with this home. Returns whether they have it in time.
     pub async fn wait_home(&self, address: &str, home: SiteId, time_max: Duration) -> bool {
-        let records = || SITES.into_iter().flat_map(|site| self.records(site, address));
-        self.until(time_max, || records().all(|record| record.is_some_and(|it| it.home == home))).await
+        let records = || {
+            SITES
+                .into_iter()
+                .flat_map(|site| self.records(site, address))
+        };
+        self.until(time_max, || {
+            records().all(|record| record.is_some_and(|it| it.home == home))
+        })
+        .await
     }
 
     /// Creates an account at a site, and connects a client to its first node. The client is available.
@@ -283,9 +345,15 @@ impl World {
     /// # Panics
     /// The creation or the login fails.
     pub async fn user(&self, site: SiteId, name: &str) -> User {
-        self.create_account(site, name).await.expect("the account is created");
-        self.wait_home(&account(name), site, Duration::from_secs(2)).await;
-        let user = self.connect(site, 0, name, "r").await.expect("the client logs in");
+        self.create_account(site, name)
+            .await
+            .expect("the account is created");
+        self.wait_home(&account(name), site, Duration::from_secs(2))
+            .await;
+        let user = self
+            .connect(site, 0, name, "r")
+            .await
+            .expect("the client logs in");
         user.send("<presence/>");
         user.expect("<presence").await;
         user
@@ -302,7 +370,9 @@ impl World {
         name: &str,
         resource: &str,
     ) -> Result<User, String> {
-        User::connect(&self.site(site), place, name, resource).await.map_err(|reason| reason.0)
+        User::connect(&self.site(site), place, name, resource)
+            .await
+            .map_err(|reason| reason.0)
     }
 }
 

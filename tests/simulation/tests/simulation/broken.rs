@@ -13,39 +13,87 @@ fn is_caught(broken: &'static str, by: &[Invariant], lasts: u64, fault: &Fault) 
     sabotage::enable(broken);
     let caught = (0..SEEDS).find(|seed| {
         let (at, lasts) = (Duration::from_millis(1_000), Duration::from_millis(lasts));
-        let acts = Some(vec![ScheduledFault { at, lasts, fault: fault.clone() }]);
-        let outcome = play_script(*seed, Script { nodes: Some(3), acts, ..Script::default() }, false);
-        outcome.violations.iter().any(|(invariant, _)| by.contains(invariant))
+        let acts = Some(vec![ScheduledFault {
+            at,
+            lasts,
+            fault: fault.clone(),
+        }]);
+        let outcome = play_script(
+            *seed,
+            Script {
+                nodes: Some(3),
+                acts,
+                ..Script::default()
+            },
+            false,
+        );
+        outcome
+            .violations
+            .iter()
+            .any(|(invariant, _)| by.contains(invariant))
     });
-    assert!(caught.is_some(), "{broken} is not noticed in {SEEDS} histories");
+    assert!(
+        caught.is_some(),
+        "{broken} is not noticed in {SEEDS} histories"
+    );
 }
 
 #[test]
 fn an_acknowledgement_before_replication_is_found() {
-    is_caught(sabotage::ACKS_BEFORE_BACKUP, &[Invariant::Kept], 6_000, &Fault::CutOff(0, false));
+    is_caught(
+        sabotage::ACKS_BEFORE_BACKUP,
+        &[Invariant::Kept],
+        6_000,
+        &Fault::CutOff(0, false),
+    );
 }
 
 #[test]
 fn an_owner_without_a_lease_is_found() {
-    is_caught(sabotage::FENCE_OFF, &[Invariant::OneOwner], 6_000, &Fault::CutOff(0, false));
+    is_caught(
+        sabotage::FENCE_OFF,
+        &[Invariant::OneOwner],
+        6_000,
+        &Fault::CutOff(0, false),
+    );
 }
 
 #[test]
 fn a_replica_that_was_not_revoked_is_found() {
     sabotage::enable(sabotage::REPLICAS_STAY);
     let violations = play_script(0, races::last_owner_dies(), false).violations;
-    assert!(violations.iter().any(|(invariant, _)| *invariant == Invariant::ChangeStays), "{violations:?}");
+    assert!(
+        violations
+            .iter()
+            .any(|(invariant, _)| *invariant == Invariant::ChangeStays),
+        "{violations:?}"
+    );
 }
 
 #[test]
 fn a_message_that_is_handled_twice_is_found() {
-    is_caught(sabotage::DEDUP_OFF, &[Invariant::NotDoubled], 3_000, &Fault::Kill(0, false));
+    is_caught(
+        sabotage::DEDUP_OFF,
+        &[Invariant::NotDoubled],
+        3_000,
+        &Fault::Kill(0, false),
+    );
 }
 
 #[test]
 fn a_new_owner_that_ignores_the_socket_copies_is_found() {
-    let by = [Invariant::Kept, Invariant::NotDoubled, Invariant::ExactCount, Invariant::SessionSurvives];
-    is_caught(sabotage::SOCKET_COPIES_EMPTY, &by, 3_000, &Fault::Kill(2, false));
+    let by = [
+        Invariant::Kept,
+        Invariant::NotDoubled,
+        Invariant::ExactCount,
+        Invariant::SessionSurvives,
+    ];
+    is_caught(
+        sabotage::SOCKET_COPIES_EMPTY,
+        &by,
+        3_000,
+        &Fault::Kill(2, false),
+    );
 }
 
 #[test]
@@ -53,9 +101,21 @@ fn a_stanza_that_a_connection_gets_twice_is_found() {
     sabotage::enable(sabotage::DEDUP_OFF);
     let is_caught = |seed: u64| {
         let (at, lasts) = (Duration::from_millis(1_500), Duration::from_secs(3));
-        let acts = Some(vec![ScheduledFault { at, lasts, fault: Fault::Kill(0, false) }]);
-        let script = Script { nodes: Some(3), acts, probes: 8, ..Script::default() };
-        play_script(seed, script, false).violations.iter().any(|(it, _)| *it == Invariant::OncePerConnection)
+        let acts = Some(vec![ScheduledFault {
+            at,
+            lasts,
+            fault: Fault::Kill(0, false),
+        }]);
+        let script = Script {
+            nodes: Some(3),
+            acts,
+            probes: 8,
+            ..Script::default()
+        };
+        play_script(seed, script, false)
+            .violations
+            .iter()
+            .any(|(it, _)| *it == Invariant::OncePerConnection)
     };
     assert!((0..SEEDS).any(is_caught));
 }
@@ -66,26 +126,50 @@ fn a_message_that_reaches_an_external_domain_twice_is_found() {
     sabotage::enable(sabotage::DEDUP_OFF);
     let is_caught = |seed: u64| {
         let (at, lasts) = (Duration::from_secs(1), Duration::from_secs(3));
-        let acts = Some(vec![ScheduledFault { at, lasts, fault: Fault::Kill(0, false) }]);
-        let script = Script { nodes: Some(3), acts, external: true, pace: Some(20), ..Script::default() };
+        let acts = Some(vec![ScheduledFault {
+            at,
+            lasts,
+            fault: Fault::Kill(0, false),
+        }]);
+        let script = Script {
+            nodes: Some(3),
+            acts,
+            external: true,
+            pace: Some(20),
+            ..Script::default()
+        };
         let violations = play_script(seed, script, false).violations;
-        violations
-            .iter()
-            .any(|(invariant, what)| *invariant == Invariant::NotDoubled && what.starts_with("u100"))
+        violations.iter().any(|(invariant, what)| {
+            *invariant == Invariant::NotDoubled && what.starts_with("u100")
+        })
     };
     assert!((0..SEEDS).any(is_caught));
 }
 
 fn act(at_seconds: u64, lasts_seconds: u64, fault: SiteFault) -> SiteAct {
-    SiteAct { at: Duration::from_secs(at_seconds), lasts: Duration::from_secs(lasts_seconds), fault }
+    SiteAct {
+        at: Duration::from_secs(at_seconds),
+        lasts: Duration::from_secs(lasts_seconds),
+        fault,
+    }
 }
 
 fn is_caught_among_sites(broken: &'static str, by: Invariant, acts: &[SiteAct]) {
     sabotage::enable(broken);
-    let plan = Plan { acts: acts.to_vec(), ..Plan::default() };
-    let is_caught =
-        |seed| sites::play_plan(seed, plan.clone(), false).violations.iter().any(|(it, _)| *it == by);
-    assert!((0..SEEDS).any(is_caught), "{broken} is not noticed in {SEEDS} histories");
+    let plan = Plan {
+        acts: acts.to_vec(),
+        ..Plan::default()
+    };
+    let is_caught = |seed| {
+        sites::play_plan(seed, plan.clone(), false)
+            .violations
+            .iter()
+            .any(|(it, _)| *it == by)
+    };
+    assert!(
+        (0..SEEDS).any(is_caught),
+        "{broken} is not noticed in {SEEDS} histories"
+    );
 }
 
 #[test]
@@ -102,17 +186,26 @@ fn an_entry_that_is_handled_twice_is_found() {
     // The inboxes of this node pass entries on, and die before they can store their cursors.
     let inside = |fault| SiteFault::Inside(VERONA, fault);
     let dies_without_store = |(at, node)| {
-        [act(at, 3, inside(Fault::StoreCut(node))), act(at + 1, 2, inside(Fault::Kill(node, false)))]
+        [
+            act(at, 3, inside(Fault::StoreCut(node))),
+            act(at + 1, 2, inside(Fault::Kill(node, false))),
+        ]
     };
-    let acts = [(1, 0), (8, 1), (15, 2), (22, 0)].map(dies_without_store).concat();
+    let acts = [(1, 0), (8, 1), (15, 2), (22, 0)]
+        .map(dies_without_store)
+        .concat();
     is_caught_among_sites(sabotage::SITE_DEDUP_OFF, Invariant::Archived, &acts);
 }
 
 #[test]
 fn an_acknowledgement_before_the_outbox_has_the_message_is_found() {
     let inside = |fault| SiteFault::Inside(PADUA, fault);
-    let dies_without_store =
-        |at| [act(at, 3, inside(Fault::StoreAway)), act(at + 2, 2, inside(Fault::KillAll))];
+    let dies_without_store = |at| {
+        [
+            act(at, 3, inside(Fault::StoreAway)),
+            act(at + 2, 2, inside(Fault::KillAll)),
+        ]
+    };
     let acts = [1, 9, 17, 25].map(dies_without_store).concat();
     is_caught_among_sites(sabotage::SITE_ACK_BEFORE_WRITE, Invariant::Stored, &acts);
 }
@@ -144,13 +237,21 @@ fn presence_that_is_not_repaired_after_a_cut_is_found() {
 #[test]
 fn a_move_that_loses_tokens_is_found() {
     let fault = SiteFault::Move(sites::account("u0"), MANTUA);
-    is_caught_among_sites(sabotage::SITE_MOVE_LOSES_TOKENS, Invariant::DataUnchanged, &[act(1, 0, fault)]);
+    is_caught_among_sites(
+        sabotage::SITE_MOVE_LOSES_TOKENS,
+        Invariant::DataUnchanged,
+        &[act(1, 0, fault)],
+    );
 }
 
 #[test]
 fn a_site_that_accepts_an_old_generation_is_found() {
     let fault = SiteFault::Recover(PADUA, true);
-    is_caught_among_sites(sabotage::SITE_ANY_GENERATION, Invariant::Recovery, &[act(1, 2, fault)]);
+    is_caught_among_sites(
+        sabotage::SITE_ANY_GENERATION,
+        Invariant::Recovery,
+        &[act(1, 2, fault)],
+    );
 }
 
 #[test]
@@ -165,5 +266,9 @@ fn a_backlog_in_memory_is_found() {
 #[test]
 fn a_dead_site_that_delays_the_others_is_found() {
     let fault = SiteFault::CutOff(PADUA);
-    is_caught_among_sites(sabotage::SITE_LINKS_WAIT_TOGETHER, Invariant::Independence, &[act(1, 25, fault)]);
+    is_caught_among_sites(
+        sabotage::SITE_LINKS_WAIT_TOGETHER,
+        Invariant::Independence,
+        &[act(1, 25, fault)],
+    );
 }

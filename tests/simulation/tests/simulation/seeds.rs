@@ -30,7 +30,11 @@ fn has_sites() -> bool {
 }
 
 fn play(seed: u64, loud: bool) -> Outcome {
-    if has_sites() { muster_simulation::sites::play(seed, loud) } else { muster_simulation::play(seed, loud) }
+    if has_sites() {
+        muster_simulation::sites::play(seed, loud)
+    } else {
+        muster_simulation::play(seed, loud)
+    }
 }
 
 /// A failed history: the seed, the violation, and the events.
@@ -56,7 +60,9 @@ fn without_panic<T>(run: impl FnOnce() -> T) -> Result<T, Backtrace> {
         }));
     });
     let result = catch_unwind(AssertUnwindSafe(run));
-    FIRST.take().map_or_else(|| result.map_err(|_| Backtrace::disabled()), Err)
+    FIRST
+        .take()
+        .map_or_else(|| result.map_err(|_| Backtrace::disabled()), Err)
 }
 
 #[test]
@@ -71,11 +77,21 @@ fn attempt(seed: u64, totals: &Mutex<Totals>) -> Option<Failure> {
         Err(backtrace) => return Some((seed, "it panics".into(), backtrace.to_string())),
     };
     let mut totals = totals.lock();
-    outcome.tolerated.iter().for_each(|invariant| *totals.tolerated.entry(*invariant).or_default() += 1);
-    outcome.marks.iter().for_each(|(mark, count)| *totals.marks.entry(mark).or_default() += count.min(&1));
+    outcome
+        .tolerated
+        .iter()
+        .for_each(|invariant| *totals.tolerated.entry(*invariant).or_default() += 1);
+    outcome
+        .marks
+        .iter()
+        .for_each(|(mark, count)| *totals.marks.entry(mark).or_default() += count.min(&1));
     let (invariant, what) = outcome.violations.first()?;
     let all = BTreeSet::from_iter(outcome.violations.iter().map(|(invariant, _)| invariant));
-    Some((seed, format!("{all:?}, first {invariant:?}: {what}"), outcome.history))
+    Some((
+        seed,
+        format!("{all:?}, first {invariant:?}: {what}"),
+        outcome.history,
+    ))
 }
 
 #[test]
@@ -83,11 +99,18 @@ fn every_history_keeps_the_promise() {
     if let Some(seed) = number("SEED") {
         aloud();
         let outcome = play(seed, true);
-        assert!(outcome.violations.is_empty(), "seed {seed}: {:#?}", outcome.violations);
+        assert!(
+            outcome.violations.is_empty(),
+            "seed {seed}: {:#?}",
+            outcome.violations
+        );
         return;
     }
     let default = if has_sites() { SEEDS_WITH_SITES } else { SEEDS };
-    let (first, count) = (number("FIRST").unwrap_or(0), number("SEEDS").unwrap_or(default));
+    let (first, count) = (
+        number("FIRST").unwrap_or(0),
+        number("SEEDS").unwrap_or(default),
+    );
     let step = number("STEP").unwrap_or(1);
     let next = AtomicU64::new(first);
     let (failures, totals) = (Mutex::new(vec![]), Mutex::default());
@@ -119,12 +142,23 @@ fn every_history_keeps_the_promise() {
     }
     let Totals { tolerated, marks } = totals.into_inner();
     println!("not demanded, and seen: {tolerated:?}\nhistories for each mark: {marks:#?}");
-    let list: Vec<String> = failures.iter().map(|(seed, why, _)| format!("seed {seed}: {why}")).collect();
-    assert!(list.is_empty(), "{} of {count} histories:\n{}", list.len(), list.join("\n"));
+    let list: Vec<String> = failures
+        .iter()
+        .map(|(seed, why, _)| format!("seed {seed}: {why}"))
+        .collect();
+    assert!(
+        list.is_empty(),
+        "{} of {count} histories:\n{}",
+        list.len(),
+        list.join("\n")
+    );
     if count >= SEEDS_FOR_ALL_MARKS && step == 1 && !has_sites() {
         let missing = Vec::from_iter(marks.keys().filter(|mark| marks[*mark] == 0));
         assert!(!marks.is_empty(), "this build has no marks");
-        assert!(missing.is_empty(), "no history reaches {missing:?}: add a script to races.rs");
+        assert!(
+            missing.is_empty(),
+            "no history reaches {missing:?}: add a script to races.rs"
+        );
     }
 }
 
@@ -142,7 +176,11 @@ fn repeats(seeds: std::ops::Range<u64>, play: fn(u64, bool) -> Outcome) {
     for seed in seeds {
         let (one, two) = (play(seed, false), play(seed, false));
         if one.sum != two.sum {
-            let differs = one.history.lines().zip(two.history.lines()).find(|(one, two)| one != two);
+            let differs = one
+                .history
+                .lines()
+                .zip(two.history.lines())
+                .find(|(one, two)| one != two);
             panic!("seed {seed} was another history the second time: {differs:#?}");
         }
     }

@@ -11,8 +11,20 @@ fn seeds() -> u64 {
 }
 
 fn holds(seed: u64, script: Script) {
-    let outcome = play_script(seed, Script { two_versions: true, ..script }, false);
-    assert!(outcome.violations.is_empty(), "seed {seed}: {}\n{:#?}", outcome.history, outcome.violations);
+    let outcome = play_script(
+        seed,
+        Script {
+            two_versions: true,
+            ..script
+        },
+        false,
+    );
+    assert!(
+        outcome.violations.is_empty(),
+        "seed {seed}: {}\n{:#?}",
+        outcome.history,
+        outcome.violations
+    );
 }
 
 /// All nodes are replaced by the other version one by one, and then back.
@@ -38,7 +50,15 @@ fn a_cluster_is_upgraded_and_downgraded_under_load() {
 
 #[test]
 fn invariants_hold_with_two_versions_and_faults() {
-    (0..seeds()).for_each(|seed| holds(seed, Script { paired: seed % 2 == 0, ..Script::default() }));
+    (0..seeds()).for_each(|seed| {
+        holds(
+            seed,
+            Script {
+                paired: seed % 2 == 0,
+                ..Script::default()
+            },
+        )
+    });
 }
 
 /// One site after the other replaces its nodes by the other version. The single node of the last site stays.
@@ -51,8 +71,20 @@ fn sites_are_upgraded_one_at_a_time() {
             fault: sites::SiteFault::Inside(site, Fault::Roll),
         };
         let acts = vec![roll(sites::MANTUA, 1), roll(sites::VERONA, 10)];
-        let outcome =
-            sites::play_plan(seed, sites::Plan { acts, two_versions: true, ..Default::default() }, false);
-        assert!(outcome.violations.is_empty(), "seed {seed}: {}\n{:#?}", outcome.history, outcome.violations);
+        let outcome = sites::play_plan(
+            seed,
+            sites::Plan {
+                acts,
+                two_versions: true,
+                ..Default::default()
+            },
+            false,
+        );
+        assert!(
+            outcome.violations.is_empty(),
+            "seed {seed}: {}\n{:#?}",
+            outcome.history,
+            outcome.violations
+        );
     }
 }

@@ -29,7 +29,11 @@ impl Canvas {
     /// An empty canvas.
     #[must_use]
     pub fn new(width: f64, height: f64) -> Self {
-        Self { width, height, body: String::new() }
+        Self {
+            width,
+            height,
+            body: String::new(),
+        }
     }
 
     /// Writes a text; `class` is empty, `title` or `small`.
@@ -46,7 +50,13 @@ impl Canvas {
     }
 
     /// Fills a rectangle. Its description appears when the reader points at it.
-    pub fn rectangle(&mut self, (x, y): (f64, f64), (width, height): (f64, f64), fill: &str, meaning: &str) {
+    pub fn rectangle(
+        &mut self,
+        (x, y): (f64, f64),
+        (width, height): (f64, f64),
+        fill: &str,
+        meaning: &str,
+    ) {
         let (width, height, meaning) = (width.max(0.0), height.max(0.0), escaped(meaning));
         self.add(format_args!(
             "<rect x='{x:.1}' y='{y:.1}' width='{width:.1}' height='{height:.1}' fill='{fill}'><title>{meaning}</title></rect>"
@@ -56,7 +66,9 @@ impl Canvas {
     /// Draws a faint line.
     pub fn grid(&mut self, from: (f64, f64), to: (f64, f64)) {
         let ((x1, y1), (x2, y2)) = (from, to);
-        self.add(format_args!("<line class='grid' x1='{x1:.1}' y1='{y1:.1}' x2='{x2:.1}' y2='{y2:.1}'/>"));
+        self.add(format_args!(
+            "<line class='grid' x1='{x1:.1}' y1='{y1:.1}' x2='{x2:.1}' y2='{y2:.1}'/>"
+        ));
     }
 
     /// Draws a line through points.
@@ -70,7 +82,9 @@ impl Canvas {
     /// Fills a polygon.
     pub fn area(&mut self, points: &[(f64, f64)], fill: &str) {
         let points = joined(points);
-        self.add(format_args!("<polygon points='{points}' fill='{fill}' fill-opacity='0.25'/>"));
+        self.add(format_args!(
+            "<polygon points='{points}' fill='{fill}' fill-opacity='0.25'/>"
+        ));
     }
 
     /// The canvas as an SVG file.
@@ -87,11 +101,18 @@ impl Canvas {
 /// Several canvases below each other, as one SVG file.
 #[must_use]
 pub fn stacked(canvases: &[Canvas]) -> String {
-    let width = canvases.iter().map(|canvas| canvas.width).fold(0.0, f64::max);
+    let width = canvases
+        .iter()
+        .map(|canvas| canvas.width)
+        .fold(0.0, f64::max);
     let height: f64 = canvases.iter().map(|canvas| canvas.height).sum();
     let (mut body, mut y) = (String::new(), 0.0);
     for canvas in canvases {
-        let _ = writeln!(body, "<g transform='translate(0 {y:.1})'>\n{}</g>", canvas.body);
+        let _ = writeln!(
+            body,
+            "<g transform='translate(0 {y:.1})'>\n{}</g>",
+            canvas.body
+        );
         y += canvas.height;
     }
     format!(
@@ -101,11 +122,16 @@ pub fn stacked(canvases: &[Canvas]) -> String {
 }
 
 fn joined(points: &[(f64, f64)]) -> String {
-    points.iter().map(|(x, y)| format!("{x:.1},{y:.1} ")).collect()
+    points
+        .iter()
+        .map(|(x, y)| format!("{x:.1},{y:.1} "))
+        .collect()
 }
 
 fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
 }
 
 #[cfg(test)]

@@ -63,7 +63,11 @@ impl Axis {
     /// An axis whose values are written as they are.
     #[must_use]
     pub fn new(label: &str, scale: Scale) -> Self {
-        Self { label: label.to_owned(), scale, format: |value| format!("{}", (value * 1e6).round() / 1e6) }
+        Self {
+            label: label.to_owned(),
+            scale,
+            format: |value| format!("{}", (value * 1e6).round() / 1e6),
+        }
     }
 }
 
@@ -71,7 +75,14 @@ impl Plot {
     /// An empty plot of this size in pixels.
     #[must_use]
     pub fn new(title: &str, x: Axis, y: Axis, size: (f64, f64)) -> Self {
-        Self { title: title.to_owned(), x, y, size, bands: Vec::new(), series: Vec::new() }
+        Self {
+            title: title.to_owned(),
+            x,
+            y,
+            size,
+            bands: Vec::new(),
+            series: Vec::new(),
+        }
     }
 
     /// Marks a stretch.
@@ -82,7 +93,12 @@ impl Plot {
     /// Adds values; an empty label stays out of the legend.
     pub fn add(&mut self, label: &str, colour: &str, mark: Mark, points: Vec<(f64, f64)>) {
         let (label, colour) = (label.to_owned(), colour.to_owned());
-        self.series.push(Series { label, colour, mark, points });
+        self.series.push(Series {
+            label,
+            colour,
+            mark,
+            points,
+        });
     }
 
     /// Draws the plot.
@@ -129,12 +145,24 @@ impl Plot {
         for tick in self.y.scale.ticks() {
             let y = self.y(tick);
             canvas.grid((LEFT, y), (self.size.0 - RIGHT, y));
-            canvas.text(LEFT - 6.0, y + 4.0, Anchor::End, "small", &(self.y.format)(tick));
+            canvas.text(
+                LEFT - 6.0,
+                y + 4.0,
+                Anchor::End,
+                "small",
+                &(self.y.format)(tick),
+            );
         }
         for tick in self.x.scale.ticks() {
             let x = self.x(tick);
             canvas.grid((x, self.bottom()), (x, self.bottom() + 4.0));
-            canvas.text(x, self.bottom() + 16.0, Anchor::Middle, "small", &(self.x.format)(tick));
+            canvas.text(
+                x,
+                self.bottom() + 16.0,
+                Anchor::Middle,
+                "small",
+                &(self.x.format)(tick),
+            );
         }
         canvas.grid((LEFT, self.bottom()), (self.size.0 - RIGHT, self.bottom()));
         canvas.text(
@@ -148,8 +176,14 @@ impl Plot {
     }
 
     fn draw_series(&self, canvas: &mut Canvas, series: &Series) {
-        let points: Vec<_> = series.points.iter().map(|(x, y)| (self.x(*x), self.y(*y))).collect();
-        let (Some(first), Some(last)) = (points.first(), points.last()) else { return };
+        let points: Vec<_> = series
+            .points
+            .iter()
+            .map(|(x, y)| (self.x(*x), self.y(*y)))
+            .collect();
+        let (Some(first), Some(last)) = (points.first(), points.last()) else {
+            return;
+        };
         match series.mark {
             Mark::Line => canvas.line(&points, &series.colour),
             Mark::Area => {
@@ -168,12 +202,21 @@ impl Plot {
     }
 
     fn draw_legend(&self, canvas: &mut Canvas) {
-        let labelled = || self.series.iter().rev().filter(|series| !series.label.is_empty());
+        let labelled = || {
+            self.series
+                .iter()
+                .rev()
+                .filter(|series| !series.label.is_empty())
+        };
         let width = |series: &Series| 6.6 * series.label.chars().count() as f64 + 14.0;
         let mut x = self.size.0 - RIGHT;
         let left = x - labelled().map(|series| width(series) + 14.0).sum::<f64>();
         // A legend that would overlap the title goes one line lower.
-        let y = if left < LEFT + 8.5 * self.title.chars().count() as f64 { 38.0 } else { 20.0 };
+        let y = if left < LEFT + 8.5 * self.title.chars().count() as f64 {
+            38.0
+        } else {
+            20.0
+        };
         for series in labelled() {
             canvas.text(x, y, Anchor::End, "", &series.label);
             x -= width(series);
@@ -190,14 +233,46 @@ mod tests {
     #[test]
     fn a_plot_shows_its_values_its_bands_and_its_legend() {
         let axis = |label: &str| Axis::new(label, Scale::linear(0.0, 10.0));
-        let mut plot = Plot::new("Availability", axis("seconds"), axis("percent"), (400.0, 200.0));
-        plot.band(Band { from: 2.0, to: 4.0, label: "crash".into(), colour: "#c0504d".into() });
-        plot.add("served", "#1b6ca8", Mark::Area, vec![(0.0, 10.0), (3.0, 5.0), (10.0, 10.0)]);
-        plot.add("", "#d9822b", Mark::Bars, vec![(0.0, 1.0), (1.0, 2.0), (2.0, 0.0)]);
+        let mut plot = Plot::new(
+            "Availability",
+            axis("seconds"),
+            axis("percent"),
+            (400.0, 200.0),
+        );
+        plot.band(Band {
+            from: 2.0,
+            to: 4.0,
+            label: "crash".into(),
+            colour: "#c0504d".into(),
+        });
+        plot.add(
+            "served",
+            "#1b6ca8",
+            Mark::Area,
+            vec![(0.0, 10.0), (3.0, 5.0), (10.0, 10.0)],
+        );
+        plot.add(
+            "",
+            "#d9822b",
+            Mark::Bars,
+            vec![(0.0, 1.0), (1.0, 2.0), (2.0, 0.0)],
+        );
         let picture = plot.draw().finish();
-        for part in ["Availability", "crash", "served", "<polyline", "<polygon", "seconds", "percent"] {
+        for part in [
+            "Availability",
+            "crash",
+            "served",
+            "<polyline",
+            "<polygon",
+            "seconds",
+            "percent",
+        ] {
             assert!(picture.contains(part), "{part} is missing");
         }
-        assert_eq!(picture.matches("fill='#d9822b'").count(), 2, "a bar ends where the next value begins");
+        assert_eq!(
+            picture.matches("fill='#d9822b'").count(),
+            2,
+            "a bar ends where the next value begins"
+        );
     }
 }

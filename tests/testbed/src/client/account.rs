@@ -63,7 +63,11 @@ impl Accounts {
     /// The domain of an account.
     #[must_use]
     pub fn domain_of(&self, number: usize) -> &str {
-        let RemoteAccounts { domain, numbers, odd } = &self.remote;
+        let RemoteAccounts {
+            domain,
+            numbers,
+            odd,
+        } = &self.remote;
         let is_far = numbers.contains(&number) && (!odd || number % 2 == 1);
         if is_far { domain } else { &self.domain }
     }
@@ -77,8 +81,13 @@ impl Accounts {
     /// A line for each account at a domain, as `muster user import` reads them: address, space, password.
     #[must_use]
     pub fn file(&self, numbers: &[usize], domain: &str) -> String {
-        let numbers = numbers.iter().copied().filter(|number| self.domain_of(*number) == domain);
-        numbers.map(|number| format!("{} {}\n", self.bare(number), self.password)).collect()
+        let numbers = numbers
+            .iter()
+            .copied()
+            .filter(|number| self.domain_of(*number) == domain);
+        numbers
+            .map(|number| format!("{} {}\n", self.bare(number), self.password))
+            .collect()
     }
 
     /// Writes a line for each account, as `muster user import` reads them: address, space, password or keys.

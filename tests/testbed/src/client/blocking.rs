@@ -26,13 +26,20 @@ pub struct BlockingClient {
 impl BlockingClient {
     /// Logs in and binds a resource. The error has the server's answer.
     pub fn log_in(node: SocketAddr, account: &str, password: &str) -> anyhow::Result<Self> {
-        let (user, domain) = account.split_once('@').context("an account needs a local part")?;
+        let (user, domain) = account
+            .split_once('@')
+            .context("an account needs a local part")?;
         let stream = TcpStream::connect(node)?;
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(ANSWER_TIME_MAX))?;
         let address = format!("{account}/probe");
-        let mut client =
-            Self { address, stream, framer: Framer::default(), received: VecDeque::new(), has_ended: false };
+        let mut client = Self {
+            address,
+            stream,
+            framer: Framer::default(),
+            received: VecDeque::new(),
+            has_ended: false,
+        };
         let header = format!(
             "<stream:stream to='{domain}' version='1.0' xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>"
         );
@@ -41,18 +48,27 @@ impl BlockingClient {
             "{header}<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{credentials}</auth>"
         ))?;
         let answer = client.expect(|element| !element.starts_with("<stream:features"))?;
-        ensure!(answer.starts_with("<success"), "the login of {account} got {answer}");
+        ensure!(
+            answer.starts_with("<success"),
+            "the login of {account} got {answer}"
+        );
         client.framer = Framer::default();
-        let bind = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>probe</resource></bind>";
+        let bind =
+            "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>probe</resource></bind>";
         client.send(&format!("{header}<iq type='set' id='bind'>{bind}</iq>"))?;
         let answer = client.expect(|element| element.starts_with("<iq"))?;
-        ensure!(answer.contains("type='result'"), "{account} could not bind a resource: {answer}");
+        ensure!(
+            answer.contains("type='result'"),
+            "{account} could not bind a resource: {answer}"
+        );
         Ok(client)
     }
 
     /// Writes XML.
     pub fn send(&mut self, xml: &str) -> anyhow::Result<()> {
-        self.stream.write_all(xml.as_bytes()).with_context(|| format!("{} cannot write", self.address))
+        self.stream
+            .write_all(xml.as_bytes())
+            .with_context(|| format!("{} cannot write", self.address))
     }
 
     /// Writes XML together with the closing tag. Returns whether the server answers with nothing but its own closing tag.
@@ -71,7 +87,8 @@ impl BlockingClient {
 
     /// Waits for the answer to [`Self::enter`]: the own presence, or an error.
     pub fn entered(&mut self) -> anyhow::Result<String> {
-        let is_answer = |stanza: &str| stanza.contains("code='110'") || stanza.contains("type='error'");
+        let is_answer =
+            |stanza: &str| stanza.contains("code='110'") || stanza.contains("type='error'");
         self.expect(|stanza| stanza.starts_with("<presence") && is_answer(stanza))
     }
 
@@ -79,7 +96,9 @@ impl BlockingClient {
     pub fn expect(&mut self, matches: impl Fn(&str) -> bool) -> anyhow::Result<String> {
         let deadline = Instant::now() + ANSWER_TIME_MAX;
         loop {
-            let element = self.next(deadline)?.with_context(|| format!("{} got no answer", self.address))?;
+            let element = self
+                .next(deadline)?
+                .with_context(|| format!("{} got no answer", self.address))?;
             if matches(&element) {
                 return Ok(element);
             }
@@ -91,16 +110,17 @@ impl BlockingClient {
         let mut buffer = [0; 16 * 1024];
         while self.received.is_empty() {
             let left = deadline.saturating_duration_since(Instant::now());
-            self.stream.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
+            self.stream
+                .set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
             let length = match self.stream.read(&mut buffer) {
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return Ok(None),
                 read => read?,
             };
             ensure!(length > 0, "the connection of {} was closed", self.address);
             self.framer.feed(&buffer[..length], |frame| match frame {
-                Frame::Stanza(element) => {
-                    self.received.push_back(String::from_utf8_lossy(element).into_owned())
-                }
+                Frame::Stanza(element) => self
+                    .received
+                    .push_back(String::from_utf8_lossy(element).into_owned()),
                 Frame::End => self.has_ended = true,
                 Frame::Header(_) => {}
             });

@@ -53,7 +53,10 @@ impl Connection {
 
     /// Resets a lost connection. The number of received stanzas belongs to its session and stays.
     pub(super) fn reset(&mut self) {
-        *self = Self { received: self.received, ..Self::off() };
+        *self = Self {
+            received: self.received,
+            ..Self::off()
+        };
     }
 
     /// Queues a stanza.
@@ -86,7 +89,10 @@ impl Connection {
 
     /// Answers a ping (XEP-0199), unless the stream is managed. Returns whether the stanza was a ping.
     pub(super) fn answer_ping(&mut self, stanza: &[u8], settings: &ClientSettings) -> bool {
-        if settings.managed || stanza.get(1) != Some(&b'i') || find(stanza, b"urn:xmpp:ping").is_none() {
+        if settings.managed
+            || stanza.get(1) != Some(&b'i')
+            || find(stanza, b"urn:xmpp:ping").is_none()
+        {
             return false;
         }
         let Some(id) =
@@ -95,7 +101,10 @@ impl Connection {
             return false;
         };
         let to = attribute(stanza, "from").map_or_else(String::new, |from| format!(" to='{from}'"));
-        self.send(format!("<iq type='result' id='{id}'{to}/>").as_bytes(), settings);
+        self.send(
+            format!("<iq type='result' id='{id}'{to}/>").as_bytes(),
+            settings,
+        );
         true
     }
 
@@ -124,7 +133,12 @@ mod tests {
     #[test]
     fn an_acknowledgement_counts_stanzas_and_nothing_else() {
         let mut connection = Connection::off();
-        for stanza in ["<message/>", "<a xmlns='urn:xmpp:sm:3' h='1'/>", "<presence/>", "<iq/>"] {
+        for stanza in [
+            "<message/>",
+            "<a xmlns='urn:xmpp:sm:3' h='1'/>",
+            "<presence/>",
+            "<iq/>",
+        ] {
             connection.count_stanza(stanza.as_bytes());
         }
         assert!(!connection.count_stanza(b"<r xmlns='urn:xmpp:sm:3'/>"));
@@ -133,18 +147,19 @@ mod tests {
 
     #[test]
     fn a_ping_is_answered_and_nothing_else_is() {
-        let settings = ClientSettings { managed: false, ..settings() };
+        let settings = ClientSettings {
+            managed: false,
+            ..settings()
+        };
         let mut connection = Connection::off();
-        assert!(
-            !connection
-                .answer_ping(b"<iq type='get' id='1'><query xmlns='jabber:iq:version'/></iq>", &settings)
-        );
-        assert!(
-            connection.answer_ping(
-                b"<iq type=\"get\" from='d' id='2'><ping xmlns='urn:xmpp:ping'/></iq>",
-                &settings
-            )
-        );
+        assert!(!connection.answer_ping(
+            b"<iq type='get' id='1'><query xmlns='jabber:iq:version'/></iq>",
+            &settings
+        ));
+        assert!(connection.answer_ping(
+            b"<iq type=\"get\" from='d' id='2'><ping xmlns='urn:xmpp:ping'/></iq>",
+            &settings
+        ));
         assert_eq!(connection.out, b"<iq type='result' id='2' to='d'/>");
     }
 }

@@ -15,7 +15,8 @@ use super::sasl::SaltedPasswords;
 use super::tls_resumption::ResumptionConfig;
 use super::transport::{self, ReadResult, Transport};
 use super::{
-    Account, ClientId, ClientSettings, Frame, Framer, LoginResult, Purpose, ResumeState, Security, Targets,
+    Account, ClientId, ClientSettings, Frame, Framer, LoginResult, Purpose, ResumeState, Security,
+    Targets,
 };
 use crate::interrupt;
 
@@ -84,7 +85,11 @@ impl Engine {
             start: Instant::now(),
             failed: Vec::new(),
         };
-        Ok(Self { poll, clients, buffer: vec![0; READ_BYTES] })
+        Ok(Self {
+            poll,
+            clients,
+            buffer: vec![0; READ_BYTES],
+        })
     }
 
     /// Runs a load to its end.
@@ -136,7 +141,9 @@ impl Engine {
     }
 
     fn read(&mut self, id: ClientId, is_closed: bool, load: &mut impl Load) {
-        let Self { clients, buffer, .. } = self;
+        let Self {
+            clients, buffer, ..
+        } = self;
         loop {
             if clients.connections[id].transport.is_handshaking() && !clients.secure(id) {
                 return;
@@ -149,7 +156,9 @@ impl Engine {
                 Err(error) => return clients.fail(id, &error.to_string()),
             };
             let mut framer = std::mem::take(&mut clients.connections[id].framer);
-            framer.feed(&buffer[..length], |frame| clients.handle_frame(id, frame, load));
+            framer.feed(&buffer[..length], |frame| {
+                clients.handle_frame(id, frame, load)
+            });
             clients.connections[id].framer = framer;
             clients.continue_login(id);
             // A short read has emptied the socket (epoll(7)). With TLS only the next read shows that.
@@ -246,12 +255,22 @@ impl Clients {
     }
 
     /// As [`Clients::open_at`], with this account and resource.
-    pub fn connect(&mut self, id: ClientId, account: Account, target: usize, ticket: Option<ResumeState>) {
+    pub fn connect(
+        &mut self,
+        id: ClientId,
+        account: Account,
+        target: usize,
+        ticket: Option<ResumeState>,
+    ) {
         let target = self.targets.addresses[target];
         let from = self.targets.source(account.number);
         let connected = transport::connect(target, from).and_then(|mut stream| {
             stream.set_nodelay(true)?;
-            self.registry.register(&mut stream, Token(id), Interest::READABLE | Interest::WRITABLE)?;
+            self.registry.register(
+                &mut stream,
+                Token(id),
+                Interest::READABLE | Interest::WRITABLE,
+            )?;
             Ok(stream)
         });
         match connected {
@@ -321,7 +340,9 @@ impl Clients {
     fn writable(&mut self, id: ClientId) {
         let connection = &mut self.connections[id];
         if connection.state == ConnectionState::Connecting {
-            let Some(socket) = connection.transport.source() else { return };
+            let Some(socket) = connection.transport.source() else {
+                return;
+            };
             match socket.take_error() {
                 Ok(None) if socket.peer_addr().is_ok() => {}
                 Ok(None) => return,
@@ -336,8 +357,12 @@ impl Clients {
                     let hello = format!("<stream><pair n='{}'/>", id / 2);
                     connection.out.extend_from_slice(hello.as_bytes());
                 }
-                (_, Security::Direct | Security::Tickets | Security::WebSocket) => drop(self.secure(id)),
-                (_, Security::Plain | Security::Starttls | Security::StarttlsTickets) => self.begin(id),
+                (_, Security::Direct | Security::Tickets | Security::WebSocket) => {
+                    drop(self.secure(id))
+                }
+                (_, Security::Plain | Security::Starttls | Security::StarttlsTickets) => {
+                    self.begin(id)
+                }
             }
         }
         self.mark_dirty(id);
@@ -345,7 +370,9 @@ impl Clients {
 
     fn begin(&mut self, id: ClientId) {
         let connection = &mut self.connections[id];
-        let Some(login) = &mut connection.login else { return };
+        let Some(login) = &mut connection.login else {
+            return;
+        };
         if let Err(error) = login.open(&self.settings, &mut connection.out) {
             self.fail(id, &error.to_string());
         }

@@ -135,7 +135,11 @@ impl Login {
     }
 
     /// Opens the stream.
-    pub(super) fn open(&mut self, settings: &ClientSettings, out: &mut Vec<u8>) -> anyhow::Result<()> {
+    pub(super) fn open(
+        &mut self,
+        settings: &ClientSettings,
+        out: &mut Vec<u8>,
+    ) -> anyhow::Result<()> {
         header(settings, &self.account, out);
         self.step = Step::Features;
         let is_clear = settings.security.is_starttls() && !self.secure;
@@ -163,7 +167,11 @@ impl Login {
             Frame::Stanza(stanza) => stanza,
             Frame::End => bail!("the stream was closed"),
         };
-        anyhow::ensure!(!starts(stanza, "<stream:error"), "{}", String::from_utf8_lossy(stanza));
+        anyhow::ensure!(
+            !starts(stanza, "<stream:error"),
+            "{}",
+            String::from_utf8_lossy(stanza)
+        );
         match std::mem::replace(&mut self.step, Step::Features) {
             Step::Features if starts(stanza, "<stream:features") => {
                 return self.features(stanza, settings, out);
@@ -210,11 +218,15 @@ impl Login {
             }
             // A client that sends requests early assumes that their features are offered. Some servers send more than
             // was requested.
-            step @ Step::Challenge(_) if settings.pipelines && starts(stanza, "<stream:features") => {
+            step @ Step::Challenge(_)
+                if settings.pipelines && starts(stanza, "<stream:features") =>
+            {
                 self.step = step
             }
             step @ (Step::Bound | Step::Enabled) if is_unsolicited(stanza) => {
-                self.login_result.early_messages.extend(starts(stanza, "<message").then(|| stanza.to_vec()));
+                self.login_result
+                    .early_messages
+                    .extend(starts(stanza, "<message").then(|| stanza.to_vec()));
                 self.step = step;
             }
             _ => bail!("unexpected: {}", String::from_utf8_lossy(stanza)),
@@ -252,8 +264,15 @@ impl Login {
             self.step = Step::Registered;
         } else {
             let mechanism = settings.mechanism;
-            if !has(offered, &format!("<mechanism>{}</mechanism>", mechanism.name())) {
-                bail!("{} is not offered: {}", mechanism.name(), String::from_utf8_lossy(offered));
+            if !has(
+                offered,
+                &format!("<mechanism>{}</mechanism>", mechanism.name()),
+            ) {
+                bail!(
+                    "{} is not offered: {}",
+                    mechanism.name(),
+                    String::from_utf8_lossy(offered)
+                );
             }
             self.authenticate(settings, out)?;
         }
@@ -263,20 +282,32 @@ impl Login {
     fn authenticate(&mut self, settings: &ClientSettings, out: &mut Vec<u8>) -> anyhow::Result<()> {
         let (name, mechanism) = (&self.account.name, settings.mechanism);
         let (first, step) = match mechanism {
-            Mechanism::Plain => (plain(name, &settings.accounts.password), Step::Success(None)),
+            Mechanism::Plain => (
+                plain(name, &settings.accounts.password),
+                Step::Success(None),
+            ),
             Mechanism::ScramSha1 | Mechanism::ScramSha256 => {
                 let scram = Box::new(Scram::new(mechanism, name)?);
                 (scram.first(), Step::Challenge(scram))
             }
         };
         let ns = "urn:ietf:params:xml:ns:xmpp-sasl";
-        write_text(out, &format!("<auth xmlns='{ns}' mechanism='{}'>{first}</auth>", mechanism.name()));
+        write_text(
+            out,
+            &format!(
+                "<auth xmlns='{ns}' mechanism='{}'>{first}</auth>",
+                mechanism.name()
+            ),
+        );
         self.step = step;
         Ok(())
     }
 
     fn respond(&mut self, answer: &str, settings: &ClientSettings, out: &mut Vec<u8>) {
-        write_text(out, &format!("<response xmlns='urn:ietf:params:xml:ns:xmpp-sasl'>{answer}</response>"));
+        write_text(
+            out,
+            &format!("<response xmlns='urn:ietf:params:xml:ns:xmpp-sasl'>{answer}</response>"),
+        );
         if settings.pipelines {
             header(settings, &self.account, out);
             self.pipelined_step = Some(self.resume_or_bind(settings, out));
@@ -288,13 +319,18 @@ impl Login {
         let Some(ResumeState { previd, h }) = self.resume_state.take() else {
             return bind(settings, &self.account, out);
         };
-        write_text(out, &format!("<resume xmlns='urn:xmpp:sm:3' previd='{previd}' h='{h}'/>"));
+        write_text(
+            out,
+            &format!("<resume xmlns='urn:xmpp:sm:3' previd='{previd}' h='{h}'/>"),
+        );
         Step::Resumed
     }
 }
 
 fn header(settings: &ClientSettings, account: &Account, out: &mut Vec<u8>) {
-    let domain = settings.accounts.domain_of(account.number - settings.accounts.first);
+    let domain = settings
+        .accounts
+        .domain_of(account.number - settings.accounts.first);
     write_text(
         out,
         &format!(
@@ -319,7 +355,11 @@ fn bind(settings: &ClientSettings, Account { resource, .. }: &Account, out: &mut
 }
 
 fn enable(settings: &ClientSettings, out: &mut Vec<u8>) {
-    let resume = if settings.resumes { " resume='true'" } else { "" };
+    let resume = if settings.resumes {
+        " resume='true'"
+    } else {
+        ""
+    };
     write_text(out, &format!("<enable xmlns='urn:xmpp:sm:3'{resume}/>"));
 }
 
@@ -330,7 +370,9 @@ pub fn attribute(stanza: &[u8], name: &str) -> Option<String> {
 
 /// Whether a server may send this element without a request.
 fn is_unsolicited(stanza: &[u8]) -> bool {
-    ["<r", "<presence", "<message"].iter().any(|some| starts(stanza, some))
+    ["<r", "<presence", "<message"]
+        .iter()
+        .any(|some| starts(stanza, some))
 }
 
 fn write_text(out: &mut Vec<u8>, text: &str) {
@@ -348,7 +390,9 @@ fn has(stanza: &[u8], what: &str) -> bool {
 /// The text of an element without children.
 fn text(stanza: &[u8]) -> &str {
     let text = std::str::from_utf8(stanza).unwrap_or_default();
-    let inner = text.split_once('>').and_then(|(_, rest)| rest.split_once('<'));
+    let inner = text
+        .split_once('>')
+        .and_then(|(_, rest)| rest.split_once('<'));
     inner.map_or("", |(inner, _)| inner)
 }
 
@@ -383,13 +427,17 @@ pub(super) mod tests {
         let mut take = |login: &mut Login, stanza: &str, says: &str| {
             let mut out = Vec::new();
             let next = login
-                .handle_frame(Frame::Stanza(stanza.as_bytes()), &settings, &mut salted, &mut out)
+                .handle_frame(
+                    Frame::Stanza(stanza.as_bytes()),
+                    &settings,
+                    &mut salted,
+                    &mut out,
+                )
                 .unwrap();
             assert!(String::from_utf8(out).unwrap().contains(says), "{says}");
             next
         };
-        let offer =
-            "<stream:features><mechanisms><mechanism>PLAIN</mechanism></mechanisms></stream:features>";
+        let offer = "<stream:features><mechanisms><mechanism>PLAIN</mechanism></mechanisms></stream:features>";
         assert_eq!(take(&mut login, offer, "<starttls"), NextStep::Wait);
         assert_eq!(take(&mut login, "<proceed/>", ""), NextStep::Secure);
         login.secured();
@@ -403,40 +451,74 @@ pub(super) mod tests {
             ),
             NextStep::Wait
         );
-        assert_eq!(take(&mut login, "<iq type='result' id='bind'/>", "<enable"), NextStep::Wait);
-        assert_eq!(take(&mut login, "<message id='early'/>", ""), NextStep::Wait);
+        assert_eq!(
+            take(&mut login, "<iq type='result' id='bind'/>", "<enable"),
+            NextStep::Wait
+        );
+        assert_eq!(
+            take(&mut login, "<message id='early'/>", ""),
+            NextStep::Wait
+        );
         assert_eq!(take(&mut login, "<enabled/>", ""), NextStep::Done);
-        assert_eq!(login.login_result().early_messages, [b"<message id='early'/>".to_vec()]);
+        assert_eq!(
+            login.login_result().early_messages,
+            [b"<message id='early'/>".to_vec()]
+        );
     }
 
     #[test]
     fn a_session_is_resumed_or_else_another_one_is_bound() {
         let (settings, mut salted) = (settings(), SaltedPasswords::default());
         let mut begin = || {
-            let ticket = ResumeState { previd: "abc".into(), h: 3 };
+            let ticket = ResumeState {
+                previd: "abc".into(),
+                h: 3,
+            };
             let mut login = Login::new(settings.accounts.account(7), true, Some(ticket));
             login.is_authenticated = true;
             let mut out = Vec::new();
             let offer = b"<stream:features><sm xmlns='urn:xmpp:sm:3'/></stream:features>";
-            login.handle_frame(Frame::Stanza(offer), &settings, &mut salted, &mut out).unwrap();
+            login
+                .handle_frame(Frame::Stanza(offer), &settings, &mut salted, &mut out)
+                .unwrap();
             assert!(out.ends_with(b"previd='abc' h='3'/>"));
             login
         };
         let (mut first, mut second) = (begin(), begin());
         let mut take = |login: &mut Login, stanza: &str| {
             login
-                .handle_frame(Frame::Stanza(stanza.as_bytes()), &settings, &mut salted, &mut Vec::new())
+                .handle_frame(
+                    Frame::Stanza(stanza.as_bytes()),
+                    &settings,
+                    &mut salted,
+                    &mut Vec::new(),
+                )
                 .unwrap()
         };
-        assert_eq!(take(&mut first, "<resumed xmlns='urn:xmpp:sm:3' previd='abc' h='12'/>"), NextStep::Done);
+        assert_eq!(
+            take(
+                &mut first,
+                "<resumed xmlns='urn:xmpp:sm:3' previd='abc' h='12'/>"
+            ),
+            NextStep::Done
+        );
         assert_eq!(first.login_result().resumed, Some(12));
         assert_eq!(
-            take(&mut second, "<failed xmlns='urn:xmpp:sm:3'><item-not-found/></failed>"),
+            take(
+                &mut second,
+                "<failed xmlns='urn:xmpp:sm:3'><item-not-found/></failed>"
+            ),
             NextStep::Wait
         );
-        assert_eq!(take(&mut second, "<iq type='result' id='bind'/>"), NextStep::Wait);
         assert_eq!(
-            take(&mut second, "<enabled xmlns='urn:xmpp:sm:3' resume=\"true\" id=\"xy\" max='9'/>"),
+            take(&mut second, "<iq type='result' id='bind'/>"),
+            NextStep::Wait
+        );
+        assert_eq!(
+            take(
+                &mut second,
+                "<enabled xmlns='urn:xmpp:sm:3' resume=\"true\" id=\"xy\" max='9'/>"
+            ),
             NextStep::Done
         );
         assert_eq!(second.login_result().id.as_deref(), Some("xy"));
@@ -453,30 +535,49 @@ pub(super) mod tests {
         let mut out = Vec::new();
         login.open(&settings, &mut out).unwrap();
         let said = String::from_utf8(out).unwrap();
-        let first = said.split_once("mechanism='SCRAM-SHA-1'>").unwrap().1.split_once('<').unwrap().0;
+        let first = said
+            .split_once("mechanism='SCRAM-SHA-1'>")
+            .unwrap()
+            .1
+            .split_once('<')
+            .unwrap()
+            .0;
         let nonce = String::from_utf8(STANDARD.decode(first).unwrap()).unwrap();
         let nonce = nonce.split_once("r=").unwrap().1;
         let mut take = |login: &mut Login, stanza: &str| {
             let mut out = Vec::new();
             let next = login
-                .handle_frame(Frame::Stanza(stanza.as_bytes()), &settings, &mut salted, &mut out)
+                .handle_frame(
+                    Frame::Stanza(stanza.as_bytes()),
+                    &settings,
+                    &mut salted,
+                    &mut out,
+                )
                 .unwrap();
-            assert_eq!(next == NextStep::Done, stanza.starts_with("<enabled"), "{stanza}");
+            assert_eq!(
+                next == NextStep::Done,
+                stanza.starts_with("<enabled"),
+                "{stanza}"
+            );
             String::from_utf8(out).unwrap()
         };
-        let offer =
-            "<stream:features><mechanisms><mechanism>SCRAM-SHA-1</mechanism></mechanisms></stream:features>";
+        let offer = "<stream:features><mechanisms><mechanism>SCRAM-SHA-1</mechanism></mechanisms></stream:features>";
         assert_eq!(take(&mut login, offer), "");
         let challenge = STANDARD.encode(format!("r={nonce}x,s=c2FsdA==,i=4096"));
         let said = take(&mut login, &format!("<challenge>{challenge}</challenge>"));
         let places = ["<response", "<stream:stream", "<resource>r<", "<enable"]
             .map(|element| said.find(element).unwrap());
         assert!(places.is_sorted(), "{said}");
-        let Step::Success(Some(scram)) = &login.step else { panic!("it waits for the server's proof") };
+        let Step::Success(Some(scram)) = &login.step else {
+            panic!("it waits for the server's proof")
+        };
         let proof = scram.proof();
         assert_eq!(take(&mut login, &format!("<success>{proof}</success>")), "");
         assert_eq!(
-            take(&mut login, "<stream:features><bind/><sm xmlns='urn:xmpp:sm:3'/></stream:features>"),
+            take(
+                &mut login,
+                "<stream:features><bind/><sm xmlns='urn:xmpp:sm:3'/></stream:features>"
+            ),
             ""
         );
         assert_eq!(take(&mut login, "<iq type='result' id='bind'/>"), "");
@@ -489,8 +590,19 @@ pub(super) mod tests {
         settings.security = Security::Plain;
         settings.mechanism = Mechanism::ScramSha256;
         let mut login = Login::new(settings.accounts.account(7), false, None);
-        let offer = Frame::Stanza(b"<stream:features><mechanism>PLAIN</mechanism></stream:features>");
-        let taken = login.handle_frame(offer, &settings, &mut SaltedPasswords::default(), &mut Vec::new());
-        assert!(taken.unwrap_err().to_string().contains("SCRAM-SHA-256 is not offered"));
+        let offer =
+            Frame::Stanza(b"<stream:features><mechanism>PLAIN</mechanism></stream:features>");
+        let taken = login.handle_frame(
+            offer,
+            &settings,
+            &mut SaltedPasswords::default(),
+            &mut Vec::new(),
+        );
+        assert!(
+            taken
+                .unwrap_err()
+                .to_string()
+                .contains("SCRAM-SHA-256 is not offered")
+        );
     }
 }

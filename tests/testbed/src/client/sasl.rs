@@ -48,7 +48,13 @@ impl Scram {
         openssl::rand::rand_bytes(&mut nonce)?;
         let nonce = STANDARD.encode(nonce);
         let first = format!("n={user},r={nonce}");
-        Ok(Self { mechanism, digest, first, nonce, signature: Vec::new() })
+        Ok(Self {
+            mechanism,
+            digest,
+            first,
+            nonce,
+            signature: Vec::new(),
+        })
     }
 
     /// The first message, in base64.
@@ -65,7 +71,9 @@ impl Scram {
     ) -> anyhow::Result<String> {
         let challenge = String::from_utf8(STANDARD.decode(challenge)?)?;
         let field = |name: &str| {
-            let found = challenge.split(',').find_map(|field| field.strip_prefix(name));
+            let found = challenge
+                .split(',')
+                .find_map(|field| field.strip_prefix(name));
             found.with_context(|| format!("a challenge without {name}"))
         };
         let (nonce, salt, rounds) = (field("r=")?, field("s=")?, field("i=")?.parse()?);
@@ -76,7 +84,12 @@ impl Scram {
         let bare = format!("c=biws,r={nonce}");
         let auth = format!("{},{challenge},{bare}", self.first);
         let client_signature = hmac(self.digest, &keys.stored, auth.as_bytes())?;
-        let proof: Vec<u8> = keys.client.iter().zip(&client_signature).map(|(a, b)| a ^ b).collect();
+        let proof: Vec<u8> = keys
+            .client
+            .iter()
+            .zip(&client_signature)
+            .map(|(a, b)| a ^ b)
+            .collect();
         self.signature = hmac(self.digest, &keys.server, auth.as_bytes())?;
         Ok(STANDARD.encode(format!("{bare},p={}", STANDARD.encode(proof))))
     }
@@ -90,7 +103,9 @@ impl Scram {
     /// Whether the server has proved that it knows the password too.
     pub(super) fn accepts(&self, last: &str) -> bool {
         let last = STANDARD.decode(last).unwrap_or_default();
-        let signature = last.strip_prefix(b"v=").and_then(|text| STANDARD.decode(text).ok());
+        let signature = last
+            .strip_prefix(b"v=")
+            .and_then(|text| STANDARD.decode(text).ok());
         signature.is_some_and(|signature| {
             signature.len() == self.signature.len() && memcmp::eq(&signature, &self.signature)
         })
@@ -98,20 +113,46 @@ impl Scram {
 }
 
 impl Keys {
-    fn derive(digest: MessageDigest, password: &str, salt: &[u8], rounds: u32) -> anyhow::Result<Self> {
+    fn derive(
+        digest: MessageDigest,
+        password: &str,
+        salt: &[u8],
+        rounds: u32,
+    ) -> anyhow::Result<Self> {
         let mut salted = vec![0; digest.size()];
-        pbkdf2_hmac(password.as_bytes(), salt, rounds as usize, digest, &mut salted)?;
+        pbkdf2_hmac(
+            password.as_bytes(),
+            salt,
+            rounds as usize,
+            digest,
+            &mut salted,
+        )?;
         let client = hmac(digest, &salted, b"Client Key")?;
         let stored = hash(digest, &client)?.to_vec();
         let server = hmac(digest, &salted, b"Server Key")?;
-        Ok(Self { client, stored, server })
+        Ok(Self {
+            client,
+            stored,
+            server,
+        })
     }
 }
 
 impl SaltedPasswords {
-    fn keys(&mut self, scram: &Scram, password: &str, salt: &str, rounds: u32) -> anyhow::Result<Keys> {
-        let (digest, known_by) =
-            (scram.digest, (scram.mechanism.name(), format!("{salt} {rounds} {password}")));
+    fn keys(
+        &mut self,
+        scram: &Scram,
+        password: &str,
+        salt: &str,
+        rounds: u32,
+    ) -> anyhow::Result<Keys> {
+        let (digest, known_by) = (
+            scram.digest,
+            (
+                scram.mechanism.name(),
+                format!("{salt} {rounds} {password}"),
+            ),
+        );
         if let Some(keys) = self.0.get(&known_by) {
             return Ok(keys.clone());
         }
@@ -129,10 +170,14 @@ impl SaltedPasswords {
 pub fn scram_keys(password: &str, rounds: u32) -> anyhow::Result<String> {
     let mut salt = [0; 16];
     openssl::rand::rand_bytes(&mut salt)?;
-    let kinds = [("SCRAM-SHA-1", MessageDigest::sha1()), ("SCRAM-SHA-256", MessageDigest::sha256())];
+    let kinds = [
+        ("SCRAM-SHA-1", MessageDigest::sha1()),
+        ("SCRAM-SHA-256", MessageDigest::sha256()),
+    ];
     let texts = kinds.map(|(name, digest)| {
         let keys = Keys::derive(digest, password, &salt, rounds)?;
-        let [salt, stored, server] = [&salt[..], &keys.stored, &keys.server].map(|key| STANDARD.encode(key));
+        let [salt, stored, server] =
+            [&salt[..], &keys.stored, &keys.server].map(|key| STANDARD.encode(key));
         Ok(format!("{name}${rounds}:{salt}${stored}:{server}"))
     });
     let texts = texts.into_iter().collect::<anyhow::Result<Vec<String>>>()?;
@@ -162,8 +207,8 @@ mod tests {
             nonce: "fyko+d2lbbFgONRv9qkxdawL".into(),
             signature: Vec::new(),
         };
-        let challenge =
-            STANDARD.encode("r=fyko+d2lbbFgONRv9qkxdawL3rfcNHYJY1ZVvWVs7j,s=QSXCR+Q6sek8bf92,i=4096");
+        let challenge = STANDARD
+            .encode("r=fyko+d2lbbFgONRv9qkxdawL3rfcNHYJY1ZVvWVs7j,s=QSXCR+Q6sek8bf92,i=4096");
         let mut salted = SaltedPasswords::default();
         for _ in 0..2 {
             let answer = scram.answer(&challenge, "pencil", &mut salted).unwrap();

@@ -49,7 +49,11 @@ impl Targets {
     /// Targets that are used round-robin, from one source address.
     #[must_use]
     pub fn of(addresses: &[SocketAddr]) -> Self {
-        Self { addresses: addresses.to_vec(), sources: SourceAddresses::One, placement: PairPlacement::Apart }
+        Self {
+            addresses: addresses.to_vec(),
+            sources: SourceAddresses::One,
+            placement: PairPlacement::Apart,
+        }
     }
 
     /// Refuses an empty list.
@@ -68,13 +72,21 @@ impl Targets {
             PairPlacement::Together => id / 2,
             PairPlacement::Last => id * count + count - 1,
         };
-        let further = if hop == 0 || count == 1 { 0 } else { 1 + (place / count + hop - 1) % (count - 1) };
+        let further = if hop == 0 || count == 1 {
+            0
+        } else {
+            1 + (place / count + hop - 1) % (count - 1)
+        };
         (place + further) % count
     }
 
     /// The source address of an account. None: the system chooses.
     pub(super) fn source(&self, account: usize) -> Option<SocketAddr> {
-        if self.addresses.iter().any(|target| target.is_ipv6() || !target.ip().is_loopback()) {
+        if self
+            .addresses
+            .iter()
+            .any(|target| target.is_ipv6() || !target.ip().is_loopback())
+        {
             return None;
         }
         let byte = |number: usize| u8::try_from(number % ADDRESSES).unwrap_or_default();
@@ -84,9 +96,12 @@ impl Targets {
             SourceAddresses::PerAccount => {
                 Ipv4Addr::new(127, 2, byte(account / ADDRESSES), byte(account) + 1)
             }
-            SourceAddresses::Shared => {
-                Ipv4Addr::new(127, 3, byte(account / PER_ADDRESS_MAX), byte(account % SHARED_ADDRESSES) + 1)
-            }
+            SourceAddresses::Shared => Ipv4Addr::new(
+                127,
+                3,
+                byte(account / PER_ADDRESS_MAX),
+                byte(account % SHARED_ADDRESSES) + 1,
+            ),
         };
         Some(SocketAddr::from((address, 0)))
     }
@@ -98,19 +113,27 @@ mod tests {
 
     #[test]
     fn another_machine_is_reached_from_the_address_that_the_system_chooses() {
-        let targets =
-            |ip: [u8; 4]| Targets { sources: SourceAddresses::Many, ..Targets::of(&[(ip, 1).into()]) };
+        let targets = |ip: [u8; 4]| Targets {
+            sources: SourceAddresses::Many,
+            ..Targets::of(&[(ip, 1).into()])
+        };
         assert!(targets([10, 0, 0, 1]).check().is_ok());
-        assert!(targets([10, 0, 0, 1]).source(0).is_none() && targets([127, 0, 0, 1]).source(0).is_some());
+        assert!(
+            targets([10, 0, 0, 1]).source(0).is_none()
+                && targets([127, 0, 0, 1]).source(0).is_some()
+        );
     }
 
     #[test]
     fn the_clients_of_a_pair_are_together_or_apart() {
-        let addresses: Vec<SocketAddr> =
-            (1..=3).map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect();
+        let addresses: Vec<SocketAddr> = (1..=3)
+            .map(|port| SocketAddr::from(([127, 0, 0, 1], port)))
+            .collect();
         let mut targets = Targets::of(&addresses);
         let apart = |targets: &Targets| {
-            (0..9).filter(|k| targets.index(2 * k, 0) != targets.index(2 * k + 1, 0)).count()
+            (0..9)
+                .filter(|k| targets.index(2 * k, 0) != targets.index(2 * k + 1, 0))
+                .count()
         };
         assert_eq!(apart(&targets), 9);
         targets.placement = PairPlacement::Together;
@@ -120,15 +143,25 @@ mod tests {
 
     #[test]
     fn clients_of_a_dead_node_spread_over_the_others() {
-        let addresses: Vec<SocketAddr> =
-            (1..=4).map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect();
+        let addresses: Vec<SocketAddr> = (1..=4)
+            .map(|port| SocketAddr::from(([127, 0, 0, 1], port)))
+            .collect();
         let targets = Targets::of(&addresses);
-        let next: Vec<usize> = (0..12).filter(|id| id % 4 == 3).map(|id| targets.index(id, 1)).collect();
+        let next: Vec<usize> = (0..12)
+            .filter(|id| id % 4 == 3)
+            .map(|id| targets.index(id, 1))
+            .collect();
         assert_eq!(next, [0, 1, 2]);
         let hops: Vec<usize> = (0..4).map(|hop| targets.index(3, hop)).collect();
         assert_eq!(hops, [3, 0, 1, 2]);
-        let last = Targets { placement: PairPlacement::Last, ..targets };
-        assert_eq!([0, 1, 2].map(|id| (last.index(id, 0), last.index(id, 1))), [(3, 0), (3, 1), (3, 2)]);
+        let last = Targets {
+            placement: PairPlacement::Last,
+            ..targets
+        };
+        assert_eq!(
+            [0, 1, 2].map(|id| (last.index(id, 0), last.index(id, 1))),
+            [(3, 0), (3, 1), (3, 2)]
+        );
         assert_eq!(Targets::of(&addresses[..1]).index(3, 2), 0);
     }
 }

@@ -10,7 +10,9 @@ use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, HandshakeKind, SignatureScheme};
+use rustls::{
+    ClientConfig, ClientConnection, DigitallySignedStruct, HandshakeKind, SignatureScheme,
+};
 
 use super::ClientId;
 
@@ -32,13 +34,16 @@ pub(super) struct ResumingStream {
 impl ResumptionConfig {
     pub(super) fn new() -> anyhow::Result<Self> {
         let provider = Arc::new(ring::default_provider());
-        let config =
-            ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
+        let config = ClientConfig::builder_with_provider(provider.clone())
+            .with_safe_default_protocol_versions()?;
         let common = config
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)))
             .with_no_client_auth();
-        Ok(Self { common, of_clients: HashMap::new() })
+        Ok(Self {
+            common,
+            of_clients: HashMap::new(),
+        })
     }
 
     pub(super) fn begin(

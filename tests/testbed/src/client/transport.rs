@@ -14,7 +14,9 @@ use super::tls_resumption::{ResumingStream, ResumptionConfig};
 use super::websocket::WebSocket;
 
 /// How a connection is protected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize,
+)]
 pub enum Security {
     /// Unencrypted TCP.
     Plain,
@@ -130,20 +132,28 @@ impl Transport {
         domain: &str,
     ) -> io::Result<bool> {
         match std::mem::replace(self, Self::Closed) {
-            Self::Clear(stream) => *self = Self::Resuming(Box::new(tickets.begin(id, domain, stream)?)),
+            Self::Clear(stream) => {
+                *self = Self::Resuming(Box::new(tickets.begin(id, domain, stream)?))
+            }
             other => *self = other,
         }
-        let Self::Resuming(resuming) = self else { return Ok(true) };
+        let Self::Resuming(resuming) = self else {
+            return Ok(true);
+        };
         resuming.handshake()
     }
 
     /// Begins a WebSocket on an unencrypted connection, or continues its handshake. Returns whether it is finished.
     pub(super) fn upgrade(&mut self, domain: &str) -> io::Result<bool> {
         match std::mem::replace(self, Self::Closed) {
-            Self::Clear(stream) => *self = Self::WebSocket(Box::new(WebSocket::begin(domain, stream))),
+            Self::Clear(stream) => {
+                *self = Self::WebSocket(Box::new(WebSocket::begin(domain, stream)))
+            }
             other => *self = other,
         }
-        let Self::WebSocket(socket) = self else { return Ok(true) };
+        let Self::WebSocket(socket) = self else {
+            return Ok(true);
+        };
         socket.handshake()
     }
 

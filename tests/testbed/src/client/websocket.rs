@@ -56,7 +56,9 @@ impl WebSocket {
         let is_closed = self.fill()?;
         if let Some(end) = find(&self.incoming, b"\r\n\r\n") {
             if !self.incoming.starts_with(b"HTTP/1.1 101 ") {
-                return Err(io::Error::other(String::from_utf8_lossy(&self.incoming).into_owned()));
+                return Err(io::Error::other(
+                    String::from_utf8_lossy(&self.incoming).into_owned(),
+                ));
             }
             self.incoming.drain(..end + 4);
             self.is_open = true;
@@ -86,8 +88,12 @@ impl WebSocket {
             match self.incoming[0] & 0x0f {
                 0x9 => push(&mut self.outgoing, PONG, &payload),
                 0x8 => self.stream.extend_from_slice(b"</stream:stream>"),
-                _ if payload.starts_with(b"<open") => self.stream.extend_from_slice(b"<stream:stream>"),
-                _ if payload.starts_with(b"<close") => self.stream.extend_from_slice(b"</stream:stream>"),
+                _ if payload.starts_with(b"<open") => {
+                    self.stream.extend_from_slice(b"<stream:stream>")
+                }
+                _ if payload.starts_with(b"<close") => {
+                    self.stream.extend_from_slice(b"</stream:stream>")
+                }
                 _ => self.stream.extend_from_slice(&payload),
             }
             self.incoming.drain(..head + payload.len());
@@ -105,14 +111,23 @@ impl WebSocket {
 
     /// Writes a stream, each of its elements in a frame.
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let Self { written, outgoing, domain, .. } = self;
+        let Self {
+            written,
+            outgoing,
+            domain,
+            ..
+        } = self;
         written.feed(bytes, |frame| match frame {
             Frame::Header(_) => {
                 let open = format!("<open xmlns='{FRAMING}' to='{domain}' version='1.0'/>");
                 push(outgoing, TEXT, open.as_bytes());
             }
             Frame::Stanza(stanza) => push(outgoing, TEXT, &with_namespace(stanza)),
-            Frame::End => push(outgoing, TEXT, format!("<close xmlns='{FRAMING}'/>").as_bytes()),
+            Frame::End => push(
+                outgoing,
+                TEXT,
+                format!("<close xmlns='{FRAMING}'/>").as_bytes(),
+            ),
         });
         self.flush()?;
         Ok(bytes.len())
@@ -133,19 +148,31 @@ impl WebSocket {
 
 /// Adds the namespace that an element needs in its own frame (RFC 7395 §3.3.3).
 fn with_namespace(stanza: &[u8]) -> Vec<u8> {
-    let tag = stanza.iter().position(|byte| *byte == b'>').unwrap_or(stanza.len());
+    let tag = stanza
+        .iter()
+        .position(|byte| *byte == b'>')
+        .unwrap_or(stanza.len());
     if find(&stanza[..tag], b" xmlns=").is_some() {
         return stanza.to_vec();
     }
-    let name = stanza.iter().position(|byte| matches!(byte, b' ' | b'/' | b'>')).unwrap_or(tag);
+    let name = stanza
+        .iter()
+        .position(|byte| matches!(byte, b' ' | b'/' | b'>'))
+        .unwrap_or(tag);
     [&stanza[..name], b" xmlns='jabber:client'", &stanza[name..]].concat()
 }
 
 /// The length of the head, and the place of the payload of the first frame, if it is whole.
 fn frame(bytes: &[u8]) -> Option<(usize, std::ops::Range<usize>)> {
     let (head, length) = match *bytes.get(1)? {
-        126 => (4, usize::from(u16::from_be_bytes(bytes.get(2..4)?.try_into().ok()?))),
-        127 => (10, usize::try_from(u64::from_be_bytes(bytes.get(2..10)?.try_into().ok()?)).ok()?),
+        126 => (
+            4,
+            usize::from(u16::from_be_bytes(bytes.get(2..4)?.try_into().ok()?)),
+        ),
+        127 => (
+            10,
+            usize::try_from(u64::from_be_bytes(bytes.get(2..10)?.try_into().ok()?)).ok()?,
+        ),
         length => (2, usize::from(length)),
     };
     (bytes.len() >= head + length).then(|| (head, head..head + length))
@@ -175,8 +202,14 @@ mod tests {
 
     #[test]
     fn an_element_stands_alone() {
-        assert_eq!(with_namespace(b"<presence/>"), b"<presence xmlns='jabber:client'/>");
-        assert_eq!(with_namespace(b"<r xmlns='urn:xmpp:sm:3'/>"), b"<r xmlns='urn:xmpp:sm:3'/>");
+        assert_eq!(
+            with_namespace(b"<presence/>"),
+            b"<presence xmlns='jabber:client'/>"
+        );
+        assert_eq!(
+            with_namespace(b"<r xmlns='urn:xmpp:sm:3'/>"),
+            b"<r xmlns='urn:xmpp:sm:3'/>"
+        );
         assert_eq!(
             with_namespace(b"<iq id='1'><ping xmlns='p'/></iq>"),
             b"<iq xmlns='jabber:client' id='1'><ping xmlns='p'/></iq>"

@@ -38,13 +38,15 @@ impl Default for Latency {
 impl Latency {
     /// Adds a measurement. Times above one minute count as one minute.
     pub fn add(&mut self, time: Duration) {
-        self.0.saturating_record(u64::try_from(time.as_micros()).unwrap_or(MICROS_MAX).max(1));
+        self.0
+            .saturating_record(u64::try_from(time.as_micros()).unwrap_or(MICROS_MAX).max(1));
     }
 
     /// Merges the recorded values of another distribution.
     pub fn add_recorded(&mut self, recorded: &[(u64, u64)]) {
         for (micros, count) in recorded {
-            self.0.saturating_record_n(*micros, u32::try_from(*count).unwrap_or(u32::MAX));
+            self.0
+                .saturating_record_n(*micros, u32::try_from(*count).unwrap_or(u32::MAX));
         }
     }
 
@@ -52,7 +54,9 @@ impl Latency {
     #[must_use]
     pub fn recorded(&self) -> Vec<(u64, u64)> {
         let recorded = self.0.iter_recorded();
-        recorded.map(|step| (step.value_iterated_to(), step.count_at_value().into())).collect()
+        recorded
+            .map(|step| (step.value_iterated_to(), step.count_at_value().into()))
+            .collect()
     }
 
     /// The percentiles.
@@ -80,7 +84,10 @@ mod tests {
         let mut latency = Latency::default();
         (1..=1000).for_each(|n| latency.add(Duration::from_micros(n * 10)));
         let found = latency.percentiles();
-        assert!((found.p50 - 5.0).abs() < 0.02 && (found.p99 - 9.9).abs() < 0.02, "{found:?}");
+        assert!(
+            (found.p50 - 5.0).abs() < 0.02 && (found.p99 - 9.9).abs() < 0.02,
+            "{found:?}"
+        );
         assert_eq!(found.count, 1000);
     }
 }

@@ -72,6 +72,13 @@ mod tests {
         for number in [0, 1, 3, 2, 2, 6] {
             order.see(number);
         }
-        assert_eq!(order.faults(8), SequenceErrors { lost: 3, doubled: 1, reordered: 1 });
+        assert_eq!(
+            order.faults(8),
+            SequenceErrors {
+                lost: 3,
+                doubled: 1,
+                reordered: 1
+            }
+        );
     }
 }

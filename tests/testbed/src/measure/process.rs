@@ -84,14 +84,27 @@ impl Processes {
             let text = fs::read_to_string(task.path().join("stat")).ok()?;
             let (head, fields) = text.rsplit_once(") ")?;
             let (id, name) = head.split_once(" (")?;
-            let ticks: u64 = fields.split(' ').skip(11).take(2).flat_map(str::parse::<u64>).sum();
+            let ticks: u64 = fields
+                .split(' ')
+                .skip(11)
+                .take(2)
+                .flat_map(str::parse::<u64>)
+                .sum();
             Some((
                 (pid, id.parse::<u32>().ok()?, name.to_owned()),
                 Duration::from_millis(ticks * 1000 / TICKS),
             ))
         };
-        let tasks = |pid: u32| fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-        self.family().into_iter().flat_map(|pid| tasks(pid).filter_map(move |task| read(pid, task))).collect()
+        let tasks = |pid: u32| {
+            fs::read_dir(format!("/proc/{pid}/task"))
+                .into_iter()
+                .flatten()
+                .flatten()
+        };
+        self.family()
+            .into_iter()
+            .flat_map(|pid| tasks(pid).filter_map(move |task| read(pid, task)))
+            .collect()
     }
 
     /// The present memory of the processes.
@@ -99,7 +112,8 @@ impl Processes {
     pub fn memory(&self) -> Memory {
         let mut memory = Memory::default();
         for pid in self.family() {
-            let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
+            let rollup =
+                fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
             let field = |name: &str| {
                 let value = rollup.lines().find_map(|line| line.strip_prefix(name));
                 value
@@ -116,7 +130,10 @@ impl Processes {
     pub(crate) fn family(&self) -> BTreeSet<u32> {
         let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
         for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-            if let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok())
+            if let Some(pid) = entry
+                .file_name()
+                .to_str()
+                .and_then(|name| name.parse().ok())
                 && let Some(parent) = stat(pid).and_then(|fields| fields.get(1)?.parse().ok())
             {
                 children.entry(parent).or_default().push(pid);
@@ -142,7 +159,11 @@ pub fn own_cpu() -> Duration {
 /// utime, stime, cutime and cstime.
 fn cpu_ticks(pid: u32) -> Option<u64> {
     let fields = stat(pid)?;
-    fields.get(11..15)?.iter().map(|field| field.parse::<u64>().ok()).sum()
+    fields
+        .get(11..15)?
+        .iter()
+        .map(|field| field.parse::<u64>().ok())
+        .sum()
 }
 
 /// The fields of /proc/PID/stat from the state on: a name may hold spaces and parentheses.
@@ -160,19 +181,33 @@ mod tests {
     fn this_process_has_memory_and_uses_time() {
         let own = Processes::new(vec![std::process::id()]);
         let memory = own.memory();
-        assert!(memory.rss_kib > 0 && memory.pss_kib <= memory.rss_kib, "{memory:?}");
+        assert!(
+            memory.rss_kib > 0 && memory.pss_kib <= memory.rss_kib,
+            "{memory:?}"
+        );
         let (begin, mut sum) = (own.cpu(), 0u64);
         while own.cpu() < begin + Duration::from_millis(20) {
             sum = (0..100_000u64).fold(sum, |sum, n| sum.wrapping_mul(31).wrapping_add(n));
         }
         assert!(own_cpu() > begin, "{sum}");
-        assert!(own.threads().keys().any(|(pid, id, _)| *pid == std::process::id() && pid == id));
+        assert!(
+            own.threads()
+                .keys()
+                .any(|(pid, id, _)| *pid == std::process::id() && pid == id)
+        );
     }
 
     #[test]
     fn children_are_of_the_family() {
-        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
-        assert!(Processes::new(vec![std::process::id()]).family().contains(&child.id()));
+        let mut child = std::process::Command::new("sleep")
+            .arg("60")
+            .spawn()
+            .unwrap();
+        assert!(
+            Processes::new(vec![std::process::id()])
+                .family()
+                .contains(&child.id())
+        );
         child.kill().unwrap();
         child.wait().unwrap();
     }

@@ -9,10 +9,13 @@ const READS_MAX: usize = 5;
 
 /// The index of the process that owns the socket with this local address.
 pub(super) fn find(local: SocketAddr, pids: &[Option<u32>]) -> Option<usize> {
-    let SocketAddr::V4(local) = local else { return None };
+    let SocketAddr::V4(local) = local else {
+        return None;
+    };
     let inode = (0..READS_MAX).find_map(|_| inode(local))?;
     let wanted = format!("socket:[{inode}]");
-    pids.iter().position(|pid| pid.is_some_and(|pid| holds(pid, &wanted)))
+    pids.iter()
+        .position(|pid| pid.is_some_and(|pid| holds(pid, &wanted)))
 }
 
 fn inode(local: SocketAddrV4) -> Option<String> {
@@ -29,12 +32,20 @@ fn inode(local: SocketAddrV4) -> Option<String> {
 /// Formats an address as in `/proc/net/tcp`, in native byte order.
 fn shown(address: SocketAddrV4) -> String {
     let ip: Ipv4Addr = *address.ip();
-    format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), address.port())
+    format!(
+        "{:08X}:{:04X}",
+        u32::from_ne_bytes(ip.octets()),
+        address.port()
+    )
 }
 
 fn holds(pid: u32, wanted: &str) -> bool {
-    let Ok(entries) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-    entries.flatten().any(|entry| fs::read_link(entry.path()).is_ok_and(|link| link.as_os_str() == wanted))
+    let Ok(entries) = fs::read_dir(format!("/proc/{pid}/fd")) else {
+        return false;
+    };
+    entries
+        .flatten()
+        .any(|entry| fs::read_link(entry.path()).is_ok_and(|link| link.as_os_str() == wanted))
 }
 
 #[cfg(test)]

@@ -28,7 +28,10 @@ impl GossipProxy {
                 Ok(Arc::new(UdpSocket::from_std(socket)?))
             })
             .collect();
-        Ok(Self { real: ends.iter().map(|ends| ends.gossip).collect(), sockets: sockets?.into() })
+        Ok(Self {
+            real: ends.iter().map(|ends| ends.gossip).collect(),
+            sockets: sockets?.into(),
+        })
     }
 
     /// Forwards datagrams to one node.
@@ -40,7 +43,9 @@ impl GossipProxy {
                 tokio::task::yield_now().await;
                 continue;
             };
-            let Some(from) = self.real.iter().position(|real| *real == from) else { continue };
+            let Some(from) = self.real.iter().position(|real| *real == from) else {
+                continue;
+            };
             let link_state = state.borrow().flow(from, to);
             let (socket, real) = (self.sockets[from].clone(), self.real[to]);
             match link_state {

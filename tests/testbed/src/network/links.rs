@@ -27,7 +27,11 @@ impl LinkProxy {
     pub(super) async fn serve(self, mut state: watch::Receiver<State>) {
         let mut connections = JoinSet::new();
         loop {
-            if state.wait_for(|state| state.listening[self.node]).await.is_err() {
+            if state
+                .wait_for(|state| state.listening[self.node])
+                .await
+                .is_err()
+            {
                 return;
             }
             // Its address may be in use for a moment by a connection that has just ended.
@@ -68,7 +72,9 @@ async fn join(
     if wait_until_open(&mut state, dialer, dialed).await.is_none() {
         return;
     }
-    let Ok(far) = TcpStream::connect(ends.link).await else { return };
+    let Ok(far) = TcpStream::connect(ends.link).await else {
+        return;
+    };
     if near.set_nodelay(true).is_err() || far.set_nodelay(true).is_err() {
         return;
     }
@@ -92,7 +98,11 @@ async fn pass(
     let stream = state.borrow().add_stream(from, to);
     loop {
         let read = input.read(&mut chunk).await;
-        if state.wait_for(|state| !state.is_stalled(&stream)).await.is_err() {
+        if state
+            .wait_for(|state| !state.is_stalled(&stream))
+            .await
+            .is_err()
+        {
             return;
         }
 
@@ -103,7 +113,9 @@ async fn pass(
         };
         stream.bytes.fetch_add(length, Ordering::Relaxed);
 
-        let Some(late) = wait_until_open(&mut state, from, to).await else { return };
+        let Some(late) = wait_until_open(&mut state, from, to).await else {
+            return;
+        };
         if !late.is_zero() {
             tokio::time::sleep(late).await;
         }

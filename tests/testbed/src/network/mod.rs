@@ -68,7 +68,11 @@ impl State {
     }
 
     fn add_stream(&self, from: usize, to: usize) -> Arc<Stream> {
-        let stream = Arc::new(Stream { from, to, bytes: AtomicUsize::new(0) });
+        let stream = Arc::new(Stream {
+            from,
+            to,
+            bytes: AtomicUsize::new(0),
+        });
         let mut streams = self.streams.lock().expect("the lock is not poisoned");
         streams.retain(|it| it.strong_count() > 0);
         streams.push(Arc::downgrade(&stream));
@@ -76,7 +80,9 @@ impl State {
     }
 
     fn is_stalled(&self, stream: &Arc<Stream>) -> bool {
-        self.stalled.as_ref().is_some_and(|it| Arc::ptr_eq(it, stream))
+        self.stalled
+            .as_ref()
+            .is_some_and(|it| Arc::ptr_eq(it, stream))
     }
 }
 
@@ -110,17 +116,28 @@ impl Network {
             let _inside = thread.runtime.enter();
             let exchange = gossip::GossipProxy::bind(ends).context("the gossip wires")?;
             for (node, ends) in ends.iter().enumerate() {
-                thread.runtime.spawn(exchange.clone().serve(node, state.subscribe()));
-                let front = links::LinkProxy { node, ends: *ends, pids: pids.clone() };
+                thread
+                    .runtime
+                    .spawn(exchange.clone().serve(node, state.subscribe()));
+                let front = links::LinkProxy {
+                    node,
+                    ends: *ends,
+                    pids: pids.clone(),
+                };
                 thread.runtime.spawn(front.serve(state.subscribe()));
             }
         }
-        Ok(Self { state, pids, _thread: thread })
+        Ok(Self {
+            state,
+            pids,
+            _thread: thread,
+        })
     }
 
     /// Changes one direction.
     pub fn set(&self, from: usize, to: usize, link_state: LinkState) {
-        self.state.send_modify(|state| state.flows[from][to] = link_state);
+        self.state
+            .send_modify(|state| state.flows[from][to] = link_state);
     }
 
     /// Holds one direction of the connection that has carried the most bytes. Under load, that connection carries the
@@ -129,13 +146,23 @@ impl Network {
     /// # Errors
     /// The nodes have no connection.
     pub fn stall_messages(&self, from: usize, to: usize) -> anyhow::Result<()> {
-        let streams = self.state.borrow().streams.lock().expect("the lock is not poisoned").clone();
-        let between = streams.iter().filter_map(Weak::upgrade).filter(|it| (it.from, it.to) == (from, to));
+        let streams = self
+            .state
+            .borrow()
+            .streams
+            .lock()
+            .expect("the lock is not poisoned")
+            .clone();
+        let between = streams
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|it| (it.from, it.to) == (from, to));
         let busiest = between
             .max_by_key(|it| it.bytes.load(Ordering::Relaxed))
             .context("the nodes have no connection")?;
 
-        self.state.send_modify(|state| state.stalled = Some(busiest));
+        self.state
+            .send_modify(|state| state.stalled = Some(busiest));
         Ok(())
     }
 
@@ -143,20 +170,32 @@ impl Network {
     pub fn heal(&self) {
         self.state.send_modify(|state| {
             state.stalled = None;
-            state.flows.iter_mut().flatten().for_each(|link_state| *link_state = LinkState::Open)
+            state
+                .flows
+                .iter_mut()
+                .flatten()
+                .for_each(|link_state| *link_state = LinkState::Open)
         });
     }
 
     /// Sets the process id of a node. The proxy of a node without a process refuses connections.
     pub fn process(&self, node: usize, pid: Option<u32>) {
         self.pids.lock().expect("the lock is not poisoned")[node] = pid;
-        self.state.send_modify(|state| state.listening[node] = pid.is_some());
+        self.state
+            .send_modify(|state| state.listening[node] = pid.is_some());
     }
 }
 
 /// Waits until a direction is not held, and returns its delay.
-async fn wait_until_open(state: &mut watch::Receiver<State>, from: usize, to: usize) -> Option<Duration> {
-    let state = state.wait_for(|state| state.flow(from, to) != LinkState::Held).await.ok()?;
+async fn wait_until_open(
+    state: &mut watch::Receiver<State>,
+    from: usize,
+    to: usize,
+) -> Option<Duration> {
+    let state = state
+        .wait_for(|state| state.flow(from, to) != LinkState::Held)
+        .await
+        .ok()?;
     match state.flow(from, to) {
         LinkState::Slow(late) => Some(late),
         LinkState::Open | LinkState::Held => Some(Duration::ZERO),

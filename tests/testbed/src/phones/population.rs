@@ -36,46 +36,72 @@ impl Population {
     /// # Errors
     /// The number is below four, or the users do not fill their rooms.
     pub fn new(accounts: Accounts, conference: String, users: usize) -> anyhow::Result<Self> {
-        let fills_rooms = (4..MEMBERS).contains(&users) || users > 0 && users.is_multiple_of(MEMBERS);
+        let fills_rooms =
+            (4..MEMBERS).contains(&users) || users > 0 && users.is_multiple_of(MEMBERS);
         ensure!(
             fills_rooms,
             "the number of users must be at least 4, and from {MEMBERS} on a multiple of {MEMBERS}"
         );
-        let group = if users.is_multiple_of(GROUP_USERS) { GROUP_USERS } else { users };
+        let group = if users.is_multiple_of(GROUP_USERS) {
+            GROUP_USERS
+        } else {
+            users
+        };
         let (mut order, mut rng): (Vec<_>, _) = ((0..group).collect(), StdRng::seed_from_u64(1));
         let mut rooms: Vec<Vec<usize>> = Vec::new();
         for _ in 0..ROOMS {
             order.shuffle(&mut rng);
             rooms.extend(order.chunks(MEMBERS).map(<[usize]>::to_vec));
         }
-        let of_group =
-            |first: usize| rooms.iter().map(move |room| room.iter().map(|it| first + it).collect::<Vec<_>>());
+        let of_group = |first: usize| {
+            rooms
+                .iter()
+                .map(move |room| room.iter().map(|it| first + it).collect::<Vec<_>>())
+        };
         let rooms = (0..users).step_by(group).flat_map(of_group).collect();
-        Ok(Self { accounts, conference, rooms, users, group })
+        Ok(Self {
+            accounts,
+            conference,
+            rooms,
+            users,
+            group,
+        })
     }
 
     /// The contacts of a user: the neighbours in a ring of the group, in turn a later and an earlier one.
     pub fn contacts(&self, user: usize) -> Vec<usize> {
         let (first, group) = (user - user % self.group, self.group);
-        let both_sides =
-            |distance: usize| [user + distance, user + group - distance].map(|it| first + it % group);
-        (1..=CONTACTS.min(group - 1) / 2).flat_map(both_sides).collect()
+        let both_sides = |distance: usize| {
+            [user + distance, user + group - distance].map(|it| first + it % group)
+        };
+        (1..=CONTACTS.min(group - 1) / 2)
+            .flat_map(both_sides)
+            .collect()
     }
 
     /// The numbers of a user's rooms.
     pub fn rooms_of(&self, user: usize) -> Vec<usize> {
-        (0..self.rooms.len()).filter(|room| self.rooms[*room].contains(&user)).collect()
+        (0..self.rooms.len())
+            .filter(|room| self.rooms[*room].contains(&user))
+            .collect()
     }
 
     /// The address of a room. The numbers of a group's rooms begin at that of its first account.
     pub fn room(&self, room: usize) -> String {
         let each = ROOMS * self.group.div_ceil(MEMBERS);
-        format!("room{}@{}", self.accounts.first + room / each * self.group + room % each, self.conference)
+        format!(
+            "room{}@{}",
+            self.accounts.first + room / each * self.group + room % each,
+            self.conference
+        )
     }
 
     /// The account and the resource of a device.
     pub fn account(&self, device: ClientId) -> Account {
-        Account { resource: application(device).into(), ..self.accounts.account(device / 2) }
+        Account {
+            resource: application(device).into(),
+            ..self.accounts.account(device / 2)
+        }
     }
 }
 
@@ -109,17 +135,26 @@ mod tests {
             let population = Population::new(Accounts::default(), String::new(), users).unwrap();
             assert!(population.rooms.iter().all(|room| room.len() == members));
             for user in 0..users {
-                let known: std::collections::BTreeSet<_> = population.contacts(user).into_iter().collect();
-                assert_eq!((known.len(), population.rooms_of(user).len()), (contacts, ROOMS));
+                let known: std::collections::BTreeSet<_> =
+                    population.contacts(user).into_iter().collect();
+                assert_eq!(
+                    (known.len(), population.rooms_of(user).len()),
+                    (contacts, ROOMS)
+                );
                 assert!(
-                    known.iter().all(|other| *other != user && population.contacts(*other).contains(&user))
+                    known
+                        .iter()
+                        .all(|other| *other != user && population.contacts(*other).contains(&user))
                 );
             }
         }
         assert!(
-            [0, 3, 30]
-                .iter()
-                .all(|users| Population::new(Accounts::default(), String::new(), *users).is_err())
+            [0, 3, 30].iter().all(|users| Population::new(
+                Accounts::default(),
+                String::new(),
+                *users
+            )
+            .is_err())
         );
     }
 }

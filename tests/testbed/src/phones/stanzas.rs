@@ -59,7 +59,10 @@ impl Part {
     pub fn find(stanza: &str) -> Option<(Self, usize)> {
         stanza.split("use-").skip(1).find_map(|id| {
             let (part, number) = id.split(['\'', '"']).next()?.split_once('-')?;
-            Some((*Self::ALL.get(part.parse::<usize>().ok()?)?, number.parse().ok()?))
+            Some((
+                *Self::ALL.get(part.parse::<usize>().ok()?)?,
+                number.parse().ok()?,
+            ))
         })
     }
 }
@@ -97,7 +100,12 @@ pub type Expected = (&'static str, usize);
 pub type Script = Vec<Vec<Action>>;
 
 fn request(kind: &'static str, to: &str, payload: String) -> Action {
-    Action::Request { kind, to: to.into(), payload, expected: None }
+    Action::Request {
+        kind,
+        to: to.into(),
+        payload,
+        expected: None,
+    }
 }
 
 fn query(to: &str, namespace: &str) -> Action {
@@ -105,7 +113,11 @@ fn query(to: &str, namespace: &str) -> Action {
 }
 
 fn ping(population: &Population) -> Action {
-    request("get", &population.accounts.domain, "<ping xmlns='urn:xmpp:ping'/>".into())
+    request(
+        "get",
+        &population.accounts.domain,
+        "<ping xmlns='urn:xmpp:ping'/>".into(),
+    )
 }
 
 fn pubsub(inner: &str) -> String {
@@ -113,7 +125,9 @@ fn pubsub(inner: &str) -> String {
 }
 
 fn form(kind: &str, fields: &[(&str, &str)]) -> String {
-    let field = |(name, value): &(&str, &str)| format!("<field var='{name}'><value>{value}</value></field>");
+    let field = |(name, value): &(&str, &str)| {
+        format!("<field var='{name}'><value>{value}</value></field>")
+    };
     let fields: Vec<_> = fields.iter().map(field).collect();
     format!(
         "<x xmlns='jabber:x:data' type='submit'><field var='FORM_TYPE' type='hidden'><value>{kind}</value></field>{}</x>",
@@ -125,7 +139,9 @@ fn publish(node: &str, item: &str, content: &str, options: &str) -> Action {
     request(
         "set",
         "",
-        pubsub(&format!("<publish node='{node}'><item id='{item}'>{content}</item></publish>{options}")),
+        pubsub(&format!(
+            "<publish node='{node}'><item id='{item}'>{content}</item></publish>{options}"
+        )),
     )
 }
 
@@ -159,42 +175,77 @@ fn join(population: &Population, device: ClientId, room: usize, capabilities: &s
 
 /// Makes a room persistent.
 fn configure(population: &Population, room: usize) -> Action {
-    let settings = [("muc#roomconfig_persistentroom", "1"), ("muc#roomconfig_whois", "anyone")];
-    let settings =
-        format!("<query xmlns='{MUC}#owner'>{}</query>", form(&format!("{MUC}#roomconfig"), &settings));
+    let settings = [
+        ("muc#roomconfig_persistentroom", "1"),
+        ("muc#roomconfig_whois", "anyone"),
+    ];
+    let settings = format!(
+        "<query xmlns='{MUC}#owner'>{}</query>",
+        form(&format!("{MUC}#roomconfig"), &settings)
+    );
     request("set", &population.room(room), settings)
 }
 
 /// Reads the newest 20 messages of an archive.
 fn catch_up(archive: &str) -> Action {
     let page = "<set xmlns='http://jabber.org/protocol/rsm'><max>20</max><before/></set>";
-    request("set", archive, format!("<query xmlns='urn:xmpp:mam:2'>{page}</query>"))
+    request(
+        "set",
+        archive,
+        format!("<query xmlns='urn:xmpp:mam:2'>{page}</query>"),
+    )
 }
 
 /// Publishes OMEMO keys, an avatar, a nickname and bookmarks, and creates the user's own rooms.
 pub fn first_use(population: &Population, device: ClientId) -> Script {
     let (user, name) = (device / 2, population.account(device).name);
-    let public = form(&format!("{PUBSUB}#publish-options"), &[("pubsub#access_model", "open")]);
+    let public = form(
+        &format!("{PUBSUB}#publish-options"),
+        &[("pubsub#access_model", "open")],
+    );
     let public = format!("<publish-options>{public}</publish-options>");
     let mut actions = Vec::new();
     for number in 1..=2 {
         let key = |id| format!("<preKeyPublic preKeyId='{id}'>{}</preKeyPublic>", noise(42));
         let keys: Vec<_> = (0..100).map(key).collect();
-        let bundle = format!("<bundle xmlns='{OMEMO}'><prekeys>{}</prekeys></bundle>", keys.concat());
-        actions.push(publish(&format!("{OMEMO}.bundles:{number}"), "current", &bundle, &public));
+        let bundle = format!(
+            "<bundle xmlns='{OMEMO}'><prekeys>{}</prekeys></bundle>",
+            keys.concat()
+        );
+        actions.push(publish(
+            &format!("{OMEMO}.bundles:{number}"),
+            "current",
+            &bundle,
+            &public,
+        ));
     }
     let devices = format!("<list xmlns='{OMEMO}'><device id='1'/><device id='2'/></list>");
-    actions.push(publish(&format!("{OMEMO}.devicelist"), "current", &devices, &public));
+    actions.push(publish(
+        &format!("{OMEMO}.devicelist"),
+        "current",
+        &devices,
+        &public,
+    ));
 
     let picture = random_bytes(AVATAR_BYTES);
     let hash = HEXLOWER.encode(&sha1(&picture));
     let info = format!("<info id='{hash}' bytes='{AVATAR_BYTES}' type='image/png'/>");
     for (element, node, item, content) in [
-        ("data", "urn:xmpp:avatar:data", hash.as_str(), &STANDARD.encode(&picture)),
+        (
+            "data",
+            "urn:xmpp:avatar:data",
+            hash.as_str(),
+            &STANDARD.encode(&picture),
+        ),
         ("metadata", "urn:xmpp:avatar:metadata", &hash, &info),
         ("nick", "http://jabber.org/protocol/nick", "current", &name),
     ] {
-        actions.push(publish(node, item, &format!("<{element} xmlns='{node}'>{content}</{element}>"), ""));
+        actions.push(publish(
+            node,
+            item,
+            &format!("<{element} xmlns='{node}'>{content}</{element}>"),
+            "",
+        ));
     }
 
     // ejabberd 23.01 does not accept these settings as options of a publication.
@@ -207,25 +258,43 @@ pub fn first_use(population: &Population, device: ClientId) -> Script {
     actions.push(request(
         "set",
         "",
-        pubsub(&format!("<create node='{BOOKMARKS}'/><configure>{private}</configure>")),
+        pubsub(&format!(
+            "<create node='{BOOKMARKS}'/><configure>{private}</configure>"
+        )),
     ));
     let bookmark =
         format!("<conference xmlns='{BOOKMARKS}' autojoin='true'><nick>{name}</nick></conference>");
     for room in population.rooms_of(user) {
         actions.push(publish(BOOKMARKS, &population.room(room), &bookmark, ""));
     }
-    actions.into_iter().map(|action| vec![action]).chain(create_rooms(population, device)).collect()
+    actions
+        .into_iter()
+        .map(|action| vec![action])
+        .chain(create_rooms(population, device))
+        .collect()
 }
 
 /// One of the three rounds in which users become contacts: a request, its approval with a request in return, and the second
 /// approval. Only one of two users acts in a round, because ejabberd can lose one of two concurrent changes of a roster item.
 pub fn subscriptions(population: &Population, device: ClientId, round: usize) -> Script {
-    let kinds: &[&str] = [&["subscribe"][..], &["subscribed", "subscribe"], &["subscribed"]][round];
+    let kinds: &[&str] = [
+        &["subscribe"][..],
+        &["subscribed", "subscribe"],
+        &["subscribed"],
+    ][round];
     let mut actions = Vec::new();
-    for contact in population.contacts(device / 2).into_iter().skip(round % 2).step_by(2) {
+    for contact in population
+        .contacts(device / 2)
+        .into_iter()
+        .skip(round % 2)
+        .step_by(2)
+    {
         let to = population.accounts.bare(contact);
-        actions
-            .extend(kinds.iter().map(|kind| Action::Stanza(format!("<presence type='{kind}' to='{to}'/>"))));
+        actions.extend(
+            kinds
+                .iter()
+                .map(|kind| Action::Stanza(format!("<presence type='{kind}' to='{to}'/>"))),
+        );
     }
     actions.push(ping(population));
     vec![actions]
@@ -235,13 +304,21 @@ pub fn subscriptions(population: &Population, device: ClientId, round: usize) ->
 pub fn login(population: &Population, device: ClientId) -> Script {
     let (user, domain) = (device / 2, &population.accounts.domain);
     let (rooms, capabilities) = (population.rooms_of(user), capabilities(device));
-    let checked = |payload, expected| Action::Request { kind: "get", to: String::new(), payload, expected };
+    let checked = |payload, expected| Action::Request {
+        kind: "get",
+        to: String::new(),
+        payload,
+        expected,
+    };
     let session = vec![
         checked(
             "<query xmlns='jabber:iq:roster' ver=''/>".into(),
             Some(("both", population.contacts(user).len())),
         ),
-        checked(pubsub(&format!("<items node='{BOOKMARKS}'/>")), Some(("<conference", ROOMS))),
+        checked(
+            pubsub(&format!("<items node='{BOOKMARKS}'/>")),
+            Some(("<conference", ROOMS)),
+        ),
         query(domain, INFO),
         query(&population.accounts.bare(user), INFO),
         query(domain, "http://jabber.org/protocol/disco#items"),
@@ -251,15 +328,31 @@ pub fn login(population: &Population, device: ClientId) -> Script {
     let mut online = vec![
         Action::Stanza(format!("<presence>{capabilities}</presence>")),
         catch_up(""),
-        checked(pubsub(&format!("<items node='{OMEMO}.bundles:1'/>")), Some(("<bundle", 1))),
+        checked(
+            pubsub(&format!("<items node='{OMEMO}.bundles:1'/>")),
+            Some(("<bundle", 1)),
+        ),
     ];
-    online.extend(rooms.iter().map(|room| query(&population.room(*room), INFO)));
+    online.extend(
+        rooms
+            .iter()
+            .map(|room| query(&population.room(*room), INFO)),
+    );
     vec![
         session,
         online,
-        rooms.iter().map(|room| join(population, device, *room, &capabilities)).collect(),
-        rooms.iter().map(|room| catch_up(&population.room(*room))).collect(),
-        is_phone(device).then_some(Action::Nonza(INACTIVE)).into_iter().collect(),
+        rooms
+            .iter()
+            .map(|room| join(population, device, *room, &capabilities))
+            .collect(),
+        rooms
+            .iter()
+            .map(|room| catch_up(&population.room(*room)))
+            .collect(),
+        is_phone(device)
+            .then_some(Action::Nonza(INACTIVE))
+            .into_iter()
+            .collect(),
     ]
 }
 
@@ -267,18 +360,36 @@ pub fn login(population: &Population, device: ClientId) -> Script {
 pub fn short_login(population: &Population, device: ClientId) -> Script {
     let carbons = request("set", "", "<enable xmlns='urn:xmpp:carbons:2'/>".into());
     vec![
-        vec![query("", "jabber:iq:roster"), carbons, Action::Stanza("<presence/>".into())],
-        population.rooms_of(device / 2).into_iter().map(|room| join(population, device, room, "")).collect(),
-        is_phone(device).then_some(Action::Nonza(INACTIVE)).into_iter().collect(),
+        vec![
+            query("", "jabber:iq:roster"),
+            carbons,
+            Action::Stanza("<presence/>".into()),
+        ],
+        population
+            .rooms_of(device / 2)
+            .into_iter()
+            .map(|room| join(population, device, room, ""))
+            .collect(),
+        is_phone(device)
+            .then_some(Action::Nonza(INACTIVE))
+            .into_iter()
+            .collect(),
     ]
 }
 
 /// Creates the user's own rooms.
 pub fn create_rooms(population: &Population, device: ClientId) -> Script {
-    let own =
-        population.rooms_of(device / 2).into_iter().filter(|room| population.rooms[*room][0] == device / 2);
-    own.flat_map(|room| [vec![join(population, device, room, "")], vec![configure(population, room)]])
-        .collect()
+    let own = population
+        .rooms_of(device / 2)
+        .into_iter()
+        .filter(|room| population.rooms[*room][0] == device / 2);
+    own.flat_map(|room| {
+        [
+            vec![join(population, device, room, "")],
+            vec![configure(population, room)],
+        ]
+    })
+    .collect()
 }
 
 /// Registers at a push service (XEP-0357), and joins the user's rooms.
@@ -286,8 +397,15 @@ pub fn register_for_push(population: &Population, device: ClientId, service: &st
     let name = population.account(device).name;
     let enable = format!("<enable xmlns='urn:xmpp:push:0' jid='{service}' node='{name}'/>");
     vec![
-        vec![Action::Stanza("<presence/>".into()), request("set", "", enable)],
-        population.rooms_of(device / 2).into_iter().map(|room| join(population, device, room, "")).collect(),
+        vec![
+            Action::Stanza("<presence/>".into()),
+            request("set", "", enable),
+        ],
+        population
+            .rooms_of(device / 2)
+            .into_iter()
+            .map(|room| join(population, device, room, ""))
+            .collect(),
     ]
 }
 
@@ -295,7 +413,10 @@ pub fn register_for_push(population: &Population, device: ClientId, service: &st
 pub fn visit(room: &str) -> Script {
     let presence = format!("<presence to='{room}/guest'><x xmlns='{MUC}'/></presence>");
     vec![
-        vec![Action::Join { room: room.into(), presence }],
+        vec![Action::Join {
+            room: room.into(),
+            presence,
+        }],
         vec![Action::Stanza(groupchat(room, 0)), query(room, INFO)],
     ]
 }
@@ -303,7 +424,10 @@ pub fn visit(room: &str) -> Script {
 /// Makes a phone active for a moment, so that it gets the stanzas that the server has held back (XEP-0352).
 pub fn wake(population: &Population, _: ClientId) -> Script {
     vec![
-        vec![Action::Nonza("<active xmlns='urn:xmpp:csi:0'/>"), ping(population)],
+        vec![
+            Action::Nonza("<active xmlns='urn:xmpp:csi:0'/>"),
+            ping(population),
+        ],
         vec![Action::Nonza(INACTIVE)],
     ]
 }
@@ -317,7 +441,8 @@ pub fn answer(device: ClientId, request: &str) -> String {
         format!("<query xmlns='{INFO}' node='{node}'><identity category='client' type='pc' name='{name}'/>{features}</query>")
     });
     let id = attribute(request.as_bytes(), "id").unwrap_or_default();
-    let to = attribute(request.as_bytes(), "from").map_or_else(String::new, |from| format!(" to='{from}'"));
+    let to = attribute(request.as_bytes(), "from")
+        .map_or_else(String::new, |from| format!(" to='{from}'"));
     format!("<iq type='result' id='{id}'{to}>{payload}</iq>")
 }
 
@@ -331,7 +456,10 @@ fn message(kind: &str, to: &str, number: usize, more: &str) -> String {
 
 /// A new status for all contacts, with the capabilities of the device if one is given.
 pub fn status(device: Option<ClientId>, number: usize) -> String {
-    format!("<presence><status>{number}</status>{}</presence>", device.map(capabilities).unwrap_or_default())
+    format!(
+        "<presence><status>{number}</status>{}</presence>",
+        device.map(capabilities).unwrap_or_default()
+    )
 }
 
 /// The chat state before a chat message.
@@ -344,7 +472,9 @@ pub fn typing(to: &str, number: usize) -> String {
 
 /// A chat message that is encrypted for three devices.
 pub fn chat(to: &str, number: usize) -> String {
-    let keys = [0, 1, 2].map(|device| format!("<key rid='{device}'>{}</key>", noise(98))).concat();
+    let keys = [0, 1, 2]
+        .map(|device| format!("<key rid='{device}'>{}</key>", noise(98)))
+        .concat();
     let more = format!(
         "<request xmlns='urn:xmpp:receipts'/><encrypted xmlns='{OMEMO}'><header sid='1'>{keys}<iv>{}</iv></header>\
          <payload>{}</payload></encrypted>{STORE}",

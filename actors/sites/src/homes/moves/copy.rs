@@ -75,9 +75,15 @@ impl Request for ReadCopySizes {
     type Response = Option<BTreeMap<String, u64>>;
 
     async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Self::Response, String> {
-        let found = homes.read_home(&self.0.address).await.map_err(HomeError::from)?;
-        match found.decision.incoming == (IncomingCopy { version: self.0.record.version, is_complete: true })
-        {
+        let found = homes
+            .read_home(&self.0.address)
+            .await
+            .map_err(HomeError::from)?;
+        match found.decision.incoming
+            == (IncomingCopy {
+                version: self.0.record.version,
+                is_complete: true,
+            }) {
             true => Ok(Some(homes.sizes_of(&self.0.address).await?)),
             false => Ok(None),
         }
@@ -101,10 +107,21 @@ impl Homes {
             return Err(SiteError::Unreachable(self.table_of_sites()?.name(to).into()).into());
         }
         let send = async |rows, is_last| {
-            self.notify_sites(&[to], partition, &CopiedRows { entry: entry.clone(), rows, is_last }).await
+            self.notify_sites(
+                &[to],
+                partition,
+                &CopiedRows {
+                    entry: entry.clone(),
+                    rows,
+                    is_last,
+                },
+            )
+            .await
         };
         let (mut batch, mut batch_bytes, mut sent_bytes) = (vec![], 0, 0);
-        let known = parts.iter().position(|part| part.table.name == position.table);
+        let known = parts
+            .iter()
+            .position(|part| part.table.name == position.table);
         if known.is_none() {
             position = Position::default();
         }
@@ -141,57 +158,101 @@ impl Homes {
         entry: &HomeEntry,
         to: SiteId,
     ) -> Result<(), HomeError> {
-        let notice = CopiedRows { entry: entry.clone(), rows: vec![], is_last: true };
+        let notice = CopiedRows {
+            entry: entry.clone(),
+            rows: vec![],
+            is_last: true,
+        };
         let sites = Vec::from_iter(self.other_sites().into_iter().filter(|site| *site == to));
-        self.notify_sites(&sites, partition_of(&entry.address), &notice).await
+        self.notify_sites(&sites, partition_of(&entry.address), &notice)
+            .await
     }
 
-    async fn receive_rows(self: &Arc<Self>, from: SiteId, notice: CopiedRows) -> Result<(), HomeError> {
-        let CopiedRows { entry, rows, is_last } = notice;
+    async fn receive_rows(
+        self: &Arc<Self>,
+        from: SiteId,
+        notice: CopiedRows,
+    ) -> Result<(), HomeError> {
+        let CopiedRows {
+            entry,
+            rows,
+            is_last,
+        } = notice;
         let (address, version) = (&entry.address, entry.record.version);
-        let (found, begun) = (self.read_home(address).await?, IncomingCopy { version, is_complete: false });
+        let (found, begun) = (
+            self.read_home(address).await?,
+            IncomingCopy {
+                version,
+                is_complete: false,
+            },
+        );
         // A replayed log can bring a copy after a later change of the record. The copy is needed only if this site is the home.
         let is_home = found
             .record()
             .is_some_and(|it| it.home == self.options.sites.me() && it.state != HomeState::Removed);
         let is_outdated = found.record().is_some_and(|it| it.version > version) && !is_home;
         let is_discard = entry.record.state != HomeState::Copying;
-        let is_needless =
-            if is_discard { is_home || found.decision.incoming.version == 0 } else { is_outdated };
+        let is_needless = if is_discard {
+            is_home || found.decision.incoming.version == 0
+        } else {
+            is_outdated
+        };
         if found.decision.incoming > begun || is_needless {
             return Ok(());
         }
         let is_permitted = found.record().is_some_and(|record| match is_home {
-            true => version < record.version && (self.is_replaying() || found.awaits_copy(record.home)),
-            false => record.home == from || (is_discard && rows.is_empty() && version <= record.version),
+            true => {
+                version < record.version && (self.is_replaying() || found.awaits_copy(record.home))
+            }
+            false => {
+                record.home == from || (is_discard && rows.is_empty() && version <= record.version)
+            }
         });
         // A branch knows the keys that it sends, so it must not send those of an administrator.
-        if !self.options.load().trusts(from) && (!is_permitted || self.options.load().has_role(address)) {
+        if !self.options.load().trusts(from)
+            && (!is_permitted || self.options.load().has_role(address))
+        {
             self.refuse_site(from, CopiedRows::NAME);
             return Ok(());
         }
         if found.decision.incoming < begun {
-            let condition = self.require_incoming(address, found.decision.incoming).await?;
+            let condition = self
+                .require_incoming(address, found.decision.incoming)
+                .await?;
             self.erase_copy(&entry, condition).await?;
             self.set_incoming(&entry, begun).await?;
         }
         self.store_rows(from, address, begun, rows).await?;
         if is_last {
             let room = self.read_moved_room(address).await?;
-            let index =
-                references::of_holder(&*self.storage, address, room.as_deref(), &self.options.load_full())
-                    .await?;
+            let index = references::of_holder(
+                &*self.storage,
+                address,
+                room.as_deref(),
+                &self.options.load_full(),
+            )
+            .await?;
             let condition = self.require_incoming(address, begun).await?;
             for some in index.chunks(INDEX_WRITES_MAX) {
-                self.write_unfenced(condition.iter().chain(some).cloned().collect()).await?;
+                self.write_unfenced(condition.iter().chain(some).cloned().collect())
+                    .await?;
             }
-            let external =
-                mirror::read(&self.accounts.service(), address).await?.and_then(|found| found.external);
+            let external = mirror::read(&self.accounts.service(), address)
+                .await?
+                .and_then(|found| found.external);
             if let Some(notice) = mirror::change_notice(address, external.as_ref()) {
-                self.write_unfenced(condition.into_iter().chain([notice]).collect()).await?;
+                self.write_unfenced(condition.into_iter().chain([notice]).collect())
+                    .await?;
             }
             self.forget_loaded(&entry).await?;
-            self.set_incoming(&entry, IncomingCopy { version, is_complete: true }).await?;
+            self.set_incoming(
+                &entry,
+                IncomingCopy {
+                    version,
+                    is_complete: true,
+                },
+            )
+            .await?;
         }
         Ok(())
     }
@@ -207,8 +268,17 @@ impl Homes {
         let (parts, is_trusted) = (Part::all(address), self.options.load().trusts(from));
         let bytes: usize = rows.iter().map(Row::state_bytes).sum();
         let count = |found: &StoredHome| {
-            let incoming_bytes = Some(found.decision.incoming_bytes.unwrap_or(0).saturating_add(bytes));
-            Some(Decision { incoming_bytes, ..found.decision.clone() })
+            let incoming_bytes = Some(
+                found
+                    .decision
+                    .incoming_bytes
+                    .unwrap_or(0)
+                    .saturating_add(bytes),
+            );
+            Some(Decision {
+                incoming_bytes,
+                ..found.decision.clone()
+            })
         };
         if !is_trusted
             && bytes > 0
@@ -220,15 +290,20 @@ impl Homes {
         if sabotage::is_on(sabotage::SITE_MOVE_LOSES_TOKENS) {
             rows.retain(|row| row.collection != TOKENS.name);
         }
-        let write =
-            |row: &Row| parts.iter().find(|part| part.table.name == row.collection)?.write(row, is_trusted);
+        let write = |row: &Row| {
+            parts
+                .iter()
+                .find(|part| part.table.name == row.collection)?
+                .write(row, is_trusted)
+        };
         let writes: Vec<_> = rows.iter().filter_map(write).collect();
         if writes.len() < rows.len() {
             self.refuse_site(from, "moved row");
         }
         if !writes.is_empty() {
             let condition = self.require_incoming(address, incoming).await?;
-            self.write_unfenced(condition.into_iter().chain(writes).collect()).await?;
+            self.write_unfenced(condition.into_iter().chain(writes).collect())
+                .await?;
         }
         Ok(())
     }
@@ -242,7 +317,10 @@ impl Homes {
         // A condition needs a stored decision.
         let first = |found: &StoredHome| {
             let is_missing = found.condition(address).is_none();
-            is_missing.then(|| Decision { is_room: found.is_room(), ..found.decision.clone() })
+            is_missing.then(|| Decision {
+                is_room: found.is_room(),
+                ..found.decision.clone()
+            })
         };
         let found = self.decide(address, first).await?;
 
@@ -275,7 +353,9 @@ impl Homes {
     /// Fails while a recovered site waits for the data of an address that has moved to it.
     pub(in crate::homes) fn check_copied(&self, found: &StoredHome) -> Result<(), HomeError> {
         match found.awaits_copy(self.options.sites.me()) {
-            true => Err(HomeError::busy("This site was recovered, and waits for the data of this address.")),
+            true => Err(HomeError::busy(
+                "This site was recovered, and waits for the data of this address.",
+            )),
             false => Ok(()),
         }
     }
@@ -292,7 +372,10 @@ impl Homes {
         self.drain_logs(entry).await?;
 
         // This version exceeds that of each earlier copy, so no late row replaces newer data.
-        let closed = IncomingCopy { version: entry.record.version, is_complete: true };
+        let closed = IncomingCopy {
+            version: entry.record.version,
+            is_complete: true,
+        };
         let close = |found: &StoredHome| {
             (found.decision == seen.decision).then(|| Decision {
                 incoming: closed.max(found.decision.incoming),
@@ -325,7 +408,11 @@ impl Homes {
             let name = part.table.name.to_owned();
             Some(part.size()?.map(|size| (name, size)).read(&*self.storage))
         });
-        Ok(try_join_all(sizes).await?.into_iter().filter(|(_, size)| *size > 0).collect())
+        Ok(try_join_all(sizes)
+            .await?
+            .into_iter()
+            .filter(|(_, size)| *size > 0)
+            .collect())
     }
 
     /// Removes the data of an address that this site does not run, if the condition holds.
@@ -334,8 +421,11 @@ impl Homes {
         entry: &HomeEntry,
         condition: Option<Write>,
     ) -> Result<(), HomeError> {
-        let removals = Part::all(&entry.address).into_iter().filter_map(Part::removal);
-        self.write_unfenced(condition.into_iter().chain(removals).collect()).await?;
+        let removals = Part::all(&entry.address)
+            .into_iter()
+            .filter_map(Part::removal);
+        self.write_unfenced(condition.into_iter().chain(removals).collect())
+            .await?;
         self.forget_loaded(entry).await
     }
 
@@ -354,24 +444,44 @@ impl Homes {
         let chunks = (1..)
             .zip(json.chunks(ROOM_CHUNK_BYTES))
             .map(|(id, chunk)| MOVED_ROOM.append(address, id, &chunk.to_vec()));
-        let writes = seen.condition(address).into_iter().chain([MOVED_ROOM.clear(address)]).chain(chunks);
+        let writes = seen
+            .condition(address)
+            .into_iter()
+            .chain([MOVED_ROOM.clear(address)])
+            .chain(chunks);
         Ok(self.write_unfenced(writes.collect()).await?)
     }
 
     /// The room that a move has stored. It is valid only until this site has released the held stanzas.
-    pub(crate) async fn moved_room(&self, address: &BareJid) -> Result<Option<Box<Room>>, HomeError> {
-        if self.record_in_use(address).is_none_or(|record| record.state != HomeState::Releasing) {
+    pub(crate) async fn moved_room(
+        &self,
+        address: &BareJid,
+    ) -> Result<Option<Box<Room>>, HomeError> {
+        if self
+            .record_in_use(address)
+            .is_none_or(|record| record.state != HomeState::Releasing)
+        {
             return Ok(None);
         }
         self.read_moved_room(address).await
     }
 
     async fn read_moved_room(&self, address: &BareJid) -> Result<Option<Box<Room>>, HomeError> {
-        let all = MOVED_ROOM.page(address, Page { limit: 1 << 16, ..Page::default() });
+        let all = MOVED_ROOM.page(
+            address,
+            Page {
+                limit: 1 << 16,
+                ..Page::default()
+            },
+        );
         let chunks = all.read(&*self.storage).await?;
         let json: Vec<u8> = chunks.into_iter().flat_map(|(_, chunk)| chunk).collect();
-        let read = (!json.is_empty()).then(|| Room::read_moved(address, &json).ok_or(())).transpose();
-        Ok(read.map_err(|()| MOVED_ROOM.report_damage(address.as_str(), "")).unwrap_or_default())
+        let read = (!json.is_empty())
+            .then(|| Room::read_moved(address, &json).ok_or(()))
+            .transpose();
+        Ok(read
+            .map_err(|()| MOVED_ROOM.report_damage(address.as_str(), ""))
+            .unwrap_or_default())
     }
 
     pub(super) async fn remove_moved_room(&self, address: &BareJid) -> Result<(), HomeError> {
@@ -394,14 +504,48 @@ mod tests {
         actix_rt::System::new().block_on(async {
             let local = crate::testing::site().await;
             let juliet = BareJid::new("juliet@capulet.lit").unwrap();
-            let record = HomeRecord { version: 2, home: SiteId(1), state: HomeState::Active };
-            let entry = HomeEntry { address: juliet.clone(), is_room: false, record };
-            let seen = local.homes.decide(&juliet, |_| Some(Decision::default())).await.unwrap();
+            let record = HomeRecord {
+                version: 2,
+                home: SiteId(1),
+                state: HomeState::Active,
+            };
+            let entry = HomeEntry {
+                address: juliet.clone(),
+                is_room: false,
+                record,
+            };
+            let seen = local
+                .homes
+                .decide(&juliet, |_| Some(Decision::default()))
+                .await
+                .unwrap();
 
-            local.homes.set_incoming(&entry, IncomingCopy { version: 4, is_complete: true }).await.unwrap();
+            local
+                .homes
+                .set_incoming(
+                    &entry,
+                    IncomingCopy {
+                        version: 4,
+                        is_complete: true,
+                    },
+                )
+                .await
+                .unwrap();
 
-            assert!(local.homes.erase_copy(&entry, seen.condition(&juliet)).await.is_err());
-            assert!(local.homes.require_incoming(&juliet, seen.decision.incoming).await.is_err());
+            assert!(
+                local
+                    .homes
+                    .erase_copy(&entry, seen.condition(&juliet))
+                    .await
+                    .is_err()
+            );
+            assert!(
+                local
+                    .homes
+                    .require_incoming(&juliet, seen.decision.incoming)
+                    .await
+                    .is_err()
+            );
             assert!(local.providers.exists(&juliet).await.unwrap().is_some());
         });
     }
@@ -410,24 +554,47 @@ mod tests {
     fn a_branch_fills_only_moved_tables_and_only_up_to_the_limit() {
         actix_rt::System::new().block_on(async {
             let local = crate::testing::site().await;
-            let (homes, hall) = (&local.homes, BareJid::new("hall@conference.capulet.lit").unwrap());
+            let (homes, hall) = (
+                &local.homes,
+                BareJid::new("hall@conference.capulet.lit").unwrap(),
+            );
             let row = |table: &str, id: u8| Row {
                 collection: table.into(),
                 name: id.to_string(),
                 value: "AAAA".into(),
             };
             let incoming_bytes = Some(STATE_BYTES_MAX - 3 * row("", 1).bytes());
-            homes.decide(&hall, |_| Some(Decision { incoming_bytes, ..Decision::default() })).await.unwrap();
-            for (table, sent, stored) in
-                [(UPLOADS.table, 1, 0), (MOVED_ROOM.table, 3, 2), (HISTORY.table, 3, 3)]
-            {
+            homes
+                .decide(&hall, |_| {
+                    Some(Decision {
+                        incoming_bytes,
+                        ..Decision::default()
+                    })
+                })
+                .await
+                .unwrap();
+            for (table, sent, stored) in [
+                (UPLOADS.table, 1, 0),
+                (MOVED_ROOM.table, 3, 2),
+                (HISTORY.table, 3, 3),
+            ] {
                 for id in 1..=sent {
                     homes
-                        .store_rows(SiteId(1), &hall, IncomingCopy::default(), vec![row(table.name, id)])
+                        .store_rows(
+                            SiteId(1),
+                            &hall,
+                            IncomingCopy::default(),
+                            vec![row(table.name, id)],
+                        )
                         .await
                         .unwrap();
                 }
-                let count = table.map().count(&hall).read(&*homes.storage).await.unwrap();
+                let count = table
+                    .map()
+                    .count(&hall)
+                    .read(&*homes.storage)
+                    .await
+                    .unwrap();
                 assert_eq!(count, stored, "{}", table.name);
             }
         });
@@ -439,11 +606,29 @@ mod tests {
             let local = crate::testing::site().await;
             let homes = &local.homes;
             let juliet = BareJid::new("juliet@capulet.lit").unwrap();
-            let record = HomeRecord { version: 5, home: SiteId::PRIMARY, state: HomeState::Active };
-            let entry = HomeEntry { address: juliet.clone(), is_room: false, record };
-            let expired = Decision { awaits_copy_until: Timestamp(1), ..Decision::default() };
-            homes.write_unfenced(vec![entry.write(), HOME.put(&juliet, &expired)]).await.unwrap();
-            let waits = async || homes.check_copied(&homes.read_home(&juliet).await.unwrap()).is_err();
+            let record = HomeRecord {
+                version: 5,
+                home: SiteId::PRIMARY,
+                state: HomeState::Active,
+            };
+            let entry = HomeEntry {
+                address: juliet.clone(),
+                is_room: false,
+                record,
+            };
+            let expired = Decision {
+                awaits_copy_until: Timestamp(1),
+                ..Decision::default()
+            };
+            homes
+                .write_unfenced(vec![entry.write(), HOME.put(&juliet, &expired)])
+                .await
+                .unwrap();
+            let waits = async || {
+                homes
+                    .check_copied(&homes.read_home(&juliet).await.unwrap())
+                    .is_err()
+            };
             tokio::time::pause();
 
             assert!(homes.advance_move(&juliet).await.is_err());
@@ -455,8 +640,16 @@ mod tests {
             homes.advance_move(&juliet).await.unwrap();
             assert!(!waits().await);
 
-            let copying = HomeRecord { version: 4, home: SiteId(1), state: HomeState::Copying };
-            let late = CopiedRows { entry: entry.with(copying), rows: vec![], is_last: true };
+            let copying = HomeRecord {
+                version: 4,
+                home: SiteId(1),
+                state: HomeState::Copying,
+            };
+            let late = CopiedRows {
+                entry: entry.with(copying),
+                rows: vec![],
+                is_last: true,
+            };
             homes.receive_rows(SiteId::PRIMARY, late).await.unwrap();
             assert!(local.providers.exists(&juliet).await.unwrap().is_some());
         });

@@ -17,7 +17,11 @@ use serde::{Deserialize, Serialize};
 use crate::Homes;
 
 fn newest() -> Page {
-    Page { limit: 1, newest: true, ..Page::default() }
+    Page {
+        limit: 1,
+        newest: true,
+        ..Page::default()
+    }
 }
 
 /// See [`Homes::days_of_left_files`].
@@ -31,9 +35,18 @@ impl Request for ReadFileDays {
     type Response = u64;
 
     async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<u64, String> {
-        let left = LEFT_UPLOADS.size(CLUSTER, newest()).read(&*homes.storage).await;
+        let left = LEFT_UPLOADS
+            .size(CLUSTER, newest())
+            .read(&*homes.storage)
+            .await;
         let left = left.map_err(|error| error.to_string())?;
-        let Some(upload) = homes.options.load().upload.clone().filter(|_| left.entries > 0) else {
+        let Some(upload) = homes
+            .options
+            .load()
+            .upload
+            .clone()
+            .filter(|_| left.entries > 0)
+        else {
             return Ok(0);
         };
         let expiry = (day(Timestamp(left.last / 1_000)) + 1).saturating_add(upload.days_max);
@@ -49,7 +62,11 @@ impl Homes {
             return Ok(());
         }
         let id = uploads.last;
-        self.write_unfenced(vec![LEFT_UPLOADS.trim(CLUSTER, id), LEFT_UPLOADS.append(CLUSTER, id, &())]).await
+        self.write_unfenced(vec![
+            LEFT_UPLOADS.trim(CLUSTER, id),
+            LEFT_UPLOADS.append(CLUSTER, id, &()),
+        ])
+        .await
     }
 
     /// The days until all files have expired that moved accounts have left at a site. Only the primary site may ask.

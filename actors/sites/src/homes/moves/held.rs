@@ -71,7 +71,10 @@ pub(in crate::homes) struct Gate {
 
 /// The owner of the token of a pause in [`LOCK`]. It has the slot of the record, because a batch is atomic only within a slot.
 fn token_name(address: &BareJid) -> String {
-    lock_in_slot(Slot::of(index_of(address).as_bytes()), &format!("{address}/pause"))
+    lock_in_slot(
+        Slot::of(index_of(address).as_bytes()),
+        &format!("{address}/pause"),
+    )
 }
 
 /// Held stanzas and orders for the home of their receiver. Their senders have one partition.
@@ -114,8 +117,10 @@ impl SiteNotice for HeldEntries {
         partition: Partition,
         fence: Write,
     ) -> Result<(), HomeError> {
-        if let Some(entry) =
-            self.entry.clone().filter(|it| local.homes.record_in_use(&it.address) < Some(it.record))
+        if let Some(entry) = self
+            .entry
+            .clone()
+            .filter(|it| local.homes.record_in_use(&it.address) < Some(it.record))
         {
             local.homes.keep_records(from, vec![entry]).await?;
         }
@@ -123,24 +128,35 @@ impl SiteNotice for HeldEntries {
             if held.is_replay {
                 held.content.restrict_to_replay(&local.options.load());
             }
-            let is_for_address =
-                matches!(held.content.receivers(), [to] if to.as_bare_str() == self.address.as_str());
+            let is_for_address = matches!(held.content.receivers(), [to] if to.as_bare_str() == self.address.as_str());
             if is_for_address
-                && local.homes.admit_content(from, &held.content, &DeliveryContext::default()).await?
+                && local
+                    .homes
+                    .admit_content(from, &held.content, &DeliveryContext::default())
+                    .await?
             {
                 self.entries.push(held);
             }
         }
-        local.homes.deliver_held(self, from, partition, Some(fence)).await
+        local
+            .homes
+            .deliver_held(self, from, partition, Some(fence))
+            .await
     }
 
     fn refuse(self, local: &Arc<LocalSite>, delivery: &DeliveryContext) {
         let (options, refusal) = (&local.options.load(), Refusal::Expired);
-        for HeldEntry { id, content, .. } in self.entries.into_iter().filter(|held| !held.is_replay) {
-            let error = content.error(content.class(options), refusal.error(options.sites.me(), options));
-            error
-                .into_iter()
-                .for_each(|error| local.router.route(error, delivery.for_effect(KeySource::Refusal(id))));
+        for HeldEntry { id, content, .. } in self.entries.into_iter().filter(|held| !held.is_replay)
+        {
+            let error = content.error(
+                content.class(options),
+                refusal.error(options.sites.me(), options),
+            );
+            error.into_iter().for_each(|error| {
+                local
+                    .router
+                    .route(error, delivery.for_effect(KeySource::Refusal(id)))
+            });
         }
     }
 }
@@ -218,27 +234,45 @@ impl Homes {
             drop(writing);
             completion.settle();
         });
-        self.router.call(HeldStanzas::ID, address, Call::Input(input, delivery));
+        self.router
+            .call(HeldStanzas::ID, address, Call::Input(input, delivery));
     }
 
-    fn pass_content(self: &Arc<Self>, location: Location, content: Content, delivery: DeliveryContext) {
+    fn pass_content(
+        self: &Arc<Self>,
+        location: Location,
+        content: Content,
+        delivery: DeliveryContext,
+    ) {
         match (location, content) {
             (Location::Here, Content::Stanza(stanza)) => self.router.route_here(stanza, delivery),
-            (Location::Here, Content::Order { to, order }) => self.router.order_here(&to, order, delivery),
+            (Location::Here, Content::Order { to, order }) => {
+                self.router.order_here(&to, order, delivery)
+            }
             (Location::Here, _) => delivery.completion.settle(),
             (location, content) => self.route_elsewhere(location, content, delivery),
         }
     }
 
     fn location_at(&self, home: SiteId) -> Location {
-        if home == self.options.sites.me() { Location::Here } else { Location::At(home) }
+        if home == self.options.sites.me() {
+            Location::Here
+        } else {
+            Location::At(home)
+        }
     }
 
     /// Merges a stored record into the memory of this node. At the end of a move, the paused stanzas go first.
     pub(in crate::homes) fn learn_record(self: &Arc<Self>, entry: &HomeEntry) {
-        let (registry, HomeEntry { address, record, .. }) = (self.options.sites.homes(), entry);
+        let (
+            registry,
+            HomeEntry {
+                address, record, ..
+            },
+        ) = (self.options.sites.homes(), entry);
         if !matches!(record.state, HomeState::Active | HomeState::Removed) {
-            let has_work = record.state == HomeState::Releasing || record.home == self.options.sites.me();
+            let has_work =
+                record.state == HomeState::Releasing || record.home == self.options.sites.me();
             if registry.merge_entry(entry) && has_work {
                 self.wake_move(address);
             }
@@ -306,7 +340,12 @@ impl Homes {
 
     /// Cancels the pause with this time limit, if it lasts so long.
     async fn expire_pause(self: Arc<Self>, address: BareJid, until: Instant) {
-        let lasts = || self.gates.lock().get(&address).is_some_and(|gate| gate.paused_until == Some(until));
+        let lasts = || {
+            self.gates
+                .lock()
+                .get(&address)
+                .is_some_and(|gate| gate.paused_until == Some(until))
+        };
 
         sleep_until(until).await;
         while lasts() && self.cancel_pause(&address, until).await.is_err() {
@@ -315,9 +354,18 @@ impl Homes {
     }
 
     /// Ends a pause. Afterwards the move has either ended before, or needs another pause.
-    async fn cancel_pause(self: &Arc<Self>, address: &BareJid, until: Instant) -> Result<(), StoreError> {
-        self.write_unfenced(vec![LOCK.clear(token_name(address))]).await?;
-        self.read_home(address).await?.listed.iter().for_each(|entry| self.learn_record(entry));
+    async fn cancel_pause(
+        self: &Arc<Self>,
+        address: &BareJid,
+        until: Instant,
+    ) -> Result<(), StoreError> {
+        self.write_unfenced(vec![LOCK.clear(token_name(address))])
+            .await?;
+        self.read_home(address)
+            .await?
+            .listed
+            .iter()
+            .for_each(|entry| self.learn_record(entry));
 
         self.end_pause(address, until);
         Ok(())
@@ -328,8 +376,12 @@ impl Homes {
         let mut is_opener = false;
         loop {
             let mut gates = self.gates.lock();
-            let is_due = |gate: &&mut Gate| is_opener || gate.paused_until == Some(until) && !gate.is_opening;
-            let Some(gate) = gates.get_mut(address).filter(is_due) else { return };
+            let is_due = |gate: &&mut Gate| {
+                is_opener || gate.paused_until == Some(until) && !gate.is_opening
+            };
+            let Some(gate) = gates.get_mut(address).filter(is_due) else {
+                return;
+            };
             if gate.paused.is_empty() {
                 (gate.paused_until, gate.is_opening) = (None, false);
                 if self.options.load().location(address) != Location::Moving {
@@ -347,7 +399,13 @@ impl Homes {
     }
 
     pub(super) async fn has_held(&self, address: &BareJid) -> Result<bool, HomeError> {
-        let first = MOVE_HELD.raw().page(address, Page { limit: 1, ..Page::default() });
+        let first = MOVE_HELD.raw().page(
+            address,
+            Page {
+                limit: 1,
+                ..Page::default()
+            },
+        );
         Ok(!first.read(&*self.storage).await?.is_empty())
     }
 
@@ -357,19 +415,26 @@ impl Homes {
         address: &BareJid,
         entry: Option<HomeEntry>,
     ) -> Result<(), HomeError> {
-        let releasing = entry.as_ref().filter(|entry| entry.record.state == HomeState::Releasing);
+        let releasing = entry
+            .as_ref()
+            .filter(|entry| entry.record.state == HomeState::Releasing);
         if releasing.is_some_and(|entry| entry.record.home == self.options.sites.me()) {
             // The entity continues with its occupants and its timers. It ignores an answer that it has not asked for.
             let answer = Stanza::iq(IqType::Result, "load", None).with_from(address.to_domain());
             let load = |done| {
-                self.router
-                    .route_here(answer.with_to(Jid::from(address.clone())), DeliveryContext::new(done, None))
+                self.router.route_here(
+                    answer.with_to(Jid::from(address.clone())),
+                    DeliveryContext::new(done, None),
+                )
             };
             until_safe(load)
                 .await
                 .map_err(|_| HomeError::busy("The account or room could not be loaded."))?;
             // A refused stanza also counts as safe.
-            let is_running = self.kinds.of::<Room>().is_running(self.router.slot_of(address).1, address);
+            let is_running = self
+                .kinds
+                .of::<Room>()
+                .is_running(self.router.slot_of(address).1, address);
             if !is_running && self.moved_room(address).await?.is_some() {
                 return Err(HomeError::busy("The room could not be loaded."));
             }
@@ -377,29 +442,46 @@ impl Homes {
             self.remove_moved_room(address).await?;
         }
         while self.release_page(address, &entry).await? >= ENTRIES_PER_PAGE {}
-        let Some(releasing) = releasing else { return Ok(()) };
+        let Some(releasing) = releasing else {
+            return Ok(());
+        };
 
         let members = self.membership.others();
         let condition = store_token(&*self.storage, &token_name(address)).await?;
-        self.ask_all_nodes(&NodeRequest::Pause(address.clone())).await?;
+        self.ask_all_nodes(&NodeRequest::Pause(address.clone()))
+            .await?;
         while self.release_page(address, &entry).await? > 0 {}
 
-        if self.membership.others().iter().any(|node| !members.contains(node)) {
-            return Err(HomeError::busy("A node has joined, which can hold further stanzas."));
+        if self
+            .membership
+            .others()
+            .iter()
+            .any(|node| !members.contains(node))
+        {
+            return Err(HomeError::busy(
+                "A node has joined, which can hold further stanzas.",
+            ));
         }
         self.activate(releasing, condition).await
     }
 
     /// Marks the record as active, if the condition of the pause holds.
-    async fn activate(self: &Arc<Self>, releasing: &HomeEntry, condition: Write) -> Result<(), HomeError> {
-        let active = releasing.with(HomeRecord { state: HomeState::Active, ..releasing.record });
+    async fn activate(
+        self: &Arc<Self>,
+        releasing: &HomeEntry,
+        condition: Write,
+    ) -> Result<(), HomeError> {
+        let active = releasing.with(HomeRecord {
+            state: HomeState::Active,
+            ..releasing.record
+        });
         let removal = Write::Remove(condition.key().clone());
         let writes = vec![condition, removal];
 
         match self.store_records_with(vec![active], writes).await {
-            Err(HomeError::Store(StoreError::Stale)) => {
-                Err(HomeError::busy("The held stanzas were delivered too slowly."))
-            }
+            Err(HomeError::Store(StoreError::Stale)) => Err(HomeError::busy(
+                "The held stanzas were delivered too slowly.",
+            )),
             stored => stored,
         }
     }
@@ -410,9 +492,16 @@ impl Homes {
         address: &BareJid,
         entry: &Option<HomeEntry>,
     ) -> Result<usize, HomeError> {
-        let first = MOVE_HELD.raw().page(address, Page { limit: ENTRIES_PER_PAGE, ..Page::default() });
+        let first = MOVE_HELD.raw().page(
+            address,
+            Page {
+                limit: ENTRIES_PER_PAGE,
+                ..Page::default()
+            },
+        );
         let page = first.read(&*self.storage).await?;
-        let (mut groups, mut bytes, mut last) = (BTreeMap::<Partition, Vec<HeldEntry>>::new(), 0, None);
+        let (mut groups, mut bytes, mut last) =
+            (BTreeMap::<Partition, Vec<HeldEntry>>::new(), 0, None);
         for (id, json) in &page {
             if bytes > 0 && bytes + json.len() > PAGE_BYTES {
                 break;
@@ -420,22 +509,33 @@ impl Homes {
             (bytes, last) = (bytes + json.len(), Some(*id));
             match MOVE_HELD.decode_value(address.as_str(), id, json.clone())? {
                 Some(held) => {
-                    let sender = held.content.sender().map_or_else(|| address.clone(), Jid::to_bare);
+                    let sender = held
+                        .content
+                        .sender()
+                        .map_or_else(|| address.clone(), Jid::to_bare);
                     groups.entry(partition_of(&sender)).or_default().push(held);
                 }
                 None => count_dropped("held_stanza"),
             }
         }
         let Some(last) = last else { return Ok(0) };
-        let is_current = entry
-            .as_ref()
-            .is_none_or(|it| self.record_in_use(address).is_some_and(|now| now.version == it.record.version));
+        let is_current = entry.as_ref().is_none_or(|it| {
+            self.record_in_use(address)
+                .is_some_and(|now| now.version == it.record.version)
+        });
         if !is_current || !self.holds_address(address) {
-            return Err(HomeError::busy("The address has another home or another owner now."));
+            return Err(HomeError::busy(
+                "The address has another home or another owner now.",
+            ));
         }
         let (me, home) = (self.options.sites.me(), self.options.load().home(address));
         let pass = async |(partition, entries)| {
-            let notice = HeldEntries { address: address.clone(), entry: entry.clone(), now: now(), entries };
+            let notice = HeldEntries {
+                address: address.clone(),
+                entry: entry.clone(),
+                now: now(),
+                entries,
+            };
             if home == me {
                 self.deliver_held(notice, me, partition, None).await
             } else {
@@ -443,7 +543,8 @@ impl Homes {
             }
         };
         try_join_all(groups.into_iter().map(pass)).await?;
-        self.write_unfenced(vec![MOVE_HELD.trim(address, last)]).await?;
+        self.write_unfenced(vec![MOVE_HELD.trim(address, last)])
+            .await?;
         Ok(page.len())
     }
 
@@ -455,21 +556,45 @@ impl Homes {
         partition: Partition,
         fence: Option<Write>,
     ) -> Result<(), HomeError> {
-        let HeldEntries { address, entry, now: sent_at, entries } = notice;
-        let (producer, partition) =
-            (entry.map_or(0, |it| it.record.version), Partition(PARTITIONS + partition.0 % PARTITIONS));
-        let (Some(first), Some(last)) = (entries.first().map(|it| it.id), entries.last().map(|it| it.id))
-        else {
+        let HeldEntries {
+            address,
+            entry,
+            now: sent_at,
+            entries,
+        } = notice;
+        let (producer, partition) = (
+            entry.map_or(0, |it| it.record.version),
+            Partition(PARTITIONS + partition.0 % PARTITIONS),
+        );
+        let (Some(first), Some(last)) = (
+            entries.first().map(|it| it.id),
+            entries.last().map(|it| it.id),
+        ) else {
             return Ok(());
         };
-        let queries =
-            receipts::queries(address.as_str(), site, partition).map(|query| query.read(&*self.storage));
+        let queries = receipts::queries(address.as_str(), site, partition)
+            .map(|query| query.read(&*self.storage));
         let stored: Vec<_> = try_join_all(queries).await?.into_iter().flatten().collect();
-        let awaits_copy = self.read_home(&address).await?.awaits_copy(self.options.sites.me());
+        let awaits_copy = self
+            .read_home(&address)
+            .await?
+            .awaits_copy(self.options.sites.me());
         let source = hash64(format!("held {address} {}", site.0).as_bytes());
         let delivered = until_safe(|completion| {
-            for (number, HeldEntry { id, at, content, is_replay }) in (2..).zip(entries) {
-                let cursor = Cursor { producer, number: id };
+            for (
+                number,
+                HeldEntry {
+                    id,
+                    at,
+                    content,
+                    is_replay,
+                },
+            ) in (2..).zip(entries)
+            {
+                let cursor = Cursor {
+                    producer,
+                    number: id,
+                };
                 if !stored.iter().any(|stored| stored.covers(cursor)) {
                     let age = sent_at.0.saturating_sub(at.0);
                     let (written_at, is_backlog) = (
@@ -478,26 +603,44 @@ impl Homes {
                     );
                     let delivery = DeliveryContext::new(
                         completion.clone(),
-                        Some(IdempotencyKey::new(KeySource::HeldStanzas { log: source, first }, number, 0)),
+                        Some(IdempotencyKey::new(
+                            KeySource::HeldStanzas { log: source, first },
+                            number,
+                            0,
+                        )),
                     );
                     self.deliver_entry(
                         (&address, awaits_copy),
                         content,
-                        Arrival { site, partition, cursor, written_at, is_backlog, is_replay },
+                        Arrival {
+                            site,
+                            partition,
+                            cursor,
+                            written_at,
+                            is_backlog,
+                            is_replay,
+                        },
                         delivery,
                     );
                 }
             }
             completion.settle();
         });
-        delivered.await.map_err(|_| HomeError::busy("The receiver has not confirmed its held stanzas."))?;
-        let cursor = Cursor { producer, number: last };
+        delivered
+            .await
+            .map_err(|_| HomeError::busy("The receiver has not confirmed its held stanzas."))?;
+        let cursor = Cursor {
+            producer,
+            number: last,
+        };
         if stored.iter().any(|stored| stored.covers(cursor)) {
             return Ok(());
         }
 
         let receipt = receipts::write(address.as_str(), site, partition, cursor);
-        Ok(self.write_unfenced(fence.into_iter().chain([receipt]).collect()).await?)
+        Ok(self
+            .write_unfenced(fence.into_iter().chain([receipt]).collect())
+            .await?)
     }
 
     fn deliver_entry(
@@ -508,7 +651,9 @@ impl Homes {
         mut delivery: DeliveryContext,
     ) {
         let age = Duration::from_millis(now().0.saturating_sub(arrival.written_at.0));
-        if let Some(request) = content.stanza().filter(|stanza| stanza.is_request() && age >= REQUEST_AGE_MAX)
+        if let Some(request) = content
+            .stanza()
+            .filter(|stanza| stanza.is_request() && age >= REQUEST_AGE_MAX)
         {
             self.router.route_error(
                 request,
@@ -522,7 +667,9 @@ impl Homes {
         }
         let me = self.options.sites.me();
         let location = match self.record_in_use(address) {
-            Some(record) if record.home == me && record.state != HomeState::Copying && !awaits_copy => {
+            Some(record)
+                if record.home == me && record.state != HomeState::Copying && !awaits_copy =>
+            {
                 Location::Here
             }
             // The address has begun its next move, or its data has not been replayed yet.
@@ -571,7 +718,10 @@ mod tests {
     #[test]
     fn a_node_that_has_missed_the_end_of_a_move_does_not_write_to_the_log() {
         with_paused_stanza(async |homes, entry, _| {
-            let active = entry.with(HomeRecord { state: HomeState::Active, ..entry.record });
+            let active = entry.with(HomeRecord {
+                state: HomeState::Active,
+                ..entry.record
+            });
             homes.write_unfenced(vec![active.write()]).await.unwrap();
 
             sleep(PAUSE_TIME_MAX + CANCEL_INTERVAL).await;

@@ -75,29 +75,56 @@ impl Request for ControlMove {
 fn status(found: &StoredHome, record: HomeRecord) -> MoveStatus {
     let (home, moving) = (record.home, found.decision.moving.as_ref());
     let (to, step) = match (moving, record.state) {
-        (Some(Move { step: MoveStep::Cancelling, .. }), _) => (Some(home), Some(MoveStep::Cancelling)),
+        (
+            Some(Move {
+                step: MoveStep::Cancelling,
+                ..
+            }),
+            _,
+        ) => (Some(home), Some(MoveStep::Cancelling)),
         (Some(moving), _) => (Some(moving.to), Some(moving.step)),
         (None, HomeState::Active | HomeState::Removed) => (None, None),
         (None, _) => (Some(home), Some(MoveStep::Releasing)),
     };
     let (rows, problem) = moving.map_or((0, None), |it| (it.position.rows, it.problem.clone()));
-    MoveStatus { home, to, step, rows, problem }
+    MoveStatus {
+        home,
+        to,
+        step,
+        rows,
+        problem,
+    }
 }
 
 impl Homes {
-    async fn control_move(&self, address: &BareJid, command: MoveCommand) -> Result<MoveStatus, SiteError> {
-        let ask = |site| self.sites.ask(site, ControlMove { address: address.clone(), command });
+    async fn control_move(
+        &self,
+        address: &BareJid,
+        command: MoveCommand,
+    ) -> Result<MoveStatus, SiteError> {
+        let ask = |site| {
+            self.sites.ask(
+                site,
+                ControlMove {
+                    address: address.clone(),
+                    command,
+                },
+            )
+        };
         let asked = self.options.load().home(address);
         let first = ask(asked).await?;
         // The old home reports the move until it has removed its data.
-        let is_answered = first.home == asked || matches!(command, MoveCommand::Status) && first.to.is_some();
+        let is_answered =
+            first.home == asked || matches!(command, MoveCommand::Status) && first.to.is_some();
         if is_answered {
             return Ok(first);
         }
         let second = ask(first.home).await?;
         match second.home == first.home || matches!(command, MoveCommand::Status) {
             true => Ok(second),
-            false => Err(SiteError::Failed(format!("{address} has just moved. Please try again."))),
+            false => Err(SiteError::Failed(format!(
+                "{address} has just moved. Please try again."
+            ))),
         }
     }
 
@@ -109,11 +136,17 @@ impl Homes {
     ) -> Result<StoredHome, String> {
         let (me, until) = (self.options.sites.me(), Instant::now() + PREVIOUS_TIME_MAX);
         let is_at_rest = |found: &StoredHome| {
-            let is_active = found.record().is_some_and(|it| (it.home, it.state) == (me, HomeState::Active));
+            let is_active = found
+                .record()
+                .is_some_and(|it| (it.home, it.state) == (me, HomeState::Active));
             is_active && found.decision.moving.is_none()
         };
         let is_begun = |found: &StoredHome| {
-            found.decision.moving.as_ref().is_some_and(|it| it.to == to && it.step != MoveStep::Cancelling)
+            found
+                .decision
+                .moving
+                .as_ref()
+                .is_some_and(|it| it.to == to && it.step != MoveStep::Cancelling)
         };
         let other_move =
             || format!("Another move of {address} is in progress. Wait for its end, or cancel it.");
@@ -135,7 +168,9 @@ impl Homes {
         }
         let begin = |found: &StoredHome| {
             is_at_rest(found).then(|| Decision {
-                record: found.record().map(|record| record.with_state(HomeState::Moving)),
+                record: found
+                    .record()
+                    .map(|record| record.with_state(HomeState::Moving)),
                 is_room: found.is_room(),
                 moving: Some(Move {
                     to,
@@ -147,15 +182,23 @@ impl Homes {
             })
         };
         // The lock excludes the creation and the removal of the account.
-        let begun = accounts::with_lock(&self.accounts.service(), address.as_str(), async |condition| {
-            if !found.is_room() && self.providers.exists(address).await?.is_none() {
-                return Err(HomeError::Busy(format!("The account {address} does not exist.")));
-            }
-            if self.is_in_maintenance(address).await? {
-                return Err(HomeError::Busy(accounts::AccountError::InMaintenance.to_string()));
-            }
-            self.decide_if(Some(condition), address, begin).await
-        })
+        let begun = accounts::with_lock(
+            &self.accounts.service(),
+            address.as_str(),
+            async |condition| {
+                if !found.is_room() && self.providers.exists(address).await?.is_none() {
+                    return Err(HomeError::Busy(format!(
+                        "The account {address} does not exist."
+                    )));
+                }
+                if self.is_in_maintenance(address).await? {
+                    return Err(HomeError::Busy(
+                        accounts::AccountError::InMaintenance.to_string(),
+                    ));
+                }
+                self.decide_if(Some(condition), address, begin).await
+            },
+        )
         .await;
         let found = begun.map_err(|error| error.to_string())??;
         let (moved, home) = (self.accounts.redacted(address), self.options.site_name(to));
@@ -174,7 +217,11 @@ impl Homes {
         }
         for (id, site) in table.peers() {
             let name = &site.name;
-            match self.links.site_version(id).filter(|_| !self.options.sites.is_down(id)) {
+            match self
+                .links
+                .site_version(id)
+                .filter(|_| !self.options.sites.is_down(id))
+            {
                 None => {
                     return Err(format!(
                         "A move needs all sites, and the site {name} cannot be reached now."
@@ -191,18 +238,31 @@ impl Homes {
         }
         match self.progress.lock().is_complete(&table) {
             true => Ok(()),
-            false => Err("This site is still preparing its home registry. Please try again later.".into()),
+            false => Err(
+                "This site is still preparing its home registry. Please try again later.".into(),
+            ),
         }
     }
 
     /// Cancels a move that is not committed.
     async fn stop_move(self: &Arc<Self>, address: &BareJid) -> Result<StoredHome, HomeError> {
         let cancel = |found: &StoredHome| {
-            let moving = found.decision.moving.clone().filter(|it| it.step <= MoveStep::Copying)?;
-            let record = found.decision.record.filter(|record| Some(*record) == found.record())?;
+            let moving = found
+                .decision
+                .moving
+                .clone()
+                .filter(|it| it.step <= MoveStep::Copying)?;
+            let record = found
+                .decision
+                .record
+                .filter(|record| Some(*record) == found.record())?;
             Some(Decision {
                 record: Some(record.with_state(HomeState::Releasing)),
-                moving: Some(Move { step: MoveStep::Cancelling, problem: None, ..moving }),
+                moving: Some(Move {
+                    step: MoveStep::Cancelling,
+                    problem: None,
+                    ..moving
+                }),
                 ..found.decision.clone()
             })
         };
@@ -215,7 +275,11 @@ impl Homes {
     ///
     /// # Errors
     /// The address does not exist, another move of it is in progress, a site is unreachable, or versions differ.
-    pub async fn move_address(&self, address: &BareJid, to: SiteId) -> Result<MoveStatus, SiteError> {
+    pub async fn move_address(
+        &self,
+        address: &BareJid,
+        to: SiteId,
+    ) -> Result<MoveStatus, SiteError> {
         self.control_move(address, MoveCommand::Start(to)).await
     }
 

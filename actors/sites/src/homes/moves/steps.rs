@@ -48,7 +48,14 @@ impl Request for DrainLogs {
     type Response = ();
 
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<(), String> {
-        if homes.read_home(&self.0.address).await.map_err(HomeError::from)?.decision.moving.is_some() {
+        if homes
+            .read_home(&self.0.address)
+            .await
+            .map_err(HomeError::from)?
+            .decision
+            .moving
+            .is_some()
+        {
             return Err("The previous home has not finished the previous move.".into());
         }
         if !homes.keep_records(from, vec![self.0.clone()]).await? {
@@ -61,7 +68,8 @@ impl Request for DrainLogs {
 impl Homes {
     /// Starts the task for an address, if this node owns its slot. A running task looks at the address again.
     pub(in crate::homes) fn wake_move(self: &Arc<Self>, address: &BareJid) {
-        if !self.holds_address(address) || self.moves.lock().insert(address.clone(), true).is_some() {
+        if !self.holds_address(address) || self.moves.lock().insert(address.clone(), true).is_some()
+        {
             return;
         }
         let (node, address) = (Arc::downgrade(self), address.clone());
@@ -70,7 +78,9 @@ impl Homes {
             while let Some(homes) = running(&node) {
                 {
                     let mut tasks = homes.moves.lock();
-                    if tasks.insert(address.clone(), false) != Some(true) || !homes.holds_address(&address) {
+                    if tasks.insert(address.clone(), false) != Some(true)
+                        || !homes.holds_address(&address)
+                    {
                         tasks.remove(&address);
                         return;
                     }
@@ -98,9 +108,13 @@ impl Homes {
         address: &BareJid,
         found: &StoredHome,
     ) -> Result<bool, HomeError> {
-        let state = found.record().map(|record| (record.state, record.home == self.options.sites.me()));
+        let state = found
+            .record()
+            .map(|record| (record.state, record.home == self.options.sites.me()));
         Ok(match state {
-            _ if found.decision.moving.is_some() || found.awaits_copy(self.options.sites.me()) => true,
+            _ if found.decision.moving.is_some() || found.awaits_copy(self.options.sites.me()) => {
+                true
+            }
             Some((HomeState::Releasing, _)) => true,
             Some((HomeState::Moving | HomeState::Copying, is_home))
                 if self.options.load().is_moving(address) =>
@@ -112,8 +126,14 @@ impl Homes {
     }
 
     /// Performs one step. Returns whether there was one.
-    pub(super) async fn advance_move(self: &Arc<Self>, address: &BareJid) -> Result<bool, HomeError> {
-        let (found, table) = (self.decide(address, |_| None).await?, self.table_of_sites()?);
+    pub(super) async fn advance_move(
+        self: &Arc<Self>,
+        address: &BareJid,
+    ) -> Result<bool, HomeError> {
+        let (found, table) = (
+            self.decide(address, |_| None).await?,
+            self.table_of_sites()?,
+        );
         let entry = found.record().map(|record| HomeEntry {
             address: address.clone(),
             is_room: found.is_room(),
@@ -129,8 +149,11 @@ impl Homes {
         if state == Some(HomeState::Releasing) || !is_held && self.has_held(address).await? {
             return self.release_held(address, in_use).await.map(|()| true);
         }
-        let is_home = in_use.as_ref().is_some_and(|entry| entry.record.home == table.me);
-        let (Some(entry), true) = (entry, found.decision.moving.is_some() || is_held && is_home) else {
+        let is_home = in_use
+            .as_ref()
+            .is_some_and(|entry| entry.record.home == table.me);
+        let (Some(entry), true) = (entry, found.decision.moving.is_some() || is_held && is_home)
+        else {
             return Ok(false);
         };
         if !self.progress.lock().is_complete(&table) {
@@ -140,8 +163,16 @@ impl Homes {
         }
         let is_current = found.decision.record == Some(entry.record);
         match found.decision.moving.clone() {
-            Some(Move { step: MoveStep::Cancelling, to, .. }) => {
-                self.discard_copy(&entry.with(found.decision.record.unwrap_or(entry.record)), to).await?;
+            Some(Move {
+                step: MoveStep::Cancelling,
+                to,
+                ..
+            }) => {
+                self.discard_copy(
+                    &entry.with(found.decision.record.unwrap_or(entry.record)),
+                    to,
+                )
+                .await?;
                 self.set_move(address, &found, None, None).await?;
             }
             Some(moving) if is_current && moving.step <= MoveStep::Copying => {
@@ -153,7 +184,10 @@ impl Homes {
             // After a recovery, the other sites can know a later step than this store.
             moving if is_home => {
                 let record = is_held.then(|| entry.record.with_state(HomeState::Releasing));
-                let moving = moving.map(|it| Move { step: MoveStep::Cancelling, ..it });
+                let moving = moving.map(|it| Move {
+                    step: MoveStep::Cancelling,
+                    ..it
+                });
                 self.set_move(address, &found, record, moving).await?;
             }
             _ => {
@@ -172,14 +206,24 @@ impl Homes {
         moving: Move,
     ) -> Result<(), HomeError> {
         let (address, record) = (&entry.address, entry.record);
-        let next = |step| Some(Move { step, problem: None, ..moving.clone() });
+        let next = |step| {
+            Some(Move {
+                step,
+                problem: None,
+                ..moving.clone()
+            })
+        };
         let (record, moving) = match moving.step {
             MoveStep::Draining => {
                 self.drain_sites(entry).await?;
-                (Some(record.with_state(HomeState::Copying)), next(MoveStep::Stopping))
+                (
+                    Some(record.with_state(HomeState::Copying)),
+                    next(MoveStep::Stopping),
+                )
             }
             MoveStep::Stopping => {
-                self.ask_all_nodes(&NodeRequest::Flush(entry.clone())).await?;
+                self.ask_all_nodes(&NodeRequest::Flush(entry.clone()))
+                    .await?;
                 if !entry.is_room {
                     // A client that does not answer in time gets its last messages again.
                     _ = timeout(ACK_TIME_MAX, self.await_client_acks(entry)).await;
@@ -195,10 +239,22 @@ impl Homes {
             }
             _ => {
                 if !self.evict(entry).await || !self.holds_address(address) {
-                    return Err(HomeError::busy("A node can still have the account or room in memory."));
+                    return Err(HomeError::busy(
+                        "A node can still have the account or room in memory.",
+                    ));
                 }
-                if let Some(position) = self.send_rows(entry, moving.to, moving.position.clone()).await? {
-                    (None, Some(Move { position, problem: None, ..moving }))
+                if let Some(position) = self
+                    .send_rows(entry, moving.to, moving.position.clone())
+                    .await?
+                {
+                    (
+                        None,
+                        Some(Move {
+                            position,
+                            problem: None,
+                            ..moving
+                        }),
+                    )
                 } else {
                     // The last stanzas from the old home must precede the first ones from the new home.
                     self.refresh_sites().await?;
@@ -213,7 +269,10 @@ impl Homes {
                         return self.stop_move(address).await.map(drop);
                     }
                     self.note_left_files(address).await?;
-                    let committed = HomeRecord { home: moving.to, ..record.with_state(HomeState::Releasing) };
+                    let committed = HomeRecord {
+                        home: moving.to,
+                        ..record.with_state(HomeState::Releasing)
+                    };
                     (Some(committed), next(MoveStep::Cleaning))
                 }
             }
@@ -230,9 +289,15 @@ impl Homes {
         moving: Option<Move>,
     ) -> Result<(), HomeError> {
         let replace = |found: &StoredHome| {
-            let is_same = (found.record(), &found.decision.moving) == (seen.record(), &seen.decision.moving);
+            let is_same =
+                (found.record(), &found.decision.moving) == (seen.record(), &seen.decision.moving);
             let (record, is_room) = (record.or(found.decision.record), found.is_room());
-            is_same.then(|| Decision { record, is_room, moving: moving.clone(), ..found.decision.clone() })
+            is_same.then(|| Decision {
+                record,
+                is_room,
+                moving: moving.clone(),
+                ..found.decision.clone()
+            })
         };
         self.decide(address, replace).await.map(drop)
     }
@@ -240,9 +305,16 @@ impl Homes {
     async fn note_problem(self: &Arc<Self>, address: &BareJid, error: HomeError) {
         let problem = Some(error.to_string());
         let note = |found: &StoredHome| {
-            let moving = found.decision.moving.clone().filter(|it| it.problem != problem)?;
+            let moving = found
+                .decision
+                .moving
+                .clone()
+                .filter(|it| it.problem != problem)?;
             Some(Decision {
-                moving: Some(Move { problem: problem.clone(), ..moving }),
+                moving: Some(Move {
+                    problem: problem.clone(),
+                    ..moving
+                }),
                 ..found.decision.clone()
             })
         };
@@ -264,10 +336,13 @@ impl Homes {
             self.drain_logs(entry).await?;
         }
         // A session confirms a revocation or a change of state in the store of its own site.
-        match has_access_order(&entry.address).read(&*self.storage).await? {
-            true => {
-                Err(HomeError::busy("The sessions of the account must first confirm a change of access."))
-            }
+        match has_access_order(&entry.address)
+            .read(&*self.storage)
+            .await?
+        {
+            true => Err(HomeError::busy(
+                "The sessions of the account must first confirm a change of access.",
+            )),
             false => Ok(()),
         }
     }
@@ -276,13 +351,19 @@ impl Homes {
     pub(in crate::homes) async fn flush_routes(self: &Arc<Self>, site: SiteId) -> bool {
         join_all(self.executors.iter().map(|executor| executor.barrier())).await;
         site == self.options.sites.me()
-            || try_join_all(Partition::all().map(|partition| self.logs.await_confirmed(site, partition)))
-                .await
-                .is_ok()
+            || try_join_all(
+                Partition::all().map(|partition| self.logs.await_confirmed(site, partition)),
+            )
+            .await
+            .is_ok()
     }
 
     fn registry_of(&self, entry: &HomeEntry) -> (&EntityRegistry, Slot) {
-        let registry = if entry.is_room { self.kinds.of::<Room>() } else { self.kinds.of::<Session>() };
+        let registry = if entry.is_room {
+            self.kinds.of::<Room>()
+        } else {
+            self.kinds.of::<Session>()
+        };
         (registry, self.router.slot_of(&entry.address).1)
     }
 
@@ -292,7 +373,12 @@ impl Homes {
         loop {
             let (answer, mut answered) = mpsc::channel(1);
             let inspect: Inspector = Arc::new(move |machine| {
-                _ = answer.try_send(machine.downcast_ref().map(Session::ack_requests).unwrap_or_default());
+                _ = answer.try_send(
+                    machine
+                        .downcast_ref()
+                        .map(Session::ack_requests)
+                        .unwrap_or_default(),
+                );
             });
             registry.call_if_running(slot, &entry.address, Call::Inspect(inspect));
             let requests = answered.recv().await.unwrap_or_default();
@@ -307,7 +393,10 @@ impl Homes {
     }
 
     /// Ends the streams, and waits until the entity has no unfinished work. Returns the answer to [`Call::ReportRest`], if it runs.
-    async fn bring_to_rest(self: &Arc<Self>, entry: &HomeEntry) -> Result<Option<Vec<u8>>, HomeError> {
+    async fn bring_to_rest(
+        self: &Arc<Self>,
+        entry: &HomeEntry,
+    ) -> Result<Option<Vec<u8>>, HomeError> {
         let ((registry, slot), address) = (self.registry_of(entry), &entry.address);
         let until = Instant::now() + REST_TIME_MAX;
         while self.holds_address(address) && Instant::now() < until {
@@ -317,23 +406,33 @@ impl Homes {
             }
             if !entry.is_room {
                 let order = muster_proto::machine::Input::Order(Order::Relocate);
-                registry.call_if_running(slot, address, Call::Input(order, DeliveryContext::default()));
+                registry.call_if_running(
+                    slot,
+                    address,
+                    Call::Input(order, DeliveryContext::default()),
+                );
             }
             let (answer, answered) = oneshot::channel();
             registry.call_if_running(slot, address, Call::ReportRest(answer));
             if let Ok(Ok(json)) = timeout(REST_TIME_MAX, answered).await {
-                return json.map(Some).map_err(|error| HomeError::Busy(error.to_string()));
+                return json
+                    .map(Some)
+                    .map_err(|error| HomeError::Busy(error.to_string()));
             }
             sleep(POLL).await;
         }
-        Err(HomeError::busy("The account or room has not finished its work."))
+        Err(HomeError::busy(
+            "The account or room has not finished its work.",
+        ))
     }
 
     /// Removes the entity of an address from the memory of this node. Returns whether it has ended, together with its replicas.
     pub(in crate::homes) async fn evict(&self, entry: &HomeEntry) -> bool {
         let (registry, slot) = self.registry_of(entry);
         // An arriving slot can still bring the entity.
-        let is_arriving = self.handovers.awaits(self.router.slot_of(&entry.address).0, slot);
+        let is_arriving = self
+            .handovers
+            .awaits(self.router.slot_of(&entry.address).0, slot);
 
         let (answer, ended) = oneshot::channel();
         registry.call_if_running(slot, &entry.address, Call::Evict);

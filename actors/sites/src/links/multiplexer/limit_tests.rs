@@ -8,14 +8,19 @@ use crate::links::frames::put_frame;
 
 fn frames(text: &[u8]) -> Vec<u8> {
     let mut frames = Vec::new();
-    text.chunks(PART_BYTES).for_each(|part| put_frame(&mut frames, &[&[PART], part].concat()));
+    text.chunks(PART_BYTES)
+        .for_each(|part| put_frame(&mut frames, &[&[PART], part].concat()));
     put_frame(&mut frames, &[LAST_PART]);
     frames
 }
 
 fn reader(frames: Vec<u8>) -> MessageReader {
     let stream = Box::new(tokio::io::join(io::Cursor::new(frames), tokio::io::sink()));
-    split(SiteConnection { peer: SiteId(1), stream }).0
+    split(SiteConnection {
+        peer: SiteId(1),
+        stream,
+    })
+    .0
 }
 
 fn request(objects: usize) -> Vec<u8> {
@@ -26,7 +31,9 @@ fn request(objects: usize) -> Vec<u8> {
 #[test]
 fn a_message_with_a_large_tree_is_refused_before_it_is_parsed() {
     let (system, mut reader) = (actix_rt::System::new(), reader(frames(&request(150_000))));
-    let error = within(8 << 20, || system.block_on(reader.next())).err().unwrap();
+    let error = within(8 << 20, || system.block_on(reader.next()))
+        .err()
+        .unwrap();
     assert!(error.to_string().contains("memory"), "{error}");
 }
 
@@ -51,10 +58,27 @@ fn a_request_needs_permits_for_its_memory() {
 
 #[test]
 fn fuzz_messages_of_a_site() {
-    let table = Some(SiteTable { me: SiteId(0), version: 1, sites: vec![Site::default(); 2] });
-    let samples = [frames(&request(1)), request(3), Message::Pong { table }.encode().unwrap()];
+    let table = Some(SiteTable {
+        me: SiteId(0),
+        version: 1,
+        sites: vec![Site::default(); 2],
+    });
+    let samples = [
+        frames(&request(1)),
+        request(3),
+        Message::Pong { table }.encode().unwrap(),
+    ];
     let system = actix_rt::System::new();
     fuzz(&samples, TREE_BYTES_MAX, |index, bytes| {
-        system.block_on(reader(if index == 0 { bytes.to_vec() } else { frames(bytes) }).next()).is_ok()
+        system
+            .block_on(
+                reader(if index == 0 {
+                    bytes.to_vec()
+                } else {
+                    frames(bytes)
+                })
+                .next(),
+            )
+            .is_ok()
     });
 }

@@ -33,7 +33,11 @@ pub(crate) async fn a_move_loses_no_write(config: &Config) {
         rounds.set(rounds.get() + 1);
         let writes = (0..LOGS).map(|n| {
             let number = rounds.get() * LOGS + n;
-            let batch = Batch::unfenced(vec![Write::Append(log(&format!("{n}@moved")), number, vec![])]);
+            let batch = Batch::unfenced(vec![Write::Append(
+                log(&format!("{n}@moved")),
+                number,
+                vec![],
+            )]);
             store.write_once(BatchId::new(u64::MAX - 1, number), batch.into())
         });
         join_all(writes).await.into_iter().for_each(Result::unwrap);
@@ -71,19 +75,34 @@ pub(crate) async fn a_move_loses_no_write(config: &Config) {
 pub(crate) async fn a_replaced_worker_answers_no_query(config: &Config) {
     let server = Server::new(config).unwrap();
     let client = server.connect().await.unwrap();
-    let mut session = PostgresSession::new(server.connect().await.unwrap()).await.unwrap();
-    let Some(placement) = session.placement.clone() else { return };
+    let mut session = PostgresSession::new(server.connect().await.unwrap())
+        .await
+        .unwrap();
+    let Some(placement) = session.placement.clone() else {
+        return;
+    };
     let right = "SELECT has_function_privilege('citus_update_node'::regproc, 'EXECUTE')";
     let may_replace: bool = client.query_one(right, &[]).await.unwrap().get(0);
-    assert!(may_replace, "run `GRANT EXECUTE ON FUNCTION citus_update_node TO` this user, as `postgres`");
+    assert!(
+        may_replace,
+        "run `GRANT EXECUTE ON FUNCTION citus_update_node TO` this user, as `postgres`"
+    );
 
-    let database: String = client.query_one("SELECT current_database()::TEXT", &[]).await.unwrap().get(0);
+    let database: String = client
+        .query_one("SELECT current_database()::TEXT", &[])
+        .await
+        .unwrap()
+        .get(0);
     session.workers = placement.connect(&server, &database).await.unwrap();
 
     let query = Query::Count(log("replaced"));
     let worker = placement.shard(crate::slots::slot(query.key())).worker;
     let of_worker = format!("FROM pg_dist_node WHERE groupid = {worker} AND noderole = 'primary'");
-    let host: String = client.query_one(&format!("SELECT nodename {of_worker}"), &[]).await.unwrap().get(0);
+    let host: String = client
+        .query_one(&format!("SELECT nodename {of_worker}"), &[])
+        .await
+        .unwrap()
+        .get(0);
     let alias = if host.parse::<std::net::Ipv4Addr>().is_ok() {
         format!("::ffff:{host}")
     } else {
@@ -99,5 +118,8 @@ pub(crate) async fn a_replaced_worker_answers_no_query(config: &Config) {
     let result = queries::read(&session, &[&query]).await;
     replace(&host).await;
 
-    assert_eq!(errors::text(&result.unwrap_err()), "another server has replaced a worker");
+    assert_eq!(
+        errors::text(&result.unwrap_err()),
+        "another server has replaced a worker"
+    );
 }

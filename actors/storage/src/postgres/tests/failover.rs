@@ -18,8 +18,12 @@ async fn pool(mut client: TcpStream, servers: [SocketAddr; 2]) -> std::io::Resul
     let (mut login, mut is_logged_in) = (vec![0; length as usize - 4], false);
     client.read_exact(&mut login).await?;
     for address in servers {
-        let Ok(mut server) = TcpStream::connect(address).await else { continue };
-        server.write_all(&[&length.to_be_bytes()[..], &login[..]].concat()).await?;
+        let Ok(mut server) = TcpStream::connect(address).await else {
+            continue;
+        };
+        server
+            .write_all(&[&length.to_be_bytes()[..], &login[..]].concat())
+            .await?;
         // The client has the answers to its login already. They end with ReadyForQuery.
         let mut skips = std::mem::replace(&mut is_logged_in, true);
         while skips {
@@ -27,7 +31,8 @@ async fn pool(mut client: TcpStream, servers: [SocketAddr; 2]) -> std::io::Resul
             let mut body = vec![0; server.read_u32().await? as usize - 4];
             server.read_exact(&mut body).await?;
         }
-        let ((mut requests, mut to_client), (mut answers, mut to_server)) = (client.split(), server.split());
+        let ((mut requests, mut to_client), (mut answers, mut to_server)) =
+            (client.split(), server.split());
         tokio::select! {
             biased;
             _ = copy(&mut answers, &mut to_client) => {}
@@ -48,20 +53,36 @@ fn writes_that_an_asynchronous_standby_lacks_are_repeated_or_reported() {
         primary.configure("synchronous_standby_names = ''").unwrap();
         standby.promote().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("postgres://muster@{}/postgres", listener.local_addr().unwrap());
+        let url = format!(
+            "postgres://muster@{}/postgres",
+            listener.local_addr().unwrap()
+        );
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 tokio::spawn(pool(client, servers));
             }
         });
-        let pooled = Config { url, recent_writes_seconds_max: 600, ..config(&primary) };
+        let pooled = Config {
+            url,
+            recent_writes_seconds_max: 600,
+            ..config(&primary)
+        };
         let keeping = StoreUnderTest(crate::open(&pooled).await.unwrap());
-        let forgetting = crate::open(&Config { recent_writes_bytes_max: 0, ..pooled }).await.unwrap();
+        let forgetting = crate::open(&Config {
+            recent_writes_bytes_max: 0,
+            ..pooled
+        })
+        .await
+        .unwrap();
         // The first slot of a batch selects its connection, so all connections write to the log.
         let append = |id: u64| {
             let first = Write::Put(document(&format!("{id}@x")), vec![]);
             let writes = vec![Write::Append(log("a@x"), id, vec![]), first];
-            Batch::unfenced(if id.is_multiple_of(2) { writes } else { writes.into_iter().rev().collect() })
+            Batch::unfenced(if id.is_multiple_of(2) {
+                writes
+            } else {
+                writes.into_iter().rev().collect()
+            })
         };
         for id in 0..20 {
             keeping.0.write(append(id)).await.unwrap();
@@ -72,7 +93,10 @@ fn writes_that_an_asynchronous_standby_lacks_are_repeated_or_reported() {
         forgetting.write(put("b@x", "1")).await.unwrap();
         primary.stop(Signal::QUIT).unwrap();
         keeping.0.write(append(20)).await.unwrap();
-        assert_eq!((keeping.page("a@x", all()).await.len(), keeping.0.losses()), (21, 0));
+        assert_eq!(
+            (keeping.page("a@x", all()).await.len(), keeping.0.losses()),
+            (21, 0)
+        );
         keeping.write([Write::Append(archive(), 2, vec![])]).await;
         assert_eq!(keeping.count(archive()).await, 2);
         forgetting.write(put("b@x", "2")).await.unwrap();
@@ -83,13 +107,24 @@ fn writes_that_an_asynchronous_standby_lacks_are_repeated_or_reported() {
 #[test]
 fn an_asynchronous_standby_is_named_and_gets_the_changes_of_access_of_all_nodes() {
     let (mut primary, mut standby) = (start_server(), Postgres::temporary().unwrap());
-    let url = format!("postgres://muster@{},{}/postgres", primary.address, standby.address);
-    let config = Config { url, recent_writes_seconds_max: 600, ..config(&primary) };
+    let url = format!(
+        "postgres://muster@{},{}/postgres",
+        primary.address, standby.address
+    );
+    let config = Config {
+        url,
+        recent_writes_seconds_max: 600,
+        ..config(&primary)
+    };
     let nodes = contract::run(contract::access::open_nodes(&config));
     let standbys_become = |names: &[&str], is_avoidable: bool| {
-        let expected =
-            Vec::from_iter(names.iter().map(|it| AsynchronousStandby { name: (*it).into(), is_avoidable }));
-        muster_kit::wait_until(|| contract::run(crate::asynchronous_standbys(&config)).unwrap() == expected);
+        let expected = Vec::from_iter(names.iter().map(|it| AsynchronousStandby {
+            name: (*it).into(),
+            is_avoidable,
+        }));
+        muster_kit::wait_until(|| {
+            contract::run(crate::asynchronous_standbys(&config)).unwrap() == expected
+        });
     };
     standby.start_as_standby(&mut primary).unwrap();
     standbys_become(&[], false);

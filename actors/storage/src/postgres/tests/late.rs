@@ -19,11 +19,19 @@ const COMMITTING: &str = "wait_event = 'SyncRep'";
 
 /// A store with one connection for writes, and a short timeout.
 async fn impatient(server: &Postgres) -> Arc<dyn Backend> {
-    open(&Config { connections: 1, timeout_ms: 1_000, ..config(server) }).await
+    open(&Config {
+        connections: 1,
+        timeout_ms: 1_000,
+        ..config(server)
+    })
+    .await
 }
 
 fn message() -> Batch {
-    Batch { retry: Retry::UntilWritten { held_bytes: 0 }, ..put("a@x", "1") }
+    Batch {
+        retry: Retry::UntilWritten { held_bytes: 0 },
+        ..put("a@x", "1")
+    }
 }
 
 fn write(store: &Arc<dyn Backend>) -> Pending<()> {
@@ -41,7 +49,11 @@ async fn until(client: &Client, count: usize, condition: &str) -> Vec<i32> {
         if rows.len() == count {
             return rows.iter().map(|row| row.get(0)).collect();
         }
-        assert!(Instant::now() < until, "{} connections have {condition}", rows.len());
+        assert!(
+            Instant::now() < until,
+            "{} connections have {condition}",
+            rows.len()
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -52,24 +64,44 @@ fn commits_that_wait_for_a_standby_keep_their_connections_and_are_never_confirme
     contract::run(async {
         let (store, client) = (impatient(&server).await, connect(&server).await);
         let store = RetryingStorage::new(store, 1 << 20, Duration::from_secs(60)).unwrap();
-        server.configure("synchronous_standby_names = 'absent'").unwrap();
+        server
+            .configure("synchronous_standby_names = 'absent'")
+            .unwrap();
         // Commits wait after the checkpointer has read the setting.
-        let (other, deadline) = (connect(&server).await, Instant::now() + muster_kit::WAIT_TIME_MAX);
-        while number(&client, &format!("SELECT count(*) FROM pg_stat_activity WHERE {COMMITTING}")).await == 0
+        let (other, deadline) = (
+            connect(&server).await,
+            Instant::now() + muster_kit::WAIT_TIME_MAX,
+        );
+        while number(
+            &client,
+            &format!("SELECT count(*) FROM pg_stat_activity WHERE {COMMITTING}"),
+        )
+        .await
+            == 0
         {
             assert!(Instant::now() < deadline, "commits do not wait");
-            drop(other.batch_execute("INSERT INTO slots VALUES (-txid_current(), 0)").now_or_never());
+            drop(
+                other
+                    .batch_execute("INSERT INTO slots VALUES (-txid_current(), 0)")
+                    .now_or_never(),
+            );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let other_name = other.name.clone();
         let committing = format!("{COMMITTING} AND application_name <> '{other_name}'");
         let (mut written, register) = (store.write(message()), store.register());
-        assert!(register.compare_and_set(Epoch(0), Epoch(1), vec![]).await.is_err());
+        assert!(
+            register
+                .compare_and_set(Epoch(0), Epoch(1), vec![])
+                .await
+                .is_err()
+        );
         let waiting = until(&client, 2, &committing).await;
         // Each further connection for checks proves that a timeout has passed.
         let mut checker = 0;
         for _ in 0..2 {
-            let checks = format!("query LIKE '%pg_cancel_backend%' AND state = 'idle' AND pid <> {checker}");
+            let checks =
+                format!("query LIKE '%pg_cancel_backend%' AND state = 'idle' AND pid <> {checker}");
             checker = until(&client, 1, &checks).await[0];
         }
         assert_eq!(until(&client, 2, &committing).await, waiting);
@@ -80,14 +112,22 @@ fn commits_that_wait_for_a_standby_keep_their_connections_and_are_never_confirme
         )
         .await;
         let visible = "SELECT count(*) FROM (SELECT FROM documents UNION ALL SELECT FROM register WHERE key = 'view') AS rows";
-        assert_eq!((number(&client, visible).await, store.is_reachable()), (0, false));
+        assert_eq!(
+            (number(&client, visible).await, store.is_reachable()),
+            (0, false)
+        );
 
         // After this cancellation PostgreSQL reports success. The repeated write must wait for the standby again.
         let cancel = format!(
             "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE {committing} AND query LIKE '%muster_write%'"
         );
         client.batch_execute(&cancel).await.unwrap();
-        until(&client, 1, &format!("{committing} AND pid <> ALL (ARRAY{waiting:?})")).await;
+        until(
+            &client,
+            1,
+            &format!("{committing} AND pid <> ALL (ARRAY{waiting:?})"),
+        )
+        .await;
         assert!((&mut written).now_or_never().is_none());
         server.configure("synchronous_standby_names = ''").unwrap();
         assert_eq!(written.await, Ok(()));
@@ -98,9 +138,15 @@ fn commits_that_wait_for_a_standby_keep_their_connections_and_are_never_confirme
 fn a_late_query_is_cancelled_and_its_connection_stays() {
     let server = start_server();
     contract::run(async {
-        let (store, client, locker) =
-            (impatient(&server).await, connect(&server).await, connect(&server).await);
-        locker.batch_execute("BEGIN; LOCK TABLE documents").await.unwrap();
+        let (store, client, locker) = (
+            impatient(&server).await,
+            connect(&server).await,
+            connect(&server).await,
+        );
+        locker
+            .batch_execute("BEGIN; LOCK TABLE documents")
+            .await
+            .unwrap();
         let answer = store.query(Query::Document(document("a@x")));
         let blocked = until(&client, 1, BLOCKED).await;
         assert!(matches!(answer.await, Err(StoreError::Unavailable(_))));
@@ -118,7 +164,13 @@ fn a_connection_that_hangs_is_replaced() {
     contract::run(async {
         let (store, client) = (impatient(&server).await, connect(&server).await);
         let store = RetryingStorage::new(store, 1 << 20, Duration::from_secs(60)).unwrap();
-        for pid in until(&client, 2, "application_name LIKE 'muster %' AND state = 'idle'").await {
+        for pid in until(
+            &client,
+            2,
+            "application_name LIKE 'muster %' AND state = 'idle'",
+        )
+        .await
+        {
             kill_process(Pid::from_raw(pid).unwrap(), Signal::STOP).unwrap();
         }
         let written = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, store.write(message())).await;
@@ -131,14 +183,26 @@ fn a_write_leaves_a_primary_that_hangs_for_its_successor() {
     let (mut primary, mut standby) = (start_server(), Postgres::temporary().unwrap());
     standby.start_as_standby(&mut primary).unwrap();
     contract::run(async {
-        let url = format!("postgres://muster@{},{}/postgres", primary.address, standby.address);
-        let store = open(&Config { url, connections: 1, timeout_ms: 1_000, ..Config::default() }).await;
+        let url = format!(
+            "postgres://muster@{},{}/postgres",
+            primary.address, standby.address
+        );
+        let store = open(&Config {
+            url,
+            connections: 1,
+            timeout_ms: 1_000,
+            ..Config::default()
+        })
+        .await;
         let store = RetryingStorage::new(store, 1 << 20, Duration::from_secs(60)).unwrap();
         primary.signal_all(Signal::STOP).unwrap();
         let written = store.write(message());
         assert!(store.register().load().await.is_err() && !store.is_reachable());
         standby.promote().unwrap();
-        assert_eq!(tokio::time::timeout(muster_kit::WAIT_TIME_MAX, written).await, Ok(Ok(())));
+        assert_eq!(
+            tokio::time::timeout(muster_kit::WAIT_TIME_MAX, written).await,
+            Ok(Ok(()))
+        );
     });
 }
 
@@ -147,8 +211,16 @@ fn a_dropped_connection_cancels_its_statement() {
     let server = start_server();
     contract::run(async {
         let (client, dropped) = (connect(&server).await, connect(&server).await);
-        client.batch_execute("SELECT pg_advisory_lock(1)").await.unwrap();
-        assert!(dropped.batch_execute("SELECT pg_advisory_lock(1)").now_or_never().is_none());
+        client
+            .batch_execute("SELECT pg_advisory_lock(1)")
+            .await
+            .unwrap();
+        assert!(
+            dropped
+                .batch_execute("SELECT pg_advisory_lock(1)")
+                .now_or_never()
+                .is_none()
+        );
         let blocked = until(&client, 1, BLOCKED).await;
         drop(dropped);
         until(&client, 0, &format!("pid = {}", blocked[0])).await;
@@ -159,12 +231,25 @@ fn a_dropped_connection_cancels_its_statement() {
 fn the_register_does_not_wait_behind_a_write() {
     let server = start_server();
     contract::run(async {
-        let store = open(&Config { connections: 1, ..config(&server) }).await;
+        let store = open(&Config {
+            connections: 1,
+            ..config(&server)
+        })
+        .await;
         let (client, locker) = (connect(&server).await, connect(&server).await);
-        locker.batch_execute("BEGIN; LOCK TABLE documents").await.unwrap();
+        locker
+            .batch_execute("BEGIN; LOCK TABLE documents")
+            .await
+            .unwrap();
         let written = write(&store);
         until(&client, 1, BLOCKED).await;
-        assert_eq!(store.register().compare_and_set(Epoch(0), Epoch(1), vec![]).await, Ok(true));
+        assert_eq!(
+            store
+                .register()
+                .compare_and_set(Epoch(0), Epoch(1), vec![])
+                .await,
+            Ok(true)
+        );
         assert!(written.now_or_never().is_none());
     });
 }

@@ -22,7 +22,9 @@ use crate::{Backend, Batch, BatchId, Config, StartError, slots};
 fn start_server() -> Postgres {
     let mut server = Postgres::temporary().unwrap();
     server
-        .start_empty("fsync = off\nmax_connections = 50\nshared_preload_libraries = pg_stat_statements")
+        .start_empty(
+            "fsync = off\nmax_connections = 50\nshared_preload_libraries = pg_stat_statements",
+        )
         .unwrap();
     server
 }
@@ -40,7 +42,11 @@ fn config(server: &Postgres) -> Config {
 
 /// A connection for the statements of a test.
 async fn connect(server: &Postgres) -> super::connection::Connection {
-    super::Server::new(&config(server)).unwrap().connect().await.unwrap()
+    super::Server::new(&config(server))
+        .unwrap()
+        .connect()
+        .await
+        .unwrap()
 }
 
 async fn number(client: &Client, query: &str) -> i64 {
@@ -65,7 +71,11 @@ fn postgres_holds_the_contract() {
 fn a_store_opens_only_with_all_its_connections() {
     let server = start_server();
     contract::run(async {
-        let opened = super::open(&Config { connections: 51, ..config(&server) }).await;
+        let opened = super::open(&Config {
+            connections: 51,
+            ..config(&server)
+        })
+        .await;
         assert!(matches!(opened, Err(StartError::PostgresUnreachable(_))));
     });
 }
@@ -76,7 +86,11 @@ fn searches_use_an_index_that_loses_the_words_of_removed_messages() {
     contract::run(async {
         let client = connect(&server).await;
         let store = crate::CompressedArchives::new(open(&config(&server)).await, true);
-        let rows = async || number(&client, "SELECT count(tokens) FROM search_entries").await.unsigned_abs();
+        let rows = async || {
+            number(&client, "SELECT count(tokens) FROM search_entries")
+                .await
+                .unsigned_abs()
+        };
         contract::search::uses_an_index(&StoreUnderTest(Arc::new(store)), rows).await;
     });
 }
@@ -85,8 +99,15 @@ fn searches_use_an_index_that_loses_the_words_of_removed_messages() {
 fn a_search_without_an_index_fails_alone() {
     let server = start_server();
     contract::run(async {
-        let store = open(&Config { indexes_archives: false, ..config(&server) }).await;
-        let (archive, search) = (contract::search::archive("a@x"), contract::search::search("lark"));
+        let store = open(&Config {
+            indexes_archives: false,
+            ..config(&server)
+        })
+        .await;
+        let (archive, search) = (
+            contract::search::archive("a@x"),
+            contract::search::search("lark"),
+        );
         let found = store.query(Query::Search(archive, all(), search));
         let written = store.write(put("a@x", "1"));
         assert!(matches!(found.await, Err(StoreError::Failed(_))));
@@ -104,10 +125,16 @@ fn a_scan_shows_one_snapshot_and_fails_with_its_server() {
         contract::scan::shows_a_snapshot(&config).await;
         let mut running = Some(&mut server);
         let mut kill = |_: crate::Record<'_>| {
-            running.take().into_iter().for_each(|server| server.stop(Signal::QUIT).unwrap());
+            running
+                .take()
+                .into_iter()
+                .for_each(|server| server.stop(Signal::QUIT).unwrap());
             std::ops::ControlFlow::Continue(())
         };
-        assert!(matches!(crate::scan(&config, &mut kill).await, Err(crate::ScanError::Interrupted(_))));
+        assert!(matches!(
+            crate::scan(&config, &mut kill).await,
+            Err(crate::ScanError::Interrupted(_))
+        ));
     });
 }
 
@@ -118,10 +145,19 @@ fn several_nodes_create_the_tables_at_once() {
         let config = config(&server);
         let opened = futures_util::future::join_all((0..4).map(|_| super::open(&config))).await;
         assert!(opened.iter().all(Result::is_ok));
-        let wrong = Config { url: server.url().replace("muster@", "nobody@"), ..Config::default() };
+        let wrong = Config {
+            url: server.url().replace("muster@", "nobody@"),
+            ..Config::default()
+        };
         let refusal = super::open(&wrong).await.err().unwrap();
-        assert!(matches!(refusal, StartError::PostgresLoginRefused(_)), "{refusal}");
-        let wrong = Config { url: "mysql://x".to_owned(), ..Config::default() };
+        assert!(
+            matches!(refusal, StartError::PostgresLoginRefused(_)),
+            "{refusal}"
+        );
+        let wrong = Config {
+            url: "mysql://x".to_owned(),
+            ..Config::default()
+        };
         assert!(matches!(super::open(&wrong).await, Err(StartError::Url(_))));
     });
 }
@@ -133,20 +169,38 @@ fn a_stale_batch_that_is_repeated_stays_stale() {
         let store = open(&config(&server)).await;
         let slot = slots::slot(&document("a@x"));
         let batch = |epoch, value: &str| {
-            Arc::new(Batch::fenced(slot, Epoch(epoch), vec![Write::Put(document("a@x"), value.into())]))
+            Arc::new(Batch::fenced(
+                slot,
+                Epoch(epoch),
+                vec![Write::Put(document("a@x"), value.into())],
+            ))
         };
-        assert_eq!(store.write_once(BatchId::new(1, 1), batch(7, "new")).await, Ok(()));
+        assert_eq!(
+            store.write_once(BatchId::new(1, 1), batch(7, "new")).await,
+            Ok(())
+        );
         // Both are sent at once: the first is stale, the second is not.
         let stale = store.write_once(BatchId::new(2, 1), batch(6, "old"));
         let newer = store.write_once(BatchId::new(2, 2), batch(8, "newest"));
         assert_eq!((stale.await, newer.await), (Err(StoreError::Stale), Ok(())));
         assert_eq!(store.write(put("a@x", "since")).await, Ok(()));
-        let again = store.write_once(BatchId::new(2, 2), batch(8, "newest")).await;
+        let again = store
+            .write_once(BatchId::new(2, 2), batch(8, "newest"))
+            .await;
         assert_eq!(again, Ok(()));
-        assert_eq!(StoreUnderTest(store.clone()).document("a@x").await.as_deref(), Some(&b"since"[..]));
+        assert_eq!(
+            StoreUnderTest(store.clone())
+                .document("a@x")
+                .await
+                .as_deref(),
+            Some(&b"since"[..])
+        );
         let stale = store.write_once(BatchId::new(3, 1), batch(6, "old")).await;
         let again = store.write_once(BatchId::new(3, 1), batch(6, "old")).await;
-        assert_eq!((stale, again), (Err(StoreError::Stale), Err(StoreError::Stale)));
+        assert_eq!(
+            (stale, again),
+            (Err(StoreError::Stale), Err(StoreError::Stale))
+        );
     });
 }
 
@@ -155,12 +209,22 @@ fn a_killed_server_is_found_again_and_has_everything() {
     let mut server = start_server();
     contract::run(async {
         // The write to the killed server waits for the whole timeout.
-        let store = open(&Config { timeout_ms: 5_000, ..config(&server) }).await;
+        let store = open(&Config {
+            timeout_ms: 5_000,
+            ..config(&server)
+        })
+        .await;
         for n in 0..50 {
-            store.write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])])).await.unwrap();
+            store
+                .write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])]))
+                .await
+                .unwrap();
         }
         server.stop(Signal::QUIT).unwrap();
-        assert!(matches!(store.write(put("a@x", "1")).await, Err(StoreError::Unavailable(_))));
+        assert!(matches!(
+            store.write(put("a@x", "1")).await,
+            Err(StoreError::Unavailable(_))
+        ));
         server.start().unwrap();
         contract::until_reachable(&*store).await;
         assert_eq!(store.write(put("a@x", "2")).await, Ok(()));
@@ -179,9 +243,16 @@ fn a_standby_takes_over_with_all_acknowledged_writes() {
             primary.address.port(),
             standby.address.port()
         );
-        let store = open(&Config { url, ..Config::default() }).await;
+        let store = open(&Config {
+            url,
+            ..Config::default()
+        })
+        .await;
         for n in 0..50 {
-            store.write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])])).await.unwrap();
+            store
+                .write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])]))
+                .await
+                .unwrap();
         }
         primary.stop(Signal::QUIT).unwrap();
         standby.promote().unwrap();
@@ -207,7 +278,12 @@ fn a_silent_server_does_not_hide_the_primary() {
         );
         // An attempt that waited for the silent server would take hours.
         // Each connection tries the hosts in an order of its own.
-        let config = Config { url, timeout_ms: 3_600_000, connections: 8, ..config(&primary) };
+        let config = Config {
+            url,
+            timeout_ms: 3_600_000,
+            connections: 8,
+            ..config(&primary)
+        };
         let write = async { open(&config).await.write(put("a@x", "1")).await };
         let written = tokio::time::timeout(muster_kit::WAIT_TIME_MAX, write).await;
         assert_eq!(written.expect("the primary is not found"), Ok(()));

@@ -24,8 +24,11 @@ fn random_base64(bytes: usize) -> String {
 /// An encrypted message, its receipt and its marker, in the archives of both accounts.
 fn message(sender: u64, minute: u64) -> Vec<Write> {
     let id = FIRST_ID + minute * 60_000_000;
-    let [a, b] = [sender, SENDERS + (sender + minute) % SENDERS].map(|n| format!("a-{}@localhost", 100 + n));
-    let keys = [0, 1, 2].map(|device| format!("<key rid='{device}'>{}</key>", random_base64(98))).concat();
+    let [a, b] =
+        [sender, SENDERS + (sender + minute) % SENDERS].map(|n| format!("a-{}@localhost", 100 + n));
+    let keys = [0, 1, 2]
+        .map(|device| format!("<key rid='{device}'>{}</key>", random_base64(98)))
+        .concat();
     let (iv, payload) = (random_base64(12), random_base64(60));
     let chat = format!(
         "to='{b}' from='{a}/desktop' id='{id}' type='chat'><body>#{id}# shall we meet at the station at eight?</body>\
@@ -33,18 +36,26 @@ fn message(sender: u64, minute: u64) -> Vec<Write> {
         <request xmlns='urn:xmpp:receipts'/><encrypted xmlns='eu.siacs.conversations.axolotl'>\
         <header sid='1'>{keys}<iv>{iv}</iv></header><payload>{payload}</payload></encrypted>"
     );
-    let [receipt, marker] =
-        ["received xmlns='urn:xmpp:receipts'", "displayed xmlns='urn:xmpp:chat-markers:0'"].map(|child| {
-            format!("to='{a}/desktop' from='{b}/phone' id='a{id}' type='chat'><{child} id='{id}'/>")
-        });
+    let [receipt, marker] = [
+        "received xmlns='urn:xmpp:receipts'",
+        "displayed xmlns='urn:xmpp:chat-markers:0'",
+    ]
+    .map(|child| {
+        format!("to='{a}/desktop' from='{b}/phone' id='a{id}' type='chat'><{child} id='{id}'/>")
+    });
     let mut writes = Vec::new();
-    for (id, (text, from, to)) in (id..).zip([(chat, &a, &b), (receipt, &b, &a), (marker, &b, &a)]) {
+    for (id, (text, from, to)) in (id..).zip([(chat, &a, &b), (receipt, &b, &a), (marker, &b, &a)])
+    {
         let stanza_id = format!("<stanza-id xmlns='urn:xmpp:sid:0' by='{to}' id='{id}'/>");
         for (owner, end) in [(from, ""), (to, stanza_id.as_str())] {
             let xml = format!(
                 "<message xmlns='jabber:client' {text}<store xmlns='urn:xmpp:hints'/>{end}</message>"
             );
-            writes.push(Write::Append(Key::new(collection::ARCHIVE, owner.as_str()), id, xml.into_bytes()));
+            writes.push(Write::Append(
+                Key::new(collection::ARCHIVE, owner.as_str()),
+                id,
+                xml.into_bytes(),
+            ));
         }
     }
     writes
@@ -54,13 +65,21 @@ fn message(sender: u64, minute: u64) -> Vec<Write> {
 fn a_chat_message_with_receipt_and_marker_stays_small() {
     let server = start_server();
     contract::run(async {
-        let config = crate::Config { indexes_archives: false, ..config(&server) };
+        let config = crate::Config {
+            indexes_archives: false,
+            ..config(&server)
+        };
         let store = StoreUnderTest(Arc::new(CompressedArchives::new(open(&config).await, true)));
         for minute in 0..MINUTES {
-            store.write(Vec::from_iter((0..SENDERS).flat_map(|sender| message(sender, minute)))).await;
+            store
+                .write(Vec::from_iter(
+                    (0..SENDERS).flat_map(|sender| message(sender, minute)),
+                ))
+                .await;
         }
         let size = "SELECT pg_relation_size('archives_2020') + pg_indexes_size('archives_2020')";
-        let bytes = number(&*connect(&server).await, size).await.unsigned_abs() / (SENDERS * MINUTES);
+        let bytes =
+            number(&*connect(&server).await, size).await.unsigned_abs() / (SENDERS * MINUTES);
         println!("{bytes} bytes are stored for a chat message");
         assert!(bytes <= BYTES_MAX);
     });

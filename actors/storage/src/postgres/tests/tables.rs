@@ -34,7 +34,13 @@ async fn maintain(server: &Postgres) {
 /// The partitions of the years 2010 to 2024.
 async fn old_partitions(client: &Client) -> Vec<String> {
     let query = "SELECT tablename::TEXT FROM pg_tables WHERE tablename BETWEEN 'archives_2010' AND 'archives_2025' ORDER BY 1";
-    client.query(query, &[]).await.unwrap().iter().map(|row| row.get(0)).collect()
+    client
+        .query(query, &[])
+        .await
+        .unwrap()
+        .iter()
+        .map(|row| row.get(0))
+        .collect()
 }
 
 #[test]
@@ -47,7 +53,10 @@ fn tables_with_an_older_layout_are_refused() {
         let opened = crate::open(&config).await.err().unwrap().to_string();
         let scanned = crate::scan(&config, &mut |_: Record<'_>| ControlFlow::Continue(())).await;
         for error in [opened, scanned.unwrap_err().to_string()] {
-            assert!(error.contains("muster backup") && error.contains("muster restore"), "{error}");
+            assert!(
+                error.contains("muster backup") && error.contains("muster restore"),
+                "{error}"
+            );
         }
     });
 }
@@ -56,14 +65,28 @@ fn tables_with_an_older_layout_are_refused() {
 fn partitions_are_created_for_any_id_and_dropped_when_they_are_empty() {
     let server = start_server();
     contract::run(async {
-        let (store, client) = (StoreUnderTest(open(&config(&server)).await), connect(&server).await);
-        let ahead = "SELECT count(to_regclass('archives_' || to_char(day AT TIME ZONE 'UTC', 'YYYY')))
+        let (store, client) = (
+            StoreUnderTest(open(&config(&server)).await),
+            connect(&server).await,
+        );
+        let ahead =
+            "SELECT count(to_regclass('archives_' || to_char(day AT TIME ZONE 'UTC', 'YYYY')))
             FROM unnest(ARRAY[now(), now() + interval '30 days']) AS day";
         assert_eq!(number(&client, ahead).await, 2);
-        let ids = [0, YEAR_2020 - 1, YEAR_2020, YEAR_2020 + YEAR - 1, YEAR_2020 + YEAR, (1 << 53) - 1];
+        let ids = [
+            0,
+            YEAR_2020 - 1,
+            YEAR_2020,
+            YEAR_2020 + YEAR - 1,
+            YEAR_2020 + YEAR,
+            (1 << 53) - 1,
+        ];
         let append = |id| Write::Append(archive(), id, b"<message/>".to_vec());
         store.write(ids.map(append)).await;
-        assert_eq!(old_partitions(&client).await, ["archives_2019", "archives_2020", "archives_2021"]);
+        assert_eq!(
+            old_partitions(&client).await,
+            ["archives_2019", "archives_2020", "archives_2021"]
+        );
         let read = async |page| match store.0.query(Query::Page(archive(), page)).await {
             Ok(Reply::Page(entries)) => entries.into_iter().map(|(id, _)| id).collect::<Vec<_>>(),
             other => panic!("{other:?}"),
@@ -73,29 +96,54 @@ fn partitions_are_created_for_any_id_and_dropped_when_they_are_empty() {
         let end = ids[4] + 92 * DAY.unsigned_abs();
         for before in [end - 2, end - 1, end, end + 1, ids[5]] {
             for limit in 0..7 {
-                let page = Page { before: Some(before), limit, newest: true, after: None };
+                let page = Page {
+                    before: Some(before),
+                    limit,
+                    newest: true,
+                    after: None,
+                };
                 assert_eq!(read(page).await, ids[5_usize.saturating_sub(limit)..5]);
             }
         }
 
         store.write([Write::Trim(archive(), YEAR_2020)]).await;
         // A backup keeps a partition from being dropped, but not from being created.
-        client.batch_execute("BEGIN; LOCK TABLE archives IN ACCESS SHARE MODE").await.unwrap();
+        client
+            .batch_execute("BEGIN; LOCK TABLE archives IN ACCESS SHARE MODE")
+            .await
+            .unwrap();
         assert!(maintain_within(&server, DROP_LIMITS).await.is_err());
         store
-            .write([append(YEAR_2020 - 2 * YEAR), Write::RemoveEntry(archive(), YEAR_2020 - 2 * YEAR)])
+            .write([
+                append(YEAR_2020 - 2 * YEAR),
+                Write::RemoveEntry(archive(), YEAR_2020 - 2 * YEAR),
+            ])
             .await;
         client.batch_execute("COMMIT").await.unwrap();
         assert_eq!(old_partitions(&client).await.len(), 4);
         maintain(&server).await;
-        assert_eq!(old_partitions(&client).await, ["archives_2020", "archives_2021"]);
-        assert_eq!((read(all()).await, number(&client, ahead).await), (ids[3..].to_vec(), 2));
+        assert_eq!(
+            old_partitions(&client).await,
+            ["archives_2020", "archives_2021"]
+        );
+        assert_eq!(
+            (read(all()).await, number(&client, ahead).await),
+            (ids[3..].to_vec(), 2)
+        );
 
         store.write([append(YEAR_2020 - 1)]).await;
-        assert_eq!(store.count(archive()).await, 4, "a dropped partition is created again");
+        assert_eq!(
+            store.count(archive()).await,
+            4,
+            "a dropped partition is created again"
+        );
         store.write([Write::Remove(archive())]).await;
         assert_eq!(number(&client, "SELECT count(*) FROM archives").await, 0);
-        assert_eq!(number(&client, "SELECT count(*) FROM archive_keys").await, 0, "the address is erased");
+        assert_eq!(
+            number(&client, "SELECT count(*) FROM archive_keys").await,
+            0,
+            "the address is erased"
+        );
     });
 }
 
@@ -103,11 +151,23 @@ fn partitions_are_created_for_any_id_and_dropped_when_they_are_empty() {
 fn the_messages_of_this_year_are_spread_over_several_tables() {
     let server = start_server();
     contract::run(async {
-        let (store, client) = (StoreUnderTest(open(&config(&server)).await), connect(&server).await);
-        let now = number(&client, "SELECT extract(epoch FROM now())::BIGINT * 1000000").await.unsigned_abs();
-        let append = |n: u32| Write::Append(Key::new(collection::ARCHIVE, format!("{n}@x")), now, vec![]);
+        let (store, client) = (
+            StoreUnderTest(open(&config(&server)).await),
+            connect(&server).await,
+        );
+        let now = number(
+            &client,
+            "SELECT extract(epoch FROM now())::BIGINT * 1000000",
+        )
+        .await
+        .unsigned_abs();
+        let append =
+            |n: u32| Write::Append(Key::new(collection::ARCHIVE, format!("{n}@x")), now, vec![]);
         store.write((0..400).map(append).collect::<Vec<_>>()).await;
-        assert_eq!(number(&client, "SELECT count(DISTINCT tableoid) FROM archives").await, 16);
+        assert_eq!(
+            number(&client, "SELECT count(DISTINCT tableoid) FROM archives").await,
+            16
+        );
     });
 }
 
@@ -116,7 +176,12 @@ fn a_page_of_a_conversation_can_begin_and_end_within_a_period_of_the_index() {
     let server = start_server();
     contract::run(async {
         let store = StoreUnderTest(open(&config(&server)).await);
-        let entry = |n: u64| (n << 25, format!("<message from='{}@x'/>", n % 2).into_bytes());
+        let entry = |n: u64| {
+            (
+                n << 25,
+                format!("<message from='{}@x'/>", n % 2).into_bytes(),
+            )
+        };
         // The order of the rows is not that of their ids.
         for (id, xml) in (0..40).map(|n| entry(n * 7 % 40)) {
             store.write([Write::Append(archive(), id, xml)]).await;
@@ -124,9 +189,16 @@ fn a_page_of_a_conversation_can_begin_and_end_within_a_period_of_the_index() {
         let tag = archive().tag(&entry(0).1).unwrap();
         let between: Vec<_> = (4..36).step_by(2).map(entry).collect();
         for limit in 0..=between.len() {
-            for (newest, expected) in [(false, &between[..limit]), (true, &between[between.len() - limit..])]
-            {
-                let page = Page { after: Some(entry(2).0), before: Some(entry(36).0), limit, newest };
+            for (newest, expected) in [
+                (false, &between[..limit]),
+                (true, &between[between.len() - limit..]),
+            ] {
+                let page = Page {
+                    after: Some(entry(2).0),
+                    before: Some(entry(36).0),
+                    limit,
+                    newest,
+                };
                 let found = store.0.query(Query::Tagged(archive(), page, tag)).await;
                 assert_eq!(found, Ok(Reply::Page(expected.to_vec())));
             }
@@ -143,7 +215,10 @@ fn only_the_batch_ids_of_silent_writers_are_deleted() {
             (2, 20, 1, now() - interval '61 minutes'), (1, 0, 7, now() - interval '61 minutes')";
         client.batch_execute(marks).await.unwrap();
         maintain(&server).await;
-        assert_eq!(number(&client, "SELECT sum(writer)::BIGINT FROM marks").await, 40);
+        assert_eq!(
+            number(&client, "SELECT sum(writer)::BIGINT FROM marks").await,
+            40
+        );
         assert_eq!(
             number(&client, "SELECT number FROM marks WHERE writer = 0").await,
             7,
@@ -157,14 +232,29 @@ fn the_contract_refuses_a_database_that_is_in_use() {
     let server = start_server();
     contract::run(async {
         let (config, client) = (config(&server), connect(&server).await);
-        client.batch_execute("CREATE TABLE documents (title TEXT)").await.unwrap();
-        assert!(external::open_if_unused(&config).await.is_err(), "the table belongs to another program");
+        client
+            .batch_execute("CREATE TABLE documents (title TEXT)")
+            .await
+            .unwrap();
+        assert!(
+            external::open_if_unused(&config).await.is_err(),
+            "the table belongs to another program"
+        );
         client.batch_execute("DROP TABLE documents").await.unwrap();
         let store = external::open_if_unused(&config).await.unwrap();
         store.write(put("a@x", "1")).await.unwrap();
         assert!(external::open_if_unused(&config).await.is_err());
-        store.write(Batch::unfenced(vec![Write::Remove(document("a@x"))])).await.unwrap();
-        assert!(store.register().compare_and_set(Epoch(0), Epoch(1), vec![]).await.unwrap());
+        store
+            .write(Batch::unfenced(vec![Write::Remove(document("a@x"))]))
+            .await
+            .unwrap();
+        assert!(
+            store
+                .register()
+                .compare_and_set(Epoch(0), Epoch(1), vec![])
+                .await
+                .unwrap()
+        );
         assert!(external::open_if_unused(&config).await.is_err());
     });
 }

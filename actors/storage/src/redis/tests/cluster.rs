@@ -28,7 +28,13 @@ fn start_member(others: &[Fixture]) -> Fixture {
     let server = Fixture::start(&[&SETTINGS.join("\n"), &format!("cluster-port {bus}")]);
     for other in others {
         other
-            .command(&["CLUSTER", "MEET", "127.0.0.1", &server.redis.address.port().to_string(), &bus])
+            .command(&[
+                "CLUSTER",
+                "MEET",
+                "127.0.0.1",
+                &server.redis.address.port().to_string(),
+                &bus,
+            ])
             .unwrap();
     }
     server
@@ -39,9 +45,14 @@ fn start() -> Vec<Fixture> {
     for _ in 0..3 {
         servers.push(start_member(&servers));
     }
-    for (server, (first, last)) in servers.iter().zip([("0", "5460"), ("5461", "10922"), ("10923", "16383")])
+    for (server, (first, last)) in
+        servers
+            .iter()
+            .zip([("0", "5460"), ("5461", "10922"), ("10923", "16383")])
     {
-        server.command(&["CLUSTER", "ADDSLOTSRANGE", first, last]).unwrap();
+        server
+            .command(&["CLUSTER", "ADDSLOTSRANGE", first, last])
+            .unwrap();
     }
     let whole = |server: &Fixture| match server.command(&["CLUSTER", "INFO"]) {
         Ok(Value::BulkString(text)) => {
@@ -59,11 +70,17 @@ fn a_redis_cluster_holds_the_contract() {
     let servers = start();
     let addresses = servers.iter().map(Fixture::address).collect();
     contract::run(async {
-        let config = Config { addresses, topology: Topology::Cluster, ..Config::default() };
+        let config = Config {
+            addresses,
+            topology: Topology::Cluster,
+            ..Config::default()
+        };
         contract::backend_holds(open(&config).await).await;
     });
     for server in &servers {
-        let Ok(Value::Int(keys)) = server.command(&["DBSIZE"]) else { panic!("no size") };
+        let Ok(Value::Int(keys)) = server.command(&["DBSIZE"]) else {
+            panic!("no size")
+        };
         assert!(keys > 500, "the slots are spread over all servers: {keys}");
     }
 }
@@ -71,12 +88,20 @@ fn a_redis_cluster_holds_the_contract() {
 #[test]
 fn a_scan_reads_all_masters_and_refuses_a_migration() {
     let servers = start();
-    let config =
-        Config { kind: crate::Kind::Redis, addresses: vec![servers[0].address()], ..Config::default() };
+    let config = Config {
+        kind: crate::Kind::Redis,
+        addresses: vec![servers[0].address()],
+        ..Config::default()
+    };
     contract::run(contract::scan::holds(&config));
-    let target: String = redis::from_redis_value(servers[2].command(&["CLUSTER", "MYID"]).unwrap()).unwrap();
-    servers[1].command(&["CLUSTER", "SETSLOT", "6000", "MIGRATING", &target]).unwrap();
-    let refusal = contract::run(crate::scan(&config, &mut |_| std::ops::ControlFlow::Continue(())));
+    let target: String =
+        redis::from_redis_value(servers[2].command(&["CLUSTER", "MYID"]).unwrap()).unwrap();
+    servers[1]
+        .command(&["CLUSTER", "SETSLOT", "6000", "MIGRATING", &target])
+        .unwrap();
+    let refusal = contract::run(crate::scan(&config, &mut |_| {
+        std::ops::ControlFlow::Continue(())
+    }));
     assert!(refusal.unwrap_err().to_string().contains("moving slots"));
 }
 
@@ -85,7 +110,12 @@ fn one_address_finds_a_cluster_and_a_failed_server_blocks_no_other() {
     let mut servers = start();
     contract::run(async {
         let addresses = vec![servers[0].address()];
-        let store = open(&Config { addresses, topology: Topology::Cluster, ..Config::default() }).await;
+        let store = open(&Config {
+            addresses,
+            topology: Topology::Cluster,
+            ..Config::default()
+        })
+        .await;
         for n in 0..200 {
             store.write(put(&format!("{n}@x"), "1")).await.unwrap();
         }
@@ -93,12 +123,17 @@ fn one_address_finds_a_cluster_and_a_failed_server_blocks_no_other() {
         // The first round detects the failure. Later requests are refused at once, or served as if nothing had
         // happened.
         for round in 0..3 {
-            let writes: Vec<_> = (0..100).map(|n| store.write(put(&format!("{n}@x"), "2"))).collect();
+            let writes: Vec<_> = (0..100)
+                .map(|n| store.write(put(&format!("{n}@x"), "2")))
+                .collect();
             let outcomes = join_all(writes).await;
             let served = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
             assert!((35..80).contains(&served), "round {round}: {served} served");
             for outcome in outcomes {
-                assert!(matches!(outcome, Ok(()) | Err(StoreError::Unavailable(_))), "{outcome:?}");
+                assert!(
+                    matches!(outcome, Ok(()) | Err(StoreError::Unavailable(_))),
+                    "{outcome:?}"
+                );
             }
         }
         assert!(!store.is_reachable());
@@ -113,7 +148,10 @@ fn one_address_finds_a_cluster_and_a_failed_server_blocks_no_other() {
         }
         // The register has its own connection, which returns with its next probe.
         contract::until_reachable(&*store).await;
-        assert_eq!(StoreUnderTest(store).document("7@x").await.as_deref(), Some(&b"3"[..]));
+        assert_eq!(
+            StoreUnderTest(store).document("7@x").await.as_deref(),
+            Some(&b"3"[..])
+        );
     });
 }
 
@@ -123,20 +161,36 @@ fn a_stale_batch_touches_no_other_server() {
     contract::run(async {
         let addresses = vec![servers[0].address()];
         let store = StoreUnderTest(
-            open(&Config { addresses, topology: Topology::Cluster, ..Config::default() }).await,
+            open(&Config {
+                addresses,
+                topology: Topology::Cluster,
+                ..Config::default()
+            })
+            .await,
         );
         let slot = slots::slot(&document("a@x"));
-        store.try_write(Batch::fenced(slot, Epoch(5), vec![])).await.unwrap();
+        store
+            .try_write(Batch::fenced(slot, Epoch(5), vec![]))
+            .await
+            .unwrap();
         let owners: Vec<_> = (0..50).map(|n| format!("{n}@y")).collect();
-        let writes: Vec<_> = owners.iter().map(|owner| Write::Put(document(owner), vec![1])).collect();
+        let writes: Vec<_> = owners
+            .iter()
+            .map(|owner| Write::Put(document(owner), vec![1]))
+            .collect();
         assert_eq!(
-            store.try_write(Batch::fenced(slot, Epoch(4), writes.clone())).await,
+            store
+                .try_write(Batch::fenced(slot, Epoch(4), writes.clone()))
+                .await,
             Err(StoreError::Stale)
         );
         for owner in &owners {
             assert_eq!(store.document(owner).await, None);
         }
-        assert_eq!(store.try_write(Batch::fenced(slot, Epoch(5), writes)).await, Ok(()));
+        assert_eq!(
+            store.try_write(Batch::fenced(slot, Epoch(5), writes)).await,
+            Ok(())
+        );
         for owner in &owners {
             assert!(store.document(owner).await.is_some());
         }
@@ -154,10 +208,16 @@ fn detached_replica(servers: &[Fixture]) -> Fixture {
     wait_until(|| replica.command(&["CLUSTER", "REPLICATE", &master]).is_ok());
     wait_until(|| {
         text(&replica, &["INFO", "replication"]).contains("master_link_status:up")
-            && servers.iter().all(|server| text(server, &["CLUSTER", "NODES"]).contains("slave"))
+            && servers
+                .iter()
+                .all(|server| text(server, &["CLUSTER", "NODES"]).contains("slave"))
     });
-    servers[0].command(&["ACL", "SETUSER", "default", "-psync", "-sync"]).unwrap();
-    servers[0].command(&["CLIENT", "KILL", "TYPE", "replica"]).unwrap();
+    servers[0]
+        .command(&["ACL", "SETUSER", "default", "-psync", "-sync"])
+        .unwrap();
+    servers[0]
+        .command(&["CLIENT", "KILL", "TYPE", "replica"])
+        .unwrap();
     replica
 }
 
@@ -173,17 +233,28 @@ fn writes_survive(fail_over: impl FnOnce(&Fixture, &Fixture)) {
         ..Config::default()
     };
     contract::run(async {
-        let store = RetryingStorage::new(open(&config).await, 1 << 20, Duration::from_secs(60)).unwrap();
+        let store =
+            RetryingStorage::new(open(&config).await, 1 << 20, Duration::from_secs(60)).unwrap();
         let store: Arc<dyn Storage> = Arc::new(store);
         let write = |domain| {
-            join_all((0..100).map(|n| store.write(put(&format!("{n}@{domain}"), "1"))).collect::<Vec<_>>())
+            join_all(
+                (0..100)
+                    .map(|n| store.write(put(&format!("{n}@{domain}"), "1")))
+                    .collect::<Vec<_>>(),
+            )
         };
         assert!(write("early").await.iter().all(Result::is_ok));
         assert_eq!(replica.command(&["DBSIZE"]), Ok(Value::Int(0)));
         fail_over(&servers[0], &replica);
         assert!(write("late").await.iter().all(Result::is_ok));
         for owner in (0..100).flat_map(|n| [format!("{n}@early"), format!("{n}@late")]) {
-            assert!(StoreUnderTest(store.clone()).document(&owner).await.is_some(), "{owner}");
+            assert!(
+                StoreUnderTest(store.clone())
+                    .document(&owner)
+                    .await
+                    .is_some(),
+                "{owner}"
+            );
         }
     });
 }
@@ -209,16 +280,35 @@ fn a_store_finds_the_cluster_again_after_all_servers_were_down() {
     let mut servers = start();
     contract::run(async {
         let addresses = vec![servers[0].address()];
-        let store = open(&Config { addresses, topology: Topology::Cluster, ..Config::default() }).await;
-        let write =
-            || join_all((0..100).map(|n| store.write(put(&format!("{n}@x"), "1"))).collect::<Vec<_>>());
+        let store = open(&Config {
+            addresses,
+            topology: Topology::Cluster,
+            ..Config::default()
+        })
+        .await;
+        let write = || {
+            join_all(
+                (0..100)
+                    .map(|n| store.write(put(&format!("{n}@x"), "1")))
+                    .collect::<Vec<_>>(),
+            )
+        };
         let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
         for is_up in [true, false, true] {
             while write().await.iter().any(|outcome| outcome.is_ok() != is_up) {
-                assert!(Instant::now() < until, "the store does not follow the cluster");
+                assert!(
+                    Instant::now() < until,
+                    "the store does not follow the cluster"
+                );
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
-            servers.iter_mut().for_each(|server| if is_up { server.redis.kill() } else { server.resume() });
+            servers.iter_mut().for_each(|server| {
+                if is_up {
+                    server.redis.kill()
+                } else {
+                    server.resume()
+                }
+            });
         }
     });
 }

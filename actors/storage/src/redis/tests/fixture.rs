@@ -14,7 +14,9 @@ pub(crate) struct Server {
 impl Server {
     /// Starts a server or a sentinel, with these lines in its configuration.
     pub(crate) fn start(settings: &[&str]) -> Self {
-        let mut server = Self { redis: Redis::temporary(&settings.join("\n")).unwrap() };
+        let mut server = Self {
+            redis: Redis::temporary(&settings.join("\n")).unwrap(),
+        };
         server.resume();
         server
     }

@@ -19,7 +19,10 @@ use crate::{Backend, Batch, Config, StartError, Storage, Topology, slots};
 use fixture::Server as Fixture;
 
 fn config(server: &Fixture) -> Config {
-    Config { addresses: vec![server.address()], ..Config::default() }
+    Config {
+        addresses: vec![server.address()],
+        ..Config::default()
+    }
 }
 
 async fn open(config: &Config) -> Arc<dyn Backend> {
@@ -47,7 +50,11 @@ fn redis_holds_the_contract() {
 fn a_scan_shows_the_records_of_its_prefix() {
     let server = Fixture::start(&[]);
     for prefix in ["mm", "m*"] {
-        let config = Config { kind: crate::Kind::Redis, prefix: prefix.to_owned(), ..config(&server) };
+        let config = Config {
+            kind: crate::Kind::Redis,
+            prefix: prefix.to_owned(),
+            ..config(&server)
+        };
         contract::run(contract::scan::holds(&config));
     }
 }
@@ -57,11 +64,21 @@ fn prefixes_keep_clusters_apart_and_every_key_names_its_slot() {
     let server = Fixture::start(&[]);
     contract::run(async {
         let one = StoreUnderTest(open(&config(&server)).await);
-        let other = StoreUnderTest(open(&Config { prefix: "other".to_owned(), ..config(&server) }).await);
-        one.write([Write::Put(document("a@x"), b"1".to_vec())]).await;
+        let other = StoreUnderTest(
+            open(&Config {
+                prefix: "other".to_owned(),
+                ..config(&server)
+            })
+            .await,
+        );
+        one.write([Write::Put(document("a@x"), b"1".to_vec())])
+            .await;
         assert_eq!(other.document("a@x").await, None);
         let key = format!("m:{{{}}}:test-document:a@x", slots::slot(&document("a@x")));
-        assert_eq!(server.command(&["GET", &key]).unwrap(), ::redis::Value::BulkString(b"1".to_vec()));
+        assert_eq!(
+            server.command(&["GET", &key]).unwrap(),
+            ::redis::Value::BulkString(b"1".to_vec())
+        );
     });
 }
 
@@ -71,16 +88,25 @@ fn acknowledged_writes_survive_a_restart_of_redis() {
     contract::run(async {
         let store = open(&config(&server)).await;
         for n in 0..100 {
-            store.write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])])).await.unwrap();
+            store
+                .write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])]))
+                .await
+                .unwrap();
         }
-        store.write(Batch::fenced(Slot(7), Epoch(5), vec![])).await.unwrap();
+        store
+            .write(Batch::fenced(Slot(7), Epoch(5), vec![]))
+            .await
+            .unwrap();
         server.redis.kill();
         // Requests that are made while Redis restarts are served afterwards, so no caller notices a quick restart.
         let (query, write) = (StoreUnderTest(store.clone()), store.write(put("b@x", "x")));
         server.resume();
         assert_eq!(write.await, Ok(()));
         assert_eq!(query.page("a@x", all()).await.len(), 100);
-        assert_eq!(store.write(Batch::fenced(Slot(7), Epoch(4), vec![])).await, Err(StoreError::Stale));
+        assert_eq!(
+            store.write(Batch::fenced(Slot(7), Epoch(4), vec![])).await,
+            Err(StoreError::Stale)
+        );
     });
 }
 
@@ -93,12 +119,20 @@ fn an_outage_is_answered_in_time_and_ends_by_itself() {
         assert!(store.is_reachable());
         server.redis.kill();
 
-        let waiting: Vec<_> = (0..1_000).map(|n| store.write(put(&format!("{n}@x"), "2"))).collect();
+        let waiting: Vec<_> = (0..1_000)
+            .map(|n| store.write(put(&format!("{n}@x"), "2")))
+            .collect();
         for outcome in futures_util::future::join_all(waiting).await {
-            assert!(matches!(outcome, Err(StoreError::Unavailable(_))), "{outcome:?}");
+            assert!(
+                matches!(outcome, Err(StoreError::Unavailable(_))),
+                "{outcome:?}"
+            );
         }
         assert!(!store.is_reachable());
-        assert!(matches!(store.write(put("a@x", "3")).await, Err(StoreError::Unavailable(_))));
+        assert!(matches!(
+            store.write(put("a@x", "3")).await,
+            Err(StoreError::Unavailable(_))
+        ));
         assert!(store.register().load().await.is_err());
         assert_eq!(store.waiting(), 0);
 
@@ -115,8 +149,13 @@ fn a_hanging_server_is_unavailable() {
         let store = open(&config(&server)).await;
         store.write(put("a@x", "1")).await.unwrap();
         // Every client is held up, as by a stopped process.
-        server.command(&["CLIENT", "PAUSE", "60000", "ALL"]).unwrap();
-        assert!(matches!(store.write(put("a@x", "2")).await, Err(StoreError::Unavailable(_))));
+        server
+            .command(&["CLIENT", "PAUSE", "60000", "ALL"])
+            .unwrap();
+        assert!(matches!(
+            store.write(put("a@x", "2")).await,
+            Err(StoreError::Unavailable(_))
+        ));
     });
 }
 
@@ -125,9 +164,17 @@ fn the_register_does_not_wait_behind_a_write() {
     let server = Fixture::start(&[]);
     contract::run(async {
         // The write waits for a replica that does not exist.
-        let store = open(&Config { replicas_min: 1, timeout_ms: 60_000, ..config(&server) }).await;
+        let store = open(&Config {
+            replicas_min: 1,
+            timeout_ms: 60_000,
+            ..config(&server)
+        })
+        .await;
         let _written = store.write(put("a@x", "1"));
-        assert_eq!((store.register().load().await, store.waiting()), (Ok(None), 1));
+        assert_eq!(
+            (store.register().load().await, store.waiting()),
+            (Ok(None), 1)
+        );
     });
 }
 
@@ -136,15 +183,27 @@ fn a_repeated_request_writes_so_that_it_waits_for_replicas() {
     let server = Fixture::start(&[]);
     let changes = || {
         let info: String = ::redis::from_redis_value(server.command(&["INFO"]).unwrap()).unwrap();
-        info.lines().find(|line| line.starts_with("rdb_changes_since_last_save")).unwrap().to_owned()
+        info.lines()
+            .find(|line| line.starts_with("rdb_changes_since_last_save"))
+            .unwrap()
+            .to_owned()
     };
     contract::run(async {
         let store = open(&config(&server)).await;
         for _ in 0..2 {
             let (before, id) = (changes(), crate::BatchId::new(1, 1));
-            assert_eq!(store.write_once(id, Arc::new(put("a@x", "1"))).await, Ok(()));
+            assert_eq!(
+                store.write_once(id, Arc::new(put("a@x", "1"))).await,
+                Ok(())
+            );
             let between = changes();
-            assert_eq!(store.register().compare_and_set(Epoch(0), Epoch(1), vec![1]).await, Ok(true));
+            assert_eq!(
+                store
+                    .register()
+                    .compare_and_set(Epoch(0), Epoch(1), vec![1])
+                    .await,
+                Ok(true)
+            );
             assert!(before != between && between != changes());
         }
     });
@@ -162,7 +221,14 @@ fn scripts_that_redis_has_forgotten_are_sent_again() {
                 assert_eq!(outcome, Ok(()));
             }
             server.command(&["SCRIPT", "FLUSH"]).unwrap();
-            assert_eq!(store.0.register().compare_and_set(Epoch(n), Epoch(n + 1), vec![]).await, Ok(true));
+            assert_eq!(
+                store
+                    .0
+                    .register()
+                    .compare_and_set(Epoch(n), Epoch(n + 1), vec![])
+                    .await,
+                Ok(true)
+            );
         }
         assert_eq!(store.document("7@x").await.as_deref(), Some(&b"2"[..]));
     });
@@ -173,7 +239,9 @@ fn a_full_redis_is_reported_and_answers_queries() {
     let server = Fixture::start(&["maxmemory 8mb", "maxmemory-policy noeviction"]);
     contract::run(async {
         let store = StoreUnderTest(open(&config(&server)).await);
-        store.write([Write::Put(document("a@x"), b"1".to_vec())]).await;
+        store
+            .write([Write::Put(document("a@x"), b"1".to_vec())])
+            .await;
         let mut refused = None;
         for n in 0..200 {
             let write = Write::Put(document(&format!("{n}@x")), vec![0; 100_000]);
@@ -198,7 +266,10 @@ fn closing_serves_earlier_requests() {
         let write = store.write(put("a@x", "1"));
         store.close().await;
         assert_eq!(write.await, Ok(()));
-        assert!(matches!(store.write(put("a@x", "2")).await, Err(StoreError::Unavailable(_))));
+        assert!(matches!(
+            store.write(put("a@x", "2")).await,
+            Err(StoreError::Unavailable(_))
+        ));
         assert!(!store.is_reachable());
     });
 }
@@ -206,12 +277,17 @@ fn closing_serves_earlier_requests() {
 #[test]
 fn a_new_connection_uses_a_replaced_password() {
     let server = Fixture::start(&[]);
-    server.command(&["CONFIG", "SET", "requirepass", "new"]).unwrap();
+    server
+        .command(&["CONFIG", "SET", "requirepass", "new"])
+        .unwrap();
     let file = server.redis.directory.join("password");
     fs::write(&file, "old").unwrap();
     contract::run(async {
-        let client =
-            super::Server::new(&Config { password_file: Some(file.clone()), ..config(&server) }).unwrap();
+        let client = super::Server::new(&Config {
+            password_file: Some(file.clone()),
+            ..config(&server)
+        })
+        .unwrap();
         assert!(client.connect().await.is_err());
         fs::write(&file, "new").unwrap();
         assert!(client.connect().await.is_ok());
@@ -221,36 +297,88 @@ fn a_new_connection_uses_a_replaced_password() {
 #[test]
 fn a_password_comes_from_a_file() {
     let server = Fixture::start(&[]);
-    server.command(&["CONFIG", "SET", "requirepass", "wherefore"]).unwrap();
+    server
+        .command(&["CONFIG", "SET", "requirepass", "wherefore"])
+        .unwrap();
     let file = server.redis.directory.join("password");
     contract::run(async {
         fs::write(&file, "wherefore\n").unwrap();
-        let with = Config { password_file: Some(file.clone()), ..config(&server) };
+        let with = Config {
+            password_file: Some(file.clone()),
+            ..config(&server)
+        };
         assert_eq!(open(&with).await.write(put("a@x", "1")).await, Ok(()));
         let without = refusal(&config(&server)).await;
-        assert!(matches!(without, StartError::RedisLoginRefused(_)), "{without}");
+        assert!(
+            matches!(without, StartError::RedisLoginRefused(_)),
+            "{without}"
+        );
         fs::write(&file, "hast thou").unwrap();
         let wrong = refusal(&with).await;
         assert!(matches!(wrong, StartError::RedisLoginRefused(_)), "{wrong}");
-        let missing = Config { password_file: Some(server.redis.directory.join("no")), ..config(&server) };
-        assert!(matches!(refusal(&missing).await, StartError::Password { .. }));
+        let missing = Config {
+            password_file: Some(server.redis.directory.join("no")),
+            ..config(&server)
+        };
+        assert!(matches!(
+            refusal(&missing).await,
+            StartError::Password { .. }
+        ));
     });
 }
 
 #[test]
 fn invalid_settings_are_reported() {
     contract::run(async {
-        let with = |address: &str| Config { addresses: vec![address.to_owned()], ..Config::default() };
+        let with = |address: &str| Config {
+            addresses: vec![address.to_owned()],
+            ..Config::default()
+        };
         for wrong in ["redis", "redis:x", ":6379", "redis:70000"] {
-            assert!(matches!(refusal(&with(wrong)).await, StartError::Address(_)), "{wrong}");
+            assert!(
+                matches!(refusal(&with(wrong)).await, StartError::Address(_)),
+                "{wrong}"
+            );
         }
-        let several = Config { addresses: vec!["a:1".to_owned(), "b:1".to_owned()], ..Config::default() };
-        assert!(matches!(refusal(&several).await, StartError::Setting { setting: "addresses", .. }));
-        let cluster = Config { topology: Topology::Cluster, database: 1, ..Config::default() };
-        assert!(matches!(refusal(&cluster).await, StartError::Setting { setting: "database", .. }));
-        let braces = Config { prefix: "{m}".to_owned(), ..Config::default() };
-        assert!(matches!(refusal(&braces).await, StartError::Setting { setting: "prefix", .. }));
-        let nobody = refusal(&Config { timeout_ms: 1_000, ..with("127.0.0.1:1") }).await;
+        let several = Config {
+            addresses: vec!["a:1".to_owned(), "b:1".to_owned()],
+            ..Config::default()
+        };
+        assert!(matches!(
+            refusal(&several).await,
+            StartError::Setting {
+                setting: "addresses",
+                ..
+            }
+        ));
+        let cluster = Config {
+            topology: Topology::Cluster,
+            database: 1,
+            ..Config::default()
+        };
+        assert!(matches!(
+            refusal(&cluster).await,
+            StartError::Setting {
+                setting: "database",
+                ..
+            }
+        ));
+        let braces = Config {
+            prefix: "{m}".to_owned(),
+            ..Config::default()
+        };
+        assert!(matches!(
+            refusal(&braces).await,
+            StartError::Setting {
+                setting: "prefix",
+                ..
+            }
+        ));
+        let nobody = refusal(&Config {
+            timeout_ms: 1_000,
+            ..with("127.0.0.1:1")
+        })
+        .await;
         assert!(nobody.is_temporary(), "{nobody}");
     });
 }

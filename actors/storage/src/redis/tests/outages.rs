@@ -33,8 +33,16 @@ async fn load(store: &Arc<dyn Storage>, until: impl Future<Output = ()>) -> Vec<
                 // Three at once, so that some wait for others of their slot.
                 let put = Write::Put(document(&owner), id.to_string().into_bytes());
                 let written = [
-                    store.write(Batch::unfenced(vec![Write::Append(log(&owner), id * 2, vec![7; 100])])),
-                    store.write(Batch::unfenced(vec![Write::Append(log(&owner), id * 2 + 1, vec![7; 100])])),
+                    store.write(Batch::unfenced(vec![Write::Append(
+                        log(&owner),
+                        id * 2,
+                        vec![7; 100],
+                    )])),
+                    store.write(Batch::unfenced(vec![Write::Append(
+                        log(&owner),
+                        id * 2 + 1,
+                        vec![7; 100],
+                    )])),
                     store.write(Batch::unfenced(vec![put])),
                 ];
                 for outcome in join_all(written).await {
@@ -57,9 +65,18 @@ async fn is_whole(store: Arc<dyn Storage>, written: &[u64]) {
     let store = StoreUnderTest(store);
     for (n, last) in written.iter().enumerate() {
         let owner = account(n as u64);
-        let ids: Vec<u64> = store.page(&owner, all()).await.into_iter().map(|(id, _)| id).collect();
+        let ids: Vec<u64> = store
+            .page(&owner, all())
+            .await
+            .into_iter()
+            .map(|(id, _)| id)
+            .collect();
         assert_eq!(ids, (2..=last * 2 + 1).collect::<Vec<_>>(), "{owner}");
-        assert_eq!(store.document(&owner).await, Some(last.to_string().into_bytes()), "{owner}");
+        assert_eq!(
+            store.document(&owner).await,
+            Some(last.to_string().into_bytes()),
+            "{owner}"
+        );
     }
 }
 
@@ -71,7 +88,11 @@ async fn wait(milliseconds: u64) {
 fn redis_killed_and_started_again_under_load_loses_and_doubles_nothing() {
     let mut server = Fixture::start(&[]);
     contract::run(async {
-        let store = retrying(&Config { timeout_ms: 500, ..config(&server) }).await;
+        let store = retrying(&Config {
+            timeout_ms: 500,
+            ..config(&server)
+        })
+        .await;
         let written = load(&store, async {
             for _ in 0..2 {
                 wait(300).await;
@@ -100,7 +121,11 @@ fn redis_stopped_and_woken_under_load_does_nothing_twice_and_nothing_late() {
         );
     };
     contract::run(async {
-        let store = retrying(&Config { timeout_ms: 300, ..config(&server) }).await;
+        let store = retrying(&Config {
+            timeout_ms: 300,
+            ..config(&server)
+        })
+        .await;
         let written = load(&store, async {
             for _ in 0..3 {
                 wait(200).await;
@@ -121,7 +146,11 @@ fn acknowledged_writes_that_redis_lost_are_repeated() {
     // Kept in memory only: a restart goes back to the last SAVE, as a fail-over goes back to what the replica had.
     let mut server = Fixture::start(&["appendonly no"]);
     contract::run(async {
-        let store = retrying(&Config { timeout_ms: 500, ..config(&server) }).await;
+        let store = retrying(&Config {
+            timeout_ms: 500,
+            ..config(&server)
+        })
+        .await;
         let fence = |epoch| Batch::fenced(slots::slot(&document("0@x")), Epoch(epoch), vec![]);
         assert_eq!(store.write(fence(5)).await, Ok(()));
         let written = load(&store, async {
@@ -135,7 +164,11 @@ fn acknowledged_writes_that_redis_lost_are_repeated() {
         })
         .await;
         is_whole(store.clone(), &written).await;
-        assert_eq!(store.write(fence(6)).await, Err(StoreError::Stale), "the fence was raised again too");
+        assert_eq!(
+            store.write(fence(6)).await,
+            Err(StoreError::Stale),
+            "the fence was raised again too"
+        );
         // No client writes. The loss must be detected nevertheless.
         server.command(&["FLUSHALL"]).unwrap();
         server.command(&["SAVE"]).unwrap();
@@ -143,7 +176,10 @@ fn acknowledged_writes_that_redis_lost_are_repeated() {
         server.redis.kill();
         server.resume();
         let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
-        let key = format!("m:{{{}}}:test-document:quiet@x", slots::slot(&document("quiet@x")));
+        let key = format!(
+            "m:{{{}}}:test-document:quiet@x",
+            slots::slot(&document("quiet@x"))
+        );
         while server.command(&["GET", &key]).unwrap() == ::redis::Value::Nil {
             assert!(Instant::now() < until, "it is not written again");
             wait(50).await;
@@ -157,14 +193,24 @@ fn a_full_redis_is_waited_out() {
     contract::run(async {
         let store = retrying(&config(&server)).await;
         let written: Vec<_> = (0..100)
-            .map(|n| store.write(Batch::unfenced(vec![Write::Put(document(&account(n)), vec![1; 100_000])])))
+            .map(|n| {
+                store.write(Batch::unfenced(vec![Write::Put(
+                    document(&account(n)),
+                    vec![1; 100_000],
+                )]))
+            })
             .collect();
         let all = join_all(written);
         let (outcomes, ()) = tokio::join!(all, async {
             wait(500).await;
             assert!(store.waiting() > 0, "it is full");
-            assert_eq!(store.query(Query::Document(document("none@x"))).await, Ok(Reply::Document(None)));
-            server.command(&["CONFIG", "SET", "maxmemory", "100mb"]).unwrap();
+            assert_eq!(
+                store.query(Query::Document(document("none@x"))).await,
+                Ok(Reply::Document(None))
+            );
+            server
+                .command(&["CONFIG", "SET", "maxmemory", "100mb"])
+                .unwrap();
         });
         assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
     });

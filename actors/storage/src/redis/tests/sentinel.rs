@@ -20,9 +20,15 @@ use crate::{Batch, RetryingStorage, Storage, slots};
 /// A master, a replica that has what the master has, and a sentinel that knows both.
 fn verona() -> (Fixture, Fixture, Fixture) {
     let master = Fixture::start(&[]);
-    let replica = Fixture::start(&[&format!("replicaof 127.0.0.1 {}", master.redis.address.port())]);
+    let replica = Fixture::start(&[&format!(
+        "replicaof 127.0.0.1 {}",
+        master.redis.address.port()
+    )]);
     let sentinel = Fixture::start(&[
-        &format!("sentinel monitor verona 127.0.0.1 {} 1", master.redis.address.port()),
+        &format!(
+            "sentinel monitor verona 127.0.0.1 {} 1",
+            master.redis.address.port()
+        ),
         "sentinel down-after-milliseconds verona 500",
         "sentinel failover-timeout verona 3000",
     ]);
@@ -47,13 +53,18 @@ fn writes_that_a_promoted_replica_lacks_are_repeated() {
             recent_writes_bytes_max: 128 << 20,
             ..Config::default()
         };
-        let store = RetryingStorage::new(open(&config).await, 256 << 20, Duration::from_secs(60)).unwrap();
+        let store =
+            RetryingStorage::new(open(&config).await, 256 << 20, Duration::from_secs(60)).unwrap();
         let store: Arc<dyn Storage> = Arc::new(store);
         // Far more than the kernel keeps on the way to a replica that does not read.
         signal(&replica, "-STOP");
         let size = 200_000;
         for n in 0..300u64 {
-            let batch = Batch::unfenced(vec![Write::Append(log(&format!("{}@x", n % 5)), n, vec![7; size])]);
+            let batch = Batch::unfenced(vec![Write::Append(
+                log(&format!("{}@x", n % 5)),
+                n,
+                vec![7; size],
+            )]);
             assert_eq!(store.write(batch).await, Ok(()), "the master acknowledges");
         }
         master.redis.kill();
@@ -61,7 +72,9 @@ fn writes_that_a_promoted_replica_lacks_are_repeated() {
         assert_eq!(store.write(put("a@x", "after")).await, Ok(()));
         assert!(is_master(&replica));
         for account in 0..5u64 {
-            let page = StoreUnderTest(store.clone()).page(&format!("{account}@x"), all()).await;
+            let page = StoreUnderTest(store.clone())
+                .page(&format!("{account}@x"), all())
+                .await;
             let ids: Vec<u64> = page.into_iter().map(|(id, _)| id).collect();
             assert_eq!(ids, (account..300).step_by(5).collect::<Vec<_>>());
         }
@@ -79,10 +92,13 @@ fn a_replaced_master_is_left_and_its_writes_are_replayed() {
             timeout_ms: 30_000,
             ..Config::default()
         };
-        let store = RetryingStorage::new(open(&config).await, 1 << 20, Duration::from_secs(60)).unwrap();
+        let store =
+            RetryingStorage::new(open(&config).await, 1 << 20, Duration::from_secs(60)).unwrap();
         let store: Arc<dyn Storage> = Arc::new(store);
         // The sentinel cannot demote this master, so the master accepts writes however long the test takes.
-        master.command(&["ACL", "SETUSER", "default", "-slaveof", "-replicaof"]).unwrap();
+        master
+            .command(&["ACL", "SETUSER", "default", "-slaveof", "-replicaof"])
+            .unwrap();
         signal(&master, "-STOP");
         let mut written = 0;
         let write = store.write(put(&format!("{written}@x"), "1"));
@@ -103,7 +119,11 @@ fn a_replaced_master_is_left_and_its_writes_are_replayed() {
         for number in 0..=written {
             let document = document(&format!("{number}@x"));
             let key = format!("m:{{{}}}:test-document:{number}@x", slots::slot(&document));
-            assert_eq!(replica.command(&["GET", &key]).unwrap(), Value::BulkString(b"1".to_vec()), "{key}");
+            assert_eq!(
+                replica.command(&["GET", &key]).unwrap(),
+                Value::BulkString(b"1".to_vec()),
+                "{key}"
+            );
         }
     });
 }
@@ -119,12 +139,22 @@ fn the_master_is_found_by_its_sentinel_and_found_again_after_a_fail_over() {
             replicas_min: 1,
             ..Config::default()
         };
-        let unknown = Config { sentinel_master: "mantua".to_owned(), ..config.clone() };
-        assert!(matches!(refusal(&unknown).await, StartError::RedisUnreachable { .. }));
+        let unknown = Config {
+            sentinel_master: "mantua".to_owned(),
+            ..config.clone()
+        };
+        assert!(matches!(
+            refusal(&unknown).await,
+            StartError::RedisUnreachable { .. }
+        ));
 
         let careful = open(&config).await;
         careful.write(put("a@x", "1")).await.unwrap();
-        let store = open(&Config { replicas_min: 0, ..config }).await;
+        let store = open(&Config {
+            replicas_min: 0,
+            ..config
+        })
+        .await;
         master.redis.kill();
         let until = Instant::now() + muster_kit::WAIT_TIME_MAX;
         while store.write(put("a@x", "2")).await.is_err() {
@@ -132,7 +162,10 @@ fn the_master_is_found_by_its_sentinel_and_found_again_after_a_fail_over() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         assert!(is_master(&replica));
-        assert_eq!(StoreUnderTest(store).document("a@x").await.as_deref(), Some(&b"2"[..]));
+        assert_eq!(
+            StoreUnderTest(store).document("a@x").await.as_deref(),
+            Some(&b"2"[..])
+        );
         // Writes that need a replica get no false acknowledgement while there is none.
         assert!(careful.write(put("a@x", "3")).await.is_err());
     });
@@ -151,14 +184,25 @@ fn an_asynchronous_replica_is_named_and_gets_the_changes_of_access_of_all_nodes(
     };
     contract::run(async {
         for (replicas_min, names) in [(0, vec![replica.address()]), (1, vec![])] {
-            let found =
-                crate::asynchronous_standbys(&Config { replicas_min, ..config.clone() }).await.unwrap();
-            let avoidable = |name| crate::AsynchronousStandby { name, is_avoidable: true };
+            let found = crate::asynchronous_standbys(&Config {
+                replicas_min,
+                ..config.clone()
+            })
+            .await
+            .unwrap();
+            let avoidable = |name| crate::AsynchronousStandby {
+                name,
+                is_avoidable: true,
+            };
             assert_eq!(found, Vec::from_iter(names.into_iter().map(avoidable)));
         }
         let nodes = contract::access::open_nodes(&config).await;
-        master.command(&["ACL", "SETUSER", "default", "-psync", "-sync"]).unwrap();
-        master.command(&["CLIENT", "KILL", "TYPE", "replica"]).unwrap();
+        master
+            .command(&["ACL", "SETUSER", "default", "-psync", "-sync"])
+            .unwrap();
+        master
+            .command(&["CLIENT", "KILL", "TYPE", "replica"])
+            .unwrap();
         contract::access::survives(nodes, || master.redis.kill()).await;
     });
 }

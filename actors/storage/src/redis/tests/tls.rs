@@ -23,20 +23,43 @@ fn certificate(name: &str, key: &PKey<Private>, by: Option<(&X509, &PKey<Private
     let subject = subject.build();
     let mut builder = X509Builder::new().unwrap();
     builder.set_version(2).unwrap();
-    builder.set_serial_number(&BigNum::from_u32(rand::random()).unwrap().to_asn1_integer().unwrap()).unwrap();
+    builder
+        .set_serial_number(
+            &BigNum::from_u32(rand::random())
+                .unwrap()
+                .to_asn1_integer()
+                .unwrap(),
+        )
+        .unwrap();
     builder.set_subject_name(&subject).unwrap();
-    builder.set_issuer_name(by.map_or(&subject, |(issuer, _)| issuer.subject_name())).unwrap();
-    builder.set_not_before(&Asn1Time::days_from_now(0).unwrap()).unwrap();
-    builder.set_not_after(&Asn1Time::days_from_now(1).unwrap()).unwrap();
+    builder
+        .set_issuer_name(by.map_or(&subject, |(issuer, _)| issuer.subject_name()))
+        .unwrap();
+    builder
+        .set_not_before(&Asn1Time::days_from_now(0).unwrap())
+        .unwrap();
+    builder
+        .set_not_after(&Asn1Time::days_from_now(1).unwrap())
+        .unwrap();
     builder.set_pubkey(key).unwrap();
     if by.is_none() {
-        builder.append_extension(BasicConstraints::new().critical().ca().build().unwrap()).unwrap();
+        builder
+            .append_extension(BasicConstraints::new().critical().ca().build().unwrap())
+            .unwrap();
     } else {
         let context = builder.x509v3_context(None, None);
-        let names = SubjectAlternativeName::new().ip("127.0.0.1").build(&context).unwrap();
+        let names = SubjectAlternativeName::new()
+            .ip("127.0.0.1")
+            .build(&context)
+            .unwrap();
         builder.append_extension(names).unwrap();
     }
-    builder.sign(by.map_or(key, |(_, signer)| signer), MessageDigest::sha256()).unwrap();
+    builder
+        .sign(
+            by.map_or(key, |(_, signer)| signer),
+            MessageDigest::sha256(),
+        )
+        .unwrap();
     builder.build()
 }
 
@@ -48,7 +71,11 @@ fn only_the_configured_authority_is_trusted() {
     let ca = certificate("ours", &ca_key, None);
     let server = certificate("redis", &server_key, Some((&ca, &ca_key)));
     fs::write(file("ca"), ca.to_pem().unwrap()).unwrap();
-    fs::write(file("other"), certificate("theirs", &other_key, None).to_pem().unwrap()).unwrap();
+    fs::write(
+        file("other"),
+        certificate("theirs", &other_key, None).to_pem().unwrap(),
+    )
+    .unwrap();
     fs::write(file("certificate"), server.to_pem().unwrap()).unwrap();
     fs::write(file("key"), server_key.private_key_to_pem_pkcs8().unwrap()).unwrap();
     let port = free_port();
@@ -69,14 +96,29 @@ fn only_the_configured_authority_is_trusted() {
             ..Config::default()
         };
         let store = StoreUnderTest(open(&with(Some("ca"))).await);
-        store.write([Write::Put(document("a@x"), b"1".to_vec())]).await;
+        store
+            .write([Write::Put(document("a@x"), b"1".to_vec())])
+            .await;
         assert_eq!(store.document("a@x").await.as_deref(), Some(&b"1"[..]));
         for wrong in [Some("other"), None] {
             let refused = refusal(&with(wrong)).await;
-            assert!(matches!(refused, StartError::RedisUnreachable { .. }), "{refused}");
+            assert!(
+                matches!(refused, StartError::RedisUnreachable { .. }),
+                "{refused}"
+            );
         }
-        assert!(matches!(refusal(&with(Some("missing"))).await, StartError::Authority { .. }));
-        let clear = refusal(&Config { tls: false, ..with(Some("ca")) }).await;
-        assert!(matches!(clear, StartError::Setting { setting: "ca", .. }), "{clear}");
+        assert!(matches!(
+            refusal(&with(Some("missing"))).await,
+            StartError::Authority { .. }
+        ));
+        let clear = refusal(&Config {
+            tls: false,
+            ..with(Some("ca"))
+        })
+        .await;
+        assert!(
+            matches!(clear, StartError::Setting { setting: "ca", .. }),
+            "{clear}"
+        );
     });
 }

@@ -26,19 +26,33 @@ pub(super) struct Access {
 
 impl Restore<'_> {
     /// Compares the saved credentials with the state at the removal.
-    pub(super) async fn access(&self, address: &BareJid, plan: &mut Plan) -> Result<Access, BackupError> {
-        let json = self.saved.document(address.as_str(), CREDENTIALS.table)?.unwrap_or_default();
-        let saved = Credentials { devices: vec![], ..accounts::stored::decode(address, &json) };
+    pub(super) async fn access(
+        &self,
+        address: &BareJid,
+        plan: &mut Plan,
+    ) -> Result<Access, BackupError> {
+        let json = self
+            .saved
+            .document(address.as_str(), CREDENTIALS.table)?
+            .unwrap_or_default();
+        let saved = Credentials {
+            devices: vec![],
+            ..accounts::stored::decode(address, &json)
+        };
         let former = self.target.read(FormerAccount::select(address)).await?;
         // The account can have moved to another site, which then has the record of its removal.
         let was_removed = self.target.is_site()
             || former.is_some()
-            || accounts::removed_at(&self.target.host, address).await?.is_some();
+            || accounts::removed_at(&self.target.host, address)
+                .await?
+                .is_some();
         // The record is that of another holder, if the name had one in between.
         let former = former.filter(|former| former.generation == saved.generation);
 
         let mut credentials = saved.clone();
-        let has_password = former.as_ref().map_or(!was_removed, |former| former.had_password(&saved));
+        let has_password = former
+            .as_ref()
+            .map_or(!was_removed, |former| former.had_password(&saved));
         if !has_password && saved.external.is_none() {
             credentials = self.with_unknown_password(credentials)?;
             plan.note(address, NEEDS_LINK);
@@ -47,11 +61,20 @@ impl Restore<'_> {
         // Only the directory or the login service checks an external user, so a new password would not protect the account.
         let has_binding = former
             .as_ref()
-            .map_or(!was_removed || saved.external.is_none(), |former| former.had_binding(&saved));
+            .map_or(!was_removed || saved.external.is_none(), |former| {
+                former.had_binding(&saved)
+            });
         let was_disabled = saved.disabled || former.as_ref().is_some_and(|former| former.disabled);
         credentials.disabled = was_disabled || !has_binding;
         if credentials.disabled {
-            plan.note(address, if has_binding { STAYS_DISABLED } else { OTHER_BINDING });
+            plan.note(
+                address,
+                if has_binding {
+                    STAYS_DISABLED
+                } else {
+                    OTHER_BINDING
+                },
+            );
         }
 
         let totp = match former {
@@ -67,9 +90,20 @@ impl Restore<'_> {
             return Ok(credentials);
         }
         let password = data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>());
-        let Credentials { sha1, sha256, sha512, .. } =
-            Credentials::derive(&password, rand::random(), self.config.auth.iterations).map_err(refused)?;
+        let Credentials {
+            sha1,
+            sha256,
+            sha512,
+            ..
+        } = Credentials::derive(&password, rand::random(), self.config.auth.iterations)
+            .map_err(refused)?;
 
-        Ok(Credentials { sha1, sha256, sha512, original: None, ..credentials })
+        Ok(Credentials {
+            sha1,
+            sha256,
+            sha512,
+            original: None,
+            ..credentials
+        })
     }
 }

@@ -74,8 +74,12 @@ fn account_of_field(field: &str) -> Option<BareJid> {
 }
 
 fn decode_fields<V: DeserializeOwned>(rows: Vec<Row>) -> Vec<(BareJid, V)> {
-    let decode =
-        |row: Row| Some((BareJid::stored(&row.field).ok()?, serde_json::from_slice(&row.value).ok()?));
+    let decode = |row: Row| {
+        Some((
+            BareJid::stored(&row.field).ok()?,
+            serde_json::from_slice(&row.value).ok()?,
+        ))
+    };
 
     rows.into_iter().filter_map(decode).collect()
 }
@@ -83,14 +87,29 @@ fn decode_fields<V: DeserializeOwned>(rows: Vec<Row>) -> Vec<(BareJid, V)> {
 impl Rights {
     /// The names that get a right. A ban is none.
     fn names(&self) -> BTreeSet<BareJid> {
-        let contacts = self.roster.iter().chain(&self.contacts).map(|(contact, _)| contact.clone());
-        let affiliated = self.affiliations.iter().filter(|(_, it)| it.affiliation != Affiliation::Outcast);
+        let contacts = self
+            .roster
+            .iter()
+            .chain(&self.contacts)
+            .map(|(contact, _)| contact.clone());
+        let affiliated = self
+            .affiliations
+            .iter()
+            .filter(|(_, it)| it.affiliation != Affiliation::Outcast);
 
         contacts
             .chain(affiliated.map(|(user, _)| user.clone()))
-            .chain(self.state_rows.iter().filter_map(|row| account_of_field(&row.field)))
+            .chain(
+                self.state_rows
+                    .iter()
+                    .filter_map(|row| account_of_field(&row.field)),
+            )
             .chain(self.states.references().map(|(account, _)| account))
-            .chain(self.nodes.iter().flat_map(|(_, node)| pubsub::restore::users(node)))
+            .chain(
+                self.nodes
+                    .iter()
+                    .flat_map(|(_, node)| pubsub::restore::users(node)),
+            )
             .collect()
     }
 }
@@ -103,15 +122,30 @@ impl AddressRestore<'_> {
 
         // A removal closes its account, and then reads the references. So it finds this address, or the check finds no account.
         let mut names = rights.names();
-        names.retain(|name| name != address && restore.is_local(name) && !restore.returning.contains(name));
-        let provisional =
-            |exists| names.iter().map(|it| references::write(it, address, PROVISIONAL, exists)).collect();
+        names.retain(|name| {
+            name != address && restore.is_local(name) && !restore.returning.contains(name)
+        });
+        let provisional = |exists| {
+            names
+                .iter()
+                .map(|it| references::write(it, address, PROVISIONAL, exists))
+                .collect()
+        };
         self.write(provisional(true)).await?;
         let gone = restore.gone(&names).await?;
         self.note_gone(&gone);
 
-        for table in catalogue::all().filter(|table| tables::is_data(table)).chain([UPLOADS.table]) {
-            let has_own_step = [ROSTER.name, AFFILIATIONS.name, FEATURES.name, PUBSUB.name, ROOM.name];
+        for table in catalogue::all()
+            .filter(|table| tables::is_data(table))
+            .chain([UPLOADS.table])
+        {
+            let has_own_step = [
+                ROSTER.name,
+                AFFILIATIONS.name,
+                FEATURES.name,
+                PUBSUB.name,
+                ROOM.name,
+            ];
             if !has_own_step.contains(&table.name) && (self.is_new || !tables::is_consumed(table)) {
                 self.copy_unexpired(table).await?;
             }
@@ -141,10 +175,16 @@ impl AddressRestore<'_> {
             false => tables::is_derived(table),
         };
         let outdated = catalogue::all().filter(is_outdated);
-        let mut writes: Vec<_> = outdated.map(|table| Write::Remove(table.key(self.address))).collect();
+        let mut writes: Vec<_> = outdated
+            .map(|table| Write::Remove(table.key(self.address)))
+            .collect();
 
         if self.is_new {
-            let fields = self.restore.target.read(FEATURES.raw().all_names(self.address)).await?;
+            let fields = self
+                .restore
+                .target
+                .read(FEATURES.raw().all_names(self.address))
+                .await?;
             let returning = fields.iter().filter(|field| States::is_restored(field));
             writes.extend(returning.map(|field| FEATURES.remove(self.address, field)));
         }
@@ -153,20 +193,28 @@ impl AddressRestore<'_> {
 
     async fn missing_rights(&self) -> Result<Rights, BackupError> {
         let (saved, owner) = (&self.restore.saved, self.address.as_str());
-        let missing = async |table: &'static Table| self.missing(table, saved.all(owner, table)?).await;
+        let missing =
+            async |table: &'static Table| self.missing(table, saved.all(owner, table)?).await;
 
         // A contact of an existing account has removed its item itself.
-        let contacts = if self.is_new { saved.all(owner, ORDERS.table)? } else { vec![] };
+        let contacts = if self.is_new {
+            saved.all(owner, ORDERS.table)?
+        } else {
+            vec![]
+        };
 
         let mut state_rows = self.restore.saved_state_rows(self.address)?;
         state_rows.retain(|row| row.field.split('\n').next() != Some(Nodes::NAME));
         let state_rows = self.missing(FEATURES.table, state_rows).await?;
-        let fields = state_rows.iter().map(|row| (row.field.clone(), row.value.clone()));
+        let fields = state_rows
+            .iter()
+            .map(|row| (row.field.clone(), row.value.clone()));
 
         let all_states = self.restore.saved_states(self.address)?.unwrap_or_default();
         let nodes = all_states.get::<Nodes>().into_iter().flat_map(Nodes::iter);
-        let is_of_devices =
-            |name: &str| self.kind == HostKind::Users && DEVICE_NODES.iter().any(|it| name.starts_with(it));
+        let is_of_devices = |name: &str| {
+            self.kind == HostKind::Users && DEVICE_NODES.iter().any(|it| name.starts_with(it))
+        };
         let nodes = nodes.filter(|(name, _)| !is_of_devices(name));
 
         // An account that returns gets into this roster by a node, which ends no session.
@@ -174,7 +222,9 @@ impl AddressRestore<'_> {
         roster.retain(|(contact, _)| self.is_new || !self.restore.returning.contains(contact));
 
         Ok(Rights {
-            nodes: nodes.map(|(name, node)| (name.to_owned(), node.clone())).collect(),
+            nodes: nodes
+                .map(|(name, node)| (name.to_owned(), node.clone()))
+                .collect(),
             states: decode_states(self.address, fields.collect()).unwrap_or_default(),
             roster,
             contacts: decode_fields(contacts),
@@ -190,8 +240,9 @@ impl AddressRestore<'_> {
                 true => "are free, have new holders, or belong to another site",
                 false => "are free or have new holders",
             };
-            let text =
-                format!("These contacts or members do not return, because their names {reason}: {names}.");
+            let text = format!(
+                "These contacts or members do not return, because their names {reason}: {names}."
+            );
             self.plan.note(self.address, text);
         }
     }
@@ -199,8 +250,10 @@ impl AddressRestore<'_> {
     /// The lowest id that the archive keeps, by its limit of days.
     fn oldest_kept_id(&self) -> u64 {
         let options = &self.restore.config.options;
-        let own =
-            options.domains.find(self.address.domain().as_str()).and_then(|(it, _)| it.archive_days_max);
+        let own = options
+            .domains
+            .find(self.address.domain().as_str())
+            .and_then(|(it, _)| it.archive_days_max);
         let days = own.unwrap_or(options.archive_days_max);
 
         match days == 0 || options.is_held(self.address) {
@@ -234,17 +287,27 @@ impl AddressRestore<'_> {
         while let Some(mut batch) = rows.next_batch()? {
             batch.retain(&is_wanted);
             let missing = self.missing(table, batch).await?;
-            let writes =
-                missing.into_iter().map(|row| row.into_write(table, self.address.as_str())).collect();
+            let writes = missing
+                .into_iter()
+                .map(|row| row.into_write(table, self.address.as_str()))
+                .collect();
             self.write_counted(table, writes).await?;
         }
         Ok(())
     }
 
-    async fn missing(&self, table: &'static Table, rows: Vec<Row>) -> Result<Vec<Row>, BackupError> {
+    async fn missing(
+        &self,
+        table: &'static Table,
+        rows: Vec<Row>,
+    ) -> Result<Vec<Row>, BackupError> {
         match self.is_new {
             true => Ok(rows),
-            false => self.restore.missing(table, self.address.as_str(), rows).await,
+            false => {
+                self.restore
+                    .missing(table, self.address.as_str(), rows)
+                    .await
+            }
         }
     }
 
@@ -252,31 +315,56 @@ impl AddressRestore<'_> {
         self.restore.write(self.address.as_str(), writes).await
     }
 
-    async fn write_counted(&mut self, table: &'static Table, writes: Vec<Write>) -> Result<(), BackupError> {
+    async fn write_counted(
+        &mut self,
+        table: &'static Table,
+        writes: Vec<Write>,
+    ) -> Result<(), BackupError> {
         self.plan.count(table.name, writes.len());
         self.write(writes).await
     }
 
     /// Writes the roster, and records the items that nodes add to the rosters of local contacts.
-    async fn write_contacts(&mut self, rights: &Rights, gone: &BTreeSet<BareJid>) -> Result<(), BackupError> {
+    async fn write_contacts(
+        &mut self,
+        rights: &Rights,
+        gone: &BTreeSet<BareJid>,
+    ) -> Result<(), BackupError> {
         let (restore, address) = (self.restore, self.address);
         // Two accounts that return together get the items of the same moment, so these agree.
         let returns_too = |contact: &BareJid| restore.returning.contains(contact);
         let record = |receiver: &BareJid, item: Item| {
             let receiver_generation = restore.holders.generation(receiver);
-            let contact = RestoredContact { account: address.clone(), receiver_generation, item };
+            let contact = RestoredContact {
+                account: address.clone(),
+                receiver_generation,
+                item,
+            };
             PendingOrder::RestoreContact(contact).record(receiver)
         };
 
         let (mut items, mut has_request) = (vec![], false);
-        for (contact, saved) in rights.roster.iter().filter(|(contact, _)| !gone.contains(contact)) {
-            let item = if returns_too(contact) { saved.clone() } else { awaiting_contact(saved.clone()) };
+        for (contact, saved) in rights
+            .roster
+            .iter()
+            .filter(|(contact, _)| !gone.contains(contact))
+        {
+            let item = if returns_too(contact) {
+                saved.clone()
+            } else {
+                awaiting_contact(saved.clone())
+            };
             has_request |= item.ask;
             items.push(ROSTER.set(address, contact, &item));
         }
         let is_waiting = |it: &BareJid| it != address && !gone.contains(it) && !returns_too(it);
-        let waiting = rights.contacts.iter().filter(|(contact, _)| is_waiting(contact));
-        let records: Vec<_> = waiting.map(|(contact, item)| record(contact, item.clone())).collect();
+        let waiting = rights
+            .contacts
+            .iter()
+            .filter(|(contact, _)| is_waiting(contact));
+        let records: Vec<_> = waiting
+            .map(|(contact, item)| record(contact, item.clone()))
+            .collect();
 
         if has_request || !records.is_empty() {
             self.write(vec![record(address, Item::default())]).await?;
@@ -291,64 +379,106 @@ impl AddressRestore<'_> {
         gone: &BTreeSet<BareJid>,
     ) -> Result<(), BackupError> {
         let all = rights.affiliations.iter();
-        let kept: Vec<_> =
-            all.filter(|(user, it)| it.affiliation == Affiliation::Outcast || !gone.contains(user)).collect();
+        let kept: Vec<_> = all
+            .filter(|(user, it)| it.affiliation == Affiliation::Outcast || !gone.contains(user))
+            .collect();
 
         if self.kind == HostKind::Rooms
             && self.is_new
-            && kept.iter().all(|(_, it)| it.affiliation != Affiliation::Owner)
+            && kept
+                .iter()
+                .all(|(_, it)| it.affiliation != Affiliation::Owner)
         {
-            self.plan
-                .note(self.address, "The room returns without an owner. An administrator can appoint one.");
+            self.plan.note(
+                self.address,
+                "The room returns without an owner. An administrator can appoint one.",
+            );
         }
         if self.kind == HostKind::Rooms && self.is_new {
-            let text = "The room has the members and bans of the backup. Repeat later bans and removals.";
+            let text =
+                "The room has the members and bans of the backup. Repeat later bans and removals.";
             self.plan.note(self.address, text);
         }
 
-        let writes =
-            kept.into_iter().map(|(user, entry)| AFFILIATIONS.set(self.address, user, entry)).collect();
+        let writes = kept
+            .into_iter()
+            .map(|(user, entry)| AFFILIATIONS.set(self.address, user, entry))
+            .collect();
         self.write_counted(AFFILIATIONS.table, writes).await
     }
 
-    async fn write_nodes(&mut self, rights: &Rights, gone: &BTreeSet<BareJid>) -> Result<(), BackupError> {
+    async fn write_nodes(
+        &mut self,
+        rights: &Rights,
+        gone: &BTreeSet<BareJid>,
+    ) -> Result<(), BackupError> {
         let (restore, address) = (self.restore, self.address);
         if rights.nodes.is_empty() {
             return Ok(());
         }
-        let stored =
-            if self.is_new { vec![] } else { restore.target.read(FEATURES.raw().all(address)).await? };
+        let stored = if self.is_new {
+            vec![]
+        } else {
+            restore.target.read(FEATURES.raw().all(address)).await?
+        };
         let Some(present) = decode_states(address, stored) else {
-            self.plan.note(address, "Its nodes do not return, because the store has a damaged record of it.");
+            self.plan.note(
+                address,
+                "Its nodes do not return, because the store has a damaged record of it.",
+            );
             return Ok(());
         };
 
-        let saved = rights.nodes.iter().map(|(name, node)| (name.as_str(), node));
+        let saved = rights
+            .nodes
+            .iter()
+            .map(|(name, node)| (name.as_str(), node));
         let present = present.get::<Nodes>().cloned().unwrap_or_default();
-        let missing = pubsub::restore::missing_parts(address, saved, present, gone, &restore.config.options);
+        let missing =
+            pubsub::restore::missing_parts(address, saved, present, gone, &restore.config.options);
 
-        self.copy(PUBSUB.table, |row| missing.contents.contains(&row.field)).await?;
+        self.copy(PUBSUB.table, |row| missing.contents.contains(&row.field))
+            .await?;
         self.plan.count(FEATURES.name, missing.nodes as usize);
         self.write(missing.writes).await
     }
 
-    async fn write_states(&mut self, rights: Rights, gone: &BTreeSet<BareJid>) -> Result<(), BackupError> {
-        let Rights { state_rows, mut states, .. } = rights;
-        let has_gone = states.references().any(|(account, _)| gone.contains(&account));
+    async fn write_states(
+        &mut self,
+        rights: Rights,
+        gone: &BTreeSet<BareJid>,
+    ) -> Result<(), BackupError> {
+        let Rights {
+            state_rows,
+            mut states,
+            ..
+        } = rights;
+        let has_gone = states
+            .references()
+            .any(|(account, _)| gone.contains(&account));
         gone.iter().for_each(|account| states.revoke(account));
 
         let mut writes = vec![];
         for mut row in state_rows {
             if has_gone && !row.field.contains('\n') {
-                let Some(json) = states.json(&row.field) else { continue };
+                let Some(json) = states.json(&row.field) else {
+                    continue;
+                };
                 row.value = json.into_bytes();
             }
             if account_of_field(&row.field).is_none_or(|account| !gone.contains(&account)) {
                 writes.push(row.into_write(FEATURES.table, self.address.as_str()));
             }
         }
-        let payers = states.references().filter(|(_, reason)| reason == QUOTA_REFERENCE);
-        self.write(payers.map(|(payer, _)| PERSISTENT_ROOMS.set(payer, self.address, &())).collect()).await?;
+        let payers = states
+            .references()
+            .filter(|(_, reason)| reason == QUOTA_REFERENCE);
+        self.write(
+            payers
+                .map(|(payer, _)| PERSISTENT_ROOMS.set(payer, self.address, &()))
+                .collect(),
+        )
+        .await?;
         self.write_counted(FEATURES.table, writes).await
     }
 
@@ -359,8 +489,13 @@ impl AddressRestore<'_> {
             return Ok(());
         }
 
-        let writes =
-            references::of_holder(&restore.target.host, self.address, None, &restore.config.options).await?;
+        let writes = references::of_holder(
+            &restore.target.host,
+            self.address,
+            None,
+            &restore.config.options,
+        )
+        .await?;
         self.write(writes).await
     }
 
@@ -372,26 +507,43 @@ impl AddressRestore<'_> {
         }
 
         let mut related = Vec::from_iter(access.totp.map(|sealed| TOTP.put(address, &sealed)));
-        related.extend(mirror::change_notice(address, access.credentials.external.as_ref()));
+        related.extend(mirror::change_notice(
+            address,
+            access.credentials.external.as_ref(),
+        ));
 
         let began = Instant::now();
         loop {
             let creation = Change::Mirror(&access.credentials, None);
-            match restore.target.host.change(address, creation, related.clone()).await {
+            match restore
+                .target
+                .host
+                .change(address, creation, related.clone())
+                .await
+            {
                 Ok(()) => return Ok(()),
                 // A killed run can have left the lock of the domain's quota. Each attempt waits some seconds for it.
-                Err(AccountError::Busy) if began.elapsed() < LOCK_WAIT_MAX => sleep(LOCK_PAUSE).await,
+                Err(AccountError::Busy) if began.elapsed() < LOCK_WAIT_MAX => {
+                    sleep(LOCK_PAUSE).await
+                }
                 Err(error) => return Err(refused(format!("{address} cannot be created: {error}"))),
             }
         }
     }
 
     async fn create_room(&mut self) -> Result<(), BackupError> {
-        let json = self.restore.saved.document(self.address.as_str(), ROOM.table)?.unwrap_or_default();
+        let json = self
+            .restore
+            .saved
+            .document(self.address.as_str(), ROOM.table)?
+            .unwrap_or_default();
         let mut document: serde_json::Map<_, _> = serde_json::from_slice(&json).map_err(refused)?;
         document.insert("invitations".to_owned(), serde_json::json!([]));
 
-        let write = ROOM.raw().put(self.address, &serde_json::to_vec(&document).map_err(refused)?);
+        let write = ROOM.raw().put(
+            self.address,
+            &serde_json::to_vec(&document).map_err(refused)?,
+        );
         self.write_counted(ROOM.table, vec![write]).await
     }
 
@@ -403,10 +555,19 @@ impl AddressRestore<'_> {
             if tables::is_consumed(table) && !self.is_new {
                 continue;
             }
-            let (list, saved) = (address.domain().as_str(), restore.saved.all(address.as_str(), table)?);
+            let (list, saved) = (
+                address.domain().as_str(),
+                restore.saved.all(address.as_str(), table)?,
+            );
             let missing = restore.missing(table, list, saved).await?;
-            self.write_counted(table, missing.into_iter().map(|row| row.into_write(table, list)).collect())
-                .await?;
+            self.write_counted(
+                table,
+                missing
+                    .into_iter()
+                    .map(|row| row.into_write(table, list))
+                    .collect(),
+            )
+            .await?;
         }
         Ok(())
     }
@@ -421,23 +582,47 @@ impl Restore<'_> {
         mut rows: Vec<Row>,
     ) -> Result<Vec<Row>, BackupError> {
         let ids = || rows.iter().map(|row| row.id);
-        let (Some(first), Some(last)) = (ids().min(), ids().max()) else { return Ok(rows) };
+        let (Some(first), Some(last)) = (ids().min(), ids().max()) else {
+            return Ok(rows);
+        };
 
         match table.shape {
-            Shape::Document if self.target.read(table.document().get(owner)).await?.is_some() => rows.clear(),
+            Shape::Document
+                if self
+                    .target
+                    .read(table.document().get(owner))
+                    .await?
+                    .is_some() =>
+            {
+                rows.clear()
+            }
             Shape::Document => {}
             Shape::Map => {
-                let select = table.name_set().get_many(owner, rows.iter().map(|row| &row.field));
-                let present =
-                    BTreeSet::from_iter(self.target.read(select).await?.into_iter().map(|(name, ())| name));
+                let select = table
+                    .name_set()
+                    .get_many(owner, rows.iter().map(|row| &row.field));
+                let present = BTreeSet::from_iter(
+                    self.target
+                        .read(select)
+                        .await?
+                        .into_iter()
+                        .map(|(name, ())| name),
+                );
                 rows.retain(|row| !present.contains(&row.field));
             }
             Shape::Log => {
                 let limit = rows.len();
-                let mut page =
-                    Page { after: first.checked_sub(1), before: Some(last + 1), limit, newest: false };
+                let mut page = Page {
+                    after: first.checked_sub(1),
+                    before: Some(last + 1),
+                    limit,
+                    newest: false,
+                };
                 while !rows.is_empty() {
-                    let entries = self.target.read(table.log().page(owner, page.clone())).await?;
+                    let entries = self
+                        .target
+                        .read(table.log().page(owner, page.clone()))
+                        .await?;
                     let present = BTreeSet::from_iter(entries.into_iter().map(|(id, _)| id));
                     rows.retain(|row| !present.contains(&row.id));
                     if present.len() < limit {

@@ -31,16 +31,26 @@ impl Restore<'_> {
         record: Option<&DomainRecord>,
         plan: &mut Plan,
     ) -> Result<(), BackupError> {
-        let mut settings = self.missing(SETTINGS.table, name, self.saved.all(name, SETTINGS.table)?).await?;
+        let mut settings = self
+            .missing(SETTINGS.table, name, self.saved.all(name, SETTINGS.table)?)
+            .await?;
         let admins = settings.extract_if(.., |row| row.field == ADMINS).next();
         // An existing domain keeps its present administrators.
         if let Some(row) = admins.filter(|_| record.is_some()) {
             let saved = serde_json::from_slice(&row.value).unwrap_or_default();
-            let value = self.remaining_administrators(name, &saved, plan).await?.to_string().into_bytes();
+            let value = self
+                .remaining_administrators(name, &saved, plan)
+                .await?
+                .to_string()
+                .into_bytes();
             settings.push(Row { value, ..row });
         }
         plan.count(SETTINGS.name, settings.len());
-        let mut writes = Vec::from_iter(settings.into_iter().map(|row| row.into_write(SETTINGS.table, name)));
+        let mut writes = Vec::from_iter(
+            settings
+                .into_iter()
+                .map(|row| row.into_write(SETTINGS.table, name)),
+        );
 
         if let Some(list) = self.missing_rules(name).await? {
             plan.count(RULES.name, 1);
@@ -61,8 +71,11 @@ impl Restore<'_> {
                 );
                 self.note_old_secrets(name, &record, plan)?;
                 if !self.is_dry_run {
-                    let added = add_in_store(&self.target.host, self.config, name, &record, writes).await;
-                    added.map_err(|error| refused(format!("{name} cannot be added again: {error}")))?;
+                    let added =
+                        add_in_store(&self.target.host, self.config, name, &record, writes).await;
+                    added.map_err(|error| {
+                        refused(format!("{name} cannot be added again: {error}"))
+                    })?;
                 }
             }
             None => self.write(name, writes).await?,
@@ -92,7 +105,11 @@ impl Restore<'_> {
         saved: &Value,
         plan: &mut Plan,
     ) -> Result<Value, BackupError> {
-        let texts = saved.as_array().into_iter().flatten().filter_map(Value::as_str);
+        let texts = saved
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str);
         let names: BTreeSet<_> = texts.filter_map(|text| BareJid::new(text).ok()).collect();
         let gone = self.gone(&names).await?;
 
@@ -107,15 +124,21 @@ impl Restore<'_> {
 
     /// The saved rules of a domain that has none.
     async fn missing_rules(&self, name: &str) -> Result<Option<RuleList>, BackupError> {
-        let Some(row) = self.missing(RULES.table, CLUSTER, self.saved.all(name, RULES.table)?).await?.pop()
+        let Some(row) = self
+            .missing(RULES.table, CLUSTER, self.saved.all(name, RULES.table)?)
+            .await?
+            .pop()
         else {
             return Ok(None);
         };
 
         let unusable = |why: String| {
-            refused(format!("the saved rules of {name} cannot be used ({why}). Use an earlier backup"))
+            refused(format!(
+                "the saved rules of {name} cannot be used ({why}). Use an earlier backup"
+            ))
         };
-        let saved = serde_json::from_slice(&row.value).map_err(|error| unusable(error.to_string()))?;
+        let saved =
+            serde_json::from_slice(&row.value).map_err(|error| unusable(error.to_string()))?;
         RuleList::new(name, saved).map(Some).map_err(unusable)
     }
 
@@ -126,8 +149,14 @@ impl Restore<'_> {
         while let Some(batch) = rows.next_batch()? {
             let missing = self.missing(UPLOADS.table, name, batch).await?;
             plan.count(UPLOADS.name, missing.len());
-            self.write(name, missing.into_iter().map(|row| row.into_write(UPLOADS.table, name)).collect())
-                .await?;
+            self.write(
+                name,
+                missing
+                    .into_iter()
+                    .map(|row| row.into_write(UPLOADS.table, name))
+                    .collect(),
+            )
+            .await?;
         }
         Ok(())
     }
@@ -141,24 +170,34 @@ impl Restore<'_> {
     ) -> Result<(), BackupError> {
         let mut created = BTreeSet::new();
         for (domain, record) in &self.scope.domains {
-            for row in self.missing(GROUPS.table, domain, self.saved.all(domain, GROUPS.table)?).await? {
+            for row in self
+                .missing(GROUPS.table, domain, self.saved.all(domain, GROUPS.table)?)
+                .await?
+            {
                 let id = GroupId::new(domain, &row.field);
-                let Some(group) = self.returning_group(&id, &row, record.is_some(), accepted, plan) else {
+                let Some(group) = self.returning_group(&id, &row, record.is_some(), accepted, plan)
+                else {
                     continue;
                 };
                 plan.count(GROUPS.name, 1);
                 if !self.is_dry_run {
-                    groups::put(&self.target.host, &id, &group).await.map_err(|error| failed(&id, &error))?;
+                    groups::put(&self.target.host, &id, &group)
+                        .await
+                        .map_err(|error| failed(&id, &error))?;
                 }
                 created.insert(id);
             }
         }
 
         for owner in self.saved.owners(GROUP_MEMBERS.table) {
-            let Some(id) = owner.split_once('/').map(|(domain, id)| GroupId::new(domain, id)) else {
+            let Some(id) = owner
+                .split_once('/')
+                .map(|(domain, id)| GroupId::new(domain, id))
+            else {
                 continue;
             };
-            self.members(&id, created.contains(&id), accepted, plan).await?;
+            self.members(&id, created.contains(&id), accepted, plan)
+                .await?;
         }
         Ok(())
     }
@@ -166,7 +205,10 @@ impl Restore<'_> {
     /// Names the saved groups of the chosen accounts. A branch cannot change them.
     pub(super) fn note_groups_of_primary(&self, plan: &mut Plan) {
         for group in self.saved.owners(GROUP_MEMBERS.table) {
-            plan.note(group, "Only the primary site changes this group. Add its missing members there.");
+            plan.note(
+                group,
+                "Only the primary site changes this group. Add its missing members there.",
+            );
         }
     }
 
@@ -191,7 +233,11 @@ impl Restore<'_> {
             return None;
         }
 
-        if group.role.take_if(|role| !is_domain_new || *role != Role::DomainAdmin).is_some() {
+        if group
+            .role
+            .take_if(|role| !is_domain_new || *role != Role::DomainAdmin)
+            .is_some()
+        {
             plan.note(
                 id,
                 "The group returns without its role. Check its members, and give it the role again.",
@@ -232,10 +278,14 @@ impl Restore<'_> {
         let mut rows = self.saved.rows(&owner, GROUP_MEMBERS.table);
         while let Some(batch) = rows.next_batch()? {
             let member = |row: Row| {
-                let address = BareJid::stored(&row.field).ok().filter(|it| accepted.contains(it))?;
+                let address = BareJid::stored(&row.field)
+                    .ok()
+                    .filter(|it| accepted.contains(it))?;
                 Some(Member {
                     address,
-                    name: String::from_utf8(row.value).ok().filter(|name| !name.is_empty()),
+                    name: String::from_utf8(row.value)
+                        .ok()
+                        .filter(|name| !name.is_empty()),
                 })
             };
             let missing = self.missing(GROUP_MEMBERS.table, &owner, batch).await?;
@@ -252,7 +302,9 @@ impl Restore<'_> {
             }
             plan.count(GROUP_MEMBERS.name, members.len());
             if !self.is_dry_run && !members.is_empty() {
-                groups::change_members(host, id, &members, &[]).await.map_err(|error| failed(id, &error))?;
+                groups::change_members(host, id, &members, &[])
+                    .await
+                    .map_err(|error| failed(id, &error))?;
             }
         }
         Ok(())

@@ -18,7 +18,8 @@ use super::saved::Row;
 use super::tables;
 use crate::backup::BackupError;
 
-const NEW_HOLDER: &str = "The name has a new holder. To restore the earlier one, remove the new one first.";
+const NEW_HOLDER: &str =
+    "The name has a new holder. To restore the earlier one, remove the new one first.";
 const DAMAGED: &str = "The backup has a damaged record of it. Use an earlier backup.";
 
 /// The present holder of a saved address.
@@ -57,22 +58,36 @@ impl Restore<'_> {
         let mut all = vec![];
 
         for (table, kind) in defining {
-            let owners = self.saved.owners(table).filter_map(|owner| BareJid::stored(owner).ok());
-            let hosted = owners.filter(|it| self.config.options.host(it.domain().as_str()) == Some(kind));
+            let owners = self
+                .saved
+                .owners(table)
+                .filter_map(|owner| BareJid::stored(owner).ok());
+            let hosted =
+                owners.filter(|it| self.config.options.host(it.domain().as_str()) == Some(kind));
             all.extend(hosted.map(|address| (address, kind)));
         }
         all
     }
 
-    pub(super) async fn holder(&self, address: &BareJid, kind: HostKind) -> Result<Holder, BackupError> {
+    pub(super) async fn holder(
+        &self,
+        address: &BareJid,
+        kind: HostKind,
+    ) -> Result<Holder, BackupError> {
         if let Some(reason) = self.target.site_refusal(address).await? {
             return Ok(Holder::Refused(reason));
         }
-        let (Some(saved), false) = (self.saved_states(address)?, self.has_damaged_record(address)?) else {
+        let (Some(saved), false) = (
+            self.saved_states(address)?,
+            self.has_damaged_record(address)?,
+        ) else {
             return Ok(Holder::Refused(DAMAGED));
         };
         let fields = self.saved.all(address.as_str(), FEATURES.table)?;
-        if fields.iter().any(|row| row.field == maintenance::FIELD && Mark::decode(&row.value).is_new) {
+        if fields
+            .iter()
+            .any(|row| row.field == maintenance::FIELD && Mark::decode(&row.value).is_new)
+        {
             return Ok(Holder::Refused(
                 "The backup was made during its import or restore. Use another backup.",
             ));
@@ -87,7 +102,10 @@ impl Restore<'_> {
 
     /// The saved states that return: see [`decode_states`].
     pub(super) fn saved_states(&self, address: &BareJid) -> Result<Option<States>, BackupError> {
-        let fields = self.saved_state_rows(address)?.into_iter().map(|row| (row.field, row.value));
+        let fields = self
+            .saved_state_rows(address)?
+            .into_iter()
+            .map(|row| (row.field, row.value));
 
         Ok(decode_states(address, fields.collect()))
     }
@@ -100,8 +118,8 @@ impl Restore<'_> {
 
     /// Whether a saved value cannot be decoded, and its loss could grant access.
     fn has_damaged_record(&self, address: &BareJid) -> Result<bool, BackupError> {
-        for table in
-            catalogue::all().filter(|it| it.damaged == Damaged::Fail && tables::is_read_for_address(it))
+        for table in catalogue::all()
+            .filter(|it| it.damaged == Damaged::Fail && tables::is_read_for_address(it))
         {
             if self
                 .saved
@@ -124,44 +142,79 @@ impl Restore<'_> {
             });
         }
 
-        Ok(match self.target.read(REMOVALS.contains(address.domain().as_str(), address.as_str())).await? {
-            true => Holder::Refused(
-                "Its removal is not complete. Run the command again in a minute, while a node runs.",
-            ),
-            false => Holder::None,
-        })
+        Ok(
+            match self
+                .target
+                .read(REMOVALS.contains(address.domain().as_str(), address.as_str()))
+                .await?
+            {
+                true => Holder::Refused(
+                    "Its removal is not complete. Run the command again in a minute, while a node runs.",
+                ),
+                false => Holder::None,
+            },
+        )
     }
 
     fn is_saved_holder(&self, address: &BareJid, present: &Credentials) -> bool {
         present.generation == self.holders.generation(address)
     }
 
-    async fn holder_of_room(&self, address: &BareJid, saved: &States) -> Result<Holder, BackupError> {
+    async fn holder_of_room(
+        &self,
+        address: &BareJid,
+        saved: &States,
+    ) -> Result<Holder, BackupError> {
         if self.target.read(ROOM.raw().get(address)).await?.is_none() {
             // The list also has temporary rooms.
-            let is_listed = self.target.read(ROOMS.contains(address.domain().as_str(), address)).await?;
-            return Ok(if is_listed { Holder::Refused(NEW_HOLDER) } else { Holder::None });
+            let is_listed = self
+                .target
+                .read(ROOMS.contains(address.domain().as_str(), address))
+                .await?;
+            return Ok(if is_listed {
+                Holder::Refused(NEW_HOLDER)
+            } else {
+                Holder::None
+            });
         }
 
         let key = self.target.read(FEATURES.get(address, KEY_STATE)).await?;
         // An older backup can have an unused room without a key. Only the mark of an interrupted restore identifies it.
         let is_same = match saved.json(KEY_STATE) {
             Some(saved) => key == Some(saved),
-            None => self.target.read(Mark::select(address)).await?.is_some_and(|mark| mark.is_new),
+            None => self
+                .target
+                .read(Mark::select(address))
+                .await?
+                .is_some_and(|mark| mark.is_new),
         };
-        Ok(if is_same { Holder::Same } else { Holder::Refused(NEW_HOLDER) })
+        Ok(if is_same {
+            Holder::Same
+        } else {
+            Holder::Refused(NEW_HOLDER)
+        })
     }
 
-    async fn holder_of_node(&self, address: &BareJid, saved: &States) -> Result<Holder, BackupError> {
-        let Some(present) = decode_states(address, self.target.read(FEATURES.raw().all(address)).await?)
-        else {
-            return Ok(Holder::Refused("The store has a damaged record of it. Delete the node first."));
+    async fn holder_of_node(
+        &self,
+        address: &BareJid,
+        saved: &States,
+    ) -> Result<Holder, BackupError> {
+        let Some(present) = decode_states(
+            address,
+            self.target.read(FEATURES.raw().all(address)).await?,
+        ) else {
+            return Ok(Holder::Refused(
+                "The store has a damaged record of it. Delete the node first.",
+            ));
         };
 
         // A restore gives a node to its service if the creator is gone.
         Ok(match creator(&present) {
             None => Holder::None,
-            same if same == creator(saved) || same == Some(Some(&address.to_domain())) => Holder::Same,
+            same if same == creator(saved) || same == Some(Some(&address.to_domain())) => {
+                Holder::Same
+            }
             Some(_) => Holder::Refused(NEW_HOLDER),
         })
     }
@@ -173,9 +226,14 @@ impl Restore<'_> {
     }
 
     /// Those of these names whose saved account neither exists nor returns. A right for such a name would reach another person.
-    pub(super) async fn gone(&self, names: &BTreeSet<BareJid>) -> Result<BTreeSet<BareJid>, BackupError> {
-        let doubtful: Vec<_> =
-            names.iter().filter(|it| self.is_local(it) && !self.returning.contains(*it)).collect();
+    pub(super) async fn gone(
+        &self,
+        names: &BTreeSet<BareJid>,
+    ) -> Result<BTreeSet<BareJid>, BackupError> {
+        let doubtful: Vec<_> = names
+            .iter()
+            .filter(|it| self.is_local(it) && !self.returning.contains(*it))
+            .collect();
         let mut gone = BTreeSet::new();
 
         for name in doubtful {

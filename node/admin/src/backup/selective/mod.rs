@@ -63,7 +63,13 @@ pub async fn restore(
 ) -> Result<Plan, BackupError> {
     // The features register the types of their states.
     drop(Features::new(muster_features::all()));
-    let target = Target::open(installation, storage.clone(), JobKind::Restore, selection.is_dry_run).await?;
+    let target = Target::open(
+        installation,
+        storage.clone(),
+        JobKind::Restore,
+        selection.is_dry_run,
+    )
+    .await?;
 
     let holders = SavedHolders::read(&backup, &selection.names)?;
     let scope = Scope::of(&selection.names, &holders, config, &*storage).await?;
@@ -90,7 +96,9 @@ pub async fn restore(
     audit_log::record_command(config, &*storage, "restore", &names).await?;
     let restored = target.run(restore.apply(survey)).await;
     restored.map_err(|error| {
-        refused(format!("the restore is incomplete: {error}\nThe same command continues it"))
+        refused(format!(
+            "the restore is incomplete: {error}\nThe same command continues it"
+        ))
     })
 }
 
@@ -128,7 +136,11 @@ impl Restore<'_> {
     async fn survey(&mut self) -> Result<Survey, BackupError> {
         let mut candidates = vec![];
         for (address, kind) in self.addresses() {
-            candidates.push(Candidate { holder: self.holder(&address, kind).await?, address, kind });
+            candidates.push(Candidate {
+                holder: self.holder(&address, kind).await?,
+                address,
+                kind,
+            });
         }
         self.check_named(&candidates)?;
         self.check_quotas(&candidates).await?;
@@ -139,18 +151,31 @@ impl Restore<'_> {
         for candidate in &candidates {
             let has_changes = self.address(candidate, &mut plan).await?;
             if candidate.holder == Holder::Same
-                && (has_changes || self.target.read(Mark::select(&candidate.address)).await?.is_some())
+                && (has_changes
+                    || self
+                        .target
+                        .read(Mark::select(&candidate.address))
+                        .await?
+                        .is_some())
             {
                 incomplete.insert(candidate.address.clone());
             }
         }
         self.groups_and_files(&candidates, &mut plan).await?;
-        Ok(Survey { plan, candidates, incomplete })
+        Ok(Survey {
+            plan,
+            candidates,
+            incomplete,
+        })
     }
 
     async fn apply(
         &mut self,
-        Survey { mut candidates, incomplete, .. }: Survey,
+        Survey {
+            mut candidates,
+            incomplete,
+            ..
+        }: Survey,
     ) -> Result<Plan, BackupError> {
         let mut plan = Plan::default();
         self.target.begin().await?;
@@ -191,14 +216,20 @@ impl Restore<'_> {
             let advice = JobKind::Restore.advice(&domain);
             plan.note(
                 &domain,
-                format!("An interrupted restore has left other addresses out of service. {advice}."),
+                format!(
+                    "An interrupted restore has left other addresses out of service. {advice}."
+                ),
             );
         }
         Ok(plan)
     }
 
     /// Gives existing addresses their missing data. Their sessions end, and can return at once afterwards.
-    async fn complete(&self, candidates: &mut [&mut Candidate], plan: &mut Plan) -> Result<(), BackupError> {
+    async fn complete(
+        &self,
+        candidates: &mut [&mut Candidate],
+        plan: &mut Plan,
+    ) -> Result<(), BackupError> {
         let addresses = Vec::from_iter(candidates.iter().map(|it| it.address.clone()));
         self.target.begin_maintenance(&addresses).await?;
 
@@ -215,12 +246,18 @@ impl Restore<'_> {
     /// Fails unless each account and room that the operator has named can return.
     fn check_named(&self, candidates: &[Candidate]) -> Result<(), BackupError> {
         for name in &self.scope.named {
-            let reason = match candidates.iter().find(|it| it.address.as_str() == name).map(|it| it.holder) {
+            let reason = match candidates
+                .iter()
+                .find(|it| it.address.as_str() == name)
+                .map(|it| it.holder)
+            {
                 None => "The backup has no such account or persistent room. Use another backup.",
                 Some(Holder::Refused(reason)) => reason,
                 Some(Holder::None | Holder::Same) => continue,
             };
-            return Err(refused(format!("nothing was restored, because {name} is refused. {reason}")));
+            return Err(refused(format!(
+                "nothing was restored, because {name} is refused. {reason}"
+            )));
         }
         Ok(())
     }
@@ -247,7 +284,10 @@ impl Restore<'_> {
                         "only the primary site adds domains. Restore {name} there first"
                     )));
                 }
-                plan.note(name, "Its settings and rules return only by a restore at the primary site.");
+                plan.note(
+                    name,
+                    "Its settings and rules return only by a restore at the primary site.",
+                );
                 continue;
             }
             self.domain(name, record.as_ref(), plan).await?;
@@ -265,7 +305,15 @@ impl Restore<'_> {
         }
 
         let (is_new, records_before) = (candidate.holder == Holder::None, plan.total());
-        AddressRestore { restore: self, plan: &mut *plan, address, kind, is_new }.run().await?;
+        AddressRestore {
+            restore: self,
+            plan: &mut *plan,
+            address,
+            kind,
+            is_new,
+        }
+        .run()
+        .await?;
         let has_changes = plan.total() > records_before;
 
         let counts = plan.counts(kind);
@@ -277,8 +325,14 @@ impl Restore<'_> {
         Ok(has_changes)
     }
 
-    async fn groups_and_files(&self, candidates: &[Candidate], plan: &mut Plan) -> Result<(), BackupError> {
-        let accepted = candidates.iter().filter(|it| !matches!(it.holder, Holder::Refused(_)));
+    async fn groups_and_files(
+        &self,
+        candidates: &[Candidate],
+        plan: &mut Plan,
+    ) -> Result<(), BackupError> {
+        let accepted = candidates
+            .iter()
+            .filter(|it| !matches!(it.holder, Holder::Refused(_)));
         let accepted: BTreeSet<_> = accepted.map(|it| it.address.clone()).collect();
         match self.target.is_branch() {
             true => self.note_groups_of_primary(plan),
@@ -286,9 +340,21 @@ impl Restore<'_> {
         }
 
         let domains = || self.scope.domains.keys().map(String::as_str);
-        let paths = self.uploads(accepted.iter().map(|address| address.as_str()).chain(domains()))?;
-        self.keep_files(&paths, accepted.iter().map(|it| it.domain().as_str()).chain(domains()).collect())
-            .await?;
+        let paths = self.uploads(
+            accepted
+                .iter()
+                .map(|address| address.as_str())
+                .chain(domains()),
+        )?;
+        self.keep_files(
+            &paths,
+            accepted
+                .iter()
+                .map(|it| it.domain().as_str())
+                .chain(domains())
+                .collect(),
+        )
+        .await?;
         if self.has_files {
             plan.files = self.copy_files(paths).await?;
         }

@@ -49,7 +49,10 @@ pub struct Note {
 
 impl Plan {
     pub(super) fn note(&mut self, subject: impl ToString, text: impl Into<String>) {
-        self.notes.push(Note { subject: subject.to_string(), text: text.into() });
+        self.notes.push(Note {
+            subject: subject.to_string(),
+            text: text.into(),
+        });
     }
 
     pub(super) fn count(&mut self, table: Collection, records: usize) {

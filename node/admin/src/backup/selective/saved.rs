@@ -42,13 +42,16 @@ impl VerifiedBackup {
         read: impl FnOnce(&mut Reader<&File>) -> Result<(), BackupError>,
     ) -> Result<(), BackupError> {
         let mut file = &self.file;
-        file.rewind().map_err(|error| BackupError::Damaged(error.to_string()))?;
+        file.rewind()
+            .map_err(|error| BackupError::Damaged(error.to_string()))?;
         let (mut reader, _) = Reader::open(file)?;
 
         read(&mut reader)?;
         match reader.finish()? == self.summary.checksum {
             true => Ok(()),
-            false => Err(BackupError::Damaged("it has changed since it was verified".to_owned())),
+            false => Err(BackupError::Damaged(
+                "it has changed since it was verified".to_owned(),
+            )),
         }
     }
 }
@@ -67,10 +70,21 @@ impl SavedHolders {
     /// Stands for a holder whose record is damaged. No present holder equals it.
     const UNKNOWN: u64 = u64::MAX;
 
-    pub(super) fn read(backup: &VerifiedBackup, chosen: &BTreeSet<BareJid>) -> Result<Self, BackupError> {
-        let configured = backup.summary.header.domains.iter().map(|name| (name.clone(), None));
-        let mut holders =
-            Self { generations: HashMap::new(), domains: configured.collect(), records: BTreeMap::new() };
+    pub(super) fn read(
+        backup: &VerifiedBackup,
+        chosen: &BTreeSet<BareJid>,
+    ) -> Result<Self, BackupError> {
+        let configured = backup
+            .summary
+            .header
+            .domains
+            .iter()
+            .map(|name| (name.clone(), None));
+        let mut holders = Self {
+            generations: HashMap::new(),
+            domains: configured.collect(),
+            records: BTreeMap::new(),
+        };
 
         backup.pass(|reader| {
             while let Some(item) = reader.next()? {
@@ -87,16 +101,20 @@ impl SavedHolders {
         if record.collection == CREDENTIALS.name {
             let credentials = serde_json::from_slice::<Credentials>(record.value);
             let generation = credentials.map_or(Some(Self::UNKNOWN), |it| it.generation);
-            self.generations.extend(generation.map(|generation| (record.owner.to_owned(), generation)));
+            self.generations
+                .extend(generation.map(|generation| (record.owner.to_owned(), generation)));
         }
         if let Position::Field(name) = record.position
             && record.collection == DOMAINS.name
         {
             let domain = serde_json::from_slice::<DomainRecord>(record.value).ok();
-            let created = domain.as_ref().map_or(Self::UNKNOWN, |domain| domain.created);
+            let created = domain
+                .as_ref()
+                .map_or(Self::UNKNOWN, |domain| domain.created);
             self.domains.entry(name.to_owned()).or_insert(Some(created));
             let is_chosen = BareJid::stored(name).is_ok_and(|name| chosen.contains(&name));
-            self.records.extend(domain.filter(|_| is_chosen).map(|it| (name.to_owned(), it)));
+            self.records
+                .extend(domain.filter(|_| is_chosen).map(|it| (name.to_owned(), it)));
         }
     }
 
@@ -176,7 +194,11 @@ impl SavedRecords {
         directory: &Path,
     ) -> Result<Self, BackupError> {
         let file = tempfile::tempfile_in(directory).or_else(|_| tempfile::tempfile())?;
-        let mut spool = Spool { output: BufWriter::new(&file), length: 0, extents: BTreeMap::new() };
+        let mut spool = Spool {
+            output: BufWriter::new(&file),
+            length: 0,
+            extents: BTreeMap::new(),
+        };
         let mut uploads = BTreeMap::new();
 
         backup.pass(|reader| {
@@ -185,12 +207,15 @@ impl SavedRecords {
                     Item::Record(record) => {
                         let is_chosen = spool.select(&record, scope)?;
                         if is_chosen && record.collection == UPLOADS.name {
-                            uploads.insert(String::from_utf8_lossy(record.value).into_owned(), false);
+                            uploads
+                                .insert(String::from_utf8_lossy(record.value).into_owned(), false);
                         }
                     }
                     // The files follow all records.
                     Item::File { location, .. } => {
-                        uploads.entry(location.path()).and_modify(|is_saved| *is_saved = true);
+                        uploads
+                            .entry(location.path())
+                            .and_modify(|is_saved| *is_saved = true);
                     }
                     Item::Secret(_) | Item::LeftOut(_) => {}
                 }
@@ -199,22 +224,37 @@ impl SavedRecords {
         })?;
 
         let extents = spool.finish()?;
-        Ok(Self { file, extents, uploads })
+        Ok(Self {
+            file,
+            extents,
+            uploads,
+        })
     }
 
     /// The owners that have rows of this table.
     pub(super) fn owners(&self, table: &'static Table) -> impl Iterator<Item = &str> {
-        let has_table = move |extents: &[LastExtent]| extents.iter().any(|it| it.table.name == table.name);
+        let has_table =
+            move |extents: &[LastExtent]| extents.iter().any(|it| it.table.name == table.name);
 
-        self.extents.iter().filter(move |(_, extents)| has_table(extents)).map(|(owner, _)| owner.as_str())
+        self.extents
+            .iter()
+            .filter(move |(_, extents)| has_table(extents))
+            .map(|(owner, _)| owner.as_str())
     }
 
     /// The rows of one owner in one table.
     pub(super) fn rows(&self, owner: &str, table: &'static Table) -> Rows<'_> {
         let mut all = self.extents.get(owner).into_iter().flatten();
-        let last = all.find(|it| it.table.name == table.name).map(|it| it.extent);
+        let last = all
+            .find(|it| it.table.name == table.name)
+            .map(|it| it.extent);
 
-        Rows(BufReader::new(ExtentReader { file: &self.file, last, extents: vec![], offset: 0 }))
+        Rows(BufReader::new(ExtentReader {
+            file: &self.file,
+            last,
+            extents: vec![],
+            offset: 0,
+        }))
     }
 
     /// All such rows, for a table that a node also reads as a whole.
@@ -247,7 +287,9 @@ struct Spool<'a> {
 impl Spool<'_> {
     /// Adds a record for each chosen owner that needs it. Returns whether its own record owner is one of them.
     fn select(&mut self, record: &Record<'_>, scope: &Scope) -> Result<bool, BackupError> {
-        let Some(table) = catalogue::find(record.collection) else { return Ok(false) };
+        let Some(table) = catalogue::find(record.collection) else {
+            return Ok(false);
+        };
         let (shape, field, id) = match record.position {
             Position::Document => (Shape::Document, "", 0),
             Position::Field(field) => (Shape::Map, field, 0),
@@ -284,13 +326,20 @@ impl Spool<'_> {
         value: &[u8],
     ) -> io::Result<()> {
         let tables = self.extents.entry(owner.to_owned()).or_default();
-        let position = tables.iter().position(|it| it.table.name == table.name).unwrap_or_else(|| {
-            tables.push(LastExtent { table, extent: Extent::NONE });
-            tables.len() - 1
-        });
+        let position = tables
+            .iter()
+            .position(|it| it.table.name == table.name)
+            .unwrap_or_else(|| {
+                tables.push(LastExtent {
+                    table,
+                    extent: Extent::NONE,
+                });
+                tables.len() - 1
+            });
         let last = &mut tables[position].extent;
         if last.end == 0 || last.end != self.length {
-            self.output.write_all([last.start, last.end].map(u64::to_be_bytes).as_flattened())?;
+            self.output
+                .write_all([last.start, last.end].map(u64::to_be_bytes).as_flattened())?;
             self.length += Extent::LINK_BYTES;
             last.start = self.length;
         }
@@ -328,7 +377,9 @@ impl Read for ExtentReader<'_> {
             self.extents.push(extent);
         }
 
-        let Some(&extent) = self.extents.last() else { return Ok(0) };
+        let Some(&extent) = self.extents.last() else {
+            return Ok(0);
+        };
         let position = extent.start + self.offset;
         let wanted = (extent.end - position).min(buffer.len() as u64) as usize;
         self.file.read_exact_at(&mut buffer[..wanted], position)?;

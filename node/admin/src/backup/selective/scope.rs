@@ -32,10 +32,21 @@ impl Scope {
         config: &Config,
         storage: &dyn Storage,
     ) -> Result<Self, BackupError> {
-        let mut scope = Self { named: BTreeSet::new(), domains: BTreeMap::new(), hosts: BTreeSet::new() };
+        let mut scope = Self {
+            named: BTreeSet::new(),
+            domains: BTreeMap::new(),
+            hosts: BTreeSet::new(),
+        };
 
-        for name in names.iter().filter(|name| name.node().is_none()).map(|name| name.as_str()) {
-            let present = config.options.domain(name).map(|domain| Domain::clone(&domain));
+        for name in names
+            .iter()
+            .filter(|name| name.node().is_none())
+            .map(|name| name.as_str())
+        {
+            let present = config
+                .options
+                .domain(name)
+                .map(|domain| Domain::clone(&domain));
             let (domain, record) = match present {
                 Some(domain) => {
                     check_holder(&domain, saved, storage).await?;
@@ -43,11 +54,16 @@ impl Scope {
                 }
                 None => {
                     let (domain, record) = removed_domain(name, saved, config, storage).await?;
-                    config.options.domains.apply([(name.to_owned(), Some(domain.clone()))]);
+                    config
+                        .options
+                        .domains
+                        .apply([(name.to_owned(), Some(domain.clone()))]);
                     (domain, Some(record))
                 }
             };
-            scope.hosts.extend(domain.hosts().map(|(host, _)| host.to_owned()));
+            scope
+                .hosts
+                .extend(domain.hosts().map(|(host, _)| host.to_owned()));
             scope.domains.insert(name.to_owned(), record);
         }
 
@@ -76,12 +92,16 @@ impl Scope {
     /// Whether this account, room or publish-subscribe node is chosen.
     pub(super) fn has_address(&self, address: &str) -> bool {
         self.named.contains(address)
-            || address.split_once('@').is_some_and(|(_, host)| self.hosts.contains(host))
+            || address
+                .split_once('@')
+                .is_some_and(|(_, host)| self.hosts.contains(host))
     }
 }
 
 fn not_saved(name: &str) -> BackupError {
-    refused(format!("the backup has no domain {name}. Use another backup"))
+    refused(format!(
+        "the backup has no domain {name}. Use another backup"
+    ))
 }
 
 /// Checks that a domain of the cluster is the one in the backup. The operator alone writes the configuration file.
@@ -98,7 +118,11 @@ async fn check_holder(
         )));
     }
 
-    let present = DOMAINS.with(Codec::<DomainRecord>::JSON).get(CLUSTER, name).read(storage).await?;
+    let present = DOMAINS
+        .with(Codec::<DomainRecord>::JSON)
+        .get(CLUSTER, name)
+        .read(storage)
+        .await?;
     match !domain.is_stored || present.map(|record| record.created) == created {
         true => Ok(()),
         false => Err(refused(format!(
@@ -114,7 +138,10 @@ async fn removed_domain(
     config: &Config,
     storage: &dyn Storage,
 ) -> Result<(Domain, DomainRecord), BackupError> {
-    let record = match (saved.domains.get(name).ok_or_else(|| not_saved(name))?, saved.records.get(name)) {
+    let record = match (
+        saved.domains.get(name).ok_or_else(|| not_saved(name))?,
+        saved.records.get(name),
+    ) {
         (None, _) => {
             return Err(refused(format!(
                 "{name} was a [[domain]] of the configuration file. Add it there first"
@@ -136,7 +163,15 @@ async fn removed_domain(
     crate::domains::check_count(&config.options).map_err(refused)?;
 
     let unusable = |why: String| refused(format!("{name} cannot be added again: {why}"));
-    let domain = config.stored_domain(name, &record.settings).map_err(unusable)?;
+    let domain = config
+        .stored_domain(name, &record.settings)
+        .map_err(unusable)?;
     config.check_names(&domain).map_err(unusable)?;
-    Ok((Domain { state: record.state, ..domain }, record.clone()))
+    Ok((
+        Domain {
+            state: record.state,
+            ..domain
+        },
+        record.clone(),
+    ))
 }

@@ -12,8 +12,10 @@ use muster_proto::store::catalogue::{Flag, Moved, RecordOwner, Removal, Shape, T
 
 /// Whether the removal of an account or a room erases its record in this table.
 pub(super) fn is_erased(table: &Table) -> bool {
-    let is_of_address =
-        matches!(table.owner, RecordOwner::Account | RecordOwner::Room | RecordOwner::Address);
+    let is_of_address = matches!(
+        table.owner,
+        RecordOwner::Account | RecordOwner::Room | RecordOwner::Address
+    );
 
     is_of_address && table.removal != Removal::Keep
 }
@@ -28,7 +30,10 @@ pub(super) fn is_derived(table: &Table) -> bool {
 /// The tables that logins change move last, and the tables that give access to an account have a flag. Neither returns.
 /// Nor do subscription requests, because the removal has refused them.
 pub(super) fn is_data(table: &Table) -> bool {
-    let has_access_flag = table.flags.iter().any(|flag| matches!(flag, Flag::Access | Flag::Revocable));
+    let has_access_flag = table
+        .flags
+        .iter()
+        .any(|flag| matches!(flag, Flag::Access | Flag::Revocable));
     let gives_access = table.owner == RecordOwner::Account && has_access_flag;
 
     is_erased(table)
@@ -49,7 +54,9 @@ pub(super) fn is_consumed(table: &Table) -> bool {
 
 /// Whether the table is a list of a domain or a service whose field belongs to an address.
 pub(super) fn is_list_of_domain(table: &Table) -> bool {
-    table.owner == RecordOwner::Domain && table.removal == Removal::Erase && table.moved == Moved::Yes
+    table.owner == RecordOwner::Domain
+        && table.removal == Removal::Erase
+        && table.moved == Moved::Yes
 }
 
 /// Whether the restore of an address needs its record in this table.

@@ -49,18 +49,37 @@ impl Restore<'_> {
             return Ok(());
         }
         // The first domain takes over the queue of a removed one.
-        let first = self.config.options.domains.first().map(|first| first.name.clone());
-        let is_kept = |entry: &&String| entry.split_once(' ').is_some_and(|(_, path)| paths.contains(path));
+        let first = self
+            .config
+            .options
+            .domains
+            .first()
+            .map(|first| first.name.clone());
+        let is_kept = |entry: &&String| {
+            entry
+                .split_once(' ')
+                .is_some_and(|(_, path)| paths.contains(path))
+        };
 
         for domain in domains.into_iter().map(str::to_owned).chain(first) {
-            let mut range = FieldRange { limit: PAGE_SIZE, ..FieldRange::default() };
+            let mut range = FieldRange {
+                limit: PAGE_SIZE,
+                ..FieldRange::default()
+            };
             loop {
-                let entries = self.target.read(DISCARDED_FILES.names(&domain, range.clone())).await?;
+                let entries = self
+                    .target
+                    .read(DISCARDED_FILES.names(&domain, range.clone()))
+                    .await?;
                 let Some(last) = entries.last() else { break };
                 range.after.clone_from(last);
                 self.write(
                     &domain,
-                    entries.iter().filter(is_kept).map(|it| DISCARDED_FILES.remove(&domain, it)).collect(),
+                    entries
+                        .iter()
+                        .filter(is_kept)
+                        .map(|it| DISCARDED_FILES.remove(&domain, it))
+                        .collect(),
                 )
                 .await?;
             }
@@ -71,11 +90,14 @@ impl Restore<'_> {
     /// Copies those of these files that the backup has and the store of files lacks. Returns their number.
     pub(super) async fn copy_files(&self, mut paths: BTreeSet<String>) -> Result<u64, BackupError> {
         paths.retain(|path| self.saved.uploads.get(path) == Some(&true));
-        let locations = Vec::from_iter(paths.iter().filter_map(|path| unexpired(self.config, path)));
+        let locations =
+            Vec::from_iter(paths.iter().filter_map(|path| unexpired(self.config, path)));
         if locations.is_empty() {
             return Ok(0);
         }
-        let Some(files) = FileStore::of(self.config)? else { return Ok(0) };
+        let Some(files) = FileStore::of(self.config)? else {
+            return Ok(0);
+        };
         if !self.is_dry_run && matches!(files, FileStore::Directory(_)) {
             FileDirectory::open(&self.config.upload.directory, self.config.upload.days_max)
                 .map_err(refused)?;
@@ -98,7 +120,11 @@ impl Restore<'_> {
     }
 }
 
-fn upload(backup: &VerifiedBackup, files: &FileStore, paths: &BTreeSet<String>) -> Result<(), BackupError> {
+fn upload(
+    backup: &VerifiedBackup,
+    files: &FileStore,
+    paths: &BTreeSet<String>,
+) -> Result<(), BackupError> {
     backup.pass(|reader| {
         while let Some(item) = reader.next()? {
             if let Item::File { location, bytes } = item

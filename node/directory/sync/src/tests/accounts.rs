@@ -2,7 +2,9 @@
 
 use muster_ldap::Malformed;
 use muster_proto::accounts::mirror::SYNC_STATE;
-use muster_proto::accounts::{AccountEnvironment, AccountError, Change, Operation, mirror, retired_address};
+use muster_proto::accounts::{
+    AccountEnvironment, AccountError, Change, Operation, mirror, retired_address,
+};
 use muster_proto::archive::ARCHIVE;
 use muster_proto::options::Domain;
 use muster_proto::profile::PRIVATE;
@@ -17,19 +19,26 @@ const VCARD_OF_JULIET: &str =
     "<iq type='get' id='v' to='juliet@capulet.lit'><vCard xmlns='vcard-temp'/></iq>";
 const SAVE_NOTE: &str =
     "<iq type='set' id='n'><query xmlns='jabber:iq:private'><n xmlns='n'>secret</n></query></iq>";
-const READ_NOTE: &str = "<iq type='get' id='n'><query xmlns='jabber:iq:private'><n xmlns='n'/></query></iq>";
+const READ_NOTE: &str =
+    "<iq type='get' id='n'><query xmlns='jabber:iq:private'><n xmlns='n'/></query></iq>";
 
 fn finds_juliet(company: &mut Company, nick: &str) -> bool {
     let search = format!(
         "<iq type='set' id='s' to='capulet.lit'><query xmlns='jabber:iq:search'><nick>{nick}</nick></query></iq>"
     );
-    company.answer("romeo", &search).contains("<item jid='juliet@capulet.lit'")
+    company
+        .answer("romeo", &search)
+        .contains("<item jid='juliet@capulet.lit'")
 }
 
 #[test]
 fn profiles_follow_the_directory_and_keep_what_the_user_has_added() {
     let mut company = Company::of(0);
-    assert!(company.answer("romeo", VCARD_OF_JULIET).contains("<FN>Name of juliet</FN>"));
+    assert!(
+        company
+            .answer("romeo", VCARD_OF_JULIET)
+            .contains("<FN>Name of juliet</FN>")
+    );
     assert!(finds_juliet(&mut company, "name"));
     company.answer(
         "juliet",
@@ -40,34 +49,54 @@ fn profiles_follow_the_directory_and_keep_what_the_user_has_added() {
     company.change("juliet", |user| {
         let profile = user.profile.as_mut().unwrap();
         profile.display_name = Some("Juliet\u{1} Montague".into());
-        (profile.mail, profile.photo) = (vec!["j@example.org".into()], Some(vec![0xff, 0xd8, 0xff]));
+        (profile.mail, profile.photo) =
+            (vec!["j@example.org".into()], Some(vec![0xff, 0xd8, 0xff]));
     });
     company.pass();
     let vcard = company.answer("romeo", VCARD_OF_JULIET);
-    for part in
-        ["<FN>Juliet Montague<", "<NICKNAME>Juliet Montague<", "j@example.org", "<BINVAL>/9j/<", "A rose"]
-    {
+    for part in [
+        "<FN>Juliet Montague<",
+        "<NICKNAME>Juliet Montague<",
+        "j@example.org",
+        "<BINVAL>/9j/<",
+        "A rose",
+    ] {
         assert!(vcard.contains(part), "{part}: {vcard}");
     }
     assert!(finds_juliet(&mut company, "montague") && !finds_juliet(&mut company, "name"));
 
-    company.change("juliet", |user| user.profile.as_mut().unwrap().photo = Some([0xff, 0xd8].repeat(60_000)));
-    assert!(company.pass().skipped[0].reason.contains("at most 102400 bytes"));
+    company.change("juliet", |user| {
+        user.profile.as_mut().unwrap().photo = Some([0xff, 0xd8].repeat(60_000))
+    });
+    assert!(
+        company.pass().skipped[0]
+            .reason
+            .contains("at most 102400 bytes")
+    );
     assert!(!company.answer("romeo", VCARD_OF_JULIET).contains("BINVAL"));
 
     let forged = "<iq type='set' id='p' to='juliet@capulet.lit'><profile xmlns='urn:muster:profile:0'>\
                   <vCard xmlns='vcard-temp'><FN>Rosaline</FN></vCard></profile></iq>";
-    assert!(company.answer("romeo", forged).contains("service-unavailable"));
+    assert!(
+        company
+            .answer("romeo", forged)
+            .contains("service-unavailable")
+    );
 }
 
 #[test]
 fn a_new_account_has_its_photo() {
     let mut company = Company::of(0);
     company.hire("nurse", "id of nurse");
-    company.change("nurse", |user| user.profile.as_mut().unwrap().photo = Some(b"\x89PNG".to_vec()));
+    company.change("nurse", |user| {
+        user.profile.as_mut().unwrap().photo = Some(b"\x89PNG".to_vec())
+    });
     company.pass();
     let vcard = company.answer("romeo", &VCARD_OF_JULIET.replace("juliet", "nurse"));
-    assert!(vcard.contains("<TYPE>image/png</TYPE><BINVAL>iVBORw==<"), "{vcard}");
+    assert!(
+        vcard.contains("<TYPE>image/png</TYPE><BINVAL>iVBORw==<"),
+        "{vcard}"
+    );
 }
 
 #[test]
@@ -76,7 +105,9 @@ fn a_user_who_leaves_loses_sessions_and_tokens_and_returns_with_the_data() {
         let mut company = Company::of(0);
         company.answer("juliet", SAVE_NOTE);
         let juliet = company.world.enter("juliet@capulet.lit/balcony");
-        let token = TOKENS.raw().set("juliet@capulet.lit", "phone", &b"{}".to_vec());
+        let token = TOKENS
+            .raw()
+            .set("juliet@capulet.lit", "phone", &b"{}".to_vec());
         company.world.store.write(&[token]).unwrap();
         company.change("juliet", |user| user.is_disabled = !is_removed);
         let entry = company.dismiss(if is_removed { "juliet" } else { "nobody" });
@@ -104,25 +135,40 @@ fn a_new_password_ends_the_sessions_once() {
         let juliet = company.world.enter("juliet@capulet.lit/balcony");
         company.change("juliet", |user| user.password_changed = changed);
         company.pass();
-        assert_eq!((company.world.ended(juliet).is_some(), company.has_access("juliet")), (ends, true));
+        assert_eq!(
+            (
+                company.world.ended(juliet).is_some(),
+                company.has_access("juliet")
+            ),
+            (ends, true)
+        );
     }
 }
 
 #[test]
 fn the_directory_does_not_undo_the_disabling_by_an_administrator() {
     let mut company = Company::of(0);
-    company.world.operate(&address("romeo"), Operation::Disable(None)).unwrap();
+    company
+        .world
+        .operate(&address("romeo"), Operation::Disable(None))
+        .unwrap();
     for is_disabled in [true, false] {
         ["romeo", "juliet"]
             .into_iter()
             .for_each(|name| company.change(name, |user| user.is_disabled = is_disabled));
         company.pass();
         if is_disabled {
-            company.world.operate(&address("juliet"), Operation::Disable(None)).unwrap();
+            company
+                .world
+                .operate(&address("juliet"), Operation::Disable(None))
+                .unwrap();
         }
     }
     assert!(!company.has_access("romeo") && !company.has_access("juliet"));
-    company.world.operate(&address("juliet"), Operation::Enable).unwrap();
+    company
+        .world
+        .operate(&address("juliet"), Operation::Enable)
+        .unwrap();
     assert!(company.has_access("juliet"));
 }
 
@@ -133,8 +179,12 @@ fn the_next_user_of_a_name_inherits_nothing_and_the_old_data_stays() {
         let add_juliet = "<iq type='set' id='r'><query xmlns='jabber:iq:roster'><item jid='juliet@capulet.lit' name='Love'/></query></iq>";
         company.answer("romeo", add_juliet);
         company.answer("juliet", SAVE_NOTE);
-        company.answer("juliet", "<message to='romeo@capulet.lit' type='chat'><body>Ay me</body></message>");
-        let retired = retired_address(&address("juliet"), &company.account("juliet").unwrap()).unwrap();
+        company.answer(
+            "juliet",
+            "<message to='romeo@capulet.lit' type='chat'><body>Ay me</body></message>",
+        );
+        let retired =
+            retired_address(&address("juliet"), &company.account("juliet").unwrap()).unwrap();
         let old_session = company.world.enter("juliet@capulet.lit/balcony");
         company.dismiss("juliet");
         company.hire("juliet", "another id");
@@ -152,13 +202,25 @@ fn the_next_user_of_a_name_inherits_nothing_and_the_old_data_stays() {
         assert!(!company.answer("juliet", READ_NOTE).contains("secret"));
         assert!(
             !company
-                .answer("romeo", "<iq type='get' id='r'><query xmlns='jabber:iq:roster'/></iq>")
+                .answer(
+                    "romeo",
+                    "<iq type='get' id='r'><query xmlns='jabber:iq:roster'/></iq>"
+                )
                 .contains("Love")
         );
-        assert!(company.answer("romeo", VCARD_OF_JULIET).contains("Name of juliet"));
+        assert!(
+            company
+                .answer("romeo", VCARD_OF_JULIET)
+                .contains("Name of juliet")
+        );
         assert_eq!(company.members("verona"), "juliet romeo");
 
-        assert!(company.account(retired.node().unwrap().as_str()).unwrap().disabled);
+        assert!(
+            company
+                .account(retired.node().unwrap().as_str())
+                .unwrap()
+                .disabled
+        );
         let kept = |company: &Company| {
             [PRIVATE.name, ARCHIVE.name].map(|it| company.world.store.has(it, retired.as_str()))
         };
@@ -172,22 +234,48 @@ fn the_next_user_of_a_name_inherits_nothing_and_the_old_data_stays() {
 fn the_next_user_of_a_name_gets_no_login_and_no_role_of_the_previous_one() {
     let (mut company, juliet) = (Company::of(0), address("juliet"));
     let (name, admins) = ("verona.example".to_owned(), vec![juliet.clone()]);
-    let hosted = Domain { name: name.clone(), admins, is_stored: true, ..Domain::default() };
+    let hosted = Domain {
+        name: name.clone(),
+        admins,
+        is_stored: true,
+        ..Domain::default()
+    };
     company.world.options.domains.apply([(name, Some(hosted))]);
     let old = company.account("juliet").unwrap();
     let salts = Salts::of(juliet.as_str(), &old, &[0; 32], 1);
     let (_, device) = DevicePassword::generate("phone", &salts, [1; 28], company.world.now);
-    let bound = Credentials { devices: vec![device], subject: Some("first".into()), ..old.clone() };
-    finish(company.world.host().change(&juliet, Change::SetLogins(&bound, &old), vec![])).unwrap();
+    let bound = Credentials {
+        devices: vec![device],
+        subject: Some("first".into()),
+        ..old.clone()
+    };
+    finish(
+        company
+            .world
+            .host()
+            .change(&juliet, Change::SetLogins(&bound, &old), vec![]),
+    )
+    .unwrap();
     company.dismiss("juliet");
     company.hire("juliet", "another id");
     assert_eq!(company.pass().skipped, []);
-    for name in ["juliet", retired_address(&juliet, &old).unwrap().node().unwrap().as_str()] {
+    for name in [
+        "juliet",
+        retired_address(&juliet, &old)
+            .unwrap()
+            .node()
+            .unwrap()
+            .as_str(),
+    ] {
         let account = company.account(name).unwrap();
         assert_eq!((account.devices, account.subject), (vec![], None), "{name}");
     }
     assert!(
-        company.has_access("juliet") && !company.world.options.is_administrator(&juliet, "verona.example")
+        company.has_access("juliet")
+            && !company
+                .world
+                .options
+                .is_administrator(&juliet, "verona.example")
     );
 }
 
@@ -212,33 +300,72 @@ fn neither_a_new_entry_nor_a_rename_gets_a_reserved_name_or_another_spelling() {
 fn a_renamed_user_gets_a_new_account_and_an_erased_one_is_created_again() {
     let mut company = Company::of(0);
     company.change("juliet", |user| user.name = "jules".into());
-    company.world.operate(&address("romeo"), Operation::Remove).unwrap();
+    company
+        .world
+        .operate(&address("romeo"), Operation::Remove)
+        .unwrap();
     company.pass();
     assert!(company.has_access("jules") && company.account("juliet").unwrap().disabled);
-    assert_eq!((company.has_access("romeo"), company.members("verona")), (true, "romeo".into()));
+    assert_eq!(
+        (company.has_access("romeo"), company.members("verona")),
+        (true, "romeo".into())
+    );
 }
 
 #[test]
 fn bad_entries_are_reported_and_change_no_account() {
     let mut company = Company::of(1);
     let local = Credentials::derive("r0m30", [1; 32], 1).unwrap();
-    company.world.operate(&address("admin"), Operation::Create(local.clone().into())).unwrap();
-    for (name, id) in [("admin", "1"), ("a@b", "2"), ("twin", "3"), ("Twin", "4"), ("romeo", "5")] {
+    company
+        .world
+        .operate(&address("admin"), Operation::Create(local.clone().into()))
+        .unwrap();
+    for (name, id) in [
+        ("admin", "1"),
+        ("a@b", "2"),
+        ("twin", "3"),
+        ("Twin", "4"),
+        ("romeo", "5"),
+    ] {
         company.hire(name, id);
     }
     company.set_group("Verona", &["romeo", "juliet", "admin", "twin"]);
-    let (juliet, other) = (company.dismiss("juliet").remove(0), company.dismiss("user0").remove(0));
-    let malformed = |dn, id| Malformed { dn, id, problem: "has no usable uid".into() };
-    company.server.malformed = vec![malformed("cn=moved".into(), Some(juliet.id)), malformed(other.dn, None)];
+    let (juliet, other) = (
+        company.dismiss("juliet").remove(0),
+        company.dismiss("user0").remove(0),
+    );
+    let malformed = |dn, id| Malformed {
+        dn,
+        id,
+        problem: "has no usable uid".into(),
+    };
+    company.server.malformed = vec![
+        malformed("cn=moved".into(), Some(juliet.id)),
+        malformed(other.dn, None),
+    ];
     let report = company.pass();
-    let mut entries: Vec<_> = report.skipped.iter().map(|skipped| skipped.entry.as_str()).collect();
+    let mut entries: Vec<_> = report
+        .skipped
+        .iter()
+        .map(|skipped| skipped.entry.as_str())
+        .collect();
     entries.sort_unstable();
     assert_eq!(
         entries.join(" "),
         "admin@capulet.lit cn=2 cn=3 cn=4 cn=5 cn=id of romeo cn=id of user0 cn=moved"
     );
-    assert_eq!((report.users, company.account("admin"), company.account("twin")), (3, Some(local), None));
-    assert_eq!(company.account("romeo").unwrap().external.unwrap().id, "id of romeo");
+    assert_eq!(
+        (
+            report.users,
+            company.account("admin"),
+            company.account("twin")
+        ),
+        (3, Some(local), None)
+    );
+    assert_eq!(
+        company.account("romeo").unwrap().external.unwrap().id,
+        "id of romeo"
+    );
     assert_eq!(company.members("verona"), "juliet romeo");
 }
 
@@ -247,13 +374,22 @@ fn a_truncated_or_empty_result_removes_nobody() {
     let mut company = Company::of(0);
     company.server.size_limit = Some(1);
     company.change("romeo", |user| user.is_disabled = true);
-    assert!(company.pass().error.unwrap().contains("ended the search early"));
+    assert!(
+        company
+            .pass()
+            .error
+            .unwrap()
+            .contains("ended the search early")
+    );
     assert!(company.has_access("juliet") && !company.has_access("romeo"));
 
     company.server.size_limit = None;
     company.server.users.clear();
     assert_eq!(company.pass().hold.unwrap().users, 1);
-    assert_eq!((company.pass().users, company.members("verona")), (1, "juliet".into()));
+    assert_eq!(
+        (company.pass().users, company.members("verona")),
+        (1, "juliet".into())
+    );
 }
 
 #[test]
@@ -261,13 +397,20 @@ fn a_mass_removal_waits_while_single_ones_continue() {
     let mut company = Company::of(40);
     company.dismiss("user1");
     let first = company.pass().hold.unwrap();
-    assert_eq!((first.users, first.examples[0].as_str()), (11, "user10@capulet.lit"));
+    assert_eq!(
+        (first.users, first.examples[0].as_str()),
+        (11, "user10@capulet.lit")
+    );
 
     company.restart();
     company.dismiss("juliet");
     company.change("romeo", |user| user.is_disabled = true);
     assert_eq!(company.pass().hold.as_ref(), Some(&first));
-    assert!(company.has_access("user1") && !company.has_access("juliet") && !company.has_access("romeo"));
+    assert!(
+        company.has_access("user1")
+            && !company.has_access("juliet")
+            && !company.has_access("romeo")
+    );
 
     let entries = company.dismiss("user2");
     let grown = company.pass().hold.unwrap();
@@ -286,7 +429,11 @@ fn a_mass_removal_waits_while_single_ones_continue() {
 fn a_directory_with_new_ids_replaces_no_account_until_it_is_repaired_or_confirmed() {
     let mut company = Company::of(4);
     let before = company.server.users.clone();
-    company.server.users.iter_mut().for_each(|user| user.id.push('2'));
+    company
+        .server
+        .users
+        .iter_mut()
+        .for_each(|user| user.id.push('2'));
     assert_eq!(company.pass().hold.unwrap().users, 6);
     let login = finish(mirror::mirror(
         &company.world.host(),
@@ -295,13 +442,23 @@ fn a_directory_with_new_ids_replaces_no_account_until_it_is_repaired_or_confirme
     ));
     assert_eq!(login, Err(AccountError::Busy));
     company.server.users = before;
-    assert_eq!((company.pass().hold, company.members("verona")), (None, "juliet romeo".into()));
+    assert_eq!(
+        (company.pass().hold, company.members("verona")),
+        (None, "juliet romeo".into())
+    );
 }
 
 #[test]
 fn the_size_of_a_mass_removal_depends_on_the_directory() {
     let settings = muster_ldap::Settings::default();
-    for (total, largest) in [(2, 2), (5, 2), (6, 3), (20, 4), (1_000, 100), (100_000, 500)] {
+    for (total, largest) in [
+        (2, 2),
+        (5, 2),
+        (6, 3),
+        (20, 4),
+        (1_000, 100),
+        (100_000, 500),
+    ] {
         assert_eq!(
             [largest, largest + 1].map(|count| crate::hold::is_mass(count, total, &settings)),
             [false, true]
@@ -312,7 +469,10 @@ fn the_size_of_a_mass_removal_depends_on_the_directory() {
 #[test]
 fn a_replica_that_lags_undoes_no_change() {
     let mut company = Company::of(1);
-    let lagging = super::Server { url: "b", ..company.server.clone() };
+    let lagging = super::Server {
+        url: "b",
+        ..company.server.clone()
+    };
     company.change("romeo", |user| user.is_disabled = true);
     company.dismiss("juliet");
     company.hire("nurse", "id of nurse");
@@ -322,13 +482,27 @@ fn a_replica_that_lags_undoes_no_change() {
     company.server = lagging;
     company.world.now.0 -= 20_000;
     company.pass();
-    assert!(!company.has_access("romeo") && !company.has_access("juliet") && company.has_access("nurse"));
+    assert!(
+        !company.has_access("romeo")
+            && !company.has_access("juliet")
+            && company.has_access("nurse")
+    );
     assert_eq!(company.members("verona"), "nurse user0");
     let old_entry = crate::external(&company.server.users[0]);
-    assert!(finish(mirror::mirror(&company.world.host(), &address("romeo"), &old_entry)).unwrap().disabled);
+    assert!(
+        finish(mirror::mirror(
+            &company.world.host(),
+            &address("romeo"),
+            &old_entry
+        ))
+        .unwrap()
+        .disabled
+    );
 
     // After a quarter of an hour, the content of the only server counts as a restored backup.
     company.world.now.0 += 900_000;
     company.pass();
-    assert!(company.has_access("romeo") && company.has_access("juliet") && !company.has_access("nurse"));
+    assert!(
+        company.has_access("romeo") && company.has_access("juliet") && !company.has_access("nurse")
+    );
 }

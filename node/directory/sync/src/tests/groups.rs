@@ -9,7 +9,12 @@ use muster_proto::testing::accounts::finish;
 use super::{Company, DOMAIN, address};
 
 fn put(company: &mut Company, id: &str, group: &Group) {
-    finish(groups::put(&company.world.host(), &GroupId::new(DOMAIN, id), group)).unwrap();
+    finish(groups::put(
+        &company.world.host(),
+        &GroupId::new(DOMAIN, id),
+        group,
+    ))
+    .unwrap();
 }
 
 #[test]
@@ -18,14 +23,20 @@ fn a_group_has_the_users_of_its_nested_groups_also_in_a_cycle() {
     company.set_group("Italy", &["Verona", "Mantua", "Atlantis", "nobody"]);
     company.set_group("Mantua", &["user0", "romeo", "Italy"]);
     company.pass();
-    assert_eq!([company.members("italy"), company.members("mantua")], ["juliet romeo user0"; 2]);
+    assert_eq!(
+        [company.members("italy"), company.members("mantua")],
+        ["juliet romeo user0"; 2]
+    );
 
     company.set_group("Verona", &["user1"]);
     company.pass();
     assert_eq!(company.members("italy"), "romeo user0 user1");
     company.server.groups.retain(|group| group.name != "Mantua");
     company.pass();
-    assert_eq!((company.group("mantua"), company.members("italy")), (None, "user1".into()));
+    assert_eq!(
+        (company.group("mantua"), company.members("italy")),
+        (None, "user1".into())
+    );
 }
 
 #[test]
@@ -35,26 +46,49 @@ fn nobody_leaves_a_group_that_reaches_a_malformed_group() {
     company.set_group("Europe", &["Italy"]);
     company.pass();
     company.server.groups.retain(|group| group.name != "Verona");
-    let (dn, id, problem) = ("cn=Verona".into(), Some("Verona".into()), "has no name".into());
-    company.server.malformed_groups.push(Malformed { dn, id, problem });
+    let (dn, id, problem) = (
+        "cn=Verona".into(),
+        Some("Verona".into()),
+        "has no name".into(),
+    );
+    company
+        .server
+        .malformed_groups
+        .push(Malformed { dn, id, problem });
     company.set_group("Italy", &["Verona", "user1"]);
     company.pass();
-    assert_eq!([company.members("italy"), company.members("europe")], ["juliet romeo user0 user1"; 2]);
+    assert_eq!(
+        [company.members("italy"), company.members("europe")],
+        ["juliet romeo user0 user1"; 2]
+    );
 
     company.server.malformed_groups.clear();
     company.set_group("Verona", &["romeo", "juliet"]);
     company.pass();
-    assert_eq!([company.members("italy"), company.members("europe")], ["juliet romeo user1"; 2]);
+    assert_eq!(
+        [company.members("italy"), company.members("europe")],
+        ["juliet romeo user1"; 2]
+    );
 }
 
 #[test]
 fn a_room_of_a_former_domain_does_not_stop_a_group() {
     let mut company = Company::of(1);
     let rooms = [BareJid::new("hall@conference.former.example").unwrap()].into();
-    let write = GROUPS.set(DOMAIN, "verona", &Group { rooms, ..company.group("verona").unwrap() });
+    let write = GROUPS.set(
+        DOMAIN,
+        "verona",
+        &Group {
+            rooms,
+            ..company.group("verona").unwrap()
+        },
+    );
     finish(company.world.host().write(vec![write])).unwrap();
     company.set_group("Verona", &["romeo", "juliet", "user0"]);
-    assert_eq!((company.pass().skipped_count, company.members("verona")), (0, "juliet romeo user0".into()));
+    assert_eq!(
+        (company.pass().skipped_count, company.members("verona")),
+        (0, "juliet romeo user0".into())
+    );
 }
 
 #[test]
@@ -71,14 +105,26 @@ fn the_settings_of_administrators_survive_changes_and_renames() {
     company.set_group("Verona", &["romeo", "user0"]);
     company.server.groups[0].name = "Fair Verona".into();
     company.pass();
-    assert_eq!(company.group("verona"), Some(Group { name: "Fair Verona".into(), ..own }));
+    assert_eq!(
+        company.group("verona"),
+        Some(Group {
+            name: "Fair Verona".into(),
+            ..own
+        })
+    );
     assert_eq!(company.members("verona"), "romeo user0");
 
     // Another group with the same name inherits nothing.
     company.set_group("Verona", &["romeo"]);
     company.server.groups[0].id = "another id".into();
     company.pass();
-    assert_eq!(company.group("verona"), Some(Group { is_from_directory: true, ..Group::named("Verona") }));
+    assert_eq!(
+        company.group("verona"),
+        Some(Group {
+            is_from_directory: true,
+            ..Group::named("Verona")
+        })
+    );
 }
 
 #[test]
@@ -86,11 +132,20 @@ fn a_group_of_an_administrator_is_not_taken_over_and_gets_a_returning_user_back(
     let mut company = Company::of(0);
     put(&mut company, "choir", &Group::named("Choir"));
     let id = GroupId::new(DOMAIN, "choir");
-    finish(groups::change_members(&company.world.host(), &id, &[address("juliet").into()], &[])).unwrap();
+    finish(groups::change_members(
+        &company.world.host(),
+        &id,
+        &[address("juliet").into()],
+        &[],
+    ))
+    .unwrap();
     company.set_group("Choir", &["romeo"]);
     for (is_disabled, members) in [(true, ""), (false, "juliet")] {
         company.change("juliet", |user| user.is_disabled = is_disabled);
-        assert_eq!((company.pass().groups, company.members("choir")), (2, members.into()));
+        assert_eq!(
+            (company.pass().groups, company.members("choir")),
+            (2, members.into())
+        );
         company.restart();
     }
 }
@@ -109,30 +164,48 @@ fn the_configuration_gives_roles_to_unambiguous_groups_and_takes_them_back() {
             company.group("twin").unwrap().role,
         )
     };
-    assert_eq!(role_after(&["VERONA", "missing"], false), (1, Some(Role::DomainAdmin), None));
+    assert_eq!(
+        role_after(&["VERONA", "missing"], false),
+        (1, Some(Role::DomainAdmin), None)
+    );
     assert_eq!(role_after(&["Verona"], true), (1, None, None));
-    assert_eq!(role_after(&["CN=Verona"], true), (0, Some(Role::DomainAdmin), None));
+    assert_eq!(
+        role_after(&["CN=Verona"], true),
+        (0, Some(Role::DomainAdmin), None)
+    );
     assert_eq!(role_after(&[], false), (0, None, None));
 }
 
 #[test]
 fn a_mass_removal_of_members_waits_while_other_changes_continue() {
     let mut company = Company::of(6);
-    company.set_group("Staff", &["user0", "user1", "user2", "user3", "user4", "user5"]);
+    company.set_group(
+        "Staff",
+        &["user0", "user1", "user2", "user3", "user4", "user5"],
+    );
     company.pass();
     company.set_group("Staff", &["romeo"]);
     let hold = company.pass().hold.unwrap();
-    assert_eq!((hold.members, hold.examples.as_slice()), (6, ["group staff".to_owned()].as_slice()));
+    assert_eq!(
+        (hold.members, hold.examples.as_slice()),
+        (6, ["group staff".to_owned()].as_slice())
+    );
 
     company.restart();
     company.set_group("Staff", &["juliet"]);
     assert_eq!(company.pass().hold.as_ref(), Some(&hold));
-    assert_eq!(company.members("staff"), "juliet user0 user1 user2 user3 user4 user5");
+    assert_eq!(
+        company.members("staff"),
+        "juliet user0 user1 user2 user3 user4 user5"
+    );
     let writes = company.world.store.batches;
     company.pass();
     assert_eq!(company.world.store.batches, writes);
     company.confirm(hold.id);
-    assert_eq!((company.pass().hold, company.members("staff")), (None, "juliet".into()));
+    assert_eq!(
+        (company.pass().hold, company.members("staff")),
+        (None, "juliet".into())
+    );
 }
 
 #[test]
@@ -140,7 +213,10 @@ fn an_empty_result_removes_no_group() {
     let mut company = Company::of(0);
     company.server.groups.clear();
     let hold = company.pass().hold.unwrap();
-    assert_eq!((company.pass().groups, company.members("verona")), (1, "juliet romeo".into()));
+    assert_eq!(
+        (company.pass().groups, company.members("verona")),
+        (1, "juliet romeo".into())
+    );
     company.confirm(hold.id);
     assert_eq!((company.pass().hold, company.group("verona")), (None, None));
 }
@@ -149,11 +225,29 @@ fn an_empty_result_removes_no_group() {
 fn groups_beyond_the_quota_change_nothing() {
     let mut company = Company::of(10);
     let names = Vec::from_iter((0..40).map(|number| format!("G{number}")));
-    names.iter().for_each(|name| company.set_group(name, &Vec::from_iter(names.iter().map(String::as_str))));
+    names.iter().for_each(|name| {
+        company.set_group(name, &Vec::from_iter(names.iter().map(String::as_str)))
+    });
     for (max, fits) in [(10_000, false), (1_000_000, true)] {
-        company.world.options.domains.update(DOMAIN, |domain| domain.quota.group_bytes_max = Some(max));
-        assert_eq!(company.pass().error.is_some_and(|error| error.contains("quota")), !fits);
-        assert_eq!((company.group("g0").is_some(), company.group("verona").is_some()), (fits, true));
+        company
+            .world
+            .options
+            .domains
+            .update(DOMAIN, |domain| domain.quota.group_bytes_max = Some(max));
+        assert_eq!(
+            company
+                .pass()
+                .error
+                .is_some_and(|error| error.contains("quota")),
+            !fits
+        );
+        assert_eq!(
+            (
+                company.group("g0").is_some(),
+                company.group("verona").is_some()
+            ),
+            (fits, true)
+        );
     }
 }
 
@@ -169,5 +263,8 @@ fn damaged_records_preserve_no_access_and_no_membership() {
     company.restart();
     company.pass();
     company.pass();
-    assert_eq!((company.has_access("user0"), company.members("verona")), (false, "romeo".into()));
+    assert_eq!(
+        (company.has_access("user0"), company.members("verona")),
+        (false, "romeo".into())
+    );
 }

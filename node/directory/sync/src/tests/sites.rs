@@ -18,27 +18,50 @@ struct Offices {
 impl Offices {
     /// The directory names no site for juliet, and Mantua for romeo.
     fn new() -> Self {
-        let site = |name: &str| Site { name: name.into(), prefix: format!("{name}-"), ..Site::default() };
+        let site = |name: &str| Site {
+            name: name.into(),
+            prefix: format!("{name}-"),
+            ..Site::default()
+        };
         let sites = [0, 1].map(|me| {
             let company = Company::before_first_pass(0);
-            let table = SiteTable { me: SiteId(me), version: 1, sites: vec![site("verona"), site("mantua")] };
+            let table = SiteTable {
+                me: SiteId(me),
+                version: 1,
+                sites: vec![site("verona"), site("mantua")],
+            };
             company.world.options.sites.set_table(table);
             company
         });
-        let mut offices = Self { sites, is_cut: false, moves: vec![] };
+        let mut offices = Self {
+            sites,
+            is_cut: false,
+            moves: vec![],
+        };
         offices.change("romeo", |user| user.site = Some("mantua".into()));
         offices
     }
 
     fn change(&mut self, name: &str, change: impl Fn(&mut User)) {
-        self.sites.iter_mut().for_each(|site| site.change(name, &change));
+        self.sites
+            .iter_mut()
+            .for_each(|site| site.change(name, &change));
     }
 
     fn register(&self, name: &str, home: usize, version: u64, state: HomeState) {
-        let record = HomeRecord { version, home: SiteId(home as u8), state };
-        self.sites
-            .iter()
-            .for_each(|it| _ = it.world.options.sites.homes().merge(address(name).as_str(), record));
+        let record = HomeRecord {
+            version,
+            home: SiteId(home as u8),
+            state,
+        };
+        self.sites.iter().for_each(|it| {
+            _ = it
+                .world
+                .options
+                .sites
+                .homes()
+                .merge(address(name).as_str(), record)
+        });
     }
 
     /// Runs a pass at one site. Its new accounts enter the registry.
@@ -46,7 +69,11 @@ impl Offices {
         let [own, other] = self.sites.get_disjoint_mut([site, 1 - site]).unwrap();
         let mut host = own.world.host();
         host.other_site = Some(&other.world.store).filter(|_| !self.is_cut);
-        let node = TestNode { host, checks_left: usize::MAX.into(), moves: RefCell::default() };
+        let node = TestNode {
+            host,
+            checks_left: usize::MAX.into(),
+            moves: RefCell::default(),
+        };
         let report = finish(own.synchroniser.pass(&node, Ok(own.server.clone()))).clone();
         self.moves.extend(node.moves.into_inner());
         own.world.now.0 += 30_000;
@@ -60,11 +87,15 @@ impl Offices {
     }
 
     fn settle(&mut self) {
-        [VERONA, MANTUA, VERONA, MANTUA].into_iter().for_each(|site| drop(self.pass(site)));
+        [VERONA, MANTUA, VERONA, MANTUA]
+            .into_iter()
+            .for_each(|site| drop(self.pass(site)));
     }
 
     fn have(&mut self, name: &str) -> [bool; 2] {
-        self.sites.each_mut().map(|site| site.account(name).is_some())
+        self.sites
+            .each_mut()
+            .map(|site| site.account(name).is_some())
     }
 }
 
@@ -72,15 +103,27 @@ impl Offices {
 fn each_site_has_its_own_users_and_the_primary_site_has_the_groups() {
     let mut offices = Offices::new();
     offices.settle();
-    assert_eq!([offices.have("juliet"), offices.have("romeo")], [[true, false], [false, true]]);
+    assert_eq!(
+        [offices.have("juliet"), offices.have("romeo")],
+        [[true, false], [false, true]]
+    );
     assert_eq!(offices.sites[VERONA].members("verona"), "juliet romeo");
     assert_eq!(offices.sites[MANTUA].group("verona"), None);
 
     offices.is_cut = true;
-    let writes = offices.sites.each_ref().map(|site| site.world.store.batches);
+    let writes = offices
+        .sites
+        .each_ref()
+        .map(|site| site.world.store.batches);
     offices.sites.iter_mut().for_each(Company::restart);
     offices.settle();
-    assert_eq!(offices.sites.each_ref().map(|site| site.world.store.batches), writes);
+    assert_eq!(
+        offices
+            .sites
+            .each_ref()
+            .map(|site| site.world.store.batches),
+        writes
+    );
 
     offices.change("romeo", |user| user.is_disabled = true);
     offices.settle();
@@ -100,13 +143,19 @@ fn a_changed_attribute_moves_the_account_and_an_unknown_value_does_not() {
     offices.settle();
     offices.moves.dedup();
     assert_eq!(offices.moves, [(address("juliet"), SiteId(1))]);
-    assert_eq!([offices.have("juliet"), offices.have("romeo")], [[true, false], [false, true]]);
+    assert_eq!(
+        [offices.have("juliet"), offices.have("romeo")],
+        [[true, false], [false, true]]
+    );
 }
 
 #[test]
 fn a_local_account_of_another_site_gets_no_groups_of_the_directory() {
     let mut offices = Offices::new();
-    offices.sites[MANTUA].world.operate(&address("romeo"), Operation::Create(Box::default())).unwrap();
+    offices.sites[MANTUA]
+        .world
+        .operate(&address("romeo"), Operation::Create(Box::default()))
+        .unwrap();
     offices.register("romeo", MANTUA, 1, HomeState::Active);
     offices.settle();
     assert_eq!(offices.sites[VERONA].members("verona"), "juliet");
@@ -126,12 +175,23 @@ fn the_primary_site_does_not_create_an_account_that_its_home_has_erased() {
 fn an_account_that_becomes_local_at_another_site_leaves_the_groups_of_the_directory() {
     let mut offices = Offices::new();
     offices.settle();
-    let (old, romeo) = (offices.sites[MANTUA].account("romeo").unwrap(), address("romeo"));
-    finish(mirror::set_source(&offices.sites[MANTUA].world.host(), &romeo, &old, &Default::default()))
-        .unwrap();
+    let (old, romeo) = (
+        offices.sites[MANTUA].account("romeo").unwrap(),
+        address("romeo"),
+    );
+    finish(mirror::set_source(
+        &offices.sites[MANTUA].world.host(),
+        &romeo,
+        &old,
+        &Default::default(),
+    ))
+    .unwrap();
     offices.pass(MANTUA);
     offices.sites[VERONA].synchroniser.request_full_pass();
     offices.settle();
     assert_eq!(offices.sites[VERONA].members("verona"), "juliet");
-    assert_eq!(offices.sites[MANTUA].account("romeo").unwrap().external, None);
+    assert_eq!(
+        offices.sites[MANTUA].account("romeo").unwrap().external,
+        None
+    );
 }

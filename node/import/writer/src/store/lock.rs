@@ -43,7 +43,8 @@ pub(super) struct CommandLock {
 }
 
 fn other_command() -> ImportError {
-    let text = "another import or restore uses this store. Wait until it ends, and run this command again";
+    let text =
+        "another import or restore uses this store. Wait until it ends, and run this command again";
     ImportError::Refused(text.into())
 }
 
@@ -60,8 +61,12 @@ impl Target<'_> {
 
     /// Waits until the heartbeat changes, or until that of a command that has died is old enough.
     async fn is_other_command_running(&self) -> Result<bool> {
-        self.lock.previous.set(self.read(HOLDER.get(CLUSTER)).await?);
-        let Some(seen) = self.read(HEARTBEAT.get(CLUSTER)).await? else { return Ok(false) };
+        self.lock
+            .previous
+            .set(self.read(HOLDER.get(CLUSTER)).await?);
+        let Some(seen) = self.read(HEARTBEAT.get(CLUSTER)).await? else {
+            return Ok(false);
+        };
 
         let age = Duration::from_millis(now().0.saturating_sub(seen));
         let deadline = Instant::now() + SILENCE_MAX.saturating_sub(age);
@@ -80,12 +85,14 @@ impl Target<'_> {
     ///
     /// The check follows the reading of the previous holder. So a late run cannot take the lock from the run that has replaced it.
     async fn check_run(&self) -> Result {
-        let Some(is_current) = self.installation.is_run_current() else { return Ok(()) };
+        let Some(is_current) = self.installation.is_run_current() else {
+            return Ok(());
+        };
         match self.read(is_current).await? {
             true => Ok(()),
-            false => {
-                Err(ImportError::Refused("the request was stopped, or another node continues it".into()))
-            }
+            false => Err(ImportError::Refused(
+                "the request was stopped, or another node continues it".into(),
+            )),
         }
     }
 
@@ -101,13 +108,21 @@ impl Target<'_> {
 
         self.check_run().await?;
         let (previous, own) = (self.lock.previous.get(), rand::random());
-        let take = |holder: Option<&u64>| Ok::<_, StoreError>((holder.copied() == previous).then_some(own));
-        if patiently(async || HOLDER.update(&*self.storage, CLUSTER, take).await).await? != Some(own) {
+        let take = |holder: Option<&u64>| {
+            Ok::<_, StoreError>((holder.copied() == previous).then_some(own))
+        };
+        if patiently(async || HOLDER.update(&*self.storage, CLUSTER, take).await).await?
+            != Some(own)
+        {
             return Err(other_command());
         }
         self.lock.own.set(Some(own));
 
-        self.send(vec![HEARTBEAT.put(CLUSTER, &now().0), MAINTENANCE_REQUESTS.clear(CLUSTER)]).await?;
+        self.send(vec![
+            HEARTBEAT.put(CLUSTER, &now().0),
+            MAINTENANCE_REQUESTS.clear(CLUSTER),
+        ])
+        .await?;
         self.look_for_nodes().await?;
         Ok(true)
     }
@@ -116,14 +131,20 @@ impl Target<'_> {
     pub(super) async fn send(&self, mut writes: Vec<Write>) -> Result {
         let own = self.lock.own.get().ok_or_else(other_command)?;
         writes.insert(0, HOLDER.require(CLUSTER, &own));
-        let batch = Batch { fence: None, writes, retry: Retry::UntilWritten { held_bytes: 0 } };
+        let batch = Batch {
+            fence: None,
+            writes,
+            retry: Retry::UntilWritten { held_bytes: 0 },
+        };
 
         let _sending = self.lock.sending.lock().await;
         let written = async {
             loop {
                 match self.storage.write(batch.clone()).await {
                     // A late part of another batch can refuse this one, although the lock holds.
-                    Err(StoreError::Stale) if self.read(HOLDER.get(CLUSTER)).await? == Some(own) => {
+                    Err(StoreError::Stale)
+                        if self.read(HOLDER.get(CLUSTER)).await? == Some(own) =>
+                    {
                         sleep(INTERVAL / 4).await;
                     }
                     Err(StoreError::Stale) => return Err(other_command()),
@@ -131,14 +152,22 @@ impl Target<'_> {
                 }
             }
         };
-        let late = || StoreError::Unavailable("it has not confirmed a write for two minutes".into());
-        timeout(OUTAGE_TIME_MAX, written).await.map_err(|_| late())?
+        let late =
+            || StoreError::Unavailable("it has not confirmed a write for two minutes".into());
+        timeout(OUTAGE_TIME_MAX, written)
+            .await
+            .map_err(|_| late())?
     }
 
     /// The writes that store the progress in all domains of this run.
     pub(super) fn job_writes(&self, has_ended: bool) -> Vec<Write> {
         let write = |(domain, job): (&String, &Job)| {
-            let job = Job { updated: now(), percent: self.percent.get(), has_ended, ..job.clone() };
+            let job = Job {
+                updated: now(),
+                percent: self.percent.get(),
+                has_ended,
+                ..job.clone()
+            };
             JOBS.set(CLUSTER, domain, &job)
         };
         self.jobs.borrow().iter().map(write).collect()
@@ -165,7 +194,9 @@ impl Target<'_> {
         writes.extend(question);
 
         // The pace of the command follows a node that has started.
-        try_join3(self.send(writes), self.has_nodes(), self.check_run()).await.map(drop)
+        try_join3(self.send(writes), self.has_nodes(), self.check_run())
+            .await
+            .map(drop)
     }
 
     /// Marks the unfinished jobs as interrupted, and lets the next command start at once.
@@ -175,7 +206,10 @@ impl Target<'_> {
         }
 
         let mut writes = self.job_writes(true);
-        writes.extend([HEARTBEAT.clear(CLUSTER), MAINTENANCE_REQUESTS.clear(CLUSTER)]);
+        writes.extend([
+            HEARTBEAT.clear(CLUSTER),
+            MAINTENANCE_REQUESTS.clear(CLUSTER),
+        ]);
         self.send(writes).await
     }
 }

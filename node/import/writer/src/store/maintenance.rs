@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use jid::BareJid;
-use muster_actors::{MAINTENANCE_REQUESTS, MaintenanceRequest, RequestState, invalidate_snapshots, now};
+use muster_actors::{
+    MAINTENANCE_REQUESTS, MaintenanceRequest, RequestState, invalidate_snapshots, now,
+};
 use muster_cluster::{Epoch, RegisterError, admission};
 use muster_proto::accounts::{AccountEnvironment, AccountError, LOCK, with_lock};
 use muster_proto::domains::{DOMAINS, DomainState};
@@ -77,7 +79,11 @@ impl Target<'_> {
         let wanted = Vec::from_iter(wanted.into_iter().filter(|address| !is_decided(address)));
         for some in wanted.chunks(CONCURRENT_MAX) {
             try_join_all(some.iter().map(|address| self.site_refusal(address))).await?;
-            let accepted = Vec::from_iter(some.iter().filter(|address| !self.is_refused(address)).cloned());
+            let accepted = Vec::from_iter(
+                some.iter()
+                    .filter(|address| !self.is_refused(address))
+                    .cloned(),
+            );
             self.list(&accepted).await?;
             self.mark(&accepted).await?;
             self.yield_to_users().await;
@@ -103,10 +109,16 @@ impl Target<'_> {
             if self.has_nodes().await? {
                 let marks = try_join_all(some.iter().map(|address| self.mark_of(address))).await?;
                 let request = |(address, mark): (&BareJid, Option<Mark>)| {
-                    Some(MaintenanceRequest { address: address.clone(), id: mark?.id })
+                    Some(MaintenanceRequest {
+                        address: address.clone(),
+                        id: mark?.id,
+                    })
                 };
-                self.ask_nodes(some.iter().zip(marks).filter_map(request).collect(), RequestState::End)
-                    .await?;
+                self.ask_nodes(
+                    some.iter().zip(marks).filter_map(request).collect(),
+                    RequestState::End,
+                )
+                .await?;
             }
             self.remove_marks(some).await?;
         }
@@ -132,8 +144,11 @@ impl Target<'_> {
             self.marks.borrow_mut().remove(address);
             entries.push(MAINTAINED.remove(self.domain_of(address)?, address));
         }
-        let checks = addresses.iter().filter_map(|address| self.name_check(address));
-        self.send(checks.chain(addresses.iter().map(Mark::removal)).collect()).await?;
+        let checks = addresses
+            .iter()
+            .filter_map(|address| self.name_check(address));
+        self.send(checks.chain(addresses.iter().map(Mark::removal)).collect())
+            .await?;
         self.send(entries).await
     }
 
@@ -155,7 +170,8 @@ impl Target<'_> {
             if job.kind != self.kind || self.host.options().domain(&domain).is_none() {
                 continue;
             }
-            let is_released = |it: &BareJid| self.may_write(it) || self.is_refused(it) || is_complete(it);
+            let is_released =
+                |it: &BareJid| self.may_write(it) || self.is_refused(it) || is_complete(it);
             if !self.finish_domain(&domain, is_released).await? {
                 unfinished.push(domain);
             }
@@ -170,7 +186,10 @@ impl Target<'_> {
         is_chosen: impl Fn(&BareJid) -> bool,
     ) -> Result<bool> {
         let mut are_rules_known = false;
-        let mut range = FieldRange { limit: CONCURRENT_MAX, ..FieldRange::default() };
+        let mut range = FieldRange {
+            limit: CONCURRENT_MAX,
+            ..FieldRange::default()
+        };
         while let Some(mut page) = self.next_maintained(domain, &mut range).await? {
             page.retain(&is_chosen);
             if page.is_empty() {
@@ -178,10 +197,12 @@ impl Target<'_> {
             }
             if !std::mem::replace(&mut are_rules_known, true) {
                 self.begin().await?;
-                let request = BareJid::stored(domain).map(|address| MaintenanceRequest { address, id: 0 });
+                let request =
+                    BareJid::stored(domain).map(|address| MaintenanceRequest { address, id: 0 });
                 // A branch has only a copy of the rules.
                 let request = request.ok().filter(|_| !self.is_branch());
-                self.ask_nodes(request.into_iter().collect(), RequestState::End).await?;
+                self.ask_nodes(request.into_iter().collect(), RequestState::End)
+                    .await?;
             }
             self.end_maintenance(&page).await?;
             self.yield_to_users().await;
@@ -192,7 +213,9 @@ impl Target<'_> {
         }
         self.begin().await?;
         self.jobs.borrow_mut().remove(domain);
-        self.send(vec![JOBS.remove(CLUSTER, domain)]).await.map(|()| true)
+        self.send(vec![JOBS.remove(CLUSTER, domain)])
+            .await
+            .map(|()| true)
     }
 
     /// The next addresses in the list of a domain, or `None` at its end. `range` advances.
@@ -202,7 +225,9 @@ impl Target<'_> {
         range: &mut FieldRange,
     ) -> Result<Option<Vec<BareJid>>> {
         let page = self.read(MAINTAINED.names(domain, range.clone())).await?;
-        let Some(last) = page.last() else { return Ok(None) };
+        let Some(last) = page.last() else {
+            return Ok(None);
+        };
 
         range.after = last.to_string();
         Ok(Some(page))
@@ -211,8 +236,15 @@ impl Target<'_> {
     /// The name of the domain that has this address, or the service of this address.
     fn domain_of(&self, address: &BareJid) -> Result<String> {
         let host = address.domain().as_str();
-        let found = self.host.options().domains.find(host).map(|(domain, _)| domain.name.clone());
-        found.ok_or_else(|| ImportError::Refused(format!("{host} is not served here. Add the domain first")))
+        let found = self
+            .host
+            .options()
+            .domains
+            .find(host)
+            .map(|(domain, _)| domain.name.clone());
+        found.ok_or_else(|| {
+            ImportError::Refused(format!("{host} is not served here. Add the domain first"))
+        })
     }
 
     /// Records addresses in the jobs of their domains, so that a later command finds their marks.
@@ -234,25 +266,53 @@ impl Target<'_> {
 
         let earlier = self.read(JOBS.get(CLUSTER, domain)).await?;
         let is_cancellation = self.kind == JobKind::Cancellation;
-        if let Some(other) =
-            earlier.as_ref().map(|job| job.kind).filter(|it| *it != self.kind && !is_cancellation)
+        if let Some(other) = earlier
+            .as_ref()
+            .map(|job| job.kind)
+            .filter(|it| *it != self.kind && !is_cancellation)
         {
-            let text = format!("{domain} has an interrupted {}. {}", other.name(), other.advice(domain));
+            let text = format!(
+                "{domain} has an interrupted {}. {}",
+                other.name(),
+                other.advice(domain)
+            );
             return Err(ImportError::Refused(text));
         }
         let started = earlier.as_ref().map_or_else(now, |job| job.started);
-        self.jobs.borrow_mut().insert(domain.to_owned(), Job { kind: self.kind, started, ..Job::default() });
+        self.jobs.borrow_mut().insert(
+            domain.to_owned(),
+            Job {
+                kind: self.kind,
+                started,
+                ..Job::default()
+            },
+        );
         self.send(self.job_writes(false)).await?;
 
         // The erasure of a domain waits for its job. An erasure that has not seen this job has begun before this query.
-        let is_stored = self.host.options().domain(domain).is_some_and(|it| it.is_stored);
-        let record = self.read(DOMAINS.with(Codec::<StoredDomain>::JSON).get(CLUSTER, domain)).await?;
-        if is_stored && !is_cancellation && record.is_none_or(|it| it.state == DomainState::Removing) {
+        let is_stored = self
+            .host
+            .options()
+            .domain(domain)
+            .is_some_and(|it| it.is_stored);
+        let record = self
+            .read(
+                DOMAINS
+                    .with(Codec::<StoredDomain>::JSON)
+                    .get(CLUSTER, domain),
+            )
+            .await?;
+        if is_stored
+            && !is_cancellation
+            && record.is_none_or(|it| it.state == DomainState::Removing)
+        {
             if earlier.is_none() {
                 self.jobs.borrow_mut().remove(domain);
                 self.send(vec![JOBS.remove(CLUSTER, domain)]).await?;
             }
-            return Err(ImportError::Refused(format!("{domain} is being removed, so it gets no data")));
+            return Err(ImportError::Refused(format!(
+                "{domain} is being removed, so it gets no data"
+            )));
         }
         Ok(())
     }
@@ -264,19 +324,30 @@ impl Target<'_> {
         let mut open = addresses.to_vec();
         for _ in 0..ATTEMPTS_MAX {
             let id = rand::random();
-            let earlier = try_join_all(open.iter().map(|address| self.read(Mark::select(address)))).await?;
+            let earlier =
+                try_join_all(open.iter().map(|address| self.read(Mark::select(address)))).await?;
             let write = |(address, earlier): (&BareJid, Option<Mark>)| {
-                Mark { id, ..earlier.unwrap_or_default() }.write(address)
+                Mark {
+                    id,
+                    ..earlier.unwrap_or_default()
+                }
+                .write(address)
             };
-            self.send(open.iter().zip(earlier).map(write).collect()).await?;
+            self.send(open.iter().zip(earlier).map(write).collect())
+                .await?;
 
             try_join_all(open.iter().map(|address| self.await_name_lock(address))).await?;
-            let request = |address: &BareJid| MaintenanceRequest { address: address.clone(), id };
-            self.ask_nodes(open.iter().map(request).collect(), RequestState::Begin).await?;
+            let request = |address: &BareJid| MaintenanceRequest {
+                address: address.clone(),
+                id,
+            };
+            self.ask_nodes(open.iter().map(request).collect(), RequestState::Begin)
+                .await?;
             let refused = Vec::from_iter(open.extract_if(.., |address| self.is_refused(address)));
             self.remove_marks(&refused).await?;
 
-            let found = try_join_all(open.iter().map(|address| self.confirmed_mark(address, id))).await?;
+            let found =
+                try_join_all(open.iter().map(|address| self.confirmed_mark(address, id))).await?;
             let mut confirmed = Vec::new();
             for (address, mark) in std::mem::take(&mut open).into_iter().zip(found) {
                 match mark {
@@ -285,19 +356,27 @@ impl Target<'_> {
                 }
             }
             let new = confirmed.iter().filter(|(_, mark)| mark.is_new);
-            self.send(new.map(|(address, mark)| mark.write(address)).collect()).await?;
+            self.send(new.map(|(address, mark)| mark.write(address)).collect())
+                .await?;
             self.marks.borrow_mut().extend(confirmed);
 
             if open.is_empty() {
                 return Ok(());
             }
         }
-        Err(ImportError::Refused(format!("{} keeps changing. Run the command again: it continues", open[0])))
+        Err(ImportError::Refused(format!(
+            "{} keeps changing. Run the command again: it continues",
+            open[0]
+        )))
     }
 
     /// The mark with this id, if the store still has it. The result says whether the address is new.
     async fn confirmed_mark(&self, address: &BareJid, id: u64) -> Result<Option<Mark>> {
-        let Some(mark) = self.read(Mark::select(address)).await?.filter(|mark| mark.id == id) else {
+        let Some(mark) = self
+            .read(Mark::select(address))
+            .await?
+            .filter(|mark| mark.id == id)
+        else {
             return Ok(None);
         };
 
@@ -305,12 +384,20 @@ impl Target<'_> {
             Some(HostKind::Users) => self.account(address).await?.is_some(),
             Some(HostKind::Rooms) => self.read(ROOM.raw().get(address)).await?.is_some(),
             _ => {
-                let range = FieldRange { limit: OWN_FIELDS.len() + 1, ..FieldRange::default() };
+                let range = FieldRange {
+                    limit: OWN_FIELDS.len() + 1,
+                    ..FieldRange::default()
+                };
                 let names = self.read(FEATURES.names(address, range)).await?;
-                names.iter().any(|name| !OWN_FIELDS.contains(&name.as_str()))
+                names
+                    .iter()
+                    .any(|name| !OWN_FIELDS.contains(&name.as_str()))
             }
         };
-        Ok(Some(Mark { id, is_new: mark.is_new || !exists }))
+        Ok(Some(Mark {
+            id,
+            is_new: mark.is_new || !exists,
+        }))
     }
 
     /// Waits for a creation or a removal that has begun before the mark was stored. Each later one finds the mark.
@@ -329,17 +416,29 @@ impl Target<'_> {
 
     /// Stores requests, and waits until nodes have confirmed or refused them, or until it is certain that no node runs.
     async fn ask_nodes(&self, requests: Vec<MaintenanceRequest>, question: RequestState) -> Result {
-        let without_nodes =
-            || if question == RequestState::Begin { self.check_without_nodes() } else { Ok(()) };
+        let without_nodes = || {
+            if question == RequestState::Begin {
+                self.check_without_nodes()
+            } else {
+                Ok(())
+            }
+        };
         if requests.is_empty() {
             return Ok(());
         }
         if !self.has_nodes().await? {
             return without_nodes();
         }
-        self.send(requests.iter().map(|request| request.write(&question)).collect()).await?;
+        self.send(
+            requests
+                .iter()
+                .map(|request| request.write(&question))
+                .collect(),
+        )
+        .await?;
 
-        let mut open = BTreeMap::from_iter(requests.into_iter().map(|it| (it.to_string(), it.address)));
+        let mut open =
+            BTreeMap::from_iter(requests.into_iter().map(|it| (it.to_string(), it.address)));
         let (mut confirmed_at, mut probed_at) = (Instant::now(), Instant::now());
         let mut failure = None;
         while let Some(first) = open.values().next() {
@@ -353,8 +452,12 @@ impl Target<'_> {
                 self.look_for_nodes().await?;
                 probed_at = Instant::now();
                 if !self.has_nodes().await? {
-                    self.send(open.keys().map(|it| MAINTENANCE_REQUESTS.remove(CLUSTER, it)).collect())
-                        .await?;
+                    self.send(
+                        open.keys()
+                            .map(|it| MAINTENANCE_REQUESTS.remove(CLUSTER, it))
+                            .collect(),
+                    )
+                    .await?;
                     return without_nodes();
                 }
             }
@@ -378,13 +481,17 @@ impl Target<'_> {
         open: &mut BTreeMap<String, BareJid>,
         question: &RequestState,
     ) -> Result<Option<String>> {
-        let stored = self.read(MAINTENANCE_REQUESTS.get_many(CLUSTER, open.keys())).await?;
+        let stored = self
+            .read(MAINTENANCE_REQUESTS.get_many(CLUSTER, open.keys()))
+            .await?;
         let mut asked = std::mem::take(open);
 
         let mut writes = Vec::new();
         let mut failure = None;
         for (field, state) in stored {
-            let Some(address) = asked.remove(&field) else { continue };
+            let Some(address) = asked.remove(&field) else {
+                continue;
+            };
             let refusal = match state {
                 RequestState::Elsewhere => Some(ELSEWHERE),
                 RequestState::NotPurged => Some(NOT_PURGED),
@@ -420,8 +527,11 @@ impl Target<'_> {
     pub(super) async fn look_for_nodes(&self) -> Result {
         let epoch = self.epoch().await?;
         let (register, lock) = (self.storage.register(), self.installation.process_lock());
-        let running =
-            patiently(async || admission::running(&*register, lock.as_ref()).await.map_err(unavailable));
+        let running = patiently(async || {
+            admission::running(&*register, lock.as_ref())
+                .await
+                .map_err(unavailable)
+        });
 
         if running.await?.is_empty() {
             patiently(async || invalidate_snapshots(&*self.storage).await).await?;
@@ -444,6 +554,11 @@ impl Target<'_> {
     }
 
     async fn epoch(&self) -> Result<Epoch> {
-        patiently(async || admission::epoch(&*self.storage.register()).await.map_err(unavailable)).await
+        patiently(async || {
+            admission::epoch(&*self.storage.register())
+                .await
+                .map_err(unavailable)
+        })
+        .await
     }
 }

@@ -87,11 +87,15 @@ pub struct Target<'a> {
 ///
 /// # Errors
 /// The store has answered with an error, or is still unavailable after two minutes.
-pub async fn patiently<T>(request: impl AsyncFn() -> std::result::Result<T, StoreError>) -> Result<T> {
+pub async fn patiently<T>(
+    request: impl AsyncFn() -> std::result::Result<T, StoreError>,
+) -> Result<T> {
     let start = Instant::now();
     loop {
         match request().await {
-            Err(StoreError::Unavailable(_)) if start.elapsed() < OUTAGE_TIME_MAX => sleep(INTERVAL).await,
+            Err(StoreError::Unavailable(_)) if start.elapsed() < OUTAGE_TIME_MAX => {
+                sleep(INTERVAL).await
+            }
             outcome => return Ok(outcome?),
         }
     }
@@ -153,7 +157,9 @@ impl<'a> Target<'a> {
 
     /// Sets the progress that the API and the dashboard show. Both numbers have the same unit.
     pub fn set_progress(&self, done: u64, total: u64) {
-        let percent = (u128::from(done) * 100).checked_div(total.into()).unwrap_or(0);
+        let percent = (u128::from(done) * 100)
+            .checked_div(total.into())
+            .unwrap_or(0);
         self.percent.set(percent.min(100) as u8);
     }
 
@@ -165,20 +171,30 @@ impl<'a> Target<'a> {
             return;
         }
 
-        let (mut own, indexes): (Vec<_>, Vec<_>) =
-            writes.into_iter().partition(|write| *write.key().owner == *owner);
+        let (mut own, indexes): (Vec<_>, Vec<_>) = writes
+            .into_iter()
+            .partition(|write| *write.key().owner == *owner);
         let changes_mark = |write: &Write| match write {
             Write::SetField(_, field, _) | Write::RemoveField(_, field) => field == FIELD,
             _ => true,
         };
-        if own.iter().any(|write| write.key().collection == FEATURES.name && changes_mark(write))
+        if own
+            .iter()
+            .any(|write| write.key().collection == FEATURES.name && changes_mark(write))
             && let Ok(address) = BareJid::stored(owner)
         {
-            own.extend(self.marks.borrow().get(&address).map(|mark| mark.write(&address)));
+            own.extend(
+                self.marks
+                    .borrow()
+                    .get(&address)
+                    .map(|mark| mark.write(&address)),
+            );
         }
 
         self.indexes.borrow_mut().extend(indexes);
-        self.batches.borrow_mut().extend((!own.is_empty()).then_some(own));
+        self.batches
+            .borrow_mut()
+            .extend((!own.is_empty()).then_some(own));
     }
 
     /// Stores the queued writes in small batches, and pauses while users wait. Only one call may run at a time.
@@ -191,8 +207,13 @@ impl<'a> Target<'a> {
             return Ok(());
         }
 
-        let owners = batches.iter().filter_map(|batch| BareJid::stored(&batch[0].key().owner).ok());
-        if let Some(owner) = owners.filter(|it| it.node().is_some()).find(|it| !self.may_write(it)) {
+        let owners = batches
+            .iter()
+            .filter_map(|batch| BareJid::stored(&batch[0].key().owner).ok());
+        if let Some(owner) = owners
+            .filter(|it| it.node().is_some())
+            .find(|it| !self.may_write(it))
+        {
             let text = format!(
                 "{owner} is not in maintenance, so it was not changed. This is a bug; please report it"
             );
@@ -200,18 +221,24 @@ impl<'a> Target<'a> {
         }
 
         self.begin().await?;
-        self.send_paced(indexes.into_iter().map(|write| vec![write])).await?;
+        self.send_paced(indexes.into_iter().map(|write| vec![write]))
+            .await?;
         self.send_paced(batches.into_iter()).await
     }
 
     /// Joins groups of writes to batches, and stores these one after the other.
     async fn send_paced(&self, groups: impl Iterator<Item = Vec<Write>>) -> Result {
         let has_nodes = self.idle_epoch.get().is_none();
-        let writes_max = if has_nodes { SHARED_BATCH_WRITES } else { EXCLUSIVE_BATCH_WRITES };
+        let writes_max = if has_nodes {
+            SHARED_BATCH_WRITES
+        } else {
+            EXCLUSIVE_BATCH_WRITES
+        };
 
         let mut groups = groups.peekable();
         while let Some(mut batch) = groups.next() {
-            while let Some(group) = groups.next_if(|group| batch.len() + group.len() <= writes_max) {
+            while let Some(group) = groups.next_if(|group| batch.len() + group.len() <= writes_max)
+            {
                 batch.extend(group);
             }
             let began = Instant::now();
@@ -239,15 +266,32 @@ impl<'a> Target<'a> {
     /// # Errors
     /// The store has failed.
     pub async fn account(&self, address: &BareJid) -> Result<Option<Credentials>> {
-        Ok(self.read(CREDENTIALS.raw().get(address)).await?.map(|json| stored::decode(address, &json)))
+        Ok(self
+            .read(CREDENTIALS.raw().get(address))
+            .await?
+            .map(|json| stored::decode(address, &json)))
     }
 
     /// The entry of a log with this id.
     ///
     /// # Errors
     /// The store has failed.
-    pub async fn entry(&self, log: &'static Table, owner: &str, id: u64) -> Result<Option<Vec<u8>>> {
-        let page = Page { after: id.checked_sub(1), before: Some(id + 1), limit: 1, newest: false };
-        Ok(self.read(log.log().page(owner, page)).await?.pop().map(|(_, value)| value))
+    pub async fn entry(
+        &self,
+        log: &'static Table,
+        owner: &str,
+        id: u64,
+    ) -> Result<Option<Vec<u8>>> {
+        let page = Page {
+            after: id.checked_sub(1),
+            before: Some(id + 1),
+            limit: 1,
+            newest: false,
+        };
+        Ok(self
+            .read(log.log().page(owner, page))
+            .await?
+            .pop()
+            .map(|(_, value)| value))
     }
 }

@@ -24,14 +24,21 @@ pub(super) struct Pace {
 impl Pace {
     pub(super) fn new() -> Self {
         let now = Instant::now();
-        Self { delay: Cell::default(), answered_at: Cell::new(now), paused_at: Cell::new(now) }
+        Self {
+            delay: Cell::default(),
+            answered_at: Cell::new(now),
+            paused_at: Cell::new(now),
+        }
     }
 }
 
 impl Target<'_> {
     /// Reads the answer of the nodes. Returns the write of the next question, unless one is still open.
     pub(super) async fn read_delay(&self) -> Result<Option<Write>> {
-        match self.read(MAINTENANCE_REQUESTS.get(CLUSTER, DELAY_FIELD)).await? {
+        match self
+            .read(MAINTENANCE_REQUESTS.get(CLUSTER, DELAY_FIELD))
+            .await?
+        {
             Some(RequestState::DelayWanted) => return Ok(None),
             Some(RequestState::DelayMillis(millis)) => {
                 self.pace.delay.set(Duration::from_millis(millis));
@@ -39,7 +46,11 @@ impl Target<'_> {
             }
             _ => {}
         }
-        Ok(Some(MAINTENANCE_REQUESTS.set(CLUSTER, DELAY_FIELD, &RequestState::DelayWanted)))
+        Ok(Some(MAINTENANCE_REQUESTS.set(
+            CLUSTER,
+            DELAY_FIELD,
+            &RequestState::DelayWanted,
+        )))
     }
 
     /// Pauses after each second of work, for as long as the delay of users demands.

@@ -31,7 +31,9 @@ impl Target<'_> {
 
     /// Whether the store belongs to another site than the primary one. It then has only copies of domains and groups.
     pub fn is_branch(&self) -> bool {
-        self.sites.as_ref().is_some_and(|table| table.me != SiteId::PRIMARY)
+        self.sites
+            .as_ref()
+            .is_some_and(|table| table.me != SiteId::PRIMARY)
     }
 
     /// Why this site must not change an address, as a text for the operator. A cluster that is no site refuses none.
@@ -41,30 +43,44 @@ impl Target<'_> {
     /// # Errors
     /// The store has failed.
     pub async fn site_refusal(&self, address: &BareJid) -> Result<Option<&'static str>> {
-        let Some(table) = &self.sites else { return Ok(None) };
+        let Some(table) = &self.sites else {
+            return Ok(None);
+        };
         let known = self.refusals.borrow().get(address).copied();
         if known.is_some() || self.marks.borrow().contains_key(address) {
             return Ok(known);
         }
 
-        let refusal = if self.installation.options().host(address.domain().as_str()) == Some(HostKind::PubSub)
+        let refusal = if self.installation.options().host(address.domain().as_str())
+            == Some(HostKind::PubSub)
         {
             self.is_branch().then_some(SERVICE_AT_PRIMARY)
         } else {
-            match self.home(address).await?.record().filter(|record| record.is_in_use(table)) {
+            match self
+                .home(address)
+                .await?
+                .record()
+                .filter(|record| record.is_in_use(table))
+            {
                 Some(record) if record.home != table.me => Some(ELSEWHERE),
                 Some(record) if record.state != HomeState::Active => Some(MOVING),
                 _ => None,
             }
         };
-        self.refusals.borrow_mut().extend(refusal.map(|reason| (address.clone(), reason)));
+        self.refusals
+            .borrow_mut()
+            .extend(refusal.map(|reason| (address.clone(), reason)));
         Ok(refusal)
     }
 
     async fn home(&self, address: &BareJid) -> Result<StoredHome> {
         patiently(async || {
             let [decision, listed] = StoredHome::queries(address);
-            StoredHome::read(address, self.storage.query(decision).await?, self.storage.query(listed).await?)
+            StoredHome::read(
+                address,
+                self.storage.query(decision).await?,
+                self.storage.query(listed).await?,
+            )
         })
         .await
     }

@@ -26,18 +26,29 @@ impl Claims {
     pub(super) fn list(&self, name: &str) -> Vec<&str> {
         match self.0.get(name) {
             Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).collect(),
-            _ => self.text(name).map(|text| text.split(' ').collect()).unwrap_or_default(),
+            _ => self
+                .text(name)
+                .map(|text| text.split(' ').collect())
+                .unwrap_or_default(),
         }
     }
 
     /// Whether the issuer marks the token as an access token. `None`: the token has no mark.
     /// The marks are those of RFC 9068 §2.1, of RFC 7662 §2.2, and the claims `typ` and `token_use` of some providers.
     pub(super) fn is_marked_for_access(&self, header: Option<&Header>) -> Option<bool> {
-        let media_type = header.and_then(|header| header.typ.as_deref()).map(str::to_ascii_lowercase);
-        let media_type = media_type.as_deref().map(|name| name.trim_start_matches("application/"));
-        let claims = ["typ", "token_use", "token_type"].into_iter().filter_map(|name| self.text(name));
+        let media_type = header
+            .and_then(|header| header.typ.as_deref())
+            .map(str::to_ascii_lowercase);
+        let media_type = media_type
+            .as_deref()
+            .map(|name| name.trim_start_matches("application/"));
+        let claims = ["typ", "token_use", "token_type"]
+            .into_iter()
+            .filter_map(|name| self.text(name));
         let is_access = |mark: &str| {
-            ["at+jwt", "bearer", "access", "access_token"].iter().any(|name| mark.eq_ignore_ascii_case(name))
+            ["at+jwt", "bearer", "access", "access_token"]
+                .iter()
+                .any(|name| mark.eq_ignore_ascii_case(name))
         };
         media_type
             .into_iter()
@@ -54,7 +65,9 @@ impl Claims {
         required: Option<&str>,
     ) -> Result<(), BearerError> {
         let scopes = [self.list("scope"), self.list("scp")].concat();
-        let is_of_id_token = ["nonce", "at_hash", "events"].iter().any(|name| self.0.contains_key(*name));
+        let is_of_id_token = ["nonce", "at_hash", "events"]
+            .iter()
+            .any(|name| self.0.contains_key(*name));
         // An introspected refresh token has scopes too.
         let looks_right = header.is_some() && !scopes.is_empty() && !is_of_id_token;
         if !self.is_marked_for_access(header).unwrap_or(looks_right) {
@@ -66,8 +79,12 @@ impl Claims {
             ));
         }
         // Sessions with fewer rights are not supported, so such a token must not get a full one.
-        let is_limited = scopes.iter().any(|scope| scope.starts_with("xmpp:account:"));
-        let mut required = required.into_iter().chain(is_limited.then_some(CLIENT_SCOPE));
+        let is_limited = scopes
+            .iter()
+            .any(|scope| scope.starts_with("xmpp:account:"));
+        let mut required = required
+            .into_iter()
+            .chain(is_limited.then_some(CLIENT_SCOPE));
         required
             .find(|scope| !scopes.contains(scope))
             .map_or(Ok(()), |it| Err(BearerError::Scope(it.to_owned())))
@@ -78,11 +95,19 @@ impl Claims {
         let name = self
             .text(claim)
             .ok_or_else(|| invalid(format!("the token lacks the claim {claim} (name_claim)")))?;
-        let is_verified = self.0.get("email_verified").is_some_and(|value| value == true || value == "true");
+        let is_verified = self
+            .0
+            .get("email_verified")
+            .is_some_and(|value| value == true || value == "true");
         if claim == "email" && !(is_verified && name.contains('@')) {
-            return Err(invalid("the issuer has not verified the e-mail address (email_verified)"));
+            return Err(invalid(
+                "the issuer has not verified the e-mail address (email_verified)",
+            ));
         }
-        let user = name.strip_suffix(domain).and_then(|rest| rest.strip_suffix('@')).unwrap_or(name);
+        let user = name
+            .strip_suffix(domain)
+            .and_then(|rest| rest.strip_suffix('@'))
+            .unwrap_or(name);
         BareJid::of_exact(user, domain).ok_or_else(|| {
             invalid(format!(
                 "the claim {claim} is not a user name or an address of {domain} in normal form (lower case)"
@@ -98,7 +123,9 @@ impl Claims {
                 Ok(Some(text.clone()))
             }
             Some(Value::Number(number)) if !number.is_f64() => Ok(Some(number.to_string())),
-            Some(_) => Err(invalid(format!("the claim sub is not a text of 1 to {SUBJECT_BYTES_MAX} bytes"))),
+            Some(_) => Err(invalid(format!(
+                "the claim sub is not a text of 1 to {SUBJECT_BYTES_MAX} bytes"
+            ))),
         }
     }
 }

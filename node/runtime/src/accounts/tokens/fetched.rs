@@ -12,7 +12,10 @@ const AGE_MAX: Duration = Duration::from_secs(300);
 /// The age up to which a document is used while its issuer is unavailable.
 const OUTAGE_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// The limit of fetches. Any client can cause one, with a token that names an unknown key.
-const RATE: Rate = Rate { tokens: 4, period: Duration::from_secs(20) };
+const RATE: Rate = Rate {
+    tokens: 4,
+    period: Duration::from_secs(20),
+};
 
 /// The last version of a document.
 pub(super) struct Fetched<T> {
@@ -32,8 +35,17 @@ struct State<T> {
 
 impl<T> Default for Fetched<T> {
     fn default() -> Self {
-        let state = State { document: None, error: None, fetches: 0, bucket: TokenBucket::default() };
-        Self { state: Mutex::new(state), fetching: Default::default(), since: Instant::now() }
+        let state = State {
+            document: None,
+            error: None,
+            fetches: 0,
+            bucket: TokenBucket::default(),
+        };
+        Self {
+            state: Mutex::new(state),
+            fetching: Default::default(),
+            since: Instant::now(),
+        }
     }
 }
 
@@ -55,7 +67,9 @@ impl<T> Fetched<T> {
         let known = usable();
         let turn = self.fetching.try_lock();
         let _turn = match (known, turn) {
-            (Some((document, at)), turn) if at.elapsed() < AGE_MAX || turn.is_err() => return Ok(document),
+            (Some((document, at)), turn) if at.elapsed() < AGE_MAX || turn.is_err() => {
+                return Ok(document);
+            }
             (_, Ok(turn)) => turn,
             (_, Err(_)) => self.fetching.lock().await,
         };
@@ -67,13 +81,18 @@ impl<T> Fetched<T> {
             let result = fetch.await;
             let mut state = self.state.lock();
             state.fetches += 1;
-            state.error = result.map(|new| state.document = Some((Arc::new(new), Instant::now()))).err();
+            state.error = result
+                .map(|new| state.document = Some((Arc::new(new), Instant::now())))
+                .err();
         }
         let (known, state) = (usable(), self.state.lock());
         let latest = state.document.clone().filter(|_| state.error.is_none());
-        let (document, _) = known
-            .or(latest)
-            .ok_or_else(|| state.error.clone().unwrap_or_else(|| "the issuer was asked too often".into()))?;
+        let (document, _) = known.or(latest).ok_or_else(|| {
+            state
+                .error
+                .clone()
+                .unwrap_or_else(|| "the issuer was asked too often".into())
+        })?;
         Ok(document)
     }
 }
@@ -92,9 +111,15 @@ mod tests {
                 count.set(count.get() + 1);
                 published.get().ok_or_else(|| "down".to_owned())
             };
-            fetched.get(|own| *own == key, fetch).await.map(|own| *own == key)
+            fetched
+                .get(|own| *own == key, fetch)
+                .await
+                .map(|own| *own == key)
         };
-        assert_eq!((has(1).await, has(1).await, count.get()), (Ok(true), Ok(true), 1));
+        assert_eq!(
+            (has(1).await, has(1).await, count.get()),
+            (Ok(true), Ok(true), 1)
+        );
         published.set(Some(2));
         assert_eq!((has(2).await, count.get()), (Ok(true), 2));
         for _ in 0..100 {

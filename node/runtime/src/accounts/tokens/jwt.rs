@@ -19,16 +19,27 @@ impl JwtIssuer {
     /// # Errors
     /// The file of the keys cannot be used.
     pub(super) fn new(settings: &Jwt) -> Result<Self, String> {
-        let client =
-            web_client("jwt", settings.jwks_url.as_deref().unwrap_or_default(), settings.ca_file.as_ref());
-        let issuer = Self { settings: settings.clone(), published: PublishedKeys::default(), client };
+        let client = web_client(
+            "jwt",
+            settings.jwks_url.as_deref().unwrap_or_default(),
+            settings.ca_file.as_ref(),
+        );
+        let issuer = Self {
+            settings: settings.clone(),
+            published: PublishedKeys::default(),
+            client,
+        };
         issuer.local_keys().transpose()?;
         Ok(issuer)
     }
 
     /// The keys of the secret file or the key file. Each login reads the file, so new keys need no restart.
     fn local_keys(&self) -> Option<Result<Keys, String>> {
-        let Jwt { secret_file, public_key_file, .. } = &self.settings;
+        let Jwt {
+            secret_file,
+            public_key_file,
+            ..
+        } = &self.settings;
         let file = secret_file.as_ref().or(public_key_file.as_ref())?;
         let keys = match secret_file {
             Some(_) => secret_text(file).and_then(|text| Keys::of_secrets(&text)),
@@ -46,14 +57,27 @@ impl JwtIssuer {
         token: &str,
         domain: &str,
     ) -> Result<(BareJid, Option<String>), BearerError> {
-        let Jwt { issuer, audience, jwks_url, name_claim, .. } = &self.settings;
-        let expected = Expected { issuer: issuer.as_deref(), audience: audience.as_deref() };
+        let Jwt {
+            issuer,
+            audience,
+            jwks_url,
+            name_claim,
+            ..
+        } = &self.settings;
+        let expected = Expected {
+            issuer: issuer.as_deref(),
+            audience: audience.as_deref(),
+        };
         let header = keys::header(token)?;
         let claims = match self.local_keys() {
-            Some(keys) => keys.map_err(BearerError::Unavailable)?.verify(token, &header, expected)?,
+            Some(keys) => keys
+                .map_err(BearerError::Unavailable)?
+                .verify(token, &header, expected)?,
             None => {
                 let url = jwks_url.as_deref().unwrap_or_default();
-                self.published.verify(&self.client, url, token, &header, expected).await?
+                self.published
+                    .verify(&self.client, url, token, &header, expected)
+                    .await?
             }
         };
         if claims.is_marked_for_access(Some(&header)) == Some(false) {

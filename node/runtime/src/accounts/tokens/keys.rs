@@ -48,7 +48,8 @@ pub(super) struct Expected<'a> {
 
 /// The header of a JWT, which is not verified yet.
 pub(super) fn header(token: &str) -> Result<Header, BearerError> {
-    jsonwebtoken::decode_header(token).map_err(|_| invalid("the token is no JWT with a supported algorithm"))
+    jsonwebtoken::decode_header(token)
+        .map_err(|_| invalid("the token is no JWT with a supported algorithm"))
 }
 
 impl Keys {
@@ -56,15 +57,25 @@ impl Keys {
     pub(super) fn of_secrets(text: &str) -> Result<Self, String> {
         let key = |secret: &str| {
             let key = DecodingKey::from_secret(secret.as_bytes()).ok()?;
-            Some(Key { id: None, algorithms: AlgorithmFamily::Hmac.algorithms().to_vec(), key })
+            Some(Key {
+                id: None,
+                algorithms: AlgorithmFamily::Hmac.algorithms().to_vec(),
+                key,
+            })
         };
-        Self::of(text.lines().filter(|line| line.len() >= SECRET_BYTES_MIN).filter_map(key))
+        Self::of(
+            text.lines()
+                .filter(|line| line.len() >= SECRET_BYTES_MIN)
+                .filter_map(key),
+        )
     }
 
     /// Reads public keys: a JWK set, one JWK, or keys and certificates as PEM. Keys for other purposes are skipped.
     pub(super) fn of_public(text: &str) -> Result<Self, String> {
         if let Ok(json) = serde_json::from_str::<Value>(text) {
-            let keys = json["keys"].as_array().map_or(std::slice::from_ref(&json), Vec::as_slice);
+            let keys = json["keys"]
+                .as_array()
+                .map_or(std::slice::from_ref(&json), Vec::as_slice);
             return Self::of(keys.iter().take(ENTRIES_MAX).filter_map(Key::of_jwk));
         }
         let read = |block: &str| {
@@ -78,7 +89,11 @@ impl Keys {
     fn of(keys: impl Iterator<Item = Key>) -> Result<Self, String> {
         let keys: Vec<_> = keys.take(KEYS_MAX).collect();
         let why = "it has no usable key for signatures (RSA with 2048 to 8192 bits, P-256, P-384, Ed25519 or a long secret)";
-        if keys.is_empty() { Err(why.to_owned()) } else { Ok(Self(keys)) }
+        if keys.is_empty() {
+            Err(why.to_owned())
+        } else {
+            Ok(Self(keys))
+        }
     }
 
     /// Whether newer keys could not change the verdict on a token.
@@ -97,16 +112,20 @@ impl Keys {
         expected: Expected<'_>,
     ) -> Result<Claims, BearerError> {
         let decoded = self.decode(token, header, expected);
-        decoded.ok_or_else(|| invalid("no key of the issuer has signed the token"))?.map_err(
-            |kind| match kind {
+        decoded
+            .ok_or_else(|| invalid("no key of the issuer has signed the token"))?
+            .map_err(|kind| match kind {
                 ErrorKind::ExpiredSignature => invalid("the token has expired"),
-                ErrorKind::ImmatureSignature => invalid("the token is not valid yet; compare the clocks"),
+                ErrorKind::ImmatureSignature => {
+                    invalid("the token is not valid yet; compare the clocks")
+                }
                 ErrorKind::InvalidIssuer => invalid("the token has another issuer (iss)"),
                 ErrorKind::InvalidAudience => invalid("the token is for another audience (aud)"),
-                ErrorKind::MissingRequiredClaim(name) => invalid(format!("the token lacks the claim {name}")),
+                ErrorKind::MissingRequiredClaim(name) => {
+                    invalid(format!("the token lacks the claim {name}"))
+                }
                 _ => invalid("the token is malformed"),
-            },
-        )
+            })
     }
 
     /// `None`: no key has signed the token.
@@ -123,15 +142,27 @@ impl Keys {
             (CLOCK_SKEW_SECONDS_MAX, CLOCK_SKEW_SECONDS_MAX);
         rules.validate_nbf = true;
         rules.iss = expected.issuer.map(|issuer| [issuer.to_owned()].into());
-        rules.aud = expected.audience.map(|audience| [audience.to_owned()].into());
-        let required = [expected.issuer.and(Some("iss")), expected.audience.and(Some("aud"))];
-        rules.required_spec_claims.extend(required.into_iter().flatten().map(str::to_owned));
+        rules.aud = expected
+            .audience
+            .map(|audience| [audience.to_owned()].into());
+        let required = [
+            expected.issuer.and(Some("iss")),
+            expected.audience.and(Some("aud")),
+        ];
+        rules
+            .required_spec_claims
+            .extend(required.into_iter().flatten().map(str::to_owned));
         let fits = |key: &&Key| {
             key.algorithms.contains(&header.alg)
-                && key.id.as_ref().zip(header.kid.as_ref()).is_none_or(|(a, b)| a == b)
+                && key
+                    .id
+                    .as_ref()
+                    .zip(header.kid.as_ref())
+                    .is_none_or(|(a, b)| a == b)
         };
-        let decode =
-            |key: &Key| jsonwebtoken::decode(token, &key.key, &rules).map_err(|error| error.into_kind());
+        let decode = |key: &Key| {
+            jsonwebtoken::decode(token, &key.key, &rules).map_err(|error| error.into_kind())
+        };
         let mut results = self.0.iter().filter(fits).map(decode);
         Some(
             results
@@ -150,37 +181,63 @@ impl Key {
                 if (RSA_BITS_MIN..=RSA_BITS_MAX).contains(&key.bits())
                     && key.rsa().ok()?.e().num_bits() <= RSA_EXPONENT_BITS_MAX =>
             {
-                (DecodingKey::from_rsa_der(&der), AlgorithmFamily::Rsa.algorithms().to_vec())
+                (
+                    DecodingKey::from_rsa_der(&der),
+                    AlgorithmFamily::Rsa.algorithms().to_vec(),
+                )
             }
-            (_, Some(Nid::X9_62_PRIME256V1)) => (DecodingKey::from_ec_der(&der), vec![Algorithm::ES256]),
+            (_, Some(Nid::X9_62_PRIME256V1)) => {
+                (DecodingKey::from_ec_der(&der), vec![Algorithm::ES256])
+            }
             (_, Some(Nid::SECP384R1)) => (DecodingKey::from_ec_der(&der), vec![Algorithm::ES384]),
             (Id::ED25519, _) => (DecodingKey::from_ed_der(&der), vec![Algorithm::EdDSA]),
             _ => return None,
         };
-        Some(Self { id: None, algorithms, key })
+        Some(Self {
+            id: None,
+            algorithms,
+            key,
+        })
     }
 
     fn of_jwk(jwk: &Value) -> Option<Self> {
         let text = |name: &str| jwk[name].as_str();
-        let bytes = |name: &str| URL_SAFE_NO_PAD.decode(text(name)?.trim_end_matches('=')).ok();
+        let bytes = |name: &str| {
+            URL_SAFE_NO_PAD
+                .decode(text(name)?.trim_end_matches('='))
+                .ok()
+        };
         let number = |name: &str| BigNum::from_slice(&bytes(name)?).ok();
         let point = |curve| {
-            let (group, x, y) = (EcGroup::from_curve_name(curve).ok()?, number("x")?, number("y")?);
+            let (group, x, y) = (
+                EcGroup::from_curve_name(curve).ok()?,
+                number("x")?,
+                number("y")?,
+            );
             PKey::from_ec_key(EcKey::from_public_key_affine_coordinates(&group, &x, &y).ok()?).ok()
         };
-        let may_verify = jwk["key_ops"].as_array().is_none_or(|all| all.iter().any(|name| name == "verify"));
+        let may_verify = jwk["key_ops"]
+            .as_array()
+            .is_none_or(|all| all.iter().any(|name| name == "verify"));
         let key = match (text("kty")?, text("crv")) {
             _ if !may_verify || text("use").is_some_and(|purpose| purpose != "sig") => return None,
             ("RSA", _) => {
-                PKey::from_rsa(Rsa::from_public_components(number("n")?, number("e")?).ok()?).ok()?
+                PKey::from_rsa(Rsa::from_public_components(number("n")?, number("e")?).ok()?)
+                    .ok()?
             }
             ("EC", Some("P-256")) => point(Nid::X9_62_PRIME256V1)?,
             ("EC", Some("P-384")) => point(Nid::SECP384R1)?,
-            ("OKP", Some("Ed25519")) => PKey::public_key_from_raw_bytes(&bytes("x")?, Id::ED25519).ok()?,
+            ("OKP", Some("Ed25519")) => {
+                PKey::public_key_from_raw_bytes(&bytes("x")?, Id::ED25519).ok()?
+            }
             _ => return None,
         };
-        let mut key = Self { id: text("kid").map(str::to_owned), ..Self::of_public(&key)? };
-        key.algorithms.retain(|own| text("alg").is_none_or(|name| name.parse().ok() == Some(*own)));
+        let mut key = Self {
+            id: text("kid").map(str::to_owned),
+            ..Self::of_public(&key)?
+        };
+        key.algorithms
+            .retain(|own| text("alg").is_none_or(|name| name.parse().ok() == Some(*own)));
         (!key.algorithms.is_empty()).then_some(key)
     }
 }
@@ -198,11 +255,18 @@ mod tests {
 
     #[test]
     fn the_number_and_the_size_of_keys_are_limited() {
-        let count =
-            |keys: Vec<Value>| Keys::of_public(&json!({"keys": keys}).to_string()).map_or(0, |it| it.0.len());
-        assert_eq!(count(vec![rsa(8_192, 24), rsa(8_200, 24), rsa(3_072, 3_000)]), 1);
+        let count = |keys: Vec<Value>| {
+            Keys::of_public(&json!({"keys": keys}).to_string()).map_or(0, |it| it.0.len())
+        };
+        assert_eq!(
+            count(vec![rsa(8_192, 24), rsa(8_200, 24), rsa(3_072, 3_000)]),
+            1
+        );
         assert_eq!(count(vec![rsa(2_048, 24); 100]), KEYS_MAX);
-        assert_eq!(count([vec![json!({}); ENTRIES_MAX], vec![rsa(2_048, 24)]].concat()), 0);
+        assert_eq!(
+            count([vec![json!({}); ENTRIES_MAX], vec![rsa(2_048, 24)]].concat()),
+            0
+        );
     }
 
     #[test]

@@ -57,7 +57,10 @@ impl TokenSource {
     ) -> Result<Option<Self>, String> {
         let source = Self {
             domain: domain.to_owned(),
-            oidc: settings.oidc.as_ref().map(|oidc| OpenIdProvider::new(oidc, rules)),
+            oidc: settings
+                .oidc
+                .as_ref()
+                .map(|oidc| OpenIdProvider::new(oidc, rules)),
             jwt: settings.jwt.as_ref().map(JwtIssuer::new).transpose()?,
             directory: settings
                 .ldap
@@ -70,13 +73,25 @@ impl TokenSource {
     }
 
     fn provider(&self) -> Result<&OpenIdProvider, BearerError> {
-        self.oidc.as_ref().ok_or_else(|| invalid("the domain has no OpenID provider"))
+        self.oidc
+            .as_ref()
+            .ok_or_else(|| invalid("the domain has no OpenID provider"))
     }
 
     fn user_of_provider(&self, (account, subject): (BareJid, String)) -> Identity {
         match self.directory {
-            Some(source) => Identity { account, source, id: None, subject: Some(subject) },
-            None => Identity { account, source: Source::Oidc, id: Some(subject), subject: None },
+            Some(source) => Identity {
+                account,
+                source,
+                id: None,
+                subject: Some(subject),
+            },
+            None => Identity {
+                account,
+                source: Source::Oidc,
+                id: Some(subject),
+                subject: None,
+            },
         }
     }
 }
@@ -84,7 +99,11 @@ impl TokenSource {
 #[async_trait]
 impl AccountSource for TokenSource {
     fn kind(&self) -> Source {
-        if self.oidc.is_some() { Source::Oidc } else { Source::Jwt }
+        if self.oidc.is_some() {
+            Source::Oidc
+        } else {
+            Source::Jwt
+        }
     }
 
     /// A client chooses SCRAM if it is offered, and a JWT cannot be sent with SCRAM. Device passwords can.
@@ -92,11 +111,17 @@ impl AccountSource for TokenSource {
         self.has_scram
     }
 
-    async fn authenticate(&self, _: &BareJid, _: &str, _: ShareKey) -> Result<Option<External>, Refusal> {
+    async fn authenticate(
+        &self,
+        _: &BareJid,
+        _: &str,
+        _: ShareKey,
+    ) -> Result<Option<External>, Refusal> {
         match self.directory {
             Some(_) => Ok(None),
-            None => Err(Failure::NotAuthorized
-                .because("no local account has this name; other users need a token or a device password")),
+            None => Err(Failure::NotAuthorized.because(
+                "no local account has this name; other users need a token or a device password",
+            )),
         }
     }
 
@@ -108,7 +133,11 @@ impl AccountSource for TokenSource {
 #[async_trait]
 impl TokenVerifier for TokenSource {
     fn support(&self) -> BearerSupport {
-        if self.jwt.is_some() { BearerSupport::AlsoAsPassword } else { BearerSupport::OAuthBearer }
+        if self.jwt.is_some() {
+            BearerSupport::AlsoAsPassword
+        } else {
+            BearerSupport::OAuthBearer
+        }
     }
 
     fn discovery_url(&self) -> Option<String> {
@@ -119,15 +148,30 @@ impl TokenVerifier for TokenSource {
         if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(invalid("the token is malformed"));
         }
-        let is_of_provider = self.oidc.as_ref().is_some_and(|oidc| oidc.may_have_issued(token));
+        let is_of_provider = self
+            .oidc
+            .as_ref()
+            .is_some_and(|oidc| oidc.may_have_issued(token));
         let Some(jwt) = self.jwt.as_ref().filter(|_| !is_of_provider) else {
-            return Ok(self.user_of_provider(self.provider()?.verify(token, &self.domain, share).await?));
+            return Ok(
+                self.user_of_provider(self.provider()?.verify(token, &self.domain, share).await?)
+            );
         };
         let (account, subject) = jwt.verify(token, &self.domain).await?;
         Ok(match self.directory {
-            Some(source) => Identity { account, source, id: None, subject },
+            Some(source) => Identity {
+                account,
+                source,
+                id: None,
+                subject,
+            },
             // The claim `sub` is optional here, so it cannot be the id.
-            None => Identity { account, source: Source::Jwt, id: Some(NO_ID.into()), subject },
+            None => Identity {
+                account,
+                source: Source::Jwt,
+                id: Some(NO_ID.into()),
+                subject,
+            },
         })
     }
 
@@ -142,7 +186,11 @@ impl TokenVerifier for TokenSource {
         issuer: Option<&str>,
         share: ShareKey,
     ) -> Result<Identity, BearerError> {
-        Ok(self.user_of_provider(self.provider()?.redeem(flow, (code, issuer), &self.domain, share).await?))
+        Ok(self.user_of_provider(
+            self.provider()?
+                .redeem(flow, (code, issuer), &self.domain, share)
+                .await?,
+        ))
     }
 }
 
@@ -161,12 +209,21 @@ impl PublishedKeys {
         expected: Expected<'_>,
     ) -> Result<Claims, BearerError> {
         let fetch = async {
-            let set: serde_json::Value =
-                client.send(Request { url, ..Request::default() }).await?.json(url)?;
+            let set: serde_json::Value = client
+                .send(Request {
+                    url,
+                    ..Request::default()
+                })
+                .await?
+                .json(url)?;
             Keys::of_public(&set.to_string()).map_err(|why| format!("{url} cannot be used: {why}"))
         };
-        let keys = self.0.get(|keys| keys.can_decide(token, header, expected), fetch).await;
-        keys.map_err(BearerError::Unavailable)?.verify(token, header, expected)
+        let keys = self
+            .0
+            .get(|keys| keys.can_decide(token, header, expected), fetch)
+            .await;
+        keys.map_err(BearerError::Unavailable)?
+            .verify(token, header, expected)
     }
 }
 

@@ -17,7 +17,10 @@ use openssl::sign::{self, RsaPssSaltlen, Signer};
 static OPENSSL: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
     verifier_factory: |algorithm, key| match algorithm.family() == key.family() {
-        true => Ok(Box::new(Check { algorithm: *algorithm, key: key.try_get_as_bytes()?.to_vec() })),
+        true => Ok(Box::new(Check {
+            algorithm: *algorithm,
+            key: key.try_get_as_bytes()?.to_vec(),
+        })),
         false => Err(ErrorKind::InvalidAlgorithm.into()),
     },
     key_utils: KeyUtils::new_unimplemented(),
@@ -60,7 +63,10 @@ impl Check {
             AlgorithmFamily::Ec if signature.len() != 2 * digest.size() => Ok(false),
             AlgorithmFamily::Ec => {
                 let (r, s) = signature.split_at(digest.size());
-                let der = EcdsaSig::from_private_components(BigNum::from_slice(r)?, BigNum::from_slice(s)?)?;
+                let der = EcdsaSig::from_private_components(
+                    BigNum::from_slice(r)?,
+                    BigNum::from_slice(s)?,
+                )?;
                 let key = public_key()?;
                 sign::Verifier::new(digest, &key)?.verify_oneshot(&der.to_der()?, message)
             }
@@ -74,7 +80,9 @@ impl Check {
 
 impl Verifier<Vec<u8>> for Check {
     fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), signature::Error> {
-        matches!(self.is_valid(message, signature), Ok(true)).then_some(()).ok_or_else(signature::Error::new)
+        matches!(self.is_valid(message, signature), Ok(true))
+            .then_some(())
+            .ok_or_else(signature::Error::new)
     }
 }
 

@@ -26,7 +26,11 @@ fn base64(bytes: impl AsRef<[u8]>) -> String {
 }
 
 fn sign(header: &Value, claims: &Value, key: &PKey<Private>) -> String {
-    let message = format!("{}.{}", base64(header.to_string()), base64(claims.to_string()));
+    let message = format!(
+        "{}.{}",
+        base64(header.to_string()),
+        base64(claims.to_string())
+    );
     let algorithm = header["alg"].as_str().unwrap();
     let mut signer = match algorithm {
         "EdDSA" => Signer::new_without_digest(key).unwrap(),
@@ -34,12 +38,16 @@ fn sign(header: &Value, claims: &Value, key: &PKey<Private>) -> String {
     };
     if algorithm == "PS256" {
         signer.set_rsa_padding(Padding::PKCS1_PSS).unwrap();
-        signer.set_rsa_pss_saltlen(RsaPssSaltlen::DIGEST_LENGTH).unwrap();
+        signer
+            .set_rsa_pss_saltlen(RsaPssSaltlen::DIGEST_LENGTH)
+            .unwrap();
     }
     let mut signature = signer.sign_oneshot_to_vec(message.as_bytes()).unwrap();
     if algorithm == "ES256" {
         let parts = EcdsaSig::from_der(&signature).unwrap();
-        signature = [parts.r(), parts.s()].map(|part| part.to_vec_padded(32).unwrap()).concat();
+        signature = [parts.r(), parts.s()]
+            .map(|part| part.to_vec_padded(32).unwrap())
+            .concat();
     }
     format!("{message}.{}", base64(signature))
 }
@@ -83,12 +91,23 @@ impl Provider {
         std::thread::spawn(move || {
             for mut tcp in listener.incoming().flatten() {
                 let mut reader = BufReader::new(&tcp);
-                let head: Vec<_> =
-                    (&mut reader).lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
-                let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-                reader.read_exact(&mut vec![0; length.unwrap_or(0)]).unwrap();
-                let found = documents.lock().get(head[0].split(' ').nth(1).unwrap()).cloned();
-                let (status, body) = found.map_or((503, String::new()), |json| (200, json.to_string()));
+                let head: Vec<_> = (&mut reader)
+                    .lines()
+                    .map(Result::unwrap)
+                    .take_while(|line| !line.is_empty())
+                    .collect();
+                let length = head
+                    .iter()
+                    .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+                reader
+                    .read_exact(&mut vec![0; length.unwrap_or(0)])
+                    .unwrap();
+                let found = documents
+                    .lock()
+                    .get(head[0].split(' ').nth(1).unwrap())
+                    .cloned();
+                let (status, body) =
+                    found.map_or((503, String::new()), |json| (200, json.to_string()));
                 write!(
                     tcp,
                     "HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
@@ -118,7 +137,10 @@ impl Provider {
         };
         TokenSource::new(
             "capulet.lit",
-            &AccountSources { oidc: Some(oidc), ..Default::default() },
+            &AccountSources {
+                oidc: Some(oidc),
+                ..Default::default()
+            },
             &Federation::default(),
         )
         .unwrap()
@@ -133,54 +155,114 @@ impl Provider {
 
 /// The account, or the error.
 fn text(result: Result<Identity, BearerError>) -> String {
-    result.map_or_else(|error| format!("{error:?}"), |user| user.account.to_string())
+    result.map_or_else(
+        |error| format!("{error:?}"),
+        |user| user.account.to_string(),
+    )
 }
 
 #[tokio::test]
 async fn a_discovery_document_cannot_name_another_private_host() {
     let (provider, (key, jwk)) = (Provider::start(), ed25519("a"));
     let keys = format!("{}/keys", provider.url.replace("127.0.0.1", "localhost"));
-    provider.publish("/.well-known/openid-configuration", json!({"issuer": provider.url, "jwks_uri": keys}));
+    provider.publish(
+        "/.well-known/openid-configuration",
+        json!({"issuer": provider.url, "jwks_uri": keys}),
+    );
     provider.publish("/keys", json!({"keys": [jwk]}));
-    let token = sign(&json!({"alg": "EdDSA", "kid": "a"}), &provider.claims(json!({})), &key);
+    let token = sign(
+        &json!({"alg": "EdDSA", "kid": "a"}),
+        &provider.claims(json!({})),
+        &key,
+    );
     let result = provider
         .source("preferred_username")
         .provider()
         .unwrap()
         .verify(&token, "capulet.lit", ShareKey::default())
         .await;
-    assert!(matches!(result, Err(BearerError::Unavailable(why)) if why.contains("private_networks")));
+    assert!(
+        matches!(result, Err(BearerError::Unavailable(why)) if why.contains("private_networks"))
+    );
 }
 
 #[tokio::test]
 async fn issuer_audience_type_times_and_name_of_an_access_token_are_checked() {
     let (provider, (key, jwk)) = (Provider::start(), ed25519("a"));
     provider.publish("/keys", json!({"keys": [jwk]}));
-    let (by_name, by_email) = (provider.source("preferred_username"), provider.source("email"));
+    let (by_name, by_email) = (
+        provider.source("preferred_username"),
+        provider.source("email"),
+    );
     for (source, media_type, changes, expected) in [
         (&by_name, "JWT", json!({}), "juliet@capulet.lit"),
-        (&by_name, "at+jwt", json!({"typ": null, "aud": ["other", "muster"]}), "juliet@capulet.lit"),
-        (&by_name, "JWT", json!({"typ": null, "scp": ["chat"]}), "juliet@capulet.lit"),
-        (&by_name, "JWT", json!({"typ": "ID", "scope": "openid"}), "not an access token"),
+        (
+            &by_name,
+            "at+jwt",
+            json!({"typ": null, "aud": ["other", "muster"]}),
+            "juliet@capulet.lit",
+        ),
+        (
+            &by_name,
+            "JWT",
+            json!({"typ": null, "scp": ["chat"]}),
+            "juliet@capulet.lit",
+        ),
+        (
+            &by_name,
+            "JWT",
+            json!({"typ": "ID", "scope": "openid"}),
+            "not an access token",
+        ),
         (&by_name, "JWT", json!({"typ": null}), "not an access token"),
         (&by_name, "logout+jwt", json!({}), "not an access token"),
-        (&by_name, "JWT", json!({"iss": "https://montague.lit"}), "another issuer"),
+        (
+            &by_name,
+            "JWT",
+            json!({"iss": "https://montague.lit"}),
+            "another issuer",
+        ),
         (&by_name, "JWT", json!({"aud": "other"}), "another audience"),
         (&by_name, "JWT", json!({"aud": null}), "lacks the claim aud"),
         (&by_name, "JWT", json!({"exp": seconds(-2)}), "has expired"),
         (&by_name, "JWT", json!({"exp": null}), "lacks the claim exp"),
-        (&by_name, "JWT", json!({"nbf": seconds(600)}), "not valid yet"),
+        (
+            &by_name,
+            "JWT",
+            json!({"nbf": seconds(600)}),
+            "not valid yet",
+        ),
         (&by_name, "JWT", json!({"sub": null}), "lacks the claim sub"),
-        (&by_name, "JWT", json!({"scope": "xmpp:account:read"}), "Scope("),
-        (&by_name, "JWT", json!({"preferred_username": "juliet@montague.lit"}), "not a user name"),
+        (
+            &by_name,
+            "JWT",
+            json!({"scope": "xmpp:account:read"}),
+            "Scope(",
+        ),
+        (
+            &by_name,
+            "JWT",
+            json!({"preferred_username": "juliet@montague.lit"}),
+            "not a user name",
+        ),
         (
             &by_email,
             "JWT",
             json!({"email": "nurse@capulet.lit", "email_verified": true}),
             "nurse@capulet.lit",
         ),
-        (&by_email, "JWT", json!({"email": "nurse@capulet.lit"}), "not verified"),
-        (&by_email, "JWT", json!({"email": "nurse@montague.lit", "email_verified": true}), "not a user name"),
+        (
+            &by_email,
+            "JWT",
+            json!({"email": "nurse@capulet.lit"}),
+            "not verified",
+        ),
+        (
+            &by_email,
+            "JWT",
+            json!({"email": "nurse@montague.lit", "email_verified": true}),
+            "not a user name",
+        ),
     ] {
         let token = sign(
             &json!({"alg": "EdDSA", "kid": "a", "typ": media_type}),
@@ -195,31 +277,51 @@ async fn issuer_audience_type_times_and_name_of_an_access_token_are_checked() {
 #[tokio::test]
 async fn only_current_signature_keys_with_their_own_algorithms_count() {
     let (provider, rsa) = (Provider::start(), Rsa::generate(2048).unwrap());
-    let jwk =
-        json!({"kty": "RSA", "kid": "rsa", "n": base64(rsa.n().to_vec()), "e": base64(rsa.e().to_vec())});
+    let jwk = json!({"kty": "RSA", "kid": "rsa", "n": base64(rsa.n().to_vec()), "e": base64(rsa.e().to_vec())});
     let ((encryption, for_encryption), (next, next_jwk)) = (ed25519("enc"), ed25519("next"));
-    provider.publish("/keys", json!({"keys": [jwk, with(for_encryption, json!({"use": "enc"}))]}));
-    let (source, rsa, claims) =
-        (provider.source("sub"), PKey::from_rsa(rsa).unwrap(), provider.claims(json!({})));
+    provider.publish(
+        "/keys",
+        json!({"keys": [jwk, with(for_encryption, json!({"use": "enc"}))]}),
+    );
+    let (source, rsa, claims) = (
+        provider.source("sub"),
+        PKey::from_rsa(rsa).unwrap(),
+        provider.claims(json!({})),
+    );
     let verify = async |alg, kid, key| {
-        source.verify(&sign(&json!({"alg": alg, "kid": kid}), &claims, key), ShareKey::default()).await
+        source
+            .verify(
+                &sign(&json!({"alg": alg, "kid": kid}), &claims, key),
+                ShareKey::default(),
+            )
+            .await
     };
-    assert!(verify("RS256", "rsa", &rsa).await.is_ok() && verify("PS256", "rsa", &rsa).await.is_ok());
-    let public =
-        [rsa.public_key_to_der(), rsa.public_key_to_pem()].map(|it| PKey::hmac(&it.unwrap()).unwrap());
+    assert!(
+        verify("RS256", "rsa", &rsa).await.is_ok() && verify("PS256", "rsa", &rsa).await.is_ok()
+    );
+    let public = [rsa.public_key_to_der(), rsa.public_key_to_pem()]
+        .map(|it| PKey::hmac(&it.unwrap()).unwrap());
     for (alg, kid, key) in [
         ("HS256", "rsa", &public[0]),
         ("HS256", "rsa", &public[1]),
         ("none", "rsa", &rsa),
         ("EdDSA", "enc", &encryption),
     ] {
-        assert!(matches!(verify(alg, kid, key).await, Err(BearerError::Invalid(_))), "{alg}");
+        assert!(
+            matches!(verify(alg, kid, key).await, Err(BearerError::Invalid(_))),
+            "{alg}"
+        );
     }
     provider.publish("/keys", json!({"keys": [next_jwk]}));
     assert!(verify("EdDSA", "next", &next).await.is_ok());
     provider.documents.lock().clear();
-    assert!(matches!(verify("EdDSA", "later", &next).await, Err(BearerError::Unavailable(_))));
-    assert!(verify("EdDSA", "next", &next).await.is_ok() && verify("RS256", "rsa", &rsa).await.is_err());
+    assert!(matches!(
+        verify("EdDSA", "later", &next).await,
+        Err(BearerError::Unavailable(_))
+    ));
+    assert!(
+        verify("EdDSA", "next", &next).await.is_ok() && verify("RS256", "rsa", &rsa).await.is_err()
+    );
 }
 
 #[tokio::test]
@@ -230,11 +332,20 @@ async fn an_opaque_token_is_introspected_and_an_id_token_belongs_to_its_login() 
     for (changes, expected) in [
         (json!({"active": true}), "juliet@capulet.lit"),
         (json!({"active": false}), "does not know"),
-        (json!({"active": true, "aud": null, "client_id": "other"}), "another audience"),
-        (json!({"active": true, "typ": null, "scope": "openid"}), "not an access token"),
+        (
+            json!({"active": true, "aud": null, "client_id": "other"}),
+            "another audience",
+        ),
+        (
+            json!({"active": true, "typ": null, "scope": "openid"}),
+            "not an access token",
+        ),
     ] {
         provider.publish("/check", provider.claims(changes));
-        assert!(text(source.verify("opaque", ShareKey::default()).await).contains(expected), "{expected}");
+        assert!(
+            text(source.verify("opaque", ShareKey::default()).await).contains(expected),
+            "{expected}"
+        );
     }
     provider.publish("/keys", json!({"keys": [jwk]}));
     let flow = CodeFlow {
@@ -244,15 +355,32 @@ async fn an_opaque_token_is_introspected_and_an_id_token_belongs_to_its_login() 
         code_verifier: "v".into(),
     };
     for (changes, responder, expected) in [
-        (json!({"typ": "ID", "nonce": "n"}), None, "juliet@capulet.lit"),
-        (json!({"typ": "ID", "nonce": "n"}), Some("https://montague.lit"), "another provider"),
+        (
+            json!({"typ": "ID", "nonce": "n"}),
+            None,
+            "juliet@capulet.lit",
+        ),
+        (
+            json!({"typ": "ID", "nonce": "n"}),
+            Some("https://montague.lit"),
+            "another provider",
+        ),
         (json!({"typ": "ID", "nonce": "m"}), None, "another login"),
-        (json!({"typ": "ID", "nonce": "n", "azp": "other"}), None, "another login"),
+        (
+            json!({"typ": "ID", "nonce": "n", "azp": "other"}),
+            None,
+            "another login",
+        ),
     ] {
         let id_token = sign(&json!({"alg": "EdDSA"}), &provider.claims(changes), &key);
         provider.publish("/token", json!({"id_token": id_token, "access_token": "a"}));
         assert!(
-            text(source.redeem(&flow, "code", responder, ShareKey::default()).await).contains(expected),
+            text(
+                source
+                    .redeem(&flow, "code", responder, ShareKey::default())
+                    .await
+            )
+            .contains(expected),
             "{expected}"
         );
     }
@@ -264,18 +392,50 @@ async fn the_keys_of_an_own_service_rotate_in_their_file() {
     let group = EcGroup::from_curve_name(Nid::X9_62_PRIME256V1).unwrap();
     let curve = || PKey::from_ec_key(EcKey::generate(&group).unwrap()).unwrap();
     let pem = |key: PKey<Private>| (key.public_key_to_pem().unwrap(), key);
-    let shared = |byte| ([&[byte; 32][..], b"\n"].concat(), PKey::hmac(&[byte; 32]).unwrap());
+    let shared = |byte| {
+        (
+            [&[byte; 32][..], b"\n"].concat(),
+            PKey::hmac(&[byte; 32]).unwrap(),
+        )
+    };
     let path = Some(file.path().into());
     for (alg, jwt, old, new) in [
-        ("HS256", Jwt { secret_file: path.clone(), ..Jwt::default() }, shared(b'a'), shared(b'b')),
-        ("ES256", Jwt { public_key_file: path, ..Jwt::default() }, pem(curve()), pem(curve())),
+        (
+            "HS256",
+            Jwt {
+                secret_file: path.clone(),
+                ..Jwt::default()
+            },
+            shared(b'a'),
+            shared(b'b'),
+        ),
+        (
+            "ES256",
+            Jwt {
+                public_key_file: path,
+                ..Jwt::default()
+            },
+            pem(curve()),
+            pem(curve()),
+        ),
     ] {
         std::fs::write(&file, &old.0).unwrap();
-        let settings = AccountSources { jwt: Some(jwt), ..Default::default() };
-        let source = TokenSource::new("capulet.lit", &settings, &Federation::default()).unwrap().unwrap();
+        let settings = AccountSources {
+            jwt: Some(jwt),
+            ..Default::default()
+        };
+        let source = TokenSource::new("capulet.lit", &settings, &Federation::default())
+            .unwrap()
+            .unwrap();
         let claims = json!({"jid": "juliet@capulet.lit", "exp": seconds(600)});
         let accepts = async |key| {
-            source.verify(&sign(&json!({ "alg": alg }), &claims, key), ShareKey::default()).await.is_ok()
+            source
+                .verify(
+                    &sign(&json!({ "alg": alg }), &claims, key),
+                    ShareKey::default(),
+                )
+                .await
+                .is_ok()
         };
         for (content, expected) in [
             (old.0.clone(), (true, false)),
@@ -283,7 +443,11 @@ async fn the_keys_of_an_own_service_rotate_in_their_file() {
             (new.0.clone(), (false, true)),
         ] {
             std::fs::write(&file, content).unwrap();
-            assert_eq!((accepts(&old.1).await, accepts(&new.1).await), expected, "{alg}");
+            assert_eq!(
+                (accepts(&old.1).await, accepts(&new.1).await),
+                expected,
+                "{alg}"
+            );
         }
     }
 }
@@ -292,8 +456,17 @@ async fn the_keys_of_an_own_service_rotate_in_their_file() {
 async fn a_token_gets_neither_a_local_account_nor_that_of_an_earlier_user() {
     let host = AccountService::of_store(Arc::new(Memory::default()), Default::default(), None);
     let address = |name: &str| BareJid::of(name, "capulet.lit").unwrap();
-    Operation::Create(Box::default()).run(&host, &address("admin")).await.unwrap();
-    mirror::mirror(&host, &address("nurse"), &External::new(Source::Ldap, "uuid")).await.unwrap();
+    Operation::Create(Box::default())
+        .run(&host, &address("admin"))
+        .await
+        .unwrap();
+    mirror::mirror(
+        &host,
+        &address("nurse"),
+        &External::new(Source::Ldap, "uuid"),
+    )
+    .await
+    .unwrap();
     let mut source = Provider::start().source("sub");
     for (directory, name, subject, is_admitted) in [
         (None, "juliet", "1", true),
@@ -307,8 +480,12 @@ async fn a_token_gets_neither_a_local_account_nor_that_of_an_earlier_user() {
         (Some(Source::Ldap), "paris", "5", false),
     ] {
         source.directory = directory;
-        let outcome =
-            host.admit(&source.user_of_provider((address(name), subject.into())), ShareKey::default()).await;
+        let outcome = host
+            .admit(
+                &source.user_of_provider((address(name), subject.into())),
+                ShareKey::default(),
+            )
+            .await;
         assert_eq!(outcome.is_ok(), is_admitted, "{name} {subject}");
     }
 }

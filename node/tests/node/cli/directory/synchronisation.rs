@@ -22,30 +22,63 @@ fn a_colleague_appears_and_a_user_who_leaves_is_out() {
     );
     let (mut romeo, answer) = company.plain("romeo", "rosaline", &(request_token() + BIND));
     let mut juliet = company.plain("juliet", "balcony", BIND).0;
-    juliet.ask("<iq type='get' id='1'><query xmlns='jabber:iq:roster'/></iq>", &["jabber:iq:roster"]);
+    juliet.ask(
+        "<iq type='get' id='1'><query xmlns='jabber:iq:roster'/></iq>",
+        &["jabber:iq:roster"],
+    );
 
     let paris = slapd::user("paris", "Count Paris", "county") + &slapd::group("Guests", &["paris"]);
-    let party = format!("{}member: cn=Guests,ou=groups,{BASE}\n", slapd::group("Party", &["juliet"]));
-    let rename =
-        format!("\ndn: {}\nchangetype: modify\nreplace: cn\ncn: Fair Saint\n", slapd::user_dn("juliet"));
-    company.slapd.modify(0, &(paris + &party + &rename)).unwrap();
+    let party = format!(
+        "{}member: cn=Guests,ou=groups,{BASE}\n",
+        slapd::group("Party", &["juliet"])
+    );
+    let rename = format!(
+        "\ndn: {}\nchangetype: modify\nreplace: cn\ncn: Fair Saint\n",
+        slapd::user_dn("juliet")
+    );
+    company
+        .slapd
+        .modify(0, &(paris + &party + &rename))
+        .unwrap();
     assert!(sync().contains("groups     2"));
-    assert!(juliet.ask("", &["<group>Party</group>"]).contains("Count Paris"));
+    assert!(
+        juliet
+            .ask("", &["<group>Party</group>"])
+            .contains("Count Paris")
+    );
     for (user, name) in [("paris", "Count Paris"), ("juliet", "Fair Saint")] {
-        let request =
-            format!("<iq type='get' id='2' to='{user}@capulet.lit'><vCard xmlns='vcard-temp'/></iq>");
-        assert!(romeo.ask(&request, &["</vCard>", "</error>"]).contains(&format!("<FN>{name}</FN>")));
+        let request = format!(
+            "<iq type='get' id='2' to='{user}@capulet.lit'><vCard xmlns='vcard-temp'/></iq>"
+        );
+        assert!(
+            romeo
+                .ask(&request, &["</vCard>", "</error>"])
+                .contains(&format!("<FN>{name}</FN>"))
+        );
     }
 
     company.slapd.modify(0, &deletion("romeo")).unwrap();
     assert!(sync().contains("1 removed"));
     romeo.ask("", &["<not-authorized"]);
-    assert!(company.token("romeo", between(&answer, "token='", "'"), "").1.contains("<failure"));
+    assert!(
+        company
+            .token("romeo", between(&answer, "token='", "'"), "")
+            .1
+            .contains("<failure")
+    );
 
-    company.slapd.modify(0, &slapd::user("romeo", "Another Romeo", "mantua")).unwrap();
+    company
+        .slapd
+        .modify(0, &slapd::user("romeo", "Another Romeo", "mantua"))
+        .unwrap();
     sync();
     company.expect("romeo", "mantua", "success");
-    assert!(company.scene.says(&["user", "list"], "").contains("romeo~former-"));
+    assert!(
+        company
+            .scene
+            .says(&["user", "list"], "")
+            .contains("romeo~former-")
+    );
 }
 
 #[test]
@@ -53,19 +86,62 @@ fn a_colleague_appears_and_a_user_who_leaves_is_out() {
 fn a_mass_removal_waits_for_a_confirmation() {
     let company = Company::start("sync_seconds = 86400");
     let names = ["abram", "balthasar", "gregory", "peter", "sampson"];
-    company.slapd.modify(0, &names.map(|name| slapd::user(name, "A Servant", "thumb")).concat()).unwrap();
-    assert!(company.scene.says(&["directory", "sync", "--full"], "").contains("7 with access"));
-    assert!(company.scene.refuses(&["directory", "confirm"], "").1.contains("no mass removal waits"));
-
-    company.slapd.modify(0, &names.map(deletion).concat()).unwrap();
-    assert!(company.scene.refuses(&["directory", "sync"], "").1.contains("a mass removal waits"));
-    let status = String::from_utf8(company.scene.muster(&["directory", "status"], "").stdout).unwrap();
-    assert!(status.contains("7 with access") && status.contains("5 users would lose access"), "{status}");
-    let other = between(&status, "mass removal ", " ").parse::<u32>().unwrap().wrapping_add(1).to_string();
+    company
+        .slapd
+        .modify(
+            0,
+            &names
+                .map(|name| slapd::user(name, "A Servant", "thumb"))
+                .concat(),
+        )
+        .unwrap();
     assert!(
-        company.scene.refuses(&["directory", "confirm", "--id", &other], "").1.contains("has grown or ended")
+        company
+            .scene
+            .says(&["directory", "sync", "--full"], "")
+            .contains("7 with access")
     );
     assert!(
-        company.scene.says(&["directory", "confirm"], "").contains("2 with access, 0 disabled, 5 removed")
+        company
+            .scene
+            .refuses(&["directory", "confirm"], "")
+            .1
+            .contains("no mass removal waits")
+    );
+
+    company
+        .slapd
+        .modify(0, &names.map(deletion).concat())
+        .unwrap();
+    assert!(
+        company
+            .scene
+            .refuses(&["directory", "sync"], "")
+            .1
+            .contains("a mass removal waits")
+    );
+    let status =
+        String::from_utf8(company.scene.muster(&["directory", "status"], "").stdout).unwrap();
+    assert!(
+        status.contains("7 with access") && status.contains("5 users would lose access"),
+        "{status}"
+    );
+    let other = between(&status, "mass removal ", " ")
+        .parse::<u32>()
+        .unwrap()
+        .wrapping_add(1)
+        .to_string();
+    assert!(
+        company
+            .scene
+            .refuses(&["directory", "confirm", "--id", &other], "")
+            .1
+            .contains("has grown or ended")
+    );
+    assert!(
+        company
+            .scene
+            .says(&["directory", "confirm"], "")
+            .contains("2 with access, 0 disabled, 5 removed")
     );
 }

@@ -13,7 +13,9 @@ const BACKUP: &str = "muster-2027-01-20T030000Z.backup";
 /// The commands of a section, one item for each block.
 fn steps<const N: usize>(heading: &str) -> [&'static str; N] {
     let found = blocks(&format!("provider#{heading}"), "sh");
-    found.try_into().unwrap_or_else(|_| panic!("\"{heading}\" does not have {N} blocks of commands"))
+    found
+        .try_into()
+        .unwrap_or_else(|_| panic!("\"{heading}\" does not have {N} blocks of commands"))
 }
 
 /// The data of the customer's old server (XEP-0227): two contacts, and an archived message of Juliet.
@@ -68,7 +70,10 @@ impl Provider {
             free_port()
         ));
         let [second, third] = ["node-2", "node-3"].map(|name| add_machine(&mut first, name));
-        Self { machines: [first, second, third], billing_token: String::new() }
+        Self {
+            machines: [first, second, third],
+            billing_token: String::new(),
+        }
     }
 
     /// Runs commands on the first machine.
@@ -82,14 +87,21 @@ impl Provider {
     }
 
     fn romeo_lists_juliet(&self) -> bool {
-        self.run("muster contact list romeo@verona.example").contains("juliet@")
+        self.run("muster contact list romeo@verona.example")
+            .contains("juliet@")
     }
 
     /// The HTTP status of a request with the billing token.
     fn billing_status(&self, path: &str) -> u16 {
         let url = format!("http://{}/api/v1{path}", self.machines[0].admin_address());
         let authorization = format!("Bearer {}", self.billing_token);
-        http_client().get(url).header("authorization", authorization).call().unwrap().status().as_u16()
+        http_client()
+            .get(url)
+            .header("authorization", authorization)
+            .call()
+            .unwrap()
+            .status()
+            .as_u16()
     }
 
     fn add_tenant(&mut self) {
@@ -99,20 +111,29 @@ impl Provider {
         self.run(administrator);
 
         let shown = self.machines[1].shell("muster domain show verona.example");
-        assert!(["Verona Chat", "1 of 500", "escalus@"].iter().all(|part| shown.contains(part)), "{shown}");
+        assert!(
+            ["Verona Chat", "1 of 500", "escalus@"]
+                .iter()
+                .all(|part| shown.contains(part)),
+            "{shown}"
+        );
         assert!(self.accepts("escalus"));
         assert_eq!(self.billing_status("/accounts/escalus@verona.example"), 403);
     }
 
     fn move_in(&self) {
-        let [dry_run, import] = steps("2. Move the customer in").map(|step| step.replace("/srv/", ""));
+        let [dry_run, import] =
+            steps("2. Move the customer in").map(|step| step.replace("/srv/", ""));
         self.machines[0].write("old-server", &old_server());
         self.run(&dry_run);
         assert!(!self.run("muster user list").contains("juliet@"));
 
         self.run(&import);
         assert!(self.accepts("juliet"));
-        assert!(self.run("muster message list juliet@verona.example").contains("From the old server"));
+        assert!(
+            self.run("muster message list juliet@verona.example")
+                .contains("From the old server")
+        );
     }
 
     fn set_up_helpdesk(&self) {
@@ -120,7 +141,10 @@ impl Provider {
         self.run(staff);
         let group = self.run("muster group show helpdesk --domain chat.example.org");
         assert!(group.contains("cluster-helpdesk"), "{group}");
-        assert!(self.run("muster user groups nurse@chat.example.org").contains("helpdesk"));
+        assert!(
+            self.run("muster user groups nurse@chat.example.org")
+                .contains("helpdesk")
+        );
 
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -129,21 +153,31 @@ impl Provider {
         assert!(!self.machines[1].accepts("juliet", TENANT, "forgotten"));
 
         let printed = self.run(help);
-        assert!(printed.contains("wrong") && !printed.contains("/password/"), "{printed}");
+        assert!(
+            printed.contains("wrong") && !printed.contains("/password/"),
+            "{printed}"
+        );
         let event = customer_system.join().unwrap();
-        assert!(event.contains("https://verona.example/password/"), "{event}");
+        assert!(
+            event.contains("https://verona.example/password/"),
+            "{event}"
+        );
     }
 
     fn suspend(&self) {
         let [suspend, resume, disable, enable] = steps("4. Suspend a customer until payment");
-        for (lock, reason, unlock) in
-            [(suspend, "January is unpaid", resume), (disable, "subscription has ended", enable)]
-        {
+        for (lock, reason, unlock) in [
+            (suspend, "January is unpaid", resume),
+            (disable, "subscription has ended", enable),
+        ] {
             let mut romeo = online(&self.machines[1], "romeo", TENANT);
             self.run(lock);
             romeo.until(reason);
             let answer = self.machines[1].login_answer("romeo", TENANT, PASSWORD);
-            assert!(answer.contains("<failure") && answer.contains(reason), "{answer}");
+            assert!(
+                answer.contains("<failure") && answer.contains(reason),
+                "{answer}"
+            );
 
             self.run(unlock);
             wait_until(|| self.accepts("romeo"));
@@ -153,13 +187,29 @@ impl Provider {
     fn find_message_and_sender(&self) {
         let [status] = steps("5. Answer \"Where is my message?\"");
         let mut romeo = online(&self.machines[2], "romeo", TENANT);
-        romeo.say(&chat("juliet@verona.example", "letter", "Meet me at the balcony"));
-        let is_waiting = |line: &str| ["letter", "waiting", "offline"].iter().all(|word| line.contains(word));
-        let listed = poll_until("the status", || self.run(status), |list| list.lines().any(is_waiting));
+        romeo.say(&chat(
+            "juliet@verona.example",
+            "letter",
+            "Meet me at the balcony",
+        ));
+        let is_waiting = |line: &str| {
+            ["letter", "waiting", "offline"]
+                .iter()
+                .all(|word| line.contains(word))
+        };
+        let listed = poll_until(
+            "the status",
+            || self.run(status),
+            |list| list.lines().any(is_waiting),
+        );
         assert!(!listed.contains("balcony"), "{listed}");
 
         let [top] = steps("6. Find the cause of load");
-        poll_until("the top senders", || self.run(top), |lists| lists.contains("romeo@verona.example"));
+        poll_until(
+            "the top senders",
+            || self.run(top),
+            |lists| lists.contains("romeo@verona.example"),
+        );
     }
 
     fn back_up_and_restore(&self) {
@@ -169,28 +219,39 @@ impl Provider {
         self.run("muster user remove juliet@verona.example");
         wait_until(|| !self.romeo_lists_juliet());
 
-        let [dry_run, restore] = steps("8. Restore one account").map(|step| step.replace(BACKUP, "*.backup"));
+        let [dry_run, restore] =
+            steps("8. Restore one account").map(|step| step.replace(BACKUP, "*.backup"));
         assert!(self.run(&dry_run).contains("1 restored"));
         assert!(!self.run("muster user list").contains("juliet@"));
 
         self.run(&restore);
         assert!(self.accepts("juliet"));
         let archive = self.run("muster message list juliet@verona.example");
-        assert!(archive.contains("From the old server") && archive.contains("balcony"), "{archive}");
+        assert!(
+            archive.contains("From the old server") && archive.contains("balcony"),
+            "{archive}"
+        );
     }
 
     fn replace_machine(&mut self) {
         let [status, remove, join] = steps("9. Replace a dead machine");
         self.machines[2].node.take().unwrap().kill().unwrap();
-        poll_until("the view", || self.run(status), |view| state(view, "node-3") == Some("down"));
+        poll_until(
+            "the view",
+            || self.run(status),
+            |view| state(view, "node-3") == Some("down"),
+        );
 
         let printed = self.run(remove);
         let token = printed.lines().last().unwrap();
         self.machines[2] = new_machine(&self.machines[0], "node-4");
         self.machines[2].run(&join.replace("TOKEN", token));
 
-        let are_up =
-            |view: &String| ["node-1", "node-2", "node-4"].iter().all(|node| state(view, node) == Some("up"));
+        let are_up = |view: &String| {
+            ["node-1", "node-2", "node-4"]
+                .iter()
+                .all(|node| state(view, node) == Some("up"))
+        };
         let view = poll_until("the view", || self.machines[2].shell(status), are_up);
         assert_eq!(state(&view, "node-3"), None);
     }
@@ -206,7 +267,8 @@ impl Provider {
 
     fn write_invoices(&mut self) {
         let month = self.run("date -u +%Y-%m");
-        let [csv, table] = steps("11. Write the invoices").map(|step| step.replace(MONTH, month.trim()));
+        let [csv, table] =
+            steps("11. Write the invoices").map(|step| step.replace(MONTH, month.trim()));
         // A node stores its counts at a planned stop, so the test need not wait for a minute.
         self.machines[1].run(
             "muster message send juliet@verona.example Farewell --from romeo@verona.example\n\
@@ -215,10 +277,20 @@ impl Provider {
 
         eventually(|| {
             let file = self.run(&format!("{csv}cat usage.csv"));
-            let column = file.lines().next().unwrap().split(',').position(|name| name == "messages").unwrap();
+            let column = file
+                .lines()
+                .next()
+                .unwrap()
+                .split(',')
+                .position(|name| name == "messages")
+                .unwrap();
             let row = file.lines().find(|line| line.contains(TENANT));
             let messages = row.and_then(|row| row.split(',').nth(column)?.parse::<u64>().ok());
-            if messages > Some(0) { Ok(()) } else { Err(file) }
+            if messages > Some(0) {
+                Ok(())
+            } else {
+                Err(file)
+            }
         });
         assert!(self.run(&table).contains(TENANT));
     }
@@ -246,7 +318,11 @@ fn a_provider_gets_through_its_first_month_while_another_domain_stays_online() {
     let mut romeo = online(&provider.machines[2], "romeo", TENANT);
     laurence.say(&chat("romeo@verona.example", "question", "Are you there"));
     romeo.until("Are you there");
-    romeo.say(&chat("laurence@chat.example.org", "answer", "On the new machine"));
+    romeo.say(&chat(
+        "laurence@chat.example.org",
+        "answer",
+        "On the new machine",
+    ));
     laurence.until("On the new machine");
 
     provider.collect_bundle();

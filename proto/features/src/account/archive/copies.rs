@@ -29,22 +29,41 @@ struct Arrival {
 
 /// The id of the message in the archive: the id of an earlier copy to another client, or else `new`.
 pub(super) fn id_for(session: &mut Session, message: &Stanza, new: u64) -> u64 {
-    let may_have_copies =
-        message.facts.contains(Facts::MUC_USER) || message.id.is_some() && session.resources.len() > 1;
-    let Some(resource) = message.to.as_ref().and_then(|to| to.resource()).filter(|_| may_have_copies) else {
+    let may_have_copies = message.facts.contains(Facts::MUC_USER)
+        || message.id.is_some() && session.resources.len() > 1;
+    let Some(resource) = message
+        .to
+        .as_ref()
+        .and_then(|to| to.resource())
+        .filter(|_| may_have_copies)
+    else {
         return new;
     };
     let from = message.from.as_ref().map(|from| from.as_str());
-    let (content, receiver) = (hash((from, &message.id, &message.inner[..])), hash(resource.as_str()));
+    let (content, receiver) = (
+        hash((from, &message.id, &message.inner[..])),
+        hash(resource.as_str()),
+    );
     let Recent(recent) = session.transient().value();
     recent.retain(|arrival| arrival.id + COPIES_MICROS_MAX > new);
     // The same content for the same client is a new message.
-    let is_missing = |id| !recent.iter().any(|arrival| arrival.id == id && arrival.receiver == receiver);
-    let earlier = recent.iter().rfind(|arrival| arrival.content == content).map(|arrival| arrival.id);
+    let is_missing = |id| {
+        !recent
+            .iter()
+            .any(|arrival| arrival.id == id && arrival.receiver == receiver)
+    };
+    let earlier = recent
+        .iter()
+        .rfind(|arrival| arrival.content == content)
+        .map(|arrival| arrival.id);
     let id = earlier.filter(|id| is_missing(*id)).unwrap_or(new);
     if recent.len() == COPIES_MAX {
         recent.pop_front();
     }
-    recent.push_back(Arrival { content, receiver, id });
+    recent.push_back(Arrival {
+        content,
+        receiver,
+        id,
+    });
     id
 }

@@ -13,29 +13,48 @@ const HALL: &str = "hall@conference.capulet.lit";
 
 fn chat(world: &mut World, body: &str, more: &str) {
     let head = format!("from='romeo@far.lit/a' to='{JULIET}' type='chat'");
-    world.arrives(&format!("<message {head}><body>{body}</body>{more}</message>"));
+    world.arrives(&format!(
+        "<message {head}><body>{body}</body>{more}</message>"
+    ));
 }
 
 fn bodies(world: &mut World, client: Client) -> Vec<String> {
-    world.hears(client).iter().filter_map(|stanza| stanza.child_text("body")).collect()
+    world
+        .hears(client)
+        .iter()
+        .filter_map(|stanza| stanza.child_text("body"))
+        .collect()
 }
 
 fn entries(world: &World, log: Log<muster_proto::Stanza>) -> Vec<(u64, String)> {
     world
         .store
-        .select(log.raw().page(JULIET, Page { limit: 100_000, ..Page::default() }))
+        .select(log.raw().page(
+            JULIET,
+            Page {
+                limit: 100_000,
+                ..Page::default()
+            },
+        ))
         .into_iter()
         .map(|(id, xml)| (id, Stanza::parse(&xml).unwrap().child_text("body").unwrap()))
         .collect()
 }
 
 fn archived(world: &World) -> Vec<String> {
-    entries(world, ARCHIVE).into_iter().map(|(_, body)| body).collect()
+    entries(world, ARCHIVE)
+        .into_iter()
+        .map(|(_, body)| body)
+        .collect()
 }
 
 fn bind_2(world: &mut World) -> Client {
     let inline = Some("<bind xmlns='urn:xmpp:bind:0'/>".into());
-    let bind = SessionRequest::Bind { resource: Some("phone".into()), anonymous: false, inline };
+    let bind = SessionRequest::Bind {
+        resource: Some("phone".into()),
+        anonymous: false,
+        inline,
+    };
     world.request_session(&JULIET.parse().unwrap(), bind)
 }
 
@@ -48,9 +67,17 @@ fn a_full_offline_store_refuses_only_messages_that_the_archive_does_not_take() {
         chat(&mut world, body, "");
     }
     assert!(world.outside.is_empty());
-    chat(&mut world, "4", "<no-permanent-store xmlns='urn:xmpp:hints'/>");
+    chat(
+        &mut world,
+        "4",
+        "<no-permanent-store xmlns='urn:xmpp:hints'/>",
+    );
     world.options.archive = Preference::Never;
-    chat(&mut world, "5", &format!("<stanza-id xmlns='{}' by='{JULIET}' id='1'/>", ns::SID));
+    chat(
+        &mut world,
+        "5",
+        &format!("<stanza-id xmlns='{}' by='{JULIET}' id='1'/>", ns::SID),
+    );
     assert_eq!(world.outside.len(), 2, "the sender gets errors");
     assert_eq!(archived(&world), ["1", "2", "3"]);
     assert_eq!(entries(&world, OFFLINE).len(), 1);
@@ -105,7 +132,10 @@ fn bind_2_omits_only_the_stored_messages_that_the_archive_has() {
         world.says(phone, "<presence/>");
         assert_eq!(bodies(&mut world, phone), expected);
         world.acks(phone, world.counted(phone).unwrap().received);
-        assert!(!world.store.has(OFFLINE.name, JULIET), "the store is empty after {expected:?}");
+        assert!(
+            !world.store.has(OFFLINE.name, JULIET),
+            "the store is empty after {expected:?}"
+        );
     }
 }
 
@@ -130,9 +160,24 @@ fn a_message_is_archived_once_however_many_clients_get_it() {
         ]
         .map(|(jid, nick)| {
             let client = world.enter(jid);
-            world.says(client, &format!("<iq type='set' id='c'><enable xmlns='{}'/></iq>", ns::CARBONS));
-            world.says(client, &format!("<presence to='{HALL}/{nick}'><x xmlns='{}'/></presence>", ns::MUC));
-            world.says(client, &format!("<message to='{HALL}' type='groupchat'><subject/></message>"));
+            world.says(
+                client,
+                &format!(
+                    "<iq type='set' id='c'><enable xmlns='{}'/></iq>",
+                    ns::CARBONS
+                ),
+            );
+            world.says(
+                client,
+                &format!(
+                    "<presence to='{HALL}/{nick}'><x xmlns='{}'/></presence>",
+                    ns::MUC
+                ),
+            );
+            world.says(
+                client,
+                &format!("<message to='{HALL}' type='groupchat'><subject/></message>"),
+            );
             client
         });
         world.enables(phone, true, None);
@@ -147,14 +192,28 @@ fn a_message_is_archived_once_however_many_clients_get_it() {
 #[test]
 fn private_messages_of_the_holder_of_a_refused_or_former_nickname_are_archived() {
     let mut world = new_world();
-    let (juliet, romeo) = (world.enter("juliet@capulet.lit/a"), world.enter("romeo@montague.lit/a"));
-    let join = |nick: &str| format!("<presence to='{HALL}/{nick}'><x xmlns='{}'/></presence>", ns::MUC);
+    let (juliet, romeo) = (
+        world.enter("juliet@capulet.lit/a"),
+        world.enter("romeo@montague.lit/a"),
+    );
+    let join = |nick: &str| {
+        format!(
+            "<presence to='{HALL}/{nick}'><x xmlns='{}'/></presence>",
+            ns::MUC
+        )
+    };
     world.says(juliet, &join("Rose"));
-    world.says(juliet, &format!("<message to='{HALL}' type='groupchat'><subject/></message>"));
+    world.says(
+        juliet,
+        &format!("<message to='{HALL}' type='groupchat'><subject/></message>"),
+    );
     world.says(juliet, &format!("<presence to='{HALL}/Juliet'/>"));
     world.says(romeo, &join("Rose"));
     world.says(juliet, &format!("<presence to='{HALL}/Rose'/>"));
-    world.says(romeo, &format!("<message to='{HALL}/Juliet' type='chat'><body>Hist!</body></message>"));
+    world.says(
+        romeo,
+        &format!("<message to='{HALL}/Juliet' type='chat'><body>Hist!</body></message>"),
+    );
     assert_eq!(archived(&world), ["Hist!"]);
     assert_eq!(
         world.session(JULIET).unwrap().resources[0].directed,
@@ -177,6 +236,9 @@ fn bind_2_in_place_of_a_disconnected_session_loses_no_unacknowledged_message() {
         world.says(phone, "<presence/>");
         let (heard, archive) = (bodies(&mut world, phone), archived(&world));
         assert!(heard == ["1"] || archive == ["1"], "{heard:?} {archive:?}");
-        assert!(heard.len() <= 1 && archive.len() <= 1, "{heard:?} {archive:?}");
+        assert!(
+            heard.len() <= 1 && archive.len() <= 1,
+            "{heard:?} {archive:?}"
+        );
     }
 }

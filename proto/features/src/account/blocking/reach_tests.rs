@@ -20,12 +20,21 @@ fn user_x(children: &str) -> String {
 }
 
 fn join(world: &mut World, client: Client, occupant: &str) {
-    world.says(client, &format!("<presence to='{occupant}'><x xmlns='{}'/></presence>", ns::MUC));
+    world.says(
+        client,
+        &format!(
+            "<presence to='{occupant}'><x xmlns='{}'/></presence>",
+            ns::MUC
+        ),
+    );
 }
 
 fn is_reached(world: &mut World, client: Client) -> bool {
     let heard = world.hears_xml(client).concat();
-    assert!(!heard.contains(JULIET) || !heard.contains("type='error'"), "{heard}");
+    assert!(
+        !heard.contains(JULIET) || !heard.contains("type='error'"),
+        "{heard}"
+    );
     heard.contains(MARK)
 }
 
@@ -34,9 +43,15 @@ fn hall() -> (World, Client, Client) {
     let (mut world, juliet, romeo) = verona();
     join(&mut world, juliet, &format!("{HALL}/Juliet"));
     let field = "<field var='muc#roomconfig_moderatedroom'><value>1</value></field>";
-    let query =
-        format!("<query xmlns='{}'><x xmlns='{}' type='submit'>{field}</x></query>", ns::MUC_OWNER, ns::DATA);
-    world.says(juliet, &format!("<iq to='{HALL}' type='set' id='c'>{query}</iq>"));
+    let query = format!(
+        "<query xmlns='{}'><x xmlns='{}' type='submit'>{field}</x></query>",
+        ns::MUC_OWNER,
+        ns::DATA
+    );
+    world.says(
+        juliet,
+        &format!("<iq to='{HALL}' type='set' id='c'>{query}</iq>"),
+    );
     join(&mut world, romeo, &format!("{HALL}/{MARK}"));
     world.hears(juliet);
     (world, juliet, romeo)
@@ -53,21 +68,36 @@ fn lasting() -> Vec<String> {
             "<message to='{JULIET}'><x xmlns='{}' jid='{MARK}@rooms.example'/></message>",
             ns::CONFERENCE
         ),
-        format!("<message to='{HALL}'>{}</message>", user_x(&format!("<invite to='{JULIET}'/>"))),
+        format!(
+            "<message to='{HALL}'>{}</message>",
+            user_x(&format!("<invite to='{JULIET}'/>"))
+        ),
     ]
 }
 
 fn all_ways() -> Vec<String> {
     let role = "<field var='muc#role'><value>participant</value></field>";
-    let kind = format!("<field var='FORM_TYPE'><value>{}</value></field>", ns::MUC_REQUEST);
+    let kind = format!(
+        "<field var='FORM_TYPE'><value>{}</value></field>",
+        ns::MUC_REQUEST
+    );
     let others = [
         format!("<message to='{HALL}/Juliet' type='chat'><body>Hist!</body></message>"),
-        format!("<message to='{HALL}'><x xmlns='{}' type='submit'>{kind}{role}</x></message>", ns::DATA),
+        format!(
+            "<message to='{HALL}'><x xmlns='{}' type='submit'>{kind}{role}</x></message>",
+            ns::DATA
+        ),
         format!("<message to='{JULIET}' type='headline'><body>{MARK}</body></message>"),
-        format!("<iq to='{HALL}/Juliet' type='set' id='j'><jingle xmlns='{}'/></iq>", ns::JINGLE),
+        format!(
+            "<iq to='{HALL}/Juliet' type='set' id='j'><jingle xmlns='{}'/></iq>",
+            ns::JINGLE
+        ),
         format!("<presence><status>{MARK}</status></presence>"),
         format!("<presence to='{JULIET}/balcony'><status>{MARK}</status></presence>"),
-        format!("<iq to='{JULIET}/balcony' type='set' id='{MARK}'><jingle xmlns='{}'/></iq>", ns::JINGLE),
+        format!(
+            "<iq to='{JULIET}/balcony' type='set' id='{MARK}'><jingle xmlns='{}'/></iq>",
+            ns::JINGLE
+        ),
     ];
     lasting().into_iter().chain(others).collect()
 }
@@ -94,21 +124,38 @@ fn no_way_reaches_a_connected_user() {
 
 #[test]
 fn nothing_that_waits_for_a_disconnected_client_is_delivered() {
-    for (way, blocks) in all_ways().iter().flat_map(|way| [(way, false), (way, true)]) {
+    for (way, blocks) in all_ways()
+        .iter()
+        .flat_map(|way| [(way, false), (way, true)])
+    {
         let (mut world, phone, romeo) = hall();
         let id = world.enables(phone, true, None).0.unwrap();
         world.leaves(phone);
         world.says(romeo, way);
-        world.arrives(&format!("<message from='nurse@far.lit' to='{JULIET}'><body>Madam!</body></message>"));
+        world.arrives(&format!(
+            "<message from='nurse@far.lit' to='{JULIET}'><body>Madam!</body></message>"
+        ));
         let desk = world.bind("juliet@capulet.lit/desk");
-        asks(&mut world, desk, "block", &[if blocks { ROMEO } else { "paris@montague.lit" }]);
+        asks(
+            &mut world,
+            desk,
+            "block",
+            &[if blocks { ROMEO } else { "paris@montague.lit" }],
+        );
         let phone = world.resumes(JULIET, &id, 0);
         let heard = world.hears_xml(phone);
         assert_eq!(heard.concat().contains(MARK), !blocks, "{way}");
         assert!(heard.concat().contains("Madam!"));
         world.acks(phone, u32::try_from(heard.len()).unwrap());
-        let client = world.session(JULIET).unwrap().resource_named("balcony").unwrap();
-        assert!(client.managed.as_ref().unwrap().queue.is_empty(), "both sides count the same stanzas");
+        let client = world
+            .session(JULIET)
+            .unwrap()
+            .resource_named("balcony")
+            .unwrap();
+        assert!(
+            client.managed.as_ref().unwrap().queue.is_empty(),
+            "both sides count the same stanzas"
+        );
     }
 }
 
@@ -121,7 +168,12 @@ fn no_stored_or_rerouted_message_is_delivered() {
             world.leaves(phone);
             world.says(romeo, &way);
             let desk = world.bind("juliet@capulet.lit/desk");
-            asks(&mut world, desk, "block", &[if blocks { ROMEO } else { "paris@montague.lit" }]);
+            asks(
+                &mut world,
+                desk,
+                "block",
+                &[if blocks { ROMEO } else { "paris@montague.lit" }],
+            );
             world.says(desk, "<presence/>");
             world.wait(700);
             assert_eq!(is_reached(&mut world, desk), !blocks, "{way}");
@@ -133,10 +185,15 @@ fn no_stored_or_rerouted_message_is_delivered() {
 #[test]
 fn held_presence_and_waiting_requests_are_not_delivered() {
     let (mut world, phone, romeo) = verona();
-    world.arrives(&format!("<presence from='{MARK}@montague.lit' to='{JULIET}' type='subscribe'/>"));
+    world.arrives(&format!(
+        "<presence from='{MARK}@montague.lit' to='{JULIET}' type='subscribe'/>"
+    ));
     assert!(is_reached(&mut world, phone));
     world.handle_sm_event(phone, SmEvent::Active(false));
-    world.says(romeo, &format!("<presence><status>{MARK}</status></presence>"));
+    world.says(
+        romeo,
+        &format!("<presence><status>{MARK}</status></presence>"),
+    );
     let desk = world.bind("juliet@capulet.lit/desk");
     asks(&mut world, desk, "block", &["montague.lit"]);
     world.handle_sm_event(phone, SmEvent::Active(true));
@@ -148,11 +205,23 @@ fn held_presence_and_waiting_requests_are_not_delivered() {
 #[test]
 fn no_way_through_a_room_of_another_server_reaches_the_user_or_causes_an_error() {
     let to = format!("to='{JULIET}/balcony' id='{MARK}'");
-    let forwarded = format!("<forwarded xmlns='{}'><message from='{FAR}/Paris'/></forwarded>", ns::FORWARD);
+    let forwarded = format!(
+        "<forwarded xmlns='{}'><message from='{FAR}/Paris'/></forwarded>",
+        ns::FORWARD
+    );
     for way in [
-        format!("<message from='{FAR}' {to}>{}</message>", user_x(&format!("<invite from='{ROMEO}/a'/>"))),
-        format!("<message from='{FAR}' {to}>{}</message>", user_x(&format!("<decline from='{ROMEO}'/>"))),
-        format!("<message from='{FAR}' {to}>{}</message>", user_x(&format!("<invite from='{FAR}/Romeo'/>"))),
+        format!(
+            "<message from='{FAR}' {to}>{}</message>",
+            user_x(&format!("<invite from='{ROMEO}/a'/>"))
+        ),
+        format!(
+            "<message from='{FAR}' {to}>{}</message>",
+            user_x(&format!("<decline from='{ROMEO}'/>"))
+        ),
+        format!(
+            "<message from='{FAR}' {to}>{}</message>",
+            user_x(&format!("<invite from='{FAR}/Romeo'/>"))
+        ),
         format!(
             "<message from='{FAR}' {to}><mentions xmlns='{}'>{}</mentions></message>",
             ns::MENTIONS,
@@ -167,13 +236,23 @@ fn no_way_through_a_room_of_another_server_reaches_the_user_or_causes_an_error()
         ),
     ] {
         let (mut world, juliet, _) = verona();
-        asks(&mut world, juliet, "block", &[ROMEO, &format!("{FAR}/Paris")]);
+        asks(
+            &mut world,
+            juliet,
+            "block",
+            &[ROMEO, &format!("{FAR}/Paris")],
+        );
         join(&mut world, juliet, &format!("{FAR}/Juliet"));
         let item = user_x(&format!("<item jid='{ROMEO}/orchard'/>"));
-        world.arrives(&format!("<presence from='{FAR}/Romeo' to='{JULIET}/balcony'>{item}</presence>"));
+        world.arrives(&format!(
+            "<presence from='{FAR}/Romeo' to='{JULIET}/balcony'>{item}</presence>"
+        ));
         world.outside.clear();
         world.arrives(&way);
-        assert!(!is_reached(&mut world, juliet) && world.outside.is_empty(), "{way}");
+        assert!(
+            !is_reached(&mut world, juliet) && world.outside.is_empty(),
+            "{way}"
+        );
         asks(&mut world, juliet, "unblock", &[]);
         world.arrives(&way);
         assert!(is_reached(&mut world, juliet), "{way}");
@@ -197,22 +276,34 @@ fn a_block_stops_new_private_messages_of_an_anonymous_occupant_and_leaves_no_tra
         assert!(world.hears(juliet).is_empty());
         // A message that waits must stay, or Romeo could try one address after another.
         let romeo = world.resumes(ROMEO, &id, 0);
-        assert_eq!(world.hears_xml(romeo).concat().matches("Hist!").count(), usize::from(!blocks_first));
-        world.says(desk, &format!("<iq type='set' id='q'><query xmlns='{}'/></iq>", ns::MAM));
+        assert_eq!(
+            world.hears_xml(romeo).concat().matches("Hist!").count(),
+            usize::from(!blocks_first)
+        );
+        world.says(
+            desk,
+            &format!("<iq type='set' id='q'><query xmlns='{}'/></iq>", ns::MAM),
+        );
         let archive = world.hears_xml(desk).concat();
-        assert!(archive.contains("Hist!") != blocks_first && !archive.contains(ns::AUTHOR), "{archive}");
+        assert!(
+            archive.contains("Hist!") != blocks_first && !archive.contains(ns::AUTHOR),
+            "{archive}"
+        );
     }
 }
 
 #[test]
 fn a_mention_by_a_blocked_user_is_forwarded_only_if_the_room_hides_its_author() {
-    for (whois, blocked, passes) in
-        [("anyone", JULIET, false), ("anyone", "paris@far.lit", true), ("moderators", JULIET, true)]
-    {
+    for (whois, blocked, passes) in [
+        ("anyone", JULIET, false),
+        ("anyone", "paris@far.lit", true),
+        ("moderators", JULIET, true),
+    ] {
         let (mut world, juliet, romeo) = verona();
         join(&mut world, juliet, &format!("{HALL}/Juliet"));
-        let field =
-            |name, value| format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>");
+        let field = |name, value| {
+            format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>")
+        };
         let form = format!(
             "<x xmlns='{}' type='submit'>{}{}</x>",
             ns::DATA,
@@ -225,14 +316,21 @@ fn a_mention_by_a_blocked_user_is_forwarded_only_if_the_room_hides_its_author() 
         for (ns, content) in [(ns::MUC_OWNER, form), (ns::MUC_ADMIN, member)] {
             world.says(
                 admin,
-                &format!("<iq to='{HALL}' type='set' id='c'><query xmlns='{ns}'>{content}</query></iq>"),
+                &format!(
+                    "<iq to='{HALL}' type='set' id='c'><query xmlns='{ns}'>{content}</query></iq>"
+                ),
             );
         }
         asks(&mut world, romeo, "block", &[blocked]);
-        let mention = format!("<reference xmlns='{}' type='mention' uri='xmpp:{ROMEO}'/>", ns::REFERENCE);
+        let mention = format!(
+            "<reference xmlns='{}' type='mention' uri='xmpp:{ROMEO}'/>",
+            ns::REFERENCE
+        );
         world.says(
             juliet,
-            &format!("<message to='{HALL}' type='groupchat'><body>{MARK}</body>{mention}</message>"),
+            &format!(
+                "<message to='{HALL}' type='groupchat'><body>{MARK}</body>{mention}</message>"
+            ),
         );
         let heard = world.hears_xml(romeo).concat();
         assert_eq!(
@@ -247,17 +345,37 @@ fn a_mention_by_a_blocked_user_is_forwarded_only_if_the_room_hides_its_author() 
 fn a_blocked_resource_of_a_contact_sees_no_later_presence() {
     let (mut world, juliet, orchard) = verona();
     let garden = world.enter(&format!("{ROMEO}/garden"));
-    asks(&mut world, juliet, "block", &[&format!("{ROMEO}/orchard"), "paris@far.lit/street"]);
+    asks(
+        &mut world,
+        juliet,
+        "block",
+        &[&format!("{ROMEO}/orchard"), "paris@far.lit/street"],
+    );
     for to in [String::new(), format!("to='{ROMEO}'")] {
-        world.says(juliet, &format!("<presence {to}><status>{MARK}</status></presence>"));
+        world.says(
+            juliet,
+            &format!("<presence {to}><status>{MARK}</status></presence>"),
+        );
         let heard = world.hears_xml(garden).concat();
-        assert!(heard.contains(MARK) && !heard.contains(ns::HIDDEN), "{heard}");
+        assert!(
+            heard.contains(MARK) && !heard.contains(ns::HIDDEN),
+            "{heard}"
+        );
         assert!(!world.hears_xml(orchard).concat().contains(MARK));
     }
     world.says(juliet, "<presence to='paris@far.lit'/>");
-    let sent: Vec<_> =
-        world.outside.iter().map(|it| (it.kind.type_name(), it.to.as_ref().unwrap().as_str())).collect();
-    assert_eq!(sent, [(None, "paris@far.lit"), (Some("unavailable"), "paris@far.lit/street")]);
+    let sent: Vec<_> = world
+        .outside
+        .iter()
+        .map(|it| (it.kind.type_name(), it.to.as_ref().unwrap().as_str()))
+        .collect();
+    assert_eq!(
+        sent,
+        [
+            (None, "paris@far.lit"),
+            (Some("unavailable"), "paris@far.lit/street")
+        ]
+    );
 }
 
 #[test]
@@ -272,14 +390,25 @@ fn a_blocked_contact_gets_no_answer_from_the_account_and_no_invitation() {
         ("vCard", ns::VCARD),
         ("pubsub", ns::PUBSUB),
     ] {
-        world.says(romeo, &format!("<iq to='{JULIET}' type='get' id='1'><{name} xmlns='{ns}'/></iq>"));
-        assert!(world.hears_xml(romeo)[0].contains("<service-unavailable"), "{ns}");
+        world.says(
+            romeo,
+            &format!("<iq to='{JULIET}' type='get' id='1'><{name} xmlns='{ns}'/></iq>"),
+        );
+        assert!(
+            world.hears_xml(romeo)[0].contains("<service-unavailable"),
+            "{ns}"
+        );
     }
     world.says(
         juliet,
-        &format!("<message to='{HALL}'>{}</message>", user_x(&format!("<invite to='{ROMEO}'/>"))),
+        &format!(
+            "<message to='{HALL}'>{}</message>",
+            user_x(&format!("<invite to='{ROMEO}'/>"))
+        ),
     );
-    assert!(world.hears_xml(juliet)[0].contains(ns::BLOCKING_ERRORS) && world.hears(romeo).is_empty());
+    assert!(
+        world.hears_xml(juliet)[0].contains(ns::BLOCKING_ERRORS) && world.hears(romeo).is_empty()
+    );
 }
 
 #[test]
@@ -304,8 +433,16 @@ fn unblocking_restores_presence_in_both_directions() {
         world.says(romeo, "<presence><status>banished</status></presence>");
         world.hears(romeo);
         let heard = asks(&mut world, juliet, "unblock", unblocked).concat();
-        assert_eq!(heard.matches("banished").count(), usize::from(is_restored), "{blocked:?}");
-        assert_eq!(world.hears(romeo).len(), usize::from(is_restored), "{blocked:?}");
+        assert_eq!(
+            heard.matches("banished").count(),
+            usize::from(is_restored),
+            "{blocked:?}"
+        );
+        assert_eq!(
+            world.hears(romeo).len(),
+            usize::from(is_restored),
+            "{blocked:?}"
+        );
     }
 }
 
@@ -317,7 +454,10 @@ fn unblocking_a_domain_restores_the_presence_of_many_contacts() {
     world.account(JULIET);
     for number in 0..=PROBES_MAX {
         let (roster, item) = (ROSTER.key(JULIET), br#"{"to":true}"#.to_vec());
-        world.store.write(&[Write::SetField(roster, format!("{number}@far.lit"), item)]).unwrap();
+        world
+            .store
+            .write(&[Write::SetField(roster, format!("{number}@far.lit"), item)])
+            .unwrap();
     }
     let juliet = world.bind("juliet@capulet.lit/balcony");
     asks(&mut world, juliet, "block", &["far.lit"]);
@@ -333,13 +473,22 @@ fn a_block_applies_to_an_occupant_who_is_in_a_remote_room_already() {
     let (mut world, juliet, _) = verona();
     join(&mut world, juliet, &format!("{FAR}/Juliet"));
     let to = world.session(JULIET).unwrap().resources[0].jid.to_string();
-    let item = user_x(&format!("<item affiliation='none' role='participant' jid='{ROMEO}/orchard'/>"));
-    world.arrives(&format!("<presence from='{FAR}/R' to='{to}'>{item}</presence>"));
-    let private =
-        format!("<message from='{FAR}/R' to='{to}' type='chat'><body>{MARK}</body>{}</message>", user_x(""));
+    let item = user_x(&format!(
+        "<item affiliation='none' role='participant' jid='{ROMEO}/orchard'/>"
+    ));
+    world.arrives(&format!(
+        "<presence from='{FAR}/R' to='{to}'>{item}</presence>"
+    ));
+    let private = format!(
+        "<message from='{FAR}/R' to='{to}' type='chat'><body>{MARK}</body>{}</message>",
+        user_x("")
+    );
     world.arrives(&private);
     assert!(is_reached(&mut world, juliet));
-    let block = format!("<block xmlns='{}'><item jid='{ROMEO}'/></block>", ns::BLOCKING);
+    let block = format!(
+        "<block xmlns='{}'><item jid='{ROMEO}'/></block>",
+        ns::BLOCKING
+    );
     world.says(juliet, &format!("<iq type='set' id='b'>{block}</iq>"));
     world.arrives(&private);
     assert!(!is_reached(&mut world, juliet));
@@ -349,12 +498,17 @@ fn a_block_applies_to_an_occupant_who_is_in_a_remote_room_already() {
 fn no_request_and_no_item_of_a_blocked_user_arrives_through_a_node() {
     let subscribe = |jid: &str| format!("<subscribe node='{MARK}' jid='{jid}'/>");
     let publish = format!("<publish node='{MARK}'><item><a xmlns='urn:a'/></item></publish>");
-    let field =
-        |name: &str, value: &str| format!("<field var='pubsub#{name}'><value>{value}</value></field>");
+    let field = |name: &str, value: &str| {
+        format!("<field var='pubsub#{name}'><value>{value}</value></field>")
+    };
     let open = field("access_model", "open") + &field("publish_model", "open");
     for (fields, way, is_anonymous) in [
         (field("access_model", "authorize"), subscribe(ROMEO), false),
-        (open.clone() + &field("notify_sub", "1"), subscribe(ROMEO), false),
+        (
+            open.clone() + &field("notify_sub", "1"),
+            subscribe(ROMEO),
+            false,
+        ),
         (open.clone(), publish.clone(), false),
         (open + &field("itemreply", "owner"), publish, true),
     ] {
@@ -367,18 +521,30 @@ fn no_request_and_no_item_of_a_blocked_user_arrives_through_a_node() {
                 )
             };
             let form = format!("<x xmlns='{}' type='submit'>{fields}</x>", ns::DATA);
-            world.says(juliet, &iq(&format!("<create node='{MARK}'/><configure>{form}</configure>")));
+            world.says(
+                juliet,
+                &iq(&format!(
+                    "<create node='{MARK}'/><configure>{form}</configure>"
+                )),
+            );
             world.says(juliet, &iq(&subscribe(JULIET)));
             asks(&mut world, juliet, "block", &[blocked]);
             world.says(romeo, &iq(&way));
-            assert_eq!(is_reached(&mut world, juliet), is_anonymous || blocked != ROMEO, "{fields}");
+            assert_eq!(
+                is_reached(&mut world, juliet),
+                is_anonymous || blocked != ROMEO,
+                "{fields}"
+            );
         }
     }
 }
 
 #[test]
 fn an_anonymous_inviter_is_checked_only_on_arrival() {
-    let invitation = format!("<message to='{HALL}'>{}</message>", user_x(&format!("<invite to='{ROMEO}'/>")));
+    let invitation = format!(
+        "<message to='{HALL}'>{}</message>",
+        user_x(&format!("<invite to='{ROMEO}'/>"))
+    );
     let (mut world, juliet, romeo) = hall();
     world.closes(romeo);
     world.says(juliet, &invitation);
@@ -386,5 +552,8 @@ fn an_anonymous_inviter_is_checked_only_on_arrival() {
     asks(&mut world, desk, "block", &[JULIET]);
     world.says(juliet, &invitation);
     world.says(desk, "<presence/>");
-    assert_eq!(world.hears_xml(desk).concat().matches("<invite ").count(), 1);
+    assert_eq!(
+        world.hears_xml(desk).concat().matches("<invite ").count(),
+        1
+    );
 }

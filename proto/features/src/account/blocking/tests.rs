@@ -8,9 +8,10 @@ const LIST: &str = "<iq id='l' type='get'><blocklist xmlns='urn:xmpp:blocking'/>
 /// Romeo and Juliet see each other.
 pub(super) fn verona() -> (World, Client, Client) {
     let mut world = crate::testing::new_world();
-    for (user, contact) in
-        [("juliet@capulet.lit", "romeo@montague.lit"), ("romeo@montague.lit", "juliet@capulet.lit")]
-    {
+    for (user, contact) in [
+        ("juliet@capulet.lit", "romeo@montague.lit"),
+        ("romeo@montague.lit", "juliet@capulet.lit"),
+    ] {
         world.account(user);
         let item = br#"{"to":true,"from":true}"#.to_vec();
         world.store.set_field(&ROSTER, user, contact, item);
@@ -22,7 +23,10 @@ pub(super) fn verona() -> (World, Client, Client) {
 }
 
 pub(super) fn asks(world: &mut World, client: Client, name: &str, jids: &[&str]) -> Vec<String> {
-    let items: String = jids.iter().map(|jid| format!("<item jid='{jid}'/>")).collect();
+    let items: String = jids
+        .iter()
+        .map(|jid| format!("<item jid='{jid}'/>"))
+        .collect();
     world.says(
         client,
         &format!("<iq id='b' type='set'><{name} xmlns='urn:xmpp:blocking'>{items}</{name}></iq>"),
@@ -33,19 +37,31 @@ pub(super) fn asks(world: &mut World, client: Client, name: &str, jids: &[&str])
 #[test]
 fn a_blocked_contact_sees_the_user_leave_and_hears_nothing() {
     let (mut world, juliet, romeo) = verona();
-    assert!(asks(&mut world, juliet, "block", &["romeo@montague.lit"])[0].contains("type='result'"));
+    assert!(
+        asks(&mut world, juliet, "block", &["romeo@montague.lit"])[0].contains("type='result'")
+    );
     let heard = world.hears_xml(romeo);
-    assert!(heard.len() == 1 && heard[0].contains("type='unavailable'"), "{heard:?}");
+    assert!(
+        heard.len() == 1 && heard[0].contains("type='unavailable'"),
+        "{heard:?}"
+    );
 
-    world.says(romeo, "<message id='m' to='juliet@capulet.lit' type='chat'><body>Juliet?</body></message>");
+    world.says(
+        romeo,
+        "<message id='m' to='juliet@capulet.lit' type='chat'><body>Juliet?</body></message>",
+    );
     assert!(world.hears_xml(romeo)[0].contains("<service-unavailable"));
-    let secret = "<encrypted xmlns='eu.siacs.conversations.axolotl'><payload>x</payload></encrypted>";
+    let secret =
+        "<encrypted xmlns='eu.siacs.conversations.axolotl'><payload>x</payload></encrypted>";
     world.says(
         romeo,
         &format!("<message id='s' to='juliet@capulet.lit' type='chat'>{secret}<body>OMEMO</body></message>"),
     );
     let error = &world.hears_xml(romeo)[0];
-    assert!(error.contains("id='s'") && error.contains("OMEMO") && !error.contains("<encrypted"), "{error}");
+    assert!(
+        error.contains("id='s'") && error.contains("OMEMO") && !error.contains("<encrypted"),
+        "{error}"
+    );
     world.says(romeo, "<presence to='juliet@capulet.lit' type='probe'/>");
     world.says(romeo, "<presence to='juliet@capulet.lit/balcony'/>");
     assert!(world.hears(romeo).is_empty(), "presence is not answered");
@@ -54,9 +70,15 @@ fn a_blocked_contact_sees_the_user_leave_and_hears_nothing() {
     world.says(juliet, "<presence><show>away</show></presence>");
     assert!(world.hears(romeo).is_empty(), "presence is withheld");
     world.hears(juliet);
-    world.says(juliet, "<message id='m' to='romeo@montague.lit'><body>Romeo?</body></message>");
+    world.says(
+        juliet,
+        "<message id='m' to='romeo@montague.lit'><body>Romeo?</body></message>",
+    );
     let error = &world.hears_xml(juliet)[0];
-    assert!(error.contains("<not-acceptable") && error.contains("urn:xmpp:blocking:errors"), "{error}");
+    assert!(
+        error.contains("<not-acceptable") && error.contains("urn:xmpp:blocking:errors"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -69,7 +91,10 @@ fn an_unblocked_contact_sees_the_user_again() {
         let heard = world.hears_xml(romeo);
         assert!(heard.len() == 1 && !heard[0].contains("type="), "{heard:?}");
     }
-    world.says(romeo, "<message id='m' to='juliet@capulet.lit' type='chat'><body>Juliet?</body></message>");
+    world.says(
+        romeo,
+        "<message id='m' to='juliet@capulet.lit' type='chat'><body>Juliet?</body></message>",
+    );
     assert_eq!(world.hears(juliet).len(), 1);
 }
 
@@ -80,9 +105,16 @@ fn clients_that_asked_for_the_list_are_told_of_changes() {
     world.hears(juliet);
     world.says(phone, LIST);
     assert!(world.hears_xml(phone)[0].contains("<blocklist xmlns='urn:xmpp:blocking'/>"));
-    assert_eq!(asks(&mut world, juliet, "block", &["paris@capulet.lit"]).len(), 1, "no push without asking");
+    assert_eq!(
+        asks(&mut world, juliet, "block", &["paris@capulet.lit"]).len(),
+        1,
+        "no push without asking"
+    );
     let pushes = world.hears_xml(phone);
-    assert!(pushes.len() == 1 && pushes[0].contains("<item jid='paris@capulet.lit'/>"), "{pushes:?}");
+    assert!(
+        pushes.len() == 1 && pushes[0].contains("<item jid='paris@capulet.lit'/>"),
+        "{pushes:?}"
+    );
 }
 
 #[test]
@@ -90,7 +122,10 @@ fn the_list_outlives_the_session_and_is_stored_before_the_answer() {
     let (mut world, juliet, _) = verona();
     asks(&mut world, juliet, "block", &["paris@capulet.lit"]);
     world.closes(juliet);
-    assert!(world.session("juliet@capulet.lit").is_none(), "it was put away");
+    assert!(
+        world.session("juliet@capulet.lit").is_none(),
+        "it was put away"
+    );
     let juliet = world.enter("juliet@capulet.lit/balcony");
     world.says(juliet, LIST);
     assert!(world.hears_xml(juliet)[0].contains("<item jid='paris@capulet.lit'/>"));
@@ -99,17 +134,31 @@ fn the_list_outlives_the_session_and_is_stored_before_the_answer() {
     assert!(answer[0].contains("type='error'"), "{answer:?}");
     world.store.is_unavailable = false;
     world.says(juliet, LIST);
-    assert!(!world.hears_xml(juliet)[0].contains("tybalt"), "it was taken back");
+    assert!(
+        !world.hears_xml(juliet)[0].contains("tybalt"),
+        "it was taken back"
+    );
 }
 
 #[test]
 fn a_stored_list_can_have_the_address_of_another_network() {
     let (mut world, juliet, _) = verona();
-    asks(&mut world, juliet, "block", &["☃@irc.lit", "group@irc.lit/ joker"]);
+    asks(
+        &mut world,
+        juliet,
+        "block",
+        &["☃@irc.lit", "group@irc.lit/ joker"],
+    );
     world.lose_silently(&|_| true);
     let juliet = world.enter("juliet@capulet.lit/chamber");
-    for (from, count) in [("☃@irc.lit/a", 0), ("group@irc.lit/ joker", 0), ("♚@irc.lit", 1)] {
-        world.arrives(&format!("<message from='{from}' to='juliet@capulet.lit'><body>Hi</body></message>"));
+    for (from, count) in [
+        ("☃@irc.lit/a", 0),
+        ("group@irc.lit/ joker", 0),
+        ("♚@irc.lit", 1),
+    ] {
+        world.arrives(&format!(
+            "<message from='{from}' to='juliet@capulet.lit'><body>Hi</body></message>"
+        ));
         assert_eq!(world.hears(juliet).len(), count, "{from}");
     }
 }
@@ -136,7 +185,9 @@ fn requests_without_sense_are_refused_and_own_devices_are_never_blocked() {
     let (mut world, juliet, romeo) = verona();
     assert!(asks(&mut world, juliet, "block", &[])[0].contains("<bad-request"));
     assert!(asks(&mut world, juliet, "block", &["a@b@c"])[0].contains("<jid-malformed"));
-    let many: Vec<_> = (0..=BLOCKED_MAX).map(|number| format!("a{number}@b")).collect();
+    let many: Vec<_> = (0..=BLOCKED_MAX)
+        .map(|number| format!("a{number}@b"))
+        .collect();
     let many: Vec<_> = many.iter().map(String::as_str).collect();
     assert!(asks(&mut world, juliet, "block", &many)[0].contains("<resource-constraint"));
     world.says(
@@ -145,7 +196,10 @@ fn requests_without_sense_are_refused_and_own_devices_are_never_blocked() {
     );
     assert!(world.hears_xml(romeo)[0].contains("<forbidden"));
     asks(&mut world, juliet, "block", &["capulet.lit"]);
-    world.says(juliet, "<message to='juliet@capulet.lit/balcony'><body>note</body></message>");
+    world.says(
+        juliet,
+        "<message to='juliet@capulet.lit/balcony'><body>note</body></message>",
+    );
     assert_eq!(world.hears(juliet).len(), 1);
 }
 
@@ -154,6 +208,10 @@ fn requests_without_sense_are_refused_and_own_devices_are_never_blocked() {
 fn a_list_of_very_long_addresses_stays_small() {
     let (mut world, juliet, _) = verona();
     let long = |number: usize| format!("{number:0>1000}@{}.lit", "a".repeat(60));
-    let blocks = |number: &usize| asks(&mut world, juliet, "block", &[&long(*number)])[0].contains("result");
-    assert_eq!((0..200).filter(blocks).count(), BLOCKED_BYTES_MAX / long(0).len());
+    let blocks =
+        |number: &usize| asks(&mut world, juliet, "block", &[&long(*number)])[0].contains("result");
+    assert_eq!(
+        (0..200).filter(blocks).count(),
+        BLOCKED_BYTES_MAX / long(0).len()
+    );
 }

@@ -29,12 +29,20 @@ impl State for GrantedRooms {
 }
 
 fn handled(cx: &Cx<'_, '_>) -> GrantedRooms {
-    cx.session.features.get::<GrantedRooms>().cloned().unwrap_or_default()
+    cx.session
+        .features
+        .get::<GrantedRooms>()
+        .cloned()
+        .unwrap_or_default()
 }
 
 /// Brings the bookmarks up to date. After a failure the next login tries again.
 pub(super) fn follow_groups(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
-    if handled(cx).0.keys().eq(&cx.step.options.groups.rooms_of(&cx.session.address)) {
+    if handled(cx)
+        .0
+        .keys()
+        .eq(&cx.step.options.groups.rooms_of(&cx.session.address))
+    {
         return;
     }
     if node(cx.session, ns::BOOKMARKS).is_some() {
@@ -57,8 +65,14 @@ pub(super) fn follow_groups(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
 /// Gives the user name to the granted bookmarks without a nickname, because older clients do not enter a room without one.
 /// The items stay without it, so that newer clients use the user's display name.
 pub(super) fn with_nicknames(cx: &Cx<'_, '_>, mut storage: Element) -> Element {
-    let (granted, name) = (handled(cx), cx.session.address.node().map_or("", |name| name.as_str()));
-    for bookmark in storage.children_mut().filter(|it| !it.has_child("nick", ns::STORAGE_BOOKMARKS)) {
+    let (granted, name) = (
+        handled(cx),
+        cx.session.address.node().map_or("", |name| name.as_str()),
+    );
+    for bookmark in storage
+        .children_mut()
+        .filter(|it| !it.has_child("nick", ns::STORAGE_BOOKMARKS))
+    {
         if room_of(bookmark).is_some_and(|room| granted.0.get(&room.into_bare()) == Some(&true)) {
             bookmark.append_child(el("nick", ns::STORAGE_BOOKMARKS).text_of(name));
         }
@@ -70,17 +84,30 @@ fn update(cx: &mut Cx<'_, '_>) {
     let (before, mut after) = (handled(cx), GrantedRooms::default());
     let items: BTreeMap<Jid, &str> = rooms(cx).collect();
     let config = Config::default().for_node(ns::BOOKMARKS);
-    let mut edit = Edit { node: ns::BOOKMARKS.to_owned(), config, ..Edit::default() };
+    let mut edit = Edit {
+        node: ns::BOOKMARKS.to_owned(),
+        config,
+        ..Edit::default()
+    };
     for room in cx.step.options.groups.rooms_of(&cx.session.address) {
         let is_new = !before.0.contains_key(&room) && !items.contains_key::<Jid>(&room);
         if is_new {
-            edit.published
-                .push((room.to_string(), Some(el("conference", ns::BOOKMARKS).with("autojoin", "true"))));
+            edit.published.push((
+                room.to_string(),
+                Some(el("conference", ns::BOOKMARKS).with("autojoin", "true")),
+            ));
         }
-        after.0.insert(room.clone(), is_new || before.0.get(&room) == Some(&true));
+        after
+            .0
+            .insert(room.clone(), is_new || before.0.get(&room) == Some(&true));
     }
-    let ended = before.0.iter().filter(|(room, is_added)| **is_added && !after.0.contains_key(*room));
-    edit.retracted = ended.filter_map(|(room, _)| Some((*items.get::<Jid>(room)?).to_owned())).collect();
+    let ended = before
+        .0
+        .iter()
+        .filter(|(room, is_added)| **is_added && !after.0.contains_key(*room));
+    edit.retracted = ended
+        .filter_map(|(room, _)| Some((*items.get::<Jid>(room)?).to_owned()))
+        .collect();
     if after != before {
         cx.persist::<GrantedRooms>(&after);
     }

@@ -33,7 +33,16 @@ enum Role {
 
 use Role::{Blocked, Contact, Friend, Member, Occupant, OtherServer, Owner, Stranger};
 
-const ROLES: [Role; 8] = [Owner, Friend, Contact, Member, Stranger, Occupant, OtherServer, Blocked];
+const ROLES: [Role; 8] = [
+    Owner,
+    Friend,
+    Contact,
+    Member,
+    Stranger,
+    Occupant,
+    OtherServer,
+    Blocked,
+];
 
 impl Role {
     /// Whether XEP-0060 §4.5 lets this reader see a node with this access model.
@@ -69,33 +78,72 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let mut world = crate::testing::new_world();
-        world.options.federation = Federation::new(Rules { dns: true, ..Rules::default() });
-        world.options.domains.update("capulet.lit", |domain| domain.search = true);
+        world.options.federation = Federation::new(Rules {
+            dns: true,
+            ..Rules::default()
+        });
+        world
+            .options
+            .domains
+            .update("capulet.lit", |domain| domain.search = true);
         let connect = |role: Role| match role {
-            OtherServer => {
-                world.connect_server("far.example", Direction::Bidirectional("capulet.lit".into()))
-            }
+            OtherServer => world.connect_server(
+                "far.example",
+                Direction::Bidirectional("capulet.lit".into()),
+            ),
             _ => world.enter(&format!("{}/{role:?}", role.account())),
         };
-        let mut it = Self { clients: ROLES.map(connect).into(), world };
-        for (role, group) in [(Friend, "Friends"), (Contact, "House"), (Blocked, "Friends")] {
+        let mut it = Self {
+            clients: ROLES.map(connect).into(),
+            world,
+        };
+        for (role, group) in [
+            (Friend, "Friends"),
+            (Contact, "House"),
+            (Blocked, "Friends"),
+        ] {
             let account = role.account();
             it.says(role, &format!("<presence type='subscribe' to='{JULIET}'/>"));
-            it.says(Owner, &format!("<presence type='subscribed' to='{account}'/>"));
+            it.says(
+                Owner,
+                &format!("<presence type='subscribed' to='{account}'/>"),
+            );
             let item = format!("<item jid='{account}'><group>{group}</group></item>");
             it.set(&format!("<query xmlns='{}'>{item}</query>", ns::ROSTER));
         }
-        it.set(&format!("<block xmlns='{}'><item jid='{}'/></block>", ns::BLOCKING, Blocked.account()));
+        it.set(&format!(
+            "<block xmlns='{}'><item jid='{}'/></block>",
+            ns::BLOCKING,
+            Blocked.account()
+        ));
         // Some clients keep rooms in the roster. That must give occupants no rights.
         it.set(&format!(
             "<query xmlns='{}'><item jid='{HALL}'><group>Friends</group></item></query>",
             ns::ROSTER
         ));
-        it.says(Occupant, &format!("<presence to='{HALL}/Romeo'><x xmlns='{}'/></presence>", ns::MUC));
-        let open =
-            format!("<query xmlns='{}'><x xmlns='{}' type='submit'/></query>", ns::MUC_OWNER, ns::DATA);
-        it.says(Occupant, &format!("<iq type='set' id='o' to='{HALL}'>{open}</iq>"));
-        it.says(Owner, &format!("<presence to='{HALL}/Juliet'><x xmlns='{}'/></presence>", ns::MUC));
+        it.says(
+            Occupant,
+            &format!(
+                "<presence to='{HALL}/Romeo'><x xmlns='{}'/></presence>",
+                ns::MUC
+            ),
+        );
+        let open = format!(
+            "<query xmlns='{}'><x xmlns='{}' type='submit'/></query>",
+            ns::MUC_OWNER,
+            ns::DATA
+        );
+        it.says(
+            Occupant,
+            &format!("<iq type='set' id='o' to='{HALL}'>{open}</iq>"),
+        );
+        it.says(
+            Owner,
+            &format!(
+                "<presence to='{HALL}/Juliet'><x xmlns='{}'/></presence>",
+                ns::MUC
+            ),
+        );
         it.forget();
         it
     }
@@ -137,7 +185,10 @@ impl Fixture {
             _ => format!("to='{JULIET}'"),
         };
         self.hears(role);
-        self.says(role, &format!("<iq type='get' id='g' {address}>{payload}</iq>"));
+        self.says(
+            role,
+            &format!("<iq type='get' id='g' {address}>{payload}</iq>"),
+        );
         self.hears(role)
     }
 
@@ -151,27 +202,52 @@ impl Fixture {
         let ver = base64::engine::general_purpose::STANDARD.encode(hash);
         self.says(
             role,
-            &format!("<presence><c xmlns='{}' hash='sha-1' node='n' ver='{ver}'/></presence>", ns::CAPS),
+            &format!(
+                "<presence><c xmlns='{}' hash='sha-1' node='n' ver='{ver}'/></presence>",
+                ns::CAPS
+            ),
         );
         let heard = self.world.hears(self.client(role));
-        let text = heard.iter().map(|it| String::from_utf8(it.to_xml()).unwrap()).collect();
-        let Some(query) = heard.iter().find(|it| it.is_request()) else { return text };
-        let features: String = features.iter().map(|var| format!("<feature var='{var}'/>")).collect();
+        let text = heard
+            .iter()
+            .map(|it| String::from_utf8(it.to_xml()).unwrap())
+            .collect();
+        let Some(query) = heard.iter().find(|it| it.is_request()) else {
+            return text;
+        };
+        let features: String = features
+            .iter()
+            .map(|var| format!("<feature var='{var}'/>"))
+            .collect();
         let identity = "<identity category='client' type='pc'/>";
-        let info = format!("<query xmlns='{}' node='n#{ver}'>{identity}{features}</query>", ns::DISCO_INFO);
+        let info = format!(
+            "<query xmlns='{}' node='n#{ver}'>{identity}{features}</query>",
+            ns::DISCO_INFO
+        );
         let (id, to) = (query.id.as_deref().unwrap(), query.from.as_ref().unwrap());
-        self.says(role, &format!("<iq type='result' id='{id}' to='{to}'>{info}</iq>"));
+        self.says(
+            role,
+            &format!("<iq type='result' id='{id}' to='{to}'>{info}</iq>"),
+        );
         text
     }
 
     /// Juliet sets the access model of a node.
     fn configure(&mut self, node: &str, model: &str) {
-        self.set(&owner(&format!("<configure node='{node}'>{}</configure>", form(model))));
+        self.set(&owner(&format!(
+            "<configure node='{node}'>{}</configure>",
+            form(model)
+        )));
     }
 
     fn add_member(&mut self, node: &str) {
-        let member = format!("<affiliation jid='{}' affiliation='member'/>", Member.account());
-        self.set(&owner(&format!("<affiliations node='{node}'>{member}</affiliations>")));
+        let member = format!(
+            "<affiliation jid='{}' affiliation='member'/>",
+            Member.account()
+        );
+        self.set(&owner(&format!(
+            "<affiliations node='{node}'>{member}</affiliations>"
+        )));
     }
 
     /// Whether any stored value has this text.
@@ -214,7 +290,9 @@ fn publish(node: &str, id: &str, content: &str, model: Option<&str>) -> String {
 /// The requests that remove the only item of a node.
 fn removals(node: &str, id: &str) -> [String; 3] {
     [
-        pubsub(&format!("<retract node='{node}'><item id='{id}'/></retract>")),
+        pubsub(&format!(
+            "<retract node='{node}'><item id='{id}'/></retract>"
+        )),
         owner(&format!("<purge node='{node}'/>")),
         owner(&format!("<delete node='{node}'/>")),
     ]

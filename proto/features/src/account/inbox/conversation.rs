@@ -70,7 +70,10 @@ impl UpdateKind {
 
 /// The id that a message marks as read.
 pub(super) fn displayed_id(message: &Element) -> Option<&str> {
-    ["displayed", "acknowledged"].iter().find_map(|name| message.get_child(name, ns::MARKERS))?.attr("id")
+    ["displayed", "acknowledged"]
+        .iter()
+        .find_map(|name| message.get_child(name, ns::MARKERS))?
+        .attr("id")
 }
 
 /// One conversation of one user. All ids are those of the archive.
@@ -98,17 +101,25 @@ impl Conversation {
 
     /// An empty conversation with this read position.
     pub fn with_position(read: u64) -> Self {
-        Self { read, ..Self::default() }
+        Self {
+            read,
+            ..Self::default()
+        }
     }
 
     /// Applies an update to the conversation of `user`. Messages must come in the order of the archive.
     pub fn apply(&mut self, Update { id, author, kind }: Update, user: Hash) {
         // Apps show a correction without an original as a new message (XEP-0308 §4).
         let kind = match kind {
-            UpdateKind::Correction(name, _) if self.last == 0 && self.read == 0 => UpdateKind::Message(name),
+            UpdateKind::Correction(name, _) if self.last == 0 && self.read == 0 => {
+                UpdateKind::Message(name)
+            }
             kind => kind,
         };
-        let amended = |name| self.amendable.filter(|(by, names)| *by == author && names.contains(&name));
+        let amended = |name| {
+            self.amendable
+                .filter(|(by, names)| *by == author && names.contains(&name))
+        };
         match kind {
             UpdateKind::Message(name) => {
                 (self.last, self.shown, self.amendable) = (id, id, Some((author, [name; 2])));
@@ -129,13 +140,20 @@ impl Conversation {
                 if let Some((_, [first, _])) = amended(name) {
                     (self.shown, self.amendable, name) = (id, None, first);
                 }
-                if let Some(at) = self.unread.iter().rposition(|it| it.1 == name && author != user) {
+                if let Some(at) = self
+                    .unread
+                    .iter()
+                    .rposition(|it| it.1 == name && author != user)
+                {
                     self.unread.remove(at);
                 }
             }
             UpdateKind::Displayed(name) if author == user => {
-                let named =
-                    self.unread.iter().chain(&self.corrections).filter(|it| it.1 == name && it.0 <= id);
+                let named = self
+                    .unread
+                    .iter()
+                    .chain(&self.corrections)
+                    .filter(|it| it.1 == name && it.0 <= id);
                 self.read_through(named.map(|it| it.0).max().unwrap_or_default());
             }
             UpdateKind::Displayed(_) => {}

@@ -38,8 +38,14 @@ struct Summary {
 }
 
 pub(super) fn register(hooks: &mut Hooks) {
-    hooks.room_iq(IqType::Get, ns::CONVERSATIONS, "count", |cx, iq| count(cx, iq).into());
-    for point in [RoomHookPoint::Replaced, RoomHookPoint::Configured, RoomHookPoint::Destroying] {
+    hooks.room_iq(IqType::Get, ns::CONVERSATIONS, "count", |cx, iq| {
+        count(cx, iq).into()
+    });
+    for point in [
+        RoomHookPoint::Replaced,
+        RoomHookPoint::Configured,
+        RoomHookPoint::Destroying,
+    ] {
         hooks.on_room(point, |cx, _| {
             if let Some(summary) = cx.room.transient.existing::<Summary>() {
                 summary.valid_until = None;
@@ -73,10 +79,16 @@ impl Scan {
     fn start(requests: Vec<Stanza>, room: &mut Room, step: &mut Step<'_, Room>) {
         let (end, summary) = (room.newest_message_id(), room.transient.value::<Summary>());
         if summary.valid_until.is_none_or(|until| until <= step.now) {
-            *summary =
-                Summary { valid_until: Some(step.now.after_millis(CACHED_MILLIS)), ..Summary::default() };
+            *summary = Summary {
+                valid_until: Some(step.now.after_millis(CACHED_MILLIS)),
+                ..Summary::default()
+            };
         }
-        let scan = Self { requests, range: (summary.cursor, end), ..Self::default() };
+        let scan = Self {
+            requests,
+            range: (summary.cursor, end),
+            ..Self::default()
+        };
         summary.waiting = Arc::downgrade(&scan.waiting);
         scan.read_before(end + 1, room, step);
     }
@@ -87,12 +99,17 @@ impl Scan {
             return self.finish(Ok(()), room, step);
         }
         // The page includes the entry at the cursor, which ends the scan.
-        let page =
-            Page { after: cursor.checked_sub(1), before: Some(before), limit: UNREAD_MAX, newest: true };
+        let page = Page {
+            after: cursor.checked_sub(1),
+            before: Some(before),
+            limit: UNREAD_MAX,
+            newest: true,
+        };
         room.read_archive(page, step, move |room, entries, step| match entries {
             Ok(entries) => {
                 let new = entries.iter().rev().filter(|(id, _)| *id > cursor);
-                self.updates.extend(new.filter_map(|(id, xml)| update_of(room, *id, xml)));
+                self.updates
+                    .extend(new.filter_map(|(id, xml)| update_of(room, *id, xml)));
                 self.scanned += entries.len();
                 self.read_before(entries.first().map_or(0, |(id, _)| *id), room, step);
             }
@@ -104,7 +121,9 @@ impl Scan {
         if result.is_ok() {
             let summary = room.transient.value::<Summary>();
             summary.updates.splice(..0, self.updates);
-            summary.updates.truncate(needed(&summary.updates).unwrap_or(SCANNED_MAX));
+            summary
+                .updates
+                .truncate(needed(&summary.updates).unwrap_or(SCANNED_MAX));
             summary.cursor = self.range.1;
         }
         for iq in self.requests {
@@ -122,7 +141,10 @@ impl Scan {
 
 /// The number of updates that contain [`UNREAD_MAX`] messages, if there are so many.
 fn needed(updates: &[Update]) -> Option<usize> {
-    let mut messages = updates.iter().enumerate().filter(|(_, it)| matches!(it.kind, UpdateKind::Message(_)));
+    let mut messages = updates
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| matches!(it.kind, UpdateKind::Message(_)));
     messages.nth(UNREAD_MAX - 1).map(|(at, _)| at + 1)
 }
 
@@ -130,8 +152,13 @@ fn needed(updates: &[Update]) -> Option<usize> {
 fn update_of(room: &Room, id: u64, xml: &[u8]) -> Option<Update> {
     let element = codecs::element(&HISTORY, &room.address, id, xml)?;
     let kind = UpdateKind::of(&Stanza::from_element(&element).ok()?, &element)?;
-    let item = element.get_child("x", ns::MUC_USER).and_then(|x| x.get_child("item", ns::MUC_USER));
-    let author = hash(item.and_then(|item| item.attr("jid")?.split('/').next()).unwrap_or_default());
+    let item = element
+        .get_child("x", ns::MUC_USER)
+        .and_then(|x| x.get_child("item", ns::MUC_USER));
+    let author = hash(
+        item.and_then(|item| item.attr("jid")?.split('/').next())
+            .unwrap_or_default(),
+    );
     (!matches!(kind, UpdateKind::Retraction(_) | UpdateKind::Displayed(_))).then_some(Update {
         id,
         author,
@@ -140,8 +167,13 @@ fn update_of(room: &Room, id: u64, xml: &[u8]) -> Option<Update> {
 }
 
 fn answer(iq: Stanza, room: &mut Room, step: &mut Step<'_, Room>) {
-    let (Some(request), Some(from)) = (iq.child("count", ns::CONVERSATIONS), &iq.from) else { return };
-    let read = request.attr("read").and_then(|id| id.parse().ok()).unwrap_or_default();
+    let (Some(request), Some(from)) = (iq.child("count", ns::CONVERSATIONS), &iq.from) else {
+        return;
+    };
+    let read = request
+        .attr("read")
+        .and_then(|id| id.parse().ok())
+        .unwrap_or_default();
     let (mut conversation, user) = (Conversation::with_position(read), hash(from.as_bare_str()));
     room.transient
         .value::<Summary>()
@@ -162,18 +194,23 @@ fn answer(iq: Stanza, room: &mut Room, step: &mut Step<'_, Room>) {
             Ok(mut entries) => entries.pop(),
             Err(error) => return step.refuse(&iq, error),
         };
-        let result = entry.and_then(|(_, xml)| codecs::element(&HISTORY, &room.address, id, &xml)).map(
-            |mut message| {
+        let result = entry
+            .and_then(|(_, xml)| codecs::element(&HISTORY, &room.address, id, &xml))
+            .map(|mut message| {
                 room.redact(&iq, &mut message, step);
                 archive::result(room.address.as_str(), id, Some(message))
-            },
-        );
+            });
         send_count(iq.result(Some(&counted.children_of(result))), room, step);
     });
 }
 
 fn send_count(mut result: Stanza, room: &Room, step: &mut Step<'_, Room>) {
-    let inviter = result.to.as_ref().and_then(|to| room.inviter_of(&to.to_bare(), step));
-    inviter.iter().for_each(|inviter| author::add_inviter(&mut result, inviter));
+    let inviter = result
+        .to
+        .as_ref()
+        .and_then(|to| room.inviter_of(&to.to_bare(), step));
+    inviter
+        .iter()
+        .for_each(|inviter| author::add_inviter(&mut result, inviter));
     step.route(result);
 }

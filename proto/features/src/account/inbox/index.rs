@@ -69,9 +69,12 @@ impl Totals {
     /// Adds a conversation with this number of unread messages. With the sign -1, removes it.
     pub fn add(&mut self, unread: u64, sign: i64) {
         self.conversations = self.conversations.saturating_add_signed(sign);
-        self.unread_conversations =
-            self.unread_conversations.saturating_add_signed(sign * i64::from(unread > 0));
-        self.unread_messages = self.unread_messages.saturating_add_signed(sign * unread as i64);
+        self.unread_conversations = self
+            .unread_conversations
+            .saturating_add_signed(sign * i64::from(unread > 0));
+        self.unread_messages = self
+            .unread_messages
+            .saturating_add_signed(sign * unread as i64);
     }
 }
 
@@ -103,13 +106,28 @@ pub(super) fn split_key(key: &str) -> Option<(u64, &str)> {
 
 /// The writes that accompany the erasure of an account's archive.
 pub fn erasure_writes(account: &BareJid) -> [Write; 3] {
-    [TOTALS.clear(account), CHATS.clear(account), ORDER.clear(account)]
+    [
+        TOTALS.clear(account),
+        CHATS.clear(account),
+        ORDER.clear(account),
+    ]
 }
 
 /// The write that gives the next refresh an update by the user.
 pub(super) fn pending_write(account: &BareJid, peer: Jid, id: u64, kind: UpdateKind) -> Write {
     let name = format!("{id} {kind:?} {peer}");
-    PENDING.set(account, &name, &(peer, Update { id, author: hash(account.as_str()), kind }))
+    PENDING.set(
+        account,
+        &name,
+        &(
+            peer,
+            Update {
+                id,
+                author: hash(account.as_str()),
+                kind,
+            },
+        ),
+    )
 }
 
 /// Lets the next refresh build an inconsistent index again. Returns the error for the present request.
@@ -120,11 +138,16 @@ pub(super) fn discard(cx: &mut Cx<'_, '_>) -> StanzaError {
 
 pub(super) fn busy() -> StanzaError {
     let text = "The list of conversations is being updated. Please try again.";
-    Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait)
+    Condition::ResourceConstraint
+        .text(text)
+        .of_type(ErrorType::Wait)
 }
 
 /// The number of batches for which a caller waits, and its continuation.
-type Caller = (u32, Box<dyn FnOnce(&mut Cx<'_, '_>, Result<Snapshot, StanzaError>) + Send>);
+type Caller = (
+    u32,
+    Box<dyn FnOnce(&mut Cx<'_, '_>, Result<Snapshot, StanzaError>) + Send>,
+);
 
 /// The callers that wait for the next refresh. The running refresh owns them.
 #[derive(Clone, Default)]
@@ -164,31 +187,51 @@ type Next = fn(Refresh, &mut Cx<'_, '_>);
 
 impl Refresh {
     fn start(cx: &mut Cx<'_, '_>, callers: Vec<Caller>) {
-        let Some(batches_left) = callers.iter().map(|caller| caller.0).max() else { return };
-        let refresh = Self { callers, batches_left, ..Self::default() };
+        let Some(batches_left) = callers.iter().map(|caller| caller.0).max() else {
+            return;
+        };
+        let refresh = Self {
+            callers,
+            batches_left,
+            ..Self::default()
+        };
         *cx.session.transient().value() = Waiting(Arc::downgrade(&refresh.waiting));
-        refresh.read(TOTALS.get(&cx.session.address), cx, |mut refresh, totals, cx| {
-            refresh.snapshot.totals =
-                totals.unwrap_or(Totals { generation: cx.step.random, ..Totals::default() });
-            if totals.is_some() {
-                return refresh.read_pending(cx);
-            }
-            refresh.read(positions::published(cx.session), cx, |refresh, mut writes, cx| {
-                writes.push(ORDER.clear(&cx.session.address));
-                refresh.write(writes, cx, Self::read_pending);
-            });
-        });
+        refresh.read(
+            TOTALS.get(&cx.session.address),
+            cx,
+            |mut refresh, totals, cx| {
+                refresh.snapshot.totals = totals.unwrap_or(Totals {
+                    generation: cx.step.random,
+                    ..Totals::default()
+                });
+                if totals.is_some() {
+                    return refresh.read_pending(cx);
+                }
+                refresh.read(
+                    positions::published(cx.session),
+                    cx,
+                    |refresh, mut writes, cx| {
+                        writes.push(ORDER.clear(&cx.session.address));
+                        refresh.write(writes, cx, Self::read_pending);
+                    },
+                );
+            },
+        );
     }
 
     /// Reads the pending updates before it sets the end, so the index has their messages when they apply.
     fn read_pending(self, cx: &mut Cx<'_, '_>) {
-        self.read(PENDING.all(&cx.session.address), cx, |mut refresh, pending, cx| {
-            (refresh.pending, refresh.end) = (pending, cx.session.last_archive_id);
-            // The cursor must not pass an entry whose write is being repeated.
-            cx.step.persist_then(vec![], |session, step| {
-                refresh.read_archive(&mut Cx::of_account(session, step))
-            });
-        });
+        self.read(
+            PENDING.all(&cx.session.address),
+            cx,
+            |mut refresh, pending, cx| {
+                (refresh.pending, refresh.end) = (pending, cx.session.last_archive_id);
+                // The cursor must not pass an entry whose write is being repeated.
+                cx.step.persist_then(vec![], |session, step| {
+                    refresh.read_archive(&mut Cx::of_account(session, step))
+                });
+            },
+        );
     }
 
     fn read_archive(self, cx: &mut Cx<'_, '_>) {
@@ -196,89 +239,149 @@ impl Refresh {
         if cursor >= self.end {
             return self.apply_pending(cx);
         }
-        let page = Page { after: Some(cursor), before: Some(self.end + 1), limit: BATCH, newest: false };
-        self.read(ARCHIVE.raw().page(&cx.session.address, page), cx, |mut refresh, entries, cx| {
-            refresh.snapshot.totals.cursor = entries.get(BATCH - 1).map_or(refresh.end, |(id, _)| *id);
-            let updates = entries.iter().filter_map(|(id, xml)| update_of(cx, *id, xml)).collect();
-            refresh.apply(updates, vec![], cx, Self::read_archive);
-        });
+        let page = Page {
+            after: Some(cursor),
+            before: Some(self.end + 1),
+            limit: BATCH,
+            newest: false,
+        };
+        self.read(
+            ARCHIVE.raw().page(&cx.session.address, page),
+            cx,
+            |mut refresh, entries, cx| {
+                refresh.snapshot.totals.cursor =
+                    entries.get(BATCH - 1).map_or(refresh.end, |(id, _)| *id);
+                let updates = entries
+                    .iter()
+                    .filter_map(|(id, xml)| update_of(cx, *id, xml))
+                    .collect();
+                refresh.apply(updates, vec![], cx, Self::read_archive);
+            },
+        );
     }
 
     fn apply_pending(self, cx: &mut Cx<'_, '_>) {
-        self.read(ROOM_POSITIONS.get(&cx.session.address), cx, |mut refresh, rooms, cx| {
-            let (mut rooms, mut updates, mut writes) = (rooms.unwrap_or_default(), vec![], vec![]);
-            for (name, (peer, update)) in std::mem::take(&mut refresh.pending) {
-                writes.push(PENDING.remove(&cx.session.address, &name));
-                if is_room(&peer, cx.step) {
-                    let position = rooms.entry(peer.into_bare()).or_default();
-                    *position = update.id.max(*position);
-                } else {
-                    updates.push((peer.to_string(), update));
+        self.read(
+            ROOM_POSITIONS.get(&cx.session.address),
+            cx,
+            |mut refresh, rooms, cx| {
+                let (mut rooms, mut updates, mut writes) =
+                    (rooms.unwrap_or_default(), vec![], vec![]);
+                for (name, (peer, update)) in std::mem::take(&mut refresh.pending) {
+                    writes.push(PENDING.remove(&cx.session.address, &name));
+                    if is_room(&peer, cx.step) {
+                        let position = rooms.entry(peer.into_bare()).or_default();
+                        *position = update.id.max(*position);
+                    } else {
+                        updates.push((peer.to_string(), update));
+                    }
                 }
-            }
-            if updates.len() < writes.len() {
-                let mut sorted = Vec::from_iter(rooms);
-                sorted.sort_by_key(|(_, id)| *id);
-                let mut bytes = 0;
-                let fits = |(room, _): &(BareJid, u64)| {
-                    bytes += room.as_str().len() + POSITION_BYTES;
-                    bytes <= ROOM_POSITIONS_BYTES_MAX
-                };
-                rooms = sorted.into_iter().rev().take_while(fits).collect();
-                writes.push(ROOM_POSITIONS.put(&cx.session.address, &rooms));
-            }
-            refresh.snapshot.room_positions = rooms;
-            match writes.is_empty() {
-                true => refresh.remove_expired(1, cx),
-                false => refresh.apply(updates, writes, cx, |refresh, cx| refresh.remove_expired(1, cx)),
-            }
-        });
+                if updates.len() < writes.len() {
+                    let mut sorted = Vec::from_iter(rooms);
+                    sorted.sort_by_key(|(_, id)| *id);
+                    let mut bytes = 0;
+                    let fits = |(room, _): &(BareJid, u64)| {
+                        bytes += room.as_str().len() + POSITION_BYTES;
+                        bytes <= ROOM_POSITIONS_BYTES_MAX
+                    };
+                    rooms = sorted.into_iter().rev().take_while(fits).collect();
+                    writes.push(ROOM_POSITIONS.put(&cx.session.address, &rooms));
+                }
+                refresh.snapshot.room_positions = rooms;
+                match writes.is_empty() {
+                    true => refresh.remove_expired(1, cx),
+                    false => refresh.apply(updates, writes, cx, |refresh, cx| {
+                        refresh.remove_expired(1, cx)
+                    }),
+                }
+            },
+        );
     }
 
     /// Removes those of the `limit` oldest chats whose last message the archive does not have any more.
     fn remove_expired(self, limit: usize, cx: &mut Cx<'_, '_>) {
-        let first = ARCHIVE.size(&cx.session.address, Page { limit: 1, ..Page::default() });
+        let first = ARCHIVE.size(
+            &cx.session.address,
+            Page {
+                limit: 1,
+                ..Page::default()
+            },
+        );
         self.read(first, cx, move |refresh, oldest, cx| {
-            let range = FieldRange { prefix: ALL.into(), limit, ..FieldRange::default() };
-            refresh.read(ORDER.names(&cx.session.address, range), cx, move |refresh, names, cx| {
-                let (mut updates, mut writes) = (vec![], vec![]);
-                for name in &names {
-                    let key = name.strip_prefix(ALL).and_then(split_key);
-                    if let Some((id, peer)) = key.filter(|(id, _)| oldest.entries == 0 || *id < oldest.first)
-                    {
-                        updates.push((peer.to_owned(), Update { id, author: 0, kind: UpdateKind::Expired }));
-                        writes.push(ORDER.remove(&cx.session.address, name));
+            let range = FieldRange {
+                prefix: ALL.into(),
+                limit,
+                ..FieldRange::default()
+            };
+            refresh.read(
+                ORDER.names(&cx.session.address, range),
+                cx,
+                move |refresh, names, cx| {
+                    let (mut updates, mut writes) = (vec![], vec![]);
+                    for name in &names {
+                        let key = name.strip_prefix(ALL).and_then(split_key);
+                        if let Some((id, peer)) =
+                            key.filter(|(id, _)| oldest.entries == 0 || *id < oldest.first)
+                        {
+                            updates.push((
+                                peer.to_owned(),
+                                Update {
+                                    id,
+                                    author: 0,
+                                    kind: UpdateKind::Expired,
+                                },
+                            ));
+                            writes.push(ORDER.remove(&cx.session.address, name));
+                        }
                     }
-                }
-                match updates.is_empty() {
-                    true => refresh.finish(Ok(()), cx),
-                    false => {
-                        refresh.apply(updates, writes, cx, |refresh, cx| refresh.remove_expired(BATCH, cx))
+                    match updates.is_empty() {
+                        true => refresh.finish(Ok(()), cx),
+                        false => refresh.apply(updates, writes, cx, |refresh, cx| {
+                            refresh.remove_expired(BATCH, cx)
+                        }),
                     }
-                }
-            });
+                },
+            );
         });
     }
 
     /// Applies updates to the chats with these peers, and stores the result in one batch with `writes`.
-    fn apply(self, updates: Vec<(String, Update)>, mut writes: Vec<Write>, cx: &mut Cx<'_, '_>, next: Next) {
+    fn apply(
+        self,
+        updates: Vec<(String, Update)>,
+        mut writes: Vec<Write>,
+        cx: &mut Cx<'_, '_>,
+        next: Next,
+    ) {
         let mut by_peer = BTreeMap::<_, Vec<_>>::new();
-        updates.into_iter().for_each(|(peer, update)| by_peer.entry(peer).or_default().push(update));
-        self.read(CHATS.get_many(&cx.session.address, by_peer.keys()), cx, move |mut refresh, chats, cx| {
-            let (totals, mut chats) = (&mut refresh.snapshot.totals, BTreeMap::from_iter(chats));
-            // A batch of the former owner has reached the store after this refresh has read the totals.
-            if chats
-                .values()
-                .any(|chat| chat.generation == totals.generation && chat.version > totals.version)
-            {
-                return refresh.finish(Err(discard(cx)), cx);
-            }
-            totals.version += 1;
-            for (peer, updates) in by_peer {
-                writes.extend(update_chat(&cx.session.address, &peer, chats.remove(&peer), updates, totals));
-            }
-            refresh.write(writes, cx, next);
-        });
+        updates
+            .into_iter()
+            .for_each(|(peer, update)| by_peer.entry(peer).or_default().push(update));
+        self.read(
+            CHATS.get_many(&cx.session.address, by_peer.keys()),
+            cx,
+            move |mut refresh, chats, cx| {
+                let (totals, mut chats) =
+                    (&mut refresh.snapshot.totals, BTreeMap::from_iter(chats));
+                // A batch of the former owner has reached the store after this refresh has read the totals.
+                if chats.values().any(|chat| {
+                    chat.generation == totals.generation && chat.version > totals.version
+                }) {
+                    return refresh.finish(Err(discard(cx)), cx);
+                }
+                totals.version += 1;
+                for (peer, updates) in by_peer {
+                    writes.extend(update_chat(
+                        &cx.session.address,
+                        &peer,
+                        chats.remove(&peer),
+                        updates,
+                        totals,
+                    ));
+                }
+                refresh.write(writes, cx, next);
+            },
+        );
     }
 
     fn read<T: 'static>(
@@ -294,7 +397,11 @@ impl Refresh {
         self.batches_left -= 1;
         writes.push(TOTALS.put(&cx.session.address, &self.snapshot.totals));
         cx.step.store(writes, move |session, reply, step| {
-            self.resume(reply, &mut Cx::of_account(session, step), |refresh, (), cx| next(refresh, cx));
+            self.resume(
+                reply,
+                &mut Cx::of_account(session, step),
+                |refresh, (), cx| next(refresh, cx),
+            );
         });
     }
 
@@ -314,7 +421,9 @@ impl Refresh {
 
     fn finish(self, result: Result<(), StanzaError>, cx: &mut Cx<'_, '_>) {
         let result = result.map(|()| self.snapshot);
-        self.callers.into_iter().for_each(|(_, then)| then(cx, result.clone()));
+        self.callers
+            .into_iter()
+            .for_each(|(_, then)| then(cx, result.clone()));
         let waiting = std::mem::take(&mut *self.waiting.lock());
         Self::start(cx, waiting);
     }
@@ -326,7 +435,14 @@ fn update_of(cx: &Cx<'_, '_>, id: u64, xml: &[u8]) -> Option<(String, Update)> {
     let message = Stanza::from_element(&element).ok()?;
     let peer = peer_of(cx, &message).filter(|peer| !is_room(peer, cx.step))?;
     let author = hash(message.from.as_ref()?.as_bare_str());
-    Some((peer.to_string(), Update { id, author, kind: UpdateKind::of(&message, &element)? }))
+    Some((
+        peer.to_string(),
+        Update {
+            id,
+            author,
+            kind: UpdateKind::of(&message, &element)?,
+        },
+    ))
 }
 
 /// Applies updates to one chat and to the totals. Returns the writes of the chat and of its places in [`ORDER`].
@@ -337,7 +453,11 @@ fn update_chat(
     updates: Vec<Update>,
     totals: &mut Totals,
 ) -> Vec<Write> {
-    let Totals { generation, version, .. } = *totals;
+    let Totals {
+        generation,
+        version,
+        ..
+    } = *totals;
     let mut conversation = match stored {
         Some(chat) if chat.generation == generation => chat.conversation,
         Some(chat) => Conversation::with_position(chat.conversation.read),
@@ -348,18 +468,33 @@ fn update_chat(
             return vec![];
         }
         totals.add(conversation.unread(), sign);
-        let prefixes = [ALL].into_iter().chain((conversation.unread() > 0).then_some(UNREAD));
-        prefixes.map(|prefix| prefix.to_owned() + &sort_key(conversation.last, peer)).collect()
+        let prefixes = [ALL]
+            .into_iter()
+            .chain((conversation.unread() > 0).then_some(UNREAD));
+        prefixes
+            .map(|prefix| prefix.to_owned() + &sort_key(conversation.last, peer))
+            .collect()
     };
     let (old, user) = (count(&conversation, -1), hash(account.as_str()));
-    updates.into_iter().for_each(|update| conversation.apply(update, user));
+    updates
+        .into_iter()
+        .for_each(|update| conversation.apply(update, user));
     let new = count(&conversation, 1);
     let chat = (conversation.last > 0 || conversation.read > 0).then_some(Chat {
         generation,
         version,
         conversation,
     });
-    let removed = old.iter().filter(|name| !new.contains(name)).map(|name| ORDER.remove(account, name));
-    let added = new.iter().filter(|name| !old.contains(name)).map(|name| ORDER.set(account, name, &()));
-    removed.chain(added).chain([CHATS.set_or_remove(account, peer, chat.as_ref())]).collect()
+    let removed = old
+        .iter()
+        .filter(|name| !new.contains(name))
+        .map(|name| ORDER.remove(account, name));
+    let added = new
+        .iter()
+        .filter(|name| !old.contains(name))
+        .map(|name| ORDER.set(account, name, &()));
+    removed
+        .chain(added)
+        .chain([CHATS.set_or_remove(account, peer, chat.as_ref())])
+        .collect()
 }

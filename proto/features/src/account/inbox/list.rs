@@ -14,7 +14,8 @@ use muster_proto::xml::{Build, el};
 use muster_proto::{author, codecs, ns};
 
 use super::index::{
-    self, ALL, CHATS, Chat, ORDER, REQUEST_BATCHES_MAX, Snapshot, Totals, UNREAD, sort_key, split_key,
+    self, ALL, CHATS, Chat, ORDER, REQUEST_BATCHES_MAX, Snapshot, Totals, UNREAD, sort_key,
+    split_key,
 };
 use super::open_requests::OpenRequest;
 use super::rooms::{self, Rooms};
@@ -69,10 +70,15 @@ struct ListQuery {
 pub(super) fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     check_request(cx, iq)?;
     let list = ListQuery::parse(iq, cx.sid)?;
-    if cx.sid.is_some() && !cx.session.try_charge_work(archive::reading_points(0) + list.max as u64, cx.step)
+    if cx.sid.is_some()
+        && !cx
+            .session
+            .try_charge_work(archive::reading_points(0) + list.max as u64, cx.step)
     {
         let text = "You have asked for your conversations too often. Please wait a minute.";
-        return Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
+        return Err(Condition::ResourceConstraint
+            .text(text)
+            .of_type(ErrorType::Wait));
     }
     index::refresh(cx, REQUEST_BATCHES_MAX, |cx, snapshot| match snapshot {
         Ok(snapshot) => list.read_order(snapshot, cx),
@@ -90,19 +96,26 @@ impl ListQuery {
             Some("false" | "0") => Ok(false),
             Some(other) => Err(invalid_value(name, other)),
         };
-        let text = |name: &str| Some(request.get_child("set", ns::RSM)?.get_child(name, ns::RSM)?.text());
+        let text = |name: &str| {
+            Some(
+                request
+                    .get_child("set", ns::RSM)?
+                    .get_child(name, ns::RSM)?
+                    .text(),
+            )
+        };
         if text("index").is_some() {
-            return Err(
-                Condition::FeatureNotImplemented.text("Ask for the page before or after a conversation.")
-            );
+            return Err(Condition::FeatureNotImplemented
+                .text("Ask for the page before or after a conversation."));
         }
         if iq.id.as_ref().is_some_and(|id| id.len() > ID_BYTES_MAX) {
-            return Err(
-                Condition::BadRequest.text(format!("The id of this request can have {ID_BYTES_MAX} bytes."))
-            );
+            return Err(Condition::BadRequest.text(format!(
+                "The id of this request can have {ID_BYTES_MAX} bytes."
+            )));
         }
         let cursor = text("before").or_else(|| text("after")).unwrap_or_default();
-        if !cursor.is_empty() && split_key(&cursor).is_none_or(|(_, peer)| Jid::new(peer).is_err()) {
+        if !cursor.is_empty() && split_key(&cursor).is_none_or(|(_, peer)| Jid::new(peer).is_err())
+        {
             return Err(Condition::ItemNotFound.text("The list has no such page."));
         }
         let max = text("max").map(|max| max.trim().parse().map_err(|_| invalid_value("max", &max)));
@@ -123,13 +136,30 @@ impl ListQuery {
     }
 
     fn read_order(self, snapshot: Snapshot, cx: &mut Cx<'_, '_>) {
-        let (account, prefix) = (cx.session.address.clone(), if self.is_unread_only { UNREAD } else { ALL });
-        let after = if self.cursor.is_empty() { String::new() } else { prefix.to_owned() + &self.cursor };
-        let range = FieldRange { prefix: prefix.into(), after, limit: self.max + 1 };
-        let names = if self.is_backwards { Query::Names } else { Query::NamesBackwards };
+        let (account, prefix) = (
+            cx.session.address.clone(),
+            if self.is_unread_only { UNREAD } else { ALL },
+        );
+        let after = if self.cursor.is_empty() {
+            String::new()
+        } else {
+            prefix.to_owned() + &self.cursor
+        };
+        let range = FieldRange {
+            prefix: prefix.into(),
+            after,
+            limit: self.max + 1,
+        };
+        let names = if self.is_backwards {
+            Query::Names
+        } else {
+            Query::NamesBackwards
+        };
         let names = names(ORDER.key(&account), range);
         query(
-            Select::new(names, move |reply| ORDER.decode_names(account.as_str(), reply)),
+            Select::new(names, move |reply| {
+                ORDER.decode_names(account.as_str(), reply)
+            }),
             cx,
             |cx, names| match names {
                 Ok(names) => self.read_chats(&names, snapshot, cx),
@@ -139,22 +169,49 @@ impl ListQuery {
     }
 
     fn read_chats(mut self, names: &[String], snapshot: Snapshot, cx: &mut Cx<'_, '_>) {
-        let (peers, expected) = (names.iter().filter_map(|name| Some(name.split_once('-')?.1)), names.len());
-        query(CHATS.get_many(&cx.session.address, peers), cx, move |cx, chats| {
-            let chats = match chats
-                .and_then(|all| if all.len() == expected { Ok(all) } else { Err(index::discard(cx)) })
-            {
-                Ok(chats) => chats,
-                Err(error) => return cx.step.refuse(&self.iq, error),
-            };
-            let entry = |(peer, Chat { conversation: it, .. }): (String, Chat)| {
-                let peer = Jid::stored(&peer).ok()?;
-                Some(Entry { peer, last: it.last, shown: it.shown, unread: it.unread(), result: None })
-            };
-            (self.entries, self.totals) = (chats.into_iter().filter_map(entry).collect(), snapshot.totals);
-            self.open = self.sid.map(|sid| OpenRequest::new(cx, sid, &self.iq));
-            rooms::ask_all(cx, snapshot, false, |cx, rooms| self.merge(rooms, cx));
-        });
+        let (peers, expected) = (
+            names
+                .iter()
+                .filter_map(|name| Some(name.split_once('-')?.1)),
+            names.len(),
+        );
+        query(
+            CHATS.get_many(&cx.session.address, peers),
+            cx,
+            move |cx, chats| {
+                let chats = match chats.and_then(|all| {
+                    if all.len() == expected {
+                        Ok(all)
+                    } else {
+                        Err(index::discard(cx))
+                    }
+                }) {
+                    Ok(chats) => chats,
+                    Err(error) => return cx.step.refuse(&self.iq, error),
+                };
+                let entry = |(
+                    peer,
+                    Chat {
+                        conversation: it, ..
+                    },
+                ): (String, Chat)| {
+                    let peer = Jid::stored(&peer).ok()?;
+                    Some(Entry {
+                        peer,
+                        last: it.last,
+                        shown: it.shown,
+                        unread: it.unread(),
+                        result: None,
+                    })
+                };
+                (self.entries, self.totals) = (
+                    chats.into_iter().filter_map(entry).collect(),
+                    snapshot.totals,
+                );
+                self.open = self.sid.map(|sid| OpenRequest::new(cx, sid, &self.iq));
+                rooms::ask_all(cx, snapshot, false, |cx, rooms| self.merge(rooms, cx));
+            },
+        );
     }
 
     fn merge(mut self, rooms: Rooms, cx: &mut Cx<'_, '_>) {
@@ -164,17 +221,28 @@ impl ListQuery {
         }
         for room in rooms.entries {
             self.totals.add(room.unread, 1);
-            let follows = if self.is_backwards { room.key() > self.cursor } else { room.key() < self.cursor };
+            let follows = if self.is_backwards {
+                room.key() > self.cursor
+            } else {
+                room.key() < self.cursor
+            };
             if (follows || self.cursor.is_empty()) && (room.unread > 0 || !self.is_unread_only) {
                 self.entries.push(room);
             }
         }
         match self.is_backwards {
             true => self.entries.sort_by_cached_key(Entry::key),
-            false => self.entries.sort_by_cached_key(|entry| Reverse(entry.key())),
+            false => self
+                .entries
+                .sort_by_cached_key(|entry| Reverse(entry.key())),
         }
-        let wanted = self.entries.iter().take(if self.wants_messages { self.max } else { 0 });
-        let wanted: Vec<_> = wanted.map(|entry| (entry.peer.clone(), entry.shown)).collect();
+        let wanted = self
+            .entries
+            .iter()
+            .take(if self.wants_messages { self.max } else { 0 });
+        let wanted: Vec<_> = wanted
+            .map(|entry| (entry.peer.clone(), entry.shown))
+            .collect();
         let join = Join::new(self, |cx, list| list.answer(cx));
         for (at, (peer, id)) in wanted.into_iter().enumerate() {
             let join = join.clone();
@@ -198,7 +266,10 @@ impl ListQuery {
         }
         let (found, mut bytes) = (self.entries.len(), 0);
         let fitting = self.entries.iter().take_while(|entry| {
-            bytes += entry.result.as_ref().map_or(0, |result| codecs::to_xml(result).len());
+            bytes += entry
+                .result
+                .as_ref()
+                .map_or(0, |result| codecs::to_xml(result).len());
             bytes <= PAGE_BYTES_MAX
         });
         self.entries.truncate(fitting.count().max(1).min(self.max));
@@ -207,23 +278,35 @@ impl ListQuery {
         }
         let has_more = self.sid.is_none() && self.entries.len() < found;
         let mut fin = self.fin().with_some("more", has_more.then_some("true"));
-        for Entry { peer, shown, unread, result, .. } in self.entries {
+        for Entry {
+            peer,
+            shown,
+            unread,
+            result,
+            ..
+        } in self.entries
+        {
             // A room can have a newer message than at the time of its count.
-            let id = result.as_ref().and_then(|it| it.attr("id")).map_or(shown.to_string(), str::to_owned);
+            let id = result
+                .as_ref()
+                .and_then(|it| it.attr("id"))
+                .map_or(shown.to_string(), str::to_owned);
             let entry = el("entry", ns::INBOX)
                 .with("jid", peer.as_str())
                 .with("unread", unread.to_string())
                 .with("id", id);
             let Some(sid) = self.sid else {
                 fin.append_child(
-                    entry.with_some("room", is_room(&peer, cx.step).then_some("true")).children_of(result),
+                    entry
+                        .with_some("room", is_room(&peer, cx.step).then_some("true"))
+                        .children_of(result),
                 );
                 continue;
             };
             let mut message = Stanza::message(MessageType::Normal).with(&entry);
-            result
-                .into_iter()
-                .for_each(|result| message.push(&result.with_some("queryid", self.iq.id.as_deref())));
+            result.into_iter().for_each(|result| {
+                message.push(&result.with_some("queryid", self.iq.id.as_deref()))
+            });
             (message.to, message.from) = (self.iq.from.clone(), self.iq.to.clone());
             // No other client and no offline store may get the message.
             message.facts |= Facts::RESULT;
@@ -233,9 +316,19 @@ impl ListQuery {
     }
 
     fn fin(&self) -> Element {
-        let Totals { conversations, unread_conversations, unread_messages, .. } = self.totals;
-        let key = |name, entry: Option<&Entry>| entry.map(|entry| el(name, ns::RSM).text_of(entry.key()));
-        let count = if self.is_unread_only { unread_conversations } else { conversations };
+        let Totals {
+            conversations,
+            unread_conversations,
+            unread_messages,
+            ..
+        } = self.totals;
+        let key =
+            |name, entry: Option<&Entry>| entry.map(|entry| el(name, ns::RSM).text_of(entry.key()));
+        let count = if self.is_unread_only {
+            unread_conversations
+        } else {
+            conversations
+        };
         let set = el("set", ns::RSM)
             .children_of(key("first", self.entries.first()))
             .children_of(key("last", self.entries.last()))
@@ -262,22 +355,31 @@ fn read_message(
                 let message = result
                     .get_child("forwarded", ns::FORWARD)
                     .and_then(|it| it.get_child("message", ns::CLIENT));
-                let item =
-                    message.and_then(|it| it.get_child("x", ns::MUC_USER)?.get_child("item", ns::MUC_USER));
+                let item = message.and_then(|it| {
+                    it.get_child("x", ns::MUC_USER)?
+                        .get_child("item", ns::MUC_USER)
+                });
                 let real = item.and_then(|it| Jid::stored(it.attr("jid")?).ok());
-                message.and_then(|it| Stanza::from_element(it).ok()).is_some_and(|mut it| {
-                    real.iter().for_each(|real| author::add(&mut it, real));
-                    !cx.step.features.withholds(cx.session, &it, cx.step)
-                })
+                message
+                    .and_then(|it| Stanza::from_element(it).ok())
+                    .is_some_and(|mut it| {
+                        real.iter().for_each(|real| author::add(&mut it, real));
+                        !cx.step.features.withholds(cx.session, &it, cx.step)
+                    })
             };
             let result = entry.map(|entry| entry?.result.filter(is_shown));
             then(cx, result);
         });
     }
-    query(ARCHIVE.raw().page(&cx.session.address, only(id)), cx, move |cx, entries| {
-        let account = cx.session.address.as_str();
-        let message = entries.map(|mut entries| codecs::element(&ARCHIVE, account, id, &entries.pop()?.1));
-        let result = message.map(|message| Some(archive::result(account, id, Some(message?))));
-        then(cx, result);
-    });
+    query(
+        ARCHIVE.raw().page(&cx.session.address, only(id)),
+        cx,
+        move |cx, entries| {
+            let account = cx.session.address.as_str();
+            let message = entries
+                .map(|mut entries| codecs::element(&ARCHIVE, account, id, &entries.pop()?.1));
+            let result = message.map(|message| Some(archive::result(account, id, Some(message?))));
+            then(cx, result);
+        },
+    );
 }

@@ -42,7 +42,9 @@ impl Feature for Inbox {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        hooks.iq_get(AddressKind::Account, ns::INBOX, "inbox", |cx, iq| list::list(cx, iq).into());
+        hooks.iq_get(AddressKind::Account, ns::INBOX, "inbox", |cx, iq| {
+            list::list(cx, iq).into()
+        });
         hooks.iq_set(AddressKind::Account, ns::CONVERSATIONS, "read", |cx, iq| {
             positions::mark_read(cx, iq).into()
         });
@@ -66,12 +68,17 @@ fn on_event(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 /// Continues with the number of the user's unread messages in all chats and rooms, usually in a later step.
 ///
 /// `None`: the feature is off, the store or a room has failed, or the index is being built. A failover loses the continuation.
-pub fn unread_total(cx: &mut Cx<'_, '_>, then: impl FnOnce(&mut Cx<'_, '_>, Option<u32>) + Send + 'static) {
+pub fn unread_total(
+    cx: &mut Cx<'_, '_>,
+    then: impl FnOnce(&mut Cx<'_, '_>, Option<u32>) + Send + 'static,
+) {
     if !is_enabled(cx) || cx.step.queue != QueueState::Normal {
         return then(cx, None);
     }
     index::refresh(cx, BACKGROUND_BATCHES_MAX, |cx, snapshot| {
-        let Ok(snapshot) = snapshot else { return then(cx, None) };
+        let Ok(snapshot) = snapshot else {
+            return then(cx, None);
+        };
         let in_chats = snapshot.totals.unread_messages;
         rooms::ask_all(cx, snapshot, true, move |cx, rooms| {
             let total = in_chats + rooms.entries.iter().map(|room| room.unread).sum::<u64>();
@@ -82,7 +89,9 @@ pub fn unread_total(cx: &mut Cx<'_, '_>, then: impl FnOnce(&mut Cx<'_, '_>, Opti
 
 /// An administrator has removed the message with this id from the account's archive, so it does not count any more.
 pub fn on_removed(cx: &mut Cx<'_, '_>, id: u64, message: &Stanza) {
-    if let Some(peer) = peer_of(cx, message).filter(|peer| is_enabled(cx) && !is_room(peer, cx.step)) {
+    if let Some(peer) =
+        peer_of(cx, message).filter(|peer| is_enabled(cx) && !is_room(peer, cx.step))
+    {
         notices::on_removed(cx, peer.as_str(), id, message);
         positions::record(cx, peer, id, UpdateKind::Removed);
     }
@@ -100,11 +109,21 @@ fn refresh_sometimes(cx: &mut Cx<'_, '_>) {
 
 /// Only the user's clients and the API may ask. Strangers do not learn whether the account exists.
 fn check_request(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
-    if cx.sid.is_none() && !iq.from.as_ref().is_some_and(|from| cx.step.options.is_host_address(from)) {
+    if cx.sid.is_none()
+        && !iq
+            .from
+            .as_ref()
+            .is_some_and(|from| cx.step.options.is_host_address(from))
+    {
         return Err(Condition::Forbidden.text("Only the user can read these conversations."));
     }
-    let text = "The list of conversations needs the setting archive.inbox and a registered account.";
-    if is_enabled(cx) { Ok(()) } else { Err(Condition::ServiceUnavailable.text(text)) }
+    let text =
+        "The list of conversations needs the setting archive.inbox and a registered account.";
+    if is_enabled(cx) {
+        Ok(())
+    } else {
+        Err(Condition::ServiceUnavailable.text(text))
+    }
 }
 
 /// Whether the address is that of a room of this server.
@@ -116,22 +135,40 @@ fn is_room(address: &Jid, env: &Env<'_>) -> bool {
 
 /// The address of a message's conversation. It is bare, except for a private message in a room (XEP-0490 §4.1).
 fn peer_of(cx: &Cx<'_, '_>, message: &Stanza) -> Option<Jid> {
-    let peer = message.from.as_ref().filter(|from| !cx.session.is_own(from)).or(message.to.as_ref())?;
+    let peer = message
+        .from
+        .as_ref()
+        .filter(|from| !cx.session.is_own(from))
+        .or(message.to.as_ref())?;
     let is_occupant = is_room(&peer.to_bare(), cx.step)
         || message.facts.intersects(Facts::MUC_USER | Facts::OCCUPANT)
             && cx.step.options.domain(peer.domain().as_str()).is_none();
-    Some(if is_occupant { peer.clone() } else { peer.to_bare().into() })
+    Some(if is_occupant {
+        peer.clone()
+    } else {
+        peer.to_bare().into()
+    })
 }
 
 /// The ids of the items of a personal eventing node.
 pub(super) fn item_ids<'a>(session: &'a Session, node: &'a str) -> impl Iterator<Item = &'a str> {
-    let node = session.features.get::<Nodes>().and_then(|nodes| nodes.get(node));
-    node.into_iter().flat_map(|node| &node.items).map(|item| item.id.as_str())
+    let node = session
+        .features
+        .get::<Nodes>()
+        .and_then(|nodes| nodes.get(node));
+    node.into_iter()
+        .flat_map(|node| &node.items)
+        .map(|item| item.id.as_str())
 }
 
 /// The page with one entry of an archive.
 fn only(id: u64) -> Page {
-    Page { after: id.checked_sub(1), before: Some(id + 1), limit: 1, newest: false }
+    Page {
+        after: id.checked_sub(1),
+        before: Some(id + 1),
+        limit: 1,
+        newest: false,
+    }
 }
 
 fn query<T: 'static>(
@@ -140,7 +177,10 @@ fn query<T: 'static>(
     then: impl FnOnce(&mut Cx<'_, '_>, Result<T, StanzaError>) + Send + 'static,
 ) {
     cx.step.query(select, |session, reply, step| {
-        then(&mut Cx::of_account(session, step), reply.map_err(|error| store_error(&error)));
+        then(
+            &mut Cx::of_account(session, step),
+            reply.map_err(|error| store_error(&error)),
+        );
     });
 }
 

@@ -28,11 +28,20 @@ pub(in crate::account) fn on_member_copy(cx: &mut Cx<'_, '_>, message: &Stanza) 
     }
     let corrected = || versions::corrected(&message.to_element()).map(str::to_owned);
     let class = classify(message);
-    let notice = element("room-message", message, archive::id_in(message, &room).unwrap_or_default())
-        .with_some("nick", from.resource().map(|nick| nick.as_str()))
-        .with_some("target", retracted_id(message).or_else(corrected))
-        .with("content", class.name())
-        .text_of(message.child_text("body").filter(|_| class.content == Content::Text).unwrap_or_default());
+    let notice = element(
+        "room-message",
+        message,
+        archive::id_in(message, &room).unwrap_or_default(),
+    )
+    .with_some("nick", from.resource().map(|nick| nick.as_str()))
+    .with_some("target", retracted_id(message).or_else(corrected))
+    .with("content", class.name())
+    .text_of(
+        message
+            .child_text("body")
+            .filter(|_| class.content == Content::Text)
+            .unwrap_or_default(),
+    );
     // After an outage of the store, a room can repeat more messages than the sockets remember.
     if cx.step.queue != QueueState::Normal {
         cx.commit(Change::InputRecorded);
@@ -43,20 +52,31 @@ pub(in crate::account) fn on_member_copy(cx: &mut Cx<'_, '_>, message: &Stanza) 
 /// Tells all clients that an administrator has removed a message of the chat with `peer`.
 pub(super) fn on_removed(cx: &mut Cx<'_, '_>, peer: &str, id: u64, message: &Stanza) {
     let (clients, account) = (clients_outside(cx, None), cx.session.address.clone());
-    send(cx, clients, account, &element("removed", message, id).with("jid", peer));
+    send(
+        cx,
+        clients,
+        account,
+        &element("removed", message, id).with("jid", peer),
+    );
 }
 
 fn element(name: &'static str, message: &Stanza, archive_id: u64) -> Element {
     let archive_id = archive_id.to_string();
     el(name, NOTICES)
-        .with("id", archive::message_id(message.id.as_deref(), &archive_id))
+        .with(
+            "id",
+            archive::message_id(message.id.as_deref(), &archive_id),
+        )
         .with("archive-id", &archive_id)
 }
 
 fn clients_outside(cx: &Cx<'_, '_>, room: Option<&BareJid>) -> Vec<SessionId> {
     let is_room = |to: &jid::Jid| room.is_some_and(|room| to.as_bare_str() == room.as_str());
-    let clients =
-        cx.session.resources.iter().filter(|it| it.wants_messages() && !it.directed.iter().any(is_room));
+    let clients = cx
+        .session
+        .resources
+        .iter()
+        .filter(|it| it.wants_messages() && !it.directed.iter().any(is_room));
     clients.map(|client| client.sid).collect()
 }
 
@@ -65,5 +85,7 @@ fn send(cx: &mut Cx<'_, '_>, clients: Vec<SessionId>, from: BareJid, notice: &El
         .with_from(from)
         .with_to(cx.session.address.clone())
         .with(notice);
-    clients.into_iter().for_each(|sid| cx.deliver(sid, headline.clone()));
+    clients
+        .into_iter()
+        .for_each(|sid| cx.deliver(sid, headline.clone()));
 }

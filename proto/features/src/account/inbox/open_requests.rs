@@ -38,7 +38,11 @@ pub(super) struct OpenRequest(RequestKey, ClusterTime);
 
 impl OpenRequest {
     pub fn new(cx: &mut Cx<'_, '_>, sid: SessionId, iq: &Stanza) -> Self {
-        let key = (sid, iq.id.as_deref().unwrap_or_default().to_owned(), iq.to.clone());
+        let key = (
+            sid,
+            iq.id.as_deref().unwrap_or_default().to_owned(),
+            iq.to.clone(),
+        );
         let until = cx.step.now.after_millis(TIMEOUT_MILLIS);
         cx.change::<OpenRequests>(&(key.clone(), Some(until)));
         Self(key, until)
@@ -56,7 +60,14 @@ impl OpenRequest {
 
 /// Refuses the requests whose time is over.
 pub(super) fn expire(cx: &mut Cx<'_, '_>) {
-    let (open, now) = (cx.session.features.get::<OpenRequests>().cloned().unwrap_or_default(), cx.step.now);
+    let (open, now) = (
+        cx.session
+            .features
+            .get::<OpenRequests>()
+            .cloned()
+            .unwrap_or_default(),
+        cx.step.now,
+    );
     for ((sid, id, to), _) in open.0.into_iter().filter(|(_, until)| *until <= now) {
         if let Some(client) = cx.session.resource(sid) {
             let mut iq = Stanza::iq(IqType::Get, &id, None).with_from(client.jid.clone());

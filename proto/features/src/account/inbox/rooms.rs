@@ -69,13 +69,20 @@ pub(in crate::account) fn on_room_message(cx: &mut Cx<'_, '_>, message: &Stanza)
 
 /// Whether [`on_room_message`] must see the next message of this room.
 pub(in crate::account) fn has_cached_count(session: &Session, room: &BareJid) -> bool {
-    session.transient_ref().get::<Cache>().is_some_and(|cache| cache.answers.contains_key(room))
+    session
+        .transient_ref()
+        .get::<Cache>()
+        .is_some_and(|cache| cache.answers.contains_key(room))
 }
 
 /// The rooms of this server that the user belongs to. Strangers can grant memberships, so these come last.
 fn candidates(cx: &Cx<'_, '_>, memberships: Vec<BareJid>) -> Vec<BareJid> {
     let (session, mut seen) = (&*cx.session, BTreeSet::new());
-    let entered = session.resources.iter().flat_map(|client| &client.directed).map(Jid::to_bare);
+    let entered = session
+        .resources
+        .iter()
+        .flat_map(|client| &client.directed)
+        .map(Jid::to_bare);
     entered
         .chain(sleep::rooms(session).cloned())
         .chain(cx.step.options.groups.rooms_of(&session.address))
@@ -93,30 +100,51 @@ pub(super) fn ask_all(
     uses_cache: bool,
     then: impl FnOnce(&mut Cx<'_, '_>, Rooms) + Send + 'static,
 ) {
-    query(MEMBERSHIPS.all_names(&cx.session.address), cx, move |cx, memberships| {
-        let (mut rooms, now) = (Rooms { has_failed: memberships.is_err(), ..Rooms::default() }, cx.step.now);
-        let all = candidates(cx, memberships.unwrap_or_default());
-        let cache = cx.session.transient().value::<Cache>();
-        if !uses_cache || cache.until.is_none_or(|until| until <= now) {
-            (cache.until, cache.answers) = (Some(now.after_millis(CACHED_MILLIS)), BTreeMap::new());
-        }
-        for room in all {
-            let read = snapshot.room_positions.get(&room).copied().unwrap_or_default();
-            match cache.answers.get(&room).filter(|(position, _)| *position == read) {
-                Some((_, answer)) => rooms.add(answer.clone()),
-                None => rooms.waiting.push_back((room, read)),
+    query(
+        MEMBERSHIPS.all_names(&cx.session.address),
+        cx,
+        move |cx, memberships| {
+            let (mut rooms, now) = (
+                Rooms {
+                    has_failed: memberships.is_err(),
+                    ..Rooms::default()
+                },
+                cx.step.now,
+            );
+            let all = candidates(cx, memberships.unwrap_or_default());
+            let cache = cx.session.transient().value::<Cache>();
+            if !uses_cache || cache.until.is_none_or(|until| until <= now) {
+                (cache.until, cache.answers) =
+                    (Some(now.after_millis(CACHED_MILLIS)), BTreeMap::new());
             }
-        }
-        let (join, until) = (Join::new(rooms, then), now.after_millis(ALL_ROOMS_MILLIS));
-        (0..CONCURRENT_MAX).for_each(|_| ask_next(cx, join.clone(), uses_cache, until));
-        join.finish(cx, |_| {});
-    });
+            for room in all {
+                let read = snapshot
+                    .room_positions
+                    .get(&room)
+                    .copied()
+                    .unwrap_or_default();
+                match cache
+                    .answers
+                    .get(&room)
+                    .filter(|(position, _)| *position == read)
+                {
+                    Some((_, answer)) => rooms.add(answer.clone()),
+                    None => rooms.waiting.push_back((room, read)),
+                }
+            }
+            let (join, until) = (Join::new(rooms, then), now.after_millis(ALL_ROOMS_MILLIS));
+            (0..CONCURRENT_MAX).for_each(|_| ask_next(cx, join.clone(), uses_cache, until));
+            join.finish(cx, |_| {});
+        },
+    );
 }
 
 /// Asks the waiting rooms one after another, until none is left or the time is over.
 fn ask_next(cx: &mut Cx<'_, '_>, join: Arc<Join<Rooms>>, uses_cache: bool, until: ClusterTime) {
     let (next, now) = (join.0.lock().0.waiting.pop_front(), cx.step.now);
-    let Some((room, read)) = next else { return join.finish(cx, |_| {}) };
+    let Some((room, read)) = next else {
+        return join.finish(cx, |_| {});
+    };
     if now >= until {
         return join.finish(cx, |rooms| rooms.has_failed = true);
     }
@@ -154,12 +182,14 @@ pub(super) fn ask(
         &request,
         cx.step,
         move |session, answer, step| {
-            let is_final =
-                |it: &&Stanza| it.child("error", ns::CLIENT).is_none_or(|it| it.attr("type") != Some("wait"));
+            let is_final = |it: &&Stanza| {
+                it.child("error", ns::CLIENT)
+                    .is_none_or(|it| it.attr("type") != Some("wait"))
+            };
             let entry = match answer.filter(is_final) {
-                Some(answer) => {
-                    Ok(answer.child("counted", ns::CONVERSATIONS).and_then(|it| entry_of(room, it)))
-                }
+                Some(answer) => Ok(answer
+                    .child("counted", ns::CONVERSATIONS)
+                    .and_then(|it| entry_of(room, it))),
                 None => Err(Condition::ResourceConstraint
                     .text("The room has not answered.")
                     .of_type(ErrorType::Wait)),
@@ -173,5 +203,11 @@ fn entry_of(peer: Jid, mut answer: Element) -> Option<Entry> {
     let [last, shown, unread] =
         ["last", "shown", "unread"].map(|name| answer.attr(name)?.parse::<u64>().ok());
     let result = answer.remove_child("result", ns::MAM);
-    Some(Entry { peer, last: last?, shown: shown?, unread: unread?, result })
+    Some(Entry {
+        peer,
+        last: last?,
+        shown: shown?,
+        unread: unread?,
+        result,
+    })
 }

@@ -36,18 +36,32 @@ fn a_component_learns_its_rights_and_uses_rosters() {
     let (mut world, bridge, juliet) = stage(all());
     let told = world.hears_xml(bridge).concat();
     assert!(
-        told.contains("access='roster' push='false' type='both'") && told.contains("namespace='urn:example'"),
+        told.contains("access='roster' push='false' type='both'")
+            && told.contains("namespace='urn:example'"),
         "{told}"
     );
-    world.says(juliet, "<iq id='i' type='get'><query xmlns='jabber:iq:roster'/></iq>");
+    world.says(
+        juliet,
+        "<iq id='i' type='get'><query xmlns='jabber:iq:roster'/></iq>",
+    );
     world.hears(juliet);
     let item = "<query xmlns='jabber:iq:roster'><item jid='romeo@montague.lit'/></query>";
     let iq = |kind: &str, query: &str| {
         format!("<iq id='r' type='{kind}' from='{BRIDGE}' to='juliet@capulet.lit'>{query}</iq>")
     };
     assert!(answer(&mut world, bridge, &iq("set", item)).contains("type='result'"));
-    assert!(world.hears_xml(juliet).concat().contains("romeo@montague.lit"), "her client is told");
-    let roster = answer(&mut world, bridge, &iq("get", "<query xmlns='jabber:iq:roster'/>"));
+    assert!(
+        world
+            .hears_xml(juliet)
+            .concat()
+            .contains("romeo@montague.lit"),
+        "her client is told"
+    );
+    let roster = answer(
+        &mut world,
+        bridge,
+        &iq("get", "<query xmlns='jabber:iq:roster'/>"),
+    );
     assert!(roster.contains("romeo@montague.lit"), "{roster}");
     world.leaves(bridge);
     let back = world.connect_component(BRIDGE);
@@ -68,7 +82,10 @@ fn a_contact_of_a_gateway_has_the_subscription_that_the_gateway_names() {
         let item = format!("<item jid='zoe@{BRIDGE}' subscription='{subscription}'/>");
         world.says(bridge, &iq("set", &item));
         let heard = world.hears_xml(bridge).concat();
-        assert!(heard.contains("<presence") && heard.contains("unavailable") == is_unavailable, "{heard}");
+        assert!(
+            heard.contains("<presence") && heard.contains("unavailable") == is_unavailable,
+            "{heard}"
+        );
         assert!(answer(&mut world, bridge, &iq("get", "")).contains(&item));
     }
 }
@@ -85,19 +102,31 @@ fn a_component_speaks_and_asks_for_an_account() {
         );
         let forwarded = format!("<forwarded xmlns='urn:xmpp:forward:0'>{message}</forwarded>");
         let privilege = format!("<privilege xmlns='urn:xmpp:privilege:2'>{forwarded}</privilege>");
-        world.says(bridge, &format!("<message from='{BRIDGE}' to='capulet.lit'>{privilege}</message>"));
+        world.says(
+            bridge,
+            &format!("<message from='{BRIDGE}' to='capulet.lit'>{privilege}</message>"),
+        );
         let heard = world.hears_xml(romeo).concat();
-        assert!(heard.contains("from='juliet@capulet.lit'") && heard.contains("<body>Ay me"), "{heard}");
+        assert!(
+            heard.contains("from='juliet@capulet.lit'") && heard.contains("<body>Ay me"),
+            "{heard}"
+        );
     }
-    let inner =
-        "<iq xmlns='jabber:client' id='x' type='get' to='capulet.lit'><ping xmlns='urn:xmpp:ping'/></iq>";
+    let inner = "<iq xmlns='jabber:client' id='x' type='get' to='capulet.lit'><ping xmlns='urn:xmpp:ping'/></iq>";
     let asks = |inner: &str| {
-        let payload = format!("<privileged_iq xmlns='urn:xmpp:privilege:2'>{inner}</privileged_iq>");
+        let payload =
+            format!("<privileged_iq xmlns='urn:xmpp:privilege:2'>{inner}</privileged_iq>");
         format!("<iq id='p' type='get' from='{BRIDGE}' to='juliet@capulet.lit'>{payload}</iq>")
     };
     let heard = answer(&mut world, bridge, &asks(inner));
-    assert!(heard.contains("<privilege ") && heard.contains("id='x'"), "{heard}");
-    let version = inner.replace("ping xmlns='urn:xmpp:ping'", "query xmlns='jabber:iq:version'");
+    assert!(
+        heard.contains("<privilege ") && heard.contains("id='x'"),
+        "{heard}"
+    );
+    let version = inner.replace(
+        "ping xmlns='urn:xmpp:ping'",
+        "query xmlns='jabber:iq:version'",
+    );
     assert!(answer(&mut world, bridge, &asks(&version)).contains("<forbidden"));
 }
 
@@ -114,31 +143,56 @@ fn a_component_without_rights_does_nothing_of_that() {
 fn a_component_answers_in_place_of_the_server() {
     let (mut world, bridge, juliet) = stage(all());
     world.hears(bridge);
-    world.says(juliet, "<iq id='d' type='get'><query xmlns='urn:example'/></iq>");
-    let asked = world.hears(bridge).into_iter().find(Stanza::is_request).expect("the request is handed over");
+    world.says(
+        juliet,
+        "<iq id='d' type='get'><query xmlns='urn:example'/></iq>",
+    );
+    let asked = world
+        .hears(bridge)
+        .into_iter()
+        .find(Stanza::is_request)
+        .expect("the request is handed over");
     let inner = "<iq xmlns='jabber:client' id='d' type='result' to='juliet@capulet.lit/balcony'><query xmlns='urn:example'>yes</query></iq>";
     let (id, to) = (asked.id.clone().unwrap(), asked.from.clone().unwrap());
     let wrapped = format!(
         "<delegation xmlns='urn:xmpp:delegation:2'><forwarded xmlns='urn:xmpp:forward:0'>{inner}</forwarded></delegation>"
     );
-    world.says(bridge, &format!("<iq id='{id}' type='result' from='{BRIDGE}' to='{to}'>{wrapped}</iq>"));
+    world.says(
+        bridge,
+        &format!("<iq id='{id}' type='result' from='{BRIDGE}' to='{to}'>{wrapped}</iq>"),
+    );
     let heard = world.hears_xml(juliet).concat();
-    assert!(heard.contains("id='d'") && heard.contains(">yes<"), "{heard}");
+    assert!(
+        heard.contains("id='d'") && heard.contains(">yes<"),
+        "{heard}"
+    );
 }
 
 #[test]
 fn a_message_in_the_name_of_a_user_is_copied_and_archived_with_its_answer() {
     let (mut world, bridge, juliet) = stage(all());
-    world.says(juliet, &format!("<iq id='c' type='set'><enable xmlns='{}'/></iq>", ns::CARBONS));
+    world.says(
+        juliet,
+        &format!(
+            "<iq id='c' type='set'><enable xmlns='{}'/></iq>",
+            ns::CARBONS
+        ),
+    );
     world.hears(juliet);
     let message = format!(
         "<message xmlns='jabber:client' type='chat' from='juliet@capulet.lit' to='zoe@{BRIDGE}'><body>Ay me</body></message>"
     );
     let forwarded = format!("<forwarded xmlns='urn:xmpp:forward:0'>{message}</forwarded>");
     let privilege = format!("<privilege xmlns='urn:xmpp:privilege:2'>{forwarded}</privilege>");
-    world.says(bridge, &format!("<message from='{BRIDGE}' to='capulet.lit'>{privilege}</message>"));
+    world.says(
+        bridge,
+        &format!("<message from='{BRIDGE}' to='capulet.lit'>{privilege}</message>"),
+    );
     let heard = world.hears_xml(juliet).concat();
-    assert!(heard.matches("<sent ").count() == 1 && heard.contains("Ay me"), "{heard}");
+    assert!(
+        heard.matches("<sent ").count() == 1 && heard.contains("Ay me"),
+        "{heard}"
+    );
 
     world.says(
         bridge,
@@ -147,9 +201,16 @@ fn a_message_in_the_name_of_a_user_is_copied_and_archived_with_its_answer() {
         ),
     );
     world.hears(juliet);
-    world.says(juliet, "<iq id='a' type='set'><query xmlns='urn:xmpp:mam:2'/></iq>");
+    world.says(
+        juliet,
+        "<iq id='a' type='set'><query xmlns='urn:xmpp:mam:2'/></iq>",
+    );
     let archive = world.hears_xml(juliet).concat();
-    assert_eq!(["Ay me", "Hist!"].map(|body| archive.matches(body).count()), [1, 1], "{archive}");
+    assert_eq!(
+        ["Ay me", "Hist!"].map(|body| archive.matches(body).count()),
+        [1, 1],
+        "{archive}"
+    );
 }
 
 #[test]
@@ -160,11 +221,17 @@ fn a_gateway_adds_a_bookmark_for_a_user() {
     let node = "urn:xmpp:bookmarks:1";
     let item = format!("<item id='group@{BRIDGE}'><conference xmlns='{node}'/></item>");
     let publish = pubsub(&format!("<publish node='{node}'>{item}</publish>"));
-    let inner = format!("<iq xmlns='jabber:client' id='x' type='set' to='juliet@capulet.lit'>{publish}</iq>");
+    let inner = format!(
+        "<iq xmlns='jabber:client' id='x' type='set' to='juliet@capulet.lit'>{publish}</iq>"
+    );
     let payload = format!("<privileged_iq xmlns='urn:xmpp:privilege:2'>{inner}</privileged_iq>");
-    let iq = format!("<iq id='p' type='set' from='{BRIDGE}' to='juliet@capulet.lit'>{payload}</iq>");
+    let iq =
+        format!("<iq id='p' type='set' from='{BRIDGE}' to='juliet@capulet.lit'>{payload}</iq>");
     let heard = answer(&mut world, bridge, &iq);
-    assert!(heard.contains("id='x'") && !heard.contains("type='error'"), "{heard}");
+    assert!(
+        heard.contains("id='x'") && !heard.contains("type='error'"),
+        "{heard}"
+    );
 
     world.hears(juliet);
     let items = pubsub(&format!("<items node='{node}'/>"));

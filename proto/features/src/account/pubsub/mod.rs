@@ -37,7 +37,12 @@ impl Feature for Pep {
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Account, &ACCOUNT_FEATURES);
         // Some clients check the features of the domain before they use OMEMO or store private data.
-        for features in [&[ns::PUBSUB][..], &COMMON_FEATURES, &COMMON_RETRIEVE_FEATURES, &ACCOUNT_FEATURES] {
+        for features in [
+            &[ns::PUBSUB][..],
+            &COMMON_FEATURES,
+            &COMMON_RETRIEVE_FEATURES,
+            &ACCOUNT_FEATURES,
+        ] {
             hooks.announce(AddressKind::Host, features);
         }
         hooks.state::<remote::RemoteClients>();
@@ -62,10 +67,18 @@ impl Feature for PublishSubscribe {
             hooks.announce(place, &COMMON_RETRIEVE_FEATURES);
         }
         let place = AddressKind::Account;
-        hooks.iq_get(place, ns::PUBSUB, "pubsub", |cx, iq| requests::read(cx, iq).into());
-        hooks.iq_set(place, ns::PUBSUB, "pubsub", |cx, iq| requests::write(cx, iq).into());
-        hooks.iq_get(place, ns::PUBSUB_OWNER, "pubsub", |cx, iq| owner::read(cx, iq).into());
-        hooks.iq_set(place, ns::PUBSUB_OWNER, "pubsub", |cx, iq| owner::write(cx, iq).into());
+        hooks.iq_get(place, ns::PUBSUB, "pubsub", |cx, iq| {
+            requests::read(cx, iq).into()
+        });
+        hooks.iq_set(place, ns::PUBSUB, "pubsub", |cx, iq| {
+            requests::write(cx, iq).into()
+        });
+        hooks.iq_get(place, ns::PUBSUB_OWNER, "pubsub", |cx, iq| {
+            owner::read(cx, iq).into()
+        });
+        hooks.iq_set(place, ns::PUBSUB_OWNER, "pubsub", |cx, iq| {
+            owner::write(cx, iq).into()
+        });
         // A node of a service answers the requests that name it.
         for ns in [ns::PUBSUB, ns::PUBSUB_OWNER] {
             for kind in [IqType::Get, IqType::Set] {
@@ -74,7 +87,12 @@ impl Feature for PublishSubscribe {
             }
         }
         hooks.state::<watch::Watchers>();
-        for moment in [HookPoint::Bound, HookPoint::Available, HookPoint::Unavailable, HookPoint::Closed] {
+        for moment in [
+            HookPoint::Bound,
+            HookPoint::Available,
+            HookPoint::Unavailable,
+            HookPoint::Closed,
+        ] {
             hooks.on(moment, watch::report);
         }
         hooks.on(HookPoint::Delivered, watch::remote_presence);

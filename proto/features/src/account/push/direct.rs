@@ -24,10 +24,17 @@ const DATA_BYTES_MAX: usize = 1_900;
 pub(super) fn disco_form(domain: &Domain) -> Option<Form> {
     let names = domain.push.iter().map(|provider| provider.service.name());
     let services = Field::new(FieldKind::ListMulti, "services").values(names);
-    let web = domain.push.iter().filter(|provider| provider.service == Service::WebPush);
+    let web = domain
+        .push
+        .iter()
+        .filter(|provider| provider.service == Service::WebPush);
     let keys = web.map(|provider| Field::text("vapid_public_key").value(&provider.key_id));
-    (!domain.push.is_empty())
-        .then(|| keys.fold(Form::new(FormKind::Result, FORM_TYPE).field(services), Form::field))
+    (!domain.push.is_empty()).then(|| {
+        keys.fold(
+            Form::new(FormKind::Result, FORM_TYPE).field(services),
+            Form::field,
+        )
+    })
 }
 
 /// Reads the options of `<enable/>`.
@@ -41,27 +48,49 @@ pub(super) fn parse(cx: &Cx<'_, '_>, enable: &Element) -> Result<Device, StanzaE
     let form = Form::inside(enable)?.unwrap_or_else(|| Form::new(FormKind::Submit, FORM_TYPE));
     let service: Service = serde_json::from_value(json!(form.value("service")))
         .map_err(|_| invalid("service", "apns, fcm or webpush"))?;
-    let provider =
-        provider(cx.step.options, cx.session.address.domain().as_str(), service).ok_or_else(|| {
-            Condition::FeatureNotImplemented
-                .text(format!("This domain lacks the settings push.{}.", service.name()))
-        })?;
+    let provider = provider(
+        cx.step.options,
+        cx.session.address.domain().as_str(),
+        service,
+    )
+    .ok_or_else(|| {
+        Condition::FeatureNotImplemented.text(format!(
+            "This domain lacks the settings push.{}.",
+            service.name()
+        ))
+    })?;
     // A browser ends a subscription whose notifications the page does not show.
-    let takes_background = form.boolean("background")?.unwrap_or(service != Service::WebPush);
-    let mut device = Device { service, takes_background, ..Device::default() };
+    let takes_background = form
+        .boolean("background")?
+        .unwrap_or(service != Service::WebPush);
+    let mut device = Device {
+        service,
+        takes_background,
+        ..Device::default()
+    };
     if service == Service::WebPush {
-        let endpoint = form.value("endpoint").filter(|url| is_endpoint(url, cx.step.options));
-        device.token = endpoint.ok_or_else(|| invalid("endpoint", "a public https URL"))?.to_owned();
+        let endpoint = form
+            .value("endpoint")
+            .filter(|url| is_endpoint(url, cx.step.options));
+        device.token = endpoint
+            .ok_or_else(|| invalid("endpoint", "a public https URL"))?
+            .to_owned();
         device.keys = Some([key(&form, "p256dh", 65)?, key(&form, "auth", 16)?]);
         return Ok(device);
     }
     device.token = token(&form, "device_id")?;
     if service == Service::Apns {
-        device.voip_token =
-            form.filled("voip_device_id").map(|_| token(&form, "voip_device_id")).transpose()?;
+        device.voip_token = form
+            .filled("voip_device_id")
+            .map(|_| token(&form, "voip_device_id"))
+            .transpose()?;
         device.registered = Some(cx.step.date);
         device.topic = form.filled("topic").map(str::to_owned);
-        if device.topic.as_ref().is_some_and(|topic| !provider.topics.contains(topic)) {
+        if device
+            .topic
+            .as_ref()
+            .is_some_and(|topic| !provider.topics.contains(topic))
+        {
             return Err(invalid("topic", "listed in the setting push.apns.topics"));
         }
         device.is_sandbox = match form.filled("mode") {
@@ -79,25 +108,40 @@ fn invalid(field: &str, expected: &str) -> StanzaError {
 
 /// A device token. It can become a part of a URL.
 fn token(form: &Form, field: &str) -> Result<String, StanzaError> {
-    let is_plain =
-        |token: &&str| token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_:".contains(&byte));
-    form.filled(field).filter(is_plain).map(str::to_owned).ok_or_else(|| invalid(field, "a device token"))
+    let is_plain = |token: &&str| {
+        token
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_:".contains(&byte))
+    };
+    form.filled(field)
+        .filter(is_plain)
+        .map(str::to_owned)
+        .ok_or_else(|| invalid(field, "a device token"))
 }
 
 /// A key with this number of bytes, in base64url. Apps use either alphabet of base64.
 fn key(form: &Form, field: &str, bytes: usize) -> Result<String, StanzaError> {
-    let text =
-        form.value(field).unwrap_or_default().trim_end_matches('=').replace('+', "-").replace('/', "_");
-    let fits = URL_SAFE_NO_PAD.decode(&text).is_ok_and(|key| key.len() == bytes);
-    fits.then_some(text).ok_or_else(|| invalid(field, &format!("{bytes} bytes in base64url")))
+    let text = form
+        .value(field)
+        .unwrap_or_default()
+        .trim_end_matches('=')
+        .replace('+', "-")
+        .replace('/', "_");
+    let fits = URL_SAFE_NO_PAD
+        .decode(&text)
+        .is_ok_and(|key| key.len() == bytes);
+    fits.then_some(text)
+        .ok_or_else(|| invalid(field, &format!("{bytes} bytes in base64url")))
 }
 
 /// Finds the mistakes that need no DNS. The node checks the addresses of the host for each connection.
 fn is_endpoint(url: &str, options: &Options) -> bool {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let authority = rest.split(['/', '?']).next().unwrap_or_default();
-    let host =
-        authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(authority, |it| it.0);
+    let host = authority
+        .rsplit_once(':')
+        .filter(|(_, port)| !port.ends_with(']'))
+        .map_or(authority, |it| it.0);
     let address: Option<IpAddr> = if host == "localhost" {
         Some(Ipv4Addr::LOCALHOST.into())
     } else {
@@ -106,7 +150,9 @@ fn is_endpoint(url: &str, options: &Options) -> bool {
     (scheme == "https" || scheme == "http" && address.is_some_and(|address| address.is_loopback()))
         && address.is_none_or(|address| options.federation.rules().allows_address(address))
         && !(host.is_empty() || authority.contains('@'))
-        && url.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\')
+        && url
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && byte != b'\\')
 }
 
 /// The notification for `messages` new stanzas, without the unread count. Its data has the members of an encrypted notification.
@@ -119,19 +165,28 @@ pub(super) fn build(
 ) -> DirectPush {
     let account = cx.session.address.clone();
     let content = shown.and_then(|alert| encrypted::content(alert, messages, cx.step.now));
-    let mut data = content.unwrap_or_else(|| json!({ "type": if messages > 0 { "chat" } else { "update" } }));
+    let mut data =
+        content.unwrap_or_else(|| json!({ "type": if messages > 0 { "chat" } else { "update" } }));
     data["account"] = account.as_str().into();
     let has_content = provider(cx.step.options, account.domain().as_str(), device.service)
         .is_some_and(|it| it.has_content)
         && data.to_string().len() <= DATA_BYTES_MAX;
     if let Some(members) = data.as_object_mut() {
         members.remove("unread");
-        members.retain(|name, _| has_content || ["account", "type", "sid", "media"].contains(&name.as_str()));
+        members.retain(|name, _| {
+            has_content || ["account", "type", "sid", "media"].contains(&name.as_str())
+        });
     }
     let urgency = match messages {
         0 => Urgency::Background,
         _ if data["type"] == "call" => Urgency::Call,
         _ => Urgency::Alert,
     };
-    DirectPush { id, account, device, urgency, data }
+    DirectPush {
+        id,
+        account,
+        device,
+        urgency,
+        data,
+    }
 }

@@ -66,27 +66,52 @@ impl Preview {
         let text = match stanza.facts.contains(Facts::ENCRYPTED) {
             true => Some("Encrypted message".to_owned()),
             false => stanza.child_text("body").map(|body| {
-                let end = (0..=TEXT_BYTES_MAX).rfind(|end| body.is_char_boundary(*end)).unwrap_or_default();
+                let end = (0..=TEXT_BYTES_MAX)
+                    .rfind(|end| body.is_char_boundary(*end))
+                    .unwrap_or_default();
                 body[..end].to_owned()
             }),
         };
         let is_groupchat = stanza.kind == Kind::Message(MessageType::Groupchat);
-        Self { is_groupchat, text, call: Call::of(stanza, now).filter(|_| !is_groupchat) }
+        Self {
+            is_groupchat,
+            text,
+            call: Call::of(stanza, now).filter(|_| !is_groupchat),
+        }
     }
 }
 
 impl Call {
     fn of(stanza: &Stanza, now: ClusterTime) -> Option<Self> {
-        let children = stanza.facts.contains(Facts::CALL).then(|| stanza.children())?;
-        let step = children.iter().find(|child| child.has_ns(JINGLE_MESSAGE) && child.name() != "ringing")?;
-        let id = step.attr("id").filter(|id| id.len() <= ID_BYTES_MAX)?.to_owned();
-        let is_offered = |media: &&str| step.children().any(|child| child.attr("media") == Some(*media));
-        let media = ["audio", "video"].into_iter().filter(is_offered).map(str::to_owned).collect();
+        let children = stanza
+            .facts
+            .contains(Facts::CALL)
+            .then(|| stanza.children())?;
+        let step = children
+            .iter()
+            .find(|child| child.has_ns(JINGLE_MESSAGE) && child.name() != "ringing")?;
+        let id = step
+            .attr("id")
+            .filter(|id| id.len() <= ID_BYTES_MAX)?
+            .to_owned();
+        let is_offered = |media: &&str| {
+            step.children()
+                .any(|child| child.attr("media") == Some(*media))
+        };
+        let media = ["audio", "video"]
+            .into_iter()
+            .filter(is_offered)
+            .map(str::to_owned)
+            .collect();
         let rings = step.name() == "propose" && !stanza.facts.contains(Facts::DELAY);
         Some(Self {
             id,
             media,
-            rings_until: if rings { now.after_millis(RING_MILLIS) } else { ClusterTime::default() },
+            rings_until: if rings {
+                now.after_millis(RING_MILLIS)
+            } else {
+                ClusterTime::default()
+            },
         })
     }
 }
@@ -94,17 +119,25 @@ impl Call {
 impl Alert {
     /// The call for which a phone should ring now.
     fn ringing_call(&self, now: ClusterTime) -> Option<&Call> {
-        self.preview.as_ref()?.call.as_ref().filter(|call| now < call.rings_until)
+        self.preview
+            .as_ref()?
+            .call
+            .as_ref()
+            .filter(|call| now < call.rings_until)
     }
 
     /// Makes a call a usual notification.
     pub(super) fn stop_ringing(&mut self) {
-        self.preview.iter_mut().for_each(|preview| preview.call = None);
+        self.preview
+            .iter_mut()
+            .for_each(|preview| preview.call = None);
     }
 
     /// Whether a later stanza answers, rejects or retracts this call.
     pub(super) fn is_ended_by(&self, later: &Preview, now: ClusterTime) -> bool {
-        self.ringing_call(now).zip(later.call.as_ref()).is_some_and(|(call, later)| call.id == later.id)
+        self.ringing_call(now)
+            .zip(later.call.as_ref())
+            .is_some_and(|(call, later)| call.id == later.id)
     }
 }
 
@@ -115,13 +148,21 @@ pub(super) fn next_shown(shown: Option<Alert>, new: &Alert, now: ClusterTime) ->
         return Some(new.clone());
     }
     let mut shown = shown?;
-    if new.preview.as_ref().is_some_and(|later| shown.is_ended_by(later, now)) {
+    if new
+        .preview
+        .as_ref()
+        .is_some_and(|later| shown.is_ended_by(later, now))
+    {
         shown.stop_ringing();
     }
     // The sender may have retracted the text.
-    let [sender, new_sender] = [&shown, new].map(|alert| alert.from.as_ref().map(|from| from.as_bare_str()));
+    let [sender, new_sender] =
+        [&shown, new].map(|alert| alert.from.as_ref().map(|from| from.as_bare_str()));
     if new.kind == AlertKind::Amendment && sender == new_sender {
-        shown.preview.iter_mut().for_each(|preview| preview.text = None);
+        shown
+            .preview
+            .iter_mut()
+            .for_each(|preview| preview.text = None);
     }
     Some(shown)
 }
@@ -130,7 +171,9 @@ pub(super) fn next_shown(shown: Option<Alert>, new: &Alert, now: ClusterTime) ->
 pub(super) fn content(alert: &Alert, unread: u32, now: ClusterTime) -> Option<Value> {
     let (from, preview) = (alert.from.as_ref()?, alert.preview.as_ref()?);
     if let Some(Call { id, media, .. }) = alert.ringing_call(now) {
-        return Some(json!({ "unread": unread, "sender": from, "type": "call", "sid": id, "media": media }));
+        return Some(
+            json!({ "unread": unread, "sender": from, "type": "call", "sid": id, "media": media }),
+        );
     }
     let kind = match alert.kind {
         AlertKind::ContactRequest => "subscribe",
@@ -138,7 +181,11 @@ pub(super) fn content(alert: &Alert, unread: u32, now: ClusterTime) -> Option<Va
         _ => "chat",
     };
     let mut content = json!({ "unread": unread, "sender": from.as_bare_str(), "type": kind });
-    if let Some(text) = preview.text.as_deref().or(alert.is_call().then_some("Call")) {
+    if let Some(text) = preview
+        .text
+        .as_deref()
+        .or(alert.is_call().then_some("Call"))
+    {
         content["message"] = text.into();
     }
     if let Some(nick) = from.resource().filter(|_| preview.is_groupchat) {
@@ -153,14 +200,25 @@ impl Encryption {
     /// # Errors
     /// `feature-not-implemented` for another algorithm, and `bad-request` for an invalid key.
     pub(super) fn parse(enable: &Element) -> Result<Option<Self>, StanzaError> {
-        let Some(encrypt) = enable.get_child("encrypt", ENCRYPT) else { return Ok(None) };
+        let Some(encrypt) = enable.get_child("encrypt", ENCRYPT) else {
+            return Ok(None);
+        };
         if encrypt.attr("alg") != Some("aes-128-gcm") {
             return Err(Condition::FeatureNotImplemented.text("The algorithm must be aes-128-gcm."));
         }
-        let key = STANDARD.decode(encrypt.text().trim()).ok().and_then(|key| <[u8; 16]>::try_from(key).ok());
-        let key = key.ok_or_else(|| Condition::BadRequest.text("The key must be 16 bytes in base64."))?;
-        let limit = encrypt.attr("max-size").and_then(|bytes| bytes.parse().ok());
-        Ok(Some(Self { key, content_bytes_max: limit.unwrap_or(CONTENT_BYTES_MAX) }))
+        let key = STANDARD
+            .decode(encrypt.text().trim())
+            .ok()
+            .and_then(|key| <[u8; 16]>::try_from(key).ok());
+        let key =
+            key.ok_or_else(|| Condition::BadRequest.text("The key must be 16 bytes in base64."))?;
+        let limit = encrypt
+            .attr("max-size")
+            .and_then(|bytes| bytes.parse().ok());
+        Ok(Some(Self {
+            key,
+            content_bytes_max: limit.unwrap_or(CONTENT_BYTES_MAX),
+        }))
     }
 
     /// The element that replaces the summary. `None`: the alert has no preview, or the content is too large.
@@ -171,22 +229,36 @@ impl Encryption {
         now: ClusterTime,
         random: u64,
     ) -> Option<Element> {
-        let (iv, encrypted) = self.encrypt(content(alert, unread, now)?.to_string().into_bytes(), random)?;
-        let text = Some(STANDARD.encode(encrypted)).filter(|text| text.len() <= self.content_bytes_max)?;
+        let (iv, encrypted) = self.encrypt(
+            content(alert, unread, now)?.to_string().into_bytes(),
+            random,
+        )?;
+        let text =
+            Some(STANDARD.encode(encrypted)).filter(|text| text.len() <= self.content_bytes_max)?;
         let element = el("encrypted", ENCRYPT).with("iv", STANDARD.encode(iv));
-        Some(element.with_some("type", alert.ringing_call(now).map(|_| "voip")).text_of(text))
+        Some(
+            element
+                .with_some("type", alert.ringing_call(now).map(|_| "voip"))
+                .text_of(text),
+        )
     }
 
     /// Returns the IV, and the ciphertext followed by its tag.
     ///
     /// GCM is insecure if one IV encrypts two contents. A failover or a restored backup could repeat a counter, and one step has
     /// only one random number. So the IV is a keyed hash of the content. The random number only hides that two contents are equal.
-    pub(super) fn encrypt(&self, mut content: Vec<u8>, random: u64) -> Option<([u8; NONCE_LEN], Vec<u8>)> {
+    pub(super) fn encrypt(
+        &self,
+        mut content: Vec<u8>,
+        random: u64,
+    ) -> Option<([u8; NONCE_LEN], Vec<u8>)> {
         let input = [&random.to_be_bytes()[..], &content[..]].concat();
-        let iv =
-            *Hash::Sha256.hmac(&secret::derive(&self.key, "push iv"), &input).first_chunk::<NONCE_LEN>()?;
+        let iv = *Hash::Sha256
+            .hmac(&secret::derive(&self.key, "push iv"), &input)
+            .first_chunk::<NONCE_LEN>()?;
         let key = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &self.key).ok()?);
-        key.seal_in_place_append_tag(Nonce::assume_unique_for_key(iv), Aad::empty(), &mut content).ok()?;
+        key.seal_in_place_append_tag(Nonce::assume_unique_for_key(iv), Aad::empty(), &mut content)
+            .ok()?;
         Some((iv, content))
     }
 }

@@ -47,14 +47,22 @@ impl Filters {
             };
             Some((Jid::new(item.attr("jid")?).ok()?.into_bare(), rule))
         };
-        let lists = [enable.get_child("groupchat", GROUPCHAT), enable.get_child("muted", MUTED)];
-        let filters =
-            Self(lists.into_iter().flatten().flat_map(Element::children).filter_map(read).collect());
+        let lists = [
+            enable.get_child("groupchat", GROUPCHAT),
+            enable.get_child("muted", MUTED),
+        ];
+        let filters = Self(
+            lists
+                .into_iter()
+                .flatten()
+                .flat_map(Element::children)
+                .filter_map(read)
+                .collect(),
+        );
         match serde_json::to_vec(&filters).is_ok_and(|json| json.len() <= BYTES_MAX) {
             true => Ok(filters),
-            false => {
-                Err(Condition::PolicyViolation.text("Too many conversations have a rule for notifications."))
-            }
+            false => Err(Condition::PolicyViolation
+                .text("Too many conversations have a rule for notifications.")),
         }
     }
 
@@ -69,14 +77,21 @@ impl Filters {
 
     /// Whether the app wants no notification for a stanza to this account.
     pub(super) fn mutes(&self, stanza: &Stanza, account: &BareJid) -> bool {
-        let Some(from) = stanza.from.as_ref().filter(|_| !self.is_empty()).map(Jid::to_bare) else {
+        let Some(from) = stanza
+            .from
+            .as_ref()
+            .filter(|_| !self.is_empty())
+            .map(Jid::to_bare)
+        else {
             return false;
         };
         let is_groupchat = stanza.kind == Kind::Message(MessageType::Groupchat);
         match self.0.get(&from) {
             Some(Rule::Muted) => true,
             Some(Rule::Never) => is_groupchat,
-            Some(Rule::Mentioned(nick)) => is_groupchat && !is_mentioned(stanza, account, &from, nick),
+            Some(Rule::Mentioned(nick)) => {
+                is_groupchat && !is_mentioned(stanza, account, &from, nick)
+            }
             Some(Rule::Always) | None => false,
         }
     }

@@ -15,7 +15,9 @@ use jid::{BareJid, FullJid, Jid};
 use muster_proto::accounts::Revocation;
 use muster_proto::classify::{Content, Wake, classify};
 use muster_proto::events::{self, EventKind};
-use muster_proto::hooks::{AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, Verdict};
+use muster_proto::hooks::{
+    AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, Verdict,
+};
 use muster_proto::machine::{Env, SessionId};
 use muster_proto::session::strangers::Relation;
 use muster_proto::session::{Resource, Session};
@@ -95,19 +97,39 @@ impl Alert {
             Content::Amendment => AlertKind::Amendment,
             _ => AlertKind::Message,
         };
-        let id = stanza.id.as_deref().filter(|id| id.len() <= ID_BYTES_MAX).map(ToOwned::to_owned);
+        let id = stanza
+            .id
+            .as_deref()
+            .filter(|id| id.len() <= ID_BYTES_MAX)
+            .map(ToOwned::to_owned);
         let author = author::all(stanza, env.options).pop();
         let all = registrations::all(session);
-        let muted: Vec<_> =
-            all.iter().filter(|it| it.filters.mutes(stanza, &session.address)).map(|it| it.number).collect();
-        let is_shown = all.iter().any(|it| it.needs_preview() && !muted.contains(&it.number));
+        let muted: Vec<_> = all
+            .iter()
+            .filter(|it| it.filters.mutes(stanza, &session.address))
+            .map(|it| it.number)
+            .collect();
+        let is_shown = all
+            .iter()
+            .any(|it| it.needs_preview() && !muted.contains(&it.number));
         let preview = is_shown.then(|| Preview::of(stanza, env.now));
-        Some(Self { kind, from: stanza.from.clone(), author, id, count, preview, muted })
-            .filter(|alert| !alert.is_blocked(session))
+        Some(Self {
+            kind,
+            from: stanza.from.clone(),
+            author,
+            id,
+            count,
+            preview,
+            muted,
+        })
+        .filter(|alert| !alert.is_blocked(session))
     }
 
     fn is_blocked(&self, session: &Session) -> bool {
-        self.from.iter().chain(&self.author).any(|from| blocking::is_blocked_sender(session, from))
+        self.from
+            .iter()
+            .chain(&self.author)
+            .any(|from| blocking::is_blocked_sender(session, from))
     }
 
     fn sender(&self) -> Option<&Jid> {
@@ -130,15 +152,18 @@ impl Feature for Push {
         hooks.state::<registrations::Registrations>();
         hooks.state::<outbox::Outbox>();
         hooks.state::<unconfirmed::Unconfirmed>();
-        hooks.iq_set(AddressKind::Account, ns::PUSH, "enable", |cx, iq| registrations::enable(cx, iq).into());
+        hooks.iq_set(AddressKind::Account, ns::PUSH, "enable", |cx, iq| {
+            registrations::enable(cx, iq).into()
+        });
         hooks.iq_set(AddressKind::Account, ns::PUSH, "disable", |cx, iq| {
             registrations::disable(cx, iq).into()
         });
         hooks.iq_get(AddressKind::Account, ns::DIRECT_PUSH, "list", |cx, iq| {
             registrations::list(cx, iq).into()
         });
-        hooks
-            .iq_set(AddressKind::Account, ns::DIRECT_PUSH, "add", |cx, iq| registrations::add(cx, iq).into());
+        hooks.iq_set(AddressKind::Account, ns::DIRECT_PUSH, "add", |cx, iq| {
+            registrations::add(cx, iq).into()
+        });
         hooks.iq_set(AddressKind::Account, ns::DIRECT_PUSH, "remove", |cx, iq| {
             registrations::delete(cx, iq).into()
         });
@@ -180,7 +205,9 @@ fn handle(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
                 outbox::on_call_answered(cx, stanza);
             }
         }
-        (Event::Bound | Event::Resumed | Event::ClientState(true), Some(sid)) => on_client_active(cx, sid),
+        (Event::Bound | Event::Resumed | Event::ClientState(true), Some(sid)) => {
+            on_client_active(cx, sid)
+        }
         (Event::Detached | Event::Closed, Some(sid)) => notify_client(cx, sid, None),
         (Event::Revoked(revocation), _) => revoke(cx, revocation),
         (Event::Timer, _) => on_timer(cx),
@@ -200,12 +227,17 @@ pub(super) fn ends_registration(session: &Session, message: &Stanza) -> bool {
 
 /// The number of the newest registration of a client's device. It stays the same across logins.
 pub(super) fn registration_of(session: &Session, client: &Resource) -> Option<u64> {
-    registrations::all(session).iter().rfind(|known| known.is_of(&client.jid)).map(|known| known.number)
+    registrations::all(session)
+        .iter()
+        .rfind(|known| known.is_of(&client.jid))
+        .map(|known| known.number)
 }
 
 /// The registrations of a device whose session had this address and this registration. The app may have changed either.
 pub(super) fn registrations_of(session: &Session, jid: &FullJid, number: u64) -> Vec<u64> {
-    let own = registrations::all(session).iter().filter(|known| known.number == number || known.is_of(jid));
+    let own = registrations::all(session)
+        .iter()
+        .filter(|known| known.number == number || known.is_of(jid));
     own.map(|known| known.number).collect()
 }
 
@@ -216,9 +248,14 @@ pub(super) fn wants_all(session: &Session, number: u64, room: &BareJid) -> bool 
 
 /// Notifies a sleeping device of a stanza from one of its rooms, if the stanza needs a notification.
 pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, stanza: &Stanza) {
-    let Some(alert) = Alert::of(stanza, cx.session, cx.step) else { return };
+    let Some(alert) = Alert::of(stanza, cx.session, cx.step) else {
+        return;
+    };
     emit_push_needed(cx, Some(jid.resource().as_str()), Reason::Asleep, &alert);
-    let budget = Budget { sender: Relation::Room, is_call: alert.is_call() };
+    let budget = Budget {
+        sender: Relation::Room,
+        is_call: alert.is_call(),
+    };
     for number in registrations_of(cx.session, jid, number) {
         outbox::send(cx, number, &[&alert], Some(budget));
     }
@@ -226,15 +263,25 @@ pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, st
 
 /// Notifies a member of a room's message. `occupants` has the registrations of each device that gets the message itself.
 pub(super) fn notify_member(cx: &mut Cx<'_, '_>, message: &Stanza, occupants: &[Vec<u64>]) {
-    let Some(alert) = Alert::of(message, cx.session, cx.step).filter(|_| cx.session.exists) else { return };
+    let Some(alert) = Alert::of(message, cx.session, cx.step).filter(|_| cx.session.exists) else {
+        return;
+    };
     if occupants.is_empty() {
         emit_push_needed(cx, None, Reason::Offline, &alert);
     }
     // Any room owner can grant a membership, so the room can be a stranger.
-    let budget = Budget { sender: cx.session.relation(message.from.as_ref()), is_call: alert.is_call() };
-    let mut absent: Vec<_> = registrations::all(cx.session).iter().map(|it| it.number).collect();
+    let budget = Budget {
+        sender: cx.session.relation(message.from.as_ref()),
+        is_call: alert.is_call(),
+    };
+    let mut absent: Vec<_> = registrations::all(cx.session)
+        .iter()
+        .map(|it| it.number)
+        .collect();
     absent.retain(|number| !occupants.iter().any(|numbers| numbers.contains(number)));
-    absent.into_iter().for_each(|number| outbox::send(cx, number, &[&alert], Some(budget)));
+    absent
+        .into_iter()
+        .for_each(|number| outbox::send(cx, number, &[&alert], Some(budget)));
 }
 
 /// Sends a sleeping device a notification without an alert, so that its app logs in.
@@ -250,11 +297,25 @@ pub fn emit_push_needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reaso
         return;
     }
 
-    let (Alert { kind, from, id, count, author, .. }, options) = (alert, cx.step.env.options);
+    let (
+        Alert {
+            kind,
+            from,
+            id,
+            count,
+            author,
+            ..
+        },
+        options,
+    ) = (alert, cx.step.env.options);
     events::emit(cx, EventKind::PushNeeded, || {
         let mut details = json!({ "client": client, "reason": reason, "kind": kind, "from": from, "id": id, "count": count });
         // The event counts for the share of `sender`, so another server must not choose it.
-        if author.is_some() && from.as_ref().is_some_and(|it| options.host(it.domain().as_str()).is_some()) {
+        if author.is_some()
+            && from
+                .as_ref()
+                .is_some_and(|it| options.host(it.domain().as_str()).is_some())
+        {
             details["sender"] = json!(author);
         }
         details
@@ -269,14 +330,20 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[SessionId]) {
     }
     let is_for_all = is_for_all_devices(cx, stanza, recipients);
     // The first copy of a message has already notified all devices that are absent or asleep.
-    let is_repeated = is_for_all && matches!(stanza.kind, Kind::Message(_)) && cx.delivery.is_later_copy;
+    let is_repeated =
+        is_for_all && matches!(stanza.kind, Kind::Message(_)) && cx.delivery.is_later_copy;
     let is_for_all = is_for_all && !is_repeated;
     if recipients.is_empty() && !is_for_all {
         return;
     }
-    let Some(alert) = Alert::of(stanza, cx.session, cx.step) else { return };
+    let Some(alert) = Alert::of(stanza, cx.session, cx.step) else {
+        return;
+    };
     let session = &*cx.session;
-    let budget = Budget { sender: session.relation(stanza.from.as_ref()), is_call: alert.is_call() };
+    let budget = Budget {
+        sender: session.relation(stanza.from.as_ref()),
+        is_call: alert.is_call(),
+    };
     // A client that does not take a stored message counts as absent.
     let is_present = |client: &Resource| !recipients.is_empty() || client.wants_messages();
     let concerns = |client: &&Resource| {
@@ -284,8 +351,12 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[SessionId]) {
             && (has_receivers || registration_of(session, client).is_some())
     };
     let is_asleep = |client: &Resource| client_state::is_inactive(client) || !client.is_attached();
-    let clients: Vec<_> =
-        session.resources.iter().filter(concerns).map(|it| (it.sid, is_asleep(it))).collect();
+    let clients: Vec<_> = session
+        .resources
+        .iter()
+        .filter(concerns)
+        .map(|it| (it.sid, is_asleep(it)))
+        .collect();
     let absent = registrations::all(session)
         .iter()
         .filter(|it| is_for_all && !it.client(session).is_some_and(is_present));
@@ -293,7 +364,9 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[SessionId]) {
     if !session.resources.iter().any(is_present) {
         emit_push_needed(cx, None, Reason::Offline, &alert);
     }
-    absent.into_iter().for_each(|number| outbox::send(cx, number, &[&alert], Some(budget)));
+    absent
+        .into_iter()
+        .for_each(|number| outbox::send(cx, number, &[&alert], Some(budget)));
     for (sid, is_asleep) in clients {
         match is_asleep {
             true if is_repeated => {}
@@ -313,10 +386,11 @@ fn is_for_all_devices(cx: &Cx<'_, '_>, stanza: &Stanza, recipients: &[SessionId]
         }
         Kind::Message(MessageType::Normal | MessageType::Chat) => {
             // A room sends a private message to each client of the occupant (XEP-0045 §7.5).
-            let is_from_occupant =
-                [&stanza.from, &stanza.to].iter().all(|jid| jid.as_ref().is_some_and(Jid::is_full))
-                    && (facts.contains(Facts::MUC_USER)
-                        || cx.session.relation(stanza.from.as_ref()) == Relation::Room);
+            let is_from_occupant = [&stanza.from, &stanza.to]
+                .iter()
+                .all(|jid| jid.as_ref().is_some_and(Jid::is_full))
+                && (facts.contains(Facts::MUC_USER)
+                    || cx.session.relation(stanza.from.as_ref()) == Relation::Room);
             !is_from_occupant
                 && (facts.may_be_archived() || !facts.intersects(Facts::PRIVATE | Facts::NO_COPY))
         }
@@ -330,7 +404,11 @@ fn is_for_all_devices(cx: &Cx<'_, '_>, stanza: &Stanza, recipients: &[SessionId]
 fn notify_client(cx: &mut Cx<'_, '_>, sid: SessionId, new: Option<(&Alert, Budget)>) {
     let mut earlier = unconfirmed::take(cx, sid);
     earlier.retain(|alert| !alert.is_blocked(cx.session));
-    let Some(client) = cx.session.resource(sid).filter(|_| new.is_some() || !earlier.is_empty()) else {
+    let Some(client) = cx
+        .session
+        .resource(sid)
+        .filter(|_| new.is_some() || !earlier.is_empty())
+    else {
         return;
     };
     let (jid, mut alerts) = (client.jid.clone(), vec![]);
@@ -345,25 +423,39 @@ fn notify_client(cx: &mut Cx<'_, '_>, sid: SessionId, new: Option<(&Alert, Budge
 }
 
 pub(super) fn registration_numbers(session: &Session, sid: SessionId) -> Vec<u64> {
-    registrations::of_client(session, sid).map(|registration| registration.number).collect()
+    registrations::of_client(session, sid)
+        .map(|registration| registration.number)
+        .collect()
 }
 
 /// The app is running, so its earlier notifications need not be repeated.
 fn on_client_active(cx: &mut Cx<'_, '_>, sid: SessionId) {
-    registration_numbers(cx.session, sid).into_iter().for_each(|number| outbox::cancel(cx, number));
+    registration_numbers(cx.session, sid)
+        .into_iter()
+        .for_each(|number| outbox::cancel(cx, number));
     registrations::record_login(cx, sid);
 }
 
 fn revoke(cx: &mut Cx<'_, '_>, revocation: &Revocation) {
     registrations::revoke(cx, revocation);
-    let revoked = cx.session.resources.iter().filter(|client| revocation.ends(client, cx.step.date));
+    let revoked = cx
+        .session
+        .resources
+        .iter()
+        .filter(|client| revocation.ends(client, cx.step.date));
     for sid in revoked.map(|client| client.sid).collect::<Vec<_>>() {
         unconfirmed::take(cx, sid);
     }
 }
 
 fn on_timer(cx: &mut Cx<'_, '_>) {
-    for sid in cx.session.resources.iter().map(|client| client.sid).collect::<Vec<_>>() {
+    for sid in cx
+        .session
+        .resources
+        .iter()
+        .map(|client| client.sid)
+        .collect::<Vec<_>>()
+    {
         if unconfirmed::is_overdue(cx, sid) {
             notify_client(cx, sid, None);
         }

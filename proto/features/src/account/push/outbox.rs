@@ -32,7 +32,10 @@ use crate::account::inbox;
 /// The prefix of the ids of notifications.
 const ID_PREFIX: &str = "push-";
 /// The rate of notifications for each [`Budget`] of an account. More would not wake a phone faster.
-const RATE: Rate = Rate { tokens: 120, period: Duration::from_secs(60) };
+const RATE: Rate = Rate {
+    tokens: 120,
+    period: Duration::from_secs(60),
+};
 /// The delay of a notification that exceeds [`RATE`], in milliseconds.
 const DELAY_MILLIS: u64 = 10_000;
 /// The pauses after errors.
@@ -116,16 +119,26 @@ impl State for Outbox {
 impl Notification {
     /// Whether the user has blocked all its senders meanwhile.
     fn is_blocked(&self, session: &Session) -> bool {
-        !self.senders.is_empty() && self.senders.iter().all(|from| blocking::is_blocked_sender(session, from))
+        !self.senders.is_empty()
+            && self
+                .senders
+                .iter()
+                .all(|from| blocking::is_blocked_sender(session, from))
     }
 }
 
 fn all(session: &Session) -> impl Iterator<Item = &Notification> {
-    session.features.get::<Outbox>().into_iter().flat_map(|outbox| &outbox.0)
+    session
+        .features
+        .get::<Outbox>()
+        .into_iter()
+        .flat_map(|outbox| &outbox.0)
 }
 
 fn find(session: &Session, registration: u64) -> Option<Notification> {
-    all(session).find(|notification| notification.registration == registration).cloned()
+    all(session)
+        .find(|notification| notification.registration == registration)
+        .cloned()
 }
 
 fn put(cx: &mut Cx<'_, '_>, notification: Notification) {
@@ -142,40 +155,71 @@ pub(super) fn cancel(cx: &mut Cx<'_, '_>, registration: u64) {
 /// A registration has a new token. Its notification is sent again, and the answer for the old token is ignored.
 pub(super) fn resend(cx: &mut Cx<'_, '_>, registration: u64) {
     if let Some(old) = find(cx.session, registration) {
-        put(cx, Notification { request: None, due: cx.step.now, ..old });
+        put(
+            cx,
+            Notification {
+                request: None,
+                due: cx.step.now,
+                ..old
+            },
+        );
     }
 }
 
 /// Removes the notifications of registrations that have ended.
 pub(super) fn remove_orphans(cx: &mut Cx<'_, '_>) {
     let numbers = all(cx.session).map(|notification| notification.registration);
-    let orphans: Vec<_> =
-        numbers.filter(|number| registrations::find(cx.session, *number).is_none()).collect();
+    let orphans: Vec<_> = numbers
+        .filter(|number| registrations::find(cx.session, *number).is_none())
+        .collect();
     orphans.into_iter().for_each(|number| cancel(cx, number));
 }
 
 /// Notifies a registration of new stanzas, or only wakes its app. The notification replaces one that waits.
 ///
 /// A silent notification takes over the count of an unanswered alert, because that alert can still fail.
-pub(super) fn send(cx: &mut Cx<'_, '_>, registration: u64, alerts: &[&Alert], budget: Option<Budget>) {
-    let Some(target) = registrations::find(cx.session, registration).cloned() else { return };
+pub(super) fn send(
+    cx: &mut Cx<'_, '_>,
+    registration: u64,
+    alerts: &[&Alert],
+    budget: Option<Budget>,
+) {
+    let Some(target) = registrations::find(cx.session, registration).cloned() else {
+        return;
+    };
     let only_wakes = alerts.is_empty();
-    let alerts: Vec<_> = alerts.iter().filter(|alert| !alert.muted.contains(&registration)).collect();
+    let alerts: Vec<_> = alerts
+        .iter()
+        .filter(|alert| !alert.muted.contains(&registration))
+        .collect();
     if alerts.is_empty() && !only_wakes {
         return;
     }
     let (now, old) = (cx.step.now, find(cx.session, registration));
     let old = old.filter(|old| !old.is_blocked(cx.session));
-    let (old, messages) = (old.as_ref(), alerts.iter().fold(0_u32, |sum, it| sum.saturating_add(it.count)));
+    let (old, messages) = (
+        old.as_ref(),
+        alerts
+            .iter()
+            .fold(0_u32, |sum, it| sum.saturating_add(it.count)),
+    );
     let new = alerts.iter().filter_map(|alert| alert.sender());
-    let mut senders: BTreeSet<_> = new.chain(old.iter().flat_map(|old| &old.senders)).cloned().collect();
+    let mut senders: BTreeSet<_> = new
+        .chain(old.iter().flat_map(|old| &old.senders))
+        .cloned()
+        .collect();
     if only_wakes || old.is_some_and(|old| old.senders.is_empty()) || senders.len() > SENDERS_MAX {
         senders.clear();
     }
     let waiting = old.filter(|old| old.request.is_none());
     let included = if messages == 0 { old } else { waiting };
     let messages = messages.saturating_add(included.map_or(0, |old| old.messages));
-    if messages == 0 && target.device.as_ref().is_some_and(|device| !device.takes_background) {
+    if messages == 0
+        && target
+            .device
+            .as_ref()
+            .is_some_and(|device| !device.takes_background)
+    {
         return;
     }
     let mut shown = included.and_then(|old| old.shown.clone());
@@ -184,12 +228,22 @@ pub(super) fn send(cx: &mut Cx<'_, '_>, registration: u64, alerts: &[&Alert], bu
         shown.iter_mut().for_each(Alert::stop_ringing);
     }
     if target.needs_preview() {
-        shown = alerts.iter().fold(shown, |shown, new| next_shown(shown, new, now));
+        shown = alerts
+            .iter()
+            .fold(shown, |shown, new| next_shown(shown, new, now));
     }
     let delayed = now.after_millis(DELAY_MILLIS);
     let due = waiting.map_or(delayed, |old| old.due.min(delayed));
-    let notification =
-        Notification { registration, messages, senders, shown, since: now, retries: 0, request: None, due };
+    let notification = Notification {
+        registration,
+        messages,
+        senders,
+        shown,
+        since: now,
+        retries: 0,
+        request: None,
+        due,
+    };
     let is_allowed = budget.is_none_or(|Budget { sender, is_call }| {
         let Buckets(buckets) = cx.session.transient().value();
         buckets[sender as usize][usize::from(is_call)].take(1, &RATE, now.since_origin())
@@ -216,8 +270,13 @@ pub(super) fn on_call_answered(cx: &mut Cx<'_, '_>, answer: &Stanza) {
 pub(super) fn retry(cx: &mut Cx<'_, '_>) {
     remove_orphans(cx);
     let now = cx.step.now;
-    for notification in all(cx.session).filter(|it| it.due <= now).cloned().collect::<Vec<_>>() {
-        let Some(target) = registrations::find(cx.session, notification.registration).cloned() else {
+    for notification in all(cx.session)
+        .filter(|it| it.due <= now)
+        .cloned()
+        .collect::<Vec<_>>()
+    {
+        let Some(target) = registrations::find(cx.session, notification.registration).cloned()
+        else {
             continue;
         };
         if notification.request.is_some() {
@@ -229,7 +288,14 @@ pub(super) fn retry(cx: &mut Cx<'_, '_>) {
         } else if notification.is_blocked(cx.session) {
             cancel(cx, target.number);
         } else {
-            publish(cx, &target, Notification { retries: notification.retries + 1, ..notification });
+            publish(
+                cx,
+                &target,
+                Notification {
+                    retries: notification.retries + 1,
+                    ..notification
+                },
+            );
         }
     }
 }
@@ -237,11 +303,21 @@ pub(super) fn retry(cx: &mut Cx<'_, '_>) {
 /// The element `<notification/>`. The app server can read neither the text nor the sender of a stanza.
 fn payload(cx: &Cx<'_, '_>, target: &Registration, notification: &Notification) -> Element {
     let messages = notification.messages;
-    let shown = notification.shown.as_ref().filter(|alert| !alert.is_blocked(cx.session));
-    let encrypted = shown
-        .and_then(|alert| target.encryption.as_ref()?.element(alert, messages, cx.step.now, cx.step.random));
-    let priority = (target.wants_priority && messages > 0).then(|| el("priority", PRIORITY).text_of("high"));
-    el("notification", ns::PUSH).child(encrypted.unwrap_or_else(|| summary(messages))).children_of(priority)
+    let shown = notification
+        .shown
+        .as_ref()
+        .filter(|alert| !alert.is_blocked(cx.session));
+    let encrypted = shown.and_then(|alert| {
+        target
+            .encryption
+            .as_ref()?
+            .element(alert, messages, cx.step.now, cx.step.random)
+    });
+    let priority =
+        (target.wants_priority && messages > 0).then(|| el("priority", PRIORITY).text_of("high"));
+    el("notification", ns::PUSH)
+        .child(encrypted.unwrap_or_else(|| summary(messages)))
+        .children_of(priority)
 }
 
 fn summary(messages: u32) -> Element {
@@ -256,28 +332,53 @@ fn summary(messages: u32) -> Element {
 
 /// §7.
 fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notification) {
-    let is_suspended = cx.step.options.unavailability(cx.session.address.domain().as_str()).is_some();
+    let is_suspended = cx
+        .step
+        .options
+        .unavailability(cx.session.address.domain().as_str())
+        .is_some();
     if is_suspended || cx.session.is_disabled() {
         return cancel(cx, target.number);
     }
     let request = cx.step.random;
     let id = format!("{ID_PREFIX}{:x}-{request:x}", target.number);
-    let timeout = if target.device.is_some() { DIRECT_TIMEOUT } else { RESPONSE_TIMEOUT };
+    let timeout = if target.device.is_some() {
+        DIRECT_TIMEOUT
+    } else {
+        RESPONSE_TIMEOUT
+    };
     let due = cx.step.now.after(timeout.limit(notification.retries));
-    put(cx, Notification { request: Some(request), due, ..notification.clone() });
+    put(
+        cx,
+        Notification {
+            request: Some(request),
+            due,
+            ..notification.clone()
+        },
+    );
     if let Some(device) = target.device.as_deref() {
         report(cx, target, PushOutcome::Sent);
-        let shown = notification.shown.as_ref().filter(|alert| !alert.is_blocked(cx.session));
+        let shown = notification
+            .shown
+            .as_ref()
+            .filter(|alert| !alert.is_blocked(cx.session));
         let push = direct::build(cx, id, device.clone(), shown, notification.messages);
         return send_directly(cx, target.number, push);
     }
     let item = el("item", ns::PUBSUB).child(payload(cx, target, &notification));
-    let publish = el("publish", ns::PUBSUB).with_some("node", target.node.as_ref()).child(item);
-    let options = target.options.as_ref().and_then(|options| xml::parse(options.as_bytes()));
+    let publish = el("publish", ns::PUBSUB)
+        .with_some("node", target.node.as_ref())
+        .child(item);
+    let options = target
+        .options
+        .as_ref()
+        .and_then(|options| xml::parse(options.as_bytes()));
     let options = options.map(|options| el("publish-options", ns::PUBSUB).child(options));
     let pubsub = el("pubsub", ns::PUBSUB).child(publish).children_of(options);
     let iq = Stanza::iq(IqType::Set, &id, Some(&pubsub));
-    let iq = iq.with_from(cx.session.address.clone()).with_to(target.service.clone());
+    let iq = iq
+        .with_from(cx.session.address.clone())
+        .with_to(target.service.clone());
     if !cx.session.may_send(&iq, cx.step) {
         report(cx, target, PushOutcome::Failed(PushFailure::NoRoute));
         return cancel(cx, target.number);
@@ -294,24 +395,42 @@ fn send_directly(cx: &mut Cx<'_, '_>, registration: u64, mut push: DirectPush) {
             push.data["unread"] = unread.into();
         }
         if find(cx.session, registration).is_some() {
-            cx.step.ask(|to| Ask::Push(Box::new(push), to), |_, (), _| {});
+            cx.step
+                .ask(|to| Ask::Push(Box::new(push), to), |_, (), _| {});
         }
     };
-    if is_call { send(cx, None) } else { inbox::unread_total(cx, send) }
+    if is_call {
+        send(cx, None)
+    } else {
+        inbox::unread_total(cx, send)
+    }
 }
 
 /// §7.1: handles the answer to a notification. Only a permanent error ends the registration.
 pub(super) fn on_response(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
     let hex = |text| u64::from_str_radix(text, 16).ok();
-    let id = answer.id.as_deref().and_then(|id| id.strip_prefix(ID_PREFIX)?.split_once('-'));
-    let Some((number, request)) = id.and_then(|(number, request)| hex(number).zip(hex(request))) else {
+    let id = answer
+        .id
+        .as_deref()
+        .and_then(|id| id.strip_prefix(ID_PREFIX)?.split_once('-'));
+    let Some((number, request)) = id.and_then(|(number, request)| hex(number).zip(hex(request)))
+    else {
         return Verdict::Pass;
     };
     let target = registrations::find(cx.session, number).filter(|it| {
-        let sender = if it.device.is_some() { cx.session.address.as_str() } else { it.service.as_str() };
-        answer.from.as_ref().is_some_and(|from| from.as_str() == sender)
+        let sender = if it.device.is_some() {
+            cx.session.address.as_str()
+        } else {
+            it.service.as_str()
+        };
+        answer
+            .from
+            .as_ref()
+            .is_some_and(|from| from.as_str() == sender)
     });
-    let Some(target) = target.cloned() else { return Verdict::Pass };
+    let Some(target) = target.cloned() else {
+        return Verdict::Pass;
+    };
     let error = match answer.kind {
         Kind::Iq(IqType::Result) => target.device.as_ref().and_then(|_| PushError::of(answer)),
         _ => Some(failure(answer, &target, cx.step.options).into()),
@@ -320,26 +439,37 @@ pub(super) fn on_response(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
     let outcome = match error {
         None => PushOutcome::Accepted,
         // The app has registered again since then.
-        Some(PushError { invalid_at: Some(at), .. }) if Some(at) < registered => {
-            PushOutcome::Failed(PushFailure::Error)
-        }
+        Some(PushError {
+            invalid_at: Some(at),
+            ..
+        }) if Some(at) < registered => PushOutcome::Failed(PushFailure::Error),
         Some(error) => PushOutcome::Failed(error.reason),
     };
     report(cx, &target, outcome);
-    let newest = find(cx.session, number).filter(|notification| notification.request == Some(request));
+    let newest =
+        find(cx.session, number).filter(|notification| notification.request == Some(request));
     match (outcome, newest) {
         // The answer to an earlier request can concern a token that the app has replaced.
         (_, None) if target.device.is_some() => {}
         (PushOutcome::Failed(PushFailure::Refused), _) => registrations::remove(cx, vec![number]),
         (_, None) => {}
-        (PushOutcome::Accepted | PushOutcome::Failed(PushFailure::NoRoute), Some(_)) => cancel(cx, number),
+        (PushOutcome::Accepted | PushOutcome::Failed(PushFailure::NoRoute), Some(_)) => {
+            cancel(cx, number)
+        }
         (_, Some(notification)) => {
             let seconds = error.map_or(0, |error| error.retry_seconds.min(RETRY_SECONDS_MAX));
             // The jitter follows the pause that the service has asked for, which is the same for many accounts.
-            let pause =
-                Duration::from_secs(seconds.into()) + RETRY.pause(notification.retries, cx.step.random);
+            let pause = Duration::from_secs(seconds.into())
+                + RETRY.pause(notification.retries, cx.step.random);
             let due = cx.step.now.after(pause);
-            put(cx, Notification { request: None, due, ..notification });
+            put(
+                cx,
+                Notification {
+                    request: None,
+                    due,
+                    ..notification
+                },
+            );
         }
     }
     Verdict::Drop
@@ -352,7 +482,9 @@ fn failure(answer: &Stanza, target: &Registration, options: &Options) -> PushFai
     if options.host(domain).is_none() && options.remote(domain).is_none() {
         return PushFailure::NoRoute;
     }
-    let Some(error) = answer.child("error", ns::CLIENT) else { return PushFailure::Error };
+    let Some(error) = answer.child("error", ns::CLIENT) else {
+        return PushFailure::Error;
+    };
     let is = |condition: Condition| error.has_child(condition.name(), ns::STANZAS);
     if is(Condition::RemoteServerNotFound) || is(Condition::RemoteServerTimeout) {
         PushFailure::Unreachable
@@ -365,6 +497,12 @@ fn failure(answer: &Stanza, target: &Registration, options: &Options) -> PushFai
 
 fn report(cx: &mut Cx<'_, '_>, target: &Registration, outcome: PushOutcome) {
     let domain = target.service.domain().as_str();
-    let service = target.device.as_ref().map(|device| format!("{} for {domain}", device.service.name()));
-    cx.step.out.pushes.push(PushReport { domain: service.as_deref().unwrap_or(domain).into(), outcome });
+    let service = target
+        .device
+        .as_ref()
+        .map(|device| format!("{} for {domain}", device.service.name()));
+    cx.step.out.pushes.push(PushReport {
+        domain: service.as_deref().unwrap_or(domain).into(),
+        outcome,
+    });
 }

@@ -77,12 +77,15 @@ impl State for Registrations {
     fn apply(&mut self, change: Change) {
         match change {
             Change::Enable(new) => {
-                self.0
-                    .retain(|known| known.number != new.number && !known.has_token_of(new.device.as_deref()));
+                self.0.retain(|known| {
+                    known.number != new.number && !known.has_token_of(new.device.as_deref())
+                });
                 self.0.push(new);
             }
             Change::Disable(service, node) => {
-                self.0.retain(|known| known.service != service || node.is_some() && known.node != node);
+                self.0.retain(|known| {
+                    known.service != service || node.is_some() && known.node != node
+                });
             }
             Change::Revoke(numbers) => self.0.retain(|known| !numbers.contains(&known.number)),
         }
@@ -92,12 +95,17 @@ impl State for Registrations {
 impl Registration {
     /// The newest session of the device.
     pub(super) fn client<'a>(&self, session: &'a Session) -> Option<&'a Resource> {
-        session.resources.iter().rfind(|client| self.is_of(&client.jid))
+        session
+            .resources
+            .iter()
+            .rfind(|client| self.is_of(&client.jid))
     }
 
     /// Whether a client with this address is the device.
     pub(super) fn is_of(&self, client: &FullJid) -> bool {
-        self.resource.as_deref().is_some_and(|name| device_of(name) == device_of(client.resource().as_str()))
+        self.resource
+            .as_deref()
+            .is_some_and(|name| device_of(name) == device_of(client.resource().as_str()))
     }
 
     /// Whether its notifications depend on the content of a stanza.
@@ -119,7 +127,10 @@ impl Registration {
 
 /// All registrations of an account.
 pub(super) fn all(session: &Session) -> &[Registration] {
-    session.features.get::<Registrations>().map_or(&[], |all| &all.0)
+    session
+        .features
+        .get::<Registrations>()
+        .map_or(&[], |all| &all.0)
 }
 
 /// The registration with this number.
@@ -129,15 +140,27 @@ pub(super) fn find(session: &Session, number: u64) -> Option<&Registration> {
 
 /// The registrations of a client's device.
 pub(super) fn of_client(session: &Session, sid: SessionId) -> impl Iterator<Item = &Registration> {
-    all(session).iter().filter(move |known| known.client(session).is_some_and(|client| client.sid == sid))
+    all(session).iter().filter(move |known| {
+        known
+            .client(session)
+            .is_some_and(|client| client.sid == sid)
+    })
 }
 
 /// §5.
 pub(super) fn enable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let (enable, service) = parse_request(cx, iq, "enable")?;
-    let resource = iq.from.as_ref().and_then(|from| from.resource()).map(|name| name.to_string());
+    let resource = iq
+        .from
+        .as_ref()
+        .and_then(|from| from.resource())
+        .map(|name| name.to_string());
     let new = parse(cx, &enable, service, resource)?;
-    if new.device.is_none() && !cx.session.may_send(&iq.clone().with_to(new.service.clone()), cx.step) {
+    if new.device.is_none()
+        && !cx
+            .session
+            .may_send(&iq.clone().with_to(new.service.clone()), cx.step)
+    {
         return Err(Condition::PolicyViolation.text("A rule or a block excludes this app server."));
     }
     insert(cx, iq, new, None)
@@ -153,27 +176,41 @@ fn parse(
     let node = enable.attr("node").map(ToOwned::to_owned);
     let options = enable.get_child("x", ns::DATA).map(String::from);
     if cx.session.is_own(&service)
-        || node.as_ref().is_some_and(|node| node.len() > NODE_BYTES_MAX)
-        || options.as_ref().is_some_and(|options| options.len() > OPTIONS_BYTES_MAX)
+        || node
+            .as_ref()
+            .is_some_and(|node| node.len() > NODE_BYTES_MAX)
+        || options
+            .as_ref()
+            .is_some_and(|options| options.len() > OPTIONS_BYTES_MAX)
     {
         return Err(Condition::NotAcceptable.text("This server cannot send notifications there."));
     }
     let is_direct = service.as_str() == cx.session.address.domain().as_str();
-    let device = is_direct.then(|| direct::parse(cx, enable).map(Box::new)).transpose()?;
+    let device = is_direct
+        .then(|| direct::parse(cx, enable).map(Box::new))
+        .transpose()?;
     let options = options.filter(|_| !is_direct);
     // A direct registration needs no node. Without one, a new token replaces that of the same resource and service.
     let is_same = |known: &&Registration| {
         known.service == service
             && known.node == node
-            && device.as_ref().zip(known.device.as_ref()).is_none_or(|(new, old)| {
-                node.is_some()
-                    || new.service == old.service && resource.is_some() && resource == known.resource
-            })
+            && device
+                .as_ref()
+                .zip(known.device.as_ref())
+                .is_none_or(|(new, old)| {
+                    node.is_some()
+                        || new.service == old.service
+                            && resource.is_some()
+                            && resource == known.resource
+                })
     };
-    let known = all(cx.session).iter().find(|known| is_same(known) || known.has_token_of(device.as_deref()));
+    let known = all(cx.session)
+        .iter()
+        .find(|known| is_same(known) || known.has_token_of(device.as_deref()));
     let number = known.map_or(cx.step.random, |known| known.number);
-    let seen =
-        known.filter(|known| !known.is_outdated(cx.step.date)).map_or(cx.step.date, |known| known.seen);
+    let seen = known
+        .filter(|known| !known.is_outdated(cx.step.date))
+        .map_or(cx.step.date, |known| known.seen);
     let (encryption, filters) = (Encryption::parse(enable)?, Filters::parse(enable)?);
     let wants_priority = encryption.is_some() || enable.has_child("priority", PRIORITY);
     Ok(Registration {
@@ -230,16 +267,23 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaEr
 
 /// For the API: removes a registration of any kind.
 pub(super) fn delete(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    let number = api_request(cx, iq, "remove")?.attr("id").and_then(|id| u64::from_str_radix(id, 16).ok());
+    let number = api_request(cx, iq, "remove")?
+        .attr("id")
+        .and_then(|id| u64::from_str_radix(id, 16).ok());
     // A former owner has found the registration, and its removal may be superseded.
-    let number = number.filter(|number| cx.step.is_repeating() || find(cx.session, *number).is_some());
-    let number = number.ok_or_else(|| Condition::ItemNotFound.text("No registration has this id."))?;
+    let number =
+        number.filter(|number| cx.step.is_repeating() || find(cx.session, *number).is_some());
+    let number =
+        number.ok_or_else(|| Condition::ItemNotFound.text("No registration has this id."))?;
     save(cx, iq, &Change::Revoke(vec![number]), None);
     Ok(IqAnswer::Deferred)
 }
 
 fn api_request(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<Element, StanzaError> {
-    let is_from_server = iq.from.as_ref().is_some_and(|from| cx.step.options.is_host_address(from));
+    let is_from_server = iq
+        .from
+        .as_ref()
+        .is_some_and(|from| cx.step.options.is_host_address(from));
     Ok(iq
         .child(name, ns::DIRECT_PUSH)
         .filter(|_| is_from_server && cx.session.exists)
@@ -251,7 +295,12 @@ fn describe(registrations: &[Registration]) -> Element {
     el("list", ns::DIRECT_PUSH).children_of(registrations.iter().map(|it| {
         el("item", ns::DIRECT_PUSH)
             .with("id", format!("{:x}", it.number))
-            .with("service", it.device.as_ref().map_or(it.service.as_str(), |device| device.service.name()))
+            .with(
+                "service",
+                it.device
+                    .as_ref()
+                    .map_or(it.service.as_str(), |device| device.service.name()),
+            )
             .with_some("resource", it.resource.as_deref())
             .with("seen", it.seen.0.to_string())
     }))
@@ -265,7 +314,11 @@ fn evict_unused(cx: &mut Cx<'_, '_>) -> Result<(), StanzaError> {
     let is_unused = |known: &&Registration| {
         known.client(cx.session).is_none() && known.seen.0 + UNUSED_MILLIS <= cx.step.date.0
     };
-    let Some(oldest) = all(cx.session).iter().filter(is_unused).min_by_key(|known| known.seen) else {
+    let Some(oldest) = all(cx.session)
+        .iter()
+        .filter(is_unused)
+        .min_by_key(|known| known.seen)
+    else {
         let text = "Too many of your devices get notifications. Turn them off on one device, or change your password.";
         return Err(Condition::PolicyViolation.text(text));
     };
@@ -276,13 +329,20 @@ fn evict_unused(cx: &mut Cx<'_, '_>) -> Result<(), StanzaError> {
 /// §6.
 pub(super) fn disable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let (disable, service) = parse_request(cx, iq, "disable")?;
-    save(cx, iq, &Change::Disable(service, disable.attr("node").map(ToOwned::to_owned)), None);
+    save(
+        cx,
+        iq,
+        &Change::Disable(service, disable.attr("node").map(ToOwned::to_owned)),
+        None,
+    );
     Ok(IqAnswer::Deferred)
 }
 
 /// §8: the app server announces that the account cannot publish to a node any more.
 pub(super) fn disabled_remotely(cx: &mut Cx<'_, '_>, message: &Stanza) -> Verdict {
-    let Some(number) = ended_by(cx.session, message) else { return Verdict::Pass };
+    let Some(number) = ended_by(cx.session, message) else {
+        return Verdict::Pass;
+    };
     remove(cx, vec![number]);
     Verdict::Drop
 }
@@ -290,22 +350,33 @@ pub(super) fn disabled_remotely(cx: &mut Cx<'_, '_>, message: &Stanza) -> Verdic
 /// The number of the registration that this message of an app server ends.
 pub(super) fn ended_by(session: &Session, message: &Stanza) -> Option<u64> {
     let is_sender = |known: &&Registration| message.from.as_ref() == Some(&known.service);
-    if !message.facts.contains(Facts::OTHER) || !all(session).iter().any(|known| is_sender(&known)) {
+    if !message.facts.contains(Facts::OTHER) || !all(session).iter().any(|known| is_sender(&known))
+    {
         return None;
     }
     let pubsub = message.child("pubsub", ns::PUBSUB)?;
-    let is_removed = pubsub.get_child("affiliation", ns::PUBSUB).is_some_and(|it| {
-        it.attr("affiliation") == Some("none") && it.attr("jid") == Some(session.address.as_str())
-    });
-    let of_node = |known: &&Registration| is_removed && known.node.as_deref() == pubsub.attr("node");
-    all(session).iter().filter(is_sender).find(of_node).map(|known| known.number)
+    let is_removed = pubsub
+        .get_child("affiliation", ns::PUBSUB)
+        .is_some_and(|it| {
+            it.attr("affiliation") == Some("none")
+                && it.attr("jid") == Some(session.address.as_str())
+        });
+    let of_node =
+        |known: &&Registration| is_removed && known.node.as_deref() == pubsub.attr("node");
+    all(session)
+        .iter()
+        .filter(is_sender)
+        .find(of_node)
+        .map(|known| known.number)
 }
 
 /// Records a login of a client's device, at most once a day.
 pub(super) fn record_login(cx: &mut Cx<'_, '_>, sid: SessionId) {
     let now = cx.step.date;
-    let outdated: Vec<_> =
-        of_client(cx.session, sid).filter(|known| known.is_outdated(now)).cloned().collect();
+    let outdated: Vec<_> = of_client(cx.session, sid)
+        .filter(|known| known.is_outdated(now))
+        .cloned()
+        .collect();
     for known in outdated {
         cx.persist::<Registrations>(&Change::Enable(Registration { seen: now, ..known }));
     }
@@ -317,7 +388,11 @@ pub(super) fn revoke(cx: &mut Cx<'_, '_>, revocation: &Revocation) {
         Some(client) => revocation.ends(client, cx.step.date),
         None => revocation.covers(known.resource.as_deref()),
     };
-    let numbers = all(cx.session).iter().filter(is_revoked).map(|known| known.number).collect();
+    let numbers = all(cx.session)
+        .iter()
+        .filter(is_revoked)
+        .map(|known| known.number)
+        .collect();
     remove(cx, numbers);
 }
 

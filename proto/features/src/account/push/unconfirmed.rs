@@ -48,7 +48,9 @@ impl State for Unconfirmed {
             && let Some(last) = self.0.pop()
         {
             new.alert.count = new.alert.count.saturating_add(last.alert.count);
-            new.alert.muted.retain(|number| last.alert.muted.contains(number));
+            new.alert
+                .muted
+                .retain(|number| last.alert.muted.contains(number));
             new.due = new.due.min(last.due);
         }
         self.0.push(new);
@@ -61,9 +63,14 @@ impl State for Unconfirmed {
 
 /// The entries of a client: those that it has acknowledged, and the others.
 fn entries(client: &Resource) -> (&[Entry], &[Entry]) {
-    let all = client.features.get::<Unconfirmed>().map_or(&[][..], |all| &all.0);
+    let all = client
+        .features
+        .get::<Unconfirmed>()
+        .map_or(&[][..], |all| &all.0);
     let is_acked = |entry: &Entry| match (entry.number, &client.managed) {
-        (Some(number), Some(managed)) => managed.queue.is_empty() || !is_ahead(number, managed.acked()),
+        (Some(number), Some(managed)) => {
+            managed.queue.is_empty() || !is_ahead(number, managed.acked())
+        }
         _ => false,
     };
     all.split_at(all.iter().rposition(is_acked).map_or(0, |last| last + 1))
@@ -71,14 +78,17 @@ fn entries(client: &Resource) -> (&[Entry], &[Entry]) {
 
 /// Waits until a client confirms the stanzas that it was sent. `is_queued`: the new stanza waits behind stored messages.
 pub(super) fn add(cx: &mut Cx<'_, '_>, sid: SessionId, alert: Alert, is_queued: bool) {
-    let Some(client) = cx.session.resource(sid) else { return };
+    let Some(client) = cx.session.resource(sid) else {
+        return;
+    };
     let (acked, open) = entries(client);
     let (acked, is_pinged) = (acked.len(), !open.is_empty());
     let number = match &client.managed {
         Some(managed) => {
             if alert.is_call() {
                 // The connection requests an acknowledgement at once, also if it has just requested one.
-                cx.step.socket(client.socket, ToSocket::ReportWritten(REPORT_ID));
+                cx.step
+                    .socket(client.socket, ToSocket::ReportWritten(REPORT_ID));
             }
             Some(managed.sent.wrapping_add(is_queued.into()))
         }
@@ -90,13 +100,19 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, sid: SessionId, alert: Alert, is_queued: 
             None
         }
     };
-    let due = cx.step.now.after_millis(if alert.is_call() { CALL_CONFIRM_MILLIS } else { CONFIRM_MILLIS });
+    let due = cx.step.now.after_millis(if alert.is_call() {
+        CALL_CONFIRM_MILLIS
+    } else {
+        CONFIRM_MILLIS
+    });
     cx.change_client::<Unconfirmed>(sid, &(acked, Some(Entry { alert, number, due })));
 }
 
 /// A client has sent a stanza, which confirms the entries that no acknowledgement can confirm.
 pub(super) fn on_client_stanza(cx: &mut Cx<'_, '_>, sid: SessionId) {
-    let Some((acked, open)) = cx.session.resource(sid).map(entries) else { return };
+    let Some((acked, open)) = cx.session.resource(sid).map(entries) else {
+        return;
+    };
     if let Some(last) = open.iter().rposition(|entry| entry.number.is_none()) {
         cx.change_client::<Unconfirmed>(sid, &(acked.len() + last + 1, None));
     }
@@ -104,8 +120,13 @@ pub(super) fn on_client_stanza(cx: &mut Cx<'_, '_>, sid: SessionId) {
 
 /// Removes all entries of a client. Returns the alerts of the unconfirmed ones.
 pub(super) fn take(cx: &mut Cx<'_, '_>, sid: SessionId) -> Vec<Alert> {
-    let Some((acked, open)) = cx.session.resource(sid).map(entries) else { return vec![] };
-    let (count, alerts) = (acked.len() + open.len(), open.iter().map(|entry| entry.alert.clone()).collect());
+    let Some((acked, open)) = cx.session.resource(sid).map(entries) else {
+        return vec![];
+    };
+    let (count, alerts) = (
+        acked.len() + open.len(),
+        open.iter().map(|entry| entry.alert.clone()).collect(),
+    );
     if count > 0 {
         cx.change_client::<Unconfirmed>(sid, &(count, None));
     }
@@ -114,8 +135,13 @@ pub(super) fn take(cx: &mut Cx<'_, '_>, sid: SessionId) -> Vec<Alert> {
 
 /// Removes the acknowledged entries of a client. Returns whether another entry has missed its deadline.
 pub(super) fn is_overdue(cx: &mut Cx<'_, '_>, sid: SessionId) -> bool {
-    let Some((acked, open)) = cx.session.resource(sid).map(entries) else { return false };
-    let (acked, is_overdue) = (acked.len(), open.iter().any(|entry| entry.due <= cx.step.now));
+    let Some((acked, open)) = cx.session.resource(sid).map(entries) else {
+        return false;
+    };
+    let (acked, is_overdue) = (
+        acked.len(),
+        open.iter().any(|entry| entry.due <= cx.step.now),
+    );
     if acked > 0 {
         cx.change_client::<Unconfirmed>(sid, &(acked, None));
     }

@@ -10,7 +10,9 @@ fn asks(world: &mut World, client: Client, kind: &str, content: &str) -> String 
     let ns = "jabber:iq:register";
     world.says(
         client,
-        &format!("<iq id='r' type='{kind}' to='capulet.lit'><query xmlns='{ns}'>{content}</query></iq>"),
+        &format!(
+            "<iq id='r' type='{kind}' to='capulet.lit'><query xmlns='{ns}'>{content}</query></iq>"
+        ),
     );
     let mut answers = world.hears_xml(client);
     assert_eq!(answers.len(), 1, "{content} gets one answer: {answers:?}");
@@ -26,7 +28,10 @@ fn registered_users_are_told_so() {
     let mut world = crate::testing::new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");
     let heard = asks(&mut world, juliet, "get", "");
-    assert!(heard.contains("<registered/><username>juliet</username><password/>"), "{heard}");
+    assert!(
+        heard.contains("<registered/><username>juliet</username><password/>"),
+        "{heard}"
+    );
 }
 
 #[test]
@@ -46,7 +51,10 @@ fn a_password_is_changed() {
         assert_ne!(credentials(&world), before, "{content}");
     }
     assert_eq!(world.ended(juliet), None);
-    assert!(world.ended(thief).is_some(), "whoever had the old password has to log in again");
+    assert!(
+        world.ended(thief).is_some(),
+        "whoever had the old password has to log in again"
+    );
 }
 
 #[test]
@@ -54,19 +62,34 @@ fn users_change_only_their_own_password_and_not_to_an_empty_one() {
     let mut world = crate::testing::new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");
     let before = credentials(&world);
-    let long = format!("<username>juliet</username><password>{}</password>", "x".repeat(1025));
+    let long = format!(
+        "<username>juliet</username><password>{}</password>",
+        "x".repeat(1025)
+    );
     for (content, condition) in [
-        ("<username>romeo</username><password>secret</password>", "not-allowed"),
-        ("<username>juliet@montague.lit</username><password>secret</password>", "not-allowed"),
+        (
+            "<username>romeo</username><password>secret</password>",
+            "not-allowed",
+        ),
+        (
+            "<username>juliet@montague.lit</username><password>secret</password>",
+            "not-allowed",
+        ),
         ("<username>juliet</username><password/>", "bad-request"),
         ("<username>juliet</username>", "bad-request"),
         ("<password>secret</password>", "bad-request"),
-        ("<username>juliet</username><password>secret\u{7f}</password>", "not-acceptable"),
+        (
+            "<username>juliet</username><password>secret\u{7f}</password>",
+            "not-acceptable",
+        ),
         (long.as_str(), "not-acceptable"),
     ] {
         let heard = asks(&mut world, juliet, "set", content);
         assert!(heard.contains(condition), "{content}: {heard}");
-        assert!(!heard.contains("secret"), "an error repeats no password: {heard}");
+        assert!(
+            !heard.contains("secret"),
+            "an error repeats no password: {heard}"
+        );
     }
     assert_eq!(credentials(&world), before);
 }
@@ -75,10 +98,15 @@ fn users_change_only_their_own_password_and_not_to_an_empty_one() {
 fn an_account_is_removed_with_all_that_belongs_to_it() {
     let mut world = crate::testing::new_world();
     let item = br#"{"to":true,"from":true}"#.to_vec();
-    world.store.set_field(&ROSTER, JULIET, "nurse@elsewhere.lit", item);
+    world
+        .store
+        .set_field(&ROSTER, JULIET, "nurse@elsewhere.lit", item);
     let juliet = world.enter("juliet@capulet.lit/balcony");
     let chamber = world.enter("juliet@capulet.lit/chamber");
-    world.says(juliet, "<iq id='v' type='set'><vCard xmlns='vcard-temp'><FN>Juliet</FN></vCard></iq>");
+    world.says(
+        juliet,
+        "<iq id='v' type='set'><vCard xmlns='vcard-temp'><FN>Juliet</FN></vCard></iq>",
+    );
     world.hears(juliet);
     world.outside.clear();
 
@@ -86,13 +114,17 @@ fn an_account_is_removed_with_all_that_belongs_to_it() {
     assert!(heard.contains("type='result'"), "{heard}");
     assert!(world.ended(juliet).is_some() && world.ended(chamber).is_some());
     for write in muster_proto::accounts::records::erasure_writes(&JULIET.parse().unwrap()) {
-        assert!(!world.store.has(write.key().collection, JULIET), "{write:?}");
+        assert!(
+            !world.store.has(write.key().collection, JULIET),
+            "{write:?}"
+        );
     }
     assert!(!world.store.has(CREDENTIALS.name, JULIET));
     assert!(!world.store.has(ACCOUNTS.name, "capulet.lit"));
     for kind in [PresenceType::Unsubscribe, PresenceType::Unsubscribed] {
         let told = |presence: &muster_proto::Stanza| {
-            is_presence(presence, kind) && presence.to == stanza("<presence to='nurse@elsewhere.lit'/>").to
+            is_presence(presence, kind)
+                && presence.to == stanza("<presence to='nurse@elsewhere.lit'/>").to
         };
         assert!(world.outside.iter().any(told), "{kind:?}");
     }
@@ -102,7 +134,15 @@ fn an_account_is_removed_with_all_that_belongs_to_it() {
 fn removing_an_account_and_something_else_is_refused() {
     let mut world = crate::testing::new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");
-    assert!(asks(&mut world, juliet, "set", "<remove/><username>juliet</username>").contains("bad-request"));
+    assert!(
+        asks(
+            &mut world,
+            juliet,
+            "set",
+            "<remove/><username>juliet</username>"
+        )
+        .contains("bad-request")
+    );
     assert!(credentials(&world).is_some());
 }
 
@@ -111,9 +151,15 @@ fn users_register_only_themselves() {
     let mut world = crate::testing::new_world();
     world.account("romeo@montague.lit");
     let juliet = world.enter("juliet@capulet.lit/balcony");
-    for (to, condition) in [("romeo@montague.lit", "service-unavailable"), ("montague.lit", "not-allowed")] {
+    for (to, condition) in [
+        ("romeo@montague.lit", "service-unavailable"),
+        ("montague.lit", "not-allowed"),
+    ] {
         let query = "<query xmlns='jabber:iq:register'><remove/></query>";
-        world.says(juliet, &format!("<iq id='r' type='set' to='{to}'>{query}</iq>"));
+        world.says(
+            juliet,
+            &format!("<iq id='r' type='set' to='{to}'>{query}</iq>"),
+        );
         assert!(world.hears_xml(juliet)[0].contains(condition), "{to}");
     }
     assert!(world.store.has(CREDENTIALS.name, "romeo@montague.lit"));

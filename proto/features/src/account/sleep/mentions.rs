@@ -6,34 +6,48 @@ use muster_proto::stanza::Stanza;
 use muster_proto::{ns, uri};
 
 /// Whether the message mentions this account, or its nickname in the room.
-pub(crate) fn is_mentioned(message: &Stanza, account: &BareJid, room: &BareJid, nick: &str) -> bool {
+pub(crate) fn is_mentioned(
+    message: &Stanza,
+    account: &BareJid,
+    room: &BareJid,
+    nick: &str,
+) -> bool {
     let is_user = |jid: Jid| match jid.to_bare() {
         bare if bare == *room => jid.resource().is_some_and(|it| it.as_str() == nick),
         bare => bare == *account,
     };
-    message.children().iter().any(|child| match child.is("body", ns::CLIENT) {
-        true => has_word(&child.text().to_lowercase(), &nick.to_lowercase()),
-        false => referenced(child).is_some_and(is_user),
-    })
+    message
+        .children()
+        .iter()
+        .any(|child| match child.is("body", ns::CLIENT) {
+            true => has_word(&child.text().to_lowercase(), &nick.to_lowercase()),
+            false => referenced(child).is_some_and(is_user),
+        })
 }
 
 /// A test without parsing. `false`: [`is_mentioned`] is false, too.
 pub(super) fn may_be_mentioned(message: &Stanza, nick: &str) -> bool {
     let xml = String::from_utf8_lossy(&message.inner).to_lowercase();
     nick.contains(['<', '>', '&', '\'', '"'])
-        || [nick.to_lowercase().as_str(), "mention", "&#", "<!["].iter().any(|text| xml.contains(*text))
+        || [nick.to_lowercase().as_str(), "mention", "&#", "<!["]
+            .iter()
+            .any(|text| xml.contains(*text))
 }
 
 /// The address that a reference of type `mention` names.
 fn referenced(child: &Element) -> Option<Jid> {
     let is_mention = child.is("reference", ns::REFERENCE) && child.attr("type") == Some("mention");
-    let address = child.attr("uri").filter(|_| is_mention)?.strip_prefix("xmpp:")?;
+    let address = child
+        .attr("uri")
+        .filter(|_| is_mention)?
+        .strip_prefix("xmpp:")?;
     Jid::new(&uri::decode(address.split('?').next()?)?).ok()
 }
 
 fn has_word(text: &str, word: &str) -> bool {
     let joins = |left: &str, right: &str| {
-        left.chars().next_back().is_some_and(is_letter) && right.chars().next().is_some_and(is_letter)
+        left.chars().next_back().is_some_and(is_letter)
+            && right.chars().next().is_some_and(is_letter)
     };
     text.match_indices(word)
         .any(|(at, _)| !joins(&text[..at], word) && !joins(word, &text[at + word.len()..]))
@@ -41,7 +55,8 @@ fn has_word(text: &str, word: &str) -> bool {
 
 /// Whether a character continues a word. Thai, Lao and East Asian scripts put no spaces around a name.
 fn is_letter(c: char) -> bool {
-    (c.is_alphanumeric() || c == '_') && !matches!(c, '\u{e00}'..='\u{eff}' | '\u{2e80}'..='\u{d7ff}')
+    (c.is_alphanumeric() || c == '_')
+        && !matches!(c, '\u{e00}'..='\u{eff}' | '\u{2e80}'..='\u{d7ff}')
 }
 
 #[cfg(test)]
@@ -54,9 +69,15 @@ mod tests {
     fn a_mention_is_a_reference_to_the_user_or_the_nickname_as_a_word() {
         let body = |text: &str| format!("<body>{text}</body>");
         let reference = |kind: &str, uri: &str| {
-            format!("<body>you</body><reference xmlns='{}' type='{kind}' uri='{uri}'/>", ns::REFERENCE)
+            format!(
+                "<body>you</body><reference xmlns='{}' type='{kind}' uri='{uri}'/>",
+                ns::REFERENCE
+            )
         };
-        let (account, room) = ("juliet@capulet.lit".parse().unwrap(), "hall@muc.lit".parse().unwrap());
+        let (account, room) = (
+            "juliet@capulet.lit".parse().unwrap(),
+            "hall@muc.lit".parse().unwrap(),
+        );
         for (nick, content, expected) in [
             ("Jul", body("Jul"), true),
             ("Jul", body("jul: come down"), true),
@@ -69,15 +90,34 @@ mod tests {
             ("Zoë C.", body("ask ZOË C. first"), true),
             ("Jul", "<subject>Jul</subject>".into(), false),
             ("Jul", reference("mention", "xmpp:juliet@capulet.lit"), true),
-            ("Jul", reference("mention", "xmpp:Juliet@capulet.lit?message"), true),
-            ("Zoë C.", reference("mention", "xmpp:hall@muc.lit/Zo%C3%AB%20C."), true),
-            ("Jul", reference("mention", "xmpp:hall@muc.lit/Nurse"), false),
+            (
+                "Jul",
+                reference("mention", "xmpp:Juliet@capulet.lit?message"),
+                true,
+            ),
+            (
+                "Zoë C.",
+                reference("mention", "xmpp:hall@muc.lit/Zo%C3%AB%20C."),
+                true,
+            ),
+            (
+                "Jul",
+                reference("mention", "xmpp:hall@muc.lit/Nurse"),
+                false,
+            ),
             ("Jul", reference("mention", "xmpp:tomb@muc.lit/Jul"), false),
             ("Jul", reference("data", "xmpp:juliet@capulet.lit"), false),
         ] {
             let message = stanza(&format!("<message type='groupchat'>{content}</message>"));
-            assert_eq!(is_mentioned(&message, &account, &room, nick), expected, "{nick} in {content}");
-            assert!(!expected || may_be_mentioned(&message, nick), "{nick} in {content}");
+            assert_eq!(
+                is_mentioned(&message, &account, &room, nick),
+                expected,
+                "{nick} in {content}"
+            );
+            assert!(
+                !expected || may_be_mentioned(&message, nick),
+                "{nick} in {content}"
+            );
         }
     }
 }

@@ -57,16 +57,27 @@ impl Occupancy {
 
     /// Whether an address of the room has this nickname.
     pub(super) fn has_nick_of(&self, address: &Jid) -> bool {
-        address.resource().is_some_and(|nick| nick.as_str() == self.nick)
+        address
+            .resource()
+            .is_some_and(|nick| nick.as_str() == self.nick)
     }
 
     /// The rule for a sleeping device: each message of another user in a private group, and mentions in a public room.
     /// The registration of the device can ask for each message.
-    pub(super) fn should_notify(&self, session: &Session, registration: u64, message: &Stanza) -> bool {
-        let Some(from) = &message.from else { return false };
+    pub(super) fn should_notify(
+        &self,
+        session: &Session,
+        registration: u64,
+        message: &Stanza,
+    ) -> bool {
+        let Some(from) = &message.from else {
+            return false;
+        };
         let room = from.to_bare();
         let is_own = all(session).any(|(_, occupancies)| {
-            occupancies.get(&room).is_some_and(|occupancy| occupancy.has_nick_of(from))
+            occupancies
+                .get(&room)
+                .is_some_and(|occupancy| occupancy.has_nick_of(from))
         });
         let wants_all = self.is_private || push::wants_all(session, registration, &room);
         !is_own && (wants_all || is_mentioned(message, &session.address, &room, &self.nick))
@@ -88,23 +99,37 @@ impl Occupancies {
     }
 
     pub(super) fn addresses(&self) -> impl Iterator<Item = FullJid> {
-        self.0.iter().filter_map(|(room, occupancy)| occupancy.address(room))
+        self.0
+            .iter()
+            .filter_map(|(room, occupancy)| occupancy.address(room))
     }
 
     /// The addresses in the rooms that can lose the device without telling it.
     pub(super) fn unstored_addresses(&self) -> impl Iterator<Item = FullJid> {
-        self.0.iter().filter(|(_, it)| !it.is_stored).filter_map(|(room, occupancy)| occupancy.address(room))
+        self.0
+            .iter()
+            .filter(|(_, it)| !it.is_stored)
+            .filter_map(|(room, occupancy)| occupancy.address(room))
     }
 
     /// The occupancies that the client has not given up. A room may not have confirmed a departure.
     pub(super) fn occupied_by(&self, client: &Resource) -> Self {
-        Self(client.directed.iter().filter_map(|to| Some((to.to_bare(), self.of(to)?.clone()))).collect())
+        Self(
+            client
+                .directed
+                .iter()
+                .filter_map(|to| Some((to.to_bare(), self.of(to)?.clone())))
+                .collect(),
+        )
     }
 
     /// Whether the address is in one of the rooms, or is their service or server.
     pub(super) fn are_served_by(&self, address: &Jid) -> bool {
         let is_host = |room: &BareJid| {
-            let rest = room.domain().as_str().strip_suffix(address.domain().as_str());
+            let rest = room
+                .domain()
+                .as_str()
+                .strip_suffix(address.domain().as_str());
             rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
         };
         self.of(address).is_some() || (address.node().is_none() && self.rooms().any(is_host))
@@ -113,8 +138,15 @@ impl Occupancies {
 
 /// The occupancies of all clients and then of all sleepers, with the numbers of their sessions.
 pub(super) fn all(session: &Session) -> impl Iterator<Item = (SessionId, &Occupancies)> {
-    let clients = session.resources.iter().filter_map(|it| Some((it.sid, it.features.get::<Occupancies>()?)));
-    clients.chain(sleepers(session).iter().map(|sleeper| (sleeper.sid, &sleeper.occupancies)))
+    let clients = session
+        .resources
+        .iter()
+        .filter_map(|it| Some((it.sid, it.features.get::<Occupancies>()?)));
+    clients.chain(
+        sleepers(session)
+            .iter()
+            .map(|sleeper| (sleeper.sid, &sleeper.occupancies)),
+    )
 }
 
 /// The meaning of a presence that a room sends to an occupant about that occupant.
@@ -138,19 +170,32 @@ impl OwnPresence {
             true => occupancy.is_none() && presence.inner.windows(3).any(|bytes| bytes == b"110"),
             false => occupancy.is_some(),
         };
-        let x = may_be_own.then(|| presence.child("x", ns::MUC_USER)).flatten()?;
-        let has = |code| x.children().any(|it| it.name() == "status" && it.attr("code") == Some(code));
-        let item = |name| x.get_child("item", ns::MUC_USER).and_then(|item| item.attr(name));
+        let x = may_be_own
+            .then(|| presence.child("x", ns::MUC_USER))
+            .flatten()?;
+        let has = |code| {
+            x.children()
+                .any(|it| it.name() == "status" && it.attr("code") == Some(code))
+        };
+        let item = |name| {
+            x.get_child("item", ns::MUC_USER)
+                .and_then(|item| item.attr(name))
+        };
         Some(match (occupancy, item("nick")) {
             (None, _) => {
                 let nick = from.resource().filter(|_| has("110"))?.to_string();
                 // Each occupant of a members-only room has an affiliation. Status 100: the room is non-anonymous.
                 let is_private = has("100") || item("affiliation").is_some_and(|it| it != "none");
-                Self::Joined(Occupancy { nick, is_private, is_stored: false })
+                Self::Joined(Occupancy {
+                    nick,
+                    is_private,
+                    is_stored: false,
+                })
             }
-            (Some(occupancy), Some(nick)) if has("303") => {
-                Self::Renamed(Occupancy { nick: nick.into(), ..*occupancy })
-            }
+            (Some(occupancy), Some(nick)) if has("303") => Self::Renamed(Occupancy {
+                nick: nick.into(),
+                ..*occupancy
+            }),
             _ if has("332") || has("333") => Self::Lost,
             _ => Self::Removed,
         })
@@ -158,8 +203,15 @@ impl OwnPresence {
 }
 
 /// Sets or removes an occupancy of a client.
-pub(super) fn set(cx: &mut Cx<'_, '_>, sid: SessionId, room: BareJid, occupancy: Option<Occupancy>) {
-    let Some(client) = cx.session.resource(sid) else { return };
+pub(super) fn set(
+    cx: &mut Cx<'_, '_>,
+    sid: SessionId,
+    room: BareJid,
+    occupancy: Option<Occupancy>,
+) {
+    let Some(client) = cx.session.resource(sid) else {
+        return;
+    };
     // Rooms that never confirmed a departure are removed, so the limits of directed presence bound the occupancies.
     let occupancies = client
         .features
@@ -167,14 +219,27 @@ pub(super) fn set(cx: &mut Cx<'_, '_>, sid: SessionId, room: BareJid, occupancy:
         .filter(|occupancies| occupancies.0.len() > client.directed.len());
     let stale = occupancies.into_iter().flat_map(|occupancies| {
         let occupied = occupancies.occupied_by(client);
-        occupancies.rooms().filter(move |room| occupied.get(room).is_none())
+        occupancies
+            .rooms()
+            .filter(move |room| occupied.get(room).is_none())
     });
     let is_registered = push::registration_of(cx.session, client).is_some();
-    let known = client.features.get::<Occupancies>().and_then(|occupancies| occupancies.get(&room));
-    let is_new = occupancy.as_ref().is_some_and(|new| known.is_none_or(|known| known.nick != new.nick));
-    let changes: Vec<_> = stale.map(|room| (room.clone(), None)).chain([(room.clone(), occupancy)]).collect();
+    let known = client
+        .features
+        .get::<Occupancies>()
+        .and_then(|occupancies| occupancies.get(&room));
+    let is_new = occupancy
+        .as_ref()
+        .is_some_and(|new| known.is_none_or(|known| known.nick != new.nick));
+    let changes: Vec<_> = stale
+        .map(|room| (room.clone(), None))
+        .chain([(room.clone(), occupancy)])
+        .collect();
     for change in changes {
-        cx.commit(session::Change::ClientFeature(sid, FeatureChange::new::<Occupancies>(&change)));
+        cx.commit(session::Change::ClientFeature(
+            sid,
+            FeatureChange::new::<Occupancies>(&change),
+        ));
     }
     if is_registered {
         stored::write_later(cx);
@@ -186,15 +251,34 @@ pub(super) fn set(cx: &mut Cx<'_, '_>, sid: SessionId, room: BareJid, occupancy:
 
 /// A client has sent a stanza. At the first registration the account looks for the rooms that its clients joined before.
 pub(super) fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
-    let is_enable = stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::PUSH && *it.name == *"enable");
+    let is_enable = stanza
+        .payload
+        .as_ref()
+        .is_some_and(|it| *it.ns == *ns::PUSH && *it.name == *"enable");
     if is_enable && !push::has_registrations(cx.session) {
-        let directed = cx.session.resources.iter().flat_map(|client| &client.directed);
-        let rooms: Vec<_> = directed.filter(|to| to.is_full()).map(Jid::to_bare).collect();
+        let directed = cx
+            .session
+            .resources
+            .iter()
+            .flat_map(|client| &client.directed);
+        let rooms: Vec<_> = directed
+            .filter(|to| to.is_full())
+            .map(Jid::to_bare)
+            .collect();
         for room in rooms {
             // The session can end before the answer. A local room is known without it, and counts as private until then.
             if cx.step.options.conference(room.domain().as_str()).is_some() {
                 for (sid, nick) in untracked_clients(cx.session, &room) {
-                    set(cx, sid, room.clone(), Some(Occupancy { nick, is_private: true, is_stored: false }));
+                    set(
+                        cx,
+                        sid,
+                        room.clone(),
+                        Some(Occupancy {
+                            nick,
+                            is_private: true,
+                            is_stored: false,
+                        }),
+                    );
                 }
             }
             query(cx, room, PROBE_ID);
@@ -205,18 +289,30 @@ pub(super) fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
 /// The sessions and nicknames of the clients that have sent presence to this room, and have no occupancy there.
 fn untracked_clients(session: &Session, room: &BareJid) -> Vec<(SessionId, String)> {
     let is_new = |it: &&Resource| {
-        it.features.get::<Occupancies>().is_none_or(|occupancies| occupancies.get(room).is_none())
+        it.features
+            .get::<Occupancies>()
+            .is_none_or(|occupancies| occupancies.get(room).is_none())
     };
     let with_nick = |client: &Resource| {
-        let address = client.directed.iter().rfind(|to| to.as_bare_str() == room.as_str())?;
+        let address = client
+            .directed
+            .iter()
+            .rfind(|to| to.as_bare_str() == room.as_str())?;
         Some((client.sid, address.resource()?.to_string()))
     };
-    session.resources.iter().filter(is_new).filter_map(with_nick).collect()
+    session
+        .resources
+        .iter()
+        .filter(is_new)
+        .filter_map(with_nick)
+        .collect()
 }
 
 /// Updates the occupancies from a stanza to the account. Returns whether the stanza answers a query of this module.
 pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &Stanza) -> bool {
-    let Some(from) = &stanza.from else { return false };
+    let Some(from) = &stanza.from else {
+        return false;
+    };
     let is_of_room = stanza.facts.contains(Facts::MUC_USER);
     match stanza.kind {
         Kind::Presence(PresenceType::Available | PresenceType::Unavailable) if is_of_room => {
@@ -241,8 +337,11 @@ pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &Stanza) -> bool {
 }
 
 fn on_presence(cx: &mut Cx<'_, '_>, presence: &Stanza, from: &Jid) {
-    let Some(client) =
-        cx.session.resources.iter().find(|it| presence.to.as_ref().is_some_and(|to| it.jid == *to))
+    let Some(client) = cx
+        .session
+        .resources
+        .iter()
+        .find(|it| presence.to.as_ref().is_some_and(|to| it.jid == *to))
     else {
         return;
     };
@@ -253,7 +352,8 @@ fn on_presence(cx: &mut Cx<'_, '_>, presence: &Stanza, from: &Jid) {
     let (sid, room) = (client.sid, from.to_bare());
     let known = occupancies.and_then(|occupancies| occupancies.get(&room));
     // A room can assign another nickname at the join (XEP-0045 §7.2.2).
-    let is_requested = |to: &Jid| to == from || (known.is_none() && to.is_full() && to.to_bare() == room);
+    let is_requested =
+        |to: &Jid| to == from || (known.is_none() && to.is_full() && to.to_bare() == room);
     match OwnPresence::read(presence, known) {
         Some(OwnPresence::Joined(occupancy)) if client.directed.iter().any(is_requested) => {
             query(cx, room.clone(), TYPE_ID);
@@ -269,12 +369,18 @@ fn on_presence(cx: &mut Cx<'_, '_>, presence: &Stanza, from: &Jid) {
 /// Asks a room for its features (XEP-0045 §6.4). No continuation waits, so the answer also reaches a new owner.
 fn query(cx: &mut Cx<'_, '_>, room: BareJid, id: &str) {
     let iq = Stanza::iq(IqType::Get, id, Some(&el("query", ns::DISCO_INFO)));
-    cx.step.route(iq.with_from(cx.session.address.clone()).with_to(room));
+    cx.step
+        .route(iq.with_from(cx.session.address.clone()).with_to(room));
 }
 
 fn on_room_info(cx: &mut Cx<'_, '_>, answer: &Stanza, room: &BareJid) {
-    let Some(info) = answer.child("query", ns::DISCO_INFO) else { return };
-    let has = |feature| info.children().any(|it| it.name() == "feature" && it.attr("var") == Some(feature));
+    let Some(info) = answer.child("query", ns::DISCO_INFO) else {
+        return;
+    };
+    let has = |feature| {
+        info.children()
+            .any(|it| it.name() == "feature" && it.attr("var") == Some(feature))
+    };
     if !has(ns::MUC) {
         return;
     }
@@ -292,7 +398,11 @@ fn on_room_info(cx: &mut Cx<'_, '_>, answer: &Stanza, room: &BareJid) {
         changes.extend(untracked_clients(cx.session, room));
     }
     for (sid, nick) in changes {
-        let occupancy = Some(Occupancy { nick, is_private, is_stored });
+        let occupancy = Some(Occupancy {
+            nick,
+            is_private,
+            is_stored,
+        });
         match cx.session.resource(sid) {
             Some(_) => set(cx, sid, room.clone(), occupancy),
             None => set_occupancy(cx, sid, room.clone(), occupancy),

@@ -37,18 +37,29 @@ fn restart(scene: &mut Scene) {
 #[test]
 fn local_rooms_notify_at_once_after_a_restart() {
     type Rest = fn(&mut World, Client);
-    let states: [(&str, Rest); 3] =
-        [("closed", World::closes), ("detached", World::leaves), ("connected", |world, _| world.wait(5))];
+    let states: [(&str, Rest); 3] = [
+        ("closed", World::closes),
+        ("detached", World::leaves),
+        ("connected", |world, _| world.wait(5)),
+    ];
     for (settings, each) in [(PRIVATE, 1), (PUBLIC, 0)] {
         for (state, rest) in states {
             let (mut scene, phone) = joined(settings);
             rest(&mut scene.world, phone);
             for _ in 0..2 {
                 restart(&mut scene);
-                assert_eq!([scene.say("supper"), scene.say("Jul!")], [each, 1], "{settings:?} {state}");
+                assert_eq!(
+                    [scene.say("supper"), scene.say("Jul!")],
+                    [each, 1],
+                    "{settings:?} {state}"
+                );
                 scene.world.wait(2 * 3_600);
                 scene.check();
-                assert_eq!((scene.pushes().len(), scene.occupants()), (0, vec![PHONE.into()]), "{state}");
+                assert_eq!(
+                    (scene.pushes().len(), scene.occupants()),
+                    (0, vec![PHONE.into()]),
+                    "{state}"
+                );
             }
         }
     }
@@ -59,7 +70,9 @@ fn the_loss_of_the_account_or_of_the_room_does_not_end_the_sleep() {
     for lost in [JULIET, HALL] {
         let (mut scene, phone) = joined(PRIVATE);
         scene.world.closes(phone);
-        scene.world.lose(Arc::new(move |address| address.as_str() == lost));
+        scene
+            .world
+            .lose(Arc::new(move |address| address.as_str() == lost));
         scene.join(scene.romeo, HALL, "Romeo");
         assert_eq!(scene.say("supper"), 1, "{lost}");
     }
@@ -72,11 +85,20 @@ fn the_store_follows_the_registration_the_room_and_the_nickname() {
     scene.join(phone, HALL, "Jul");
     scene.world.says(phone, ENABLE);
     scene.configure(&[("persistentroom", "1")]);
-    scene.world.says(phone, &format!("<presence to='{HALL}/Capulet'/>"));
+    scene
+        .world
+        .says(phone, &format!("<presence to='{HALL}/Capulet'/>"));
     scene.world.closes(phone);
     restart(&mut scene);
     assert_eq!([scene.say("Jul"), scene.say("Capulet")], [0, 1]);
-    assert!(scene.world.room(HALL).unwrap().occupant("Capulet").is_some());
+    assert!(
+        scene
+            .world
+            .room(HALL)
+            .unwrap()
+            .occupant("Capulet")
+            .is_some()
+    );
 }
 
 #[test]
@@ -84,12 +106,27 @@ fn a_phone_that_has_left_does_not_return_with_a_restart() {
     type End = fn(&mut Scene, Client);
     let ends: [(&str, End); 5] = [
         ("left", |scene, phone| {
-            scene.world.says(phone, &format!("<presence to='{HALL}/Jul' type='unavailable'/>"))
+            scene.world.says(
+                phone,
+                &format!("<presence to='{HALL}/Jul' type='unavailable'/>"),
+            )
         }),
-        ("offline", |scene, phone| scene.world.says(phone, "<presence type='unavailable'/>")),
-        ("kicked", |scene, _| scene.administer("<item nick='Jul' role='none'/>")),
-        ("logged out", |scene, _| scene.world.session_input(JULIET, Input::Order(Order::EndStreams))),
-        ("removed", |scene, _| scene.world.session_input(JULIET, Input::Order(Order::Remove))),
+        ("offline", |scene, phone| {
+            scene.world.says(phone, "<presence type='unavailable'/>")
+        }),
+        ("kicked", |scene, _| {
+            scene.administer("<item nick='Jul' role='none'/>")
+        }),
+        ("logged out", |scene, _| {
+            scene
+                .world
+                .session_input(JULIET, Input::Order(Order::EndStreams))
+        }),
+        ("removed", |scene, _| {
+            scene
+                .world
+                .session_input(JULIET, Input::Order(Order::Remove))
+        }),
     ];
     for (name, end) in ends {
         let (mut scene, phone) = joined(PRIVATE);
@@ -98,7 +135,11 @@ fn a_phone_that_has_left_does_not_return_with_a_restart() {
         end(&mut scene, phone);
         scene.world.wait(5);
         restart(&mut scene);
-        assert_eq!((scene.occupants().len(), scene.say("Jul")), (0, 0), "{name}");
+        assert_eq!(
+            (scene.occupants().len(), scene.say("Jul")),
+            (0, 0),
+            "{name}"
+        );
         assert!(!is_listed(&scene), "{name}");
     }
 }
@@ -107,13 +148,21 @@ fn a_phone_that_has_left_does_not_return_with_a_restart() {
 fn a_phone_that_wakes_after_a_restart_has_its_occupant_id_and_the_whole_room() {
     for resource in ["phone", "other"] {
         let mut scene = Scene::new(&[("persistentroom", "1")]);
-        let credentials =
-            Credentials { generation: Some(7), ..Credentials::derive("r0m30", [7; 32], 1).unwrap() };
-        scene.world.store.put(CREDENTIALS.name, JULIET, &serde_json::to_vec(&credentials).unwrap());
+        let credentials = Credentials {
+            generation: Some(7),
+            ..Credentials::derive("r0m30", [7; 32], 1).unwrap()
+        };
+        scene.world.store.put(
+            CREDENTIALS.name,
+            JULIET,
+            &serde_json::to_vec(&credentials).unwrap(),
+        );
         let phone = scene.phone(PHONE);
         assert!(occupant_id::generation(scene.world.session(JULIET).unwrap()).is_some());
         scene.join(phone, HALL, "Jul");
-        let id = |scene: &Scene| occupant_id::of(scene.world.room(HALL).unwrap(), &JULIET.parse().unwrap());
+        let id = |scene: &Scene| {
+            occupant_id::of(scene.world.room(HALL).unwrap(), &JULIET.parse().unwrap())
+        };
         let before = id(&scene);
         scene.world.closes(phone);
         restart(&mut scene);
@@ -121,7 +170,10 @@ fn a_phone_that_wakes_after_a_restart_has_its_occupant_id_and_the_whole_room() {
         let jid = format!("{JULIET}/{resource}");
         let phone = scene.phone(&jid);
         let heard = scene.join(phone, HALL, "Jul");
-        assert!(heard.contains(&format!("from='{HALL}/Romeo'")) && heard.contains("<subject"), "{heard}");
+        assert!(
+            heard.contains(&format!("from='{HALL}/Romeo'")) && heard.contains("<subject"),
+            "{heard}"
+        );
         assert_eq!((scene.occupants(), scene.sleeping()), (vec![jid], 0));
     }
 }
@@ -161,8 +213,14 @@ fn a_client_cannot_ask_a_room_to_keep_it_or_to_find_addresses() {
     for (kind, name) in [("set", "keep"), ("get", "find")] {
         scene.world.hears(scene.romeo);
         let payload = format!("<{name} xmlns='{}' resource='orchard'/>", ns::OCCUPANTS);
-        scene.world.says(scene.romeo, &format!("<iq to='{HALL}' type='{kind}' id='1'>{payload}</iq>"));
-        assert!(scene.world.hears_xml(scene.romeo)[0].contains("type='error'"), "{name}");
+        scene.world.says(
+            scene.romeo,
+            &format!("<iq to='{HALL}' type='{kind}' id='1'>{payload}</iq>"),
+        );
+        assert!(
+            scene.world.hears_xml(scene.romeo)[0].contains("type='error'"),
+            "{name}"
+        );
     }
 }
 
@@ -173,13 +231,20 @@ fn a_phone_asks_a_persistent_room_once_to_keep_it() {
 
     impl Feature for KeepAnswers {
         fn spec(&self) -> Spec {
-            Spec { name: "keep-answers", version: "1", title: "Keep Answers" }
+            Spec {
+                name: "keep-answers",
+                version: "1",
+                title: "Keep Answers",
+            }
         }
 
         fn register(&self, hooks: &mut Hooks) {
             let count = self.0.clone();
             hooks.filter(Filter::ToAccount, move |_, stanza| {
-                count.fetch_add(usize::from(stanza.id.as_deref() == Some("sleep-keep")), Ordering::Relaxed);
+                count.fetch_add(
+                    usize::from(stanza.id.as_deref() == Some("sleep-keep")),
+                    Ordering::Relaxed,
+                );
                 Verdict::Pass
             });
         }
@@ -188,7 +253,10 @@ fn a_phone_asks_a_persistent_room_once_to_keep_it() {
     let (count, mut features) = (Arc::new(AtomicUsize::new(0)), crate::all());
     features.insert(0, Box::new(KeepAnswers(count.clone())));
     let mut world = World::with_features(muster_proto::testing::options(), features);
-    let mut scene = Scene { romeo: world.enter(ROMEO), world };
+    let mut scene = Scene {
+        romeo: world.enter(ROMEO),
+        world,
+    };
     scene.join(scene.romeo, HALL, "Romeo");
     scene.configure(&[("persistentroom", "1")]);
     let phone = scene.phone(PHONE);
@@ -201,7 +269,9 @@ fn the_sleep_after_a_first_registration_needs_no_answer_of_a_local_room() {
     let mut scene = Scene::new(PRIVATE);
     let phone = scene.world.enter(PHONE);
     scene.join(phone, HALL, "Jul");
-    scene.world.lose_silently(&|address| address.as_str() == HALL);
+    scene
+        .world
+        .lose_silently(&|address| address.as_str() == HALL);
     scene.world.says(phone, ENABLE);
     scene.world.closes(phone);
     assert_eq!(scene.sleeping(), 1);

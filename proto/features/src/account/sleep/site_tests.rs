@@ -16,7 +16,11 @@ fn joined(is_persistent: bool) -> (Scene, Client) {
     let mut scene = Scene::new(&[("persistentroom", if is_persistent { "1" } else { "0" })]);
     enable_sites(&scene.world.options);
     for address in [JULIET, HALL] {
-        let record = HomeRecord { home: MANTUA, version: 1, state: HomeState::Active };
+        let record = HomeRecord {
+            home: MANTUA,
+            version: 1,
+            state: HomeState::Active,
+        };
         scene.world.options.sites.homes().merge(address, record);
     }
     let phone = scene.phone(PHONE);
@@ -26,7 +30,10 @@ fn joined(is_persistent: bool) -> (Scene, Client) {
 }
 
 fn refresh(world: &mut World) {
-    let repair = Repair { site: MANTUA, step: RepairStep::Refresh };
+    let repair = Repair {
+        site: MANTUA,
+        step: RepairStep::Refresh,
+    };
     world.room_input(HALL, room::Input::Repair(repair.clone()));
     world.session_input(JULIET, Input::Repair(repair));
 }
@@ -42,7 +49,10 @@ fn a_sleeping_device_stays_in_its_room_through_the_checks_and_a_restart_of_the_r
     scene.world.closes(phone);
     for _ in 0..2 {
         refresh(&mut scene.world);
-        assert_eq!((scene.occupants(), scene.sleeping(), scene.pushes().len()), (vec![PHONE.into()], 1, 0));
+        assert_eq!(
+            (scene.occupants(), scene.sleeping(), scene.pushes().len()),
+            (vec![PHONE.into()], 1, 0)
+        );
         lose_room(&mut scene.world);
     }
 }
@@ -61,7 +71,12 @@ fn a_connected_client_with_a_kept_session_is_told_once_that_its_room_has_restart
     let (mut scene, phone) = joined(true);
     let removals = |scene: &mut Scene| {
         refresh(&mut scene.world);
-        scene.world.hears_xml(phone).concat().matches("code='333'").count()
+        scene
+            .world
+            .hears_xml(phone)
+            .concat()
+            .matches("code='333'")
+            .count()
     };
     assert_eq!(removals(&mut scene), 0);
     lose_room(&mut scene.world);

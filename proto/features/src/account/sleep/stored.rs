@@ -56,41 +56,67 @@ pub(super) fn write(cx: &mut Cx<'_, '_>) {
         cx.change::<NextWrite>(&None);
     }
     let session = &*cx.session;
-    let clients = session.resources.iter().filter_map(|client| Sleeper::of(session, client, cx.step.date));
+    let clients = session
+        .resources
+        .iter()
+        .filter_map(|client| Sleeper::of(session, client, cx.step.date));
     let all = sleepers(session).iter().cloned().chain(clients);
-    let all = Sleepers(all.map(|sleeper| Sleeper { schedule: Schedule::default(), ..sleeper }).collect());
+    let all = Sleepers(
+        all.map(|sleeper| Sleeper {
+            schedule: Schedule::default(),
+            ..sleeper
+        })
+        .collect(),
+    );
     let account = session.address.clone();
     if all.0.is_empty() {
-        return cx
-            .step
-            .persist(vec![FEATURES.remove(&account, Sleepers::NAME), index_write(&account, false)]);
+        return cx.step.persist(vec![
+            FEATURES.remove(&account, Sleepers::NAME),
+            index_write(&account, false),
+        ]);
     }
     let json = serde_json::to_string(&all).expect("a sleeper is plain data");
-    cx.session.charge_work((json.len() / BYTES_PER_POINT) as u64, cx.step);
-    cx.step.persist(vec![FEATURES.set(&account, Sleepers::NAME, &json), index_write(&account, true)]);
+    cx.session
+        .charge_work((json.len() / BYTES_PER_POINT) as u64, cx.step);
+    cx.step.persist(vec![
+        FEATURES.set(&account, Sleepers::NAME, &json),
+        index_write(&account, true),
+    ]);
 }
 
 /// Asks a room to keep this client through a restart, if the room is local.
 pub(super) fn ask_to_keep(cx: &mut Cx<'_, '_>, sid: SessionId, room: BareJid) {
     let is_local = cx.step.options.conference(room.domain().as_str()).is_some();
-    let Some(client) = cx.session.resource(sid).filter(|_| is_local) else { return };
+    let Some(client) = cx.session.resource(sid).filter(|_| is_local) else {
+        return;
+    };
     let keep = el("keep", ns::OCCUPANTS).with("resource", client.jid.resource().as_str());
-    let iq =
-        Stanza::iq(IqType::Set, "sleep-keep", Some(&keep.children_of(occupant_id::generation(cx.session))));
-    cx.step.route(iq.with_from(cx.session.address.clone()).with_to(room));
+    let iq = Stanza::iq(
+        IqType::Set,
+        "sleep-keep",
+        Some(&keep.children_of(occupant_id::generation(cx.session))),
+    );
+    cx.step
+        .route(iq.with_from(cx.session.address.clone()).with_to(room));
 }
 
 /// A registration was enabled or has ended, so other clients may become sleepers.
 pub(super) fn update_clients(cx: &mut Cx<'_, '_>) {
     let session = &*cx.session;
-    let clients = session.resources.iter().filter_map(|it| Some((it, it.features.get::<Occupancies>()?)));
+    let clients = session
+        .resources
+        .iter()
+        .filter_map(|it| Some((it, it.features.get::<Occupancies>()?)));
     if clients.clone().next().is_none() {
         return;
     }
     let registered = clients.filter(|(client, _)| push::registration_of(session, client).is_some());
-    let rooms: Vec<_> =
-        registered.flat_map(|(client, all)| all.rooms().map(|room| (client.sid, room.clone()))).collect();
+    let rooms: Vec<_> = registered
+        .flat_map(|(client, all)| all.rooms().map(|room| (client.sid, room.clone())))
+        .collect();
     cx.session.charge_work(rooms.len() as u64, cx.step);
-    rooms.into_iter().for_each(|(sid, room)| ask_to_keep(cx, sid, room));
+    rooms
+        .into_iter()
+        .for_each(|(sid, room)| ask_to_keep(cx, sid, room));
     write(cx);
 }

@@ -41,13 +41,21 @@ struct SleepingOccupant<'a> {
 /// Describes an account without clients. `None`: no device sleeps.
 pub(super) fn of(session: &Session) -> Option<Box<dyn Summary>> {
     // Only the account's check permits the next notification about a lost room.
-    let due = |sleeper: &Sleeper| if sleeper.schedule.is_woken { Timestamp(0) } else { sleeper.until };
+    let due = |sleeper: &Sleeper| {
+        if sleeper.schedule.is_woken {
+            Timestamp(0)
+        } else {
+            sleeper.until
+        }
+    };
     let until = sleepers(session).iter().map(due).min()?;
     let describe = |sleeper: &Sleeper| {
         let mut lines = String::new();
         for address in sleeper.occupancies.addresses() {
             let room = address.to_bare();
-            let Some(occupancy) = sleeper.occupancies.get(&room) else { continue };
+            let Some(occupancy) = sleeper.occupancies.get(&room) else {
+                continue;
+            };
             let wants_all = occupancy.is_private
                 || push::wants_all(session, sleeper.registration, &room)
                 || inbox::has_cached_count(session, &room);
@@ -58,7 +66,12 @@ pub(super) fn of(session: &Session) -> Option<Box<dyn Summary>> {
         (sleeper.jid.clone(), lines.into_boxed_str())
     };
     let sleepers = sleepers(session).iter().map(describe).collect();
-    Some(Box::new(Rooms { devices: count(session), until, sleepers, blocked: OccupantFilter::of(session) }))
+    Some(Box::new(Rooms {
+        devices: count(session),
+        until,
+        sleepers,
+        blocked: OccupantFilter::of(session),
+    }))
 }
 
 impl Rooms {
@@ -68,7 +81,14 @@ impl Rooms {
                 let address = line.trim_start_matches([WANTS_ALL, STORED]);
                 let (room, nick) = address.split_once('/')?;
                 let (wants_all, is_stored) = (line.starts_with(WANTS_ALL), line.contains(STORED));
-                Some(SleepingOccupant { device, address, room, nick, wants_all, is_stored })
+                Some(SleepingOccupant {
+                    device,
+                    address,
+                    room,
+                    nick,
+                    wants_all,
+                    is_stored,
+                })
             })
         })
     }
@@ -80,15 +100,23 @@ impl Summary for Rooms {
     }
 
     fn ignores(&self, stanza: &Stanza) -> bool {
-        let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return false };
-        let addressed = self.occupants().find(|it| it.room == from.as_bare_str() && *it.device == *to);
+        let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
+            return false;
+        };
+        let addressed = self
+            .occupants()
+            .find(|it| it.room == from.as_bare_str() && *it.device == *to);
         addressed.is_some_and(|it| it.ignores(stanza, from)) && !self.blocked.selects(stanza, from)
     }
 
     fn pings(&self, date: Timestamp) -> Option<Vec<Stanza>> {
         let unstored = self.occupants().filter(|it| !it.is_stored);
         let pings = unstored.map(|it| Some(self_ping(it.device, it.address.parse().ok()?)));
-        if date < self.until { pings.collect() } else { None }
+        if date < self.until {
+            pings.collect()
+        } else {
+            None
+        }
     }
 }
 
@@ -102,7 +130,9 @@ impl SleepingOccupant<'_> {
             Kind::Presence(PresenceType::Unavailable) => self.address != from.as_str(),
             Kind::Presence(PresenceType::Probe) => is_check(stanza),
             Kind::Iq(_) => {
-                stanza.is_answer() && stanza.id.as_deref() == Some(PING_ID) && !is_not_joined_error(stanza)
+                stanza.is_answer()
+                    && stanza.id.as_deref() == Some(PING_ID)
+                    && !is_not_joined_error(stanza)
             }
             Kind::Message(_) | Kind::Presence(_) => false,
         }

@@ -55,19 +55,31 @@ impl Scene {
     /// Returns the stanzas that the join causes for the client.
     pub(super) fn join(&mut self, client: Client, room: &str, nick: &str) -> String {
         self.world.hears(client);
-        self.world.says(client, &format!("<presence to='{room}/{nick}'><x xmlns='{}'/></presence>", ns::MUC));
+        self.world.says(
+            client,
+            &format!(
+                "<presence to='{room}/{nick}'><x xmlns='{}'/></presence>",
+                ns::MUC
+            ),
+        );
         let heard = self.world.hears_xml(client).concat();
         self.acknowledge(client);
         heard
     }
 
     pub(super) fn acknowledge(&mut self, client: Client) {
-        self.world.counted(client).into_iter().for_each(|counts| self.world.acks(client, counts.received));
+        self.world
+            .counted(client)
+            .into_iter()
+            .for_each(|counts| self.world.acks(client, counts.received));
     }
 
     pub(super) fn request(&mut self, namespace: &str, content: &str) {
         let query = format!("<query xmlns='{namespace}'>{content}</query>");
-        self.world.says(self.romeo, &format!("<iq to='{HALL}' type='set' id='q'>{query}</iq>"));
+        self.world.says(
+            self.romeo,
+            &format!("<iq to='{HALL}' type='set' id='q'>{query}</iq>"),
+        );
     }
 
     pub(super) fn configure(&mut self, settings: &[(&str, &str)]) {
@@ -75,7 +87,10 @@ impl Scene {
             format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>")
         };
         let fields = settings.iter().map(field).collect::<Vec<_>>().concat();
-        self.request(ns::MUC_OWNER, &format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>"));
+        self.request(
+            ns::MUC_OWNER,
+            &format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>"),
+        );
     }
 
     pub(super) fn administer(&mut self, item: &str) {
@@ -85,14 +100,23 @@ impl Scene {
     /// The notifications since the last call. The app server confirms them.
     pub(super) fn pushes(&mut self) -> Vec<String> {
         let mut pushes = push::tests::accept(&mut self.world);
-        pushes.retain(|it| it.payload.as_ref().is_some_and(|payload| *payload.ns == *ns::PUBSUB));
-        pushes.iter().map(|push| String::from_utf8(push.to_xml()).unwrap()).collect()
+        pushes.retain(|it| {
+            it.payload
+                .as_ref()
+                .is_some_and(|payload| *payload.ns == *ns::PUBSUB)
+        });
+        pushes
+            .iter()
+            .map(|push| String::from_utf8(push.to_xml()).unwrap())
+            .collect()
     }
 
     /// The number of notifications that a message to the room causes.
     pub(super) fn write(&mut self, client: Client, text: &str) -> usize {
-        self.world
-            .says(client, &format!("<message to='{HALL}' type='groupchat'><body>{text}</body></message>"));
+        self.world.says(
+            client,
+            &format!("<message to='{HALL}' type='groupchat'><body>{text}</body></message>"),
+        );
         self.pushes().len()
     }
 
@@ -102,13 +126,19 @@ impl Scene {
 
     /// The addresses of Juliet that the room knows.
     pub(super) fn occupants(&self) -> Vec<String> {
-        let occupants =
-            ["Jul", "Capulet"].into_iter().filter_map(|nick| self.world.room(HALL)?.occupant(nick));
-        occupants.flat_map(|occupant| &occupant.sessions).map(|seat| seat.jid.to_string()).collect()
+        let occupants = ["Jul", "Capulet"]
+            .into_iter()
+            .filter_map(|nick| self.world.room(HALL)?.occupant(nick));
+        occupants
+            .flat_map(|occupant| &occupant.sessions)
+            .map(|seat| seat.jid.to_string())
+            .collect()
     }
 
     pub(super) fn sleeping(&self) -> usize {
-        self.world.session(JULIET).map_or(0, |session| self.world.features.sleeping_devices(session))
+        self.world
+            .session(JULIET)
+            .map_or(0, |session| self.world.features.sleeping_devices(session))
     }
 
     /// The hourly check of the account's owner.
@@ -120,7 +150,10 @@ impl Scene {
     /// The stanzas for other servers since the last call.
     pub(super) fn outside(&mut self) -> String {
         let stanzas = std::mem::take(&mut self.world.outside);
-        stanzas.iter().map(|stanza| String::from_utf8(stanza.to_xml()).unwrap()).collect()
+        stanzas
+            .iter()
+            .map(|stanza| String::from_utf8(stanza.to_xml()).unwrap())
+            .collect()
     }
 
     /// The phone sleeps in a members-only room of another server, which has assigned the nickname.
@@ -130,21 +163,31 @@ impl Scene {
         scene.join(phone, INN, "wish");
         scene.inn_tells("", "<status code='210'/>");
         let query = scene.world.outside.pop().unwrap();
-        let features = [ns::MUC, "muc_membersonly"].map(|var| el("feature", ns::DISCO_INFO).with("var", var));
-        scene.world.arrives_stanza(query.result(Some(&el("query", ns::DISCO_INFO).children_of(features))));
+        let features =
+            [ns::MUC, "muc_membersonly"].map(|var| el("feature", ns::DISCO_INFO).with("var", var));
+        scene
+            .world
+            .arrives_stanza(query.result(Some(&el("query", ns::DISCO_INFO).children_of(features))));
         scene.world.closes(phone);
         assert!(!scene.outside().contains("unavailable"));
         scene
     }
 
     pub(super) fn inn_tells(&mut self, kind: &str, codes: &str) {
-        let x = format!("<x xmlns='{}'><status code='110'/>{codes}</x>", ns::MUC_USER);
-        self.world.arrives(&format!("<presence from='{INN}/Jul' to='{PHONE}' {kind}>{x}</presence>"));
+        let x = format!(
+            "<x xmlns='{}'><status code='110'/>{codes}</x>",
+            ns::MUC_USER
+        );
+        self.world.arrives(&format!(
+            "<presence from='{INN}/Jul' to='{PHONE}' {kind}>{x}</presence>"
+        ));
     }
 
     pub(super) fn inn_says(&mut self, nick: &str, more: &str) -> usize {
         let head = format!("from='{INN}/{nick}' to='{PHONE}' type='groupchat'");
-        self.world.arrives(&format!("<message {head}><body>supper</body>{more}</message>"));
+        self.world.arrives(&format!(
+            "<message {head}><body>supper</body>{more}</message>"
+        ));
         self.pushes().len()
     }
 }
@@ -154,7 +197,9 @@ impl Scene {
 fn rooms_notify_of_each_message_except_public_rooms_while_the_phone_sleeps() {
     type Rest = fn(&mut World, Client);
     let states: [(&str, Rest); 4] = [
-        ("inactive", |world, phone| world.handle_sm_event(phone, SmEvent::Active(false))),
+        ("inactive", |world, phone| {
+            world.handle_sm_event(phone, SmEvent::Active(false))
+        }),
         ("detached", World::leaves),
         ("closed", World::closes),
         ("expired", |world, phone| {
@@ -163,7 +208,9 @@ fn rooms_notify_of_each_message_except_public_rooms_while_the_phone_sleeps() {
         }),
     ];
     for (settings, each) in [(PRIVATE, 1), (&[("whois", "anyone")], 1), (PUBLIC, 0)] {
-        for ((state, rest), registers_first) in states.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+        for ((state, rest), registers_first) in
+            states.into_iter().flat_map(|it| [(it, true), (it, false)])
+        {
             let mut scene = Scene::new(settings);
             let phone = scene.world.enter(PHONE);
             scene.world.enables(phone, true, None);
@@ -172,15 +219,28 @@ fn rooms_notify_of_each_message_except_public_rooms_while_the_phone_sleeps() {
             }
             scene.join(phone, HALL, "Jul");
             scene.world.says(phone, ENABLE);
-            let [same, other] = ["desk", "web"].map(|name| scene.world.enter(&format!("{JULIET}/{name}")));
+            let [same, other] =
+                ["desk", "web"].map(|name| scene.world.enter(&format!("{JULIET}/{name}")));
             scene.join(same, HALL, "Jul");
             scene.join(other, HALL, "Capulet");
             scene.acknowledge(phone);
             rest(&mut scene.world, phone);
-            let pushes =
-                [scene.say("July"), scene.say("jul!"), scene.write(same, "Jul"), scene.write(other, "Jul")];
-            let each = if matches!(state, "inactive" | "detached") { 1 } else { each };
-            assert_eq!(pushes, [each, 1, 0, 0], "{settings:?} {state} {registers_first}");
+            let pushes = [
+                scene.say("July"),
+                scene.say("jul!"),
+                scene.write(same, "Jul"),
+                scene.write(other, "Jul"),
+            ];
+            let each = if matches!(state, "inactive" | "detached") {
+                1
+            } else {
+                each
+            };
+            assert_eq!(
+                pushes,
+                [each, 1, 0, 0],
+                "{settings:?} {state} {registers_first}"
+            );
         }
     }
 }
@@ -191,12 +251,15 @@ fn a_block_cancels_the_notification_for_an_unconfirmed_message() {
         let mut scene = Scene::new(PUBLIC);
         scene.phone(PHONE);
         let desk = scene.world.enter(&format!("{JULIET}/desk"));
-        scene
-            .world
-            .says(scene.romeo, &format!("<message to='{PHONE}' type='chat'><body>Hist!</body></message>"));
+        scene.world.says(
+            scene.romeo,
+            &format!("<message to='{PHONE}' type='chat'><body>Hist!</body></message>"),
+        );
         if is_blocked {
             let block = "<block xmlns='urn:xmpp:blocking'><item jid='romeo@montague.lit'/></block>";
-            scene.world.says(desk, &format!("<iq type='set' id='b'>{block}</iq>"));
+            scene
+                .world
+                .says(desk, &format!("<iq type='set' id='b'>{block}</iq>"));
         }
         scene.world.wait(10);
         assert_eq!(scene.pushes().len(), pushes);
@@ -212,7 +275,9 @@ fn a_sleeping_phone_follows_the_type_of_its_room_and_its_nickname() {
     }
     let desk = scene.world.enter("juliet@capulet.lit/desk");
     scene.join(desk, HALL, "Jul");
-    scene.world.says(desk, &format!("<presence to='{HALL}/Capulet'/>"));
+    scene
+        .world
+        .says(desk, &format!("<presence to='{HALL}/Capulet'/>"));
     scene.world.closes(desk);
     assert_eq!([scene.say("Jul"), scene.say("Capulet")], [0, 1]);
     assert_eq!(scene.occupants(), [PHONE]);
@@ -238,8 +303,14 @@ fn a_busy_room_neither_ends_the_sleep_nor_takes_memory() {
 fn a_sleeping_phone_is_offline_for_contacts_and_finds_all_messages() {
     let mut scene = Scene::new(PRIVATE);
     let (romeo, phone) = (scene.romeo, scene.phone(PHONE));
-    scene.world.says(romeo, &format!("<presence to='{JULIET}' type='subscribe'/>"));
-    scene.world.says(phone, "<presence to='romeo@montague.lit' type='subscribed'/>");
+    scene.world.says(
+        romeo,
+        &format!("<presence to='{JULIET}' type='subscribe'/>"),
+    );
+    scene.world.says(
+        phone,
+        "<presence to='romeo@montague.lit' type='subscribed'/>",
+    );
     scene.join(phone, HALL, "Jul");
     scene.world.hears(romeo);
     scene.world.closes(phone);
@@ -251,22 +322,50 @@ fn a_sleeping_phone_is_offline_for_contacts_and_finds_all_messages() {
     scene.pushes();
 
     let occupant = format!("{HALL}/Jul");
-    let direct = [(JULIET, "chat"), (PHONE, "chat"), (&occupant, "chat"), (&occupant, "normal")];
+    let direct = [
+        (JULIET, "chat"),
+        (PHONE, "chat"),
+        (&occupant, "chat"),
+        (&occupant, "normal"),
+    ];
     for (to, kind) in direct {
-        scene.world.says(romeo, &format!("<message to='{to}' type='{kind}'><body>Hist!</body></message>"));
+        scene.world.says(
+            romeo,
+            &format!("<message to='{to}' type='{kind}'><body>Hist!</body></message>"),
+        );
         assert_eq!(scene.pushes().len(), 1, "{to} {kind}");
     }
     let fleeting = "<body>psst</body><no-store xmlns='urn:xmpp:hints'/>";
-    scene.world.says(romeo, &format!("<message to='{occupant}' type='chat'>{fleeting}</message>"));
+    scene.world.says(
+        romeo,
+        &format!("<message to='{occupant}' type='chat'>{fleeting}</message>"),
+    );
     scene.pushes();
     assert_eq!(scene.say("supper"), 1);
 
     let phone = scene.world.bind(PHONE);
     scene.world.says(phone, "<presence/>");
-    assert_eq!(scene.world.hears_xml(phone).concat().matches("Hist!").count(), direct.len());
-    scene.world.says(phone, &format!("<iq to='{HALL}' type='set' id='m'><query xmlns='{}'/></iq>", ns::MAM));
+    assert_eq!(
+        scene
+            .world
+            .hears_xml(phone)
+            .concat()
+            .matches("Hist!")
+            .count(),
+        direct.len()
+    );
+    scene.world.says(
+        phone,
+        &format!(
+            "<iq to='{HALL}' type='set' id='m'><query xmlns='{}'/></iq>",
+            ns::MAM
+        ),
+    );
     let archive = scene.world.hears_xml(phone).concat();
-    assert!(archive.contains("supper") && archive.contains("<fin"), "{archive}");
+    assert!(
+        archive.contains("supper") && archive.contains("<fin"),
+        "{archive}"
+    );
 }
 
 #[test]
@@ -274,17 +373,25 @@ fn a_private_message_arrives_once_if_another_client_has_the_nickname() {
     let mut scene = Scene::asleep(PRIVATE);
     let desk = scene.world.enter("juliet@capulet.lit/desk");
     scene.join(desk, HALL, "Jul");
-    scene
-        .world
-        .says(scene.romeo, &format!("<message to='{HALL}/Jul' type='chat'><body>Hist!</body></message>"));
-    assert_eq!((scene.world.hears(desk).len(), scene.pushes().len()), (1, 1));
+    scene.world.says(
+        scene.romeo,
+        &format!("<message to='{HALL}/Jul' type='chat'><body>Hist!</body></message>"),
+    );
+    assert_eq!(
+        (scene.world.hears(desk).len(), scene.pushes().len()),
+        (1, 1)
+    );
 }
 
 #[test]
 fn a_waking_phone_gets_the_whole_room_and_leaves_no_second_occupant() {
     for resource in ["phone", "other"] {
-        for (nick, registers_first) in [("Jul", true), ("Jul", false), ("Capulet", true), ("Capulet", false)]
-        {
+        for (nick, registers_first) in [
+            ("Jul", true),
+            ("Jul", false),
+            ("Capulet", true),
+            ("Capulet", false),
+        ] {
             let (mut scene, jid) = (Scene::asleep(PRIVATE), format!("{JULIET}/{resource}"));
             let phone = scene.world.enter(&jid);
             if registers_first {
@@ -296,8 +403,16 @@ fn a_waking_phone_gets_the_whole_room_and_leaves_no_second_occupant() {
             for part in [&format!("from='{HALL}/Romeo'"), "code='110'", "<subject"] {
                 assert!(heard.contains(part), "{part} {case}");
             }
-            assert_eq!((scene.occupants(), scene.sleeping()), (vec![jid], 0), "{case}");
-            let has_left = scene.world.hears_xml(scene.romeo).concat().contains("unavailable");
+            assert_eq!(
+                (scene.occupants(), scene.sleeping()),
+                (vec![jid], 0),
+                "{case}"
+            );
+            let has_left = scene
+                .world
+                .hears_xml(scene.romeo)
+                .concat()
+                .contains("unavailable");
             assert_eq!(has_left, nick != "Jul", "{case}");
             scene.world.closes(phone);
             assert_eq!(scene.say("supper"), 1, "{case}");
@@ -310,8 +425,11 @@ fn a_phone_with_bind_2_replaces_its_detached_session_without_a_gap() {
     let mut scene = Scene::new(PRIVATE);
     let login = |scene: &mut Scene, tag: &str| {
         let inline = Some(format!("<bind xmlns='{}'/>", ns::BIND2).into());
-        let ask =
-            SessionRequest::Bind { resource: Some(format!("{tag}/0123456789ab")), anonymous: false, inline };
+        let ask = SessionRequest::Bind {
+            resource: Some(format!("{tag}/0123456789ab")),
+            anonymous: false,
+            inline,
+        };
         scene.world.request_session(&JULIET.parse().unwrap(), ask)
     };
     scene.world.account(JULIET);
@@ -339,7 +457,11 @@ fn a_phone_stays_in_a_room_after_a_brief_login_and_leaves_it_after_a_long_one() 
         }
         scene.phone(&jid);
         scene.world.wait(61);
-        assert_eq!((scene.occupants().len(), scene.sleeping()), (0, 0), "{resource}");
+        assert_eq!(
+            (scene.occupants().len(), scene.sleeping()),
+            (0, 0),
+            "{resource}"
+        );
     }
 }
 
@@ -354,24 +476,55 @@ fn each_end_of_the_sleep_leaves_no_occupant_and_no_state() {
     }
     type End = fn(&mut Scene);
     let ends: [(&str, End); 11] = [
-        ("kicked", |scene| scene.administer("<item nick='Jul' role='none'/>")),
-        ("banned", |scene| scene.administer(&format!("<item affiliation='outcast' jid='{JULIET}'/>"))),
-        ("destroyed", |scene| scene.request(ns::MUC_OWNER, "<destroy/>")),
-        ("disabled", |scene| sends(scene, "juliet@capulet.lit/desk", &ENABLE.replace("enable", "disable"))),
-        ("left", |scene| sends(scene, PHONE, &format!("<presence to='{HALL}/Jul' type='unavailable'/>"))),
-        ("offline", |scene| sends(scene, PHONE, "<presence type='unavailable'/>")),
+        ("kicked", |scene| {
+            scene.administer("<item nick='Jul' role='none'/>")
+        }),
+        ("banned", |scene| {
+            scene.administer(&format!("<item affiliation='outcast' jid='{JULIET}'/>"))
+        }),
+        ("destroyed", |scene| {
+            scene.request(ns::MUC_OWNER, "<destroy/>")
+        }),
+        ("disabled", |scene| {
+            sends(
+                scene,
+                "juliet@capulet.lit/desk",
+                &ENABLE.replace("enable", "disable"),
+            )
+        }),
+        ("left", |scene| {
+            sends(
+                scene,
+                PHONE,
+                &format!("<presence to='{HALL}/Jul' type='unavailable'/>"),
+            )
+        }),
+        ("offline", |scene| {
+            sends(scene, PHONE, "<presence type='unavailable'/>")
+        }),
         ("self-ping", |scene| {
             sends(
                 scene,
                 PHONE,
-                &format!("<iq to='{HALL}/Jul' type='get' id='p'><ping xmlns='{}'/></iq>", ns::PING),
+                &format!(
+                    "<iq to='{HALL}/Jul' type='get' id='p'><ping xmlns='{}'/></iq>",
+                    ns::PING
+                ),
             );
         }),
         ("revoked", |scene| {
-            order(scene, Order::Revoke(Revocation { device: Some("phone".into()), ..Revocation::default() }));
+            order(
+                scene,
+                Order::Revoke(Revocation {
+                    device: Some("phone".into()),
+                    ..Revocation::default()
+                }),
+            );
         }),
         ("logged out", |scene| order(scene, Order::EndStreams)),
-        ("ended", |scene| order(scene, Order::EndResource("phone".into()))),
+        ("ended", |scene| {
+            order(scene, Order::EndResource("phone".into()))
+        }),
         ("removed", |scene| order(scene, Order::Remove)),
     ];
     for ((name, end), is_asleep) in ends.into_iter().flat_map(|it| [(it, true), (it, false)]) {
@@ -400,7 +553,10 @@ fn the_sleep_ends_after_14_days_with_a_silent_notification() {
     scene.world.wait(200);
     scene.check();
     let pushes = scene.pushes();
-    assert!(pushes.len() == 1 && !pushes[0].contains("last-message-body"), "{pushes:?}");
+    assert!(
+        pushes.len() == 1 && !pushes[0].contains("last-message-body"),
+        "{pushes:?}"
+    );
     assert_eq!((scene.occupants().len(), scene.sleeping()), (0, 0));
 }
 
@@ -409,34 +565,64 @@ fn the_oldest_of_too_many_sleeping_devices_leaves() {
     let mut scene = Scene::asleep(PRIVATE);
     for number in 0..SLEEPERS_MAX {
         let phone = scene.world.enter(&format!("{JULIET}/{number}"));
-        scene.world.says(phone, &ENABLE.replace("node='n'", &format!("node='{number}'")));
+        scene.world.says(
+            phone,
+            &ENABLE.replace("node='n'", &format!("node='{number}'")),
+        );
         scene.join(phone, HALL, "Jul");
         scene.world.closes(phone);
     }
     assert!(!scene.occupants().contains(&PHONE.into()));
-    assert_eq!([scene.occupants().len(), scene.sleeping(), scene.say("supper")], [SLEEPERS_MAX; 3]);
+    assert_eq!(
+        [
+            scene.occupants().len(),
+            scene.sleeping(),
+            scene.say("supper")
+        ],
+        [SLEEPERS_MAX; 3]
+    );
 }
 
 #[test]
 fn a_room_of_another_server_gets_answers_to_pings_and_no_errors() {
     let mut scene = Scene::asleep_at_the_inn();
-    let history = format!("<delay xmlns='{}' from='{INN}' stamp='2020-01-01T00:00:00Z'/>", ns::DELAY);
+    let history = format!(
+        "<delay xmlns='{}' from='{INN}' stamp='2020-01-01T00:00:00Z'/>",
+        ns::DELAY
+    );
     assert_eq!(
-        [scene.inn_says("host", ""), scene.inn_says("Jul", ""), scene.inn_says("host", &history)],
+        [
+            scene.inn_says("host", ""),
+            scene.inn_says("Jul", ""),
+            scene.inn_says("host", &history)
+        ],
         [1, 0, 0]
     );
     let desk = scene.world.enter("juliet@capulet.lit/desk");
-    let block = format!("<block xmlns='{}'><item jid='{INN}/Tybalt'/></block>", ns::BLOCKING);
-    scene.world.says(desk, &format!("<iq id='b' type='set'>{block}</iq>"));
+    let block = format!(
+        "<block xmlns='{}'><item jid='{INN}/Tybalt'/></block>",
+        ns::BLOCKING
+    );
+    scene
+        .world
+        .says(desk, &format!("<iq id='b' type='set'>{block}</iq>"));
     assert_eq!(scene.inn_says("Tybalt", ""), 0);
     assert_eq!(scene.outside(), "");
     let occupant = format!("{INN}/Jul");
-    for (from, answer) in
-        [(INN, "result"), (&occupant, "result"), ("mantua.example", "result"), ("x@mantua.example", "error")]
-    {
+    for (from, answer) in [
+        (INN, "result"),
+        (&occupant, "result"),
+        ("mantua.example", "result"),
+        ("x@mantua.example", "error"),
+    ] {
         let ping = format!("<ping xmlns='{}'/>", ns::PING);
-        scene.world.arrives(&format!("<iq from='{from}' to='{PHONE}' type='get' id='p'>{ping}</iq>"));
-        assert!(scene.outside().contains(&format!("id='p' type='{answer}'")), "{from}");
+        scene.world.arrives(&format!(
+            "<iq from='{from}' to='{PHONE}' type='get' id='p'>{ping}</iq>"
+        ));
+        assert!(
+            scene.outside().contains(&format!("id='p' type='{answer}'")),
+            "{from}"
+        );
     }
 }
 
@@ -444,24 +630,40 @@ fn a_room_of_another_server_gets_answers_to_pings_and_no_errors() {
 fn a_phone_leaves_a_blocked_room_and_the_other_occupants_see_that() {
     let mut scene = Scene::asleep_at_the_inn();
     let desk = scene.world.enter("juliet@capulet.lit/desk");
-    let block = format!("<block xmlns='{}'><item jid='{INN}'/></block>", ns::BLOCKING);
-    scene.world.says(desk, &format!("<iq id='b' type='set'>{block}</iq>"));
+    let block = format!(
+        "<block xmlns='{}'><item jid='{INN}'/></block>",
+        ns::BLOCKING
+    );
+    scene
+        .world
+        .says(desk, &format!("<iq id='b' type='set'>{block}</iq>"));
     scene.check();
     let gone = scene.world.outside.pop().unwrap();
-    assert_eq!((gone.kind, scene.sleeping()), (Kind::Presence(PresenceType::Unavailable), 0));
+    assert_eq!(
+        (gone.kind, scene.sleeping()),
+        (Kind::Presence(PresenceType::Unavailable), 0)
+    );
     // Prosody repeats the id for all occupants.
     scene.world.hears(scene.romeo);
-    let departure = gone.with_from(Jid::new(&format!("{INN}/Jul")).unwrap()).with(&el("x", ns::MUC_USER));
-    scene.world.arrives_stanza(departure.with_to(scene.world.jid(scene.romeo)));
+    let departure = gone
+        .with_from(Jid::new(&format!("{INN}/Jul")).unwrap())
+        .with(&el("x", ns::MUC_USER));
+    scene
+        .world
+        .arrives_stanza(departure.with_to(scene.world.jid(scene.romeo)));
     assert_eq!(scene.world.hears(scene.romeo).len(), 1);
 }
 
 #[test]
 fn a_phone_that_has_lost_a_room_by_a_fault_is_woken() {
-    use muster_proto::stanza::Condition::{NotAcceptable, RemoteServerNotFound, ServiceUnavailable};
-    for (condition, is_lost) in
-        [(NotAcceptable, true), (RemoteServerNotFound, false), (ServiceUnavailable, false)]
-    {
+    use muster_proto::stanza::Condition::{
+        NotAcceptable, RemoteServerNotFound, ServiceUnavailable,
+    };
+    for (condition, is_lost) in [
+        (NotAcceptable, true),
+        (RemoteServerNotFound, false),
+        (ServiceUnavailable, false),
+    ] {
         let mut scene = Scene::asleep_at_the_inn();
         scene.check();
         let ping = scene.world.outside.remove(0);
@@ -475,19 +677,27 @@ fn a_phone_that_has_lost_a_room_by_a_fault_is_woken() {
     for (code, pushes) in [(332, 1), (333, 1), (307, 0)] {
         let mut scene = Scene::asleep_at_the_inn();
         scene.inn_tells("type='unavailable'", &format!("<status code='{code}'/>"));
-        assert_eq!((scene.pushes().len(), scene.sleeping()), (pushes, 0), "{code}");
+        assert_eq!(
+            (scene.pushes().len(), scene.sleeping()),
+            (pushes, 0),
+            "{code}"
+        );
     }
 }
 
 #[test]
 fn the_rule_of_the_app_for_a_room_replaces_that_of_the_server() {
-    for (settings, allow, expected) in
-        [(PUBLIC, "always", [1, 1]), (PRIVATE, "mentioned", [0, 1]), (PRIVATE, "never", [0, 0])]
-    {
+    for (settings, allow, expected) in [
+        (PUBLIC, "always", [1, 1]),
+        (PRIVATE, "mentioned", [0, 1]),
+        (PRIVATE, "never", [0, 0]),
+    ] {
         let mut scene = Scene::new(settings);
         let phone = scene.phone(PHONE);
         let room = format!("<room jid='{HALL}' allow='{allow}' nick='Jul'/>");
-        let rules = format!("><groupchat xmlns='tigase:push:filter:groupchat:0'>{room}</groupchat></enable>");
+        let rules = format!(
+            "><groupchat xmlns='tigase:push:filter:groupchat:0'>{room}</groupchat></enable>"
+        );
         scene.world.says(phone, &ENABLE.replace("/>", &rules));
         scene.join(phone, HALL, "Jul");
         scene.world.closes(phone);
@@ -498,7 +708,10 @@ fn the_rule_of_the_app_for_a_room_replaces_that_of_the_server() {
 #[test]
 fn a_sleeping_account_is_idle_and_its_summary_ignores_only_stanzas_without_an_effect() {
     let status = format!("<x xmlns='{}'><status code='104'/></x>", ns::MUC_USER);
-    let lost = format!("<error type='cancel'><not-acceptable xmlns='{}'/></error>", ns::STANZAS);
+    let lost = format!(
+        "<error type='cancel'><not-acceptable xmlns='{}'/></error>",
+        ns::STANZAS
+    );
     let typing = "<composing xmlns='http://jabber.org/protocol/chatstates'/>";
     for (settings, is_public) in [(PUBLIC, true), (PRIVATE, false)] {
         let mut scene = Scene::asleep(settings);
@@ -508,23 +721,62 @@ fn a_sleeping_account_is_idle_and_its_summary_ignores_only_stanzas_without_an_ef
         assert!(session.is_idle());
         let summary = summary::of(session).unwrap();
         for (name, sender, attributes, content, is_ignored) in [
-            ("message", "/Romeo", "type='groupchat'", "<body>July</body>", is_public),
-            ("message", "/Romeo", "type='groupchat'", "<body>JUL!</body>", false),
+            (
+                "message",
+                "/Romeo",
+                "type='groupchat'",
+                "<body>July</body>",
+                is_public,
+            ),
+            (
+                "message",
+                "/Romeo",
+                "type='groupchat'",
+                "<body>JUL!</body>",
+                false,
+            ),
             ("message", "/Romeo", "type='groupchat'", typing, true),
-            ("message", ".example/Romeo", "type='groupchat'", typing, false),
-            ("message", "/Romeo", "type='chat'", "<body>Hist!</body>", false),
+            (
+                "message",
+                ".example/Romeo",
+                "type='groupchat'",
+                typing,
+                false,
+            ),
+            (
+                "message",
+                "/Romeo",
+                "type='chat'",
+                "<body>Hist!</body>",
+                false,
+            ),
             ("message", "", "type='groupchat'", status.as_str(), false),
             ("presence", "/Romeo", "", "", true),
             ("presence", "/Romeo", "type='unavailable'", "", true),
             ("presence", "/Jul", "type='unavailable'", "", false),
             ("iq", "/Jul", "type='result' id='sleep-ping'", "", true),
-            ("iq", "/Jul", "type='error' id='sleep-ping'", lost.as_str(), false),
+            (
+                "iq",
+                "/Jul",
+                "type='error' id='sleep-ping'",
+                lost.as_str(),
+                false,
+            ),
         ] {
-            let xml = format!("<{name} from='{HALL}{sender}' to='{PHONE}' {attributes}>{content}</{name}>");
-            assert_eq!(summary.ignores(&muster_proto::testing::stanza(&xml)), is_ignored, "{xml}");
+            let xml = format!(
+                "<{name} from='{HALL}{sender}' to='{PHONE}' {attributes}>{content}</{name}>"
+            );
+            assert_eq!(
+                summary.ignores(&muster_proto::testing::stanza(&xml)),
+                is_ignored,
+                "{xml}"
+            );
         }
         let pings = |days: u64| summary.pings(Timestamp(scene.world.now.0 + days * DAY * 1_000));
-        assert_eq!([11, 12].map(|days| pings(days).map(|all| all.len())), [Some(1), None]);
+        assert_eq!(
+            [11, 12].map(|days| pings(days).map(|all| all.len())),
+            [Some(1), None]
+        );
     }
 }
 
@@ -537,7 +789,10 @@ fn an_account_does_its_own_check_after_a_lost_room_so_that_the_next_loss_wakes_t
     scene.inn_tells("", "");
     scene.world.closes(phone);
     let needs_account = |scene: &Scene| {
-        summary::of(scene.world.session(JULIET).unwrap()).unwrap().pings(Timestamp(1)).is_none()
+        summary::of(scene.world.session(JULIET).unwrap())
+            .unwrap()
+            .pings(Timestamp(1))
+            .is_none()
     };
     scene.inn_tells("type='unavailable'", "<status code='332'/>");
     assert!(needs_account(&scene));

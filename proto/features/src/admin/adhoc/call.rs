@@ -69,7 +69,12 @@ impl State for OpenCommands {
 impl Call {
     /// Starts an execution with a new session id.
     pub(super) fn begin(env: &Env<'_>, iq: &Stanza, node: &'static str, domain: &str) -> Self {
-        Self { iq: iq.clone(), node, session: session_id(env, iq), domain: domain.to_owned() }
+        Self {
+            iq: iq.clone(),
+            node,
+            session: session_id(env, iq),
+            domain: domain.to_owned(),
+        }
     }
 
     /// Continues an execution. The client must have an open form of this command that has not expired. A host keeps no sessions
@@ -81,16 +86,22 @@ impl Call {
         domain: &str,
         id: &str,
     ) -> Result<Self, StanzaError> {
-        let call = Self { iq: iq.clone(), node, session: id.to_owned(), domain: domain.to_owned() };
+        let call = Self {
+            iq: iq.clone(),
+            node,
+            session: id.to_owned(),
+            domain: domain.to_owned(),
+        };
         // A former owner has checked the form, and has closed it.
         let Some(account) = cx.session.account().filter(|_| !cx.step.is_taken_over()) else {
             return Ok(call);
         };
         let client = cx.sid.and_then(|sid| account.resource(sid));
         let open = client.and_then(|client| client.features.get::<OpenCommands>());
-        let command = open.and_then(|open| open.0.iter().find(|it| it.session == id && it.node == node));
         let command =
-            command.ok_or_else(|| bad_request("bad-sessionid").text("This form is not open any more."))?;
+            open.and_then(|open| open.0.iter().find(|it| it.session == id && it.node == node));
+        let command = command
+            .ok_or_else(|| bad_request("bad-sessionid").text("This form is not open any more."))?;
         if cx.step.now > command.until {
             let error = Condition::NotAllowed.text("This form was open for too long.");
             return Err(error.detail("session-expired", ns::COMMANDS));
@@ -110,30 +121,50 @@ impl Call {
     pub(super) fn account(&self, jid: &Jid) -> Result<BareJid, StanzaError> {
         jid.check_strict()?;
         let is_account = jid.node().is_some() && jid.domain().as_str() == self.domain;
-        let refusal =
-            || bad_request("bad-payload").text(format!("{jid} is not an account of {}", self.domain));
+        let refusal = || {
+            bad_request("bad-payload").text(format!("{jid} is not an account of {}", self.domain))
+        };
         is_account.then(|| jid.to_bare()).ok_or_else(refusal)
     }
 
     /// Refuses a command about an account whose home cannot be reached.
-    pub(super) fn require_reachable(&self, account: &BareJid, env: &Env<'_>) -> Result<(), StanzaError> {
+    pub(super) fn require_reachable(
+        &self,
+        account: &BareJid,
+        env: &Env<'_>,
+    ) -> Result<(), StanzaError> {
         let home = env.options.home(account);
-        let Some(table) = env.options.sites.table().filter(|_| env.options.sites.is_down(home)) else {
+        let Some(table) = env
+            .options
+            .sites
+            .table()
+            .filter(|_| env.options.sites.is_down(home))
+        else {
             return Ok(());
         };
-        let text = format!("The site {} cannot be reached now. Please try again later.", table.name(home));
-        Err(Condition::RemoteServerTimeout.text(text).of_type(ErrorType::Wait))
+        let text = format!(
+            "The site {} cannot be reached now. Please try again later.",
+            table.name(home)
+        );
+        Err(Condition::RemoteServerTimeout
+            .text(text)
+            .of_type(ErrorType::Wait))
     }
 
     /// Sends the client a form to fill in.
     pub(super) fn send_form(&self, form: &Form, cx: &mut Cx<'_, '_, impl Responder>) {
         let until = cx.step.now.after_millis(LIFETIME_MS);
-        let command = OpenCommand { session: self.session.clone(), node: self.node.to_owned(), until };
+        let command = OpenCommand {
+            session: self.session.clone(),
+            node: self.node.to_owned(),
+            until,
+        };
         if let (Some(sid), Some(mut cx)) = (cx.sid, cx.as_account()) {
             cx.change_client::<OpenCommands>(sid, &OpenChange::Asked(command));
         }
-        let actions =
-            el("actions", ns::COMMANDS).with("execute", "complete").child(el("complete", ns::COMMANDS));
+        let actions = el("actions", ns::COMMANDS)
+            .with("execute", "complete")
+            .child(el("complete", ns::COMMANDS));
         self.answer("executing", [actions, form.to_element()], cx.step);
     }
 
@@ -164,7 +195,10 @@ impl Call {
         unanswered: &[String],
         step: &mut Step<'_, impl Machine>,
     ) {
-        let warning = format!("The result lacks the sites that did not answer: {}.", unanswered.join(", "));
+        let warning = format!(
+            "The result lacks the sites that did not answer: {}.",
+            unanswered.join(", ")
+        );
         let warning = (!unanswered.is_empty()).then(|| note("warn", &warning));
         self.answer("completed", warning.into_iter().chain([result]), step);
     }
@@ -216,7 +250,11 @@ fn note(kind: &str, text: &str) -> Element {
 /// An unpredictable session id for an execution.
 fn session_id(env: &Env<'_>, iq: &Stanza) -> String {
     let from = iq.from.as_ref().map(Jid::as_str).unwrap_or_default();
-    let input = format!("ad-hoc session {} {} {from}", env.random, env.now.since_origin().as_millis());
+    let input = format!(
+        "ad-hoc session {} {} {from}",
+        env.random,
+        env.now.since_origin().as_millis()
+    );
     let digest = Hash::Sha256.hmac(&env.options.sasl_secret.current(), input.as_bytes());
     HEXLOWER.encode(&digest[..16])
 }

@@ -26,22 +26,38 @@ impl<M: Responder> Command<M> for DisableUser {
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let accounts = accounts::accounts_in(&call, form)?;
         if accounts.contains(cx.session.address()) {
-            return Err(bad_request("bad-payload").text("You cannot disable the account that you are using."));
+            return Err(bad_request("bad-payload")
+                .text("You cannot disable the account that you are using."));
         }
-        sequence::run(Operation::Disable(None), accounts, "The accounts were disabled.", call, cx.step);
+        sequence::run(
+            Operation::Disable(None),
+            accounts,
+            "The accounts were disabled.",
+            call,
+            cx.step,
+        );
         Ok(())
     }
 }
 
 impl<M: Responder> Command<M> for EnableUser {
     fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let form = form("Re-enabling a User", "Fill out this form to re-enable a user.");
+        let form = form(
+            "Re-enabling a User",
+            "Fill out this form to re-enable a user.",
+        );
         Some(form.field(accounts_field("The Jabber ID(s) to re-enable")))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let accounts = accounts::accounts_in(&call, form)?;
-        sequence::run(Operation::Enable, accounts, "The accounts were enabled.", call, cx.step);
+        sequence::run(
+            Operation::Enable,
+            accounts,
+            "The accounts were enabled.",
+            call,
+            cx.step,
+        );
         Ok(())
     }
 }

@@ -25,12 +25,19 @@ fn unknown() -> IqAnswer {
 }
 
 fn account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
-    if !iq.from.as_ref().is_some_and(|from| cx.step.options.is_host_address(from)) {
+    if !iq
+        .from
+        .as_ref()
+        .is_some_and(|from| cx.step.options.is_host_address(from))
+    {
         return unknown();
     }
     let session = &cx.session;
     let seen = match session.resources.is_empty() {
-        true => session.features.get::<LastLogout>().map(LastLogout::seconds),
+        true => session
+            .features
+            .get::<LastLogout>()
+            .map(LastLogout::seconds),
         false => Some(cx.step.date.0 / 1_000),
     };
     let account = json!({
@@ -61,7 +68,11 @@ fn client(resource: &Resource, clocks: Clocks) -> Value {
 }
 
 fn room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
-    match iq.from.as_ref().is_some_and(|from| cx.step.options.is_host_address(from)) {
+    match iq
+        .from
+        .as_ref()
+        .is_some_and(|from| cx.step.options.is_host_address(from))
+    {
         true => IqAnswer::Result(Some(room::payload("room", &cx.room.inspect()))),
         false => unknown(),
     }
@@ -75,11 +86,17 @@ mod tests {
         let mut world = crate::testing::new_world();
         let juliet = world.enter("juliet@capulet.lit/balcony");
         world.enter("admin@capulet.lit/desk");
-        for (to, name) in [("juliet@capulet.lit", "account"), ("hall@conference.capulet.lit", "room")] {
-            let ask =
-                format!("<iq id='i' type='get' to='{to}'><{name} xmlns='urn:muster:inspection:0'/></iq>");
+        for (to, name) in [
+            ("juliet@capulet.lit", "account"),
+            ("hall@conference.capulet.lit", "room"),
+        ] {
+            let ask = format!(
+                "<iq id='i' type='get' to='{to}'><{name} xmlns='urn:muster:inspection:0'/></iq>"
+            );
             world.says(juliet, &ask);
-            let [answer] = &world.hears_xml(juliet)[..] else { panic!("one answer") };
+            let [answer] = &world.hears_xml(juliet)[..] else {
+                panic!("one answer")
+            };
             assert!(answer.contains("type='error'"), "{answer}");
         }
     }

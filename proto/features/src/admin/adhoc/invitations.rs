@@ -51,12 +51,18 @@ impl<M: Responder> Command<M> for Invite {
         let domain = cx.step.options.domain(call.domain());
         let account = domain
             .zip(call.requester())
-            .is_some_and(|(domain, requester)| may_invite_to_register(&domain, &requester, cx.step));
+            .is_some_and(|(domain, requester)| {
+                may_invite_to_register(&domain, &requester, cx.step)
+            });
         create(
             cx.session.address(),
             cx.step,
             call,
-            Invitation { account, contact: true, ..Invitation::default() },
+            Invitation {
+                account,
+                contact: true,
+                ..Invitation::default()
+            },
         );
         Ok(())
     }
@@ -68,42 +74,68 @@ impl<M: Responder> Command<M> for CreateAccount {
     }
 
     fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let form = Form::new(FormKind::Form, CREATE_ACCOUNT).title("Inviting a User to Create an Account");
-        let form = form
-            .instructions("The invited user chooses the password, and the user name if you leave it empty.");
+        let form =
+            Form::new(FormKind::Form, CREATE_ACCOUNT).title("Inviting a User to Create an Account");
+        let form = form.instructions(
+            "The invited user chooses the password, and the user name if you leave it empty.",
+        );
         let contact = Field::boolean("roster-subscription", true).label("Become contacts");
-        Some(form.field(Field::text("username").label("User name")).field(contact))
+        Some(
+            form.field(Field::text("username").label("User name"))
+                .field(contact),
+        )
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let contact =
-            form.boolean("roster-subscription").map_err(|_| bad_request("bad-payload"))?.unwrap_or(false);
-        let invitation = Invitation { account: true, contact, ..Invitation::default() };
-        let Some(username) = form.value("username").map(str::trim).filter(|name| !name.is_empty()) else {
+        let contact = form
+            .boolean("roster-subscription")
+            .map_err(|_| bad_request("bad-payload"))?
+            .unwrap_or(false);
+        let invitation = Invitation {
+            account: true,
+            contact,
+            ..Invitation::default()
+        };
+        let Some(username) = form
+            .value("username")
+            .map(str::trim)
+            .filter(|name| !name.is_empty())
+        else {
             create(cx.session.address(), cx.step, call, invitation);
             return Ok(());
         };
-        let refusal =
-            |error| bad_request("bad-payload").text(format!("This cannot be a user name: {error}."));
+        let refusal = |error| {
+            bad_request("bad-payload").text(format!("This cannot be a user name: {error}."))
+        };
         let name = BareJid::of(username, call.domain()).map_err(refusal)?;
-        let invitation = Invitation { name: Some(name.to_string()), ..invitation };
+        let invitation = Invitation {
+            name: Some(name.to_string()),
+            ..invitation
+        };
         let reserved = RESERVATIONS.get(call.domain(), name.as_str());
-        cx.step.query(AccountQuery::exists(&name), move |_, found, step| {
-            step.query(reserved, move |session, reserved, step| match (found, reserved) {
-                (Err(error), _) | (_, Err(error)) => call.store_failed(&error, step),
-                (Ok(true), _) => call.fail(&format!("{name} exists already."), step),
-                (_, Ok(Some(reservation))) if reservation.expires > step.date && !step.is_repeating() => {
-                    call.fail(&format!("{name} is reserved by another invitation."), step);
-                }
-                _ if step.options.sites.is_enabled() => {
-                    step.operate(name, Operation::ClaimName, |session, claimed, step| match claimed {
-                        Ok(()) => create(session.address(), step, call, invitation),
-                        Err(error) => call.fail(&error.to_string(), step),
-                    });
-                }
-                _ => create(session.address(), step, call, invitation),
+        cx.step
+            .query(AccountQuery::exists(&name), move |_, found, step| {
+                step.query(reserved, move |session, reserved, step| {
+                    match (found, reserved) {
+                        (Err(error), _) | (_, Err(error)) => call.store_failed(&error, step),
+                        (Ok(true), _) => call.fail(&format!("{name} exists already."), step),
+                        (_, Ok(Some(reservation)))
+                            if reservation.expires > step.date && !step.is_repeating() =>
+                        {
+                            call.fail(&format!("{name} is reserved by another invitation."), step);
+                        }
+                        _ if step.options.sites.is_enabled() => {
+                            step.operate(name, Operation::ClaimName, |session, claimed, step| {
+                                match claimed {
+                                    Ok(()) => create(session.address(), step, call, invitation),
+                                    Err(error) => call.fail(&error.to_string(), step),
+                                }
+                            });
+                        }
+                        _ => create(session.address(), step, call, invitation),
+                    }
+                });
             });
-        });
         Ok(())
     }
 }
@@ -116,29 +148,54 @@ fn random(env: &Env<'_>, account: &BareJid) -> [u8; 12] {
 }
 
 /// Stores an invitation of this account and answers with its links.
-fn create(owner: &BareJid, step: &mut Step<'_, impl Responder>, call: Call, invitation: Invitation) {
+fn create(
+    owner: &BareJid,
+    step: &mut Step<'_, impl Responder>,
+    call: Call,
+    invitation: Invitation,
+) {
     let token = Token::new(owner.clone(), random(step, owner));
     let resource = call.resource().map(str::to_owned);
-    let invitation = Invitation { expires: Timestamp(step.date.0 + LIFETIME), resource, ..invitation };
+    let invitation = Invitation {
+        expires: Timestamp(step.date.0 + LIFETIME),
+        resource,
+        ..invitation
+    };
     step.query(INVITATIONS.all(owner), move |session, reply, step| {
         let fields = match reply {
             Ok(fields) => fields,
             Err(error) => return call.store_failed(&error, step),
         };
         // The access of the client may have been revoked during the query.
-        if call.resource().and_then(|name| session.account()?.resource_named(name)).is_none() {
+        if call
+            .resource()
+            .and_then(|name| session.account()?.resource_named(name))
+            .is_none()
+        {
             return call.fail("Your session has ended. Please log in again.", step);
         }
-        let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, it)| it.expires <= step.date);
-        let is_admin = call.requester().is_some_and(|it| step.options.administers(&it, call.domain()));
-        let max = if is_admin { OPEN_OF_ADMIN_MAX } else { OPEN_MAX };
+        let (old, open): (Vec<_>, Vec<_>) = fields
+            .into_iter()
+            .partition(|(_, it)| it.expires <= step.date);
+        let is_admin = call
+            .requester()
+            .is_some_and(|it| step.options.administers(&it, call.domain()));
+        let max = if is_admin {
+            OPEN_OF_ADMIN_MAX
+        } else {
+            OPEN_MAX
+        };
         if open.len() >= max {
-            let text =
-                format!("You have created {max} invitations in the last days. Please try again later.");
+            let text = format!(
+                "You have created {max} invitations in the last days. Please try again later."
+            );
             return call.fail(&text, step);
         }
         let mut writes = invitation.creation_writes(&token);
-        writes.extend(old.into_iter().map(|(id, _)| INVITATIONS.remove(&token.owner, &id)));
+        writes.extend(
+            old.into_iter()
+                .map(|(id, _)| INVITATIONS.remove(&token.owner, &id)),
+        );
         store(call, token, invitation, writes, step);
     });
 }
@@ -154,14 +211,21 @@ fn store(
         if let Err(error) = reply {
             return call.refuse(error, step);
         }
-        let page = step.options.domain(call.domain()).and_then(|domain| token.web_page(&domain));
+        let page = step
+            .options
+            .domain(call.domain())
+            .and_then(|domain| token.web_page(&domain));
         let field = |var, label, value: String| Field::text(var).label(label).value(value);
         let mut form = Form::new(FormKind::Result, INVITATION);
         form = form.field(field("uri", "Link for apps", invitation.uri(&token)));
         if let Some(page) = page {
             form = form.field(field("landing-url", "Link for browsers", page));
         }
-        form = form.field(field("expire", "Valid until", datetime::stamp(invitation.expires)));
+        form = form.field(field(
+            "expire",
+            "Valid until",
+            datetime::stamp(invitation.expires),
+        ));
         call.report(form.to_element(), step);
     });
 }

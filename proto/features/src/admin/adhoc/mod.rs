@@ -80,27 +80,87 @@ fn commands<M: Responder>() -> Vec<ListedCommand<M>> {
         admin!("delete-user", "Delete User", accounts::DeleteUser),
         admin!("disable-user", "Disable User", disabling::DisableUser),
         admin!("reenable-user", "Re-Enable User", disabling::EnableUser),
-        admin!("change-user-password", "Change User Password", accounts::ChangePassword),
+        admin!(
+            "change-user-password",
+            "Change User Password",
+            accounts::ChangePassword
+        ),
         admin!("end-user-session", "End User Session", accounts::EndSession),
-        admin!("get-registered-users-num", "Get Number of Registered Users", reports::REGISTERED_COUNT),
-        admin!("get-registered-users-list", "Get List of Registered Users", reports::REGISTERED_LIST),
-        admin!("get-disabled-users-num", "Get Number of Disabled Users", reports::DISABLED_COUNT),
-        admin!("get-disabled-users-list", "Get List of Disabled Users", reports::DISABLED_LIST),
-        admin!("get-online-users-num", "Get Number of Online Users", online::ONLINE_COUNT),
-        admin!("get-online-users-list", "Get List of Online Users", online::ONLINE_LIST),
-        admin!("get-active-users-num", "Get Number of Active Users", online::ACTIVE_COUNT),
-        admin!("get-active-users", "Get List of Active Users", online::ACTIVE_LIST),
-        admin!("get-idle-users-num", "Get Number of Idle Users", online::IDLE_COUNT),
-        admin!("get-idle-users", "Get List of Idle Users", online::IDLE_LIST),
+        admin!(
+            "get-registered-users-num",
+            "Get Number of Registered Users",
+            reports::REGISTERED_COUNT
+        ),
+        admin!(
+            "get-registered-users-list",
+            "Get List of Registered Users",
+            reports::REGISTERED_LIST
+        ),
+        admin!(
+            "get-disabled-users-num",
+            "Get Number of Disabled Users",
+            reports::DISABLED_COUNT
+        ),
+        admin!(
+            "get-disabled-users-list",
+            "Get List of Disabled Users",
+            reports::DISABLED_LIST
+        ),
+        admin!(
+            "get-online-users-num",
+            "Get Number of Online Users",
+            online::ONLINE_COUNT
+        ),
+        admin!(
+            "get-online-users-list",
+            "Get List of Online Users",
+            online::ONLINE_LIST
+        ),
+        admin!(
+            "get-active-users-num",
+            "Get Number of Active Users",
+            online::ACTIVE_COUNT
+        ),
+        admin!(
+            "get-active-users",
+            "Get List of Active Users",
+            online::ACTIVE_LIST
+        ),
+        admin!(
+            "get-idle-users-num",
+            "Get Number of Idle Users",
+            online::IDLE_COUNT
+        ),
+        admin!(
+            "get-idle-users",
+            "Get List of Idle Users",
+            online::IDLE_LIST
+        ),
         admin!("user-stats", "Get User Statistics", user_info::Statistics),
-        admin!("get-user-lastlogin", "Get User Last Login Time", user_info::LastLogin),
+        admin!(
+            "get-user-lastlogin",
+            "Get User Last Login Time",
+            user_info::LastLogin
+        ),
         admin!("get-user-roster", "Get User Roster", reports::ShowRoster),
-        admin!("announce", "Send Announcement to Online Users", notices::Announce),
+        admin!(
+            "announce",
+            "Send Announcement to Online Users",
+            notices::Announce
+        ),
         admin!("set-motd", "Set Message of the Day", notices::SET_MOTD),
         admin!("edit-motd", "Edit Message of the Day", notices::EDIT_MOTD),
-        admin!("delete-motd", "Delete Message of the Day", notices::DELETE_MOTD),
+        admin!(
+            "delete-motd",
+            "Delete Message of the Day",
+            notices::DELETE_MOTD
+        ),
         admin!("set-welcome", "Set Welcome Message", notices::SET_WELCOME),
-        admin!("delete-welcome", "Delete Welcome Message", notices::DELETE_WELCOME),
+        admin!(
+            "delete-welcome",
+            "Delete Welcome Message",
+            notices::DELETE_WELCOME
+        ),
         admin!("edit-blacklist", "Edit Blacklist", settings::BLACKLIST),
         admin!("edit-whitelist", "Edit Whitelist", settings::WHITELIST),
         admin!("edit-admin", "Edit Admin List", settings::ADMINS),
@@ -118,8 +178,10 @@ fn commands<M: Responder>() -> Vec<ListedCommand<M>> {
 }
 
 /// Commands that would end all nodes at once (XEP-0133 §4.30, §4.31).
-const SHUTDOWN_COMMANDS: [&str; 2] =
-    ["http://jabber.org/protocol/admin#restart", "http://jabber.org/protocol/admin#shutdown"];
+const SHUTDOWN_COMMANDS: [&str; 2] = [
+    "http://jabber.org/protocol/admin#restart",
+    "http://jabber.org/protocol/admin#shutdown",
+];
 
 /// The number of addresses in one line of the audit log. A larger change has several lines.
 const SUBJECTS_PER_LINE: usize = 100;
@@ -136,46 +198,81 @@ pub struct Administration;
 
 impl Feature for AdHoc {
     fn spec(&self) -> Spec {
-        Spec { name: "XEP-0050", version: "1.3.0", title: "Ad-Hoc Commands" }
+        Spec {
+            name: "XEP-0050",
+            version: "1.3.0",
+            title: "Ad-Hoc Commands",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::COMMANDS]);
         hooks.state::<OpenCommands>();
         let answer = handler!(|cx, iq| execute(cx, iq).map(|()| IqAnswer::Deferred).into());
-        hooks.host_iq(AddressKind::Host, IqType::Set, ns::COMMANDS, "command", answer);
+        hooks.host_iq(
+            AddressKind::Host,
+            IqType::Set,
+            ns::COMMANDS,
+            "command",
+            answer,
+        );
         // Some clients look for the commands at the administrator's own address.
-        hooks.iq_set(AddressKind::Account, ns::COMMANDS, "command", |cx, iq| match is_own(cx, iq) {
-            true => execute(cx, iq).map(|()| IqAnswer::Deferred).into(),
-            false => IqAnswer::Error(Condition::ServiceUnavailable.into()),
-        });
+        hooks.iq_set(
+            AddressKind::Account,
+            ns::COMMANDS,
+            "command",
+            |cx, iq| match is_own(cx, iq) {
+                true => execute(cx, iq).map(|()| IqAnswer::Deferred).into(),
+                false => IqAnswer::Error(Condition::ServiceUnavailable.into()),
+            },
+        );
     }
 }
 
 impl Feature for Administration {
     fn spec(&self) -> Spec {
-        Spec { name: "XEP-0133", version: "1.3.1", title: "Service Administration" }
+        Spec {
+            name: "XEP-0133",
+            version: "1.3.1",
+            title: "Service Administration",
+        }
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        hooks.iq_get(AddressKind::Account, ns::ACCOUNT, "account", user_info::answer);
+        hooks.iq_get(
+            AddressKind::Account,
+            ns::ACCOUNT,
+            "account",
+            user_info::answer,
+        );
         super::notices::register(hooks);
         inspection::register(hooks);
     }
 }
 
 /// The domain that the stanza is sent to, and the account that sends it.
-fn domain_and_requester(cx: &Cx<'_, '_, impl Responder>, iq: &Stanza) -> Option<(DomainRef, Requester)> {
+fn domain_and_requester(
+    cx: &Cx<'_, '_, impl Responder>,
+    iq: &Stanza,
+) -> Option<(DomainRef, Requester)> {
     let domain = cx.step.options.domain(iq.to.as_ref()?.domain().as_str())?;
     let account = Requester::of(iq.from.as_ref()?);
-    cx.session.account().is_none_or(|session| !session.anonymous).then_some((domain, account))
+    cx.session
+        .account()
+        .is_none_or(|session| !session.anonymous)
+        .then_some((domain, account))
 }
 
 /// The commands that the sender may run.
-pub fn commands_for<M: Responder>(cx: &Cx<'_, '_, M>, iq: &Stanza) -> impl Iterator<Item = ListedCommand<M>> {
+pub fn commands_for<M: Responder>(
+    cx: &Cx<'_, '_, M>,
+    iq: &Stanza,
+) -> impl Iterator<Item = ListedCommand<M>> {
     let (asked, env) = (domain_and_requester(cx, iq), &cx.step.env);
     let may = move |listed: &ListedCommand<M>| {
-        asked.as_ref().is_some_and(|(domain, account)| listed.command.is_allowed_for(account, domain, env))
+        asked
+            .as_ref()
+            .is_some_and(|(domain, account)| listed.command.is_allowed_for(account, domain, env))
     };
     commands().into_iter().filter(may)
 }
@@ -193,8 +290,10 @@ pub fn find<M: Responder>(
         let text = "Nodes are restarted and stopped one after the other, so that users notice nothing: see `muster node drain`.";
         return Err(Condition::FeatureNotImplemented.text(text));
     }
-    let listed =
-        commands::<M>().into_iter().find(|listed| listed.node == node).ok_or(Condition::ItemNotFound)?;
+    let listed = commands::<M>()
+        .into_iter()
+        .find(|listed| listed.node == node)
+        .ok_or(Condition::ItemNotFound)?;
     let (domain, account) = domain_and_requester(cx, iq).ok_or(Condition::Forbidden)?;
     match listed.command.is_allowed_for(&account, &domain, cx.step) {
         true => Ok(listed),
@@ -206,12 +305,16 @@ pub fn find<M: Responder>(
 
 /// An empty form of XEP-0133.
 fn form(title: &str, instructions: &str) -> Form {
-    Form::new(FormKind::Form, ns::ADMIN).title(title).instructions(instructions)
+    Form::new(FormKind::Form, ns::ADMIN)
+        .title(title)
+        .instructions(instructions)
 }
 
 /// The required field for a list of accounts.
 fn accounts_field(label: &str) -> Field {
-    Field::new(FieldKind::JidMulti, "accountjids").label(label).required()
+    Field::new(FieldKind::JidMulti, "accountjids")
+        .label(label)
+        .required()
 }
 
 /// `bad-request` with a condition of XEP-0050 §4.4.
@@ -228,7 +331,9 @@ fn authorize(
     form: &Form,
     env: &Env<'_>,
 ) -> Result<(), StanzaError> {
-    let named = ACCOUNT_FIELDS.into_iter().flat_map(|var| form.jids(var).ok().flatten().unwrap_or_default());
+    let named = ACCOUNT_FIELDS
+        .into_iter()
+        .flat_map(|var| form.jids(var).ok().flatten().unwrap_or_default());
     for account in named.filter_map(|jid| call.account(&jid).ok()) {
         let (principal, target) = (Principal::Client(requester), Target::Address(&account));
         if !env.options.allows(principal, scope, target) {
@@ -254,19 +359,34 @@ fn write_audit(
     let requester = &requester.account;
     let vars = ACCOUNT_FIELDS.into_iter().chain(AUDITED_FIELDS);
     let fields = vars.flat_map(|var| forms.iter().filter_map(move |form| form.get(var)));
-    let named: BTreeSet<_> = fields.flat_map(|field| &field.values).map(String::as_str).collect();
-    let named = if named.is_empty() { vec![""] } else { Vec::from_iter(named) };
+    let named: BTreeSet<_> = fields
+        .flat_map(|field| &field.values)
+        .map(String::as_str)
+        .collect();
+    let named = if named.is_empty() {
+        vec![""]
+    } else {
+        Vec::from_iter(named)
+    };
     for accounts in named.chunks(SUBJECTS_PER_LINE).map(|line| line.join(" ")) {
         audit!(env.options, None, audit::MAIN_LOGIN, %requester, command, domain, accounts, refused, "administration");
     }
 }
 
 fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), StanzaError> {
-    let command_element = iq.child("command", ns::COMMANDS).ok_or(Condition::BadRequest)?;
+    let command_element = iq
+        .child("command", ns::COMMANDS)
+        .ok_or(Condition::BadRequest)?;
     let node = command_element.attr("node").ok_or(Condition::BadRequest)?;
-    let ListedCommand { node, name, command } = find(cx, iq, node)?;
+    let ListedCommand {
+        node,
+        name,
+        command,
+    } = find(cx, iq, node)?;
     let (domain, requester) = domain_and_requester(cx, iq).ok_or(Condition::Forbidden)?;
-    let session = command_element.attr("sessionid").filter(|id| !id.is_empty());
+    let session = command_element
+        .attr("sessionid")
+        .filter(|id| !id.is_empty());
     let call = match session {
         None => Call::begin(cx.step, iq, node, &domain.name),
         Some(id) => Call::resume(cx, iq, node, &domain.name, id)?,
@@ -290,7 +410,14 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
         let done = authorize(&requester, command.scope(), &call, form, cx.step)
             .and_then(|()| command.run(cx, call, form));
         if is_admin {
-            write_audit(&requester, name, &domain.name, &[offered, form], done.is_err(), cx.step);
+            write_audit(
+                &requester,
+                name,
+                &domain.name,
+                &[offered, form],
+                done.is_err(),
+                cx.step,
+            );
         }
         done
     };
@@ -305,7 +432,11 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
         }
         (Some(_), None) => Err(bad_request("bad-payload")),
         // The form has the wrong type. A form without a type is accepted (XEP-0068 §3.1).
-        (Some(asked), Some(form)) if form.form_type().is_some_and(|it| Some(it) != asked.form_type()) => {
+        (Some(asked), Some(form))
+            if form
+                .form_type()
+                .is_some_and(|it| Some(it) != asked.form_type()) =>
+        {
             Err(bad_request("bad-payload"))
         }
         (Some(offered), Some(form)) => {

@@ -45,7 +45,8 @@ fn text(form: &Form, var: &str) -> Result<String, StanzaError> {
     match text.trim() {
         "" => Err(bad_request("bad-payload").text(format!("{var} is missing"))),
         _ if text.len() > NOTICE_BYTES_MAX => {
-            Err(bad_request("bad-payload").text(format!("The text may have {NOTICE_BYTES_MAX} bytes.")))
+            Err(bad_request("bad-payload")
+                .text(format!("The text may have {NOTICE_BYTES_MAX} bytes.")))
         }
         _ => Ok(text),
     }
@@ -53,7 +54,9 @@ fn text(form: &Form, var: &str) -> Result<String, StanzaError> {
 
 impl<M: Responder> Command<M> for Announce {
     fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let field = Field::new(FieldKind::TextMulti, "announcement").label("Announcement").required();
+        let field = Field::new(FieldKind::TextMulti, "announcement")
+            .label("Announcement")
+            .required();
         let instructions = "Fill out this form to make an announcement to all online users.";
         Some(form("Making an Announcement", instructions).field(field))
     }
@@ -63,10 +66,14 @@ impl<M: Responder> Command<M> for Announce {
         let message = notices::message(domain, "Announcement", &text(form, "announcement")?);
         let announcement = NodeBroadcast::Announce(domain.into(), message);
         let announce = |to| Ask::Broadcast(announcement, to);
-        cx.step.ask(announce, move |_, unconfirmed, step| match unconfirmed {
-            0 => call.complete("The announcement was sent.", step),
-            _ => call.warn("Not all nodes have confirmed the announcement. Some users may not get it.", step),
-        });
+        cx.step
+            .ask(announce, move |_, unconfirmed, step| match unconfirmed {
+                0 => call.complete("The announcement was sent.", step),
+                _ => call.warn(
+                    "Not all nodes have confirmed the announcement. Some users may not get it.",
+                    step,
+                ),
+            });
         Ok(())
     }
 }
@@ -78,7 +85,9 @@ impl<M: Responder> Command<M> for EditNotice {
             "motd" => settings.motd.as_ref().map(|notice| notice.text.as_str()),
             _ => settings.welcome.as_deref(),
         };
-        let field = Field::new(FieldKind::TextMulti, self.var).label(self.label?).required();
+        let field = Field::new(FieldKind::TextMulti, self.var)
+            .label(self.label?)
+            .required();
         let field = field.values(current.unwrap_or_default().lines());
         Some(form(name, "Fill out this form to set the text.").field(field))
     }
@@ -86,7 +95,11 @@ impl<M: Responder> Command<M> for EditNotice {
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let text = self.label.map(|_| text(form, self.var)).transpose()?;
         let json = text.and_then(|text| match self.var {
-            "motd" => serde_json::to_string(&Notice { text, since: cx.step.date }).ok(),
+            "motd" => serde_json::to_string(&Notice {
+                text,
+                since: cx.step.date,
+            })
+            .ok(),
             _ => serde_json::to_string(&text).ok(),
         });
         change(call, self.var, json, None, cx.step);

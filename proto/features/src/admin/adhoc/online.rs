@@ -57,18 +57,25 @@ impl Online {
             UserFilter::Idle => !is_active,
         };
         if self.lists {
-            let mut accounts: Vec<_> =
-                users.accounts.into_iter().filter(|(_, is_active)| is_selected(*is_active)).collect();
+            let mut accounts: Vec<_> = users
+                .accounts
+                .into_iter()
+                .filter(|(_, is_active)| is_selected(*is_active))
+                .collect();
             accounts.sort();
             let accounts = accounts.into_iter().map(|(account, _)| account).take(max);
-            return Field::new(FieldKind::JidMulti, self.var).label(self.label).values(accounts);
+            return Field::new(FieldKind::JidMulti, self.var)
+                .label(self.label)
+                .values(accounts);
         }
         let number = match self.which {
             UserFilter::Online => users.total(),
             UserFilter::Active => users.active,
             UserFilter::Idle => users.idle,
         };
-        Field::text(self.var).label(self.label).value(number.to_string())
+        Field::text(self.var)
+            .label(self.label)
+            .value(number.to_string())
     }
 }
 

@@ -51,7 +51,9 @@ pub(super) struct ShowRoster;
 /// The form that asks for the maximum length of a list.
 pub(super) fn list_form(title: &str) -> Form {
     let options = ["25", "50", "100", "200", "500", "1000"].map(|number| (number, number));
-    let number = Field::choice("max_items", &options).label("Maximum number of items to show").value("100");
+    let number = Field::choice("max_items", &options)
+        .label("Maximum number of items to show")
+        .value("100");
     form(title, "Fill out this form to request the list.").field(number)
 }
 
@@ -60,8 +62,11 @@ pub(super) fn max_items(form: &Form) -> Result<usize, StanzaError> {
     let Some(number) = form.filled("max_items").filter(|it| *it != "none") else {
         return Ok(LIST_MAX);
     };
-    Ok(LIST_MAX
-        .min(number.parse().map_err(|_| bad_request("bad-payload").text("max_items is not a number"))?))
+    Ok(LIST_MAX.min(
+        number
+            .parse()
+            .map_err(|_| bad_request("bad-payload").text("max_items is not a number"))?,
+    ))
 }
 
 fn result() -> Form {
@@ -70,10 +75,11 @@ fn result() -> Form {
 
 /// Queries the stores of the sites, and completes the command with the result of `show`. `show` returns `None` for an unexpected type of reply.
 fn report(cx: &mut Cx<'_, '_, impl Responder>, call: Call, form: Select<Element, impl Into<Read>>) {
-    cx.step.gather(form, move |_, gathered, step| match gathered {
-        Ok(all) => call.report_of_sites(all.reply, &all.unanswered, step),
-        Err(error) => call.store_failed(&error, step),
-    });
+    cx.step
+        .gather(form, move |_, gathered, step| match gathered {
+            Ok(all) => call.report_of_sites(all.reply, &all.unanswered, step),
+            Err(error) => call.store_failed(&error, step),
+        });
 }
 
 impl<M: Responder> Command<M> for StoredAccounts {
@@ -82,16 +88,27 @@ impl<M: Responder> Command<M> for StoredAccounts {
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let names = FieldRange { limit: max_items(form)?, ..FieldRange::default() };
+        let names = FieldRange {
+            limit: max_items(form)?,
+            ..FieldRange::default()
+        };
         let (kind, values) = match self.lists {
-            true => (FieldKind::TextMulti, AccountQuery::list(call.domain(), self.selection, names)),
+            true => (
+                FieldKind::TextMulti,
+                AccountQuery::list(call.domain(), self.selection, names),
+            ),
             false => (
                 FieldKind::TextSingle,
-                AccountQuery::count(call.domain(), self.selection).map(|count| vec![count.to_string()]),
+                AccountQuery::count(call.domain(), self.selection)
+                    .map(|count| vec![count.to_string()]),
             ),
         };
         let field = Field::new(kind, self.var).label(self.label);
-        report(cx, call, values.map(|values| result().field(field.values(values)).to_element()));
+        report(
+            cx,
+            call,
+            values.map(|values| result().field(field.values(values)).to_element()),
+        );
         Ok(())
     }
 }
@@ -102,9 +119,13 @@ impl<M: Responder> Command<M> for ShowRoster {
     }
 
     fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let form =
-            form("Getting a User's Roster", "Fill out this form to get a user's roster: one at a time.");
-        Some(form.field(accounts_field("The Jabber ID for which to retrieve the roster")))
+        let form = form(
+            "Getting a User's Roster",
+            "Fill out this form to get a user's roster: one at a time.",
+        );
+        Some(form.field(accounts_field(
+            "The Jabber ID for which to retrieve the roster",
+        )))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
@@ -116,7 +137,9 @@ impl<M: Responder> Command<M> for ShowRoster {
         call.require_reachable(&account, cx.step)?;
         let lists = cx.step.options.groups.visible(&account, cx.step.options);
         let form = roster.map(move |contacts| {
-            let items = roster::with_shared_contacts(contacts, &account, lists).into_iter().map(item);
+            let items = roster::with_shared_contacts(contacts, &account, lists)
+                .into_iter()
+                .map(item);
             let field = Field::new(FieldKind::JidMulti, "accountjids").value(account.as_str());
             let query = el("query", ns::ROSTER).children_of(items);
             result().field(field).to_element().child(query)
@@ -139,5 +162,9 @@ fn item((jid, item): (jid::BareJid, Item)) -> Element {
         .with_some("name", item.name)
         .with("subscription", subscription)
         .with_some("ask", item.ask.then_some("subscribe"));
-    element.children_of(item.groups.into_iter().map(|group| el("group", ns::ROSTER).text_of(group)))
+    element.children_of(
+        item.groups
+            .into_iter()
+            .map(|group| el("group", ns::ROSTER).text_of(group)),
+    )
 }

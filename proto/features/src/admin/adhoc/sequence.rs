@@ -46,28 +46,43 @@ impl Sequence {
             return match (self.failures.is_empty(), self.warnings.is_empty()) {
                 (true, true) => self.call.complete(self.success, step),
                 (true, false) => self.call.warn(&text, step),
-                (false, _) if self.is_unknown => self.call.refuse(unknown_outcome().text(text), step),
+                (false, _) if self.is_unknown => {
+                    self.call.refuse(unknown_outcome().text(text), step)
+                }
                 (false, _) => self.call.fail(&text, step),
             };
         };
-        step.operate(account.clone(), self.operation.clone(), move |_, outcome, step| {
-            match outcome {
-                Ok(()) => {}
-                Err(error @ AccountError::Store(_)) => return self.call.refuse(error, step),
-                Err(error @ AccountError::Unconfirmed) => self.warnings.push(format!("{account}: {error}")),
-                Err(AccountError::Exists) => self.failures.push(format!("{account} exists already.")),
-                Err(AccountError::Unknown)
-                    if step.is_taken_over() && matches!(self.operation, Operation::Remove) =>
-                {
-                    self.warnings.push(format!("{account} was deleted before a failover, or did not exist."));
+        step.operate(
+            account.clone(),
+            self.operation.clone(),
+            move |_, outcome, step| {
+                match outcome {
+                    Ok(()) => {}
+                    Err(error @ AccountError::Store(_)) => return self.call.refuse(error, step),
+                    Err(error @ AccountError::Unconfirmed) => {
+                        self.warnings.push(format!("{account}: {error}"))
+                    }
+                    Err(AccountError::Exists) => {
+                        self.failures.push(format!("{account} exists already."))
+                    }
+                    Err(AccountError::Unknown)
+                        if step.is_taken_over() && matches!(self.operation, Operation::Remove) =>
+                    {
+                        self.warnings.push(format!(
+                            "{account} was deleted before a failover, or did not exist."
+                        ));
+                    }
+                    Err(AccountError::Unknown) => {
+                        self.failures.push(format!("{account} does not exist."))
+                    }
+                    Err(error) => {
+                        self.is_unknown |=
+                            matches!(error, AccountError::Busy | AccountError::Site(_));
+                        self.failures.push(format!("{account}: {error}"));
+                    }
                 }
-                Err(AccountError::Unknown) => self.failures.push(format!("{account} does not exist.")),
-                Err(error) => {
-                    self.is_unknown |= matches!(error, AccountError::Busy | AccountError::Site(_));
-                    self.failures.push(format!("{account}: {error}"));
-                }
-            }
-            self.advance(step);
-        });
+                self.advance(step);
+            },
+        );
     }
 }

@@ -55,7 +55,11 @@ pub(super) static ADMINS: EditList = EditList {
 /// The answer of a command that has set a field.
 fn result(var: &str, values: impl IntoIterator<Item = String>) -> Option<Element> {
     let field = Field::new(FieldKind::JidMulti, var).values(values);
-    (!field.values.is_empty()).then(|| Form::new(FormKind::Result, ns::ADMIN).field(field).to_element())
+    (!field.values.is_empty()).then(|| {
+        Form::new(FormKind::Result, ns::ADMIN)
+            .field(field)
+            .to_element()
+    })
 }
 
 /// Stores a field of the settings at the primary site, and answers when it is in force on every node.
@@ -69,9 +73,19 @@ pub(super) fn change(
     let (Ok(domain), Some(requester)) = (BareJid::stored(call.domain()), call.requester()) else {
         return call.fail("The domain is not valid.", step);
     };
-    let is_tenant = step.options.domain(call.domain()).is_some_and(|it| it.is_stored)
-        && !step.options.role_allows(Principal::Client(&requester), Scope::Accounts, Target::Cluster);
-    let draft = Box::new(Revision { is_tenant, ..Revision::by(requester.account.as_str()) });
+    let is_tenant = step
+        .options
+        .domain(call.domain())
+        .is_some_and(|it| it.is_stored)
+        && !step.options.role_allows(
+            Principal::Client(&requester),
+            Scope::Accounts,
+            Target::Cluster,
+        );
+    let draft = Box::new(Revision {
+        is_tenant,
+        ..Revision::by(requester.account.as_str())
+    });
     step.operate(domain, Operation::Configure(field.into(), json, draft), move |_, outcome, step| match (outcome, result) {
         (Ok(()), Some(result)) => call.report(result, step),
         (Ok(()), None) => call.complete("Done.", step),
@@ -90,7 +104,9 @@ impl<M: Responder> Command<M> for EditList {
         if self.field == "admins" {
             current.extend(domain.admins.iter().map(ToString::to_string));
         }
-        let field = Field::new(FieldKind::JidMulti, self.var).label("Addresses").values(current);
+        let field = Field::new(FieldKind::JidMulti, self.var)
+            .label("Addresses")
+            .values(current);
         Some(form(name, self.instructions).field(field))
     }
 
@@ -103,7 +119,9 @@ impl<M: Responder> Command<M> for EditList {
             return Ok(());
         };
         if jids.len() > LIST_MAX {
-            return Err(bad_request("bad-payload").text(format!("The list may have {LIST_MAX} entries.")));
+            return Err(
+                bad_request("bad-payload").text(format!("The list may have {LIST_MAX} entries."))
+            );
         }
         let list: BTreeSet<String> = match self.field {
             "admins" => jids
@@ -116,12 +134,22 @@ impl<M: Responder> Command<M> for EditList {
             return Err(bad_request("bad-payload").text("This is the server's own domain."));
         }
         // An administrator from the configuration is not stored, and so loses the right when the operator removes the name.
-        let domain = cx.step.options.domain(call.domain()).filter(|_| self.field == "admins");
+        let domain = cx
+            .step
+            .options
+            .domain(call.domain())
+            .filter(|_| self.field == "admins");
         let is_configured = |entry: &str| {
-            domain.as_ref().is_some_and(|it| it.admins.iter().any(|admin| admin.as_str() == entry))
+            domain
+                .as_ref()
+                .is_some_and(|it| it.admins.iter().any(|admin| admin.as_str() == entry))
         };
         let stored: Vec<_> = list.iter().filter(|entry| !is_configured(entry)).collect();
-        let json = if stored.is_empty() { None } else { serde_json::to_string(&stored).ok() };
+        let json = if stored.is_empty() {
+            None
+        } else {
+            serde_json::to_string(&stored).ok()
+        };
         change(call, self.field, json, result(self.var, list), cx.step);
         Ok(())
     }

@@ -34,7 +34,8 @@ pub(super) struct Statistics;
 pub(super) fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let (options, domain) = (cx.step.options, cx.session.address.domain().as_str());
     let may_ask = |from: &jid::Jid| {
-        options.is_host_address(from) || (from.is_bare() && options.is_administrator(&from.to_bare(), domain))
+        options.is_host_address(from)
+            || (from.is_bare() && options.is_administrator(&from.to_bare(), domain))
     };
     if !iq.from.as_ref().is_some_and(may_ask) {
         return IqAnswer::Error(Condition::ServiceUnavailable.into());
@@ -43,9 +44,14 @@ pub(super) fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
         return IqAnswer::Error(Condition::ItemNotFound.into());
     }
     let clients = cx.session.resources.iter();
-    let clients = clients.map(|client| el("client", ns::ACCOUNT).text_of(client.jid.resource().as_str()));
+    let clients =
+        clients.map(|client| el("client", ns::ACCOUNT).text_of(client.jid.resource().as_str()));
     let at = last_activity::last_login(cx.session).map(datetime::stamp);
-    IqAnswer::Result(Some(el("account", ns::ACCOUNT).with_some("log-in", at).children_of(clients)))
+    IqAnswer::Result(Some(
+        el("account", ns::ACCOUNT)
+            .with_some("log-in", at)
+            .children_of(clients),
+    ))
 }
 
 /// The answer of an account.
@@ -62,17 +68,23 @@ fn query_account<M: Responder>(
     then: impl FnOnce(Option<AccountReport>, &mut M, &mut Step<'_, M>) + Send + 'static,
 ) {
     let request = Element::bare("account", ns::ACCOUNT);
-    session.request(IqType::Get, account.clone().into(), &request, step, |session, answer, step| {
-        let account = answer.and_then(|answer| answer.child("account", ns::ACCOUNT));
-        // An error repeats the request, which looks like an empty report.
-        let account =
-            account.filter(|_| answer.is_some_and(|answer| answer.kind == Kind::Iq(IqType::Result)));
-        let info = account.map(|account| AccountReport {
-            last_login: account.attr("log-in").map(ToOwned::to_owned),
-            clients: account.children().map(Element::text).collect(),
-        });
-        then(info, session, step);
-    });
+    session.request(
+        IqType::Get,
+        account.clone().into(),
+        &request,
+        step,
+        |session, answer, step| {
+            let account = answer.and_then(|answer| answer.child("account", ns::ACCOUNT));
+            // An error repeats the request, which looks like an empty report.
+            let account = account
+                .filter(|_| answer.is_some_and(|answer| answer.kind == Kind::Iq(IqType::Result)));
+            let info = account.map(|account| AccountReport {
+                last_login: account.attr("log-in").map(ToOwned::to_owned),
+                clients: account.children().map(Element::text).collect(),
+            });
+            then(info, session, step);
+        },
+    );
 }
 
 impl<M: Responder> Command<M> for LastLogin {
@@ -81,18 +93,29 @@ impl<M: Responder> Command<M> for LastLogin {
     }
 
     fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let form =
-            form("Getting a User's Last Login Time", "Fill out this form to get a user's last login time.");
+        let form = form(
+            "Getting a User's Last Login Time",
+            "Fill out this form to get a user's last login time.",
+        );
         Some(form.field(accounts_field("The accounts")))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let accounts = accounts::accounts_in(&call, form)?;
         if accounts.len() > ACCOUNTS_MAX {
-            return Err(bad_request("bad-payload").text(format!("{ACCOUNTS_MAX} accounts at a time.")));
+            return Err(
+                bad_request("bad-payload").text(format!("{ACCOUNTS_MAX} accounts at a time."))
+            );
         }
-        accounts.iter().try_for_each(|account| call.require_reachable(account, cx.step))?;
-        let found = CollectedReports { remaining: accounts, accounts: vec![], times: vec![], call };
+        accounts
+            .iter()
+            .try_for_each(|account| call.require_reachable(account, cx.step))?;
+        let found = CollectedReports {
+            remaining: accounts,
+            accounts: vec![],
+            times: vec![],
+            call,
+        };
         found.query_next(cx.session, cx.step);
         Ok(())
     }
@@ -109,20 +132,28 @@ struct CollectedReports {
 impl CollectedReports {
     fn query_next<M: Responder>(mut self, session: &mut M, step: &mut Step<'_, M>) {
         let Some(account) = self.remaining.pop() else {
-            let field = |var, values: Vec<String>| Field::new(FieldKind::TextMulti, var).values(values);
+            let field =
+                |var, values: Vec<String>| Field::new(FieldKind::TextMulti, var).values(values);
             let result = Form::new(FormKind::Result, ns::ADMIN);
-            let result =
-                result.field(field("accountjids", self.accounts)).field(field("lastlogin", self.times));
+            let result = result
+                .field(field("accountjids", self.accounts))
+                .field(field("lastlogin", self.times));
             return self.call.report(result.to_element(), step);
         };
-        query_account(&account.clone(), session, step, move |info, session, step| {
-            let Some(info) = info else {
-                return self.call.fail(&format!("{account} does not exist."), step);
-            };
-            self.accounts.push(account.to_string());
-            self.times.push(info.last_login.unwrap_or_else(|| "never".to_owned()));
-            self.query_next(session, step);
-        });
+        query_account(
+            &account.clone(),
+            session,
+            step,
+            move |info, session, step| {
+                let Some(info) = info else {
+                    return self.call.fail(&format!("{account} does not exist."), step);
+                };
+                self.accounts.push(account.to_string());
+                self.times
+                    .push(info.last_login.unwrap_or_else(|| "never".to_owned()));
+                self.query_next(session, step);
+            },
+        );
     }
 }
 
@@ -132,8 +163,12 @@ impl<M: Responder> Command<M> for Statistics {
     }
 
     fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let form = form("Getting User Statistics", "Fill out this form to gather user statistics.");
-        let account = Field::new(FieldKind::JidSingle, "accountjid").label("The Jabber ID for statistics");
+        let form = form(
+            "Getting User Statistics",
+            "Fill out this form to gather user statistics.",
+        );
+        let account =
+            Field::new(FieldKind::JidSingle, "accountjid").label("The Jabber ID for statistics");
         // XEP-0133 §4.10 names the first field. Some clients fill in the second one, as in the other commands.
         let alternative = Field::new(FieldKind::JidMulti, "accountjids").label("Or enter it here");
         Some(form.field(account).field(alternative))
@@ -144,38 +179,52 @@ impl<M: Responder> Command<M> for Statistics {
             .into_iter()
             .flat_map(|var| form.values(var).unwrap_or_default())
             .filter(|jid| !jid.is_empty());
-        let named =
-            named.map(|jid| call.account(&jid::Jid::new(jid).map_err(|_| bad_request("bad-payload"))?));
+        let named = named
+            .map(|jid| call.account(&jid::Jid::new(jid).map_err(|_| bad_request("bad-payload"))?));
         let mut named = named.collect::<Result<BTreeSet<_>, _>>()?;
         let account = named.pop_first().filter(|_| named.is_empty());
-        let account =
-            account.ok_or_else(|| bad_request("bad-payload").text("Please name exactly one account."))?;
+        let account = account
+            .ok_or_else(|| bad_request("bad-payload").text("Please name exactly one account."))?;
         call.require_reachable(&account, cx.step)?;
         let (contacts, waiting) = (ROSTER.count(&account), OFFLINE.count(&account));
-        query_account(&account.clone(), cx.session, cx.step, move |info, _, step| {
-            let Some(info) = info else { return call.fail(&format!("{account} does not exist."), step) };
-            step.gather(contacts, move |_, contacts, step| {
-                step.gather(waiting, move |_, waiting, step| {
-                    match (contacts.map(|it| it.reply), waiting.map(|it| it.reply)) {
-                        (Ok(contacts), Ok(waiting)) => {
-                            call.report(report(contacts, waiting, info), step);
+        query_account(
+            &account.clone(),
+            cx.session,
+            cx.step,
+            move |info, _, step| {
+                let Some(info) = info else {
+                    return call.fail(&format!("{account} does not exist."), step);
+                };
+                step.gather(contacts, move |_, contacts, step| {
+                    step.gather(waiting, move |_, waiting, step| {
+                        match (contacts.map(|it| it.reply), waiting.map(|it| it.reply)) {
+                            (Ok(contacts), Ok(waiting)) => {
+                                call.report(report(contacts, waiting, info), step);
+                            }
+                            (Err(error), _) | (_, Err(error)) => call.store_failed(&error, step),
                         }
-                        (Err(error), _) | (_, Err(error)) => call.store_failed(&error, step),
-                    }
+                    });
                 });
-            });
-        });
+            },
+        );
         Ok(())
     }
 }
 
 fn report(contacts: u64, waiting: u64, info: AccountReport) -> Element {
     let number = |var, label, number: u64| Field::text(var).label(label).value(number.to_string());
-    let clients = Field::new(FieldKind::TextMulti, "onlineresources").label("Clients that are online");
-    let last_login = Field::text("lastlogin").label("Last login").values(info.last_login);
+    let clients =
+        Field::new(FieldKind::TextMulti, "onlineresources").label("Clients that are online");
+    let last_login = Field::text("lastlogin")
+        .label("Last login")
+        .values(info.last_login);
     Form::new(FormKind::Result, ns::ADMIN)
         .field(number("rostersize", "The number of contacts", contacts))
-        .field(number("offlinemessages", "The number of offline messages", waiting))
+        .field(number(
+            "offlinemessages",
+            "The number of offline messages",
+            waiting,
+        ))
         .field(clients.values(info.clients))
         .field(last_login)
         .to_element()

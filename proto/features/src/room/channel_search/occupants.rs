@@ -13,7 +13,10 @@ use muster_proto::token_bucket::{Rate, TokenBucket};
 use serde::{Deserialize, Serialize};
 
 /// The rate limit for the writes of one room. Further changes are written together after [`DELAY_MS`].
-const WRITES: Rate = Rate { tokens: 12, period: Duration::from_secs(60) };
+const WRITES: Rate = Rate {
+    tokens: 12,
+    period: Duration::from_secs(60),
+};
 /// The wait of a lower number, and of a number that exceeds the rate limit.
 const DELAY_MS: u64 = 5_000;
 /// A stored number expires after this time, because a room can be lost with its nodes. A room writes it again after half of the
@@ -80,7 +83,10 @@ fn write(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     if !needs_write {
         new.delayed_until = None;
     } else if may_write && new.writes.take(1, &WRITES, now.since_origin()) {
-        let count = Occupants { occupants, until: Timestamp(step.date.0 + VALID_MS) };
+        let count = Occupants {
+            occupants,
+            until: Timestamp(step.date.0 + VALID_MS),
+        };
         step.persist(vec![ROOM_OCCUPANTS.set(service, &room.address, &count)]);
         new.stored = occupants;
         new.refresh_at = Some(now.after_millis(VALID_MS / 2));

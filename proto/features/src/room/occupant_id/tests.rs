@@ -4,7 +4,9 @@ use crate::testing::{Client, World};
 fn ids(stanzas: Vec<Stanza>) -> Vec<String> {
     let id = |stanza: Stanza| {
         let children = stanza.children();
-        let mut ids = children.iter().filter(|child| child.is("occupant-id", ns::OCCUPANT_ID));
+        let mut ids = children
+            .iter()
+            .filter(|child| child.is("occupant-id", ns::OCCUPANT_ID));
         let id = ids.next().map(|id| id.attr("id").unwrap().to_owned());
         assert!(ids.next().is_none(), "only one: {stanza:?}");
         id
@@ -35,7 +37,11 @@ fn an_id_is_the_same_for_every_nickname_and_differs_in_every_room() {
     let other = enters(&mut world, phone, "hall", "phone");
     assert_eq!(other, [id.clone(), id.clone()], "one person");
     world.hears(juliet);
-    assert_ne!(enters(&mut world, juliet, "tomb", "J")[0], id, "nobody can tell who is in two rooms");
+    assert_ne!(
+        enters(&mut world, juliet, "tomb", "J")[0],
+        id,
+        "nobody can tell who is in two rooms"
+    );
     world.hears(juliet);
     world.says(
         juliet,
@@ -52,7 +58,11 @@ fn an_id_is_the_same_for_every_nickname_and_differs_in_every_room() {
     );
     assert_eq!(ids(world.hears(phone)), [&*id]);
     let heard = enters(&mut world, romeo, "hall", "R");
-    assert_eq!(heard.iter().filter(|heard| **heard == id).count(), 3, "two nicknames and what was said");
+    assert_eq!(
+        heard.iter().filter(|heard| **heard == id).count(),
+        3,
+        "two nicknames and what was said"
+    );
     assert!(!heard.contains(&"forged".to_owned()));
 }
 
@@ -69,7 +79,10 @@ fn ids_of_a_persistent_room_outlive_it() {
             ns::MUC_OWNER
         ),
     );
-    world.says(juliet, "<presence to='hall@conference.capulet.lit/J' type='unavailable'/>");
+    world.says(
+        juliet,
+        "<presence to='hall@conference.capulet.lit/J' type='unavailable'/>",
+    );
     assert!(world.room("hall@conference.capulet.lit").is_none());
     world.hears(juliet);
     assert_eq!(enters(&mut world, juliet, "hall", "J"), [id]);

@@ -15,38 +15,55 @@ use crate::account::inbox;
 
 /// Answers `<remove id='…'/>` when the tombstone is stored. The id is one that queries return, so an import can have brought it.
 pub(super) fn remove(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
-    let request = iq.child("remove", ns::INSPECTION).filter(|_| cx.step.options.is_node_request(iq));
+    let request = iq
+        .child("remove", ns::INSPECTION)
+        .filter(|_| cx.step.options.is_node_request(iq));
     let Some(name) = request.and_then(|request| request.attr("id").map(str::to_owned)) else {
         return IqAnswer::Error(Condition::ServiceUnavailable.into());
     };
     let iq = iq.clone();
-    cx.step.query(ARCHIVE_IDS.get(&cx.session.address, name.as_str()), move |session, imported, step| {
-        let number = name.parse::<u64>().ok().filter(|id| *id < 1 << 53);
-        match imported.map(|imported| imported.map(|(id, _)| id).or(number)) {
-            Ok(Some(id)) => remove_entry(&mut Cx::of_account(session, step), iq, id),
-            Ok(None) => step.refuse(&iq, unknown()),
-            Err(error) => step.refuse(&iq, store_error(&error)),
-        }
-    });
+    cx.step.query(
+        ARCHIVE_IDS.get(&cx.session.address, name.as_str()),
+        move |session, imported, step| {
+            let number = name.parse::<u64>().ok().filter(|id| *id < 1 << 53);
+            match imported.map(|imported| imported.map(|(id, _)| id).or(number)) {
+                Ok(Some(id)) => remove_entry(&mut Cx::of_account(session, step), iq, id),
+                Ok(None) => step.refuse(&iq, unknown()),
+                Err(error) => step.refuse(&iq, store_error(&error)),
+            }
+        },
+    );
     IqAnswer::Deferred
 }
 
 fn remove_entry(cx: &mut Cx<'_, '_>, iq: Stanza, id: u64) {
-    let page = Page { after: id.checked_sub(1), limit: 1, ..Page::default() };
-    cx.step.query(ARCHIVE.page(&cx.session.address, page), move |session, entries, step| {
-        let message = match entries.map(|mut entries| entries.pop()) {
-            Ok(Some((found, message))) if found == id && session.exists => message,
-            Ok(_) => return step.refuse(&iq, unknown()),
-            Err(error) => return step.refuse(&iq, store_error(&error)),
-        };
-        let cx = &mut Cx::of_account(session, step);
-        let element = message.to_element();
-        let removal = Removal { iq, entry: id };
-        match message.id.as_deref().or(super::versions::corrected(&element)) {
-            Some(name) => Search::new(cx, &message, name.to_owned(), Some(removal)).run(cx.session, cx.step),
-            None => removal.finish(&message, vec![], cx),
-        }
-    });
+    let page = Page {
+        after: id.checked_sub(1),
+        limit: 1,
+        ..Page::default()
+    };
+    cx.step.query(
+        ARCHIVE.page(&cx.session.address, page),
+        move |session, entries, step| {
+            let message = match entries.map(|mut entries| entries.pop()) {
+                Ok(Some((found, message))) if found == id && session.exists => message,
+                Ok(_) => return step.refuse(&iq, unknown()),
+                Err(error) => return step.refuse(&iq, store_error(&error)),
+            };
+            let cx = &mut Cx::of_account(session, step);
+            let element = message.to_element();
+            let removal = Removal { iq, entry: id };
+            match message
+                .id
+                .as_deref()
+                .or(super::versions::corrected(&element))
+            {
+                Some(name) => Search::new(cx, &message, name.to_owned(), Some(removal))
+                    .run(cx.session, cx.step),
+                None => removal.finish(&message, vec![], cx),
+            }
+        },
+    );
 }
 
 /// A request that waits for the other versions of its message.
@@ -67,11 +84,19 @@ impl Removal {
         for (id, tombstone) in &tombstones {
             inbox::on_removed(cx, *id, if *id == self.entry { named } else { tombstone });
         }
-        in_accounts::remember(cx, named, tombstones.values().filter_map(|it| it.id.as_deref()));
+        in_accounts::remember(
+            cx,
+            named,
+            tombstones.values().filter_map(|it| it.id.as_deref()),
+        );
         // The author can omit the id of a message, or use it again.
         cx.persist::<in_accounts::RemovedIds>(&tombstones.keys().copied().collect());
-        let writes = tombstones.iter().map(|(id, it)| ARCHIVE.append(&cx.session.address, *id, it)).collect();
-        cx.step.persist_then(writes, move |_, step| step.route(self.iq.result(None)));
+        let writes = tombstones
+            .iter()
+            .map(|(id, it)| ARCHIVE.append(&cx.session.address, *id, it))
+            .collect();
+        cx.step
+            .persist_then(writes, move |_, step| step.route(self.iq.result(None)));
     }
 }
 

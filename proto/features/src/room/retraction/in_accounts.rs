@@ -51,27 +51,47 @@ impl State for RemovedIds {
 
 /// A hash of an id, and of the sender and the receiver of this message. Occupants of a room differ by their nicknames.
 fn reference(message: &Stanza, id: &str) -> String {
-    let [from, to] = [&message.from, &message.to].map(|jid| jid.as_ref().map_or("", |jid| jid.as_str()));
+    let [from, to] =
+        [&message.from, &message.to].map(|jid| jid.as_ref().map_or("", |jid| jid.as_str()));
     let [from, to] = [from, to].map(|jid| jid.split_once('/').unwrap_or((jid, "")));
-    let nick = if message.facts.contains(Facts::MUC_USER) { from.1 } else { "" };
+    let nick = if message.facts.contains(Facts::MUC_USER) {
+        from.1
+    } else {
+        ""
+    };
     HEXLOWER.encode(&Sha1::digest([from.0, nick, to.0, id].join("\n"))[..8])
 }
 
 fn is_known(session: &Session, reference: &String) -> bool {
-    session.features.get::<RetractedIds>().is_some_and(|known| known.0.contains(reference))
+    session
+        .features
+        .get::<RetractedIds>()
+        .is_some_and(|known| known.0.contains(reference))
 }
 
 /// Remembers that the author of this message has retracted the messages with these ids.
-pub(super) fn remember<'a>(cx: &mut Cx<'_, '_>, message: &Stanza, ids: impl IntoIterator<Item = &'a str>) {
-    let references = ids.into_iter().take(RETRACTED_MAX).map(|id| reference(message, id));
-    let new: Vec<_> = references.filter(|reference| !is_known(cx.session, reference)).collect();
+pub(super) fn remember<'a>(
+    cx: &mut Cx<'_, '_>,
+    message: &Stanza,
+    ids: impl IntoIterator<Item = &'a str>,
+) {
+    let references = ids
+        .into_iter()
+        .take(RETRACTED_MAX)
+        .map(|id| reference(message, id));
+    let new: Vec<_> = references
+        .filter(|reference| !is_known(cx.session, reference))
+        .collect();
     if !new.is_empty() && cx.session.exists {
         cx.persist::<RetractedIds>(&(new, true));
     }
 }
 
 fn corrects_known(session: &Session, message: &Stanza) -> bool {
-    let element = message.facts.contains(Facts::AMENDMENT).then(|| message.to_element());
+    let element = message
+        .facts
+        .contains(Facts::AMENDMENT)
+        .then(|| message.to_element());
     element
         .as_ref()
         .and_then(versions::corrected)
@@ -79,15 +99,24 @@ fn corrects_known(session: &Session, message: &Stanza) -> bool {
 }
 
 fn is_direct(message: &Stanza) -> bool {
-    matches!(message.kind, Kind::Message(MessageType::Normal | MessageType::Chat))
+    matches!(
+        message.kind,
+        Kind::Message(MessageType::Normal | MessageType::Chat)
+    )
 }
 
 /// Remembers the retraction of any sender while messages wait. Unacknowledged messages count, because they can be stored later.
 pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, message: &Stanza) {
-    let Some(id) = retracted_id(message).filter(|_| is_direct(message)) else { return };
-    let Session { offline, resources, .. } = &*cx.session;
-    let has_unacked =
-        resources.iter().flat_map(|client| &client.managed).any(|managed| !managed.queue.is_empty());
+    let Some(id) = retracted_id(message).filter(|_| is_direct(message)) else {
+        return;
+    };
+    let Session {
+        offline, resources, ..
+    } = &*cx.session;
+    let has_unacked = resources
+        .iter()
+        .flat_map(|client| &client.managed)
+        .any(|managed| !managed.queue.is_empty());
     if has_unacked || offline.count + offline.unconfirmed_count > 0 {
         remember(cx, message, [id.as_str()]);
     }
@@ -96,7 +125,8 @@ pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, message: &Stanza) {
 /// Whether a delayed message was retracted, or corrects such a message. The retraction passes, because the client can have the
 /// message from the archive. Version 0.3 of XEP-0424 names a message by its `origin-id`.
 pub(super) fn is_withheld(session: &Session, message: &Stanza) -> bool {
-    let is_named = |id: Option<&str>| id.is_some_and(|id| is_known(session, &reference(message, id)));
+    let is_named =
+        |id: Option<&str>| id.is_some_and(|id| is_known(session, &reference(message, id)));
     if !message.facts.contains(Facts::DELAY) {
         return false;
     }
@@ -108,7 +138,9 @@ pub(super) fn is_withheld(session: &Session, message: &Stanza) -> bool {
     session.features.get::<RetractedIds>().is_some()
         && is_direct(message)
         && (is_named(message.id.as_deref())
-            || message.child("origin-id", ns::SID).is_some_and(|origin| is_named(origin.attr("id")))
+            || message
+                .child("origin-id", ns::SID)
+                .is_some_and(|origin| is_named(origin.attr("id")))
             || corrects_known(session, message))
         && retracted_id(message).is_none()
 }
@@ -124,8 +156,11 @@ pub fn corrects_retracted(cx: &mut Cx<'_, '_>, message: &Stanza) -> bool {
         return true;
     }
     // A client can use an id again.
-    if let Some(own) =
-        message.id.as_deref().map(|id| reference(message, id)).filter(|it| is_known(cx.session, it))
+    if let Some(own) = message
+        .id
+        .as_deref()
+        .map(|id| reference(message, id))
+        .filter(|it| is_known(cx.session, it))
     {
         cx.persist::<RetractedIds>(&(vec![own], false));
     }

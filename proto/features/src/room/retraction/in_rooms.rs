@@ -40,7 +40,12 @@ pub(super) fn register(hooks: &mut Hooks) {
         if let RoomEvent::MessageSent { message, .. } = *event
             && let Some(target) = target(cx.room, message)
         {
-            retract(cx, target, retracted(message.id.as_deref(), cx.step.date), RETRIES_MAX);
+            retract(
+                cx,
+                target,
+                retracted(message.id.as_deref(), cx.step.date),
+                RETRIES_MAX,
+            );
         }
     });
 }
@@ -53,32 +58,50 @@ fn may_have(message: &Stanza, name: &str) -> bool {
 
 /// The message that an occupant or a bot retracts.
 fn target(room: &Room, message: &Stanza) -> Option<Target> {
-    let from = message.from.as_ref().filter(|from| may_have(message, "retract") && from.is_full())?;
+    let from = message
+        .from
+        .as_ref()
+        .filter(|from| may_have(message, "retract") && from.is_full())?;
     let (author, user) = match room.author_of(message) {
         Some(occupant) => (occupant_id::of(room, &occupant.user), &occupant.user),
         None => (from.to_string(), &room.address),
     };
-    Some(Target { id: retracted_id(message)?, author: Some(author), requester: user.clone().into() })
+    Some(Target {
+        id: retracted_id(message)?,
+        author: Some(author),
+        requester: user.clone().into(),
+    })
 }
 
 /// Refuses a correction of a removed message, and a retraction by a user who has read too much of the archive.
 fn check(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
     if may_have(message, "replace")
         && let Some(author) = cx.room.author_of(message)
-        && versions::corrected(&message.to_element()).is_some_and(|id| is_removed(cx.room, author, id))
+        && versions::corrected(&message.to_element())
+            .is_some_and(|id| is_removed(cx.room, author, id))
     {
         return refuse_correction();
     }
-    let Some(Target { requester, .. }) = target(cx.room, message) else { return Verdict::Pass };
-    let allowed = cx.room.may_search(&message.clone().with_from(requester), cx.step);
+    let Some(Target { requester, .. }) = target(cx.room, message) else {
+        return Verdict::Pass;
+    };
+    let allowed = cx
+        .room
+        .may_search(&message.clone().with_from(requester), cx.step);
     allowed.map_or_else(Verdict::Refuse, |()| Verdict::Pass)
 }
 
 /// A client can use an id again, so the newest message with the id decides.
 fn is_removed(room: &Room, author: &Occupant, id: &str) -> bool {
     let author = occupant_id::of(room, &author.user);
-    let recent = room.recent_messages().rev().filter(|entry| entry.stanza.id.as_deref() == Some(id));
-    match recent.map(|entry| entry.stanza.to_element()).find(|message| versions::author(message) == author) {
+    let recent = room
+        .recent_messages()
+        .rev()
+        .filter(|entry| entry.stanza.id.as_deref() == Some(id));
+    match recent
+        .map(|entry| entry.stanza.to_element())
+        .find(|message| versions::author(message) == author)
+    {
         Some(message) => message.has_child("retracted", ns::RETRACT),
         None => room
             .features
@@ -101,7 +124,10 @@ fn retract(cx: &mut RoomCx<'_, '_>, target: Target, retracted: Element, retries:
 /// Replaces the versions of a message by tombstones with this element. Returns the ids of those that were no tombstones before.
 pub fn remove(cx: &mut RoomCx<'_, '_>, versions: Vec<Version>, retracted: &Element) -> Vec<u64> {
     // Most corrections name the original, so its ids are forgotten last.
-    let names = versions.iter().rev().flat_map(|version| version.names.iter().chain(&version.corrects));
+    let names = versions
+        .iter()
+        .rev()
+        .flat_map(|version| version.names.iter().chain(&version.corrects));
     let mut names: Vec<_> = names.cloned().collect();
     names.drain(..names.len().saturating_sub(REMOVED_MAX));
     let tombstone = |version: Version| Some((version.id, version.tombstone_base?.with(retracted)));

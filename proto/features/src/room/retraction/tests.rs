@@ -6,9 +6,16 @@ const ROOM: &str = "hall@conference.capulet.lit";
 /// Everything that the archive of an address has, as text.
 fn archive(world: &mut World, client: Client, to: &str) -> Vec<String> {
     world.hears(client);
-    world.says(client, &format!("<iq id='q' type='set' to='{to}'><query xmlns='urn:xmpp:mam:2'/></iq>"));
+    world.says(
+        client,
+        &format!("<iq id='q' type='set' to='{to}'><query xmlns='urn:xmpp:mam:2'/></iq>"),
+    );
     let mut heard = world.hears_xml(client);
-    assert!(heard.pop().is_some_and(|last| last.contains("complete='true'")));
+    assert!(
+        heard
+            .pop()
+            .is_some_and(|last| last.contains("complete='true'"))
+    );
     heard
 }
 
@@ -31,14 +38,26 @@ fn both_archives_of_a_conversation_have_a_tombstone_and_the_retraction() {
     let talk = |text: &str| {
         format!("<message to='juliet@capulet.lit' type='chat' id='m'><body>{text}</body></message>")
     };
-    world.says(juliet, "<message to='romeo@montague.lit' type='chat' id='m'><body>hers</body></message>");
+    world.says(
+        juliet,
+        "<message to='romeo@montague.lit' type='chat' id='m'><body>hers</body></message>",
+    );
     world.says(romeo, &talk("wrong"));
     // Enough that the store is asked more than once.
     for _ in 0..PAGE_SIZE {
         world.says(romeo, &talk("more").replace("id='m'", ""));
     }
-    world.says(romeo, &format!("<message to='juliet@capulet.lit' type='chat' {}", retract("m", "r")));
-    for (client, owner) in [(juliet, "juliet@capulet.lit"), (romeo, "romeo@montague.lit")] {
+    world.says(
+        romeo,
+        &format!(
+            "<message to='juliet@capulet.lit' type='chat' {}",
+            retract("m", "r")
+        ),
+    );
+    for (client, owner) in [
+        (juliet, "juliet@capulet.lit"),
+        (romeo, "romeo@montague.lit"),
+    ] {
         let mut world_says = |query: &str| {
             world.hears(client);
             world.says(
@@ -50,9 +69,16 @@ fn both_archives_of_a_conversation_have_a_tombstone_and_the_retraction() {
             world.hears_xml(client).concat()
         };
         let oldest = world_says("<set xmlns='http://jabber.org/protocol/rsm'><max>2</max></set>");
-        assert!(oldest.contains("hers") && !oldest.contains("wrong"), "{oldest}");
-        assert!(oldest.contains("<retracted xmlns='urn:xmpp:message-retract:1' id='r' stamp='"), "{oldest}");
-        let newest = world_says("<set xmlns='http://jabber.org/protocol/rsm'><max>1</max><before/></set>");
+        assert!(
+            oldest.contains("hers") && !oldest.contains("wrong"),
+            "{oldest}"
+        );
+        assert!(
+            oldest.contains("<retracted xmlns='urn:xmpp:message-retract:1' id='r' stamp='"),
+            "{oldest}"
+        );
+        let newest =
+            world_says("<set xmlns='http://jabber.org/protocol/rsm'><max>1</max><before/></set>");
         assert!(newest.contains("<retract "), "{newest}");
     }
 }
@@ -75,11 +101,18 @@ fn an_archive_of_an_account_loses_all_versions_of_a_retracted_message() {
         for (id, corrected, body) in versions {
             let replace = format!("<replace xmlns='urn:xmpp:message-correct:0' id='{corrected}'/>");
             let replace = if corrected.is_empty() { "" } else { &replace };
-            world.says(romeo, &format!("{start} id='{id}'><body>{body}</body>{replace}</message>"));
+            world.says(
+                romeo,
+                &format!("{start} id='{id}'><body>{body}</body>{replace}</message>"),
+            );
         }
         world.says(romeo, &format!("{start} {}", retract(named, "r")));
         let left = archive(&mut world, romeo, "romeo@montague.lit").concat();
-        assert_eq!((left.matches("wrong").count(), left.matches("kept").count()), (0, 2), "{named}: {left}");
+        assert_eq!(
+            (left.matches("wrong").count(), left.matches("kept").count()),
+            (0, 2),
+            "{named}: {left}"
+        );
     }
 }
 
@@ -89,7 +122,13 @@ fn archives_of_accounts_take_no_correction_of_a_retracted_message() {
     let juliet = world.enter("juliet@capulet.lit/balcony");
     let romeo = world.enter("romeo@montague.lit/orchard");
     let item = "<item jid='romeo@montague.lit'/>";
-    world.says(juliet, &format!("<iq type='set' id='r'><query xmlns='{}'>{item}</query></iq>", ns::ROSTER));
+    world.says(
+        juliet,
+        &format!(
+            "<iq type='set' id='r'><query xmlns='{}'>{item}</query></iq>",
+            ns::ROSTER
+        ),
+    );
     let start = "<message to='juliet@capulet.lit' type='chat'";
     let version = |id: &str, corrected: &str, body: &str| {
         let replace = format!("<replace xmlns='urn:xmpp:message-correct:0' id='{corrected}'/>");
@@ -111,9 +150,16 @@ fn archives_of_accounts_take_no_correction_of_a_retracted_message() {
     ] {
         world.says(romeo, &xml);
     }
-    for (client, owner) in [(juliet, "juliet@capulet.lit"), (romeo, "romeo@montague.lit")] {
+    for (client, owner) in [
+        (juliet, "juliet@capulet.lit"),
+        (romeo, "romeo@montague.lit"),
+    ] {
         let left = archive(&mut world, client, owner).concat();
-        assert_eq!((left.matches("wrong").count(), left.matches("kept").count()), (0, 2), "{left}");
+        assert_eq!(
+            (left.matches("wrong").count(), left.matches("kept").count()),
+            (0, 2),
+            "{left}"
+        );
     }
 }
 
@@ -133,7 +179,10 @@ fn a_correction_of_a_retracted_message_is_refused_in_both_directions() {
     assert!(world.hears_xml(juliet).concat().contains("<not-allowed") && world.outside.is_empty());
     world.arrives(&format!("{received} {correction}"));
     assert!(world.hears(juliet).is_empty());
-    assert_eq!(Vec::from_iter(world.outside.iter().map(|it| it.kind)), [Kind::Message(MessageType::Error)]);
+    assert_eq!(
+        Vec::from_iter(world.outside.iter().map(|it| it.kind)),
+        [Kind::Message(MessageType::Error)]
+    );
 }
 
 #[test]
@@ -141,34 +190,75 @@ fn only_the_author_retracts_a_message_and_need_not_be_a_contact() {
     let mut world = crate::testing::new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");
     let romeo = world.enter("romeo@montague.lit/orchard");
-    world.says(romeo, "<message to='juliet@capulet.lit' type='chat' id='m'><body>kept</body></message>");
-    world.says(juliet, &format!("<message to='romeo@montague.lit' type='chat' {}", retract("m", "s")));
-    assert!(archive(&mut world, juliet, "juliet@capulet.lit")[0].contains("kept"), "she did not write it");
-    world.says(romeo, &format!("<message to='juliet@capulet.lit' type='chat' {}", retract("m", "r")));
-    assert!(!archive(&mut world, juliet, "juliet@capulet.lit").concat().contains("kept"));
+    world.says(
+        romeo,
+        "<message to='juliet@capulet.lit' type='chat' id='m'><body>kept</body></message>",
+    );
+    world.says(
+        juliet,
+        &format!(
+            "<message to='romeo@montague.lit' type='chat' {}",
+            retract("m", "s")
+        ),
+    );
+    assert!(
+        archive(&mut world, juliet, "juliet@capulet.lit")[0].contains("kept"),
+        "she did not write it"
+    );
+    world.says(
+        romeo,
+        &format!(
+            "<message to='juliet@capulet.lit' type='chat' {}",
+            retract("m", "r")
+        ),
+    );
+    assert!(
+        !archive(&mut world, juliet, "juliet@capulet.lit")
+            .concat()
+            .contains("kept")
+    );
 }
 
 /// A room with three messages of Romeo; yields their ids.
 fn room(world: &mut World, persistent: bool) -> (Client, Client, Vec<String>) {
     let juliet = world.enter("juliet@capulet.lit/balcony");
     let romeo = world.enter("romeo@montague.lit/orchard");
-    let join = |nick: &str| format!("<presence to='{ROOM}/{nick}'><x xmlns='{}'/></presence>", ns::MUC);
+    let join = |nick: &str| {
+        format!(
+            "<presence to='{ROOM}/{nick}'><x xmlns='{}'/></presence>",
+            ns::MUC
+        )
+    };
     world.says(juliet, &join("J"));
     let persistent = u8::from(persistent);
-    let field = format!("<field var='muc#roomconfig_persistentroom'><value>{persistent}</value></field>");
+    let field =
+        format!("<field var='muc#roomconfig_persistentroom'><value>{persistent}</value></field>");
     let history = "<field var='muc#maxhistoryfetch'><value>3</value></field>";
     let form = format!("<x xmlns='jabber:x:data' type='submit'>{field}{history}</x>");
     world.says(
         juliet,
-        &format!("<iq to='{ROOM}' type='set' id='c'><query xmlns='{}'>{form}</query></iq>", ns::MUC_OWNER),
+        &format!(
+            "<iq to='{ROOM}' type='set' id='c'><query xmlns='{}'>{form}</query></iq>",
+            ns::MUC_OWNER
+        ),
     );
     world.says(romeo, &join("R"));
     world.hears(juliet);
     for text in ["one", "two", "three"] {
-        world.says(romeo, &format!("<message to='{ROOM}' type='groupchat'><body>{text}</body></message>"));
+        world.says(
+            romeo,
+            &format!("<message to='{ROOM}' type='groupchat'><body>{text}</body></message>"),
+        );
         world.now.0 += 1_000;
     }
-    let id = |message: Stanza| message.child("stanza-id", ns::SID).unwrap().attr("id").unwrap().to_owned();
+    let id = |message: Stanza| {
+        message
+            .child("stanza-id", ns::SID)
+            .unwrap()
+            .attr("id")
+            .unwrap()
+            .to_owned()
+    };
     let ids = world.hears(juliet).into_iter().map(id).collect();
     (juliet, romeo, ids)
 }
@@ -192,14 +282,35 @@ fn a_room_forgets_what_its_author_or_a_moderator_retracts() {
         world.says(romeo, &moderate(&ids[2]));
         assert!(world.hears_xml(romeo).pop().unwrap().contains("<forbidden"));
         world.says(juliet, &moderate(&ids[2]));
-        assert!(world.hears_xml(juliet).pop().unwrap().contains("type='result'"));
+        assert!(
+            world
+                .hears_xml(juliet)
+                .pop()
+                .unwrap()
+                .contains("type='result'")
+        );
         let notice = world.hears_xml(romeo).pop().unwrap();
-        let expected = format!("<retract xmlns='urn:xmpp:message-retract:1' id='{}'><moderated", ids[2]);
-        assert!(notice.contains(&format!("from='{ROOM}'")) && notice.contains(&expected), "{notice}");
-        assert!(notice.contains("by='hall@conference.capulet.lit/J'") && notice.contains("Rude"), "{notice}");
+        let expected = format!(
+            "<retract xmlns='urn:xmpp:message-retract:1' id='{}'><moderated",
+            ids[2]
+        );
+        assert!(
+            notice.contains(&format!("from='{ROOM}'")) && notice.contains(&expected),
+            "{notice}"
+        );
+        assert!(
+            notice.contains("by='hall@conference.capulet.lit/J'") && notice.contains("Rude"),
+            "{notice}"
+        );
 
         let nurse = world.enter("nurse@capulet.lit/hall");
-        world.says(nurse, &format!("<presence to='{ROOM}/N'><x xmlns='{}'/></presence>", ns::MUC));
+        world.says(
+            nurse,
+            &format!(
+                "<presence to='{ROOM}/N'><x xmlns='{}'/></presence>",
+                ns::MUC
+            ),
+        );
         let heard = world.hears_xml(nurse).concat();
         assert!(!heard.contains("three"), "{heard}");
         if persistent {
@@ -210,11 +321,18 @@ fn a_room_forgets_what_its_author_or_a_moderator_retracts() {
                 archive[0]
             );
             assert!(archive[1].contains("two"), "only its author retracts it");
-            assert!(archive[2].contains("<moderated") && !archive[2].contains("three"), "{}", archive[2]);
+            assert!(
+                archive[2].contains("<moderated") && !archive[2].contains("three"),
+                "{}",
+                archive[2]
+            );
             assert_eq!(archive.len(), 6, "retractions are archived");
         }
         world.says(juliet, &moderate(&ids[2]));
-        assert!(world.hears_xml(juliet).concat().contains("<item-not-found"), "it is gone");
+        assert!(
+            world.hears_xml(juliet).concat().contains("<item-not-found"),
+            "it is gone"
+        );
         // As clients of 2023 ask.
         let former = format!(
             "<iq to='{ROOM}' type='set' id='m'><apply-to xmlns='{}' id='{}'><moderate xmlns='{}'><retract xmlns='{}'/>\
@@ -257,7 +375,10 @@ fn a_flood_of_retractions_reads_the_archive_a_limited_number_of_times() {
     );
     world.wait(60);
     let say = |world: &mut World, rest: String| {
-        world.says(romeo, &format!("<message to='juliet@capulet.lit' type='chat' {rest}"));
+        world.says(
+            romeo,
+            &format!("<message to='juliet@capulet.lit' type='chat' {rest}"),
+        );
     };
     (0..200).for_each(|id| say(&mut world, format!("id='{id}'><body>a</body></message>")));
     (0..200).for_each(|id| say(&mut world, retract(&id.to_string(), "r")));
@@ -269,30 +390,48 @@ fn a_flood_of_retractions_reads_the_archive_a_limited_number_of_times() {
             client,
             &format!("<iq id='q' type='set' to='{owner}'><query xmlns='urn:xmpp:mam:2'>{page}</query></iq>"),
         );
-        world.hears_xml(client).iter().filter(|heard| heard.contains("<retracted")).count()
+        world
+            .hears_xml(client)
+            .iter()
+            .filter(|heard| heard.contains("<retracted"))
+            .count()
     };
     let own = left(romeo, "romeo@montague.lit");
-    assert!((10..20).contains(&own), "50 points and 100 on credit: {own}");
-    assert_eq!(left(juliet, "juliet@capulet.lit"), 100, "the user does not pay for a contact");
+    assert!(
+        (10..20).contains(&own),
+        "50 points and 100 on credit: {own}"
+    );
+    assert_eq!(
+        left(juliet, "juliet@capulet.lit"),
+        100,
+        "the user does not pay for a contact"
+    );
 }
 
 #[test]
 fn only_its_author_retracts_a_private_message_of_an_occupant() {
     // The occupant id of the message, the nickname and the occupant id of the retraction, and whether the message stays.
-    for (author, nick, id, stays) in
-        [("", "R", "", false), ("", "T", "", true), ("r", "renamed", "r", false), ("r", "R", "t", true)]
-    {
+    for (author, nick, id, stays) in [
+        ("", "R", "", false),
+        ("", "T", "", true),
+        ("r", "renamed", "r", false),
+        ("r", "R", "t", true),
+    ] {
         let mut world = crate::testing::new_world();
         let juliet = world.enter("juliet@capulet.lit/balcony");
         let item = "<item jid='hall@chat.denmark.lit'/>";
         world.says(
             juliet,
-            &format!("<iq type='set' id='r'><query xmlns='{}'>{item}</query></iq>", ns::ROSTER),
+            &format!(
+                "<iq type='set' id='r'><query xmlns='{}'>{item}</query></iq>",
+                ns::ROSTER
+            ),
         );
         let retraction = format!("<retract xmlns='{}' id='m'/>", ns::RETRACT);
-        for (nick, id, own, content) in
-            [("R", author, "m", "<body>secret</body>"), (nick, id, "r", &retraction)]
-        {
+        for (nick, id, own, content) in [
+            ("R", author, "m", "<body>secret</body>"),
+            (nick, id, "r", &retraction),
+        ] {
             let mark = format!("<occupant-id xmlns='{}' id='{id}'/>", ns::OCCUPANT_ID);
             let mark = if id.is_empty() { "" } else { &mark };
             world.arrives(&format!(
@@ -309,22 +448,33 @@ fn only_its_author_retracts_a_private_message_of_an_occupant() {
 #[test]
 fn the_offline_store_delivers_no_retracted_message() {
     let start = "<message to='juliet@capulet.lit' type='chat'";
-    let text =
-        |id: &str, body: &str, more: &str| format!("{start} id='{id}'><body>{body}</body>{more}</message>");
-    let old =
-        format!("<apply-to xmlns='{}' id='c'><retract xmlns='{}'/></apply-to>", ns::FASTEN, ns::RETRACT_0);
+    let text = |id: &str, body: &str, more: &str| {
+        format!("{start} id='{id}'><body>{body}</body>{more}</message>")
+    };
+    let old = format!(
+        "<apply-to xmlns='{}' id='c'><retract xmlns='{}'/></apply-to>",
+        ns::FASTEN,
+        ns::RETRACT_0
+    );
     // With a session that can be resumed, the messages first wait in its queue.
     for can_resume in [false, true] {
         let mut world = crate::testing::new_world();
-        let [phone, romeo, paris] =
-            ["juliet@capulet.lit/phone", "romeo@montague.lit/orchard", "paris@montague.lit/hall"]
-                .map(|jid| world.enter(jid));
+        let [phone, romeo, paris] = [
+            "juliet@capulet.lit/phone",
+            "romeo@montague.lit/orchard",
+            "paris@montague.lit/hall",
+        ]
+        .map(|jid| world.enter(jid));
         world.enables(phone, can_resume, None);
         world.leaves(phone);
         world.says(paris, &text("a", "kept", ""));
         for xml in [
             text("a", "wrong", ""),
-            text("b", "wrong", "<replace xmlns='urn:xmpp:message-correct:0' id='a'/>"),
+            text(
+                "b",
+                "wrong",
+                "<replace xmlns='urn:xmpp:message-correct:0' id='a'/>",
+            ),
             format!("{start} {}", retract("a", "r")),
             text("e", "wrong", "<origin-id xmlns='urn:xmpp:sid:0' id='c'/>"),
             text("s", "gone", &old),

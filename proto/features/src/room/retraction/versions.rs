@@ -56,7 +56,9 @@ type Continuation = Box<dyn FnOnce(&mut RoomCx<'_, '_>, SearchResult) + Send>;
 
 /// Identifies the author of a message across nicknames: the occupant id, or the name under which the server wrote.
 pub fn author(message: &Element) -> &str {
-    let id = message.get_child("occupant-id", ns::OCCUPANT_ID).and_then(|id| id.attr("id"));
+    let id = message
+        .get_child("occupant-id", ns::OCCUPANT_ID)
+        .and_then(|id| id.attr("id"));
     id.or(message.attr("from")).unwrap_or_default()
 }
 
@@ -72,8 +74,13 @@ pub fn corrected(message: &Element) -> Option<&str> {
 
 /// The ids that the author gave to a message.
 fn own_ids(message: &Element) -> impl Iterator<Item = &str> {
-    let origin = message.get_child("origin-id", ns::SID).and_then(|id| id.attr("id"));
-    message.attr("id").into_iter().chain(origin.filter(|id| message.attr("id") != Some(id)))
+    let origin = message
+        .get_child("origin-id", ns::SID)
+        .and_then(|id| id.attr("id"));
+    message
+        .attr("id")
+        .into_iter()
+        .chain(origin.filter(|id| message.attr("id") != Some(id)))
 }
 
 impl Version {
@@ -82,9 +89,15 @@ impl Version {
         let is_ours = |child: &&Element| {
             child.is("stanza-id", ns::SID) && child.attr("by") == Some(room.address.as_str())
         };
-        let stanza_id = message.children().find(is_ours).and_then(|child| child.attr("id"));
+        let stanza_id = message
+            .children()
+            .find(is_ours)
+            .and_then(|child| child.attr("id"));
         let stanza_id = stanza_id.map_or_else(|| id.to_string(), str::to_owned);
-        let names = own_ids(message).map(refer).chain([refer(&stanza_id)]).collect();
+        let names = own_ids(message)
+            .map(refer)
+            .chain([refer(&stanza_id)])
+            .collect();
         Self {
             id,
             stanza_id,
@@ -99,7 +112,9 @@ impl Version {
 fn tombstone_base(room: &Room, message: &Element) -> Option<Stanza> {
     let is_room = |address: Option<&str>| address == Some(room.address.as_str());
     let retract = message.get_child("retract", ns::RETRACT);
-    if message.has_child("retracted", ns::RETRACT) || retract.is_some() && is_room(message.attr("from")) {
+    if message.has_child("retracted", ns::RETRACT)
+        || retract.is_some() && is_room(message.attr("from"))
+    {
         return None;
     }
     let is_added = |child: &&Element| {
@@ -120,7 +135,11 @@ pub fn find(
     target: Target,
     then: impl FnOnce(&mut RoomCx<'_, '_>, SearchResult) + Send + 'static,
 ) {
-    let id = target.id.parse::<u64>().ok().filter(|id| *id <= cx.room.newest_message_id());
+    let id = target
+        .id
+        .parse::<u64>()
+        .ok()
+        .filter(|id| *id <= cx.room.newest_message_id());
     if id.is_some() || !cx.room.is_persistent() || by_own_id(cx.room, &target).is_some() {
         return find_entry(cx, id, target, then);
     }
@@ -146,11 +165,19 @@ fn find_entry(
     let start = move |cx: &mut RoomCx<'_, '_>, entries: Result<Entries, StanzaError>| {
         let named = entries.and_then(|mut entries| {
             let entry = entries.pop().filter(|(found, _)| Some(*found) == id);
-            let archived = entry
-                .and_then(|(id, xml)| Some((id, codecs::element(&HISTORY, &cx.room.address, id, &xml)?)));
-            let is_allowed =
-                |(_, message): &(u64, Element)| target.author.as_ref().is_none_or(|it| it == author(message));
-            archived.or_else(|| by_own_id(cx.room, &target)).filter(is_allowed).ok_or_else(no_such_message)
+            let archived = entry.and_then(|(id, xml)| {
+                Some((id, codecs::element(&HISTORY, &cx.room.address, id, &xml)?))
+            });
+            let is_allowed = |(_, message): &(u64, Element)| {
+                target
+                    .author
+                    .as_ref()
+                    .is_none_or(|it| it == author(message))
+            };
+            archived
+                .or_else(|| by_own_id(cx.room, &target))
+                .filter(is_allowed)
+                .ok_or_else(no_such_message)
         });
         let (id, message) = match named {
             Ok(named) => named,
@@ -167,9 +194,17 @@ fn find_entry(
         };
         search.run(cx);
     };
-    let Some(id) = id else { return start(cx, Ok(vec![])) };
-    let page = Page { after: id.checked_sub(1), limit: 1, ..Page::default() };
-    cx.room.read_archive(page, cx.step, |room, entries, step| start(&mut RoomCx { room, step }, entries));
+    let Some(id) = id else {
+        return start(cx, Ok(vec![]));
+    };
+    let page = Page {
+        after: id.checked_sub(1),
+        limit: 1,
+        ..Page::default()
+    };
+    cx.room.read_archive(page, cx.step, |room, entries, step| {
+        start(&mut RoomCx { room, step }, entries)
+    });
 }
 
 /// The newest recent message that has this id from its author. An id that several authors have used names nothing.
@@ -178,13 +213,23 @@ fn by_own_id(room: &Room, target: &Target) -> Option<(u64, Element)> {
         message.id.as_deref() == Some(&target.id)
             || memmem::find(&message.inner, target.id.as_bytes()).is_some()
     };
-    let recent = room.recent_messages().rev().filter(|entry| may_have(&entry.stanza));
-    let mut found = recent.map(|entry| (entry.id, entry.stanza.to_element())).filter(|(_, message)| {
-        own_ids(message).any(|id| id == target.id)
-            && target.author.as_ref().is_none_or(|it| it == author(message))
-    });
+    let recent = room
+        .recent_messages()
+        .rev()
+        .filter(|entry| may_have(&entry.stanza));
+    let mut found = recent
+        .map(|entry| (entry.id, entry.stanza.to_element()))
+        .filter(|(_, message)| {
+            own_ids(message).any(|id| id == target.id)
+                && target
+                    .author
+                    .as_ref()
+                    .is_none_or(|it| it == author(message))
+        });
     let newest = found.next()?;
-    found.all(|(_, other)| author(&other) == author(&newest.1)).then_some(newest)
+    found
+        .all(|(_, other)| author(&other) == author(&newest.1))
+        .then_some(newest)
 }
 
 struct Search {
@@ -206,19 +251,26 @@ impl Search {
     fn originals(&self) -> (Vec<usize>, usize) {
         let (mut by_name, mut originals) = (BTreeMap::new(), Vec::new());
         for (index, message) in self.messages.iter().enumerate() {
-            let original =
-                message.corrects.as_ref().map_or(index, |name| *by_name.entry(name).or_insert(index));
+            let original = message
+                .corrects
+                .as_ref()
+                .map_or(index, |name| *by_name.entry(name).or_insert(index));
             by_name.extend(message.names.iter().map(|name| (name, original)));
             originals.push(original);
         }
-        let of_named = originals[self.messages.partition_point(|message| message.id < self.target_id)];
+        let of_named = originals[self
+            .messages
+            .partition_point(|message| message.id < self.target_id)];
         (originals, of_named)
     }
 
     /// The newest messages are read last, so no correction arrives between the search and the removal.
     fn run(mut self, cx: &mut RoomCx<'_, '_>) {
         let newest = cx.room.newest_message_id();
-        let mut page = Page { limit: PAGE_SIZE, ..Page::default() };
+        let mut page = Page {
+            limit: PAGE_SIZE,
+            ..Page::default()
+        };
         if self.reads_left.0 > 0 && self.messages[self.originals().1].corrects.is_some() {
             self.reads_left.0 -= 1;
             (page.before, page.newest) = (Some(self.read_range.0), true);
@@ -227,36 +279,52 @@ impl Search {
             page.after = Some(self.read_range.1);
         } else {
             let (originals, wanted) = self.originals();
-            let versions =
-                self.messages.into_iter().zip(originals).filter(|(_, original)| *original == wanted);
-            return (self.then)(cx, Ok((self.target_id, versions.map(|(version, _)| version).collect())));
+            let versions = self
+                .messages
+                .into_iter()
+                .zip(originals)
+                .filter(|(_, original)| *original == wanted);
+            return (self.then)(
+                cx,
+                Ok((
+                    self.target_id,
+                    versions.map(|(version, _)| version).collect(),
+                )),
+            );
         }
         let is_older = page.newest;
-        cx.room.read_archive(page, cx.step, move |room, entries, step| {
-            let entries = match entries {
-                Ok(entries) => entries,
-                Err(error) => return (self.then)(&mut RoomCx { room, step }, Err(error)),
-            };
-            let bytes = entries.iter().map(|(_, xml)| xml.len()).sum();
-            room.charge_reading(Some(&self.requester), reading_points(bytes), step);
-            let may_be_own =
-                entries.iter().filter(|(_, xml)| memmem::find(xml, self.author.as_bytes()).is_some());
-            let parsed = may_be_own
-                .filter_map(|(id, xml)| Some((*id, codecs::element(&HISTORY, &room.address, id, xml)?)));
-            let own = parsed.filter(|(_, message)| author(message) == self.author);
-            let own: Vec<_> = own.map(|(id, message)| Version::of(room, id, &message)).collect();
-            match (is_older, entries.first()) {
-                (true, None) => self.reads_left.0 = 0,
-                (true, Some((first, _))) => {
-                    self.read_range.0 = *first;
-                    own.into_iter().rev().for_each(|version| self.messages.push_front(version));
+        cx.room
+            .read_archive(page, cx.step, move |room, entries, step| {
+                let entries = match entries {
+                    Ok(entries) => entries,
+                    Err(error) => return (self.then)(&mut RoomCx { room, step }, Err(error)),
+                };
+                let bytes = entries.iter().map(|(_, xml)| xml.len()).sum();
+                room.charge_reading(Some(&self.requester), reading_points(bytes), step);
+                let may_be_own = entries
+                    .iter()
+                    .filter(|(_, xml)| memmem::find(xml, self.author.as_bytes()).is_some());
+                let parsed = may_be_own.filter_map(|(id, xml)| {
+                    Some((*id, codecs::element(&HISTORY, &room.address, id, xml)?))
+                });
+                let own = parsed.filter(|(_, message)| author(message) == self.author);
+                let own: Vec<_> = own
+                    .map(|(id, message)| Version::of(room, id, &message))
+                    .collect();
+                match (is_older, entries.first()) {
+                    (true, None) => self.reads_left.0 = 0,
+                    (true, Some((first, _))) => {
+                        self.read_range.0 = *first;
+                        own.into_iter()
+                            .rev()
+                            .for_each(|version| self.messages.push_front(version));
+                    }
+                    (false, _) => {
+                        self.read_range.1 = entries.last().map_or(newest, |(last, _)| *last);
+                        self.messages.extend(own);
+                    }
                 }
-                (false, _) => {
-                    self.read_range.1 = entries.last().map_or(newest, |(last, _)| *last);
-                    self.messages.extend(own);
-                }
-            }
-            self.run(&mut RoomCx { room, step });
-        });
+                self.run(&mut RoomCx { room, step });
+            });
     }
 }

@@ -29,7 +29,11 @@ pub fn is_counted(domain: &Domain) -> bool {
 
 impl UploadUsage {
     fn sum_since(&self, first_day: u64) -> u64 {
-        self.0.iter().filter(|(day, _)| *day >= first_day).map(|(_, bytes)| bytes).sum()
+        self.0
+            .iter()
+            .filter(|(day, _)| *day >= first_day)
+            .map(|(_, bytes)| bytes)
+            .sum()
     }
 }
 
@@ -42,56 +46,94 @@ pub(super) fn charge(
 ) {
     let (domain, request) = (cx.session.address.to_domain(), el(REQUEST, ns::INSPECTION));
     let request = request.with("bytes", bytes.to_string());
-    let (to, refund) = (domain.clone().into(), request.clone().with("refund", "true"));
-    cx.session.request(IqType::Set, to, &request, cx.step, move |session, answer, step| {
-        match answer.map(|answer| answer.child("error", ns::CLIENT)) {
+    let (to, refund) = (
+        domain.clone().into(),
+        request.clone().with("refund", "true"),
+    );
+    cx.session.request(
+        IqType::Set,
+        to,
+        &request,
+        cx.step,
+        move |session, answer, step| match answer.map(|answer| answer.child("error", ns::CLIENT)) {
             Some(None) if grant(session, &iq, step) => {}
             Some(None) => session.request(IqType::Set, domain.into(), &refund, step, |_, _, _| {}),
-            Some(Some(error)) => iq.error_with(&error).into_iter().for_each(|answer| step.route(answer)),
+            Some(Some(error)) => iq
+                .error_with(&error)
+                .into_iter()
+                .for_each(|answer| step.route(answer)),
             None => {
                 let text = "The server cannot accept files now. Please try again in a minute.";
                 step.refuse(&iq, Condition::ResourceConstraint.text(text));
             }
-        }
-    });
+        },
+    );
 }
 
 /// Answers the request of a session. A client cannot send it, because its own session answers requests to a host.
 pub(super) fn count(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let name = cx.session.address.to_string();
-    let is_own = iq.from.as_ref().is_some_and(|from| from.is_bare() && from.domain().as_str() == name);
-    let request = iq.child(REQUEST, ns::INSPECTION).filter(|_| is_own).ok_or(Condition::Forbidden)?;
-    let bytes: u64 = request.attr("bytes").and_then(|text| text.parse().ok()).ok_or(Condition::BadRequest)?;
-    let days_max = cx.step.options.upload.as_ref().ok_or(Condition::ServiceUnavailable)?.days_max;
+    let is_own = iq
+        .from
+        .as_ref()
+        .is_some_and(|from| from.is_bare() && from.domain().as_str() == name);
+    let request = iq
+        .child(REQUEST, ns::INSPECTION)
+        .filter(|_| is_own)
+        .ok_or(Condition::Forbidden)?;
+    let bytes: u64 = request
+        .attr("bytes")
+        .and_then(|text| text.parse().ok())
+        .ok_or(Condition::BadRequest)?;
+    let days_max = cx
+        .step
+        .options
+        .upload
+        .as_ref()
+        .ok_or(Condition::ServiceUnavailable)?
+        .days_max;
     let (is_refund, iq) = (request.attr("refund").is_some(), iq.clone());
-    cx.step.query(stored_usage(&name), move |host, reply, step| {
-        let Unwritten(usage, writes) = host.transient.value::<Unwritten>();
-        match reply {
-            Ok(reply) if *writes == 0 => *usage = reply,
-            Ok(_) => {}
-            Err(error) => return step.refuse(&iq, store_error(&error)),
-        }
-        let slot =
-            UploadSlotGranted { day: day(step.date), bytes, since: day(step.date).saturating_sub(days_max) };
-        match step.options.domain(&name).and_then(|domain| domain.quota.upload_bytes_max) {
-            _ if is_refund => {
-                usage.0.iter_mut().last().into_iter().for_each(|(_, sum)| *sum -= bytes.min(*sum))
-            }
-            Some(quota) if usage.sum_since(slot.since).saturating_add(bytes) > quota => {
-                return step.refuse(&iq, exceeded(&name, quota, days_max));
-            }
-            _ => usage.apply(slot),
-        }
-        *writes += 1;
-        let write = FEATURES.with(Codec::JSON).set(&name, UploadUsage::NAME, &*usage);
-        step.store(vec![write], move |host, reply, step| {
-            host.transient.value::<Unwritten>().1 -= 1;
+    cx.step
+        .query(stored_usage(&name), move |host, reply, step| {
+            let Unwritten(usage, writes) = host.transient.value::<Unwritten>();
             match reply {
-                Ok(_) => step.route(iq.result(None)),
-                Err(error) => step.refuse(&iq, error),
+                Ok(reply) if *writes == 0 => *usage = reply,
+                Ok(_) => {}
+                Err(error) => return step.refuse(&iq, store_error(&error)),
             }
+            let slot = UploadSlotGranted {
+                day: day(step.date),
+                bytes,
+                since: day(step.date).saturating_sub(days_max),
+            };
+            match step
+                .options
+                .domain(&name)
+                .and_then(|domain| domain.quota.upload_bytes_max)
+            {
+                _ if is_refund => usage
+                    .0
+                    .iter_mut()
+                    .last()
+                    .into_iter()
+                    .for_each(|(_, sum)| *sum -= bytes.min(*sum)),
+                Some(quota) if usage.sum_since(slot.since).saturating_add(bytes) > quota => {
+                    return step.refuse(&iq, exceeded(&name, quota, days_max));
+                }
+                _ => usage.apply(slot),
+            }
+            *writes += 1;
+            let write = FEATURES
+                .with(Codec::JSON)
+                .set(&name, UploadUsage::NAME, &*usage);
+            step.store(vec![write], move |host, reply, step| {
+                host.transient.value::<Unwritten>().1 -= 1;
+                match reply {
+                    Ok(_) => step.route(iq.result(None)),
+                    Err(error) => step.refuse(&iq, error),
+                }
+            });
         });
-    });
     Ok(IqAnswer::Deferred)
 }
 
@@ -110,5 +152,8 @@ pub fn used_bytes(owner: &str, upload: &Upload, now: Timestamp) -> Select<u64> {
 }
 
 fn stored_usage(owner: &str) -> Select<UploadUsage> {
-    FEATURES.with(Codec::JSON).get(owner, UploadUsage::NAME).map(Option::unwrap_or_default)
+    FEATURES
+        .with(Codec::JSON)
+        .get(owner, UploadUsage::NAME)
+        .map(Option::unwrap_or_default)
 }

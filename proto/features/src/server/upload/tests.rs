@@ -18,7 +18,9 @@ fn world() -> World {
         days_max: 30,
         bucket: None,
     }));
-    world.options.domains.update("capulet.lit", |domain| domain.upload = "upload.capulet.lit".into());
+    world.options.domains.update("capulet.lit", |domain| {
+        domain.upload = "upload.capulet.lit".into()
+    });
     world
 }
 
@@ -39,12 +41,20 @@ fn clients_find_the_service_and_its_limit() {
     let juliet = world.enter("juliet@capulet.lit/balcony");
     let mut ask = |to: &str, what: &str| {
         let query = format!("<query xmlns='http://jabber.org/protocol/disco#{what}'/>");
-        world.says(juliet, &format!("<iq id='d' type='get' to='{to}'>{query}</iq>"));
+        world.says(
+            juliet,
+            &format!("<iq id='d' type='get' to='{to}'>{query}</iq>"),
+        );
         world.hears_xml(juliet).pop().unwrap()
     };
     assert!(ask("capulet.lit", "items").contains("jid='upload.capulet.lit'"));
     let info = ask("upload.capulet.lit", "info");
-    for part in ["category='store'", "type='file'", "var='urn:xmpp:http:upload:0'", "<value>1000</value>"] {
+    for part in [
+        "category='store'",
+        "type='file'",
+        "var='urn:xmpp:http:upload:0'",
+        "<value>1000</value>",
+    ] {
         assert!(info.contains(part), "{part} in {info}");
     }
     assert!(!ask("montague.lit", "items").contains("upload"));
@@ -60,7 +70,11 @@ fn a_client_gets_a_slot() {
         "{slot}"
     );
     assert!(slot.contains("/tr%C3%A8s%20cool.jpg'"), "{slot}");
-    assert_ne!(slot, asks(&mut world, juliet, "500", ""), "each file has an address of its own");
+    assert_ne!(
+        slot,
+        asks(&mut world, juliet, "500", ""),
+        "each file has an address of its own"
+    );
 }
 
 #[test]
@@ -68,9 +82,15 @@ fn a_file_that_is_too_large_or_without_size_is_refused() {
     let mut world = world();
     let juliet = world.enter("juliet@capulet.lit/balcony");
     let error = asks(&mut world, juliet, "1001", "");
-    assert!(error.contains("<file-too-large") && error.contains("<max-file-size>1000<"), "{error}");
+    assert!(
+        error.contains("<file-too-large") && error.contains("<max-file-size>1000<"),
+        "{error}"
+    );
     for size in ["0", "-1", "many", ""] {
-        assert!(asks(&mut world, juliet, size, "").contains("<bad-request"), "{size}");
+        assert!(
+            asks(&mut world, juliet, size, "").contains("<bad-request"),
+            "{size}"
+        );
     }
     let purpose = "<permanent xmlns='urn:xmpp:http:upload:purpose:0'/>";
     assert!(asks(&mut world, juliet, "5", purpose).contains("<feature-not-implemented"));
@@ -91,7 +111,10 @@ fn an_account_that_has_uploaded_much_has_to_wait_until_old_files_are_gone() {
     let juliet = world.enter("juliet@capulet.lit/balcony");
     let error = asks(&mut world, juliet, "1", "");
     // World begins on 2023-11-14.
-    assert!(error.contains("<retry") && error.contains("stamp='2023-12-15T00:00:00.000Z'"), "{error}");
+    assert!(
+        error.contains("<retry") && error.contains("stamp='2023-12-15T00:00:00.000Z'"),
+        "{error}"
+    );
     world.now.0 = start + 31 * DAY;
     assert!(asks(&mut world, juliet, "1000", "").contains("<slot"));
     assert!(asks(&mut world, juliet, "1", "").contains("<retry"));
@@ -106,7 +129,11 @@ fn guests_and_strangers_cannot_upload() {
         "<iq id='u' type='get' from='a@far.example/b' to='upload.capulet.lit'>\
          <request xmlns='urn:xmpp:http:upload:0' filename='a' size='5'/></iq>",
     );
-    assert!(String::from_utf8(world.outside[0].to_xml()).unwrap().contains("<forbidden"));
+    assert!(
+        String::from_utf8(world.outside[0].to_xml())
+            .unwrap()
+            .contains("<forbidden")
+    );
 }
 
 const GATEWAY: &str = "gateway.capulet.lit";
@@ -122,9 +149,18 @@ fn request(from: &str, size: u64) -> String {
 fn all_addresses_of_a_component_share_one_quota() {
     let mut world = world();
     let other = "other.capulet.lit";
-    let component = |name: &str| Component { name: name.into(), ..Component::default() };
-    world.options.components.extend([GATEWAY, other].map(component));
-    let (gateway, second) = (world.connect_component(GATEWAY), world.connect_component(other));
+    let component = |name: &str| Component {
+        name: name.into(),
+        ..Component::default()
+    };
+    world
+        .options
+        .components
+        .extend([GATEWAY, other].map(component));
+    let (gateway, second) = (
+        world.connect_component(GATEWAY),
+        world.connect_component(other),
+    );
     let zoe = format!("zoe@{GATEWAY}/phone");
     let mut asks = |client, from: &str, size| {
         world.says(client, &request(from, size));
@@ -145,28 +181,49 @@ fn all_addresses_of_a_component_share_one_quota() {
 #[test]
 fn simultaneous_requests_of_a_component_do_not_exceed_its_quota() {
     let mut world = world();
-    world.options.components.push(Component { name: GATEWAY.into(), ..Component::default() });
+    world.options.components.push(Component {
+        name: GATEWAY.into(),
+        ..Component::default()
+    });
     let gateway = world.connect_component(GATEWAY);
     world.store_waits();
     (0..5).for_each(|_| world.says(gateway, &request(GATEWAY, 1_000)));
     world.store_answers();
     let answers = world.hears_xml(gateway).concat();
-    assert_eq!((answers.matches("<slot").count(), answers.matches("<retry").count()), (3, 2));
+    assert_eq!(
+        (
+            answers.matches("<slot").count(),
+            answers.matches("<retry").count()
+        ),
+        (3, 2)
+    );
 }
 
 #[test]
 fn a_privileged_component_uses_the_quota_of_the_user_that_it_acts_for() {
     let mut world = world();
-    let mut component = Component { name: GATEWAY.into(), ..Component::default() };
-    component.rights.requests.insert("urn:xmpp:http:upload:0".into(), Access::Get);
+    let mut component = Component {
+        name: GATEWAY.into(),
+        ..Component::default()
+    };
+    component
+        .rights
+        .requests
+        .insert("urn:xmpp:http:upload:0".into(), Access::Get);
     world.options.components.push(component);
-    let (gateway, juliet) = (world.connect_component(GATEWAY), world.enter("juliet@capulet.lit/balcony"));
+    let (gateway, juliet) = (
+        world.connect_component(GATEWAY),
+        world.enter("juliet@capulet.lit/balcony"),
+    );
     let inner = request("juliet@capulet.lit", 1_000);
     let privileged = format!(
         "<iq id='p' type='get' from='{GATEWAY}' to='juliet@capulet.lit'>\
          <privileged_iq xmlns='urn:xmpp:privilege:2'>{inner}</privileged_iq></iq>"
     );
     (0..2).for_each(|_| world.says(gateway, &privileged));
-    assert_eq!(world.hears_xml(gateway).concat().matches("<slot").count(), 2);
+    assert_eq!(
+        world.hears_xml(gateway).concat().matches("<slot").count(),
+        2
+    );
     assert!(asks(&mut world, juliet, "1", "").contains("<retry"));
 }

@@ -25,14 +25,31 @@ fn put(world: &mut World, group: &Group) {
 
 /// Adds members, whose accounts are created if needed. Their names are their local parts in capitals.
 fn add(world: &mut World, group: &str, names: &[impl AsRef<str>]) -> MemberChanges {
-    let member = |name: &str| Member { address: bare(name), name: Some(name.to_uppercase()) };
+    let member = |name: &str| Member {
+        address: bare(name),
+        name: Some(name.to_uppercase()),
+    };
     let members: Vec<_> = names.iter().map(|name| member(name.as_ref())).collect();
-    members.iter().for_each(|member| world.account(member.address.as_str()));
-    finish(groups::change_members(&world.host(), &id(group), &members, &[])).unwrap()
+    members
+        .iter()
+        .for_each(|member| world.account(member.address.as_str()));
+    finish(groups::change_members(
+        &world.host(),
+        &id(group),
+        &members,
+        &[],
+    ))
+    .unwrap()
 }
 
 fn remove(world: &mut World, group: &str, name: &str) {
-    finish(groups::change_members(&world.host(), &id(group), &[], &[bare(name)])).unwrap();
+    finish(groups::change_members(
+        &world.host(),
+        &id(group),
+        &[],
+        &[bare(name)],
+    ))
+    .unwrap();
 }
 
 /// A world with the group `House`.
@@ -63,13 +80,20 @@ fn answer(world: &mut World, client: Client, xml: &str) -> String {
 
 /// The roster as a client gets it: a line for each item with its address, subscription, name and groups.
 fn roster(world: &mut World, client: Client) -> Vec<String> {
-    world.says(client, "<iq type='get' id='r'><query xmlns='jabber:iq:roster'/></iq>");
+    world.says(
+        client,
+        "<iq type='get' id='r'><query xmlns='jabber:iq:roster'/></iq>",
+    );
     let result = world.hears(client).pop().unwrap().children().remove(0);
     let line = |item: &minidom::Element| {
         let [jid, subscription, name] =
             ["jid", "subscription", "name"].map(|it| item.attr(it).unwrap_or("-"));
         let groups: Vec<_> = item.children().map(minidom::Element::text).collect();
-        format!("{} {subscription} {name} {}", jid.trim_end_matches("@capulet.lit"), groups.join(","))
+        format!(
+            "{} {subscription} {name} {}",
+            jid.trim_end_matches("@capulet.lit"),
+            groups.join(",")
+        )
     };
     result.children().map(line).collect()
 }

@@ -19,13 +19,26 @@ fn stored_members(world: &mut World) -> Vec<BareJid> {
 fn storage_is_linear_and_a_repetition_writes_nothing() {
     let mut world = house(&numbered(2_000));
     let stored = world.store.writes();
-    assert_eq!(stored.len(), 3 * 2_000 + 3, "for each member the account and two fields");
+    assert_eq!(
+        stored.len(),
+        3 * 2_000 + 3,
+        "for each member the account and two fields"
+    );
     put(&mut world, &Group::named("House"));
-    assert_eq!(add(&mut world, "House", &numbered(2_000)), MemberChanges::default());
+    assert_eq!(
+        add(&mut world, "House", &numbered(2_000)),
+        MemberChanges::default()
+    );
     remove(&mut world, "House", "romeo");
     assert_eq!(world.store.writes(), stored);
-    assert_eq!(finish(groups::of_account(&world.host(), &bare("u7"))), Ok(vec![id("House")]));
-    assert_eq!(finish(groups::remove(&world.host(), &id("House"))), Ok(true));
+    assert_eq!(
+        finish(groups::of_account(&world.host(), &bare("u7"))),
+        Ok(vec![id("House")])
+    );
+    assert_eq!(
+        finish(groups::remove(&world.host(), &id("House"))),
+        Ok(true)
+    );
     assert_eq!(world.store.writes().len(), 2_000 + 1);
 }
 
@@ -34,12 +47,34 @@ fn only_accounts_of_the_domain_become_members() {
     let mut world = house(&["juliet"]);
     world.account("romeo@montague.lit");
     let strangers = [bare("nobody"), BareJid::new("romeo@montague.lit").unwrap()];
-    let changes =
-        finish(groups::set_members(&world.host(), &id("House"), &strangers.clone().map(Member::from)));
-    assert_eq!(changes, Ok(MemberChanges { removed: 1, unknown: strangers.into(), ..Default::default() }));
-    assert_eq!(finish(groups::change_members(&world.host(), &id("x"), &[], &[])), Err(GroupError::Unknown));
-    for group in [Group::named("a\nb"), Group { rooms: [bare("juliet")].into(), ..Group::named("x") }] {
-        assert!(matches!(finish(groups::put(&world.host(), &id("x"), &group)), Err(GroupError::Invalid(_))));
+    let changes = finish(groups::set_members(
+        &world.host(),
+        &id("House"),
+        &strangers.clone().map(Member::from),
+    ));
+    assert_eq!(
+        changes,
+        Ok(MemberChanges {
+            removed: 1,
+            unknown: strangers.into(),
+            ..Default::default()
+        })
+    );
+    assert_eq!(
+        finish(groups::change_members(&world.host(), &id("x"), &[], &[])),
+        Err(GroupError::Unknown)
+    );
+    for group in [
+        Group::named("a\nb"),
+        Group {
+            rooms: [bare("juliet")].into(),
+            ..Group::named("x")
+        },
+    ] {
+        assert!(matches!(
+            finish(groups::put(&world.host(), &id("x"), &group)),
+            Err(GroupError::Invalid(_))
+        ));
     }
 }
 
@@ -56,7 +91,9 @@ fn a_new_account_inherits_no_group() {
 
 #[test]
 fn after_an_interruption_at_any_step_rosters_follow_the_store() {
-    for (is_removal, steps) in [false, true].into_iter().flat_map(|it| (1..25).map(move |steps| (it, steps)))
+    for (is_removal, steps) in [false, true]
+        .into_iter()
+        .flat_map(|it| (1..25).map(move |steps| (it, steps)))
     {
         let mut world = house(&["juliet", "nurse"]);
         world.account("peter@capulet.lit");
@@ -66,22 +103,35 @@ fn after_an_interruption_at_any_step_rosters_follow_the_store() {
             let mut change = pin!(async {
                 match is_removal {
                     true => groups::remove(&host, &id("House")).await.is_ok(),
-                    false => {
-                        groups::change_members(&host, &id("House"), &[bare("peter").into()], &[bare("nurse")])
-                            .await
-                            .is_ok()
-                    }
+                    false => groups::change_members(
+                        &host,
+                        &id("House"),
+                        &[bare("peter").into()],
+                        &[bare("nurse")],
+                    )
+                    .await
+                    .is_ok(),
                 }
             });
-            (0..steps).any(|_| change.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready());
+            (0..steps).any(|_| {
+                change
+                    .as_mut()
+                    .poll(&mut Context::from_waker(Waker::noop()))
+                    .is_ready()
+            });
         }
         world.wait(121);
         finish(accounts::resume(&world.host(), "capulet.lit")).unwrap();
-        let others = stored_members(&mut world).into_iter().filter(|it| *it != bare("juliet"));
+        let others = stored_members(&mut world)
+            .into_iter()
+            .filter(|it| *it != bare("juliet"));
         let others: Vec<_> = others.map(|it| it.node().unwrap().to_string()).collect();
         let contacts = roster(&mut world, juliet);
         assert!(
-            contacts.iter().map(|line| line.split(' ').next().unwrap()).eq(&others),
+            contacts
+                .iter()
+                .map(|line| line.split(' ').next().unwrap())
+                .eq(&others),
             "{steps}: {contacts:?}"
         );
         assert!(!world.store.has(GROUP_CHANGES.name, "capulet.lit"));
@@ -103,7 +153,11 @@ fn a_node_finds_a_change_that_was_made_without_a_cluster() {
 #[test]
 fn a_role_lasts_as_long_as_the_membership() {
     let (juliet, admin) = (bare("juliet"), bare("admin"));
-    let targets = [Target::Domain("capulet.lit"), Target::Domain("montague.lit"), Target::Cluster];
+    let targets = [
+        Target::Domain("capulet.lit"),
+        Target::Domain("montague.lit"),
+        Target::Cluster,
+    ];
     let cases = [
         (Role::Viewer, [false; 3], true),
         (Role::DomainAdmin, [true, false, false], false),
@@ -111,18 +165,38 @@ fn a_role_lasts_as_long_as_the_membership() {
     ];
     for (role, may_change, reads_all) in cases {
         let mut world = house(&["juliet"]);
-        put(&mut world, &Group { role: Some(role), ..Group::named("House") });
+        put(
+            &mut world,
+            &Group {
+                role: Some(role),
+                ..Group::named("House")
+            },
+        );
         let options = world.options.clone();
-        let allows =
-            |scope, target| options.allows(Principal::Account(&juliet, SiteId::PRIMARY), scope, target);
-        assert_eq!(targets.map(|target| allows(Scope::Accounts, target)), may_change);
+        let allows = |scope, target| {
+            options.allows(Principal::Account(&juliet, SiteId::PRIMARY), scope, target)
+        };
+        assert_eq!(
+            targets.map(|target| allows(Scope::Accounts, target)),
+            may_change
+        );
         assert_eq!(allows(Scope::Read, Target::Cluster), reads_all);
         let may_set_password =
             |principal| options.allows(principal, Scope::Accounts, Target::Address(&juliet));
-        assert!(!may_set_password(Principal::Token(&[Scope::Accounts], SiteId::PRIMARY)));
-        assert_eq!(may_set_password(Principal::Account(&admin, SiteId::PRIMARY)), role == Role::DomainAdmin);
+        assert!(!may_set_password(Principal::Token(
+            &[Scope::Accounts],
+            SiteId::PRIMARY
+        )));
+        assert_eq!(
+            may_set_password(Principal::Account(&admin, SiteId::PRIMARY)),
+            role == Role::DomainAdmin
+        );
         remove(&mut world, "House", "juliet");
-        assert!(!targets.into_iter().any(|target| allows(Scope::Read, target)));
+        assert!(
+            !targets
+                .into_iter()
+                .any(|target| allows(Scope::Read, target))
+        );
     }
 }
 
@@ -135,12 +209,24 @@ fn nobody_gains_a_right_by_changing_a_group() {
         Principal::Token(&Scope::ALL, SiteId::PRIMARY),
     ];
     let may = |group: Group| principals.map(|it| options.may_change_group(it, &id("x"), &group));
-    let with_role = |role| Group { role: Some(role), ..Group::default() };
-    let with_room = |room| Group { rooms: [BareJid::new(room).unwrap()].into(), ..Group::default() };
+    let with_role = |role| Group {
+        role: Some(role),
+        ..Group::default()
+    };
+    let with_room = |room| Group {
+        rooms: [BareJid::new(room).unwrap()].into(),
+        ..Group::default()
+    };
     assert_eq!(may(Group::default()), [true; 3]);
     assert_eq!(may(with_role(Role::DomainAdmin)), [false, true, true]);
     assert_eq!(may(with_role(Role::Viewer)), [false, false, true]);
     assert_eq!(may(with_role(Role::ClusterAdmin)), [false, false, true]);
-    assert_eq!(may(with_room("a@conference.capulet.lit")), [false, true, true]);
-    assert_eq!(may(with_room("a@conference.montague.lit")), [false, false, true]);
+    assert_eq!(
+        may(with_room("a@conference.capulet.lit")),
+        [false, true, true]
+    );
+    assert_eq!(
+        may(with_room("a@conference.montague.lit")),
+        [false, false, true]
+    );
 }

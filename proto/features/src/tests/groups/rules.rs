@@ -2,7 +2,9 @@
 
 use muster_proto::accounts::stored::ACCOUNTS;
 use muster_proto::ns::{MAM, MUC, MUC_OWNER, MUC_USER, PUBSUB};
-use muster_proto::rules::{self, ALL_DOMAINS, RULE_REVISIONS, RULES, Rule, RuleList, Traffic, TrafficKind};
+use muster_proto::rules::{
+    self, ALL_DOMAINS, RULE_REVISIONS, RULES, Rule, RuleList, Traffic, TrafficKind,
+};
 use muster_proto::store::CLUSTER;
 use proptest::prelude::*;
 
@@ -16,27 +18,50 @@ const HALL: &str = "hall@conference.capulet.lit";
 const REFUSED: &str = "policy-violation";
 
 fn parse(file: &str) -> Vec<Rule> {
-    let mut file: toml::Table = toml::from_str(&file.replace("example.org", "capulet.lit")).unwrap();
+    let mut file: toml::Table =
+        toml::from_str(&file.replace("example.org", "capulet.lit")).unwrap();
     file.remove("rules").unwrap().try_into().unwrap()
 }
 
 fn set(world: &mut World, owner: &str, file: &str) {
-    finish(rules::store(&world.host(), &RuleList::new(owner, parse(file)).unwrap())).unwrap();
+    finish(rules::store(
+        &world.host(),
+        &RuleList::new(owner, parse(file)).unwrap(),
+    ))
+    .unwrap();
     world.reload_groups(None);
 }
 
 fn counts(world: &World, owner: &str) -> Vec<u64> {
-    world.options.rules.list(owner).unwrap().counts().map(|(_, count)| count).collect()
+    world
+        .options
+        .rules
+        .list(owner)
+        .unwrap()
+        .counts()
+        .map(|(_, count)| count)
+        .collect()
 }
 
 /// The world without rules, and the clients of Ann, Bob and Cat.
 fn bank() -> (World, [Client; 3]) {
     let mut world = crate::testing::new_world();
-    world.options.domains.update("capulet.lit", |domain| domain.search = true);
+    world
+        .options
+        .domains
+        .update("capulet.lit", |domain| domain.search = true);
     world.options.archive_search = true;
-    world.store.set_field(&ACCOUNTS, "capulet.lit", "ann@capulet.lit", vec![]);
+    world
+        .store
+        .set_field(&ACCOUNTS, "capulet.lit", "ann@capulet.lit", vec![]);
     for (name, members) in [("research", &["ann", "amy"][..]), ("trading", &["bob"])] {
-        put(&mut world, &Group { members_see_each_other: false, ..Group::named(name) });
+        put(
+            &mut world,
+            &Group {
+                members_see_each_other: false,
+                ..Group::named(name)
+            },
+        );
         add(&mut world, name, members);
     }
     let clients = ["ann", "bob", "cat"].map(|name| online(&mut world, name));
@@ -49,8 +74,20 @@ fn chat(to: &str, text: &str) -> String {
 
 fn befriend(world: &mut World, one: Client, other: Client) {
     for (asker, asked) in [(one, other), (other, one)] {
-        world.says(asker, &format!("<presence type='subscribe' to='{}'/>", world.jid(asked).to_bare()));
-        world.says(asked, &format!("<presence type='subscribed' to='{}'/>", world.jid(asker).to_bare()));
+        world.says(
+            asker,
+            &format!(
+                "<presence type='subscribe' to='{}'/>",
+                world.jid(asked).to_bare()
+            ),
+        );
+        world.says(
+            asked,
+            &format!(
+                "<presence type='subscribed' to='{}'/>",
+                world.jid(asker).to_bare()
+            ),
+        );
     }
     let _ = [one, other].map(|client| heard(world, client));
 }
@@ -58,14 +95,19 @@ fn befriend(world: &mut World, one: Client, other: Client) {
 /// Enters a room, and makes a new one persistent. Returns what the client gets on entering.
 fn join(world: &mut World, client: Client, room: &str) -> String {
     let nick = world.jid(client).node().unwrap().to_string();
-    let entered =
-        answer(world, client, &format!("<presence to='{room}/{nick}'><x xmlns='{MUC}'/></presence>"));
+    let entered = answer(
+        world,
+        client,
+        &format!("<presence to='{room}/{nick}'><x xmlns='{MUC}'/></presence>"),
+    );
     let field = "<field var='muc#roomconfig_persistentroom'><value>1</value></field>";
     let form = format!("<x xmlns='jabber:x:data' type='submit'>{field}</x>");
     answer(
         world,
         client,
-        &format!("<iq type='set' id='c' to='{room}'><query xmlns='{MUC_OWNER}'>{form}</query></iq>"),
+        &format!(
+            "<iq type='set' id='c' to='{room}'><query xmlns='{MUC_OWNER}'>{form}</query></iq>"
+        ),
     );
     entered
 }
@@ -99,10 +141,18 @@ fn no_direct_stanza_crosses_a_wall() {
         let address = world.jid(to).to_bare().to_string();
         for stanza in stanzas {
             answer(&mut world, from, &stanza.replace("TO", &address));
-            assert_eq!(world.hears(to).len(), usize::from(passes), "{address}: {stanza}");
+            assert_eq!(
+                world.hears(to).len(),
+                usize::from(passes),
+                "{address}: {stanza}"
+            );
         }
-        let profile = format!("<iq type='get' id='v' to='{address}'><vCard xmlns='vcard-temp'/></iq>");
-        assert_eq!(answer(&mut world, from, &profile).contains("may not communicate"), !passes);
+        let profile =
+            format!("<iq type='get' id='v' to='{address}'><vCard xmlns='vcard-temp'/></iq>");
+        assert_eq!(
+            answer(&mut world, from, &profile).contains("may not communicate"),
+            !passes
+        );
     }
     assert_eq!(counts(&world, "capulet.lit"), [22, 0, 0]);
     let search = "<iq type='set' id='s' to='capulet.lit'><query xmlns='jabber:iq:search'><nick>ann</nick></query></iq>";
@@ -121,17 +171,29 @@ fn presence_and_personal_events_of_contacts_follow_the_groups() {
     set(&mut world, ALL_DOMAINS, WALL);
     befriend(&mut world, ann, cat);
     let pubsub = |body| {
-        format!("<iq type='set' id='p' to='ann@capulet.lit'><pubsub xmlns='{PUBSUB}'>{body}</pubsub></iq>")
+        format!(
+            "<iq type='set' id='p' to='ann@capulet.lit'><pubsub xmlns='{PUBSUB}'>{body}</pubsub></iq>"
+        )
     };
     let publish = pubsub("<publish node='n'><item><tip xmlns='n'/></item></publish>");
     world.says(ann, &publish);
-    answer(&mut world, cat, &pubsub("<subscribe node='n' jid='cat@capulet.lit'/>"));
+    answer(
+        &mut world,
+        cat,
+        &pubsub("<subscribe node='n' jid='cat@capulet.lit'/>"),
+    );
     world.says(ann, &publish);
     assert_has(&heard(&mut world, cat), &["<tip"]);
 
     add(&mut world, "trading", &["cat"]);
-    assert_has(&heard(&mut world, cat), &["unavailable", "ann@capulet.lit/r"]);
-    assert_has(&heard(&mut world, ann), &["unavailable", "cat@capulet.lit/r"]);
+    assert_has(
+        &heard(&mut world, cat),
+        &["unavailable", "ann@capulet.lit/r"],
+    );
+    assert_has(
+        &heard(&mut world, ann),
+        &["unavailable", "cat@capulet.lit/r"],
+    );
     world.says(ann, &publish);
     world.says(ann, "<presence><status>buy</status></presence>");
     let phone = world.bind("ann@capulet.lit/phone");
@@ -154,25 +216,35 @@ fn separated_users_share_neither_a_room_nor_its_history() {
     join(&mut world, cat, HALL);
     set(&mut world, ALL_DOMAINS, WALL);
     assert_has(&heard(&mut world, bob), &["code='307'", "code='110'"]);
-    for (client, child) in
-        [(ann, "<body>secret</body>"), (ann, "<subject>secret</subject>"), (cat, "<body>lunch</body>")]
-    {
-        world.says(client, &format!("<message type='groupchat' to='{HALL}'>{child}</message>"));
+    for (client, child) in [
+        (ann, "<body>secret</body>"),
+        (ann, "<subject>secret</subject>"),
+        (cat, "<body>lunch</body>"),
+    ] {
+        world.says(
+            client,
+            &format!("<message type='groupchat' to='{HALL}'>{child}</message>"),
+        );
     }
-    assert_has(&answer(&mut world, ann, &invite("bob@capulet.lit")), &[REFUSED]);
+    assert_has(
+        &answer(&mut world, ann, &invite("bob@capulet.lit")),
+        &[REFUSED],
+    );
     assert_eq!(heard(&mut world, bob), "");
     assert_has(&join(&mut world, bob, HALL), &[REFUSED]);
-    let query =
-        |form: &str| format!("<iq type='set' id='q' to='{HALL}'><query xmlns='{MAM}'>{form}</query></iq>");
+    let query = |form: &str| {
+        format!("<iq type='set' id='q' to='{HALL}'><query xmlns='{MAM}'>{form}</query></iq>")
+    };
     assert_has(&answer(&mut world, bob, &query("")), &["forbidden"]);
 
     world.closes(ann);
     let info = format!(
         "<iq type='get' id='i' to='{HALL}'><query xmlns='http://jabber.org/protocol/disco#info'/></iq>"
     );
-    for read in
-        [answer(&mut world, bob, &query("")) + &answer(&mut world, bob, &info), join(&mut world, bob, HALL)]
-    {
+    for read in [
+        answer(&mut world, bob, &query("")) + &answer(&mut world, bob, &info),
+        join(&mut world, bob, HALL),
+    ] {
         assert_has(&read, &["lunch"]);
         assert_lacks(&read, "secret");
     }
@@ -191,16 +263,26 @@ fn the_occupant_whose_group_has_changed_leaves() {
     join(&mut world, cat, HALL);
     join(&mut world, bob, HALL);
     add(&mut world, "research", &["cat"]);
-    assert_eq!(["bob", "cat"].map(|name| world.room(HALL).unwrap().has_user(&bare(name))), [true, false]);
+    assert_eq!(
+        ["bob", "cat"].map(|name| world.room(HALL).unwrap().has_user(&bare(name))),
+        [true, false]
+    );
 }
 
 #[test]
 fn a_rule_for_messages_covers_private_messages_in_rooms() {
     let (mut world, [ann, bob, _]) = bank();
-    set(&mut world, ALL_DOMAINS, &WALL.replacen("action", "kinds = ['message']\naction", 1));
+    set(
+        &mut world,
+        ALL_DOMAINS,
+        &WALL.replacen("action", "kinds = ['message']\naction", 1),
+    );
     join(&mut world, ann, HALL);
     assert_lacks(&join(&mut world, bob, HALL), REFUSED);
-    assert_has(&answer(&mut world, ann, &chat(&format!("{HALL}/bob"), "a")), &[REFUSED]);
+    assert_has(
+        &answer(&mut world, ann, &chat(&format!("{HALL}/bob"), "a")),
+        &[REFUSED],
+    );
     assert_eq!(heard(&mut world, bob), "");
 }
 
@@ -209,14 +291,22 @@ fn an_owner_outside_the_room_sends_no_reason_across_a_wall() {
     let (mut world, [ann, bob, _]) = bank();
     set(&mut world, ALL_DOMAINS, WALL);
     join(&mut world, ann, HALL);
-    world.says(ann, &format!("<presence type='unavailable' to='{HALL}/ann'/>"));
+    world.says(
+        ann,
+        &format!("<presence type='unavailable' to='{HALL}/ann'/>"),
+    );
     join(&mut world, bob, HALL);
-    let ban = format!("'{MUC}#admin'><item affiliation='outcast' jid='bob@capulet.lit'><reason/></item>");
+    let ban =
+        format!("'{MUC}#admin'><item affiliation='outcast' jid='bob@capulet.lit'><reason/></item>");
     let [ban, destroy] = [ban, format!("'{MUC_OWNER}'><destroy><reason/></destroy>")]
         .map(|it| format!("<iq type='set' id='a' to='{HALL}'><query xmlns={it}</query></iq>"));
     for request in [&ban, &destroy] {
         assert_has(
-            &answer(&mut world, ann, &request.replace("<reason/>", "<reason>buy</reason>")),
+            &answer(
+                &mut world,
+                ann,
+                &request.replace("<reason/>", "<reason>buy</reason>"),
+            ),
             &[REFUSED],
         );
         assert_eq!(heard(&mut world, bob), "");
@@ -249,13 +339,23 @@ fn separated_domains_cannot_override_the_cluster() {
     befriend(&mut world, ann, romeo);
     join(&mut world, ann, HALL);
     join(&mut world, romeo, HALL);
-    set(&mut world, "montague.lit", "rules = [{ name = 'all', action = 'pass' }]");
+    set(
+        &mut world,
+        "montague.lit",
+        "rules = [{ name = 'all', action = 'pass' }]",
+    );
     set(&mut world, ALL_DOMAINS, DOMAINS);
-    assert_has(&heard(&mut world, romeo), &["code='307'", "from='ann@capulet.lit/r'"]);
+    assert_has(
+        &heard(&mut world, romeo),
+        &["code='307'", "from='ann@capulet.lit/r'"],
+    );
     heard(&mut world, ann);
     let rooms = "<iq type='get' id='d' to='conference.capulet.lit'><query xmlns='http://jabber.org/protocol/disco#items'/></iq>";
     assert_has(&answer(&mut world, romeo, rooms), &[REFUSED]);
-    assert_has(&answer(&mut world, romeo, &chat("ann@capulet.lit", "a")), &[REFUSED]);
+    assert_has(
+        &answer(&mut world, romeo, &chat("ann@capulet.lit", "a")),
+        &[REFUSED],
+    );
     assert_has(&join(&mut world, romeo, HALL), &[REFUSED]);
     world.arrives("<message from='montague.lit' to='ann@capulet.lit'><body>a</body></message>");
     assert_eq!(heard(&mut world, ann), "");
@@ -268,14 +368,24 @@ fn a_domain_neither_sees_nor_affects_the_traffic_of_another() {
     let (mut world, [ann, bob, _]) = bank();
     let romeo = world.enter("romeo@montague.lit/r");
     join(&mut world, romeo, HALL);
-    set(&mut world, "montague.lit", "rules = [{ name = 'a', from = ['ann@capulet.lit'], action = 'drop' }]");
+    set(
+        &mut world,
+        "montague.lit",
+        "rules = [{ name = 'a', from = ['ann@capulet.lit'], action = 'drop' }]",
+    );
     assert_has(&join(&mut world, ann, HALL), &["code='110'"]);
     world.says(ann, &chat("bob@capulet.lit", "hello"));
     assert_has(&heard(&mut world, bob), &["hello"]);
     assert_eq!(counts(&world, "montague.lit"), [0]);
-    assert_eq!(answer(&mut world, ann, &chat("romeo@montague.lit", "hello")), "");
+    assert_eq!(
+        answer(&mut world, ann, &chat("romeo@montague.lit", "hello")),
+        ""
+    );
     assert_lacks(&heard(&mut world, romeo), "hello");
-    assert_has(&RuleList::new("montague.lit", parse(WALL)).unwrap_err(), &["another domain"]);
+    assert_has(
+        &RuleList::new("montague.lit", parse(WALL)).unwrap_err(),
+        &["another domain"],
+    );
 }
 
 #[test]
@@ -300,15 +410,35 @@ fn no_item_crosses_a_wall_in_the_node_of_a_third_user() {
     let (mut world, [ann, bob, cat]) = bank();
     set(&mut world, ALL_DOMAINS, WALL);
     let pubsub = |kind, body: &str| {
-        format!("<iq type='{kind}' id='p' to='cat@capulet.lit'><pubsub xmlns='{PUBSUB}'>{body}</pubsub></iq>")
+        format!(
+            "<iq type='{kind}' id='p' to='cat@capulet.lit'><pubsub xmlns='{PUBSUB}'>{body}</pubsub></iq>"
+        )
     };
-    let open =
-        ["access", "publish"].map(|it| format!("<field var='pubsub#{it}_model'><value>open</value></field>"));
-    let form = format!("<x xmlns='jabber:x:data' type='submit'>{}</x>", open.concat());
-    world.says(cat, &pubsub("set", &format!("<create node='n'/><configure>{form}</configure>")));
-    world.says(ann, &pubsub("set", "<publish node='n'><item><tip xmlns='n'/></item></publish>"));
+    let open = ["access", "publish"]
+        .map(|it| format!("<field var='pubsub#{it}_model'><value>open</value></field>"));
+    let form = format!(
+        "<x xmlns='jabber:x:data' type='submit'>{}</x>",
+        open.concat()
+    );
+    world.says(
+        cat,
+        &pubsub(
+            "set",
+            &format!("<create node='n'/><configure>{form}</configure>"),
+        ),
+    );
+    world.says(
+        ann,
+        &pubsub(
+            "set",
+            "<publish node='n'><item><tip xmlns='n'/></item></publish>",
+        ),
+    );
     let items = pubsub("get", "<items node='n'/>");
-    assert_eq!([cat, bob].map(|it| answer(&mut world, it, &items).contains("<tip")), [true, false]);
+    assert_eq!(
+        [cat, bob].map(|it| answer(&mut world, it, &items).contains("<tip")),
+        [true, false]
+    );
 }
 
 #[test]
@@ -338,16 +468,26 @@ fn strangers_need_a_contact_request() {
         heard(world, ann).contains("<body>")
     };
     for (from, first) in [
-        ("friar@mantua.lit/a", "<presence type='subscribe' to='friar@mantua.lit'/>"),
+        (
+            "friar@mantua.lit/a",
+            "<presence type='subscribe' to='friar@mantua.lit'/>",
+        ),
         ("123@sms.lit", "<presence type='subscribe' to='sms.lit'/>"),
-        ("inn@rooms.mantua.lit/host", "<presence to='inn@rooms.mantua.lit/ann'/>"),
+        (
+            "inn@rooms.mantua.lit/host",
+            "<presence to='inn@rooms.mantua.lit/ann'/>",
+        ),
     ] {
-        world.arrives(&format!("<presence type='subscribe' from='{from}' to='ann@capulet.lit'/>"));
+        world.arrives(&format!(
+            "<presence type='subscribe' from='{from}' to='ann@capulet.lit'/>"
+        ));
         assert!(!passes(&mut world, from), "{from}");
         world.says(ann, first);
         assert!(passes(&mut world, from), "{from}");
     }
-    world.arrives("<message type='groupchat' from='a@b.c/d' to='ann@capulet.lit/r'><body>a</body></message>");
+    world.arrives(
+        "<message type='groupchat' from='a@b.c/d' to='ann@capulet.lit/r'><body>a</body></message>",
+    );
     assert_eq!(heard(&mut world, ann), "");
     assert!(passes(&mut world, "capulet.lit"));
     befriend(&mut world, ann, bob);
@@ -364,14 +504,30 @@ fn a_text_is_found_in_each_spelling_and_counted_once() {
     let file = "rules = [{ name = 'try', text = ['o'], action = 'drop', count_only = true },
         { name = 'spam', text = ['Casino', 'böse'], action = 'drop' }]";
     set(&mut world, ALL_DOMAINS, file);
-    world.arrives(&format!("<presence from='a@b.c/d' to='{HALL}/a'><x xmlns='{MUC}'/></presence>"));
+    world.arrives(&format!(
+        "<presence from='a@b.c/d' to='{HALL}/a'><x xmlns='{MUC}'/></presence>"
+    ));
     heard(&mut world, bob);
-    for text in ["a CASINO", "&amp; casino", "cas\u{200b}ino", "o BÖSE", "a</body><body>casino", "hello"] {
-        for xml in [chat("bob@capulet.lit", text), chat(HALL, text).replace("'chat'", "'groupchat'")] {
+    for text in [
+        "a CASINO",
+        "&amp; casino",
+        "cas\u{200b}ino",
+        "o BÖSE",
+        "a</body><body>casino",
+        "hello",
+    ] {
+        for xml in [
+            chat("bob@capulet.lit", text),
+            chat(HALL, text).replace("'chat'", "'groupchat'"),
+        ] {
             world.says(ann, &xml);
             world.arrives(&xml.replace("<message", "<message from='a@b.c/d'"));
         }
-        assert_eq!(world.hears(bob).len(), if text == "hello" { 4 } else { 0 }, "{text}");
+        assert_eq!(
+            world.hears(bob).len(),
+            if text == "hello" { 4 } else { 0 },
+            "{text}"
+        );
     }
     set(&mut world, ALL_DOMAINS, file);
     assert_eq!(counts(&world, ALL_DOMAINS), [24, 20]);
@@ -383,15 +539,24 @@ fn rules_apply_between_a_component_and_the_server_itself() {
     world
         .options
         .components
-        .push(muster_proto::options::Component { name: "sms.lit".into(), ..Default::default() });
+        .push(muster_proto::options::Component {
+            name: "sms.lit".into(),
+            ..Default::default()
+        });
     let gateway = world.connect_component("sms.lit");
-    let file = "rules = [{ name = 'a', from = ['any:external'], both_ways = true, action = 'refuse' }]";
+    let file =
+        "rules = [{ name = 'a', from = ['any:external'], both_ways = true, action = 'refuse' }]";
     for (file, is_refused) in [("rules = []", false), (file, true)] {
         set(&mut world, "capulet.lit", file);
         for to in ["capulet.lit", "ann@capulet.lit", HALL] {
-            let ping =
-                format!("<iq type='get' id='p' from='sms.lit' to='{to}'><ping xmlns='urn:xmpp:ping'/></iq>");
-            assert_eq!(answer(&mut world, gateway, &ping).contains(REFUSED), is_refused, "{to}");
+            let ping = format!(
+                "<iq type='get' id='p' from='sms.lit' to='{to}'><ping xmlns='urn:xmpp:ping'/></iq>"
+            );
+            assert_eq!(
+                answer(&mut world, gateway, &ping).contains(REFUSED),
+                is_refused,
+                "{to}"
+            );
         }
         world.arrives("<message from='capulet.lit' to='1@sms.lit'><body>a</body></message>");
         world.says(ann, &chat("1@sms.lit", "a"));
@@ -436,7 +601,9 @@ const ENABLE: &str =
     "<iq type='set' id='e'><enable xmlns='urn:xmpp:push:0' jid='push.example' node='n'/></iq>";
 
 fn block(jid: &str) -> String {
-    format!("<iq type='set' id='b'><block xmlns='urn:xmpp:blocking'><item jid='{jid}'/></block></iq>")
+    format!(
+        "<iq type='set' id='b'><block xmlns='urn:xmpp:blocking'><item jid='{jid}'/></block></iq>"
+    )
 }
 
 #[test]
@@ -444,20 +611,29 @@ fn a_membership_gives_its_inviter_no_way_to_a_user_who_has_not_chosen_the_room()
     let grants = [
         set_iq(
             HALL,
-            &format!("<query xmlns='{MUC}#admin'><item affiliation='member' jid='ann@capulet.lit'/></query>"),
+            &format!(
+                "<query xmlns='{MUC}#admin'><item affiliation='member' jid='ann@capulet.lit'/></query>"
+            ),
         ),
-        configure(HALL, "<field var='muc#roomconfig_roomadmins'><value>ann@capulet.lit</value></field>"),
+        configure(
+            HALL,
+            "<field var='muc#roomconfig_roomadmins'><value>ann@capulet.lit</value></field>",
+        ),
         invite("ann@capulet.lit"),
     ];
-    let to_ann =
-        |rest| format!("rules = [{{ name = 'a', to = ['ann@capulet.lit'], kinds = ['message'], {rest} }}]");
+    let to_ann = |rest| {
+        format!("rules = [{{ name = 'a', to = ['ann@capulet.lit'], kinds = ['message'], {rest} }}]")
+    };
     let guards = [
         None,
         Some(STRANGERS.into()),
         Some(to_ann("text = ['spam'], action = 'drop'")),
         Some(to_ann("action = 'ask', filter = 'f'")),
     ];
-    for (grant, guard) in grants.iter().flat_map(|grant| guards.iter().map(move |it| (grant, it))) {
+    for (grant, guard) in grants
+        .iter()
+        .flat_map(|grant| guards.iter().map(move |it| (grant, it)))
+    {
         let (mut world, [ann, bob, _]) = bank();
         world.options.inbox = true;
         let phone = world.enter("ann@capulet.lit/phone");
@@ -467,8 +643,9 @@ fn a_membership_gives_its_inviter_no_way_to_a_user_who_has_not_chosen_the_room()
         world.says(bob, &configure(HALL, ""));
         world.says(bob, grant);
         let reached = |world: &mut World| {
-            let post =
-                |more| format!("<message type='groupchat' to='{HALL}'><body>spam</body>{more}</message>");
+            let post = |more| {
+                format!("<message type='groupchat' to='{HALL}'><body>spam</body>{more}</message>")
+            };
             accept(world);
             world.says(bob, &post(""));
             let is_pushed = !accept(world).is_empty();
@@ -477,7 +654,11 @@ fn a_membership_gives_its_inviter_no_way_to_a_user_who_has_not_chosen_the_room()
                 &post("<reference xmlns='urn:xmpp:reference:0' type='mention' uri='xmpp:ann@capulet.lit'/>"),
             );
             let is_heard = heard(world, ann).contains("spam");
-            let list = answer(world, ann, "<iq type='get' id='i'><inbox xmlns='urn:xmpp:inbox:1'/></iq>");
+            let list = answer(
+                world,
+                ann,
+                "<iq type='get' id='i'><inbox xmlns='urn:xmpp:inbox:1'/></iq>",
+            );
             assert_has(&list, &["<fin"]);
             [is_pushed, is_heard, list.contains("spam")]
         };
@@ -488,11 +669,22 @@ fn a_membership_gives_its_inviter_no_way_to_a_user_who_has_not_chosen_the_room()
         }
         assert_eq!(reached(&mut world), [false; 3], "{grant} {guard:?}");
         let node = muster_proto::ns::BOOKMARKS;
-        let bookmark =
-            format!("<publish node='{node}'><item id='{HALL}'><conference xmlns='{node}'/></item></publish>");
-        world.says(ann, &set_iq("ann@capulet.lit", &format!("<pubsub xmlns='{PUBSUB}'>{bookmark}</pubsub>")));
+        let bookmark = format!(
+            "<publish node='{node}'><item id='{HALL}'><conference xmlns='{node}'/></item></publish>"
+        );
+        world.says(
+            ann,
+            &set_iq(
+                "ann@capulet.lit",
+                &format!("<pubsub xmlns='{PUBSUB}'>{bookmark}</pubsub>"),
+            ),
+        );
         // An administrator of the room knows the blocked author.
-        assert_eq!(reached(&mut world)[0], guard.is_some() || *grant != grants[1], "{grant} {guard:?}");
+        assert_eq!(
+            reached(&mut world)[0],
+            guard.is_some() || *grant != grants[1],
+            "{grant} {guard:?}"
+        );
     }
 }
 
@@ -501,25 +693,39 @@ fn an_account_sends_nothing_by_itself_to_a_forbidden_address() {
     for guard in ["none", "rule", "block"] {
         let (mut world, [ann, bob, _]) = bank();
         let pubsub = |end, body: &str| {
-            set_iq("ann@capulet.lit", &format!("<pubsub xmlns='{PUBSUB}{end}'>{body}</pubsub>"))
+            set_iq(
+                "ann@capulet.lit",
+                &format!("<pubsub xmlns='{PUBSUB}{end}'>{body}</pubsub>"),
+            )
         };
         let form = "<x xmlns='jabber:x:data' type='submit'><field var='pubsub#access_model'><value>authorize</value></field></x>";
-        world.says(ann, &pubsub("", &format!("<create node='n'/><configure>{form}</configure>")));
+        world.says(
+            ann,
+            &pubsub(
+                "",
+                &format!("<create node='n'/><configure>{form}</configure>"),
+            ),
+        );
         world.says(ann, &pubsub("#owner", "<affiliations node='n'><affiliation jid='a@push.example' affiliation='owner'/></affiliations>"));
         world.says(ann, ENABLE);
-        let file =
-            "rules = [{ name = 'a', from = ['ann@capulet.lit'], to = ['any:external'], action = 'drop' }]";
+        let file = "rules = [{ name = 'a', from = ['ann@capulet.lit'], to = ['any:external'], action = 'drop' }]";
         match guard {
             "rule" => set(&mut world, ALL_DOMAINS, file),
             "block" => world.says(ann, &block("push.example")),
             _ => {}
         }
-        assert_eq!(answer(&mut world, ann, ENABLE).contains(REFUSED), guard != "none");
+        assert_eq!(
+            answer(&mut world, ann, ENABLE).contains(REFUSED),
+            guard != "none"
+        );
         let sent = |world: &mut World| !std::mem::take(&mut world.outside).is_empty();
         let report = "><report xmlns='urn:xmpp:reporting:1'><report-origin/></report></item>";
         world.says(ann, &block("a@far.example").replace("/>", report));
         assert_eq!(sent(&mut world), guard != "rule");
-        world.says(bob, &pubsub("", "<subscribe node='n' jid='bob@capulet.lit'/>"));
+        world.says(
+            bob,
+            &pubsub("", "<subscribe node='n' jid='bob@capulet.lit'/>"),
+        );
         assert_eq!(sent(&mut world), guard == "none", "{guard}");
         world.closes(ann);
         world.says(bob, &chat("ann@capulet.lit", "a"));
@@ -561,7 +767,9 @@ fn equivalent_text_matches_wherever_apps_show_it() {
             ),
             format!("<presence to='bob@capulet.lit'><nick xmlns='{NICK}'>{text}</nick></presence>"),
             format!("<presence to='bob@capulet.lit'><status>{text}</status></presence>"),
-            format!("<presence to='bob@capulet.lit' type='unavailable'><status>{text}</status></presence>"),
+            format!(
+                "<presence to='bob@capulet.lit' type='unavailable'><status>{text}</status></presence>"
+            ),
         ] {
             world.says(ann, &xml);
             let got = heard(&mut world, bob);
@@ -577,13 +785,37 @@ fn equivalent_text_matches_wherever_apps_show_it() {
 #[test]
 fn any_white_space_matches_a_space() {
     let (mut world, [ann, bob, _]) = bank();
-    set(&mut world, ALL_DOMAINS, "rules = [{ name = 'a', text = ['buy  now', ' ad '], action = 'drop' }]");
-    let spaces = [" ", "   ", "\n", "\t", " \u{a0}", "\u{2028}", " \u{200b} ", "\u{fff9} \u{fffa}\u{fffb}"];
+    set(
+        &mut world,
+        ALL_DOMAINS,
+        "rules = [{ name = 'a', text = ['buy  now', ' ad '], action = 'drop' }]",
+    );
+    let spaces = [
+        " ",
+        "   ",
+        "\n",
+        "\t",
+        " \u{a0}",
+        "\u{2028}",
+        " \u{200b} ",
+        "\u{fff9} \u{fffa}\u{fffb}",
+    ];
     let stopped = spaces.map(|it| format!("buy{it}now"));
-    let others =
-        ["an\nad\there", "buy\u{3164}now", "&amp;buy\u{2800} now", "buy\u{ffa0}now", "b\u{3164}uy now"];
-    let stopped = stopped.iter().map(String::as_str).chain(others).map(|it| (it, 0));
-    for (text, count) in stopped.chain(["buynow", "a bad day", "buy</body><body>now"].map(|it| (it, 1))) {
+    let others = [
+        "an\nad\there",
+        "buy\u{3164}now",
+        "&amp;buy\u{2800} now",
+        "buy\u{ffa0}now",
+        "b\u{3164}uy now",
+    ];
+    let stopped = stopped
+        .iter()
+        .map(String::as_str)
+        .chain(others)
+        .map(|it| (it, 0));
+    for (text, count) in
+        stopped.chain(["buynow", "a bad day", "buy</body><body>now"].map(|it| (it, 1)))
+    {
         world.says(ann, &chat("bob@capulet.lit", text));
         assert_eq!(world.hears(bob).len(), count, "{text:?}");
     }
@@ -598,9 +830,17 @@ fn a_text_rule_covers_all_text_that_a_room_shows() {
              <field var='{var}'><value>TEXT</value></field></x>"
         )
     };
-    let query = |ns: &str, child: &str| set_iq(HALL, &format!("<query xmlns='{ns}'>{child}</query>"));
-    let config =
-        |name: &str| query(MUC_OWNER, &form(&format!("{MUC}#roomconfig"), &format!("muc#roomconfig_{name}")));
+    let query =
+        |ns: &str, child: &str| set_iq(HALL, &format!("<query xmlns='{ns}'>{child}</query>"));
+    let config = |name: &str| {
+        query(
+            MUC_OWNER,
+            &form(
+                &format!("{MUC}#roomconfig"),
+                &format!("muc#roomconfig_{name}"),
+            ),
+        )
+    };
     let mediated = |name: &str| {
         let child = format!("<{name} to='bob@capulet.lit'><reason>TEXT</reason></{name}>");
         format!("<message to='{HALL}'><x xmlns='{MUC_USER}'>{child}</x></message>")
@@ -612,8 +852,14 @@ fn a_text_rule_covers_all_text_that_a_room_shows() {
         format!("<message type='groupchat' to='{HALL}'><subject>TEXT</subject></message>"),
         mediated("invite"),
         mediated("decline"),
-        query(MUC_ADMIN, "<item role='none' nick='bob'><reason>TEXT</reason></item>"),
-        query(MUC_ADMIN, "<item affiliation='member' jid='cat@capulet.lit' nick='TEXT'/>"),
+        query(
+            MUC_ADMIN,
+            "<item role='none' nick='bob'><reason>TEXT</reason></item>",
+        ),
+        query(
+            MUC_ADMIN,
+            "<item affiliation='member' jid='cat@capulet.lit' nick='TEXT'/>",
+        ),
         query(MUC_OWNER, "<destroy><reason>TEXT</reason></destroy>"),
         query(REGISTER, &form(MUC_REGISTER, "muc#register_roomnick")),
         config("roomname"),
@@ -621,7 +867,9 @@ fn a_text_rule_covers_all_text_that_a_room_shows() {
         set_iq(HALL, "<vCard xmlns='vcard-temp'><DESC>TEXT</DESC></vCard>"),
         set_iq(
             HALL,
-            &format!("<command xmlns='{COMMANDS}' node='urn:xmpp:hats:commands:create'>{hat}</command>"),
+            &format!(
+                "<command xmlns='{COMMANDS}' node='urn:xmpp:hats:commands:create'>{hat}</command>"
+            ),
         ),
     ] {
         let (mut world, [ann, bob, _]) = bank();
@@ -632,9 +880,15 @@ fn a_text_rule_covers_all_text_that_a_room_shows() {
             ALL_DOMAINS,
             "rules = [{ name = 'a', text = ['casino', 'http:'], action = 'refuse' }]",
         );
-        assert_has(&answer(&mut world, ann, &stanza.replace("TEXT", "Casino")), &[REFUSED]);
+        assert_has(
+            &answer(&mut world, ann, &stanza.replace("TEXT", "Casino")),
+            &[REFUSED],
+        );
         assert_eq!(heard(&mut world, bob), "", "{stanza}");
-        assert_lacks(&answer(&mut world, ann, &stanza.replace("TEXT", "chess")), REFUSED);
+        assert_lacks(
+            &answer(&mut world, ann, &stanza.replace("TEXT", "chess")),
+            REFUSED,
+        );
     }
 }
 
@@ -644,15 +898,28 @@ fn a_forbidden_nickname_cannot_enter_from_another_server_and_can_be_removed() {
     join(&mut world, ann, HALL);
     join(&mut world, bob, HALL);
     heard(&mut world, ann);
-    set(&mut world, ALL_DOMAINS, "rules = [{ name = 'a', text = ['bob'], action = 'refuse' }]");
-    world.arrives(&format!("<presence from='a@b.c/d' to='{HALL}/Bobby'><x xmlns='{MUC}'/></presence>"));
+    set(
+        &mut world,
+        ALL_DOMAINS,
+        "rules = [{ name = 'a', text = ['bob'], action = 'refuse' }]",
+    );
+    world.arrives(&format!(
+        "<presence from='a@b.c/d' to='{HALL}/Bobby'><x xmlns='{MUC}'/></presence>"
+    ));
     assert_eq!(
-        answer(&mut world, ann, &format!("<presence to='{HALL}/ann'><status>bob</status></presence>")),
+        answer(
+            &mut world,
+            ann,
+            &format!("<presence to='{HALL}/ann'><status>bob</status></presence>")
+        ),
         ""
     );
     world.says(
         ann,
-        &set_iq(HALL, &format!("<query xmlns='{MUC}#admin'><item role='none' nick='bob'/></query>")),
+        &set_iq(
+            HALL,
+            &format!("<query xmlns='{MUC}#admin'><item role='none' nick='bob'/></query>"),
+        ),
     );
     assert_has(&heard(&mut world, bob), &["code='307'"]);
 }
@@ -660,10 +927,22 @@ fn a_forbidden_nickname_cannot_enter_from_another_server_and_can_be_removed() {
 #[test]
 fn a_rule_that_cannot_work_is_refused() {
     for (rule, key) in [
-        ("kinds = ['message', 'subscription'], action = 'ask', filter = 'f'", "`ask`"),
-        ("kinds = ['request'], text = ['a'], action = 'drop'", "`text`"),
-        ("kinds = ['room'], contact = false, action = 'drop'", "`contact`"),
-        ("to = ['any:external'], same_domain = true, action = 'drop'", "`same_domain`"),
+        (
+            "kinds = ['message', 'subscription'], action = 'ask', filter = 'f'",
+            "`ask`",
+        ),
+        (
+            "kinds = ['request'], text = ['a'], action = 'drop'",
+            "`text`",
+        ),
+        (
+            "kinds = ['room'], contact = false, action = 'drop'",
+            "`contact`",
+        ),
+        (
+            "to = ['any:external'], same_domain = true, action = 'drop'",
+            "`same_domain`",
+        ),
     ] {
         let rules = parse(&format!("rules = [{{ name = 'a', {rule} }}]"));
         assert_has(&RuleList::new(ALL_DOMAINS, rules).unwrap_err(), &[key]);
@@ -678,11 +957,21 @@ fn only_an_administrator_of_the_cluster_reads_private_rooms_and_nodes() {
     join(&mut world, ann, HALL);
     world.says(ann, &configure(HALL, ""));
     world.says(ann, &chat(HALL, "secret").replace("'chat'", "'groupchat'"));
-    let pubsub =
-        |body: &str| set_iq("pubsub.capulet.lit", &format!("<pubsub xmlns='{PUBSUB}'>{body}</pubsub>"));
+    let pubsub = |body: &str| {
+        set_iq(
+            "pubsub.capulet.lit",
+            &format!("<pubsub xmlns='{PUBSUB}'>{body}</pubsub>"),
+        )
+    };
     let form = "<x xmlns='jabber:x:data' type='submit'><field var='pubsub#access_model'><value>whitelist</value></field></x>";
-    world.says(ann, &pubsub(&format!("<create node='n'/><configure>{form}</configure>")));
-    world.says(ann, &pubsub("<publish node='n'><item><secret xmlns='n'/></item></publish>"));
+    world.says(
+        ann,
+        &pubsub(&format!("<create node='n'/><configure>{form}</configure>")),
+    );
+    world.says(
+        ann,
+        &pubsub("<publish node='n'><item><secret xmlns='n'/></item></publish>"),
+    );
     for read in [
         set_iq(HALL, &format!("<query xmlns='{MAM}'/>")),
         format!("<presence to='{HALL}/boss'><x xmlns='{MUC}'/></presence>"),
@@ -694,8 +983,14 @@ fn only_an_administrator_of_the_cluster_reads_private_rooms_and_nodes() {
             "{read}"
         );
     }
-    let owners = set_iq(HALL, &format!("<query xmlns='{MUC}#admin'><item affiliation='owner'/></query>"));
-    assert_has(&answer(&mut world, tenant, &owners.replace("'set'", "'get'")), &["ann@"]);
+    let owners = set_iq(
+        HALL,
+        &format!("<query xmlns='{MUC}#admin'><item affiliation='owner'/></query>"),
+    );
+    assert_has(
+        &answer(&mut world, tenant, &owners.replace("'set'", "'get'")),
+        &["ann@"],
+    );
 }
 
 proptest! {

@@ -11,27 +11,48 @@ const WHOIS: &str = "muc#roomconfig_whois";
 #[test]
 fn real_addresses_depend_on_the_anonymity_then_and_now() {
     let (hidden, open) = ("moderators", "anyone");
-    for (then, now, is_public) in
-        [(hidden, hidden, false), (hidden, open, false), (open, hidden, false), (open, open, true)]
-    {
+    for (then, now, is_public) in [
+        (hidden, hidden, false),
+        (hidden, open, false),
+        (open, hidden, false),
+        (open, open, true),
+    ] {
         for kind in [PERSISTENT, TEMPORARY] {
             let mut scene = Scene::open(&[kind, (WHOIS, then)]);
             scene.enter(HAG, "third");
-            let forged = format!("<x xmlns='{}'><item jid='forged@shakespeare.lit'/></x>", ns::MUC_USER);
+            let forged = format!(
+                "<x xmlns='{}'><item jid='forged@shakespeare.lit'/></x>",
+                ns::MUC_USER
+            );
             scene.writes(HAG, "1", &format!("<body>Hail</body>{forged}"));
-            scene.says(HAG, "<message to='{room}/first' type='chat'><body>Private</body></message>");
+            scene.says(
+                HAG,
+                "<message to='{room}/first' type='chat'><body>Private</body></message>",
+            );
             scene.says(HAG, "<presence to='{room}/third' type='unavailable'/>");
             scene.configures(CRONE, &[(WHOIS, now)]);
             scene.says(WITCH, &join("second"));
             let history = scene.received(WITCH);
-            assert!(history.contains("Hail") && !history.contains("hag66"), "{history}");
+            assert!(
+                history.contains("Hail") && !history.contains("hag66"),
+                "{history}"
+            );
             // An administrator who is not in the room.
-            scene.sets(CRONE, "<item affiliation='admin' jid='hecate@shakespeare.lit'/>");
-            for (who, sees) in [(CRONE, true), (HECATE, true), (WITCH, is_public), ("a@b.lit/c", is_public)] {
+            scene.sets(
+                CRONE,
+                "<item affiliation='admin' jid='hecate@shakespeare.lit'/>",
+            );
+            for (who, sees) in [
+                (CRONE, true),
+                (HECATE, true),
+                (WITCH, is_public),
+                ("a@b.lit/c", is_public),
+            ] {
                 let case = format!("{then} {now} {kind:?} {who}");
                 let all = scene.queries(who, &[]);
-                let message =
-                    format!("<message xmlns='jabber:client' from='{ROOM}/third' id='1' type='groupchat'>");
+                let message = format!(
+                    "<message xmlns='jabber:client' from='{ROOM}/third' id='1' type='groupchat'>"
+                );
                 assert!(all.contains(&message), "{case}: {all}");
                 assert!(
                     !all.contains("forged") && !all.contains("Private") && !all.contains("<status"),
@@ -65,7 +86,10 @@ fn a_query_ends_when_its_sender_loses_access() {
     let ban = "<item affiliation='outcast' jid='hag66@shakespeare.lit'/>";
     scene.says(
         CRONE,
-        &format!("<iq to='{ROOM}' id='b' type='set'><query xmlns='{}'>{ban}</query></iq>", ns::MUC_ADMIN),
+        &format!(
+            "<iq to='{ROOM}' id='b' type='set'><query xmlns='{}'>{ban}</query></iq>",
+            ns::MUC_ADMIN
+        ),
     );
     assert_eq!(scene.queries(HAG, &[]), "");
     scene.world.store_answers();
@@ -81,7 +105,10 @@ fn a_new_room_inherits_no_message_that_arrived_during_the_removal_of_the_archive
         scene.world.store_waits();
         scene.says(
             CRONE,
-            &format!("<iq to='{ROOM}' id='e' type='set'><query xmlns='{}'>{end}</query></iq>", ns::MUC_OWNER),
+            &format!(
+                "<iq to='{ROOM}' id='e' type='set'><query xmlns='{}'>{end}</query></iq>",
+                ns::MUC_OWNER
+            ),
         );
         scene.writes(CRONE, "2", "<body>Old too</body>");
         scene.world.store_answers();
@@ -112,11 +139,23 @@ fn a_picture_stays_with_its_room_and_ends_with_it() {
                     .asks(HAG, "get", &format!("<query xmlns='{}'/>", ns::DISCO_INFO))
                     .contains("avatarhash")
             );
-            assert_eq!(scene.world.store.has(VCARD.name, ROOM), *kind == PERSISTENT, "{kinds:?}");
+            assert_eq!(
+                scene.world.store.has(VCARD.name, ROOM),
+                *kind == PERSISTENT,
+                "{kinds:?}"
+            );
         }
-        scene.asks(CRONE, "set", &format!("<query xmlns='{}'><destroy/></query>", ns::MUC_OWNER));
+        scene.asks(
+            CRONE,
+            "set",
+            &format!("<query xmlns='{}'><destroy/></query>", ns::MUC_OWNER),
+        );
         scene.enter(HAG, "third");
         scene.configures(HAG, &[PERSISTENT]);
-        assert_eq!(scene.asks(HAG, "get", get), "iq error item-not-found", "{kinds:?}");
+        assert_eq!(
+            scene.asks(HAG, "get", get),
+            "iq error item-not-found",
+            "{kinds:?}"
+        );
     }
 }

@@ -7,11 +7,19 @@ const ITEMS: &str = "<query xmlns='http://jabber.org/protocol/disco#items'/>";
 
 #[test]
 fn a_room_says_what_it_is() {
-    let mut scene =
-        Scene::open(&[("muc#roomconfig_roomname", "A Dark Cave"), ("muc#roomconfig_roomdesc", "Witches!")]);
-    scene.says(CRONE, "<message to='{room}' type='groupchat'><subject>Spells</subject></message>");
+    let mut scene = Scene::open(&[
+        ("muc#roomconfig_roomname", "A Dark Cave"),
+        ("muc#roomconfig_roomdesc", "Witches!"),
+    ]);
+    scene.says(
+        CRONE,
+        "<message to='{room}' type='groupchat'><subject>Spells</subject></message>",
+    );
     let info = scene.asks(HAG, "get", INFO);
-    assert!(info.contains("name=\"A Dark Cave\"") || info.contains("name='A Dark Cave'"), "{info}");
+    assert!(
+        info.contains("name=\"A Dark Cave\"") || info.contains("name='A Dark Cave'"),
+        "{info}"
+    );
     for feature in [
         "http://jabber.org/protocol/muc",
         "http://jabber.org/protocol/muc#stable_id",
@@ -55,36 +63,72 @@ fn a_room_says_what_it_is() {
 fn occupants_of_public_rooms_are_listed() {
     let mut scene = Scene::open(&[]);
     scene.enter(HAG, "third");
-    assert!(scene.asks(WITCH, "get", ITEMS).contains(&format!("{ROOM}/third")));
+    assert!(
+        scene
+            .asks(WITCH, "get", ITEMS)
+            .contains(&format!("{ROOM}/third"))
+    );
     scene.configures(CRONE, &[("muc#roomconfig_publicroom", "0")]);
     assert!(!scene.asks(WITCH, "get", ITEMS).contains("third"));
-    assert!(scene.asks(HAG, "get", ITEMS).contains(&format!("{ROOM}/third")), "occupants see each other");
+    assert!(
+        scene
+            .asks(HAG, "get", ITEMS)
+            .contains(&format!("{ROOM}/third")),
+        "occupants see each other"
+    );
 }
 
 #[test]
 fn nodes_of_a_room_answer_for_themselves() {
     let mut scene = Scene::open(&[]);
-    let node = |name: &str| format!("<query xmlns='http://jabber.org/protocol/disco#info' node='{name}'/>");
-    assert!(!scene.asks(HAG, "get", &node("x-roomuser-item")).contains("identity"));
-    scene.sets(CRONE, "<item affiliation='member' jid='hag66@shakespeare.lit' nick='oldhag'/>");
-    assert!(scene.asks(HAG, "get", &node("x-roomuser-item")).contains("oldhag"));
-    scene.sets(CRONE, "<item affiliation='member' jid='hag66@shakespeare.lit' nick=''/>");
+    let node = |name: &str| {
+        format!("<query xmlns='http://jabber.org/protocol/disco#info' node='{name}'/>")
+    };
     assert!(
-        !scene.asks(HAG, "get", &node("x-roomuser-item")).contains("oldhag"),
+        !scene
+            .asks(HAG, "get", &node("x-roomuser-item"))
+            .contains("identity")
+    );
+    scene.sets(
+        CRONE,
+        "<item affiliation='member' jid='hag66@shakespeare.lit' nick='oldhag'/>",
+    );
+    assert!(
+        scene
+            .asks(HAG, "get", &node("x-roomuser-item"))
+            .contains("oldhag")
+    );
+    scene.sets(
+        CRONE,
+        "<item affiliation='member' jid='hag66@shakespeare.lit' nick=''/>",
+    );
+    assert!(
+        !scene
+            .asks(HAG, "get", &node("x-roomuser-item"))
+            .contains("oldhag"),
         "an empty one takes it away"
     );
     assert_eq!(
         scene.asks(HAG, "get", &node("http://jabber.org/protocol/muc#traffic")),
         "iq error service-unavailable"
     );
-    assert_eq!(scene.asks(HAG, "get", &node("other")), "iq error item-not-found");
+    assert_eq!(
+        scene.asks(HAG, "get", &node("other")),
+        "iq error item-not-found"
+    );
 }
 
 #[test]
 fn rooms_refuse_unknown_requests() {
     let mut scene = Scene::open(&[]);
-    assert_eq!(scene.asks(HAG, "get", "<query xmlns='jabber:iq:roster'/>"), "iq error service-unavailable");
-    assert_eq!(scene.asks(HAG, "get", "<ping xmlns='urn:xmpp:ping'/>"), "result q");
+    assert_eq!(
+        scene.asks(HAG, "get", "<query xmlns='jabber:iq:roster'/>"),
+        "iq error service-unavailable"
+    );
+    assert_eq!(
+        scene.asks(HAG, "get", "<ping xmlns='urn:xmpp:ping'/>"),
+        "result q"
+    );
     scene.says(HAG, "<iq to='{room}' id='r' type='result'/>");
     assert_eq!(scene.hears(HAG), [""; 0]);
 }
@@ -100,23 +144,50 @@ fn a_self_ping_tells_whether_one_is_there() {
     assert_eq!(scene.hears(HAG), ["result s1"]);
     scene.says(HAG, &ping.replace("third", "gone"));
     assert_eq!(scene.hears(HAG), ["iq error item-not-found"]);
-    scene.says(HAG, &ping.replace("coven", "nowhere").replace("{room}", "nowhere@conference.montague.lit"));
-    assert_eq!(scene.hears(HAG), ["iq error not-acceptable"], "also where there is no room");
+    scene.says(
+        HAG,
+        &ping
+            .replace("coven", "nowhere")
+            .replace("{room}", "nowhere@conference.montague.lit"),
+    );
+    assert_eq!(
+        scene.hears(HAG),
+        ["iq error not-acceptable"],
+        "also where there is no room"
+    );
 }
 
 #[test]
 fn occupants_ask_each_other_through_the_room() {
     let mut scene = Scene::open(&[]);
     scene.enter(HAG, "third");
-    scene.says(HAG, "<iq to='{room}/first' id='v1' type='get'><query xmlns='jabber:iq:version'/></iq>");
+    scene.says(
+        HAG,
+        "<iq to='{room}/first' id='v1' type='get'><query xmlns='jabber:iq:version'/></iq>",
+    );
     let asked = scene.hears_one(CRONE);
-    assert_eq!((asked.attr("from"), asked.attr("id")), (Some(&*format!("{ROOM}/third")), Some("v1")));
-    scene.says(CRONE, "<iq to='{room}/third' id='v1' type='result'><query xmlns='jabber:iq:version'/></iq>");
+    assert_eq!(
+        (asked.attr("from"), asked.attr("id")),
+        (Some(&*format!("{ROOM}/third")), Some("v1"))
+    );
+    scene.says(
+        CRONE,
+        "<iq to='{room}/third' id='v1' type='result'><query xmlns='jabber:iq:version'/></iq>",
+    );
     let answer = scene.hears_one(HAG);
-    assert_eq!((answer.attr("from"), answer.attr("id")), (Some(&*format!("{ROOM}/first")), Some("v1")));
-    scene.says(WITCH, "<iq to='{room}/first' id='v1' type='get'><query xmlns='jabber:iq:version'/></iq>");
+    assert_eq!(
+        (answer.attr("from"), answer.attr("id")),
+        (Some(&*format!("{ROOM}/first")), Some("v1"))
+    );
+    scene.says(
+        WITCH,
+        "<iq to='{room}/first' id='v1' type='get'><query xmlns='jabber:iq:version'/></iq>",
+    );
     assert_eq!(scene.hears(WITCH), ["iq error not-acceptable"]);
-    scene.says(WITCH, &format!("<iq to='{{room}}/first' id='d1' type='get'>{INFO}</iq>"));
+    scene.says(
+        WITCH,
+        &format!("<iq to='{{room}}/first' id='d1' type='get'>{INFO}</iq>"),
+    );
     assert_eq!(scene.hears(WITCH), ["iq error bad-request"]);
     scene.says(WITCH, "<iq to='{room}/third' id='v1' type='result'/>");
     assert_eq!(scene.hears(HAG), [""; 0], "a stranger answers nobody");
@@ -132,7 +203,9 @@ fn a_vcard_is_asked_of_the_account_and_comes_from_the_nickname_that_was_asked() 
     for nick in ["another", "first", "zombie"] {
         scene.says(
             HAG,
-            &format!("<iq to='{{room}}/{nick}' id='v1' type='get'><vCard xmlns='vcard-temp'/></iq>"),
+            &format!(
+                "<iq to='{{room}}/{nick}' id='v1' type='get'><vCard xmlns='vcard-temp'/></iq>"
+            ),
         );
         let asked = scene.hears_one("crone1@shakespeare.lit");
         assert_eq!(asked.attr("from"), Some(&*format!("{ROOM}/third")));
@@ -144,7 +217,10 @@ fn a_vcard_is_asked_of_the_account_and_comes_from_the_nickname_that_was_asked() 
             ),
         );
         let answer = scene.hears_one(HAG);
-        assert_eq!((answer.attr("from"), answer.attr("id")), (Some(&*format!("{ROOM}/{nick}")), Some("v1")));
+        assert_eq!(
+            (answer.attr("from"), answer.attr("id")),
+            (Some(&*format!("{ROOM}/{nick}")), Some("v1"))
+        );
     }
 }
 
@@ -152,7 +228,10 @@ fn a_vcard_is_asked_of_the_account_and_comes_from_the_nickname_that_was_asked() 
 fn an_error_does_not_name_the_real_address_of_an_occupant() {
     let mut scene = Scene::open(&[]);
     scene.enter(HAG, "third");
-    scene.says(HAG, "<iq to='{room}/first' id='v1' type='get'><query xmlns='jabber:iq:version'/></iq>");
+    scene.says(
+        HAG,
+        "<iq to='{room}/first' id='v1' type='get'><query xmlns='jabber:iq:version'/></iq>",
+    );
     scene.forget();
     scene.says(
         CRONE,
@@ -161,7 +240,10 @@ fn an_error_does_not_name_the_real_address_of_an_occupant() {
          <text xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'>no</text></error></iq>",
     );
     let answer = String::from_utf8(scene.unread[HAG][0].to_xml()).unwrap();
-    assert!(answer.contains("service-unavailable") && !answer.contains("crone1"), "{answer}");
+    assert!(
+        answer.contains("service-unavailable") && !answer.contains("crone1"),
+        "{answer}"
+    );
 }
 
 #[test]
@@ -171,11 +253,17 @@ fn the_connection_that_asked_gets_the_answer() {
     scene.enter(HAG, "third");
     scene.enter(phone, "third");
     for who in [HAG, phone] {
-        scene.says(who, "<iq to='{room}/first' id='v1' type='get'><query xmlns='jabber:iq:version'/></iq>");
+        scene.says(
+            who,
+            "<iq to='{room}/first' id='v1' type='get'><query xmlns='jabber:iq:version'/></iq>",
+        );
         let asked = scene.hears_one(CRONE);
         scene.says(
             CRONE,
-            &format!("<iq to='{{room}}/third' id='{}' type='result'/>", asked.attr("id").unwrap()),
+            &format!(
+                "<iq to='{{room}}/third' id='{}' type='result'/>",
+                asked.attr("id").unwrap()
+            ),
         );
         assert_eq!(scene.hears(who), ["result v1"]);
         assert!(scene.unread.is_empty());

@@ -9,7 +9,9 @@ fn repeated_joins_are_rate_limited_for_each_user() {
     let comes_and_goes = |scene: &mut Scene| {
         scene.says(HAG, &join("hag"));
         scene.says(HAG, "<presence to='{room}/hag' type='unavailable'/>");
-        let is_refused = scene.hears(HAG).contains(&"presence error resource-constraint".to_owned());
+        let is_refused = scene
+            .hears(HAG)
+            .contains(&"presence error resource-constraint".to_owned());
         let seen = scene.hears(CRONE).len();
         assert_eq!(seen, if is_refused { 0 } else { 2 });
         !is_refused
@@ -27,7 +29,10 @@ fn a_status_that_changes_all_the_time_is_not_sent_to_everybody() {
     scene.world.options.limits.room_presences_per_minute_max = 1;
     scene.enter(HAG, "hag");
     for number in 0..50 {
-        scene.says(HAG, &format!("<presence to='{{room}}/hag'><status>{number}</status></presence>"));
+        scene.says(
+            HAG,
+            &format!("<presence to='{{room}}/hag'><status>{number}</status></presence>"),
+        );
     }
     assert!((5..=6).contains(&scene.hears(CRONE).len()));
     assert!(
@@ -37,7 +42,11 @@ fn a_status_that_changes_all_the_time_is_not_sent_to_everybody() {
     scene.world.wait(60);
     scene.deliver();
     assert_eq!(
-        scene.hears_one(CRONE).get_child("status", ns::CLIENT).unwrap().text(),
+        scene
+            .hears_one(CRONE)
+            .get_child("status", ns::CLIENT)
+            .unwrap()
+            .text(),
         "49",
         "the last one arrives"
     );
@@ -66,13 +75,21 @@ fn large_messages_to_many_are_bounded() {
     let mut scene = Scene::open(&[]);
     scene.world.options.limits.room_sent_bytes_per_minute_max = 24_000_000;
     scene.enter(HAG, "hag");
-    let large =
-        format!("<message to='{{room}}' type='groupchat'><body>{}</body></message>", "x".repeat(100_000));
+    let large = format!(
+        "<message to='{{room}}' type='groupchat'><body>{}</body></message>",
+        "x".repeat(100_000)
+    );
     (0..20).for_each(|_| scene.says(HAG, &large));
     let heard = scene.hears(HAG);
-    let refused = heard.iter().filter(|line| *line == "message error resource-constraint").count();
+    let refused = heard
+        .iter()
+        .filter(|line| *line == "message error resource-constraint")
+        .count();
     assert_eq!((heard.len(), refused), (20, 16), "each goes to two");
-    scene.says(CRONE, "<message to='{room}' type='groupchat'><body>Peace!</body></message>");
+    scene.says(
+        CRONE,
+        "<message to='{room}' type='groupchat'><body>Peace!</body></message>",
+    );
     assert_eq!(scene.hears(HAG), ["first: Peace!"]);
 }
 
@@ -83,7 +100,10 @@ fn searches_that_read_much_are_bounded() {
     scene.enter(HAG, "hag");
     let search = format!("<query xmlns='{}'/>", ns::MAM);
     let answers: Vec<String> = (0..20).map(|_| scene.asks(HAG, "set", &search)).collect();
-    let refused = answers.iter().filter(|answer| answer.ends_with("resource-constraint")).count();
+    let refused = answers
+        .iter()
+        .filter(|answer| answer.ends_with("resource-constraint"))
+        .count();
     assert_eq!(refused, 10, "{answers:?}");
     assert!(scene.asks(CRONE, "set", &search).starts_with("result"));
 }
@@ -96,12 +116,25 @@ fn owners_cannot_show_and_hide_everybody_all_the_time() {
     scene.enter(WITCH, "second");
     let roles = ["moderator", "participant"];
     let shows = |scene: &mut Scene, number: usize| {
-        scene.configures(CRONE, &[("muc#roomconfig_presencebroadcast", roles[number % 2])])
+        scene.configures(
+            CRONE,
+            &[("muc#roomconfig_presencebroadcast", roles[number % 2])],
+        )
     };
     let answers: Vec<_> = (0..10).map(|number| shows(&mut scene, number)).collect();
-    let refused = answers.iter().filter(|answer| *answer == "iq error resource-constraint").count();
-    assert_eq!(refused, 4, "two changes are free, and one uses up the room's budget: {answers:?}");
-    assert_eq!(scene.sets(CRONE, "<item nick='third' role='none'/>"), "result q", "removals are free");
+    let refused = answers
+        .iter()
+        .filter(|answer| *answer == "iq error resource-constraint")
+        .count();
+    assert_eq!(
+        refused, 4,
+        "two changes are free, and one uses up the room's budget: {answers:?}"
+    );
+    assert_eq!(
+        scene.sets(CRONE, "<item nick='third' role='none'/>"),
+        "result q",
+        "removals are free"
+    );
     scene.world.wait(600);
     assert_eq!(shows(&mut scene, 1), "result q");
 }

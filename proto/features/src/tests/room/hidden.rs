@@ -13,7 +13,11 @@ fn crowded() -> Scene {
 
 /// The first word of each stanza that a user has received.
 fn heads(scene: &mut Scene, who: &str) -> Vec<String> {
-    scene.hears(who).iter().map(|line| line.split(' ').next().unwrap().to_owned()).collect()
+    scene
+        .hears(who)
+        .iter()
+        .map(|line| line.split(' ').next().unwrap().to_owned())
+        .collect()
 }
 
 #[test]
@@ -21,10 +25,19 @@ fn a_hidden_occupant_exchanges_messages_and_gets_only_its_own_presence() {
     let mut scene = crowded();
     scene.says(HECATE, &join("fourth"));
     scene.says(HECATE, "<presence to='{room}/fifth'/>");
-    scene.says(HECATE, "<message to='{room}' type='groupchat'><body>hi</body></message>");
+    scene.says(
+        HECATE,
+        "<message to='{room}' type='groupchat'><body>hi</body></message>",
+    );
     scene.says(WITCH, "<presence to='{room}/second' type='unavailable'/>");
-    assert_eq!(scene.sets(CRONE, "<item nick='fifth' role='none'/>"), "result q");
-    assert_eq!(heads(&mut scene, HECATE), ["+fourth", "room", "-fourth", "+fifth", "fifth:", "-fifth"]);
+    assert_eq!(
+        scene.sets(CRONE, "<item nick='fifth' role='none'/>"),
+        "result q"
+    );
+    assert_eq!(
+        heads(&mut scene, HECATE),
+        ["+fourth", "room", "-fourth", "+fifth", "fifth:", "-fifth"]
+    );
     assert_eq!(heads(&mut scene, CRONE), ["fifth:", "-second"]);
     assert_eq!(heads(&mut scene, HAG), ["fifth:"]);
 }
@@ -42,7 +55,10 @@ fn a_second_device_is_as_visible_as_the_first() {
 #[test]
 fn a_new_moderator_becomes_visible_with_its_next_presence() {
     let mut scene = crowded();
-    assert_eq!(scene.sets(CRONE, "<item nick='third' role='moderator'/>"), "result q");
+    assert_eq!(
+        scene.sets(CRONE, "<item nick='third' role='moderator'/>"),
+        "result q"
+    );
     scene.forget();
     scene.says(HAG, "<presence to='{room}/third'/>");
     assert_eq!(heads(&mut scene, HAG), ["+first", "+second", "+third"]);

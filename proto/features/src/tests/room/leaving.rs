@@ -12,9 +12,15 @@ use super::*;
 fn clients_are_told_before_their_connection_closes() {
     let mut scene = Scene::open(&[]);
     scene.enter(HAG, "third");
-    scene.says(HAG, "<presence to='{room}/third' type='unavailable'><status>gone</status></presence>");
+    scene.says(
+        HAG,
+        "<presence to='{room}/third' type='unavailable'><status>gone</status></presence>",
+    );
     assert_eq!(scene.hears(HAG), ["-third none/none 110 status=gone"]);
-    assert_eq!(scene.hears(CRONE), [format!("-third none/none {HAG} status=gone")]);
+    assert_eq!(
+        scene.hears(CRONE),
+        [format!("-third none/none {HAG} status=gone")]
+    );
     scene.says(HAG, "<presence to='{room}/third' type='unavailable'/>");
     assert!(scene.unread.is_empty(), "whoever is not there is not heard");
 }
@@ -26,7 +32,11 @@ fn a_temporary_room_ends_with_its_last_occupant() {
     assert!(scene.world.room(ROOM).is_none());
     scene.forget();
     assert_eq!(
-        scene.asks(HAG, "get", "<query xmlns='http://jabber.org/protocol/disco#info'/>"),
+        scene.asks(
+            HAG,
+            "get",
+            "<query xmlns='http://jabber.org/protocol/disco#info'/>"
+        ),
         "iq error item-not-found"
     );
     scene.says(HAG, &join("third"));
@@ -49,7 +59,11 @@ fn only_an_error_that_says_that_the_client_is_gone_removes_it() {
         ("internal-server-error", "", false),
         // This server does not federate with the domain.
         ("not-allowed", "", true),
-        ("service-unavailable", " by='hag66@shakespeare.lit/pda'", false),
+        (
+            "service-unavailable",
+            " by='hag66@shakespeare.lit/pda'",
+            false,
+        ),
         ("forbidden", by_account, false),
         ("jid-malformed", "", false),
         ("not-acceptable", "", false),
@@ -61,10 +75,21 @@ fn only_an_error_that_says_that_the_client_is_gone_removes_it() {
             let error = format!(
                 "<error type='cancel'{by}><{condition} xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>"
             );
-            scene.says(HAG, &format!("<{kind} to='{{room}}/first' type='error'>{error}</{kind}>"));
-            let expected = if leaves { vec![format!("-third none/none {HAG} 333")] } else { vec![] };
+            scene.says(
+                HAG,
+                &format!("<{kind} to='{{room}}/first' type='error'>{error}</{kind}>"),
+            );
+            let expected = if leaves {
+                vec![format!("-third none/none {HAG} 333")]
+            } else {
+                vec![]
+            };
             assert_eq!(scene.hears(CRONE), expected, "{kind} {condition}{by}");
-            let own: &[&str] = if leaves { &["-third none/none 110 333"] } else { &[] };
+            let own: &[&str] = if leaves {
+                &["-third none/none 110 333"]
+            } else {
+                &[]
+            };
             assert_eq!(scene.hears(HAG), own);
         }
     }
@@ -89,9 +114,19 @@ fn a_refused_private_message_and_a_temporary_error_remove_nobody() {
                 ),
             );
         }
-        let error = format!("<error type='{kind}'><service-unavailable xmlns='{}'/></error>", ns::STANZAS);
-        scene.says(HAG, &format!("<message to='{ROOM}/first' type='error' id='{id}'>{error}</message>"));
-        assert_eq!(scene.hears(CRONE).len(), usize::from(leaves), "{private} {id} {kind}");
+        let error = format!(
+            "<error type='{kind}'><service-unavailable xmlns='{}'/></error>",
+            ns::STANZAS
+        );
+        scene.says(
+            HAG,
+            &format!("<message to='{ROOM}/first' type='error' id='{id}'>{error}</message>"),
+        );
+        assert_eq!(
+            scene.hears(CRONE).len(),
+            usize::from(leaves),
+            "{private} {id} {kind}"
+        );
     }
 }
 
@@ -104,7 +139,10 @@ fn a_client_that_its_account_does_not_know_is_removed() {
     scene.says(juliet, &join("juliet"));
     assert_eq!(
         scene.hears(CRONE),
-        [format!("+juliet none/participant {juliet}"), format!("-juliet none/none {juliet} 333")]
+        [
+            format!("+juliet none/participant {juliet}"),
+            format!("-juliet none/none {juliet} 333")
+        ]
     );
 }
 
@@ -115,9 +153,15 @@ fn only_the_lost_connection_of_a_ghost_leaves() {
     scene.enter(HAG, "third");
     scene.enter(phone, "third");
     let error = "<error type='cancel'><item-not-found xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>";
-    scene.says(phone, &format!("<message to='{{room}}' type='error'>{error}</message>"));
+    scene.says(
+        phone,
+        &format!("<message to='{{room}}' type='error'>{error}</message>"),
+    );
     assert_eq!(scene.hears(phone), ["-third none/none 110 333"]);
-    assert_eq!(scene.hears(CRONE), [format!("+third none/participant {HAG}")]);
+    assert_eq!(
+        scene.hears(CRONE),
+        [format!("+third none/participant {HAG}")]
+    );
 }
 
 #[test]
@@ -125,10 +169,14 @@ fn accounts_lost_with_their_node_leave() {
     let mut scene = Scene::open(&[]);
     scene.enter(HAG, "third");
     scene.enter(WITCH, "second");
-    scene.world.lose(Arc::new(|user| user.as_str().starts_with("hag")));
+    scene
+        .world
+        .lose(Arc::new(|user| user.as_str().starts_with("hag")));
     scene.deliver();
     assert_eq!(scene.hears(WITCH), ["-third none/none 333"]);
-    scene.world.lose(Arc::new(|user| user.domain().as_str() == "shakespeare.lit"));
+    scene
+        .world
+        .lose(Arc::new(|user| user.domain().as_str() == "shakespeare.lit"));
     scene.deliver();
     assert!(scene.world.room(ROOM).is_none(), "nobody is left");
 }
@@ -139,9 +187,15 @@ fn a_refused_invitation_removes_nobody() {
     scene.enter(HAG, "third");
     let x = format!("<x xmlns='{}'><invite to='{HAG}'/></x>", ns::MUC_USER);
     scene.says(CRONE, &format!("<message to='{ROOM}' id='i'>{x}</message>"));
-    let error = format!("<error type='cancel'><service-unavailable xmlns='{}'/></error>", ns::STANZAS);
+    let error = format!(
+        "<error type='cancel'><service-unavailable xmlns='{}'/></error>",
+        ns::STANZAS
+    );
     for (id, leaves) in [("i", false), ("g", true)] {
-        scene.says(HAG, &format!("<message to='{ROOM}' type='error' id='{id}'>{error}</message>"));
+        scene.says(
+            HAG,
+            &format!("<message to='{ROOM}' type='error' id='{id}'>{error}</message>"),
+        );
         assert_eq!(scene.hears(CRONE).len(), usize::from(leaves), "{id}");
     }
 }
@@ -162,11 +216,18 @@ fn a_new_owner_expects_refusals_of_private_messages_for_a_minute() {
         arrival: None,
     };
     room.on_takeover(0, &mut Step::new(env(scene.world.clocks().now)));
-    let error = format!("<error type='cancel'><service-unavailable xmlns='{}'/></error>", ns::STANZAS);
-    let error = format!("<message from='{HAG}' to='{ROOM}/first' type='error' id='p'>{error}</message>");
+    let error = format!(
+        "<error type='cancel'><service-unavailable xmlns='{}'/></error>",
+        ns::STANZAS
+    );
+    let error =
+        format!("<message from='{HAG}' to='{ROOM}/first' type='error' id='p'>{error}</message>");
     for (millis, leaves) in [(59_000, false), (60_000, true)] {
         let mut step = Step::new(env(scene.world.clocks().now.after_millis(millis)));
-        room.handle(Input::Stanza(muster_proto::testing::stanza(&error)), &mut step);
+        room.handle(
+            Input::Stanza(muster_proto::testing::stanza(&error)),
+            &mut step,
+        );
         assert_eq!(!step.out.effects.is_empty(), leaves, "{millis}");
     }
 }

@@ -46,8 +46,13 @@ struct Scene {
 impl Default for Scene {
     fn default() -> Self {
         let world = crate::testing::new_world();
-        world.options.domains.update("montague.lit", |domain| domain.room_creators = RoomCreators::Anyone);
-        Self { world, unread: BTreeMap::new() }
+        world.options.domains.update("montague.lit", |domain| {
+            domain.room_creators = RoomCreators::Anyone
+        });
+        Self {
+            world,
+            unread: BTreeMap::new(),
+        }
     }
 }
 
@@ -64,7 +69,10 @@ impl Scene {
     fn deliver(&mut self) {
         for stanza in std::mem::take(&mut self.world.outside) {
             let error = stanza.child("error", ns::CLIENT);
-            assert!(error.is_none_or(|error| names_the_reason(&error)), "{stanza:?}");
+            assert!(
+                error.is_none_or(|error| names_the_reason(&error)),
+                "{stanza:?}"
+            );
             let to = stanza.to.as_ref().unwrap().to_string();
             self.unread.entry(to).or_default().push(stanza);
         }
@@ -72,13 +80,23 @@ impl Scene {
 
     /// The stanzas that a user has received, in short form; see [`brief`].
     fn hears(&mut self, who: &str) -> Vec<String> {
-        self.unread.remove(who).unwrap_or_default().iter().map(brief).collect()
+        self.unread
+            .remove(who)
+            .unwrap_or_default()
+            .iter()
+            .map(brief)
+            .collect()
     }
 
     /// The only stanza that a user has received.
     fn hears_one(&mut self, who: &str) -> Element {
         let heard = self.unread.remove(who).unwrap_or_default();
-        assert_eq!(heard.len(), 1, "{who} heard {:?}", heard.iter().map(brief).collect::<Vec<_>>());
+        assert_eq!(
+            heard.len(),
+            1,
+            "{who} heard {:?}",
+            heard.iter().map(brief).collect::<Vec<_>>()
+        );
         heard[0].to_element()
     }
 
@@ -91,40 +109,67 @@ impl Scene {
     fn enter(&mut self, who: &str, nick: &str) {
         self.says(who, &join(nick));
         let heard = self.hears(who);
-        assert!(heard.iter().any(|line| line.starts_with(&format!("+{nick} "))), "{who}: {heard:?}");
+        assert!(
+            heard
+                .iter()
+                .any(|line| line.starts_with(&format!("+{nick} "))),
+            "{who}: {heard:?}"
+        );
         self.forget();
     }
 
     /// An IQ to the room, and its answer in short.
     fn asks(&mut self, who: &str, kind: &str, payload: &str) -> String {
-        self.says(who, &format!("<iq to='{ROOM}' id='q' type='{kind}'>{payload}</iq>"));
+        self.says(
+            who,
+            &format!("<iq to='{ROOM}' id='q' type='{kind}'>{payload}</iq>"),
+        );
         let heard = self.unread.entry(who.to_owned()).or_default();
-        let at = heard.iter().position(|stanza| stanza.kind.name() == "iq").expect("an answer");
+        let at = heard
+            .iter()
+            .position(|stanza| stanza.kind.name() == "iq")
+            .expect("an answer");
         brief(&heard.remove(at))
     }
 
     /// A set of affiliations or roles, and its answer.
     fn sets(&mut self, who: &str, items: &str) -> String {
-        self.asks(who, "set", &format!("<query xmlns='{}'>{items}</query>", ns::MUC_ADMIN))
+        self.asks(
+            who,
+            "set",
+            &format!("<query xmlns='{}'>{items}</query>", ns::MUC_ADMIN),
+        )
     }
 
     /// A submitted configuration, and its answer.
     fn configures(&mut self, who: &str, fields: &[(&str, &str)]) -> String {
         let form = form(fields);
-        self.asks(who, "set", &format!("<query xmlns='{}'>{form}</query>", ns::MUC_OWNER))
+        self.asks(
+            who,
+            "set",
+            &format!("<query xmlns='{}'>{form}</query>", ns::MUC_OWNER),
+        )
     }
 
     /// All that a user has received, as XML.
     fn received(&mut self, who: &str) -> String {
         let stanzas = self.unread.remove(who).unwrap_or_default();
-        stanzas.iter().map(|stanza| String::from_utf8(stanza.to_xml()).unwrap()).collect()
+        stanzas
+            .iter()
+            .map(|stanza| String::from_utf8(stanza.to_xml()).unwrap())
+            .collect()
     }
 
     /// An occupant writes to all. Returns the id in the archive.
     fn writes(&mut self, who: &str, id: &str, content: &str) -> String {
         self.forget();
-        self.says(who, &format!("<message to='{ROOM}' type='groupchat' id='{id}'>{content}</message>"));
-        let heard = self.unread[who][0].child("stanza-id", ns::SID).expect("the room keeps the message");
+        self.says(
+            who,
+            &format!("<message to='{ROOM}' type='groupchat' id='{id}'>{content}</message>"),
+        );
+        let heard = self.unread[who][0]
+            .child("stanza-id", ns::SID)
+            .expect("the room keeps the message");
         self.forget();
         heard.attr("id").unwrap().to_owned()
     }
@@ -156,19 +201,32 @@ impl Scene {
 /// Whether the text of an error says more than its condition, where there is more to say.
 fn names_the_reason(error: &Element) -> bool {
     let text = error.get_child("text", ns::STANZAS).map(Element::text);
-    let condition = error.children().find_map(|child| Condition::parse(child.name())).expect("a condition");
-    let says_all = matches!(condition, Condition::JidMalformed | Condition::ResourceConstraint);
+    let condition = error
+        .children()
+        .find_map(|child| Condition::parse(child.name()))
+        .expect("a condition");
+    let says_all = matches!(
+        condition,
+        Condition::JidMalformed | Condition::ResourceConstraint
+    );
     says_all || text.is_some_and(|text| text != condition.usual_text())
 }
 
 /// A submitted form.
 fn form(fields: &[(&str, &str)]) -> String {
-    let field = |(var, value): &(&str, &str)| format!("<field var='{var}'><value>{value}</value></field>");
-    format!("<x xmlns='jabber:x:data' type='submit'>{}</x>", fields.iter().map(field).collect::<String>())
+    let field =
+        |(var, value): &(&str, &str)| format!("<field var='{var}'><value>{value}</value></field>");
+    format!(
+        "<x xmlns='jabber:x:data' type='submit'>{}</x>",
+        fields.iter().map(field).collect::<String>()
+    )
 }
 
 fn join(nick: &str) -> String {
-    format!("<presence to='{{room}}/{nick}'><x xmlns='{}'/></presence>", ns::MUC)
+    format!(
+        "<presence to='{{room}}/{nick}'><x xmlns='{}'/></presence>",
+        ns::MUC
+    )
 }
 
 /// An invitation through the room, with an id.
@@ -191,19 +249,38 @@ fn decline(to: &str) -> String {
 /// `nick: body`, `nick sets subject`, `result id children`, `kind error condition`.
 fn brief(stanza: &Stanza) -> String {
     let element = stanza.to_element();
-    let nick = stanza.from.as_ref().and_then(|from| from.resource()).map_or("room", |nick| nick.as_str());
+    let nick = stanza
+        .from
+        .as_ref()
+        .and_then(|from| from.resource())
+        .map_or("room", |nick| nick.as_str());
     if element.attr("type") == Some("error") {
         let error = element.get_child("error", ns::CLIENT).expect("an error");
-        return format!("{} error {}", element.name(), error.children().next().unwrap().name());
+        return format!(
+            "{} error {}",
+            element.name(),
+            error.children().next().unwrap().name()
+        );
     }
-    let delayed = if element.get_child("delay", ns::DELAY).is_some() { " (delayed)" } else { "" };
+    let delayed = if element.get_child("delay", ns::DELAY).is_some() {
+        " (delayed)"
+    } else {
+        ""
+    };
     match element.name() {
         "presence" => {
-            let sign = if element.attr("type") == Some("unavailable") { '-' } else { '+' };
+            let sign = if element.attr("type") == Some("unavailable") {
+                '-'
+            } else {
+                '+'
+            };
             format!("{sign}{nick} {}{}", user(&element), others(&element))
         }
         "message" => {
-            match (element.get_child("body", ns::CLIENT), element.get_child("subject", ns::CLIENT)) {
+            match (
+                element.get_child("body", ns::CLIENT),
+                element.get_child("subject", ns::CLIENT),
+            ) {
                 (Some(body), _) => format!("{nick}: {}{delayed}", body.text()),
                 (None, Some(subject)) => format!("{nick} sets {:?}{delayed}", subject.text()),
                 (None, None) => format!("{nick} says {}", user(&element)),
@@ -211,9 +288,14 @@ fn brief(stanza: &Stanza) -> String {
         }
         _ => {
             let children: Vec<String> = element.children().map(String::from).collect();
-            format!("{} {} {}", element.attr("type").unwrap(), element.attr("id").unwrap(), children.concat())
-                .trim()
-                .to_owned()
+            format!(
+                "{} {} {}",
+                element.attr("type").unwrap(),
+                element.attr("id").unwrap(),
+                children.concat()
+            )
+            .trim()
+            .to_owned()
         }
     }
 }
@@ -221,7 +303,10 @@ fn brief(stanza: &Stanza) -> String {
 /// The text of `<x/>` for users.
 fn user(element: &Element) -> String {
     let mut words = Vec::new();
-    for x in element.children().filter(|child| child.is("x", ns::MUC_USER)) {
+    for x in element
+        .children()
+        .filter(|child| child.is("x", ns::MUC_USER))
+    {
         for child in x.children() {
             match child.name() {
                 "item" => {
@@ -247,8 +332,11 @@ fn user(element: &Element) -> String {
 
 /// The names and texts of the other children. Ids of occupants have tests of their own.
 fn others(element: &Element) -> String {
-    let is_other =
-        |child: &&Element| !child.is("x", ns::MUC_USER) && !child.is("occupant-id", ns::OCCUPANT_ID);
+    let is_other = |child: &&Element| {
+        !child.is("x", ns::MUC_USER) && !child.is("occupant-id", ns::OCCUPANT_ID)
+    };
     let other = element.children().filter(is_other);
-    other.map(|child| format!(" {}={}", child.name(), child.text())).collect()
+    other
+        .map(|child| format!(" {}={}", child.name(), child.text()))
+        .collect()
 }

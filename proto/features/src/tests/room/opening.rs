@@ -22,13 +22,24 @@ fn a_new_room_is_locked_until_it_is_configured() {
     scene.says(HAG, &join("third"));
     assert_eq!(scene.hears(HAG), ["presence error item-not-found"]);
     assert_eq!(
-        scene.asks(HAG, "get", "<query xmlns='http://jabber.org/protocol/disco#info'/>"),
+        scene.asks(
+            HAG,
+            "get",
+            "<query xmlns='http://jabber.org/protocol/disco#info'/>"
+        ),
         "iq error item-not-found"
     );
-    scene.says(HAG, "<message to='{room}' type='groupchat'><body>hi</body></message>");
+    scene.says(
+        HAG,
+        "<message to='{room}' type='groupchat'><body>hi</body></message>",
+    );
     assert_eq!(scene.hears(HAG), ["message error item-not-found"]);
     assert_eq!(scene.configures(CRONE, &[]), "result q");
-    assert_eq!(scene.hears(CRONE), [""; 0], "an instant room is announced to nobody");
+    assert_eq!(
+        scene.hears(CRONE),
+        [""; 0],
+        "an instant room is announced to nobody"
+    );
     scene.enter(HAG, "third");
 }
 
@@ -39,7 +50,10 @@ fn cancelling_the_first_configuration_destroys_the_room() {
     let cancel = "<query xmlns='http://jabber.org/protocol/muc#owner'><x xmlns='jabber:x:data' type='cancel'/></query>";
     assert_eq!(scene.asks(CRONE, "set", cancel), "result q");
     let heard = scene.hears(CRONE);
-    assert!(heard[0].starts_with("-first none/none") && heard[0].contains("<destroy"), "{heard:?}");
+    assert!(
+        heard[0].starts_with("-first none/none") && heard[0].contains("<destroy"),
+        "{heard:?}"
+    );
     assert!(scene.world.room(ROOM).is_none(), "nothing is left of it");
 }
 
@@ -50,7 +64,10 @@ fn a_creator_who_leaves_while_configuring_takes_the_room_along() {
     scene.asks(CRONE, "get", FORM);
     scene.says(CRONE, "<presence to='{room}/first' type='unavailable'/>");
     let heard = scene.hears(CRONE);
-    assert!(heard[0].starts_with("-first owner/none") && heard[0].contains("<destroy"), "{heard:?}");
+    assert!(
+        heard[0].starts_with("-first owner/none") && heard[0].contains("<destroy"),
+        "{heard:?}"
+    );
     assert!(scene.world.room(ROOM).is_none());
 }
 
@@ -104,7 +121,10 @@ fn a_client_that_does_not_ask_for_the_form_gets_an_instant_room() {
     scene.world.wait(1);
     scene.deliver();
     assert_eq!(scene.hears(CRONE), [""; 0]);
-    assert!(scene.world.store.has(ROOMS.name, "conference.montague.lit"), "it can be found");
+    assert!(
+        scene.world.store.has(ROOMS.name, "conference.montague.lit"),
+        "it can be found"
+    );
     assert!(is_open(&mut scene));
     scene.forget();
     assert_eq!(
@@ -139,7 +159,10 @@ fn a_message_does_not_open_a_room_whose_configuration_is_being_stored() {
     scene.world.store_waits();
     let fields = "<field var='muc#roomconfig_persistentroom'><value>1</value></field><field var='muc#roomconfig_membersonly'><value>1</value></field>";
     scene.says(CRONE, &format!("<iq to='{{room}}' id='c' type='set'><query xmlns='{}'><x xmlns='jabber:x:data' type='submit'>{fields}</x></query></iq>", ns::MUC_OWNER));
-    scene.says(CRONE, "<message to='{room}' type='groupchat'><body>hi</body></message>");
+    scene.says(
+        CRONE,
+        "<message to='{room}' type='groupchat'><body>hi</body></message>",
+    );
     scene.world.wait(60);
     assert!(!is_open(&mut scene));
     scene.world.store_answers();

@@ -9,7 +9,11 @@ fn correction(of: &str, body: &str) -> String {
 }
 
 fn moderation(id: &str) -> String {
-    format!("<moderate xmlns='{}' id='{id}'><retract xmlns='{}'/></moderate>", ns::MODERATE, ns::RETRACT)
+    format!(
+        "<moderate xmlns='{}' id='{id}'><retract xmlns='{}'/></moderate>",
+        ns::MODERATE,
+        ns::RETRACT
+    )
 }
 
 /// Hag writes four versions with `gap` other messages between them. Returns their ids in the archive.
@@ -18,7 +22,10 @@ fn room_with_versions(persistent: &str, history: &str, gap: usize) -> (Scene, [S
     scene.world.options.archive_search = true;
     scene.enter(HAG, "third");
     scene.writes(HAG, "a", "<body>keep: an earlier use of the id</body>");
-    let original = format!("<body>spam</body><origin-id xmlns='{}' id='origin'/>", ns::SID);
+    let original = format!(
+        "<body>spam</body><origin-id xmlns='{}' id='origin'/>",
+        ns::SID
+    );
     let versions = [
         ("a", original),
         ("b", correction("a", "spam")),
@@ -39,7 +46,12 @@ fn room_with_versions(persistent: &str, history: &str, gap: usize) -> (Scene, [S
 #[ignore = "slow: make test-all"]
 fn each_way_of_removal_takes_all_versions_by_the_id_of_any() {
     // The versions are in memory, partly in the store and far apart, or only in the store.
-    for (persistent, history, gap) in [("0", "50", 0), ("1", "50", 0), ("1", "2", 130), ("1", "0", 0)] {
+    for (persistent, history, gap) in [
+        ("0", "50", 0),
+        ("1", "50", 0),
+        ("1", "2", 130),
+        ("1", "0", 0),
+    ] {
         for (named, way) in (0..4).flat_map(|named| (0..3).map(move |way| (named, way))) {
             if gap > 0 && (named, way) != (2, 0) {
                 continue;
@@ -48,34 +60,62 @@ fn each_way_of_removal_takes_all_versions_by_the_id_of_any() {
             let (mut scene, ids) = room_with_versions(persistent, history, gap);
             let id = &ids[named];
             match way {
-                0 => assert_eq!(scene.asks(CRONE, "set", &moderation(id)), "result q", "{case}"),
-                1 => drop(scene.writes(HAG, "r", &format!("<retract xmlns='{}' id='{id}'/>", ns::RETRACT))),
+                0 => assert_eq!(
+                    scene.asks(CRONE, "set", &moderation(id)),
+                    "result q",
+                    "{case}"
+                ),
+                1 => drop(scene.writes(
+                    HAG,
+                    "r",
+                    &format!("<retract xmlns='{}' id='{id}'/>", ns::RETRACT),
+                )),
                 _ => {
                     let retract = format!("<retract xmlns='{}'/>", ns::RETRACT_0);
                     scene.writes(
                         HAG,
                         "r",
-                        &format!("<apply-to xmlns='{}' id='{id}'>{retract}</apply-to>", ns::FASTEN),
+                        &format!(
+                            "<apply-to xmlns='{}' id='{id}'>{retract}</apply-to>",
+                            ns::FASTEN
+                        ),
                     );
                 }
             }
             let told = scene.received(HAG);
-            assert!(way > 0 || [id, &ids[0], &ids[3]].iter().all(|id| told.contains(*id)), "{case}: {told}");
+            assert!(
+                way > 0 || [id, &ids[0], &ids[3]].iter().all(|id| told.contains(*id)),
+                "{case}: {told}"
+            );
             for of in ["a", "c", "origin"] {
                 scene.says(
                     HAG,
-                    &format!("<message to='{ROOM}' type='groupchat'>{}</message>", correction(of, "spam")),
+                    &format!(
+                        "<message to='{ROOM}' type='groupchat'>{}</message>",
+                        correction(of, "spam")
+                    ),
                 );
-                assert_eq!(scene.hears(HAG), ["message error not-allowed"], "{case} {of}");
+                assert_eq!(
+                    scene.hears(HAG),
+                    ["message error not-allowed"],
+                    "{case} {of}"
+                );
             }
             scene.says(WITCH, &join("second"));
             assert!(!scene.received(WITCH).contains("spam"), "{case}");
             let mut found = |word| {
-                scene.queries(WITCH, &[("{urn:xmpp:fulltext:0}fulltext", word)]).matches("<result ").count()
+                scene
+                    .queries(WITCH, &[("{urn:xmpp:fulltext:0}fulltext", word)])
+                    .matches("<result ")
+                    .count()
             };
             assert_eq!((found("spam"), found("keep")), (0, 2), "{case}");
             let own = scene.queries(CRONE, &[("with", HAG)]);
-            assert_eq!(own.matches("<retracted ").count(), 4, "{case}: moderators still see the author");
+            assert_eq!(
+                own.matches("<retracted ").count(),
+                4,
+                "{case}: moderators still see the author"
+            );
         }
     }
 }
@@ -94,7 +134,11 @@ fn recent_messages_are_removed_by_the_ids_of_their_authors_and_without_the_store
         scene.world.store.is_unavailable = answer == "result q";
         assert_eq!(scene.asks(CRONE, "set", &moderation(id)), answer, "{id}");
         scene.world.store.is_unavailable = false;
-        assert_eq!(scene.queries(WITCH, &[]).contains("spam"), answer != "result q", "{id}");
+        assert_eq!(
+            scene.queries(WITCH, &[]).contains("spam"),
+            answer != "result q",
+            "{id}"
+        );
     }
 }
 
@@ -102,7 +146,13 @@ fn recent_messages_are_removed_by_the_ids_of_their_authors_and_without_the_store
 fn a_correction_that_arrives_during_the_search_is_removed_too() {
     let (mut scene, ids) = room_with_versions("1", "0", 0);
     scene.world.store_waits();
-    scene.says(CRONE, &format!("<iq to='{ROOM}' id='m' type='set'>{}</iq>", moderation(&ids[0])));
+    scene.says(
+        CRONE,
+        &format!(
+            "<iq to='{ROOM}' id='m' type='set'>{}</iq>",
+            moderation(&ids[0])
+        ),
+    );
     scene.writes(HAG, "f", &correction("d", "spam"));
     scene.world.store_answers();
     assert!(!scene.queries(WITCH, &[]).contains("spam"));
@@ -111,16 +161,29 @@ fn a_correction_that_arrives_during_the_search_is_removed_too() {
 #[test]
 fn a_removal_is_stored_while_the_room_becomes_persistent_and_outlasts_the_memory() {
     let (mut scene, ids) = room_with_versions("0", "50", 0);
-    let configure = format!("<query xmlns='{}'>{}</query>", ns::MUC_OWNER, form(&[(PERSISTENT, "1")]));
+    let configure = format!(
+        "<query xmlns='{}'>{}</query>",
+        ns::MUC_OWNER,
+        form(&[(PERSISTENT, "1")])
+    );
     scene.world.store_waits();
-    scene.says(CRONE, &format!("<iq to='{ROOM}' id='c' type='set'>{configure}</iq>"));
+    scene.says(
+        CRONE,
+        &format!("<iq to='{ROOM}' id='c' type='set'>{configure}</iq>"),
+    );
     assert_eq!(scene.asks(CRONE, "set", &moderation(&ids[0])), "result q");
     scene.world.store_answers();
     for who in [CRONE, HAG] {
         scene.says(who, "<presence to='{room}/any' type='unavailable'/>");
     }
     scene.enter(HAG, "third");
-    scene.says(HAG, &format!("<message to='{ROOM}' type='groupchat'>{}</message>", correction("a", "spam")));
+    scene.says(
+        HAG,
+        &format!(
+            "<message to='{ROOM}' type='groupchat'>{}</message>",
+            correction("a", "spam")
+        ),
+    );
     assert!(!scene.queries(WITCH, &[]).contains("spam"));
     // The id is free for a new message.
     scene.writes(HAG, "a", "<body>new</body>");
@@ -137,10 +200,20 @@ fn no_kind_of_message_escapes_moderation() {
     for content in ["<subject>spam</subject>", &retraction, &in_ids] {
         let mut scene = Scene::open(&[(PERSISTENT, "1"), ("muc#roomconfig_changesubject", "1")]);
         scene.enter(HAG, "third");
-        scene.says(HAG, &format!("<message to='{ROOM}' type='groupchat' id='m'>{content}</message>"));
-        assert_eq!(scene.asks(CRONE, "set", &moderation("m")), "result q", "{content}");
+        scene.says(
+            HAG,
+            &format!("<message to='{ROOM}' type='groupchat' id='m'>{content}</message>"),
+        );
+        assert_eq!(
+            scene.asks(CRONE, "set", &moderation("m")),
+            "result q",
+            "{content}"
+        );
         scene.says(WITCH, &join("second"));
-        assert!(!(scene.received(WITCH) + &scene.queries(WITCH, &[])).contains("spam"), "{content}");
+        assert!(
+            !(scene.received(WITCH) + &scene.queries(WITCH, &[])).contains("spam"),
+            "{content}"
+        );
     }
 }
 
@@ -148,7 +221,10 @@ fn no_kind_of_message_escapes_moderation() {
 fn occupants_cannot_forge_moderation_or_tombstones() {
     let (old, new, fasten) = (ns::MODERATE_0, ns::MODERATE, ns::FASTEN);
     let forgeries = [
-        format!("<retract xmlns='{}' id='1'><moderated xmlns='{new}'/></retract>", ns::RETRACT),
+        format!(
+            "<retract xmlns='{}' id='1'><moderated xmlns='{new}'/></retract>",
+            ns::RETRACT
+        ),
         format!(
             "<retract xmlns='{0}' id='1'/><retract xmlns='{0}' id='1'><moderated/></retract>",
             ns::RETRACT
@@ -180,5 +256,9 @@ fn occupants_cannot_forge_moderation_or_tombstones() {
             assert!(scene.unread.is_empty(), "{message}");
         }
     }
-    scene.writes(HAG, "1", "<body>The moderated message was retracted: &lt;moderated/></body>");
+    scene.writes(
+        HAG,
+        "1",
+        "<body>The moderated message was retracted: &lt;moderated/></body>",
+    );
 }

@@ -15,13 +15,20 @@ fn step(room: &mut Room, xml: &str) -> Out<Room> {
 }
 
 fn take(room: &mut Room, stanza: Stanza) -> Out<Room> {
-    at(ClusterTime::from_millis(1_700_000_000_000), |step| room.handle(Input::Stanza(stanza), step))
+    at(ClusterTime::from_millis(1_700_000_000_000), |step| {
+        room.handle(Input::Stanza(stanza), step)
+    })
 }
 
 fn at(now: ClusterTime, act: impl FnOnce(&mut Step<'_, Room>)) -> Out<Room> {
     let mut options = crate::testing::options();
-    (options.limits.room_occupants_max, options.limits.room_presence_occupants_max) = (60_000, CROWD + 1);
-    options.domains.update("montague.lit", |domain| domain.room_creators = RoomCreators::Anyone);
+    (
+        options.limits.room_occupants_max,
+        options.limits.room_presence_occupants_max,
+    ) = (60_000, CROWD + 1);
+    options.domains.update("montague.lit", |domain| {
+        domain.room_creators = RoomCreators::Anyone
+    });
     let features = Features::new(vec![]);
     let env = Env {
         now,
@@ -40,12 +47,17 @@ fn at(now: ClusterTime, act: impl FnOnce(&mut Step<'_, Room>)) -> Out<Room> {
 fn crowd() -> Room {
     let mut room = Room::new(ROOM.parse().unwrap());
     for number in 0..CROWD {
-        step(&mut room, &join(&format!("u{number}"), &format!("n{number}")));
+        step(
+            &mut room,
+            &join(&format!("u{number}"), &format!("n{number}")),
+        );
         if number == 0 {
             let unlock = "<query xmlns='http://jabber.org/protocol/muc#owner'><x xmlns='jabber:x:data' type='submit'/></query>";
             step(
                 &mut room,
-                &format!("<iq type='set' id='u' from='u0@shakespeare.lit/r' to='{ROOM}'>{unlock}</iq>"),
+                &format!(
+                    "<iq type='set' id='u' from='u0@shakespeare.lit/r' to='{ROOM}'>{unlock}</iq>"
+                ),
             );
         }
     }
@@ -105,7 +117,10 @@ fn a_snapshot_and_the_changes_after_it_make_the_same_room() {
             copy.apply(change);
         }
     }
-    assert_eq!(serde_json::to_value(&copy).unwrap(), serde_json::to_value(&room).unwrap());
+    assert_eq!(
+        serde_json::to_value(&copy).unwrap(),
+        serde_json::to_value(&room).unwrap()
+    );
     assert_eq!(
         step(
             &mut copy,
@@ -121,8 +136,9 @@ fn a_snapshot_and_the_changes_after_it_make_the_same_room() {
 #[test]
 fn effects_of_a_stanza_have_its_trace() {
     let mut room = crowd();
-    let mut stanza =
-        crate::testing::stanza(&format!("<presence from='late@shakespeare.lit/r' to='{ROOM}/late'/>"));
+    let mut stanza = crate::testing::stanza(&format!(
+        "<presence from='late@shakespeare.lit/r' to='{ROOM}/late'/>"
+    ));
     stanza.trace = Trace(42);
     for effect in take(&mut room, stanza).effects {
         let (Effect::Route(stanza) | Effect::Fanout { stanza, .. }) = effect else {
@@ -161,7 +177,8 @@ fn sent(out: &Out<Room>) -> usize {
 
 /// The number of presences that the room sends in each step because of a request of its owner.
 fn steps(room: &mut Room, payload: &str) -> Vec<usize> {
-    let request = format!("<iq type='set' id='q' from='u0@shakespeare.lit/r' to='{ROOM}'>{payload}</iq>");
+    let request =
+        format!("<iq type='set' id='q' from='u0@shakespeare.lit/r' to='{ROOM}'>{payload}</iq>");
     let mut steps = vec![sent(&step(room, &request))];
     while let Some(now) = room.next_timer() {
         steps.push(sent(&at(now, |step| room.on_timer(step))));
@@ -171,12 +188,19 @@ fn steps(room: &mut Room, payload: &str) -> Vec<usize> {
 
 fn roles(role: &str) -> String {
     let item = |number| format!("<item nick='n{number}' role='{role}'/>");
-    format!("<query xmlns='{}'>{}</query>", ns::MUC_ADMIN, (1..CROWD).map(item).collect::<String>())
+    format!(
+        "<query xmlns='{}'>{}</query>",
+        ns::MUC_ADMIN,
+        (1..CROWD).map(item).collect::<String>()
+    )
 }
 
 fn configuration(name: &str, value: &str) -> String {
     let field = format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>");
-    format!("<query xmlns='{}'><x xmlns='jabber:x:data' type='submit'>{field}</x></query>", ns::MUC_OWNER)
+    format!(
+        "<query xmlns='{}'><x xmlns='jabber:x:data' type='submit'>{field}</x></query>",
+        ns::MUC_OWNER
+    )
 }
 
 #[test]
@@ -187,26 +211,49 @@ fn a_change_of_everybody_is_told_in_steps() {
     for (request, more) in [(roles("visitor"), CROWD - 1), (hidden, CROWD)] {
         let mut room = crowd();
         let told = steps(&mut room, &request);
-        assert!(told.iter().all(|sent| *sent <= 10_000 + 2 * CROWD), "{told:?}");
-        assert_eq!(told.iter().sum::<usize>(), (CROWD - 1) * (CROWD - 1) + more + 1);
-        assert_eq!(steps(&mut room, &roles("participant")), [1], "so soon it is refused");
-        assert!(steps(&mut room, &roles("none"))[0] >= CROWD, "removing people is always possible");
+        assert!(
+            told.iter().all(|sent| *sent <= 10_000 + 2 * CROWD),
+            "{told:?}"
+        );
+        assert_eq!(
+            told.iter().sum::<usize>(),
+            (CROWD - 1) * (CROWD - 1) + more + 1
+        );
+        assert_eq!(
+            steps(&mut room, &roles("participant")),
+            [1],
+            "so soon it is refused"
+        );
+        assert!(
+            steps(&mut room, &roles("none"))[0] >= CROWD,
+            "removing people is always possible"
+        );
     }
 }
 
 #[test]
 fn strangers_leave_at_once_and_the_others_are_told_in_steps() {
     let mut room = crowd();
-    let members =
-        (1..=CROWD / 2).map(|number| format!("<item jid='u{number}@shakespeare.lit' affiliation='member'/>"));
-    let members = format!("<query xmlns='{}'>{}</query>", ns::MUC_ADMIN, members.collect::<String>());
+    let members = (1..=CROWD / 2)
+        .map(|number| format!("<item jid='u{number}@shakespeare.lit' affiliation='member'/>"));
+    let members = format!(
+        "<query xmlns='{}'>{}</query>",
+        ns::MUC_ADMIN,
+        members.collect::<String>()
+    );
     steps(&mut room, &members);
     let told = steps(&mut room, &configuration("membersonly", "1"));
     let (strangers, rest) = (CROWD / 2 - 1, CROWD / 2 + 1);
     assert_eq!(room.occupant_count(), rest);
-    assert!(told.len() > 2 && told.iter().all(|sent| *sent <= 10_000 + CROWD), "{told:?}");
+    assert!(
+        told.len() > 2 && told.iter().all(|sent| *sent <= 10_000 + CROWD),
+        "{told:?}"
+    );
     // Each stranger is told itself; all get the message about the configuration.
-    assert_eq!(told.iter().sum::<usize>(), strangers * rest + strangers + rest + 1);
+    assert_eq!(
+        told.iter().sum::<usize>(),
+        strangers * rest + strangers + rest + 1
+    );
 }
 
 /// Lets so many users of three other servers ask to enter. Each address and each nickname contains `padding`.
@@ -215,8 +262,11 @@ fn fill(room: &mut Room, count: usize, padding: &str) {
     at(ClusterTime::from_millis(1_700_000_000_000), |step| {
         for number in 0..count {
             let mut request = request.clone();
-            request.from =
-                Some(format!("v{number}{padding}@s{}.lit/r{padding}", number % 3).parse().unwrap());
+            request.from = Some(
+                format!("v{number}{padding}@s{}.lit/r{padding}", number % 3)
+                    .parse()
+                    .unwrap(),
+            );
             request.to = Some(format!("{ROOM}/v{number}{padding}").parse().unwrap());
             room.handle(Input::Stanza(request), step);
             step.out = Out::default();
@@ -230,22 +280,44 @@ fn fifty_thousand_occupants_enter_at_once_and_each_gets_a_message() {
     let mut room = crowd();
     fill(&mut room, 49_999 - CROWD, "");
     let late = join("late", "late").replace("<x ", "<status>Not kept</status><x ");
-    assert_eq!(sent(&step(&mut room, &late)), 2, "its own presence and the subject");
+    assert_eq!(
+        sent(&step(&mut room, &late)),
+        2,
+        "its own presence and the subject"
+    );
     let snapshot = serde_json::to_string(&room).unwrap();
     assert!(snapshot.len() < 64 << 20);
-    assert!(room.occupant("late").unwrap().shown().presence.child_text("status").is_none());
+    assert!(
+        room.occupant("late")
+            .unwrap()
+            .shown()
+            .presence
+            .child_text("status")
+            .is_none()
+    );
     let mut room: Room = serde_json::from_str(&snapshot).unwrap();
     for (bytes, receivers) in [(20_000, 1), (100, 50_000)] {
         let head = format!("type='groupchat' from='late@shakespeare.lit/r' to='{ROOM}'");
-        let out = step(&mut room, &format!("<message {head}><body>{}</body></message>", "x".repeat(bytes)));
+        let out = step(
+            &mut room,
+            &format!(
+                "<message {head}><body>{}</body></message>",
+                "x".repeat(bytes)
+            ),
+        );
         assert_eq!((out.effects.len(), sent(&out)), (1, receivers));
     }
-    let query = format!("<query xmlns='{}'><item role='participant'/></query>", ns::MUC_ADMIN);
+    let query = format!(
+        "<query xmlns='{}'><item role='participant'/></query>",
+        ns::MUC_ADMIN
+    );
     let out = step(
         &mut room,
         &format!("<iq type='get' id='q' from='u0@shakespeare.lit/r' to='{ROOM}'>{query}</iq>"),
     );
-    let [Effect::Route(answer)] = out.effects.as_slice() else { panic!("no answer") };
+    let [Effect::Route(answer)] = out.effects.as_slice() else {
+        panic!("no answer")
+    };
     assert_eq!(brief(answer), "iq error resource-constraint");
 }
 
@@ -263,9 +335,15 @@ fn large_presences_cannot_fill_a_room() {
     let before = serde_json::to_vec(&room).unwrap().len();
     // The last ones exceed the rate limit, and wait.
     for _ in 0..40 {
-        let (head, text) = (format!("from='u7@shakespeare.lit/r' to='{ROOM}/n7'"), "x".repeat(7_000));
+        let (head, text) = (
+            format!("from='u7@shakespeare.lit/r' to='{ROOM}/n7'"),
+            "x".repeat(7_000),
+        );
         let x = format!("<x xmlns='{}'>{}</x>", ns::MUC, text.repeat(10));
-        step(&mut room, &format!("<presence {head} a='{text}'>{x}</presence>"));
+        step(
+            &mut room,
+            &format!("<presence {head} a='{text}'>{x}</presence>"),
+        );
     }
     assert!(serde_json::to_vec(&room).unwrap().len() < before + 5_000);
 }

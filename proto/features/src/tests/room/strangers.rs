@@ -9,18 +9,29 @@ fn invented(number: usize) -> String {
 
 #[test]
 fn by_default_only_local_accounts_create_rooms() {
-    let mut scene = Scene { world: crate::testing::new_world(), ..Scene::default() };
+    let mut scene = Scene {
+        world: crate::testing::new_world(),
+        ..Scene::default()
+    };
     scene.says(CRONE, &join("first"));
     assert_eq!(scene.hears(CRONE), ["presence error not-allowed"]);
     let world = &mut scene.world;
     let guest = world.connect(&"guest@montague.lit".parse().unwrap(), None, true);
     let juliet = world.enter("juliet@capulet.lit/balcony");
-    for (client, nick, expected) in
-        [(guest, "g", "not-allowed"), (juliet, "j", "'201'"), (guest, "g", "'110'")]
-    {
+    for (client, nick, expected) in [
+        (guest, "g", "not-allowed"),
+        (juliet, "j", "'201'"),
+        (guest, "g", "'110'"),
+    ] {
         world.says(client, &join(nick).replace("{room}", ROOM));
-        assert!(world.hears_xml(client).concat().contains(expected), "{expected}");
-        world.says(client, &format!("<message to='{ROOM}' type='groupchat'><body>Hi</body></message>"));
+        assert!(
+            world.hears_xml(client).concat().contains(expected),
+            "{expected}"
+        );
+        world.says(
+            client,
+            &format!("<message to='{ROOM}' type='groupchat'><body>Hi</body></message>"),
+        );
     }
     assert!(!world.hears_xml(juliet).concat().contains(ns::GUEST));
 }
@@ -37,7 +48,10 @@ fn persistent_rooms_of_another_server_count_together() {
             &invented(number),
             &format!("<message to='{room}' type='groupchat'><body>Hi</body></message>"),
         );
-        assert_eq!(scene.world.store.has(muster_proto::room::ROOM.name, &room), number == 0);
+        assert_eq!(
+            scene.world.store.has(muster_proto::room::ROOM.name, &room),
+            number == 0
+        );
     }
 }
 
@@ -47,7 +61,12 @@ fn strangers_leave_places_for_others() {
     scene.world.options.limits.room_occupants_max = 20;
     (0..20).for_each(|number| scene.says(&invented(number), &join(&format!("a{number}"))));
     scene.enter(HAG, "third");
-    (0..20).for_each(|number| scene.says(&format!("u@evil{number}.lit/r"), &join(&format!("b{number}"))));
+    (0..20).for_each(|number| {
+        scene.says(
+            &format!("u@evil{number}.lit/r"),
+            &join(&format!("b{number}")),
+        )
+    });
     scene.says(WITCH, &join("second"));
     assert_eq!(scene.hears(WITCH), ["presence error service-unavailable"]);
     scene.enter("crone1@shakespeare.lit/phone", "owner");
@@ -58,11 +77,14 @@ fn registrations_use_neither_the_lists_nor_the_budget_of_administrators() {
     let mut scene = Scene::open(&[]);
     scene.world.options.limits.room_affiliations_max = 8;
     scene.world.options.limits.room_presences_per_minute_max = 60;
-    (0..8).for_each(|number| drop(scene.asks(&invented(number), "set", &register(&format!("n{number}")))));
+    (0..8).for_each(|number| {
+        drop(scene.asks(&invented(number), "set", &register(&format!("n{number}"))))
+    });
     assert_eq!(scene.asks(HAG, "set", &register("third")), "result q");
     assert!((0..20).any(|_| scene.asks(HAG, "set", &register("third")) != "result q"));
-    let items: String =
-        (0..7).map(|number| format!("<item affiliation='member' jid='m{number}@b.lit'/>")).collect();
+    let items: String = (0..7)
+        .map(|number| format!("<item affiliation='member' jid='m{number}@b.lit'/>"))
+        .collect();
     assert_eq!(scene.sets(CRONE, &items), "result q");
 }
 
@@ -81,7 +103,12 @@ fn strangers_do_not_fill_the_queue_of_changes() {
 #[test]
 fn invented_users_do_not_fill_the_table_of_budgets() {
     let scene = Scene::open(&[]);
-    let World { now, options, features, .. } = &scene.world;
+    let World {
+        now,
+        options,
+        features,
+        ..
+    } = &scene.world;
     let env = muster_proto::machine::Env {
         now: scene.world.clocks().now,
         date: *now,
@@ -92,6 +119,7 @@ fn invented_users_do_not_fill_the_table_of_budgets() {
         arrival: None,
     };
     let mut room = scene.world.room(ROOM).unwrap().clone();
-    (0..10_000).for_each(|number| room.charge_reading(invented(number).parse().ok().as_ref(), 10, &env));
+    (0..10_000)
+        .for_each(|number| room.charge_reading(invented(number).parse().ok().as_ref(), 10, &env));
     assert!(room.long_search(HAG.parse().ok().as_ref(), &env).is_some());
 }

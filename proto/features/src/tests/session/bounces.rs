@@ -12,15 +12,22 @@ use super::*;
 const PHONE: &str = "juliet@capulet.lit/phone";
 
 fn bounce(world: &mut World, id: &str, content: &str) {
-    let error = format!("<error type='cancel'><gone xmlns='{}'/></error>", ns::STANZAS);
+    let error = format!(
+        "<error type='cancel'><gone xmlns='{}'/></error>",
+        ns::STANZAS
+    );
     world.arrives(&format!(
         "<message type='error' id='{id}' from='{ROMEO}' to='{JULIET}'>{content}{error}</message>"
     ));
 }
 
 fn error_ids(stanzas: impl IntoIterator<Item = Stanza>) -> Vec<String> {
-    let errors = stanzas.into_iter().filter(|stanza| stanza.facts.contains(Facts::ERROR));
-    errors.map(|error| error.id.as_deref().unwrap_or_default().to_owned()).collect()
+    let errors = stanzas
+        .into_iter()
+        .filter(|stanza| stanza.facts.contains(Facts::ERROR));
+    errors
+        .map(|error| error.id.as_deref().unwrap_or_default().to_owned())
+        .collect()
 }
 
 fn errors_at_login(world: &mut World) -> Vec<String> {
@@ -30,23 +37,42 @@ fn errors_at_login(world: &mut World) -> Vec<String> {
 }
 
 fn archive(world: &World) -> Vec<Stanza> {
-    let page = ARCHIVE.page("juliet@capulet.lit", Page { limit: 10, ..Page::default() });
-    world.store.select(page).into_iter().map(|(_, stanza)| stanza).collect()
+    let page = ARCHIVE.page(
+        "juliet@capulet.lit",
+        Page {
+            limit: 10,
+            ..Page::default()
+        },
+    );
+    world
+        .store
+        .select(page)
+        .into_iter()
+        .map(|(_, stanza)| stanza)
+        .collect()
 }
 
 #[test]
 fn the_failure_of_a_server_or_a_component_waits_offline_and_in_the_archive() {
     for domain in ["other.example", "gateway.capulet.lit"] {
         let mut world = crate::testing::new_world();
-        world.options.federation = Federation::new(Rules { dns: true, ..Rules::default() });
-        world
-            .options
-            .components
-            .push(Component { name: "gateway.capulet.lit".into(), ..Component::default() });
-        let (juliet, gateway) = (world.enter(JULIET), world.connect_component("gateway.capulet.lit"));
+        world.options.federation = Federation::new(Rules {
+            dns: true,
+            ..Rules::default()
+        });
+        world.options.components.push(Component {
+            name: "gateway.capulet.lit".into(),
+            ..Component::default()
+        });
+        let (juliet, gateway) = (
+            world.enter(JULIET),
+            world.connect_component("gateway.capulet.lit"),
+        );
         world.says(
             juliet,
-            &format!("<message to='nurse@{domain}' type='chat' id='m'><body>Hist!</body></message>"),
+            &format!(
+                "<message to='nurse@{domain}' type='chat' id='m'><body>Hist!</body></message>"
+            ),
         );
         world.closes(juliet);
         world.leaves(gateway);
@@ -60,7 +86,11 @@ fn the_failure_of_a_server_or_a_component_waits_offline_and_in_the_archive() {
 fn another_device_gets_the_error_but_none_for_a_chat_state() {
     let mut world = crate::testing::new_world();
     let phone = world.enter(PHONE);
-    bounce(&mut world, "typing", &format!("<composing xmlns='{}'/>", ns::CHAT_STATES));
+    bounce(
+        &mut world,
+        "typing",
+        &format!("<composing xmlns='{}'/>", ns::CHAT_STATES),
+    );
     bounce(&mut world, "text", "<body>Hist!</body>");
     assert_eq!(error_ids(world.hears(phone)), ["text"]);
     assert!(matches!(&archive(&world)[..], [error] if !error.facts.contains(Facts::BODY)));

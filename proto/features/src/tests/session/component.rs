@@ -22,11 +22,17 @@ fn component(world: &mut World) -> Client {
 
 fn calls(world: &mut World, client: Client, id: u32) {
     let to = format!("nurse@{GATEWAY}");
-    world.says(client, &format!("<message to='{to}' type='chat' id='{id}'><body>{id}</body></message>"));
+    world.says(
+        client,
+        &format!("<message to='{to}' type='chat' id='{id}'><body>{id}</body></message>"),
+    );
 }
 
 fn ids(heard: Vec<Stanza>) -> Vec<String> {
-    heard.into_iter().map(|stanza| stanza.id.as_deref().unwrap_or_default().to_owned()).collect()
+    heard
+        .into_iter()
+        .map(|stanza| stanza.id.as_deref().unwrap_or_default().to_owned())
+        .collect()
 }
 
 #[test]
@@ -34,12 +40,18 @@ fn a_component_speaks_for_every_address_of_its_domain_and_no_other() {
     let mut world = world();
     let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
     calls(&mut world, juliet, 1);
-    assert_eq!(short(world.hears(gateway)), [format!("message chat {JULIET}: 1")]);
+    assert_eq!(
+        short(world.hears(gateway)),
+        [format!("message chat {JULIET}: 1")]
+    );
     world.says(
         gateway,
         &format!("<message from='nurse@{GATEWAY}/x' to='{JULIET}' type='chat'><body>Anon</body></message>"),
     );
-    assert_eq!(short(world.hears(juliet)), [format!("message chat nurse@{GATEWAY}/x: Anon")]);
+    assert_eq!(
+        short(world.hears(juliet)),
+        [format!("message chat nurse@{GATEWAY}/x: Anon")]
+    );
     for forged in [ROMEO, "capulet.lit"] {
         world.says(
             gateway,
@@ -53,24 +65,49 @@ fn a_component_speaks_for_every_address_of_its_domain_and_no_other() {
 fn a_component_can_subscribe_to_presence_as_any_stranger_can() {
     let mut world = world();
     let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
-    world.says(gateway, &format!("<presence type='probe' from='{GATEWAY}' to='juliet@capulet.lit'/>"));
-    assert_eq!(short(world.hears(gateway)), ["presence unsubscribed juliet@capulet.lit"]);
-    world.says(gateway, &format!("<presence type='subscribe' from='{GATEWAY}' to='juliet@capulet.lit'/>"));
-    world.says(juliet, &format!("<presence type='subscribed' to='{GATEWAY}'/>"));
+    world.says(
+        gateway,
+        &format!("<presence type='probe' from='{GATEWAY}' to='juliet@capulet.lit'/>"),
+    );
+    assert_eq!(
+        short(world.hears(gateway)),
+        ["presence unsubscribed juliet@capulet.lit"]
+    );
+    world.says(
+        gateway,
+        &format!("<presence type='subscribe' from='{GATEWAY}' to='juliet@capulet.lit'/>"),
+    );
+    world.says(
+        juliet,
+        &format!("<presence type='subscribed' to='{GATEWAY}'/>"),
+    );
     let heard = short(world.hears(gateway));
-    assert_eq!(heard, ["presence subscribed juliet@capulet.lit".to_owned(), format!("presence {JULIET}")]);
+    assert_eq!(
+        heard,
+        [
+            "presence subscribed juliet@capulet.lit".to_owned(),
+            format!("presence {JULIET}")
+        ]
+    );
 }
 
 #[test]
 fn a_flood_for_a_slow_component_is_refused_and_ends_no_connection() {
     for (count_max, bytes_max) in [(2, 1 << 20), (1_000, 8_000)] {
         let mut world = world();
-        let (flooder, juliet, gateway) = (world.enter(ROMEO), world.enter(JULIET), component(&mut world));
+        let (flooder, juliet, gateway) = (
+            world.enter(ROMEO),
+            world.enter(JULIET),
+            component(&mut world),
+        );
         let limits = &mut world.options.limits;
         (limits.resume_queue_max, limits.resume_queue_bytes_max) = (count_max, bytes_max);
         (100..300).for_each(|id| calls(&mut world, flooder, id));
         let (delivered, refused) = (world.hears(gateway).len(), world.hears(flooder).len());
-        assert!(delivered > 0 && refused > 0 && delivered + refused == 200, "{delivered} and {refused}");
+        assert!(
+            delivered > 0 && refused > 0 && delivered + refused == 200,
+            "{delivered} and {refused}"
+        );
         calls(&mut world, juliet, 1);
         assert_eq!(ids(world.hears(gateway)), ["1"]);
     }
@@ -96,7 +133,10 @@ fn senders_are_told_when_no_component_comes_in_time() {
     let juliet = world.enter(JULIET);
     calls(&mut world, juliet, 1);
     let error = world.hears(juliet).pop().unwrap();
-    assert!(String::from_utf8_lossy(&error.to_xml()).contains("not connected"), "{error:?}");
+    assert!(
+        String::from_utf8_lossy(&error.to_xml()).contains("not connected"),
+        "{error:?}"
+    );
     let gateway = component(&mut world);
     world.leaves(gateway);
     calls(&mut world, juliet, 2);
@@ -109,34 +149,58 @@ fn senders_are_told_when_no_component_comes_in_time() {
 #[test]
 fn several_components_share_a_domain_and_cover_for_each_other() {
     let mut world = world();
-    let people: Vec<_> =
-        (0..20).map(|number| world.enter(&format!("guest{number}@capulet.lit/feast"))).collect();
+    let people: Vec<_> = (0..20)
+        .map(|number| world.enter(&format!("guest{number}@capulet.lit/feast")))
+        .collect();
     let (one, other) = (component(&mut world), component(&mut world));
     for id in 0..3 {
-        people.iter().for_each(|guest| calls(&mut world, *guest, id));
+        people
+            .iter()
+            .for_each(|guest| calls(&mut world, *guest, id));
     }
     let (to_one, to_other) = (world.hears(one), world.hears(other));
     assert_eq!(to_one.len() + to_other.len(), 60);
-    assert!(!to_one.is_empty() && !to_other.is_empty(), "they share the load");
+    assert!(
+        !to_one.is_empty() && !to_other.is_empty(),
+        "they share the load"
+    );
     let of = |heard: &[Stanza]| {
-        heard.iter().map(|stanza| stanza.from.clone()).collect::<std::collections::HashSet<_>>()
+        heard
+            .iter()
+            .map(|stanza| stanza.from.clone())
+            .collect::<std::collections::HashSet<_>>()
     };
-    assert!(of(&to_one).is_disjoint(&of(&to_other)), "each guest talks to one of them");
+    assert!(
+        of(&to_one).is_disjoint(&of(&to_other)),
+        "each guest talks to one of them"
+    );
 
-    let ping =
-        format!("<iq type='get' id='p' from='{GATEWAY}' to='capulet.lit'><ping xmlns='urn:xmpp:ping'/></iq>");
+    let ping = format!(
+        "<iq type='get' id='p' from='{GATEWAY}' to='capulet.lit'><ping xmlns='urn:xmpp:ping'/></iq>"
+    );
     for component in [one, other] {
         world.says(component, &ping);
-        assert_eq!(short(world.hears(component)), ["iq result capulet.lit"], "who asks gets the answer");
+        assert_eq!(
+            short(world.hears(component)),
+            ["iq result capulet.lit"],
+            "who asks gets the answer"
+        );
     }
     world.leaves(one);
     // The messages, and the answer to its ping.
-    assert_eq!(world.hears(other).len(), to_one.len() + 1, "what the lost one had not acknowledged");
+    assert_eq!(
+        world.hears(other).len(),
+        to_one.len() + 1,
+        "what the lost one had not acknowledged"
+    );
 }
 
 fn asks(world: &mut World, client: Client, id: u32) {
     let version = "<query xmlns='jabber:iq:version'/>";
-    world.says(client, &format!("<iq type='get' id='{id}' to='{GATEWAY}'>{version}</iq>"));
+    world.says(
+        client,
+        &format!("<iq type='get' id='{id}' to='{GATEWAY}'>{version}</iq>"),
+    );
 }
 
 #[test]
@@ -145,11 +209,17 @@ fn who_waits_for_a_lost_component_is_told_if_it_has_read_the_request() {
     let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
     (1..=3).for_each(|id| asks(&mut world, juliet, id));
     world.acks(gateway, 2);
-    world.says(gateway, &format!("<iq type='result' id='1' from='{GATEWAY}' to='{JULIET}'/>"));
+    world.says(
+        gateway,
+        &format!("<iq type='result' id='1' from='{GATEWAY}' to='{JULIET}'/>"),
+    );
     assert_eq!(ids(world.hears(juliet)), ["1"]);
     world.leaves(gateway);
     let refused = world.hears(juliet);
-    assert!(String::from_utf8_lossy(&refused[0].to_xml()).contains("interrupted"), "{refused:?}");
+    assert!(
+        String::from_utf8_lossy(&refused[0].to_xml()).contains("interrupted"),
+        "{refused:?}"
+    );
     assert_eq!(ids(refused), ["2"], "1 was answered, and 3 was not read");
     let back = component(&mut world);
     assert_eq!(ids(world.hears(back)), ["3"]);
@@ -191,8 +261,9 @@ fn stanzas_that_waited_during_a_planned_close_are_not_refused() {
 #[test]
 fn a_new_connection_does_not_overtake_another_one() {
     let mut world = world();
-    let people: Vec<_> =
-        (0..20).map(|number| world.enter(&format!("guest{number}@capulet.lit/feast"))).collect();
+    let people: Vec<_> = (0..20)
+        .map(|number| world.enter(&format!("guest{number}@capulet.lit/feast")))
+        .collect();
     let one = component(&mut world);
     people.iter().for_each(|guest| calls(&mut world, *guest, 1));
     let other = component(&mut world);
@@ -201,13 +272,18 @@ fn a_new_connection_does_not_overtake_another_one() {
     world.acks(one, 40);
     people.iter().for_each(|guest| calls(&mut world, *guest, 3));
     let (to_one, to_other) = (world.hears(one).len(), world.hears(other).len());
-    assert!(to_one > 0 && to_other > 0 && to_one + to_other == 20, "{to_one} {to_other}");
+    assert!(
+        to_one > 0 && to_other > 0 && to_one + to_other == 20,
+        "{to_one} {to_other}"
+    );
 }
 
 /// Sixteen senders write one message each.
 fn crowd_calls(world: &mut World, id: u32) {
     for user in 0..16 {
-        world.arrives(&format!("<message from='u{user}@capulet.lit' to='{GATEWAY}' id='{id}'/>"));
+        world.arrives(&format!(
+            "<message from='u{user}@capulet.lit' to='{GATEWAY}' id='{id}'/>"
+        ));
     }
 }
 
@@ -222,7 +298,10 @@ fn one_connection_serves_all_partitions_and_the_next_gets_the_unconfirmed_stanza
     world.acks(first, 16);
     world.leaves(first);
     crowd_calls(&mut world, 3);
-    assert!(world.component(GATEWAY).unwrap().unconfirmed_count() < 32, "other partitions have the rest");
+    assert!(
+        world.component(GATEWAY).unwrap().unconfirmed_count() < 32,
+        "other partitions have the rest"
+    );
     let second = world.connect_component(&format!("partition-2@{GATEWAY}"));
     let mut heard = world.hears(second);
     heard.sort_by_key(|stanza| stanza.from.as_ref().map(ToString::to_string));
@@ -233,9 +312,15 @@ fn one_connection_serves_all_partitions_and_the_next_gets_the_unconfirmed_stanza
 fn an_answer_reaches_the_asking_connection_in_any_partition() {
     let mut world = world();
     world.options.components[0].partitions = 2;
-    for link in [component(&mut world), world.connect_component(&format!("partition-1@{GATEWAY}"))] {
+    for link in [
+        component(&mut world),
+        world.connect_component(&format!("partition-1@{GATEWAY}")),
+    ] {
         let ping = "<ping xmlns='urn:xmpp:ping'/>";
-        world.says(link, &format!("<iq type='get' id='p' from='{GATEWAY}' to='capulet.lit'>{ping}</iq>"));
+        world.says(
+            link,
+            &format!("<iq type='get' id='p' from='{GATEWAY}' to='capulet.lit'>{ping}</iq>"),
+        );
         assert_eq!(ids(world.hears(link)), ["p"]);
     }
 }
@@ -257,5 +342,10 @@ fn a_partition_that_finds_no_connection_refuses_its_stanzas() {
     calls(&mut world, juliet, 1);
     assert!(world.hears(juliet).is_empty());
     world.wait(10);
-    assert!(world.hears_xml(juliet).concat().contains("<service-unavailable"));
+    assert!(
+        world
+            .hears_xml(juliet)
+            .concat()
+            .contains("<service-unavailable")
+    );
 }

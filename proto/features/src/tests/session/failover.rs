@@ -39,14 +39,28 @@ fn a_repeated_removal_keeps_a_later_subscription_request() {
     world.account("juliet@capulet.lit");
     let romeo = world.bind(ROMEO);
     let query = |item: &str| format!("<query xmlns='jabber:iq:roster'>{item}</query>");
-    set(&mut world, romeo, &query("<item jid='juliet@capulet.lit'/>"));
+    set(
+        &mut world,
+        romeo,
+        &query("<item jid='juliet@capulet.lit'/>"),
+    );
     world.hears(romeo);
     world.store_is_full();
-    set(&mut world, romeo, &query("<item jid='juliet@capulet.lit' subscription='remove'/>"));
-    world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit'/>");
+    set(
+        &mut world,
+        romeo,
+        &query("<item jid='juliet@capulet.lit' subscription='remove'/>"),
+    );
+    world.says(
+        romeo,
+        "<presence type='subscribe' to='juliet@capulet.lit'/>",
+    );
     fail_over_twice(&mut world, romeo);
     for roster in read(&mut world, romeo, &query("")) {
-        assert!(roster.contains("juliet@capulet.lit") && roster.contains("ask="), "{roster}");
+        assert!(
+            roster.contains("juliet@capulet.lit") && roster.contains("ask="),
+            "{roster}"
+        );
     }
 }
 
@@ -54,8 +68,9 @@ fn a_repeated_removal_keeps_a_later_subscription_request() {
 fn a_repeated_unblock_keeps_a_later_block() {
     let mut world = crate::testing::new_world();
     let (romeo, phone) = (world.bind(ROMEO), world.bind("romeo@montague.lit/phone"));
-    let command =
-        |name: &str| format!("<{name} xmlns='urn:xmpp:blocking'><item jid='tybalt@capulet.lit'/></{name}>");
+    let command = |name: &str| {
+        format!("<{name} xmlns='urn:xmpp:blocking'><item jid='tybalt@capulet.lit'/></{name}>")
+    };
     set(&mut world, romeo, &command("block"));
     world.hears(romeo);
     world.store_is_full();
@@ -73,7 +88,9 @@ fn pubsub(request: &str) -> String {
 }
 
 fn publication(text: &str) -> String {
-    pubsub(&format!("<publish node='n'><item id='i'><a xmlns='urn:a'>{text}</a></item></publish>"))
+    pubsub(&format!(
+        "<publish node='n'><item id='i'><a xmlns='urn:a'>{text}</a></item></publish>"
+    ))
 }
 
 /// A request of Romeo waits for the store. Then his phone publishes an item and leaves, so nobody repeats that request.
@@ -113,7 +130,13 @@ fn a_repeated_creation_keeps_a_later_item_and_reports_no_conflict() {
     overtaken(&mut world, romeo, &pubsub("<create node='n'/>"));
     world.fail_over(ACCOUNT);
     world.store_writes();
-    let responses = Vec::from_iter(world.hears(romeo).iter().filter(|it| it.is_answer()).map(condition));
+    let responses = Vec::from_iter(
+        world
+            .hears(romeo)
+            .iter()
+            .filter(|it| it.is_answer())
+            .map(condition),
+    );
     assert_eq!(responses, [Condition::RemoteServerTimeout]);
     has_later_item(&mut world, romeo);
 }
@@ -123,14 +146,29 @@ fn a_repeated_publication_is_announced_unless_a_later_one_has_replaced_its_item(
     for (id, is_announced) in [("i", false), ("other", true)] {
         let mut world = crate::testing::new_world();
         let (romeo, juliet) = (world.bind(ROMEO), world.bind("juliet@capulet.lit/balcony"));
-        let fields = [("max_items", "5"), ("access_model", "open")]
-            .map(|(name, value)| format!("<field var='pubsub#{name}'><value>{value}</value></field>"));
-        let form = format!("<x xmlns='jabber:x:data' type='submit'>{}</x>", fields.concat());
-        set(&mut world, romeo, &pubsub(&format!("<create node='n'/><configure>{form}</configure>")));
+        let fields = [("max_items", "5"), ("access_model", "open")].map(|(name, value)| {
+            format!("<field var='pubsub#{name}'><value>{value}</value></field>")
+        });
+        let form = format!(
+            "<x xmlns='jabber:x:data' type='submit'>{}</x>",
+            fields.concat()
+        );
+        set(
+            &mut world,
+            romeo,
+            &pubsub(&format!("<create node='n'/><configure>{form}</configure>")),
+        );
         let subscribe = pubsub("<subscribe node='n' jid='juliet@capulet.lit/balcony'/>");
         world.says(juliet, "<presence/>");
-        world.says(juliet, &format!("<iq type='set' id='s' to='{ACCOUNT}'>{subscribe}</iq>"));
-        overtaken(&mut world, romeo, &publication("repeated").replace("'i'", &format!("'{id}'")));
+        world.says(
+            juliet,
+            &format!("<iq type='set' id='s' to='{ACCOUNT}'>{subscribe}</iq>"),
+        );
+        overtaken(
+            &mut world,
+            romeo,
+            &publication("repeated").replace("'i'", &format!("'{id}'")),
+        );
         fail_over_twice(&mut world, romeo);
         let heard = world.hears_xml(juliet).concat();
         assert_eq!(heard.contains(">repeated<"), is_announced, "{id}: {heard}");

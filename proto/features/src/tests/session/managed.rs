@@ -1,6 +1,8 @@
 //! Managed clients (XEP-0198) lose no stanza when they lose their connection.
 
-use muster_proto::machine::{Incarnation, Input, Machine, Resumption, SessionId, SocketId, ToSocket};
+use muster_proto::machine::{
+    Incarnation, Input, Machine, Resumption, SessionId, SocketId, ToSocket,
+};
 use muster_proto::session::offline::OFFLINE;
 use muster_proto::session::{Change, SmEvent};
 use muster_proto::stream::StreamCondition;
@@ -18,15 +20,25 @@ pub(super) fn managed_lovers(world: &mut World) -> (Client, Client, String) {
 }
 
 fn write(world: &mut World, from: Client, to: &str, body: &str) {
-    world.says(from, &format!("<message to='{to}' type='chat'><body>{body}</body></message>"));
+    world.says(
+        from,
+        &format!("<message to='{to}' type='chat'><body>{body}</body></message>"),
+    );
 }
 
 fn bodies(world: &mut World, client: Client) -> Vec<String> {
-    world.hears(client).iter().filter_map(|stanza| stanza.child_text("body")).collect()
+    world
+        .hears(client)
+        .iter()
+        .filter_map(|stanza| stanza.child_text("body"))
+        .collect()
 }
 
 fn resumption(world: &World, client: Client) -> Resumption {
-    world.resumed(client).expect("it has asked").expect("it goes on")
+    world
+        .resumed(client)
+        .expect("it has asked")
+        .expect("it goes on")
 }
 
 #[test]
@@ -46,7 +58,11 @@ fn a_client_that_comes_back_has_missed_nothing_and_nobody_has_noticed() {
     assert_eq!((how.jid.as_str(), how.handled, how.sent), (JULIET, 1, 1));
     let heard = world.hears(again);
     assert_eq!(heard.len(), 2);
-    assert!(heard.iter().all(|stanza| stanza.child("delay", muster_proto::ns::DELAY).is_some()));
+    assert!(
+        heard
+            .iter()
+            .all(|stanza| stanza.child("delay", muster_proto::ns::DELAY).is_some())
+    );
     write(&mut world, romeo, JULIET, "five");
     write(&mut world, again, "romeo@montague.lit", "six");
     assert_eq!(
@@ -55,7 +71,10 @@ fn a_client_that_comes_back_has_missed_nothing_and_nobody_has_noticed() {
     );
     assert_eq!(world.requests_ack(again), Some(2));
     world.wait(10_000);
-    assert!(world.session("juliet@capulet.lit").is_some(), "who is connected has no end");
+    assert!(
+        world.session("juliet@capulet.lit").is_some(),
+        "who is connected has no end"
+    );
 }
 
 #[test]
@@ -71,8 +90,12 @@ fn only_what_came_after_enable_is_counted() {
     write(&mut world, romeo, JULIET, "four");
     assert_eq!(bodies(&mut world, juliet), ["four"]);
     assert_eq!(world.requests_ack(juliet), Some(3));
-    let queue =
-        |world: &World| world.session("juliet@capulet.lit").unwrap().resources[0].managed.clone().unwrap();
+    let queue = |world: &World| {
+        world.session("juliet@capulet.lit").unwrap().resources[0]
+            .managed
+            .clone()
+            .unwrap()
+    };
     assert_eq!(queue(&world).queue.len(), 1);
     world.acks(juliet, 1);
     world.acks(juliet, 0);
@@ -90,7 +113,10 @@ fn impossible_acknowledgements_end_the_stream() {
         (error.condition, error.handled_too_high),
         (StreamCondition::UndefinedCondition, Some((2, 1)))
     );
-    assert_eq!(hears(&mut world, romeo), [format!("presence unavailable {JULIET}")]);
+    assert_eq!(
+        hears(&mut world, romeo),
+        [format!("presence unavailable {JULIET}")]
+    );
     assert!(world.store.has(OFFLINE.name, "juliet@capulet.lit"));
     let again = world.resumes("juliet@capulet.lit", &id, 1);
     assert_eq!(world.resumed(again), Some(Err(None)));
@@ -101,7 +127,11 @@ fn impossible_acknowledgements_end_the_stream() {
     let again = world.resumes("juliet@capulet.lit", &id, 77);
     assert_eq!(world.ended(again).unwrap().handled_too_high, Some((77, 0)));
     let again = world.resumes("juliet@capulet.lit", &id, 0);
-    assert_eq!(world.resumed(again), Some(Err(None)), "and it does not try for ever");
+    assert_eq!(
+        world.resumed(again),
+        Some(Err(None)),
+        "and it does not try for ever"
+    );
 }
 
 #[test]
@@ -133,16 +163,26 @@ fn the_last_to_resume_wins_and_late_words_of_the_others_are_not_heard() {
     let mut world = crate::testing::new_world();
     let (romeo, juliet, id) = managed_lovers(&mut world);
     let second = world.resumes("juliet@capulet.lit", &id, 0);
-    assert_eq!(world.ended(juliet).unwrap().condition, StreamCondition::Conflict);
+    assert_eq!(
+        world.ended(juliet).unwrap().condition,
+        StreamCondition::Conflict
+    );
     let third = world.resumes("juliet@capulet.lit", &id, 0);
-    assert_eq!(world.ended(second).unwrap().condition, StreamCondition::Conflict);
+    assert_eq!(
+        world.ended(second).unwrap().condition,
+        StreamCondition::Conflict
+    );
     world.hears(third);
     write(&mut world, juliet, "romeo@montague.lit", "late");
     world.acks(juliet, 55);
     world.leaves(juliet);
     world.closes(second);
     assert_eq!(hears(&mut world, romeo), [""; 0]);
-    assert_eq!(world.requests_ack(third), Some(0), "what is said again is not said twice");
+    assert_eq!(
+        world.requests_ack(third),
+        Some(0),
+        "what is said again is not said twice"
+    );
     write(&mut world, romeo, JULIET, "one");
     assert_eq!(bodies(&mut world, third), ["one"]);
 }
@@ -191,9 +231,18 @@ fn closing_the_stream_ends_the_session() {
     write(&mut world, romeo, JULIET, "one");
     world.acks(juliet, 1);
     world.closes(juliet);
-    assert_eq!(hears(&mut world, romeo), [format!("presence unavailable {JULIET}")]);
-    assert!(!world.store.has(OFFLINE.name, "juliet@capulet.lit"), "acknowledged is acknowledged");
-    assert!(world.session("juliet@capulet.lit").is_none(), "nothing is left of it");
+    assert_eq!(
+        hears(&mut world, romeo),
+        [format!("presence unavailable {JULIET}")]
+    );
+    assert!(
+        !world.store.has(OFFLINE.name, "juliet@capulet.lit"),
+        "acknowledged is acknowledged"
+    );
+    assert!(
+        world.session("juliet@capulet.lit").is_none(),
+        "nothing is left of it"
+    );
     let again = world.resumes("juliet@capulet.lit", &id, 0);
     assert_eq!(world.resumed(again), Some(Err(None)));
 }
@@ -204,25 +253,47 @@ fn when_the_time_is_over_each_stanza_goes_where_it_would_go_without_the_client()
     let (romeo, juliet, id) = managed_lovers(&mut world);
     world.leaves(juliet);
     write(&mut world, romeo, JULIET, "one");
-    world
-        .says(romeo, &format!("<iq to='{JULIET}' type='get' id='q'><query xmlns='jabber:iq:version'/></iq>"));
-    world.says(romeo, &format!("<message to='{JULIET}' type='headline'><body>news</body></message>"));
-    world.says(romeo, &format!("<message to='{JULIET}'><body>two</body></message>"));
+    world.says(
+        romeo,
+        &format!("<iq to='{JULIET}' type='get' id='q'><query xmlns='jabber:iq:version'/></iq>"),
+    );
+    world.says(
+        romeo,
+        &format!("<message to='{JULIET}' type='headline'><body>news</body></message>"),
+    );
+    world.says(
+        romeo,
+        &format!("<message to='{JULIET}'><body>two</body></message>"),
+    );
     world.says(romeo, "<presence><show>away</show></presence>");
     world.hears(romeo);
     world.wait(661);
     assert_eq!(
         hears(&mut world, romeo),
-        [format!("presence unavailable {JULIET}"), format!("iq error {JULIET}")],
+        [
+            format!("presence unavailable {JULIET}"),
+            format!("iq error {JULIET}")
+        ],
     );
     let ended = world.resumes("juliet@capulet.lit", &id, 0);
-    assert_eq!(world.resumed(ended), Some(Err(Some(0))), "it is known, but its time is over");
+    assert_eq!(
+        world.resumed(ended),
+        Some(Err(Some(0))),
+        "it is known, but its time is over"
+    );
     let phone = world.bind(PHONE);
     world.says(phone, "<presence/>");
-    assert_eq!(bodies(&mut world, phone), ["one", "two"], "the headline was for then");
+    assert_eq!(
+        bodies(&mut world, phone),
+        ["one", "two"],
+        "the headline was for then"
+    );
     world.closes(phone);
     world.wait(661);
-    assert!(world.session("juliet@capulet.lit").is_none(), "at last it is forgotten");
+    assert!(
+        world.session("juliet@capulet.lit").is_none(),
+        "at last it is forgotten"
+    );
 }
 
 #[test]
@@ -238,13 +309,23 @@ fn stored_messages_contain_their_original_time() {
     let phone = world.bind(PHONE);
     world.says(phone, "<presence/>");
     let heard = world.hears(phone);
-    let messages: Vec<_> = heard.iter().filter(|stanza| stanza.child_text("body").is_some()).collect();
-    let text: Vec<_> = messages.iter().filter_map(|stanza| stanza.child_text("body")).collect();
+    let messages: Vec<_> = heard
+        .iter()
+        .filter(|stanza| stanza.child_text("body").is_some())
+        .collect();
+    let text: Vec<_> = messages
+        .iter()
+        .filter_map(|stanza| stanza.child_text("body"))
+        .collect();
     assert_eq!(text, ["one", "two", "three"]);
     for message in messages {
-        let delays =
-            message.children().into_iter().filter(|child| child.is("delay", muster_proto::ns::DELAY));
-        let stamps: Vec<_> = delays.map(|delay| delay.attr("stamp").unwrap().to_owned()).collect();
+        let delays = message
+            .children()
+            .into_iter()
+            .filter(|child| child.is("delay", muster_proto::ns::DELAY));
+        let stamps: Vec<_> = delays
+            .map(|delay| delay.attr("stamp").unwrap().to_owned())
+            .collect();
         assert_eq!(stamps, [muster_proto::datetime::stamp(sent)]);
     }
 }
@@ -260,7 +341,11 @@ fn another_client_that_is_there_gets_what_waited() {
     write(&mut world, romeo, "juliet@capulet.lit", "three");
     assert_eq!(bodies(&mut world, phone), ["three"]);
     world.wait(661);
-    assert_eq!(bodies(&mut world, phone), ["one", "two"], "but what it has had does not come again");
+    assert_eq!(
+        bodies(&mut world, phone),
+        ["one", "two"],
+        "but what it has had does not come again"
+    );
 }
 
 #[test]
@@ -268,7 +353,10 @@ fn copies_are_not_doubled_and_the_last_one_is_not_lost() {
     let mut world = crate::testing::new_world();
     let (romeo, juliet, _) = managed_lovers(&mut world);
     let phone = world.enter(PHONE);
-    world.says(phone, "<iq type='set' id='c'><enable xmlns='urn:xmpp:carbons:2'/></iq>");
+    world.says(
+        phone,
+        "<iq type='set' id='c'><enable xmlns='urn:xmpp:carbons:2'/></iq>",
+    );
     world.enables(phone, true, Some(900));
     world.leaves(juliet);
     write(&mut world, romeo, JULIET, "one");
@@ -283,11 +371,18 @@ fn copies_are_not_doubled_and_the_last_one_is_not_lost() {
         "juliet@capulet.lit",
         Input::Order(muster_proto::machine::Order::EndResource("phone".into())),
     );
-    assert!(!world.store.has(OFFLINE.name, "juliet@capulet.lit"), "the balcony may still come back");
+    assert!(
+        !world.store.has(OFFLINE.name, "juliet@capulet.lit"),
+        "the balcony may still come back"
+    );
     world.wait(661);
     let chamber = world.bind("juliet@capulet.lit/chamber");
     world.says(chamber, "<presence/>");
-    assert_eq!(bodies(&mut world, chamber), ["two"], "the phone has acknowledged its copy of the first");
+    assert_eq!(
+        bodies(&mut world, chamber),
+        ["two"],
+        "the phone has acknowledged its copy of the first"
+    );
 }
 
 #[test]
@@ -295,11 +390,17 @@ fn a_copy_that_nobody_acknowledged_becomes_the_message_again() {
     let mut world = crate::testing::new_world();
     let (romeo, juliet, _) = managed_lovers(&mut world);
     let phone = world.enter(PHONE);
-    world.says(phone, "<iq type='set' id='c'><enable xmlns='urn:xmpp:carbons:2'/></iq>");
+    world.says(
+        phone,
+        "<iq type='set' id='c'><enable xmlns='urn:xmpp:carbons:2'/></iq>",
+    );
     world.enables(phone, true, None);
     write(&mut world, romeo, JULIET, "one");
     world.closes(juliet);
-    assert!(!world.store.has(OFFLINE.name, "juliet@capulet.lit"), "the phone may have it");
+    assert!(
+        !world.store.has(OFFLINE.name, "juliet@capulet.lit"),
+        "the phone may have it"
+    );
     world.leaves(phone);
     world.wait(661);
     let chamber = world.bind("juliet@capulet.lit/chamber");
@@ -321,7 +422,10 @@ fn only_so_much_waits_for_a_client_that_is_not_there() {
     }
     assert_eq!(hears(&mut world, romeo), [""; 0]);
     write(&mut world, romeo, JULIET, "i");
-    assert_eq!(hears(&mut world, romeo), [format!("presence unavailable {JULIET}")]);
+    assert_eq!(
+        hears(&mut world, romeo),
+        [format!("presence unavailable {JULIET}")]
+    );
     let again = world.resumes("juliet@capulet.lit", &id, 5);
     assert_eq!(world.resumed(again), Some(Err(Some(0))));
     let juliet = world.bind(JULIET);
@@ -339,14 +443,20 @@ fn a_client_that_never_acknowledges_is_sent_away_and_so_is_one_for_whom_too_many
     }
     assert_eq!(world.ended(juliet), None);
     write(&mut world, romeo, JULIET, "x");
-    assert_eq!(world.ended(juliet).unwrap().condition, StreamCondition::PolicyViolation);
+    assert_eq!(
+        world.ended(juliet).unwrap().condition,
+        StreamCondition::PolicyViolation
+    );
 
     let mut world = crate::testing::new_world();
     world.options.limits.resume_queue_bytes_max = 2_000;
     let (romeo, juliet, _) = managed_lovers(&mut world);
     world.leaves(juliet);
     write(&mut world, romeo, JULIET, &"x".repeat(2_000));
-    assert_eq!(hears(&mut world, romeo), [format!("presence unavailable {JULIET}")]);
+    assert_eq!(
+        hears(&mut world, romeo),
+        [format!("presence unavailable {JULIET}")]
+    );
 }
 
 #[test]
@@ -354,7 +464,8 @@ fn a_gap_is_not_acknowledged_and_its_socket_must_say_it_again() {
     let mut world = crate::testing::new_world();
     let (romeo, juliet, id) = managed_lovers(&mut world);
     let message = |number: u32| {
-        let xml = format!("<message to='romeo@montague.lit' type='chat'><body>{number}</body></message>");
+        let xml =
+            format!("<message to='romeo@montague.lit' type='chat'><body>{number}</body></message>");
         SmEvent::Stanza(number, crate::testing::stanza(&xml))
     };
     world.handle_sm_event(juliet, message(1));
@@ -369,9 +480,17 @@ fn a_gap_is_not_acknowledged_and_its_socket_must_say_it_again() {
     assert_eq!(bodies(&mut world, romeo), ["2", "3", "4"]);
     world.handle_sm_event(juliet, SmEvent::AckRequested(9));
     let missing = [ToSocket::Ack(4), ToSocket::Repeat(5)];
-    assert_eq!(world.takes(juliet), missing, "what it has said has not come");
+    assert_eq!(
+        world.takes(juliet),
+        missing,
+        "what it has said has not come"
+    );
     world.handle_sm_event(juliet, SmEvent::AckRequested(9));
-    assert_eq!(world.takes(juliet), missing, "the question may have been lost");
+    assert_eq!(
+        world.takes(juliet),
+        missing,
+        "the question may have been lost"
+    );
     world.leaves(juliet);
     let again = world.resumes("juliet@capulet.lit", &id, 0);
     assert_eq!(resumption(&world, again).handled, 4);
@@ -389,11 +508,26 @@ fn sequence_numbers_wrap_around_in_a_session() {
     let sid = session.resources[0].sid;
     session.resources[0].managed.as_mut().unwrap().sent = 1;
 
-    session.apply(Change::Attached(sid, SocketId { node: Incarnation(1), number: 99 }, 0));
+    session.apply(Change::Attached(
+        sid,
+        SocketId {
+            node: Incarnation(1),
+            number: 99,
+        },
+        0,
+    ));
     let managed = session.resources[0].managed.as_ref().unwrap();
-    let queued = Vec::from_iter(managed.queue.iter().filter_map(|it| it.stanza.child_text("body")));
+    let queued = Vec::from_iter(
+        managed
+            .queue
+            .iter()
+            .filter_map(|it| it.stanza.child_text("body")),
+    );
     assert_eq!(queued, ["two"]);
-    assert_eq!([1, 2].map(|h| managed.newly_acked(h).is_ok()), [true, false]);
+    assert_eq!(
+        [1, 2].map(|h| managed.newly_acked(h).is_ok()),
+        [true, false]
+    );
 }
 
 #[test]
@@ -403,7 +537,10 @@ fn a_lost_node_detaches_its_managed_clients_and_closes_the_others() {
     world.enter(PHONE);
     world.hears(romeo);
     world.session_input("juliet@capulet.lit", Input::NodeLost(Incarnation(1)));
-    assert_eq!(hears(&mut world, romeo), [format!("presence unavailable {PHONE}")]);
+    assert_eq!(
+        hears(&mut world, romeo),
+        [format!("presence unavailable {PHONE}")]
+    );
     world.leaves(juliet);
     let again = world.resumes("juliet@capulet.lit", &id, 0);
     assert_eq!(resumption(&world, again).jid.as_str(), JULIET);
@@ -416,18 +553,39 @@ fn a_client_may_be_managed_and_not_resume() {
     assert_eq!(world.enables(juliet, false, None), (None, 0));
     write(&mut world, romeo, JULIET, "one");
     world.leaves(juliet);
-    assert_eq!(hears(&mut world, romeo), [format!("presence unavailable {JULIET}")]);
-    assert!(world.store.has(OFFLINE.name, "juliet@capulet.lit"), "what it did not acknowledge waits");
+    assert_eq!(
+        hears(&mut world, romeo),
+        [format!("presence unavailable {JULIET}")]
+    );
+    assert!(
+        world.store.has(OFFLINE.name, "juliet@capulet.lit"),
+        "what it did not acknowledge waits"
+    );
     world.takes(romeo);
-    world.handle_sm_event(romeo, SmEvent::Enable { resume: true, max: Some(60) });
-    world.handle_sm_event(romeo, SmEvent::Enable { resume: true, max: None });
+    world.handle_sm_event(
+        romeo,
+        SmEvent::Enable {
+            resume: true,
+            max: Some(60),
+        },
+    );
+    world.handle_sm_event(
+        romeo,
+        SmEvent::Enable {
+            resume: true,
+            max: None,
+        },
+    );
     let told = world.takes(romeo);
     assert!(matches!(
         &told[..],
         [ToSocket::Enabled { max: 60, id: Some(one) }, ToSocket::Enabled { max: 60, id: Some(two) }] if one == two
     ));
     let nobody = world.connect(&"x@montague.lit".parse().unwrap(), None, true);
-    assert!(matches!(world.enables(nobody, true, None), (Some(_), 120)), "a guest has two minutes");
+    assert!(
+        matches!(world.enables(nobody, true, None), (Some(_), 120)),
+        "a guest has two minutes"
+    );
 }
 
 #[test]
@@ -452,7 +610,10 @@ fn a_disconnected_session_makes_room_for_a_new_client() {
     world.leaves(juliet);
     let chamber = world.bind("juliet@capulet.lit/chamber");
     assert_eq!(world.refused(chamber), None);
-    assert_eq!(world.session("juliet@capulet.lit").unwrap().resources.len(), 2);
+    assert_eq!(
+        world.session("juliet@capulet.lit").unwrap().resources.len(),
+        2
+    );
 }
 
 #[test]
@@ -470,7 +631,10 @@ fn a_silent_session_is_evicted_before_an_older_one_and_its_messages_arrive_once(
     let chamber = world.bind("juliet@capulet.lit/chamber");
     world.says(chamber, "<presence/>");
 
-    assert_eq!(world.ended(juliet).unwrap().condition, StreamCondition::Conflict);
+    assert_eq!(
+        world.ended(juliet).unwrap().condition,
+        StreamCondition::Conflict
+    );
     assert!(world.ended(phone).is_none());
     assert_eq!(bodies(&mut world, chamber), ["unacknowledged"]);
     let late = world.resumes("juliet@capulet.lit", &id, 1);
@@ -487,25 +651,39 @@ fn answers_of_the_stream_itself_are_counted() {
     assert_eq!(world.hears(juliet).len(), 1);
     world.leaves(juliet);
     let again = world.resumes("juliet@capulet.lit", &id, 0);
-    assert_eq!((resumption(&world, again).handled, world.hears(again).len()), (2, 1));
+    assert_eq!(
+        (resumption(&world, again).handled, world.hears(again).len()),
+        (2, 1)
+    );
 }
 
 #[test]
 fn a_connection_that_was_never_managed_costs_a_pointer() {
-    assert_eq!(size_of::<Option<Box<muster_proto::sm_queue::SmQueue>>>(), size_of::<usize>());
+    assert_eq!(
+        size_of::<Option<Box<muster_proto::sm_queue::SmQueue>>>(),
+        size_of::<usize>()
+    );
     let mut world = crate::testing::new_world();
     lovers(&mut world);
-    assert_eq!(world.session("juliet@capulet.lit").unwrap().next_timer(), None);
+    assert_eq!(
+        world.session("juliet@capulet.lit").unwrap().next_timer(),
+        None
+    );
     assert_eq!(
         world.session("juliet@capulet.lit").unwrap().resources[0].socket,
-        SocketId { node: Incarnation(1), number: 1 }
+        SocketId {
+            node: Incarnation(1),
+            number: 1
+        }
     );
 }
 
 #[test]
 fn sessions_that_disconnect_together_expire_at_different_times() {
     let mut world = crate::testing::new_world();
-    let all: Vec<String> = (0..10).map(|number| format!("guest{number}@capulet.lit")).collect();
+    let all: Vec<String> = (0..10)
+        .map(|number| format!("guest{number}@capulet.lit"))
+        .collect();
     for account in &all {
         let guest = world.enter(&format!("{account}/hall"));
         world.enables(guest, true, None);
@@ -514,7 +692,11 @@ fn sessions_that_disconnect_together_expire_at_different_times() {
     let mut left = |seconds| {
         world.wait(seconds);
         all.iter()
-            .filter(|account| world.session(account).is_some_and(|session| !session.resources.is_empty()))
+            .filter(|account| {
+                world
+                    .session(account)
+                    .is_some_and(|session| !session.resources.is_empty())
+            })
             .count()
     };
     assert_eq!(left(599), 10);
@@ -535,7 +717,12 @@ fn many_clients_of_one_account_share_the_limit() {
             world.enables(client, true, None);
             world.leaves(client);
         }
-        write(&mut world, romeo, "juliet@capulet.lit/0", &"x".repeat(70_000));
+        write(
+            &mut world,
+            romeo,
+            "juliet@capulet.lit/0",
+            &"x".repeat(70_000),
+        );
         let session = world.session("juliet@capulet.lit").unwrap();
         assert_eq!(session.resources.len() < count, is_cut, "{count}");
     }

@@ -7,11 +7,18 @@ use muster_proto::stanza::{Facts, PresenceType};
 use super::*;
 
 fn write(world: &mut World, from: Client, body: &str) {
-    world.says(from, &format!("<message to='juliet@capulet.lit' type='chat'><body>{body}</body></message>"));
+    world.says(
+        from,
+        &format!("<message to='juliet@capulet.lit' type='chat'><body>{body}</body></message>"),
+    );
 }
 
 fn bodies(world: &mut World, client: Client) -> Vec<String> {
-    world.hears(client).iter().filter_map(|stanza| stanza.child_text("body")).collect()
+    world
+        .hears(client)
+        .iter()
+        .filter_map(|stanza| stanza.child_text("body"))
+        .collect()
 }
 
 #[test]
@@ -22,18 +29,30 @@ fn messages_wait_in_order_and_are_heard_once_with_their_time() {
     for body in ["one", "two", "three"] {
         write(&mut world, romeo, body);
     }
-    assert!(world.session("juliet@capulet.lit").is_none(), "an account that is not in use costs no memory");
+    assert!(
+        world.session("juliet@capulet.lit").is_none(),
+        "an account that is not in use costs no memory"
+    );
     let juliet = world.bind(JULIET);
     world.says(juliet, "<presence/>");
     let heard = world.hears(juliet);
-    let messages: Vec<_> = heard.iter().filter(|stanza| stanza.facts.contains(Facts::BODY)).collect();
+    let messages: Vec<_> = heard
+        .iter()
+        .filter(|stanza| stanza.facts.contains(Facts::BODY))
+        .collect();
     assert_eq!(
-        messages.iter().filter_map(|stanza| stanza.child_text("body")).collect::<Vec<_>>(),
+        messages
+            .iter()
+            .filter_map(|stanza| stanza.child_text("body"))
+            .collect::<Vec<_>>(),
         ["one", "two", "three"]
     );
     let delay = messages[0].child("delay", muster_proto::ns::DELAY).unwrap();
     assert_eq!(delay.attr("from"), Some("capulet.lit"));
-    assert_eq!(delay.attr("stamp"), Some(&*muster_proto::datetime::stamp(world.now)));
+    assert_eq!(
+        delay.attr("stamp"),
+        Some(&*muster_proto::datetime::stamp(world.now))
+    );
     world.says(juliet, "<presence type='unavailable'/>");
     world.says(juliet, "<presence/>");
     assert_eq!(bodies(&mut world, juliet), [""; 0]);
@@ -68,7 +87,10 @@ fn messages_without_later_use_are_not_stored() {
     }
     assert!(!world.store.has(OFFLINE.name, "juliet@capulet.lit"));
     assert_eq!(hears(&mut world, romeo), [""; 0]);
-    world.says(romeo, "<message to='juliet@capulet.lit' type='groupchat'><body>x</body></message>");
+    world.says(
+        romeo,
+        "<message to='juliet@capulet.lit' type='groupchat'><body>x</body></message>",
+    );
     assert_eq!(refusal(&mut world, romeo), Condition::ServiceUnavailable);
 }
 
@@ -86,7 +108,10 @@ fn a_message_waits_unless_its_sender_forbids_that_and_then_the_sender_is_told() 
     for kind in ["chat", "normal"] {
         assert!(write(kind, "no-permanent-store").is_empty());
         let heard = write(kind, "no-store");
-        assert_eq!((condition(&heard[0]), heard.len()), (Condition::ServiceUnavailable, 1));
+        assert_eq!(
+            (condition(&heard[0]), heard.len()),
+            (Condition::ServiceUnavailable, 1)
+        );
     }
     let juliet = world.bind(JULIET);
     world.says(juliet, "<presence/>");
@@ -131,7 +156,10 @@ fn a_message_that_comes_meanwhile_does_not_overtake() {
     world.says(juliet, "<presence/>");
     write(&mut world, romeo, "two");
     // This includes messages to her full address, as long as no other client reads the stored messages.
-    world.says(romeo, &format!("<message to='{JULIET}' type='chat'><body>three</body></message>"));
+    world.says(
+        romeo,
+        &format!("<message to='{JULIET}' type='chat'><body>three</body></message>"),
+    );
     world.store_answers();
     assert_eq!(bodies(&mut world, juliet), ["one", "two", "three"]);
     write(&mut world, romeo, "four");
@@ -147,7 +175,11 @@ fn a_client_that_reads_the_archive_gets_what_was_stored_later() {
     write(&mut world, romeo, "one");
     world.wait(1);
     let inline = Some("<bind xmlns='urn:xmpp:bind:0'/>".into());
-    let bind = SessionRequest::Bind { resource: Some("balcony".into()), anonymous: false, inline };
+    let bind = SessionRequest::Bind {
+        resource: Some("balcony".into()),
+        anonymous: false,
+        inline,
+    };
     let juliet = world.request_session(&"juliet@capulet.lit".parse().unwrap(), bind);
     write(&mut world, romeo, "two");
     world.says(juliet, "<presence/>");
@@ -219,7 +251,14 @@ fn stored_messages_go_to_the_first_available_client() {
         let heard = [bodies(&mut world, first), bodies(&mut world, second)];
         let and_all = [&all[..], &["for all".to_owned()]].concat();
         let late = vec!["for all".to_owned()];
-        assert_eq!(heard, if first_stays { [and_all, late] } else { [vec![], and_all] });
+        assert_eq!(
+            heard,
+            if first_stays {
+                [and_all, late]
+            } else {
+                [vec![], and_all]
+            }
+        );
     }
 }
 
@@ -232,10 +271,18 @@ fn while_the_store_is_away_nothing_that_waits_is_lost() {
     world.says(juliet, "<presence/>");
     assert_eq!(bodies(&mut world, juliet), [""; 0]);
     write(&mut world, romeo, "two");
-    assert_eq!(bodies(&mut world, juliet), ["two"], "who is there is reached without the store");
+    assert_eq!(
+        bodies(&mut world, juliet),
+        ["two"],
+        "who is there is reached without the store"
+    );
     world.store.is_unavailable = false;
     write(&mut world, romeo, "three");
-    assert_eq!(bodies(&mut world, juliet), ["three", "one"], "what waits comes as soon as it can");
+    assert_eq!(
+        bodies(&mut world, juliet),
+        ["three", "one"],
+        "what waits comes as soon as it can"
+    );
 }
 
 /// Many large messages wait for Juliet, more than a client may have to take at once.
@@ -243,7 +290,9 @@ fn much_waits() -> (World, Vec<String>) {
     let mut world = crate::testing::new_world();
     world.account("juliet@capulet.lit");
     let romeo = world.enter(ROMEO);
-    let all: Vec<String> = (0..40).map(|number| format!("{number}{}", "x".repeat(50_000))).collect();
+    let all: Vec<String> = (0..40)
+        .map(|number| format!("{number}{}", "x".repeat(50_000)))
+        .collect();
     all.iter().for_each(|body| write(&mut world, romeo, body));
     (world, all)
 }
@@ -256,7 +305,11 @@ fn a_client_gets_what_waits_as_it_reads_and_what_it_did_not_read_waits_on() {
         world.stops_reading(juliet);
         world.says(juliet, "<presence/>");
         let heard = bodies(&mut world, juliet);
-        assert!(heard.len() < 20 && heard[..] == all[..heard.len()], "{} messages", heard.len());
+        assert!(
+            heard.len() < 20 && heard[..] == all[..heard.len()],
+            "{} messages",
+            heard.len()
+        );
         world.leaves(juliet);
     }
     let juliet = world.bind(JULIET);
@@ -280,7 +333,8 @@ fn a_managed_client_gets_what_waits_as_it_acknowledges_and_another_one_gets_the_
     // All but the last three are safe.
     world.acks(phone, count - 3);
     heard.extend(bodies(&mut world, phone));
-    let safe = heard.len() - usize::try_from(world.counted(phone).unwrap().received - count).unwrap() - 3;
+    let safe =
+        heard.len() - usize::try_from(world.counted(phone).unwrap().received - count).unwrap() - 3;
     assert!(safe > 8 && world.store.has(OFFLINE.name, "juliet@capulet.lit"));
     world.closes(phone);
     let desktop = world.bind("juliet@capulet.lit/chamber");
@@ -302,7 +356,9 @@ fn requests_that_wait_for_an_answer_do_not_grow_without_bound() {
     let juliet = world.bind(JULIET);
     world.says(juliet, "<presence/>");
     let heard = world.hears(juliet);
-    let requests = heard.iter().filter(|stanza| stanza.kind == Kind::Presence(PresenceType::Subscribe));
+    let requests = heard
+        .iter()
+        .filter(|stanza| stanza.kind == Kind::Presence(PresenceType::Subscribe));
     assert_eq!(requests.clone().count(), 20);
     assert!(requests.map(|stanza| stanza.bytes()).sum::<usize>() < 20_000);
 }

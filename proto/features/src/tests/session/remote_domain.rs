@@ -11,7 +11,10 @@ const OTHER: &str = "other.example";
 
 fn world() -> World {
     let mut world = crate::testing::new_world();
-    world.options.federation = Federation::new(Rules { dns: true, ..Rules::default() });
+    world.options.federation = Federation::new(Rules {
+        dns: true,
+        ..Rules::default()
+    });
     world
 }
 
@@ -23,12 +26,19 @@ fn writes(world: &mut World, client: Client, id: u32) {
 }
 
 fn ids(heard: Vec<Stanza>) -> Vec<String> {
-    heard.into_iter().map(|stanza| stanza.id.as_deref().unwrap_or_default().to_owned()).collect()
+    heard
+        .into_iter()
+        .map(|stanza| stanza.id.as_deref().unwrap_or_default().to_owned())
+        .collect()
 }
 
 /// The connections that were asked for: from which domain, and whether after a loss.
 fn connects(world: &mut World) -> Vec<(String, bool)> {
-    world.connects.drain(..).map(|connect| (connect.from.into(), connect.is_reconnect)).collect()
+    world
+        .connects
+        .drain(..)
+        .map(|connect| (connect.from.into(), connect.is_reconnect))
+        .collect()
 }
 
 fn connects_to(world: &mut World, direction: Direction) -> Client {
@@ -43,14 +53,26 @@ fn the_first_stanza_makes_a_connection_and_all_wait_for_it_in_order() {
     writes(&mut world, juliet, 2);
     writes(&mut world, romeo, 3);
     let senders = [juliet, romeo].map(|client| world.jid(client).to_bare().to_string());
-    assert_eq!(Vec::from_iter(world.connects.iter().map(|it| it.sender.to_string())), senders);
-    assert_eq!(connects(&mut world), [("capulet.lit".into(), false), ("montague.lit".into(), false)]);
+    assert_eq!(
+        Vec::from_iter(world.connects.iter().map(|it| it.sender.to_string())),
+        senders
+    );
+    assert_eq!(
+        connects(&mut world),
+        [
+            ("capulet.lit".into(), false),
+            ("montague.lit".into(), false)
+        ]
+    );
     let link = connects_to(&mut world, Outbound("capulet.lit".into()));
     assert_eq!(ids(world.hears(link)), ["1", "2"]);
     writes(&mut world, juliet, 4);
     assert_eq!(ids(world.hears(link)), ["4"]);
     let second = connects_to(&mut world, Outbound("capulet.lit".into()));
-    assert!(world.refused(second).is_some(), "one connection for two domains");
+    assert!(
+        world.refused(second).is_some(),
+        "one connection for two domains"
+    );
 }
 
 #[test]
@@ -68,7 +90,10 @@ fn a_lost_connection_is_made_again_if_something_waits() {
     assert_eq!(ids(world.hears(link)), ["2"]);
     world.acks(link, 2);
     world.leaves(link);
-    assert!(connects(&mut world).is_empty() && world.remote_domain(OTHER).is_none(), "nothing waits");
+    assert!(
+        connects(&mut world).is_empty() && world.remote_domain(OTHER).is_none(),
+        "nothing waits"
+    );
 }
 
 #[test]
@@ -76,22 +101,35 @@ fn senders_learn_that_a_server_cannot_be_reached() {
     let mut world = world();
     let juliet = world.enter(JULIET);
     writes(&mut world, juliet, 1);
-    let why = Unreachable { from: "capulet.lit".into(), error: Condition::RemoteServerNotFound.into() };
+    let why = Unreachable {
+        from: "capulet.lit".into(),
+        error: Condition::RemoteServerNotFound.into(),
+    };
     world.session_input(OTHER, Input::Order(Order::Unreachable(why)));
     assert_eq!(ids(world.hears(juliet)), ["1"]);
     world.wait(60);
     writes(&mut world, juliet, 2);
     assert_eq!(connects(&mut world).len(), 2);
     world.wait(31);
-    assert_eq!(ids(world.hears(juliet)), ["2"], "also if nobody says anything");
+    assert_eq!(
+        ids(world.hears(juliet)),
+        ["2"],
+        "also if nobody says anything"
+    );
 }
 
 #[test]
 fn a_sender_with_a_full_share_of_attempts_stops_no_other_sender() {
     let mut world = world();
     let (flooder, juliet) = (world.enter("tybalt@capulet.lit/a"), world.enter(JULIET));
-    [flooder, juliet, flooder].into_iter().zip(1..).for_each(|(client, id)| writes(&mut world, client, id));
-    let why = Unreachable { from: "capulet.lit".into(), error: Condition::ResourceConstraint.into() };
+    [flooder, juliet, flooder]
+        .into_iter()
+        .zip(1..)
+        .for_each(|(client, id)| writes(&mut world, client, id));
+    let why = Unreachable {
+        from: "capulet.lit".into(),
+        error: Condition::ResourceConstraint.into(),
+    };
     world.session_input(OTHER, Input::Order(Order::Unreachable(why)));
     writes(&mut world, juliet, 4);
     assert_eq!(ids(world.hears(flooder)), ["1", "3"]);
@@ -107,9 +145,14 @@ fn the_other_server_speaks_for_its_domain_and_hears_nothing_on_that_connection()
     let (juliet, inbound) = (world.enter(JULIET), connects_to(&mut world, Inbound));
     world.says(
         inbound,
-        &format!("<message from='nurse@{OTHER}/x' to='{JULIET}' type='chat'><body>Anon</body></message>"),
+        &format!(
+            "<message from='nurse@{OTHER}/x' to='{JULIET}' type='chat'><body>Anon</body></message>"
+        ),
     );
-    assert_eq!(short(world.hears(juliet)), [format!("message chat nurse@{OTHER}/x: Anon")]);
+    assert_eq!(
+        short(world.hears(juliet)),
+        [format!("message chat nurse@{OTHER}/x: Anon")]
+    );
     writes(&mut world, juliet, 1);
     assert!(world.hears(inbound).is_empty());
     assert_eq!(connects(&mut world).len(), 1);
@@ -121,16 +164,23 @@ fn strangers_of_other_servers_learn_no_more_than_local_ones() {
     world.enter(JULIET);
     let inbound = connects_to(&mut world, Inbound);
     let link = {
-        world
-            .says(inbound, &format!("<presence type='probe' from='nurse@{OTHER}' to='juliet@capulet.lit'/>"));
-        world
-            .says(inbound, &format!("<presence type='probe' from='nurse@{OTHER}' to='nobody@capulet.lit'/>"));
+        world.says(
+            inbound,
+            &format!("<presence type='probe' from='nurse@{OTHER}' to='juliet@capulet.lit'/>"),
+        );
+        world.says(
+            inbound,
+            &format!("<presence type='probe' from='nurse@{OTHER}' to='nobody@capulet.lit'/>"),
+        );
         connects_to(&mut world, Outbound("capulet.lit".into()))
     };
     let heard = short(world.hears(link));
     assert_eq!(
         heard,
-        ["presence unsubscribed juliet@capulet.lit", "presence unsubscribed nobody@capulet.lit"]
+        [
+            "presence unsubscribed juliet@capulet.lit",
+            "presence unsubscribed nobody@capulet.lit"
+        ]
     );
 }
 
@@ -140,21 +190,35 @@ fn both_servers_speak_on_one_connection_also_if_both_made_one() {
     let juliet = world.enter(JULIET);
     writes(&mut world, juliet, 1);
     let theirs = connects_to(&mut world, Bidirectional("capulet.lit".into()));
-    assert_eq!(ids(world.hears(theirs)), ["1"], "what waits for our connection takes theirs");
+    assert_eq!(
+        ids(world.hears(theirs)),
+        ["1"],
+        "what waits for our connection takes theirs"
+    );
     let ours = connects_to(&mut world, Bidirectional("capulet.lit".into()));
     writes(&mut world, juliet, 2);
-    assert_eq!((ids(world.hears(theirs)), ids(world.hears(ours))), (vec!["2".into()], vec![]));
+    assert_eq!(
+        (ids(world.hears(theirs)), ids(world.hears(ours))),
+        (vec!["2".into()], vec![])
+    );
     for link in [theirs, ours] {
         world.says(
             link,
             &format!("<message from='nurse@{OTHER}/x' to='{JULIET}' type='chat'><body>Anon</body></message>"),
         );
-        assert_eq!(short(world.hears(juliet)), [format!("message chat nurse@{OTHER}/x: Anon")]);
+        assert_eq!(
+            short(world.hears(juliet)),
+            [format!("message chat nurse@{OTHER}/x: Anon")]
+        );
     }
     world.leaves(theirs);
     connects(&mut world);
     let next = connects_to(&mut world, Bidirectional("capulet.lit".into()));
-    assert_eq!(ids(world.hears(next)), ["1", "2"], "nothing was acknowledged");
+    assert_eq!(
+        ids(world.hears(next)),
+        ["1", "2"],
+        "nothing was acknowledged"
+    );
 }
 
 #[test]
@@ -164,7 +228,13 @@ fn each_connection_has_a_number_of_its_own() {
     writes(&mut world, juliet, 1);
     let first = connects_to(&mut world, Bidirectional("capulet.lit".into()));
     let sid = |world: &World| {
-        world.remote_domain(OTHER).unwrap().connections.iter().map(|it| it.sid).collect::<Vec<_>>()
+        world
+            .remote_domain(OTHER)
+            .unwrap()
+            .connections
+            .iter()
+            .map(|it| it.sid)
+            .collect::<Vec<_>>()
     };
     let before = sid(&world);
     world.leaves(first);
@@ -177,53 +247,107 @@ fn each_connection_has_a_number_of_its_own() {
 /// So many messages come over a connection. Returns how many reached their receiver, and how long the connection was told to
 /// pause, in milliseconds.
 fn floods(world: &mut World, link: Client, receiver: Client, messages: usize) -> (usize, u32) {
-    let message =
-        format!("<message from='nurse@{OTHER}/x' to='{JULIET}' type='error'><body>Anon</body></message>");
+    let message = format!(
+        "<message from='nurse@{OTHER}/x' to='{JULIET}' type='error'><body>Anon</body></message>"
+    );
     (0..messages).for_each(|_| world.says(link, &message));
-    let pause = |told: &ToSocket| if let ToSocket::SlowDown(millis) = told { *millis } else { 0 };
-    (world.hears(receiver).len(), world.takes(link).iter().map(pause).sum())
+    let pause = |told: &ToSocket| {
+        if let ToSocket::SlowDown(millis) = told {
+            *millis
+        } else {
+            0
+        }
+    };
+    (
+        world.hears(receiver).len(),
+        world.takes(link).iter().map(pause).sum(),
+    )
 }
 
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_domain_that_sends_too_much_is_slowed_down_then_refused_and_at_last_disconnected() {
     let mut world = world();
-    let rule = Rule { stanzas_per_minute_max: 600, ..Rule::default() };
-    world.options.federation.replace(Rules { dns: true, default_rule: rule, ..Rules::default() });
+    let rule = Rule {
+        stanzas_per_minute_max: 600,
+        ..Rule::default()
+    };
+    world.options.federation.replace(Rules {
+        dns: true,
+        default_rule: rule,
+        ..Rules::default()
+    });
     let (juliet, link) = (world.enter(JULIET), connects_to(&mut world, Inbound));
     assert_eq!(floods(&mut world, link, juliet, 600), (600, 0));
     let (delivered, pause) = floods(&mut world, link, juliet, 300);
-    assert!((99..=101).contains(&delivered) && pause > 2_000, "{delivered} {pause}");
+    assert!(
+        (99..=101).contains(&delivered) && pause > 2_000,
+        "{delivered} {pause}"
+    );
     let other = world.connect_server("third.example", Inbound);
-    let message =
-        format!("<message from='a@third.example/x' to='{JULIET}' type='chat'><body>Hi</body></message>");
+    let message = format!(
+        "<message from='a@third.example/x' to='{JULIET}' type='chat'><body>Hi</body></message>"
+    );
     world.says(other, &message);
-    assert_eq!(world.hears(juliet).len(), 1, "another domain has its own limits");
+    assert_eq!(
+        world.hears(juliet).len(),
+        1,
+        "another domain has its own limits"
+    );
     world.leaves(link);
-    assert!(world.remote_domain(OTHER).is_some(), "a new connection brings no new budget");
+    assert!(
+        world.remote_domain(OTHER).is_some(),
+        "a new connection brings no new budget"
+    );
     let link = connects_to(&mut world, Inbound);
     assert_eq!(floods(&mut world, link, juliet, 10_000).0, 0);
-    assert_eq!(world.ended(link).map(|error| error.condition), Some(StreamCondition::PolicyViolation));
+    assert_eq!(
+        world.ended(link).map(|error| error.condition),
+        Some(StreamCondition::PolicyViolation)
+    );
 }
 
 #[test]
 fn a_domain_has_a_limited_number_of_connections() {
     let mut world = world();
-    let peer = Peer { name: OTHER.into(), rule: Rule { connections_max: 2, ..Rule::default() }, route: None };
-    world.options.federation.replace(Rules { dns: true, peers: vec![peer], ..Rules::default() });
+    let peer = Peer {
+        name: OTHER.into(),
+        rule: Rule {
+            connections_max: 2,
+            ..Rule::default()
+        },
+        route: None,
+    };
+    world.options.federation.replace(Rules {
+        dns: true,
+        peers: vec![peer],
+        ..Rules::default()
+    });
     let links: Vec<_> = (0..3).map(|_| connects_to(&mut world, Inbound)).collect();
-    let refused: Vec<_> =
-        links.iter().map(|link| world.refused(*link).map(|error| error.condition)).collect();
+    let refused: Vec<_> = links
+        .iter()
+        .map(|link| world.refused(*link).map(|error| error.condition))
+        .collect();
     assert_eq!(refused, [None, None, Some(Condition::ResourceConstraint)]);
 }
 
 #[test]
 fn a_domain_that_is_refused_from_now_on_is_disconnected_when_it_speaks() {
     let mut world = world();
-    let (juliet, link) = (world.enter(JULIET), connects_to(&mut world, Bidirectional("capulet.lit".into())));
-    world.options.federation.replace(Rules { dns: true, deny: vec![OTHER.into()], ..Rules::default() });
+    let (juliet, link) = (
+        world.enter(JULIET),
+        connects_to(&mut world, Bidirectional("capulet.lit".into())),
+    );
+    world.options.federation.replace(Rules {
+        dns: true,
+        deny: vec![OTHER.into()],
+        ..Rules::default()
+    });
     assert_eq!(floods(&mut world, link, juliet, 1).0, 0);
-    assert_eq!(world.ended(link).map(|error| error.condition), Some(StreamCondition::PolicyViolation));
+    assert_eq!(
+        world.ended(link).map(|error| error.condition),
+        Some(StreamCondition::PolicyViolation)
+    );
 }
 
 #[test]
@@ -245,10 +369,17 @@ fn a_sender_that_fills_the_queue_for_a_server_stops_no_other_sender() {
     writes(&mut world, juliet, 1);
     (100..200).for_each(|id| writes(&mut world, flooder, id));
     writes(&mut world, juliet, 2);
-    assert_eq!((world.hears(flooder).len(), connects(&mut world).len()), (70, 1));
+    assert_eq!(
+        (world.hears(flooder).len(), connects(&mut world).len()),
+        (70, 1)
+    );
     let link = connects_to(&mut world, Outbound("capulet.lit".into()));
     writes(&mut world, flooder, 3);
-    let expected = [1].into_iter().chain(100..130).chain([2, 3]).map(|id| id.to_string());
+    let expected = [1]
+        .into_iter()
+        .chain(100..130)
+        .chain([2, 3])
+        .map(|id| id.to_string());
     assert_eq!(ids(world.hears(link)), Vec::from_iter(expected));
 }
 
@@ -266,17 +397,25 @@ fn a_room_removes_the_occupants_of_an_unreachable_server_but_not_of_an_overloade
         if is_connected {
             connects_to(&mut world, Outbound("conference.capulet.lit".into()));
         }
-        world.arrives(&format!("<presence from='nurse@{OTHER}/hall' to='{ROOM}/Nurse'>{join}"));
+        world.arrives(&format!(
+            "<presence from='nurse@{OTHER}/hall' to='{ROOM}/Nurse'>{join}"
+        ));
         if is_flooded {
             world.options.limits.resume_queue_max = 2;
             (0..200).for_each(|_| world.says(juliet, &say));
             assert!(
-                world.remote_domain(OTHER).is_none_or(|domain| domain.unconfirmed_count() < 200),
+                world
+                    .remote_domain(OTHER)
+                    .is_none_or(|domain| domain.unconfirmed_count() < 200),
                 "the queue was full"
             );
         }
         world.wait(if is_flooded { 1 } else { 120 });
-        assert_eq!(world.hears_xml(juliet).concat().contains("code='333'"), !is_flooded, "{is_connected}");
+        assert_eq!(
+            world.hears_xml(juliet).concat().contains("code='333'"),
+            !is_flooded,
+            "{is_connected}"
+        );
     }
 }
 
@@ -288,7 +427,10 @@ fn presence_for_many_contacts_waits_for_the_connection_beside_messages() {
     (0..30).for_each(|number| world.says(juliet, &format!("<presence to='c{number}@{OTHER}'/>")));
     (0..10).for_each(|id| writes(&mut world, juliet, id));
     let link = connects_to(&mut world, Outbound("capulet.lit".into()));
-    assert_eq!((world.hears(link).len(), world.hears(juliet).len()), (40, 0));
+    assert_eq!(
+        (world.hears(link).len(), world.hears(juliet).len()),
+        (40, 0)
+    );
 }
 
 #[test]
@@ -317,11 +459,20 @@ fn a_page_of_items_fits_into_a_stanza_of_another_server() {
     };
     world.says(juliet, &request("type='set'", "<create node='n'/>"));
     for id in 0..5 {
-        let item = format!("<item id='{id}'><t xmlns='urn:t'>{}</t></item>", "a".repeat(60_000));
-        world.says(juliet, &request("type='set'", &format!("<publish node='n'>{item}</publish>")));
+        let item = format!(
+            "<item id='{id}'><t xmlns='urn:t'>{}</t></item>",
+            "a".repeat(60_000)
+        );
+        world.says(
+            juliet,
+            &request("type='set'", &format!("<publish node='n'>{item}</publish>")),
+        );
     }
     let link = connects_to(&mut world, Outbound("pubsub.capulet.lit".into()));
-    world.arrives(&request(&format!("type='get' from='nurse@{OTHER}/a'"), "<items node='n'/>"));
+    world.arrives(&request(
+        &format!("type='get' from='nurse@{OTHER}/a'"),
+        "<items node='n'/>",
+    ));
     assert_eq!(world.hears_xml(link).concat().matches("<item ").count(), 2);
 }
 
@@ -331,8 +482,16 @@ fn our_requests_permit_small_answers_beyond_the_rate_limit() {
     // Returns how many answers to 400 requests pass one connection.
     let delivered = |partitions: u8, answers: usize, bytes: usize| {
         let mut world = world();
-        let rule = Rule { partitions, stanzas_per_minute_max: 60, ..Rule::default() };
-        world.options.federation.replace(Rules { dns: true, default_rule: rule, ..Rules::default() });
+        let rule = Rule {
+            partitions,
+            stanzas_per_minute_max: 60,
+            ..Rule::default()
+        };
+        world.options.federation.replace(Rules {
+            dns: true,
+            default_rule: rule,
+            ..Rules::default()
+        });
         let (juliet, link) = (world.enter(JULIET), connects_to(&mut world, Inbound));
         let child = format!("<x xmlns='urn:example'>{}</x>", "x".repeat(bytes));
         for user in 0..400 {

@@ -3,8 +3,8 @@
 use jid::BareJid;
 use muster_proto::hooks::Features;
 use muster_proto::machine::{
-    ClusterTime, Effect, Env, Incarnation, Input, Machine, Out, SessionRequest, SocketId, Step, Timestamp,
-    ToSocket,
+    ClusterTime, Effect, Env, Incarnation, Input, Machine, Out, SessionRequest, SocketId, Step,
+    Timestamp, ToSocket,
 };
 use muster_proto::session::{Change, Session, SmEvent};
 use muster_proto::stanza::MessageType;
@@ -39,9 +39,23 @@ fn with_env(run: impl FnOnce(&mut Step<'_, Session>)) -> Out<Session> {
 /// Juliet's session, with one client.
 fn juliet() -> Session {
     let mut session = Session::new(BareJid::new("juliet@capulet.lit").unwrap());
-    let socket = SocketId { node: Incarnation(1), number: 1 };
-    let request = SessionRequest::Bind { resource: Some("balcony".into()), anonymous: true, inline: None };
-    step(&mut session, Input::Login { socket, request, instead_of: None });
+    let socket = SocketId {
+        node: Incarnation(1),
+        number: 1,
+    };
+    let request = SessionRequest::Bind {
+        resource: Some("balcony".into()),
+        anonymous: true,
+        inline: None,
+    };
+    step(
+        &mut session,
+        Input::Login {
+            socket,
+            request,
+            instead_of: None,
+        },
+    );
     session
 }
 
@@ -50,12 +64,27 @@ fn a_stanza_is_counted_when_all_that_it_led_to_is_safe() {
     let mut session = juliet();
     let (sid, socket) = (session.resources[0].sid, session.resources[0].socket);
     let event = |event| Input::SmEvent { sid, socket, event };
-    step(&mut session, event(SmEvent::Enable { resume: false, max: None }));
+    step(
+        &mut session,
+        event(SmEvent::Enable {
+            resume: false,
+            max: None,
+        }),
+    );
     let said = || event(SmEvent::Stanza(1, crate::testing::stanza(MESSAGE)));
     let out = step(&mut session, said());
     assert!(out.changes.is_empty() && matches!(&out.effects[..], [Effect::Route(_)]));
-    assert!(step(&mut session, said()).effects.is_empty(), "it has come before");
-    let heard = |session: &Session| session.resources[0].managed.as_ref().unwrap().inbound_handled;
+    assert!(
+        step(&mut session, said()).effects.is_empty(),
+        "it has come before"
+    );
+    let heard = |session: &Session| {
+        session.resources[0]
+            .managed
+            .as_ref()
+            .unwrap()
+            .inbound_handled
+    };
     assert_eq!(heard(&session), 0);
     with_env(|step| session.mark_handled(sid, 2, step));
     assert_eq!(heard(&session), 0, "nobody said that");
@@ -76,28 +105,84 @@ fn a_socket_that_outlives_its_owner_gets_what_it_did_not_write() {
     let mut session = world.session("juliet@capulet.lit").unwrap().clone();
     let (sid, socket) = (session.resources[0].sid, session.resources[0].socket);
     let mut reattach = |socket, last_written| -> Vec<ToSocket> {
-        let effects = step(&mut session, Input::Reattach { sid, socket, last_written }).effects.into_iter();
-        effects.map(|effect| if let Effect::Socket(_, told) = effect { told } else { panic!() }).collect()
+        let effects = step(
+            &mut session,
+            Input::Reattach {
+                sid,
+                socket,
+                last_written,
+            },
+        )
+        .effects
+        .into_iter();
+        effects
+            .map(|effect| {
+                if let Effect::Socket(_, told) = effect {
+                    told
+                } else {
+                    panic!()
+                }
+            })
+            .collect()
     };
-    assert_eq!(reattach(socket, Some(2)), told[told.len() - 1..], "as it was written the first time");
-    let other = reattach(SocketId { node: Incarnation(9), ..socket }, Some(2));
-    assert!(matches!(&other[..], [ToSocket::Interrupt(_)]), "a connection that was replaced");
+    assert_eq!(
+        reattach(socket, Some(2)),
+        told[told.len() - 1..],
+        "as it was written the first time"
+    );
+    let other = reattach(
+        SocketId {
+            node: Incarnation(9),
+            ..socket
+        },
+        Some(2),
+    );
+    assert!(
+        matches!(&other[..], [ToSocket::Interrupt(_)]),
+        "a connection that was replaced"
+    );
 }
 
 #[test]
 fn a_repeated_resumption_does_not_number_stanzas_again() {
     let mut session = juliet();
     let (sid, old) = (session.resources[0].sid, session.resources[0].socket);
-    let (socket, event) =
-        (SocketId { node: Incarnation(2), number: 7 }, SmEvent::Enable { resume: true, max: None });
-    step(&mut session, Input::SmEvent { sid, socket: old, event });
+    let (socket, event) = (
+        SocketId {
+            node: Incarnation(2),
+            number: 7,
+        },
+        SmEvent::Enable {
+            resume: true,
+            max: None,
+        },
+    );
+    step(
+        &mut session,
+        Input::SmEvent {
+            sid,
+            socket: old,
+            event,
+        },
+    );
     let nonce = session.resources[0].managed.as_ref().unwrap().nonce;
     let id = muster_proto::session::stream_management::resumption_id(sid, nonce);
-    let resume = Input::Login { socket, request: SessionRequest::Resume { id, h: 0 }, instead_of: Some(old) };
+    let resume = Input::Login {
+        socket,
+        request: SessionRequest::Resume { id, h: 0 },
+        instead_of: Some(old),
+    };
     step(&mut session, resume.clone());
     let xml = "<message type='chat' from='nurse@capulet.lit/a' to='juliet@capulet.lit/balcony'/>";
     step(&mut session, Input::Stanza(crate::testing::stanza(xml)));
-    step(&mut session, Input::SmEvent { sid, socket, event: SmEvent::Acked(1) });
+    step(
+        &mut session,
+        Input::SmEvent {
+            sid,
+            socket,
+            event: SmEvent::Acked(1),
+        },
+    );
     assert!(step(&mut session, resume).changes.is_empty());
     assert_eq!(session.resources[0].managed.as_ref().unwrap().sent, 1);
 }
@@ -105,20 +190,62 @@ fn a_repeated_resumption_does_not_number_stanzas_again() {
 #[test]
 fn delayed_requests_do_not_affect_newer_sessions() {
     let mut session = Session::new(BareJid::new("juliet@capulet.lit").unwrap());
-    let (late, socket) =
-        (SocketId { node: Incarnation(1), number: 1 }, SocketId { node: Incarnation(2), number: 7 });
-    let bind = || SessionRequest::Bind { resource: Some("balcony".into()), anonymous: true, inline: None };
-    step(&mut session, Input::Login { socket, request: bind(), instead_of: None });
+    let (late, socket) = (
+        SocketId {
+            node: Incarnation(1),
+            number: 1,
+        },
+        SocketId {
+            node: Incarnation(2),
+            number: 7,
+        },
+    );
+    let bind = || SessionRequest::Bind {
+        resource: Some("balcony".into()),
+        anonymous: true,
+        inline: None,
+    };
+    step(
+        &mut session,
+        Input::Login {
+            socket,
+            request: bind(),
+            instead_of: None,
+        },
+    );
     let sid = session.resources[0].sid;
-    step(&mut session, Input::SmEvent { sid, socket, event: SmEvent::Enable { resume: true, max: None } });
+    step(
+        &mut session,
+        Input::SmEvent {
+            sid,
+            socket,
+            event: SmEvent::Enable {
+                resume: true,
+                max: None,
+            },
+        },
+    );
     let id = muster_proto::session::stream_management::resumption_id(
         sid,
         session.resources[0].managed.as_ref().unwrap().nonce,
     );
     for ask in [bind(), SessionRequest::Resume { id, h: 0 }] {
         // A request of an earlier connection may have been delayed for as long.
-        for instead_of in [None, Some(SocketId { node: Incarnation(2), number: 6 })] {
-            let out = step(&mut session, Input::Login { socket: late, request: ask.clone(), instead_of });
+        for instead_of in [
+            None,
+            Some(SocketId {
+                node: Incarnation(2),
+                number: 6,
+            }),
+        ] {
+            let out = step(
+                &mut session,
+                Input::Login {
+                    socket: late,
+                    request: ask.clone(),
+                    instead_of,
+                },
+            );
             let asked = (late, ToSocket::HeldBy(socket));
             assert!(
                 matches!(&out.effects[..], [Effect::Socket(to, told)] if (*to, told) == (asked.0, &asked.1))
@@ -126,8 +253,18 @@ fn delayed_requests_do_not_affect_newer_sessions() {
             assert!(out.changes.is_empty(), "its connection may be gone");
         }
     }
-    step(&mut session, Input::Login { socket: late, request: bind(), instead_of: Some(socket) });
-    assert_eq!(session.resources[0].socket, late, "the new one wins if it is there (RFC 6120 §7.7.2.2)");
+    step(
+        &mut session,
+        Input::Login {
+            socket: late,
+            request: bind(),
+            instead_of: Some(socket),
+        },
+    );
+    assert_eq!(
+        session.resources[0].socket, late,
+        "the new one wins if it is there (RFC 6120 §7.7.2.2)"
+    );
 }
 
 #[test]
@@ -139,7 +276,10 @@ fn refused_messages_for_an_ended_session_are_remembered() {
         let out = step(&mut session, Input::Stanza(crate::testing::stanza(&xml)));
         assert_eq!(out.changes, [Change::InputRecorded]);
         let answers = |effect: &Effect<Session>| matches!(effect, Effect::Route(error) if error.kind == Kind::Message(MessageType::Error));
-        assert!(out.effects.len() == 1 && out.effects.iter().all(answers), "{kind}");
+        assert!(
+            out.effects.len() == 1 && out.effects.iter().all(answers),
+            "{kind}"
+        );
     }
 }
 
@@ -149,7 +289,13 @@ fn refused_messages_for_an_ended_session_are_remembered() {
 fn a_new_owner_delivers_stored_messages_before_newer_ones() {
     let mut session = juliet();
     let sid = session.resources[0].sid;
-    step(&mut session, Input::Client { sid, stanza: crate::testing::stanza("<presence/>") });
+    step(
+        &mut session,
+        Input::Client {
+            sid,
+            stanza: crate::testing::stanza("<presence/>"),
+        },
+    );
     session.anonymous = false;
     session.apply(Change::OfflineStored(7));
     let said = || {
@@ -157,22 +303,33 @@ fn a_new_owner_delivers_stored_messages_before_newer_ones() {
         Input::Stanza(crate::testing::stanza(xml))
     };
     let is_read = |effect: &Effect<Session>| {
-        matches!(effect, Effect::Query(muster_proto::machine::Read::Store(Query::Page(..)), _))
+        matches!(
+            effect,
+            Effect::Query(muster_proto::machine::Read::Store(Query::Page(..)), _)
+        )
     };
     let mut heir = session.clone();
     let newer = step(&mut heir, said()).effects;
-    assert!(matches!(&newer[..], [read, Effect::Persist(..)] if is_read(read)), "it queues behind them");
+    assert!(
+        matches!(&newer[..], [read, Effect::Persist(..)] if is_read(read)),
+        "it queues behind them"
+    );
     // No new message is needed to start the delivery.
     let mut heir = session.clone();
     let went_on = with_env(|step| heir.on_takeover(1, step));
     assert!(went_on.effects.len() == 1 && went_on.effects.iter().all(is_read));
     // While one of them may still be written, the store may not have it yet.
-    let Some(Effect::Query(_, then)) = went_on.effects.into_iter().next() else { panic!() };
+    let Some(Effect::Query(_, then)) = went_on.effects.into_iter().next() else {
+        panic!()
+    };
     with_env(|step| then(&mut heir, Ok(Reply::Page(vec![])), step));
     assert_eq!(heir.offline.count, 1);
     // An unreadable message does not delay the others.
     let mut heir = session.clone();
-    let Some(Effect::Query(_, then)) = with_env(|step| heir.on_takeover(0, step)).effects.into_iter().next()
+    let Some(Effect::Query(_, then)) = with_env(|step| heir.on_takeover(0, step))
+        .effects
+        .into_iter()
+        .next()
     else {
         panic!()
     };

@@ -13,7 +13,11 @@ fn chat(from: &str) -> String {
 /// Invented users of one server send stanzas. Returns the number of refusals.
 fn flood(world: &mut World, count: usize, stanza: impl Fn(&str) -> String) -> usize {
     (0..count).for_each(|number| world.arrives(&stanza(&format!("u{number}@d{number}.evil.lit"))));
-    world.outside.drain(..).filter(|stanza| stanza.kind.type_name() == Some("error")).count()
+    world
+        .outside
+        .drain(..)
+        .filter(|stanza| stanza.kind.type_name() == Some("error"))
+        .count()
 }
 
 #[test]
@@ -22,16 +26,29 @@ fn a_flooded_offline_store_takes_messages_of_others_and_wakes_the_phone() {
     world.options.limits.offline_messages_max = 130;
     world.options.archive = muster_proto::archive::Preference::Never;
     let (romeo, juliet) = lovers(&mut world);
-    world.says(juliet, &format!("<iq type='set' id='1'><enable xmlns='{}' jid='push.lit'/></iq>", ns::PUSH));
+    world.says(
+        juliet,
+        &format!(
+            "<iq type='set' id='1'><enable xmlns='{}' jid='push.lit'/></iq>",
+            ns::PUSH
+        ),
+    );
     world.says(juliet, "<presence type='unavailable'/>");
     let _keeps_the_session = world.bind("juliet@capulet.lit/idle");
     world.closes(juliet);
     world.hears(romeo);
     assert_eq!(flood(&mut world, 135, chat), 5);
     world.arrives(&chat(ROMEO));
-    assert!(world.hears(romeo).is_empty() && world.outside.len() == 1, "the push service is notified");
+    assert!(
+        world.hears(romeo).is_empty() && world.outside.len() == 1,
+        "the push service is notified"
+    );
     world.lose(std::sync::Arc::new(|address| address.as_str() == BARE));
-    assert_eq!(flood(&mut world, 1, chat), 1, "the next owner knows the origin");
+    assert_eq!(
+        flood(&mut world, 1, chat),
+        1,
+        "the next owner knows the origin"
+    );
     assert_eq!(flood(&mut world, 1, |_| chat("paris@verona.lit")), 0);
 }
 
@@ -41,12 +58,17 @@ fn one_server_does_not_fill_the_subscription_requests() {
     let juliet = world.enter(JULIET);
     let status = "x".repeat(1_700);
     let request = |from: &str| {
-        format!("<presence from='{from}' to='{BARE}' type='subscribe'><status>{status}</status></presence>")
+        format!(
+            "<presence from='{from}' to='{BARE}' type='subscribe'><status>{status}</status></presence>"
+        )
     };
     assert!(flood(&mut world, 150, request) > 0);
     world.hears(juliet);
     world.arrives(&request("paris@verona.lit"));
-    assert_eq!(hears(&mut world, juliet), ["presence subscribe paris@verona.lit"]);
+    assert_eq!(
+        hears(&mut world, juliet),
+        ["presence subscribe paris@verona.lit"]
+    );
 }
 
 #[test]
@@ -65,14 +87,20 @@ fn strangers_pay_for_the_answers_to_their_requests() {
     let mut world = crate::testing::new_world();
     world.options.limits.sent_bytes_per_minute_max = 10_000;
     let (romeo, juliet) = lovers(&mut world);
-    let request =
-        |_: &str| format!("<iq from='evil.lit' to='{JULIET}' id='1' type='get'><q xmlns='urn:q'/></iq>");
+    let request = |_: &str| {
+        format!("<iq from='evil.lit' to='{JULIET}' id='1' type='get'><q xmlns='urn:q'/></iq>")
+    };
     assert_eq!(flood(&mut world, 30, request), 0);
-    let answer =
-        format!("<iq to='evil.lit' id='1' type='result'><q xmlns='urn:q'>{}</q></iq>", "x".repeat(1_000));
+    let answer = format!(
+        "<iq to='evil.lit' id='1' type='result'><q xmlns='urn:q'>{}</q></iq>",
+        "x".repeat(1_000)
+    );
     (0..30).for_each(|_| world.says(juliet, &answer));
     assert_eq!(flood(&mut world, 1, request), 1);
-    world.says(juliet, &format!("<message to='{ROMEO}'><body>Hi</body></message>"));
+    world.says(
+        juliet,
+        &format!("<message to='{ROMEO}'><body>Hi</body></message>"),
+    );
     assert_eq!(world.hears(romeo).len(), 1);
 }
 
@@ -99,22 +127,43 @@ fn guests_reach_other_servers_only_if_the_configuration_allows_it() {
         "<presence to='room@far.lit/guest'/>",
         "<presence to='a@far.lit' type='subscribe'/>",
         "<iq to='far.lit' id='1' type='get'><ping xmlns='urn:xmpp:ping'/></iq>",
-        &format!("<iq id='1' type='set'><enable xmlns='{}' jid='far.lit'/></iq>", ns::PUSH),
+        &format!(
+            "<iq id='1' type='set'><enable xmlns='{}' jid='far.lit'/></iq>",
+            ns::PUSH
+        ),
         &format!(
             "<message to='r@conference.montague.lit'><x xmlns='{}'><invite to='a@far.lit'/></x></message>",
             ns::MUC_USER
         ),
     ] {
         world.says(guest, stanza);
-        assert_eq!(refusal(&mut world, guest), Condition::NotAllowed, "{stanza}");
+        assert_eq!(
+            refusal(&mut world, guest),
+            Condition::NotAllowed,
+            "{stanza}"
+        );
     }
-    let report =
-        format!("<item jid='b@far.lit'><report xmlns='{}'><report-origin/></report></item>", ns::REPORTING);
-    world
-        .says(guest, &format!("<iq id='1' type='set'><block xmlns='{}'>{report}</block></iq>", ns::BLOCKING));
+    let report = format!(
+        "<item jid='b@far.lit'><report xmlns='{}'><report-origin/></report></item>",
+        ns::REPORTING
+    );
+    world.says(
+        guest,
+        &format!(
+            "<iq id='1' type='set'><block xmlns='{}'>{report}</block></iq>",
+            ns::BLOCKING
+        ),
+    );
     assert!(world.outside.is_empty());
-    assert_eq!(flood(&mut world, 1, |from| chat(from).replace(BARE, "guest@montague.lit/r")), 1);
-    world.options.domains.update("montague.lit", |domain| domain.anonymous_federation = true);
+    assert_eq!(
+        flood(&mut world, 1, |from| chat(from)
+            .replace(BARE, "guest@montague.lit/r")),
+        1
+    );
+    world
+        .options
+        .domains
+        .update("montague.lit", |domain| domain.anonymous_federation = true);
     world.says(guest, message);
     assert_eq!(world.outside.len(), 1);
 }
@@ -124,7 +173,10 @@ fn guests_do_not_register_with_rooms() {
     let mut world = crate::testing::new_world();
     let guest = world.connect(&"guest@montague.lit".parse().unwrap(), Some("r"), true);
     let query = format!("<query xmlns='{}'/>", ns::REGISTER);
-    world.says(guest, &format!("<iq to='r@conference.montague.lit' id='1' type='set'>{query}</iq>"));
+    world.says(
+        guest,
+        &format!("<iq to='r@conference.montague.lit' id='1' type='set'>{query}</iq>"),
+    );
     assert_eq!(refusal(&mut world, guest), Condition::NotAllowed);
 }
 
@@ -132,11 +184,16 @@ fn guests_do_not_register_with_rooms() {
 fn waiting_subscription_requests_cost_nothing_at_a_login() {
     let mut world = crate::testing::new_world();
     world.enter(JULIET);
-    flood(&mut world, 200, |from| format!("<presence from='{from}' to='{BARE}' type='subscribe'/>"));
+    flood(&mut world, 200, |from| {
+        format!("<presence from='{from}' to='{BARE}' type='subscribe'/>")
+    });
     world.wait(60);
     world.options.limits.work_per_minute_max = 60;
     let phone = world.enter("juliet@capulet.lit/phone");
     world.hears(phone);
-    world.says(phone, "<iq id='1' type='get'><query xmlns='jabber:iq:roster'/></iq>");
+    world.says(
+        phone,
+        "<iq id='1' type='get'><query xmlns='jabber:iq:roster'/></iq>",
+    );
     assert_eq!(world.hears(phone)[0].kind.type_name(), Some("result"));
 }

@@ -10,7 +10,10 @@ use proptest::prelude::*;
 use super::*;
 
 fn roster(world: &mut World, client: Client) {
-    world.says(client, "<iq type='get' id='r'><query xmlns='jabber:iq:roster'/></iq>");
+    world.says(
+        client,
+        "<iq type='get' id='r'><query xmlns='jabber:iq:roster'/></iq>",
+    );
     world.hears(client);
 }
 
@@ -19,9 +22,17 @@ fn story(world: &mut World, client: Client) -> Vec<String> {
     let line = |stanza: Stanza| match stanza.child("query", ns::ROSTER) {
         Some(query) => {
             let item = query.children().next().unwrap();
-            let attr =
-                |name: &str| item.attr(name).map(|value| format!(" {name}={value}")).unwrap_or_default();
-            format!("push {}{}{}", item.attr("subscription").unwrap(), attr("ask"), attr("approved"))
+            let attr = |name: &str| {
+                item.attr(name)
+                    .map(|value| format!(" {name}={value}"))
+                    .unwrap_or_default()
+            };
+            format!(
+                "push {}{}{}",
+                item.attr("subscription").unwrap(),
+                attr("ask"),
+                attr("approved")
+            )
         }
         None => short(vec![stanza]).remove(0),
     };
@@ -34,16 +45,34 @@ fn a_request_is_made_and_granted() {
     let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
     roster(&mut world, romeo);
     roster(&mut world, juliet);
-    world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit/balcony'/>");
+    world.says(
+        romeo,
+        "<presence type='subscribe' to='juliet@capulet.lit/balcony'/>",
+    );
     assert_eq!(story(&mut world, romeo), ["push none ask=subscribe"]);
-    assert_eq!(story(&mut world, juliet), ["presence subscribe romeo@montague.lit"]);
-    world.says(juliet, "<presence type='subscribed' to='romeo@montague.lit'/>");
+    assert_eq!(
+        story(&mut world, juliet),
+        ["presence subscribe romeo@montague.lit"]
+    );
+    world.says(
+        juliet,
+        "<presence type='subscribed' to='romeo@montague.lit'/>",
+    );
     assert_eq!(story(&mut world, juliet), ["push from"]);
-    let expected =
-        ["presence subscribed juliet@capulet.lit".into(), "push to".into(), format!("presence {JULIET}")];
+    let expected = [
+        "presence subscribed juliet@capulet.lit".into(),
+        "push to".into(),
+        format!("presence {JULIET}"),
+    ];
     assert_eq!(story(&mut world, romeo), expected);
-    world.says(juliet, "<presence type='subscribe' to='romeo@montague.lit'/>");
-    world.says(romeo, "<presence type='subscribed' to='juliet@capulet.lit'/>");
+    world.says(
+        juliet,
+        "<presence type='subscribe' to='romeo@montague.lit'/>",
+    );
+    world.says(
+        romeo,
+        "<presence type='subscribed' to='juliet@capulet.lit'/>",
+    );
     let expected = [
         "push from ask=subscribe".into(),
         "presence subscribed romeo@montague.lit".into(),
@@ -51,7 +80,10 @@ fn a_request_is_made_and_granted() {
         format!("presence {ROMEO}"),
     ];
     assert_eq!(story(&mut world, juliet), expected);
-    assert_eq!(story(&mut world, romeo), ["presence subscribe juliet@capulet.lit", "push both"]);
+    assert_eq!(
+        story(&mut world, romeo),
+        ["presence subscribe juliet@capulet.lit", "push both"]
+    );
 }
 
 #[test]
@@ -59,8 +91,14 @@ fn a_request_waits_for_whoever_comes_until_it_is_answered() {
     let mut world = crate::testing::new_world();
     world.account("juliet@capulet.lit");
     let romeo = world.enter(ROMEO);
-    world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit'><status>Hello</status></presence>");
-    let expected = [format!("presence {JULIET}"), "presence subscribe romeo@montague.lit".to_owned()];
+    world.says(
+        romeo,
+        "<presence type='subscribe' to='juliet@capulet.lit'><status>Hello</status></presence>",
+    );
+    let expected = [
+        format!("presence {JULIET}"),
+        "presence subscribe romeo@montague.lit".to_owned(),
+    ];
     for _ in 0..2 {
         let juliet = world.bind(JULIET);
         world.says(juliet, "<presence/>");
@@ -71,9 +109,19 @@ fn a_request_waits_for_whoever_comes_until_it_is_answered() {
     }
     let juliet = world.enter(JULIET);
     roster(&mut world, juliet);
-    world.says(juliet, "<presence type='unsubscribed' to='romeo@montague.lit'/>");
-    assert_eq!(story(&mut world, juliet), [""; 0], "a refusal leaves no trace in the roster");
-    assert_eq!(story(&mut world, romeo), ["presence unsubscribed juliet@capulet.lit"]);
+    world.says(
+        juliet,
+        "<presence type='unsubscribed' to='romeo@montague.lit'/>",
+    );
+    assert_eq!(
+        story(&mut world, juliet),
+        [""; 0],
+        "a refusal leaves no trace in the roster"
+    );
+    assert_eq!(
+        story(&mut world, romeo),
+        ["presence unsubscribed juliet@capulet.lit"]
+    );
     world.leaves(juliet);
     let juliet = world.bind(JULIET);
     world.says(juliet, "<presence/>");
@@ -84,12 +132,21 @@ fn a_request_waits_for_whoever_comes_until_it_is_answered() {
 fn an_answer_reaches_who_was_not_there() {
     let mut world = crate::testing::new_world();
     let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
-    world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit'/>");
+    world.says(
+        romeo,
+        "<presence type='subscribe' to='juliet@capulet.lit'/>",
+    );
     world.leaves(romeo);
-    world.says(juliet, "<presence type='subscribed' to='romeo@montague.lit'/>");
+    world.says(
+        juliet,
+        "<presence type='subscribed' to='romeo@montague.lit'/>",
+    );
     let romeo = world.bind(ROMEO);
     world.says(romeo, "<presence/>");
-    assert_eq!(story(&mut world, romeo), [format!("presence {ROMEO}"), format!("presence {JULIET}")]);
+    assert_eq!(
+        story(&mut world, romeo),
+        [format!("presence {ROMEO}"), format!("presence {JULIET}")]
+    );
 }
 
 #[test]
@@ -98,7 +155,10 @@ fn a_contact_is_no_longer_shown_the_user() {
     let (romeo, juliet) = lovers(&mut world);
     roster(&mut world, romeo);
     roster(&mut world, juliet);
-    world.says(juliet, "<presence type='unsubscribed' to='romeo@montague.lit'/>");
+    world.says(
+        juliet,
+        "<presence type='unsubscribed' to='romeo@montague.lit'/>",
+    );
     assert_eq!(story(&mut world, juliet), ["push to"]);
     let expected = [
         format!("presence unavailable {JULIET}"),
@@ -116,9 +176,21 @@ fn a_user_no_longer_wants_to_see_a_contact() {
     let (romeo, juliet) = lovers(&mut world);
     roster(&mut world, romeo);
     roster(&mut world, juliet);
-    world.says(romeo, "<presence type='unsubscribe' to='juliet@capulet.lit'/>");
-    assert_eq!(story(&mut world, romeo), ["push from".to_owned(), format!("presence unavailable {JULIET}")]);
-    assert_eq!(story(&mut world, juliet), ["presence unsubscribe romeo@montague.lit", "push to"]);
+    world.says(
+        romeo,
+        "<presence type='unsubscribe' to='juliet@capulet.lit'/>",
+    );
+    assert_eq!(
+        story(&mut world, romeo),
+        [
+            "push from".to_owned(),
+            format!("presence unavailable {JULIET}")
+        ]
+    );
+    assert_eq!(
+        story(&mut world, juliet),
+        ["presence unsubscribe romeo@montague.lit", "push to"]
+    );
 }
 
 #[test]
@@ -127,10 +199,16 @@ fn a_contact_approved_before_is_answered_by_the_server() {
     let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
     roster(&mut world, romeo);
     roster(&mut world, juliet);
-    world.says(juliet, "<presence type='subscribed' to='romeo@montague.lit'/>");
+    world.says(
+        juliet,
+        "<presence type='subscribed' to='romeo@montague.lit'/>",
+    );
     assert_eq!(story(&mut world, juliet), ["push none approved=true"]);
     assert_eq!(story(&mut world, romeo), [""; 0]);
-    world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit'/>");
+    world.says(
+        romeo,
+        "<presence type='subscribe' to='juliet@capulet.lit'/>",
+    );
     assert_eq!(story(&mut world, juliet), ["push from"]);
     let expected = [
         "push none ask=subscribe".to_owned(),
@@ -159,16 +237,27 @@ fn a_probe_mends_a_subscription_that_only_one_side_remembers() {
     world.store.write(&[Write::Remove(key)]).unwrap();
     let romeo = world.bind(ROMEO);
     world.says(romeo, "<presence/>");
-    assert!(story(&mut world, romeo).contains(&"presence unsubscribed juliet@capulet.lit".to_owned()));
+    assert!(
+        story(&mut world, romeo).contains(&"presence unsubscribed juliet@capulet.lit".to_owned())
+    );
     let contact = BareJid::new("juliet@capulet.lit").unwrap();
-    assert!(!world.session("romeo@montague.lit").unwrap().roster.is_to(&contact));
+    assert!(
+        !world
+            .session("romeo@montague.lit")
+            .unwrap()
+            .roster
+            .is_to(&contact)
+    );
 }
 
 #[test]
 fn a_subscription_to_oneself_or_to_nobody_is_refused() {
     let mut world = crate::testing::new_world();
     let romeo = world.enter(ROMEO);
-    world.says(romeo, "<presence type='subscribe' to='romeo@montague.lit'/>");
+    world.says(
+        romeo,
+        "<presence type='subscribe' to='romeo@montague.lit'/>",
+    );
     assert_eq!(refusal(&mut world, romeo), Condition::NotAllowed);
     world.says(romeo, "<presence type='subscribe'/>");
     assert_eq!(refusal(&mut world, romeo), Condition::BadRequest);
@@ -180,9 +269,15 @@ fn a_request_that_was_sent_during_an_outage_stays_in_force() {
     let (romeo, _juliet) = (world.enter(ROMEO), world.enter(JULIET));
     roster(&mut world, romeo);
     world.store.is_unavailable = true;
-    world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit'/>");
+    world.says(
+        romeo,
+        "<presence type='subscribe' to='juliet@capulet.lit'/>",
+    );
     assert_eq!(story(&mut world, romeo), ["push none ask=subscribe"]);
-    assert_eq!(world.session("juliet@capulet.lit").unwrap().requests.len(), 1);
+    assert_eq!(
+        world.session("juliet@capulet.lit").unwrap().requests.len(),
+        1
+    );
 }
 
 #[test]
@@ -190,13 +285,22 @@ fn subscriptions_stay_in_order_with_a_slow_store() {
     let mut world = crate::testing::new_world();
     let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
     roster(&mut world, romeo);
-    world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit'/>");
+    world.says(
+        romeo,
+        "<presence type='subscribe' to='juliet@capulet.lit'/>",
+    );
     world.hears(romeo);
     roster(&mut world, juliet);
     world.store_waits();
-    world.says(juliet, "<presence type='subscribed' to='romeo@montague.lit'/>");
+    world.says(
+        juliet,
+        "<presence type='subscribed' to='romeo@montague.lit'/>",
+    );
     assert_eq!(story(&mut world, juliet), ["push from"]);
-    world.says(juliet, "<message to='romeo@montague.lit'><body>Come</body></message>");
+    world.says(
+        juliet,
+        "<message to='romeo@montague.lit'><body>Come</body></message>",
+    );
     let expected = [
         "presence subscribed juliet@capulet.lit".to_owned(),
         "push to".to_owned(),
@@ -213,13 +317,26 @@ fn a_request_that_cannot_arrive_does_not_wait() {
     let mut world = crate::testing::new_world();
     let (romeo, phone) = (world.enter(ROMEO), world.bind("romeo@montague.lit/phone"));
     roster(&mut world, romeo);
-    world.says(romeo, "<presence type='subscribe' to='tybalt@mantua.lit' id='s1'/>");
+    world.says(
+        romeo,
+        "<presence type='subscribe' to='tybalt@mantua.lit' id='s1'/>",
+    );
     assert_eq!(story(&mut world, romeo), ["push none ask=subscribe"]);
-    let error = world.outside.remove(0).error(Condition::RemoteServerNotFound).unwrap();
+    let error = world
+        .outside
+        .remove(0)
+        .error(Condition::RemoteServerNotFound)
+        .unwrap();
     world.arrives_stanza(error);
     let heard = world.hears(phone);
-    assert_eq!((heard[0].id.as_deref(), condition(&heard[0])), (Some("s1"), Condition::RemoteServerNotFound));
-    assert_eq!(story(&mut world, romeo), ["presence error tybalt@mantua.lit", "push remove"]);
+    assert_eq!(
+        (heard[0].id.as_deref(), condition(&heard[0])),
+        (Some("s1"), Condition::RemoteServerNotFound)
+    );
+    assert_eq!(
+        story(&mut world, romeo),
+        ["presence error tybalt@mantua.lit", "push remove"]
+    );
 }
 
 #[test]
@@ -228,32 +345,67 @@ fn a_request_that_may_be_lost_is_made_again() {
     let romeo = world.enter(ROMEO);
     roster(&mut world, romeo);
     world.says(romeo, "<presence type='subscribe' to='tybalt@mantua.lit'/>");
-    let error = world.outside.remove(0).error(Condition::RemoteServerTimeout).unwrap();
+    let error = world
+        .outside
+        .remove(0)
+        .error(Condition::RemoteServerTimeout)
+        .unwrap();
     world.arrives_stanza(error);
-    assert_eq!(story(&mut world, romeo), ["push none ask=subscribe", "presence error tybalt@mantua.lit"]);
+    assert_eq!(
+        story(&mut world, romeo),
+        [
+            "push none ask=subscribe",
+            "presence error tybalt@mantua.lit"
+        ]
+    );
     world.says(romeo, "<presence type='unavailable'/>");
     world.says(romeo, "<presence/>");
-    assert_eq!(short(std::mem::take(&mut world.outside)), ["presence subscribe romeo@montague.lit"]);
+    assert_eq!(
+        short(std::mem::take(&mut world.outside)),
+        ["presence subscribe romeo@montague.lit"]
+    );
 }
 
 #[test]
 fn subscriptions_to_services_are_refused() {
     let mut world = crate::testing::new_world();
     let romeo = world.enter(ROMEO);
-    for to in ["montague.lit", "conference.montague.lit", "orchard@conference.montague.lit"] {
+    for to in [
+        "montague.lit",
+        "conference.montague.lit",
+        "orchard@conference.montague.lit",
+    ] {
         world.says(romeo, &format!("<presence type='subscribe' to='{to}'/>"));
         let heard = hears(&mut world, romeo);
         assert_eq!(heard, [format!("presence error {to}")]);
-        assert!(world.session("romeo@montague.lit").unwrap().roster.is_empty(), "{to}");
+        assert!(
+            world
+                .session("romeo@montague.lit")
+                .unwrap()
+                .roster
+                .is_empty(),
+            "{to}"
+        );
     }
 }
 
 /// How two accounts stand to each other: each as it sees itself.
 fn states(world: &mut World) -> (State, State) {
-    let (romeo, juliet) =
-        (BareJid::new("romeo@montague.lit").unwrap(), BareJid::new("juliet@capulet.lit").unwrap());
-    let ours = world.session(romeo.as_str()).unwrap().subscription_state(&juliet);
-    (ours, world.session(juliet.as_str()).unwrap().subscription_state(&romeo))
+    let (romeo, juliet) = (
+        BareJid::new("romeo@montague.lit").unwrap(),
+        BareJid::new("juliet@capulet.lit").unwrap(),
+    );
+    let ours = world
+        .session(romeo.as_str())
+        .unwrap()
+        .subscription_state(&juliet);
+    (
+        ours,
+        world
+            .session(juliet.as_str())
+            .unwrap()
+            .subscription_state(&romeo),
+    )
 }
 
 proptest! {

@@ -7,7 +7,9 @@ use muster_proto::stanza::Facts;
 use super::*;
 
 fn waiting(world: &World) -> Option<QueuedMessages> {
-    world.session("juliet@capulet.lit")?.queued_messages(world.clocks())
+    world
+        .session("juliet@capulet.lit")?
+        .queued_messages(world.clocks())
 }
 
 #[test]
@@ -16,15 +18,32 @@ fn messages_wait_for_a_client_that_does_not_confirm_them() {
     let (romeo, juliet) = lovers(&mut world);
     world.enables(juliet, true, None);
     let sent = world.now.0 / 1_000;
-    world.says(romeo, &format!("<message to='{JULIET}' type='chat'><body>one</body></message>"));
+    world.says(
+        romeo,
+        &format!("<message to='{JULIET}' type='chat'><body>one</body></message>"),
+    );
     assert_eq!(waiting(&world), None, "it is on its way");
     world.wait(11);
-    let expected =
-        QueuedMessages { jid: "juliet@capulet.lit".into(), messages: 1, since: sent, connected: true };
+    let expected = QueuedMessages {
+        jid: "juliet@capulet.lit".into(),
+        messages: 1,
+        since: sent,
+        connected: true,
+    };
     assert_eq!(waiting(&world), Some(expected.clone()));
     world.leaves(juliet);
-    world.says(romeo, &format!("<message to='{JULIET}' type='chat'><body>two</body></message>"));
-    assert_eq!(waiting(&world), Some(QueuedMessages { messages: 2, connected: false, ..expected }));
+    world.says(
+        romeo,
+        &format!("<message to='{JULIET}' type='chat'><body>two</body></message>"),
+    );
+    assert_eq!(
+        waiting(&world),
+        Some(QueuedMessages {
+            messages: 2,
+            connected: false,
+            ..expected
+        })
+    );
 }
 
 #[test]
@@ -32,7 +51,10 @@ fn nothing_waits_for_a_client_that_confirms() {
     let mut world = crate::testing::new_world();
     let (romeo, juliet) = lovers(&mut world);
     world.enables(juliet, true, None);
-    world.says(romeo, &format!("<message to='{JULIET}' type='chat'><body>one</body></message>"));
+    world.says(
+        romeo,
+        &format!("<message to='{JULIET}' type='chat'><body>one</body></message>"),
+    );
     world.acks(juliet, 1);
     world.wait(11);
     assert_eq!(waiting(&world), None);
@@ -53,7 +75,14 @@ fn accounts_with_stored_messages_are_listed_until_a_client_has_them() {
     }
     let juliet = world.bind(JULIET);
     world.says(juliet, "<presence/>");
-    assert_eq!(world.hears(juliet).iter().filter(|stanza| stanza.facts.contains(Facts::BODY)).count(), 2);
+    assert_eq!(
+        world
+            .hears(juliet)
+            .iter()
+            .filter(|stanza| stanza.facts.contains(Facts::BODY))
+            .count(),
+        2
+    );
     world.wait(1);
     assert!(!listed(&world));
 }

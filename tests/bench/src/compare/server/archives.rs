@@ -43,8 +43,14 @@ pub(in super::super) struct SeededArchives {
 impl SeededArchives {
     /// Archives with `messages` messages in all.
     pub(in super::super) fn new(readers: Accounts, messages: u64) -> Self {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { readers, each: messages / READERS as u64, until: now.as_secs() - STEP }
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        Self {
+            readers,
+            each: messages / READERS as u64,
+            until: now.as_secs() - STEP,
+        }
     }
 
     /// The time before the newest messages (XEP-0082).
@@ -61,8 +67,14 @@ impl SeededArchives {
 
     /// Writes the archives.
     pub(super) fn fill(&self, kind: Kind, directory: &Path) -> anyhow::Result<()> {
-        let Some(path) = database(kind, directory).filter(|_| self.each > 0) else { return Ok(()) };
-        eprintln!("{}: writing {} messages to archives", kind.name(), self.each * READERS as u64);
+        let Some(path) = database(kind, directory).filter(|_| self.each > 0) else {
+            return Ok(());
+        };
+        eprintln!(
+            "{}: writing {} messages to archives",
+            kind.name(),
+            self.each * READERS as u64
+        );
         let mut connection = Connection::open(path)?;
         connection.pragma_update(None, "synchronous", "OFF")?;
         if kind == Kind::ProsodyMam {
@@ -89,7 +101,8 @@ impl SeededArchives {
                 let seconds = (self.until - STEP * (self.each - 1 - number)).cast_signed();
                 let micros = seconds * 1_000_000;
                 // The upper bits of this product are evenly distributed.
-                let contact = self.contact((number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % CONTACTS);
+                let contact =
+                    self.contact((number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % CONTACTS);
                 let body = format!("{number:0>200}");
                 let message = message(&contact, &address, number, &body);
                 let tag = archive.tag(message.as_bytes());
@@ -97,7 +110,14 @@ impl SeededArchives {
                 let values: &[&dyn ToSql] = match kind {
                     Kind::EjabberdMam => params![name, micros, contact, message, body],
                     Kind::ProsodyMam => {
-                        params![self.readers.domain, name, format!("{micros:x}"), seconds, contact, message]
+                        params![
+                            self.readers.domain,
+                            name,
+                            format!("{micros:x}"),
+                            seconds,
+                            contact,
+                            message
+                        ]
                     }
                     _ => params![address, micros, entry, tag.map(u32::cast_signed)],
                 };
@@ -110,7 +130,11 @@ impl SeededArchives {
 }
 
 /// A message as Muster stores it with Zstandard. `actors/storage/src/compression.rs` defines the format.
-fn compressed(compressor: &mut Compressor<'_>, tag: Option<u32>, xml: &str) -> std::io::Result<Vec<u8>> {
+fn compressed(
+    compressor: &mut Compressor<'_>,
+    tag: Option<u32>,
+    xml: &str,
+) -> std::io::Result<Vec<u8>> {
     let mut entry = vec![1];
     entry.extend(tag.unwrap_or_default().to_be_bytes());
     entry.extend(compressor.compress(xml.as_bytes())?);

@@ -23,17 +23,30 @@ pub(super) fn start(directory: &Path) -> anyhow::Result<Postgres> {
 }
 
 /// The counters of a server's store.
-pub(super) fn usage(kind: Kind, directory: &Path, postgres: Option<&Postgres>) -> anyhow::Result<StoreUsage> {
+pub(super) fn usage(
+    kind: Kind,
+    directory: &Path,
+    postgres: Option<&Postgres>,
+) -> anyhow::Result<StoreUsage> {
     if let Some(postgres) = postgres {
         let row = postgres.query(USAGE)?;
-        let (statements, bytes) = row.trim().split_once('|').context("PostgreSQL returned no counters")?;
-        return Ok(StoreUsage { statements: Some(statements.parse()?), bytes: bytes.parse()? });
+        let (statements, bytes) = row
+            .trim()
+            .split_once('|')
+            .context("PostgreSQL returned no counters")?;
+        return Ok(StoreUsage {
+            statements: Some(statements.parse()?),
+            bytes: bytes.parse()?,
+        });
     }
     let bytes = match super::archives::database(kind, directory) {
         Some(file) => sqlite_bytes(&file)?,
         None => file_bytes(&directory.join("data")),
     };
-    Ok(StoreUsage { statements: None, bytes })
+    Ok(StoreUsage {
+        statements: None,
+        bytes,
+    })
 }
 
 /// The bytes in use in a database of SQLite.
@@ -46,7 +59,10 @@ fn sqlite_bytes(file: &Path) -> rusqlite::Result<u64> {
 /// The length of a file, or of all files below a directory.
 fn file_bytes(path: &Path) -> u64 {
     match std::fs::read_dir(path) {
-        Ok(entries) => entries.flatten().map(|entry| file_bytes(&entry.path())).sum(),
+        Ok(entries) => entries
+            .flatten()
+            .map(|entry| file_bytes(&entry.path()))
+            .sum(),
         Err(_) => path.metadata().map_or(0, |metadata| metadata.len()),
     }
 }

@@ -14,8 +14,8 @@ use rusqlite::Connection;
 
 use super::super::DOMAIN;
 use super::{
-    ChildProcess, Kind, READY_TIME_MAX, RELAY, RELAY_SECRET, Server, ServerHandle, conference, free_ports,
-    spawn, version, write,
+    ChildProcess, Kind, READY_TIME_MAX, RELAY, RELAY_SECRET, Server, ServerHandle, conference,
+    free_ports, spawn, version, write,
 };
 use crate::certificate::{self, KeyKind};
 use crate::load::Population;
@@ -24,7 +24,16 @@ use crate::load::Population;
 const SQLITE_SCHEMA: &str = "/usr/share/ejabberd/sql/lite.sql";
 const POSTGRES_SCHEMA: &str = "/usr/share/ejabberd/sql/pg.sql";
 /// One scheduler, because a node has at most one core. Idle schedulers sleep at once: by default they spin, which counts as CPU time.
-const SCHEDULERS: [&str; 8] = ["+S", "1", "+sbwt", "none", "+sbwtdcpu", "none", "+sbwtdio", "none"];
+const SCHEDULERS: [&str; 8] = [
+    "+S",
+    "1",
+    "+sbwt",
+    "none",
+    "+sbwtdcpu",
+    "none",
+    "+sbwtdio",
+    "none",
+];
 
 /// The further modules for real use.
 const REAL_USE_MODULES: &str = "  mod_blocking: {}
@@ -78,8 +87,13 @@ pub(super) fn start(
     let all = |at: usize| addresses.iter().map(|ports| ports[at]).collect();
     Ok(Server {
         kind,
-        version: format!("ejabberd {}", version("dpkg-query", &["-W", "-f", "${Version}", "ejabberd"])),
-        component: addresses.first().map(|ports| (ports[2], RELAY_SECRET.into())),
+        version: format!(
+            "ejabberd {}",
+            version("dpkg-query", &["-W", "-f", "${Version}", "ejabberd"])
+        ),
+        component: addresses
+            .first()
+            .map(|ports| (ports[2], RELAY_SECRET.into())),
         plain: all(0),
         starttls: all(0),
         direct: all(1),
@@ -110,13 +124,32 @@ fn command(home: &Path, node: &Path) -> Command {
 /// loopback address, and all use `port` for their links.
 fn join(mut command: Command, node: &Path, number: u8, port: u16) -> anyhow::Result<ChildProcess> {
     let marker = node.join("joined");
-    let join = if number == 1 { "" } else { "ok = ejabberd_cluster:join('ejabberd@127.0.3.1'), " };
+    let join = if number == 1 {
+        ""
+    } else {
+        "ok = ejabberd_cluster:join('ejabberd@127.0.3.1'), "
+    };
     let check = format!("{number} = length(ejabberd_cluster:get_nodes())");
     command
-        .args(["-name", &format!("ejabberd@127.0.3.{number}"), "-start_epmd", "false"])
+        .args([
+            "-name",
+            &format!("ejabberd@127.0.3.{number}"),
+            "-start_epmd",
+            "false",
+        ])
         .args(["-erl_epmd_port", &port.to_string()])
-        .args(["-kernel", "inet_dist_use_interface", &format!("{{127,0,3,{number}}}")])
-        .args(["-eval", &format!("{join}{check}, file:write_file(\"{}\", <<>>)", marker.display())]);
+        .args([
+            "-kernel",
+            "inet_dist_use_interface",
+            &format!("{{127,0,3,{number}}}"),
+        ])
+        .args([
+            "-eval",
+            &format!(
+                "{join}{check}, file:write_file(\"{}\", <<>>)",
+                marker.display()
+            ),
+        ]);
     let mut child = spawn(command, node)?;
     // A node starts again when it joins.
     let deadline = Instant::now() + 2 * READY_TIME_MAX;
@@ -210,12 +243,21 @@ pub(super) fn add_contacts(
             accounts.bare(contact)
         )
     };
-    let rows_of = |user| population.contacts(user).into_iter().map(move |contact| row(user, contact));
+    let rows_of = |user| {
+        population
+            .contacts(user)
+            .into_iter()
+            .map(move |contact| row(user, contact))
+    };
     let rows: Vec<_> = (0..population.users).flat_map(rows_of).collect();
-    let columns = "username, jid, nick, subscription, approved, ask, askmessage, server, subscribe, type";
+    let columns =
+        "username, jid, nick, subscription, approved, ask, askmessage, server, subscribe, type";
     write(
         &file,
-        &format!("INSERT INTO rosterusers ({columns}) VALUES {}; ANALYZE rosterusers;", rows.join(",")),
+        &format!(
+            "INSERT INTO rosterusers ({columns}) VALUES {}; ANALYZE rosterusers;",
+            rows.join(",")
+        ),
     )?;
     database.query(&format!("\\i {}", file.display()))?;
     Ok(())

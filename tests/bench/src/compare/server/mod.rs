@@ -151,7 +151,11 @@ pub(super) struct ServerEnvironment {
 impl ServerEnvironment {
     /// The number of accounts that a server needs.
     fn accounts_of(&self, kind: Kind) -> usize {
-        if kind.is_for_real_use() { self.population.users } else { self.accounts_count }
+        if kind.is_for_real_use() {
+            self.population.users
+        } else {
+            self.accounts_count
+        }
     }
 }
 
@@ -187,7 +191,11 @@ impl Drop for ChildProcess {
 
 impl Server {
     /// Starts a server on the cores of this thread, and waits until it accepts connections.
-    pub(super) fn start(kind: Kind, testbed: &ServerEnvironment, for_capacity: bool) -> anyhow::Result<Self> {
+    pub(super) fn start(
+        kind: Kind,
+        testbed: &ServerEnvironment,
+        for_capacity: bool,
+    ) -> anyhow::Result<Self> {
         let directory = testbed.directory.join(kind.name());
         // Each run of real use begins with an empty store.
         if kind.is_for_real_use() && directory.exists() {
@@ -195,7 +203,10 @@ impl Server {
         }
         let fresh = !directory.exists();
         std::fs::create_dir_all(&directory)?;
-        let database = kind.uses_postgres().then(|| database::start(&directory)).transpose()?;
+        let database = kind
+            .uses_postgres()
+            .then(|| database::start(&directory))
+            .transpose()?;
         let launch = |fresh| {
             let server = Self::launch(kind, &directory, testbed, database.as_ref(), fresh);
             let server = server.with_context(|| format!("{} could not be started", kind.name()))?;
@@ -228,7 +239,9 @@ impl Server {
             Kind::MusterDomains => muster::start_domains(directory, testbed, fresh),
             Kind::MusterHosted => muster::start_hosted(directory, testbed, fresh),
             Kind::Floor => baseline::start(directory),
-            Kind::Prosody | Kind::ProsodyMam | Kind::ProsodyFiles => prosody::start(kind, directory),
+            Kind::Prosody | Kind::ProsodyMam | Kind::ProsodyFiles => {
+                prosody::start(kind, directory)
+            }
             _ if kind.is_muster() => muster::start(kind, directory, testbed, database, fresh),
             _ => ejabberd::start(kind, directory, database, fresh),
         }
@@ -258,14 +271,22 @@ impl Server {
 
     /// The counters of its store.
     pub(super) fn store_usage(&self, testbed: &ServerEnvironment) -> anyhow::Result<StoreUsage> {
-        database::usage(self.kind, &testbed.directory.join(self.kind.name()), self.database.as_ref())
+        database::usage(
+            self.kind,
+            &testbed.directory.join(self.kind.name()),
+            self.database.as_ref(),
+        )
     }
 
     /// The bytes that its nodes have sent to each other. `None`: the server does not report them.
     pub(super) fn link_bytes(&self) -> Option<f64> {
         // Each byte counts at its sender and at its receiver.
-        let of = |http: &SocketAddr| Some(Metrics::of(*http).ok()?.sum("muster_link_bytes_total")? / 2.0);
-        self.kind.is_muster().then(|| self.websockets.iter().map(of).sum())?
+        let of = |http: &SocketAddr| {
+            Some(Metrics::of(*http).ok()?.sum("muster_link_bytes_total")? / 2.0)
+        };
+        self.kind
+            .is_muster()
+            .then(|| self.websockets.iter().map(of).sum())?
     }
 
     /// The processes of its PostgreSQL, if it has one.
@@ -285,10 +306,17 @@ impl Server {
 
     /// The accounts of its users. With two domains, clients alternate between them as their connections do.
     pub(super) fn accounts(&self, testbed: &ServerEnvironment) -> Accounts {
-        let numbers =
-            if matches!(self.kind, Kind::MusterDomains | Kind::MusterHosted) { 0..usize::MAX } else { 0..0 };
+        let numbers = if matches!(self.kind, Kind::MusterDomains | Kind::MusterHosted) {
+            0..usize::MAX
+        } else {
+            0..0
+        };
         Accounts {
-            remote: RemoteAccounts { domain: muster::OTHER_DOMAIN.into(), numbers, odd: true },
+            remote: RemoteAccounts {
+                domain: muster::OTHER_DOMAIN.into(),
+                numbers,
+                odd: true,
+            },
             ..testbed.accounts.clone()
         }
     }
@@ -297,7 +325,10 @@ impl Server {
     pub(super) fn pids(&self) -> Vec<u32> {
         match &self.stop {
             ServerHandle::Children(children) => children.iter().map(|child| child.0.id()).collect(),
-            ServerHandle::Muster(clusters) => clusters.iter().flat_map(|nodes| nodes.pids.clone()).collect(),
+            ServerHandle::Muster(clusters) => clusters
+                .iter()
+                .flat_map(|nodes| nodes.pids.clone())
+                .collect(),
         }
     }
 
@@ -306,7 +337,11 @@ impl Server {
         for target in self.plain.iter().chain(&self.direct) {
             while TcpStream::connect_timeout(target, Duration::from_secs(1)).is_err() {
                 if Instant::now() > deadline {
-                    bail!("{} does not answer on {target}: see {}", self.kind.name(), directory.display());
+                    bail!(
+                        "{} does not answer on {target}: see {}",
+                        self.kind.name(),
+                        directory.display()
+                    );
                 }
                 std::thread::sleep(Duration::from_millis(100));
             }
@@ -353,14 +388,20 @@ impl Server {
         Engine::new(&Targets::of(&self.plain), settings, count)?.run(&mut register)?;
         let report = register.report();
         if report.failed > 0 {
-            bail!("{} accounts could not be created: {}", report.failed, report.why.unwrap_or_default());
+            bail!(
+                "{} accounts could not be created: {}",
+                report.failed,
+                report.why.unwrap_or_default()
+            );
         }
         Ok(())
     }
 }
 
 fn end(child: &mut Child) {
-    let pid = i32::try_from(child.id()).ok().and_then(rustix::process::Pid::from_raw);
+    let pid = i32::try_from(child.id())
+        .ok()
+        .and_then(rustix::process::Pid::from_raw);
     if let Some(pid) = pid {
         // A process that has ended needs no signal.
         let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
@@ -379,10 +420,19 @@ fn end(child: &mut Child) {
 
 /// Starts a program whose output goes to a file.
 fn spawn(mut command: Command, directory: &Path) -> anyhow::Result<ChildProcess> {
-    let log = File::options().create(true).append(true).open(directory.join("log"))?;
+    let log = File::options()
+        .create(true)
+        .append(true)
+        .open(directory.join("log"))?;
     let name = command.get_program().to_string_lossy().into_owned();
-    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    command.spawn().map(ChildProcess).with_context(|| format!("{name} cannot be run: is it installed?"))
+    command
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log);
+    command
+        .spawn()
+        .map(ChildProcess)
+        .with_context(|| format!("{name} cannot be run: is it installed?"))
 }
 
 /// Free ports of this machine.
@@ -397,8 +447,14 @@ fn free_ports<const N: usize>() -> anyhow::Result<[SocketAddr; N]> {
 /// The first line of a program's version output.
 fn version(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
-    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    text.lines().find(|line| !line.trim().is_empty()).unwrap_or("unknown").trim().to_owned()
+    let text = output
+        .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+        .unwrap_or_default();
+    text.lines()
+        .find(|line| !line.trim().is_empty())
+        .unwrap_or("unknown")
+        .trim()
+        .to_owned()
 }
 
 fn write(path: &Path, text: &str) -> anyhow::Result<()> {

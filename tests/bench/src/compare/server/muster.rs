@@ -36,14 +36,32 @@ pub(super) fn start(
         _ => vec![WORK, ("MUSTER_ARCHIVE__DEFAULT", "never")],
     };
     if let Some(url) = &url {
-        settings.extend([("MUSTER_STORAGE__KIND", "postgres"), ("MUSTER_STORAGE__URL", url)]);
+        settings.extend([
+            ("MUSTER_STORAGE__KIND", "postgres"),
+            ("MUSTER_STORAGE__URL", url),
+        ]);
     }
     let count = kind.nodes().into();
-    let nodes =
-        Nodes::start_with(&testbed.muster, directory, count, DOMAIN, &settings, &["--components", "relay"])?;
+    let nodes = Nodes::start_with(
+        &testbed.muster,
+        directory,
+        count,
+        DOMAIN,
+        &settings,
+        &["--components", "relay"],
+    )?;
     if fresh {
-        eprintln!("{}: making {} accounts", kind.name(), testbed.accounts_of(kind));
-        Nodes::import(&testbed.muster, directory, &testbed.accounts, testbed.accounts_of(kind))?;
+        eprintln!(
+            "{}: making {} accounts",
+            kind.name(),
+            testbed.accounts_of(kind)
+        );
+        Nodes::import(
+            &testbed.muster,
+            directory,
+            &testbed.accounts,
+            testbed.accounts_of(kind),
+        )?;
     }
     Ok(Server {
         kind,
@@ -73,11 +91,22 @@ pub(super) fn start_hosted(
         eprintln!("muster-hosted: adding {} domains", testbed.domains);
         let names = (2..testbed.domains).map(|number| format!("d{number}.localhost"));
         let mut add = Command::new(&testbed.muster);
-        add.args(["domain", "add"]).args(names).arg(OTHER_DOMAIN).stdout(Stdio::null());
+        add.args(["domain", "add"])
+            .args(names)
+            .arg(OTHER_DOMAIN)
+            .stdout(Stdio::null());
         add.args(["--accounts-max", "100000000"]);
-        let status = add.arg("--config").arg(directory.join("node-0/muster.toml")).status()?;
+        let status = add
+            .arg("--config")
+            .arg(directory.join("node-0/muster.toml"))
+            .status()?;
         anyhow::ensure!(status.success(), "`muster domain add` failed");
-        Nodes::import(&testbed.muster, directory, &server.accounts(testbed), testbed.accounts_count)?;
+        Nodes::import(
+            &testbed.muster,
+            directory,
+            &server.accounts(testbed),
+            testbed.accounts_count,
+        )?;
     }
     Ok(server)
 }
@@ -91,21 +120,42 @@ pub(super) fn start_domains(
     let first = Nodes::free_ports_for_two()?;
     let settings = [WORK, STANZAS, BYTES, ("MUSTER_ARCHIVE__DEFAULT", "never")];
     let mut clusters = Vec::new();
-    for (domain, other, port, other_port) in
-        [(DOMAIN, OTHER_DOMAIN, first.0, first.1), (OTHER_DOMAIN, DOMAIN, first.1, first.0)]
-    {
-        let (directory, peer) =
-            (directory.join(domain), format!("{other}=127.0.0.1:{}", other_port + SERVER));
+    for (domain, other, port, other_port) in [
+        (DOMAIN, OTHER_DOMAIN, first.0, first.1),
+        (OTHER_DOMAIN, DOMAIN, first.1, first.0),
+    ] {
+        let (directory, peer) = (
+            directory.join(domain),
+            format!("{other}=127.0.0.1:{}", other_port + SERVER),
+        );
         std::fs::create_dir_all(&directory)?;
         let more = ["--port", &port.to_string(), "--peers", &peer];
-        clusters.push(Nodes::start_with(&testbed.muster, &directory, 1, domain, &settings, &more)?);
+        clusters.push(Nodes::start_with(
+            &testbed.muster,
+            &directory,
+            1,
+            domain,
+            &settings,
+            &more,
+        )?);
         if fresh {
-            let accounts = Accounts { domain: domain.into(), ..testbed.accounts.clone() };
-            Nodes::import(&testbed.muster, &directory, &accounts, testbed.accounts_count)?;
+            let accounts = Accounts {
+                domain: domain.into(),
+                ..testbed.accounts.clone()
+            };
+            Nodes::import(
+                &testbed.muster,
+                &directory,
+                &accounts,
+                testbed.accounts_count,
+            )?;
         }
     }
     let all = |addresses: fn(&Nodes) -> &Vec<std::net::SocketAddr>| {
-        clusters.iter().flat_map(|nodes| addresses(nodes).clone()).collect()
+        clusters
+            .iter()
+            .flat_map(|nodes| addresses(nodes).clone())
+            .collect()
     };
     Ok(Server {
         kind: Kind::MusterDomains,
@@ -115,7 +165,12 @@ pub(super) fn start_domains(
         starttls: all(|nodes| &nodes.starttls),
         direct: all(|nodes| &nodes.direct),
         websockets: all(|nodes| &nodes.websockets),
-        processes: Processes::new(clusters.iter().flat_map(|nodes| nodes.pids.clone()).collect()),
+        processes: Processes::new(
+            clusters
+                .iter()
+                .flat_map(|nodes| nodes.pids.clone())
+                .collect(),
+        ),
         stop: ServerHandle::Muster(clusters),
         database: None,
     })

@@ -7,7 +7,9 @@ use std::process::Command;
 use muster_testbed::measure::Processes;
 
 use super::super::DOMAIN;
-use super::{Kind, RELAY, RELAY_SECRET, Server, ServerHandle, conference, free_ports, spawn, version, write};
+use super::{
+    Kind, RELAY, RELAY_SECRET, Server, ServerHandle, conference, free_ports, spawn, version, write,
+};
 use crate::certificate::{self, KeyKind};
 
 /// The further modules for real use. Archives are on by default.
@@ -70,7 +72,10 @@ Component "{RELAY}"
     let child = spawn(command, directory)?;
     Ok(Server {
         kind,
-        version: format!("Prosody {}", version("dpkg-query", &["-W", "-f", "${Version}", "prosody"])),
+        version: format!(
+            "Prosody {}",
+            version("dpkg-query", &["-W", "-f", "${Version}", "prosody"])
+        ),
         component: Some((component, RELAY_SECRET.into())),
         plain: vec![plain],
         starttls: vec![plain],

@@ -49,13 +49,22 @@ impl RealUse<'_> {
     ) -> anyhow::Result<Report> {
         let users = self.devices.population.users;
         self.devices.has_capabilities = false;
-        self.play((0..users).map(phone).chain((0..users).map(desktop)), stanzas::short_login)?;
+        self.play(
+            (0..users).map(phone).chain((0..users).map(desktop)),
+            stanzas::short_login,
+        )?;
         self.wait_until_quiet()?;
         let mut per_second = 0.0;
-        let messages = self.limited("messages", meters, nodes, |load| load.saturate(&mut per_second))?;
+        let messages = self.limited("messages", meters, nodes, |load| {
+            load.saturate(&mut per_second)
+        })?;
         // A login reads the same messages again from the archives.
         let (faults, latency) = (self.devices.ledger.faults(), self.devices.ledger.latency());
-        let mut phases = vec![Report { per_second, latency_ms: Some(latency), ..messages }];
+        let mut phases = vec![Report {
+            per_second,
+            latency_ms: Some(latency),
+            ..messages
+        }];
         if with_logins {
             phases.push(self.limited("logins", meters, nodes, Self::log_in_again)?);
         }
@@ -74,7 +83,10 @@ impl RealUse<'_> {
             let quota = Quota::new()?;
             quota.add(*node).map(|()| quota)
         };
-        let quotas = nodes.iter().map(quota).collect::<anyhow::Result<Vec<_>>>()?;
+        let quotas = nodes
+            .iter()
+            .map(quota)
+            .collect::<anyhow::Result<Vec<_>>>()?;
         let set = |share| quotas.iter().try_for_each(|quota| quota.set(share));
         let mut used = Duration::ZERO;
         let report = self.measure(name, meters, |load| {
@@ -84,12 +96,22 @@ impl RealUse<'_> {
             used = meters.server.cpu().saturating_sub(before);
             set(None).map(|()| units)
         })?;
-        Ok(Report { server_cores: used.as_secs_f64() / report.seconds, ..report })
+        Ok(Report {
+            server_cores: used.as_secs_f64() / report.seconds,
+            ..report
+        })
     }
 
     /// Keeps the same number of messages in flight, and sets their steady rate. Returns the number of chat messages and room messages.
     fn saturate(&mut self, per_second: &mut f64) -> anyhow::Result<usize> {
-        let Self { engine, devices, rng, sent, nodes, .. } = self;
+        let Self {
+            engine,
+            devices,
+            rng,
+            sent,
+            nodes,
+            ..
+        } = self;
         let (began, mut completed) = (Instant::now(), [0; 2]);
         drive(engine, devices, |devices, clients, _| {
             for (count, until) in completed.iter_mut().zip([WARM_UP, PHASE_TIME]) {
@@ -97,7 +119,9 @@ impl RealUse<'_> {
                     *count = devices.ledger.messages() - devices.ledger.in_flight;
                 }
             }
-            while devices.ledger.in_flight < MESSAGES_PER_NODE * *nodes && began.elapsed() < PHASE_TIME {
+            while devices.ledger.in_flight < MESSAGES_PER_NODE * *nodes
+                && began.elapsed() < PHASE_TIME
+            {
                 send_any(devices, rng, *sent, clients.now(), clients);
                 *sent += 1;
             }
@@ -109,7 +133,12 @@ impl RealUse<'_> {
 
     /// One device after another ends its session and logs in completely. Returns the number of logins.
     fn log_in_again(&mut self) -> anyhow::Result<usize> {
-        let Self { engine, devices, concurrency, .. } = self;
+        let Self {
+            engine,
+            devices,
+            concurrency,
+            ..
+        } = self;
         let (end, users) = (Instant::now() + PHASE_TIME, devices.population.users);
         let mut begun = 0;
         drive(engine, devices, |devices, clients, _| {

@@ -67,13 +67,18 @@ impl<'a> Devices<'a> {
     pub(super) fn new(population: &'a Population) -> Self {
         Self {
             population,
-            devices: (0..2 * population.users).map(|_| Device::default()).collect(),
+            devices: (0..2 * population.users)
+                .map(|_| Device::default())
+                .collect(),
             requests: 0,
             has_capabilities: true,
             ledger: Ledger::default(),
             running: 0,
             script_times: Latency::default(),
-            status: Status { clients: 2 * population.users, ..Status::default() },
+            status: Status {
+                clients: 2 * population.users,
+                ..Status::default()
+            },
             controller: None,
             phase: Phase::Hold,
             resume_latency: Latency::default(),
@@ -128,12 +133,16 @@ impl<'a> Devices<'a> {
         match (login.resumed, device.broken_at.take()) {
             (Some(h), Some(broken_at)) => {
                 device.session.acked(h);
-                device.session.unacked().for_each(|stanza| clients.send_raw(id, stanza));
+                device
+                    .session
+                    .unacked()
+                    .for_each(|stanza| clients.send_raw(id, stanza));
                 if is_phone(id) {
                     clients.send_raw(id, stanzas::INACTIVE.as_bytes());
                 }
                 self.status.resumed += 1;
-                self.resume_latency.add(clients.now().saturating_sub(broken_at));
+                self.resume_latency
+                    .add(clients.now().saturating_sub(broken_at));
             }
             (_, broken_at) => {
                 device.session = ResumableSession::new(login.id);
@@ -186,7 +195,8 @@ impl<'a> Devices<'a> {
     /// Ends all scripts that wait for an answer.
     pub(super) fn abandon_scripts(&mut self) {
         for device in &mut self.devices {
-            (device.started_at, device.steps, device.unanswered) = (None, VecDeque::new(), HashMap::new());
+            (device.started_at, device.steps, device.unanswered) =
+                (None, VecDeque::new(), HashMap::new());
         }
         self.running = 0;
     }
@@ -223,13 +233,23 @@ impl<'a> Devices<'a> {
             if matches!(kind.as_deref(), Some("get" | "set")) {
                 self.send(id, &stanzas::answer(id, &text), clients);
             } else {
-                self.answered(id, &attribute(stanza, "id").unwrap_or_default(), &text, clients);
+                self.answered(
+                    id,
+                    &attribute(stanza, "id").unwrap_or_default(),
+                    &text,
+                    clients,
+                );
             }
         } else if text.starts_with("<presence") {
             // The status 110 marks an occupant's own presence (XEP-0045 §7.2.2).
             if is_error || text.contains("'110'") || text.contains("\"110\"") {
                 let from = attribute(stanza, "from").unwrap_or_default();
-                self.answered(id, from.split('/').next().unwrap_or_default(), &text, clients);
+                self.answered(
+                    id,
+                    from.split('/').next().unwrap_or_default(),
+                    &text,
+                    clients,
+                );
             }
         } else if let Some((part, number)) = Part::find(&text).filter(|_| !is_error)
             && let Some(sender) = self.ledger.record(number, part, id, clients.now())
@@ -246,9 +266,15 @@ impl<'a> Devices<'a> {
     }
 
     fn answered(&mut self, id: ClientId, key: &str, answer: &str, clients: &mut Clients) {
-        let Some(expected) = self.devices[id].unanswered.remove(key) else { return };
-        if let Some((text, count)) = expected.filter(|(text, count)| answer.matches(text).count() != *count) {
-            self.fail(&format!("an answer does not contain `{text}` {count} times: {answer}"));
+        let Some(expected) = self.devices[id].unanswered.remove(key) else {
+            return;
+        };
+        if let Some((text, count)) =
+            expected.filter(|(text, count)| answer.matches(text).count() != *count)
+        {
+            self.fail(&format!(
+                "an answer does not contain `{text}` {count} times: {answer}"
+            ));
         }
         self.advance(id, clients);
     }
@@ -259,7 +285,8 @@ impl<'a> Devices<'a> {
         while device.unanswered.is_empty() {
             let Some(step) = device.steps.pop_front() else {
                 if let Some(started_at) = device.started_at.take() {
-                    self.script_times.add(clients.now().saturating_sub(started_at));
+                    self.script_times
+                        .add(clients.now().saturating_sub(started_at));
                     self.running -= 1;
                 }
                 return;
@@ -272,11 +299,24 @@ impl<'a> Devices<'a> {
                         device.send(id, &presence, clients);
                         device.unanswered.insert(room, None);
                     }
-                    Action::Request { kind, to, payload, expected } => {
+                    Action::Request {
+                        kind,
+                        to,
+                        payload,
+                        expected,
+                    } => {
                         self.requests += 1;
                         let key = format!("q{}", self.requests);
-                        let to = if to.is_empty() { to } else { format!(" to='{to}'") };
-                        device.send(id, &format!("<iq type='{kind}' id='{key}'{to}>{payload}</iq>"), clients);
+                        let to = if to.is_empty() {
+                            to
+                        } else {
+                            format!(" to='{to}'")
+                        };
+                        device.send(
+                            id,
+                            &format!("<iq type='{kind}' id='{key}'{to}>{payload}</iq>"),
+                            clients,
+                        );
                         device.unanswered.insert(key, expected);
                     }
                 }

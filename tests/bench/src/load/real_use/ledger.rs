@@ -42,13 +42,27 @@ pub(super) struct Ledger {
 impl Ledger {
     /// Expects the ten deliveries of a message from a desktop to a contact, whose phone answers. Servers may drop chat states
     /// for phones.
-    pub(super) fn expect_chat(&mut self, number: usize, sender: usize, receiver: usize, due_at: Duration) {
-        let bodies = [desktop(receiver), phone(receiver), phone(sender)].map(|device| (Part::Body, device));
+    pub(super) fn expect_chat(
+        &mut self,
+        number: usize,
+        sender: usize,
+        receiver: usize,
+        due_at: Duration,
+    ) {
+        let bodies =
+            [desktop(receiver), phone(receiver), phone(sender)].map(|device| (Part::Body, device));
         let answers = [Part::Receipt, Part::Marker].into_iter().flat_map(|part| {
             [desktop(sender), phone(sender), desktop(receiver)].map(|device| (part, device))
         });
-        let deliveries = answers.chain(bodies).chain([(Part::Typing, desktop(receiver))]);
-        let message = Message { sender, destination: Destination::User(receiver), due_at, missing: 0 };
+        let deliveries = answers
+            .chain(bodies)
+            .chain([(Part::Typing, desktop(receiver))]);
+        let message = Message {
+            sender,
+            destination: Destination::User(receiver),
+            due_at,
+            missing: 0,
+        };
         self.expect(number, message, deliveries);
     }
 
@@ -61,8 +75,15 @@ impl Ledger {
         members: &[usize],
         due_at: Duration,
     ) {
-        let devices = members.iter().flat_map(|member| [phone(*member), desktop(*member)]);
-        let message = Message { sender, destination: Destination::Room(room), due_at, missing: 0 };
+        let devices = members
+            .iter()
+            .flat_map(|member| [phone(*member), desktop(*member)]);
+        let message = Message {
+            sender,
+            destination: Destination::Room(room),
+            due_at,
+            missing: 0,
+        };
         self.expect(number, message, devices.map(|device| (Part::Body, device)));
     }
 
@@ -88,8 +109,10 @@ impl Ledger {
         device: ClientId,
         now: Duration,
     ) -> Option<usize> {
-        let (arrivals, message) =
-            (self.arrivals.get_mut(&(number, part, device))?, self.messages.get_mut(&number)?);
+        let (arrivals, message) = (
+            self.arrivals.get_mut(&(number, part, device))?,
+            self.messages.get_mut(&number)?,
+        );
         *arrivals += 1;
         if *arrivals > 1 {
             return None;
@@ -102,13 +125,17 @@ impl Ledger {
         if part != Part::Body {
             return None;
         }
-        let newest = self.newest.entry((device, message.sender, message.destination)).or_default();
+        let newest = self
+            .newest
+            .entry((device, message.sender, message.destination))
+            .or_default();
         self.reordered += u64::from(number < *newest);
         *newest = number.max(*newest);
         if !is_phone(device) {
             self.latency.add(now.saturating_sub(message.due_at));
         }
-        (is_phone(device) && message.destination == Destination::User(device / 2)).then_some(message.sender)
+        (is_phone(device) && message.destination == Destination::User(device / 2))
+            .then_some(message.sender)
     }
 
     /// The number of messages.
@@ -124,8 +151,16 @@ impl Ledger {
     /// The deliveries that are missing, repeated or out of order.
     pub(super) fn faults(&self) -> SequenceErrors {
         SequenceErrors {
-            lost: self.arrivals.values().map(|count| u64::from(*count == 0)).sum(),
-            doubled: self.arrivals.values().map(|count| count.saturating_sub(1)).sum(),
+            lost: self
+                .arrivals
+                .values()
+                .map(|count| u64::from(*count == 0))
+                .sum(),
+            doubled: self
+                .arrivals
+                .values()
+                .map(|count| count.saturating_sub(1))
+                .sum(),
             reordered: self.reordered,
         }
     }
@@ -142,7 +177,10 @@ mod tests {
 
     #[test]
     fn the_id_of_a_part_is_found_in_a_carbon_copy() {
-        let copy = format!("<message id='a-1'><sent><forwarded><message id=\"{}\"/>", Part::Marker.id(17));
+        let copy = format!(
+            "<message id='a-1'><sent><forwarded><message id=\"{}\"/>",
+            Part::Marker.id(17)
+        );
         assert_eq!(Part::find(&copy), Some((Part::Marker, 17)));
         assert_eq!(Part::find("<message id='a-1'/>"), None);
     }
@@ -152,11 +190,22 @@ mod tests {
         let (mut ledger, now) = (Ledger::default(), Duration::ZERO);
         (1..=2).for_each(|number| ledger.expect_chat(number, 5, 6, now));
         assert_eq!(ledger.faults().lost, 20);
-        assert_eq!(ledger.record(2, Part::Body, phone(5), now), None, "a carbon copy gets no answer");
+        assert_eq!(
+            ledger.record(2, Part::Body, phone(5), now),
+            None,
+            "a carbon copy gets no answer"
+        );
         assert_eq!(ledger.record(2, Part::Body, phone(6), now), Some(5));
         assert_eq!(ledger.record(2, Part::Body, phone(6), now), None);
         assert_eq!(ledger.record(1, Part::Body, phone(6), now), Some(5));
-        assert_eq!(ledger.faults(), SequenceErrors { lost: 17, doubled: 1, reordered: 1 });
+        assert_eq!(
+            ledger.faults(),
+            SequenceErrors {
+                lost: 17,
+                doubled: 1,
+                reordered: 1
+            }
+        );
         assert_eq!((ledger.expected(), ledger.arrived), (20, 3));
         for part in Part::ALL {
             assert_eq!(ledger.in_flight, 2);

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use anyhow::bail;
 use muster_testbed::client::{
-    ClientId, ClientSettings, Clients, Engine, Load, Mechanism, Purpose, Security, SourceAddresses, Targets,
+    ClientId, ClientSettings, Clients, Engine, Load, Mechanism, Purpose, Security, SourceAddresses,
+    Targets,
 };
 use muster_testbed::measure::{Processes, SequenceErrors, own_cpu};
 pub use muster_testbed::phones::population::Population;
@@ -94,8 +95,16 @@ impl<'a> RealUse<'a> {
     ///
     /// # Errors
     /// There is no target.
-    pub fn new(population: &'a Population, targets: &[std::net::SocketAddr]) -> anyhow::Result<Self> {
-        Self::with(population, Targets::of(targets), Security::Starttls, CONCURRENCY * targets.len())
+    pub fn new(
+        population: &'a Population,
+        targets: &[std::net::SocketAddr],
+    ) -> anyhow::Result<Self> {
+        Self::with(
+            population,
+            Targets::of(targets),
+            Security::Starttls,
+            CONCURRENCY * targets.len(),
+        )
     }
 
     /// As [`RealUse::new`], with this transport. `concurrency` devices run a script at the same time.
@@ -116,7 +125,10 @@ impl<'a> RealUse<'a> {
             purpose: Purpose::Session,
             pipelines: false,
         };
-        let targets = Targets { sources: SourceAddresses::PerAccount, ..targets };
+        let targets = Targets {
+            sources: SourceAddresses::PerAccount,
+            ..targets
+        };
         let engine = Engine::new(&targets, settings, 2 * population.users)?;
         Ok(Self {
             engine,
@@ -171,19 +183,36 @@ impl<'a> RealUse<'a> {
                 self.send(usize::MAX, Schedule::PerSecond(rate), send_any)?;
             }
             self.wait_until_quiet()?;
-            if self.devices.phase == Phase::Hold && self.devices.status.delivered < self.devices.status.sent {
+            if self.devices.phase == Phase::Hold
+                && self.devices.status.delivered < self.devices.status.sent
+            {
                 self.play_on_phones(stanzas::wake)?;
             }
         }
         self.engine.close();
-        let Devices { status, ledger, resume_latency, .. } = self.devices;
+        let Devices {
+            status,
+            ledger,
+            resume_latency,
+            ..
+        } = self.devices;
         let (latency, away) = (ledger.latency.recorded(), resume_latency.recorded());
-        Ok((status, FinalFigures { faults: ledger.faults(), latency, away }))
+        Ok((
+            status,
+            FinalFigures {
+                faults: ledger.faults(),
+                latency,
+                away,
+            },
+        ))
     }
 
     fn log_in(&mut self) -> anyhow::Result<()> {
         let users = self.devices.population.users;
-        self.play((0..users).map(phone).chain((0..users).map(desktop)), stanzas::login)
+        self.play(
+            (0..users).map(phone).chain((0..users).map(desktop)),
+            stanzas::login,
+        )
     }
 
     /// Runs all phases on a newly started server with prepared accounts.
@@ -191,7 +220,10 @@ impl<'a> RealUse<'a> {
     /// # Errors
     /// The store cannot be read, or the run was interrupted. Failures of the server are in the report.
     pub fn run(mut self, meters: &Meters<'_>) -> anyhow::Result<Report> {
-        let (users, rooms) = (self.devices.population.users, self.devices.population.rooms.len());
+        let (users, rooms) = (
+            self.devices.population.users,
+            self.devices.population.rooms.len(),
+        );
         let before = meters.server.memory();
         self.concurrency = CONCURRENCY;
         let mut latency_ms = None;
@@ -200,26 +232,47 @@ impl<'a> RealUse<'a> {
             latency_ms = Some(load.devices.script_times.percentiles());
             Ok(2 * users)
         })?;
-        let mut phases = vec![Report { latency_ms, ..login }];
+        let mut phases = vec![Report {
+            latency_ms,
+            ..login
+        }];
         let plans: [(_, _, _, SendMessage); 5] = [
             ("chat-low", 3 * users, Schedule::PerSecond(40.0), send_chat),
-            ("chat-high", 10 * users * self.nodes, Schedule::InFlight(users * self.nodes), send_chat),
+            (
+                "chat-high",
+                10 * users * self.nodes,
+                Schedule::InFlight(users * self.nodes),
+                send_chat,
+            ),
             ("room-low", users, Schedule::PerSecond(20.0), send_to_room),
-            ("room-high", 5 * users * self.nodes, Schedule::InFlight(rooms * self.nodes), send_to_room),
+            (
+                "room-high",
+                5 * users * self.nodes,
+                Schedule::InFlight(rooms * self.nodes),
+                send_to_room,
+            ),
             ("presence", users, Schedule::PerSecond(20.0), send_status),
         ];
         let mut faults = SequenceErrors::default();
         for (name, count, schedule, send) in plans {
             self.devices.ledger = Ledger::default();
-            let phase =
-                self.measure(name, meters, |load| load.send(count, schedule, send).map(|()| count))?;
+            let phase = self.measure(name, meters, |load| {
+                load.send(count, schedule, send).map(|()| count)
+            })?;
             let (found, latency) = (self.devices.ledger.faults(), self.devices.ledger.latency());
             faults.lost += found.lost;
             faults.doubled += found.doubled;
             faults.reordered += found.reordered;
-            phases.push(Report { faults: Some(found), latency_ms: Some(latency), ..phase });
+            phases.push(Report {
+                faults: Some(found),
+                latency_ms: Some(latency),
+                ..phase
+            });
         }
-        Ok(Report { before: Some(before), ..self.finish("real-use", phases, faults, meters) })
+        Ok(Report {
+            before: Some(before),
+            ..self.finish("real-use", phases, faults, meters)
+        })
     }
 
     /// Ends all sessions, and returns the report of these phases.
@@ -255,13 +308,15 @@ impl<'a> RealUse<'a> {
         let cpu = || [meters.server.cpu(), meters.database.cpu(), own_cpu()];
         // Reading the counters costs CPU time, so it happens outside of the measurement.
         let links_before = (meters.link_bytes)();
-        let (store_before, cpu_before, received) = ((meters.store)()?, cpu(), self.devices.status.stanzas);
+        let (store_before, cpu_before, received) =
+            ((meters.store)()?, cpu(), self.devices.status.stanzas);
         let started_at = std::time::Instant::now();
         let units = work(self)?;
         let seconds = started_at.elapsed().as_secs_f64();
         self.play_on_phones(stanzas::wake)?;
         self.wait_until_quiet()?;
-        let (cpu_after, all_seconds, store) = (cpu(), started_at.elapsed().as_secs_f64(), (meters.store)()?);
+        let (cpu_after, all_seconds, store) =
+            (cpu(), started_at.elapsed().as_secs_f64(), (meters.store)()?);
         let [server, database, own] =
             [0, 1, 2].map(|at| cpu_after[at].saturating_sub(cpu_before[at]).as_secs_f64());
         let each = |total: f64| total / units as f64;
@@ -279,7 +334,9 @@ impl<'a> RealUse<'a> {
             statements: statements.map(|(after, before)| each(after.saturating_sub(before) as f64)),
             stanzas: Some(each((self.devices.status.stanzas - received) as f64)),
             stored_bytes: Some(each(store.bytes.saturating_sub(store_before.bytes) as f64)),
-            link_bytes: (meters.link_bytes)().zip(links_before).map(|(after, before)| each(after - before)),
+            link_bytes: (meters.link_bytes)()
+                .zip(links_before)
+                .map(|(after, before)| each(after - before)),
             memory: meters.server.memory(),
             ..Report::default()
         })
@@ -287,7 +344,13 @@ impl<'a> RealUse<'a> {
 
     /// Sends messages, and waits until the desktops have received them. A controller can end this earlier.
     fn send(&mut self, count: usize, schedule: Schedule, send: SendMessage) -> anyhow::Result<()> {
-        let Self { engine, devices, rng, sent, .. } = self;
+        let Self {
+            engine,
+            devices,
+            rng,
+            sent,
+            ..
+        } = self;
         let (first, mut started_at) = (*sent, None);
         drive(engine, devices, |devices, clients, _| {
             let now = clients.now();
@@ -320,14 +383,18 @@ impl<'a> RealUse<'a> {
         script: impl Fn(&Population, ClientId) -> Script,
     ) -> anyhow::Result<()> {
         let concurrency = self.concurrency;
-        drive(&mut self.engine, &mut self.devices, |devices, clients, _| {
-            while devices.running < concurrency
-                && let Some(id) = waiting.next()
-            {
-                devices.start(id, script(devices.population, id), clients);
-            }
-            (devices.running > 0).then_some(POLL_TIME_MAX)
-        })
+        drive(
+            &mut self.engine,
+            &mut self.devices,
+            |devices, clients, _| {
+                while devices.running < concurrency
+                    && let Some(id) = waiting.next()
+                {
+                    devices.start(id, script(devices.population, id), clients);
+                }
+                (devices.running > 0).then_some(POLL_TIME_MAX)
+            },
+        )
     }
 
     pub(crate) fn play_on_phones(
@@ -339,7 +406,9 @@ impl<'a> RealUse<'a> {
 
     pub(crate) fn wait_until_quiet(&mut self) -> anyhow::Result<()> {
         drive(&mut self.engine, &mut self.devices, |devices, _, quiet| {
-            QUIET_TIME.checked_sub(quiet).filter(|_| devices.phase != Phase::Talk)
+            QUIET_TIME
+                .checked_sub(quiet)
+                .filter(|_| devices.phase != Phase::Talk)
         })
     }
 }
@@ -374,8 +443,14 @@ fn send_to_room(
     let room = rng.random_range(0..population.rooms.len());
     let members = &population.rooms[room];
     let sender = members[rng.random_range(0..members.len())];
-    devices.ledger.expect_room(number, sender, room, members, due_at);
-    devices.send_message(desktop(sender), &stanzas::groupchat(&population.room(room), number), clients);
+    devices
+        .ledger
+        .expect_room(number, sender, room, members, due_at);
+    devices.send_message(
+        desktop(sender),
+        &stanzas::groupchat(&population.room(room), number),
+        clients,
+    );
 }
 
 /// A random user changes the status of the desktop.
@@ -387,7 +462,11 @@ fn send_status(
     clients: &mut Clients,
 ) {
     let device = desktop(rng.random_range(0..devices.population.users));
-    devices.send(device, &stanzas::status(devices.has_capabilities.then_some(device), number), clients);
+    devices.send(
+        device,
+        &stanzas::status(devices.has_capabilities.then_some(device), number),
+        clients,
+    );
 }
 
 /// Four chat messages for each room message and presence change.
@@ -412,7 +491,11 @@ fn drive<'a>(
     devices: &mut Devices<'a>,
     step: impl FnMut(&mut Devices<'a>, &mut Clients, Duration) -> Option<Duration>,
 ) -> anyhow::Result<()> {
-    engine.run(&mut Stage { devices, step, last_stanza_at: None })
+    engine.run(&mut Stage {
+        devices,
+        step,
+        last_stanza_at: None,
+    })
 }
 
 /// A part of a run as a load of the engine.
@@ -422,7 +505,9 @@ struct Stage<'s, 'a, F> {
     last_stanza_at: Option<Duration>,
 }
 
-impl<'a, F: FnMut(&mut Devices<'a>, &mut Clients, Duration) -> Option<Duration>> Load for Stage<'_, 'a, F> {
+impl<'a, F: FnMut(&mut Devices<'a>, &mut Clients, Duration) -> Option<Duration>> Load
+    for Stage<'_, 'a, F>
+{
     fn ready(&mut self, id: ClientId, clients: &mut Clients) {
         self.devices.ready(id, clients);
     }
@@ -449,8 +534,10 @@ impl<'a, F: FnMut(&mut Devices<'a>, &mut Clients, Duration) -> Option<Duration>>
         let quiet = now.saturating_sub(*self.last_stanza_at.get_or_insert(now));
         if quiet > STALL_TIME_MAX {
             self.devices.abandon_scripts();
-            self.devices
-                .fail(&format!("an answer or a delivery is missing after {} s", STALL_TIME_MAX.as_secs()));
+            self.devices.fail(&format!(
+                "an answer or a delivery is missing after {} s",
+                STALL_TIME_MAX.as_secs()
+            ));
             return None;
         }
         (self.step)(self.devices, clients, quiet)

@@ -9,7 +9,8 @@ use muster_testbed::phones::population::phone;
 use muster_testbed::phones::stanzas;
 
 use super::{
-    Ledger, Meters, POLL_TIME_MAX, RealUse, Report, Schedule, drive, send_any, send_chat, send_to_room,
+    Ledger, Meters, POLL_TIME_MAX, RealUse, Report, Schedule, drive, send_any, send_chat,
+    send_to_room,
 };
 
 /// The chat messages, room messages and presence changes of a user in the busiest hour: 20, 5 and 5.
@@ -39,7 +40,10 @@ struct CpuTime {
 
 impl CpuTime {
     fn read(meters: &Meters<'_>) -> Self {
-        Self { nodes: meters.server.cpu().as_secs_f64(), database: meters.database.cpu().as_secs_f64() }
+        Self {
+            nodes: meters.server.cpu().as_secs_f64(),
+            database: meters.database.cpu().as_secs_f64(),
+        }
     }
 }
 
@@ -56,8 +60,9 @@ impl RealUse<'_> {
         self.fill_archives()?;
         self.wait(SETTLE_TIME)?;
 
-        let at_rest =
-            self.cost("idle", meters, CpuTime::default(), |load| load.wait(IDLE_TIME).map(|()| 1))?;
+        let at_rest = self.cost("idle", meters, CpuTime::default(), |load| {
+            load.wait(IDLE_TIME).map(|()| 1)
+        })?;
         let idle = CpuTime {
             nodes: at_rest.server_cpu_us / 1e6 / at_rest.seconds,
             database: at_rest.database_cpu_us.unwrap_or_default() / 1e6 / at_rest.seconds,
@@ -67,19 +72,27 @@ impl RealUse<'_> {
         let count = (rate * TALK_SECONDS).ceil() as usize;
         self.devices.ledger = Ledger::default();
         let talk = self.cost("talk", meters, idle, |load| {
-            load.send(count, Schedule::PerSecond(rate), send_any).map(|()| count)
+            load.send(count, Schedule::PerSecond(rate), send_any)
+                .map(|()| count)
         })?;
-        let resumptions =
-            self.cost("resumptions", meters, idle, |load| load.reconnect(Reconnection::Resume))?;
+        let resumptions = self.cost("resumptions", meters, idle, |load| {
+            load.reconnect(Reconnection::Resume)
+        })?;
 
         // A login reads the same messages again from the archives, so the deliveries are checked before.
         self.play_on_phones(stanzas::wake)?;
         self.wait_until_quiet()?;
         let faults = self.devices.ledger.faults();
-        let logins = self.cost("logins", meters, idle, |load| load.reconnect(Reconnection::LogIn))?;
+        let logins = self.cost("logins", meters, idle, |load| {
+            load.reconnect(Reconnection::LogIn)
+        })?;
 
         let report = self.finish("sizing", vec![talk, resumptions, logins], faults, meters);
-        Ok(Report { before: Some(before), server_cores: idle.nodes, ..report })
+        Ok(Report {
+            before: Some(before),
+            server_cores: idle.nodes,
+            ..report
+        })
     }
 
     /// Gives most archives a full page.
@@ -104,21 +117,27 @@ impl RealUse<'_> {
         let population = self.devices.population;
         let count = CONNECTIONS.min(population.users);
         let mut numbers = 0..count;
-        drive(&mut self.engine, &mut self.devices, |devices, clients, _| {
-            if devices.running == 0 {
-                let number = numbers.next()?;
-                let first = phone(number * population.users / count);
-                match how {
-                    Reconnection::Resume => devices.resume(first, stanzas::wake(population, first), clients),
-                    Reconnection::LogIn => {
-                        // Phones alternate with desktops.
-                        let device = first + number % 2;
-                        devices.restart(device, stanzas::login(population, device), clients);
+        drive(
+            &mut self.engine,
+            &mut self.devices,
+            |devices, clients, _| {
+                if devices.running == 0 {
+                    let number = numbers.next()?;
+                    let first = phone(number * population.users / count);
+                    match how {
+                        Reconnection::Resume => {
+                            devices.resume(first, stanzas::wake(population, first), clients)
+                        }
+                        Reconnection::LogIn => {
+                            // Phones alternate with desktops.
+                            let device = first + number % 2;
+                            devices.restart(device, stanzas::login(population, device), clients);
+                        }
                     }
                 }
-            }
-            Some(POLL_TIME_MAX)
-        })?;
+                Some(POLL_TIME_MAX)
+            },
+        )?;
 
         anyhow::ensure!(self.devices.status.ended == 0, "a session was not resumed");
         Ok(count)

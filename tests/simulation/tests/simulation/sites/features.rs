@@ -15,18 +15,25 @@ const SERVICE: &str = "pubsub.verona.lit";
 #[test]
 fn a_member_hears_of_activity_in_a_room_of_another_site() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet, hall) =
-            (world.user(VERONA, "romeo").await, world.user(PADUA, "padua-juliet").await, room("hall"));
+        let (romeo, juliet, hall) = (
+            world.user(VERONA, "romeo").await,
+            world.user(PADUA, "padua-juliet").await,
+            room("hall"),
+        );
         romeo.enter(&hall, "R").await;
         romeo
             .ask(
                 "set",
                 &hall,
-                &format!("{ADMIN}<item affiliation='member' jid='{}'/></query>", juliet.bare()),
+                &format!(
+                    "{ADMIN}<item affiliation='member' jid='{}'/></query>",
+                    juliet.bare()
+                ),
             )
             .await;
         sleep(seconds(2)).await;
-        juliet.send("<presence to='conference.verona.lit'><rai xmlns='urn:xmpp:rai:0'/></presence>");
+        juliet
+            .send("<presence to='conference.verona.lit'><rai xmlns='urn:xmpp:rai:0'/></presence>");
         sleep(seconds(2)).await;
         romeo.say(&hall, "news");
         juliet.expect(&format!("<activity>{hall}</activity>")).await;
@@ -36,23 +43,58 @@ fn a_member_hears_of_activity_in_a_room_of_another_site() {
 #[test]
 fn a_removed_account_loses_its_rights_at_other_sites_also_after_a_cut() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet, hall) =
-            (world.user(VERONA, "romeo").await, world.user(PADUA, "padua-juliet").await, room("hall"));
+        let (romeo, juliet, hall) = (
+            world.user(VERONA, "romeo").await,
+            world.user(PADUA, "padua-juliet").await,
+            room("hall"),
+        );
         let nurse = world.user(MANTUA, "mantua-nurse").await;
-        let (name, contact) = (juliet.bare().to_owned(), format!("<item jid='{}'/>", juliet.bare()));
+        let (name, contact) = (
+            juliet.bare().to_owned(),
+            format!("<item jid='{}'/>", juliet.bare()),
+        );
         romeo.enter(&hall, "R").await;
-        romeo.ask("set", &hall, &format!("{ADMIN}<item affiliation='admin' jid='{name}'/></query>")).await;
-        nurse.ask("set", "", &format!("<query xmlns='jabber:iq:roster'>{contact}</query>")).await;
-        juliet.ask("set", SERVICE, &format!("{PUBSUB}<create node='diary'/></pubsub>")).await;
+        romeo
+            .ask(
+                "set",
+                &hall,
+                &format!("{ADMIN}<item affiliation='admin' jid='{name}'/></query>"),
+            )
+            .await;
+        nurse
+            .ask(
+                "set",
+                "",
+                &format!("<query xmlns='jabber:iq:roster'>{contact}</query>"),
+            )
+            .await;
+        juliet
+            .ask(
+                "set",
+                SERVICE,
+                &format!("{PUBSUB}<create node='diary'/></pubsub>"),
+            )
+            .await;
         let rights = async || {
             [
                 romeo
-                    .ask("get", &hall, &format!("{ADMIN}<item affiliation='admin'/></query>"))
+                    .ask(
+                        "get",
+                        &hall,
+                        &format!("{ADMIN}<item affiliation='admin'/></query>"),
+                    )
                     .await
                     .has(&name),
-                nurse.ask("get", "", "<query xmlns='jabber:iq:roster'/>").await.has(&name),
                 nurse
-                    .ask("get", SERVICE, "<query xmlns='http://jabber.org/protocol/disco#items'/>")
+                    .ask("get", "", "<query xmlns='jabber:iq:roster'/>")
+                    .await
+                    .has(&name),
+                nurse
+                    .ask(
+                        "get",
+                        SERVICE,
+                        "<query xmlns='http://jabber.org/protocol/disco#items'/>",
+                    )
                     .await
                     .has("diary"),
             ]
@@ -62,7 +104,9 @@ fn a_removed_account_loses_its_rights_at_other_sites_also_after_a_cut() {
         sleep(seconds(30)).await;
         let account = BareJid::new(&name).unwrap();
         world
-            .on_site(PADUA, async move |system| Operation::Remove.run(&system.accounts(), &account).await)
+            .on_site(PADUA, async move |system| {
+                Operation::Remove.run(&system.accounts(), &account).await
+            })
             .await
             .unwrap()
             .unwrap();
@@ -77,15 +121,37 @@ fn a_removed_account_loses_its_rights_at_other_sites_also_after_a_cut() {
 #[test]
 fn a_node_of_the_service_passes_to_an_owner_of_another_site() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(PADUA, "padua-juliet").await);
-        romeo.ask("set", SERVICE, &format!("{PUBSUB}<create node='verses'/></pubsub>")).await;
+        let (romeo, juliet) = (
+            world.user(VERONA, "romeo").await,
+            world.user(PADUA, "padua-juliet").await,
+        );
+        romeo
+            .ask(
+                "set",
+                SERVICE,
+                &format!("{PUBSUB}<create node='verses'/></pubsub>"),
+            )
+            .await;
         sleep(seconds(2)).await;
-        let item = |jid, affiliation| format!("<affiliation jid='{jid}' affiliation='{affiliation}'/>");
+        let item =
+            |jid, affiliation| format!("<affiliation jid='{jid}' affiliation='{affiliation}'/>");
         let items = item(juliet.bare(), "owner") + &item(romeo.bare(), "none");
-        let transfer = format!("{OWNER}<affiliations node='verses'>{items}</affiliations></pubsub>");
-        assert!(romeo.ask("set", SERVICE, &transfer).await.has("type='result'"));
-        let own = juliet.ask("get", SERVICE, &format!("{PUBSUB}<affiliations/></pubsub>")).await;
-        assert!(own.has("node='verses'") && own.has("affiliation='owner'"), "{}", own.xml);
+        let transfer =
+            format!("{OWNER}<affiliations node='verses'>{items}</affiliations></pubsub>");
+        assert!(
+            romeo
+                .ask("set", SERVICE, &transfer)
+                .await
+                .has("type='result'")
+        );
+        let own = juliet
+            .ask("get", SERVICE, &format!("{PUBSUB}<affiliations/></pubsub>"))
+            .await;
+        assert!(
+            own.has("node='verses'") && own.has("affiliation='owner'"),
+            "{}",
+            own.xml
+        );
     });
 }
 
@@ -98,7 +164,9 @@ fn the_answer_to_a_request_of_the_server_returns_to_the_asking_site() {
             juliet.bare()
         );
         let request = Stanza::parse(ping.as_bytes()).unwrap();
-        let answer = world.on_site(VERONA, async move |system| system.request(request).await).await;
+        let answer = world
+            .on_site(VERONA, async move |system| system.request(request).await)
+            .await;
         assert!(answer.unwrap().unwrap().is_answer());
     });
 }
@@ -106,8 +174,11 @@ fn the_answer_to_a_request_of_the_server_returns_to_the_asking_site() {
 #[test]
 fn a_new_account_gets_nothing_that_a_cut_has_delayed_for_the_previous_one() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet, hall) =
-            (world.user(VERONA, "romeo").await, world.user(MANTUA, "juliet").await, room("hall"));
+        let (romeo, juliet, hall) = (
+            world.user(VERONA, "romeo").await,
+            world.user(MANTUA, "juliet").await,
+            room("hall"),
+        );
         juliet.enter(&hall, "J").await;
         romeo.enter(&hall, "R").await;
         world.cut_off(MANTUA);
@@ -118,7 +189,10 @@ fn a_new_account_gets_nothing_that_a_cut_has_delayed_for_the_previous_one() {
         };
         assert_eq!(world.on_site(VERONA, remove).await, Some(Ok(())));
         let refusal = world.create_account(VERONA, "romeo").await.unwrap_err();
-        assert!(refusal.contains("The site mantua must first confirm"), "{refusal}");
+        assert!(
+            refusal.contains("The site mantua must first confirm"),
+            "{refusal}"
+        );
         juliet.say(&hall, "secret");
         juliet.chat(romeo.bare(), "secret");
 
@@ -139,21 +213,41 @@ fn a_new_account_gets_nothing_that_a_cut_has_delayed_for_the_previous_one() {
 #[test]
 fn accounts_and_rooms_are_reloaded_after_the_store_has_lost_writes() {
     simulate(Layout::default(), async |world| {
-        let (romeo, hall, store) =
-            (world.user(VERONA, "romeo").await, room("hall"), world.site(VERONA).store);
+        let (romeo, hall, store) = (
+            world.user(VERONA, "romeo").await,
+            room("hall"),
+            world.site(VERONA).store,
+        );
         let juliet = world.user(PADUA, "padua-juliet").await;
         romeo.enter(&hall, "R").await;
         juliet.enter(&hall, "J").await;
         sleep(seconds(5)).await;
         let standby = store.snapshot();
-        romeo.ask("set", "", "<block xmlns='urn:xmpp:blocking'><item jid='spam@x.lit'/></block>").await;
         romeo
-            .ask("set", &hall, &format!("{ADMIN}<item affiliation='outcast' jid='spam@x.lit'/></query>"))
+            .ask(
+                "set",
+                "",
+                "<block xmlns='urn:xmpp:blocking'><item jid='spam@x.lit'/></block>",
+            )
+            .await;
+        romeo
+            .ask(
+                "set",
+                &hall,
+                &format!("{ADMIN}<item affiliation='outcast' jid='spam@x.lit'/></query>"),
+            )
             .await;
         let shown = async |user: &User| {
-            let blocked = user.ask("get", "", "<blocklist xmlns='urn:xmpp:blocking'/>").await;
-            let banned =
-                user.ask("get", &hall, &format!("{ADMIN}<item affiliation='outcast'/></query>")).await;
+            let blocked = user
+                .ask("get", "", "<blocklist xmlns='urn:xmpp:blocking'/>")
+                .await;
+            let banned = user
+                .ask(
+                    "get",
+                    &hall,
+                    &format!("{ADMIN}<item affiliation='outcast'/></query>"),
+                )
+                .await;
             assert!(blocked.has("type='result'") && banned.has("type='result'"));
             [blocked.has("spam@"), banned.has("spam@")]
         };
@@ -162,22 +256,51 @@ fn accounts_and_rooms_are_reloaded_after_the_store_has_lost_writes() {
         sleep(seconds(7)).await;
         assert!(romeo.end().is_some());
         juliet.expect_all(&["code='332'", "code='110'"]).await;
-        assert_eq!(shown(&world.connect(VERONA, 0, "romeo", "again").await.unwrap()).await, [false; 2]);
+        assert_eq!(
+            shown(&world.connect(VERONA, 0, "romeo", "again").await.unwrap()).await,
+            [false; 2]
+        );
     });
 }
 
 #[test]
 fn a_removed_account_loses_its_rights_at_addresses_that_have_left_a_removed_site() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(PADUA, "juliet").await);
-        let (nurse, brief, name) = (world.user(VERONA, "nurse").await, room("brief"), account("romeo"));
+        let (romeo, juliet) = (
+            world.user(VERONA, "romeo").await,
+            world.user(PADUA, "juliet").await,
+        );
+        let (nurse, brief, name) = (
+            world.user(VERONA, "nurse").await,
+            room("brief"),
+            account("romeo"),
+        );
         super::homes::open_room(&juliet, &brief, "J").await;
         nurse.enter(&brief, "N").await;
-        juliet.ask("set", &brief, &format!("{ADMIN}<item affiliation='admin' jid='{name}'/></query>")).await;
-        juliet.ask("set", "", &format!("{PUBSUB}<create node='diary'/></pubsub>")).await;
-        let members =
-            |list: &str| format!("{OWNER}<affiliations node='diary'>{list}</affiliations></pubsub>");
-        juliet.ask("set", "", &members(&format!("<affiliation jid='{name}' affiliation='member'/>"))).await;
+        juliet
+            .ask(
+                "set",
+                &brief,
+                &format!("{ADMIN}<item affiliation='admin' jid='{name}'/></query>"),
+            )
+            .await;
+        juliet
+            .ask(
+                "set",
+                "",
+                &format!("{PUBSUB}<create node='diary'/></pubsub>"),
+            )
+            .await;
+        let members = |list: &str| {
+            format!("{OWNER}<affiliations node='diary'>{list}</affiliations></pubsub>")
+        };
+        juliet
+            .ask(
+                "set",
+                "",
+                &members(&format!("<affiliation jid='{name}' affiliation='member'/>")),
+            )
+            .await;
         let kate = world.user(PADUA, "kate").await;
         kate.send(&format!("<presence type='subscribed' to='{name}'/>"));
         sleep(seconds(2)).await;
@@ -190,22 +313,36 @@ fn a_removed_account_loses_its_rights_at_addresses_that_have_left_a_removed_site
                 table.change(PADUA, |site| site.is_removed = true);
                 Ok(table)
             };
-            system.site().links.change_site_table(&mut change).await.unwrap();
+            system
+                .site()
+                .links
+                .change_site_table(&mut change)
+                .await
+                .unwrap();
         };
         world.on_site(VERONA, remove_site).await.unwrap();
         sleep(seconds(10)).await;
         let juliet = world.connect(VERONA, 0, "juliet", "again").await.unwrap();
         let kate = world.connect(VERONA, 0, "kate", "again").await.unwrap();
         let rights = async || {
-            let admins =
-                juliet.ask("get", &brief, &format!("{ADMIN}<item affiliation='admin'/></query>")).await;
-            let roster = kate.ask("get", "", "<query xmlns='jabber:iq:roster'/>").await;
-            [admins, roster, juliet.ask("get", "", &members("")).await].map(|answer| answer.has(&name))
+            let admins = juliet
+                .ask(
+                    "get",
+                    &brief,
+                    &format!("{ADMIN}<item affiliation='admin'/></query>"),
+                )
+                .await;
+            let roster = kate
+                .ask("get", "", "<query xmlns='jabber:iq:roster'/>")
+                .await;
+            [admins, roster, juliet.ask("get", "", &members("")).await]
+                .map(|answer| answer.has(&name))
         };
         assert_eq!(rights().await, [true; 3]);
         let old = BareJid::new(romeo.bare()).unwrap();
-        let remove =
-            async move |system: muster_actors::System| Operation::Remove.run(&system.accounts(), &old).await;
+        let remove = async move |system: muster_actors::System| {
+            Operation::Remove.run(&system.accounts(), &old).await
+        };
         assert_eq!(world.on_site(VERONA, remove).await, Some(Ok(())));
         assert_eq!(rights().await, [false; 3]);
     });
@@ -214,7 +351,9 @@ fn a_removed_account_loses_its_rights_at_addresses_that_have_left_a_removed_site
 #[test]
 fn the_primary_site_learns_of_files_that_a_moved_account_has_left() {
     let configure: fn(SiteId, &mut muster_proto::options::Options) = |_, options| {
-        options.domains.update(DOMAIN, |domain| domain.upload = "upload.verona.lit".into());
+        options
+            .domains
+            .update(DOMAIN, |domain| domain.upload = "upload.verona.lit".into());
         options.upload = Some(std::sync::Arc::new(muster_proto::upload::Upload {
             url: "https://files.verona.lit".into(),
             secret: [0_u8; 32].into(),
@@ -225,19 +364,31 @@ fn the_primary_site_learns_of_files_that_a_moved_account_has_left() {
             bucket: None,
         }));
     };
-    simulate(Layout { configure, ..Layout::default() }, async |world| {
-        let juliet = world.user(PADUA, "juliet").await;
-        let request = "<request xmlns='urn:xmpp:http:upload:0' filename='a' size='1'/>";
-        assert!(juliet.ask("get", "upload.verona.lit", request).await.has("<slot"));
-        let days = async || {
-            let ask =
-                async |system: muster_actors::System| system.site().homes.days_of_left_files(PADUA).await;
-            world.on_site(VERONA, ask).await.unwrap().unwrap()
-        };
-        assert_eq!(days().await, 0);
-        world.move_address(juliet.bare(), VERONA).await.unwrap();
-        assert_eq!(days().await, 8);
-    });
+    simulate(
+        Layout {
+            configure,
+            ..Layout::default()
+        },
+        async |world| {
+            let juliet = world.user(PADUA, "juliet").await;
+            let request = "<request xmlns='urn:xmpp:http:upload:0' filename='a' size='1'/>";
+            assert!(
+                juliet
+                    .ask("get", "upload.verona.lit", request)
+                    .await
+                    .has("<slot")
+            );
+            let days = async || {
+                let ask = async |system: muster_actors::System| {
+                    system.site().homes.days_of_left_files(PADUA).await
+                };
+                world.on_site(VERONA, ask).await.unwrap().unwrap()
+            };
+            assert_eq!(days().await, 0);
+            world.move_address(juliet.bare(), VERONA).await.unwrap();
+            assert_eq!(days().await, 8);
+        },
+    );
 }
 
 #[test]
@@ -247,25 +398,40 @@ fn the_notifications_of_a_block_list_reach_all_sites() {
 
     simulate(Layout::default(), async |world| {
         let juliet = world.user(VERONA, "juliet").await;
-        juliet.ask("set", SERVICE, &format!("{PUBSUB}<create node='bans'/></pubsub>")).await;
-        let list = BlockList { name: "a".into(), service: SERVICE.into(), node: "bans".into() };
+        juliet
+            .ask(
+                "set",
+                SERVICE,
+                &format!("{PUBSUB}<create node='bans'/></pubsub>"),
+            )
+            .await;
+        let list = BlockList {
+            name: "a".into(),
+            service: SERVICE.into(),
+            node: "bans".into(),
+        };
         for site in SITES {
             for place in 0..world.site(site).nodes.count() {
                 let block_lists = vec![list.clone()];
-                world
-                    .site(site)
-                    .nodes
-                    .ask(place, |it| it.replace_options(Options { block_lists, ..(*it.options()).clone() }));
+                world.site(site).nodes.ask(place, |it| {
+                    it.replace_options(Options {
+                        block_lists,
+                        ..(*it.options()).clone()
+                    })
+                });
             }
         }
         sleep(seconds(60)).await;
         let publish = "<publish node='bans'><item id='spam.lit'><a xmlns='b'/></item></publish>";
-        juliet.ask("set", SERVICE, &format!("{PUBSUB}{publish}</pubsub>")).await;
+        juliet
+            .ask("set", SERVICE, &format!("{PUBSUB}{publish}</pubsub>"))
+            .await;
         sleep(seconds(5)).await;
         let (names, sender) = ([list.name], "tybalt@spam.lit".parse().unwrap());
         for site in SITES {
-            let is_listed =
-                world.site(site).nodes.ask(0, |it| it.options().listed_senders.contains(&names, &sender));
+            let is_listed = world.site(site).nodes.ask(0, |it| {
+                it.options().listed_senders.contains(&names, &sender)
+            });
             assert_eq!(is_listed, Some(true));
         }
     });

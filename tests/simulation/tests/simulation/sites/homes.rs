@@ -24,8 +24,11 @@ pub async fn open_room(user: &User, room: &str, nick: &str) {
 }
 
 async fn leave(user: &User, room: &str, nick: &str) {
-    user.send(&format!("<presence to='{room}/{nick}' type='unavailable'/>"));
-    user.expect_all(&[room, "type='unavailable'", "code='110'"]).await;
+    user.send(&format!(
+        "<presence to='{room}/{nick}' type='unavailable'/>"
+    ));
+    user.expect_all(&[room, "type='unavailable'", "code='110'"])
+        .await;
 }
 
 /// Lets the wall clocks pass this time, and the checks that are due then.
@@ -36,7 +39,9 @@ async fn pass(world: &World, milliseconds: u64) {
 }
 
 fn states(world: &World, address: &str) -> Vec<Option<HomeState>> {
-    let records = SITES.into_iter().flat_map(|site| world.records(site, address));
+    let records = SITES
+        .into_iter()
+        .flat_map(|site| world.records(site, address));
     let mut states: Vec<_> = records.map(|record| record.map(|it| it.state)).collect();
     states.dedup();
     states
@@ -47,10 +52,20 @@ fn of_concurrent_creations_one_succeeds_and_a_removed_name_is_free_for_every_sit
     simulate(Layout::default(), async |world| {
         for name in ["romeo", "mantua-juliet", "padua-kate"] {
             let create = |site| world.create_account(site, name);
-            let created = tokio::join!(create(VERONA), create(MANTUA), create(PADUA), create(MANTUA));
+            let created = tokio::join!(
+                create(VERONA),
+                create(MANTUA),
+                create(PADUA),
+                create(MANTUA)
+            );
             let created = [created.0, created.1, created.2, created.3];
-            assert_eq!(created.iter().filter(|it| it.is_ok()).count(), 1, "{created:?}");
-            let home = [VERONA, MANTUA, PADUA, MANTUA][created.iter().position(Result::is_ok).unwrap()];
+            assert_eq!(
+                created.iter().filter(|it| it.is_ok()).count(),
+                1,
+                "{created:?}"
+            );
+            let home =
+                [VERONA, MANTUA, PADUA, MANTUA][created.iter().position(Result::is_ok).unwrap()];
             assert!(world.wait_home(&account(name), home, seconds(2)).await);
 
             let address = BareJid::new(&account(name)).unwrap();
@@ -66,9 +81,13 @@ fn of_concurrent_creations_one_succeeds_and_a_removed_name_is_free_for_every_sit
 }
 
 #[test]
-fn a_site_that_is_cut_off_creates_only_names_with_its_prefix_and_enters_its_temporary_rooms_again() {
+fn a_site_that_is_cut_off_creates_only_names_with_its_prefix_and_enters_its_temporary_rooms_again()
+{
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(MANTUA, "juliet").await);
+        let (romeo, juliet) = (
+            world.user(VERONA, "romeo").await,
+            world.user(MANTUA, "juliet").await,
+        );
         let (lunch, outage) = (room("lunch"), room("mantua-outage"));
         open_room(&juliet, &lunch, "j").await;
         leave(&juliet, &lunch, "j").await;
@@ -80,9 +99,17 @@ fn a_site_that_is_cut_off_creates_only_names_with_its_prefix_and_enters_its_temp
         open_room(&juliet, &lunch, "j").await;
         open_room(&juliet, &outage, "j").await;
         world.create_account(MANTUA, "mantua-nurse").await.unwrap();
-        assert!(world.create_account(MANTUA, "nurse").await.unwrap_err().contains("\"mantua-\""));
+        assert!(
+            world
+                .create_account(MANTUA, "nurse")
+                .await
+                .unwrap_err()
+                .contains("\"mantua-\"")
+        );
         join(&juliet, &room("other"), "j");
-        juliet.expect_all(&["type='wait'", "remote-server-timeout", "mantua-"]).await;
+        juliet
+            .expect_all(&["type='wait'", "remote-server-timeout", "mantua-"])
+            .await;
         join(&romeo, &outage, "r");
         romeo.expect_all(&["type='wait'", "verona-"]).await;
 
@@ -99,20 +126,46 @@ fn a_site_that_is_cut_off_creates_only_names_with_its_prefix_and_enters_its_temp
 #[test]
 fn two_sites_that_create_one_room_at_once_share_it_and_its_record_ends_after_it() {
     simulate(Layout::default(), async |world| {
-        let (juliet, kate) = (world.user(MANTUA, "juliet").await, world.user(PADUA, "kate").await);
+        let (juliet, kate) = (
+            world.user(MANTUA, "juliet").await,
+            world.user(PADUA, "kate").await,
+        );
         let ball = room("ball");
-        let info = kate.ask("get", &ball, "<query xmlns='http://jabber.org/protocol/disco#info'/>").await;
+        let info = kate
+            .ask(
+                "get",
+                &ball,
+                "<query xmlns='http://jabber.org/protocol/disco#info'/>",
+            )
+            .await;
         assert!(info.has("item-not-found"));
         assert_eq!(states(&world, &ball), [None], "a query claims no name");
         let users = [(&juliet, "j"), (&kate, "k")];
-        users.iter().for_each(|(user, nick)| join(user, &ball, nick));
-        let answers = [juliet.expect(&format!("{ball}/j")).await, kate.expect(&format!("{ball}/k")).await];
-        assert_eq!(answers.iter().filter(|answer| answer.has("code='201'")).count(), 1);
+        users
+            .iter()
+            .for_each(|(user, nick)| join(user, &ball, nick));
+        let answers = [
+            juliet.expect(&format!("{ball}/j")).await,
+            kate.expect(&format!("{ball}/k")).await,
+        ];
+        assert_eq!(
+            answers
+                .iter()
+                .filter(|answer| answer.has("code='201'"))
+                .count(),
+            1
+        );
 
         pass(&world, 2 * GRACE).await;
-        assert_eq!(states(&world, &ball), [Some(HomeState::Active)], "an occupied room keeps its name");
+        assert_eq!(
+            states(&world, &ball),
+            [Some(HomeState::Active)],
+            "an occupied room keeps its name"
+        );
         users.iter().for_each(|(user, nick)| {
-            user.send(&format!("<presence to='{ball}/{nick}' type='unavailable'/>"))
+            user.send(&format!(
+                "<presence to='{ball}/{nick}' type='unavailable'/>"
+            ))
         });
         // The entity stays in memory while an input can be repeated.
         sleep(seconds(700)).await;
@@ -125,7 +178,11 @@ fn two_sites_that_create_one_room_at_once_share_it_and_its_record_ends_after_it(
             world.site(site).store.scan(|record| {
                 let is_about_room =
                     record.owner == ball || format!("{:?}", record.position).contains("ball@");
-                assert!(!(is_about_room && record.collection.starts_with("home")), "{}", record.collection);
+                assert!(
+                    !(is_about_room && record.collection.starts_with("home")),
+                    "{}",
+                    record.collection
+                );
             });
         }
     });
@@ -138,7 +195,11 @@ fn a_grant_whose_answer_is_lost_does_not_block_the_name() {
         world.cut_one_way(VERONA, MANTUA);
         world.create_account(MANTUA, "nurse").await.unwrap_err();
         world.heal();
-        assert!(world.wait_home(&account("nurse"), MANTUA, seconds(60)).await);
+        assert!(
+            world
+                .wait_home(&account("nurse"), MANTUA, seconds(60))
+                .await
+        );
         world.create_account(PADUA, "nurse").await.unwrap_err();
         pass(&world, GRACE).await;
         world.create_account(PADUA, "nurse").await.unwrap();
@@ -154,50 +215,82 @@ fn a_node_that_missed_changes_and_a_node_that_starts_have_all_records() {
         world.create_account(MANTUA, "juliet").await.unwrap();
         nodes.start(2);
         world.wait_ready(VERONA).await;
-        assert_eq!(states(&world, &account("juliet")), [Some(HomeState::Active)]);
+        assert_eq!(
+            states(&world, &account("juliet")),
+            [Some(HomeState::Active)]
+        );
 
         // A node of this site has stored a record, and has died before it could tell the others.
         let address = BareJid::new(&account("tybalt")).unwrap();
         let record = world.records(VERONA, &account("juliet"))[0].unwrap();
-        let entry = muster_proto::site::homes::HomeEntry { address, is_room: false, record };
+        let entry = muster_proto::site::homes::HomeEntry {
+            address,
+            is_room: false,
+            record,
+        };
         let changes = muster_proto::site::homes::stored::HomeChanges {
             kept: vec![entry.clone()],
             ..Default::default()
         };
-        let logged =
-            changes.append("dead", &mut Default::default(), muster_proto::machine::Timestamp(u64::MAX / 2));
+        let logged = changes.append(
+            "dead",
+            &mut Default::default(),
+            muster_proto::machine::Timestamp(u64::MAX / 2),
+        );
         world
             .site(VERONA)
             .store
-            .put(Batch::unfenced(logged.into_iter().chain([entry.write()]).collect()))
+            .put(Batch::unfenced(
+                logged.into_iter().chain([entry.write()]).collect(),
+            ))
             .await;
         sleep(seconds(3)).await;
         assert_eq!(world.records(VERONA, &account("tybalt")), [Some(record); 3]);
         world.restart(PADUA).await;
         let has_record = || world.records(PADUA, &account("tybalt")) == [Some(record)];
-        assert!(world.until(seconds(5), has_record).await, "sites exchange records when they connect");
+        assert!(
+            world.until(seconds(5), has_record).await,
+            "sites exchange records when they connect"
+        );
     });
 }
 
 #[test]
 fn a_running_cluster_becomes_the_primary_site_with_its_accounts_and_temporary_rooms() {
-    simulate(Layout { table: |_| None, ..Layout::default() }, async |world| {
-        let (romeo, hall) = (world.user(VERONA, "romeo").await, room("mantua-hall"));
-        world.create_account(VERONA, "mantua-paris").await.unwrap();
-        open_room(&romeo, &hall, "r").await;
-        for site in [MANTUA, PADUA, VERONA] {
-            let table = world.table(site);
-            let store = async move |system: muster_actors::System| {
-                system.site().links.change_site_table(&mut |_| Ok(table.clone())).await.is_ok()
-            };
-            assert!(world.on_site(site, store).await.unwrap());
-            world.create_account(MANTUA, "mantua-paris").await.unwrap_err();
-        }
-        for address in [account("romeo"), account("mantua-paris"), hall.clone()] {
-            assert!(world.wait_home(&address, VERONA, seconds(60)).await, "{address}");
-        }
-        let juliet = world.user(MANTUA, "juliet").await;
-        assert!(!juliet.enter(&hall, "j").await.has("code='201'"));
-        romeo.expect(&format!("{hall}/j")).await;
-    });
+    simulate(
+        Layout {
+            table: |_| None,
+            ..Layout::default()
+        },
+        async |world| {
+            let (romeo, hall) = (world.user(VERONA, "romeo").await, room("mantua-hall"));
+            world.create_account(VERONA, "mantua-paris").await.unwrap();
+            open_room(&romeo, &hall, "r").await;
+            for site in [MANTUA, PADUA, VERONA] {
+                let table = world.table(site);
+                let store = async move |system: muster_actors::System| {
+                    system
+                        .site()
+                        .links
+                        .change_site_table(&mut |_| Ok(table.clone()))
+                        .await
+                        .is_ok()
+                };
+                assert!(world.on_site(site, store).await.unwrap());
+                world
+                    .create_account(MANTUA, "mantua-paris")
+                    .await
+                    .unwrap_err();
+            }
+            for address in [account("romeo"), account("mantua-paris"), hall.clone()] {
+                assert!(
+                    world.wait_home(&address, VERONA, seconds(60)).await,
+                    "{address}"
+                );
+            }
+            let juliet = world.user(MANTUA, "juliet").await;
+            assert!(!juliet.enter(&hall, "j").await.has("code='201'"));
+            romeo.expect(&format!("{hall}/j")).await;
+        },
+    );
 }

@@ -14,7 +14,12 @@ fn a_cut_off_site_serves_its_users_also_after_a_restart() {
         world.restart(MANTUA).await;
         let romeo = world.connect(MANTUA, 0, "mantua-romeo", "r").await.unwrap();
         let friar = world.connect(MANTUA, 1, "mantua-friar", "r").await.unwrap();
-        assert!(romeo.enter(&room("mantua-cell"), "romeo").await.has("code='201'"));
+        assert!(
+            romeo
+                .enter(&room("mantua-cell"), "romeo")
+                .await
+                .has("code='201'")
+        );
         friar.enter(&room("mantua-cell"), "friar").await;
         romeo.say(&room("mantua-cell"), "second-letter");
         friar.expect("second-letter").await;
@@ -28,21 +33,30 @@ fn a_cut_off_site_serves_its_users_also_after_a_restart() {
 
 #[test]
 fn memory_does_not_grow_during_a_cut_of_two_days() {
-    run_alone("sites::invariants::memory_does_not_grow_during_a_cut_of_two_days", || {
-        let growth = memory_growth_during_a_cut();
-        assert!(growth < 0.25, "{growth}");
-    });
+    run_alone(
+        "sites::invariants::memory_does_not_grow_during_a_cut_of_two_days",
+        || {
+            let growth = memory_growth_during_a_cut();
+            assert!(growth < 0.25, "{growth}");
+        },
+    );
 }
 
 #[test]
 fn a_new_session_does_not_enter_a_room_that_its_predecessor_asked_for_during_a_cut() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(MANTUA, "juliet").await);
+        let (romeo, juliet) = (
+            world.user(VERONA, "romeo").await,
+            world.user(MANTUA, "juliet").await,
+        );
         romeo.enter(&room("hall"), "romeo").await;
         assert!(world.wait_home(&room("hall"), VERONA, seconds(5)).await);
         world.cut_off(MANTUA);
         let muc = "<x xmlns='http://jabber.org/protocol/muc'/>";
-        juliet.send(&format!("<presence to='{}/juliet'>{muc}</presence>", room("hall")));
+        juliet.send(&format!(
+            "<presence to='{}/juliet'>{muc}</presence>",
+            room("hall")
+        ));
         drop(juliet);
         sleep(seconds(1)).await;
         let juliet = world.connect(MANTUA, 0, "juliet", "r").await.unwrap();
@@ -50,14 +64,22 @@ fn a_new_session_does_not_enter_a_room_that_its_predecessor_asked_for_during_a_c
         sleep(seconds(1)).await;
         world.heal();
         romeo.expect_all(&["/juliet'", "type='unavailable'"]).await;
-        assert_eq!(juliet.within(seconds(2), &["<presence", &room("hall")]).await, None);
+        assert_eq!(
+            juliet
+                .within(seconds(2), &["<presence", &room("hall")])
+                .await,
+            None
+        );
     });
 }
 
 #[test]
 fn a_client_that_gets_the_occupants_for_its_predecessor_also_learns_of_its_departure() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(MANTUA, "juliet").await);
+        let (romeo, juliet) = (
+            world.user(VERONA, "romeo").await,
+            world.user(MANTUA, "juliet").await,
+        );
         romeo.enter(&room("hall"), "romeo").await;
         assert!(world.wait_home(&room("hall"), VERONA, seconds(5)).await);
         world.cut_off(MANTUA);
@@ -72,6 +94,9 @@ fn a_client_that_gets_the_occupants_for_its_predecessor_also_learns_of_its_depar
         world.heal();
         sleep(seconds(10)).await;
         let own = juliet.take().into_iter().filter(|it| it.has("code='110'"));
-        assert_eq!(Vec::from_iter(own.map(|it| it.has("type='unavailable'"))), [false, true, false]);
+        assert_eq!(
+            Vec::from_iter(own.map(|it| it.has("type='unavailable'"))),
+            [false, true, false]
+        );
     });
 }

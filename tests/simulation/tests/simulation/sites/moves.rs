@@ -17,42 +17,86 @@ use muster_sites::HasSite;
 use super::homes::open_room;
 use super::*;
 
-async fn begin(world: &World, asked: SiteId, address: &str, to: SiteId) -> Result<MoveStatus, String> {
+async fn begin(
+    world: &World,
+    asked: SiteId,
+    address: &str,
+    to: SiteId,
+) -> Result<MoveStatus, String> {
     let address = BareJid::new(address).unwrap();
-    let begun =
-        world.on_site(asked, async move |system| system.site().homes.move_address(&address, to).await).await;
+    let begun = world
+        .on_site(asked, async move |system| {
+            system.site().homes.move_address(&address, to).await
+        })
+        .await;
     begun.unwrap().map_err(|error| error.to_string())
 }
 
 /// Waits until every node routes the stanzas of the address to this home.
 async fn settle(world: &World, address: &str, home: SiteId) {
-    let records = || SITES.into_iter().flat_map(|site| world.records(site, address));
-    let is_settled =
-        || records().all(|it| it.is_some_and(|it| (it.home, it.state) == (home, HomeState::Active)));
-    assert!(world.until(seconds(120), is_settled).await, "{:?}", records().collect::<Vec<_>>());
+    let records = || {
+        SITES
+            .into_iter()
+            .flat_map(|site| world.records(site, address))
+    };
+    let is_settled = || {
+        records().all(|it| it.is_some_and(|it| (it.home, it.state) == (home, HomeState::Active)))
+    };
+    assert!(
+        world.until(seconds(120), is_settled).await,
+        "{:?}",
+        records().collect::<Vec<_>>()
+    );
 }
 
 /// The ids and the bodies in the archive of an address.
 async fn archive(world: &World, site: SiteId, owner: &str) -> Vec<(u64, String)> {
-    let all = ARCHIVE.raw().page(owner, Page { limit: usize::MAX, ..Page::default() });
+    let all = ARCHIVE.raw().page(
+        owner,
+        Page {
+            limit: usize::MAX,
+            ..Page::default()
+        },
+    );
     let entries = world.site(site).store.select(all).await;
-    let body =
-        |xml: &[u8]| Some(String::from_utf8_lossy(xml).split_once("<body>")?.1.split_once('<')?.0.to_owned());
-    entries.into_iter().map(|(id, xml)| (id, body(&xml).unwrap())).collect()
+    let body = |xml: &[u8]| {
+        Some(
+            String::from_utf8_lossy(xml)
+                .split_once("<body>")?
+                .1
+                .split_once('<')?
+                .0
+                .to_owned(),
+        )
+    };
+    entries
+        .into_iter()
+        .map(|(id, xml)| (id, body(&xml).unwrap()))
+        .collect()
 }
 
 /// The numbers of the messages of one sender, in the order of the archive.
 fn numbers(archive: &[(u64, String)], sender: usize) -> Vec<u32> {
-    archive.iter().filter_map(|(_, body)| body.strip_prefix(&format!("s{sender}-"))?.parse().ok()).collect()
+    archive
+        .iter()
+        .filter_map(|(_, body)| body.strip_prefix(&format!("s{sender}-"))?.parse().ok())
+        .collect()
 }
 
 async fn senders(world: &World) -> [User; 3] {
-    [world.user(VERONA, "s0").await, world.user(MANTUA, "s1").await, world.user(PADUA, "s2").await]
+    [
+        world.user(VERONA, "s0").await,
+        world.user(MANTUA, "s1").await,
+        world.user(PADUA, "s2").await,
+    ]
 }
 
 async fn write(senders: &[User], to: &str, numbers: std::ops::Range<u32>, pause: Duration) {
     for number in numbers {
-        senders.iter().enumerate().for_each(|(at, sender)| sender.chat(to, &format!("s{at}-{number}")));
+        senders
+            .iter()
+            .enumerate()
+            .for_each(|(at, sender)| sender.chat(to, &format!("s{at}-{number}")));
         sleep(pause).await;
     }
 }
@@ -73,18 +117,31 @@ fn an_account_moves_there_and_back_while_all_sites_write_to_it() {
                 settle(&world, &address, to).await;
             }
         };
-        tokio::join!(write(&senders, &address, 50..600, Duration::from_millis(15)), moves);
+        tokio::join!(
+            write(&senders, &address, 50..600, Duration::from_millis(15)),
+            moves
+        );
         sleep(seconds(5)).await;
         let after = archive(&world, PADUA, &address).await;
         assert_eq!(after[..before.len()], before, "the ids stay");
-        (0..3).for_each(|sender| assert_eq!(numbers(&after, sender), Vec::from_iter(0..600), "s{sender}"));
+        (0..3).for_each(|sender| {
+            assert_eq!(numbers(&after, sender), Vec::from_iter(0..600), "s{sender}")
+        });
         for site in [VERONA, MANTUA] {
             assert_eq!(archive(&world, site, &address).await, []);
-            assert!(!world.site(site).store.select(ACCOUNTS.contains(DOMAIN, &address)).await);
+            assert!(
+                !world
+                    .site(site)
+                    .store
+                    .select(ACCOUNTS.contains(DOMAIN, &address))
+                    .await
+            );
         }
 
         assert!(juliet.end().is_some());
-        senders[2].expect_all(&["type='unavailable'", &juliet.address]).await;
+        senders[2]
+            .expect_all(&["type='unavailable'", &juliet.address])
+            .await;
         let juliet = world.connect(PADUA, 0, "juliet", "again").await.unwrap();
         juliet.send("<presence/>");
         senders[2].expect_all(&["<presence", &juliet.address]).await;
@@ -104,13 +161,20 @@ fn a_connected_client_gets_each_message_once_across_a_move() {
             begin(&world, VERONA, &address, MANTUA).await.unwrap();
             settle(&world, &address, MANTUA).await;
         };
-        tokio::join!(write(&senders, &address, 0..30, Duration::from_millis(100)), moves);
+        tokio::join!(
+            write(&senders, &address, 0..30, Duration::from_millis(100)),
+            moves
+        );
         let again = world.connect(MANTUA, 0, "juliet", "again").await.unwrap();
         again.send("<presence/>");
         sleep(seconds(10)).await;
         let elements = juliet.take().into_iter().chain(again.take());
-        let heard: Vec<_> = elements.filter_map(|it| Some((0, it.attr("id")?.to_owned()))).collect();
-        (0..3).for_each(|sender| assert_eq!(numbers(&heard, sender), Vec::from_iter(0..30), "s{sender}"));
+        let heard: Vec<_> = elements
+            .filter_map(|it| Some((0, it.attr("id")?.to_owned())))
+            .collect();
+        (0..3).for_each(|sender| {
+            assert_eq!(numbers(&heard, sender), Vec::from_iter(0..30), "s{sender}")
+        });
     });
 }
 
@@ -127,7 +191,10 @@ fn a_room_keeps_its_occupants_and_the_order_of_its_messages() {
         users.iter().for_each(|user| drop(user.take()));
         let talk = async {
             for number in 0..60 {
-                users.iter().enumerate().for_each(|(at, user)| user.say(&kept, &format!("s{at}-{number}")));
+                users
+                    .iter()
+                    .enumerate()
+                    .for_each(|(at, user)| user.say(&kept, &format!("s{at}-{number}")));
                 sleep(Duration::from_millis(50)).await;
             }
         };
@@ -141,8 +208,15 @@ fn a_room_keeps_its_occupants_and_the_order_of_its_messages() {
         sleep(seconds(40)).await;
         let heard = users.each_ref().map(|user| {
             let elements = user.take();
-            assert!(!elements.iter().any(|it| it.has("<presence") || it.has("type='error'")));
-            elements.iter().filter_map(|it| Some((0, it.attr("id")?.to_owned()))).collect::<Vec<_>>()
+            assert!(
+                !elements
+                    .iter()
+                    .any(|it| it.has("<presence") || it.has("type='error'"))
+            );
+            elements
+                .iter()
+                .filter_map(|it| Some((0, it.attr("id")?.to_owned())))
+                .collect::<Vec<_>>()
         });
         assert!(heard[0] == heard[1] && heard[1] == heard[2]);
         (0..3).for_each(|sender| assert_eq!(numbers(&heard[0], sender), Vec::from_iter(0..60)));
@@ -164,13 +238,22 @@ async fn begin_with_occupants(world: &World, hall: &str) -> [User; 3] {
 
 /// Waits until all nodes of a site know this state of an address.
 async fn await_state(world: &World, site: SiteId, address: &str, state: HomeState) {
-    while !world.records(site, address).into_iter().all(|it| it.is_some_and(|it| it.state == state)) {
+    while !world
+        .records(site, address)
+        .into_iter()
+        .all(|it| it.is_some_and(|it| it.state == state))
+    {
         sleep(Duration::from_millis(1)).await;
     }
 }
 
 async fn expect_removal(user: &User, hall: &str, nick: &str) {
-    user.expect_all(&["type='unavailable'", &format!("from='{hall}/{nick}'"), "code='333'"]).await;
+    user.expect_all(&[
+        "type='unavailable'",
+        &format!("from='{hall}/{nick}'"),
+        "code='333'",
+    ])
+    .await;
 }
 
 #[test]
@@ -211,8 +294,10 @@ fn crash_during_moves(site: SiteId, is_whole: bool) {
         let senders = senders(&world).await;
         let rounds = (0..8).step_by(if runs_all_steps() { 1 } else { 3 });
         for (round, delay) in rounds.map(|round| (round, Duration::from_millis(10 + 130 * round))) {
-            let (name, place) =
-                (format!("juliet{round}"), 1 + round as usize % (world.site(site).nodes.count() - 1).max(1));
+            let (name, place) = (
+                format!("juliet{round}"),
+                1 + round as usize % (world.site(site).nodes.count() - 1).max(1),
+            );
             let address = account(&name);
             world.create_account(VERONA, &name).await.unwrap();
             settle(&world, &address, VERONA).await;
@@ -228,14 +313,24 @@ fn crash_during_moves(site: SiteId, is_whole: bool) {
                 world.start(site);
                 world.wait_ready(site).await;
             };
-            tokio::join!(write(&senders, &address, 0..40, Duration::from_millis(50)), crash);
+            tokio::join!(
+                write(&senders, &address, 0..40, Duration::from_millis(50)),
+                crash
+            );
             settle(&world, &address, MANTUA).await;
             sleep(seconds(20)).await;
             let after = archive(&world, MANTUA, &address).await;
             for sender in (0..3).filter(|sender| !is_whole || *sender != usize::from(site.0)) {
-                assert_eq!(numbers(&after, sender), Vec::from_iter(0..40), "round {round}, s{sender}");
+                assert_eq!(
+                    numbers(&after, sender),
+                    Vec::from_iter(0..40),
+                    "round {round}, s{sender}"
+                );
             }
-            assert!(numbers(&after, site.0.into()).is_sorted_by(|a, b| a < b), "round {round}");
+            assert!(
+                numbers(&after, site.0.into()).is_sorted_by(|a, b| a < b),
+                "round {round}"
+            );
             assert_eq!(archive(&world, VERONA, &address).await, []);
         }
     });
@@ -261,7 +356,12 @@ fn a_move_needs_all_sites_waits_during_a_cut_and_can_be_cancelled() {
     simulate(Layout::default(), async |world| {
         let (senders, address) = (senders(&world).await, account("juliet"));
         world.create_account(VERONA, "juliet").await.unwrap();
-        assert!(begin(&world, VERONA, &account("nobody"), PADUA).await.unwrap_err().contains("no account"));
+        assert!(
+            begin(&world, VERONA, &account("nobody"), PADUA)
+                .await
+                .unwrap_err()
+                .contains("no account")
+        );
         begin(&world, VERONA, &address, MANTUA).await.unwrap();
         let is_copying = || world.records(VERONA, &address)[0].unwrap().state == HomeState::Copying;
         while !is_copying() {
@@ -286,14 +386,32 @@ fn a_move_needs_all_sites_waits_during_a_cut_and_can_be_cancelled() {
         assert_eq!(status.step, Some(MoveStep::Copying));
         assert!(status.problem.unwrap().contains("mantua"));
         sleep(seconds(5)).await;
-        assert_eq!(numbers(&archive(&world, VERONA, &address).await, 2), Vec::from_iter(0..10));
-        assert!(begin(&world, VERONA, &address, PADUA).await.unwrap_err().contains("needs all sites"));
+        assert_eq!(
+            numbers(&archive(&world, VERONA, &address).await, 2),
+            Vec::from_iter(0..10)
+        );
+        assert!(
+            begin(&world, VERONA, &address, PADUA)
+                .await
+                .unwrap_err()
+                .contains("needs all sites")
+        );
 
         world.heal();
         settle(&world, &address, VERONA).await;
         sleep(seconds(30)).await;
-        assert_eq!(numbers(&archive(&world, VERONA, &address).await, 1), Vec::from_iter(0..10));
-        assert!(world.site(MANTUA).store.select(CREDENTIALS.get(&address)).await.is_none());
+        assert_eq!(
+            numbers(&archive(&world, VERONA, &address).await, 1),
+            Vec::from_iter(0..10)
+        );
+        assert!(
+            world
+                .site(MANTUA)
+                .store
+                .select(CREDENTIALS.get(&address))
+                .await
+                .is_none()
+        );
     });
 }
 
@@ -305,17 +423,27 @@ fn sites_that_are_recovered_from_before_a_move_agree_on_its_result() {
             world.create_account(VERONA, "juliet").await.unwrap();
             write(&senders, &address, 0..5, seconds(1)).await;
             let snapshot = world.site(lost).store.snapshot();
-            world.create_account(PADUA, &format!("{}-late", name(lost))).await.unwrap();
+            world
+                .create_account(PADUA, &format!("{}-late", name(lost)))
+                .await
+                .unwrap();
             begin(&world, VERONA, &address, MANTUA).await.unwrap();
             settle(&world, &address, MANTUA).await;
             world.kill(lost, true);
             world.replace(lost, &snapshot);
             let mut table = world.table(lost);
             table.recover(7);
-            world.site(lost).store.put(Batch::unfenced(vec![table.write()])).await;
+            world
+                .site(lost)
+                .store
+                .put(Batch::unfenced(vec![table.write()]))
+                .await;
             world.start(lost);
             world.wait_ready(lost).await;
-            world.create_account(lost, &format!("{}-late", name(lost))).await.unwrap_err();
+            world
+                .create_account(lost, &format!("{}-late", name(lost)))
+                .await
+                .unwrap_err();
             sleep(seconds(60)).await;
             settle(&world, &address, MANTUA).await;
             assert_eq!(archive(&world, MANTUA, &address).await.len(), 15);
@@ -331,25 +459,49 @@ fn an_invitation_with_a_reserved_name_works_once_after_its_owner_has_moved() {
         let (owner, nurse) = (account("juliet"), BareJid::new(&account("nurse")).unwrap());
         world.create_account(VERONA, "juliet").await.unwrap();
         let name = nurse.clone();
-        let claim = async move |system: System| Operation::ClaimName.run(&system.accounts(), &name).await;
+        let claim =
+            async move |system: System| Operation::ClaimName.run(&system.accounts(), &name).await;
         world.on_site(VERONA, claim).await.unwrap().unwrap();
         let token = Token::new(BareJid::new(&owner).unwrap(), [7; 12]);
         let (name, expires) = (Some(nurse.to_string()), Timestamp(u64::MAX / 2));
-        let invitation = Invitation { account: true, name, expires, ..Invitation::default() };
-        world.site(VERONA).store.put(Batch::unfenced(invitation.creation_writes(&token))).await;
+        let invitation = Invitation {
+            account: true,
+            name,
+            expires,
+            ..Invitation::default()
+        };
+        world
+            .site(VERONA)
+            .store
+            .put(Batch::unfenced(invitation.creation_writes(&token)))
+            .await;
         world.move_address(&owner, MANTUA).await.unwrap();
         settle(&world, &owner, MANTUA).await;
 
-        let registrant =
-            Registrant { account: nurse, password: "r0m30".into(), invitation: Some(token.clone()) };
+        let registrant = Registrant {
+            account: nurse,
+            password: "r0m30".into(),
+            invitation: Some(token.clone()),
+        };
         for is_first in [true, false] {
             let registrant = registrant.clone();
             let register = async move |system: System| system.register(registrant, None).await;
             let registered = world.on_site(PADUA, register).await.unwrap();
             assert_eq!(registered.is_ok(), is_first, "{registered:?}");
         }
-        assert!(world.site(VERONA).store.select(CREDENTIALS.get(account("nurse"))).await.is_some());
-        let stored = world.site(MANTUA).store.select(INVITATIONS.get(&token.owner, &token.id)).await;
+        assert!(
+            world
+                .site(VERONA)
+                .store
+                .select(CREDENTIALS.get(account("nurse")))
+                .await
+                .is_some()
+        );
+        let stored = world
+            .site(MANTUA)
+            .store
+            .select(INVITATIONS.get(&token.owner, &token.id))
+            .await;
         assert_eq!(stored.unwrap().used_by, Some(account("nurse")));
     });
 }

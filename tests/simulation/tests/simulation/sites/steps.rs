@@ -70,9 +70,20 @@ impl Run {
 
     /// The ids and the numbers of the letters in an archive.
     async fn letters(&self, site: SiteId, collection: &'static str, owner: &str) -> Vec<u32> {
-        let entries = self.world.site(site).store.log(Key::new(collection, owner)).await;
+        let entries = self
+            .world
+            .site(site)
+            .store
+            .log(Key::new(collection, owner))
+            .await;
         let number = |xml: &Vec<u8>| {
-            String::from_utf8_lossy(xml).split_once("<body>letter-")?.1.split('<').next()?.parse().ok()
+            String::from_utf8_lossy(xml)
+                .split_once("<body>letter-")?
+                .1
+                .split('<')
+                .next()?
+                .parse()
+                .ok()
         };
         entries.iter().filter_map(number).collect()
     }
@@ -86,15 +97,35 @@ impl Run {
 fn at_every_step(script: impl AsyncFn(Run) + Copy + 'static) {
     let steps = Rc::new(Cell::new(vec![]));
     let play = |death| {
-        let (layout, steps) =
-            (Layout { delay: Duration::from_millis(5), ..Layout::default() }, steps.clone());
-        simulate(layout, async move |world| script(Run { world, death, steps }).await);
+        let (layout, steps) = (
+            Layout {
+                delay: Duration::from_millis(5),
+                ..Layout::default()
+            },
+            steps.clone(),
+        );
+        simulate(layout, async move |world| {
+            script(Run {
+                world,
+                death,
+                steps,
+            })
+            .await
+        });
     };
     play(None);
-    let deaths: Vec<_> = steps.take().into_iter().flat_map(|at| VICTIMS.map(|victim| (victim, at))).collect();
+    let deaths: Vec<_> = steps
+        .take()
+        .into_iter()
+        .flat_map(|at| VICTIMS.map(|victim| (victim, at)))
+        .collect();
     assert!(deaths.len() > RUNS);
     // Twice an odd number reaches four different victims.
-    let stride = if runs_all_steps() { 1 } else { 2 * ((deaths.len() / RUNS / 2) | 1) };
+    let stride = if runs_all_steps() {
+        1
+    } else {
+        2 * ((deaths.len() / RUNS / 2) | 1)
+    };
     for (run, death) in deaths.iter().enumerate().skip(stride / 2).step_by(stride) {
         println!("run {run} of {}: {death:?}", deaths.len());
         play(Some(*death));
@@ -117,9 +148,19 @@ async fn write_letters(sender: User, to: String, count: u32, interval: Duration)
 /// Each letter is archived at most once and in order. An acknowledged letter is archived, or has come back.
 fn assert_delivered(archived: &[u32], acknowledged: u32, sender: &User) {
     assert!(archived.is_sorted_by(|a, b| a < b), "{archived:?}");
-    let errors: Vec<_> = sender.take().into_iter().filter(|it| it.attr("type") == Some("error")).collect();
-    let is_refused = |number| errors.iter().any(|it| it.attr("id") == Some(&format!("letter-{number}")));
-    let lost: Vec<_> = (0..acknowledged).filter(|it| !archived.contains(it) && !is_refused(*it)).collect();
+    let errors: Vec<_> = sender
+        .take()
+        .into_iter()
+        .filter(|it| it.attr("type") == Some("error"))
+        .collect();
+    let is_refused = |number| {
+        errors
+            .iter()
+            .any(|it| it.attr("id") == Some(&format!("letter-{number}")))
+    };
+    let lost: Vec<_> = (0..acknowledged)
+        .filter(|it| !archived.contains(it) && !is_refused(*it))
+        .collect();
     assert!(lost.is_empty(), "{lost:?} of {acknowledged} are lost");
 }
 
@@ -135,11 +176,22 @@ fn a_delivery_survives_a_death_at_every_step() {
         assert!(acknowledged == 3 || romeo.end().is_some() || run.death.unwrap().0.0 == VERONA);
         let archived = run.letters(MANTUA, ARCHIVE.name, &account("juliet")).await;
         assert_delivered(&archived, acknowledged, &romeo);
-        assert!(archived.len() >= acknowledged as usize, "a letter has come back");
-        let received = juliet.take().into_iter().filter(|it| it.has("<body>letter-")).count();
+        assert!(
+            archived.len() >= acknowledged as usize,
+            "a letter has come back"
+        );
+        let received = juliet
+            .take()
+            .into_iter()
+            .filter(|it| it.has("<body>letter-"))
+            .count();
         // The client loses its connection only with the first node of its site.
-        let is_connected = !run.loses(MANTUA) && run.death.is_none_or(|(it, _)| it != (MANTUA, Some(0)));
-        assert!(received == archived.len() || !is_connected && received < archived.len(), "{received}");
+        let is_connected =
+            !run.loses(MANTUA) && run.death.is_none_or(|(it, _)| it != (MANTUA, Some(0)));
+        assert!(
+            received == archived.len() || !is_connected && received < archived.len(),
+            "{received}"
+        );
     });
 }
 
@@ -164,7 +216,10 @@ fn a_grant_survives_a_death_at_every_step() {
         }
         // An interrupted creation must not block the name for the site that has the grant.
         let second = [again(MANTUA).await.unwrap(), again(PADUA).await.unwrap()];
-        assert!(first.into_iter().chain(second).filter(|it| *it).count() <= 1, "{first:?} {second:?}");
+        assert!(
+            first.into_iter().chain(second).filter(|it| *it).count() <= 1,
+            "{first:?} {second:?}"
+        );
         let has_account = |site: &SiteId| {
             let mut has = false;
             run.world
@@ -194,10 +249,17 @@ async fn moves(run: Run, sender: User, address: String, collection: &'static str
     // The new home can still be releasing the stanzas that it has held.
     sleep(seconds(5)).await;
     let archived = run.letters(MANTUA, collection, &address).await;
-    assert_delivered(&archived, acknowledged.max(sender.acknowledged().await) - before, &sender);
+    assert_delivered(
+        &archived,
+        acknowledged.max(sender.acknowledged().await) - before,
+        &sender,
+    );
     // Only a room that has lost its occupants refuses a letter.
     let may_refuse = collection == HISTORY.name && (run.loses(VERONA) || run.loses(MANTUA));
-    assert!(archived.len() == 12 || run.loses(PADUA) || may_refuse, "{archived:?}");
+    assert!(
+        archived.len() == 12 || run.loses(PADUA) || may_refuse,
+        "{archived:?}"
+    );
 }
 
 #[test]
@@ -208,7 +270,12 @@ fn the_move_of_an_account_survives_a_death_at_every_step() {
         romeo.befriend(&friar).await;
         moves(run, friar, account("romeo"), ARCHIVE.name).await;
         let romeo = world.connect(MANTUA, 0, "romeo", "r").await.unwrap();
-        assert!(romeo.ask("get", "", "<query xmlns='jabber:iq:roster'/>").await.has("subscription='both'"));
+        assert!(
+            romeo
+                .ask("get", "", "<query xmlns='jabber:iq:roster'/>")
+                .await
+                .has("subscription='both'")
+        );
     });
 }
 
@@ -222,6 +289,11 @@ fn the_move_of_a_room_survives_a_death_at_every_step() {
         friar.enter(&room("hall"), "friar").await;
         moves(run, friar, room("hall"), HISTORY.name).await;
         let romeo = world.connect(VERONA, 0, "romeo", "again").await.unwrap();
-        assert!(romeo.enter(&room("hall"), "owner").await.has("affiliation='owner'"));
+        assert!(
+            romeo
+                .enter(&room("hall"), "owner")
+                .await
+                .has("affiliation='owner'")
+        );
     });
 }

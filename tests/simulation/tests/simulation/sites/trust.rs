@@ -19,14 +19,26 @@ const HALL: &str = "hall@conference.verona.lit";
 const FORM: &str = "<query xmlns='http://jabber.org/protocol/muc#owner'/>";
 
 async fn owns_hall(user: &User) -> bool {
-    user.ask("get", HALL, FORM).await.xml.contains("muc#roomconfig")
+    user.ask("get", HALL, FORM)
+        .await
+        .xml
+        .contains("muc#roomconfig")
 }
 
 #[test]
 fn a_branch_neither_changes_nor_impersonates_the_addresses_of_other_sites() {
     simulate(Layout::default(), async |world| {
-        assert!(world.create_account(MANTUA, ADMIN).await.unwrap_err().contains("primary site verona"));
-        let (admin, nurse) = (world.user(VERONA, ADMIN).await, world.user(PADUA, "nurse").await);
+        assert!(
+            world
+                .create_account(MANTUA, ADMIN)
+                .await
+                .unwrap_err()
+                .contains("primary site verona")
+        );
+        let (admin, nurse) = (
+            world.user(VERONA, ADMIN).await,
+            world.user(PADUA, "nurse").await,
+        );
         open_room(&nurse, HALL, "owner").await;
         let attack = async |system: System| {
             let host = system.accounts();
@@ -40,9 +52,16 @@ fn a_branch_neither_changes_nor_impersonates_the_addresses_of_other_sites() {
                     let refusal = host.operate(&victim, operation).await.unwrap_err();
                     assert!(refusal.to_string().contains("may not"), "{refusal}");
                 }
-                system.site().homes.move_address(&victim, MANTUA).await.unwrap_err();
+                system
+                    .site()
+                    .homes
+                    .move_address(&victim, MANTUA)
+                    .await
+                    .unwrap_err();
                 let roster = ROSTER.all(&victim).query;
-                host.query_site(system.options().home(&victim), roster).await.unwrap_err();
+                host.query_site(system.options().home(&victim), roster)
+                    .await
+                    .unwrap_err();
                 system.order(&victim, Order::EndStreams).await.unwrap();
             }
             for from in ["u0@verona.lit/desk", "nurse@verona.lit/desk", "verona.lit"] {
@@ -50,7 +69,10 @@ fn a_branch_neither_changes_nor_impersonates_the_addresses_of_other_sites() {
                 let iq = format!(
                     "<iq xmlns='jabber:client' type='set' id='x' from='{from}' to='{HALL}'>{destroy}</iq>"
                 );
-                system.send(Stanza::parse(iq.as_bytes()).unwrap(), None).await.unwrap();
+                system
+                    .send(Stanza::parse(iq.as_bytes()).unwrap(), None)
+                    .await
+                    .unwrap();
             }
         };
         world.on_site(MANTUA, attack).await.unwrap();
@@ -61,12 +83,20 @@ fn a_branch_neither_changes_nor_impersonates_the_addresses_of_other_sites() {
 
 /// Starts an available session of [`ADMIN`], and drops its connection. Returns the id for its resumption.
 async fn detached_session(world: &World, site: SiteId) -> String {
-    let mut connection = Connection::open(&world.site(site).network, 0, ADMIN).await.unwrap();
+    let mut connection = Connection::open(&world.site(site).network, 0, ADMIN)
+        .await
+        .unwrap();
     let bind = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>phone</resource></bind>";
-    connection.send(&format!("<iq type='set' id='b'>{bind}</iq>")).await.unwrap();
+    connection
+        .send(&format!("<iq type='set' id='b'>{bind}</iq>"))
+        .await
+        .unwrap();
     connection.expect("iq").await.unwrap();
 
-    connection.send("<enable xmlns='urn:xmpp:sm:3' resume='true' max='20'/>").await.unwrap();
+    connection
+        .send("<enable xmlns='urn:xmpp:sm:3' resume='true' max='20'/>")
+        .await
+        .unwrap();
     let enabled = connection.expect("enabled").await.unwrap();
     connection.send("<presence/>").await.unwrap();
     connection.expect("presence").await.unwrap();
@@ -76,8 +106,15 @@ async fn detached_session(world: &World, site: SiteId) -> String {
 
 /// Asks to resume a session of [`ADMIN`]. Returns the name of the answer.
 async fn resume(world: &World, site: SiteId, id: &str) -> String {
-    let mut connection = Connection::open(&world.site(site).network, 0, ADMIN).await.unwrap();
-    connection.send(&format!("<resume xmlns='urn:xmpp:sm:3' h='1' previd='{id}'/>")).await.unwrap();
+    let mut connection = Connection::open(&world.site(site).network, 0, ADMIN)
+        .await
+        .unwrap();
+    connection
+        .send(&format!(
+            "<resume xmlns='urn:xmpp:sm:3' h='1' previd='{id}'/>"
+        ))
+        .await
+        .unwrap();
     connection.answer().await.unwrap().name
 }
 
@@ -98,7 +135,9 @@ fn a_branch_cannot_resume_a_session_with_rights_and_its_messages_arrive_when_it_
         juliet.chat(&account(ADMIN), "second-letter");
 
         visitor.expect("second-letter").await;
-        visitor.expect_all(&["first-letter", "urn:xmpp:delay"]).await;
+        visitor
+            .expect_all(&["first-letter", "urn:xmpp:delay"])
+            .await;
         assert_eq!(visitor.within(seconds(2), &["-letter"]).await, None);
     });
 }
@@ -117,20 +156,32 @@ fn an_administrator_resumes_a_session_from_a_branch_at_each_site() {
 
 #[test]
 fn the_traveller_of_a_history_resumes_a_session_from_its_home_at_a_branch() {
-    let plan = Plan { traveller: Some(0), ..Plan::default() };
+    let plan = Plan {
+        traveller: Some(0),
+        ..Plan::default()
+    };
 
-    simulate(Layout { options: plan.options(), ..Layout::default() }, async |world| {
-        let _desk = world.user(VERONA, ADMIN).await;
-        let id = detached_session(&world, VERONA).await;
+    simulate(
+        Layout {
+            options: plan.options(),
+            ..Layout::default()
+        },
+        async |world| {
+            let _desk = world.user(VERONA, ADMIN).await;
+            let id = detached_session(&world, VERONA).await;
 
-        assert_eq!(resume(&world, MANTUA, &id).await, "resumed");
-    });
+            assert_eq!(resume(&world, MANTUA, &id).await, "resumed");
+        },
+    );
 }
 
 #[test]
 fn an_administrator_at_a_branch_has_no_rights_at_other_sites() {
     simulate(Layout::default(), async |world| {
-        let (admin, juliet) = (world.user(VERONA, ADMIN).await, world.user(VERONA, "juliet").await);
+        let (admin, juliet) = (
+            world.user(VERONA, ADMIN).await,
+            world.user(VERONA, "juliet").await,
+        );
         open_room(&juliet, HALL, "owner").await;
         let traveller = world.connect(MANTUA, 0, ADMIN, "inn").await.unwrap();
         assert!(owns_hall(&admin).await && !owns_hall(&traveller).await);
@@ -139,15 +190,27 @@ fn an_administrator_at_a_branch_has_no_rights_at_other_sites() {
         assert!(!owns_hall(&admin).await);
         world.move_address(HALL, MANTUA).await.unwrap();
         assert!(owns_hall(&admin).await);
-        assert!(world.move_address(&account(ADMIN), VERONA).await.unwrap_err().contains("role"));
+        assert!(
+            world
+                .move_address(&account(ADMIN), VERONA)
+                .await
+                .unwrap_err()
+                .contains("role")
+        );
     });
 }
 
 #[test]
 fn a_branch_stops_the_primary_site_only_with_the_proof_of_a_recovery() {
     simulate(Layout::default(), async |world| {
-        let key = muster_proto::site::table::SITES.raw().put(RECOVERY_KEY, &b"key".into());
-        world.site(VERONA).store.put(muster_actors::storage::Batch::unfenced(vec![key])).await;
+        let key = muster_proto::site::table::SITES
+            .raw()
+            .put(RECOVERY_KEY, &b"key".into());
+        world
+            .site(VERONA)
+            .store
+            .put(muster_actors::storage::Batch::unfenced(vec![key]))
+            .await;
         let has_stopped = |site| !world.site(site).nodes.is_ready(0);
         for (proof, stops) in [(0, false), (Site::proof_of(9, b"key"), true)] {
             let forge = async move |system: System| {
@@ -157,10 +220,18 @@ fn a_branch_stops_the_primary_site_only_with_the_proof_of_a_recovery() {
                     table.change(PADUA, |site| site.is_removed = true);
                     Ok(table)
                 };
-                system.site().links.change_site_table(&mut change).await.unwrap();
+                system
+                    .site()
+                    .links
+                    .change_site_table(&mut change)
+                    .await
+                    .unwrap();
             };
             world.on_site(MANTUA, forge).await.unwrap();
-            assert_eq!(world.until(seconds(60), || has_stopped(VERONA)).await, stops);
+            assert_eq!(
+                world.until(seconds(60), || has_stopped(VERONA)).await,
+                stops
+            );
             assert!(!has_stopped(PADUA));
         }
     });

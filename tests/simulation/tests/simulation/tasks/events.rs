@@ -40,13 +40,19 @@ fn play(seed: u64, script: Script, loud: bool, webhooks: &Webhooks) -> Outcome {
     for name in NAMES {
         webhooks.plan(name, (0..200).map(|_| *rng.pick(&reactions)));
     }
-    let script = Script { platform: true, tasks: Some(Runtime::new(KEYS, webhooks.clone())), ..script };
+    let script = Script {
+        platform: true,
+        tasks: Some(Runtime::new(KEYS, webhooks.clone())),
+        ..script
+    };
     let outcome = play_script(seed, script, loud);
     let [records, events] = NAMES.map(|name| webhooks.accepted(name));
     let mut last = BTreeMap::new();
     for record in &records {
         let number = record["number"].as_u64().unwrap();
-        let before = last.insert(record["address"].to_string(), number).unwrap_or(0);
+        let before = last
+            .insert(record["address"].to_string(), number)
+            .unwrap_or(0);
         assert_eq!(number, before + 1, "seed {seed}: {record}");
     }
     assert!(!messages(&events).is_empty());
@@ -56,20 +62,29 @@ fn play(seed: u64, script: Script, loud: bool, webhooks: &Webhooks) -> Outcome {
 
 /// The events of the clients' numbered messages, by address and in order.
 fn messages(events: &[Value]) -> BTreeMap<String, Vec<String>> {
-    let is_numbered = |it: &&Value| it["type"] != "error" && it["id"].is_string() && it["body"] == it["id"];
+    let is_numbered =
+        |it: &&Value| it["type"] != "error" && it["id"].is_string() && it["body"] == it["id"];
     // Only a journal records a message to a room at its sender, too.
     let is_for_both = |it: &&Value| it["event"] != "message_sent" || it["type"] != "groupchat";
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for it in events.iter().filter(is_numbered).filter(is_for_both) {
-        all.entry(it["address"].to_string()).or_default().push(format!("{} {}", it["event"], it["id"]));
+        all.entry(it["address"].to_string())
+            .or_default()
+            .push(format!("{} {}", it["event"], it["id"]));
     }
     all
 }
 
 #[test]
 fn a_cluster_without_faults_repeats_only_unconfirmed_events() {
-    let (script, webhooks) =
-        (Script { nodes: Some(3), acts: Some(vec![]), ..Script::default() }, Webhooks::default());
+    let (script, webhooks) = (
+        Script {
+            nodes: Some(3),
+            acts: Some(vec![]),
+            ..Script::default()
+        },
+        Webhooks::default(),
+    );
     assert_eq!(play(0, script, false, &webhooks).violations, []);
     for name in NAMES {
         let (attempts, mut confirmed) = (webhooks.attempts(name), BTreeSet::new());
@@ -91,80 +106,146 @@ async fn store(
     body: &str,
 ) {
     let write = |(address, id): (String, u64)| {
-        let (domain, at) = (address.split_once('@').unwrap().1, muster_actors::now().0 * 1_000 + id);
+        let (domain, at) = (
+            address.split_once('@').unwrap().1,
+            muster_actors::now().0 * 1_000 + id,
+        );
         let json = json!({ "event_id": id, "body": body }).to_string();
-        EVENTS.set(queue(name, 0), &format!("{domain} {address} {at:016}"), &json.into())
+        EVENTS.set(
+            queue(name, 0),
+            &format!("{domain} {address} {at:016}"),
+            &json.into(),
+        )
     };
-    scene.store.put(Batch::unfenced(events.into_iter().map(write).collect())).await;
+    scene
+        .store
+        .put(Batch::unfenced(events.into_iter().map(write).collect()))
+        .await;
 }
 
 /// Waits, and returns the numbers of all events that have arrived at a webhook.
 async fn arrived_after(seconds: u64, webhooks: &Webhooks, name: &str) -> Vec<u64> {
     sleep(Duration::from_secs(seconds)).await;
-    webhooks.attempts(name).iter().map(|it| it.event["event_id"].as_u64().unwrap()).collect()
+    webhooks
+        .attempts(name)
+        .iter()
+        .map(|it| it.event["event_id"].as_u64().unwrap())
+        .collect()
 }
 
 /// Sets the state of the domain `a.test`.
 fn set_state(scene: &FaultTargets, state: DomainState) {
-    let domain = Domain { name: "a.test".into(), state, ..Domain::default() };
-    scene.nodes.ask(0, |system| system.options().domains.apply([(domain.name.clone(), Some(domain))]));
+    let domain = Domain {
+        name: "a.test".into(),
+        state,
+        ..Domain::default()
+    };
+    scene.nodes.ask(0, |system| {
+        system
+            .options()
+            .domains
+            .apply([(domain.name.clone(), Some(domain))])
+    });
 }
 
 #[test]
 fn a_journal_gets_large_records_of_a_suspended_domain_in_separate_requests() {
     let webhooks = Webhooks::default();
-    play_with_tasks(0, 1, Runtime::new(KEYS, webhooks.clone()), async move |scene, _| {
-        set_state(&scene, DomainState::Suspended);
-        webhooks.plan("vault", [Refuses].into_iter());
-        store(&scene, "vault", [1, 2].map(|id| ("u@a.test".into(), id)), &"x".repeat(600_000)).await;
-        assert_eq!(arrived_after(3, &webhooks, "vault").await, [1, 1, 2]);
-        assert!(webhooks.attempts("vault").is_sorted_by(|one, next| one.at < next.at));
-    });
+    play_with_tasks(
+        0,
+        1,
+        Runtime::new(KEYS, webhooks.clone()),
+        async move |scene, _| {
+            set_state(&scene, DomainState::Suspended);
+            webhooks.plan("vault", [Refuses].into_iter());
+            store(
+                &scene,
+                "vault",
+                [1, 2].map(|id| ("u@a.test".into(), id)),
+                &"x".repeat(600_000),
+            )
+            .await;
+            assert_eq!(arrived_after(3, &webhooks, "vault").await, [1, 1, 2]);
+            assert!(
+                webhooks
+                    .attempts("vault")
+                    .is_sorted_by(|one, next| one.at < next.at)
+            );
+        },
+    );
 }
 
 #[test]
 fn domains_take_turns_in_a_queue_and_a_suspended_one_waits() {
     let webhooks = Webhooks::default();
-    play_with_tasks(0, 1, Runtime::new(KEYS, webhooks.clone()), async move |scene, _| {
-        let of = |domain: &str, id| (format!("u@{domain}"), id);
-        set_state(&scene, DomainState::Suspended);
-        webhooks.plan("shop", [Hangs].into_iter());
-        store(&scene, "shop", (0..102).map(|id| of("b.test", id)).chain([of("a.test", 200)]), "").await;
-        assert_eq!(arrived_after(1, &webhooks, "shop").await, [0]);
-        // An open request delays only its own address.
-        store(&scene, "shop", [of("c.test", 201)], "").await;
-        assert_eq!(arrived_after(1, &webhooks, "shop").await, [0, 201]);
-        assert_eq!(arrived_after(20, &webhooks, "shop").await[2..], Vec::from_iter(0..102));
-        set_state(&scene, DomainState::Active);
-        assert_eq!(arrived_after(1, &webhooks, "shop").await[104..], [200]);
+    play_with_tasks(
+        0,
+        1,
+        Runtime::new(KEYS, webhooks.clone()),
+        async move |scene, _| {
+            let of = |domain: &str, id| (format!("u@{domain}"), id);
+            set_state(&scene, DomainState::Suspended);
+            webhooks.plan("shop", [Hangs].into_iter());
+            store(
+                &scene,
+                "shop",
+                (0..102)
+                    .map(|id| of("b.test", id))
+                    .chain([of("a.test", 200)]),
+                "",
+            )
+            .await;
+            assert_eq!(arrived_after(1, &webhooks, "shop").await, [0]);
+            // An open request delays only its own address.
+            store(&scene, "shop", [of("c.test", 201)], "").await;
+            assert_eq!(arrived_after(1, &webhooks, "shop").await, [0, 201]);
+            assert_eq!(
+                arrived_after(20, &webhooks, "shop").await[2..],
+                Vec::from_iter(0..102)
+            );
+            set_state(&scene, DomainState::Active);
+            assert_eq!(arrived_after(1, &webhooks, "shop").await[104..], [200]);
 
-        // A node has 32 requests open, each for another address. The turn of a domain has 100 events.
-        webhooks.plan("shop", repeat_n(Hangs, 200));
-        let users = (300..500).map(|id| (format!("u{id}@b.test"), id));
-        store(&scene, "shop", users.chain([of("c.test", 202)]), "").await;
-        assert_eq!(arrived_after(1, &webhooks, "shop").await[105..].len(), 32);
-        assert_eq!(arrived_after(46, &webhooks, "shop").await[105 + 100], 202);
-    });
+            // A node has 32 requests open, each for another address. The turn of a domain has 100 events.
+            webhooks.plan("shop", repeat_n(Hangs, 200));
+            let users = (300..500).map(|id| (format!("u{id}@b.test"), id));
+            store(&scene, "shop", users.chain([of("c.test", 202)]), "").await;
+            assert_eq!(arrived_after(1, &webhooks, "shop").await[105..].len(), 32);
+            assert_eq!(arrived_after(46, &webhooks, "shop").await[105 + 100], 202);
+        },
+    );
 }
 
 #[test]
 fn rejected_events_take_turns_with_the_new_events_of_their_domain() {
     let webhooks = Webhooks::default();
-    play_with_tasks(0, 1, Runtime::new(KEYS, webhooks.clone()), async move |scene, _| {
-        webhooks.plan("shop", repeat_n(Rejects, 100_000));
-        store(&scene, "shop", (0..1_000).map(|id| (format!("u{id}@b.test"), id)), "").await;
-        sleep(Duration::from_secs(20)).await;
-        webhooks.plan("shop", repeat_n(Hangs, 10_000));
-        sleep(Duration::from_secs(40)).await;
-        // This address sorts after all others. It waits for one turn of 100 rejected events, and one event in the channel.
-        store(&scene, "shop", [("z@b.test".into(), 1_000)], "").await;
-        let before = webhooks.attempts("shop").len();
-        sleep(Duration::from_secs(70)).await;
-        let position =
-            webhooks.attempts("shop")[before..].iter().position(|it| it.event["event_id"] == 1_000);
-        // Up to 32 requests begin together, in any order.
-        assert!(position.is_some_and(|it| it <= 101 + 32), "{position:?}");
-    });
+    play_with_tasks(
+        0,
+        1,
+        Runtime::new(KEYS, webhooks.clone()),
+        async move |scene, _| {
+            webhooks.plan("shop", repeat_n(Rejects, 100_000));
+            store(
+                &scene,
+                "shop",
+                (0..1_000).map(|id| (format!("u{id}@b.test"), id)),
+                "",
+            )
+            .await;
+            sleep(Duration::from_secs(20)).await;
+            webhooks.plan("shop", repeat_n(Hangs, 10_000));
+            sleep(Duration::from_secs(40)).await;
+            // This address sorts after all others. It waits for one turn of 100 rejected events, and one event in the channel.
+            store(&scene, "shop", [("z@b.test".into(), 1_000)], "").await;
+            let before = webhooks.attempts("shop").len();
+            sleep(Duration::from_secs(70)).await;
+            let position = webhooks.attempts("shop")[before..]
+                .iter()
+                .position(|it| it.event["event_id"] == 1_000);
+            // Up to 32 requests begin together, in any order.
+            assert!(position.is_some_and(|it| it <= 101 + 32), "{position:?}");
+        },
+    );
 }
 
 #[test]
@@ -174,54 +255,95 @@ fn pauses_double_up_to_five_minutes_and_only_a_journal_keeps_an_event_after_a_da
     /// A sender looks at its queue every 500 ms, and each read takes some milliseconds.
     const DELAY_MAX: Duration = Duration::from_millis(550);
     let runtime = Runtime::new(KEYS, Webhooks::default());
-    play_with_tasks(0, 1, Arc::<Runtime>::clone(&runtime), async move |scene, _| {
-        let webhooks = &runtime.webhooks;
-        for name in NAMES {
-            webhooks.plan(name, [Hangs].into_iter().chain(repeat_n(Refuses, PAUSES.len())));
-            store(&scene, name, [("u@a.test".into(), 1)], "").await;
-        }
-        // The day ends before the last refusal.
-        while webhooks.attempts("shop").len() < PAUSES.len() {
-            sleep(Duration::from_secs(1)).await;
-        }
-        skip_with_deadlines(Duration::from_secs(86_400));
-        sleep(Duration::from_secs(900)).await;
-        for name in NAMES {
-            for (two, pause) in webhooks.attempts(name).windows(2).zip(PAUSES) {
-                let answer = if two[0].reaction == Hangs { Duration::from_secs(15) } else { ANSWER_TIME };
-                let (limit, pause) = (Duration::from_secs(pause), two[1].at - two[0].at - answer);
-                assert!((limit / 2..limit + DELAY_MAX).contains(&pause), "{limit:?}: {two:?}");
+    play_with_tasks(
+        0,
+        1,
+        Arc::<Runtime>::clone(&runtime),
+        async move |scene, _| {
+            let webhooks = &runtime.webhooks;
+            for name in NAMES {
+                webhooks.plan(
+                    name,
+                    [Hangs].into_iter().chain(repeat_n(Refuses, PAUSES.len())),
+                );
+                store(&scene, name, [("u@a.test".into(), 1)], "").await;
             }
-            assert!(scene.store.select(EVENTS.all(queue(name, 0))).await.is_empty());
-        }
-        assert_eq!(NAMES.map(|name| webhooks.attempts(name).len()), [12, 11]);
-        assert_eq!(NAMES.map(|name| webhooks.accepted(name).len()), [1, 0]);
-    });
+            // The day ends before the last refusal.
+            while webhooks.attempts("shop").len() < PAUSES.len() {
+                sleep(Duration::from_secs(1)).await;
+            }
+            skip_with_deadlines(Duration::from_secs(86_400));
+            sleep(Duration::from_secs(900)).await;
+            for name in NAMES {
+                for (two, pause) in webhooks.attempts(name).windows(2).zip(PAUSES) {
+                    let answer = if two[0].reaction == Hangs {
+                        Duration::from_secs(15)
+                    } else {
+                        ANSWER_TIME
+                    };
+                    let (limit, pause) =
+                        (Duration::from_secs(pause), two[1].at - two[0].at - answer);
+                    assert!(
+                        (limit / 2..limit + DELAY_MAX).contains(&pause),
+                        "{limit:?}: {two:?}"
+                    );
+                }
+                assert!(
+                    scene
+                        .store
+                        .select(EVENTS.all(queue(name, 0)))
+                        .await
+                        .is_empty()
+                );
+            }
+            assert_eq!(NAMES.map(|name| webhooks.attempts(name).len()), [12, 11]);
+            assert_eq!(NAMES.map(|name| webhooks.accepted(name).len()), [1, 0]);
+        },
+    );
 }
 
 #[test]
 fn refused_events_are_not_repeated_together_and_their_number_adds_no_load_on_the_store() {
     let webhooks = Webhooks::default();
-    play_with_tasks(0, 1, Runtime::new(KEYS, webhooks.clone()), async move |scene, _| {
-        let queries_in_five_seconds = async || {
-            let before = (scene.store.queries(), webhooks.attempts("shop").len());
-            sleep(Duration::from_secs(5)).await;
-            // Each attempt reads its event.
-            scene.store.queries() - before.0 - (webhooks.attempts("shop").len() - before.1)
-        };
-        let idle = queries_in_five_seconds().await;
-        webhooks.plan("shop", repeat_n(Refuses, 10_000));
-        let events = (0..4_000).map(|id| (format!("u{}@b.test", id / 100), id));
-        store(&scene, "shop", events, "").await;
-        sleep(Duration::from_secs(70)).await;
-        // A scan reads ten pages of refused events in a second. Each turn of the domain takes two more queries.
-        let loaded = queries_in_five_seconds().await;
-        assert!(loaded <= idle + 5 * 10 * 3 + 10, "{idle} queries without events, {loaded} with them");
+    play_with_tasks(
+        0,
+        1,
+        Runtime::new(KEYS, webhooks.clone()),
+        async move |scene, _| {
+            let queries_in_five_seconds = async || {
+                let before = (scene.store.queries(), webhooks.attempts("shop").len());
+                sleep(Duration::from_secs(5)).await;
+                // Each attempt reads its event.
+                scene.store.queries() - before.0 - (webhooks.attempts("shop").len() - before.1)
+            };
+            let idle = queries_in_five_seconds().await;
+            webhooks.plan("shop", repeat_n(Refuses, 10_000));
+            let events = (0..4_000).map(|id| (format!("u{}@b.test", id / 100), id));
+            store(&scene, "shop", events, "").await;
+            sleep(Duration::from_secs(70)).await;
+            // A scan reads ten pages of refused events in a second. Each turn of the domain takes two more queries.
+            let loaded = queries_in_five_seconds().await;
+            assert!(
+                loaded <= idle + 5 * 10 * 3 + 10,
+                "{idle} queries without events, {loaded} with them"
+            );
 
-        webhooks.plan("vault", repeat_n(Refuses, 10_000));
-        store(&scene, "vault", [1, 2, 3].map(|id| (format!("u{id}@b.test"), id)), "").await;
-        sleep(Duration::from_secs(40)).await;
-        let attempts = webhooks.attempts("vault");
-        assert!(attempts.chunks(3).any(|three| three[0].at != three[three.len() - 1].at), "{attempts:?}");
-    });
+            webhooks.plan("vault", repeat_n(Refuses, 10_000));
+            store(
+                &scene,
+                "vault",
+                [1, 2, 3].map(|id| (format!("u{id}@b.test"), id)),
+                "",
+            )
+            .await;
+            sleep(Duration::from_secs(40)).await;
+            let attempts = webhooks.attempts("vault");
+            assert!(
+                attempts
+                    .chunks(3)
+                    .any(|three| three[0].at != three[three.len() - 1].at),
+                "{attempts:?}"
+            );
+        },
+    );
 }

@@ -36,15 +36,26 @@ impl Runtime {
     fn new(keys: &str, webhooks: Webhooks) -> Arc<Self> {
         let mut secret = NamedTempFile::new().unwrap();
         secret.write_all(&[b'A'; 32]).unwrap();
-        Arc::new(Self { keys: keys.into(), secret, webhooks })
+        Arc::new(Self {
+            keys: keys.into(),
+            secret,
+            webhooks,
+        })
     }
 
     /// The configuration in the file of a node.
     fn config(&self, place: usize) -> Config {
-        let keys = self.keys.replace("SECRET", self.secret.path().to_str().unwrap());
-        let text = format!("[node]\nid = 'n{place}'\ndata = 'absent'\n[[domain]]\nname = '{DOMAIN}'\n{keys}");
+        let keys = self
+            .keys
+            .replace("SECRET", self.secret.path().to_str().unwrap());
+        let text = format!(
+            "[node]\nid = 'n{place}'\ndata = 'absent'\n[[domain]]\nname = '{DOMAIN}'\n{keys}"
+        );
         let mut config = Config::parse("muster.toml".as_ref(), &text, &[]).unwrap();
-        config.listeners.push(Listener { kind: Kind::Link, ..Listener::default() });
+        config.listeners.push(Listener {
+            kind: Kind::Link,
+            ..Listener::default()
+        });
         config.options.server_secret.replace(vec![vec![1; 32]]);
         config
     }
@@ -53,17 +64,25 @@ impl Runtime {
 impl NodeTasks for Runtime {
     fn options(&self) -> Options {
         let config = self.config(0);
-        Options { receivers: muster_config::receivers(&config.webhooks, &[]), ..config.options }
+        Options {
+            receivers: muster_config::receivers(&config.webhooks, &[]),
+            ..config.options
+        }
     }
 
     fn start(&self, place: usize, system: System) {
         let (mut config, webhooks) = (self.config(place), self.webhooks.clone());
         config.options.registries = system.options().registries.clone();
-        let settings = Arc::new(StoredSettings::new(&config, Certificates::load(&config).unwrap()));
+        let settings = Arc::new(StoredSettings::new(
+            &config,
+            Certificates::load(&config).unwrap(),
+        ));
         tokio::task::spawn_local(async move {
             // A real node does this before its actors start.
             let mut options = (*system.options()).clone();
-            settings.open(system.storage(), system.providers().clone(), &mut options).await;
+            settings
+                .open(system.storage(), system.providers().clone(), &mut options)
+                .await;
             system.replace_options(options);
             settings.follow(system.clone());
             muster_runtime::retention::start(system.clone());

@@ -56,13 +56,20 @@ impl Webhooks {
 
     /// All arrivals at a webhook, in order.
     pub fn attempts(&self, name: &str) -> Vec<Attempt> {
-        self.0.lock().get(name).map(|webhook| webhook.attempts.clone()).unwrap_or_default()
+        self.0
+            .lock()
+            .get(name)
+            .map(|webhook| webhook.attempts.clone())
+            .unwrap_or_default()
     }
 
     /// The accepted events in the order of their first acceptance. A repetition must equal the first event with its id.
     pub fn accepted(&self, name: &str) -> Vec<Value> {
         let (mut by_id, mut events) = (BTreeMap::new(), vec![]);
-        for Attempt { event, reaction, .. } in self.attempts(name) {
+        for Attempt {
+            event, reaction, ..
+        } in self.attempts(name)
+        {
             if matches!(reaction, Reaction::Accepts | Reaction::AcceptsAndHangs) {
                 match by_id.insert(event["event_id"].to_string(), event.clone()) {
                     Some(earlier) => assert_eq!(earlier, event),
@@ -76,18 +83,31 @@ impl Webhooks {
     /// The client of a node for one webhook.
     pub fn client(&self, url: &str, limits: Limits) -> Box<dyn WebhookClient> {
         let name = url.trim_start_matches("https://").into();
-        Box::new(Client { webhooks: self.clone(), name, time_max: limits.time_max })
+        Box::new(Client {
+            webhooks: self.clone(),
+            name,
+            time_max: limits.time_max,
+        })
     }
 
     fn receive(&self, name: &str, body: &[u8]) -> Reaction {
         let mut all = self.0.lock();
         let webhook = all.entry(name.into()).or_default();
-        let (at, reaction) = (Instant::now(), webhook.reactions.pop().unwrap_or(Reaction::Accepts));
+        let (at, reaction) = (
+            Instant::now(),
+            webhook.reactions.pop().unwrap_or(Reaction::Accepts),
+        );
         let events = match serde_json::from_slice(body).unwrap() {
             Value::Array(batch) => batch,
             event => vec![event],
         };
-        webhook.attempts.extend(events.into_iter().map(|event| Attempt { at, event, reaction }));
+        webhook
+            .attempts
+            .extend(events.into_iter().map(|event| Attempt {
+                at,
+                event,
+                reaction,
+            }));
         reaction
     }
 }

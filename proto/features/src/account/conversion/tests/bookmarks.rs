@@ -10,11 +10,18 @@ const SECRET: &str = "sesame";
 const NODES: [&str; 2] = [ns::BOOKMARKS, ns::STORAGE_BOOKMARKS];
 
 fn storage(content: &str) -> String {
-    format!("<storage xmlns='{}'>{content}</storage>", ns::STORAGE_BOOKMARKS)
+    format!(
+        "<storage xmlns='{}'>{content}</storage>",
+        ns::STORAGE_BOOKMARKS
+    )
 }
 
 fn private(content: &str) -> String {
-    format!("<query xmlns='{}'>{}</query>", ns::PRIVATE, storage(content))
+    format!(
+        "<query xmlns='{}'>{}</query>",
+        ns::PRIVATE,
+        storage(content)
+    )
 }
 
 fn old(room: &str) -> String {
@@ -32,7 +39,12 @@ fn new(content: &str) -> String {
 fn writes(model: Option<&str>) -> [String; 3] {
     [
         publish(ns::BOOKMARKS, HALL, &new(""), model),
-        publish(ns::STORAGE_BOOKMARKS, "current", &storage(&old(HALL)), model),
+        publish(
+            ns::STORAGE_BOOKMARKS,
+            "current",
+            &storage(&old(HALL)),
+            model,
+        ),
         private(&old(HALL)),
     ]
 }
@@ -40,13 +52,19 @@ fn writes(model: Option<&str>) -> [String; 3] {
 impl Fixture {
     /// The number of passwords that a reader gets in each format.
     fn passwords(&mut self, role: Role) -> [usize; 3] {
-        let reads = [items(ns::BOOKMARKS), items(ns::STORAGE_BOOKMARKS), private("")];
+        let reads = [
+            items(ns::BOOKMARKS),
+            items(ns::STORAGE_BOOKMARKS),
+            private(""),
+        ];
         reads.map(|read| self.get(role, &read).matches(SECRET).count())
     }
 
     fn with_events() -> Self {
         let mut it = Self::new();
-        [Owner, Friend, Contact].into_iter().for_each(|role| drop(it.wants(role, &NODES)));
+        [Owner, Friend, Contact]
+            .into_iter()
+            .for_each(|role| drop(it.wants(role, &NODES)));
         it.forget();
         it
     }
@@ -54,7 +72,10 @@ impl Fixture {
     /// Checks that only Juliet has got events and can read the bookmark.
     fn check_private(&mut self, case: &str) {
         for role in ROLES.into_iter().filter(|role| *role != Owner) {
-            assert!(!self.hears(role).contains(SECRET), "{case}: event for {role:?}");
+            assert!(
+                !self.hears(role).contains(SECRET),
+                "{case}: event for {role:?}"
+            );
             assert_eq!(self.passwords(role), [0; 3], "{case}: {role:?}");
         }
         assert_eq!(self.passwords(Owner), [1; 3], "{case}");
@@ -69,11 +90,15 @@ fn only_the_user_reads_bookmarks_whatever_a_client_configures() {
             let mut it = Fixture::with_events();
             let heard = it.set(&write);
             assert!(
-                NODES.iter().all(|node| heard.contains(&format!("<items node='{node}'"))),
+                NODES
+                    .iter()
+                    .all(|node| heard.contains(&format!("<items node='{node}'"))),
                 "{write}: {heard}"
             );
             it.check_private(&write);
-            NODES.iter().for_each(|node| it.configure(node, model.unwrap_or("open")));
+            NODES
+                .iter()
+                .for_each(|node| it.configure(node, model.unwrap_or("open")));
             it.add_member(ns::BOOKMARKS);
             it.set(&private(&old("tomb@conference.capulet.lit")));
             it.check_private(&format!("{write}, reconfigured"));
@@ -99,10 +124,21 @@ fn an_older_client_gets_all_bookmarks_when_it_comes_online() {
 fn stored_and_replicated_nodes_become_private() {
     let mut it = Fixture::with_events();
     it.set(&publish(ns::BOOKMARKS, HALL, &new(""), None));
-    let nodes = it.world.session(JULIET).unwrap().features.get::<Nodes>().unwrap();
-    let snapshot = serde_json::to_string(nodes).unwrap().replace("whitelist", "open");
+    let nodes = it
+        .world
+        .session(JULIET)
+        .unwrap()
+        .features
+        .get::<Nodes>()
+        .unwrap();
+    let snapshot = serde_json::to_string(nodes)
+        .unwrap()
+        .replace("whitelist", "open");
     let nodes: Nodes = serde_json::from_str(&snapshot).unwrap();
-    assert_eq!(nodes.get(ns::BOOKMARKS).unwrap().config.access, Access::Whitelist);
+    assert_eq!(
+        nodes.get(ns::BOOKMARKS).unwrap().config.access,
+        Access::Whitelist
+    );
 
     it.world.closes(it.client(Owner));
     assert!(it.world.session(JULIET).is_none());
@@ -110,7 +146,10 @@ fn stored_and_replicated_nodes_become_private() {
         let name = format!("pubsub\n{}\n{name}", ns::BOOKMARKS);
         Write::SetField(FEATURES.key(JULIET), name, value.into())
     };
-    let open = muster_proto::pubsub::Config { access: Access::Open, ..Default::default() };
+    let open = muster_proto::pubsub::Config {
+        access: Access::Open,
+        ..Default::default()
+    };
     let subscriber = format!("s{}", Stranger.account());
     let stored = [
         field("c", &serde_json::to_string(&open).unwrap()),
@@ -127,20 +166,30 @@ fn stored_and_replicated_nodes_become_private() {
 
 #[test]
 fn a_deletion_in_one_format_deletes_in_all() {
-    let mut deletions = vec![private(""), publish(ns::STORAGE_BOOKMARKS, "current", &storage(""), None)];
-    deletions
-        .extend(removals(ns::BOOKMARKS, HALL).into_iter().chain(removals(ns::STORAGE_BOOKMARKS, "current")));
+    let mut deletions = vec![
+        private(""),
+        publish(ns::STORAGE_BOOKMARKS, "current", &storage(""), None),
+    ];
+    deletions.extend(
+        removals(ns::BOOKMARKS, HALL)
+            .into_iter()
+            .chain(removals(ns::STORAGE_BOOKMARKS, "current")),
+    );
     for write in writes(None) {
         for deletion in &deletions {
             let mut it = Fixture::with_events();
             it.set(&write);
             let heard = it.set(deletion);
             assert!(
-                ["<retract", "<purge", "<delete"].iter().any(|event| heard.contains(event)),
+                ["<retract", "<purge", "<delete"]
+                    .iter()
+                    .any(|event| heard.contains(event)),
                 "{deletion}: {heard}"
             );
             assert_eq!(
-                heard.matches("<storage xmlns='storage:bookmarks'/>").count(),
+                heard
+                    .matches("<storage xmlns='storage:bookmarks'/>")
+                    .count(),
                 1,
                 "{deletion}: {heard}"
             );
@@ -160,35 +209,64 @@ fn a_write_keeps_what_only_the_other_format_can_express() {
         "<url url='https://a'/><conference jid='tomb@x'/><conference jid='hall@x' name='Hall' print='all'>{addition}</conference>"
     );
     it.set(&private(&stored));
-    assert!(it.get(Owner, &private("")).contains(&stored), "the order stays, too");
+    assert!(
+        it.get(Owner, &private("")).contains(&stored),
+        "the order stays, too"
+    );
     let published = it.get(Owner, &items(ns::BOOKMARKS));
     assert!(
-        published.contains(extensions) && published.contains("name='Hall'") && !published.contains(SECRET)
+        published.contains(extensions)
+            && published.contains("name='Hall'")
+            && !published.contains(SECRET)
     );
     it.set(&publish(ns::BOOKMARKS, "Hall@x", &new(""), None));
     let answer = it.get(Owner, &private(""));
-    assert!([addition, "print='all'", "<url", SECRET].iter().all(|part| answer.contains(part)), "{answer}");
+    assert!(
+        [addition, "print='all'", "<url", SECRET]
+            .iter()
+            .all(|part| answer.contains(part)),
+        "{answer}"
+    );
 }
 
 #[test]
 #[ignore = "slow: make test-all"]
 fn five_hundred_bookmarks_work_in_every_format() {
     let all = |set: usize, count| {
-        (0..count).map(|room| old(&format!("r{set}-{room}@{}", &HALL[5..]))).collect::<String>()
+        (0..count)
+            .map(|room| old(&format!("r{set}-{room}@{}", &HALL[5..])))
+            .collect::<String>()
     };
     let mut it = Fixture::new();
     for room in 0..500 {
         it.world.wait(1);
-        it.set(&publish(ns::BOOKMARKS, &format!("r{room}@x"), &new(""), None));
+        it.set(&publish(
+            ns::BOOKMARKS,
+            &format!("r{room}@x"),
+            &new(""),
+            None,
+        ));
     }
     assert_eq!(it.passwords(Owner), [500; 3]);
     it.wants(Owner, &NODES);
     it.world.enables(it.client(Owner), true, None);
-    for write in
-        [private(&all(1, 500)), publish(ns::STORAGE_BOOKMARKS, "current", &storage(&all(2, 500)), None)]
-    {
+    for write in [
+        private(&all(1, 500)),
+        publish(
+            ns::STORAGE_BOOKMARKS,
+            "current",
+            &storage(&all(2, 500)),
+            None,
+        ),
+    ] {
         let heard = it.set(&write);
-        assert_eq!((heard.matches("<retract").count(), heard.matches(SECRET).count()), (500, 1_000));
+        assert_eq!(
+            (
+                heard.matches("<retract").count(),
+                heard.matches(SECRET).count()
+            ),
+            (500, 1_000)
+        );
         assert_eq!(it.passwords(Owner), [500; 3]);
     }
     assert_eq!(it.world.ended(it.client(Owner)), None);
@@ -196,12 +274,18 @@ fn five_hundred_bookmarks_work_in_every_format() {
 
 #[test]
 fn a_full_node_refuses_another_bookmark_and_loses_none() {
-    let rooms =
-        |range: std::ops::Range<usize>| range.map(|room| old(&format!("r{room}@x"))).collect::<String>();
+    let rooms = |range: std::ops::Range<usize>| {
+        range
+            .map(|room| old(&format!("r{room}@x")))
+            .collect::<String>()
+    };
     let mut it = Fixture::new();
     it.set(&private(&rooms(0..1_000)));
     it.set(&private(&(rooms(0..900) + &rooms(1_000..1_100))));
-    for write in [private(&rooms(0..1_001)), publish(ns::BOOKMARKS, HALL, &new(""), None)] {
+    for write in [
+        private(&rooms(0..1_001)),
+        publish(ns::BOOKMARKS, HALL, &new(""), None),
+    ] {
         it.says(Owner, &format!("<iq type='set' id='s'>{write}</iq>"));
         assert!(it.hears(Owner).contains("<node-full"));
     }
@@ -212,11 +296,21 @@ fn a_full_node_refuses_another_bookmark_and_loses_none() {
 fn requests_that_overlap_take_effect_in_their_order() {
     let mut it = Fixture::new();
     it.world.store_waits();
-    for (kind, content) in [("set", old("a@x")), ("set", old("b@x")), ("get", String::new())] {
-        it.says(Owner, &format!("<iq type='{kind}' id='{kind}'>{}</iq>", private(&content)));
+    for (kind, content) in [
+        ("set", old("a@x")),
+        ("set", old("b@x")),
+        ("get", String::new()),
+    ] {
+        it.says(
+            Owner,
+            &format!("<iq type='{kind}' id='{kind}'>{}</iq>", private(&content)),
+        );
     }
     it.world.store_answers();
     for answer in [it.hears(Owner), it.get(Owner, &items(ns::BOOKMARKS))] {
-        assert!(answer.contains("b@x") && !answer.contains("a@x"), "{answer}");
+        assert!(
+            answer.contains("b@x") && !answer.contains("a@x"),
+            "{answer}"
+        );
     }
 }

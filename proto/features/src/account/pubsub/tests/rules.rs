@@ -11,7 +11,10 @@ fn a_publication_that_is_not_stored_leaves_nothing() {
     world.store.is_unavailable = true;
     assert!(asks(&mut world, juliet, "set", "", &publish("current", "1")).contains("type='wait'"));
     world.store.is_unavailable = false;
-    assert!(asks(&mut world, juliet, "get", "", &items()).contains("item-not-found"), "no node is left");
+    assert!(
+        asks(&mut world, juliet, "get", "", &items()).contains("item-not-found"),
+        "no node is left"
+    );
     asks(&mut world, juliet, "set", "", &publish("old", "1"));
     world.store.is_unavailable = true;
     assert!(asks(&mut world, juliet, "set", "", &publish("new", "2")).contains("type='error'"));
@@ -19,7 +22,10 @@ fn a_publication_that_is_not_stored_leaves_nothing() {
     assert!(owns(&mut world, juliet, "set", "", &delete).contains("type='error'"));
     world.store.is_unavailable = false;
     let found = asks(&mut world, juliet, "get", "", &items());
-    assert!(found.contains("id='old'") && !found.contains("id='new'"), "{found}");
+    assert!(
+        found.contains("id='old'") && !found.contains("id='new'"),
+        "{found}"
+    );
 }
 
 #[test]
@@ -31,10 +37,20 @@ fn items_come_in_pages() {
         assert!(asks(&mut world, juliet, "set", "", &publish).contains("type='result'"));
     }
     let mut page = |set: &str| {
-        let set = format!("{}<set xmlns='http://jabber.org/protocol/rsm'>{set}</set>", items());
+        let set = format!(
+            "{}<set xmlns='http://jabber.org/protocol/rsm'>{set}</set>",
+            items()
+        );
         let found = asks(&mut world, juliet, "get", "", &set);
-        let ids: String = found.split("<item id='").skip(1).map(|item| &item[..1]).collect();
-        assert!(found.contains("<count>4</count>") || found.contains("type='error'"), "{found}");
+        let ids: String = found
+            .split("<item id='")
+            .skip(1)
+            .map(|item| &item[..1])
+            .collect();
+        assert!(
+            found.contains("<count>4</count>") || found.contains("type='error'"),
+            "{found}"
+        );
         ids
     };
     assert_eq!(page("<max>2</max>"), "ab");
@@ -45,7 +61,10 @@ fn items_come_in_pages() {
     assert_eq!(page("<max>2</max><after>x</after>"), "");
     let newest = items().replace("/>", " max_items='2'/>");
     let found = asks(&mut world, juliet, "get", "", &newest);
-    assert!(found.contains("id='c'") && found.contains("id='d'") && !found.contains("id='b'"), "{found}");
+    assert!(
+        found.contains("id='c'") && found.contains("id='d'") && !found.contains("id='b'"),
+        "{found}"
+    );
 }
 
 #[test]
@@ -60,10 +79,21 @@ fn items_expire() {
     assert!(asks(&mut world, juliet, "get", "", &items()).contains("'old'"));
     world.now.0 += 30_000;
     let found = asks(&mut world, juliet, "get", "", &items());
-    assert!(found.contains("'new'") && !found.contains("'old'"), "{found}");
+    assert!(
+        found.contains("'new'") && !found.contains("'old'"),
+        "{found}"
+    );
     asks(&mut world, juliet, "set", "", &publish("next"));
-    let stored = world.store.writes().into_iter().filter(|write| write.key().collection == PUBSUB.name);
-    assert_eq!(stored.count(), 2, "expired items are removed from the store");
+    let stored = world
+        .store
+        .writes()
+        .into_iter()
+        .filter(|write| write.key().collection == PUBSUB.name);
+    assert_eq!(
+        stored.count(),
+        2,
+        "expired items are removed from the store"
+    );
 }
 
 #[test]
@@ -76,9 +106,14 @@ fn a_user_has_a_bounded_number_of_nodes() {
         assert!(asks(&mut world, juliet, "set", "", &create).contains("type='result'"));
     }
     let heard = asks(&mut world, juliet, "set", "", &publish("current", "1"));
-    assert!(heard.contains("<resource-constraint") && heard.contains("You may have"), "{heard}");
+    assert!(
+        heard.contains("<resource-constraint") && heard.contains("You may have"),
+        "{heard}"
+    );
     owns(&mut world, juliet, "set", "", "<delete node='1'/>");
-    assert!(asks(&mut world, juliet, "set", "", &publish("current", "1")).contains("type='result'"));
+    assert!(
+        asks(&mut world, juliet, "set", "", &publish("current", "1")).contains("type='result'")
+    );
 }
 
 #[test]
@@ -86,7 +121,13 @@ fn a_node_can_notify_without_items() {
     let mut world = crate::testing::new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");
     let form = form(&[("persist_items", "0"), ("deliver_payloads", "0")]);
-    asks(&mut world, juliet, "set", "", &format!("<create node='{NODE}'/><configure>{form}</configure>"));
+    asks(
+        &mut world,
+        juliet,
+        "set",
+        "",
+        &format!("<create node='{NODE}'/><configure>{form}</configure>"),
+    );
     let empty = format!("<publish node='{NODE}'/>");
     assert!(asks(&mut world, juliet, "set", "", &empty).contains("type='result'"));
     assert!(asks(&mut world, juliet, "set", "", &publish("x", "1")).contains("<item-forbidden"));

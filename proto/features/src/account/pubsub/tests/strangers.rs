@@ -23,10 +23,14 @@ fn long_jid(domain: &str) -> String {
 
 /// Stores as many subscriptions as each of these servers may have, and loads the nodes again.
 fn fill(world: &mut World, place: &str, servers: &[&str]) {
-    let place = PubsubNode::address_of(place, NODE).map_or(place.to_owned(), |node| node.to_string());
+    let place =
+        PubsubNode::address_of(place, NODE).map_or(place.to_owned(), |node| node.to_string());
     for server in servers {
         for number in 0..64 {
-            let field = format!("pubsub\n{NODE}\ns{}", long_jid(&format!("d{number}.{server}")));
+            let field = format!(
+                "pubsub\n{NODE}\ns{}",
+                long_jid(&format!("d{number}.{server}"))
+            );
             let write = Write::SetField(FEATURES.key(&*place), field, b"\"subscribed\"".to_vec());
             world.store.write(&[write]).unwrap();
         }
@@ -36,7 +40,12 @@ fn fill(world: &mut World, place: &str, servers: &[&str]) {
 
 fn subscribes(world: &mut World, domain: &str, to: &str) -> bool {
     let jid = long_jid(domain);
-    is_accepted(world, &jid, to, &format!("<subscribe node='{NODE}' jid='{jid}'/>"))
+    is_accepted(
+        world,
+        &jid,
+        to,
+        &format!("<subscribe node='{NODE}' jid='{jid}'/>"),
+    )
 }
 
 #[test]
@@ -44,19 +53,36 @@ fn subscribers_do_not_stop_the_owner_from_publishing() {
     for place in PLACES {
         let mut world = crate::testing::new_world();
         let juliet = world.enter("juliet@capulet.lit/balcony");
-        asks(&mut world, juliet, "set", place, &(publish("a", "1") + &options("open", "1")));
+        asks(
+            &mut world,
+            juliet,
+            "set",
+            place,
+            &(publish("a", "1") + &options("open", "1")),
+        );
         fill(&mut world, place, &["evil0.lit"]);
-        assert!(!subscribes(&mut world, "evil0.lit", place) && subscribes(&mut world, "good.lit", place));
+        assert!(
+            !subscribes(&mut world, "evil0.lit", place)
+                && subscribes(&mut world, "good.lit", place)
+        );
         fill(&mut world, place, &["evil1.lit", "evil2.lit", "evil3.lit"]);
         assert!(!subscribes(&mut world, "evil4.lit", place));
         let juliet = world.bind("juliet@capulet.lit/balcony");
         world.options.limits.work_per_minute_max = 600;
         for id in ["a", "b", "c"] {
-            let answer =
-                asks(&mut world, juliet, "set", place, &publish(&id.repeat(1_000), &"x".repeat(10_000)));
+            let answer = asks(
+                &mut world,
+                juliet,
+                "set",
+                place,
+                &publish(&id.repeat(1_000), &"x".repeat(10_000)),
+            );
             assert!(answer.contains("type='result'"), "{answer}");
         }
-        let member = format!("<affiliation jid='{}@evil0.lit' affiliation='member'/>", "u".repeat(1_000));
+        let member = format!(
+            "<affiliation jid='{}@evil0.lit' affiliation='member'/>",
+            "u".repeat(1_000)
+        );
         owns(
             &mut world,
             juliet,
@@ -64,7 +90,10 @@ fn subscribers_do_not_stop_the_owner_from_publishing() {
             place,
             &format!("<affiliations node='{NODE}'>{member}</affiliations>"),
         );
-        assert!(subscribes(&mut world, "evil0.lit", place), "a member has a reserve");
+        assert!(
+            subscribes(&mut world, "evil0.lit", place),
+            "a member has a reserve"
+        );
     }
 }
 
@@ -82,9 +111,16 @@ fn items_of_strangers_do_not_stop_the_owner_from_publishing() {
             &format!("<create node='{NODE}'/><configure>{open}</configure>"),
         );
         let item = |number: usize| {
-            let one =
-                |index| format!("<item id='{number}-{index}{}'><a xmlns='urn:a'/></item>", "€".repeat(1_000));
-            format!("<publish node='{NODE}'>{}</publish>", (0..40).map(one).collect::<String>())
+            let one = |index| {
+                format!(
+                    "<item id='{number}-{index}{}'><a xmlns='urn:a'/></item>",
+                    "€".repeat(1_000)
+                )
+            };
+            format!(
+                "<publish node='{NODE}'>{}</publish>",
+                (0..40).map(one).collect::<String>()
+            )
         };
         assert!((0..5).any(|number| !is_accepted(
             &mut world,
@@ -100,20 +136,37 @@ fn items_of_strangers_do_not_stop_the_owner_from_publishing() {
 fn requests_and_items_of_strangers_do_not_end_a_disconnected_session() {
     let account = PLACES[0];
     let subscribe = |jid: &str| format!("<subscribe node='{NODE}' jid='{jid}'/>");
-    for (setting, publishes) in [(("access_model", "authorize"), false), (("publish_model", "open"), true)] {
+    for (setting, publishes) in [
+        (("access_model", "authorize"), false),
+        (("publish_model", "open"), true),
+    ] {
         let mut world = crate::testing::new_world();
         world.options.limits.resume_queue_max = 3;
         let juliet = world.enter("juliet@capulet.lit/balcony");
-        let create = format!("<create node='{NODE}'/><configure>{}</configure>", form(&[setting]));
+        let create = format!(
+            "<create node='{NODE}'/><configure>{}</configure>",
+            form(&[setting])
+        );
         asks(&mut world, juliet, "set", account, &create);
         asks(&mut world, juliet, "set", account, &subscribe(account));
         world.enables(juliet, true, None);
         world.leaves(juliet);
         for number in 0..10 {
             let from = format!("u{number}@evil.lit");
-            let request = if publishes { publish("a", &from) } else { subscribe(&from) };
-            assert!(is_accepted(&mut world, &from, account, &request), "{request}");
+            let request = if publishes {
+                publish("a", &from)
+            } else {
+                subscribe(&from)
+            };
+            assert!(
+                is_accepted(&mut world, &from, account, &request),
+                "{request}"
+            );
         }
-        assert!(world.session(account).is_some_and(|session| session.resources.len() == 1));
+        assert!(
+            world
+                .session(account)
+                .is_some_and(|session| session.resources.len() == 1)
+        );
     }
 }

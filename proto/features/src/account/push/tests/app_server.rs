@@ -14,7 +14,10 @@ fn asleep() -> Verona {
 /// Answers the new notifications with an error, or not at all. Returns their number.
 fn fails(verona: &mut Verona, error: Option<&StanzaError>) -> usize {
     let all = verona.world.hears(verona.app);
-    for answer in all.iter().filter_map(|notification| notification.error(error?.clone())) {
+    for answer in all
+        .iter()
+        .filter_map(|notification| notification.error(error?.clone()))
+    {
         verona.world.says_stanza(verona.app, answer);
     }
     all.len()
@@ -46,9 +49,15 @@ fn a_missed_notification_is_delivered_once_after_an_outage() {
             retries += fails(&mut verona, outage.as_ref());
         }
         // Without jitter, errors would cause 18 retries.
-        assert!(if outage.is_some() { 19..=30 } else { 4..=4 }.contains(&retries), "{outage:?}: {retries}");
+        assert!(
+            if outage.is_some() { 19..=30 } else { 4..=4 }.contains(&retries),
+            "{outage:?}: {retries}"
+        );
         assert_eq!(verona.pushes_within(3_600), 1, "{outage:?}");
-        assert!(verona.world.session(JULIET).is_none(), "the account leaves memory");
+        assert!(
+            verona.world.session(JULIET).is_none(),
+            "the account leaves memory"
+        );
     }
 }
 
@@ -67,7 +76,10 @@ fn a_registration_outlives_an_outage_of_days() {
 fn a_notification_is_not_repeated_after_a_login() {
     let mut verona = asleep();
     verona.sends(CHAT);
-    fails(&mut verona, Some(&error(Condition::ResourceConstraint, ErrorType::Wait)));
+    fails(
+        &mut verona,
+        Some(&error(Condition::ResourceConstraint, ErrorType::Wait)),
+    );
     verona.world.enter(PHONE);
     assert_eq!(verona.pushes_within(600), 0);
 }
@@ -76,21 +88,36 @@ fn a_notification_is_not_repeated_after_a_login() {
 fn a_notification_is_not_repeated_while_the_domain_is_suspended() {
     let mut verona = asleep();
     verona.sends(CHAT);
-    fails(&mut verona, Some(&error(Condition::ResourceConstraint, ErrorType::Wait)));
+    fails(
+        &mut verona,
+        Some(&error(Condition::ResourceConstraint, ErrorType::Wait)),
+    );
     let suspended = muster_proto::domains::DomainState::Suspended;
-    verona.world.options.domains.update("capulet.lit", |domain| domain.state = suspended);
+    verona
+        .world
+        .options
+        .domains
+        .update("capulet.lit", |domain| domain.state = suspended);
     assert_eq!(verona.pushes_within(600), 0);
 }
 
 #[test]
 fn a_permanent_refusal_ends_the_registration() {
-    for condition in [Condition::ItemNotFound, Condition::Forbidden, Condition::PolicyViolation] {
+    for condition in [
+        Condition::ItemNotFound,
+        Condition::Forbidden,
+        Condition::PolicyViolation,
+    ] {
         let mut verona = asleep();
         verona.sends(CHAT);
         let forged = verona.world.hears(verona.app)[0].error(condition).unwrap();
         verona.world.says_stanza(verona.romeo, forged);
         verona.sends(CHAT);
-        assert_eq!(fails(&mut verona, Some(&condition.into())), 1, "only the app server can refuse");
+        assert_eq!(
+            fails(&mut verona, Some(&condition.into())),
+            1,
+            "only the app server can refuse"
+        );
         verona.sends(CHAT);
         assert_eq!(verona.pushes_within(600), 0, "{condition:?}");
     }
@@ -99,12 +126,20 @@ fn a_permanent_refusal_ends_the_registration() {
 #[test]
 fn the_app_server_can_end_a_registration_by_a_message() {
     let mut verona = asleep();
-    for (sender, node, expected) in
-        [(verona.romeo, "phone", 1), (verona.app, "other", 1), (verona.app, "phone", 0)]
-    {
+    for (sender, node, expected) in [
+        (verona.romeo, "phone", 1),
+        (verona.app, "other", 1),
+        (verona.app, "phone", 0),
+    ] {
         let affiliation = format!("<affiliation jid='{JULIET}' affiliation='none'/>");
-        let pubsub = format!("<pubsub xmlns='{}' node='{node}'>{affiliation}</pubsub>", ns::PUBSUB);
-        verona.world.says(sender, &format!("<message to='{JULIET}'>{pubsub}</message>"));
+        let pubsub = format!(
+            "<pubsub xmlns='{}' node='{node}'>{affiliation}</pubsub>",
+            ns::PUBSUB
+        );
+        verona.world.says(
+            sender,
+            &format!("<message to='{JULIET}'>{pubsub}</message>"),
+        );
         verona.sends(CHAT);
         assert_eq!(verona.pushed().len(), expected);
     }
@@ -113,12 +148,20 @@ fn the_app_server_can_end_a_registration_by_a_message() {
 #[test]
 fn a_registration_outlives_the_rules_of_federation() {
     let mut verona = Verona::with(crate::testing::new_world(), false);
-    let enable = format!("<iq id='e' type='set'><enable xmlns='{}' jid='push.example'/></iq>", ns::PUSH);
+    let enable = format!(
+        "<iq id='e' type='set'><enable xmlns='{}' jid='push.example'/></iq>",
+        ns::PUSH
+    );
     verona.world.says(verona.phone, &enable);
     verona.world.closes(verona.phone);
     for _ in 0..2 {
         verona.sends(CHAT);
-        let refusal = verona.world.outside.remove(0).error(Condition::NotAllowed).unwrap();
+        let refusal = verona
+            .world
+            .outside
+            .remove(0)
+            .error(Condition::NotAllowed)
+            .unwrap();
         verona.world.arrives_stanza(refusal);
         verona.world.wait(600);
         assert!(verona.world.outside.is_empty(), "it is not repeated");
@@ -130,10 +173,27 @@ fn the_message_that_ends_a_registration_is_not_archived() {
     for (node, expected) in [("other", 1), ("phone", 0)] {
         let mut verona = Verona::new(false);
         let affiliation = format!("<affiliation jid='{JULIET}' affiliation='none'/>");
-        let pubsub = format!("<pubsub xmlns='{}' node='{node}'>{affiliation}</pubsub>", ns::PUBSUB);
-        verona.world.says(verona.app, &format!("<message to='{JULIET}'><body>Off</body>{pubsub}</message>"));
-        verona.world.says(verona.phone, &format!("<iq id='q' type='set'><query xmlns='{}'/></iq>", ns::MAM));
-        assert_eq!(verona.world.hears_xml(verona.phone).concat().matches("<result ").count(), expected);
+        let pubsub = format!(
+            "<pubsub xmlns='{}' node='{node}'>{affiliation}</pubsub>",
+            ns::PUBSUB
+        );
+        verona.world.says(
+            verona.app,
+            &format!("<message to='{JULIET}'><body>Off</body>{pubsub}</message>"),
+        );
+        verona.world.says(
+            verona.phone,
+            &format!("<iq id='q' type='set'><query xmlns='{}'/></iq>", ns::MAM),
+        );
+        assert_eq!(
+            verona
+                .world
+                .hears_xml(verona.phone)
+                .concat()
+                .matches("<result ")
+                .count(),
+            expected
+        );
     }
 }
 
@@ -142,8 +202,16 @@ fn a_silent_notification_does_not_replace_an_alert_that_fails() {
     let mut verona = asleep();
     verona.sends(CHAT);
     verona.sends(&CALL.replace("propose", "retract"));
-    assert_eq!(fails(&mut verona, Some(&error(Condition::ResourceConstraint, ErrorType::Wait))), 2);
+    assert_eq!(
+        fails(
+            &mut verona,
+            Some(&error(Condition::ResourceConstraint, ErrorType::Wait))
+        ),
+        2
+    );
     verona.world.wait(2);
-    let [notification] = &verona.pushed()[..] else { panic!("one notification") };
+    let [notification] = &verona.pushed()[..] else {
+        panic!("one notification")
+    };
     assert!(notification.contains("last-message-body"), "{notification}");
 }

@@ -25,17 +25,30 @@ fn a_registration_follows_its_device_across_logins() {
         verona.phone = verona.world.enter(&format!("{JULIET}/{second}"));
         verona.sends(CHAT);
         verona.confirms();
-        assert_eq!(verona.pushes_within(10), usize::from(!is_same), "{first}, {second}");
-        verona
-            .sends(&format!("<message to='{JULIET}/{second}' type='groupchat'><body>Hist!</body></message>"));
-        assert_eq!(verona.pushes_within(10), usize::from(is_same), "{first}, {second}");
+        assert_eq!(
+            verona.pushes_within(10),
+            usize::from(!is_same),
+            "{first}, {second}"
+        );
+        verona.sends(&format!(
+            "<message to='{JULIET}/{second}' type='groupchat'><body>Hist!</body></message>"
+        ));
+        assert_eq!(
+            verona.pushes_within(10),
+            usize::from(is_same),
+            "{first}, {second}"
+        );
     }
 }
 
 #[test]
 fn a_revoked_device_gets_no_notification_that_was_waiting() {
-    let device =
-        |name: &str| Order::Revoke(Revocation { device: Some(name.into()), ..Revocation::default() });
+    let device = |name: &str| {
+        Order::Revoke(Revocation {
+            device: Some(name.into()),
+            ..Revocation::default()
+        })
+    };
     for (order, expected) in [
         (device("phone"), 0),
         (Order::Revoke(Revocation::default()), 0),
@@ -50,7 +63,9 @@ fn a_revoked_device_gets_no_notification_that_was_waiting() {
         verona.world.wait(5);
         assert_eq!(verona.world.hears(verona.app).len(), 1);
         verona.sends(CHAT);
-        verona.world.session_input(JULIET, Input::Order(order.clone()));
+        verona
+            .world
+            .session_input(JULIET, Input::Order(order.clone()));
         assert_eq!(verona.pushes_within(200), expected, "{order:?}");
         verona.sends(CHAT);
         assert_eq!(verona.pushes_within(10), expected, "{order:?}");
@@ -81,7 +96,10 @@ fn a_full_list_gives_up_only_a_device_that_was_unused_for_a_month() {
     assert!(registers(&mut verona, "new").contains("<policy-violation"));
     verona.sends(CHAT);
     let all = verona.pushed().concat();
-    assert!(all.contains("node='phone'") && !all.contains("node='old"), "{all}");
+    assert!(
+        all.contains("node='phone'") && !all.contains("node='old"),
+        "{all}"
+    );
 }
 
 #[test]

@@ -16,11 +16,16 @@ impl Verona {
     /// The phone is inactive, and has registered with these fields.
     fn direct(has_content: bool, fields: &str) -> Self {
         let world = crate::testing::new_world();
-        let provider = |service| Arc::new(Provider { service, has_content, ..Provider::default() });
-        world
-            .options
-            .domains
-            .update("capulet.lit", |it| it.push = [Service::Apns, Service::WebPush].map(provider).into());
+        let provider = |service| {
+            Arc::new(Provider {
+                service,
+                has_content,
+                ..Provider::default()
+            })
+        };
+        world.options.domains.update("capulet.lit", |it| {
+            it.push = [Service::Apns, Service::WebPush].map(provider).into()
+        });
         let mut verona = Self::with(world, false);
         assert!(verona.registers(fields).contains("type='result'"));
         verona.becomes_inactive();
@@ -29,10 +34,18 @@ impl Verona {
 
     fn registers(&mut self, fields: &str) -> String {
         let field = |(name, value)| format!("<field var='{name}'><value>{value}</value></field>");
-        let fields: String = fields.split(' ').filter_map(|it| it.split_once('=')).map(field).collect();
+        let fields: String = fields
+            .split(' ')
+            .filter_map(|it| it.split_once('='))
+            .map(field)
+            .collect();
         let form = format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>");
-        let enable = format!("<enable xmlns='{}' jid='capulet.lit'>{form}</enable>", ns::PUSH);
-        self.world.says(self.phone, &format!("<iq id='e' type='set'>{enable}</iq>"));
+        let enable = format!(
+            "<enable xmlns='{}' jid='capulet.lit'>{form}</enable>",
+            ns::PUSH
+        );
+        self.world
+            .says(self.phone, &format!("<iq id='e' type='set'>{enable}</iq>"));
         self.world.hears_xml(self.phone).concat()
     }
 
@@ -67,7 +80,11 @@ fn the_sender_and_the_text_need_the_setting() {
 #[test]
 fn invalid_options_are_refused() {
     let mut verona = Verona::direct(false, APNS);
-    assert!(verona.registers("service=fcm device_id=a").contains("<feature-not-implemented"));
+    assert!(
+        verona
+            .registers("service=fcm device_id=a")
+            .contains("<feature-not-implemented")
+    );
     let endpoints = [
         "http://push.example/",
         "https://10.0.0.1/",
@@ -75,24 +92,45 @@ fn invalid_options_are_refused() {
         "http://localhost:80/",
         "https://a@b/",
     ];
-    let others =
-        [String::new(), format!("{APNS}/../b"), format!("{APNS} topic=other"), format!("{APNS} mode=x")];
-    for fields in endpoints.map(|url| format!("{WEB} endpoint={url}")).iter().chain(&others) {
-        assert!(verona.registers(fields).contains("<bad-request"), "{fields}");
+    let others = [
+        String::new(),
+        format!("{APNS}/../b"),
+        format!("{APNS} topic=other"),
+        format!("{APNS} mode=x"),
+    ];
+    for fields in endpoints
+        .map(|url| format!("{WEB} endpoint={url}"))
+        .iter()
+        .chain(&others)
+    {
+        assert!(
+            verona.registers(fields).contains("<bad-request"),
+            "{fields}"
+        );
     }
 }
 
 #[test]
 fn only_a_refusal_that_is_newer_than_the_registration_ends_it() {
     let mut verona = Verona::direct(false, APNS);
-    let refusal = |at| PushError { invalid_at: Some(Timestamp(at)), ..PushFailure::Refused.into() };
+    let refusal = |at| PushError {
+        invalid_at: Some(Timestamp(at)),
+        ..PushFailure::Refused.into()
+    };
     let registered = verona.world.now.0;
     verona.sends(CHAT);
-    for error in [PushFailure::Rejected.into(), PushFailure::Unreachable.into(), refusal(registered - 1)] {
+    for error in [
+        PushFailure::Rejected.into(),
+        PushFailure::Unreachable.into(),
+        refusal(registered - 1),
+    ] {
         verona.reports(Err(error));
         verona.world.wait(10);
     }
-    verona.reports(Err(PushError { retry_seconds: 100, ..PushFailure::Error.into() }));
+    verona.reports(Err(PushError {
+        retry_seconds: 100,
+        ..PushFailure::Error.into()
+    }));
     // The fourth pause has 8 to 16 seconds.
     assert!(verona.is_quiet_for(107) && !verona.is_quiet_for(10));
     verona.reports(Err(refusal(registered + 1)));
@@ -106,7 +144,9 @@ fn the_refusal_of_a_replaced_token_leaves_the_new_one() {
     verona.sends(CHAT);
     let old = verona.world.pushes.remove(0);
     verona.registers("service=apns device_id=bb");
-    verona.world.arrives_stanza(old.response(Err(PushFailure::Refused.into())));
+    verona
+        .world
+        .arrives_stanza(old.response(Err(PushFailure::Refused.into())));
     verona.world.wait(1);
     assert_eq!(verona.reports(Ok(())).device.token, "bb");
 }
@@ -114,7 +154,10 @@ fn the_refusal_of_a_replaced_token_leaves_the_new_one() {
 #[test]
 fn a_late_or_retracted_call_does_not_ring() {
     let mut verona = Verona::direct(false, APNS);
-    let busy = Err(PushError { retry_seconds: 31, ..PushFailure::Error.into() });
+    let busy = Err(PushError {
+        retry_seconds: 31,
+        ..PushFailure::Error.into()
+    });
     verona.sends(CALL);
     assert_eq!(verona.reports(busy).urgency, Urgency::Call);
     verona.world.wait(33);
@@ -128,7 +171,10 @@ fn a_late_or_retracted_call_does_not_ring() {
 #[test]
 fn a_browser_gets_no_background_notification_unless_it_asks() {
     for (field, count) in [("", 0), ("background=true", 1)] {
-        let mut verona = Verona::direct(false, &format!("{WEB} endpoint=https://push.example/a {field}"));
+        let mut verona = Verona::direct(
+            false,
+            &format!("{WEB} endpoint=https://push.example/a {field}"),
+        );
         verona.sends(&CALL.replace("propose", "retract"));
         assert_eq!(verona.world.pushes.len(), count);
     }
@@ -137,8 +183,7 @@ fn a_browser_gets_no_background_notification_unless_it_asks() {
 #[test]
 fn the_outcome_reaches_a_user_who_blocks_the_own_domain() {
     let mut verona = Verona::direct(false, APNS);
-    let block =
-        "<iq id='b' type='set'><block xmlns='urn:xmpp:blocking'><item jid='capulet.lit'/></block></iq>";
+    let block = "<iq id='b' type='set'><block xmlns='urn:xmpp:blocking'><item jid='capulet.lit'/></block></iq>";
     verona.world.says(verona.phone, block);
     verona.sends(CHAT);
     verona.reports(Ok(()));

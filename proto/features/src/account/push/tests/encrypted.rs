@@ -34,33 +34,53 @@ fn chat(text: &str) -> Value {
 impl Verona {
     fn with_key() -> Self {
         let mut verona = Self::with(crate::testing::new_world(), true);
-        assert!(verona.phone_asks("set", &enable("aes-128-gcm", &KEY)).contains("type='result'"));
+        assert!(
+            verona
+                .phone_asks("set", &enable("aes-128-gcm", &KEY))
+                .contains("type='result'")
+        );
         verona.becomes_inactive();
         verona
     }
 
     fn phone_asks(&mut self, kind: &str, payload: &str) -> String {
-        self.world.says(self.phone, &format!("<iq id='e' to='{JULIET}' type='{kind}'>{payload}</iq>"));
+        self.world.says(
+            self.phone,
+            &format!("<iq id='e' to='{JULIET}' type='{kind}'>{payload}</iq>"),
+        );
         self.world.hears_xml(self.phone).concat()
     }
 
     /// Answers the only new notification, and decrypts it. Null: it is not encrypted.
     fn shown(&mut self, accepts: bool) -> Value {
         let [iq] = <[Stanza; 1]>::try_from(self.world.hears(self.app)).unwrap();
-        let answer =
-            if accepts { iq.result(None) } else { iq.error(Condition::InternalServerError).unwrap() };
+        let answer = if accepts {
+            iq.result(None)
+        } else {
+            iq.error(Condition::InternalServerError).unwrap()
+        };
         self.world.says_stanza(self.app, answer);
         let pubsub = iq.child("pubsub", ns::PUBSUB).unwrap();
         let notification = (0..3).fold(&pubsub, |parent, _| parent.children().next().unwrap());
-        let Some(encrypted) = notification.get_child("encrypted", ENCRYPT) else { return Value::Null };
-        assert!(notification.has_child("priority", PRIORITY) && !notification.has_child("x", ns::DATA));
+        let Some(encrypted) = notification.get_child("encrypted", ENCRYPT) else {
+            return Value::Null;
+        };
+        assert!(
+            notification.has_child("priority", PRIORITY) && !notification.has_child("x", ns::DATA)
+        );
         let iv = STANDARD.decode(encrypted.attr("iv").unwrap()).unwrap();
         let mut bytes = STANDARD.decode(encrypted.text()).unwrap();
         let key = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &KEY).unwrap());
-        let clear =
-            key.open_in_place(Nonce::try_assume_unique_for_key(&iv).unwrap(), Aad::empty(), &mut bytes);
+        let clear = key.open_in_place(
+            Nonce::try_assume_unique_for_key(&iv).unwrap(),
+            Aad::empty(),
+            &mut bytes,
+        );
         let content: Value = serde_json::from_slice(clear.unwrap()).unwrap();
-        assert_eq!(encrypted.attr("type") == Some("voip"), content["type"] == "call");
+        assert_eq!(
+            encrypted.attr("type") == Some("voip"),
+            content["type"] == "call"
+        );
         content
     }
 }
@@ -70,12 +90,21 @@ fn the_account_announces_all_that_siskin_requires_and_refuses_an_unusable_key() 
     let mut verona = Verona::new(true);
     let info = verona.phone_asks("get", &format!("<query xmlns='{}'/>", ns::DISCO_INFO));
     for name in
-        "filter:muted:0 filter:groupchat:0 priority:0 encrypt:0 encrypt:aes-128-gcm jingle:0".split(' ')
+        "filter:muted:0 filter:groupchat:0 priority:0 encrypt:0 encrypt:aes-128-gcm jingle:0"
+            .split(' ')
     {
         assert!(info.contains(&format!("'tigase:push:{name}'")), "{name}");
     }
-    assert!(verona.phone_asks("set", &enable("rot13", &KEY)).contains("<feature-not-implemented"));
-    assert!(verona.phone_asks("set", &enable("aes-128-gcm", &KEY[1..])).contains("<bad-request"));
+    assert!(
+        verona
+            .phone_asks("set", &enable("rot13", &KEY))
+            .contains("<feature-not-implemented")
+    );
+    assert!(
+        verona
+            .phone_asks("set", &enable("aes-128-gcm", &KEY[1..]))
+            .contains("<bad-request")
+    );
 }
 
 #[test]
@@ -85,7 +114,10 @@ fn a_notification_has_the_sender_and_the_content() {
     let delay = "<delay xmlns='urn:xmpp:delay' stamp='2020-01-01T00:00:00Z'/></message>";
     for (xml, expected) in [
         (CHAT.to_owned(), chat("Hist!")),
-        (CHAT.replace("Hist!", &"é".repeat(200)), chat(&"é".repeat(127))),
+        (
+            CHAT.replace("Hist!", &"é".repeat(200)),
+            chat(&"é".repeat(127)),
+        ),
         // The escapes exceed the limit of the app.
         (CHAT.replace("Hist!", &"\\".repeat(255)), Value::Null),
         (CHAT.replace("<body>", omemo), chat("Encrypted message")),
@@ -101,11 +133,16 @@ fn a_notification_has_the_sender_and_the_content() {
             call_step(JULIET, "propose"),
             json!({ "unread": 1, "sender": caller, "type": "call", "sid": "c", "media": ["audio"] }),
         ),
-        (call_step(JULIET, "propose").replace("</message>", delay), chat("Call")),
+        (
+            call_step(JULIET, "propose").replace("</message>", delay),
+            chat("Call"),
+        ),
         (call_step(JULIET, "retract"), Value::Null),
     ] {
         let mut verona = Verona::with_key();
-        verona.world.arrives(&CHAT.replace("id='m'", "from='paris@far.lit/muted'"));
+        verona
+            .world
+            .arrives(&CHAT.replace("id='m'", "from='paris@far.lit/muted'"));
         verona.sends(&xml);
         assert_eq!(verona.shown(true), expected, "{xml}");
     }
@@ -142,13 +179,27 @@ fn a_failed_call_rings_only_until_it_ends() {
 #[test]
 fn a_repeated_notification_has_no_retracted_or_blocked_text() {
     let mut verona = Verona::with_key();
-    verona.world.arrives(&CHAT.replace("id='m'", "from='nurse@far.lit'"));
+    verona
+        .world
+        .arrives(&CHAT.replace("id='m'", "from='nurse@far.lit'"));
     verona.shown(false);
     verona.sends(CHAT);
     assert_eq!(verona.shown(false)["message"], "Hist!");
-    verona.sends(&format!("<message to='{JULIET}'><retract xmlns='{}' id='m'/></message>", ns::RETRACT));
-    assert_eq!(verona.shown(false), json!({ "unread": 2, "sender": ROMEO, "type": "chat" }));
-    verona.phone_asks("set", &format!("<block xmlns='{}'><item jid='{ROMEO}'/></block>", ns::BLOCKING));
+    verona.sends(&format!(
+        "<message to='{JULIET}'><retract xmlns='{}' id='m'/></message>",
+        ns::RETRACT
+    ));
+    assert_eq!(
+        verona.shown(false),
+        json!({ "unread": 2, "sender": ROMEO, "type": "chat" })
+    );
+    verona.phone_asks(
+        "set",
+        &format!(
+            "<block xmlns='{}'><item jid='{ROMEO}'/></block>",
+            ns::BLOCKING
+        ),
+    );
     verona.world.wait(3);
     assert_eq!(verona.shown(true), Value::Null);
 }

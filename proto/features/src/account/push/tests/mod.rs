@@ -16,14 +16,19 @@ const JULIET: &str = "juliet@capulet.lit";
 const PHONE: &str = "juliet@capulet.lit/phone";
 /// The app server. It is a user of a hosted domain, so that the server has a route to it.
 const APP: &str = "app@montague.lit/server";
-const CHAT: &str = "<message to='juliet@capulet.lit' type='chat' id='m'><body>Hist!</body></message>";
+const CHAT: &str =
+    "<message to='juliet@capulet.lit' type='chat' id='m'><body>Hist!</body></message>";
 const CALL: &str = "<message to='juliet@capulet.lit' type='chat'><propose xmlns='urn:xmpp:jingle-message:0' id='c'/>\
                     <request xmlns='urn:xmpp:receipts'/><store xmlns='urn:xmpp:hints'/></message>";
 
 /// Takes the notifications that have left for unknown domains, and accepts them.
 pub(crate) fn accept(world: &mut World) -> Vec<Stanza> {
-    let all: Vec<_> = world.outside.extract_if(.., |stanza| stanza.is_request()).collect();
-    all.iter().for_each(|notification| world.arrives_stanza(notification.result(None)));
+    let all: Vec<_> = world
+        .outside
+        .extract_if(.., |stanza| stanza.is_request())
+        .collect();
+    all.iter()
+        .for_each(|notification| world.arrives_stanza(notification.result(None)));
     all
 }
 
@@ -44,9 +49,19 @@ impl Verona {
 
     /// The phone has no registration yet.
     fn with(mut world: World, is_managed: bool) -> Self {
-        let [phone, app, romeo] = [PHONE, APP, "romeo@montague.lit/orchard"].map(|jid| world.enter(jid));
-        let session = is_managed.then(|| world.enables(phone, true, None).0).flatten().unwrap_or_default();
-        Self { world, phone, session, app, romeo }
+        let [phone, app, romeo] =
+            [PHONE, APP, "romeo@montague.lit/orchard"].map(|jid| world.enter(jid));
+        let session = is_managed
+            .then(|| world.enables(phone, true, None).0)
+            .flatten()
+            .unwrap_or_default();
+        Self {
+            world,
+            phone,
+            session,
+            app,
+            romeo,
+        }
     }
 
     fn registered(mut self) -> Self {
@@ -56,11 +71,14 @@ impl Verona {
 
     /// Registers a node, and returns the answer.
     fn enables(&mut self, client: Client, node: &str) -> String {
-        let options =
-            "<x xmlns='jabber:x:data' type='submit'><field var='secret'><value>s3cret</value></field></x>";
-        let enable = format!("<enable xmlns='{}' jid='{APP}' node='{node}'>{options}</enable>", ns::PUSH);
+        let options = "<x xmlns='jabber:x:data' type='submit'><field var='secret'><value>s3cret</value></field></x>";
+        let enable = format!(
+            "<enable xmlns='{}' jid='{APP}' node='{node}'>{options}</enable>",
+            ns::PUSH
+        );
         self.world.hears(client);
-        self.world.says(client, &format!("<iq id='e' type='set'>{enable}</iq>"));
+        self.world
+            .says(client, &format!("<iq id='e' type='set'>{enable}</iq>"));
         self.world.hears_xml(client).concat()
     }
 
@@ -69,12 +87,18 @@ impl Verona {
     }
 
     fn becomes_inactive(&mut self) {
-        self.world.handle_sm_event(self.phone, SmEvent::Active(false));
+        self.world
+            .handle_sm_event(self.phone, SmEvent::Active(false));
     }
 
     /// The phone acknowledges all stanzas, and answers all requests.
     fn confirms(&mut self) {
-        for request in self.world.hears(self.phone).iter().filter(|stanza| stanza.is_request()) {
+        for request in self
+            .world
+            .hears(self.phone)
+            .iter()
+            .filter(|stanza| stanza.is_request())
+        {
             self.world.says_stanza(self.phone, request.result(None));
         }
         if let Some(counted) = self.world.counted(self.phone) {
@@ -85,8 +109,11 @@ impl Verona {
     /// Accepts the new notifications, and returns them as text.
     fn pushed(&mut self) -> Vec<String> {
         let all = self.world.hears(self.app);
-        all.iter().for_each(|notification| self.world.says_stanza(self.app, notification.result(None)));
-        all.iter().map(|notification| String::from_utf8(notification.to_xml()).unwrap()).collect()
+        all.iter()
+            .for_each(|notification| self.world.says_stanza(self.app, notification.result(None)));
+        all.iter()
+            .map(|notification| String::from_utf8(notification.to_xml()).unwrap())
+            .collect()
     }
 
     /// The number of notifications until this number of seconds has passed.

@@ -25,17 +25,22 @@ const CHANGES: [(&str, Step); 8] = [
         verona.world.enter(PHONE);
     }),
     ("an administrator ends it", |verona| {
-        verona.world.session_input(JULIET, Input::Order(Order::EndStreams))
+        verona
+            .world
+            .session_input(JULIET, Input::Order(Order::EndStreams))
     }),
 ];
 
 #[test]
 fn an_unconfirmed_stanza_causes_one_notification_whatever_happens_to_the_connection() {
-    let delayed =
-        CHAT.replace("<body>", "<delay xmlns='urn:xmpp:delay' stamp='2020-01-01T00:00:00Z'/><body>");
+    let delayed = CHAT.replace(
+        "<body>",
+        "<delay xmlns='urn:xmpp:delay' stamp='2020-01-01T00:00:00Z'/><body>",
+    );
     let request = "<presence to='juliet@capulet.lit' type='subscribe'/>";
     for (name, change) in CHANGES {
-        for (is_managed, is_before) in [(true, true), (true, false), (false, true), (false, false)] {
+        for (is_managed, is_before) in [(true, true), (true, false), (false, true), (false, false)]
+        {
             for stanza in [CHAT, CALL, &delayed, request] {
                 let case = format!("{name}, managed: {is_managed}, before: {is_before}, {stanza}");
                 let mut verona = Verona::new(is_managed);
@@ -46,7 +51,11 @@ fn an_unconfirmed_stanza_causes_one_notification_whatever_happens_to_the_connect
                 if !is_before {
                     change(&mut verona);
                 }
-                assert_eq!(verona.pushes_within(if stanza == CALL { 2 } else { 5 }), 1, "{case}");
+                assert_eq!(
+                    verona.pushes_within(if stanza == CALL { 2 } else { 5 }),
+                    1,
+                    "{case}"
+                );
                 // The session expires, and its messages go to the offline store.
                 verona.world.wait(3_600);
                 assert!(verona.pushed().is_empty(), "{case}");
@@ -79,11 +88,22 @@ fn each_stanza_has_its_own_deadline_and_one_notification_counts_all() {
     (0..50).for_each(|_| verona.sends(CHAT));
     assert_eq!(verona.pushes_within(4), 0);
     verona.world.wait(1);
-    let [notification] = &verona.pushed()[..] else { panic!("one notification") };
-    for part in ["from='juliet@capulet.lit'", "node='phone'", "s3cret", ">50<", "last-message-body"] {
+    let [notification] = &verona.pushed()[..] else {
+        panic!("one notification")
+    };
+    for part in [
+        "from='juliet@capulet.lit'",
+        "node='phone'",
+        "s3cret",
+        ">50<",
+        "last-message-body",
+    ] {
         assert!(notification.contains(part), "{part} in {notification}");
     }
-    assert!(!notification.contains("Hist") && !notification.contains("romeo"), "{notification}");
+    assert!(
+        !notification.contains("Hist") && !notification.contains("romeo"),
+        "{notification}"
+    );
 }
 
 #[test]
@@ -93,7 +113,10 @@ fn a_stanza_wakes_the_devices_that_can_get_it() {
     let message = |to: &str, kind: &str, content: &str| {
         format!("<message to='{JULIET}{to}' type='{kind}'>{content}</message>")
     };
-    let (body, private) = ("<body>Hist!</body>", format!("<body>Hist!</body><x xmlns='{}'/>", ns::MUC_USER));
+    let (body, private) = (
+        "<body>Hist!</body>",
+        format!("<body>Hist!</body><x xmlns='{}'/>", ns::MUC_USER),
+    );
     // The number of notifications for a phone without a connection, and for one without a session.
     for (stanza, expected) in [
         (call("phone"), [1, 0]),
@@ -104,8 +127,22 @@ fn a_stanza_wakes_the_devices_that_can_get_it() {
         (message("/desk", "chat", &private), [0, 0]),
         (message("/phone", "chat", &private), [1, 0]),
         (message("/nobody", "normal", body), [0, 0]),
-        (message("", "normal", "<x xmlns='jabber:x:conference' jid='hall@conference.capulet.lit'/>"), [1, 1]),
-        (message("", "chat", "<composing xmlns='http://jabber.org/protocol/chatstates'/>"), [0, 0]),
+        (
+            message(
+                "",
+                "normal",
+                "<x xmlns='jabber:x:conference' jid='hall@conference.capulet.lit'/>",
+            ),
+            [1, 1],
+        ),
+        (
+            message(
+                "",
+                "chat",
+                "<composing xmlns='http://jabber.org/protocol/chatstates'/>",
+            ),
+            [0, 0],
+        ),
     ] {
         let counts = [World::leaves, World::closes].map(|end| {
             let mut verona = Verona::new(true);
@@ -122,9 +159,17 @@ fn a_stanza_wakes_the_devices_that_can_get_it() {
 fn an_unconfirmed_carbon_copy_wakes_the_phone_unless_the_user_wrote_it() {
     let mut verona = Verona::new(true);
     let desk = verona.world.enter("juliet@capulet.lit/desk");
-    verona.world.says(verona.phone, &format!("<iq id='c' type='set'><enable xmlns='{}'/></iq>", ns::CARBONS));
+    verona.world.says(
+        verona.phone,
+        &format!(
+            "<iq id='c' type='set'><enable xmlns='{}'/></iq>",
+            ns::CARBONS
+        ),
+    );
     verona.confirms();
-    verona.world.says(desk, &CHAT.replace(JULIET, "romeo@montague.lit"));
+    verona
+        .world
+        .says(desk, &CHAT.replace(JULIET, "romeo@montague.lit"));
     assert_eq!(verona.pushes_within(10), 0);
     verona.sends(&CHAT.replace(JULIET, "juliet@capulet.lit/desk"));
     assert_eq!(verona.pushes_within(5), 1);
@@ -139,15 +184,23 @@ fn a_repeated_contact_request_wakes_nobody_and_the_end_of_a_call_is_silent() {
         assert_eq!(verona.pushes_within(1), expected);
     }
     verona.sends(&CALL.replace("propose", "retract"));
-    let [notification] = &verona.pushed()[..] else { panic!("one notification") };
-    assert!(!notification.contains("last-message-body"), "{notification}");
+    let [notification] = &verona.pushed()[..] else {
+        panic!("one notification")
+    };
+    assert!(
+        !notification.contains("last-message-body"),
+        "{notification}"
+    );
 }
 
 #[test]
 fn a_flood_is_delayed_and_does_not_delay_the_call_of_a_contact() {
     let mut verona = Verona::new(false);
     let tybalt = verona.world.enter("tybalt@capulet.lit/street");
-    verona.world.says(verona.phone, "<presence to='romeo@montague.lit' type='subscribe'/>");
+    verona.world.says(
+        verona.phone,
+        "<presence to='romeo@montague.lit' type='subscribe'/>",
+    );
     verona.becomes_inactive();
     for (sender, stanza) in [(tybalt, CHAT), (tybalt, CALL), (verona.romeo, CHAT)] {
         (0..130).for_each(|_| verona.world.says(sender, stanza));
@@ -161,11 +214,22 @@ fn a_flood_is_delayed_and_does_not_delay_the_call_of_a_contact() {
 
 /// The client and the reason of each event in the queues.
 fn events(world: &World) -> Vec<Value> {
-    let fields = (0..QUEUES).flat_map(|number| world.store.select(EVENTS.all(events::queue("app", number))));
+    let fields =
+        (0..QUEUES).flat_map(|number| world.store.select(EVENTS.all(events::queue("app", number))));
     let summary = |(_, event): (String, Vec<u8>)| {
         let event: Value = serde_json::from_slice(&event).unwrap();
-        let common = ["event", "address", "kind", "from", "id"].map(|name| event[name].as_str().unwrap());
-        assert_eq!(common, ["push_needed", JULIET, "message", "romeo@montague.lit/orchard", "m"]);
+        let common =
+            ["event", "address", "kind", "from", "id"].map(|name| event[name].as_str().unwrap());
+        assert_eq!(
+            common,
+            [
+                "push_needed",
+                JULIET,
+                "message",
+                "romeo@montague.lit/orchard",
+                "m"
+            ]
+        );
         json!([event["client"], event["reason"]])
     };
     fields.map(summary).collect()
@@ -176,17 +240,42 @@ fn a_program_is_told_although_the_user_has_no_registration() {
     let cases: [(Step, Step, &str, Value); 6] = [
         (|_| {}, Verona::confirms, JULIET, json!([])),
         (|_| {}, |_| {}, JULIET, json!([["phone", "unacknowledged"]])),
-        (Verona::becomes_inactive, |_| {}, JULIET, json!([["phone", "asleep"]])),
-        (|verona| verona.world.leaves(verona.phone), |_| {}, JULIET, json!([["phone", "asleep"]])),
-        (|verona| verona.world.closes(verona.phone), |_| {}, JULIET, json!([[null, "offline"]])),
-        (|verona| verona.world.closes(verona.phone), |_| {}, "montague.lit", json!([])),
+        (
+            Verona::becomes_inactive,
+            |_| {},
+            JULIET,
+            json!([["phone", "asleep"]]),
+        ),
+        (
+            |verona| verona.world.leaves(verona.phone),
+            |_| {},
+            JULIET,
+            json!([["phone", "asleep"]]),
+        ),
+        (
+            |verona| verona.world.closes(verona.phone),
+            |_| {},
+            JULIET,
+            json!([[null, "offline"]]),
+        ),
+        (
+            |verona| verona.world.closes(verona.phone),
+            |_| {},
+            "montague.lit",
+            json!([]),
+        ),
     ];
     for (before, after, address, expected) in cases {
         let (kinds, addresses) = (vec![EventKind::PushNeeded], vec![address.to_owned()]);
         let mut features = crate::all();
         features.push(Box::new(Events));
         let mut options = crate::testing::options();
-        options.receivers = vec![Receiver { name: "app".into(), kinds, addresses, journal_max: None }];
+        options.receivers = vec![Receiver {
+            name: "app".into(),
+            kinds,
+            addresses,
+            journal_max: None,
+        }];
         let mut verona = Verona::with(World::with_features(options, features), true);
         before(&mut verona);
         verona.sends(CHAT);
@@ -201,7 +290,10 @@ fn an_account_without_a_registration_or_a_program_has_no_deadline_and_gets_no_pi
     let mut verona = Verona::with(crate::testing::new_world(), false);
     verona.sends(CHAT);
     assert_eq!(verona.world.hears(verona.phone).len(), 1);
-    assert_eq!(verona.world.session(JULIET).unwrap().resources[0].features, Default::default());
+    assert_eq!(
+        verona.world.session(JULIET).unwrap().resources[0].features,
+        Default::default()
+    );
 }
 
 #[test]
